@@ -39,6 +39,8 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 		owners := p.cfg.Ring.Owners(key, nil)
 		if req.Hops > 0 && len(owners) > 0 && owners[0] != p.cfg.Self && p.representative(req, owners[0], "") == p.cfg.Self {
 			w.req.Fill = false // it asks for its rack, of which a member waits
+		} else {
+			w.standsIn = req.Hops > 0 && slices.Contains(owners, p.cfg.Self)
 		}
 		var ids []string
 		w.representatives, ids = p.instead(req, owners)
@@ -67,6 +69,9 @@ type walk struct {
 	failed  []string // members that failed, for those asked later
 	came    int      // blocks
 	named   bool     // somebody was named to this node, and it to others perhaps
+	// standsIn says that this node is asked as a successor, by a member that the owner has failed. Whom the owner would name may be
+	// waiting for that member, and so for this node: it is to name nobody.
+	standsIn bool
 	// representatives is how many of those who are asked are asked for the rack.
 	representatives int
 	since           time.Time // of the last block, or the beginning
@@ -171,7 +176,7 @@ const maxBusyPause = 2 * time.Second
 func (w *walk) askCandidate(ctx context.Context, m Member) error {
 	redirects, busy := 0, 0
 	for {
-		if redirects == w.p.cfg.MaxRedirects && !slices.Contains(w.failed, transfer.AnyMember) {
+		if (w.standsIn || redirects == w.p.cfg.MaxRedirects) && !slices.Contains(w.failed, transfer.AnyMember) {
 			w.failed = append(w.failed, transfer.AnyMember)
 		}
 		before := w.came

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -114,6 +116,29 @@ func TestOriginComesBack(t *testing.T) {
 			c.nodes[id].ways.set(false, true)
 		}
 		within(t, 2*time.Second, func() { c.readAll("n1", "n2", "n3") })
+		c.wantCopies(1, 8)
+	})
+}
+
+// The first of a chain turns to the successor when the owner fails it. Were the successor, who asks the owner in turn, sent to
+// the end of that chain, all three would wait for each other.
+func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
+	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
+		var asked atomic.Int64
+		c.origin.delay = func(ctx context.Context) error {
+			if asked.Add(1) > 1 {
+				return nil
+			}
+			return errors.Join(pause(ctx, 100*time.Millisecond), errors.New("the owner's own trouble"))
+		}
+		within(t, time.Second, func() {
+			var wg sync.WaitGroup
+			for _, id := range []string{"n2", "n3"} {
+				wg.Go(func() { c.readObject(id) })
+				synctest.Wait()
+			}
+			wg.Wait()
+		})
 		c.wantCopies(1, 8)
 	})
 }
