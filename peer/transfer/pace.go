@@ -17,8 +17,9 @@ const (
 	paceAlone = 0.75
 	// paceBusy is the part of the time in which a slow taker keeps this node waiting.
 	paceBusy = 0.9
-	// paceTimes is how often in a row that has to be so.
-	paceTimes = 3
+	// paceTimes is how often in a row that has to be so, and paceTimesFull where others take the rest: TCP shares a full link
+	// unevenly for a while.
+	paceTimes, paceTimesFull = 2, 3
 	// paceTell is how often a member is told that it is slow.
 	paceTell = time.Second
 	// maxTakers bounds how many are remembered.
@@ -57,7 +58,7 @@ type taker struct {
 	writing [2]time.Duration // of all writers together, likewise
 	took    [2]int64         // bytes, likewise
 	rate    float64          // bytes a second, at the last look
-	could   float64          // bytes a second that it could take then
+	could   [2]float64       // bytes a second that it could take then, and at the look before
 	full    bool             // others took the rest
 	times   int              // in a row that it was found slow
 	told    time.Time        // that it is
@@ -111,17 +112,18 @@ func (p *pace) end(member string, n int64, now time.Time) (could, alone float64)
 		t.writers--
 	}
 	p.look(now)
-	if t == nil || t.times < paceTimes || now.Sub(t.told) < paceTell {
+	if t == nil || t.times < paceTimes || t.full && t.times < paceTimesFull || now.Sub(t.told) < paceTell {
 		return 0, 0
 	}
 	t.told = now
+	could = max(t.could[0], t.could[1]) // less comes to this node as soon as it stands behind the slow one for other chunks
 	switch {
 	case t.full:
-		return t.could, -1
+		return could, -1
 	case t.rate < paceAlone*p.out:
-		return t.could, 0
+		return could, 0
 	}
-	return t.could, p.out
+	return could, p.out
 }
 
 // look compares what has left of late with what came. The caller holds mu.
@@ -144,14 +146,14 @@ func (p *pace) look(now time.Time) {
 		}
 	}
 	for member, t := range p.takers {
-		t.could, t.full = p.in, p.out >= paceFull*p.in
-		slow := t.rate < paceSlow*p.in
+		t.full = p.out >= paceFull*p.in
+		could, slow := p.in, t.rate < paceSlow*p.in
 		if t.full {
-			t.could = best
+			could = best
 			slow = t.rate < paceSlow*best && t.perStream() < paceSlow*stream
 		}
 		if known && slow && t.isBusy(past) {
-			t.times++
+			t.times, t.could = t.times+1, [2]float64{could, t.could[0]}
 		} else {
 			t.times = 0
 		}

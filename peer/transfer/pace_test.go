@@ -2,6 +2,9 @@ package transfer
 
 import (
 	"context"
+	"errors"
+	"net"
+	"os"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -111,6 +114,61 @@ func TestPaceOfALinkThatBecomesSlow(t *testing.T) {
 		sending(p, "m", link, 0, 5)
 		if could := sending(p, "m", link/4, 0, 20); could > 0 {
 			t.Errorf("could send %.0f bytes/s", could)
+		}
+	})
+}
+
+// A slow member is told what came to this node before that fell, as it does when this node comes to stand behind it.
+func TestPaceTellsWhatCameBefore(t *testing.T) {
+	const link = 4 << 20
+	synctest.Test(t, func(t *testing.T) {
+		begin := time.Now()
+		p := newPace(func() int64 { return int64(link * min(time.Since(begin).Seconds(), 1.25)) })
+		if could := sending(p, "m", link/4, 0, 2); could < 0.9*link {
+			t.Errorf("could send %.0f bytes/s, want %d", could, link)
+		}
+	})
+}
+
+// Writes to a member that takes nothing wait soon: the kernel does not hide a slow link behind megabytes.
+func TestLittleWaitsInTheKernel(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	taker, err := net.DialTCP("tcp", nil, l.Addr().(*net.TCPAddr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taker.Close()
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	c := NewPort(l, nil).wrap(accepted)
+	if err := errors.Join(taker.SetReadBuffer(64<<10), c.SetWriteDeadline(time.Now().Add(200*time.Millisecond))); err != nil {
+		t.Fatal(err)
+	}
+	if n, err := c.Write(make([]byte, 16<<20)); n > 1<<20 || !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the kernel took %d bytes: %v", n, err)
+	}
+}
+
+// An answer that is cut ends though its next block is always there.
+func TestCutEndsAnAnswerThatNeverWaits(t *testing.T) {
+	inBubble(t, 512<<10, nil, func(t *testing.T, r *rig) {
+		req := r.request(0)
+		req.Background, req.HeldOnly = true, true
+		r.before = func(_ context.Context, sent int) error {
+			if sent == 2 {
+				r.sender.CutFills(req.ID)
+			}
+			return nil
+		}
+		if order, err := r.fetch(t, req); len(order) != 2 || !errors.Is(err, ErrUnreachable) {
+			t.Errorf("blocks %v came, and %v", order, err)
 		}
 	})
 }

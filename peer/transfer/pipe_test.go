@@ -55,9 +55,10 @@ func inBubble(t *testing.T, size int, change func(*ServerConfig, *ClientConfig),
 			change(&sc, &cc)
 		}
 		port := NewPort(network.listen("holder:1"), sc.Stats)
-		srv := NewServer(sc).HTTP()
+		sender := NewServer(sc)
+		srv := sender.HTTP()
 		ctx, cancel := context.WithCancel(context.Background())
-		r := &rig{lender: l, server: sc, client: NewClient(cc), to: Target{ID: "holder", Addr: "holder:1"}, stats: sc.Stats}
+		r := &rig{lender: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "holder", Addr: "holder:1"}, stats: sc.Stats}
 		srv.Handler = r.handler(srv.Handler)
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = port.Run(ctx) })

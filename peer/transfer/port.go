@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Limits of a [Port].
@@ -17,6 +19,10 @@ const (
 	// maxConnections is how many accepted connections are open at once; more wait
 	// in the kernel's queue.
 	maxConnections = 4096
+	// maxUnsentBytes is how much may wait in the kernel for a connection, beside what is on its way (TCP_NOTSENT_LOWAT, tcp(7)). Left
+	// alone the kernel takes up to 4 MiB: for seconds a slow link then seems to take all that it is given, and an answer that was
+	// cut goes on as long.
+	maxUnsentBytes = 128 << 10
 )
 
 // http2Preface begins every HTTP/2 connection, and no HTTP/1.1 one.
@@ -107,6 +113,9 @@ func (p *Port) wrap(c net.Conn) *conn {
 		_ = tcp.SetKeepAliveConfig(keepAlive)
 		if rc, err := tcp.SyscallConn(); err == nil {
 			w.tcp, w.raw = tcp, rc
+			_ = rc.Control(func(fd uintptr) { // without it a slow link is found later
+				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
+			})
 		}
 	}
 	return w

@@ -115,11 +115,10 @@ type fillAnswer struct {
 }
 
 // CutFills ends the answers to members that were sent here for an object they fill, so
-// that they go elsewhere for the rest.
+// that they go elsewhere for the rest. What it held whole when it was asked it goes on to send.
 func (s *Server) CutFills(object chunk.ObjectID) { s.cutFills(object, true) }
 
-// CutAllFills is CutFills for those too who asked this node as the owner. What it holds
-// whole it goes on to send.
+// CutAllFills is CutFills for those too who asked this node as the owner.
 func (s *Server) CutAllFills(object chunk.ObjectID) { s.cutFills(object, false) }
 
 func (s *Server) cutFills(object chunk.ObjectID, heldOnly bool) {
@@ -134,7 +133,7 @@ func (s *Server) cutFills(object chunk.ObjectID, heldOnly bool) {
 
 // asFill lets CutFills end an answer. The caller calls the function in the end.
 func (s *Server) asFill(ctx context.Context, req Request) (context.Context, func()) {
-	if !req.Background || !req.HeldOnly && s.holds(req) {
+	if !req.Background || s.holds(req) {
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -284,17 +283,19 @@ func (s *Server) lend(ans *answer, ctx context.Context, req Request) error {
 	ctx, done := s.asFill(ctx, req)
 	defer done()
 	ans.signLife()
-	send := ans.send
-	if s.rate != nil {
-		send = func(p chunk.Piece) error {
+	err := s.cfg.Lender.Lend(ctx, req.Request, func(p chunk.Piece) error {
+		// A Lender looks at ctx when it waits, and behind a slow link the next block is always there.
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if s.rate != nil {
 			// Signs of life go on meanwhile.
 			if err := s.rate.WaitN(ctx, p.Len); err != nil {
 				return fmt.Errorf("wait for this node's upload rate: %w", err)
 			}
-			return ans.send(p)
 		}
-	}
-	err := s.cfg.Lender.Lend(ctx, req.Request, send)
+		return ans.send(p)
+	})
 	begun := ans.endLife()
 	switch {
 	case err == nil && ans.left.full():

@@ -28,6 +28,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type rig struct {
 	*lender
 	server ServerConfig
+	sender *Server
 	client *Client
 	to     Target
 	stats  *Stats // of the server
@@ -61,9 +62,10 @@ func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *
 		t.Fatal(err)
 	}
 	port := NewPort(ln, sc.Stats)
-	srv := NewServer(sc).HTTP()
+	sender := NewServer(sc)
+	srv := sender.HTTP()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &rig{lender: l, server: sc, client: NewClient(cc), to: Target{ID: "holder", Addr: ln.Addr().String()}, stats: sc.Stats}
+	r := &rig{lender: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "holder", Addr: ln.Addr().String()}, stats: sc.Stats}
 	srv.Handler = r.handler(srv.Handler)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = port.Run(ctx) })
