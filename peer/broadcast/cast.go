@@ -10,7 +10,7 @@ import (
 type cast struct {
 	chunks  int // of the object that are remembered
 	begun   time.Time
-	most    int // of filler.asked
+	most    int // of filler.begun
 	fetched int // chunks that nobody had when they were asked for
 	probeAt int // fetched when the next one is to tell how fast others' links are
 	slow    int // members that last said that their links are
@@ -27,10 +27,12 @@ type cast struct {
 type filler struct {
 	id, zone, rack string
 	last           time.Time // it asked for a chunk of the object
-	asked          int       // chunks
+	begun          int       // chunks that it asked for
+	asked          int       // the same, and those that it was let off by Plan.level; at most cast.most
 	slow           time.Time // it last said that its link is; counted in cast.slow
 	from           *filler   // whom it was last to receive from; nil: this node, or nobody that fills the object
 	fed            bool      // from is nil, and it is this node; counted in cast.feeds
+	newest         uint32    // chunk that it began last: where the rest of older ones comes from does not change from
 	late           bool      // it began when the others were well on
 	feeds          int       // members whose from it is
 	place          uint64

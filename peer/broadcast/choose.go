@@ -52,7 +52,7 @@ func (p *Plan) choose(now time.Time, s *state, req Request) *holder {
 	var c candidate
 	switch {
 	case req.Slow:
-		if c = p.idle(q); req.Doubted == req.Member && (c.h == nil || c.cost > 0) {
+		if c = p.idle(q); req.Fill && (c.h == nil || c.cost > 0) {
 			if f := p.idleComer(q); f != nil {
 				return p.expect(now, s, req, f)
 			}

@@ -25,12 +25,14 @@ func (p *Plan) Ask(now time.Time, req Request) Decision {
 	k := s.cast
 	if h := s.members[req.Member]; req.Fill && (h == nil || h.stranger) {
 		if f := k.members[req.Member]; f != nil {
-			f.asked++
-			k.most = max(k.most, f.asked)
+			f.begun++
+			k.most = max(k.most, f.begun)
+			f.asked, f.newest = min(f.asked+1, k.most), req.Chunk.Index
 		}
 	}
 	p.receiving(now, s, req, source)
-	d := Decision{Lags: req.Fill && !p.isLate(k, req.Member) && p.lags(k, k.members[req.Member], now)}
+	// Who has just lost its source is behind for that one's sake.
+	d := Decision{Lags: req.Fill && len(req.Failed) == 0 && !p.isLate(k, req.Member) && p.lags(k, k.members[req.Member], now)}
 	switch {
 	case source != nil:
 		d.Redirect = source.id
@@ -249,6 +251,7 @@ func (p *Plan) noteFailures(now time.Time, s *state, req Request) {
 		}
 		if h := p.remember(s, id, now); h != nil {
 			h.failed = now
+			p.detach(s, h) // the asker takes its place, so that the circle closes
 		}
 		if _, ok := p.blamed[id]; ok || len(p.blamed) < p.cfg.MaxMembers {
 			p.blamed[id] = now
@@ -296,12 +299,13 @@ func (p *Plan) receiving(now time.Time, s *state, req Request, source *holder) {
 	h.since, h.source, h.done, h.stranger, h.expected, h.depth = now, source, false, false, false, 1
 	h.delegate, h.fills = source == nil && req.Delegate, req.Fill
 	h.slow, h.detached = req.Slow, false
-	if k := s.cast; k.members[req.Member] != nil && !h.delegate {
+	k := s.cast
+	if f := k.members[req.Member]; f != nil && req.Chunk.Index >= f.newest && !h.delegate {
 		var from *filler
 		if source != nil {
 			from = k.members[source.id]
 		}
-		k.feed(k.members[req.Member], from, source == nil)
+		k.feed(f, from, source == nil)
 	}
 	switch {
 	case h.delegate:

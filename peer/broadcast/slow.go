@@ -124,8 +124,9 @@ func (p *Plan) idle(q *question) (best candidate) {
 	return best
 }
 
-// idleComer returns who has not asked for the chunk yet and feeds nobody, the last in the circle first, or nil. It may be as far behind
-// as it likes: else the asker would take half of the uplink of somebody before it, and all behind that one would stay behind for ever.
+// idleComer returns who of the asker's rack has not come to the chunk yet and feeds nobody, the last in the circle first, or nil. It may
+// be as far behind as it likes: else the asker would take a part of the uplink of somebody before it, which all behind that one never make good.
+// Who is past the chunk is not named: it may have dropped it, and would bring it through the whole circle again.
 func (p *Plan) idleComer(q *question) *filler {
 	circle := q.k.circle
 	if len(circle) == 0 {
@@ -134,6 +135,9 @@ func (p *Plan) idleComer(q *question) *filler {
 	end := circle.seat(p.place) + len(circle) - 1
 	for i := range min(len(circle), maxLook) {
 		f := circle[(end-i+len(circle))%len(circle)].filler
+		if f.zone != q.Zone || f.rack != q.Rack || f.newest >= q.Chunk.Index {
+			continue
+		}
 		if !q.s.includes(f) && f.feedsBeside(q.k.members[q.Member]) == 0 && p.askable(q, f) {
 			return f
 		}

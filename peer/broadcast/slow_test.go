@@ -44,8 +44,8 @@ func TestSlowMemberLeavesTheCircle(t *testing.T) {
 	if d := ask(0, ids[1], slow); d.Redirect != ids[4] {
 		t.Errorf("a slow member is sent to %q, want %q, the last", d.Redirect, ids[4])
 	}
-	if d := ask(1, ids[1], slow); d.Redirect != "" {
-		t.Errorf("a slow member that asks first is sent to %q", d.Redirect)
+	if d := ask(1, ids[1], slow); d.Redirect != ids[4] {
+		t.Errorf("a slow member that asks first is sent to %q, want %q, the last", d.Redirect, ids[4])
 	}
 	for i, want := range []string{"", "", ids[0], ids[2], ids[3]} {
 		if i == 1 {
@@ -64,6 +64,30 @@ func TestSlowMemberLeavesTheCircle(t *testing.T) {
 	ask(4, ids[1], nil) // it got better
 	if d := ask(4, ids[2], nil); d.Redirect != ids[1] {
 		t.Errorf("chunk 4: %s is sent to %q, want %q again", ids[2], d.Redirect, ids[1])
+	}
+}
+
+// Who has time for a slow member is told by the newest chunks, not by where the rest of an old one comes from; and nobody
+// is made to bring again, for its sake, what it is past.
+func TestWhoHasTimeForASlowMember(t *testing.T) {
+	p := New(Config{Self: "owner"})
+	ids := inCircle(p, "a", "b", "c", "d", "e")
+	ask := filling(p)
+	slow := func(r *Request) { r.Slow = true }
+	for _, i := range []int{0, 2, 3, 1} { // as readers happened to begin
+		ask(1, ids[i], nil)
+	}
+	for _, id := range ids[:4] {
+		ask(2, id, nil)
+	}
+	if d := ask(1, ids[1], nil); d.Redirect != ids[3] { // its stream broke
+		t.Fatalf("the rest of the first chunk comes from %q, want %q", d.Redirect, ids[3])
+	}
+	if d := ask(2, ids[4], slow); d.Redirect != ids[3] {
+		t.Errorf("a slow member is sent to %q, want %q, the last", d.Redirect, ids[3])
+	}
+	if d := ask(0, ids[4], slow); d.Redirect != "" {
+		t.Errorf("for a chunk that all are past it is sent to %q", d.Redirect)
 	}
 }
 
@@ -221,5 +245,60 @@ func TestViceOfASlowOwner(t *testing.T) {
 	}
 	if who, _ := p.Elsewhere(later, Chunk{Index: 3}, whole, whole, ids, true); who != "" {
 		t.Errorf("sent to %q, though all have failed", who)
+	}
+}
+
+// Who makes good what it was let off, when a slow member was found, is not ahead of the others for that.
+func TestCatchingUpMakesNobodyLag(t *testing.T) {
+	p := New(Config{Self: "owner"})
+	ids := inCircle(p, "a", "b", "c")
+	first, slow, behind := ids[0], ids[1], ids[2]
+	ask := filling(p)
+	for _, id := range ids {
+		ask(0, id, nil)
+	}
+	for i := range uint32(6) {
+		ask(i, first, nil)
+	}
+	ask(0, slow, func(r *Request) { r.Slow = true })
+	for i := range uint32(7) {
+		if d := ask(i, behind, nil); d.Redirect != first {
+			t.Errorf("chunk %d: sent to %q, want %q", i, d.Redirect, first)
+		}
+	}
+	if ask(6, first, nil).Lags {
+		t.Error("the first is told that it lags")
+	}
+}
+
+// Who waited for a slow member asks again before that one has said what it is. It is not told to leave those behind it.
+func TestWhoLostItsSourceDoesNotLag(t *testing.T) {
+	p := New(Config{Self: "owner"})
+	ids := inCircle(p, "a", "b", "c")
+	ask := filling(p)
+	for _, i := range []int{0, 2, 1} {
+		ask(0, ids[i], nil)
+	}
+	for i := range uint32(6) {
+		ask(i, ids[0], nil)
+	}
+	if ask(0, ids[1], func(r *Request) { r.Failed = ids[2:] }).Lags {
+		t.Error("it is told that it lags")
+	}
+}
+
+// Who lost its source gets that one's place, and is not sent round the circle.
+func TestCircleClosesOverWhoFailed(t *testing.T) {
+	p := New(Config{Self: "owner"})
+	ids := inCircle(p, "a", "b", "c", "d")
+	ask := filling(p)
+	for _, id := range ids {
+		ask(0, id, nil)
+	}
+	for _, id := range ids[:3] {
+		ask(1, id, nil)
+	}
+	if d := ask(1, ids[2], func(r *Request) { r.Failed = ids[1:2] }); d.Redirect != ids[0] {
+		t.Errorf("sent to %q, want %q", d.Redirect, ids[0])
 	}
 }
