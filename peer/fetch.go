@@ -231,7 +231,7 @@ func (w *walk) follow(ctx context.Context, owner Member, id string) error {
 		w.noteFailed(id)
 		return errNoMember
 	}
-	if !w.p.breakers.allow(id, time.Now()) {
+	if !w.p.breakers.allowNamed(id, time.Now()) {
 		w.noteFailed(id)
 		return errNoMember
 	}

@@ -167,3 +167,21 @@ func TestSlowIsFoundByWhatComes(t *testing.T) {
 		}
 	})
 }
+
+// A member that failed long ago is asked for all for which it is named, not for one chunk alone until that has come.
+func TestNamedMemberIsAskedBesideItsProbe(t *testing.T) {
+	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+		c.readAll("n1")
+		asker := c.nodes["n2"].peers
+		asker.breakers.failed("n1", time.Now(), true)
+		if asker.breakers.allowNamed("n1", time.Now()) {
+			t.Error("it may be asked right after it failed")
+		}
+		time.Sleep(time.Second)
+		asker.breakers.allow("n1", time.Now()) // the probe
+		c.readAll("n2")
+		if n := asker.Stats().RedirectsFollowed.Load(); n != 1 {
+			t.Errorf("%d redirects were followed, want 1", n)
+		}
+	})
+}
