@@ -38,6 +38,11 @@ type fill struct {
 // sooner the first blocks reach the last of those who pass them on.
 const firstWorkers = 2
 
+// widenAfter is how long a chunk may be under way until the window opens without it. The first chunks come by other ways
+// than the rest, in the order in which readers began: who waits for one of them leaves its neighbour's uplink idle. It is about as long
+// as it takes to find a slow link: what is begun through one before that is begun in vain.
+const widenAfter = 4 * time.Second
+
 // fastChunk is how long a chunk takes at most for the window to be Config.FastFillChunks.
 const fastChunk = 500 * time.Millisecond
 
@@ -143,6 +148,16 @@ func (f *fill) came(took time.Duration) {
 	}
 }
 
+// widen has one more chunk under way, up to the window of slow links.
+func (f *fill) widen() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.stopped && f.most < f.o.c.cfg.FillChunks {
+		f.most++
+		f.staff()
+	}
+}
+
 // work takes chunk after chunk.
 func (f *fill) work() {
 	o := f.o
@@ -155,7 +170,9 @@ func (f *fill) work() {
 			return
 		}
 		begin, missing := time.Now(), o.missing(index)
+		late := time.AfterFunc(widenAfter, f.widen)
 		err := o.fillChunk(o.c.ctx, index, chunk.Request{Background: true, Fill: true, Access: f.f.access()})
+		late.Stop()
 		switch {
 		case err == nil:
 			took := time.Since(begin)

@@ -120,6 +120,25 @@ func TestFillWindow(t *testing.T) {
 	}
 }
 
+// First chunks that are long in coming do not keep the window narrow.
+func TestFillWidensWithoutItsFirstChunks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		data := make([]byte, 12*chunkBytes)
+		w := &watched{up: slowly(data, widenAfter/2)}
+		r := newRig(t, 16, func(c *Config) { c.Origin, c.FillChunks = w, 4 })
+		obj, _ := r.put("k", len(data))
+		defer r.shut(t)
+		f := r.open(t, obj)
+		f.obj.shared.Store(true)
+		defer f.Close()
+		f.Fill(0)
+		time.Sleep(3 * widenAfter)
+		if now, most, _, chunks := w.seen(); now != 4 || most != 4 || len(chunks) != 4 {
+			t.Errorf("%d chunks are under way, %d at most, of %v; want the first 4", now, most, chunks)
+		}
+	})
+}
+
 // What nobody reads yet does not share the links with a fill, and comes after it.
 func TestFillComesBeforeWhatIsReadLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
