@@ -138,7 +138,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	case err != nil:
 		return err
 	case g.failed == 0:
-		fmt.Fprintf(g.s.err, "%d files, %s in %v\n", g.files.Load(), sizeOf(g.bytes.Load()), time.Since(begin).Round(10*time.Millisecond))
+		fmt.Fprintf(g.s.err, "%s, %s in %v\n", count(int(g.files.Load()), "file"), sizeOf(g.bytes.Load()), time.Since(begin).Round(10*time.Millisecond))
 		return nil
 	}
 	err = errors.Join(g.failures...)
