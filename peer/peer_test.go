@@ -167,6 +167,7 @@ func TestEarlierOwnerHasIt(t *testing.T) {
 		}
 		c.readAll("n2")
 		c.wantCopies(1, 16)
+		synctest.Wait() // a chunk is counted after its last block was read
 		if n := c.nodes["n2"].peers.Stats().EarlierOwnerHits.Load(); n != 2 {
 			t.Errorf("%d chunks from the earlier owner", n)
 		}
