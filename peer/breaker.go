@@ -161,7 +161,7 @@ func (b *breakers) member(id string, now time.Time) *breaker {
 // count adds a failure. Callers hold mu.
 func (b *breakers) count(m *breaker, now time.Time, severe bool) {
 	m.failures++
-	wasProbe := m.probing
+	wasProbe := m.probing || m.open && !now.Before(m.until) // or a request beside one
 	m.probing = false
 	if m.open && !wasProbe {
 		return // a request from before it opened

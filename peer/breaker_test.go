@@ -105,3 +105,18 @@ func TestBreakersAreBounded(t *testing.T) {
 		t.Errorf("%d members are remembered", n)
 	}
 }
+
+// A probe that fails counts, whatever became of requests beside it.
+func TestProbeFailsBesideOthers(t *testing.T) {
+	b, now := newBreakers(BreakerConfig{}, new(Stats), nil), time.Now()
+	b.failed("m", now, true)
+	now = now.Add(time.Second)
+	if !b.allow("m", now) || !b.allowNamed("m", now) {
+		t.Fatal("it is left alone for longer than its backoff")
+	}
+	b.abandoned("m")
+	b.failed("m", now, false)
+	if !b.isOpen("m", now) {
+		t.Error("no backoff follows")
+	}
+}
