@@ -37,10 +37,13 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 	key := p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span)
 	if req.Hops < chunk.MaxHops {
 		owners := p.cfg.Ring.Owners(key, nil)
-		if req.Hops > 0 && len(owners) > 0 && owners[0] != p.cfg.Self && p.representative(req, owners[0], "") == p.cfg.Self {
-			w.req.Fill = false // it asks for its rack, of which a member waits
-		} else {
-			w.standsIn = req.Hops > 0 && slices.Contains(owners, p.cfg.Self)
+		if req.Hops > 0 && len(owners) > 0 && owners[0] != p.cfg.Self {
+			representative := p.representative(req, owners[0], "")
+			if representative == p.cfg.Self {
+				w.req.Fill = false // it asks for its rack, of which a member waits
+			}
+			forRack := representative != "" && sameRack(p.cfg.Members, req.From, p.cfg.Self)
+			w.standsIn = !forRack && slices.Contains(owners, p.cfg.Self)
 		}
 		var ids []string
 		w.representatives, ids = p.instead(req, owners)

@@ -11,6 +11,13 @@ import (
 // minRack is how many members of a rack make it worth while that one of them fetches for all.
 const minRack = 2
 
+// sameRack reports whether two members are in one rack and zone, or of both that is not known.
+func sameRack(members Members, a, b string) bool {
+	x, _ := members.Lookup(a)
+	y, _ := members.Lookup(b)
+	return x.Zone == y.Zone && x.Rack == y.Rack
+}
+
 // representative returns who of this node's rack asks the owner for a chunk that the
 // rack fills: this node, or another one, which is asked instead of the owner. It
 // returns "" where there is none: racks are not known, or the owner stands in this one.

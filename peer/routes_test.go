@@ -6,7 +6,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -123,22 +122,60 @@ func TestOriginComesBack(t *testing.T) {
 // The first of a chain turns to the successor when the owner fails it. Were the successor, who asks the owner in turn, sent to
 // the end of that chain, all three would wait for each other.
 func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
-	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
-		var asked atomic.Int64
-		c.origin.delay = func(ctx context.Context) error {
-			if asked.Add(1) > 1 {
-				return nil
-			}
-			return errors.Join(pause(ctx, 100*time.Millisecond), errors.New("the owner's own trouble"))
-		}
-		within(t, time.Second, func() {
-			var wg sync.WaitGroup
-			for _, id := range []string{"n2", "n3"} {
-				wg.Go(func() { c.readObject(id) })
-				synctest.Wait()
-			}
-			wg.Wait()
+	for _, tt := range []struct {
+		name, successor string
+		racks           map[string]string
+	}{
+		{"no racks", "n1", nil},
+		{"it represents another rack", "n1", map[string]string{"n1": "b", "n4": "b"}},
+		{"it is in another rack", "n4", map[string]string{"n1": "b", "n4": "b"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			inCluster(t, 5, 512<<10, func(t *testing.T, c *cluster) {
+				var all []Member
+				for _, id := range c.ids() {
+					all = append(all, Member{ID: id, Addr: id + ":1", Rack: tt.racks[id]})
+					c.rings[id].owners, c.nodes[id].fill = []string{"n0", tt.successor}, tt.racks != nil
+				}
+				c.members.Set(all)
+				var asked atomic.Int64
+				c.origin.delay = func(ctx context.Context) error {
+					if asked.Add(1) > 1 {
+						return nil
+					}
+					return errors.Join(pause(ctx, 300*time.Millisecond), errors.New("the owner's own trouble"))
+				}
+				within(t, time.Second, func() {
+					var wg sync.WaitGroup
+					for _, id := range []string{"n2", "n3"} {
+						wg.Go(func() { c.readObject(id) })
+						time.Sleep(100 * time.Millisecond)
+					}
+					wg.Wait()
+				})
+				c.wantCopies(1, 8)
+			})
 		})
+	}
+}
+
+// An owner that is cut off leaves it to its successor to put members in order, but for what it holds.
+func TestOwnerThatIsCutOffNamesNobody(t *testing.T) {
+	inCluster(t, 6, 512<<10, func(t *testing.T, c *cluster) {
+		for _, n := range c.nodes {
+			n.fill = true
+		}
+		owner := c.nodes["n0"]
+		owner.ways.set(true, true)
+		c.readAll("n1", "n2", "n3")
+		if n := owner.peers.Stats().RedirectsGiven.Load(); n > 0 {
+			t.Errorf("it named %d members for what it lacks", n)
+		}
+		c.readAll("n0")
+		c.readAll("n4", "n5")
+		if owner.peers.Stats().RedirectsGiven.Load() == 0 {
+			t.Error("it sends what it holds to everybody itself")
+		}
 		c.wantCopies(1, 8)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -115,7 +116,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, slows: make(chan chunk.ObjectID, maxSlows), words: make(chan word, maxSlows), gate: &gate{geometry: cfg.Geometry, members: cfg.Members, stats: cfg.Stats, lender: cfg.Lender, log: cfg.Logger, owned: cfg.Owned,
 		link: newLink(cfg.Bounds.Received, cfg.Transfer.SentBytes.Load), plan: broadcast.New(cfg.Plan)}}
-	s.gate.anew = cfg.Anew
+	s.gate.anew, s.gate.routes = cfg.Anew, cfg.Routes
 	return s, nil
 }
 
@@ -215,6 +216,7 @@ type gate struct {
 	lender   chunk.Lender
 	log      *slog.Logger
 	owned    func(chunk.Request) bool
+	routes   Routes // may be nil
 	link     *link
 	anew     func(object chunk.ObjectID, s chunk.Span)
 
@@ -244,8 +246,21 @@ func (g *gate) relieve(req transfer.Request) bool {
 	if req.HeldOnly && !req.Settled && g.link.isNarrow(now) {
 		return true
 	}
+	return g.lacks(req)
+}
+
+// lacks reports whether this node is known not to have all that is asked for.
+func (g *gate) lacks(req transfer.Request) bool {
 	h, ok := g.lender.(transfer.Holder)
 	return ok && !h.HoldsAll(req.Object, req.ID, req.Span)
+}
+
+// owns reports whether this node is the owner by its ring table, however often the request was passed on.
+func (g *gate) owns(req chunk.Request) bool {
+	if req.Hops >= chunk.MaxHops {
+		req.Hops, req.From = 0, "" // an owner that asks its vice stays the owner
+	}
+	return g.owned != nil && g.owned(req)
 }
 
 // minProbed is the size from which on objects are fetched in part by others for comparison, in chunks. What is on its way to
@@ -277,21 +292,24 @@ func (g *gate) isFresh(h holder, req transfer.Request) bool {
 // Admit implements transfer.Gate.
 func (g *gate) Admit(ctx context.Context, req transfer.Request) transfer.Verdict {
 	relieve := g.relieve(req)
-	owned := g.owned != nil && req.Hops < chunk.MaxHops && g.owned(req.Request)
+	owned, passedOn := g.owns(req.Request), req.Hops >= chunk.MaxHops
 	if relieve && (req.HeldOnly || !owned) {
 		return transfer.Verdict{Refuse: fmt.Errorf("%w: and is slow", chunk.ErrNotHeld)}
 	}
 	if req.HeldOnly {
 		return transfer.Verdict{} // the asker was sent here, or asks what only we can know
 	}
+	if g.routes != nil && g.routes.Cut(req.Object.Origin) && g.lacks(req) {
+		// The lender sends the asker on to a successor. Two who put one chunk's members in order would make them wait in a circle.
+		return transfer.Verdict{}
+	}
 	ask := broadcast.Request{Chunk: broadcast.Chunk{Object: req.ID, Index: g.geometry.ChunkOf(req.Span.First)}, Span: req.Span,
 		Member: req.From, Failed: req.Failed, Delegate: relieve && !req.Slow, Slow: req.Slow, Doubted: req.Doubted}
 	if m, ok := g.members.Lookup(req.From); ok {
 		ask.Zone, ask.Rack = m.Zone, m.Rack
 	}
-	for _, f := range req.Failed {
-		ask.ServeOnly = ask.ServeOnly || f == transfer.AnyMember
-	}
+	// A slow owner names others also to its successor, which would else be as slow, or read the origin a second time.
+	ask.ServeOnly = slices.Contains(req.Failed, transfer.AnyMember) && !(relieve && passedOn)
 	ask.Delegate = ask.Delegate && !ask.ServeOnly
 	ask.Reluctant = g.link.isSlow(time.Now())
 	if ask.Fill = req.Fill; req.Near != "" {
@@ -301,7 +319,7 @@ func (g *gate) Admit(ctx context.Context, req transfer.Request) transfer.Verdict
 	}
 	if h, ok := g.lender.(holder); ok {
 		ask.Blameless = len(req.Failed) > 0 && !h.Holds(req.Object, req.ID, req.Span.First)
-		ask.Fresh = req.Background && owned && g.isFresh(h, req)
+		ask.Fresh = req.Background && owned && !passedOn && g.isFresh(h, req)
 	}
 	g.mu.Lock()
 	wait := g.plan.Gather(time.Now(), ask)

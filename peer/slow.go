@@ -60,8 +60,7 @@ func (s *Server) tell(w word) {
 // could and alone are as there. When as little leaves this node to several members, one after the other, it may be this node that sends
 // slowly. It fits transfer.ServerConfig.OnSlowTaker.
 func (s *Server) foundSlow(member string, object chunk.ObjectID, could, alone float64) {
-	m, _ := s.cfg.Members.Lookup(member)
-	if self, _ := s.cfg.Members.Lookup(s.cfg.Self); m.Zone != self.Zone || m.Rack != self.Rack {
+	if !sameRack(s.cfg.Members, member, s.cfg.Self) {
 		return
 	}
 	now, l := time.Now(), s.gate.link

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// SEMANTICS C9: Once a node was found to have a slower link than the others, nobody who fills an object waits for what it has yet to get, and what it owns is fetched once by those who want it. Until then, some five seconds, and a little longer where several are slow, the others may be slowed.
+// SEMANTICS C9: Once a node was found to have a slower link than the others, nobody who fills an object waits for what it has yet to get, and what it owns is fetched once by those who want it. Until then, some five seconds, and a little longer where several are slow, the others may be slowed. The owner of an object below 64 chunks is not found.
 //
 // The owner is slow, and neither sends a block nor asks the origin.
 func TestSlowOwnerDelegates(t *testing.T) {
@@ -29,6 +29,24 @@ func TestSlowOwnerDelegates(t *testing.T) {
 		}
 		if n := slow.peers.Stats().ActedAsOwner.Load(); n > 0 {
 			t.Errorf("the slow owner asked the origin %d times", n)
+		}
+	})
+}
+
+// Who cannot reach a slow owner asks its successor, which gets the chunk from those who have it.
+func TestSuccessorOfASlowOwner(t *testing.T) {
+	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
+		for _, n := range c.nodes {
+			n.fill = true
+		}
+		slow := c.nodes["n0"]
+		slow.server.gate.link.slow.Store(time.Now().Add(time.Hour).UnixNano())
+		c.net.sever("n3", "n0:1")
+		c.readAll("n2")
+		c.readAll("n3")
+		c.wantCopies(1, 8)
+		if sent := slow.peers.cfg.Transfer.Stats().SentBlocks.Load(); sent > 0 {
+			t.Errorf("the slow owner sent %d blocks", sent)
 		}
 	})
 }
