@@ -31,6 +31,7 @@ type call struct {
 	fl       *flight
 	req      chunk.Request // with Source set, Span the whole run
 	detached bool          // prefetch: goes on though nobody waits
+	owned    bool          // Config.Owned, when it began
 	began    time.Time
 	ran      time.Time // when its turn came; written by its own goroutine alone
 	ticket   *ticket
@@ -61,6 +62,7 @@ func (fl *flight) start(first, ahead, end uint32, like chunk.Request, deadline t
 	c.req.Span = chunk.Span{First: fl.span.First + first, Count: end - first}
 	c.req.HeldOnly, c.req.Settled = false, false
 	c.req.Source = &chunk.Source{Shared: &fl.obj.shared}
+	c.owned = cache.cfg.Owned(c.req)
 	for i := first; i < end; i++ {
 		c.left.add(i)
 		if i >= ahead {
@@ -118,7 +120,8 @@ func (c *Cache) begin() bool {
 // from which c is receiving may not: each would wait for the other. A question for
 // held blocks may when it is known who sends them. A fetch on behalf of a peer may only
 // if c does not ask in a wider circle than the peer's own fetch would, else three
-// nodes with three ring tables could wait in a ring. Callers hold flight.mu.
+// nodes with three ring tables could wait in a ring. And a node that has become the owner, or its rack's
+// representative, since c began may stand behind that peer in the chain of the one before. Callers hold flight.mu.
 func (c *call) serves(req chunk.Request) bool {
 	source := c.req.Source.Member()
 	switch {
@@ -131,7 +134,7 @@ func (c *call) serves(req chunk.Request) bool {
 	case req.HeldOnly:
 		return (source != "" || c.pulled) && !req.Settled
 	default:
-		return c.req.Hops >= req.Hops || c.fl.obj.c.cfg.Owned(c.req)
+		return c.req.Hops >= req.Hops || c.owned && c.fl.obj.c.cfg.Owned(c.req)
 	}
 }
 

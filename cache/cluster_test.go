@@ -114,3 +114,38 @@ func TestTablesThatDisagreeDoNotHangReaders(t *testing.T) {
 		})
 	}
 }
+
+// behindTheAsker are peers of which this node's own fetch gets nothing: its source waits for whoever asks this node.
+type behindTheAsker struct{}
+
+func (behindTheAsker) Fetch(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
+	if req.Hops > 0 {
+		return chunk.ErrNotHeld
+	}
+	req.Source.Set("second")
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// When an owner dies, the first of its chain asks the successor, which may be the third. That one fetches anew.
+func TestNewOwnerLetsNobodyWaitForItsOldSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var owns atomic.Bool
+		r := newRig(t, 16, func(c *Config) {
+			c.Peers, c.Owned = behindTheAsker{}, func(chunk.Request) bool { return owns.Load() }
+		})
+		obj, _ := r.put("k", chunkBytes)
+		defer r.shut(t)
+		f := r.open(t, obj)
+		defer f.Close()
+		f.Prefetch(0, chunkBytes)
+		synctest.Wait()
+		owns.Store(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		req := chunk.Request{Object: obj, ID: obj.ID(), Span: small.ChunkSpan(obj.Size, 0), From: "first", Hops: 1}
+		if err := f.c.Lend(ctx, req, func(chunk.Piece) error { return nil }); err != nil {
+			t.Error(err)
+		}
+	})
+}

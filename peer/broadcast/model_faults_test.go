@@ -30,6 +30,19 @@ func (r *run) die(i int32) {
 	}
 }
 
+// takeOver has a node that is asked in the place of a tracker which stopped fetch the chunk anew, if it receives it where that one had
+// sent it: as in the product, nobody is let wait for such a stream. There it goes on beside the new one; here it ends.
+func (r *run) takeOver(i, c int32) {
+	f := r.at(c, i) - 1
+	if f < 0 || r.flows[f].from == none {
+		return
+	}
+	if e := &r.errands[f]; e.tracker != none && r.known(e.tracker) && !r.dead(r.flows[f].from) {
+		e.tracker, e.past = none, false
+		r.broke(f, 0)
+	}
+}
+
 // maxCircles is how many times nodes may wait for each other before a run is given up.
 const maxCircles = 1000
 

@@ -346,6 +346,7 @@ func (r *run) ask(f int32) {
 	d := plan.Ask(r.time(), req)
 	if d.Redirect == "" {
 		x.direct = true
+		r.takeOver(t, x.chunk)
 		r.begin(f, t, 0)
 		return
 	}
