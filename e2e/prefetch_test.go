@@ -113,11 +113,11 @@ func TestPlansOfDataLoaderWorkers(t *testing.T) {
 	wantOrigin(t, c.Origin, unique, "an epoch with plans")
 }
 
-// The module does nothing where nothing is mounted, with the system's own Python.
+// TestPythonModule runs the Python package's tests, including every README snippet.
 func TestPythonModule(t *testing.T) {
 	c := start(t, cluster.Options{})
 	t.Chdir(filepath.Join(c.Tools.Root, "python"))
-	_, err := command(t, pythonWait, "/usr/bin/python3", "-B", "-m", "unittest", "discover", "-s", "tests")
+	_, err := command(t, pythonWait, c.Tools.Python, "-B", "-m", "unittest", "discover", "-s", "tests")
 	must(t, err)
 }
 

@@ -29,10 +29,10 @@ def main(directory, workers):
                 mine.extend(source)
                 yield from mine
 
-            pipeline = wds.DataPipeline(
-                wds.SimpleShardList(urls, seed=7), wds.split_by_worker, wds.shuffle(1000), note, shardwell.ahead,
+            pipeline = shardwell.prefetch(wds.DataPipeline(
+                wds.SimpleShardList(urls, seed=7), wds.split_by_worker, wds.shuffle(1000), note,
                 wds.tarfile_to_samples(),
-            )
+            ))
             count, waited = 0, None
             for sample in pipeline:
                 if count == 0:

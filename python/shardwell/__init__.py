@@ -1,7 +1,7 @@
-"""Tells a Shardwell mount which shards a program is about to read.
+"""Tell a Shardwell mount which shards to prefetch.
 
-The node then has them before they are opened. Without a mount, or on another
-system, nothing happens: no function here raises because of what it finds.
+Prefetching is a hint: paths outside a mount are ignored, and so are errors from
+the mount. Invalid arguments raise TypeError or ValueError.
 """
 
 import collections
@@ -10,65 +10,90 @@ import os
 import re
 import sys
 
-__all__ = ["plan", "ahead", "plans", "expand"]
+__all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
 __version__ = "0.1.0"
 
-# As in fuse/plan.go: _IOW('S', 0x50, char[8192]).
+# Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8192]).
 _PLAN_BYTES = 8192
 _PLAN_IOCTL = 1 << 30 | _PLAN_BYTES << 16 | ord("S") << 8 | 0x50
 _SOURCE = "user.shardwell.source"
 _PLANS = "user.shardwell.plan"
 
-_MAX_NAMES = 1 << 17  # of a plan
-_AHEAD = 256  # shards that the stage looks ahead
+_MAX_NAMES = 1 << 17  # per plan
+_AHEAD = 256  # size of the sliding plan, in shards
+
+
+def prefetch(dataset, *, shuffle=False):
+    """Return a copy of a wds.WebDataset or wds.DataPipeline that prefetches its shards.
+
+    A WebDataset without a nodesplitter is also split across ranks. If shuffle is
+    true, all shards are permuted before they are split; call set_epoch(epoch) on
+    the result before each epoch, as with torch's DistributedSampler.
+
+    An unseeded shuffle before a split raises ValueError. So does a missing or
+    repeated split, when iteration starts.
+    """
+    from . import _webdataset
+
+    return _webdataset.prefetch(dataset, shuffle)
 
 
 def plan(urls, rank=None):
-    """Hands over the shards that are going to be read, in their order.
+    """Submit the shards this process will read, in order, and return them as a list.
 
-    urls is a template ("/data/train-{000..127}.tar", several with "::" between) or
-    an iterable of paths or dictionaries with a "url". What is not in a mount of
-    Shardwell (other paths, "pipe:", "https:") is left out. A process has one plan
-    for each mount; the next call replaces it. Of more than 131,072 shards the first
-    are handed over. rank names the plan; by default it is RANK and the number of the
-    DataLoader worker.
+    urls is a brace pattern (see expand), or an iterable of paths or of dicts with
+    a "url" key. Only the first 131,072 are submitted.
 
-    Returns the shards as a list, as they were given; what is no list of shards it
-    returns as it is.
+    rank labels the plan, which replaces any earlier plan with that label on the
+    same mount. It defaults to $RANK and the DataLoader worker ID.
     """
     if isinstance(urls, (str, bytes, os.PathLike)):
         urls = expand(urls)
-    elif isinstance(urls, dict) or not hasattr(urls, "__iter__"):
-        return urls
+    elif isinstance(urls, dict) or hasattr(urls, "pipeline"):
+        raise TypeError("shardwell.plan needs shard paths; for a dataset, use shardwell.prefetch(dataset)")
     else:
-        urls = list(urls)
+        urls = [_check_shard(url) for url in urls]
     try:
-        _hand_over(urls, _label() if rank is None else str(rank))
-    except Exception as err:  # a hint is never worth a failure
+        _submit(urls, _label() if rank is None else str(rank))
+    except Exception as err:  # a failed hint must not stop training
         _debug(err)
     return urls
 
 
 def ahead(shards):
-    """A stage of a pipeline that passes shards on, and hands over those that come next.
+    """Yield shards unchanged, keeping the next 128 to 256 in the mount's plan.
 
-    It is put behind whatever shuffles and splits shards and before what opens them.
-    It looks 256 shards ahead, and never less than half of that while there are more.
+    Place this pipeline stage after shards are shuffled and split, and before
+    they are opened. It raises TypeError if it receives samples or open shards.
     """
-    source = iter(shards)
+    return _ahead(shards, None)
+
+
+def _check_shard(shard):
+    url = shard.get("url") if isinstance(shard, dict) and not shard.keys() & {"__key__", "stream"} else shard
+    if not isinstance(url, (str, bytes, os.PathLike)):
+        raise TypeError(
+            f"expected an unopened shard's path, got {type(shard).__name__}; "
+            "for a wds.WebDataset, use shardwell.prefetch(dataset)"
+        )
+    return shard
+
+
+def _ahead(shards, label):
+    source = map(_check_shard, shards)
     waiting = collections.deque(itertools.islice(source, _AHEAD))
-    plan(waiting)
+    plan(waiting, label)
     while waiting:
         yield waiting.popleft()
         if len(waiting) == _AHEAD // 2:
             more = list(itertools.islice(source, _AHEAD - len(waiting)))
             if more:
                 waiting.extend(more)
-                plan(waiting)
+                plan(waiting, label)
 
 
 def plans(directory):
-    """Tells how far the plans of the mount are that directory lies in, a line each."""
+    """Return the progress of each plan on the mount containing directory, one per line."""
     try:
         return os.getxattr(os.fspath(directory), _PLANS).decode("utf-8", "replace")
     except (OSError, AttributeError):
@@ -79,7 +104,7 @@ _RANGE = re.compile(r"(-?[0-9]+|[A-Za-z])\.\.(-?[0-9]+|[A-Za-z])(?:\.\.-?([0-9]+
 
 
 def expand(template):
-    """Expands braces as a shell does: {000..127}, {0..9..3}, {a..c}, {a,b}; "::" separates templates."""
+    """Expand shell-style braces: {000..127}, {0..9..3}, {a..c}, {a,b}. "::" separates patterns."""
     return [name for part in os.fsdecode(template).split("::") for name in _expand(part)]
 
 
@@ -90,7 +115,7 @@ def _expand(text):
         yield text
         return
     choices = _choices(text[begin + 1 : end])
-    if choices is None:  # no braces of ours
+    if choices is None:  # literal braces
         for tail in _expand(text[begin + 1 :]):
             yield text[: begin + 1] + tail
         return
@@ -101,7 +126,7 @@ def _expand(text):
 
 
 def _closing(text, begin):
-    """Where the braces that open at begin are closed, or -1."""
+    """Return the index of the brace matching text[begin], or -1."""
     depth = 0
     for i in range(begin, len(text)):
         depth += {"{": 1, "}": -1}.get(text[i], 0)
@@ -111,7 +136,7 @@ def _closing(text, begin):
 
 
 def _choices(body):
-    """What braces with such a body stand for, or None."""
+    """Return the expansions of {body}, or None if it is literal text."""
     found = _RANGE.match(body)
     if found and found.group(1).isalpha() == found.group(2).isalpha():
         return _range(found.group(1), found.group(2), int(found.group(3) or 1) or 1)
@@ -126,7 +151,7 @@ def _choices(body):
 
 
 def _range(first, last, step):
-    """The numbers or letters from first to last."""
+    """Return the numbers or letters from first to last, inclusive."""
     read, write = (ord, chr) if first.isalpha() else (int, str)
     padded = any(len(n) > 1 and n.startswith("0") for n in (first.lstrip("-"), last.lstrip("-")))
     width = max(len(first), len(last)) if padded else 0
@@ -134,31 +159,31 @@ def _range(first, last, step):
     return (write(n).zfill(width) for n in range(read(first), read(last) + (-1 if down else 1), -step if down else step))
 
 
-def _label():
-    """The rank and DataLoader worker of this process."""
-    rank = os.environ.get("RANK", "")
-    torch_data = sys.modules.get("torch.utils.data")  # not imported on its account
+def _label(rank=None):
+    """Return the default plan label, "RANK" or "RANK.WORKER"."""
+    rank = os.environ.get("RANK", "") if rank is None else str(rank)
+    torch_data = sys.modules.get("torch.utils.data")  # avoid importing torch
     info = torch_data.get_worker_info() if torch_data is not None else None
     return rank if info is None else "%s.%d" % (rank or "0", info.id)
 
 
-def _hand_over(urls, label):
+def _submit(urls, label):
     by_directory = {}
     known = {}
     for url in itertools.islice(urls, _MAX_NAMES):
         try:
             path = _path(url)
-            top = _top(os.path.dirname(path), known) if path else None
+            top = _mount_root(os.path.dirname(path), known) if path else None
             if top is not None:
                 by_directory.setdefault(top, []).append(os.fsencode(os.path.relpath(path, top)))
         except (TypeError, ValueError):
-            continue  # no path at all
+            continue  # not a valid file name
     for top, names in by_directory.items():
-        _give(top, names, label)
+        _send(top, names, label)
 
 
 def _path(url):
-    """The absolute path of a shard on this machine, or None."""
+    """Return a shard's absolute path, or None if it is not a local file."""
     if isinstance(url, dict):
         url = url.get("url")
     url = os.fspath(url)
@@ -173,8 +198,8 @@ def _path(url):
     return os.path.abspath(url) if url else None
 
 
-def _top(directory, known):
-    """The topmost directory of the mount of Shardwell that a directory lies in, or None."""
+def _mount_root(directory, known):
+    """Return the root of the Shardwell mount containing directory, or None."""
     if directory in known:
         return known[directory]
     top = None
@@ -184,14 +209,14 @@ def _top(directory, known):
         pass
     else:
         parent = os.path.dirname(directory)
-        above = _top(parent, known) if parent != directory and not os.path.ismount(directory) else None
+        above = _mount_root(parent, known) if parent != directory and not os.path.ismount(directory) else None
         top = above or directory
     known[directory] = top
     return top
 
 
-def _give(directory, names, label):
-    import fcntl  # not on every system
+def _send(directory, names, label):
+    import fcntl  # unavailable on Windows
 
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -202,13 +227,13 @@ def _give(directory, names, label):
 
 
 def _parts(names, label):
-    """The arguments of the calls that hand names over."""
+    """Yield the ioctl payloads that encode a plan."""
     label = "".join(c for c in label if c.isprintable()).encode("utf-8")[:64].decode("utf-8", "ignore").encode("utf-8")
     text = b"new " + label + b"\n"
     for name in names:
         line = name + b"\n"
         if b"\0" in line or line.count(b"\n") > 1 or len(line) > _PLAN_BYTES // 2:
-            continue  # no name of a shard
+            continue  # cannot be encoded
         if len(text) + len(line) >= _PLAN_BYTES:
             yield text
             text = b"more " + label + b"\n"

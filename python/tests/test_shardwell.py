@@ -1,8 +1,9 @@
-"""Tests that need no mount. Run: cd python && python3 -m unittest discover -s tests"""
+"""Tests that need no mount. Run: python3 -m unittest discover -s tests"""
 
 import itertools
 import os
 import pathlib
+import shutil
 import sys
 import tempfile
 import types
@@ -35,26 +36,25 @@ class Expand(unittest.TestCase):
             with self.subTest(template):
                 self.assertEqual(shardwell.expand(template), want)
 
-    def test_of_all_kinds(self):
+    def test_path_types(self):
         for template in (b"/x/{0..1}", pathlib.Path("/x/{0..1}")):
             with self.subTest(template):
                 self.assertEqual(shardwell.expand(template), ["/x/0", "/x/1"])
 
 
 class WithoutAMount(unittest.TestCase):
-    def test_nothing_happens(self):
+    def test_returns_input(self):
         for urls in ("/nowhere/a-{0..2}.tar", "pipe:curl x", ["https://x/y.tar", {"url": "file:/z"}], [b"/x", pathlib.Path("/y")], []):
             with self.subTest(urls):
                 want = shardwell.expand(urls) if isinstance(urls, str) else urls
                 self.assertEqual(shardwell.plan(urls), want)
 
-    def test_what_is_wrong_is_passed_on(self):
-        self.assertEqual(shardwell.plan([None, 7]), [None, 7])
-        for urls in (None, 7, {"datasets": []}):
-            with self.subTest(urls):
-                self.assertIs(shardwell.plan(urls), urls)
+    def test_invalid_arguments(self):
+        for urls in (None, 7, {"datasets": []}, [None], [{"no": "url"}]):
+            with self.subTest(urls), self.assertRaises(TypeError):
+                shardwell.plan(urls)
 
-    def test_however_many(self):
+    def test_long_input(self):
         self.assertEqual(len(shardwell.plan("/nowhere/{00000..231349}.tar")), 231350)
         self.assertEqual(shardwell.plan(str(i) for i in range(3)), ["0", "1", "2"])
 
@@ -65,7 +65,7 @@ class WithoutAMount(unittest.TestCase):
 
 
 class Ahead(unittest.TestCase):
-    def test_passes_everything_on(self):
+    def test_yields_all_shards(self):
         shards = [{"url": "/nowhere/%d.tar" % i} for i in range(1000)]
         self.assertEqual(list(shardwell.ahead(iter(shards))), shards)
 
@@ -74,11 +74,12 @@ class Ahead(unittest.TestCase):
         self.assertEqual([s["url"] for s in got], [str(i) for i in range(600)])
 
 
-class HandsOver(unittest.TestCase):
-    """What reaches the mount, with a directory that takes itself for one."""
+class Submit(unittest.TestCase):
+    """Check the ioctls sent to a fake mount."""
 
     def setUp(self):
         self.dir = tempfile.mkdtemp()
+        self.addCleanup(shutil.rmtree, self.dir)
         os.makedirs(os.path.join(self.dir, "sub"))
         self.calls = []
 
@@ -101,7 +102,7 @@ class HandsOver(unittest.TestCase):
     def text(self, i=0):
         return self.calls[i][2].rstrip(b"\0").decode()
 
-    def test_paths_of_all_kinds(self):
+    def test_path_forms(self):
         shardwell.plan(
             [self.dir + "/a.tar", "file:" + self.dir + "/sub/b.tar", "file://" + self.dir + "/c.tar", "/elsewhere/d.tar",
              {"url": self.dir + "/e.tar"}], rank=3)
@@ -110,7 +111,7 @@ class HandsOver(unittest.TestCase):
         self.assertEqual((where, request, len(arg)), (self.dir, 0x60005350, 8192))
         self.assertEqual(self.text(), "new 3\na.tar\nsub/b.tar\nc.tar\ne.tar\n")
 
-    def test_long_plans_go_in_parts(self):
+    def test_long_plan_is_split(self):
         names = [self.dir + "/train-%06d.tar" % i for i in range(2000)]
         shardwell.plan(names)
         got = []
@@ -121,24 +122,24 @@ class HandsOver(unittest.TestCase):
             got += lines
         self.assertEqual(got, [os.path.basename(n) for n in names])
 
-    def test_names_that_cannot_be(self):
+    def test_skips_unencodable_names(self):
         shardwell.plan([self.dir + "/a\nb", self.dir + "/" + "x" * 9000, self.dir + "/c"], rank="r\n\x1b")
         self.assertEqual(self.text(), "new r\nc\n")
 
-    def test_what_is_no_path_is_left_out(self):
-        shardwell.plan([None, self.dir + "/a", self.dir + "/x\0/b", self.dir + "/\ud800", {"no": "url"}, self.dir + "/c"], rank="")
+    def test_skips_invalid_paths(self):
+        shardwell.plan([self.dir + "/a", self.dir + "/x\0/b", self.dir + "/\ud800", self.dir + "/c"], rank="")
         self.assertEqual(self.text(), "new \na\nc\n")
 
-    def test_of_many_the_first_are_handed_over(self):
+    def test_truncates_plan(self):
         with mock.patch.object(shardwell, "_MAX_NAMES", 5):
             self.assertEqual(len(shardwell.plan(self.dir + "/{1..9}", rank="")), 9)
         self.assertEqual(self.text(), "new \n1\n2\n3\n4\n5\n")
 
-    def test_a_mount_that_refuses(self):
+    def test_ignores_ioctl_error(self):
         with mock.patch("fcntl.ioctl", side_effect=OSError(95, "not supported")):
             self.assertEqual(shardwell.plan([self.dir + "/a"]), [self.dir + "/a"])
 
-    def test_what_follows_is_known_before_the_last_is_read(self):
+    def test_sliding_window(self):
         names = ["s-%04d" % i for i in range(600)]
         for at, shard in enumerate(shardwell.ahead(self.dir + "/" + n for n in names)):
             self.assertEqual(shard, self.dir + "/" + names[at])
@@ -146,7 +147,7 @@ class HandsOver(unittest.TestCase):
             self.assertLessEqual(set(names[at + 1 : at + 101]), set(given))
         self.assertEqual(len(self.calls), 4)  # 256 at first, then 128, 128 and 88
 
-    def test_workers_have_plans_of_their_own(self):
+    def test_worker_label(self):
         fake = types.SimpleNamespace(get_worker_info=lambda: types.SimpleNamespace(id=2))
         with mock.patch.dict(sys.modules, {"torch.utils.data": fake}), mock.patch.dict(os.environ, {"RANK": "5"}):
             shardwell.plan([self.dir + "/a"])

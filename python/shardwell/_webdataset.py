@@ -1,0 +1,115 @@
+"""WebDataset integration. Importing this module requires torch and webdataset."""
+
+import functools
+import itertools
+import random
+
+import torch
+import webdataset as wds
+
+from . import _ahead, _label, ahead
+
+
+def prefetch(dataset, shuffle):
+    """Implement shardwell.prefetch."""
+    if not isinstance(dataset, wds.DataPipeline) or isinstance(dataset, wds.WebLoader):
+        raise TypeError(f"shardwell.prefetch needs a wds.WebDataset or wds.DataPipeline, not {type(dataset).__name__}")
+    stages = dataset.pipeline
+    if any(s is ahead or isinstance(s, _Shards) for s in stages):
+        raise ValueError("the dataset already uses shardwell.prefetch or shardwell.ahead")
+    opener = next((i for i, s in enumerate(stages) if _opens_shards(s)), 0)
+    if opener == 0:
+        raise ValueError("cannot find the stage that opens shards; put shardwell.ahead before it instead")
+    shards = _Shards(stages[0], stages[1:opener], shuffle)
+    result = dataset.compose()
+    result.pipeline = [shards, *stages[opener:]]
+    result.set_epoch = shards.set_epoch
+    return result
+
+
+def _function(stage):
+    """Return the function behind a curried stage such as wds.shuffle(100)."""
+    if isinstance(stage, functools.partial):
+        return stage.func
+    return stage.f if isinstance(stage, wds.filters.FilterFunction) else stage
+
+
+def _opens_shards(stage):
+    return isinstance(stage, (wds.cache.StreamingOpen, wds.cache.FileCache)) or _function(stage) in (
+        wds.tariterators.tarfile_samples,
+        wds.tariterators.url_opener,
+    )
+
+
+def _shuffles(stage):
+    return _function(stage) is wds.filters._shuffle or isinstance(stage, wds.detshuffle)
+
+
+def _unseeded(stage):
+    """Report whether stage may order shards differently in each process."""
+    if isinstance(stage, wds.SimpleShardList):
+        return isinstance(stage.seed, float)  # seed=True becomes the current time
+    return _function(stage) is wds.filters._shuffle and getattr(stage, "kw", {}).get("seed") is None
+
+
+class _Shards(torch.utils.data.IterableDataset):
+    """The part of a pipeline that yields one worker's shard names."""
+
+    def __init__(self, source, stages, shuffle):
+        self.source, self.shuffle = source, shuffle
+        self.resampled = isinstance(source, wds.ResampledShards)
+        self.stages = [wds.split_by_node if s is wds.single_node_only else s for s in stages]
+        self.parent_rank = (0, 1)
+        # Shared memory lets set_epoch reach persistent workers.
+        self.epoch = torch.zeros((), dtype=torch.int64).share_memory_()
+
+        if shuffle and not isinstance(source, wds.SimpleShardList):
+            raise ValueError(f"shuffle=True needs a fixed list of shards, not {type(source).__name__}")
+        if self.resampled:
+            return
+        for i, stage in enumerate(self.stages):
+            if _function(stage) in (wds.split_by_node, wds.split_by_worker) and any(map(_unseeded, [source, *stages[:i]])):
+                raise ValueError(
+                    "shards are shuffled without a seed before they are split, so some would be skipped and "
+                    "others repeated; remove that shuffle and pass shuffle=True to shardwell.prefetch"
+                )
+
+    def set_epoch(self, epoch):
+        """Select the shard order. Every rank must pass the same epoch."""
+        self.epoch.fill_(epoch)
+
+    def __getstate__(self):
+        # Spawned workers do not inherit the process group, so send them the rank.
+        return {**self.__dict__, "parent_rank": self._rank()}
+
+    def __setstate__(self, state):
+        self.__dict__.update(state)
+        self.epoch.share_memory_()
+
+    def _rank(self):
+        rank, ranks, _, _ = wds.utils.pytorch_worker_info()
+        if ranks == 1 and torch.utils.data.get_worker_info() is not None:
+            return self.parent_rank
+        return rank, ranks
+
+    def _check_split(self, ranks, workers):
+        splitters = {wds.split_by_node: ranks, wds.split_by_worker: workers}
+        custom = any(s not in list(splitters) and not _shuffles(s) for s in self.stages)
+        if custom or not isinstance(self.source, wds.SimpleShardList):
+            return  # the caller's own code may do the splitting
+        for splitter, readers in splitters.items():
+            if readers > 1 and self.stages.count(splitter) != 1:
+                raise ValueError(f"with {readers} readers, the pipeline needs exactly one wds.{splitter.__name__}")
+
+    def __iter__(self):
+        rank, ranks = self._rank()
+        self._check_split(ranks, wds.utils.pytorch_worker_info()[3])
+        invoke = wds.DataPipeline().invoke
+        shards = invoke(self.source)
+        if self.shuffle:
+            order = sorted(shards, key=lambda shard: shard["url"])
+            random.Random(int(self.epoch)).shuffle(order)
+            shards = iter(order)
+        for stage in self.stages:
+            shards = itertools.islice(shards, rank, None, ranks) if stage is wds.split_by_node else invoke(stage, shards)
+        return _ahead(shards, _label(rank if ranks > 1 else None))

@@ -1,0 +1,100 @@
+"""Check sample delivery with real DataLoader workers. Requires torch and webdataset."""
+
+import collections
+import os
+import pathlib
+import re
+import tarfile
+import tempfile
+import unittest
+from unittest import mock
+
+import webdataset as wds
+from torch.utils.data import DataLoader
+
+import shardwell
+
+
+def as_rank(rank, ranks):
+    return mock.patch.dict(os.environ, RANK=str(rank), WORLD_SIZE=str(ranks))
+
+
+def keys(samples):
+    return [sample["__key__"] for sample in samples]
+
+
+class WebDataset(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        tmp = tempfile.TemporaryDirectory()
+        cls.addClassCleanup(tmp.cleanup)
+        cls.dir, cls.keys = tmp.name, []
+        for shard in range(1024):
+            with tarfile.open(f"{cls.dir}/train-{shard:06}.tar", "w") as tar:
+                for sample in range(2):
+                    cls.keys.append(f"{shard}-{sample}")
+                    tar.addfile(tarfile.TarInfo(cls.keys[-1] + ".txt"))
+        cls.urls = cls.dir + "/train-{000000..000024}.tar"
+
+    def dataset(self, shardshuffle=False, **options):
+        return wds.WebDataset(self.urls, shardshuffle=shardshuffle, **options)
+
+    def pipeline(self, *stages, seed=None):
+        return wds.DataPipeline(wds.SimpleShardList(self.urls, seed), *stages, wds.tarfile_to_samples())
+
+    def test_readme_delivers_each_sample_once(self):
+        readme = (pathlib.Path(__file__).parent.parent / "README.md").read_text()
+        snippets = re.findall(r"```python\n(.*?)```", readme, re.S)
+        self.assertTrue(snippets)
+        for snippet in snippets:
+            with self.subTest(snippet):
+                seen = collections.defaultdict(list)
+                for rank in range(3):
+                    scope = {"train": lambda batch: seen[scope["epoch"]].extend(batch["__key__"])}
+                    with as_rank(rank, 3):
+                        exec(snippet.replace("/data/", self.dir + "/"), scope)
+                for epoch in range(2):
+                    self.assertCountEqual(seen[epoch], self.keys)
+
+    def test_set_epoch_reaches_persistent_workers(self):
+        seen = [[], []]
+        for rank, method in enumerate(["fork", "spawn"]):
+            dataset = shardwell.prefetch(self.dataset(), shuffle=True).decode()
+            loader = DataLoader(dataset, None, num_workers=1, persistent_workers=True, multiprocessing_context=method)
+            # Like a process group, this patch is not inherited by spawned workers.
+            with mock.patch.object(wds.utils, "pytorch_worker_info", return_value=(rank, 2, 0, 1)):
+                for epoch in range(2):
+                    dataset.set_epoch(epoch)
+                    seen[epoch] += keys(loader)
+        self.assertNotEqual(*seen)
+        for got in seen:
+            self.assertCountEqual(got, self.keys[:50])
+
+    def test_plan_matches_read_order(self):
+        for dataset in (self.dataset(10), self.dataset(resampled=True).with_epoch(20), self.pipeline(wds.split_by_node)):
+            with as_rank(1, 2), mock.patch.object(shardwell, "_submit") as submit:
+                read = [sample["__url__"] for sample in shardwell.prefetch(dataset)][::2]
+            planned, label = submit.call_args.args
+            self.assertTrue(read)
+            self.assertEqual(([shard["url"] for shard in planned[: len(read)]], label), (read, "1"))
+
+    def test_misuse(self):
+        for error, message, dataset in [
+            (TypeError, "not str", self.urls),
+            (TypeError, "not WebLoader", wds.WebLoader(self.dataset())),
+            (ValueError, "already", shardwell.prefetch(self.dataset())),
+            (ValueError, "opens shards", wds.DataPipeline(wds.SimpleShardList(self.urls))),
+            (ValueError, "without a seed", self.pipeline(wds.shuffle(9), wds.split_by_node, wds.split_by_worker)),
+            (ValueError, "without a seed", self.pipeline(wds.split_by_node, seed=True)),
+            (ValueError, "exactly one", self.pipeline(wds.split_by_worker)),
+            (ValueError, "exactly one", self.pipeline(wds.split_by_node, wds.split_by_node)),
+            (ValueError, "fixed list", self.dataset(resampled=True)),
+        ]:
+            with self.subTest(message), as_rank(0, 2), self.assertRaisesRegex(error, message):
+                next(iter(shardwell.prefetch(dataset, shuffle=True)))
+
+    def test_samples_are_not_shards(self):
+        with self.assertRaisesRegex(TypeError, "prefetch"):
+            next(iter(self.dataset().compose(shardwell.ahead)))
+        with self.assertRaisesRegex(TypeError, "prefetch"):
+            shardwell.plan(self.dataset())
