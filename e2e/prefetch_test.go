@@ -83,7 +83,7 @@ func TestPlansOfDataLoaderWorkers(t *testing.T) {
 	_, unique := photographs(t, c, "wds/", samples, shards)
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/wds")
 	c.Origin.Reset()
-	t.Setenv("PYTHONPATH", filepath.Join(c.Tools.Root, "python"))
+	t.Setenv("PYTHONPATH", filepath.Join(c.Tools.Root, "deploy", "python"))
 	t.Setenv("RANK", "1")
 	out, err := command(t, pythonWait, c.Tools.Python, filepath.Join(c.Tools.Scripts, "plan.py"), dir, fmt.Sprint(workers))
 	must(t, err)
@@ -116,7 +116,7 @@ func TestPlansOfDataLoaderWorkers(t *testing.T) {
 // TestPythonModule runs the Python package's tests, including every README snippet.
 func TestPythonModule(t *testing.T) {
 	c := start(t, cluster.Options{})
-	t.Chdir(filepath.Join(c.Tools.Root, "python"))
+	t.Chdir(filepath.Join(c.Tools.Root, "deploy", "python"))
 	_, err := command(t, pythonWait, c.Tools.Python, "-B", "-m", "unittest", "discover", "-s", "tests")
 	must(t, err)
 }
