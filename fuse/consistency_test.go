@@ -237,7 +237,7 @@ func TestImmutable(t *testing.T) {
 		t.Error(got)
 	}
 	before := o.requests()
-	m.dropEntries(t.Context(), "")
+	m.expireEntries(t.Context(), "")
 	for range 3 {
 		if got := content(t, m.path("d/f")); got != "one" {
 			t.Error(got)
@@ -288,14 +288,14 @@ func TestAgeOfAnswers(t *testing.T) {
 }
 
 func TestForget(t *testing.T) {
-	for _, way := range []string{"epoch", "entries"} {
+	for _, way := range []string{"expire", "invalidate"} {
 		t.Run(way, func(t *testing.T) {
 			o := newOrigin()
 			o.put("d/f", []byte("one"))
 			o.put("d/gone", []byte("one"))
 			o.put("e/f", []byte("one"))
 			m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeImmutable })
-			m.epochs.Store(way == "epoch")
+			m.expireOnly.Store(way == "expire")
 			names(t, m.path("d"))
 			if _, err := os.Stat(m.path("d/new")); !os.IsNotExist(err) {
 				t.Fatal(err)

@@ -41,7 +41,9 @@ func (f *rawFS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *
 		return s.fail(err, "look up", s.dirName(d)+name)
 	}
 	if a.absent {
-		if a.holds <= 0 || !s.epochs.Load() { // which alone make the kernel forget that there is none
+		// The kernel caches only names that can never exist. Forget could not
+		// find other negative entries, in particular those of a predecessor.
+		if a.holds != forever {
 			return gofuse.ENOENT
 		}
 		out.SetEntryTimeout(kernelTime(a.holds)) // node id 0: the kernel remembers
@@ -59,11 +61,7 @@ func (s *Session) lookupOnce(ctx context.Context, d *snapshot.Dir, name string, 
 		return found{}, fmt.Errorf("look up %q again: %w", name, objstore.ErrUnavailable)
 	}
 	began := time.Now()
-	find := s.lookup
-	if s.cfg.Tars != nil || d.Aside {
-		find = s.lookupView
-	}
-	a, err := find(ctx, d, name)
+	a, err := s.lookupStable(ctx, d, name)
 	if isSilence(err) && time.Since(began) >= sameCall {
 		s.failed.add(this)
 	}
@@ -98,9 +96,13 @@ func kernelTime(d time.Duration) time.Duration { return min(max(d, 0), forever) 
 // version is a new node; the name's meaning holds for a time.
 func (s *Session) entryOut(d *snapshot.Dir, index uint32, holds time.Duration, out *gofuse.EntryOut) {
 	out.NodeId = d.NodeID(index)
+	v := d.View(index, false)
+	if v.Kind == tree.Dir && !s.expireOnly.Load() {
+		holds = min(holds, oldKernelDirTimeout)
+	}
 	out.SetEntryTimeout(kernelTime(holds))
 	out.SetAttrTimeout(forever)
-	s.attr(node{id: out.NodeId, owner: d, index: index, view: d.View(index, false)}, &out.Attr)
+	s.attr(node{id: out.NodeId, owner: d, index: index, view: v}, &out.Attr)
 }
 
 func (s *Session) attr(n node, out *gofuse.Attr) {

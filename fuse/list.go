@@ -63,6 +63,11 @@ type listing struct {
 	turned chan struct{}
 	want   chan struct{} // wanted or asleep has grown
 	err    error
+
+	// overDirs holds files that have the name of a known directory, by the
+	// directory's index. An unsorted origin may still list the directory, so
+	// they are recorded only after the last page.
+	overDirs map[uint32]tree.Entry
 }
 
 // errParked ends a listing that nobody reads on.
@@ -115,6 +120,8 @@ func (dir *directory) judge(index uint32) (uint32, verdict) {
 		return current, show
 	case l.seen.has(current):
 		return current, show
+	case l.overDirs[current].Kind == tree.File:
+		return current, unsure
 	case v.Gone || v.Kind == tree.File:
 		if l.pages.Passed(string(v.Name), tree.File) && l.pages.Passed(string(v.Name), tree.Dir) {
 			return current, hide
@@ -258,10 +265,11 @@ func (l *listing) reach(index uint32) {
 // startListing begins a listing that outlives the caller; dir.mu is held.
 func (s *Session) startListing(dir *directory) {
 	l := &listing{
-		pages:  tree.NewLister(dir.snap.Prefix, s.cfg.rules()),
-		oldest: time.Now(),
-		turned: make(chan struct{}),
-		want:   make(chan struct{}, 1),
+		pages:    tree.NewLister(dir.snap.Prefix, s.cfg.rules()),
+		oldest:   time.Now(),
+		turned:   make(chan struct{}),
+		want:     make(chan struct{}, 1),
+		overDirs: make(map[uint32]tree.Entry),
 	}
 	dir.listing = l
 	s.serving.Add(1)
@@ -325,6 +333,10 @@ func (s *Session) take(dir *directory, l *listing, page objstore.Page, at time.T
 		if s.shadowed(dir, l, e) || e.Kind == tree.File && e.ETag == "" && s.unversioned(dir, l, e) {
 			continue
 		}
+		if i, ok := findDir(dir.snap, e.Name); ok && e.Kind == tree.File {
+			l.overDirs[i] = e
+			continue
+		}
 		index, _, err := dir.snap.Put(e, at, asked)
 		if err != nil {
 			return err
@@ -355,6 +367,16 @@ func (s *Session) shadowed(dir *directory, l *listing, e tree.Entry) bool {
 func (s *Session) complete(dir *directory, l *listing, before uint32, began snapshot.Question) error {
 	dir.mu.Lock()
 	defer dir.mu.Unlock()
+	for i, e := range l.overDirs {
+		if l.seen.has(i) {
+			continue
+		}
+		index, _, err := dir.snap.Put(e, l.oldest, began)
+		if err != nil {
+			return err
+		}
+		l.seen.set(index)
+	}
 	for i := uint32(0); i < before; i++ {
 		current := dir.snap.Current(i)
 		if current != i || l.seen.has(i) || !dir.snap.Verified(i).Before(l.oldest) {

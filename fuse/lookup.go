@@ -42,6 +42,9 @@ func (s *Session) known(d *snapshot.Dir, name string, now time.Time) (found, boo
 	}
 	index, complete, ok := s.find(d, name)
 	if !ok {
+		if at := s.absent.verified(d.Serial, name); at.After(complete) {
+			complete = at
+		}
 		if rest := left(complete, s.maxAbsentAge(), now); rest >= 0 {
 			return found{absent: true, holds: rest}, true
 		}
@@ -82,7 +85,7 @@ func (s *Session) lastKnown(d *snapshot.Dir, name string) (found, bool) {
 	}
 	index, complete, ok := s.find(d, name)
 	if !ok {
-		told := !complete.IsZero() || s.absent.has(d.Serial, name)
+		told := !complete.IsZero() || !s.absent.verified(d.Serial, name).IsZero()
 		return found{absent: true, holds: staleHolds}, told
 	}
 	v := d.View(index, false)
@@ -158,7 +161,7 @@ func (s *Session) ask(ctx context.Context, d *snapshot.Dir, name string, maxAge 
 		if err := d.Remove(name, at, asked); err != nil {
 			return found{}, err
 		}
-		s.absent.add(absent, d.Serial, name)
+		s.absent.add(absent, d.Serial, name, at)
 		if asked != d.Ask() {
 			at = time.Time{} // forgotten meanwhile
 		}

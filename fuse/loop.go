@@ -400,8 +400,12 @@ func (s *Session) initReply(req []byte) ([]byte, error) {
 
 // agreed takes note of what the kernel offered and accepted.
 func (s *Session) agreed(req, reply []byte) {
-	s.resends.Store(len(req) >= initInFlags2+4 && binary.NativeEndian.Uint32(req[initInFlags2:])&(gofuse.CAP_HAS_RESEND>>32) != 0)
-	s.epochs.Store(len(req) >= initInMinor+4 && binary.NativeEndian.Uint32(req[initInMinor:]) >= epochMinor)
+	var offered uint64
+	if len(req) >= initInFlags2+4 {
+		offered = uint64(binary.NativeEndian.Uint32(req[initInFlags2:])) << 32
+	}
+	s.resends.Store(offered&gofuse.CAP_HAS_RESEND != 0)
+	s.expireOnly.Store(offered&gofuse.CAP_HAS_EXPIRE_ONLY != 0)
 	flags := uint64(binary.NativeEndian.Uint32(reply[initOutFlags:])) | uint64(binary.NativeEndian.Uint32(reply[initOutFlags2:]))<<32
 	s.passthrough.Store(flags&gofuse.CAP_PASSTHROUGH != 0 && !s.cfg.NoPassthrough)
 }

@@ -9,6 +9,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/tree"
 )
 
 // maxNotices is how many calls of Forget may wait for the kernel to be told.
@@ -29,8 +30,10 @@ func (s *Session) Forget(ctx context.Context, prefix string) error {
 		if strings.HasPrefix(d.Prefix, prefix) {
 			errs = append(errs, s.dirs.of(d).forget(""))
 		} else if rest, ok := strings.CutPrefix(prefix, d.Prefix); ok {
-			name, _, _ := strings.Cut(rest, "/") // the one on the way down, or the beginning of some
-			errs = append(errs, s.dirs.of(d).forget(name))
+			if i := strings.IndexByte(rest, '/'); i >= 0 {
+				rest = rest[:i+1] // only the directory that leads to prefix
+			}
+			errs = append(errs, s.dirs.of(d).forget(rest))
 		}
 		return true
 	})
@@ -68,9 +71,7 @@ func (s *Session) sendNotices(ctx context.Context) {
 	for {
 		select {
 		case n := <-s.notices:
-			if !s.epochs.Load() || s.notify(gofuse.NOTIFY_INC_EPOCH, nil) != 0 {
-				s.dropEntries(ctx, n.prefix)
-			}
+			s.expireEntries(ctx, n.prefix)
 			close(n.done)
 		case <-ctx.Done():
 			return
@@ -78,32 +79,40 @@ func (s *Session) sendNotices(ctx context.Context) {
 	}
 }
 
-// dropEntries has each entry under a prefix dropped that the kernel may know.
-func (s *Session) dropEntries(ctx context.Context, prefix string) {
+// expireEntries expires the kernel's entries under prefix and those leading to it.
+func (s *Session) expireEntries(ctx context.Context, prefix string) {
 	s.store.Dirs(func(d *snapshot.Dir) bool {
 		if !strings.HasPrefix(d.Prefix, prefix) && !strings.HasPrefix(prefix, d.Prefix) {
 			return true
 		}
 		for i := uint32(0); i < d.Len() && ctx.Err() == nil; i++ {
 			v := d.View(i, false)
-			if key := d.Prefix + string(v.Name); v.Replaces || !strings.HasPrefix(key, prefix) && !strings.HasPrefix(prefix, key) {
-				continue
+			key := d.Prefix + string(v.Name) + "/"
+			if d.Current(i) == i && (strings.HasPrefix(key, prefix) || strings.HasPrefix(prefix, key)) {
+				s.expireEntry(d.ID, v.Name, v.Kind)
 			}
-			s.notify(gofuse.NOTIFY_INVAL_ENTRY, inval(d.ID, v.Name))
 		}
-		s.dropTars(ctx, d)
+		s.expireTars(ctx, d)
 		return ctx.Err() == nil
 	})
 }
 
-// inval is the body of a notice about one entry: parent, length of the name, flags,
-// name, NUL.
-func inval(parent uint64, name []byte) []byte {
-	b := make([]byte, 16, 16+len(name)+1)
+// expireEntry makes the kernel look up a name again before its next use.
+// See identity.go for why directory entries are never invalidated outright.
+func (s *Session) expireEntry(parent uint64, name []byte, kind tree.Kind) {
+	const flagExpireOnly = 1 // FUSE_EXPIRE_ONLY
+	var flags uint32
+	if s.expireOnly.Load() {
+		flags = flagExpireOnly
+	} else if kind == tree.Dir {
+		return // expires after oldKernelDirTimeout
+	}
+	b := make([]byte, 16+len(name)+1) // struct fuse_notify_inval_entry_out, name, NUL
 	binary.NativeEndian.PutUint64(b[0:], parent)
 	binary.NativeEndian.PutUint32(b[8:], uint32(len(name)))
-	b = append(b, name...)
-	return append(b, 0)
+	binary.NativeEndian.PutUint32(b[12:], flags)
+	copy(b[16:], name)
+	s.notify(gofuse.NOTIFY_INVAL_ENTRY, b)
 }
 
 // notify sends the kernel what it did not ask for. ENOENT, from an entry that it

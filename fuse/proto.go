@@ -35,13 +35,8 @@ const uniqueResent = 1 << 63
 
 const inHeaderBytes = int(unsafe.Sizeof(gofuse.InHeader{}))
 
-// initInMinor is where the request INIT has the minor version of the protocol (struct
-// fuse_init_in), and epochMinor that of Linux 6.16, which can be told to forget all names.
-const (
-	initInMinor  = inHeaderBytes + 4
-	initInFlags2 = inHeaderBytes + 16
-	epochMinor   = 44
-)
+// initInFlags2 is the offset of flags2 in an INIT request (struct fuse_init_in).
+const initInFlags2 = inHeaderBytes + 16
 
 // Offsets in a reply to INIT, header included (struct fuse_init_out).
 const (

@@ -47,7 +47,7 @@ type Session struct {
 	began       chan struct{} // closed when Run has begun
 	ended       chan struct{} // closed when Run is about to return
 	passthrough atomic.Bool
-	epochs      atomic.Bool // the kernel knows NOTIFY_INC_EPOCH
+	expireOnly  atomic.Bool // the kernel knows FUSE_EXPIRE_ONLY
 	resends     atomic.Bool // the kernel knows NOTIFY_RESEND
 
 	inflight inflight

@@ -174,7 +174,7 @@ const maxAbsent = 16 << 10
 // may forget any of them.
 type absentNames struct {
 	mu       sync.Mutex
-	now, old map[absentName]struct{}
+	now, old map[absentName]time.Time
 	forgets  int // calls of forget
 }
 
@@ -191,25 +191,27 @@ func (a *absentNames) begin() int {
 }
 
 // add remembers a name, unless names were forgotten since the question began.
-func (a *absentNames) add(begun int, serial uint32, name string) {
+func (a *absentNames) add(begun int, serial uint32, name string, at time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if begun != a.forgets {
 		return
 	}
 	if a.now == nil || len(a.now) >= maxAbsent {
-		a.now, a.old = make(map[absentName]struct{}), a.now
+		a.now, a.old = make(map[absentName]time.Time), a.now
 	}
-	a.now[absentName{serial, name}] = struct{}{}
+	a.now[absentName{serial, name}] = at
 }
 
-func (a *absentNames) has(serial uint32, name string) bool {
+// verified returns when a name was last found absent, or the zero time.
+func (a *absentNames) verified(serial uint32, name string) time.Time {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	n := absentName{serial, name}
-	_, now := a.now[n]
-	_, old := a.old[n]
-	return now || old
+	if at, ok := a.now[n]; ok {
+		return at
+	}
+	return a.old[n]
 }
 
 func (a *absentNames) forget() {

@@ -11,7 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"github.com/shardwell/shardwell/fuse/snapshot"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -357,8 +356,8 @@ func (s *Session) fillTars(d *snapshot.Dir, p tarPlace, index *uint32, added *in
 	return false, dir.listing == nil || dir.listing.passed, nil
 }
 
-// dropTars has the kernel drop what it knows of the tars of a directory.
-func (s *Session) dropTars(ctx context.Context, d *snapshot.Dir) {
+// expireTars expires the kernel's entries for the tar view of d.
+func (s *Session) expireTars(ctx context.Context, d *snapshot.Dir) {
 	if s.cfg.Tars == nil {
 		return
 	}
@@ -370,14 +369,14 @@ func (s *Session) dropTars(ctx context.Context, d *snapshot.Dir) {
 	if !ok {
 		return
 	}
-	s.notify(gofuse.NOTIFY_INVAL_ENTRY, inval(d.ID, []byte(tarViewName)))
+	s.expireEntry(d.ID, []byte(tarViewName), tree.Dir)
 	tars := s.store.Known(aside.NodeID(index))
 	if tars == nil {
 		return
 	}
 	for i := uint32(0); i < tars.Len() && ctx.Err() == nil; i++ {
 		if v := tars.View(i, false); !v.Replaces {
-			s.notify(gofuse.NOTIFY_INVAL_ENTRY, inval(tars.ID, v.Name))
+			s.expireEntry(tars.ID, v.Name, tree.Dir)
 		}
 	}
 }
@@ -393,4 +392,34 @@ func isTarError(err error) (syscall.Errno, bool) {
 		return syscall.EFBIG, true
 	}
 	return 0, false
+}
+
+// knownTarView returns the tar view of d if it has been looked up before and
+// no known key has taken its name.
+func (s *Session) knownTarView(d *snapshot.Dir) (found, bool) {
+	if i, ok := d.Find(tarViewName); ok && !d.View(i, false).Gone {
+		return found{}, false
+	}
+	aside, err := s.store.Aside()
+	if err != nil {
+		return found{}, false
+	}
+	index, ok := aside.Find(strconv.FormatUint(uint64(d.Serial), 10))
+	return found{dir: aside, index: index}, ok
+}
+
+// tarReplaced reports whether a directory in the tar view belongs to an archive
+// that is known to have been overwritten or deleted.
+func (s *Session) tarReplaced(d *snapshot.Dir, index uint32) bool {
+	p, err := s.tarPlace(d)
+	if err != nil {
+		return true
+	}
+	name, etag := path.Base(p.tar.Key), p.tar.ETag
+	if !p.inside() {
+		v := d.View(index, true)
+		name, etag = string(v.Name), v.ETag
+	}
+	i, ok := p.keys.Find(name)
+	return !ok || p.keys.View(i, true).ETag != etag
 }

@@ -164,7 +164,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Question) (index uint32, changed
 		index = d.table[slot] - 1
 		old := d.store.view(d.offsets[index], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
-		if t := d.ticks(at, q); t < d.verified[index] || !old.Gone && same {
+		if t := d.ticks(at, q); t < d.verified[index] || !old.Gone && same || d.keepsDir(old, q) {
 			d.verified[index] = max(d.verified[index], t)
 			return index, false, nil
 		}
@@ -184,12 +184,18 @@ func (d *Dir) Remove(name string, at time.Time, q Question) error {
 	}
 	index := d.table[slot] - 1
 	old := d.store.view(d.offsets[index], false)
-	if t := d.ticks(at, q); t < d.verified[index] || old.Gone {
+	if t := d.ticks(at, q); t < d.verified[index] || old.Gone || d.keepsDir(old, q) {
 		d.verified[index] = max(d.verified[index], t)
 		return nil
 	}
 	_, err := d.add(record{serial: d.Serial, kind: kindGone, flags: flagReplaces, name: name}, slot, true, d.ticks(at, q))
 	return err
+}
+
+// keepsDir reports whether old is a directory that the answer to q is too old
+// to replace. Replacing a directory discards its node ID for good. d.mu must be held.
+func (d *Dir) keepsDir(old View, q Question) bool {
+	return old.Kind == tree.Dir && q != d.distrust
 }
 
 // add appends a record that was verified at a tick and points its name to it; mu is held.

@@ -25,6 +25,7 @@ func (d *Dir) Verified(index uint32) time.Time {
 
 // Distrust makes the records of names that begin with prefix count as never verified,
 // and so what is asked now and not answered yet; nor is the directory known in full any more.
+// A prefix that ends in a slash matches exactly one name.
 // After an error a successor may trust them again.
 func (d *Dir) Distrust(prefix string) error {
 	d.mu.Lock()
@@ -45,7 +46,7 @@ func (d *Dir) distrustRecords(prefix string) {
 		return
 	}
 	for i, off := range d.offsets {
-		if strings.HasPrefix(string(d.store.view(off, false).Name), prefix) {
+		if strings.HasPrefix(string(d.store.view(off, false).Name)+"/", prefix) {
 			d.verified[i] = 0
 		}
 	}
