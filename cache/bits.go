@@ -3,7 +3,7 @@ package cache
 import (
 	"math/bits"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // blockSet is a set of blocks of one chunk, numbered from the chunk's first.

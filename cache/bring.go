@@ -3,7 +3,7 @@ package cache
 import (
 	"context"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Bring waits until all blocks of a chunk have come to this node, fetched in the background if

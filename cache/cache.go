@@ -42,7 +42,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Defaults of a [Config].

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // fill brings a whole object to this node: a window of chunks at a time, in the

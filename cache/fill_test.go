@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // watched counts the fetches of an upstream that are under way, and notes the chunks in their order.

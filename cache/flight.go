@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // flight is one chunk while blocks of it are on their way or waited for. There is

@@ -1,6 +1,6 @@
 package cache
 
-import "github.com/shardwell/shardwell/internal/chunk"
+import "github.com/shardwell/shardwell/objstore/chunk"
 
 // ReadHeld fills p from off with bytes that this node holds, and reports whether it could: it
 // fetches nothing, and what it reads counts as read by nobody.

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // What is held is read without a fetch and without being counted; what is not is not.

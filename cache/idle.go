@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // ErrNoRoom says that what was brought is kept nowhere: the disk tier does not take it.

@@ -6,8 +6,8 @@ import (
 	"io"
 
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // OriginFetcher is the [chunk.Fetcher] that reads the origin: one ranged GET for

@@ -3,7 +3,7 @@ package cache
 import (
 	"os"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Tier keeps blocks of objects on this node; cache/disk is one. Errors of a tier

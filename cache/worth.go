@@ -3,7 +3,7 @@ package cache
 import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // MemoryPolicy says what blocks in the memory of a node without disks are worth; it is a part of what

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // memoryPolicy owns what is named "own…" in a directory of a class.

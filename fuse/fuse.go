@@ -25,8 +25,8 @@ import (
 
 	"os"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Data opens object versions. Open does not wait for the network.

@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/snapshot"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // The members of tars as files. The directory tarViewName of a directory D, which is looked up by

@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/tarindex"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"golang.org/x/sys/unix"
 )
 

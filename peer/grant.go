@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // grantTTL is how long a grant is good. A request is answered within a minute or so; the

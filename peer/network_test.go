@@ -5,7 +5,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // network is what the nodes of a test speak over: net.Pipe, with faults.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // racked puts the owner into one rack and all others into another, and returns who stands for that: first and second.

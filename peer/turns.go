@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // DefaultMaxStreams is how many fetches of a node's readers receive from peers at

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/budget"
 	"github.com/shardwell/shardwell/peer/peerpb"
 )

@@ -3,7 +3,7 @@ package disk
 import (
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // A file that somebody cut or grew while it was in use is not given to the kernel,

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 func benchDir(tb testing.TB, size int) (*File, content) {

@@ -3,7 +3,7 @@ package disk
 import (
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // What others keep in the directory counts in its budget.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const pageBytes = 4096

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // small is the smallest geometry, so that tests move few bytes.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // fillWith stores objects of four blocks, and returns how many are there whole.

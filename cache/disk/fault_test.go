@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // faultFS fails calls as fail says, which sees the number of the call, from 1.

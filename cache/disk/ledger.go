@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // prefixes is the number of folders below objects/, by the first byte of the id.

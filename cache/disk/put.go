@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Space that a block costs beside its data: its part of the sidecar, and what the

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // TestRandomAgainstModel runs random operations and compares with a map of what has to

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // comes notes that a block of a class wants room, which decides what may go for it.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // flipByte inverts one byte of a file, if it has it.

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Policy knows what this node owns and what that is worth. Methods are safe for

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // testPolicy owns what is named "own…" and, of objects named "mix…", every other chunk.

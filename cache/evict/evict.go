@@ -16,7 +16,7 @@ package evict
 import (
 	"slices"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Candidate is one object on a disk or in memory.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
-	"github.com/shardwell/shardwell/internal/chunk"
-	"github.com/shardwell/shardwell/internal/chunk/varint"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // question is what is asked about names.

@@ -19,7 +19,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // Defaults of `shardwell warm`.

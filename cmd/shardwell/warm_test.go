@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // forgetful is a cluster that loses a warm-up with the node that took it on, so many times.

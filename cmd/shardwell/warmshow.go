@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // warmLines is how often progress is a line, where there is no terminal.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/klauspost/compress/s2"
 
-	"github.com/shardwell/shardwell/internal/chunk"
-	"github.com/shardwell/shardwell/internal/chunk/varint"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // An index on disk and between nodes: magic, identity of the object, size of the tar, why there

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // truth is what archive/tar says of a tar, by the rules of this package for regular files.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // shelf keeps encoded indexes in a directory, one file each, named by the object. There is no

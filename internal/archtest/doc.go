@@ -1,7 +1,3 @@
-// Package archtest is the house rules as tests: which package may import which,
-// which may use which library, what opens a package, how large things get.
-//
-// It promises to read the source itself, in this process, so that an answer never
-// comes from the cache of an earlier run. It leaves behaviour to the tests of
-// the packages. It has no code but tests. It is a part.
+// Package archtest checks the structure of the repository: the direction of imports, and the link
+// between each documented guarantee and a test. It contains only tests.
 package archtest

@@ -1,7 +1,6 @@
 package archtest
 
 import (
-	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -15,15 +14,12 @@ import (
 
 const modulePath = "github.com/shardwell/shardwell"
 
-// sourceFile is a file of the product's module, as the tests of the house see it.
+// sourceFile is a file of the product's module.
 type sourceFile struct {
-	path      string // relative to the root
-	pkg       string // folder, relative to the root
-	test      bool
-	generated bool
-	lines     int
-	positions *token.FileSet
-	syntax    *ast.File
+	path   string // relative to the root
+	pkg    string // folder, relative to the root
+	test   bool
+	syntax *ast.File
 }
 
 // imports returns the paths that a file imports.
@@ -61,14 +57,14 @@ func module(t *testing.T) []sourceFile {
 		if err != nil {
 			return err
 		}
-		syntax, err := parser.ParseFile(positions, path, text, parser.ParseComments|parser.SkipObjectResolution)
+		syntax, err := parser.ParseFile(positions, path, text, parser.ImportsOnly)
 		if err != nil {
 			return err
 		}
 		rel, err := filepath.Rel(root, path)
 		out = append(out, sourceFile{
-			path: rel, pkg: filepath.ToSlash(filepath.Dir(rel)), test: strings.HasSuffix(rel, "_test.go"), generated: ast.IsGenerated(syntax),
-			lines: bytes.Count(text, []byte("\n")), positions: positions, syntax: syntax,
+			path: rel, pkg: filepath.ToSlash(filepath.Dir(rel)), test: strings.HasSuffix(rel, "_test.go"),
+			syntax: syntax,
 		})
 		return err
 	})

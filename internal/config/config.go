@@ -14,7 +14,7 @@ package config
 import (
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Config is everything that a user can set. The comment of a field is the manual of the

@@ -3,7 +3,7 @@ package control
 import (
 	"context"
 
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // Warmer is a [Node] that warms caches up. Methods are as those of Node.

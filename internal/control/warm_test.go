@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/warm"
 )
 
 // fakeWarmer is a node that warms up what it is told to.

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/internal/control/controlpb"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // How documents about warm-ups travel.

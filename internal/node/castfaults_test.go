@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // castSchedule is what happens during a broadcast, drawn from a seed: of seven nodes at least three are never killed.

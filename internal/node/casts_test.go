@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 func TestBroadcasts(t *testing.T) {

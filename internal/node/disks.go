@@ -17,8 +17,8 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // floorInodes are always left free on the file system of a cache directory.

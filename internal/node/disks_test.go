@@ -13,8 +13,8 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // failingDisk is an ext4 file system on a loop device, which gets EIO for what lies behind the end of its image.

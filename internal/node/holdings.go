@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Bounds of what a node holds though others own it.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // How jobs are kept.

@@ -13,9 +13,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/cache"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 )
 

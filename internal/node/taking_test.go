@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // TestTakingIsBounded has many hand on to one member at once: what it takes from all of them together keeps to the rate.

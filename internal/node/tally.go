@@ -1,8 +1,8 @@
 package node
 
 import (
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Bounds of what is told apart.

@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // warmUp runs a warm-up to its end.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/peer"
-	"github.com/shardwell/shardwell/warm"
 )
 
 // How a node looks for what it holds, and gives it up.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/peer"
-	"github.com/shardwell/shardwell/warm"
 )
 
 // look is what is found about a warm-up without one.

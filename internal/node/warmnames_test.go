@@ -12,7 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/warm"
+	"github.com/shardwell/shardwell/internal/warm"
 )
 
 // warmUpList warms up what a list names.

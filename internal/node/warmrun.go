@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/peer"
-	"github.com/shardwell/shardwell/warm"
 )
 
 const (

@@ -14,11 +14,11 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/ring"
-	"github.com/shardwell/shardwell/warm"
 )
 
 // How a node brings what it is asked to hold.

@@ -28,8 +28,8 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Store reads the files below one directory. It is safe for concurrent use.

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // granted is the bucket of a [Store] as somebody else may read it: it puts one question,

@@ -12,8 +12,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"container/list"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Ask decides where the asker gets its blocks from, and remembers that it does.

@@ -20,7 +20,7 @@ import (
 	"container/list"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Config bounds a [Plan]. Zero values mean the defaults.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // probes notes that a chunk is left to this node, and reports whether the asker is rather to fetch it.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk/varint"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // Absent members travel in the exchange of states between two members, since

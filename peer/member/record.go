@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // MaxRecordBytes is what memberlist lets a member tell of itself.

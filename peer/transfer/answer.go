@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // answer is one response on its way out.

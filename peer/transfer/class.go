@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Errors that say something about the peer rather than the object.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // evil starts a server that answers by f, and returns a rig whose client asks it.

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // lender lends the blocks of one object, as the tests want it.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/chunk"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Names of the headers, part of the protocol.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Gate decides who serves a request that this node could serve.

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/shardwell/shardwell/internal/chunk/varint"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 // Object names one version of one object of one origin. Two objects are the

@@ -6,7 +6,7 @@
 // tells whether all of them were there. Layouts, their versions and what values mean are left to
 // those who write them. The numbers are those of [encoding/binary]: protobuf's varints.
 //
-// It is a part: internal/chunk imports it, and so may all above.
+// It is a part: objstore/chunk imports it, and so may all above.
 package varint
 
 import "encoding/binary"

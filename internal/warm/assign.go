@@ -3,7 +3,7 @@ package warm
 import (
 	"cmp"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Whole stands for all chunks of an object.

@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/shardwell/shardwell/internal/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 func TestTemplates(t *testing.T) {

@@ -1,0 +1,79 @@
+package archtest
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// layers ranks the top-level folders. A package may import its own folder and folders of lower
+// rank. Folders of equal rank are independent and communicate through interfaces.
+var layers = map[string]int{
+	"objstore": 1,
+	"cache":    2,
+	"fuse":     2,
+	"peer":     2,
+	"internal": 3,
+	"deploy":   4,
+	"cmd":      5,
+}
+
+// confined lists, by import path prefix, the only trees whose non-test code may use a package.
+var confined = map[string][]string{
+	modulePath + "/internal/node":       {"cmd"},
+	"github.com/aws/":                   {"objstore/s3"},
+	"github.com/buraksezer/consistent":  {"peer/ring"},
+	"github.com/container-storage-":     {"deploy"},
+	"github.com/hanwen/go-fuse":         {"fuse"},
+	"github.com/hashicorp/memberlist":   {"peer/member"},
+	"github.com/johannesboyne/gofakes3": {"objstore/s3/s3server"},
+	"github.com/minio/minio-go":         {"objstore/s3", "objstore/objstoretest"},
+	"github.com/spf13/cobra":            {"cmd"},
+	"google.golang.org/grpc":            {"peer", "internal", "deploy"},
+}
+
+func topFolder(pkg string) string {
+	top, _, _ := strings.Cut(pkg, "/")
+	return top
+}
+
+func TestImportsRunOneWay(t *testing.T) {
+	for _, f := range module(t) {
+		from := topFolder(f.pkg)
+		if layers[from] == 0 {
+			t.Errorf("%s: %s is not a known top-level folder", f.path, from)
+			continue
+		}
+		for _, path := range f.imports() {
+			pkg, ours := strings.CutPrefix(path, modulePath+"/")
+			if !ours {
+				continue
+			}
+			if to := topFolder(pkg); to != from && layers[to] >= layers[from] {
+				t.Errorf("%s: %s may not import %s", f.path, from, pkg)
+			}
+			if strings.HasSuffix(pkg, "test") && !f.test && !strings.HasSuffix(f.pkg, "test") {
+				t.Errorf("%s: only tests may import %s", f.path, pkg)
+			}
+		}
+	}
+}
+
+func TestConfinedImports(t *testing.T) {
+	for _, f := range module(t) {
+		inTree := func(tree string) bool { return under(f.pkg, tree) }
+		for _, path := range f.imports() {
+			if path == "C" {
+				t.Errorf("%s: the product must not use cgo", f.path)
+			}
+			if f.test || strings.HasSuffix(f.pkg, "test") {
+				continue
+			}
+			for prefix, trees := range confined {
+				if strings.HasPrefix(path, prefix) && !slices.ContainsFunc(trees, inTree) {
+					t.Errorf("%s: only %s may import %s", f.path, strings.Join(trees, ", "), path)
+				}
+			}
+		}
+	}
+}
