@@ -45,7 +45,7 @@ func (c *call) askForNext(err error) bool {
 				w.err = err
 				w.wake()
 			}
-		case next == nil && !w.req.HeldOnly && !slices.ContainsFunc(c.refusals, func(r refusal) bool { return r.covers(w.req.Access) }):
+		case next == nil && !w.req.OnlyIfCached && !slices.ContainsFunc(c.refusals, func(r refusal) bool { return r.covers(w.req.Access) }):
 			next = w
 		}
 	}

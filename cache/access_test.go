@@ -114,8 +114,8 @@ func TestRefusalIsOfOneOnly(t *testing.T) {
 // A grant that is no good says nothing of the next grant of the same identity.
 func TestBadGrantIsOfOneOnly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		good := chunk.Access{Identity: "alice", Grant: chunk.NewGrant("good")}
-		bad := chunk.Access{Identity: "alice", Grant: chunk.NewGrant("expired")}
+		good := chunk.Access{Identity: "alice", Presigned: chunk.NewPresignedURL("good")}
+		bad := chunk.Access{Identity: "alice", Presigned: chunk.NewPresignedURL("expired")}
 		r, origin, obj := newRights(t, func(a chunk.Access) error {
 			if a != good {
 				return objstore.ErrCredentials
@@ -177,8 +177,8 @@ func TestDetachedWorkHasTheRightOfItsCause(t *testing.T) {
 		m.Prefetch(0, 512<<10)
 		synctest.Wait()
 		req := ask(obj, "p")
-		req.HeldOnly = true
-		if _, err := r.collect(t.Context(), req); !errors.Is(err, chunk.ErrNotHeld) {
+		req.OnlyIfCached = true
+		if _, err := r.collect(t.Context(), req); !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("a question for held blocks: %v", err)
 		}
 		time.Sleep(time.Minute)

@@ -274,7 +274,7 @@ func (fl *flight) startAhead(first, end uint32, req chunk.Request) bool {
 	if end == first {
 		c.slots.unreserve()
 	} else {
-		fl.start(first, ahead, end, req, time.Now().Add(c.cfg.ReadBudget), true)
+		fl.start(first, ahead, end, req, time.Now().Add(c.cfg.ProgressTimeout), true)
 	}
 	if cut {
 		c.stats.PrefetchDropped.Add(1)

@@ -47,13 +47,13 @@ import (
 
 // Defaults of a [Config].
 const (
-	DefaultReadBudget    = 60 * time.Second
-	DefaultPeerStall     = 30 * time.Second
-	DefaultOriginStall   = 30 * time.Second
-	DefaultLinger        = time.Second
-	DefaultMaxFetches    = 256 // calls to upstreams; each holds at most one buffer
-	DefaultMaxPrefetches = 128 // of these and of those queued, where that many fill a link
-	DefaultFillChunks    = 4
+	DefaultProgressTimeout = 60 * time.Second
+	DefaultPeerStall       = 30 * time.Second
+	DefaultOriginStall     = 30 * time.Second
+	DefaultLinger          = time.Second
+	DefaultMaxFetches      = 256 // calls to upstreams; each holds at most one buffer
+	DefaultMaxPrefetches   = 128 // of these and of those queued, where that many fill a link
+	DefaultFillChunks      = 4
 
 	// DefaultFastFillChunks hides the way down a chain of some fifty nodes, which takes as
 	// long as fifty blocks, where links are so fast that the share of one chunk is no matter.
@@ -102,8 +102,8 @@ type Config struct {
 
 	// ReadBudget is how long a reader waits without a block before he gets an error. It is
 	// one budget, whoever is asked how often: each is told what is left of it.
-	ReadBudget time.Duration
-	Linger     time.Duration // how long a fetch goes on after the last who wanted it was interrupted
+	ProgressTimeout time.Duration
+	Linger          time.Duration // how long a fetch goes on after the last who wanted it was interrupted
 
 	// How long an attempt may bring no block before it is cut and made anew. They
 	// are the last resort: peer/transfer tells a peer that is dead from one that waits
@@ -128,7 +128,7 @@ func (c *Config) setDefaults() {
 		field *time.Duration
 		value time.Duration
 	}{
-		{&c.ReadBudget, DefaultReadBudget}, {&c.PeerStall, DefaultPeerStall},
+		{&c.ProgressTimeout, DefaultProgressTimeout}, {&c.PeerStall, DefaultPeerStall},
 		{&c.OriginStall, DefaultOriginStall}, {&c.Linger, DefaultLinger},
 	} {
 		if *d.field <= 0 {
@@ -199,7 +199,7 @@ type Cache struct {
 	objects map[chunk.ObjectID]*object // those in use; refs > 0
 }
 
-var _ chunk.Lender = (*Cache)(nil)
+var _ chunk.BlockServer = (*Cache)(nil)
 
 // New returns a cache. Close it, or let [Cache.Run] do so.
 func New(cfg Config) (*Cache, error) {

@@ -60,7 +60,7 @@ func (fl *flight) start(first, ahead, end uint32, like chunk.Request, deadline t
 	c := &call{fl: fl, detached: detached, req: like, began: time.Now(), deadline: deadline}
 	c.req.Object, c.req.ID = fl.obj.Object, fl.obj.id
 	c.req.Span = chunk.Span{First: fl.span.First + first, Count: end - first}
-	c.req.HeldOnly, c.req.Settled = false, false
+	c.req.OnlyIfCached, c.req.Settled = false, false
 	c.req.Source = &chunk.Source{Shared: &fl.obj.shared}
 	c.owned = cache.cfg.Owned(c.req)
 	for i := first; i < end; i++ {
@@ -131,7 +131,7 @@ func (c *call) serves(req chunk.Request) bool {
 		return true
 	case req.From != "" && source == req.From:
 		return false
-	case req.HeldOnly:
+	case req.OnlyIfCached:
 		return (source != "" || c.pulled) && !req.Settled
 	default:
 		return c.req.Hops >= req.Hops || c.owned && c.fl.obj.c.cfg.Owned(c.req)
@@ -240,7 +240,7 @@ func (fl *flight) fail(c *call, err error) {
 		if !w.missing.meets(&c.left) {
 			continue
 		}
-		if err != nil && w.err == nil && (w.peer || !errors.Is(err, chunk.ErrNoRoute)) {
+		if err != nil && w.err == nil && (w.peer || !errors.Is(err, chunk.ErrOriginUnreachable)) {
 			var lost blockSet
 			for i := range lost {
 				lost[i] = w.missing[i] & c.left[i]
@@ -280,10 +280,10 @@ func (c *call) fetch() error {
 			continue
 		case refuses(err) && c.askForNext(err):
 			continue
-		case objstore.Final(err):
+		case objstore.IsPermanent(err):
 			return c.failed(err, attempts)
 		case c.fl.obj.c.leaves(c.req):
-			return c.failed(fmt.Errorf("%w: %w", chunk.ErrNoRoute, err), attempts)
+			return c.failed(fmt.Errorf("%w: %w", chunk.ErrOriginUnreachable, err), attempts)
 		}
 		if progress {
 			pause = firstPause
@@ -329,7 +329,7 @@ func (c *call) try(span chunk.Span) (progress bool, err error) {
 	if cfg.Peers != nil {
 		progress, err = c.attempt(cfg.Peers, span, FromPeer, cfg.PeerStall, peersGrace)
 		c.req.Source.Set("")
-		if !errors.Is(err, chunk.ErrNotHeld) {
+		if !errors.Is(err, chunk.ErrNotCached) {
 			return progress, err
 		}
 	}
@@ -377,7 +377,7 @@ func (c *call) attempt(up chunk.Fetcher, span chunk.Span, from Source, stall, gr
 	defer leash.loosen()
 	req := c.req
 	req.Span = span
-	req.Patience = max(c.timeLeft(), minAttempt)
+	req.ProgressTimeout = max(c.timeLeft(), minAttempt)
 	got := uint32(0)
 	err = up.Fetch(ctx, req, func(b chunk.Block) error {
 		leash.loosen() // time that readers take is not the upstream's

@@ -24,14 +24,14 @@ func (cl *cluster) fetcher(self int) chunk.Fetcher {
 	return fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 		to := cl.owner[self]
 		if to == self || req.Hops >= chunk.MaxHops {
-			return chunk.ErrNotHeld
+			return chunk.ErrNotCached
 		}
 		req.Source.Set(fmt.Sprint(to))
 		req.Hops++
 		req.From = fmt.Sprint(self)
 		req.Source = nil
 		cl.asked.Add(1)
-		return cl.nodes[to].Lend(ctx, req, func(p chunk.Piece) error {
+		return cl.nodes[to].ServeBlocks(ctx, req, func(p chunk.BlockRef) error {
 			return d(chunk.Block{Index: p.Index, CRC: p.CRC, Data: p.Data})
 		})
 	})
@@ -120,7 +120,7 @@ type behindTheAsker struct{}
 
 func (behindTheAsker) Fetch(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
 	if req.Hops > 0 {
-		return chunk.ErrNotHeld
+		return chunk.ErrNotCached
 	}
 	req.Source.Set("second")
 	<-ctx.Done()
@@ -144,7 +144,7 @@ func TestNewOwnerLetsNobodyWaitForItsOldSource(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		req := chunk.Request{Object: obj, ID: obj.ID(), Span: small.ChunkSpan(obj.Size, 0), From: "first", Hops: 1}
-		if err := f.c.Lend(ctx, req, func(chunk.Piece) error { return nil }); err != nil {
+		if err := f.c.ServeBlocks(ctx, req, func(chunk.BlockRef) error { return nil }); err != nil {
 			t.Error(err)
 		}
 	})

@@ -145,7 +145,7 @@ func TestOverARealDisk(t *testing.T) {
 // checkLent borrows a span like a peer that asks what is held.
 func checkLent(t *testing.T, c *cache.Cache, obj chunk.Object, data []byte, span chunk.Span) {
 	n := 0
-	err := c.Lend(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, HeldOnly: true, From: "p"}, func(p chunk.Piece) error {
+	err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, OnlyIfCached: true, From: "p"}, func(p chunk.BlockRef) error {
 		n++
 		got := make([]byte, p.Len)
 		if _, err := p.File.ReadAt(got, p.Offset); err != nil {

@@ -131,11 +131,11 @@ func (f *fakeFile) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-func (f *fakeFile) Lend(i uint32) (chunk.Piece, bool) {
+func (f *fakeFile) Lend(i uint32) (chunk.BlockRef, bool) {
 	f.t.mu.Lock()
 	defer f.t.mu.Unlock()
 	b, ok := f.blocks[i]
-	return chunk.Piece{Index: i, CRC: b.CRC, Len: len(b.Data), Data: b.Data}, ok
+	return chunk.BlockRef{Index: i, CRC: b.CRC, Len: len(b.Data), Data: b.Data}, ok
 }
 
 func (f *fakeFile) Return(uint32) {}
@@ -297,7 +297,7 @@ func wantRead(t *testing.T, f *File, data []byte, off, n int) {
 
 // collect lends a span and returns what came, in order, copied.
 func (r *rig) collect(ctx context.Context, req chunk.Request) (got []chunk.Block, err error) {
-	err = r.Lend(ctx, req, func(p chunk.Piece) error {
+	err = r.ServeBlocks(ctx, req, func(p chunk.BlockRef) error {
 		got = append(got, chunk.Block{Index: p.Index, CRC: p.CRC, Data: bytes.Clone(p.Data)})
 		return nil
 	})

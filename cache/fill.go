@@ -180,7 +180,7 @@ func (f *fill) work() {
 				took = fastChunk // at least: a part had come already, for others
 			}
 			f.came(took)
-		case objstore.Final(err) || o.c.ctx.Err() != nil:
+		case objstore.IsPermanent(err) || o.c.ctx.Err() != nil:
 			f.stop()
 		default:
 			f.putBack(index)

@@ -214,8 +214,8 @@ func TestFillIsPulled(t *testing.T) {
 		r := newRig(t, 16, func(c *Config) { c.Origin, c.FillChunks, c.FastFillChunks = w, 1, 1 })
 		obj, _ := r.put("k", len(data))
 		defer r.shut(t)
-		ask := chunk.Request{Object: obj, ID: obj.ID(), Span: small.ChunkSpan(obj.Size, 6), From: "p", Hops: 1, HeldOnly: true, Background: true, Fill: true}
-		if got, err := r.collect(t.Context(), ask); err != chunk.ErrNotHeld || len(got) > 0 {
+		ask := chunk.Request{Object: obj, ID: obj.ID(), Span: small.ChunkSpan(obj.Size, 6), From: "p", Hops: 1, OnlyIfCached: true, Background: true, Fill: true}
+		if got, err := r.collect(t.Context(), ask); err != chunk.ErrNotCached || len(got) > 0 {
 			t.Errorf("a node that does not fill gave %d blocks, %v", len(got), err)
 		}
 		f := r.open(t, obj)

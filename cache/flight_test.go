@@ -38,7 +38,7 @@ func TestBlocksGoOnAsTheyArrive(t *testing.T) {
 				up = slowly(data, time.Second)
 				began := time.Now()
 				n := 0
-				err := r.Lend(t.Context(), ask(obj, "p"), func(p chunk.Piece) error {
+				err := r.ServeBlocks(t.Context(), ask(obj, "p"), func(p chunk.BlockRef) error {
 					if want := time.Duration(n+1) * time.Second; time.Since(began) != want {
 						t.Errorf("block %d went on after %v, want %v", p.Index, time.Since(began), want)
 					}
@@ -67,7 +67,7 @@ func TestFetchResumesAtTheMissingBlock(t *testing.T) {
 			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				asked = append(asked, req.Span.String())
 				if len(asked) > 3 {
-					return chunk.ErrNotHeld
+					return chunk.ErrNotCached
 				}
 				for b := req.Span.First; b < req.Span.First+2; b++ {
 					if err := d(blockOf(data, b)); err != nil {
@@ -100,7 +100,7 @@ func TestFinalErrorsPassAtOnceAndTransientOnesAfterTheBudget(t *testing.T) {
 		t.Run(class.Error(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRig(t, 8, func(c *Config) {
-					c.Peers = fetcherFunc(func(context.Context, chunk.Request, chunk.Deliver) error { return chunk.ErrNotHeld })
+					c.Peers = fetcherFunc(func(context.Context, chunk.Request, chunk.Deliver) error { return chunk.ErrNotCached })
 					c.Origin = fetcherFunc(func(context.Context, chunk.Request, chunk.Deliver) error { return fmt.Errorf("get: %w", class) })
 				})
 				defer r.shut(t)
@@ -113,11 +113,11 @@ func TestFinalErrorsPassAtOnceAndTransientOnesAfterTheBudget(t *testing.T) {
 					t.Errorf("got %v, want class %q and the object's name", err, class)
 				}
 				took := time.Since(began)
-				if objstore.Final(class) && took != 0 {
+				if objstore.IsPermanent(class) && took != 0 {
 					t.Errorf("a final error took %v", took)
 				}
-				if !objstore.Final(class) && (took < DefaultReadBudget-maxPause || took > DefaultReadBudget) {
-					t.Errorf("gave up after %v, want about %v", took, DefaultReadBudget)
+				if !objstore.IsPermanent(class) && (took < DefaultProgressTimeout-maxPause || took > DefaultProgressTimeout) {
+					t.Errorf("gave up after %v, want about %v", took, DefaultProgressTimeout)
 				}
 				req := ask(obj, "p")
 				req.Span.Count = 1
@@ -136,7 +136,7 @@ func TestStalledPeerIsCutAndAskedElsewhere(t *testing.T) {
 		r := newRig(t, 8, func(c *Config) {
 			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				if calls++; calls > 1 {
-					return chunk.ErrNotHeld
+					return chunk.ErrNotCached
 				}
 				for b := range uint32(3) {
 					if err := d(blockOf(data, b)); err != nil {
@@ -350,10 +350,10 @@ func TestHeldOnly(t *testing.T) {
 		obj, data = r.put("k", 512<<10)
 		held := func(from string, span chunk.Span) ([]chunk.Block, error) {
 			req := ask(obj, from)
-			req.HeldOnly, req.Span = true, span
+			req.OnlyIfCached, req.Span = true, span
 			return r.collect(t.Context(), req)
 		}
-		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 0 || !errors.Is(err, chunk.ErrNotHeld) {
+		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 0 || !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("of what nobody has: %d blocks, %v", len(got), err)
 		}
 		if r.Stats().Fetches.Load() != 0 {
@@ -365,13 +365,13 @@ func TestHeldOnly(t *testing.T) {
 		wg.Go(func() { wantRead(t, f, data, 0, 4*block) })
 		time.Sleep(1500 * time.Millisecond) // block 0 is here, 1 to 3 on their way
 		began := time.Now()
-		if got, err := held("owner", chunk.Span{Count: 4}); len(got) != 1 || !errors.Is(err, chunk.ErrNotHeld) || time.Since(began) != 0 {
+		if got, err := held("owner", chunk.Span{Count: 4}); len(got) != 1 || !errors.Is(err, chunk.ErrNotCached) || time.Since(began) != 0 {
 			t.Errorf("to the one from whom they come: %d blocks, %v after %v", len(got), err, time.Since(began))
 		}
 		if got, err := held("p", chunk.Span{Count: 4}); len(got) != 4 || err != nil {
 			t.Errorf("of what is on its way: %d blocks, %v", len(got), err)
 		}
-		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 4 || !errors.Is(err, chunk.ErrNotHeld) {
+		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 4 || !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("of more than is held: %d blocks, %v", len(got), err)
 		}
 		wg.Wait()

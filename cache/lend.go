@@ -12,7 +12,7 @@ import (
 // Lend implements [chunk.Lender]. What is here goes out first, in order; the
 // rest as it arrives. To a question for held blocks it gives those that it holds or is
 // receiving, and returns [chunk.ErrNotHeld] at the end if that was not all.
-func (c *Cache) Lend(ctx context.Context, req chunk.Request, send func(chunk.Piece) error) error {
+func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
 	g := c.cfg.Geometry
 	index := g.ChunkOf(req.Span.First)
 	if whole := g.ChunkSpan(req.Object.Size, index); req.Span.Count == 0 || req.Span.First < whole.First || req.Span.End() > whole.End() {
@@ -31,13 +31,13 @@ func (c *Cache) Lend(ctx context.Context, req chunk.Request, send func(chunk.Pie
 	if err != nil || missing.empty() {
 		return err
 	}
-	leave := !req.HeldOnly && c.leaves(req)
+	leave := !req.OnlyIfCached && c.leaves(req)
 	if leave { // what is on its way from others may be what the asker is to fetch
-		l.req.HeldOnly, l.req.Settled = true, true
+		l.req.OnlyIfCached, l.req.Settled = true, true
 	}
 	err = l.fly(ctx, index, missing)
-	if leave && errors.Is(err, chunk.ErrNotHeld) {
-		return fmt.Errorf("lend %s: %w", req.Object.URI(), chunk.ErrNoRoute)
+	if leave && errors.Is(err, chunk.ErrNotCached) {
+		return fmt.Errorf("lend %s: %w", req.Object.URI(), chunk.ErrOriginUnreachable)
 	}
 	return err
 }
@@ -52,7 +52,7 @@ type lending struct {
 	c    *Cache
 	o    *object
 	req  chunk.Request
-	send func(chunk.Piece) error
+	send func(chunk.BlockRef) error
 
 	pulled bool // a fetch was started for blocks that this node is about to want
 }
@@ -98,10 +98,10 @@ func (l *lending) one(block uint32, from *Source) (ok bool, err error) {
 }
 
 func (l *lending) page(pg *page, block uint32, from Source) error {
-	return l.give(chunk.Piece{Index: block, CRC: pg.crc, Len: len(pg.data), Data: pg.data}, from)
+	return l.give(chunk.BlockRef{Index: block, CRC: pg.crc, Len: len(pg.data), Data: pg.data}, from)
 }
 
-func (l *lending) give(p chunk.Piece, from Source) error {
+func (l *lending) give(p chunk.BlockRef, from Source) error {
 	if err := l.send(p); err != nil {
 		return err
 	}
@@ -139,17 +139,17 @@ func (l *lending) loop(ctx context.Context, fl *flight, w *waiter) error {
 		}
 		switch {
 		case w.missing.empty() && lacking:
-			return chunk.ErrNotHeld
+			return chunk.ErrNotCached
 		case w.missing.empty():
 			return nil
-		case w.err != nil && l.req.HeldOnly:
-			return chunk.ErrNotHeld // what we were receiving we do not hold
+		case w.err != nil && l.req.OnlyIfCached:
+			return chunk.ErrNotCached // what we were receiving we do not hold
 		case w.err != nil:
 			return w.err
 		case ctx.Err() != nil:
 			return fmt.Errorf("lend %s: %w", l.o.URI(), ctx.Err())
 		}
-		if l.req.HeldOnly {
+		if l.req.OnlyIfCached {
 			if gone := fl.uncovered(&w.missing, w.req); !gone.empty() {
 				if l.pull(fl, gone) {
 					continue
@@ -178,7 +178,7 @@ func (l *lending) pull(fl *flight, gone blockSet) bool {
 	l.pulled = true
 	// It is this node's own fetch: the asker's patience, a half of which each hop of a chain
 	// gives to the next, says nothing about it.
-	until := time.Now().Add(l.c.cfg.ReadBudget)
+	until := time.Now().Add(l.c.cfg.ProgressTimeout)
 	for first, end, ok := gone.run(0); ok; first, end, ok = gone.run(end) {
 		fl.start(first, end, end, chunk.Request{Background: true, Fill: true, Access: as}, until, false)
 	}

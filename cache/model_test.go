@@ -79,7 +79,7 @@ func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
 		c.Origin = &flaky{Fetcher: c.Origin, rng: rand.New(rand.NewPCG(seed, 2))}
 		c.MaxFetches = 1 + rng.IntN(8)
 		c.MaxFetchesPerBucket = c.MaxFetches
-		c.ReadBudget, c.OriginStall, c.Linger = time.Hour, time.Second, 100*time.Millisecond
+		c.ProgressTimeout, c.OriginStall, c.Linger = time.Hour, time.Second, 100*time.Millisecond
 		if disk == "none" {
 			c.Disk = nil
 		}
@@ -137,7 +137,7 @@ func operation(t *testing.T, r *rig, rng *rand.Rand, obj chunk.Object, data []by
 		span := g.ChunkSpan(obj.Size, uint32(rng.IntN(int(g.Chunks(obj.Size)))))
 		skip := uint32(rng.IntN(int(span.Count)))
 		span.First, span.Count = span.First+skip, span.Count-skip
-		req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, Hops: 1, From: "p", HeldOnly: rng.IntN(3) == 0}
+		req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, Hops: 1, From: "p", OnlyIfCached: rng.IntN(3) == 0}
 		checkLend(t, r, ctx, req, data)
 		return
 	}
@@ -178,7 +178,7 @@ func checkLend(t *testing.T, r *rig, ctx context.Context, req chunk.Request, dat
 	switch {
 	case err == nil && len(got) != int(req.Span.Count):
 		t.Errorf("lent %d of %v and no error", len(got), req.Span)
-	case err != nil && ctx.Err() == nil && !(req.HeldOnly && errors.Is(err, chunk.ErrNotHeld)):
+	case err != nil && ctx.Err() == nil && !(req.OnlyIfCached && errors.Is(err, chunk.ErrNotCached)):
 		t.Errorf("lend %v: %v", req.Span, err)
 	}
 }

@@ -39,7 +39,7 @@ func TestPassingBlocksWaitForTheirPeer(t *testing.T) {
 		origin.ResetCounts()
 		span := g.ChunkSpan(obj.Size, 0)
 		sent := make(map[uint32]bool)
-		err := c.Lend(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, From: "peer"}, func(p chunk.Piece) error {
+		err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, From: "peer"}, func(p chunk.BlockRef) error {
 			for end := time.Now().Add(200 * time.Millisecond); slow && len(sent) == 0 && origin.Bytes() < obj.Size && time.Now().Before(end); {
 				time.Sleep(time.Millisecond) // the origin goes on, as far as it can
 			}

@@ -46,10 +46,10 @@ const (
 
 // patience returns how long somebody waits without a block.
 func (c *Cache) patience(req chunk.Request) time.Duration {
-	if p := req.Patience; p > 0 && p < c.cfg.ReadBudget {
+	if p := req.ProgressTimeout; p > 0 && p < c.cfg.ProgressTimeout {
 		return p
 	}
-	return c.cfg.ReadBudget
+	return c.cfg.ProgressTimeout
 }
 
 // wait pauses until w has news, its time is over, or ctx ends. Callers hold mu, which
@@ -108,7 +108,7 @@ func (fl *flight) late(w *waiter) error {
 // progress gives c, and all who wait for what it brings, their time anew. Callers hold mu.
 func (fl *flight) progress(c *call) {
 	cache, now := fl.obj.c, time.Now()
-	c.extend(now.Add(cache.cfg.ReadBudget))
+	c.extend(now.Add(cache.cfg.ProgressTimeout))
 	for _, w := range fl.waiters {
 		if w.missing.meets(&c.left) {
 			w.until = now.Add(cache.patience(w.req))

@@ -40,11 +40,11 @@ func TestReadersHaveOneBudget(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newRig(t, 8, func(c *Config) {
-					c.ReadBudget, c.Origin = budget, origin
+					c.ProgressTimeout, c.Origin = budget, origin
 					c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
 						select { // members that are dead take some of it
-						case <-time.After(req.Patience / 3):
-							return chunk.ErrNotHeld
+						case <-time.After(req.ProgressTimeout / 3):
+							return chunk.ErrNotCached
 						case <-ctx.Done():
 							return ctx.Err()
 						}
@@ -70,7 +70,7 @@ func TestReadersHaveOneBudget(t *testing.T) {
 // A reader who began first gives up first, whoever joined its call since.
 func TestJoinersDoNotProlongTheWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 8, func(c *Config) { c.ReadBudget, c.Origin = budget, fetcherFunc(hangs) })
+		r := newRig(t, 8, func(c *Config) { c.ProgressTimeout, c.Origin = budget, fetcherFunc(hangs) })
 		defer r.shut(t)
 		obj, _ := r.put("k", 512<<10)
 		f := r.open(t, obj)
@@ -96,7 +96,7 @@ func TestFailureHoldsForAMoment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fetches := 0
 		r := newRig(t, 8, func(c *Config) {
-			c.ReadBudget = budget
+			c.ProgressTimeout = budget
 			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				fetches++
 				return hangs(ctx, req, d)
@@ -122,7 +122,7 @@ func TestEachBlockIsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var data []byte
 		r := newRig(t, 8, func(c *Config) {
-			c.ReadBudget = budget
+			c.ProgressTimeout = budget
 			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				return slowly(data, budget-time.Second)(ctx, req, d)
 			})
@@ -143,7 +143,7 @@ func TestQueueThatMovesIsProgress(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var all sync.Map // bytes by key
 				r := newRig(t, 8, func(c *Config) {
-					c.ReadBudget, c.MaxFetches, c.MaxFetchesPerBucket = budget, 1, 1
+					c.ProgressTimeout, c.MaxFetches, c.MaxFetchesPerBucket = budget, 1, 1
 					c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 						if !up {
 							return hangs(ctx, req, d)
@@ -186,7 +186,7 @@ func TestPeerIsToldInTime(t *testing.T) {
 					c.Origin = fetcherFunc(hangs)
 					c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 						if owner {
-							return chunk.ErrNotHeld
+							return chunk.ErrNotCached
 						}
 						return hangs(ctx, req, d)
 					})
@@ -194,10 +194,10 @@ func TestPeerIsToldInTime(t *testing.T) {
 				defer r.shut(t)
 				obj, _ := r.put("k", 512<<10)
 				req := ask(obj, "p")
-				req.Patience = 2 * time.Second
+				req.ProgressTimeout = 2 * time.Second
 				began := time.Now()
 				_, err := r.collect(t.Context(), req)
-				if took := time.Since(began); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.Final(err) || took < req.Patience || took > req.Patience+peersGrace/2 {
+				if took := time.Since(began); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.IsPermanent(err) || took < req.ProgressTimeout || took > req.ProgressTimeout+peersGrace/2 {
 					t.Errorf("%v after %v", err, took)
 				}
 			})
@@ -216,7 +216,7 @@ func TestOneBudgetThroughTheCluster(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cl := newCluster(t, owners...)
 				for _, r := range cl.nodes {
-					r.cfg.ReadBudget, r.cfg.Origin = budget, fetcherFunc(hangs)
+					r.cfg.ProgressTimeout, r.cfg.Origin = budget, fetcherFunc(hangs)
 				}
 				obj, _ := cl.nodes[0].put("k", 512<<10)
 				var wg sync.WaitGroup

@@ -106,7 +106,7 @@ func (o *object) served(off int64, n int, tier Source) {
 }
 
 // lent counts a piece that a peer got.
-func (c *Cache) lent(obj *object, req chunk.Request, p chunk.Piece, from Source) {
+func (c *Cache) lent(obj *object, req chunk.Request, p chunk.BlockRef, from Source) {
 	c.stats.LentBytes[from].Add(int64(p.Len))
 	obj.traffic.sent.Add(int64(p.Len))
 	obj.traffic.touch()

@@ -94,7 +94,7 @@ func (tr *tracer) peer(_ context.Context, req chunk.Request, d chunk.Deliver) er
 		}
 	}
 	if !all {
-		return chunk.ErrNotHeld
+		return chunk.ErrNotCached
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (tr *tracer) command(args []string) {
 		tr.open[key].Prefetch(int64(num(2)), int64(num(3)))
 	case "lend": // KEY FIRST COUNT [held]
 		req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}, Hops: 1, From: "p"}
-		req.HeldOnly = len(args) > 4
+		req.OnlyIfCached = len(args) > 4
 		if _, err := tr.collect(tr.t.Context(), req); err != nil {
 			tr.printf("  %v", err)
 		}

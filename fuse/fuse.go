@@ -125,7 +125,7 @@ type Config struct {
 	// for them, as S3: they are left out and named by SkippedKeys.
 	UTF8Keys bool
 
-	Names objstore.Names
+	Names objstore.Metadata
 	Data  Data
 	// Tars, unless nil, has the members of each tar DIR/x.tar shown as files in DIR/.tar/x.tar.
 	Tars Tars

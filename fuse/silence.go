@@ -56,7 +56,7 @@ func (q *silence) begins() <-chan struct{} {
 // isSilence reports whether err says that the origin did not answer, and nothing
 // about what it was asked.
 func isSilence(err error) bool {
-	return err != nil && !errors.Is(err, context.Canceled) && (errors.Is(err, context.DeadlineExceeded) || !objstore.Final(err))
+	return err != nil && !errors.Is(err, context.Canceled) && (errors.Is(err, context.DeadlineExceeded) || !objstore.IsPermanent(err))
 }
 
 // fallSilent notes that the origin does not answer, and asks on until it does. Whoever

@@ -30,7 +30,7 @@ type Query struct {
 
 // Names answers questions about names from a cache, from a peer or from the
 // origin. Errors have the classes of [Store]. An answer is shared: do not change it.
-type Names interface {
+type Metadata interface {
 	// Head describes the current version of a key and tells the answer's age.
 	// "There is none" ([ErrNotExist]) has an age as well, and is cached alike.
 	Head(ctx context.Context, q Query, key string) (Info, time.Duration, error)

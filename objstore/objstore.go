@@ -74,7 +74,7 @@ var (
 
 // Final reports whether asking again cannot help: the error has a class other
 // than [ErrThrottled] and [ErrUnavailable], or ctx ended.
-func Final(err error) bool {
+func IsPermanent(err error) bool {
 	for _, class := range [...]error{ErrNotExist, ErrNoBucket, ErrPermission, ErrCredentials, ErrChanged,
 		ErrClockSkew, ErrInvalid, context.Canceled, context.DeadlineExceeded} {
 		if errors.Is(err, class) {
@@ -87,7 +87,7 @@ func Final(err error) bool {
 // Unavailable gives a transient error of an origin the class [ErrUnavailable], when
 // the time to try again is over. Other errors stay as they are.
 func Unavailable(err error) error {
-	if err == nil || Final(err) || errors.Is(err, ErrThrottled) || errors.Is(err, ErrUnavailable) {
+	if err == nil || IsPermanent(err) || errors.Is(err, ErrThrottled) || errors.Is(err, ErrUnavailable) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)

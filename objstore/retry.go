@@ -71,7 +71,7 @@ type tries struct {
 
 // again waits before the next attempt, or returns why there is none.
 func (t *tries) again(ctx context.Context, err error) error {
-	if ctx.Err() != nil || Final(err) || t.r.cfg.GiveUp != nil && t.r.cfg.GiveUp(err) {
+	if ctx.Err() != nil || IsPermanent(err) || t.r.cfg.GiveUp != nil && t.r.cfg.GiveUp(err) {
 		return err
 	}
 	t.n++

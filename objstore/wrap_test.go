@@ -132,8 +132,8 @@ func TestClassOf(t *testing.T) {
 		if wrapped := fmt.Errorf("get: %w", err); err != nil && objstore.ClassOf(wrapped) != want {
 			t.Errorf("%v: %v, want %v", wrapped, objstore.ClassOf(wrapped), want)
 		}
-		if err != nil && objstore.Final(err) == (want == objstore.ClassThrottled || want == objstore.ClassTransient) {
-			t.Errorf("%v: Final is %v", err, objstore.Final(err))
+		if err != nil && objstore.IsPermanent(err) == (want == objstore.ClassThrottled || want == objstore.ClassTransient) {
+			t.Errorf("%v: Final is %v", err, objstore.IsPermanent(err))
 		}
 	}
 	for c := range objstore.NumClasses {

@@ -39,8 +39,8 @@ func (a *answers) Hello(_ context.Context, r *peerpb.HelloRequest) (*peerpb.Hell
 
 // query checks what all questions about names have in common.
 func query(b *peerpb.Bucket, maxAge int64, hops uint32, who, grant string) (objstore.Query, error) {
-	as := chunk.Access{Identity: chunk.Identity(who), Grant: chunk.NewGrant(grant)}
-	if !as.Identity.Valid() || len(grant) > chunk.MaxGrantBytes || grant != "" && who == "" {
+	as := chunk.Access{Identity: chunk.Identity(who), Presigned: chunk.NewPresignedURL(grant)}
+	if !as.Identity.Valid() || len(grant) > chunk.MaxPresignedURLBytes || grant != "" && who == "" {
 		return objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
 	}
 	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes || len(b.GetName()) > chunk.MaxBucketBytes {
@@ -90,7 +90,7 @@ func (a *answers) Head(ctx context.Context, r *peerpb.HeadRequest) (*peerpb.Head
 		return nil, status.Error(codes.InvalidArgument, "malformed question")
 	}
 	if a.cut(q) {
-		f, err := failure(ctx, chunk.ErrNoRoute)
+		f, err := failure(ctx, chunk.ErrOriginUnreachable)
 		return &peerpb.HeadReply{Failure: f}, err
 	}
 	soon, cancel := inTime(ctx)
@@ -113,7 +113,7 @@ func (a *answers) ListPage(ctx context.Context, r *peerpb.ListPageRequest) (*pee
 		return nil, status.Error(codes.InvalidArgument, "malformed question")
 	}
 	if a.cut(q) {
-		f, err := failure(ctx, chunk.ErrNoRoute)
+		f, err := failure(ctx, chunk.ErrOriginUnreachable)
 		return &peerpb.ListPageReply{Failure: f}, err
 	}
 	soon, cancel := inTime(ctx)

@@ -21,7 +21,7 @@ func (g gateFunc) Admit(_ context.Context, r transfer.Request) transfer.Verdict 
 
 // pretend puts a server with a gate of the test's own in a node's place. It knows
 // the secret.
-func (c *cluster) pretend(id string, lender chunk.Lender, bounds transfer.ServerConfig, gate transfer.Gate) (stop func()) {
+func (c *cluster) pretend(id string, lender chunk.BlockServer, bounds transfer.ServerConfig, gate transfer.Gate) (stop func()) {
 	c.t.Helper()
 	c.nodes[id].stop()
 	bounds.Self, bounds.Geometry, bounds.Lender, bounds.Gate = id, small, lender, gate

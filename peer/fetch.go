@@ -22,8 +22,8 @@ import (
 // origin again. An error of deliver is returned as it is. When req.Patience is over
 // without a block Fetch asks nobody else, and returns the last error.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
-	if req.HeldOnly {
-		return chunk.ErrNotHeld // such a question is for one node only
+	if req.OnlyIfCached {
+		return chunk.ErrNotCached // such a question is for one node only
 	}
 	w := &walk{p: p, req: req, left: newLeft(req.Span), since: time.Now()}
 	w.deliver = func(b chunk.Block) error {
@@ -82,14 +82,16 @@ type walk struct {
 
 // patience returns what is left of the asker's, 0 when it has not said.
 func (w *walk) patience() time.Duration {
-	if w.req.Patience <= 0 {
+	if w.req.ProgressTimeout <= 0 {
 		return 0
 	}
-	return max(time.Millisecond, w.req.Patience-time.Since(w.since))
+	return max(time.Millisecond, w.req.ProgressTimeout-time.Since(w.since))
 }
 
 // late reports whether the asker's patience is over.
-func (w *walk) late() bool { return w.req.Patience > 0 && time.Since(w.since) >= w.req.Patience }
+func (w *walk) late() bool {
+	return w.req.ProgressTimeout > 0 && time.Since(w.since) >= w.req.ProgressTimeout
+}
 
 // noteFailed remembers a member that could not help.
 func (w *walk) noteFailed(id string) {
@@ -141,7 +143,7 @@ func (w *walk) candidates(ctx context.Context, ids []string) (done bool, err err
 		case ends(ctx, err), w.late():
 			return true, err
 		}
-		noRoute = noRoute || errors.Is(err, chunk.ErrNoRoute)
+		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
 		w.noteFailed(id)
 		if w.named && errors.Is(err, transfer.ErrUnreachable) {
 			// Others may wait for this node by now, of which the next one knows nothing. It is to name nobody.
@@ -168,7 +170,7 @@ func ends(ctx context.Context, err error) bool {
 	if errors.Is(err, objstore.ErrInvalid) || errors.Is(err, objstore.ErrClockSkew) || errors.Is(err, objstore.ErrCredentials) {
 		return false
 	}
-	return objstore.Final(err) || errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrUnavailable)
+	return objstore.IsPermanent(err) || errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrUnavailable)
 }
 
 // maxBusyPause bounds one wait for a busy member; then its successor is asked.
@@ -206,7 +208,7 @@ func (w *walk) askCandidate(ctx context.Context, m Member) error {
 				return err
 			}
 			busy++
-		case errors.Is(err, transfer.ErrWaited) && w.came > before && w.req.Patience > 0 && !w.late():
+		case errors.Is(err, transfer.ErrWaited) && w.came > before && w.req.ProgressTimeout > 0 && !w.late():
 			// It sent a part and waits for the rest. Asked anew, it can say for what.
 		case errors.Is(err, transfer.ErrUnreachable) && w.came > before && w.req.Background && !w.late():
 			// It may have ended the stream because it has become slow, and then names others.
@@ -275,7 +277,7 @@ func (w *walk) asOwner(ctx context.Context, key Key) error {
 	}
 	w.p.stats.ActedAsOwner.Add(1)
 	w.req.Source.Set("")
-	return chunk.ErrNotHeld
+	return chunk.ErrNotCached
 }
 
 // elsewhere asks those that this node, the owner, knows to have the blocks or to get them without it.
@@ -359,13 +361,13 @@ func (w *walk) askOnce(ctx context.Context, m Member, d demand) error {
 		req := transfer.Request{Request: w.req, Failed: w.failed}
 		req.Span = span
 		req.Hops++
-		req.Patience = w.patience()
-		req.HeldOnly, req.Settled = d == held || d == settled, d == settled
+		req.ProgressTimeout = w.patience()
+		req.OnlyIfCached, req.Settled = d == held || d == settled, d == settled
 		if d == fetched { // it names nobody, and asks nobody
 			req.Hops = chunk.MaxHops
 			req.Failed = append(w.failed[:len(w.failed):len(w.failed)], transfer.AnyMember)
 		}
-		if req.Access = (chunk.Access{}); !req.HeldOnly { // the other questions never lead to the origin
+		if req.Access = (chunk.Access{}); !req.OnlyIfCached { // the other questions never lead to the origin
 			req.Access, req.Near = w.access(ctx), w.p.near.of(w.req)
 			if w.req.Background && w.p.cfg.Slow != nil {
 				req.Slow, req.Doubted = w.p.cfg.Slow(w.req.ID)

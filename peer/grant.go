@@ -29,5 +29,5 @@ func (p *Peers) grant(ctx context.Context, b objstore.Bucket, a chunk.Access, si
 		return a
 	}
 	p.stats.GrantsGiven.Add(1)
-	return chunk.Access{Identity: a.Identity, Grant: chunk.NewGrant(url)}
+	return chunk.Access{Identity: a.Identity, Presigned: chunk.NewPresignedURL(url)}
 }

@@ -70,7 +70,7 @@ func TestGrantsReachTheOwner(t *testing.T) {
 			if a.Identity != "alice" {
 				t.Errorf("asked on behalf of %q", a.Identity)
 			}
-			got = append(got, a.Grant.Secret())
+			got = append(got, a.Presigned.Secret())
 		}
 		want := []string{"signed head a/b for 5m0s, number 1", "signed list a/ for 5m0s, number 2",
 			"signed get " + c.object.Key + " " + c.object.ETag + " for 5m0s, number 3"}
@@ -85,8 +85,8 @@ func TestGrantsReachTheOwner(t *testing.T) {
 		if _, _, err := c.nodes["n2"].Head(t.Context(), q, "a/c"); err != nil {
 			t.Fatal(err)
 		}
-		if last := c.origin.asked[len(c.origin.asked)-1]; last.Grant.Secret() != "signed head a/c for 5m0s, number 4" {
-			t.Errorf("through another: %q", last.Grant.Secret())
+		if last := c.origin.asked[len(c.origin.asked)-1]; last.Presigned.Secret() != "signed head a/c for 5m0s, number 4" {
+			t.Errorf("through another: %q", last.Presigned.Secret())
 		}
 		for _, who := range []chunk.Identity{"", chunk.Anonymous, "bob"} {
 			q.Access = chunk.Access{Identity: who}
@@ -94,7 +94,7 @@ func TestGrantsReachTheOwner(t *testing.T) {
 				t.Fatal(err)
 			}
 			if last := c.origin.asked[len(c.origin.asked)-1]; last != q.Access {
-				t.Errorf("%q: asked on behalf of %q with %q", who, last.Identity, last.Grant.Secret())
+				t.Errorf("%q: asked on behalf of %q with %q", who, last.Identity, last.Presigned.Secret())
 			}
 		}
 		s.err = errors.New("no keys")

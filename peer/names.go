@@ -25,7 +25,7 @@ func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstor
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
 			Bucket: bucketOut(q.Bucket), Key: []byte(key), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
-			Identity: string(as.Identity), Grant: as.Grant.Secret(),
+			Identity: string(as.Identity), Grant: as.Presigned.Secret(),
 		})
 		return reply.GetFailure(), err
 	})
@@ -47,7 +47,7 @@ func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListReq
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
 			Bucket: bucketOut(q.Bucket), Prefix: []byte(req.Prefix), Delimiter: req.Delimiter, Token: []byte(req.Token),
 			Limit: uint32(req.Limit), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
-			Identity: string(as.Identity), Grant: as.Grant.Secret(),
+			Identity: string(as.Identity), Grant: as.Presigned.Secret(),
 		})
 		return reply.GetFailure(), err
 	})
@@ -72,7 +72,7 @@ type call func(context.Context, peerpb.PeerClient) (*peerpb.Failure, error)
 // askNames walks from the owner of a directory through its successors, like Fetch.
 func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do call) error {
 	if q.Hops >= chunk.MaxHops {
-		return chunk.ErrNotHeld
+		return chunk.ErrNotCached
 	}
 	noRoute := false
 	for i, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(nameKey(q.Bucket, dir)), nil) {
@@ -98,14 +98,14 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 		if err == nil || ends(ctx, err) {
 			return err
 		}
-		noRoute = noRoute || errors.Is(err, chunk.ErrNoRoute)
+		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
 		p.cfg.Logger.Info("peer could not answer", "bucket", q.Bucket.Name, "directory", dir, "peer", id, "error", err)
 	}
 	if noRoute && p.shaky(q.Bucket.Origin) {
 		return errNobody
 	}
 	p.stats.ActedAsOwner.Add(1)
-	return chunk.ErrNotHeld
+	return chunk.ErrNotCached
 }
 
 // call makes one control call to one member within its time.

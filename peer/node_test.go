@@ -86,8 +86,8 @@ type node struct {
 	peers  *Peers
 	server *Server
 	stop   func()
-	spoil  func(*chunk.Piece) // damages what it lends
-	mends  bool               // drops what was found damaged
+	spoil  func(*chunk.BlockRef) // damages what it lends
+	mends  bool                  // drops what was found damaged
 	slow   func(ctx context.Context, index uint32) error
 	ctx    context.Context // of flights: ends with the cluster
 	end    func()
@@ -130,16 +130,16 @@ func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, er
 		if f != nil && req.From != "" && f.source.Member() == req.From && !f.owner {
 			f = nil // it waits for the asker
 		}
-		if f != nil && req.From != "" && !req.HeldOnly && !f.owner && f.hops < req.Hops {
+		if f != nil && req.From != "" && !req.OnlyIfCached && !f.owner && f.hops < req.Hops {
 			f = nil // it asks in a wider circle than the asker's own would: as in package cache
 		}
 		if f != nil && req.Settled && !f.owner {
 			f = nil // likewise
 		}
 		if f == nil {
-			if req.HeldOnly {
+			if req.OnlyIfCached {
 				n.mu.Unlock()
-				return nil, chunk.ErrNotHeld
+				return nil, chunk.ErrNotCached
 			}
 			f = n.fly(req)
 		}
@@ -164,7 +164,7 @@ func (n *node) fly(req chunk.Request) *flight {
 	index := small.ChunkOf(req.Span.First)
 	span := req.Span
 	f := &flight{hops: req.Hops, source: new(chunk.Source), done: make(chan struct{})}
-	req.Source, req.HeldOnly = f.source, false
+	req.Source, req.OnlyIfCached = f.source, false
 	f.owner = n.peers.Owned(req)
 	n.flights[index] = f
 	n.flying.Add(1)
@@ -208,7 +208,7 @@ func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chu
 		n.land(b.Index, bytes.Clone(b.Data))
 		return nil
 	})
-	if !errors.Is(err, chunk.ErrNotHeld) {
+	if !errors.Is(err, chunk.ErrNotCached) {
 		return err
 	}
 	n.mu.Lock()
@@ -243,21 +243,21 @@ func (n *node) land(index uint32, data []byte) {
 }
 
 // Lend implements chunk.Lender.
-func (n *node) Lend(ctx context.Context, req chunk.Request, send func(chunk.Piece) error) (err error) {
+func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) (err error) {
 	var lacking error
-	leave := !req.HeldOnly && n.ways.Cut("") // as in package cache
+	leave := !req.OnlyIfCached && n.ways.Cut("") // as in package cache
 	if leave {
-		req.HeldOnly, req.Settled = true, true
+		req.OnlyIfCached, req.Settled = true, true
 		defer func() {
-			if errors.Is(err, chunk.ErrNotHeld) {
-				err = chunk.ErrNoRoute
+			if errors.Is(err, chunk.ErrNotCached) {
+				err = chunk.ErrOriginUnreachable
 			}
 		}()
 	}
 	for b := req.Span.First; b < req.Span.End(); b++ {
 		data, err := n.get(ctx, req, b)
 		switch {
-		case req.HeldOnly && errors.Is(err, chunk.ErrNotHeld):
+		case req.OnlyIfCached && errors.Is(err, chunk.ErrNotCached):
 			lacking = err
 			continue
 		case err != nil:
@@ -269,7 +269,7 @@ func (n *node) Lend(ctx context.Context, req chunk.Request, send func(chunk.Piec
 			}
 		}
 		off := int64(b) * small.BlockBytes // of the checksum that the first reader computed
-		p := chunk.Piece{Index: b, Len: len(data), CRC: chunk.Checksum(n.origin.data[off : off+int64(len(data))]), Data: data}
+		p := chunk.BlockRef{Index: b, Len: len(data), CRC: chunk.Checksum(n.origin.data[off : off+int64(len(data))]), Data: data}
 		if n.spoil != nil {
 			n.spoil(&p)
 		}
@@ -293,7 +293,7 @@ func (n *node) Suspect(_ chunk.ObjectID, block uint32) {
 // Head implements objstore.Names: whatever peers do not know is asked of the origin.
 func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	info, age, err := n.peers.Head(ctx, q, key)
-	if !errors.Is(err, chunk.ErrNotHeld) {
+	if !errors.Is(err, chunk.ErrNotCached) {
 		return info, age, err
 	}
 	n.origin.note(q.Access)
@@ -312,7 +312,7 @@ func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore
 // List implements objstore.Names.
 func (n *node) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	page, age, err := n.peers.List(ctx, q, req)
-	if !errors.Is(err, chunk.ErrNotHeld) {
+	if !errors.Is(err, chunk.ErrNotCached) {
 		return page, age, err
 	}
 	n.origin.note(q.Access)

@@ -195,7 +195,7 @@ func TestAnswersOfTheOriginAreFinal(t *testing.T) {
 		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 			c.origin.err = class
 			_, err := c.nodes["n2"].read(t.Context(), 0)
-			if !errors.Is(err, class) || errors.Is(err, chunk.ErrNotHeld) {
+			if !errors.Is(err, class) || errors.Is(err, chunk.ErrNotCached) {
 				t.Errorf("%v", err)
 			}
 			if n := c.nodes["n1"].peers.cfg.Transfer.Stats().RequestsServed.Load(); n != 0 {
@@ -208,13 +208,13 @@ func TestAnswersOfTheOriginAreFinal(t *testing.T) {
 // SEMANTICS C3: A peer that sends wrong, short or foreign bytes is found out on arrival; the block is fetched elsewhere and the reader never sees it.
 // Short and foreign answers, of every kind, are in transfer's TestFaultyAnswers.
 func TestPoisonedPeer(t *testing.T) {
-	for name, spoil := range map[string]func(*chunk.Piece){
-		"wrong bytes":    func(p *chunk.Piece) { p.Data = bytes.Clone(p.Data); p.Data[1] ^= 1 },
-		"wrong checksum": func(p *chunk.Piece) { p.CRC++ },
+	for name, spoil := range map[string]func(*chunk.BlockRef){
+		"wrong bytes":    func(p *chunk.BlockRef) { p.Data = bytes.Clone(p.Data); p.Data[1] ^= 1 },
+		"wrong checksum": func(p *chunk.BlockRef) { p.CRC++ },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, 3, 1<<20, func(t *testing.T, c *cluster) {
-				c.nodes["n0"].spoil = func(p *chunk.Piece) {
+				c.nodes["n0"].spoil = func(p *chunk.BlockRef) {
 					if p.Index == 3 {
 						spoil(p)
 					}
@@ -269,7 +269,7 @@ func TestDamagedBlockCostsThatBlock(t *testing.T) {
 // A member whose blocks are damaged again and again is set aside after the fourth.
 func TestMemberThatDamagesIsSetAside(t *testing.T) {
 	inCluster(t, 3, 4<<20, func(t *testing.T, c *cluster) {
-		c.nodes["n0"].spoil = func(p *chunk.Piece) { p.CRC++ }
+		c.nodes["n0"].spoil = func(p *chunk.BlockRef) { p.CRC++ }
 		within(t, time.Second, func() { c.readAll("n2") })
 		n2 := c.nodes["n2"]
 		if opens, bad := n2.peers.Stats().BreakerOpens.Load(), n2.peers.cfg.Transfer.Stats().CorruptBlocks.Load(); opens != 1 || bad != 4 {
@@ -296,7 +296,7 @@ func TestSlowPeerIsLeft(t *testing.T) {
 // the rest of a chunk is asked once more what for.
 func TestPatienceIsOneForAllMembers(t *testing.T) {
 	fetch := func(c *cluster, patience time.Duration) error {
-		req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0), Patience: patience}
+		req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0), ProgressTimeout: patience}
 		return c.nodes["n3"].peers.Fetch(c.t.Context(), req, func(chunk.Block) error { return nil })
 	}
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {

@@ -27,8 +27,8 @@ type ServerConfig struct {
 	Self     string // ring id of this node
 	Version  string // of the program, for people
 	Geometry chunk.Geometry
-	Lender   chunk.Lender   // blocks of this node
-	Names    objstore.Names // names from this node's cache, or as their owner
+	Lender   chunk.BlockServer // blocks of this node
+	Names    objstore.Metadata // names from this node's cache, or as their owner
 	Members  Members
 	Stats    *Stats                   // shared with Peers; nil for one of its own
 	Transfer *transfer.Stats          // shared with the transfer client; nil likewise
@@ -213,7 +213,7 @@ type gate struct {
 	geometry chunk.Geometry
 	members  Members
 	stats    *Stats
-	lender   chunk.Lender
+	lender   chunk.BlockServer
 	log      *slog.Logger
 	owned    func(chunk.Request) bool
 	routes   Routes // may be nil
@@ -243,7 +243,7 @@ func (g *gate) relieve(req transfer.Request) bool {
 	if !req.Background || !g.link.isSlow(now) {
 		return false
 	}
-	if req.HeldOnly && !req.Settled && g.link.isNarrow(now) {
+	if req.OnlyIfCached && !req.Settled && g.link.isNarrow(now) {
 		return true
 	}
 	return g.lacks(req)
@@ -293,10 +293,10 @@ func (g *gate) isFresh(h holder, req transfer.Request) bool {
 func (g *gate) Admit(ctx context.Context, req transfer.Request) transfer.Verdict {
 	relieve := g.relieve(req)
 	owned, passedOn := g.owns(req.Request), req.Hops >= chunk.MaxHops
-	if relieve && (req.HeldOnly || !owned) {
-		return transfer.Verdict{Refuse: fmt.Errorf("%w: and is slow", chunk.ErrNotHeld)}
+	if relieve && (req.OnlyIfCached || !owned) {
+		return transfer.Verdict{Refuse: fmt.Errorf("%w: and is slow", chunk.ErrNotCached)}
 	}
-	if req.HeldOnly {
+	if req.OnlyIfCached {
 		return transfer.Verdict{} // the asker was sent here, or asks what only we can know
 	}
 	if g.routes != nil && g.routes.Cut(req.Object.Origin) && g.lacks(req) {

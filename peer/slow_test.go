@@ -81,7 +81,7 @@ func TestWhoSendsSlowlyGivesItsOwner(t *testing.T) {
 		g := c.nodes["n1"].server.gate
 		g.link.narrow.Store(time.Now().Add(time.Hour).UnixNano())
 		req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0),
-			Background: true, HeldOnly: true, From: "n0"}}
+			Background: true, OnlyIfCached: true, From: "n0"}}
 		if v := g.Admit(t.Context(), req); v.Refuse == nil {
 			t.Error("it serves whom somebody sent to it")
 		}

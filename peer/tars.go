@@ -54,7 +54,7 @@ func (p *Peers) TarIndex(ctx context.Context, obj chunk.Object) ([]byte, error) 
 		}
 		p.cfg.Logger.Info("peer could not tell of a tar", "object", obj.URI(), "peer", m.ID, "error", err)
 	}
-	return nil, chunk.ErrNotHeld
+	return nil, chunk.ErrNotCached
 }
 
 // ownersOfTar yields the members that keep the index of a tar, the owner first, up to this node.

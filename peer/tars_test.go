@@ -94,7 +94,7 @@ func TestTarIndexIsTheOwners(t *testing.T) {
 		if err != nil || !bytes.Equal(got, want) || time.Since(began) < 10*time.Minute {
 			t.Errorf("%d bytes after %v, %v", len(got), time.Since(began), err)
 		}
-		if _, err := c.nodes["n0"].peers.TarIndex(t.Context(), c.object); !errors.Is(err, chunk.ErrNotHeld) {
+		if _, err := c.nodes["n0"].peers.TarIndex(t.Context(), c.object); !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("the owner itself: %v", err)
 		}
 	})
@@ -133,7 +133,7 @@ func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
 			t.Errorf("an owner that cannot be reached: %q, %v", b, err)
 		}
 		c.net.kill("n1:1")
-		if _, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); !errors.Is(err, chunk.ErrNotHeld) {
+		if _, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("nobody can be reached: %v", err)
 		}
 	})

@@ -63,12 +63,12 @@ func (s *Turns) Owned(req chunk.Request) bool { return s.next.Owned(req) }
 
 // Fetch implements chunk.Fetcher.
 func (s *Turns) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
-	if req.HeldOnly || req.Hops > 0 || s.next.Owned(req) {
+	if req.OnlyIfCached || req.Hops > 0 || s.next.Owned(req) {
 		return s.next.Fetch(ctx, req, deliver)
 	}
 	limit := maxTurnWait
-	if req.Patience > 0 {
-		limit = min(limit, req.Patience/4)
+	if req.ProgressTimeout > 0 {
+		limit = min(limit, req.ProgressTimeout/4)
 	}
 	began := time.Now()
 	t, err := s.take(ctx, req.Background, limit)
@@ -77,8 +77,8 @@ func (s *Turns) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 	}
 	begun, blocks := time.Now(), 0
 	defer func() { t.end(blocks, time.Since(begun)) }()
-	if req.Patience > 0 {
-		req.Patience = max(time.Millisecond, req.Patience-begun.Sub(began))
+	if req.ProgressTimeout > 0 {
+		req.ProgressTimeout = max(time.Millisecond, req.ProgressTimeout-begun.Sub(began))
 	}
 	return s.next.Fetch(ctx, req, func(b chunk.Block) error {
 		blocks++

@@ -200,7 +200,7 @@ func TestTurnIsNotAwaitedForLong(t *testing.T) {
 			}
 		})
 		impatient := readOf("i")
-		impatient.Patience = 4 * time.Second
+		impatient.ProgressTimeout = 4 * time.Second
 		begin(t.Context(), &wg, s, impatient)
 		begin(t.Context(), &wg, s, readOf("b"))
 		left, interrupt := context.WithCancelCause(t.Context())
@@ -222,7 +222,7 @@ func TestTurnIsNotAwaitedForLong(t *testing.T) {
 				t.Fatalf("begun: %q, want %q", got, want.begun)
 			}
 		}
-		if got := h.at(1).req.Patience; got != 3*time.Second {
+		if got := h.at(1).req.ProgressTimeout; got != 3*time.Second {
 			t.Errorf("patience after a wait of 1 s of 4: %v", got)
 		}
 		h.at(1).end <- nil
@@ -237,7 +237,7 @@ func TestTurnIsNotAwaitedForLong(t *testing.T) {
 
 func TestWhoNeedsNoTurn(t *testing.T) {
 	forPeer, question := readOf("h"), readOf("q")
-	forPeer.Hops, question.HeldOnly = 1, true
+	forPeer.Hops, question.OnlyIfCached = 1, true
 	for _, c := range []struct {
 		req   chunk.Request
 		owned bool

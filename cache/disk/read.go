@@ -337,9 +337,9 @@ func (d *Dir) roomToQuarantine() bool {
 // Lend returns where a present block lies, for the kernel to send. The piece is
 // valid until [File.Return]: until then the block is not given back to the file system. A block
 // that was not checked in this boot is checked first. ok is false when the block is absent.
-func (f *File) Lend(block uint32) (_ chunk.Piece, ok bool) {
+func (f *File) Lend(block uint32) (_ chunk.BlockRef, ok bool) {
 	if !f.transit.lend(block) {
-		return chunk.Piece{}, false
+		return chunk.BlockRef{}, false
 	}
 	p, ok := f.lend(block)
 	if !ok {
@@ -363,21 +363,21 @@ func (f *File) Hold(block uint32) bool {
 // Return ends one Lend, or Hold, that returned true.
 func (f *File) Return(block uint32) { f.transit.giveBack(block) }
 
-func (f *File) lend(block uint32) (_ chunk.Piece, ok bool) {
+func (f *File) lend(block uint32) (_ chunk.BlockRef, ok bool) {
 	b := f.body.Load()
 	if !b.has(block) || (!b.isVerified(block) && f.verify(b, block) != nil) {
-		return chunk.Piece{}, false
+		return chunk.BlockRef{}, false
 	}
 	sums := sumsPool.Get().(*[4 * maxRunBlocks]byte)
 	defer sumsPool.Put(sums)
 	if _, err := b.meta.ReadAt(sums[:4], b.l.sums+4*int64(block)); err != nil {
-		return chunk.Piece{}, false
+		return chunk.BlockRef{}, false
 	}
 	crc := binary.LittleEndian.Uint32(sums[:4])
 	if crc == 0 || !b.has(block) {
-		return chunk.Piece{}, false // dropped meanwhile
+		return chunk.BlockRef{}, false // dropped meanwhile
 	}
-	return chunk.Piece{
+	return chunk.BlockRef{
 		Index:  block,
 		CRC:    crc,
 		Len:    f.d.cfg.Geometry.BlockLen(f.obj.Size, block),

@@ -33,7 +33,7 @@ func TestOriginThatHangsCostsOneBudget(t *testing.T) {
 						time.Sleep(wait)
 						began := time.Now()
 						_, _, err := nodes[0].Head(t.Context(), maxAge(0), "k")
-						if took := time.Since(began); !errors.Is(err, objstore.ErrUnavailable) || objstore.Final(err) || took > budget || took < budget-minAgain {
+						if took := time.Since(began); !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) || took > budget || took < budget-minAgain {
 							t.Errorf("%v after %v, want %v after %v or a little less", err, took, objstore.ErrUnavailable, budget)
 						}
 					})

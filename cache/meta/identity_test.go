@@ -45,7 +45,7 @@ func TestAnswersAreOfOneIdentity(t *testing.T) {
 		info := origin.Put("d/k", []byte("abc"))
 		ask := func(who chunk.Identity, grant string) (head, list error) {
 			q := maxAge(time.Minute)
-			q.Access = chunk.Access{Identity: who, Grant: chunk.NewGrant(grant)}
+			q.Access = chunk.Access{Identity: who, Presigned: chunk.NewPresignedURL(grant)}
 			got, _, head := c.Head(t.Context(), q, "d/k")
 			if head == nil && got != info {
 				t.Errorf("%q was told %v", who, got)
@@ -119,7 +119,7 @@ func TestRefusalHoldsForAMoment(t *testing.T) {
 		ask := func(who chunk.Identity, age time.Duration, want error) {
 			t.Helper()
 			q := maxAge(age)
-			q.Access = chunk.Access{Identity: who, Grant: chunk.NewGrant("g")}
+			q.Access = chunk.Access{Identity: who, Presigned: chunk.NewPresignedURL("g")}
 			for _, c := range nodes {
 				time.Sleep(time.Millisecond) // what was answered before is older
 				if got, _, err := c.Head(t.Context(), q, "d/k"); !errors.Is(err, want) || err == nil && got != info {

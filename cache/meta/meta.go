@@ -46,7 +46,7 @@ type Config struct {
 	Origins objstore.Origins
 	// Peers answers for the cluster, or says [chunk.ErrNotHeld]: then this node asks
 	// the origin. It is told the query's Hops. nil: there are none.
-	Peers objstore.Names
+	Peers objstore.Metadata
 
 	// Replaced, unless nil, is told which versions of a bucket's objects are current no
 	// more, by an answer of the origin that differs from the one before, forgotten or not. What the
@@ -87,7 +87,7 @@ type Cache struct {
 	forgotten []forgotten // since QueryBudget ago, oldest first
 }
 
-var _ objstore.Names = (*Cache)(nil)
+var _ objstore.Metadata = (*Cache)(nil)
 
 // New returns a cache; close it.
 func New(cfg Config) (*Cache, error) {
@@ -204,7 +204,7 @@ func (c *Cache) wait(parent context.Context, fl *flights, name string, need time
 		if shared {
 			c.stats.Shared.Add(1)
 		}
-		if err == nil || !shared || objstore.Final(err) || errors.Is(err, ErrClosed) || time.Until(end) < minAgain || !pauseFor(ctx, firstPause) {
+		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minAgain || !pauseFor(ctx, firstPause) {
 			return a, err
 		}
 	}
@@ -289,7 +289,7 @@ func (c *Cache) askCluster(ctx context.Context, need time.Time, q objstore.Query
 		case err == nil:
 			c.keep(a)
 			return a, nil
-		case errors.Is(err, chunk.ErrNotHeld):
+		case errors.Is(err, chunk.ErrNotCached):
 			s.atOrigin.Store(true)
 			a, _, err = c.origin.do(ctx, qu.key(), need, c.fromOrigin(qu, q.Access))
 			if err == nil || errors.Is(err, ErrClosed) {
@@ -299,7 +299,7 @@ func (c *Cache) askCluster(ctx context.Context, need time.Time, q objstore.Query
 				s.atOrigin.Store(false) // the peers again
 			}
 		}
-		if objstore.Final(err) && !ofContext(err) {
+		if objstore.IsPermanent(err) && !ofContext(err) {
 			c.stats.Errors.Add(1)
 			return nil, err
 		}

@@ -167,7 +167,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 			done <- err
 		}()
 		time.Sleep(DefaultQueryBudget + time.Second)
-		if err := <-done; !errors.Is(err, objstore.ErrUnavailable) || objstore.Final(err) {
+		if err := <-done; !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) {
 			t.Errorf("behind the budget: got %v", err)
 		}
 		go func() {
@@ -256,7 +256,7 @@ type peers struct {
 
 func (p peers) to(q objstore.Query) (*Cache, objstore.Query, error) {
 	if p.owner[p.self] == p.self || q.Hops >= chunk.MaxHops {
-		return nil, q, fmt.Errorf("peers: %w", chunk.ErrNotHeld)
+		return nil, q, fmt.Errorf("peers: %w", chunk.ErrNotCached)
 	}
 	q.Hops++
 	return p.nodes[p.owner[p.self]], q, nil
@@ -335,7 +335,7 @@ func TestClusterAsksOnce(t *testing.T) {
 }
 
 type brokenPeers struct {
-	objstore.Names
+	objstore.Metadata
 	fails int
 	err   error
 }
@@ -344,7 +344,7 @@ func (b *brokenPeers) Head(context.Context, objstore.Query, string) (objstore.In
 	if b.fails--; b.fails >= 0 {
 		return objstore.Info{}, 0, b.err
 	}
-	return objstore.Info{}, 0, chunk.ErrNotHeld
+	return objstore.Info{}, 0, chunk.ErrNotCached
 }
 
 func TestTransientErrorsOfPeersAreTriedAgain(t *testing.T) {

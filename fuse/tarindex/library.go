@@ -277,7 +277,7 @@ func (l *Library) find(ctx context.Context, obj chunk.Object, key flightKey, ope
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if !errors.Is(err, chunk.ErrNotHeld) {
+		if !errors.Is(err, chunk.ErrNotCached) {
 			l.cfg.Logger.Info("no index of a tar from the node that keeps it", "object", obj.URI(), "error", err)
 		}
 	}

@@ -291,7 +291,7 @@ func TestAsksTheNodeThatKeepsIt(t *testing.T) {
 		asked  int64
 	}{
 		{"has it", func() ([]byte, error) { return encode(scan(t, f.b), f.object().ID()), nil }, 1},
-		{"this node keeps it", func() ([]byte, error) { return nil, chunk.ErrNotHeld }, 0},
+		{"this node keeps it", func() ([]byte, error) { return nil, chunk.ErrNotCached }, 0},
 		{"nonsense", func() ([]byte, error) { return []byte("nonsense"), nil }, 0},
 		{"another's", func() ([]byte, error) { return encode(scan(t, f.b), chunk.ObjectID{9}), nil }, 0},
 		{"fails", func() ([]byte, error) { return nil, errors.New("no connection") }, 0},

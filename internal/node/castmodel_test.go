@@ -434,12 +434,12 @@ func (f *castFile) Put(b chunk.Block) error {
 
 func (f *castFile) ReadAt(p []byte, off int64) (int, error) { return copy(p, f.data[off:]), nil }
 
-func (f *castFile) Lend(b uint32) (chunk.Piece, bool) {
+func (f *castFile) Lend(b uint32) (chunk.BlockRef, bool) {
 	if !f.Has(b) {
-		return chunk.Piece{}, false
+		return chunk.BlockRef{}, false
 	}
 	data := f.block(b)
-	return chunk.Piece{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, true
+	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, true
 }
 
 func (f *castFile) Return(uint32)             {}

@@ -158,20 +158,20 @@ func (n *Node) joinLayers() (err error) {
 	}
 	n.tars = n.newTars()
 	n.cache, err = cache.New(cache.Config{
-		Arrived:    n.tarArrived,
-		Changed:    n.overwritten,
-		Geometry:   n.geometry,
-		Disk:       n.disks.tier(),
-		Arena:      n.arena,
-		Memory:     n.policy,
-		Peers:      peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
-		Origin:     n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
-		Owned:      func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
-		Keeps:      n.cluster.ring.keeps,
-		Cut:        n.origins.routes.Cut,
-		ReadBudget: time.Duration(n.cfg.OriginTimeout),
-		MaxFetches: n.maxFetches(),
-		Logger:     n.log,
+		Arrived:         n.tarArrived,
+		Changed:         n.overwritten,
+		Geometry:        n.geometry,
+		Disk:            n.disks.tier(),
+		Arena:           n.arena,
+		Memory:          n.policy,
+		Peers:           peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
+		Origin:          n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
+		Owned:           func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
+		Keeps:           n.cluster.ring.keeps,
+		Cut:             n.origins.routes.Cut,
+		ProgressTimeout: time.Duration(n.cfg.OriginTimeout),
+		MaxFetches:      n.maxFetches(),
+		Logger:          n.log,
 	})
 	if err != nil {
 		return err

@@ -89,7 +89,7 @@ func (o *origins) OpenAs(ctx context.Context, b objstore.Bucket, a chunk.Access)
 		s, err := o.openFor(openKey{b, a.Identity})
 		return s.store, err
 	}
-	if a.Grant == (chunk.Grant{}) {
+	if a.Presigned == (chunk.PresignedURL{}) {
 		return nil, fmt.Errorf("open bucket %s: this node has neither credentials nor a grant of the one who asks: %w", b.Name, objstore.ErrCredentials)
 	}
 	own, err := o.openFor(openKey{bucket: b}) // for its connections: it says where grants may lead
@@ -100,7 +100,7 @@ func (o *origins) OpenAs(ctx context.Context, b objstore.Bucket, a chunk.Access)
 	if !ok {
 		return nil, fmt.Errorf("open bucket %s: takes no grants: %w", b.Name, objstore.ErrInvalid)
 	}
-	return o.wrapped(objstore.NewCount(by.Granted(a.Grant), &o.lent), b), nil
+	return o.wrapped(objstore.NewCount(by.Granted(a.Presigned), &o.lent), b), nil
 }
 
 // presigner returns what signs for an identity that this node has credentials of.
@@ -245,7 +245,7 @@ func (o *origins) promptly(ctx context.Context, k openKey, ask func(context.Cont
 
 // verdict reports whether an error says what is wrong, rather than that time was short.
 func verdict(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && objstore.Final(err) && !errors.Is(err, objstore.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded)
+	return ctx.Err() == nil && objstore.IsPermanent(err) && !errors.Is(err, objstore.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded)
 }
 
 // probe asks the origin for a name, once, and returns what is wrong.

@@ -227,7 +227,7 @@ func (n *Node) admitForeign(ctx context.Context, b objstore.Bucket) {
 
 // asking is what the names of a node are to a principal.
 type asking struct {
-	names objstore.Names
+	names objstore.Metadata
 	who   *principal
 }
 

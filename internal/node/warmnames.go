@@ -197,7 +197,7 @@ func (r *resolver) lost(ctx context.Context, b objstore.Bucket, key string, err 
 	case errors.Is(err, objstore.ErrInvalid) && r.answers(ctx, b, time.Since(r.began)): // it is the name's fault: one that is too long, for instance
 		r.miss(warm.Missing{URI: uriOf(b, key), Reason: warm.Other, Detail: "the origin does not take this name"})
 		return nil
-	case !objstore.Final(err) && r.maySkip() && r.answers(ctx, b, 0):
+	case !objstore.IsPermanent(err) && r.maySkip() && r.answers(ctx, b, 0):
 		r.miss(warm.Missing{URI: uriOf(b, key), Reason: warm.Other, Detail: short(r.n.named(err))})
 		return nil
 	}
@@ -354,7 +354,7 @@ func (r *resolver) byListing(ctx context.Context, b objstore.Bucket, at, delimit
 	switch {
 	case failed != nil:
 		return nil, failed
-	case ctx.Err() != nil, err != nil && !objstore.Final(err) && !r.answers(ctx, b, 0):
+	case ctx.Err() != nil, err != nil && !objstore.IsPermanent(err) && !r.answers(ctx, b, 0):
 		return nil, fmt.Errorf("list %s: %w", uriOf(b, prefix), err)
 	case errors.Is(err, objstore.ErrNoBucket):
 		return nil, r.lost(ctx, b, prefix, err)

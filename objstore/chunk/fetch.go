@@ -28,7 +28,7 @@ type Request struct {
 
 	// HeldOnly asks for blocks that the node holds or is receiving, never for a
 	// fetch: the question that a new owner puts to the owners of earlier tables.
-	HeldOnly bool
+	OnlyIfCached bool
 
 	// Settled narrows a HeldOnly question to blocks that are here or on their way
 	// from the origin. It is how an owner asks: blocks on their way from
@@ -44,7 +44,7 @@ type Request struct {
 	// Patience is how long the asker waits for the next block from when it asks: what
 	// is left of the time of a reader, whichever nodes the request goes through. 0 says
 	// nothing: then who is asked takes its own time.
-	Patience time.Duration
+	ProgressTimeout time.Duration
 
 	// Background marks prefetch, which yields to readers.
 	Background bool
@@ -123,10 +123,10 @@ type Fetcher interface {
 var (
 	// ErrNotHeld says that no other node has the blocks or is to fetch them: the
 	// caller is the one who asks the origin.
-	ErrNotHeld = errors.New("no peer holds the blocks")
+	ErrNotCached = errors.New("no peer holds the blocks")
 	// ErrNoRoute says that a member lacks blocks, and that its own way to their origin is
 	// broken: another one is to fetch them.
-	ErrNoRoute = errors.New("the origin does not answer this member")
+	ErrOriginUnreachable = errors.New("the origin does not answer this member")
 	// ErrStarved says that a stream was ended because it stood still while others got
 	// on. That need not be the fault of whoever sends it: in a full link one
 	// connection may lose every packet for seconds. Another one will do.

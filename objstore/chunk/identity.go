@@ -32,21 +32,21 @@ func (i Identity) Valid() bool {
 }
 
 // MaxGrantBytes bounds a [Grant].
-const MaxGrantBytes = 8192
+const MaxPresignedURLBytes = 8192
 
 // Grant is a presigned URL: with it a node that lacks the credentials of an identity may
 // put one question to the origin on its behalf, for a short time. It is a secret. Only
 // [Grant.Secret] shows it: whatever prints or logs a Grant prints a placeholder.
-type Grant struct{ url string }
+type PresignedURL struct{ url string }
 
 // NewGrant returns the grant that a presigned URL is; "" is none.
-func NewGrant(url string) Grant { return Grant{url} }
+func NewPresignedURL(url string) PresignedURL { return PresignedURL{url} }
 
 // Secret returns the URL, "" for none.
-func (g Grant) Secret() string { return g.url }
+func (g PresignedURL) Secret() string { return g.url }
 
 // String says whether there is one.
-func (g Grant) String() string {
+func (g PresignedURL) String() string {
 	if g.url == "" {
 		return "no grant"
 	}
@@ -54,15 +54,15 @@ func (g Grant) String() string {
 }
 
 // Format prints what String does, whatever the verb.
-func (g Grant) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, g.String()) }
+func (g PresignedURL) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, g.String()) }
 
 // LogValue makes slog print what String does.
-func (g Grant) LogValue() slog.Value { return slog.StringValue(g.String()) }
+func (g PresignedURL) LogValue() slog.Value { return slog.StringValue(g.String()) }
 
 // Access is on whose behalf, and on what strength, an origin is asked. The zero value
 // is the node itself.
 type Access struct {
 	Identity Identity
 	// Grant serves a node that lacks the credentials of Identity.
-	Grant Grant
+	Presigned PresignedURL
 }

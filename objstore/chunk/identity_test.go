@@ -22,8 +22,8 @@ func TestIdentityThatCanTravel(t *testing.T) {
 
 // No way to print or log shows the URL of a grant, on its own or within what carries it.
 func TestGrantIsNotPrinted(t *testing.T) {
-	g := NewGrant("https://s3.example.com/b/k?X-Amz-Signature=hush")
-	req := Request{Access: Access{Identity: "tenant", Grant: g}}
+	g := NewPresignedURL("https://s3.example.com/b/k?X-Amz-Signature=hush")
+	req := Request{Access: Access{Identity: "tenant", Presigned: g}}
 	var log bytes.Buffer
 	slog.New(slog.NewJSONHandler(&log, nil)).Info("x", "grant", g, "access", req.Access, "request", req)
 	slog.New(slog.NewTextHandler(&log, nil)).Info("x", "grant", g, "access", req.Access, "request", req)
@@ -38,7 +38,7 @@ func TestGrantIsNotPrinted(t *testing.T) {
 	if text += string(doc); strings.Contains(text, "hush") || strings.Contains(text, fmt.Sprintf("%x", "hush")) {
 		t.Errorf("a grant is printed: %s", text)
 	}
-	if g.Secret() == "" || NewGrant("") != (Grant{}) {
+	if g.Secret() == "" || NewPresignedURL("") != (PresignedURL{}) {
 		t.Error("a grant is not what it was made of")
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 // Piece is one block as its holder lends it to a peer: a place in a file, so
 // that the kernel can send it without a copy, or bytes in memory.
-type Piece struct {
+type BlockRef struct {
 	Index  uint32
 	CRC    uint32
 	Len    int
@@ -26,8 +26,8 @@ type Piece struct {
 // error of an objstore class when the origin refused, and the error of send when that
 // failed. Bytes in a File were checked when they were stored, not again now:
 // the receiver checks, and reports damage with [Lender.Suspect].
-type Lender interface {
-	Lend(ctx context.Context, req Request, send func(Piece) error) error
+type BlockServer interface {
+	ServeBlocks(ctx context.Context, req Request, send func(BlockRef) error) error
 	// Suspect says that a receiver found a block damaged on arrival. The lender
 	// verifies its copy and drops it if it is the culprit.
 	Suspect(id ObjectID, block uint32)

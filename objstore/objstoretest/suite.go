@@ -176,7 +176,7 @@ func testGetInvalid(t *testing.T, tg Target) {
 	for _, r := range [][2]int64{{0, 0}, {-1, 1}, {0, -5}, {100, 1}, {50, 51}, {0, 101}} {
 		if got, err := read(t.Context(), tg.Store, info, r[0], r[1]); err == nil {
 			t.Errorf("range [%d, +%d) of 100 bytes: %d bytes, no error", r[0], r[1], len(got))
-		} else if !objstore.Final(err) && r[1] <= 0 {
+		} else if !objstore.IsPermanent(err) && r[1] <= 0 {
 			t.Errorf("range [%d, +%d): %v would be tried again", r[0], r[1], err)
 		}
 	}

@@ -103,7 +103,7 @@ func TestGetFindsWrongAnswers(t *testing.T) {
 			switch {
 			case err == nil:
 				t.Fatal("a wrong answer was taken for right")
-			case c.class == nil && objstore.Final(err):
+			case c.class == nil && objstore.IsPermanent(err):
 				t.Errorf("%v would not be tried again", err)
 			case c.class != nil && !errors.Is(err, c.class):
 				t.Errorf("%v, want %v", err, c.class)
@@ -218,10 +218,10 @@ func TestStalledServersAreCut(t *testing.T) {
 	})
 	s := newStore(t, s3.Config{Endpoint: f.URL, StallTimeout: 50 * time.Millisecond})
 	got, err := get(t, s, 0, 100)
-	if err == nil || objstore.Final(err) || len(got) != 50 {
+	if err == nil || objstore.IsPermanent(err) || len(got) != 50 {
 		t.Errorf("a body that stalls: %d bytes, %v", len(got), err)
 	}
-	if _, err := s.Head(t.Context(), "silent"); err == nil || objstore.Final(err) {
+	if _, err := s.Head(t.Context(), "silent"); err == nil || objstore.IsPermanent(err) {
 		t.Errorf("an answer that does not begin: %v", err)
 	}
 	// The caller's own deadline stays what it is.
@@ -245,7 +245,7 @@ func TestNobodyListens(t *testing.T) {
 	f := serve(t, func(int, http.ResponseWriter, *http.Request) {})
 	f.Close()
 	_, err := newStore(t, s3.Config{Endpoint: f.URL}).Head(t.Context(), "key")
-	if err == nil || objstore.Final(err) || !strings.Contains(err.Error(), "refused") {
+	if err == nil || objstore.IsPermanent(err) || !strings.Contains(err.Error(), "refused") {
 		t.Errorf("%v", err)
 	}
 }

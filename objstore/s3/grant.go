@@ -20,7 +20,7 @@ import (
 // that which a presigned URL was made for, and signs nothing itself.
 type granted struct {
 	s     *Store
-	grant chunk.Grant
+	grant chunk.PresignedURL
 }
 
 var _ objstore.Store = granted{}
@@ -29,7 +29,7 @@ var _ objstore.Store = granted{}
 // must lead to the endpoint, the bucket and the key of the question, whatever it says: it
 // takes a request nowhere else. Errors about the URL itself, one that has expired
 // included, are of class objstore.ErrCredentials; no error shows any of it.
-func (s *Store) Granted(g chunk.Grant) objstore.Store { return granted{s, g} }
+func (s *Store) Granted(g chunk.PresignedURL) objstore.Store { return granted{s, g} }
 
 // Get implements objstore.Store.
 func (g granted) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
@@ -208,7 +208,7 @@ var signableHeaders = []string{"host", "if-match", strings.ToLower(payerHeader)}
 
 // checkGrant returns the URL of a grant if it is for the question, at the endpoint and for
 // the bucket of s.
-func (s *Store) checkGrant(g chunk.Grant, q query) (*url.URL, url.Values, error) {
+func (s *Store) checkGrant(g chunk.PresignedURL, q query) (*url.URL, url.Values, error) {
 	u, err := url.Parse(g.Secret())
 	if err != nil || g.Secret() == "" {
 		return nil, nil, badGrant("malformed")

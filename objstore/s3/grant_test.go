@@ -64,7 +64,7 @@ func (g guarded) granted(t *testing.T, sign func() (string, error)) objstore.Sto
 	if err != nil {
 		t.Fatal(err)
 	}
-	return g.node.Granted(chunk.NewGrant(u))
+	return g.node.Granted(chunk.NewPresignedURL(u))
 }
 
 // What one may read another may ask for with a grant: a range of a version, a description, a
@@ -148,11 +148,11 @@ func TestGrantsLeadNowhereElse(t *testing.T) {
 		"a fragment":       good + "#x",
 		"broken query":     good + "&%zz",
 	} {
-		if _, err := g.node.Granted(chunk.NewGrant(u)).Get(t.Context(), "k", "e", 0, 1); !errors.Is(err, objstore.ErrCredentials) {
+		if _, err := g.node.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1); !errors.Is(err, objstore.ErrCredentials) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := g.node.Granted(chunk.NewGrant(list)).List(t.Context(), objstore.ListRequest{Prefix: "q/"}); !errors.Is(err, objstore.ErrCredentials) {
+	if _, err := g.node.Granted(chunk.NewPresignedURL(list)).List(t.Context(), objstore.ListRequest{Prefix: "q/"}); !errors.Is(err, objstore.ErrCredentials) {
 		t.Errorf("a list of another prefix: %v", err)
 	}
 	if n := len(g.Asked()) + len(elsewhere.requests()); n != 0 {
@@ -187,7 +187,7 @@ func TestGrantsThatAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.change()
-		_, err = g.node.Granted(chunk.NewGrant(u)).Get(t.Context(), "k", info.ETag, 0, 1)
+		_, err = g.node.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", info.ETag, 0, 1)
 		if !errors.Is(err, c.class) {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -217,7 +217,7 @@ func TestGrantsAreNotQuoted(t *testing.T) {
 	parsed, _ := url.Parse(u)
 	check := func(what string) {
 		t.Helper()
-		_, err := s.Granted(chunk.NewGrant(u)).Get(t.Context(), "k", "e", 0, 1)
+		_, err := s.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1)
 		if err == nil || strings.Contains(err.Error(), parsed.Query().Get("X-Amz-Signature")) || strings.Contains(err.Error(), "X-Amz") {
 			t.Errorf("%s: %v", what, err)
 		}
@@ -247,7 +247,7 @@ func TestGrantsOfAWS(t *testing.T) {
 		{strings.Replace(u, "eu-west-1", "evil.example.com%23", 2), false},
 		{strings.Replace(u, "bucket.s3", "other.s3", 1), false},
 	} {
-		_, err := node.Granted(chunk.NewGrant(c.u)).Get(t.Context(), "k", "e", 0, 1)
+		_, err := node.Granted(chunk.NewPresignedURL(c.u)).Get(t.Context(), "k", "e", 0, 1)
 		if asks := err != nil && !errors.Is(err, objstore.ErrCredentials); asks != c.asks {
 			t.Errorf("asks %v: %v", asks, err)
 		}

@@ -124,7 +124,7 @@ func (a *answer) endLife() bool {
 }
 
 // send is what the Lender calls for each block.
-func (a *answer) send(p chunk.Piece) error {
+func (a *answer) send(p chunk.BlockRef) error {
 	a.lock()
 	defer a.unlock()
 	g := a.server.cfg.Geometry
@@ -153,7 +153,7 @@ func (a *answer) send(p chunk.Piece) error {
 	return err
 }
 
-func (a *answer) sendPiece(p chunk.Piece) error {
+func (a *answer) sendPiece(p chunk.BlockRef) error {
 	st := a.server.cfg.Stats
 	if p.File == nil {
 		if err := a.sendData(a.head, p.Data); err != nil {

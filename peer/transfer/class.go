@@ -33,8 +33,8 @@ var classes = [...]struct {
 	err    error
 	status int
 }{
-	{"not-held", chunk.ErrNotHeld, http.StatusNotFound},
-	{"no-route", chunk.ErrNoRoute, http.StatusServiceUnavailable},
+	{"not-held", chunk.ErrNotCached, http.StatusNotFound},
+	{"no-route", chunk.ErrOriginUnreachable, http.StatusServiceUnavailable},
 	{"not-exist", objstore.ErrNotExist, http.StatusNotFound},
 	{"no-bucket", objstore.ErrNoBucket, http.StatusNotFound},
 	{"permission", objstore.ErrPermission, http.StatusForbidden},

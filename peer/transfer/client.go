@@ -228,16 +228,16 @@ func (c *Client) limits(req *Request) limits {
 	if req.Hops > 1 {
 		l.wait /= 2
 	}
-	if req.Patience <= 0 {
+	if req.ProgressTimeout <= 0 {
 		return l
 	}
-	l.silence = min(l.silence, max(req.Patience/3, silent))
-	l.stall = min(l.stall, max(req.Patience/2, silent))
-	if req.HeldOnly {
-		req.Patience /= 2
+	l.silence = min(l.silence, max(req.ProgressTimeout/3, silent))
+	l.stall = min(l.stall, max(req.ProgressTimeout/2, silent))
+	if req.OnlyIfCached {
+		req.ProgressTimeout /= 2
 	}
-	req.Patience = max(time.Millisecond, min(req.Patience, l.wait, maxPatience))
-	l.wait = req.Patience + answerGrace
+	req.ProgressTimeout = max(time.Millisecond, min(req.ProgressTimeout, l.wait, maxPatience))
+	l.wait = req.ProgressTimeout + answerGrace
 	return l
 }
 

@@ -18,7 +18,7 @@ type lender struct {
 
 	order    func(chunk.Span) []uint32                 // nil: ascending
 	before   func(ctx context.Context, sent int) error // called before each block
-	change   func(*chunk.Piece)                        // spoils a piece
+	change   func(*chunk.BlockRef)                     // spoils a piece
 	requests []chunk.Request                           // guarded by mu
 	suspects []uint32                                  // guarded by mu
 	mu       sync.Mutex
@@ -44,7 +44,7 @@ func newLender(t testing.TB, size int, inFile bool) *lender {
 	return l
 }
 
-func (l *lender) Lend(ctx context.Context, req chunk.Request, send func(chunk.Piece) error) error {
+func (l *lender) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
 	l.mu.Lock()
 	l.requests = append(l.requests, req)
 	l.mu.Unlock()
@@ -63,7 +63,7 @@ func (l *lender) Lend(ctx context.Context, req chunk.Request, send func(chunk.Pi
 			}
 		}
 		off, n := small.Bytes(l.object.Size, chunk.Span{First: b, Count: 1})
-		p := chunk.Piece{Index: b, Len: int(n), CRC: chunk.Checksum(l.data[off : off+n])}
+		p := chunk.BlockRef{Index: b, Len: int(n), CRC: chunk.Checksum(l.data[off : off+n])}
 		if l.file != nil {
 			p.File, p.Offset = l.file, off
 		} else {

@@ -160,7 +160,7 @@ func TestLittleWaitsInTheKernel(t *testing.T) {
 func TestCutEndsAnAnswerThatNeverWaits(t *testing.T) {
 	inBubble(t, 512<<10, nil, func(t *testing.T, r *rig) {
 		req := r.request(0)
-		req.Background, req.HeldOnly = true, true
+		req.Background, req.OnlyIfCached = true, true
 		r.before = func(_ context.Context, sent int) error {
 			if sent == 2 {
 				r.sender.CutFills(req.ID)

@@ -82,7 +82,7 @@ type Request struct {
 
 func (r Request) String() string {
 	s := fmt.Sprintf("%s %v hops=%d", r.ID, r.Span, r.Hops)
-	if r.HeldOnly {
+	if r.OnlyIfCached {
 		s += " held-only"
 	}
 	return s
@@ -118,9 +118,9 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	h[headerFrom] = []string{r.From}
 	h[headerHops] = []string{strconv.Itoa(r.Hops)}
 	switch {
-	case r.HeldOnly && r.Settled:
+	case r.OnlyIfCached && r.Settled:
 		h[headerHeldOnly] = []string{heldSettled}
-	case r.HeldOnly:
+	case r.OnlyIfCached:
 		h[headerHeldOnly] = []string{heldAny}
 	}
 	switch {
@@ -138,8 +138,8 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	if r.Doubted != "" {
 		h[headerDoubted] = []string{r.Doubted}
 	}
-	if r.Patience > 0 {
-		h[headerPatience] = []string{strconv.FormatInt(max(1, r.Patience.Milliseconds()), 10)}
+	if r.ProgressTimeout > 0 {
+		h[headerPatience] = []string{strconv.FormatInt(max(1, r.ProgressTimeout.Milliseconds()), 10)}
 	}
 	if len(r.Failed) > 0 {
 		h[headerFailed] = []string{strings.Join(r.Failed, ",")}
@@ -147,7 +147,7 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	if r.Access.Identity != "" {
 		h[headerIdentity] = []string{string(r.Access.Identity)}
 	}
-	if grant := r.Access.Grant.Secret(); grant != "" {
+	if grant := r.Access.Presigned.Secret(); grant != "" {
 		h[headerGrant] = []string{grant}
 	}
 }
@@ -213,9 +213,9 @@ func (r *Request) parseFlags(h http.Header) error {
 	switch h.Get(headerHeldOnly) {
 	case "":
 	case heldAny:
-		r.HeldOnly = true
+		r.OnlyIfCached = true
 	case heldSettled:
-		r.HeldOnly, r.Settled = true, true
+		r.OnlyIfCached, r.Settled = true, true
 	default:
 		return invalid("header %s", headerHeldOnly)
 	}
@@ -233,7 +233,7 @@ func (r *Request) parseFlags(h http.Header) error {
 		if err != nil || ms == 0 || ms > uint64(maxPatience.Milliseconds()) || strconv.FormatUint(ms, 10) != patience {
 			return invalid("patience %q", patience)
 		}
-		r.Patience = time.Duration(ms) * time.Millisecond
+		r.ProgressTimeout = time.Duration(ms) * time.Millisecond
 	}
 	switch slow := h.Get(headerSlow); slow {
 	case "", "1":
@@ -262,11 +262,11 @@ func (r *Request) parseFlags(h http.Header) error {
 	if r.Doubted = h.Get(headerDoubted); r.Doubted != "" && (!r.Slow || !validMemberID(r.Doubted)) {
 		return invalid("doubted member %q", r.Doubted)
 	}
-	r.Access = chunk.Access{Identity: chunk.Identity(h.Get(headerIdentity)), Grant: chunk.NewGrant(h.Get(headerGrant))}
+	r.Access = chunk.Access{Identity: chunk.Identity(h.Get(headerIdentity)), Presigned: chunk.NewPresignedURL(h.Get(headerGrant))}
 	if !r.Access.Identity.Valid() {
 		return invalid("identity of %d bytes", len(r.Access.Identity))
 	}
-	if n := len(r.Access.Grant.Secret()); n > chunk.MaxGrantBytes || n > 0 && r.Access.Identity == "" {
+	if n := len(r.Access.Presigned.Secret()); n > chunk.MaxPresignedURLBytes || n > 0 && r.Access.Identity == "" {
 		return invalid("grant of %d bytes", n)
 	}
 	return nil

@@ -25,11 +25,11 @@ func someRequest(size int64) Request {
 func TestRequestCrossesTheWire(t *testing.T) {
 	r := someRequest(1 << 20)
 	r.Span = chunk.Span{First: 9, Count: 3}
-	r.HeldOnly, r.Background, r.Hops = true, true, 3
-	r.Patience = 1500 * time.Millisecond
+	r.OnlyIfCached, r.Background, r.Hops = true, true, 3
+	r.ProgressTimeout = 1500 * time.Millisecond
 	r.Slow, r.Doubted = true, "node-d"
 	r.Failed = []string{"node-b", AnyMember}
-	r.Access = chunk.Access{Identity: "tenant-1", Grant: chunk.NewGrant("https://s3.example.com/b/k?X-Amz-Signature=secret")}
+	r.Access = chunk.Access{Identity: "tenant-1", Presigned: chunk.NewPresignedURL("https://s3.example.com/b/k?X-Amz-Signature=secret")}
 	h := http.Header{}
 	r.setHeaders(h, "node-c", small)
 	got, err := parseRequest(r.target(), h, small)
@@ -79,7 +79,7 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		"a header twice":      func(_ *string, h http.Header) { h.Add(headerHops, "1") },
 		"long grant": func(_ *string, h http.Header) {
 			h.Set(headerIdentity, "t")
-			h.Set(headerGrant, strings.Repeat("a", chunk.MaxGrantBytes+1))
+			h.Set(headerGrant, strings.Repeat("a", chunk.MaxPresignedURLBytes+1))
 		},
 		"grant of nobody": func(_ *string, h http.Header) { h.Set(headerGrant, "https://presigned") },
 		"long identity": func(_ *string, h http.Header) {
@@ -104,7 +104,7 @@ func TestIdentityIsSigned(t *testing.T) {
 	h, with := http.Header{}, http.Header{}
 	r := someRequest(1 << 20)
 	r.setHeaders(h, "node-c", small)
-	r.Access = chunk.Access{Identity: "tenant", Grant: chunk.NewGrant("https://presigned")}
+	r.Access = chunk.Access{Identity: "tenant", Presigned: chunk.NewPresignedURL("https://presigned")}
 	r.setHeaders(with, "node-c", small)
 	key := []byte("0123456789abcdef")
 	sum := func(h http.Header) tag { return mac(key, purposeRequest, signedFields("GET", r.target(), h)...) }

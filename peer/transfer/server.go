@@ -38,7 +38,7 @@ type Verdict struct {
 type ServerConfig struct {
 	Self     string // ring id; a request signed for another member is refused
 	Geometry chunk.Geometry
-	Lender   chunk.Lender
+	Lender   chunk.BlockServer
 	Gate     Gate      // nil serves everything here
 	Verifier *Verifier // nil accepts everybody: only for a cluster without a secret
 	Stats    *Stats
@@ -137,7 +137,7 @@ func (s *Server) asFill(ctx context.Context, req Request) (context.Context, func
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	f := &fillAnswer{object: req.ID, heldOnly: req.HeldOnly, cut: cancel}
+	f := &fillAnswer{object: req.ID, heldOnly: req.OnlyIfCached, cut: cancel}
 	s.mu.Lock()
 	s.fills[f] = struct{}{}
 	s.mu.Unlock()
@@ -283,7 +283,7 @@ func (s *Server) lend(ans *answer, ctx context.Context, req Request) error {
 	ctx, done := s.asFill(ctx, req)
 	defer done()
 	ans.signLife()
-	err := s.cfg.Lender.Lend(ctx, req.Request, func(p chunk.Piece) error {
+	err := s.cfg.Lender.ServeBlocks(ctx, req.Request, func(p chunk.BlockRef) error {
 		// A Lender looks at ctx when it waits, and behind a slow link the next block is always there.
 		if err := ctx.Err(); err != nil {
 			return err
@@ -304,7 +304,7 @@ func (s *Server) lend(ans *answer, ctx context.Context, req Request) error {
 	case err == nil:
 		err = fmt.Errorf("lender gave %d of %d blocks", ans.left.n, req.Span.Count)
 	}
-	if ctx.Err() == nil && !errors.Is(err, chunk.ErrNotHeld) {
+	if ctx.Err() == nil && !errors.Is(err, chunk.ErrNotCached) {
 		s.cfg.Logger.Info("could not serve a peer", "object", req.Object.URI(), "request", req, "peer", req.From, "error", err)
 	}
 	if !begun {

@@ -72,10 +72,10 @@ func TestPatienceOfAnAsker(t *testing.T) {
 		change func(*Request)
 		told   time.Duration
 	}{
-		"short":        {func(r *Request) { r.Patience = 5 * time.Second }, 5 * time.Second},
-		"long":         {func(r *Request) { r.Patience = time.Minute }, 20 * time.Second},
-		"passed on":    {func(r *Request) { r.Patience, r.Hops = time.Minute, 2 }, 10 * time.Second},
-		"what is held": {func(r *Request) { r.Patience, r.HeldOnly = 5*time.Second, true }, 2500 * time.Millisecond},
+		"short":        {func(r *Request) { r.ProgressTimeout = 5 * time.Second }, 5 * time.Second},
+		"long":         {func(r *Request) { r.ProgressTimeout = time.Minute }, 20 * time.Second},
+		"passed on":    {func(r *Request) { r.ProgressTimeout, r.Hops = time.Minute, 2 }, 10 * time.Second},
+		"what is held": {func(r *Request) { r.ProgressTimeout, r.OnlyIfCached = 5*time.Second, true }, 2500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
@@ -88,11 +88,11 @@ func TestPatienceOfAnAsker(t *testing.T) {
 					return objstore.ErrUnavailable
 				}
 				within(t, c.told, c.told, func() {
-					if _, err := r.fetch(t, req); !errors.Is(err, objstore.ErrUnavailable) || objstore.Final(err) {
+					if _, err := r.fetch(t, req); !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) {
 						t.Errorf("%v", err)
 					}
 				})
-				if got := r.requests[0].Patience; got != c.told {
+				if got := r.requests[0].ProgressTimeout; got != c.told {
 					t.Errorf("the peer was told %v, want %v", got, c.told)
 				}
 				r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Hour) }
@@ -112,9 +112,9 @@ func TestErrorAfterLifeSigns(t *testing.T) {
 			if err := wait(ctx, 5*time.Second); err != nil {
 				return err
 			}
-			return chunk.ErrNotHeld
+			return chunk.ErrNotCached
 		}
-		if _, err := r.fetch(t, r.request(0)); !errors.Is(err, chunk.ErrNotHeld) {
+		if _, err := r.fetch(t, r.request(0)); !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("%v", err)
 		}
 	})

@@ -154,7 +154,7 @@ func TestManyResponsesShareOneFile(t *testing.T) {
 func TestBlocksFromMemory(t *testing.T) {
 	r := start(t, newLender(t, 300<<10, false), nil)
 	req := r.request(0)
-	req.Access = chunk.Access{Identity: "tenant", Grant: chunk.NewGrant("https://presigned")}
+	req.Access = chunk.Access{Identity: "tenant", Presigned: chunk.NewPresignedURL("https://presigned")}
 	order, err := r.fetch(t, req)
 	if err != nil || len(order) != 5 {
 		t.Fatalf("%v, %v", order, err)
@@ -182,7 +182,7 @@ func TestFileCutShort(t *testing.T) {
 }
 
 func TestErrorsCrossTheWire(t *testing.T) {
-	for _, class := range []error{chunk.ErrNotHeld, objstore.ErrChanged, objstore.ErrPermission, objstore.ErrNotExist,
+	for _, class := range []error{chunk.ErrNotCached, objstore.ErrChanged, objstore.ErrPermission, objstore.ErrNotExist,
 		objstore.ErrThrottled, objstore.ErrNoBucket, objstore.ErrCredentials} {
 		r := start(t, newLender(t, 100<<10, false), nil)
 		r.before = func(context.Context, int) error { return fmt.Errorf("get b/k.tar: %w", class) }
@@ -215,7 +215,7 @@ func TestFailureInTheMiddle(t *testing.T) {
 // What is delivered is what will be shown, forwarded and kept.
 func TestDamageIsReported(t *testing.T) {
 	r := start(t, newLender(t, 512<<10, false), nil)
-	r.change = func(p *chunk.Piece) {
+	r.change = func(p *chunk.BlockRef) {
 		if p.Index == 2 {
 			p.Data = bytes.Clone(p.Data)
 			p.Data[7] ^= 0x40
@@ -238,11 +238,11 @@ func TestDamageIsReported(t *testing.T) {
 
 // A lender that breaks its contract does not reach the wire.
 func TestLenderIsChecked(t *testing.T) {
-	for name, change := range map[string]func(*chunk.Piece){
-		"length":  func(p *chunk.Piece) { p.Len-- },
-		"bytes":   func(p *chunk.Piece) { p.Data = p.Data[1:] },
-		"foreign": func(p *chunk.Piece) { p.Index += 8 },
-		"twice":   func(p *chunk.Piece) { p.Index = 0 },
+	for name, change := range map[string]func(*chunk.BlockRef){
+		"length":  func(p *chunk.BlockRef) { p.Len-- },
+		"bytes":   func(p *chunk.BlockRef) { p.Data = p.Data[1:] },
+		"foreign": func(p *chunk.BlockRef) { p.Index += 8 },
+		"twice":   func(p *chunk.BlockRef) { p.Index = 0 },
 	} {
 		r := start(t, newLender(t, 1<<20, false), nil)
 		r.change = change
