@@ -60,9 +60,9 @@ func (cl *cluster) shut(t *testing.T) {
 	}
 }
 
-// SEMANTICS O1: However many nodes and processes read at once, each block goes from
-// the origin into the cluster once, and again only when it was not kept: a cache smaller than what is read drops or does
-// not take blocks, and a node that is lost takes its blocks along.
+// SEMANTICS O1: The cluster fetches each block from the origin once, regardless of the number of
+// readers. It fetches the block again only if the block was evicted, not admitted, or lost with a
+// node.
 func TestClusterReadsTheOriginOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t, 2, 2, 2, 2, 2)

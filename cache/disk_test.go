@@ -81,8 +81,8 @@ func object(origin *objstoretest.Mem, key string, data []byte) chunk.Object {
 	return chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: key, ETag: info.ETag, Size: info.Size}
 }
 
-// SEMANTICS B4: A damaged block in the cache is a miss: it is set aside, counted and
-// fetched again, and the reader sees only right bytes.
+// SEMANTICS B4: A corrupt cached block is a cache miss: the node quarantines it, counts it and
+// fetches it again.
 func TestOverARealDisk(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 20<<20+12345)

@@ -163,8 +163,8 @@ func TestStalledPeerIsCutAndAskedElsewhere(t *testing.T) {
 	})
 }
 
-// SEMANTICS I1: A reader that is interrupted (a signal, Ctrl-C) returns promptly,
-// whatever the origin does.
+// SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
+// origin.
 func TestInterruptedReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, 8, nil)

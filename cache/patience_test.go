@@ -31,7 +31,9 @@ func hangs(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
 	return ctx.Err()
 }
 
-// SEMANTICS E1: Not found is ENOENT at open; denied is EACCES; changed or deleted under an open handle is ESTALE; everything transient is retried inside a budget (60 s by default), one for each call however much it asks, and then EIO.
+// SEMANTICS E1: A missing object is ENOENT, denied access is EACCES, and an object that changes
+// while open is ESTALE. Transient failures are retried until the origin timeout (default 60 s per
+// call) and then return EIO.
 func TestReadersHaveOneBudget(t *testing.T) {
 	for name, origin := range map[string]fetcherFunc{
 		"hangs":   hangs,

@@ -81,7 +81,8 @@ func TestGetInAllNodes(t *testing.T) {
 	wantOrigin(t, c.Origin, 2*size, "three nodes get the same")
 }
 
-// SEMANTICS K8: Full caches carry a broadcast: an object for which no node has room, and which is larger than any transit area, still leaves the origin once when all nodes read it at once, as long as a transit area holds what they have under way (some chunks each).
+// SEMANTICS K8: Broadcast works with full caches: the origin sends one copy of an object that no
+// node has space for, provided that each node's relay reserve holds the chunks in flight.
 //
 // TestFullCachesCarryABroadcast fills all nodes with shards that are in use, so that nothing may go for the checkpoint.
 func TestFullCachesCarryABroadcast(t *testing.T) {

@@ -96,7 +96,8 @@ func TestOriginBodyStalls(t *testing.T) {
 }
 
 // Answers that are not what was asked for are found, asked for again, and never cached.
-// SEMANTICS B6: An answer of the origin that is too short, too long, of another range or of another version is never cached and never shown.
+// SEMANTICS B6: An origin response with the wrong length, range or version is never cached or
+// returned.
 func TestOriginLies(t *testing.T) {
 	for _, lie := range []origin.Lie{origin.LieShort, origin.LieLong, origin.LieRange, origin.LieWhole, origin.LieBadRange} {
 		t.Run(string(lie), func(t *testing.T) {

@@ -43,9 +43,8 @@ func finish(t *testing.T, s *load.Scene) {
 
 // Daemons are killed under readers of every kind, and their keeper once as well.
 //
-// SEMANTICS I4: When the daemon of a mount that a keeper holds is killed, restarted or replaced by another
-// version, whoever uses the mount waits and goes on: no call fails, no byte is wrong, descriptors, mappings and
-// directories read half-way stay what they were.
+// SEMANTICS I4: If the keeper holds a mount, calls block while the daemon is killed, restarted or
+// upgraded, and then succeed. File descriptors, mappings and directory offsets remain valid.
 func TestDaemonsAreKilledUnderReaders(t *testing.T) {
 	s := begin(t)
 	for i := range 30 {
@@ -73,8 +72,8 @@ func TestUpgradesUnderReaders(t *testing.T) {
 
 // Nobody comes back: readers get errors, none hangs, and what is dead is no obstacle.
 //
-// SEMANTICS I5: When no daemon has served such a mount for the keeper's `--give-up` (60 s by default), its
-// readers get errors, and none waits for ever.
+// SEMANTICS I5: If no daemon reconnects within the keeper's reconnect timeout, the keeper aborts
+// the mount and blocked calls return errors.
 func TestDaemonThatDoesNotComeBack(t *testing.T) {
 	const giveUp = 2 * time.Second
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})

@@ -292,8 +292,7 @@ func cachedShare(t *testing.T, path string) string {
 	return out
 }
 
-// SEMANTICS O7: Small reads at random places cost the origin the blocks that they lie in, and at most a tenth
-// more.
+// SEMANTICS O7: Small random reads fetch the blocks that contain them and at most 10% more.
 func TestRandomReadsCostTheirBlocks(t *testing.T) {
 	const size, block, reads = int64(4) << 30, 256 << 10, 400
 	m := origin.NewMemory()

@@ -59,15 +59,16 @@ var awkward = map[string]string{
 	"deep/er/and/deeper/file.txt": "deep/er/and/deeper/file.txt",
 }
 
-// SEMANTICS N1: Keys become paths by `/`; what can be a path is readable byte for byte under its own
-// name.
+// SEMANTICS N1: Keys map to paths by splitting at `/`. Every key that is a valid path is readable
+// under that path.
 //
-// SEMANTICS N2: A key that cannot be a path (an empty part, `.`, `..`, a NUL byte, a part over 255
-// bytes, a key over 4095 bytes, `a` beside `a/b`, one that is not UTF-8 where the origin is S3), or
-// that has no version (no ETag in the listing, nor by HEAD), is left out, counted, and named in `shardwell status`; nothing else suffers.
+// SEMANTICS N2: A key is skipped, counted and reported by `shardwell status` if it has no
+// identifiable version or is not a valid path: an empty component, `.`, `..`, a NUL byte, a
+// component over 255 bytes, a key over 4095 bytes, `a` alongside `a/b`, or invalid UTF-8 on S3.
+// Other keys are unaffected.
 //
-// SEMANTICS N3: Look-up and listing agree, as far as they are of the same time: every name that a
-// directory lists can be opened, and a name that it does not list cannot, but for `.tar` (M2).
+// SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
+// no other name can, except `.tar` (M2).
 func TestAwkwardKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // `red` and `red/` come in different pages
@@ -149,7 +150,7 @@ func checkFiles(t *testing.T, m *testMount, want map[string][]byte) {
 	}
 }
 
-// SEMANTICS N4: The mount is read-only: whatever would change it gets EROFS.
+// SEMANTICS N4: On a read-only mount, every modifying operation returns EROFS.
 func TestReadOnly(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))
@@ -209,8 +210,8 @@ func dirents(fd, n int, f func(name string, off int64, ino uint64)) error {
 	}
 }
 
-// SEMANTICS N5: Every caller sees the same listing of a directory in the same order, and a directory
-// read in small steps misses no name and repeats none.
+// SEMANTICS N5: All callers see a directory's entries in the same order. Reading a directory in
+// several calls neither skips nor repeats an entry.
 func TestSmallSteps(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 7

@@ -27,16 +27,18 @@ func content(t *testing.T, path string) string {
 // An object that is overwritten under an open handle: the handle gets ESTALE, never
 // new bytes; a new open gets the new version.
 //
-// SEMANTICS B1: A handle reads one version of an object: the one that its open saw.
+// SEMANTICS B1: A file handle reads exactly one version of an object: the version that open
+// resolved.
 //
-// SEMANTICS B2: When an object is overwritten or deleted under an open handle, a read returns the old
-// bytes where they are still held, else ESTALE; never a mix of versions, never zeros, never a short
-// read before the end.
+// SEMANTICS B2: If an object is overwritten or deleted while it is open, reads return the old bytes
+// where they are cached and ESTALE otherwise. A read never mixes versions, returns zeros, or ends
+// early.
 //
-// SEMANTICS F1: With `ttl=60s` (the default; any duration) an open sees a version that was current at most that long ago, or that was the last one known while the origin is silent (O5).
+// SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
+// that long ago, except during an origin outage (O5).
 //
-// SEMANTICS F2: With `open`, an open sees a version that was current after the call began; a name that
-// was gone by then is ENOENT.
+// SEMANTICS F2: With `open`, open resolves a version that was current after the call began, or
+// returns ENOENT if the object was deleted by then.
 func TestOverwrittenWhileOpen(t *testing.T) {
 	for mode, c := range map[string]Consistency{"open": {Mode: ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {
@@ -192,7 +194,8 @@ func TestFileBecomesDirectory(t *testing.T) {
 
 // Within the TTL, listed names are opened and looked at without a request.
 //
-// SEMANTICS F1: With `ttl=60s` (the default; any duration) an open sees a version that was current at most that long ago, or that was the last one known while the origin is silent (O5).
+// SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
+// that long ago, except during an origin outage (O5).
 func TestNoRequestsWithinTTL(t *testing.T) {
 	o := newOrigin()
 	const count = 2000
@@ -227,8 +230,8 @@ func TestNoRequestsWithinTTL(t *testing.T) {
 	}
 }
 
-// SEMANTICS F3: With `immutable`, a name that was found and a directory that was listed are not asked
-// for again until `refresh` (but for F5); a name that was not there is asked for again after 60 s.
+// SEMANTICS F3: With `immutable`, successful lookups and listings are cached until `refresh`,
+// except as in F5. Missing names are cached for 60 s.
 func TestImmutable(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("one"))
@@ -369,8 +372,9 @@ func TestRelisting(t *testing.T) {
 	}
 }
 
-// SEMANTICS E1: Not found is ENOENT at open; denied is EACCES; changed or deleted under an open handle
-// is ESTALE; everything transient is retried inside a budget (60 s by default), one for each call however much it asks, and then EIO.
+// SEMANTICS E1: A missing object is ENOENT, denied access is EACCES, and an object that changes
+// while open is ESTALE. Transient failures are retried until the origin timeout (default 60 s per
+// call) and then return EIO.
 func TestErrors(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))

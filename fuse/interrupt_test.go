@@ -177,8 +177,8 @@ func (c *called) ends(t *testing.T, want string, limit time.Duration) {
 	}
 }
 
-// SEMANTICS I3: Signals that programs get all the time (a runtime's preemption, timers of profilers,
-// children that end, windows that change) interrupt no call, as on a disk.
+// SEMANTICS I3: Routine signals (runtime preemption, profiling timers, SIGCHLD, SIGWINCH) do not
+// interrupt file system calls.
 func TestSignalStorm(t *testing.T) {
 	o := newOrigin()
 	for i := range 100 {

@@ -58,8 +58,8 @@ func until(t testing.TB, what string, ok func() bool) {
 // 256 reads that wait for an origin that does not answer hold up neither a stat nor
 // a read of what is here, and no buffer.
 //
-// SEMANTICS O4: An origin that does not answer costs the readers of what is not cached; what is cached
-// reads on, and stat and local reads stay fast.
+// SEMANTICS O4: An origin outage affects only reads of uncached data. Cached reads and stat remain
+// fast.
 func TestStuckReads(t *testing.T) {
 	o := newOrigin()
 	const count = 256
@@ -129,8 +129,8 @@ func TestStuckReads(t *testing.T) {
 
 // A reader that is interrupted gets away from an origin that does not answer.
 //
-// SEMANTICS I1: A reader that is interrupted (a signal, Ctrl-C) returns promptly, whatever the origin
-// does.
+// SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
+// origin.
 func TestInterrupt(t *testing.T) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)

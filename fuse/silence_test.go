@@ -134,7 +134,8 @@ func (c asker) wantList(d *snapshot.Dir, wait time.Duration, want ...string) {
 // While the origin is silent, the first caller waits for patience and nobody after it;
 // what was never known waits for the budget, also after a Forget.
 //
-// SEMANTICS F1: With `ttl=60s` (the default; any duration) an open sees a version that was current at most that long ago, or that was the last one known while the origin is silent (O5).
+// SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
+// that long ago, except during an origin outage (O5).
 func TestSilentOriginLeavesWhatIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOrigin()
@@ -272,7 +273,8 @@ func TestRefusalIsNoSilence(t *testing.T) {
 // An open that promised to ask the origin fails when that is silent. What takes more than
 // one question takes one budget.
 //
-// SEMANTICS F2: With `open`, an open sees a version that was current after the call began; a name that was gone by then is ENOENT.
+// SEMANTICS F2: With `open`, open resolves a version that was current after the call began, or
+// returns ENOENT if the object was deleted by then.
 func TestOpenModeAsksSilentOrigin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOrigin()
@@ -314,7 +316,10 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 
 // Through the kernel: what is complete reads on by name.
 //
-// SEMANTICS O5: With `ttl=…` and `immutable`, an origin is silent for a mount once it has kept a question about known names waiting for 2 s; from then until it answers (it is asked every few seconds), look-ups, opens and listings that were complete once are answered at once with what was known last, "there is none" included. What was never known, or was forgotten by `refresh`, waits for the budget (E1), and so does all that `open` asks.
+// SEMANTICS O5: With `ttl` or `immutable`, a mount detects an outage when revalidation takes more
+// than 2 s. Until the origin recovers, the mount serves lookups, opens and complete listings from
+// expired metadata, including missing names. Requests for uncached or refreshed metadata, and all
+// requests in `open` mode, wait for the origin timeout (E1).
 func TestSilentOriginThroughTheKernel(t *testing.T) {
 	const budget = 3 * time.Second
 	o := newOrigin()

@@ -122,7 +122,9 @@ func readAll(path string) ([]byte, error) {
 	}
 }
 
-// SEMANTICS M1: With `--tar-view`, `DIR/.tar/x.tar/` has the members of `DIR/x.tar` as files, in the order of the tar; each has the bytes that unpacking would give, of the version that an open of the tar would see.
+// SEMANTICS M1: With `--tar-view`, `DIR/.tar/x.tar/` contains the members of `DIR/x.tar` in archive
+// order. Each has the content that extracting the currently visible version of the archive would
+// produce.
 func TestTarViewShowsMembers(t *testing.T) {
 	o := newOrigin()
 	var pairs, want []string
@@ -169,7 +171,9 @@ func TestTarViewShowsMembers(t *testing.T) {
 	}
 }
 
-// SEMANTICS M2: `.tar` is found by its name and never listed, so that what walks through a mount sees the bucket and nothing else; a key of that name has it for itself; without `--tar-view` there is none.
+// SEMANTICS M2: `.tar` can be looked up but is never listed, so directory walks see only the
+// bucket's objects. A real key named `.tar` takes precedence. Without `--tar-view` it does not
+// exist.
 func TestTarViewIsNotListed(t *testing.T) {
 	o := newOrigin()
 	o.put("a/x.tar", pack(t, "one", "1"))
@@ -236,7 +240,8 @@ func TestTarViewFollowsVersions(t *testing.T) {
 	}
 }
 
-// SEMANTICS M3: What is no tar, or is compressed, is refused: EOPNOTSUPP for compressed ones, ENOTDIR for what is no tar, with a line in the log; the object itself is readable as it is.
+// SEMANTICS M3: The tar view returns EOPNOTSUPP for a compressed archive and ENOTDIR for a file
+// that is not a tar, and logs the reason. The object itself remains readable.
 func TestTarViewRefuses(t *testing.T) {
 	o := newOrigin()
 	gz := append([]byte("\x1f\x8b\x08"), make([]byte, 3000)...)

@@ -154,8 +154,8 @@ func TestRetryEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// SEMANTICS O3: Throttling (429, 503) is waited out with jittered backoff and never
-// becomes an error that says a file does not exist.
+// SEMANTICS O3: Throttled requests (429, 503) are retried with jittered backoff and never reported
+// as ENOENT.
 //
 // A third of the requests fail, half of them so, and the reader sees right bytes and no error.
 func TestRetryHidesAThirdOfFailures(t *testing.T) {

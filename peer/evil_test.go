@@ -144,7 +144,7 @@ func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 	}
 }
 
-// SEMANTICS C1: A node that dies, restarts or joins costs a reader a retry, never an error.
+// SEMANTICS C1: Reads do not fail when another node crashes, restarts or joins.
 func TestMembersComeAndGo(t *testing.T) {
 	inCluster(t, 6, 8<<20, func(t *testing.T, c *cluster) {
 		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 20*time.Millisecond) }

@@ -63,7 +63,8 @@ func TestOwnerNamesOthers(t *testing.T) {
 	})
 }
 
-// SEMANTICS C7: Nodes that walk through one large object at once have it from each other: one copy leaves the origin, and no node sends more than a few times what it received.
+// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and
+// no node uploads more than a few times what it received.
 //
 // Two hundred nodes, through the real transfer code.
 func TestBroadcastTo200Nodes(t *testing.T) {
@@ -205,7 +206,8 @@ func TestAnswersOfTheOriginAreFinal(t *testing.T) {
 	}
 }
 
-// SEMANTICS C3: A peer that sends wrong, short or foreign bytes is found out on arrival; the block is fetched elsewhere and the reader never sees it.
+// SEMANTICS C3: A node rejects corrupt, truncated or unrequested blocks from a peer and fetches
+// them from another source.
 // Short and foreign answers, of every kind, are in transfer's TestFaultyAnswers.
 func TestPoisonedPeer(t *testing.T) {
 	for name, spoil := range map[string]func(*chunk.BlockRef){

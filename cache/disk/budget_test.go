@@ -35,7 +35,8 @@ func start(t testing.TB, d *Dir) (stop func()) {
 	return stop
 }
 
-// SEMANTICS C6: Bytes that the cache directories hold stay within their budget, and free space and inodes above their floors.
+// SEMANTICS C6: Cache directories stay within their configured size and leave the configured free
+// space and inodes.
 //
 // TestBudgetHolds stores from many sides until twice the budget was stored, and looks
 // all the while. How many blocks are refused on the way depends on how soon room is

@@ -30,7 +30,8 @@ func fillWith(t *testing.T, d *Dir, name string, most int) (whole int) {
 	return whole
 }
 
-// SEMANTICS W1: `shardwell warm` ends with 0 only when every byte asked for was seen present at the end, where it should be; otherwise it names what is missing, where, and why.
+// SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
+// on the intended nodes. Otherwise it reports what is missing, where and why.
 //
 // What fills the cache to its limit stays until something else wants the room.
 func TestFullStaysFull(t *testing.T) {

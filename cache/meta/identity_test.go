@@ -104,8 +104,8 @@ func (d *delegate) asked(who chunk.Identity) (n int) {
 	return n
 }
 
-// SEMANTICS T4: What is denied is asked for again after 5 s at the earliest, once for the whole cluster, however
-// often it is tried; a permission that is granted is seen that much later at most.
+// SEMANTICS T4: A denial is cached cluster-wide for 5 s, so a newly granted permission takes effect
+// within 5 s.
 func TestRefusalHoldsForAMoment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		origin := objstoretest.NewMem()

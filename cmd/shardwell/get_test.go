@@ -67,7 +67,8 @@ func (s shelf) Read(_ context.Context, req control.ReadRequest, begin func(contr
 	return write([]byte(data[half:]))
 }
 
-// SEMANTICS G1: `shardwell get` gives a file its name only when all of its bytes, of one version and checked, are there.
+// SEMANTICS G1: `shardwell get` gives a file its final name only after it has written and verified
+// all bytes of one version.
 func TestGetNamesWhatIsWhole(t *testing.T) {
 	s := shelf{"d/a": "alpha", "d/sub/deep/b": "beta", "d/bad": "broken", "d/../out": "no", "e": "other"}
 	dir := filepath.Join(t.TempDir(), "new", "dir")

@@ -51,9 +51,9 @@ func (s *nodeService) underneath(t *testing.T) int {
 	return n
 }
 
-// SEMANTICS V2: Volumes share a mount only with the same dataset, credentials of the same namespace,
-// owner, group, permissions and consistency; a Secret or token that changes is used from the next
-// publish on, without another mount.
+// SEMANTICS V2: Volumes share a mount only if they have the same dataset, credentials from the same
+// namespace, and the same owner, group, permissions and consistency. A changed Secret or token
+// takes effect at the next publish, without remounting.
 //
 // Volumes share a mount with equal credentials of one namespace only, and a Secret that changes
 // reaches the mount without another one, whichever volume tells first.

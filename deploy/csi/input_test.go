@@ -69,8 +69,9 @@ func TestAttributes(t *testing.T) {
 	}
 }
 
-// SEMANTICS V4: A volume reads from an endpoint that the administrator allows, or from that of its own
-// Secret with the keys there, and then not from this machine, its link or a metadata service.
+// SEMANTICS V4: A volume uses an endpoint that the administrator allows, or the endpoint and keys
+// in its own Secret. A Secret's endpoint cannot be a loopback, link-local or metadata service
+// address.
 //
 // The endpoint of a Secret goes with its keys, unless it is this machine or its link.
 func TestEndpointOfSecret(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// SEMANTICS V1: A volume of a Pod shows its dataset read-only, and publishing it again ends no reader
-// and asks the origin nothing.
+// SEMANTICS V1: A Pod's volume is read-only by default. Republishing it interrupts no reader and
+// sends no origin request.
 //
 // A volume shows the dataset, read-only, and volumes of one dataset share a mount underneath.
 func TestPublishAndUnpublish(t *testing.T) {

@@ -120,8 +120,8 @@ func TestUnpublishWhileBusy(t *testing.T) {
 	gone(t, d, "next")
 }
 
-// SEMANTICS V3: A publish that fails leaves nothing behind, and an unpublish ends within 30 s,
-// whatever the daemon and the readers do.
+// SEMANTICS V3: A failed publish leaves no state behind. An unpublish completes within 30 s
+// regardless of the daemon and readers.
 //
 // A daemon that hangs, and a reader that hangs in it, hold up no unpublish, and the reader ends.
 func TestUnpublishWhileDaemonHangs(t *testing.T) {

@@ -11,46 +11,46 @@ import (
 	"testing"
 )
 
-// promise matches a numbered promise of docs/SEMANTICS.md.
-var promise = regexp.MustCompile(`(?m)^- \*\*([A-Z]\d+)\*\* (.+)$`)
+// guarantee matches a numbered guarantee of docs/SEMANTICS.md.
+var guarantee = regexp.MustCompile(`(?m)^- \*\*([A-Z]\d+)\*\* (.+(?:\n  .+)*)$`)
 
-// quote matches the opening of a promise quoted in a test's comment.
+// quote matches the opening of a guarantee quoted in a test's comment.
 var quote = regexp.MustCompile(`SEMANTICS ([A-Z]\d+): `)
 
-// TestPromisesAreQuoted fails for a promise that no test quotes, for a quotation
+// TestGuaranteesAreQuoted fails for a guarantee that no test quotes, for a quotation
 // whose words are no longer those of the page, and for one of an unknown number.
-// A comment quotes a promise as "SEMANTICS B1: its words", over as many lines as it takes.
-func TestPromisesAreQuoted(t *testing.T) {
+// A comment quotes a guarantee as "SEMANTICS B1: its words", over as many lines as it takes.
+func TestGuaranteesAreQuoted(t *testing.T) {
 	root := filepath.Join("..", "..")
 	page, err := os.ReadFile(filepath.Join(root, "docs", "SEMANTICS.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	promised := map[string]string{}
-	for _, m := range promise.FindAllStringSubmatch(string(page), -1) {
-		if promised[m[1]] != "" {
-			t.Errorf("docs/SEMANTICS.md: %s is promised twice", m[1])
+	documented := map[string]string{}
+	for _, m := range guarantee.FindAllStringSubmatch(string(page), -1) {
+		if documented[m[1]] != "" {
+			t.Errorf("docs/SEMANTICS.md: %s is documented twice", m[1])
 		}
-		promised[m[1]] = m[2]
+		documented[m[1]] = strings.Join(strings.Fields(m[2]), " ")
 	}
-	if len(promised) == 0 {
-		t.Fatal("docs/SEMANTICS.md: no promise found")
+	if len(documented) == 0 {
+		t.Fatal("docs/SEMANTICS.md: no guarantee found")
 	}
 	quoted := map[string]bool{}
 	for _, c := range testComments(t, root) {
 		for _, m := range quote.FindAllStringSubmatchIndex(c.text, -1) {
 			name, rest := c.text[m[2]:m[3]], c.text[m[1]:]
-			switch words, ok := promised[name]; {
+			switch words, ok := documented[name]; {
 			case !ok:
-				t.Errorf("%s: quotes %s, which docs/SEMANTICS.md does not promise", c.at, name)
+				t.Errorf("%s: quotes %s, which docs/SEMANTICS.md does not define", c.at, name)
 			case !strings.HasPrefix(rest, words):
-				t.Errorf("%s: quotes %s in other words than docs/SEMANTICS.md: %q", c.at, name, words)
+				t.Errorf("%s: quotes %s differently from docs/SEMANTICS.md: %q", c.at, name, words)
 			default:
 				quoted[name] = true
 			}
 		}
 	}
-	for name, words := range promised {
+	for name, words := range documented {
 		if !quoted[name] {
 			t.Errorf("docs/SEMANTICS.md: no test quotes %s: %s", name, words)
 		}
@@ -62,7 +62,7 @@ type comment struct {
 	text string // on one line
 }
 
-// testComments returns the comments of all test files that quote a promise.
+// testComments returns the comments of all test files that quote a guarantee.
 func testComments(t *testing.T, root string) []comment {
 	var found []comment
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {

@@ -202,8 +202,8 @@ func TestErrorsAreOneLineWithWhereAndWhatToDo(t *testing.T) {
 	}
 }
 
-// SEMANTICS C5: A node does not listen beyond loopback without a secret unless told `--insecure`;
-// members prove who they are with every request. (The second half is proven in peer/transfer.)
+// SEMANTICS C5: A node without a secret listens only on loopback unless `--insecure` is set. Every
+// peer request is authenticated. (The second half is proven in peer/transfer.)
 func TestNothingIsOpenToTheNetworkByDefault(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:7946", "[::]:7946", "10.0.0.5:7946", "127.0.0.1:7946", "[::1]:7946", "127.9.9.9:1"} {
 		loopback := strings.HasPrefix(addr, "127.") || strings.HasPrefix(addr, "[::1]")

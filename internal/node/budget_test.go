@@ -22,8 +22,8 @@ func (r *running) read(ctx context.Context, uri string) (bytes int64, err error)
 	return bytes, err
 }
 
-// SEMANTICS O6: With `--max-origin-rate` the cluster takes no more than that from the origin, up to 1.1 times over
-// a few seconds, however many nodes read, and also when the member that divides the rate dies.
+// SEMANTICS O6: With `--max-origin-rate`, the cluster's origin traffic stays within 1.1 times that
+// rate over a few seconds, for any number of nodes and across a failure of the rate coordinator.
 func TestClusterStaysWithinTheOriginRate(t *testing.T) {
 	t.Parallel()
 	const rate = 8 << 20

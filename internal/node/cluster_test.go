@@ -126,7 +126,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	}
 }
 
-// SEMANTICS C2: A rolling restart of all nodes costs no origin byte in the next epoch.
+// SEMANTICS C2: After a rolling restart of all nodes, the next epoch reads no data from the origin.
 func TestRollingRestartUnderReaders(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -230,7 +230,8 @@ func TestReaderThatOwnsNothing(t *testing.T) {
 	}
 }
 
-// SEMANTICS F4: `shardwell refresh URI` makes every node forget what it knows of the names under URI; the next open asks the origin.
+// SEMANTICS F4: `shardwell refresh URI` invalidates the metadata under URI on every node. The next
+// open queries the origin.
 func TestRefreshReachesEveryNode(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -303,7 +304,8 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS C4: A member whose chunk or block size differs, or whose protocol range does not overlap, is refused with a line in the log of both sides.
+// SEMANTICS C4: A node with a different chunk size, block size or incompatible protocol version
+// cannot join. Both sides log the reason.
 func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")
@@ -325,7 +327,8 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 	}
 }
 
-// SEMANTICS C5: A node does not listen beyond loopback without a secret unless told `--insecure`; members prove who they are with every request.
+// SEMANTICS C5: A node without a secret listens only on loopback unless `--insecure` is set. Every
+// peer request is authenticated.
 func TestNoStrangersWithoutASecret(t *testing.T) {
 	t.Parallel()
 	for _, change := range []func(*config.Config){

@@ -69,7 +69,9 @@ func (d *failingDisk) fail(file string) {
 	d.resize(1 << 20)
 }
 
-// SEMANTICS K7: A cache disk that fails under files which the kernel reads by itself is found by reads past the page cache, every 5 s; what is opened from then on is read through the daemon, whoever still has the file open.
+// SEMANTICS K7: A node probes disks that back passthrough files every 5 s, bypassing the page
+// cache. After a probe fails, new opens read through the daemon, even if other handles to the file
+// remain open.
 //
 // TestPassthroughOnAFailingDisk has one of two disks lose what it holds.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
@@ -138,7 +140,8 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
 
-// SEMANTICS K6: A cache disk that fails, is full, or does not answer, also when the node starts, costs a read through the daemon time and hits, never an error.
+// SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads
+// through the daemon but never fails them.
 //
 // A disk that fails at the start of a node costs hits: the node goes on with the others, or without any, and says so.
 //

@@ -52,7 +52,8 @@ func (r *running) held(t *testing.T, pick func(disk.Entry) bool) (sum int64) {
 	return sum
 }
 
-// SEMANTICS K1: What the owners hold of a dataset that is mounted anywhere in the cluster is not evicted for other data, under the default `--cache-policy epoch`.
+// SEMANTICS K1: With the default `--cache-policy epoch`, owned chunks of a dataset that is mounted
+// anywhere in the cluster are not evicted for unpinned data.
 //
 // TestUsesReachEveryNode has owners protect what is mounted elsewhere, until it is unmounted, and
 // over a restart.
@@ -85,7 +86,8 @@ func TestUsesReachEveryNode(t *testing.T) {
 	}
 }
 
-// SEMANTICS K2: A pin protects a dataset above all others until its time has passed; one that cannot fit beside the other pins is refused with the figure.
+// SEMANTICS K2: A pinned dataset has the highest retention priority until the pin expires. A pin
+// that does not fit alongside existing pins is rejected with the sizes involved.
 //
 // TestPins pins by one node, and looks at another.
 func TestPins(t *testing.T) {
@@ -118,7 +120,8 @@ func TestPins(t *testing.T) {
 	}
 }
 
-// SEMANTICS K3: A dataset with a `--quota` takes no more of the caches of the whole cluster than that; beyond it reads stream through.
+// SEMANTICS K3: A dataset with a `--quota` uses at most that much cache across the cluster. Further
+// reads succeed without being cached.
 func TestQuota(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -180,7 +183,8 @@ func TestQuotaRotates(t *testing.T) {
 	}
 }
 
-// SEMANTICS K4: `shardwell drain` hands what only the leaving node holds to its new owners: the epoch after it costs no origin byte.
+// SEMANTICS K4: `shardwell drain` migrates a node's chunks to their new owners, so the next epoch
+// reads no data from the origin.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -317,7 +321,9 @@ func TestRingMoves(t *testing.T) {
 	}
 }
 
-// SEMANTICS K5: The space of a version that was overwritten is given back on all nodes once the new version is known, on each when its last reader has closed the file and no mount there may show it any more (its ttl, ten minutes at most); until then that reader has the old bytes.
+// SEMANTICS K5: Once the cluster sees a new version of an object, each node frees the old version
+// after its last reader closes it and the TTL of local mounts (at most ten minutes) has passed.
+// Open handles keep reading the old version until then.
 func TestOverwriteFrees(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

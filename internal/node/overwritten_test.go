@@ -11,7 +11,8 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// SEMANTICS F5: When a read has failed because the object was overwritten or deleted (ESTALE), the next open on that node sees what there is now, whatever the consistency of the mount; the origin is asked for it once for the whole cluster.
+// SEMANTICS F5: After a read fails with ESTALE, the next open on that node resolves the current
+// version in every consistency mode. The cluster queries the origin once for it.
 func TestOverwrittenIsOpenedAgain(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

@@ -107,8 +107,9 @@ func TestForeignBuckets(t *testing.T) {
 	}
 }
 
-// SEMANTICS T3: After a permission was revoked at the origin, opens of a mount whose credentials had it are EACCES once its last proof
-// is older than `--auth-ttl`; what is open reads on as far as it is cached, and what has to be fetched for it is EACCES.
+// SEMANTICS T3: After the origin revokes a permission, open returns EACCES once the cached
+// authorization is older than `--auth-ttl`. Open files can still read cached data; uncached reads
+// return EACCES.
 func TestRevokedPermission(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"small": randomBytes(100<<10, 1), "large": randomBytes(5<<20, 2)}

@@ -75,7 +75,8 @@ func membersIn(t *testing.T, dir string) (names []string) {
 
 func withTarView(_ int, cfg *config.Config) { cfg.TarView = true }
 
-// SEMANTICS M4: A member is read by the blocks it lies in and no others; where members lie is found out once for the cluster, from headers alone or while the tar is read, and is known after a restart.
+// SEMANTICS M4: Reading a member fetches only the blocks that contain it. The cluster indexes each
+// archive once, from its headers or during a sequential read, and the index survives restarts.
 func TestTarMembersCostTheirBlocks(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

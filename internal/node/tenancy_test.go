@@ -103,10 +103,12 @@ func namesIn(dir string) (found []string, err error) {
 	}
 }
 
-// SEMANTICS T1: A mount with credentials of its own shows bytes, wherever they are cached, only of objects that these
-// were allowed to read at the origin at most `--auth-ttl` (60 s) before the open; that they may list an object does not count as reading it.
+// SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if
+// the origin allowed those credentials to read it at most `--auth-ttl` (default 60 s) before the
+// open. List permission is not sufficient.
 //
-// SEMANTICS T2: Names and sizes that its credentials may not list stay unknown to a mount, whoever else has listed them.
+// SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if
+// another identity has cached them.
 func TestTenantsAreApart(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"alice/large": randomBytes(6<<20+777, 5), "bob/x": randomBytes(300<<10, 7)}

@@ -69,8 +69,8 @@ func (r *running) look(t *testing.T, do control.WarmLook, spec warm.Spec) (sum c
 
 func all() warm.Spec { return warm.Spec{Sources: []string{"s3://data/"}} }
 
-// SEMANTICS W1: `shardwell warm` ends with 0 only when every byte asked for was seen present at the end, where it should be;
-// otherwise it names what is missing, where, and why.
+// SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
+// on the intended nodes. Otherwise it reports what is missing, where and why.
 func TestWarmUpBringsEachByteOnce(t *testing.T) {
 	t.Parallel()
 	files := dataset()
@@ -171,8 +171,9 @@ func TestWarmUpSaysWhatIsMissing(t *testing.T) {
 	}
 }
 
-// SEMANTICS W2: What does not fit beside what is mounted or pinned is refused before anything is fetched, unless `--force` is given; then
-// what found no room is named, and nothing that was warmed up makes room for the rest.
+// SEMANTICS W2: A warm-up that does not fit alongside mounted and pinned data is rejected before it
+// fetches anything. With `--force` it caches what fits, reports the rest, and does not evict its
+// own data.
 func TestWarmUpThatDoesNotFit(t *testing.T) {
 	t.Parallel()
 	files := map[string][]byte{}
@@ -247,8 +248,8 @@ func zip(t *testing.T, list string) []byte {
 	return b.Bytes()
 }
 
-// SEMANTICS W3: A warm-up survives the node that runs it: another carries on from what is present. The same warm-up again joins the one
-// that is under way.
+// SEMANTICS W3: If the node that coordinates a warm-up fails, another node resumes the job.
+// Submitting an identical warm-up joins the running job.
 func TestWarmUpSurvivesItsNode(t *testing.T) {
 	t.Parallel()
 	files := map[string][]byte{}

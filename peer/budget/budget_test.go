@@ -154,8 +154,8 @@ func (n *nodes) start(ctx context.Context, group *sync.WaitGroup, count, streams
 	}
 }
 
-// SEMANTICS O6: With `--max-origin-rate` the cluster takes no more than that from the origin, up to 1.1 times over
-// a few seconds, however many nodes read, and also when the member that divides the rate dies.
+// SEMANTICS O6: With `--max-origin-rate`, the cluster's origin traffic stays within 1.1 times that
+// rate over a few seconds, for any number of nodes and across a failure of the rate coordinator.
 //
 // Fifty cold nodes take what the budget allows and no more, also while the lessor is dead and
 // after another has taken its place; counted at the origin.

@@ -273,8 +273,8 @@ func TestAnOlderProtocolThatOverlapsIsWelcome(t *testing.T) {
 	})
 }
 
-// SEMANTICS C8: Of two live processes with one ring id (a copied cache directory) the one that began first keeps its
-// place, and the other is refused with a line in the log of every member.
+// SEMANTICS C8: If two running nodes have the same node ID (a copied cache directory), the older
+// one stays in the ring. Every member rejects the other and logs it.
 func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -211,7 +211,7 @@ func TestFailureInTheMiddle(t *testing.T) {
 	}
 }
 
-// SEMANTICS B3: A block is shown to a reader, forwarded to a peer or kept as present only after its checksum was checked.
+// SEMANTICS B3: A node verifies a block's checksum before it returns, forwards or stores the block.
 // What is delivered is what will be shown, forwarded and kept.
 func TestDamageIsReported(t *testing.T) {
 	r := start(t, newLender(t, 512<<10, false), nil)
