@@ -57,10 +57,10 @@ func (s *Session) openAge() time.Duration {
 
 // proveWithin is how old the proof may be that an open needs; 0: it needs none.
 func (s *Session) proveWithin() time.Duration {
-	if s.cfg.Prove == nil {
+	if s.cfg.AuthTTL == nil {
 		return 0
 	}
-	return max(0, s.cfg.Prove())
+	return max(0, s.cfg.AuthTTL())
 }
 
 // left is how long an answer of the time at still holds; negative when not at all.

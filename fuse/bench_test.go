@@ -62,7 +62,7 @@ func BenchmarkMillionEntries(b *testing.B) {
 		o := newOrigin()
 		debug.FreeOSMemory()
 		before := rssBytes(b)
-		m := mount(b, o, func(c *Config) { c.Names = endless{o, count} })
+		m := mount(b, o, func(c *Config) { c.Metadata = endless{o, count} })
 		fd, err := unix.Open(m.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 		if err != nil {
 			b.Fatal(err)
@@ -85,7 +85,7 @@ func BenchmarkMillionEntries(b *testing.B) {
 		}
 		all = time.Since(began)
 		_ = unix.Close(fd)
-		if n := m.Stats().Names.Load(); n != count {
+		if n := m.Stats().Entries.Load(); n != count {
 			b.Fatalf("%d names", n)
 		}
 		runtime.GC()

@@ -52,7 +52,7 @@ func TestCheckDirectoryOrigin(t *testing.T) {
 		"none/at/all": origin + "/none/at/all: no such directory",
 		"a/empty-1.f": origin + "/a/empty-1.f names an object, not a directory: mount what it lies in",
 	} {
-		s, err := New(Config{Bucket: objstore.Bucket{Origin: origin}, Prefix: prefix, Names: dirNames{store}, Data: newOrigin(),
+		s, err := New(Config{Bucket: objstore.Bucket{Origin: origin}, Prefix: prefix, Metadata: dirNames{store}, Data: newOrigin(),
 			StateDir: t.TempDir(), Buffers: buffers})
 		if err != nil {
 			t.Fatal(err)

@@ -395,7 +395,7 @@ func TestMountErrors(t *testing.T) {
 	}
 	buffers := NewBuffers(0)
 	defer buffers.Close()
-	s, err := New(Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
+	s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -424,7 +424,7 @@ func TestCheck(t *testing.T) {
 		"p/f":  "s3://bucket/p/f names an object, not a directory: mount what it lies in",
 		"none": `s3://bucket/none: nothing in the bucket begins with "none/"`,
 	} {
-		s, err := New(Config{Bucket: fakeBucket, Prefix: prefix, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
+		s, err := New(Config{Bucket: fakeBucket, Prefix: prefix, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -153,7 +153,7 @@ func TestForgetWhileAsking(t *testing.T) {
 	var session atomic.Pointer[testMount]
 	once := sync.OnceFunc(func() {
 		o.put("f", []byte("two!"))
-		if err := session.Load().Forget(t.Context(), ""); err != nil {
+		if err := session.Load().Invalidate(t.Context(), ""); err != nil {
 			t.Error(err)
 		}
 	})
@@ -186,7 +186,7 @@ func TestFileBecomesDirectory(t *testing.T) {
 	}
 	o.delete("n/x")
 	o.put("n", []byte("file again"))
-	m.Forget(t.Context(), "n")
+	m.Invalidate(t.Context(), "n")
 	if got := content(t, m.path("n")); got != "file again" {
 		t.Errorf("n: %q", got)
 	}
@@ -314,7 +314,7 @@ func TestForget(t *testing.T) {
 			if info, err := os.Stat(m.path("d/f")); err != nil || info.Size() != 3 {
 				t.Errorf("before: %v, %v", info, err)
 			}
-			if err := m.Forget(t.Context(), "d/"); err != nil {
+			if err := m.Invalidate(t.Context(), "d/"); err != nil {
 				t.Fatal(err)
 			}
 			if got := content(t, m.path("d/f")); got != "two!" {
@@ -404,7 +404,7 @@ func TestErrors(t *testing.T) {
 		if _, err := os.Stat(m.path("other")); !errors.Is(err, c.want) {
 			t.Errorf("look-up, %v: %v", c.err, err)
 		}
-		m.Forget(t.Context(), "")
+		m.Invalidate(t.Context(), "")
 		if _, err := os.ReadDir(m.dir); !errors.Is(err, c.want) {
 			t.Errorf("list, %v: %v", c.err, err)
 		}
@@ -487,12 +487,12 @@ func TestCountsFollowTheOrigin(t *testing.T) {
 	for i := range 13 {
 		o.put(fmt.Sprintf("new/%d/f", i), []byte("012"))
 	}
-	m.Forget(t.Context(), "")
+	m.Invalidate(t.Context(), "")
 	look()
 	want(13, 39, 1+1+13+13)
 	o.delete("new/1/f")
 	o.put("new/2/f", []byte("changed"))
-	m.Forget(t.Context(), "new/")
+	m.Invalidate(t.Context(), "new/")
 	look()
 	want(12, 11*3+7, 1+1+12+12)
 }

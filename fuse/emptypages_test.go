@@ -31,7 +31,7 @@ func TestEmptyPagesBeforeNames(t *testing.T) {
 	for pages, found := range map[int]bool{0: true, 1: true, 7: true, maxEmptyPages: false} {
 		o := newOrigin()
 		o.put("a/b/k", []byte("x"))
-		s := &Session{cfg: Config{Names: emptyPages{o, pages}}}
+		s := &Session{cfg: Config{Metadata: emptyPages{o, pages}}}
 		page, age, err := s.firstNames(t.Context(), objstore.Query{MaxAge: time.Minute}, objstore.ListRequest{Prefix: "a/b/", Limit: 1})
 		if (err == nil) != found || found && len(page.Objects) != 1 {
 			t.Errorf("behind %d empty pages: %v, %v", pages, page, err)

@@ -381,7 +381,7 @@ func mount(t testing.TB, origin *fakeOrigin, change func(*Config)) *testMount {
 	t.Helper()
 	needFUSE(t)
 	buffers := NewBuffers(8 << 20)
-	cfg := Config{Bucket: fakeBucket, Names: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
+	cfg := Config{Bucket: fakeBucket, Metadata: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
 	if change != nil {
 		change(&cfg)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -55,7 +55,7 @@ func (f *rawFS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *
 
 // lookupOnce answers a look-up; when the kernel repeats one that waited in vain, in the
 // same call of the same thread, at once.
-func (s *Session) lookupOnce(ctx context.Context, d *snapshot.Dir, name string, h *gofuse.InHeader) (found, error) {
+func (s *Session) lookupOnce(ctx context.Context, d *dirlog.Dir, name string, h *gofuse.InHeader) (found, error) {
 	this := failedLookup{parent: h.NodeId, name: name, thread: h.Pid}
 	if s.failed.take(this) {
 		return found{}, fmt.Errorf("look up %q again: %w", name, objstore.ErrUnavailable)
@@ -78,7 +78,7 @@ func (s *Session) knowsAnswer(parent uint64, req []byte) (f found, ok bool) {
 		}
 	}()
 	d := s.store.Known(parent)
-	if d == nil || d.Aside {
+	if d == nil || d.Virtual {
 		return found{}, false
 	}
 	name := nameOf(req)
@@ -94,7 +94,7 @@ func kernelTime(d time.Duration) time.Duration { return min(max(d, 0), forever) 
 
 // entryOut describes an entry to the kernel. Its attributes never change, for a new
 // version is a new node; the name's meaning holds for a time.
-func (s *Session) entryOut(d *snapshot.Dir, index uint32, holds time.Duration, out *gofuse.EntryOut) {
+func (s *Session) entryOut(d *dirlog.Dir, index uint32, holds time.Duration, out *gofuse.EntryOut) {
 	out.NodeId = d.NodeID(index)
 	v := d.View(index, false)
 	if v.Kind == tree.Dir && !s.expireOnly.Load() {
@@ -129,7 +129,7 @@ func (s *Session) attr(n node, out *gofuse.Attr) {
 
 func (f *rawFS) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	n, ok := f.s.node(in.NodeId, false)
-	if !ok || n.view.Gone {
+	if !ok || n.view.Deleted {
 		return gofuse.Status(syscall.ESTALE)
 	}
 	out.SetTimeout(forever)

@@ -10,7 +10,7 @@
 // ([objstore.Names]), and who decides to mount what where. It speaks the kernel's
 // protocol through go-fuse's ProtocolServer, in a read loop of its own.
 //
-// Its parts are fuse/tree (keys to names), fuse/snapshot (listings on disk),
+// Its parts are fuse/tree (keys to names), fuse/dirlog (listings on disk),
 // fuse/prefetch (reads to wanted ranges), fuse/tarindex (where members of tars lie) and
 // fuse/handover (what outlives the process).
 package fuse
@@ -98,9 +98,9 @@ type Consistency struct {
 
 // Limits and defaults.
 const (
-	DefaultTTL            = 60 * time.Second
-	DefaultNameBudget     = 60 * time.Second
-	DefaultReadAheadBytes = 1 << 20 // of the kernel, per open file
+	DefaultTTL             = 60 * time.Second
+	DefaultMetadataTimeout = 60 * time.Second
+	DefaultReadAheadBytes  = 1 << 20 // of the kernel, per open file
 	// DefaultPrefetchBytes is how far the readers of a mount are ahead of themselves, all together:
 	// all of a shard, or of some. How much is under way at once is left to [Data].
 	DefaultPrefetchBytes = 2 << 30
@@ -125,24 +125,24 @@ type Config struct {
 	// for them, as S3: they are left out and named by SkippedKeys.
 	UTF8Keys bool
 
-	Names objstore.Metadata
-	Data  Data
+	Metadata objstore.Metadata
+	Data     Data
 	// Tars, unless nil, has the members of each tar DIR/x.tar shown as files in DIR/.tar/x.tar.
 	Tars Tars
 
-	// StateDir keeps the listing snapshots of this mount; it is made when it is
+	// StateDir keeps the directory logs of this mount; it is made when it is
 	// missing, belongs to this session alone, and is small beside the cache (some
 	// 100 bytes a name). What an earlier session left there is read again.
 	StateDir string
 	// InTime has a call to the disk of StateDir come back in time, with an error if need be: then call goes on by
 	// itself, and late runs after it. nil: calls wait for the disk.
-	InTime func(op string, call func() error, late func()) error
+	GuardIO func(op string, call func() error, late func()) error
 	// Resume says that a predecessor began this session, in another process: State is what
 	// it left, and its listings are in Listings and not in StateDir.
 	Resume bool
 	// Listings is what the predecessor's ListingsFile returned; nil when that was nil. New
 	// takes it over.
-	Listings *os.File
+	LogFile *os.File
 	// Crashed says that the predecessor ended by a fault of its own, and was not killed.
 	Crashed bool
 
@@ -151,10 +151,10 @@ type Config struct {
 	// proves that the mount may read the object: Names have asked the origin for it, by a HEAD,
 	// at most so long ago, whatever listings and earlier opens told. While the origin is silent
 	// such opens wait, and fail in the end.
-	Prove func() time.Duration
+	AuthTTL func() time.Duration
 	// NameBudget is how long a look-up, an open or a step of a listing waits for answers of
 	// Names in all; 0 means DefaultNameBudget. Names give up by themselves before.
-	NameBudget time.Duration
+	MetadataTimeout time.Duration
 
 	UID, GID          uint32      // owner of everything
 	FileMode, DirMode fs.FileMode // permission bits; 0 means 0444 and 0555
@@ -174,7 +174,7 @@ type Config struct {
 // Validate reports, in words meant for the user, why c cannot be used.
 func (c *Config) Validate() error {
 	switch {
-	case c.Names == nil || c.Data == nil || c.Buffers == nil:
+	case c.Metadata == nil || c.Data == nil || c.Buffers == nil:
 		return errors.New("file system: Names, Data and Buffers are needed")
 	case c.StateDir == "" && !c.Resume:
 		return errors.New("file system: a state directory is needed")
@@ -182,8 +182,8 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("consistency mode %d: unknown", c.Consistency.Mode)
 	case c.Consistency.TTL < 0:
 		return fmt.Errorf("consistency ttl %v: must not be negative", c.Consistency.TTL)
-	case c.NameBudget < 0:
-		return fmt.Errorf("budget of %v for names: must not be negative", c.NameBudget)
+	case c.MetadataTimeout < 0:
+		return fmt.Errorf("budget of %v for names: must not be negative", c.MetadataTimeout)
 	case c.FileMode&^fs.ModePerm != 0 || c.DirMode&^fs.ModePerm != 0:
 		return fmt.Errorf("file mode %#o, directory mode %#o: only permission bits can be set", c.FileMode, c.DirMode)
 	case len(c.Prefix) > chunk.MaxKeyBytes:

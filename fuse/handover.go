@@ -10,8 +10,8 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/snapshot"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"golang.org/x/sys/unix"
 )
@@ -30,7 +30,7 @@ const (
 // requests that were not answered stay with the kernel, which gives them to a successor:
 // a Session with the same State and listings that goes on by Adopt with the kernel's end of
 // the mount, which somebody has beside this Session. Until then the mount's users wait.
-func (s *Session) Leave(ctx context.Context) error {
+func (s *Session) Suspend(ctx context.Context) error {
 	select {
 	case <-s.began:
 	default:
@@ -50,7 +50,7 @@ func (s *Session) Leave(ctx context.Context) error {
 
 // HandOver is Leave, and returns the kernel's end of the mount. It is called before Close.
 func (s *Session) HandOver(ctx context.Context) (*os.File, error) {
-	if err := s.Leave(ctx); err != nil {
+	if err := s.Suspend(ctx); err != nil {
 		return nil, err
 	}
 	dev := s.kept.Swap(nil)
@@ -62,7 +62,7 @@ func (s *Session) HandOver(ctx context.Context) (*os.File, error) {
 
 // ListingsFile returns what a successor in another process needs as Config.Listings. It is
 // borrowed until Close; nil says that all is in the State.
-func (s *Session) ListingsFile() *os.File { return s.store.File() }
+func (s *Session) LogFile() *os.File { return s.store.File() }
 
 // Device returns the kernel's end of the mount as a file of its own, for whoever keeps it.
 func (s *Session) Device() (*os.File, error) {
@@ -100,7 +100,7 @@ func (s *Session) Adopt(dev *os.File, dir, device string) error {
 func CheckResume(cfg Config, state SessionState, listings *os.File) error {
 	cfg.setDefaults()
 	if listings != nil {
-		if err := snapshot.Readable(listings, cfg.identity()); err != nil {
+		if err := dirlog.Readable(listings, cfg.identity()); err != nil {
 			return fmt.Errorf("resume %s: %w", cfg.uri(), err)
 		}
 	}

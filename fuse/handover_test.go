@@ -118,7 +118,7 @@ func TestHandOver(t *testing.T) {
 	if n, err := again.ReadAt(p, 1<<20); n != 100 || err != nil {
 		t.Errorf("opened again: %d, %v", n, err)
 	}
-	if err := next.Forget(t.Context(), ""); err != nil {
+	if err := next.Invalidate(t.Context(), ""); err != nil {
 		t.Error(err)
 	}
 	after, err := os.Stat(m.path("d/buffered"))

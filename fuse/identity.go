@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -23,9 +23,9 @@ const oldKernelDirTimeout = time.Second
 // lookupStable looks up name in d. A known directory remains visible until the
 // origin confirms that it is gone; origin errors are reported by operations on
 // its contents instead.
-func (s *Session) lookupStable(ctx context.Context, d *snapshot.Dir, name string) (found, error) {
+func (s *Session) lookupStable(ctx context.Context, d *dirlog.Dir, name string) (found, error) {
 	lookup := func(ctx context.Context) (found, error) {
-		if s.cfg.Tars != nil || d.Aside {
+		if s.cfg.Tars != nil || d.Virtual {
 			return s.lookupView(ctx, d, name)
 		}
 		return s.lookup(ctx, d, name)
@@ -51,19 +51,19 @@ func (s *Session) lookupStable(ctx context.Context, d *snapshot.Dir, name string
 }
 
 // knownDir returns the directory that name last referred to, however long ago.
-func (s *Session) knownDir(d *snapshot.Dir, name string) (found, bool) {
+func (s *Session) knownDir(d *dirlog.Dir, name string) (found, bool) {
 	index, ok := findDir(d, name)
-	if !ok && name == tarViewName && s.cfg.Tars != nil && !d.Aside {
+	if !ok && name == tarViewName && s.cfg.Tars != nil && !d.Virtual {
 		return s.knownTarView(d)
 	}
-	if !ok || d.Aside && s.tarReplaced(d, index) {
+	if !ok || d.Virtual && s.tarReplaced(d, index) {
 		return found{}, false
 	}
 	return found{dir: d, index: index}, true
 }
 
 // findDir returns the newest record of name if that is a directory.
-func findDir(d *snapshot.Dir, name string) (index uint32, ok bool) {
+func findDir(d *dirlog.Dir, name string) (index uint32, ok bool) {
 	index, ok = d.Find(name)
 	return index, ok && d.View(index, false).Kind == tree.Dir
 }

@@ -33,7 +33,7 @@ func nestMount(t *testing.T, dir string) (check func()) {
 
 func (m *testMount) forget(t *testing.T, prefix string) {
 	t.Helper()
-	if err := m.Forget(t.Context(), prefix); err != nil {
+	if err := m.Invalidate(t.Context(), prefix); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -95,7 +95,7 @@ func TestNestedMountSurvivesOutdatedAnswer(t *testing.T) {
 	m := mount(t, o, nil)
 	check := nestMount(t, m.path("out"))
 	root := m.store.Root()
-	q := root.Ask()
+	q := root.Generation()
 	m.forget(t, "")
 	if err := root.Remove("out", time.Now().Add(-time.Minute), q); err != nil {
 		t.Fatal(err)

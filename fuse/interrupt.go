@@ -140,7 +140,7 @@ func (s *Session) look(w *watcher, all []*request) {
 		if r.ctx.Err() != nil {
 			continue
 		}
-		s.stats.CallerLooks.Add(1)
+		s.stats.SignalChecks.Add(1)
 		if w.interrupted(r, time.Now()) {
 			s.stats.Interrupted.Add(1)
 			r.cancel()

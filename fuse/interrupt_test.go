@@ -247,8 +247,8 @@ func everydaySignalsPass(t *testing.T, m *testMount, p *called) {
 	for _, n := range everyday {
 		p.signal(t, n)
 	}
-	looks := m.Stats().CallerLooks.Load()
-	until(t, "the caller was looked at", func() bool { return m.Stats().CallerLooks.Load() >= looks+3 })
+	looks := m.Stats().SignalChecks.Load()
+	until(t, "the caller was looked at", func() bool { return m.Stats().SignalChecks.Load() >= looks+3 })
 	if n := m.Stats().Interrupted.Load(); n != 0 {
 		t.Errorf("%d requests ended", n)
 	}
@@ -263,8 +263,8 @@ func TestSignalAtMappedPage(t *testing.T) {
 	p := call(t, "map", m.path("stuck"))
 	until(t, "the page is asked for", func() bool { return o.waiting.Load() > 0 })
 	p.signal(t, unix.SIGINT)
-	looks := m.Stats().CallerLooks.Load()
-	until(t, "the caller was looked at", func() bool { return m.Stats().CallerLooks.Load() >= looks+7 })
+	looks := m.Stats().SignalChecks.Load()
+	until(t, "the caller was looked at", func() bool { return m.Stats().SignalChecks.Load() >= looks+7 })
 	close(o.stuck)
 	p.ends(t, "<nil>", 5*time.Second)
 }

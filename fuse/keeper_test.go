@@ -160,7 +160,7 @@ func serveKept(base string) error {
 			_ = unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 	}
-	cfg := Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: filepath.Join(base, "state"), Buffers: NewBuffers(8 << 20),
+	cfg := Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: filepath.Join(base, "state"), Buffers: NewBuffers(8 << 20),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 	mounter := &through{client: c}
 	if len(sessions) == 0 {
@@ -171,7 +171,7 @@ func serveKept(base string) error {
 		if mounter.area, err = handover.OpenArea(sessions[0].Area); err != nil {
 			return err
 		}
-		cfg.Resume, cfg.Listings, mounter.id = true, sessions[0].Listings, sessions[0].ID
+		cfg.Resume, cfg.LogFile, mounter.id = true, sessions[0].Listings, sessions[0].ID
 	}
 	cfg.State, cfg.Mounter = mounter.area, mounter
 	cfg.Crashed = os.Remove(filepath.Join(base, "crashed")) == nil
@@ -179,7 +179,7 @@ func serveKept(base string) error {
 	if err != nil {
 		return err
 	}
-	mounter.listings = s.ListingsFile()
+	mounter.listings = s.LogFile()
 	if len(sessions) == 0 {
 		err = s.Mount(filepath.Join(base, "mnt"))
 	} else {

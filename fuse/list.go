@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -25,10 +25,10 @@ const (
 // dirTable holds what is going on in directories.
 type dirTable struct {
 	mu  sync.Mutex
-	all map[*snapshot.Dir]*directory
+	all map[*dirlog.Dir]*directory
 }
 
-func (t *dirTable) of(d *snapshot.Dir) *directory {
+func (t *dirTable) of(d *dirlog.Dir) *directory {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	dir := t.all[d]
@@ -42,7 +42,7 @@ func (t *dirTable) of(d *snapshot.Dir) *directory {
 // directory is the freshness of one directory's listing, and the listing that is
 // under way, if any. All who read the directory share it.
 type directory struct {
-	snap *snapshot.Dir
+	snap *dirlog.Dir
 
 	mu      sync.Mutex
 	since   time.Time // all names are known as of then; zero = not
@@ -88,7 +88,7 @@ func (dir *directory) forget(prefix string) error {
 	if dir.listing != nil {
 		dir.listing.void, dir.listing.passed = true, false
 	}
-	return dir.snap.Distrust(prefix)
+	return dir.snap.Invalidate(prefix)
 }
 
 // verdict on an entry in the middle of a listing.
@@ -114,7 +114,7 @@ func (dir *directory) judge(index uint32) (uint32, verdict) {
 	l := dir.listing
 	switch {
 	case l == nil, l.passed:
-		if v.Gone {
+		if v.Deleted {
 			return current, hide
 		}
 		return current, show
@@ -122,7 +122,7 @@ func (dir *directory) judge(index uint32) (uint32, verdict) {
 		return current, show
 	case l.overDirs[current].Kind == tree.File:
 		return current, unsure
-	case v.Gone || v.Kind == tree.File:
+	case v.Deleted || v.Kind == tree.File:
 		if l.pages.Passed(string(v.Name), tree.File) && l.pages.Passed(string(v.Name), tree.Dir) {
 			return current, hide
 		}
@@ -212,7 +212,7 @@ func (s *Session) listingFor(dir *directory, index uint32) *listing {
 	switch {
 	case dir.listing != nil || !stale:
 	case s.silence.on.Load() && s.mayGoOn() && !dir.since.IsZero():
-		s.stats.StaleAnswers.Add(1)
+		s.stats.StaleResponses.Add(1)
 	default:
 		s.startListing(dir)
 	}
@@ -293,12 +293,12 @@ func (s *Session) list(ctx context.Context, dir *directory, l *listing) (err err
 		}
 	}()
 	debug.SetPanicOnFault(true)
-	before, began := dir.snap.Len(), dir.snap.Ask() // what is not seen again is gone
+	before, began := dir.snap.Len(), dir.snap.Generation() // what is not seen again is gone
 	req := objstore.ListRequest{Prefix: dir.snap.Prefix, Delimiter: "/"}
 	for {
 		s.stats.ListPages.Add(1)
-		asked := dir.snap.Ask()
-		page, age, err := s.cfg.Names.List(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: s.maxPageAge()}, req)
+		asked := dir.snap.Generation()
+		page, age, err := s.cfg.Metadata.List(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: s.maxPageAge()}, req)
 		if err != nil {
 			return fmt.Errorf("list %q: %w", dir.snap.Prefix, err)
 		}
@@ -318,7 +318,7 @@ func (s *Session) list(ctx context.Context, dir *directory, l *listing) (err err
 }
 
 // take records the names of a page and wakes who waits for them.
-func (s *Session) take(dir *directory, l *listing, page objstore.Page, at time.Time, asked snapshot.Question) error {
+func (s *Session) take(dir *directory, l *listing, page objstore.Page, at time.Time, asked dirlog.Generation) error {
 	dir.mu.Lock()
 	defer dir.mu.Unlock()
 	if at.Before(l.oldest) {
@@ -364,7 +364,7 @@ func (s *Session) shadowed(dir *directory, l *listing, e tree.Entry) bool {
 
 // complete ends a listing that saw all pages: names it did not see are gone, unless
 // somebody has learnt better meanwhile.
-func (s *Session) complete(dir *directory, l *listing, before uint32, began snapshot.Question) error {
+func (s *Session) complete(dir *directory, l *listing, before uint32, began dirlog.Generation) error {
 	dir.mu.Lock()
 	defer dir.mu.Unlock()
 	for i, e := range l.overDirs {
@@ -383,7 +383,7 @@ func (s *Session) complete(dir *directory, l *listing, before uint32, began snap
 			continue
 		}
 		v := dir.snap.View(i, false)
-		if v.Gone {
+		if v.Deleted {
 			continue
 		}
 		if err := dir.snap.Remove(string(v.Name), l.oldest, began); err != nil {

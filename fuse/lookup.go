@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -18,7 +18,7 @@ const longKeyBytes = 1024
 
 // found is the answer to a look-up.
 type found struct {
-	dir    *snapshot.Dir
+	dir    *dirlog.Dir
 	index  uint32
 	absent bool
 	holds  time.Duration // how long the kernel may keep it
@@ -26,7 +26,7 @@ type found struct {
 
 // find returns the record of a name, or since when the directory has been completely listed without it, the zero time if
 // it has not.
-func (s *Session) find(d *snapshot.Dir, name string) (index uint32, complete time.Time, ok bool) {
+func (s *Session) find(d *dirlog.Dir, name string) (index uint32, complete time.Time, ok bool) {
 	if index, ok = d.Find(name); ok {
 		return index, complete, true
 	}
@@ -36,7 +36,7 @@ func (s *Session) find(d *snapshot.Dir, name string) (index uint32, complete tim
 }
 
 // known answers a look-up from what was listed or asked before, if that is fresh.
-func (s *Session) known(d *snapshot.Dir, name string, now time.Time) (found, bool) {
+func (s *Session) known(d *dirlog.Dir, name string, now time.Time) (found, bool) {
 	if s.cfg.rules().Check(d.Prefix, name) != tree.OK {
 		return found{absent: true, holds: forever}, true
 	}
@@ -54,7 +54,7 @@ func (s *Session) known(d *snapshot.Dir, name string, now time.Time) (found, boo
 	if v.NoETag {
 		return found{}, false // a listing told of it; HEAD may tell the version
 	}
-	f := found{dir: d, index: index, absent: v.Gone}
+	f := found{dir: d, index: index, absent: v.Deleted}
 	maxAge := s.maxAge()
 	if f.absent {
 		maxAge = s.maxAbsentAge()
@@ -66,20 +66,20 @@ func (s *Session) known(d *snapshot.Dir, name string, now time.Time) (found, boo
 }
 
 // knownInSilence is lastKnown while the origin is silent.
-func (s *Session) knownInSilence(d *snapshot.Dir, name string) (found, bool) {
+func (s *Session) knownInSilence(d *dirlog.Dir, name string) (found, bool) {
 	if !s.silence.on.Load() {
 		return found{}, false
 	}
 	f, ok := s.lastKnown(d, name)
 	if ok {
-		s.stats.StaleAnswers.Add(1)
+		s.stats.StaleResponses.Add(1)
 	}
 	return f, ok
 }
 
 // lastKnown returns what was true of a name when the origin last told, if it ever did
 // since names were forgotten, and if the mount may go on with that.
-func (s *Session) lastKnown(d *snapshot.Dir, name string) (found, bool) {
+func (s *Session) lastKnown(d *dirlog.Dir, name string) (found, bool) {
 	if !s.mayGoOn() {
 		return found{}, false
 	}
@@ -89,12 +89,12 @@ func (s *Session) lastKnown(d *snapshot.Dir, name string) (found, bool) {
 		return found{absent: true, holds: staleHolds}, told
 	}
 	v := d.View(index, false)
-	f := found{dir: d, index: index, absent: v.Gone, holds: staleHolds}
+	f := found{dir: d, index: index, absent: v.Deleted, holds: staleHolds}
 	return f, !v.NoETag && !d.Verified(index).IsZero()
 }
 
 // lookup answers a look-up, by asking the origin's names if it must.
-func (s *Session) lookup(ctx context.Context, d *snapshot.Dir, name string) (found, error) {
+func (s *Session) lookup(ctx context.Context, d *dirlog.Dir, name string) (found, error) {
 	if f, ok := s.known(d, name, time.Now()); ok {
 		return f, nil
 	}
@@ -106,9 +106,9 @@ func (s *Session) lookup(ctx context.Context, d *snapshot.Dir, name string) (fou
 }
 
 // learn asks the origin's names what a name is.
-func (s *Session) learn(ctx context.Context, d *snapshot.Dir, name string) (found, error) {
+func (s *Session) learn(ctx context.Context, d *dirlog.Dir, name string) (found, error) {
 	if index, ok := d.Find(name); ok {
-		if v := d.View(index, false); !v.Gone && v.Kind == tree.File {
+		if v := d.View(index, false); !v.Deleted && v.Kind == tree.File {
 			// Most often nothing has changed, and a HEAD says so.
 			next, err := s.recheck(ctx, d, index, s.maxAge())
 			if err == nil {
@@ -124,18 +124,18 @@ func (s *Session) learn(ctx context.Context, d *snapshot.Dir, name string) (foun
 
 // ask puts the two questions that tell what a name is: is there such a key, and
 // are there keys below it? The answers may be as old as maxAge.
-func (s *Session) ask(ctx context.Context, d *snapshot.Dir, name string, maxAge time.Duration) (found, error) {
+func (s *Session) ask(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (found, error) {
 	q := objstore.Query{Bucket: s.cfg.Bucket, MaxAge: maxAge}
 	key := tree.Join(d.Prefix, name, tree.File)
 	var (
-		a                tree.Answers
+		a                tree.Responses
 		headAge, listAge time.Duration
 		both             sync.WaitGroup
 	)
 	s.stats.Heads.Add(1)
 	s.stats.ListPages.Add(1)
-	began, asked, absent := time.Now(), d.Ask(), s.absent.begin()
-	both.Go(func() { a.Head, headAge, a.HeadErr = s.cfg.Names.Head(ctx, q, key) })
+	began, asked, absent := time.Now(), d.Generation(), s.absent.begin()
+	both.Go(func() { a.Head, headAge, a.HeadErr = s.cfg.Metadata.Head(ctx, q, key) })
 	a.Below, listAge, a.ListErr = s.firstNames(ctx, q, objstore.ListRequest{Prefix: key + "/", Limit: 1})
 	both.Wait()
 	now := time.Now()
@@ -162,7 +162,7 @@ func (s *Session) ask(ctx context.Context, d *snapshot.Dir, name string, maxAge 
 			return found{}, err
 		}
 		s.absent.add(absent, d.Serial, name, at)
-		if asked != d.Ask() {
+		if asked != d.Generation() {
 			at = time.Time{} // forgotten meanwhile
 		}
 		return found{absent: true, holds: left(at, s.maxAbsentAge(), now)}, nil
@@ -177,12 +177,12 @@ func (s *Session) ask(ctx context.Context, d *snapshot.Dir, name string, maxAge 
 // recheck asks for the current version of a file and returns the index of its newest
 // record. That there is no such key, or no version of it, is an error and not recorded:
 // keys below the name may make it a directory, as ask finds out.
-func (s *Session) recheck(ctx context.Context, d *snapshot.Dir, index uint32, maxAge time.Duration) (uint32, error) {
+func (s *Session) recheck(ctx context.Context, d *dirlog.Dir, index uint32, maxAge time.Duration) (uint32, error) {
 	v := d.View(index, false)
 	name := string(v.Name)
 	s.stats.Heads.Add(1)
-	asked := d.Ask()
-	info, age, err := s.cfg.Names.Head(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: maxAge}, d.Prefix+name)
+	asked := d.Generation()
+	info, age, err := s.cfg.Metadata.Head(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: maxAge}, d.Prefix+name)
 	if err != nil {
 		return 0, err
 	}
@@ -202,15 +202,15 @@ func (s *Session) skip(k tree.Skip) {
 // node is what a node id stands for: the root (owner nil), or an entry.
 type node struct {
 	id    uint64
-	owner *snapshot.Dir
+	owner *dirlog.Dir
 	index uint32
-	view  snapshot.View
+	view  dirlog.View
 }
 
 // node finds what a node id stands for; false for ids that were never given out.
 func (s *Session) node(id uint64, etag bool) (node, bool) {
-	if id == snapshot.RootID {
-		return node{id: id, view: snapshot.View{Kind: tree.Dir}}, true
+	if id == dirlog.RootID {
+		return node{id: id, view: dirlog.View{Kind: tree.Dir}}, true
 	}
 	owner, index := s.store.Owner(id)
 	if owner == nil {
@@ -220,7 +220,7 @@ func (s *Session) node(id uint64, etag bool) (node, bool) {
 }
 
 // directory returns the entries of the directory with a node id.
-func (s *Session) directory(id uint64) (*snapshot.Dir, bool, error) {
+func (s *Session) directory(id uint64) (*dirlog.Dir, bool, error) {
 	if d := s.store.Known(id); d != nil {
 		return d, true, nil
 	}
@@ -252,7 +252,7 @@ const maxEmptyPages = 1000
 func (s *Session) firstNames(ctx context.Context, q objstore.Query, req objstore.ListRequest) (page objstore.Page, age time.Duration, err error) {
 	for range maxEmptyPages {
 		var a time.Duration
-		page, a, err = s.cfg.Names.List(ctx, q, req)
+		page, a, err = s.cfg.Metadata.List(ctx, q, req)
 		age = max(age, a)
 		if err != nil || len(page.Objects)+len(page.Prefixes) > 0 || page.Next == "" {
 			return page, age, err

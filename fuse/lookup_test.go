@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -12,7 +12,7 @@ import (
 // A listing comes to a name, and to its end, while the name is looked up: it is there.
 func TestLookUpBesideTheEndOfAListing(t *testing.T) {
 	m := mount(t, newOrigin(), nil)
-	d, _, err := m.directory(snapshot.RootID)
+	d, _, err := m.directory(dirlog.RootID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -25,7 +25,7 @@ func TestLookUpBesideTheEndOfAListing(t *testing.T) {
 	}()
 	<-time.After(50 * time.Millisecond) // were it too short, the test would show nothing, and not fail
 	now := time.Now()
-	if _, _, err := d.Put(tree.FileEntry("late", objstore.Info{Size: 1, ETag: "e"}), now, d.Ask()); err != nil {
+	if _, _, err := d.Put(tree.FileEntry("late", objstore.Info{Size: 1, ETag: "e"}), now, d.Generation()); err != nil {
 		t.Error(err)
 	}
 	dir.since = now

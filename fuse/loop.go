@@ -212,7 +212,7 @@ const nameGrace = 500 * time.Millisecond
 func (s *Session) requestContext(ctx context.Context, opcode uint32) (context.Context, context.CancelFunc) {
 	switch opcode {
 	case opLookup, opOpen, opReaddir, opReaddirplus:
-		return context.WithTimeout(ctx, s.cfg.NameBudget+nameGrace)
+		return context.WithTimeout(ctx, s.cfg.MetadataTimeout+nameGrace)
 	}
 	return context.WithCancel(ctx)
 }

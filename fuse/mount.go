@@ -240,7 +240,7 @@ const servedPatience = 2 * time.Second
 // holds says nothing until the next server comes. One whose server died for good says that
 // it is not connected, but for what the kernel remembers, such as attributes: how
 // full a file system is it never does.
-func Served(dir string) bool {
+func Connected(dir string) bool {
 	answer := make(chan error, 1)
 	go func() {
 		var st unix.Statfs_t

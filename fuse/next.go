@@ -16,8 +16,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/fuse/snapshot"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -396,7 +396,7 @@ var errNoFile = errors.New("is no file")
 
 // fetch begins to fetch at most room bytes of a file.
 func (x *nextFiles) fetch(ctx context.Context, w wish, room int64, now time.Time) (*heldFile, error) {
-	ctx, cancel := context.WithTimeout(ctx, x.s.cfg.NameBudget)
+	ctx, cancel := context.WithTimeout(ctx, x.s.cfg.MetadataTimeout)
 	defer cancel()
 	by := told
 	if w.guessed {
@@ -445,7 +445,7 @@ const (
 
 // resolve returns the version that a path within the mount means now.
 func (s *Session) resolve(ctx context.Context, name string, by source) (obj chunk.Object, err error) {
-	id := uint64(snapshot.RootID)
+	id := uint64(dirlog.RootID)
 	parts := strings.Split(name, "/")
 	for i, part := range parts {
 		d, ok, err := s.directory(id)

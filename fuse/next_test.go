@@ -84,7 +84,7 @@ func TestPlanIsFetchedAheadOfItsReaders(t *testing.T) {
 	o := shards(10)
 	m := mount(t, o, func(c *Config) { c.NextFiles = 2 })
 	plan := Plan{Label: "rank 0", Names: []string{"s-007.tar", "not there", "s-001.tar", "s-004.tar", "../sub/s-009.tar"}}
-	if err := plan.Give(m.openDir(t, "sub")); err != nil {
+	if err := plan.Submit(m.openDir(t, "sub")); err != nil {
 		t.Fatal(err)
 	}
 	waitPrefetched(t, o, "007")
@@ -100,7 +100,7 @@ func TestPlanIsFetchedAheadOfItsReaders(t *testing.T) {
 	if want := "rank 0: 3 of 5 opened, next sub/not there\n"; err != nil || string(buf[:n]) != want {
 		t.Errorf("plan: %q, %v, want %q", buf[:max(0, n)], err, want)
 	}
-	if err := (Plan{Label: "rank 0"}).Give(m.openDir(t, "")); err != nil {
+	if err := (Plan{Label: "rank 0"}).Submit(m.openDir(t, "")); err != nil {
 		t.Errorf("end the plan: %v", err)
 	}
 	if n, err := unix.Getxattr(m.dir, xattrPlan, buf); err != nil || n != 0 {
@@ -115,7 +115,7 @@ func TestLongPlans(t *testing.T) {
 	for i := range names {
 		names[i] = fmt.Sprintf("sub/none-%0100d", i)
 	}
-	if err := (Plan{Names: names}).Give(m.openDir(t, "")); err != nil {
+	if err := (Plan{Names: names}).Submit(m.openDir(t, "")); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 1000)
@@ -126,7 +126,7 @@ func TestLongPlans(t *testing.T) {
 	for i := range names {
 		names[i] = strings.Repeat("x", 4000)
 	}
-	if err := (Plan{Names: names}).Give(m.openDir(t, "")); !errors.Is(err, syscall.ENOSPC) {
+	if err := (Plan{Names: names}).Submit(m.openDir(t, "")); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("a plan of 20 MB: %v", err)
 	}
 }
@@ -157,10 +157,10 @@ func TestPlansAreHandedOver(t *testing.T) {
 	o := shards(10)
 	m := mount(t, o, func(c *Config) { c.NextFiles, c.State = 2, newProcessState() })
 	dir := m.openDir(t, "sub")
-	if err := (Plan{Label: "a", Names: []string{"s-000.tar", "s-002.tar", "s-004.tar", "s-006.tar", "s-008.tar"}}).Give(dir); err != nil {
+	if err := (Plan{Label: "a", Names: []string{"s-000.tar", "s-002.tar", "s-004.tar", "s-006.tar", "s-008.tar"}}).Submit(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := (Plan{Label: "b", Names: []string{"s-001.tar"}}).Give(dir); err != nil {
+	if err := (Plan{Label: "b", Names: []string{"s-001.tar"}}).Submit(dir); err != nil {
 		t.Fatal(err)
 	}
 	waitPrefetched(t, o, "000 001 002")
@@ -233,7 +233,7 @@ func unserved(t *testing.T, o *fakeOrigin, change func(*Config)) *Session {
 	t.Helper()
 	buffers := NewBuffers(1 << 20)
 	t.Cleanup(func() { _ = buffers.Close() })
-	cfg := Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers}
+	cfg := Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers}
 	change(&cfg)
 	s, err := New(cfg)
 	if err != nil {
@@ -337,7 +337,7 @@ func TestNextFilesAreBoundedInBytes(t *testing.T) {
 	}
 	m := mount(t, o, func(c *Config) { c.NextFiles, c.PrefetchBytes = 8, 25<<20 })
 	plan := Plan{Names: []string{"sub/s-000.tar", "sub/s-001.tar", "sub/s-002.tar", "sub/s-003.tar"}}
-	if err := plan.Give(m.openDir(t, "")); err != nil {
+	if err := plan.Submit(m.openDir(t, "")); err != nil {
 		t.Fatal(err)
 	}
 	waitPrefetched(t, o, "000 001 002")
@@ -371,12 +371,12 @@ func TestPlansThatAreRefused(t *testing.T) {
 	}{
 		"no word":              {raw(dir, PlanIoctl, "a\nb\n"), syscall.EINVAL},
 		"nothing":              {raw(dir, PlanIoctl, ""), syscall.EINVAL},
-		"label of two lines":   {Plan{Label: "a\nb"}.Give(dir), syscall.EINVAL},
+		"label of two lines":   {Plan{Label: "a\nb"}.Submit(dir), syscall.EINVAL},
 		"label of terminals":   {raw(dir, PlanIoctl, "new \x1b[31m\n"), syscall.EINVAL},
 		"long label":           {raw(dir, PlanIoctl, "new "+strings.Repeat("x", 65)), syscall.EINVAL},
-		"name of two lines":    {Plan{Names: []string{"a\nb"}}.Give(dir), syscall.EINVAL},
-		"name that is too big": {Plan{Names: []string{strings.Repeat("x", PlanBytes)}}.Give(dir), syscall.EINVAL},
-		"too many names":       {Plan{Names: make([]string, MaxPlanNames+1)}.Give(dir), syscall.ENOSPC},
+		"name of two lines":    {Plan{Names: []string{"a\nb"}}.Submit(dir), syscall.EINVAL},
+		"name that is too big": {Plan{Names: []string{strings.Repeat("x", PlanBytes)}}.Submit(dir), syscall.EINVAL},
+		"too many names":       {Plan{Names: make([]string, MaxPlanNames+1)}.Submit(dir), syscall.ENOSPC},
 		"a file":               {raw(file, PlanIoctl, "new \n"), syscall.ENOTDIR},
 		"another request":      {raw(dir, PlanIoctl+1, "new \n"), syscall.ENOTTY},
 		"taken":                {raw(dir, PlanIoctl, "new \ns\n"), nil},
@@ -386,7 +386,7 @@ func TestPlansThatAreRefused(t *testing.T) {
 		}
 	}
 	off := mount(t, shards(1), func(c *Config) { c.NextFiles = -1 })
-	if err := (Plan{Names: []string{"x"}}).Give(off.openDir(t, "")); !errors.Is(err, syscall.EOPNOTSUPP) {
+	if err := (Plan{Names: []string{"x"}}).Submit(off.openDir(t, "")); !errors.Is(err, syscall.EOPNOTSUPP) {
 		t.Errorf("a mount that fetches nothing ahead: %v", err)
 	}
 	home, err := unix.Open(t.TempDir(), unix.O_RDONLY|unix.O_DIRECTORY, 0)
@@ -394,7 +394,7 @@ func TestPlansThatAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(home)
-	if err := (Plan{Names: []string{"x"}}).Give(home); !errors.Is(err, syscall.ENOTTY) {
+	if err := (Plan{Names: []string{"x"}}).Submit(home); !errors.Is(err, syscall.ENOTTY) {
 		t.Errorf("another file system: %v", err)
 	}
 }

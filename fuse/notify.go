@@ -8,7 +8,7 @@ import (
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -24,9 +24,9 @@ type notice struct {
 // Forget drops what is known of the names under a key prefix of the bucket, in this
 // session and in the kernel: the next look-up or open asks anew. It waits until the
 // kernel was told, or the session or ctx ends. Open files go on.
-func (s *Session) Forget(ctx context.Context, prefix string) error {
+func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 	var errs []error
-	s.store.Dirs(func(d *snapshot.Dir) bool {
+	s.store.Dirs(func(d *dirlog.Dir) bool {
 		if strings.HasPrefix(d.Prefix, prefix) {
 			errs = append(errs, s.dirs.of(d).forget(""))
 		} else if rest, ok := strings.CutPrefix(prefix, d.Prefix); ok {
@@ -81,7 +81,7 @@ func (s *Session) sendNotices(ctx context.Context) {
 
 // expireEntries expires the kernel's entries under prefix and those leading to it.
 func (s *Session) expireEntries(ctx context.Context, prefix string) {
-	s.store.Dirs(func(d *snapshot.Dir) bool {
+	s.store.Dirs(func(d *dirlog.Dir) bool {
 		if !strings.HasPrefix(d.Prefix, prefix) && !strings.HasPrefix(prefix, d.Prefix) {
 			return true
 		}

@@ -83,7 +83,7 @@ func (f *rawFS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) 
 	}
 	n, ok := s.node(in.NodeId, true)
 	switch {
-	case !ok || n.view.Gone:
+	case !ok || n.view.Deleted:
 		return gofuse.Status(syscall.ESTALE)
 	case n.view.Kind == tree.Dir:
 		return gofuse.EISDIR

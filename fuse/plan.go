@@ -78,7 +78,7 @@ type Plan struct {
 // Give has the mount that dir, an open directory, lies in fetch the files of a plan ahead of whoever opens
 // them; an empty plan ends an earlier one. The errors are those of ioctl(2): ENOTTY when it is no mount
 // of ours, EOPNOTSUPP when the mount fetches nothing ahead, ENOSPC when the plan is too long.
-func (p Plan) Give(dir int) error {
+func (p Plan) Submit(dir int) error {
 	switch {
 	case len(p.Label) > maxLabelBytes || !printable(p.Label):
 		return syscall.EINVAL

@@ -21,8 +21,8 @@ func TestOpensProve(t *testing.T) {
 	var within atomic.Int64
 	m := mount(t, o, func(cfg *Config) {
 		cfg.Consistency = Consistency{TTL: time.Hour}
-		cfg.NameBudget = time.Second
-		cfg.Prove = func() time.Duration { return time.Duration(within.Load()) }
+		cfg.MetadataTimeout = time.Second
+		cfg.AuthTTL = func() time.Duration { return time.Duration(within.Load()) }
 	})
 	names(t, m.path("d"))
 	before := o.heads.Load() // of the look-up of the directory
@@ -81,7 +81,7 @@ func TestProofOfANewVersion(t *testing.T) {
 	o.put("d/f", []byte("old"))
 	m := mount(t, o, func(cfg *Config) {
 		cfg.Consistency = Consistency{Mode: ModeImmutable}
-		cfg.Prove = func() time.Duration { return time.Minute }
+		cfg.AuthTTL = func() time.Duration { return time.Minute }
 	})
 	if got := content(t, m.path("d/f")); got != "old" {
 		t.Errorf("%q", got)

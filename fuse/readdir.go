@@ -6,7 +6,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -54,13 +54,13 @@ func (s *Session) serveReaddir(r *request) syscall.Errno {
 }
 
 func (f *rawFS) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
-	return f.s.fill(in, out, func(e gofuse.DirEntry, _ *snapshot.Dir, _ uint32, _ time.Duration) bool {
+	return f.s.fill(in, out, func(e gofuse.DirEntry, _ *dirlog.Dir, _ uint32, _ time.Duration) bool {
 		return out.AddDirEntry(e)
 	})
 }
 
 func (f *rawFS) ReadDirPlus(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
-	return f.s.fill(in, out, func(e gofuse.DirEntry, d *snapshot.Dir, index uint32, holds time.Duration) bool {
+	return f.s.fill(in, out, func(e gofuse.DirEntry, d *dirlog.Dir, index uint32, holds time.Duration) bool {
 		entry := out.AddDirLookupEntry(e)
 		if entry == nil {
 			return false
@@ -75,7 +75,7 @@ func (f *rawFS) ReadDirPlus(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.Di
 }
 
 // adder appends an entry to a reply; false when it does not fit.
-type adder func(e gofuse.DirEntry, d *snapshot.Dir, index uint32, holds time.Duration) bool
+type adder func(e gofuse.DirEntry, d *dirlog.Dir, index uint32, holds time.Duration) bool
 
 // fill writes entries from the cookie in.Offset on. An empty reply means the end of
 // the directory to the kernel, so it waits again rather than give one too early.
@@ -117,16 +117,16 @@ func (s *Session) fill(in *gofuse.ReadIn, out *gofuse.DirEntryList, add adder) g
 }
 
 // awaitAny is await for a directory of whatever kind.
-func (s *Session) awaitAny(ctx context.Context, d *snapshot.Dir, cookie uint64) error {
-	if d.Aside {
+func (s *Session) awaitAny(ctx context.Context, d *dirlog.Dir, cookie uint64) error {
+	if d.Virtual {
 		return s.awaitAside(ctx, d, cookie)
 	}
 	return s.await(ctx, s.dirs.of(d), firstIndex(cookie))
 }
 
 // fillAny is fillFrom for a directory of whatever kind.
-func (s *Session) fillAny(ctx context.Context, d *snapshot.Dir, index *uint32, added *int, add adder) (full, end bool, err error) {
-	if d.Aside {
+func (s *Session) fillAny(ctx context.Context, d *dirlog.Dir, index *uint32, added *int, add adder) (full, end bool, err error) {
+	if d.Virtual {
 		return s.fillAside(ctx, d, index, added, add)
 	}
 	full, end = s.fillFrom(s.dirs.of(d), index, added, add)
@@ -134,8 +134,8 @@ func (s *Session) fillAny(ctx context.Context, d *snapshot.Dir, index *uint32, a
 }
 
 // dirName is how a person would name a directory, with a slash at the end but for the root.
-func (s *Session) dirName(d *snapshot.Dir) string {
-	if d.Aside {
+func (s *Session) dirName(d *dirlog.Dir) string {
+	if d.Virtual {
 		if p, err := s.tarPlace(d); err == nil {
 			return p.name(d)
 		}
@@ -144,7 +144,7 @@ func (s *Session) dirName(d *snapshot.Dir) string {
 }
 
 // entryOf describes an entry for a listing in which it has a place.
-func entryOf(d *snapshot.Dir, index, place uint32) gofuse.DirEntry {
+func entryOf(d *dirlog.Dir, index, place uint32) gofuse.DirEntry {
 	view := d.View(index, false)
 	return gofuse.DirEntry{Name: string(view.Name), Mode: typeOf(view.Kind), Ino: d.NodeID(index), Off: uint64(place) + 1}
 }
@@ -192,8 +192,8 @@ func (s *Session) parent(id uint64) uint64 {
 	n, ok := s.node(id, false)
 	switch {
 	case !ok || n.owner == nil:
-		return snapshot.RootID
-	case n.owner.Aside && n.view.Kind == tree.Dir:
+		return dirlog.RootID
+	case n.owner.Virtual && n.view.Kind == tree.Dir:
 		if d, _, err := s.directory(id); err == nil && d != nil {
 			if p, err := s.tarPlace(d); err == nil && !p.inside() {
 				return p.keys.ID

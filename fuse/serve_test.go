@@ -220,7 +220,7 @@ func victim(dir string) {
 			<-o.stuck
 		}
 	}
-	s, err := New(Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: filepath.Join(filepath.Dir(dir), "state"), Buffers: NewBuffers(0)})
+	s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: filepath.Join(filepath.Dir(dir), "state"), Buffers: NewBuffers(0)})
 	if err == nil {
 		err = s.Mount(dir)
 	}
@@ -345,7 +345,7 @@ func TestStopAtOnce(t *testing.T) {
 	buffers := NewBuffers(0)
 	defer buffers.Close()
 	for i := range 30 {
-		s, err := New(Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
+		s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
 		if err != nil {
 			t.Fatal(err)
 		}

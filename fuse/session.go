@@ -16,7 +16,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"golang.org/x/sys/unix"
@@ -30,7 +30,7 @@ type Session struct {
 	stats Stats
 	state SessionState
 	notes Journal // of the state, or one that forgets
-	store *snapshot.Store
+	store *dirlog.Store
 
 	logRate *rate.Limiter
 
@@ -101,7 +101,7 @@ func New(cfg Config) (*Session, error) {
 	s.opens.init()
 	s.silence.init()
 	s.next.init(s)
-	s.dirs.all = make(map[*snapshot.Dir]*directory)
+	s.dirs.all = make(map[*dirlog.Dir]*directory)
 	if notes, ok := s.state.(Journal); ok {
 		s.notes = notes
 	}
@@ -133,14 +133,14 @@ func (s *Session) openListings(resumes bool) (err error) {
 		s.log.Warn("file system: names are kept in memory only", "error", err)
 	}
 	spill := spillOf(s.state)
-	spill.InTime = c.InTime
+	spill.GuardIO = c.GuardIO
 	switch {
 	case c.Resume:
-		s.store, err = snapshot.OpenFile(c.Listings, c.identity(), now, spill, onLost)
+		s.store, err = dirlog.OpenFile(c.LogFile, c.identity(), now, spill, onLost)
 	case resumes:
-		s.store, err = snapshot.Open(c.StateDir, c.identity(), now, spill, onLost)
+		s.store, err = dirlog.Open(c.StateDir, c.identity(), now, spill, onLost)
 	default:
-		s.store, err = snapshot.Create(c.StateDir, c.identity(), tree.DirPrefix(c.Prefix), now, spill, onLost)
+		s.store, err = dirlog.Create(c.StateDir, c.identity(), tree.DirPrefix(c.Prefix), now, spill, onLost)
 	}
 	return err
 }
@@ -164,8 +164,8 @@ func (c *Config) setDefaults() {
 	if c.NextFiles == 0 {
 		c.NextFiles = DefaultNextFiles
 	}
-	if c.NameBudget == 0 {
-		c.NameBudget = DefaultNameBudget
+	if c.MetadataTimeout == 0 {
+		c.MetadataTimeout = DefaultMetadataTimeout
 	}
 	if c.State == nil {
 		c.State = newProcessState()
@@ -220,7 +220,7 @@ func (s *Session) Check(ctx context.Context) error {
 	case len(page.Objects)+len(page.Prefixes) > 0 || prefix == "":
 		return nil
 	}
-	if _, _, err := s.cfg.Names.Head(ctx, q, strings.TrimSuffix(prefix, "/")); err == nil {
+	if _, _, err := s.cfg.Metadata.Head(ctx, q, strings.TrimSuffix(prefix, "/")); err == nil {
 		return finding{fmt.Sprintf("%s names an object, not a directory: mount what it lies in", s.cfg.uri()), objstore.ErrInvalid}
 	}
 	if s.cfg.Bucket.Name == "" {
@@ -234,7 +234,7 @@ func (s *Session) Check(ctx context.Context) error {
 func (s *Session) checkEmptyDir(ctx context.Context, q objstore.Query, path string) error {
 	req := objstore.ListRequest{Prefix: path, Delimiter: "/"}
 	for {
-		page, _, err := s.cfg.Names.List(ctx, q, req)
+		page, _, err := s.cfg.Metadata.List(ctx, q, req)
 		switch {
 		case err != nil:
 			return fmt.Errorf("%s: %w", s.cfg.uri(), err)
@@ -392,7 +392,7 @@ func (s *Session) Dir() string {
 
 // Stats returns the counters of the session.
 func (s *Session) Stats() *Stats {
-	s.stats.Names.Store(s.store.Records())
+	s.stats.Entries.Store(s.store.Records())
 	return &s.stats
 }
 

@@ -71,7 +71,7 @@ func (s *Session) fallSilent(why error) {
 	q.since = time.Now()
 	q.on.Store(true)
 	close(q.begun)
-	s.stats.Silences.Add(1)
+	s.stats.Outages.Add(1)
 	s.log.Warn("file system: origin does not answer; names stay as they were", "error", why)
 	s.serving.Go(s.listen)
 }
@@ -83,7 +83,7 @@ func (s *Session) listen() {
 	req := objstore.ListRequest{Prefix: s.store.Root().Prefix, Delimiter: "/", Limit: 1}
 	for {
 		ctx, cancel := context.WithTimeout(s.runCtx, probeTimeout)
-		_, _, err := s.cfg.Names.List(ctx, q, req)
+		_, _, err := s.cfg.Metadata.List(ctx, q, req)
 		cancel()
 		if s.runCtx.Err() != nil {
 			return
@@ -120,14 +120,14 @@ var errImpatient = fmt.Errorf("no answer in %v", patience)
 // f gets a context of its own, for it may be left behind.
 func orLast[T any](ctx context.Context, s *Session, last T, f func(context.Context) (T, error)) (T, error) {
 	if s.silence.on.Load() {
-		s.stats.StaleAnswers.Add(1)
+		s.stats.StaleResponses.Add(1)
 		return last, nil
 	}
 	type result struct {
 		value T
 		err   error
 	}
-	asking, cancel := context.WithTimeout(s.runCtx, s.cfg.NameBudget)
+	asking, cancel := context.WithTimeout(s.runCtx, s.cfg.MetadataTimeout)
 	done := make(chan result, 1)
 	s.serving.Go(func() {
 		defer cancel()
@@ -162,7 +162,7 @@ func orLast[T any](ctx context.Context, s *Session, last T, f func(context.Conte
 		cancel()
 	}
 	s.fallSilent(why)
-	s.stats.StaleAnswers.Add(1)
+	s.stats.StaleResponses.Add(1)
 	return last, nil
 }
 

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -21,7 +21,7 @@ import (
 func unmounted(t *testing.T, o *fakeOrigin, c Consistency) *Session {
 	t.Helper()
 	buffers := NewBuffers(8 << 20)
-	s, err := New(Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers, Consistency: c})
+	s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers, Consistency: c})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ type asker struct {
 	s *Session
 }
 
-func (c asker) dir(name string) *snapshot.Dir {
+func (c asker) dir(name string) *dirlog.Dir {
 	c.Helper()
 	f := c.look(c.s.store.Root(), name, 0)
 	d, ok, err := c.s.directory(f.dir.NodeID(f.index))
@@ -64,7 +64,7 @@ func (c asker) in(what string, wait time.Duration, began time.Time) {
 	}
 }
 
-func (c asker) look(d *snapshot.Dir, name string, wait time.Duration) found {
+func (c asker) look(d *dirlog.Dir, name string, wait time.Duration) found {
 	c.Helper()
 	defer c.in("look up "+name, wait, time.Now())
 	ctx, cancel := c.s.requestContext(c.Context(), opLookup)
@@ -76,7 +76,7 @@ func (c asker) look(d *snapshot.Dir, name string, wait time.Duration) found {
 	return f
 }
 
-func (c asker) lookFails(d *snapshot.Dir, name string, wait time.Duration) {
+func (c asker) lookFails(d *dirlog.Dir, name string, wait time.Duration) {
 	c.Helper()
 	defer c.in("look up "+name, wait, time.Now())
 	ctx, cancel := c.s.requestContext(c.Context(), opLookup)
@@ -96,7 +96,7 @@ func (c asker) open(f found, wait time.Duration) error {
 }
 
 // list reads a directory as a caller of readdir.
-func (c asker) list(d *snapshot.Dir, wait time.Duration) (all []string, err error) {
+func (c asker) list(d *dirlog.Dir, wait time.Duration) (all []string, err error) {
 	c.Helper()
 	defer c.in("list "+d.Prefix, wait, time.Now())
 	ctx, cancel := c.s.requestContext(c.Context(), opReaddir)
@@ -124,7 +124,7 @@ func (c asker) list(d *snapshot.Dir, wait time.Duration) (all []string, err erro
 	}
 }
 
-func (c asker) wantList(d *snapshot.Dir, wait time.Duration, want ...string) {
+func (c asker) wantList(d *dirlog.Dir, wait time.Duration, want ...string) {
 	c.Helper()
 	if got, err := c.list(d, wait); err != nil || !slices.Equal(got, want) {
 		c.Errorf("listing of %s: %q, %v; want %q", d.Prefix, got, err, want)
@@ -169,14 +169,14 @@ func TestSilentOriginLeavesWhatIsKnown(t *testing.T) {
 			}
 			time.Sleep(time.Minute) // an outage may be long
 		}
-		c.lookFails(e, "other", s.cfg.NameBudget)
-		if _, err := c.list(e, s.cfg.NameBudget); toErrno(err, atLookup) != syscall.EIO {
+		c.lookFails(e, "other", s.cfg.MetadataTimeout)
+		if _, err := c.list(e, s.cfg.MetadataTimeout); toErrno(err, atLookup) != syscall.EIO {
 			t.Errorf("listing that was never complete: %v", err)
 		}
 		if n := o.asked.Load(); n > 70 { // a probe takes 10 s and its pause; 5 minutes
 			t.Errorf("a silent origin was asked %d times", n)
 		}
-		if n := s.stats.Silences.Load(); n != 1 {
+		if n := s.stats.Outages.Load(); n != 1 {
 			t.Errorf("fell silent %d times", n)
 		}
 
@@ -200,13 +200,13 @@ func TestSilentOriginLeavesWhatIsKnown(t *testing.T) {
 		if !c.look(root, "none", 0).absent {
 			t.Error("none is there in silence")
 		}
-		if err := s.Forget(t.Context(), "d/"); err != nil {
+		if err := s.Invalidate(t.Context(), "d/"); err != nil {
 			t.Error(err)
 		}
-		c.lookFails(d, "f", s.cfg.NameBudget)
-		c.lookFails(root, "none", s.cfg.NameBudget) // more is forgotten than was asked for
+		c.lookFails(d, "f", s.cfg.MetadataTimeout)
+		c.lookFails(root, "none", s.cfg.MetadataTimeout) // more is forgotten than was asked for
 		c.look(e, "f", 0)
-		if _, err := c.list(d, s.cfg.NameBudget); toErrno(err, atLookup) != syscall.EIO {
+		if _, err := c.list(d, s.cfg.MetadataTimeout); toErrno(err, atLookup) != syscall.EIO {
 			t.Errorf("listing of what was forgotten: %v", err)
 		}
 	})
@@ -284,15 +284,15 @@ func TestOpenModeAsksSilentOrigin(t *testing.T) {
 		f := c.look(s.store.Root(), "f", 0)
 		time.Sleep(2 * openModeAge)
 		speak := o.hush()
-		if err := c.open(f, s.cfg.NameBudget); toErrno(err, atLookup) != syscall.EIO {
+		if err := c.open(f, s.cfg.MetadataTimeout); toErrno(err, atLookup) != syscall.EIO {
 			t.Errorf("open: %v", err)
 		}
-		c.lookFails(s.store.Root(), "f", s.cfg.NameBudget)
+		c.lookFails(s.store.Root(), "f", s.cfg.MetadataTimeout)
 		// The HEAD is answered late, that there is none; the rest is not.
 		o.delete("f")
-		time.AfterFunc(s.cfg.NameBudget/2, speak)
+		time.AfterFunc(s.cfg.MetadataTimeout/2, speak)
 		o.answered = func(string) { o.hush() }
-		c.lookFails(s.store.Root(), "f", s.cfg.NameBudget)
+		c.lookFails(s.store.Root(), "f", s.cfg.MetadataTimeout)
 	})
 }
 
@@ -301,7 +301,7 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	const budget = 2 * time.Second
 	o := newOrigin()
 	o.put("f", []byte("x"))
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode, c.NameBudget = ModeOpen, budget })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode, c.MetadataTimeout = ModeOpen, budget })
 	if _, err := os.Stat(m.path("f")); err != nil {
 		t.Fatal(err)
 	}
@@ -324,7 +324,7 @@ func TestSilentOriginThroughTheKernel(t *testing.T) {
 	const budget = 3 * time.Second
 	o := newOrigin()
 	o.put("d/f", []byte("cached"))
-	m := mount(t, o, func(c *Config) { c.Consistency.TTL, c.NameBudget = 200*time.Millisecond, budget })
+	m := mount(t, o, func(c *Config) { c.Consistency.TTL, c.MetadataTimeout = 200*time.Millisecond, budget })
 	names(t, m.path("d"))
 	if _, err := os.Stat(m.path("d/none")); !os.IsNotExist(err) {
 		t.Fatal(err)
@@ -351,7 +351,7 @@ func TestSilentOriginThroughTheKernel(t *testing.T) {
 	quick(time.Second)
 	<-time.After(2 * staleHolds)
 	quick(time.Second)
-	if err := m.Forget(t.Context(), "d/f"); err != nil {
+	if err := m.Invalidate(t.Context(), "d/f"); err != nil {
 		t.Fatal(err)
 	}
 	began := time.Now()

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/fuse/snapshot"
 )
 
 // Handle is an open file as the kernel knows it.
@@ -75,12 +75,12 @@ var _ interface {
 } = (*handover.Area)(nil)
 
 // spillOf returns the room that a state has for listings.
-func spillOf(s SessionState) snapshot.Spill {
+func spillOf(s SessionState) dirlog.Spill {
 	if sp, ok := s.(Spiller); ok {
 		f, off := sp.Spill()
-		return snapshot.Spill{File: f, Offset: off}
+		return dirlog.Spill{File: f, Offset: off}
 	}
-	return snapshot.Spill{}
+	return dirlog.Spill{}
 }
 
 // noJournal is what a SessionState has to say that ends with its process.

@@ -80,22 +80,22 @@ type Stats struct {
 	Passthrough [NumPassthroughResults]atomic.Int64
 	ReadBytes   atomic.Int64 // that the daemon answered; passthrough reads are not seen
 
-	InFlight    atomic.Int64 // requests being served
-	OpenFiles   atomic.Int64
-	OpenBacking atomic.Int64 // files registered for passthrough
-	Names       atomic.Int64 // records of listings, superseded ones included
-	Skipped     atomic.Int64 // keys that cannot be a path
-	ListPages   atomic.Int64 // pages asked for
-	Heads       atomic.Int64 // HEADs asked for
-	Interrupts  atomic.Int64 // signals of callers that the kernel reported
-	CallerLooks atomic.Int64 // times that a caller's signals were looked at
-	Interrupted atomic.Int64 // requests that ended for it
-	StaleOpens  atomic.Int64 // opens sent back to look the name up again
-	Walks       atomic.Int64 // files that were begun to be read in order
-	NextFiles   atomic.Int64 // files fetched before they were opened
+	InFlight        atomic.Int64 // requests being served
+	OpenFiles       atomic.Int64
+	OpenBacking     atomic.Int64 // files registered for passthrough
+	Entries         atomic.Int64 // records of listings, superseded ones included
+	Skipped         atomic.Int64 // keys that cannot be a path
+	ListPages       atomic.Int64 // pages asked for
+	Heads           atomic.Int64 // HEADs asked for
+	Interrupts      atomic.Int64 // signals of callers that the kernel reported
+	SignalChecks    atomic.Int64 // times that a caller's signals were looked at
+	Interrupted     atomic.Int64 // requests that ended for it
+	StaleOpens      atomic.Int64 // opens sent back to look the name up again
+	SequentialReads atomic.Int64 // files that were begun to be read in order
+	NextFiles       atomic.Int64 // files fetched before they were opened
 
-	Silences     atomic.Int64 // times that the origin fell silent
-	StaleAnswers atomic.Int64 // look-ups, opens and listings answered with what was known before it did
+	Outages        atomic.Int64 // times that the origin fell silent
+	StaleResponses atomic.Int64 // look-ups, opens and listings answered with what was known before it did
 }
 
 func (s *Stats) countError(e syscall.Errno) {

@@ -86,7 +86,7 @@ func TestGiveUp(t *testing.T) {
 	if took := time.Since(began); err == nil || took > 30*time.Second {
 		t.Errorf("got %v after %v", err, took)
 	}
-	await(t, "the mount is dead", func() bool { return !Served(m.dir) })
+	await(t, "the mount is dead", func() bool { return !Connected(m.dir) })
 }
 
 // A request that ends its server whenever it is served fails in the end, and what was
@@ -164,7 +164,7 @@ func heir(t *testing.T, m *Session, dir string) *testMount {
 		t.Fatal(err)
 	}
 	cfg := m.cfg
-	cfg.State, cfg.Resume, cfg.Listings = area, true, duplicate(m.ListingsFile())
+	cfg.State, cfg.Resume, cfg.LogFile = area, true, duplicate(m.LogFile())
 	s, err := New(cfg)
 	if err == nil {
 		err = s.Adopt(dev, dir, "")
@@ -232,7 +232,7 @@ func mountedOnly(t *testing.T) (*Session, *handover.Area, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := New(Config{Bucket: fakeBucket, Names: o, Data: o, StateDir: t.TempDir(), Buffers: buffers, State: area})
+	s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers, State: area})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -329,7 +329,7 @@ func TestSweepBacking(t *testing.T) {
 	used := handles[0].Backing
 	register := func() int32 {
 		t.Helper()
-		id, errno := openBacking(m.dev, m.ListingsFile())
+		id, errno := openBacking(m.dev, m.LogFile())
 		if errno != 0 {
 			t.Fatal(errno)
 		}

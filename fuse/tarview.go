@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -22,7 +22,7 @@ import (
 // version of the tar that was looked up, and names of it never change. A key of the bucket
 // with the name tarViewName has it for itself.
 //
-// All of it is in the listing snapshot, aside of what stands for keys, and so means the same
+// All of it is in the directory log, aside of what stands for keys, and so means the same
 // to a successor. The directory aside has an entry for each D, by D's serial; below it comes
 // what a reader sees. A tar's directory has size and ETag of the tar; a member's ETag is its
 // offset.
@@ -40,22 +40,22 @@ type Tars interface {
 // tarViews finds what directories of the view stand for. It is derived from the snapshot.
 type tarViews struct {
 	mu  sync.Mutex
-	all map[*snapshot.Dir]tarPlace
+	all map[*dirlog.Dir]tarPlace
 }
 
 // tarPlace is what a directory of the view stands for.
 type tarPlace struct {
-	keys *snapshot.Dir // in which the tars lie
+	keys *dirlog.Dir // in which the tars lie
 	// Of the directory of one tar, or one in it:
 	tar  chunk.Object // Key is "" in the directory of all tars
-	root *snapshot.Dir
+	root *dirlog.Dir
 }
 
 // inside reports whether a directory is of one tar.
 func (p tarPlace) inside() bool { return p.root != nil }
 
 // name is how a person would name a directory of the view, with a slash at the end.
-func (p tarPlace) name(d *snapshot.Dir) string {
+func (p tarPlace) name(d *dirlog.Dir) string {
 	if !p.inside() {
 		return p.keys.Prefix + tarViewName + "/"
 	}
@@ -63,16 +63,16 @@ func (p tarPlace) name(d *snapshot.Dir) string {
 }
 
 // within is the path of a directory from the root of its tar, "" or ending with a slash.
-func (p tarPlace) within(d *snapshot.Dir) string { return strings.TrimPrefix(d.Prefix, p.root.Prefix) }
+func (p tarPlace) within(d *dirlog.Dir) string { return strings.TrimPrefix(d.Prefix, p.root.Prefix) }
 
 // tarPlace returns what a directory stands for that lies aside.
-func (s *Session) tarPlace(d *snapshot.Dir) (tarPlace, error) {
+func (s *Session) tarPlace(d *dirlog.Dir) (tarPlace, error) {
 	s.views.mu.Lock()
 	defer s.views.mu.Unlock()
 	return s.findTarPlace(d)
 }
 
-func (s *Session) findTarPlace(d *snapshot.Dir) (tarPlace, error) {
+func (s *Session) findTarPlace(d *dirlog.Dir) (tarPlace, error) {
 	if p, ok := s.views.all[d]; ok {
 		return p, nil
 	}
@@ -98,25 +98,25 @@ func (s *Session) findTarPlace(d *snapshot.Dir) (tarPlace, error) {
 		}
 	}
 	if s.views.all == nil {
-		s.views.all = make(map[*snapshot.Dir]tarPlace)
+		s.views.all = make(map[*dirlog.Dir]tarPlace)
 	}
 	s.views.all[d] = p
 	return p, nil
 }
 
 // tarViewOf returns the entry for the directory of all tars of a directory.
-func (s *Session) tarViewOf(d *snapshot.Dir) (aside *snapshot.Dir, index uint32, err error) {
-	if aside, err = s.store.Aside(); err != nil {
+func (s *Session) tarViewOf(d *dirlog.Dir) (aside *dirlog.Dir, index uint32, err error) {
+	if aside, err = s.store.VirtualRoot(); err != nil {
 		return nil, 0, err
 	}
 	e := tree.Entry{Name: strconv.FormatUint(uint64(d.Serial), 10), Kind: tree.Dir}
-	index, _, err = aside.Put(e, time.Now(), aside.Ask())
+	index, _, err = aside.Put(e, time.Now(), aside.Generation())
 	return aside, index, err
 }
 
 // lookupView is lookup where the members of tars are shown.
-func (s *Session) lookupView(ctx context.Context, d *snapshot.Dir, name string) (found, error) {
-	if d.Aside {
+func (s *Session) lookupView(ctx context.Context, d *dirlog.Dir, name string) (found, error) {
+	if d.Virtual {
 		return s.lookupAside(ctx, d, name)
 	}
 	f, err := s.lookup(ctx, d, name)
@@ -128,7 +128,7 @@ func (s *Session) lookupView(ctx context.Context, d *snapshot.Dir, name string) 
 }
 
 // lookupAside finds a tar, or a member of one.
-func (s *Session) lookupAside(ctx context.Context, d *snapshot.Dir, name string) (found, error) {
+func (s *Session) lookupAside(ctx context.Context, d *dirlog.Dir, name string) (found, error) {
 	p, err := s.tarPlace(d)
 	if err != nil {
 		return found{}, err
@@ -164,7 +164,7 @@ func (s *Session) tarHolds() time.Duration {
 }
 
 // lookupTar finds the directory of one tar, in the version that the mount's consistency allows.
-func (s *Session) lookupTar(ctx context.Context, d *snapshot.Dir, p tarPlace, name string) (found, error) {
+func (s *Session) lookupTar(ctx context.Context, d *dirlog.Dir, p tarPlace, name string) (found, error) {
 	how, compressed := tarindex.CompressedName(name)
 	if !compressed && !tarindex.TarName(name) {
 		return found{absent: true, holds: forever}, nil
@@ -185,27 +185,27 @@ func (s *Session) lookupTar(ctx context.Context, d *snapshot.Dir, p tarPlace, na
 }
 
 // putTar records the directory of a version of a tar.
-func putTar(d *snapshot.Dir, v snapshot.View) (uint32, error) {
+func putTar(d *dirlog.Dir, v dirlog.View) (uint32, error) {
 	e := tree.Entry{Name: string(v.Name), Kind: tree.Dir, Size: v.Size, ETag: v.ETag}
 	if v.ModTime != 0 {
 		e.ModTime = time.Unix(0, v.ModTime)
 	}
-	index, _, err := d.Put(e, time.Now(), d.Ask())
+	index, _, err := d.Put(e, time.Now(), d.Generation())
 	return index, err
 }
 
 // putMember records a member of a tar.
-func putMember(d *snapshot.Dir, m tarindex.Entry) (uint32, error) {
+func putMember(d *dirlog.Dir, m tarindex.Entry) (uint32, error) {
 	e := tree.Entry{Name: m.Name, Kind: tree.Dir, ModTime: m.ModTime}
 	if !m.Dir {
 		e.Kind, e.Size, e.ETag = tree.File, m.Size, strconv.FormatInt(m.Off, 10)
 	}
-	index, _, err := d.Put(e, time.Now(), d.Ask())
+	index, _, err := d.Put(e, time.Now(), d.Generation())
 	return index, err
 }
 
 // tarDir returns the index of a tar and where a directory is in it.
-func (s *Session) tarDir(ctx context.Context, d *snapshot.Dir, p tarPlace) (*tarindex.Index, tarindex.Node, error) {
+func (s *Session) tarDir(ctx context.Context, d *dirlog.Dir, p tarPlace) (*tarindex.Index, tarindex.Node, error) {
 	if s.cfg.Tars == nil { // a predecessor had the view
 		return nil, 0, syscall.ESTALE
 	}
@@ -235,7 +235,7 @@ func (s *Session) checkTar(ctx context.Context, p tarPlace) error {
 		return s.staleOpen()
 	}
 	v := p.keys.View(index, true)
-	if v.Kind != tree.File || v.Gone || v.ETag != p.tar.ETag || v.Size != p.tar.Size {
+	if v.Kind != tree.File || v.Deleted || v.ETag != p.tar.ETag || v.Size != p.tar.Size {
 		return s.staleOpen() // the look-up of the tar finds out what there is now
 	}
 	return s.checkOpen(ctx, node{id: p.keys.NodeID(index), owner: p.keys, index: index, view: v})
@@ -252,7 +252,7 @@ type extent struct {
 
 // extent returns what a file's node stands for.
 func (s *Session) extent(n node) (extent, error) {
-	if !n.owner.Aside {
+	if !n.owner.Virtual {
 		obj := s.object(n)
 		return extent{obj: obj, size: obj.Size, name: obj.Key}, nil
 	}
@@ -285,7 +285,7 @@ func (s *Session) check(ctx context.Context, n node, c extent) error {
 }
 
 // awaitAside waits until entries of the view from a cookie on can be shown.
-func (s *Session) awaitAside(ctx context.Context, d *snapshot.Dir, cookie uint64) error {
+func (s *Session) awaitAside(ctx context.Context, d *dirlog.Dir, cookie uint64) error {
 	p, err := s.tarPlace(d)
 	if err != nil {
 		return err
@@ -304,7 +304,7 @@ func (s *Session) awaitAside(ctx context.Context, d *snapshot.Dir, cookie uint64
 
 // fillAside adds entries of the view from *index on, as fillFrom does. end says that there are
 // no more.
-func (s *Session) fillAside(ctx context.Context, d *snapshot.Dir, index *uint32, added *int, add adder) (full, end bool, err error) {
+func (s *Session) fillAside(ctx context.Context, d *dirlog.Dir, index *uint32, added *int, add adder) (full, end bool, err error) {
 	p, err := s.tarPlace(d)
 	if err != nil {
 		return false, false, err
@@ -330,7 +330,7 @@ func (s *Session) fillAside(ctx context.Context, d *snapshot.Dir, index *uint32,
 }
 
 // fillTars adds the tars of a directory, in the order of its listing.
-func (s *Session) fillTars(d *snapshot.Dir, p tarPlace, index *uint32, added *int, add adder) (full, end bool, err error) {
+func (s *Session) fillTars(d *dirlog.Dir, p tarPlace, index *uint32, added *int, add adder) (full, end bool, err error) {
 	dir := s.dirs.of(p.keys)
 	dir.mu.Lock()
 	defer dir.mu.Unlock()
@@ -357,11 +357,11 @@ func (s *Session) fillTars(d *snapshot.Dir, p tarPlace, index *uint32, added *in
 }
 
 // expireTars expires the kernel's entries for the tar view of d.
-func (s *Session) expireTars(ctx context.Context, d *snapshot.Dir) {
+func (s *Session) expireTars(ctx context.Context, d *dirlog.Dir) {
 	if s.cfg.Tars == nil {
 		return
 	}
-	aside, err := s.store.Aside()
+	aside, err := s.store.VirtualRoot()
 	if err != nil {
 		return
 	}
@@ -396,11 +396,11 @@ func isTarError(err error) (syscall.Errno, bool) {
 
 // knownTarView returns the tar view of d if it has been looked up before and
 // no known key has taken its name.
-func (s *Session) knownTarView(d *snapshot.Dir) (found, bool) {
-	if i, ok := d.Find(tarViewName); ok && !d.View(i, false).Gone {
+func (s *Session) knownTarView(d *dirlog.Dir) (found, bool) {
+	if i, ok := d.Find(tarViewName); ok && !d.View(i, false).Deleted {
 		return found{}, false
 	}
-	aside, err := s.store.Aside()
+	aside, err := s.store.VirtualRoot()
 	if err != nil {
 		return found{}, false
 	}
@@ -410,7 +410,7 @@ func (s *Session) knownTarView(d *snapshot.Dir) (found, bool) {
 
 // tarReplaced reports whether a directory in the tar view belongs to an archive
 // that is known to have been overwritten or deleted.
-func (s *Session) tarReplaced(d *snapshot.Dir, index uint32) bool {
+func (s *Session) tarReplaced(d *dirlog.Dir, index uint32) bool {
 	p, err := s.tarPlace(d)
 	if err != nil {
 		return true

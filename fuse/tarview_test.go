@@ -354,7 +354,7 @@ func inodeOf(t *testing.T, path string) uint64 {
 func TestTarViewNeedsAProof(t *testing.T) {
 	o := newOrigin()
 	o.put("x.tar", pack(t, "one", "1", "two", "2"))
-	m, _ := mountTars(t, o, func(c *Config) { c.Prove = func() time.Duration { return 1 } })
+	m, _ := mountTars(t, o, func(c *Config) { c.AuthTTL = func() time.Duration { return 1 } })
 	if got := contentOf(t, m.path(".tar/x.tar/one")); got != "1" {
 		t.Errorf("got %q", got)
 	}

@@ -33,7 +33,7 @@ func (s *Session) lookForETags(ctx context.Context, l *listing, page objstore.Pa
 			continue
 		}
 		s.stats.Heads.Add(1)
-		info, _, err := s.cfg.Names.Head(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: s.maxPageAge()}, o.Key)
+		info, _, err := s.cfg.Metadata.Head(ctx, objstore.Query{Bucket: s.cfg.Bucket, MaxAge: s.maxPageAge()}, o.Key)
 		switch {
 		case err != nil: // whoever looks it up finds out
 		case info.ETag == "":
@@ -55,7 +55,7 @@ func (s *Session) unversioned(dir *directory, l *listing, e tree.Entry) bool {
 		v := dir.snap.View(index, false)
 		at, of := time.Unix(0, v.ModTime).Truncate(time.Second), e.ModTime.Truncate(time.Second) // as HEAD has it
 		switch {
-		case v.Gone:
+		case v.Deleted:
 			if s.skipped.has(key) {
 				return true
 			}

@@ -6,7 +6,7 @@ import (
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/snapshot"
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -37,7 +37,7 @@ func (f *rawFS) ListXAttr(_ <-chan struct{}, h *gofuse.InHeader, dest []byte) (u
 	switch {
 	case n.view.Kind == tree.Dir:
 		names = dirXattrs
-	case n.owner.Aside:
+	case n.owner.Virtual:
 		names = memberXattrs
 	}
 	return give(dest, strings.Join(names, "\x00")+"\x00")
@@ -98,8 +98,8 @@ func (f *rawFS) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string, des
 }
 
 // sourceOf returns the URI of what a directory shows.
-func (s *Session) sourceOf(d *snapshot.Dir) string {
-	if !d.Aside {
+func (s *Session) sourceOf(d *dirlog.Dir) string {
+	if !d.Virtual {
 		return s.cfg.keyURI(d.Prefix)
 	}
 	p, err := s.tarPlace(d)

@@ -23,7 +23,7 @@ func TestOriginThatHangsCostsOneBudget(t *testing.T) {
 				origin := objstoretest.NewMem()
 				for i := range nodes {
 					nodes[i], _ = newCache(t, func(c *Config) {
-						c.Origins, c.Peers, c.QueryBudget = oneStore{origin}, peers{nodes, owner, i}, budget
+						c.Origins, c.Peers, c.Timeout = oneStore{origin}, peers{nodes, owner, i}, budget
 					})
 				}
 				origin.Hold(objstore.OpHead)

@@ -36,7 +36,7 @@ type finding struct {
 // Gone hears that the origin does not have a version any more. An answer that tells of it and was asked
 // for before is given to nobody from now on: one of another member, or else of the origin, takes its place. Of the calls that
 // tell of it within a minute one calls then, and the others wait for that.
-func (c *Cache) Gone(b objstore.Bucket, key, etag string, then func()) {
+func (c *Cache) MarkStale(b objstore.Bucket, key, etag string, then func()) {
 	c.gone.find(version{b, key, etag}, time.Now()).once.Do(then)
 }
 

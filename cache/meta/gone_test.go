@@ -39,7 +39,7 @@ func TestGoneVersionsAreAskedForOnce(t *testing.T) {
 		did := 0
 		for _, c := range all {
 			for range 3 {
-				c.Gone(bucket, "d/k", old.ETag, func() { did++ })
+				c.MarkStale(bucket, "d/k", old.ETag, func() { did++ })
 				ask(c, fresh)
 			}
 		}
@@ -61,7 +61,7 @@ func TestGoneVersionsThatAreToldOfAgain(t *testing.T) {
 			if got, _, err := c.Head(t.Context(), maxAge(time.Hour), "k"); err != nil || got != info {
 				t.Error(got, err)
 			}
-			c.Gone(bucket, "k", info.ETag, func() {})
+			c.MarkStale(bucket, "k", info.ETag, func() {})
 			time.Sleep(time.Second)
 		}
 		wantRequests(t, origin, objstore.OpHead, 3)

@@ -78,7 +78,7 @@ func TestAnswersAreOfOneIdentity(t *testing.T) {
 		}
 		wantRequests(t, origin, objstore.OpHead, 2)
 		wantRequests(t, origin, objstore.OpList, 2)
-		if n := c.Forget(bucket, "d/"); n != 6 {
+		if n := c.Invalidate(bucket, "d/"); n != 6 {
 			t.Errorf("%d answers were forgotten, of all identities, refusals included", n)
 		}
 	})

@@ -34,7 +34,7 @@ import (
 // Defaults of a [Config].
 const (
 	DefaultMemoryBytes = 64 << 20 // two million names in pages
-	DefaultQueryBudget = 60 * time.Second
+	DefaultTimeout     = 60 * time.Second
 )
 
 // refusalTTL is how long it is remembered that somebody may not know: a program that tries again and
@@ -54,7 +54,7 @@ type Config struct {
 	Replaced func(b objstore.Bucket, old []objstore.Info)
 
 	MemoryBytes int64         // of cached answers
-	QueryBudget time.Duration // how long a caller waits for an answer, whoever is asked, retries included
+	Timeout     time.Duration // how long a caller waits for an answer, whoever is asked, retries included
 	Logger      *slog.Logger
 }
 
@@ -66,7 +66,7 @@ type Stats struct {
 	Heads       atomic.Int64 // asked of the origin
 	Lists       atomic.Int64 // asked of the origin
 	Errors      atomic.Int64 // queries that ended without an answer
-	Forgotten   atomic.Int64 // answers dropped by Forget
+	Invalidated atomic.Int64 // answers dropped by Forget
 }
 
 // ErrClosed says that the cache was closed.
@@ -97,13 +97,13 @@ func New(cfg Config) (*Cache, error) {
 	if cfg.MemoryBytes <= 0 {
 		cfg.MemoryBytes = DefaultMemoryBytes
 	}
-	if cfg.QueryBudget <= 0 {
-		cfg.QueryBudget = DefaultQueryBudget
+	if cfg.Timeout <= 0 {
+		cfg.Timeout = DefaultTimeout
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	c := &Cache{cfg: cfg, cluster: newFlights(cfg.QueryBudget), origin: newFlights(cfg.QueryBudget)}
+	c := &Cache{cfg: cfg, cluster: newFlights(cfg.Timeout), origin: newFlights(cfg.Timeout)}
 	if err := c.store.open(cfg.MemoryBytes); err != nil {
 		return nil, fmt.Errorf("metadata cache: %w", err)
 	}
@@ -196,7 +196,7 @@ func (c *Cache) query(ctx context.Context, q objstore.Query, qu question, need t
 // wait gets an answer within the caller's budget, by a second query when one that others
 // began ended without an answer in theirs.
 func (c *Cache) wait(parent context.Context, fl *flights, name string, need time.Time, fn query) (*answer, error) {
-	ctx, cancel := context.WithTimeout(parent, c.cfg.QueryBudget)
+	ctx, cancel := context.WithTimeout(parent, c.cfg.Timeout)
 	defer cancel()
 	end, _ := ctx.Deadline()
 	for {
@@ -212,7 +212,7 @@ func (c *Cache) wait(parent context.Context, fl *flights, name string, need time
 
 // Forget ends the use of all answers about the names under a prefix, and those on their
 // way to callers who ask from now on. It returns how many there were.
-func (c *Cache) Forget(bucket objstore.Bucket, prefix string) int {
+func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
 	now := time.Now()
 	c.mu.Lock()
 	c.forgotten = append(c.expired(now), forgotten{bucket: bucket, prefix: prefix, at: now})
@@ -222,7 +222,7 @@ func (c *Cache) Forget(bucket objstore.Bucket, prefix string) int {
 	c.mu.Unlock()
 	f := forgotten{bucket: bucket, prefix: prefix}
 	dropped := c.store.forget(func(a *answer) bool { return f.covers(a.question) })
-	c.stats.Forgotten.Add(int64(dropped))
+	c.stats.Invalidated.Add(int64(dropped))
 	return dropped
 }
 
@@ -262,7 +262,7 @@ func (c *Cache) forgottenAt(qu question) (t time.Time) {
 // expired returns c.forgotten without what no query can be older than. Callers hold mu.
 func (c *Cache) expired(now time.Time) []forgotten {
 	i := 0
-	for i < len(c.forgotten) && now.Sub(c.forgotten[i].at) > 2*c.cfg.QueryBudget {
+	for i < len(c.forgotten) && now.Sub(c.forgotten[i].at) > 2*c.cfg.Timeout {
 		i++
 	}
 	return append(c.forgotten[:0], c.forgotten[i:]...)

@@ -166,7 +166,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 			_, _, err := c.Head(t.Context(), maxAge(0), "k")
 			done <- err
 		}()
-		time.Sleep(DefaultQueryBudget + time.Second)
+		time.Sleep(DefaultTimeout + time.Second)
 		if err := <-done; !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) {
 			t.Errorf("behind the budget: got %v", err)
 		}
@@ -211,7 +211,7 @@ func TestForget(t *testing.T) {
 			{"b", "zz", 3, 4}, // what lists everything may tell of zz
 			{"b", "a/x", 4, 6}, {"b", "a/", 6, 8}, {"c", "", 6, 8}, {"b", "", 9, 11},
 		} {
-			c.Forget(objstore.Bucket{Origin: bucket.Origin, Name: step.bucket}, step.prefix)
+			c.Invalidate(objstore.Bucket{Origin: bucket.Origin, Name: step.bucket}, step.prefix)
 			time.Sleep(time.Second)
 			ask()
 			wantRequests(t, origin, objstore.OpHead, step.heads)
@@ -226,7 +226,7 @@ func TestForget(t *testing.T) {
 			done <- true
 		}()
 		synctest.Wait()
-		c.Forget(bucket, "a/")
+		c.Invalidate(bucket, "a/")
 		origin.ResetCounts()
 		go func() {
 			c.Head(t.Context(), maxAge(time.Hour), "a/x")
@@ -239,7 +239,7 @@ func TestForget(t *testing.T) {
 		wantRequests(t, origin, objstore.OpHead, 1)
 
 		for i := range 2 * maxForgotten {
-			c.Forget(bucket, fmt.Sprint(i))
+			c.Invalidate(bucket, fmt.Sprint(i))
 		}
 		if n := len(c.forgotten); n > maxForgotten {
 			t.Errorf("%d prefixes remembered as forgotten", n)

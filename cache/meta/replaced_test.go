@@ -30,7 +30,7 @@ func TestForgottenVersionsAreReplaced(t *testing.T) {
 	}
 	ask(1)
 	for range 2 { // the second time there is nothing more to forget
-		c.Forget(bucket, "a/")
+		c.Invalidate(bucket, "a/")
 	}
 	origin.Put("a/k", []byte("22"))
 	ask(2)

@@ -216,7 +216,7 @@ func mountpoint(arg string) (string, error) {
 // dead reports whether a mount of ours is on dir whose server died for good.
 func dead(dir string) bool {
 	m, ok := fuse.FindMount(dir)
-	return ok && m.Ours() && !fuse.Served(dir)
+	return ok && m.Ours() && !fuse.Connected(dir)
 }
 
 // completeURI offers what opens a URI.

@@ -98,7 +98,7 @@ func runPlan(s streams, dir, rank string, shards []string, give bool) error {
 		}
 		names = append(names, name)
 	}
-	if err := (fuse.Plan{Label: rank, Names: names}).Give(fd); err != nil {
+	if err := (fuse.Plan{Label: rank, Names: names}).Submit(fd); err != nil {
 		return planError(dir, err)
 	}
 	return nil

@@ -55,7 +55,7 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		fmt.Fprintf(s.err, "unmounted %s from %s\n", m.URI(), m.Dir)
 		return nil
 	}
-	if !errors.Is(err, control.ErrNoNode) || fuse.Served(m.Dir) {
+	if !errors.Is(err, control.ErrNoNode) || fuse.Connected(m.Dir) {
 		return err
 	}
 	if err := fuse.UnmountDir(m.Dir, true); err != nil {

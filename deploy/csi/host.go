@@ -207,7 +207,7 @@ func unmount(at string) error {
 func (k *kernel) alive(dir string) bool {
 	dead := errors.New("dead")
 	err := k.within(func() error {
-		if !fuse.Served(dir) {
+		if !fuse.Connected(dir) {
 			return dead
 		}
 		return nil

@@ -62,7 +62,7 @@ func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 		rest, ok := strings.CutPrefix(key, l.prefix)
 		name, slashed := strings.CutSuffix(rest, "/")
 		if !ok || !slashed || strings.Contains(name, "/") {
-			skipped = append(skipped, Skip{key, Foreign})
+			skipped = append(skipped, Skip{key, OutsidePrefix})
 			continue
 		}
 		addDir(key, name)
@@ -73,7 +73,7 @@ func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 		name, _, below := strings.Cut(rest, "/")
 		switch why := l.rules.Check(l.prefix, name); {
 		case !ok:
-			skipped = append(skipped, Skip{o.Key, Foreign})
+			skipped = append(skipped, Skip{o.Key, OutsidePrefix})
 		case rest == "": // the marker of this directory
 		case below: // an origin that does not know delimiters
 			addDir(o.Key, name)

@@ -59,12 +59,12 @@ const (
 	EmptyPart        // "a//b", "/a"
 	DotPart          // "." or ".."
 	NulByte
-	LongPart  // over MaxNameBytes
-	Shadowed  // `a` beside `a/b`
-	Foreign   // the origin listed a key that is not under the prefix
-	LongKey   // over chunk.MaxKeyBytes, with the slash of a directory
-	NotUTF8   // where [Rules] want it
-	NoVersion // no ETag, neither in the listing nor by HEAD
+	LongPart      // over MaxNameBytes
+	Shadowed      // `a` beside `a/b`
+	OutsidePrefix // the origin listed a key that is not under the prefix
+	LongKey       // over chunk.MaxKeyBytes, with the slash of a directory
+	NotUTF8       // where [Rules] want it
+	NoVersion     // no ETag, neither in the listing nor by HEAD
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
@@ -124,7 +124,7 @@ func Join(dirPrefix, name string, kind Kind) string {
 
 // Answers are what the origin said about one name that no listing showed: to a HEAD of
 // the key, and to a listing of the prefix "key/" with one entry.
-type Answers struct {
+type Responses struct {
 	Head    objstore.Info
 	HeadErr error
 	Below   objstore.Page
@@ -133,7 +133,7 @@ type Answers struct {
 
 // Resolve comes to the entry of name from the answers. It returns false without
 // an error when there is none, and shadowed when a file hides behind a directory.
-func Resolve(name string, a Answers) (e Entry, found, shadowed bool, err error) {
+func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
 	// An origin that lists, but cannot be asked for the key, has none of that name.
 	missing := errors.Is(a.HeadErr, objstore.ErrNotExist) || errors.Is(a.HeadErr, objstore.ErrInvalid) && a.ListErr == nil
 	switch {

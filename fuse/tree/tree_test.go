@@ -52,23 +52,23 @@ func TestResolve(t *testing.T) {
 	file := objstore.Info{Key: "p/n", Size: 5, ETag: "e"}
 	below := objstore.Page{Objects: []objstore.Info{{Key: "p/n/x"}}}
 	for name, c := range map[string]struct {
-		a        Answers
+		a        Responses
 		kind     Kind // 0 = none
 		shadowed bool
 		err      error
 	}{
-		"file":                   {Answers{Head: file}, File, false, nil},
-		"directory":              {Answers{HeadErr: missing, Below: below}, Dir, false, nil},
-		"both":                   {Answers{Head: file, Below: below}, Dir, true, nil},
-		"nothing":                {Answers{HeadErr: missing}, 0, false, nil},
-		"no right to list":       {Answers{Head: file, ListErr: denied}, File, false, nil},
-		"no right at all":        {Answers{HeadErr: denied, ListErr: denied}, 0, false, objstore.ErrPermission},
-		"none, no right to list": {Answers{HeadErr: missing, ListErr: denied}, 0, false, objstore.ErrPermission},
-		"file, listing broken":   {Answers{Head: file, ListErr: broken}, 0, false, broken},
-		"head refused":           {Answers{HeadErr: refused}, 0, false, nil},
-		"all refused":            {Answers{HeadErr: refused, ListErr: refused}, 0, false, objstore.ErrInvalid},
-		"head broken":            {Answers{HeadErr: broken}, 0, false, broken},
-		"head denied, directory": {Answers{HeadErr: denied, Below: below}, Dir, false, nil},
+		"file":                   {Responses{Head: file}, File, false, nil},
+		"directory":              {Responses{HeadErr: missing, Below: below}, Dir, false, nil},
+		"both":                   {Responses{Head: file, Below: below}, Dir, true, nil},
+		"nothing":                {Responses{HeadErr: missing}, 0, false, nil},
+		"no right to list":       {Responses{Head: file, ListErr: denied}, File, false, nil},
+		"no right at all":        {Responses{HeadErr: denied, ListErr: denied}, 0, false, objstore.ErrPermission},
+		"none, no right to list": {Responses{HeadErr: missing, ListErr: denied}, 0, false, objstore.ErrPermission},
+		"file, listing broken":   {Responses{Head: file, ListErr: broken}, 0, false, broken},
+		"head refused":           {Responses{HeadErr: refused}, 0, false, nil},
+		"all refused":            {Responses{HeadErr: refused, ListErr: refused}, 0, false, objstore.ErrInvalid},
+		"head broken":            {Responses{HeadErr: broken}, 0, false, broken},
+		"head denied, directory": {Responses{HeadErr: denied, Below: below}, Dir, false, nil},
 	} {
 		e, found, shadowed, err := Resolve("n", c.a)
 		if found != (c.kind != 0) || e.Kind != c.kind || shadowed != c.shadowed || !errors.Is(err, c.err) || (err == nil) != (c.err == nil) {
@@ -231,7 +231,7 @@ func TestOddOrigins(t *testing.T) {
 		keys = append(keys, s.Key+" "+s.Reason.String())
 	}
 	slices.Sort(keys)
-	if want := []string{"p/no-slash " + Foreign.String(), "p/z " + Shadowed.String(), "q " + Foreign.String(), "x/ " + Foreign.String()}; !slices.Equal(keys, want) {
+	if want := []string{"p/no-slash " + OutsidePrefix.String(), "p/z " + Shadowed.String(), "q " + OutsidePrefix.String(), "x/ " + OutsidePrefix.String()}; !slices.Equal(keys, want) {
 		t.Errorf("skipped %q, want %q", keys, want)
 	}
 }

@@ -108,8 +108,8 @@ func (n *Node) adopt(ctx context.Context, s *handover.Session) (err error) {
 		m.who.close()
 	}
 	c := n.fuseConfig(m)
-	c.Resume, c.Listings, c.Crashed = true, duplicate(s.Listings), n.keeping.turn.crashed
-	c.InTime = n.disks.inTime
+	c.Resume, c.LogFile, c.Crashed = true, duplicate(s.Listings), n.keeping.turn.crashed
+	c.GuardIO = n.disks.inTime
 	if m.session, err = fuse.New(c); err == nil {
 		if err = m.session.Adopt(duplicate(s.Dev), dir, s.Device); err != nil {
 			err = errors.Join(err, m.session.Close())

@@ -203,7 +203,7 @@ func (m *mounts) wantFills() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for x := range m.live {
-		auto := x.options.BackgroundFill == config.FillAuto && x.session.Stats().Walks.Load() > 0
+		auto := x.options.BackgroundFill == config.FillAuto && x.session.Stats().SequentialReads.Load() > 0
 		if x.filled == nil && x.who == nil && x.options.CachePolicy != evict.None.String() && (auto || x.options.BackgroundFill == config.FillOn) {
 			x.filled = m.n.fills.add(x.dataset())
 			m.n.uses.signal()

@@ -202,7 +202,7 @@ func (k *keeping) deposit(m *mount) {
 	dev, err := m.session.Device()
 	if err == nil {
 		var id uint64
-		id, err = store.Deposit(handover.Session{Dir: m.session.Dir(), Device: m.session.DeviceNumber(), Dev: dev, Area: m.area.File(), Listings: m.session.ListingsFile()})
+		id, err = store.Deposit(handover.Session{Dir: m.session.Dir(), Device: m.session.DeviceNumber(), Dev: dev, Area: m.area.File(), Listings: m.session.LogFile()})
 		err = errors.Join(err, dev.Close())
 		if err == nil {
 			m.setKept(store, id)
@@ -279,7 +279,7 @@ type mounter struct {
 // keeper gets it.
 func (b mounter) Mount(dir, source, options string, flags uintptr) (*os.File, error) {
 	if _, client := b.k.current(); client != nil {
-		id, dev, err := client.Mount(dir, source, options, flags, b.m.area.File(), b.m.session.ListingsFile())
+		id, dev, err := client.Mount(dir, source, options, flags, b.m.area.File(), b.m.session.LogFile())
 		if err == nil {
 			b.m.setKept(client, id)
 			return dev, nil

@@ -81,10 +81,10 @@ func (n *Node) fuseConfig(m *mount) fuse.Config {
 	if m.options.TarView {
 		c.Tars = tarView{n, m.who}
 	}
-	c.Names, c.Data = asking{n.names, m.who}, data{n.cache, m.who}
-	c.Prove = func() time.Duration { return n.proveWithin(m.who, m.bucket) }
+	c.Metadata, c.Data = asking{n.names, m.who}, data{n.cache, m.who}
+	c.AuthTTL = func() time.Duration { return n.proveWithin(m.who, m.bucket) }
 	c.PrefetchBytes, c.NextFiles = n.prefetchBytes(), nextFiles(m.options.PrefetchShards)
-	c.NameBudget, c.Buffers, c.Logger = time.Duration(n.cfg.OriginTimeout), n.buffers, n.log
+	c.MetadataTimeout, c.Buffers, c.Logger = time.Duration(n.cfg.OriginTimeout), n.buffers, n.log
 	if m.area != nil {
 		c.State, c.Mounter = m.area, mounter{n.keeping, m}
 	}

@@ -127,7 +127,7 @@ func (m *mounts) handOver(ctx context.Context, x *mount) {
 	defer cancel()
 	x.left.Store(true)
 	dir := x.session.Dir()
-	if err := x.session.Leave(ctx); err != nil {
+	if err := x.session.Suspend(ctx); err != nil {
 		m.log.Error("mount cannot be left to the keeper", "directory", dir, "error", err)
 	} else if !m.n.keeping.holds(x) { // it has ended just now
 		m.log.Error("mount ends with the node: its keeper has ended", "directory", dir, "error", fuse.UnmountDir(dir, true))
@@ -326,7 +326,7 @@ func (n *Node) prepare(ctx context.Context, m *mount, dir, state string) (err er
 	c := n.fuseConfig(m)
 	c.StateDir = state
 	if n.disks.onDisk(state) {
-		c.InTime = n.disks.inTime
+		c.GuardIO = n.disks.inTime
 	}
 	m.session, err = fuse.New(c)
 	if err != nil {
@@ -481,5 +481,5 @@ func (m *mounts) longestTTL() (ttl time.Duration) {
 // was killed and started again. It reports whether there was one.
 func removeDead(dir string) bool {
 	e, ok := fuse.FindMount(dir)
-	return ok && e.Ours() && !fuse.Served(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
+	return ok && e.Ours() && !fuse.Connected(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
 }

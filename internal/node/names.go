@@ -52,7 +52,7 @@ func (n *Node) refresh(ctx context.Context, uri string) (count int, err error) {
 
 // forgetHere drops what this node knows of the names under a prefix.
 func (n *Node) forgetHere(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
-	return n.names.Forget(b, prefix), n.forgetInMounts(ctx, b, prefix)
+	return n.names.Invalidate(b, prefix), n.forgetInMounts(ctx, b, prefix)
 }
 
 // forgetInMounts has the mounts of a bucket ask anew for the names under a prefix.
@@ -62,7 +62,7 @@ func (n *Node) forgetInMounts(ctx context.Context, b objstore.Bucket, prefix str
 		if m.bucket != b {
 			continue
 		}
-		if err := m.session.Forget(ctx, prefix); err != nil {
+		if err := m.session.Invalidate(ctx, prefix); err != nil {
 			errs = append(errs, fmt.Errorf("mount %s: %w", m.session.Dir(), err))
 		}
 	}
@@ -77,7 +77,7 @@ const forgetPatience = time.Second
 // owner of the name then finds out with it, as it is told how old an answer may be.
 func (n *Node) overwritten(obj chunk.Object) {
 	b := objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}
-	n.names.Gone(b, obj.Key, obj.ETag, func() {
+	n.names.MarkStale(b, obj.Key, obj.ETag, func() {
 		ctx, cancel := context.WithTimeout(context.Background(), forgetPatience)
 		defer cancel()
 		err := n.requests.do(ctx, func(ctx context.Context) error { return n.forgetInMounts(ctx, b, obj.Key) })

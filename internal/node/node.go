@@ -152,7 +152,7 @@ func (n *Node) judged() {
 
 // joinLayers makes the read path and the names on top of disks, cluster and origins.
 func (n *Node) joinLayers() (err error) {
-	n.names, err = meta.New(meta.Config{Peers: n.cluster.peers, Origins: n.origins, Replaced: n.replaced, QueryBudget: time.Duration(n.cfg.OriginTimeout), Logger: n.log})
+	n.names, err = meta.New(meta.Config{Peers: n.cluster.peers, Origins: n.origins, Replaced: n.replaced, Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log})
 	if err != nil {
 		return fmt.Errorf("names: %w", err)
 	}

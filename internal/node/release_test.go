@@ -94,7 +94,7 @@ func TestReleasedMountEnds(t *testing.T) {
 	}
 	f.close()
 	<-ended
-	if fuse.Served(elsewhere) {
+	if fuse.Connected(elsewhere) {
 		t.Error("the copy is still served")
 	}
 }

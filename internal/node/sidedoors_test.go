@@ -79,7 +79,7 @@ func givePlan(t *testing.T, dir string, names ...string) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	if err := (fuse.Plan{Names: names}).Give(fd); err != nil {
+	if err := (fuse.Plan{Names: names}).Submit(fd); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"encoding/binary"
@@ -13,21 +13,21 @@ import (
 // Dir holds the entries of one directory that were seen so far. It is safe for
 // concurrent use.
 type Dir struct {
-	Serial uint32 // in the node ids of its entries
-	ID     uint64 // its own node id
-	Prefix string // of its keys: "" or ending with "/"
-	Aside  bool   // it is below [Store.Aside]
+	Serial  uint32 // in the node ids of its entries
+	ID      uint64 // its own node id
+	Prefix  string // of its keys: "" or ending with "/"
+	Virtual bool   // it is below [Store.Aside]
 
 	store *Store
 
 	mu       sync.RWMutex
-	offsets  []uint32 // by index: where the record is, in units of recordAlign
-	verified []uint32 // by index: ticks since the store's epoch, plus 1; 0 = never
-	table    []uint32 // open addressing: index+1 of the newest record of a name; 0 = free
-	names    uint32   // slots of table in use
-	replaced bool     // some record replaces another
-	distrust Question // grows with each Distrust
-	listed   int64    // offset of its kindListed; 0 = it has none
+	offsets  []uint32   // by index: where the record is, in units of recordAlign
+	verified []uint32   // by index: ticks since the store's epoch, plus 1; 0 = never
+	table    []uint32   // open addressing: index+1 of the newest record of a name; 0 = free
+	names    uint32     // slots of table in use
+	replaced bool       // some record replaces another
+	distrust Generation // grows with each Distrust
+	listed   int64      // offset of its kindListed; 0 = it has none
 
 	// Under Store.mu:
 	counts   Counts // of its newest records
@@ -37,10 +37,10 @@ type Dir struct {
 
 // Question says when a question about names of a directory was put, compared with
 // its Distrusts.
-type Question uint32
+type Generation uint32
 
 // Ask begins a question about names of the directory, for Put and Remove.
-func (d *Dir) Ask() Question {
+func (d *Dir) Generation() Generation {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.distrust
@@ -55,7 +55,7 @@ const tick = time.Second / 16
 type View struct {
 	Name    []byte
 	Kind    tree.Kind
-	Gone    bool // the name does not exist any more
+	Deleted bool // the name does not exist any more
 	Size    int64
 	ModTime int64 // nanoseconds since 1970, 0 = unknown
 	ETag    string
@@ -92,7 +92,7 @@ func (d *Dir) Entry(index uint32) (e tree.Entry, gone bool) {
 	if v.ModTime != 0 {
 		e.ModTime = time.Unix(0, v.ModTime)
 	}
-	return e, v.Gone
+	return e, v.Deleted
 }
 
 func (s *Store) view(off uint32, etag bool) View {
@@ -101,7 +101,7 @@ func (s *Store) view(off uint32, etag bool) View {
 	v := View{
 		Name:     b[headerBytes : headerBytes+name : headerBytes+name],
 		Kind:     tree.Kind(b[offKind]),
-		Gone:     b[offKind] == kindGone,
+		Deleted:  b[offKind] == kindGone,
 		Size:     int64(binary.LittleEndian.Uint64(b[offSize:])),
 		ModTime:  int64(binary.LittleEndian.Uint64(b[offTime:])),
 		Replaces: b[offFlags]&flagReplaces != 0,
@@ -152,7 +152,7 @@ func (d *Dir) current(index uint32) uint32 {
 // the index of the name's newest record, and true when that is a new one: the entry is
 // new, or differs from the one before. What is older than what is known changes
 // nothing; an answer to what was asked before a Distrust verifies nothing.
-func (d *Dir) Put(e tree.Entry, at time.Time, q Question) (index uint32, changed bool, err error) {
+func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	slot, known := d.slot(e.Name)
@@ -164,7 +164,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Question) (index uint32, changed
 		index = d.table[slot] - 1
 		old := d.store.view(d.offsets[index], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
-		if t := d.ticks(at, q); t < d.verified[index] || !old.Gone && same || d.keepsDir(old, q) {
+		if t := d.ticks(at, q); t < d.verified[index] || !old.Deleted && same || d.keepsDir(old, q) {
 			d.verified[index] = max(d.verified[index], t)
 			return index, false, nil
 		}
@@ -175,7 +175,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Question) (index uint32, changed
 }
 
 // Remove records that a name does not exist at a time, as Put does.
-func (d *Dir) Remove(name string, at time.Time, q Question) error {
+func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	slot, known := d.slot(name)
@@ -184,7 +184,7 @@ func (d *Dir) Remove(name string, at time.Time, q Question) error {
 	}
 	index := d.table[slot] - 1
 	old := d.store.view(d.offsets[index], false)
-	if t := d.ticks(at, q); t < d.verified[index] || old.Gone || d.keepsDir(old, q) {
+	if t := d.ticks(at, q); t < d.verified[index] || old.Deleted || d.keepsDir(old, q) {
 		d.verified[index] = max(d.verified[index], t)
 		return nil
 	}
@@ -194,7 +194,7 @@ func (d *Dir) Remove(name string, at time.Time, q Question) error {
 
 // keepsDir reports whether old is a directory that the answer to q is too old
 // to replace. Replacing a directory discards its node ID for good. d.mu must be held.
-func (d *Dir) keepsDir(old View, q Question) bool {
+func (d *Dir) keepsDir(old View, q Generation) bool {
 	return old.Kind == tree.Dir && q != d.distrust
 }
 

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func create(t testing.TB, dir string, now time.Time) *Store {
 
 func put(t testing.TB, d *Dir, e tree.Entry, at time.Time) (uint32, bool) {
 	t.Helper()
-	index, changed, err := d.Put(e, at, d.Ask())
+	index, changed, err := d.Put(e, at, d.Generation())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,16 +64,16 @@ func TestVersions(t *testing.T) {
 	if e, _ := d.Entry(i); e != one {
 		t.Errorf("the old record is %+v", e)
 	}
-	if err := d.Remove("f", now.Add(time.Second), d.Ask()); err != nil || d.Current(i) != j {
+	if err := d.Remove("f", now.Add(time.Second), d.Generation()); err != nil || d.Current(i) != j {
 		t.Errorf("removed by old news: %v", err)
 	}
-	if err := d.Remove("f", now.Add(3*time.Second), d.Ask()); err != nil {
+	if err := d.Remove("f", now.Add(3*time.Second), d.Generation()); err != nil {
 		t.Fatal(err)
 	}
-	if k, ok := d.Find("f"); !ok || !d.View(k, false).Gone || s.Counts() != (Counts{}) {
+	if k, ok := d.Find("f"); !ok || !d.View(k, false).Deleted || s.Counts() != (Counts{}) {
 		t.Errorf("gone: %d, %v", k, ok)
 	}
-	if err := d.Remove("never", now, d.Ask()); err != nil || d.Len() != 3 {
+	if err := d.Remove("never", now, d.Generation()); err != nil || d.Len() != 3 {
 		t.Errorf("removal of the unknown: %v, %d records", err, d.Len())
 	}
 	if k, changed := put(t, d, one, now.Add(4*time.Second)); !changed || d.Current(i) != k {
@@ -83,12 +83,12 @@ func TestVersions(t *testing.T) {
 	if k, _ := d.Find("f"); !d.Verified(k).IsZero() {
 		t.Error("still trusted")
 	}
-	asked := d.Ask()
+	asked := d.Generation()
 	distrust(t, d, "other")
 	if _, _, err := d.Put(one, now.Add(5*time.Second), asked); err != nil || !d.Verified(d.Current(i)).IsZero() {
 		t.Errorf("trusted on an answer to what was asked before: %v", err)
 	}
-	if _, _, err := d.Put(one, now.Add(5*time.Second), d.Ask()); err != nil || d.Verified(d.Current(i)).IsZero() {
+	if _, _, err := d.Put(one, now.Add(5*time.Second), d.Generation()); err != nil || d.Verified(d.Current(i)).IsZero() {
 		t.Errorf("not trusted: %v", err)
 	}
 }
@@ -118,7 +118,7 @@ func TestRandomReopen(t *testing.T) {
 			ETag: []string{"", "0123456789abcdef0123456789abcdef", "0123456789ABCDEF0123456789abcdef", "multi-3"}[r.IntN(4)]}
 		switch old, known := toy.newest[e.Name]; {
 		case r.IntN(4) == 0:
-			if err := d.Remove(e.Name, now, d.Ask()); err != nil {
+			if err := d.Remove(e.Name, now, d.Generation()); err != nil {
 				t.Fatal(err)
 			}
 			if known && !toy.gone[old] {
@@ -232,7 +232,7 @@ func TestOpenErrors(t *testing.T) {
 	path := t.TempDir()
 	s := create(t, path, now)
 	put(t, s.Root(), tree.Entry{Name: "f", Kind: tree.File}, now)
-	if _, err := Open(path, "another", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, ErrForeign) {
+	if _, err := Open(path, "another", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, ErrMismatch) {
 		t.Errorf("another mount's: %v", err)
 	}
 	if owner, _ := s.Owner(1<<32 | 77); owner != nil {

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import "github.com/shardwell/shardwell/fuse/tree"
 

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"errors"
@@ -13,13 +13,13 @@ import (
 // only promised: a full disk shows here and not as a fault at the first write.
 func (s *Store) grow(to int64) error {
 	if to > maxLogBytes {
-		return fmt.Errorf("listing snapshot %s: over %d bytes", s.path, int64(maxLogBytes))
+		return fmt.Errorf("directory log %s: over %d bytes", s.path, int64(maxLogBytes))
 	}
 	segments := *s.segments.Load()
 	for int64(len(segments))*segmentBytes < to {
 		m, err := s.segment(int64(len(segments)) * segmentBytes)
 		if err != nil {
-			return fmt.Errorf("listing snapshot %s: %w", s.path, err)
+			return fmt.Errorf("directory log %s: %w", s.path, err)
 		}
 		segments = append(segments[:len(segments):len(segments)], m)
 		s.segments.Store(&segments)
@@ -59,7 +59,7 @@ func (s *Store) segment(off int64) ([]byte, error) {
 // diskSegment makes the segment of the file that begins at an offset.
 func (s *Store) diskSegment(off int64) ([]byte, error) {
 	file, mapped := s.file, new([]byte)
-	err := s.spill.inTime("extend listing snapshot", func() (err error) {
+	err := s.spill.inTime("extend directory log", func() (err error) {
 		if err = allocate(file, off, segmentBytes); err == nil {
 			*mapped, err = mapSegment(file, off)
 		}
@@ -106,14 +106,14 @@ const touchHolds = 100 * time.Millisecond
 // that the file system has to be asked about would hold all who look at names. If the disk does not answer, or fails, the
 // rest of the segment is given up, the log goes on in memory, and touch reports false; mu is held.
 func (s *Store) touch(off, n int64) bool {
-	if off/segmentBytes >= s.onDisk || s.spill.InTime == nil {
+	if off/segmentBytes >= s.onDisk || s.spill.GuardIO == nil {
 		return true
 	}
 	first, last := off/pageBytes+1, (off+n-1)/pageBytes+1
 	if now := time.Now(); first != s.touched || last != s.touched || now.Sub(s.touchedAt) > touchHolds {
 		segment := (*s.segments.Load())[off/segmentBytes]
 		pages := segment[(first-1)*pageBytes%segmentBytes : (last-1)*pageBytes%segmentBytes+pageBytes]
-		if err := s.spill.InTime("write listing snapshot", func() error { return populate(pages) }, func() {}); err != nil {
+		if err := s.spill.GuardIO("write directory log", func() error { return populate(pages) }, func() {}); err != nil {
 			if !s.lost {
 				s.lose(err)
 			}
@@ -134,7 +134,7 @@ func (s *Store) giveUp(segment []byte, off int64) {
 	}
 	_ = unix.Munmap(segment)
 	s.segments.Store(&[][]byte{})
-	_ = s.spill.inTime("close listing snapshot", s.file.Close, func() {})
+	_ = s.spill.inTime("close directory log", s.file.Close, func() {})
 	s.file, s.onDisk = nil, 0
 }
 

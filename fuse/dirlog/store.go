@@ -1,4 +1,4 @@
-// Package snapshot remembers the entries of directories that a mount has shown: on
+// Package dirlog remembers the entries of directories that a mount has shown: on
 // disk, append-only, memory-mapped.
 //
 // It promises that a node id, once given out, means the same entry for the life of
@@ -17,7 +17,7 @@
 // disk costs names nothing, and one that does not answer a moment ([Spill.InTime]). Pages of a file that
 // cannot be read any more raise a memory fault: callers run under debug.SetPanicOnFault. Pages that the kernel has to
 // read from a disk which does not answer hold whoever looks at them.
-package snapshot
+package dirlog
 
 import (
 	"encoding/binary"
@@ -84,7 +84,7 @@ const layoutVersion = "shardwell names 2\n"
 const epochBefore = 400 * 24 * time.Hour
 
 // ErrForeign says that a log belongs to another mount or layout.
-var ErrForeign = errors.New("listing snapshot of another mount or version")
+var ErrMismatch = errors.New("directory log of another mount or version")
 
 // Store keeps the entries of all directories of one mount. It is safe for
 // concurrent use. Lock order: Dir.mu, then Store.mu.
@@ -120,15 +120,15 @@ type Spill struct {
 	Offset int64    // multiple of the page size; the file ends there while nothing was spilled
 	// InTime says when the disk does not: it has a call come back in time, with an error if need be; then call goes
 	// on by itself, and late runs after it. nil: the log waits for the disk.
-	InTime func(op string, call func() error, late func()) error
+	GuardIO func(op string, call func() error, late func()) error
 }
 
 // inTime is InTime, if there is one.
 func (s *Spill) inTime(op string, call func() error, late func()) error {
-	if s.InTime == nil {
+	if s.GuardIO == nil {
 		return call()
 	}
-	return s.InTime(op, call, late)
+	return s.GuardIO(op, call, late)
 }
 
 // Create starts an empty store in dir for the mount that identity names, whatever
@@ -137,7 +137,7 @@ func (s *Spill) inTime(op string, call func() error, late func()) error {
 func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := filepath.Join(dir, "names.log")
 	made := new(*os.File)
-	err := spill.inTime("make listing snapshot", func() (err error) {
+	err := spill.inTime("make directory log", func() (err error) {
 		*made, err = createFile(dir, path)
 		return err
 	}, func() {
@@ -176,7 +176,7 @@ func createFile(dir, path string) (*os.File, error) {
 // lose makes the log go on in memory; mu is held, or nobody else has the store.
 func (s *Store) lose(err error) {
 	s.lost = true
-	s.onLost(fmt.Errorf("listing snapshot %s: %w", s.path, err))
+	s.onLost(fmt.Errorf("directory log %s: %w", s.path, err))
 }
 
 // Open reads the store that another process made in dir for the same mount and does
@@ -185,7 +185,7 @@ func (s *Store) lose(err error) {
 func Open(dir, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "names.log"), os.O_RDWR, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open listing snapshot: %w", err)
+		return nil, fmt.Errorf("open directory log: %w", err)
 	}
 	return OpenFile(f, identity, now, spill, onLost)
 }
@@ -199,7 +199,7 @@ func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost fu
 	}
 	s := newStore(path, f, now, spill, onLost)
 	if err := s.load(identity, now); err != nil {
-		return nil, errors.Join(fmt.Errorf("open listing snapshot %s: %w", path, err), s.Close())
+		return nil, errors.Join(fmt.Errorf("open directory log %s: %w", path, err), s.Close())
 	}
 	return s, nil
 }
@@ -224,7 +224,7 @@ func (s *Store) Close() error {
 	}
 	s.segments.Store(&[][]byte{})
 	if s.file != nil {
-		errs = append(errs, s.spill.inTime("close listing snapshot", s.file.Close, func() {}))
+		errs = append(errs, s.spill.inTime("close directory log", s.file.Close, func() {}))
 	}
 	return errors.Join(errs...)
 }
@@ -287,14 +287,14 @@ func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 
 // Aside returns the directory above all that stand for no keys of the bucket. What is below it is not
 // counted, and Dirs does not name it.
-func (s *Store) Aside() (*Dir, error) { return s.DirOf(asideID, "") }
+func (s *Store) VirtualRoot() (*Dir, error) { return s.DirOf(asideID, "") }
 
 // Dirs calls f for each directory of keys that has a place, until it returns false.
 func (s *Store) Dirs(f func(*Dir) bool) {
 	s.mu.Lock()
 	all := make([]*Dir, 0, len(s.dirs))
 	for _, d := range s.dirs {
-		if !d.Aside {
+		if !d.Virtual {
 			all = append(all, d)
 		}
 	}
@@ -328,11 +328,11 @@ func (s *Store) newDir(id uint64, prefix string) (*Dir, error) {
 // addDir gives a place to the directory that is the entry index of owner. s.mu and
 // owner.mu are held, or nobody else has the store.
 func (s *Store) addDir(serial uint32, id uint64, prefix string, owner *Dir, index uint32) *Dir {
-	d := &Dir{store: s, Serial: serial, ID: id, Prefix: prefix, Aside: id == asideID}
-	d.vanished = d.Aside // it is not counted
+	d := &Dir{store: s, Serial: serial, ID: id, Prefix: prefix, Virtual: id == asideID}
+	d.vanished = d.Virtual // it is not counted
 	s.dirs[serial], s.byNode[id] = d, d
 	if owner != nil {
-		d.Aside = owner.Aside
+		d.Virtual = owner.Virtual
 		owner.children = append(owner.children, d)
 		d.vanished = owner.vanished || owner.current(index) != index
 	}
@@ -366,7 +366,7 @@ func (s *Store) appendLocked(r record) (int64, error) {
 	}
 	n := (headerBytes + len(r.name) + len(etag) + recordAlign - 1) &^ (recordAlign - 1)
 	if len(r.name) > 1<<16-1 || len(etag) > 1<<16-1 || n > segmentBytes {
-		return 0, fmt.Errorf("listing snapshot: name of %d bytes is too long", len(r.name))
+		return 0, fmt.Errorf("directory log: name of %d bytes is too long", len(r.name))
 	}
 	if room := segmentBytes - s.end%segmentBytes; int64(n) > room && room < segmentBytes {
 		if s.touch(s.end, min(room, headerBytes)) {

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"encoding/binary"
@@ -27,7 +27,7 @@ func (d *Dir) Verified(index uint32) time.Time {
 // and so what is asked now and not answered yet; nor is the directory known in full any more.
 // A prefix that ends in a slash matches exactly one name.
 // After an error a successor may trust them again.
-func (d *Dir) Distrust(prefix string) error {
+func (d *Dir) Invalidate(prefix string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.distrustRecords(prefix)
@@ -111,7 +111,7 @@ func (s *Store) trustListings(now time.Time) {
 }
 
 // ticks is when an answer verified what it says; 0 = never. mu is held.
-func (d *Dir) ticks(at time.Time, q Question) uint32 {
+func (d *Dir) ticks(at time.Time, q Generation) uint32 {
 	if q != d.distrust {
 		return 0
 	}

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"encoding/binary"
@@ -108,7 +108,7 @@ func (s *Store) loadRecord(identity string) (int64, error) {
 	switch kind {
 	case kindIdentity:
 		if rest, ok := strings.CutPrefix(text, layoutVersion); !ok || rest != identity {
-			return 0, ErrForeign
+			return 0, ErrMismatch
 		}
 		s.created = time.Unix(0, int64(binary.LittleEndian.Uint64(b[offTime:])))
 	case kindSerial:
@@ -143,11 +143,11 @@ func Readable(f *os.File, identity string) error {
 	b := make([]byte, headerBytes+1<<16)
 	n, err := f.ReadAt(b, 0)
 	if n < headerBytes {
-		return fmt.Errorf("listing snapshot %s: %w", f.Name(), errors.Join(err, errDamaged))
+		return fmt.Errorf("directory log %s: %w", f.Name(), errors.Join(err, errDamaged))
 	}
 	name := int(binary.LittleEndian.Uint16(b[offName:]))
 	if b[offKind] != kindIdentity || headerBytes+name > n || string(b[headerBytes:headerBytes+name]) != layoutVersion+identity {
-		return fmt.Errorf("listing snapshot %s: %w", f.Name(), ErrForeign)
+		return fmt.Errorf("directory log %s: %w", f.Name(), ErrMismatch)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"encoding/binary"
@@ -10,7 +10,7 @@ import (
 
 func distrust(t *testing.T, d *Dir, prefix string) {
 	t.Helper()
-	if err := d.Distrust(prefix); err != nil {
+	if err := d.Invalidate(prefix); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -52,10 +52,10 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 	}
 	root := s.Root()
 	fill(root, now)
-	if err := root.Remove("gone", now, root.Ask()); err != nil {
+	if err := root.Remove("gone", now, root.Generation()); err != nil {
 		t.Fatal(err)
 	}
-	asked := root.Ask()
+	asked := root.Generation()
 	distrust(t, root, "a")
 	if _, _, err := root.Put(tree.Entry{Name: "doubtful", Kind: tree.File, Size: 2, ETag: "f"}, now, asked); err != nil {
 		t.Fatal(err)

@@ -1,4 +1,4 @@
-package snapshot
+package dirlog
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func TestSilentDisk(t *testing.T) {
 		memory := os.NewFile(uintptr(fd), "spill")
 		defer memory.Close()
 		told := 0
-		spill := Spill{File: memory, InTime: func(what string, call func() error, _ func()) error {
+		spill := Spill{File: memory, GuardIO: func(what string, call func() error, _ func()) error {
 			if calls++; silentFrom > 0 && calls >= silentFrom {
 				return errSilent
 			}
@@ -82,7 +82,7 @@ func TestSilentDisk(t *testing.T) {
 // Memory that is written for the first time goes through InTime, page by page, and names cost few such calls.
 func TestWritesAskTheDiskOnceAPage(t *testing.T) {
 	calls := 0
-	s, err := Create(t.TempDir(), "mount", "", time.Now(), Spill{InTime: func(_ string, call func() error, _ func()) error {
+	s, err := Create(t.TempDir(), "mount", "", time.Now(), Spill{GuardIO: func(_ string, call func() error, _ func()) error {
 		calls++
 		return call()
 	}}, func(err error) { t.Error(err) })
