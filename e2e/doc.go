@@ -1,6 +1,4 @@
-// Package e2e tests the product's binary as a cluster: a real kernel, real
-// processes in network namespaces, a real S3 server that counts, real readers.
-//
-// It promises that a test that passes has compared every byte with its source
-// and counted requests where the origin sees them. How to run one: README.md.
+// Package e2e tests the shardwell binary with kernel mounts, processes in network namespaces and a
+// real S3 server. Tests compare data with its source and count requests at the origin. See
+// README.md.
 package e2e

@@ -15,9 +15,9 @@ import (
 )
 
 // begin makes a scene that ends with the test.
-func begin(t *testing.T) *load.Scene {
+func begin(t *testing.T) *load.Scenario {
 	t.Helper()
-	s, err := load.Begin(seed)
+	s, err := load.StartScenario(seed)
 	t.Cleanup(func() {
 		if t.Failed() && s.C != nil {
 			t.Log("logs:\n" + s.C.Logs(25))
@@ -31,9 +31,9 @@ func begin(t *testing.T) *load.Scene {
 }
 
 // finish ends the readers, who are to have noticed nothing.
-func finish(t *testing.T, s *load.Scene) {
+func finish(t *testing.T, s *load.Scenario) {
 	t.Helper()
-	r, err := s.End()
+	r, err := s.Stop()
 	must(t, err)
 	if r.Failed > 0 || r.Ops < int64(10*len(s.Kills)) {
 		t.Errorf("of %d calls over %d restarts %d failed: errors %q, wrong bytes %q", r.Ops, len(s.Kills), r.Failed, r.Errors, r.Wrong)
@@ -81,7 +81,7 @@ func TestDaemonThatDoesNotComeBack(t *testing.T) {
 	must(t, n.ReplaceKeeper("--give-up", giveUp.String()))
 	objects := put(t, c, "d/", 2, 3<<20)
 	dir := mountOn(t, n, "s3://"+bucket+"/d")
-	must(t, n.End())
+	must(t, n.Crash())
 	var st unix.Stat_t
 	began := time.Now()
 	err := unix.Stat(filepath.Join(dir, "0000"), &st)

@@ -25,11 +25,11 @@ import (
 // bucket is the bucket of every test.
 const bucket = "data"
 
-// seed makes the data of all tests; E2E_SEED changes it.
+// seed determines all test data. E2E_SEED overrides it.
 var seed = uint64(20260101)
 
 func TestMain(m *testing.M) {
-	load.Main() // when this process is to be a reader
+	load.Main() // does not return in a workload process
 	faulty.Main()
 	if s := os.Getenv("E2E_SEED"); s != "" {
 		if _, err := fmt.Sscan(s, &seed); err != nil {
@@ -45,8 +45,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// start makes a cluster that lives as long as the test, with the bucket if it runs a real
-// store. When the test fails, the ends of all logs are printed.
+// start starts a cluster for the duration of the test and creates the bucket. It prints the logs if
+// the test fails.
 func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	t.Helper()
 	c, err := cluster.Start(opts)
@@ -118,8 +118,8 @@ func mountOn(t *testing.T, n *cluster.Node, uri string, flags ...string) string 
 	return dir
 }
 
-// readAll reads all objects in all directories at once, a reader per directory
-// and each starting at another object, and compares every byte. Keys lose prefix.
+// readAll verifies all objects in all directories concurrently, starting at a different object in
+// each. An object's path is its key without prefix.
 func readAll[K comparable](dirs map[K]string, prefix string, objects map[string]dataset.Random) error {
 	keys := slices.Sorted(maps.Keys(objects))
 	var mu sync.Mutex
@@ -165,7 +165,7 @@ func wantOrigin(t *testing.T, o *origin.Origin, want int64, when string) {
 	}
 }
 
-// wantOriginAtMost is wantOrigin for faults that may cost bytes.
+// wantOriginAtMost is like wantOrigin with an upper bound.
 func wantOriginAtMost(t *testing.T, o *origin.Origin, most int64, when string) {
 	t.Helper()
 	rs := o.Requests()
@@ -178,7 +178,7 @@ func wantOriginAtMost(t *testing.T, o *origin.Origin, most int64, when string) {
 
 func head(s []string, n int) []string { return s[:min(n, len(s))] }
 
-// command runs a program to its end and returns its output.
+// command runs a program and returns its combined output.
 func command(t *testing.T, wait time.Duration, name string, args ...string) (string, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), wait)
@@ -197,24 +197,24 @@ func command(t *testing.T, wait time.Duration, name string, args ...string) (str
 
 func tail(s string, n int) string { return s[max(0, len(s)-n):] }
 
-// dropCaches makes the kernel forget clean pages, names and inodes.
+// dropCaches drops the kernel's page, dentry and inode caches.
 func dropCaches(t *testing.T) {
 	t.Helper()
 	syscall.Sync()
 	must(t, os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0))
 }
 
-// eventually polls until ok or the time is over; said is the last word on why not.
+// eventually polls ok until it returns true. On timeout it fails the test with ok's last message.
 func eventually(t *testing.T, wait time.Duration, what string, ok func() (bool, string)) {
 	t.Helper()
 	deadline := time.Now().Add(wait)
 	for {
-		done, said := ok()
+		done, message := ok()
 		if done {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %v: %s", what, wait, said)
+			t.Fatalf("%s: not within %v: %s", what, wait, message)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -242,7 +242,7 @@ func flip(t *testing.T, path string, off int64) {
 	must(t, err)
 }
 
-// readByte reads one byte at an offset, to set a fetch going.
+// readByte reads one byte to trigger a fetch.
 func readByte(path string, off int64) error {
 	f, err := os.Open(path)
 	if err != nil {

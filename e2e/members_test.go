@@ -228,8 +228,8 @@ func TestMisfitsAreRefused(t *testing.T) {
 				return strings.Contains(strings.ToLower(log()), misfit.word), tail(log(), 500)
 			})
 			eventually(t, 20*time.Second, misfit.name+": the others say why", func() (bool, string) {
-				said := strings.ToLower(c.Nodes[0].Proc.Output() + c.Nodes[1].Proc.Output())
-				return strings.Contains(said, misfit.word+" size") || strings.Contains(said, misfit.word+"size"), tail(said, 500)
+				message := strings.ToLower(c.Nodes[0].Proc.Output() + c.Nodes[1].Proc.Output())
+				return strings.Contains(message, misfit.word+" size") || strings.Contains(message, misfit.word+"size"), tail(message, 500)
 			})
 		}
 		for _, old := range c.Nodes[:2] {

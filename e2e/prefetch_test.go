@@ -258,9 +258,9 @@ func TestReadersThatLeave(t *testing.T) {
 		"cat":    {"cat", filepath.Join(dir, "cat.tar")},
 		"python": {c.Tools.Python, "-c", "import sys; open(sys.argv[1], 'rb').read()", filepath.Join(dir, "python.tar")},
 	} {
-		var said bytes.Buffer
+		var message bytes.Buffer
 		cmd := exec.Command(program[0], program[1:]...)
-		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = io.Discard, &said, time.Second
+		cmd.Stdout, cmd.Stderr, cmd.WaitDelay = io.Discard, &message, time.Second
 		must(t, cmd.Start())
 		underWay(name+" waits for the origin", true)
 		must(t, cmd.Process.Signal(os.Interrupt))
@@ -270,8 +270,8 @@ func TestReadersThatLeave(t *testing.T) {
 		select {
 		case err := <-done:
 			t.Logf("%s ends after %v", name, time.Since(begin).Round(time.Millisecond))
-			if state := cmd.ProcessState.Sys().(syscall.WaitStatus); !state.Signaled() && !strings.Contains(said.String(), "KeyboardInterrupt") {
-				t.Errorf("%s: %v, %s", name, err, said.String())
+			if state := cmd.ProcessState.Sys().(syscall.WaitStatus); !state.Signaled() && !strings.Contains(message.String(), "KeyboardInterrupt") {
+				t.Errorf("%s: %v, %s", name, err, message.String())
 			}
 		case <-time.After(pythonWait):
 			_ = cmd.Process.Kill()

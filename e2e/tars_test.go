@@ -291,7 +291,7 @@ func TestPlansAndMembersSurviveTheDaemon(t *testing.T) {
 	must(t, dataset.CompareFile(filepath.Join(dir, "s-0001"), objects["p/s-0001"]))
 	arrived("s-0005")
 	plans("3: 2 of 3 opened, next s-0005\n")
-	must(t, n.End()) // what was opened in the last moment may be forgotten, the plan is not
+	must(t, n.Crash()) // what was opened in the last moment may be forgotten, the plan is not
 	must(t, n.Start())
 	r, err := n.Command("plan", dir)
 	if must(t, err); !strings.HasPrefix(r.Stdout, "3: ") || !strings.Contains(r.Stdout, " of 3 opened") {

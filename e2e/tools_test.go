@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// toolWait bounds one tool.
+// toolWait is the timeout for a shell script.
 const toolWait = 2 * time.Minute
 
 // shell runs a script in bash with $SRC and $MNT and returns its output.
@@ -22,7 +22,7 @@ func shell(t *testing.T, src, mnt, script string) (string, error) {
 	return command(t, toolWait, "bash", "-euo", "pipefail", "-c", "SRC=$1; MNT=$2; TMP=$3; "+script, "bash", src, mnt, t.TempDir())
 }
 
-// The tools that people use on files agree about the mount and the source.
+// Standard file utilities produce the same results on the mount and on the source tree.
 func TestToolsAgreeWithTheSource(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	src := t.TempDir()
@@ -56,7 +56,7 @@ func TestToolsAgreeWithTheSource(t *testing.T) {
 	}
 }
 
-// A mount is read-only: whatever would change it gets EROFS.
+// Mounts are read-only by default.
 func TestWritingIsRefused(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "d/", 1, 1000)

@@ -198,15 +198,15 @@ func TestWarmUpsAtOnceAndInterrupted(t *testing.T) {
 	interrupt := func(flags ...string) (code int, out string) {
 		n := c.Nodes[2]
 		cmd := exec.Command(c.Tools.Shardwell, append([]string{"warm", uri, "--control-socket", n.Socket}, flags...)...)
-		said := &lockedText{}
-		cmd.Stderr = said
+		message := &lockedText{}
+		cmd.Stderr = message
 		must(t, cmd.Start())
 		waitFor(t, "the warm-up has begun or is joined", func() bool {
-			return strings.Contains(said.String(), "has begun") || strings.Contains(said.String(), "joined it")
+			return strings.Contains(message.String(), "has begun") || strings.Contains(message.String(), "joined it")
 		})
 		must(t, cmd.Process.Signal(syscall.SIGINT))
 		_ = cmd.Wait()
-		return cmd.ProcessState.ExitCode(), said.String()
+		return cmd.ProcessState.ExitCode(), message.String()
 	}
 	if code, out := interrupt(); code != 130 || !strings.Contains(out, "goes on") {
 		t.Errorf("Ctrl-C: exit code %d, %s", code, out)

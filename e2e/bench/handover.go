@@ -28,7 +28,7 @@ func (b *bench) handover() (err error) {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	s, err := load.Begin(seed)
+	s, err := load.StartScenario(seed)
 	defer func() {
 		if err != nil && s.C != nil {
 			say("logs:\n%s", s.C.Logs(15))
@@ -58,7 +58,7 @@ func (b *bench) handover() (err error) {
 		}
 	}
 	upgraded := s.Kills
-	r, err := s.End()
+	r, err := s.Stop()
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (b *bench) handover() (err error) {
 }
 
 // judgeHandover prints what readers saw. What failed after the last kill is of the upgrades.
-func (b *bench) judgeHandover(s *load.Scene, r load.Report, killed, upgraded []load.Moment) {
+func (b *bench) judgeHandover(s *load.Scenario, r load.Report, killed, upgraded []load.Restart) {
 	evidence := map[string]any{"calls": r.Ops, "errors": r.Errors, "wrongBytes": r.Wrong, "failed": r.Failed, "kills": len(killed), "upgrades": len(upgraded)}
 	b.emit("kill9_errors", []float64{float64(r.Failed) - float64(len(r.Wrong))}, evidence, "calls that failed over %d kills -9 at a random moment within %v and %d upgrades, of readers of every kind on two mounts with bytes from disk, peer and origin; reach 0", len(killed), killWithin, len(upgraded))
 	b.emit("kill9_wrong_bytes", []float64{float64(len(r.Wrong))}, evidence, "the same run: reads with a wrong byte, and listings with a wrong name (at most 40 are counted); reach 0")
@@ -79,7 +79,7 @@ func (b *bench) judgeHandover(s *load.Scene, r load.Report, killed, upgraded []l
 }
 
 // stalls prints how long readers waited.
-func (b *bench) stalls(measure string, s *load.Scene, r load.Report, what string) {
+func (b *bench) stalls(measure string, s *load.Scenario, r load.Report, what string) {
 	if len(s.Kills) == 0 {
 		return
 	}
@@ -132,7 +132,7 @@ func (b *bench) giveUp() error {
 		}
 		b.emit("keeper_rss_mib", []float64{float64(rss) / (1 << 20)}, map[string]any{"bytes": rss, "mounts": keptMounts}, "resident memory of the keeper with %d mounts; reach 16", keptMounts)
 		began := time.Now()
-		if err := n.End(); err != nil {
+		if err := n.Crash(); err != nil {
 			return err
 		}
 		took := make([]float64, len(mounts))

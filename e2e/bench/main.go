@@ -1,10 +1,8 @@
-// Command bench measures the product against what the machine could do: a native
-// file, a bare passthrough file system, raw HTTP, the fastest parallel GET.
+// Command bench measures Shardwell against baselines such as a local file, a minimal FUSE server,
+// plain HTTP and parallel GETs. Rounds of the product and its baseline alternate within one run.
 //
-// It prints one JSON object a line, {"measure", "value", "samples", "evidence",
-// "detail"}: value is the median of the rounds in samples, evidence the raw counts it comes from.
-// Rounds of the product and of its baseline alternate in the same run. What went wrong and what it
-// is doing goes to stderr. Files that are compared are made from a seed.
+// It prints one JSON object per measure, with the fields "measure", "value" (the median of
+// "samples"), "evidence" (raw counts) and "detail". Progress and errors go to stderr.
 package main
 
 import (
@@ -21,24 +19,24 @@ import (
 	"github.com/shardwell/shardwell/e2e/load"
 )
 
-// bucket is where all data is.
+// bucket holds all benchmark data.
 const bucket = "bench"
 
-// bench is one run.
+// bench holds the parameters of a run.
 type bench struct {
 	rounds int
 	mib    int64 // size of the large file
 	out    *json.Encoder
 
-	castMiB         int64 // size of what is broadcast
-	mbit            int   // of each link of a broadcast's cage
-	trace           bool  // print rates while it goes on
-	kills, upgrades int   // of a daemon whose mounts go on
+	castMiB         int64 // size of the broadcast object
+	mbit            int   // link rate for broadcasts
+	trace           bool  // print link utilization during broadcasts
+	kills, upgrades int   // number of restarts in the handover benchmark
 
-	flags []string // of the nodes of a broadcast, beside the usual ones
+	flags []string // extra node flags for broadcasts
 }
 
-// groups are measured in this order; each shares a cluster.
+// groups lists the benchmarks in run order.
 var groups = []struct {
 	name string
 	run  func(*bench) error
@@ -86,7 +84,7 @@ var groups = []struct {
 }
 
 func main() {
-	load.Main() // when this process is to be a reader
+	load.Main() // does not return in a workload process
 	faulty.Main()
 	if len(os.Args) == 4 && os.Args[1] == bareCommand {
 		if err := serveBare(os.Args[2], os.Args[3]); err != nil {
@@ -151,7 +149,7 @@ func (b *bench) emit(measure string, samples []float64, evidence any, detail str
 	}
 }
 
-// median returns the middle one of the samples; they are not changed.
+// median returns the median of samples without modifying them.
 func median(samples []float64) float64 {
 	s := slices.Sorted(slices.Values(samples))
 	if len(s) == 0 {
@@ -172,5 +170,5 @@ func ratios(a, b []float64) []float64 {
 	return r
 }
 
-// rate is MiB a second.
+// rate returns a throughput in MiB/s.
 func rate(bytes int64, d time.Duration) float64 { return float64(bytes) / (1 << 20) / d.Seconds() }

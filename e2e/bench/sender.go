@@ -83,7 +83,7 @@ func (w *sendWay) send(c *cluster.Cluster, sender, reader *cluster.Node, dir str
 	if err := sender.Stop(); err != nil {
 		return err
 	}
-	sender.SetStarter(w.starter...)
+	sender.SetWrapper(w.starter...)
 	if err := sender.Start(); err != nil {
 		return err
 	}

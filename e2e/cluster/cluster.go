@@ -15,34 +15,33 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Options of a cluster.
+// Options configures a Cluster.
 type Options struct {
-	Nodes  int            // started by Start; more by AddNode
-	Origin origin.Options // Bin is filled in
-	// OriginLink and NodeLink shape the hosts' links; a zero rate leaves them as they are.
+	Nodes  int            // number of nodes that Start launches
+	Origin origin.Options // Start sets Origin.Bin
+	// OriginLink and NodeLink limit the hosts' bandwidth. A zero rate means unlimited.
 	OriginLink, NodeLink cage.Link
-	CacheSize            string   // of each node's cache directory: "4Gi"; "" gives no size
-	CacheSizes           []string // likewise, of the first, second … node, where they differ
-	Flags                []string // for every node
-	Env                  []string // likewise
-	Keeper               bool     // each node has one, by which its mounts outlive it
-	Cgroup               string   // directory of the control group that nodes run in, "" for none of their own
+	CacheSize            string   // size of each cache directory, such as "4Gi"; "" for the default
+	CacheSizes           []string // overrides CacheSize by node index
+	Flags                []string // extra flags for every node
+	Env                  []string // extra environment variables for every node
+	Keeper               bool     // run a keeper with each node
+	Cgroup               string   // cgroup directory for the nodes; "" to inherit
 }
 
-// Cluster is an origin and nodes that know each other.
+// A Cluster is a set of node processes and their origin.
 type Cluster struct {
 	Tools  Tools
 	Cage   *cage.Cage
 	Origin *origin.Origin
-	Nodes  []*Node // in the order of their start; stopped ones stay in place
+	Nodes  []*Node // in start order, including stopped nodes
 
 	opts   Options
 	secret string // path of the secret file
 }
 
-// Start makes the network, the origin and the nodes, and returns when every
-// node sees all others. Close must be called even after an error, if a
-// cluster was returned with it.
+// Start creates the network, the origin and the nodes, and waits for membership to converge. The
+// caller must close a non-nil Cluster, even if Start also returns an error.
 func Start(opts Options) (*Cluster, error) {
 	tools, err := Prepare()
 	if err != nil {
@@ -76,7 +75,7 @@ func Start(opts Options) (*Cluster, error) {
 	return c, c.WaitMembers(opts.Nodes)
 }
 
-// Close unmounts, ends all processes and removes everything.
+// Close unmounts, stops all processes and removes the cluster's files.
 func (c *Cluster) Close() error {
 	var errs []error
 	for _, n := range c.Nodes {
@@ -91,7 +90,7 @@ func (c *Cluster) Close() error {
 	return errors.Join(errs...)
 }
 
-// Logs returns the end of every process's log, for a failure's message.
+// Logs returns the last lines of every process's log.
 func (c *Cluster) Logs(lines int) string {
 	paths, _ := filepath.Glob(filepath.Join(c.Cage.Dir, "*.log"))
 	var b strings.Builder
@@ -103,43 +102,42 @@ func (c *Cluster) Logs(lines int) string {
 	return b.String()
 }
 
-// Limits of waiting for the cluster.
 const (
 	membersWait = 60 * time.Second
 	pollEvery   = 50 * time.Millisecond
 )
 
-// WaitMembers waits until every running node sees exactly n members alive and has
-// them in its ring: all but those started with --no-owner own a share.
+// WaitMembers waits until every running node reports exactly n live members and its ring contains
+// every node that should own data.
 func (c *Cluster) WaitMembers(n int) error {
 	deadline := time.Now().Add(membersWait)
 	for {
-		said := ""
+		message := ""
 		for _, node := range c.Nodes {
 			if !node.Running() {
 				continue
 			}
 			s, err := node.Status()
 			if err != nil {
-				said = fmt.Sprintf("%s: %v", node.Name, err)
+				message = fmt.Sprintf("%s: %v", node.Name, err)
 				break
 			}
 			if alive, owners := s.Alive(), s.Owners(); alive != n || owners != c.owners() {
-				said = fmt.Sprintf("%s sees %d members alive, %d owners: %+v", node.Name, alive, owners, s.Members)
+				message = fmt.Sprintf("%s sees %d members alive, %d owners: %+v", node.Name, alive, owners, s.Members)
 				break
 			}
 		}
-		if said == "" {
+		if message == "" {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("cluster: not all see %d members after %v: %s", n, membersWait, said)
+			return fmt.Errorf("cluster: not all see %d members after %v: %s", n, membersWait, message)
 		}
 		time.Sleep(pollEvery)
 	}
 }
 
-// owners counts the running nodes that are to own a share.
+// owners returns the number of running nodes that should own data.
 func (c *Cluster) owners() int {
 	count := 0
 	for _, n := range c.Nodes {
@@ -150,7 +148,7 @@ func (c *Cluster) owners() int {
 	return count
 }
 
-// Bytes adds up the bytes of all running nodes, by source, as they count them.
+// Bytes returns the sum of the byte counters of all running nodes.
 func (c *Cluster) Bytes() (Bytes, error) {
 	var sum Bytes
 	for _, n := range c.Nodes {

@@ -15,31 +15,31 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Ports of a node, the defaults of the product.
+// Ports that each node listens on in its network namespace.
 const (
 	gossipPort  = 7946
 	peerPort    = 7947
 	metricsPort = 9400
 )
 
-// Node is one `shardwell node` in a host of its own.
+// A Node is a `shardwell node` process in its own network namespace.
 type Node struct {
 	Name     string
 	Host     *cage.Host
 	CacheDir string
 	Socket   string
-	Proc     *cage.Process // of the last start
-	Keeper   *cage.Process // nil without one
+	Proc     *cage.Process // the most recently started process
+	Keeper   *cage.Process // nil unless Options.Keeper is set
 
 	cluster *Cluster
 	index   int // in Cluster.Nodes
 	flags   []string
-	starter []string
+	wrapper []string
 	mounts  []string
 }
 
-// AddNode makes a host and starts a node there that joins the first two hosts.
-// flags go behind those of the cluster's options.
+// AddNode starts a node on a new host, with the first two nodes as seeds. flags follow
+// Options.Flags on its command line.
 func (c *Cluster) AddNode(flags ...string) (*Node, error) {
 	name := fmt.Sprintf("n%d", len(c.Nodes)+1)
 	h, err := c.Cage.Host(name)
@@ -70,7 +70,7 @@ func (c *Cluster) AddNode(flags ...string) (*Node, error) {
 
 func (n *Node) keeperSocket() string { return filepath.Join(filepath.Dir(n.Socket), "keeper.sock") }
 
-// StartKeeper starts the keeper of the node, and waits until it takes connections.
+// StartKeeper starts the node's keeper and waits for its socket.
 func (n *Node) StartKeeper(flags ...string) (err error) {
 	_ = os.Remove(n.keeperSocket())
 	args := append([]string{n.cluster.Tools.Keeper, "--socket", n.keeperSocket()}, flags...)
@@ -82,37 +82,37 @@ func (n *Node) StartKeeper(flags ...string) (err error) {
 			return nil
 		}
 		if time.Now().After(deadline) || !n.Keeper.Running() {
-			return fmt.Errorf("cluster: keeper of %s does not come:\n%s", n.Name, n.Keeper.Output())
+			return fmt.Errorf("cluster: keeper of %s did not start:\n%s", n.Name, n.Keeper.Output())
 		}
 	}
 }
 
-// ReplaceKeeper kills the keeper, starts another, and waits until the node has deposited its
-// mounts there.
+// ReplaceKeeper kills the keeper, starts a new one, and waits until the node has registered its
+// mounts with it.
 func (n *Node) ReplaceKeeper(flags ...string) error {
-	const said = "keeper: it holds the mounts from now on"
-	before := strings.Count(n.Proc.Output(), said)
+	const message = "keeper: it holds the mounts from now on"
+	before := strings.Count(n.Proc.Output(), message)
 	if err := n.Keeper.Kill(); err != nil {
 		return err
 	}
 	if err := n.StartKeeper(flags...); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(startWait); strings.Count(n.Proc.Output(), said) == before; time.Sleep(pollEvery) {
+	for deadline := time.Now().Add(startWait); strings.Count(n.Proc.Output(), message) == before; time.Sleep(pollEvery) {
 		if time.Now().After(deadline) {
-			return fmt.Errorf("cluster: node %s does not find its keeper again:\n%s", n.Name, n.Proc.Output())
+			return fmt.Errorf("cluster: node %s did not reconnect to its keeper:\n%s", n.Name, n.Proc.Output())
 		}
 	}
 	return nil
 }
 
-// End ends the node's process with SIGKILL and leaves its mounts to the keeper.
-func (n *Node) End() error { return n.Proc.Kill() }
+// Crash sends SIGKILL to the node and leaves its mounts in place.
+func (n *Node) Crash() error { return n.Proc.Kill() }
 
-// startWait bounds the wait for a node to answer on its control socket.
+// startWait is the timeout for a node's control socket to respond.
 const startWait = 30 * time.Second
 
-// Start runs the node and waits until it answers. It is for a node that was stopped or killed.
+// Start starts a node that is not running and waits until it responds.
 func (n *Node) Start() error {
 	if err := n.Launch(); err != nil {
 		return err
@@ -124,7 +124,7 @@ func (n *Node) Start() error {
 			return nil
 		}
 		if time.Now().After(deadline) || !n.Proc.Running() {
-			return fmt.Errorf("cluster: node %s does not answer: %w\n%s", n.Name, err, n.Proc.Output())
+			return fmt.Errorf("cluster: node %s is not responding: %w\n%s", n.Name, err, n.Proc.Output())
 		}
 		time.Sleep(pollEvery)
 	}
@@ -148,7 +148,7 @@ func (n *Node) Launch() error {
 		"--metrics-bind", fmt.Sprintf("127.0.0.1:%d", metricsPort),
 		"--secret-file", c.secret, "--control-socket", n.Socket,
 		"--endpoint", c.Origin.Endpoint(), "--region", origin.Region, "--addressing", "path",
-		"--background-fill", "off", // what is counted is what was caused; a test that wants it says so
+		"--background-fill", "off", // keep origin counts deterministic
 	}
 	var seeds []string
 	for _, other := range c.Nodes[:min(2, len(c.Nodes))] {
@@ -159,7 +159,7 @@ func (n *Node) Launch() error {
 		args = append(args, "--keeper-socket", n.keeperSocket())
 	}
 	args = append(append(args, c.opts.Flags...), n.flags...)
-	args = append(slices.Clone(n.starter), args...)
+	args = append(slices.Clone(n.wrapper), args...)
 	p, err := n.Host.Start(cage.Command{Name: "node", Args: args, Env: n.env(), Cgroup: c.opts.Cgroup})
 	if err != nil {
 		return err
@@ -178,13 +178,14 @@ func (n *Node) env() []string {
 // SetFlags changes the node's own flags for its next start.
 func (n *Node) SetFlags(flags ...string) { n.flags = flags }
 
-// SetStarter has a program, with arguments before the node's own command line, become the node at its next start.
-func (n *Node) SetStarter(args ...string) { n.starter = args }
+// SetWrapper sets a command that is prepended to the node's command line at its next start. The
+// command must exec the node.
+func (n *Node) SetWrapper(args ...string) { n.wrapper = args }
 
-// Running reports whether the node's process runs.
+// Running reports whether the node's process is running.
 func (n *Node) Running() bool { return n.Proc != nil && n.Proc.Running() }
 
-// Kill ends the node with SIGKILL and frees its mounts.
+// Kill sends SIGKILL to the node and detaches its mounts.
 func (n *Node) Kill() error {
 	err := n.Proc.Kill()
 	for _, dir := range n.mounts {
@@ -194,17 +195,17 @@ func (n *Node) Kill() error {
 	return err
 }
 
-// stopWait bounds an orderly end.
+// stopWait is the timeout for a graceful shutdown.
 const stopWait = 30 * time.Second
 
-// Stop ends the node with SIGTERM; an exit code other than 0 is an error.
+// Stop sends SIGTERM to the node and waits. A non-zero exit code is an error.
 func (n *Node) Stop() error {
 	code, err := n.Proc.Stop(stopWait)
 	if err == nil && code != 0 {
-		err = fmt.Errorf("cluster: node %s ended with %d:\n%s", n.Name, code, n.Proc.Output())
+		err = fmt.Errorf("cluster: node %s exited with %d:\n%s", n.Name, code, n.Proc.Output())
 	}
 	if n.Keeper != nil {
-		return err // it has the mounts
+		return err // the keeper holds the mounts
 	}
 	for _, dir := range n.mounts {
 		_ = cage.Detach(dir)
@@ -213,19 +214,19 @@ func (n *Node) Stop() error {
 	return err
 }
 
-// Result is what a command of the product said.
+// Result is the exit code and output of a command.
 type Result struct {
 	Code           int
 	Stdout, Stderr string
 }
 
-// commandWait bounds a command of the product that says nothing else.
+// commandWait is the default timeout for a command.
 const commandWait = 60 * time.Second
 
-// Run runs `shardwell ARGS` against this node's control socket, outside of any host's network.
+// Run runs `shardwell ARGS` against this node's control socket, in the test's network namespace.
 func (n *Node) Run(args ...string) (Result, error) { return n.RunWithin(commandWait, args...) }
 
-// RunWithin is Run for what may take longer.
+// RunWithin is like Run with an explicit timeout.
 func (n *Node) RunWithin(limit time.Duration, args ...string) (Result, error) {
 	return n.run(limit, append(slices.Clone(args), "--control-socket", n.Socket))
 }
@@ -235,7 +236,7 @@ func (n *Node) Verify(flags ...string) (Result, error) {
 	return n.run(commandWait, append([]string{"verify", n.CacheDir}, flags...))
 }
 
-// Command runs `shardwell ARGS` for a command that needs no node to answer.
+// Command runs `shardwell ARGS` without a control socket.
 func (n *Node) Command(args ...string) (Result, error) { return n.run(commandWait, args) }
 
 func (n *Node) run(limit time.Duration, args []string) (Result, error) {
@@ -284,7 +285,7 @@ func (n *Node) Umount(dir string) error {
 	return err
 }
 
-// Wipe empties the cache directory of a stopped node; it comes back with a new identity.
+// Wipe empties the cache directory of a stopped node, which gives the node a new ID.
 func (n *Node) Wipe() error {
 	if err := os.RemoveAll(n.CacheDir); err != nil {
 		return err

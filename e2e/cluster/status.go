@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Status is what `shardwell status --json` promises. It is spelled here once
-// more, so that a renamed field fails a test.
+// Status is the output of `shardwell status --json`. It duplicates the product's type so that
+// renaming a field fails a test.
 type Status struct {
 	Node        string       `json:"node"`
 	Members     []Member     `json:"members"`
@@ -35,7 +35,7 @@ type Member struct {
 	OwnedShare float64 `json:"ownedShare"`
 }
 
-// Pin protects what lies under a URI in all caches.
+// Pin is a prefix that is protected from eviction.
 type Pin struct {
 	URI   string    `json:"uri"`
 	Until time.Time `json:"until"`
@@ -52,8 +52,7 @@ type Dataset struct {
 	PinnedUntil *string `json:"pinnedUntil"`
 }
 
-// Bytes counts since the start of a node: first what readers got, by where it came
-// from, then what the node exchanged.
+// Bytes holds a node's counters: bytes returned to readers by source, then bytes transferred.
 type Bytes struct {
 	Origin           int64 `json:"origin"`
 	Peer             int64 `json:"peer"`
@@ -102,7 +101,7 @@ func (s Status) Owners() int {
 	return n
 }
 
-// Status asks the node.
+// Status runs `shardwell status --json`.
 func (n *Node) Status() (Status, error) {
 	var s Status
 	r, err := n.Run("status", "--json")
@@ -115,10 +114,10 @@ func (n *Node) Status() (Status, error) {
 	return s, nil
 }
 
-// Metrics maps a series, spelled as it is exposed (`name{a="b"}`), to its value.
+// Metrics maps a series in exposition format (`name{a="b"}`) to its value.
 type Metrics map[string]float64
 
-// Sum adds up all series of a name.
+// Sum returns the sum of all series of a metric.
 func (m Metrics) Sum(name string) float64 {
 	var sum float64
 	for k, v := range m {
@@ -129,10 +128,10 @@ func (m Metrics) Sum(name string) float64 {
 	return sum
 }
 
-// maxMetricsBytes bounds what is read of a metrics page.
+// maxMetricsBytes bounds the size of a scrape.
 const maxMetricsBytes = 16 << 20
 
-// Metrics reads the node's metrics page.
+// Metrics scrapes the node's metrics.
 func (n *Node) Metrics() (Metrics, error) {
 	client := &http.Client{
 		Timeout:   10 * time.Second,

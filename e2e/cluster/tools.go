@@ -1,9 +1,7 @@
-// Package cluster runs the product's own binary as a cluster: node processes in
-// the hosts of a cage, an origin beside them, mounts that the test reads, and the
-// words of status and metrics as Go values.
+// Package cluster runs the shardwell binary as a cluster on one machine, with each node and the
+// origin in a separate network namespace.
 //
-// It knows the product only by its command line, its JSON and its metrics, as a
-// user does. It is a part of the end-to-end tests.
+// It uses only the interfaces that users have: the command line, JSON output and metrics.
 package cluster
 
 import (
@@ -16,19 +14,19 @@ import (
 	"time"
 )
 
-// Tools is where the things are that the tests need.
+// Tools holds the paths of the programs and data that tests use.
 type Tools struct {
-	Root      string // of the repository
+	Root      string // repository root
 	Shardwell string // the binary under test
-	Keeper    string // likewise, the one that holds mounts: beside it
+	Keeper    string // the shardwell-keeper binary
 	Versitygw string
 	Python    string
 	Pictures  string // a directory of photographs
 	Model     string // a safetensors file
-	Scripts   string // Python programs of the tests
+	Scripts   string // directory of the Python test programs
 }
 
-// prepareTime bounds set-up: packages over a slow network, and a build.
+// prepareTime is the timeout for installing packages and building.
 const prepareTime = 30 * time.Minute
 
 var prepared = sync.OnceValues(prepare)
@@ -59,7 +57,7 @@ func prepare() (Tools, error) {
 		return t, fmt.Errorf("e2e/setup: %w", err)
 	}
 	if t.Shardwell != "" {
-		// It is no setting of the product, which mentions names like it that it does not know.
+		// The product warns about unknown SHARDWELL_ variables.
 		if err := os.Unsetenv("SHARDWELL_BIN"); err != nil {
 			return t, err
 		}
@@ -77,7 +75,7 @@ func prepare() (Tools, error) {
 	return t, build(ctx, root, t.Shardwell, "./cmd/shardwell", "./cmd/shardwell-keeper")
 }
 
-// build makes programs in the directory of to, each under the name of its package.
+// build compiles packages into the directory that contains to.
 func build(ctx context.Context, root, to string, packages ...string) error {
 	cmd := exec.CommandContext(ctx, "go", append([]string{"build", "-o", filepath.Dir(to) + "/"}, packages...)...)
 	cmd.Dir, cmd.Env = root, append(os.Environ(), "CGO_ENABLED=0")

@@ -23,7 +23,7 @@ func TestVolumeOutlivesDaemon(t *testing.T) {
 	h := hold(t, dir)
 	n := c.Nodes[0]
 	for range 3 {
-		must(t, n.End())
+		must(t, n.Crash())
 		if _, err := d.Publish(t.Context(), "reads", attributes); status.Code(err) != codes.Unavailable {
 			t.Errorf("publish again while the daemon is away: got %v, want %v", err, codes.Unavailable)
 		}
@@ -38,7 +38,7 @@ func TestVolumeOutlivesDaemon(t *testing.T) {
 	}
 
 	// Volumes go while the daemon is away, and are in nobody's way when it is back.
-	must(t, n.End())
+	must(t, n.Crash())
 	must(t, d.Unpublish(t.Context(), "goes"))
 	gone(t, d, "reads")
 	must(t, n.Start())

@@ -1,9 +1,5 @@
-// Package dataset makes the bytes that the end-to-end tests read: large objects
-// of random bytes that need no memory to be compared, a tree of files, a
-// WebDataset of real photographs and a real model.
-//
-// Everything is made from a seed and is the same each time. It is a part of the
-// end-to-end tests.
+// Package dataset generates test data: large random objects, a file tree, a WebDataset of
+// photographs and a model. The data is deterministic for a given seed.
 package dataset
 
 import (
@@ -21,10 +17,10 @@ import (
 	"time"
 )
 
-// pageBytes is the unit in which a [Random] is made.
+// pageBytes is the unit in which a [Random] generates data.
 const pageBytes = 64 << 10
 
-// Random is an object of random bytes, made as they are asked for.
+// Random is an object of pseudo-random bytes that are generated on demand.
 type Random struct {
 	Seed uint64
 	Size int64 // bytes
@@ -67,8 +63,8 @@ func (r Random) Bytes() []byte {
 // compareBytes is how much Compare reads at a time.
 const compareBytes = 1 << 20
 
-// Compare reads got from its start to its end and tells where it first differs
-// from the size bytes of want, or whether it is shorter or longer.
+// Compare reads got to the end and returns an error that describes its first difference from the
+// size bytes of want.
 func Compare(got io.Reader, want io.ReaderAt, size int64) error {
 	a, b := make([]byte, compareBytes), make([]byte, compareBytes)
 	for off := int64(0); ; {
@@ -105,7 +101,8 @@ func firstDifference(a, b []byte) int {
 	return len(a)
 }
 
-// describe tells zeros, the most telling of wrong bytes, from others.
+// describe formats the first difference. It points out zeros, which suggest a hole in a sparse
+// file.
 func describe(got, want []byte) string {
 	i := firstDifference(got, want)
 	end := min(len(got), i+16)
@@ -155,7 +152,7 @@ func Tree(dir string, seed uint64) (int64, error) {
 	return sum, nil
 }
 
-// makeTime bounds a Python program that makes files.
+// makeTime is the timeout for a Python generator script.
 const makeTime = 5 * time.Minute
 
 // WebDataset writes tars of real photographs into dir and returns their sizes by
@@ -213,8 +210,8 @@ func ParseReport(out string) (Report, error) {
 	return r, nil
 }
 
-// Tiled is an object of repeated random bytes: cheap to make, for measurements in
-// which the origin must not be the limit. Objects with different Shift differ.
+// Tiled is an object that repeats Tile. It is cheap to generate, so the origin's CPU does not limit
+// a benchmark. Shift varies the content.
 type Tiled struct {
 	Tile  []byte
 	Shift int64

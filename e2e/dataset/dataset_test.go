@@ -35,7 +35,7 @@ func TestCompareFindsEveryDifference(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		got  io.Reader
-		want string // in the error, "" for none
+		want string // substring of the error; "" for success
 	}{
 		{"equal", bytes.NewReader(good), ""},
 		{"equal in small reads", iotest.HalfReader(bytes.NewReader(good)), ""},

@@ -1,5 +1,5 @@
-// Package faulty is a disk that fails: a file system in a process of its own that passes calls on to a directory and has
-// every k-th of them fail or hang, as a test says from call to call.
+// Package faulty simulates a failing disk. It runs a loopback FUSE file system in a separate
+// process and makes every k-th operation fail or hang.
 package faulty
 
 import (
@@ -17,11 +17,11 @@ import (
 	"github.com/shardwell/shardwell/e2e/cage"
 )
 
-// command is the first argument with which a program serves a directory through a file
-// system that fails as a file says: "eio 7" fails every seventh call.
+// command is the first argument of the child process. The child polls a control file for its mode:
+// "eio 7" fails every seventh operation.
 const command = "faulty-disk"
 
-// Main serves a faulty disk when this process is to be one, and does not return then.
+// Main serves the file system and exits if [Start] launched this process. Otherwise it returns.
 func Main() {
 	if len(os.Args) != 5 || os.Args[1] != command {
 		return
@@ -33,7 +33,7 @@ func Main() {
 	os.Exit(0)
 }
 
-// The ways to fail, for [Disk.Set].
+// Failure modes for [Disk.Set].
 const (
 	None   = "none"
 	EIO    = "eio"
@@ -42,46 +42,46 @@ const (
 	Hang   = "hang"
 )
 
-// mapped is a file that is written by a mapping, which the kernel allows for no file of direct I/O.
+// mapped names a file that the product maps writable, which rules out direct I/O.
 const mapped = "names.log"
 
-// poll is how often the file is read.
+// poll is the interval at which the child reads the control file.
 const poll = 20 * time.Millisecond
 
-// startWait is how long it may take to be mounted.
+// startWait is the timeout for mounting.
 const startWait = 30 * time.Second
 
-// failing fails calls of a loopback file system.
+// failing injects faults into a loopback file system.
 type failing struct {
 	fuse.RawFileSystem
-	mu      sync.Mutex
-	mode    string
-	every   int64
-	healed  chan struct{} // closed when the mode changes
-	calls   atomic.Int64
-	injured atomic.Int64
+	mu          sync.Mutex
+	mode        string
+	every       int64
+	modeChanged chan struct{} // closed when the mode changes
+	calls       atomic.Int64
+	injected    atomic.Int64
 }
 
-// set changes how calls fail.
+// set changes the failure mode and releases blocked operations.
 func (f *failing) set(mode string, every int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if mode != f.mode || every != f.every {
 		f.mode, f.every = mode, every
-		close(f.healed)
-		f.healed = make(chan struct{})
+		close(f.modeChanged)
+		f.modeChanged = make(chan struct{})
 	}
 }
 
-// fault says how a call ends, when it is one that fails.
+// fault returns the status to inject into the current operation. In Hang mode it blocks.
 func (f *failing) fault() fuse.Status {
 	f.mu.Lock()
-	mode, every, healed := f.mode, f.every, f.healed
+	mode, every, modeChanged := f.mode, f.every, f.modeChanged
 	f.mu.Unlock()
 	if mode == None || every < 1 || f.calls.Add(1)%every != 0 {
 		return fuse.OK
 	}
-	f.injured.Add(1)
+	f.injected.Add(1)
 	switch mode {
 	case EIO:
 		return fuse.EIO
@@ -90,7 +90,7 @@ func (f *failing) fault() fuse.Status {
 	case EDQUOT:
 		return fuse.Status(syscall.EDQUOT)
 	}
-	<-healed
+	<-modeChanged
 	return fuse.OK
 }
 
@@ -142,7 +142,7 @@ func (f *failing) Create(c <-chan struct{}, in *fuse.CreateIn, name string, out 
 	}
 	s := f.RawFileSystem.Create(c, in, name, out)
 	if name != mapped {
-		out.OpenFlags |= fuse.FOPEN_DIRECT_IO // so that every read and write is seen
+		out.OpenFlags |= fuse.FOPEN_DIRECT_IO // bypass the page cache
 	}
 	return s
 }
@@ -219,14 +219,14 @@ func (f *failing) StatFs(c <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOu
 	return f.RawFileSystem.StatFs(c, h, out)
 }
 
-// serve mounts root on dir until SIGTERM. It reads how to fail from how, and writes
-// into it with ".count" at its end how many calls there were and how many failed.
-func serve(root, dir, how string) error {
+// serve mounts root on dir until SIGTERM. It reads the failure mode from controlFile and writes its
+// counters to controlFile+".count".
+func serve(root, dir, controlFile string) error {
 	node, err := fs.NewLoopbackRoot(root)
 	if err != nil {
 		return err
 	}
-	f := &failing{RawFileSystem: fs.NewNodeFS(node, &fs.Options{}), mode: None, healed: make(chan struct{})}
+	f := &failing{RawFileSystem: fs.NewNodeFS(node, &fs.Options{}), mode: None, modeChanged: make(chan struct{})}
 	server, err := fuse.NewServer(f, dir, &fuse.MountOptions{DirectMountStrict: true, FsName: "faulty", DisableXAttrs: true})
 	if err != nil {
 		return fmt.Errorf("faulty disk: %w", err)
@@ -243,35 +243,36 @@ func serve(root, dir, how string) error {
 			return server.Unmount()
 		case <-tick.C:
 		}
-		text, _ := os.ReadFile(how)
+		text, _ := os.ReadFile(controlFile)
 		mode, every := None, int64(0)
 		if n, _ := fmt.Sscan(string(text), &mode, &every); n == 2 {
 			f.set(mode, every)
 		}
-		// Put in its place whole: a count that is read while it is written is none.
-		if os.WriteFile(how+".count.tmp", fmt.Appendf(nil, "%d %d", f.calls.Load(), f.injured.Load()), 0o600) == nil {
-			_ = os.Rename(how+".count.tmp", how+".count")
+		// Rename, so that the parent never reads a partial file.
+		if os.WriteFile(controlFile+".count.tmp", fmt.Appendf(nil, "%d %d", f.calls.Load(), f.injected.Load()), 0o600) == nil {
+			_ = os.Rename(controlFile+".count.tmp", controlFile+".count")
 		}
 	}
 }
 
-// Disk is a faulty file system in a process.
+// A Disk is a running faulty file system.
 type Disk struct {
-	proc     *cage.Process
-	dir, how string
+	proc             *cage.Process
+	dir, controlFile string
 }
 
-// Start serves root on dir, by this program, which begins with [Main], in a process of h. how is a file of its own.
-func Start(h *cage.Host, root, dir, how string) (*Disk, error) {
+// Start mounts root on dir from a child process on h. The calling program must call [Main] first.
+// controlFile is an unused path through which the child is controlled.
+func Start(h *cage.Host, root, dir, controlFile string) (*Disk, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{dir: dir, how: how}
+	d := &Disk{dir: dir, controlFile: controlFile}
 	if err := d.Set(None, 0); err != nil {
 		return nil, err
 	}
-	if d.proc, err = h.Start(cage.Command{Name: "faulty", Args: []string{self, command, root, dir, how}}); err != nil {
+	if d.proc, err = h.Start(cage.Command{Name: "faulty", Args: []string{self, command, root, dir, controlFile}}); err != nil {
 		return nil, err
 	}
 	for end := time.Now().Add(startWait); !cage.Mounted(dir); time.Sleep(poll) {
@@ -282,23 +283,25 @@ func Start(h *cage.Host, root, dir, how string) (*Disk, error) {
 	return d, nil
 }
 
-// Set changes how the disk fails: every so many calls in a way, which [None] ends. Calls that hang come back then.
+// Set makes one in every operations fail in the given mode. Changing the mode releases blocked
+// operations.
 func (d *Disk) Set(mode string, every int) error {
-	temp := d.how + ".tmp"
+	temp := d.controlFile + ".tmp"
 	if err := os.WriteFile(temp, fmt.Appendf(nil, "%s %d", mode, every), 0o600); err != nil {
 		return err
 	}
-	if err := os.Rename(temp, d.how); err != nil {
+	if err := os.Rename(temp, d.controlFile); err != nil {
 		return err
 	}
 	time.Sleep(2 * poll)
 	return nil
 }
 
-// Counts returns how many calls there were while it was to fail, and how many did.
+// Counts returns the number of operations while a failure mode was set, and how many of them
+// failed.
 func (d *Disk) Counts() (calls, failed int64) {
 	time.Sleep(2 * poll)
-	text, _ := os.ReadFile(d.how + ".count")
+	text, _ := os.ReadFile(d.controlFile + ".count")
 	_, _ = fmt.Sscan(string(text), &calls, &failed)
 	return calls, failed
 }

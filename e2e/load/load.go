@@ -1,9 +1,8 @@
-// Package load is a process that reads a mount in every way that a program may, without a
-// pause, compares every byte, and tells how long its calls took.
+// Package load runs a continuous read workload against a mount while tests kill or upgrade its
+// daemon. The workload verifies every byte and records slow calls.
 //
-// It is run by tests and benchmarks that end the daemon under it: as a process of its own,
-// for a runtime whose threads wait for the mount would stand still with them. It is a part of the
-// end-to-end tests.
+// The workload runs in a separate process, because a thread blocked in a page fault can stall the
+// whole Go runtime.
 package load
 
 import (
@@ -25,54 +24,54 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// Spec says what is mounted where.
+// Spec describes the mounts and the workload.
 type Spec struct {
-	Kept     string // directory of a mount whose files are cached
-	Streamed string // of one whose files are kept nowhere: their bytes come from peers and the origin
-	Files    int    // in each of them: 0000, 0001, …
-	Size     int64  // bytes of each
-	Many     string // a directory of Names empty files, 0000, 0001, …
+	Cached   string // a mount whose files are cached
+	Streamed string // a mount whose files are never cached
+	Files    int    // number of files in each mount, named by Name
+	Size     int64  // bytes per file
+	Many     string // a directory that contains Names empty files
 	Names    int
-	Mapped   bool // only map files; else everything but that
-	Late     bool // also open names that nobody asked for before, which the origin answers slowly
+	Mapped   bool // run only the mmap workload instead of all the others
+	Late     bool // also look up new names, which the origin delays
 	Seed     uint64
 }
 
-// Content returns what the file with a number has in it.
+// Content returns the content of file i.
 func (s Spec) Content(i int) dataset.Random {
 	return dataset.Random{Seed: s.Seed + uint64(i), Size: s.Size}
 }
 
-// Name returns the name of the file with a number.
+// Name returns the name of file i.
 func Name(i int) string { return fmt.Sprintf("%04d", i) }
 
-// Report is what a process saw.
+// Report is the result of a workload.
 type Report struct {
 	Ops    int64    `json:"ops"`
-	Errors []string `json:"errors"` // at most maxSaid; wrong bytes are not among them
+	Errors []string `json:"errors"` // failed system calls, at most maxMessages
 	Wrong  []string `json:"wrong"`
-	Failed int64    `json:"failed"` // of both kinds
-	Slow   []Call   `json:"slow"`   // calls of slowCall or longer
+	Failed int64    `json:"failed"` // number of failed calls and wrong results
+	Slow   []Call   `json:"slow"`   // calls that took at least slowCall
 }
 
-// Call is one call that took long.
+// Call describes a slow call.
 type Call struct {
 	What  string `json:"what"`
 	Began int64  `json:"began"` // ns since 1970
 	Took  int64  `json:"took"`  // ns
 }
 
-// Bounds of a report.
+// Limits on the size of a Report.
 const (
-	maxSaid  = 20
-	maxSlow  = 200_000
-	slowCall = 20 * time.Millisecond
+	maxMessages = 20
+	maxSlow     = 200_000
+	slowCall    = 20 * time.Millisecond
 )
 
 // command is the first argument of a process that this package starts.
 const command = "read-a-mount"
 
-// Main runs the process if this one is meant to be it.
+// Main runs the workload and exits if [Start] launched this process. Otherwise it returns.
 func Main() {
 	if len(os.Args) != 3 || os.Args[1] != command {
 		return
@@ -84,7 +83,7 @@ func Main() {
 	}
 	r := newReader(s)
 	go func() {
-		_, _ = os.Stdin.Read(make([]byte, 1)) // its end is the sign
+		_, _ = os.Stdin.Read(make([]byte, 1)) // EOF means stop
 		r.stop.Store(true)
 	}()
 	r.run()
@@ -95,7 +94,7 @@ func Main() {
 	os.Exit(0)
 }
 
-// Process is a reader at work.
+// A Process is a running workload.
 type Process struct {
 	cmd   *exec.Cmd
 	in    interface{ Close() error }
@@ -103,7 +102,7 @@ type Process struct {
 	ended sync.Once
 }
 
-// Start runs a reader; the program calls Main first of all.
+// Start launches a workload. The calling program must call [Main] first.
 func Start(s Spec) (*Process, error) {
 	text, err := json.Marshal(s)
 	if err != nil {
@@ -126,7 +125,7 @@ func Start(s Spec) (*Process, error) {
 	return &Process{cmd: cmd, in: in, out: bufio.NewReaderSize(out, 1<<20)}, nil
 }
 
-// Stop ends the reader and returns what it saw.
+// Stop stops the workload and returns its report.
 func (p *Process) Stop() (r Report, err error) {
 	_ = p.in.Close()
 	err = json.NewDecoder(p.out).Decode(&r)
@@ -134,7 +133,7 @@ func (p *Process) Stop() (r Report, err error) {
 	return r, err
 }
 
-// Kill ends the reader at once.
+// Kill kills the workload.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	_ = p.in.Close()
@@ -155,7 +154,7 @@ type reader struct {
 
 func newReader(s Spec) *reader { return &reader{Spec: s} }
 
-// run reads until stop.
+// run runs the workload until r.stop is set.
 func (r *reader) run() {
 	if r.Mapped {
 		r.loop("map", r.mapFile)
@@ -163,7 +162,7 @@ func (r *reader) run() {
 		r.group.Wait()
 		return
 	}
-	for _, dir := range []string{r.Kept, r.Streamed} {
+	for _, dir := range []string{r.Cached, r.Streamed} {
 		r.hold(dir, 0)
 		r.hold(dir, 1)
 		r.loop("open and read", func(rnd *rand.Rand) error { return r.openAndRead(dir, rnd) })
@@ -177,29 +176,29 @@ func (r *reader) run() {
 	r.group.Wait()
 }
 
-// wrongBytes is an error that the file system did not report.
+// wrongBytes reports a call that succeeded with the wrong result.
 type wrongBytes struct{ text string }
 
 func (w wrongBytes) Error() string { return w.text }
 
-// loop calls f until stop and notes how it came out.
+// loop calls f repeatedly in a new goroutine and records the results.
 func (r *reader) loop(what string, f func(*rand.Rand) error) {
 	r.group.Go(func() {
 		rnd := rand.New(rand.NewPCG(uint64(os.Getpid()), uint64(len(what))))
 		for !r.stop.Load() {
 			began := time.Now()
 			err := f(rnd)
-			r.note(what, began, time.Since(began), err)
+			r.record(what, began, time.Since(began), err)
 		}
 	})
 }
 
-func (r *reader) note(what string, began time.Time, took time.Duration, err error) {
+func (r *reader) record(what string, began time.Time, took time.Duration, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.report.Ops++
 	if what != walk {
-		r.noteSlow(what, began, took)
+		r.recordSlow(what, began, took)
 	}
 	if err == nil {
 		return
@@ -207,19 +206,19 @@ func (r *reader) note(what string, began time.Time, took time.Duration, err erro
 	r.report.Failed++
 	text := fmt.Sprintf("%s %s: %v", began.Format("15:04:05.000"), what, err)
 	if wrong := (wrongBytes{}); errors.As(err, &wrong) {
-		if len(r.report.Wrong) < maxSaid {
+		if len(r.report.Wrong) < maxMessages {
 			r.report.Wrong = append(r.report.Wrong, text)
 		}
-	} else if len(r.report.Errors) < maxSaid {
+	} else if len(r.report.Errors) < maxMessages {
 		r.report.Errors = append(r.report.Errors, text)
 	}
 }
 
-// walk is many calls, which note for themselves how long they took.
+// walk labels an operation that times each of its system calls separately.
 const walk = "walk"
 
-// noteSlow remembers a call that took long; mu is held.
-func (r *reader) noteSlow(what string, began time.Time, took time.Duration) {
+// recordSlow records a call if it was slow. r.mu must be held.
+func (r *reader) recordSlow(what string, began time.Time, took time.Duration) {
 	if took >= slowCall && len(r.report.Slow) < maxSlow {
 		r.report.Slow = append(r.report.Slow, Call{what, began.UnixNano(), int64(took)})
 	}
@@ -233,7 +232,7 @@ func open(path string, flags int) (int, error) {
 	return fd, nil
 }
 
-// hold reads at random places of a file through a descriptor that stays open.
+// hold reads random ranges of a file through a long-lived descriptor.
 func (r *reader) hold(dir string, i int) {
 	fd := -1
 	r.loop("read", func(rnd *rand.Rand) (err error) {
@@ -242,7 +241,7 @@ func (r *reader) hold(dir string, i int) {
 				return err
 			}
 		}
-		if rnd.IntN(50) == 0 { // what the kernel remembers is no test
+		if rnd.IntN(50) == 0 { // make some reads reach the daemon
 			_ = unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED)
 		}
 		return r.readPiece(fd, i, rnd)
@@ -282,7 +281,7 @@ func (r *reader) openAndRead(dir string, rnd *rand.Rand) error {
 
 func (r *reader) mapFile(rnd *rand.Rand) error {
 	i := rnd.IntN(r.Files)
-	dir := r.Kept
+	dir := r.Cached
 	if rnd.IntN(2) == 0 {
 		dir = r.Streamed
 	}
@@ -309,7 +308,7 @@ func (r *reader) statNames(rnd *rand.Rand) error {
 	if rnd.IntN(4) == 0 {
 		path = filepath.Join(r.Many, fmt.Sprintf("none-%d", rnd.IntN(50)))
 		if err := unix.Stat(path, &st); err != unix.ENOENT {
-			return fmt.Errorf("stat %s, which is not: %w", path, err)
+			return fmt.Errorf("stat of missing file %s: %w", path, err)
 		}
 	}
 	return nil
@@ -326,7 +325,7 @@ func (r *reader) listNames(rnd *rand.Rand) error {
 		began := time.Now()
 		n, err := unix.Getdents(fd, buf)
 		r.mu.Lock()
-		r.noteSlow("list", began, time.Since(began))
+		r.recordSlow("list", began, time.Since(began))
 		r.mu.Unlock()
 		if err != nil {
 			return fmt.Errorf("list after %d names: %w", len(seen), err)
@@ -348,10 +347,10 @@ func (r *reader) listNames(rnd *rand.Rand) error {
 	return nil
 }
 
-// openLate asks for a name that nobody has asked for, and waits for the origin.
+// openLate looks up a new name, which requires an origin request.
 func (r *reader) openLate(rnd *rand.Rand) error {
 	var st unix.Stat_t
-	if err := unix.Stat(filepath.Join(r.Kept, fmt.Sprintf("late-%d", rnd.Uint64())), &st); err != unix.ENOENT {
+	if err := unix.Stat(filepath.Join(r.Cached, fmt.Sprintf("late-%d", rnd.Uint64())), &st); err != unix.ENOENT {
 		return fmt.Errorf("a new name: %w", err)
 	}
 	return nil

@@ -18,42 +18,43 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Sizes of what a scene reads.
+// Parameters of a Scenario's dataset.
 const (
-	sceneFiles  = 24
-	sceneBytes  = 1<<20 + 4097
-	sceneNames  = 400
-	sceneBucket = "data"
-	lateBy      = 150 * time.Millisecond // of the origin, about names that nobody asked for
+	scenarioFiles  = 24
+	scenarioBytes  = 1<<20 + 4097
+	scenarioNames  = 400
+	scenarioBucket = "data"
+	lateBy         = 150 * time.Millisecond // origin latency for lookups of new names
 )
 
-// Scene is a cluster of two nodes with keepers, and readers of the first one's mounts, which
-// have their bytes from its disk, from the other node and from the origin.
-type Scene struct {
+// A Scenario is a two-node cluster with keepers and a workload on the first node. The workload
+// reads from the local disk, the peer and the origin.
+type Scenario struct {
 	C     *cluster.Cluster
-	Node  *cluster.Node // the one whose daemon is ended
-	Kills []Moment
+	Node  *cluster.Node // the node that is restarted
+	Kills []Restart
 
 	spec  Spec
 	procs []*Process
 	rnd   *rand.Rand
 }
 
-// Moment is the end of a daemon.
-type Moment struct {
+// Restart records one restart of the daemon.
+type Restart struct {
 	Ended  time.Time
-	Served time.Time // when the next one answered
+	Served time.Time // when the new daemon first responded
 }
 
-// Begin makes a scene whose readers are at work. It is to be closed, also after an error.
-func Begin(seed uint64) (*Scene, error) {
+// StartScenario starts the cluster and the workload. The caller must close the Scenario, even after
+// an error.
+func StartScenario(seed uint64) (*Scenario, error) {
 	c, err := cluster.Start(cluster.Options{Nodes: 2, Keeper: true})
-	s := &Scene{C: c, rnd: rand.New(rand.NewPCG(seed, 7))}
+	s := &Scenario{C: c, rnd: rand.New(rand.NewPCG(seed, 7))}
 	if err != nil {
 		return s, err
 	}
 	s.Node = c.Nodes[0]
-	s.spec = Spec{Files: sceneFiles, Size: sceneBytes, Names: sceneNames, Seed: seed}
+	s.spec = Spec{Files: scenarioFiles, Size: scenarioBytes, Names: scenarioNames, Seed: seed}
 	if err := s.fill(); err != nil {
 		return s, err
 	}
@@ -63,13 +64,13 @@ func Begin(seed uint64) (*Scene, error) {
 		}
 		return nil
 	})
-	if s.spec.Kept, err = s.Node.Mount("s3://" + sceneBucket + "/kept"); err != nil {
+	if s.spec.Cached, err = s.Node.Mount("s3://" + scenarioBucket + "/kept"); err != nil {
 		return s, err
 	}
-	if s.spec.Streamed, err = s.Node.Mount("s3://"+sceneBucket+"/streamed", "--cache-policy", "none"); err != nil {
+	if s.spec.Streamed, err = s.Node.Mount("s3://"+scenarioBucket+"/streamed", "--cache-policy", "none"); err != nil {
 		return s, err
 	}
-	s.spec.Many = filepath.Join(s.spec.Kept, "many")
+	s.spec.Many = filepath.Join(s.spec.Cached, "many")
 	for _, mapped := range []bool{false, true} {
 		spec := s.spec
 		spec.Mapped, spec.Late = mapped, !mapped
@@ -82,29 +83,29 @@ func Begin(seed uint64) (*Scene, error) {
 	return s, nil
 }
 
-func (s *Scene) fill() error {
+func (s *Scenario) fill() error {
 	ctx := context.Background()
-	if err := s.C.Origin.MakeBucket(ctx, sceneBucket); err != nil {
+	if err := s.C.Origin.MakeBucket(ctx, scenarioBucket); err != nil {
 		return err
 	}
-	for i := range sceneFiles {
+	for i := range scenarioFiles {
 		for _, dir := range []string{"kept/", "streamed/"} {
 			data := s.spec.Content(i)
-			if _, err := s.C.Origin.Put(ctx, sceneBucket, dir+Name(i), data.Reader(), data.Size); err != nil {
+			if _, err := s.C.Origin.Put(ctx, scenarioBucket, dir+Name(i), data.Reader(), data.Size); err != nil {
 				return err
 			}
 		}
 	}
-	for i := range sceneNames {
-		if _, err := s.C.Origin.Put(ctx, sceneBucket, "kept/many/"+Name(i), bytes.NewReader(nil), 0); err != nil {
+	for i := range scenarioNames {
+		if _, err := s.C.Origin.Put(ctx, scenarioBucket, "kept/many/"+Name(i), bytes.NewReader(nil), 0); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// End ends the readers and returns what they saw together.
-func (s *Scene) End() (sum Report, err error) {
+// Stop stops the workloads and returns their combined report.
+func (s *Scenario) Stop() (sum Report, err error) {
 	for _, p := range s.procs {
 		r, stopErr := p.Stop()
 		err = errors.Join(err, stopErr)
@@ -117,15 +118,15 @@ func (s *Scene) End() (sum Report, err error) {
 }
 
 // Readers returns the process ids of the readers.
-func (s *Scene) Readers() (all []int) {
+func (s *Scenario) Readers() (all []int) {
 	for _, p := range s.procs {
 		all = append(all, p.Pid())
 	}
 	return all
 }
 
-// Close ends everything.
-func (s *Scene) Close() error {
+// Close kills the workloads and closes the cluster.
+func (s *Scenario) Close() error {
 	for _, p := range s.procs {
 		p.Kill()
 	}
@@ -135,15 +136,15 @@ func (s *Scene) Close() error {
 	return s.C.Close()
 }
 
-// Kill ends the daemon with SIGKILL after a random time, and starts it at once. One in five
-// times that is five times as long, so that what waits for the origin comes to an end.
-func (s *Scene) Kill(within time.Duration) error {
+// Kill sends SIGKILL to the daemon after a random delay and restarts it. One delay in five is five
+// times longer, so that slow origin requests can complete.
+func (s *Scenario) Kill(within time.Duration) error {
 	if s.rnd.IntN(5) == 0 {
 		within *= 5
 	}
 	time.Sleep(time.Duration(s.rnd.Int64N(int64(within))))
-	m := Moment{Ended: time.Now()}
-	if err := s.Node.End(); err != nil {
+	m := Restart{Ended: time.Now()}
+	if err := s.Node.Crash(); err != nil {
 		return err
 	}
 	if err := s.Node.Launch(); err != nil {
@@ -152,12 +153,12 @@ func (s *Scene) Kill(within time.Duration) error {
 	return s.served(m)
 }
 
-// Upgrade replaces the daemon by another program, in the way of a service that is restarted or
-// of one whose successor stands by.
-func (s *Scene) Upgrade(program string, standby bool) error {
+// Upgrade replaces the daemon with program. With standby, the new daemon starts first and takes
+// over; otherwise the old one stops first.
+func (s *Scenario) Upgrade(program string, standby bool) error {
 	old := s.Node.Proc
 	s.C.Tools.Shardwell = program
-	m := Moment{Ended: time.Now()}
+	m := Restart{Ended: time.Now()}
 	if !standby {
 		if err := s.Node.Stop(); err != nil {
 			return err
@@ -175,14 +176,14 @@ func (s *Scene) Upgrade(program string, standby bool) error {
 	}
 	code, err := old.Wait(time.Minute)
 	if err != nil || code != 0 {
-		return fmt.Errorf("the old daemon ended with %d, %w", code, err)
+		return fmt.Errorf("the old daemon exited with %d, %w", code, err)
 	}
 	return s.served(m)
 }
 
-// served waits until the mounts answer.
-func (s *Scene) served(m Moment) error {
-	for _, dir := range []string{s.spec.Kept, s.spec.Streamed} {
+// served waits until the mounts respond.
+func (s *Scenario) served(m Restart) error {
+	for _, dir := range []string{s.spec.Cached, s.spec.Streamed} {
 		var st unix.Statfs_t
 		if err := unix.Statfs(dir, &st); err != nil {
 			return fmt.Errorf("mount %s after a restart: %w\n%s", dir, err, s.C.Logs(10))
@@ -196,9 +197,9 @@ func (s *Scene) served(m Moment) error {
 	return nil
 }
 
-// Stalls returns for each end of a daemon the longest call that was under way, those aside that
-// wait for the origin anyway.
-func (s *Scene) Stalls(r Report) []Call {
+// Stalls returns the longest call that overlapped each restart, ignoring calls that the origin
+// delayed.
+func (s *Scenario) Stalls(r Report) []Call {
 	all := make([]Call, len(s.Kills))
 	for i, k := range s.Kills {
 		for _, c := range r.Slow {
@@ -210,7 +211,7 @@ func (s *Scene) Stalls(r Report) []Call {
 	return all
 }
 
-// BuildNext makes the program of another version.
+// BuildNext builds a binary that differs only in its version.
 func BuildNext(t cluster.Tools, to string) error {
 	cmd := exec.Command("go", "build", "-o", to, "-ldflags", "-X github.com/shardwell/shardwell/internal/node.Version=next", "./cmd/shardwell")
 	cmd.Dir, cmd.Env = t.Root, append(os.Environ(), "CGO_ENABLED=0")
@@ -220,7 +221,7 @@ func BuildNext(t cluster.Tools, to string) error {
 	return nil
 }
 
-// Stuck returns which of the processes cannot be ended.
+// Stuck returns the processes that have a thread in uninterruptible sleep.
 func Stuck(pids []int) (all []int) {
 	for _, pid := range pids {
 		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", pid))
