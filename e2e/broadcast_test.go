@@ -19,7 +19,7 @@ var castLink = cage.Link{RateMbit: 100, QueueMS: 50}
 // right bytes, and the origin sends little more than one copy.
 func TestBroadcastWithAKillAndALateJoiner(t *testing.T) {
 	const size = 96 << 20
-	c := start(t, cluster.Options{Nodes: 5, OriginLink: castLink, NodeLink: castLink, Flags: []string{"--place-whole", "16Mi"}})
+	c := start(t, cluster.Options{Nodes: 5, OriginLink: castLink, NodeLink: castLink, Flags: []string{"--stripe-threshold", "16Mi"}})
 	objects := put(t, c, "cast/", 1, size)
 	dirs := mount(t, c, "s3://"+bucket+"/cast")
 	victim, late := c.Nodes[3], c.Nodes[4]
@@ -92,7 +92,7 @@ func TestFullCachesCarryABroadcast(t *testing.T) {
 		size      = 128 << 20
 	)
 	c := start(t, cluster.Options{Nodes: 4, CacheSize: "128Mi",
-		Flags: []string{"--transit", "64Mi", "--place-whole", "16Mi", "--memory", "64Mi"}})
+		Flags: []string{"--relay-reserve", "64Mi", "--stripe-threshold", "16Mi", "--memory", "64Mi"}})
 	inUse := put(t, c, "shards/", shards, 1<<20)
 	objects := put(t, c, "cast/", 1, size)
 	must(t, readAll(mount(t, c, "s3://"+bucket+"/shards"), "shards/", inUse))

@@ -78,7 +78,7 @@ func TestDaemonThatDoesNotComeBack(t *testing.T) {
 	const giveUp = 2 * time.Second
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
 	n := c.Nodes[0]
-	must(t, n.ReplaceKeeper("--give-up", giveUp.String()))
+	must(t, n.ReplaceKeeper("--reconnect-timeout", giveUp.String()))
 	objects := put(t, c, "d/", 2, 3<<20)
 	dir := mountOn(t, n, "s3://"+bucket+"/d")
 	must(t, n.Crash())

@@ -17,7 +17,7 @@ import (
 // much more than its share to the others.
 func TestEveryByteLeavesTheOriginOnce(t *testing.T) {
 	const size = 48 << 20
-	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--place-whole", "16Mi"}})
+	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--stripe-threshold", "16Mi"}})
 	objects := put(t, c, "d/", 6, size) // larger than place-whole: chunk by chunk
 	for k, v := range put(t, c, "d/small-", 40, 300_001) {
 		objects[k] = v

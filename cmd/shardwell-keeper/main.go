@@ -2,7 +2,7 @@
 // restarted, upgraded or killed.
 //
 // It promises to be small, to look into no mount, and to let go of those that nobody has
-// served for --give-up, so that readers get errors rather than wait for ever. What it
+// served for --reconnect-timeout, so that readers get errors rather than wait for ever. What it
 // holds, and how servers come and go, is left to fuse/handover; serving is left to
 // `shardwell node --keeper-socket`.
 package main

@@ -62,9 +62,9 @@ func TestCommandLine(t *testing.T) {
 		out, errs string
 	}{
 		{"--version", 0, "shardwell-keeper 0", ""},
-		{"--help", 0, "-give-up", ""},
-		{"--give-up 0s", 2, "", "longer than 0"},
-		{"--give-up soon", 2, "", "invalid value"},
+		{"--help", 0, "-reconnect-timeout", ""},
+		{"--reconnect-timeout 0s", 2, "", "longer than 0"},
+		{"--reconnect-timeout soon", 2, "", "invalid value"},
 		{"extra", 2, "", `"extra": takes no arguments`},
 		{"--unknown", 2, "", "not defined"},
 		{"--socket=", 2, "", "path is empty"},
@@ -75,7 +75,7 @@ func TestCommandLine(t *testing.T) {
 			t.Errorf("%s: %v, %d, %q, %q", c.args, done, code, out.String(), errs.String())
 		}
 	}
-	o, _, done := parse([]string{"--socket", "/x", "--give-up", "5s"}, os.Stdout, os.Stderr)
+	o, _, done := parse([]string{"--socket", "/x", "--reconnect-timeout", "5s"}, os.Stdout, os.Stderr)
 	if done || o.socket != "/x" || o.giveUp.String() != "5s" {
 		t.Errorf("%+v, %v", o, done)
 	}

@@ -37,7 +37,7 @@ func parse(args []string, out, errs io.Writer) (o options, code int, done bool) 
 	f := flag.NewFlagSet("shardwell-keeper", flag.ContinueOnError)
 	f.SetOutput(io.Discard)
 	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock", "Unix `PATH` on which the node comes")
-	f.DurationVar(&o.giveUp, "give-up", handover.DefaultGiveUp, "after so long without a node the readers of a mount get errors")
+	f.DurationVar(&o.giveUp, "reconnect-timeout", handover.DefaultGiveUp, "after so long without a node the readers of a mount get errors")
 	f.DurationVar(&o.startWithin, "start-within", handover.DefaultStartWithin, "how long a node that has come may take until it serves")
 	version := f.Bool("version", false, "print the version and end")
 	err := f.Parse(args)
@@ -50,7 +50,7 @@ func parse(args []string, out, errs io.Writer) (o options, code int, done bool) 
 	case err == nil && f.NArg() > 0:
 		err = fmt.Errorf("%q: takes no arguments", f.Arg(0))
 	case err == nil && (o.giveUp <= 0 || o.startWithin <= 0):
-		err = errors.New("--give-up and --start-within must be longer than 0")
+		err = errors.New("--reconnect-timeout and --start-within must be longer than 0")
 	case err == nil && o.socket == "":
 		err = errors.New("--socket: the path is empty")
 	}

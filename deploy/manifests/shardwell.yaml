@@ -410,7 +410,7 @@ spec:
           command: [/usr/bin/shardwell-keeper]
           args:
             - --socket=/run/shardwell/keeper.sock
-            - --give-up=60s
+            - --reconnect-timeout=60s
           resources:
             limits:
               memory: 64Mi

@@ -48,7 +48,7 @@ type fullness struct {
 func (b *bench) broadcastFull() error {
 	opts := cluster.Options{Nodes: fullNodes, CacheSize: fmt.Sprintf("%dMi", fullCacheMiB)}
 	// Memory as a quarter of the machine would hold the object beside the disk.
-	opts.Flags = append([]string{"--transit", fmt.Sprintf("%dMi", fullTransitMiB), "--memory", "64Mi"}, b.flags...)
+	opts.Flags = append([]string{"--relay-reserve", fmt.Sprintf("%dMi", fullTransitMiB), "--memory", "64Mi"}, b.flags...)
 	if b.castMiB <= fullTransitMiB {
 		say("an object of %d MiB fits into the transit areas: the figure says little", b.castMiB)
 	}

@@ -108,7 +108,7 @@ func (b *bench) giveUp() error {
 		if err := n.Keeper.Kill(); err != nil {
 			return err
 		}
-		if err := n.StartKeeper("--give-up", giveUpAfter.String()); err != nil {
+		if err := n.StartKeeper("--reconnect-timeout", giveUpAfter.String()); err != nil {
 			return err
 		}
 		if err := n.Start(); err != nil {
@@ -148,7 +148,7 @@ func (b *bench) giveUp() error {
 		if err != nil {
 			return err
 		}
-		b.emit("giveup_s", []float64{slices.Max(took)}, map[string]any{"seconds": took, "stuck": load.Stuck([]int{os.Getpid()})}, "from the kill of a daemon that does not come back until the last of %d readers had an error, with --give-up %v; reach that + 5 s, and none stuck", len(mounts), giveUpAfter)
+		b.emit("giveup_s", []float64{slices.Max(took)}, map[string]any{"seconds": took, "stuck": load.Stuck([]int{os.Getpid()})}, "from the kill of a daemon that does not come back until the last of %d readers had an error, with --reconnect-timeout %v; reach that + 5 s, and none stuck", len(mounts), giveUpAfter)
 		return nil
 	})
 }

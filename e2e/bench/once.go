@@ -19,7 +19,7 @@ const (
 // once counts what the origin sends while three nodes read everything at once, and what in the
 // epoch after.
 func (b *bench) once() error {
-	return with(cluster.Options{Nodes: 3, Flags: []string{"--place-whole", "64Mi"}}, func(c *cluster.Cluster) error {
+	return with(cluster.Options{Nodes: 3, Flags: []string{"--stripe-threshold", "64Mi"}}, func(c *cluster.Cluster) error {
 		var copies, second, maxOverMean []float64
 		var requests []string
 		for round := range b.rounds {

@@ -1,13 +1,10 @@
 package config
 
 import (
-	_ "embed"
+	"cmp"
 	"encoding"
 	"errors"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"reflect"
 	"slices"
 	"strconv"
@@ -15,13 +12,15 @@ import (
 	"sync"
 )
 
-// field is one option: what the tag on a field of [Config] says about it.
+// A field describes one option. It is built from the struct tags of [Config].
 type field struct {
-	name   string  // as a flag: cache-dir
-	scopes []Scope // who may set it
-	secret string  // "url": a password inside is masked when it is shown
-	help   string  // the comment on the field
-	index  int     // in Config
+	name   string
+	scopes []Scope
+	group  string
+	arg    string
+	secret string
+	help   string
+	index  int // field index in Config
 }
 
 // Scope says who may set an option.
@@ -42,20 +41,19 @@ const (
 	maxListEntries = 1024 // of one option
 )
 
-// source is this package's own manual: the comments on the fields of Config are
-// what --help prints, so that there is one text.
-//
-//go:embed config.go
-var source string
-
-// fields returns all options in the order of [Config].
+// fields returns all options in declaration order.
 var fields = sync.OnceValue(func() []field {
-	comments := fieldComments()
 	t := reflect.TypeFor[Config]()
 	out := make([]field, 0, t.NumField())
+	group := ""
 	for i := range t.NumField() {
-		f := field{name: t.Field(i).Tag.Get("name"), secret: t.Field(i).Tag.Get("secret"), help: comments[t.Field(i).Name], index: i}
-		for s := range strings.SplitSeq(t.Field(i).Tag.Get("scope"), ",") {
+		tag := t.Field(i).Tag
+		group = cmp.Or(tag.Get("group"), group)
+		f := field{
+			name: tag.Get("name"), group: group, secret: tag.Get("secret"), help: tag.Get("help"),
+			arg: cmp.Or(tag.Get("arg"), placeholders[t.Field(i).Type]), index: i,
+		}
+		for s := range strings.SplitSeq(tag.Get("scope"), ",") {
 			f.scopes = append(f.scopes, Scope(s))
 		}
 		out = append(out, f)
@@ -63,24 +61,13 @@ var fields = sync.OnceValue(func() []field {
 	return out
 })
 
-// fieldComments returns the comment of each field of Config.
-func fieldComments() map[string]string {
-	file, err := parser.ParseFile(token.NewFileSet(), "config.go", source, parser.ParseComments)
-	if err != nil {
-		panic("config: own source: " + err.Error()) // it was compiled
-	}
-	out := map[string]string{}
-	ast.Inspect(file, func(n ast.Node) bool {
-		t, ok := n.(*ast.TypeSpec)
-		if !ok || t.Name.Name != "Config" {
-			return true
-		}
-		for _, f := range t.Type.(*ast.StructType).Fields.List {
-			out[f.Names[0].Name] = strings.Join(strings.Fields(f.Doc.Text()), " ")
-		}
-		return false
-	})
-	return out
+// placeholders holds the default placeholder for each field type.
+var placeholders = map[reflect.Type]string{
+	reflect.TypeFor[Bytes]():    "SIZE",
+	reflect.TypeFor[Duration](): "DURATION",
+	reflect.TypeFor[Mode]():     "OCTAL",
+	reflect.TypeFor[int]():      "N",
+	reflect.TypeFor[bool]():     "bool", // pflag prints no placeholder for this type
 }
 
 // lookup finds an option by its name as a flag.

@@ -7,6 +7,9 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// GroupAnnotation is the flag annotation under which [Bind] records the help section.
+const GroupAnnotation = "group"
+
 // Flags holds what was given on a command line.
 type Flags struct {
 	given map[string]*[]string // by name; only those that were given
@@ -25,6 +28,7 @@ func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 		usage, preset := f.help, strings.Join(f.texts(&def), ",")
 		flag := fs.VarPF(v, f.name, "", usage)
 		flag.DefValue = preset
+		flag.Annotations = map[string][]string{GroupAnnotation: {f.group}}
 		if f.isBool() {
 			flag.NoOptDefVal = "true"
 		}
@@ -69,27 +73,5 @@ func (v *flagValue) Set(text string) error {
 
 func (v *flagValue) String() string { return strings.Join(v.texts, ",") }
 
-// Type is the word for the value in the list of flags.
-func (v *flagValue) Type() string {
-	var c Config
-	switch v.field.value(&c).Interface().(type) {
-	case Bytes:
-		return "SIZE"
-	case Duration:
-		return "DURATION"
-	case []CacheDir:
-		return "DIR[=SIZE]"
-	case []string:
-		return "LIST"
-	case Consistency:
-		return "MODE"
-	case Mode:
-		return "OCTAL"
-	case bool:
-		return "bool" // pflag prints none for this word
-	case int:
-		return "N"
-	default:
-		return "TEXT"
-	}
-}
+// Type returns the placeholder shown in the help text.
+func (v *flagValue) Type() string { return v.field.arg }

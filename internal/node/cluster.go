@@ -47,7 +47,7 @@ type cluster struct {
 // openCluster opens the ports of n and joins nobody yet. openServer completes it.
 func openCluster(n *Node) (_ *cluster, err error) {
 	cfg := n.cfg
-	c := &cluster{log: n.log, self: n.id, ring: newPlacement(n.id, n.geometry, int64(cfg.PlaceWhole), time.Duration(cfg.RestartGrace)),
+	c := &cluster{log: n.log, self: n.id, ring: newPlacement(n.id, n.geometry, int64(cfg.StripeThreshold), time.Duration(cfg.RestartGrace)),
 		asked: make(chan struct{}),
 		news:  make(chan struct{}, 1), moved: make(chan struct{}, 1)}
 	n.policy.ring.Store(c.ring.history)
@@ -123,7 +123,7 @@ func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
 		ID: n.id, Name: n.name, BindAddr: bind.Addr().String(), BindPort: int(bind.Port()),
 		AdvertiseAddr: cfg.Advertise, Insecure: cfg.Insecure, Join: cfg.Join,
 		Zone: cfg.Zone, Rack: cfg.Rack, Weight: cfg.Weight, NoOwner: cfg.NoOwner, CapacityBytes: n.offer.told,
-		Geometry: n.geometry, PlaceWhole: int64(cfg.PlaceWhole),
+		Geometry: n.geometry, PlaceWhole: int64(cfg.StripeThreshold),
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax,
 		RestartGrace: time.Duration(cfg.RestartGrace), Logger: n.log,
 	}

@@ -55,7 +55,7 @@ func openDisks(cfg config.Config, keep disk.Policy, log *slog.Logger) (*disks, e
 		dir, err := disk.Open(disk.Config{
 			Path: c.Path, Geometry: cfg.Geometry(), BudgetBytes: int64(c.Budget),
 			FloorBytes: int64(cfg.MinFree), FloorInodes: floorInodes,
-			TransitBytes: int64(cfg.Transit), Policy: keep, CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify, Logger: log,
+			TransitBytes: int64(cfg.RelayReserve), Policy: keep, CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify, Logger: log,
 		})
 		if errors.Is(err, disk.ErrFaulty) { // a hit less, not a reader's error
 			log.Error("cache directory is done without until the next start", "error", err)

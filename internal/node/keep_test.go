@@ -277,7 +277,7 @@ func TestRingMoves(t *testing.T) {
 	files := dataset()
 	o := newOrigin(t, files)
 	const rate = 1 << 20 // bytes a second
-	first := startCluster(t, o.URL(), 1, func(_ int, cfg *config.Config) { cfg.MoveRate = rate })[0]
+	first := startCluster(t, o.URL(), 1, func(_ int, cfg *config.Config) { cfg.RebalanceRate = rate })[0]
 	dir := mountpoint(t)
 	mustMount(t, first, "s3://data/", dir, nil)
 	if err := readAll(dir, files); err != nil {

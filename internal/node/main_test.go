@@ -120,7 +120,7 @@ func testConfig(t *testing.T, endpoint string) config.Config {
 	cfg := config.Default()
 	cfg.CacheDirs = []config.CacheDir{{Path: filepath.Join(t.TempDir(), "cache")}}
 	cfg.Bind, cfg.PeerBind, cfg.MetricsBind = "127.0.0.1:0", "127.0.0.1:0", "off"
-	cfg.ChunkSize, cfg.BlockSize, cfg.PlaceWhole = 1<<20, 128<<10, 2<<20
+	cfg.ChunkSize, cfg.BlockSize, cfg.StripeThreshold = 1<<20, 128<<10, 2<<20
 	cfg.Memory = 128 << 20
 	cfg.MinFree = 1 << 20
 	cfg.BackgroundFill = config.FillOff // tests that want it say so: others count what they cause themselves

@@ -44,7 +44,7 @@ func (n *Node) keepMoving(ctx context.Context) error {
 		case <-n.cluster.moved:
 			settle.Reset(moveSettle)
 		case <-settle.C:
-			m := mover{n: n, bytesPerSecond: int64(n.cfg.MoveRate)}
+			m := mover{n: n, bytesPerSecond: int64(n.cfg.RebalanceRate)}
 			if err := m.run(ctx, n.cluster.moved); err != nil && ctx.Err() == nil {
 				n.log.Warn("hand on what others own now", "error", err)
 			}
@@ -135,7 +135,7 @@ func (m *mover) object(ctx context.Context, obj chunk.Object, id chunk.ObjectID,
 	defer f.Close()
 	h := m.n.cluster.ring.history
 	for i := range g.Chunks(obj.Size) {
-		key := ring.KeyOf(id, obj.Size, int64(m.n.cfg.PlaceWhole), i)
+		key := ring.KeyOf(id, obj.Size, int64(m.n.cfg.StripeThreshold), i)
 		owner := h.Current().Owner(key)
 		if owner == nil || owner.ID == m.n.id || !f.Holds(g.ChunkSpan(obj.Size, i)) {
 			continue
@@ -246,10 +246,10 @@ func (n *Node) take(ctx context.Context, obj chunk.Object, chunks []uint32) (tak
 
 // newTaking bounds what a node takes from all who hand on to it.
 func newTaking(cfg config.Config) *rate.Limiter {
-	if cfg.MoveRate <= 0 {
+	if cfg.RebalanceRate <= 0 {
 		return rate.NewLimiter(rate.Inf, 0)
 	}
-	return rate.NewLimiter(rate.Limit(cfg.MoveRate), int(cfg.Geometry().ChunkBytes))
+	return rate.NewLimiter(rate.Limit(cfg.RebalanceRate), int(cfg.Geometry().ChunkBytes))
 }
 
 // mayTake waits until a chunk may be taken: however many members hand on to a newcomer, its link and its disk have readers as well. Who

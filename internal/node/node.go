@@ -103,7 +103,7 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 			return nil, fmt.Errorf("name of this node: %w: give --name", err)
 		}
 	}
-	n.policy = &policy{geometry: n.geometry, placeWhole: int64(cfg.PlaceWhole)}
+	n.policy = &policy{geometry: n.geometry, placeWhole: int64(cfg.StripeThreshold)}
 	if n.disks, err = openDisks(cfg, n.policy, log); err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ func TestTakingIsBounded(t *testing.T) {
 	}
 	o := newOrigin(t, files)
 	cfg := testConfig(t, o.URL())
-	cfg.MoveRate = rate
+	cfg.RebalanceRate = rate
 	n := start(t, cfg)
 	var objs []chunk.Object
 	for key := range files {

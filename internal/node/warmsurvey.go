@@ -106,7 +106,7 @@ func (s *survey) assign() (map[string]*warm.Load, error) {
 	if s.n.cluster.ring.history.Current().Owner(0) == nil {
 		return nil, errors.New("no member owns anything (--no-owner): there is nobody to hold it")
 	}
-	loads := warm.Assign(&s.found.manifest, s.n.geometry, int64(s.n.cfg.PlaceWhole), s.n.placeOf)
+	loads := warm.Assign(&s.found.manifest, s.n.geometry, int64(s.n.cfg.StripeThreshold), s.n.placeOf)
 	if len(s.spec.Nodes) > 0 {
 		maps.DeleteFunc(loads, func(id string, _ *warm.Load) bool { return !slices.Contains(ids, id) })
 	}

@@ -394,7 +394,7 @@ func (n *Node) holdsPlace(o chunk.Object, index uint32) bool {
 
 // placeOf returns the ring id of who is to hold a chunk now: its owner, or who acts for it; "" for nobody.
 func (n *Node) placeOf(id chunk.ObjectID, size int64, index uint32) string {
-	key := ring.KeyOf(id, size, int64(n.cfg.PlaceWhole), index)
+	key := ring.KeyOf(id, size, int64(n.cfg.StripeThreshold), index)
 	if m := n.cluster.ring.history.Current().Acting(key); m != nil {
 		return m.ID
 	}

@@ -112,7 +112,7 @@ func (c *cluster) launch(m *member) error {
 		"node", "--name", m.name, "--cache-dir", filepath.Join(m.dir, "cache"),
 		"--bind", m.bind, "--peer-bind", m.peer, "--metrics-bind", m.metrics, "--control-socket", m.socket,
 		"--secret-file", c.secret, "--endpoint", c.endpoint, "--region", "us-east-1", "--addressing", "path", "--anonymous",
-		"--place-whole", "64Mi", // the checkpoint is to be owned chunk by chunk, as larger ones are
+		"--stripe-threshold", "64Mi", // the checkpoint is to be owned chunk by chunk, as larger ones are
 	}
 	if len(c.all) > 0 {
 		args = append(args, "--join", c.all[0].bind)

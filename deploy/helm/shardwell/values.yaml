@@ -80,7 +80,7 @@ keeper:
   # keepers, for which `helm upgrade --wait` would wait in vain otherwise (docs/OPERATIONS.md).
   tag: ""
   # Readers get errors when no daemon has come for so long.
-  giveUp: 60s
+  reconnectTimeout: 60s
   resources:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}

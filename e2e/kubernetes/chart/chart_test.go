@@ -42,7 +42,7 @@ extraEnv: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 networkPolicy: {enabled: true}
 hostNetwork: false
-keeper: {mode: Sidecar, giveUp: 2m, tag: v8}
+keeper: {mode: Sidecar, reconnectTimeout: 2m, tag: v8}
 listen: "::"
 `
 
@@ -156,7 +156,7 @@ func TestSchemaRefuses(t *testing.T) {
 		{`terminationGracePeriodSeconds: 5`, "terminationGracePeriodSeconds"},
 		{`runDir: run`, "runDir"},
 		{`keeper: {mode: Always}`, "mode"},
-		{`keeper: {giveUp: soon}`, "giveUp"},
+		{`keeper: {reconnectTimeout: soon}`, "reconnectTimeout"},
 		{`csiDriver: {tokenRequests: [{audience: a, expirationSeconds: 10}]}`, "expirationSeconds"},
 		{`resources: {limits: {memory: much}}`, "memory"},
 	} {

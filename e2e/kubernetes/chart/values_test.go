@@ -32,7 +32,7 @@ var others = map[string]string{
 	"kubeletDir": "/var/lib/k0s/kubelet", "runDir": "/var/run/shardwell", "csiDriver.tokenRequests": "[{audience: a}]",
 	"registrar.image": "r", "livenessProbe.image": "l", "livenessProbe.port": "9809", "csi.config": "{maxVolumes: 10, authSources: [secret]}",
 	"resources": "{limits: {memory: 8Gi}}", "registrar.resources": "{limits: {memory: 8Gi}}", "livenessProbe.resources": "{limits: {memory: 8Gi}}",
-	"csi.resources": "{limits: {memory: 8Gi}}", "keeper.resources": "{limits: {memory: 8Gi}}", "keeper.giveUp": "2m", "keeper.tag": "v8",
+	"csi.resources": "{limits: {memory: 8Gi}}", "keeper.resources": "{limits: {memory: 8Gi}}", "keeper.reconnectTimeout": "2m", "keeper.tag": "v8",
 	"serviceAccount.name": "a", "serviceAccount.annotations": "{a: b}", "priorityClassName": "p",
 	"updateStrategy": "{rollingUpdate: {maxUnavailable: 10%}}", "terminationGracePeriodSeconds": "60",
 	"nodeSelector": "{a: b}", "affinity": "{nodeAffinity: {}}", "tolerations": "[{key: gpu, operator: Exists}]",

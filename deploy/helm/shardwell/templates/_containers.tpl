@@ -165,7 +165,7 @@ seccompProfile: {type: RuntimeDefault}
   command: [/usr/bin/shardwell-keeper]
   args:
     - --socket={{ .Values.runDir }}/keeper.sock
-    - --give-up={{ .Values.keeper.giveUp }}
+    - --reconnect-timeout={{ .Values.keeper.reconnectTimeout }}
   {{- if eq .Values.keeper.mode "Sidecar" }}
   # It starts before the daemon, and ends after it.
   restartPolicy: Always
