@@ -69,13 +69,13 @@ func ClassOf(err error) Class {
 
 // Throttled is an error of class [ErrThrottled] that carries how long the
 // origin wants to be left alone.
-type Throttled struct {
+type ThrottledError struct {
 	After time.Duration // 0 when the origin did not say
 	Err   error         // what the origin said
 }
 
 // Error implements error.
-func (t *Throttled) Error() string {
+func (t *ThrottledError) Error() string {
 	if t.After > 0 {
 		return fmt.Sprintf("%v for %v: %v", ErrThrottled, t.After, t.Err)
 	}
@@ -83,4 +83,4 @@ func (t *Throttled) Error() string {
 }
 
 // Unwrap makes t match ErrThrottled and its cause.
-func (t *Throttled) Unwrap() []error { return []error{ErrThrottled, t.Err} }
+func (t *ThrottledError) Unwrap() []error { return []error{ErrThrottled, t.Err} }

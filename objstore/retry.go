@@ -101,7 +101,7 @@ func (t *tries) wait(err error) time.Duration {
 	if shift := t.n - 1; shift < 16 {
 		top = min(top, t.r.cfg.MinWait<<shift)
 	}
-	var th *Throttled
+	var th *ThrottledError
 	if errors.As(err, &th) && th.After > 0 {
 		after := min(th.After, maxRetryAfter)
 		return after + rand.N(after/2+1)

@@ -106,7 +106,7 @@ func TestRetryLeavesFinalErrorsAlone(t *testing.T) {
 func TestRetryWaitsAsLongAsTheOriginSays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, f, info, _ := object(10)
-		f.Next(objstore.OpGet, objstoretest.Failure{Err: &objstore.Throttled{After: 7 * time.Second, Err: errors.New("SlowDown")}},
+		f.Next(objstore.OpGet, objstoretest.Failure{Err: &objstore.ThrottledError{After: 7 * time.Second, Err: errors.New("SlowDown")}},
 			objstoretest.Failure{Err: objstore.ErrThrottled})
 		start := time.Now()
 		if _, err := readAll(t.Context(), objstore.NewRetry(f, objstore.RetryConfig{}), info, 0, 10); err != nil {
@@ -167,7 +167,7 @@ func TestRetryHidesAThirdOfFailures(t *testing.T) {
 		f.Set(objstore.OpGet, func(int64, string) objstoretest.Failure {
 			switch rng.IntN(6) {
 			case 0:
-				return objstoretest.Failure{Err: &objstore.Throttled{After: time.Second, Err: errors.New("503 SlowDown")}}
+				return objstoretest.Failure{Err: &objstore.ThrottledError{After: time.Second, Err: errors.New("503 SlowDown")}}
 			case 1:
 				return objstoretest.Failure{Body: true, At: rng.Int64N(500)}
 			}

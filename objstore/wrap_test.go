@@ -118,13 +118,13 @@ func TestCount(t *testing.T) {
 
 func TestClassOf(t *testing.T) {
 	for err, want := range map[error]objstore.Class{
-		nil:                              objstore.ClassOK,
-		objstore.ErrNotExist:             objstore.ClassNotExist,
-		objstore.ErrClockSkew:            objstore.ClassClockSkew,
-		objstore.ErrInvalid:              objstore.ClassInvalid,
-		io.ErrUnexpectedEOF:              objstore.ClassTransient,
-		context.Canceled:                 objstore.ClassCanceled,
-		&objstore.Throttled{Err: io.EOF}: objstore.ClassThrottled,
+		nil:                                   objstore.ClassOK,
+		objstore.ErrNotExist:                  objstore.ClassNotExist,
+		objstore.ErrClockSkew:                 objstore.ClassClockSkew,
+		objstore.ErrInvalid:                   objstore.ClassInvalid,
+		io.ErrUnexpectedEOF:                   objstore.ClassTransient,
+		context.Canceled:                      objstore.ClassCanceled,
+		&objstore.ThrottledError{Err: io.EOF}: objstore.ClassThrottled,
 	} {
 		if got := objstore.ClassOf(err); got != want {
 			t.Errorf("%v: %v, want %v", err, got, want)

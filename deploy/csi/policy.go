@@ -222,7 +222,7 @@ func (p Policy) checkForeign(endpoint string) error {
 	}
 	host := strings.ToLower(strings.TrimSuffix(u.Hostname(), "."))
 	addr, err := netip.ParseAddr(host)
-	local := host == "localhost" || strings.HasSuffix(host, ".localhost") || err == nil && s3.LocalAddr(addr) || err != nil && numeric(host)
+	local := host == "localhost" || strings.HasSuffix(host, ".localhost") || err == nil && s3.IsLocalAddr(addr) || err != nil && numeric(host)
 	if local && !p.AllowLocal {
 		return refused(codes.InvalidArgument, "the endpoint in the Secret of the volume: %q is an address of this machine or its link, which volumes may not name (--allow-local-endpoints)", at)
 	}

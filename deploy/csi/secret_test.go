@@ -48,7 +48,7 @@ func passTo(t *testing.T, origin string) *httputil.ReverseProxy {
 // its directory open notices nothing.
 func TestVolumeReadsWithItsSecret(t *testing.T) {
 	m, guard := guarded(t, map[string]string{"a.txt": "hello", "b.txt": "later", "c.txt": "never"})
-	guard.Set("key-1", objstoretest.User{Secret: "secret of key-1"})
+	guard.SetUser("key-1", objstoretest.User{Secret: "secret of key-1"})
 	conn, _ := m.driver(nil)
 	node := csi.NewNodeClient(conn)
 	for name, c := range map[string]struct {
@@ -79,9 +79,9 @@ func TestVolumeReadsWithItsSecret(t *testing.T) {
 	if _, err := stdout.Read(in[:]); err != nil {
 		t.Fatal(err)
 	}
-	guard.Set("key-2", objstoretest.User{Secret: "secret of key-2"})
+	guard.SetUser("key-2", objstoretest.User{Secret: "secret of key-2"})
 	publish(t, conn, withKeys("a", target, "key-2", "secret of key-2"))
-	guard.Drop("key-1")
+	guard.RemoveUser("key-1")
 	_, _ = stdin.Write([]byte("\n"))
 	var later [16]byte
 	n, _ := stdout.Read(later[:])
@@ -98,7 +98,7 @@ func TestVolumeReadsWithItsSecret(t *testing.T) {
 func TestEndpointAndCertificateOfSecret(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello"})
 	guard := objstoretest.NewGuard("data", passTo(t, m.origin.URL()))
-	guard.Set("key", objstoretest.User{Secret: "secret"})
+	guard.SetUser("key", objstoretest.User{Secret: "secret"})
 	front := httptest.NewTLSServer(guard)
 	t.Cleanup(front.Close)
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}))
@@ -137,7 +137,7 @@ func TestVolumeReadsAsItsPod(t *testing.T) {
 			fmt.Fprint(w, `<ErrorResponse><Error><Code>InvalidIdentityToken</Code><Message>no</Message></Error></ErrorResponse>`)
 			return
 		}
-		guard.Set("key of "+token, objstoretest.User{Secret: "s", Token: "t"})
+		guard.SetUser("key of "+token, objstoretest.User{Secret: "s", Token: "t"})
 		fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><AssumeRoleWithWebIdentityResult>
 <Credentials><AccessKeyId>key of %s</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>%s</Expiration></Credentials>
 </AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, token, time.Now().Add(time.Hour).UTC().Format(time.RFC3339))

@@ -100,7 +100,7 @@ func (o *origins) OpenAs(ctx context.Context, b objstore.Bucket, a chunk.Access)
 	if !ok {
 		return nil, fmt.Errorf("open bucket %s: takes no grants: %w", b.Name, objstore.ErrInvalid)
 	}
-	return o.wrapped(objstore.NewCount(by.Granted(a.Presigned), &o.lent), b), nil
+	return o.wrapped(objstore.NewCount(by.WithPresignedURL(a.Presigned), &o.lent), b), nil
 }
 
 // presigner returns what signs for an identity that this node has credentials of.

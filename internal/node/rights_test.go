@@ -34,7 +34,7 @@ func TestOwnNameBesideTenants(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"all/x": randomBytes(900<<10, 1), "alice/x": randomBytes(900<<10, 2)}
 	w := newTenants(t, files, 2, nil)
-	w.Set("", objstoretest.User{May: func(op objstore.Op, name string) bool {
+	w.SetUser("", objstoretest.User{Allow: func(op objstore.Op, name string) bool {
 		return onlyList(op, name) || strings.HasPrefix(name, "all/")
 	}})
 	w.user("alice", mayRead("alice/"))
@@ -48,7 +48,7 @@ func TestOwnNameBesideTenants(t *testing.T) {
 		}
 	}
 	heads := 0
-	for _, a := range w.Asked() {
+	for _, a := range w.Requests() {
 		if a.Op == objstore.OpHead && a.Name == "all/x" {
 			heads++
 		}
@@ -178,7 +178,7 @@ func TestGrantsOfNoUse(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newTenants(t, files, 3, c.change)
 			w.user("alice", nil)
-			w.Skew(c.skew)
+			w.SetClockSkew(c.skew)
 			dir := mountpoint(t)
 			if _, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir,
 				Options: map[string]string{"endpoint": w.url}, Credentials: keysOf("alice")}); err != nil {
@@ -188,11 +188,11 @@ func TestGrantsOfNoUse(t *testing.T) {
 				t.Error(err)
 			}
 			refused, used := 0, 0
-			for _, a := range w.Asked() {
+			for _, a := range w.Requests() {
 				switch {
-				case a.Granted && a.Status == http.StatusForbidden:
+				case a.Presigned && a.Status == http.StatusForbidden:
 					refused++
-				case a.Granted:
+				case a.Presigned:
 					used++
 				}
 			}
@@ -219,7 +219,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 	if st, err := w.nodes[0].Status(t.Context()); err != nil || len(st.Mounts) != 1 || !strings.HasPrefix(st.Mounts[0].Identity, "keys-") {
 		t.Errorf("status: %+v, %v", st.Mounts, err)
 	}
-	w.Drop("one")
+	w.RemoveUser("one")
 	req := control.MountRequest{URI: "s3://data/", Dir: dir, Credentials: keysOf("two")}
 	if reply, err := w.nodes[0].Mount(t.Context(), req); err != nil || !reply.Existing {
 		t.Fatalf("%+v, %v", reply, err)
@@ -304,7 +304,7 @@ func TestWebIdentities(t *testing.T) {
 		}
 	}
 	heads := 0
-	for _, a := range w.Asked() {
+	for _, a := range w.Requests() {
 		if a.Op == objstore.OpHead && a.Name == "alice/x" {
 			heads++
 		}
@@ -424,7 +424,7 @@ func TestMountsOfOthersThanTheNode(t *testing.T) {
 	})
 	w.user("node", mayRead("node/"))
 	w.user("alice", mayRead("alice/"))
-	w.Set("", objstoretest.User{May: mayRead("public/")})
+	w.SetUser("", objstoretest.User{Allow: mayRead("public/")})
 	for _, c := range []struct {
 		options map[string]string
 		may     string

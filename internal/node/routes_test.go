@@ -108,7 +108,7 @@ func TestTenantsBehindAnOwnersCutWay(t *testing.T) {
 		t.Error(err)
 	}
 	var got int64
-	for _, a := range w.Asked() {
+	for _, a := range w.Requests() {
 		if a.User != "alice" {
 			t.Errorf("asked by %+v", a)
 		}

@@ -60,7 +60,7 @@ func keysOf(user string) control.Credentials {
 
 // user makes a user known who may do what may says.
 func (w *tenants) user(name string, may func(objstore.Op, string) bool) {
-	w.Set(name, objstoretest.User{Secret: "secret of " + name, May: may})
+	w.SetUser(name, objstoretest.User{Secret: "secret of " + name, Allow: may})
 }
 
 // mount mounts the bucket on a node for a user.
@@ -183,11 +183,11 @@ func (w *tenants) onceBy(t *testing.T, user string, files map[string][]byte) {
 	t.Helper()
 	granted, sum := 0, int64(0)
 	heads, seen := map[string]int{}, map[string]int{}
-	for _, a := range w.Asked() {
+	for _, a := range w.Requests() {
 		if a.User != user || a.Status != 200 {
 			t.Errorf("%+v", a)
 		}
-		if a.Granted {
+		if a.Presigned {
 			granted++
 		}
 		switch a.Op {

@@ -11,6 +11,9 @@ import (
 // node of a cluster: those who share it share what the origin told and allowed them.
 type Identity string
 
+// NodeIdentity stands for the credentials in the configuration of the node.
+const NodeIdentity Identity = ""
+
 // Anonymous is the identity of those who ask without credentials, where the node has some.
 const Anonymous Identity = "anonymous"
 

@@ -51,10 +51,10 @@ func TestConformance(t *testing.T) {
 			t.Fatal(err)
 		}
 		return objstoretest.Target{
-			Store:  open(t, root),
-			Put:    func(key string, data []byte) error { return write(root, key, data) },
-			Delete: func(key string) error { return os.Remove(filepath.Join(root, key)) },
-			Holds:  holds,
+			Store:       open(t, root),
+			Put:         func(key string, data []byte) error { return write(root, key, data) },
+			Delete:      func(key string) error { return os.Remove(filepath.Join(root, key)) },
+			SupportsKey: holds,
 		}
 	})
 }

@@ -36,7 +36,7 @@ func (g *Gate) Pass(ctx context.Context) error {
 }
 
 // Arrived waits until n have come to the gate since it was made, or ctx ends.
-func (g *Gate) Arrived(ctx context.Context, n int) error {
+func (g *Gate) WaitForArrivals(ctx context.Context, n int) error {
 	for {
 		g.mu.Lock()
 		have, changed := g.arrived, g.changed

@@ -20,17 +20,17 @@ type User struct {
 	Secret string
 	Token  string // session token that requests must show, "" for none
 	// May decides on a request: of a list, name is the prefix. nil allows everything.
-	May func(op objstore.Op, name string) bool
+	Allow func(op objstore.Op, name string) bool
 }
 
 // Asked is a request that came to a [Guard].
-type Asked struct {
-	Op      objstore.Op
-	Name    string // key or prefix
-	User    string // access key, "" for an anonymous request
-	Granted bool   // by a presigned URL
-	Status  int
-	Range   string // header
+type Request struct {
+	Op        objstore.Op
+	Name      string // key or prefix
+	User      string // access key, "" for an anonymous request
+	Presigned bool   // by a presigned URL
+	Status    int
+	Range     string // header
 }
 
 // Guard stands before an S3 server that checks nothing, and lets through what its users may:
@@ -42,7 +42,7 @@ type Guard struct {
 
 	mu    sync.Mutex
 	users map[string]User
-	asked []Asked
+	asked []Request
 	skew  time.Duration // of its clock
 }
 
@@ -52,28 +52,28 @@ func NewGuard(bucket string, next http.Handler) *Guard {
 }
 
 // Set makes a user known by an access key, "" being those who do not sign, or changes what he may.
-func (g *Guard) Set(key string, u User) {
+func (g *Guard) SetUser(key string, u User) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.users[key] = u
 }
 
 // Drop makes an access key unknown.
-func (g *Guard) Drop(key string) {
+func (g *Guard) RemoveUser(key string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.users, key)
 }
 
 // Skew puts the guard's clock before the true time.
-func (g *Guard) Skew(d time.Duration) {
+func (g *Guard) SetClockSkew(d time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.skew = d
 }
 
 // Asked returns the requests since the last call.
-func (g *Guard) Asked() []Asked {
+func (g *Guard) Requests() []Request {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	all := g.asked
@@ -87,14 +87,14 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	g.mu.Lock()
 	now := time.Now().Add(g.skew)
 	user, granted, code := g.check(r, now)
-	if u, known := g.users[user]; code == "" && (!known || u.May != nil && !u.May(op, name)) {
+	if u, known := g.users[user]; code == "" && (!known || u.Allow != nil && !u.Allow(op, name)) {
 		code = "AccessDenied"
 	}
 	status := http.StatusOK
 	if code != "" {
 		status = http.StatusForbidden
 	}
-	g.asked = append(g.asked, Asked{Op: op, Name: name, User: user, Granted: granted, Status: status, Range: r.Header.Get("Range")})
+	g.asked = append(g.asked, Request{Op: op, Name: name, User: user, Presigned: granted, Status: status, Range: r.Header.Get("Range")})
 	g.mu.Unlock()
 	w.Header().Set("Date", now.UTC().Format(http.TimeFormat))
 	if code == "" {

@@ -20,7 +20,7 @@ type Remote struct {
 	AccessKey string
 	SecretKey string
 	// Holds tells which keys the server can hold; nil means all.
-	Holds func(key string) bool
+	SupportsKey func(key string) bool
 }
 
 // Target returns the server as a target of the suite, with an empty bucket. store
@@ -71,7 +71,7 @@ func (r Remote) Target(t *testing.T, store objstore.Store) Target {
 			_, err := client.PutObject(ctx, r.Bucket, key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{})
 			return err
 		},
-		Delete: func(key string) error { return client.RemoveObject(ctx, r.Bucket, key, minio.RemoveObjectOptions{}) },
-		Holds:  r.Holds,
+		Delete:      func(key string) error { return client.RemoveObject(ctx, r.Bucket, key, minio.RemoveObjectOptions{}) },
+		SupportsKey: r.SupportsKey,
 	}
 }

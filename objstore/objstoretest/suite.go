@@ -24,7 +24,7 @@ type Target struct {
 	Put    func(key string, data []byte) error
 	Delete func(key string) error
 	// Holds tells which keys the origin can hold; nil means all.
-	Holds func(key string) bool
+	SupportsKey func(key string) bool
 }
 
 // Factory makes a new, empty origin for one test.
@@ -203,7 +203,7 @@ func testHead(t *testing.T, tg Target) {
 }
 
 // OddKeys are keys that survive only where nothing cleans, folds or decodes them.
-var OddKeys = []string{
+var UnusualKeys = []string{
 	"plain", "with space", " leading", "trailing ", "plus+plus", "per%cent", "%2F", "%41", "a&b=c", "q?x=1#frag",
 	"semi;colon", "quote\"'quote", "back\\slash", "tab\there", "new\nline", "cr\rhere", "bell\x07", "del\x7f", "ünïcode",
 	"nfc-\u00e9", "nfd-e\u0301", "日本語/キー", "emoji-🦊", "a//b", "/rooted", "//", "dot/./dot", "up/../up", ".", "..",
@@ -213,8 +213,8 @@ var OddKeys = []string{
 
 func testKeys(t *testing.T, tg Target) {
 	var stored []string
-	for i, key := range OddKeys {
-		if tg.Holds != nil && !tg.Holds(key) {
+	for i, key := range UnusualKeys {
+		if tg.SupportsKey != nil && !tg.SupportsKey(key) {
 			continue
 		}
 		data := fmt.Appendf(nil, "%d %q", i, key)
@@ -308,8 +308,8 @@ func testListPages(t *testing.T, tg Target) {
 	for i := range 40 {
 		keys = append(keys, fmt.Sprintf("many/%03d/f", i), fmt.Sprintf("shard-%06d.tar", i))
 	}
-	if tg.Holds != nil {
-		keys = slices.DeleteFunc(keys, func(k string) bool { return !tg.Holds(k) })
+	if tg.SupportsKey != nil {
+		keys = slices.DeleteFunc(keys, func(k string) bool { return !tg.SupportsKey(k) })
 	}
 	for _, key := range keys {
 		if err := tg.Put(key, []byte(key)); err != nil {

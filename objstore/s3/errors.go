@@ -261,11 +261,11 @@ func failure(op objstore.Op, x *exchange) error {
 	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:
 		return fmt.Errorf("%w by %v: %w", class, r.skew.Round(time.Second).Abs(), r)
 	case class == objstore.ErrThrottled:
-		return &objstore.Throttled{After: r.after, Err: r}
+		return &objstore.ThrottledError{After: r.after, Err: r}
 	}
 	if class == nil {
 		if r.after > 0 {
-			return &objstore.Throttled{After: r.after, Err: r}
+			return &objstore.ThrottledError{After: r.after, Err: r}
 		}
 		return r
 	}

@@ -29,7 +29,7 @@ var _ objstore.Store = granted{}
 // must lead to the endpoint, the bucket and the key of the question, whatever it says: it
 // takes a request nowhere else. Errors about the URL itself, one that has expired
 // included, are of class objstore.ErrCredentials; no error shows any of it.
-func (s *Store) Granted(g chunk.PresignedURL) objstore.Store { return granted{s, g} }
+func (s *Store) WithPresignedURL(g chunk.PresignedURL) objstore.Store { return granted{s, g} }
 
 // Get implements objstore.Store.
 func (g granted) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {

@@ -48,7 +48,7 @@ func newGuarded(t *testing.T, keys ...string) guarded {
 		transport.CloseIdleConnections()
 	})
 	g.url = front.URL
-	g.Set("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
+	g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
 	cfg := s3.Config{Endpoint: front.URL, Bucket: "data", Region: "eu-x-1"}
 	cfg.Credentials = s3.Credentials{AccessKey: "GIVER", SecretKey: "giver's", SessionToken: "the token"}
 	g.giver = newStore(t, cfg)
@@ -64,7 +64,7 @@ func (g guarded) granted(t *testing.T, sign func() (string, error)) objstore.Sto
 	if err != nil {
 		t.Fatal(err)
 	}
-	return g.node.Granted(chunk.NewPresignedURL(u))
+	return g.node.WithPresignedURL(chunk.NewPresignedURL(u))
 }
 
 // What one may read another may ask for with a grant: a range of a version, a description, a
@@ -112,7 +112,7 @@ func TestGrantsAreUsed(t *testing.T) {
 	if strings.Join(names, "|") != "a b/c+d|a b/ü~%41" {
 		t.Errorf("listed %q", names)
 	}
-	for _, a := range g.Asked() {
+	for _, a := range g.Requests() {
 		if a.User != "GIVER" {
 			t.Errorf("%+v", a)
 		}
@@ -148,14 +148,14 @@ func TestGrantsLeadNowhereElse(t *testing.T) {
 		"a fragment":       good + "#x",
 		"broken query":     good + "&%zz",
 	} {
-		if _, err := g.node.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1); !errors.Is(err, objstore.ErrCredentials) {
+		if _, err := g.node.WithPresignedURL(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1); !errors.Is(err, objstore.ErrCredentials) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := g.node.Granted(chunk.NewPresignedURL(list)).List(t.Context(), objstore.ListRequest{Prefix: "q/"}); !errors.Is(err, objstore.ErrCredentials) {
+	if _, err := g.node.WithPresignedURL(chunk.NewPresignedURL(list)).List(t.Context(), objstore.ListRequest{Prefix: "q/"}); !errors.Is(err, objstore.ErrCredentials) {
 		t.Errorf("a list of another prefix: %v", err)
 	}
-	if n := len(g.Asked()) + len(elsewhere.requests()); n != 0 {
+	if n := len(g.Requests()) + len(elsewhere.requests()); n != 0 {
 		t.Errorf("%d requests were made", n)
 	}
 }
@@ -173,21 +173,21 @@ func TestGrantsThatAreRefused(t *testing.T) {
 		change func()
 		class  error
 	}{
-		"expired":           {func() { g.Skew(10 * time.Minute) }, objstore.ErrCredentials},
-		"of a fast clock":   {func() { g.Skew(-20 * time.Minute) }, objstore.ErrCredentials},
-		"of a lost user":    {func() { g.Drop("GIVER") }, objstore.ErrCredentials},
-		"broken":            {func() { g.Set("GIVER", objstoretest.User{Secret: "new", Token: "the token"}) }, objstore.ErrCredentials},
-		"of who may not":    {func() { may.May = func(objstore.Op, string) bool { return false }; g.Set("GIVER", may) }, objstore.ErrPermission},
-		"of an old session": {func() { g.Set("GIVER", objstoretest.User{Secret: "giver's", Token: "next"}) }, objstore.ErrCredentials},
+		"expired":           {func() { g.SetClockSkew(10 * time.Minute) }, objstore.ErrCredentials},
+		"of a fast clock":   {func() { g.SetClockSkew(-20 * time.Minute) }, objstore.ErrCredentials},
+		"of a lost user":    {func() { g.RemoveUser("GIVER") }, objstore.ErrCredentials},
+		"broken":            {func() { g.SetUser("GIVER", objstoretest.User{Secret: "new", Token: "the token"}) }, objstore.ErrCredentials},
+		"of who may not":    {func() { may.Allow = func(objstore.Op, string) bool { return false }; g.SetUser("GIVER", may) }, objstore.ErrPermission},
+		"of an old session": {func() { g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "next"}) }, objstore.ErrCredentials},
 	} {
-		g.Skew(0)
-		g.Set("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
+		g.SetClockSkew(0)
+		g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
 		u, err := g.giver.Presign(t.Context(), "k", info.ETag, 5*time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.change()
-		_, err = g.node.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", info.ETag, 0, 1)
+		_, err = g.node.WithPresignedURL(chunk.NewPresignedURL(u)).Get(t.Context(), "k", info.ETag, 0, 1)
 		if !errors.Is(err, c.class) {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -217,7 +217,7 @@ func TestGrantsAreNotQuoted(t *testing.T) {
 	parsed, _ := url.Parse(u)
 	check := func(what string) {
 		t.Helper()
-		_, err := s.Granted(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1)
+		_, err := s.WithPresignedURL(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1)
 		if err == nil || strings.Contains(err.Error(), parsed.Query().Get("X-Amz-Signature")) || strings.Contains(err.Error(), "X-Amz") {
 			t.Errorf("%s: %v", what, err)
 		}
@@ -247,7 +247,7 @@ func TestGrantsOfAWS(t *testing.T) {
 		{strings.Replace(u, "eu-west-1", "evil.example.com%23", 2), false},
 		{strings.Replace(u, "bucket.s3", "other.s3", 1), false},
 	} {
-		_, err := node.Granted(chunk.NewPresignedURL(c.u)).Get(t.Context(), "k", "e", 0, 1)
+		_, err := node.WithPresignedURL(chunk.NewPresignedURL(c.u)).Get(t.Context(), "k", "e", 0, 1)
 		if asks := err != nil && !errors.Is(err, objstore.ErrCredentials); asks != c.asks {
 			t.Errorf("asks %v: %v", asks, err)
 		}

@@ -23,7 +23,7 @@ var nat64 = []netip.Prefix{netip.MustParsePrefix("64:ff9b::/96"), netip.MustPars
 
 // LocalAddr reports whether an address is of this machine's loopback, of its link, or of a metadata
 // service: what nobody but the administrator may have a node talk to.
-func LocalAddr(a netip.Addr) bool {
+func IsLocalAddr(a netip.Addr) bool {
 	a = a.WithZone("").Unmap()
 	within := func(p netip.Prefix) bool { return p.Contains(a) }
 	if a.IsLoopback() || a.IsLinkLocalUnicast() || a.IsMulticast() || a.IsUnspecified() || slices.ContainsFunc(metadata, within) {
@@ -31,7 +31,7 @@ func LocalAddr(a netip.Addr) bool {
 	}
 	if a.Is6() && slices.ContainsFunc(nat64, within) {
 		b := a.As16()
-		return LocalAddr(netip.AddrFrom4([4]byte(b[12:])))
+		return IsLocalAddr(netip.AddrFrom4([4]byte(b[12:])))
 	}
 	return false
 }
@@ -40,7 +40,7 @@ func LocalAddr(a netip.Addr) bool {
 // can stand for another address when it is looked up again.
 func refuseLocal(_, address string, _ syscall.RawConn) error {
 	at, err := netip.ParseAddrPort(address)
-	if err != nil || LocalAddr(at.Addr()) {
+	if err != nil || IsLocalAddr(at.Addr()) {
 		return fmt.Errorf("%s is an address of this machine or its link, which this endpoint may not be: %w", address, objstore.ErrInvalid)
 	}
 	return nil

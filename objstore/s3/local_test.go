@@ -30,7 +30,7 @@ func TestLocalAddr(t *testing.T) {
 		"ff02::1": true, "fd00:ec2::254": true, "fd00:ec2::23": true, "fd20:ce::254": true, "168.63.129.16": true, "100.100.100.200": true,
 		"64:ff9b::169.254.169.254": true, "64:ff9b::127.0.0.1": true, "::169.254.169.254": true, "64:ff9b::8.8.8.8": false, "fd00:ec3::254": false, "10.0.0.1": false, "192.168.1.1": false, "8.8.8.8": false, "2001:db8::1": false,
 	} {
-		if got := s3.LocalAddr(netip.MustParseAddr(addr)); got != local {
+		if got := s3.IsLocalAddr(netip.MustParseAddr(addr)); got != local {
 			t.Errorf("%s: got %v, want %v", addr, got, local)
 		}
 	}

@@ -239,7 +239,7 @@ func TestThrottlingSaysHowLong(t *testing.T) {
 			refuse(w, 503, "SlowDown", "")
 		})
 		_, err := get(t, newStore(t, s3.Config{Endpoint: f.URL}), 0, 1)
-		var th *objstore.Throttled
+		var th *objstore.ThrottledError
 		if !errors.As(err, &th) || th.After > want || th.After < want-3*time.Second {
 			t.Errorf("Retry-After %q: %v", header, err)
 		}

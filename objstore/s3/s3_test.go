@@ -46,7 +46,7 @@ func TestConformance(t *testing.T) {
 			},
 			Delete: func(key string) error { return server.Delete("data", key) },
 			// gofakes3 does not know encoding-type=url, and its XML cannot hold these.
-			Holds: func(key string) bool { return !strings.ContainsAny(key, "\x07") },
+			SupportsKey: func(key string) bool { return !strings.ContainsAny(key, "\x07") },
 		}
 	})
 }
@@ -60,7 +60,7 @@ func TestConformanceOfEndpoint(t *testing.T) {
 		Bucket:    os.Getenv("SHARDWELL_TEST_S3_BUCKET"),
 		AccessKey: os.Getenv("SHARDWELL_TEST_S3_KEY"),
 		SecretKey: os.Getenv("SHARDWELL_TEST_S3_SECRET"),
-		Holds: func(key string) bool {
+		SupportsKey: func(key string) bool {
 			for part := range strings.SplitSeq(key, "/") {
 				if part == "" || part == "." || part == ".." {
 					return false
