@@ -141,7 +141,7 @@ bench-scale:
 bench-handover: bin/shardwell bin/shardwell-keeper
 	go test -run='^$$' -bench=LoopFigures -benchtime=1x ./fuse | grep '^{'
 	./e2e/setup
-	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^bridge' $(HANDOVER_FLAGS)
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^handover' $(HANDOVER_FLAGS)
 
 # What Pods are judged by, as far as it needs no Kubernetes: csi-sanity, and publishes as a kubelet makes them.
 bench-pods: bin/shardwell

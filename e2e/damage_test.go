@@ -10,11 +10,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// With verifyReads "always", a flipped byte in a cache file is found by the read,
-// the block is fetched again, and the reader sees right bytes.
+// With --verify-reads always, a read detects a flipped byte and fetches the block again.
 func TestFlippedByteIsFetchedAgain(t *testing.T) {
 	const mib = 32
-	// Little memory: a checked copy of the block that stayed there would be read instead.
+	// Limit memory so that the read cannot be served from the memory tier.
 	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "64Mi"}})
 	fioFile(t, c, "fio/file", mib)
 	n := c.Nodes[0]
@@ -43,9 +42,9 @@ func TestFlippedByteIsFetchedAgain(t *testing.T) {
 	}
 }
 
-// With passthrough the kernel reads the cache file itself: the damage is found by
-// the reader's own checksum, and `shardwell verify` names the file.
-func TestFlippedByteUnderPassthroughIsNamedByVerify(t *testing.T) {
+// Passthrough reads are not verified. fio detects the corruption, and `shardwell verify` reports
+// the file.
+func TestVerifyFindsCorruptPassthroughFile(t *testing.T) {
 	const mib = 32
 	c := start(t, cluster.Options{Nodes: 1})
 	fioFile(t, c, "fio/file", mib)
@@ -71,7 +70,7 @@ func TestFlippedByteUnderPassthroughIsNamedByVerify(t *testing.T) {
 	r, err := n.Verify()
 	id := strings.TrimSuffix(filepath.Base(damaged), ".data")
 	if err == nil || r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, id) {
-		t.Errorf("shardwell verify ended with %d and said %q; want a failure that names %s", r.Code, r.Stdout+r.Stderr, id)
+		t.Errorf("shardwell verify exited with %d and said %q; want a failure that names %s", r.Code, r.Stdout+r.Stderr, id)
 	}
 	if r, err := n.Verify("--repair"); r.Code != 1 || !strings.Contains(r.Stdout+r.Stderr, id) {
 		t.Errorf("shardwell verify --repair: %v, %q; want code 1, for there was damage", err, r.Stdout+r.Stderr)
@@ -86,9 +85,9 @@ func TestFlippedByteUnderPassthroughIsNamedByVerify(t *testing.T) {
 	}
 }
 
-// A block that is damaged on its owner's disk is found where it arrives, dropped by the
-// owner and fetched again; it costs that block.
-func TestDamagedBlockOfAPeerIsNotBelieved(t *testing.T) {
+// The receiver detects a block that is corrupt on the owner's disk. The owner refetches only that
+// block.
+func TestCorruptPeerBlockIsRefetched(t *testing.T) {
 	const size = 24 << 20
 	c := start(t, cluster.Options{Nodes: 1})
 	objects := put(t, c, "d/", 1, size)
@@ -111,8 +110,7 @@ func TestDamagedBlockOfAPeerIsNotBelieved(t *testing.T) {
 	}
 }
 
-// Files of the cache that were truncated, swapped, zeroed or whose sidecar was
-// damaged while the node was down are misses, never wrong bytes.
+// Cache files that are truncated, swapped, zeroed or have a corrupt sidecar become cache misses.
 func TestDamagedFilesAreMisses(t *testing.T) {
 	const size = 9 << 20
 	c := start(t, cluster.Options{Nodes: 1})

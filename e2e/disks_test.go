@@ -21,7 +21,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// faultyCache has a stopped node keep its cache on a disk that fails when it is told to.
+// faultyCache moves a stopped node's cache directory onto a fault-injecting file system.
 func faultyCache(t *testing.T, c *cluster.Cluster, n *cluster.Node) *faulty.Disk {
 	t.Helper()
 	root := n.CacheDir + "-real"
@@ -36,11 +36,10 @@ func faultyCache(t *testing.T, c *cluster.Cluster, n *cluster.Node) *faulty.Disk
 	return disk
 }
 
-// A cache disk that answers nothing any more holds nobody: cached files are read from the origin, other datasets are
-// mounted, names that nobody has seen are found, mounts go away, and the node is started again beside it. When it answers
-// again it is used again.
-func TestDiskThatHangs(t *testing.T) {
-	const limit = 40 * time.Second // for what takes milliseconds on a disk that is well
+// An unresponsive cache disk does not block reads, lookups, mounts, unmounts or restarts. The node
+// uses the disk again after it recovers.
+func TestHungDisk(t *testing.T) {
+	const limit = 40 * time.Second // each step takes milliseconds on a healthy disk
 	m := origin.NewMemory()
 	objects := make(map[string]dataset.Random)
 	for i := range 8 {
@@ -76,7 +75,7 @@ func TestDiskThatHangs(t *testing.T) {
 	read(dir, "d/", "")
 	must(t, disk.Set(faulty.Hang, 1))
 	read(dir, "d/", "")
-	read(dir, "d/", "deep/er/") // names that the listings do not have yet
+	read(dir, "d/", "deep/er/") // names that have not been listed yet
 	other := mountOn(t, n, "s3://"+bucket+"/e")
 	read(other, "e/", "")
 	must(t, n.Umount(other))
@@ -103,22 +102,22 @@ func TestDiskThatHangs(t *testing.T) {
 	if len(s.Disks) != 1 || s.Disks[0].State != "down" {
 		t.Errorf("started beside a disk that hangs: %+v", s.Disks)
 	}
-	endsBeside(t, n)
+	stopWithHungDisk(t, n)
 	must(t, disk.Set(faulty.None, 0))
 	must(t, n.Stop())
 
 	must(t, n.Start())
 	read(mountOn(t, n, "s3://"+bucket+"/d"), "d/", "")
 	must(t, disk.Set(faulty.Hang, 1))
-	endsBeside(t, n) // with files open on it
+	stopWithHungDisk(t, n) // files on the disk are still open
 	must(t, n.Start())
 	read(mountOn(t, n, "s3://"+bucket+"/d"), "d/", "")
 	must(t, disk.Set(faulty.None, 0))
 }
 
-// endsBeside stops a node whose disk hangs. It comes to its end and gives up its ports and mounts, so that another can take its place; the
-// kernel keeps the process until its last call of the disk has returned.
-func endsBeside(t *testing.T, n *cluster.Node) {
+// stopWithHungDisk stops a node and waits for its shutdown message. The process itself cannot exit
+// until the disk responds.
+func stopWithHungDisk(t *testing.T, n *cluster.Node) {
 	t.Helper()
 	stopped := func() int {
 		text, err := os.ReadFile(n.Proc.Log)
@@ -127,10 +126,10 @@ func endsBeside(t *testing.T, n *cluster.Node) {
 	}
 	before := stopped()
 	must(t, n.Proc.Signal(syscall.SIGTERM))
-	eventually(t, 40*time.Second, "the node stops", func() (bool, string) { return stopped() > before, "it does not say so" })
+	eventually(t, 40*time.Second, "the node stops", func() (bool, string) { return stopped() > before, "no shutdown message" })
 }
 
-// smallDisk mounts an ext4 of some MiB on a directory.
+// smallDisk mounts an ext4 file system of the given size on dir.
 func smallDisk(t *testing.T, dir string, mib int64) {
 	t.Helper()
 	image := filepath.Join(t.TempDir(), "image")
@@ -144,16 +143,16 @@ func smallDisk(t *testing.T, dir string, mib int64) {
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
 }
 
-// Others fill the file system of a cache to the last byte, while it is read and while the node is down: reads go on, the
-// node starts, and what was cached is there.
-func TestDiskThatOthersFill(t *testing.T) {
+// If another program fills the cache's file system, reads and restarts succeed and cached data
+// stays available.
+func TestFullDisk(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "64Mi", "--min-free", "1Mi"}})
 	objects := put(t, c, "d/", 8, 4<<20)
 	n := c.Nodes[0]
 	must(t, n.Stop())
 	smallDisk(t, n.CacheDir, 96)
 	must(t, n.Start())
-	t.Cleanup(func() { _ = n.Kill() }) // before the disk goes
+	t.Cleanup(func() { _ = n.Kill() }) // runs before the disk is unmounted
 	must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/d")}, "d/", objects))
 	must(t, n.Stop())
 	others, err := os.Create(filepath.Join(n.CacheDir, "of-others"))
@@ -175,9 +174,8 @@ func TestDiskThatOthersFill(t *testing.T) {
 	must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/e")}, "e/", more))
 }
 
-// 64 readers with all that is fetched ahead of them in a control group of 256 MiB, which the node finds out about by itself:
-// nobody is killed and every byte is right.
-func TestReadersInLittleMemory(t *testing.T) {
+// A node detects its 256 MiB cgroup limit and serves 64 readers without being OOM-killed.
+func TestCgroupMemoryLimit(t *testing.T) {
 	const readers, size = 64, 24 << 20
 	group, err := cage.NewMemoryGroup("little", 256<<20)
 	if err != nil {
@@ -186,7 +184,7 @@ func TestReadersInLittleMemory(t *testing.T) {
 		}
 		t.Skip(err)
 	}
-	t.Cleanup(func() { _ = group.Close() }) // after the cluster's
+	t.Cleanup(func() { _ = group.Close() }) // runs after the cluster is closed
 	m := origin.NewMemory()
 	objects := make(map[string]dataset.Random)
 	for i := range readers {

@@ -10,10 +10,9 @@ import (
 	"github.com/shardwell/shardwell/e2e/faulty"
 )
 
-// A node is killed while it hands on what it holds, and is what it was before when it is started again; a drain that ends
-// leaves nothing that only it had; a drain of a node whose disk fails ends as well, and says what is not handed on. None costs a
-// reader more than what was really lost.
-func TestDrainIsKilledAndDrainWithABadDisk(t *testing.T) {
+// A node that is killed during a drain rejoins with its data. A completed drain migrates
+// everything. A drain from a failed disk terminates and reports what it could not migrate.
+func TestDrainFailures(t *testing.T) {
 	const size = 5 << 20
 	c := start(t, cluster.Options{Nodes: 3, NodeLink: cage.Link{RateMbit: 50}})
 	objects := put(t, c, "d/", 18, size)
@@ -33,7 +32,7 @@ func TestDrainIsKilledAndDrainWithABadDisk(t *testing.T) {
 		}
 	}
 	first, leaver, bad := c.Nodes[0], c.Nodes[1], c.Nodes[2]
-	epoch("the first epoch", sizeOf(objects), leaver) // so that the others have nothing but what they own
+	epoch("the first epoch", sizeOf(objects), leaver) // the other nodes cache only what they own
 
 	m, err := leaver.Metrics()
 	must(t, err)
@@ -55,7 +54,7 @@ func TestDrainIsKilledAndDrainWithABadDisk(t *testing.T) {
 		}
 		return false, "no member drains"
 	})
-	eventually(t, 60*time.Second, "it hands on", func() (bool, string) {
+	eventually(t, 60*time.Second, "migration starts", func() (bool, string) {
 		m, err := leaver.Metrics()
 		must(t, err)
 		return m.Sum("shardwell_peer_sent_bytes_total") > before+size/2, "it has sent nothing"
@@ -73,7 +72,7 @@ func TestDrainIsKilledAndDrainWithABadDisk(t *testing.T) {
 		t.Errorf("drain: %d, %v, %q", r.Code, err, r.Stderr)
 	}
 	if code, err := leaver.Proc.Wait(30 * time.Second); err != nil || code != 0 {
-		t.Errorf("the node that was drained ended with %d, %v", code, err)
+		t.Errorf("the node that was drained exited with %d, %v", code, err)
 	}
 	epoch("after a drain", 0, first)
 
@@ -88,7 +87,7 @@ func TestDrainIsKilledAndDrainWithABadDisk(t *testing.T) {
 		t.Errorf("drain of a disk that fails: %d, %v, %q", r.Code, err, r.Stderr)
 	}
 	if code, err := bad.Proc.Wait(60 * time.Second); err != nil || code != 0 {
-		t.Errorf("the node with the bad disk ended with %d, %v", code, err)
+		t.Errorf("the node with the bad disk exited with %d, %v", code, err)
 	}
 	must(t, disk.Set(faulty.None, 0))
 	epoch("after a drain of a disk that fails", sizeOf(objects), first)

@@ -19,8 +19,8 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// A third of all requests fail, with and without Retry-After: every byte is right on
-// every node, no name is ever absent, and what is sent at all is sent once.
+// When a third of the requests are throttled, all reads and lookups succeed and the origin sends
+// each byte once.
 func TestOriginThrottlesAThirdOfRequests(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 24, 9<<20)
@@ -49,8 +49,8 @@ func TestOriginThrottlesAThirdOfRequests(t *testing.T) {
 	}
 }
 
-// Bodies that are cut, reset or stall at random places cost little more than what was lost.
-func TestOriginBodiesBreakOff(t *testing.T) {
+// Truncated and reset responses are resumed, not restarted.
+func TestTruncatedOriginResponses(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 16, 9<<20)
 	var mu sync.Mutex
@@ -70,11 +70,11 @@ func TestOriginBodiesBreakOff(t *testing.T) {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	// What a broken body loses: the block that was under way, and what was in buffers.
+	// Each broken response loses a partial block and the contents of the socket buffers.
 	wantOriginAtMost(t, c.Origin, sizeOf(objects)+int64(broken)*(1<<20), fmt.Sprintf("%d bodies broken off", broken))
 }
 
-// A body that stalls is cut and asked for again, within the time that an origin gets.
+// A stalled response is canceled and retried within the origin timeout.
 func TestOriginBodyStalls(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-timeout", "60s"}})
 	objects := put(t, c, "d/", 1, 9<<20)
@@ -95,10 +95,9 @@ func TestOriginBodyStalls(t *testing.T) {
 	wantOriginAtMost(t, c.Origin, sizeOf(objects)+2<<20, "one stalled body")
 }
 
-// Answers that are not what was asked for are found, asked for again, and never cached.
 // SEMANTICS B6: An origin response with the wrong length, range or version is never cached or
 // returned.
-func TestOriginLies(t *testing.T) {
+func TestInvalidOriginResponses(t *testing.T) {
 	for _, lie := range []origin.Lie{origin.LieShort, origin.LieLong, origin.LieRange, origin.LieWhole, origin.LieBadRange} {
 		t.Run(string(lie), func(t *testing.T) {
 			m := origin.NewMemory()
@@ -121,14 +120,14 @@ func TestOriginLies(t *testing.T) {
 	}
 }
 
-// While the origin is gone, what is cached reads on; what is not waits, then fails
-// with EIO; it recovers by itself.
-func TestOriginGoneAndBack(t *testing.T) {
+// During an outage cached reads succeed and uncached reads time out with EIO. Reads recover when
+// the origin does.
+func TestOriginOutageAndRecovery(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--origin-timeout", "5s"}})
 	objects := put(t, c, "d/", 8, 9<<20)
 	cold := map[string]dataset.Random{"d/0007": objects["d/0007"]}
 	delete(objects, "d/0007")
-	dirs := mount(t, c, "s3://"+bucket+"/d", "--consistency", "immutable", "--prefetch-shards", "0") // the next file stays away
+	dirs := mount(t, c, "s3://"+bucket+"/d", "--consistency", "immutable", "--prefetch-shards", "0") // keep the next file uncached
 	for _, dir := range dirs {
 		_, err := os.ReadDir(dir)
 		must(t, err)
@@ -153,9 +152,8 @@ func TestOriginGoneAndBack(t *testing.T) {
 	})
 }
 
-// 256 reads that wait for an origin that does not answer leave a stat and a read of local
-// data under 10 ms.
-func TestStuckReadsDisturbNobody(t *testing.T) {
+// Reads that are blocked on the origin do not block stat or cached reads.
+func TestBlockedReadsDoNotBlockCachedReads(t *testing.T) {
 	const stuck = 256
 	const limit = 10 * time.Millisecond
 	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-timeout", "5m"}})
@@ -177,7 +175,7 @@ func TestStuckReadsDisturbNobody(t *testing.T) {
 	for key, want := range objects {
 		go func() { results <- dataset.CompareFile(filepath.Join(dir, strings.TrimPrefix(key, "d/")), want) }()
 	}
-	// Not all need to reach the origin: a node bounds its requests there.
+	// The node limits origin concurrency, so only some of the reads reach the origin.
 	eventually(t, 30*time.Second, "reads are stuck at the origin", func() (bool, string) {
 		n := c.Origin.Open()
 		return n >= 16, fmt.Sprintf("%d requests are open", n)

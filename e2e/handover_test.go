@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/load"
 )
 
-// begin makes a scene that ends with the test.
+// begin starts a scenario for the duration of the test.
 func begin(t *testing.T) *load.Scenario {
 	t.Helper()
 	s, err := load.StartScenario(seed)
@@ -30,7 +30,7 @@ func begin(t *testing.T) *load.Scenario {
 	return s
 }
 
-// finish ends the readers, who are to have noticed nothing.
+// finish stops the workload and checks that no call failed.
 func finish(t *testing.T, s *load.Scenario) {
 	t.Helper()
 	r, err := s.Stop()
@@ -41,8 +41,6 @@ func finish(t *testing.T, s *load.Scenario) {
 	t.Logf("%d calls over %d restarts", r.Ops, len(s.Kills))
 }
 
-// Daemons are killed under readers of every kind, and their keeper once as well.
-//
 // SEMANTICS I4: If the keeper holds a mount, calls block while the daemon is killed, restarted or
 // upgraded, and then succeed. File descriptors, mappings and directory offsets remain valid.
 func TestDaemonsAreKilledUnderReaders(t *testing.T) {
@@ -56,7 +54,7 @@ func TestDaemonsAreKilledUnderReaders(t *testing.T) {
 	finish(t, s)
 }
 
-// A service is restarted with another version and back, with and without a successor that stands by.
+// Upgrades and downgrades do not disturb readers, with or without a standby daemon.
 func TestUpgradesUnderReaders(t *testing.T) {
 	s := begin(t)
 	programs := []string{filepath.Join(t.TempDir(), "shardwell"), s.C.Tools.Shardwell}
@@ -70,11 +68,9 @@ func TestUpgradesUnderReaders(t *testing.T) {
 	finish(t, s)
 }
 
-// Nobody comes back: readers get errors, none hangs, and what is dead is no obstacle.
-//
 // SEMANTICS I5: If no daemon reconnects within the keeper's reconnect timeout, the keeper aborts
 // the mount and blocked calls return errors.
-func TestDaemonThatDoesNotComeBack(t *testing.T) {
+func TestKeeperReconnectTimeout(t *testing.T) {
 	const giveUp = 2 * time.Second
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
 	n := c.Nodes[0]
@@ -93,10 +89,10 @@ func TestDaemonThatDoesNotComeBack(t *testing.T) {
 	must(t, readAll(map[int]string{0: again}, "d/", objects))
 	must(t, n.Umount(again))
 	if _, err := n.Run("umount", dir); err != nil {
-		t.Errorf("the dead mount cannot be taken away: %v", err)
+		t.Errorf("unmount the dead mount: %v", err)
 	}
 	if _, err := n.Run("mount", "s3://"+bucket+"/d", dir); err != nil {
-		t.Errorf("nor mounted on: %v", err)
+		t.Errorf("mount over the dead mount: %v", err)
 	}
 	must(t, n.Umount(dir))
 }

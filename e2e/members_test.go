@@ -13,12 +13,11 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// All nodes read everything at once: each byte leaves the origin once, and no node sends
-// much more than its share to the others.
+// When all nodes read concurrently, the origin sends each byte once and peer uploads are balanced.
 func TestEveryByteLeavesTheOriginOnce(t *testing.T) {
 	const size = 48 << 20
 	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--stripe-threshold", "16Mi"}})
-	objects := put(t, c, "d/", 6, size) // larger than place-whole: chunk by chunk
+	objects := put(t, c, "d/", 6, size) // large enough to be placed by chunk
 	for k, v := range put(t, c, "d/small-", 40, 300_001) {
 		objects[k] = v
 	}
@@ -57,7 +56,7 @@ func checkBytes(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// A peer that is killed in the middle costs a retry, never an error.
+// Reads succeed when a peer is killed during a transfer.
 func TestPeerKilledInTheMiddle(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 30, 9<<20)
@@ -78,7 +77,7 @@ func TestPeerKilledInTheMiddle(t *testing.T) {
 		t.Errorf("readers on the other nodes: %v", err)
 	}
 	must(t, <-killed)
-	// At most what the victim held or was to fetch is taken a second time.
+	// Only the killed node's share may be fetched twice.
 	wantOriginAtMost(t, c.Origin, unique+unique/2, "a peer was killed half-way")
 	c.Origin.Reset()
 	if err := readAll(dirs, "d/", objects); err != nil {
@@ -87,16 +86,15 @@ func TestPeerKilledInTheMiddle(t *testing.T) {
 	wantOrigin(t, c.Origin, 0, "second epoch of those that read everything")
 }
 
-// A node that is killed at random moments of its work has, after each restart, whole and
-// valid blocks or none.
-func TestKilledWhileItCommits(t *testing.T) {
+// After SIGKILL at a random time, every cached block is valid.
+func TestCrashDuringCacheWrites(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	objects := put(t, c, "d/", 12, 9<<20)
 	n := c.Nodes[0]
 	for i := range 5 {
 		dir := mountOn(t, n, "s3://"+bucket+"/d")
 		var wg sync.WaitGroup
-		wg.Go(func() { _ = readAll(map[int]string{0: dir}, "d/", objects) }) // ends with errors when the node dies
+		wg.Go(func() { _ = readAll(map[int]string{0: dir}, "d/", objects) }) // fails when the node is killed
 		time.Sleep(time.Duration(20+i*60) * time.Millisecond)
 		must(t, n.Kill())
 		wg.Wait()
@@ -111,8 +109,8 @@ func TestKilledWhileItCommits(t *testing.T) {
 	}
 }
 
-// Nodes join and leave while others read (3, 5, 3): no error, and the origin is asked
-// again only for what left with its holders.
+// Reads succeed while the cluster grows from 3 to 5 nodes and shrinks back. Data that is still
+// cached is not refetched.
 func TestMembersJoinAndLeaveDuringEpochs(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 30, 4<<20)
@@ -148,8 +146,8 @@ func TestMembersJoinAndLeaveDuringEpochs(t *testing.T) {
 			t.Errorf("joined node %s: %v", n.Name, err)
 		}
 	}
-	// Nodes that join at one moment may ask each other instead of the owner before them: one
-	// object each may come again.
+	// Nodes that join simultaneously may query each other instead of the previous owner, so each
+	// may refetch one object.
 	most := sizeOf(objects) + int64(len(added))*(sizeOf(objects)/int64(len(objects)))
 	wantOriginAtMost(t, c.Origin, most, "3 nodes became 5")
 	for _, n := range added {
@@ -164,7 +162,7 @@ func TestMembersJoinAndLeaveDuringEpochs(t *testing.T) {
 	wantOriginAtMost(t, c.Origin, most, "and 3 again: nothing was only on those that left")
 }
 
-// A rolling restart of all nodes costs no origin byte in the next epoch.
+// The epoch after a rolling restart reads no data from the origin.
 func TestRollingRestartCostsNothing(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 20, 9<<20)
@@ -179,8 +177,8 @@ func TestRollingRestartCostsNothing(t *testing.T) {
 	wantOrigin(t, c.Origin, 0, "epoch after a rolling restart")
 }
 
-// A reader that owns nothing reads from the others and takes no share of the ring.
-func TestReaderThatOwnsNothing(t *testing.T) {
+// A non-owner node reads from its peers and has no share of the ring.
+func TestNonOwnerNode(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	objects := put(t, c, "d/", 12, 9<<20)
 	must(t, readAll(mount(t, c, "s3://"+bucket+"/d"), "d/", objects))
@@ -202,41 +200,40 @@ func TestReaderThatOwnsNothing(t *testing.T) {
 	}
 }
 
-// Members that cut objects otherwise, and strangers without the secret, are refused
-// with a line on both sides; the cluster works on.
-func TestMisfitsAreRefused(t *testing.T) {
+// Nodes with a different geometry or secret cannot join. Both sides log the reason.
+func TestIncompatibleNodesAreRejected(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	objects := put(t, c, "d/", 2, 9<<20)
 	stranger := filepath.Join(t.TempDir(), "secret")
 	must(t, os.WriteFile(stranger, []byte(strings.Repeat("0123456789abcdef", 4)+"\n"), 0o600))
-	for _, misfit := range []struct {
+	for _, incompatible := range []struct {
 		name  string
 		flags []string
-		word  string // that the log of the misfit must have
+		word  string // expected in the rejected node's log
 	}{
 		{"other chunk size", []string{"--chunk-size", "4Mi"}, "chunk"},
 		{"other block size", []string{"--block-size", "512Ki"}, "block"},
 		{"other secret", []string{"--secret-file", stranger}, ""},
 	} {
-		n, err := c.AddNode(misfit.flags...)
+		n, err := c.AddNode(incompatible.flags...)
 		if err != nil && n == nil {
 			t.Fatal(err)
 		}
-		log := n.Proc.Output // the process may have ended by itself with the reason
-		if misfit.word != "" {
-			eventually(t, 20*time.Second, misfit.name+": the misfit says why", func() (bool, string) {
-				return strings.Contains(strings.ToLower(log()), misfit.word), tail(log(), 500)
+		log := n.Proc.Output // the process may already have exited
+		if incompatible.word != "" {
+			eventually(t, 20*time.Second, incompatible.name+": the rejected node logs the reason", func() (bool, string) {
+				return strings.Contains(strings.ToLower(log()), incompatible.word), tail(log(), 500)
 			})
-			eventually(t, 20*time.Second, misfit.name+": the others say why", func() (bool, string) {
+			eventually(t, 20*time.Second, incompatible.name+": the members log the reason", func() (bool, string) {
 				message := strings.ToLower(c.Nodes[0].Proc.Output() + c.Nodes[1].Proc.Output())
-				return strings.Contains(message, misfit.word+" size") || strings.Contains(message, misfit.word+"size"), tail(message, 500)
+				return strings.Contains(message, incompatible.word+" size") || strings.Contains(message, incompatible.word+"size"), tail(message, 500)
 			})
 		}
 		for _, old := range c.Nodes[:2] {
 			s, err := old.Status()
 			must(t, err)
 			if s.Alive() != 2 {
-				t.Errorf("%s: node %s sees %d members alive, want 2: %+v", misfit.name, old.Name, s.Alive(), s.Members)
+				t.Errorf("%s: node %s sees %d members alive, want 2: %+v", incompatible.name, old.Name, s.Alive(), s.Members)
 			}
 		}
 		must(t, n.Kill())
@@ -246,11 +243,10 @@ func TestMisfitsAreRefused(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	wantOrigin(t, c.Origin, sizeOf(objects), "two nodes beside misfits")
+	wantOrigin(t, c.Origin, sizeOf(objects), "after rejecting incompatible nodes")
 }
 
-// Readers of parts: random small reads across objects on all nodes see right bytes, and blocks
-// that several want are fetched once.
+// Random small reads on all nodes return correct data and fetch each block once.
 func TestRandomReads(t *testing.T) {
 	const size = 40 << 20
 	c := start(t, cluster.Options{Nodes: 3})

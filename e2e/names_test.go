@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// goodKeys can be paths and must be readable byte for byte.
+// goodKeys are valid paths and must be readable.
 var goodKeys = []string{
 	"plain", "dir/file", "dir/deep/er/file", " space ", "dir/ leading", "trailing ", "a+b=c&d?e#f%41%zz", "back\\slash",
 	"tab\tnewline\nbell\x07", "*?[]{}$`'\"", "-rf", "~", "...", "..a", "a..", ".hidden", "ünï/cödé",
@@ -25,22 +25,22 @@ var goodKeys = []string{
 	strings.Repeat("n", 255), "long/" + strings.Repeat("x", 200) + "/" + strings.Repeat("y", 255), "utf8-\u00ff-255" + strings.Repeat("z", 200),
 }
 
-// badKeys cannot be paths and must be left out, counted and named.
+// badKeys are not valid paths and must be skipped and reported.
 var badKeys = []string{
 	"a//b", "/abs", "x/./y", ".", "..", "../up", "x/../y", "x/..", "//", strings.Repeat("n", 256),
 	"sub/" + strings.Repeat("m", 256) + "/file", "trail//",
 }
 
-// oddKeys may be either; whichever it is, look-up and listing must agree.
+// oddKeys may be shown or skipped, but lookups and listings must agree.
 var oddKeys = []string{"invalid-\xff\xfe", "dir\xc3/file", "over\xed\xa0\x80long"}
 
-// zoo fills a store in memory with the keys under "zoo/". Each object's bytes are its key.
+// zoo returns a store with all test keys under "zoo/". Each object contains its key.
 func zoo() *origin.Memory {
 	m := origin.NewMemory()
 	for _, k := range slices.Concat(goodKeys, badKeys, oddKeys) {
 		m.Put("zoo/"+k, []byte("bytes of "+k))
 	}
-	m.Put("zoo/marked/", nil) // a directory's marker
+	m.Put("zoo/marked/", nil) // directory marker
 	m.Put("zoo/marked/file", []byte("bytes of marked/file"))
 	m.Put("zoo/empty-marked/", nil)
 	m.Put("zoo/blue", []byte("bytes of blue"))
@@ -48,7 +48,7 @@ func zoo() *origin.Memory {
 	return m
 }
 
-// walk reads the whole tree: names of files and their bytes, by path.
+// walk returns the content of every file under dir, by path.
 func walk(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := make(map[string]string)
@@ -72,10 +72,10 @@ func walk(t *testing.T, dir string) map[string]string {
 	return found
 }
 
-func TestKeyZoo(t *testing.T) {
+func TestUnusualKeys(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: zoo()}})
-	listed := mountOn(t, c.Nodes[0], "s3://"+bucket+"/zoo") // asked by listing first
-	looked := mountOn(t, c.Nodes[1], "s3://"+bucket+"/zoo") // asked by name first
+	listed := mountOn(t, c.Nodes[0], "s3://"+bucket+"/zoo") // listed before any lookup
+	looked := mountOn(t, c.Nodes[1], "s3://"+bucket+"/zoo") // looked up before any listing
 	lookedUp := make(map[string]string)
 	for _, k := range slices.Concat(goodKeys, badKeys, oddKeys, []string{"marked/file", "blue", "blue/x"}) {
 		// Not filepath.Join, which would clean the name.
@@ -127,7 +127,7 @@ func TestKeyZoo(t *testing.T) {
 	namedInStatus(t, c.Nodes[0], found)
 }
 
-// namedInStatus checks that every key that is not to be seen is named by status.
+// namedInStatus checks that status reports every skipped key.
 func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 	t.Helper()
 	s, err := n.Status()
@@ -138,9 +138,9 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 	}
 	for _, k := range slices.Concat(badKeys, oddKeys) {
 		_, seen := found[k]
-		spelled := string([]rune(k)) // as JSON spells bytes that are not UTF-8
+		spelled := string([]rune(k)) // JSON replaces invalid UTF-8 in the same way
 		reason, skipped := named[spelled]
-		// A directory whose name cannot be one is skipped as a whole.
+		// A directory with an invalid name is reported once for all its keys.
 		for name := range named {
 			skipped = skipped || strings.HasSuffix(name, "/") && strings.HasPrefix(spelled, name)
 		}
@@ -154,8 +154,7 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 	}
 }
 
-// A directory of many names is listed once for the cluster, page by page, and looking at
-// the names afterwards asks the origin nothing.
+// The cluster lists a large directory once. Later lookups send no origin requests.
 func TestLargeDirectoryIsListedOnce(t *testing.T) {
 	const names = 20_000
 	m := origin.NewMemory()

@@ -21,7 +21,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// photographs puts a WebDataset under a prefix and returns its manifest and bytes.
+// photographs uploads a WebDataset and returns the path of its manifest and its size.
 func photographs(t *testing.T, c *cluster.Cluster, prefix string, samples, shards int) (manifest string, unique int64) {
 	t.Helper()
 	dir := t.TempDir()
@@ -36,8 +36,7 @@ func photographs(t *testing.T, c *cluster.Cluster, prefix string, samples, shard
 	return manifest, unique
 }
 
-// The origin's connections are reset a hundred times, at random places of shards that webdataset
-// reads with workers on two nodes: no sample is lost, none comes twice, none is wrong.
+// Every sample arrives intact and exactly once although origin connections are reset 100 times.
 func TestConnectionsResetAHundredTimes(t *testing.T) {
 	const samples, shards, resets = 600, 6, 100
 	c := start(t, cluster.Options{Nodes: 2})
@@ -66,8 +65,7 @@ func TestConnectionsResetAHundredTimes(t *testing.T) {
 	if got := cut.Load(); got != resets {
 		t.Errorf("%d connections were reset, want %d", got, resets)
 	}
-	// What was under way in a connection that is reset is lost: at most a block, and what its
-	// buffers hold.
+	// Each reset loses a partial block and the contents of the socket buffers.
 	wantOriginAtMost(t, c.Origin, unique+resets*(512<<10), "with resets")
 	c.Origin.SetFault(nil)
 	c.Origin.Reset()
@@ -75,8 +73,7 @@ func TestConnectionsResetAHundredTimes(t *testing.T) {
 	wantOrigin(t, c.Origin, 0, "the epoch after the resets")
 }
 
-// DataLoader workers hand over what webdataset is about to read, after shuffling and splitting: the
-// shard that each opens next is here before.
+// Each DataLoader worker submits its shard order, and its next shard is cached before it is opened.
 func TestPlansOfDataLoaderWorkers(t *testing.T) {
 	const samples, shards, workers = 120, 12, 3
 	c := start(t, cluster.Options{Nodes: 1})
@@ -121,7 +118,7 @@ func TestPythonModule(t *testing.T) {
 	must(t, err)
 }
 
-// `shardwell plan` hands over a list, by path, URI and file, and tells how far its reader is.
+// `shardwell plan` accepts paths, URIs and list files, and reports the reader's position.
 func TestPlanCommand(t *testing.T) {
 	const shards = 6
 	c := start(t, cluster.Options{Nodes: 1})
@@ -166,8 +163,8 @@ func TestPlanCommand(t *testing.T) {
 	}
 }
 
-// A program that reads all of a row of numbered files, twice, has the origin asked for no more than one that is not there.
-func TestGuessesEndWhereNumbersEnd(t *testing.T) {
+// Next-shard prefetch requests at most one name past the end of a numbered series.
+func TestNextShardPrefetchStopsAtLastShard(t *testing.T) {
 	const shards = 10
 	c := start(t, cluster.Options{Nodes: 1})
 	objects := put(t, c, "g/s-", shards, 300<<10)
@@ -199,8 +196,8 @@ func TestGuessesEndWhereNumbersEnd(t *testing.T) {
 	wantOrigin(t, c.Origin, sizeOf(objects), "numbered files")
 }
 
-// A dataset that one node mounts is fetched by its owners while nobody reads: each byte once. A reader
-// of another node has all of it from them.
+// Background fill fetches each byte once, after which another node reads the dataset from the
+// cluster.
 func TestBackgroundFill(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "fill/train-", 24, 5<<20)
@@ -215,9 +212,8 @@ func TestBackgroundFill(t *testing.T) {
 	wantOrigin(t, c.Origin, sizeOf(objects), "a filled dataset, and its first reader")
 }
 
-// Programs that wait for the origin end at Ctrl-C, whether they handle it or not, and what was fetched for a file ends
-// when the last who had it open has closed it.
-func TestReadersThatLeave(t *testing.T) {
+// SIGINT interrupts a blocked read, and closing the last handle cancels the file's prefetch.
+func TestInterruptedAndClosedReaders(t *testing.T) {
 	const size, read = int64(1) << 30, int64(16) << 20
 	m := origin.NewMemory()
 	tile := dataset.Random{Seed: seed, Size: 1 << 20}.Bytes()
@@ -244,7 +240,7 @@ func TestReadersThatLeave(t *testing.T) {
 	must(t, f.Close())
 	underWay("nothing is fetched any more", false)
 	if sent := c.Origin.Requests().Bytes(); sent < read || sent > size/4 {
-		t.Errorf("%d bytes came from the origin for one who read %d of %d", sent, read, size)
+		t.Errorf("%d bytes came from the origin after reading %d of %d", sent, read, size)
 	}
 
 	hang := make(chan struct{})

@@ -12,10 +12,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// pythonWait bounds a Python reader.
+// pythonWait is the timeout for a Python reader.
 const pythonWait = 3 * time.Minute
 
-// webdataset reads the mounts with webdataset and DataLoader workers, all at once.
+// webdataset reads all mounts concurrently with webdataset and DataLoader workers.
 func webdataset(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]string, manifest string, members int) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -35,9 +35,8 @@ func webdataset(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]string,
 	wg.Wait()
 }
 
-// Real photographs, Python's webdataset and torch's DataLoader with workers, on three
-// nodes: every sample is compared; the first epoch takes each byte from the origin
-// once, the second none.
+// Three nodes read a WebDataset through DataLoader workers. The first epoch fetches each byte from
+// the origin once, and the second fetches nothing.
 func TestWebDatasetTwoEpochsOnThreeNodes(t *testing.T) {
 	const samples, shards = 300, 12
 	c := start(t, cluster.Options{Nodes: 3})
@@ -67,7 +66,7 @@ func TestWebDatasetTwoEpochsOnThreeNodes(t *testing.T) {
 	}
 }
 
-// A real model file, mapped by safetensors and by torch, through the mount.
+// safetensors and torch load a real model through the mount with mmap.
 func TestModelsAreReadByMmap(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	copied := t.TempDir()
@@ -101,7 +100,7 @@ func TestModelsAreReadByMmap(t *testing.T) {
 	wantOrigin(t, c.Origin, unique, "two nodes that map three files twice")
 }
 
-// fioFile writes a file with fio's checksums in it and puts it at the origin.
+// fioFile uploads a file that contains fio's verification checksums.
 func fioFile(t *testing.T, c *cluster.Cluster, key string, mib int) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "fio")

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// The field names of `status --json` and the names of metrics are promises.
+// The field names of `status --json` and the metric names are a public interface.
 func TestStatusAndMetricsKeepTheirNames(t *testing.T) {
 	m := origin.NewMemory()
 	m.Put("d/a", make([]byte, 1<<20))
@@ -56,7 +56,8 @@ func TestStatusAndMetricsKeepTheirNames(t *testing.T) {
 	checkMetrics(t, n)
 }
 
-// descend follows names and the index 0 through a decoded document.
+// descend returns the object at path in a decoded JSON document. The component "0" selects the
+// first array element.
 func descend(doc map[string]any, path string) (map[string]any, error) {
 	var at any = doc
 	for _, part := range strings.FieldsFunc(path, func(r rune) bool { return r == '.' }) {
@@ -105,8 +106,8 @@ func checkMetrics(t *testing.T, n *cluster.Node) {
 	}
 }
 
-// What a user gets wrong ends with a code and one line that says what, where, and what to do.
-func TestMountSaysWhatIsWrong(t *testing.T) {
+// An invalid mount request exits non-zero with a one-line explanation.
+func TestMountErrors(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "d/", 1, 1000)
 	n := c.Nodes[0]
@@ -135,8 +136,8 @@ func TestMountSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// Mounting once more what is mounted there is done already.
-func TestMountTwiceIsDone(t *testing.T) {
+// Mounting is idempotent.
+func TestMountIsIdempotent(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "d/", 1, 1000)
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/d")
@@ -147,7 +148,7 @@ func TestMountTwiceIsDone(t *testing.T) {
 	must(t, c.Nodes[0].Umount(dir))
 }
 
-// No log of any process holds a secret, at the most talkative level.
+// Debug logs contain no secrets.
 func TestNoSecretInAnyLog(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--log-level", "debug"}})
 	objects := put(t, c, "d/", 3, 9<<20)
@@ -166,7 +167,7 @@ func TestNoSecretInAnyLog(t *testing.T) {
 	}
 }
 
-// After an orderly stop nothing is mounted and nothing runs.
+// A graceful shutdown leaves no mounts or processes.
 func TestStopLeavesNothing(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	objects := put(t, c, "d/", 3, 1<<20)

@@ -20,7 +20,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// shardOf makes a WebDataset shard of samples with two members each, in an order that is not that of names.
+// shardOf returns a WebDataset shard with two members per sample, not sorted by name.
 func shardOf(t *testing.T, samples int) (data []byte, names []string, members map[string][]byte) {
 	t.Helper()
 	var b bytes.Buffer
@@ -43,7 +43,7 @@ func shardOf(t *testing.T, samples int) (data []byte, names []string, members ma
 	return b.Bytes(), names, members
 }
 
-// sparseShard has GNU tar pack a file with holes between two others.
+// sparseShard returns a GNU tar archive with a sparse file between two regular files.
 func sparseShard(t *testing.T) []byte {
 	t.Helper()
 	dir := t.TempDir()
@@ -60,7 +60,7 @@ func sparseShard(t *testing.T) []byte {
 	return data
 }
 
-// evilShard makes a tar of members that mean harm, or nothing, beside good ones.
+// evilShard returns an archive that mixes valid members with malicious and unsupported ones.
 func evilShard(t *testing.T) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -93,7 +93,7 @@ func gzipped(t *testing.T, data []byte) []byte {
 	return b.Bytes()
 }
 
-// listed returns the names of a directory in its own order.
+// listed returns a directory's names in readdir order.
 func listed(dir string) ([]string, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -103,7 +103,7 @@ func listed(dir string) ([]string, error) {
 	return f.Readdirnames(-1)
 }
 
-// wantFiles compares files with what they should hold.
+// wantFiles checks the content of files under dir.
 func wantFiles(t *testing.T, dir string, files map[string][]byte) {
 	t.Helper()
 	for name, want := range files {
@@ -113,9 +113,9 @@ func wantFiles(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// The members of tars of a real store are files of a real mount: in their order, by the bytes of their blocks,
-// to every node by one index; what is no such tar is refused, and nothing else in the mount is different.
-func TestMembersOfTars(t *testing.T) {
+// The tar view shows members in archive order, fetches only their blocks, shares one index across
+// nodes and rejects unsupported archives.
+func TestTarView(t *testing.T) {
 	data, names, members := shardOf(t, 40)
 	sparse, plain := sparseShard(t), bytes.Repeat([]byte("text "), 1000)
 	objects := map[string][]byte{
@@ -161,7 +161,7 @@ func TestMembersOfTars(t *testing.T) {
 		out, err := shell(t, "", filepath.Join(first, "d/.tar/evil.tar"), `cd $MNT && find . -mindepth 1 -printf '%y %m %P\n'`)
 		want := []string{"d 555 etc", "f 444 etc/passwd", "f 444 first", "f 444 twice", "f 444 large", "f 444 last"}
 		got := strings.Split(strings.TrimSpace(out), "\n")
-		got = slices.DeleteFunc(got, func(line string) bool { return strings.Contains(line, "[31m") || line == "" }) // a name like others
+		got = slices.DeleteFunc(got, func(line string) bool { return strings.Contains(line, "[31m") || line == "" }) // escape sequences are valid in names
 		if slices.Sort(got); err != nil || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("members: %q, %v", got, err)
 		}
@@ -171,7 +171,7 @@ func TestMembersOfTars(t *testing.T) {
 			t.Errorf("ls: %v, %d left out, %q, %q", err, n, r.Stdout, r.Stderr)
 		}
 		if log := c.Nodes[0].Proc.Output() + c.Nodes[1].Proc.Output() + c.Nodes[2].Proc.Output(); !strings.Contains(log, "d/evil.tar") || !strings.Contains(log, "d/plain.tar") || strings.Contains(log, "\x1b") {
-			t.Error("the logs do not tell of the tars with members that are not shown")
+			t.Error("no log line reports the skipped members")
 		}
 	})
 	t.Run("cut off", func(t *testing.T) {
@@ -182,7 +182,7 @@ func TestMembersOfTars(t *testing.T) {
 		last := names[len(got)-1]
 		wantFiles(t, filepath.Join(first, "d/.tar/cut.tar"), map[string][]byte{last: members[last]})
 	})
-	// After all of this a walk, and tools that copy, see the bucket and nothing else; every object is as it is.
+	// Directory walks and copy tools do not see the tar view.
 	t.Run("walks", func(t *testing.T) {
 		src := t.TempDir()
 		for key, body := range objects {
@@ -215,7 +215,7 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 	if lines := strings.Split(strings.TrimSpace(r.Stdout), "\n"); err != nil || len(lines) != len(names) || !strings.HasSuffix(lines[0], names[0]) {
 		t.Errorf("ls: %v, %q", err, tail(r.Stdout, 300))
 	}
-	// Random members, by random nodes: each right, and no block from the origin twice.
+	// Read random members on random nodes. No block may be fetched twice.
 	rng := rand.New(rand.NewPCG(seed, 31))
 	nodes := slices.Collect(maps.Values(dirs))
 	for range 60 {
@@ -244,14 +244,13 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 	if scans != 1 {
 		t.Errorf("the index was made %.0f times", scans)
 	}
-	for _, dir := range dirs { // the whole of it is as it is, too
+	for _, dir := range dirs { // the archive itself is still readable
 		wantFiles(t, dir, map[string][]byte{"d/x.tar": data})
 	}
 	wantOriginAtMost(t, c.Origin, int64(len(data)), "and the whole tar")
 }
 
-// The daemon of a mount is restarted, and killed: its successor goes on with plans where their reader is, and with
-// open members.
+// Prefetch plans and open tar members survive a restart and a crash of the daemon.
 func TestPlansAndMembersSurviveTheDaemon(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true, Flags: []string{"--tar-view"}})
 	objects := put(t, c, "p/s-", 6, 3<<20)
@@ -291,7 +290,7 @@ func TestPlansAndMembersSurviveTheDaemon(t *testing.T) {
 	must(t, dataset.CompareFile(filepath.Join(dir, "s-0001"), objects["p/s-0001"]))
 	arrived("s-0005")
 	plans("3: 2 of 3 opened, next s-0005\n")
-	must(t, n.Crash()) // what was opened in the last moment may be forgotten, the plan is not
+	must(t, n.Crash()) // a crash may lose the latest position, but not the plan
 	must(t, n.Start())
 	r, err := n.Command("plan", dir)
 	if must(t, err); !strings.HasPrefix(r.Stdout, "3: ") || !strings.Contains(r.Stdout, " of 3 opened") {

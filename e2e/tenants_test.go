@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// statement allows a user of versitygw something in the bucket of the tests.
+// statement returns a bucket policy statement that allows user to perform action.
 func statement(user, action, resource string) string {
 	return fmt.Sprintf(`{"Effect":"Allow","Principal":{"AWS":[%q]},"Action":[%q],"Resource":["arn:aws:s3:::%s"]}`, user, action, resource)
 }
@@ -25,7 +25,7 @@ func policy(statements ...string) string {
 	return `{"Version":"2012-10-17","Statement":[` + strings.Join(statements, ",") + `]}`
 }
 
-// credentials writes a user's keys where commands find them, and returns the flags that name them.
+// credentials writes a credentials file and returns the flags that select it.
 func credentials(t *testing.T, user, secret string) []string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), user)
@@ -33,7 +33,7 @@ func credentials(t *testing.T, user, secret string) []string {
 	return []string{"--anonymous=false", "--credentials-file", file}
 }
 
-// wantDenied fails the test unless opening a file, which is there, is EACCES.
+// wantDenied checks that opening an existing file returns EACCES.
 func wantDenied(t *testing.T, what, path string) {
 	t.Helper()
 	f, err := os.Open(path)
@@ -45,8 +45,8 @@ func wantDenied(t *testing.T, what, path string) {
 	}
 }
 
-// Nodes that may do nothing themselves serve tenants that a real store tells apart: the bytes of
-// one cross the origin's network once, by grants, and reach no other, wherever they are cached.
+// Nodes without permissions of their own serve several tenants. Owners fetch a tenant's data once
+// through presigned URLs, and other tenants cannot read the cached copy.
 func TestTenants(t *testing.T) {
 	users := map[string]string{"alice": "alices-secret-key-0123456789", "bob": "bobs-secret-key-0123456789", "carol": "carols-secret-key-0123456789"}
 	c := start(t, cluster.Options{Nodes: 3, Origin: origin.Options{Users: users}, Flags: []string{"--anonymous", "--auth-ttl", "2s"}})
@@ -94,7 +94,7 @@ func TestTenants(t *testing.T) {
 			wantDenied(t, "bob on "+n.Name, filepath.Join(bobs, strings.TrimPrefix(key, "alice/")))
 		}
 		for _, args := range [][]string{{"ls", "s3://" + bucket + "/alice/"}, {"get", "s3://" + bucket + "/alice", t.TempDir()}, {"mount", "s3://" + bucket + "/alice", t.TempDir()}} {
-			for _, who := range [][]string{flags["carol"], nil} { // nobody, and the nodes themselves
+			for _, who := range [][]string{flags["carol"], nil} { // a user without permissions, then the node's identity
 				if r, err := n.Run(append(args, who...)...); err == nil || strings.Contains(r.Stdout+r.Stderr, "large") {
 					t.Errorf("%v of %v on %s: %d %s%s", args, who, n.Name, r.Code, r.Stdout, r.Stderr)
 				}

@@ -18,7 +18,7 @@ import (
 // heldBytes is how much of a file is read before its object is replaced.
 const heldBytes = 16 << 20
 
-// readHead reads what is to be held, a MiB at a time.
+// readHead reads the first heldBytes of f to cache them.
 func readHead(t *testing.T, f *os.File, want dataset.Random) {
 	t.Helper()
 	if err := dataset.Compare(io.NewSectionReader(f, 0, heldBytes), want, heldBytes); err != nil {
@@ -26,8 +26,8 @@ func readHead(t *testing.T, f *os.File, want dataset.Random) {
 	}
 }
 
-// readOld reads an open file, whose object has been replaced, to its end: the first heldBytes
-// must have the old bytes, each MiB behind them old bytes or ESTALE. It returns how many were stale.
+// readOld reads a file whose object was replaced. The first heldBytes must be old data, and each
+// later MiB old data or ESTALE. It returns the number of ESTALE results.
 func readOld(t *testing.T, f *os.File, old dataset.Random) (stale int) {
 	t.Helper()
 	got, want := make([]byte, 1<<20), make([]byte, 1<<20)
@@ -49,8 +49,8 @@ func readOld(t *testing.T, f *os.File, old dataset.Random) (stale int) {
 	return stale
 }
 
-// A handle reads one version: overwritten or deleted under it, with the same size or another,
-// it gives old bytes or ESTALE; a new open has the new version.
+// An open handle returns old data or ESTALE after an overwrite or delete. A new handle sees the new
+// version.
 func TestReplacedWhileOpen(t *testing.T) {
 	const size = 96 << 20
 	for _, change := range []struct {
@@ -95,7 +95,7 @@ func TestReplacedWhileOpen(t *testing.T) {
 	}
 }
 
-// An origin that ignores If-Match and answers with the new version is seen through.
+// The node detects a new version even if the origin ignores If-Match.
 func TestOriginThatIgnoresIfMatch(t *testing.T) {
 	const size = 96 << 20
 	m := origin.NewMemory()
@@ -115,8 +115,8 @@ func TestOriginThatIgnoresIfMatch(t *testing.T) {
 	}
 }
 
-// The modes of consistency: "immutable" never asks again, "ttl" asks when it is over, "open" at
-// each open; refresh makes the whole cluster forget at once.
+// "immutable" never revalidates, "ttl" revalidates on expiry and "open" on every open. refresh
+// invalidates all three on every node.
 func TestConsistencyModesAndRefresh(t *testing.T) {
 	const size = 1 << 20
 	c := start(t, cluster.Options{Nodes: 2})
@@ -173,8 +173,8 @@ func errText(err error) string {
 	return err.Error()
 }
 
-// Denied is EACCES, gone is ENOENT, and neither is taken for the other.
-func TestDeniedAndGone(t *testing.T) {
+// Denied access is EACCES and a missing object is ENOENT.
+func TestDeniedAndMissingObjects(t *testing.T) {
 	m := origin.NewMemory()
 	m.Put("d/denied", make([]byte, 1000))
 	m.Put("d/there", make([]byte, 1000))

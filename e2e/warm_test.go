@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// warmJob is what the tests need of a document of `shardwell warm --json`.
+// warmJob is a subset of a record printed by `shardwell warm --json`.
 type warmJob struct {
 	Event string `json:"event"`
 	Job   struct {
@@ -35,7 +35,7 @@ type warmJob struct {
 	} `json:"job"`
 }
 
-// events reads what `shardwell warm --json` printed.
+// events parses the output of `shardwell warm --json`.
 func events(t *testing.T, out string) (all []warmJob) {
 	t.Helper()
 	for line := range strings.Lines(out) {
@@ -51,8 +51,8 @@ func events(t *testing.T, out string) (all []warmJob) {
 	return all
 }
 
-// The node that runs a warm-up is killed: another carries on from what is present, and in the end every byte is there.
-func TestWarmUpWhoseNodeIsKilled(t *testing.T) {
+// If a warm-up's coordinator is killed, another node completes the job.
+func TestWarmUpCoordinatorFailover(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 4, Flags: []string{"--max-origin-rate", "16Mi"}})
 	objects := put(t, c, "d/", 40, 5<<20)
 	unique := sizeOf(objects)
@@ -93,7 +93,7 @@ func TestWarmUpWhoseNodeIsKilled(t *testing.T) {
 	if _, err := asker.Run("warm", "--check", uri); err != nil {
 		t.Errorf("check: %v", err)
 	}
-	// What the victim held is fetched again, and what it was about to give.
+	// The killed node's share is fetched again.
 	wantOriginAtMost(t, c.Origin, unique+unique/2, "the node of a warm-up was killed")
 	c.Origin.Reset()
 	dirs := make(map[*cluster.Node]string)
@@ -106,7 +106,7 @@ func TestWarmUpWhoseNodeIsKilled(t *testing.T) {
 	wantOrigin(t, c.Origin, 0, "an epoch after the warm-up")
 }
 
-// waitFor polls until something is so.
+// waitFor polls until ok returns true.
 func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
@@ -116,8 +116,8 @@ func waitFor(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// One object in a hundred is forbidden: the exit code is 3, and exactly these are named.
-func TestWarmUpNamesWhatIsForbidden(t *testing.T) {
+// A warm-up with forbidden objects exits 3 and lists exactly those objects.
+func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 	const count, size = 1000, 20_000
 	m := origin.NewMemory()
 	for i := range count {
@@ -171,7 +171,7 @@ func TestWarmUpNamesWhatIsForbidden(t *testing.T) {
 	}
 }
 
-// lockedText collects what a process says while it runs.
+// lockedText is a concurrency-safe buffer for a process's output.
 type lockedText struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -189,8 +189,9 @@ func (l *lockedText) String() string {
 	return l.text.String()
 }
 
-// Two warm-ups of one prefix at once are one, whose Ctrl-C lets it go on or ends it.
-func TestWarmUpsAtOnceAndInterrupted(t *testing.T) {
+// Identical concurrent warm-ups share one job. SIGINT detaches from the job or cancels it,
+// depending on a flag.
+func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--max-origin-rate", "8Mi"}})
 	objects := put(t, c, "d/", 16, 5<<20)
 	c.Origin.Reset()

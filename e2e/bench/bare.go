@@ -12,11 +12,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/cage"
 )
 
-// bareCommand is the first argument with which this program serves the bare
-// passthrough file system: in a process of its own, since a reader must not wait for itself.
+// bareCommand is the first argument of the child process that serves the baseline FUSE file system.
 const bareCommand = "bare-passthrough"
 
-// serveBare mounts root on dir by go-fuse's loopback with passthrough, until SIGTERM.
+// serveBare mounts root on dir with go-fuse's loopback file system and passthrough, until SIGTERM.
 func serveBare(root, dir string) error {
 	node, err := fs.NewLoopbackRoot(root)
 	if err != nil {
@@ -34,7 +33,7 @@ func serveBare(root, dir string) error {
 	return server.Unmount()
 }
 
-// startBare runs serveBare in a process of its own and waits for the mount.
+// startBare runs serveBare in a child process and waits for the mount.
 func startBare(h *cage.Host, root, dir string) (*cage.Process, error) {
 	self, err := os.Executable()
 	if err != nil {

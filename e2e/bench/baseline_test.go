@@ -42,7 +42,7 @@ func newHost(t *testing.T, name string) (*cage.Cage, *cage.Host) {
 	return c, h
 }
 
-// The baseline of warm reads is what it says: the kernel reads the file, nobody else.
+// The baseline for warm reads really uses passthrough.
 func TestBarePassthroughIsAsFastAsTheFile(t *testing.T) {
 	const size = 64 << 20
 	c, h := newHost(t, "a")
@@ -86,11 +86,11 @@ func TestBarePassthroughIsAsFastAsTheFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if spent := after - before; spent.Milliseconds() > 50 {
-		t.Errorf("the file system's process used %v of processor time; passthrough uses next to none", spent)
+		t.Errorf("the file system's process used %v of CPU time; passthrough uses next to none", spent)
 	}
 }
 
-// The baseline of cold reads fills the link.
+// The baseline for cold reads saturates the link.
 func TestParallelGetFillsTheLink(t *testing.T) {
 	const size = 64 << 20
 	tools, err := cluster.Prepare()

@@ -266,9 +266,9 @@ func (b *bench) broadcastN(n int) error {
 			s.add(k, x.size)
 		}
 		evidence := map[string]any{"casts": s.all, "objectBytes": x.size, "mbit": b.mbit}
-		b.emit(fmt.Sprintf("broadcast_efficiency_%d", n), s.eff, evidence, "(S/B)/T, %d nodes read %d MiB at once; B is one plain GET; reach 0.90 at 8, 0.85 at 12", n, b.castMiB)
-		b.emit(fmt.Sprintf("broadcast_origin_copies_%d", n), s.copies, nil, "bytes of the origin / S; reach 1.01")
-		b.emit(fmt.Sprintf("broadcast_max_over_mean_sent_%d", n), s.over, nil, "at the interfaces of the nodes; reach 1.5")
+		b.emit(fmt.Sprintf("broadcast_efficiency_%d", n), s.eff, evidence, "(S/B)/T, %d nodes read %d MiB at once; B is one plain GET; target 0.90 at 8, 0.85 at 12", n, b.castMiB)
+		b.emit(fmt.Sprintf("broadcast_origin_copies_%d", n), s.copies, nil, "bytes of the origin / S; target 1.01")
+		b.emit(fmt.Sprintf("broadcast_max_over_mean_sent_%d", n), s.over, nil, "at the interfaces of the nodes; target 1.5")
 		return nil
 	})
 }

@@ -46,8 +46,8 @@ func (b *bench) broadcastKill() error {
 			return err
 		}
 	}
-	b.emit("broadcast_kill_one_efficiency", eff, casts, "one of 8 nodes killed at half; (S/B)/T of the others; reach 0.75")
-	b.emit("broadcast_kill_one_origin_copies", copies, nil, "bytes of the origin / S in the same runs; reach at most 1.15")
+	b.emit("broadcast_kill_one_efficiency", eff, casts, "one of 8 nodes killed at half; (S/B)/T of the others; target 0.75")
+	b.emit("broadcast_kill_one_origin_copies", copies, nil, "bytes of the origin / S in the same runs; target at most 1.15")
 	return nil
 }
 
@@ -88,8 +88,8 @@ func (b *bench) broadcastLate() error {
 			others = append(others, k.efficiency(x.size))
 			say("late joiner: %.1f s, fetched %d bytes from the origin as an owner", late.Seconds(), after-before)
 		}
-		b.emit("broadcast_late_joiner_efficiency", eff, map[string]any{"casts": casts, "efficiencyOfOthers": others}, "one of 8 begins when the others are at half: (S/B)/its T; reach 0.85")
-		b.emit("broadcast_late_joiner_origin_bytes", bytes, nil, "bytes of the origin beyond one copy in the same runs; reach 0")
+		b.emit("broadcast_late_joiner_efficiency", eff, map[string]any{"casts": casts, "efficiencyOfOthers": others}, "one of 8 begins when the others are at half: (S/B)/its T; target 0.85")
+		b.emit("broadcast_late_joiner_origin_bytes", bytes, nil, "bytes of the origin beyond one copy in the same runs; target 0")
 		return nil
 	})
 }
@@ -174,8 +174,8 @@ func (x *broadcaster) slow(owns bool) error {
 	if owns {
 		of, what = "slow_owner", "the owner's link, of 8, at a quarter"
 	}
-	b.emit("broadcast_"+of+"_fast_nodes", fast, casts, "%s: (S/B)/T of the others; reach 0.87", what)
-	b.emit("broadcast_"+of+"_slow_node", own, nil, "its own bound / its T in the same runs; reach 0.90")
+	b.emit("broadcast_"+of+"_fast_nodes", fast, casts, "%s: (S/B)/T of the others; target 0.87", what)
+	b.emit("broadcast_"+of+"_slow_node", own, nil, "its own bound / its T in the same runs; target 0.90")
 	b.emit("broadcast_"+of+"_origin_copies", copies, nil, "bytes of the origin / S in the same runs")
 	return nil
 }
@@ -216,7 +216,7 @@ func (b *bench) broadcastRacks() error {
 			copies = append(copies, float64(k.Origin)/float64(x.size))
 			say("racks: %.3f and %.3f copies crossed", float64(in2-in)/float64(x.size), float64(out2-out)/float64(x.size))
 		}
-		b.emit("broadcast_cross_rack_copies", worst, casts, "bytes over the link between two racks / S, the greater of both ways; reach at most 1.2")
+		b.emit("broadcast_cross_rack_copies", worst, casts, "bytes over the link between two racks / S, the greater of both ways; target at most 1.2")
 		b.emit("broadcast_racks_origin_copies", copies, nil, "bytes of the origin / S in the same runs")
 		return nil
 	})

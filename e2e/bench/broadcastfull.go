@@ -99,10 +99,10 @@ func (x *broadcaster) rounds(n int) error {
 	}
 	evidence := map[string]any{"casts": s.all, "objectBytes": x.size, "mbit": b.mbit, "cachesBeforeAndAfterEach": looks}
 	b.emit("broadcast_efficiency_8_full_cache", s.eff, evidence,
-		"(S/B)/T, %d nodes read %d MiB at once, each with %d MiB of pinned shards and a transit area of %d MiB; reach 0.85",
+		"(S/B)/T, %d nodes read %d MiB at once, each with %d MiB of pinned shards and a transit area of %d MiB; target 0.85",
 		n, b.castMiB, fullCacheMiB-fullTransitMiB, fullTransitMiB)
-	b.emit("broadcast_origin_copies_8_full_cache", s.copies, nil, "bytes of the origin / S in the same runs; reach 1.01")
-	b.emit("broadcast_max_over_mean_sent_8_full_cache", s.over, nil, "at the interfaces of the nodes in the same runs; reach 1.5")
+	b.emit("broadcast_origin_copies_8_full_cache", s.copies, nil, "bytes of the origin / S in the same runs; target 1.01")
+	b.emit("broadcast_max_over_mean_sent_8_full_cache", s.over, nil, "at the interfaces of the nodes in the same runs; target 1.5")
 	return nil
 }
 

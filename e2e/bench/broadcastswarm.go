@@ -150,7 +150,7 @@ func (b *bench) swarmsOf(n int, suffix string, rounds int, kinds []swarmKind) er
 			}
 		}
 		if len(k.versus) > 0 {
-			b.emit("broadcast_vs_swarm"+suffix, k.versus, k, "T of the best swarm / our T, %d nodes, %d MiB, the same cage and run, %d kinds failed; reach 1.5 at 8", n, b.castMiB, len(k.Failed))
+			b.emit("broadcast_vs_swarm"+suffix, k.versus, k, "T of the best swarm / our T, %d nodes, %d MiB, the same cage and run, %d kinds failed; target 1.5 at 8", n, b.castMiB, len(k.Failed))
 		}
 		b.emit("broadcast_vs_naive"+suffix, k.versusAll, nil, "T of %d nodes that each read the origin / our T; the former is of %d MiB and multiplied", n, k.NaiveBytes>>20)
 		if len(k.Failed) > 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// The origin where its link is to decide: 500 Mbit/s and a round trip of 30 ms.
+// A bandwidth-limited origin: 500 Mbit/s with a 30 ms round trip.
 var originLink = cage.Link{RateMbit: 500}
 
 const originOneWay = 15 * time.Millisecond
@@ -20,23 +20,23 @@ const originOneWay = 15 * time.Millisecond
 // getPartBytes is the range of the parallel GET; S3's guidance is 8 to 16 MiB.
 const getPartBytes = 8 << 20
 
-// cold reads a large object for the first time, from an origin behind a shaped link.
+// cold measures the first read of a large object from a bandwidth-limited origin.
 func (b *bench) cold() error {
 	opts := cluster.Options{Nodes: 1, OriginLink: originLink, Origin: origin.Options{OneWay: originOneWay}}
 	return b.coldAgainstGet(opts, func(r coldResult) {
 		b.emit("cold_seq_vs_get", ratios(r.mount, r.get), r.evidence(),
-			"first read of %d MiB, empty cache, origin at %d Mbit/s and %v round trip / parallel GET over %d connections (the fastest of 4, 8, 16, 32); reach 0.95",
+			"first read of %d MiB, empty cache, origin at %d Mbit/s and %v round trip / parallel GET over %d connections (the fastest of 4, 8, 16, 32); target 0.95",
 			b.mib, originLink.RateMbit, 2*originOneWay, r.connections)
-		b.emit("cold_first_mib_ms", r.firstMS, r.evidence(), "until the first MiB was read, behind the same link; not judged")
+		b.emit("cold_first_mib_ms", r.firstMS, r.evidence(), "until the first MiB was read, behind the same link; no target")
 	})
 }
 
-// unshaped is cold without the link, so that processors decide.
+// unshaped is like cold without the bandwidth limit, so the CPU is the bottleneck.
 func (b *bench) unshaped() error {
 	return b.coldAgainstGet(cluster.Options{Nodes: 1}, func(r coldResult) {
 		b.emit("cold_seq_unshaped_vs_get", ratios(r.mount, r.get), r.evidence(),
-			"first read of %d MiB, empty cache, unshaped / parallel GET over %d connections; reach 0.40", b.mib, r.connections)
-		b.emit("cold_seq_cpu_s_per_gib", r.cpu, r.evidence(), "processor seconds of the node per GiB of the same; reach at most 2.5")
+			"first read of %d MiB, empty cache, unshaped / parallel GET over %d connections; target 0.40", b.mib, r.connections)
+		b.emit("cold_seq_cpu_s_per_gib", r.cpu, r.evidence(), "CPU seconds of the node per GiB of the same; target at most 2.5")
 	})
 }
 
@@ -90,7 +90,7 @@ func (b *bench) coldAgainstGet(opts cluster.Options, emit func(coldResult)) erro
 	})
 }
 
-// fastest finds how many connections read fastest, on a quarter of the object.
+// fastest finds the best connection count for the baseline, using a quarter of the object.
 func (r *coldResult) fastest(client *http.Client, url string, size int64) error {
 	r.tried = make(map[int]float64)
 	for _, connections := range []int{4, 8, 16, 32} {

@@ -20,17 +20,17 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// What readers do while their disk fails.
+// Workload of the disk fault benchmark.
 const (
 	faultReaders     = 32
 	faultObjects     = 48
 	faultObjectBytes = 2 << 20
 	faultPhase       = 5 * time.Second
-	faultMemory      = "96Mi" // so that the memory tier has less than the dataset: readers need the disk
+	faultMemory      = "96Mi" // smaller than the dataset, so that reads reach the disk
 	faultWarmUp      = 3 * time.Second
 )
 
-// faultPhases are the ways in which the disk fails, each beginning with one that is well.
+// faultPhases lists the failure modes. Each phase starts with a healthy disk.
 var faultPhases = []struct {
 	mode  string
 	every int
@@ -39,9 +39,8 @@ var faultPhases = []struct {
 	{faulty.Hang, 997}, {faulty.Hang, 31}, {faulty.Hang, 1},
 }
 
-// diskFaults counts the errors of readers whose node has its cache on a disk that fails. Every read
-// passes the daemon: the kernel takes no file of this kind of file system for passthrough,
-// so what a failing disk does to passthrough reads is not measured here.
+// diskFaults counts read errors while the cache disk fails. It does not cover passthrough, which
+// the kernel refuses for files on a FUSE file system.
 func (b *bench) diskFaults() error {
 	m := origin.NewMemory()
 	var data [faultObjects][]byte
@@ -81,32 +80,31 @@ func (b *bench) diskFaults() error {
 			phases = append(phases, seen)
 		}
 		if r.wrong.Load() > 0 {
-			return fmt.Errorf("%d reads gave other bytes", r.wrong.Load())
+			return fmt.Errorf("%d reads gave wrong bytes", r.wrong.Load())
 		}
 		evidence := map[string]any{"phases": phases, "wrongReads": r.wrong.Load(), "firstError": r.first.Load()}
-		b.emit("disk_fault_reader_errors", errs, evidence, "errors of %d readers, per phase, while every k-th call of the cache's file system fails or hangs (--disk-timeout 1s, --verify-reads always: passthrough is not part of this); each phase begins with the disk in use and is an error if no call failed; reach 0", faultReaders)
+		b.emit("disk_fault_reader_errors", errs, evidence, "errors of %d readers, per phase, while every k-th call of the cache's file system fails or hangs (--disk-timeout 1s, --verify-reads always: passthrough is not part of this); each phase begins with the disk in use and is an error if no call failed; target 0", faultReaders)
 		return nil
 	})
 }
 
-// faultSeen is what one phase showed.
+// faultSeen is the result of one phase.
 type faultSeen struct {
 	Mode            string `json:"mode"`
 	Every           int    `json:"every"`
 	Reads           int64  `json:"reads"`
 	ReaderErrors    int64  `json:"readerErrors"`
 	FailedDiskCalls int64  `json:"failedDiskCalls"`
-	DiskBefore      int64  `json:"bytesFromDiskWellBefore"` // that readers got while the disk was well,
-	DiskDuring      int64  `json:"bytesFromDisk"`           // and while it failed
+	DiskBefore      int64  `json:"bytesFromDiskWellBefore"` // read before the fault
+	DiskDuring      int64  `json:"bytesFromDisk"`           // read during the fault
 	OriginDuring    int64  `json:"bytesFromOrigin"`
 	Passthrough     int64  `json:"passthroughOpens"`
 	StateAfter      string `json:"stateAfter"`
 	LongestMS       int64  `json:"longestReadMS"`
 }
 
-// phase starts the node anew, so that its disk counts as well, reads until the cache is in
-// use, and then lets the disk fail. It is an error when no call failed, or when the disk was
-// not in use before: then the phase would have shown nothing.
+// phase restarts the node, warms the cache and then injects faults. It returns an error if the disk
+// was unused or no fault was injected, because the result would be meaningless.
 func (r *faultRun) phase(n *cluster.Node, disk *faulty.Disk, mode string, every int) (seen faultSeen, err error) {
 	if err := n.Start(); err != nil {
 		return seen, err
@@ -144,7 +142,7 @@ func (r *faultRun) phase(n *cluster.Node, disk *faulty.Disk, mode string, every 
 	if seen.FailedDiskCalls <= 0 {
 		return seen, fmt.Errorf("no call of the disk failed: %+v", seen)
 	}
-	if err := until(func() error { // it comes back by itself
+	if err := until(func() error { // wait for the disk to recover
 		s, err := n.Status()
 		if err == nil && s.Disks[0].State == "down" {
 			err = errors.New("the disk is down still")
@@ -156,12 +154,12 @@ func (r *faultRun) phase(n *cluster.Node, disk *faulty.Disk, mode string, every 
 	return seen, n.Stop()
 }
 
-// faultRun is readers that read whole objects in random order and compare them.
+// faultRun reads and verifies whole objects in random order.
 type faultRun struct {
 	mnt                  string
 	data                 [][]byte
 	reads, failed, wrong atomic.Int64
-	longest              atomic.Int64 // nanoseconds of one read of an object
+	longest              atomic.Int64 // slowest object read, in nanoseconds
 	first                atomic.Value // text of the first error
 }
 

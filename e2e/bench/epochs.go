@@ -19,35 +19,34 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// A cluster of three small caches, and datasets that are so many times larger. Objects are
-// large beside what a sidecar takes, and so many that owners get about equal shares.
+// Parameters of the hit ratio benchmark. Objects are large enough to make sidecars negligible and
+// numerous enough to balance the owners.
 const (
 	epochNodes       = 3
-	epochCacheBytes  = 64 << 20 // of each node, on the average
+	epochCacheBytes  = 64 << 20 // mean per node
 	epochObjectBytes = 1 << 20
 	epochRounds      = 3 // after the first
-	epochReaders     = 4 // of each node
+	epochReaders     = 4 // per node
 
-	// The memory tier holds what the disk does not admit. By default it is a part of the
-	// machine's memory and would hold these datasets whole: hits of 1.00 that say nothing of
-	// the disks. With so little it has 4 MiB, and the run fails when more than this part of
-	// what was read came from there, or when what was served does not add up to it.
+	// The default memory tier would hold the whole dataset and hide the disk policy. The benchmark
+	// shrinks it, and fails if more than this fraction of the reads comes from memory.
 	epochMemory         = "64Mi"
 	epochMaxMemoryShare = 0.01
 	epochMaxUnaccounted = 0.01
 )
 
-// Parts of epochCacheBytes that the nodes have.
+// Cache sizes of the nodes, as multiples of epochCacheBytes.
 var (
 	equalCaches   = []float64{1, 1, 1}
 	unequalCaches = []float64{0.5, 1, 1.5}
 )
 
-// epochs measures the hit ratio of epochs over more than the cluster holds, at the origin.
+// epochs measures the hit ratio for a dataset larger than the cluster's cache, counted at the
+// origin.
 func (b *bench) epochs() error {
 	for _, e := range []struct {
 		measure  string
-		capacity float64 // over dataset
+		capacity float64 // as a fraction of the dataset
 		fixed    bool
 		caches   []float64
 	}{
@@ -125,10 +124,10 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 			"originBytes": origin, "ofThemSentBefore": again, "heldAfter": held, "datasetBytes": r.total, "cacheBytes": epochNodes * epochCacheBytes,
 			"mostUsedBytes": r.mostUsed(), "budgetBytes": sizes, "looks": r.looks.Load(),
 		}
-		b.emit(measure, hits, evidence, "hits of epochs 2 to %d, counted at the origin: %d objects of %d KiB, %d nodes of %d MiB on the average, %v of it each (capacity %.2f of the dataset), each object read once an epoch; reach %.2f ± 0.02, blocks used never over the budget",
+		b.emit(measure, hits, evidence, "hits of epochs 2 to %d, counted at the origin: %d objects of %d KiB, %d nodes of %d MiB on the average, %v of it each (capacity %.2f of the dataset), each object read once an epoch; target %.2f ± 0.02, blocks used never over the budget",
 			1+epochRounds, objects, epochObjectBytes>>10, epochNodes, epochCacheBytes>>20, caches, capacity, capacity)
 		all := float64(r.total * (1 + epochRounds))
-		passed := served.PassthroughOpens * epochObjectBytes // read by the kernel from cache files, unseen by the nodes
+		passed := served.PassthroughOpens * epochObjectBytes // nodes do not count passthrough reads
 		seen := served.Origin + served.Peer + served.Disk + served.Memory + passed
 		switch {
 		case float64(served.Memory) > epochMaxMemoryShare*all:
@@ -152,11 +151,11 @@ type epochRun struct {
 	data   []dataset.Random
 	total  int64
 	sizes  []int64        // of the cache directories
-	most   []atomic.Int64 // bytes that each was seen to take
+	most   []atomic.Int64 // peak usage of each directory, in bytes
 	looks  atomic.Int64
 }
 
-// held returns how much of the dataset some node has, counted once.
+// held returns the number of distinct dataset bytes cached in the cluster.
 func (r *epochRun) held() (int64, error) {
 	s, err := r.c.Nodes[0].Status()
 	if err != nil || len(s.Datasets) == 0 {
@@ -172,7 +171,7 @@ func (r *epochRun) mostUsed() (bytes []int64) {
 	return bytes
 }
 
-// read reads each object once, by all nodes together, and compares it.
+// read distributes the objects over the nodes, and reads and verifies each once.
 func (r *epochRun) read(order []int) error {
 	var next atomic.Int64
 	_, err := atOnce(epochNodes*epochReaders, func(w int) error {
@@ -189,7 +188,7 @@ func (r *epochRun) read(order []int) error {
 	return err
 }
 
-// readOne reads an object past what the kernel may have of it from before.
+// readOne reads an object, bypassing the page cache.
 func (r *epochRun) readOne(mnt string, i int) error {
 	f, err := os.Open(filepath.Join(mnt, fmt.Sprintf("%05d", i)))
 	if err != nil {
@@ -204,12 +203,12 @@ func (r *epochRun) readOne(mnt string, i int) error {
 		return err
 	}
 	if !bytes.Equal(got, r.data[i].Bytes()) {
-		return fmt.Errorf("object %d: other bytes", i)
+		return fmt.Errorf("object %d: wrong bytes", i)
 	}
 	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
-// watch looks all the while what the cache directories take.
+// watch samples the disk usage of the cache directories until stop is called.
 func (r *epochRun) watch() (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup
@@ -234,11 +233,11 @@ func (r *epochRun) watch() (stop func()) {
 	})
 }
 
-// blocksNow is blocksUnder without what a walk sees twice, once under the name that goes and
-// once under the one that comes: the least of three walks in a row.
+// blocksNow returns the minimum of three calls to blocksUnder. A single walk can count both an
+// evicted file and its replacement.
 func blocksNow(dir string) int64 { return min(blocksUnder(dir), blocksUnder(dir), blocksUnder(dir)) }
 
-// blocksUnder adds up the bytes that files below a directory really take.
+// blocksUnder returns the allocated bytes of the files under dir.
 func blocksUnder(dir string) (sum int64) {
 	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {

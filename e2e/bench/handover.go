@@ -14,14 +14,14 @@ import (
 	"github.com/shardwell/shardwell/e2e/load"
 )
 
-// Figures of a run, without flags.
+// Parameters of the handover benchmark.
 const (
-	killWithin  = 300 * time.Millisecond // of the daemon before it, at a random moment
+	killWithin  = 300 * time.Millisecond // maximum delay between a restart and the next kill
 	giveUpAfter = 5 * time.Second
 	keptMounts  = 100
 )
 
-// handover ends the daemon of a node, and upgrades it, while readers of every kind use its mounts.
+// handover kills and upgrades a daemon under a mixed read workload.
 func (b *bench) handover() (err error) {
 	dir, err := os.MkdirTemp("", "shardwell-bench-")
 	if err != nil {
@@ -62,23 +62,23 @@ func (b *bench) handover() (err error) {
 	if err != nil {
 		return err
 	}
-	b.judgeHandover(s, r, killed, upgraded)
+	b.emitHandover(s, r, killed, upgraded)
 	return nil
 }
 
-// judgeHandover prints what readers saw. What failed after the last kill is of the upgrades.
-func (b *bench) judgeHandover(s *load.Scenario, r load.Report, killed, upgraded []load.Restart) {
+// emitHandover prints the workload's results.
+func (b *bench) emitHandover(s *load.Scenario, r load.Report, killed, upgraded []load.Restart) {
 	evidence := map[string]any{"calls": r.Ops, "errors": r.Errors, "wrongBytes": r.Wrong, "failed": r.Failed, "kills": len(killed), "upgrades": len(upgraded)}
-	b.emit("kill9_errors", []float64{float64(r.Failed) - float64(len(r.Wrong))}, evidence, "calls that failed over %d kills -9 at a random moment within %v and %d upgrades, of readers of every kind on two mounts with bytes from disk, peer and origin; reach 0", len(killed), killWithin, len(upgraded))
-	b.emit("kill9_wrong_bytes", []float64{float64(len(r.Wrong))}, evidence, "the same run: reads with a wrong byte, and listings with a wrong name (at most 40 are counted); reach 0")
-	b.emit("upgrade_errors", []float64{float64(r.Failed)}, evidence, "the same run: %d upgrades back and forth between two builds, half of them by a restarted service, half by a successor that stands by; reach 0", len(upgraded))
+	b.emit("kill9_errors", []float64{float64(r.Failed) - float64(len(r.Wrong))}, evidence, "calls that failed over %d kills -9 at a random moment within %v and %d upgrades, of readers of every kind on two mounts with bytes from disk, peer and origin; target 0", len(killed), killWithin, len(upgraded))
+	b.emit("kill9_wrong_bytes", []float64{float64(len(r.Wrong))}, evidence, "the same run: reads with a wrong byte, and listings with a wrong name (at most 40 are counted); target 0")
+	b.emit("upgrade_errors", []float64{float64(r.Failed)}, evidence, "the same run: %d upgrades back and forth between two builds, half of them by a restarted service, half by a successor that stands by; target 0", len(upgraded))
 	s.Kills = killed
 	b.stalls("kill9_stall_ms", s, r, "kills")
 	s.Kills = upgraded
 	b.stalls("upgrade_stall_ms", s, r, "upgrades")
 }
 
-// stalls prints how long readers waited.
+// stalls prints the longest call during each restart.
 func (b *bench) stalls(measure string, s *load.Scenario, r load.Report, what string) {
 	if len(s.Kills) == 0 {
 		return
@@ -94,12 +94,12 @@ func (b *bench) stalls(measure string, s *load.Scenario, r load.Report, what str
 	slices.Sort(away)
 	at := func(all []float64, p float64) float64 { return all[min(len(all)-1, int(p*float64(len(all))))] }
 	b.emit(measure+"_p99", []float64{at(ms, 0.99)}, map[string]any{"p50": at(ms, 0.5), "p90": at(ms, 0.9), "p99": at(ms, 0.99), "max": ms[len(ms)-1], "awayP50": at(away, 0.5), "awayMax": away[len(away)-1], "longest": kinds},
-		"the longest call that was under way at each of %d %s, those aside that ask the origin; awayP50 and awayMax are from the kill to the next answer of both mounts; reach 500, max 2000", len(ms), what)
+		"the longest call that was under way at each of %d %s, those aside that ask the origin; awayP50 and awayMax are from the kill to the next answer of both mounts; target 500, max 2000", len(ms), what)
 }
 
-// giveUp measures how long readers of a mount wait that nobody serves any more, and what a keeper
-// with many mounts takes.
-func (b *bench) giveUp() error {
+// reconnectTimeout measures how long calls block when no daemon returns, and the memory of a keeper
+// with many mounts.
+func (b *bench) reconnectTimeout() error {
 	return with(cluster.Options{Nodes: 1, Keeper: true}, func(c *cluster.Cluster) error {
 		n := c.Nodes[0]
 		if err := n.Stop(); err != nil {
@@ -130,7 +130,7 @@ func (b *bench) giveUp() error {
 		if err != nil {
 			return err
 		}
-		b.emit("keeper_rss_mib", []float64{float64(rss) / (1 << 20)}, map[string]any{"bytes": rss, "mounts": keptMounts}, "resident memory of the keeper with %d mounts; reach 16", keptMounts)
+		b.emit("keeper_rss_mib", []float64{float64(rss) / (1 << 20)}, map[string]any{"bytes": rss, "mounts": keptMounts}, "resident memory of the keeper with %d mounts; target 16", keptMounts)
 		began := time.Now()
 		if err := n.Crash(); err != nil {
 			return err
@@ -141,14 +141,14 @@ func (b *bench) giveUp() error {
 			err := unix.Stat(filepath.Join(mounts[i], "f"), &st)
 			took[i] = time.Since(began).Seconds()
 			if err == nil {
-				return errors.New("a call was answered by nobody")
+				return errors.New("a call succeeded without a daemon")
 			}
 			return nil
 		})
 		if err != nil {
 			return err
 		}
-		b.emit("giveup_s", []float64{slices.Max(took)}, map[string]any{"seconds": took, "stuck": load.Stuck([]int{os.Getpid()})}, "from the kill of a daemon that does not come back until the last of %d readers had an error, with --reconnect-timeout %v; reach that + 5 s, and none stuck", len(mounts), giveUpAfter)
+		b.emit("giveup_s", []float64{slices.Max(took)}, map[string]any{"seconds": took, "stuck": load.Stuck([]int{os.Getpid()})}, "from the kill of a daemon that does not come back until the last of %d readers had an error, with --reconnect-timeout %v; target that + 5 s, and none stuck", len(mounts), giveUpAfter)
 		return nil
 	})
 }

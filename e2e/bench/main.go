@@ -77,8 +77,8 @@ var groups = []struct {
 	{"wdsEpochs", (*bench).wdsEpochs},
 	{"randomReads", (*bench).randomReads},
 	{"preadParallel", (*bench).preadParallel},
-	{"bridgeKills", (*bench).handover},
-	{"bridgeGiveUp", (*bench).giveUp},
+	{"handoverKills", (*bench).handover},
+	{"handoverTimeout", (*bench).reconnectTimeout},
 	{"pods", (*bench).pods},
 	{"tars", (*bench).tars},
 }
@@ -99,11 +99,11 @@ func main() {
 		os.Exit(1)
 	}
 	b := &bench{out: json.NewEncoder(os.Stdout)}
-	run := flag.String("run", "^[^b]", "measure the groups whose names match this expression; broadcasts and bridges (mounts that outlive their daemon), which take long, only when it names them")
+	run := flag.String("run", ".", "run the groups whose names match this regular expression")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
-	flag.IntVar(&b.kills, "kills", 1000, "times that a daemon is killed whose mounts go on")
-	flag.IntVar(&b.upgrades, "upgrades", 50, "times that it is upgraded")
+	flag.IntVar(&b.kills, "kills", 1000, "number of daemon kills in the handover benchmark")
+	flag.IntVar(&b.upgrades, "upgrades", 50, "number of upgrades in the handover benchmark")
 	flag.Int64Var(&b.castMiB, "cast-mib", 256, "size of what is broadcast in MiB")
 	flag.BoolVar(&b.trace, "cast-trace", false, "print each second how busy the links are in a broadcast")
 	flag.IntVar(&b.mbit, "cast-mbit", 50, "rate of each link of a broadcast in Mbit/s")

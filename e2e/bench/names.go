@@ -11,15 +11,15 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Names that are listed and looked at.
+// Parameters of the listing benchmarks.
 const (
 	listNames    = 100_000
 	openNames    = 10_000
-	pageNames    = 1000 // on one page of a listing
+	pageNames    = 1000 // keys per LIST page
 	millionNames = 1_000_000
 )
 
-// manyNames is a store of n cheap objects under prefix.
+// manyNames returns a store with n tiny objects under prefix.
 func manyNames(prefix string, n int) *origin.Memory {
 	m := origin.NewMemory()
 	for i := range n {
@@ -29,7 +29,7 @@ func manyNames(prefix string, n int) *origin.Memory {
 	return m
 }
 
-// names counts the requests of listing and of looking at what was listed.
+// names counts the origin requests for listing a directory and opening its files.
 func (b *bench) names() error {
 	m := manyNames("n", listNames)
 	var lists, opens []float64
@@ -61,8 +61,8 @@ func (b *bench) names() error {
 		}
 	}
 	b.emit("list_requests_3_nodes", lists, map[string]any{"names": listNames, "pages": listNames / pageNames},
-		"LIST requests of three nodes listing %d names at once / pages; reach 1.05", listNames)
-	b.emit("open_stat_10k", opens, map[string]any{"opens": openNames}, "origin requests of open and stat of %d listed names; reach 0", openNames)
+		"LIST requests of three nodes listing %d names at once / pages; target 1.05", listNames)
+	b.emit("open_stat_10k", opens, map[string]any{"opens": openNames}, "origin requests of open and stat of %d listed names; target 0", openNames)
 	return nil
 }
 
@@ -81,7 +81,7 @@ func openEach(dir string) error {
 	return nil
 }
 
-// countNames reads a directory piece by piece and keeps nothing.
+// countNames checks the number of entries in dir without holding them in memory.
 func countNames(dir string, want int) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -101,7 +101,7 @@ func countNames(dir string, want int) error {
 	}
 }
 
-// million measures what a million listed names cost a node in memory.
+// million measures a node's memory after it lists a million names.
 func (b *bench) million() error {
 	m := manyNames("m", millionNames)
 	var grown, peaks []float64
@@ -135,6 +135,6 @@ func (b *bench) million() error {
 		}
 	}
 	b.emit("mib_per_million_keys", grown, evidence,
-		"growth of a node's resident memory, mapped files included, by listing a million names; peak in all %.0f MiB; reach at most 300", median(peaks))
+		"growth of a node's resident memory, mapped files included, by listing a million names; peak in all %.0f MiB; target at most 300", median(peaks))
 	return nil
 }

@@ -8,16 +8,14 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// Data that three nodes read at once, per round: shards, and one object that is
-// placed chunk by chunk.
+// The dataset of each round: several shards and one object that is placed by chunk.
 const (
 	onceShards     = 24
 	onceShardBytes = 5 << 20
 	onceLargeBytes = 72 << 20
 )
 
-// once counts what the origin sends while three nodes read everything at once, and what in the
-// epoch after.
+// once counts origin bytes for two epochs on three concurrent nodes.
 func (b *bench) once() error {
 	return with(cluster.Options{Nodes: 3, Flags: []string{"--stripe-threshold", "64Mi"}}, func(c *cluster.Cluster) error {
 		var copies, second, maxOverMean []float64
@@ -65,14 +63,14 @@ func (b *bench) once() error {
 		}
 		maxOverMean = append(maxOverMean, maxOver(sent))
 		evidence := map[string]any{"requestsOfFirstEpochs": requests, "sentToPeersByNode": sent, "originBytesOfSecondEpochs": second}
-		b.emit("origin_copies_3_nodes", copies, evidence, "origin bytes / unique bytes, three nodes reading everything at once; reach 1.00")
-		b.emit("epoch2_origin_bytes_3_nodes", second, evidence, "origin bytes of the epoch after; reach 0")
-		b.emit("max_over_mean_sent", maxOverMean, evidence, "the most that a node sent to others / the mean; not judged")
+		b.emit("origin_copies_3_nodes", copies, evidence, "origin bytes / unique bytes, three nodes reading everything at once; target 1.00")
+		b.emit("epoch2_origin_bytes_3_nodes", second, evidence, "origin bytes of the epoch after; target 0")
+		b.emit("max_over_mean_sent", maxOverMean, evidence, "the most that a node sent to others / the mean; no target")
 		return nil
 	})
 }
 
-// onceRead reads all files in all mounts at once and returns the origin's bytes.
+// onceRead reads all files in all mounts concurrently and returns the bytes that the origin sent.
 func (b *bench) onceRead(c *cluster.Cluster, mounts []string, sizes map[string]int64) (int64, error) {
 	c.Origin.Reset()
 	_, err := atOnce(len(mounts), func(i int) error {

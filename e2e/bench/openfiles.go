@@ -14,17 +14,17 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Files that are open at once, how large each is, and what is read of them.
+// Parameters of the open files benchmark.
 const (
 	openFiles       = 500
 	openFileBytes   = 2 << 30
 	openHeadBytes   = 4 << 20
 	openRandomBytes = 64 << 10
-	openRandomReads = 8 // of each
+	openRandomReads = 8 // per file
 	openReaders     = 32
 )
 
-// openfiles has a node with --memory 512Mi hold many large files open.
+// openfiles measures the memory of a node with --memory 512Mi and many large open files.
 func (b *bench) openfiles() error {
 	var peaks []float64
 	var evidence []map[string]any
@@ -69,7 +69,7 @@ func (b *bench) openfiles() error {
 			return err
 		}
 	}
-	b.emit("arena_rss_mib", peaks, map[string]any{"rounds": evidence}, "most resident memory of a node with --memory 512Mi (in a memory cgroup of 1 GiB) that has %d files of %d GiB open at once, of each %d MiB from its start and then %d times %d KiB at random, all compared; reach at most 512, no kill",
+	b.emit("arena_rss_mib", peaks, map[string]any{"rounds": evidence}, "peak RSS of a node with --memory 512Mi (in a memory cgroup of 1 GiB) that has %d files of %d GiB open at once, of each %d MiB from its start and then %d times %d KiB at random, all compared; target at most 512, no kill",
 		openFiles, openFileBytes>>30, openHeadBytes>>20, openRandomReads, openRandomBytes>>10)
 	return nil
 }
@@ -77,7 +77,7 @@ func (b *bench) openfiles() error {
 // openRounds bounds the rounds: each moves 3 GiB.
 const openRounds = 3
 
-// readOpenFiles opens all files, and reads and compares while all are open.
+// readOpenFiles opens all files, then reads and verifies parts of each.
 func readOpenFiles(mnt string, data []dataset.Tiled) (int64, error) {
 	fds := make([]int, 0, len(data))
 	defer func() {
@@ -108,7 +108,7 @@ func readOpenFiles(mnt string, data []dataset.Tiled) (int64, error) {
 			return err
 		}
 		if !bytes.Equal(got, want) {
-			return fmt.Errorf("file %d at %d: other bytes", i, off)
+			return fmt.Errorf("file %d at %d: wrong bytes", i, off)
 		}
 		sum.Add(int64(len(got)))
 		return nil

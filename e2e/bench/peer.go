@@ -14,32 +14,31 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// nodeLink is the link of every node where the link is to decide.
+// nodeLink is each node's link in bandwidth-limited benchmarks.
 var nodeLink = cage.Link{RateMbit: 500}
 
-// Sizes of what peers hold, per round.
+// Sizes of the peer benchmark's dataset, per round.
 const (
 	peerSeqBytes   = 256 << 20
 	peerShards     = 64
 	peerShardBytes = 4 << 20
 )
 
-// shard is one object that only peers hold, and where raw HTTP finds the same bytes.
+// A shard is an object cached on a peer, with a plain HTTP URL for the same file.
 type shard struct {
 	key, url string
 	size     int64
 }
 
-// peer reads, on a node that holds nothing, files that two others hold: through
-// the mount and by raw HTTP from the same peers' disks. Each round has files of its own, so
-// that the reader never has them.
+// peer compares reading from two warm peers through the mount with plain HTTP from the same disks.
+// Each round uses new files.
 func (b *bench) peer() error {
 	return with(cluster.Options{Nodes: 2, NodeLink: nodeLink}, func(c *cluster.Cluster) error {
 		seq, shards, err := b.fillPeers(c)
 		if err != nil {
 			return err
 		}
-		// Names of rounds are numbers with a stride: the reader is to have no foresight of the next round.
+		// Rounds have numbered names, so disable next-shard prefetch.
 		reader, err := c.AddNode("--no-owner", "--prefetch-shards", "0")
 		if err != nil {
 			return err
@@ -53,23 +52,23 @@ func (b *bench) peer() error {
 		}
 		raw := newRawClients(reader.Host)
 		c.Origin.Reset()
-		if err := b.peerMeasure("peer_seq_vs_http", "reach 0.90", c, raw, mnt, seq); err != nil {
+		if err := b.peerMeasure("peer_seq_vs_http", "target 0.90", c, raw, mnt, seq); err != nil {
 			return err
 		}
-		if err := b.peerMeasure("peer_64_readers_vs_http", "reach 0.85", c, raw, mnt, shards); err != nil {
+		if err := b.peerMeasure("peer_64_readers_vs_http", "target 0.85", c, raw, mnt, shards); err != nil {
 			return err
 		}
 		b.emit("epoch2_origin_bytes", []float64{float64(c.Origin.Requests().Bytes())}, c.Origin.Requests().String(),
-			"body bytes of the origin while a node read what only peers hold; reach 0")
+			"body bytes of the origin while a node read what only peers hold; target 0")
 		return nil
 	})
 }
 
-// fillPeers makes a set of shards per round and has both nodes read them all.
+// fillPeers creates a set of shards for each round and caches it on both nodes.
 func (b *bench) fillPeers(c *cluster.Cluster) (seq, shards [][]shard, err error) {
 	var all []shard
 	add := func(size int64) shard {
-		// Sizes differ by the count, so that cache files can be told apart.
+		// Unique sizes identify the cache files.
 		s := shard{key: fmt.Sprintf("p/%05d", len(all)), size: size + int64(len(all))}
 		all = append(all, s)
 		return s
@@ -112,10 +111,10 @@ func (b *bench) fillPeers(c *cluster.Cluster) (seq, shards [][]shard, err error)
 	return seq, shards, serveRaw(c)
 }
 
-// rawPort is where the peers' disks are served by plain HTTP.
+// rawPort is the port of the baseline HTTP file server.
 const rawPort = 8000
 
-// serveRaw serves the cache directories until the cage closes its hosts.
+// serveRaw serves each node's cache directory over plain HTTP.
 func serveRaw(c *cluster.Cluster) error {
 	for _, n := range c.Nodes {
 		ln, err := n.Host.Listen(fmt.Sprintf("%s:%d", n.Host.IP, rawPort))
@@ -128,15 +127,14 @@ func serveRaw(c *cluster.Cluster) error {
 	return nil
 }
 
-// rawPerPeer is how many connections to a peer the bounded raw client has.
+// rawPerPeer is the limited baseline client's number of connections per peer.
 const rawPerPeer = 8
 
-// rawClients are the ways in which raw HTTP reads files at once: each file over a connection of
-// its own, and over few. So many streams into one link lose each other's packets, and the
-// last of them may take twice as long: the baseline is the faster way.
+// rawClients holds two baseline clients: one with a connection per file and one with rawPerPeer.
+// Many streams on one link cause packet loss, so the benchmark uses whichever is faster.
 type rawClients struct {
 	all, few         *http.Client
-	allRate, fewRate []float64 // MiB/s of the rounds of one measure
+	allRate, fewRate []float64 // MiB/s per round
 }
 
 func newRawClients(h *cage.Host) *rawClients {
@@ -145,7 +143,7 @@ func newRawClients(h *cage.Host) *rawClients {
 	return r
 }
 
-// read reads a set and returns how long the faster way took.
+// read downloads set with both clients and returns the shorter time.
 func (r *rawClients) read(set []shard, bytes int64) (time.Duration, error) {
 	get := func(c *http.Client) (time.Duration, error) {
 		return atOnce(len(set), func(i int) error { return getWhole(c, set[i].url, 0, set[i].size) })
@@ -163,7 +161,8 @@ func (r *rawClients) read(set []shard, bytes int64) (time.Duration, error) {
 	return min(all, few), err
 }
 
-// peerMeasure alternates raw HTTP and the mount; all shards of a round at once.
+// peerMeasure alternates between plain HTTP and the mount, reading each round's shards
+// concurrently.
 func (b *bench) peerMeasure(measure, reach string, c *cluster.Cluster, client *rawClients, mnt string, sets [][]shard) error {
 	client.allRate, client.fewRate = nil, nil
 	var through, raw, cpu, readerCPU, wire []float64
@@ -235,5 +234,5 @@ func peerRead(c *cluster.Cluster, mnt string, set []shard) (all, reader, took ti
 	return allAfter - allBefore, oneAfter - oneBefore, took, err
 }
 
-// tile makes the bytes of cheap objects once.
+// tile returns the random bytes that generated objects repeat.
 var tile = sync.OnceValue(func() []byte { return dataset.Random{Seed: seed, Size: 16<<20 + 4093}.Bytes() })

@@ -17,12 +17,12 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// What Pods are measured with.
+// Parameters of the CSI benchmark.
 const (
 	podsAtOnce   = 50
 	idleVolumes  = 100
 	podFileBytes = 1 << 20
-	podTimeout   = 2 * time.Minute // of one call, as the kubelet's
+	podTimeout   = 2 * time.Minute // the kubelet's timeout per call
 )
 
 // pods publishes volumes as a kubelet does.
@@ -51,7 +51,7 @@ func (b *bench) pods() error {
 	})
 }
 
-// publishes measures 50 publishes at once of a dataset that one Pod has already.
+// publishes measures 50 concurrent publishes of a dataset that is already mounted.
 func (b *bench) publishes(c *cluster.Cluster, d *csi.Driver) error {
 	attributes := map[string]string{"bucketName": bucket, "prefix": "d000"}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(b.rounds)*podTimeout)
@@ -82,12 +82,12 @@ func (b *bench) publishes(c *cluster.Cluster, d *csi.Driver) error {
 		calls = append(calls, float64(requests)/podsAtOnce)
 		evidence = append(evidence, map[string]any{"medianMs": took[podsAtOnce/2], "requests": requests, "mounts": mounts})
 	}
-	b.emit("publish_ms_p99", p99, map[string]any{"rounds": evidence}, "99th percentile of NodePublishVolume in milliseconds, %d at once of a dataset that one Pod has; reach at most 500", podsAtOnce)
-	b.emit("origin_calls_per_publish", calls, map[string]any{"rounds": evidence}, "requests at the origin for each of %d more Pods of one dataset and identity; reach 0", podsAtOnce)
+	b.emit("publish_ms_p99", p99, map[string]any{"rounds": evidence}, "99th percentile of NodePublishVolume in milliseconds, %d at once of a dataset that one Pod has; target at most 500", podsAtOnce)
+	b.emit("origin_calls_per_publish", calls, map[string]any{"rounds": evidence}, "requests at the origin for each of %d more Pods of one dataset and identity; target 0", podsAtOnce)
 	return d.Unpublish(ctx, "first")
 }
 
-// eachPod does something for all Pods at once.
+// eachPod calls do concurrently for every Pod.
 func eachPod(do func(i int, pod string) error) error {
 	errs := make([]error, podsAtOnce)
 	var wg sync.WaitGroup
@@ -103,7 +103,7 @@ func eachPod(do func(i int, pod string) error) error {
 	return nil
 }
 
-// idle measures the memory of a node with volumes that nobody reads, each of another dataset, so that each is a mount of its own.
+// idle measures the memory of a node with many idle volumes, each with its own mount.
 func (b *bench) idle(c *cluster.Cluster, d *csi.Driver) error {
 	ctx, cancel := context.WithTimeout(context.Background(), podTimeout)
 	defer cancel()
@@ -136,14 +136,14 @@ func (b *bench) idle(c *cluster.Cluster, d *csi.Driver) error {
 	}
 	b.emit("node_rss_100_mounts_mib", []float64{float64(after) / (1 << 20)},
 		map[string]any{"before": before, "after": after, "peak": peak, "driver": driver, "mounts": mounts},
-		"resident memory of the daemon with %d published idle volumes of as many datasets, each listed once; reach at most 256", idleVolumes)
+		"resident memory of the daemon with %d published idle volumes of as many datasets, each listed once; target at most 256", idleVolumes)
 	return nil
 }
 
-// ran is what the suite says in the end.
+// ran matches the summary line of csi-sanity.
 var ran = regexp.MustCompile(`(?s)Ran (\d+) of (\d+) Specs.*?(\d+) Passed.*?(\d+) Failed.*?(\d+) Pending.*?(\d+) Skipped`)
 
-// sanity runs csi-sanity as the tests do, and counts what failed.
+// sanity runs csi-sanity and counts the failures.
 func (b *bench) sanity() error {
 	tools, err := cluster.Prepare()
 	if err != nil {
@@ -164,6 +164,6 @@ func (b *bench) sanity() error {
 	}
 	b.emit("sanity_failures", []float64{float64(counts[3])},
 		map[string]any{"ran": counts[0], "of": counts[1], "passed": counts[2], "failed": counts[3], "pending": counts[4], "skipped": counts[5]},
-		"specs of csi-sanity that failed; skipped are those of services and capabilities that the driver does not have; reach 0")
+		"specs of csi-sanity that failed; skipped are those of services and capabilities that the driver does not have; target 0")
 	return nil
 }

@@ -23,30 +23,30 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// What the readers of shards are measured with.
+// Parameters of the prefetch benchmarks.
 const (
 	wdsShards     = 64
-	wdsSamples    = 160       // of a shard
-	wdsSampleSize = 100 << 10 // bytes of a sample's data
-	wdsWorkers    = 8         // of the DataLoader
+	wdsSamples    = 160       // per shard
+	wdsSampleSize = 100 << 10 // bytes
+	wdsWorkers    = 8         // DataLoader workers
 	coldTarBytes  = 3 << 30   // the shard whose first sample is timed
-	stepBytes     = 10 << 10  // of Python's tarfile
+	stepBytes     = 10 << 10  // read size of Python's tarfile
 	sparseBytes   = 10 << 30  // the object that is read at random
-	sparseBlock   = 256 << 10 // the product's block
-	sparseReads   = 1500      // of one thread
-	preadBytes    = 1 << 20   // of each read of preadParallel
-	preadReads    = 64        // of each of its threads
+	sparseBlock   = 256 << 10 // the default block size
+	sparseReads   = 1500      // per thread
+	preadBytes    = 1 << 20   // read size in preadParallel
+	preadReads    = 64        // per thread
 	preadThreads  = 8
 	scriptWait    = 5 * time.Minute
 )
 
-// shardTar makes a shard: samples of one part each.
+// shardTar returns a shard with one member per sample.
 func shardTar() []byte {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
 	data := dataset.Random{Seed: seed, Size: wdsSampleSize}.Bytes()
 	for i := range wdsSamples {
-		_ = w.WriteHeader(&tar.Header{Name: fmt.Sprintf("%06d.bin", i), Size: wdsSampleSize, Mode: 0o644}) // to memory
+		_ = w.WriteHeader(&tar.Header{Name: fmt.Sprintf("%06d.bin", i), Size: wdsSampleSize, Mode: 0o644}) // writes to a buffer
 		_, _ = w.Write(data)
 	}
 	_ = w.Close()
@@ -60,7 +60,7 @@ func (b *bench) firstSample() error {
 	for i := range b.rounds {
 		m.PutReader(fmt.Sprintf("c/%04d.tar", i), dataset.Tiled{Tile: tile, Size: coldTarBytes}, coldTarBytes, fmt.Sprintf("%032x", i))
 	}
-	// Without the foresight that a third numbered shard sets going: then the fourth is not cold.
+	// Restart so that next-shard prefetch has not cached the shard.
 	opts := cluster.Options{Nodes: 1, Origin: origin.Options{Store: m, OneWay: originOneWay}, Flags: []string{"--prefetch-shards", "0"}}
 	return with(opts, func(c *cluster.Cluster) error {
 		host, err := c.Cage.Host("client")
@@ -74,11 +74,11 @@ func (b *bench) firstSample() error {
 			if err != nil {
 				return err
 			}
-			if _, err := filepath.Glob(mnt + "/*"); err != nil { // names are known, as to whoever lists shards
+			if _, err := filepath.Glob(mnt + "/*"); err != nil { // list first, as a loader does
 				return err
 			}
 			url := c.Origin.Endpoint() + "/" + bucket + "/c/0000.tar"
-			if err := getWhole(client, url, 0, 1); err != nil { // a connection is open, as ours is
+			if err := getWhole(client, url, 0, 1); err != nil { // warm up the connection, as the node has
 				return err
 			}
 			for i := range b.rounds {
@@ -105,7 +105,7 @@ func (b *bench) firstSample() error {
 				name += fmt.Sprintf("_%dk", kib)
 			}
 			b.emit(name, ratios(ours, get), map[string]any{"mountMs": ours, "getMs": get},
-				"open and read the first %d KiB of a cold tar of 3 GiB in steps of 10 KiB, round trip of %v / one ranged GET of them; reach at most 1.3", kib, 2*originOneWay)
+				"open and read the first %d KiB of a cold tar of 3 GiB in steps of 10 KiB, round trip of %v / one ranged GET of them; target at most 1.3", kib, 2*originOneWay)
 		}
 		return nil
 	})
@@ -113,11 +113,11 @@ func (b *bench) firstSample() error {
 
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// closeQuietly closes a file once what was fetched ahead of its reader is here: what is cut off costs its
-// connection, and the next shard would wait for another, while the GETs have theirs.
+// closeQuietly waits for readahead to finish and closes fd. Canceling readahead would close its
+// connection and charge the next measurement for a new one.
 func closeQuietly(c *cluster.Cluster, fd int) error {
 	defer syscall.Close(fd)
-	defer time.Sleep(20 * originOneWay) // until what the origin has sent is here
+	defer time.Sleep(20 * originOneWay) // let responses in transit arrive
 	return until(func() error {
 		if n := c.Origin.Open(); n > 0 {
 			return fmt.Errorf("%d requests are under way", n)
@@ -147,7 +147,7 @@ func readSteps(path string, n int) (int, error) {
 	return fd, nil
 }
 
-// wdsEpochs reads shards with webdataset, cold and warm, beside other ways to read them.
+// wdsEpochs compares cold and warm webdataset epochs with parallel GETs and pipe:curl.
 func (b *bench) wdsEpochs() error {
 	m := origin.NewMemory()
 	shard := shardTar()
@@ -180,16 +180,16 @@ func (b *bench) wdsEpochs() error {
 			}
 		}
 		b.emit("epoch1_vs_parallel_get", ratios(r.first, r.get), r.evidence(),
-			"webdataset with %d workers, %d cold shards of %d MiB, origin at %d Mbit/s and %v round trip / parallel GET over %d connections; reach 0.90",
+			"webdataset with %d workers, %d cold shards of %d MiB, origin at %d Mbit/s and %v round trip / parallel GET over %d connections; target 0.90",
 			wdsWorkers, wdsShards, len(shard)>>20, originLink.RateMbit, 2*originOneWay, r.connections)
-		b.emit("epoch1_vs_pipe", ratios(r.first, r.pipe), r.evidence(), "the same / webdataset's own pipe:curl of the same URLs; reach 1.0")
-		b.emit("epoch2_vs_pipe", ratios(r.second, r.pipe), r.evidence(), "the second epoch / the same; not judged")
+		b.emit("epoch1_vs_pipe", ratios(r.first, r.pipe), r.evidence(), "the same / webdataset's own pipe:curl of the same URLs; target 1.0")
+		b.emit("epoch2_vs_pipe", ratios(r.second, r.pipe), r.evidence(), "the second epoch / the same; no target")
 		return nil
 	})
 }
 
 type wdsResult struct {
-	first, second, get, pipe, copies []float64 // MiB a second; copies that left the origin in the first epoch
+	first, second, get, pipe, copies []float64 // MiB/s, except copies: origin bytes / dataset size
 	connections                      int
 	tried                            map[int]float64
 }
@@ -221,7 +221,7 @@ func (r *wdsResult) round(c *cluster.Cluster, host *cage.Host, base string, name
 	}
 	r.first = append(r.first, rate(total, times[0]))
 	r.copies = append(r.copies, float64(c.Origin.Requests().Bytes())/float64(total))
-	if times, err = throughput(c, host, 1, paths); err != nil { // all files are opened anew: what is complete is passthrough
+	if times, err = throughput(c, host, 1, paths); err != nil { // reopened files use passthrough
 		return err
 	}
 	r.second = append(r.second, rate(total, times[0]))
@@ -263,7 +263,7 @@ func throughput(c *cluster.Cluster, host *cage.Host, epochs int, urls []string) 
 	return times, nil
 }
 
-// getShards reads shards in parts, over so many connections.
+// getShards downloads shards in ranges over the given number of connections.
 func getShards(client *http.Client, base string, names []string, size int64, connections int) (time.Duration, error) {
 	parts := (size + getPartBytes - 1) / getPartBytes
 	var next atomic.Int64
@@ -281,7 +281,7 @@ func getShards(client *http.Client, base string, names []string, size int64, con
 	})
 }
 
-// randomReads counts what small reads at random places cost.
+// randomReads measures the read amplification of small random reads.
 func (b *bench) randomReads() error {
 	m := origin.NewMemory()
 	for i := range b.rounds {
@@ -306,12 +306,13 @@ func (b *bench) randomReads() error {
 			evidence = append(evidence, map[string]int64{"originBytes": got.Bytes(), "blocks": blocks, "requests": int64(len(got.Of(origin.OpGet)))})
 		}
 		b.emit("random_amplification", amplification, map[string]any{"rounds": evidence, "readsPerSecond": perSecond},
-			"origin bytes / distinct blocks of 256 KiB touched by %d reads of 4 KiB over a cold object of 10 GiB, one thread, unshaped; reach at most 1.1", sparseReads)
+			"origin bytes / distinct blocks of 256 KiB touched by %d reads of 4 KiB over a cold object of 10 GiB, one thread, unshaped; target at most 1.1", sparseReads)
 		return nil
 	})
 }
 
-// randomBlocks reads at random places and returns how many blocks that touched, and how long it took.
+// randomBlocks reads at random offsets and returns the number of distinct blocks read and the
+// elapsed time.
 func randomBlocks(path string, seed uint64) (blocks int64, took time.Duration, err error) {
 	fd, err := open(path)
 	if err != nil {
@@ -348,7 +349,7 @@ func preadAll(fd int, buf []byte, off int64) error {
 	return nil
 }
 
-// preadParallel compares eight threads on one descriptor with one, on an origin that is far.
+// preadParallel compares eight threads with one on a shared descriptor and a high-latency origin.
 func (b *bench) preadParallel() error {
 	m := origin.NewMemory()
 	for i := range 2 * b.rounds {
@@ -375,12 +376,12 @@ func (b *bench) preadParallel() error {
 			}
 		}
 		b.emit("pread_parallel", ratios(eight, one), map[string]any{"oneMiBps": one, "eightMiBps": eight},
-			"%d threads of random 1 MiB reads on one descriptor, round trip of %v / one thread; reach 6", preadThreads, 2*originOneWay)
+			"%d threads of random 1 MiB reads on one descriptor, round trip of %v / one thread; target 6", preadThreads, 2*originOneWay)
 		return nil
 	})
 }
 
-// preads reads at random places of a cold file with threads that share a descriptor.
+// preads reads a cold file at random offsets from threads that share a descriptor.
 func preads(path string, threads int, seed uint64) (mibps float64, err error) {
 	fd, err := open(path)
 	if err != nil {
@@ -390,7 +391,7 @@ func preads(path string, threads int, seed uint64) (mibps float64, err error) {
 	var mu sync.Mutex
 	rng := rand.New(rand.NewPCG(seed, 13))
 	taken := make(map[int64]bool)
-	place := func() int64 { // each once
+	place := func() int64 { // never repeats an offset
 		mu.Lock()
 		defer mu.Unlock()
 		for {

@@ -18,7 +18,7 @@ import (
 // readBytes is the size of sequential reads.
 const readBytes = 1 << 20
 
-// open is the bare system call, made again when a signal of the runtime interrupts it.
+// open calls open(2), retrying on EINTR.
 func open(path string) (int, error) {
 	for {
 		fd, err := syscall.Open(path, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
@@ -32,8 +32,8 @@ func open(path string) (int, error) {
 	}
 }
 
-// readFile reads a file to its end in 1 MiB reads and returns how long it took.
-// It uses bare system calls: the runtime's poller has no part in it.
+// readFile times a sequential read in 1 MiB calls. It uses raw system calls to bypass the runtime's
+// poller.
 func readFile(path string, size int64) (time.Duration, error) {
 	begin := time.Now()
 	fd, err := open(path)
@@ -62,7 +62,7 @@ func readFile(path string, size int64) (time.Duration, error) {
 	return time.Since(begin), nil
 }
 
-// randomRead does count 4 KiB reads at random places in each of 8 threads and returns reads a second.
+// randomRead performs count random 4 KiB reads in each of 8 threads and returns reads per second.
 func randomRead(path string, size int64, count int, seed uint64) (float64, error) {
 	const threads = 8
 	const length = 4096
@@ -96,7 +96,7 @@ func randomRead(path string, size int64, count int, seed uint64) (float64, error
 	return float64(threads*count) / time.Since(begin).Seconds(), errors.Join(errs...)
 }
 
-// atOnce runs f for 0 to n-1 at the same time and returns how long all took.
+// atOnce calls f(0) through f(n-1) concurrently and returns the elapsed time.
 func atOnce(n int, f func(i int) error) (time.Duration, error) {
 	var wg sync.WaitGroup
 	errs := make([]error, n)
@@ -108,7 +108,7 @@ func atOnce(n int, f func(i int) error) (time.Duration, error) {
 	return time.Since(begin), errors.Join(errs...)
 }
 
-// clientOf returns an HTTP client whose connections start in a host.
+// clientOf returns an HTTP client that dials from h's network namespace.
 func clientOf(h *cage.Host) *http.Client {
 	return &http.Client{Transport: &http.Transport{
 		DialContext: h.Dial, DisableCompression: true, MaxIdleConnsPerHost: 128, ReadBufferSize: 256 << 10,
@@ -138,7 +138,7 @@ func getWhole(c *http.Client, url string, first, length int64) error {
 
 var bufs = sync.Pool{New: func() any { b := make([]byte, 256<<10); return &b }}
 
-// parallelGet reads an object by ranges of part bytes over so many connections.
+// parallelGet downloads an object in ranges of part bytes over the given number of connections.
 func parallelGet(c *http.Client, url string, size int64, connections int, part int64) (time.Duration, error) {
 	var next atomic.Int64
 	return atOnce(connections, func(int) error {
@@ -154,7 +154,7 @@ func parallelGet(c *http.Client, url string, size int64, connections int, part i
 	})
 }
 
-// readTimed is readFile that also tells when the first MiB was there.
+// readTimed is like readFile and also returns the time to the first MiB.
 func readTimed(path string, size int64) (whole, first time.Duration, err error) {
 	begin := time.Now()
 	fd, err := open(path)

@@ -10,14 +10,14 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// Readers at once, what each reads, and the memory that the node is given.
+// Parameters of the concurrent readers benchmark.
 const (
 	readersAtOnce = 64
 	readerBytes   = 256 << 20
 	nodeMemory    = 512 << 20
 )
 
-// readers has 64 cold readers on a node of 512 MiB.
+// readers measures the memory of a 512 MiB node with 64 cold readers.
 func (b *bench) readers() error {
 	var peaks, copies, rates []float64
 	var evidence []map[string]int64
@@ -33,9 +33,9 @@ func (b *bench) readers() error {
 		}
 	}
 	all := map[string]any{"rounds": evidence, "MiBps": rates}
-	b.emit("node_rss_mib", peaks, all, "most resident memory of a node with --memory 512Mi (in a memory cgroup of 1 GiB) under %d cold readers of %d MiB; reach at most 512, no kill",
+	b.emit("node_rss_mib", peaks, all, "peak RSS of a node with --memory 512Mi (in a memory cgroup of 1 GiB) under %d cold readers of %d MiB; target at most 512, no kill",
 		readersAtOnce, readerBytes>>20)
-	b.emit("cold_64_readers_origin_copies", copies, all, "origin bytes / unique bytes of the same; reach 1.00")
+	b.emit("cold_64_readers_origin_copies", copies, all, "origin bytes / unique bytes of the same; target 1.00")
 	return nil
 }
 

@@ -17,15 +17,15 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// Sidecars in the cache directories that nodes start on, and the object that is really cached.
+// Numbers of sidecars at startup, and the size of the one real cached object.
 var restartSidecars = []int{1_000, 10_000, 100_000}
 
 const restartObjectBytes = 1 << 20
 
-// restart measures how long a node takes from its start until a reader has its first bytes, on
-// directories of different sizes that were left by a kill: nothing of them was counted.
+// restart measures the time from process start to the first read after a crash, for several cache
+// sizes.
 func (b *bench) restart() error {
-	// A background check would find that the clones are not what their names say.
+	// Disable scrubbing, which would remove the cloned sidecars.
 	opts := cluster.Options{Nodes: 1, Flags: []string{"--scrub-rate", "0"}}
 	return with(opts, func(c *cluster.Cluster) error {
 		n := c.Nodes[0]
@@ -75,7 +75,7 @@ func (b *bench) restart() error {
 			}
 			growth[fmt.Sprint(count)] = map[string]any{"firstReadMS": samples, "untilItAnswersMS": reads, "peakMiB": rss}
 		}
-		b.emit("restart_ms", samples, growth, "from the start of the process to the first MiB read through a mount, after kill -9, with %d sidecars in the cache directory (clones of one; the page cache is warm); evidence: growth; reach 2000", have)
+		b.emit("restart_ms", samples, growth, "from the start of the process to the first MiB read through a mount, after kill -9, with %d sidecars in the cache directory (clones of one; the page cache is warm); evidence: growth; target 2000", have)
 		return nil
 	})
 }
@@ -89,8 +89,7 @@ func restartRead(n *cluster.Node, data dataset.Random) error {
 	return dataset.CompareFile(filepath.Join(mnt, "one"), data)
 }
 
-// cloneSidecars copies the one object in a cache directory under other names: what a start and a
-// count look at.
+// cloneSidecars copies the only cached object to count random IDs, to simulate a large cache.
 func cloneSidecars(dir string, count int) error {
 	metas, err := filepath.Glob(filepath.Join(dir, "objects", "*", "*.meta"))
 	if err != nil || len(metas) == 0 {
@@ -126,14 +125,14 @@ func cloneSidecars(dir string, count int) error {
 	return nil
 }
 
-// verifyBytes is what a cache holds that is verified.
+// Parameters of the verify benchmark.
 const (
 	verifyObjects     = 32
 	verifyObjectBytes = 32 << 20
-	verifyReadBytes   = 256 << 10 // of the baseline's reads: those of verify are blocks of this size
+	verifyReadBytes   = 256 << 10 // baseline read size, equal to the block size
 )
 
-// verify measures `shardwell verify` against reading the same files, both past the page cache.
+// verify compares `shardwell verify` with reading the same files, both with a cold page cache.
 func (b *bench) verify() error {
 	return with(cluster.Options{Nodes: 1, Flags: []string{"--scrub-rate", "0"}}, func(c *cluster.Cluster) error {
 		n := c.Nodes[0]
@@ -194,19 +193,19 @@ func (b *bench) verify() error {
 			}
 		}
 		b.emit("verify_gib_s", verified, map[string]any{"verifyGiBps": verified, "readGiBps": read, "ratio": ratios(verified, read), "ratioMedian": median(ratios(verified, read)), "bytesFromDevice": fromDevice},
-			"shardwell verify of %d MiB in %d objects, start of the process included, beside reading the same data files in blocks of %d KiB, in turns, both past the page cache (bytes from the device are counted); reach 0.7 of it", total>>20, verifyObjects, verifyReadBytes>>10)
+			"shardwell verify of %d MiB in %d objects, start of the process included, beside reading the same data files in blocks of %d KiB, in turns, both past the page cache (bytes from the device are counted); target 0.7 of it", total>>20, verifyObjects, verifyReadBytes>>10)
 		return nil
 	})
 }
 
-// blocksRead returns the bytes that a process has had from devices.
+// blocksRead returns the bytes read from block devices, according to getrusage(who).
 func blocksRead(who int) int64 {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(who, &u) // fails for a bad pointer only
 	return u.Inblock * 512
 }
 
-// readDataFiles reads the data files of a cache directory after it has dropped their pages.
+// readDataFiles evicts a cache directory's data files from the page cache and times reading them.
 func readDataFiles(dir string, want int64) (time.Duration, error) {
 	names, err := filepath.Glob(filepath.Join(dir, "objects", "*", "*.data"))
 	if err != nil {

@@ -53,7 +53,7 @@ func (b *bench) ring() error {
 		return fmt.Errorf("benchmarks of the ring: %d and %d results, want %d each:\n%s", len(lookups), len(rebuilds), b.rounds, out)
 	}
 	b.emit("ring_lookup_ns", lookups, map[string]any{"allocationsPerLookup": allocations},
-		"owner and successors of a key among 1000 members; reach at most 200 with no allocation")
-	b.emit("ring_rebuild_ms_1000", rebuilds, map[string]any{"milliseconds": rebuilds}, "a new table for 1000 members; reach at most 1500")
+		"owner and successors of a key among 1000 members; target at most 200 with no allocation")
+	b.emit("ring_rebuild_ms_1000", rebuilds, map[string]any{"milliseconds": rebuilds}, "a new table for 1000 members; target at most 1500")
 	return nil
 }

@@ -22,7 +22,7 @@ type sendWay struct {
 	SentBytes []int64   // payload, as the sender counts it
 }
 
-// broadcastSender measures the processor time of a node that sends an object which it holds whole to another process, as it
+// broadcastSender measures the CPU time of a node that sends an object which it holds whole to another process, as it
 // is and with a kernel that lacks sendfile, so that the node copies through its own memory. Links are not shaped:
 // packets are as large as those that a network card takes, and the processor is the limit.
 //

@@ -10,10 +10,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// seed makes all data.
+// seed determines all benchmark data.
 const seed = 42
 
-// with runs f on a cluster that it starts and ends, with the bucket made.
+// with starts a cluster, creates the bucket, calls f and closes the cluster.
 func with(opts cluster.Options, f func(*cluster.Cluster) error) (err error) {
 	c, err := cluster.Start(opts)
 	if c == nil {
@@ -41,7 +41,7 @@ func put(c *cluster.Cluster, key string, r io.Reader, size int64) error {
 	return err
 }
 
-// untilWait bounds every wait for something that happens by itself.
+// untilWait is the timeout of until.
 const untilWait = 30 * time.Second
 
 // until polls until f returns nil.
@@ -73,7 +73,7 @@ func restartEmpty(n *cluster.Node, uri string) (string, error) {
 	return n.Mount(uri)
 }
 
-// cpuOf adds up the processor time of nodes so far.
+// cpuOf returns the total CPU time that nodes have used.
 func cpuOf(nodes ...*cluster.Node) (time.Duration, error) {
 	var sum time.Duration
 	for _, n := range nodes {

@@ -13,15 +13,15 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// What a tar is made of here: samples from the size of a text to that of a photograph.
+// Parameters of the tar benchmark. Member sizes range from captions to photographs.
 const (
 	minMemberBytes = 4 << 10
 	maxMemberBytes = 400 << 10
 	readMembers    = 100
-	blockBytes     = 256 << 10 // of the product, unless told otherwise
+	blockBytes     = 256 << 10 // the default block size
 )
 
-// bundle is a tar whose members hold what a seed makes at their place in the tar.
+// A bundle is a tar archive whose members contain seeded random data.
 type bundle struct {
 	fill    dataset.Random
 	members []bundled
@@ -46,7 +46,7 @@ func newBundle(size int64) *bundle {
 	return b
 }
 
-// reader writes the tar.
+// reader returns the archive's bytes.
 func (b *bundle) reader() io.ReadCloser {
 	r, w := io.Pipe()
 	go func() {
@@ -65,7 +65,7 @@ func (b *bundle) reader() io.ReadCloser {
 	return r
 }
 
-// blocks returns the bytes of the blocks in which members lie.
+// blocks returns the total size of the blocks that contain members.
 func (b *bundle) blocks(members []bundled) (sum int64) {
 	set := map[int64]bool{}
 	for _, m := range members {
@@ -79,7 +79,7 @@ func (b *bundle) blocks(members []bundled) (sum int64) {
 	return sum
 }
 
-// tars reads members of a tar by themselves, where what is in it is known and none of its bytes are.
+// tars measures the read amplification of individual members when only the index is cached.
 func (b *bench) tars() error {
 	t := newBundle(b.mib << 20 * 3 / 2)
 	return with(cluster.Options{Nodes: 1, Flags: []string{"--tar-view"}}, func(c *cluster.Cluster) error {
@@ -102,13 +102,13 @@ func (b *bench) tars() error {
 		}
 		b.emit("member_read_bytes", ratio, map[string]any{
 			"originBytes": read, "blockBytes": needed, "members": len(t.members), "tarBytes": t.size, "originBytesOfTheFirstReadWithIndex": streamed,
-		}, "%d random members of a tar of %d MiB, its index known, its bytes not: origin bytes / bytes of the blocks they lie in; reach at most 1.1", readMembers, t.size>>20)
+		}, "%d random members of a tar of %d MiB, its index known, its bytes not: origin bytes / bytes of the blocks they lie in; target at most 1.1", readMembers, t.size>>20)
 		return nil
 	})
 }
 
-// learn reads the tar once, and returns what that and the listing of its members took from the
-// origin.
+// learn builds the index by reading and listing the archive. It returns the bytes that the origin
+// sent.
 func (t *bundle) learn(c *cluster.Cluster) (int64, error) {
 	mnt, err := c.Nodes[0].Mount("s3://" + bucket + "/tars")
 	if err != nil {
@@ -125,7 +125,7 @@ func (t *bundle) learn(c *cluster.Cluster) (int64, error) {
 	return c.Origin.Requests().Bytes(), err
 }
 
-// round reads members with an empty cache but for the index.
+// round reads members with only the index cached.
 func (t *bundle) round(c *cluster.Cluster, seed uint64) (got, blocks int64, err error) {
 	n := c.Nodes[0]
 	if err := n.Stop(); err != nil {

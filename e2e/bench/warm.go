@@ -11,18 +11,18 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// randomReads is how many 4 KiB reads each of 8 threads does a round.
+// randomReads is the number of 4 KiB reads per thread and round.
 const randomReads = 4000
 
-// place is one way to the same file.
-type place struct {
+// An accessPath is one way to read the benchmark's file.
+type accessPath struct {
 	name, path string
 	seq        []float64 // MiB/s
 	rand       []float64 // reads/s
 }
 
-// warm reads a complete file, page cache warm: through the mount, by a bare
-// passthrough file system over the cache file, and the cache file itself.
+// warm compares reads of a fully cached file through the mount, through a minimal passthrough file
+// system, and directly. The page cache is warm.
 func (b *bench) warm() error {
 	size := b.mib << 20
 	return with(cluster.Options{Nodes: 1}, func(c *cluster.Cluster) error {
@@ -52,7 +52,7 @@ func (b *bench) warm() error {
 		if err != nil {
 			return err
 		}
-		places := []*place{
+		paths := []*accessPath{
 			{name: "mount", path: through}, {name: "native", path: native},
 			{name: "bare", path: filepath.Join(bare, filepath.Base(native))},
 			{name: "buffered", path: filepath.Join(checked, "large")},
@@ -61,7 +61,7 @@ func (b *bench) warm() error {
 		if err != nil {
 			return err
 		}
-		if err := b.warmRounds(places, size); err != nil {
+		if err := b.warmRounds(paths, size); err != nil {
 			return err
 		}
 		after, err := n.Status()
@@ -69,41 +69,39 @@ func (b *bench) warm() error {
 			return err
 		}
 		opens := after.Bytes.PassthroughOpens - before.Bytes.PassthroughOpens
-		b.warmEmit(places, opens)
+		b.warmEmit(paths, opens)
 		_, err = p.Stop(untilWait)
 		return err
 	})
 }
 
-// On a machine that others use too, a pass over the whole file is disturbed more often than
-// not. So a round reads it by segments of a few milliseconds, less than another process's turn on the
-// processors: each segment at all places one after the other, several times, and the
-// least disturbed time of a segment counts. All places are treated alike.
+// To filter out scheduling noise, a round times segments of a few milliseconds. It reads each
+// segment several times through every access path and keeps the minimum.
 const (
 	segmentBytes = 64 << 20
 	segmentTurns = 4
-	randomTurns  = 12 // likewise, of the random reads
+	randomTurns  = 12 // repetitions of the random reads
 )
 
-// warmRounds alternates the places; round 0 warms up and does not count.
-func (b *bench) warmRounds(places []*place, size int64) error {
+// warmRounds alternates between the access paths. Round 0 is a warm-up.
+func (b *bench) warmRounds(paths []*accessPath, size int64) error {
 	for round := range b.rounds + 1 {
-		took, err := readSegments(places, size, round)
+		took, err := readSegments(paths, size, round)
 		if err != nil {
 			return err
 		}
-		ops := make([]float64, len(places))
+		ops := make([]float64, len(paths))
 		for turn := range randomTurns {
-			for i := range places {
-				at := inTurn(i, round+turn, len(places))
-				n, err := randomRead(places[at].path, size, randomReads, uint64(round))
+			for i := range paths {
+				at := inTurn(i, round+turn, len(paths))
+				n, err := randomRead(paths[at].path, size, randomReads, uint64(round))
 				if err != nil {
 					return err
 				}
 				ops[at] = max(ops[at], n)
 			}
 		}
-		for i, p := range places {
+		for i, p := range paths {
 			if round > 0 {
 				p.seq, p.rand = append(p.seq, rate(size, took[i])), append(p.rand, ops[i])
 			}
@@ -112,9 +110,8 @@ func (b *bench) warmRounds(places []*place, size int64) error {
 	return nil
 }
 
-// inTurn returns which of n places is the i-th of a turn. The order is turned round every
-// other time: most places are the same pages, and who comes behind another of them finds
-// them in the processor's cache.
+// inTurn returns the index of the i-th of n access paths in a repetition. It reverses the order in
+// alternate repetitions, because later paths benefit from the CPU cache.
 func inTurn(i, turn, n int) int {
 	if turn%2 == 1 {
 		i = n - 1 - i
@@ -122,11 +119,11 @@ func inTurn(i, turn, n int) int {
 	return (i + turn/2) % n
 }
 
-// readSegments reads the whole file at each place in 1 MiB reads, in order, and
-// returns the sums of the least times of its segments.
-func readSegments(places []*place, size int64, round int) ([]time.Duration, error) {
-	fds := make([]int, len(places))
-	for i, p := range places {
+// readSegments reads the file sequentially through each access path and returns the sum of each
+// path's minimum segment times.
+func readSegments(paths []*accessPath, size int64, round int) ([]time.Duration, error) {
+	fds := make([]int, len(paths))
+	for i, p := range paths {
 		fd, err := open(p.path)
 		if err != nil {
 			return nil, err
@@ -134,16 +131,16 @@ func readSegments(places []*place, size int64, round int) ([]time.Duration, erro
 		defer syscall.Close(fd)
 		fds[i] = fd
 	}
-	took := make([]time.Duration, len(places))
+	took := make([]time.Duration, len(paths))
 	buf := make([]byte, readBytes)
 	for off := int64(0); off < size; off += segmentBytes {
-		least := make([]time.Duration, len(places))
+		least := make([]time.Duration, len(paths))
 		for turn := range segmentTurns {
-			for i := range places {
-				at := inTurn(i, round+turn, len(places))
+			for i := range paths {
+				at := inTurn(i, round+turn, len(paths))
 				d, err := readRange(fds[at], buf, off, min(size, off+segmentBytes))
 				if err != nil {
-					return nil, fmt.Errorf("%s: %w", places[at].path, err)
+					return nil, fmt.Errorf("%s: %w", paths[at].path, err)
 				}
 				if turn == 0 || d < least[at] {
 					least[at] = d
@@ -173,19 +170,19 @@ func readRange(fd int, buf []byte, off, end int64) (time.Duration, error) {
 	return time.Since(begin), nil
 }
 
-func (b *bench) warmEmit(places []*place, opens int64) {
-	mount, native, bare, buffered := places[0], places[1], places[2], places[3]
+func (b *bench) warmEmit(paths []*accessPath, opens int64) {
+	mount, native, bare, buffered := paths[0], paths[1], paths[2], paths[3]
 	seq := map[string]any{"passthroughOpens": opens}
 	rnd := map[string]any{}
-	for _, p := range places {
+	for _, p := range paths {
 		seq[p.name+"MiBps"] = p.seq
 		rnd[p.name+"ReadsPerSecond"] = p.rand
 	}
-	what := fmt.Sprintf("%d MiB, page cache warm, the least disturbed of several turns", b.mib)
-	b.emit("warm_seq_vs_native", ratios(mount.seq, native.seq), seq, "1 MiB sequential reads, mount / cache file itself, %s; reach 0.90", what)
-	b.emit("warm_vs_bare_passthrough", ratios(mount.seq, bare.seq), seq, "the same / bare go-fuse passthrough over the cache file; reach 0.97")
-	b.emit("warm_seq_buffered_vs_native", ratios(buffered.seq, native.seq), seq, "the same without passthrough (verify-reads always); not judged")
-	b.emit("warm_rand4k_vs_native", ratios(mount.rand, native.rand), rnd, "4 KiB random reads, 8 threads, %s; reach 0.88", what)
-	b.emit("warm_rand4k_vs_bare_passthrough", ratios(mount.rand, bare.rand), rnd, "the same / bare passthrough; not judged")
+	what := fmt.Sprintf("%d MiB, page cache warm, best of several repetitions", b.mib)
+	b.emit("warm_seq_vs_native", ratios(mount.seq, native.seq), seq, "1 MiB sequential reads, mount / cache file itself, %s; target 0.90", what)
+	b.emit("warm_vs_bare_passthrough", ratios(mount.seq, bare.seq), seq, "the same / bare go-fuse passthrough over the cache file; target 0.97")
+	b.emit("warm_seq_buffered_vs_native", ratios(buffered.seq, native.seq), seq, "the same without passthrough (verify-reads always); no target")
+	b.emit("warm_rand4k_vs_native", ratios(mount.rand, native.rand), rnd, "4 KiB random reads, 8 threads, %s; target 0.88", what)
+	b.emit("warm_rand4k_vs_bare_passthrough", ratios(mount.rand, bare.rand), rnd, "the same / bare passthrough; no target")
 	b.emit("passthrough_opens", []float64{float64(opens)}, seq, "how much the counter rose; must be at least the opens of the mount")
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// What is warmed up: shards of two chunks.
+// The warm-up dataset consists of two-chunk shards.
 const (
 	warmNodes      = 3
 	warmShards     = 48
 	warmShardBytes = 16 << 20
 )
 
-// warmup brings a dataset into three empty caches, against three clients that get a third each.
+// warmup compares warming three empty caches with three clients that each download a third.
 func (b *bench) warmup() error {
 	opts := cluster.Options{Nodes: warmNodes, OriginLink: originLink, Origin: origin.Options{OneWay: originOneWay}}
 	return with(opts, func(c *cluster.Cluster) error {
@@ -42,13 +42,13 @@ func (b *bench) warmup() error {
 		}
 		b.emit("warm_vs_parallel_get", ratios(w.warm, w.get),
 			map[string]any{"warmMiBps": w.warm, "getMiBps": w.get, "originCopies": w.copies, "getMiBpsByConnections": w.tried},
-			"`shardwell warm` of %d objects of %d MiB by %d nodes with empty caches, its check at the end included, origin at %d Mbit/s and %v round trip / %d parallel GETs of a third each over %d connections (the fastest of 4, 8, 16); reach 0.90",
+			"`shardwell warm` of %d objects of %d MiB by %d nodes with empty caches, its check at the end included, origin at %d Mbit/s and %v round trip / %d parallel GETs of a third each over %d connections (the fastest of 4, 8, 16); target 0.90",
 			warmShards, warmShardBytes>>20, warmNodes, originLink.RateMbit, 2*originOneWay, warmNodes, w.connections)
 		return nil
 	})
 }
 
-// warmups are the rounds.
+// warmups holds the state of the warm-up benchmark.
 type warmups struct {
 	c                 *cluster.Cluster
 	clients           []*http.Client
@@ -90,14 +90,14 @@ func (w *warmups) prepare() error {
 	return nil
 }
 
-// getSome has all clients get objects at once, a part at a time over each connection.
+// getSome downloads urls in ranges with all clients concurrently.
 func (w *warmups) getSome(urls []string, connections int) (time.Duration, error) {
 	const parts = warmShardBytes / getPartBytes
 	return atOnce(len(w.clients), func(i int) error {
 		var next atomic.Int64
 		_, err := atOnce(connections, func(int) error {
 			for {
-				n := int(next.Add(1)-1)*len(w.clients) + i // the client's parts of all
+				n := int(next.Add(1)-1)*len(w.clients) + i // ranges are striped across the clients
 				if n >= len(urls)*parts {
 					return nil
 				}
@@ -132,14 +132,14 @@ func (w *warmups) warmAll() error {
 	return nil
 }
 
-// What is warmed up of many small objects.
+// Parameters of the small-object warm-up.
 const (
 	tinyObjects     = 200_000
 	tinyObjectBytes = 4096
 	tinyWait        = 10 * time.Minute
 )
 
-// warmTiny brings many small objects into three empty caches: what each costs, in time, memory and requests.
+// warmTiny measures the time, memory and requests per object of warming many small objects.
 func (b *bench) warmTiny() error {
 	m := origin.NewMemory()
 	for i := range tinyObjects {
@@ -171,12 +171,11 @@ func (b *bench) warmTiny() error {
 		}
 	}
 	b.emit("warm_tiny_objects_per_s", perSecond, map[string]any{"getsPerObject": gets, "listsPerPage": lists, "nodePeakMiB": peaks},
-		"`shardwell warm` of %d objects of %d bytes by %d nodes with empty caches, its check included, origin and nodes on one machine; not judged", tinyObjects, tinyObjectBytes, warmNodes)
+		"`shardwell warm` of %d objects of %d bytes by %d nodes with empty caches, its check included, origin and nodes on one machine; no target", tinyObjects, tinyObjectBytes, warmNodes)
 	return nil
 }
 
-// warmMillion measures what a warm-up of a million objects costs the node that is asked, before anything is fetched:
-// names, who holds what, and a question to each member about all of it.
+// warmMillion measures the coordinator's memory for planning a warm-up of a million objects.
 func (b *bench) warmMillion() error {
 	m := manyNames("m", millionNames)
 	var grown, lists, seconds []float64
@@ -209,6 +208,6 @@ func (b *bench) warmMillion() error {
 		}
 	}
 	b.emit("warm_mib_per_million_keys", grown, map[string]any{"memory": evidence, "seconds": seconds, "listsPerPage": lists},
-		"peak growth of a node's resident memory while it looks a million objects up and asks %d members about each of them (`warm --evict`); not judged", warmNodes)
+		"peak growth of a node's resident memory while it looks a million objects up and asks %d members about each of them (`warm --evict`); no target", warmNodes)
 	return nil
 }

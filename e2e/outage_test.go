@@ -12,10 +12,9 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// An origin that hangs or refuses for much longer than the ttl and the budget: what is
-// cached is found, listed, opened and read by name on every node; a new name fails within
-// the budget; when the origin answers again, new names are seen.
-func TestOriginSilentForLongerThanTheTTL(t *testing.T) {
+// During an outage longer than the TTL and the origin timeout, cached names and data remain
+// available and lookups of unknown names time out. New names appear after the origin recovers.
+func TestOutageLongerThanTTL(t *testing.T) {
 	for name, way := range map[string]struct {
 		stop, start func(*cluster.Cluster) error
 	}{
@@ -41,12 +40,12 @@ func TestOriginSilentForLongerThanTheTTL(t *testing.T) {
 			time.Sleep(ttl + time.Second)
 			must(t, way.stop(c))
 
-			limit := time.Duration(len(dirs))*2*time.Second + 2*time.Second // the first on each node waits for 2 s
+			limit := time.Duration(len(dirs))*2*time.Second + 2*time.Second // each node takes 2 s to detect the outage
 			for end := time.Now().Add(3 * budget); time.Now().Before(end); time.Sleep(ttl / 2) {
 				began := time.Now()
 				readNames(t, dirs, objects)
 				if took := time.Since(began); took > limit {
-					t.Errorf("names and bytes that are here took %v", took)
+					t.Errorf("cached reads took %v", took)
 				}
 				limit = 2 * time.Second // the machine may be busy
 			}
@@ -67,8 +66,7 @@ func TestOriginSilentForLongerThanTheTTL(t *testing.T) {
 	}
 }
 
-// readNames lists the directory of the objects and reads each by its name on all nodes
-// at once.
+// readNames lists the objects' directory and reads each object on all nodes concurrently.
 func readNames(t *testing.T, dirs map[*cluster.Node]string, objects map[string]dataset.Random) {
 	t.Helper()
 	for n, dir := range dirs {

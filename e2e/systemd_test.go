@@ -20,7 +20,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// manager is what a service manager does for a node: it keeps descriptors, and passes them on.
+// manager implements systemd's file descriptor store for one node.
 type manager struct {
 	t      *testing.T
 	socket string
@@ -29,12 +29,12 @@ type manager struct {
 	cmd    *exec.Cmd
 
 	mu    sync.Mutex
-	names []string // of files
+	names []string // FDNAME of each file
 	files []*os.File
 	ready int
 }
 
-// manage starts a manager that lives as long as the test.
+// manage starts a manager for the duration of the test.
 func manage(t *testing.T, bin string) *manager {
 	m := &manager{t: t, bin: bin, dir: t.TempDir()}
 	m.socket = filepath.Join(m.dir, "notify")
@@ -48,7 +48,7 @@ func manage(t *testing.T, bin string) *manager {
 			if err != nil {
 				return
 			}
-			m.hear(string(b[:n]), oob[:oobn])
+			m.handleNotify(string(b[:n]), oob[:oobn])
 		}
 	})
 	t.Cleanup(func() {
@@ -63,8 +63,8 @@ func manage(t *testing.T, bin string) *manager {
 	return m
 }
 
-// hear does what one message says.
-func (m *manager) hear(text string, oob []byte) {
+// handleNotify handles one sd_notify message.
+func (m *manager) handleNotify(text string, oob []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var fds []int
@@ -92,12 +92,12 @@ func (m *manager) hear(text string, oob []byte) {
 	}
 }
 
-// start runs the node with what is kept, and waits until it says that it is ready.
+// start runs the node with the stored descriptors and waits for READY=1.
 func (m *manager) start() {
 	m.t.Helper()
 	m.mu.Lock()
 	before := m.ready
-	// LISTEN_PID is the service's own, which is known when it runs only.
+	// LISTEN_PID must be the node's PID, so a shell sets it and then execs the node.
 	m.cmd = exec.Command("sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`, m.bin, "node", "--cache-dir", filepath.Join(m.dir, "cache")+"=1Gi", "--min-free", "1Mi",
 		"--bind", "127.0.0.1:0", "--peer-bind", "127.0.0.1:0", "--metrics-bind", "off", "--control-socket", filepath.Join(m.dir, "control.sock"),
 		"--origin-dir", filepath.Join(m.dir, "data"), "--keeper-socket", "systemd")
@@ -128,7 +128,7 @@ func (m *manager) kept() int {
 	return len(m.files)
 }
 
-// The descriptor store of a service manager is a keeper as well.
+// Mounts survive restarts through systemd's file descriptor store.
 func TestServiceManagerKeepsMounts(t *testing.T) {
 	tools, err := cluster.Prepare()
 	must(t, err)
@@ -149,7 +149,7 @@ func TestServiceManagerKeepsMounts(t *testing.T) {
 	if n := m.kept(); n != 3 {
 		t.Errorf("%d descriptors are kept", n)
 	}
-	fd, err := unix.Open(filepath.Join(mnt, "f"), unix.O_RDONLY|unix.O_CLOEXEC, 0) // else the node would have it as well
+	fd, err := unix.Open(filepath.Join(mnt, "f"), unix.O_RDONLY|unix.O_CLOEXEC, 0) // the node must not inherit it
 	must(t, err)
 	closeIt := sync.OnceFunc(func() { _ = unix.Close(fd) })
 	defer closeIt()
