@@ -26,7 +26,7 @@ func (k *keeping) adoptAll(ctx context.Context) {
 		return
 	}
 	select { // with the other members known fewer bytes come from the origin
-	case <-k.n.cluster.joined():
+	case <-k.n.cluster.Joined():
 	case <-time.After(adoptPatience):
 	case <-ctx.Done():
 	}

@@ -38,7 +38,7 @@ func (b *budgets) pace(origin string) objstore.Pace {
 	if p == nil { // as many as there are endpoints and directories that this node may read
 		p = budget.New(budget.Config{
 			BytesPerSecond: rate,
-			Members:        func() int { return b.n.cluster.ring.history.Current().Len() },
+			Members:        func() int { return b.n.cluster.Ring.History().Current().Len() },
 			Ask:            func(ctx context.Context, want float64) (budget.Lease, error) { return b.ask(ctx, origin, rate, want) },
 		})
 		b.purses[origin] = p
@@ -58,7 +58,7 @@ func (b *budgets) ask(ctx context.Context, origin string, rate, want float64) (b
 
 // lessor returns the ring id of who divides the budget of an origin.
 func (b *budgets) lessor(origin string) string {
-	ring := b.n.cluster.ring
+	ring := b.n.cluster.Ring
 	if owners := ring.Owners(ring.KeyOfName("budget:"+origin), nil); len(owners) > 0 {
 		return owners[0]
 	}
@@ -83,5 +83,5 @@ func (b *budgets) Lease(origin, member string, rate, want float64) budget.Lease 
 		book = &budget.Ledger{}
 		b.books[origin] = book
 	}
-	return book.Ask(time.Now(), rate, member, want, b.n.cluster.ring.history.Current().Len())
+	return book.Ask(time.Now(), rate, member, want, b.n.cluster.Ring.History().Current().Len())
 }

@@ -3,12 +3,9 @@ package node
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -18,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/secret"
 	"github.com/shardwell/shardwell/peer/transfer"
@@ -25,32 +23,21 @@ import (
 
 // cluster is this node's part in the cluster: membership, ring, and both ends of
 // the peer port.
-type cluster struct {
-	log    *slog.Logger
-	self   string
-	group  *member.Group
-	ring   *placement
+type network struct {
+	*cluster.View
 	peers  *peer.Peers
 	server *peer.Server
 	listen net.Listener
 	signer *transfer.Signer
 	bytes  transfer.Stats // of client and server
 
-	last      []member.Member // of change, which is called by New and then by the group, one call at a time
-	directory peer.Directory  // of members that can be asked
-	news      chan struct{}   // the ring has changed
-	moved     chan struct{}   // likewise, for who hands on what moved
-	asked     chan struct{}   // closed when the seeds have been asked
-	askOnce   sync.Once
+	news, moved <-chan struct{}
 }
 
 // openCluster opens the ports of n and joins nobody yet. openServer completes it.
-func openCluster(n *Node) (_ *cluster, err error) {
+func openNetwork(n *Node) (_ *network, err error) {
 	cfg := n.cfg
-	c := &cluster{log: n.log, self: n.id, ring: newPlacement(n.id, n.geometry, int64(cfg.StripeThreshold), time.Duration(cfg.RestartGrace)),
-		asked: make(chan struct{}),
-		news:  make(chan struct{}, 1), moved: make(chan struct{}, 1)}
-	n.policy.ring.Store(c.ring.history)
+	c := &network{}
 	defer func() {
 		if err != nil {
 			c.Close()
@@ -74,19 +61,16 @@ func openCluster(n *Node) (_ *cluster, err error) {
 		return nil, err
 	}
 	mc.PeerPort = c.listen.Addr().(*net.TCPAddr).Port
-	mc.OnChange = func(all []member.Member) { // the first time when the seeds have been asked
-		c.change(all)
-		c.askOnce.Do(func() { close(c.asked) })
-	}
-	if c.group, err = member.New(mc); err != nil {
+	if c.View, err = cluster.New(mc); err != nil {
 		if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist keeps the text only
 			return nil, fmt.Errorf("gossip: cannot listen on %s: %w: choose another --bind", cfg.Bind, syscall.EADDRINUSE)
 		}
 		return nil, err
 	}
-	c.change(c.group.Members()) // this member alone, until the seeds have been asked
+	n.policy.ring.Store(c.Ring.History())
+	c.news, c.moved = c.Watch(), c.Watch()
 	c.peers, err = peer.New(peer.Config{
-		Self: n.id, Version: Version, Geometry: n.geometry, Ring: c.ring, Members: &c.directory,
+		Self: n.id, Version: Version, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Signer: c.signer, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
@@ -134,9 +118,9 @@ func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
 }
 
 // openServer makes what answers the other members, when the layers it answers from exist.
-func (c *cluster) openServer(n *Node) (err error) {
+func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Version: Version, Geometry: n.geometry, Lender: n.cache, Names: n.names, Members: &c.directory,
+		Self: n.id, Version: Version, Geometry: n.geometry, Lender: n.cache, Names: n.names, Members: &c.Directory,
 		Stats: c.peers.Stats(), Transfer: &c.bytes, Verifier: transfer.NewVerifier(c.signer), Logger: n.log,
 		Bounds: transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload),
 			Received: n.received},
@@ -148,7 +132,7 @@ func (c *cluster) openServer(n *Node) (err error) {
 		Tars:     n.tars,
 		Lessor:   n.budgets,
 		Worker:   worker{n},
-		RingHash: func() uint64 { return c.ring.history.Current().Fingerprint() },
+		RingHash: func() uint64 { return c.Ring.History().Current().Fingerprint() },
 		Forget: func(ctx context.Context, b objstore.Bucket, prefix string) (count int, err error) {
 			err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 				count, err = n.forgetHere(ctx, b, prefix)
@@ -172,37 +156,13 @@ func (n *Node) received() int64 {
 	return n.cluster.bytes.ReceivedBytes.Load() + n.origins.stats.Bytes.Load()
 }
 
-// change makes a new ring of new members.
-func (c *cluster) change(all []member.Member) {
-	if slices.Equal(all, c.last) {
-		return
-	}
-	c.last = all
-	c.directory.Set(peer.Reachable(all))
-	if err := c.ring.update(all); err != nil {
-		c.log.Error("ring stays as it was", "error", err)
-		return
-	}
-	c.log.Info("ring changed", "members", len(all))
-	for _, told := range [...]chan struct{}{c.news, c.moved} {
-		select {
-		case told <- struct{}{}:
-		default:
-		}
-	}
-}
-
-// joined is closed when the cluster was looked for: before, this node takes itself for
-// alone, and would ask the origin for what others own.
-func (c *cluster) joined() <-chan struct{} { return c.asked }
-
 // addr returns where peers reach this node.
-func (c *cluster) addr() string { return c.listen.Addr().String() }
+func (c *network) addr() string { return c.listen.Addr().String() }
 
 // Run serves the peer port and gossips until ctx ends, or one of both fails. Peers
 // are served a little longer than this node is a member, so that those who have
 // not heard yet get answers.
-func (c *cluster) Run(ctx context.Context) error {
+func (c *network) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	serve, stopServing := context.WithCancel(context.WithoutCancel(ctx))
@@ -210,7 +170,7 @@ func (c *cluster) Run(ctx context.Context) error {
 	var group errgroup.Group
 	group.Go(func() error {
 		defer stopServing()
-		return c.group.Run(ctx)
+		return c.Group.Run(ctx)
 	})
 	group.Go(func() error {
 		defer stop()
@@ -220,12 +180,12 @@ func (c *cluster) Run(ctx context.Context) error {
 }
 
 // Close gives back ports and connections.
-func (c *cluster) Close() {
+func (c *network) Close() {
 	if c.listen != nil {
 		_ = c.listen.Close()
 	}
-	if c.group != nil {
-		_ = c.group.Close()
+	if c.View != nil {
+		_ = c.Group.Close()
 	}
 	if c.peers != nil {
 		_ = c.peers.Close()

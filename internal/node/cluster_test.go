@@ -156,7 +156,7 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 			t.Error(err)
 		}
 		cfg := nodes[i].cfg
-		cfg.Join = []string{reader.cluster.group.Addr().String()}
+		cfg.Join = []string{reader.cluster.Group.Addr().String()}
 		again := start(t, cfg)
 		if again.id != nodes[i].id {
 			t.Errorf("node %d came back as %s, was %s", i, again.id, nodes[i].id)
@@ -188,7 +188,7 @@ func TestNodeDiesUnderReaders(t *testing.T) {
 	dir := nodes[0].mountOn(t, "s3://data/")
 	read := make(chan error, 1)
 	go func() { read <- readAll(dir, files) }()
-	nodes[1].cluster.group.Close()  // no farewell,
+	nodes[1].cluster.Group.Close()  // no farewell,
 	nodes[1].cluster.listen.Close() // and nobody answers
 	if err := <-read; err != nil {
 		t.Errorf("reading while a member dies: %v", err)
@@ -310,10 +310,10 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")
 	cfg.ChunkSize = 4 << 20
-	cfg.Join = []string{a.cluster.group.Addr().String()}
+	cfg.Join = []string{a.cluster.Group.Addr().String()}
 	b := start(t, cfg)
 	for _, n := range []*running{a, b} {
-		until(t, "the other is refused", func() bool { return len(n.cluster.group.Refused()) == 1 })
+		until(t, "the other is refused", func() bool { return len(n.cluster.Group.Refused()) == 1 })
 		st, err := n.Status(t.Context())
 		if err != nil || len(st.Refused) != 1 || !strings.Contains(st.Refused[0].Reason, "chunk") {
 			t.Errorf("status: %+v, %v", st.Refused, err)
@@ -321,7 +321,7 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 		if !strings.Contains(n.log.String(), "refuse") || !strings.Contains(n.log.String(), "4194304") {
 			t.Errorf("no line tells of the refusal and the sizes:\n%s", n.log)
 		}
-		if got := n.cluster.ring.history.Current().Len(); got != 1 {
+		if got := n.cluster.Ring.History().Current().Len(); got != 1 {
 			t.Errorf("the ring has %d members", got)
 		}
 	}
@@ -365,10 +365,10 @@ func TestNoStrangersWithoutASecret(t *testing.T) {
 		t.Errorf("members with the secret: %v", err)
 	}
 	stranger := testConfig(t, "http://127.0.0.1:1")
-	stranger.Join = []string{nodes[0].cluster.group.Addr().String()}
+	stranger.Join = []string{nodes[0].cluster.Group.Addr().String()}
 	s := start(t, stranger)
-	<-s.cluster.joined()
-	if got := s.cluster.ring.history.Current().Len(); got != 1 {
+	<-s.cluster.Joined()
+	if got := s.cluster.Ring.History().Current().Len(); got != 1 {
 		t.Errorf("a node without the secret sees %d members", got)
 	}
 }

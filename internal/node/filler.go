@@ -178,7 +178,7 @@ func (n *Node) keepFilling(ctx context.Context) error {
 		if len(n.disks.dirs) == 0 {
 			continue
 		}
-		table := n.cluster.ring.history.Current()
+		table := n.cluster.Ring.History().Current()
 		for _, ds := range n.fills.due(time.Now(), table) {
 			err := n.fill(ctx, ds)
 			if ctx.Err() != nil {
@@ -258,7 +258,7 @@ func (n *Node) fill(ctx context.Context, ds evict.Dataset) error {
 
 // ownsPart reports whether this node owns a chunk of an object.
 func (n *Node) ownsPart(obj chunk.Object) bool {
-	return obj.Size > 0 && n.cluster.ring.keeps(obj, obj.ID())
+	return obj.Size > 0 && n.cluster.Ring.OwnsPartOf(obj, obj.ID())
 }
 
 // fillObject fetches the chunks of one object that this node owns, until ended. Its error ends the pass.

@@ -81,7 +81,7 @@ func TestFillStopsAtCapacity(t *testing.T) {
 	cfg := testConfig(t, o.URL())
 	cfg.CacheDirs[0].Budget = 8 << 20
 	n := start(t, cfg)
-	until(t, "the node is alone", func() bool { return n.cluster.ring.history.Current().Len() == 1 })
+	until(t, "the node is alone", func() bool { return n.cluster.Ring.History().Current().Len() == 1 })
 	ds := evict.Dataset{Origin: o.URL(), Bucket: "data", Prefix: "ds/"}
 	end := n.uses.add(claim{Dataset: ds, Policy: evict.Epoch})
 	defer end()
@@ -120,7 +120,7 @@ func TestFillEndsWithItsMounts(t *testing.T) {
 	}))
 	defer origin.Close()
 	n := start(t, testConfig(t, origin.URL))
-	until(t, "the node is alone", func() bool { return n.cluster.ring.history.Current().Len() == 1 })
+	until(t, "the node is alone", func() bool { return n.cluster.Ring.History().Current().Len() == 1 })
 	ds := evict.Dataset{Origin: origin.URL, Bucket: "data", Prefix: "ds/"}
 	end = n.fills.add(ds)
 	if err := n.fill(t.Context(), ds); !errors.Is(err, errUnwanted) {

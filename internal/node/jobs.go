@@ -63,7 +63,7 @@ func newJobs(n *Node) *jobs {
 // keepers returns the ring ids of who keeps a job, the one who runs it first. Where nobody owns
 // anything, each node is its own.
 func (j *jobs) keepers(id string) []string {
-	ring := j.n.cluster.ring
+	ring := j.n.cluster.Ring
 	ids := ring.Owners(ring.KeyOfName("job:"+id), nil)
 	if len(ids) == 0 {
 		return []string{j.n.id}

@@ -230,7 +230,7 @@ func TestMemoryOnlyNodes(t *testing.T) {
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.CacheDirs = nil })
 	for i, n := range nodes {
-		share := n.cluster.ring.history.Current().OwnedShare(n.id)
+		share := n.cluster.Ring.History().Current().OwnedShare(n.id)
 		if n.capacityHere() <= 0 || share < 0.3 || share > 0.37 {
 			t.Errorf("n%d has room for %d bytes and owns %.3f", i, n.capacityHere(), share)
 		}
@@ -284,7 +284,7 @@ func TestRingMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := testConfig(t, o.URL())
-	cfg.Name, cfg.Join = "second", []string{first.cluster.group.Addr().String()}
+	cfg.Name, cfg.Join = "second", []string{first.cluster.Group.Addr().String()}
 	began := time.Now()
 	second := start(t, cfg)
 	agree(t, first, second)

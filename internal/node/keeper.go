@@ -51,7 +51,7 @@ func (k keeper) Free(objs []chunk.Object) { k.n.freeHere(objs) }
 
 // period is how often this node tells the others.
 func (n *Node) period() time.Duration {
-	return max(tellEvery, time.Duration(len(n.cluster.group.Members()))*tellPerMember)
+	return max(tellEvery, time.Duration(len(n.cluster.Group.Members()))*tellPerMember)
 }
 
 // tell says once what this node uses.

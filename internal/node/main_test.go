@@ -211,7 +211,7 @@ func startCluster(t *testing.T, endpoint string, count int, change func(i int, c
 		cfg := testConfig(t, endpoint)
 		cfg.Name = fmt.Sprintf("n%d", i)
 		if i > 0 {
-			cfg.Join = []string{all[0].cluster.group.Addr().String()}
+			cfg.Join = []string{all[0].cluster.Group.Addr().String()}
 		}
 		if change != nil {
 			change(i, &cfg)
@@ -227,13 +227,13 @@ func agree(t *testing.T, all ...*running) {
 	t.Helper()
 	for _, n := range all {
 		until(t, "nodes agree", func() bool {
-			table := n.cluster.ring.history.Current()
+			table := n.cluster.Ring.History().Current()
 			for _, o := range all {
 				if m := table.Member(o.id); m == nil || m.State != 0 {
 					return false
 				}
 			}
-			return table.Len() == len(all) && len(n.cluster.directory.All()) == len(all)
+			return table.Len() == len(all) && len(n.cluster.Directory.All()) == len(all)
 		})
 	}
 }

@@ -125,7 +125,7 @@ func (c collector) origin(m sender) {
 }
 
 func (c collector) peers(m sender) {
-	t, s, g := &c.n.cluster.bytes, c.n.cluster.peers.Stats(), c.n.cluster.group.Stats()
+	t, s, g := &c.n.cluster.bytes, c.n.cluster.peers.Stats(), c.n.cluster.Group.Stats()
 	m.count(peerSent, t.SentBytes.Load())
 	m.count(peerReceived, t.ReceivedBytes.Load())
 	m.count(peerSendfile, t.SendfileBytes.Load())
@@ -134,10 +134,10 @@ func (c collector) peers(m sender) {
 	m.count(breakerOpens, s.BreakerOpens.Load())
 	m.count(grantsGiven, s.GrantsGiven.Load())
 	m.count(corrupt, t.CorruptBlocks.Load(), "arrival")
-	seeds := c.n.cluster.group.Seeds()
+	seeds := c.n.cluster.Group.Seeds()
 	m.gauge(seedCount, int64(seeds.Asked), "asked")
 	m.gauge(seedCount, int64(seeds.Answered), "answered")
-	m.gauge(ringMembers, int64(c.n.cluster.ring.history.Current().Len()))
+	m.gauge(ringMembers, int64(c.n.cluster.Ring.History().Current().Len()))
 	m.count(membersRefused, int64(g.Refusals.Load()))
 	m.count(gossipDropped, int64(g.DroppedPackets.Load()))
 }

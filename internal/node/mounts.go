@@ -230,7 +230,7 @@ func (n *Node) Mount(ctx context.Context, req control.MountRequest) (reply contr
 }
 
 func (n *Node) mount(ctx context.Context, req control.MountRequest) (control.MountReply, error) {
-	for _, done := range []<-chan struct{}{n.mounts.begun, n.keeping.adopted, n.cluster.joined()} {
+	for _, done := range []<-chan struct{}{n.mounts.begun, n.keeping.adopted, n.cluster.Joined()} {
 		select {
 		case <-done:
 		case <-ctx.Done():

@@ -133,7 +133,7 @@ func (m *mover) object(ctx context.Context, obj chunk.Object, id chunk.ObjectID,
 		return err
 	}
 	defer f.Close()
-	h := m.n.cluster.ring.history
+	h := m.n.cluster.Ring.History()
 	for i := range g.Chunks(obj.Size) {
 		key := ring.KeyOf(id, obj.Size, int64(m.n.cfg.StripeThreshold), i)
 		owner := h.Current().Owner(key)
@@ -255,7 +255,7 @@ func newTaking(cfg config.Config) *rate.Limiter {
 // mayTake waits until a chunk may be taken: however many members hand on to a newcomer, its link and its disk have readers as well. Who
 // drains is in a hurry, and not waited with.
 func (n *Node) mayTake(ctx context.Context, obj chunk.Object, span chunk.Span) error {
-	for _, m := range n.cluster.group.Members() {
+	for _, m := range n.cluster.Group.Members() {
 		if m.Draining && m.State != member.Down {
 			return nil
 		}
@@ -284,11 +284,11 @@ func (n *Node) Drain(ctx context.Context, tell func(control.DrainProgress) error
 }
 
 func (n *Node) drain(ctx context.Context, tell func(control.DrainProgress) error) error {
-	if err := n.cluster.group.Drain(ctx); err != nil {
+	if err := n.cluster.Group.Drain(ctx); err != nil {
 		return err
 	}
 	deadline := time.Now().Add(drainWait)
-	for n.cluster.ring.history.Current().OwnedShare(n.id) > 0 && n.cluster.ring.history.Current().Len() > 1 {
+	for n.cluster.Ring.History().Current().OwnedShare(n.id) > 0 && n.cluster.Ring.History().Current().Len() > 1 {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("drain: the ring has not changed within %v", drainWait)
 		}

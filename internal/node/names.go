@@ -173,7 +173,7 @@ func (n *Node) named(err error) error {
 		return nil
 	}
 	var pairs []string
-	for _, m := range n.cluster.group.Members() {
+	for _, m := range n.cluster.Group.Members() {
 		pairs = append(pairs, m.ID, m.Name)
 	}
 	if text := strings.NewReplacer(pairs...).Replace(err.Error()); text != err.Error() {

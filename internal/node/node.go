@@ -54,7 +54,7 @@ type Node struct {
 	names   *meta.Cache
 	cache   *cache.Cache
 	tars    *tarindex.Library
-	cluster *cluster
+	cluster *network
 	mounts  *mounts
 	keeping *keeping
 	watch   *watch   // metrics and health
@@ -128,13 +128,13 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 	n.recallOffer()
 	n.budgets, n.jobs, n.taking = newBudgets(n), newJobs(n), newTaking(cfg)
 	n.origins.pace = n.budgets.pace
-	if n.cluster, err = openCluster(n); err != nil {
+	if n.cluster, err = openNetwork(n); err != nil {
 		return nil, err
 	}
 	if err := n.joinLayers(); err != nil {
 		return nil, err
 	}
-	n.origins.routes.alone = func() bool { return len(n.cluster.directory.All()) < 2 }
+	n.origins.routes.alone = func() bool { return len(n.cluster.Directory.All()) < 2 }
 	n.mounts = newMounts(n)
 	if n.watch, err = openWatch(n); err != nil {
 		return nil, err
@@ -167,7 +167,7 @@ func (n *Node) joinLayers() (err error) {
 		Peers:           peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
 		Origin:          n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
 		Owned:           func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
-		Keeps:           n.cluster.ring.keeps,
+		Keeps:           n.cluster.Ring.OwnsPartOf,
 		Cut:             n.origins.routes.Cut,
 		ProgressTimeout: time.Duration(n.cfg.OriginTimeout),
 		MaxFetches:      n.maxFetches(),

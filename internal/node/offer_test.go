@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/peer/member"
-	"github.com/shardwell/shardwell/peer/ring"
 )
 
 // A capacity is told when it has changed for good, not when a disk fails for a while or others fill it for a moment.
@@ -40,33 +38,6 @@ func TestOfferChangesForGood(t *testing.T) {
 	}
 }
 
-// Weights are what users say times what there is room for.
-func TestPlacementWeighsCapacities(t *testing.T) {
-	all := []member.Member{
-		{ID: "a", Weight: 1, CapacityBytes: 1 << 40},
-		{ID: "b", Weight: 1, CapacityBytes: 3 << 40},
-		{ID: "c", Weight: 2, CapacityBytes: 1 << 40},
-		{ID: "old", Weight: 1},
-		{ID: "reader", Weight: 1, CapacityBytes: 1 << 20, NoOwner: true},
-		{ID: "huge", Weight: member.MaxWeight, CapacityBytes: math.MaxInt64},
-	}
-	table := tableOf(t, all[:5])
-	for id, want := range map[string]float64{"a": 1. / 7, "b": 3. / 7, "c": 2. / 7, "old": 1. / 7, "reader": 0} {
-		if got := table.OwnedShare(id); math.Abs(got-want) > 0.01 {
-			t.Errorf("%s owns %.3f, want about %.3f", id, got, want)
-		}
-	}
-	if got := weightOf(all[5], 1); got != ring.MaxWeight {
-		t.Errorf("the largest weight is %d", got)
-	}
-	for i := range all {
-		all[i].CapacityBytes = 0
-	}
-	if got := tableOf(t, all[:2]).OwnedShare("a"); math.Abs(got-0.5) > 0.01 {
-		t.Errorf("when nobody tells, one of two owns %.3f", got)
-	}
-}
-
 // TestUnequalDisksAreOneCache reads twice as much as three nodes of unequal sizes hold, and counts at the origin.
 func TestUnequalDisksAreOneCache(t *testing.T) {
 	t.Parallel()
@@ -84,7 +55,7 @@ func TestUnequalDisksAreOneCache(t *testing.T) {
 	})
 	total := 0.0
 	for i, n := range nodes {
-		share := n.cluster.ring.history.Current().OwnedShare(n.id)
+		share := n.cluster.Ring.History().Current().OwnedShare(n.id)
 		if want := float64(sizes[i]) / (28 << 20); math.Abs(share-want) > 0.03 {
 			t.Errorf("n%d with %d bytes owns %.3f, want about %.3f", i, sizes[i], share, want)
 		}

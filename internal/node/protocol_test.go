@@ -23,7 +23,7 @@ func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
 				t.Fatal(err)
 			}
 			log := new(lines)
-			cfg.ID, cfg.Name, cfg.BindPort, cfg.PeerPort, cfg.Join = "other", "other-build", 0, 1, []string{n.cluster.group.Addr().String()}
+			cfg.ID, cfg.Name, cfg.BindPort, cfg.PeerPort, cfg.Join = "other", "other-build", 0, 1, []string{n.cluster.Group.Addr().String()}
 			cfg.ProtocolMin, cfg.ProtocolMax, cfg.Logger = version, version, slog.New(slog.NewTextHandler(log, nil))
 			other, err := member.New(cfg)
 			if err != nil {

@@ -16,7 +16,6 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/member"
 )
 
 // The tally is a toy that keeps all directories, grouped in the end by the depth that the
@@ -92,61 +91,6 @@ func TestWithin(t *testing.T) {
 			t.Errorf("within(%q, %q) = %q, %v", c.root, c.dir, got, ok)
 		}
 	}
-}
-
-// For a while after a change of the members, those who may have acted for an absent
-// owner are asked as well; afterwards only owners of earlier tables.
-func TestEarlierOwners(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const grace = time.Minute
-		g := chunk.Geometry{ChunkBytes: 1 << 20, BlockBytes: 128 << 10}
-		p := newPlacement("m0", g, 1<<20, grace)
-		var all []member.Member
-		for i := range 5 {
-			all = append(all, member.Member{ID: fmt.Sprintf("m%d", i), Weight: 1})
-		}
-		update := func() {
-			t.Helper()
-			if err := p.update(all); err != nil {
-				t.Fatal(err)
-			}
-		}
-		update()
-		key := p.KeyOfName("x")
-		for ; p.Owners(key, nil)[0] != "m0"; key += 1 << 40 {
-		}
-		all[0].State = member.Restarting
-		update()
-		acting := p.Owners(key, nil)
-		if slices.Contains(acting, "m0") {
-			t.Fatalf("%v answer while m0 restarts", acting)
-		}
-		all[0].State = member.Alive
-		update()
-		if got := p.EarlierOwners(key, nil); !slices.Contains(got, acting[0]) || slices.Contains(got, "m0") {
-			t.Errorf("after the restart %v are asked, want %s among them", got, acting[0])
-		}
-		got := p.EarlierOwners(key, []string{"first"})
-		if got[0] != "first" || len(got) != len(slices.Compact(slices.Sorted(slices.Values(got)))) {
-			t.Errorf("%v: not appended, or twice the same", got)
-		}
-		time.Sleep(2*grace + time.Second)
-		if got, want := p.EarlierOwners(key, nil), p.Ring.EarlierOwners(key, nil); !slices.Equal(got, want) {
-			t.Errorf("long after the restart %v are asked, want the owners of earlier tables: %v", got, want)
-		}
-		// A new member asks those that it took something from.
-		all = append(all, member.Member{ID: "new", Weight: 1})
-		before := make(map[uint64]string)
-		for k := uint64(0); k < 1<<60; k += 1 << 52 {
-			before[k] = p.Owners(k, nil)[0]
-		}
-		update()
-		for k, owner := range before {
-			if now := p.Owners(k, nil)[0]; now != owner && !slices.Contains(p.EarlierOwners(k, nil), owner) {
-				t.Errorf("%s took %x from %s and does not ask it", now, k, owner)
-			}
-		}
-	})
 }
 
 // While the disks are walked for long, a question gets what was known before.

@@ -23,7 +23,7 @@ func (n *Node) Read(ctx context.Context, req control.ReadRequest, begin func(con
 
 func (n *Node) read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
 	select {
-	case <-n.cluster.joined():
+	case <-n.cluster.Joined():
 	case <-ctx.Done():
 		return ctx.Err()
 	}

@@ -73,7 +73,7 @@ func TestOwnNameBesideTenants(t *testing.T) {
 	if err := w.nodes[1].stop(); err != nil {
 		t.Fatal(err)
 	}
-	cfg.Join = []string{w.nodes[0].cluster.group.Addr().String()}
+	cfg.Join = []string{w.nodes[0].cluster.Group.Addr().String()}
 	again := start(t, cfg)
 	if !again.foreign.has(objstore.Bucket{Origin: w.url, Name: "data"}) {
 		t.Error("a node forgets which buckets tenants read")

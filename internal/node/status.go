@@ -30,16 +30,16 @@ func (n *Node) Status(ctx context.Context) (st control.Status, err error) {
 }
 
 func (n *Node) status(ctx context.Context) (_ control.Status, err error) {
-	st := control.Status{Node: n.name, ID: n.id, Version: Version, Bytes: n.bytes(), Seeds: control.Seeds(n.cluster.group.Seeds()),
+	st := control.Status{Node: n.name, ID: n.id, Version: Version, Bytes: n.bytes(), Seeds: control.Seeds(n.cluster.Group.Seeds()),
 		Keeper: n.keeping.state(), TakingOver: n.keeping.takingOver()}
-	table := n.cluster.ring.history.Current()
-	for _, m := range n.cluster.group.Members() {
+	table := n.cluster.Ring.History().Current()
+	for _, m := range n.cluster.Group.Members() {
 		st.Members = append(st.Members, control.Member{
 			ID: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
 			State: stateOf(m), OwnedShare: table.OwnedShare(m.ID),
 		})
 	}
-	for _, r := range n.cluster.group.Refused() {
+	for _, r := range n.cluster.Group.Refused() {
 		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
 	for _, d := range n.disks.dirs {

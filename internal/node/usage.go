@@ -108,7 +108,7 @@ func (n *Node) bytesOf(m cache.InMemory, counts func(block uint32) bool) (sum in
 // none of one that has one owner, those of its chunks otherwise.
 func (n *Node) ownedBytes(e disk.Entry, local int64) int64 {
 	mine := func(index uint32) bool {
-		m := n.cluster.ring.history.Current().Owner(ring.KeyOf(e.ID, e.Object.Size, int64(n.cfg.StripeThreshold), index))
+		m := n.cluster.Ring.History().Current().Owner(ring.KeyOf(e.ID, e.Object.Size, int64(n.cfg.StripeThreshold), index))
 		return m != nil && m.ID == n.id
 	}
 	if e.Object.Size <= int64(n.cfg.StripeThreshold) {

@@ -353,8 +353,8 @@ func (s *survey) unpin(ctx context.Context, named func(uri string) bool) (ended 
 // everyone is all that a survey is about, at each member that may hold some of it: also at those that are away, unless for good.
 func (s *survey) everyone() map[string]*warm.Load {
 	var ids []string
-	for _, m := range s.n.cluster.group.Members() {
-		if _, here := s.n.cluster.directory.Lookup(m.ID); s.named(m) && (here || !m.Draining) {
+	for _, m := range s.n.cluster.Group.Members() {
+		if _, here := s.n.cluster.Directory.Lookup(m.ID); s.named(m) && (here || !m.Draining) {
 			ids = append(ids, m.ID)
 		}
 	}

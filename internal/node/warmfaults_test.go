@@ -39,7 +39,7 @@ func TestWarmUpOfEveryNodeOneOfWhichIsAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	until(t, "n2 is away", func() bool {
-		return len(nodes[0].cluster.directory.All()) == 2 && len(nodes[1].cluster.directory.All()) == 2
+		return len(nodes[0].cluster.Directory.All()) == 2 && len(nodes[1].cluster.Directory.All()) == 2
 	})
 	spec := all()
 	spec.EveryNode = true
@@ -344,7 +344,7 @@ func TestWarmUpThatNobodyHolds(t *testing.T) {
 	if err := nodes[0].stop(); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "n0 is away", func() bool { return len(nodes[1].cluster.directory.All()) == 1 })
+	until(t, "n0 is away", func() bool { return len(nodes[1].cluster.Directory.All()) == 1 })
 	rec := nodes[1].warmUp(t, all())
 	if rec.State != warm.Partly || rec.Counts[warm.NodeLost] != rec.Lost() || rec.Lost() < int64(len(files)) || !strings.Contains(rec.Missing[0].Detail, "its owner is away") {
 		t.Errorf("%+v", rec)

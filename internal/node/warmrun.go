@@ -71,7 +71,7 @@ func (r *warmRun) do(ctx context.Context, spec warm.Spec) error {
 // waitJoined waits until the cluster was looked for: before, this node would own everything.
 func (n *Node) waitJoined(ctx context.Context) error {
 	select {
-	case <-n.cluster.joined():
+	case <-n.cluster.Joined():
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

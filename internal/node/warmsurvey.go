@@ -68,10 +68,10 @@ func (s *survey) named(m member.Member) bool {
 // members returns the ring ids of the members that the spec is about. Who is to have a copy of its own is one of them
 // also while it is away: it keeps its place, and lacks the copy when it is back.
 func (s *survey) members() ([]string, error) {
-	all := s.n.cluster.group.Members()
+	all := s.n.cluster.Group.Members()
 	var ids, unknown []string
 	for _, m := range all {
-		_, here := s.n.cluster.directory.Lookup(m.ID)
+		_, here := s.n.cluster.Directory.Lookup(m.ID)
 		switch {
 		case !s.named(m):
 		case m.Draining && len(s.spec.Nodes) > 0:
@@ -103,7 +103,7 @@ func (s *survey) assign() (map[string]*warm.Load, error) {
 	if s.spec.EveryNode {
 		return warm.Everywhere(&s.found.manifest, ids), nil
 	}
-	if s.n.cluster.ring.history.Current().Owner(0) == nil {
+	if s.n.cluster.Ring.History().Current().Owner(0) == nil {
 		return nil, errors.New("no member owns anything (--no-owner): there is nobody to hold it")
 	}
 	loads := warm.Assign(&s.found.manifest, s.n.geometry, int64(s.n.cfg.StripeThreshold), s.n.placeOf)
@@ -145,7 +145,7 @@ func (s *survey) short(ctx context.Context) ([]warm.Short, error) {
 	group.SetLimit(membersAtOnce)
 	asked := maps.Clone(s.loads)
 	maps.DeleteFunc(asked, func(id string, _ *warm.Load) bool {
-		_, here := s.n.cluster.directory.Lookup(id)
+		_, here := s.n.cluster.Directory.Lookup(id)
 		return id == "" || s.spec.EveryNode && !here
 	})
 	for id := range asked {
@@ -178,13 +178,13 @@ func (s *survey) short(ctx context.Context) ([]warm.Short, error) {
 
 // nameOf returns the name of a member, for people.
 func (n *Node) nameOf(id string) string {
-	if m, ok := n.cluster.directory.Lookup(id); ok && m.Name != "" {
+	if m, ok := n.cluster.Directory.Lookup(id); ok && m.Name != "" {
 		return m.Name
 	}
 	if id == "" {
 		return "(nobody)"
 	}
-	for _, m := range n.cluster.group.Members() { // it may be away
+	for _, m := range n.cluster.Group.Members() { // it may be away
 		if m.ID == id && m.Name != "" {
 			return m.Name
 		}
@@ -337,7 +337,7 @@ func (s *survey) call(ctx context.Context, node string, parts []peer.Part, of []
 		if err == nil {
 			err = fmt.Errorf("%s did not say how %d parts ended", s.n.nameOf(node), len(parts))
 		}
-		if _, ok := s.n.cluster.directory.Lookup(node); !ok {
+		if _, ok := s.n.cluster.Directory.Lookup(node); !ok {
 			break
 		}
 	}

@@ -91,7 +91,7 @@ func (n *Node) affordable(atOnce int) int {
 	if n.cfg.MaxOriginRate == 0 {
 		return atOnce
 	}
-	part := int64(n.cfg.MaxOriginRate) / int64(max(1, n.cluster.ring.history.Current().Len()))
+	part := int64(n.cfg.MaxOriginRate) / int64(max(1, n.cluster.Ring.History().Current().Len()))
 	return max(min(atOnce, minBringing), min(atOnce, int(part*slowSeconds/n.geometry.ChunkBytes)))
 }
 
@@ -395,7 +395,7 @@ func (n *Node) holdsPlace(o chunk.Object, index uint32) bool {
 // placeOf returns the ring id of who is to hold a chunk now: its owner, or who acts for it; "" for nobody.
 func (n *Node) placeOf(id chunk.ObjectID, size int64, index uint32) string {
 	key := ring.KeyOf(id, size, int64(n.cfg.StripeThreshold), index)
-	if m := n.cluster.ring.history.Current().Acting(key); m != nil {
+	if m := n.cluster.Ring.History().Current().Acting(key); m != nil {
 		return m.ID
 	}
 	return ""

@@ -62,7 +62,7 @@ func openWatch(n *Node) (*watch, error) {
 			return
 		}
 		// One that reaches no seed is ready all the same: the first of a cluster reaches none.
-		if s := control.Seeds(n.cluster.group.Seeds()); s.Alone() {
+		if s := control.Seeds(n.cluster.Group.Seeds()); s.Alone() {
 			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or another secret)\n", s.Asked)
 			return
 		}
@@ -109,7 +109,7 @@ func (w *watch) Close() {
 
 // ready reports whether mounts can be made and the cluster was looked for.
 func (n *Node) ready() bool {
-	for _, done := range []<-chan struct{}{n.mounts.begun, n.cluster.joined()} {
+	for _, done := range []<-chan struct{}{n.mounts.begun, n.cluster.Joined()} {
 		select {
 		case <-done:
 		default:

@@ -1,0 +1,86 @@
+// Package cluster derives data placement from gossip membership.
+//
+// A [View] subscribes to a [member.Group]. On each membership change it rebuilds the ring and the
+// directory of reachable peers, then notifies its watchers. Readers of the ring and the directory
+// never block.
+package cluster
+
+import (
+	"log/slog"
+	"slices"
+	"sync"
+
+	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+// A View is one node's current picture of the cluster. It is safe for concurrent use.
+type View struct {
+	Group     *member.Group
+	Ring      *Placement
+	Directory peer.Directory
+
+	log    *slog.Logger
+	joined chan struct{}
+	last   []member.Member // accessed only by update, which the group calls serially
+
+	mu       sync.Mutex
+	watchers []chan struct{}
+}
+
+// New opens the gossip port and returns a view that contains only the local node. It sets
+// cfg.OnChange; cfg.Logger must not be nil. The caller must run and close [View.Group].
+func New(cfg member.Config) (*View, error) {
+	v := &View{
+		Ring:   newPlacement(cfg.ID, cfg.Geometry, cfg.PlaceWhole, cfg.RestartGrace),
+		log:    cfg.Logger,
+		joined: make(chan struct{}),
+	}
+	markJoined := sync.OnceFunc(func() { close(v.joined) })
+	cfg.OnChange = func(members []member.Member) {
+		v.update(members)
+		markJoined()
+	}
+	var err error
+	if v.Group, err = member.New(cfg); err != nil {
+		return nil, err
+	}
+	v.update(v.Group.Members())
+	return v, nil
+}
+
+// Joined returns a channel that is closed after the first attempt to contact the seeds. Until then
+// the node appears to own everything, so a read would fetch data that peers already hold.
+func (v *View) Joined() <-chan struct{} { return v.joined }
+
+// Watch returns a channel that receives a value immediately and after each ring change. Changes
+// that occur while a value is pending are coalesced.
+func (v *View) Watch() <-chan struct{} {
+	ch := make(chan struct{}, 1)
+	ch <- struct{}{}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.watchers = append(v.watchers, ch)
+	return ch
+}
+
+func (v *View) update(members []member.Member) {
+	if slices.Equal(members, v.last) {
+		return
+	}
+	v.last = members
+	v.Directory.Set(peer.Reachable(members))
+	if err := v.Ring.update(members); err != nil {
+		v.log.Error("ring update failed; keeping the previous ring", "error", err)
+		return
+	}
+	v.log.Info("ring changed", "members", len(members))
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, ch := range v.watchers {
+		select {
+		case ch <- struct{}{}:
+		default:
+		}
+	}
+}

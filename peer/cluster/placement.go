@@ -1,0 +1,137 @@
+package cluster
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+// standInSuccessors is the number of successors that may have cached an owner's data during its
+// absence.
+const standInSuccessors = 2
+
+// joinWindow is the period after first contact in which newly discovered members are assumed to
+// predate this node. It covers three rounds of full state exchange.
+const joinWindow = 30 * time.Second
+
+// Placement implements [peer.Ring]. In addition to current owners it tracks the nodes that may
+// still hold a key's data, so that a ring change causes no origin reads.
+type Placement struct {
+	peer.Ring
+	self            string
+	geometry        chunk.Geometry
+	stripeThreshold int64
+	grace           time.Duration
+	history         *ring.History
+	changedAt       atomic.Int64 // last membership change, in Unix nanoseconds
+	firstPeerAt     time.Time    // accessed only by update
+}
+
+func newPlacement(self string, g chunk.Geometry, stripeThreshold int64, grace time.Duration) *Placement {
+	h := ring.NewHistory(0)
+	return &Placement{Ring: peer.RingOf(h, g, stripeThreshold), self: self, geometry: g, stripeThreshold: stripeThreshold, grace: grace, history: h}
+}
+
+// History returns the current and recent ring tables.
+func (p *Placement) History() *ring.History { return p.history }
+
+// update builds the table for the given members. Calls must not overlap.
+//
+// A joining node has no previous table that locates the data it now owns. During joinWindow, update
+// therefore also records the table without this node. If several nodes join together that table may
+// never have existed, which costs one cache miss on a peer.
+func (p *Placement) update(all []member.Member) error {
+	list := make([]ring.Member, 0, len(all))
+	least := minCapacity(all)
+	for _, m := range all {
+		r := ring.Member{ID: m.ID, Zone: m.Zone, Rack: m.Rack, Weight: weightOf(m, least), NoOwner: m.NoOwner || m.Draining}
+		if m.State != member.Alive {
+			r.State = ring.Restarting
+		}
+		list = append(list, r)
+	}
+	t, err := ring.Build(p.history.Current(), list)
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(list, func(m ring.Member) bool { return m.ID == p.self })
+	now := time.Now()
+	if p.firstPeerAt.IsZero() && len(others) > 0 {
+		p.firstPeerAt = now
+	}
+	if len(others) > 0 && now.Sub(p.firstPeerAt) <= joinWindow {
+		before, err := ring.Build(t, others)
+		if err != nil {
+			return err
+		}
+		p.history.Push(t, before)
+	} else {
+		p.history.Push(t)
+	}
+	p.changedAt.Store(now.UnixNano())
+	return nil
+}
+
+// capacityUnit is the granularity of capacities, in bytes. It lets a weight of 64 and a capacity of
+// 4 PiB fit in a ring weight.
+const capacityUnit = 16 << 10
+
+// weightOf returns the product of a member's configured weight and its capacity. defaultCapacity
+// applies if the member advertises none.
+func weightOf(m member.Member, defaultCapacity int64) int64 {
+	capacity := m.CapacityBytes
+	if capacity == 0 {
+		capacity = defaultCapacity
+	}
+	return max(1, min(int64(m.Weight)*min(max(1, capacity/capacityUnit), ring.MaxWeight/member.MaxWeight), ring.MaxWeight))
+}
+
+// minCapacity returns the smallest capacity that an owner advertises, or 0 if none does.
+func minCapacity(all []member.Member) (least int64) {
+	for _, m := range all {
+		if c := m.CapacityBytes; c > 0 && !m.NoOwner && !m.Draining && (least == 0 || c < least) {
+			least = c
+		}
+	}
+	return least
+}
+
+// EarlierOwners implements [peer.Ring]. Shortly after a membership change it includes the
+// successors, which may have cached data while the owner was unavailable.
+func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
+	buf = p.Ring.EarlierOwners(key, buf)
+	if time.Since(time.Unix(0, p.changedAt.Load())) > 2*p.grace {
+		return buf
+	}
+	owners := p.Owners(key, nil)
+	for _, id := range owners[:min(len(owners), 1+standInSuccessors)] {
+		if id != p.self && !slices.Contains(buf, id) {
+			buf = append(buf, id)
+		}
+	}
+	return buf
+}
+
+// OwnsPartOf reports whether this node owns any chunk of obj or stands in for a restarting owner of
+// one. On average it examines at most as many chunks as there are members.
+func (p *Placement) OwnsPartOf(obj chunk.Object, id chunk.ObjectID) bool {
+	t := p.history.Current()
+	if t.OwnedShare(p.self) == 0 {
+		return false
+	}
+	chunks := p.geometry.Chunks(obj.Size)
+	if obj.Size <= p.stripeThreshold {
+		chunks = 1
+	}
+	for i := range chunks {
+		if m := t.Acting(ring.KeyOf(id, obj.Size, p.stripeThreshold, i)); m != nil && m.ID == p.self {
+			return true
+		}
+	}
+	return false
+}
