@@ -18,7 +18,7 @@ import (
 type protecting struct{}
 
 func (protecting) Owns(chunk.Object, chunk.ObjectID, uint32) bool { return true }
-func (protecting) Judge(chunk.Object, chunk.ObjectID) (evict.Class, int64) {
+func (protecting) Classify(chunk.Object, chunk.ObjectID) (evict.Class, int64) {
 	return evict.Protected, 0
 }
 func (protecting) Admits(chunk.Object, chunk.ObjectID, int64) bool  { return true }
@@ -30,7 +30,7 @@ func (protecting) Freed(evict.Dataset, int64)                       {}
 func TestPassingBlocksWaitForTheirPeer(t *testing.T) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	origin := objstoretest.NewMem()
-	c, dir := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: 2 << 20, TransitBytes: 4 * (g.BlockBytes + 8<<10), Policy: protecting{}},
+	c, dir := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: 2 << 20, RelayBytes: 4 * (g.BlockBytes + 8<<10), Policy: protecting{}},
 		cache.Config{MemoryBlocks: -1})
 	lend := func(key string, slow bool) {
 		data := make([]byte, g.ChunkBytes)

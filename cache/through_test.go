@@ -33,7 +33,7 @@ func TestReadersPassThroughAFullDisk(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				origin := objstoretest.NewMem()
-				over, _ := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: dirChunks * g.ChunkBytes, TransitBytes: c.transit, Policy: protecting{}},
+				over, _ := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: dirChunks * g.ChunkBytes, RelayBytes: c.transit, Policy: protecting{}},
 					cache.Config{Arena: memory(t, g, c.memory)})
 				var wg sync.WaitGroup
 				for reader := range c.readers {

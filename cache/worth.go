@@ -12,7 +12,7 @@ type MemoryPolicy interface {
 	// Owns reports whether this node owns the chunk in which a block lies.
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Judge returns what the owned part of an object is worth, as in [evict.Table.Judge].
-	Judge(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
+	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more bytes of an object that this node owns may be kept, and counts them if so.
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
 }
@@ -32,7 +32,7 @@ func (c *Cache) worth(obj chunk.Object, id chunk.ObjectID, block uint32) evict.C
 	if p == nil || c.cfg.Disk != nil {
 		return evict.Copy
 	}
-	class, _ := p.Judge(obj, id)
+	class, _ := p.Classify(obj, id)
 	if class > evict.Stale && !p.Owns(obj, id, block) {
 		return evict.Copy
 	}

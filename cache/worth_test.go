@@ -23,7 +23,7 @@ func (p *memoryPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, _ uint32) bool {
 	return strings.Contains(obj.Key, "/own")
 }
 
-func (p *memoryPolicy) Judge(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {
+func (p *memoryPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	dir, _, _ := strings.Cut(obj.Key, "/")
@@ -50,7 +50,7 @@ type memoryRig struct {
 
 func newMemoryRig(t *testing.T, buffers int) *memoryRig {
 	r := &memoryRig{p: &memoryPolicy{left: 1 << 40, classes: map[string]evict.Class{
-		"pin": evict.Pinned, "epoch": evict.Protected, "lru": evict.Recent, "idle": evict.Idle, "none": evict.Unkept}},
+		"pin": evict.Pinned, "epoch": evict.Protected, "lru": evict.Recent, "idle": evict.Idle, "none": evict.NoStore}},
 		objects: make(map[string]chunk.Object), data: make(map[string][]byte)}
 	r.rig = newRig(t, buffers, func(c *Config) { c.Disk, c.Memory = nil, r.p })
 	return r

@@ -26,7 +26,7 @@ func (f *File) checkup(b *body) bool {
 	if last := d.checkedAt.Load(); d.noDirect.Load() || parts == 0 || last > 0 && time.Since(d.opened)-time.Duration(last) < checkupEvery {
 		return true
 	}
-	part := int64(uint64(d.stats.Checkups.Add(1)) * 0x9e3779b97f4a7c15 % uint64(parts))
+	part := int64(uint64(d.stats.DirectProbes.Add(1)) * 0x9e3779b97f4a7c15 % uint64(parts))
 	switch err := d.readDirect(d.dataPath(f.id), part*checkupBytes); {
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EOPNOTSUPP):
 		d.noDirect.Store(true) // the file system knows no direct I/O

@@ -82,8 +82,8 @@ func TestCheckup(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.health = health{} // a minute passes
-	if _, ok := f.Backing(); !ok || d.stats.Checkups.Load() != 7 {
-		t.Errorf("given %t after the disk came back, %d checkups", ok, d.stats.Checkups.Load())
+	if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != 7 {
+		t.Errorf("given %t after the disk came back, %d checkups", ok, d.stats.DirectProbes.Load())
 	}
 }
 
@@ -103,10 +103,10 @@ func TestCheckupIsNoUse(t *testing.T) {
 		t.Errorf("last use %d, was %d; %d references", f.lastUse.Load(), used, f.refs)
 	}
 	f.Release()
-	before := d.stats.Checkups.Load()
+	before := d.stats.DirectProbes.Load()
 	d.checkedAt.Store(0)
 	d.checkupInUse()
-	if n := d.stats.Checkups.Load(); n != before {
+	if n := d.stats.DirectProbes.Load(); n != before {
 		t.Errorf("%d checkups while the kernel reads nothing", n-before)
 	}
 }

@@ -94,7 +94,7 @@ type Config struct {
 
 	// TransitBytes is how much of the budget is kept for copies of what other nodes
 	// own, so that they pass through however full it is. 0 means [TransitBytes] of it.
-	TransitBytes int64
+	RelayBytes int64
 	// Policy says what is owned and what it is worth. Without one, what Acquire says
 	// of ownership counts, and nothing is protected.
 	Policy Policy
@@ -102,6 +102,9 @@ type Config struct {
 	// CallTimeout is how long one call to the file system may take before it is left
 	// behind and the disk counts as failing. 0 waits for ever.
 	CallTimeout time.Duration
+
+	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
+	ScrubRate int64
 
 	Verify VerifyMode
 	Logger *slog.Logger // nil discards
@@ -200,7 +203,7 @@ func Open(cfg Config) (*Dir, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
-	if cfg.BudgetBytes < 0 || cfg.FloorBytes < 0 || cfg.FloorInodes < 0 || cfg.TransitBytes < 0 {
+	if cfg.BudgetBytes < 0 || cfg.FloorBytes < 0 || cfg.FloorInodes < 0 || cfg.RelayBytes < 0 {
 		return nil, fmt.Errorf("cache directory %s: budget and floors must not be negative", cfg.Path)
 	}
 	if cfg.FS == nil {
@@ -401,7 +404,7 @@ func (d *Dir) Capacity() (owned, limit int64) {
 
 // Judged says that answers of the [Policy] have changed: what could not be evicted
 // perhaps can.
-func (d *Dir) Judged() {
+func (d *Dir) PolicyChanged() {
 	d.judged.Store(false)
 	d.wake()
 }

@@ -45,7 +45,7 @@ func TestFullStaysFull(t *testing.T) {
 	}
 	d.work(t.Context())
 	p.set("set", evict.Idle)
-	d.Judged()
+	d.PolicyChanged()
 	d.work(t.Context())
 	if n := d.stats.EvictedObjects.Load(); n > 0 {
 		t.Errorf("%d objects were evicted for nobody", n)

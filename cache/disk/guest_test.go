@@ -60,7 +60,7 @@ func TestGuests(t *testing.T) {
 
 	p.set("a", evict.Idle) // unmounted; what is pinned comes and takes its place
 	p.set("z", evict.Pinned)
-	d.Judged()
+	d.PolicyChanged()
 	fill(t, d, "z/own")
 	d.relieve(context.Background())
 	f = c.acquire(t, d)
@@ -76,7 +76,7 @@ func TestGuests(t *testing.T) {
 func TestGuestsBesideOwned(t *testing.T) {
 	for _, complete := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
-		cfg.Policy, cfg.BudgetBytes, cfg.TransitBytes = &testPolicy{}, 64*testBlock, 16*testBlock
+		cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = &testPolicy{}, 64*testBlock, 16*testBlock
 		d := openDir(t, cfg)
 		c := newContent("a/own", 54*testBlock)
 		f := c.acquire(t, d)
@@ -115,7 +115,7 @@ func TestGuestsThatStayed(t *testing.T) {
 	for _, room := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
 		cfg.Policy = &testPolicy{classes: map[string]evict.Class{"a": evict.Pinned}}
-		cfg.BudgetBytes, cfg.TransitBytes = 64*testBlock, 16*testBlock
+		cfg.BudgetBytes, cfg.RelayBytes = 64*testBlock, 16*testBlock
 		d := openDir(t, cfg)
 		other := newContent("b/own", 10*testBlock)
 		other.store(t, d)

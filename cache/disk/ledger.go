@@ -86,7 +86,7 @@ const (
 )
 
 // TransitBytes returns the size of the transit area of a directory that may take roomBytes.
-func TransitBytes(roomBytes int64) int64 {
+func RelayBytes(roomBytes int64) int64 {
 	small := max(roomBytes/smallTransitShare, (roomBytes-smallRoomBytes)/growthShare)
 	return min(max(roomBytes/transitShare, minTransitBytes), small)
 }
@@ -97,7 +97,7 @@ func (l *ledger) transit() int64 {
 	if l.share > 0 {
 		return min(l.share, room/2)
 	}
-	return TransitBytes(room)
+	return RelayBytes(room)
 }
 
 // owned is what blocks that this node owns take at most. Callers hold mu.

@@ -9,7 +9,7 @@ import (
 
 // ReadNote returns a small file of the directory, as [Dir.WriteNote] left it: at most maxBytes, more
 // is an error. Like every call it comes back within [Config.CallTimeout].
-func (d *Dir) ReadNote(name string, maxBytes int64) ([]byte, error) {
+func (d *Dir) ReadState(name string, maxBytes int64) ([]byte, error) {
 	f, err := d.fs.OpenFile(d.path(name), os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
@@ -33,7 +33,7 @@ func (d *Dir) ReadNote(name string, maxBytes int64) ([]byte, error) {
 // WriteNote replaces a small file that others keep in the directory: it is the old one or the
 // new one after a kill, the old, the new or a damaged one after a power cut. Whoever reads it
 // must see what is damaged.
-func (d *Dir) WriteNote(name string, data []byte) error {
+func (d *Dir) WriteState(name string, data []byte) error {
 	temp := d.path(name + tempSuffix)
 	f, err := d.fs.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -54,9 +54,9 @@ func (d *Dir) WriteNote(name string, data []byte) error {
 
 // readSmall returns a text file without its last newline.
 func (d *Dir) readSmall(name string) (string, error) {
-	text, err := d.ReadNote(name, maxSmallFileBytes)
+	text, err := d.ReadState(name, maxSmallFileBytes)
 	return strings.TrimSuffix(string(text), "\n"), err
 }
 
 // writeSmall replaces a text file.
-func (d *Dir) writeSmall(name, text string) error { return d.WriteNote(name, []byte(text+"\n")) }
+func (d *Dir) writeSmall(name, text string) error { return d.WriteState(name, []byte(text+"\n")) }

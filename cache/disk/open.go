@@ -215,7 +215,7 @@ func (d *Dir) readNodeID() error {
 // now on it is not true.
 func (d *Dir) openLedger(fresh bool) error {
 	l := &d.ledger
-	*l = ledger{fs: d.fs, path: d.cfg.Path, budget: d.cfg.BudgetBytes, share: d.cfg.TransitBytes, floor: d.cfg.FloorBytes,
+	*l = ledger{fs: d.fs, path: d.cfg.Path, budget: d.cfg.BudgetBytes, share: d.cfg.RelayBytes, floor: d.cfg.FloorBytes,
 		inodes: d.cfg.FloorInodes, block: d.cfg.Geometry.BlockBytes, walking: -1, counted: fresh}
 	if err := l.refresh(); err != nil {
 		return explain("statfs", err)

@@ -80,7 +80,7 @@ func (d *Dir) wake() {
 func (f *File) put(block chunk.Block, class evict.Class, copied bool) error {
 	d := f.d
 	switch {
-	case class == evict.Unkept:
+	case class == evict.NoStore:
 		return plainRejects[RejectPolicy]
 	case d.health.State() == Down:
 		return plainRejects[RejectDown]

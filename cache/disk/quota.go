@@ -79,7 +79,7 @@ func (d *Dir) relieveQuota(ctx context.Context, ds evict.Dataset, want int64) (d
 		}
 		bytes := min(int64(e.Present)*d.cfg.Geometry.BlockBytes, e.Object.Size)
 		taken += bytes
-		if class, _ := d.cfg.Policy.Judge(e.Object, e.ID); class <= evict.Recent {
+		if class, _ := d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
 			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, d.lastUseOf(e.ID)), Bytes: bytes})
 		}
 		return nil

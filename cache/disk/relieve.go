@@ -35,7 +35,7 @@ func (d *Dir) offer(m measured, sel *selections) {
 		if err != nil {
 			return // gone or damaged: load deals with it
 		}
-		c.Class, c.Rank = p.Judge(obj, c.ID)
+		c.Class, c.Rank = p.Classify(obj, c.ID)
 		if c.Class > evict.Stale && m.use.copies == 0 && !d.ownsAny(obj, c.ID) {
 			c.Class = evict.Copy // not any more
 		}

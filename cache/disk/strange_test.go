@@ -123,8 +123,8 @@ func TestCheckupsGoByNoClock(t *testing.T) {
 	c.putAll(t, f)
 	for want := range int64(3) {
 		d.opened = d.opened.Add(-2 * checkupEvery)
-		if _, ok := f.Backing(); !ok || d.stats.Checkups.Load() != want+1 {
-			t.Fatalf("given %t, %d checkups", ok, d.stats.Checkups.Load())
+		if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != want+1 {
+			t.Fatalf("given %t, %d checkups", ok, d.stats.DirectProbes.Load())
 		}
 	}
 	if since := time.Duration(d.checkedAt.Load()); since > time.Since(d.opened) {

@@ -18,7 +18,7 @@ type Policy interface {
 	// Owns reports whether this node owns the chunk in which a block lies.
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Judge returns what the owned part of an object is worth, as in [evict.Table.Judge].
-	Judge(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
+	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more bytes of an object that this node owns may be stored,
 	// and counts them if so.
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
@@ -41,7 +41,7 @@ func (f *File) owns(block uint32) bool {
 func (f *File) worth(block uint32) (class evict.Class, copied bool) {
 	class = evict.Idle
 	if p := f.d.cfg.Policy; p != nil {
-		class, _ = p.Judge(f.obj, f.id)
+		class, _ = p.Classify(f.obj, f.id)
 	}
 	if class > evict.Stale && !f.owns(block) {
 		return evict.Copy, true

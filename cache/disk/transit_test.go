@@ -27,7 +27,7 @@ func (p *testPolicy) Owns(obj chunk.Object, _ chunk.ObjectID, block uint32) bool
 	return strings.HasPrefix(name, "own") || strings.HasPrefix(name, "mix") && small.ChunkOf(block)%2 == 0
 }
 
-func (p *testPolicy) Judge(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {
+func (p *testPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	dir, _, _ := strings.Cut(obj.Key, "/")
@@ -48,7 +48,7 @@ func (p *testPolicy) Admits(_ chunk.Object, _ chunk.ObjectID, n int64) bool {
 }
 
 func (p *testPolicy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
-	class, _ := p.Judge(obj, obj.ID())
+	class, _ := p.Classify(obj, obj.ID())
 	dir, _, _ := strings.Cut(obj.Key, "/")
 	return evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir + "/"}, class == evict.Recent
 }
@@ -73,7 +73,7 @@ func protectedDir(t *testing.T, blocks, transit int64) (*Dir, *testPolicy) {
 	t.Helper()
 	p := &testPolicy{classes: map[string]evict.Class{}}
 	cfg := testConfig(t.TempDir())
-	cfg.Policy, cfg.BudgetBytes, cfg.TransitBytes = p, blocks*testBlock, transit*testBlock
+	cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = p, blocks*testBlock, transit*testBlock
 	d := openDir(t, cfg)
 	fill(t, d, "a/own")
 	return d, p
@@ -139,7 +139,7 @@ func TestProtectedStays(t *testing.T) {
 		t.Errorf("%d objects admitted beside protected ones", n)
 	}
 	p.set("a", evict.Idle) // unmounted
-	d.Judged()
+	d.PolicyChanged()
 	_ = fill(t, d, "b/own")
 	d.relieve(context.Background())
 	if n := fill(t, d, "b/ownmore"); n == 0 {
@@ -365,7 +365,7 @@ func TestCopiesAfterRestart(t *testing.T) {
 
 func TestUnkept(t *testing.T) {
 	cfg := testConfig(t.TempDir())
-	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"n": evict.Unkept}}
+	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"n": evict.NoStore}}
 	d := openDir(t, cfg)
 	c := newContent("n/own", testBlock)
 	f := c.acquire(t, d)
@@ -381,13 +381,13 @@ func TestTransitBytes(t *testing.T) {
 	for room, want := range map[int64]int64{
 		0: 0, 64 << 20: 1 << 20, 16 * gib: gib / 4, 72 * gib: 8 * gib, 128 * gib: 16 * gib, 320 * gib: 16 * gib, 2000 * gib: 100 * gib,
 	} {
-		if got := TransitBytes(room); got != want {
+		if got := RelayBytes(room); got != want {
 			t.Errorf("%d GiB: %d, want %d", room/gib, got, want)
 		}
 	}
 	last := int64(0)
 	for room := int64(0); room < 1000*gib; room += gib / 4 {
-		owned := room - TransitBytes(room)
+		owned := room - RelayBytes(room)
 		if owned < last || owned < room*7/8 {
 			t.Fatalf("%d MiB keep %d of what is owned, %d less kept %d", room>>20, owned, gib/4, last)
 		}

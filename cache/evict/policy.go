@@ -13,7 +13,7 @@ type Class uint8
 
 // The classes, in the order in which they go.
 const (
-	Unkept    Class = iota // its dataset is not to be kept at all
+	NoStore   Class = iota // its dataset is not to be kept at all
 	Stale                  // a version that was overwritten: nobody opens it any more
 	Copy                   // this node does not own it: its owner has it as well
 	Idle                   // owned, and nobody mounts its dataset: the one unused for longest first
@@ -32,7 +32,7 @@ func (c Class) String() string {
 // as good as what comes now, and dropping it would be for nothing.
 func Displaces(comes, there Class) bool {
 	switch {
-	case comes == Unkept:
+	case comes == NoStore:
 		return false
 	case comes != there:
 		return comes > there
@@ -113,7 +113,7 @@ func (t *Table) Uses() []Use {
 // within the class: datasets that nobody uses go whole, the one unused for longest
 // first, and what no dataset covers before all of them. An object of several
 // datasets is worth what it is to the most demanding.
-func (t *Table) Judge(o chunk.Object, now int64) (Class, int64) {
+func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 	class, rank := Idle, int64(0)
 	unkept, kept := false, false
 	for i := range t.Uses() {
@@ -142,7 +142,7 @@ func (t *Table) Judge(o chunk.Object, now int64) (Class, int64) {
 		}
 	}
 	if unkept && !kept {
-		return Unkept, 0
+		return NoStore, 0
 	}
 	return class, rank
 }

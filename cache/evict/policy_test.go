@@ -36,28 +36,28 @@ func TestJudge(t *testing.T) {
 		{"b", "training/1", Idle, 0},
 		{"b", "val/1", Recent, 0},
 		{"b", "val/model/1", Recent, 0},
-		{"b", "tmp/1", Unkept, 0},
+		{"b", "tmp/1", NoStore, 0},
 		{"b", "tmp/kept/1", Protected, 0},
 		{"b", "old/1", Idle, 50},
 		{"b", "older/1", Idle, 40},
 		{"b", "model/1", Pinned, 0},
 		{"b", "else", Idle, 0},
 	} {
-		if class, rank := table.Judge(object(tt.bucket, tt.key), now); class != tt.class || rank != tt.rank {
+		if class, rank := table.Classify(object(tt.bucket, tt.key), now); class != tt.class || rank != tt.rank {
 			t.Errorf("%s/%s: %v %d, want %v %d", tt.bucket, tt.key, class, rank, tt.class, tt.rank)
 		}
 	}
-	if class, _ := (*Table)(nil).Judge(object("b", "k"), now); class != Idle {
+	if class, _ := (*Table)(nil).Classify(object("b", "k"), now); class != Idle {
 		t.Errorf("without a table: %v", class)
 	}
 }
 
 func TestDisplaces(t *testing.T) {
-	all := []Class{Unkept, Stale, Copy, Idle, Recent, Protected, Pinned}
+	all := []Class{NoStore, Stale, Copy, Idle, Recent, Protected, Pinned}
 	for i, comes := range all {
 		for j, there := range all {
 			want := i > j || i == j && comes < Protected
-			if comes == Unkept {
+			if comes == NoStore {
 				want = false
 			}
 			if got := Displaces(comes, there); got != want {
@@ -93,7 +93,7 @@ func TestPin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if class, _ := table.Judge(object("b", "a/1"), 10); class != Idle {
+	if class, _ := table.Classify(object("b", "a/1"), 10); class != Idle {
 		t.Errorf("after the pin was taken back: %v", class)
 	}
 	table, _, _ = table.Pin(map[Dataset]int64{part: 60}, 100, 50, 10)

@@ -38,7 +38,7 @@ func (o *ours) access(item int) bool {
 		o.held[item] = c
 		return true
 	}
-	comes, rank := o.table.Judge(object("b", "k"), 0) // all items are of one dataset
+	comes, rank := o.table.Classify(object("b", "k"), 0) // all items are of one dataset
 	if len(o.held) >= o.capacity {
 		sel := NewSelection(1)
 		for _, there := range o.held {

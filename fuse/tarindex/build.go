@@ -50,8 +50,8 @@ func (b *builder) full() bool { return b.x.Bytes() > MaxIndexBytes }
 func (b *builder) leave(name, reason string) {
 	l := &b.x.left
 	l.count++
-	if len(l.named) < MaxNamedLeftOut {
-		l.named = append(l.named, Left{Name: printable(name), Reason: reason})
+	if len(l.named) < MaxListedOmissions {
+		l.named = append(l.named, Omission{Name: printable(name), Reason: reason})
 	}
 }
 

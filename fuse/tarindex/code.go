@@ -126,8 +126,8 @@ func decodeIndex(d *varint.Decoder, size int64) (*Index, error) {
 	}
 	b.x.damage = string(d.Text(maxEncodedBytes))
 	b.x.left.count = int64(d.Number())
-	for range min(d.Count(), MaxNamedLeftOut) {
-		b.x.left.named = append(b.x.left.named, Left{Name: string(d.Text(maxEncodedBytes)), Reason: string(d.Text(maxEncodedBytes))})
+	for range min(d.Count(), MaxListedOmissions) {
+		b.x.left.named = append(b.x.left.named, Omission{Name: string(d.Text(maxEncodedBytes)), Reason: string(d.Text(maxEncodedBytes))})
 	}
 	return b.finish(), nil
 }

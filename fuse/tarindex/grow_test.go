@@ -103,8 +103,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	for i := range 3 * maxGrowing {
 		obj := f.object()
 		obj.ETag = fmt.Sprint(i)
-		l.Arrived(obj, obj.ID(), 0, f.b[:testBlock])
-		l.Arrived(obj, obj.ID(), 2*testBlock, f.b[2*testBlock:3*testBlock]) // before its turn
+		l.Observe(obj, obj.ID(), 0, f.b[:testBlock])
+		l.Observe(obj, obj.ID(), 2*testBlock, f.b[2*testBlock:3*testBlock]) // before its turn
 		l.growing.mu.Lock()
 		n := len(l.growing.all)
 		l.growing.mu.Unlock()

@@ -50,14 +50,14 @@ type Config struct {
 	Open func(obj chunk.Object) (Source, error) // in the node's own name
 	// Ask gets the encoded index of an object from the node that keeps it, or says
 	// chunk.ErrNotHeld: then this node makes it. nil: there are no others.
-	Ask func(ctx context.Context, obj chunk.Object) ([]byte, error)
+	Fetch func(ctx context.Context, obj chunk.Object) ([]byte, error)
 
 	// Give has the node that keeps the index of an object know one that was made here, unless
 	// this is that node. nil: there are no others.
-	Give func(ctx context.Context, obj chunk.Object, encoded []byte) error
+	Publish func(ctx context.Context, obj chunk.Object, encoded []byte) error
 	// WholeBytes is how large a tar is at most that comes to the node that keeps its index
 	// whenever it comes to others: that makes the index as well.
-	WholeBytes int64
+	StripeThreshold int64
 
 	BlockBytes  int64 // in which tars are read
 	MemoryBytes int64 // of indexes in use, the last one not counted; 0 means DefaultMemoryBytes
@@ -70,7 +70,7 @@ type Config struct {
 	// DiskTimeout is how long the disk may take for one thing before indexes are had without it.
 	DiskTimeout time.Duration
 	// Room books bytes that Dir takes more (or less), and refuses those that do not fit.
-	Room func(delta int64) bool
+	Reserve func(delta int64) bool
 
 	Logger *slog.Logger // nil discards
 }
@@ -79,14 +79,14 @@ type Config struct {
 type Stats struct {
 	Scanned  atomic.Int64 // indexes made by reading headers for them
 	Streamed atomic.Int64 // indexes made while the tar came by
-	Asked    atomic.Int64 // indexes that another node had
-	Given    atomic.Int64 // indexes that another node had made, and gave to this one to keep
+	Fetched  atomic.Int64 // indexes that another node had
+	Received atomic.Int64 // indexes that another node had made, and gave to this one to keep
 	Loaded   atomic.Int64 // read from disk
 	Damaged  atomic.Int64 // indexes on disk or from another node that were none
 }
 
 // Library has the indexes of tars. It is safe for concurrent use.
-type Library struct {
+type Cache struct {
 	cfg   Config
 	stats Stats
 	shelf *shelf
@@ -135,7 +135,7 @@ type flight struct {
 var ErrClosed = errors.New("library of tar indexes is closed")
 
 // NewLibrary returns a Library. Run serves it, Close ends it.
-func NewLibrary(cfg Config) *Library {
+func NewCache(cfg Config) *Cache {
 	if cfg.MemoryBytes <= 0 {
 		cfg.MemoryBytes = DefaultMemoryBytes
 	}
@@ -149,7 +149,7 @@ func NewLibrary(cfg Config) *Library {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	l := &Library{cfg: cfg, scans: semaphore.NewWeighted(cfg.ScanBytes), byID: make(map[chunk.ObjectID]*list.Element), flights: make(map[flightKey]*flight),
+	l := &Cache{cfg: cfg, scans: semaphore.NewWeighted(cfg.ScanBytes), byID: make(map[chunk.ObjectID]*list.Element), flights: make(map[flightKey]*flight),
 		gifts: make(chan chunk.Object, maxGifts)}
 	l.shelf = newShelf(cfg, &l.stats)
 	l.growing.init()
@@ -158,10 +158,10 @@ func NewLibrary(cfg Config) *Library {
 }
 
 // Stats returns the counters.
-func (l *Library) Stats() *Stats { return &l.stats }
+func (l *Cache) Stats() *Stats { return &l.stats }
 
 // Close ends what is under way and waits for it.
-func (l *Library) Close() {
+func (l *Cache) Close() {
 	l.mu.Lock()
 	l.closed = true
 	l.mu.Unlock()
@@ -172,15 +172,15 @@ func (l *Library) Close() {
 // Index returns the index of a tar: from memory, from disk, from the node that keeps it, or by
 // reading headers. An error has a class of this package when there is none, and of objstore
 // when the tar cannot be read.
-func (l *Library) Index(ctx context.Context, obj chunk.Object) (*Index, error) {
+func (l *Cache) Index(ctx context.Context, obj chunk.Object) (*Index, error) {
 	return l.IndexAs(ctx, obj, "", l.cfg.Open)
 }
 
 // IndexAs is Index on behalf of somebody with a name, for whom open opens tars to read their
 // headers. What is known already is told to all alike: the caller has seen to it that this one
 // may read the tar.
-func (l *Library) IndexAs(ctx context.Context, obj chunk.Object, who string, open func(chunk.Object) (Source, error)) (*Index, error) {
-	x, err := l.get(ctx, obj, flightKey{obj.ID(), who, l.cfg.Ask != nil}, open)
+func (l *Cache) IndexAs(ctx context.Context, obj chunk.Object, who string, open func(chunk.Object) (Source, error)) (*Index, error) {
+	x, err := l.get(ctx, obj, flightKey{obj.ID(), who, l.cfg.Fetch != nil}, open)
 	if err == nil {
 		err = x.Err()
 	}
@@ -192,7 +192,7 @@ func (l *Library) IndexAs(ctx context.Context, obj chunk.Object, who string, ope
 
 // Encoded returns the index of a tar for another node, and asks none itself. That the tar
 // has no index is no error but in what it returns.
-func (l *Library) Encoded(ctx context.Context, obj chunk.Object) ([]byte, error) {
+func (l *Cache) Encoded(ctx context.Context, obj chunk.Object) ([]byte, error) {
 	x, err := l.get(ctx, obj, flightKey{obj.ID(), "", false}, l.cfg.Open)
 	if err != nil {
 		return nil, fmt.Errorf("index %s: %w", obj.URI(), err)
@@ -201,7 +201,7 @@ func (l *Library) Encoded(ctx context.Context, obj chunk.Object) ([]byte, error)
 }
 
 // get returns an index from memory, or shares in the flight that gets it.
-func (l *Library) get(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
+func (l *Cache) get(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
 	l.mu.Lock()
 	if x := l.recall(key.id); x != nil {
 		l.mu.Unlock()
@@ -237,7 +237,7 @@ func (l *Library) get(ctx context.Context, obj chunk.Object, key flightKey, open
 }
 
 // start begins a flight; mu is held.
-func (l *Library) start(f *flight, key flightKey, obj chunk.Object, open opener) {
+func (l *Cache) start(f *flight, key flightKey, obj chunk.Object, open opener) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	f.cancel = cancel
 	l.group.Go(func() {
@@ -257,17 +257,17 @@ func (l *Library) start(f *flight, key flightKey, obj chunk.Object, open opener)
 }
 
 // find gets an index that is not in memory.
-func (l *Library) find(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
+func (l *Cache) find(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
 	if x := l.shelf.load(key.id, obj.Size); x != nil {
 		l.remember(key.id, x)
 		return x, nil
 	}
 	if key.ask {
-		b, err := l.cfg.Ask(ctx, obj)
+		b, err := l.cfg.Fetch(ctx, obj)
 		if err == nil {
 			var x *Index
 			if x, err = decode(b, key.id, obj.Size); err == nil {
-				l.stats.Asked.Add(1)
+				l.stats.Fetched.Add(1)
 				l.remember(key.id, x)
 				l.shelf.keep(key.id, b)
 				return x, nil
@@ -285,7 +285,7 @@ func (l *Library) find(ctx context.Context, obj chunk.Object, key flightKey, ope
 }
 
 // scan reads the headers of a tar, from where the last scan of it stopped.
-func (l *Library) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, open opener) (*Index, error) {
+func (l *Cache) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, open opener) (*Index, error) {
 	room := max(minScanBytes, min(obj.Size/scanShare, MaxIndexBytes))
 	if err := l.scans.Acquire(ctx, room); err != nil {
 		return nil, err
@@ -328,18 +328,18 @@ func (l *Library) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID,
 
 // complete keeps the index of a tar of which all is known, and has it given to the node that
 // keeps it for others; g.mu is held.
-func (l *Library) complete(g *growth, give bool) *Index {
+func (l *Cache) complete(g *growth, give bool) *Index {
 	x := g.s.Index()
 	g.end()
 	l.remember(g.id, x)
 	l.shelf.keep(g.id, encode(x, g.id))
-	if give && l.cfg.Give != nil {
+	if give && l.cfg.Publish != nil {
 		select {
 		case l.gifts <- g.obj:
 		default:
 		}
 	}
-	if left, first := x.LeftOut(); left > 0 || x.Damage() != "" {
+	if left, first := x.Omitted(); left > 0 || x.Damage() != "" {
 		args := []any{"object", g.obj.URI(), "members", x.Files(), "left out", left, "damage", x.Damage()}
 		if left > 0 {
 			args = append(args, "first", first[0].Name, "reason", first[0].Reason)
@@ -350,7 +350,7 @@ func (l *Library) complete(g *growth, give bool) *Index {
 }
 
 // recall returns an index from memory, or nil; mu is held.
-func (l *Library) recall(id chunk.ObjectID) *Index {
+func (l *Cache) recall(id chunk.ObjectID) *Index {
 	e := l.byID[id]
 	if e == nil {
 		return nil
@@ -360,7 +360,7 @@ func (l *Library) recall(id chunk.ObjectID) *Index {
 }
 
 // remember keeps an index in memory, in place of those that were used before all others.
-func (l *Library) remember(id chunk.ObjectID, x *Index) {
+func (l *Cache) remember(id chunk.ObjectID, x *Index) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byID[id] != nil {
@@ -377,7 +377,7 @@ func (l *Library) remember(id chunk.ObjectID, x *Index) {
 
 // Arrived tells of bytes of an object that came to this node, in any order: the index
 // grows as far as they reach. It keeps nothing of data and does not block.
-func (l *Library) Arrived(obj chunk.Object, id chunk.ObjectID, off int64, data []byte) {
+func (l *Cache) Observe(obj chunk.Object, id chunk.ObjectID, off int64, data []byte) {
 	if !strings.HasSuffix(obj.Key, ".tar") {
 		return
 	}
@@ -389,7 +389,7 @@ func (l *Library) Arrived(obj chunk.Object, id chunk.ObjectID, off int64, data [
 }
 
 // Run completes indexes of tars that came by, and gives them to those who keep them, until ctx ends.
-func (l *Library) Run(ctx context.Context) error {
+func (l *Cache) Run(ctx context.Context) error {
 	l.shelf.count()
 	var giving sync.WaitGroup
 	defer giving.Wait()
@@ -410,7 +410,7 @@ func (l *Library) Run(ctx context.Context) error {
 var errNotHere = errors.New("bytes are not here")
 
 // grow goes on with what this node holds, and completes what is known whole.
-func (l *Library) grow(g *growth, buf []byte) {
+func (l *Cache) grow(g *growth, buf []byte) {
 	if g.slow.Load() > 0 {
 		return // whoever reads it completes it
 	}
@@ -441,5 +441,5 @@ func (l *Library) grow(g *growth, buf []byte) {
 		return
 	}
 	l.stats.Streamed.Add(1)
-	l.complete(g, g.obj.Size > l.cfg.WholeBytes)
+	l.complete(g, g.obj.Size > l.cfg.StripeThreshold)
 }

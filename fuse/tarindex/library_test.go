@@ -96,9 +96,9 @@ func (f *fakeTar) object() chunk.Object {
 }
 
 // arrive tells a library of a block of the tar.
-func (f *fakeTar) arrive(l *Library, block int64) {
+func (f *fakeTar) arrive(l *Cache, block int64) {
 	off := block * testBlock
-	l.Arrived(f.object(), f.object().ID(), off, f.b[off:min(off+testBlock, int64(len(f.b)))])
+	l.Observe(f.object(), f.object().ID(), off, f.b[off:min(off+testBlock, int64(len(f.b)))])
 }
 
 func (f *fakeTar) blocks() (all []int64) {
@@ -109,13 +109,13 @@ func (f *fakeTar) blocks() (all []int64) {
 }
 
 // library makes one that runs until the test ends.
-func library(t *testing.T, f *fakeTar, change func(*Config)) *Library {
+func library(t *testing.T, f *fakeTar, change func(*Config)) *Cache {
 	t.Helper()
 	cfg := Config{Open: f.Open, BlockBytes: testBlock, DirBytes: 1 << 20}
 	if change != nil {
 		change(&cfg)
 	}
-	l := NewLibrary(cfg)
+	l := NewCache(cfg)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
 	go func() { done <- l.Run(ctx) }()
@@ -133,7 +133,7 @@ func library(t *testing.T, f *fakeTar, change func(*Config)) *Library {
 }
 
 // settle waits until Run has done what it was given.
-func settle(t *testing.T, l *Library, ok func() bool) {
+func settle(t *testing.T, l *Cache, ok func() bool) {
 	t.Helper()
 	for !ok() {
 		if t.Context().Err() != nil {
@@ -151,7 +151,7 @@ func samples(t *testing.T, n int, size int64) []byte {
 	return made(t, hs...)
 }
 
-func wantIndex(t *testing.T, l *Library, f *fakeTar) {
+func wantIndex(t *testing.T, l *Cache, f *fakeTar) {
 	t.Helper()
 	x, err := l.Index(t.Context(), f.object())
 	if err != nil {
@@ -188,7 +188,7 @@ func TestIndexSurvivesARestart(t *testing.T) {
 	var booked int64
 	var mu sync.Mutex
 	keep := func(c *Config) {
-		c.Dir, c.Room = dir, func(n int64) bool {
+		c.Dir, c.Reserve = dir, func(n int64) bool {
 			mu.Lock()
 			defer mu.Unlock()
 			booked += n
@@ -258,7 +258,7 @@ func TestShelfIsBounded(t *testing.T) {
 	if files, _ := os.ReadDir(dir); len(files) > 3 || again.sum != int64(len(files))*fileUnit {
 		t.Errorf("%d files after the limit fell, %d bytes", len(files), again.sum)
 	}
-	full := newShelf(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: DefaultDiskTimeout, Logger: discard, Room: func(int64) bool { return false }}, new(Stats))
+	full := newShelf(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: DefaultDiskTimeout, Logger: discard, Reserve: func(int64) bool { return false }}, new(Stats))
 	full.keep(chunk.ObjectID{1}, make([]byte, 100))
 	if files, _ := os.ReadDir(full.dir); len(files) != 0 {
 		t.Errorf("%d files where there is no room", len(files))
@@ -297,10 +297,10 @@ func TestAsksTheNodeThatKeepsIt(t *testing.T) {
 		{"fails", func() ([]byte, error) { return nil, errors.New("no connection") }, 0},
 	} {
 		l := library(t, f, func(cfg *Config) {
-			cfg.Ask = func(context.Context, chunk.Object) ([]byte, error) { return c.answer() }
+			cfg.Fetch = func(context.Context, chunk.Object) ([]byte, error) { return c.answer() }
 		})
 		wantIndex(t, l, f)
-		if got := l.stats.Asked.Load(); got != c.asked || l.stats.Scanned.Load() != 1-c.asked {
+		if got := l.stats.Fetched.Load(); got != c.asked || l.stats.Scanned.Load() != 1-c.asked {
 			t.Errorf("%s: %d from others, %d scans", c.name, got, l.stats.Scanned.Load())
 		}
 		b, err := l.Encoded(t.Context(), f.object())
@@ -327,8 +327,8 @@ func TestIndexIsGivenToTheNodeThatKeepsIt(t *testing.T) {
 		keeper := library(t, f, nil)
 		gave := make(chan error, 1)
 		l := library(t, f, func(cfg *Config) {
-			cfg.WholeBytes = c.whole
-			cfg.Give = func(_ context.Context, obj chunk.Object, encoded []byte) error {
+			cfg.StripeThreshold = c.whole
+			cfg.Publish = func(_ context.Context, obj chunk.Object, encoded []byte) error {
 				if !keeper.Lacks(obj) {
 					t.Errorf("%s: the keeper has it", c.name)
 				}
@@ -350,7 +350,7 @@ func TestIndexIsGivenToTheNodeThatKeepsIt(t *testing.T) {
 			}
 			wantIndex(t, keeper, f)
 		}
-		if n := keeper.stats.Given.Load(); (n == 1) != c.given || keeper.stats.Scanned.Load() != 0 || keeper.Lacks(f.object()) == c.given {
+		if n := keeper.stats.Received.Load(); (n == 1) != c.given || keeper.stats.Scanned.Load() != 0 || keeper.Lacks(f.object()) == c.given {
 			t.Errorf("%s: %d given, %d scans, lacks it: %v", c.name, n, keeper.stats.Scanned.Load(), keeper.Lacks(f.object()))
 		}
 	}

@@ -64,7 +64,7 @@ func paths(x *Index) (all []string) {
 }
 
 func reasons(x *Index) (all []string) {
-	_, left := x.LeftOut()
+	_, left := x.Omitted()
 	for _, l := range left {
 		all = append(all, l.Name+": "+l.Reason)
 	}

@@ -40,7 +40,7 @@ const (
 )
 
 func newShelf(cfg Config, stats *Stats) *shelf {
-	s := &shelf{timeout: cfg.DiskTimeout, dir: cfg.Dir, limit: cfg.DirBytes, room: cfg.Room, stats: stats, log: cfg.Logger, busy: make(chan struct{}, 1), files: make(map[chunk.ObjectID]int64)}
+	s := &shelf{timeout: cfg.DiskTimeout, dir: cfg.Dir, limit: cfg.DirBytes, room: cfg.Reserve, stats: stats, log: cfg.Logger, busy: make(chan struct{}, 1), files: make(map[chunk.ObjectID]int64)}
 	if s.room == nil {
 		s.room = func(int64) bool { return true }
 	}

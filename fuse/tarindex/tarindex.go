@@ -39,7 +39,7 @@ const (
 	// MaxHeaders bounds the members of a tar that are looked at, those left out included.
 	MaxHeaders = 16 << 20
 	// MaxNamedLeftOut is how many of the members left out an index names; it counts all.
-	MaxNamedLeftOut = 100
+	MaxListedOmissions = 100
 
 	maxHeaderBytes = 4 << 20 // headers of one member; archive/tar takes 1 MiB each of names and records
 	maxPathBytes   = 4095
@@ -94,7 +94,7 @@ type Entry struct {
 }
 
 // Left is a member that an index does not show.
-type Left struct {
+type Omission struct {
 	Name   string // as in the tar, quoted when it is no plain text
 	Reason string
 }
@@ -102,7 +102,7 @@ type Left struct {
 // leftOut is what an index does not show.
 type leftOut struct {
 	count int64
-	named []Left
+	named []Omission
 }
 
 // Err says why the tar has no index, nil when it has one.
@@ -112,7 +112,7 @@ func (x *Index) Err() error { return x.refused.err() }
 func (x *Index) Damage() string { return x.damage }
 
 // LeftOut returns how many members are not shown, and the first of them.
-func (x *Index) LeftOut() (count int64, first []Left) { return x.left.count, x.left.named }
+func (x *Index) Omitted() (count int64, first []Omission) { return x.left.count, x.left.named }
 
 // Files returns how many files the index shows.
 func (x *Index) Files() int { return x.files }

@@ -109,7 +109,7 @@ func (n *Node) adopt(ctx context.Context, s *handover.Session) (err error) {
 	}
 	c := n.fuseConfig(m)
 	c.Resume, c.LogFile, c.Crashed = true, duplicate(s.Listings), n.keeping.turn.crashed
-	c.GuardIO = n.disks.inTime
+	c.GuardIO = n.disks.WithTimeout
 	if m.session, err = fuse.New(c); err == nil {
 		if err = m.session.Adopt(duplicate(s.Dev), dir, s.Device); err != nil {
 			err = errors.Join(err, m.session.Close())

@@ -66,8 +66,8 @@ type datasets struct {
 
 // notebook keeps small files; its calls come back in time. [disks] is one.
 type notebook interface {
-	readNote(name string, maxBytes int64) ([]byte, error)
-	writeNote(name string, data []byte) error
+	ReadState(name string, maxBytes int64) ([]byte, error)
+	WriteState(name string, data []byte) error
 }
 
 func newDatasets(log *slog.Logger, notes notebook, judge func()) *datasets {
@@ -343,7 +343,7 @@ func (d *datasets) save(doc savedDatasets, number int64) {
 	d.saved = number
 	text, err := json.Marshal(doc)
 	if err == nil {
-		err = d.notes.writeNote(datasetsName, text)
+		err = d.notes.WriteState(datasetsName, text)
 	}
 	if err != nil {
 		d.log.Debug("write down what datasets are in use", "error", err)
@@ -355,8 +355,8 @@ const maxDatasetsBytes = 64 << 20
 
 // load reads what an earlier process knew. What was in use then counts as in use for a while.
 func (d *datasets) load(now time.Time) {
-	text, err := d.notes.readNote(datasetsName, maxDatasetsBytes)
-	if errors.Is(err, errNoDisk) || errors.Is(err, fs.ErrNotExist) {
+	text, err := d.notes.ReadState(datasetsName, maxDatasetsBytes)
+	if errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 	var doc savedDatasets

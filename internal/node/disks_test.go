@@ -91,8 +91,8 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	file, name := "", "" // an object on the disk that is going to fail
-	err := n.disks.dirs[1].Each(t.Context(), func(e disk.Entry) error {
-		file, name = dataFile(n.disks.dirs[1], e.ID), e.Object.Key
+	err := n.disks.Dirs()[1].Each(t.Context(), func(e disk.Entry) error {
+		file, name = dataFile(n.disks.Dirs()[1], e.ID), e.Object.Key
 		return nil
 	})
 	if err != nil || file == "" {
@@ -115,7 +115,7 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	if got, err := before.readAll(); !errors.Is(err, unix.EIO) {
 		t.Errorf("the kernel reads %d bytes of a disk that is gone: %v", len(got), err)
 	}
-	until(t, "the node finds that the disk fails", func() bool { return n.disks.dirs[1].State() != disk.Normal })
+	until(t, "the node finds that the disk fails", func() bool { return n.disks.Dirs()[1].State() != disk.Normal })
 	after, err := openFile(filepath.Join(dir, name))
 	if err != nil {
 		t.Fatal(err)
@@ -130,7 +130,7 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	if err := readAll(dir, files); err != nil {
 		t.Error(err)
 	}
-	if n.disks.dirs[0].State() != disk.Normal {
+	if n.disks.Dirs()[0].State() != disk.Normal {
 		t.Error("the other disk suffers")
 	}
 }

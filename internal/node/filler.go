@@ -175,7 +175,7 @@ func (n *Node) keepFilling(ctx context.Context) error {
 		case <-tick.C:
 		}
 		n.mounts.wantFills()
-		if len(n.disks.dirs) == 0 {
+		if len(n.disks.Dirs()) == 0 {
 			continue
 		}
 		table := n.cluster.Ring.History().Current()
@@ -299,6 +299,6 @@ func (n *Node) fillObject(ctx context.Context, ds evict.Dataset, obj chunk.Objec
 // roomToFill reports whether the directory of an object takes as many chunks as are brought at once: what
 // is fetched and not kept is fetched in vain.
 func (n *Node) roomToFill(id chunk.ObjectID) bool {
-	owned, limit := n.disks.place(id).Capacity()
+	owned, limit := n.disks.DirFor(id).Capacity()
 	return owned+fillObjects*n.geometry.ChunkBytes <= limit
 }

@@ -41,7 +41,7 @@ var everywhere = objstore.Bucket{}
 func newForeign(log *slog.Logger, notes notebook, news func()) *foreign {
 	f := &foreign{log: log, notes: notes, news: news}
 	known := make(map[objstore.Bucket]struct{})
-	text, err := notes.readNote(foreignName, maxForeignBytes)
+	text, err := notes.ReadState(foreignName, maxForeignBytes)
 	var all []objstore.Bucket
 	if err == nil {
 		err = json.Unmarshal(text, &all)
@@ -51,7 +51,7 @@ func newForeign(log *slog.Logger, notes notebook, news func()) *foreign {
 		for _, b := range all {
 			known[b] = struct{}{}
 		}
-	case !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, errNoDisk):
+	case !errors.Is(err, fs.ErrNotExist):
 		log.Warn("which buckets tenants read is not known: all count as such", "file", foreignName, "error", err)
 		known[everywhere] = struct{}{}
 	}
@@ -89,7 +89,7 @@ func (f *foreign) add(b objstore.Bucket) bool {
 	f.known.Store(&known)
 	text, err := json.Marshal(slices.Collect(maps.Keys(known)))
 	if err == nil {
-		err = f.notes.writeNote(foreignName, text)
+		err = f.notes.WriteState(foreignName, text)
 	}
 	f.mu.Unlock()
 	if err != nil {

@@ -36,8 +36,8 @@ type holdings struct {
 // open reads what an earlier process was to hold.
 func (h *holdings) open(log *slog.Logger, notes notebook, now time.Time) {
 	h.log, h.notes = log, notes
-	text, err := notes.readNote(holdingsName, maxHoldingsBytes)
-	if errors.Is(err, errNoDisk) || errors.Is(err, fs.ErrNotExist) {
+	text, err := notes.ReadState(holdingsName, maxHoldingsBytes)
+	if errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 	var saved []holding
@@ -106,7 +106,7 @@ func (h *holdings) hold(list []evict.Dataset, until, now time.Time) (all bool) {
 	}
 	text, err := json.Marshal(saved)
 	if err == nil {
-		err = h.notes.writeNote(holdingsName, text)
+		err = h.notes.WriteState(holdingsName, text)
 	}
 	if err != nil {
 		h.log.Debug("write down what this node is to hold", "error", err)

@@ -26,14 +26,14 @@ func objectOf(endpoint, key string) chunk.Object {
 // classAt returns what a node takes an object of the bucket to be worth.
 func (r *running) classAt(o interface{ URL() string }, key string) evict.Class {
 	obj := objectOf(o.URL(), key)
-	class, _ := r.policy.Judge(obj, obj.ID())
+	class, _ := r.policy.Classify(obj, obj.ID())
 	return class
 }
 
 // held adds up the blocks that a node's disks hold of objects that a test picks.
 func (r *running) held(t *testing.T, pick func(disk.Entry) bool) (sum int64) {
 	t.Helper()
-	for _, d := range r.disks.dirs {
+	for _, d := range r.disks.Dirs() {
 		err := d.Each(t.Context(), func(e disk.Entry) error {
 			if pick(e) {
 				f, err := d.Find(e.ID)
@@ -67,7 +67,7 @@ func TestUsesReachEveryNode(t *testing.T) {
 	mustMount(t, nodes[0], "s3://data/b", dirs["lru"], map[string]string{"cachePolicy": "lru"})
 	mustMount(t, nodes[0], "s3://data/c", dirs["none"], map[string]string{"cachePolicy": "none"})
 	for i, n := range nodes { // known when the mount is made, not some time later
-		for key, want := range map[string]evict.Class{"a/1": evict.Protected, "b/1": evict.Recent, "c/1": evict.Unkept, "d/1": evict.Idle} {
+		for key, want := range map[string]evict.Class{"a/1": evict.Protected, "b/1": evict.Recent, "c/1": evict.NoStore, "d/1": evict.Idle} {
 			if got := n.classAt(o, key); got != want {
 				t.Errorf("n%d: %s is %v, want %v", i, key, got, want)
 			}
@@ -75,7 +75,7 @@ func TestUsesReachEveryNode(t *testing.T) {
 	}
 	again := newDatasets(nodes[1].Node.log, nodes[1].disks, nil)
 	obj := objectOf(o.URL(), "a/1")
-	if class, _ := again.now().Judge(obj, time.Now().UnixNano()); class != evict.Protected {
+	if class, _ := again.now().Classify(obj, time.Now().UnixNano()); class != evict.Protected {
 		t.Errorf("after a restart it is %v", class)
 	}
 	if err := nodes[0].Umount(t.Context(), dirs["epoch"]); err != nil {
@@ -170,7 +170,7 @@ func TestQuotaRotates(t *testing.T) {
 		}
 	}
 	read(0, 8) // one more than there is room for
-	until(t, "the owner makes room", func() bool { return nodes[0].disks.dirs[0].Stats().EvictedObjects.Load() > 0 })
+	until(t, "the owner makes room", func() bool { return nodes[0].disks.Dirs()[0].Stats().EvictedObjects.Load() > 0 })
 	until(t, "what was read last is held", func() bool {
 		read(9, 10)
 		return held("d/08", "d/10") > 0
@@ -361,14 +361,14 @@ func TestOverwriteFrees(t *testing.T) {
 // memoryNotes is a notebook in memory.
 type memoryNotes map[string][]byte
 
-func (m memoryNotes) readNote(name string, _ int64) ([]byte, error) {
+func (m memoryNotes) ReadState(name string, _ int64) ([]byte, error) {
 	if data, ok := m[name]; ok {
 		return data, nil
 	}
 	return nil, fs.ErrNotExist
 }
 
-func (m memoryNotes) writeNote(name string, data []byte) error {
+func (m memoryNotes) WriteState(name string, data []byte) error {
 	m[name] = data
 	return nil
 }
@@ -379,7 +379,7 @@ type hangingNotes struct {
 	writes, goOn chan struct{}
 }
 
-func (h hangingNotes) writeNote(string, []byte) error {
+func (h hangingNotes) WriteState(string, []byte) error {
 	h.writes <- struct{}{}
 	<-h.goOn
 	return disk.ErrHung
@@ -397,7 +397,7 @@ func TestDatasetsFileHangs(t *testing.T) {
 		d.add(claim{Dataset: evict.Dataset{Origin: "o", Bucket: "b"}})
 	}()
 	<-notes.writes // and hangs
-	if class, _ := d.now().Judge(chunk.Object{Origin: "o", Bucket: "b", Key: "k"}, time.Now().UnixNano()); class != evict.Protected {
+	if class, _ := d.now().Classify(chunk.Object{Origin: "o", Bucket: "b", Key: "k"}, time.Now().UnixNano()); class != evict.Protected {
 		t.Errorf("meanwhile it is %v", class)
 	}
 	if got := d.tell(time.Now()); len(got) != 1 {
@@ -444,7 +444,7 @@ func TestDatasetsFile(t *testing.T) {
 	}
 	d = newDatasets(slog.New(slog.DiscardHandler), notes, nil)
 	for key, want := range map[string]evict.Class{"p/x": evict.Protected, "q/x": evict.Pinned, "r/x": evict.Idle} {
-		if class, _ := d.now().Judge(chunk.Object{Origin: "https://o", Bucket: "b", Key: key}, time.Now().UnixNano()); class != want {
+		if class, _ := d.now().Classify(chunk.Object{Origin: "https://o", Bucket: "b", Key: key}, time.Now().UnixNano()); class != want {
 			t.Errorf("read back, %s is %v, want %v", key, class, want)
 		}
 	}

@@ -194,7 +194,7 @@ func startWith(t *testing.T, cfg config.Config, turn *Turn) *running {
 			t.Logf("log of %s:\n%s", cfg.Name, log)
 		}
 		for _, d := range cfg.CacheDirs {
-			if _, err := os.Stat(filepath.Join(d.Path, sessionsName)); !os.IsNotExist(err) {
+			if _, err := os.Stat(filepath.Join(d.Path, "sessions")); !os.IsNotExist(err) {
 				t.Errorf("node %s: state of mounts stays behind: %v", cfg.Name, err)
 			}
 		}

@@ -83,8 +83,8 @@ func (c collector) tars(m sender) {
 	s := c.n.tars.Stats()
 	m.count(tarIndexes, s.Streamed.Load(), "streamed")
 	m.count(tarIndexes, s.Scanned.Load(), "scanned")
-	m.count(tarIndexes, s.Asked.Load(), "asked")
-	m.count(tarIndexes, s.Given.Load(), "given")
+	m.count(tarIndexes, s.Fetched.Load(), "asked")
+	m.count(tarIndexes, s.Received.Load(), "given")
 	m.count(tarIndexes, s.Loaded.Load(), "loaded")
 	m.count(tarIndexes, s.Damaged.Load(), "damaged")
 }
@@ -146,7 +146,7 @@ func (c collector) disks(m sender) {
 	var sum int64
 	var reasons [disk.NumRejects]int64
 	var evicted, damaged, checked int64
-	for _, d := range c.n.disks.dirs {
+	for _, d := range c.n.disks.Dirs() {
 		used, budget := d.Usage()
 		sum += used
 		m.gauge(diskUsedBytes, used, d.Path())
@@ -161,7 +161,7 @@ func (c collector) disks(m sender) {
 		m.count(diskHangs, s.Hung.Load(), d.Path())
 		damaged += s.Lost[disk.LossChecksum].Load()
 	}
-	for _, path := range c.n.disks.faulty {
+	for _, path := range c.n.disks.Faulty() {
 		m.diskState(path, disk.Down)
 	}
 	m.gauge(cacheBytes, sum, "disk")

@@ -289,7 +289,7 @@ func (n *Node) open(ctx context.Context, m *mount, req control.MountRequest, dir
 		admitted()
 		m.who.close()
 	}
-	state, err := n.disks.sessionDir()
+	state, err := n.disks.TempDir()
 	if err == nil {
 		err = n.keeping.begin(m, req)
 	}
@@ -299,7 +299,7 @@ func (n *Node) open(ctx context.Context, m *mount, req control.MountRequest, dir
 	}
 	if err := n.prepare(ctx, m, dir, state); err != nil {
 		m.release()
-		return errors.Join(err, m.closeArea(), n.disks.removeSession(state))
+		return errors.Join(err, m.closeArea(), n.disks.RemoveTempDir(state))
 	}
 	n.mounts.serve(m, dir, state)
 	select {
@@ -325,8 +325,8 @@ func (m *mount) closeArea() error {
 func (n *Node) prepare(ctx context.Context, m *mount, dir, state string) (err error) {
 	c := n.fuseConfig(m)
 	c.StateDir = state
-	if n.disks.onDisk(state) {
-		c.GuardIO = n.disks.inTime
+	if n.disks.OnDisk(state) {
+		c.GuardIO = n.disks.WithTimeout
 	}
 	m.session, err = fuse.New(c)
 	if err != nil {
@@ -368,7 +368,7 @@ func (m *mounts) serve(x *mount, dir, state string) {
 			m.n.keeping.drop(x)
 		}
 		x.release()
-		if err := errors.Join(x.session.Close(), x.closeArea(), m.n.disks.removeSession(state)); err != nil {
+		if err := errors.Join(x.session.Close(), x.closeArea(), m.n.disks.RemoveTempDir(state)); err != nil {
 			m.log.Warn("mount left something behind", "directory", dir, "error", err)
 		}
 	})

@@ -123,7 +123,7 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 			if len(n.mounts.byDir)+len(n.mounts.live) > 0 {
 				t.Errorf("mounts stay behind: %v, %v", n.mounts.byDir, n.mounts.live)
 			}
-			if left, _ := os.ReadDir(filepath.Join(n.cfg.CacheDirs[0].Path, sessionsName)); len(left) > 0 {
+			if left, _ := os.ReadDir(filepath.Join(n.cfg.CacheDirs[0].Path, "sessions")); len(left) > 0 {
 				t.Errorf("state stays behind: %v", left)
 			}
 			if m, ok := fuse.FindMount(dir); ok {

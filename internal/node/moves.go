@@ -106,7 +106,7 @@ func (m *mover) run(ctx context.Context, changed <-chan struct{}) error {
 // eachHeld calls visit for each object of which this node holds something, until it returns an error. Directories that
 // cannot be listed, or not in full, are passed over: unread is at most what this node owns there.
 func (n *Node) eachHeld(ctx context.Context, visit func(chunk.Object, chunk.ObjectID) error) (unread int64, err error) {
-	for _, d := range n.disks.dirs {
+	for _, d := range n.disks.Dirs() {
 		var stop error
 		err := d.Each(ctx, func(e disk.Entry) error {
 			stop = visit(e.Object, e.ID)
@@ -266,10 +266,10 @@ func (n *Node) mayTake(ctx context.Context, obj chunk.Object, span chunk.Span) e
 
 // roomFor reports whether the directory of an object takes more of what this node owns.
 func (n *Node) roomFor(id chunk.ObjectID) bool {
-	if len(n.disks.dirs) == 0 {
+	if len(n.disks.Dirs()) == 0 {
 		return n.cache.MemoryRoom()
 	}
-	owned, limit := n.disks.place(id).Capacity()
+	owned, limit := n.disks.DirFor(id).Capacity()
 	return owned+n.geometry.BlockBytes <= limit
 }
 
@@ -395,8 +395,8 @@ func (n *Node) freeHere(objs []chunk.Object) {
 }
 
 func (n *Node) drop(id chunk.ObjectID) {
-	if len(n.disks.dirs) > 0 {
-		n.disks.place(id).Drop(id)
+	if len(n.disks.Dirs()) > 0 {
+		n.disks.DirFor(id).Drop(id)
 	}
 }
 

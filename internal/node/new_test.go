@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -19,6 +18,7 @@ import (
 	"github.com/prometheus/common/model"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -98,7 +98,7 @@ func TestStateOfKilledMountsIsSweptUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.Close()
-	left := filepath.Join(cfg.CacheDirs[0].Path, sessionsName, "mount-1", "names")
+	left := filepath.Join(cfg.CacheDirs[0].Path, "sessions", "mount-1", "names")
 	if err := os.MkdirAll(left, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -111,9 +111,9 @@ func TestStateOfKilledMountsIsSweptUp(t *testing.T) {
 func TestStateOfMountsWithoutADisk(t *testing.T) {
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
-	d := &disks{log: slog.New(slog.DiscardHandler)}
-	a, errA := d.sessionDir()
-	b, errB := d.sessionDir()
+	d := new(disk.Set)
+	a, errA := d.TempDir()
+	b, errB := d.TempDir()
 	if errA != nil || errB != nil || a == b || !strings.HasPrefix(a, tmp) {
 		t.Errorf("got %q and %q, %v, %v", a, b, errA, errB)
 	}

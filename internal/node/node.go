@@ -25,6 +25,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
@@ -46,14 +47,14 @@ type Node struct {
 	id       string // ring id
 	geometry chunk.Geometry
 
-	disks   *disks // nil without a cache directory
+	disks   *disk.Set // nil without a cache directory
 	arena   *mem.Arena
 	buffers *fuse.Buffers // of all mounts
 	origins *origins
 	budgets *budgets // of the origins
 	names   *meta.Cache
 	cache   *cache.Cache
-	tars    *tarindex.Library
+	tars    *tarindex.Cache
 	cluster *network
 	mounts  *mounts
 	keeping *keeping
@@ -110,7 +111,7 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 	n.uses = newDatasets(log, n.disks, n.judged)
 	n.policy.datasets = n.uses
 	n.policy.held.open(log, n.disks, time.Now())
-	if n.id = n.disks.nodeID(); n.id == "" {
+	if n.id = n.disks.NodeID(); n.id == "" {
 		var random [8]byte
 		_, _ = rand.Read(random[:]) // never fails
 		n.id = hex.EncodeToString(random[:])
@@ -144,7 +145,7 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 
 // judged says that worths of datasets have changed.
 func (n *Node) judged() {
-	n.disks.judged()
+	n.disks.PolicyChanged()
 	if n.cache != nil { // none while the node is being made
 		n.cache.Judged()
 	}
@@ -161,7 +162,7 @@ func (n *Node) joinLayers() (err error) {
 		Arrived:         n.tarArrived,
 		Changed:         n.overwritten,
 		Geometry:        n.geometry,
-		Disk:            n.disks.tier(),
+		Disk:            diskTier(n.disks),
 		Arena:           n.arena,
 		Memory:          n.policy,
 		Peers:           peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),

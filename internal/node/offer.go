@@ -59,7 +59,7 @@ func roundCapacity(bytes int64) int64 {
 // recallOffer reads what an earlier process told: a restart changes nothing. Without that, what is
 // measured now is told.
 func (n *Node) recallOffer() {
-	text, err := n.disks.readNote(capacityName, maxCapacityBytes)
+	text, err := n.disks.ReadState(capacityName, maxCapacityBytes)
 	if told, bad := strconv.ParseInt(string(text), 10, 64); err == nil && bad == nil && told > 0 {
 		n.offer.told = roundCapacity(told)
 		return
@@ -69,7 +69,7 @@ func (n *Node) recallOffer() {
 }
 
 func (n *Node) noteOffer() {
-	if err := n.disks.writeNote(capacityName, strconv.AppendInt(nil, n.offer.told, 10)); err != nil {
+	if err := n.disks.WriteState(capacityName, strconv.AppendInt(nil, n.offer.told, 10)); err != nil {
 		n.log.Debug("write down the capacity that was told", "error", err)
 	}
 }
@@ -99,10 +99,10 @@ func (n *Node) keepOffering(ctx context.Context) error {
 // capacityHere is how many bytes this node keeps of what it owns: on the disks that work, or in memory
 // where it has none.
 func (n *Node) capacityHere() (sum int64) {
-	if len(n.disks.dirs) == 0 {
+	if len(n.disks.Dirs()) == 0 {
 		return int64(cache.KeptBlocks(n.arena)) * n.geometry.BlockBytes
 	}
-	for _, d := range n.disks.dirs {
+	for _, d := range n.disks.Dirs() {
 		if d.State() != disk.Down {
 			_, limit := d.Capacity()
 			sum += max(0, limit)

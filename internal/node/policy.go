@@ -39,11 +39,11 @@ func (p *policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 }
 
 // Judge implements disk.Policy.
-func (p *policy) Judge(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
+func (p *policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
 	if p.stale.has(id) {
 		return evict.Stale, 0
 	}
-	return p.datasets.now().Judge(obj, time.Now().UnixNano())
+	return p.datasets.now().Classify(obj, time.Now().UnixNano())
 }
 
 // Admits implements disk.Policy. A quota is the cluster's: this node's part of it is its
@@ -76,7 +76,7 @@ func (p *policy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
 	if !ok {
 		return evict.Dataset{}, false
 	}
-	class, _ := table.Judge(obj, time.Now().UnixNano())
+	class, _ := table.Classify(obj, time.Now().UnixNano())
 	return u.Dataset, class == evict.Recent
 }
 

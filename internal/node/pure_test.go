@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -124,7 +125,7 @@ func TestSharesWhileDisksAreWalked(t *testing.T) {
 
 // walkDisksOf ends a walk over no disks.
 func (n *Node) walkDisksOf(done chan struct{}) {
-	n.disks, n.cache = &disks{}, new(cache.Cache)
+	n.disks, n.cache = new(disk.Set), new(cache.Cache)
 	n.walkDisks(context.Background(), done)
 }
 

@@ -42,11 +42,11 @@ func (n *Node) status(ctx context.Context) (_ control.Status, err error) {
 	for _, r := range n.cluster.Group.Refused() {
 		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
-	for _, d := range n.disks.dirs {
+	for _, d := range n.disks.Dirs() {
 		used, budget := d.Usage()
 		st.Disks = append(st.Disks, control.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
 	}
-	for _, path := range n.disks.faulty {
+	for _, path := range n.disks.Faulty() {
 		st.Disks = append(st.Disks, control.Disk{Path: path, State: disk.Down.String()})
 	}
 	for _, u := range n.uses.now().Uses() {

@@ -30,26 +30,26 @@ const (
 )
 
 // newTars makes the library of what this node knows of tars.
-func (n *Node) newTars() *tarindex.Library {
+func (n *Node) newTars() *tarindex.Cache {
 	cfg := tarindex.Config{
-		Open: (&tarReader{c: func() *cache.Cache { return n.cache }}).open, Ask: n.cluster.peers.TarIndex,
-		Give: n.cluster.peers.GiveTarIndex, WholeBytes: int64(n.cfg.StripeThreshold),
+		Open: (&tarReader{c: func() *cache.Cache { return n.cache }}).open, Fetch: n.cluster.peers.TarIndex,
+		Publish: n.cluster.peers.GiveTarIndex, StripeThreshold: int64(n.cfg.StripeThreshold),
 		BlockBytes: n.geometry.BlockBytes, DiskTimeout: time.Duration(n.cfg.DiskTimeout), Logger: n.log,
 	}
 	cfg.MemoryBytes = min(tarindex.DefaultMemoryBytes, int64(n.arena.Buffers())*n.geometry.BlockBytes/4)
 	cfg.ScanBytes = 4 * cfg.MemoryBytes
-	if len(n.disks.dirs) > 0 {
-		cfg.Dir = filepath.Join(n.disks.dirs[0].Path(), tarsName)
-		_, budget := n.disks.dirs[0].Usage()
+	if len(n.disks.Dirs()) > 0 {
+		cfg.Dir = filepath.Join(n.disks.Dirs()[0].Path(), tarsName)
+		_, budget := n.disks.Dirs()[0].Usage()
 		cfg.DirBytes = max(minTarsBytes, min(maxTarsBytes, budget/tarsShare))
-		cfg.Room = n.disks.dirs[0].Beside
+		cfg.Reserve = n.disks.Dirs()[0].ReserveExternal
 	}
-	return tarindex.NewLibrary(cfg)
+	return tarindex.NewCache(cfg)
 }
 
 // tarArrived lets the index of a tar grow with each of its blocks that comes.
 func (n *Node) tarArrived(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
-	n.tars.Arrived(obj, id, int64(b.Index)*n.geometry.BlockBytes, b.Data)
+	n.tars.Observe(obj, id, int64(b.Index)*n.geometry.BlockBytes, b.Data)
 }
 
 // tarReader reads tars on behalf of a principal, nil being the node.
@@ -138,7 +138,7 @@ func listTar(ctx context.Context, u config.URI, b objstore.Bucket, key string, y
 			return true, err
 		}
 	}
-	count, left := x.LeftOut()
+	count, left := x.Omitted()
 	for _, l := range left {
 		if err := yield(control.Entry{Name: l.Name, LeftOut: l.Reason}); err != nil {
 			return true, err

@@ -221,7 +221,7 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	}
 	var asked, scanned int64
 	for _, n := range nodes {
-		asked, scanned = asked+n.tars.Stats().Asked.Load(), scanned+n.tars.Stats().Scanned.Load()
+		asked, scanned = asked+n.tars.Stats().Fetched.Load(), scanned+n.tars.Stats().Scanned.Load()
 	}
 	if asked != int64(len(lacking)) || scanned != 0 || o.Counter.Bytes.Load() != before || before != count*int64(len(data)) {
 		t.Errorf("%d asked, %d lacked it, %d scans; the origin gave %d bytes, then %d more", asked, len(lacking), scanned, before, o.Counter.Bytes.Load()-before)
@@ -241,7 +241,7 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 	scans := func() (made, given int64) {
 		for _, n := range w.nodes {
 			s := n.tars.Stats()
-			made, given = made+s.Scanned.Load()+s.Streamed.Load(), given+s.Given.Load()
+			made, given = made+s.Scanned.Load()+s.Streamed.Load(), given+s.Received.Load()
 		}
 		return made, given
 	}

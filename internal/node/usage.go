@@ -69,7 +69,7 @@ func (n *Node) shares(ctx context.Context) ([]share, error) {
 // walkDisks counts what the disks hold and closes done.
 func (n *Node) walkDisks(ctx context.Context, done chan<- struct{}) {
 	t, began := newTally(maxUsageDirs), time.Now()
-	for _, d := range n.disks.dirs {
+	for _, d := range n.disks.Dirs() {
 		err := d.Each(ctx, func(e disk.Entry) error {
 			local := min(int64(e.Present)*n.geometry.BlockBytes, e.Object.Size)
 			t.add(e.Object, local, n.ownedBytes(e, local))

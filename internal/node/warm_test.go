@@ -140,7 +140,7 @@ func TestWarmUpOnEveryNode(t *testing.T) {
 		if after := n.cache.Stats().FetchedBytes[0].Load() + n.cache.Stats().FetchedBytes[1].Load(); after != before {
 			t.Errorf("%s fetched %d bytes to read what it holds", n.name, after-before)
 		}
-		for _, d := range n.disks.dirs {
+		for _, d := range n.disks.Dirs() {
 			if owned, _ := d.Capacity(); owned < sizeOf(files) {
 				t.Errorf("%s counts %d bytes as its own, want %d: copies would be displaced", n.name, owned, sizeOf(files))
 			}

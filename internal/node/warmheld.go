@@ -30,7 +30,7 @@ func (br *bringer) check(i int, p peer.Part) {
 	f, err := br.n.disks.Find(p.Object.ID())
 	if err != nil {
 		out.Missing, out.Reason = chunks, string(warm.NotCached)
-		if !errors.Is(err, disk.ErrNotPresent) && !errors.Is(err, errNoDisk) {
+		if !errors.Is(err, disk.ErrNotPresent) && !errors.Is(err, disk.ErrNoDisk) {
 			out.Reason, out.Detail = string(warm.DiskFailed), brokenDetails
 		}
 		br.say(&out, 0, 0)
@@ -86,7 +86,7 @@ func (br *bringer) drop(ctx context.Context) {
 func (br *bringer) heldOf(p peer.Part) (int64, error) {
 	f, err := br.n.disks.Find(p.Object.ID())
 	switch {
-	case errors.Is(err, disk.ErrNotPresent), errors.Is(err, errNoDisk):
+	case errors.Is(err, disk.ErrNotPresent), errors.Is(err, disk.ErrNoDisk):
 		return 0, nil
 	case err != nil:
 		return 0, err

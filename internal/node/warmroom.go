@@ -33,7 +33,7 @@ func (n *Node) protectedBytes(ctx context.Context, but []peer.Prefix, patience t
 		if slices.ContainsFunc(but, func(p peer.Prefix) bool { return objectIn(o, p.Bucket, p.Prefix) }) {
 			return false
 		}
-		class, _ := n.policy.Judge(o, id)
+		class, _ := n.policy.Classify(o, id)
 		return class >= evict.Protected
 	}
 	_ = n.cache.EachInMemory(func(m cache.InMemory) error { // of a node without disks
@@ -46,7 +46,7 @@ func (n *Node) protectedBytes(ctx context.Context, but []peer.Prefix, patience t
 	defer cancel()
 	var mu sync.Mutex
 	var group sync.WaitGroup
-	for _, d := range n.disks.dirs {
+	for _, d := range n.disks.Dirs() {
 		if d.State() == disk.Down {
 			continue // as in capacityHere
 		}

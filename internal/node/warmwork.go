@@ -54,7 +54,7 @@ func (w worker) Bring(ctx context.Context, b peer.Bring, tell func(peer.Brought)
 				list = append(list, evict.Dataset{Origin: p.Bucket.Origin, Bucket: p.Bucket.Name, Prefix: p.Prefix})
 			}
 			held = w.n.policy.held.hold(list, time.Now().Add(b.HoldFor), time.Now())
-			w.n.disks.judged()
+			w.n.disks.PolicyChanged()
 		}
 		ctx, stop := context.WithCancelCause(ctx)
 		defer stop(nil)
@@ -283,8 +283,8 @@ func (pt *piece) chunk(ctx context.Context, index uint32) {
 	case !br.b.Fill && !br.n.holdsPlace(pt.obj, index):
 		pt.end(index, 0, 0, notOwnedHere, "")
 		return
-	case len(br.n.disks.dirs) == 0:
-		pt.end(index, 0, 0, warm.NoRoom, errNoDisk.Error())
+	case len(br.n.disks.Dirs()) == 0:
+		pt.end(index, 0, 0, warm.NoRoom, disk.ErrNoDisk.Error())
 		return
 	case !br.held:
 		pt.end(index, 0, 0, warm.NoRoom, fmt.Sprintf("this node is to hold copies of %d datasets already, the most there may be", maxHoldings))
@@ -348,7 +348,7 @@ func (br *bringer) bring(ctx context.Context, f *cache.File, index uint32, span 
 			return "", ""
 		}
 	}
-	if d := br.n.disks.place(id); d.State() == disk.Down {
+	if d := br.n.disks.DirFor(id); d.State() == disk.Down {
 		return warm.DiskFailed, fmt.Sprintf("cache directory %s fails", d.Path())
 	}
 	br.mu.Lock()

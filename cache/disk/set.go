@@ -1,0 +1,209 @@
+package disk
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// sessionsName is the subdirectory that holds the results of [Set.TempDir].
+const sessionsName = "sessions"
+
+// ErrNoDisk is returned by a [Set] that has no usable directory.
+var ErrNoDisk = errors.New("this node has no cache directory")
+
+// A Set spreads objects over a node's cache directories and stores the node's state files in the
+// first one. The zero value is an empty set. A Set is safe for concurrent use.
+type Set struct {
+	dirs   []*Dir
+	seeds  []uint64 // hash of each directory's ID, so placement ignores order and path
+	faulty []string
+
+	mu       sync.Mutex
+	fallback string // parent of temporary directories when no disk is writable
+}
+
+// OpenSet opens one directory per Config. It logs and skips those that fail with [ErrFaulty].
+func OpenSet(configs []Config, log *slog.Logger) (*Set, error) {
+	s := new(Set)
+	for _, cfg := range configs {
+		cfg.Logger = log
+		d, err := Open(cfg)
+		if errors.Is(err, ErrFaulty) {
+			log.Error("cache directory disabled until restart", "dir", cfg.Path, "error", err)
+			s.faulty = append(s.faulty, cfg.Path)
+			continue
+		}
+		if err != nil {
+			s.Close()
+			return nil, err
+		}
+		h := fnv.New64a()
+		h.Write([]byte(d.NodeID()))
+		s.dirs, s.seeds = append(s.dirs, d), append(s.seeds, h.Sum64())
+	}
+	s.removeTempDirs() // left by a killed process
+	return s, nil
+}
+
+// Dirs returns the open directories. The caller must not modify the slice.
+func (s *Set) Dirs() []*Dir { return s.dirs }
+
+// Faulty returns the paths that [OpenSet] skipped.
+func (s *Set) Faulty() []string { return s.faulty }
+
+// NodeID returns the first directory's [Dir.NodeID], or "" for an empty set.
+func (s *Set) NodeID() string {
+	if len(s.dirs) == 0 {
+		return ""
+	}
+	return s.dirs[0].NodeID()
+}
+
+// PolicyChanged calls [Dir.PolicyChanged] on every directory.
+func (s *Set) PolicyChanged() {
+	for _, d := range s.dirs {
+		d.PolicyChanged()
+	}
+}
+
+// DirFor returns the directory that stores an object, or nil for an empty set. It uses rendezvous
+// hashing, so adding or losing a directory moves only that directory's share.
+func (s *Set) DirFor(id chunk.ObjectID) *Dir {
+	var best *Dir
+	var high uint64
+	for i, d := range s.dirs {
+		h := s.seeds[i]
+		for _, b := range id {
+			h = (h ^ uint64(b)) * 1099511628211 // FNV-1a prime
+		}
+		h ^= h >> 29
+		if best == nil || h > high {
+			best, high = d, h
+		}
+	}
+	return best
+}
+
+// Acquire calls [Dir.Acquire] on the object's directory.
+func (s *Set) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
+	if len(s.dirs) == 0 {
+		return nil, ErrNoDisk
+	}
+	return s.DirFor(id).Acquire(obj, id, owned)
+}
+
+// Find calls [Dir.Find] on the object's directory.
+func (s *Set) Find(id chunk.ObjectID) (*File, error) {
+	if len(s.dirs) == 0 {
+		return nil, ErrNoDisk
+	}
+	return s.DirFor(id).Find(id)
+}
+
+// ReadState calls [Dir.ReadState] on the first directory. An empty set returns an error that
+// matches both [ErrNoDisk] and [os.ErrNotExist].
+func (s *Set) ReadState(name string, maxBytes int64) ([]byte, error) {
+	if len(s.dirs) == 0 {
+		return nil, fmt.Errorf("%w: %w", os.ErrNotExist, ErrNoDisk)
+	}
+	return s.dirs[0].ReadState(name, maxBytes)
+}
+
+// WriteState calls [Dir.WriteState] on the first directory. An empty set discards the data.
+func (s *Set) WriteState(name string, data []byte) error {
+	if len(s.dirs) == 0 {
+		return nil
+	}
+	return s.dirs[0].WriteState(name, data)
+}
+
+// WithTimeout calls [Dir.WithTimeout] on the first directory. An empty set runs call directly.
+func (s *Set) WithTimeout(op string, call func() error, late func()) error {
+	if len(s.dirs) == 0 {
+		return call()
+	}
+	return s.dirs[0].WithTimeout(op, call, late)
+}
+
+// Run runs eviction and scrubbing in every directory until ctx is done.
+func (s *Set) Run(ctx context.Context) error {
+	var group errgroup.Group
+	for _, d := range s.dirs {
+		group.Go(func() error { return d.Run(ctx) })
+		group.Go(func() error { return d.Scrub(ctx, d.cfg.ScrubRate) })
+	}
+	<-ctx.Done()
+	return group.Wait()
+}
+
+// Close removes all temporary directories and closes the cache directories, logging any errors.
+// It must not run concurrently with other methods.
+func (s *Set) Close() {
+	s.removeTempDirs()
+	_ = os.RemoveAll(s.fallback) // best effort: it is under os.TempDir
+	for _, d := range s.dirs {
+		if err := d.Close(); err != nil {
+			d.log.Warn("close cache directory", "error", err)
+		}
+	}
+	s.dirs, s.fallback = nil, ""
+}
+
+// TempDir creates a scratch directory in the first cache directory, or under [os.TempDir] if that
+// fails. It lasts until [Set.RemoveTempDir] or [Set.Close].
+func (s *Set) TempDir() (string, error) {
+	name := "mount-" + rand.Text()
+	if len(s.dirs) > 0 {
+		d := s.dirs[0]
+		dir := filepath.Join(d.Path(), sessionsName, name)
+		err := d.WithTimeout("mkdir", func() error { return os.MkdirAll(dir, 0o700) }, func() { _ = os.Remove(dir) })
+		if err == nil {
+			return dir, nil
+		}
+		d.log.Warn("cannot store mount state in the cache directory; using the system temporary directory", "error", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.fallback == "" {
+		var err error
+		if s.fallback, err = os.MkdirTemp("", "shardwell-"); err != nil {
+			return "", err
+		}
+	}
+	dir := filepath.Join(s.fallback, name)
+	return dir, os.Mkdir(dir, 0o700)
+}
+
+// OnDisk reports whether a result of [Set.TempDir] is in a cache directory.
+func (s *Set) OnDisk(dir string) bool {
+	return len(s.dirs) > 0 && strings.HasPrefix(dir, filepath.Join(s.dirs[0].Path(), sessionsName))
+}
+
+// RemoveTempDir removes a result of [Set.TempDir] and its contents.
+func (s *Set) RemoveTempDir(dir string) error {
+	if !s.OnDisk(dir) {
+		return os.RemoveAll(dir)
+	}
+	return s.WithTimeout("remove", func() error { return os.RemoveAll(dir) }, func() {})
+}
+
+func (s *Set) removeTempDirs() {
+	if len(s.dirs) == 0 {
+		return
+	}
+	if err := s.RemoveTempDir(filepath.Join(s.dirs[0].Path(), sessionsName)); err != nil {
+		s.dirs[0].log.Warn("remove old mount state", "error", err)
+	}
+}
