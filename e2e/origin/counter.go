@@ -9,6 +9,7 @@ package origin
 
 import (
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"strconv"
 	"strings"
@@ -56,6 +57,9 @@ type Counter struct {
 	records []Request            // guarded by mu
 	fault   func(Request) *Fault // guarded by mu
 	open    int                  // requests under way; guarded by mu
+	peak    int
+	profile Profile
+	rng     *rand.Rand
 }
 
 // SetFault makes f decide about every request from now on; nil ends all faults.
@@ -70,7 +74,7 @@ func (c *Counter) SetFault(f func(Request) *Fault) {
 func (c *Counter) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.records = nil
+	c.records, c.peak = nil, c.open
 }
 
 // Requests returns what has ended since Reset, in the order of its end.
@@ -93,6 +97,8 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	decide := c.fault
 	c.open++
+	c.peak = max(c.peak, c.open)
+	rate, latency := c.profile.Rate, c.latency()
 	c.mu.Unlock()
 	var fault *Fault
 	if decide != nil {
@@ -108,11 +114,17 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		c.mu.Unlock()
 	}()
+	if sleep(r.Context(), latency) != nil {
+		return
+	}
 	if fault != nil {
 		if done := fault.before(body, r); done {
 			return
 		}
 		r = r.WithContext(withLie(r.Context(), fault.Lie))
+	}
+	if rate > 0 {
+		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), rate: rate, due: time.Now()}
 	}
 	c.Next.ServeHTTP(body, r)
 }

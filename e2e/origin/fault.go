@@ -65,14 +65,8 @@ func lieOf(ctx context.Context) Lie {
 
 // before applies what precedes the answer; done says that it was the answer.
 func (f *Fault) before(w http.ResponseWriter, r *http.Request) (done bool) {
-	if f.Delay > 0 {
-		t := time.NewTimer(f.Delay)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-r.Context().Done():
-			return true
-		}
+	if sleep(r.Context(), f.Delay) != nil {
+		return true
 	}
 	if f.Hang != nil {
 		select {
