@@ -54,7 +54,7 @@ func (c *call) askForNext(err error) bool {
 		return false
 	}
 	c.req.Access = next.req.Access
-	fl.obj.c.stats.Refusals.Add(1)
+	fl.obj.c.stats.AccessRetries.Add(1)
 	fl.obj.c.cfg.Logger.Info("refused; goes on for another who waits", "op", "fetch", "object", c.req.Object.URI(), "blocks", c.req.Span.String(), "error", err)
 	return true
 }

@@ -144,7 +144,7 @@ func TestBadGrantIsOfOneOnly(t *testing.T) {
 		if want := []chunk.Access{bad, good}; !slices.Equal(origin.asked, want) {
 			t.Errorf("asked %d times", len(origin.asked))
 		}
-		if n := r.Stats().Refusals.Load(); n != 1 {
+		if n := r.Stats().AccessRetries.Load(); n != 1 {
 			t.Errorf("%d refusals were got over", n)
 		}
 	})

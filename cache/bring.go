@@ -20,7 +20,7 @@ func (f *File) Bring(ctx context.Context, index uint32, fill bool) error {
 
 // Forget drops what memory holds of an object, but what somebody is reading, and counts its traffic anew. The tier
 // is not touched.
-func (c *Cache) Forget(obj chunk.Object) {
+func (c *Cache) DropFromMemory(obj chunk.Object) {
 	id := obj.ID()
 	c.traffic.restart(id)
 	for b := range c.cfg.Geometry.Blocks(obj.Size) {

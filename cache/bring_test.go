@@ -51,7 +51,7 @@ func TestBring(t *testing.T) {
 		if err := f.Bring(t.Context(), 2, false); err != nil || !f.Holds(span(2)) {
 			t.Errorf("%v, held %v", err, f.Holds(span(2)))
 		}
-		r.Forget(obj)
+		r.DropFromMemory(obj)
 		if kept := r.Stats().MemoryBlocks.Load(); kept != 0 {
 			t.Errorf("%d blocks are in memory after they were forgotten", kept)
 		}

@@ -78,20 +78,20 @@ type Config struct {
 
 	// Cut reports whether an origin cannot be reached from this node while other members are there, nil:
 	// never. Then peers are given what is here and on its way, and told to ask those.
-	Cut func(origin string) bool
+	OriginUnreachable func(origin string) bool
 
 	// Keeps reports whether this node owns a part of an object. Then the tier keeps
 	// the object as one of its own: it drops objects whole, and with one that is owned chunk by
 	// chunk it would drop what nobody else is to have. nil: Owned of the first chunk.
-	Keeps func(chunk.Object, chunk.ObjectID) bool
+	OwnsPart func(chunk.Object, chunk.ObjectID) bool
 
 	// Arrived, unless nil, is told of each block that comes to this node, by whatever way, after
 	// the disk tier has had it. It must not block, and keeps nothing of the block's data.
-	Arrived func(chunk.Object, chunk.ObjectID, chunk.Block)
+	OnBlock func(chunk.Object, chunk.ObjectID, chunk.Block)
 
 	// Changed, unless nil, is told that the origin does not have a version any more, before those who wait
 	// for blocks of it get the error. It may be told again and again.
-	Changed func(chunk.Object)
+	OnChanged func(chunk.Object)
 
 	// MemoryBlocks is how many buffers of the arena may hold blocks for later
 	// readers; the rest is for blocks in transit, at least one. Default and
@@ -160,8 +160,8 @@ func (c *Config) setDefaults() {
 	if c.Owned == nil {
 		c.Owned = func(chunk.Request) bool { return c.Peers == nil }
 	}
-	if c.Keeps == nil {
-		c.Keeps = func(obj chunk.Object, id chunk.ObjectID) bool {
+	if c.OwnsPart == nil {
+		c.OwnsPart = func(obj chunk.Object, id chunk.ObjectID) bool {
 			return c.Owned(chunk.Request{Object: obj, ID: id, Span: c.Geometry.ChunkSpan(obj.Size, 0)})
 		}
 	}

@@ -317,7 +317,7 @@ func (c *call) failed(err error, attempts int) error {
 	err = fmt.Errorf("fetch %s %v: %w", c.req.Object.URI(), c.req.Span, err)
 	c.fl.obj.c.cfg.Logger.Warn("blocks cannot be had", "op", "fetch", "object", c.req.Object.URI(),
 		"blocks", c.req.Span.String(), "attempts", attempts, "peer", c.req.Source.Member(), "error", err)
-	if changed := c.fl.obj.c.cfg.Changed; changed != nil && errors.Is(err, objstore.ErrChanged) {
+	if changed := c.fl.obj.c.cfg.OnChanged; changed != nil && errors.Is(err, objstore.ErrChanged) {
 		changed(c.req.Object)
 	}
 	return err

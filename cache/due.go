@@ -48,7 +48,7 @@ func (o *object) had(block uint32) {
 func (o *object) letGo(block uint32) {
 	delete(o.due.blocks, block)
 	o.due.count.Add(-1)
-	o.tier.Return(block)
+	o.tier.Unref(block)
 }
 
 // forsake lets go of the blocks that have been waiting for so long that no reader seems to come: all of them when

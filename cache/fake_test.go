@@ -131,14 +131,14 @@ func (f *fakeFile) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-func (f *fakeFile) Lend(i uint32) (chunk.BlockRef, bool) {
+func (f *fakeFile) Ref(i uint32) (chunk.BlockRef, bool) {
 	f.t.mu.Lock()
 	defer f.t.mu.Unlock()
 	b, ok := f.blocks[i]
 	return chunk.BlockRef{Index: i, CRC: b.CRC, Len: len(b.Data), Data: b.Data}, ok
 }
 
-func (f *fakeFile) Return(uint32) {}
+func (f *fakeFile) Unref(uint32) {}
 
 func (f *fakeFile) Suspect(i uint32) {
 	f.t.mu.Lock()

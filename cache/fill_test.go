@@ -358,7 +358,7 @@ func sliding(t *testing.T, chunks int64, w *watched) *File {
 	data := make([]byte, chunks*small.ChunkBytes)
 	w.up = slowly(data, 10*time.Millisecond)
 	r := newRig(t, 64, func(c *Config) {
-		c.Peers, c.Disk, c.Keeps = w, TierOf(dir), func(chunk.Object, chunk.ObjectID) bool { return false }
+		c.Peers, c.Disk, c.OwnsPart = w, TierOf(dir), func(chunk.Object, chunk.ObjectID) bool { return false }
 	})
 	obj, _ := r.put("k", len(data))
 	f := r.open(t, obj)

@@ -65,7 +65,7 @@ func (c *Cache) freeWaiter(o *object, w *waiter) {
 			c.pages.put(a.page)
 		}
 		if a.held {
-			o.tier.Return(a.block)
+			o.tier.Unref(a.block)
 		}
 	}
 	select {

@@ -4,7 +4,7 @@ import "github.com/shardwell/shardwell/objstore/chunk"
 
 // ReadHeld fills p from off with bytes that this node holds, and reports whether it could: it
 // fetches nothing, and what it reads counts as read by nobody.
-func (f *File) ReadHeld(p []byte, off int64) bool {
+func (f *File) ReadCached(p []byte, off int64) bool {
 	o, g := f.obj, f.c.cfg.Geometry
 	span := g.SpanOf(o.Size, off, int64(len(p)))
 	if span.Count == 0 || off+int64(len(p)) > o.Size {
@@ -42,7 +42,7 @@ func (f *File) within(extend uint32, off int64, n int) uint32 {
 
 // arrived tells whoever wants to know of a block that has come to this node.
 func (o *object) arrived(b chunk.Block) {
-	if tell := o.c.cfg.Arrived; tell != nil {
+	if tell := o.c.cfg.OnBlock; tell != nil {
 		tell(o.Object, o.id, b)
 	}
 }

@@ -20,18 +20,18 @@ func TestReadHeld(t *testing.T) {
 		obj, data := r.put("k", 3*block+100)
 		f := r.open(t, obj)
 		p := make([]byte, 200)
-		if f.ReadHeld(p, 0) {
+		if f.ReadCached(p, 0) {
 			t.Error("bytes were held before they were read")
 		}
 		wantRead(t, f, data, block, 2*block+100)
 		requests, ops := r.origin.Requests(objstore.OpGet), r.Stats().ReadOps[FromDisk].Load()+r.Stats().ReadOps[FromMemory].Load()
 		for _, off := range []int{block, 2*block - 100, 3*block - 100} {
-			if !f.ReadHeld(p, int64(off)) || !bytes.Equal(p, data[off:off+200]) {
+			if !f.ReadCached(p, int64(off)) || !bytes.Equal(p, data[off:off+200]) {
 				t.Errorf("disk %v: at %d: not held, or wrong", disk, off)
 			}
 		}
 		for _, off := range []int64{0, block - 100, obj.Size - 100, obj.Size, -1} {
-			if f.ReadHeld(p, off) {
+			if f.ReadCached(p, off) {
 				t.Errorf("disk %v: at %d: held", disk, off)
 			}
 		}
@@ -68,7 +68,7 @@ func TestArrivedIsToldOfEachBlock(t *testing.T) {
 		told := map[uint32]int{}
 		var want []byte
 		r := newRig(t, 16, func(c *Config) {
-			c.Arrived = func(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
+			c.OnBlock = func(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
 				mu.Lock()
 				defer mu.Unlock()
 				told[b.Index]++

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNoRoom says that what was brought is kept nowhere: the disk tier does not take it.
-var ErrNoRoom = errors.New("the disk tier does not take it")
+var ErrNoSpace = errors.New("the disk tier does not take it")
 
 // errDisturbed ends what is brought when there is something else to do.
 var errDisturbed = errors.New("somebody needs the links")
@@ -104,7 +104,7 @@ func (f *File) BringIdle(ctx context.Context, index uint32) error {
 		case err != nil:
 			return fmt.Errorf("bring %s: %w", o.URI(), err)
 		case o.streams():
-			return fmt.Errorf("bring %s: %w", o.URI(), ErrNoRoom)
+			return fmt.Errorf("bring %s: %w", o.URI(), ErrNoSpace)
 		default:
 			return nil
 		}

@@ -112,7 +112,7 @@ func TestBringIdleSaysWhyNot(t *testing.T) {
 		f := r.open(t, full)
 		defer f.Close()
 		r.tier.full = true
-		if err := f.BringIdle(t.Context(), 0); !errors.Is(err, ErrNoRoom) {
+		if err := f.BringIdle(t.Context(), 0); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("a full disk: %v", err)
 		}
 		r.tier.full = false

@@ -44,7 +44,7 @@ func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(ch
 
 // leaves reports whether a peer's request had better be fetched for by another member.
 func (c *Cache) leaves(req chunk.Request) bool {
-	return req.From != "" && c.cfg.Cut != nil && c.cfg.Cut(req.Object.Origin)
+	return req.From != "" && c.cfg.OriginUnreachable != nil && c.cfg.OriginUnreachable(req.Object.Origin)
 }
 
 // lending is one Lend on its way.
@@ -77,11 +77,11 @@ func (l *lending) here() (missing blockSet, err error) {
 func (l *lending) one(block uint32, from *Source) (ok bool, err error) {
 	source := FromDisk
 	if l.o.onDisk(block) {
-		if p, ok := l.o.tier.Lend(block); ok {
+		if p, ok := l.o.tier.Ref(block); ok {
 			if from != nil {
 				source = *from
 			}
-			defer l.o.tier.Return(block)
+			defer l.o.tier.Unref(block)
 			return true, l.give(p, source)
 		}
 	}
@@ -261,7 +261,7 @@ func (l *lending) collect(fl *flight, w *waiter, here blockSet) (err error) {
 			l.c.pages.put(a.page)
 		}
 		if a.held {
-			l.o.tier.Return(a.block)
+			l.o.tier.Unref(a.block)
 		}
 	}
 	for i, ok := here.next(0); ok && err == nil; i, ok = here.next(i + 1) {

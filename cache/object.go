@@ -72,7 +72,7 @@ func (o *object) openTier() {
 	if o.c.cfg.Disk == nil {
 		return
 	}
-	f, err := o.c.cfg.Disk.Acquire(o.Object, o.id, o.c.cfg.Keeps(o.Object, o.id))
+	f, err := o.c.cfg.Disk.Acquire(o.Object, o.id, o.c.cfg.OwnsPart(o.Object, o.id))
 	if err != nil {
 		o.c.stats.DiskErrors.Add(1)
 		level := slog.LevelWarn

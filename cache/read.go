@@ -290,9 +290,9 @@ func (r *read) step(block uint32, lo, hi int64) bool {
 		return false
 	}
 	crc := uint32(0)
-	if p, ok := o.tier.Lend(block); ok { // it knows, and was just read against it
+	if p, ok := o.tier.Ref(block); ok { // it knows, and was just read against it
 		crc = p.CRC
-		o.tier.Return(block)
+		o.tier.Unref(block)
 	} else {
 		crc = chunk.Checksum(buf[:n])
 	}

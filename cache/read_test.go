@@ -323,7 +323,7 @@ func TestTierKeepsWhatIsOwnedInPart(t *testing.T) {
 		keeps := true
 		r := newRig(t, 8, func(c *Config) {
 			c.Owned = func(req chunk.Request) bool { return req.Span.First > 0 }
-			c.Keeps = func(chunk.Object, chunk.ObjectID) bool { return keeps }
+			c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return keeps }
 		})
 		defer r.shut(t)
 		obj, data := r.put("k", 3*512<<10)

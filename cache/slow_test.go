@@ -29,7 +29,7 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 	const budget = 16 << 20
 	origin := objstoretest.NewMem()
 	c, dir := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: budget, RelayBytes: 1 << 20, CallTimeout: time.Minute},
-		cache.Config{Keeps: func(chunk.Object, chunk.ObjectID) bool { return owned }})
+		cache.Config{OwnsPart: func(chunk.Object, chunk.ObjectID) bool { return owned }})
 	read := func(key string, bytes int) chunk.Object {
 		data := make([]byte, bytes)
 		rand.Read(data)

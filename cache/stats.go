@@ -45,7 +45,7 @@ type Stats struct {
 	ReadBytes, ReadOps [sources]atomic.Int64
 	// LentBytes counts what was handed to peers: FromOrigin or FromPeer if they
 	// waited for it, else by the tier it was in.
-	LentBytes [sources]atomic.Int64
+	ServedBytes [sources]atomic.Int64
 	// FetchedBytes counts blocks that came into the node: FromOrigin or FromPeer.
 	FetchedBytes [sources]atomic.Int64
 
@@ -59,7 +59,7 @@ type Stats struct {
 	Stalls          atomic.Int64 // attempts cut because nothing came
 	Starved         atomic.Int64 // attempts cut because others got on and they did not
 	Failures        atomic.Int64 // fetches given up with an error
-	Refusals        atomic.Int64 // fetches that went on for somebody else after the origin had refused one
+	AccessRetries   atomic.Int64 // fetches that went on for somebody else after the origin had refused one
 	Abandoned       atomic.Int64 // fetches cancelled because nobody waited any more
 	PrefetchDropped atomic.Int64 // times that a fetch ahead was put off, or cut short: too many of them, or memory is short
 
@@ -107,7 +107,7 @@ func (o *object) served(off int64, n int, tier Source) {
 
 // lent counts a piece that a peer got.
 func (c *Cache) lent(obj *object, req chunk.Request, p chunk.BlockRef, from Source) {
-	c.stats.LentBytes[from].Add(int64(p.Len))
+	c.stats.ServedBytes[from].Add(int64(p.Len))
 	obj.traffic.sent.Add(int64(p.Len))
 	obj.traffic.touch()
 	if c.cfg.Trace != nil {

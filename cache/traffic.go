@@ -19,8 +19,8 @@ const (
 type Traffic struct {
 	Object                     chunk.Object
 	Received, FromOrigin, Sent int64 // bytes; FromOrigin is a part of Received
-	Here                       int64 // bytes that the disk tier holds
-	Begun, Last                time.Time
+	Cached                     int64 // bytes that the disk tier holds
+	Started, Last              time.Time
 	Rate                       float64 // at which it comes, bytes a second, over the last five
 	Open                       bool    // by a reader of this node
 }
@@ -139,7 +139,7 @@ func (c *Cache) Traffic() map[chunk.ObjectID]Traffic {
 			continue
 		}
 		out[id] = Traffic{Object: x.object, Received: x.received.Load(), FromOrigin: x.fromOrigin.Load(), Sent: x.sent.Load(),
-			Here: x.here.Load(), Begun: x.begun, Last: last, Rate: x.lately.rate(x.begun, now), Open: x.open.Load() > 0}
+			Cached: x.here.Load(), Started: x.begun, Last: last, Rate: x.lately.rate(x.begun, now), Open: x.open.Load() > 0}
 	}
 	return out
 }

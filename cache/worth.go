@@ -21,7 +21,7 @@ type MemoryPolicy interface {
 const keptNumerator, keptDenominator = 3, 4
 
 // KeptBlocks returns how many blocks that a node without disks owns an arena keeps for it.
-func KeptBlocks(a *mem.Arena) int { return keptOf(a.Buffers() / 2) }
+func OwnedCapacity(a *mem.Arena) int { return keptOf(a.Buffers() / 2) }
 
 func keptOf(pages int) int { return pages * keptNumerator / keptDenominator }
 
@@ -40,14 +40,14 @@ func (c *Cache) worth(obj chunk.Object, id chunk.ObjectID, block uint32) evict.C
 }
 
 // Judged says that answers of [Config.Memory] have changed.
-func (c *Cache) Judged() {
+func (c *Cache) PolicyChanged() {
 	if c.cfg.Memory != nil && c.cfg.Disk == nil {
 		c.pages.judge(c.worth)
 	}
 }
 
 // MemoryRoom reports whether a node without disks has room for more of what it owns.
-func (c *Cache) MemoryRoom() bool {
+func (c *Cache) HasMemorySpace() bool {
 	c.pages.mu.Lock()
 	defer c.pages.mu.Unlock()
 	return c.pages.kept < c.pages.keptMax

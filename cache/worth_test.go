@@ -79,7 +79,7 @@ func TestMemoryGoesByClasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newMemoryRig(t, 128)
 		defer r.shut(t)
-		if got := KeptBlocks(r.arena); got != 48 || r.pages.max != 64 {
+		if got := OwnedCapacity(r.arena); got != 48 || r.pages.max != 64 {
 			t.Fatalf("%d blocks of %d are kept", got, r.pages.max)
 		}
 		for _, step := range []struct {
@@ -102,14 +102,14 @@ func TestMemoryGoesByClasses(t *testing.T) {
 				t.Errorf("%s: the origin sent %d blocks, want %d", step.what, got, step.origin)
 			}
 		}
-		if r.MemoryRoom() {
+		if r.HasMemorySpace() {
 			t.Error("there is room for more")
 		}
 
 		r.p.mu.Lock()
 		r.p.classes["epoch"], r.p.classes["pin"] = evict.Idle, evict.Idle // unmounted, expired
 		r.p.mu.Unlock()
-		r.Judged()
+		r.PolicyChanged()
 		if got := r.read(t, "lru", 100, 200); got != 100 {
 			t.Errorf("the origin sent %d blocks of what was never read", got)
 		}

@@ -39,7 +39,7 @@ func TestAlignedReadAllocatesNothing(t *testing.T) {
 			t.Errorf("a read of %d bytes at %d allocates %v times", tt.n, tt.off, got)
 		}
 	}
-	if got := testing.AllocsPerRun(100, func() { f.Lend(3) }); got >= 1 {
+	if got := testing.AllocsPerRun(100, func() { f.Ref(3) }); got >= 1 {
 		t.Errorf("Lend allocates %v times", got)
 	}
 }

@@ -209,13 +209,13 @@ func TestOtherBoot(t *testing.T) {
 	if _, ok := f.Backing(); ok || f.Trusted() || !f.Complete() {
 		t.Error("trusted across a boot")
 	}
-	if _, ok := f.Lend(0); ok {
+	if _, ok := f.Ref(0); ok {
 		t.Error("a damaged block was lent")
 	}
 	if f.Has(0) {
 		t.Error("the damaged block is still there")
 	}
-	piece, ok := f.Lend(1)
+	piece, ok := f.Ref(1)
 	if !ok || piece.CRC != c.block(small, 1).CRC || piece.Offset != small.BlockBytes || piece.Len != int(small.BlockBytes) {
 		t.Errorf("lent %+v, %v", piece, ok)
 	}

@@ -92,7 +92,7 @@ func TestHeldOverEviction(t *testing.T) {
 				t.Fatal("not given to the kernel")
 			}
 			mapped := mapFile(t, backing, len(c.data))
-			piece, ok := f.Lend(9)
+			piece, ok := f.Ref(9)
 			if !ok {
 				t.Fatal("not lent")
 			}
@@ -111,7 +111,7 @@ func TestHeldOverEviction(t *testing.T) {
 			if used := onDisk(t, d); used > 96*testBlock {
 				t.Errorf("%d bytes on the disk", used)
 			}
-			f.Return(9)
+			f.Unref(9)
 			f.Release()
 			crowd(t, d, "z/ownmore")
 			d.victims = [kinds]victims{} // a second passes: walks rest no more
@@ -148,11 +148,11 @@ func TestUnlinkedInUse(t *testing.T) {
 	}
 	other := c.acquire(t, d)
 	c.check(t, other)
-	piece, ok := other.Lend(2)
+	piece, ok := other.Ref(2)
 	if !ok || !bytes.Equal(sendfile(t, piece.File, piece.Offset, piece.Len), c.data[piece.Offset:piece.Offset+int64(piece.Len)]) {
 		t.Error("the cluster does not get what is there until the last close")
 	}
-	other.Return(2)
+	other.Unref(2)
 	other.Release()
 	f.Release()
 	if now, _ := d.Usage(); now != 0 {

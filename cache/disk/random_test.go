@@ -162,7 +162,7 @@ func TestManyAtOnce(t *testing.T) {
 					}
 					f.Suspect(b)
 				case 3:
-					if piece, ok := f.Lend(b); ok && piece.CRC != c.block(small, b).CRC {
+					if piece, ok := f.Ref(b); ok && piece.CRC != c.block(small, b).CRC {
 						t.Error("lent with another checksum")
 					}
 				default:

@@ -337,13 +337,13 @@ func (d *Dir) roomToQuarantine() bool {
 // Lend returns where a present block lies, for the kernel to send. The piece is
 // valid until [File.Return]: until then the block is not given back to the file system. A block
 // that was not checked in this boot is checked first. ok is false when the block is absent.
-func (f *File) Lend(block uint32) (_ chunk.BlockRef, ok bool) {
+func (f *File) Ref(block uint32) (_ chunk.BlockRef, ok bool) {
 	if !f.transit.lend(block) {
 		return chunk.BlockRef{}, false
 	}
 	p, ok := f.lend(block)
 	if !ok {
-		f.Return(block)
+		f.Unref(block)
 	}
 	return p, ok
 }
@@ -354,14 +354,14 @@ func (f *File) Hold(block uint32) bool {
 		return false
 	}
 	if !f.Has(block) {
-		f.Return(block)
+		f.Unref(block)
 		return false
 	}
 	return true
 }
 
 // Return ends one Lend, or Hold, that returned true.
-func (f *File) Return(block uint32) { f.transit.giveBack(block) }
+func (f *File) Unref(block uint32) { f.transit.giveBack(block) }
 
 func (f *File) lend(block uint32) (_ chunk.BlockRef, ok bool) {
 	b := f.body.Load()

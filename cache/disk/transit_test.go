@@ -193,7 +193,7 @@ func TestWindow(t *testing.T) {
 			t.Fatalf("block %d: %v", b, err)
 		}
 		if b == 2 {
-			if _, ok := f.Lend(b); !ok {
+			if _, ok := f.Ref(b); !ok {
 				t.Fatal("not lent")
 			}
 			held = b
@@ -205,7 +205,7 @@ func TestWindow(t *testing.T) {
 			t.Fatalf("%d bytes on the disk", used)
 		}
 	}
-	f.Return(held)
+	f.Unref(held)
 	last := f.Blocks() - 1
 	p := make([]byte, testBlock)
 	if _, err := f.ReadAt(p, int64(last)*testBlock); err != nil || string(p) != string(c.data[int64(last)*testBlock:]) {
@@ -239,7 +239,7 @@ func TestHeldBlocksOfAWindow(t *testing.T) {
 		if !f.Has(b) {
 			t.Errorf("block %d went though it was held", b)
 		}
-		f.Return(b)
+		f.Unref(b)
 	}
 	if !f.Slides() {
 		t.Error("nothing has slid")

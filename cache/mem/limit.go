@@ -143,7 +143,7 @@ const (
 )
 
 // Division is how a memory limit is used, in bytes.
-type Division struct {
+type Budget struct {
 	ArenaBytes int64 // for [New]
 	GoMemLimit int64 // for debug.SetMemoryLimit
 }
@@ -151,10 +151,10 @@ type Division struct {
 // Plan divides limitBytes. fixedBytes are locked or mapped buffers outside of the
 // arena and of Go's heap, such as the reply buffers of mounts. A limit that is
 // too small still yields a plan that works, over the limit.
-func Plan(limitBytes, fixedBytes int64) Division {
+func Plan(limitBytes, fixedBytes int64) Budget {
 	rest := max(0, limitBytes-max(0, fixedBytes))
 	arena := min(rest/arenaShare, maxArenaBytes)
-	return Division{
+	return Budget{
 		ArenaBytes: arena,
 		GoMemLimit: max(minGoBytes, (rest-arena)/goShareDen*goShareNum),
 	}

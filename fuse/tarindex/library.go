@@ -38,8 +38,8 @@ type Source interface {
 	// ReadAt reads bytes from wherever they are, and fetches the blocks that hold them and
 	// no others, unless they are read one after the other.
 	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
-	// ReadHeld reads bytes that this node holds; false when it lacks some of them.
-	ReadHeld(p []byte, off int64) bool
+	// ReadCached reads bytes that this node holds; false when it lacks some of them.
+	ReadCached(p []byte, off int64) bool
 	// Prefetch says that bytes will be read soon.
 	Prefetch(off, n int64)
 	Close()
@@ -427,7 +427,7 @@ func (l *Cache) grow(g *growth, buf []byte) {
 		}
 		defer src.Close()
 		r := &scanReader{size: g.obj.Size, buf: buf, at: -1, read: func(p []byte, off int64) error {
-			if !l.growing.readAside(g, p, off) && !src.ReadHeld(p, off) {
+			if !l.growing.readAside(g, p, off) && !src.ReadCached(p, off) {
 				return errNotHere
 			}
 			return nil

@@ -79,7 +79,7 @@ func (f *fakeTar) ReadAt(ctx context.Context, p []byte, off int64) (int, error) 
 	return copy(p, f.b[off:]), nil
 }
 
-func (f *fakeTar) ReadHeld(p []byte, off int64) bool {
+func (f *fakeTar) ReadCached(p []byte, off int64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for at := off / testBlock; at*testBlock < off+int64(len(p)); at++ {

@@ -434,7 +434,7 @@ func (f *castFile) Put(b chunk.Block) error {
 
 func (f *castFile) ReadAt(p []byte, off int64) (int, error) { return copy(p, f.data[off:]), nil }
 
-func (f *castFile) Lend(b uint32) (chunk.BlockRef, bool) {
+func (f *castFile) Ref(b uint32) (chunk.BlockRef, bool) {
 	if !f.Has(b) {
 		return chunk.BlockRef{}, false
 	}
@@ -442,7 +442,7 @@ func (f *castFile) Lend(b uint32) (chunk.BlockRef, bool) {
 	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, true
 }
 
-func (f *castFile) Return(uint32)             {}
+func (f *castFile) Unref(uint32)             {}
 func (f *castFile) Suspect(uint32)            {}
 func (f *castFile) Backing() (*os.File, bool) { return nil, false }
 func (f *castFile) Release()                  {}

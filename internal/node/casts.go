@@ -34,8 +34,8 @@ func (n *Node) roles() []role {
 	var list []role
 	now := time.Now()
 	for id, t := range n.cache.Traffic() {
-		list = append(list, role{ID: id.String(), URI: t.Object.URI(), Size: t.Object.Size, Here: t.Here, Received: t.Received, Origin: t.FromOrigin,
-			Sent: t.Sent, Reading: t.Open, Took: t.Last.Sub(t.Begun), Idle: now.Sub(t.Last), Rate: t.Rate})
+		list = append(list, role{ID: id.String(), URI: t.Object.URI(), Size: t.Object.Size, Here: t.Cached, Received: t.Received, Origin: t.FromOrigin,
+			Sent: t.Sent, Reading: t.Open, Took: t.Last.Sub(t.Started), Idle: now.Sub(t.Last), Rate: t.Rate})
 	}
 	slices.SortFunc(list, func(a, b role) int { return cmp.Or(cmp.Compare(a.Idle, b.Idle), cmp.Compare(a.ID, b.ID)) })
 	return list[:min(len(list), maxRoles)]

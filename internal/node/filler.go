@@ -187,7 +187,7 @@ func (n *Node) keepFilling(ctx context.Context) error {
 			wait := fillAgain
 			if err != nil {
 				wait = fillRetry
-				if errors.Is(err, cache.ErrNoRoom) {
+				if errors.Is(err, cache.ErrNoSpace) {
 					wait = fillFull
 				}
 				n.log.Debug("a dataset is not filled any further for now", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
@@ -282,7 +282,7 @@ func (n *Node) fillObject(ctx context.Context, ds evict.Dataset, obj chunk.Objec
 		case !n.fills.wants(ds, time.Now()):
 			return errUnwanted
 		case !n.roomToFill(id):
-			return cache.ErrNoRoom
+			return cache.ErrNoSpace
 		}
 		err := f.BringIdle(ctx, i)
 		switch {

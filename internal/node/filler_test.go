@@ -86,7 +86,7 @@ func TestFillStopsAtCapacity(t *testing.T) {
 	end := n.uses.add(claim{Dataset: ds, Policy: evict.Epoch})
 	defer end()
 	defer n.fills.add(ds)()
-	if err := n.fill(t.Context(), ds); !errors.Is(err, cache.ErrNoRoom) {
+	if err := n.fill(t.Context(), ds); !errors.Is(err, cache.ErrNoSpace) {
 		t.Errorf("fill: %v, want no room", err)
 	}
 	first := o.Counter.Bytes.Load()
@@ -94,7 +94,7 @@ func TestFillStopsAtCapacity(t *testing.T) {
 	if held < 3<<20 || held > 8<<20 || held < first {
 		t.Errorf("holds %d bytes of a budget of 8 MiB, the origin gave %d", held, first)
 	}
-	if err := n.fill(t.Context(), ds); !errors.Is(err, cache.ErrNoRoom) {
+	if err := n.fill(t.Context(), ds); !errors.Is(err, cache.ErrNoSpace) {
 		t.Errorf("fill again: %v, want no room", err)
 	}
 	if again := o.Counter.Bytes.Load() - first; again != 0 || n.held(t, anyObject) != held {

@@ -108,7 +108,7 @@ func (c collector) reads(m sender) {
 	}
 	m.count(retries, s.Retries.Load())
 	m.count(failures, s.Failures.Load())
-	m.count(refusalsPassed, s.Refusals.Load())
+	m.count(refusalsPassed, s.AccessRetries.Load())
 	m.count(corrupt, s.CorruptBlocks.Load(), "read")
 	m.gauge(cacheBytes, s.MemoryBlocks.Load()*c.n.geometry.BlockBytes, "memory")
 }

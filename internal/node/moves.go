@@ -267,7 +267,7 @@ func (n *Node) mayTake(ctx context.Context, obj chunk.Object, span chunk.Span) e
 // roomFor reports whether the directory of an object takes more of what this node owns.
 func (n *Node) roomFor(id chunk.ObjectID) bool {
 	if len(n.disks.Dirs()) == 0 {
-		return n.cache.MemoryRoom()
+		return n.cache.HasMemorySpace()
 	}
 	owned, limit := n.disks.DirFor(id).Capacity()
 	return owned+n.geometry.BlockBytes <= limit

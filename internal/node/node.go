@@ -147,7 +147,7 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 func (n *Node) judged() {
 	n.disks.PolicyChanged()
 	if n.cache != nil { // none while the node is being made
-		n.cache.Judged()
+		n.cache.PolicyChanged()
 	}
 }
 
@@ -159,20 +159,20 @@ func (n *Node) joinLayers() (err error) {
 	}
 	n.tars = n.newTars()
 	n.cache, err = cache.New(cache.Config{
-		Arrived:         n.tarArrived,
-		Changed:         n.overwritten,
-		Geometry:        n.geometry,
-		Disk:            diskTier(n.disks),
-		Arena:           n.arena,
-		Memory:          n.policy,
-		Peers:           peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
-		Origin:          n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
-		Owned:           func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
-		Keeps:           n.cluster.Ring.OwnsPartOf,
-		Cut:             n.origins.routes.Cut,
-		ProgressTimeout: time.Duration(n.cfg.OriginTimeout),
-		MaxFetches:      n.maxFetches(),
-		Logger:          n.log,
+		OnBlock:           n.tarArrived,
+		OnChanged:         n.overwritten,
+		Geometry:          n.geometry,
+		Disk:              diskTier(n.disks),
+		Arena:             n.arena,
+		Memory:            n.policy,
+		Peers:             peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
+		Origin:            n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
+		Owned:             func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
+		OwnsPart:          n.cluster.Ring.OwnsPartOf,
+		OriginUnreachable: n.origins.routes.Cut,
+		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
+		MaxFetches:        n.maxFetches(),
+		Logger:            n.log,
 	})
 	if err != nil {
 		return err

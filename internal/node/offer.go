@@ -100,7 +100,7 @@ func (n *Node) keepOffering(ctx context.Context) error {
 // where it has none.
 func (n *Node) capacityHere() (sum int64) {
 	if len(n.disks.Dirs()) == 0 {
-		return int64(cache.KeptBlocks(n.arena)) * n.geometry.BlockBytes
+		return int64(cache.OwnedCapacity(n.arena)) * n.geometry.BlockBytes
 	}
 	for _, d := range n.disks.Dirs() {
 		if d.State() != disk.Down {

@@ -66,7 +66,7 @@ func TestSideDoorsAreShut(t *testing.T) {
 			t.Errorf("carol lists the members: %v", err)
 		}
 	}
-	if got := w.nodes[0].cache.Stats().Refusals.Load(); got != 0 {
+	if got := w.nodes[0].cache.Stats().AccessRetries.Load(); got != 0 {
 		t.Errorf("%d fetches began with carol's rights", got)
 	}
 }

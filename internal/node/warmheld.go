@@ -51,7 +51,7 @@ func (br *bringer) check(i int, p peer.Part) {
 func (br *bringer) drop(ctx context.Context) {
 	var open []int
 	for i, p := range br.b.Parts {
-		br.n.cache.Forget(p.Object)
+		br.n.cache.DropFromMemory(p.Object)
 		n, err := br.heldOf(p)
 		switch {
 		case err != nil:

@@ -20,6 +20,16 @@ type Request struct {
 	ID     ObjectID // Object.ID(), so that nobody hashes twice
 	Span   Span     // lies within one chunk, not empty
 
+	// Level is the level of the requesting fetch. The request may wait only for fetches of a
+	// strictly lower level.
+	Level Level
+
+	// Priority orders the request in queues.
+	Priority Priority
+
+	// Promoted, if not nil, is closed when the priority rises to [Demand].
+	Promoted <-chan struct{}
+
 	// Hops counts the nodes that passed the request on: 0 for a reader of this
 	// node, 1 for a request that came from a peer. At [MaxHops] a node acts as
 	// the owner whatever its ring table says, so that two tables that disagree
