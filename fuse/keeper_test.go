@@ -67,7 +67,7 @@ func keep(t *testing.T, change func(*handover.Keeper)) *keptMount {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &handover.Keeper{GiveUp: time.Minute, StartWithin: time.Minute, Logf: func(format string, args ...any) { t.Logf("keeper: "+format, args...) }}
+	k := &handover.Keeper{ReconnectTimeout: time.Minute, ServeTimeout: time.Minute, Logf: func(format string, args ...any) { t.Logf("keeper: "+format, args...) }}
 	if change != nil {
 		change(k)
 	}

@@ -73,7 +73,7 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 
 // Readers of a mount that nobody comes back for get an error.
 func TestGiveUp(t *testing.T) {
-	m := keep(t, func(k *handover.Keeper) { k.GiveUp = time.Second })
+	m := keep(t, func(k *handover.Keeper) { k.ReconnectTimeout = time.Second })
 	m.serve()
 	held, err := openRaw(m.path("data/00"), unix.O_DIRECT)
 	if err != nil {

@@ -37,8 +37,8 @@ func parse(args []string, out, errs io.Writer) (o options, code int, done bool) 
 	f := flag.NewFlagSet("shardwell-keeper", flag.ContinueOnError)
 	f.SetOutput(io.Discard)
 	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock", "Unix `PATH` on which the node comes")
-	f.DurationVar(&o.giveUp, "reconnect-timeout", handover.DefaultGiveUp, "after so long without a node the readers of a mount get errors")
-	f.DurationVar(&o.startWithin, "start-within", handover.DefaultStartWithin, "how long a node that has come may take until it serves")
+	f.DurationVar(&o.giveUp, "reconnect-timeout", handover.DefaultReconnectTimeout, "after so long without a node the readers of a mount get errors")
+	f.DurationVar(&o.startWithin, "start-within", handover.DefaultServeTimeout, "how long a node that has come may take until it serves")
 	version := f.Bool("version", false, "print the version and end")
 	err := f.Parse(args)
 	switch {
@@ -72,7 +72,7 @@ func run(ctx context.Context, o options, errs io.Writer) error {
 	if err != nil {
 		return err
 	}
-	k := &handover.Keeper{GiveUp: o.giveUp, StartWithin: o.startWithin, Logf: func(format string, args ...any) {
+	k := &handover.Keeper{ReconnectTimeout: o.giveUp, ServeTimeout: o.startWithin, Logf: func(format string, args ...any) {
 		fmt.Fprintf(errs, "shardwell-keeper: "+format+"\n", args...)
 	}}
 	k.Logf("version %s, listening on %s, gives up after %v", Version, o.socket, o.giveUp)

@@ -17,9 +17,9 @@ const (
 	MaxSessions    = 1024
 	maxConnections = 16
 
-	DefaultGiveUp      = 60 * time.Second
-	DefaultStartWithin = 5 * time.Minute
-	lookEvery          = 500 * time.Millisecond // at mounts that nobody serves
+	DefaultReconnectTimeout = 60 * time.Second
+	DefaultServeTimeout     = 5 * time.Minute
+	lookEvery               = 500 * time.Millisecond // at mounts that nobody serves
 	// lookLate is how late a look may be; what is beyond that is time in which the keeper itself was
 	// stopped, and counts for nobody: what it was told meanwhile is yet to be read.
 	lookLate    = 2 * time.Second
@@ -30,11 +30,11 @@ const (
 type Keeper struct {
 	// GiveUp is how long a mount may be without a server before it is aborted; a server that
 	// has it and does not serve yet does not count.
-	GiveUp time.Duration
+	ReconnectTimeout time.Duration
 	// StartWithin is how long such a server may take, and how long one that has said
 	// repeatedly that it serves may not say so any more: it hangs then.
-	StartWithin time.Duration
-	Logf        func(format string, args ...any)
+	ServeTimeout time.Duration
+	Logf         func(format string, args ...any)
 
 	mu       sync.Mutex
 	next     uint64

@@ -22,7 +22,7 @@ func run(t *testing.T, socket string) (stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &Keeper{GiveUp: time.Minute, StartWithin: time.Minute, Logf: func(format string, args ...any) { t.Logf("keeper: "+format, args...) }}
+	k := &Keeper{ReconnectTimeout: time.Minute, ServeTimeout: time.Minute, Logf: func(format string, args ...any) { t.Logf("keeper: "+format, args...) }}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- k.Run(ctx, l) }()

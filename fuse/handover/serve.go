@@ -163,7 +163,7 @@ func (k *Keeper) look(now time.Time) {
 	k.looked = now
 	for _, h := range k.sessions {
 		switch {
-		case h.serving && (!h.repeats || now.Sub(h.reported) < k.StartWithin):
+		case h.serving && (!h.repeats || now.Sub(h.reported) < k.ServeTimeout):
 			continue // its server tells when it has ended
 		case ended(h.dev):
 			k.Logf("the mount on %s is gone", h.dir)
@@ -172,7 +172,7 @@ func (k *Keeper) look(now time.Time) {
 		case h.serving:
 			k.Logf("%s hangs: it has not said for %v that it serves the mount on %s", k.server.name, now.Sub(h.reported).Round(time.Second), h.dir)
 			h.since = h.reported
-		case k.server != nil && now.Sub(h.reported) < k.StartWithin, k.server == nil && now.Sub(h.since) < k.GiveUp:
+		case k.server != nil && now.Sub(h.reported) < k.ServeTimeout, k.server == nil && now.Sub(h.since) < k.ReconnectTimeout:
 			continue
 		}
 		k.Logf("nobody has served the mount on %s for %v: its readers get errors from now on", h.dir, now.Sub(h.since).Round(time.Second))

@@ -18,7 +18,7 @@ func started(t *testing.T, socket string) *Keeper {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &Keeper{GiveUp: time.Minute, StartWithin: time.Minute, Logf: func(string, ...any) {}}
+	k := &Keeper{ReconnectTimeout: time.Minute, ServeTimeout: time.Minute, Logf: func(string, ...any) {}}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- k.Run(ctx, l) }()
@@ -130,7 +130,7 @@ func TestLookAtServed(t *testing.T) {
 		"the keeper was stopped":  {2, time.Hour, within - time.Second, 1},
 		"stopped, and hangs then": {2, time.Hour, within + time.Second, 0},
 	} {
-		k := &Keeper{GiveUp: within, StartWithin: within, Logf: t.Logf, sessions: map[uint64]*held{}, conns: map[*conn]struct{}{}}
+		k := &Keeper{ReconnectTimeout: within, ServeTimeout: within, Logf: t.Logf, sessions: map[uint64]*held{}, conns: map[*conn]struct{}{}}
 		server := &conn{name: "server"}
 		k.server = server
 		r, w, err := os.Pipe()
@@ -191,7 +191,7 @@ func TestDialWaitsForABusyKeeper(t *testing.T) {
 		}
 		dialled <- err
 	}()
-	k := &Keeper{GiveUp: time.Minute, StartWithin: time.Minute, Logf: func(string, ...any) {}}
+	k := &Keeper{ReconnectTimeout: time.Minute, ServeTimeout: time.Minute, Logf: func(string, ...any) {}}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	for i, fd := range waiting {

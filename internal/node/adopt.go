@@ -48,7 +48,7 @@ func (k *keeping) adoptAll(ctx context.Context) {
 func (k *keeping) keepAdopting(ctx context.Context, s handover.Session, tried func()) {
 	defer s.Close()
 	said := ""
-	for end := time.Now().Add(handover.DefaultStartWithin); ; {
+	for end := time.Now().Add(handover.DefaultServeTimeout); ; {
 		err := k.n.adopt(ctx, &s)
 		late := err != nil && (s.Ended() || time.Now().After(end))
 		if err == nil || late {

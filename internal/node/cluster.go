@@ -107,7 +107,7 @@ func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
 		ID: n.id, Name: n.name, BindAddr: bind.Addr().String(), BindPort: int(bind.Port()),
 		AdvertiseAddr: cfg.Advertise, Insecure: cfg.Insecure, Join: cfg.Join,
 		Zone: cfg.Zone, Rack: cfg.Rack, Weight: cfg.Weight, NoOwner: cfg.NoOwner, CapacityBytes: n.offer.told,
-		Geometry: n.geometry, PlaceWhole: int64(cfg.StripeThreshold),
+		Geometry: n.geometry, StripeThreshold: int64(cfg.StripeThreshold),
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax,
 		RestartGrace: time.Duration(cfg.RestartGrace), Logger: n.log,
 	}

@@ -313,7 +313,7 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 	cfg.Join = []string{a.cluster.Group.Addr().String()}
 	b := start(t, cfg)
 	for _, n := range []*running{a, b} {
-		until(t, "the other is refused", func() bool { return len(n.cluster.Group.Refused()) == 1 })
+		until(t, "the other is refused", func() bool { return len(n.cluster.Group.Rejections()) == 1 })
 		st, err := n.Status(t.Context())
 		if err != nil || len(st.Refused) != 1 || !strings.Contains(st.Refused[0].Reason, "chunk") {
 			t.Errorf("status: %+v, %v", st.Refused, err)

@@ -138,7 +138,7 @@ func (c collector) peers(m sender) {
 	m.gauge(seedCount, int64(seeds.Asked), "asked")
 	m.gauge(seedCount, int64(seeds.Answered), "answered")
 	m.gauge(ringMembers, int64(c.n.cluster.Ring.History().Current().Len()))
-	m.count(membersRefused, int64(g.Refusals.Load()))
+	m.count(membersRefused, int64(g.Rejections.Load()))
 	m.count(gossipDropped, int64(g.DroppedPackets.Load()))
 }
 

@@ -89,7 +89,7 @@ func (n *Node) keepOffering(ctx context.Context) error {
 			}
 			n.log.Info("room for what this node owns has changed for good", "bytes", n.offer.told, "before", before)
 			n.noteOffer()
-			if err := n.cluster.Group.Offer(ctx, n.offer.told); err != nil && ctx.Err() == nil {
+			if err := n.cluster.Group.SetCapacity(ctx, n.offer.told); err != nil && ctx.Err() == nil {
 				n.log.Warn("some members may hear late of this node's capacity", "error", err)
 			}
 		}

@@ -40,7 +40,7 @@ func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
 			}()
 			until(t, "each refuses the other", func() bool {
 				st, err := n.Status(t.Context())
-				return err == nil && len(st.Refused) == 1 && len(other.Refused()) == 1
+				return err == nil && len(st.Refused) == 1 && len(other.Rejections()) == 1
 			})
 			theirs := fmt.Sprintf("it speaks protocol %d to %d, this node %d to %d", version, version, peer.ProtocolMin, peer.ProtocolMax)
 			ours := fmt.Sprintf("it speaks protocol %d to %d, this node %d to %d", peer.ProtocolMin, peer.ProtocolMax, version, version)

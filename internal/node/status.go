@@ -39,7 +39,7 @@ func (n *Node) status(ctx context.Context) (_ control.Status, err error) {
 			State: stateOf(m), OwnedShare: table.OwnedShare(m.ID),
 		})
 	}
-	for _, r := range n.cluster.Group.Refused() {
+	for _, r := range n.cluster.Group.Rejections() {
 		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
 	for _, d := range n.disks.Dirs() {

@@ -32,7 +32,7 @@ type View struct {
 // cfg.OnChange; cfg.Logger must not be nil. The caller must run and close [View.Group].
 func New(cfg member.Config) (*View, error) {
 	v := &View{
-		Ring:   newPlacement(cfg.ID, cfg.Geometry, cfg.PlaceWhole, cfg.RestartGrace),
+		Ring:   newPlacement(cfg.ID, cfg.Geometry, cfg.StripeThreshold, cfg.RestartGrace),
 		log:    cfg.Logger,
 		joined: make(chan struct{}),
 	}

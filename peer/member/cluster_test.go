@@ -69,7 +69,7 @@ func (c *cluster) config(id string) Config {
 	cfg := Config{
 		ID: id, Name: "host-" + id, PeerPort: 7000, BindPort: membertest.Port,
 		Keys:     [][]byte{bytes.Repeat([]byte{7}, 32)},
-		Geometry: chunk.DefaultGeometry(), PlaceWhole: 1 << 30, ProtocolMin: 1, ProtocolMax: 1,
+		Geometry: chunk.DefaultGeometry(), StripeThreshold: 1 << 30, ProtocolMin: 1, ProtocolMax: 1,
 		Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
 	}
 	if len(c.nodes) > 0 {

@@ -54,7 +54,7 @@ type Config struct {
 
 	// What all members must have alike; others are refused.
 	Geometry                 chunk.Geometry
-	PlaceWhole               int64 // bytes
+	StripeThreshold          int64 // bytes
 	ProtocolMin, ProtocolMax uint8
 
 	RestartGrace time.Duration // how long an absent member keeps its place; 0 means DefaultRestartGrace
@@ -120,8 +120,8 @@ func (c Config) Validate() error {
 		return fmt.Errorf("peer port %d: must be between 1 and 65535", c.PeerPort)
 	case c.ProtocolMin > c.ProtocolMax:
 		return fmt.Errorf("protocol range %d to %d is empty", c.ProtocolMin, c.ProtocolMax)
-	case c.PlaceWhole < 0 || c.PlaceWhole > chunk.MaxObjectBytes:
-		return fmt.Errorf("place-whole size %d: must be between 0 and %d bytes", c.PlaceWhole, int64(chunk.MaxObjectBytes))
+	case c.StripeThreshold < 0 || c.StripeThreshold > chunk.MaxObjectBytes:
+		return fmt.Errorf("place-whole size %d: must be between 0 and %d bytes", c.StripeThreshold, int64(chunk.MaxObjectBytes))
 	case len(c.Join) > MaxJoinNames:
 		return fmt.Errorf("%d names to join: at most %d", len(c.Join), MaxJoinNames)
 	case c.RestartGrace < 0 || c.Batch < 0:

@@ -73,7 +73,7 @@ type Member struct {
 }
 
 // Refusal tells of a node that was not let in.
-type Refusal struct {
+type Rejection struct {
 	Name   string
 	Addr   netip.AddrPort
 	Reason string
@@ -85,12 +85,12 @@ type Stats struct {
 	Joins          atomic.Uint64 // members that came, this one not counted
 	Leaves         atomic.Uint64 // members that stopped or were found dead
 	Changes        atomic.Uint64 // calls of OnChange
-	Refusals       atomic.Uint64 // times that a member was refused
+	Rejections     atomic.Uint64 // times that a member was refused
 	Duplicates     atomic.Uint64 // ring ids found in use twice
 	DroppedPackets atomic.Uint64 // packets and streams of strangers or damaged
 	SeedContacts   atomic.Uint64 // seeds asked with success
 	SeedFailures   atomic.Uint64 // seeds that did not answer, names that did not resolve
-	RefusedStreams atomic.Uint64 // streams closed because there were too many at a time
+	EvictedStreams atomic.Uint64 // streams closed because there were too many at a time
 }
 
 // Group is this node's membership of the cluster. Its methods are safe for concurrent use.
@@ -123,7 +123,7 @@ func New(cfg Config) (*Group, error) {
 	g.own = Record{
 		ProtocolMin: cfg.ProtocolMin, ProtocolMax: cfg.ProtocolMax,
 		NoOwner: cfg.NoOwner, PeerPort: uint16(cfg.PeerPort), Weight: uint16(cfg.Weight),
-		Geometry: cfg.Geometry, PlaceWhole: cfg.PlaceWhole,
+		Geometry: cfg.Geometry, StripeThreshold: cfg.StripeThreshold,
 		Start: uint64(time.Now().UnixNano()), ID: cfg.ID, Zone: cfg.Zone, Rack: cfg.Rack, CapacityBytes: cfg.CapacityBytes,
 	}
 	var unique [4]byte
@@ -197,7 +197,7 @@ func (g *Group) Members() []Member {
 }
 
 // Refused returns the nodes that were turned away lately, for status.
-func (g *Group) Refused() []Refusal { return g.view.refusals(time.Now()) }
+func (g *Group) Rejections() []Rejection { return g.view.refusals(time.Now()) }
 
 // Stats returns the counters.
 func (g *Group) Stats() *Stats { return &g.stats }
@@ -216,7 +216,7 @@ func (g *Group) Drain(ctx context.Context) error {
 
 // Offer tells the others how much room this member has for what it owns from now on. It returns
 // when the news has been sent out or ctx ends.
-func (g *Group) Offer(ctx context.Context, capacityBytes int64) error {
+func (g *Group) SetCapacity(ctx context.Context, capacityBytes int64) error {
 	g.mu.Lock()
 	g.own.CapacityBytes = capacityBytes
 	g.mu.Unlock()

@@ -19,7 +19,7 @@ func TestFiftyNodesConvergeOnALossyNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
-		c.net.Lose(0.05)
+		c.net.SetLoss(0.05)
 		c.addMany(50)
 		t.Logf("all know all after %s", c.eventually(60*time.Second, "fifty know each other", c.allKnow(50)))
 		time.Sleep(3 * time.Second)
@@ -111,7 +111,7 @@ func TestASplitHeals(t *testing.T) {
 		for _, n := range c.nodes[:5] {
 			half[n.addr] = true
 		}
-		c.net.Cut(func(from, to netip.AddrPort) bool { return half[from] != half[to] })
+		c.net.Partition(func(from, to netip.AddrPort) bool { return half[from] != half[to] })
 		c.eventually(90*time.Second, "both halves know", func() bool {
 			for i, n := range c.nodes {
 				other := c.nodes[(i+5)%10].cfg.ID
@@ -122,7 +122,7 @@ func TestASplitHeals(t *testing.T) {
 			return true
 		})
 		time.Sleep(3 * time.Minute)
-		c.net.Cut(nil)
+		c.net.Partition(nil)
 		took := c.eventually(time.Minute, "one ring again", func() bool {
 			for _, n := range c.nodes {
 				for _, o := range c.nodes {
@@ -152,12 +152,12 @@ func TestASplitLongerThanTheGraceHealsThroughTheSeedsName(t *testing.T) {
 		}
 		c.eventually(60*time.Second, "start", c.allKnow(6))
 		half := map[netip.AddrPort]bool{c.nodes[0].addr: true, c.nodes[1].addr: true}
-		c.net.Cut(func(from, to netip.AddrPort) bool { return half[from] != half[to] })
+		c.net.Partition(func(from, to netip.AddrPort) bool { return half[from] != half[to] })
 		time.Sleep(DefaultRestartGrace + 2*time.Minute)
 		if members, _, _, _ := c.nodes[0].seen(); members != 2 {
 			t.Fatalf("the smaller half knows %d members, want 2", members)
 		}
-		c.net.Cut(nil)
+		c.net.Partition(nil)
 		t.Logf("one ring %s after the network healed", c.eventually(time.Minute, "one ring again", c.allKnow(6)))
 	})
 }
@@ -230,7 +230,7 @@ func TestMembersThatDifferAreRefusedOnBothSides(t *testing.T) {
 		"chunk size":     func(c *Config) { c.Geometry.ChunkBytes = 4 << 20 },
 		"block size":     func(c *Config) { c.Geometry.BlockBytes = 512 << 10 },
 		"protocol":       func(c *Config) { c.ProtocolMin, c.ProtocolMax = 2, 3 },
-		"places objects": func(c *Config) { c.PlaceWhole = 1 << 20 },
+		"places objects": func(c *Config) { c.StripeThreshold = 1 << 20 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -252,7 +252,7 @@ func TestMembersThatDifferAreRefusedOnBothSides(t *testing.T) {
 				if !c.logHas("member refused", "member=host-id-000", name) {
 					t.Errorf("no line about the others in:\n%s", c.log.String())
 				}
-				if r := c.nodes[0].Refused(); len(r) != 1 || r[0].Addr != odd.addr || r[0].Name != "host-odd" {
+				if r := c.nodes[0].Rejections(); len(r) != 1 || r[0].Addr != odd.addr || r[0].Name != "host-odd" {
 					t.Errorf("refused: %v", r)
 				}
 				c.nodes = append(c.nodes, odd)
@@ -291,7 +291,7 @@ func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 		}
 		began := time.Now()
 		err = twin.Run(t.Context())
-		if !errors.Is(err, ErrDuplicate) || !strings.Contains(err.Error(), "ring id id-001 is that of host-id-001 at "+c.nodes[1].addr.String()) {
+		if !errors.Is(err, ErrDuplicateID) || !strings.Contains(err.Error(), "ring id id-001 is that of host-id-001 at "+c.nodes[1].addr.String()) {
 			t.Errorf("the copy ended with %v", err)
 		}
 		if took := time.Since(began); took > 10*time.Second {
@@ -299,7 +299,7 @@ func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 		}
 		c.eventually(5*time.Second, "all name it", func() bool {
 			for _, n := range c.nodes {
-				if len(n.Refused()) != 1 {
+				if len(n.Rejections()) != 1 {
 					return false
 				}
 			}
@@ -308,7 +308,7 @@ func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.agree(3)
 		for _, n := range c.nodes {
-			r := n.Refused()
+			r := n.Rejections()
 			if len(r) != 1 || r[0].Name != "copy" || !strings.Contains(r[0].Reason, "Remove the file node-id") || n.Stats().Duplicates.Load() != 1 {
 				t.Errorf("%s refused %v, %d duplicates", n.cfg.ID, r, n.Stats().Duplicates.Load())
 			}
@@ -344,7 +344,7 @@ func TestAKilledMemberComesBackElsewhereAtOnce(t *testing.T) {
 		})
 		t.Logf("after %v", took)
 		for _, n := range c.nodes {
-			if r := n.Refused(); len(r) != 0 {
+			if r := n.Rejections(); len(r) != 0 {
 				t.Errorf("%s refused %v", n.cfg.ID, r)
 			}
 		}
@@ -375,7 +375,7 @@ func TestTwinsThatMeetWhenASplitHealsGoOn(t *testing.T) {
 				for _, m := range n.Members() {
 					held = held || m.ID == "id-001" && m.Addr == first
 				}
-				if !held || len(n.Refused()) != 1 {
+				if !held || len(n.Rejections()) != 1 {
 					return false
 				}
 			}

@@ -39,11 +39,11 @@ type Record struct {
 	Restarting bool // stops now and will be back: keep its place
 	Leaving    bool // goes for good once it has stopped: drop its place then
 
-	PeerPort   uint16
-	Weight     uint16
-	Geometry   chunk.Geometry
-	PlaceWhole int64  // bytes up to which an object has one owner
-	Start      uint64 // nanoseconds since 1970 at which the process began: of two with one ID the later counts
+	PeerPort        uint16
+	Weight          uint16
+	Geometry        chunk.Geometry
+	StripeThreshold int64  // bytes up to which an object has one owner
+	Start           uint64 // nanoseconds since 1970 at which the process began: of two with one ID the later counts
 
 	ID   string // ring identity
 	Zone string
@@ -75,7 +75,7 @@ func (r Record) AppendBinary(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint16(b, r.Weight)
 	b = binary.LittleEndian.AppendUint32(b, uint32(r.Geometry.ChunkBytes))
 	b = binary.LittleEndian.AppendUint32(b, uint32(r.Geometry.BlockBytes))
-	b = binary.LittleEndian.AppendUint64(b, uint64(r.PlaceWhole))
+	b = binary.LittleEndian.AppendUint64(b, uint64(r.StripeThreshold))
 	b = binary.LittleEndian.AppendUint64(b, r.Start)
 	for _, s := range [...]string{r.ID, r.Zone, r.Rack} {
 		b = append(b, byte(len(s)))
@@ -111,7 +111,7 @@ func ParseRecord(b []byte) (Record, error) {
 	if whole > chunk.MaxObjectBytes {
 		return Record{}, errRecord
 	}
-	r.PlaceWhole = int64(whole)
+	r.StripeThreshold = int64(whole)
 	b = b[recordFixedBytes:]
 	for _, f := range [...]struct {
 		to  *string
@@ -147,8 +147,8 @@ func (own Record) mismatch(r Record) string {
 		return fmt.Sprintf("its chunk size is %d bytes, this node's %d", r.Geometry.ChunkBytes, own.Geometry.ChunkBytes)
 	case r.Geometry.BlockBytes != own.Geometry.BlockBytes:
 		return fmt.Sprintf("its block size is %d bytes, this node's %d", r.Geometry.BlockBytes, own.Geometry.BlockBytes)
-	case r.PlaceWhole != own.PlaceWhole:
-		return fmt.Sprintf("it places objects whole up to %d bytes, this node up to %d", r.PlaceWhole, own.PlaceWhole)
+	case r.StripeThreshold != own.StripeThreshold:
+		return fmt.Sprintf("it places objects whole up to %d bytes, this node up to %d", r.StripeThreshold, own.StripeThreshold)
 	}
 	return ""
 }

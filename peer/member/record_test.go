@@ -22,11 +22,11 @@ func anyRecord(t *rapid.T) Record {
 		Geometry: chunk.Geometry{
 			ChunkBytes: int64(rapid.Uint32().Draw(t, "chunk")), BlockBytes: int64(rapid.Uint32().Draw(t, "block")),
 		},
-		PlaceWhole: rapid.Int64Range(0, chunk.MaxObjectBytes).Draw(t, "whole"),
-		Start:      rapid.Uint64().Draw(t, "start"),
-		ID:         anyBytes(t, "id", 1, MaxIDBytes),
-		Zone:       anyBytes(t, "zone", 0, MaxZoneBytes),
-		Rack:       anyBytes(t, "rack", 0, MaxRackBytes),
+		StripeThreshold: rapid.Int64Range(0, chunk.MaxObjectBytes).Draw(t, "whole"),
+		Start:           rapid.Uint64().Draw(t, "start"),
+		ID:              anyBytes(t, "id", 1, MaxIDBytes),
+		Zone:            anyBytes(t, "zone", 0, MaxZoneBytes),
+		Rack:            anyBytes(t, "rack", 0, MaxRackBytes),
 
 		CapacityBytes: rapid.Int64Min(0).Draw(t, "capacity"),
 	}
@@ -57,7 +57,7 @@ func TestRecordsComeBackAsTheyWere(t *testing.T) {
 // The layout is part of the protocol.
 func TestRecordLayoutStaysAsItIs(t *testing.T) {
 	r := Record{ProtocolMin: 1, ProtocolMax: 2, NoOwner: true, Leaving: true, PeerPort: 0x1234, Weight: 3,
-		Geometry: chunk.DefaultGeometry(), PlaceWhole: 1 << 30, Start: 5, ID: "i", Zone: "zo", Rack: "rac", CapacityBytes: 7}
+		Geometry: chunk.DefaultGeometry(), StripeThreshold: 1 << 30, Start: 5, ID: "i", Zone: "zo", Rack: "rac", CapacityBytes: 7}
 	want := []byte("\x01\x01\x02\x05\x34\x12\x03\x00\x00\x00\x80\x00\x00\x00\x04\x00" +
 		"\x00\x00\x00\x40\x00\x00\x00\x00\x05\x00\x00\x00\x00\x00\x00\x00\x01i\x02zo\x03rac\x07\x00\x00\x00\x00\x00\x00\x00")
 	if got := r.AppendBinary(nil); !bytes.Equal(got, want) {

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrDuplicate says that another process is a member under this one's ring id.
-var ErrDuplicate = errors.New("ring id in use twice")
+var ErrDuplicateID = errors.New("ring id in use twice")
 
 // How processes with one ring id are told apart.
 const (
@@ -50,7 +50,7 @@ func (g *Group) askRival(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ErrDuplicate, duplicateReason(g.cfg.ID, holder))
+	return fmt.Errorf("%w: %s", ErrDuplicateID, duplicateReason(g.cfg.ID, holder))
 }
 
 // askRivals pings processes and tells the view which answer.
@@ -226,11 +226,11 @@ func (v *view) refuseDuplicate(p, holder process, now time.Time) {
 		v.refused[key] = r
 	}
 	again := r.Reason == reason
-	r.Refusal = Refusal{Name: displayName(p.name), Addr: p.addr, Reason: reason, Last: now}
+	r.Rejection = Rejection{Name: displayName(p.name), Addr: p.addr, Reason: reason, Last: now}
 	if !again {
 		r.logged = now
 		v.stats.Duplicates.Add(1)
-		v.stats.Refusals.Add(1)
+		v.stats.Rejections.Add(1)
 		logMember(v.log, slog.LevelWarn, "ring id in use twice", p.name, p.addr, "reason", reason)
 	}
 }

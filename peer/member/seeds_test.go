@@ -114,7 +114,7 @@ func TestAnAddressThatIsNobodysIsNotAskedAllTheTime(t *testing.T) {
 		defer c.stopAll()
 		c.add("a")
 		odd := c.config("odd") // refused, so its address never becomes a member's
-		odd.PlaceWhole = 1
+		odd.StripeThreshold = 1
 		c.nodes = append(c.nodes, c.start(odd, c.net.Addr()))
 		before := c.nodes[1].Stats().SeedContacts.Load()
 		time.Sleep(10 * time.Minute)

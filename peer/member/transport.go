@@ -178,7 +178,7 @@ func (t *transport) track(c net.Conn, inbound bool) *stream {
 	t.mu.Unlock()
 	if !ok {
 		if full {
-			t.stats.RefusedStreams.Add(1)
+			t.stats.EvictedStreams.Add(1)
 		}
 		c.Close()
 		return nil

@@ -127,11 +127,11 @@ func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if n := stats.RefusedStreams.Load(); n != 5 {
+		if n := stats.EvictedStreams.Load(); n != 5 {
 			t.Errorf("%d streams refused, want 5", n)
 		}
 		// A dial under way ends with the transport, not with its timeout.
-		network.Cut(func(_, _ netip.AddrPort) bool { return true })
+		network.Partition(func(_, _ netip.AddrPort) bool { return true })
 		failed := make(chan error, 1)
 		go func() {
 			_, err := tr.DialTimeout("10.9.9.9:1", time.Hour)

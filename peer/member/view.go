@@ -75,7 +75,7 @@ type view struct {
 
 // refusal is a Refusal and when it was in the log.
 type refusal struct {
-	Refusal
+	Rejection
 	logged time.Time
 }
 
@@ -197,7 +197,7 @@ func (v *view) refuse(name string, addr netip.AddrPort, reason string, now time.
 	if v.closed {
 		return
 	}
-	v.stats.Refusals.Add(1)
+	v.stats.Rejections.Add(1)
 	r := v.refused[name]
 	if r == nil {
 		v.forgetRefusals(now)
@@ -208,7 +208,7 @@ func (v *view) refuse(name string, addr netip.AddrPort, reason string, now time.
 		v.refused[name] = r
 	}
 	again := now.Sub(r.logged) < refusalAge && r.Reason == reason
-	r.Refusal = Refusal{Name: displayName(name), Addr: addr, Reason: reason, Last: now}
+	r.Rejection = Rejection{Name: displayName(name), Addr: addr, Reason: reason, Last: now}
 	if !again {
 		r.logged = now
 		logMember(v.log, slog.LevelError, "member refused", name, addr, "reason", reason)
@@ -224,15 +224,15 @@ func (v *view) forgetRefusals(now time.Time) {
 }
 
 // refusals returns the processes refused lately.
-func (v *view) refusals(now time.Time) []Refusal {
+func (v *view) refusals(now time.Time) []Rejection {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.forgetRefusals(now)
-	var list []Refusal
+	var list []Rejection
 	for _, r := range v.refused {
-		list = append(list, r.Refusal)
+		list = append(list, r.Rejection)
 	}
-	slices.SortFunc(list, func(a, b Refusal) int {
+	slices.SortFunc(list, func(a, b Rejection) int {
 		if c := strings.Compare(a.Name, b.Name); c != 0 {
 			return c
 		}

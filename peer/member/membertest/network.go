@@ -43,14 +43,14 @@ func New(seed uint64, delay time.Duration) *Network {
 }
 
 // Lose makes the network lose that part of all packets.
-func (n *Network) Lose(part float64) {
+func (n *Network) SetLoss(part float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.loss = part
 }
 
 // Cut stops everything, packets and new streams, for which cut returns true; nil heals the network.
-func (n *Network) Cut(cut func(from, to netip.AddrPort) bool) {
+func (n *Network) Partition(cut func(from, to netip.AddrPort) bool) {
 	if cut == nil {
 		cut = func(_, _ netip.AddrPort) bool { return false }
 	}
