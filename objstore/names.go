@@ -65,3 +65,8 @@ type Delegate interface {
 type Origins interface {
 	Open(ctx context.Context, b Bucket) (Store, error)
 }
+
+// Object returns the object version in b that info describes.
+func (b Bucket) Object(info Info) chunk.Object {
+	return chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: info.Key, ETag: info.ETag, Size: info.Size}
+}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/objects"
 )
 
 func newLs(s streams) *cobra.Command {
@@ -85,7 +85,7 @@ func lister(ctx context.Context, cfg config.Resolved) (listFunc, func(), error) 
 		return nil, nil, err
 	}
 	return func(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
-		return node.ListOrigin(ctx, cfg.Config, req, yield)
+		return objects.ListOrigin(ctx, cfg.Config, req, yield)
 	}, func() {}, nil
 }
 

@@ -118,8 +118,8 @@ func (w *shower) line(p warm.Progress, now time.Time) string {
 	return fmt.Sprintf("%s of %s, %s/s, %s left%s", size(p.DoneBytes), size(p.Bytes), size(int64(rate)), left, failures(p.FailedParts))
 }
 
-// objects says how many there are.
-func objects(n int64) string {
+// countObjects says how many there are.
+func countObjects(n int64) string {
 	if n == 1 {
 		return "1 object"
 	}
@@ -212,7 +212,7 @@ func (w *shower) ended(rec warm.Record) error {
 	p := rec.Progress
 	if rec.State == warm.Done || rec.State == warm.Partly {
 		took := time.Duration(rec.Ended - rec.Started).Round(10 * time.Millisecond)
-		fmt.Fprintf(w.s.err, "%s: %s of %s are where they should be, %s of it fetched now, in %v\n", objects(p.Objects), size(p.DoneBytes), size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
+		fmt.Fprintf(w.s.err, "%s: %s of %s are where they should be, %s of it fetched now, in %v\n", countObjects(p.Objects), size(p.DoneBytes), size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
 	}
 	if p.Objects > 0 && p.Parts == 0 && rec.State == warm.Done {
 		fmt.Fprintln(w.s.err, "none of it belongs to the nodes that were named: nothing was to be done there")
@@ -241,7 +241,7 @@ func (w *shower) found(sum control.WarmSum, do control.WarmLook) error {
 	if w.json != nil {
 		return w.json.Encode(warmEvent{Event: "sum", Sum: &sum})
 	}
-	fmt.Fprintf(w.s.err, "%s, %s", objects(sum.Objects), size(sum.Bytes))
+	fmt.Fprintf(w.s.err, "%s, %s", countObjects(sum.Objects), size(sum.Bytes))
 	switch do {
 	case control.WarmCheck:
 		fmt.Fprintf(w.s.err, "; %s are where they should be\n", size(sum.HeldBytes))

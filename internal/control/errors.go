@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control/controlpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/origin"
 )
 
 // ErrUsage says that what the caller asked for makes no sense as it was
@@ -20,7 +21,7 @@ var ErrUsage = errors.New("bad usage")
 
 // ErrUnreachable says that the origin cannot be talked to: its name is not known, nothing
 // listens, or its certificate is not trusted.
-var ErrUnreachable = errors.New("origin cannot be reached")
+var ErrUnreachable = origin.ErrUnreachable
 
 // classes are the errors that keep their meaning across the socket. Their
 // names are on the wire; the first that fits is taken.

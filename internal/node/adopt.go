@@ -8,10 +8,6 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // adoptAll goes on with all mounts that a predecessor left, until ctx ends. Those that fail
@@ -88,7 +84,7 @@ func (n *Node) adopt(ctx context.Context, s *handover.Session) (err error) {
 		m, err = n.plan(r.request())
 	}
 	if err == nil {
-		m.who, err = n.recall(ctx, m.options, r.Credentials, m.bucket)
+		m.who, err = n.auth.Restore(ctx, m.options, r.Credentials, m.bucket)
 	}
 	if err != nil {
 		return errors.Join(err, area.Close())
@@ -96,16 +92,10 @@ func (n *Node) adopt(ctx context.Context, s *handover.Session) (err error) {
 	m.area = area
 	m.setKept(n.keeping.turn.from, s.ID)
 	dir := fuse.Canonical(r.Dir)
-	admitted, err := n.origins.admit(m.options, m.bucket)
-	if err != nil {
-		m.who.close()
-		return errors.Join(err, area.Close())
-	}
 	end := n.claimUse(m)
 	m.release = func() {
 		end()
-		admitted()
-		m.who.close()
+		m.who.Close()
 	}
 	c := n.fuseConfig(m)
 	c.Resume, c.LogFile, c.Crashed = true, duplicate(s.Listings), n.keeping.turn.crashed
@@ -124,16 +114,4 @@ func (n *Node) adopt(ctx context.Context, s *handover.Session) (err error) {
 		n.mounts.settle(dir, m)
 	}
 	return nil
-}
-
-// recall is identify for a mount that a predecessor made: what it was given was proven to it,
-// and may not be good for another proof.
-func (n *Node) recall(ctx context.Context, cfg config.Config, given control.Credentials, b objstore.Bucket) (*principal, error) {
-	if given.WebIdentityToken == "" {
-		return n.identify(ctx, cfg, given, b)
-	}
-	web := s3.Credentials{Source: s3.SourceWebIdentity, Token: s3.NewToken(given.WebIdentityToken), RoleARN: given.RoleARN, STSEndpoint: given.STSEndpoint}
-	p := &principal{n: n}
-	n.foreign.add(b) // a node without a cache directory has forgotten
-	return p, p.take(n.origins.ids.ofToken(web, given.WebIdentityToken), web, "")
 }

@@ -77,7 +77,7 @@ func (b *budgets) Lease(origin, member string, rate, want float64) budget.Lease 
 		return notMine
 	case !mine:
 		return notMine
-	case book == nil && len(b.books) >= maxEndpoints+len(b.n.cfg.OriginDirs):
+	case book == nil && len(b.books) >= 64+len(b.n.cfg.OriginDirs):
 		return notMine
 	case book == nil:
 		book = &budget.Ledger{}

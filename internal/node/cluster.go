@@ -51,7 +51,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 		if c.signer, err = transfer.NewSigner(keys.RequestKeys()); err != nil {
 			return nil, err
 		}
-		n.origins.ids.setKey(keys.RequestKeys()[0])
+		n.auth.SetSecret(keys.RequestKeys()[0])
 	}
 	if c.listen, err = listen("peer port", cfg.PeerBind, "choose another --peer-bind"); err != nil {
 		return nil, err
@@ -74,7 +74,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Signer: c.signer, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
-		Signer: c.signer, Presigner: n.origins.presigner, Routes: n.origins.routes, Logger: n.log,
+		Signer: c.signer, Presigner: n.origins.Presigner, Routes: n.origins.Health(), Logger: n.log,
 		OnLag: func(id chunk.ObjectID) {
 			if c.server != nil { // made before the first fetch
 				c.server.Lags(id)
@@ -127,7 +127,7 @@ func (c *network) openServer(n *Node) (err error) {
 		Owned:    c.peers.Owned,
 		Anew:     n.cache.Anew,
 		TellSlow: c.peers.TellSlow, TellNarrow: c.peers.TellNarrow, TakesLess: c.peers.TakesLess,
-		Routes:   n.origins.routes,
+		Routes:   n.origins.Health(),
 		Keeper:   keeper{n},
 		Tars:     n.tars,
 		Lessor:   n.budgets,
@@ -135,7 +135,7 @@ func (c *network) openServer(n *Node) (err error) {
 		RingHash: func() uint64 { return c.Ring.History().Current().Fingerprint() },
 		Forget: func(ctx context.Context, b objstore.Bucket, prefix string) (count int, err error) {
 			err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-				count, err = n.forgetHere(ctx, b, prefix)
+				count, err = n.objects.Invalidate(ctx, b, prefix)
 				return err
 			})
 			return count, err
@@ -153,7 +153,7 @@ func (c *network) openServer(n *Node) (err error) {
 
 // received returns how many bytes have come to this node, from peers and origins, ever.
 func (n *Node) received() int64 {
-	return n.cluster.bytes.ReceivedBytes.Load() + n.origins.stats.Bytes.Load()
+	return n.cluster.bytes.ReceivedBytes.Load() + n.origins.Stats().Bytes.Load()
 }
 
 // addr returns where peers reach this node.

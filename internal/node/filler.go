@@ -204,7 +204,7 @@ func (m *mounts) wantFills() {
 	defer m.mu.Unlock()
 	for x := range m.live {
 		auto := x.options.BackgroundFill == config.FillAuto && x.session.Stats().SequentialReads.Load() > 0
-		if x.filled == nil && x.who == nil && x.options.CachePolicy != evict.None.String() && (auto || x.options.BackgroundFill == config.FillOn) {
+		if x.filled == nil && x.who.IsNode() && x.options.CachePolicy != evict.None.String() && (auto || x.options.BackgroundFill == config.FillOn) {
 			x.filled = m.n.fills.add(x.dataset())
 			m.n.uses.signal()
 		}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"io/fs"
@@ -113,5 +114,15 @@ func (f *foreign) hear(uses []peer.DatasetUse) {
 		if u.Foreign {
 			f.add(u.Bucket)
 		}
+	}
+}
+
+// admitForeign lets all members know that others than the node read a bucket, before these
+// get any of its bytes.
+func (n *Node) admitForeign(ctx context.Context, b objstore.Bucket) {
+	if n.foreign.add(b) {
+		ctx, cancel := context.WithTimeout(ctx, tellPatience)
+		defer cancel()
+		n.tell(ctx)
 	}
 }

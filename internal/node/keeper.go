@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -128,7 +129,7 @@ func (n *Node) pin(ctx context.Context, uri string, ttl time.Duration) (objects,
 	if err != nil {
 		return 0, 0, err
 	}
-	bucket, named, err := bucketOf(n.cfg, u)
+	bucket, named, err := auth.Locate(n.cfg, u)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -155,11 +156,6 @@ func (n *Node) pin(ctx context.Context, uri string, ttl time.Duration) (objects,
 
 // measure adds up the objects under a prefix.
 func (n *Node) measure(ctx context.Context, b objstore.Bucket, prefix string) (objects, bytes int64, err error) {
-	release, err := n.origins.admit(n.cfg, b)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer release()
 	q := objstore.Query{Bucket: b, MaxAge: time.Minute}
 	for r := (objstore.ListRequest{Prefix: prefix}); ; {
 		page, _, err := n.names.List(ctx, q, r)

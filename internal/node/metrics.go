@@ -114,11 +114,11 @@ func (c collector) reads(m sender) {
 }
 
 func (c collector) origin(m sender) {
-	s := &c.n.origins.stats
+	s := c.n.origins.Stats()
 	for op := range objstore.NumOps {
 		for class := range objstore.NumClasses {
 			m.count(originRequests, s.Requests[op][class].Load(), op.String(), class.String())
-			m.count(originGranted, c.n.origins.lent.Requests[op][class].Load(), op.String(), class.String())
+			m.count(originGranted, c.n.origins.PresignedStats().Requests[op][class].Load(), op.String(), class.String())
 		}
 	}
 	m.count(originBytes, s.Bytes.Load())

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
@@ -8,8 +10,11 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // plan works out what a request asks for, without touching anything.
@@ -17,7 +22,7 @@ func (n *Node) plan(req control.MountRequest) (*mount, error) { return planMount
 
 // planMount is plan for a node of the configuration node.
 func planMount(node config.Config, req control.MountRequest) (*mount, error) {
-	cfg, err := configFor(node, req.Options)
+	cfg, err := auth.Options(node, req.Options)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +43,7 @@ func planMount(node config.Config, req control.MountRequest) (*mount, error) {
 	if !filepath.IsAbs(req.Dir) || filepath.Clean(req.Dir) != req.Dir {
 		return nil, &config.Error{What: fmt.Sprintf("mountpoint %q is not an absolute path without . and ..", req.Dir)}
 	}
-	bucket, named, err := bucketOf(cfg, uri)
+	bucket, named, err := auth.Locate(cfg, uri)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +64,7 @@ func (m *mount) sameData(o *mount) bool { return m.bucket == o.bucket && m.prefi
 // sameOptions reports whether two mounts show things in the same way.
 func (m *mount) sameOptions(o *mount) bool {
 	a, b := m.options, o.options
-	return (m.who == nil) == (o.who == nil) && sameWay(s3Config(a, "", nil), s3Config(b, "", nil)) && a.UID == b.UID && a.GID == b.GID && a.FileMode == b.FileMode && a.DirMode == b.DirMode &&
+	return (m.who == o.who || m.who.IsNode() == o.who.IsNode()) && auth.SameOrigin(a, b) && a.UID == b.UID && a.GID == b.GID && a.FileMode == b.FileMode && a.DirMode == b.DirMode &&
 		a.AllowOther == b.AllowOther && a.Consistency == b.Consistency && a.VerifyReads == b.VerifyReads &&
 		a.CachePolicy == b.CachePolicy && a.Quota == b.Quota && a.PrefetchShards == b.PrefetchShards && a.TarView == b.TarView && a.BackgroundFill == b.BackgroundFill
 }
@@ -79,10 +84,10 @@ func mountConfig(m *mount) fuse.Config {
 func (n *Node) fuseConfig(m *mount) fuse.Config {
 	c := mountConfig(m)
 	if m.options.TarView {
-		c.Tars = tarView{n, m.who}
+		c.Tars = objects.Tars(n.tars, n.cache, m.who)
 	}
-	c.Metadata, c.Data = asking{n.names, m.who}, data{n.cache, m.who}
-	c.AuthTTL = func() time.Duration { return n.proveWithin(m.who, m.bucket) }
+	c.Metadata, c.Data = m.who.Metadata(n.names), objects.Data(n.cache, m.who)
+	c.AuthTTL = m.who.AuthTTL
 	c.PrefetchBytes, c.NextFiles = n.prefetchBytes(), nextFiles(m.options.PrefetchShards)
 	c.MetadataTimeout, c.Buffers, c.Logger = time.Duration(n.cfg.OriginTimeout), n.buffers, n.log
 	if m.area != nil {
@@ -99,4 +104,18 @@ func consistency(c config.Consistency) fuse.Consistency {
 		return fuse.Consistency{Mode: fuse.ModeImmutable}
 	}
 	return fuse.Consistency{Mode: fuse.ModeTTL, TTL: c.TTL}
+}
+
+// forgetInMounts has the mounts of a bucket ask anew for the names under a prefix.
+func (n *Node) forgetInMounts(ctx context.Context, b objstore.Bucket, prefix string) error {
+	var errs []error
+	for _, m := range n.mounts.all() {
+		if m.bucket != b {
+			continue
+		}
+		if err := m.session.Invalidate(ctx, prefix); err != nil {
+			errs = append(errs, fmt.Errorf("mount %s: %w", m.session.Dir(), err))
+		}
+	}
+	return errors.Join(errs...)
 }

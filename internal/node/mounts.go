@@ -16,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
@@ -50,7 +51,7 @@ type mount struct {
 	named   string // the prefix as the user wrote it
 	prefix  string // what keys begin with: "" or with a slash at its end
 	options config.Config
-	who     *principal     // nil: the node itself
+	who     *auth.Principal
 	area    *handover.Area // what a successor must know; nil without a keeper
 	kept    atomic.Pointer[keptAt]
 	cancel  func()        // ends the session; set by serve
@@ -241,13 +242,13 @@ func (n *Node) mount(ctx context.Context, req control.MountRequest) (control.Mou
 	if err != nil {
 		return control.MountReply{}, err
 	}
-	if want.who, err = n.identify(ctx, want.options, req.Credentials, want.bucket); err != nil {
+	if want.who, err = n.auth.Authenticate(ctx, want.options, req.Credentials, want.bucket); err != nil {
 		return control.MountReply{}, err
 	}
 	placed := false
 	defer func() {
 		if !placed {
-			want.who.close()
+			want.who.Close()
 		}
 	}()
 	dir := fuse.Canonical(req.Dir)
@@ -261,7 +262,7 @@ func (n *Node) mount(ctx context.Context, req control.MountRequest) (control.Mou
 	case !have.sameOptions(want):
 		return control.MountReply{}, fmt.Errorf("mountpoint %s: %s is mounted there already, with other options: unmount it first", dir, have.uri)
 	default:
-		have.who.adopt(want.who)
+		have.who.Adopt(want.who)
 		n.keeping.describe(have, req)
 		return control.MountReply{Source: have.uri, Existing: true}, nil
 	}
@@ -279,15 +280,10 @@ func (n *Node) mount(ctx context.Context, req control.MountRequest) (control.Mou
 
 // open makes the session of a mount and serves it. It leaves nothing behind when it fails.
 func (n *Node) open(ctx context.Context, m *mount, req control.MountRequest, dir string) (err error) {
-	admitted, err := n.origins.admit(m.options, m.bucket)
-	if err != nil {
-		return err
-	}
 	end := n.use(ctx, m)
 	m.release = func() {
 		end()
-		admitted()
-		m.who.close()
+		m.who.Close()
 	}
 	state, err := n.disks.TempDir()
 	if err == nil {
@@ -332,7 +328,7 @@ func (n *Node) prepare(ctx context.Context, m *mount, dir, state string) (err er
 	if err != nil {
 		return err
 	}
-	if err = n.origins.promptly(ctx, openKey{m.bucket, m.who.identity()}, m.session.Check); err == nil {
+	if err = n.origins.FailFast(ctx, m.bucket, m.who.Identity(), m.prefix, m.session.Check); err == nil {
 		err = m.session.Mount(dir)
 	}
 	if err != nil {

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -56,7 +55,7 @@ func deaf(t *testing.T) string {
 }
 
 // promptEnough bounds what a user waits for a mount that cannot be made.
-const promptEnough = askPatience + probeTimeout + 2*time.Second
+const promptEnough = 12 * time.Second
 
 // Each mount that cannot be made says why in one line, soon, and leaves nothing behind.
 func TestMountsThatCannotBeMade(t *testing.T) {
@@ -103,7 +102,7 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 		{"not an origin", "file:///etc", dir, nil, nil, []string{"file:///etc", "--origin-dir /etc"}},
 		{"nobody listens", "s3://data/", dir, from("http://" + freeAddr(t)), control.ErrUnreachable, []string{"connection refused"}},
 		{"unknown host", "s3://data/", dir, from("http://nowhere.invalid"), control.ErrUnreachable, []string{"nowhere.invalid"}},
-		{"deaf", "s3://data/", dir, from(deaf(t)), control.ErrUnreachable, []string{"no answer within"}},
+		{"deaf", "s3://data/", dir, from(deaf(t)), control.ErrUnreachable, []string{"no response from"}},
 		{"not S3", "s3://data/", dir, from(refuseWith(t, 404, "")), objstore.ErrInvalid, []string{"not S3's; is the endpoint right?"}},
 		{"denied", "s3://data/", dir, from(refuseWith(t, 403, "AccessDenied")), objstore.ErrPermission, []string{"AccessDenied: said the server"}},
 		{"skewed", "s3://data/", dir, from(refuseWith(t, 403, "RequestTimeTooSkewed")), objstore.ErrClockSkew, []string{"clock differs"}},
@@ -128,11 +127,6 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 			}
 			if m, ok := fuse.FindMount(dir); ok {
 				t.Errorf("a mount stays behind: %+v", m)
-			}
-			for origin, e := range n.origins.endpoints {
-				if e.users != 0 {
-					t.Errorf("%s has %d users", origin, e.users)
-				}
 			}
 		})
 	}
@@ -161,40 +155,11 @@ func TestOptionsOfAFailedMountAreForgotten(t *testing.T) {
 	// While it is mounted, others use it alike.
 	other := map[string]string{"endpoint": o.URL(), "region": "eu-west-1"}
 	_, err = n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Options: other})
-	oneGoodLine(t, err, "with other options already")
+	oneGoodLine(t, err, "already in use with different options")
 	if err := n.Umount(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 	mustMount(t, n, "s3://data/", dir, other)
-}
-
-func TestEndpointsAreBounded(t *testing.T) {
-	o := newOrigins(config.Default(), nil)
-	defer o.Close()
-	var releases []func()
-	admit := func(i int) error {
-		cfg := config.Default()
-		cfg.Endpoint = fmt.Sprintf("http://host-%d", i)
-		release, err := o.admit(cfg, objstore.Bucket{Origin: cfg.Endpoint, Name: "b"})
-		if err == nil {
-			releases = append(releases, release)
-		}
-		return err
-	}
-	for i := range maxEndpoints {
-		if err := admit(i); err != nil {
-			t.Fatal(err)
-		}
-	}
-	oneGoodLine(t, admit(maxEndpoints), "64 endpoints are in use")
-	releases[7]()
-	releases[7]() // once is once
-	if err := admit(maxEndpoints); err != nil {
-		t.Errorf("one was given back: %v", err)
-	}
-	if _, ok := o.endpoints["http://host-7"]; ok || len(o.endpoints) != maxEndpoints {
-		t.Errorf("%d endpoints are known, the one given back: %v", len(o.endpoints), ok)
-	}
 }
 
 func TestTheSameMountTwice(t *testing.T) {

@@ -30,9 +30,12 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer"
 )
 
@@ -50,7 +53,9 @@ type Node struct {
 	disks   *disk.Set // nil without a cache directory
 	arena   *mem.Arena
 	buffers *fuse.Buffers // of all mounts
-	origins *origins
+	origins *origin.Pool
+	auth    *auth.Authorizer
+	objects *objects.Service
 	budgets *budgets // of the origins
 	names   *meta.Cache
 	cache   *cache.Cache
@@ -120,22 +125,17 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 	if err := n.takeMemory(); err != nil {
 		return nil, err
 	}
-	if err := checkOriginFiles(cfg, log); err != nil {
+	if err := n.openOrigins(); err != nil {
 		return nil, err
 	}
-	n.foreign = newForeign(log, n.disks, n.uses.signal)
-	n.origins = newOrigins(cfg, log)
-	n.origins.foreign = n.foreign.add
 	n.recallOffer()
 	n.budgets, n.jobs, n.taking = newBudgets(n), newJobs(n), newTaking(cfg)
-	n.origins.pace = n.budgets.pace
 	if n.cluster, err = openNetwork(n); err != nil {
 		return nil, err
 	}
 	if err := n.joinLayers(); err != nil {
 		return nil, err
 	}
-	n.origins.routes.alone = func() bool { return len(n.cluster.Directory.All()) < 2 }
 	n.mounts = newMounts(n)
 	if n.watch, err = openWatch(n); err != nil {
 		return nil, err
@@ -160,7 +160,7 @@ func (n *Node) joinLayers() (err error) {
 	n.tars = n.newTars()
 	n.cache, err = cache.New(cache.Config{
 		OnBlock:           n.tarArrived,
-		OnChanged:         n.overwritten,
+		OnChanged:         func(obj chunk.Object) { n.objects.Overwritten(obj) },
 		Geometry:          n.geometry,
 		Disk:              diskTier(n.disks),
 		Arena:             n.arena,
@@ -169,7 +169,7 @@ func (n *Node) joinLayers() (err error) {
 		Origin:            n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
 		Owned:             func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
 		OwnsPart:          n.cluster.Ring.OwnsPartOf,
-		OriginUnreachable: n.origins.routes.Cut,
+		OriginUnreachable: n.origins.Health().Cut,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
 		MaxFetches:        n.maxFetches(),
 		Logger:            n.log,
@@ -177,6 +177,7 @@ func (n *Node) joinLayers() (err error) {
 	if err != nil {
 		return err
 	}
+	n.objects = n.newObjects()
 	return n.cluster.openServer(n)
 }
 
@@ -207,7 +208,7 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error { return part(forCluster, "indexes of tars", n.tars.Run) })
 	group.Go(func() error { return part(forDisks, "keeper", n.keeping.Run) })
 	group.Go(func() error { return part(forCluster, "uses", n.keepTelling) })
-	group.Go(func() error { return part(forCluster, "ways to origins", n.keepLooking) })
+	group.Go(func() error { return part(forCluster, "origin health", n.origins.Run) })
 	group.Go(func() error { return part(forCluster, "moves", n.keepMoving) })
 	group.Go(func() error { return part(forCluster, "warm-ups", n.keepJobs) })
 	group.Go(func() error { return part(forCluster, "capacity", n.keepOffering) })

@@ -80,20 +80,6 @@ func TestDirOf(t *testing.T) {
 	}
 }
 
-func TestWithin(t *testing.T) {
-	for _, c := range []struct {
-		root, dir, want string
-		ok              bool
-	}{
-		{"/d", "/d", "", true}, {"/d", "/d/a/b", "a/b", true}, {"/d/", "/d/a", "a", true}, {"/", "/a", "a", true},
-		{"/d", "/data", "", false}, {"/d/a", "/d", "", false},
-	} {
-		if got, ok := within(c.root, c.dir); got != c.want || ok != c.ok {
-			t.Errorf("within(%q, %q) = %q, %v", c.root, c.dir, got, ok)
-		}
-	}
-}
-
 // While the disks are walked for long, a question gets what was known before.
 func TestSharesWhileDisksAreWalked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

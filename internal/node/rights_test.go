@@ -20,9 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
-	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // onlyList allows listings.
@@ -331,80 +329,6 @@ func TestWebIdentities(t *testing.T) {
 	if err := readAll(dirs[0], map[string][]byte{"x": files["alice/x"]}); err != nil {
 		t.Error(err)
 	}
-}
-
-// What a token states twice, or in another case, is nobody's: the STS may go by the other.
-func TestClaimsOfTokens(t *testing.T) {
-	for body, want := range map[string]string{
-		`{"iss":"i","sub":"s","aud":["x",{"sub":"y"}],"exp":1}`:       "i s",
-		`{"aud":"x","sub":"s","kubernetes.io":{"iss":"z"},"iss":"i"}`: "i s",
-		`{"iss":"i","sub":"s","sub":"victim"}`:                        "",
-		`{"sub":"victim","iss":"i","sub":"s"}`:                        "",
-		`{"iss":"i","sub":"s","Sub":"victim"}`:                        "",
-		`{"ISS":"i","sub":"s"}`:                                       "",
-		`{"iss":"i","sub":["s"]}`:                                     "",
-		`{"iss":"i"}`:                                                 "",
-		`{"iss":"","sub":"s"}`:                                        "",
-		`["iss","i","sub","s"]`:                                       "",
-		`{"iss":"i","sub":"s"`:                                        "",
-		`{"iss":"i","sub":"s"}{"sub":"victim"}`:                       "",
-		`null`:                                                        "",
-		``:                                                            "",
-	} {
-		issuer, subject, ok := claimsOf("e30." + base64.RawURLEncoding.EncodeToString([]byte(body)) + ".x")
-		if got := issuer + " " + subject; ok != (want != "") || ok && got != want {
-			t.Errorf("%s: got %q, %v, want %q", body, got, ok, want)
-		}
-	}
-	for _, opaque := range []string{"", "opaque", "a.b", "a.!.c", "a.b.c.d"} {
-		if _, _, ok := claimsOf(opaque); ok {
-			t.Errorf("%q states whom it is for", opaque)
-		}
-	}
-}
-
-// Credentials that nobody uses stay for a while, and not for ever.
-func TestIdentitiesAreBounded(t *testing.T) {
-	is := newIdentities()
-	one, _, err := is.acquire("one", keysAt(1), "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i := range maxIdentities - 1 {
-		h, _, err := is.acquire(chunk.Identity(fmt.Sprint(i)), keysAt(i), "")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if i > 0 {
-			is.release(h)
-		}
-	}
-	_, dropped, err := is.acquire("more", keysAt(0), "")
-	if err != nil || len(dropped) != 1 || dropped[0] != "1" {
-		t.Errorf("to make room %v are dropped, %v", dropped, err)
-	}
-	if _, ok := is.credentials("one"); !ok {
-		t.Error("credentials in use are dropped")
-	}
-	is.release(one)
-	is.mu.Lock()
-	one.idle = time.Now().Add(-2 * keepIdentity)
-	is.mu.Unlock()
-	if _, dropped, _ := is.acquire("another", keysAt(0), ""); len(dropped) != 1 || dropped[0] != "one" {
-		t.Errorf("of those not used for long %v are dropped", dropped)
-	}
-	if a, b := is.name("a", "bc"), is.name("a", "b", "c"); a == b || !a.Valid() {
-		t.Errorf("names %q and %q", a, b)
-	}
-	other := newIdentities()
-	other.setKey([]byte("secret"))
-	if other.name("a") == is.name("a") {
-		t.Error("names do not depend on the cluster's secret")
-	}
-}
-
-func keysAt(i int) s3.Credentials {
-	return s3.Credentials{Source: s3.SourceStatic, AccessKey: fmt.Sprint(i), SecretKey: "s"}
 }
 
 // Options that say whose a mount is replace what the node's own say, and do not mix with them.

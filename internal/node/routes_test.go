@@ -80,7 +80,7 @@ func TestOneNodesWayIsCut(t *testing.T) {
 		if got, want := o.Counter.Bytes.Load(), sizeOf(files); got > want*slack {
 			t.Errorf("%d nodes: the origin gave %d bytes, want %d", count, got, want)
 		}
-		if got := nodes[0].origins.stats.Bytes.Load(); got != 0 {
+		if got := nodes[0].origins.Stats().Bytes.Load(); got != 0 {
 			t.Errorf("%d nodes: %d bytes came by the way that is cut", count, got)
 		}
 		said := strings.Count(nodes[0].log.String(), "origin does not answer this node") // none, should it own nothing
@@ -88,7 +88,7 @@ func TestOneNodesWayIsCut(t *testing.T) {
 			t.Errorf("%d nodes: the node says %d times that its way is cut", count, said)
 		}
 		ways[0].cut.Store(false)
-		until(t, "the way is found to work again", func() bool { return !nodes[0].origins.routes.Shaky(o.URL()) })
+		until(t, "the way is found to work again", func() bool { return !nodes[0].origins.Health().Shaky(o.URL()) })
 		if got := strings.Count(nodes[0].log.String(), "origin answers this node again"); got != said {
 			t.Errorf("%d nodes: the node says %d times that its way works again, and %d times that it does not", count, got, said)
 		}
@@ -114,7 +114,7 @@ func TestTenantsBehindAnOwnersCutWay(t *testing.T) {
 		}
 	}
 	for _, n := range w.nodes {
-		got += n.origins.stats.Bytes.Load()
+		got += n.origins.Stats().Bytes.Load()
 	}
 	if want := sizeOf(files); got > want*slack {
 		t.Errorf("the origin gave %d bytes, want %d", got, want)
@@ -145,7 +145,7 @@ func TestOriginComesBackToAll(t *testing.T) {
 		everyNodeReads(t, dirs, files)
 	}()
 	for _, n := range nodes { // one after the other acts for those before, and finds out
-		until(t, "a node knows", func() bool { return n.origins.routes.Cut(o.URL()) })
+		until(t, "a node knows", func() bool { return n.origins.Health().Cut(o.URL()) })
 	}
 	for _, w := range ways {
 		w.cut.Store(false)

@@ -101,3 +101,8 @@ func under(shares []share, b objstore.Bucket, prefix string) (local, owned int64
 	}
 	return local, owned
 }
+
+// objectIn reports whether an object lies in a bucket under a prefix.
+func objectIn(o chunk.Object, b objstore.Bucket, prefix string) bool {
+	return o.Origin == b.Origin && o.Bucket == b.Name && len(o.Key) >= len(prefix) && o.Key[:len(prefix)] == prefix
+}

@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -276,7 +277,7 @@ func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 	t.Helper()
 	var etag string
 	for _, m := range w.nodes[node].mounts.all() {
-		info, _, err := asking{w.nodes[node].names, m.who}.Head(t.Context(), objstore.Query{Bucket: m.bucket, MaxAge: time.Hour}, key)
+		info, _, err := m.who.Metadata(w.nodes[node].names).Head(t.Context(), objstore.Query{Bucket: m.bucket, MaxAge: time.Hour}, key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -344,7 +345,7 @@ func TestListMembersOfADirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := members(t, "file://"+dir+"/x.tar", func(r control.ListRequest, yield func(control.Entry) error) error {
-		return ListOrigin(t.Context(), config.Default(), r, yield)
+		return objects.ListOrigin(t.Context(), config.Default(), r, yield)
 	})
 	if err != nil || len(got) != len(names) || !strings.HasPrefix(got[0], names[0]+" ") {
 		t.Errorf("got %q, %v", got, err)
@@ -358,7 +359,7 @@ func listers(t *testing.T, n *running) map[string]func(control.ListRequest, func
 			return n.List(t.Context(), r, yield)
 		},
 		"origin": func(r control.ListRequest, yield func(control.Entry) error) error {
-			return ListOrigin(t.Context(), n.cfg, r, yield)
+			return objects.ListOrigin(t.Context(), n.cfg, r, yield)
 		},
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
@@ -128,7 +130,7 @@ func (r *resolver) locate(src warm.Source, w warm.Want) (objstore.Bucket, string
 		rest = w.Glob
 	}
 	if bucket, ok := strings.CutPrefix(src.Base(), "s3://"); ok {
-		b, _, err := bucketOf(r.n.cfg, config.URI{Bucket: strings.TrimSuffix(bucket, "/")})
+		b, _, err := auth.Locate(r.n.cfg, config.URI{Bucket: strings.TrimSuffix(bucket, "/")})
 		return b, rest, err
 	}
 	for _, root := range r.n.cfg.OriginDirs {
@@ -394,4 +396,19 @@ func (r *resolver) mayTry() bool {
 	defer r.mu.Unlock()
 	r.tries++
 	return r.tries <= maxDirTries
+}
+
+// within returns the path of dir relative to root, with "" for root itself.
+func within(root, dir string) (string, bool) {
+	root = path.Clean(root)
+	if dir == root {
+		return "", true
+	}
+	if root != "/" {
+		root += "/"
+	}
+	if len(dir) > len(root) && dir[:len(root)] == root {
+		return dir[len(root):], true
+	}
+	return "", false
 }

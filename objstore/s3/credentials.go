@@ -285,3 +285,10 @@ func regionFromEnv() string {
 	}
 	return ""
 }
+
+// Replace sets t to the value of other. It does nothing if either is nil.
+func (t *Token) Replace(other *Token) {
+	if t != nil && other != nil {
+		t.text.Store(other.text.Load())
+	}
+}

@@ -261,3 +261,11 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	}
 	return info, nil
 }
+
+// SameConnection reports whether cfg and other have the same options, ignoring the endpoint,
+// bucket, credentials and logger.
+func (cfg Config) SameConnection(other Config) bool {
+	cfg.Endpoint, cfg.Bucket = other.Endpoint, other.Bucket
+	cfg.Credentials, cfg.Logger = other.Credentials, other.Logger
+	return cfg == other
+}

@@ -1,4 +1,4 @@
-package node
+package origin
 
 import (
 	"context"
@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer"
 )
 
 const (
@@ -20,14 +18,14 @@ const (
 	shakyFor = 5 * time.Second
 	// lookEvery is how often it is looked whether a way that is cut works again.
 	lookEvery = 2 * time.Second
-	// maxRoutes bounds the origins that are watched at once.
-	maxRoutes = 2 * maxEndpoints
+	// maxRoutes bounds the origins that are monitored at once.
+	maxRoutes = 128
 )
 
 // routes are this node's own ways to origins, as far as they bring no answers. An origin that answers with an
 // error has answered. While a way is cut and other members are there, they are asked in this node's place;
 // that an origin answers nobody looks the same from here, and ends the same way.
-type routes struct {
+type Health struct {
 	log   *slog.Logger
 	alone func() bool // nobody else can be asked; set before the first use
 	news  chan struct{}
@@ -44,14 +42,13 @@ type route struct {
 	back   time.Time // when the way was cut no more; zero: it never was
 }
 
-var _ peer.Routes = (*routes)(nil)
-
-func newRoutes(log *slog.Logger) *routes {
-	return &routes{log: log, alone: func() bool { return true }, news: make(chan struct{}, 1), by: make(map[string]*route)}
+func newHealth(log *slog.Logger, hasPeers func() bool) *Health {
+	alone := func() bool { return hasPeers == nil || !hasPeers() }
+	return &Health{log: log, alone: alone, news: make(chan struct{}, 1), by: make(map[string]*route)}
 }
 
 // Cut implements peer.Routes.
-func (r *routes) Cut(origin string) bool {
+func (r *Health) Cut(origin string) bool {
 	r.mu.Lock()
 	x := r.by[origin]
 	cut := x != nil && x.cut
@@ -60,7 +57,7 @@ func (r *routes) Cut(origin string) bool {
 }
 
 // Shaky implements peer.Routes.
-func (r *routes) Shaky(origin string) bool {
+func (r *Health) Shaky(origin string) bool {
 	r.mu.Lock()
 	x := r.by[origin]
 	shaky := x != nil && (x.cut || time.Since(x.back) < shakyFor)
@@ -69,7 +66,7 @@ func (r *routes) Shaky(origin string) bool {
 }
 
 // note takes in how a request ended that began at some time.
-func (r *routes) note(b objstore.Bucket, began time.Time, err error) {
+func (r *Health) note(b objstore.Bucket, began time.Time, err error) {
 	class := objstore.ClassOf(err)
 	if class == objstore.ClassCanceled {
 		return // says nothing
@@ -102,7 +99,7 @@ func (r *routes) note(b objstore.Bucket, began time.Time, err error) {
 }
 
 // answered notes that an origin has answered, x being the way to it if it did not. Caller holds mu.
-func (r *routes) answered(origin string, x *route) {
+func (r *Health) answered(origin string, x *route) {
 	switch {
 	case x == nil:
 	case x.cut:
@@ -116,7 +113,7 @@ func (r *routes) answered(origin string, x *route) {
 }
 
 // broken returns a bucket of each origin to which the way is cut.
-func (r *routes) broken() (all []objstore.Bucket) {
+func (r *Health) broken() (all []objstore.Bucket) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, x := range r.by {
@@ -128,7 +125,7 @@ func (r *routes) broken() (all []objstore.Bucket) {
 }
 
 // Run looks whether ways that are cut work again, until ctx ends. ask puts a question to the origin of a bucket.
-func (r *routes) Run(ctx context.Context, ask func(context.Context, objstore.Bucket) error) error {
+func (r *Health) run(ctx context.Context, ask func(context.Context, objstore.Bucket) error) error {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	for {
@@ -148,38 +145,28 @@ func (r *routes) Run(ctx context.Context, ask func(context.Context, objstore.Buc
 	}
 }
 
-// keepLooking is the part of a node that runs routes.
-func (n *Node) keepLooking(ctx context.Context) error {
-	return n.origins.routes.Run(ctx, func(ctx context.Context, b objstore.Bucket) error {
-		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-		defer cancel()
-		// Nobody's credentials: a refusal is an answer, and a search for credentials none.
-		return n.origins.probe(ctx, openKey{b, chunk.Anonymous})
-	})
-}
-
-// watched notes how requests end.
-type watched struct {
+// monitored notes how requests end.
+type monitored struct {
 	objstore.Store
-	routes *routes
+	routes *Health
 	bucket objstore.Bucket
 }
 
-func (w watched) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+func (w monitored) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	began := time.Now()
 	body, err := w.Store.Get(ctx, key, etag, off, n)
 	w.routes.note(w.bucket, began, err)
 	return body, err
 }
 
-func (w watched) Head(ctx context.Context, key string) (objstore.Info, error) {
+func (w monitored) Head(ctx context.Context, key string) (objstore.Info, error) {
 	began := time.Now()
 	info, err := w.Store.Head(ctx, key)
 	w.routes.note(w.bucket, began, err)
 	return info, err
 }
 
-func (w watched) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+func (w monitored) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	began := time.Now()
 	page, err := w.Store.List(ctx, req)
 	w.routes.note(w.bucket, began, err)

@@ -1,0 +1,119 @@
+package auth
+
+import (
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/dir"
+	"github.com/shardwell/shardwell/objstore/origin"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// Options returns the node's configuration with the options of a request applied. Options that
+// select credentials replace the node's selection instead of combining with it.
+func Options(node config.Config, options map[string]string) (config.Config, error) {
+	_, hasFile := options["credentialsFile"]
+	_, hasProfile := options["profile"]
+	text, hasAnonymous := options["anonymous"]
+	anonymous, _ := strconv.ParseBool(text) // WithAttributes reports a bad value
+	switch {
+	case hasFile && !hasProfile:
+		node.Profile = ""
+	case !hasFile && !hasProfile && anonymous:
+		node.CredentialsFile, node.Profile = "", ""
+	}
+	if (hasFile || hasProfile) && !hasAnonymous {
+		node.Anonymous = false
+	}
+	return node.WithAttributes(options)
+}
+
+// S3Config returns the S3 client settings in cfg, without a bucket.
+func S3Config(cfg config.Config) s3.Config {
+	c := s3.Config{
+		Endpoint: cfg.Endpoint, Region: cfg.Region, Addressing: cfg.Addressing, CAFile: cfg.CAFile,
+		Proxy: cfg.Proxy, RequesterPays: cfg.RequesterPays, RefuseLocal: cfg.RefuseLocal,
+	}
+	switch {
+	case cfg.Anonymous:
+		c.Credentials.Source = s3.SourceAnonymous
+	case cfg.CredentialsFile != "" || cfg.Profile != "":
+		c.Credentials = s3.Credentials{Source: s3.SourceFile, File: cfg.CredentialsFile, Profile: cfg.Profile}
+	}
+	return c
+}
+
+// PoolConfig returns the origin pool settings in cfg.
+func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
+	return origin.Config{
+		S3:          S3Config(cfg),
+		Dirs:        cfg.OriginDirs,
+		MaxRequests: cfg.MaxOriginRequests,
+		Timeout:     time.Duration(cfg.OriginTimeout),
+		Logger:      log,
+	}
+}
+
+// SameOrigin reports whether a and b connect to an endpoint with the same options.
+func SameOrigin(a, b config.Config) bool { return S3Config(a).SameConnection(S3Config(b)) }
+
+// Locate returns the bucket and the key prefix that u refers to under cfg. It refuses a directory
+// outside cfg.OriginDirs with [objstore.ErrInvalid].
+func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, err error) {
+	if u.Dir == "" {
+		endpoint, err := S3Config(cfg).Origin()
+		return objstore.Bucket{Origin: endpoint, Name: u.Bucket}, u.Prefix, err
+	}
+	for _, root := range cfg.OriginDirs {
+		if rest, ok := relative(root, u.Dir); ok {
+			return objstore.Bucket{Origin: dir.Origin(root)}, rest, nil
+		}
+	}
+	return b, "", fmt.Errorf("%w: %s is not in an origin directory: start the node with --origin-dir %s",
+		objstore.ErrInvalid, u, u.Dir)
+}
+
+// relative returns name relative to root, and whether name is root or lies below it.
+func relative(root, name string) (string, bool) {
+	if root = path.Clean(root); name == root {
+		return "", true
+	}
+	return strings.CutPrefix(name, strings.TrimSuffix(root, "/")+"/")
+}
+
+// CheckFiles validates the files named by the origin options. A missing origin directory is only
+// logged, because it may be mounted later.
+func CheckFiles(cfg config.Config, log *slog.Logger) error {
+	if cfg.CAFile != "" {
+		pem, err := os.ReadFile(cfg.CAFile)
+		if err != nil {
+			return &config.Error{What: fmt.Sprintf("cannot read the CA file: %v", err), Where: "--ca-file"}
+		}
+		if !x509.NewCertPool().AppendCertsFromPEM(pem) {
+			return &config.Error{What: cfg.CAFile + " holds no certificate (PEM)", Where: "--ca-file",
+				Do: "use a file with PEM certificates or remove the option"}
+		}
+	}
+	for _, root := range cfg.OriginDirs {
+		// The flags keep an unresponsive file server from blocking start-up.
+		var st unix.Statx_t
+		err := unix.Statx(unix.AT_FDCWD, root, unix.AT_NO_AUTOMOUNT|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &st)
+		if err == nil && st.Mode&unix.S_IFMT != unix.S_IFDIR {
+			err = unix.ENOTDIR
+		}
+		if err != nil {
+			log.Warn("origin directory cannot be read; reads fail until it is available", "directory", root, "error", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,67 @@
+package node
+
+import (
+	"context"
+
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/origin"
+)
+
+// openOrigins creates the origin pool and the authorizer.
+func (n *Node) openOrigins() (err error) {
+	if err := auth.CheckFiles(n.cfg, n.log); err != nil {
+		return err
+	}
+	cfg := auth.PoolConfig(n.cfg, n.log)
+	cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.pace(endpoint) }
+	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
+	if n.origins, err = origin.New(cfg); err != nil {
+		return err
+	}
+	n.auth = auth.New(n.cfg, n.origins, n.log)
+	n.foreign = newForeign(n.log, n.disks, n.uses.signal)
+	n.auth.Shared, n.auth.Announce = n.foreign.has, n.admitForeign
+	return nil
+}
+
+func (n *Node) newObjects() *objects.Service {
+	return &objects.Service{
+		Config: n.cfg, Auth: n.auth, Origins: n.origins, Metadata: n.names, Cache: n.cache,
+		Tars: n.tars, Logger: n.log,
+		InvalidatePeers: n.cluster.peers.Forget,
+		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
+			return n.requests.do(ctx, func(ctx context.Context) error { return n.forgetInMounts(ctx, b, prefix) })
+		},
+	}
+}
+
+// Refresh implements [control.Node].
+func (n *Node) Refresh(ctx context.Context, uri string) (count int, err error) {
+	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
+		if count, err = n.objects.Refresh(ctx, uri); err != nil {
+			return n.named(oneLine(err))
+		}
+		return nil
+	})
+	return count, err
+}
+
+// List implements [control.Node].
+func (n *Node) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+	return n.requests.do(ctx, func(ctx context.Context) error { return n.named(n.objects.List(ctx, req, yield)) })
+}
+
+// Read implements [control.Node].
+func (n *Node) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+	return n.requests.do(ctx, func(ctx context.Context) error {
+		select {
+		case <-n.cluster.Joined():
+			return n.objects.Read(ctx, req, begin, write)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
+}

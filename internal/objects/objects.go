@@ -1,0 +1,141 @@
+// Package objects provides authorized access to objects through the cache.
+//
+// The cache itself does not check permissions. A [Service] authenticates each request and confirms
+// with the origin that the requester may read the object. [Data] and [Tars] bind the cache to a
+// principal for a mount, which makes the same check when a file is opened.
+package objects
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/meta"
+	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/origin"
+)
+
+// A Service lists, reads and invalidates objects. All fields are required and must not change
+// after the first call. Its methods are safe for concurrent use.
+type Service struct {
+	Config   config.Config // of the node
+	Auth     *auth.Authorizer
+	Origins  *origin.Pool
+	Metadata *meta.Cache
+	Cache    *cache.Cache
+	Tars     *tarindex.Cache
+	Logger   *slog.Logger
+
+	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
+	// of entries dropped.
+	InvalidatePeers func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
+	// InvalidateMounts drops the metadata under prefix from this node's mounts.
+	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
+}
+
+// A request is an authenticated request for a URI.
+type request struct {
+	uri       config.URI
+	key       string // or prefix
+	maxAge    time.Duration
+	principal *auth.Principal
+	metadata  objstore.Metadata
+}
+
+// authenticate resolves a request. The caller must close its principal.
+func (s *Service) authenticate(ctx context.Context, uri string, options map[string]string, creds control.Credentials) (*request, error) {
+	cfg, err := auth.Options(s.Config, options)
+	if err != nil {
+		return nil, err
+	}
+	u, err := config.ParseURI(uri)
+	if err != nil {
+		return nil, err
+	}
+	bucket, key, err := auth.Locate(cfg, u)
+	if err != nil {
+		return nil, err
+	}
+	p, err := s.Auth.Authenticate(ctx, cfg, creds, bucket)
+	if err != nil {
+		return nil, err
+	}
+	maxAge, _ := cfg.Consistency.MaxAge()
+	return &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}, nil
+}
+
+// authorize returns the metadata of key if the principal may read the object.
+func (r *request) authorize(ctx context.Context, key string) (objstore.Info, error) {
+	q := objstore.Query{Bucket: r.principal.Bucket(), MaxAge: r.maxAge}
+	if ttl := r.principal.AuthTTL(); ttl > 0 {
+		q.MaxAge = min(q.MaxAge, ttl)
+	}
+	info, _, err := r.metadata.Head(ctx, q, key)
+	return info, err
+}
+
+// Refresh drops the cached metadata under uri on every node and returns the number of entries
+// dropped. The error names the nodes that did not respond; their entries expire normally.
+func (s *Service) Refresh(ctx context.Context, uri string) (count int, err error) {
+	u, err := config.ParseURI(uri)
+	if err != nil {
+		return 0, err
+	}
+	bucket, prefix, err := auth.Locate(s.Config, u)
+	if err != nil {
+		return 0, err
+	}
+	var errs []error
+	for _, b := range s.Origins.BucketsNamed(bucket) { // a URI does not name the endpoint
+		remote, remoteErr := s.InvalidatePeers(ctx, b, prefix)
+		local, localErr := s.Invalidate(ctx, b, prefix)
+		count += remote + local
+		errs = append(errs, remoteErr, localErr)
+	}
+	if err := errors.Join(errs...); err != nil {
+		return count, fmt.Errorf("refresh %s failed on some nodes: %w", u, err)
+	}
+	return count, nil
+}
+
+// Invalidate drops this node's metadata under prefix and returns the number of entries dropped.
+func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
+	return s.Metadata.Invalidate(b, prefix), s.InvalidateMounts(ctx, b, prefix)
+}
+
+// invalidateTimeout bounds the wait for the kernel, because the process that holds the directory
+// lock may itself be waiting for the object. The invalidation completes regardless.
+const invalidateTimeout = time.Second
+
+// Overwritten records that the origin no longer has obj, so that the next open on this node looks
+// up the current version.
+func (s *Service) Overwritten(obj chunk.Object) {
+	b := objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}
+	s.Metadata.MarkStale(b, obj.Key, obj.ETag, func() {
+		ctx, cancel := context.WithTimeout(context.Background(), invalidateTimeout)
+		defer cancel()
+		if err := s.InvalidateMounts(ctx, b, obj.Key); err != nil {
+			s.Logger.Debug("a mount may still show an overwritten version", "object", obj.URI(), "error", err)
+		}
+	})
+}
+
+// withURI adds u to the message of err unless it is already there.
+func withURI(u config.URI, err error) error {
+	if errors.Is(err, objstore.ErrNoBucket) { // drop the context added at each hop
+		return fmt.Errorf("list %s: %w", u, objstore.ErrNoBucket)
+	}
+	if strings.Contains(err.Error(), strings.TrimSuffix(u.String(), "/")) {
+		return err
+	}
+	return fmt.Errorf("%s: %w", u, err)
+}

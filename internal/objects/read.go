@@ -1,0 +1,79 @@
+package objects
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	readStepBytes  = 1 << 20
+	readAheadBytes = 128 << 20 // for objects that the cache does not fetch whole
+)
+
+// Read streams one object through the cache. It calls begin with the object's metadata and then
+// write with consecutive parts of its data. write must not retain its argument.
+func (s *Service) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials)
+	if err != nil {
+		return err
+	}
+	defer r.principal.Close()
+	key := r.key
+	if req.Name != "" && key != "" && !strings.HasSuffix(key, "/") {
+		key += "/"
+	}
+	info, err := r.authorize(ctx, key+req.Name)
+	if err != nil {
+		return withURI(r.uri, err)
+	}
+	if err := begin(entry(req.Name, info)); err != nil {
+		return err
+	}
+	return s.stream(ctx, r.principal.Bucket().Object(info), r.principal, write)
+}
+
+func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principal, write func([]byte) error) error {
+	f, err := s.Cache.OpenAs(obj, p.Identity)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	buf := make([]byte, min(readStepBytes, obj.Size))
+	for off := int64(0); off < obj.Size; {
+		if !f.Fill(off) && off%int64(s.Config.ChunkSize) == 0 {
+			f.Prefetch(off, readAheadBytes)
+		}
+		part := buf[:min(int64(len(buf)), obj.Size-off)]
+		if n, err := f.ReadAt(ctx, part, off); n < len(part) {
+			return fmt.Errorf("get %s: %w", obj.URI(), err)
+		}
+		if err := write(part); err != nil {
+			return err
+		}
+		off += int64(len(part))
+	}
+	return nil
+}
+
+// Data returns the data source for a mount that fetches as p.
+func Data(c *cache.Cache, p *auth.Principal) fuse.Data { return mountData{c, p} }
+
+type mountData struct {
+	cache     *cache.Cache
+	principal *auth.Principal
+}
+
+func (d mountData) Open(obj chunk.Object) (fuse.File, error) {
+	f, err := d.cache.OpenAs(obj, d.principal.Identity)
+	if err != nil {
+		return nil, err
+	}
+	return f, nil
+}

@@ -1,0 +1,168 @@
+package origin
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+const (
+	// maxClients bounds the registered identities. It is twice the mount limit, so that every
+	// mount can rotate its credentials at the same time.
+	maxClients = 2048
+	// clientLinger is how long an unused registration is kept, for fetches still in flight and
+	// for Pods that restart.
+	clientLinger = 10 * time.Minute
+)
+
+// ErrConflict reports that an identity is in use at an endpoint with other connection options.
+var ErrConflict = errors.New("endpoint is already in use with different options")
+
+var errUnknownIdentity = errors.New("this node has no credentials for the requester at this endpoint")
+
+type clientKey struct {
+	endpoint string
+	identity chunk.Identity
+}
+
+type storeKey struct {
+	client *client
+	bucket string
+}
+
+// A client holds the credentials and connections of one identity at one endpoint. Pool.mu guards
+// its fields.
+type client struct {
+	cfg       s3.Config
+	first     *s3.Store // shares its connections with the stores of other buckets; nil until used
+	refs      int
+	idleSince time.Time
+}
+
+func (c *client) close() {
+	if c.first != nil {
+		c.first.Close()
+	}
+}
+
+// Register lets id make requests to the endpoint of cfg with the credentials of cfg, at least
+// until release is called. Registering an identity again replaces its web identity token. The
+// error is [ErrConflict] if id is in use at that endpoint with other connection options.
+func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err error) {
+	endpoint, err := cfg.Origin()
+	if err != nil {
+		return nil, err
+	}
+	cfg.Logger = p.cfg.Logger
+	key := clientKey{endpoint, id}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.clients[key]
+	switch {
+	case c != nil && c.cfg.SameConnection(cfg):
+		c.cfg.Credentials.Token.Replace(cfg.Credentials.Token)
+	case c != nil && c.refs > 0:
+		return nil, fmt.Errorf("%s: %w", endpoint, ErrConflict)
+	default:
+		p.remove(key)
+		if p.evictIdle(); len(p.clients) >= maxClients {
+			return nil, fmt.Errorf("limit of %d identities reached: remove unused mounts", maxClients)
+		}
+		c = &client{cfg: cfg}
+		p.clients[key] = c
+	}
+	c.refs++
+	return sync.OnceFunc(func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		c.refs--
+		c.idleSince = time.Now()
+	}), nil
+}
+
+// evictIdle removes the clients that have been unused for clientLinger. If the table is still
+// full, it also removes the one unused for longest. The caller holds p.mu.
+func (p *Pool) evictIdle() {
+	var oldest clientKey
+	for key, c := range p.clients {
+		switch {
+		case c.refs > 0:
+		case time.Since(c.idleSince) > clientLinger:
+			p.remove(key)
+		case oldest == clientKey{} || c.idleSince.Before(p.clients[oldest].idleSince):
+			oldest = key
+		}
+	}
+	if len(p.clients) >= maxClients {
+		p.remove(oldest)
+	}
+}
+
+// remove drops a client, if present, and its stores. The caller holds p.mu.
+func (p *Pool) remove(key clientKey) {
+	c := p.clients[key]
+	if c == nil {
+		return
+	}
+	c.close()
+	delete(p.clients, key)
+	for _, k := range p.stores.Keys() {
+		if k.client == c {
+			p.stores.Remove(k)
+		}
+	}
+}
+
+// s3Store returns the store that reads b with the registered credentials of id.
+func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := p.clients[clientKey{b.Origin, id}]
+	switch {
+	case p.closed:
+		return nil, errClosed
+	case c == nil && p.clients[clientKey{b.Origin, chunk.Anonymous}] == nil:
+		return nil, notConfigured(b.Origin)
+	case c == nil:
+		return nil, fmt.Errorf("open bucket %s: %w: %w", b.Name, objstore.ErrCredentials, errUnknownIdentity)
+	}
+	key := storeKey{c, b.Name}
+	if store, ok := p.stores.Get(key); ok {
+		return store, nil
+	}
+	if c.first == nil {
+		cfg := c.cfg
+		cfg.Bucket = b.Name
+		if c.first, err = s3.New(cfg); err != nil {
+			return nil, err
+		}
+	}
+	if store, err = c.first.Bucket(b.Name); err != nil {
+		return nil, err
+	}
+	p.stores.Add(key, store)
+	return store, nil
+}
+
+// BucketsNamed returns b and the buckets of the same name at all other known endpoints.
+func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
+	all := []objstore.Bucket{b}
+	if b.Name == "" {
+		return all
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for key := range p.clients {
+		if other := (objstore.Bucket{Origin: key.endpoint, Name: b.Name}); !slices.Contains(all, other) {
+			all = append(all, other)
+		}
+	}
+	return all
+}

@@ -1,0 +1,206 @@
+// Package origin manages the origin clients of a node.
+//
+// A [Pool] maps a bucket and an identity to an [objstore.Store] with metrics, limits and retries.
+// It connects only to origins that were configured or registered on this node, so a peer cannot
+// make it contact an arbitrary address. It uses credentials only at the endpoint they were
+// registered for.
+//
+// To add a kind of origin, implement [objstore.Store] and construct it in Pool.newStore.
+package origin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// maxStores bounds the cached S3 stores, which take a few kilobytes each. Evicting one loses only
+// the region and addressing style discovered for its bucket.
+const maxStores = 4096
+
+var errClosed = errors.New("origin pool is closed")
+
+// Config configures a [Pool].
+type Config struct {
+	// S3 holds the node's own endpoint and credentials. Its Bucket is ignored.
+	S3 s3.Config
+	// Dirs lists the directories that may be read as origins.
+	Dirs []string
+	// MaxRequests bounds concurrent requests. Zero means [objstore.DefaultMaxRequests].
+	MaxRequests int
+	// Timeout is how long a request is retried without progress. It must be positive.
+	Timeout time.Duration
+	// Pace returns the byte rate limiter of an origin, or nil for no limit. It may be nil.
+	Pace func(origin string) objstore.Pace
+	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
+	HasPeers func() bool
+	// Logger may be nil.
+	Logger *slog.Logger
+}
+
+// A Pool opens stores on behalf of identities. It is safe for concurrent use.
+type Pool struct {
+	cfg       Config
+	endpoint  string // canonical form of cfg.S3.Endpoint
+	stats     objstore.Stats
+	presigned objstore.Stats
+	limit     *objstore.Limit
+	health    *Health
+
+	mu      sync.Mutex
+	clients map[clientKey]*client
+	stores  *simplelru.LRU[storeKey, *s3.Store]
+	dirs    map[string]*dir.Store // by origin
+	closed  bool
+}
+
+// New returns a pool. It sends no requests. The caller must call [Pool.Close].
+func New(cfg Config) (*Pool, error) {
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	cfg.S3.Logger = cfg.Logger
+	endpoint, err := cfg.S3.Origin()
+	if err != nil {
+		return nil, err
+	}
+	p := &Pool{
+		cfg:      cfg,
+		endpoint: endpoint,
+		limit:    objstore.NewLimit(nil, cfg.MaxRequests, 0),
+		health:   newHealth(cfg.Logger, cfg.HasPeers),
+		clients:  make(map[clientKey]*client),
+		dirs:     make(map[string]*dir.Store),
+	}
+	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
+	anonymous := cfg.S3
+	anonymous.Credentials = s3.Credentials{Source: s3.SourceAnonymous}
+	p.clients[clientKey{endpoint, chunk.NodeIdentity}] = &client{cfg: cfg.S3, refs: 1}
+	p.clients[clientKey{endpoint, chunk.Anonymous}] = &client{cfg: anonymous, refs: 1}
+	return p, nil
+}
+
+// Stats returns the counters for all origin requests.
+func (p *Pool) Stats() *objstore.Stats { return &p.stats }
+
+// PresignedStats returns the counters for the requests that used a presigned URL.
+func (p *Pool) PresignedStats() *objstore.Stats { return &p.presigned }
+
+// Health returns the reachability state of the origins.
+func (p *Pool) Health() *Health { return p.health }
+
+// Open implements [objstore.Origins].
+func (p *Pool) Open(ctx context.Context, b objstore.Bucket) (objstore.Store, error) {
+	return p.OpenAs(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
+}
+
+// OpenAs implements [objstore.Delegate].
+func (p *Pool) OpenAs(_ context.Context, b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	store, err := p.newStore(b, a)
+	if err != nil {
+		return nil, err
+	}
+	return p.wrap(store, b), nil
+}
+
+// newStore returns the store for b without limits or retries.
+func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	if b.Name == "" {
+		return p.dirStore(b.Origin)
+	}
+	store, err := p.s3Store(b, a.Identity)
+	if !errors.Is(err, errUnknownIdentity) || a.Presigned.Secret() == "" {
+		return store, err
+	}
+	if store, err = p.s3Store(b, chunk.Anonymous); err != nil {
+		return nil, err
+	}
+	return objstore.NewCount(store.WithPresignedURL(a.Presigned), &p.presigned), nil
+}
+
+// wrap adds metrics, health tracking, limits and retries to store.
+func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
+	var pace objstore.Pace
+	if p.cfg.Pace != nil {
+		pace = p.cfg.Pace(b.Origin)
+	}
+	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
+	return objstore.NewRetry(p.limit.Paced(store, pace), objstore.RetryConfig{
+		Budget: p.cfg.Timeout,
+		GiveUp: func(error) bool { return p.health.Cut(b.Origin) },
+		OnRetry: func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
+			p.cfg.Logger.Warn("origin request failed, retrying", "op", op, "bucket", b.Name,
+				"key", key, "attempt", attempt, "wait", wait, "error", err)
+		},
+	})
+}
+
+func (p *Pool) dirStore(origin string) (objstore.Store, error) {
+	p.mu.Lock()
+	store := p.dirs[origin]
+	p.mu.Unlock()
+	if store != nil {
+		return store, nil
+	}
+	i := slices.IndexFunc(p.cfg.Dirs, func(root string) bool { return dir.Origin(root) == origin })
+	if i < 0 {
+		return nil, notConfigured(origin)
+	}
+	store, err := dir.New(p.cfg.Dirs[i]) // not under mu: a network file system can hang
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.closed:
+		return nil, errors.Join(errClosed, store.Close())
+	case p.dirs[origin] != nil:
+		return p.dirs[origin], store.Close()
+	}
+	p.dirs[origin] = store
+	return store, nil
+}
+
+func notConfigured(origin string) error {
+	return fmt.Errorf("origin %s is not configured on this node: configure it on every node: %w",
+		origin, objstore.ErrInvalid)
+}
+
+// Presigner returns a signer for the requests of id to b, if this node holds the credentials of
+// id. It returns none for the node's identity, which every peer already has.
+func (p *Pool) Presigner(_ context.Context, b objstore.Bucket, id chunk.Identity) (objstore.Presigner, bool) {
+	if id == chunk.NodeIdentity {
+		return nil, false
+	}
+	store, err := p.s3Store(b, id)
+	if err != nil {
+		return nil, false
+	}
+	return store, true
+}
+
+// Close closes idle connections and directories. Requests in flight continue.
+func (p *Pool) Close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.closed = true
+	for _, c := range p.clients {
+		c.close()
+	}
+	for _, d := range p.dirs {
+		_ = d.Close() // opened read-only
+	}
+	clear(p.dirs)
+}
