@@ -1,0 +1,40 @@
+package hedge
+
+import (
+	"testing"
+	"time"
+)
+
+func TestDelayFollowsMedian(t *testing.T) {
+	var e Estimator
+	if d, ok := e.Delay(1); ok || d != MinDelay {
+		t.Errorf("Delay without samples = %v, %v; want %v, false", d, ok, MinDelay)
+	}
+	for _, tt := range []struct{ typical, want time.Duration }{
+		{time.Second, 6 * time.Second},
+		{time.Millisecond, MinDelay},
+	} {
+		for range sampleCount {
+			e.Observe(tt.typical)
+			e.Observe(tt.typical)
+			e.Observe(time.Hour)
+		}
+		if d, ok := e.Delay(3); !ok || d != tt.want {
+			t.Errorf("median %v: Delay(3) = %v, %v; want %v, true", tt.typical, d, ok, tt.want)
+		}
+	}
+}
+
+func TestBudgetLimitsHedges(t *testing.T) {
+	var b Budget
+	hedges := 0
+	for range 1000 {
+		b.Earn()
+		if b.Spend() {
+			hedges++
+		}
+	}
+	if hedges != 51 {
+		t.Errorf("1000 requests allowed %d hedges, want 51", hedges)
+	}
+}
