@@ -6,57 +6,56 @@ import (
 	"sync/atomic"
 )
 
-// DefaultHistoryTables is how many placements a [History] remembers: enough for
-// a rolling scale-up of a few nodes between two epochs.
+// DefaultHistoryTables is the number of placements that a [History] retains by default. It covers
+// adding a few nodes one by one between two epochs.
 const DefaultHistoryTables = 8
 
-// History is the table in use and the placements before it. A new owner asks
-// the earlier ones before it goes to the origin. Its methods are safe for
-// concurrent use; lookups neither block nor allocate.
+// A History holds the current table and earlier placements, so that a new owner can fetch from
+// earlier owners instead of the origin. It is safe for concurrent use. Lookups neither block nor
+// allocate.
 type History struct {
 	limit int
-	mu    sync.Mutex // serializes Push
+	mu    sync.Mutex // serializes calls to Push
 	now   atomic.Pointer[epoch]
 }
 
-// epoch is what lookups see at one time. It never changes.
+// An epoch is an immutable snapshot of a History.
 type epoch struct {
 	table   *Table
-	earlier []earlier // newest first
+	earlier []earlier // most recent first
 }
 
-// earlier is a placement that was, in the words of the table that is.
+// earlier is a past placement with its members resolved against the current table.
 type earlier struct {
 	place *placement
-	now   []*Member // index in place → the member in the present table, nil when it has gone
+	now   []*Member // by index in place; nil if the member has left
 }
 
-// NewHistory returns a history that holds an empty table and remembers up to
-// tables placements; 0 means [DefaultHistoryTables].
+// NewHistory returns a History with an empty current table that retains up to tables placements.
+// Zero means [DefaultHistoryTables].
 func NewHistory(tables int) *History {
 	if tables <= 0 {
 		tables = DefaultHistoryTables
 	}
 	h := &History{limit: tables}
-	empty, _ := Build(nil, nil) // no members, no error
+	empty, _ := Build(nil, nil) // cannot fail without members
 	h.now.Store(&epoch{table: empty})
 	return h
 }
 
-// Current returns the table in use.
+// Current returns the current table.
 func (h *History) Current() *Table { return h.now.Load().table }
 
-// Push makes t the table in use. Tables that place everything as the one before, as
-// when a member only restarts, take no place in the history. Unseen are tables that were
-// in use elsewhere before t and never here, newest first: they are remembered as if they had
-// been here since the last one.
+// Push makes t the current table. Equal placements are retained only once. The unseen tables, most
+// recent first, are tables that other nodes used before t; Push records them as its immediate
+// predecessors.
 func (h *History) Push(t *Table, unseen ...*Table) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	old := h.now.Load()
 	places := make([]*placement, 0, len(unseen)+1+len(old.earlier))
 	add := func(p *placement) {
-		if len(p.ids) > 0 && !p.same(t.place) && !slices.ContainsFunc(places, p.same) {
+		if len(p.ids) > 0 && !p.equal(t.place) && !slices.ContainsFunc(places, p.equal) {
 			places = append(places, p)
 		}
 	}
@@ -78,9 +77,8 @@ func (h *History) Push(t *Table, unseen ...*Table) {
 	h.now.Store(next)
 }
 
-// EarlierOwners appends to buf, which may be nil, the members that owned k by
-// earlier tables, the most recent first, each once, without the present owner
-// and without those that are no members any more.
+// EarlierOwners appends the distinct past owners of k to buf, most recent first. It omits the
+// current owner and members that have left.
 func (h *History) EarlierOwners(k Key, buf []*Member) []*Member {
 	e := h.now.Load()
 	present := e.table.Owner(k)
@@ -89,7 +87,7 @@ func (h *History) EarlierOwners(k Key, buf []*Member) []*Member {
 next:
 	for i := range e.earlier {
 		old := &e.earlier[i]
-		m := old.now[old.place.owner[part]]
+		m := old.now[old.place.row(part)[0]]
 		if m == nil || m == present {
 			continue
 		}

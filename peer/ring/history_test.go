@@ -8,8 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The model of a history is a list of tables, newest last.
-func TestEarlierOwnersAreThoseOfAListOfTables(t *testing.T) {
+func TestEarlierOwnersMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		h := NewHistory(4)
 		var tables []*Table
@@ -45,7 +44,7 @@ func TestEarlierOwnersAreThoseOfAListOfTables(t *testing.T) {
 	})
 }
 
-func TestARestartTakesNoPlaceInTheHistory(t *testing.T) {
+func TestRestartAddsNoHistory(t *testing.T) {
 	h := NewHistory(2)
 	members := someMembers(3)
 	h.Push(mustBuild(t, nil, members))
@@ -60,17 +59,17 @@ func TestARestartTakesNoPlaceInTheHistory(t *testing.T) {
 	}
 }
 
-func TestTablesThatWereNeverInUseHere(t *testing.T) {
+func TestPushUnseenTables(t *testing.T) {
 	h := NewHistory(4)
 	alone, others, all := mustBuild(t, nil, someMembers(5)[4:]), mustBuild(t, nil, someMembers(4)), mustBuild(t, nil, someMembers(5))
 	h.Push(alone)
 	h.Push(all, others)
-	h.Push(all, others, all) // nothing new
+	h.Push(all, others, all) // adds no placement
 	if n := len(h.now.Load().earlier); n != 2 {
-		t.Errorf("%d placements remembered, want those of the others and of one alone", n)
+		t.Errorf("%d placements remembered, want 2", n)
 	}
 	if h.Current() != all {
-		t.Error("another table than the pushed one is in use")
+		t.Error("Current is not the pushed table")
 	}
 	found := 0
 	for part := 0; part < Partitions; part += 101 {
@@ -89,7 +88,7 @@ func TestTablesThatWereNeverInUseHere(t *testing.T) {
 	}
 }
 
-func TestLookupsGoOnWhileTablesChange(t *testing.T) {
+func TestConcurrentLookupAndPush(t *testing.T) {
 	h := NewHistory(3)
 	var wait sync.WaitGroup
 	stop := make(chan struct{})

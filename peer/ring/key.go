@@ -8,30 +8,30 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Key is the place of a thing in the key space, spread evenly over 64 bits. All
-// nodes of a cluster must derive it alike: it is part of the protocol.
+// A Key is a uniformly distributed position on the ring. Its derivation is part of the peer
+// protocol.
 type Key uint64
 
-// Partition returns in which of the [Partitions] the key lies.
-func (k Key) Partition() int { return int(k >> (64 - partitionBits)) }
+// Partition returns the partition that contains k.
+func (k Key) Partition() int { return int(k >> partitionShift) }
 
-// DefaultPlaceWholeBytes is the size up to which an object has one owner: about a shard.
+// DefaultPlaceWholeBytes is the default size above which an object is striped across owners. It
+// exceeds the size of a typical dataset shard.
 const DefaultPlaceWholeBytes = 1 << 30
 
-// KeyOf returns the key of a chunk of an object of size bytes: one for the whole object up to
-// placeWhole bytes, so that complete files exist, else one for each chunk, so that every
-// node's link carries a share.
-func KeyOf(id chunk.ObjectID, size, placeWhole int64, index uint32) Key {
-	if size <= placeWhole {
+// KeyOf returns the key of a chunk of an object of size bytes. Objects of up to stripeThreshold
+// bytes have one key, so that their owner holds a complete file.
+func KeyOf(id chunk.ObjectID, size, stripeThreshold int64, index uint32) Key {
+	if size <= stripeThreshold {
 		return KeyOfObject(id)
 	}
 	return KeyOfChunk(id, index)
 }
 
-// KeyOfObject returns the key of an object that is placed whole.
+// KeyOfObject returns the key of an object that has a single owner.
 func KeyOfObject(id chunk.ObjectID) Key { return Key(xxhash.Sum64(id[:])) }
 
-// KeyOfChunk returns the key of one chunk of an object that is placed by chunks.
+// KeyOfChunk returns the key of one chunk of a striped object.
 func KeyOfChunk(id chunk.ObjectID, index uint32) Key {
 	var b [len(id) + 4]byte
 	copy(b[:], id[:])
@@ -39,13 +39,15 @@ func KeyOfChunk(id chunk.ObjectID, index uint32) Key {
 	return Key(xxhash.Sum64(b[:]))
 }
 
-// KeyOfName returns the key of something that has a name in parts, such as
-// ("head", origin, bucket, key) or ("budget", endpoint). Where one part ends and the
-// next begins counts: ("a", "bc") and ("ab", "c") differ.
+// KeyOfName returns the key of a multi-part name. Boundaries are significant: ("a", "bc") and
+// ("ab", "c") have different keys.
 func KeyOfName(parts ...string) Key {
 	var h uint64
 	for _, p := range parts {
-		h = mix(h*31 + xxhash.Sum64String(p))
+		var b [16]byte
+		binary.LittleEndian.PutUint64(b[:], h)
+		binary.LittleEndian.PutUint64(b[8:], xxhash.Sum64String(p))
+		h = xxhash.Sum64(b[:])
 	}
 	return Key(h)
 }

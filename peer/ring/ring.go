@@ -1,31 +1,13 @@
-// Package ring says which members of a cluster own a chunk or a name: members
-// in, an immutable [Table] out. It is a part of peer, pure: no I/O, no clock.
+// Package ring assigns chunks and names to cluster members by consistent hashing.
 //
-// It promises that all nodes which know the same members, in whatever order and
-// by whatever history they learned of them, have the same table: owner and
-// successors of every key; that no member owns more than [LoadBound] times
-// its share; that a join or a leave moves little more than the joiner's or leaver's share, and
-// what a leaver owned goes to those who acted for it; that a lookup neither
-// allocates nor blocks. A table is a hint: any node answers for what it holds.
-// Who is a member, where it listens and how long an absent one keeps its place is
-// left to peer/member and to whoever composes the two.
+// [Build] turns a member list into an immutable [Table]. The table depends only on the set of
+// members, so nodes with the same view agree on every owner. Lookups neither block nor allocate.
+// The package does no I/O; membership is left to peer/member.
 //
-// # Placement
-//
-// Keys fall into [Partitions]. For each partition all owning members are ranked
-// by rendezvous hashing with weights, of which only the ratios count. The owner is the highest
-// ranked one that is not yet full, counted in the order of partitions; the
-// successors are the others by rank. So the successor that answered for a lost
-// owner is the next owner, and has the bytes already, which a ring of points
-// on a circle would give to somebody else.
-//
-// Measured on two cores: a table of 1,000 members takes 0.3 s from scratch and 5 ms from one
-// that differs by a member, 10,000 members take 3.2 s and 60 ms, a lookup 12 ns. Beside it
-// github.com/buraksezer/consistent v0.10.0, whose bounded loads this keeps: its owners need a second
-// structure for successors, of which the next owner is one by chance only (of the
-// partitions of a lost member 0 to 1 % go to the successor that acted for it, here all;
-// TestBesideConsistent prints it), its New is quadratic (1 s at 1,000 members, 80 s at 10,000), it
-// has no weights, and it panics where it has no room.
+// Keys fall into [Partitions]. Each member has virtual members in proportion to its weight, and
+// github.com/buraksezer/consistent assigns partitions to them. The successors of a partition are
+// the next distinct members on the ring, so the member that substitutes for a failed owner
+// normally becomes the new owner. See docs/design/placement.md.
 package ring
 
 import (
@@ -35,37 +17,34 @@ import (
 	"strings"
 )
 
-// Limits of a table.
 const (
-	// Partitions is how many parts the key space has. 65,536 leaves some 6 to a
-	// member at 10,000 members, which still fits the load bound, and costs 900 KiB a table.
+	// Partitions is the number of partitions of the key space. A table uses 10 bytes for each.
 	Partitions = 1 << 16
 
-	// MaxMembers bounds the members that own something; owners are uint16.
+	// MaxMembers limits the number of owners, which are indexed by uint16.
 	MaxMembers = 50_000
 
-	// MaxWeight bounds the weight of a member, so that the sum of all fits an int64.
+	// MaxWeight limits a member's weight so that the total fits in an int64.
 	MaxWeight = 1 << 44
 
-	// MaxIDBytes bounds the ring id of a member.
+	// MaxIDBytes limits the length of a member ID.
 	MaxIDBytes = 64
 
-	// LoadBound is how much more than its share (partitions by weight, rounded
-	// up) a member may own. A tighter bound moves more partitions at a change.
+	// LoadBound limits a member's partitions to this multiple of its weighted share, rounded up. A
+	// tighter bound moves more partitions on a membership change.
 	LoadBound = 1.25
 
-	// Successors is how many members a table ranks behind the owner of a partition.
+	// Successors is the number of fallback members for each partition.
 	Successors = 4
 )
 
-// State tells whether a member can be asked.
+// State reports whether a member can serve requests.
 type State uint8
 
-// States of a member.
 const (
-	// Alive members answer.
+	// Alive members serve requests.
 	Alive State = iota
-	// Restarting members are away but keep their place: their successors answer for them.
+	// Restarting members keep their partitions, which their successors serve meanwhile.
 	Restarting
 )
 
@@ -76,30 +55,28 @@ func (s State) String() string {
 	return "alive"
 }
 
-// Member is what placement needs to know of one node.
+// A Member describes one node.
 type Member struct {
-	ID      string // ring identity, 1 to MaxIDBytes bytes
-	Zone    string // "" when not known
-	Rack    string // "" when not known
-	Weight  int64  // share in relation to others, 1 to MaxWeight; 0 means 1
-	NoOwner bool   // reads only, owns nothing
+	ID      string // 1 to MaxIDBytes bytes
+	Zone    string // empty if unknown
+	Rack    string // empty if unknown
+	Weight  int64  // relative capacity, at most MaxWeight; 0 means 1
+	NoOwner bool   // the member owns no partitions
 	State   State
 }
 
-// Table is the placement for one set of members. It never changes; members that it
-// hands out are shared and must not be changed.
+// A Table is the immutable placement for one set of members. Callers must not modify the members it
+// returns.
 type Table struct {
 	place   *placement
-	owners  []Member // sorted by ID; place speaks of these by index
-	readers []Member // the NoOwner ones, sorted by ID
+	owners  []Member // sorted by ID and indexed by place
+	readers []Member // NoOwner members, sorted by ID
 	byID    map[string]*Member
 }
 
-// Build returns the table of members. prev, which may be nil, is a table from which
-// the new one differs little: it makes building fast and changes nothing of the
-// result. Build does not change or keep its arguments. It returns an error that
-// names the member when an id is empty, too long or there twice, or a weight is out
-// of bounds.
+// Build returns the table for members. It reuses the placement of prev, which may be nil, if owners
+// and weights are unchanged. It returns an error if an ID is empty, too long or duplicated, or if a
+// weight is out of range.
 func Build(prev *Table, members []Member) (*Table, error) {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
@@ -115,7 +92,7 @@ func Build(prev *Table, members []Member) (*Table, error) {
 		case m.Weight < 0 || m.Weight > MaxWeight:
 			return nil, fmt.Errorf("build ring: member %s: weight %d: must be between 1 and %d", m.ID, m.Weight, MaxWeight)
 		case i > 0 && sorted[i-1].ID == m.ID:
-			return nil, fmt.Errorf("build ring: member %s: is there twice", m.ID)
+			return nil, fmt.Errorf("build ring: member %s: duplicate ID", m.ID)
 		}
 		if m.NoOwner {
 			t.readers = append(t.readers, *m)
@@ -124,7 +101,7 @@ func Build(prev *Table, members []Member) (*Table, error) {
 		}
 	}
 	if len(t.owners) > MaxMembers {
-		return nil, fmt.Errorf("build ring: %d members: at most %d can own", len(t.owners), MaxMembers)
+		return nil, fmt.Errorf("build ring: %d owners exceed the limit of %d", len(t.owners), MaxMembers)
 	}
 	for _, list := range [][]Member{t.owners, t.readers} {
 		for i := range list {
@@ -139,42 +116,25 @@ func Build(prev *Table, members []Member) (*Table, error) {
 	return t, nil
 }
 
-// Owners appends to buf, which may be nil, the owner of k and then its
-// successors, at most 1 + [Successors], in the order in which they act for one
-// another. It appends nothing when nobody owns: then everyone asks the origin. Members that are
-// [Restarting] are in the list; skip them. It does not allocate when buf has room.
+// Owners appends the owner of k and up to [Successors] successors to buf, in failover order. The
+// list includes [Restarting] members and is empty if the table has no owners.
 func (t *Table) Owners(k Key, buf []*Member) []*Member {
-	part := k.Partition()
-	row := t.place.row(part)
-	if len(row) == 0 {
-		return buf
-	}
-	owner := t.place.owner[part]
-	buf = append(buf, &t.owners[owner])
-	left := Successors
-	for _, m := range row {
-		if m != owner && left > 0 {
-			buf = append(buf, &t.owners[m])
-			left--
-		}
+	for _, m := range t.place.row(k.Partition()) {
+		buf = append(buf, &t.owners[m])
 	}
 	return buf
 }
 
-// Owner returns the owner of k, whatever its state, or nil when nobody owns.
+// Owner returns the owner of k regardless of its state, or nil if the table has no owners.
 func (t *Table) Owner(k Key) *Member {
 	if len(t.owners) == 0 {
 		return nil
 	}
-	return &t.owners[t.place.owner[k.Partition()]]
+	return &t.owners[t.place.row(k.Partition())[0]]
 }
 
-// Acting returns who is to be asked for k first: the owner, or while that one
-// restarts the first successor that is alive. It returns nil when nobody is.
+// Acting returns the first [Alive] member among the owner and successors of k, or nil.
 func (t *Table) Acting(k Key) *Member {
-	if m := t.Owner(k); m == nil || m.State == Alive {
-		return m
-	}
 	for _, i := range t.place.row(k.Partition()) {
 		if m := &t.owners[i]; m.State == Alive {
 			return m
@@ -183,16 +143,16 @@ func (t *Table) Acting(k Key) *Member {
 	return nil
 }
 
-// Member returns the member of that ring id, readers included, or nil.
+// Member returns the member with the given ID, or nil.
 func (t *Table) Member(id string) *Member { return t.byID[id] }
 
-// Members returns all members, those that own first, each group sorted by ID.
+// Members returns the owners and then the other members, each sorted by ID.
 func (t *Table) Members() []Member { return slices.Concat(t.owners, t.readers) }
 
-// Len returns the number of members, readers included.
+// Len returns the number of members, including those that own nothing.
 func (t *Table) Len() int { return len(t.owners) + len(t.readers) }
 
-// OwnedShare returns the part of all keys that the member owns, from 0 to 1.
+// OwnedShare returns the fraction of partitions that the member owns.
 func (t *Table) OwnedShare(id string) float64 {
 	i, ok := slices.BinarySearchFunc(t.owners, id, func(m Member, id string) int { return strings.Compare(m.ID, id) })
 	if !ok {
@@ -201,8 +161,8 @@ func (t *Table) OwnedShare(id string) float64 {
 	return float64(t.place.load[i]) / Partitions
 }
 
-// Fingerprint is equal for tables that place every key alike, and in all
-// likelihood for no others: nodes compare it to see that they agree.
+// Fingerprint returns a hash of the owners and their weights. Nodes compare fingerprints to check
+// that they agree on placement.
 func (t *Table) Fingerprint() uint64 {
 	h := fnv.New64a()
 	for _, m := range t.owners {
