@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/peer/peerpb"
@@ -69,17 +68,14 @@ func (c *callers) to(m Member) (*caller, error) {
 	}
 	// A member that comes back is found within a second.
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
-	conn, err := grpc.NewClient("passthrough:///"+m.Addr,
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithPerRPCCredentials(transfer.RPCCredentials(c.cfg.Signer, c.cfg.Self, m.ID)),
-		grpc.WithContextDialer(dial),
+	conn, err := grpc.NewClient("passthrough:///"+m.Addr, append(transfer.RPCDialOptions(c.cfg.Security, dial, c.cfg.Self, m.ID),
 		grpc.WithNoProxy(),
 		grpc.WithIdleTimeout(callIdleTimeout),
 		// A member that lost its power says nothing.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 2 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxCallBytes), grpc.MaxCallSendMsgSize(maxCallBytes)),
-		grpc.WithDisableServiceConfig())
+		grpc.WithDisableServiceConfig())...)
 	if err != nil {
 		return nil, err
 	}

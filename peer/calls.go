@@ -16,12 +16,9 @@ import (
 // Protocol versions that this program speaks. Members that have none in common refuse each other by
 // their gossip, before either asks the other anything. Raise the number with every change that a member
 // of the version before would misunderstand.
-//
-// 1 knew one right for all; since 2 requests carry on whose behalf they are, a grant, and signs of life; since 3 they say what is known of
-// slow links.
 const (
-	ProtocolMin = 3
-	ProtocolMax = 3
+	ProtocolMin = 4
+	ProtocolMax = 4
 )
 
 // maxCallsAtOnce bounds the members that a call to all of them asks at once.

@@ -2,9 +2,9 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -25,9 +25,8 @@ func (c *cluster) pretend(id string, lender chunk.BlockServer, bounds transfer.S
 	c.t.Helper()
 	c.nodes[id].stop()
 	bounds.Self, bounds.Geometry, bounds.Lender, bounds.Gate = id, small, lender, gate
-	bounds.Verifier = transfer.NewVerifier(c.signer)
 	srv := transfer.NewServer(bounds).HTTP()
-	port := transfer.NewPort(c.net.listen(id+":1"), nil)
+	port := transfer.NewPort(c.net.listen(id+":1"), c.security, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = port.Run(ctx) })
@@ -104,7 +103,7 @@ func TestBusyOwnerIsWaitedFor(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { // takes the one stream for 0.8 s
-			client := transfer.NewClient(transfer.ClientConfig{Self: "x", Geometry: small, Signer: c.signer, Dial: c.net.dialer("x")})
+			client := transfer.NewClient(transfer.ClientConfig{Self: "x", Geometry: small, Security: c.security, Dial: c.net.dialer("x")})
 			defer client.Close()
 			req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Span: chunk.Span{Count: 8}, Hops: 1}}
 			if err := client.Fetch(ctx, transfer.Target{ID: "n0", Addr: "n0:1"}, req, func(chunk.Block) error { return nil }); err != nil {
@@ -228,7 +227,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 		t.Fatal(err)
 	}
 	srv, err := NewServer(ServerConfig{Self: "n0", Geometry: small, Lender: n0, Names: n0, Members: c.members,
-		Verifier: transfer.NewVerifier(c.signer)})
+		Security: c.security})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -237,8 +236,8 @@ func TestOnePortOnLoopback(t *testing.T) {
 	go func() { done <- srv.Run(ctx, l) }()
 	m := Member{ID: "n0", Addr: l.Addr().String()}
 	c.members.Set([]Member{m, {ID: "n1", Addr: "n1:1"}})
-	client := transfer.NewClient(transfer.ClientConfig{Self: "n1", Geometry: small, Signer: c.signer})
-	p, err := New(Config{Self: "n1", Geometry: small, Ring: c.rings["n1"], Members: c.members, Transfer: client, Signer: c.signer})
+	client := transfer.NewClient(transfer.ClientConfig{Self: "n1", Geometry: small, Security: c.security})
+	p, err := New(Config{Self: "n1", Geometry: small, Ring: c.rings["n1"], Members: c.members, Transfer: client, Security: c.security})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -254,8 +253,8 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stranger.Hello(ctx, m); err == nil || !strings.Contains(err.Error(), "same secret") {
-		t.Errorf("a call without a signature: %v", err)
+	if _, err := stranger.Hello(ctx, m); !errors.Is(err, transfer.ErrUnreachable) {
+		t.Errorf("a call without TLS: %v", err)
 	}
 	p.Close()
 	stranger.Close()

@@ -139,7 +139,7 @@ func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration,
 	switch status.Code(err) {
 	case codes.Unauthenticated:
 		said := status.Convert(err).Message()
-		return &transfer.RemoteError{Peer: m.ID, Class: transfer.RefusalOf(said), Message: said}
+		return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrMisdirected, Message: said}
 	case codes.DeadlineExceeded: // the origin may be what is slow
 		return fmt.Errorf("call peer %s: %w", m.ID, transfer.ErrWaited)
 	case codes.Unavailable:

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/mtls"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -329,17 +330,17 @@ func (n *node) List(ctx context.Context, q objstore.Query, req objstore.ListRequ
 // cluster is some nodes in one process. Everything that is asked for belongs to n0, then
 // to n1 and so on, unless a test says otherwise.
 type cluster struct {
-	t       *testing.T
-	net     *network
-	origin  *origin
-	object  chunk.Object
-	members *Directory
-	rings   map[string]*toyRing
-	mu      sync.Mutex
-	all     []*node          // that were ever started
-	nodes   map[string]*node // changed under mu by the test's goroutine
-	signer  *transfer.Signer
-	logs    bytes.Buffer
+	t        *testing.T
+	net      *network
+	origin   *origin
+	object   chunk.Object
+	members  *Directory
+	rings    map[string]*toyRing
+	mu       sync.Mutex
+	all      []*node          // that were ever started
+	nodes    map[string]*node // changed under mu by the test's goroutine
+	security transfer.Security
+	logs     bytes.Buffer
 }
 
 func newCluster(t *testing.T, n, size int) *cluster {
@@ -347,12 +348,12 @@ func newCluster(t *testing.T, n, size int) *cluster {
 	r := rand.NewChaCha8([32]byte{byte(seed)})
 	data := make([]byte, size)
 	_, _ = r.Read(data)
-	signer, err := transfer.NewSigner([][]byte{[]byte("0123456789abcdef0123456789abcdef")})
+	bundle, err := mtls.Derive(mtls.PeerName, [][]byte{[]byte("0123456789abcdef0123456789abcdef")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &cluster{t: t, net: newNetwork(), origin: &origin{data: data, reads: map[uint32]int{}}, members: new(Directory),
-		rings: map[string]*toyRing{}, nodes: map[string]*node{}, signer: signer,
+		rings: map[string]*toyRing{}, nodes: map[string]*node{}, security: transfer.Security{TLS: mtls.New(bundle)},
 		object: chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "ckpt", ETag: "e", Size: int64(size)}}
 	var all []Member
 	var owners []string
@@ -376,8 +377,8 @@ func (c *cluster) start(id string) *node {
 	n.ctx, n.end = context.WithCancel(context.Background())
 	logger := slog.New(slog.NewTextHandler(&lockedWriter{w: &c.logs}, nil)).With("node", id)
 	stats := new(transfer.Stats)
-	client := transfer.NewClient(transfer.ClientConfig{Self: id, Geometry: small, Signer: c.signer, Dial: c.net.dialer(id), Stats: stats, Logger: logger})
-	peers, err := New(Config{Self: id, Geometry: small, Ring: c.rings[id], Members: c.members, Transfer: client, Signer: c.signer,
+	client := transfer.NewClient(transfer.ClientConfig{Self: id, Geometry: small, Security: c.security, Dial: c.net.dialer(id), Stats: stats, Logger: logger})
+	peers, err := New(Config{Self: id, Geometry: small, Ring: c.rings[id], Members: c.members, Transfer: client, Security: c.security,
 		Dial: c.net.dialer(id), Routes: n.ways, Logger: logger, Rand: rand.New(rand.NewPCG(1, 2)),
 		Elsewhere: func(req chunk.Request, failed []string) (string, bool) { return n.server.Elsewhere(req, failed) }})
 	if err != nil {
@@ -385,7 +386,7 @@ func (c *cluster) start(id string) *node {
 	}
 	n.peers = peers
 	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Lender: n, Names: n, Members: c.members, Stats: peers.Stats(),
-		Transfer: stats, Verifier: transfer.NewVerifier(c.signer), Logger: logger, Owned: peers.Owned, Routes: n.ways,
+		Transfer: stats, Security: c.security, Logger: logger, Owned: peers.Owned, Routes: n.ways,
 		Tars:   n,
 		Forget: func(context.Context, objstore.Bucket, string) (int, error) { return 3, nil },
 		Status: func(context.Context) ([]byte, error) { return []byte(`{"node":"` + id + `"}`), nil }})

@@ -88,8 +88,8 @@ type Config struct {
 	Ring     Ring
 	Members  Members
 	Transfer *transfer.Client
-	Signer   *transfer.Signer // signs control calls; nil in a cluster without a secret
-	Logger   *slog.Logger     // nil discards
+	Security transfer.Security
+	Logger   *slog.Logger // nil discards
 
 	// Dial opens the connection of control calls; nil dials TCP.
 	Dial transfer.DialFunc

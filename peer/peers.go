@@ -127,11 +127,11 @@ func judge(ctx context.Context, err error) verdict {
 		return damaging
 	case ctx.Err() != nil:
 		return nothing
-	case errors.Is(err, transfer.ErrMalformed), errors.Is(err, transfer.ErrImpostor):
+	case errors.Is(err, transfer.ErrMalformed), errors.Is(err, transfer.ErrUnauthorized):
 		return harmful
 	case errors.As(err, &remote):
 		switch {
-		case errors.Is(err, transfer.ErrUnauthorized), errors.Is(err, transfer.ErrClock), errors.Is(err, transfer.ErrMisdirected):
+		case errors.Is(err, transfer.ErrMisdirected):
 			return harmful
 		case errors.Is(err, transfer.ErrRemote):
 			return failing

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -30,9 +29,9 @@ type ServerConfig struct {
 	Lender   chunk.BlockServer // blocks of this node
 	Names    objstore.Metadata // names from this node's cache, or as their owner
 	Members  Members
-	Stats    *Stats                   // shared with Peers; nil for one of its own
-	Transfer *transfer.Stats          // shared with the transfer client; nil likewise
-	Verifier *transfer.Verifier       // nil only in a cluster without a secret
+	Stats    *Stats          // shared with Peers; nil for one of its own
+	Transfer *transfer.Stats // shared with the transfer client; nil likewise
+	Security transfer.Security
 	Plan     broadcast.Config         // whom to send to
 	Owned    func(chunk.Request) bool // this node is the owner, as Peers.Owned says; nil: never
 	Routes   Routes                   // as in Config
@@ -123,7 +122,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 // Run serves the peer port on l until ctx ends, and then for Grace what is under
 // way. It closes l, and returns when every connection and goroutine has ended.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
-	port := transfer.NewPort(l, s.cfg.Transfer)
+	port := transfer.NewPort(l, s.cfg.Security, s.cfg.Transfer)
 	blocks := s.blocks()
 	calls := s.calls()
 	ctx, cancel := context.WithCancel(ctx)
@@ -162,7 +161,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 func (s *Server) blocks() *http.Server {
 	cfg := s.cfg.Bounds
 	cfg.Self, cfg.Geometry, cfg.Lender, cfg.Gate = s.cfg.Self, s.cfg.Geometry, s.cfg.Lender, s.gate
-	cfg.Verifier, cfg.Stats, cfg.Logger = s.cfg.Verifier, s.cfg.Transfer, s.cfg.Logger
+	cfg.Stats, cfg.Logger = s.cfg.Transfer, s.cfg.Logger
 	cfg.OnSlow, cfg.OnNarrow = s.slow, s.narrow
 	cfg.TakesLess = func(rate float64) bool { return s.gate.link.takesLess(time.Now(), rate) }
 	if s.cfg.TellSlow != nil {
@@ -174,16 +173,8 @@ func (s *Server) blocks() *http.Server {
 }
 
 func (s *Server) calls() *grpc.Server {
-	g := grpc.NewServer(
-		grpc.UnaryInterceptor(transfer.RPCInterceptor(s.cfg.Verifier, s.cfg.Self)),
-		grpc.StreamInterceptor(transfer.RPCStreamInterceptor(s.cfg.Verifier, s.cfg.Self)),
-		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes),
-		grpc.MaxConcurrentStreams(256),
-		grpc.ConnectionTimeout(10*time.Second),
-		grpc.MaxHeaderListSize(16<<10),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second}),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: 2 * callIdleTimeout, Time: 10 * time.Second, Timeout: 5 * time.Second}),
-	)
+	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self),
+		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
 	peerpb.RegisterPeerServer(g, &answers{cfg: s.cfg})
 	peerpb.RegisterWorkServer(g, &workAnswers{cfg: s.cfg})
 	peerpb.RegisterTarsServer(g, &tarAnswers{cfg: s.cfg})

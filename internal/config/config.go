@@ -35,14 +35,16 @@ type Config struct {
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
 
-	Join       []string `name:"join" scope:"node" group:"Cluster" arg:"HOST[:PORT]" help:"seed nodes or DNS names to join, comma-separated"`
-	Bind       string   `name:"bind" scope:"node" arg:"IP:PORT" help:"gossip address, TCP and UDP"`
-	PeerBind   string   `name:"peer-bind" scope:"node" arg:"IP:PORT" help:"address that serves data to peers"`
-	Advertise  string   `name:"advertise" scope:"node" arg:"IP" help:"address that peers connect to (default: from --bind or the default route)"`
-	SecretFile string   `name:"secret-file" scope:"node" arg:"FILE" help:"cluster secrets, one per line; the first is used and all are accepted"`
-	Insecure   bool     `name:"insecure" scope:"node" help:"allow unauthenticated peers on addresses other than loopback"`
-	Name       string   `name:"name" scope:"node" arg:"NAME" help:"node name (default: the host name)"`
-	MaxUpload  Bytes    `name:"max-upload" scope:"node" arg:"RATE" help:"bytes per second this node may send to peers (default: unlimited)"`
+	Join              []string `name:"join" scope:"node" group:"Cluster" arg:"HOST[:PORT]" help:"seed nodes or DNS names to join, comma-separated"`
+	Bind              string   `name:"bind" scope:"node" arg:"IP:PORT" help:"gossip address, TCP and UDP"`
+	PeerBind          string   `name:"peer-bind" scope:"node" arg:"IP:PORT" help:"address that serves data to peers"`
+	Advertise         string   `name:"advertise" scope:"node" arg:"IP" help:"address that peers connect to (default: from --bind or the default route)"`
+	SecretFile        string   `name:"secret-file" scope:"node" arg:"FILE" help:"cluster secrets, one per line; the first is used and all are accepted"`
+	PeerTLSDir        string   `name:"peer-tls-dir" scope:"node" arg:"DIR" help:"directory with tls.crt, tls.key and ca.crt (default: derived from the secret)"`
+	PeerPlaintextData bool     `name:"peer-plaintext-data" scope:"node" help:"send block data unencrypted with sendfile; requests still use TLS"`
+	Insecure          bool     `name:"insecure" scope:"node" help:"allow unauthenticated peers on addresses other than loopback"`
+	Name              string   `name:"name" scope:"node" arg:"NAME" help:"node name (default: the host name)"`
+	MaxUpload         Bytes    `name:"max-upload" scope:"node" arg:"RATE" help:"bytes per second this node may send to peers (default: unlimited)"`
 
 	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; transfers prefer peers in the same zone"`
 	Rack            string   `name:"rack" scope:"node" arg:"NAME" help:"rack; transfers prefer peers in the same rack"`

@@ -112,6 +112,9 @@ func checkExposure(c Config) *problem {
 	if c.SecretFile != "" && c.Insecure {
 		return &problem{[]string{"secret-file", "insecure"}, "--secret-file and --insecure exclude each other", "drop --insecure"}
 	}
+	if c.SecretFile == "" && (c.PeerTLSDir != "" || c.PeerPlaintextData) {
+		return &problem{[]string{"peer-tls-dir", "peer-plaintext-data"}, "--peer-tls-dir and --peer-plaintext-data require a cluster secret", "set --secret-file"}
+	}
 	if c.SecretFile != "" || c.Insecure {
 		return nil
 	}

@@ -51,7 +51,6 @@ type castModel struct {
 	origin  *wireHost
 	store   *objstoretest.Mem
 	members peer.Directory
-	signer  *transfer.Signer
 	whole   int64 // objects up to this size have one owner
 	log     *slog.Logger
 	data    sync.Map // chunk.ObjectID → []byte
@@ -80,11 +79,7 @@ type castNode struct {
 // inCast runs f with n nodes, n0, n1 and so on.
 func inCast(t *testing.T, n int, f func(*castModel)) {
 	synctest.Test(t, func(t *testing.T) {
-		signer, err := transfer.NewSigner([][]byte{[]byte("0123456789abcdef0123456789abcdef")})
-		if err != nil {
-			t.Fatal(err)
-		}
-		m := &castModel{t: t, wires: newWires(16<<10, castBuffer, castWindow), store: objstoretest.NewMem(), signer: signer, whole: 1 << 30,
+		m := &castModel{t: t, wires: newWires(16<<10, castBuffer, castWindow), store: objstoretest.NewMem(), whole: 1 << 30,
 			log: slog.New(slog.DiscardHandler)}
 		if os.Getenv("CAST_LOG") != "" { // for people: what owners decide, and why
 			m.log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -131,9 +126,9 @@ func (n *castNode) open() {
 	var err error
 	n.arena, err = mem.New(int(castGeometry.BlockBytes), 64*castGeometry.BlockBytes)
 	must(err)
-	n.peers, err = peer.New(peer.Config{Self: n.id, Geometry: castGeometry, Ring: m, Members: &m.members, Signer: m.signer, Dial: n.host.dial, Logger: log,
+	n.peers, err = peer.New(peer.Config{Self: n.id, Geometry: castGeometry, Ring: m, Members: &m.members, Dial: n.host.dial, Logger: log,
 		Rand: rand.New(rand.NewPCG(1, uint64(len(m.nodes)))),
-		Transfer: transfer.NewClient(transfer.ClientConfig{Self: n.id, Geometry: castGeometry, Signer: m.signer, Dial: n.host.dial, Buffers: n.arena,
+		Transfer: transfer.NewClient(transfer.ClientConfig{Self: n.id, Geometry: castGeometry, Dial: n.host.dial, Buffers: n.arena,
 			Stats: &n.bytes, Logger: log}),
 		OnLag:     func(id chunk.ObjectID) { n.server.Lags(id) },
 		Slow:      func(id chunk.ObjectID) (bool, string) { return n.server.IsSlow(id) },
@@ -145,7 +140,7 @@ func (n *castNode) open() {
 		Owned:  func(r chunk.Request) bool { return n.peers.Owned(r) || n.peers.Represents(r) }})
 	must(err)
 	n.server, err = peer.NewServer(peer.ServerConfig{Self: n.id, Geometry: castGeometry, Lender: n.cache, Names: n.peers, Members: &m.members, Stats: n.peers.Stats(),
-		Transfer: &n.bytes, Verifier: transfer.NewVerifier(m.signer), Logger: log, Owned: n.peers.Owned, Anew: n.cache.Anew, TellSlow: n.peers.TellSlow, TellNarrow: n.peers.TellNarrow, TakesLess: n.peers.TakesLess,
+		Transfer: &n.bytes, Logger: log, Owned: n.peers.Owned, Anew: n.cache.Anew, TellSlow: n.peers.TellSlow, TellNarrow: n.peers.TellNarrow, TakesLess: n.peers.TakesLess,
 		Bounds: transfer.ServerConfig{Received: n.received}})
 	must(err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -444,7 +439,7 @@ func (f *castFile) Ref(b uint32) (chunk.BlockRef, bool) {
 	return chunk.BlockRef{Index: b, CRC: chunk.Checksum(data), Len: len(data), Data: data}, true
 }
 
-func (f *castFile) Unref(uint32)             {}
+func (f *castFile) Unref(uint32)              {}
 func (f *castFile) Suspect(uint32)            {}
 func (f *castFile) Backing() (*os.File, bool) { return nil, false }
 func (f *castFile) Release()                  {}

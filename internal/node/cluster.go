@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"strings"
@@ -25,11 +26,13 @@ import (
 // the peer port.
 type network struct {
 	*cluster.View
-	peers  *peer.Peers
-	server *peer.Server
-	listen net.Listener
-	signer *transfer.Signer
-	bytes  transfer.Stats // of client and server
+	peers    *peer.Peers
+	server   *peer.Server
+	listen   net.Listener
+	keys     *secret.Keyring // nil without a secret
+	security transfer.Security
+	log      *slog.Logger
+	bytes    transfer.Stats // of client and server
 
 	news, moved <-chan struct{}
 }
@@ -37,26 +40,23 @@ type network struct {
 // openCluster opens the ports of n and joins nobody yet. openServer completes it.
 func openNetwork(n *Node) (_ *network, err error) {
 	cfg := n.cfg
-	c := &network{}
+	c := &network{log: n.log}
 	defer func() {
 		if err != nil {
 			c.Close()
 		}
 	}()
-	var keys secret.Set
 	if cfg.SecretFile != "" {
-		if keys, err = secret.ReadFile(cfg.SecretFile); err != nil {
-			return nil, &config.Error{What: err.Error(), Where: "--secret-file"}
+		if c.keys, err = secret.Open(cfg.SecretFile, cfg.PeerTLSDir); err != nil {
+			return nil, &config.Error{What: err.Error(), Where: "--secret-file or --peer-tls-dir"}
 		}
-		if c.signer, err = transfer.NewSigner(keys.RequestKeys()); err != nil {
-			return nil, err
-		}
-		n.auth.SetSecret(keys.RequestKeys()[0])
+		c.security = transfer.Security{TLS: c.keys.TLS(), PlaintextBlocks: cfg.PeerPlaintextData}
+		n.auth.SetSecret(c.keys.Keys().IdentityKey())
 	}
 	if c.listen, err = listen("peer port", cfg.PeerBind, "choose another --peer-bind"); err != nil {
 		return nil, err
 	}
-	mc, err := memberConfig(n, keys)
+	mc, err := memberConfig(n, c.keys)
 	if err != nil {
 		return nil, err
 	}
@@ -72,9 +72,9 @@ func openNetwork(n *Node) (_ *network, err error) {
 	c.peers, err = peer.New(peer.Config{
 		Self: n.id, Version: Version, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
-			Self: n.id, Geometry: n.geometry, Signer: c.signer, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
+			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
-		Signer: c.signer, Presigner: n.origins.Presigner, Routes: n.origins.Health(), Logger: n.log,
+		Security: c.security, Presigner: n.origins.Presigner, Routes: n.origins.Health(), Logger: n.log,
 		OnLag: func(id chunk.ObjectID) {
 			if c.server != nil { // made before the first fetch
 				c.server.Lags(id)
@@ -97,7 +97,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 }
 
 // memberConfig translates the configuration.
-func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
+func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 	cfg := n.cfg
 	bind, err := netip.ParseAddrPort(cfg.Bind)
 	if err != nil {
@@ -111,8 +111,8 @@ func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax,
 		RestartGrace: time.Duration(cfg.RestartGrace), Logger: n.log,
 	}
-	if keys.Len() > 0 {
-		mc.Keys = keys.GossipKeys()
+	if keys != nil {
+		mc.Keys, mc.TLS = keys.Keys().GossipKeys(), keys.TLS()
 	}
 	return mc, nil
 }
@@ -121,7 +121,7 @@ func memberConfig(n *Node, keys secret.Set) (member.Config, error) {
 func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
 		Self: n.id, Version: Version, Geometry: n.geometry, Lender: n.cache, Names: n.names, Members: &c.Directory,
-		Stats: c.peers.Stats(), Transfer: &c.bytes, Verifier: transfer.NewVerifier(c.signer), Logger: n.log,
+		Stats: c.peers.Stats(), Transfer: &c.bytes, Security: c.security, Logger: n.log,
 		Bounds: transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload),
 			Received: n.received},
 		Owned:    c.peers.Owned,
@@ -176,6 +176,9 @@ func (c *network) Run(ctx context.Context) error {
 		defer stop()
 		return c.server.Run(serve, c.listen)
 	})
+	if c.keys != nil {
+		group.Go(func() error { return c.keys.Run(serve, c.log, c.Group.SetKeys) })
+	}
 	return group.Wait()
 }
 

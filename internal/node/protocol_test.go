@@ -9,7 +9,6 @@ import (
 
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/member"
-	"github.com/shardwell/shardwell/peer/secret"
 )
 
 // A build that speaks another protocol of peers is refused by name and number, once on each side, and neither
@@ -18,7 +17,7 @@ func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
 	for what, version := range map[string]uint8{"before": peer.ProtocolMin - 1, "after": peer.ProtocolMax + 1} {
 		t.Run(what, func(t *testing.T) {
 			n := start(t, testConfig(t, "http://127.0.0.1:1"))
-			cfg, err := memberConfig(n.Node, secret.Set{})
+			cfg, err := memberConfig(n.Node, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

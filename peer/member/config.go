@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/mtls"
 )
 
 // Defaults of a [Config].
@@ -37,9 +38,10 @@ type Config struct {
 	AdvertiseAddr string // IP address that others reach this member at; "" means BindAddr, or that of the default route for 0.0.0.0
 	AdvertisePort int    // 0 means the port that was bound
 
-	Keys     [][]byte // from peer/secret: the first encrypts, all decrypt; none means no encryption
-	Insecure bool     // allow listening beyond loopback without Keys
-	Label    string   // keeps clusters apart on one network; "" means DefaultLabel
+	Keys     [][]byte          // from peer/secret: the first encrypts, all decrypt; none means no encryption
+	TLS      *mtls.Credentials // authenticates TCP streams; set together with Keys
+	Insecure bool              // allow listening beyond loopback without Keys
+	Label    string            // keeps clusters apart on one network; "" means DefaultLabel
 
 	Join     []string // host, host:port or address of other members; a name may have many addresses
 	Resolver Resolver // nil means the system's

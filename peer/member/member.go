@@ -26,6 +26,7 @@
 package member
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -90,17 +91,17 @@ type Stats struct {
 	DroppedPackets atomic.Uint64 // packets and streams of strangers or damaged
 	SeedContacts   atomic.Uint64 // seeds asked with success
 	SeedFailures   atomic.Uint64 // seeds that did not answer, names that did not resolve
-	EvictedStreams atomic.Uint64 // streams closed because there were too many at a time
 }
 
 // Group is this node's membership of the cluster. Its methods are safe for concurrent use.
 type Group struct {
-	cfg   Config
-	list  *memberlist.Memberlist
-	wires *transport
-	view  *view
-	self  netip.AddrPort
-	stats Stats
+	cfg     Config
+	list    *memberlist.Memberlist
+	wires   *transport
+	view    *view
+	keyring *memberlist.Keyring // nil without Config.Keys
+	self    netip.AddrPort
+	stats   Stats
 
 	mu    sync.Mutex
 	own   Record // what this member tells of itself
@@ -183,8 +184,29 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 		if c.Keyring, err = memberlist.NewKeyring(g.cfg.Keys, g.cfg.Keys[0]); err != nil {
 			return nil, fmt.Errorf("gossip keys: %w", err)
 		}
+		g.keyring = c.Keyring
 	}
 	return c, nil
+}
+
+// SetKeys replaces the gossip keys. The first key encrypts and all keys decrypt. It cannot turn
+// encryption on or off, and must not be called concurrently with itself.
+func (g *Group) SetKeys(keys [][]byte) error {
+	if g.keyring == nil || len(keys) == 0 {
+		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
+	}
+	for _, key := range keys {
+		if err := g.keyring.AddKey(key); err != nil {
+			return err
+		}
+	}
+	err := g.keyring.UseKey(keys[0])
+	for _, old := range slices.Clone(g.keyring.GetKeys()) {
+		if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, old) }) {
+			err = errors.Join(err, g.keyring.RemoveKey(old))
+		}
+	}
+	return err
 }
 
 // Addr returns where this member gossips, as others know it.

@@ -444,7 +444,23 @@ func TestSecretsAreChangedWithoutAStop(t *testing.T) {
 			cfg.Keys = keys
 			c.nodes = append(c.nodes, c.start(cfg, c.net.Addr()))
 		}
-		c.eventually(30*time.Second, "both keys are read", c.allKnow(3))
+		c.eventually(30*time.Second, "join with either primary key", c.allKnow(3))
+		for _, keys := range [][][]byte{{fresh, old}, {fresh}} {
+			for _, n := range c.nodes {
+				if err := n.SetKeys(keys); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(30 * time.Second)
+			}
+		}
+		if n := c.nodes[0].Stats().Leaves.Load(); n != 0 {
+			t.Errorf("%d members failed during rotation", n)
+		}
+		cfg := c.config("revoked")
+		cfg.Keys = [][]byte{old}
+		c.nodes = append(c.nodes, c.start(cfg, c.net.Addr()))
+		time.Sleep(time.Minute)
+		c.agree(3, c.nodes[:3]...)
 	})
 }
 

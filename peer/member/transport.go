@@ -9,47 +9,49 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/shardwell/shardwell/peer/connlimit"
+	"github.com/shardwell/shardwell/peer/mtls"
 )
 
 const (
-	// streamTimeout bounds dialing, and then the exchange of states, with one member.
+	// streamTimeout bounds each phase of a TCP stream: connecting, and exchanging state.
 	streamTimeout = 5 * time.Second
-
-	// announceTimeout bounds how long a change of this member's record is sent around; a
-	// thousand members need some 1.5 s.
+	// announceTimeout bounds the broadcast of a record update. 1,000 members need about 1.5 s.
 	announceTimeout = 3 * time.Second
-
-	// maxStreams bounds streams that others open to this member at one time.
+	// maxStreams bounds concurrent inbound streams.
 	maxStreams = 256
+	// listenAttempts bounds the search for a port that is free for both UDP and TCP.
+	listenAttempts = 10
+
+	gossipProtocol = "shardwell-gossip" // ALPN
 )
 
-// transport is memberlist's, with a bound on streams and an end: Shutdown stops
-// dials under way and closes all streams, so that what memberlist left behind ends soon.
+// A transport wraps a memberlist transport to authenticate and limit TCP streams, and to close them
+// on Shutdown. Streams need TLS even though memberlist encrypts their contents, because memberlist
+// buffers up to 20 MiB per stream before it checks the key.
 type transport struct {
 	memberlist.NodeAwareTransport
-	port    int // that was bound; 0 for a transport that was given
-	dialTCP bool
+	port    int  // the bound port
+	dialTCP bool // false if Config.Transport is set
+	tls     *mtls.Credentials
 	stats   *Stats
+	inbound *connlimit.Pool
 
-	streams chan net.Conn // to memberlist
-	stop    context.Context
-	end     context.CancelFunc
-	drained chan struct{} // closed when nothing comes from the transport below any more
-	wait    sync.WaitGroup
-
-	mu      sync.Mutex
-	open    map[*stream]struct{}
-	inbound int
+	streams  chan net.Conn   // authenticated streams for memberlist
+	ctx      context.Context // canceled by Shutdown
+	cancel   context.CancelFunc
+	stopped  chan struct{} // closed when the underlying transport has shut down
+	stopOnce sync.Once
+	wg       sync.WaitGroup
 }
 
-// newTransport opens the transport that cfg asks for.
 func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, error) {
 	t := &transport{
-		stats: stats, streams: make(chan net.Conn), drained: make(chan struct{}),
-		open: make(map[*stream]struct{}),
+		tls: cfg.TLS, stats: stats, inbound: connlimit.NewPool(maxStreams),
+		streams: make(chan net.Conn), stopped: make(chan struct{}),
 	}
-	t.stop, t.end = context.WithCancel(context.Background())
-	switch given := cfg.Transport.(type) {
+	switch custom := cfg.Transport.(type) {
 	case nil:
 		nt, err := listen(cfg, logger)
 		if err != nil {
@@ -57,21 +59,17 @@ func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, err
 		}
 		t.NodeAwareTransport, t.port, t.dialTCP = nt, nt.GetAutoBindPort(), true
 	case memberlist.NodeAwareTransport:
-		t.NodeAwareTransport, t.port = given, cfg.BindPort
+		t.NodeAwareTransport, t.port = custom, cfg.BindPort
 	default:
-		return nil, fmt.Errorf("transport %T does not know the nodes that it sends to", given)
+		return nil, fmt.Errorf("transport %T does not implement NodeAwareTransport", custom)
 	}
-	t.wait.Go(t.relay)
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.wg.Go(t.acceptLoop)
 	return t, nil
 }
 
-// listenTries is how often a free port is looked for that is free for both UDP and TCP.
-const listenTries = 10
-
-func listen(cfg Config, logger *log.Logger) (*memberlist.NetTransport, error) {
-	var nt *memberlist.NetTransport
-	var err error
-	for range listenTries {
+func listen(cfg Config, logger *log.Logger) (nt *memberlist.NetTransport, err error) {
+	for range listenAttempts {
 		nt, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 			BindAddrs: []string{cfg.BindAddr}, BindPort: cfg.BindPort, Logger: logger,
 		})
@@ -82,119 +80,98 @@ func listen(cfg Config, logger *log.Logger) (*memberlist.NetTransport, error) {
 	return nt, err
 }
 
-// relay hands streams that others opened to memberlist, as many as may be.
-func (t *transport) relay() {
+func (t *transport) acceptLoop() {
 	for {
 		select {
 		case c := <-t.NodeAwareTransport.StreamCh():
-			s := t.track(c, true)
-			if s == nil {
-				continue
+			if slot, err := t.inbound.Add(t.ctx, c); err != nil {
+				c.Close()
+			} else {
+				t.wg.Go(func() { t.admit(t.newStream(c, slot)) })
 			}
-			select {
-			case t.streams <- s:
-			case <-t.stop.Done():
-				s.Close()
-			}
-		case <-t.drained:
+		case <-t.stopped:
 			return
 		}
 	}
 }
 
-// StreamCh is where memberlist gets streams from.
+// admit authenticates an inbound stream and passes it to memberlist.
+func (t *transport) admit(s *stream) {
+	ctx, cancel := context.WithTimeout(t.ctx, streamTimeout)
+	defer cancel()
+	if t.tls != nil {
+		var err error
+		if s.Conn, err = t.tls.Accept(ctx, s.socket, gossipProtocol); err != nil {
+			t.stats.DroppedPackets.Add(1)
+			s.Close()
+			return
+		}
+		s.slot.Touch()
+	}
+	select {
+	case t.streams <- s:
+	case <-ctx.Done():
+		s.Close()
+	}
+}
+
 func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream; memberlist calls DialAddressTimeout.
 func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout opens a stream to a member. It ends early at Shutdown.
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if err := t.stop.Err(); err != nil {
+// DialAddressTimeout opens a stream to a member. Shutdown cancels it.
+func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (c net.Conn, err error) {
+	if t.ctx.Err() != nil {
 		return nil, net.ErrClosed
 	}
-	var c net.Conn
-	var err error
+	ctx, cancel := context.WithTimeout(t.ctx, timeout)
+	defer cancel()
 	if t.dialTCP {
-		d := net.Dialer{Timeout: timeout}
-		c, err = d.DialContext(t.stop, "tcp", a.Addr)
+		c, err = new(net.Dialer).DialContext(ctx, "tcp", a.Addr)
 	} else {
 		c, err = t.NodeAwareTransport.DialAddressTimeout(a, timeout)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if s := t.track(c, false); s != nil {
-		return s, nil
+	s := t.newStream(c, nil)
+	if t.tls != nil {
+		if s.Conn, err = t.tls.Connect(ctx, c, gossipProtocol); err != nil {
+			s.Close()
+			// memberlist attributes only dial and I/O errors of this type to the remote node.
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: c.RemoteAddr(), Err: err}
+		}
 	}
-	return nil, net.ErrClosed
+	return s, nil
 }
 
-// Shutdown stops listening, ends dials and streams, and returns when the
-// transport below and the relay have ended.
+// Shutdown stops listening, cancels dials and closes all streams.
 func (t *transport) Shutdown() error {
-	t.mu.Lock()
-	t.end()
-	open := make([]*stream, 0, len(t.open))
-	for s := range t.open {
-		open = append(open, s)
-	}
-	t.mu.Unlock()
-	for _, s := range open {
-		s.Close()
-	}
+	t.cancel()
 	err := t.NodeAwareTransport.Shutdown()
-	select {
-	case <-t.drained:
-	default:
-		close(t.drained)
-	}
-	t.wait.Wait()
+	t.stopOnce.Do(func() { close(t.stopped) })
+	t.wg.Wait()
 	return err
 }
 
-// stream is an open stream that its transport knows of.
+// A stream is a connection that closes when its transport shuts down.
 type stream struct {
-	net.Conn
-	of      *transport
-	inbound bool
-	once    sync.Once
+	net.Conn   // socket, or a TLS session over it
+	socket     net.Conn
+	slot       *connlimit.Slot // nil for outbound streams
+	unregister func() bool
 }
 
-// track wraps c, or closes it and returns nil when there are too many or the transport has ended.
-func (t *transport) track(c net.Conn, inbound bool) *stream {
-	s := &stream{Conn: c, of: t, inbound: inbound}
-	t.mu.Lock()
-	full := inbound && t.inbound >= maxStreams
-	ok := !full && t.stop.Err() == nil
-	if ok {
-		t.open[s] = struct{}{}
-		if inbound {
-			t.inbound++
-		}
-	}
-	t.mu.Unlock()
-	if !ok {
-		if full {
-			t.stats.EvictedStreams.Add(1)
-		}
-		c.Close()
-		return nil
-	}
-	return s
+func (t *transport) newStream(c net.Conn, slot *connlimit.Slot) *stream {
+	return &stream{Conn: c, socket: c, slot: slot, unregister: context.AfterFunc(t.ctx, func() { c.Close() })}
 }
 
-// Close closes the stream; more than once does no harm.
 func (s *stream) Close() error {
-	s.once.Do(func() {
-		s.of.mu.Lock()
-		defer s.of.mu.Unlock()
-		delete(s.of.open, s)
-		if s.inbound {
-			s.of.inbound--
-		}
-	})
-	return s.Conn.Close()
+	s.unregister()
+	if s.slot != nil {
+		s.slot.Release()
+	}
+	return s.socket.Close()
 }

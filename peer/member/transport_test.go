@@ -16,13 +16,15 @@ import (
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member/membertest"
+	"github.com/shardwell/shardwell/peer/mtls"
 )
 
 // socketConfig is that of a member on real sockets.
 func socketConfig(id string, changed chan<- []Member) Config {
+	bundle, _ := mtls.Derive(mtls.PeerName, [][]byte{make([]byte, 32)})
 	return Config{
 		ID: id, BindAddr: "127.0.0.1", PeerPort: 7000, Geometry: chunk.DefaultGeometry(),
-		Keys: [][]byte{make([]byte, 32)}, Batch: 50 * time.Millisecond,
+		Keys: [][]byte{make([]byte, 32)}, TLS: mtls.New(bundle), Batch: 50 * time.Millisecond,
 		OnChange: func(list []Member) { changed <- list },
 	}
 }
@@ -127,8 +129,14 @@ func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if n := stats.EvictedStreams.Load(); n != 5 {
-			t.Errorf("%d streams refused, want 5", n)
+		evicted := 0
+		for _, c := range outside {
+			if c.SetDeadline(time.Time{}) != nil { // a pipe fails this once the other end closes
+				evicted++
+			}
+		}
+		if evicted != 5 {
+			t.Errorf("evicted %d streams, want 5", evicted)
 		}
 		// A dial under way ends with the transport, not with its timeout.
 		network.Partition(func(_, _ netip.AddrPort) bool { return true })

@@ -1,16 +1,14 @@
-// Package secret reads a cluster's secret file and derives from it the keys that
-// gossip and requests between peers are protected with. It is a part of peer.
+// Package secret reads the cluster secret and derives the keys that protect peer traffic.
 //
-// It promises that the keys for different uses tell nothing of each other or of the
-// secret, that a weak or damaged file is refused in words that do not quote it, and
-// that no way of printing a [Set] shows it. Where the file comes from and when it is read again is
-// left to others.
+// The secret file holds one secret per line, each of 32 to 1024 printable ASCII characters, such as
+// the output of `head -c 32 /dev/urandom | base64`. The text is not decoded. Blank lines and lines
+// that start with # are ignored. A node uses the first secret and accepts all of them.
 //
-// The file holds one secret a line, 32 to 1024 printable characters each, as
-// `head -c 32 /dev/urandom | base64` makes them; its spelling is the secret, nothing
-// is decoded. Empty lines and lines that begin with # do not count. The
-// first secret signs and encrypts, all of them verify and decrypt. So a secret is changed in
-// three steps: append the new one on all nodes, move it to the top, remove the old one.
+// A [Keyring] reloads the file when it changes. To rotate a secret without downtime, append the new
+// secret, move it to the top, and remove the old one. Complete each step on every node before
+// starting the next.
+//
+// Errors and formatted values never contain a secret or key.
 package secret
 
 import (
@@ -21,55 +19,39 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
+	"strings"
 )
 
-// Limits of a secret file.
+// Limits of the secret file.
 const (
 	MinSecretBytes = 32
 	MaxSecretBytes = 1024
 	MaxSecrets     = 8
 	MaxFileBytes   = 64 << 10
 
-	// minDistinctBytes refuses placeholders such as a row of one letter; 32
-	// random hexadecimal digits have some 14 different ones.
+	// minDistinctBytes rejects placeholders such as one repeated letter. 32 random hexadecimal
+	// digits contain about 14 distinct values.
 	minDistinctBytes = 8
 )
 
-// KeyBytes is the length of derived keys: AES-256 for gossip, HMAC-SHA256 for requests.
+// KeyBytes is the length of every derived key.
 const KeyBytes = 32
 
-// The info strings of HKDF, which keep the uses apart.
+// HKDF context strings (RFC 5869), which make the keys independent.
 const (
-	infoGossip  = "shardwell gossip key, version 1"
-	infoRequest = "shardwell request key, version 1"
+	infoGossip    = "shardwell gossip key, version 1"
+	infoIdentity  = "shardwell request key, version 1"
+	infoAuthority = "shardwell certificate authority, version 1"
 )
 
-// Set holds the keys of one secret file. The zero value has none.
+// A Set holds the keys derived from one secret file, in file order. The zero value is empty.
 type Set struct {
-	gossip  [][]byte
-	request [][]byte
+	gossip    [][]byte
+	identity  [][]byte
+	authority [][]byte // Ed25519 seeds
 }
 
-// ReadFile parses the secret file at path.
-func ReadFile(path string) (Set, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return Set{}, fmt.Errorf("read secret file: %w", err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, MaxFileBytes+1))
-	if err != nil {
-		return Set{}, fmt.Errorf("read secret file: %w", err)
-	}
-	s, err := Parse(data)
-	if err != nil {
-		return Set{}, fmt.Errorf("secret file %s: %w", path, err)
-	}
-	return s, nil
-}
-
-// Parse derives the keys of a secret file's contents. Its errors name lines by number only.
+// Parse derives keys from the contents of a secret file.
 func Parse(data []byte) (Set, error) {
 	if len(data) > MaxFileBytes {
 		return Set{}, fmt.Errorf("larger than %d bytes", MaxFileBytes)
@@ -87,7 +69,7 @@ func Parse(data []byte) (Set, error) {
 		}
 		for _, other := range secrets {
 			if bytes.Equal(other, line) {
-				return Set{}, fmt.Errorf("line %d: the same secret is there twice", number)
+				return Set{}, fmt.Errorf("line %d: duplicate secret", number)
 			}
 		}
 		if secrets = append(secrets, line); len(secrets) > MaxSecrets {
@@ -95,15 +77,15 @@ func Parse(data []byte) (Set, error) {
 		}
 	}
 	if len(secrets) == 0 {
-		return Set{}, errors.New("no secret in it")
+		return Set{}, errors.New("contains no secret")
 	}
 	return derive(secrets)
 }
 
-// check reports why a line cannot be a secret, without quoting it.
+// check returns an error if line is not an acceptable secret.
 func check(line []byte) error {
 	if len(line) < MinSecretBytes || len(line) > MaxSecretBytes {
-		return fmt.Errorf("secret of %d characters: must have %d to %d", len(line), MinSecretBytes, MaxSecretBytes)
+		return fmt.Errorf("secret has %d characters, want %d to %d", len(line), MinSecretBytes, MaxSecretBytes)
 	}
 	var seen [256]bool
 	distinct := 0
@@ -117,7 +99,7 @@ func check(line []byte) error {
 		}
 	}
 	if distinct < minDistinctBytes {
-		return fmt.Errorf("secret of only %d different characters: use a random one", distinct)
+		return fmt.Errorf("secret has only %d distinct characters: use a random value", distinct)
 	}
 	return nil
 }
@@ -128,7 +110,7 @@ func derive(secrets [][]byte) (Set, error) {
 		for _, use := range []struct {
 			info string
 			keys *[][]byte
-		}{{infoGossip, &s.gossip}, {infoRequest, &s.request}} {
+		}{{infoGossip, &s.gossip}, {infoIdentity, &s.identity}, {infoAuthority, &s.authority}} {
 			key, err := hkdf.Key(sha256.New, sec, nil, use.info, KeyBytes)
 			if err != nil {
 				return Set{}, fmt.Errorf("derive key: %w", err)
@@ -139,22 +121,32 @@ func derive(secrets [][]byte) (Set, error) {
 	return s, nil
 }
 
-// GossipKeys returns the keys for memberlist, the encrypting one first. Do not change them.
+// GossipKeys returns the AES-256 keys for memberlist, primary first. The caller must not modify
+// them.
 func (s Set) GossipKeys() [][]byte { return s.gossip }
 
-// RequestKeys returns the keys for signatures of requests between peers, the signing one
-// first. Do not change them.
-func (s Set) RequestKeys() [][]byte { return s.request }
+// IdentityKey returns the HMAC key that turns tenant credentials into opaque identity names. It is
+// derived from the first secret. The set must not be empty.
+func (s Set) IdentityKey() []byte { return s.identity[0] }
 
-// Len returns the number of secrets.
-func (s Set) Len() int { return len(s.request) }
+// Fingerprints returns a short public identifier for each secret, comma-separated in file order.
+// Operators compare it across nodes to confirm a rotation step.
+func (s Set) Fingerprints() string {
+	ids := make([]string, s.Len())
+	for i, key := range s.authority {
+		ids[i] = fmt.Sprintf("%.4x", sha256.Sum256(key))
+	}
+	return strings.Join(ids, ",")
+}
 
-// String tells the number of secrets and nothing of them.
+// Len returns how many secrets the set holds.
+func (s Set) Len() int { return len(s.gossip) }
+
+// String describes the set without revealing any key.
 func (s Set) String() string { return fmt.Sprintf("%d secrets", s.Len()) }
 
-// Format prints what String does, whatever the verb, so that %+v and %x do not
-// reach into the set.
+// Format prints [Set.String] for every verb, so that %+v and %x cannot reveal keys.
 func (s Set) Format(f fmt.State, _ rune) { io.WriteString(f, s.String()) }
 
-// LogValue makes slog print what String does.
+// LogValue implements [slog.LogValuer].
 func (s Set) LogValue() slog.Value { return slog.StringValue(s.String()) }

@@ -7,8 +7,11 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 const (
@@ -16,7 +19,7 @@ const (
 	two = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
 )
 
-func TestKeysOfDifferentUsesAndSecretsDiffer(t *testing.T) {
+func TestKeysAreDistinct(t *testing.T) {
 	s, err := Parse([]byte("# cluster a\n\n" + one + "\r\n  " + two + "  \n"))
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +28,7 @@ func TestKeysOfDifferentUsesAndSecretsDiffer(t *testing.T) {
 		t.Fatalf("secrets: %d, want 2", s.Len())
 	}
 	seen := map[string]bool{}
-	for _, k := range append(s.GossipKeys(), s.RequestKeys()...) {
+	for _, k := range slices.Concat(s.gossip, s.identity, s.authority) {
 		if len(k) != KeyBytes || seen[string(k)] {
 			t.Errorf("key of %d bytes, seen before: %v", len(k), seen[string(k)])
 		}
@@ -33,20 +36,20 @@ func TestKeysOfDifferentUsesAndSecretsDiffer(t *testing.T) {
 	}
 }
 
-// The derivation is part of the protocol: nodes of two releases must agree on it.
-func TestDerivationStaysAsItIs(t *testing.T) {
+// The derivation is part of the protocol, so it must not change between releases.
+func TestDerivationIsStable(t *testing.T) {
 	s, err := Parse([]byte(one))
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := hex.EncodeToString(s.GossipKeys()[0]) + " " + hex.EncodeToString(s.RequestKeys()[0])
-	const want = "c4c5cb365fd8622254f558d35fe36318c65f942784a13d1b0f764961dece857c 4e778938f2e0e4baaa01cb9f2e750bfa9a5400aa135701cbf6e57fa490018e11"
+	got := hex.EncodeToString(s.GossipKeys()[0]) + " " + hex.EncodeToString(s.authority[0])
+	const want = "c4c5cb365fd8622254f558d35fe36318c65f942784a13d1b0f764961dece857c 93ada51fe07c11a6f8067587c5893871fdcaf00721f4eb7ce3541a49f6d4e440"
 	if got != want {
 		t.Errorf("keys %s, want %s", got, want)
 	}
 }
 
-func TestWeakOrDamagedFilesAreRefusedWithoutQuotingThem(t *testing.T) {
+func TestParseRejectsInvalidFiles(t *testing.T) {
 	for name, text := range map[string]string{
 		"empty":         "",
 		"only comments": "# nothing\n\n",
@@ -80,7 +83,7 @@ func manySecrets(n int) string {
 	return b.String()
 }
 
-func TestNoWayOfPrintingShowsKeys(t *testing.T) {
+func TestFormattingHidesKeys(t *testing.T) {
 	s, err := Parse([]byte(one))
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +95,7 @@ func TestNoWayOfPrintingShowsKeys(t *testing.T) {
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%x", "%q", "%d"} {
 		out += fmt.Sprintf(verb, s) + fmt.Sprintf(verb, &s) + fmt.Sprintf(verb, struct{ S Set }{s})
 	}
-	for _, k := range append(s.GossipKeys(), s.RequestKeys()...) {
+	for _, k := range slices.Concat(s.gossip, s.identity, s.authority) {
 		if strings.Contains(out, hex.EncodeToString(k)) || strings.Contains(out, fmt.Sprint(k)) {
 			t.Errorf("a key is in %q", out)
 		}
@@ -102,21 +105,21 @@ func TestNoWayOfPrintingShowsKeys(t *testing.T) {
 	}
 }
 
-func TestReadFileNamesTheFile(t *testing.T) {
+func TestOpenErrorsIncludePath(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "secret")
-	if _, err := ReadFile(path); err == nil || !strings.Contains(err.Error(), path) {
+	if _, err := Open(path, ""); err == nil || !strings.Contains(err.Error(), path) {
 		t.Errorf("missing file: %v", err)
 	}
 	if err := os.WriteFile(path, []byte("short"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ReadFile(path); err == nil || !strings.Contains(err.Error(), path) {
+	if _, err := Open(path, ""); err == nil || !strings.Contains(err.Error(), path) {
 		t.Errorf("short secret: %v", err)
 	}
 	if err := os.WriteFile(path, []byte(one), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s, err := ReadFile(path); err != nil || s.Len() != 1 {
+	if s, err := Open(path, ""); err != nil || s.Keys().Len() != 1 {
 		t.Errorf("good file: %v, %v", s, err)
 	}
 }
@@ -126,8 +129,40 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("# x\r\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s, err := Parse(data)
-		if (err == nil) != (s.Len() > 0) || len(s.GossipKeys()) != len(s.RequestKeys()) {
+		if (err == nil) != (s.Len() > 0) || len(s.GossipKeys()) != len(s.authority) {
 			t.Errorf("%d secrets, error %v", s.Len(), err)
+		}
+	})
+}
+
+func TestReloadKeepsLastValidKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "secret")
+		write := func(text string) {
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			<-time.After(3 * reloadInterval)
+			synctest.Wait()
+		}
+		write(one)
+		k, err := Open(path, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		var log bytes.Buffer
+		var updates []int
+		go k.Run(t.Context(), slog.New(slog.NewTextHandler(&log, nil)), func(keys [][]byte) error {
+			updates = append(updates, len(keys))
+			return nil
+		})
+		write("truncated")
+		if n := strings.Count(log.String(), "cannot reload"); n != 1 || k.Keys().Len() != 1 {
+			t.Errorf("invalid file: %d errors logged, %v; want 1 of each", n, k.Keys())
+		}
+		write(one + "\n" + two)
+		if !slices.Equal(updates, []int{2}) || k.Keys().Len() != 2 {
+			t.Errorf("gossip updates = %v, %v; want one update with 2 keys", updates, k.Keys())
 		}
 	})
 }

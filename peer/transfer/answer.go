@@ -12,10 +12,10 @@ import (
 
 // answer is one response on its way out.
 type answer struct {
-	server *Server
-	w      http.ResponseWriter
-	rc     *http.ResponseController
-	proof  verified
+	server    *Server
+	w         http.ResponseWriter
+	rc        *http.ResponseController
+	plaintext bool // see prepareResponse
 
 	target string // of the request
 	asker  string // ring id of the member that gets it
@@ -35,14 +35,11 @@ type answer struct {
 	frame fileFrame   // reused
 }
 
-// begin writes the status line and headers, bound to the request by a proof.
+// begin writes the status line and headers.
 func (a *answer) begin(status int, extra map[string]string) {
 	h := a.w.Header()
 	for k, v := range extra {
 		h[k] = []string{v}
-	}
-	if p := a.proof.prove(strconv.Itoa(status), h.Get(headerError), h.Get(headerRedirect), h.Get("Content-Length")); p != "" {
-		h[headerProof] = []string{p}
 	}
 	// A deadline of an earlier answer on this connection may have passed.
 	a.setDeadline()
@@ -53,6 +50,9 @@ func (a *answer) begin(status int, extra map[string]string) {
 func (a *answer) fail(err error) {
 	class, status := ClassOf(err)
 	text := err.Error()
+	if a.plaintext {
+		text = ""
+	}
 	if len(text) > maxMessageBytes {
 		text = text[:maxMessageBytes]
 	}

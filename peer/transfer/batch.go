@@ -9,24 +9,24 @@ import (
 )
 
 const (
-	// clientBufferBytes is the read buffer of a client's connection. A longer read goes
-	// around it, and is of a body that has at least as many bytes to come.
+	// clientBufferBytes is the size of a client connection's read buffer. A longer read bypasses
+	// the buffer, and occurs only when at least that many body bytes are outstanding.
 	clientBufferBytes = 16 << 10
-	// maxBatchBytes is how much of a block is let arrive before its reader is woken:
-	// packet by packet, waking took more time than copying. A block is of use only as a
-	// whole, so nobody gets it later.
+	// maxBatchBytes is how much of a block accumulates before the kernel wakes the reader. Waking
+	// per packet costs more than copying the data. Batching adds no latency because only complete
+	// blocks are delivered.
 	maxBatchBytes = 128 << 10
 )
 
-// batchConn is a client's connection whose long reads are woken once for many
-// packets. Its Read is not safe for concurrent use.
+// A batchConn is a client connection that uses SO_RCVLOWAT to wake long reads once per batch of
+// packets. Read is not safe for concurrent use.
 type batchConn struct {
 	net.Conn
 	raw syscall.RawConn
-	low int // SO_RCVLOWAT as it is, in bytes; 0 when it cannot be set
+	low int // current SO_RCVLOWAT in bytes; 0 if unsupported
 }
 
-// dialBatched returns a DialFunc whose TCP connections are a batchConn.
+// dialBatched wraps the TCP connections of dial in a batchConn.
 func dialBatched(dial DialFunc) DialFunc {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		c, err := dial(ctx, addr)
@@ -39,8 +39,8 @@ func dialBatched(dial DialFunc) DialFunc {
 	}
 }
 
-// Read reads like any connection. The kernel wakes a waiting reader also when the
-// other side closes, or when its window is full.
+// Read implements net.Conn. The kernel also wakes the reader at the end of the stream and when the
+// receive window is full.
 func (c *batchConn) Read(p []byte) (int, error) {
 	low := 1
 	if len(p) > clientBufferBytes {
@@ -57,7 +57,7 @@ func (c *batchConn) setLow(n int) {
 	if ctl := c.raw.Control(func(fd uintptr) {
 		err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVLOWAT, n)
 	}); ctl != nil || err != nil {
-		n = 0 // closed, or a system without: reads work as they are
+		n = 0 // closed or unsupported; reads still work
 	}
 	c.low = n
 }

@@ -45,10 +45,7 @@ var classes = [...]struct {
 	{"origin-clock", objstore.ErrClockSkew, http.StatusBadGateway},
 	{"invalid", objstore.ErrInvalid, http.StatusBadRequest},
 	{"busy", ErrBusy, http.StatusServiceUnavailable},
-	{"clock", ErrClock, http.StatusUnauthorized},
-	{"replay", ErrReplay, http.StatusUnauthorized},
 	{"misdirected", ErrMisdirected, http.StatusUnauthorized},
-	{"unauthorized", ErrUnauthorized, http.StatusUnauthorized},
 }
 
 // classFailed is for errors without a class.

@@ -39,7 +39,7 @@ type Target struct {
 type ClientConfig struct {
 	Self     string // ring id of this node
 	Geometry chunk.Geometry
-	Signer   *Signer  // nil only in a cluster without a secret
+	Security Security
 	Dial     DialFunc // nil dials TCP
 	Buffers  Buffers  // nil allocates, at most one buffer a fetch
 	Stats    *Stats
@@ -112,7 +112,7 @@ type Client struct {
 // NewClient returns a Client. Call Close when it is no longer used.
 func NewClient(cfg ClientConfig) *Client {
 	cfg.setDefaults()
-	dial := dialBatched(cfg.Dial)
+	dial := cfg.Security.dialBlocks(cfg.Dial)
 	idle := cfg.MaxConnections / 4
 	return &Client{
 		cfg:   cfg,
@@ -147,7 +147,7 @@ func (c *Client) Close() { c.transport.CloseIdleConnections() }
 //   - [*RemoteError] with a class: what the peer answered;
 //   - [ErrUnreachable], [ErrSlow]: no connection, no sign of life, a broken stream;
 //   - [ErrWaited]: it is alive, and the next block did not come in time;
-//   - [chunk.ErrCorrupt], [ErrMalformed], [ErrImpostor]: the answer cannot be believed;
+//   - [chunk.ErrCorrupt], [ErrMalformed]: the answer cannot be believed;
 //   - [*DeliverError]: deliver's own error;
 //   - the cause of ctx's end, and ErrSlow with it when the peer was silent then.
 //
@@ -161,12 +161,7 @@ func (c *Client) Fetch(ctx context.Context, to Target, req Request, deliver chun
 		return ctx.Err()
 	}
 	req.From = c.cfg.Self
-	err := c.fetch(ctx, to, req, deliver)
-	if errors.Is(err, ErrReplay) {
-		// The transport sent a request again after its connection broke.
-		err = c.fetch(ctx, to, req, deliver)
-	}
-	return err
+	return c.fetch(ctx, to, req, deliver)
 }
 
 func (c *Client) fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
@@ -175,12 +170,12 @@ func (c *Client) fetch(parent context.Context, to Target, req Request, deliver c
 	defer w.end()
 	h := make(http.Header, 12)
 	req.setHeaders(h, to.ID, c.cfg.Geometry)
-	resp, sent, err := c.roundTrip(w, to, http.MethodGet, req.target(), h)
+	resp, err := c.roundTrip(w, to, http.MethodGet, req.target(), h)
 	if err != nil {
 		return w.explain(parent, "fetch "+req.String()+" from peer "+to.ID, err)
 	}
 	defer resp.Body.Close()
-	if err := c.checkAnswer(to, resp, sent); err != nil {
+	if err := c.checkAnswer(to, resp); err != nil {
 		return err
 	}
 	if got := resp.Header.Get(headerAnswers); got != req.target() {
@@ -283,14 +278,8 @@ func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameRea
 	return nil
 }
 
-// roundTrip signs and sends a request and waits for the answer's headers.
-func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http.Header) (*http.Response, tag, error) {
-	var sent tag
-	if c.cfg.Signer != nil {
-		var auth string
-		auth, sent = c.cfg.Signer.sign(time.Now(), signedFields(method, target, h)...)
-		h[headerAuth] = []string{auth}
-	}
+// roundTrip sends a request and waits for the answer's headers.
+func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http.Header) (*http.Response, error) {
 	// Waiting for a connection has its own limit.
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
 		w.reset(w.silence)
@@ -298,29 +287,22 @@ func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http
 	}}
 	r, err := http.NewRequestWithContext(httptrace.WithClientTrace(w.ctx, trace), method, "http://"+to.Addr+target, nil)
 	if err != nil {
-		return nil, sent, err
+		return nil, err
 	}
 	r.Header = h
 	resp, err := c.transport.RoundTrip(r)
-	return resp, sent, err
+	return resp, err
 }
 
 // checkAnswer believes an answer when its proof is right, and returns what it
 // says unless that is "here are the blocks".
-func (c *Client) checkAnswer(to Target, resp *http.Response, sent tag) error {
+func (c *Client) checkAnswer(to Target, resp *http.Response) error {
 	h := resp.Header
 	remote := &RemoteError{Peer: to.ID}
 	if resp.StatusCode >= 400 && h.Get(headerError) != "" {
 		remote.Class = ErrorOfClass(h.Get(headerError))
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, maxMessageBytes))
 		remote.Message = strings.ToValidUTF8(strings.Join(strings.Fields(string(text)), " "), "")
-	}
-	if c.cfg.Signer != nil && !errors.Is(remote.Class, ErrUnauthorized) {
-		err := c.cfg.Signer.checkProof(h.Get(headerProof), sent, strconv.Itoa(resp.StatusCode), h.Get(headerError),
-			h.Get(headerRedirect), h.Get("Content-Length"))
-		if err != nil {
-			return fmt.Errorf("peer %s at %s: %w", to.ID, to.Addr, err)
-		}
 	}
 	switch {
 	case resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusNoContent:
@@ -333,8 +315,6 @@ func (c *Client) checkAnswer(to Target, resp *http.Response, sent tag) error {
 		remote.Message = "status " + resp.Status
 	case remote.Class == ErrBusy:
 		remote.RetryAfter = retryAfter(h.Get("Retry-After"))
-	case remote.Class == ErrClock:
-		remote.Message += "; its clock shows " + h.Get("Date")
 	}
 	return remote
 }
@@ -386,10 +366,10 @@ func (c *Client) report(parent context.Context, to Target, path string, id chunk
 	w := watch(parent, reportTimeout, reportTimeout)
 	defer w.end()
 	h := http.Header{headerTo: {to.ID}, headerFrom: {c.cfg.Self}}
-	resp, sent, err := c.roundTrip(w, to, http.MethodPost, path+id.String()+"/"+strconv.FormatUint(uint64(n), 10), h)
+	resp, err := c.roundTrip(w, to, http.MethodPost, path+id.String()+"/"+strconv.FormatUint(uint64(n), 10), h)
 	if err != nil {
 		return false, w.explain(parent, "report to peer "+to.ID, err)
 	}
 	defer resp.Body.Close()
-	return resp.StatusCode == http.StatusNoContent, c.checkAnswer(to, resp, sent)
+	return resp.StatusCode == http.StatusNoContent, c.checkAnswer(to, resp)
 }

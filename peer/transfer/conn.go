@@ -1,68 +1,95 @@
 package transfer
 
 import (
+	"context"
 	"io"
 	"net"
+	"net/http"
 	"os"
-	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
-// conn is an accepted connection whose first bytes were read already. Its
-// ReadFrom is what net/http calls to send a file.
-type conn struct {
+// A duplexConn is a socket whose two directions can be layered independently.
+//
+// Close closes the socket without a TLS close_notify alert, which could block on an unresponsive
+// peer. Both protocols declare message lengths, so they detect truncation.
+type duplexConn struct {
 	net.Conn
-	head    []byte       // read before anybody else does; owned by the reader
-	tcp     *net.TCPConn // nil when the connection is something else
-	raw     syscall.RawConn
-	stats   *Stats
-	release func() // frees the connection's slot, once
+	r io.Reader
+	w io.Writer
 }
 
-func (c *conn) Read(p []byte) (int, error) {
-	if len(c.head) > 0 {
-		n := copy(p, c.head)
-		c.head = c.head[n:]
-		return n, nil
+func (c *duplexConn) Read(p []byte) (int, error)  { return c.r.Read(p) }
+func (c *duplexConn) Write(p []byte) (int, error) { return c.w.Write(p) }
+
+// A serverConn is a connection that a Port has admitted.
+type serverConn struct {
+	duplexConn
+	raw       syscall.RawConn // for sendfile; nil if responses are encrypted
+	plaintext bool            // both ends enabled Security.PlaintextBlocks
+	accepted  time.Time
+	slot      *connlimit.Slot
+	release   func() // frees slot; idempotent
+}
+
+type connKey struct{}
+
+// connContext is the ConnContext function for the server on [Port.HTTP1].
+func connContext(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// prepareResponse enforces maxConnectionAge and reports whether the response bypasses TLS. Such a
+// response must omit error messages, which can quote an origin request.
+func prepareResponse(w http.ResponseWriter, r *http.Request) (plaintext bool) {
+	c, ok := r.Context().Value(connKey{}).(*serverConn)
+	if ok && time.Since(c.accepted) > maxConnectionAge {
+		w.Header().Set("Connection", "close")
 	}
-	return c.Conn.Read(p)
+	return ok && c.plaintext
 }
 
-func (c *conn) Close() error {
-	err := c.Conn.Close()
-	c.release()
-	return err
+func (c *serverConn) Write(p []byte) (int, error) {
+	c.slot.Touch()
+	return c.w.Write(p)
 }
 
-// ReadFrom sends a fileFrame by sendfile and everything else as the connection
-// would have.
-func (c *conn) ReadFrom(src io.Reader) (int64, error) {
+func (c *serverConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
+}
+
+// ReadFrom sends src, with sendfile if it is a *fileFrame and the connection allows it.
+func (c *serverConn) ReadFrom(src io.Reader) (int64, error) {
+	c.slot.Touch()
 	if f, ok := src.(*fileFrame); ok && c.raw != nil {
 		return c.sendFrame(f)
 	}
-	if c.tcp != nil {
-		return c.tcp.ReadFrom(src)
-	}
-	buf := copyBuffers.Get().(*[]byte)
-	defer copyBuffers.Put(buf)
-	return io.CopyBuffer(struct{ io.Writer }{c.Conn}, struct{ io.Reader }{src}, *buf)
+	return c.copyFrom(src)
 }
 
-var copyBuffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
+func (c *serverConn) copyFrom(src io.Reader) (int64, error) {
+	buf := batchBuffers.Get().(*batchBuffer)
+	defer batchBuffers.Put(buf)
+	return io.CopyBuffer(struct{ io.Writer }{c.w}, struct{ io.Reader }{src}, buf[:maxBatchBytes])
+}
 
-// fileFrame is what is left to send of one frame: its header and a range of a
-// file. It reads at its own offset, so that many responses share a description.
+// A fileFrame is the unsent part of a frame: a header and a range of a file. It keeps its own
+// offset so that concurrent responses can share the file.
 type fileFrame struct {
 	head  []byte
 	file  *os.File
 	off   int64
 	n     int64
-	bySys int64 // payload bytes that the kernel copied
+	bySys int64 // payload bytes sent with sendfile
 }
 
-// Read is the way without sendfile.
+// Read copies the frame when sendfile cannot be used.
 func (f *fileFrame) Read(p []byte) (int, error) {
 	if len(f.head) > 0 {
 		n := copy(p, f.head)
@@ -79,16 +106,16 @@ func (f *fileFrame) Read(p []byte) (int, error) {
 	f.off += int64(n)
 	f.n -= int64(n)
 	if err == io.EOF && n < len(p) {
-		err = io.ErrUnexpectedEOF // the file is shorter than its holder said
+		err = io.ErrUnexpectedEOF // the file was truncated
 	} else if err == io.EOF {
 		err = nil
 	}
 	return n, err
 }
 
-// sendFrame writes the header with MSG_MORE, so that it leaves in one segment
-// with the first bytes of the file, and then the file.
-func (c *conn) sendFrame(f *fileFrame) (written int64, err error) {
+// sendFrame sends f with sendfile. It writes the header with MSG_MORE so that the header shares a
+// TCP segment with the payload.
+func (c *serverConn) sendFrame(f *fileFrame) (written int64, err error) {
 	for len(f.head) > 0 {
 		n, err := c.writeMore(f.head)
 		f.head = f.head[n:]
@@ -102,7 +129,7 @@ func (c *conn) sendFrame(f *fileFrame) (written int64, err error) {
 		return written, err
 	}
 	var sendErr error
-	// Control keeps the descriptor from being closed under us.
+	// Control keeps the descriptor open during the call.
 	err = file.Control(func(fd uintptr) {
 		for f.n > 0 && sendErr == nil {
 			var n int
@@ -119,21 +146,19 @@ func (c *conn) sendFrame(f *fileFrame) (written int64, err error) {
 		err = sendErr
 	}
 	if isNotSupported(err) && f.n > 0 {
-		buf := copyBuffers.Get().(*[]byte)
-		defer copyBuffers.Put(buf)
-		n, err := io.CopyBuffer(struct{ io.Writer }{c.Conn}, struct{ io.Reader }{f}, *buf)
+		n, err := c.copyFrom(f)
 		return written + n, err
 	}
 	return written, err
 }
 
-// isNotSupported reports whether the file system cannot do sendfile.
+// isNotSupported reports whether err means that the file system lacks sendfile.
 func isNotSupported(err error) bool {
 	return err == unix.EINVAL || err == unix.ENOSYS || err == unix.EOPNOTSUPP
 }
 
-// writeMore writes some of p and tells the kernel that more follows.
-func (c *conn) writeMore(p []byte) (n int, err error) {
+// writeMore writes a prefix of p with MSG_MORE.
+func (c *serverConn) writeMore(p []byte) (n int, err error) {
 	werr := c.raw.Write(func(fd uintptr) bool {
 		for {
 			n, err = unix.SendmsgN(int(fd), p, nil, nil, unix.MSG_MORE|unix.MSG_NOSIGNAL)
@@ -148,10 +173,10 @@ func (c *conn) writeMore(p []byte) (n int, err error) {
 	return max(n, 0), err
 }
 
-// sendFile moves up to n bytes at *off and advances it. It waits for room in the
-// socket, up to the write deadline.
-func (c *conn) sendFile(file int, off *int64, n int64) (sent int, err error) {
-	const maxCall = 1 << 30 // the kernel takes less than 2 GiB at a time
+// sendFile sends up to n bytes of file from *off and advances *off. It waits for socket buffer
+// space until the write deadline.
+func (c *serverConn) sendFile(file int, off *int64, n int64) (sent int, err error) {
+	const maxCall = 1 << 30 // sendfile transfers less than 2 GiB per call
 	werr := c.raw.Write(func(fd uintptr) bool {
 		for {
 			sent, err = unix.Sendfile(int(fd), file, off, int(min(n, maxCall)))

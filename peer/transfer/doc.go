@@ -41,9 +41,4 @@
 //	204: yes · 200: no
 //
 // asks a member whether little comes to it, from everybody, beside that.
-//
-// The headers Shardwell-* of a request are all covered by its signature, as are
-// method, target, time, a nonce and the ring id of the member that is asked. The
-// answer's status, class, redirect and length are covered by a proof that is bound to the
-// request's signature.
 package transfer

@@ -147,7 +147,8 @@ func TestLittleWaitsInTheKernel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
-	c := NewPort(l, nil).wrap(accepted)
+	configureSocket(accepted)
+	c := accepted
 	if err := errors.Join(taker.SetReadBuffer(64<<10), c.SetWriteDeadline(time.Now().Add(200*time.Millisecond))); err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,7 @@ import (
 // pipeNet is a network of net.Pipe, for time that is ours.
 type pipeNet struct {
 	mu        sync.Mutex
-	listeners map[string]*half // by address; guarded by mu
+	listeners map[string]*subListener // by address; guarded by mu
 }
 
 type pipeAddr string
@@ -23,9 +23,9 @@ func (n *pipeNet) listen(addr string) net.Listener {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.listeners == nil {
-		n.listeners = make(map[string]*half)
+		n.listeners = make(map[string]*subListener)
 	}
-	h := newHalf(pipeAddr(addr))
+	h := newSubListener(pipeAddr(addr))
 	n.listeners[addr] = h
 	return h
 }
@@ -35,7 +35,7 @@ func (n *pipeNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 	h := n.listeners[addr]
 	n.mu.Unlock()
 	a, b := net.Pipe()
-	if h == nil || !h.hand(ctx, b) {
+	if h == nil || !h.deliver(ctx, b) {
 		a.Close()
 		b.Close()
 		return nil, &net.OpError{Op: "dial", Net: "pipe", Err: net.ErrClosed}
@@ -47,14 +47,13 @@ func (n *pipeNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 func inBubble(t *testing.T, size int, change func(*ServerConfig, *ClientConfig), f func(t *testing.T, r *rig)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLender(t, size, false)
-		signer := mustSigner(t, keyA)
 		var network pipeNet
-		sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Verifier: NewVerifier(signer), Stats: new(Stats)}
-		cc := ClientConfig{Self: "asker", Geometry: small, Signer: signer, Stats: new(Stats), Dial: network.dial}
+		sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Stats: new(Stats)}
+		cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats), Dial: network.dial}
 		if change != nil {
 			change(&sc, &cc)
 		}
-		port := NewPort(network.listen("holder:1"), sc.Stats)
+		port := NewPort(network.listen("holder:1"), cc.Security, sc.Stats)
 		sender := NewServer(sc)
 		srv := sender.HTTP()
 		ctx, cancel := context.WithCancel(context.Background())

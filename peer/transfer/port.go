@@ -7,183 +7,225 @@ import (
 	"io"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
-// Limits of a [Port].
 const (
-	// prefaceTimeout is how long a new connection may take for its first bytes.
-	prefaceTimeout = 5 * time.Second
-	// maxConnections is how many accepted connections are open at once; more wait
-	// in the kernel's queue.
+	// handshakeTimeout bounds the time for a new connection to authenticate.
+	handshakeTimeout = 5 * time.Second
+	// maxHandshakes bounds the connections that have not authenticated yet.
+	maxHandshakes = 256
+	// maxConnections bounds the authenticated connections of each protocol. The limits are
+	// separate so that RPC connections cannot displace block transfers.
 	maxConnections = 4096
-	// maxUnsentBytes is how much may wait in the kernel for a connection, beside what is on its way (TCP_NOTSENT_LOWAT, tcp(7)). Left
-	// alone the kernel takes up to 4 MiB: for seconds a slow link then seems to take all that it is given, and an answer that was
-	// cut goes on as long.
+	// maxConnectionAge makes clients authenticate again, so that removing a secret or CA also
+	// ends access through established connections. Requests in progress complete.
+	maxConnectionAge = 5 * time.Minute
+	// maxUnsentBytes bounds the unsent data in a socket (TCP_NOTSENT_LOWAT in tcp(7)). With the
+	// default of up to 4 MiB, a canceled response would occupy a slow link for seconds.
 	maxUnsentBytes = 128 << 10
+
+	// http2Preface distinguishes RPC connections when there is no TLS.
+	http2Preface = "PRI "
 )
 
-// http2Preface begins every HTTP/2 connection, and no HTTP/1.1 one.
-var http2Preface = []byte("PRI ")
+// keepAlive detects an unreachable host within 5 s.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
 
-// Port parts the connections of one listener by their first bytes: HTTP/2, which
-// is control (gRPC), and HTTP/1.1, which is blocks. The connections that HTTP1
-// accepts keep the kernel's way of sending files.
+// A Port authenticates the connections of one listener and routes them by protocol: HTTP/1.1 for
+// blocks and HTTP/2 for RPCs. Neither server sees any input from an unauthenticated client.
 type Port struct {
-	listener net.Listener
-	stats    *Stats
-	slots    chan struct{}
-	http1    *half
-	http2    *half
+	listener   net.Listener
+	security   Security
+	stats      *Stats
+	handshakes *connlimit.Pool
+	http1      *subListener
+	http2      *subListener
 }
 
-// NewPort parts the connections of l. stats may be nil.
-func NewPort(l net.Listener, stats *Stats) *Port {
+// NewPort returns a Port that accepts connections from l. stats may be nil.
+func NewPort(l net.Listener, security Security, stats *Stats) *Port {
 	if stats == nil {
 		stats = new(Stats)
 	}
-	p := &Port{listener: l, stats: stats, slots: make(chan struct{}, maxConnections)}
-	p.http1 = newHalf(l.Addr())
-	p.http2 = newHalf(l.Addr())
-	return p
+	return &Port{
+		listener: l, security: security, stats: stats, handshakes: connlimit.NewPool(maxHandshakes),
+		http1: newSubListener(l.Addr()), http2: newSubListener(l.Addr()),
+	}
 }
 
-// HTTP1 returns the listener for blocks.
+// HTTP1 returns the listener for block requests.
 func (p *Port) HTTP1() net.Listener { return p.http1 }
 
-// HTTP2 returns the listener for control.
+// HTTP2 returns the listener for RPCs.
 func (p *Port) HTTP2() net.Listener { return p.http2 }
 
-// Run accepts connections until ctx ends or the listener fails; it closes the
-// listener, and both halves, and returns when no connection is being looked at.
-// It returns nil when ctx ended.
+// Run accepts connections until ctx ends, and then returns nil, or until the listener fails. It
+// closes all three listeners and aborts handshakes in progress before it returns.
 func (p *Port) Run(ctx context.Context) error {
-	var looking sync.WaitGroup
+	var handshakes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(ctx, func() { p.listener.Close() })
+	context.AfterFunc(ctx, func() { p.listener.Close() })
 	defer func() {
 		cancel()
-		if stop() {
-			p.listener.Close()
-		}
+		p.listener.Close()
 		p.http1.Close()
 		p.http2.Close()
-		looking.Wait()
+		handshakes.Wait()
 	}()
-	backoff := time.Duration(0)
 	for {
-		select {
-		case p.slots <- struct{}{}:
-		case <-ctx.Done():
-			return nil
-		}
-		c, err := p.listener.Accept()
+		socket, err := p.accept(ctx)
 		if err != nil {
-			<-p.slots
 			if ctx.Err() != nil {
 				return nil
 			}
-			if errors.Is(err, net.ErrClosed) {
-				return err
-			}
-			// Out of descriptors, for one: wait for some to be closed.
-			backoff = min(max(2*backoff, 5*time.Millisecond), time.Second)
-			select {
-			case <-time.After(backoff):
-			case <-ctx.Done():
-				return nil
-			}
-			continue
+			return err
 		}
-		backoff = 0
-		p.stats.ConnectionsInUse.Add(1)
-		looking.Go(func() { p.part(ctx, p.wrap(c)) })
+		slot, err := p.handshakes.Add(ctx, socket)
+		if err != nil {
+			socket.Close()
+			return nil
+		}
+		handshakes.Go(func() {
+			defer slot.Release()
+			if p.admit(ctx, socket) != nil {
+				p.stats.ConnectionsRejected.Add(1)
+				socket.Close()
+			}
+		})
 	}
 }
 
-func (p *Port) wrap(c net.Conn) *conn {
-	w := &conn{Conn: c, stats: p.stats, release: sync.OnceFunc(func() {
-		<-p.slots
+// accept returns the next connection. It retries temporary errors such as EMFILE.
+func (p *Port) accept(ctx context.Context) (net.Conn, error) {
+	for delay := 5 * time.Millisecond; ; delay = min(2*delay, time.Second) {
+		c, err := p.listener.Accept()
+		if err == nil || errors.Is(err, net.ErrClosed) {
+			return c, err
+		}
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// admit authenticates a connection and passes it to the server for its protocol.
+func (p *Port) admit(ctx context.Context, socket net.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	c, protocol, err := p.handshake(socket)
+	if err != nil {
+		return err
+	}
+	target := p.http1
+	if protocol == protoRPC {
+		target = p.http2
+	}
+	if c.slot, err = target.open.Add(ctx, socket); err != nil {
+		return err
+	}
+	p.stats.ConnectionsInUse.Add(1)
+	c.release = sync.OnceFunc(func() {
+		c.slot.Release()
 		p.stats.ConnectionsInUse.Add(-1)
-	})}
-	if tcp, ok := c.(*net.TCPConn); ok {
-		// A peer that lost its power says nothing: find out within seconds.
-		_ = tcp.SetKeepAliveConfig(keepAlive)
-		if rc, err := tcp.SyscallConn(); err == nil {
-			w.tcp, w.raw = tcp, rc
-			_ = rc.Control(func(fd uintptr) { // without it a slow link is found later
-				_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
-			})
+	})
+	if !target.deliver(ctx, c) {
+		c.Close()
+	}
+	return nil
+}
+
+// handshake authenticates the client and determines its protocol. Closing socket aborts it.
+func (p *Port) handshake(socket net.Conn) (c *serverConn, protocol string, err error) {
+	c = &serverConn{duplexConn: duplexConn{Conn: socket, w: socket}, raw: configureSocket(socket), accepted: time.Now()}
+	if p.security.TLS == nil {
+		head := make([]byte, len(http2Preface))
+		if _, err := io.ReadFull(socket, head); err != nil {
+			return nil, "", err
 		}
+		c.r = io.MultiReader(bytes.NewReader(head), socket)
+		if string(head) == http2Preface {
+			return c, protoRPC, nil
+		}
+		return c, protoBlocks, nil
 	}
-	return w
+	records := &recordConn{Conn: socket}
+	session, err := p.security.TLS.Accept(context.Background(), records, append(p.security.blockProtocols(), protoRPC)...)
+	if err != nil {
+		return nil, "", err
+	}
+	protocol = session.ConnectionState().NegotiatedProtocol
+	c.r = session
+	if c.plaintext = protocol == protoPlaintextBlocks; !c.plaintext {
+		c.w, c.raw = &tlsStream{session: session, records: records}, nil
+	}
+	return c, protocol, nil
 }
 
-// keepAlive finds a vanished host in 5 s, which is less than the stall timeout.
-var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
-
-// part reads the first bytes of a connection and hands it to its half.
-func (p *Port) part(ctx context.Context, c *conn) {
-	stop := context.AfterFunc(ctx, func() { c.Close() })
-	defer stop()
-	if err := c.SetReadDeadline(time.Now().Add(prefaceTimeout)); err != nil {
-		c.Close()
-		return
+// configureSocket sets TCP options, best effort. It returns nil if c is not a TCP connection.
+func configureSocket(c net.Conn) syscall.RawConn {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return nil
 	}
-	head := make([]byte, len(http2Preface))
-	n, err := io.ReadFull(c.Conn, head)
-	if err != nil || c.SetReadDeadline(time.Time{}) != nil || !stop() {
-		c.Close()
-		return
+	_ = tcp.SetKeepAliveConfig(keepAlive)
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return nil
 	}
-	c.head = head[:n]
-	to := p.http1
-	if bytes.Equal(head, http2Preface) {
-		to = p.http2
-	}
-	if !to.hand(ctx, c) {
-		c.Close()
-	}
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
+	})
+	return raw
 }
 
-// half is one of the two listeners that a Port feeds.
-type half struct {
+// A subListener is the net.Listener for one protocol of a Port.
+type subListener struct {
 	addr   net.Addr
+	open   *connlimit.Pool
 	conns  chan net.Conn
 	closed chan struct{}
-	close  func()
+	once   sync.Once
 }
 
-func newHalf(addr net.Addr) *half {
-	h := &half{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{})}
-	h.close = sync.OnceFunc(func() { close(h.closed) })
-	return h
+func newSubListener(addr net.Addr) *subListener {
+	return &subListener{
+		addr: addr, open: connlimit.NewPool(maxConnections),
+		conns: make(chan net.Conn), closed: make(chan struct{}),
+	}
 }
 
-func (h *half) hand(ctx context.Context, c net.Conn) bool {
+// deliver passes c to Accept and reports whether it succeeded.
+func (l *subListener) deliver(ctx context.Context, c net.Conn) bool {
 	select {
-	case h.conns <- c:
+	case l.conns <- c:
 		return true
-	case <-h.closed:
+	case <-l.closed:
 	case <-ctx.Done():
 	}
 	return false
 }
 
-// Accept implements net.Listener.
-func (h *half) Accept() (net.Conn, error) {
+func (l *subListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-h.conns:
+	case c := <-l.conns:
 		return c, nil
-	case <-h.closed:
+	case <-l.closed:
 		return nil, net.ErrClosed
 	}
 }
 
-// Close implements net.Listener.
-func (h *half) Close() error { h.close(); return nil }
+func (l *subListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return nil
+}
 
-// Addr implements net.Listener.
-func (h *half) Addr() net.Addr { return h.addr }
+func (l *subListener) Addr() net.Addr { return l.addr }

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"encoding/base64"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -28,13 +29,13 @@ const (
 	headerFailed     = "Shardwell-Failed"     // ring ids, comma-separated, or AnyMember
 	headerIdentity   = "Shardwell-Identity"   // on whose behalf, or absent: the asker's own
 	headerGrant      = "Shardwell-Grant"      // a presigned URL; a secret
-	headerAuth       = "Authorization"
 
-	headerProof    = "Shardwell-Proof"    // of an answer
 	headerAnswers  = "Shardwell-Answers"  // target of the request that blocks are the answer to
 	headerError    = "Shardwell-Error"    // class of an error
 	headerRedirect = "Shardwell-Redirect" // ring id of the member to ask
 )
+
+var b64 = base64.RawURLEncoding.Strict()
 
 // Limits of a request.
 const (
@@ -152,17 +153,6 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	}
 }
 
-// signedFields lists what a signature covers: method, target and every header
-// that means something.
-func signedFields(method, target string, h http.Header) []string {
-	fields := []string{method, target, h.Get(headerTo), h.Get(headerFrom), h.Get(headerObject), h.Get(headerGeometry),
-		h.Get(headerHops), h.Get(headerHeldOnly), h.Get(headerBackground), h.Get(headerPatience), h.Get(headerSlow), h.Get(headerDoubted), h.Get(headerNear), h.Get(headerFailed), h.Get(headerGrant)}
-	if id := h.Get(headerIdentity); id != "" { // the last, so that its absence is signed too
-		fields = append(fields, id)
-	}
-	return fields
-}
-
 // invalid is an error of class objstore.ErrInvalid, for requests nobody can answer.
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{objstore.ErrInvalid}, args...)...)
@@ -172,7 +162,7 @@ func invalid(format string, args ...any) error {
 func parseRequest(path string, h http.Header, g chunk.Geometry) (Request, error) {
 	var r Request
 	for _, name := range [...]string{headerObject, headerGeometry, headerTo, headerFrom, headerHops, headerHeldOnly,
-		headerBackground, headerPatience, headerSlow, headerDoubted, headerNear, headerFailed, headerIdentity, headerGrant, headerAuth} {
+		headerBackground, headerPatience, headerSlow, headerDoubted, headerNear, headerFailed, headerIdentity, headerGrant} {
 		if len(h[name]) > 1 {
 			return r, invalid("header %s comes twice", name)
 		}

@@ -99,29 +99,6 @@ func TestRequestsThatAreRefused(t *testing.T) {
 	}
 }
 
-// An identity can neither be taken out of a signed request nor put into one.
-func TestIdentityIsSigned(t *testing.T) {
-	h, with := http.Header{}, http.Header{}
-	r := someRequest(1 << 20)
-	r.setHeaders(h, "node-c", small)
-	r.Access = chunk.Access{Identity: "tenant", Presigned: chunk.NewPresignedURL("https://presigned")}
-	r.setHeaders(with, "node-c", small)
-	key := []byte("0123456789abcdef")
-	sum := func(h http.Header) tag { return mac(key, purposeRequest, signedFields("GET", r.target(), h)...) }
-	moved := with.Clone()
-	moved.Set(headerGrant, with.Get(headerGrant)+with.Get(headerIdentity))
-	moved.Del(headerIdentity)
-	other := with.Clone()
-	other.Set(headerIdentity, "tenanu")
-	seen := map[tag]bool{}
-	for _, h := range []http.Header{h, with, moved, other} {
-		seen[sum(h)] = true
-	}
-	if len(seen) != 4 {
-		t.Errorf("%d signatures for 4 requests", len(seen))
-	}
-}
-
 func TestClassesCrossTheWire(t *testing.T) {
 	for _, c := range classes {
 		name, status := ClassOf(fmt.Errorf("head x: %w", c.err))

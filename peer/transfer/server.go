@@ -39,8 +39,7 @@ type ServerConfig struct {
 	Self     string // ring id; a request signed for another member is refused
 	Geometry chunk.Geometry
 	Lender   chunk.BlockServer
-	Gate     Gate      // nil serves everything here
-	Verifier *Verifier // nil accepts everybody: only for a cluster without a secret
+	Gate     Gate // nil serves everything here
 	Stats    *Stats
 	Logger   *slog.Logger // nil discards
 
@@ -178,6 +177,7 @@ func NewServer(cfg ServerConfig) *Server {
 func (s *Server) HTTP() *http.Server {
 	return &http.Server{
 		Handler:           s,
+		ConnContext:       connContext,
 		ReadHeaderTimeout: 10 * time.Second,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    maxHeaderBytes,
@@ -188,7 +188,7 @@ func (s *Server) HTTP() *http.Server {
 // ServeHTTP implements http.Handler.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header()["Content-Type"] = []string{"application/octet-stream"}
-	ans := &answer{server: s, w: w, rc: http.NewResponseController(w), turn: make(chan struct{}, 1)}
+	ans := &answer{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w), turn: make(chan struct{}, 1)}
 	// Nothing that this server answers has a body to read.
 	if r.ContentLength != 0 {
 		ans.fail(invalid("request with a body"))
@@ -213,9 +213,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // verify checks who asks, and notes in the answer what proves that we are we.
 func (s *Server) verify(ans *answer, r *http.Request) error {
 	h := r.Header
-	v, err := s.cfg.Verifier.verify(h.Get(headerAuth), time.Now(), signedFields(r.Method, r.RequestURI, h)...)
-	ans.proof = v
-	if err == nil && s.cfg.Self != "" && h.Get(headerTo) != s.cfg.Self {
+	var err error
+	if s.cfg.Self != "" && h.Get(headerTo) != s.cfg.Self {
 		err = fmt.Errorf("%w: %s", ErrMisdirected, s.cfg.Self)
 	}
 	if err != nil {

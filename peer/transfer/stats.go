@@ -16,10 +16,11 @@ type Stats struct {
 	CorruptBlocks  atomic.Int64 // arrived with a wrong checksum
 	MalformedSends atomic.Int64 // answers that broke the format: truncated, too long, foreign blocks
 
-	RequestsServed  atomic.Int64
-	RequestsRefused atomic.Int64 // signature, clock, replay or form
-	RequestsBusy    atomic.Int64 // more streams than allowed
-	SuspectsHeard   atomic.Int64 // peers that reported damage of a block from here
+	RequestsServed      atomic.Int64
+	RequestsRefused     atomic.Int64 // signature, clock, replay or form
+	RequestsBusy        atomic.Int64 // more streams than allowed
+	SuspectsHeard       atomic.Int64 // peers that reported damage of a block from here
+	ConnectionsRejected atomic.Int64 // failed or timed out before authenticating
 
 	StreamsInUse     atomic.Int64 // gauge: responses under way
 	FetchesInUse     atomic.Int64 // gauge: requests under way

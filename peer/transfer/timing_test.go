@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"testing"
 	"time"
 
@@ -223,7 +222,7 @@ func TestAskerGivesUp(t *testing.T) {
 
 // A connection that says nothing, or too little, is closed, and takes nobody's place.
 func TestSilentConnections(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+	inBubble(t, 200<<10, func(_ *ServerConfig, c *ClientConfig) { c.Security = Security{} }, func(t *testing.T, r *rig) {
 		for _, said := range []string{"", "GE", "GET /v1/blocks/x HTTP/1.1\r\nHost:"} {
 			c, err := r.client.cfg.Dial(t.Context(), r.to.Addr)
 			if err != nil {
@@ -235,31 +234,5 @@ func TestSilentConnections(t *testing.T) {
 			within(t, 5*time.Second, 11*time.Second, func() { _, _ = io.Copy(io.Discard, c) })
 			c.Close()
 		}
-	})
-}
-
-// Both protocols come through one port, whatever pieces their first bytes come in.
-func TestPortParts(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
-		a, b := net.Pipe()
-		p := NewPort(newHalf(pipeAddr("x")), nil)
-		done := make(chan struct{})
-		go func() { defer close(done); p.slots <- struct{}{}; p.part(t.Context(), p.wrap(b)) }()
-		for _, c := range http2Preface {
-			if _, err := a.Write([]byte{c}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		c, err := p.HTTP2().Accept()
-		<-done
-		if err != nil {
-			t.Fatal(err)
-		}
-		head := make([]byte, 4)
-		if _, err := io.ReadFull(c, head); err != nil || string(head) != "PRI " {
-			t.Errorf("%q, %v", head, err)
-		}
-		c.Close()
-		a.Close()
 	})
 }

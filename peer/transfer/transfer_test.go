@@ -51,9 +51,8 @@ func (r *rig) settle() { r.serving.Wait() }
 // start serves l on a real TCP port, so that sendfile is what the kernel does.
 func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *rig {
 	t.Helper()
-	signer := mustSigner(t, keyA)
-	sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Verifier: NewVerifier(signer), Stats: new(Stats)}
-	cc := ClientConfig{Self: "asker", Geometry: small, Signer: signer, Stats: new(Stats)}
+	sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Stats: new(Stats)}
+	cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats)}
 	if change != nil {
 		change(&sc, &cc)
 	}
@@ -61,7 +60,7 @@ func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *
 	if err != nil {
 		t.Fatal(err)
 	}
-	port := NewPort(ln, sc.Stats)
+	port := NewPort(ln, cc.Security, sc.Stats)
 	sender := NewServer(sc)
 	srv := sender.HTTP()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -184,7 +183,7 @@ func TestFileCutShort(t *testing.T) {
 func TestErrorsCrossTheWire(t *testing.T) {
 	for _, class := range []error{chunk.ErrNotCached, objstore.ErrChanged, objstore.ErrPermission, objstore.ErrNotExist,
 		objstore.ErrThrottled, objstore.ErrNoBucket, objstore.ErrCredentials} {
-		r := start(t, newLender(t, 100<<10, false), nil)
+		r := start(t, newLender(t, 100<<10, false), func(_ *ServerConfig, c *ClientConfig) { c.Security.PlaintextBlocks = false })
 		r.before = func(context.Context, int) error { return fmt.Errorf("get b/k.tar: %w", class) }
 		order, err := r.fetch(t, r.request(0))
 		if !errors.Is(err, class) || len(order) != 0 {
@@ -332,15 +331,11 @@ func TestGateLearnsTheEnd(t *testing.T) {
 }
 
 func TestStrangersAreRefused(t *testing.T) {
-	other := mustSigner(t, keyB)
 	for name, c := range map[string]struct {
 		change func(*ServerConfig, *ClientConfig)
 		want   error
 	}{
-		"another secret":                  {func(_ *ServerConfig, c *ClientConfig) { c.Signer = other }, ErrUnauthorized},
-		"no secret":                       {func(_ *ServerConfig, c *ClientConfig) { c.Signer = nil }, ErrUnauthorized},
 		"another member has the address":  {func(s *ServerConfig, _ *ClientConfig) { s.Self = "newcomer" }, ErrMisdirected},
-		"a server that knows no secret":   {func(s *ServerConfig, _ *ClientConfig) { s.Verifier = nil }, ErrImpostor},
 		"a server with other chunk sizes": {func(s *ServerConfig, _ *ClientConfig) { s.Geometry = chunk.DefaultGeometry() }, objstore.ErrInvalid},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -351,43 +346,11 @@ func TestStrangersAreRefused(t *testing.T) {
 		})
 	}
 	t.Run("no secret on either side", func(t *testing.T) {
-		r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, c *ClientConfig) { s.Verifier, c.Signer = nil, nil })
+		r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, c *ClientConfig) { c.Security = Security{} })
 		if _, err := r.fetch(t, r.request(0)); err != nil {
 			t.Error(err)
 		}
 	})
-}
-
-// A request that somebody recorded is of no use, nor is it for another member.
-func TestRecordedRequest(t *testing.T) {
-	r := start(t, newLender(t, 100<<10, false), nil)
-	req := r.request(0)
-	req.From = "asker"
-	h := http.Header{}
-	req.setHeaders(h, "holder", small)
-	auth, _ := mustSigner(t, keyA).sign(time.Now(), signedFields("GET", req.target(), h)...)
-	h.Set(headerAuth, auth)
-	send := func(change func(http.Header)) (int, string) {
-		hr, _ := http.NewRequestWithContext(t.Context(), "GET", "http://"+r.to.Addr+req.target(), nil)
-		hr.Header = h.Clone()
-		change(hr.Header)
-		resp, err := r.client.transport.RoundTrip(hr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		_, _ = io.Copy(io.Discard, resp.Body)
-		return resp.StatusCode, resp.Header.Get(headerError)
-	}
-	if code, class := send(func(h http.Header) { h.Set(headerHops, "2") }); code != 401 || class != "unauthorized" {
-		t.Errorf("changed: %d %s", code, class)
-	}
-	if code, class := send(func(http.Header) {}); code != 200 {
-		t.Errorf("first: %d %s", code, class)
-	}
-	if code, class := send(func(http.Header) {}); code != 401 || class != "replay" {
-		t.Errorf("again: %d %s", code, class)
-	}
 }
 
 func TestNobodyThere(t *testing.T) {
@@ -434,5 +397,13 @@ func TestWaitingHoldsNoBuffer(t *testing.T) {
 	}
 	if order, err := r.fetch(t, r.request(0)); err != nil || len(order) != 8 || m.lent.Load() != 0 {
 		t.Errorf("%v, %v, %d buffers are lent", order, err, m.lent.Load())
+	}
+}
+
+func TestPlaintextResponsesOmitErrorMessages(t *testing.T) {
+	r := start(t, newLender(t, 100<<10, false), nil)
+	r.before = func(context.Context, int) error { return fmt.Errorf("key AKIA: %w", objstore.ErrPermission) }
+	if _, err := r.fetch(t, r.request(0)); !errors.Is(err, objstore.ErrPermission) || strings.Contains(err.Error(), "AKIA") {
+		t.Errorf("Fetch = %v, want ErrPermission without the message", err)
 	}
 }
