@@ -6,8 +6,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A file that somebody cut or grew while it was in use is not given to the kernel,
-// which would read it up to its wrong end.
+// An externally resized file must not be used for passthrough.
 func TestBackingOfWrongLength(t *testing.T) {
 	for _, size := range []int64{0, 2*chunk.MinBlockBytes + 1, 3*chunk.MinBlockBytes + 1} {
 		c := newContent("key", 3*chunk.MinBlockBytes)
@@ -19,11 +18,11 @@ func TestBackingOfWrongLength(t *testing.T) {
 			}
 		}
 		if _, ok := f.Backing(); !ok {
-			t.Fatal("a whole file is not given to the kernel")
+			t.Fatal("a whole file is not eligible for passthrough")
 		}
-		truncate(t, d.dataPath(c.id), size)
+		truncate(t, d.store.dataPath(c.id), size)
 		if _, ok := f.Backing(); ok {
-			t.Errorf("a file of %d bytes is given to the kernel for one of %d", size, c.obj.Size)
+			t.Errorf("a file of %d bytes is eligible for passthrough for one of %d", size, c.obj.Size)
 		}
 		if n := d.stats.Lost[LossTruncated].Load(); n != 1 {
 			t.Errorf("the loss is counted %d times", n)

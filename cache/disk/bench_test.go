@@ -22,7 +22,6 @@ func benchDir(tb testing.TB, size int) (*File, content) {
 	return f, c
 }
 
-// TestAlignedReadAllocatesNothing keeps the read path free of garbage.
 func TestAlignedReadAllocatesNothing(t *testing.T) {
 	f, _ := benchDir(t, 4<<20)
 	p := make([]byte, 1<<20)
@@ -73,7 +72,7 @@ func BenchmarkPut(b *testing.B) {
 		if block.Index == 0 {
 			if f != nil {
 				f.Release()
-				_, _ = d.evict(victim(f.id))
+				_, _ = d.reclaimer.evict(victim(f.id))
 			}
 			obj := chunk.Object{Key: fmt.Sprint(i), Size: size}
 			var err error
@@ -88,7 +87,7 @@ func BenchmarkPut(b *testing.B) {
 	f.Release()
 }
 
-// BenchmarkPutAndRead tells the CPU seconds that a GiB costs on its way in and once out.
+// BenchmarkPutAndRead reports CPU seconds per GiB written and read once.
 func BenchmarkPutAndRead(b *testing.B) {
 	const blocks = 256
 	g := chunk.DefaultGeometry()
@@ -114,13 +113,13 @@ func BenchmarkPutAndRead(b *testing.B) {
 			}
 		}
 		f.Release()
-		_, _ = d.evict(victim(f.id))
+		_, _ = d.reclaimer.evict(victim(f.id))
 	}
 	gib := float64(b.N) * blocks * float64(g.BlockBytes) / (1 << 30)
 	b.ReportMetric((cpuSeconds()-start)/gib, "cpu-s/GiB")
 }
 
-// cpuSeconds is what this process has used, in user mode and in the kernel.
+// cpuSeconds returns the process's user and system time.
 func cpuSeconds() float64 {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)

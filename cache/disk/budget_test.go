@@ -38,9 +38,7 @@ func start(t testing.TB, d *Dir) (stop func()) {
 // SEMANTICS C6: Cache directories stay within their configured size and leave the configured free
 // space and inodes.
 //
-// TestBudgetHolds stores from many sides until twice the budget was stored, and looks
-// all the while. How many blocks are refused on the way depends on how soon room is
-// made.
+// Concurrent writers store twice the budget while the test samples disk usage.
 func TestBudgetHolds(t *testing.T) {
 	const budget = 64 * chunk.MinBlockBytes
 	cfg := testConfig(t.TempDir())
@@ -72,15 +70,15 @@ func TestBudgetHolds(t *testing.T) {
 	}
 	wg.Wait()
 	stop()
-	checkLedger(t, d)
+	checkAccounting(t, d)
 	if d.stats.EvictedObjects.Load() == 0 {
 		t.Error("no object evicted")
 	}
 }
 
-// onDiskRoughly is onDisk while files come and go.
+// onDiskRoughly is onDisk that tolerates concurrent changes.
 func onDiskRoughly(d *Dir) (used int64) {
-	names, _ := filepath.Glob(d.path(objectsName, "*", "*"))
+	names, _ := filepath.Glob(d.store.path(objectsName, "*", "*"))
 	for _, name := range names {
 		if info, err := os.Lstat(name); err == nil {
 			used += info.Sys().(*syscall.Stat_t).Blocks * 512
@@ -108,9 +106,9 @@ func TestEvictionOrder(t *testing.T) {
 		f.Release()
 		objects = append(objects, o)
 	}
-	held := objects[1].acquire(t, d) // turns into an owned one, in use
+	held := objects[1].acquire(t, d) // now owned and in use
 	defer held.Release()
-	first := objects[3].obj // used again: the last of the copies
+	first := objects[3].obj // now the most recently used copy
 	f, err := d.Acquire(first, objects[3].id, false)
 	if err != nil {
 		t.Fatal(err)
@@ -119,7 +117,7 @@ func TestEvictionOrder(t *testing.T) {
 
 	var order []string
 	for range len(objects) - 1 {
-		d.victims = [kinds]victims{}
+		d.reclaimer.victims = [kinds]victims{}
 		c, ok := next(d)
 		if !ok {
 			t.Fatal("nothing to evict")
@@ -129,25 +127,25 @@ func TestEvictionOrder(t *testing.T) {
 				order = append(order, o.obj.Key)
 			}
 		}
-		if freed, err := d.evict(c); err != nil || freed <= 0 {
+		if freed, err := d.reclaimer.evict(c); err != nil || freed <= 0 {
 			t.Fatalf("evict: %d, %v", freed, err)
 		}
 	}
 	if got, want := fmt.Sprint(order), "[5 7 3 0 2 4 6]"; got != want {
 		t.Errorf("evicted in the order %s, want %s", got, want)
 	}
-	d.victims = [kinds]victims{}
+	d.reclaimer.victims = [kinds]victims{}
 	if _, ok := next(d); ok {
-		t.Errorf("an object in use is to go")
+		t.Errorf("an object in use was selected")
 	}
 	objects[1].check(t, held)
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// next returns what would go first.
+// next returns the first eviction candidate.
 func next(d *Dir) (evict.Candidate, bool) {
-	d.findVictims(context.Background(), ofOwned, evict.Idle)
-	for _, v := range d.victims {
+	d.reclaimer.findVictims(context.Background(), ofOwned, evict.Idle)
+	for _, v := range d.reclaimer.victims {
 		if len(v.list) > 0 {
 			return v.list[0], true
 		}
@@ -165,21 +163,21 @@ func TestEvictUsedSince(t *testing.T) {
 		t.Fatal("nothing to evict")
 	}
 	f := c.acquire(t, d)
-	if freed, err := d.evict(chosen); freed >= 0 || err != nil {
+	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
 		t.Fatalf("evicted in use: %d, %v", freed, err)
 	}
 	f.Release()
-	if freed, err := d.evict(chosen); freed >= 0 || err != nil {
+	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
 		t.Fatalf("evicted although used since: %d, %v", freed, err)
 	}
-	if freed, err := d.evict(victim(c.id)); freed <= 0 || err != nil {
+	if freed, err := d.reclaimer.evict(victim(c.id)); freed <= 0 || err != nil {
 		t.Fatalf("not evicted: %d, %v", freed, err)
 	}
 	if _, err := d.Find(c.id); !errors.Is(err, ErrNotPresent) {
 		t.Fatalf("found after eviction: %v", err)
 	}
 	c.store(t, d)
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
 func TestFloors(t *testing.T) {
@@ -216,14 +214,14 @@ func TestFloors(t *testing.T) {
 			if errors.As(err, &reject) && reject.Reason != tt.reason {
 				t.Errorf("rejected for %v, want %v", reject.Reason, tt.reason)
 			}
-			if names, _ := filepath.Glob(d.path(objectsName, "*", "*")); err != nil && len(names) > 0 {
+			if names, _ := filepath.Glob(d.store.path(objectsName, "*", "*")); err != nil && len(names) > 0 {
 				t.Errorf("left behind: %v", names)
 			}
 		})
 	}
 }
 
-// TestFloorEvicts frees space for others who fill the file system.
+// The cache shrinks when other processes fill the file system.
 func TestFloorEvicts(t *testing.T) {
 	const block = chunk.MinBlockBytes
 	var mu sync.Mutex
@@ -250,7 +248,7 @@ func TestFloorEvicts(t *testing.T) {
 	mu.Lock()
 	others = 800 * block
 	mu.Unlock()
-	dir.relieve(context.Background())
+	dir.reclaimer.reclaim(context.Background())
 	space, _ := cfg.FS.Statfs("")
 	if space.FreeBytes < cfg.FloorBytes {
 		t.Errorf("%d bytes free, floor %d", space.FreeBytes, cfg.FloorBytes)
@@ -258,10 +256,10 @@ func TestFloorEvicts(t *testing.T) {
 	if n := dir.stats.EvictedObjects.Load(); n == 0 || n == 20 {
 		t.Errorf("%d objects evicted of 20", n)
 	}
-	checkLedger(t, dir)
+	checkAccounting(t, dir)
 }
 
-// TestUncleanCount counts while the cache serves, and holds the budget before.
+// The budget holds before and during the recount after an unclean stop.
 func TestUncleanCount(t *testing.T) {
 	path := t.TempDir()
 	d := openDir(t, testConfig(path))
@@ -296,29 +294,28 @@ func TestUncleanCount(t *testing.T) {
 			f := c.acquire(t, d)
 			_ = f.Put(c.block(small, 0))
 			f.Release()
-			_, _ = d.evict(victim(newContent(fmt.Sprint(rng.IntN(60)), 5000).id))
+			_, _ = d.reclaimer.evict(victim(newContent(fmt.Sprint(rng.IntN(60)), 5000).id))
 		}
 	})
 	for range 5 {
-		if err := d.walk(context.Background(), nil); err != nil {
+		if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	wg.Wait()
-	if !d.ledger.exact() {
+	if !d.space.exact() {
 		t.Fatal("not counted")
 	}
-	if err := d.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 	if err := f.Put(c.block(small, 0)); err != nil {
 		t.Errorf("put after the count: %v", err)
 	}
 }
 
-// mountSmall mounts a small file system on a new directory: tmpfs by its options, or
-// ext4 in a file of some MiB.
+// mountSmall mounts a tmpfs with the given options, or an ext4 image of ext4MiB.
 func mountSmall(t *testing.T, tmpfs string, ext4MiB int64) (path string) {
 	t.Helper()
 	path = t.TempDir()
@@ -347,7 +344,7 @@ func mountSmall(t *testing.T, tmpfs string, ext4MiB int64) (path string) {
 	return path
 }
 
-// syncDisk has a file system write what it has in memory.
+// syncDisk flushes the file system containing path.
 func syncDisk(t *testing.T, path string) {
 	t.Helper()
 	dir, err := os.Open(path)
@@ -360,8 +357,7 @@ func syncDisk(t *testing.T, path string) {
 	}
 }
 
-// TestSmallFileSystem fills real ones: no space, no inodes. Without a budget or floors
-// the kernel's own refusals are what there is to go by.
+// TestSmallFileSystem exhausts space and inodes on real file systems.
 func TestSmallFileSystem(t *testing.T) {
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("mounting needs root")
@@ -398,7 +394,7 @@ func TestSmallFileSystem(t *testing.T) {
 					t.Fatalf("%d bytes free, floor %d, %v", space.FreeBytes, tt.floor, err)
 				}
 				if i%50 == 49 {
-					d.relieve(context.Background())
+					d.reclaimer.reclaim(context.Background())
 				}
 			}
 			var rejected int64
@@ -408,19 +404,19 @@ func TestSmallFileSystem(t *testing.T) {
 			if admitted == 0 || rejected == 0 || d.stats.EvictedObjects.Load() == 0 {
 				t.Errorf("%d blocks admitted, %d rejected, %d objects evicted", admitted, rejected, d.stats.EvictedObjects.Load())
 			}
-			// A full ext4 writes files in pieces, and takes a block for the list of them when it does so. The
-			// next walk counts it.
-			d.trim(0, admitted)
+			// A full ext4 fragments files and allocates extent blocks at writeback. The next walk
+			// counts them.
+			d.files.trim(0, admitted)
 			syncDisk(t, cfg.Path)
-			if err := d.walk(t.Context(), nil); err != nil {
+			if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 				t.Fatal(err)
 			}
-			checkLedger(t, d)
+			checkAccounting(t, d)
 		})
 	}
 }
 
-// TestWalkPastBadObjects goes on where one object or one folder cannot be read.
+// An unreadable object or subdirectory does not stop a walk.
 func TestWalkPastBadObjects(t *testing.T) {
 	var bad string
 	cfg := testConfig(t.TempDir())
@@ -434,16 +430,16 @@ func TestWalkPastBadObjects(t *testing.T) {
 	for i := range 10 {
 		newContent(fmt.Sprint(i), 1000).store(t, d)
 	}
-	bad = d.path(folder(newContent("3", 1000).id))
-	d.ledger = ledger{fs: d.fs, path: d.cfg.Path, block: testBlock, walking: -1, foreign: 1 << 30} // an unclean stop
-	if !d.count(context.Background()) || !d.ledger.exact() {
+	bad = d.store.path(folder(newContent("3", 1000).id))
+	d.space = accounting{fs: d.fs, path: d.cfg.Path, block: testBlock, walking: -1, initialUsed: 1 << 30} // an unclean stop
+	if !d.reclaimer.count(context.Background()) || !d.space.exact() {
 		t.Error("one folder that cannot be read keeps the others from being counted")
 	}
-	if got, least := d.ledger.sum.used, onDisk(t, d); got < least {
+	if got, least := d.space.sum.used, onDisk(t, d); got < least {
 		t.Errorf("a folder that cannot be read counts too little: %d bytes of %d", got, least)
 	}
-	if _, ok := next(d); !ok || len(d.victims[ofOwned].list) < 8 {
-		t.Errorf("%d victims", len(d.victims[ofOwned].list))
+	if _, ok := next(d); !ok || len(d.reclaimer.victims[ofOwned].list) < 8 {
+		t.Errorf("%d victims", len(d.reclaimer.victims[ofOwned].list))
 	}
 	seen := 0
 	if err := d.Each(t.Context(), func(Entry) error { seen++; return nil }); !errors.Is(err, syscall.EIO) || seen != 9 {
@@ -457,13 +453,13 @@ func TestWalkPastBadObjects(t *testing.T) {
 		t.Error("one folder takes the disk down")
 	}
 	bad = ""
-	if !d.count(context.Background()) {
+	if !d.reclaimer.count(context.Background()) {
 		t.Error("not counted afterwards")
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestCountOnADeadDisk does not walk again and again where no folder can be read.
+// Counting backs off when the disk is unreadable.
 func TestCountOnADeadDisk(t *testing.T) {
 	dead := false
 	cfg := testConfig(t.TempDir())
@@ -477,18 +473,18 @@ func TestCountOnADeadDisk(t *testing.T) {
 	for i := range 300 { // in most folders
 		newContent(fmt.Sprint(i), 100).store(t, d)
 	}
-	d.ledger.counted, dead = false, true
+	d.space.counted, dead = false, true
 	for range 3 {
-		if d.count(t.Context()) || d.ledger.exact() {
+		if d.reclaimer.count(t.Context()) || d.space.exact() {
 			t.Fatal("counted what cannot be read")
 		}
 	}
 	if n := d.stats.Walks.Load(); n != 1 {
 		t.Errorf("%d walks at once", n)
 	}
-	dead, d.countAfter = false, time.Time{}
-	if !d.count(t.Context()) {
+	dead, d.reclaimer.countAfter = false, time.Time{}
+	if !d.reclaimer.count(t.Context()) {
 		t.Error("not counted afterwards")
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }

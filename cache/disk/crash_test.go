@@ -17,7 +17,7 @@ import (
 
 const pageBytes = 4096
 
-// op is one change of a recorded file system. File numbers play the inode.
+// An op is a recorded file system change. File numbers stand in for inodes.
 type op struct {
 	kind string // create, write, truncate, rename, remove, mkdir
 	name string
@@ -28,7 +28,7 @@ type op struct {
 	size int64
 }
 
-// recordFS writes down every change on its way to a real directory.
+// recordFS records every change to a real directory.
 type recordFS struct {
 	FS
 	root string
@@ -45,7 +45,7 @@ func newRecordFS(root string) *recordFS {
 
 func (r *recordFS) rel(name string) string { return strings.TrimPrefix(name, r.root) }
 
-// add notes op and, under the same lock, carries out update.
+// add records o and runs update under the same lock.
 func (r *recordFS) add(o op, update func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -117,7 +117,7 @@ func (f *recordFile) Truncate(size int64) error {
 	return f.FSFile.Truncate(size)
 }
 
-// Stat tells the file's number as its inode, which a clone keeps.
+// Stat reports the file number as the inode, so clones preserve it.
 func (f *recordFile) Stat() (FileStat, error) {
 	st, err := f.FSFile.Stat()
 	st.Inode = uint64(f.file)
@@ -135,7 +135,7 @@ func newCloned() *cloned {
 	return &cloned{names: make(map[string]int), dirs: map[string]bool{"": true}, files: make(map[int][]byte)}
 }
 
-// apply makes one change; what rests on a change that was lost is lost as well.
+// apply replays a change unless it depends on a lost one.
 func (c *cloned) apply(o op) {
 	switch o.kind {
 	case "create":
@@ -167,7 +167,7 @@ func (c *cloned) apply(o op) {
 	}
 }
 
-// write lays the clone out in root, and returns a file system that shows its inodes.
+// write creates the clone in root and returns an FS that preserves its inodes.
 func (c *cloned) write(t *testing.T, root string) *cloneFS {
 	t.Helper()
 	for dir := range maps.Keys(c.dirs) {
@@ -216,7 +216,7 @@ func (c *cloneFile) Stat() (FileStat, error) {
 	return st, err
 }
 
-// record runs a short life of a cache and returns its changes.
+// record runs the workload and returns its changes.
 func record(t *testing.T, objects []content) []op {
 	t.Helper()
 	cfg := testConfig(t.TempDir())
@@ -243,7 +243,7 @@ func split(ops []op) (pages []op) {
 	return pages
 }
 
-// survive opens what a crash left. With sameBoot nothing may be found damaged.
+// survive checks a crashed directory. With sameBoot, no block may be damaged.
 func survive(t *testing.T, c *cloned, objects []content, sameBoot bool) {
 	t.Helper()
 	root := memoryDir(t)
@@ -259,7 +259,7 @@ func survive(t *testing.T, c *cloned, objects []content, sameBoot bool) {
 	for _, o := range objects {
 		f := o.acquire(t, d)
 		if _, ok := f.Backing(); ok && !sameBoot {
-			t.Error("given to the kernel unchecked after a power cut")
+			t.Error("eligible for passthrough unchecked after a power cut")
 		}
 		present := f.PresentBlocks()
 		err := readAndCompare(t, f, o)
@@ -279,8 +279,7 @@ func TestKillAtEveryStep(t *testing.T) {
 	objects := threeContents()
 	ops := record(t, objects)
 	clone := newCloned()
-	// The workload itself damages a byte, behind the recorder's back: its repair is a
-	// plain rewrite here.
+	// The workload's deliberate corruption is not recorded, so its repair replays as a plain write.
 	for i, o := range ops {
 		if o.kind == "write" && len(o.data) > 1 {
 			half := o
@@ -315,26 +314,26 @@ func TestPowerCut(t *testing.T) {
 	}
 }
 
-// TestWalkAfterKill sweeps up what was half made.
+// A walk removes partly created objects.
 func TestWalkAfterKill(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	whole, half := newContent("whole", 100), newContent("half", 100)
 	whole.store(t, d)
-	if err := os.MkdirAll(d.path(folder(half.id)), 0o700); err != nil {
+	if err := os.MkdirAll(d.store.path(folder(half.id)), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{d.dataPath(half.id), d.metaPath(half.id) + tempSuffix} {
+	for _, name := range []string{d.store.dataPath(half.id), d.store.metaPath(half.id) + tempSuffix} {
 		if err := os.WriteFile(name, []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := d.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := filepath.Glob(d.path(folder(half.id), half.id.String()+"*")); len(left) > 0 {
+	if left, _ := filepath.Glob(d.store.path(folder(half.id), half.id.String()+"*")); len(left) > 0 {
 		t.Errorf("still there: %v", left)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 	f := whole.acquire(t, d)
 	defer f.Release()
 	whole.check(t, f)

@@ -21,9 +21,7 @@ func metaLayout(c content) layout {
 	return layoutOf(len(c.obj.AppendBinary(nil)), small.Blocks(c.obj.Size))
 }
 
-// TestDamage damages a cache in every way of the table, at rest, and reads it again
-// in the same boot: right bytes or a miss, the reason counted and logged, and
-// whole again after a new Put.
+// Each kind of damage must produce a counted, logged miss that a new Put repairs.
 func TestDamage(t *testing.T) {
 	c := newContent("key", damagedBlocks*chunk.MinBlockBytes)
 	twin := newContent("twin", damagedBlocks*chunk.MinBlockBytes)
@@ -72,8 +70,8 @@ func TestDamage(t *testing.T) {
 			d := openDir(t, testConfig(path))
 			c.store(t, d)
 			twin.store(t, d)
-			dataPath, metaPath := d.dataPath(c.id), d.metaPath(c.id)
-			twinData, twinMeta := d.dataPath(twin.id), d.metaPath(twin.id)
+			dataPath, metaPath := d.store.dataPath(c.id), d.store.metaPath(c.id)
+			twinData, twinMeta := d.store.dataPath(twin.id), d.store.metaPath(twin.id)
 			if err := d.Close(); err != nil {
 				t.Fatal(err)
 			}
@@ -111,16 +109,16 @@ func TestDamage(t *testing.T) {
 			c.putAll(t, f)
 			c.check(t, f)
 			if _, ok := f.Backing(); !ok {
-				t.Error("not given out after it was stored again")
+				t.Error("not eligible for passthrough after it was stored again")
 			}
-			if names, _ := filepath.Glob(d.path(quarantineName, "*")); len(names) == 0 && tt.want != LossNoData {
-				t.Error("nothing was set aside")
+			if names, _ := filepath.Glob(d.store.path(quarantineName, "*")); len(names) == 0 && tt.want != LossNoData {
+				t.Error("nothing was quarantined")
 			}
-			// The mark of the clean stop counted what the damage took away.
-			if err := d.walk(context.Background(), nil); err != nil {
+			// The clean mark still includes the damaged data.
+			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 				t.Fatal(err)
 			}
-			checkLedger(t, d)
+			checkAccounting(t, d)
 		})
 	}
 }
@@ -154,7 +152,7 @@ func TestFalsePresence(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	metaPath := d.metaPath(c.id)
+	metaPath := d.store.metaPath(c.id)
 	f.Release()
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
@@ -178,7 +176,7 @@ func TestFalsePresence(t *testing.T) {
 	f = c.acquire(t, d)
 	defer f.Release()
 	if _, ok := f.Backing(); ok {
-		t.Error("a file with a hole is given to the kernel")
+		t.Error("a file with a hole is eligible for passthrough")
 	}
 	if _, err := f.ReadAt(make([]byte, len(c.data)), 0); !errors.Is(err, chunk.ErrCorrupt) {
 		t.Errorf("read of a hole: %v", err)
@@ -186,7 +184,7 @@ func TestFalsePresence(t *testing.T) {
 	c.putAll(t, f)
 	c.check(t, f)
 	if _, ok := f.Backing(); !ok {
-		t.Error("not given out after it was made whole")
+		t.Error("not eligible for passthrough after it was made whole")
 	}
 }
 
@@ -196,7 +194,7 @@ func TestOtherBoot(t *testing.T) {
 	c := newContent("key", damagedBlocks*chunk.MinBlockBytes)
 	d := openDir(t, testConfig(path))
 	c.store(t, d)
-	dataPath := d.dataPath(c.id)
+	dataPath := d.store.dataPath(c.id)
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +221,7 @@ func TestOtherBoot(t *testing.T) {
 	if f.Trusted() {
 		t.Error("trusted before all blocks were read")
 	}
-	// A restart in the midst of it begins anew: what was checked is not written down yet.
+	// Partial verification is not persisted across a restart.
 	f.Release()
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
@@ -253,16 +251,16 @@ func TestOtherBoot(t *testing.T) {
 // supports it and no open handle reads the file through the daemon. Passthrough reads are not
 // checksummed: `shardwell verify` detects later disk corruption, and `--verify-reads always`
 // disables passthrough.
-func TestDamageUnderTheKernel(t *testing.T) {
+func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	d := openDir(t, cfg)
 	c := newContent("key", 2*chunk.MinBlockBytes)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
-	flipByte(t, d.dataPath(c.id), 7)
+	flipByte(t, d.store.dataPath(c.id), 7)
 	backing, ok := f.Backing()
 	if !ok {
-		t.Fatal("a complete file is not given to the kernel")
+		t.Fatal("a complete file is not eligible for passthrough")
 	}
 	var b [1]byte
 	if _, err := backing.ReadAt(b[:], 7); err != nil || b[0] == c.data[7] {
@@ -282,7 +280,7 @@ func TestDamageUnderTheKernel(t *testing.T) {
 	f = c.acquire(t, d)
 	defer f.Release()
 	if _, ok := f.Backing(); ok {
-		t.Error("a file was given to the kernel although every read is to be checked")
+		t.Error("a file was eligible for passthrough although every read is to be checked")
 	}
 	if _, err := f.ReadAt(b[:], 7); !errors.Is(err, chunk.ErrCorrupt) {
 		t.Errorf("read of the damage: %v", err)
@@ -295,7 +293,7 @@ func TestSuspect(t *testing.T) {
 	f := c.acquire(t, d)
 	defer f.Release()
 	c.putAll(t, f)
-	flipByte(t, d.dataPath(c.id), chunk.MinBlockBytes)
+	flipByte(t, d.store.dataPath(c.id), chunk.MinBlockBytes)
 	if f.Suspect(0); !f.Has(0) {
 		t.Error("a good block was dropped")
 	}
@@ -308,19 +306,19 @@ func TestSuspect(t *testing.T) {
 		t.Errorf("%d blocks counted as damaged", n)
 	}
 	if _, ok := f.Backing(); ok {
-		t.Error("a file that lacks a block is given out")
+		t.Error("a file that lacks a block is eligible for passthrough")
 	}
 }
 
-// TestVerifyRepair names the damage beside a running node and repairs without one.
+// VerifyDir reports damage alongside a running node, and repairs it offline.
 func TestVerifyRepair(t *testing.T) {
 	path := t.TempDir()
 	a, b := newContent("a", 3*chunk.MinBlockBytes), newContent("b", 100)
 	d := openDir(t, testConfig(path))
 	a.store(t, d)
 	b.store(t, d)
-	flipByte(t, d.dataPath(a.id), 2*chunk.MinBlockBytes+1)
-	truncate(t, d.dataPath(b.id), 5)
+	flipByte(t, d.store.dataPath(a.id), 2*chunk.MinBlockBytes+1)
+	truncate(t, d.store.dataPath(b.id), 5)
 
 	var last Progress
 	rep, err := VerifyDir(context.Background(), path, VerifyOptions{Progress: func(p Progress) { last = p }})
@@ -331,7 +329,7 @@ func TestVerifyRepair(t *testing.T) {
 		t.Errorf("last progress %+v", last)
 	}
 	for _, dmg := range rep.Damage {
-		if dmg.ID == a.id && (dmg.Block != 2 || dmg.Offset != 2*chunk.MinBlockBytes || dmg.Object != a.obj.URI() || dmg.File != d.dataPath(a.id)) {
+		if dmg.ID == a.id && (dmg.Block != 2 || dmg.Offset != 2*chunk.MinBlockBytes || dmg.Object != a.obj.URI() || dmg.File != d.store.dataPath(a.id)) {
 			t.Errorf("%+v", dmg)
 		}
 		if dmg.ID == b.id && (dmg.Block != WholeObject || dmg.Reason != LossTruncated) {

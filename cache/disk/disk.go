@@ -1,51 +1,29 @@
-// Package disk keeps blocks of objects in a cache directory: one sparse file per
-// object version, exactly as long as the object, and beside it a sidecar with the
-// object's identity, a presence bit and a CRC32C for each block.
+// Package disk stores object blocks in cache directories. Each object version has a sparse data
+// file of the object's size and a sidecar holding its identity, a presence bitmap and a CRC32C per
+// block.
 //
-// It promises that a block it hands out was checked against its CRC, that damage
-// of whatever kind (a flipped bit, a truncated or swapped file, a sidecar of another
-// version) is a miss with a reason that is counted and logged, that the budget
-// and the floors hold, and that a full or failing disk costs hits, never errors
-// that a reader sees. It leaves to others where absent blocks come from and
-// whether what a caller stores is right: a block comes with the CRC that was
-// computed when the origin was read.
+// Reads verify checksums. Damage of any kind is counted, logged and reported as a miss. The package
+// enforces a byte budget and free-space floors. Callers fetch missing blocks and verify them before
+// storing them.
 //
-// # Kills and power cuts
+// # Crash consistency
 //
-// Nothing is synced. [File.Put] writes the data, then the checksum, then the
-// presence bit. A process that is killed leaves every completed write in the page
-// cache, and the kernel shows them to everybody in the order in which they were
-// made: a block whose bit is set is whole. So a kill is not an unclean event, and
-// whatever was trusted before is trusted after.
+// Nothing is synced. [File.Put] writes the data, the checksum and the presence bit, in that order.
+// The page cache preserves this order when the process is killed, so a present block is intact.
 //
-// When the kernel itself goes (power, panic, reset, but also an orderly reboot: we
-// cannot tell), any subset of the writes may be on the disk. So trust belongs to a
-// boot of the kernel. Each sidecar carries a stamp with a boot id and the inode of
-// its data file, which says: in that boot, every present block was written or
-// checked. If the stamp is of this boot and this inode, the file is trusted. If
-// not (a boot since, a copied or swapped data file), each block is checked before its
-// first use, remembered in memory, and the stamp is renewed once all are. The mark of
-// a clean stop therefore says nothing about data; it only saves counting
-// the bytes again.
+// After a reboot, any subset of the writes may have reached the disk. Each sidecar therefore has a
+// stamp holding the boot ID and the data file's inode. If either differs, blocks are verified on
+// first use, and the stamp is renewed once all have passed.
 //
-// Whole files are given to the kernel for passthrough, which no checksum guards. So
-// the stamp also says "complete", under its own checksum: a presence bit that
-// flipped from 0 to 1 cannot make a file with a hole in it look whole. What is
-// damaged on the disk after that, under this kernel, passthrough does not notice:
-// [VerifyDir] does.
+// Passthrough reads bypass checksums. The stamp has its own checksummed "complete" flag, so a
+// flipped presence bit cannot expose a hole. [Dir.Scrub] and [VerifyDir] detect later corruption.
 //
 // # Open files
 //
-// Bytes that somebody can see do not change under him, whatever is evicted. An object is in use while
-// anybody has acquired it: a reader, the kernel by passthrough or by a mapping (whose handle lasts as long), a
-// sender to peers. One in use is not evicted. Of one that was never complete, copies may be given back block by
-// block even then, to let a large object slide through: the presence bit goes first, then the
-// checksum, then the bytes, and no block that is lent. A file that was complete once may be mapped
-// somewhere and is never punched or cut, only unlinked whole; what is owned of it moves to a new file
-// before. A file that has to be unlinked while it is in use, for its damage cannot be noted, serves readers and
-// the cluster until the last close, and counts as taken until then.
-//
-// The package is an implementation of the disk tier of package cache.
+// An acquired object is never evicted. If it has never been complete, unreferenced blocks that
+// other nodes own may be punched out so that a large object can stream through. A file that has
+// been complete may still be memory-mapped, so it is never punched or truncated, only unlinked. An
+// unlinked file stays readable, and counts against the budget, until its last release.
 package disk
 
 import (
@@ -55,52 +33,50 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// VerifyMode says which reads are checked.
+// VerifyMode selects which reads are checksummed.
 type VerifyMode uint8
 
 const (
-	// VerifyAuto checks every read through this package; complete, trusted files
-	// may be read by the kernel alone.
+	// VerifyAuto verifies reads through this package and allows passthrough of complete, trusted
+	// files.
 	VerifyAuto VerifyMode = iota
-	// VerifyAlways gives no file to the kernel, so that every read is checked.
+	// VerifyAlways disables passthrough, so every read is verified.
 	VerifyAlways
 )
 
-// Config of a cache directory.
+// Config configures a cache directory.
 type Config struct {
-	Path     string         // the directory; made if only its last part is missing
-	Geometry chunk.Geometry // a directory is bound to the one it was made with
+	Path     string         // created if missing; the parent must exist
+	Geometry chunk.Geometry // must match the geometry the directory was created with
 
-	// BudgetBytes bounds the space that data and sidecars really take. 0 means all
-	// that the file system offers above the floor.
+	// BudgetBytes limits the space allocated to data and sidecars. Zero allows all space above the
+	// floor.
 	BudgetBytes int64
-	FloorBytes  int64 // free space of the file system that is never touched
-	FloorInodes int64 // free inodes likewise, where the file system counts them
+	FloorBytes  int64 // space to leave free on the file system
+	FloorInodes int64 // inodes to leave free
 
-	// MaxOpen bounds the objects whose files are held open, two descriptors each.
-	// 0 takes a quarter of RLIMIT_NOFILE.
+	// MaxOpen limits open objects, which use two descriptors each. Zero uses a quarter of
+	// RLIMIT_NOFILE.
 	MaxOpen int
 
-	// TransitBytes is how much of the budget is kept for copies of what other nodes
-	// own, so that they pass through however full it is. 0 means [TransitBytes] of it.
+	// RelayBytes is the part of the budget reserved for copies of blocks that other nodes own, so
+	// that a full cache can still relay them. Zero uses [RelayBytes].
 	RelayBytes int64
-	// Policy says what is owned and what it is worth. Without one, what Acquire says
-	// of ownership counts, and nothing is protected.
+	// Policy decides ownership and eviction classes. If nil, the argument to Acquire decides
+	// ownership and everything is evictable.
 	Policy Policy
 
-	// CallTimeout is how long one call to the file system may take before it is left
-	// behind and the disk counts as failing. 0 waits for ever.
+	// CallTimeout limits each file system call. A timeout counts as a disk failure. Zero disables
+	// it.
 	CallTimeout time.Duration
 
 	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
@@ -109,96 +85,77 @@ type Config struct {
 	Verify VerifyMode
 	Logger *slog.Logger // nil discards
 	FS     FS           // nil means [OS]
-	// BootID tells boots of the kernel apart. "" asks the kernel; tests set it.
+	// BootID overrides the kernel's boot ID.
 	BootID string
 }
 
-// Limits. The bounds on memory are per directory.
+// Per-directory limits.
 const (
-	trimAtOnce      = 4       // idle objects that one caller closes when too many are open
-	shedAtOnce      = 64      // the same when descriptors run out
+	trimAtOnce      = 4       // idle objects closed per call when over MaxOpen
+	shedAtOnce      = 64      // idle objects closed after EMFILE
 	maxOpenDefault  = 8192    // objects; each costs two descriptors and under 1 KiB of memory
-	scratchPerCPU   = 4       // blocks that can be checked at once, per CPU
+	scratchPerCPU   = 4       // buffers for verifying partial blocks
 	runBytes        = 4 << 20 // longest single read of whole blocks
-	maxQuarantined  = 32      // damaged blocks and sidecars set aside for a look, outside of the budget; the rest is only logged
+	maxQuarantined  = 32      // damaged files kept for inspection, outside the budget
 	spaceMaxAge     = 500 * time.Millisecond
-	maxSpareVictims = 4096 // candidates that one eviction walk remembers
+	maxSpareVictims = 4096 // eviction candidates kept per walk
 	walkNames       = 512  // names read from a directory at a time
-	slackShare      = 32   // eviction begins 1/32 of the budget before it is full,
+	slackShare      = 32   // eviction starts when 1/32 of the budget is free
 	maxSlackBytes   = 4 << 30
-	minSlackBlocks  = 16 // but leaves room for this many blocks unless the budget is tiny, and ends at twice that distance
+	minSlackBlocks  = 16 // minimum slack, unless the budget is tiny
 
-	pressureEvery    = 5 * time.Second  // looks at the file system, which others fill too
-	countRest        = 10 * time.Second // between counts that failed
-	minWalkRest      = time.Second      // between walks that found nothing to evict,
-	walkRestMultiple = 20               // or this many times as long as the walk took
+	pressureEvery     = 5 * time.Second  // statfs interval; other processes also use space
+	countBackoff      = 10 * time.Second // after a failed count
+	minWalkBackoff    = time.Second      // after a walk that found no victim
+	walkBackoffFactor = 20               // backoff as a multiple of the walk's duration
 )
 
-// Errors of this package, to be found with errors.Is.
+// Errors returned by this package. Test for them with errors.Is.
 var (
-	// ErrNotAdmitted says that a block was not stored. The reason is in a *[RejectError].
+	// ErrNotAdmitted means a block was not stored. A *[RejectError] gives the reason.
 	ErrNotAdmitted = errors.New("not admitted to the disk")
-	// ErrNotPresent says that a block of the range is not on the disk.
+	// ErrNotPresent means a requested block is not cached.
 	ErrNotPresent = errors.New("not on the disk")
-	// ErrTooManyOpen says that every open object is in use and their number is at its limit.
+	// ErrTooManyOpen means [Config.MaxOpen] objects are in use.
 	ErrTooManyOpen = errors.New("too many cached objects in use")
-	// ErrDown says that the disk failed too often and is left alone for now.
+	// ErrDown means the disk is disabled after repeated failures.
 	ErrDown = errors.New("cache disk is down")
-	// ErrFaulty says that a directory cannot be opened for what its disk does, not for how it was set up.
+	// ErrFaulty means Open failed because of the disk, not the configuration.
 	ErrFaulty = errors.New("cache disk is faulty")
-	// ErrClosed says that the directory was closed.
+	// ErrClosed means the directory is closed.
 	ErrClosed = errors.New("cache directory is closed")
 )
 
-// Dir is a cache directory in use by this process. All methods are safe for
-// concurrent use.
+// A Dir is an open cache directory. It is safe for concurrent use.
 //
-// Locks, outermost first: transit.sliding, File.mu, Dir.mu, File.stripes, transit.mu, body.mu, ledger.mu. Dir.mu
-// is never held over I/O. Where Dir.mu or a File.mu is held while another File.mu
-// is taken, nobody else can reach that File.
+// The lock order is relayWindow.sliding, File.mu, File.stripes, reclaimer.mu, fileTable.mu,
+// relayWindow.mu, blockFile.mu, accounting.mu. A File.mu may be taken out of order only while that
+// File is unreachable by other goroutines.
 type Dir struct {
-	cfg     Config
-	fs      FS
-	log     *slog.Logger
-	boot    [16]byte
-	nodeID  string
-	lock    FSFile
-	access  int // how files are opened: O_RDWR, or O_RDONLY to only look
-	scratch *mem.Arena
-	guard   *guard // nil without a CallTimeout
-	ledger  ledger
-	kick    chan struct{} // wakes Run to evict
-	walks   sync.Mutex    // one walk at a time
+	cfg      Config
+	fs       FS
+	log      *slog.Logger
+	boot     [16]byte
+	nodeID   string
+	lock     FSFile
+	access   int // O_RDWR or O_RDONLY
+	scratch  *mem.Arena
+	timeouts *timeoutFS // nil without a CallTimeout
+	space    accounting
 
-	// Of Run alone.
-	victims        [kinds]victims // to go next
-	walkedFor      evict.Class    // the class for which they were looked for
-	quotaWalkAfter time.Time      // no walk for relieveQuotas before
-	countAfter     time.Time      // no count before
-	judged         atomic.Bool    // what is known of datasets has not changed since the last walk
-	emptied        atomic.Bool    // somebody removed what was here: it is to be counted again
+	store     storage
+	files     fileTable
+	reclaimer reclaimer
 
-	coming atomic.Uint32 // the highest evict.Class that wanted room since the last eviction
-
-	stats       Stats
-	health      health
-	opened      time.Time
-	checkedAt   atomic.Int64 // the last checkup that went well, since opened (in nanoseconds; 0: none), whatever the clock does
-	noDirect    atomic.Bool  // there can be none
-	quarantined atomic.Int32 // files in quarantine/
-
-	mu     sync.Mutex
-	open   map[chunk.ObjectID]*File // referenced or idle
-	idle   fileList                 // those without references, least recently used first
-	closed bool
-	drops  map[chunk.ObjectID]struct{} // to be removed once nobody uses them
-	doomed map[chunk.ObjectID]struct{} // could not be unlinked: to be, and not to be looked at before
-	full   map[evict.Dataset]int64     // bytes that datasets want beyond their quota, see wantWithin
+	stats    Stats
+	health   health
+	opened   time.Time
+	probedAt atomic.Int64 // last successful direct probe, in nanoseconds since opened; 0 if none
+	noDirect atomic.Bool  // the file system lacks O_DIRECT
 }
 
-// Open prepares a cache directory and locks it. It scans nothing: the time does
-// not grow with what is in the cache. Its errors are one line for the user; those that match
-// [ErrFaulty] are the disk's.
+// Open initializes and locks a cache directory. It does not scan the contents, so it takes constant
+// time. Errors caused by a failing disk match [ErrFaulty].
 func Open(cfg Config) (*Dir, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
@@ -222,40 +179,41 @@ func Open(cfg Config) (*Dir, error) {
 		boot:   bootID(cfg.BootID),
 		opened: time.Now(),
 		access: os.O_RDWR,
-		kick:   make(chan struct{}, 1),
-		open:   make(map[chunk.ObjectID]*File),
+		files:  fileTable{open: make(map[chunk.ObjectID]*File)},
 	}
+	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1)}
 	var err error
 	blocks := scratchPerCPU * runtime.GOMAXPROCS(0)
 	if d.scratch, err = mem.New(int(cfg.Geometry.BlockBytes), int64(blocks)*cfg.Geometry.BlockBytes); err != nil {
 		return nil, err
 	}
 	if cfg.CallTimeout > 0 {
-		if d.guard, err = newGuard(cfg.FS, cfg.CallTimeout, int(cfg.Geometry.BlockBytes), d.noteHang); err != nil {
+		if d.timeouts, err = newTimeoutFS(cfg.FS, cfg.CallTimeout, int(cfg.Geometry.BlockBytes), d.noteHang); err != nil {
 			d.release()
 			return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 		}
-		d.fs = d.guard
+		d.fs = d.timeouts
 	}
+	d.store = storage{fs: d.fs, root: cfg.Path, geometry: cfg.Geometry, log: d.log, onEmptied: d.reclaimer.recountLater}
 	if err := d.prepare(); err != nil {
-		err = d.blame(err)
+		err = d.store.markFaulty(err)
 		d.release()
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
 	return d, nil
 }
 
-// release gives back what Open took.
+// release frees the lock and buffers.
 func (d *Dir) release() {
 	if d.lock != nil {
 		d.lock.Close()
 	}
 	if err := d.scratch.Close(); err != nil {
-		d.log.Error("close cache directory", "err", err)
+		d.log.Error("close cache directory", "error", err)
 	}
-	if d.guard != nil {
-		if err := d.guard.close(); err != nil {
-			d.log.Warn("close cache directory", "err", err)
+	if d.timeouts != nil {
+		if err := d.timeouts.close(); err != nil {
+			d.log.Warn("close cache directory", "error", err)
 		}
 	}
 }
@@ -272,22 +230,18 @@ func defaultMaxOpen() int {
 // Path returns the directory's path.
 func (d *Dir) Path() string { return d.cfg.Path }
 
-// NodeID returns the ring identity that is kept in the directory: 16 lower-case
-// hexadecimal digits, drawn at random when the directory was made.
+// NodeID returns the random ring identity stored in the directory, as 16 lower-case hex digits.
 func (d *Dir) NodeID() string { return d.nodeID }
 
-// Geometry returns the sizes that the directory is bound to.
+// Geometry returns the directory's chunk and block sizes.
 func (d *Dir) Geometry() chunk.Geometry { return d.cfg.Geometry }
 
-// Stats returns the counters, which go on counting.
+// Stats returns the live counters.
 func (d *Dir) Stats() *Stats { return &d.stats }
 
-// Acquire returns the file of an object for reading and storing, whether or not
-// anything of it is on the disk; nothing is created before the first [File.Put]. id is
-// obj.ID(). owned says that this node owns the object by the ring, which keeps it
-// longer. The caller releases the file.
-//
-// An error means that the disk cannot be used for this object now.
+// Acquire opens an object for reading and writing. No file is created until the first [File.Put].
+// id must be obj.ID(), and owned reports whether this node owns the object. The caller must release
+// the File.
 func (d *Dir) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
 	f, err := d.take(id)
 	if err != nil {
@@ -297,12 +251,11 @@ func (d *Dir) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, e
 		f.Release()
 		return nil, fmt.Errorf("open %s in cache: %w", obj.URI(), err)
 	}
-	d.trim(d.cfg.MaxOpen, trimAtOnce)
+	d.files.trim(d.cfg.MaxOpen, trimAtOnce)
 	return f, nil
 }
 
-// Find returns the file of an object of which blocks may be on the disk, and
-// [ErrNotPresent] when the disk has nothing of it. The caller releases the file.
+// Find opens a cached object, or returns [ErrNotPresent]. The caller must release the File.
 func (d *Dir) Find(id chunk.ObjectID) (*File, error) {
 	f, err := d.take(id)
 	if err != nil {
@@ -312,75 +265,59 @@ func (d *Dir) Find(id chunk.ObjectID) (*File, error) {
 		f.Release()
 		return nil, fmt.Errorf("open object %s in cache: %w", id, err)
 	}
-	d.trim(d.cfg.MaxOpen, trimAtOnce)
+	d.files.trim(d.cfg.MaxOpen, trimAtOnce)
 	return f, nil
 }
 
-// take returns the handle of an object with one more reference.
+// take adds a reference to an object's File without loading it.
 func (d *Dir) take(id chunk.ObjectID) (*File, error) {
 	if d.health.State() == Down {
 		return nil, ErrDown
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.closed {
+	d.files.mu.Lock()
+	defer d.files.mu.Unlock()
+	if d.files.closed {
 		return nil, ErrClosed
 	}
-	f := d.open[id]
+	f := d.files.open[id]
 	switch {
-	case f == nil && len(d.open)-d.idle.n >= d.cfg.MaxOpen:
+	case f == nil && len(d.files.open)-d.files.idle.n >= d.cfg.MaxOpen:
 		d.stats.TooManyOpen.Add(1)
 		return nil, ErrTooManyOpen
 	case f == nil:
 		f = &File{d: d, id: id}
-		d.open[id] = f
+		d.files.open[id] = f
 	case f.refs == 0:
-		d.idle.remove(f)
+		d.files.idle.remove(f)
 	}
 	f.refs++
 	return f, nil
 }
 
-// trim closes idle objects until at most keep objects are open, or at most n.
-func (d *Dir) trim(keep, n int) {
-	for range n {
-		d.mu.Lock()
-		old := d.idle.head
-		if old == nil || len(d.open) <= keep {
-			d.mu.Unlock()
-			return
-		}
-		d.idle.remove(old)
-		delete(d.open, old.id)
-		d.mu.Unlock()
-		old.closeFiles()
-	}
-}
-
-// Close gives the directory up and notes that its accounting is right. Callers
-// have released their files and Run has returned.
+// Close saves the space accounting and unlocks the directory. All files must be released, and Run
+// must have returned.
 func (d *Dir) Close() error {
-	d.mu.Lock()
-	if d.closed {
-		d.mu.Unlock()
+	d.files.mu.Lock()
+	if d.files.closed {
+		d.files.mu.Unlock()
 		return nil
 	}
-	d.closed = true
+	d.files.closed = true
 	inUse := 0
-	files := make([]*File, 0, len(d.open))
-	for _, f := range d.open {
+	files := make([]*File, 0, len(d.files.open))
+	for _, f := range d.files.open {
 		if f.refs > 0 {
 			inUse++
 			continue
 		}
 		files = append(files, f)
 	}
-	d.mu.Unlock()
+	d.files.mu.Unlock()
 	for _, f := range files {
 		f.closeFiles()
 	}
-	if err := d.markClean(inUse == 0); err != nil { // a full disk, perhaps: the next start counts
-		d.log.Warn("write clean mark", "err", err)
+	if err := d.markClean(inUse == 0); err != nil { // the next start recounts
+		d.log.Warn("write clean mark", "error", err)
 	}
 	d.release()
 	if inUse > 0 {
@@ -389,29 +326,26 @@ func (d *Dir) Close() error {
 	return nil
 }
 
-// Usage returns the bytes that the cache takes and the bytes that it may take. Both
-// are estimates until Run has counted what an unclean stop left.
-func (d *Dir) Usage() (used, budget int64) { return d.ledger.usage() }
+// Usage returns the bytes used and allowed. After an unclean stop both are estimates until Run has
+// recounted.
+func (d *Dir) Usage() (used, budget int64) { return d.space.usage() }
 
-// Capacity returns the bytes that what this node owns may take, and does: the budget
-// without the transit area. Estimates as those of Usage.
+// Capacity is like Usage for owned blocks. The limit excludes the relay reserve.
 func (d *Dir) Capacity() (owned, limit int64) {
-	d.ledger.mu.Lock()
-	defer d.ledger.mu.Unlock()
-	_ = d.ledger.refresh() // the older figure does as well
-	return max(0, d.ledger.owned()), d.ledger.room() - d.ledger.transit()
+	d.space.mu.Lock()
+	defer d.space.mu.Unlock()
+	_ = d.space.refresh() // on error, use the previous value
+	return max(0, d.space.owned()), d.space.capacity() - d.space.relayReserve()
 }
 
-// Judged says that answers of the [Policy] have changed: what could not be evicted
-// perhaps can.
+// PolicyChanged discards eviction decisions based on earlier results from the [Policy].
 func (d *Dir) PolicyChanged() {
-	d.judged.Store(false)
-	d.wake()
+	d.reclaimer.victimsCurrent.Store(false)
+	d.reclaimer.wake()
 }
 
-// Run counts what is on the disk if the last stop was not clean, evicts when the
-// budget or a floor is near, and tries a disk that is down again. It returns when
-// ctx ends.
+// Run recounts usage after an unclean stop, evicts under pressure and probes the disk until ctx is
+// done.
 func (d *Dir) Run(ctx context.Context) error {
 	tick := time.NewTicker(pressureEvery)
 	defer tick.Stop()
@@ -419,46 +353,14 @@ func (d *Dir) Run(ctx context.Context) error {
 		if d.health.State() == Down {
 			d.probe()
 		} else {
-			d.work(ctx)
+			d.reclaimer.work(ctx)
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-d.kick:
+		case <-d.reclaimer.kick:
 		case <-tick.C:
-			d.checkupInUse()
+			d.probePassthrough()
 		}
 	}
-}
-
-// work does what there is to do on a disk that works.
-func (d *Dir) work(ctx context.Context) {
-	d.unlinkDoomed()
-	d.dropUnused(ctx)
-	if d.emptied.Swap(false) {
-		if err := d.walk(ctx, nil); err != nil {
-			d.emptied.Store(true)
-		}
-	}
-	if d.ledger.exact() || d.count(ctx) {
-		d.relieve(ctx)
-		d.relieveQuotas(ctx)
-	}
-}
-
-// count counts for the first time after an unclean stop. While that fails it rests most of the time.
-func (d *Dir) count(ctx context.Context) bool {
-	start := time.Now()
-	if start.Before(d.countAfter) {
-		return false
-	}
-	if err := d.walk(ctx, nil); err != nil {
-		if ctx.Err() == nil {
-			d.log.Error("count cached bytes", "err", err)
-		}
-		d.countAfter = time.Now().Add(max(countRest, walkRestMultiple*time.Since(start)))
-		return false
-	}
-	d.log.Info("counted cached bytes after an unclean stop", "took", time.Since(start))
-	return true
 }

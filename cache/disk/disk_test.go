@@ -37,7 +37,7 @@ func openDir(t testing.TB, cfg Config) *Dir {
 	return d
 }
 
-// content is an object with bytes that follow from its key and size.
+// content is an object with deterministic data.
 type content struct {
 	obj  chunk.Object
 	id   chunk.ObjectID
@@ -95,7 +95,7 @@ func (c content) check(t testing.TB, f *File) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, c.data) {
-		t.Fatal("other bytes than were stored")
+		t.Fatal("wrong data")
 	}
 }
 
@@ -119,7 +119,7 @@ func TestPutAndRead(t *testing.T) {
 			}
 			backing, ok := f.Backing()
 			if !ok {
-				t.Fatal("a complete file is not given out")
+				t.Fatal("a complete file is not eligible for passthrough")
 			}
 			got, err := io.ReadAll(io.NewSectionReader(backing, 0, 1<<30))
 			if err != nil || !bytes.Equal(got, c.data) {
@@ -134,7 +134,7 @@ func TestPutAndRead(t *testing.T) {
 					t.Fatalf("ReadAt(%d, %d) = %d, %v", len(p), off, n, err)
 				}
 				if !bytes.Equal(p[:n], c.data[off:off+n]) {
-					t.Fatalf("ReadAt(%d, %d): other bytes", len(p), off)
+					t.Fatalf("ReadAt(%d, %d): wrong bytes", len(p), off)
 				}
 			}
 		})
@@ -148,7 +148,7 @@ func TestLookUpCreatesNothing(t *testing.T) {
 		t.Fatalf("Find: %v", err)
 	}
 	c.acquire(t, d).Release()
-	names, _ := filepath.Glob(d.path(objectsName, "*"))
+	names, _ := filepath.Glob(d.store.path(objectsName, "*"))
 	if len(names) != 0 {
 		t.Fatalf("look-ups made %v", names)
 	}
@@ -177,13 +177,13 @@ func TestReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	d = openDir(t, testConfig(path))
-	if got, _ := d.Usage(); got != used || !d.ledger.exact() {
+	if got, _ := d.Usage(); got != used || !d.space.exact() {
 		t.Fatalf("%d bytes used after a clean stop, %d before", got, used)
 	}
 	if d.NodeID() != id || len(id) != 16 {
 		t.Fatalf("node id %q became %q", id, d.NodeID())
 	}
-	if _, err := os.Stat(d.path(cleanName)); err == nil {
+	if _, err := os.Stat(d.store.path(cleanName)); err == nil {
 		t.Fatal("the clean mark is still there")
 	}
 	f := c.acquire(t, d)

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// fillWith stores objects of four blocks, and returns how many are there whole.
+// fillWith stores four-block objects and returns how many are complete.
 func fillWith(t *testing.T, d *Dir, name string, most int) (whole int) {
 	t.Helper()
 	for i := range most {
@@ -33,32 +33,32 @@ func fillWith(t *testing.T, d *Dir, name string, most int) (whole int) {
 // SEMANTICS W1: `shardwell warm` exits 0 only after verifying that every requested byte is cached
 // on the intended nodes. Otherwise it reports what is missing, where and why.
 //
-// What fills the cache to its limit stays until something else wants the room.
+// A full cache evicts nothing until a write needs space.
 func TestFullStaysFull(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.BudgetBytes = 128 * chunk.MinBlockBytes
 	p := &testPolicy{classes: map[string]evict.Class{}} // protected while it is warmed up
 	cfg.Policy = p
 	d := openDir(t, cfg)
-	for i := 0; !d.ledger.pressure().any(); i++ {
+	for i := 0; !d.space.pressure().any(); i++ {
 		fillWith(t, d, fmt.Sprintf("set/own%d", i), 1)
 	}
-	d.work(t.Context())
+	d.reclaimer.work(t.Context())
 	p.set("set", evict.Idle)
 	d.PolicyChanged()
-	d.work(t.Context())
+	d.reclaimer.work(t.Context())
 	if n := d.stats.EvictedObjects.Load(); n > 0 {
-		t.Errorf("%d objects were evicted for nobody", n)
+		t.Errorf("%d objects were evicted with no write waiting", n)
 	}
-	d.comes(evict.Idle)
-	d.work(t.Context())
+	d.reclaimer.needSpace(evict.Idle)
+	d.reclaimer.work(t.Context())
 	if d.stats.EvictedObjects.Load() == 0 {
-		t.Error("nothing makes room for what comes")
+		t.Error("nothing was evicted for a waiting write")
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// A cache directory may be emptied at any time: what comes then is cached again, and counted right.
+// Caching and accounting recover after the directory is emptied externally.
 func TestEmptiedInUse(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.BudgetBytes = 64 * chunk.MinBlockBytes
@@ -74,9 +74,9 @@ func TestEmptiedInUse(t *testing.T) {
 		}
 	}
 	fillWith(t, d, "first", 1)
-	d.work(t.Context())
+	d.reclaimer.work(t.Context())
 	if n := fillWith(t, d, "after", 8); n != 8 {
 		t.Errorf("%d of 8 objects are cached", n)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }

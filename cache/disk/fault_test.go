@@ -15,13 +15,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// faultFS fails calls as fail says, which sees the number of the call, from 1.
+// faultFS injects the errors returned by fail. Calls are numbered from 1.
 type faultFS struct {
 	FS
 	mu    sync.Mutex
 	calls int
 	fail  func(call int, op, name string) error
-	hang  func(call int, op string) // beside other calls; nil returns at once
+	hang  func(call int, op string) // optional; called without the lock
 	space func() (Space, error)     // nil: the real one
 }
 
@@ -161,8 +161,8 @@ func (f *faultFile) Names(n int) ([]string, error) {
 	return f.FSFile.Names(n)
 }
 
-// workload stores, reads, drops and evicts. Errors are what the disk gives; wrong bytes
-// end the test. It returns how many errors it met.
+// workload stores, reads, drops and evicts, and returns the number of errors. Wrong data fails the
+// test.
 func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 	t.Helper()
 	d, err := Open(cfg)
@@ -190,22 +190,22 @@ func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 			f.Release()
 		}
 	}
-	note(d.walk(context.Background(), nil))
+	note(d.reclaimer.walk(context.Background(), nil))
 	c := objects[0]
 	if f, err := d.Find(c.id); err == nil {
-		flipByte(t, d.dataPath(c.id), 100)
+		flipByte(t, d.store.dataPath(c.id), 100)
 		note(readAndCompare(t, f, c))
 		note(f.Put(c.block(small, 0)))
 		note(readAndCompare(t, f, c))
 		f.Release()
 	}
-	_, err = d.evict(victim(objects[1].id))
+	_, err = d.reclaimer.evict(victim(objects[1].id))
 	note(err)
 	note(d.Close())
 	return failures
 }
 
-// readAndCompare reads block by block; whatever can be read has to be right.
+// readAndCompare checks every readable block.
 func readAndCompare(t *testing.T, f *File, c content) (failed error) {
 	t.Helper()
 	p := make([]byte, small.BlockBytes)
@@ -279,7 +279,7 @@ func afterFault(t *testing.T, path string, objects []content) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range objects {
@@ -289,14 +289,13 @@ func afterFault(t *testing.T, path string, objects []content) {
 		c.check(t, f)
 		f.Release()
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
 	os.RemoveAll(path)
 }
 
-// TestRejectReasons shows which error is booked as what, and that nothing is left.
 func TestRejectReasons(t *testing.T) {
 	for errno, want := range map[syscall.Errno]Reject{
 		syscall.ENOSPC: RejectNoSpace, syscall.EDQUOT: RejectQuota, syscall.EIO: RejectIO, syscall.EROFS: RejectIO,

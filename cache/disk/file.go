@@ -15,38 +15,39 @@ import (
 // stripeCount is how many blocks of one object can be written or dropped at once.
 const stripeCount = 8
 
-// File is one object on the disk, shared by all who acquired it. All methods
-// are safe for concurrent use. It stays readable, whatever eviction does, until
-// it is released.
+// A File is a reference-counted handle to a cached object. It is safe for concurrent use and is not
+// evicted until released.
 type File struct {
 	d  *Dir
 	id chunk.ObjectID
 
-	// Under Dir.mu.
+	// Guarded by fileTable.mu.
 	refs       int
-	prev, next *File // in Dir.idle while refs is 0
+	prev, next *File // links in fileTable.idle
 
-	lastUse atomic.Int64 // nanoseconds since 1970
-	spent   atomic.Bool  // lastUse says so, whatever the time on the disk
+	lastUse atomic.Int64 // Unix nanoseconds
+	spent   atomic.Bool  // lastUse was backdated and overrides the sidecar's mtime
 
 	mu     sync.Mutex
-	loaded bool        // the disk was looked at
-	known  bool        // obj is set, for good
-	owned  atomic.Bool // what Acquire said; counts when there is no [Policy]
+	loaded bool        // the disk has been checked for this object
+	known  bool        // obj is set
+	owned  atomic.Bool // argument to Acquire; used if there is no [Policy]
 
-	transit transit // copies that pass through
-	stayed  guests  // that were kept when the files were closed; under mu
+	window       relayWindow
+	keptOverflow blockSet // overflow blocks retained at close; guarded by mu
 
-	obj  chunk.Object         // set before anybody but load sees the File
-	body atomic.Pointer[body] // nil: nothing on the disk
+	obj    chunk.Object              // immutable after load
+	stored atomic.Pointer[blockFile] // nil if the object has no files
 
-	stripes [stripeCount]sync.Mutex // by block: one writer or dropper of a block at a time
-	doomed  atomic.Bool             // unlinked while in use: its space goes free with the last Release
-	given   atomic.Bool             // the kernel may read it by itself
+	stripes     [stripeCount]sync.Mutex // serialize writing and removing each block
+	discarded   atomic.Bool             // damaged; closed at the last Release
+	passthrough atomic.Bool             // returned by Backing
 }
 
-// body is what is open of an object on the disk.
-type body struct {
+// A blockFile is an object's open data file and sidecar. It reads, verifies, publishes and removes
+// blocks.
+type blockFile struct {
+	f          *File // nil in the result of storage.peek
 	data, meta FSFile
 	inode      uint64 // of data
 	l          layout
@@ -54,30 +55,30 @@ type body struct {
 	bits       []atomic.Uint64
 	present    atomic.Uint32 // how many bits are set
 
-	// verified has the blocks that were written or checked in this boot; nil when the
-	// stamp vouches for all. unverified counts the present blocks without it.
+	// verified marks blocks written or verified since boot. It is nil if the stamp covers all
+	// blocks. unverified counts the other present blocks.
 	verified   []atomic.Uint64
 	unverified atomic.Int64
 
-	mu       sync.Mutex // over changes of bits, stamp and what follows
-	complete bool       // the stamp on the disk says so
-	whole    bool       // it was complete once: it may be mapped somewhere, and is never punched
-	copies   uint32     // present blocks that this node does not own, and guests
-	guests   guests     // present blocks that it owns and that pass through
-	use      use        // as the ledger has it
-	unlinked bool       // by doom
-	mode     fs.FileMode
+	mu          sync.Mutex // guards the fields below and updates to bits and the stamp
+	complete    bool       // as recorded in the stamp
+	wasComplete bool       // the file may be mapped, so it must not be punched
+	copies      uint32     // present blocks that are unowned or overflow
+	overflow    blockSet
+	use         usage // last reported to accounting
+	unlinked    bool  // set by discard
+	mode        fs.FileMode
 }
 
-func (b *body) has(block uint32) bool {
+func (b *blockFile) has(block uint32) bool {
 	return b != nil && block < b.blocks && b.bits[block/64].Load()&(1<<(block%64)) != 0
 }
 
-func (b *body) isVerified(block uint32) bool {
+func (b *blockFile) isVerified(block uint32) bool {
 	return b.verified == nil || b.verified[block/64].Load()&(1<<(block%64)) != 0
 }
 
-func (b *body) close() {
+func (b *blockFile) close() {
 	b.data.Close()
 	b.meta.Close()
 }
@@ -92,11 +93,11 @@ func (f *File) ID() chunk.ObjectID { return f.id }
 func (f *File) Blocks() uint32 { return f.d.cfg.Geometry.Blocks(f.obj.Size) }
 
 // Has reports whether a block is on the disk.
-func (f *File) Has(block uint32) bool { return f.body.Load().has(block) }
+func (f *File) Has(block uint32) bool { return f.stored.Load().has(block) }
 
 // Missing appends to dst the runs of blocks of s that are not on the disk.
 func (f *File) Missing(dst []chunk.Span, s chunk.Span) []chunk.Span {
-	b := f.body.Load()
+	b := f.stored.Load()
 	var run chunk.Span
 	for block := s.First; block != s.End(); block++ {
 		switch {
@@ -119,7 +120,7 @@ func (f *File) Missing(dst []chunk.Span, s chunk.Span) []chunk.Span {
 
 // HasAll reports whether every block of s is on the disk.
 func (f *File) HasAll(s chunk.Span) bool {
-	b := f.body.Load()
+	b := f.stored.Load()
 	for block := s.First; block != s.End(); block++ {
 		if !b.has(block) {
 			return false
@@ -130,7 +131,7 @@ func (f *File) HasAll(s chunk.Span) bool {
 
 // PresentBlocks returns how many blocks are on the disk.
 func (f *File) PresentBlocks() uint32 {
-	if b := f.body.Load(); b != nil {
+	if b := f.stored.Load(); b != nil {
 		return b.present.Load()
 	}
 	return 0
@@ -138,7 +139,7 @@ func (f *File) PresentBlocks() uint32 {
 
 // CachedBytes returns how many of the object's bytes are on the disk.
 func (f *File) CachedBytes() int64 {
-	b := f.body.Load()
+	b := f.stored.Load()
 	if b == nil {
 		return 0
 	}
@@ -155,47 +156,44 @@ func (f *File) Complete() bool { return f.PresentBlocks() == f.Blocks() }
 // Trusted reports whether every present block was written or checked in this
 // boot of the kernel. It says nothing about absent blocks.
 func (f *File) Trusted() bool {
-	b := f.body.Load()
+	b := f.stored.Load()
 	return b != nil && b.unverified.Load() == 0
 }
 
-// Backing returns the data file for the kernel to read by itself, when the object is
-// complete and trusted and the disk is well: what the kernel reads by itself cannot be
-// had from elsewhere when the disk fails. It is the File's own: valid until Release, and not to
-// be closed. While the File is held its bytes are neither punched nor
-// truncated; it can only be unlinked whole.
+// Backing returns the data file for passthrough if the object is complete and trusted and the disk
+// is healthy. Passthrough reads cannot fall back to another source. The file is valid until
+// Release, and the caller must not close it.
 func (f *File) Backing() (*os.File, bool) {
-	b := f.body.Load()
-	if b == nil || f.d.cfg.Verify == VerifyAlways || f.doomed.Load() || f.d.health.State() != Normal ||
+	b := f.stored.Load()
+	if b == nil || f.d.cfg.Verify == VerifyAlways || f.discarded.Load() || f.d.health.State() != Normal ||
 		b.present.Load() != b.blocks || b.unverified.Load() != 0 {
 		return nil, false
 	}
-	// The kernel would read a file that somebody cut or grew up to its wrong end.
+	// Passthrough would expose the size of an externally resized file.
 	if st, err := b.data.Stat(); err != nil || st.Size != f.obj.Size {
 		f.d.stats.Lost[LossTruncated].Add(1)
-		f.doom(b, fmt.Errorf("data has %d bytes, want %d (%v)", st.Size, f.obj.Size, err))
+		b.discard(fmt.Errorf("data has %d bytes, want %d (%v)", st.Size, f.obj.Size, err))
 		return nil, false
 	}
-	if !f.checkup(b) {
+	if !b.probeDirect() {
 		return nil, false
 	}
 	file := b.data.OS()
-	f.given.Store(file != nil)
+	f.passthrough.Store(file != nil)
 	return file, file != nil
 }
 
-// Release gives up the reference. The File, and what was lent from it, must not
-// be used by the caller afterwards.
+// Release drops the reference. The caller must not use the File or its block references afterwards.
 func (f *File) Release() { f.release(time.Now().UnixNano()) }
 
-// spentAgo is how far back a use counts that was the last for an epoch: before all others, and in
-// the order of the others among themselves.
+// spentAgo backdates consumed copies so that they sort before all others but keep their relative
+// order.
 const spentAgo = 20 * 365 * 24 * time.Hour
 
-// ReleaseSpent is Release after a reader has read all of it, once, as an epoch does. If all that is here are
-// copies of what other nodes own, they go before copies that somebody is still to read.
+// ReleaseSpent is Release for a reader that has consumed the whole object. If the file holds only
+// copies, it is evicted before copies that are still unread.
 func (f *File) ReleaseSpent() {
-	if b := f.body.Load(); b == nil || !b.onlyCopies() {
+	if b := f.stored.Load(); b == nil || !b.onlyCopies() {
 		f.Release()
 		return
 	}
@@ -204,98 +202,63 @@ func (f *File) ReleaseSpent() {
 	f.release(f.lastUse.Load())
 }
 
-func (b *body) onlyCopies() bool {
+func (b *blockFile) onlyCopies() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.copies > 0 && b.copies == b.present.Load()
 }
 
-// release is Release for a use at a time; of several the last one counts.
+// release drops a reference and advances the access time to used.
 func (f *File) release(used int64) {
 	if used > f.lastUse.Load() {
 		f.lastUse.Store(used)
 		f.spent.Store(false)
 	}
 	d := f.d
-	d.mu.Lock()
+	d.files.mu.Lock()
 	f.refs--
 	switch {
 	case f.refs < 0:
-		d.mu.Unlock()
+		d.files.mu.Unlock()
 		panic("disk: File released twice")
 	case f.refs > 0:
-		d.mu.Unlock()
+		d.files.mu.Unlock()
 		return
-	case f.body.Load() != nil && !d.closed && !f.doomed.Load():
-		d.idle.add(f)
-		_, drop := d.drops[f.id]
-		d.mu.Unlock()
-		if drop {
-			d.wake()
-		}
+	case f.stored.Load() != nil && !d.files.closed && !f.discarded.Load():
+		d.files.idle.add(f)
+		d.files.mu.Unlock()
+		d.reclaimer.released(f.id)
 		return
 	}
-	if d.open[f.id] == f {
-		delete(d.open, f.id)
+	if d.files.open[f.id] == f {
+		delete(d.files.open, f.id)
 	}
-	d.mu.Unlock()
+	d.files.mu.Unlock()
 	f.closeFiles()
 }
 
-// closeFiles closes a File that nobody refers to and that is out of Dir.open.
+// closeFiles closes an unreferenced File that has left the file table.
 func (f *File) closeFiles() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.body.Swap(nil)
+	b := f.stored.Swap(nil)
 	if b == nil {
 		return
 	}
-	if f.doomed.Load() {
+	if f.discarded.Load() {
 		b.close()
 		if b.unlinked {
-			f.d.ledger.orphan(-b.use.used)
+			f.d.space.orphan(-b.use.used)
 		}
 		return
 	}
-	f.dismissGuests(b)
-	f.d.settle(f, b)
-	// The time is where the next process, and a later walk, find the last use.
+	b.dropOverflow()
+	b.updateUsage()
+	// The sidecar's mtime persists the access time.
 	if err := b.meta.SetTimes(time.Unix(0, f.lastUse.Load())); err != nil {
-		f.d.log.Debug("note last use", "object", f.id, "err", err)
+		f.d.log.Debug("record access time", "object", f.id, "error", err)
 	}
 	b.close()
-}
-
-// fileList is a list of idle files, least recently used first.
-type fileList struct {
-	head, tail *File
-	n          int
-}
-
-func (l *fileList) add(f *File) {
-	l.n++
-	f.prev, f.next = l.tail, nil
-	if l.tail != nil {
-		l.tail.next = f
-	} else {
-		l.head = f
-	}
-	l.tail = f
-}
-
-func (l *fileList) remove(f *File) {
-	l.n--
-	if f.prev != nil {
-		f.prev.next = f.next
-	} else {
-		l.head = f.next
-	}
-	if f.next != nil {
-		f.next.prev = f.prev
-	} else {
-		l.tail = f.prev
-	}
-	f.prev, f.next = nil, nil
 }
 
 // countBits returns how many bits are set.

@@ -1,29 +1,26 @@
 package disk
 
 import (
-	"fmt"
-	"os"
 	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// State is how well a disk does.
+// State is a disk's health.
 type State uint8
 
 // The states of a disk.
 const (
 	Normal   State = iota
-	Unstable       // it fails now and then
-	Down           // it failed so often that it is left alone, but for a probe
+	Unstable       // occasional failures
+	Down           // disabled until a probe succeeds
 )
 
 func (s State) String() string { return [...]string{"normal", "unstable", "down"}[s] }
 
-// When a disk counts as what. Failures are worth one point each, and points halve
-// with time, so that a rate is judged: four failures a minute are unstable for ever,
-// thirty in some seconds are the end of a disk.
+// Health thresholds. Each failure adds a point, and points decay exponentially. About four failures
+// a minute keep a disk unstable; a burst of twenty takes it down.
 const (
 	unstablePoints = 3
 	downPoints     = 20
@@ -32,16 +29,15 @@ const (
 	probeBytes     = 4096
 )
 
-// health judges a disk by the rate of its failures. The zero value is Normal.
+// health tracks a disk's failure rate. The zero value is Normal.
 type health struct {
 	mu     sync.Mutex
 	points float64
-	at     time.Time // when points was right
+	at     time.Time // time of the last decay
 	state  State
 }
 
-// fail notes a system call that failed, other than for want of space. It reports
-// whether that took the disk down.
+// fail records a failure and reports whether it took the disk down.
 func (h *health) fail() (down bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -82,70 +78,46 @@ func (h *health) State() State {
 	return h.state
 }
 
-// revive ends Down after a probe that went well: what follows has to prove itself.
+// revive moves the disk from Down to Unstable after a successful probe.
 func (h *health) revive() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.state, h.points, h.at = Unstable, unstablePoints, time.Now()
 }
 
-// State returns how well the disk does. While it is [Down], objects cannot be acquired or
-// stored, and those in use are read as far as it goes.
+// State returns the disk's health. While it is [Down], Acquire and Put fail, but open files can
+// still be read.
 func (d *Dir) State() State { return d.health.State() }
 
-// failed notes and logs that op failed on an object.
+// failed logs and records a failed operation.
 func (d *Dir) failed(op string, id chunk.ObjectID, err error) {
-	d.log.Warn(op, "object", id, "err", err)
+	d.log.Warn(op, "object", id, "error", err)
 	d.noteFailure()
 }
 
-// noteFailure notes a failure that is logged elsewhere.
+// noteFailure records a failure that the caller has logged.
 func (d *Dir) noteFailure() {
 	if d.health.fail() {
-		d.log.Error("cache disk fails too often: left alone until a probe succeeds")
-		d.wake()
+		d.log.Error("cache disk disabled after repeated failures")
+		d.reclaimer.wake()
 	}
 }
 
-// noteHang notes a call that did not come back in time.
+// noteHang records a call that timed out.
 func (d *Dir) noteHang(op string) {
 	d.stats.Hung.Add(1)
-	d.log.Warn("cache disk does not answer: the call is left behind", "op", op, "timeout", d.cfg.CallTimeout)
+	d.log.Warn("cache disk call timed out", "op", op, "timeout", d.cfg.CallTimeout)
 	for range hangPoints {
 		d.noteFailure()
 	}
 }
 
-// probe writes and reads a little file on a disk that is down.
+// probe re-enables the disk if it can write and read back a small file.
 func (d *Dir) probe() {
-	if err := d.tryDisk(); err != nil {
-		d.log.Debug("probe cache disk", "err", err)
+	if err := d.store.tryDisk(); err != nil {
+		d.log.Debug("probe cache disk", "error", err)
 		return
 	}
-	d.log.Info("cache disk works again")
+	d.log.Info("cache disk recovered")
 	d.health.revive()
-}
-
-func (d *Dir) tryDisk() error {
-	name := d.path(probeName)
-	f, err := d.fs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	p := make([]byte, probeBytes)
-	for i := range p {
-		p[i] = byte(i)
-	}
-	if _, err := f.WriteAt(p, 0); err != nil {
-		return err
-	}
-	clear(p)
-	if _, err := f.ReadAt(p, 0); err != nil {
-		return err
-	}
-	if p[probeBytes-1] != 0xff {
-		return fmt.Errorf("read %s: other bytes than were written", name)
-	}
-	return d.fs.Remove(name)
 }

@@ -47,7 +47,6 @@ func TestHealth(t *testing.T) {
 	})
 }
 
-// TestDiskGoesDownAndComesBack takes the disk away under a cache in use.
 func TestDiskGoesDownAndComesBack(t *testing.T) {
 	var broken atomic.Bool
 	cfg := testConfig(t.TempDir())

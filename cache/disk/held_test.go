@@ -60,7 +60,7 @@ func sendfile(t *testing.T, file *os.File, off int64, n int) []byte {
 	return got
 }
 
-// crowd stores other objects until everything that may go has gone.
+// crowd stores objects until all evictable data has been evicted.
 func crowd(t *testing.T, d *Dir, prefix string) {
 	t.Helper()
 	for i := range 60 {
@@ -71,12 +71,12 @@ func crowd(t *testing.T, d *Dir, prefix string) {
 			}
 		}
 		f.Release()
-		d.relieve(context.Background())
+		d.reclaimer.reclaim(context.Background())
 	}
 }
 
-// TestHeldOverEviction has the kernel read a file, by itself, by a mapping and by sendfile, and the daemon,
-// while everything else is evicted; then gives it up, keeping the mapping. See "Open files" in the package comment.
+// Eviction does not disturb passthrough, mmap, sendfile or daemon reads, even if a mapping outlives
+// the File.
 func TestHeldOverEviction(t *testing.T) {
 	for _, name := range []string{"a/copyheld", "a/mixheld", "a/ownheld"} {
 		t.Run(name, func(t *testing.T) {
@@ -89,7 +89,7 @@ func TestHeldOverEviction(t *testing.T) {
 			c.putAll(t, f)
 			backing, ok := f.Backing()
 			if !ok {
-				t.Fatal("not given to the kernel")
+				t.Fatal("not eligible for passthrough")
 			}
 			mapped := mapFile(t, backing, len(c.data))
 			piece, ok := f.Ref(9)
@@ -102,7 +102,7 @@ func TestHeldOverEviction(t *testing.T) {
 			crowd(t, d, "z/own")
 			sent = append(sent, sendfile(t, piece.File, piece.Offset+int64(half), piece.Len-half)...)
 			if !bytes.Equal(sent, c.data[piece.Offset:piece.Offset+int64(piece.Len)]) {
-				t.Error("other bytes were sent")
+				t.Error("wrong bytes were sent")
 			}
 			if !f.Complete() || !bytes.Equal(mapped, c.data) {
 				t.Error("an object in use lost blocks")
@@ -114,7 +114,7 @@ func TestHeldOverEviction(t *testing.T) {
 			f.Unref(9)
 			f.Release()
 			crowd(t, d, "z/ownmore")
-			d.victims = [kinds]victims{} // a second passes: walks rest no more
+			d.reclaimer.victims = [kinds]victims{} // reset the walk backoff
 			crowd(t, d, "a/copymore")
 			if f, err := d.Find(c.id); err == nil {
 				if f.Complete() {
@@ -122,24 +122,23 @@ func TestHeldOverEviction(t *testing.T) {
 				}
 				f.Release()
 			}
-			d.trim(0, 1000)
+			d.files.trim(0, 1000)
 			if !bytes.Equal(mapped, c.data) {
-				t.Error("who has the old file mapped sees other bytes")
+				t.Error("an existing mapping changed")
 			}
-			checkLedger(t, d)
+			checkAccounting(t, d)
 		})
 	}
 }
 
-// TestUnlinkedInUse serves readers and the cluster from a file that had to be unlinked while it is in use, and
-// counts its space until it is free.
+// A discarded file stays readable and accounted until its last release.
 func TestUnlinkedInUse(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("key", 4*testBlock)
 	f := c.acquire(t, d)
 	c.putAll(t, f)
 	used, _ := d.Usage()
-	f.doom(f.body.Load(), errors.New("its sidecar takes no note of damage"))
+	f.stored.Load().discard(errors.New("its sidecar takes no note of damage"))
 	if onDisk(t, d) != 0 {
 		t.Error("still on the disk")
 	}
@@ -150,7 +149,7 @@ func TestUnlinkedInUse(t *testing.T) {
 	c.check(t, other)
 	piece, ok := other.Ref(2)
 	if !ok || !bytes.Equal(sendfile(t, piece.File, piece.Offset, piece.Len), c.data[piece.Offset:piece.Offset+int64(piece.Len)]) {
-		t.Error("the cluster does not get what is there until the last close")
+		t.Error("peers cannot read an unlinked open file")
 	}
 	other.Unref(2)
 	other.Release()

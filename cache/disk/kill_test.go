@@ -31,7 +31,7 @@ func killObjects() (objects []content) {
 	return objects
 }
 
-// writeForever stores and evicts until it is killed, and says when each block is in.
+// writeForever stores and evicts until killed, printing a line per block.
 func writeForever(dir string) {
 	d, err := Open(testConfig(dir))
 	if err != nil {
@@ -55,15 +55,14 @@ func writeForever(dir string) {
 		f.Release()
 		if rng.IntN(3) == 0 {
 			c := objects[rng.IntN(len(objects))]
-			_, _ = d.evict(victim(c.id))
+			_, _ = d.reclaimer.evict(victim(c.id))
 		}
 	}
 }
 
 // SEMANTICS I2: Killing the daemon at any point leaves each cached block either valid or absent.
 //
-// TestKill kills a writer for real, again and again on one directory: what is present is
-// right and trusted, the accounting is right, and the lock is free.
+// The test repeatedly kills a writer process and checks data, accounting and the lock.
 func TestKill(t *testing.T) {
 	dir := t.TempDir()
 	objects := killObjects()
@@ -99,7 +98,7 @@ func afterKill(t *testing.T, dir string, objects []content) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if d.ledger.exact() {
+	if d.space.exact() {
 		t.Error("a killed process left a clean mark")
 	}
 	present := uint32(0)
@@ -119,10 +118,10 @@ func afterKill(t *testing.T, dir string, objects []content) {
 	if present == 0 {
 		t.Error("nothing survived")
 	}
-	if err := d.walk(t.Context(), nil); err != nil {
+	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// TestOpenErrors shows what the user reads, in one line.
+// Open returns actionable one-line errors.
 func TestOpenErrors(t *testing.T) {
 	used := t.TempDir()
 	openDir(t, testConfig(used))
@@ -93,7 +93,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 	if d.NodeID() == first || len(d.NodeID()) != 16 {
 		t.Errorf("node id %q", d.NodeID())
 	}
-	if d.ledger.exact() {
+	if d.space.exact() {
 		t.Error("an empty clean mark counts")
 	}
 	f := c.acquire(t, d)
@@ -102,16 +102,16 @@ func TestDamagedSmallFiles(t *testing.T) {
 }
 
 func TestCleanMark(t *testing.T) {
-	var used [prefixes]use
+	var used [prefixes]usage
 	for i := range used {
-		used[i] = use{int64(i) << 40, int64(i) << 39}
+		used[i] = usage{int64(i) << 40, int64(i) << 39}
 	}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {
 		t.Errorf("the mark takes %d bytes", len(text))
 	}
 	if got, ok := parseClean(text); !ok || got != used {
-		t.Error("the mark does not come back")
+		t.Error("the mark does not round-trip")
 	}
 	for n := range text {
 		if _, ok := parseClean(text[:n]); ok {
@@ -120,7 +120,7 @@ func TestCleanMark(t *testing.T) {
 	}
 }
 
-// TestManyObjects holds more objects than may be open, and is refused only when all are in use.
+// MaxOpen rejects an open only when all open objects are in use.
 func TestManyObjects(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.MaxOpen = 4
@@ -128,7 +128,7 @@ func TestManyObjects(t *testing.T) {
 	for i := range 20 {
 		newContent(fmt.Sprint(i), 100).store(t, d)
 	}
-	if n := len(d.open); n > 4 {
+	if n := len(d.files.open); n > 4 {
 		t.Errorf("%d objects are open", n)
 	}
 	var held []*File
@@ -155,13 +155,13 @@ func TestManyObjects(t *testing.T) {
 	}
 }
 
-// TestDescriptorsRunOut gets on with fewer files when the process has no more.
+// EMFILE closes idle objects.
 func TestDescriptorsRunOut(t *testing.T) {
 	limited := false
 	cfg := testConfig(t.TempDir())
 	var d *Dir
 	cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, _ string) error {
-		if op == "open" && limited && len(d.open) > 3 {
+		if op == "open" && limited && len(d.files.open) > 3 {
 			return syscall.EMFILE
 		}
 		return nil
@@ -308,7 +308,7 @@ func TestClosed(t *testing.T) {
 	if _, err := d.Find(c.id); !errors.Is(err, ErrClosed) {
 		t.Errorf("Find: %v", err)
 	}
-	c.check(t, f) // whoever has it reads on
+	c.check(t, f) // open handles keep working
 	f.Release()
 	if err := d.Close(); err != nil {
 		t.Errorf("second close: %v", err)

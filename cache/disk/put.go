@@ -8,19 +8,14 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Space that a block costs beside its data: its part of the sidecar, and what the
-// file system rounds up.
+// blockOverheadBytes allows for a block's sidecar entry and file system rounding.
 const blockOverheadBytes = 4096
 
-// newFileBytes is what a sidecar and the file system's own records cost at first.
+// newFileBytes allows for a new sidecar and file system metadata.
 const newFileBytes = 16 << 10
 
-// Put stores a block whose data were checked against its CRC by the caller. It
-// does nothing when the block is there. An error that matches [ErrNotAdmitted]
-// leaves the block absent and everything else as it was.
-//
-// The order of the system calls is what a kill may interrupt anywhere: pwrite of the
-// data, pwrite of the checksum, pwrite of the byte with the presence bit.
+// Put stores a block whose checksum the caller has verified. It does nothing if the block is
+// present. After an error matching [ErrNotAdmitted], the block is absent.
 func (f *File) Put(block chunk.Block) error {
 	g := f.d.cfg.Geometry
 	if want := g.BlockLen(f.obj.Size, block.Index); want == 0 || len(block.Data) != want {
@@ -29,12 +24,12 @@ func (f *File) Put(block chunk.Block) error {
 	if f.Has(block.Index) {
 		return nil
 	}
-	class, copied := f.worth(block.Index)
+	class, copied := f.classify(block.Index)
 	err := f.put(block, class, copied)
 	if err == plainRejects[RejectBudget] && !copied {
-		f.d.comes(class)
-		f.d.wake()
-		class, copied = evict.Copy, true // as a guest
+		f.d.reclaimer.needSpace(class)
+		f.d.reclaimer.wake()
+		class, copied = evict.Copy, true // store as overflow
 		err = f.put(block, class, copied)
 	}
 	if err == plainRejects[RejectBudget] {
@@ -44,10 +39,10 @@ func (f *File) Put(block chunk.Block) error {
 		return nil
 	}
 	r := rejectOf(err)
-	f.d.comes(class)
+	f.d.reclaimer.needSpace(class)
 	f.d.reject(f.id, r)
 	if r.Reason == RejectDataset {
-		f.d.wantWithin(f.obj, int64(len(block.Data)))
+		f.d.reclaimer.needQuota(f.obj, int64(len(block.Data)))
 	}
 	if r.Err != nil {
 		return fmt.Errorf("store block %d of %s: %w", block.Index, f.obj.URI(), r)
@@ -55,25 +50,17 @@ func (f *File) Put(block chunk.Block) error {
 	return r
 }
 
-// reject counts a block that was not stored, and asks for room where that helps.
+// reject counts a rejected block and triggers eviction if that can help.
 func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 	d.stats.Rejected[r.Reason].Add(1)
 	switch r.Reason {
 	case RejectIO:
 		d.failed("store block", id, r)
 	case RejectNoSpace, RejectQuota:
-		d.ledger.noSpace()
-		d.wake()
+		d.space.noSpace()
+		d.reclaimer.wake()
 	case RejectBudget, RejectFloor, RejectInodes:
-		d.wake()
-	}
-}
-
-// wake makes Run look for something to evict.
-func (d *Dir) wake() {
-	select {
-	case d.kick <- struct{}{}:
-	default:
+		d.reclaimer.wake()
 	}
 }
 
@@ -90,17 +77,17 @@ func (f *File) put(block chunk.Block, class evict.Class, copied bool) error {
 		return plainRejects[RejectDataset]
 	}
 	want, files := int64(len(block.Data))+blockOverheadBytes, int64(0)
-	if f.body.Load() == nil {
+	if f.stored.Load() == nil {
 		want, files = want+newFileBytes, 2
 	}
-	crowded, reject := d.ledger.reserve(want, files, copied)
+	pressure, reject := d.space.reserve(want, files, copied)
 	if reject != nil {
 		return reject
 	}
-	defer d.ledger.unreserve(want, copied)
-	if crowded {
-		d.comes(class)
-		d.wake()
+	defer d.space.unreserve(want, copied)
+	if pressure {
+		d.reclaimer.needSpace(class)
+		d.reclaimer.wake()
 	}
 	b, err := f.ensure()
 	if err != nil {
@@ -114,29 +101,29 @@ func (f *File) put(block chunk.Block, class evict.Class, copied bool) error {
 	}
 	_, err = b.data.WriteAt(block.Data, int64(block.Index)*d.cfg.Geometry.BlockBytes)
 	if err == nil {
-		err = f.publish(b, block.Index, block.CRC, copied)
+		err = b.publish(block.Index, block.CRC, copied)
 	}
-	d.settle(f, b) // a failed write may have taken space as well
+	b.updateUsage() // a failed write may have taken space as well
 	if err != nil {
 		return err
 	}
 	if copied {
-		f.transit.arrived(block.Index)
+		f.window.arrived(block.Index)
 	}
 	d.stats.StoredBlocks.Add(1)
 	d.stats.StoredBytes.Add(int64(len(block.Data)))
 	return nil
 }
 
-// ensure returns the body, and makes it first if there is none.
-func (f *File) ensure() (*body, error) {
-	if b := f.body.Load(); b != nil {
+// ensure returns the object's files, creating them if needed.
+func (f *File) ensure() (*blockFile, error) {
+	if b := f.stored.Load(); b != nil {
 		return b, nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var b *body
-	err := f.d.retryWithFewer(func() (err error) {
+	var b *blockFile
+	err := f.d.files.retryOnEMFILE(func() (err error) {
 		b, err = f.create()
 		return err
 	})
@@ -144,7 +131,7 @@ func (f *File) ensure() (*body, error) {
 }
 
 // publish writes the checksum of a block whose data is written, then its presence bit.
-func (f *File) publish(b *body, block, crc uint32, copied bool) error {
+func (b *blockFile) publish(block, crc uint32, copied bool) error {
 	var sum [4]byte
 	binary.LittleEndian.PutUint32(sum[:], crc)
 	if _, err := b.meta.WriteAt(sum[:], b.l.sums+4*int64(block)); err != nil {
@@ -163,49 +150,50 @@ func (f *File) publish(b *body, block, crc uint32, copied bool) error {
 	word.Or(bit)
 	if copied {
 		b.copies++
-		if f.owns(block) {
-			b.guests.add(block, b.blocks)
+		if b.f.owns(block) {
+			b.overflow.add(block, b.blocks)
 		}
 	}
 	if b.present.Add(1) == b.blocks && b.unverified.Load() == 0 {
-		f.vouch(b)
+		b.renewStamp()
 	}
 	return nil
 }
 
 // writeBits writes the byte of word that holds block's bit. Callers hold b.mu.
-func (b *body) writeBits(block uint32, word uint64) error {
+func (b *blockFile) writeBits(block uint32, word uint64) error {
 	one := [1]byte{byte(word >> (block % 64 / 8 * 8))}
 	_, err := b.meta.WriteAt(one[:], b.l.bits+int64(block/8))
 	return err
 }
 
-// vouch writes a stamp that says what is known: the present blocks are right, and
-// perhaps all are present. If it cannot be written, the next process has to check
-// again, no more. Callers hold b.mu.
-func (f *File) vouch(b *body) {
+// renewStamp records that all present blocks are verified. A failed write only causes verification
+// after a restart. b.mu must be held.
+func (b *blockFile) renewStamp() {
+	f := b.f
 	complete := b.present.Load() == b.blocks
-	s := stamp{boot: f.d.boot, inode: b.inode, complete: complete, whole: complete || b.whole}
+	s := stamp{boot: f.d.boot, inode: b.inode, complete: complete, wasComplete: complete || b.wasComplete}
 	if err := b.writeStamp(s); err != nil {
-		f.d.log.Debug("renew stamp", "object", f.id, "err", err)
+		f.d.log.Debug("renew stamp", "object", f.id, "error", err)
 	}
 }
 
-func (b *body) writeStamp(s stamp) error {
+func (b *blockFile) writeStamp(s stamp) error {
 	buf := s.append(make([]byte, 0, stampBytes))
 	if _, err := b.meta.WriteAt(buf, stampOffset); err != nil {
 		return err
 	}
-	b.complete, b.whole = s.complete, s.whole
+	b.complete, b.wasComplete = s.complete, s.wasComplete
 	return nil
 }
 
-// settle brings the ledger up to what the files really take.
-func (d *Dir) settle(f *File, b *body) {
+// updateUsage reports the files' allocated size to the accounting and updates the ownership hint.
+func (b *blockFile) updateUsage() {
+	f, d := b.f, b.f.d
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if f.doomed.Load() {
-		return // no longer the ledger's to count by name
+	if f.discarded.Load() {
+		return // accounted as orphaned
 	}
 	data, err := b.data.Stat()
 	if err != nil {
@@ -215,15 +203,15 @@ func (d *Dir) settle(f *File, b *body) {
 	if err != nil {
 		return
 	}
-	now := b.useOf(data.Used+meta.Used, d.cfg.Geometry.BlockBytes)
+	now := b.splitUsage(data.Used+meta.Used, d.cfg.Geometry.BlockBytes)
 	if now != b.use {
-		d.ledger.change(f.id, now, b.use)
+		d.space.change(f.id, now, b.use)
 		b.use = now
 	}
 	if mode := b.modeOf(f.owned.Load()); mode != b.mode {
-		b.mode = mode // tried once: it is a hint
+		b.mode = mode // only a hint, so do not retry
 		if err := b.meta.Chmod(mode); err != nil {
-			d.log.Debug("note ownership", "object", f.id, "err", err)
+			d.log.Debug("record ownership", "object", f.id, "error", err)
 		}
 	}
 }

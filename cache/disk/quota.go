@@ -9,86 +9,83 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A dataset that is kept by recency and has used up its quota makes room within itself: what comes
-// displaces what of it was used least recently. One that is kept by epochs does not: there what comes
-// is worth no more than what is there.
+// An LRU dataset at its quota evicts its own oldest objects. An epoch dataset does not, because new
+// data is no more useful than cached data.
 
-// Bounds of that.
 const (
-	maxFullDatasets = 64 // that wait for room; others are told no until it is their turn
-	quotaSlackShare = 16 // of what a dataset takes: so much is given up at once
+	maxFullDatasets = 64 // datasets queued for quota eviction
+	quotaSlackShare = 16 // evict at least 1/16 of a dataset at a time
 )
 
-var errInUse = errors.New("all that may go is in use")
+var errInUse = errors.New("all eviction candidates are in use")
 
-// wantWithin notes that a dataset has used up its quota and wants n bytes, if it makes room within itself.
-func (d *Dir) wantWithin(obj chunk.Object, n int64) {
-	ds, ok := d.cfg.Policy.Rotates(obj)
+// needQuota schedules eviction of n bytes from obj's dataset, if it uses LRU.
+func (r *reclaimer) needQuota(obj chunk.Object, n int64) {
+	ds, ok := r.d.cfg.Policy.Rotates(obj)
 	if !ok {
 		return
 	}
-	d.mu.Lock()
-	if d.full == nil {
-		d.full = make(map[evict.Dataset]int64)
+	r.mu.Lock()
+	if r.full == nil {
+		r.full = make(map[evict.Dataset]int64)
 	}
-	if _, there := d.full[ds]; there || len(d.full) < maxFullDatasets {
-		d.full[ds] += n
+	if _, there := r.full[ds]; there || len(r.full) < maxFullDatasets {
+		r.full[ds] += n
 	}
-	d.mu.Unlock()
-	d.wake()
+	r.mu.Unlock()
+	r.wake()
 }
 
-// relieveQuotas makes room within the datasets that want it. While its walks find nothing they rest most
-// of the time. Only Run calls it.
-func (d *Dir) relieveQuotas(ctx context.Context) {
+// enforceQuotas serves the needQuota requests. It backs off if nothing can be freed.
+func (r *reclaimer) enforceQuotas(ctx context.Context) {
 	start := time.Now()
-	if start.Before(d.quotaWalkAfter) {
+	if start.Before(r.quotaWalkAfter) {
 		return
 	}
-	d.mu.Lock()
-	full := d.full
-	d.full = nil
-	d.mu.Unlock()
+	r.mu.Lock()
+	full := r.full
+	r.full = nil
+	r.mu.Unlock()
 	freed := int64(0)
 	for ds, want := range full {
-		n, err := d.relieveQuota(ctx, ds, want)
+		n, err := r.enforceQuota(ctx, ds, want)
 		if freed += n; err != nil && !errors.Is(err, errInUse) && ctx.Err() == nil {
-			d.log.Error("look for something to evict", "bucket", ds.Bucket, "prefix", ds.Prefix, "err", err)
+			r.d.log.Error("find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
 		}
-		if errors.Is(err, errInUse) { // nobody may ask again: so it is tried again
-			d.mu.Lock()
-			if d.full == nil {
-				d.full = make(map[evict.Dataset]int64)
+		if errors.Is(err, errInUse) { // retry in the next round
+			r.mu.Lock()
+			if r.full == nil {
+				r.full = make(map[evict.Dataset]int64)
 			}
-			d.full[ds] += want
-			d.mu.Unlock()
+			r.full[ds] += want
+			r.mu.Unlock()
 		}
 	}
 	if len(full) > 0 && freed == 0 {
-		d.quotaWalkAfter = time.Now().Add(walkRestMultiple * time.Since(start))
+		r.quotaWalkAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
 	}
 }
 
-// relieveQuota evicts the least recently used objects of a dataset until it takes so many bytes less, and
-// returns how many; errInUse says that there are some that could not go now.
-func (d *Dir) relieveQuota(ctx context.Context, ds evict.Dataset, want int64) (done int64, _ error) {
+// enforceQuota evicts a dataset's oldest objects until want bytes are freed, and returns the bytes
+// freed. It returns errInUse if no candidate could be evicted.
+func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int64) (done int64, _ error) {
 	sel, taken := evict.NewSelection(maxSpareVictims), int64(0)
-	err := d.Each(ctx, func(e Entry) error {
+	err := r.d.Each(ctx, func(e Entry) error {
 		if !e.Owned || !ds.Covers(e.Object) {
 			return nil
 		}
-		bytes := min(int64(e.Present)*d.cfg.Geometry.BlockBytes, e.Object.Size)
+		bytes := min(int64(e.Present)*r.d.cfg.Geometry.BlockBytes, e.Object.Size)
 		taken += bytes
-		if class, _ := d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
-			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, d.lastUseOf(e.ID)), Bytes: bytes})
+		if class, _ := r.d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
+			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)), Bytes: bytes})
 		}
 		return nil
 	})
 	if ctx.Err() != nil {
 		return 0, err
 	}
-	if err != nil { // what was seen may go all the same
-		d.log.Debug("look for something to evict", "bucket", ds.Bucket, "prefix", ds.Prefix, "err", err)
+	if err != nil { // continue with a partial list
+		r.d.log.Debug("find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
 	}
 	want = max(want, taken/quotaSlackShare)
 	victims := sel.Victims()
@@ -96,11 +93,11 @@ func (d *Dir) relieveQuota(ctx context.Context, ds evict.Dataset, want int64) (d
 		if done >= want || ctx.Err() != nil {
 			break
 		}
-		switch freed, err := d.evict(victim); {
+		switch freed, err := r.evict(victim); {
 		case err != nil:
-			d.log.Error("evict", "object", victim.ID, "err", err)
+			r.d.log.Error("evict", "object", victim.ID, "error", err)
 		case freed >= 0:
-			d.cfg.Policy.Freed(ds, victim.Bytes)
+			r.d.cfg.Policy.Freed(ds, victim.Bytes)
 			done += victim.Bytes
 		}
 	}
@@ -108,14 +105,4 @@ func (d *Dir) relieveQuota(ctx context.Context, ds evict.Dataset, want int64) (d
 		return 0, errInUse
 	}
 	return done, nil
-}
-
-// lastUseOf returns when an object that is open was used last, 0 for one that is not.
-func (d *Dir) lastUseOf(id chunk.ObjectID) int64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if f := d.open[id]; f != nil {
-		return f.lastUse.Load()
-	}
-	return 0
 }

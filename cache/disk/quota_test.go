@@ -8,8 +8,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// TestQuotaRotates has a dataset that is kept by recency use up its quota: what comes displaces what
-// of it was used least recently, and nothing else.
+// An LRU dataset at its quota evicts only its own oldest objects.
 func TestQuotaRotates(t *testing.T) {
 	p := &testPolicy{classes: map[string]evict.Class{"r": evict.Recent, "i": evict.Idle}}
 	cfg := testConfig(t.TempDir())
@@ -23,16 +22,16 @@ func TestQuotaRotates(t *testing.T) {
 	for i := range 10 {
 		object(i).store(t, d)
 	}
-	object(0).store(t, d) // a use: now it is the newest
+	object(0).store(t, d) // now the most recently used
 	late := object(10).acquire(t, d)
 	defer late.Release()
 	var r *RejectError
 	if err := late.Put(object(10).block(small, 0)); !errors.As(err, &r) || r.Reason != RejectDataset {
 		t.Fatalf("beyond the quota: %v", err)
 	}
-	d.relieveQuotas(t.Context())
+	d.reclaimer.enforceQuotas(t.Context())
 	object(10).putAll(t, late)
-	d.relieveQuotas(t.Context()) // nothing more is wanted
+	d.reclaimer.enforceQuotas(t.Context()) // no pending request
 	have := ""
 	for i := range 11 {
 		if f, err := d.Find(object(i).id); err == nil {
@@ -51,13 +50,13 @@ func TestQuotaRotates(t *testing.T) {
 		}
 	}
 
-	p.set("r", evict.Protected) // by epochs it keeps what it has
+	p.set("r", evict.Protected) // epoch datasets do not evict for quota
 	if err := newContent("r/own11", testBlock).acquireAndPut(t, d); !errors.As(err, &r) {
 		t.Fatalf("beyond the quota: %v", err)
 	}
-	d.relieveQuotas(t.Context())
+	d.reclaimer.enforceQuotas(t.Context())
 	if f, err := d.Find(object(2).id); err != nil {
-		t.Error("a dataset that is kept by epochs gave something up:", err)
+		t.Error("an epoch dataset lost an object:", err)
 	} else {
 		f.Release()
 	}

@@ -14,8 +14,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// TestRandomAgainstModel runs random operations and compares with a map of what has to
-// be there.
+// TestRandomAgainstModel compares random operations with an in-memory model.
 func TestRandomAgainstModel(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -59,21 +58,21 @@ func TestRandomAgainstModel(t *testing.T) {
 			checkModel(t, rng, f, c, model[i], damaged[i])
 			f.Release()
 		case n < 90 && model[i][b]:
-			flipByte(t, d.dataPath(c.id), int64(b)*small.BlockBytes)
+			flipByte(t, d.store.dataPath(c.id), int64(b)*small.BlockBytes)
 			delete(model[i], b)
 			damaged[i][b] = true
 		case n < 93:
-			if freed, err := d.evict(victim(c.id)); err != nil {
+			if freed, err := d.reclaimer.evict(victim(c.id)); err != nil {
 				t.Fatalf("step %d: %v", step, err)
 			} else if freed >= 0 {
 				clear(model[i])
 				clear(damaged[i])
 			}
 		case n < 95:
-			if err := d.walk(context.Background(), nil); err != nil {
+			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 				t.Fatal(err)
 			}
-			checkLedger(t, d)
+			checkAccounting(t, d)
 		case n < 98:
 			if err := d.Close(); err != nil {
 				t.Fatal(err)
@@ -90,7 +89,7 @@ func TestRandomAgainstModel(t *testing.T) {
 	}
 }
 
-// checkModel reads a random range. Damage that it meets is gone afterwards.
+// checkModel reads a random range, which drops any damaged block it reaches.
 func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged map[uint32]bool) {
 	for b := range f.Blocks() {
 		if f.Has(b) != (good[b] || damaged[b]) {
@@ -128,8 +127,7 @@ func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged 
 	}
 }
 
-// TestManyAtOnce has readers, writers, damagers and evictors on the same objects.
-func TestManyAtOnce(t *testing.T) {
+func TestConcurrentOperations(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.MaxOpen = 12
 	cfg.BudgetBytes = 60 * chunk.MinBlockBytes
@@ -158,7 +156,7 @@ func TestManyAtOnce(t *testing.T) {
 					}
 				case 2:
 					if f.Has(b) {
-						flipByte(t, d.dataPath(c.id), int64(b)*small.BlockBytes+3)
+						flipByte(t, d.store.dataPath(c.id), int64(b)*small.BlockBytes+3)
 					}
 					f.Suspect(b)
 				case 3:
@@ -175,21 +173,20 @@ func TestManyAtOnce(t *testing.T) {
 				}
 				f.Release()
 				if rng.IntN(20) == 0 {
-					_, _ = d.evict(victim(c.id))
+					_, _ = d.reclaimer.evict(victim(c.id))
 				}
 			}
 		})
 	}
 	wg.Wait()
 	stop()
-	if err := d.walk(context.Background(), nil); err != nil {
+	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestSameBlockFromMany puts one block from many sides at once.
-func TestSameBlockFromMany(t *testing.T) {
+func TestConcurrentPutOfOneBlock(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("k", 2*chunk.MinBlockBytes)
 	var wg sync.WaitGroup
@@ -205,5 +202,5 @@ func TestSameBlockFromMany(t *testing.T) {
 	if n := d.stats.StoredBlocks.Load(); n != 2 {
 		t.Errorf("%d blocks were written", n)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }

@@ -13,19 +13,16 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// When scrubbing rests.
+// Scrub parameters.
 const (
-	scrubBusyBytes = 32 << 20    // moved for others within scrubLook: the disk has better things to do
-	scrubLook      = time.Second // between looks at that
-	scrubRest      = time.Hour   // between the starts of two rounds, at least
-	directAlign    = 4096        // of offsets and lengths past the page cache
+	scrubBusyBytes     = 32 << 20 // foreground I/O per check that pauses scrubbing
+	scrubCheckInterval = time.Second
+	scrubInterval      = time.Hour // minimum time between the starts of rounds
+	directAlign        = 4096      // required by O_DIRECT
 )
 
-// Scrub reads every block and checks it, round after round, at most bytesPerSecond,
-// until ctx ends. It reads past the page cache where the file system lets it, so that
-// it sees what is on the disk and crowds nothing out. It rests while the disk is busy
-// or fails. A damaged block is dropped, counted and logged, as by a read, and so found
-// where the kernel reads by itself.
+// Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
+// damaged blocks, uses O_DIRECT where available, and pauses while the disk is busy or unhealthy.
 func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) error {
 	if bytesPerSecond <= 0 {
 		return nil
@@ -36,17 +33,17 @@ func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) error {
 		if err := s.round(ctx); ctx.Err() != nil {
 			return nil
 		} else if err != nil {
-			d.log.Warn("scrub", "err", err)
+			d.log.Warn("scrub", "error", err)
 		} else {
 			d.stats.ScrubRounds.Add(1)
 		}
-		if !sleep(ctx, scrubRest-time.Since(began)) {
+		if !sleep(ctx, scrubInterval-time.Since(began)) {
 			return nil
 		}
 	}
 }
 
-// sleep waits and reports false when ctx ended before.
+// sleep waits for t. It returns false if ctx is done first.
 func sleep(ctx context.Context, t time.Duration) bool {
 	if t <= 0 {
 		return ctx.Err() == nil
@@ -61,24 +58,24 @@ func sleep(ctx context.Context, t time.Duration) bool {
 	}
 }
 
-// scrubber is one Scrub.
+// A scrubber holds the state of [Dir.Scrub].
 type scrubber struct {
 	d    *Dir
-	rate int64 // bytes a second
+	rate int64 // bytes per second
 
-	looked time.Time // when moved was right
-	moved  int64     // bytes that the directory had moved for others
-	due    time.Time // when the next block may be read
+	checkedAt time.Time
+	moved     int64     // foreground bytes as of checkedAt
+	due       time.Time // when the next block may be read
 }
 
-// round checks everything once. What cannot be opened is left to reads.
+// round verifies every object that can be opened.
 func (s *scrubber) round(ctx context.Context) error {
-	return s.d.eachObject(ctx, func(id chunk.ObjectID) error { return s.object(ctx, id) })
+	return s.d.store.eachObject(ctx, func(id chunk.ObjectID) error { return s.object(ctx, id) })
 }
 
-// object checks one object. Its error is ctx's.
+// object verifies one object. It fails only if ctx is done.
 func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
-	if !s.quiet(ctx) {
+	if !s.throttle(ctx) {
 		return ctx.Err()
 	}
 	used := s.lastUse(id)
@@ -86,14 +83,14 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 	if err != nil {
 		return nil
 	}
-	defer f.release(used) // looking is no use
-	if err := f.look(nil, false); err != nil {
-		return nil // gone, or damaged: then it was dealt with
+	defer f.release(used) // keep the access time
+	if err := f.loadUntouched(nil, false); err != nil {
+		return nil // missing or already removed
 	}
-	b := f.body.Load()
-	direct, err := s.d.fs.OpenFile(s.d.dataPath(id), os.O_RDONLY|unix.O_DIRECT, 0)
+	b := f.stored.Load()
+	direct, err := s.d.fs.OpenFile(s.d.store.dataPath(id), os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
-		direct = b.data // by way of the page cache
+		direct = b.data // fall back to buffered reads
 	} else {
 		defer direct.Close()
 	}
@@ -101,7 +98,7 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 		if !b.has(block) {
 			continue
 		}
-		if !s.quiet(ctx) {
+		if !s.throttle(ctx) {
 			return ctx.Err()
 		}
 		if err := s.block(ctx, f, b, direct, block); err != nil {
@@ -111,19 +108,19 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 	return nil
 }
 
-// lastUse returns when an object was used last, 0 if that is not known.
+// lastUse returns an object's access time, or 0 if unknown.
 func (s *scrubber) lastUse(id chunk.ObjectID) int64 {
-	_, used := s.d.usedBy(id)
-	s.d.mu.Lock()
-	defer s.d.mu.Unlock()
-	if f := s.d.open[id]; f != nil {
+	_, used := s.d.store.usedBy(id)
+	s.d.files.mu.Lock()
+	defer s.d.files.mu.Unlock()
+	if f := s.d.files.open[id]; f != nil {
 		used = max(used, f.lastUse.Load())
 	}
 	return used
 }
 
 // block checks one present block.
-func (s *scrubber) block(ctx context.Context, f *File, b *body, direct FSFile, block uint32) error {
+func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFile, block uint32) error {
 	buf, err := s.d.scratch.Get(ctx)
 	if err != nil {
 		return err
@@ -134,13 +131,13 @@ func (s *scrubber) block(ctx context.Context, f *File, b *body, direct FSFile, b
 	s.d.stats.ScrubbedBytes.Add(int64(length))
 	s.due = s.due.Add(time.Duration(float64(length) / float64(s.rate) * float64(time.Second)))
 	if err == nil {
-		f.checked(b, block, length)
+		b.markVerified(block, length)
 		return nil
 	}
 	if errors.Is(err, ErrHung) {
 		return nil
 	}
-	stripe := &f.stripes[block%stripeCount] // a second look with writers kept out
+	stripe := &f.stripes[block%stripeCount] // retry with writers excluded
 	stripe.Lock()
 	defer stripe.Unlock()
 	if !b.has(block) {
@@ -148,13 +145,13 @@ func (s *scrubber) block(ctx context.Context, f *File, b *body, direct FSFile, b
 	}
 	if err = s.compare(b, direct, buf, length, block); err != nil && !errors.Is(err, ErrHung) {
 		s.d.stats.ScrubDamaged.Add(1)
-		_ = f.drop(b, buf[:length], block, err) // has counted and logged it
+		_ = b.drop(buf[:length], block, err) // drop logs the error
 	}
 	return nil
 }
 
 // compare reads a block and its checksum.
-func (s *scrubber) compare(b *body, direct FSFile, buf []byte, length int, block uint32) error {
+func (s *scrubber) compare(b *blockFile, direct FSFile, buf []byte, length int, block uint32) error {
 	aligned := (length + directAlign - 1) / directAlign * directAlign
 	n, err := direct.ReadAt(buf[:aligned], int64(block)*s.d.cfg.Geometry.BlockBytes)
 	if n < length {
@@ -168,31 +165,31 @@ func (s *scrubber) compare(b *body, direct FSFile, buf []byte, length int, block
 		return err
 	}
 	if chunk.Checksum(buf[:length]) != binary.LittleEndian.Uint32(sum[:]) {
-		return errFlawed
+		return errChecksum
 	}
 	return nil
 }
 
-// quiet waits until the next block may be read. False means that ctx has ended.
-func (s *scrubber) quiet(ctx context.Context) bool {
-	if now := time.Now(); s.due.Before(now.Add(-scrubLook)) {
-		s.due = now // what was not read in time is not caught up with
+// throttle waits until the next block may be read. It returns false if ctx is done.
+func (s *scrubber) throttle(ctx context.Context) bool {
+	if now := time.Now(); s.due.Before(now.Add(-scrubCheckInterval)) {
+		s.due = now // do not burst to catch up
 	}
 	if !sleep(ctx, time.Until(s.due)) {
 		return false
 	}
 	for {
-		if since := time.Since(s.looked); since < scrubLook {
+		if since := time.Since(s.checkedAt); since < scrubCheckInterval {
 			return ctx.Err() == nil
 		}
 		moved := s.d.stats.ReadBytes.Load() + s.d.stats.StoredBytes.Load()
 		busy := moved-s.moved > scrubBusyBytes
-		s.looked, s.moved = time.Now(), moved
+		s.checkedAt, s.moved = time.Now(), moved
 		if !busy && s.d.State() == Normal {
 			return ctx.Err() == nil
 		}
 		s.d.stats.ScrubPauses.Add(1)
-		if !sleep(ctx, scrubLook) {
+		if !sleep(ctx, scrubCheckInterval) {
 			return false
 		}
 	}

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// TestScrub finds a byte that was flipped under a file that the kernel reads by itself, drops
-// that block, and leaves everything else and the order of eviction as they were.
+// Scrub drops a corrupt block from a passthrough file without changing the eviction order.
 func TestScrub(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	good, bad := newContent("good", 5*testBlock+100), newContent("bad", 3*testBlock+5)
@@ -16,9 +15,9 @@ func TestScrub(t *testing.T) {
 	f := bad.acquire(t, d)
 	defer f.Release()
 	if _, ok := f.Backing(); !ok {
-		t.Fatal("not for the kernel")
+		t.Fatal("not eligible for passthrough")
 	}
-	flipByte(t, d.dataPath(bad.id), testBlock+7)
+	flipByte(t, d.store.dataPath(bad.id), testBlock+7)
 	used := (&scrubber{d: d}).lastUse(good.id)
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -36,19 +35,19 @@ func TestScrub(t *testing.T) {
 		t.Errorf("%d blocks found damaged, %d left", n, f.PresentBlocks())
 	}
 	if _, ok := f.Backing(); ok {
-		t.Error("still for the kernel")
+		t.Error("still eligible for passthrough")
 	}
 	if again := (&scrubber{d: d}).lastUse(good.id); again != used {
-		t.Error("looking counts as a use")
+		t.Error("scrubbing changed the access time")
 	}
 	if err := f.Put(bad.block(small, 1)); err != nil {
 		t.Error(err)
 	}
 	bad.check(t, f)
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestScrubRate reads no faster than it may, and rests while the disk is busy or fails.
+// Scrub obeys its rate and pauses while the disk is busy.
 func TestScrubRate(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("k", 8*testBlock)
@@ -62,10 +61,10 @@ func TestScrubRate(t *testing.T) {
 		t.Errorf("8 blocks at 16 a second took %v", took)
 	}
 	d.stats.ReadBytes.Add(scrubBusyBytes + 1)
-	s.looked, s.due = time.Time{}, time.Time{}
+	s.checkedAt, s.due = time.Time{}, time.Time{}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if s.quiet(ctx) || d.stats.ScrubPauses.Load() != 1 {
-		t.Errorf("did not rest: %d pauses", d.stats.ScrubPauses.Load())
+	if s.throttle(ctx) || d.stats.ScrubPauses.Load() != 1 {
+		t.Errorf("did not pause: %d pauses", d.stats.ScrubPauses.Load())
 	}
 }

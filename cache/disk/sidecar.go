@@ -37,7 +37,7 @@ const (
 	maxHeaderBytes = identityOffset + 8192
 )
 
-// layout says where the parts of one object's sidecar lie, in bytes.
+// layout holds the byte offsets of a sidecar's sections.
 type layout struct {
 	identity int   // length of the encoded object
 	bits     int64 // offset
@@ -80,14 +80,14 @@ func headerSum(fixed, identity []byte) uint32 {
 	return chunk.Checksum(append(append(sum, fixed...), identity...))
 }
 
-// Ways in which a sidecar can be no good; each is a [Reason] as well.
+// Sidecar parse errors. Each maps to a [Loss].
 var (
 	errSidecar  = errors.New("sidecar is damaged")
 	errVersion  = errors.New("sidecar has another layout version")
 	errGeometry = errors.New("sidecar has another chunk or block size")
 )
 
-// parseHeader reads what appendHeader wrote. b may go on behind it.
+// parseHeader is the inverse of appendHeader. It ignores trailing bytes.
 func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error) {
 	fail := func(err error) (chunk.Object, layout, stamp, error) {
 		return chunk.Object{}, layout{}, stamp{}, err
@@ -122,20 +122,20 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 	return obj, l, parseStamp(b[stampOffset:]), nil
 }
 
-// stamp says in which boot, and in which data file, all present blocks
-// were right: written by this kernel, or read and checked under it.
+// A stamp records the boot and data file in which every present block
+// was written or verified.
 //
 //	0   boot     16 bytes, the kernel's boot id
 //	16  inode    u64, of the data file
 //	24  complete u32, 1 when all blocks were present, 2 when they were once
 //	28  crc      u32, CRC32C of the 28 bytes before
 //
-// A damaged stamp is the zero stamp, which fits no boot.
+// A damaged stamp parses as the zero stamp, which matches no boot.
 type stamp struct {
-	boot     [16]byte
-	inode    uint64
-	complete bool
-	whole    bool // complete, or was so once
+	boot        [16]byte
+	inode       uint64
+	complete    bool
+	wasComplete bool // complete now or in the past
 }
 
 func (s stamp) append(b []byte) []byte {
@@ -146,7 +146,7 @@ func (s stamp) append(b []byte) []byte {
 	switch {
 	case s.complete:
 		complete = 1
-	case s.whole:
+	case s.wasComplete:
 		complete = 2
 	}
 	b = binary.LittleEndian.AppendUint32(b, complete)
@@ -158,9 +158,9 @@ func parseStamp(b []byte) stamp {
 		return stamp{}
 	}
 	s := stamp{
-		inode:    binary.LittleEndian.Uint64(b[16:]),
-		complete: binary.LittleEndian.Uint32(b[24:]) == 1,
-		whole:    binary.LittleEndian.Uint32(b[24:]) != 0,
+		inode:       binary.LittleEndian.Uint64(b[16:]),
+		complete:    binary.LittleEndian.Uint32(b[24:]) == 1,
+		wasComplete: binary.LittleEndian.Uint32(b[24:]) != 0,
 	}
 	copy(s.boot[:], b)
 	return s

@@ -7,8 +7,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// TestSpentCopiesGoFirst: a copy that was read to its end goes before one that is still to be read,
-// though that one is older; what is owned is not touched by it, and a later use takes it back.
+// Consumed copies are evicted before older unread ones, unless they are owned or used again.
 func TestSpentCopiesGoFirst(t *testing.T) {
 	for _, closed := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
@@ -28,20 +27,20 @@ func TestSpentCopiesGoFirst(t *testing.T) {
 		}
 		f := again.acquire(t, d)
 		f.Release()
-		if closed { // by the times on the disk
+		if closed { // use the sidecar mtimes
 			if err := d.Close(); err != nil {
 				t.Fatal(err)
 			}
 			d = openDir(t, cfg)
 		}
-		if !d.findVictims(t.Context(), ofCopies, evict.Idle) {
-			t.Fatal("nothing may go")
+		if !d.reclaimer.findVictims(t.Context(), ofCopies, evict.Idle) {
+			t.Fatal("no eviction candidate")
 		}
-		list := d.victims[ofCopies].list
+		list := d.reclaimer.victims[ofCopies].list
 		if len(list) != 3 || list[0].ID != read.id || list[1].ID != unread.id || list[2].ID != again.id {
-			t.Errorf("closed %v: %d may go, in another order: %+v", closed, len(list), list)
+			t.Errorf("closed %v: %d candidates, wrong order: %+v", closed, len(list), list)
 		}
-		if freed, err := d.evict(list[0]); err != nil || freed <= 0 {
+		if freed, err := d.reclaimer.evict(list[0]); err != nil || freed <= 0 {
 			t.Errorf("closed %v: evict: %d, %v", closed, freed, err)
 		}
 		if own := ownVictims(t, d); len(own) != 1 || time.Since(time.Unix(0, own[0].LastUse)) > time.Minute {
@@ -52,6 +51,6 @@ func TestSpentCopiesGoFirst(t *testing.T) {
 
 func ownVictims(t *testing.T, d *Dir) []evict.Candidate {
 	t.Helper()
-	d.findVictims(t.Context(), ofOwned, evict.Pinned)
-	return d.victims[ofOwned].list
+	d.reclaimer.findVictims(t.Context(), ofOwned, evict.Pinned)
+	return d.reclaimer.victims[ofOwned].list
 }

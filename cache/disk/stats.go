@@ -8,19 +8,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reject says why a block was not stored.
+// Reject is the reason a block was not stored.
 type Reject uint8
 
 // The reasons of a [RejectError].
 const (
 	RejectBudget  Reject = iota // the byte budget is used up
 	RejectFloor                 // the file system's free space would go under the floor
-	RejectInodes                // its free inodes likewise
+	RejectInodes                // free inodes would go under the floor
 	RejectNoSpace               // ENOSPC
 	RejectQuota                 // EDQUOT
 	RejectIO                    // any other failure of a system call
-	RejectDown                  // the disk failed too often and is left alone
-	RejectPolicy                // its dataset is not to be kept
+	RejectDown                  // the disk is down
+	RejectPolicy                // the dataset's cache policy is "none"
 	RejectDataset               // the quota of its dataset is used up
 	RejectZeroSum               // the block's CRC is 0, which in a sidecar means "none"; one block in 2^32
 	NumRejects
@@ -30,14 +30,14 @@ func (r Reject) String() string {
 	return [...]string{"budget", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum"}[r]
 }
 
-// Loss says why something that was on the disk is treated as absent.
+// Loss is the reason cached data was discarded.
 type Loss uint8
 
 // The kinds of loss.
 const (
-	LossChecksum  Loss = iota // a block's bytes do not fit its CRC
+	LossChecksum  Loss = iota // a block does not match its CRC
 	LossReadError             // a block, or its CRC, could not be read
-	LossSidecar               // a sidecar that is no sidecar
+	LossSidecar               // a malformed sidecar
 	LossVersion               // a sidecar of another layout
 	LossGeometry              // a sidecar of another chunk or block size
 	LossIdentity              // a sidecar that belongs to another object
@@ -50,26 +50,26 @@ func (l Loss) String() string {
 	return [...]string{"checksum", "read-error", "sidecar", "version", "geometry", "identity", "truncated", "no-data"}[l]
 }
 
-// Stats counts what a [Dir] does, from its start.
+// Stats holds a [Dir]'s counters since Open.
 type Stats struct {
 	Rejected [NumRejects]atomic.Int64 // blocks not stored, by reason
 	Lost     [NumLosses]atomic.Int64  // blocks (checksum, read-error) or whole objects (the others)
 
 	StoredBlocks   atomic.Int64
 	StoredBytes    atomic.Int64
-	ReadBytes      atomic.Int64 // handed to callers of ReadAt
-	VerifiedBytes  atomic.Int64 // read and checked, for ReadAt, Lend and Suspect
+	ReadBytes      atomic.Int64 // returned by ReadAt
+	VerifiedBytes  atomic.Int64
 	EvictedObjects atomic.Int64
 	EvictedBytes   atomic.Int64
-	PunchedBlocks  atomic.Int64 // copies given back one by one, their object staying
-	Walks          atomic.Int64 // of the whole directory, to count or to evict
+	PunchedBlocks  atomic.Int64 // blocks evicted individually
+	Walks          atomic.Int64 // full directory walks
 	ScrubbedBytes  atomic.Int64 // read and checked by Scrub
 	ScrubDamaged   atomic.Int64 // blocks that Scrub dropped
-	ScrubRounds    atomic.Int64 // times that Scrub has been through everything
-	ScrubPauses    atomic.Int64 // seconds that it rested, for the disk was busy or failing
-	DirectProbes   atomic.Int64 // looks past the page cache at a disk from which the kernel reads
-	Hung           atomic.Int64 // calls that did not come back in time
-	TooManyOpen    atomic.Int64 // objects refused for want of descriptors
+	ScrubRounds    atomic.Int64 // completed scrub rounds
+	ScrubPauses    atomic.Int64 // seconds paused for a busy or unhealthy disk
+	DirectProbes   atomic.Int64 // O_DIRECT health probes
+	Hung           atomic.Int64 // calls that timed out
+	TooManyOpen    atomic.Int64 // opens rejected by MaxOpen
 }
 
 // RejectError is why a block was not stored. It matches [ErrNotAdmitted].
@@ -91,7 +91,7 @@ func (e *RejectError) Is(target error) bool { return target == ErrNotAdmitted }
 // Unwrap returns the error of the system call.
 func (e *RejectError) Unwrap() error { return e.Err }
 
-// plainRejects spare the allocation on a path that a full disk takes for every block.
+// plainRejects avoids an allocation per block on a full disk.
 var plainRejects = [NumRejects]*RejectError{
 	RejectBudget:  {Reason: RejectBudget},
 	RejectFloor:   {Reason: RejectFloor},

@@ -46,10 +46,10 @@ func victim(id chunk.ObjectID) evict.Candidate {
 	return evict.Candidate{ID: id, LastUse: math.MaxInt64}
 }
 
-// onDisk adds up what lies below objects/, with the file system's own figures.
+// onDisk returns the space allocated under objects/.
 func onDisk(t testing.TB, d *Dir) (used int64) {
 	t.Helper()
-	err := filepath.WalkDir(d.path(objectsName), func(_ string, e fs.DirEntry, err error) error {
+	err := filepath.WalkDir(d.store.path(objectsName), func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
@@ -65,18 +65,18 @@ func onDisk(t testing.TB, d *Dir) (used int64) {
 	return used
 }
 
-// checkLedger compares the accounting with the disk, when nothing is at work.
-func checkLedger(t testing.TB, d *Dir) {
+// checkAccounting compares an idle directory's accounting with the disk.
+func checkAccounting(t testing.TB, d *Dir) {
 	t.Helper()
-	var sum use
-	for _, n := range d.ledger.byPrefix {
+	var sum usage
+	for _, n := range d.space.byPrefix {
 		sum = sum.plus(n)
 	}
-	if got, want := d.ledger.sum, onDisk(t, d); got.used != want || sum != got || got.copies < 0 || got.copies > want {
-		t.Errorf("ledger says %+v bytes (%+v by prefix), the disk %d", got, sum, want)
+	if got, want := d.space.sum, onDisk(t, d); got.used != want || sum != got || got.copies < 0 || got.copies > want {
+		t.Errorf("accounting has %+v bytes (%+v by prefix), the disk %d", got, sum, want)
 	}
-	if d.ledger.reserved != (use{}) {
-		t.Errorf("%+v bytes are still reserved", d.ledger.reserved)
+	if d.space.reserved != (usage{}) {
+		t.Errorf("%+v bytes are still reserved", d.space.reserved)
 	}
 }
 

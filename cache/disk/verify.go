@@ -24,10 +24,9 @@ const WholeObject = math.MaxUint32
 
 // VerifyOptions of [VerifyDir].
 type VerifyOptions struct {
-	// Repair drops what is damaged, so that it is fetched again, and notes what was
-	// found good. It needs the directory for itself: no node may be using it.
+	// Repair drops damaged data and marks the rest verified. The directory must not be in use.
 	Repair bool
-	// Progress, if not nil, is told now and then how far it is, from one goroutine.
+	// Progress, if not nil, is called periodically from one goroutine.
 	Progress func(Progress)
 }
 
@@ -35,13 +34,13 @@ type VerifyOptions struct {
 type Progress struct {
 	Objects    int64
 	Bytes      int64 // checked so far
-	TotalBytes int64 // to check: what files took when it began
+	TotalBytes int64 // allocated size at the start
 }
 
 // Report is what [VerifyDir] found.
 type Report struct {
 	Objects int64
-	Blocks  int64 // present ones, all of which were read
+	Blocks  int64 // blocks verified
 	Bytes   int64
 	Damaged int64    // findings
 	Damage  []Damage // the first 1000 of them
@@ -50,7 +49,7 @@ type Report struct {
 // Damage is one finding.
 type Damage struct {
 	ID     chunk.ObjectID // zero for a folder that cannot be read
-	Object string         // URI, "" where the sidecar does not tell
+	Object string         // URI, or "" if unknown
 	Block  uint32         // or WholeObject
 	File   string         // path
 	Offset int64          // of the block in File
@@ -86,10 +85,9 @@ type verifier struct {
 	total int64
 }
 
-// VerifyDir reads every block in a cache directory and checks it, past the page
-// cache where that is clean. Damage is in the report, not in the error, which says that
-// the work could not be done. Without Repair it changes nothing and works
-// beside a running node; what that node adds meanwhile may be seen or not.
+// VerifyDir verifies every block in a cache directory, dropping clean cached pages first. It
+// returns damage in the Report; an error means the check could not run. Without Repair it changes
+// nothing and can run alongside a node.
 func VerifyDir(ctx context.Context, path string, opts VerifyOptions) (Report, error) {
 	v := &verifier{opts: opts}
 	fail := func(err error) (Report, error) {
@@ -110,45 +108,46 @@ func VerifyDir(ctx context.Context, path string, opts VerifyOptions) (Report, er
 		defer v.d.release()
 	}
 	v.buf = make([]byte, g.BlockBytes)
-	_ = v.d.eachObject(ctx, func(id chunk.ObjectID) error {
-		used, _ := v.d.usedBy(id)
+	_ = v.d.store.eachObject(ctx, func(id chunk.ObjectID) error {
+		used, _ := v.d.store.usedBy(id)
 		v.total += used
 		return nil
 	})
-	if err := v.d.eachPrefix(ctx, func(p int) error { return v.folder(ctx, p) }); err != nil {
+	if err := v.d.store.eachPrefix(ctx, func(p int) error { return v.folder(ctx, p) }); err != nil {
 		return fail(err)
 	}
 	return v.rep, nil
 }
 
-// folder checks the objects of one folder. Only an end of ctx is an error: a folder that cannot be read is a finding.
+// folder verifies one subdirectory, reporting it as damage if unreadable. It fails only if ctx is
+// done.
 func (v *verifier) folder(ctx context.Context, p int) error {
-	err := v.d.eachName(ctx, p, func(_ FSFile, name string) error {
+	err := v.d.store.eachName(ctx, p, func(_ FSFile, name string) error {
 		if id, kind, ok := parseName(name); ok && kind == metaSuffix {
 			return v.object(ctx, id)
 		}
 		return nil
 	})
 	if err != nil && ctx.Err() == nil {
-		v.record(Damage{Block: WholeObject, File: v.d.path(objectsName, fmt.Sprintf("%02x", p)), Reason: LossReadError, Err: err})
+		v.record(Damage{Block: WholeObject, File: v.d.store.path(objectsName, fmt.Sprintf("%02x", p)), Reason: LossReadError, Err: err})
 	}
 	return ctx.Err()
 }
 
-// readOnly returns a Dir that can only look.
+// readOnly returns an unlocked Dir for inspection.
 func readOnly(path string, g chunk.Geometry) (*Dir, error) {
 	cfg := Config{Path: path, Geometry: g, FS: OS{}}
-	d := &Dir{cfg: cfg, fs: cfg.FS, log: slog.New(slog.DiscardHandler), boot: bootID(""), access: os.O_RDONLY,
-		open: make(map[chunk.ObjectID]*File)}
+	d := &Dir{cfg: cfg, fs: cfg.FS, log: slog.New(slog.DiscardHandler), boot: bootID(""), access: os.O_RDONLY}
+	d.store = storage{fs: d.fs, root: path, geometry: g, log: d.log}
 	var err error
 	d.scratch, err = mem.New(int(g.BlockBytes), int64(runtime.GOMAXPROCS(0))*g.BlockBytes)
 	return d, err
 }
 
-// layoutIn reads for which geometry a directory was made.
+// layoutIn reads a directory's geometry.
 func layoutIn(fsys FS, path string) (g chunk.Geometry, err error) {
-	d := &Dir{cfg: Config{Path: path}, fs: fsys}
-	text, err := d.readSmall(layoutName)
+	s := &storage{fs: fsys, root: path}
+	text, err := s.readSmall(layoutName)
 	if errors.Is(err, fs.ErrNotExist) {
 		return g, errors.New("no cache directory: it has no file named layout")
 	}
@@ -158,9 +157,9 @@ func layoutIn(fsys FS, path string) (g chunk.Geometry, err error) {
 	return parseLayout(text)
 }
 
-// object checks one object. Only an end of ctx is an error.
+// object verifies one object. It fails only if ctx is done.
 func (v *verifier) object(ctx context.Context, id chunk.ObjectID) error {
-	f, err := v.look(id)
+	f, err := v.open(id)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // evicted meanwhile
 	}
@@ -169,7 +168,7 @@ func (v *verifier) object(ctx context.Context, id chunk.ObjectID) error {
 		v.whole(id, err)
 		return nil
 	}
-	defer f.closeLook()
+	defer f.stored.Load().close()
 	if v.opts.Repair {
 		if f, err = v.d.Find(id); err != nil {
 			v.whole(id, err)
@@ -177,7 +176,7 @@ func (v *verifier) object(ctx context.Context, id chunk.ObjectID) error {
 		}
 		defer f.Release()
 	}
-	b := f.body.Load()
+	b := f.stored.Load()
 	dropCache(b.data)
 	defer dropCache(b.data)
 	for block := range b.blocks {
@@ -193,17 +192,17 @@ func (v *verifier) object(ctx context.Context, id chunk.ObjectID) error {
 	return nil
 }
 
-// look opens an object without changing anything.
-func (v *verifier) look(id chunk.ObjectID) (*File, error) {
+// open opens an object outside the file table.
+func (v *verifier) open(id chunk.ObjectID) (*File, error) {
 	f := &File{d: v.d, id: id}
-	meta, err := v.d.fs.OpenFile(v.d.metaPath(id), os.O_RDONLY, 0)
+	meta, err := v.d.fs.OpenFile(v.d.store.metaPath(id), os.O_RDONLY, 0)
 	if err == nil {
-		if err = f.readBody(meta); err == nil {
+		if err = f.openBlockFile(meta); err == nil {
 			return f, nil
 		}
 		meta.Close()
 	}
-	if _, gone := v.d.fs.Stat(v.d.metaPath(id)); errors.Is(gone, fs.ErrNotExist) {
+	if _, gone := v.d.fs.Stat(v.d.store.metaPath(id)); errors.Is(gone, fs.ErrNotExist) {
 		return nil, gone // evicted between the opening of its two files
 	}
 	if v.opts.Repair {
@@ -214,12 +213,10 @@ func (v *verifier) look(id chunk.ObjectID) (*File, error) {
 	return nil, err
 }
 
-func (f *File) closeLook() { f.body.Load().close() }
-
 // whole records damage to all of an object.
 func (v *verifier) whole(id chunk.ObjectID, err error) {
-	dmg := Damage{ID: id, Block: WholeObject, File: v.d.metaPath(id), Reason: LossReadError, Err: err}
-	var l *errLost
+	dmg := Damage{ID: id, Block: WholeObject, File: v.d.store.metaPath(id), Reason: LossReadError, Err: err}
+	var l *lossError
 	if errors.As(err, &l) {
 		dmg.Reason = l.loss
 	}
@@ -234,24 +231,24 @@ func (v *verifier) record(dmg Damage) {
 }
 
 // block checks one present block.
-func (v *verifier) block(f *File, b *body, block uint32) {
+func (v *verifier) block(f *File, b *blockFile, block uint32) {
 	p := v.buf[:v.d.cfg.Geometry.BlockLen(f.obj.Size, block)]
 	v.rep.Blocks++
 	v.rep.Bytes += int64(len(p))
 	if v.rep.Blocks%1024 == 0 {
 		v.progress()
 	}
-	err := f.tryBlock(b, p, block)
+	err := b.tryBlock(p, block)
 	if err != nil && !v.opts.Repair && b.readBits() == nil {
-		// The node beside us may just have dropped and stored it again.
+		// A running node may have just replaced the block.
 		if !b.has(block) {
 			return
 		}
-		err = f.tryBlock(b, p, block)
+		err = b.tryBlock(p, block)
 	}
 	if v.opts.Repair {
 		if err == nil {
-			f.checked(b, block, len(p))
+			b.markVerified(block, len(p))
 		} else {
 			f.Suspect(block)
 		}
@@ -259,9 +256,9 @@ func (v *verifier) block(f *File, b *body, block uint32) {
 	if err == nil {
 		return
 	}
-	dmg := Damage{ID: f.id, Object: f.obj.URI(), Block: block, File: v.d.dataPath(f.id),
+	dmg := Damage{ID: f.id, Object: f.obj.URI(), Block: block, File: v.d.store.dataPath(f.id),
 		Offset: int64(block) * v.d.cfg.Geometry.BlockBytes, Reason: LossReadError, Err: err}
-	if errors.Is(err, errFlawed) {
+	if errors.Is(err, errChecksum) {
 		dmg.Reason, dmg.Err = LossChecksum, nil
 	}
 	v.record(dmg)
@@ -273,8 +270,8 @@ func (v *verifier) progress() {
 	}
 }
 
-// dropCache asks the kernel to forget clean pages of a file, so that the disk is
-// read and not memory, and so that a check of everything does not crowd memory.
+// dropCache evicts a file's clean pages so that verification reads the disk and does not fill
+// memory.
 func dropCache(f FSFile) {
 	if file := f.OS(); file != nil {
 		if conn, err := file.SyscallConn(); err == nil {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FS is what the tier asks of a file system. [OS] is the real one; tests put
-// failing and recording ones in its place. Names are absolute paths.
+// FS is the file system interface used by a [Dir]. Tests replace [OS] to inject faults. Names are
+// absolute paths.
 type FS interface {
 	OpenFile(name string, flag int, perm fs.FileMode) (FSFile, error)
 	Mkdir(name string, perm fs.FileMode) error
@@ -35,20 +35,19 @@ type FSFile interface {
 	StatAt(name string) (FileStat, error)
 	// Names returns up to n further names of a directory, and io.EOF at the end.
 	Names(n int) ([]string, error)
-	// Punch gives the space of n bytes back to the file system; they read as zeros.
+	// Punch deallocates n bytes at off, which then read as zeros.
 	Punch(off, n int64) error
-	// OS returns the file for system calls that the kernel carries out by itself
-	// (sendfile, passthrough).
+	// OS returns the underlying file, for sendfile and passthrough.
 	OS() *os.File
 }
 
-// FileStat is what the tier wants to know of a file.
+// FileStat is a subset of stat(2).
 type FileStat struct {
 	Size    int64
 	Used    int64 // bytes really allocated (st_blocks)
 	Inode   uint64
 	Mode    fs.FileMode // permission bits
-	ModTime int64       // nanoseconds since 1970
+	ModTime int64       // Unix nanoseconds
 }
 
 // Space is the state of a file system.

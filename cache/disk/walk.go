@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"os"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -15,18 +13,16 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// walk counts what is on the disk, prefix by prefix, and offers every object to
-// sel if that is not nil. It sweeps up what a kill left half made. Memory is
-// bounded by the objects of one prefix. A prefix that cannot be read keeps its old
-// figure, or gets an estimate when it has none; an object that cannot be looked at counts
-// nothing. Neither stops the walk. An error means that nothing is known by it.
-func (d *Dir) walk(ctx context.Context, sel *selections) error {
-	d.walks.Lock()
-	defer d.walks.Unlock()
-	d.stats.Walks.Add(1)
+// walk recounts usage one prefix at a time, removes partly created objects and, if sel is not nil,
+// collects eviction candidates. Unreadable prefixes keep their previous or an estimated count. It
+// fails if most are unreadable.
+func (r *reclaimer) walk(ctx context.Context, sel *selections) error {
+	r.walks.Lock()
+	defer r.walks.Unlock()
+	r.d.stats.Walks.Add(1)
 	var unread []int
-	err := d.eachPrefix(ctx, func(p int) error {
-		err := d.walkPrefix(ctx, p, sel)
+	err := r.d.store.eachPrefix(ctx, func(p int) error {
+		err := r.walkPrefix(ctx, p, sel)
 		if err != nil {
 			unread = append(unread, p)
 		}
@@ -36,47 +32,33 @@ func (d *Dir) walk(ctx context.Context, sel *selections) error {
 		return ctx.Err()
 	}
 	if len(unread) > 0 {
-		d.noteFailure()
+		r.d.noteFailure()
 	}
 	if len(unread) > prefixes/2 {
 		return fmt.Errorf("%d folders cannot be read: %w", len(unread), err)
 	}
 	if err != nil {
-		d.log.Warn("some folders of the cache cannot be read", "folders", len(unread), "err", err)
+		r.d.log.Warn("some folders of the cache cannot be read", "folders", len(unread), "error", err)
 	}
-	d.ledger.allCounted(unread)
+	r.d.space.allCounted(unread)
 	return nil
 }
 
-// eachPrefix calls visit for every prefix, whatever it returns, until ctx ends. It
-// returns ctx's error, or the first of visit.
-func (d *Dir) eachPrefix(ctx context.Context, visit func(p int) error) (first error) {
-	for p := range prefixes {
-		if err := visit(p); err != nil && first == nil {
-			first = err
-		}
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-	}
-	return first
-}
-
-func (d *Dir) walkPrefix(ctx context.Context, p int, sel *selections) error {
-	d.ledger.beginCount(p)
-	seen := make(map[chunk.ObjectID]use)
-	err := d.eachName(ctx, p, func(dir FSFile, name string) error {
+func (r *reclaimer) walkPrefix(ctx context.Context, p int, sel *selections) error {
+	r.d.space.beginCount(p)
+	seen := make(map[chunk.ObjectID]usage)
+	err := r.d.store.eachName(ctx, p, func(dir FSFile, name string) error {
 		id, kind, ok := parseName(name)
 		switch {
 		case !ok || int(id[0]) != p:
-			return nil // not ours: counted by nobody, removed by nobody
+			return nil // ignore unrelated files
 		case kind == metaSuffix:
-			if err := d.visit(id, seen, sel); err != nil {
-				d.log.Warn("count cached object", "object", id, "err", err)
+			if err := r.visit(id, seen, sel); err != nil {
+				r.d.log.Warn("count cached object", "object", id, "error", err)
 			}
 		default:
-			if err := d.sweep(dir, id); err != nil {
-				d.log.Warn("sweep up half-made object", "object", id, "err", err)
+			if err := r.sweep(dir, id); err != nil {
+				r.d.log.Warn("remove partly created object", "object", id, "error", err)
 			}
 		}
 		return nil
@@ -84,14 +66,14 @@ func (d *Dir) walkPrefix(ctx context.Context, p int, sel *selections) error {
 	if err != nil {
 		seen = nil // keep the old figure
 	}
-	d.ledger.endCount(seen)
+	r.d.space.endCount(seen)
 	return err
 }
 
 // visit counts one object and offers it for eviction.
-func (d *Dir) visit(id chunk.ObjectID, seen map[chunk.ObjectID]use, sel *selections) error {
+func (r *reclaimer) visit(id chunk.ObjectID, seen map[chunk.ObjectID]usage, sel *selections) error {
 	m := measured{Candidate: evict.Candidate{ID: id}}
-	err := d.measure(&m)
+	err := r.measure(&m)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -100,45 +82,44 @@ func (d *Dir) visit(id chunk.ObjectID, seen map[chunk.ObjectID]use, sel *selecti
 	}
 	seen[id] = m.use
 	if sel != nil {
-		d.offer(m, sel)
+		r.offer(m, sel)
 	}
 	return nil
 }
 
-// measured is what a walk found out about one object.
+// measured is a walk's result for one object.
 type measured struct {
 	evict.Candidate
-	use  use
+	use  usage
 	mode fs.FileMode
 }
 
-// measure finds out what an object takes and when it was used. Of an object that is
-// open it takes what the ledger was told last: later changes are booked as differences
-// from that, whatever a write that is under way has allocated already.
-func (d *Dir) measure(m *measured) error {
+// measure finds an object's usage and access time. For an open object it uses the last reported
+// usage, because later updates are relative to that.
+func (r *reclaimer) measure(m *measured) error {
 	for {
-		// First the disk, then the handle: whoever wrote and closed in between has
-		// told the ledger, which remembers it until the count of the prefix ends.
-		meta, err := d.fs.Stat(d.metaPath(m.ID))
+		// Stat before checking the table. A writer that closes in between is recorded in
+		// accounting.touched.
+		meta, err := r.d.fs.Stat(r.d.store.metaPath(m.ID))
 		if err != nil {
 			return err
 		}
-		data, err := d.fs.Stat(d.dataPath(m.ID))
+		data, err := r.d.fs.Stat(r.d.store.dataPath(m.ID))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		m.LastUse, m.mode = meta.ModTime, meta.Mode
-		d.mu.Lock()
-		f := d.open[m.ID]
+		r.d.files.mu.Lock()
+		f := r.d.files.open[m.ID]
 		if f != nil {
 			m.InUse = f.refs > 0
 			if used := f.lastUse.Load(); f.spent.Load() || used > m.LastUse {
 				m.LastUse = used
 			}
 		}
-		d.mu.Unlock()
+		r.d.files.mu.Unlock()
 		if f == nil {
-			m.use, err = d.useFromDisk(m.ID, meta, data)
+			m.use, err = r.d.usageFromDisk(m.ID, meta, data)
 			return err
 		}
 		if f.measure(m) {
@@ -147,26 +128,25 @@ func (d *Dir) measure(m *measured) error {
 	}
 }
 
-// measure sets what the ledger was told of an open object. It reports false when the
-// handle went out of use, or has nothing on the disk: then the disk is asked again.
+// measure fills in an open object's usage. It returns false if the caller must retry.
 func (f *File) measure(m *measured) bool {
-	f.mu.Lock() // waits for whoever loads, makes or removes it
+	f.mu.Lock() // wait for any load, create or remove
 	defer f.mu.Unlock()
-	f.d.mu.Lock()
-	current := f.d.open[f.id] == f
-	f.d.mu.Unlock()
+	f.d.files.mu.Lock()
+	current := f.d.files.open[f.id] == f
+	f.d.files.mu.Unlock()
 	if !current {
 		return false
 	}
-	b := f.body.Load()
+	b := f.stored.Load()
 	if b == nil {
-		// Not loaded yet, or gone. Nobody can change that while mu is held.
-		meta, err := f.d.fs.Stat(f.d.metaPath(f.id))
+		// Not loaded, or removed. Holding mu keeps it that way.
+		meta, err := f.d.fs.Stat(f.d.store.metaPath(f.id))
 		if err != nil {
 			return false
 		}
-		data, _ := f.d.fs.Stat(f.d.dataPath(f.id))
-		m.use, err = f.d.useFromDisk(f.id, meta, data)
+		data, _ := f.d.fs.Stat(f.d.store.dataPath(f.id))
+		m.use, err = f.d.usageFromDisk(f.id, meta, data)
 		return err == nil
 	}
 	b.mu.Lock()
@@ -175,14 +155,13 @@ func (f *File) measure(m *measured) bool {
 	return true
 }
 
-// sweep removes a data file without a sidecar, or a sidecar that was not renamed,
-// unless somebody is just making it.
-func (d *Dir) sweep(dir FSFile, id chunk.ObjectID) error {
+// sweep removes an orphaned data file and temporary sidecar unless the object is in use.
+func (r *reclaimer) sweep(dir FSFile, id chunk.ObjectID) error {
 	_, err := dir.StatAt(id.String() + metaSuffix)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	f, ok := d.claim(id)
+	f, ok := r.d.claim(id)
 	if !ok {
 		return nil
 	}
@@ -190,38 +169,38 @@ func (d *Dir) sweep(dir FSFile, id chunk.ObjectID) error {
 	if _, err := dir.StatAt(id.String() + metaSuffix); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	for _, name := range [...]string{d.metaPath(id) + tempSuffix, d.dataPath(id)} {
-		if err := d.fs.Remove(name); err != nil && !errors.Is(err, unix.ENOENT) {
+	for _, name := range [...]string{r.d.store.metaPath(id) + tempSuffix, r.d.store.dataPath(id)} {
+		if err := r.d.fs.Remove(name); err != nil && !errors.Is(err, unix.ENOENT) {
 			return err
 		}
 	}
 	return nil
 }
 
-// claim takes an object that nobody uses away from everybody: whoever acquires
-// it now waits for unclaim and looks at the disk afresh. No file of it is open.
+// claim closes an unreferenced object and locks it. Acquire blocks until unclaim, then reloads the
+// object.
 func (d *Dir) claim(id chunk.ObjectID) (*File, bool) {
-	d.mu.Lock()
-	if d.closed {
-		d.mu.Unlock()
+	d.files.mu.Lock()
+	if d.files.closed {
+		d.files.mu.Unlock()
 		return nil, false
 	}
-	old := d.open[id]
+	old := d.files.open[id]
 	if old != nil {
 		if old.refs > 0 {
-			d.mu.Unlock()
+			d.files.mu.Unlock()
 			return nil, false
 		}
-		d.idle.remove(old)
+		d.files.idle.remove(old)
 	}
 	f := &File{d: d, id: id, refs: 1}
 	f.mu.Lock()
-	d.open[id] = f
-	d.mu.Unlock()
+	d.files.open[id] = f
+	d.files.mu.Unlock()
 	if old != nil {
 		f.lastUse.Store(old.lastUse.Load())
 		old.closeFiles()
-		f.stayed = old.stayed
+		f.keptOverflow = old.keptOverflow
 	}
 	return f, true
 }
@@ -231,36 +210,7 @@ func (f *File) unclaim() {
 	f.release(f.lastUse.Load())
 }
 
-// eachName calls visit for every name in a prefix's folder.
-func (d *Dir) eachName(ctx context.Context, p int, visit func(dir FSFile, name string) error) error {
-	dir, err := d.fs.OpenFile(d.path(objectsName, fmt.Sprintf("%02x", p)), os.O_RDONLY|unix.O_DIRECTORY, 0)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
-		return nil // there is none yet; what has its name is none of ours
-	}
-	if err != nil {
-		return err
-	}
-	defer dir.Close()
-	for {
-		names, err := dir.Names(walkNames)
-		if err == io.EOF {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		for _, name := range names {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			if err := visit(dir, name); err != nil {
-				return err
-			}
-		}
-	}
-}
-
-// parseName takes the name of a file below objects/ apart.
+// parseName splits a file name under objects/ into ID and suffix.
 func parseName(name string) (id chunk.ObjectID, kind string, ok bool) {
 	i := strings.IndexByte(name, '.')
 	if i < 0 {

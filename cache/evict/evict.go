@@ -1,16 +1,11 @@
-// Package evict decides what a full cache keeps: what an object is worth
-// ([Table.Judge]), what may make room for it ([Displaces]), and which of those go
-// first ([Selection]).
+// Package evict implements the cache's eviction policy. [Table.Classify] assigns each object a
+// class, [Displaces] compares classes, and a [Selection] orders victims in bounded memory.
 //
-// It is pure: state in, decision out, no I/O and no clock. It promises that an
-// object in use is never chosen, that memory stays bounded however many
-// objects are offered, and that what is kept under [Epoch] stays kept, which no policy can
-// better: when everything is read once in each round, the hits of a round are at most
-// what was held at its beginning, and never evicting attains that. Measuring, unlinking and
-// the question whether anything must go at all are left to the tiers; which
-// datasets are in use to the node.
+// Under the [Epoch] policy, cached data stays while its dataset is in use. When every object is
+// read once per epoch, hits cannot exceed the data cached at the start of the epoch, so never
+// evicting is optimal.
 //
-// The package is a part of package cache.
+// The package does no I/O and reads no clock. Callers decide when to evict and remove the data.
 package evict
 
 import (
@@ -23,14 +18,13 @@ import (
 type Candidate struct {
 	ID      chunk.ObjectID
 	Class   Class
-	Rank    int64 // within the class, lowest first: what [Table.Judge] says
-	LastUse int64 // nanoseconds since 1970
-	Bytes   int64 // that go free
+	Rank    int64 // from [Table.Classify]; lowest is evicted first
+	LastUse int64 // Unix nanoseconds
+	Bytes   int64 // freed by eviction
 	InUse   bool
 }
 
-// before reports whether a goes before b. Equal age falls back to the id, so
-// that the order is total and tests can repeat it.
+// before reports whether a is evicted before b. The ID breaks ties.
 func (a Candidate) before(b Candidate) bool {
 	if a.Class != b.Class {
 		return a.Class < b.Class
@@ -48,10 +42,10 @@ func (a Candidate) before(b Candidate) bool {
 // value holds none; use [NewSelection]. It is not safe for concurrent use.
 type Selection struct {
 	limit int
-	heap  []Candidate // the last to go on top
+	heap  []Candidate // the root is the last to be evicted
 }
 
-// NewSelection returns a Selection that holds at most limit candidates, the first to go.
+// NewSelection returns a Selection that keeps the best limit victims.
 func NewSelection(limit int) *Selection {
 	return &Selection{limit: max(1, limit)}
 }
@@ -69,8 +63,7 @@ func (s *Selection) Offer(c Candidate) {
 	}
 }
 
-// Victims returns the candidates in the order in which they are to go and
-// empties the selection.
+// Victims returns the candidates in eviction order and empties the selection.
 func (s *Selection) Victims() []Candidate {
 	victims := s.heap
 	s.heap = nil

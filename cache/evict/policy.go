@@ -8,46 +8,44 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Class ranks what is cached: all of a lower class go before any of a higher one.
+// Class is an eviction priority. Lower classes are evicted first.
 type Class uint8
 
-// The classes, in the order in which they go.
+// Classes, in eviction order.
 const (
-	NoStore   Class = iota // its dataset is not to be kept at all
-	Stale                  // a version that was overwritten: nobody opens it any more
-	Copy                   // this node does not own it: its owner has it as well
-	Idle                   // owned, and nobody mounts its dataset: the one unused for longest first
-	Recent                 // owned, of a mounted dataset whose policy is [LRU]
-	Protected              // owned, of a mounted dataset whose policy is [Epoch]
-	Pinned                 // owned, of a dataset that somebody pinned
+	NoStore   Class = iota // the dataset's policy is [None]
+	Stale                  // an overwritten version
+	Copy                   // owned by another node
+	Idle                   // owned; dataset not mounted
+	Recent                 // owned; dataset mounted with [LRU]
+	Protected              // owned; dataset mounted with [Epoch]
+	Pinned                 // owned; dataset pinned
 )
 
 func (c Class) String() string {
 	return [...]string{"unkept", "stale", "copy", "idle", "recent", "protected", "pinned"}[c]
 }
 
-// Displaces reports whether what comes may take the place of what is there. A higher
-// class displaces a lower one. Among equals the newer displaces the older only where
-// recency is worth something: not among what is protected, for whatever came there first is
-// as good as what comes now, and dropping it would be for nothing.
-func Displaces(comes, there Class) bool {
+// Displaces reports whether incoming data may evict resident data. A higher class displaces a lower
+// one. An equal class does so only below Protected, where recency predicts reuse.
+func Displaces(incoming, resident Class) bool {
 	switch {
-	case comes == NoStore:
+	case incoming == NoStore:
 		return false
-	case comes != there:
-		return comes > there
+	case incoming != resident:
+		return incoming > resident
 	}
-	return there < Protected
+	return resident < Protected
 }
 
-// Policy is how a dataset is kept.
+// Policy is a dataset's cache policy.
 type Policy uint8
 
 // The policies.
 const (
-	Epoch Policy = iota // what is there stays while the dataset is in use
-	LRU                 // the least recently used goes first
-	None                // nothing is kept: it streams through
+	Epoch Policy = iota // keep cached data while the dataset is in use
+	LRU                 // evict the least recently used data
+	None                // do not cache
 )
 
 var policyNames = [...]string{"epoch", "lru", "none"}
@@ -62,13 +60,13 @@ func ParsePolicy(s string) (Policy, error) {
 	return 0, fmt.Errorf("policy %q: must be one of %s", s, strings.Join(policyNames[:], ", "))
 }
 
-// Dataset names the objects of a bucket whose keys begin with a prefix. That of a mount is a
-// directory; a warm-up may be of single objects.
+// A Dataset is the set of objects in a bucket with a common key prefix, which need not end in a
+// slash.
 type Dataset struct {
 	Origin, Bucket, Prefix string
 }
 
-// Covers reports whether an object is of the dataset.
+// Covers reports whether o belongs to the dataset.
 func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
@@ -81,27 +79,27 @@ func (d Dataset) Contains(o Dataset) bool {
 // IsDir reports whether the prefix is a directory: "", or with a slash at its end.
 func (d Dataset) IsDir() bool { return d.Prefix == "" || strings.HasSuffix(d.Prefix, "/") }
 
-// Use is what is known of one dataset. Times are nanoseconds since 1970.
+// Use describes how a dataset is used. Times are Unix nanoseconds.
 type Use struct {
 	Dataset
 	Policy      Policy
-	QuotaBytes  int64 // of the whole cluster, 0: none
-	UsedUntil   int64 // somebody mounts it until then, as far as is known
+	QuotaBytes  int64 // cluster-wide; 0 is unlimited
+	UsedUntil   int64 // expiry of the mount lease
 	PinnedUntil int64 // 0: not pinned
-	PinBytes    int64 // what the pin was admitted for
+	PinBytes    int64 // capacity reserved by the pin
 }
 
 // Active reports whether the dataset is mounted or pinned at a time.
 func (u Use) Active(now int64) bool { return u.UsedUntil > now || u.PinnedUntil > now }
 
-// Table is what is known of all datasets at one time. It does not change.
+// A Table is an immutable snapshot of dataset uses.
 type Table struct{ uses []Use }
 
-// NewTable returns a table of uses. Of several for one dataset each counts: the strongest
-// decides what an object is worth, the longest for how long.
+// NewTable returns a table of uses. A dataset may appear several times; its strongest active use
+// applies.
 func NewTable(uses []Use) *Table { return &Table{slices.Clone(uses)} }
 
-// Uses returns what the table holds; it is not to be changed.
+// Uses returns the table's entries. The caller must not modify them.
 func (t *Table) Uses() []Use {
 	if t == nil {
 		return nil
@@ -109,13 +107,12 @@ func (t *Table) Uses() []Use {
 	return t.uses
 }
 
-// Judge returns what an object that this node owns is worth at a time, and its rank
-// within the class: datasets that nobody uses go whole, the one unused for longest
-// first, and what no dataset covers before all of them. An object of several
-// datasets is worth what it is to the most demanding.
+// Classify returns the highest class that any dataset gives an owned object, and its rank within
+// the class. Idle objects rank by their dataset's last use, so whole datasets are evicted oldest
+// first. Objects in no dataset have rank 0.
 func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 	class, rank := Idle, int64(0)
-	unkept, kept := false, false
+	noStore, kept := false, false
 	for i := range t.Uses() {
 		u := &t.uses[i]
 		if !u.Covers(o) {
@@ -130,7 +127,7 @@ func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 		case u.UsedUntil > now && u.Policy == LRU:
 			c = Recent
 		case u.Policy == None:
-			unkept = true
+			noStore = true
 			continue
 		}
 		kept = true
@@ -141,14 +138,13 @@ func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 			rank = max(rank, u.UsedUntil, u.PinnedUntil)
 		}
 	}
-	if unkept && !kept {
+	if noStore && !kept {
 		return NoStore, 0
 	}
 	return class, rank
 }
 
-// Quota returns the smallest quota of an object's datasets and whose it is; ok is false
-// when it has none.
+// Quota returns the use with the smallest quota that covers o, if any.
 func (t *Table) Quota(o chunk.Object) (u Use, ok bool) {
 	for _, x := range t.Uses() {
 		if x.QuotaBytes > 0 && x.Covers(o) && (!ok || x.QuotaBytes < u.QuotaBytes) {
@@ -158,19 +154,19 @@ func (t *Table) Quota(o chunk.Object) (u Use, ok bool) {
 	return u, ok
 }
 
-// PinError is why a pin is refused.
+// A PinError reports that a pin exceeds the remaining capacity.
 type PinError struct {
-	NeedBytes, FreeBytes int64 // what the pin needs, what can still be pinned
+	NeedBytes, FreeBytes int64
 }
 
 func (e *PinError) Error() string {
 	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes, e.FreeBytes)
 }
 
-// Pin returns a table in which datasets of so many bytes are pinned until a time, or a
-// *[PinError] when with those that are pinned already they do not fit capacityBytes.
-// A pin that is there is replaced, and so are those of parts of them that end no later and are no
-// larger: replaced names these. Until 0 ends pins.
+// Pin returns a table with sets, which maps datasets to sizes, pinned until the given time. It
+// returns a *[PinError] if all pins together exceed capacityBytes. It replaces existing pins of the
+// same datasets. It also replaces, and lists, pins of their subsets that are no larger and expire
+// no later. An until of 0 unpins.
 func (t *Table) Pin(sets map[Dataset]int64, capacityBytes, until, now int64) (_ *Table, replaced []Dataset, err error) {
 	var next []Use
 	need, free := int64(0), capacityBytes
@@ -199,7 +195,7 @@ func (t *Table) Pin(sets map[Dataset]int64, capacityBytes, until, now int64) (_ 
 	return &Table{next}, replaced, nil
 }
 
-// isPart reports whether what a use has pinned can be a part of one of some datasets of so many bytes.
+// isPart reports whether u's pin fits within one of sets.
 func (u Use) isPart(sets map[Dataset]int64) bool {
 	for d, bytes := range sets {
 		if u.PinBytes <= bytes && d.Contains(u.Dataset) {

@@ -54,14 +54,14 @@ func TestJudge(t *testing.T) {
 
 func TestDisplaces(t *testing.T) {
 	all := []Class{NoStore, Stale, Copy, Idle, Recent, Protected, Pinned}
-	for i, comes := range all {
-		for j, there := range all {
-			want := i > j || i == j && comes < Protected
-			if comes == NoStore {
+	for i, incoming := range all {
+		for j, resident := range all {
+			want := i > j || i == j && incoming < Protected
+			if incoming == NoStore {
 				want = false
 			}
-			if got := Displaces(comes, there); got != want {
-				t.Errorf("%v displaces %v: %v", comes, there, got)
+			if got := Displaces(incoming, resident); got != want {
+				t.Errorf("%v displaces %v: %v", incoming, resident, got)
 			}
 		}
 	}

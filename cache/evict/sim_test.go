@@ -38,18 +38,18 @@ func (o *ours) access(item int) bool {
 		o.held[item] = c
 		return true
 	}
-	comes, rank := o.table.Classify(object("b", "k"), 0) // all items are of one dataset
+	incoming, rank := o.table.Classify(object("b", "k"), 0) // all items are of one dataset
 	if len(o.held) >= o.capacity {
 		sel := NewSelection(1)
-		for _, there := range o.held {
-			if !Displaces(comes, there.Class) {
+		for _, resident := range o.held {
+			if !Displaces(incoming, resident.Class) {
 				return false // and so for all others
 			}
-			sel.Offer(there)
+			sel.Offer(resident)
 		}
 		delete(o.held, idItem(sel.Victims()[0].ID))
 	}
-	o.held[item] = Candidate{ID: itemID(item), Class: comes, Rank: rank, LastUse: o.clock, Bytes: 1}
+	o.held[item] = Candidate{ID: itemID(item), Class: incoming, Rank: rank, LastUse: o.clock, Bytes: 1}
 	return false
 }
 

@@ -13,11 +13,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// deadFS is a disk whose pages in memory are all that is left of it: reads past them fail.
+// deadFS fails O_DIRECT reads, like a dead disk behind a warm page cache.
 type deadFS struct {
 	FS
-	direct atomic.Int32  // files opened past the page cache
-	err    atomic.Uint32 // errno of their reads; 0 reads
+	direct atomic.Int32  // O_DIRECT opens
+	err    atomic.Uint32 // errno for their reads, or 0
 }
 
 func (d *deadFS) OpenFile(name string, flag int, perm fs.FileMode) (FSFile, error) {
@@ -41,8 +41,8 @@ func (f deadFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.FSFile.ReadAt(p, off)
 }
 
-// A file is not given to the kernel while its disk does not read.
-func TestCheckup(t *testing.T) {
+// A failed direct probe disables passthrough.
+func TestDirectProbe(t *testing.T) {
 	disk := &deadFS{FS: OS{}}
 	cfg := testConfig(t.TempDir())
 	cfg.FS = disk
@@ -51,29 +51,29 @@ func TestCheckup(t *testing.T) {
 	f := c.acquire(t, d)
 	defer f.Release()
 	c.putAll(t, f)
-	again := func() { d.checkedAt.Store(0) } // time passes
+	again := func() { d.probedAt.Store(0) } // time passes
 	for range 2 {
 		if _, ok := f.Backing(); !ok || disk.direct.Load() != 1 {
-			t.Fatalf("given %t after %d checkups, want one in %v", ok, disk.direct.Load(), checkupEvery)
+			t.Fatalf("passthrough %t after %d probes, want one in %v", ok, disk.direct.Load(), directProbeInterval)
 		}
 	}
 	again()
 	disk.err.Store(uint32(syscall.EINVAL))
 	if _, ok := f.Backing(); !ok || !d.noDirect.Load() {
-		t.Error("a file system without direct I/O gives no files to the kernel")
+		t.Error("a file system without direct I/O disables passthrough")
 	}
 	d.noDirect.Store(false)
 	again()
 	disk.err.Store(uint32(syscall.EIO))
 	if _, ok := f.Backing(); ok || d.State() != Unstable {
-		t.Fatalf("given %t to the kernel, disk %v", ok, d.State())
+		t.Fatalf("passthrough %t, disk %v", ok, d.State())
 	}
 	c.check(t, f) // the daemon still tries
-	for range 3 { // it is read still: by the handles that have it
-		d.checkupInUse()
+	for range 3 { // existing handles keep the probes running
+		d.probePassthrough()
 	}
 	if d.State() != Down {
-		t.Errorf("after four checkups that failed the disk is %v", d.State())
+		t.Errorf("after four probes that failed the disk is %v", d.State())
 	}
 	disk.err.Store(0)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -83,30 +83,29 @@ func TestCheckup(t *testing.T) {
 	}
 	d.health = health{} // a minute passes
 	if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != 7 {
-		t.Errorf("given %t after the disk came back, %d checkups", ok, d.stats.DirectProbes.Load())
+		t.Errorf("passthrough %t after the disk came back, %d probes", ok, d.stats.DirectProbes.Load())
 	}
 }
 
-// A checkup is no use of the file, and needs none that is in use.
-func TestCheckupIsNoUse(t *testing.T) {
+func TestDirectProbeKeepsAccessTime(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("key", 3*chunk.MinBlockBytes)
 	c.store(t, d)
 	f := c.acquire(t, d)
 	if _, ok := f.Backing(); !ok {
-		t.Fatal("not given")
+		t.Fatal("not eligible for passthrough")
 	}
 	used := f.lastUse.Load()
-	d.checkedAt.Store(0)
-	d.checkupInUse()
+	d.probedAt.Store(0)
+	d.probePassthrough()
 	if f.lastUse.Load() != used || f.refs != 1 {
 		t.Errorf("last use %d, was %d; %d references", f.lastUse.Load(), used, f.refs)
 	}
 	f.Release()
 	before := d.stats.DirectProbes.Load()
-	d.checkedAt.Store(0)
-	d.checkupInUse()
+	d.probedAt.Store(0)
+	d.probePassthrough()
 	if n := d.stats.DirectProbes.Load(); n != before {
-		t.Errorf("%d checkups while the kernel reads nothing", n-before)
+		t.Errorf("%d probes while the kernel reads nothing", n-before)
 	}
 }

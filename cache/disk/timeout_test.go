@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// eventually waits until a condition holds that something else brings about.
+// eventually waits until cond is true.
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); !cond(); time.Sleep(time.Millisecond) {
@@ -23,9 +23,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 // SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads
 // through the daemon but never fails them.
 //
-// TestHangingDisk reads and stores while the disk answers nothing: every call comes back with an
-// error in time, the disk goes down, no more than a few goroutines and buffers are left behind, and
-// when it answers again all of them come back and the disk is used again.
+// Calls to a hung disk time out and leak bounded resources, and the disk recovers afterwards.
 func TestHangingDisk(t *testing.T) {
 	var hanging atomic.Bool
 	free := make(chan struct{})
@@ -61,7 +59,7 @@ func TestHangingDisk(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	// The first calls wait, and those behind them for a buffer; later ones do not.
+	// Only the first calls wait for the timeout.
 	if took := time.Since(began); took > 3*time.Second {
 		t.Errorf("640 calls took %v", took)
 	}
@@ -77,26 +75,26 @@ func TestHangingDisk(t *testing.T) {
 	if d.State() != Down {
 		t.Errorf("the disk is %v", d.State())
 	}
-	if n := d.guard.hung.Load(); n == 0 || n > maxCalls {
-		t.Errorf("%d calls are left behind", n)
+	if n := d.timeouts.hung.Load(); n == 0 || n > maxCalls {
+		t.Errorf("%d calls were abandoned", n)
 	}
-	other, err := d.fs.OpenFile(d.path(lockName), 0, 0)
+	other, err := d.fs.OpenFile(d.store.path(lockName), 0, 0)
 	if err == nil {
 		t.Error("opened on a disk that hangs")
 		other.Close()
 	}
 	var closed atomic.Bool
-	if err := (guardedFile{d.guard, &closeNoter{closed: &closed}}).Close(); !errors.Is(err, ErrHung) {
+	if err := (timeoutFile{d.timeouts, &closeRecorder{closed: &closed}}).Close(); !errors.Is(err, ErrHung) {
 		t.Errorf("close: %v", err)
 	}
 	eventually(t, "a file is closed though nothing is tried", closed.Load)
 	if !f.Complete() {
-		t.Error("blocks of a disk that hangs were taken for damaged")
+		t.Error("blocks of a disk that hangs were reported as damaged")
 	}
 
 	hanging.Store(false)
 	close(free)
-	eventually(t, "all calls come back", func() bool { return d.guard.hung.Load() == 0 && d.guard.buffers.InUse() == 0 })
+	eventually(t, "all calls come back", func() bool { return d.timeouts.hung.Load() == 0 && d.timeouts.buffers.InUse() == 0 })
 	eventually(t, "a probe succeeds", func() bool { d.probe(); return d.State() != Down })
 	if _, err := f.ReadAt(p, 0); err != nil || !bytes.Equal(p, c.data) {
 		t.Errorf("read afterwards: %v", err)
@@ -106,16 +104,16 @@ func TestHangingDisk(t *testing.T) {
 	}
 }
 
-// closeNoter is a file that notes its end.
-type closeNoter struct {
+// closeRecorder records that it was closed.
+type closeRecorder struct {
 	FSFile
 	closed *atomic.Bool
 }
 
-func (c *closeNoter) Close() error { c.closed.Store(true); return nil }
+func (c *closeRecorder) Close() error { c.closed.Store(true); return nil }
 
-// TestEveryCallHangs makes the k-th call hang, for every k, alone and with all that follow, until
-// the work is done. What is on the disk then is right or absent.
+// TestEveryCallHangs hangs each call in turn, alone and with all later calls. Blocks must end up
+// correct or absent.
 func TestEveryCallHangs(t *testing.T) {
 	objects := threeContents()
 	count := &faultFS{FS: OS{}}
@@ -150,7 +148,7 @@ func TestEveryCallHangs(t *testing.T) {
 	}
 }
 
-// hangingWorkload stores and reads; what comes back is right or an error.
+// hangingWorkload stores and reads, accepting errors but not wrong data.
 func hangingWorkload(t *testing.T, cfg Config, objects []content) {
 	t.Helper()
 	d, err := Open(cfg)
@@ -168,13 +166,13 @@ func hangingWorkload(t *testing.T, cfg Config, objects []content) {
 				_ = f.Put(want)
 				p := make([]byte, len(want.Data))
 				if n, err := f.ReadAt(p, int64(b)*small.BlockBytes); err == nil && !bytes.Equal(p[:n], want.Data) {
-					t.Errorf("block %d of %s: other bytes", b, c.obj.Key)
+					t.Errorf("block %d of %s: wrong bytes", b, c.obj.Key)
 				}
 			}
 			f.Release()
 		}
 	}
-	_, _ = d.evict(victim(objects[1].id))
+	_, _ = d.reclaimer.evict(victim(objects[1].id))
 	_ = d.Close()
 }
 

@@ -13,11 +13,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// testPolicy owns what is named "own…" and, of objects named "mix…", every other chunk.
-// Classes are set by the first letter behind a slash.
+// testPolicy owns objects named "own…" and alternate chunks of objects named "mix…".
 type testPolicy struct {
 	mu      sync.Mutex
-	classes map[string]evict.Class // by what is before the slash; Protected where there is none
+	classes map[string]evict.Class // by directory; the default is Protected
 	quota   int64                  // bytes of all datasets; 0: none
 	taken   int64
 }
@@ -67,19 +66,18 @@ func (p *testPolicy) set(dir string, c evict.Class) {
 
 const testBlock = chunk.MinBlockBytes
 
-// protectedDir returns a directory whose budget but for the transit area is full of what is
-// never evicted.
-func protectedDir(t *testing.T, blocks, transit int64) (*Dir, *testPolicy) {
+// protectedDir returns a directory filled with protected data up to the relay reserve.
+func protectedDir(t *testing.T, blocks, reserve int64) (*Dir, *testPolicy) {
 	t.Helper()
 	p := &testPolicy{classes: map[string]evict.Class{}}
 	cfg := testConfig(t.TempDir())
-	cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = p, blocks*testBlock, transit*testBlock
+	cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = p, blocks*testBlock, reserve*testBlock
 	d := openDir(t, cfg)
 	fill(t, d, "a/own")
 	return d, p
 }
 
-// fill stores objects of two blocks until one is not admitted, or as a guest only, and returns how many were.
+// fill stores two-block objects until one is rejected or overflows, and returns the number stored.
 func fill(t *testing.T, d *Dir, prefix string) (n int) {
 	t.Helper()
 	for rejected := 0; rejected < 2; {
@@ -92,9 +90,9 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 				t.Fatal(err)
 			}
 		}
-		if b := f.body.Load(); b != nil && b.guests.count > 0 {
+		if b := f.stored.Load(); b != nil && b.overflow.count > 0 {
 			rejected++
-			f.punch(b, b.guests.list())
+			b.punch(b.overflow.list())
 		}
 		f.Release()
 		if rejected == 0 {
@@ -104,8 +102,7 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 	return n
 }
 
-// TestProtectedStays fills a directory with an owner's objects of a dataset in use: what comes
-// later is not admitted, nothing is evicted, and copies have the transit area for themselves.
+// Protected data is not evicted, and copies can still use the relay reserve.
 func TestProtectedStays(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	owned, limit := d.Capacity()
@@ -119,7 +116,7 @@ func TestProtectedStays(t *testing.T) {
 			_ = f.Put(c.block(small, b))
 		}
 		f.Release()
-		d.relieve(context.Background())
+		d.reclaimer.reclaim(context.Background())
 		if used := onDisk(t, d); used > 128*testBlock {
 			t.Fatalf("%d bytes on the disk", used)
 		}
@@ -141,31 +138,31 @@ func TestProtectedStays(t *testing.T) {
 	p.set("a", evict.Idle) // unmounted
 	d.PolicyChanged()
 	_ = fill(t, d, "b/own")
-	d.relieve(context.Background())
+	d.reclaimer.reclaim(context.Background())
 	if n := fill(t, d, "b/ownmore"); n == 0 {
 		t.Error("nothing of another dataset admitted after the first was unmounted")
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestPinsOutrank evicts what is protected for what is pinned, and not the other way.
+// Pinned data displaces protected data, but not the reverse.
 func TestPinsOutrank(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	p.set("p", evict.Pinned)
 	total := 0
 	for range 30 {
 		total += fill(t, d, fmt.Sprint("p/own", total, "-"))
-		d.relieve(context.Background())
+		d.reclaimer.reclaim(context.Background())
 	}
 	if total < 45 {
 		t.Errorf("%d pinned objects of 2 blocks in 112 blocks", total)
 	}
 	if n := fill(t, d, "a/ownlate"); n != 0 {
-		d.relieve(context.Background())
+		d.reclaimer.reclaim(context.Background())
 	}
 	for range 3 {
 		_ = fill(t, d, "a/ownlater")
-		d.relieve(context.Background())
+		d.reclaimer.reclaim(context.Background())
 	}
 	have := 0
 	_ = d.Each(context.Background(), func(e Entry) error {
@@ -177,11 +174,10 @@ func TestPinsOutrank(t *testing.T) {
 	if have < total {
 		t.Errorf("%d pinned objects of %d are left", have, total)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestWindow streams an object that is larger than the transit area through it, and looks that
-// what is being sent stays.
+// An object larger than the relay reserve streams through it without losing referenced blocks.
 func TestWindow(t *testing.T) {
 	d, _ := protectedDir(t, 128, 16)
 	c := newContent("a/copy", 200*testBlock)
@@ -217,10 +213,10 @@ func TestWindow(t *testing.T) {
 	if n := f.PresentBlocks(); n < 8 || n > 16 {
 		t.Errorf("%d blocks in a window of 16", n)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestHeldBlocksOfAWindow has the oldest half of a window held: the others go in their place.
+// Sliding skips referenced blocks.
 func TestHeldBlocksOfAWindow(t *testing.T) {
 	d, _ := protectedDir(t, 256, 64)
 	c := newContent("a/copy", 200*testBlock)
@@ -237,17 +233,17 @@ func TestHeldBlocksOfAWindow(t *testing.T) {
 	}
 	for b := range uint32(held) {
 		if !f.Has(b) {
-			t.Errorf("block %d went though it was held", b)
+			t.Errorf("block %d was evicted while referenced", b)
 		}
 		f.Unref(b)
 	}
 	if !f.Slides() {
 		t.Error("nothing has slid")
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestReadersOfAWindow reads an object while it slides: right bytes or none.
+// Reads of a sliding window return correct data or a miss.
 func TestReadersOfAWindow(t *testing.T) {
 	d, _ := protectedDir(t, 64, 16)
 	c := newContent("a/copy", 100*testBlock)
@@ -261,7 +257,7 @@ func TestReadersOfAWindow(t *testing.T) {
 			for b := uint32(0); ctx.Err() == nil; b = (b + 1) % f.Blocks() {
 				off := int64(b) * testBlock
 				if _, err := f.ReadAt(p, off); err == nil && string(p) != string(c.data[off:off+testBlock]) {
-					t.Errorf("block %d: other bytes", b)
+					t.Errorf("block %d: wrong bytes", b)
 				} else if err != nil && !errors.Is(err, ErrNotPresent) {
 					t.Errorf("block %d: %v", b, err)
 				}
@@ -276,14 +272,13 @@ func TestReadersOfAWindow(t *testing.T) {
 	stop()
 	wg.Wait()
 	if n := d.stats.Lost[LossChecksum].Load(); n > 0 {
-		t.Errorf("%d blocks taken for damaged", n)
+		t.Errorf("%d blocks reported as damaged", n)
 	}
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// TestMixed evicts the copies from an object of which this node owns every other chunk: by
-// holes while it was never complete, by a new file once it was, so that whoever has the
-// old one mapped keeps its bytes.
+// Evicting copies from a partly owned object punches holes, or rewrites the file if it may be
+// mapped.
 func TestMixed(t *testing.T) {
 	for _, complete := range []bool{false, true} {
 		t.Run(fmt.Sprint("complete ", complete), func(t *testing.T) {
@@ -303,7 +298,7 @@ func TestMixed(t *testing.T) {
 				}
 			}
 			f.Release()
-			mapped, err := os.Open(d.dataPath(c.id))
+			mapped, err := os.Open(d.store.dataPath(c.id))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -313,7 +308,7 @@ func TestMixed(t *testing.T) {
 			if !ok || victim.Class != evict.Copy {
 				t.Fatalf("victim %+v, %v", victim, ok)
 			}
-			freed, err := d.evict(victim)
+			freed, err := d.reclaimer.evict(victim)
 			if err != nil || freed < 6*testBlock || onDisk(t, d) != before-freed {
 				t.Fatalf("freed %d of %d: %v", freed, before, err)
 			}
@@ -328,15 +323,15 @@ func TestMixed(t *testing.T) {
 			if complete {
 				p := make([]byte, len(c.data))
 				if _, err := mapped.ReadAt(p, 0); err != nil || string(p) != string(c.data) {
-					t.Errorf("who had the old file sees other bytes: %v", err)
+					t.Errorf("the old file changed: %v", err)
 				}
 			}
-			checkLedger(t, d)
+			checkAccounting(t, d)
 		})
 	}
 }
 
-// TestCopiesAfterRestart counts copies alike before and after a restart, by the mark and by a walk.
+// The clean mark and a walk both restore the count of copies.
 func TestCopiesAfterRestart(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
@@ -344,7 +339,7 @@ func TestCopiesAfterRestart(t *testing.T) {
 	for _, name := range []string{"a/own", "a/copy", "a/mix"} {
 		newContent(name, 16*testBlock).store(t, d)
 	}
-	want := d.ledger.sum
+	want := d.space.sum
 	if want.copies < 24*testBlock || want.copies > 25*testBlock {
 		t.Fatalf("%+v", want)
 	}
@@ -352,18 +347,18 @@ func TestCopiesAfterRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	d = openDir(t, cfg)
-	if d.ledger.sum != want {
-		t.Errorf("by the mark %+v, want %+v", d.ledger.sum, want)
+	if d.space.sum != want {
+		t.Errorf("by the mark %+v, want %+v", d.space.sum, want)
 	}
-	if err := d.walk(t.Context(), nil); err != nil {
+	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	if d.ledger.sum != want {
-		t.Errorf("by a walk %+v, want %+v", d.ledger.sum, want)
+	if d.space.sum != want {
+		t.Errorf("by a walk %+v, want %+v", d.space.sum, want)
 	}
 }
 
-func TestUnkept(t *testing.T) {
+func TestNoStore(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"n": evict.NoStore}}
 	d := openDir(t, cfg)
@@ -376,7 +371,7 @@ func TestUnkept(t *testing.T) {
 	}
 }
 
-func TestTransitBytes(t *testing.T) {
+func TestRelayBytes(t *testing.T) {
 	const gib = 1 << 30
 	for room, want := range map[int64]int64{
 		0: 0, 64 << 20: 1 << 20, 16 * gib: gib / 4, 72 * gib: 8 * gib, 128 * gib: 16 * gib, 320 * gib: 16 * gib, 2000 * gib: 100 * gib,

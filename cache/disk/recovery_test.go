@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// What somebody else put where files of an object belong is set aside: it costs that object a miss, and says nothing
-// about the disk.
-func TestStrangeNames(t *testing.T) {
+// A symlink or directory in place of an object's file causes a miss, not a disk fault.
+func TestUnexpectedFileTypes(t *testing.T) {
 	elsewhere := filepath.Join(t.TempDir(), "elsewhere")
 	if err := os.WriteFile(elsewhere, []byte("not to be touched"), 0o600); err != nil {
 		t.Fatal(err)
@@ -27,7 +26,7 @@ func TestStrangeNames(t *testing.T) {
 			t.Run(what+" at "+where, func(t *testing.T) {
 				d := openDir(t, testConfig(t.TempDir()))
 				c := newContent("key", 3*testBlock)
-				names := []string{d.metaPath(c.id), d.dataPath(c.id)}
+				names := []string{d.store.metaPath(c.id), d.store.dataPath(c.id)}
 				switch where {
 				case "meta":
 					names = names[:1]
@@ -38,7 +37,7 @@ func TestStrangeNames(t *testing.T) {
 				}
 				if where != "prefix" {
 					c.store(t, d)
-					d.trim(0, 1)
+					d.files.trim(0, 1)
 				}
 				for _, name := range names {
 					if err := errors.Join(os.RemoveAll(name), put(name)); err != nil {
@@ -55,10 +54,10 @@ func TestStrangeNames(t *testing.T) {
 				if d.State() != Normal {
 					t.Errorf("the disk is %v", d.State())
 				}
-				if err := d.walk(t.Context(), nil); err != nil {
+				if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 					t.Error(err)
 				}
-				checkLedger(t, d)
+				checkAccounting(t, d)
 			})
 		}
 	}
@@ -67,9 +66,8 @@ func TestStrangeNames(t *testing.T) {
 	}
 }
 
-// TestDamageThatCannotBeNoted has a disk become read-only under a block that is damaged: nothing of the object is used until
-// it could be unlinked, though its sidecar says that all is well.
-func TestDamageThatCannotBeNoted(t *testing.T) {
+// An object whose damage cannot be recorded stays unusable until it is unlinked.
+func TestDamageOnReadOnlyDisk(t *testing.T) {
 	var readOnly atomic.Bool
 	cfg := testConfig(t.TempDir())
 	cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, _ string) error {
@@ -83,27 +81,27 @@ func TestDamageThatCannotBeNoted(t *testing.T) {
 	c.store(t, d)
 	used, _ := d.Usage()
 	f := c.acquire(t, d)
-	flipByte(t, d.dataPath(c.id), testBlock+5)
+	flipByte(t, d.store.dataPath(c.id), testBlock+5)
 	readOnly.Store(true)
 	if err := readAndCompare(t, f, c); err == nil {
 		t.Error("a damaged block was read")
 	}
 	if _, ok := f.Backing(); ok {
-		t.Error("given to the kernel")
+		t.Error("eligible for passthrough")
 	}
 	f.Release()
 	if now, _ := d.Usage(); now != used {
 		t.Errorf("%d bytes are counted, %d are taken", now, used)
 	}
 	for range 2 {
-		if _, err := d.Acquire(c.obj, c.id, true); !errors.Is(err, errDoomed) {
+		if _, err := d.Acquire(c.obj, c.id, true); !errors.Is(err, errUnlinkPending) {
 			t.Errorf("acquired what could not be unlinked: %v", err)
 		}
-		d.work(t.Context())
+		d.reclaimer.work(t.Context())
 	}
 	readOnly.Store(false)
 	d.health = health{} // a minute passes
-	d.work(t.Context())
+	d.reclaimer.work(t.Context())
 	f = c.acquire(t, d)
 	defer f.Release()
 	if f.PresentBlocks() != 0 {
@@ -111,28 +109,27 @@ func TestDamageThatCannotBeNoted(t *testing.T) {
 	}
 	c.putAll(t, f)
 	c.check(t, f)
-	checkLedger(t, d)
+	checkAccounting(t, d)
 }
 
-// A checkup is due by how much time has passed, whatever the clock of the machine does meanwhile.
-func TestCheckupsGoByNoClock(t *testing.T) {
+func TestDirectProbeUsesMonotonicTime(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("key", 3*testBlock)
 	f := c.acquire(t, d)
 	defer f.Release()
 	c.putAll(t, f)
 	for want := range int64(3) {
-		d.opened = d.opened.Add(-2 * checkupEvery)
+		d.opened = d.opened.Add(-2 * directProbeInterval)
 		if _, ok := f.Backing(); !ok || d.stats.DirectProbes.Load() != want+1 {
-			t.Fatalf("given %t, %d checkups", ok, d.stats.DirectProbes.Load())
+			t.Fatalf("passthrough %t, %d probes", ok, d.stats.DirectProbes.Load())
 		}
 	}
-	if since := time.Duration(d.checkedAt.Load()); since > time.Since(d.opened) {
+	if since := time.Duration(d.probedAt.Load()); since > time.Since(d.opened) {
 		t.Errorf("checked %v after a beginning %v ago", since, time.Since(d.opened))
 	}
 }
 
-// A cache that is there is opened on a disk without any space, and read: only a new one needs some.
+// An existing cache opens on a full disk.
 func TestOpenWithoutSpace(t *testing.T) {
 	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT} {
 		path := t.TempDir()
@@ -161,7 +158,7 @@ func TestOpenWithoutSpace(t *testing.T) {
 	}
 }
 
-// Whose fault it is that a directory cannot be opened.
+// Only disk failures match ErrFaulty.
 func TestFaultyDisks(t *testing.T) {
 	old := t.TempDir()
 	if d, err := Open(testConfig(old)); err != nil || d.Close() != nil {
@@ -174,7 +171,7 @@ func TestFaultyDisks(t *testing.T) {
 	}{
 		{syscall.EIO, t.TempDir(), true},
 		{syscall.EUCLEAN, old, true},
-		{syscall.EROFS, old, true}, // it could be written to once
+		{syscall.EROFS, old, true}, // previously writable
 		{syscall.EROFS, t.TempDir(), false},
 		{syscall.EACCES, old, false},
 		{syscall.ENOSPC, t.TempDir(), false},
@@ -196,7 +193,7 @@ func TestFaultyDisks(t *testing.T) {
 	}
 	free := make(chan struct{})
 	defer close(free)
-	cfg := testConfig(filepath.Join(t.TempDir(), "none", "cache")) // so that calls which come back late leave nothing
+	cfg := testConfig(filepath.Join(t.TempDir(), "none", "cache")) // late calls cannot create files here
 	cfg.CallTimeout = 20 * time.Millisecond
 	cfg.FS = &faultFS{FS: OS{}, hang: func(int, string) { <-free }}
 	if _, err := Open(cfg); !errors.Is(err, ErrFaulty) || !errors.Is(err, ErrHung) {
@@ -204,8 +201,8 @@ func TestFaultyDisks(t *testing.T) {
 	}
 }
 
-// Each goes on past a sidecar that the disk does not give, and says so; one that is damaged, or gone, is just not there.
-func TestEachPastWhatCannotBeRead(t *testing.T) {
+// Each reports unreadable sidecars and silently skips damaged ones.
+func TestEachSkipsUnreadable(t *testing.T) {
 	var bad string
 	cfg := testConfig(t.TempDir())
 	cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, name string) error {
@@ -222,11 +219,11 @@ func TestEachPastWhatCannotBeRead(t *testing.T) {
 		err = d.Each(t.Context(), func(Entry) error { seen++; return nil })
 		return seen, err
 	}
-	flipByte(t, d.metaPath(newContent("a", 1000).id), 5)
+	flipByte(t, d.store.metaPath(newContent("a", 1000).id), 5)
 	if seen, err := each(); err != nil || seen != 2 {
 		t.Errorf("one is damaged: %d seen, %v", seen, err)
 	}
-	bad = d.metaPath(newContent("b", 1000).id)
+	bad = d.store.metaPath(newContent("b", 1000).id)
 	if seen, err := each(); !errors.Is(err, syscall.EIO) || seen != 1 {
 		t.Errorf("one cannot be read: %d seen, %v", seen, err)
 	}

@@ -6,8 +6,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// What others keep in the directory counts in its budget.
-func TestBesideCountsInTheBudget(t *testing.T) {
+func TestReserveExternal(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.BudgetBytes = 64 * chunk.MinBlockBytes
 	d := openDir(t, cfg)

@@ -1,0 +1,34 @@
+package disk
+
+// ReserveExternal charges the budget for n bytes that the caller stores in the directory itself. A
+// negative n releases them. It returns false, and charges nothing, if they do not fit.
+func (d *Dir) ReserveExternal(n int64) bool {
+	l := &d.space
+	if n > 0 {
+		if _, err := l.reserve(n, 1, true); err != nil {
+			return false
+		}
+		defer l.unreserve(n, true)
+	}
+	l.orphan(n)
+	return true
+}
+
+// WithTimeout runs a file system call under [Config.CallTimeout] and returns [ErrHung] if the disk
+// is unresponsive. A call that times out keeps running, and late runs when it returns, so neither
+// may touch memory that the caller reuses.
+func (d *Dir) WithTimeout(op string, call func() error, late func()) error {
+	if d.timeouts == nil {
+		return call()
+	}
+	return d.timeouts.do(op, call, late)
+}
+
+// ReadState returns the contents of a state file. It fails if the file exceeds maxBytes.
+func (d *Dir) ReadState(name string, maxBytes int64) ([]byte, error) {
+	return d.store.readFile(name, maxBytes)
+}
+
+// WriteState atomically replaces a small state file. It does not sync, so readers must be able to
+// detect a file damaged by power loss.
+func (d *Dir) WriteState(name string, data []byte) error { return d.store.writeFile(name, data) }

@@ -1,0 +1,394 @@
+package disk
+
+import (
+	"encoding/binary"
+	"io/fs"
+	"math/bits"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A Policy supplies ownership, eviction classes and quotas. Its methods must be fast, free of I/O
+// and safe for concurrent use. Results may change at any time.
+type Policy interface {
+	// Owns reports whether this node owns the chunk in which a block lies.
+	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// Classify returns the eviction class and rank of an object's owned part; see
+	// [evict.Table.Classify].
+	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
+	// Admits reports whether n more bytes of an object that this node owns may be stored,
+	// and counts them if so.
+	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
+	// Rotates returns the LRU dataset whose quota applies to obj, if any.
+	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
+	// Freed records that n bytes of that dataset were evicted.
+	Freed(ds evict.Dataset, n int64)
+}
+
+// owns reports whether this node owns a block.
+func (f *File) owns(block uint32) bool {
+	if p := f.d.cfg.Policy; p != nil {
+		return p.Owns(f.obj, f.id, block)
+	}
+	return f.owned.Load()
+}
+
+// classify returns a block's eviction class and whether it is accounted as a copy.
+func (f *File) classify(block uint32) (class evict.Class, copied bool) {
+	class = evict.Idle
+	if p := f.d.cfg.Policy; p != nil {
+		class, _ = p.Classify(f.obj, f.id)
+	}
+	if class > evict.Stale && !f.owns(block) {
+		return evict.Copy, true
+	}
+	return class, class == evict.Stale
+}
+
+// copiesIn counts the present blocks that are unowned or overflow.
+func (d *Dir) copiesIn(b *blockFile, owns func(block uint32) bool) (n uint32) {
+	perChunk := d.cfg.Geometry.BlocksPerChunk()
+	for first := uint32(0); first < b.blocks; first += perChunk {
+		here, relayed := uint32(0), uint32(0)
+		for block := first; block < min(first+perChunk, b.blocks); block++ {
+			if b.has(block) {
+				here++
+				if b.overflow.has(block) {
+					relayed++
+				}
+			}
+		}
+		if here > 0 && !owns(first) {
+			relayed = here
+		}
+		n += relayed
+	}
+	return n
+}
+
+// recount updates the number of copies after an ownership change.
+func (b *blockFile) recount() {
+	f := b.f
+	b.mu.Lock()
+	b.promoteOverflow()
+	n := f.d.copiesIn(b, f.owns)
+	same := n == b.copies
+	b.copies = n
+	b.mu.Unlock()
+	if !same || b.mode != b.modeOf(f.owned.Load()) {
+		b.updateUsage()
+	}
+}
+
+// splitUsage divides allocated bytes into owned and copies. b must be locked or unshared.
+func (b *blockFile) splitUsage(used, blockBytes int64) usage {
+	switch present := b.present.Load(); {
+	case b.copies == 0:
+		return usage{used, 0}
+	case b.copies >= present:
+		return usage{used, used}
+	}
+	return usage{used, min(used, int64(b.copies)*blockBytes)}
+}
+
+// modeOf returns the sidecar mode that encodes b's ownership.
+func (b *blockFile) modeOf(owned bool) fs.FileMode {
+	switch present := b.present.Load(); {
+	case present == 0:
+		return modeOf(owned)
+	case b.copies == 0:
+		return modeOwned
+	case b.copies >= present && b.overflow.count > 0:
+		return modeOverflow
+	case b.copies >= present:
+		return modeCopy
+	}
+	return modeMixed
+}
+
+// usageFromDisk is splitUsage for a closed object.
+func (d *Dir) usageFromDisk(id chunk.ObjectID, meta, data FileStat) (usage, error) {
+	used := meta.Used + data.Used
+	switch meta.Mode {
+	case modeCopy, modeOverflow:
+		return usage{used, used}, nil
+	case modeMixed:
+		obj, b, err := d.store.peek(id)
+		if err != nil {
+			return usage{used, 0}, err
+		}
+		b.copies = d.copiesIn(b, func(block uint32) bool {
+			return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block)
+		})
+		return b.splitUsage(used, d.cfg.Geometry.BlockBytes), nil
+	}
+	return usage{used, 0}, nil
+}
+
+// A relayWindow evicts an open object's copies block by block, oldest first.
+type relayWindow struct {
+	mu       sync.Mutex
+	refs     map[uint32]int      // reference counts by block
+	removing map[uint32]struct{} // blocks being punched
+	fifo     []uint32            // copies stored since open, oldest first
+
+	sliding sync.Mutex  // held while making room
+	slid    atomic.Bool // copies were evicted since the last Acquire
+}
+
+// maxWindowBlocks limits fifo to 16 MiB, or 1 TiB of default-size blocks. Older copies are left to
+// regular eviction.
+const maxWindowBlocks = 4 << 20
+
+// ref protects a block until release. It fails if the block is being removed.
+func (t *relayWindow) ref(block uint32) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, goes := t.removing[block]; goes {
+		return false
+	}
+	if t.refs == nil {
+		t.refs = make(map[uint32]int)
+	}
+	t.refs[block]++
+	return true
+}
+
+// beginRemove blocks new references until endRemove. It fails if the block is referenced.
+func (t *relayWindow) beginRemove(block uint32) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.refs[block] > 0 {
+		return false
+	}
+	if t.removing == nil {
+		t.removing = make(map[uint32]struct{})
+	}
+	t.removing[block] = struct{}{}
+	return true
+}
+
+func (t *relayWindow) endRemove(block uint32) {
+	t.mu.Lock()
+	delete(t.removing, block)
+	t.mu.Unlock()
+}
+
+func (t *relayWindow) release(block uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.refs[block]--; t.refs[block] <= 0 {
+		delete(t.refs, block)
+	}
+}
+
+func (t *relayWindow) arrived(block uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.fifo) >= maxWindowBlocks {
+		t.fifo = slices.Delete(t.fifo, 0, maxWindowBlocks/2)
+	}
+	t.fifo = append(t.fifo, block)
+}
+
+// oldest dequeues the next batch of unreferenced blocks.
+func (t *relayWindow) oldest() (blocks []uint32) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n := max(minSlideCount, len(t.fifo)/slideShare)
+	t.fifo = slices.DeleteFunc(t.fifo, func(block uint32) bool {
+		if len(blocks) == n || t.refs[block] > 0 {
+			return false
+		}
+		blocks = append(blocks, block)
+		return true
+	})
+	return blocks
+}
+
+// Sliding window parameters.
+const (
+	windowShare   = 8  // slide once an object's copies fill 1/8 of the relay reserve
+	slideShare    = 32 // evict 1/32 of them at a time, so blocks stay available to peers
+	minSlideCount = 4  // minimum blocks per slide
+	slideTries    = 4  // other writers may take the freed space
+)
+
+// putSliding retries put, evicting the object's oldest copies in between. Concurrent callers wait
+// rather than fail, because an owner must refetch any block it drops.
+func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (err error) {
+	f.window.sliding.Lock()
+	defer f.window.sliding.Unlock()
+	for range slideTries {
+		if err = f.put(block, class, copied); err != plainRejects[RejectBudget] || !f.slide() {
+			return err
+		}
+	}
+	return f.put(block, class, copied)
+}
+
+// slide evicts the object's oldest unreferenced copies, so that an object larger than the relay
+// reserve can stream through it. It reports whether it freed any. window.sliding must be held.
+func (f *File) slide() bool {
+	d, b := f.d, f.stored.Load()
+	if b == nil {
+		return false
+	}
+	d.space.mu.Lock()
+	share := d.space.relayReserve() / windowShare
+	d.space.mu.Unlock()
+	b.mu.Lock()
+	large := b.use.copies >= share && !b.wasComplete && !b.complete
+	b.mu.Unlock()
+	if !large || f.discarded.Load() {
+		return false
+	}
+	oldest := f.window.oldest()
+	f.window.slid.Store(true)
+	removed := b.punch(oldest)
+	if held := slices.DeleteFunc(oldest, func(block uint32) bool { return !b.has(block) }); len(held) > 0 {
+		f.window.mu.Lock()
+		f.window.fifo = append(f.window.fifo, held...) // referenced; try again later
+		f.window.mu.Unlock()
+	}
+	return removed > 0
+}
+
+// Slides reports whether the object is evicting its own older copies.
+func (f *File) Slides() bool { return f.window.slid.Load() }
+
+// Window returns how many bytes of the object the directory can hold at once without evicting other
+// owned data.
+func (f *File) Window() int64 {
+	var here usage
+	if b := f.stored.Load(); b != nil {
+		b.mu.Lock()
+		here = b.use
+		b.mu.Unlock()
+	}
+	if f.Slides() {
+		return here.copies
+	}
+	l := &f.d.space
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.capacity() - (l.owned() - (here.used - here.copies))
+}
+
+// punch removes unreferenced blocks, deallocates them and returns their number. A concurrent read
+// sees a checksum mismatch, retries and finds the block absent.
+func (b *blockFile) punch(blocks []uint32) (n int) {
+	for _, block := range blocks {
+		if b.punchOne(block) {
+			n++
+		}
+	}
+	b.updateUsage()
+	b.f.d.stats.PunchedBlocks.Add(int64(n))
+	return n
+}
+
+func (b *blockFile) punchOne(block uint32) bool {
+	f := b.f
+	g := f.d.cfg.Geometry
+	stripe := &f.stripes[block%stripeCount]
+	stripe.Lock()
+	defer stripe.Unlock()
+	if !b.has(block) || !f.window.beginRemove(block) {
+		return false
+	}
+	defer f.window.endRemove(block)
+	if err := b.clear(block); err != nil {
+		b.discard(err)
+		return true
+	}
+	off, length := int64(block)*g.BlockBytes, int64(g.BlockLen(f.obj.Size, block))
+	if err := b.data.Punch(off, length); err != nil {
+		f.d.log.Debug("punch hole", "object", f.id, "block", block, "error", err)
+	}
+	return true
+}
+
+// evictCopies removes the copies from a claimed, partly owned object. If the file may be mapped, it
+// moves the owned blocks to a new file instead. Retained overflow counts as copies while owned data
+// exceeds its limit. If no block is owned, it does nothing and returns false.
+func (f *File) evictCopies() (keeps bool, err error) {
+	if err := f.d.files.retryOnEMFILE(f.readFiles); err != nil {
+		return false, err
+	}
+	b := f.stored.Load()
+	if b == nil {
+		return false, nil
+	}
+	keptOverflow := f.keptOverflow
+	if !f.d.space.overOwnedLimit() {
+		keptOverflow = blockSet{}
+	}
+	var copies, owned []uint32
+	for i := range b.bits {
+		for left := b.bits[i].Load(); left != 0; left &= left - 1 {
+			block := uint32(i*64 + bits.TrailingZeros64(left))
+			if f.owns(block) && !keptOverflow.has(block) {
+				owned = append(owned, block)
+			} else {
+				copies = append(copies, block)
+			}
+		}
+	}
+	switch {
+	case len(owned) == 0:
+		f.stored.Store(nil)
+		b.close()
+		return false, nil
+	case len(copies) > 0 && !b.wasComplete && !b.complete:
+		b.punch(copies)
+	case len(copies) > 0:
+		err = f.rewrite(b, owned)
+	}
+	f.loaded = true
+	return true, err
+}
+
+// rewrite replaces a claimed object's files with new ones holding only blocks. A crash loses the
+// blocks not yet copied.
+func (f *File) rewrite(old *blockFile, blocks []uint32) error {
+	g := f.d.cfg.Geometry
+	buf := make([]byte, g.BlockBytes)
+	if err := f.d.removeFiles(f.id, false); err != nil {
+		return err
+	}
+	f.stored.Store(nil)
+	defer old.close()
+	var sum [4]byte
+	for _, block := range blocks {
+		p := buf[:g.BlockLen(f.obj.Size, block)]
+		if _, err := old.data.ReadAt(p, int64(block)*g.BlockBytes); err != nil {
+			continue
+		}
+		if _, err := old.meta.ReadAt(sum[:], old.l.sums+4*int64(block)); err != nil {
+			continue
+		}
+		crc := binary.LittleEndian.Uint32(sum[:])
+		if chunk.Checksum(p) != crc {
+			continue // skip damaged blocks
+		}
+		b, err := f.create()
+		if err != nil {
+			return err
+		}
+		if _, err := b.data.WriteAt(p, int64(block)*g.BlockBytes); err != nil {
+			return err
+		}
+		if err := b.publish(block, crc, false); err != nil {
+			return err
+		}
+	}
+	if b := f.stored.Load(); b != nil {
+		b.updateUsage()
+	}
+	return nil
+}

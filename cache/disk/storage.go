@@ -1,0 +1,355 @@
+package disk
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// storage implements the directory's on-disk naming and formats. It knows nothing about open
+// objects, space accounting or eviction.
+type storage struct {
+	fs          FS
+	root        string
+	geometry    chunk.Geometry
+	log         *slog.Logger
+	onEmptied   func()       // called after the directory was found emptied by another process
+	quarantined atomic.Int32 // number of files in quarantine/
+}
+
+// path returns a name in the directory.
+func (s *storage) path(name ...string) string {
+	return filepath.Join(append([]string{s.root}, name...)...)
+}
+
+func (s *storage) dataPath(id chunk.ObjectID) string {
+	return s.path(folder(id), id.String()+dataSuffix)
+}
+
+func (s *storage) metaPath(id chunk.ObjectID) string {
+	return s.path(folder(id), id.String()+metaSuffix)
+}
+
+// createFile creates an empty file and, if needed, its parent. An existing file is unlinked rather
+// than truncated because it may still be mapped.
+func (s *storage) createFile(name string, mode fs.FileMode) (FSFile, error) {
+	const flags = os.O_RDWR | os.O_CREATE | os.O_EXCL
+	file, err := s.fs.OpenFile(name, flags, mode)
+	switch {
+	case err == nil:
+		return file, nil
+	case errors.Is(err, fs.ErrExist):
+		err = s.clearName(name)
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
+		err = s.makeFolder(filepath.Dir(name))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.fs.OpenFile(name, flags, mode)
+}
+
+// makeFolder ensures that name is a directory, quarantining anything else with that name.
+func (s *storage) makeFolder(name string) error {
+	err := s.fs.Mkdir(name, 0o700)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = s.recreate(); err == nil {
+			err = s.fs.Mkdir(name, 0o700)
+		}
+	}
+	if !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	dir, err := s.fs.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err == nil {
+		return dir.Close()
+	}
+	if !errors.Is(err, unix.ENOTDIR) {
+		return err
+	}
+	s.log.Warn("quarantining unexpected file", "name", name)
+	if err := s.fs.Rename(name, s.path(quarantineName, filepath.Base(name))); err != nil {
+		return err
+	}
+	return s.fs.Mkdir(name, 0o700)
+}
+
+// recreate restores the top-level subdirectories after the cache was emptied externally.
+func (s *storage) recreate() error {
+	s.log.Warn("the cache directory was emptied while in use", "dir", s.root)
+	for _, name := range [...]string{quarantineName, objectsName} {
+		if err := s.fs.Mkdir(s.path(name), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	s.onEmptied()
+	return nil
+}
+
+// clearName unlinks name, or quarantines it if it is a directory.
+func (s *storage) clearName(name string) error {
+	err := s.fs.Remove(name)
+	if errors.Is(err, unix.EISDIR) {
+		err = s.fs.Rename(name, s.path(quarantineName, filepath.Base(name)))
+	}
+	if errors.Is(err, unix.ENOENT) {
+		return nil
+	}
+	return err
+}
+
+// usedBy returns an object's allocated size and sidecar mtime, or zeros if it is absent.
+func (s *storage) usedBy(id chunk.ObjectID) (used, modTime int64) {
+	meta, _ := s.fs.Stat(s.metaPath(id))
+	data, _ := s.fs.Stat(s.dataPath(id))
+	return meta.Used + data.Used, meta.ModTime
+}
+
+// peek reads a sidecar without opening the object. The result has no open files.
+func (s *storage) peek(id chunk.ObjectID) (chunk.Object, *blockFile, error) {
+	meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
+	if err != nil {
+		return chunk.Object{}, nil, err
+	}
+	defer meta.Close()
+	obj, l, mode, err := s.header(meta)
+	if err != nil {
+		return chunk.Object{}, nil, err
+	}
+	b := newBlockFile(nil, meta, 0, l, s.geometry.Blocks(obj.Size))
+	b.mode = mode
+	err = b.readBits()
+	b.meta = nil
+	return obj, b, err
+}
+
+// header reads and validates a sidecar's header.
+func (s *storage) header(meta FSFile) (chunk.Object, layout, fs.FileMode, error) {
+	st, err := meta.Stat()
+	if err != nil {
+		return chunk.Object{}, layout{}, 0, err
+	}
+	head := make([]byte, min(maxHeaderBytes, max(0, st.Size)))
+	if _, err := meta.ReadAt(head, 0); err != nil && err != io.EOF {
+		return chunk.Object{}, layout{}, 0, err
+	}
+	obj, l, _, err := parseHeader(head, s.geometry)
+	if err == nil && st.Size != l.end {
+		err = errSidecar
+	}
+	return obj, l, st.Mode, err
+}
+
+// identity returns the object named in a sidecar.
+func (s *storage) identity(id chunk.ObjectID) (chunk.Object, error) {
+	meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
+	if err != nil {
+		return chunk.Object{}, err
+	}
+	defer meta.Close()
+	obj, _, _, err := s.header(meta)
+	return obj, err
+}
+
+// entry reads the sidecar of one object.
+func (s *storage) entry(id chunk.ObjectID) (Entry, error) {
+	obj, b, err := s.peek(id)
+	if err != nil {
+		return Entry{}, err
+	}
+	used, modTime := s.usedBy(id)
+	return Entry{ID: id, Object: obj, Present: b.present.Load(), Total: b.blocks, Bytes: used,
+		Owned: b.mode == modeOwned || b.mode == modeMixed, LastUse: modTime}, nil
+}
+
+// eachObject calls visit for each sidecar. An error skips the rest of that subdirectory; the first
+// is returned at the end.
+func (s *storage) eachObject(ctx context.Context, visit func(chunk.ObjectID) error) error {
+	return s.eachPrefix(ctx, func(p int) error {
+		return s.eachName(ctx, p, func(_ FSFile, name string) error {
+			if id, kind, ok := parseName(name); ok && kind == metaSuffix {
+				return visit(id)
+			}
+			return nil
+		})
+	})
+}
+
+// eachPrefix calls visit for every prefix, even after errors, until ctx is done. It returns the
+// first error.
+func (s *storage) eachPrefix(ctx context.Context, visit func(p int) error) (first error) {
+	for p := range prefixes {
+		if err := visit(p); err != nil && first == nil {
+			first = err
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+	}
+	return first
+}
+
+// eachName calls visit for every name in a prefix's folder.
+func (s *storage) eachName(ctx context.Context, p int, visit func(dir FSFile, name string) error) error {
+	dir, err := s.fs.OpenFile(s.path(objectsName, fmt.Sprintf("%02x", p)), os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+		return nil // no objects with this prefix
+	}
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Names(walkNames)
+		if err == io.EOF {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			if err := visit(dir, name); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// readFile implements [Dir.ReadState].
+func (s *storage) readFile(name string, maxBytes int64) ([]byte, error) {
+	f, err := s.fs.OpenFile(s.path(name), os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	st, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if st.Size > maxBytes {
+		return nil, fmt.Errorf("read %s: %d bytes, at most %d", name, st.Size, maxBytes)
+	}
+	buf := make([]byte, st.Size)
+	n, err := f.ReadAt(buf, 0)
+	if err != nil && err != io.EOF {
+		return nil, err
+	}
+	return buf[:n], nil
+}
+
+// writeFile implements [Dir.WriteState].
+func (s *storage) writeFile(name string, data []byte) error {
+	temp := s.path(name + tempSuffix)
+	f, err := s.fs.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt(data, 0)
+	if closeErr := f.Close(); err == nil {
+		err = closeErr
+	}
+	if err == nil {
+		err = s.fs.Rename(temp, s.path(name))
+	}
+	if err != nil {
+		_ = s.fs.Remove(temp)
+	}
+	return err
+}
+
+// readSmall returns a text file without its last newline.
+func (s *storage) readSmall(name string) (string, error) {
+	text, err := s.readFile(name, maxSmallFileBytes)
+	return strings.TrimSuffix(string(text), "\n"), err
+}
+
+// writeSmall replaces a text file.
+func (s *storage) writeSmall(name, text string) error { return s.writeFile(name, []byte(text+"\n")) }
+
+// quarantineBlock saves a damaged block for inspection.
+func (s *storage) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
+	if !s.roomToQuarantine() {
+		return
+	}
+	name := s.path(quarantineName, fmt.Sprintf("%v.%d", id, block))
+	out, err := s.fs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err == nil {
+		_, err = out.WriteAt(p, 0)
+		out.Close()
+	}
+	if err != nil {
+		s.log.Debug("quarantine damaged block", "name", name, "error", err)
+	}
+}
+
+// roomToQuarantine claims a quarantine slot and reports success.
+func (s *storage) roomToQuarantine() bool {
+	return s.quarantined.Add(1) <= maxQuarantined
+}
+
+func (s *storage) checkLayout() error {
+	want := layoutText(s.geometry)
+	switch got, err := s.readSmall(layoutName); {
+	case errors.Is(err, fs.ErrNotExist), err == nil && got == "":
+		return explain("write layout", s.writeSmall(layoutName, want))
+	case err != nil:
+		return explain("read layout", err)
+	case got != want:
+		if _, err := parseLayout(got); err != nil {
+			return fmt.Errorf("%w: empty the directory, or use another", err)
+		}
+		return fmt.Errorf("made for other sizes (%q, this node uses %q): empty it, or use another directory", got, want)
+	}
+	return nil
+}
+
+// markFaulty wraps disk failures so that they match [ErrFaulty].
+func (s *storage) markFaulty(err error) error {
+	for _, fault := range [...]error{unix.EIO, unix.ENXIO, unix.ENODEV, unix.ENODATA, unix.ETIMEDOUT, unix.EUCLEAN, unix.ESTALE, ErrHung} {
+		if errors.Is(err, fault) {
+			return faultyError{err}
+		}
+	}
+	if _, missing := s.fs.Stat(s.path(layoutName)); errors.Is(err, unix.EROFS) && missing == nil {
+		return faultyError{err}
+	}
+	return err
+}
+
+func (s *storage) tryDisk() error {
+	name := s.path(probeName)
+	f, err := s.fs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	p := make([]byte, probeBytes)
+	for i := range p {
+		p[i] = byte(i)
+	}
+	if _, err := f.WriteAt(p, 0); err != nil {
+		return err
+	}
+	clear(p)
+	if _, err := f.ReadAt(p, 0); err != nil {
+		return err
+	}
+	if p[probeBytes-1] != 0xff {
+		return fmt.Errorf("read %s: data differs from what was written", name)
+	}
+	return s.fs.Remove(name)
+}

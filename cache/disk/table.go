@@ -1,0 +1,94 @@
+package disk
+
+import (
+	"errors"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A fileTable tracks a directory's open objects and closes idle ones in LRU order.
+type fileTable struct {
+	mu     sync.Mutex               // never held during I/O
+	open   map[chunk.ObjectID]*File // referenced or idle
+	idle   fileList
+	closed bool
+}
+
+// inUse reports whether an object is referenced.
+func (t *fileTable) inUse(id chunk.ObjectID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f := t.open[id]
+	return f != nil && f.refs > 0
+}
+
+// trim closes up to n idle objects while more than keep are open.
+func (t *fileTable) trim(keep, n int) {
+	for range n {
+		t.mu.Lock()
+		old := t.idle.head
+		if old == nil || len(t.open) <= keep {
+			t.mu.Unlock()
+			return
+		}
+		t.idle.remove(old)
+		delete(t.open, old.id)
+		t.mu.Unlock()
+		old.closeFiles()
+	}
+}
+
+// retryOnEMFILE calls open. If descriptors run out, it closes idle objects and retries once.
+func (t *fileTable) retryOnEMFILE(open func() error) error {
+	err := open()
+	if !errors.Is(err, unix.EMFILE) && !errors.Is(err, unix.ENFILE) {
+		return err
+	}
+	t.trim(0, shedAtOnce)
+	return open()
+}
+
+// lastUseOf returns an open object's access time, or 0.
+func (t *fileTable) lastUseOf(id chunk.ObjectID) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if f := t.open[id]; f != nil {
+		return f.lastUse.Load()
+	}
+	return 0
+}
+
+// fileList is a list of idle files, least recently used first.
+type fileList struct {
+	head, tail *File
+	n          int
+}
+
+func (l *fileList) add(f *File) {
+	l.n++
+	f.prev, f.next = l.tail, nil
+	if l.tail != nil {
+		l.tail.next = f
+	} else {
+		l.head = f
+	}
+	l.tail = f
+}
+
+func (l *fileList) remove(f *File) {
+	l.n--
+	if f.prev != nil {
+		f.prev.next = f.next
+	} else {
+		l.head = f.next
+	}
+	if f.next != nil {
+		f.next.prev = f.prev
+	} else {
+		l.tail = f.prev
+	}
+	f.prev, f.next = nil, nil
+}
