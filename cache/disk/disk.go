@@ -350,7 +350,7 @@ func (d *Dir) Run(ctx context.Context) error {
 	tick := time.NewTicker(pressureEvery)
 	defer tick.Stop()
 	for {
-		if d.health.State() == Down {
+		if state := d.State(); state == Down || state == ReadOnly {
 			d.probe()
 		} else {
 			d.reclaimer.work(ctx)

@@ -180,6 +180,9 @@ func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 			if note(err); err != nil {
 				continue
 			}
+			if i == 0 {
+				note(f.PutRun(c.blocks(small)))
+			}
 			for b := range f.Blocks() {
 				err := f.Put(c.block(small, b))
 				if note(err); err != nil && (!errors.Is(err, ErrNotAdmitted) || f.Has(b)) {
@@ -298,7 +301,7 @@ func afterFault(t *testing.T, path string, objects []content) {
 
 func TestRejectReasons(t *testing.T) {
 	for errno, want := range map[syscall.Errno]Reject{
-		syscall.ENOSPC: RejectNoSpace, syscall.EDQUOT: RejectQuota, syscall.EIO: RejectIO, syscall.EROFS: RejectIO,
+		syscall.ENOSPC: RejectNoSpace, syscall.EDQUOT: RejectQuota, syscall.EIO: RejectIO, syscall.EACCES: RejectIO,
 	} {
 		for _, op := range []string{"open", "write", "truncate", "rename"} {
 			on := false

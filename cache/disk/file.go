@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// stripeCount is how many blocks of one object can be written or dropped at once.
+// stripeCount is how many chunks of one object can be written or dropped at once.
 const stripeCount = 8
 
 // A File is a reference-counted handle to a cached object. It is safe for concurrent use and is not
@@ -49,6 +49,7 @@ type File struct {
 type blockFile struct {
 	f          *File // nil in the result of storage.peek
 	data, meta FSFile
+	readOnly   bool   // opened while the disk was read-only
 	inode      uint64 // of data
 	l          layout
 	blocks     uint32 // of the object
@@ -214,7 +215,8 @@ func (f *File) release(used int64) {
 		f.lastUse.Store(used)
 		f.spent.Store(false)
 	}
-	d := f.d
+	d, b := f.d, f.stored.Load()
+	reopen := b != nil && b.readOnly && !d.health.readOnly.Load()
 	d.files.mu.Lock()
 	f.refs--
 	switch {
@@ -224,7 +226,7 @@ func (f *File) release(used int64) {
 	case f.refs > 0:
 		d.files.mu.Unlock()
 		return
-	case f.stored.Load() != nil && !d.files.closed && !f.discarded.Load():
+	case f.stored.Load() != nil && !d.files.closed && !f.discarded.Load() && !reopen:
 		d.files.idle.add(f)
 		d.files.mu.Unlock()
 		d.reclaimer.released(f.id)
@@ -267,4 +269,9 @@ func countBits(words []atomic.Uint64) (n uint32) {
 		n += uint32(bits.OnesCount64(words[i].Load()))
 	}
 	return n
+}
+
+// stripe returns the lock that serializes changes to a block and the rest of its chunk.
+func (b *blockFile) stripe(block uint32) *sync.Mutex {
+	return &b.f.stripes[block/b.f.d.cfg.Geometry.BlocksPerChunk()%stripeCount]
 }

@@ -1,8 +1,13 @@
 package disk
 
 import (
+	"errors"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -15,9 +20,10 @@ const (
 	Normal   State = iota
 	Unstable       // occasional failures
 	Down           // disabled until a probe succeeds
+	ReadOnly       // cached data is served, without passthrough; nothing is stored
 )
 
-func (s State) String() string { return [...]string{"normal", "unstable", "down"}[s] }
+func (s State) String() string { return [...]string{"normal", "unstable", "down", "read-only"}[s] }
 
 // Health thresholds. Each failure adds a point, and points decay exponentially. About four failures
 // a minute keep a disk unstable; a burst of twenty takes it down.
@@ -35,6 +41,8 @@ type health struct {
 	points float64
 	at     time.Time // time of the last decay
 	state  State
+
+	readOnly atomic.Bool
 }
 
 // fail records a failure and reports whether it took the disk down.
@@ -75,6 +83,9 @@ func (h *health) State() State {
 	if h.state == Unstable {
 		h.age(time.Now())
 	}
+	if h.state != Down && h.readOnly.Load() {
+		return ReadOnly
+	}
 	return h.state
 }
 
@@ -112,12 +123,52 @@ func (d *Dir) noteHang(op string) {
 	}
 }
 
-// probe re-enables the disk if it can write and read back a small file.
-func (d *Dir) probe() {
-	if err := d.store.tryDisk(); err != nil {
-		d.log.Debug("probe cache disk", "error", err)
-		return
+// noteReadOnly records an EROFS error.
+func (d *Dir) noteReadOnly() {
+	if !d.health.readOnly.Swap(true) {
+		d.log.Error("cache disk is read-only; serving cached data but storing nothing")
 	}
-	d.log.Info("cache disk recovered")
-	d.health.revive()
+}
+
+// probe tests a disk that is down or read-only and re-enables what works.
+func (d *Dir) probe() {
+	err := d.store.tryDisk()
+	if err == nil {
+		err = d.store.clearName(d.store.path(cleanName)) // a read-only start leaves it in place
+	}
+	switch {
+	case err == nil:
+		d.log.Info("cache disk recovered")
+		d.health.readOnly.Store(false)
+		d.health.revive()
+		d.files.trim(0, d.cfg.MaxOpen) // reopen read-only descriptors on next use
+	case errors.Is(err, unix.EROFS) && d.State() == Down:
+		if _, err := d.store.readSmall(layoutName); err == nil {
+			d.noteReadOnly()
+			d.health.revive()
+		}
+	default:
+		d.log.Debug("probe cache disk", "error", err)
+	}
+}
+
+// openFile opens a file for writing, or only for reading if the disk is read-only.
+func (d *Dir) openFile(name string, flag int) (FSFile, error) {
+	f, err := d.fs.OpenFile(name, flag, 0o600)
+	if !errors.Is(err, unix.EROFS) {
+		return f, err
+	}
+	d.noteReadOnly()
+	if f, err = d.fs.OpenFile(name, os.O_RDONLY, 0); err != nil {
+		return nil, err
+	}
+	return readOnlyFile{f}, nil
+}
+
+// A readOnlyFile marks a file that could not be opened for writing.
+type readOnlyFile struct{ FSFile }
+
+func isReadOnly(f FSFile) bool {
+	_, ok := f.(readOnlyFile)
+	return ok
 }

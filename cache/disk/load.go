@@ -89,7 +89,7 @@ func lost(loss Loss, format string, args ...any) error {
 // readFiles opens the object's files, if any, and removes them if they are damaged. f.mu must be
 // held.
 func (f *File) readFiles() error {
-	meta, err := f.d.fs.OpenFile(f.d.store.metaPath(f.id), f.d.access, 0)
+	meta, err := f.d.openFile(f.d.store.metaPath(f.id), f.d.access)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
 		return nil
@@ -141,7 +141,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	case st.Size != l.end:
 		return lost(LossTruncated, "sidecar has %d bytes, want %d", st.Size, l.end)
 	}
-	data, err := d.fs.OpenFile(d.store.dataPath(f.id), d.access, 0)
+	data, err := d.openFile(d.store.dataPath(f.id), d.access)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return lost(LossNoData, "sidecar without data")
@@ -163,7 +163,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 		data.Close()
 		return err
 	}
-	b.f = f
+	b.f, b.readOnly = f, isReadOnly(meta) || isReadOnly(data)
 	b.applyStamp(s, d.boot)
 	f.obj, f.known = obj, true
 	f.owned.Store(st.Mode != modeCopy)

@@ -63,7 +63,10 @@ func (d *Dir) prepare() error {
 
 // takeLock locks the directory and records this process's ID.
 func (d *Dir) takeLock() error {
-	f, err := d.fs.OpenFile(d.store.path(lockName), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := d.openFile(d.store.path(lockName), os.O_RDWR|os.O_CREATE)
+	if err != nil && d.State() == ReadOnly {
+		err = unix.EROFS // there is no existing cache to serve
+	}
 	if err != nil {
 		return explain("open lock", err)
 	}
@@ -76,7 +79,7 @@ func (d *Dir) takeLock() error {
 		}
 		return fmt.Errorf("in use by another process (pid %s): stop it, or use another directory", pid)
 	}
-	if err != nil {
+	if err != nil || isReadOnly(f) {
 		return explain("lock", err)
 	}
 	pid := fmt.Appendf(nil, "%d\n", os.Getpid())
@@ -186,7 +189,7 @@ func (d *Dir) initAccounting(fresh bool) error {
 	if err != nil {
 		return nil // Run will recount
 	}
-	if err := d.fs.Remove(d.store.path(cleanName)); err != nil {
+	if err := d.fs.Remove(d.store.path(cleanName)); err != nil && d.State() != ReadOnly {
 		return explain("remove clean mark", err)
 	}
 	if used, ok := parseClean(text); ok {

@@ -25,12 +25,12 @@ func (f *File) Put(block chunk.Block) error {
 		return nil
 	}
 	class, copied := f.classify(block.Index)
-	err := f.put(block, class, copied)
+	err := f.put([]chunk.Block{block}, class, copied)
 	if err == plainRejects[RejectBudget] && !copied {
 		f.d.reclaimer.needSpace(class)
 		f.d.reclaimer.wake()
 		class, copied = evict.Copy, true // store as overflow
-		err = f.put(block, class, copied)
+		err = f.put([]chunk.Block{block}, class, copied)
 	}
 	if err == plainRejects[RejectBudget] {
 		err = f.putSliding(block, class, copied)
@@ -50,12 +50,50 @@ func (f *File) Put(block chunk.Block) error {
 	return r
 }
 
+// PutRun stores blocks like [File.Put] and stops at the first error. Consecutive blocks of a chunk
+// share one space reservation and one sidecar update.
+func (f *File) PutRun(blocks []chunk.Block) error {
+	for len(blocks) > 0 {
+		run := blocks[:max(1, batchLen(f, blocks))]
+		blocks = blocks[len(run):]
+		if len(run) > 1 {
+			if class, copied := f.classify(run[0].Index); f.put(run, class, copied) == nil {
+				continue
+			}
+		}
+		for _, block := range run { // part of a rejected batch may still fit
+			if err := f.Put(block); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// batchLen returns the number of leading blocks that are valid, absent, consecutive, and in the
+// same chunk and bitmap word.
+func batchLen(f *File, blocks []chunk.Block) int {
+	g := f.d.cfg.Geometry
+	for i, b := range blocks {
+		valid := b.CRC != 0 && len(b.Data) > 0 && len(b.Data) == g.BlockLen(f.obj.Size, b.Index)
+		follows := i == 0 || b.Index == blocks[i-1].Index+1 && b.Index%64 != 0 && b.Index%g.BlocksPerChunk() != 0
+		if !valid || !follows || f.Has(b.Index) {
+			return i
+		}
+	}
+	return len(blocks)
+}
+
 // reject counts a rejected block and triggers eviction if that can help.
 func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 	d.stats.Rejected[r.Reason].Add(1)
 	switch r.Reason {
 	case RejectIO:
 		d.failed("store block", id, r)
+	case RejectReadOnly:
+		if r.Err != nil {
+			d.noteReadOnly()
+		}
 	case RejectNoSpace, RejectQuota:
 		d.space.noSpace()
 		d.reclaimer.wake()
@@ -64,19 +102,26 @@ func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 	}
 }
 
-func (f *File) put(block chunk.Block, class evict.Class, copied bool) error {
+// put admits and writes one batch; see batchLen.
+func (f *File) put(run []chunk.Block, class evict.Class, copied bool) error {
 	d := f.d
-	switch {
+	var size int64
+	for _, block := range run {
+		size += int64(len(block.Data))
+	}
+	switch state := d.health.State(); {
 	case class == evict.NoStore:
 		return plainRejects[RejectPolicy]
-	case d.health.State() == Down:
+	case state == Down:
 		return plainRejects[RejectDown]
-	case block.CRC == 0:
+	case state == ReadOnly:
+		return plainRejects[RejectReadOnly]
+	case run[0].CRC == 0:
 		return plainRejects[RejectZeroSum]
-	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, int64(len(block.Data))):
+	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, size):
 		return plainRejects[RejectDataset]
 	}
-	want, files := int64(len(block.Data))+blockOverheadBytes, int64(0)
+	want, files := size+int64(len(run))*blockOverheadBytes, int64(0)
 	if f.stored.Load() == nil {
 		want, files = want+newFileBytes, 2
 	}
@@ -93,25 +138,39 @@ func (f *File) put(block chunk.Block, class evict.Class, copied bool) error {
 	if err != nil {
 		return err
 	}
-	stripe := &f.stripes[block.Index%stripeCount]
+	return b.write(run, copied)
+}
+
+// write writes a batch's data and then publishes it.
+func (b *blockFile) write(run []chunk.Block, copied bool) error {
+	if b.readOnly {
+		return plainRejects[RejectReadOnly]
+	}
+	stripe := b.stripe(run[0].Index)
 	stripe.Lock()
 	defer stripe.Unlock()
-	if b.has(block.Index) {
-		return nil
+	defer b.updateUsage() // a failed write may also allocate space
+	for len(run) > 0 {
+		n := batchLen(b.f, run) // another writer may have stored some blocks
+		for _, block := range run[:n] {
+			if _, err := b.data.WriteAt(block.Data, int64(block.Index)*b.f.d.cfg.Geometry.BlockBytes); err != nil {
+				return err
+			}
+		}
+		if n > 0 {
+			if err := b.publish(run[:n], copied); err != nil {
+				return err
+			}
+		}
+		for _, block := range run[:n] {
+			if copied {
+				b.f.window.arrived(block.Index)
+			}
+			b.f.d.stats.StoredBlocks.Add(1)
+			b.f.d.stats.StoredBytes.Add(int64(len(block.Data)))
+		}
+		run = run[max(1, n):]
 	}
-	_, err = b.data.WriteAt(block.Data, int64(block.Index)*d.cfg.Geometry.BlockBytes)
-	if err == nil {
-		err = b.publish(block.Index, block.CRC, copied)
-	}
-	b.updateUsage() // a failed write may have taken space as well
-	if err != nil {
-		return err
-	}
-	if copied {
-		f.window.arrived(block.Index)
-	}
-	d.stats.StoredBlocks.Add(1)
-	d.stats.StoredBytes.Add(int64(len(block.Data)))
 	return nil
 }
 
@@ -130,40 +189,43 @@ func (f *File) ensure() (*blockFile, error) {
 	return b, err
 }
 
-// publish writes the checksum of a block whose data is written, then its presence bit.
-func (b *blockFile) publish(block, crc uint32, copied bool) error {
-	var sum [4]byte
-	binary.LittleEndian.PutUint32(sum[:], crc)
-	if _, err := b.meta.WriteAt(sum[:], b.l.sums+4*int64(block)); err != nil {
+// publish writes a batch's checksums, then its presence bits.
+func (b *blockFile) publish(run []chunk.Block, copied bool) error {
+	first, sums, mask := run[0].Index, make([]byte, 0, 4*len(run)), uint64(0)
+	for _, block := range run {
+		sums = binary.LittleEndian.AppendUint32(sums, block.CRC)
+		mask |= 1 << (block.Index % 64)
+	}
+	if _, err := b.meta.WriteAt(sums, b.l.sums+4*int64(first)); err != nil {
 		return err
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	word := &b.bits[block/64]
-	bit := uint64(1) << (block % 64)
-	if err := b.writeBits(block, word.Load()|bit); err != nil {
+	word := &b.bits[first/64]
+	if err := b.writeBits(first, word.Load()|mask); err != nil {
 		return err
 	}
 	if b.verified != nil {
-		b.verified[block/64].Or(bit)
+		b.verified[first/64].Or(mask)
 	}
-	word.Or(bit)
+	word.Or(mask)
 	if copied {
-		b.copies++
-		if b.f.owns(block) {
-			b.overflow.add(block, b.blocks)
+		b.copies += uint32(len(run))
+		if b.f.owns(first) {
+			for _, block := range run {
+				b.overflow.add(block.Index, b.blocks)
+			}
 		}
 	}
-	if b.present.Add(1) == b.blocks && b.unverified.Load() == 0 {
+	if b.present.Add(uint32(len(run))) == b.blocks && b.unverified.Load() == 0 {
 		b.renewStamp()
 	}
 	return nil
 }
 
-// writeBits writes the byte of word that holds block's bit. Callers hold b.mu.
+// writeBits writes the bitmap word that contains block. b.mu must be held.
 func (b *blockFile) writeBits(block uint32, word uint64) error {
-	one := [1]byte{byte(word >> (block % 64 / 8 * 8))}
-	_, err := b.meta.WriteAt(one[:], b.l.bits+int64(block/8))
+	_, err := b.meta.WriteAt(binary.LittleEndian.AppendUint64(nil, word), b.l.bits+8*int64(block/64))
 	return err
 }
 

@@ -139,7 +139,7 @@ func (b *blockFile) readBlock(p []byte, block uint32) error {
 	case errors.Is(err, ErrHung):
 		return err // the block may be intact
 	}
-	stripe := &b.f.stripes[block%stripeCount]
+	stripe := b.stripe(block)
 	stripe.Lock()
 	defer stripe.Unlock()
 	if !b.has(block) {

@@ -224,11 +224,11 @@ func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (er
 	f.window.sliding.Lock()
 	defer f.window.sliding.Unlock()
 	for range slideTries {
-		if err = f.put(block, class, copied); err != plainRejects[RejectBudget] || !f.slide() {
+		if err = f.put([]chunk.Block{block}, class, copied); err != plainRejects[RejectBudget] || !f.slide() {
 			return err
 		}
 	}
-	return f.put(block, class, copied)
+	return f.put([]chunk.Block{block}, class, copied)
 }
 
 // slide evicts the object's oldest unreferenced copies, so that an object larger than the relay
@@ -295,7 +295,7 @@ func (b *blockFile) punch(blocks []uint32) (n int) {
 func (b *blockFile) punchOne(block uint32) bool {
 	f := b.f
 	g := f.d.cfg.Geometry
-	stripe := &f.stripes[block%stripeCount]
+	stripe := b.stripe(block)
 	stripe.Lock()
 	defer stripe.Unlock()
 	if !b.has(block) || !f.window.beginRemove(block) {
@@ -383,7 +383,7 @@ func (f *File) rewrite(old *blockFile, blocks []uint32) error {
 		if _, err := b.data.WriteAt(p, int64(block)*g.BlockBytes); err != nil {
 			return err
 		}
-		if err := b.publish(block, crc, false); err != nil {
+		if err := b.publish([]chunk.Block{{Index: block, CRC: crc}}, false); err != nil {
 			return err
 		}
 	}

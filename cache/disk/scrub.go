@@ -137,7 +137,7 @@ func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFi
 	if errors.Is(err, ErrHung) {
 		return nil
 	}
-	stripe := &f.stripes[block%stripeCount] // retry with writers excluded
+	stripe := b.stripe(block) // retry with writers excluded
 	stripe.Lock()
 	defer stripe.Unlock()
 	if !b.has(block) {

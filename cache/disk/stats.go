@@ -13,21 +13,22 @@ type Reject uint8
 
 // The reasons of a [RejectError].
 const (
-	RejectBudget  Reject = iota // the byte budget is used up
-	RejectFloor                 // the file system's free space would go under the floor
-	RejectInodes                // free inodes would go under the floor
-	RejectNoSpace               // ENOSPC
-	RejectQuota                 // EDQUOT
-	RejectIO                    // any other failure of a system call
-	RejectDown                  // the disk is down
-	RejectPolicy                // the dataset's cache policy is "none"
-	RejectDataset               // the quota of its dataset is used up
-	RejectZeroSum               // the block's CRC is 0, which in a sidecar means "none"; one block in 2^32
+	RejectBudget   Reject = iota // the byte budget is used up
+	RejectFloor                  // the file system's free space would go under the floor
+	RejectInodes                 // free inodes would go under the floor
+	RejectNoSpace                // ENOSPC
+	RejectQuota                  // EDQUOT
+	RejectIO                     // any other failure of a system call
+	RejectDown                   // the disk is down
+	RejectPolicy                 // the dataset's cache policy is "none"
+	RejectDataset                // the quota of its dataset is used up
+	RejectZeroSum                // the block's CRC is 0, which in a sidecar means "none"; one block in 2^32
+	RejectReadOnly               // EROFS
 	NumRejects
 )
 
 func (r Reject) String() string {
-	return [...]string{"budget", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum"}[r]
+	return [...]string{"budget", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum", "read-only"}[r]
 }
 
 // Loss is the reason cached data was discarded.
@@ -93,13 +94,14 @@ func (e *RejectError) Unwrap() error { return e.Err }
 
 // plainRejects avoids an allocation per block on a full disk.
 var plainRejects = [NumRejects]*RejectError{
-	RejectBudget:  {Reason: RejectBudget},
-	RejectFloor:   {Reason: RejectFloor},
-	RejectInodes:  {Reason: RejectInodes},
-	RejectDown:    {Reason: RejectDown},
-	RejectPolicy:  {Reason: RejectPolicy},
-	RejectDataset: {Reason: RejectDataset},
-	RejectZeroSum: {Reason: RejectZeroSum},
+	RejectBudget:   {Reason: RejectBudget},
+	RejectFloor:    {Reason: RejectFloor},
+	RejectInodes:   {Reason: RejectInodes},
+	RejectDown:     {Reason: RejectDown},
+	RejectPolicy:   {Reason: RejectPolicy},
+	RejectDataset:  {Reason: RejectDataset},
+	RejectZeroSum:  {Reason: RejectZeroSum},
+	RejectReadOnly: {Reason: RejectReadOnly},
 }
 
 // rejectOf classifies a failed system call.
@@ -110,6 +112,8 @@ func rejectOf(err error) *RejectError {
 		return e
 	case errors.Is(err, unix.ENOSPC):
 		return &RejectError{RejectNoSpace, err}
+	case errors.Is(err, unix.EROFS):
+		return &RejectError{RejectReadOnly, err}
 	case errors.Is(err, unix.EDQUOT):
 		return &RejectError{RejectQuota, err}
 	}

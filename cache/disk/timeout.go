@@ -211,6 +211,9 @@ func (f timeoutFile) transfer(op string, p []byte, write bool, call func(buf []b
 		*n, err = call(buf)
 		return err
 	}, release)
+	if errors.Is(err, errNotTried) {
+		release() // no call took over the buffer
+	}
 	if errors.Is(err, ErrHung) {
 		return 0, err
 	}

@@ -183,7 +183,7 @@ func TestStartBesideAFaultyDisk(t *testing.T) {
 				states[d.Path] = d.State
 			}
 			for i, d := range dirs {
-				if want := []string{"down", "normal"}[min(i, 1)]; states[d.Path] != want {
+				if want := []string{"read-only", "normal"}[min(i, 1)]; states[d.Path] != want {
 					t.Errorf("%s is %q, want %s", d.Path, states[d.Path], want)
 				}
 			}

@@ -174,7 +174,7 @@ func (c collector) disks(m sender) {
 }
 
 func (s sender) diskState(path string, is disk.State) {
-	for _, state := range [...]disk.State{disk.Normal, disk.Unstable, disk.Down} {
+	for _, state := range [...]disk.State{disk.Normal, disk.Unstable, disk.Down, disk.ReadOnly} {
 		s.gauge(diskState, oneIf(is == state), path, state.String())
 	}
 }
