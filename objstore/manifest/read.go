@@ -1,0 +1,210 @@
+package manifest
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"io"
+	"sort"
+	"strings"
+	"sync"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
+)
+
+// cachedBlocks is the number of decoded blocks that a Reader keeps for lookups, about 4 MiB.
+const cachedBlocks = 32
+
+var decoder = sync.OnceValues(func() (*zstd.Decoder, error) {
+	return zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxBlockBytes))
+})
+
+// A Source fills p with the manifest's bytes at offset off, or returns an error. It must be safe
+// for concurrent use.
+type Source func(ctx context.Context, p []byte, off int64) error
+
+// FromReaderAt returns a Source that reads from r.
+func FromReaderAt(r io.ReaderAt) Source {
+	return func(_ context.Context, p []byte, off int64) error {
+		_, err := io.ReadFull(io.NewSectionReader(r, off, int64(len(p))), p)
+		return err
+	}
+}
+
+// A Reader queries a manifest. It verifies each block when it loads it, so every method can return
+// [ErrCorrupt]. It is safe for concurrent use.
+type Reader struct {
+	Header Header
+	// ID is the SHA-256 of the index in hexadecimal. The index contains the checksum of every
+	// block, so the ID identifies the whole manifest.
+	ID string
+
+	source Source
+	blocks []blockRef
+	cache  *lru.Cache[int, []objstore.Info]
+}
+
+// Open reads and verifies the index of a manifest that is size bytes long.
+func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
+	end := size - int64(footerBytes)
+	if end < 0 {
+		return nil, corruptf("%d bytes is too short", size)
+	}
+	footer := make([]byte, footerBytes)
+	if err := source(ctx, footer, end); err != nil {
+		return nil, err
+	}
+	if !strings.HasSuffix(string(footer), magic) {
+		return nil, corruptf("no %s footer: the file is truncated or has another format", magic)
+	}
+	length := binary.LittleEndian.Uint64(footer)
+	if length == 0 || length > uint64(min(end, maxIndexBytes)) {
+		return nil, corruptf("index length %d is out of range", length)
+	}
+	index, start := make([]byte, length), end-int64(length)
+	if err := source(ctx, index, start); err != nil {
+		return nil, err
+	}
+	sum := sha256.Sum256(index)
+	if sum != [sha256.Size]byte(footer[8:]) {
+		return nil, corruptf("index checksum mismatch")
+	}
+	cache, err := lru.New[int, []objstore.Info](cachedBlocks)
+	if err != nil {
+		return nil, err
+	}
+	r := &Reader{ID: hex.EncodeToString(sum[:]), source: source, cache: cache}
+	if !r.parseIndex(index, start) {
+		return nil, corruptf("the index is malformed or does not match the file size")
+	}
+	return r, nil
+}
+
+// parseIndex decodes an index whose blocks must cover exactly dataBytes.
+func (r *Reader) parseIndex(index []byte, dataBytes int64) bool {
+	d := varint.NewDecoder(index)
+	if json.Unmarshal(d.Text(maxIndexBytes), &r.Header) != nil {
+		return false
+	}
+	var offset int64
+	for previous := ""; offset < dataBytes; {
+		ref := blockRef{lastKey: string(d.Text(chunk.MaxKeyBytes)), offset: offset}
+		ref.length = int(d.AtMost(maxBlockBytes))
+		if copy(ref.sum[:], d.Text(sha256.Size)) != sha256.Size || ref.lastKey <= previous {
+			return false
+		}
+		r.blocks = append(r.blocks, ref)
+		previous, offset = ref.lastKey, offset+int64(ref.length)
+	}
+	return offset == dataBytes && d.Whole()
+}
+
+func (r *Reader) readBlock(ctx context.Context, i int) ([]objstore.Info, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	ref := r.blocks[i]
+	compressed := make([]byte, ref.length)
+	if err := r.source(ctx, compressed, ref.offset); err != nil {
+		// The cause is not wrapped: a missing manifest must not look like a missing object.
+		return nil, cmp.Or(ctx.Err(), fmt.Errorf("read manifest: %s", err.Error()))
+	}
+	if sha256.Sum256(compressed) != ref.sum {
+		return nil, corruptf("checksum mismatch in the block at offset %d", ref.offset)
+	}
+	zr, err := decoder()
+	if err != nil {
+		return nil, err
+	}
+	after := ""
+	if i > 0 {
+		after = r.blocks[i-1].lastKey
+	}
+	raw, err := zr.DecodeAll(compressed, nil)
+	entries, ok := parseBlock(raw, after, ref.lastKey)
+	if err != nil || !ok {
+		return nil, corruptf("malformed block at offset %d", ref.offset)
+	}
+	return entries, nil
+}
+
+// seek returns the first entry whose key is at least key, or a zero Info if there is none.
+func (r *Reader) seek(ctx context.Context, key string) (objstore.Info, error) {
+	i := sort.Search(len(r.blocks), func(i int) bool { return r.blocks[i].lastKey >= key })
+	if i == len(r.blocks) {
+		return objstore.Info{}, nil
+	}
+	entries, ok := r.cache.Get(i)
+	if !ok {
+		var err error
+		if entries, err = r.readBlock(ctx, i); err != nil {
+			return objstore.Info{}, err
+		}
+		r.cache.Add(i, entries)
+	}
+	return entries[sort.Search(len(entries), func(j int) bool { return entries[j].Key >= key })], nil
+}
+
+// Head returns the entry for key, or [objstore.ErrNotExist].
+func (r *Reader) Head(ctx context.Context, key string) (objstore.Info, error) {
+	e, err := r.seek(ctx, key)
+	if err == nil && (e.Key != key || key == "") {
+		return objstore.Info{}, fmt.Errorf("%q is not in the manifest: %w", key, objstore.ErrNotExist)
+	}
+	return e, err
+}
+
+// List returns a page in key order, as [objstore.Store] does. With a delimiter it skips the blocks
+// that lie within a subdirectory. Page tokens are valid only for manifests.
+func (r *Reader) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	var page objstore.Page
+	limit := cmp.Or(req.Limit, 1000)
+	for from := max(req.Prefix, req.Token); ; {
+		e, err := r.seek(ctx, from)
+		if err != nil {
+			return objstore.Page{}, err
+		}
+		name, ok := strings.CutPrefix(e.Key, req.Prefix)
+		if !ok || e.Key == "" {
+			return page, nil
+		}
+		if len(page.Objects)+len(page.Prefixes) >= limit {
+			page.Next = e.Key
+			return page, nil
+		}
+		if dir, _, nested := strings.Cut(name, "/"); nested && req.Delimiter != "" {
+			page.Prefixes = append(page.Prefixes, req.Prefix+dir+"/")
+			from = req.Prefix + dir + "0" // '0' is the byte after '/'
+		} else {
+			page.Objects = append(page.Objects, e)
+			from = e.Key + "\x00"
+		}
+	}
+}
+
+// All returns every entry in key order. It holds one block in memory at a time.
+func (r *Reader) All(ctx context.Context) Entries {
+	return func(yield func(objstore.Info, error) bool) {
+		for i := range r.blocks {
+			entries, err := r.readBlock(ctx, i)
+			if err != nil {
+				yield(objstore.Info{}, err)
+				return
+			}
+			for _, e := range entries {
+				if !yield(e, nil) {
+					return
+				}
+			}
+		}
+	}
+}
