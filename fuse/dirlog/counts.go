@@ -2,21 +2,21 @@ package dirlog
 
 import "github.com/shardwell/shardwell/fuse/tree"
 
-// Counts is how much there is.
+// Counts holds totals over directory entries.
 type Counts struct {
 	Files int64
-	Dirs  int64 // without the root
-	Bytes int64 // of the files
+	Dirs  int64 // excludes the root
+	Bytes int64 // sum of file sizes
 }
 
-// add adds o, sign times.
+// add adds sign*o to c.
 func (c *Counts) add(o Counts, sign int64) {
 	c.Files += sign * o.Files
 	c.Dirs += sign * o.Dirs
 	c.Bytes += sign * o.Bytes
 }
 
-// counts returns what v adds to what exists, as the newest record of its name.
+// counts returns the contribution of a current record.
 func (v View) counts() Counts {
 	switch v.Kind {
 	case tree.File:
@@ -24,12 +24,11 @@ func (v View) counts() Counts {
 	case tree.Dir:
 		return Counts{Dirs: 1}
 	}
-	return Counts{} // gone
+	return Counts{} // deleted
 }
 
-// count takes note that the newest record of a name in d is new instead of old, which
-// had the node id oldID. A directory that vanishes takes along what lies below it, for
-// good: one of the same name that comes later is another. s.mu is held.
+// count updates the totals when a record in d supersedes node oldID. Replacing a directory removes
+// its subtree permanently. s.mu must be held.
 func (s *Store) count(d *Dir, old, new Counts, oldID uint64) {
 	new.add(old, -1)
 	d.counts.add(new, 1)
@@ -44,11 +43,11 @@ func (s *Store) count(d *Dir, old, new Counts, oldID uint64) {
 	}
 }
 
-// vanish takes a directory and all below it out of the counts. s.mu is held.
+// vanish removes a subtree from the totals. s.mu must be held.
 func (s *Store) vanish(d *Dir) {
 	for below := []*Dir{d}; len(below) > 0; {
 		d, below = below[len(below)-1], below[:len(below)-1]
-		if d.vanished { // and all below it
+		if d.vanished { // implies its descendants
 			continue
 		}
 		d.vanished = true

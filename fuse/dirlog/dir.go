@@ -10,74 +10,71 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
-// Dir holds the entries of one directory that were seen so far. It is safe for
-// concurrent use.
+// A Dir holds the known entries of one directory. It is safe for concurrent use.
 type Dir struct {
-	Serial  uint32 // in the node ids of its entries
-	ID      uint64 // its own node id
-	Prefix  string // of its keys: "" or ending with "/"
-	Virtual bool   // it is below [Store.Aside]
+	Serial  uint32 // upper half of its entries' node IDs
+	ID      uint64 // node ID of the directory
+	Prefix  string // key prefix; empty or ending in "/"
+	Virtual bool   // below [Store.VirtualRoot]
 
 	store *Store
 
 	mu       sync.RWMutex
-	offsets  []uint32   // by index: where the record is, in units of recordAlign
-	verified []uint32   // by index: ticks since the store's epoch, plus 1; 0 = never
-	table    []uint32   // open addressing: index+1 of the newest record of a name; 0 = free
-	names    uint32     // slots of table in use
-	replaced bool       // some record replaces another
-	distrust Generation // grows with each Distrust
-	listed   int64      // offset of its kindListed; 0 = it has none
+	offsets  []uint32   // record offsets in units of recordAlign
+	verified []uint32   // verification tick per record; 0 means never
+	table    []uint32   // open-addressing table of newest index+1 by name
+	names    uint32     // occupied slots in table
+	replaced bool       // some record is superseded
+	generation Generation // incremented by Invalidate
+	listed   int64      // offset of the kindListed record, or 0
 
-	// Under Store.mu:
-	counts   Counts // of its newest records
-	vanished bool   // it, or one above it, does not exist any more
-	children []*Dir // that have a place
+	// Guarded by Store.mu.
+	counts   Counts // totals of the current records
+	vanished bool   // the directory or an ancestor was deleted
+	children []*Dir
 }
 
-// Question says when a question about names of a directory was put, compared with
-// its Distrusts.
+// A Generation counts the invalidations of a directory.
 type Generation uint32
 
-// Ask begins a question about names of the directory, for Put and Remove.
+// Generation returns the current generation. Callers read it before an origin request and pass it
+// to Put or Remove with the response.
 func (d *Dir) Generation() Generation {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	return d.distrust
+	return d.generation
 }
 
-// tick is the step in which verification times are kept, rounded down so that
-// nothing seems fresher than it is.
+// tick is the resolution of verification times, which are rounded down.
 const tick = time.Second / 16
 
-// View is one record. The byte slices lie in the log and are valid until the
-// store is closed.
+// A View describes a record. Name points into the log and is valid until the store is closed.
 type View struct {
 	Name    []byte
 	Kind    tree.Kind
-	Deleted bool // the name does not exist any more
+	Deleted bool // the name was deleted
 	Size    int64
 	ModTime int64 // nanoseconds since 1970, 0 = unknown
 	ETag    string
-	// NoETag says that this is a file whose version is not known.
+	// NoETag marks a file whose version is unknown.
 	NoETag bool
-	// Replaces says that an earlier record has the same name; a listing shows the
-	// name at its first record.
+	// Replaces marks a record that supersedes another. A listing shows each name at the position of
+	// its first record.
 	Replaces bool
 }
 
-// NodeID returns the node id of the entry with an index.
+// NodeID returns the node ID of a record.
 func (d *Dir) NodeID(index uint32) uint64 { return uint64(d.Serial)<<32 | uint64(index) }
 
-// Len returns how many records the directory has; indices are below it.
+// Len returns the number of records.
 func (d *Dir) Len() uint32 {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return uint32(len(d.offsets))
 }
 
-// View returns the record with an index, which is below Len. ETag is left out
-// unless wanted: it may need memory.
+// View returns the record at index, which must be less than Len. It sets ETag, which allocates,
+// only if etag is true.
 func (d *Dir) View(index uint32, etag bool) View {
 	d.mu.RLock()
 	off := d.offsets[index]
@@ -85,7 +82,7 @@ func (d *Dir) View(index uint32, etag bool) View {
 	return d.store.view(off, etag)
 }
 
-// Entry returns the record with an index as an entry of its own memory.
+// Entry returns a copy of the record at index.
 func (d *Dir) Entry(index uint32) (e tree.Entry, gone bool) {
 	v := d.View(index, true)
 	e = tree.Entry{Name: string(v.Name), Kind: v.Kind, Size: v.Size, ETag: v.ETag}
@@ -101,7 +98,7 @@ func (s *Store) view(off uint32, etag bool) View {
 	v := View{
 		Name:     b[headerBytes : headerBytes+name : headerBytes+name],
 		Kind:     tree.Kind(b[offKind]),
-		Deleted:  b[offKind] == kindGone,
+		Deleted:  b[offKind] == kindDeleted,
 		Size:     int64(binary.LittleEndian.Uint64(b[offSize:])),
 		ModTime:  int64(binary.LittleEndian.Uint64(b[offTime:])),
 		Replaces: b[offFlags]&flagReplaces != 0,
@@ -119,7 +116,7 @@ func (s *Store) view(off uint32, etag bool) View {
 	return v
 }
 
-// Find returns the newest record of a name. It may say that the name is gone.
+// Find returns the newest record of name, which may be a deletion.
 func (d *Dir) Find(name string) (index uint32, ok bool) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -130,14 +127,14 @@ func (d *Dir) Find(name string) (index uint32, ok bool) {
 	return d.table[slot] - 1, true
 }
 
-// Current returns the newest record of the name that the record with an index has.
+// Current returns the newest record with the same name as the record at index.
 func (d *Dir) Current(index uint32) uint32 {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	return d.current(index)
 }
 
-// current is Current; mu is held.
+// current implements Current. d.mu must be held.
 func (d *Dir) current(index uint32) uint32 {
 	if !d.replaced {
 		return index
@@ -148,10 +145,9 @@ func (d *Dir) current(index uint32) uint32 {
 	return index
 }
 
-// Put records what was true of a name at a time, as the answer to q said. It returns
-// the index of the name's newest record, and true when that is a new one: the entry is
-// new, or differs from the one before. What is older than what is known changes
-// nothing; an answer to what was asked before a Distrust verifies nothing.
+// Put records that e existed at the given time. It returns the newest record of the name and
+// whether it appended one. Put ignores a response older than the current record and treats one from
+// an earlier generation as unverified.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -174,7 +170,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 	return index, err == nil, err
 }
 
-// Remove records that a name does not exist at a time, as Put does.
+// Remove records that name did not exist at the given time, under the same rules as Put.
 func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -188,20 +184,20 @@ func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 		d.verified[index] = max(d.verified[index], t)
 		return nil
 	}
-	_, err := d.add(record{serial: d.Serial, kind: kindGone, flags: flagReplaces, name: name}, slot, true, d.ticks(at, q))
+	_, err := d.add(record{serial: d.Serial, kind: kindDeleted, flags: flagReplaces, name: name}, slot, true, d.ticks(at, q))
 	return err
 }
 
-// keepsDir reports whether old is a directory that the answer to q is too old
-// to replace. Replacing a directory discards its node ID for good. d.mu must be held.
+// keepsDir reports whether old is a directory that a response from generation q is too old to
+// replace. Replacing a directory discards its node ID. d.mu must be held.
 func (d *Dir) keepsDir(old View, q Generation) bool {
-	return old.Kind == tree.Dir && q != d.distrust
+	return old.Kind == tree.Dir && q != d.generation
 }
 
-// add appends a record that was verified at a tick and points its name to it; mu is held.
+// add appends r and indexes it. d.mu must be held.
 func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, error) {
 	if verified == 0 {
-		r.flags |= flagDoubtful
+		r.flags |= flagUnverified
 	}
 	d.store.mu.Lock()
 	defer d.store.mu.Unlock()
@@ -214,8 +210,7 @@ func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, e
 	return index, nil
 }
 
-// index takes a record into the arrays and the counts; mu and store.mu are held, or
-// nobody else has the store.
+// index adds a record to the in-memory tables. d.mu and d.store.mu must be held.
 func (d *Dir) index(off uint32, name string, replaces bool, slot uint32, known bool) uint32 {
 	d.replaced = d.replaced || replaces
 	was, wasID := Counts{}, uint64(0)
@@ -232,7 +227,7 @@ func (d *Dir) index(off uint32, name string, replaces bool, slot uint32, known b
 		d.table[slot] = i + 1
 		return i
 	}
-	if uint64(d.names+1)*5 > uint64(len(d.table))*4 { // at most four fifths full
+	if uint64(d.names+1)*5 > uint64(len(d.table))*4 { // load factor 0.8
 		d.rehash()
 		slot, _ = d.slot(name)
 	}
@@ -243,8 +238,7 @@ func (d *Dir) index(off uint32, name string, replaces bool, slot uint32, known b
 
 var seed = maphash.MakeSeed()
 
-// slot returns where a name is in the table, or the free slot where it belongs
-// (0 when there is no table yet); mu is held.
+// slot returns the table slot that holds name, or else the free slot for it. d.mu must be held.
 func (d *Dir) slot(name string) (uint32, bool) {
 	if len(d.table) == 0 {
 		return 0, false
@@ -261,7 +255,7 @@ func (d *Dir) slot(name string) (uint32, bool) {
 	}
 }
 
-// rehash doubles the table; mu is held.
+// rehash doubles the table. d.mu must be held.
 func (d *Dir) rehash() {
 	old := d.table
 	d.table = make([]uint32, max(8, 2*len(old)))
@@ -278,7 +272,7 @@ func (d *Dir) rehash() {
 	}
 }
 
-// packHex packs an ETag of 32 lower-case hexadecimal digits, an MD5, into half.
+// packHex decodes etag if it consists of 32 lower-case hexadecimal digits.
 func packHex(to *[16]byte, etag string) bool {
 	if len(etag) != 2*len(to) {
 		return false

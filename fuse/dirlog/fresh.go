@@ -8,11 +8,10 @@ import (
 	"unsafe"
 )
 
-// longAgo is the tick at which a record was verified of which a log only tells that it was.
+// longAgo is the tick of a loaded record whose verification time is unknown.
 const longAgo = 1
 
-// Verified returns when the record with an index was last known to be true, the
-// zero time when never.
+// Verified returns when a record was last confirmed by the origin, or the zero time.
 func (d *Dir) Verified(index uint32) time.Time {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -23,24 +22,23 @@ func (d *Dir) Verified(index uint32) time.Time {
 	return d.store.epoch.Add(time.Duration(v-1) * tick)
 }
 
-// Distrust makes the records of names that begin with prefix count as never verified,
-// and so what is asked now and not answered yet; nor is the directory known in full any more.
-// A prefix that ends in a slash matches exactly one name.
-// After an error a successor may trust them again.
+// Invalidate marks the names that start with prefix as unverified and the listing as incomplete,
+// and starts a new generation. A prefix that ends in a slash matches exactly one name. After an
+// error the invalidation may not survive a restart.
 func (d *Dir) Invalidate(prefix string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.distrustRecords(prefix)
+	d.invalidateRecords(prefix)
 	d.setListed(0)
 	if len(d.offsets) == 0 {
 		return nil
 	}
-	_, err := d.store.append(record{serial: d.Serial, kind: kindDistrust, name: prefix})
+	_, err := d.store.append(record{serial: d.Serial, kind: kindInvalidate, name: prefix})
 	return err
 }
 
-func (d *Dir) distrustRecords(prefix string) {
-	d.distrust++
+func (d *Dir) invalidateRecords(prefix string) {
+	d.generation++
 	if prefix == "" {
 		clear(d.verified)
 		return
@@ -52,7 +50,7 @@ func (d *Dir) distrustRecords(prefix string) {
 	}
 }
 
-// Listed returns since when the directory is known in full, the zero time when it is not.
+// Listed returns the time of the last complete listing, or the zero time.
 func (d *Dir) Listed() time.Time {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -66,7 +64,7 @@ func (d *Dir) Listed() time.Time {
 	return time.Unix(0, ns)
 }
 
-// SetListed records that all names of the directory are known as of a time.
+// SetListed records the time of a complete listing.
 func (d *Dir) SetListed(at time.Time) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -81,19 +79,18 @@ func (d *Dir) SetListed(at time.Time) error {
 	return err
 }
 
-// setListed overwrites when the directory was known in full, if it ever was; mu is held. It is one
-// word: a process killed at any point leaves the time before or this one.
+// setListed atomically updates the kindListed record, if any. d.mu must be held.
 func (d *Dir) setListed(ns int64) {
 	if d.listed != 0 {
 		atomic.StoreInt64(d.store.listedAt(d.listed), ns)
 	}
 }
 
-// listedAt is where a kindListed has its time.
+// listedAt returns the time field of the kindListed record at off.
 func (s *Store) listedAt(off int64) *int64 { return (*int64)(unsafe.Pointer(&s.at(off)[offTime])) }
 
-// trustListings counts as verified when a directory was listed what its predecessor knew of it. A time
-// that is yet to come, for the clock was set back, says nothing. Nobody else has the store.
+// trustListings marks loaded records as verified at their directory's listing time. It discards
+// times in the future, which result from clock changes.
 func (s *Store) trustListings(now time.Time) {
 	for _, d := range s.dirs {
 		at := d.Listed()
@@ -110,9 +107,9 @@ func (s *Store) trustListings(now time.Time) {
 	}
 }
 
-// ticks is when an answer verified what it says; 0 = never. mu is held.
+// ticks converts the time of a response, returning 0 if q is outdated. d.mu must be held.
 func (d *Dir) ticks(at time.Time, q Generation) uint32 {
-	if q != d.distrust {
+	if q != d.generation {
 		return 0
 	}
 	return d.store.ticks(at)
@@ -125,8 +122,8 @@ func (s *Store) ticks(at time.Time) uint32 {
 	return uint32(at.Sub(s.epoch)/tick) + 1
 }
 
-// loadNote takes in a record that says how far names of a directory are to be trusted.
-func (s *Store) loadNote(b []byte, name string) error {
+// loadFreshness applies a kindListed or kindInvalidate record.
+func (s *Store) loadFreshness(b []byte, name string) error {
 	d := s.dirs[binary.LittleEndian.Uint32(b[offSerial:])]
 	if d == nil {
 		return errDamaged
@@ -134,7 +131,7 @@ func (s *Store) loadNote(b []byte, name string) error {
 	if b[offKind] == kindListed {
 		d.listed = s.end
 	} else {
-		d.distrustRecords(name)
+		d.invalidateRecords(name)
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
-func distrust(t *testing.T, d *Dir, prefix string) {
+func generation(t *testing.T, d *Dir, prefix string) {
 	t.Helper()
 	if err := d.Invalidate(prefix); err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	asked := root.Generation()
-	distrust(t, root, "a")
+	generation(t, root, "a")
 	if _, _, err := root.Put(tree.Entry{Name: "doubtful", Kind: tree.File, Size: 2, ETag: "f"}, now, asked); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 			t.Errorf("%s was verified %v ago", name, age)
 		}
 	}
-	distrust(t, root, "")
+	generation(t, root, "")
 	s = again(t, path, s, now)
 	root = s.Root()
 	if at := verified(root, "b"); !at.IsZero() || !root.Listed().IsZero() {

@@ -13,7 +13,7 @@ import (
 
 var errDamaged = errors.New("damaged record")
 
-// load maps the log and reads its records up to the first that was not finished.
+// load maps the log and replays it up to the first incomplete record.
 func (s *Store) load(identity string, now time.Time) error {
 	var segments [][]byte
 	take := func(f *os.File, from int64) (int64, error) {
@@ -51,7 +51,7 @@ func (s *Store) load(identity string, now time.Time) error {
 	}
 	s.lost = s.file == nil || s.spilled > 0
 	if len(segments) == 0 {
-		return fmt.Errorf("nothing in it: %w", errDamaged)
+		return fmt.Errorf("empty log: %w", errDamaged)
 	}
 	for all := int64(len(segments)) * segmentBytes; s.end < all; {
 		n, err := s.loadRecord(identity)
@@ -59,7 +59,7 @@ func (s *Store) load(identity string, now time.Time) error {
 			return fmt.Errorf("at byte %d: %w", s.end, err)
 		}
 		if rest := segmentBytes - s.end%segmentBytes; n == 0 && s.end+rest < all {
-			n = rest // the disk did not answer there: the log went on in the next segment
+			n = rest // segment abandoned after a disk timeout
 		}
 		if n == 0 {
 			break
@@ -70,15 +70,14 @@ func (s *Store) load(identity string, now time.Time) error {
 		return errDamaged
 	}
 	s.trustListings(now)
-	// A record that was being written leaves bytes behind the end; the next must
-	// find zeros where its own padding is.
+	// Clear any partial record, since appends expect zeroed memory.
 	if rest := segmentBytes - s.end%segmentBytes; rest < segmentBytes && s.touch(s.end, rest) {
 		clear(s.at(s.end))
 	}
 	return nil
 }
 
-// loadRecord reads the record at the end of what was read; 0 means that there is none.
+// loadRecord applies the record at s.end and returns its length, or 0 at the end of the log.
 func (s *Store) loadRecord(identity string) (int64, error) {
 	b := s.at(s.end)
 	n := int64(binary.LittleEndian.Uint32(b[offLength:]))
@@ -91,7 +90,7 @@ func (s *Store) loadRecord(identity string) (int64, error) {
 		if n != int64(len(b)) {
 			return 0, errDamaged
 		}
-		return n, nil // the rest of a segment
+		return n, nil // padding at the end of a segment
 	}
 	b = b[:n]
 	name := int64(binary.LittleEndian.Uint16(b[offName:]))
@@ -119,26 +118,25 @@ func (s *Store) loadRecord(identity string) (int64, error) {
 		s.serial = serial
 		owner, index := s.Owner(id)
 		s.addDir(serial, id, text, owner, index)
-	case uint8(tree.File), uint8(tree.Dir), kindGone:
+	case uint8(tree.File), uint8(tree.Dir), kindDeleted:
 		d := s.dirs[serial]
 		if d == nil {
 			return 0, errDamaged
 		}
 		slot, known := d.slot(text)
 		i := d.index(uint32(s.end/recordAlign), text, b[offFlags]&flagReplaces != 0, slot, known)
-		if b[offFlags]&flagDoubtful == 0 {
+		if b[offFlags]&flagUnverified == 0 {
 			d.verified[i] = longAgo
 		}
-	case kindListed, kindDistrust:
-		return n, s.loadNote(b, text)
+	case kindListed, kindInvalidate:
+		return n, s.loadFreshness(b, text)
 	default:
 		return 0, errDamaged
 	}
 	return n, nil
 }
 
-// Readable reports why a names.log was written in a way that this program does not know,
-// or for another mount than the one that identity names. It looks at its first record only.
+// Readable checks that the first record of f has the current format version and the given identity.
 func Readable(f *os.File, identity string) error {
 	b := make([]byte, headerBytes+1<<16)
 	n, err := f.ReadAt(b, 0)

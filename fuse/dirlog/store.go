@@ -1,22 +1,12 @@
-// Package dirlog remembers the entries of directories that a mount has shown: on
-// disk, append-only, memory-mapped.
+// Package dirlog stores the directory entries of a mount in an append-only, memory-mapped log.
 //
-// It promises that a node id, once given out, means the same entry for the life of
-// the mount and for a successor of the process, that finding an entry by id or by
-// name takes constant time, and that a name costs some 16 bytes of memory beside its
-// record in the page cache. A record is complete in the file before the call that
-// made it returns. Which entries there are, and how fresh, is decided by others.
-// It is a part of fuse.
+// A node ID encodes the position of a record, so it stays valid for the life of the mount, across
+// restarts of the server. Lookups by ID or name take constant time, and each name needs about 16
+// bytes of heap.
 //
-// All directories share one file, names.log: records of a mount's directories in
-// the order in which they were learnt. A changed entry is a new record, a vanished
-// one a record that says so. What is overwritten is when a directory was known in
-// full last, and nothing else. Opening reads the file
-// once (some 100 ms for a million names). When the disk takes no more, the log goes
-// on in memory, in a [Spill] if there is one, which a successor finds as well: a full
-// disk costs names nothing, and one that does not answer a moment ([Spill.InTime]). Pages of a file that
-// cannot be read any more raise a memory fault: callers run under debug.SetPanicOnFault. Pages that the kernel has to
-// read from a disk which does not answer hold whoever looks at them.
+// All directories share one file, names.log. A change or deletion appends a record; only listing
+// times are updated in place. If the disk is full or unresponsive, the log continues in a [Spill].
+// An unreadable page raises a memory fault, so callers should use debug.SetPanicOnFault.
 package dirlog
 
 import (
@@ -33,14 +23,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Layout of names.log. Numbers are little-endian.
+// Layout of names.log. Integers are little-endian.
 const (
-	segmentBytes = 1 << 20 // mapped at a time; no record crosses from one to the next
+	segmentBytes = 1 << 20 // unit of mapping; records do not span segments
 	recordAlign  = 8
 	headerBytes  = 32
-	maxLogBytes  = 1 << 35 // offsets are kept in 32 bits, in units of recordAlign
+	maxLogBytes  = 1 << 35 // offsets are 32-bit multiples of recordAlign
 
-	offLength = 0  // u32, bytes of the record with padding; written last, 0 = end of log
+	offLength = 0  // u32, padded record length; written last; 0 ends the log
 	offSerial = 4  // u32, directory
 	offSize   = 8  // u64
 	offTime   = 16 // i64, nanoseconds since 1970; 0 = unknown
@@ -50,94 +40,93 @@ const (
 	offETag   = 28 // u16, bytes as stored
 )
 
-// Kinds of records beside tree.File and tree.Dir.
+// Record kinds in addition to tree.File and tree.Dir.
 const (
-	kindGone     = 3 // the name does not exist any more
-	kindSerial   = 4 // a directory got a serial: offSize holds its node id, the name is its key prefix
-	kindFiller   = 5 // the rest of a segment
-	kindIdentity = 6 // first record: whose names these are
-	kindListed   = 7 // a directory is known in full as of offTime, which is overwritten when it is again; 0 = it is not
-	kindDistrust = 8 // what is known so far of names of a directory that begin with the name counts as never verified
+	kindDeleted     = 3 // the name was deleted
+	kindSerial   = 4 // assigns a serial to a directory; size is its node ID, name its key prefix
+	kindFiller   = 5 // padding at the end of a segment
+	kindIdentity = 6 // first record; identifies the mount
+	kindListed   = 7 // time of the last complete listing, or 0; updated in place
+	kindInvalidate = 8 // invalidates earlier records that match the name as a prefix
 )
 
-// Flags of a record.
+// Record flags.
 const (
-	flagReplaces = 1 << iota // an earlier record of the directory has the same name
-	flagHexETag              // the ETag is 16 bytes, shown as 32 hexadecimal digits
-	flagDoubtful             // it was never verified: the answer was to a question from before a Distrust
+	flagReplaces = 1 << iota // supersedes an earlier record of the same name
+	flagHexETag              // a 32-digit hexadecimal ETag stored as 16 bytes
+	flagUnverified             // requested before an invalidation
 )
 
-// RootID is the node id of the mount's own directory, as FUSE has it.
+// RootID is the FUSE node ID of the mount's root.
 const RootID = 1
 
-// asideID is the node id of the directory of [Store.Aside], which nobody sees.
-const asideID = 2
+// virtualRootID is the node ID of [Store.VirtualRoot]. The kernel never sees it.
+const virtualRootID = 2
 
-// rootSerial is the serial of the root; entries have ids from 1<<32 on.
+// rootSerial is the serial of the root, so entry IDs start at 1<<32.
 const rootSerial = 1
 
-// layoutVersion opens the identity record.
+// layoutVersion is the prefix of the identity record.
 const layoutVersion = "shardwell names 2\n"
 
-// epochBefore is how long before the store was opened answers may come from. Ticks
-// since then fit 32 bits for some seven years.
+// epochBefore is the greatest representable age when a store is opened. Ticks then last about seven
+// years.
 const epochBefore = 400 * 24 * time.Hour
 
-// ErrForeign says that a log belongs to another mount or layout.
+// ErrMismatch means that a log belongs to another mount or format version.
 var ErrMismatch = errors.New("directory log of another mount or version")
 
-// Store keeps the entries of all directories of one mount. It is safe for
-// concurrent use. Lock order: Dir.mu, then Store.mu.
+// A Store holds the directory entries of one mount. It is safe for concurrent use. Lock order:
+// Dir.mu, then Store.mu.
 type Store struct {
 	path    string
 	spill   Spill
-	epoch   time.Time // of verification times, well before any of them
-	created time.Time // of the log; set while it is made or read
+	epoch   time.Time // time of tick 1
+	created time.Time // creation time of the log
 
 	mu        sync.Mutex
-	file      *os.File  // names.log, nil when there is none
-	end       int64     // of the log; under mu
-	onDisk    int64     // segments in file; under mu
-	spilled   int64     // segments in spill; under mu
-	touched   int64     // page that was made writable last, from 1; under mu
-	touchedAt time.Time // when that was; under mu
+	file      *os.File  // names.log, or nil
+	end       int64     // append offset
+	onDisk    int64     // segments in file
+	spilled   int64     // segments in spill
+	touched   int64     // 1-based number of the last page made writable
+	touchedAt time.Time // when touched was set
 	segments  atomic.Pointer[[][]byte]
-	dirs      map[uint32]*Dir // by serial; under mu
-	byNode    map[uint64]*Dir // by node id of the directory; under mu
-	serial    uint32          // last given out; under mu
+	dirs      map[uint32]*Dir // by serial
+	byNode    map[uint64]*Dir // by node ID
+	serial    uint32          // last serial assigned
 
-	onLost func(error) // called once, when the log goes on in memory
-	lost   bool        // it did; under mu
+	onLost func(error) // called once if the log falls back to memory
+	lost   bool        // the log has fallen back to memory
 
 	records atomic.Int64
-	total   Counts // of all directories that exist; under mu
+	total   Counts // excludes deleted subtrees
 }
 
-// Spill is memory that takes the log when the disk does not: the bytes of a file from
-// an offset on. Without a file it is memory of this process, which no successor finds.
+// A Spill is the memory in which the log continues when the disk fails. Without a File, that memory
+// is private and lost on restart.
 type Spill struct {
-	File   *os.File // of a memory file system; borrowed
-	Offset int64    // multiple of the page size; the file ends there while nothing was spilled
-	// InTime says when the disk does not: it has a call come back in time, with an error if need be; then call goes
-	// on by itself, and late runs after it. nil: the log waits for the disk.
+	File   *os.File // memory-backed; not closed by the Store
+	Offset int64    // page-aligned start of the spill, initially the file size
+	// GuardIO, if set, runs a disk operation with a timeout. After a timeout it returns an error
+	// and calls late once call has finished.
 	GuardIO func(op string, call func() error, late func()) error
 }
 
-// inTime is InTime, if there is one.
-func (s *Spill) inTime(op string, call func() error, late func()) error {
+// guard runs call through GuardIO, if set.
+func (s *Spill) guard(op string, call func() error, late func()) error {
 	if s.GuardIO == nil {
 		return call()
 	}
 	return s.GuardIO(op, call, late)
 }
 
-// Create starts an empty store in dir for the mount that identity names, whatever
-// was there before. rootPrefix is the key prefix of the root directory. onLost is told
-// when the log cannot be, or not stay, on disk.
+// Create replaces any log in dir with an empty one. identity names the mount and rootPrefix is the
+// key prefix of its root. onLost is called if the log falls back to memory.
 func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := filepath.Join(dir, "names.log")
 	made := new(*os.File)
-	err := spill.inTime("make directory log", func() (err error) {
+	err := spill.guard("create directory log", func() (err error) {
 		*made, err = createFile(dir, path)
 		return err
 	}, func() {
@@ -147,7 +136,7 @@ func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost
 	})
 	s := newStore(path, nil, now, spill, onLost)
 	if err != nil {
-		s.lose(err)
+		s.fallBack(err)
 	} else {
 		s.file = *made
 	}
@@ -161,8 +150,8 @@ func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost
 	return s, nil
 }
 
-// createFile makes a new file: an old one may still be mapped by a process that is on
-// its way out.
+// createFile unlinks rather than truncates an old log, which an exiting process may still have
+// mapped.
 func createFile(dir, path string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -173,15 +162,14 @@ func createFile(dir, path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 }
 
-// lose makes the log go on in memory; mu is held, or nobody else has the store.
-func (s *Store) lose(err error) {
+// fallBack continues the log in memory. s.mu must be held.
+func (s *Store) fallBack(err error) {
 	s.lost = true
 	s.onLost(fmt.Errorf("directory log %s: %w", s.path, err))
 }
 
-// Open reads the store that another process made in dir for the same mount and does
-// not write any more. What it knew counts as verified long ago, and where a directory was listed,
-// as of then.
+// Open loads the log in dir, which must have no other writer. Entries count as verified at their
+// directory's last complete listing, or else as expired.
 func Open(dir, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "names.log"), os.O_RDWR, 0)
 	if err != nil {
@@ -190,8 +178,7 @@ func Open(dir, identity string, now time.Time, spill Spill, onLost func(error)) 
 	return OpenFile(f, identity, now, spill, onLost)
 }
 
-// OpenFile is Open for a names.log that is open already, nil when all is in spill. It
-// takes the file over.
+// OpenFile is like Open but takes ownership of an open log. f is nil if the whole log is in spill.
 func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := "in memory"
 	if f != nil {
@@ -210,11 +197,10 @@ func newStore(path string, f *os.File, now time.Time, spill Spill, onLost func(e
 	return s
 }
 
-// File returns names.log, nil when the log is in memory from its beginning. It is
-// borrowed.
+// File returns names.log, or nil if the whole log is in memory. The caller must not close it.
 func (s *Store) File() *os.File { return s.file }
 
-// Close unmaps the log; nothing of the store may be in use.
+// Close unmaps the log, which invalidates all Dirs and Views.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,34 +210,33 @@ func (s *Store) Close() error {
 	}
 	s.segments.Store(&[][]byte{})
 	if s.file != nil {
-		errs = append(errs, s.spill.inTime("close directory log", s.file.Close, func() {}))
+		errs = append(errs, s.spill.guard("close directory log", s.file.Close, func() {}))
 	}
 	return errors.Join(errs...)
 }
 
-// Records returns how many entries were recorded, superseded ones included.
+// Records returns the number of entry records, including superseded ones.
 func (s *Store) Records() int64 { return s.records.Load() }
 
-// Created returns when the log was begun, also by an earlier process.
+// Created returns the creation time of the log.
 func (s *Store) Created() time.Time { return s.created }
 
-// Counts returns what exists, as far as is known: what lies in a directory that
-// vanished does not.
+// Counts returns totals over the known entries, excluding deleted subtrees.
 func (s *Store) Counts() Counts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.total
 }
 
-// Root returns the mount's own directory.
+// Root returns the root directory.
 func (s *Store) Root() *Dir {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.dirs[rootSerial]
 }
 
-// Owner returns the directory that has the entry with a node id, and the entry's
-// index there; nil for the root and for ids that were never given out.
+// Owner returns the parent directory and record index of a node, or nil for the root and unknown
+// IDs.
 func (s *Store) Owner(id uint64) (*Dir, uint32) {
 	s.mu.Lock()
 	d := s.dirs[uint32(id>>32)]
@@ -262,22 +247,21 @@ func (s *Store) Owner(id uint64) (*Dir, uint32) {
 	return d, uint32(id)
 }
 
-// Dir returns the directory with a serial, nil when there is none.
+// Dir returns the directory with the given serial, or nil.
 func (s *Store) Dir(serial uint32) *Dir {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.dirs[serial]
 }
 
-// Known returns the directory with a node id when its entries have a place already.
+// Known returns the directory with the given node ID, or nil if DirOf has not created it.
 func (s *Store) Known(id uint64) *Dir {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byNode[id]
 }
 
-// DirOf returns the directory whose own node id is id and whose key prefix is
-// prefix; it gives the entries a place (a serial) at first.
+// DirOf returns the directory with the given node ID and key prefix, creating it on first use.
 func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 	if d := s.Known(id); d != nil {
 		return d, nil
@@ -285,11 +269,11 @@ func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 	return s.newDir(id, prefix)
 }
 
-// Aside returns the directory above all that stand for no keys of the bucket. What is below it is not
-// counted, and Dirs does not name it.
-func (s *Store) VirtualRoot() (*Dir, error) { return s.DirOf(asideID, "") }
+// VirtualRoot returns the root of the directories that correspond to no keys. Counts and Dirs
+// exclude them.
+func (s *Store) VirtualRoot() (*Dir, error) { return s.DirOf(virtualRootID, "") }
 
-// Dirs calls f for each directory of keys that has a place, until it returns false.
+// Dirs calls f for each non-virtual directory until f returns false.
 func (s *Store) Dirs(f func(*Dir) bool) {
 	s.mu.Lock()
 	all := make([]*Dir, 0, len(s.dirs))
@@ -309,7 +293,7 @@ func (s *Store) Dirs(f func(*Dir) bool) {
 func (s *Store) newDir(id uint64, prefix string) (*Dir, error) {
 	owner, index := s.Owner(id) // nil for the root
 	if owner != nil {
-		owner.mu.RLock() // until the entry cannot vanish unnoticed
+		owner.mu.RLock() // excludes a concurrent deletion
 		defer owner.mu.RUnlock()
 	}
 	s.mu.Lock()
@@ -325,11 +309,10 @@ func (s *Store) newDir(id uint64, prefix string) (*Dir, error) {
 	return s.addDir(serial, id, prefix, owner, index), nil
 }
 
-// addDir gives a place to the directory that is the entry index of owner. s.mu and
-// owner.mu are held, or nobody else has the store.
+// addDir registers the directory at index in owner. s.mu and owner.mu must be held.
 func (s *Store) addDir(serial uint32, id uint64, prefix string, owner *Dir, index uint32) *Dir {
-	d := &Dir{store: s, Serial: serial, ID: id, Prefix: prefix, Virtual: id == asideID}
-	d.vanished = d.Virtual // it is not counted
+	d := &Dir{store: s, Serial: serial, ID: id, Prefix: prefix, Virtual: id == virtualRootID}
+	d.vanished = d.Virtual // excluded from counts
 	s.dirs[serial], s.byNode[id] = d, d
 	if owner != nil {
 		d.Virtual = owner.Virtual
@@ -339,7 +322,7 @@ func (s *Store) addDir(serial uint32, id uint64, prefix string, owner *Dir, inde
 	return d
 }
 
-// record is what append writes.
+// A record is the decoded form of a log record.
 type record struct {
 	serial uint32
 	kind   uint8
@@ -356,8 +339,8 @@ func (s *Store) append(r record) (int64, error) {
 	return s.appendLocked(r)
 }
 
-// appendLocked writes r and returns its offset. The length, which makes it exist,
-// is written last: a process killed at any point leaves whole records.
+// appendLocked writes r and returns its offset. It stores the length last, so a crash leaves only
+// whole records.
 func (s *Store) appendLocked(r record) (int64, error) {
 	etag := r.etag
 	var packed [16]byte
@@ -396,8 +379,7 @@ func (s *Store) appendLocked(r record) (int64, error) {
 	return at, nil
 }
 
-// fill closes a segment whose rest is too small. The rest is a multiple of 8
-// bytes, so there is always room for length and serial; a filler has no more.
+// fill pads the rest of a segment. room is a multiple of 8, so the length always fits.
 func (s *Store) fill(room int64) {
 	b := s.at(s.end)
 	if room >= headerBytes {

@@ -7,29 +7,27 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Lister turns the pages of one directory's listing (delimiter "/") into entries.
-// Pages come in order; each name comes out once, as far as the origin sorts.
+// A Lister converts consecutive pages of a "/"-delimited listing to entries.
 //
-// Origins mostly sort by bytes, and `a` sorts before `a-1`, which sorts before
-// `a/`. So the last few files of a page whose directory could still come are
-// held back. From an origin that does not sort, a directory may come after
-// its file: whoever keeps the entries lets it replace the file.
+// Since "a" < "a-1" < "a/", a directory can appear on a later page than the file it hides. The
+// Lister holds such files back. With an unsorted origin it may return both, and the caller must
+// prefer the directory.
 type Lister struct {
 	prefix   string
 	rules    Rules
 	last     string // greatest key seen
 	unsorted bool
-	held     []Entry // files whose directory could still come, few
+	held     []Entry // files that a later directory could hide
 }
 
-// NewLister lists the directory of a key prefix: "" or ending with "/".
+// NewLister returns a Lister for prefix, which is empty or ends in "/".
 func NewLister(prefix string, rules Rules) *Lister { return &Lister{prefix: prefix, rules: rules} }
 
-// Sorted reports whether all pages so far came in the order of their keys.
+// Sorted reports whether the pages so far were in key order.
 func (l *Lister) Sorted() bool { return !l.unsorted }
 
-// Passed reports whether the listing has gone past the entry, so that it would have
-// been seen if it existed. It is false for an origin that does not sort.
+// Passed reports whether Add would have returned the entry by now if it existed. It is always false
+// for an unsorted origin.
 func (l *Lister) Passed(name string, kind Kind) bool {
 	if l.unsorted || Join(l.prefix, name, kind) > l.last {
 		return false
@@ -37,8 +35,7 @@ func (l *Lister) Passed(name string, kind Kind) bool {
 	return kind == Dir || !slices.ContainsFunc(l.held, func(e Entry) bool { return e.Name == name })
 }
 
-// Add takes the next page; its Next being empty ends the listing. The keys of the
-// entries and skips share the page's memory.
+// Add processes the next page. The results share memory with it.
 func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 	files := make([]Entry, 0, len(page.Objects)+len(l.held))
 	files = append(files, l.held...)
@@ -74,8 +71,8 @@ func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
 		switch why := l.rules.Check(l.prefix, name); {
 		case !ok:
 			skipped = append(skipped, Skip{o.Key, OutsidePrefix})
-		case rest == "": // the marker of this directory
-		case below: // an origin that does not know delimiters
+		case rest == "": // directory marker
+		case below: // the origin ignored the delimiter
 			addDir(o.Key, name)
 		case why != OK:
 			skipped = append(skipped, Skip{o.Key, why})

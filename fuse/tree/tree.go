@@ -1,15 +1,8 @@
-// Package tree turns the flat keys of a bucket into the entries of directories.
+// Package tree maps the flat keys of a bucket to directory entries. It performs no I/O.
 //
-// It promises that a listing and a look-up of one name come to the same entry,
-// and that a key which cannot be a path is left out with a [Reason] while
-// nothing else suffers. It is pure: pages in, entries out. Asking the origin and
-// remembering entries are left to others. It is a part of fuse.
-//
-// The rules. Keys become paths by "/"; bytes stay as they are, whether UTF-8 or
-// not, unless the origin cannot be asked for them ([Rules]). A key under a prefix implies the directories on its way; a key that ends
-// with "/" is a marker and says only that its directory exists. Where a key `a`
-// and keys `a/…` meet, the directory is shown: it stands for many keys, the file
-// for one.
+// Keys are split at "/". A key implies its parent directories, and a key that ends in "/" is a
+// directory marker. If both "a" and "a/b" exist, the directory hides the file. Keys that are not
+// valid paths are skipped with a [Reason]. Listings and lookups apply the same rules.
 package tree
 
 import (
@@ -23,48 +16,47 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// MaxNameBytes is the longest part of a path that Linux accepts.
+// MaxNameBytes is NAME_MAX on Linux.
 const MaxNameBytes = 255
 
-// Kind of an entry.
+// A Kind is the type of an entry.
 type Kind uint8
 
-// The kinds of entries.
+// Entry kinds.
 const (
 	File Kind = iota + 1
 	Dir
 )
 
-// Entry is one name of a directory.
+// An Entry is a directory entry.
 type Entry struct {
 	Name    string
 	Kind    Kind
-	Size    int64 // bytes; 0 for a directory of keys
+	Size    int64 // in bytes; 0 for a key prefix
 	ETag    string
 	ModTime time.Time // zero when unknown
 }
 
-// SameVersion reports whether two entries of one name mean the same bytes. When it
-// was written says nothing about that.
+// SameVersion reports whether e and o have the same content. It ignores ModTime.
 func (e Entry) SameVersion(o Entry) bool {
-	return e.Kind == o.Kind && e.Size == o.Size && e.ETag == o.ETag // directories of keys have neither
+	return e.Kind == o.Kind && e.Size == o.Size && e.ETag == o.ETag
 }
 
-// Reason says why a key cannot be a path.
+// A Reason explains why a key is skipped.
 type Reason uint8
 
-// The reasons; OK is none.
+// Reasons for skipping a key. OK means that the key is valid.
 const (
 	OK        Reason = iota
 	EmptyPart        // "a//b", "/a"
 	DotPart          // "." or ".."
 	NulByte
 	LongPart      // over MaxNameBytes
-	Shadowed      // `a` beside `a/b`
-	OutsidePrefix // the origin listed a key that is not under the prefix
-	LongKey       // over chunk.MaxKeyBytes, with the slash of a directory
-	NotUTF8       // where [Rules] want it
-	NoVersion     // no ETag, neither in the listing nor by HEAD
+	Shadowed      // "a" alongside "a/b"
+	OutsidePrefix // listed outside the requested prefix
+	LongKey       // no room for a slash within chunk.MaxKeyBytes
+	NotUTF8       // see [Rules]
+	NoVersion     // no ETag from LIST or HEAD
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
@@ -74,19 +66,18 @@ var reasons = [...]string{"", "has an empty part", "has a part that is . or ..",
 
 func (r Reason) String() string { return reasons[r] }
 
-// Skip is a key, or a whole prefix when it ends with "/", that is left out.
+// A Skip is a skipped key, or a skipped prefix if Key ends in "/".
 type Skip struct {
 	Key    string
 	Reason Reason
 }
 
-// Rules are what an origin demands of keys beside what a path does.
+// Rules holds origin-specific restrictions on keys.
 type Rules struct {
-	UTF8 bool // keys that are not UTF-8 can be listed, but not asked for
+	UTF8 bool // the origin lists invalid UTF-8 keys but rejects requests for them
 }
 
-// Check reports whether a name in the directory of a key prefix can be shown: the
-// one rule for listings and look-ups.
+// Check validates name as an entry of the directory dirPrefix.
 func (r Rules) Check(dirPrefix, name string) Reason {
 	switch {
 	case name == "":
@@ -105,8 +96,7 @@ func (r Rules) Check(dirPrefix, name string) Reason {
 	return OK
 }
 
-// DirPrefix returns what the keys of a mount of prefix begin with: prefix and a
-// slash, unless it ends with one or is empty.
+// DirPrefix appends a slash to prefix unless it is empty or ends in one.
 func DirPrefix(prefix string) string {
 	if prefix == "" || strings.HasSuffix(prefix, "/") {
 		return prefix
@@ -114,7 +104,7 @@ func DirPrefix(prefix string) string {
 	return prefix + "/"
 }
 
-// Join returns the key of a name in the directory with the given prefix.
+// Join returns the key of an entry of the directory dirPrefix.
 func Join(dirPrefix, name string, kind Kind) string {
 	if kind == Dir {
 		return dirPrefix + name + "/"
@@ -122,8 +112,7 @@ func Join(dirPrefix, name string, kind Kind) string {
 	return dirPrefix + name
 }
 
-// Answers are what the origin said about one name that no listing showed: to a HEAD of
-// the key, and to a listing of the prefix "key/" with one entry.
+// Responses holds the results of a HEAD of a key and a one-entry LIST of key+"/".
 type Responses struct {
 	Head    objstore.Info
 	HeadErr error
@@ -131,20 +120,19 @@ type Responses struct {
 	ListErr error
 }
 
-// Resolve comes to the entry of name from the answers. It returns false without
-// an error when there is none, and shadowed when a file hides behind a directory.
+// Resolve derives the entry for name. shadowed reports that a directory hides a file of that name.
 func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
-	// An origin that lists, but cannot be asked for the key, has none of that name.
+	// If LIST works, a key that HEAD rejects as invalid does not exist.
 	missing := errors.Is(a.HeadErr, objstore.ErrNotExist) || errors.Is(a.HeadErr, objstore.ErrInvalid) && a.ListErr == nil
 	switch {
 	case a.ListErr == nil && len(a.Below.Objects)+len(a.Below.Prefixes) > 0:
 		e = Entry{Name: name, Kind: Dir}
 		if len(a.Below.Objects) > 0 && strings.HasSuffix(a.Below.Objects[0].Key, "/"+name+"/") {
-			e.ModTime = a.Below.Objects[0].ModTime // its marker
+			e.ModTime = a.Below.Objects[0].ModTime // directory marker
 		}
 		return e, true, a.HeadErr == nil, nil
 	case a.ListErr != nil && (a.HeadErr != nil || !errors.Is(a.ListErr, objstore.ErrPermission)):
-		// Who may not list cannot see directories; a file shows all the same.
+		// Files remain visible without list permission; other errors are fatal.
 		if a.HeadErr != nil && !missing {
 			return Entry{}, false, false, a.HeadErr
 		}
@@ -157,7 +145,7 @@ func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error
 	return FileEntry(name, a.Head), true, false, nil
 }
 
-// FileEntry describes an object as the entry of name.
+// FileEntry returns the entry for an object.
 func FileEntry(name string, info objstore.Info) Entry {
 	return Entry{Name: name, Kind: File, Size: info.Size, ETag: info.ETag, ModTime: info.ModTime}
 }
