@@ -10,8 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // endless is an origin whose one directory has count names, made up page by page, so
@@ -117,7 +120,7 @@ func BenchmarkRead1MiB(b *testing.B) {
 		}
 		_ = unix.Close(fd)
 	}
-	b.ReportMetric(float64(m.Stats().Ops[OpRead].Count.Load())/float64(b.N), "reads/op")
+	b.ReportMetric(float64(m.Stats().Ops[kernel.OpRead].Count.Load())/float64(b.N), "reads/op")
 }
 
 func BenchmarkStat(b *testing.B) {
@@ -125,7 +128,7 @@ func BenchmarkStat(b *testing.B) {
 	for i := range 1000 {
 		o.put(fmt.Sprint(i), nil)
 	}
-	m := mount(b, o, func(c *Config) { c.Consistency.Mode = ModeImmutable })
+	m := mount(b, o, func(c *Config) { c.Consistency.Mode = namespace.ModeImmutable })
 	fd, _ := unix.Open(m.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	defer unix.Close(fd)
 	_, _ = unix.Getdents(fd, make([]byte, 100))

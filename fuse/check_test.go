@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/dir"
 )
@@ -44,13 +45,13 @@ func TestCheckDirectoryOrigin(t *testing.T) {
 	}
 	defer store.Close()
 	origin := "file://" + root
-	buffers := NewBuffers(0)
+	buffers := kernel.NewBuffers(0)
 	defer buffers.Close()
 	for prefix, want := range map[string]string{
 		"": "", "a": "", "a/empty": "", "a/empty/": "",
 		"a/none":      origin + "/a/none: no such directory",
 		"none/at/all": origin + "/none/at/all: no such directory",
-		"a/empty-1.f": origin + "/a/empty-1.f names an object, not a directory: mount what it lies in",
+		"a/empty-1.f": origin + "/a/empty-1.f names an object, not a directory: mount its parent",
 	} {
 		s, err := New(Config{Bucket: objstore.Bucket{Origin: origin}, Prefix: prefix, Metadata: dirNames{store}, Data: newOrigin(),
 			StateDir: t.TempDir(), Buffers: buffers})

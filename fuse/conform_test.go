@@ -17,6 +17,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
 func TestFSTest(t *testing.T) {
@@ -393,7 +395,7 @@ func TestMountErrors(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	buffers := NewBuffers(0)
+	buffers := kernel.NewBuffers(0)
 	defer buffers.Close()
 	s, err := New(Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})
 	if err != nil {
@@ -415,13 +417,13 @@ func TestMountErrors(t *testing.T) {
 func TestCheck(t *testing.T) {
 	o := newOrigin()
 	o.put("p/f", nil)
-	buffers := NewBuffers(0)
+	buffers := kernel.NewBuffers(0)
 	defer buffers.Close()
 	for prefix, want := range map[string]string{
 		"":     "",
 		"p":    "",
 		"p/":   "",
-		"p/f":  "s3://bucket/p/f names an object, not a directory: mount what it lies in",
+		"p/f":  "s3://bucket/p/f names an object, not a directory: mount its parent",
 		"none": `s3://bucket/none: nothing in the bucket begins with "none/"`,
 	} {
 		s, err := New(Config{Bucket: fakeBucket, Prefix: prefix, Metadata: o, Data: o, StateDir: t.TempDir(), Buffers: buffers})

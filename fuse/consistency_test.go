@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -40,7 +41,7 @@ func content(t *testing.T, path string) string {
 // SEMANTICS F2: With `open`, open resolves a version that was current after the call began, or
 // returns ENOENT if the object was deleted by then.
 func TestOverwrittenWhileOpen(t *testing.T) {
-	for mode, c := range map[string]Consistency{"open": {Mode: ModeOpen}, "ttl": {TTL: time.Millisecond}} {
+	for mode, c := range map[string]namespace.Consistency{"open": {Mode: namespace.ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {
 			o := newOrigin()
 			o.put("d/f", []byte("old bytes"))
@@ -81,7 +82,7 @@ const tickOfSnapshots = time.Second / 16
 func TestDeletedWhileOpen(t *testing.T) {
 	o := newOrigin()
 	o.putSized("f", 4<<20)
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
 	f, err := os.Open(m.path("f"))
 	if err != nil {
 		t.Fatal(err)
@@ -106,13 +107,13 @@ func TestDeletedWhileOpen(t *testing.T) {
 	}
 }
 
-// With ModeOpen a name that is gone is ENOENT, also where answers of up to a second ago
+// With namespace.ModeOpen a name that is gone is ENOENT, also where answers of up to a second ago
 // say otherwise: the look-up that follows a stale open takes those.
 func TestGoneBehindOldAnswers(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("f", []byte("x"))
 	old.put("f", []byte("x"))
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
 	if got := content(t, m.path("f")); got != "x" {
 		t.Fatal(got)
 	}
@@ -127,12 +128,12 @@ func TestGoneBehindOldAnswers(t *testing.T) {
 	}
 }
 
-// A name that is not there is asked for anew with ModeOpen: an open sees what was
+// A name that is not there is asked for anew with namespace.ModeOpen: an open sees what was
 // written before it.
 func TestNewBehindOldAnswers(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("d/other", nil)
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
 	names(t, m.path("d"))
 	if _, err := os.Stat(m.path("d/f")); !os.IsNotExist(err) {
 		t.Fatal(err)
@@ -172,7 +173,7 @@ func TestForgetWhileAsking(t *testing.T) {
 func TestFileBecomesDirectory(t *testing.T) {
 	o := newOrigin()
 	o.put("n", []byte("file"))
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
 	if got := content(t, m.path("n")); got != "file" {
 		t.Errorf("n: %q", got)
 	}
@@ -235,12 +236,12 @@ func TestNoRequestsWithinTTL(t *testing.T) {
 func TestImmutable(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("one"))
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeImmutable })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeImmutable })
 	if got := content(t, m.path("d/f")); got != "one" {
 		t.Error(got)
 	}
 	before := o.requests()
-	m.expireEntries(t.Context(), "")
+	m.fs.expireEntries(t.Context(), "")
 	for range 3 {
 		if got := content(t, m.path("d/f")); got != "one" {
 			t.Error(got)
@@ -270,26 +271,6 @@ func TestLookupUnlisted(t *testing.T) {
 	}
 }
 
-// The age of an answer counts: what the names say of 59 s ago holds for a second.
-func TestAgeOfAnswers(t *testing.T) {
-	o := newOrigin()
-	o.put("f", []byte("x"))
-	o.age = 59 * time.Second
-	m := mount(t, o, nil)
-	if _, err := os.Stat(m.path("f")); err != nil {
-		t.Fatal(err)
-	}
-	root := m.store.Root()
-	i, ok := root.Find("f")
-	if age := time.Since(root.Verified(i)); !ok || age < 59*time.Second || age > 61*time.Second {
-		t.Errorf("taken for %v old", age)
-	}
-	f, err := m.lookup(t.Context(), root, "f")
-	if err != nil || f.holds > time.Second {
-		t.Errorf("the kernel may keep it for %v, %v", f.holds, err)
-	}
-}
-
 func TestForget(t *testing.T) {
 	for _, way := range []string{"expire", "invalidate"} {
 		t.Run(way, func(t *testing.T) {
@@ -297,8 +278,8 @@ func TestForget(t *testing.T) {
 			o.put("d/f", []byte("one"))
 			o.put("d/gone", []byte("one"))
 			o.put("e/f", []byte("one"))
-			m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeImmutable })
-			m.expireOnly.Store(way == "expire")
+			m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeImmutable })
+			m.fs.conn.Features.ExpireOnly.Store(way == "expire")
 			names(t, m.path("d"))
 			if _, err := os.Stat(m.path("d/new")); !os.IsNotExist(err) {
 				t.Fatal(err)
@@ -378,7 +359,7 @@ func TestRelisting(t *testing.T) {
 func TestErrors(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen })
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
 	names(t, m.path("d"))
 	set := func(err error) {
 		o.mu.Lock()

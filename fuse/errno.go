@@ -3,29 +3,22 @@ package fuse
 import (
 	"context"
 	"errors"
-	"io"
+	"log/slog"
 	"syscall"
 
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/time/rate"
+
+	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// where an error met the reader: the same class means different things.
-type where int
-
-const (
-	atLookup where = iota // look-up, open, list
-	atHandle              // a file that is open
-)
-
-// toErrno translates an error to what the kernel is told: the only place that does.
-func toErrno(err error, at where) syscall.Errno {
+// toErrno maps an error to the number that the kernel receives.
+func toErrno(err error) syscall.Errno {
 	switch {
-	case err == nil, errors.Is(err, io.EOF):
+	case err == nil:
 		return 0
 	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket):
-		if at == atHandle {
-			return syscall.ESTALE
-		}
 		return syscall.ENOENT
 	case errors.Is(err, objstore.ErrChanged):
 		return syscall.ESTALE
@@ -33,14 +26,53 @@ func toErrno(err error, at where) syscall.Errno {
 		return syscall.EACCES
 	case errors.Is(err, context.Canceled):
 		return syscall.EINTR
-	case errors.Is(err, syscall.ENFILE): // too many are open, here or on the machine
+	case errors.Is(err, syscall.ENFILE):
 		return syscall.ENFILE
+	case errors.Is(err, tarindex.ErrCompressed):
+		return syscall.EOPNOTSUPP
+	case errors.Is(err, tarindex.ErrNotTar):
+		return syscall.ENOTDIR
+	case errors.Is(err, tarindex.ErrTooLarge):
+		return syscall.EFBIG
 	}
-	if errno, ok := isTarError(err); ok {
-		return errno
-	}
-	if errno, ok := err.(syscall.Errno); ok { // our own word, not one from a network
+	// A wrapped number comes from a disk or the network and would mislead the caller.
+	if errno, ok := err.(syscall.Errno); ok {
 		return errno
 	}
 	return syscall.EIO
+}
+
+// readErrno is toErrno for an open file, which is stale if its object was deleted.
+func readErrno(err error) syscall.Errno {
+	if errno := toErrno(err); errno != syscall.ENOENT {
+		return errno
+	}
+	return syscall.ESTALE
+}
+
+// logsPerSecond limits an errorLog, since an outage can fail every request.
+const logsPerSecond = 10
+
+// An errorLog logs failed requests at a limited rate.
+type errorLog struct {
+	log   *slog.Logger
+	limit *rate.Limiter
+}
+
+func newErrorLog(log *slog.Logger) errorLog {
+	return errorLog{log, rate.NewLimiter(logsPerSecond, logsPerSecond)}
+}
+
+// report returns errno as a status and logs err unless it is routine.
+func (l errorLog) report(errno syscall.Errno, err error, op, object string) gofuse.Status {
+	if errno != 0 && errno != syscall.ENOENT && errno != syscall.EINTR {
+		l.warn(op+" failed", "object", object, "errno", errno.Error(), "error", err)
+	}
+	return gofuse.Status(errno)
+}
+
+func (l errorLog) warn(msg string, args ...any) {
+	if l.limit.Allow() {
+		l.log.Warn(msg, args...)
+	}
 }

@@ -18,9 +18,11 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"golang.org/x/sys/unix"
 )
 
 // fakeOrigin is a bucket in memory with names and data, whose answers can be held
@@ -380,7 +382,7 @@ func skip(t testing.TB, why string) {
 func mount(t testing.TB, origin *fakeOrigin, change func(*Config)) *testMount {
 	t.Helper()
 	needFUSE(t)
-	buffers := NewBuffers(8 << 20)
+	buffers := kernel.NewBuffers(8 << 20)
 	cfg := Config{Bucket: fakeBucket, Metadata: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
 	if change != nil {

@@ -2,183 +2,234 @@ package fuse
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"runtime/debug"
+	"strings"
 	"syscall"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/shardwell/shardwell/fuse/dirlog"
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// rawFS answers the requests that the loop hands to go-fuse. Reads of data are not
-// among them: serveRead answers those.
-type rawFS struct {
-	gofuse.RawFileSystem // what is not implemented here answers ENOSYS
-	s                    *Session
+const (
+	// oldKernelDirTimeout limits how long a kernel without FUSE_EXPIRE_ONLY caches
+	// a directory entry, since there is no safe way to expire it earlier.
+	oldKernelDirTimeout = time.Second
+	// lookupRetryWindow is the time within which a repeated lookup is attributed
+	// to the same system call.
+	lookupRetryWindow = time.Second
+)
+
+// A fileSystem translates FUSE requests to calls on the namespace and the handle table.
+type fileSystem struct {
+	readOnly
+	cfg     *Config
+	stats   *Stats
+	errs    errorLog
+	store   *dirlog.Store
+	conn    *kernel.Conn
+	ns      *namespace.Namespace
+	handles *handleTable
+	next    *nextfile.Prefetcher
+
+	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
+	// failed revalidation, which would double the caller's wait.
+	timedOut *lru.Cache[lookupKey, time.Time]
 }
 
-const blockBytes = 1 << 20 // st_blksize: readers that honour it read in full replies
+type lookupKey struct {
+	parent uint64
+	name   string
+	thread uint32
+}
 
-func (f *rawFS) String() string { return "shardwell" }
-
-func (f *rawFS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
-	s := f.s
-	d, ok, err := s.directory(h.NodeId)
+// newFileSystem assembles a file system and restores the handles and plans in cfg.State.
+func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, onInit func()) (_ *fileSystem, err error) {
+	f := &fileSystem{
+		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
+		cfg:      cfg,
+		stats:    stats,
+		errs:     newErrorLog(cfg.Logger),
+		store:    store,
+	}
+	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
+	f.conn, err = kernel.New(kernel.Config{
+		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: onInit,
+		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
+	})
 	if err != nil {
-		return s.fail(err, "look up", name)
+		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
 	}
-	if !ok {
-		return gofuse.ENOENT
-	}
-	r := s.inflight.get(h.Unique)
-	var a found
-	if r.answer != nil {
-		a = *r.answer
-	} else if a, err = s.lookupOnce(r.ctx, d, name, h); err != nil {
-		return s.fail(err, "look up", s.dirName(d)+name)
-	}
-	if a.absent {
-		// The kernel caches only names that can never exist. Forget could not
-		// find other negative entries, in particular those of a predecessor.
-		if a.holds != forever {
-			return gofuse.ENOENT
-		}
-		out.SetEntryTimeout(kernelTime(a.holds)) // node id 0: the kernel remembers
+	f.ns = namespace.New(namespace.Config{
+		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: store, Tars: cfg.Tars,
+		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
+		Stats: &stats.Stats, Logger: cfg.Logger,
+	})
+	f.next = nextfile.New(nextfile.Config{
+		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
+		Resolve: f.ns.Resolve, Save: cfg.State.SavePlans, Started: &stats.NextFiles, Logger: cfg.Logger,
+		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
+	})
+	f.next.Restore(cfg.State.Plans())
+	f.handles = newHandleTable(cfg, f.conn, stats, f.errs)
+	f.handles.restore(f.ns.Extent)
+	return f, nil
+}
+
+// stop ends background work and closes all files, without changing cfg.State.
+func (f *fileSystem) stop() {
+	f.ns.Close()
+	f.handles.closeAll()
+}
+
+// pathOf returns a key relative to the mount's root.
+func (f *fileSystem) pathOf(key string) string {
+	return strings.TrimPrefix(key, tree.DirPrefix(f.cfg.Prefix))
+}
+
+// dirStatus converts and logs the error of an operation on a directory.
+func (f *fileSystem) dirStatus(err error, op string, dir uint64, name string) gofuse.Status {
+	if err == nil {
 		return gofuse.OK
 	}
-	s.entryOut(a.dir, a.index, a.holds, out)
+	key, _ := f.ns.DirKey(dir) // only for the log
+	return f.errs.report(toErrno(err), err, op, key+name)
+}
+
+func (f *fileSystem) TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool) {
+	e, ok := f.ns.TryLookup(parent, name)
+	return f.setEntry(e, out), ok
+}
+
+func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
+	key := lookupKey{h.NodeId, name, h.Pid}
+	if at, ok := f.timedOut.Peek(key); ok && f.timedOut.Remove(key) && time.Since(at) < lookupRetryWindow {
+		return gofuse.EIO
+	}
+	start := time.Now()
+	e, err := f.ns.Lookup(f.conn.Context(h), h.NodeId, name)
+	if err == nil {
+		return f.setEntry(e, out)
+	}
+	if namespace.IsTransient(err) && time.Since(start) >= lookupRetryWindow {
+		f.timedOut.Add(key, time.Now())
+	}
+	return f.dirStatus(err, "lookup", h.NodeId, name)
+}
+
+func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.Status {
+	// The kernel caches a missing name only if it can never exist, because
+	// expireEntries cannot enumerate negative entries.
+	if e.ID == 0 && e.TTL != namespace.Forever {
+		return gofuse.ENOENT
+	}
+	if e.Kind == tree.Dir && !f.conn.Features.ExpireOnly.Load() {
+		e.TTL = min(e.TTL, oldKernelDirTimeout)
+	}
+	out.NodeId = e.ID
+	out.SetEntryTimeout(e.TTL)
+	out.SetAttrTimeout(namespace.Forever)
+	f.setAttr(e.Node, &out.Attr)
 	return gofuse.OK
 }
 
-// lookupOnce answers a look-up; when the kernel repeats one that waited in vain, in the
-// same call of the same thread, at once.
-func (s *Session) lookupOnce(ctx context.Context, d *dirlog.Dir, name string, h *gofuse.InHeader) (found, error) {
-	this := failedLookup{parent: h.NodeId, name: name, thread: h.Pid}
-	if s.failed.take(this) {
-		return found{}, fmt.Errorf("look up %q again: %w", name, objstore.ErrUnavailable)
-	}
-	began := time.Now()
-	a, err := s.lookupStable(ctx, d, name)
-	if isSilence(err) && time.Since(began) >= sameCall {
-		s.failed.add(this)
-	}
-	return a, err
-}
-
-// knowsAnswer returns the answer to a LOOKUP when that takes no waiting. A page of the
-// listing that cannot be read is found out by whoever answers.
-func (s *Session) knowsAnswer(parent uint64, req []byte) (f found, ok bool) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if recover() != nil {
-			ok = false
+// expireEntries expires the kernel's entries under a key prefix. It never drops a
+// directory entry, which would detach the mounts below it and break getcwd.
+func (f *fileSystem) expireEntries(ctx context.Context, prefix string) {
+	for link := range f.ns.Links(prefix) {
+		if ctx.Err() != nil {
+			return
 		}
-	}()
-	d := s.store.Known(parent)
-	if d == nil || d.Virtual {
-		return found{}, false
+		if link.Kind != tree.Dir || f.conn.Features.ExpireOnly.Load() {
+			f.conn.ExpireEntry(link.Parent, link.Name)
+		}
 	}
-	name := nameOf(req)
-	f, ok = s.known(d, name, time.Now())
-	if ok && f.absent && name == tarViewName && s.cfg.Tars != nil {
-		return found{}, false // there may be one all the same
-	}
-	return f, ok
 }
 
-// kernelTime bounds how long the kernel keeps an answer.
-func kernelTime(d time.Duration) time.Duration { return min(max(d, 0), forever) }
-
-// entryOut describes an entry to the kernel. Its attributes never change, for a new
-// version is a new node; the name's meaning holds for a time.
-func (s *Session) entryOut(d *dirlog.Dir, index uint32, holds time.Duration, out *gofuse.EntryOut) {
-	out.NodeId = d.NodeID(index)
-	v := d.View(index, false)
-	if v.Kind == tree.Dir && !s.expireOnly.Load() {
-		holds = min(holds, oldKernelDirTimeout)
+func (f *fileSystem) mode(kind tree.Kind) uint32 {
+	if kind == tree.Dir {
+		return syscall.S_IFDIR | uint32(f.cfg.DirMode)
 	}
-	out.SetEntryTimeout(kernelTime(holds))
-	out.SetAttrTimeout(forever)
-	s.attr(node{id: out.NodeId, owner: d, index: index, view: v}, &out.Attr)
+	return syscall.S_IFREG | uint32(f.cfg.FileMode)
 }
 
-func (s *Session) attr(n node, out *gofuse.Attr) {
-	out.Ino = n.id
-	out.Mode = s.cfg.mode(n.view.Kind)
-	out.Owner = gofuse.Owner{Uid: s.cfg.UID, Gid: s.cfg.GID}
+func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
+	out.Ino = n.ID
+	out.Mode = f.mode(n.Kind)
+	out.Owner = gofuse.Owner{Uid: f.cfg.UID, Gid: f.cfg.GID}
 	out.Nlink = 1
-	out.Blksize = blockBytes
-	if n.view.Kind == tree.Dir {
+	if n.Kind == tree.Dir {
 		out.Nlink = 2
-	} else {
-		out.Size = uint64(n.view.Size)
-		out.Blocks = (out.Size + 511) / 512
 	}
-	t := n.view.ModTime
-	if t == 0 {
-		t = s.store.Created().UnixNano() // the origin knows no time of directories
-	}
-	at := time.Unix(0, t)
-	sec, nsec := uint64(at.Unix()), uint32(at.Nanosecond())
-	out.Atime, out.Mtime, out.Ctime = sec, sec, sec
-	out.Atimensec, out.Mtimensec, out.Ctimensec = nsec, nsec, nsec
+	out.Size = uint64(n.Size)
+	out.Blocks = (out.Size + 511) / 512
+	out.Blksize = kernel.MaxReplyBytes
+	out.SetTimes(&n.ModTime, &n.ModTime, &n.ModTime)
 }
 
-func (f *rawFS) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
-	n, ok := f.s.node(in.NodeId, false)
-	if !ok || n.view.Deleted {
-		return gofuse.Status(syscall.ESTALE)
+func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
+	n, err := f.ns.Stat(in.NodeId)
+	if err != nil {
+		return gofuse.Status(toErrno(err))
 	}
-	out.SetTimeout(forever)
-	f.s.attr(n, &out.Attr)
+	out.SetTimeout(namespace.Forever)
+	f.setAttr(n, &out.Attr)
 	return gofuse.OK
 }
 
-func (f *rawFS) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.StatfsOut) gofuse.Status {
-	// What has been seen of the bucket is used, and nothing is free.
+func (f *fileSystem) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.StatfsOut) gofuse.Status {
 	const unit = 4096
-	seen := f.s.store.Counts()
-	out.Bsize, out.Frsize = blockBytes, unit
+	seen := f.store.Counts()
+	out.Bsize, out.Frsize = kernel.MaxReplyBytes, unit
 	out.Blocks = (uint64(max(0, seen.Bytes)) + unit - 1) / unit
 	out.Files = uint64(1 + seen.Files + seen.Dirs)
 	out.NameLen = tree.MaxNameBytes
 	return gofuse.OK
 }
 
-func (f *rawFS) Access(_ <-chan struct{}, in *gofuse.AccessIn) gofuse.Status {
-	if in.Mask&gofuse.W_OK != 0 {
+func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
+	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		return gofuse.EROFS
 	}
-	return gofuse.OK // the kernel checks permission bits itself
-}
-
-func (f *rawFS) OpenDir(_ <-chan struct{}, _ *gofuse.OpenIn, _ *gofuse.OpenOut) gofuse.Status {
-	return gofuse.OK // cookies say it all
-}
-
-func (f *rawFS) ReleaseDir(*gofuse.ReleaseIn) {}
-
-func (f *rawFS) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
-
-func (f *rawFS) Fsync(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
-
-// fail translates an error for the kernel and logs what is not the caller's doing.
-func (s *Session) fail(err error, operation, object string) gofuse.Status {
-	errno := toErrno(err, atLookup)
-	s.logError(errno, err, operation, object)
-	return gofuse.Status(errno)
-}
-
-// logError logs an error once, at most some a second: a dead origin fails every read.
-func (s *Session) logError(errno syscall.Errno, err error, operation, object string) {
-	switch errno {
-	case 0, syscall.ENOENT, syscall.EINTR:
-		return
+	if h := f.handles.openedBy(&in.InHeader); h != nil {
+		h.setReply(out)
+		return gofuse.OK
 	}
-	if s.logRate.Allow() {
-		s.log.Warn("file system: "+operation+" failed", "object", object, "errno", errno.Error(), "error", err)
+	ext, err := f.ns.Extent(in.NodeId)
+	if err == nil {
+		err = f.ns.CheckOpen(f.conn.Context(&in.InHeader), in.NodeId)
 	}
+	if errors.Is(err, namespace.ErrStale) {
+		f.stats.StaleOpens.Add(1)
+		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
+	}
+	if err == nil {
+		err = f.open(in, ext, out)
+	}
+	return f.errs.report(toErrno(err), err, "open", ext.Name)
 }
+
+func (f *fileSystem) open(in *gofuse.OpenIn, ext namespace.Extent, out *gofuse.OpenOut) error {
+	h, err := f.handles.open(&in.InHeader, ext)
+	if err != nil {
+		return err
+	}
+	if !ext.Member {
+		f.next.Opened(f.pathOf(ext.Name))
+		if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
+			f.next.Reading(f.pathOf(ext.Name), h.thread)
+		}
+	}
+	h.setReply(out)
+	return nil
+}
+
+func (f *fileSystem) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) { f.handles.release(in.Fh) }

@@ -2,6 +2,7 @@ package fuse
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -12,46 +13,74 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
-// successor hands m's mount over to a new session, which knows only the state and the
-// listings that m leaves.
+// successor suspends m and resumes its mount in a new session.
 func (m *testMount) successor(t *testing.T) *testMount {
 	t.Helper()
-	return m.successorOf(t, func(*Session) {})
+	m.suspend(t)
+	return resume(t, m.Session, nil).run()
 }
 
-// successorOf is successor with a change of the new session before it serves.
-func (m *testMount) successorOf(t *testing.T, change func(*Session)) *testMount {
+func (m *testMount) suspend(t *testing.T) {
 	t.Helper()
-	dev, err := m.HandOver(t.Context())
+	if err := errors.Join(m.Suspend(t.Context()), <-m.done); err != nil {
+		t.Fatal(err)
+	}
+	m.cancel = nil
+}
+
+func dup(t *testing.T, f *os.File) *os.File {
+	t.Helper()
+	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := <-m.done; err != nil {
-		t.Fatalf("run: %v", err)
+	return os.NewFile(uintptr(fd), f.Name())
+}
+
+// resumeConfig returns the configuration of a session that resumes s.
+func resumeConfig(t *testing.T, s *Session) Config {
+	cfg := s.cfg
+	cfg.Resume, cfg.LogFile = true, dup(t, s.LogFile())
+	return cfg
+}
+
+// resume returns a session that has adopted the mount of prev but is not running yet.
+func resume(t *testing.T, prev *Session, change func(*Config)) *testMount {
+	t.Helper()
+	cfg := resumeConfig(t, prev)
+	if change != nil {
+		change(&cfg)
 	}
-	m.cancel = nil
-	cfg := m.cfg
+	dev, err := prev.Device()
+	if err != nil {
+		t.Fatal(err)
+	}
 	s, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	next := &testMount{Session: s, dir: m.dir, origin: m.origin, done: make(chan error, 1)}
+	m := &testMount{Session: s, dir: prev.Dir(), origin: cfg.Data.(*fakeOrigin), done: make(chan error, 1)}
 	t.Cleanup(func() {
-		next.stop(t)
+		m.stop(t)
 		if err := s.Close(); err != nil {
-			t.Errorf("close: %v", err)
+			t.Errorf("Close: %v", err)
 		}
 	})
 	if err := s.Adopt(dev, m.dir, ""); err != nil {
 		t.Fatal(err)
 	}
-	change(s)
+	return m
+}
+
+func (m *testMount) run() *testMount {
 	ctx, cancel := context.WithCancel(context.Background())
-	next.cancel = cancel
-	go func() { next.done <- s.Run(ctx) }()
-	return next
+	m.cancel = cancel
+	go func() { m.done <- m.Run(ctx) }()
+	return m
 }
 
 // A session goes on under another one: open files, passed through or not, a directory
@@ -69,7 +98,7 @@ func TestHandOver(t *testing.T) {
 		want = append(want, name)
 	}
 	o.complete(t, "d/passing")
-	m := mount(t, o, func(c *Config) { c.State = newProcessState() })
+	m := mount(t, o, nil)
 	names(t, m.path("d"))
 	before, err := os.Stat(m.path("d/buffered"))
 	if err != nil {
@@ -133,7 +162,7 @@ func TestHandOver(t *testing.T) {
 	until(t, "nothing is open", func() bool {
 		return next.Stats().OpenFiles.Load() == 0 && next.Stats().OpenBacking.Load() == 0
 	})
-	if left := next.state.Handles(); len(left) != 0 {
+	if left := next.cfg.State.Handles(); len(left) != 0 {
 		t.Errorf("handles stay recorded: %+v", left)
 	}
 }
@@ -144,7 +173,7 @@ func TestHandOverOfWaitingCallers(t *testing.T) {
 	for _, n := range []syscall.Signal{unix.SIGINT, unix.SIGKILL} {
 		t.Run(n.String(), func(t *testing.T) {
 			o := newOrigin()
-			m := mount(t, o, func(c *Config) { c.State = newProcessState() })
+			m := mount(t, o, nil)
 			p := call(t, "stat", m.path("stuck-name"))
 			until(t, "the call waits", func() bool { return o.waiting.Load() > 0 })
 			everydaySignalsPass(t, m, p)
@@ -160,14 +189,14 @@ func TestHandOverOfWaitingCallers(t *testing.T) {
 func TestHandOverOtherOptions(t *testing.T) {
 	o := newOrigin()
 	o.put("f", []byte("x"))
-	m := mount(t, o, func(c *Config) { c.State = newProcessState() })
+	m := mount(t, o, nil)
 	names(t, m.dir)
-	cfg := m.cfg
+	cfg := resumeConfig(t, m.Session)
 	cfg.NoPassthrough = true
 	if s, err := New(cfg); err == nil || !strings.Contains(err.Error(), "other options") {
 		t.Errorf("%v, %v", s, err)
 	}
-	cfg = m.cfg
+	cfg = resumeConfig(t, m.Session)
 	cfg.Prefix = "other"
 	if s, err := New(cfg); err == nil || !strings.Contains(err.Error(), "another mount") {
 		t.Errorf("%v, %v", s, err)
@@ -182,7 +211,7 @@ func TestHandOverOfNames(t *testing.T) {
 		o.put(fmt.Sprintf("many/%04d", i), []byte("x"))
 	}
 	o.put("byname", []byte("y"))
-	m := mount(t, o, func(c *Config) { c.State, c.Consistency = newProcessState(), Consistency{TTL: time.Hour} })
+	m := mount(t, o, func(c *Config) { c.Consistency = namespace.Consistency{TTL: time.Hour} })
 	want := names(t, m.path("many"))
 	if got := content(t, m.path("byname")); got != "y" {
 		t.Fatal(got)
@@ -212,7 +241,8 @@ func TestHandOverOfNames(t *testing.T) {
 
 	speak := o.hush()
 	defer speak()
-	last := next.successorOf(t, func(s *Session) { s.cfg.Consistency.TTL = time.Nanosecond }) // all that is known is old
+	next.suspend(t)
+	last := resume(t, next.Session, func(c *Config) { c.Consistency.TTL = time.Nanosecond }).run()
 	for {
 		if n, err = unix.Getdents(fd, buf); err != nil || n == 0 {
 			break

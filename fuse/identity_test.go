@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // nestMount mounts a tmpfs on dir and writes a file to it. The returned
@@ -47,7 +49,7 @@ func TestNestedMountSurvivesForget(t *testing.T) {
 			o.put("d/out/", nil)
 			m := mount(t, o, nil)
 			if kernel == "old" {
-				m.expireOnly.Store(false)
+				m.fs.conn.Features.ExpireOnly.Store(false)
 			}
 			check := nestMount(t, m.path("d/out"))
 			t.Chdir(m.path("d"))
@@ -70,7 +72,7 @@ func TestNestedMountSurvivesForget(t *testing.T) {
 }
 
 func TestNestedMountSurvivesOriginErrors(t *testing.T) {
-	for _, mode := range []Mode{ModeTTL, ModeOpen, ModeImmutable} {
+	for _, mode := range []namespace.Mode{namespace.ModeTTL, namespace.ModeOpen, namespace.ModeImmutable} {
 		o := newOrigin()
 		o.put("d/out/", nil)
 		o.put("d/f", nil)
@@ -81,7 +83,7 @@ func TestNestedMountSurvivesOriginErrors(t *testing.T) {
 			o.refuse(err)
 			m.forget(t, "")
 			check()
-			if _, got := os.ReadFile(m.path("d/f")); !errors.Is(got, toErrno(err, atLookup)) {
+			if _, got := os.ReadFile(m.path("d/f")); !errors.Is(got, toErrno(err)) {
 				t.Errorf("mode %d, origin error %q: read error = %v", mode, err, got)
 			}
 		}

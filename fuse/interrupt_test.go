@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
 // everyday are the signals that interrupt nothing.
@@ -184,7 +186,7 @@ func TestSignalStorm(t *testing.T) {
 	for i := range 100 {
 		o.put(fmt.Sprintf("d/f-%d", i), []byte("x"))
 	}
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = ModeOpen }) // so that the calls wait for answers
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen }) // so that the calls wait for answers
 	call(t, "storm", m.path("d")).ends(t, "<nil>", time.Minute)
 	if m.Stats().Interrupts.Load() == 0 || m.Stats().Interrupted.Load() != 0 {
 		t.Errorf("%d interrupts reported, %d requests ended for it", m.Stats().Interrupts.Load(), m.Stats().Interrupted.Load())
@@ -267,54 +269,4 @@ func TestSignalAtMappedPage(t *testing.T) {
 	until(t, "the caller was looked at", func() bool { return m.Stats().SignalChecks.Load() >= looks+7 })
 	close(o.stuck)
 	p.ends(t, "<nil>", 5*time.Second)
-}
-
-// A caller whose signals cannot be seen is let go after a while.
-func TestUnseenCaller(t *testing.T) {
-	var w watcher
-	r := &request{bytes: make([]byte, inHeaderBytes), began: time.Now()}
-	headerOf(r.bytes).Opcode = opLookup
-	for _, pid := range []uint32{0, 1 << 30} {
-		headerOf(r.bytes).Pid = pid
-		now := time.Now()
-		r.reported.Store(0)
-		if w.interrupted(r, now.Add(time.Hour)) {
-			t.Error("not reported, but ended")
-		}
-		r.reported.Store(now.UnixNano())
-		if w.interrupted(r, now.Add(graceful/2)) || !w.interrupted(r, now.Add(graceful+time.Millisecond)) {
-			t.Error("not ended after the grace, or before")
-		}
-	}
-	// One that is nowhere has ended, if that can be known: nobody waits for what was read for it.
-	for _, sees := range []bool{false, true} {
-		for _, c := range []struct {
-			pid  uint32
-			op   uint32
-			ends bool
-		}{{1 << 30, opRead, true}, {1 << 30, opLookup, false}, {0, opRead, false}, {uint32(os.Getpid()), opRead, false}} {
-			w.sees = sees
-			headerOf(r.bytes).Pid, headerOf(r.bytes).Opcode = c.pid, c.op
-			r.reported.Store(0)
-			if got := w.interrupted(r, r.began.Add(time.Minute)); got != (c.ends && sees) || w.interrupted(r, r.began.Add(graceful/2)) {
-				t.Errorf("%+v, seen %v: ended: %v", c, sees, got)
-			}
-		}
-	}
-}
-
-func TestSignalSets(t *testing.T) {
-	if all := everydaySignals & slowSignals; all != 0 {
-		t.Errorf("%b in both", all)
-	}
-	for _, n := range []syscall.Signal{unix.SIGINT, unix.SIGTERM, unix.SIGHUP, unix.SIGQUIT, unix.SIGUSR1, unix.SIGKILL, 32} {
-		if (everydaySignals|slowSignals)&setOf(n) != 0 {
-			t.Errorf("signal %d does not interrupt at once", n)
-		}
-	}
-	for _, n := range []syscall.Signal{33, 34, 64} {
-		if slowSignals&setOf(n) == 0 {
-			t.Errorf("signal %d interrupts at once", n)
-		}
-	}
 }

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
 // keptMount is a mount that a keeper in this process holds, and that processes serve which
@@ -160,7 +161,7 @@ func serveKept(base string) error {
 			_ = unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 	}
-	cfg := Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: filepath.Join(base, "state"), Buffers: NewBuffers(8 << 20),
+	cfg := Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: filepath.Join(base, "state"), Buffers: kernel.NewBuffers(8 << 20),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 	mounter := &through{client: c}
 	if len(sessions) == 0 {

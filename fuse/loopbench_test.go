@@ -11,6 +11,8 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
 // oneFile is a file system with one file in memory, served by go-fuse's own Server.
@@ -61,7 +63,7 @@ func (f *oneFile) Read(_ <-chan struct{}, in *gofuse.ReadIn, buf []byte) (gofuse
 func serveOneFile(b *testing.B, data []byte) string {
 	dir := b.TempDir()
 	srv, err := gofuse.NewServer(&oneFile{gofuse.NewDefaultRawFileSystem(), data}, dir, &gofuse.MountOptions{
-		DirectMount: true, MaxWrite: MaxReplyBytes, MaxReadAhead: MaxReplyBytes, MaxBackground: MaxBackgroundRequests, ExplicitDataCacheControl: true,
+		DirectMount: true, MaxWrite: kernel.MaxReplyBytes, MaxReadAhead: kernel.MaxReplyBytes, MaxBackground: kernel.MaxBackgroundRequests, ExplicitDataCacheControl: true,
 	})
 	if err != nil {
 		b.Skipf("mount: %v", err)

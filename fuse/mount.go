@@ -10,15 +10,16 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/handover"
 )
 
-// sourcePrefix opens the first column of the mount table, so that our mounts are
-// known among others.
+// sourcePrefix identifies Shardwell mounts in the source column of the mount table.
 const sourcePrefix = "shardwell#"
 
-// openDevice attaches a file system to dir and returns the kernel's end of it.
+// openDevice mounts the file system on dir and returns its /dev/fuse descriptor.
 func (c *Config) openDevice(dir string) (fd int, err error) {
 	if err := checkMountPoint(dir); err != nil {
 		return -1, err
@@ -29,16 +30,16 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 	}
 	flags := uintptr(unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV)
 	if c.Mounter == nil {
-		return handover.MountFUSE(dir, c.source(), options, flags)
+		return handover.MountFUSE(dir, sourcePrefix+c.URI, options, flags)
 	}
-	dev, err := c.Mounter.Mount(dir, c.source(), options, flags)
+	dev, err := c.Mounter.Mount(dir, sourcePrefix+c.URI, options, flags)
 	if err != nil {
 		return -1, err
 	}
 	return ownDevice(dev)
 }
 
-// ownDevice turns a descriptor that came from elsewhere into one that Go does not poll.
+// ownDevice closes dev and returns a non-blocking duplicate that the Go runtime does not poll.
 func ownDevice(dev *os.File) (fd int, err error) {
 	raw, err := dev.SyscallConn()
 	if err == nil {
@@ -50,24 +51,12 @@ func ownDevice(dev *os.File) (fd int, err error) {
 		err = errors.Join(err, controlErr, dev.Close())
 	}
 	if err != nil {
-		return -1, fmt.Errorf("kernel's end of a mount: %w", err)
+		return -1, fmt.Errorf("duplicate /dev/fuse: %w", err)
 	}
 	return fd, nil
 }
 
-func (c *Config) source() string { return sourcePrefix + c.uri() }
-
-func (c *Config) uri() string {
-	switch {
-	case c.URI != "":
-		return c.URI
-	case c.Bucket.Name == "":
-		return c.Bucket.Origin + "/" + c.Prefix
-	}
-	return "s3://" + c.Bucket.Name + "/" + c.Prefix
-}
-
-// checkMountPoint says in one line why dir cannot be mounted on.
+// checkMountPoint returns an error if dir cannot be used as a mount point.
 func checkMountPoint(dir string) error {
 	if m, ok := FindMount(dir); ok {
 		if m.Ours() {
@@ -87,7 +76,7 @@ func checkMountPoint(dir string) error {
 	return nil
 }
 
-// MountEntry is a line of the mount table.
+// A MountEntry is an entry of the mount table.
 type MountEntry struct {
 	Dir    string
 	Device string // "major:minor"
@@ -95,14 +84,14 @@ type MountEntry struct {
 	Source string
 }
 
-// Ours reports whether Shardwell serves the mount.
+// Ours reports whether m is a Shardwell mount.
 func (m MountEntry) Ours() bool { return strings.HasPrefix(m.Source, sourcePrefix) }
 
-// URI returns what a mount of ours shows.
+// URI returns the dataset URI of a Shardwell mount.
 func (m MountEntry) URI() string { return strings.TrimPrefix(m.Source, sourcePrefix) }
 
-// FindMount returns the topmost mount whose mount point is dir. It asks the mount
-// table, never the mount, which may have lost its server.
+// FindMount returns the topmost mount on dir. It does not access the mount, which may be
+// unresponsive.
 func FindMount(dir string) (MountEntry, bool) {
 	dir = Canonical(dir)
 	all, err := Mounts()
@@ -117,15 +106,14 @@ func FindMount(dir string) (MountEntry, bool) {
 	return MountEntry{}, false
 }
 
-// Canonical returns the path under which the mount table has a directory: absolute,
-// with links resolved. It does not look into the directory itself, which may be a
-// mount that does not answer.
+// Canonical returns dir as the mount table spells it: absolute, with symbolic links resolved. It
+// does not access dir itself, which may be an unresponsive mount.
 func Canonical(dir string) string {
 	abs, err := filepath.Abs(dir)
 	if err != nil {
 		return dir
 	}
-	if _, err := os.Readlink(abs); err == nil { // a link, so no mount point
+	if _, err := os.Readlink(abs); err == nil { // a symbolic link cannot be a mount point
 		if to, err := filepath.EvalSymlinks(abs); err == nil {
 			return to
 		}
@@ -137,11 +125,11 @@ func Canonical(dir string) string {
 	return filepath.Join(parent, filepath.Base(abs))
 }
 
-// tableReads is how often the mount table is read to see it twice the same: it is
-// given out a page at a time, and lines are missed while others mount and unmount.
+// tableReads limits the attempts to read the same mount table twice in a row. A single read can
+// miss entries during concurrent mounts and unmounts.
 const tableReads = 20
 
-// Mounts returns the mount table of this process, in the order of mounting.
+// Mounts returns this process's mount table in mount order.
 func Mounts() ([]MountEntry, error) {
 	var table []byte
 	for range tableReads {
@@ -154,17 +142,18 @@ func Mounts() ([]MountEntry, error) {
 		}
 		table = again
 	}
-	var all []MountEntry
-	for line := range strings.Lines(string(table)) {
-		if m, ok := parseMount(strings.TrimSuffix(line, "\n")); ok {
-			all = append(all, m)
-		}
+	infos, err := mountinfo.GetMountsFromReader(bytes.NewReader(table), nil)
+	if err != nil {
+		return nil, fmt.Errorf("parse mount table: %w", err)
+	}
+	all := make([]MountEntry, len(infos))
+	for i, m := range infos {
+		all[i] = MountEntry{Dir: m.Mountpoint, Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Type: m.FSType, Source: m.Source}
 	}
 	return all, nil
 }
 
-// deviceOf returns the device of the file system that dir is on, as "major:minor",
-// "" when it cannot be told. It does not ask the file system, which may be ours.
+// deviceOf returns the "major:minor" device of dir, or "" on error. It sends no FUSE request.
 func deviceOf(dir string) string {
 	var st unix.Statx_t
 	flags := unix.AT_SYMLINK_NOFOLLOW | unix.AT_NO_AUTOMOUNT | unix.AT_STATX_DONT_SYNC
@@ -174,9 +163,9 @@ func deviceOf(dir string) string {
 	return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor)
 }
 
-// deviceBehind returns the device of the file system that a kernel's end belongs to, "" when the
-// kernel does not say, as older ones do not.
-func deviceBehind(dev int) string {
+// connectionDevice returns the "major:minor" device of a /dev/fuse descriptor, or "" on kernels
+// that do not report it.
+func connectionDevice(dev int) string {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/self/fdinfo/%d", dev))
 	if err != nil {
 		return ""
@@ -189,73 +178,35 @@ func deviceBehind(dev int) string {
 	return ""
 }
 
-// parseMount reads a line of mountinfo: id, parent, device, root, mount point,
-// options, optional fields, "-", type, source, options.
-func parseMount(line string) (MountEntry, bool) {
-	front, back, ok := strings.Cut(line, " - ")
-	f, b := strings.Fields(front), strings.Split(back, " ")
-	if !ok || len(f) < 5 || len(b) < 2 {
-		return MountEntry{}, false
-	}
-	return MountEntry{Dir: unescape(f[4]), Device: f[2], Type: b[0], Source: unescape(b[1])}, true
-}
-
-// unescape undoes the octal escapes of the mount table: \040 for a space.
-func unescape(s string) string {
-	if !strings.Contains(s, `\`) {
-		return s
-	}
-	var out strings.Builder
-	for i := 0; i < len(s); i++ {
-		if s[i] == '\\' && i+3 < len(s) {
-			if v, err := strconv.ParseUint(s[i+1:i+4], 8, 8); err == nil {
-				out.WriteByte(byte(v))
-				i += 3
-				continue
-			}
-		}
-		out.WriteByte(s[i])
-	}
-	return out.String()
-}
-
-// raiseReadAhead lets the kernel read further ahead than the 128 KiB that it allows
-// a FUSE file system.
+// raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB.
 func (s *Session) raiseReadAhead() {
 	path := "/sys/class/bdi/" + s.device + "/read_ahead_kb"
-	bytes := s.cfg.ReadAheadBytes
-	if bytes == 0 {
-		bytes = DefaultReadAheadBytes
-	}
-	if err := os.WriteFile(path, strconv.AppendInt(nil, bytes>>10, 10), 0); err != nil {
-		s.log.Warn("file system: reads stay small", "mount", s.Dir(), "error", err)
+	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.ReadAheadBytes>>10, 10), 0); err != nil {
+		s.cfg.Logger.Warn("cannot raise kernel readahead", "directory", s.Dir(), "error", err)
 	}
 }
 
-// servedPatience is how long a mount may take to say how full it is, which its server
-// answers at once when there is one.
-const servedPatience = 2 * time.Second
+// statfsTimeout is how long Connected waits. A running server replies immediately.
+const statfsTimeout = 2 * time.Second
 
-// Served reports whether a process answers for a mount, or may again: one that a keeper
-// holds says nothing until the next server comes. One whose server died for good says that
-// it is not connected, but for what the kernel remembers, such as attributes: how
-// full a file system is it never does.
+// Connected reports whether the mount on dir has a server or is held open for one by a keeper. It
+// uses statfs, which the kernel never caches.
 func Connected(dir string) bool {
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		var st unix.Statfs_t
-		answer <- unix.Statfs(dir, &st)
+		result <- unix.Statfs(dir, &st)
 	}()
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return !errors.Is(err, unix.ENOTCONN) && !errors.Is(err, unix.ECONNABORTED)
-	case <-time.After(servedPatience):
+	case <-time.After(statfsTimeout):
 		return true
 	}
 }
 
-// UnmountDir detaches the topmost mount of dir. When it is busy, lazy detaches it
-// from the tree all the same and leaves it to its users.
+// UnmountDir unmounts the topmost mount on dir. If lazy is set, a busy mount is detached and
+// remains usable through open files.
 func UnmountDir(dir string, lazy bool) error {
 	err := unix.Unmount(dir, unix.UMOUNT_NOFOLLOW)
 	if errors.Is(err, unix.EBUSY) && lazy {
@@ -263,7 +214,7 @@ func UnmountDir(dir string, lazy bool) error {
 	}
 	switch {
 	case errors.Is(err, unix.EBUSY):
-		return fmt.Errorf("unmount %s: busy: files are open or processes are inside: end them first", dir)
+		return fmt.Errorf("unmount %s: busy: stop the processes that use it first", dir)
 	case errors.Is(err, unix.EINVAL):
 		return fmt.Errorf("unmount %s: nothing is mounted there", dir)
 	case err != nil:

@@ -5,45 +5,43 @@ import (
 	"errors"
 	"strings"
 	"syscall"
-	"unicode/utf8"
 	"unsafe"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-	"github.com/shardwell/shardwell/fuse/prefetch"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/nextfile"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// A plan is given by an ioctl on any directory of the mount. A read-only mount refuses setxattr in
-// the kernel, whoever asks; an ioctl it passes on, also from a container that sees a part of
-// the mount only, and from whoever may read there. Reading ahead is all that comes of it.
+// Applications submit prefetch plans with an ioctl on any directory of the mount. Unlike setxattr,
+// an ioctl works on a read-only mount and needs only read access.
 const (
-	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is text, filled up with NUL: a
-	// line with the word new (the plan is replaced) or more (names are added), a blank and
-	// a label of at most 64 bytes (may be empty); then a path a line, relative to the directory.
+	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is NUL-padded text. The first
+	// line is "new LABEL" to replace a plan or "more LABEL" to extend it, where LABEL has 0 to 64
+	// bytes. Each further line is a path relative to the directory.
 	PlanIoctl = 1<<30 | PlanBytes<<16 | 'S'<<8 | 0x50
-	// PlanBytes is the size of the argument.
+	// PlanBytes is the size of the ioctl argument.
 	PlanBytes = 8192
 )
 
-// Ioctl takes plans. ENOTTY is what other files answer to requests that they do not know.
-func (f *rawFS) Ioctl(_ <-chan struct{}, in *gofuse.IoctlIn, arg []byte, _ *gofuse.IoctlOut, _ []byte) gofuse.Status {
+// Ioctl implements PlanIoctl.
+func (f *fileSystem) Ioctl(_ <-chan struct{}, in *gofuse.IoctlIn, arg []byte, _ *gofuse.IoctlOut, _ []byte) gofuse.Status {
 	if in.Cmd != PlanIoctl {
 		return gofuse.Status(syscall.ENOTTY)
 	}
-	d, ok, err := f.s.directory(in.NodeId)
+	prefix, err := f.ns.DirKey(in.NodeId)
 	switch {
 	case err != nil:
-		return f.s.fail(err, "plan", "")
-	case !ok:
-		return gofuse.Status(syscall.ENOTDIR)
-	case f.s.cfg.NextFiles < 0 || f.s.cfg.PrefetchBytes < 0:
+		return gofuse.Status(toErrno(err))
+	case f.cfg.NextFiles < 0 || f.cfg.PrefetchBytes < 0:
 		return gofuse.Status(syscall.EOPNOTSUPP)
 	}
 	label, add, names, ok := parsePlan(arg)
 	if !ok {
 		return gofuse.EINVAL
 	}
-	if err := f.s.next.plan(label, add, f.s.pathOf(d.Prefix), names); err != nil {
+	if err := f.next.Submit(label, add, f.pathOf(prefix), names); err != nil {
 		return gofuse.ToStatus(err)
 	}
 	return gofuse.OK
@@ -53,7 +51,7 @@ func parsePlan(arg []byte) (label string, add bool, names []string, ok bool) {
 	text, _, _ := bytes.Cut(arg, []byte{0})
 	head, rest, _ := strings.Cut(string(text), "\n")
 	word, label, _ := strings.Cut(head, " ")
-	if word != "new" && word != "more" || len(label) > maxLabelBytes || !printable(label) {
+	if word != "new" && word != "more" || !nextfile.ValidLabel(label) {
 		return "", false, nil, false
 	}
 	for name := range strings.Lines(rest) {
@@ -64,23 +62,18 @@ func parsePlan(arg []byte) (label string, add bool, names []string, ok bool) {
 	return label, word == "more", names, true
 }
 
-// printable reports whether a label can be shown in one line.
-func printable(label string) bool {
-	return utf8.ValidString(label) && !strings.ContainsFunc(label, func(r rune) bool { return r < ' ' || r == 0x7f })
-}
-
-// Plan is an order in which files of a mount will be read.
+// A Plan lists files in the order in which they will be read.
 type Plan struct {
-	Label string   // whose: a rank, or "" when there is one for all
-	Names []string // relative to the directory
+	Label string   // identifies the reader, such as a rank; may be empty
+	Names []string // paths relative to the directory passed to Submit
 }
 
-// Give has the mount that dir, an open directory, lies in fetch the files of a plan ahead of whoever opens
-// them; an empty plan ends an earlier one. The errors are those of ioctl(2): ENOTTY when it is no mount
-// of ours, EOPNOTSUPP when the mount fetches nothing ahead, ENOSPC when the plan is too long.
+// Submit sends p to the mount that contains the open directory dir. An empty plan cancels the
+// previous one with that label. Submit returns ENOTTY if dir is not in a Shardwell mount,
+// EOPNOTSUPP if prefetching is disabled, and ENOSPC if the plan is too long.
 func (p Plan) Submit(dir int) error {
 	switch {
-	case len(p.Label) > maxLabelBytes || !printable(p.Label):
+	case !nextfile.ValidLabel(p.Label):
 		return syscall.EINVAL
 	case len(p.Names) > MaxPlanNames:
 		return syscall.ENOSPC
@@ -96,7 +89,7 @@ func (p Plan) Submit(dir int) error {
 		if strings.ContainsAny(n, "\n\x00") || head+len(n)+1 >= PlanBytes {
 			return syscall.EINVAL
 		}
-		if len(text)+len(n)+1 >= PlanBytes { // one NUL at least
+		if len(text)+len(n)+1 >= PlanBytes { // leave room for a NUL
 			if err := send(); err != nil {
 				return err
 			}
@@ -107,20 +100,20 @@ func (p Plan) Submit(dir int) error {
 	return send()
 }
 
-// Limits of a plan.
+// Size limits of a Plan.
 const (
 	MaxPlanNames = prefetch.MaxPlanNames
 	MaxPlanBytes = prefetch.MaxPlanBytes
 )
 
-// SourceOf returns the URI of an open directory of a mount of ours; ENOTTY when it is none.
+// SourceOf returns the URI of the open directory dir, or ENOTTY if it is not in a Shardwell mount.
 func SourceOf(dir int) (string, error) { return xattrOf(dir, xattrSource) }
 
-// DescribePlans tells how far the plans of a mount are that an open directory lies in, a line each.
-// ENOTTY when it is no mount of ours.
+// DescribePlans returns one line of progress for each plan of the mount that contains the open
+// directory dir, or ENOTTY if that is not a Shardwell mount.
 func DescribePlans(dir int) (string, error) { return xattrOf(dir, xattrPlan) }
 
-// maxXattrBytes is the kernel's limit.
+// maxXattrBytes is XATTR_SIZE_MAX.
 const maxXattrBytes = 64 << 10
 
 func xattrOf(fd int, name string) (string, error) {

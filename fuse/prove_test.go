@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -20,7 +21,7 @@ func TestOpensProve(t *testing.T) {
 	o.put("d/f", []byte("bytes"))
 	var within atomic.Int64
 	m := mount(t, o, func(cfg *Config) {
-		cfg.Consistency = Consistency{TTL: time.Hour}
+		cfg.Consistency = namespace.Consistency{TTL: time.Hour}
 		cfg.MetadataTimeout = time.Second
 		cfg.AuthTTL = func() time.Duration { return time.Duration(within.Load()) }
 	})
@@ -80,7 +81,7 @@ func TestProofOfANewVersion(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("old"))
 	m := mount(t, o, func(cfg *Config) {
-		cfg.Consistency = Consistency{Mode: ModeImmutable}
+		cfg.Consistency = namespace.Consistency{Mode: namespace.ModeImmutable}
 		cfg.AuthTTL = func() time.Duration { return time.Minute }
 	})
 	if got := content(t, m.path("d/f")); got != "old" {

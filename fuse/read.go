@@ -5,125 +5,93 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"syscall"
 
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// minAheadBytes is how far each sequential reader may be ahead, however many there are.
-const minAheadBytes = 16 << 20
+// minWindowBytes is the smallest share of Config.PrefetchBytes that a sequential reader gets.
+const minWindowBytes = 16 << 20
 
-// serveRead answers READ. It never answers short: the kernel would take that for the
-// end of the file, for everybody.
-func (s *Session) serveRead(r *request) syscall.Errno {
-	in := readInOf(r.bytes)
-	if in == nil {
-		s.replyError(headerOf(r.bytes).Unique, syscall.EIO)
-		return syscall.EIO
+// ReadData never returns a short read, which the kernel would treat as the end of the file.
+func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, gofuse.Status) {
+	h, off := f.handles.get(in.Fh), int64(in.Offset)
+	if h == nil || off < 0 {
+		return 0, gofuse.EBADF
 	}
-	h := s.opens.get(in.Fh)
-	if h == nil || int64(in.Offset) < 0 {
-		s.replyError(in.Unique, syscall.EBADF)
-		return syscall.EBADF
-	}
-	off := int64(in.Offset)
-	n := int(min(int64(in.Size), MaxReplyBytes, max(0, h.size-off)))
+	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.size-off))
 	if n == 0 {
-		s.replyError(in.Unique, 0)
-		return 0
+		return 0, gofuse.OK
 	}
-	s.prefetch(h, off, int64(n))
-	buf, err := s.readInto(r.ctx, h, off, n)
-	if buf != nil {
-		defer buf.put()
-	}
+	f.observeRead(h, off, n)
+	data, err := readFull(ctx, h.file, off, int(n), alloc)
 	if err != nil {
-		errno := toErrno(err, atHandle)
-		if errno == 0 {
-			errno = syscall.EIO // the end of the file, where it is not
-		}
-		s.logError(errno, err, "read", h.key)
-		s.replyError(in.Unique, errno)
-		return errno
+		return 0, f.errs.report(readErrno(err), err, "read", h.key)
 	}
-	b := buf.bytes()[:replyHeaderBytes+n]
-	s.learnKind(h, off, b[replyHeaderBytes:])
-	putHeader(b, len(b), 0, in.Unique)
-	s.reply(b)
-	s.stats.ReadBytes.Add(int64(n))
-	return 0
+	f.observeData(h, off, data)
+	f.stats.ReadBytes.Add(n)
+	return len(data), gofuse.OK
 }
 
-// readInto reads n bytes into a reply buffer, which it takes when there is data for
-// it. The caller gives the buffer back, also after an error.
-func (s *Session) readInto(ctx context.Context, h *handle, off int64, n int) (buf *replyBuffer, err error) {
-	take := func() ([]byte, error) {
-		if buf != nil {
-			return nil, errors.New("buffer taken twice")
-		}
-		b, err := s.cfg.Buffers.get(ctx, n)
-		if err != nil {
-			return nil, err
-		}
-		buf = b
-		return b.payload()[:n], nil
-	}
+// readFull reads exactly n bytes into a buffer from alloc.
+func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) ([]byte, error)) (buf []byte, err error) {
 	var got int
-	if late, ok := h.file.(LateReader); ok {
-		got, err = late.ReadLate(ctx, off, n, take)
-	} else {
-		var p []byte
-		if p, err = take(); err != nil {
-			return nil, err
-		}
-		got, err = h.file.ReadAt(ctx, p, off)
+	if late, ok := file.(LateReader); ok {
+		got, err = late.ReadLate(ctx, off, n, func() (_ []byte, err error) {
+			buf, err = alloc(n)
+			return buf, err
+		})
+	} else if buf, err = alloc(n); err == nil {
+		got, err = file.ReadAt(ctx, buf, off)
 	}
 	switch {
-	case got == n && (err == nil || errors.Is(err, io.EOF)):
-		return buf, nil
-	case err == nil || errors.Is(err, io.EOF):
-		return buf, fmt.Errorf("read %q at %d: %d bytes instead of %d: %w", h.key, off, got, n, io.ErrUnexpectedEOF)
+	case err != nil && !errors.Is(err, io.EOF):
+		return nil, err
+	case got != n:
+		return nil, fmt.Errorf("read %d of %d bytes at offset %d: %w", got, n, off, io.ErrUnexpectedEOF)
 	}
-	return buf, err
+	return buf, nil
 }
 
-// prefetch has the bytes that a read lets expect fetched.
-func (s *Session) prefetch(h *handle, off, n int64) {
-	if s.cfg.PrefetchBytes < 0 {
+// observeRead starts the prefetch that the access pattern suggests.
+func (f *fileSystem) observeRead(h *handle, off, n int64) {
+	if f.cfg.PrefetchBytes < 0 {
 		return
 	}
-	limit := s.aheadBytes()
 	h.mu.Lock()
-	want := h.reads.Read(off, n, limit)
-	walks := h.thread != 0 && !h.walked && h.reads.Walked()
-	h.walked = h.walked || walks
+	want := h.reads.Read(off, n, f.windowBytes())
+	report := h.thread != 0 && !h.reported && h.reads.Walked()
+	h.reported = h.reported || report
 	h.mu.Unlock()
-	if walks {
-		s.next.tell(openedFile{s.pathOf(h.key), h.thread})
+	if report {
+		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
-	s.fetchAhead(h, off, want)
+	f.prefetch(h, off, want)
 }
 
-// learnKind looks at bytes that were read at either end of a file: they tell what it is, and
-// what of it is read first.
-func (s *Session) learnKind(h *handle, off int64, data []byte) {
-	if s.cfg.PrefetchBytes < 0 || off != 0 && off+int64(len(data)) < h.size {
+// observeData starts the prefetch that a file's header or footer suggests.
+func (f *fileSystem) observeData(h *handle, off int64, data []byte) {
+	if f.cfg.PrefetchBytes < 0 || off != 0 && off+int64(len(data)) < h.size {
 		return
 	}
-	limit := s.aheadBytes()
 	h.mu.Lock()
-	want := h.reads.Saw(off, data, limit)
+	want := h.reads.Saw(off, data, f.windowBytes())
 	h.mu.Unlock()
-	s.fetchAhead(h, off, want)
+	f.prefetch(h, off, want)
 }
 
-// fetchAhead has a range fetched for a reader who is at off.
-func (s *Session) fetchAhead(h *handle, off int64, want prefetch.Range) {
+// prefetch fetches want for a reader at off.
+func (f *fileSystem) prefetch(h *handle, off int64, want prefetch.Range) {
 	if want.N == 0 {
 		return
 	}
 	if want.Whole {
-		s.setStream(h, true)
+		if !h.streaming.Swap(true) {
+			f.handles.streams.Add(1)
+			f.stats.SequentialReads.Add(1)
+		}
 		if filler, ok := h.file.(Filler); ok && filler.Fill(off) {
 			return
 		}
@@ -131,29 +99,8 @@ func (s *Session) fetchAhead(h *handle, off int64, want prefetch.Range) {
 	h.file.Prefetch(want.Off, want.N)
 }
 
-// aheadBytes is how far one reader may be ahead now: his part of what all are.
-func (s *Session) aheadBytes() int64 {
-	s.opens.mu.Lock()
-	streams := max(1, s.opens.streams)
-	s.opens.mu.Unlock()
-	return min(s.cfg.PrefetchBytes, max(minAheadBytes, s.cfg.PrefetchBytes/int64(streams)))
-}
-
-// setStream counts a handle among the sequential readers, or no more.
-func (s *Session) setStream(h *handle, on bool) {
-	h.mu.Lock()
-	changed := h.marked != on
-	h.marked = on
-	h.mu.Unlock()
-	if !changed {
-		return
-	}
-	s.opens.mu.Lock()
-	defer s.opens.mu.Unlock()
-	if on {
-		s.stats.SequentialReads.Add(1)
-		s.opens.streams++
-	} else {
-		s.opens.streams--
-	}
+// windowBytes returns one reader's current share of Config.PrefetchBytes.
+func (f *fileSystem) windowBytes() int64 {
+	total := f.cfg.PrefetchBytes
+	return min(total, max(minWindowBytes, total/max(1, f.handles.streams.Load())))
 }

@@ -2,55 +2,67 @@ package fuse
 
 import gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-// Everything that modifies. The mount is read-only, so the kernel refuses before it
-// asks, until somebody remounts.
+// readOnly rejects modifications, which the kernel forwards only if the mount has
+// been remounted read-write.
+type readOnly struct{ gofuse.RawFileSystem }
 
-func (f *rawFS) SetAttr(<-chan struct{}, *gofuse.SetAttrIn, *gofuse.AttrOut) gofuse.Status {
+func (readOnly) Access(_ <-chan struct{}, in *gofuse.AccessIn) gofuse.Status {
+	if in.Mask&gofuse.W_OK != 0 {
+		return gofuse.EROFS
+	}
+	return gofuse.OK // the kernel checks permission bits
+}
+
+func (readOnly) Fsync(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
+
+func (readOnly) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
+
+func (readOnly) SetAttr(<-chan struct{}, *gofuse.SetAttrIn, *gofuse.AttrOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Mknod(<-chan struct{}, *gofuse.MknodIn, string, *gofuse.EntryOut) gofuse.Status {
+func (readOnly) Mknod(<-chan struct{}, *gofuse.MknodIn, string, *gofuse.EntryOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Mkdir(<-chan struct{}, *gofuse.MkdirIn, string, *gofuse.EntryOut) gofuse.Status {
+func (readOnly) Mkdir(<-chan struct{}, *gofuse.MkdirIn, string, *gofuse.EntryOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Unlink(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status { return gofuse.EROFS }
+func (readOnly) Unlink(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status { return gofuse.EROFS }
 
-func (f *rawFS) Rmdir(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status { return gofuse.EROFS }
+func (readOnly) Rmdir(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status { return gofuse.EROFS }
 
-func (f *rawFS) Rename(<-chan struct{}, *gofuse.RenameIn, string, string) gofuse.Status {
+func (readOnly) Rename(<-chan struct{}, *gofuse.RenameIn, string, string) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Link(<-chan struct{}, *gofuse.LinkIn, string, *gofuse.EntryOut) gofuse.Status {
+func (readOnly) Link(<-chan struct{}, *gofuse.LinkIn, string, *gofuse.EntryOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Symlink(<-chan struct{}, *gofuse.InHeader, string, string, *gofuse.EntryOut) gofuse.Status {
+func (readOnly) Symlink(<-chan struct{}, *gofuse.InHeader, string, string, *gofuse.EntryOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Create(<-chan struct{}, *gofuse.CreateIn, string, *gofuse.CreateOut) gofuse.Status {
+func (readOnly) Create(<-chan struct{}, *gofuse.CreateIn, string, *gofuse.CreateOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Tmpfile(<-chan struct{}, *gofuse.CreateIn, *gofuse.CreateOut) gofuse.Status {
+func (readOnly) Tmpfile(<-chan struct{}, *gofuse.CreateIn, *gofuse.CreateOut) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) SetXAttr(<-chan struct{}, *gofuse.SetXAttrIn, string, []byte) gofuse.Status {
+func (readOnly) SetXAttr(<-chan struct{}, *gofuse.SetXAttrIn, string, []byte) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) RemoveXAttr(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status {
+func (readOnly) RemoveXAttr(<-chan struct{}, *gofuse.InHeader, string) gofuse.Status {
 	return gofuse.EROFS
 }
 
-func (f *rawFS) Write(<-chan struct{}, *gofuse.WriteIn, []byte) (uint32, gofuse.Status) {
+func (readOnly) Write(<-chan struct{}, *gofuse.WriteIn, []byte) (uint32, gofuse.Status) {
 	return 0, gofuse.EROFS
 }
 
-func (f *rawFS) Fallocate(<-chan struct{}, *gofuse.FallocateIn) gofuse.Status { return gofuse.EROFS }
+func (readOnly) Fallocate(<-chan struct{}, *gofuse.FallocateIn) gofuse.Status { return gofuse.EROFS }

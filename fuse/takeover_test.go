@@ -1,7 +1,6 @@
 package fuse
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
 // What a reader waits for when its server is killed is answered by the next one, also when
@@ -111,8 +111,8 @@ func TestDeadlyRequest(t *testing.T) {
 		failed <- unix.Stat(m.path("deadly-name"), &st)
 	}()
 	ends := 0
-	const crashes = maxBlame / blameOfCrash
-	for range 2 * (crashes + againBeforeDock) {
+	const crashes = 12 // until the penalty reaches its limit
+	for range 3 * crashes {
 		select {
 		case err := <-failed:
 			if !errors.Is(err, unix.EIO) || ends < crashes {
@@ -144,47 +144,6 @@ func ended(m *keptMount) <-chan struct{} {
 	return done
 }
 
-// heir makes a session that goes on with what another has left in its area, which it did
-// not hand over.
-func heir(t *testing.T, m *Session, dir string) *testMount {
-	t.Helper()
-	duplicate := func(f *os.File) *os.File {
-		fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return os.NewFile(uintptr(fd), f.Name())
-	}
-	area, err := handover.OpenArea(duplicate(m.state.(*handover.Area).File()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	dev, err := m.Device()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg := m.cfg
-	cfg.State, cfg.Resume, cfg.LogFile = area, true, duplicate(m.LogFile())
-	s, err := New(cfg)
-	if err == nil {
-		err = s.Adopt(dev, dir, "")
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	next := &testMount{Session: s, dir: dir, origin: cfg.Data.(*fakeOrigin), done: make(chan error, 1)}
-	ctx, cancel := context.WithCancel(context.Background())
-	next.cancel = cancel
-	t.Cleanup(func() {
-		next.stop(t)
-		if err := errors.Join(s.Close(), area.Close()); err != nil {
-			t.Errorf("close: %v", err)
-		}
-	})
-	go func() { next.done <- s.Run(ctx) }()
-	return next
-}
-
 // Where the kernel sends nothing again, what a predecessor took fails, and nobody waits for ever.
 func TestKernelThatSendsNothingAgain(t *testing.T) {
 	o := newOrigin()
@@ -196,7 +155,7 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = area.Close() })
 	m := mount(t, o, func(c *Config) { c.State = area })
-	m.resends.Store(false)
+	m.fs.conn.Features.Resend.Store(false)
 	fd, err := openRaw(m.path("stuck"), unix.O_DIRECT)
 	if err != nil {
 		t.Fatal(err)
@@ -209,7 +168,10 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 	}()
 	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
 	await(t, "only that is noted", func() bool { return len(area.Unanswered()) == 1 })
-	next := m.successorOf(t, func(s *Session) { s.resends.Store(false) })
+	m.suspend(t)
+	next := resume(t, m.Session, nil)
+	next.fs.conn.Features.Resend.Store(false)
+	next.run()
 	if err := <-failed; !errors.Is(err, unix.EIO) {
 		t.Errorf("the read that waited: %v", err)
 	}
@@ -221,12 +183,12 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 }
 
 // mountedOnly mounts a bucket with the file f of one byte, whose server has not begun. The caller closes session and area.
-func mountedOnly(t *testing.T) (*Session, *handover.Area, string) {
+func mountedOnly(t *testing.T) *Session {
 	t.Helper()
 	needFUSE(t)
 	o := newOrigin()
 	o.put("f", []byte("x"))
-	buffers := NewBuffers(8 << 20)
+	buffers := kernel.NewBuffers(8 << 20)
 	t.Cleanup(func() { _ = buffers.Close() })
 	area, err := handover.NewArea(nil)
 	if err != nil {
@@ -240,49 +202,44 @@ func mountedOnly(t *testing.T) (*Session, *handover.Area, string) {
 	if err := s.Mount(dir); err != nil {
 		t.Fatal(err)
 	}
-	return s, area, dir
+	t.Cleanup(func() { _, _ = s.Close(), area.Close() })
+	return s
 }
 
 // A server may end before it has agreed with the kernel, before it has said so, and after.
 func TestKilledWhileAgreeing(t *testing.T) {
 	for _, taken := range []bool{false, true} {
-		s, area, dir := mountedOnly(t)
+		s := mountedOnly(t)
 		if taken {
-			req := make([]byte, requestBytes)
-			n, err := unix.Read(s.dev, req)
-			if err != nil {
+			// A suspended connection saves the handshake but sends no reply.
+			s.fs.conn.Suspend()
+			if err := s.fs.conn.Serve(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			reply, err := s.initReply(req[:n])
-			if err == nil {
-				err = area.SaveInit(req[:n], reply)
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			s.fs.conn.Wait()
 		}
-		next := heir(t, s, dir)
+		next := resume(t, s, nil).run()
 		var st unix.Stat_t
 		if err := unix.Stat(next.path("f"), &st); err != nil || st.Size != 1 {
 			t.Errorf("taken %v: %d bytes, %v", taken, st.Size, err)
 		}
 		<-next.Ready()
-		_ = unix.Close(s.dev)
-		s.dev = -1
-		if err := errors.Join(s.Close(), area.Close()); err != nil {
-			t.Error(err)
-		}
 	}
 }
 
 // A server may end with the kernel's first request in its hands. Where that comes again the next one answers it; where it does not
 // (since Linux 7) the next one says so and takes the mount away, instead of waiting for ever.
 func TestKilledWithTheFirstRequest(t *testing.T) {
-	s, area, dir := mountedOnly(t)
-	if _, err := unix.Read(s.dev, make([]byte, requestBytes)); err != nil {
+	s := mountedOnly(t)
+	dev, err := s.Device()
+	if err != nil {
 		t.Fatal(err)
 	}
-	next := heir(t, s, dir)
+	defer dev.Close()
+	if _, err := dev.Read(make([]byte, 64<<10)); err != nil {
+		t.Fatal(err)
+	}
+	next := resume(t, s, nil).run()
 	select {
 	case <-next.Ready():
 		var st unix.Stat_t
@@ -290,19 +247,14 @@ func TestKilledWithTheFirstRequest(t *testing.T) {
 			t.Errorf("%d bytes, %v", st.Size, err)
 		}
 	case err := <-next.done:
-		if err == nil || !strings.Contains(err.Error(), "first request") {
+		if err == nil || !strings.Contains(err.Error(), "handshake") {
 			t.Errorf("it ends with %v", err)
 		}
-		if m, ok := FindMount(dir); ok {
+		if m, ok := FindMount(s.Dir()); ok {
 			t.Errorf("still mounted: %+v", m)
 		}
 		next.cancel()
 		next.cancel = nil
-	}
-	_ = unix.Close(s.dev)
-	s.dev = -1
-	if err := errors.Join(s.Close(), area.Close()); err != nil {
-		t.Error(err)
 	}
 }
 
@@ -321,7 +273,7 @@ func TestSweepBacking(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = area.Close() })
 	m := mount(t, o, func(c *Config) { c.State = area })
-	if !m.passthrough.Load() {
+	if !m.fs.conn.Features.Passthrough.Load() {
 		skip(t, "the kernel has no passthrough")
 	}
 	a := open(t, m.path("a"))
@@ -329,24 +281,19 @@ func TestSweepBacking(t *testing.T) {
 	used := handles[0].Backing
 	register := func() int32 {
 		t.Helper()
-		id, errno := openBacking(m.dev, m.LogFile())
-		if errno != 0 {
-			t.Fatal(errno)
+		id, err := m.fs.conn.OpenBacking(m.LogFile())
+		if err != nil {
+			t.Fatal(err)
 		}
 		return id
 	}
 	closing, noted, lost := register(), register(), register()
 	area.BackingOpened(noted)
 	area.ClosingBacking(closing)
-	dev, err := m.Device() // which the end of m closes
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer dev.Close()
 	next := m.successor(t)
 	await(t, "swept", func() bool { return area.BackingClosing() == 0 })
 	for _, id := range []int32{closing, noted, lost} {
-		if errno := closeBacking(next.dev, id); errno == 0 {
+		if err := next.fs.conn.CloseBacking(id); err == nil {
 			t.Errorf("%d stayed registered", id)
 		}
 	}

@@ -16,10 +16,12 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"golang.org/x/sys/unix"
 )
 
 // fakeTars scans the tars of an origin.
@@ -215,7 +217,7 @@ func TestTarViewIsNotListed(t *testing.T) {
 func TestTarViewFollowsVersions(t *testing.T) {
 	o := newOrigin()
 	o.put("x.tar", pack(t, "one", "first", "gone", "1"))
-	m, _ := mountTars(t, o, func(c *Config) { c.Consistency = Consistency{Mode: ModeOpen} })
+	m, _ := mountTars(t, o, func(c *Config) { c.Consistency = namespace.Consistency{Mode: namespace.ModeOpen} })
 	if got := contentOf(t, m.path(".tar/x.tar/one")); got != "first" {
 		t.Errorf("got %q", got)
 	}
@@ -328,7 +330,8 @@ func TestTarViewIsTakenAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	next := m.successorOf(t, func(s *Session) { s.cfg.Tars = nil })
+	m.suspend(t)
+	next := resume(t, m.Session, func(c *Config) { c.Tars = nil }).run()
 	b := make([]byte, 10)
 	if n, err := unix.Pread(fd, b, 0); err != nil || string(b[:n]) != "1" {
 		t.Errorf("an open member: %q, %v", b[:max(n, 0)], err)

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -41,13 +41,13 @@ func (n *Node) takeMemory() (err error) {
 	case limit == 0:
 		limit = most / machineShare
 	}
-	replies := min(fuse.DefaultBufferBytes, limit/replyShare)
+	replies := min(kernel.DefaultBufferBytes, limit/replyShare)
 	plan := mem.Plan(limit, replies+runtimeBytes)
 	debug.SetMemoryLimit(plan.GoMemLimit)
 	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: give more by --memory", limit, err)
 	}
-	n.buffers = fuse.NewBuffers(replies)
+	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory divided", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil
 }

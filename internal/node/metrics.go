@@ -6,6 +6,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -201,12 +202,12 @@ func (c collector) mounts(m sender) {
 	m.count(fuseErrors, t.errors)
 	m.count(nextFilesCount, t.nextFiles)
 	m.count(filledBytes, c.n.fills.bytes.Load())
-	for op := range fuse.NumOps {
+	for op := range kernel.NumOps {
 		h := &t.ops[op]
-		buckets, below := make(map[float64]uint64, fuse.NumBuckets), uint64(0)
-		for i, v := range h.buckets[:fuse.NumBuckets-1] { // the last one is +Inf
+		buckets, below := make(map[float64]uint64, kernel.NumBuckets), uint64(0)
+		for i, v := range h.buckets[:kernel.NumBuckets-1] { // the last one is +Inf
 			below += uint64(v)
-			buckets[fuse.BucketBound(i).Seconds()] = below
+			buckets[kernel.BucketBound(i).Seconds()] = below
 		}
 		m.to <- prometheus.MustNewConstHistogram(opSeconds, uint64(h.count), float64(h.nanos)/1e9, buckets, op.String())
 	}
@@ -215,14 +216,14 @@ func (c collector) mounts(m sender) {
 // totals are the counters of all sessions of a node, ended ones included: what a
 // metric counts must not fall when a mount ends.
 type totals struct {
-	ops         [fuse.NumOps]opTotals
+	ops         [kernel.NumOps]opTotals
 	passthrough [fuse.NumPassthroughResults]int64
 	errors      int64
 	nextFiles   int64
 }
 
 type opTotals struct {
-	buckets      [fuse.NumBuckets]int64
+	buckets      [kernel.NumBuckets]int64
 	count, nanos int64
 }
 

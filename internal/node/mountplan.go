@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
@@ -96,14 +97,14 @@ func (n *Node) fuseConfig(m *mount) fuse.Config {
 	return c
 }
 
-func consistency(c config.Consistency) fuse.Consistency {
+func consistency(c config.Consistency) namespace.Consistency {
 	switch c.Mode {
 	case config.ConsistencyOpen:
-		return fuse.Consistency{Mode: fuse.ModeOpen}
+		return namespace.Consistency{Mode: namespace.ModeOpen}
 	case config.ConsistencyImmutable:
-		return fuse.Consistency{Mode: fuse.ModeImmutable}
+		return namespace.Consistency{Mode: namespace.ModeImmutable}
 	}
-	return fuse.Consistency{Mode: fuse.ModeTTL, TTL: c.TTL}
+	return namespace.Consistency{Mode: namespace.ModeTTL, TTL: c.TTL}
 }
 
 // forgetInMounts has the mounts of a bucket ask anew for the names under a prefix.

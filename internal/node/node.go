@@ -28,7 +28,7 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -52,7 +52,7 @@ type Node struct {
 
 	disks   *disk.Set // nil without a cache directory
 	arena   *mem.Arena
-	buffers *fuse.Buffers // of all mounts
+	buffers *kernel.Buffers // of all mounts
 	origins *origin.Pool
 	auth    *auth.Authorizer
 	objects *objects.Service

@@ -6,7 +6,7 @@ import (
 	"io"
 
 	"github.com/shardwell/shardwell/cache"
-	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore"
@@ -14,7 +14,7 @@ import (
 )
 
 // Tars returns a view of indexes that reads archives as p when it has to build an index.
-func Tars(indexes *tarindex.Cache, c *cache.Cache, p *auth.Principal) fuse.Tars {
+func Tars(indexes *tarindex.Cache, c *cache.Cache, p *auth.Principal) namespace.Tars {
 	return cachedTars{indexes, c, p}
 }
 

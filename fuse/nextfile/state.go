@@ -1,4 +1,4 @@
-package fuse
+package nextfile
 
 import (
 	"cmp"
@@ -12,21 +12,16 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// saveEvery bounds how often plans are saved for a successor: a process that is killed loses what
-// was given or read in the time since. Many long plans are saved less often, so that it takes no more than
-// one part in saveShare of a core.
+// Plans are saved at most once per saveInterval, and less often if saving would use more than
+// 1/saveCPUDivisor of a core. A crash loses the changes since the last save.
 const (
-	saveEvery = 200 * time.Millisecond
-	saveShare = 50
+	saveInterval   = 200 * time.Millisecond
+	saveCPUDivisor = 50
 )
 
-// keepSaved saves the plans when they have changed, and a last time when ctx ends.
-func (x *nextFiles) keepSaved(ctx context.Context) {
-	state, ok := x.s.state.(PlanState)
-	if !ok {
-		return
-	}
-	defer x.save(state)
+// saveLoop saves the plans after changes and once more when ctx is done.
+func (x *Prefetcher) saveLoop(ctx context.Context) {
+	defer x.save()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	for {
@@ -40,28 +35,28 @@ func (x *nextFiles) keepSaved(ctx context.Context) {
 			return
 		case <-x.unsaved:
 		}
-		began := time.Now()
-		x.save(state)
-		pause.Reset(max(saveEvery, saveShare*time.Since(began)))
+		start := time.Now()
+		x.save()
+		pause.Reset(max(saveInterval, saveCPUDivisor*time.Since(start)))
 	}
 }
 
-func (x *nextFiles) save(state PlanState) {
-	if err := state.SavePlans(x.appendPlans(nil)); err != nil {
-		x.s.log.Warn("file system: plans are not kept for a successor", "error", err)
+func (x *Prefetcher) save() {
+	if err := x.cfg.Save(x.appendPlans(nil)); err != nil {
+		x.cfg.Logger.Warn("cannot save prefetch plans", "error", err)
 	}
 }
 
-// changed has the plans saved.
-func (x *nextFiles) changed() {
+// changed schedules a save.
+func (x *Prefetcher) changed() {
 	select {
 	case x.unsaved <- struct{}{}:
 	default:
 	}
 }
 
-// appendPlans appends the plans, those used last first, as far as they fit what is kept for a successor.
-func (x *nextFiles) appendPlans(b []byte) []byte {
+// appendPlans encodes as many plans as fit in the handover state, most recently used first.
+func (x *Prefetcher) appendPlans(b []byte) []byte {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	labels := slices.SortedFunc(maps.Keys(x.plans), func(a, b string) int {
@@ -77,9 +72,10 @@ func (x *nextFiles) appendPlans(b []byte) []byte {
 	return b
 }
 
-// restore takes up the plans of a predecessor, before run.
-func (x *nextFiles) restore(b []byte) {
-	if x.s.cfg.NextFiles < 0 {
+// Restore loads plans passed to Config.Save by a previous process, up to the first malformed one.
+// It must precede Run.
+func (x *Prefetcher) Restore(b []byte) {
+	if x.cfg.Files < 0 {
 		return
 	}
 	x.mu.Lock()
@@ -92,10 +88,10 @@ func (x *nextFiles) restore(b []byte) {
 		}
 		label := string(b[size : size+int(n)])
 		p, rest, ok := prefetch.ParsePlan(b[size+int(n):])
-		if !ok || !printable(label) {
+		if !ok || !ValidLabel(label) {
 			return
 		}
-		x.plans[label] = &labelled{Plan: p, used: now}
+		x.plans[label] = &activePlan{Plan: p, used: now}
 		b = rest
 	}
 	for len(x.plans) > 1 && x.planBytes() > maxPlansBytes {

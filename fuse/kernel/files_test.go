@@ -1,4 +1,4 @@
-package fuse
+package kernel
 
 import (
 	"os"
@@ -29,7 +29,7 @@ func TestWithoutFilesRunsGo(t *testing.T) {
 	for range 20 {
 		done := make(chan error, 1)
 		go func() {
-			done <- withoutFiles(func() error {
+			done <- WithoutFiles(func() error {
 				var st unix.Stat_t
 				if err := unix.Fstat(number, &st); err != unix.EBADF {
 					t.Errorf("a file of the process: %v", err)

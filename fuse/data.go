@@ -1,0 +1,43 @@
+package fuse
+
+import (
+	"context"
+	"os"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Data provides the content of objects.
+type Data interface {
+	// Open opens one version of an object without waiting for the network.
+	Open(obj chunk.Object) (File, error)
+}
+
+// A File is an open object version. Its methods are safe for concurrent use.
+type File interface {
+	// ReadAt behaves like [io.ReaderAt]. Errors other than io.EOF have an
+	// objstore class. ctx is canceled when the reader is interrupted.
+	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
+	// Prefetch starts fetching [off, off+n) in the background.
+	Prefetch(off, n int64)
+	// Backing returns a local file with the whole content, if there is one. It
+	// remains open until Close.
+	Backing() (*os.File, bool)
+	// CachedBytes returns the number of bytes cached on this node.
+	CachedBytes() int64
+	Close()
+}
+
+// LateReader is implemented by a File that can wait for data without holding a buffer.
+type LateReader interface {
+	// ReadLate is like ReadAt for n bytes. It calls take at most once, on the
+	// calling goroutine, to obtain the buffer when the first byte is available.
+	ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error)) (int, error)
+}
+
+// Filler is implemented by a File that can be fetched as a whole.
+type Filler interface {
+	// Fill starts fetching as much of the file as fits in the cache, beginning at
+	// off. If it returns false, the caller falls back to Prefetch.
+	Fill(off int64) bool
+}

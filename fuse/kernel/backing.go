@@ -1,0 +1,80 @@
+package kernel
+
+import (
+	"os"
+	"syscall"
+	"unsafe"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+)
+
+// Ioctls on /dev/fuse, from linux/fuse.h.
+const (
+	iocBackingOpen  = 0x4010e501
+	iocBackingClose = 0x4004e502
+)
+
+// maxLeakedBacking limits the IDs that SweepBacking probes in each direction.
+const maxLeakedBacking = 64
+
+// OpenBacking registers file for passthrough and returns its positive backing ID.
+func (c *Conn) OpenBacking(file *os.File) (int32, error) {
+	raw, err := file.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	var id uintptr
+	errno := syscall.EBADF
+	_ = raw.Control(func(fd uintptr) { // on failure errno remains EBADF
+		m := gofuse.BackingMap{Fd: int32(fd)}
+		id, _, errno = syscall.Syscall(syscall.SYS_IOCTL, uintptr(c.dev), iocBackingOpen, uintptr(unsafe.Pointer(&m)))
+	})
+	switch errno {
+	case 0:
+		return int32(id), nil
+	case syscall.EPERM, syscall.EOPNOTSUPP, syscall.ENOTTY:
+		c.Features.Passthrough.Store(false)
+	}
+	return 0, errno
+}
+
+// CloseBacking unregisters a backing ID.
+func (c *Conn) CloseBacking(id int32) error {
+	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, uintptr(c.dev), iocBackingClose, uintptr(unsafe.Pointer(&id)))
+	if errno != 0 {
+		return errno
+	}
+	return nil
+}
+
+// SweepBacking unregisters backing IDs that a killed server leaked, except those
+// in used. The kernel allocates IDs cyclically, so a leaked ID lies between the
+// last recorded one and the next, which is found by registering probe.
+func (c *Conn) SweepBacking(used map[int32]bool, probe *os.File) {
+	if !c.Features.Passthrough.Load() {
+		return
+	}
+	state := c.cfg.State
+	sweep := func(id int32) {
+		if id > 0 && !used[id] && c.CloseBacking(id) == nil {
+			c.cfg.Logger.Info("released a leaked passthrough file", "id", id)
+		}
+	}
+	sweep(state.BackingClosing())
+	defer state.ClosingBacking(0)
+	next, err := c.OpenBacking(probe)
+	if err != nil {
+		return
+	}
+	_ = c.CloseBacking(next) // cannot fail for a new ID
+	last := state.LastBacking()
+	for i := int32(1); i <= maxLeakedBacking && (next <= last || next-i >= last); i++ {
+		sweep(next - i)
+	}
+	if next <= last { // the IDs wrapped around
+		for i := range int32(maxLeakedBacking) {
+			sweep(last + i)
+		}
+	}
+	state.BackingOpened(next)
+}

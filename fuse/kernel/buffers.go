@@ -1,0 +1,207 @@
+package kernel
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+// Reply buffer sizes in bytes.
+const (
+	replyHeaderBytes = 16 // struct fuse_out_header
+	smallReplyBytes  = 4 << 10
+	slabBytes        = 256 << 10 // allocation unit for small buffers
+
+	// DefaultBufferBytes is a suitable size for [NewBuffers]. It can be small because a read holds
+	// a buffer only while it copies data.
+	DefaultBufferBytes = 32 << 20
+	// overflowBytes limits the temporary buffers that keep stalled reads from blocking others.
+	overflowBytes = 128 << 20
+)
+
+// Buffers is a pool of reply buffers that connections can share. Buffers are populated and, within
+// RLIMIT_MEMLOCK, locked: if the server is killed while the kernel faults in a reply page, the
+// reader gets EIO instead of a resent request.
+type Buffers struct {
+	large sizeClass
+	small sizeClass
+
+	unlocked atomic.Int64 // failed mlock calls
+	closed   atomic.Bool
+}
+
+// A sizeClass is a free list of equally sized buffers.
+type sizeClass struct {
+	mu        sync.Mutex
+	free      []*replyBuffer
+	allocated int // allocated buffers, including overflow
+	limit     int // buffers to retain
+	overflow  int // temporary buffers allowed beyond limit
+	freed     chan struct{}
+	waiting   int
+}
+
+// A replyBuffer holds a reply header and its payload. Large payloads are page-aligned.
+type replyBuffer struct {
+	page    []byte // header followed by payload
+	class   *sizeClass
+	mapping []byte // mapping to release, or nil if another buffer owns it
+}
+
+// NewBuffers returns a pool that retains total bytes, but at least four full replies. Memory is
+// mapped on demand.
+func NewBuffers(total int64) *Buffers {
+	n := int(max(4, total/MaxReplyBytes))
+	return &Buffers{
+		large: sizeClass{limit: n, overflow: overflowBytes / MaxReplyBytes, freed: make(chan struct{}, 1)},
+		small: sizeClass{limit: 2 * MaxInFlightRequests, freed: make(chan struct{}, 1)},
+	}
+}
+
+// Close unmaps the pool. No connection may still be using it.
+func (b *Buffers) Close() error {
+	if b.closed.Swap(true) {
+		return nil
+	}
+	b.large.mu.Lock()
+	defer b.large.mu.Unlock()
+	for _, buf := range b.large.free {
+		_ = unix.Munmap(buf.mapping)
+	}
+	b.large.free = nil
+	b.small.mu.Lock()
+	defer b.small.mu.Unlock()
+	for _, buf := range b.small.free {
+		if buf.mapping != nil {
+			_ = unix.Munmap(buf.mapping)
+		}
+	}
+	b.small.free = nil
+	return nil
+}
+
+// Unlocked returns the number of mappings that could not be locked in memory.
+func (b *Buffers) Unlocked() int64 { return b.unlocked.Load() }
+
+// get returns a buffer for an n-byte payload, blocking while the pool is exhausted.
+func (b *Buffers) get(ctx context.Context, n int) (*replyBuffer, error) {
+	if n+replyHeaderBytes <= smallReplyBytes {
+		return b.small.get(ctx, b.mapSlab)
+	}
+	if n > MaxReplyBytes {
+		return nil, fmt.Errorf("reply of %d bytes exceeds the limit of %d", n, MaxReplyBytes)
+	}
+	return b.large.get(ctx, b.mapLarge)
+}
+
+// get returns a free buffer, calling more to allocate some if the limit allows.
+func (l *sizeClass) get(ctx context.Context, more func() ([]*replyBuffer, error)) (*replyBuffer, error) {
+	for {
+		l.mu.Lock()
+		if n := len(l.free); n > 0 {
+			buf := l.free[n-1]
+			l.free = l.free[:n-1]
+			l.mu.Unlock()
+			return buf, nil
+		}
+		if l.allocated < l.limit+l.overflow {
+			bufs, err := more()
+			if err != nil {
+				l.mu.Unlock()
+				return nil, fmt.Errorf("map reply buffer: %w", err)
+			}
+			l.allocated += len(bufs)
+			l.free = append(l.free, bufs[1:]...)
+			l.mu.Unlock()
+			return bufs[0], nil
+		}
+		l.waiting++
+		l.mu.Unlock()
+		select {
+		case <-l.freed:
+			l.stopWaiting()
+		case <-ctx.Done():
+			l.stopWaiting()
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (l *sizeClass) stopWaiting() {
+	l.mu.Lock()
+	l.waiting--
+	wake := l.waiting > 0 && len(l.free) > 1
+	l.mu.Unlock()
+	if wake {
+		l.wake()
+	}
+}
+
+func (l *sizeClass) wake() {
+	select {
+	case l.freed <- struct{}{}:
+	default:
+	}
+}
+
+// put returns the buffer to its pool.
+func (buf *replyBuffer) put() {
+	l := buf.class
+	l.mu.Lock()
+	if l.allocated > l.limit && buf.mapping != nil && l.waiting == 0 {
+		l.allocated--
+		l.mu.Unlock()
+		_ = unix.Munmap(buf.mapping)
+		return
+	}
+	l.free = append(l.free, buf)
+	wake := l.waiting > 0
+	l.mu.Unlock()
+	if wake {
+		l.wake()
+	}
+}
+
+func (b *Buffers) mapLarge() ([]*replyBuffer, error) {
+	page := os.Getpagesize()
+	m, err := b.mapBytes(page + MaxReplyBytes)
+	if err != nil {
+		return nil, err
+	}
+	return []*replyBuffer{{page: m[page-replyHeaderBytes:], class: &b.large, mapping: m}}, nil
+}
+
+func (b *Buffers) mapSlab() ([]*replyBuffer, error) {
+	m, err := b.mapBytes(slabBytes)
+	if err != nil {
+		return nil, err
+	}
+	bufs := make([]*replyBuffer, 0, slabBytes/smallReplyBytes)
+	for off := 0; off < slabBytes; off += smallReplyBytes {
+		bufs = append(bufs, &replyBuffer{page: m[off : off+smallReplyBytes : off+smallReplyBytes], class: &b.small})
+	}
+	bufs[0].mapping = m
+	return bufs, nil
+}
+
+// mapBytes maps, populates and tries to lock n bytes.
+func (b *Buffers) mapBytes(n int) ([]byte, error) {
+	m, err := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_POPULATE)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Mlock(m); err != nil {
+		b.unlocked.Add(1)
+	}
+	return m, nil
+}
+
+// bytes returns the whole buffer, starting with the header.
+func (buf *replyBuffer) bytes() []byte { return buf.page }
+
+// payload returns the part after the header.
+func (buf *replyBuffer) payload() []byte { return buf.page[replyHeaderBytes:] }

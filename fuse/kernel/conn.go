@@ -1,0 +1,231 @@
+// Package kernel serves the FUSE protocol on a /dev/fuse descriptor.
+//
+// It uses go-fuse to decode requests but runs its own read loop, so that another
+// process can take over a connection with requests in flight. The package also
+// handles interrupts, reply buffers and the registration of passthrough files.
+package kernel
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/handover"
+)
+
+// Limits of a connection.
+const (
+	// MaxReplyBytes is the largest READ payload: the kernel's limit of 256 pages.
+	MaxReplyBytes = 1 << 20
+	// MaxInFlightRequests limits concurrent requests. The kernel queues the rest.
+	MaxInFlightRequests = 4096
+	// MaxBackgroundRequests limits kernel readahead. It is high so that reads
+	// stalled on an origin do not starve reads of cached files.
+	MaxBackgroundRequests = 2048
+)
+
+// A FileSystem handles requests. Its go-fuse methods obtain their context from
+// [Conn.Context]. GetAttr, StatFs, OpenDir and ReleaseDir run on the read loop
+// and must not block.
+type FileSystem interface {
+	gofuse.RawFileSystem
+	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
+	TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool)
+	// ReadData replaces Read. It calls alloc at most once, as late as possible,
+	// fills the returned buffer, and returns the number of bytes.
+	ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(n int) ([]byte, error)) (int, gofuse.Status)
+	// WaitDir blocks until ReadDir can make progress, so that a slow listing
+	// does not hold a reply buffer.
+	WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status
+}
+
+// Config configures a Conn. All pointers and functions are required.
+type Config struct {
+	FS      FileSystem
+	State   *handover.Area // survives this process
+	Buffers *Buffers
+	Stats   *RequestStats
+	Logger  *slog.Logger
+	OnInit  func() // called on the read loop after the reply to INIT
+
+	NoPassthrough bool
+	Crashed       bool // the previous server crashed, as opposed to being killed
+	ExternalMount bool // another process, perhaps in another PID namespace, calls mount(2)
+}
+
+// Features lists optional kernel features. They are set by the INIT handshake.
+type Features struct {
+	Passthrough atomic.Bool // Linux 6.9; cleared if the kernel denies its use
+	Resend      atomic.Bool // FUSE_NOTIFY_RESEND, Linux 6.9
+	ExpireOnly  atomic.Bool // FUSE_EXPIRE_ONLY, Linux 6.5
+}
+
+// A Conn is the server side of a FUSE connection.
+type Conn struct {
+	Features Features
+
+	cfg   Config
+	proto *gofuse.ProtocolServer
+
+	devMu   sync.Mutex // guards dev against Close; request handlers need not hold it
+	dev     int        // -1 before Attach and after Close
+	stopFD  int        // eventfd that wakes the read loop
+	adopted bool
+	muted   atomic.Bool
+
+	inflight   inflight
+	slots      chan struct{} // semaphore of MaxInFlightRequests
+	quarantine chan struct{} // semaphore of one; see isolate
+	handlers   sync.WaitGroup
+}
+
+// New returns a Conn without a device. If cfg.State records a handshake, New
+// replays it and fails unless cfg produces the same reply.
+func New(cfg Config) (*Conn, error) {
+	c := &Conn{
+		cfg:        cfg,
+		proto:      newProtocol(cfg.FS, cfg.NoPassthrough, cfg.Logger),
+		dev:        -1,
+		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
+		slots:      make(chan struct{}, MaxInFlightRequests),
+		quarantine: make(chan struct{}, 1),
+	}
+	c.penalizeIsolated()
+	if request, reply := cfg.State.Init(); request != nil {
+		if err := replayInit(c.proto, request, reply); err != nil {
+			return nil, err
+		}
+		c.Features.set(request, reply)
+	}
+	var err error
+	if c.stopFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
+		return nil, os.NewSyscallError("eventfd", err)
+	}
+	return c, nil
+}
+
+// Attach takes ownership of a non-blocking /dev/fuse descriptor.
+func (c *Conn) Attach(fd int) {
+	c.devMu.Lock()
+	defer c.devMu.Unlock()
+	c.dev = fd
+}
+
+// Device returns a duplicate of the /dev/fuse descriptor.
+func (c *Conn) Device() (*os.File, error) {
+	c.devMu.Lock()
+	defer c.devMu.Unlock()
+	fd, err := unix.FcntlInt(uintptr(c.dev), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("duplicate /dev/fuse: %w", err)
+	}
+	return os.NewFile(uintptr(fd), "/dev/fuse"), nil
+}
+
+// Suspend stops Serve and discards all further replies, which leaves the
+// pending requests to the next server.
+func (c *Conn) Suspend() {
+	c.muted.Store(true)
+	c.stop()
+}
+
+// Suspended reports whether Suspend was called.
+func (c *Conn) Suspended() bool { return c.muted.Load() }
+
+func (c *Conn) stop() {
+	c.devMu.Lock()
+	defer c.devMu.Unlock()
+	_, _ = unix.Write(c.stopFD, binary.NativeEndian.AppendUint64(nil, 1)) // fails only after Close
+}
+
+// Wait waits for the handlers started by Serve.
+func (c *Conn) Wait() { c.handlers.Wait() }
+
+// Close closes the device, which aborts the connection unless another
+// descriptor refers to it. It must follow Wait and may be called repeatedly.
+func (c *Conn) Close() error {
+	c.devMu.Lock()
+	defer c.devMu.Unlock()
+	var errs []error
+	for _, fd := range []*int{&c.dev, &c.stopFD} {
+		if *fd >= 0 {
+			errs = append(errs, unix.Close(*fd))
+			*fd = -1
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Context returns the context of a request, which is canceled when its caller
+// is interrupted or Serve returns.
+func (c *Conn) Context(h *gofuse.InHeader) context.Context {
+	c.inflight.mu.Lock()
+	defer c.inflight.mu.Unlock()
+	if r := c.inflight.all[RequestID(h)]; r != nil {
+		return r.ctx
+	}
+	return context.Background()
+}
+
+// ExpireEntry makes the kernel look up a name again before its next use. It can
+// block on directory locks, so request handlers must not call it.
+//
+// Without Features.ExpireOnly the kernel drops the entry instead, which detaches
+// all mounts below it.
+func (c *Conn) ExpireEntry(parent uint64, name string) {
+	const flagExpireOnly = 1
+	b := make([]byte, 16+len(name)+1) // struct fuse_notify_inval_entry_out, name, NUL
+	binary.NativeEndian.PutUint64(b[0:], parent)
+	binary.NativeEndian.PutUint32(b[8:], uint32(len(name)))
+	if c.Features.ExpireOnly.Load() {
+		binary.NativeEndian.PutUint32(b[12:], flagExpireOnly)
+	}
+	copy(b[16:], name)
+	_ = c.notify(gofuse.NOTIFY_INVAL_ENTRY, b) // ENOENT if the entry is not cached
+}
+
+func (c *Conn) notify(code int32, body []byte) error {
+	b := append(make([]byte, replyHeaderBytes, replyHeaderBytes+len(body)), body...)
+	putHeader(b, syscall.Errno(code), 0) // go-fuse's codes are negative
+	return c.write(b)
+}
+
+func (c *Conn) write(b []byte) error {
+	for {
+		if _, err := syscall.Write(c.dev, b); err != syscall.EINTR {
+			return err
+		}
+	}
+}
+
+// reply sends a complete reply and returns the error number in it.
+func (c *Conn) reply(b []byte) syscall.Errno {
+	if c.muted.Load() {
+		return errnoOf(b)
+	}
+	switch err := c.write(b); err {
+	case nil, syscall.ENOENT, syscall.ENODEV, syscall.ECONNABORTED: // sent, or no longer wanted
+	default:
+		c.cfg.Logger.Error("kernel rejected a FUSE reply", "bytes", len(b), "error", err)
+	}
+	if unique := binary.NativeEndian.Uint64(b[8:]); c.journaled(unique) {
+		c.cfg.State.Answered(unique &^ uniqueResent)
+	}
+	return errnoOf(b)
+}
+
+// replyStatus sends a reply without a payload and returns errno.
+func (c *Conn) replyStatus(unique uint64, errno syscall.Errno) syscall.Errno {
+	var b [replyHeaderBytes]byte
+	putHeader(b[:], errno, unique)
+	return c.reply(b[:])
+}

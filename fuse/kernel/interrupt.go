@@ -1,0 +1,256 @@
+package kernel
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// The kernel sends INTERRUPT once, for any signal, and then waits for the reply. To tell signals
+// apart, the server polls the caller's pending set in /proc while the request is in flight.
+const (
+	// checkInterval is the polling interval for interrupted requests. It grows up to sweepInterval
+	// to keep polling below 1/checkCPUDivisor of a core.
+	checkInterval   = 200 * time.Millisecond
+	checkCPUDivisor = 10
+	// sweepInterval is the polling interval for slow reads; see [watcher.interrupted].
+	sweepInterval = time.Second
+	// signalGrace delays cancellation for slowSignals and for callers that are not visible in
+	// /proc.
+	signalGrace = time.Second
+)
+
+// signals is a signal set in the format of /proc: signal n is bit n-1.
+type signals uint64
+
+func setOf(all ...syscall.Signal) (s signals) {
+	for _, n := range all {
+		s |= 1 << (n - 1)
+	}
+	return s
+}
+
+// routineSignals never interrupt a request. Programs receive them constantly (Go preemption,
+// profiling timers, child and terminal events) and do not expect file I/O to fail as a result.
+var routineSignals = setOf(unix.SIGURG, unix.SIGPROF, unix.SIGVTALRM, unix.SIGCHLD, unix.SIGWINCH, unix.SIGCONT)
+
+// slowSignals interrupt only requests older than signalGrace. SIGALRM may be a timeout or a
+// profiler tick. Job control signals should not cause errors, but the shell blocks until the call
+// returns. Garbage collectors and setuid use SIGPWR, SIGXCPU and real-time signals to stop all
+// threads.
+var slowSignals = setOf(unix.SIGALRM, unix.SIGSTOP, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU, unix.SIGPWR, unix.SIGXCPU) |
+	(1<<64 - 1<<32)
+
+var killSignal = setOf(unix.SIGKILL) // also pending in the threads of an exiting process
+
+// report records an INTERRUPT. It ignores requests that have completed.
+func (f *inflight) report(unique uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	r := f.all[unique&^uniqueResent]
+	if r == nil || !r.reported.CompareAndSwap(0, time.Now().UnixNano()) {
+		return
+	}
+	f.fresh = append(f.fresh, r)
+	select {
+	case f.wake <- struct{}{}:
+	default:
+	}
+}
+
+// takeFresh returns the requests interrupted since the last call.
+func (f *inflight) takeFresh() []*request {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	fresh := f.fresh
+	f.fresh = nil
+	return fresh
+}
+
+// suspects returns the interrupted requests and, if long is set, slow reads. The second result
+// reports whether any request was interrupted.
+func (f *inflight) suspects(now time.Time, long bool) (all []*request, reported bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, r := range f.all {
+		switch {
+		case r.reported.Load() != 0:
+			reported = true
+			all = append(all, r)
+		case long && now.Sub(r.start) >= sweepInterval && headerOf(r.bytes).Opcode == opRead:
+			all = append(all, r)
+		}
+	}
+	return all, reported
+}
+
+// watchCallers cancels the requests of signaled callers until ctx is done.
+func (c *Conn) watchCallers(ctx context.Context) {
+	w := watcher{samePIDNamespace: !c.adopted && !c.cfg.ExternalMount}
+	timer := time.NewTimer(sweepInterval)
+	defer timer.Stop()
+	var swept time.Time
+	idle := true // no interrupted request is in flight
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.inflight.wake:
+			c.checkCallers(&w, c.inflight.takeFresh())
+			if idle {
+				idle = false
+				timer.Reset(checkInterval)
+			}
+		case <-timer.C:
+			now := time.Now()
+			long := now.Sub(swept) >= sweepInterval
+			if long {
+				swept = now
+			}
+			all, reported := c.inflight.suspects(now, long)
+			c.checkCallers(&w, all)
+			pause := sweepInterval
+			if idle = !reported; !idle {
+				pause = min(sweepInterval, max(checkInterval, checkCPUDivisor*time.Since(now)))
+			}
+			timer.Reset(pause)
+		}
+	}
+}
+
+func (c *Conn) checkCallers(w *watcher, all []*request) {
+	for _, r := range all {
+		if r.ctx.Err() != nil {
+			continue
+		}
+		c.cfg.Stats.SignalChecks.Add(1)
+		if w.interrupted(r, time.Now()) {
+			c.cfg.Stats.Interrupted.Add(1)
+			r.cancel()
+		}
+	}
+}
+
+// A watcher inspects calling threads through /proc.
+type watcher struct {
+	buf []byte
+	// samePIDNamespace is set if this process created the mount. The kernel reports PIDs in the
+	// mounter's namespace, so only then does a missing PID mean that the caller exited.
+	samePIDNamespace bool
+}
+
+// interrupted reports whether r should be canceled.
+//
+// The kernel sends no INTERRUPT for page cache readahead. Failing a slow readahead request makes
+// the kernel retry with an interruptible single-page read. A caller blocked in a page fault would
+// get SIGBUS, so its read continues. Slow readahead for an exited caller is canceled because it
+// keeps the file open.
+func (w *watcher) interrupted(r *request, now time.Time) bool {
+	h := headerOf(r.bytes)
+	pending, ok := signals(0), false
+	if h.Pid != 0 {
+		pending, ok = w.pending(h.Pid)
+	}
+	reported := r.reported.Load()
+	switch {
+	case !ok && reported == 0:
+		return w.samePIDNamespace && h.Opcode == opRead && now.Sub(r.start) >= signalGrace && exited(h.Pid)
+	case !ok:
+		return now.Sub(time.Unix(0, reported)) >= signalGrace
+	case pending&killSignal != 0:
+		return true
+	}
+	pending &^= routineSignals
+	if now.Sub(r.start) < signalGrace {
+		pending &^= slowSignals
+	}
+	if pending == 0 {
+		return false
+	}
+	if h.Opcode != opRead {
+		return true
+	}
+	call, ok := w.systemCall(h.Pid)
+	if !ok {
+		return reported != 0
+	}
+	return slices.Contains(readCalls, call)
+}
+
+// exited reports whether a thread no longer exists. ID 0 denotes another PID namespace.
+func exited(tid uint32) bool { return tid != 0 && unix.Kill(int(tid), 0) == unix.ESRCH }
+
+// pending returns a thread's pending, unblocked signals, or false if the thread is not visible.
+func (w *watcher) pending(tid uint32) (signals, bool) {
+	if !w.read(tid, "status") {
+		return 0, false
+	}
+	own, ok1 := w.signals("\nSigPnd:\t")
+	shared, ok2 := w.signals("\nShdPnd:\t")
+	blocked, ok3 := w.signals("\nSigBlk:\t")
+	return (own | shared) &^ blocked, ok1 && ok2 && ok3
+}
+
+// signals parses a signal set from the status file in w.buf.
+func (w *watcher) signals(field string) (signals, bool) {
+	_, rest, ok := bytes.Cut(w.buf, []byte(field))
+	if !ok || len(rest) < 16 {
+		return 0, false
+	}
+	v, err := strconv.ParseUint(string(rest[:16]), 16, 64)
+	return signals(v), err == nil
+}
+
+// readCalls lists the system calls that read files. A caller blocked anywhere else is in a page
+// fault.
+var readCalls = []int{unix.SYS_READ, unix.SYS_READV, unix.SYS_PREAD64, unix.SYS_PREADV, unix.SYS_PREADV2,
+	unix.SYS_SENDFILE, unix.SYS_SPLICE, unix.SYS_COPY_FILE_RANGE, unix.SYS_IO_SUBMIT, unix.SYS_IO_URING_ENTER}
+
+// noCall means that a thread is not blocked in a system call.
+const noCall = -1
+
+// systemCall returns the system call a thread is blocked in, or false if the thread is not visible.
+func (w *watcher) systemCall(tid uint32) (int, bool) {
+	if !w.read(tid, "syscall") {
+		return 0, false
+	}
+	word, _, _ := bytes.Cut(bytes.TrimSpace(w.buf), []byte(" "))
+	if string(word) == "running" {
+		return noCall, true
+	}
+	call, err := strconv.Atoi(string(word))
+	return call, err == nil
+}
+
+// maxProcBytes limits reads from /proc. A status file can list 65,536 groups.
+const maxProcBytes = 1 << 20
+
+// read loads /proc/tid/name into w.buf.
+func (w *watcher) read(tid uint32, name string) bool {
+	w.buf = w.buf[:0]
+	fd, err := unix.Open(fmt.Sprintf("/proc/%d/%s", tid, name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fd)
+	for len(w.buf) < maxProcBytes {
+		w.buf = slices.Grow(w.buf, 4<<10)
+		n, err := unix.Read(fd, w.buf[len(w.buf):cap(w.buf)])
+		switch {
+		case err == unix.EINTR:
+		case err != nil:
+			return false
+		case n == 0:
+			return len(w.buf) > 0
+		default:
+			w.buf = w.buf[:len(w.buf)+n]
+		}
+	}
+	return true
+}

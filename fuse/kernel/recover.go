@@ -1,0 +1,111 @@
+package kernel
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"syscall"
+	"time"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+)
+
+// A request that crashes the server is resent to each new server. To end the
+// loop, requests that are resent repeatedly run one at a time. The request that
+// is running when the server dies receives a penalty, and fails at maxPenalty.
+// Kills count for less than crashes because they may have an external cause.
+const (
+	crashesBeforeIsolation = 4
+	killsBeforeIsolation   = 16
+	maxPenalty             = 96
+	crashPenalty           = 8
+	killPenalty            = 1
+	isolationTime          = time.Second // a request that runs longer is presumed harmless
+)
+
+// Recover takes over the requests that a previous server left pending. Without
+// Features.Resend they fail with EIO. It must be called between Attach and Serve.
+func (c *Conn) Recover() error {
+	c.adopted = true
+	request, reply := c.cfg.State.Init()
+	if request != nil && !c.Features.Resend.Load() {
+		pending := c.cfg.State.Unanswered()
+		c.cfg.Logger.Warn("failing pending FUSE requests; resending them needs Linux 6.9", "requests", len(pending))
+		for _, unique := range pending {
+			c.replyStatus(unique, syscall.EIO)
+		}
+		return nil
+	}
+	err := c.notify(gofuse.NOTIFY_RESEND, nil)
+	if err == syscall.EINVAL { // Linux 7 rejects notifications before the reply to INIT
+		if request == nil {
+			return c.checkInitQueued()
+		}
+		c.reply(reply)
+		c.cfg.OnInit()
+		err = c.notify(gofuse.NOTIFY_RESEND, nil)
+	}
+	if err != nil && request != nil {
+		return fmt.Errorf("resend pending requests: %w", err)
+	}
+	return nil
+}
+
+func (c *Conn) checkInitQueued() error {
+	fds := []unix.PollFd{{Fd: int32(c.dev), Events: unix.POLLIN}}
+	if n, err := unix.Poll(fds, 0); err == nil && n == 0 {
+		return errors.New("the previous server died during the FUSE handshake")
+	}
+	return nil
+}
+
+// journaled reports whether a request is recorded in the handover state.
+func (c *Conn) journaled(unique uint64) bool {
+	return unique&uniqueResent != 0 || !c.Features.Resend.Load()
+}
+
+// journal records a request if necessary. It reports whether the request must be
+// isolated, or has been rejected for crashing too many servers.
+func (c *Conn) journal(h *gofuse.InHeader) (suspect, rejected bool) {
+	if !c.journaled(h.Unique) {
+		return false, false
+	}
+	attempts, penalty := c.cfg.State.Taken(RequestID(h))
+	if penalty < maxPenalty {
+		return attempts > killsBeforeIsolation || c.cfg.Crashed && attempts > crashesBeforeIsolation, false
+	}
+	c.cfg.Logger.Error("failing a FUSE request that repeatedly crashed the server",
+		"operation", opOf(h.Opcode).String(), "node", h.NodeId, "attempts", attempts)
+	c.replyStatus(h.Unique, syscall.EIO)
+	return false, true
+}
+
+// isolate waits until r is the only running suspect. It returns false if r is canceled.
+func (c *Conn) isolate(r *request) (release func(), ok bool) {
+	select {
+	case c.quarantine <- struct{}{}:
+	case <-r.ctx.Done():
+		return nil, false
+	}
+	c.cfg.State.Dock(RequestID(headerOf(r.bytes)))
+	free := sync.OnceFunc(func() {
+		c.cfg.State.Dock(0)
+		<-c.quarantine
+	})
+	timer := time.AfterFunc(isolationTime, free)
+	return func() {
+		timer.Stop()
+		free()
+	}, true
+}
+
+// penalizeIsolated penalizes the request that was isolated when the previous server died.
+func (c *Conn) penalizeIsolated() {
+	penalty := killPenalty
+	if c.cfg.Crashed {
+		penalty = crashPenalty
+	}
+	c.cfg.State.Blame(penalty)
+	c.cfg.State.Dock(0)
+}

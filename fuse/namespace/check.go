@@ -1,0 +1,54 @@
+package namespace
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// CheckRoot verifies that the root exists; uri names it in errors. The error wraps
+// [objstore.ErrNotExist] if it does not, and [objstore.ErrInvalid] if it is an object.
+func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
+	s := ns.src
+	prefix := s.Store.Root().Prefix
+	page, _, err := s.firstPage(ctx, objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: 1}, s.maxAge.entry)
+	switch {
+	case err != nil && strings.Contains(err.Error(), strings.TrimSuffix(uri, "/")):
+		return err
+	case err != nil:
+		return fmt.Errorf("%s: %w", uri, err)
+	case len(page.Objects)+len(page.Prefixes) > 0 || prefix == "":
+		return nil
+	}
+	key := strings.TrimSuffix(prefix, "/")
+	if _, _, err := s.head(ctx, key, s.maxAge.entry); err == nil {
+		return rootError{uri + " names an object, not a directory: mount its parent", objstore.ErrInvalid}
+	}
+	if s.Bucket.Name != "" {
+		return rootError{fmt.Sprintf("%s: nothing in the bucket begins with %q", uri, prefix), objstore.ErrNotExist}
+	}
+	// A file system origin can have empty directories, which only their parent lists.
+	for req := (objstore.ListRequest{Prefix: key, Delimiter: "/"}); ; req.Token = page.Next {
+		page, _, err = s.list(ctx, req, s.maxAge.entry)
+		switch {
+		case err != nil:
+			return fmt.Errorf("%s: %w", uri, err)
+		case slices.Contains(page.Prefixes, prefix):
+			return nil
+		case page.Next == "":
+			return rootError{uri + ": no such directory", objstore.ErrNotExist}
+		}
+	}
+}
+
+// A rootError wraps an error class without repeating its text.
+type rootError struct {
+	text  string
+	class error
+}
+
+func (e rootError) Error() string { return e.text }
+func (e rootError) Unwrap() error { return e.class }

@@ -1,0 +1,185 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/shardwell/shardwell/fuse/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	maxS3KeyBytes = 1024
+	maxMissing    = 32 << 10 // cached negative lookups
+)
+
+// A resolver looks up and revalidates single names.
+type resolver struct {
+	src     *source
+	lister  *lister
+	missing *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
+}
+
+// A missingKey includes the generation so that invalidation makes it unreachable.
+type missingKey struct {
+	dir  *dirlog.Dir
+	gen  dirlog.Generation
+	name string
+}
+
+func newResolver(src *source, l *lister) *resolver {
+	missing, _ := lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
+	return &resolver{src: src, lister: l, missing: missing}
+}
+
+// findDir returns the newest record of name if that is a directory.
+func findDir(d *dirlog.Dir, name string) (ref, bool) {
+	index, ok := d.Find(name)
+	return ref{d, index}, ok && d.View(index, false).Kind == tree.Dir
+}
+
+// last returns the most recent result for name, which may have expired. It
+// returns false if there is none or it has been invalidated.
+func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
+	if r.src.Rules.Check(d.Prefix, name) != tree.OK {
+		return result{ttl: Forever}, true
+	}
+	// Read the listing time first: a listing that completes after Find may add the name.
+	verified := r.lister.dir(d).listedAt()
+	index, ok := d.Find(name)
+	if !ok {
+		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
+			verified = at
+		}
+		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+	}
+	verified = d.Verified(index)
+	v := d.View(index, false)
+	if v.Deleted {
+		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+	}
+	return r.src.result(ref{d, index}), !v.NoETag && !verified.IsZero()
+}
+
+// result returns an existing record with its remaining lifetime.
+func (s *source) result(r ref) result {
+	return result{r, remaining(r.dir.Verified(r.index), s.maxAge.entry)}
+}
+
+// cached returns the result for name if no origin request is needed.
+func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
+	res, ok := r.last(d, name)
+	if !ok || res.ttl >= 0 {
+		return res, ok
+	}
+	if !r.src.maxAge.serveStale || !r.src.outage.active() {
+		return result{}, false
+	}
+	r.src.Stats.StaleResponses.Add(1)
+	return result{res.ref, staleTTL}, true
+}
+
+func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (result, error) {
+	return r.lookupWithin(ctx, d, name, r.src.maxAge.entry)
+}
+
+// lookupWithin returns the cached result for name or fetches one no older than maxAge.
+func (r *resolver) lookupWithin(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	last, ok := r.last(d, name)
+	switch {
+	case ok && last.ttl >= 0 && maxAge > 0:
+		return last, nil
+	case !ok || !r.src.maxAge.serveStale:
+		return r.fetch(ctx, d, name, maxAge)
+	}
+	return r.src.outage.withFallback(ctx, result{last.ref, staleTTL}, func(ctx context.Context) (result, error) {
+		return r.fetch(ctx, d, name, maxAge)
+	})
+}
+
+// fetch queries and records name. A known file usually needs only a HEAD.
+func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	if index, ok := d.Find(name); ok && d.View(index, false).Kind == tree.File {
+		gen := d.Generation()
+		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
+		switch {
+		case err == nil && info.ETag != "":
+			return r.record(d, tree.FileEntry(name, info), at, gen)
+		case err != nil && !errors.Is(err, objstore.ErrNotExist):
+			return result{}, err
+		}
+	}
+	return r.discover(ctx, d, name, min(maxAge, r.src.maxAge.missing))
+}
+
+// discover determines whether name is a file, a directory or missing.
+func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	var (
+		resp           tree.Responses
+		headAt, listAt time.Time
+		wg             sync.WaitGroup
+	)
+	key, gen := d.Prefix+name, d.Generation()
+	wg.Go(func() { resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge) })
+	resp.Below, listAt, resp.ListErr = r.src.firstPage(ctx, objstore.ListRequest{Prefix: key + "/", Limit: 1}, maxAge)
+	wg.Wait()
+	at := earlier(headAt, listAt)
+	e, ok, shadowed, err := tree.Resolve(name, resp)
+	// A key that the origin rejects for its length does not exist.
+	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > maxS3KeyBytes; err != nil && !tooLong {
+		return result{}, err
+	}
+	if shadowed {
+		r.src.skip(key, tree.Shadowed)
+	}
+	if ok && e.Kind == tree.File && e.ETag == "" {
+		r.src.skip(key, tree.NoVersion)
+	} else if ok {
+		return r.record(d, e, at, gen)
+	}
+	if err := d.Remove(name, at, gen); err != nil {
+		return result{}, err
+	}
+	r.missing.Add(missingKey{d, gen, name}, at)
+	if dir, ok := findDir(d, name); ok { // Remove ignored an outdated response
+		return r.src.result(dir), nil
+	}
+	return result{ttl: remaining(at, r.src.maxAge.missing)}, nil
+}
+
+func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
+	index, _, err := d.Put(e, at, gen)
+	if err != nil || d.View(index, false).Deleted { // a newer response reported a deletion
+		return result{}, err
+	}
+	return r.src.result(ref{d, index}), nil
+}
+
+// checkOpen implements Namespace.CheckOpen for an object.
+func (r *resolver) checkOpen(ctx context.Context, file ref) error {
+	if file.dir.Current(file.index) != file.index {
+		return ErrStale
+	}
+	name := string(file.view().Name)
+	resolve, maxAge := r.lookupWithin, r.src.maxAge.open
+	if ttl := r.src.authTTL(); ttl > 0 {
+		// Neither a listing nor an expired entry shows that the object is readable.
+		resolve, maxAge = r.fetch, min(maxAge, ttl)
+	}
+	current, err := resolve(ctx, file.dir, name, maxAge)
+	switch {
+	case err != nil:
+		return err
+	case current.missing():
+		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
+	case current.ref != file:
+		return ErrStale
+	}
+	return nil
+}

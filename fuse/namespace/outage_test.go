@@ -1,0 +1,120 @@
+package namespace
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+func TestOutageServesExpiredEntries(t *testing.T) {
+	run(t, ModeTTL, []string{"d/f", "d/g", "e/f", "e/sub/x"}, func(f fixture) {
+		d, e := f.lookup(RootID, "d").ID, f.lookup(RootID, "e").ID
+		f.wantList(d, "f", "g")
+		file := f.lookup(d, "f").ID
+		f.wantExists(e, "f", true)
+		f.wantExists(e, "none", false)
+		time.Sleep(3 * testTTL)
+		f.origin.set(down)
+		f.origin.Delete("d/g")
+		f.origin.Put("d/new", nil)
+
+		f.takes(outageThreshold, func() { f.lookup(d, "f") })
+		for range 3 {
+			f.takes(0, func() {
+				if got := f.lookup(d, "f"); got.ID != file || got.TTL > staleTTL {
+					f.Errorf("Lookup = %+v, want node %d with a short TTL", got, file)
+				}
+				f.wantOpen(file, nil)
+				f.wantList(d, "f", "g")
+				f.wantExists(d, "new", false)
+				f.wantExists(e, "none", false)
+				f.wantExists(e, "f", true)
+			})
+			time.Sleep(time.Minute)
+		}
+		f.takes(testTimeout, func() { f.wantLookupError(e, "other", objstore.ErrUnavailable) })
+		if _, err := f.readDir(e); !IsTransient(err) {
+			f.Errorf("first listing during an outage: error = %v", err)
+		}
+		if n := f.origin.heads.Load() + f.origin.lists.Load(); n > 70 {
+			f.Errorf("%d origin requests in five minutes", n)
+		}
+		if n := f.ns.src.Stats.Outages.Load(); n != 1 {
+			f.Errorf("Outages = %d, want 1", n)
+		}
+
+		f.origin.set(faults{})
+		time.Sleep(probeTimeout + 2*probeInterval)
+		f.wantList(d, "f", "new")
+		f.wantExists(d, "new", true)
+		f.wantExists(d, "g", false)
+	})
+}
+
+func TestOutageDoesNotServeInvalidatedEntries(t *testing.T) {
+	run(t, ModeTTL, []string{"d/f", "e/f"}, func(f fixture) {
+		d, e := f.lookup(RootID, "d").ID, f.lookup(RootID, "e").ID
+		f.wantList(d, "f")
+		f.lookup(e, "f")
+		f.origin.set(down)
+		if err := f.ns.Invalidate("d/"); err != nil {
+			f.Fatal(err)
+		}
+		f.takes(testTimeout, func() { f.wantLookupError(d, "f", objstore.ErrUnavailable) })
+		if _, err := f.readDir(d); !IsTransient(err) {
+			f.Errorf("invalidated listing: error = %v", err)
+		}
+		f.wantExists(e, "f", true)
+	})
+}
+
+func TestOutageReleasesAllWaiters(t *testing.T) {
+	names := numbered("%03d", 100)
+	run(t, ModeTTL, names, func(f fixture) {
+		f.origin.set(faults{pageSize: 10})
+		f.wantList(RootID, names...)
+		file := f.lookup(RootID, "000").ID
+		time.Sleep(3 * testTTL)
+		f.origin.set(down)
+		f.takes(outageThreshold, func() {
+			var wg sync.WaitGroup
+			for range 100 {
+				wg.Go(func() { f.wantOpen(file, nil) })
+				wg.Go(func() { f.wantList(RootID, names...) })
+				wg.Go(func() { f.lookup(RootID, "050") })
+			}
+			time.Sleep(time.Second)
+			f.lookup(RootID, "060")
+			wg.Wait()
+		})
+	})
+}
+
+func TestDenialIsNotAnOutage(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.lookup(RootID, "f")
+		time.Sleep(2 * testTTL)
+		f.origin.set(faults{err: objstore.ErrPermission})
+		f.wantLookupError(RootID, "f", objstore.ErrPermission)
+		f.origin.set(faults{err: objstore.ErrThrottled})
+		f.wantExists(RootID, "f", true)
+		f.origin.set(faults{err: objstore.ErrPermission})
+		time.Sleep(2 * probeInterval)
+		f.wantLookupError(RootID, "f", objstore.ErrPermission)
+	})
+}
+
+func TestOpenModeFailsDuringOutage(t *testing.T) {
+	run(t, ModeOpen, []string{"f"}, func(f fixture) {
+		file := f.lookup(RootID, "f").ID
+		f.origin.set(down)
+		f.takes(testTimeout, func() { f.wantOpen(file, objstore.ErrUnavailable) })
+		f.takes(testTimeout, func() { f.wantLookupError(RootID, "f", objstore.ErrUnavailable) })
+		// Consecutive requests of one lookup share the timeout.
+		f.origin.Delete("f")
+		f.origin.set(faults{latency: testTimeout * 3 / 4})
+		f.takes(testTimeout, func() { f.wantLookupError(RootID, "f", objstore.ErrUnavailable) })
+	})
+}

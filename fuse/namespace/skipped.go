@@ -1,0 +1,63 @@
+package namespace
+
+import (
+	"hash/maphash"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+)
+
+const (
+	maxSkippedNamed = 1000    // keys returned by SkippedKeys
+	maxSkippedSeen  = 1 << 20 // hashes kept to avoid counting a key twice
+)
+
+// A SkippedKey is a key that cannot be shown as a path.
+type SkippedKey struct {
+	Key    string // a prefix if it ends in a slash
+	Reason string
+}
+
+// SkippedKeys returns the first 1000 keys that were skipped. Stats.Skipped counts all.
+func (ns *Namespace) SkippedKeys() []SkippedKey {
+	s := &ns.src.skipped
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.named)
+}
+
+type skipSet struct {
+	mu    sync.Mutex
+	seen  map[uint64]bool
+	named []SkippedKey
+}
+
+var skipSeed = maphash.MakeSeed()
+
+// add reports whether key is new.
+func (s *skipSet) add(key string, reason tree.Reason) bool {
+	sum := maphash.String(skipSeed, key)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.seen[sum] {
+		return false
+	}
+	if s.seen == nil {
+		s.seen = make(map[uint64]bool)
+	}
+	if len(s.seen) < maxSkippedSeen {
+		s.seen[sum] = true
+	}
+	if len(s.named) < maxSkippedNamed {
+		s.named = append(s.named, SkippedKey{Key: strings.Clone(key), Reason: reason.String()})
+	}
+	return true
+}
+
+func (s *skipSet) has(key string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.seen[maphash.String(skipSeed, key)]
+}

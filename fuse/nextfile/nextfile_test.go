@@ -1,0 +1,214 @@
+package nextfile
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+type nopFile struct{}
+
+func (nopFile) Prefetch(int64, int64) {}
+func (nopFile) CachedBytes() int64    { return 0 }
+func (nopFile) Close()                {}
+
+// newPrefetcher returns a Prefetcher for the files sub/s-000.tar, sub/s-001.tar, ...
+// and a map that counts origin requests for missing files.
+func newPrefetcher(shards, files int) (*Prefetcher, map[string]int) {
+	absent := make(map[string]int)
+	resolve := func(_ context.Context, path string, effort namespace.Effort) (chunk.Object, error) {
+		var i int
+		if _, err := fmt.Sscanf(path, "sub/s-%d.tar", &i); err == nil && i < shards {
+			return chunk.Object{Key: path, Size: 100}, nil
+		}
+		if effort != namespace.QueryNever {
+			absent[path]++
+		}
+		return chunk.Object{}, objstore.ErrNotExist
+	}
+	open := func(chunk.Object) (File, error) { return nopFile{}, nil }
+	return New(Config{Files: files, Bytes: 1 << 30, Resolve: resolve, Open: open, Started: new(atomic.Int64)}), absent
+}
+
+// Whatever a predecessor left, a session takes up what can be plans and stays within its limits.
+func FuzzRestorePlans(f *testing.F) {
+	x := New(Config{Files: 1})
+	for _, label := range []string{"", "0.1"} {
+		if err := x.Submit(label, false, "d/", []string{"a", "b"}); err != nil {
+			f.Fatal(err)
+		}
+	}
+	f.Add(x.appendPlans(nil))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		x, y := New(Config{Files: 1}), New(Config{Files: 1})
+		x.Restore(b)
+		if len(x.plans) > maxPlans {
+			t.Fatalf("%d plans", len(x.plans))
+		}
+		y.Restore(x.appendPlans(nil))
+		if x.Describe() != y.Describe() || len(x.plans) != len(y.plans) {
+			t.Fatalf("%q comes back as %q", x.Describe(), y.Describe())
+		}
+	})
+}
+
+// Plans that are too many for a successor: it has those that were used last.
+func TestPlansOfASuccessorAreBounded(t *testing.T) {
+	x, y := New(Config{Files: 1}), New(Config{Files: 1})
+	r := rand.NewChaCha8([32]byte{1})
+	for i := range 5 {
+		names := make([]string, 1000)
+		for j := range names { // nothing that two of them share
+			name := make([]byte, 750)
+			_, _ = r.Read(name)
+			names[j] = fmt.Sprintf("%d-%d-%x", j, i, name)
+		}
+		if err := x.Submit(fmt.Sprint(i), false, "", names); err != nil {
+			t.Fatal(err)
+		}
+	}
+	saved := x.appendPlans(nil)
+	y.Restore(saved)
+	if len(saved) > handover.MaxPlansBytes || len(y.plans) != 2 || y.plans["4"] == nil || y.plans["3"] == nil {
+		t.Errorf("%d bytes, %q", len(saved), y.Describe())
+	}
+}
+
+// Where numbers end, the origin is asked for few names that do not exist: one of each reader, a handful of all
+// that read alike, and none a second time before the answer is as old as an answer may be.
+func TestWrongGuessesAreFewQuestions(t *testing.T) {
+	x, absent := newPrefetcher(80, 4)
+	now := time.Now()
+	read := func(process uint32, shard int) {
+		path := fmt.Sprintf("sub/s-%03d.tar", shard)
+		for _, thread := range []uint32{0, process} {
+			x.record(event{path, thread}, now)
+			x.reconcile(t.Context(), now)
+		}
+	}
+	want := func(when string, most int) {
+		t.Helper()
+		asked := 0
+		for key, times := range absent {
+			if asked += times; times > 1 {
+				t.Errorf("%s: %s was asked for %d times", when, key, times)
+			}
+		}
+		if asked > most {
+			t.Errorf("%s: %d questions for what is not there: %v", when, asked, absent)
+		}
+		clear(absent)
+	}
+	const nobody = 1 << 30 // no thread has such an id
+	for i := range 80 {
+		read(nobody, i)
+	}
+	want("one reader", 1)
+	for epoch := range 2 {
+		for i := range 80 {
+			read(nobody+1, i)
+		}
+		want(fmt.Sprintf("epoch %d, soon after", epoch), 0)
+	}
+	now = now.Add(minMissingTTL + time.Second)
+	for i := range 80 {
+		read(nobody, i)
+	}
+	want("later", 1)
+	now = now.Add(minMissingTTL + time.Second)
+	for i := range 80 { // 16 workers take shards in turns, and all come to the end
+		read(nobody+100+uint32(i%16), i)
+	}
+	want("workers", maxMisses)
+	if n := x.cfg.Started.Load(); n < 79 {
+		t.Errorf("%d files were fetched before they were opened", n)
+	}
+}
+
+// However many plans are given, they take a bounded amount of memory: the ones unused for longest go.
+func TestPlansAreBoundedTogether(t *testing.T) {
+	x := New(Config{Files: 1})
+	long := make([]string, 1000)
+	for i := range long {
+		long[i] = fmt.Sprintf("%d-%s", i, strings.Repeat("x", 4000))
+	}
+	for i := range 100 {
+		if err := x.Submit(fmt.Sprint(i), false, "", long); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := x.planBytes(); n > maxPlansBytes || n < maxPlansBytes/2 {
+		t.Errorf("plans take %d bytes", n)
+	}
+	if x.plans["99"] == nil || x.plans["0"] != nil {
+		t.Error("not the oldest went")
+	}
+	for i := range 2 * maxPlans {
+		if err := x.Submit(fmt.Sprint("short ", i), false, "", []string{"a"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(x.plans) > maxPlans {
+		t.Errorf("%d plans are kept", len(x.plans))
+	}
+}
+
+// Threads of a process overtake each other: what was begun for their next reads is not given up for that, only when
+// they read others instead.
+func TestOvertakingKeepsWhatWasBegun(t *testing.T) {
+	x, _ := newPrefetcher(60, 3)
+	const nobody = 1 << 30 // no thread has such an id
+	for _, step := range []struct {
+		shard int
+		held  string
+	}{
+		{0, ""}, {1, ""}, {2, "3 4 5"}, {4, "3 5"}, {3, "5"}, {5, ""}, {6, ""}, {7, "8 9 10"},
+		{20, "8 9 10"}, {41, "8 9 10"}, {33, "8 9 10"}, {50, ""},
+	} {
+		path := fmt.Sprintf("sub/s-%03d.tar", step.shard)
+		for _, thread := range []uint32{0, nobody} {
+			x.record(event{path, thread}, time.Now())
+			x.reconcile(t.Context(), time.Now())
+		}
+		var held []string
+		for i := range 60 {
+			if x.held[fmt.Sprintf("sub/s-%03d.tar", i)] != nil {
+				held = append(held, fmt.Sprint(i))
+			}
+		}
+		if got := strings.Join(held, " "); got != step.held {
+			t.Errorf("after %d: %q are held, want %q", step.shard, got, step.held)
+		}
+	}
+}
+
+// More names that are not there than are remembered end the search for what to fetch all the same.
+func TestPlansOfNothingEnd(t *testing.T) {
+	x, _ := newPrefetcher(1, 256)
+	for label := range 20 {
+		names := make([]string, 256)
+		for i := range names {
+			names[i] = fmt.Sprintf("none-%d-%d", label, i)
+		}
+		if err := x.Submit(fmt.Sprint(label), false, "", names); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for range 20 {
+		x.reconcile(ctx, time.Now())
+	}
+	if ctx.Err() != nil {
+		t.Error("still looking after 30 s")
+	}
+}
