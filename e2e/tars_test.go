@@ -239,7 +239,7 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 	for _, n := range c.Nodes {
 		m, err := n.Metrics()
 		must(t, err)
-		scans += m[`shardwell_tar_indexes_total{how="scanned"}`] + m[`shardwell_tar_indexes_total{how="streamed"}`]
+		scans += m[`shardwell_tar_indexes_total{source="scanned"}`] + m[`shardwell_tar_indexes_total{source="streamed"}`]
 	}
 	if scans != 1 {
 		t.Errorf("the index was made %.0f times", scans)

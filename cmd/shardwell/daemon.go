@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
 )
 
@@ -24,13 +25,13 @@ type daemon struct {
 
 // startDaemon starts a node, which runs until ctx ends. With a turn it goes on with the
 // mounts of a predecessor; it takes the turn over.
-func startDaemon(ctx context.Context, s streams, cfg config.Config, turn *node.Turn, log *slog.Logger) (*daemon, error) {
+func startDaemon(ctx context.Context, s streams, cfg config.Config, turn *mount.Keeper, log *slog.Logger) (*daemon, error) {
 	socket, err := control.Listen(cfg.ControlSocket)
 	if err != nil {
 		turn.Close()
 		return nil, err
 	}
-	n, err := node.Resume(cfg, log, turn)
+	n, err := node.New(cfg, log, turn)
 	if err != nil {
 		_ = socket.Close()
 		turn.Close()

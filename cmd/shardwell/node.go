@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
 )
 
@@ -23,21 +24,21 @@ stopped keeps its share of the data for --restart-grace; what it has cached is t
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeNode)
-	takeOver := cmd.Flags().String("take-over", string(node.TakeOverWait), "With --keeper-socket, while another node has the mounts: wait until it ends, tell it to end `now`, or only check whether this one could go on with them.")
+	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait), "With --keeper-socket, while another node has the mounts: wait until it ends, tell it to end `now`, or only check whether this one could go on with them.")
 	_ = cmd.RegisterFlagCompletionFunc("take-over", cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.load()
 		if err != nil {
 			return err
 		}
-		return runNode(cmd.Context(), s, cfg, node.TakeOver(*takeOver))
+		return runNode(cmd.Context(), s, cfg, mount.TakeOver(*takeOver))
 	}
 	return cmd
 }
 
-func runNode(ctx context.Context, s streams, cfg config.Resolved, how node.TakeOver) error {
+func runNode(ctx context.Context, s streams, cfg config.Resolved, how mount.TakeOver) error {
 	switch how {
-	case node.TakeOverWait, node.TakeOverNow, node.TakeOverCheck:
+	case mount.TakeOverWait, mount.TakeOverNow, mount.TakeOverCheck:
 	default:
 		return usagef("--take-over: %q is none of wait, now and check", how)
 	}
@@ -48,14 +49,14 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, how node.TakeO
 	for _, name := range cfg.Ignored {
 		log.Warn("config: variable is no option", "name", name)
 	}
-	turn, err := node.AwaitTurn(ctx, cfg.Config, how, log)
+	turn, err := mount.Acquire(ctx, cfg.Config, how, node.Version, log)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil // stopped while it waited
 		}
 		return err
 	}
-	if how == node.TakeOverCheck {
+	if how == mount.TakeOverCheck {
 		fmt.Fprintln(s.err, "this program can go on with the mounts of the keeper")
 		return nil
 	}

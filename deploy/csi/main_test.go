@@ -149,7 +149,7 @@ func (m *machine) startDaemon() {
 	cfg.Memory, cfg.MinFree = 128<<20, 1<<20
 	cfg.Endpoint, cfg.Region, cfg.Anonymous = m.front, "us-east-1", true
 	log := slog.New(slog.NewTextHandler(m.log, nil))
-	n, err := node.New(cfg, log)
+	n, err := node.New(cfg, log, nil)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -90,7 +90,7 @@ func (n *Node) StartKeeper(flags ...string) (err error) {
 // ReplaceKeeper kills the keeper, starts a new one, and waits until the node has registered its
 // mounts with it.
 func (n *Node) ReplaceKeeper(flags ...string) error {
-	const message = "keeper: it holds the mounts from now on"
+	const message = "keeper connected"
 	before := strings.Count(n.Proc.Output(), message)
 	if err := n.Keeper.Kill(); err != nil {
 		return err

@@ -89,6 +89,7 @@ type Config struct {
 	ControlSocket string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`
 	KeeperSocket  string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket, or systemd; keeps mounts across restarts"`
 	MetricsBind   string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
+	PprofBind     string `name:"pprof-bind" scope:"node" arg:"IP:PORT" help:"loopback address for Go profiles (default: off)"`
 	LogLevel      string `name:"log-level" scope:"node,csi" arg:"LEVEL" help:"log level: debug, info, warn or error"`
 	LogFormat     string `name:"log-format" scope:"node,csi" arg:"FORMAT" help:"log format: text or json"`
 

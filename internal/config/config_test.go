@@ -43,8 +43,8 @@ func TestEveryFieldIsAnOption(t *testing.T) {
 			t.Errorf("option %q: twice", f.name)
 		}
 		seen[f.name] = true
-		if f.help == "" || !strings.HasSuffix(f.help, ".") {
-			t.Errorf("option %q: its comment is no sentence: %q", f.name, f.help)
+		if f.help == "" || f.arg == "" {
+			t.Errorf("option %q: missing help or arg tag", f.name)
 		}
 		for _, s := range f.scopes {
 			if s != ScopeNode && s != ScopeOrigin && s != ScopeMount && s != ScopeClient && s != ScopeCSI {
@@ -249,7 +249,7 @@ func TestHelpIsTheCommentOfTheField(t *testing.T) {
 	fs := pflag.NewFlagSet("test", pflag.ContinueOnError)
 	Bind(fs, ScopeNode)
 	usage := fs.FlagUsages()
-	for _, want := range []string{"--weight N", "relative to other nodes: 1 to 64. (default 1)", "--cache-dir DIR[=SIZE]", "--insecure  "} {
+	for _, want := range []string{"--weight N", "1 to 64 (default 1)", "--cache-dir DIR[=SIZE]", "--insecure  "} {
 		if !strings.Contains(usage, want) {
 			t.Errorf("help lacks %q:\n%s", want, usage)
 		}

@@ -91,6 +91,11 @@ func checkAddresses(c Config) *problem {
 		}
 		seen[a.value] = a.name
 	}
+	if c.PprofBind != "" && c.PprofBind != "off" {
+		if addr, err := netip.ParseAddrPort(c.PprofBind); err != nil || !addr.Addr().IsLoopback() {
+			return &problem{[]string{"pprof-bind"}, fmt.Sprintf("%q is not a loopback address and port", c.PprofBind), "profiles are not authenticated; use 127.0.0.1:6060 and a tunnel"}
+		}
+	}
 	if c.Advertise != "" && net.ParseIP(c.Advertise) == nil {
 		return &problem{[]string{"advertise"}, fmt.Sprintf("%q is not an IP address", c.Advertise), "write it like 10.0.0.5; ports are those of --bind and --peer-bind"}
 	}

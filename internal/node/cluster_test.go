@@ -338,7 +338,7 @@ func TestNoStrangersWithoutASecret(t *testing.T) {
 	} {
 		cfg := testConfig(t, "http://127.0.0.1:1")
 		change(&cfg)
-		n, err := New(cfg, nil)
+		n, err := New(cfg, nil, nil)
 		if err == nil {
 			n.Close()
 		}

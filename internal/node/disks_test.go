@@ -98,8 +98,8 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	if err != nil || file == "" {
 		t.Fatalf("nothing is on the second disk (%v)", err)
 	}
-	passed := func(r fuse.PassthroughResult) int64 { return n.mounts.totals().passthrough[r] }
-	until(t, "the last handle is closed", func() bool { return n.mounts.all()[0].session.Stats().OpenFiles.Load() == 0 })
+	passed := func(r fuse.PassthroughResult) int64 { return n.mounts.Stats().Passthrough[r] }
+	until(t, "the last handle is closed", func() bool { return n.mounts.All()[0].Session.Stats().OpenFiles.Load() == 0 })
 	before, err := openFile(filepath.Join(dir, name))
 	if err != nil {
 		t.Fatal(err)

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
@@ -166,6 +168,7 @@ func (f *fills) passed(ds evict.Dataset, next time.Time, table *ring.Table) {
 // keepFilling fetches what this node owns of datasets that are to be filled, while nothing else is
 // fetched, until ctx ends.
 func (n *Node) keepFilling(ctx context.Context) error {
+	filling := make(map[*mount.Mount]func())
 	tick := time.NewTicker(fillLook)
 	defer tick.Stop()
 	for {
@@ -174,7 +177,7 @@ func (n *Node) keepFilling(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		n.mounts.wantFills()
+		n.wantFills(filling)
 		if len(n.disks.Dirs()) == 0 {
 			continue
 		}
@@ -197,16 +200,20 @@ func (n *Node) keepFilling(ctx context.Context) error {
 	}
 }
 
-// wantFills notes which mounts want their datasets filled by now: those that were told to, and those in
-// which files are read in order. Those that read with rights of their own never do.
-func (m *mounts) wantFills() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for x := range m.live {
-		auto := x.options.BackgroundFill == config.FillAuto && x.session.Stats().SequentialReads.Load() > 0
-		if x.filled == nil && x.who.IsNode() && x.options.CachePolicy != evict.None.String() && (auto || x.options.BackgroundFill == config.FillOn) {
-			x.filled = m.n.fills.add(x.dataset())
-			m.n.uses.signal()
+// wantFills updates filling, the mounts whose datasets are filled in the background.
+func (n *Node) wantFills(filling map[*mount.Mount]func()) {
+	all := n.mounts.All()
+	for m, stop := range filling {
+		if !slices.Contains(all, m) {
+			stop()
+			delete(filling, m)
+		}
+	}
+	for _, m := range all {
+		auto := m.Options.BackgroundFill == config.FillAuto && m.Session.Stats().SequentialReads.Load() > 0
+		if filling[m] == nil && m.Principal.IsNode() && m.Options.CachePolicy != evict.None.String() && (auto || m.Options.BackgroundFill == config.FillOn) {
+			filling[m] = n.fills.add(m.Dataset())
+			n.uses.signal()
 		}
 	}
 }

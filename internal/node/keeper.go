@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
@@ -88,7 +90,7 @@ func (n *Node) keepTelling(ctx context.Context) error {
 
 // use says that a mount uses its dataset, and returns when the others know or have had
 // time to: from then on their eviction spares it.
-func (n *Node) use(ctx context.Context, m *mount) (end func()) {
+func (n *Node) use(ctx context.Context, m *mount.Mount) (end func()) {
 	end = n.claimUse(m)
 	ctx, cancel := context.WithTimeout(ctx, tellPatience)
 	defer cancel()
@@ -97,22 +99,12 @@ func (n *Node) use(ctx context.Context, m *mount) (end func()) {
 }
 
 // claimUse is use without waiting for the others.
-func (n *Node) claimUse(m *mount) (end func()) {
-	policy, err := evict.ParsePolicy(m.options.CachePolicy)
+func (n *Node) claimUse(m *mount.Mount) (end func()) {
+	policy, err := evict.ParsePolicy(m.Options.CachePolicy)
 	if err != nil {
 		policy = evict.Epoch // was validated
 	}
-	remove := n.uses.add(claim{m.dataset(), policy, int64(m.options.Quota)})
-	return func() {
-		if !n.mounts.stopping() { // a node that restarts mounts it again
-			remove()
-		}
-	}
-}
-
-// dataset returns what a mount shows.
-func (m *mount) dataset() evict.Dataset {
-	return evict.Dataset{Origin: m.bucket.Origin, Bucket: m.bucket.Name, Prefix: m.prefix}
+	return n.uses.add(claim{m.Dataset(), policy, int64(m.Options.Quota)})
 }
 
 // Pin implements control.Node.
@@ -174,4 +166,12 @@ func (n *Node) measure(ctx context.Context, b objstore.Bucket, prefix string) (o
 		return 0, 0, errors.New("there are no such objects")
 	}
 	return objects, bytes, nil
+}
+
+// dirPrefix returns the key prefix of the directory called name.
+func dirPrefix(name string) string {
+	if name == "" {
+		return ""
+	}
+	return strings.TrimSuffix(name, "/") + "/"
 }

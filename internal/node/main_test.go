@@ -158,14 +158,8 @@ type running struct {
 // start runs a node until the test ends, and checks that it leaves nothing behind.
 func start(t *testing.T, cfg config.Config) *running {
 	t.Helper()
-	return startWith(t, cfg, nil)
-}
-
-// startWith is start for a node that goes on with mounts.
-func startWith(t *testing.T, cfg config.Config, turn *Turn) *running {
-	t.Helper()
 	log := new(lines)
-	n, err := Resume(cfg, slog.New(slog.NewTextHandler(log, nil)), turn)
+	n, err := New(cfg, slog.New(slog.NewTextHandler(log, nil)), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,18 +169,17 @@ func startWith(t *testing.T, cfg config.Config, turn *Turn) *running {
 	go func() { done <- n.Run(ctx) }()
 	r.stop = sync.OnceValue(func() error {
 		cancel()
-		defer turn.Close()
 		return <-done
 	})
 	t.Cleanup(func() {
-		mounts := n.mounts.all()
+		mounts := n.mounts.All()
 		if err := r.stop(); err != nil {
 			t.Errorf("node %s: %v", cfg.Name, err)
 		}
 		for _, m := range mounts {
-			if _, ok := fuse.FindMount(m.session.Dir()); ok {
-				t.Errorf("node %s: the mount on %s stays behind", cfg.Name, m.session.Dir())
-				_ = unix.Unmount(m.session.Dir(), unix.MNT_DETACH)
+			if _, ok := fuse.FindMount(m.Dir); ok {
+				t.Errorf("node %s: the mount on %s stays behind", cfg.Name, m.Dir)
+				_ = unix.Unmount(m.Dir, unix.MNT_DETACH)
 			}
 		}
 		n.Close() // once more does no harm

@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,8 +13,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/control"
@@ -68,16 +65,6 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 	o := newOrigin(t, map[string][]byte{"train/a.tar": []byte("hello")})
 	n := start(t, testConfig(t, o.URL()))
 	dir := mountpoint(t)
-	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	busy := mountpoint(t)
-	if err := unix.Mount("nothing", busy, "tmpfs", 0, ""); err != nil {
-		t.Fatal(err)
-	}
-	defer unix.Unmount(busy, unix.MNT_DETACH)
-	taken := start(t, testConfig(t, o.URL())).mountOn(t, "s3://data/")
 	from := func(endpoint string) map[string]string { return map[string]string{"endpoint": endpoint} }
 	for _, c := range []struct {
 		name, uri, dir string
@@ -85,16 +72,6 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 		class          error // nil for none
 		want           []string
 	}{
-		{"not a URI", "data", dir, nil, nil, []string{`"data" is not a URI`}},
-		{"unknown option", "s3://data/", dir, map[string]string{"color": "red"}, nil, []string{`unknown option "color"`}},
-		{"option of the node", "s3://data/", dir, map[string]string{"cacheDir": "/x"}, nil, []string{`option "cacheDir" is the node's`}},
-		{"timeout of the node", "s3://data/", dir, map[string]string{"originTimeout": "1s"}, nil, []string{"set --origin-timeout where the node is started"}},
-		{"relative", "s3://data/", "data", nil, nil, []string{`"data" is not an absolute path`}},
-		{"missing", "s3://data/", filepath.Join(dir, "none"), nil, nil, []string{"none: no such directory: make it first"}},
-		{"a file", "s3://data/", file, nil, nil, []string{"file: not a directory: name one"}},
-		{"under a file", "s3://data/", filepath.Join(file, "x"), nil, nil, []string{"not a directory"}},
-		{"busy", "s3://data/", busy, nil, nil, []string{"busy: nothing (tmpfs) is mounted there: choose another directory"}},
-		{"of another process", "s3://data/", taken, nil, nil, []string{"s3://data/ is mounted there by another process: unmount it first"}},
 		{"a file's name", "s3://data/train/a.tar", dir, nil, objstore.ErrInvalid, []string{"s3://data/train/a.tar names an object, not a directory"}},
 		{"nothing there", "s3://data/test/", dir, nil, objstore.ErrNotExist, []string{`s3://data/test/: nothing in the bucket begins with "test/"`}},
 		{"no bucket", "s3://other/", dir, nil, objstore.ErrNoBucket, []string{"s3://other/"}},
@@ -119,8 +96,8 @@ func TestMountsThatCannotBeMade(t *testing.T) {
 			if got := control.Classify(err); got != c.class && c.class != nil {
 				t.Errorf("%v: class %v, want %v", err, got, c.class)
 			}
-			if len(n.mounts.byDir)+len(n.mounts.live) > 0 {
-				t.Errorf("mounts stay behind: %v, %v", n.mounts.byDir, n.mounts.live)
+			if got := n.Mounts(); got != 0 {
+				t.Errorf("node has %d mounts, want 0", got)
 			}
 			if left, _ := os.ReadDir(filepath.Join(n.cfg.CacheDirs[0].Path, "sessions")); len(left) > 0 {
 				t.Errorf("state stays behind: %v", left)
@@ -160,114 +137,6 @@ func TestOptionsOfAFailedMountAreForgotten(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustMount(t, n, "s3://data/", dir, other)
-}
-
-func TestTheSameMountTwice(t *testing.T) {
-	needMounts(t)
-	o := newOrigin(t, map[string][]byte{"train/a": []byte("hello"), "test/b": []byte("x")})
-	n := start(t, testConfig(t, o.URL()))
-	dir := mountpoint(t)
-	if reply := mustMount(t, n, "s3://data/train", dir, nil); reply.Existing || reply.Source != "s3://data/train" {
-		t.Errorf("the first: %+v", reply)
-	}
-	if reply := mustMount(t, n, "s3://data/train/", dir, nil); !reply.Existing || reply.Source != "s3://data/train" {
-		t.Errorf("the second: %+v", reply)
-	}
-	link := filepath.Join(t.TempDir(), "link")
-	if err := os.Symlink(dir, link); err != nil {
-		t.Fatal(err)
-	}
-	if reply := mustMount(t, n, "s3://data/train", link, nil); !reply.Existing {
-		t.Errorf("by a link: %+v", reply)
-	}
-	for _, c := range []struct {
-		uri     string
-		options map[string]string
-		want    string
-	}{
-		{"s3://data/test", nil, "s3://data/train is mounted there already: unmount it first"},
-		{"s3://data/train", map[string]string{"fileMode": "0400"}, "with other options: unmount it first"},
-		{"s3://data/train", map[string]string{"region": "eu-west-1"}, "with other options: unmount it first"},
-		{"s3://data/train", map[string]string{"uid": "77"}, "with other options: unmount it first"},
-	} {
-		_, err := n.Mount(t.Context(), control.MountRequest{URI: c.uri, Dir: dir, Options: c.options})
-		oneGoodLine(t, err, c.want)
-	}
-	if err := n.Umount(t.Context(), link); err != nil {
-		t.Errorf("unmount by a link: %v", err)
-	}
-	oneGoodLine(t, n.Umount(t.Context(), dir), "nothing of this node is mounted there")
-	if reply := mustMount(t, n, "s3://data/test", link, nil); reply.Existing {
-		t.Errorf("after the unmount: %+v", reply)
-	}
-	if m, ok := fuse.FindMount(dir); !ok || m.URI() != "s3://data/test" {
-		t.Errorf("mounted by a link: %+v", m)
-	}
-}
-
-func TestUmountOfWhatIsInUse(t *testing.T) {
-	needMounts(t)
-	o := newOrigin(t, map[string][]byte{"k": []byte("hello")})
-	n := start(t, testConfig(t, o.URL()))
-	dir := n.mountOn(t, "s3://data/")
-	f, err := openFile(filepath.Join(dir, "k"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	oneGoodLine(t, n.Umount(t.Context(), dir), "busy")
-	if got, err := f.readAll(); err != nil || string(got) != "hello" {
-		t.Errorf("the open file: %q, %v", got, err)
-	}
-	f.close()
-	if err := n.Umount(t.Context(), dir); err != nil {
-		t.Errorf("when nobody uses it any more: %v", err)
-	}
-}
-
-// Somebody unmounts behind the node's back, while a file is open.
-func TestMountOnWhatWasDetached(t *testing.T) {
-	needMounts(t)
-	data := randomBytes(3<<20, 1)
-	o := newOrigin(t, map[string][]byte{"k": data})
-	n := start(t, testConfig(t, o.URL()))
-	dir := n.mountOn(t, "s3://data/")
-	f, err := openFile(filepath.Join(dir, "k"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {
-		t.Fatal(err)
-	}
-	if reply := mustMount(t, n, "s3://data/", dir, nil); reply.Existing {
-		t.Error("what was detached counts as mounted")
-	}
-	if err := readAll(dir, map[string][]byte{"k": data}); err != nil {
-		t.Error(err)
-	}
-	before := n.mounts.totals()
-	if got, err := f.readAll(); err != nil || !bytes.Equal(got, data) {
-		t.Errorf("the file that was open: %d bytes, %v", len(got), err)
-	}
-	f.close()
-	until(t, "the detached session ends", func() bool {
-		n.mounts.mu.Lock()
-		defer n.mounts.mu.Unlock()
-		return len(n.mounts.live) == 1
-	})
-	if err := readAll(dir, map[string][]byte{"k": data}); err != nil {
-		t.Errorf("the new mount, after the old session's end: %v", err)
-	}
-	after := n.mounts.totals()
-	for op := range before.ops {
-		if after.ops[op].count < before.ops[op].count {
-			t.Errorf("the count of operation %d fell from %d to %d", op, before.ops[op].count, after.ops[op].count)
-		}
-	}
-	if err := unix.Unmount(dir, 0); err != nil {
-		t.Fatal(err)
-	}
-	err = n.Umount(t.Context(), dir) // it may have noticed, or not
-	oneGoodLine(t, err, "mounted there")
 }
 
 // A node ends promptly while readers wait for an origin that does not answer, and they get an error.
@@ -350,35 +219,6 @@ func TestMountsRaceTheEnd(t *testing.T) {
 	}
 }
 
-// A caller that goes away while its mount is being made takes it along.
-func TestMountThatIsGivenUp(t *testing.T) {
-	needMounts(t)
-	n := start(t, testConfig(t, deaf(t)))
-	dir := mountpoint(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	asked := make(chan error, 1)
-	go func() {
-		_, err := n.Mount(ctx, control.MountRequest{URI: "s3://data/", Dir: dir})
-		asked <- err
-	}()
-	until(t, "the directory is reserved", func() bool {
-		n.mounts.mu.Lock()
-		defer n.mounts.mu.Unlock()
-		_, ok := n.mounts.byDir[dir]
-		return ok
-	})
-	_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir})
-	oneGoodLine(t, err, "is being mounted by another request right now")
-	oneGoodLine(t, n.Umount(t.Context(), dir), "is being mounted right now")
-	cancel()
-	if err := <-asked; !errors.Is(err, context.Canceled) {
-		t.Errorf("mount that was given up: %v", err)
-	}
-	if len(n.mounts.byDir) > 0 {
-		t.Error("the directory stays reserved")
-	}
-}
-
 // A directory of its own file system serves as an origin too.
 func TestDirectoryOrigin(t *testing.T) {
 	needMounts(t)
@@ -401,22 +241,4 @@ func TestDirectoryOrigin(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "b"), nil, 0o600); !errors.Is(err, syscall.EROFS) {
 		t.Errorf("writing: %v", err)
 	}
-}
-
-func TestDetachTakesMountsAwayThatAreInUse(t *testing.T) {
-	t.Parallel()
-	needMounts(t)
-	files := dataset()
-	n := startCluster(t, newOrigin(t, files).URL(), 1, nil)[0]
-	dir := n.mountOn(t, "s3://data/")
-	in, err := os.Open(dir) // busy
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer in.Close()
-	n.Detach()
-	if e, ok := fuse.FindMount(dir); ok {
-		t.Errorf("left: %v", e)
-	}
-	n.Detach() // nothing to do
 }

@@ -384,7 +384,7 @@ func (n *Node) replaced(b objstore.Bucket, old []objstore.Info) {
 // freeHere drops versions that were overwritten, each when its last reader has gone
 // and no mount of this node may show it any more. Until then they go first when space is needed.
 func (n *Node) freeHere(objs []chunk.Object) {
-	after := n.mounts.longestTTL()
+	after := n.mounts.LongestTTL(staleFor)
 	for _, o := range objs {
 		id := o.ID()
 		n.policy.stale.add(id, after)

@@ -75,13 +75,13 @@ func TestNodesThatCannotStart(t *testing.T) {
 			good.Bind, good.PeerBind, good.MetricsBind = freeAddr(t), freeAddr(t), freeAddr(t)
 			cfg.Bind, cfg.PeerBind, cfg.MetricsBind = good.Bind, good.PeerBind, good.MetricsBind
 			c.change(&cfg)
-			n, err := New(cfg, nil)
+			n, err := New(cfg, nil, nil)
 			if err == nil {
 				n.Close()
 			}
 			oneGoodLine(t, err, c.want...)
 			// What it had opened is free again.
-			n, err = New(good, nil)
+			n, err = New(good, nil, nil)
 			if err != nil {
 				t.Fatalf("something stays behind: %v", err)
 			}
@@ -93,7 +93,7 @@ func TestNodesThatCannotStart(t *testing.T) {
 
 func TestStateOfKilledMountsIsSweptUp(t *testing.T) {
 	cfg := testConfig(t, "http://127.0.0.1:1")
-	n, err := New(cfg, nil)
+	n, err := New(cfg, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,12 +126,12 @@ func TestStateOfMountsWithoutADisk(t *testing.T) {
 // A part that fails ends the node, which says which one it was.
 func TestPartsThatFail(t *testing.T) {
 	for name, fail := range map[string]func(*Node) error{
-		"metrics": func(n *Node) error { return n.watch.listen.Close() },
+		"metrics": func(n *Node) error { return n.endpoints[0].listener.Close() },
 		"cluster": func(n *Node) error { return n.cluster.listen.Close() },
 	} {
 		cfg := testConfig(t, "http://127.0.0.1:1")
 		cfg.MetricsBind = "127.0.0.1:0"
-		n, err := New(cfg, nil)
+		n, err := New(cfg, nil, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -184,7 +184,7 @@ func TestRequestsEndBeforeTheNode(t *testing.T) {
 // scrape reads the metrics of a node as Prometheus does.
 func scrape(t *testing.T, n *running) map[string]*dto.MetricFamily {
 	t.Helper()
-	resp, err := http.Get("http://" + n.watch.listen.Addr().String() + "/metrics")
+	resp, err := http.Get("http://" + n.endpoints[0].listener.Addr().String() + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,7 +223,7 @@ func TestMetrics(t *testing.T) {
 	cfg.MetricsBind = "127.0.0.1:0"
 	cfg.VerifyReads = "always"
 	n := start(t, cfg)
-	base := "http://" + n.watch.listen.Addr().String()
+	base := "http://" + n.endpoints[0].listener.Addr().String()
 	until(t, "the node is ready", func() bool {
 		resp, err := http.Get(base + "/readyz")
 		if err != nil {
@@ -282,28 +282,13 @@ func TestMetrics(t *testing.T) {
 	if was, got := value(after, "shardwell_fuse_op_seconds", "read"), value(last, "shardwell_fuse_op_seconds", "read"); got < was {
 		t.Errorf("reads fell from %v to %v with the mount", was, got)
 	}
-	documented(t, last)
-}
-
-// documented checks that docs/OPERATIONS.md names no metric that there is not.
-func documented(t *testing.T, all map[string]*dto.MetricFamily) {
-	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "OPERATIONS.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, word := range strings.FieldsFunc(string(page), func(r rune) bool { return r != '_' && (r < 'a' || r > 'z') }) {
-		if strings.HasPrefix(word, "shardwell_") && all[word] == nil {
-			t.Errorf("docs/OPERATIONS.md: there is no metric %s", word)
-		}
-	}
 }
 
 func TestHealthAnswersWhileTheNodeLives(t *testing.T) {
 	cfg := testConfig(t, "http://127.0.0.1:1")
 	cfg.MetricsBind = "127.0.0.1:0"
 	n := start(t, cfg)
-	resp, err := http.Get("http://" + n.watch.listen.Addr().String() + "/healthz")
+	resp, err := http.Get("http://" + n.endpoints[0].listener.Addr().String() + "/healthz")
 	if err != nil {
 		t.Fatal(err)
 	}

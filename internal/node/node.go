@@ -30,9 +30,11 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -61,9 +63,8 @@ type Node struct {
 	cache   *cache.Cache
 	tars    *tarindex.Cache
 	cluster *network
-	mounts  *mounts
-	keeping *keeping
-	watch   *watch   // metrics and health
+	mounts  *mount.Manager
+	admin   *admin.Sources
 	foreign *foreign // what others than the node read
 	usage   usage
 
@@ -78,19 +79,19 @@ type Node struct {
 	jobs     *jobs // warm-ups
 	warmed   warmed
 	requests *requests
-	closing  sync.Once
+
+	endpoints    []endpoint
+	httpRequests *requests // outlives requests, so that health checks pass during shutdown
+	closing      sync.Once
 }
 
 var _ control.Node = (*Node)(nil)
 
-// New makes a node and opens its ports, so that an error that the user can mend
-// comes at once. The caller calls Run or Close.
-func New(cfg config.Config, log *slog.Logger) (*Node, error) { return Resume(cfg, log, nil) }
-
-// Resume is New for a node that goes on with the mounts of a predecessor, and leaves its
-// own to a successor; without a turn its mounts end with it. The caller closes the turn after
-// the node, and after all that a successor needs is free.
-func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error) {
+// New creates a node and opens its cache directories and ports. The caller must call Run or Close.
+//
+// If keeper is not nil, the node resumes its mounts and leaves its own to it at exit. The caller
+// closes keeper after the node.
+func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -98,7 +99,7 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 		log = slog.New(slog.DiscardHandler)
 	}
 	n := &Node{cfg: cfg, log: log, geometry: cfg.Geometry(), requests: newRequests(), left: make(chan struct{})}
-	n.keeping = newKeeping(n, turn)
+	n.httpRequests = newRequests()
 	defer func() {
 		if err != nil {
 			n.Close()
@@ -136,8 +137,11 @@ func Resume(cfg config.Config, log *slog.Logger, turn *Turn) (_ *Node, err error
 	if err := n.joinLayers(); err != nil {
 		return nil, err
 	}
-	n.mounts = newMounts(n)
-	if n.watch, err = openWatch(n); err != nil {
+	n.mounts = mount.NewManager(mount.Config{
+		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper,
+		Joined: n.cluster.Joined(), Drained: n.left, Logger: log,
+	})
+	if err := n.openAdmin(); err != nil {
 		return nil, err
 	}
 	return n, nil
@@ -195,18 +199,29 @@ func (n *Node) Run(ctx context.Context) error {
 	forDisks, stopDisks := context.WithCancel(rest)
 	group.Go(func() error {
 		defer stopCluster()
-		return part(run, "mounts", n.mounts.Run)
+		n.mounts.Resume(run)
+		<-run.Done()
+		n.requests.close()
+		n.mounts.Stop()
+		return nil
 	})
 	group.Go(func() error {
 		defer stopDisks()
-		defer n.mounts.leave() // they read on from the disks while the others are told
-		defer stop()           // leave waits for the mounts' part, also when this one failed
-		return part(forCluster, "cluster", n.cluster.Run)
+		err := part(forCluster, "cluster", n.cluster.Run)
+		stop()
+		<-forCluster.Done()
+		n.mounts.Close() // kept mounts serve reads until the node has left the cluster
+		return err
 	})
 	group.Go(func() error { return part(forDisks, "cache directories", n.disks.Run) })
-	group.Go(func() error { return part(forDisks, "metrics", n.watch.Run) })
+	for _, e := range n.endpoints {
+		group.Go(func() error { return part(forDisks, e.name, e.run) })
+	}
 	group.Go(func() error { return part(forCluster, "indexes of tars", n.tars.Run) })
-	group.Go(func() error { return part(forDisks, "keeper", n.keeping.Run) })
+	group.Go(func() error {
+		n.mounts.WatchKeeper(forDisks, stop)
+		return nil
+	})
 	group.Go(func() error { return part(forCluster, "uses", n.keepTelling) })
 	group.Go(func() error { return part(forCluster, "origin health", n.origins.Run) })
 	group.Go(func() error { return part(forCluster, "moves", n.keepMoving) })
@@ -218,8 +233,6 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error {
 		select {
 		case <-n.left: // drained
-			stop()
-		case <-n.keeping.yielded:
 			stop()
 		case <-run.Done():
 		}
@@ -233,16 +246,6 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.log.Info("node stopped", "name", n.name, "id", n.id)
 	return nil
-}
-
-// drained reports whether the node leaves for good, and its mounts with it.
-func (n *Node) drained() bool {
-	select {
-	case <-n.left:
-		return true
-	default:
-		return false
-	}
 }
 
 // part runs a part of the node, which is to end with ctx and not before.
@@ -263,8 +266,9 @@ func (n *Node) Close() { n.closing.Do(n.close) }
 
 func (n *Node) close() {
 	n.requests.close()
-	if n.watch != nil {
-		n.watch.Close()
+	n.httpRequests.close()
+	for _, e := range n.endpoints {
+		_ = e.listener.Close()
 	}
 	if n.cluster != nil {
 		n.cluster.Close()

@@ -33,7 +33,9 @@ func (n *Node) newObjects() *objects.Service {
 		Tars: n.tars, Logger: n.log,
 		InvalidatePeers: n.cluster.peers.Forget,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
-			return n.requests.do(ctx, func(ctx context.Context) error { return n.forgetInMounts(ctx, b, prefix) })
+			return n.requests.do(ctx, func(ctx context.Context) error {
+				return n.mounts.Invalidate(ctx, b, prefix)
+			})
 		},
 	}
 }

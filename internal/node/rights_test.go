@@ -230,7 +230,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 	}
 	req.Credentials = control.Credentials{}
 	_, err = w.nodes[0].Mount(t.Context(), req)
-	oneGoodLine(t, err, "with other options")
+	oneGoodLine(t, err, "different credential source")
 	for _, c := range []struct {
 		given   control.Credentials
 		options map[string]string

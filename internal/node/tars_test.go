@@ -276,8 +276,8 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 	t.Helper()
 	var etag string
-	for _, m := range w.nodes[node].mounts.all() {
-		info, _, err := m.who.Metadata(w.nodes[node].names).Head(t.Context(), objstore.Query{Bucket: m.bucket, MaxAge: time.Hour}, key)
+	for _, m := range w.nodes[node].mounts.All() {
+		info, _, err := m.Principal.Metadata(w.nodes[node].names).Head(t.Context(), objstore.Query{Bucket: m.Bucket, MaxAge: time.Hour}, key)
 		if err != nil {
 			t.Fatal(err)
 		}

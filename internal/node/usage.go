@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
@@ -138,9 +139,9 @@ func (n *Node) ownedBytes(e disk.Entry, local int64) int64 {
 
 // report is what a member tells the others of itself.
 type report struct {
-	Shares        []share `json:"shares"`
-	Casts         []role  `json:"casts"`
-	CapacityBytes int64   `json:"capacityBytes"` // for what this node owns
+	Shares        []share          `json:"shares"`
+	Casts         []admin.Transfer `json:"casts"`
+	CapacityBytes int64            `json:"capacityBytes"` // for what this node owns
 }
 
 // statusHere is this node's answer to the status question of others.
@@ -149,5 +150,5 @@ func (n *Node) statusHere(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return json.Marshal(report{Shares: shares, Casts: n.roles(), CapacityBytes: n.capacityHere()})
+	return json.Marshal(report{Shares: shares, Casts: admin.Transfers(n.cache), CapacityBytes: n.capacityHere()})
 }

@@ -1,0 +1,96 @@
+package admin
+
+import (
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/internal/mount"
+)
+
+// A Metric describes one Prometheus metric family.
+type Metric struct {
+	Name   string
+	Type   string // counter, gauge or histogram
+	Help   string
+	Labels []string
+
+	collect func(*scrape)
+}
+
+// Metrics returns the metrics that a node exports, in addition to those of the Go runtime.
+func Metrics() []Metric {
+	return slices.Concat(readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics, warmMetrics)
+}
+
+func counter(name, help string, labels ...string) Metric {
+	return Metric{Name: "shardwell_" + name, Type: "counter", Help: help, Labels: labels}
+}
+
+func gauge(name, help string, labels ...string) Metric {
+	return Metric{Name: "shardwell_" + name, Type: "gauge", Help: help, Labels: labels}
+}
+
+func histogram(name, help string, labels ...string) Metric {
+	return Metric{Name: "shardwell_" + name, Type: "histogram", Help: help, Labels: labels}
+}
+
+// from sets the function that emits m's samples.
+func (m Metric) from(collect func(*scrape)) Metric {
+	m.collect = collect
+	return m
+}
+
+func (m Metric) desc() *prometheus.Desc { return prometheus.NewDesc(m.Name, m.Help, m.Labels, nil) }
+
+// Describe implements [prometheus.Collector].
+func (s *Sources) Describe(ch chan<- *prometheus.Desc) {
+	for _, m := range Metrics() {
+		ch <- m.desc()
+	}
+}
+
+// Collect implements [prometheus.Collector]. It reads the components' atomic counters, so the data
+// path does not depend on Prometheus.
+func (s *Sources) Collect(ch chan<- prometheus.Metric) {
+	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), ch: ch}
+	for _, m := range Metrics() {
+		sc.desc, sc.valueType = m.desc(), prometheus.GaugeValue
+		if m.Type == "counter" {
+			sc.valueType = prometheus.CounterValue
+		}
+		m.collect(sc)
+	}
+}
+
+// A scrape is one run of Collect. Its desc and valueType describe the current metric.
+type scrape struct {
+	*Sources
+	fuse      mount.Stats
+	ch        chan<- prometheus.Metric
+	desc      *prometheus.Desc
+	valueType prometheus.ValueType
+}
+
+func (s *scrape) emit(v int64, labels ...string) {
+	s.ch <- prometheus.MustNewConstMetric(s.desc, s.valueType, float64(v), labels...)
+}
+
+func (s *scrape) emitBool(v bool, labels ...string) {
+	if v {
+		s.emit(1, labels...)
+	} else {
+		s.emit(0, labels...)
+	}
+}
+
+func (s *scrape) emitHistogram(h *mount.Histogram, labels ...string) {
+	buckets := make(map[float64]uint64, len(h.Buckets))
+	var cumulative uint64
+	for i, n := range h.Buckets[:len(h.Buckets)-1] { // the +Inf bucket is implicit
+		cumulative += uint64(n)
+		buckets[kernel.BucketBound(i).Seconds()] = cumulative
+	}
+	s.ch <- prometheus.MustNewConstHistogram(s.desc, uint64(h.Count), float64(h.Nanos)/1e9, buckets, labels...)
+}

@@ -1,0 +1,195 @@
+package admin
+
+import (
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// This file defines every metric. Labels must have few values: never use object keys or Pod names.
+// Run "make docs" after a change.
+
+var readMetrics = []Metric{
+	counter("read_bytes_total", "Bytes returned to local readers, excluding passthrough reads.", "source").
+		from(func(s *scrape) {
+			for _, src := range cache.Sources() {
+				s.emit(s.Cache.Stats().ReadBytes[src].Load(), src.String())
+			}
+		}),
+	counter("read_ops_total", "Block accesses by local readers.", "source").
+		from(func(s *scrape) {
+			for _, src := range cache.Sources() {
+				s.emit(s.Cache.Stats().ReadOps[src].Load(), src.String())
+			}
+		}),
+	counter("fetch_retries_total", "Block fetches that were retried.").
+		from(func(s *scrape) { s.emit(s.Cache.Stats().Retries.Load()) }),
+	counter("fetch_failures_total", "Block fetches that failed.").
+		from(func(s *scrape) { s.emit(s.Cache.Stats().Failures.Load()) }),
+	counter("fetch_access_denied_total", "Shared fetches that the origin denied for one reader and that continued for the others.").
+		from(func(s *scrape) { s.emit(s.Cache.Stats().AccessRetries.Load()) }),
+	gauge("cache_bytes", "Cached bytes, on disk or in memory.", "class").
+		from(func(s *scrape) {
+			s.emit(s.Cache.Stats().MemoryBlocks.Load()*s.Geometry.BlockBytes, "memory")
+			s.emit(s.sumDisks(func(d *disk.Dir) int64 { used, _ := d.Usage(); return used }), "disk")
+		}),
+	counter("corrupt_blocks_total", "Checksum mismatches, by where they were detected: read, arrival or disk.", "stage").
+		from(func(s *scrape) {
+			s.emit(s.Cache.Stats().CorruptBlocks.Load(), "read")
+			s.emit(s.Transfer.CorruptBlocks.Load(), "arrival")
+			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().Lost[disk.LossChecksum].Load() }), "disk")
+		}),
+}
+
+var originMetrics = []Metric{
+	counter("origin_bytes_total", "Object bytes received from origins.").
+		from(func(s *scrape) { s.emit(s.Origins.Stats().Bytes.Load()) }),
+	counter("origin_requests_total", "Origin requests by operation and result.", "op", "code").
+		from(func(s *scrape) {
+			s.emitRequests(s.Origins.Stats())
+		}),
+	counter("origin_presigned_requests_total", "Origin requests made with a URL that another node presigned.", "op", "code").
+		from(func(s *scrape) {
+			s.emitRequests(s.Origins.PresignedStats())
+		}),
+	counter("presigned_urls_total", "URLs presigned for other nodes.").
+		from(func(s *scrape) { s.emit(s.Peers.GrantsGiven.Load()) }),
+}
+
+var peerMetrics = []Metric{
+	counter("peer_sent_bytes_total", "Block bytes sent to peers.").
+		from(func(s *scrape) { s.emit(s.Transfer.SentBytes.Load()) }),
+	counter("peer_sendfile_bytes_total", "Block bytes sent to peers with sendfile.").
+		from(func(s *scrape) { s.emit(s.Transfer.SendfileBytes.Load()) }),
+	counter("peer_received_bytes_total", "Verified block bytes received from peers.").
+		from(func(s *scrape) { s.emit(s.Transfer.ReceivedBytes.Load()) }),
+	counter("peer_redirects_total", "Redirects to another peer, issued or followed.", "direction").
+		from(func(s *scrape) {
+			s.emit(s.Peers.RedirectsGiven.Load(), "issued")
+			s.emit(s.Peers.RedirectsFollowed.Load(), "followed")
+		}),
+	counter("peer_breaker_opens_total", "Times that a peer's circuit breaker opened.").
+		from(func(s *scrape) { s.emit(s.Peers.BreakerOpens.Load()) }),
+	gauge("ring_members", "Members of the ring, including those that are restarting.").
+		from(func(s *scrape) { s.emit(int64(s.Cluster.Ring.History().Current().Len())) }),
+	gauge("seeds", "Seed addresses, configured or reachable.", "state").
+		from(func(s *scrape) {
+			s.emit(int64(s.seeds().Asked), "configured")
+			s.emit(int64(s.seeds().Answered), "reachable")
+		}),
+	counter("members_refused_total", "Join attempts refused because of an incompatible version or configuration.").
+		from(func(s *scrape) { s.emit(int64(s.Cluster.Group.Stats().Rejections.Load())) }),
+	counter("gossip_dropped_packets_total", "Unauthenticated or malformed gossip packets and streams.").
+		from(func(s *scrape) { s.emit(int64(s.Cluster.Group.Stats().DroppedPackets.Load())) }),
+}
+
+var diskMetrics = []Metric{
+	gauge("disk_used_bytes", "Bytes used by a cache directory.", "path").
+		from(func(s *scrape) {
+			for _, d := range s.disks() {
+				s.emit(d.UsedBytes, d.Path)
+			}
+		}),
+	gauge("disk_budget_bytes", "Size limit of a cache directory.", "path").
+		from(func(s *scrape) {
+			for _, d := range s.disks() {
+				s.emit(d.BudgetBytes, d.Path)
+			}
+		}),
+	gauge("disk_state", "1 for a cache directory's current state, otherwise 0.", "path", "state").
+		from(func(s *scrape) {
+			for _, d := range s.disks() {
+				for _, state := range []disk.State{disk.Normal, disk.Unstable, disk.ReadOnly, disk.Down} {
+					s.emitBool(d.State == state.String(), d.Path, state.String())
+				}
+			}
+		}),
+	counter("disk_timeouts_total", "Disk operations that exceeded --disk-timeout.", "path").
+		from(func(s *scrape) {
+			for _, d := range s.Disks.Dirs() {
+				s.emit(d.Stats().Hung.Load(), d.Path())
+			}
+		}),
+	counter("cache_admissions_rejected_total", "Blocks that were not written to disk.", "reason").
+		from(func(s *scrape) {
+			for r := range disk.Reject(disk.NumRejects) {
+				s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().Rejected[r].Load() }), r.String())
+			}
+		}),
+	counter("cache_evicted_bytes_total", "Bytes evicted from disk.").
+		from(func(s *scrape) {
+			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().EvictedBytes.Load() }))
+		}),
+	counter("scrubbed_bytes_total", "Bytes verified by the background scrubber.").
+		from(func(s *scrape) {
+			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().ScrubbedBytes.Load() }))
+		}),
+}
+
+var mountMetrics = []Metric{
+	gauge("mounts", "Mounts that this node serves.").
+		from(func(s *scrape) { s.emit(int64(len(s.Mounts.All()))) }),
+	gauge("mounts_resuming", "Mounts inherited from the previous process that are not served yet.").
+		from(func(s *scrape) { s.emit(int64(s.Mounts.Resuming())) }),
+	gauge("keeper_connected", "1 if a keeper holds this node's mounts, otherwise 0.").
+		from(func(s *scrape) {
+			s.emitBool(s.Mounts.KeeperState() == "connected")
+		}),
+	histogram("fuse_op_seconds", "Latency of FUSE requests.", "op").
+		from(func(s *scrape) {
+			for op := range kernel.NumOps {
+				s.emitHistogram(&s.fuse.Ops[op], op.String())
+			}
+		}),
+	counter("fuse_errors_total", "FUSE requests that returned an error, including lookups of missing files.").
+		from(func(s *scrape) { s.emit(s.fuse.Errors) }),
+	counter("passthrough_opens_total", "File opens, by whether they use FUSE passthrough.", "result").
+		from(func(s *scrape) {
+			for result, n := range s.fuse.Passthrough {
+				s.emit(n, fuse.PassthroughResult(result).String())
+			}
+		}),
+	counter("prefetched_shards_total", "Files whose prefetch started before they were opened.").
+		from(func(s *scrape) { s.emit(s.fuse.NextFiles) }),
+	counter("tar_indexes_total", "Tar indexes, by how this node obtained them.", "source").
+		from(func(s *scrape) {
+			t := s.Tars.Stats()
+			s.emit(t.Streamed.Load(), "streamed")
+			s.emit(t.Scanned.Load(), "scanned")
+			s.emit(t.Fetched.Load(), "fetched")
+			s.emit(t.Received.Load(), "received")
+			s.emit(t.Loaded.Load(), "loaded")
+			s.emit(t.Damaged.Load(), "damaged")
+		}),
+}
+
+var warmMetrics = []Metric{
+	gauge("warmups", "Warm-up jobs that this node coordinates.").
+		from(func(s *scrape) { s.emit(s.Warm().Running) }),
+	counter("warmup_bytes_total", "Warm-up bytes assigned to this node: already cached, fetched or missing.", "result").
+		from(func(s *scrape) {
+			w := s.Warm()
+			s.emit(w.CachedBytes, "cached")
+			s.emit(w.FetchedBytes, "fetched")
+			s.emit(w.MissingBytes, "missing")
+		}),
+	counter("background_fill_bytes_total", "Owned bytes fetched while the node was idle.").
+		from(func(s *scrape) { s.emit(s.Warm().BackgroundFillBytes) }),
+}
+
+func (s *scrape) sumDisks(value func(*disk.Dir) int64) (sum int64) {
+	for _, d := range s.Disks.Dirs() {
+		sum += value(d)
+	}
+	return sum
+}
+
+func (s *scrape) emitRequests(stats *objstore.Stats) {
+	for op := range objstore.NumOps {
+		for class := range objstore.NumClasses {
+			s.emit(stats.Requests[op][class].Load(), op.String(), class.String())
+		}
+	}
+}

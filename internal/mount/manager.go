@@ -1,0 +1,355 @@
+// Package mount manages the FUSE mounts of a node.
+//
+// A [Manager] validates mount requests, runs one [fuse.Session] per mount, and cleans up when a
+// session ends. If the node has a keeper, the manager registers each mount with it, so that the
+// next process can resume the mount after a restart or a crash; see [Acquire].
+//
+// A manager's lifecycle is:
+//
+//	Resume     resume the previous process's mounts, then accept requests
+//	Stop       unmount everything that the keeper does not hold
+//	Close      hand the remaining mounts to the keeper
+package mount
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// suspendTimeout limits the wait for a session's in-flight requests during a handover.
+const suspendTimeout = 10 * time.Second
+
+// A Backend connects mounts to the cache.
+type Backend interface {
+	// Configure sets the data and metadata sources of m's session.
+	Configure(m *Mount, cfg *fuse.Config)
+	// Check verifies that m's session can list its dataset. It runs before the kernel mount.
+	Check(ctx context.Context, m *Mount) error
+	// Claim marks m's dataset as in use until release is called. If announce is set, it waits
+	// briefly for other nodes to learn of the claim.
+	Claim(ctx context.Context, m *Mount, announce bool) (release func())
+}
+
+// Config holds the dependencies of a [Manager].
+type Config struct {
+	Node    config.Config // defaults for mount options
+	Auth    *auth.Authorizer
+	Backend Backend
+	Disks   *disk.Set       // stores each session's directory log
+	Keeper  *Keeper         // nil if mounts end with the process
+	Joined  <-chan struct{} // closed when the node has tried to join the cluster
+	Drained <-chan struct{} // closed when the node leaves permanently; mounts are then not kept
+	Logger  *slog.Logger
+}
+
+// A Manager owns the mounts of a node. It is safe for concurrent use.
+type Manager struct {
+	cfg   Config
+	log   *slog.Logger
+	table table
+
+	ready    chan struct{} // closed after one attempt to resume each inherited mount
+	resuming atomic.Int64  // inherited mounts that are not served yet
+	stopping atomic.Bool
+
+	ctx    context.Context // parent of all sessions
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// NewManager returns a manager without mounts. Requests block until [Manager.Resume] is called.
+func NewManager(cfg Config) *Manager {
+	mgr := &Manager{cfg: cfg, log: cfg.Logger, table: newTable(), ready: make(chan struct{})}
+	mgr.ctx, mgr.cancel = context.WithCancel(context.Background())
+	if cfg.Keeper != nil {
+		mgr.resuming.Store(int64(len(cfg.Keeper.inherited)))
+	}
+	return mgr
+}
+
+// Ready reports whether the manager can process requests without blocking.
+func (mgr *Manager) Ready() bool { return isClosed(mgr.ready) && isClosed(mgr.cfg.Joined) }
+
+// All returns the attached mounts, sorted by directory.
+func (mgr *Manager) All() []*Mount { return mgr.table.attached() }
+
+// Lookup returns the mount on dir.
+func (mgr *Manager) Lookup(dir string) (*Mount, error) {
+	if m, _ := mgr.table.lookup(fuse.Canonical(dir)); m != nil {
+		return m, nil
+	}
+	return nil, errNotMounted(dir)
+}
+
+// Stats returns the sum of the counters of all current and past sessions.
+func (mgr *Manager) Stats() Stats { return mgr.table.stats() }
+
+// Mount implements [control.Node.Mount].
+func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (control.MountReply, error) {
+	if err := await(ctx, mgr.ready, mgr.cfg.Joined); err != nil {
+		return control.MountReply{}, err
+	}
+	m, err := newMount(mgr.cfg.Node, req)
+	if err != nil {
+		return control.MountReply{}, err
+	}
+	existing, err := mgr.table.reserve(m.Dir)
+	if err != nil {
+		return control.MountReply{}, err
+	}
+	if existing != nil {
+		if err := mgr.renew(ctx, existing, m, req); err != nil {
+			return control.MountReply{}, err
+		}
+		return control.MountReply{Source: existing.URI, Existing: true}, nil
+	}
+	if err := mgr.create(ctx, m, req); err != nil {
+		mgr.table.remove(m.Dir, nil)
+		return control.MountReply{}, err
+	}
+	mgr.table.commit(m)
+	return control.MountReply{Source: m.URI}, nil
+}
+
+// renew handles a repeated request for an existing mount by replacing the mount's credentials.
+func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.MountRequest) error {
+	conflict := func(detail string) error {
+		return fmt.Errorf("mountpoint %s: %s is already mounted%s: unmount it first", m.Dir, existing.URI, detail)
+	}
+	if existing.Bucket != m.Bucket || existing.Prefix != m.Prefix {
+		return conflict("")
+	}
+	if !existing.sameOptions(m) {
+		return conflict(" with different options")
+	}
+	p, err := mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	if p.IsNode() != existing.Principal.IsNode() {
+		return conflict(" with a different credential source")
+	}
+	existing.Principal.Adopt(p)
+	if err := mgr.saveRecord(existing, req); err != nil {
+		mgr.log.Warn("cannot save new credentials; a restart will use the previous ones", "dir", m.Dir, "error", err)
+	}
+	return nil
+}
+
+// create mounts m and waits until it is readable. On failure it releases m's resources.
+func (mgr *Manager) create(ctx context.Context, m *Mount, req control.MountRequest) error {
+	if err := mgr.attach(ctx, m, req); err != nil {
+		return errors.Join(err, mgr.cleanUp(m))
+	}
+	mgr.serve(m)
+	select {
+	case <-m.Session.Ready():
+		return nil
+	case <-m.done:
+		return fmt.Errorf("mountpoint %s: FUSE session ended during start-up: see the node's log", m.Dir)
+	case <-ctx.Done():
+		m.cancel()
+		<-m.done
+		return ctx.Err()
+	}
+}
+
+// attach acquires m's resources and creates the kernel mount.
+func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountRequest) (err error) {
+	if err := checkMountpoint(m.Dir); err != nil {
+		return err
+	}
+	if m.Principal, err = mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
+		return err
+	}
+	m.unclaim = mgr.cfg.Backend.Claim(ctx, m, true)
+	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
+		return err
+	}
+	if err := mgr.saveRecord(m, req); err != nil {
+		return err
+	}
+	c := mgr.sessionConfig(m)
+	c.StateDir = m.stateDir
+	if mgr.cfg.Disks.OnDisk(m.stateDir) {
+		c.GuardIO = mgr.cfg.Disks.WithTimeout
+	}
+	if m.Session, err = fuse.New(c); err != nil {
+		return err
+	}
+	if err := mgr.cfg.Backend.Check(ctx, m); err != nil {
+		return err
+	}
+	return m.Session.Mount(m.Dir)
+}
+
+func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
+	c := m.baseConfig(mgr.log)
+	if m.state != nil {
+		c.State, c.Mounter = m.state, keeperMounter{mgr.cfg.Keeper, m}
+	}
+	mgr.cfg.Backend.Configure(m, &c)
+	return c
+}
+
+// serve runs m's session in the background and cleans up when it ends.
+func (mgr *Manager) serve(m *Mount) {
+	ctx, cancel := context.WithCancel(mgr.ctx)
+	m.cancel = cancel
+	mgr.table.started(m)
+	mgr.wg.Go(func() {
+		defer close(m.done)
+		defer cancel()
+		if err := m.Session.Run(ctx); err != nil {
+			mgr.log.Error("mount failed", "dir", m.Dir, "uri", m.URI, "error", err)
+		}
+		mgr.table.finished(m)
+		if !m.handedOver.Load() {
+			mgr.cfg.Keeper.unregister(m)
+		}
+		if err := mgr.cleanUp(m); err != nil {
+			mgr.log.Warn("mount cleanup failed", "dir", m.Dir, "error", err)
+		}
+	})
+	mgr.cfg.Keeper.register(m)
+}
+
+// cleanUp releases the resources that m has acquired so far.
+func (mgr *Manager) cleanUp(m *Mount) (err error) {
+	// A restarting node keeps its claims so that peers do not evict the dataset in the meantime.
+	if m.unclaim != nil && !mgr.stopping.Load() {
+		m.unclaim()
+	}
+	if m.Session != nil {
+		err = m.Session.Close()
+	}
+	if m.Principal != nil {
+		m.Principal.Close()
+	}
+	if m.state != nil {
+		err = errors.Join(err, m.state.Close())
+	}
+	if m.stateDir != "" {
+		err = errors.Join(err, mgr.cfg.Disks.RemoveTempDir(m.stateDir))
+	}
+	return err
+}
+
+// Invalidate discards the metadata that mounts of b have cached for keys under prefix.
+func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
+	var errs []error
+	for _, m := range mgr.All() {
+		if m.Bucket != b {
+			continue
+		}
+		if err := m.Session.Invalidate(ctx, prefix); err != nil {
+			errs = append(errs, fmt.Errorf("mount %s: %w", m.Dir, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// LongestTTL returns the longest time for which a mount may still expose an overwritten version.
+// An immutable mount counts as immutableTTL.
+func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
+	for _, m := range mgr.All() {
+		switch c := m.Options.Consistency; c.Mode {
+		case config.ConsistencyTTL:
+			ttl = max(ttl, c.TTL)
+		case config.ConsistencyImmutable:
+			ttl = max(ttl, immutableTTL)
+		}
+	}
+	return ttl
+}
+
+// survivesExit reports whether the keeper will hold m after this process exits.
+func (mgr *Manager) survivesExit(m *Mount) bool {
+	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained)
+}
+
+// Stop ends the mounts that the keeper does not hold. The others serve reads until Close.
+// Resume and all requests must have returned, and no new request may start.
+func (mgr *Manager) Stop() {
+	mgr.stopping.Store(true)
+	var stopped []*Mount
+	for _, m := range mgr.table.running() {
+		if !mgr.survivesExit(m) {
+			m.cancel()
+			stopped = append(stopped, m)
+		}
+	}
+	for _, m := range stopped {
+		<-m.done
+	}
+}
+
+// Close hands the remaining mounts to the keeper and waits for all sessions to end.
+// It must be called after Stop.
+func (mgr *Manager) Close() {
+	var wg sync.WaitGroup
+	for _, m := range mgr.table.running() {
+		if mgr.survivesExit(m) {
+			wg.Go(func() { mgr.handOver(m) })
+		}
+	}
+	wg.Wait()
+	mgr.cancel()
+	mgr.wg.Wait()
+}
+
+func (mgr *Manager) handOver(m *Mount) {
+	ctx, cancel := context.WithTimeout(context.Background(), suspendTimeout)
+	defer cancel()
+	m.handedOver.Store(true)
+	if err := m.Session.Suspend(ctx); err != nil {
+		mgr.log.Error("cannot hand mount to the keeper", "dir", m.Dir, "error", err)
+	} else if !mgr.survivesExit(m) {
+		err := fuse.UnmountDir(m.Dir, true)
+		mgr.log.Error("keeper exited during handover; unmounting", "dir", m.Dir, "error", err)
+	}
+}
+
+// await waits until all channels are closed or ctx is done.
+func await(ctx context.Context, channels ...<-chan struct{}) error {
+	for _, ch := range channels {
+		select {
+		case <-ch:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func isClosed(ch <-chan struct{}) bool {
+	select {
+	case <-ch:
+		return true
+	default:
+		return false
+	}
+}
+
+// sleep waits for d and reports whether it elapsed before ctx was done.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -1,0 +1,159 @@
+package mount
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// A Mount is a dataset mounted on a directory. Callers must not modify its fields.
+type Mount struct {
+	URI       string
+	Dir       string // with symbolic links resolved
+	Bucket    objstore.Bucket
+	Prefix    string        // empty, or ends in a slash
+	Options   config.Config // the node's configuration with the request's options applied
+	Principal *auth.Principal
+	Session   *fuse.Session
+
+	rawPrefix    string         // Prefix as written in the URI
+	stateDir     string         // empty for a resumed mount
+	state        *handover.Area // shared with the keeper; nil without one
+	registration atomic.Pointer[registration]
+	handedOver   atomic.Bool
+	unclaim      func()
+	cancel       func() // ends the session
+	done         chan struct{}
+}
+
+// newMount validates req and resolves its options. It acquires no resources.
+func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
+	opts, err := auth.Options(node, req.Options)
+	if err != nil {
+		return nil, err
+	}
+	if opts.OriginTimeout != node.OriginTimeout {
+		return nil, &config.Error{
+			What: fmt.Sprintf("all mounts share the node's origin timeout of %v", node.OriginTimeout),
+			Do:   "set --origin-timeout on the node",
+		}
+	}
+	if opts.UID < 0 {
+		opts.UID = int(req.Caller.UID)
+	}
+	if opts.GID < 0 {
+		opts.GID = int(req.Caller.GID)
+	}
+	uri, err := config.ParseURI(req.URI)
+	if err != nil {
+		return nil, err
+	}
+	if !filepath.IsAbs(req.Dir) || filepath.Clean(req.Dir) != req.Dir {
+		return nil, &config.Error{What: fmt.Sprintf("mountpoint %q is not a clean absolute path", req.Dir)}
+	}
+	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, done: make(chan struct{})}
+	if m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri); err != nil {
+		return nil, err
+	}
+	if m.rawPrefix != "" {
+		m.Prefix = strings.TrimSuffix(m.rawPrefix, "/") + "/"
+	}
+	return m, nil
+}
+
+// Dataset returns the dataset that m exposes.
+func (m *Mount) Dataset() evict.Dataset {
+	return evict.Dataset{Origin: m.Bucket.Origin, Bucket: m.Bucket.Name, Prefix: m.Prefix}
+}
+
+func (m *Mount) sameOptions(other *Mount) bool {
+	return auth.SameOrigin(m.Options, other.Options) &&
+		maps.Equal(m.Options.MountAttributes(), other.Options.MountAttributes())
+}
+
+// baseConfig returns the session settings that follow from m's options.
+func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
+	o := m.Options
+	return fuse.Config{
+		Bucket:          m.Bucket,
+		Prefix:          m.rawPrefix,
+		URI:             m.URI,
+		UTF8Keys:        m.Bucket.Name != "", // a directory origin allows arbitrary bytes
+		Consistency:     consistency(o.Consistency),
+		UID:             uint32(o.UID),
+		GID:             uint32(o.GID),
+		FileMode:        fs.FileMode(o.FileMode),
+		DirMode:         fs.FileMode(o.DirMode),
+		AllowOther:      o.AllowOther,
+		NoPassthrough:   o.VerifyReads == "always",
+		NextFiles:       cmp.Or(o.PrefetchShards, -1), // fuse treats 0 as the default and -1 as off
+		MetadataTimeout: time.Duration(o.OriginTimeout),
+		Logger:          log,
+	}
+}
+
+func consistency(c config.Consistency) namespace.Consistency {
+	switch c.Mode {
+	case config.ConsistencyOpen:
+		return namespace.Consistency{Mode: namespace.ModeOpen}
+	case config.ConsistencyImmutable:
+		return namespace.Consistency{Mode: namespace.ModeImmutable}
+	}
+	return namespace.Consistency{Mode: namespace.ModeTTL, TTL: c.TTL}
+}
+
+// isAttached reports whether the kernel's mount table still lists m. It returns true if the table
+// cannot be read.
+func (m *Mount) isAttached() bool {
+	entries, err := fuse.Mounts()
+	return err != nil || slices.ContainsFunc(entries, func(e fuse.MountEntry) bool {
+		return e.Dir == m.Dir && e.Ours() && e.URI() == m.URI && e.Device == m.Session.DeviceNumber()
+	})
+}
+
+// checkMountpoint returns an error if dir cannot be mounted on. It consults the mount table before
+// the directory, because stat blocks on a mount that no process serves.
+func checkMountpoint(dir string) error {
+	removeStale(dir)
+	if e, ok := fuse.FindMount(dir); ok {
+		if e.Ours() {
+			return fmt.Errorf("mountpoint %s: %s is already mounted by another process: unmount it first", dir, e.URI())
+		}
+		return fmt.Errorf("mountpoint %s: busy: %s (%s) is mounted there: choose another directory", dir, e.Source, e.Type)
+	}
+	info, err := os.Stat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("mountpoint %s: no such directory: create it first", dir)
+	case err != nil:
+		return fmt.Errorf("mountpoint %s: %w", dir, errors.Unwrap(err))
+	case !info.IsDir():
+		return fmt.Errorf("mountpoint %s: not a directory", dir)
+	}
+	return nil
+}
+
+// removeStale unmounts dir if it is a Shardwell mount whose process has died. It reports whether
+// it did so.
+func removeStale(dir string) bool {
+	e, ok := fuse.FindMount(dir)
+	return ok && e.Ours() && !fuse.Connected(e.Dir) && fuse.UnmountDir(e.Dir, true) == nil
+}

@@ -1,0 +1,203 @@
+package mount
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+)
+
+const (
+	// resumeJoinWait limits the wait for the cluster before mounts resume. Knowing the peers saves
+	// origin reads, but readers are blocked in the meantime.
+	resumeJoinWait      = 250 * time.Millisecond
+	resumeRetryInterval = time.Second
+	recordVersion       = 1
+)
+
+// A record holds what the next process needs to repeat a mount request. It contains credentials,
+// so it lives in shared memory and is never written to disk.
+type record struct {
+	Version     int                 `json:"version"`
+	Node        string              `json:"node"` // control socket of the owning node
+	URI         string              `json:"uri"`
+	Dir         string              `json:"dir"`
+	Options     map[string]string   `json:"options"`
+	Caller      control.Caller      `json:"caller"`
+	Credentials control.Credentials `json:"credentials"`
+}
+
+// encodeRecord includes defaulted options, because the next process may have different defaults.
+func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
+	options := m.Options.MountAttributes()
+	maps.Copy(options, req.Options)
+	return json.Marshal(record{
+		Version: recordVersion, Node: m.Options.ControlSocket,
+		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
+	})
+}
+
+// decodeRecord returns the mount that data describes. It rejects the records of other nodes.
+func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Credentials, err error) {
+	var r record
+	switch err := json.Unmarshal(data, &r); {
+	case err != nil:
+		return nil, creds, fmt.Errorf("malformed mount record: %w", handover.ErrVersion)
+	case r.Version != recordVersion:
+		return nil, creds, fmt.Errorf("mount record version %d, want %d: %w", r.Version, recordVersion, handover.ErrVersion)
+	case r.Node != node.ControlSocket:
+		return nil, creds, fmt.Errorf("it belongs to the node at %s; each node needs its own keeper", r.Node)
+	}
+	m, err = newMount(node, control.MountRequest{URI: r.URI, Dir: r.Dir, Options: r.Options, Caller: r.Caller})
+	return m, r.Credentials, err
+}
+
+// saveRecord creates or replaces m's record if the node has a keeper.
+func (mgr *Manager) saveRecord(m *Mount, req control.MountRequest) error {
+	if mgr.cfg.Keeper == nil {
+		return nil
+	}
+	data, err := encodeRecord(m, req)
+	if err != nil {
+		return err
+	}
+	if m.state != nil {
+		return m.state.SetRecord(data)
+	}
+	m.state, err = handover.NewArea(data)
+	return err
+}
+
+// checkResumable returns an error if this build cannot resume s. It does not modify s.
+func checkResumable(node config.Config, s *handover.Session, log *slog.Logger) error {
+	state, err := handover.OpenAreaToLook(dup(s.Area))
+	if err != nil {
+		return err
+	}
+	defer state.Close()
+	m, _, err := decodeRecord(node, state.Record())
+	if err != nil {
+		return err
+	}
+	return fuse.CheckResume(m.baseConfig(log), state, s.Listings)
+}
+
+// Resuming returns the number of inherited mounts that are not served yet.
+func (mgr *Manager) Resuming() int { return int(mgr.resuming.Load()) }
+
+// Resume starts serving the mounts of the previous process. It unblocks requests after one attempt
+// per mount, and returns when every mount is served or abandoned, or ctx is done.
+func (mgr *Manager) Resume(ctx context.Context) {
+	if mgr.Resuming() == 0 {
+		close(mgr.ready)
+		return
+	}
+	sessions := mgr.cfg.Keeper.inherited
+	mgr.cfg.Keeper.inherited = nil
+	select {
+	case <-mgr.cfg.Joined:
+	case <-time.After(resumeJoinWait):
+	case <-ctx.Done():
+	}
+	start := time.Now()
+	var attempted, finished sync.WaitGroup
+	for _, s := range sessions {
+		attempted.Add(1)
+		finished.Go(func() { mgr.resumeWithRetry(ctx, s, sync.OnceFunc(attempted.Done)) })
+	}
+	attempted.Wait()
+	close(mgr.ready)
+	mgr.log.Info("resumed mounts", "mounts", len(sessions)-mgr.Resuming(), "total", len(sessions), "duration", time.Since(start))
+	finished.Wait()
+}
+
+// resumeWithRetry tries to resume s until it is unmounted or the keeper's start-up timeout expires.
+// It then drops s, so that its readers receive errors. It calls attempted after each attempt.
+func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, attempted func()) {
+	defer s.Close()
+	defer attempted()
+	deadline := time.Now().Add(handover.DefaultServeTimeout)
+	for lastError := ""; ; {
+		err := mgr.resume(ctx, &s)
+		if err == nil {
+			break
+		}
+		if s.Ended() || time.Now().After(deadline) {
+			mgr.log.Error("cannot resume mount; abandoning it", "dir", s.Dir, "error", err)
+			if k := mgr.cfg.Keeper; k.store() == k.inheritedFrom {
+				_ = k.inheritedFrom.Drop(s.ID) // on failure the keeper's own timeout applies
+			}
+			break
+		}
+		if err.Error() != lastError {
+			lastError = err.Error()
+			mgr.log.Error("cannot resume mount; retrying", "dir", s.Dir, "error", err)
+		}
+		attempted()
+		if !sleep(ctx, resumeRetryInterval) {
+			return
+		}
+	}
+	mgr.resuming.Add(-1)
+}
+
+// resume starts serving s. The caller keeps ownership of s's files.
+func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error) {
+	state, err := handover.OpenArea(dup(s.Area))
+	if err != nil {
+		return err
+	}
+	m, creds, err := decodeRecord(mgr.cfg.Node, state.Record())
+	if err != nil {
+		return errors.Join(err, state.Close())
+	}
+	m.state = state
+	m.registration.Store(&registration{mgr.cfg.Keeper.inheritedFrom, s.ID})
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, mgr.cleanUp(m))
+		}
+	}()
+	if m.Principal, err = mgr.cfg.Auth.Restore(ctx, m.Options, creds, m.Bucket); err != nil {
+		return err
+	}
+	m.unclaim = mgr.cfg.Backend.Claim(ctx, m, false)
+	c := mgr.sessionConfig(m)
+	c.Resume, c.LogFile, c.Crashed = true, dup(s.Listings), mgr.cfg.Keeper.crashed
+	c.GuardIO = mgr.cfg.Disks.WithTimeout
+	if m.Session, err = fuse.New(c); err != nil {
+		return err
+	}
+	if err := m.Session.Adopt(dup(s.Dev), m.Dir, s.Device); err != nil {
+		return err
+	}
+	mgr.serve(m)
+	if m.isAttached() { // after a lazy unmount, another mount may occupy the directory
+		mgr.table.commit(m)
+	}
+	return nil
+}
+
+// dup duplicates f. It returns nil if f is nil or no descriptor is available.
+func dup(f *os.File) *os.File {
+	if f == nil {
+		return nil
+	}
+	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	return os.NewFile(uintptr(fd), f.Name())
+}

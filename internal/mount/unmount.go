@@ -1,0 +1,109 @@
+package mount
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse"
+)
+
+const (
+	// releaseWait is how long Release waits for a pending mount and then for the session to end.
+	releaseWait = 2 * time.Second
+	releasePoll = 50 * time.Millisecond
+	// releasedIdleTimeout ends a released mount that has no open files. Without it, an unused copy
+	// in another mount namespace would keep the session running forever.
+	releasedIdleTimeout = time.Minute
+)
+
+// Unmount implements [control.Node.Umount]. It also removes a mount left by a dead process.
+func (mgr *Manager) Unmount(ctx context.Context, dir string) error {
+	if err := await(ctx, mgr.ready); err != nil {
+		return err
+	}
+	dir = fuse.Canonical(dir)
+	m, ok := mgr.table.lookup(dir)
+	switch {
+	case !ok && removeStale(dir):
+		mgr.log.Info("removed stale mount", "dir", dir)
+		return nil
+	case !ok:
+		return errNotMounted(dir)
+	case m == nil:
+		return errInProgress(dir)
+	case !m.isAttached():
+		mgr.table.remove(dir, m)
+		return errNotMounted(dir)
+	}
+	if err := m.Session.Unmount(false); err != nil {
+		return err
+	}
+	return await(ctx, m.done)
+}
+
+// Release implements [control.Node.Release].
+func (mgr *Manager) Release(ctx context.Context, dir string) error {
+	if err := await(ctx, mgr.ready); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, releaseWait, errInProgress(dir))
+	defer cancel()
+	dir = fuse.Canonical(dir)
+	m, ok := mgr.table.lookup(dir)
+	for ; ok && m == nil; m, ok = mgr.table.lookup(dir) {
+		if !sleep(ctx, releasePoll) {
+			return context.Cause(ctx)
+		}
+	}
+	if !ok {
+		removeStale(dir)
+		return nil
+	}
+	defer mgr.table.remove(dir, m)
+	if m.isAttached() {
+		if err := m.Session.Unmount(true); err != nil {
+			return err
+		}
+	}
+	if await(ctx, m.done) != nil {
+		mgr.wg.Go(func() { m.stopWhenIdle(releasedIdleTimeout) })
+	}
+	return nil
+}
+
+// stopWhenIdle ends m once it has had no open files for timeout. It returns when m has ended.
+func (m *Mount) stopWhenIdle(timeout time.Duration) {
+	const samples = 10
+	tick := time.NewTicker(timeout / samples)
+	defer tick.Stop()
+	for idle := 0; ; {
+		select {
+		case <-m.done:
+			return
+		case <-tick.C:
+		}
+		if idle++; m.Session.Stats().OpenFiles.Load() > 0 {
+			idle = 0
+		}
+		if idle == samples {
+			m.cancel()
+		}
+	}
+}
+
+// Detach lazily unmounts every mount, including pending ones, that the keeper does not hold.
+// A process calls it when it must exit without an orderly shutdown.
+func (mgr *Manager) Detach() {
+	kept := slices.DeleteFunc(mgr.table.running(), func(m *Mount) bool { return !mgr.survivesExit(m) })
+	for _, dir := range mgr.table.dirs() {
+		if slices.ContainsFunc(kept, func(m *Mount) bool { return m.Dir == dir }) {
+			continue
+		}
+		if e, ok := fuse.FindMount(dir); ok && e.Ours() {
+			if err := fuse.UnmountDir(dir, true); err != nil {
+				mgr.log.Error("cannot detach mount", "dir", dir, "error", err)
+			}
+		}
+	}
+}

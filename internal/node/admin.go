@@ -1,0 +1,74 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"syscall"
+
+	"github.com/shardwell/shardwell/internal/admin"
+)
+
+// An endpoint is an HTTP listener for operators.
+type endpoint struct {
+	name     string
+	listener net.Listener
+	handler  http.Handler
+}
+
+func (e endpoint) run(ctx context.Context) error { return admin.Serve(ctx, e.listener, e.handler) }
+
+// openAdmin opens the configured HTTP endpoints.
+func (n *Node) openAdmin() error {
+	n.admin = &admin.Sources{
+		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
+		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
+		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
+		Warm: n.warmStats,
+	}
+	return errors.Join(
+		n.openEndpoint("metrics", n.cfg.MetricsBind, admin.Handler(n.admin, n.admin.Health)),
+		n.openEndpoint("pprof", n.cfg.PprofBind, admin.PprofHandler()),
+	)
+}
+
+func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
+	if addr == "" || addr == "off" {
+		return nil
+	}
+	l, err := listen(name, addr, "choose another --"+name+"-bind, or off")
+	if err != nil {
+		return err
+	}
+	n.endpoints = append(n.endpoints, endpoint{name, l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		err := n.httpRequests.do(r.Context(), func(ctx context.Context) error {
+			h.ServeHTTP(w, r.WithContext(ctx))
+			return nil
+		})
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		}
+	})})
+	return nil
+}
+
+func (n *Node) warmStats() admin.WarmStats {
+	return admin.WarmStats{
+		Running: n.jobs.running(), BackgroundFillBytes: n.fills.bytes.Load(),
+		CachedBytes: n.warmed.held.Load(), FetchedBytes: n.warmed.fetched.Load(), MissingBytes: n.warmed.missing.Load(),
+	}
+}
+
+// listen opens a TCP port. Its error starts with name and ends with remedy.
+func listen(name, addr, remedy string) (net.Listener, error) {
+	l, err := net.Listen("tcp", addr)
+	if err == nil {
+		return l, nil
+	}
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		err = errno // drop the repeated operation and address
+	}
+	return nil, fmt.Errorf("%s: cannot listen on %s: %w: %s", name, addr, err, remedy)
+}
