@@ -157,3 +157,7 @@ generate:
 
 clean:
 	rm -rf bin .cache
+
+.PHONY: docs
+docs: ## Regenerate docs/reference from the code
+	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update

@@ -68,7 +68,7 @@ func TestDrainFailures(t *testing.T) {
 	epoch("after a drain that was killed", 0, leaver)
 
 	r, err := leaver.Run("drain")
-	if err != nil || !strings.Contains(r.Stderr, "handed on") {
+	if err != nil || !strings.Contains(r.Stderr, "migrated") {
 		t.Errorf("drain: %d, %v, %q", r.Code, err, r.Stderr)
 	}
 	if code, err := leaver.Proc.Wait(30 * time.Second); err != nil || code != 0 {

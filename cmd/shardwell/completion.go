@@ -5,7 +5,7 @@ import "github.com/spf13/cobra"
 func newCompletion(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "completion bash|zsh|fish",
-		Short: "Print a shell's completion script",
+		Short: "Print a shell completion script",
 		Example: `  source <(shardwell completion bash)
   shardwell completion zsh > "${fpath[1]}/_shardwell"
   shardwell completion fish > ~/.config/fish/completions/shardwell.fish`,

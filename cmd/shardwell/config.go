@@ -14,21 +14,20 @@ import (
 func newConfig(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
-		Short: "Print the configuration and where each value comes from",
-		Long: `Prints every option with its value and its origin, as a YAML file that --config accepts. Flags outrank the
-environment (SHARDWELL_CACHE_DIR for --cache-dir), which outranks the file, which outranks the defaults. Passwords
-in URLs are masked.`,
+		Short: "Print the effective configuration",
+		Long: `Print every option with its value and source, as YAML that --config accepts. Flags override
+environment variables, which override the configuration file. Passwords in URLs are masked.`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient)
-	asJSON := cmd.Flags().Bool("json", false, "Print one JSON document.")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		cfg, err := opts.load()
 		if err != nil {
 			return err
 		}
 		for _, name := range cfg.Ignored {
-			fmt.Fprintf(s.err, "%s is no option and is ignored\n", name)
+			fmt.Fprintf(s.err, "%s is not an option and is ignored\n", name)
 		}
 		if *asJSON {
 			return configJSON(s.out, cfg)
@@ -38,7 +37,7 @@ in URLs are masked.`,
 	return cmd
 }
 
-// configYAML writes one option a line, with its origin as a comment.
+// configYAML prints one option per line, with its source as a comment.
 func configYAML(out io.Writer, cfg config.Resolved) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	for _, o := range cfg.Settings() {
@@ -51,7 +50,7 @@ func configYAML(out io.Writer, cfg config.Resolved) error {
 	return w.Flush()
 }
 
-// yamlValue writes a value in the part of YAML that is JSON where that is needed.
+// yamlValue formats a value as a plain scalar if possible, and as JSON otherwise.
 func yamlValue(o config.Setting) (string, error) {
 	if o.List {
 		doc, err := json.Marshal(o.Values)
@@ -64,8 +63,7 @@ func yamlValue(o config.Setting) (string, error) {
 	return string(doc), err
 }
 
-// plain reports whether a text needs no quotes in YAML: one that has a letter
-// or digit in front and nothing that YAML reads as structure.
+// plain reports whether s is safe as an unquoted YAML scalar.
 func plain(s string) bool {
 	if s == "" {
 		return false
@@ -79,7 +77,7 @@ func plain(s string) bool {
 	return true
 }
 
-// configJSON writes one document: by key, the value and its origin.
+// configJSON prints an object that maps each key to its value and source.
 func configJSON(out io.Writer, cfg config.Resolved) error {
 	type entry struct {
 		Value  any    `json:"value"`

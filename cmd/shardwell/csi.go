@@ -16,17 +16,17 @@ import (
 func newCSI(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "csi [--endpoint unix:///csi/csi.sock] [--node-id NAME] [flags]",
-		Short: "Serve Kubernetes volumes",
-		Long: `Runs the CSI driver csi.shardwell.io of this machine until SIGTERM or SIGINT. It has the node that runs here mount
-datasets, and shows them to Pods. Volumes stay when it ends; the next one takes them over.`,
+		Short: "Run the Kubernetes CSI driver",
+		Long: `Run the csi.shardwell.io driver until SIGTERM or SIGINT. The driver mounts datasets through the
+local node and publishes them to Pods. Volumes remain mounted when the driver restarts.`,
 		Example: `  shardwell csi --endpoint unix:///csi/csi.sock --node-id "$NODE_NAME" --self-register \
       --registration-path /var/lib/kubelet/plugins/csi.shardwell.io/csi.sock`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeCSI)
-	// The endpoint of the schema is that of the object store; a driver of CSI calls its socket so.
-	endpoint := cmd.Flags().String("endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which the kubelet calls the driver.")
-	untaint := cmd.Flags().Bool("startup-taint", false, "Take the taint "+kube.StartupTaint+" off this node once Pods can have volumes. Needs a service account that may get and patch nodes.")
+	// By CSI convention, --endpoint is the driver's socket here, not the S3 endpoint.
+	endpoint := cmd.Flags().String("endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which to serve the kubelet")
+	untaint := cmd.Flags().Bool("startup-taint", false, "remove the "+kube.StartupTaint+" taint when ready")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -45,7 +45,7 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 	}
 	daemon := csi.Socket(cfg.ControlSocket)
 	endpoints := cfg.AllowEndpoints
-	if cfg.Endpoint != "" { // of a configuration that the driver shares with the node
+	if cfg.Endpoint != "" { // from a configuration file shared with the node
 		endpoints = append(slices.Clone(endpoints), cfg.Endpoint)
 	}
 	d, err := csi.New(csi.Config{
@@ -65,14 +65,14 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 	}
 	api, err := kube.InCluster("")
 	if err != nil {
-		return usagef("%v: --startup-taint: is for Pods whose service account may get and patch nodes", err)
+		return usagef("%v: --startup-taint requires a Pod whose service account may get and patch nodes", err)
 	}
 	group, run := errgroup.WithContext(ctx)
 	group.Go(func() error {
 		if err := d.Run(run); err != nil {
 			return err
 		}
-		return context.Cause(run) // as it was told to end, so does the other
+		return context.Cause(run) // stops the other goroutine
 	})
 	group.Go(func() error {
 		ready := func(ctx context.Context) error {

@@ -15,40 +15,39 @@ import (
 	"github.com/shardwell/shardwell/internal/node"
 )
 
-// daemon is a node in this process and its control socket.
+// A daemon is an in-process node and its control server.
 type daemon struct {
 	node    *node.Node
 	server  *control.Server
-	stopped chan struct{} // closed when both have ended
-	err     error         // why; to be read after stopped
+	stopped chan struct{} // closed after both have stopped
+	err     error         // valid once stopped is closed
 }
 
-// startDaemon starts a node, which runs until ctx ends. With a turn it goes on with the
-// mounts of a predecessor; it takes the turn over.
-func startDaemon(ctx context.Context, s streams, cfg config.Config, turn *mount.Keeper, log *slog.Logger) (*daemon, error) {
+// startDaemon runs a node until ctx is done. It takes ownership of keeper, which may be nil.
+func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *mount.Keeper, log *slog.Logger) (*daemon, error) {
 	socket, err := control.Listen(cfg.ControlSocket)
 	if err != nil {
-		turn.Close()
+		keeper.Close()
 		return nil, err
 	}
-	n, err := node.New(cfg, log, turn)
+	n, err := node.New(cfg, log, keeper)
 	if err != nil {
 		_ = socket.Close()
-		turn.Close()
+		keeper.Close()
 		return nil, err
 	}
 	d := &daemon{node: n, server: control.NewServer(n, node.Version, log), stopped: make(chan struct{})}
-	remove := s.last.add(n.Detach)
+	remove := s.hooks.add(n.Detach)
 	go func() {
 		defer close(d.stopped)
 		defer remove()
 		d.err = d.run(ctx, socket)
-		turn.Close() // last of all: the next one begins now
+		keeper.Close() // last, because this lets the next process start
 	}()
 	return d, nil
 }
 
-// run returns when node and socket have ended; each ends the other.
+// run runs the node and the server until either stops.
 func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -65,21 +64,22 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 	return err
 }
 
-// usePoll is how often a node that a command runs for itself looks whether anybody needs it.
-const usePoll = time.Second
+// idlePollInterval is how often a temporary node checks whether it is still in use.
+const idlePollInterval = time.Second
 
-// used reports whether other commands use the node, or something is mounted.
-func (d *daemon) used() bool { return d.server.Connections() > 0 || d.node.Mounts() > 0 }
+// inUse reports whether the node has clients or mounts.
+func (d *daemon) inUse() bool { return d.server.Connections() > 0 || d.node.Mounts() > 0 }
 
-// awaitOthers returns when the node has ended, or nobody uses it: commands that found it take it for the machine's.
+// awaitOthers blocks until the node is unused or has stopped. Other commands may have connected to
+// it in the meantime.
 func (d *daemon) awaitOthers(s streams) {
-	if !d.used() {
+	if !d.inUse() {
 		return
 	}
-	fmt.Fprintln(s.err, "other commands use the node of this one: it stays for them until Ctrl-C")
-	tick := time.NewTicker(usePoll)
+	fmt.Fprintln(s.err, "waiting for other commands that use this node; press Ctrl-C to stop")
+	tick := time.NewTicker(idlePollInterval)
 	defer tick.Stop()
-	for d.used() {
+	for d.inUse() {
 		select {
 		case <-d.stopped:
 			return
@@ -88,7 +88,7 @@ func (d *daemon) awaitOthers(s streams) {
 	}
 }
 
-// stoppedBy reports whether err only says that ctx ended.
+// stoppedBy reports whether err is the cause of ctx's cancellation.
 func stoppedBy(ctx context.Context, err error) bool {
 	return ctx.Err() != nil && err == context.Cause(ctx)
 }

@@ -13,9 +13,8 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// A node that a command runs for itself stays as long as others use it.
-func TestNodeStaysForOthers(t *testing.T) {
-	short, err := os.MkdirTemp("", "sw") // paths of sockets are short
+func TestTemporaryNodeWaitsForClients(t *testing.T) {
+	short, err := os.MkdirTemp("", "sw") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,13 +26,13 @@ func TestNodeStaysForOthers(t *testing.T) {
 	cfg.Memory, cfg.MinFree = 128<<20, 1<<20
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	said, says := io.Pipe()
-	s := streams{err: says}
+	stderr, stderrWriter := io.Pipe()
+	s := streams{err: stderrWriter}
 	d, err := startDaemon(ctx, s, cfg, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.awaitOthers(s) // nobody is there
+	d.awaitOthers(s) // returns immediately without clients
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err != nil {
 		t.Fatal(err)
@@ -46,7 +45,7 @@ func TestNodeStaysForOthers(t *testing.T) {
 		defer close(alone)
 		d.awaitOthers(s)
 	}()
-	if line, err := bufio.NewReader(said).ReadString('\n'); err != nil {
+	if line, err := bufio.NewReader(stderr).ReadString('\n'); err != nil {
 		t.Error(line, err)
 	}
 	if _, err := client.Version(ctx); err != nil {

@@ -11,46 +11,47 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// room is what files under way still need of a file system. The zero value is ready.
-type room struct {
-	mu  sync.Mutex
-	due int64 // bytes
+// A spaceTracker counts the disk space that unfinished files still need. The zero value is ready to
+// use.
+type spaceTracker struct {
+	mu       sync.Mutex
+	reserved int64 // in bytes
 }
 
-// take reserves the bytes of a file, unless there is too little left. A file system that does not say how much it has is tried.
-func (r *room) take(f *os.File, size int64) error {
+// reserve reserves size bytes on f's file system. It succeeds if the free space is unknown.
+func (r *spaceTracker) reserve(f *os.File, size int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &fs); err == nil && fs.Blocks > 0 {
 		blocks := fs.Bavail
 		if os.Geteuid() == 0 {
-			blocks = fs.Bfree // the rest is kept for root
+			blocks = fs.Bfree // includes the blocks reserved for root
 		}
-		if free := int64(blocks)*fs.Frsize - r.due; size > free {
-			return fmt.Errorf("has %s, and there is room for %s", sizeOf(size), sizeOf(max(0, free)))
+		if free := int64(blocks)*fs.Frsize - r.reserved; size > free {
+			return fmt.Errorf("needs %s, but the free space is %s", sizeOf(size), sizeOf(max(0, free)))
 		}
 	}
-	r.due += size
+	r.reserved += size
 	return nil
 }
 
-// give takes bytes off that were written, or will not be.
-func (r *room) give(n int64) {
+// release cancels the reservation of n bytes.
+func (r *spaceTracker) submit(n int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.due -= n
+	r.reserved -= n
 }
 
-// incoming is a file that is being copied, and what of it has come.
-type incoming struct {
+// A download is a file being copied.
+type download struct {
 	*os.File
 	g            *getter
 	size, copied int64
 }
 
-// begin empties the file for an object, once more when the node was restarted, and refuses one for which there is no room.
-func (i *incoming) begin(e control.Entry) error {
+// begin truncates the file and reserves space. It runs again if the node restarts.
+func (i *download) begin(e control.Entry) error {
 	i.g.bytes.Add(-i.copied)
 	i.end()
 	if _, err := i.Seek(0, io.SeekStart); err != nil {
@@ -59,23 +60,23 @@ func (i *incoming) begin(e control.Entry) error {
 	if err := i.Truncate(0); err != nil {
 		return err
 	}
-	if err := i.g.room.take(i.File, e.Size); err != nil {
+	if err := i.g.space.reserve(i.File, e.Size); err != nil {
 		return err
 	}
 	i.size = e.Size
 	return nil
 }
 
-func (i *incoming) write(p []byte) error {
+func (i *download) write(p []byte) error {
 	n, err := i.Write(p)
 	i.copied += int64(n)
 	i.g.bytes.Add(int64(n))
-	i.g.room.give(int64(n))
+	i.g.space.submit(int64(n))
 	return err
 }
 
-// end gives back the room that was not used.
-func (i *incoming) end() {
-	i.g.room.give(i.size - i.copied)
+// end releases the unused part of the reservation.
+func (i *download) end() {
+	i.g.space.submit(i.size - i.copied)
 	i.size, i.copied = 0, 0
 }

@@ -12,9 +12,9 @@ import (
 func newDrain(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "drain",
-		Short: "Hand on what this node holds, then leave",
-		Long: `Takes the running node out of the ring, hands to their new owners the chunks that it owned, and ends it. What
-other nodes hold already is not sent. Ends with 3 when some chunks found no room or could not be read: the origin has them.`,
+		Short: "Migrate owned chunks and remove this node from the cluster",
+		Long: `Remove the local node from the ring, copy the chunks it owned to their new owners, and stop it.
+The exit code is 3 if some chunks could not be migrated; they will be read from the origin again.`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeClient)
@@ -29,19 +29,19 @@ other nodes hold already is not sent. Ends with 3 when some chunks found no room
 		}
 		defer client.Close()
 		var last control.DrainProgress
-		shown := newMeter(s.err, "handed on")
+		progress := newMeter(s.err, "migrated")
 		err = client.Drain(cmd.Context(), func(p control.DrainProgress) error {
 			last = p
-			shown.set(p.DoneBytes, max(p.DoneBytes, p.TotalBytes-p.FailedBytes))
+			progress.set(p.DoneBytes, max(p.DoneBytes, p.TotalBytes-p.FailedBytes))
 			return nil
 		})
-		shown.stop()
+		progress.stop()
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(s.err, "handed on %s; the node ends\n", size(last.DoneBytes))
+		fmt.Fprintf(s.err, "migrated %s; the node is stopping\n", size(last.DoneBytes))
 		if last.FailedBytes > 0 {
-			return partly{fmt.Errorf("%s were not handed on: their new owners had no room, or a cache disk cannot be read", size(last.FailedBytes))}
+			return partialError{fmt.Errorf("%s could not be migrated: the new owners are full or a cache disk is unreadable", size(last.FailedBytes))}
 		}
 		return nil
 	}

@@ -13,67 +13,67 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Exit codes.
+// Process exit codes.
 const (
-	exitDone        = 0
+	exitOK          = 0
 	exitFailed      = 1
 	exitUsage       = 2
-	exitPartly      = 3
-	exitInterrupted = 130 // 128 + SIGINT, as shells have it
+	exitPartial     = 3
+	exitInterrupted = 130 // 128 + SIGINT
 )
 
-// usageError is a command line that makes no sense.
+// A usageError reports an invalid command line.
 type usageError struct{ text string }
 
 func (e usageError) Error() string { return e.text }
 
 func usagef(format string, args ...any) error { return usageError{fmt.Sprintf(format, args...)} }
 
-// partly is work of which some is done.
-type partly struct{ error }
+// A partialError reports that only some of the work succeeded.
+type partialError struct{ error }
 
-// stopSignal is the cause of a context that a signal ended.
+// A stopSignal is the cause of a cancellation by a signal.
 type stopSignal struct{ os.Signal }
 
 func (s stopSignal) Error() string { return s.String() }
 
-// Is makes the cause of an end look like the end itself.
+// Is makes a stopSignal match [context.Canceled].
 func (s stopSignal) Is(target error) bool { return target == context.Canceled }
 
-// exitCode returns the code that tells what err was.
+// exitCode maps err to an exit code.
 func exitCode(ctx context.Context, err error) int {
 	var usage usageError
 	var cfg *config.Error
-	var some partly
+	var some partialError
 	switch {
 	case err == nil:
-		return exitDone
+		return exitOK
 	case errors.As(err, &usage), errors.As(err, &cfg), errors.Is(err, control.ErrUsage):
 		return exitUsage
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
 		return exitInterrupted
 	case errors.As(err, &some):
-		return exitPartly
+		return exitPartial
 	}
 	return exitFailed
 }
 
-// advice is what a user can do about a class of errors.
+// advice holds the remedy for each class of error.
 var advice = [...]struct {
 	class error
 	do    string
 }{
-	{objstore.ErrNoBucket, "check the bucket's name, and --endpoint and --region"},
-	{objstore.ErrPermission, "these credentials may not read it: give others, or allow s3:ListBucket and s3:GetObject"},
-	{objstore.ErrCredentials, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give --credentials-file or --anonymous"},
-	{objstore.ErrClockSkew, "set the clock of this machine"},
-	{objstore.ErrNotExist, "look with `shardwell ls` at the part before it"},
+	{objstore.ErrNoBucket, "check the bucket name, --endpoint and --region"},
+	{objstore.ErrPermission, "grant s3:ListBucket and s3:GetObject, or use other credentials"},
+	{objstore.ErrCredentials, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --credentials-file or --anonymous"},
+	{objstore.ErrClockSkew, "synchronize the system clock"},
+	{objstore.ErrNotExist, "list the parent prefix with `shardwell ls`"},
 	{objstore.ErrThrottled, "try again later, or lower --max-origin-rate"},
 	{control.ErrUnreachable, "check --endpoint, --proxy and --ca-file, and that the origin is up"},
-	{control.ErrNoNode, "start one with `shardwell node`, or name its --control-socket"},
+	{control.ErrNoNode, "start one with `shardwell node`, or set --control-socket"},
 }
 
-// explain adds to an error what to do about it, unless it says so itself.
+// explain returns err's message followed by a remedy, unless it already has one.
 func explain(err error) string {
 	text := err.Error()
 	var usage usageError
@@ -81,7 +81,7 @@ func explain(err error) string {
 	if errors.As(err, &usage) || errors.As(err, &cfg) {
 		return text
 	}
-	if strings.HasSuffix(text, syscall.EADDRINUSE.Error()) { // of the gossip library, which keeps the text only
+	if strings.HasSuffix(text, syscall.EADDRINUSE.Error()) { // memberlist does not wrap errors
 		return text + ": choose another --bind"
 	}
 	if strings.Contains(text, "origin directory") && errors.Is(err, objstore.ErrNoBucket) {
@@ -96,8 +96,7 @@ func explain(err error) string {
 	return text
 }
 
-// oneLine makes one line of a text that may come from elsewhere, without
-// control characters that a terminal would obey.
+// oneLine collapses white space and replaces control characters in untrusted text.
 func oneLine(s string) string {
 	s = strings.Join(strings.Fields(s), " ")
 	return strings.Map(func(r rune) rune {

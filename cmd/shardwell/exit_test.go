@@ -21,16 +21,16 @@ func TestExitCodes(t *testing.T) {
 		err  error
 		want int
 	}{
-		{"nothing wrong", t.Context(), nil, exitDone},
+		{"nothing wrong", t.Context(), nil, exitOK},
 		{"any error", t.Context(), errors.New("x"), exitFailed},
 		{"bad usage", t.Context(), usagef("x"), exitUsage},
 		{"bad configuration", t.Context(), fmt.Errorf("x: %w", &config.Error{What: "y"}), exitUsage},
-		{"bad usage, says the node", t.Context(), fmt.Errorf("x: %w", control.ErrUsage), exitUsage},
-		{"partly done", t.Context(), partly{errors.New("x")}, exitPartly},
+		{"usage error from the node", t.Context(), fmt.Errorf("x: %w", control.ErrUsage), exitUsage},
+		{"partly done", t.Context(), partialError{errors.New("x")}, exitPartial},
 		{"interrupted", interrupted, fmt.Errorf("x: %w", context.Canceled), exitInterrupted},
 		{"interrupted, by its cause", interrupted, context.Cause(interrupted), exitInterrupted},
 		{"failed while interrupted", interrupted, errors.New("x"), exitFailed},
-		{"canceled by somebody else", t.Context(), context.Canceled, exitFailed},
+		{"canceled without a signal", t.Context(), context.Canceled, exitFailed},
 	} {
 		if got := exitCode(c.ctx, c.err); got != c.want {
 			t.Errorf("%s: got %d, want %d", c.name, got, c.want)
@@ -45,15 +45,15 @@ func TestExplain(t *testing.T) {
 	}{
 		{errors.New("x"), "x"},
 		{usagef("x"), "x"},
-		{fmt.Errorf("s3://b/: %w", objstore.ErrNoBucket), "s3://b/: no such bucket: check the bucket's name, and --endpoint and --region"},
-		{fmt.Errorf("s3://b/: %w", objstore.ErrClockSkew), "s3://b/: this machine's clock differs too much from the origin's: set the clock of this machine"},
+		{fmt.Errorf("s3://b/: %w", objstore.ErrNoBucket), "s3://b/: no such bucket: check the bucket name, --endpoint and --region"},
+		{fmt.Errorf("s3://b/: %w", objstore.ErrClockSkew), "s3://b/: this machine's clock differs too much from the origin's: synchronize the system clock"},
 		{errors.New("listen tcp 127.0.0.1:1: bind: address already in use"), "listen tcp 127.0.0.1:1: bind: address already in use: choose another --bind"},
 	} {
 		if got := explain(c.err); got != c.want {
 			t.Errorf("got  %s\nwant %s", got, c.want)
 		}
 	}
-	for _, a := range advice { // once is enough
+	for _, a := range advice {
 		once := explain(fmt.Errorf("x: %w", a.class))
 		if got := explain(fmt.Errorf("%s: %w", once, a.class)); got != once+": "+a.class.Error() {
 			t.Errorf("advice given twice: %s", got)

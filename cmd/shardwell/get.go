@@ -21,22 +21,22 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Limits of `shardwell get`.
 const (
-	getFilesAtOnce = 2 // each has a window of chunks under way, in every node that gets the same
+	getConcurrency = 2 // each file already fetches many chunks in parallel
 	getProgress    = 2 * time.Second
-	maxGetFailures = 10 // told one by one
+	maxGetFailures = 10 // reported individually
 	partSuffix     = ".shardwell-part"
 )
 
 func newGet(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get URI DIR [flags]",
-		Short: "Copy a dataset into a directory, through the cluster",
-		Long: `Copies what lies under s3://BUCKET/PREFIX, or one object, into DIR: checked bytes of one version each, by the
-way that reads of a mount take, so that many nodes which get the same at once pass it on to each other. No mount is
-needed. The node that runs on this machine does it, and is waited for while it is restarted, for two minutes; without
-one, this command is a node itself while it works, and while other commands use it.`,
+		Short: "Copy objects into a directory through the cache",
+		Long: `Copy an object, or all objects under a prefix, into DIR without mounting. Nodes that copy the same
+data share one download. A file appears under its final name only when it is complete.
+
+The command uses the local node and waits up to two minutes if it restarts. If no node is running,
+the command runs a temporary one.`,
 		Example:           `  shardwell get s3://models/llama/ckpt-4000 /local/ckpt`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
@@ -55,7 +55,7 @@ one, this command is a node itself while it works, and while other commands use 
 	return cmd
 }
 
-// source is who lists and reads, as control.Node does.
+// source is the subset of control.Node that get uses.
 type source interface {
 	List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error
 	Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error
@@ -69,7 +69,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 		if err := onlyMountOptions(cfg); err != nil {
 			return err
 		}
-		return (&getter{from: &patient{source: client, s: s}, s: s, options: cfg.Attributes()}).all(ctx, uri, dir)
+		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: cfg.Attributes()}).all(ctx, uri, dir)
 	case !errors.Is(err, control.ErrNoNode):
 		return err
 	}
@@ -96,7 +96,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	return errors.Join(err, d.err)
 }
 
-// getter is one run of the command.
+// A getter holds the state of one get command.
 type getter struct {
 	from    source
 	s       streams
@@ -105,14 +105,14 @@ type getter struct {
 
 	bytes, total atomic.Int64
 	files        atomic.Int64
-	room         room
+	space        spaceTracker
 
 	mu       sync.Mutex
 	failures []error
 	failed   int
 }
 
-// all copies everything under a URI.
+// all copies the objects under uri into dir.
 func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("directory %s: %w", dir, errors.Unwrap(err))
@@ -125,12 +125,12 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	stop := g.progress(begin)
 	defer stop()
 	var work errgroup.Group
-	work.SetLimit(getFilesAtOnce)
+	work.SetLimit(getConcurrency)
 	found, err := g.under(ctx, &work, uri, "")
 	if waitErr := work.Wait(); err == nil {
 		err = waitErr
 	}
-	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist)) { // the URI is an object
+	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist)) { // uri may be a single object
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
 	}
 	stop()
@@ -146,12 +146,12 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		err = fmt.Errorf("%w; and %d more", err, more)
 	}
 	if g.files.Load() > 0 {
-		return partly{err}
+		return partialError{err}
 	}
 	return err
 }
 
-// under copies the objects of one directory and below, and returns how many there are.
+// under schedules a recursive copy of prefix and returns the number of objects found.
 func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
 	var dirs []string
 	base := strings.TrimSuffix(uri, "/") + "/"
@@ -163,11 +163,11 @@ func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix st
 		found++
 		name := prefix + e.Name
 		if !fs.ValidPath(name) {
-			g.fail(fmt.Errorf("%s: cannot be a path", printable(name)))
+			g.fail(fmt.Errorf("%s: not a valid path", printable(name)))
 			return nil
 		}
 		if strings.HasSuffix(name, partSuffix) {
-			g.fail(fmt.Errorf("%s: ends in %s, as files do here that are not complete: get it by itself", printable(name), partSuffix))
+			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately", printable(name), partSuffix))
 			return nil
 		}
 		g.total.Add(e.Size)
@@ -201,26 +201,25 @@ func (g *getter) fail(err error) {
 	}
 }
 
-// errCopied refuses to write into what another command writes.
-var errCopied = errors.New("another shardwell get is copying it: wait for that, or give another directory")
+var errCopyInProgress = errors.New("another shardwell get is copying it: wait for it or use another directory")
 
-// part opens the empty file that is to become another one, for this command alone: two that write into one would have it
-// get its name with holes. What a killed command left is used again. unlock is called when the file has its name.
+// part opens, locks and truncates a temporary file. The lock keeps concurrent commands from
+// interleaving writes. The caller must call unlock after renaming the file.
 func (g *getter) part(name string) (f *os.File, unlock func(), err error) {
 	for {
 		if f, err = g.root.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o644); err != nil {
 			return nil, nil, err
 		}
-		// The lock outlives f, whose end tells of errors, by a second descriptor.
+		// Lock a duplicate descriptor, so that f can be closed and checked before the rename.
 		lock, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 		if err == nil {
 			unlock = func() { _ = unix.Close(lock) }
-			// A file system without locks has none for others either.
+			// Proceed if the file system does not support locks.
 			if locked := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); errors.Is(locked, unix.EWOULDBLOCK) {
-				err = errCopied
+				err = errCopyInProgress
 			}
 		}
-		if err == nil && g.isAt(f, name) { // else it has got its name meanwhile, and is whole
+		if err == nil && g.isAt(f, name) { // otherwise another command has just renamed it
 			if err = f.Truncate(0); err == nil {
 				return f, unlock, nil
 			}
@@ -235,7 +234,7 @@ func (g *getter) part(name string) (f *os.File, unlock func(), err error) {
 	}
 }
 
-// isAt reports whether a file still has the name by which it was opened.
+// isAt reports whether name still refers to f.
 func (g *getter) isAt(f *os.File, name string) bool {
 	opened, err := f.Stat()
 	if err != nil {
@@ -245,7 +244,7 @@ func (g *getter) isAt(f *os.File, name string) bool {
 	return err == nil && os.SameFile(opened, there)
 }
 
-// file copies one object. Its name appears when all of its bytes are there.
+// file copies one object to a temporary file and renames it when complete.
 func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 	if dir := path.Dir(to); dir != "." {
 		if err := g.root.MkdirAll(dir, 0o755); err != nil {
@@ -263,7 +262,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 			_ = g.root.Remove(part)
 		}
 	}()
-	in := &incoming{File: f, g: g}
+	in := &download{File: f, g: g}
 	err = g.from.Read(ctx, control.ReadRequest{URI: uri, Name: name, Options: g.options}, func(e control.Entry) error {
 		if name == "" {
 			g.total.Store(e.Size)
@@ -284,7 +283,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 	return nil
 }
 
-// progress tells now and then how far it is, until stop is called.
+// progress prints progress periodically until stop is called.
 func (g *getter) progress(begin time.Time) (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup
@@ -309,7 +308,7 @@ func (g *getter) progress(begin time.Time) (stop func()) {
 	return sync.OnceFunc(func() { close(done); wg.Wait() })
 }
 
-// sizeOf writes bytes for people.
+// sizeOf formats a byte count with one decimal place.
 func sizeOf(n int64) string {
 	const units = "KMGTP"
 	if n < 1<<10 {

@@ -17,10 +17,10 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// shelf is a source of objects by key; one whose bytes are "broken" ends in the middle.
-type shelf map[string]string
+// fakeSource maps keys to contents. Reading the content "broken" fails halfway.
+type fakeSource map[string]string
 
-func (s shelf) List(_ context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (s fakeSource) List(_ context.Context, req control.ListRequest, yield func(control.Entry) error) error {
 	prefix := strings.TrimPrefix(req.URI, "s3://b/")
 	seen := map[string]bool{}
 	for key, data := range s {
@@ -45,7 +45,7 @@ func (s shelf) List(_ context.Context, req control.ListRequest, yield func(contr
 	return nil
 }
 
-func (s shelf) Read(_ context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (s fakeSource) Read(_ context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
 	key := strings.TrimPrefix(req.URI, "s3://b/")
 	if req.Name != "" {
 		key = strings.TrimSuffix(key, "/") + "/" + req.Name
@@ -69,13 +69,13 @@ func (s shelf) Read(_ context.Context, req control.ReadRequest, begin func(contr
 
 // SEMANTICS G1: `shardwell get` gives a file its final name only after it has written and verified
 // all bytes of one version.
-func TestGetNamesWhatIsWhole(t *testing.T) {
-	s := shelf{"d/a": "alpha", "d/sub/deep/b": "beta", "d/bad": "broken", "d/../out": "no", "e": "other"}
+func TestGetRenamesOnlyCompleteFiles(t *testing.T) {
+	s := fakeSource{"d/a": "alpha", "d/sub/deep/b": "beta", "d/bad": "broken", "d/../out": "no", "e": "other"}
 	dir := filepath.Join(t.TempDir(), "new", "dir")
-	var said bytes.Buffer
-	err := (&getter{from: s, s: streams{err: &said}}).all(t.Context(), "s3://b/d", dir)
-	if !errors.As(err, new(partly)) || !strings.Contains(err.Error(), "bad: ") || !strings.Contains(err.Error(), "../out: ") {
-		t.Errorf("ended with %v", err)
+	var stderr bytes.Buffer
+	err := (&getter{from: s, s: streams{err: &stderr}}).all(t.Context(), "s3://b/d", dir)
+	if !errors.As(err, new(partialError)) || !strings.Contains(err.Error(), "bad: ") || !strings.Contains(err.Error(), "../out: ") {
+		t.Errorf("error = %v", err)
 	}
 	found := map[string]string{}
 	_ = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -90,44 +90,43 @@ func TestGetNamesWhatIsWhole(t *testing.T) {
 		t.Errorf("the directory has %q", found)
 	}
 	one := t.TempDir()
-	if err := (&getter{from: s, s: streams{err: &said}}).all(t.Context(), "s3://b/e", one); err != nil {
+	if err := (&getter{from: s, s: streams{err: &stderr}}).all(t.Context(), "s3://b/e", one); err != nil {
 		t.Error(err)
 	}
 	if data, _ := os.ReadFile(filepath.Join(one, "e")); string(data) != "other" {
-		t.Errorf("one object came as %q", data)
+		t.Errorf("single object content = %q", data)
 	}
 }
 
-// during calls a function in the middle of each object.
-type during struct {
-	shelf
+// hookedSource calls f before each write.
+type hookedSource struct {
+	fakeSource
 	f func()
 }
 
-func (d during) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
-	return d.shelf.Read(ctx, req, begin, func(p []byte) error {
+func (d hookedSource) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+	return d.fakeSource.Read(ctx, req, begin, func(p []byte) error {
 		d.f()
 		return write(p)
 	})
 }
 
-// Two commands that copy the same into one directory do not write into each other's files.
-func TestGetTwiceAtOnce(t *testing.T) {
-	s := shelf{"d/a": "alpha", "d/b.shardwell-part": "part"}
+func TestConcurrentGetsDoNotInterleave(t *testing.T) {
+	s := fakeSource{"d/a": "alpha", "d/b.shardwell-part": "part"}
 	dir := t.TempDir()
 	get := func(from source) error {
 		return (&getter{from: from, s: streams{err: new(bytes.Buffer)}}).all(t.Context(), "s3://b/d", dir)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "a"+partSuffix), []byte("what a killed one left"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "a"+partSuffix), []byte("stale partial file"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	err := get(during{s, func() {
-		if err := get(s); !errors.Is(err, errCopied) {
-			t.Errorf("the second one ended with %v", err)
+	err := get(hookedSource{s, func() {
+		if err := get(s); !errors.Is(err, errCopyInProgress) {
+			t.Errorf("the second one error = %v", err)
 		}
 	}})
 	if err == nil || !strings.Contains(err.Error(), "b.shardwell-part: ends in ") {
-		t.Errorf("ended with %v", err)
+		t.Errorf("error = %v", err)
 	}
 	if data, _ := os.ReadFile(filepath.Join(dir, "a")); string(data) != "alpha" {
 		t.Errorf("the file is %q", data)
@@ -137,17 +136,17 @@ func TestGetTwiceAtOnce(t *testing.T) {
 	}
 }
 
-// restarting is a node that is killed in the middle of the first listing and of each object's first read, and is back some
-// seconds later.
+// restarting simulates a node that crashes during the first attempt of each request and returns 20
+// s later.
 type restarting struct {
-	shelf
+	fakeSource
 	mu    sync.Mutex
 	until time.Time
 	begun map[string]bool
 }
 
-// kills reports whether the node does not answer; something new kills it.
-func (r *restarting) kills(what string) (away, now bool) {
+// state reports whether the node is down, and otherwise whether this request must crash it.
+func (r *restarting) state(what string) (away, now bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Now().Before(r.until) {
@@ -166,11 +165,11 @@ func (r *restarting) die() error {
 }
 
 func (r *restarting) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
-	away, now := r.kills(req.URI)
+	away, now := r.state(req.URI)
 	if away {
 		return control.ErrNoNode
 	}
-	return r.shelf.List(ctx, req, func(e control.Entry) error {
+	return r.fakeSource.List(ctx, req, func(e control.Entry) error {
 		if err := yield(e); err != nil || !now {
 			return err
 		}
@@ -179,11 +178,11 @@ func (r *restarting) List(ctx context.Context, req control.ListRequest, yield fu
 }
 
 func (r *restarting) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
-	away, now := r.kills(req.URI + req.Name)
+	away, now := r.state(req.URI + req.Name)
 	if away {
 		return control.ErrNoNode
 	}
-	return r.shelf.Read(ctx, req, begin, func(p []byte) error {
+	return r.fakeSource.Read(ctx, req, begin, func(p []byte) error {
 		if err := write(p); err != nil || !now {
 			return err
 		}
@@ -191,13 +190,12 @@ func (r *restarting) Read(ctx context.Context, req control.ReadRequest, begin fu
 	})
 }
 
-// A node that is restarted under the command is waited for; one that stays away is not waited for for ever.
 func TestGetWaitsForTheNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := streams{err: io.Discard}
-		node := &restarting{shelf: shelf{"d/a": "alpha", "d/b": "beta", "d/c/d": "delta"}, begun: map[string]bool{}}
+		node := &restarting{fakeSource: fakeSource{"d/a": "alpha", "d/b": "beta", "d/c/d": "delta"}, begun: map[string]bool{}}
 		dir := t.TempDir()
-		g := &getter{from: &patient{source: node, s: s}, s: s}
+		g := &getter{from: &reconnectingSource{source: node, s: s}, s: s}
 		if err := g.all(t.Context(), "s3://b/d", dir); err != nil {
 			t.Fatal(err)
 		}
@@ -218,11 +216,11 @@ func TestGetWaitsForTheNode(t *testing.T) {
 	})
 }
 
-// huge has an object that no disk takes.
-type huge struct{ shelf }
+// huge reports an impossible size for the object named "huge".
+type huge struct{ fakeSource }
 
 func (h huge) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
-	return h.shelf.Read(ctx, req, func(e control.Entry) error {
+	return h.fakeSource.Read(ctx, req, func(e control.Entry) error {
 		if req.Name == "huge" {
 			e.Size = 1 << 60
 		}
@@ -230,14 +228,13 @@ func (h huge) Read(ctx context.Context, req control.ReadRequest, begin func(cont
 	}, write)
 }
 
-// What does not fit is refused before a byte of it is copied, and the rest is copied.
-func TestGetRefusesWhatDoesNotFit(t *testing.T) {
-	g := &getter{from: huge{shelf{"d/a": "alpha", "d/huge": "much"}}, s: streams{err: new(bytes.Buffer)}}
+func TestGetSkipsFilesLargerThanFreeSpace(t *testing.T) {
+	g := &getter{from: huge{fakeSource{"d/a": "alpha", "d/huge": "much"}}, s: streams{err: new(bytes.Buffer)}}
 	err := g.all(t.Context(), "s3://b/d", t.TempDir())
-	if !errors.As(err, new(partly)) || !strings.HasPrefix(err.Error(), "huge: has 1024.0 PiB, and there is room for ") {
-		t.Errorf("ended with %v", err)
+	if !errors.As(err, new(partialError)) || !strings.HasPrefix(err.Error(), "huge: needs 1024.0 PiB, but the free space is ") {
+		t.Errorf("error = %v", err)
 	}
-	if g.files.Load() != 1 || g.bytes.Load() != 5 || g.room.due != 0 {
-		t.Errorf("%d files, %d bytes, %d expected", g.files.Load(), g.bytes.Load(), g.room.due)
+	if g.files.Load() != 1 || g.bytes.Load() != 5 || g.space.reserved != 0 {
+		t.Errorf("%d files, %d bytes, %d expected", g.files.Load(), g.bytes.Load(), g.space.reserved)
 	}
 }

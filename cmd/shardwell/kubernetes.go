@@ -13,7 +13,7 @@ import (
 func newKubernetes(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "kubernetes COMMAND",
-		Short: "What Pods of the chart ask the API server of Kubernetes",
+		Short: "Run helper commands for the Helm chart",
 		Args:  cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -28,7 +28,7 @@ func newKubernetes(s streams) *cobra.Command {
 	return cmd
 }
 
-// labelsOptions are the flags of `shardwell kubernetes labels`.
+// labelsOptions holds the flags of "shardwell kubernetes labels".
 type labelsOptions struct {
 	node, in, out, account string
 	place                  kube.Place
@@ -39,20 +39,19 @@ func newLabels(s streams) *cobra.Command {
 	var o labelsOptions
 	cmd := &cobra.Command{
 		Use:   "labels --node-id NAME --in FILE --out FILE [flags]",
-		Short: "Add zone and rack from a node's labels to a configuration file",
-		Long: `Copies a configuration file of a node and adds its zone and rack from labels that the node has in Kubernetes.
-Where the API server does not answer, or refuses, the file is copied as it is. It runs in an init container of
-the chart, before ` + "`shardwell node --config FILE`" + `.`,
+		Short: "Add zone and rack from Node labels to a configuration file",
+		Long: `Copy a configuration file and add the zone and rack from the labels of a Kubernetes Node. If the
+API request fails, the file is copied unchanged. The Helm chart runs this in an init container.`,
 		Args: exactArgs(),
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.node, "node-id", "", "`NAME` of the node in Kubernetes.")
-	f.StringVar(&o.in, "in", "", "Configuration `FILE` to copy.")
-	f.StringVar(&o.out, "out", "", "`FILE` to write.")
-	f.StringVar(&o.place.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that is the zone. Empty: none.")
-	f.StringVar(&o.place.RackLabel, "rack-label", "", "`LABEL` that is the rack. Empty: none.")
-	f.DurationVar(&o.wait, "wait", 30*time.Second, "How long to wait for an answer.")
-	f.StringVar(&o.account, "service-account", "", "`DIR` with the service account's files. Default: where Kubernetes mounts them.")
+	f.StringVar(&o.node, "node-id", "", "Kubernetes node `NAME`")
+	f.StringVar(&o.in, "in", "", "configuration `FILE` to read")
+	f.StringVar(&o.out, "out", "", "configuration `FILE` to write")
+	f.StringVar(&o.place.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that holds the zone; empty for none")
+	f.StringVar(&o.place.RackLabel, "rack-label", "", "`LABEL` that holds the rack")
+	f.DurationVar(&o.wait, "wait", 30*time.Second, "`DURATION` to wait for the API server")
+	f.StringVar(&o.account, "service-account", "", "service account `DIR` (default: the standard mount)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runLabels(cmd, s, o)
 	}
@@ -62,12 +61,12 @@ the chart, before ` + "`shardwell node --config FILE`" + `.`,
 func runLabels(cmd *cobra.Command, s streams, o labelsOptions) error {
 	for _, need := range [...]struct{ flag, value string }{{"node-id", o.node}, {"in", o.in}, {"out", o.out}} {
 		if need.value == "" {
-			return usagef("--%s is missing: write `%s`", need.flag, cmd.UseLine())
+			return usagef("--%s is missing: usage is `%s`", need.flag, cmd.UseLine())
 		}
 	}
 	client, err := kube.InCluster(o.account)
 	if errors.Is(err, kube.ErrNotInCluster) {
-		return usagef("%v: this command is for Pods whose service account may get nodes", err)
+		return usagef("%v: this command requires a Pod whose service account may get nodes", err)
 	}
 	if err != nil {
 		return err

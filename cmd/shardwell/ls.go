@@ -22,15 +22,15 @@ import (
 func newLs(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls URI",
-		Short: "List objects, or the members of a tar",
-		Long: `Lists objects and prefixes under a URI, one level deep: size in bytes, time, name. Of a tar that the URI names it
-lists the members, in their order; those that cannot be read by themselves are named on standard error. The node that
-runs on this machine answers from what the cluster knows; without one the origin is asked.`,
+		Short: "List objects or the members of a tar archive",
+		Long: `List the size, modification time and name of each object and prefix directly under URI. If URI is
+a tar archive, list its members and report unreadable ones on standard error. The command uses the
+local node's metadata cache, or the origin if no node is running.`,
 		Args:              exactArgs("URI"),
 		ValidArgsFunction: completeURI,
 	}
 	opts := configured(cmd, config.ScopeOrigin, config.ScopeClient)
-	asJSON := cmd.Flags().Bool("json", false, "Print one JSON document.")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -58,7 +58,7 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 	count := 0
 	err = list(ctx, control.ListRequest{URI: uri, Options: cfg.Attributes(), Members: true}, func(e control.Entry) error {
 		if e.LeftOut != "" && !asJSON {
-			_, err := fmt.Fprintf(s.err, "shardwell ls: left out: %s: %s\n", e.Name, e.LeftOut)
+			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.LeftOut)
 			return err
 		}
 		count++
@@ -75,7 +75,7 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 
 type listFunc func(context.Context, control.ListRequest, func(control.Entry) error) error
 
-// lister lists through the running node, or by itself.
+// lister returns a function that lists through the running node, or directly if there is none.
 func lister(ctx context.Context, cfg config.Resolved) (listFunc, func(), error) {
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
@@ -89,20 +89,20 @@ func lister(ctx context.Context, cfg config.Resolved) (listFunc, func(), error) 
 	}, func() {}, nil
 }
 
-// printEntry writes a line; names that would upset a terminal are quoted.
+// printEntry prints one line of a listing.
 func printEntry(w *bufio.Writer, e control.Entry) error {
 	size, at := strconv.FormatInt(e.Size, 10), "-"
 	if strings.HasSuffix(e.Name, "/") {
 		size = "-"
 	}
-	if !e.ModTime.IsZero() { // members of tars may have none
+	if !e.ModTime.IsZero() { // tar members may lack a time
 		at = e.ModTime.UTC().Format(time.DateTime)
 	}
 	_, err := fmt.Fprintf(w, "%14s  %-19s  %s\n", size, at, printable(e.Name))
 	return err
 }
 
-// printable quotes a name that is not plain text, or has a tab, which stands between columns.
+// printable quotes name if it contains control characters, tabs or invalid UTF-8.
 func printable(name string) string {
 	if utf8.ValidString(name) && strconv.CanBackquote(name) && !strings.ContainsRune(name, '\t') {
 		return name
@@ -110,16 +110,16 @@ func printable(name string) string {
 	return strconv.Quote(name)
 }
 
-// jsonEntry is one object in `shardwell ls --json`.
+// A jsonEntry is an element of the output of "shardwell ls --json".
 type jsonEntry struct {
 	Name    string     `json:"name"`
 	Size    int64      `json:"size"`
-	ModTime *time.Time `json:"modTime"` // null for a prefix
+	ModTime *time.Time `json:"modTime"` // null for prefixes
 	ETag    string     `json:"etag"`
-	LeftOut string     `json:"leftOut,omitempty"` // of a tar's member that cannot be read by itself: why
+	LeftOut string     `json:"leftOut,omitempty"` // why a tar member cannot be read
 }
 
-// jsonEntries writes the entries of one array.
+// jsonEntries returns a function that prints successive elements of a JSON array.
 func jsonEntries() func(*bufio.Writer, control.Entry) error {
 	separator := "["
 	return func(w *bufio.Writer, e control.Entry) error {

@@ -23,16 +23,16 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"shardwell": main})
 }
 
-// TestScripts runs testdata/*.txtar, which read like a manual. Besides the
-// commands of testscript they know
+// TestScripts runs testdata/*.txtar, which may use these commands in addition to
+// those of testscript:
 //
 //	origin PREFIX=FILE...   an S3 server with the bucket "data"; sets $ENDPOINT
 //	free-port NAME          sets $NAME to a free address on loopback
-//	ready SOCKET            waits until a node answers
-//	mounted PATTERN         waits until something is mounted on such a directory
-//	code N PROGRAM ARGS...  runs a program that must end with this code
+//	ready SOCKET            waits until a node is listening
+//	mounted PATTERN         waits for a mount on a matching directory
+//	code N PROGRAM ARGS...  runs a program and checks its exit code
 //
-// and the condition [mounts].
+// The condition [mounts] holds if FUSE mounts are possible.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata",
@@ -50,7 +50,7 @@ func TestScripts(t *testing.T) {
 }
 
 func setupScript(e *testscript.Env) error {
-	// Paths of sockets are at most 107 bytes long; those of test folders are near it.
+	// The work directory's path is too long for a socket.
 	short, err := os.MkdirTemp("", "sw")
 	if err != nil {
 		return err
@@ -61,15 +61,15 @@ func setupScript(e *testscript.Env) error {
 	e.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	e.Defer(func() {
 		for _, root := range []string{e.WorkDir, short} {
-			takeAway(root)
+			unmountAll(root)
 		}
 		_ = os.RemoveAll(short)
 	})
 	return nil
 }
 
-// takeAway ends mounts that a failed script left.
-func takeAway(root string) {
+// unmountAll removes the mounts that a failed script left under root.
+func unmountAll(root string) {
 	all, _ := fuse.Mounts()
 	for _, m := range all {
 		if strings.HasPrefix(m.Dir, root+"/") {
@@ -78,7 +78,7 @@ func takeAway(root string) {
 	}
 }
 
-// cmdCode runs a program that must end with a code: code 2 shardwell status.
+// cmdCode runs a program and checks its exit code.
 func cmdCode(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: code N program [args...]")
@@ -122,12 +122,12 @@ func cmdFreePort(ts *testscript.TestScript, neg bool, args []string) {
 	for _, name := range args {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		ts.Check(err)
-		defer l.Close() // when all are found, so that none comes twice
+		defer l.Close() // keep it open so that the ports are distinct
 		ts.Setenv(name, l.Addr().String())
 	}
 }
 
-const readyTimeout = 2 * time.Minute // a busy machine makes the data of a demonstration slowly
+const readyTimeout = 2 * time.Minute // the demo starts slowly on a loaded machine
 
 func cmdReady(ts *testscript.TestScript, neg bool, args []string) {
 	socket := ts.Getenv("SHARDWELL_CONTROL_SOCKET")
@@ -143,7 +143,7 @@ func cmdReady(ts *testscript.TestScript, neg bool, args []string) {
 	})
 }
 
-// cmdMounted waits until something is mounted on a directory that a pattern fits.
+// cmdMounted waits for a mount on a directory that matches a pattern.
 func cmdMounted(ts *testscript.TestScript, neg bool, args []string) {
 	pattern := ts.MkAbs(args[0])
 	await(ts, func() error {
@@ -157,14 +157,14 @@ func cmdMounted(ts *testscript.TestScript, neg bool, args []string) {
 	})
 }
 
-// await asks until there is no error, for another process gives no sign.
-func await(ts *testscript.TestScript, ask func() error) {
+// await polls until check succeeds.
+func await(ts *testscript.TestScript, check func() error) {
 	deadline := time.NewTimer(readyTimeout)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer deadline.Stop()
 	defer tick.Stop()
 	for {
-		err := ask()
+		err := check()
 		if err == nil {
 			return
 		}
@@ -176,8 +176,8 @@ func await(ts *testscript.TestScript, ask func() error) {
 	}
 }
 
-// condition knows [mounts]: whether FUSE mounts can be made. Where everything is to
-// be tested it says yes, so that a script fails rather than be left out.
+// condition implements [mounts], which holds if the test can mount FUSE file systems. It always
+// holds in CI, so that no script is skipped there.
 func condition(name string) (bool, error) {
 	if name != "mounts" {
 		return false, fmt.Errorf("unknown condition %q", name)

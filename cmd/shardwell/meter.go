@@ -10,14 +10,14 @@ import (
 	"github.com/vbauerster/mpb/v8/decor"
 )
 
-// progressInterval is how often a line tells how far work is, where there is no terminal.
+// progressInterval is the time between progress lines when the output is not a terminal.
 const progressInterval = 5 * time.Second
 
-// meter shows how far work is that is counted in bytes: by a bar on a terminal, by lines elsewhere. It is for one
-// goroutine.
+// A meter shows progress in bytes, as a bar on a terminal and as lines otherwise. It is not safe
+// for concurrent use.
 type meter struct {
 	out         io.Writer
-	what        string // of the bytes done: "handed on"
+	what        string // label, such as "migrated"
 	bars        *mpb.Progress
 	bar         *mpb.Bar
 	began, next time.Time
@@ -31,7 +31,6 @@ func newMeter(out io.Writer, what string) *meter {
 	return m
 }
 
-// draw draws the bar.
 func (m *meter) draw(done, total int64) {
 	if m.bar == nil {
 		m.bar = m.bars.AddBar(0,
@@ -43,11 +42,11 @@ func (m *meter) draw(done, total int64) {
 	m.bar.SetCurrent(done)
 }
 
-// set says how much is done, and of how much.
+// set updates the progress.
 func (m *meter) set(done, total int64) {
 	now := time.Now()
 	switch {
-	case total <= 0: // not known yet, or nothing to do
+	case total <= 0: // unknown or empty
 	case m.bars != nil:
 		m.draw(done, total)
 	case now.After(m.next):
@@ -58,7 +57,7 @@ func (m *meter) set(done, total int64) {
 	}
 }
 
-// stop ends the bar, so that lines can follow.
+// stop finishes the bar. Call it before printing anything else.
 func (m *meter) stop() {
 	if m.bar != nil {
 		m.bar.Abort(false)

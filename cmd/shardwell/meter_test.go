@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Where there is no terminal a line tells every five seconds how far work is, and nothing before it is known how much there is.
+// Without a terminal, the meter prints a line every five seconds once the total is known.
 func TestMeterWritesLines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder

@@ -139,7 +139,7 @@ func mountHere(ctx context.Context, s streams, cfg config.Resolved, uri, dir str
 // awaitUnmount returns when the daemon has ended, and ends it when the mount that
 // it was started for has gone, nobody made another and no other command uses it.
 func (d *daemon) awaitUnmount(dir string, stop func()) {
-	tick := time.NewTicker(usePoll)
+	tick := time.NewTicker(idlePollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -147,7 +147,7 @@ func (d *daemon) awaitUnmount(dir string, stop func()) {
 			return
 		case <-tick.C:
 		}
-		if _, mounted := fuse.FindMount(dir); !mounted && !d.used() {
+		if _, mounted := fuse.FindMount(dir); !mounted && !d.inUse() {
 			stop()
 			<-d.stopped
 			return

@@ -16,15 +16,15 @@ import (
 func newNode(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node --cache-dir DIR[=SIZE] [--join HOST[,HOST]] [flags]",
-		Short: "Run the daemon of this machine",
-		Long: `Runs the daemon that shares this machine's disk with the cluster, until SIGTERM or SIGINT. A node that is
-stopped keeps its share of the data for --restart-grace; what it has cached is there when it starts again.`,
+		Short: "Run a cache node",
+		Long: `Run the daemon that adds this machine's disks to the cluster, until SIGTERM or SIGINT. Cached data
+survives restarts, and a stopped node keeps its share of the ring for --restart-grace.`,
 		Example: `  shardwell node --cache-dir /nvme/shardwell=2Ti --bind 0.0.0.0:7946 --peer-bind 0.0.0.0:7947 \
       --join shardwell.example.internal --secret-file /etc/shardwell/secret --endpoint https://s3.example.com`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeNode)
-	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait), "With --keeper-socket, while another node has the mounts: wait until it ends, tell it to end `now`, or only check whether this one could go on with them.")
+	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait), "`MODE` for taking over another process's mounts: wait, now or check")
 	_ = cmd.RegisterFlagCompletionFunc("take-over", cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.load()
@@ -36,43 +36,43 @@ stopped keeps its share of the data for --restart-grace; what it has cached is t
 	return cmd
 }
 
-func runNode(ctx context.Context, s streams, cfg config.Resolved, how mount.TakeOver) error {
-	switch how {
+func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.TakeOver) error {
+	switch mode {
 	case mount.TakeOverWait, mount.TakeOverNow, mount.TakeOverCheck:
 	default:
-		return usagef("--take-over: %q is none of wait, now and check", how)
+		return usagef("--take-over: %q is not wait, now or check", mode)
 	}
 	if len(cfg.CacheDirs) == 0 {
-		return usagef("no cache directory: give --cache-dir DIR[=SIZE] on a local disk")
+		return usagef("no cache directory: set --cache-dir DIR[=SIZE] on a local disk")
 	}
 	log := newLogger(s, cfg.Config)
 	for _, name := range cfg.Ignored {
-		log.Warn("config: variable is no option", "name", name)
+		log.Warn("ignoring unknown environment variable", "name", name)
 	}
-	turn, err := mount.Acquire(ctx, cfg.Config, how, node.Version, log)
+	keeper, err := mount.Acquire(ctx, cfg.Config, mode, node.Version, log)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil // stopped while it waited
+			return nil // interrupted while waiting
 		}
 		return err
 	}
-	if how == mount.TakeOverCheck {
-		fmt.Fprintln(s.err, "this program can go on with the mounts of the keeper")
+	if mode == mount.TakeOverCheck {
+		fmt.Fprintln(s.err, "this version can resume the keeper's mounts")
 		return nil
 	}
-	d, err := startDaemon(ctx, s, cfg.Config, turn, log)
+	d, err := startDaemon(ctx, s, cfg.Config, keeper, log)
 	if err != nil {
 		return err
 	}
 	if err := handover.Notify("READY=1"); err != nil {
-		log.Warn("start: not told", "error", err)
+		log.Warn("cannot notify systemd", "error", err)
 	}
 	log.Info("control: listening", "socket", cfg.ControlSocket)
 	handover.KeepNotifying(d.stopped)
 	return d.err
 }
 
-// newLogger writes log lines to standard error.
+// newLogger returns a logger that writes to standard error.
 func newLogger(s streams, cfg config.Config) *slog.Logger {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(cfg.LogLevel)); err != nil {

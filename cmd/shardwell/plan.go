@@ -18,33 +18,32 @@ import (
 	"github.com/shardwell/shardwell/internal/warm"
 )
 
-// maxPlanLineBytes bounds a line of a list.
+// maxPlanLineBytes limits the line length in a shard list.
 const maxPlanLineBytes = 64 << 10
 
 func newPlan(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan DIR [SHARD]... [flags]",
-		Short: "Say in which order shards will be read",
-		Long: `Tells the mount that DIR lies in which files are going to be read, in their order, so that the node has
-the next ones fetched before they are opened (--prefetch-shards of the mount: how many). A SHARD is a path relative
-to DIR, one that begins with DIR, or the object's URI; a template ({000..127}, {a,b}) stands for what shells make of
-it. Each rank, or worker, may have a plan of its own: --rank names it, and a plan replaces the one of its rank. It has at
-most 131072 names. Without shards it shows how far the plans of the mount are.
+		Short: "Declare the order in which shards will be read",
+		Long: `Submit a read order to the mount that contains DIR, so that the node can prefetch the next
+--prefetch-shards files. Without shards, print the progress of the current plans.
 
-Whoever may read the mount may do this, also in a container. Nothing depends on it: a plan that is wrong costs
-reading ahead in vain, up to what readers of the mount may have ahead of them.`,
+A SHARD is a path relative to DIR, a path that starts with DIR, or a URI. Braces expand as in a
+shell. Each --rank has one plan of at most 131072 names, and a new plan replaces the old one.
+
+Any user who can read the mount can submit a plan. A wrong plan only wastes prefetches.`,
 		Example: `  shardwell plan /data train-{000000..000127}.tar
   shardwell plan /data --rank 3 -f shards-of-rank-3.txt`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return usagef("DIR is missing: write `%s`", cmd.UseLine())
+				return usagef("DIR is missing: usage is `%s`", cmd.UseLine())
 			}
 			return nil
 		},
 	}
-	rank := cmd.Flags().String("rank", "", "Whose plan it is: a `LABEL` of at most 64 bytes.")
-	list := cmd.Flags().StringP("file", "f", "", "Take shards from a `FILE`, one a line; - is the standard input.")
-	end := cmd.Flags().Bool("end", false, "End the plan of the rank.")
+	rank := cmd.Flags().String("rank", "", "`LABEL` that identifies the plan, at most 64 bytes")
+	list := cmd.Flags().StringP("file", "f", "", "read shards from `FILE`, one per line; - means standard input")
+	end := cmd.Flags().Bool("end", false, "remove the rank's plan")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		dir := args[0]
 		shards, err := expand(args[1:])
@@ -60,28 +59,28 @@ reading ahead in vain, up to what readers of the mount may have ahead of them.`,
 		}
 		switch {
 		case *end && len(shards) > 0:
-			return usagef("--end takes no shards: drop one")
+			return usagef("--end takes no shards")
 		case *list != "" && len(shards) == 0:
-			return fmt.Errorf("%s: names no shard", *list)
+			return fmt.Errorf("%s: contains no shards", *list)
 		}
 		return runPlan(s, dir, *rank, shards, len(shards) > 0 || *end)
 	}
 	return cmd
 }
 
-func runPlan(s streams, dir, rank string, shards []string, give bool) error {
+func runPlan(s streams, dir, rank string, shards []string, submit bool) error {
 	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
 	defer unix.Close(fd)
-	if !give {
+	if !submit {
 		text, err := fuse.DescribePlans(fd)
 		if err != nil {
 			return planError(dir, err)
 		}
 		if text == "" {
-			fmt.Fprintf(s.err, "%s: no plan was given\n", dir)
+			fmt.Fprintf(s.err, "%s: no plans\n", dir)
 		}
 		_, err = io.WriteString(s.out, text)
 		return err
@@ -104,7 +103,7 @@ func runPlan(s streams, dir, rank string, shards []string, give bool) error {
 	return nil
 }
 
-// expand returns shards without templates: not every shell expands them, and none what is in quotes.
+// expand performs brace expansion, which the shell does not do for quoted arguments.
 func expand(shards []string) (all []string, err error) {
 	for _, shard := range shards {
 		if !strings.ContainsRune(shard, '{') {
@@ -120,7 +119,7 @@ func expand(shards []string) (all []string, err error) {
 	return all, nil
 }
 
-// nameIn returns a shard relative to a directory of a mount, whose URI is source.
+// nameIn returns the path of shard relative to dir, whose URI is source.
 func nameIn(dir, source, shard string) (string, error) {
 	switch {
 	case strings.Contains(shard, "://"):
@@ -150,7 +149,7 @@ func nameIn(dir, source, shard string) (string, error) {
 	return rel, nil
 }
 
-// readLines reads a list, without what is empty and comments.
+// readLines returns the lines of a file, or of in if name is "-", without blanks and comments.
 func readLines(in io.Reader, name string) (lines []string, err error) {
 	if name != "-" {
 		f, err := os.Open(name)
@@ -173,17 +172,17 @@ func readLines(in io.Reader, name string) (lines []string, err error) {
 	return lines, nil
 }
 
-// planError says what is wrong with a plan, or where it was given.
+// planError translates an errno from a plan request.
 func planError(dir string, err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOTTY):
-		return fmt.Errorf("%s: is in no mount of Shardwell: name the mountpoint or a directory below it", dir)
+		return fmt.Errorf("%s: not in a Shardwell mount: use the mountpoint or a directory below it", dir)
 	case errors.Is(err, syscall.EOPNOTSUPP):
-		return fmt.Errorf("%s: the mount fetches nothing ahead: mount it with --prefetch-shards", dir)
+		return fmt.Errorf("%s: prefetching is disabled: remount with --prefetch-shards", dir)
 	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("%s: the plan is too long: give at most %d names of %d bytes together", dir, fuse.MaxPlanNames, fuse.MaxPlanBytes)
+		return fmt.Errorf("%s: the plan is too long: the limits are %d names and %d bytes", dir, fuse.MaxPlanNames, fuse.MaxPlanBytes)
 	case errors.Is(err, syscall.EINVAL):
-		return usagef("the rank or the name of a shard has a character that cannot be, or is too long")
+		return usagef("the rank or a shard name is too long or has an invalid character")
 	}
 	return fmt.Errorf("%s: plan: %w", dir, err)
 }

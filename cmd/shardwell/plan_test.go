@@ -8,8 +8,8 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 )
 
-// A shard may be named from the directory of the plan, from where the command runs, or by its URI.
-func TestNamesOfPlans(t *testing.T) {
+// A shard may be relative to DIR, relative to the working directory, or a URI.
+func TestPlanShardNames(t *testing.T) {
 	for _, tt := range []struct{ dir, shard, want string }{
 		{"m1", "m1/pf/a.tar", "pf/a.tar"},
 		{"./m1/", "m1/a.tar", "a.tar"},
@@ -32,7 +32,7 @@ func TestNamesOfPlans(t *testing.T) {
 	}
 }
 
-func TestHelpSaysHowLongPlansMayBe(t *testing.T) {
+func TestPlanHelpStatesLimit(t *testing.T) {
 	if help := newPlan(streams{}).Long; !strings.Contains(help, fmt.Sprintf("most %d names", fuse.MaxPlanNames)) {
 		t.Error(help)
 	}

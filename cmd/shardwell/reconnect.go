@@ -10,21 +10,21 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// patient is a source that outlives its node: while that is restarted it waits, and then begins anew what was under way. A
-// listing yields no name twice; a read calls begin again, and gives all of the object from there on.
-type patient struct {
+// A reconnectingSource retries requests while the node restarts. A retried List skips entries that
+// it has already yielded. A retried Read calls begin again and restarts at offset 0.
+type reconnectingSource struct {
 	source
 	s streams
 
-	mu   sync.Mutex
-	away time.Time // since when the node does not answer; zero while it does
+	mu        sync.Mutex
+	downSince time.Time // zero while the node is reachable
 }
 
-func (p *patient) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+func (p *reconnectingSource) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
 	seen := make(map[string]struct{})
-	return p.again(ctx, func() error {
+	return p.retry(ctx, func() error {
 		return p.source.List(ctx, req, func(e control.Entry) error {
-			p.answered()
+			p.markReachable()
 			if _, ok := seen[e.Name]; ok {
 				return nil
 			}
@@ -34,20 +34,20 @@ func (p *patient) List(ctx context.Context, req control.ListRequest, yield func(
 	})
 }
 
-func (p *patient) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
-	return p.again(ctx, func() error {
+func (p *reconnectingSource) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+	return p.retry(ctx, func() error {
 		return p.source.Read(ctx, req, func(e control.Entry) error {
-			p.answered()
+			p.markReachable()
 			return begin(e)
 		}, write)
 	})
 }
 
-// again calls ask until it ends for another reason than that the node went away, or the node has been away for too long.
-func (p *patient) again(ctx context.Context, ask func() error) error {
+// retry repeats request while the node is unavailable, up to the reconnect timeout.
+func (p *reconnectingSource) retry(ctx context.Context, request func() error) error {
 	for {
-		err := ask()
-		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.missed() > backPatience {
+		err := request()
+		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.downtime() > backPatience {
 			return err
 		}
 		select {
@@ -58,19 +58,19 @@ func (p *patient) again(ctx context.Context, ask func() error) error {
 	}
 }
 
-func (p *patient) answered() {
+func (p *reconnectingSource) markReachable() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.away = time.Time{}
+	p.downSince = time.Time{}
 }
 
-// missed says once that the node does not answer, and returns for how long.
-func (p *patient) missed() time.Duration {
+// downtime returns how long the node has been unavailable. It prints one notice per outage.
+func (p *reconnectingSource) downtime() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.away.IsZero() {
-		p.away = time.Now()
-		fmt.Fprintf(p.s.err, "the node does not answer: waiting up to %v for it\n", backPatience)
+	if p.downSince.IsZero() {
+		p.downSince = time.Now()
+		fmt.Fprintf(p.s.err, "node unavailable; retrying for up to %v\n", backPatience)
 	}
-	return time.Since(p.away)
+	return time.Since(p.downSince)
 }

@@ -12,9 +12,9 @@ import (
 func newRefresh(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "refresh URI",
-		Short: "Make the cluster forget names and versions",
-		Long: `Makes all nodes forget which objects lie under a URI and which versions they have, so that the next open sees
-what the origin has now. Data that is cached stays, for those versions that are still current.`,
+		Short: "Invalidate cached listings and object metadata",
+		Long: `Discard the metadata under URI on all nodes, so that the next open sees the origin's current state.
+Cached data of unchanged objects is kept.`,
 		Args:              exactArgs("URI"),
 		ValidArgsFunction: completeURI,
 	}
@@ -36,17 +36,7 @@ what the origin has now. Data that is cached stays, for those versions that are 
 		if err != nil {
 			return err
 		}
-		where := "the nodes"
-		if st, err := client.Status(cmd.Context()); err == nil {
-			alive := 0
-			for _, m := range st.Members {
-				if m.State == "alive" {
-					alive++
-				}
-			}
-			where = count(alive, "node")
-		}
-		fmt.Fprintf(s.err, "forgot %d names and listings of %s, added up over %s\n", n, args[0], where)
+		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", n, args[0])
 		return nil
 	}
 	return cmd

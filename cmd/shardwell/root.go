@@ -13,24 +13,24 @@ import (
 	"github.com/shardwell/shardwell/internal/node"
 )
 
-// streams is what a command has of its process.
+// streams holds the process resources that a command uses.
 type streams struct {
-	in   io.Reader
-	out  io.Writer   // the result, and nothing else
-	err  io.Writer   // everything that is said on the way
-	last *lastResort // what to do when the process is forced to end; may be nil
+	in    io.Reader
+	out   io.Writer  // results
+	err   io.Writer  // progress and errors
+	hooks *exitHooks // may be nil
 }
 
-// run executes one command line and returns its exit code.
+// run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, s streams) int {
 	root := newRoot(s)
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
-		return exitDone
+		return exitOK
 	}
 	code := exitCode(ctx, err)
-	if code == exitInterrupted { // what was under way then is of no use to the one who interrupted it
+	if code == exitInterrupted {
 		err = usagef("interrupted")
 	}
 	if text := err.Error(); text != "" {
@@ -41,16 +41,14 @@ func run(ctx context.Context, args []string, s streams) int {
 
 func newRoot(s streams) *cobra.Command {
 	root := &cobra.Command{
-		Use:   "shardwell",
-		Short: "A dataset cache between GPUs and an object store",
-		Long: `Shardwell pools the local disks of a cluster's nodes into one cache of datasets that lie in an object
-store, and serves the bucket's own objects, unchanged, through a file system.
-
-  shardwell demo                                     a cluster on this machine, in a minute
-  shardwell mount s3://BUCKET/PREFIX DIR             read a dataset through a node of your own`,
-		SilenceErrors: true,
-		SilenceUsage:  true,
-		// Letters by which a command may differ from the one that was meant.
+		Use:   "shardwell COMMAND",
+		Short: "A distributed dataset cache for GPU clusters",
+		Long: `Shardwell pools the local disks of a cluster into one cache for an object store and exposes the
+objects as files.`,
+		Example: `  shardwell demo
+  shardwell mount s3://BUCKET/PREFIX DIR`,
+		SilenceErrors:              true,
+		SilenceUsage:               true,
 		SuggestionsMinimumDistance: 2,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -75,20 +73,23 @@ store, and serves the bucket's own objects, unchanged, through a file system.
 		return usagef("%v: see `%s --help`", flagError(err), cmd.CommandPath())
 	})
 	root.CompletionOptions.DisableDefaultCmd = true
-	root.Version = node.Version // makes cobra know --version
+	root.Version = node.Version // enables --version
 	root.SetVersionTemplate(versionLine() + "\n")
-	root.AddCommand(newDemo(s), newNode(s), newMount(s), newUmount(s), newLs(s), newGet(s), newWarm(s), newPlan(s), newRefresh(s), newStatus(s),
-		newVerify(s), newDrain(s), newCSI(s), newKubernetes(s), newConfig(s), newVersion(s), newCompletion(s))
+	root.SetUsageFunc(printUsage)
+	addGroup(root, "Read data", newMount(s), newUmount(s), newLs(s), newGet(s), newPlan(s))
+	addGroup(root, "Manage the cache", newWarm(s), newRefresh(s), newDrain(s))
+	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s), newDemo(s))
+	addGroup(root, "Inspect", newStatus(s), newVerify(s), newConfig(s))
+	addGroup(root, "Other", newVersion(s), newCompletion(s))
 	return root
 }
 
-// flagError rewrites what the flag parser says into our form:
-//
-//	invalid argument "x" for "--memory" flag: is not a size → --memory: "x" is not a size
+// flagError rewrites a pflag error in the style of configuration errors, such as `"x" is not a
+// size: --memory`.
 func flagError(err error) string {
 	text := err.Error()
-	if i := strings.Index(text, ": strconv."); i >= 0 { // of the standard kinds of flags
-		text = text[:i] + ": is not a whole number"
+	if i := strings.Index(text, ": strconv."); i >= 0 { // from pflag's built-in types
+		text = text[:i] + ": is not an integer"
 	}
 	rest, ok := strings.CutPrefix(text, "invalid argument ")
 	if !ok {
@@ -102,7 +103,7 @@ func flagError(err error) string {
 	return fmt.Sprintf("%s %s: %s", value, why, strings.Trim(flag, `"`))
 }
 
-// exactArgs wants the arguments that names tell, in words that a user sees.
+// exactArgs requires one argument per name and uses the names in its errors.
 func exactArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
@@ -111,24 +112,24 @@ func exactArgs(names ...string) cobra.PositionalArgs {
 			if len(names)-len(args) > 1 {
 				verb = "are"
 			}
-			return usagef("%s %s missing: write `%s`", strings.Join(names[len(args):], " and "), verb, cmd.UseLine())
+			return usagef("%s %s missing: usage is `%s`", strings.Join(names[len(args):], " and "), verb, cmd.UseLine())
 		case len(args) > len(names):
-			return usagef("%q is one argument too many: write `%s`", args[len(names)], cmd.UseLine())
+			return usagef("%q is an unexpected argument: usage is `%s`", args[len(names)], cmd.UseLine())
 		}
 		return nil
 	}
 }
 
-// options are the configuration options of one command.
+// options holds a command's configuration flags.
 type options struct {
 	flags *config.Flags
-	file  string // of --config
+	file  string // --config
 }
 
-// configured adds the options of the scopes to a command.
+// configured adds --config and the flags of the given scopes to cmd.
 func configured(cmd *cobra.Command, scopes ...config.Scope) *options {
 	o := &options{flags: config.Bind(cmd.Flags(), scopes...)}
-	cmd.Flags().StringVar(&o.file, "config", "", "YAML `FILE` with options, named as in volume attributes. Also SHARDWELL_CONFIG.")
+	cmd.Flags().StringVar(&o.file, "config", "", "YAML configuration `FILE` (default: $SHARDWELL_CONFIG)")
 	_ = cmd.MarkFlagFilename("config", "yaml", "yml")
 	for name, values := range config.Completions() {
 		if cmd.Flags().Lookup(name) != nil {
@@ -138,7 +139,7 @@ func configured(cmd *cobra.Command, scopes ...config.Scope) *options {
 	return o
 }
 
-// load reads all views of the configuration.
+// load merges the flags, the environment and the configuration file.
 func (o *options) load() (config.Resolved, error) {
 	return config.Load(config.Inputs{Flags: o.flags, Environ: os.Environ(), File: o.file})
 }

@@ -12,30 +12,29 @@ import (
 )
 
 const (
-	// stopWithin is how long a command may take to end after a signal; then the process ends
-	// all the same. Supervisors wait longer: systemd 90 s, Kubernetes 30 s from a preStop hook on.
-	stopWithin = 30 * time.Second
-	// insistAfter is how long after the first SIGINT a second one is meant: those before are of one
-	// impatient hand, or of a terminal that tells the whole group beside us.
-	insistAfter = time.Second
+	// shutdownTimeout is the time between the first signal and a forced exit. It matches the
+	// default grace period of Kubernetes.
+	shutdownTimeout = 30 * time.Second
+	// interruptDebounce is the period after a SIGINT in which another one counts as a duplicate.
+	interruptDebounce = time.Second
 )
 
-// stopper turns signals into the end of a context, and of the process when that takes too long.
+// A stopper cancels a context at the first signal. It forces an exit after a second SIGINT or after
+// shutdownTimeout.
 //
-// The first signal ends the context. What a supervisor sends again, as timeout(1) does at once to the
-// group, changes nothing: a process that dies while it unmounts leaves a mount that nobody serves. Only a
-// second SIGINT that is meant, or the end of stopWithin, forces the exit.
+// It ignores other repeated signals, which supervisors such as timeout(1) send, because exiting
+// during an unmount would leave a stale mount.
 type stopper struct {
 	signals <-chan os.Signal
 	end     context.CancelCauseFunc
-	force   func(code int, why string) // ends the process
+	force   func(code int, why string) // exits the process
 }
 
-// run returns when done is closed.
+// run handles signals until done is closed.
 func (s stopper) run(done <-chan struct{}) {
 	var first, firstInt os.Signal
-	var insisted time.Time
-	late := time.NewTimer(stopWithin)
+	var forceAfter time.Time
+	late := time.NewTimer(shutdownTimeout)
 	late.Stop()
 	defer late.Stop()
 	for {
@@ -43,19 +42,19 @@ func (s stopper) run(done <-chan struct{}) {
 		case <-done:
 			return
 		case <-late.C:
-			s.force(exitFailed, fmt.Sprintf("did not end within %v of %v", stopWithin, first))
+			s.force(exitFailed, fmt.Sprintf("did not stop within %v of %v", shutdownTimeout, first))
 			return
 		case sig := <-s.signals:
 			if first == nil {
 				first = sig
-				late.Reset(stopWithin)
+				late.Reset(shutdownTimeout)
 				s.end(stopSignal{sig})
 			}
 			switch {
 			case sig != os.Interrupt:
 			case firstInt == nil:
-				firstInt, insisted = sig, time.Now().Add(insistAfter)
-			case !time.Now().Before(insisted):
+				firstInt, forceAfter = sig, time.Now().Add(interruptDebounce)
+			case !time.Now().Before(forceAfter):
 				s.force(exitInterrupted, "interrupted twice")
 				return
 			}
@@ -63,59 +62,59 @@ func (s stopper) run(done <-chan struct{}) {
 	}
 }
 
-// interruptible returns a context that ends at the first SIGINT, SIGTERM or SIGHUP, and a function
-// that gives the signals back. What last holds is done before the process ends by force.
-func interruptible(last *lastResort, errs io.Writer) (context.Context, func()) {
+// interruptible returns a context that SIGINT, SIGTERM or SIGHUP cancels, and a function that
+// releases it. The hooks run before a forced exit.
+func interruptible(hooks *exitHooks, errs io.Writer) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup(1)
+	if !signal.Ignored(syscall.SIGHUP) { // respect nohup(1)
 		signal.Notify(signals, syscall.SIGHUP)
 	}
 	done := make(chan struct{})
 	var ended sync.WaitGroup
 	s := stopper{signals: signals, end: cancel, force: func(code int, why string) {
-		last.run()
-		fmt.Fprintf(errs, "shardwell: %s: mounts detached, the rest left as it was\n", why)
+		hooks.run()
+		fmt.Fprintf(errs, "shardwell: %s: detached mounts and exited without cleanup\n", why)
 		os.Exit(code)
 	}}
 	ended.Go(func() { s.run(done) })
 	return ctx, func() {
-		// Signals stay ours to the end of the process: one that comes now must not make the exit code another.
+		// Keep the handlers installed so that a late signal cannot change the exit code.
 		close(done)
 		ended.Wait()
 		cancel(nil)
 	}
 }
 
-// lastResort is what must be done even when the process ends by force.
-type lastResort struct {
-	mu   sync.Mutex
-	todo map[*func()]struct{}
+// exitHooks holds the functions to run before a forced exit.
+type exitHooks struct {
+	mu    sync.Mutex
+	funcs map[*func()]struct{}
 }
 
-// add keeps f until remove is called. It does nothing for a nil lastResort.
-func (l *lastResort) add(f func()) (remove func()) {
+// add registers f until remove is called. The receiver may be nil.
+func (l *exitHooks) add(f func()) (remove func()) {
 	if l == nil {
 		return func() {}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.todo == nil {
-		l.todo = make(map[*func()]struct{})
+	if l.funcs == nil {
+		l.funcs = make(map[*func()]struct{})
 	}
-	l.todo[&f] = struct{}{}
+	l.funcs[&f] = struct{}{}
 	return func() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		delete(l.todo, &f)
+		delete(l.funcs, &f)
 	}
 }
 
-func (l *lastResort) run() {
+func (l *exitHooks) run() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for f := range l.todo {
+	for f := range l.funcs {
 		(*f)()
 	}
 }

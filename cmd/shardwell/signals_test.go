@@ -17,28 +17,28 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-// What a row of signals, each some time after the one before, does to a command that never ends.
+// TestSignals sends signal sequences to a command that never returns.
 func TestSignals(t *testing.T) {
 	type sent struct {
 		sig   os.Signal
 		after time.Duration
 	}
-	const eternity = 10 * stopWithin
+	const timeout = 10 * shutdownTimeout
 	for name, c := range map[string]struct {
 		row  []sent
-		when time.Duration // of the forced exit, after the first signal
+		when time.Duration // from the first signal to the forced exit
 		code int
 	}{
-		"one SIGTERM":                 {[]sent{{syscall.SIGTERM, 0}}, stopWithin, exitFailed},
-		"SIGTERM again and again":     {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGTERM, 0}, {syscall.SIGTERM, 5 * time.Second}}, stopWithin, exitFailed},
-		"one SIGINT":                  {[]sent{{syscall.SIGINT, 0}}, stopWithin, exitFailed},
-		"SIGINT twice at once":        {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, insistAfter / 2}}, stopWithin, exitFailed},
-		"SIGINT, and meant":           {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, insistAfter}}, insistAfter, exitInterrupted},
-		"SIGINT, and meant at last":   {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, 1}, {syscall.SIGINT, 2 * insistAfter}}, 2*insistAfter + 1, exitInterrupted},
-		"SIGTERM, then one SIGINT":    {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGINT, 5 * time.Second}}, stopWithin, exitFailed},
-		"SIGINT, then SIGTERM":        {[]sent{{syscall.SIGINT, 0}, {syscall.SIGTERM, 5 * time.Second}}, stopWithin, exitFailed},
-		"the terminal is closed":      {[]sent{{syscall.SIGHUP, 0}}, stopWithin, exitFailed},
-		"SIGTERM, then SIGINT, twice": {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGINT, time.Second}, {syscall.SIGINT, insistAfter}}, time.Second + insistAfter, exitInterrupted},
+		"one SIGTERM":                      {[]sent{{syscall.SIGTERM, 0}}, shutdownTimeout, exitFailed},
+		"SIGTERM again and again":          {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGTERM, 0}, {syscall.SIGTERM, 5 * time.Second}}, shutdownTimeout, exitFailed},
+		"one SIGINT":                       {[]sent{{syscall.SIGINT, 0}}, shutdownTimeout, exitFailed},
+		"SIGINT twice at once":             {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, interruptDebounce / 2}}, shutdownTimeout, exitFailed},
+		"second SIGINT after the debounce": {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, interruptDebounce}}, interruptDebounce, exitInterrupted},
+		"third SIGINT after the debounce":  {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, 1}, {syscall.SIGINT, 2 * interruptDebounce}}, 2*interruptDebounce + 1, exitInterrupted},
+		"SIGTERM, then one SIGINT":         {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGINT, 5 * time.Second}}, shutdownTimeout, exitFailed},
+		"SIGINT, then SIGTERM":             {[]sent{{syscall.SIGINT, 0}, {syscall.SIGTERM, 5 * time.Second}}, shutdownTimeout, exitFailed},
+		"the terminal is closed":           {[]sent{{syscall.SIGHUP, 0}}, shutdownTimeout, exitFailed},
+		"SIGTERM, then SIGINT, twice":      {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGINT, time.Second}, {syscall.SIGINT, interruptDebounce}}, time.Second + interruptDebounce, exitInterrupted},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestSignals(t *testing.T) {
 					if took := time.Since(began); took != c.when || code != c.code {
 						t.Errorf("forced after %v with %d, want %v and %d", took, code, c.when, c.code)
 					}
-				case <-time.After(eternity):
+				case <-time.After(timeout):
 					t.Error("never forced")
 				}
 				if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) || cause.Error() != c.row[0].sig.String() {
@@ -76,7 +76,7 @@ func TestSignals(t *testing.T) {
 	}
 }
 
-func TestACommandThatEndsIsNotForced(t *testing.T) {
+func TestCleanExitIsNotForced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		signals, done := make(chan os.Signal, 1), make(chan struct{})
 		signals <- syscall.SIGTERM
@@ -84,12 +84,12 @@ func TestACommandThatEndsIsNotForced(t *testing.T) {
 		go stopper{signals, cancel, func(int, string) { t.Error("forced") }}.run(done)
 		<-ctx.Done()
 		close(done)
-		time.Sleep(2 * stopWithin)
+		time.Sleep(2 * shutdownTimeout)
 	})
 }
 
-func TestTheLastResortForgetsWhatIsDone(t *testing.T) {
-	var l lastResort
+func TestRemovedExitHookDoesNotRun(t *testing.T) {
+	var l exitHooks
 	var did []string
 	l.add(func() { did = append(did, "a") })
 	l.add(func() { did = append(did, "b") })()
@@ -97,12 +97,11 @@ func TestTheLastResortForgetsWhatIsDone(t *testing.T) {
 	if fmt.Sprint(did) != "[a]" {
 		t.Errorf("done: %v", did)
 	}
-	(*lastResort)(nil).add(func() {})()
+	(*exitHooks)(nil).add(func() {})()
 }
 
-// A storm of SIGTERM, at each line that a mount in the foreground logs from its start on: it ends by
-// itself each time, and no mount is left behind.
-func TestAStormOfSignalsAtAnyStageLeavesNoMount(t *testing.T) {
+// A foreground mount must exit cleanly under repeated SIGTERM at any stage of its start-up.
+func TestRepeatedSignalsLeaveNoMount(t *testing.T) {
 	if ok, err := condition("mounts"); err != nil || !ok {
 		t.Skip("mounts need root and /dev/fuse")
 	}
@@ -124,8 +123,8 @@ func TestAStormOfSignalsAtAnyStageLeavesNoMount(t *testing.T) {
 		cancel()
 		<-served
 	}()
-	const mostLines = 60
-	for line := range mostLines {
+	const maxLines = 60
+	for line := range maxLines {
 		if !storm(t, origin.URL(), line) {
 			if line < 3 {
 				t.Errorf("only %d lines in the log of a node", line)
@@ -135,16 +134,16 @@ func TestAStormOfSignalsAtAnyStageLeavesNoMount(t *testing.T) {
 	}
 }
 
-// storm starts a mount and sends SIGTERM without a pause from the line with that number on. It
-// reports false when the mount stood before there were so many.
+// storm starts a mount and sends SIGTERM repeatedly once the given log line appears. It returns
+// false if start-up finished first.
 func storm(t *testing.T, endpoint string, line int) bool {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "sw") // short, for the socket
+	dir, err := os.MkdirTemp("", "sw") // socket paths must be short
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
-	defer takeAway(dir)
+	defer unmountAll(dir)
 	mnt := filepath.Join(dir, "mnt")
 	if err := os.Mkdir(mnt, 0o700); err != nil {
 		t.Fatal(err)
@@ -159,12 +158,12 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	log, reached, stands := "", false, false
+	log, reached, mounted := "", false, false
 	lines := bufio.NewScanner(stderr)
 	for n := 0; !reached && lines.Scan(); n++ {
 		log += lines.Text() + "\n"
-		stands = stands || lines.Text() == "Ctrl-C unmounts"
-		reached = n == line || stands
+		mounted = mounted || lines.Text() == "Ctrl-C unmounts"
+		reached = n == line || mounted
 	}
 	ended := make(chan struct{})
 	go func() {
@@ -178,7 +177,7 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	for sending := true; sending; {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		select {
-		case <-ended: // it has closed its standard error
+		case <-ended: // the process closed standard error
 			sending = false
 		case <-again.C:
 		}
@@ -191,5 +190,5 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	if e, ok := fuse.FindMount(mnt); ok {
 		t.Errorf("from line %d on: left %v; its log:\n%s", line, e, log)
 	}
-	return !stands
+	return !mounted
 }

@@ -17,12 +17,13 @@ import (
 func newStatus(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show members, disks, datasets and bytes by source",
-		Long:  `Shows what the node on this machine knows of itself and the cluster. The names in --json are a promise.`,
-		Args:  exactArgs(),
+		Short: "Show members, disks, datasets and traffic",
+		Long: `Show the local node's state and its view of the cluster. Use --json in scripts; its field names
+are stable.`,
+		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeClient)
-	asJSON := cmd.Flags().Bool("json", false, "Print one JSON document.")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -47,37 +48,37 @@ func newStatus(s streams) *cobra.Command {
 	return cmd
 }
 
-// statusTables writes a table for each list that is not empty.
+// statusTables prints the non-empty sections of st.
 func statusTables(out io.Writer, st control.Status) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "node %s (%s), version %s\n", printable(st.Node), st.ID, st.Version)
 	switch {
 	case st.Seeds.Alone():
-		fmt.Fprintf(w, "joined none of %s (unreachable, or another secret)\n", count(st.Seeds.Asked, "seed"))
-	case st.Seeds.Asked > 0:
-		fmt.Fprintf(w, "%d of %s answered\n", st.Seeds.Answered, count(st.Seeds.Asked, "seed"))
+		fmt.Fprintf(w, "joined none of %s (unreachable, or a different secret)\n", count(st.Seeds.Configured, "seed"))
+	case st.Seeds.Configured > 0:
+		fmt.Fprintf(w, "%d of %s reachable\n", st.Seeds.Reachable, count(st.Seeds.Configured, "seed"))
 	}
 	memberTable(w, st)
 	switch {
-	case st.TakingOver > 0:
-		fmt.Fprintf(w, "\ntaking over: %s left that nobody serves yet\n", count(st.TakingOver, "mount"))
+	case st.Resuming > 0:
+		fmt.Fprintf(w, "\nresuming %s\n", count(st.Resuming, "mount"))
 	case st.Keeper == "absent":
-		fmt.Fprintf(w, "\nno keeper answers: mounts end with this node until one does\n")
+		fmt.Fprintf(w, "\nkeeper unreachable: mounts will not survive a restart\n")
 	}
 	datasetTable(w, st)
 	b := st.Bytes
-	fmt.Fprintf(w, "\nBYTES READ\torigin\tpeer\tdisk\tmemory\tpassthrough opens\n")
+	fmt.Fprintf(w, "\nBYTES READ\tORIGIN\tPEER\tDISK\tMEMORY\tPASSTHROUGH OPENS\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\t%d\n", size(b.Origin), size(b.Peer), size(b.Disk), size(b.Memory), b.PassthroughOpens)
-	fmt.Fprintf(w, "\nBYTES MOVED\tfrom origin\tfrom peers\tto peers\n")
+	fmt.Fprintf(w, "\nBYTES MOVED\tFROM ORIGIN\tFROM PEERS\tTO PEERS\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\n", size(b.FetchedFromOrigin), size(b.FetchedFromPeers), size(b.SentToPeers))
 	if len(st.Disks) > 0 {
-		fmt.Fprintf(w, "\nDISK\tstate\tused\tbudget\n")
+		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
 	}
 	for _, d := range st.Disks {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable(d.Path), d.State, size(d.UsedBytes), size(d.BudgetBytes))
 	}
-	if st.SkippedTotal > 0 { // the reason first: a key may be long
-		fmt.Fprintf(w, "\nSKIPPED (%d)\tkey\n", st.SkippedTotal)
+	if st.SkippedTotal > 0 { // keys can be long, so they come last
+		fmt.Fprintf(w, "\nSKIPPED (%d)\tKEY\n", st.SkippedTotal)
 	}
 	for _, k := range st.SkippedKeys {
 		fmt.Fprintf(w, "%s\t%s\n", k.Reason, printable(k.Key))
@@ -86,12 +87,12 @@ func statusTables(out io.Writer, st control.Status) error {
 }
 
 func memberTable(w io.Writer, st control.Status) {
-	fmt.Fprintf(w, "\nMEMBER\taddress\tzone\track\tstate\towned share\n")
+	fmt.Fprintf(w, "\nMEMBER\tADDRESS\tZONE\tRACK\tSTATE\tOWNED SHARE\n")
 	for _, m := range st.Members {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f %%\n", printable(m.Name), m.Address, dash(m.Zone), dash(m.Rack), m.State, 100*m.OwnedShare)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable(m.Name), m.Address, dash(m.Zone), dash(m.Rack), m.State, 100*m.OwnedShare)
 	}
 	if len(st.Refused) > 0 {
-		fmt.Fprintf(w, "\nREFUSED\taddress\treason\n")
+		fmt.Fprintf(w, "\nREFUSED\tADDRESS\tREASON\n")
 	}
 	for _, r := range st.Refused {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(r.Name), r.Address, oneLine(r.Reason))
@@ -100,25 +101,25 @@ func memberTable(w io.Writer, st control.Status) {
 
 func datasetTable(w io.Writer, st control.Status) {
 	if len(st.Mounts) > 0 {
-		fmt.Fprintf(w, "\nMOUNT\ton\n")
+		fmt.Fprintf(w, "\nMOUNT\tON\n")
 	}
 	for _, m := range st.Mounts {
 		fmt.Fprintf(w, "%s\t%s\n", printable(m.URI), printable(m.Dir))
 	}
 	if len(st.Datasets) > 0 {
-		fmt.Fprintf(w, "\nDATASET\tobjects\tbytes\tcached\tof that here\n")
+		fmt.Fprintf(w, "\nDATASET\tOBJECTS\tBYTES\tCACHED\tLOCAL\n")
 	}
 	for _, d := range st.Datasets {
 		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes), size(d.LocalBytes))
 	}
 	if len(st.Pins) > 0 {
-		fmt.Fprintf(w, "\nPINNED\tbytes\tuntil\n")
+		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")
 	}
 	for _, p := range st.Pins {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(p.URI), size(p.Bytes), p.Until.Format(time.DateTime))
 	}
 	if len(st.Broadcasts) > 0 {
-		fmt.Fprintf(w, "\nBROADCAST\tdone\treceiving\trate\torigin copies\tmax/mean sent\n")
+		fmt.Fprintf(w, "\nBROADCAST\tDONE\tRECEIVING\tRATE\tORIGIN COPIES\tMAX/MEAN SENT\n")
 	}
 	for _, b := range st.Broadcasts {
 		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable(b.Object), b.NodesDone, b.NodesReceiving, size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
@@ -127,7 +128,7 @@ func datasetTable(w io.Writer, st control.Status) {
 
 func size(n int64) string { return humanize.IBytes(uint64(max(0, n))) }
 
-// count says how many there are of something.
+// count formats n with a singular or plural noun.
 func count(n int, what string) string {
 	if n == 1 {
 		return "1 " + what

@@ -12,7 +12,7 @@ func TestStatusTables(t *testing.T) {
 	err := statusTables(&out, control.Status{
 		Node: "n1", ID: "00ff", Version: "1.0",
 		Members: []control.Member{{Name: "n1", Address: "127.0.0.1:7947", Rack: "r1", State: "alive", OwnedShare: 0.5}},
-		Seeds:   control.Seeds{Asked: 1},
+		Seeds:   control.Seeds{Configured: 1},
 		Refused: []control.Refusal{{Name: "x", Address: "127.0.0.1:1", Reason: "block size\n64Ki"}},
 		Mounts:  []control.Mount{{URI: "s3://b/", Dir: "/data"}},
 		Datasets: []control.Dataset{
@@ -28,33 +28,33 @@ func TestStatusTables(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := `node n1 (00ff), version 1.0
-joined none of 1 seed (unreachable, or another secret)
+joined none of 1 seed (unreachable, or a different secret)
 
-MEMBER  address         zone  rack  state  owned share
-n1      127.0.0.1:7947  -     r1    alive  50.0 %
+MEMBER  ADDRESS         ZONE  RACK  STATE  OWNED SHARE
+n1      127.0.0.1:7947  -     r1    alive  50.0%
 
-REFUSED  address      reason
+REFUSED  ADDRESS      REASON
 x        127.0.0.1:1  block size 64Ki
 
-MOUNT    on
+MOUNT    ON
 s3://b/  /data
 
-DATASET  objects  bytes    cached   of that here
+DATASET  OBJECTS  BYTES    CACHED   LOCAL
 s3://b/  3        3.0 GiB  2.0 GiB  1.0 GiB
 
-BROADCAST  done  receiving  rate       origin copies  max/mean sent
+BROADCAST  DONE  RECEIVING  RATE       ORIGIN COPIES  MAX/MEAN SENT
 s3://b/k   1     2          1.0 MiB/s  1.00           1.25
 
-BYTES READ  origin  peer  disk     memory  passthrough opens
+BYTES READ  ORIGIN  PEER  DISK     MEMORY  PASSTHROUGH OPENS
             0 B     0 B   5.0 MiB  0 B     7
 
-BYTES MOVED  from origin  from peers  to peers
+BYTES MOVED  FROM ORIGIN  FROM PEERS  TO PEERS
              1.0 KiB      0 B         0 B
 
-DISK   state   used     budget
+DISK   STATE   USED     BUDGET
 /nvme  normal  1.0 MiB  1.0 GiB
 
-SKIPPED (2)  key
+SKIPPED (2)  KEY
 empty part   "a//b\x1b"
 `
 	if out.String() != want {

@@ -6,18 +6,19 @@ import (
 	"fmt"
 	"path/filepath"
 
+	"github.com/spf13/cobra"
+
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
-	"github.com/spf13/cobra"
 )
 
 func newUmount(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "umount DIR",
-		Short: "End a mount",
-		Long: `Ends a mount of the node that runs on this machine. A mount that is in use is refused. The mount of a node that
-died is taken away, so that the directory can be used again.`,
+		Short: "Unmount a dataset",
+		Long: `Unmount DIR. The command fails if the mount is in use. It also removes a stale mount whose node
+has died.`,
 		Args: exactArgs("DIR"),
 	}
 	opts := configured(cmd, config.ScopeClient)
@@ -37,7 +38,7 @@ died is taken away, so that the directory can be used again.`,
 
 func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) error {
 	m, mounted := fuse.FindMount(dir)
-	if real, err := filepath.EvalSymlinks(dir); !mounted && err == nil { // a link to it
+	if real, err := filepath.EvalSymlinks(dir); !mounted && err == nil {
 		m, mounted = fuse.FindMount(real)
 	}
 	if !mounted {
@@ -61,6 +62,6 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	if err := fuse.UnmountDir(m.Dir, true); err != nil {
 		return err
 	}
-	fmt.Fprintf(s.err, "its node had died: took the mount of %s away\n", m.URI())
+	fmt.Fprintf(s.err, "removed the stale mount of %s\n", m.URI())
 	return nil
 }

@@ -15,15 +15,14 @@ import (
 func newVerify(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify DIR [--repair]",
-		Short: "Check a cache directory",
-		Long: `Reads every block in a cache directory and checks it, beside a running node if there is one. Names what is
-damaged and ends with 1 if anything is. With --repair, which needs the directory for itself, damaged blocks are dropped, so
-that they are fetched again.`,
+		Short: "Verify the checksums in a cache directory",
+		Long: `Read and verify every block in a cache directory, which a node may be using. The exit code is 1 if
+any block is damaged. With --repair, damaged blocks are removed and fetched again when next read.`,
 		Args: exactArgs("DIR"),
 	}
 	var o verifyOptions
-	cmd.Flags().BoolVar(&o.repair, "repair", false, "Drop what is damaged. No node may be using the directory.")
-	cmd.Flags().BoolVar(&o.json, "json", false, "Print one JSON document.")
+	cmd.Flags().BoolVar(&o.repair, "repair", false, "remove damaged blocks; the node must be stopped")
+	cmd.Flags().BoolVar(&o.json, "json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		dir, err := filepath.Abs(args[0])
 		if err != nil {
@@ -37,9 +36,9 @@ that they are fetched again.`,
 type verifyOptions struct{ repair, json bool }
 
 func runVerify(ctx context.Context, s streams, dir string, o verifyOptions) error {
-	shown := newMeter(s.err, "checked")
-	report, err := disk.VerifyDir(ctx, dir, disk.VerifyOptions{Repair: o.repair, Progress: func(p disk.Progress) { shown.set(p.Bytes, p.TotalBytes) }})
-	shown.stop()
+	progress := newMeter(s.err, "checked")
+	report, err := disk.VerifyDir(ctx, dir, disk.VerifyOptions{Repair: o.repair, Progress: func(p disk.Progress) { progress.set(p.Bytes, p.TotalBytes) }})
+	progress.stop()
 	if err != nil {
 		return err
 	}
@@ -55,9 +54,9 @@ func runVerify(ctx context.Context, s streams, dir string, o verifyOptions) erro
 	case report.Damaged == 0:
 		return nil
 	case o.repair:
-		return fmt.Errorf("%s: %d damaged: dropped, and fetched again when they are read", dir, report.Damaged)
+		return fmt.Errorf("%s: %d damaged: removed; they will be fetched again when read", dir, report.Damaged)
 	}
-	return fmt.Errorf("%s: %d damaged: stop the node and run again with --repair; until then the kernel may show them to readers of complete files", dir, report.Damaged)
+	return fmt.Errorf("%s: %d damaged: stop the node and run again with --repair; until then passthrough reads may return damaged data", dir, report.Damaged)
 }
 
 func verifyText(out io.Writer, r disk.Report) error {
@@ -71,11 +70,11 @@ func verifyText(out io.Writer, r disk.Report) error {
 	return err
 }
 
-// damageEntry is one finding in `shardwell verify --json`.
+// A damageEntry is one finding in the output of "shardwell verify --json".
 type damageEntry struct {
 	ID     string  `json:"id"`
-	Object string  `json:"object"` // URI, "" when it is not known
-	Block  *uint32 `json:"block"`  // null: the whole object
+	Object string  `json:"object"` // URI, if known
+	Block  *uint32 `json:"block"`  // null if the whole object is affected
 	File   string  `json:"file"`
 	Offset int64   `json:"offset"`
 	Reason string  `json:"reason"`
@@ -87,7 +86,7 @@ func verifyJSON(out io.Writer, r disk.Report) error {
 		Blocks  int64         `json:"blocks"`
 		Bytes   int64         `json:"bytes"`
 		Damaged int64         `json:"damaged"`
-		Damage  []damageEntry `json:"damage"` // at most 1000
+		Damage  []damageEntry `json:"damage"` // the first 1000
 	}{r.Objects, r.Blocks, r.Bytes, r.Damaged, []damageEntry{}}
 	for _, d := range r.Damage {
 		e := damageEntry{ID: d.ID.String(), Object: d.Object, File: d.File, Offset: d.Offset, Reason: d.Reason.String()}

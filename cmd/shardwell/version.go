@@ -14,10 +14,10 @@ import (
 func newVersion(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "version",
-		Short: "Print the version of this program",
+		Short: "Print the version",
 		Args:  exactArgs(),
 	}
-	asJSON := cmd.Flags().Bool("json", false, "Print one JSON document.")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		platform := runtime.GOOS + "/" + runtime.GOARCH
 		if *asJSON {
@@ -31,12 +31,12 @@ func newVersion(s streams) *cobra.Command {
 	return cmd
 }
 
-// versionLine is what `shardwell version` and `shardwell --version` print.
+// versionLine returns the output of "shardwell version".
 func versionLine() string {
 	return fmt.Sprintf("shardwell %s (revision %s, %s, %s/%s)", node.Version, revision(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
-// revision is what the Go command noted when it built, "unknown" outside of a checkout.
+// revision returns the VCS revision of the build, or "unknown".
 func revision() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

@@ -348,7 +348,7 @@ func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, i
 	case warm.Done:
 		return nil
 	case warm.Partly:
-		return partly{fmt.Errorf("%s missing: %s", areParts(last.Lost()), reasons(last.Counts))}
+		return partialError{fmt.Errorf("%s missing: %s", areParts(last.Lost()), reasons(last.Counts))}
 	case warm.Canceled:
 		return fmt.Errorf("warm-up %s was canceled", id)
 	case warm.Failed:
@@ -390,11 +390,11 @@ func (o *warmOptions) look(ctx context.Context, s streams, w control.Warmer, req
 	}
 	switch {
 	case sum.Missing > 0 && do == control.WarmEvict:
-		return partly{fmt.Errorf("%d objects are not gone: %s", sum.Missing, reasons(sum.Counts))}
+		return partialError{fmt.Errorf("%d objects are not gone: %s", sum.Missing, reasons(sum.Counts))}
 	case sum.Missing > 0:
-		return partly{fmt.Errorf("%s missing: %s", areParts(sum.Missing), reasons(sum.Counts))}
+		return partialError{fmt.Errorf("%s missing: %s", areParts(sum.Missing), reasons(sum.Counts))}
 	case len(sum.Short) > 0:
-		return partly{errors.New("it does not fit")}
+		return partialError{errors.New("it does not fit")}
 	}
 	return nil
 }

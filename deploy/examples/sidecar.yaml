@@ -25,10 +25,10 @@ spec:
         - --endpoint=https://s3.example.com
         - --credentials-file=/etc/shardwell/credentials
         - --cache-dir=/cache=20Gi
-        - --metrics-bind=0.0.0.0:9400
+        - --metrics-bind=0.0.0.0:7948
         - --allow-other
       startupProbe:
-        httpGet: {path: /readyz, port: 9400}
+        httpGet: {path: /readyz, port: 7948}
         periodSeconds: 1
         failureThreshold: 60
       securityContext:

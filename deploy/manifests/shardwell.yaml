@@ -114,7 +114,7 @@ spec:
     - {name: gossip, port: 7946, protocol: TCP}
     - {name: gossip-udp, port: 7946, protocol: UDP}
     - {name: peer, port: 7947, protocol: TCP}
-    - {name: metrics, port: 9400, protocol: TCP}
+    - {name: metrics, port: 7948, protocol: TCP}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -207,7 +207,7 @@ spec:
             - --cache-dir=/var/lib/shardwell/cache=100Gi
             - --bind=0.0.0.0:7946
             - --peer-bind=0.0.0.0:7947
-            - --metrics-bind=0.0.0.0:9400
+            - --metrics-bind=0.0.0.0:7948
             - --advertise=$(POD_IP)
             - --join=shardwell-seeds.shardwell.svc
             - --secret-file=/etc/shardwell/keyring/secret
@@ -222,7 +222,7 @@ spec:
             - {name: gossip, containerPort: 7946, protocol: TCP}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
             - {name: peer, containerPort: 7947, protocol: TCP}
-            - {name: metrics, containerPort: 9400, protocol: TCP}
+            - {name: metrics, containerPort: 7948, protocol: TCP}
           # A large cache may take its time to open: that is no reason to be killed.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}

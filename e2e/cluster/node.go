@@ -19,7 +19,7 @@ import (
 const (
 	gossipPort  = 7946
 	peerPort    = 7947
-	metricsPort = 9400
+	metricsPort = 7948
 )
 
 // A Node is a `shardwell node` process in its own network namespace.

@@ -31,7 +31,7 @@ func TestHandler(t *testing.T) {
 		{Health{Resuming: 2}, "/healthz", 200, "ok"},
 		{Health{}, "/readyz", 503, "starting"},
 		{Health{Ready: true, Resuming: 2}, "/readyz", 503, "resuming 2 mounts"},
-		{Health{Ready: true, Seeds: control.Seeds{Asked: 3}}, "/readyz", 200, "none of 3 seeds"},
+		{Health{Ready: true, Seeds: control.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
 		{Health{Ready: true}, "/readyz", 200, "ready\n"},
 		{Health{}, "/metrics", 200, "go_goroutines"},
 		{Health{}, "/debug/pprof/heap", 404, ""},

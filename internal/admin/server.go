@@ -47,7 +47,7 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 		case !h.Ready:
 			http.Error(w, "starting", http.StatusServiceUnavailable)
 		case h.Seeds.Alone(): // still ready, because the first node of a cluster reaches no seed
-			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or a different secret)\n", h.Seeds.Asked)
+			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or a different secret)\n", h.Seeds.Configured)
 		default:
 			fmt.Fprintln(w, "ready")
 		}

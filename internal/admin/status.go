@@ -46,14 +46,17 @@ func (s *Sources) Health() Health {
 	return Health{Ready: s.Mounts.Ready(), Resuming: s.Mounts.Resuming(), Seeds: s.seeds()}
 }
 
-func (s *Sources) seeds() control.Seeds { return control.Seeds(s.Cluster.Group.Seeds()) }
+func (s *Sources) seeds() control.Seeds {
+	seeds := s.Cluster.Group.Seeds()
+	return control.Seeds{Configured: seeds.Asked, Reachable: seeds.Answered}
+}
 
 // Status returns the parts of the status document that need no requests to other nodes. It leaves
 // Datasets, Pins and Broadcasts empty.
 func (s *Sources) Status() control.Status {
 	st := control.Status{
 		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.bytes(), Seeds: s.seeds(), Disks: s.disks(),
-		Keeper: s.Mounts.KeeperState(), TakingOver: s.Mounts.Resuming(),
+		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(),
 	}
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {

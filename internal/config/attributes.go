@@ -7,10 +7,9 @@ import (
 	"strings"
 )
 
-// WithAttributes returns c as one mount is to have it: with the options that a
-// mount may set taken from attributes, whose names are those of YAML, and lists
-// separated by commas. Options that only a node may set, unknown ones and
-// values that cannot work are errors of type *[Error].
+// WithAttributes returns a copy of c with per-mount options applied. Keys are YAML option names,
+// and list values are comma-separated. An unknown, node-only or invalid option results in an
+// *[Error].
 func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 	r := Resolved{Config: c, sources: map[string]Source{}}
 	for _, key := range slices.Sorted(maps.Keys(attributes)) {
@@ -19,7 +18,7 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 			return c, &Error{What: fmt.Sprintf("unknown option %q", key), Do: suggest(key)}
 		}
 		if !f.in(ScopeMount, ScopeOrigin) {
-			return c, &Error{What: fmt.Sprintf("option %q is the node's", key), Do: "set it where the node is started"}
+			return c, &Error{What: fmt.Sprintf("option %q applies to the whole node", key), Do: "set it when starting the node"}
 		}
 		if err := r.set(f, f.split(attributes[key]), Source{Kind: "attribute", Where: key}); err != nil {
 			return c, err
@@ -28,9 +27,8 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 	return r.Config, r.check()
 }
 
-// Attributes returns the options of the scopes that were set by something other
-// than a default, as [Config.WithAttributes] takes them: what a command sends to
-// the node that mounts for it.
+// Attributes returns the mount and origin options that were set explicitly, in the form that
+// [Config.WithAttributes] accepts.
 func (r Resolved) Attributes() map[string]string {
 	out := map[string]string{}
 	for _, f := range fields() {
@@ -41,9 +39,8 @@ func (r Resolved) Attributes() map[string]string {
 	return out
 }
 
-// MountAttributes returns all options of c that a mount may set, as
-// [Config.WithAttributes] takes them, whether they were set or not: what a mount
-// goes on with when its node is started with others.
+// MountAttributes returns all mount options, including defaults, in the form that
+// [Config.WithAttributes] accepts.
 func (c Config) MountAttributes() map[string]string {
 	out := map[string]string{}
 	for _, f := range fields() {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAttributesTravelFromCommandToNode(t *testing.T) {
+func TestAttributesRoundTrip(t *testing.T) {
 	r, err := Load(Inputs{Flags: flagsOf(t, "--consistency=open", "--uid=7", "--cache-dir=/x"), Environ: []string{"SHARDWELL_ENDPOINT=http://127.0.0.1:9000"}})
 	if err != nil {
 		t.Fatal(err)
@@ -28,13 +28,13 @@ func TestAttributesTravelFromCommandToNode(t *testing.T) {
 	}
 }
 
-func TestAttributesThatAreRefused(t *testing.T) {
+func TestInvalidAttributes(t *testing.T) {
 	for _, c := range []struct{ key, value, want string }{
-		{"cacheDir", "/x", `option "cacheDir" is the node's: set it where the node is started`},
-		{"insecure", "true", `option "insecure" is the node's: set it where the node is started`},
+		{"cacheDir", "/x", `option "cacheDir" applies to the whole node: set it when starting the node`},
+		{"insecure", "true", `option "insecure" applies to the whole node: set it when starting the node`},
 		{"consistancy", "open", `unknown option "consistancy": did you mean "consistency"?`},
-		{"consistency", "eventual", `"eventual" is none of ttl=DURATION, open, immutable: consistency`},
-		{"uid", "-2", `-2 is no user or group: uid: give its number, or -1 for the one who mounts`},
+		{"consistency", "eventual", `"eventual" is not ttl=DURATION, open or immutable: consistency`},
+		{"uid", "-2", `-2 is not a user or group ID: uid: use a numeric ID, or -1 for the mounting user`},
 	} {
 		_, err := Default().WithAttributes(map[string]string{c.key: c.value})
 		if err == nil || err.Error() != c.want {
@@ -87,7 +87,7 @@ func TestParseURI(t *testing.T) {
 
 func TestSizes(t *testing.T) {
 	for text, want := range map[string]Bytes{
-		"0": 0, "1024": 1024, "1Ki": 1024, "1k": 1000, "0.5Gi": 512 << 20, "1e3": 1000, "7Ei": 7 << 60, "9223372036854775807": math.MaxInt64, "1000m": 1, "8Ei": math.MaxInt64, // the parser stops there
+		"0": 0, "1024": 1024, "1Ki": 1024, "1k": 1000, "0.5Gi": 512 << 20, "1e3": 1000, "7Ei": 7 << 60, "9223372036854775807": math.MaxInt64, "1000m": 1, "8Ei": math.MaxInt64, // ParseQuantity saturates
 	} {
 		var got Bytes
 		if err := got.UnmarshalText([]byte(text)); err != nil || got != want {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// managed are the options that the chart sets itself, from values of its own or from the Pod.
+// managed lists the options that the chart sets itself.
 var managed = map[Scope][]string{
 	ScopeNode: {
 		"cacheDir", "join", "bind", "peerBind", "advertise", "secretFile", "insecure", "name", "zone", "rack", "metricsBind", "controlSocket", "keeperSocket",
@@ -17,9 +17,8 @@ var managed = map[Scope][]string{
 	ScopeCSI: {"nodeId", "kubeletDir", "selfRegister", "registrationPath", "controlSocket"},
 }
 
-// TestChartKnowsTheOptions compares the options that the chart's schema allows with those there
-// are: a new option goes there as well, or among those that the chart manages.
-func TestChartKnowsTheOptions(t *testing.T) {
+// Every option must be either in the chart's schema or in managed.
+func TestChartSchemaMatchesOptions(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("..", "..", "deploy", "helm", "shardwell", "values.schema.json"))
 	if err != nil {
 		t.Fatal(err)
@@ -40,14 +39,14 @@ func TestChartKnowsTheOptions(t *testing.T) {
 			want := f.in(scope) && !slices.Contains(managed[scope], f.key())
 			switch {
 			case want && !allowed:
-				t.Errorf("deploy/helm/shardwell/values.schema.json does not know %q of %s: add it there, below config", f.key(), scope)
+				t.Errorf("deploy/helm/shardwell/values.schema.json lacks %q (%s): add it under config", f.key(), scope)
 			case !want && allowed:
-				t.Errorf("deploy/helm/shardwell/values.schema.json allows %q, which %s has not or the chart sets itself", f.key(), scope)
+				t.Errorf("deploy/helm/shardwell/values.schema.json allows %q, which is not a %s option or is set by the chart", f.key(), scope)
 			}
 			delete(in.Properties, f.key())
 		}
 		for key := range in.Properties {
-			t.Errorf("deploy/helm/shardwell/values.schema.json allows %q of %s, which is no option", key, scope)
+			t.Errorf("deploy/helm/shardwell/values.schema.json allows %q of %s, which is not an option", key, scope)
 		}
 	}
 }

@@ -1,14 +1,10 @@
-// Package config is the one configuration of Shardwell and its four views:
-// flags, environment, YAML, and the attributes of a volume.
+// Package config defines Shardwell's options and loads them from flags, environment variables, YAML
+// files and volume attributes.
 //
-// It promises that every option has one name, spelled by the custom of each
-// view (--cache-dir, SHARDWELL_CACHE_DIR, cacheDir), one meaning, which is the
-// comment on its field in [Config], and one way to be wrong: an error in one line that says
-// what, where it was set, and what to do. Values remember where they come
-// from. Secrets are never values here, only paths of files that hold them;
-// passwords inside URLs are masked when they are shown.
-//
-// What the options do is left to the packages that get them. It is a part.
+// Each option has one name with a conventional spelling per source: --cache-dir,
+// SHARDWELL_CACHE_DIR and cacheDir. Errors are one line that states the problem, where the value
+// was set, and a remedy. Options hold the paths of secret files, never the secrets, and passwords
+// in URLs are masked on output.
 package config
 
 import (
@@ -105,14 +101,14 @@ type Config struct {
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
 }
 
-// Values of Config.BackgroundFill.
+// Valid values of [Config.BackgroundFill].
 const (
 	FillAuto = "auto"
 	FillOn   = "on"
 	FillOff  = "off"
 )
 
-// Default returns the values of a node that was told nothing.
+// Default returns the default configuration.
 func Default() Config {
 	return Config{
 		Bind:              "127.0.0.1:7946",
@@ -126,7 +122,7 @@ func Default() Config {
 		DiskTimeout:       Duration(3 * time.Second),
 		ScrubRate:         16 << 20,
 		RestartGrace:      Duration(5 * time.Minute),
-		MetricsBind:       "127.0.0.1:9400",
+		MetricsBind:       "127.0.0.1:7948",
 		ControlSocket:     "/run/shardwell/control.sock",
 		LogLevel:          "info",
 		LogFormat:         "text",
@@ -148,7 +144,7 @@ func Default() Config {
 	}
 }
 
-// Geometry returns how the cluster cuts objects.
+// Geometry returns the chunk and block sizes.
 func (c Config) Geometry() chunk.Geometry {
 	return chunk.Geometry{ChunkBytes: int64(c.ChunkSize), BlockBytes: int64(c.BlockSize)}
 }

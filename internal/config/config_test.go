@@ -57,7 +57,7 @@ func TestEveryFieldIsAnOption(t *testing.T) {
 	}
 }
 
-func TestNamesFollowTheCustomOfEachView(t *testing.T) {
+func TestDerivedNames(t *testing.T) {
 	f, ok := lookup("cache-dir")
 	if !ok || f.env() != "SHARDWELL_CACHE_DIR" || f.key() != "cacheDir" {
 		t.Errorf("cache-dir is %s and %s, want SHARDWELL_CACHE_DIR and cacheDir", f.env(), f.key())
@@ -106,7 +106,7 @@ func TestFileByEnvironment(t *testing.T) {
 	}
 }
 
-func TestAllKindsInAllViews(t *testing.T) {
+func TestAllTypesFromAllSources(t *testing.T) {
 	want := Default()
 	want.CacheDirs = []CacheDir{{Path: "/a", Budget: 1 << 30}, {Path: "/b"}}
 	want.Join = []string{"n1", "n2:7946"}
@@ -157,33 +157,33 @@ func TestVariablesOfAKubernetesServiceAreIgnored(t *testing.T) {
 	}
 }
 
-func TestErrorsAreOneLineWithWhereAndWhatToDo(t *testing.T) {
+func TestErrorMessages(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		in   Inputs
-		want string // FILE stands for the file's path
+		want string // FILE is replaced by the path
 	}{
 		{"unknown key", Inputs{File: "zone: a\ncachedir: /x\n"}, `unknown option "cachedir": FILE:2: did you mean "cacheDir"?`},
 		{"kebab key", Inputs{File: "cache-dir: /x\n"}, `unknown option "cache-dir": FILE:1: did you mean "cacheDir"?`},
 		{"far key", Inputs{File: "replicas: 3\n"}, "unknown option \"replicas\": FILE:1: `shardwell config` lists the options"},
-		{"twice", Inputs{File: "zone: a\nrack: r\nzone: b\n"}, `option "zone" given twice: FILE:3: keep this one or that of line 1`},
-		{"not a size", Inputs{File: "memory: lots\n"}, `"lots" is not a size; write it like 512Mi, 100Gi or 5G: FILE:1`},
+		{"twice", Inputs{File: "zone: a\nrack: r\nzone: b\n"}, `option "zone" given twice: FILE:3: remove it here or on line 1`},
+		{"not a size", Inputs{File: "memory: lots\n"}, `"lots" is not a size; use a value like 512Mi, 100Gi or 5G: FILE:1`},
 		{"mapping for a value", Inputs{File: "memory: {a: b}\n"}, `option "memory" takes one plain value: FILE:1`},
 		{"list for a value", Inputs{File: "memory: [1, 2]\n"}, `option "memory" takes one plain value: FILE:1`},
-		{"null", Inputs{File: "zone:\n"}, `option "zone" has no value; leave it out to have the default: FILE:1`},
-		{"not a mapping", Inputs{File: "- a\n"}, `not a mapping: FILE:1: write one option a line, like cacheDir: [/data=100Gi]`},
+		{"null", Inputs{File: "zone:\n"}, `option "zone" has no value; omit it to use the default: FILE:1`},
+		{"not a mapping", Inputs{File: "- a\n"}, `not a mapping: FILE:1: use one option per line, like cacheDir: [/data=100Gi]`},
 		{"two documents", Inputs{File: "zone: a\n---\nrack: b\n"}, `more than one document: FILE: keep one`},
 		{"negative", Inputs{Environ: []string{"SHARDWELL_MEMORY=-1"}}, `"-1" is negative: SHARDWELL_MEMORY`},
-		{"exposed", Inputs{Environ: []string{"SHARDWELL_BIND=0.0.0.0:7946"}}, `refuses to listen on 0.0.0.0:7946 without a secret: SHARDWELL_BIND: give --secret-file, or --insecure on a network that you trust`},
-		{"insecure with a secret", Inputs{Environ: []string{"SHARDWELL_SECRET_FILE=/s", "SHARDWELL_INSECURE=true"}}, `--secret-file and --insecure exclude each other: SHARDWELL_SECRET_FILE, SHARDWELL_INSECURE: drop --insecure`},
-		{"anonymous with a profile", Inputs{File: "anonymous: true\nprofile: p\n"}, `--anonymous and --profile exclude each other: FILE:1, FILE:2: drop one`},
-		{"same port", Inputs{Environ: []string{"SHARDWELL_PEER_BIND=127.0.0.1:7946"}}, `--bind and --peer-bind are both 127.0.0.1:7946: SHARDWELL_PEER_BIND: give each a port of its own`},
-		{"overlap", Inputs{Environ: []string{"SHARDWELL_CACHE_DIR=/a,/a/b"}}, `cache directories /a and /a/b overlap: SHARDWELL_CACHE_DIR: give each a place of its own`},
+		{"exposed", Inputs{Environ: []string{"SHARDWELL_BIND=0.0.0.0:7946"}}, `refusing to listen on 0.0.0.0:7946 without a secret: SHARDWELL_BIND: set --secret-file, or --insecure on a trusted network`},
+		{"insecure with a secret", Inputs{Environ: []string{"SHARDWELL_SECRET_FILE=/s", "SHARDWELL_INSECURE=true"}}, `--secret-file and --insecure are mutually exclusive: SHARDWELL_SECRET_FILE, SHARDWELL_INSECURE: remove --insecure`},
+		{"anonymous with a profile", Inputs{File: "anonymous: true\nprofile: p\n"}, `--anonymous and --profile are mutually exclusive: FILE:1, FILE:2: remove one`},
+		{"same port", Inputs{Environ: []string{"SHARDWELL_PEER_BIND=127.0.0.1:7946"}}, `--bind and --peer-bind are both 127.0.0.1:7946: SHARDWELL_PEER_BIND: use different ports`},
+		{"overlap", Inputs{Environ: []string{"SHARDWELL_CACHE_DIR=/a,/a/b"}}, `cache directories /a and /a/b overlap: SHARDWELL_CACHE_DIR: use separate directories`},
 		{"geometry", Inputs{Environ: []string{"SHARDWELL_BLOCK_SIZE=300Ki"}}, `block size 307200: must be a power of two: SHARDWELL_BLOCK_SIZE`},
-		{"writable", Inputs{Environ: []string{"SHARDWELL_FILE_MODE=0644"}}, `"0644" allows to write, but mounts are read-only; write it like 0444 or 0555: SHARDWELL_FILE_MODE`},
-		{"endpoint with a bucket", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://s3.example.com/bucket"}}, `endpoint "https://s3.example.com/bucket" has a path or query: SHARDWELL_ENDPOINT: give scheme, host and port only; the bucket belongs into s3://BUCKET/PREFIX`},
-		{"password is masked", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://u:hunter2@s3.example.com"}}, `endpoint "https://u:xxxxx@s3.example.com" carries credentials: SHARDWELL_ENDPOINT: use --credentials-file or the environment`},
-		{"no scheme", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=s3.example.com"}}, `"s3.example.com" is not a URL: SHARDWELL_ENDPOINT: write it like https://s3.example.com`},
+		{"writable", Inputs{Environ: []string{"SHARDWELL_FILE_MODE=0644"}}, `"0644" has write bits, but mounts are read-only; use a value like 0444 or 0555: SHARDWELL_FILE_MODE`},
+		{"endpoint with a bucket", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://s3.example.com/bucket"}}, `endpoint "https://s3.example.com/bucket" has a path or query: SHARDWELL_ENDPOINT: use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX`},
+		{"password is masked", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=https://u:hunter2@s3.example.com"}}, `endpoint "https://u:xxxxx@s3.example.com" contains credentials: SHARDWELL_ENDPOINT: use --credentials-file or the environment`},
+		{"no scheme", Inputs{Environ: []string{"SHARDWELL_ENDPOINT=s3.example.com"}}, `"s3.example.com" is not a URL: SHARDWELL_ENDPOINT: use a value like https://s3.example.com`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if c.in.File != "" {
@@ -209,7 +209,7 @@ func TestNothingIsOpenToTheNetworkByDefault(t *testing.T) {
 		loopback := strings.HasPrefix(addr, "127.") || strings.HasPrefix(addr, "[::1]")
 		for _, option := range []string{"SHARDWELL_BIND", "SHARDWELL_PEER_BIND"} {
 			_, bare := Load(Inputs{Environ: []string{option + "=" + addr, "SHARDWELL_METRICS_BIND=off", "SHARDWELL_NAME=x"}})
-			if option == "SHARDWELL_BIND" || addr != "127.0.0.1:7946" { // that one is the default of --bind
+			if option == "SHARDWELL_BIND" || addr != "127.0.0.1:7946" { // would collide with the default --bind
 				if (bare == nil) != loopback {
 					t.Errorf("%s=%s without a secret: got %v, want it allowed: %v", option, addr, bare, loopback)
 				}
@@ -245,7 +245,7 @@ func TestSettingsMaskSecrets(t *testing.T) {
 	}
 }
 
-func TestHelpIsTheCommentOfTheField(t *testing.T) {
+func TestFlagHelp(t *testing.T) {
 	fs := pflag.NewFlagSet("test", pflag.ContinueOnError)
 	Bind(fs, ScopeNode)
 	usage := fs.FlagUsages()

@@ -23,22 +23,22 @@ type field struct {
 	index  int // field index in Config
 }
 
-// Scope says who may set an option.
+// A Scope is a context in which an option may be set.
 type Scope string
 
-// The scopes of options.
+// Option scopes.
 const (
-	ScopeNode   Scope = "node"   // the daemon
-	ScopeOrigin Scope = "origin" // also a mount or a listing that names another origin
-	ScopeMount  Scope = "mount"  // also a mount
-	ScopeClient Scope = "client" // also commands that talk to the daemon
-	ScopeCSI    Scope = "csi"    // the CSI driver
+	ScopeNode   Scope = "node"   // shardwell node
+	ScopeOrigin Scope = "origin" // any request that reads an origin
+	ScopeMount  Scope = "mount"  // a mount request
+	ScopeClient Scope = "client" // commands that connect to the node
+	ScopeCSI    Scope = "csi"    // shardwell csi
 )
 
-// limits of what a user can give.
+// Input limits.
 const (
-	maxValueBytes  = 4096 // one value
-	maxListEntries = 1024 // of one option
+	maxValueBytes  = 4096
+	maxListEntries = 1024
 )
 
 // fields returns all options in declaration order.
@@ -70,7 +70,7 @@ var placeholders = map[reflect.Type]string{
 	reflect.TypeFor[bool]():     "bool", // pflag prints no placeholder for this type
 }
 
-// lookup finds an option by its name as a flag.
+// lookup finds an option by its flag name.
 func lookup(name string) (field, bool) {
 	all := fields()
 	i := slices.IndexFunc(all, func(f field) bool { return f.name == name })
@@ -80,12 +80,12 @@ func lookup(name string) (field, bool) {
 	return all[i], true
 }
 
-// env returns the name of the option as a variable: SHARDWELL_CACHE_DIR.
+// env returns the environment variable name, such as SHARDWELL_CACHE_DIR.
 func (f field) env() string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(f.name, "-", "_"))
 }
 
-// key returns the name of the option in YAML and volume attributes: cacheDir.
+// key returns the YAML and volume attribute name, such as cacheDir.
 func (f field) key() string {
 	parts := strings.Split(f.name, "-")
 	for i, p := range parts[1:] {
@@ -100,7 +100,6 @@ func (f field) in(scopes ...Scope) bool {
 
 func (f field) value(c *Config) reflect.Value { return reflect.ValueOf(c).Elem().Field(f.index) }
 
-// isList reports whether the option takes several values.
 func (f field) isList() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Slice
 }
@@ -109,8 +108,8 @@ func (f field) isBool() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Bool
 }
 
-// set gives the option its value. texts has one element unless the option is a
-// list. Errors read on behind the value: "is not a size".
+// set parses texts, which has one element unless the option is a list. Error messages are
+// predicates that the caller appends to the value, such as "is not a size".
 func (f field) set(c *Config, texts []string) error {
 	v := f.value(c)
 	if !f.isList() {
@@ -148,13 +147,13 @@ func setOne(v reflect.Value, text string) error {
 	case reflect.Bool:
 		b, err := strconv.ParseBool(text)
 		if err != nil {
-			return errors.New("is neither true nor false")
+			return errors.New("is not true or false")
 		}
 		v.SetBool(b)
 	case reflect.Int:
 		n, err := strconv.ParseInt(text, 10, 32)
 		if err != nil {
-			return errors.New("is not a whole number")
+			return errors.New("is not an integer")
 		}
 		v.SetInt(n)
 	default:
@@ -163,8 +162,7 @@ func setOne(v reflect.Value, text string) error {
 	return nil
 }
 
-// texts returns the value of the option as a user would write it, one text for
-// each entry of a list.
+// texts formats the option's value, with one string per list element.
 func (f field) texts(c *Config) []string {
 	v := f.value(c)
 	if !f.isList() {
@@ -184,8 +182,7 @@ func textOf(v reflect.Value) string {
 	return fmt.Sprint(v.Interface())
 }
 
-// split cuts a value of the flag or variable view, where entries of a list are
-// separated by commas.
+// split splits the value of a list option at commas.
 func (f field) split(text string) []string {
 	if !f.isList() {
 		return []string{text}

@@ -10,13 +10,12 @@ import (
 // GroupAnnotation is the flag annotation under which [Bind] records the help section.
 const GroupAnnotation = "group"
 
-// Flags holds what was given on a command line.
+// Flags holds the options set on a command line.
 type Flags struct {
-	given map[string]*[]string // by name; only those that were given
+	given map[string]*[]string // by flag name
 }
 
-// Bind adds the options of the scopes to a flag set. The result goes to [Load]
-// after the set was parsed.
+// Bind defines flags for the options in scopes. Pass the result to [Load] after parsing fs.
 func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 	flags := &Flags{given: map[string]*[]string{}}
 	def := Default()
@@ -36,7 +35,7 @@ func Bind(fs *pflag.FlagSet, scopes ...Scope) *Flags {
 	return flags
 }
 
-// Completions returns, by the name of a flag, the values that one with few of them may have.
+// Completions returns the shell completion values for each enumerated flag.
 func Completions() map[string][]string {
 	return map[string][]string{
 		"consistency":  {"ttl=60s", ConsistencyOpen, ConsistencyImmutable},
@@ -49,8 +48,8 @@ func Completions() map[string][]string {
 	}
 }
 
-// flagValue collects the texts of one flag; they are parsed at once, so that
-// the error is the command line's, and again by Load.
+// A flagValue collects the arguments of one flag. It validates them immediately, and [Load] applies
+// them.
 type flagValue struct {
 	field field
 	flags *Flags

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// FuzzYAML wants: no panic, an *Error in one line, and a file that was accepted
-// to mean the same when what it set is written as volume attributes and variables.
+// FuzzYAML checks that errors are one line and that accepted values round-trip through the
+// environment.
 func FuzzYAML(f *testing.F) {
 	for _, s := range []string{
 		"", "# nothing\n", "cacheDir: [/a=1Gi, /b]\nzone: z\n", "memory: 512Mi\nuid: 3\n", "zone: &a x\nrack: *a\n",
@@ -30,13 +30,13 @@ func FuzzYAML(f *testing.F) {
 		for _, opt := range fields() {
 			texts := opt.texts(&r.Config)
 			if _, set := r.sources[opt.name]; !set || strings.ContainsAny(strings.Join(texts, ""), ", \t\x00") {
-				continue // a comma separates there
+				continue // not representable in a variable
 			}
 			environ = append(environ, opt.env()+"="+strings.Join(texts, ","))
 		}
 		again, err := Load(Inputs{Environ: environ})
 		if err != nil {
-			return // an option that was left out is needed by another
+			return // a skipped option was required
 		}
 		for _, opt := range fields() {
 			if again.Source(opt.name).Kind != "env" {
@@ -50,7 +50,7 @@ func FuzzYAML(f *testing.F) {
 	})
 }
 
-// FuzzEnvironment wants: no panic, and errors in one line.
+// FuzzEnvironment checks that errors are one line.
 func FuzzEnvironment(f *testing.F) {
 	f.Add("CACHE_DIR", "/a=1Gi,/b")
 	f.Add("MEMORY", "1e3")

@@ -9,42 +9,41 @@ import (
 	"strings"
 )
 
-// envPrefix opens the name of every variable of Shardwell.
 const envPrefix = "SHARDWELL_"
 
-// EnvFile is the variable that names the configuration file.
+// EnvFile is the environment variable that holds the path of the configuration file.
 const EnvFile = envPrefix + "CONFIG"
 
-// Source says where a value comes from.
+// A Source records where a value was set.
 type Source struct {
-	Kind  string // default, file, env or flag
-	Where string // as a user finds it: "--bind", "SHARDWELL_BIND", "/etc/shardwell.yaml:3"
+	Kind  string // default, file, env, flag or attribute
+	Where string // for example "--bind", "SHARDWELL_BIND" or "/etc/shardwell.yaml:3"
 }
 
 func (s Source) String() string { return s.Where }
 
-// Resolved is a configuration whose values know where they come from.
+// Resolved is a configuration together with the source of each value.
 type Resolved struct {
 	Config
-	// Ignored names variables that look like options and are none, such as those
-	// that Kubernetes makes for a Service called shardwell.
+	// Ignored lists SHARDWELL_ variables that match no option. They are not errors, because
+	// Kubernetes defines such variables for a Service named shardwell.
 	Ignored []string
 
-	sources map[string]Source // by name of the flag; none for defaults
+	sources map[string]Source // by flag name; omits defaults
 }
 
-// Inputs is what [Load] reads. The zero value yields the defaults.
+// Inputs holds the sources that [Load] reads. All fields are optional.
 type Inputs struct {
-	Flags   *Flags   // nil for none
-	Environ []string // as os.Environ returns it
-	File    string   // path of a YAML file; "" takes that of [EnvFile]
+	Flags   *Flags
+	Environ []string // in the form of os.Environ
+	File    string   // YAML file; defaults to the value of [EnvFile]
 }
 
-// Error is one thing that is wrong with a configuration.
+// An Error describes an invalid configuration or request.
 type Error struct {
-	What  string // wrong
-	Where string // it was set
-	Do    string // to put it right
+	What  string // the problem
+	Where string // where the value was set; optional
+	Do    string // the remedy; optional
 }
 
 func (e *Error) Error() string {
@@ -52,8 +51,8 @@ func (e *Error) Error() string {
 	return strings.Join(parts, ": ")
 }
 
-// Load reads the views in the order of their precedence, flags over environment
-// over file over defaults, and validates the result. Errors are of type *[Error].
+// Load reads and validates a configuration. Flags override the environment, which overrides the
+// file. Errors have type *[Error].
 func Load(in Inputs) (Resolved, error) {
 	r := Resolved{Config: Default(), sources: map[string]Source{}}
 	env, err := environment(in.Environ)
@@ -78,8 +77,8 @@ func Load(in Inputs) (Resolved, error) {
 	return r, r.check()
 }
 
-// environment returns the variables with our prefix that are not empty: an empty
-// one is as good as none, as templates of manifests would have it.
+// environment returns the SHARDWELL_ variables. It treats empty ones as unset, because manifest
+// templates often produce them.
 func environment(environ []string) (map[string]string, error) {
 	out := map[string]string{}
 	for _, kv := range environ {
@@ -130,7 +129,7 @@ func (r *Resolved) loadFlags(flags *Flags) error {
 	return nil
 }
 
-// loadFile reads a YAML file that where named.
+// loadFile reads a YAML file; where names the flag or variable that selected it.
 func (r *Resolved) loadFile(path, where string) error {
 	text, err := readFile(path)
 	if err != nil {
@@ -139,7 +138,7 @@ func (r *Resolved) loadFile(path, where string) error {
 	return r.loadYAML(text, path)
 }
 
-// readFile reads a file of bounded size.
+// readFile reads a file of at most maxFileBytes.
 func readFile(path string) ([]byte, error) {
 	st, err := os.Stat(path)
 	if err != nil {
@@ -151,7 +150,7 @@ func readFile(path string) ([]byte, error) {
 	return os.ReadFile(path)
 }
 
-// set gives an option its value and notes where it comes from.
+// set assigns an option and records its source.
 func (r *Resolved) set(f field, texts []string, from Source) error {
 	if err := f.set(&r.Config, texts); err != nil {
 		return &Error{What: fmt.Sprintf("%q %v", f.masked(strings.Join(texts, ",")), err), Where: from.Where}
@@ -160,7 +159,7 @@ func (r *Resolved) set(f field, texts []string, from Source) error {
 	return nil
 }
 
-// Source returns where the value of an option comes from, by its name as a flag.
+// Source returns the source of the option with the given flag name.
 func (r Resolved) Source(name string) Source {
 	if s, ok := r.sources[name]; ok {
 		return s
@@ -168,8 +167,7 @@ func (r Resolved) Source(name string) Source {
 	return Source{Kind: "default", Where: "default"}
 }
 
-// check validates the configuration and adds to an error where the values
-// that cannot work were set.
+// check calls Validate and adds the sources of the offending options to its error.
 func (r Resolved) check() error {
 	err := r.Validate()
 	var p *problem
@@ -185,18 +183,18 @@ func (r Resolved) check() error {
 	return &Error{What: p.what, Where: strings.Join(where, ", "), Do: p.do}
 }
 
-// Setting is one line of what `shardwell config` prints.
+// A Setting describes an option and its resolved value.
 type Setting struct {
-	Name   string // as a flag
-	Key    string // in YAML
+	Name   string // flag name
+	Key    string // YAML key
 	Values []string
 	List   bool
-	// NodeOnly says that neither a mount nor a command that talks to a node may set it.
+	// NodeOnly is true if a client cannot set the option per request.
 	NodeOnly bool
 	Source   Source
 }
 
-// Settings returns all options in their order, secrets masked.
+// Settings returns all options in declaration order, with passwords masked.
 func (r Resolved) Settings() []Setting {
 	out := make([]Setting, 0, len(fields()))
 	for _, f := range fields() {
@@ -212,14 +210,14 @@ func (r Resolved) Settings() []Setting {
 	return out
 }
 
-// masked hides the password in a URL.
+// masked redacts the password if the option is a URL.
 func (f field) masked(text string) string {
 	if f.secret != "url" {
 		return text
 	}
 	u, err := url.Parse(text)
 	if err != nil {
-		if strings.Contains(text, "@") { // may hold a password all the same
+		if strings.Contains(text, "@") { // a malformed URL may still contain a password
 			return "xxxxx"
 		}
 		return text

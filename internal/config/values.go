@@ -13,18 +13,17 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// Bytes is a size, written as a Kubernetes quantity: 512Mi, 100Gi, 5G, 1024.
+// Bytes is a size in Kubernetes quantity notation, such as 512Mi, 5G or 1024.
 type Bytes int64
 
-// UnmarshalText reads a quantity. Negative ones, fractions of a byte and those
-// beyond int64 are errors.
+// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64.
 func (b *Bytes) UnmarshalText(text []byte) error {
 	if !quantity.Match(text) {
-		return errors.New("is not a size; write it like 512Mi, 100Gi or 5G")
+		return errors.New("is not a size; use a value like 512Mi, 100Gi or 5G")
 	}
 	q, err := resource.ParseQuantity(string(text))
 	if err != nil {
-		return errors.New("is not a size; write it like 512Mi, 100Gi or 5G")
+		return errors.New("is not a size; use a value like 512Mi, 100Gi or 5G")
 	}
 	switch {
 	case q.Sign() < 0:
@@ -36,25 +35,24 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// quantity bounds what is given to the parser of quantities, which works with
-// arbitrary precision: 1e999999999 keeps it busy for hours.
+// quantity limits the input to ParseQuantity, which would take hours on 1e999999999.
 var quantity = regexp.MustCompile(`^[+-]?[0-9]{1,19}(\.[0-9]{0,9})?([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// MarshalText writes the shortest quantity with binary suffixes.
+// MarshalText formats b with a binary suffix.
 func (b Bytes) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
 
 func (b Bytes) String() string {
 	return resource.NewQuantity(int64(b), resource.BinarySI).String()
 }
 
-// Duration is a time span, written as Go does: 90s, 5m, 1h30m.
+// Duration is a non-negative [time.Duration], such as 90s or 1h30m.
 type Duration time.Duration
 
-// UnmarshalText reads a duration. Negative ones are errors.
+// UnmarshalText implements [encoding.TextUnmarshaler].
 func (d *Duration) UnmarshalText(text []byte) error {
 	v, err := time.ParseDuration(string(text))
 	if err != nil {
-		return errors.New("is not a duration; write it like 90s, 5m or 1h30m")
+		return errors.New("is not a duration; use a value like 90s, 5m or 1h30m")
 	}
 	if v < 0 {
 		return errors.New("is negative")
@@ -63,12 +61,12 @@ func (d *Duration) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// MarshalText writes the duration as Go does.
+// MarshalText implements [encoding.TextMarshaler].
 func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
 func (d Duration) String() string { return shortDuration(time.Duration(d)) }
 
-// shortDuration writes 5m0s as 5m, as a user would.
+// shortDuration formats d without trailing zero units: 5m instead of 5m0s.
 func shortDuration(d time.Duration) string {
 	s := d.String()
 	if strings.HasSuffix(s, "m0s") {
@@ -80,21 +78,20 @@ func shortDuration(d time.Duration) string {
 	return s
 }
 
-// CacheDir is a directory for cached data and how much of it may be used.
+// A CacheDir is a cache directory and its size limit.
 type CacheDir struct {
 	Path   string
-	Budget Bytes // 0: what the file system offers
+	Budget Bytes // 0 means the available space
 }
 
-// UnmarshalText reads DIR or DIR=SIZE. The text behind the last "=" is the
-// size, so that a path may contain the sign when a size follows.
+// UnmarshalText parses DIR or DIR=SIZE. DIR may contain "=" only if SIZE is present.
 func (c *CacheDir) UnmarshalText(text []byte) error {
 	path, size, found := string(text), "", false
 	if i := strings.LastIndexByte(path, '='); i >= 0 {
 		path, size, found = path[:i], path[i+1:], true
 	}
 	if path == "" {
-		return errors.New("names no directory; write DIR or DIR=SIZE")
+		return errors.New("has no directory; use DIR or DIR=SIZE")
 	}
 	if strings.ContainsRune(path, 0) {
 		return errors.New("contains a NUL byte")
@@ -105,19 +102,19 @@ func (c *CacheDir) UnmarshalText(text []byte) error {
 			return fmt.Errorf("has the size %q, which %w", size, err)
 		}
 		if out.Budget == 0 {
-			return errors.New("has the size 0; leave =SIZE out to use what the file system offers")
+			return errors.New("has the size 0; omit =SIZE to use the available space")
 		}
 	}
 	*c = out
 	return nil
 }
 
-// MarshalText writes DIR or DIR=SIZE.
+// MarshalText implements [encoding.TextMarshaler].
 func (c CacheDir) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 func (c CacheDir) String() string {
 	if c.Budget == 0 {
-		if strings.Contains(c.Path, "=") { // would be read as a size
+		if strings.Contains(c.Path, "=") { // would otherwise parse as DIR=SIZE
 			return c.Path + "=" + Bytes(math.MaxInt64).String()
 		}
 		return c.Path
@@ -125,20 +122,20 @@ func (c CacheDir) String() string {
 	return c.Path + "=" + c.Budget.String()
 }
 
-// The modes of [Consistency].
+// Values of [Consistency.Mode].
 const (
 	ConsistencyTTL       = "ttl"
 	ConsistencyOpen      = "open"
 	ConsistencyImmutable = "immutable"
 )
 
-// Consistency is how old an answer about a name may be.
+// Consistency determines how long cached object metadata remains valid.
 type Consistency struct {
-	Mode string        // one of the modes above
-	TTL  time.Duration // of [ConsistencyTTL]
+	Mode string
+	TTL  time.Duration // used with [ConsistencyTTL]
 }
 
-// UnmarshalText reads ttl=DURATION, open or immutable.
+// UnmarshalText parses ttl=DURATION, open or immutable.
 func (c *Consistency) UnmarshalText(text []byte) error {
 	mode, ttl, found := strings.Cut(string(text), "=")
 	out := Consistency{Mode: mode}
@@ -146,18 +143,18 @@ func (c *Consistency) UnmarshalText(text []byte) error {
 	case mode == ConsistencyTTL && found:
 		var d Duration
 		if err := d.UnmarshalText([]byte(ttl)); err != nil {
-			return fmt.Errorf("has the time %q, which %w", ttl, err)
+			return fmt.Errorf("has the TTL %q, which %w", ttl, err)
 		}
 		out.TTL = time.Duration(d)
 	case (mode == ConsistencyOpen || mode == ConsistencyImmutable) && !found:
 	default:
-		return errors.New("is none of ttl=DURATION, open, immutable")
+		return errors.New("is not ttl=DURATION, open or immutable")
 	}
 	*c = out
 	return nil
 }
 
-// MarshalText writes what UnmarshalText reads.
+// MarshalText implements [encoding.TextMarshaler].
 func (c Consistency) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 func (c Consistency) String() string {
@@ -167,8 +164,7 @@ func (c Consistency) String() string {
 	return c.Mode
 }
 
-// MaxAge returns the age that an answer about a name may have when it is
-// looked up, and when a file is opened.
+// MaxAge returns the maximum age of metadata for a lookup and for an open.
 func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	switch c.Mode {
 	case ConsistencyImmutable:
@@ -180,24 +176,23 @@ func (c Consistency) MaxAge() (lookup, open time.Duration) {
 	}
 }
 
-// Mode is a set of permission bits, written in octal.
+// Mode holds permission bits. Its text form is octal.
 type Mode uint32
 
-// UnmarshalText reads octal digits. Bits that let somebody write are errors:
-// mounts are read-only.
+// UnmarshalText parses an octal mode. It rejects write bits, because mounts are read-only.
 func (m *Mode) UnmarshalText(text []byte) error {
 	v, err := strconv.ParseUint(strings.TrimPrefix(string(text), "0o"), 8, 32)
 	if err != nil || v > 0o777 {
-		return errors.New("is not a set of permissions; write it in octal, like 0444")
+		return errors.New("is not a file mode; use octal, like 0444")
 	}
 	if v&0o222 != 0 {
-		return errors.New("allows to write, but mounts are read-only; write it like 0444 or 0555")
+		return errors.New("has write bits, but mounts are read-only; use a value like 0444 or 0555")
 	}
 	*m = Mode(v)
 	return nil
 }
 
-// MarshalText writes four octal digits.
+// MarshalText implements [encoding.TextMarshaler].
 func (m Mode) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
 func (m Mode) String() string { return fmt.Sprintf("%04o", uint32(m)) }

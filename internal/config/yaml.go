@@ -10,12 +10,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// maxFileBytes bounds a configuration file.
+// maxFileBytes limits the size of a configuration file.
 const maxFileBytes = 1 << 20
 
-// loadYAML reads a flat mapping from option to value or list of values. Nodes
-// of the document are read rather than decoded into a struct, so that each value
-// remembers its line, sizes need no quotes, and nothing is guessed.
+// loadYAML reads a flat mapping of options. It walks the YAML nodes instead of decoding into a
+// struct, which preserves line numbers and avoids type inference.
 func (r *Resolved) loadYAML(text []byte, path string) error {
 	if len(text) > maxFileBytes {
 		return &Error{What: fmt.Sprintf("larger than %d bytes", maxFileBytes), Where: path}
@@ -24,7 +23,7 @@ func (r *Resolved) loadYAML(text []byte, path string) error {
 	var doc yaml.Node
 	switch err := dec.Decode(&doc); {
 	case errors.Is(err, io.EOF):
-		return nil // empty
+		return nil // empty file
 	case err != nil:
 		return &Error{What: "not YAML: " + oneLine(err), Where: path}
 	}
@@ -33,10 +32,10 @@ func (r *Resolved) loadYAML(text []byte, path string) error {
 	}
 	root := doc.Content[0]
 	if root.Kind == yaml.ScalarNode && root.Tag == "!!null" {
-		return nil // comments only
+		return nil // only comments
 	}
 	if root.Kind != yaml.MappingNode {
-		return &Error{What: "not a mapping", Where: lineOf(path, root), Do: "write one option a line, like cacheDir: [/data=100Gi]"}
+		return &Error{What: "not a mapping", Where: lineOf(path, root), Do: "use one option per line, like cacheDir: [/data=100Gi]"}
 	}
 	seen := map[string]int{}
 	for i := 0; i+1 < len(root.Content); i += 2 {
@@ -54,7 +53,7 @@ func (r *Resolved) loadEntry(key, value *yaml.Node, path string, seen map[string
 		return &Error{What: fmt.Sprintf("unknown option %q", key.Value), Where: where, Do: suggest(key.Value)}
 	}
 	if first, twice := seen[f.name]; twice {
-		return &Error{What: fmt.Sprintf("option %q given twice", key.Value), Where: where, Do: fmt.Sprintf("keep this one or that of line %d", first)}
+		return &Error{What: fmt.Sprintf("option %q given twice", key.Value), Where: where, Do: fmt.Sprintf("remove it here or on line %d", first)}
 	}
 	seen[f.name] = key.Line
 	texts, err := yamlTexts(f, value)
@@ -64,12 +63,11 @@ func (r *Resolved) loadEntry(key, value *yaml.Node, path string, seen map[string
 	return r.set(f, texts, Source{Kind: "file", Where: where})
 }
 
-// yamlTexts returns the scalars of a value. A list may be written as a single
-// scalar, with commas or without.
+// yamlTexts returns the scalars in value. A list may also be one comma-separated scalar.
 func yamlTexts(f field, value *yaml.Node) ([]string, error) {
 	switch {
 	case value.Kind == yaml.ScalarNode && value.Tag == "!!null":
-		return nil, errors.New("has no value; leave it out to have the default")
+		return nil, errors.New("has no value; omit it to use the default")
 	case value.Kind == yaml.ScalarNode:
 		return f.split(value.Value), nil
 	case value.Kind == yaml.SequenceNode && f.isList():
@@ -94,7 +92,7 @@ func oneLine(err error) string {
 	return strings.Join(strings.Fields(strings.TrimPrefix(err.Error(), "yaml: ")), " ")
 }
 
-// byKey finds an option by its name in YAML and volume attributes.
+// byKey finds an option by its YAML key.
 func byKey(key string) (field, bool) {
 	for _, f := range fields() {
 		if f.key() == key {
@@ -104,7 +102,7 @@ func byKey(key string) (field, bool) {
 	return field{}, false
 }
 
-// suggest names the option that was probably meant.
+// suggest returns a hint for a misspelled key.
 func suggest(key string) string {
 	plain := func(s string) string { return strings.ToLower(strings.NewReplacer("-", "", "_", "").Replace(s)) }
 	best, bestDistance := "", 3
@@ -119,8 +117,7 @@ func suggest(key string) string {
 	return fmt.Sprintf("did you mean %q?", best)
 }
 
-// distance is how many letters must be added, dropped or changed to make b of a.
-// Words of more than 64 bytes are far from everything.
+// distance returns the Levenshtein distance between a and b, or 64 if either exceeds 64 bytes.
 func distance(a, b string) int {
 	if len(a) > 64 || len(b) > 64 {
 		return 64

@@ -2,10 +2,10 @@ package control
 
 import "errors"
 
-// Operation is what a caller wants.
+// An Operation is a kind of request, for authorization and logging.
 type Operation string
 
-// The operations of the socket.
+// Operations.
 const (
 	OpMount   Operation = "mount"
 	OpUmount  Operation = "umount"
@@ -20,15 +20,13 @@ const (
 	OpWarm    Operation = "warm"
 )
 
-// ErrRefused says that a caller may not do what it asked for.
+// ErrRefused indicates that the caller is not authorized.
 var ErrRefused = errors.New("refused")
 
-// Authorize decides whether a caller may do something on a node that runs as
-// the user self: root and self may do everything. Others may ask who answers and
-// how it is, if the socket's mode lets them. What else they ask is refused, with credentials of
-// their own as well: it would have the node connect where they say, keep what they
-// say, and mount with its rights. The
-// error is in words meant for the user and matches [ErrRefused].
+// Authorize reports whether caller may perform op on a node that runs as user self. Root and self
+// may do anything. Other users may only read the version and status, even with their own
+// credentials, because other operations use the node's network access and privileges. Errors match
+// [ErrRefused].
 func Authorize(caller Caller, self uint32, op Operation) error {
 	switch {
 	case caller.UID == 0 || caller.UID == self:
@@ -36,13 +34,13 @@ func Authorize(caller Caller, self uint32, op Operation) error {
 	case op == OpVersion || op == OpStatus:
 		return nil
 	case op == OpMount:
-		return refusal("the node takes this from root and its own user only: ask root to mount for you (--credentials-file, --uid, --allow-other)")
+		return refusal("only root and the node's user may mount: have root mount with --credentials-file, --uid and --allow-other")
 	default:
-		return refusal("the node takes this from root and its own user only; ask root")
+		return refusal("only root and the node's user may do this")
 	}
 }
 
-// refusal is an error of class [ErrRefused] whose text is all for the user.
+// A refusal is an error message that matches [ErrRefused].
 type refusal string
 
 func (r refusal) Error() string        { return string(r) }

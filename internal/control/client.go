@@ -18,25 +18,22 @@ import (
 	"github.com/shardwell/shardwell/internal/control/controlpb"
 )
 
-// ErrNoNode says that no node answers on the socket.
+// ErrNoNode indicates that no node is listening on the socket, or that it is stopping.
 var ErrNoNode = errors.New("no node is running")
 
-// Limits of a client.
 const (
-	maxReplyBytes = 64 << 20 // the status of a large cluster
+	maxReplyBytes = 64 << 20 // fits the status of a large cluster
 	dialTimeout   = 5 * time.Second
 )
 
-// Client asks the node behind a control socket. Its methods are safe for
-// concurrent use. Their errors are those of [Node], by text and class.
+// A Client calls a [Node] through its control socket. It is safe for concurrent use.
 type Client struct {
 	conn *grpc.ClientConn
 	rpc  controlpb.ControlClient
 	warm controlpb.WarmClient
 }
 
-// Dial connects to the node behind socket. The error matches [ErrNoNode] when
-// there is none.
+// Dial connects to socket. If no node is listening, the error matches [ErrNoNode].
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -44,34 +41,34 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	probe, err := d.DialContext(ctx, "unix", socket)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, &classed{text: fmt.Sprintf("no node is running: nothing answers on %s", socket), class: ErrNoNode}
+		return nil, &classifiedError{text: fmt.Sprintf("no node is running: cannot connect to %s", socket), class: ErrNoNode}
 	case errors.Is(err, fs.ErrPermission):
-		return nil, fmt.Errorf("control socket %s: permission denied: ask as root or as the node's user", socket)
+		return nil, fmt.Errorf("control socket %s: permission denied: run as root or as the node's user", socket)
 	case err != nil:
 		return nil, fmt.Errorf("control socket %s: %w", socket, unwrapPath(err))
 	}
 	_ = probe.Close()
 	conn, err := grpc.NewClient("passthrough:///control",
-		grpc.WithTransportCredentials(insecure.NewCredentials()), // a unix socket; the server asks the kernel who we are
+		grpc.WithTransportCredentials(insecure.NewCredentials()), // the server uses SO_PEERCRED
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			var d net.Dialer
 			return d.DialContext(ctx, "unix", socket)
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxReplyBytes)),
-		// A node that is restarted is found within a second.
+		// Reconnect within a second of a node restart.
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: dialTimeout}),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("control socket %s: %w", socket, err)
 	}
-	conn.Connect() // from now on the node knows that it is used
+	conn.Connect() // a temporary node stays up while it has connections
 	return &Client{conn: conn, rpc: controlpb.NewControlClient(conn), warm: controlpb.NewWarmClient(conn)}, nil
 }
 
-// Close ends the connection; calls that are at work fail.
+// Close closes the connection. Pending calls fail.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Mount is [Node.Mount].
+// Mount calls [Node.Mount].
 func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials)})
 	if err != nil {
@@ -80,19 +77,19 @@ func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error
 	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting()}, nil
 }
 
-// Umount is [Node.Umount].
+// Umount calls [Node.Umount].
 func (c *Client) Umount(ctx context.Context, dir string) error {
 	_, err := c.rpc.Umount(ctx, &controlpb.UmountRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Release is [Node.Release].
+// Release calls [Node.Release].
 func (c *Client) Release(ctx context.Context, dir string) error {
 	_, err := c.rpc.Release(ctx, &controlpb.ReleaseRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Usage is [Node.Usage].
+// Usage calls [Node.Usage].
 func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})
 	if err != nil {
@@ -101,7 +98,7 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
 }
 
-// Status is [Node.Status].
+// Status calls [Node.Status].
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	var st Status
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
@@ -111,10 +108,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if err := json.Unmarshal(reply.GetJson(), &st); err != nil {
 		return st, fmt.Errorf("decode status: %w", err)
 	}
-	return st.normal(), nil
+	return st.normalized(), nil
 }
 
-// Refresh is [Node.Refresh].
+// Refresh calls [Node.Refresh].
 func (c *Client) Refresh(ctx context.Context, uri string) (int, error) {
 	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri})
 	if err != nil {
@@ -123,10 +120,10 @@ func (c *Client) Refresh(ctx context.Context, uri string) (int, error) {
 	return int(reply.GetForgotten()), nil
 }
 
-// List is [Node.List].
+// List calls [Node.List].
 func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream when yield fails
+	defer cancel()
 	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{Uri: req.URI, Options: req.Options, Credentials: credentialsToWire(req.Credentials), Members: req.Members})
 	if err != nil {
 		return fromWire(err)
@@ -147,10 +144,10 @@ func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) er
 	}
 }
 
-// Read is [Node.Read].
+// Read calls [Node.Read].
 func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream when begin or write fails
+	defer cancel()
 	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: credentialsToWire(req.Credentials)})
 	if err != nil {
 		return fromWire(err)
@@ -160,7 +157,7 @@ func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) er
 		reply, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && (first || got != size):
-			return fmt.Errorf("read %s: %d of %d bytes came", req.URI, got, size)
+			return fmt.Errorf("read %s: received %d of %d bytes", req.URI, got, size)
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
@@ -187,10 +184,10 @@ func (c *Client) Pin(ctx context.Context, uri string, ttl time.Duration) (object
 	return reply.GetObjects(), reply.GetBytes(), nil
 }
 
-// Drain is [Node.Drain].
-func (c *Client) Drain(ctx context.Context, tell func(DrainProgress) error) error {
+// Drain calls [Node.Drain].
+func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream when tell fails
+	defer cancel()
 	stream, err := c.rpc.Drain(ctx, &controlpb.DrainRequest{})
 	if err != nil {
 		return fromWire(err)
@@ -203,13 +200,13 @@ func (c *Client) Drain(ctx context.Context, tell func(DrainProgress) error) erro
 		if err != nil {
 			return fromWire(err)
 		}
-		if err := tell(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(), FailedBytes: reply.GetFailedBytes()}); err != nil {
+		if err := report(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(), FailedBytes: reply.GetFailedBytes()}); err != nil {
 			return err
 		}
 	}
 }
 
-// Version tells what answers.
+// Version returns the node's version and process ID.
 func (c *Client) Version(ctx context.Context) (Version, error) {
 	reply, err := c.rpc.Version(ctx, &controlpb.VersionRequest{})
 	if err != nil {

@@ -1,11 +1,9 @@
-// Package control is how commands reach the node on their machine: gRPC over a
-// unix socket whose other end is known by its user and group.
+// Package control implements the local API between the shardwell commands and a node: gRPC over a
+// Unix socket.
 //
-// It promises that what a caller may do is decided in one pure function
-// ([Authorize]) before the node hears of it, that errors keep their class on the
-// way ([github.com/shardwell/shardwell/objstore]), and that the document of
-// `shardwell status --json` is [Status]. What a mount is, and what is counted, is
-// left to the [Node]. It is a part.
+// The [Server] identifies callers with SO_PEERCRED and applies [Authorize] before it calls the
+// [Node]. Errors keep their message and sentinel across the socket, so callers of a [Client] can
+// use errors.Is.
 package control
 
 import (
@@ -16,72 +14,67 @@ import (
 	"time"
 )
 
-// Node is what the socket gives access to. Methods are safe for concurrent use
-// and return promptly when ctx ends. Errors are in words meant for the user, in one line.
+// Node is the API that the socket exposes. Methods are safe for concurrent use and return promptly
+// when ctx is done. Errors are one line and suitable for users. An error from a callback stops the
+// method, which returns it.
 type Node interface {
-	// Mount mounts a URI on a directory and returns when it can be read. The
-	// same on the same directory again is no error, and renews the credentials.
+	// Mount mounts a URI and returns when the mount is readable. Repeating a request succeeds and
+	// replaces the mount's credentials.
 	Mount(ctx context.Context, req MountRequest) (MountReply, error)
-	// Umount ends the mount on a directory.
+	// Umount unmounts dir. It fails if the mount is in use.
 	Umount(ctx context.Context, dir string) error
-	// Release takes the mount away from a directory whoever uses it; what is open
-	// there stays readable. That nothing is mounted there is no error.
+	// Release lazily unmounts dir; open files remain readable. It succeeds if dir is not mounted.
 	Release(ctx context.Context, dir string) error
-	// Usage tells how much of what is mounted on a directory is known and held here.
+	// Usage returns the size of the dataset mounted on dir.
 	Usage(ctx context.Context, dir string) (Usage, error)
-	// Status describes the node and what it knows of the cluster.
+	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (Status, error)
-	// Refresh makes the cluster forget names and versions under a URI, and
-	// returns how many it knew.
+	// Refresh invalidates the metadata under uri on all nodes and returns the number of entries
+	// dropped.
 	Refresh(ctx context.Context, uri string) (int, error)
-	// List calls yield for each object or prefix under a URI, one level deep.
-	// An error of yield ends it and is returned.
+	// List calls yield for each object and prefix directly under a URI.
 	List(ctx context.Context, req ListRequest, yield func(Entry) error) error
-	// Read calls begin with what it is going to read, and write with its bytes, in
-	// order: one version of one object, checked. An error of either ends it and is
-	// returned. What write is given is only lent.
+	// Read reads one version of an object. It calls begin with the metadata, then write with the
+	// verified bytes in order. write must not retain its argument.
 	Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error
 	// Pin protects what lies under a URI in all caches of the cluster for ttl, and returns
 	// how much that is; an error tells the figure when it cannot fit. A ttl of 0 takes
 	// the pin back.
 	Pin(ctx context.Context, uri string, ttl time.Duration) (objects, bytes int64, err error)
-	// Drain hands on what the node owns and ends it. It calls tell now and then; an
-	// error of tell ends it and is returned.
-	Drain(ctx context.Context, tell func(DrainProgress) error) error
+	// Drain migrates the node's data to other nodes and stops it, reporting progress periodically.
+	Drain(ctx context.Context, report func(DrainProgress) error) error
 }
 
-// DrainProgress is how far a drain is, in bytes.
+// DrainProgress reports the progress of [Node.Drain].
 type DrainProgress struct {
 	DoneBytes, TotalBytes int64
-	FailedBytes           int64 // that no owner took: the origin has them
+	FailedBytes           int64 // not migrated; these will be read from the origin again
 }
 
-// MountRequest asks for a mount.
+// MountRequest holds the arguments of [Node.Mount].
 type MountRequest struct {
 	URI     string
-	Dir     string            // absolute, clean path
-	Options map[string]string // as config.Config.WithAttributes takes them
-	Caller  Caller            // who asks; filled in by the server
-	// Credentials are whose the requests are; the zero value means those that Options name,
-	// or else the node's own.
+	Dir     string            // a clean absolute path
+	Options map[string]string // see config.Config.WithAttributes
+	Caller  Caller            // set by the server
+	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials Credentials
 }
 
-// Credentials are those of a caller who does not ask with the node's own: keys, or a token
-// that is exchanged for keys at an STS. A mount that is asked for again with other ones has
-// those from then on; its readers notice nothing.
+// Credentials holds a caller's origin credentials: either keys or a web identity token. Formatting
+// and logging never reveal them.
 type Credentials struct {
-	AccessKey, SecretKey, SessionToken string // secrets
+	AccessKey, SecretKey, SessionToken string
 
-	WebIdentityToken string // a secret, such as the token of a Kubernetes service account
-	RoleARN          string // the role that the token stands for
-	STSEndpoint      string // URL that exchanges it; "": AWS's in the region
+	WebIdentityToken string // for example, a Kubernetes service account token
+	RoleARN          string // role to assume with the token
+	STSEndpoint      string // defaults to the regional AWS endpoint
 }
 
-// Given reports whether there are any.
+// Given reports whether any field is set.
 func (c Credentials) Given() bool { return c != Credentials{} }
 
-// String tells the kind and nothing of the secrets.
+// String returns only the kind of credentials.
 func (c Credentials) String() string {
 	switch {
 	case c.WebIdentityToken != "":
@@ -92,63 +85,62 @@ func (c Credentials) String() string {
 	return "none"
 }
 
-// Format prints what String does, whatever the verb.
+// Format implements [fmt.Formatter] so that no verb prints a secret.
 func (c Credentials) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, c.String()) }
 
-// LogValue makes slog print what String does.
+// LogValue implements [slog.LogValuer].
 func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
-// MountReply describes a mount.
+// MountReply is the result of [Node.Mount].
 type MountReply struct {
-	Source   string // what is mounted, in full
-	Existing bool   // the same was mounted there already
+	Source   string // the mounted URI
+	Existing bool   // the mount already existed
 }
 
-// Usage is how much a mount shows, as far as it was listed, and how much of that this node holds.
+// Usage describes the part of a mounted dataset that has been listed, and how much of it this node
+// caches.
 type Usage struct {
 	Objects    int64
 	Bytes      int64
 	LocalBytes int64
 }
 
-// ListRequest asks for a listing.
+// ListRequest holds the arguments of [Node.List].
 type ListRequest struct {
 	URI     string
-	Options map[string]string // as config.Config.WithAttributes takes them
-	Caller  Caller            // who asks; filled in by the server
-	// Credentials are whose the requests are; the zero value means those that Options name,
-	// or else the node's own.
+	Options map[string]string // see config.Config.WithAttributes
+	Caller  Caller            // set by the server
+	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials Credentials
-	Members     bool // list the members of a tar, if the URI names one
+	Members     bool // if URI is a tar archive, list its members
 }
 
-// ReadRequest asks for the bytes of an object.
+// ReadRequest holds the arguments of [Node.Read].
 type ReadRequest struct {
 	URI     string
-	Name    string            // relative to the URI, as an Entry has it; "": the URI is the object
-	Options map[string]string // as config.Config.WithAttributes takes them
-	Caller  Caller            // who asks; filled in by the server
-	// Credentials are whose the requests are; the zero value means those that Options name,
-	// or else the node's own.
+	Name    string            // relative to URI; empty if URI is the object
+	Options map[string]string // see config.Config.WithAttributes
+	Caller  Caller            // set by the server
+	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials Credentials
 }
 
-// Entry is an object, or a prefix under which there are more.
+// An Entry is an object, a common prefix or a tar member.
 type Entry struct {
-	Name    string // relative to the URI; a prefix ends with "/"
-	Size    int64  // bytes
+	Name    string // relative to the listed URI; prefixes end in "/"
+	Size    int64  // in bytes
 	ModTime time.Time
 	ETag    string
-	LeftOut string // of a member of a tar that cannot be read by itself: why; "" for all else
+	LeftOut string // why a tar member cannot be read, if it cannot
 }
 
-// Caller is who is at the other end of the socket.
+// Caller identifies the client process.
 type Caller struct {
 	UID, GID uint32
 	PID      int32
 }
 
-// Version is what answers at the other end.
+// Version identifies the server process.
 type Version struct {
 	Version string
 	PID     int

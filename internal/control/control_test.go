@@ -22,20 +22,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeNode answers with what it is made of.
+// fakeNode returns canned responses.
 type fakeNode struct {
 	status  Status
 	entries []Entry
 	err     error
-	mounted MountRequest // the last one
+	mounted MountRequest // most recent request
 	yielded int
-	atWork  chan struct{} // when not nil, Mount closes it and waits for its ctx
+	started chan struct{} // if set, Mount closes it and blocks
 }
 
 func (f *fakeNode) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
 	f.mounted = req
-	if f.atWork != nil {
-		close(f.atWork)
+	if f.started != nil {
+		close(f.started)
 		<-ctx.Done()
 		return MountReply{}, ctx.Err()
 	}
@@ -51,8 +51,8 @@ func (f *fakeNode) Refresh(context.Context, string) (int, error) { return 42, f.
 func (f *fakeNode) Pin(_ context.Context, _ string, ttl time.Duration) (int64, int64, error) {
 	return 2, int64(ttl), f.err
 }
-func (f *fakeNode) Drain(_ context.Context, tell func(DrainProgress) error) error {
-	if err := tell(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
+func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) error {
+	if err := report(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
 		return err
 	}
 	return f.err
@@ -80,7 +80,7 @@ func (f *fakeNode) Read(_ context.Context, req ReadRequest, begin func(Entry) er
 	return nil
 }
 
-// serve runs a server for node until the test ends.
+// serve starts a server for node and returns a client.
 func serve(t *testing.T, node Node) *Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "dir", "control.sock")
@@ -160,7 +160,7 @@ func TestListStreams(t *testing.T) {
 	}
 }
 
-func TestListTellsEntriesBeforeTheError(t *testing.T) {
+func TestListYieldsEntriesBeforeError(t *testing.T) {
 	c := serve(t, &fakeNode{entries: []Entry{{Name: "a"}}, err: objstore.ErrPermission})
 	var got int
 	err := c.List(t.Context(), ListRequest{}, func(Entry) error { got++; return nil })
@@ -174,7 +174,7 @@ func TestErrorsKeepTextAndClass(t *testing.T) {
 		c := serve(t, &fakeNode{err: fmt.Errorf("head s3://b/k: %w", class.err)})
 		err := c.Umount(t.Context(), "/data")
 		if !errors.Is(err, class.err) {
-			t.Errorf("%s: got %v, of another class", class.name, err)
+			t.Errorf("%s: got %v, which has the wrong class", class.name, err)
 		}
 		if want := "head s3://b/k: " + class.err.Error(); err.Error() != want {
 			t.Errorf("%s: got %q, want %q", class.name, err, want)
@@ -182,33 +182,33 @@ func TestErrorsKeepTextAndClass(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheNetworkAreUnreachable(t *testing.T) {
+func TestNetworkErrorsAreUnreachable(t *testing.T) {
 	_, dialErr := (&net.Dialer{}).DialContext(t.Context(), "tcp", "127.0.0.1:1")
 	for _, in := range []error{dialErr, &net.DNSError{Err: "no such host", Name: "x", IsNotFound: true}} {
 		err := fromWire(toWire(fmt.Errorf("list: %w", in)))
 		if !errors.Is(err, ErrUnreachable) {
-			t.Errorf("%v: got %v, want the class of what cannot be reached", in, err)
+			t.Errorf("%v: got %v, want ErrUnreachable", in, err)
 		}
 	}
 	if Classify(errors.New("x")) != nil || Classify(nil) != nil {
-		t.Error("an error of no class has one")
+		t.Error("Classify returned a class for an unclassified error")
 	}
 	if !errors.Is(fromWire(toWire(&config.Error{What: "x"})), ErrUsage) {
-		t.Error("an error of the configuration is bad usage")
+		t.Error("config.Error does not map to ErrUsage")
 	}
 }
 
-func TestStatusHasItsPromisedNames(t *testing.T) {
+func TestStatusFieldNames(t *testing.T) {
 	doc, err := json.Marshal(Status{
 		Members: []Member{{}}, Datasets: []Dataset{{}}, Broadcasts: []Broadcast{{}}, Disks: []Disk{{}},
-	}.normal())
+	}.normalized())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
 		`"node":`, `"members":[{"id":"","name":"","address":"","zone":"","rack":"","state":"","ownedShare":0}]`,
 		`"datasets":[{"uri":"","objects":0,"bytes":0,"cachedBytes":0,"localBytes":0,"pinnedUntil":null}]`,
-		`"seeds":{"asked":0,"answered":0}`, `"broadcasts":[{"object":"","nodesDone":0,"nodesReceiving":0,"bytesPerSecond":0,"originCopies":0,"maxOverMeanSent":0}]`,
+		`"seeds":{"configured":0,"reachable":0}`, `"broadcasts":[{"object":"","nodesDone":0,"nodesReceiving":0,"bytesPerSecond":0,"originCopies":0,"maxOverMeanSent":0}]`,
 		`"bytes":{"origin":0,"peer":0,"disk":0,"memory":0,"passthroughOpens":0,"sentToPeers":0,"fetchedFromOrigin":0,"fetchedFromPeers":0}`,
 		`"disks":[{"path":"","state":"","usedBytes":0,"budgetBytes":0}]`, `"skippedKeys":[]`,
 	} {
@@ -218,7 +218,7 @@ func TestStatusHasItsPromisedNames(t *testing.T) {
 	}
 }
 
-func TestDirsThatAreNotCleanAreBadUsage(t *testing.T) {
+func TestUncleanPathsAreRejected(t *testing.T) {
 	c := serve(t, &fakeNode{})
 	for _, dir := range []string{"", "data", "/data/", "/data/../etc"} {
 		if _, err := c.Mount(t.Context(), MountRequest{Dir: dir}); !errors.Is(err, ErrUsage) {
@@ -227,7 +227,7 @@ func TestDirsThatAreNotCleanAreBadUsage(t *testing.T) {
 	}
 }
 
-func TestStopCutsWhatDoesNotEnd(t *testing.T) {
+func TestShutdownCancelsStuckRequests(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "c.sock")
 	l, err := Listen(socket)
 	if err != nil {
@@ -236,9 +236,9 @@ func TestStopCutsWhatDoesNotEnd(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	done := make(chan error, 1)
-	node := &fakeNode{atWork: make(chan struct{})}
+	node := &fakeNode{started: make(chan struct{})}
 	server := NewServer(node, "", nil)
-	server.patience = time.Millisecond
+	server.gracePeriod = time.Millisecond
 	go func() { done <- server.Run(ctx, l) }()
 	c, err := Dial(t.Context(), socket)
 	if err != nil {
@@ -250,7 +250,7 @@ func TestStopCutsWhatDoesNotEnd(t *testing.T) {
 		_, err := c.Mount(t.Context(), MountRequest{Dir: "/x"})
 		mounted <- err
 	}()
-	<-node.atWork
+	<-node.started
 	cancel()
 	if err := <-done; err != nil {
 		t.Errorf("server: %v", err)
@@ -262,7 +262,7 @@ func TestStopCutsWhatDoesNotEnd(t *testing.T) {
 
 func TestListen(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "control.sock")
-	// A socket that a killed node left behind.
+	// Create a stale socket.
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
@@ -270,24 +270,24 @@ func TestListen(t *testing.T) {
 	stale.SetUnlinkOnClose(false)
 	_ = stale.Close()
 	if _, err := Dial(t.Context(), socket); !errors.Is(err, ErrNoNode) {
-		t.Errorf("dial what a dead node left: got %v, want that no node is running", err)
+		t.Errorf("Dial of a stale socket = %v, want ErrNoNode", err)
 	}
 	l, err := Listen(socket)
 	if err != nil {
-		t.Fatalf("over a dead node's socket: %v", err)
+		t.Fatalf("Listen over a stale socket: %v", err)
 	}
 	if st, err := os.Stat(socket); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("mode: got %v, %v, want 0600", st.Mode(), err)
 	}
 	if _, err := Listen(socket); !errors.Is(err, errLocked) {
-		t.Errorf("beside a living node: got %v", err)
+		t.Errorf("second Listen: got %v", err)
 	}
 	_ = l.Close()
 	if _, err := os.Stat(socket); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("after close: got %v, want no socket", err)
 	}
 	if _, err := Dial(t.Context(), socket); !errors.Is(err, ErrNoNode) {
-		t.Errorf("dial nothing: got %v", err)
+		t.Errorf("Dial of a missing socket: got %v", err)
 	}
 	taken := filepath.Join(t.TempDir(), "control.sock")
 	if err := os.MkdirAll(filepath.Join(taken, "directory"), 0o700); err != nil {
@@ -295,12 +295,12 @@ func TestListen(t *testing.T) {
 	}
 	if l, err := Listen(taken); err == nil {
 		_ = l.Close()
-		t.Error("where a directory has the name: no error")
+		t.Error("Listen on a directory: no error")
 	} else if left, _ := os.ReadDir(filepath.Dir(taken)); len(left) != 1 {
-		t.Errorf("where a directory has the name: left behind %v", left)
+		t.Errorf("Listen on a directory: left behind %v", left)
 	}
 	if _, err := Listen("/proc/none/control.sock"); err == nil || !errors.Is(err, syscall.ENOENT) {
-		t.Errorf("where nothing can be made: got %v", err)
+		t.Errorf("Listen in an unwritable directory: got %v", err)
 	}
 }
 
@@ -318,7 +318,7 @@ func TestAuthorize(t *testing.T) {
 			t.Errorf("%s by another user: got %v", op, err)
 		}
 		if err != nil && !errors.Is(err, ErrRefused) {
-			t.Errorf("%s: got %v, of another class", op, err)
+			t.Errorf("%s: got %v, which has the wrong class", op, err)
 		}
 	}
 }

@@ -12,9 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Listen opens the control socket with mode 0600 and makes its directory
-// if there is none. The socket of a node that died is replaced; that of one that lives is
-// an error. A lock beside the socket decides who it belongs to.
+// Listen creates the control socket with mode 0600, and its directory if necessary. It replaces a
+// stale socket, and fails if another process holds the adjacent lock file.
 func Listen(socket string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(socket), 0o755); err != nil {
 		return nil, cannotListen(socket, unwrapPath(err))
@@ -31,16 +30,15 @@ func Listen(socket string) (net.Listener, error) {
 	return &listener{UnixListener: l, socket: socket, lock: lock}, nil
 }
 
-// cannotListen says what to do, where the error does not.
+// cannotListen adds the socket path and a remedy to err.
 func cannotListen(socket string, err error) error {
 	if errors.Is(err, errLocked) {
 		return fmt.Errorf("control socket %s: %w", socket, err)
 	}
-	return fmt.Errorf("control socket %s: %w: give --control-socket a place that this user may write to", socket, err)
+	return fmt.Errorf("control socket %s: %w: set --control-socket to a writable location", socket, err)
 }
 
-// bind makes the socket under another name first, so that it never stands there
-// with a wider mode than it should have.
+// bind creates the socket under a temporary name and renames it after restricting its mode.
 func bind(socket string) (*net.UnixListener, error) {
 	temp := fmt.Sprintf("%s.%d", socket, os.Getpid())
 	_ = os.Remove(temp)
@@ -48,7 +46,7 @@ func bind(socket string) (*net.UnixListener, error) {
 	if err != nil {
 		return nil, unwrapPath(err)
 	}
-	l.SetUnlinkOnClose(false) // the name changes
+	l.SetUnlinkOnClose(false) // the socket is renamed below
 	err = os.Chmod(temp, 0o600)
 	if err == nil {
 		err = os.Rename(temp, socket)
@@ -61,7 +59,7 @@ func bind(socket string) (*net.UnixListener, error) {
 	return l, nil
 }
 
-// listener removes the socket and the lock when it is closed.
+// A listener removes its socket and lock file on Close.
 type listener struct {
 	*net.UnixListener
 	socket string
@@ -78,10 +76,9 @@ func (l *listener) Close() error {
 	return err
 }
 
-var errLocked = errors.New("another node uses it: stop that one, or give this one its own --control-socket")
+var errLocked = errors.New("in use by another node: stop it or choose another --control-socket")
 
-// lockFile takes an exclusive lock on a file that it makes, and is sure that
-// the file it locked is the one that has the name.
+// lockFile creates and exclusively locks path.
 func lockFile(path string) (*os.File, error) {
 	for {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
@@ -98,7 +95,7 @@ func lockFile(path string) (*os.File, error) {
 		if sameFile(f, path) {
 			return f, nil
 		}
-		_ = f.Close() // its owner removed it between our open and our lock
+		_ = f.Close() // the previous holder removed the file after we opened it
 	}
 }
 
@@ -108,13 +105,13 @@ func sameFile(f *os.File, path string) bool {
 	return errA == nil && errB == nil && os.SameFile(a, b)
 }
 
-// unlock removes the lock file while it is still locked.
+// unlock removes the lock file before releasing the lock.
 func unlock(f *os.File) {
 	_ = os.Remove(f.Name())
 	_ = f.Close()
 }
 
-// unwrapPath drops the operation and path of an error whose reader knows them.
+// unwrapPath returns the errno in err, if any, so that messages do not repeat the path.
 func unwrapPath(err error) error {
 	var errno syscall.Errno
 	if errors.As(err, &errno) {

@@ -13,12 +13,11 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// peerCredentials tells the server's handlers who is at the other end: the
-// kernel says so (SO_PEERCRED), as of when the other end connected. There is no
-// encryption, as both ends are on one machine. It counts connections that are open.
+// peerCredentials is a gRPC transport that identifies clients with SO_PEERCRED and counts open
+// connections. It does not encrypt.
 type peerCredentials struct{ open *atomic.Int64 }
 
-// callerInfo is what a handshake learns.
+// callerInfo is the result of the handshake.
 type callerInfo struct {
 	credentials.CommonAuthInfo
 	caller Caller
@@ -36,7 +35,7 @@ func (p peerCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.A
 	return countedConn{conn, sync.OnceFunc(func() { p.open.Add(-1) })}, callerInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.NoSecurity}, caller}, nil
 }
 
-// countedConn is a connection that counts until it is closed.
+// A countedConn calls closed on Close.
 type countedConn struct {
 	net.Conn
 	closed func()
@@ -48,7 +47,7 @@ func (c countedConn) Close() error {
 }
 
 func (peerCredentials) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errors.New("control: peer credentials are the server's side")
+	return nil, nil, errors.New("control: peer credentials are server-only")
 }
 
 func (peerCredentials) Info() credentials.ProtocolInfo {
@@ -57,30 +56,30 @@ func (peerCredentials) Info() credentials.ProtocolInfo {
 func (p peerCredentials) Clone() credentials.TransportCredentials { return p }
 func (peerCredentials) OverrideServerName(string) error           { return nil }
 
-// callerOf asks the kernel who opened a connection.
+// callerOf returns the credentials of the process that opened conn.
 func callerOf(conn net.Conn) (Caller, error) {
 	uc, ok := conn.(*net.UnixConn)
 	if !ok {
-		return Caller{}, fmt.Errorf("control: connection of type %T is no unix socket", conn)
+		return Caller{}, fmt.Errorf("control: connection of type %T is not a Unix socket", conn)
 	}
 	raw, err := uc.SyscallConn()
 	if err != nil {
-		return Caller{}, fmt.Errorf("control: ask for the caller: %w", err)
+		return Caller{}, fmt.Errorf("control: get peer credentials: %w", err)
 	}
 	var cred *unix.Ucred
 	var credErr error
 	if err := raw.Control(func(fd uintptr) {
 		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	}); err != nil {
-		return Caller{}, fmt.Errorf("control: ask for the caller: %w", err)
+		return Caller{}, fmt.Errorf("control: get peer credentials: %w", err)
 	}
 	if credErr != nil {
-		return Caller{}, fmt.Errorf("control: ask for the caller: %w", credErr)
+		return Caller{}, fmt.Errorf("control: get peer credentials: %w", credErr)
 	}
 	return Caller{UID: cred.Uid, GID: cred.Gid, PID: cred.Pid}, nil
 }
 
-// callerFrom returns who sent the request of ctx.
+// callerFrom returns the caller of the RPC in ctx.
 func callerFrom(ctx context.Context) (Caller, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {

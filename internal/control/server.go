@@ -16,38 +16,35 @@ import (
 	"github.com/shardwell/shardwell/internal/control/controlpb"
 )
 
-// Limits of the socket.
 const (
-	maxRequestBytes      = 1 << 20 // options of a mount
-	maxConcurrentStreams = 64      // of one connection
-	maxReplyEntries      = 256     // of a listing, in one message
+	maxRequestBytes      = 1 << 20
+	maxConcurrentStreams = 64  // per connection
+	maxReplyEntries      = 256 // per List message
 	stopTimeout          = 3 * time.Second
 )
 
-// Server answers on the control socket for one node.
+// A Server exposes a [Node] on the control socket.
 type Server struct {
-	node     Node
-	version  string
-	log      *slog.Logger
-	patience time.Duration // with requests at work when the server stops
-	open     atomic.Int64  // connections
+	node        Node
+	version     string
+	log         *slog.Logger
+	gracePeriod time.Duration // time that in-flight requests have to finish at shutdown
+	open        atomic.Int64  // number of connections
 }
 
-// NewServer returns a server for node. version is what [Client.Version] gets to
-// see. A nil log discards.
+// NewServer returns a server that reports the given version. log may be nil.
 func NewServer(node Node, version string, log *slog.Logger) *Server {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Server{node: node, version: version, log: log, patience: stopTimeout}
+	return &Server{node: node, version: version, log: log, gracePeriod: stopTimeout}
 }
 
-// Connections returns how many there are now: other commands, or parts of this process, that use the node.
+// Connections returns the number of connected clients.
 func (s *Server) Connections() int { return int(s.open.Load()) }
 
-// Run serves on a listener made by [Listen] until ctx ends or the listener
-// fails, and closes it. It returns nil when ctx ended; requests that are
-// then at work have stopTimeout to end.
+// Run serves on l, which must come from [Listen], and closes it. When ctx is done, Run waits
+// briefly for in-flight requests and returns nil.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	g := grpc.NewServer(
 		grpc.Creds(peerCredentials{&s.open}),
@@ -66,28 +63,28 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		return fmt.Errorf("control socket %s: %w", l.Addr(), err)
 	case <-ctx.Done():
 	}
-	cut := time.AfterFunc(s.patience, g.Stop)
+	cut := time.AfterFunc(s.gracePeriod, g.Stop)
 	g.GracefulStop()
 	cut.Stop()
 	<-served
 	return nil
 }
 
-// handlers are the methods of the wire, kept off the exported [Server].
+// handlers implements the gRPC service.
 type handlers struct {
 	controlpb.UnimplementedControlServer
 	server *Server
 }
 
-// admit decides whether the caller may do something, and logs what it asks.
+// admit authorizes and logs a request.
 func (h *handlers) admit(ctx context.Context, op Operation, object string) (Caller, error) {
 	caller, ok := callerFrom(ctx)
 	if !ok {
-		return caller, toWire(refusal("the caller is not known"))
+		return caller, toWire(refusal("cannot identify the caller"))
 	}
 	err := Authorize(caller, uint32(os.Geteuid()), op)
 	if err != nil {
-		h.server.log.Warn("control: refused", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
+		h.server.log.Warn("control request refused", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
 		return caller, toWire(err)
 	}
 	h.server.log.Debug("control", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
@@ -154,7 +151,7 @@ func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*con
 	if err != nil {
 		return nil, toWire(err)
 	}
-	doc, err := json.Marshal(st.normal())
+	doc, err := json.Marshal(st.normalized())
 	if err != nil {
 		return nil, toWire(fmt.Errorf("encode status: %w", err))
 	}
@@ -183,7 +180,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 			return nil
 		}
 		err := out.Send(&controlpb.ListReply{Entries: batch})
-		batch = make([]*controlpb.Entry, 0, maxReplyEntries) // the old one may still be on its way
+		batch = make([]*controlpb.Entry, 0, maxReplyEntries) // gRPC may still reference the old slice
 		return err
 	}
 	req := ListRequest{URI: in.GetUri(), Options: in.GetOptions(), Caller: caller, Credentials: credentialsFromWire(in.GetCredentials()), Members: in.GetMembers()}
@@ -206,7 +203,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	req := ReadRequest{URI: in.GetUri(), Name: string(in.GetName()), Options: in.GetOptions(), Caller: caller, Credentials: credentialsFromWire(in.GetCredentials())}
-	// Send has encoded a message when it returns, so that what it was lent is free again.
+	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
 		func(e Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },
 		func(p []byte) error { return out.Send(&controlpb.ReadReply{Data: p}) }))
@@ -217,7 +214,7 @@ func (h *handlers) Pin(ctx context.Context, in *controlpb.PinRequest) (*controlp
 		return nil, err
 	}
 	if in.GetTtlNs() < 0 {
-		return nil, toWire(&classed{text: "a pin cannot last for a negative time", class: ErrUsage})
+		return nil, toWire(&classifiedError{text: "a pin cannot last for a negative time", class: ErrUsage})
 	}
 	objects, bytes, err := h.server.node.Pin(ctx, in.GetUri(), time.Duration(in.GetTtlNs()))
 	if err != nil {
@@ -243,10 +240,10 @@ func (h *handlers) Version(ctx context.Context, _ *controlpb.VersionRequest) (*c
 	return &controlpb.VersionReply{Version: h.server.version, Pid: int64(os.Getpid())}, nil
 }
 
-// checkDir refuses what a client of ours does not send.
+// checkDir requires a clean absolute path.
 func checkDir(dir string) error {
 	if !filepath.IsAbs(dir) || filepath.Clean(dir) != dir {
-		return &classed{text: fmt.Sprintf("%q is not a clean absolute path", dir), class: ErrUsage}
+		return &classifiedError{text: fmt.Sprintf("%q is not a clean absolute path", dir), class: ErrUsage}
 	}
 	return nil
 }

@@ -6,51 +6,50 @@ import (
 	"time"
 )
 
-// Status is the document of `shardwell status --json`. The names of its fields
-// are a promise to those who read it: they are added to, never changed. Lists are
-// empty rather than null.
+// Status is the output of "shardwell status --json". Field names are stable, and lists are never
+// null.
 type Status struct {
-	Node       string      `json:"node"`       // name of the node that answers
-	ID         string      `json:"id"`         // its ring id
-	Version    string      `json:"version"`    // of the program
-	Members    []Member    `json:"members"`    // of the cluster, as this node sees it
-	Seeds      Seeds       `json:"seeds"`      // that this node was told to join
-	Refused    []Refusal   `json:"refused"`    // members that were turned away, newest first
-	Mounts     []Mount     `json:"mounts"`     // of this node
-	Keeper     string      `json:"keeper"`     // that holds them: connected or absent; "" for none configured
-	TakingOver int         `json:"takingOver"` // mounts of a predecessor that are not served yet
-	Datasets   []Dataset   `json:"datasets"`   // that are mounted in this node
-	Pins       []Pin       `json:"pins"`       // that this node knows of
-	Broadcasts []Broadcast `json:"broadcasts"` // that this node takes part in
-	Bytes      Bytes       `json:"bytes"`      // since this node started
-	Disks      []Disk      `json:"disks"`      // of this node
-	// SkippedKeys are keys that cannot be paths, at most 100; SkippedTotal is
-	// how many there are.
+	Node       string      `json:"node"` // node name
+	ID         string      `json:"id"`   // ring ID
+	Version    string      `json:"version"`
+	Members    []Member    `json:"members"`
+	Seeds      Seeds       `json:"seeds"`
+	Refused    []Refusal   `json:"refused"` // newest first
+	Mounts     []Mount     `json:"mounts"`
+	Keeper     string      `json:"keeper"`   // connected, absent, or empty if not configured
+	Resuming   int         `json:"resuming"` // inherited mounts that are not served yet
+	Datasets   []Dataset   `json:"datasets"` // mounted on this node
+	Pins       []Pin       `json:"pins"`
+	Broadcasts []Broadcast `json:"broadcasts"`
+	Bytes      Bytes       `json:"bytes"` // totals since start-up
+	Disks      []Disk      `json:"disks"`
+	// SkippedKeys holds up to 100 of the SkippedTotal keys that are not valid paths.
 	SkippedKeys  []SkippedKey `json:"skippedKeys"`
 	SkippedTotal int64        `json:"skippedTotal"`
 }
 
-// Member is a node of the cluster.
+// A Member is one node of the cluster.
 type Member struct {
 	ID         string  `json:"id"`
 	Name       string  `json:"name"`
-	Address    string  `json:"address"` // of its peer port
+	Address    string  `json:"address"` // peer address
 	Zone       string  `json:"zone"`
 	Rack       string  `json:"rack"`
-	State      string  `json:"state"`      // alive, suspect, restarting or dead
-	OwnedShare float64 `json:"ownedShare"` // of the ring, 0 to 1
+	State      string  `json:"state"`      // alive, suspect, restarting, draining or dead
+	OwnedShare float64 `json:"ownedShare"` // fraction of the ring, 0 to 1
 }
 
-// Seeds tells whether anybody is behind the names of --join.
+// Seeds summarizes the addresses in --join.
 type Seeds struct {
-	Asked    int `json:"asked"`    // addresses other than this node's; a name that has none counts as one
-	Answered int `json:"answered"` // of these, those that are members or answered lately
+	Configured int `json:"configured"` // excludes this node; an unresolvable name counts as one
+	Reachable  int `json:"reachable"`  // seeds that are members or responded recently
 }
 
-// Alone reports whether there are seeds and none answers: they cannot be reached, or have another secret.
-func (s Seeds) Alone() bool { return s.Asked > 0 && s.Answered == 0 }
+// Alone reports whether seeds are configured but none is reachable. A seed with a different secret
+// counts as unreachable.
+func (s Seeds) Alone() bool { return s.Configured > 0 && s.Reachable == 0 }
 
-// Refusal is a member that was turned away.
+// A Refusal records a node that was not allowed to join.
 type Refusal struct {
 	Name    string    `json:"name"`
 	Address string    `json:"address"`
@@ -58,32 +57,32 @@ type Refusal struct {
 	At      time.Time `json:"at"`
 }
 
-// Mount is a directory on which a dataset is mounted.
+// A Mount is a dataset mounted on this node.
 type Mount struct {
 	URI string `json:"uri"`
 	Dir string `json:"dir"`
-	// Identity names the credentials of the mount and tells nothing of them; "" are the node's own.
+	// Identity is an opaque identifier of the mount's credentials. It is empty for the node's own.
 	Identity string `json:"identity,omitempty"`
 }
 
-// Dataset is what a URI stands for, as far as it was listed.
+// A Dataset describes the listed part of a mounted URI.
 type Dataset struct {
 	URI         string     `json:"uri"`
 	Objects     int64      `json:"objects"`
 	Bytes       int64      `json:"bytes"`
-	CachedBytes int64      `json:"cachedBytes"` // in the cluster
-	LocalBytes  int64      `json:"localBytes"`  // in this node
-	PinnedUntil *time.Time `json:"pinnedUntil"` // null: not pinned
+	CachedBytes int64      `json:"cachedBytes"` // cluster-wide
+	LocalBytes  int64      `json:"localBytes"`  // on this node
+	PinnedUntil *time.Time `json:"pinnedUntil"` // null if not pinned
 }
 
-// Pin protects what lies under a URI in all caches.
+// A Pin protects the objects under a URI from eviction.
 type Pin struct {
 	URI   string    `json:"uri"`
 	Until time.Time `json:"until"`
-	Bytes int64     `json:"bytes"` // that it was admitted for
+	Bytes int64     `json:"bytes"` // reserved capacity
 }
 
-// Broadcast is an object that several nodes receive at once.
+// A Broadcast is an object that several nodes are receiving concurrently.
 type Broadcast struct {
 	Object          string  `json:"object"`
 	NodesDone       int     `json:"nodesDone"`
@@ -93,11 +92,12 @@ type Broadcast struct {
 	MaxOverMeanSent float64 `json:"maxOverMeanSent"`
 }
 
-// Bytes counts what the node gave to its readers, by where it came from, and
-// what it exchanged. A block's first reader has it from the origin or a peer, also when
-// prefetch saw to it that it was on disk by then, later ones from disk or memory. What was
-// fetched for peers and before any reader opened the object is from disk for all.
-// What the kernel reads by passthrough is not seen by the node; the opens are counted.
+// Bytes counts the bytes that local readers received, by source, and the node's network traffic.
+//
+// The first read of a block is attributed to the origin or peer that supplied it, even if
+// prefetching had already stored it. Later reads, and reads of data cached before the object was
+// opened, count as disk or memory. The node cannot observe passthrough reads, so it counts only the
+// opens.
 type Bytes struct {
 	Origin           int64 `json:"origin"`
 	Peer             int64 `json:"peer"`
@@ -110,22 +110,22 @@ type Bytes struct {
 	FetchedFromPeers  int64 `json:"fetchedFromPeers"`
 }
 
-// Disk is a cache directory.
+// A Disk describes one cache directory.
 type Disk struct {
 	Path        string `json:"path"`
-	State       string `json:"state"` // normal, unstable or down
+	State       string `json:"state"` // see disk.State
 	UsedBytes   int64  `json:"usedBytes"`
 	BudgetBytes int64  `json:"budgetBytes"`
 }
 
-// SkippedKey is a key that cannot be a path.
+// A SkippedKey is an object key that a mount cannot represent as a path.
 type SkippedKey struct {
-	Key    string `json:"key"` // bytes that are not UTF-8 are replaced
+	Key    string `json:"key"` // invalid UTF-8 is replaced
 	Reason string `json:"reason"`
 }
 
-// normal returns s with empty lists instead of null ones, and members by name.
-func (s Status) normal() Status {
+// normalized returns s with members sorted by name and nil slices replaced by empty ones.
+func (s Status) normalized() Status {
 	s.Members = slices.SortedFunc(slices.Values(s.Members), func(a, b Member) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})

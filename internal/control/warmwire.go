@@ -21,7 +21,7 @@ const (
 )
 
 // errNoWarmer is the answer of a node that warms nothing up.
-var errNoWarmer = &classed{text: "this node does no warm-ups", class: ErrUsage}
+var errNoWarmer = &classifiedError{text: "this node does no warm-ups", class: ErrUsage}
 
 // warmHandlers are the methods of warm.proto.
 type warmHandlers struct {
@@ -59,7 +59,7 @@ func receiveRequest(in receiver) (req WarmRequest, look WarmLook, err error) {
 		part, err := in.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && first:
-			return req, look, &classed{text: "no request came", class: ErrUsage}
+			return req, look, &classifiedError{text: "no request came", class: ErrUsage}
 		case errors.Is(err, io.EOF):
 			return req, look, nil
 		case err != nil:
@@ -69,12 +69,12 @@ func receiveRequest(in receiver) (req WarmRequest, look WarmLook, err error) {
 			look = WarmLook(part.GetLook())
 			var doc specDocument
 			if err := json.Unmarshal(part.GetSpec(), &doc); err != nil {
-				return req, look, &classed{text: fmt.Sprintf("request: %v", err), class: ErrUsage}
+				return req, look, &classifiedError{text: fmt.Sprintf("request: %v", err), class: ErrUsage}
 			}
 			req.Spec, req.Options = doc.Spec, doc.Options
 		}
 		if len(req.List)+len(part.GetList()) > warm.MaxListBytes {
-			return req, look, &classed{text: fmt.Sprintf("the list takes more than %d bytes, compressed: give it in several parts", warm.MaxListBytes), class: ErrUsage}
+			return req, look, &classifiedError{text: fmt.Sprintf("the list takes more than %d bytes, compressed: give it in several parts", warm.MaxListBytes), class: ErrUsage}
 		}
 		req.List = append(req.List, part.GetList()...)
 	}

@@ -55,11 +55,11 @@ hostNetwork: true
 hostPID: true
 # "::" where Pods have IPv6 addresses: it takes IPv4 connections as well.
 listen: 0.0.0.0
-# On the network of hosts no other Pod may have them: 9400 is a port of the NVIDIA GPU exporter, too.
+# On the network of hosts no other Pod may have them: 7948 is a port of the NVIDIA GPU exporter, too.
 ports:
   gossip: 7946
   peer: 7947
-  metrics: 9400
+  metrics: 7948
 
 # Folders of the node.
 kubeletDir: /var/lib/kubelet
