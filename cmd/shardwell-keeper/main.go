@@ -1,10 +1,5 @@
-// Command shardwell-keeper holds the mounts of this machine's Shardwell node while that is
-// restarted, upgraded or killed.
-//
-// It promises to be small, to look into no mount, and to let go of those that nobody has
-// served for --reconnect-timeout, so that readers get errors rather than wait for ever. What it
-// holds, and how servers come and go, is left to fuse/handover; serving is left to
-// `shardwell node --keeper-socket`.
+// Command shardwell-keeper holds a Shardwell daemon's mounts open while the daemon restarts. It
+// aborts a mount if no daemon reconnects within --reconnect-timeout. See package handover.
 package main
 
 import (

@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// allowed is all that the keeper and what it imports of this project may import: each line
-// more is a reason to replace a process that holds all mounts.
+// allowed lists the keeper's permitted dependencies. Each one is a potential reason to upgrade a
+// process that holds every mount.
 var allowed = []string{
 	"context", "encoding/binary", "errors", "flag", "fmt", "io", "os", "os/signal", "path/filepath", "slices", "strconv", "strings",
 	"sync", "sync/atomic", "syscall", "time", "unsafe", "golang.org/x/sys/unix",
@@ -21,8 +21,8 @@ var allowed = []string{
 func TestImportsAreFew(t *testing.T) {
 	const module = "github.com/shardwell/shardwell/"
 	seen := map[string]bool{}
-	var look func(dir string)
-	look = func(dir string) {
+	var visit func(dir string)
+	visit = func(dir string) {
 		if seen[dir] {
 			return
 		}
@@ -42,14 +42,14 @@ func TestImportsAreFew(t *testing.T) {
 			for _, spec := range f.Imports {
 				path, _ := strconv.Unquote(spec.Path.Value)
 				if ours, ok := strings.CutPrefix(path, module); ok {
-					look(ours)
+					visit(ours)
 				} else if !slices.Contains(allowed, path) {
 					t.Errorf("%s imports %s", name, path)
 				}
 			}
 		}
 	}
-	look("cmd/shardwell-keeper")
+	visit("cmd/shardwell-keeper")
 	if !seen["fuse/handover"] || len(seen) != 2 {
 		t.Errorf("packages of the keeper: %v", seen)
 	}
@@ -76,7 +76,7 @@ func TestCommandLine(t *testing.T) {
 		}
 	}
 	o, _, done := parse([]string{"--socket", "/x", "--reconnect-timeout", "5s"}, os.Stdout, os.Stderr)
-	if done || o.socket != "/x" || o.giveUp.String() != "5s" {
+	if done || o.socket != "/x" || o.reconnectTimeout.String() != "5s" {
 		t.Errorf("%+v, %v", o, done)
 	}
 }

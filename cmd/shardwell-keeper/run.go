@@ -12,34 +12,32 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
-// Version is the version of the program; the linker sets it.
+// Version is set by the linker.
 var Version = "0.1.0-dev"
 
-// options are the command line.
 type options struct {
-	socket      string
-	giveUp      time.Duration
-	startWithin time.Duration
+	socket           string
+	reconnectTimeout time.Duration
+	serveTimeout     time.Duration
 }
 
 const usage = `Usage: shardwell-keeper [flags]
 
-Holds the mounts of this machine's node over its restarts, upgrades and crashes. It needs the right to mount
-(CAP_SYS_ADMIN), /dev/fuse, and to see the directories that are mounted on under the same paths as the node.
-Start it before the node, which is told of it by --keeper-socket, and leave it alone: it may be restarted only
-while the node runs.
+Holds the daemon's mounts open across restarts, upgrades and crashes. It needs CAP_SYS_ADMIN,
+/dev/fuse, and the same mount point paths as the daemon. Start it first and pass --keeper-socket
+to the daemon. Restart the keeper only while the daemon is running.
 
 Flags:
 `
 
-// parse reads the command line; done says that there is nothing more to do.
+// parse parses the command line. If done is true, the program should exit with code.
 func parse(args []string, out, errs io.Writer) (o options, code int, done bool) {
 	f := flag.NewFlagSet("shardwell-keeper", flag.ContinueOnError)
 	f.SetOutput(io.Discard)
-	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock", "Unix `PATH` on which the node comes")
-	f.DurationVar(&o.giveUp, "reconnect-timeout", handover.DefaultReconnectTimeout, "after so long without a node the readers of a mount get errors")
-	f.DurationVar(&o.startWithin, "start-within", handover.DefaultServeTimeout, "how long a node that has come may take until it serves")
-	version := f.Bool("version", false, "print the version and end")
+	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock", "`PATH` of the Unix socket that the daemon connects to")
+	f.DurationVar(&o.reconnectTimeout, "reconnect-timeout", handover.DefaultReconnectTimeout, "time to wait for the daemon to reconnect before aborting its mounts")
+	f.DurationVar(&o.serveTimeout, "serve-timeout", handover.DefaultServeTimeout, "time to wait for a connected but unresponsive daemon")
+	version := f.Bool("version", false, "print the version and exit")
 	err := f.Parse(args)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -49,8 +47,8 @@ func parse(args []string, out, errs io.Writer) (o options, code int, done bool) 
 		return o, 0, true
 	case err == nil && f.NArg() > 0:
 		err = fmt.Errorf("%q: takes no arguments", f.Arg(0))
-	case err == nil && (o.giveUp <= 0 || o.startWithin <= 0):
-		err = errors.New("--reconnect-timeout and --start-within must be longer than 0")
+	case err == nil && (o.reconnectTimeout <= 0 || o.serveTimeout <= 0):
+		err = errors.New("--reconnect-timeout and --serve-timeout must be longer than 0")
 	case err == nil && o.socket == "":
 		err = errors.New("--socket: the path is empty")
 	}
@@ -65,27 +63,26 @@ func parse(args []string, out, errs io.Writer) (o options, code int, done bool) 
 	return o, 0, false
 }
 
-// run keeps until ctx ends.
+// run runs the keeper until ctx ends.
 func run(ctx context.Context, o options, errs io.Writer) error {
-	spare(errs)
+	avoidOOMKill(errs)
 	socket, err := handover.Listen(o.socket)
 	if err != nil {
 		return err
 	}
-	k := &handover.Keeper{ReconnectTimeout: o.giveUp, ServeTimeout: o.startWithin, Logf: func(format string, args ...any) {
+	k := &handover.Keeper{ReconnectTimeout: o.reconnectTimeout, ServeTimeout: o.serveTimeout, Logf: func(format string, args ...any) {
 		fmt.Fprintf(errs, "shardwell-keeper: "+format+"\n", args...)
 	}}
-	k.Logf("version %s, listening on %s, gives up after %v", Version, o.socket, o.giveUp)
+	k.Logf("version %s, listening on %s, reconnect timeout %v", Version, o.socket, o.reconnectTimeout)
 	if err := handover.Notify("READY=1"); err != nil {
 		k.Logf("%v", err)
 	}
 	return k.Run(ctx, socket)
 }
 
-// spare asks the kernel to end others first when memory is short: with this process all mounts
-// would go. It needs a right that containers may not have.
-func spare(errs io.Writer) {
+// avoidOOMKill exempts the keeper from the OOM killer. It needs CAP_SYS_RESOURCE.
+func avoidOOMKill(errs io.Writer) {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
-		fmt.Fprintf(errs, "shardwell-keeper: not spared when memory is short: %v\n", err)
+		fmt.Fprintf(errs, "shardwell-keeper: cannot disable the OOM killer: %v\n", err)
 	}
 }

@@ -68,7 +68,7 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 		log.Warn("cannot notify systemd", "error", err)
 	}
 	log.Info("control: listening", "socket", cfg.ControlSocket)
-	handover.KeepNotifying(d.stopped)
+	handover.RunWatchdog(d.stopped)
 	return d.err
 }
 

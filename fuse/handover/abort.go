@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// deviceOf returns the device of the file system that is mounted on dir, as
-// "major:minor". It asks the kernel and never the file system, which may not answer.
+// deviceOf returns the "major:minor" device of the file system mounted on dir. It does not call
+// into the file system, which may be unresponsive.
 func deviceOf(dir string) (string, error) {
 	var st unix.Statx_t
 	flags := unix.AT_SYMLINK_NOFOLLOW | unix.AT_NO_AUTOMOUNT | unix.AT_STATX_DONT_SYNC
@@ -20,19 +20,19 @@ func deviceOf(dir string) (string, error) {
 	return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor), nil
 }
 
-// ended reports whether the mount behind the kernel's end is gone or was aborted.
+// ended reports whether the mount of the /dev/fuse descriptor dev was unmounted or aborted.
 func ended(dev int) bool {
 	fds := []unix.PollFd{{Fd: int32(dev), Events: 0}}
 	n, err := unix.Poll(fds, 0)
 	return n == 1 && err == nil && fds[0].Revents&(unix.POLLERR|unix.POLLHUP|unix.POLLNVAL) != 0
 }
 
-// abort ends what waits for a mount, whoever else has its descriptor: a server
-// that hangs has. The mount must not have ended, for its device may be another's then.
+// abort aborts a FUSE connection even if a hung server still has it open. The mount must not have
+// ended, because the kernel reuses device numbers.
 func abort(device string) error {
 	_, minor, ok := strings.Cut(device, ":")
 	if !ok {
-		return fmt.Errorf("abort: device %q is not known", device)
+		return fmt.Errorf("abort: invalid device %q", device)
 	}
 	name := minor + "/abort"
 	err := os.WriteFile("/sys/fs/fuse/connections/"+name, []byte("1"), 0)
@@ -45,7 +45,7 @@ func abort(device string) error {
 	return nil
 }
 
-// abortPrivately does it where fusectl is not mounted, by a mount that nobody sees.
+// abortPrivately writes the abort file through a detached fusectl mount.
 func abortPrivately(name string) error {
 	fs, err := unix.Fsopen("fusectl", unix.FSOPEN_CLOEXEC)
 	if err != nil {

@@ -13,98 +13,94 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LayoutVersion is the version of what lies where in an [Area]. A program reads areas of
-// its own version only.
+// LayoutVersion is the version of the [Area] format. Other versions are rejected.
 const LayoutVersion = 1
 
-// Bounds of an area.
+// Limits of an Area.
 const (
 	MaxRecordBytes = 64 << 10
-	MaxPlansBytes  = 4 << 20 // of what readers said they will read
-	// MaxHandles are the open files of a mount: what of a million slots is not taken by plans, which
-	// earlier programs of this layout knew nothing of.
+	MaxPlansBytes  = 4 << 20 // encoded prefetch plans
+	// MaxHandles is the maximum number of open files per mount. Plans occupy the remaining slots.
 	MaxHandles   = handleSlots - 2*MaxPlansBytes/handleBytes
-	maxInitBytes = 2 << 10 // of a request or reply of INIT
-	maxAgain     = 4 << 10 // requests that came again and are not answered
+	maxInitBytes = 2 << 10 // size of an INIT request or reply
+	maxResent    = 4 << 10 // resent requests that have no reply yet
 )
 
-// Layout. Numbers are those of the machine: an area never leaves it. Words that say
-// that something is there are written last, and singly.
+// The layout of an Area. Integers use native byte order. Each update writes its data first and then
+// commits it with one atomic store.
 const (
-	magic = 0x4c4c455744524853 // "SHRDWELL"
+	magic = 0x4c4c455744524853 // ASCII "SHRDWELL"
 
-	offMagic       = 0  // u64, written last
-	offVersion     = 8  // u32
-	offRecord      = 12 // u32, bytes; the highest bit says in which of two places it is
-	offInit        = 16 // u32, bytes of the request | bytes of the reply << 16; 0 = not recorded
-	offClosing     = 20 // u32, backing id
-	offNextHandle  = 24 // u64
-	offHandles     = 32 // u32, slots that were ever used
-	offLastBacking = 36 // u32
-	offDock        = 40 // u64, unique
-	offPlans       = 48 // u32, as offRecord
+	offMagic       = 0  // u64; commits the area
+	offVersion     = 8  // uint32
+	offRecord      = 12 // u32 length; the top bit selects one of two buffers
+	offInit        = 16 // u32: request length | reply length << 16; 0 if unset
+	offClosing     = 20 // u32 backing ID
+	offNextHandle  = 24 // uint64
+	offHandles     = 32 // u32 high-water mark of handle slots
+	offLastBacking = 36 // uint32
+	offIsolated    = 40 // u64 ID of the request being retried in isolation
+	offPlans       = 48 // like offRecord
 
-	initOffset    = 4 << 10 // request, then reply, maxInitBytes each
+	initOffset    = 4 << 10 // request and reply, maxInitBytes each
 	recordOffset  = initOffset + 2*maxInitBytes
-	againOffset   = recordOffset + 2*MaxRecordBytes
-	againBytes    = 16 // unique u64 (0 = free), times u32, blame u32
-	handlesOffset = againOffset + maxAgain*againBytes
-	handleBytes   = 32 // fh, node, unique u64, backing u32, use u32 (0 = free)
+	resentOffset  = recordOffset + 2*MaxRecordBytes
+	resentBytes   = 16 // request ID u64 (0 if free), attempts u32, crash score u32
+	handlesOffset = resentOffset + maxResent*resentBytes
+	handleBytes   = 32 // fh, node, request ID u64; backing ID, flags u32 (0 if free)
 	handleSlots   = 1 << 20
-	plansOffset   = handlesOffset + MaxHandles*handleBytes // MaxPlansBytes, twice
+	plansOffset   = handlesOffset + MaxHandles*handleBytes // two buffers of MaxPlansBytes
 	areaBytes     = handlesOffset + handleSlots*handleBytes
 )
 
-// ErrVersion says that an area was laid out by another version of the program.
-var ErrVersion = errors.New("made by another version, whose state this one does not read")
+// ErrVersion indicates that an Area has a different LayoutVersion.
+var ErrVersion = errors.New("written by another version with an incompatible layout")
 
-// Handle is an open file as the kernel knows it.
+// A Handle is the persistent state of an open file.
 type Handle struct {
 	FH      uint64
 	NodeID  uint64
-	Unique  uint64 // of the OPEN request, bit 63 cleared: the same OPEN may come again
-	Backing int32  // id of the file registered for passthrough, 0 for none
-	Direct  bool   // its reads come to the server all the same
+	Unique  uint64 // ID of the OPEN request without the resend bit; detects duplicates
+	Backing int32  // passthrough backing ID, or 0
+	Direct  bool   // reads go to the server even if Backing is set
 }
 
-// Uses of a slot of a handle.
+// Handle slot flags.
 const (
 	useOpen   = 1
 	useDirect = 2
 )
 
-// secondRecord marks the second place of a record, or of plans.
+// secondRecord selects the second buffer of a double-buffered value.
 const secondRecord = 1 << 31
 
-// Area is what a successor must know of a session, in memory that outlives the
-// process: a memfd, sparse, whose pages exist when they were written to. It implements
-// fuse.SessionState and fuse.Journal. Methods are safe for concurrent use by one
-// process; two never use an area at a time.
+// An Area holds the session state that the next server needs, in a sparse memfd that outlives the
+// process. It stays consistent if the process is killed at any instruction. It is safe for
+// concurrent use, but only one process may write to it at a time.
 type Area struct {
 	file *os.File
 	mem  []byte
 
-	mu    sync.Mutex
-	slots map[uint64]uint32 // of handles, by FH
-	free  []uint32          // slots below the highest used
-	again map[uint64]uint32 // slots of requests that came again, by unique
-	spare []uint32          // of them
-	seen  map[uint64]bool   // requests that this process took; others may be gone for good
+	mu         sync.Mutex
+	slots      map[uint64]uint32 // handle slots by FH
+	free       []uint32          // free handle slots below the high-water mark
+	resent     map[uint64]uint32 // resent request slots by request ID
+	freeResent []uint32          // free resent request slots
+	seen       map[uint64]bool   // resent requests that this process has received
 }
 
-// NewArea makes the area of a new session. record says what the session is, for whoever
-// adopts it; it is at most MaxRecordBytes long.
+// NewArea creates an Area. record is an opaque description of the mount, of at most MaxRecordBytes.
 func NewArea(record []byte) (*Area, error) {
 	if len(record) > MaxRecordBytes {
-		return nil, fmt.Errorf("state of a mount: a description of %d bytes: at most %d", len(record), MaxRecordBytes)
+		return nil, fmt.Errorf("mount state: record has %d bytes, limit is %d", len(record), MaxRecordBytes)
 	}
 	fd, err := unix.MemfdCreate("shardwell-session", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, fmt.Errorf("state of a mount: %w", err)
+		return nil, fmt.Errorf("mount state: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "shardwell-session")
 	err = unix.Ftruncate(fd, areaBytes)
-	if err == nil { // whoever maps it never meets an end that came nearer
+	if err == nil { // sealing prevents SIGBUS from truncation
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK)
 	}
 	a := &Area{file: f}
@@ -112,17 +108,17 @@ func NewArea(record []byte) (*Area, error) {
 		err = a.mapFile()
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("state of a mount: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
 	}
-	_ = a.SetRecord(record) // fits
+	_ = a.SetRecord(record) // the size was checked above
 	a.store32(offVersion, LayoutVersion)
 	a.store64(offMagic, magic)
 	a.index()
 	return a, nil
 }
 
-// OpenArea maps the area of a session that another process began. It takes f over. The
-// error matches ErrVersion when that was one of another version.
+// OpenArea maps an Area that another process created and takes ownership of f. It returns
+// [ErrVersion] if the layout differs.
 func OpenArea(f *os.File) (*Area, error) {
 	a := &Area{file: f}
 	err := a.check()
@@ -130,38 +126,38 @@ func OpenArea(f *os.File) (*Area, error) {
 		err = a.mapFile()
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("state of a mount: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
 	}
 	a.index()
 	return a, nil
 }
 
-// OpenAreaToLook is OpenArea for a session whose server may be at work: the area can be
-// asked for Record and Init, and nothing is written to it.
-func OpenAreaToLook(f *os.File) (*Area, error) {
+// OpenAreaReadOnly is like [OpenArea] for an Area that another server may be using. Only Record,
+// Init and Close may be called.
+func OpenAreaReadOnly(f *os.File) (*Area, error) {
 	a := &Area{file: f}
 	if f == nil {
-		return nil, errors.New("state of a mount: no file")
+		return nil, errors.New("mount state: no file")
 	}
 	err := a.check()
 	if err == nil {
 		a.mem, err = unix.Mmap(int(f.Fd()), 0, areaBytes, unix.PROT_READ, unix.MAP_SHARED)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("state of a mount: %w", err), f.Close())
+		return nil, errors.Join(fmt.Errorf("mount state: %w", err), f.Close())
 	}
 	return a, nil
 }
 
-// check reads the header, and maps nothing that may be shorter than it should be.
+// check validates the header and size before the file is mapped.
 func (a *Area) check() error {
 	var head [recordOffset]byte
 	n, err := a.file.ReadAt(head[:], 0)
 	switch {
 	case n < len(head):
-		return fmt.Errorf("no area of a session: %d bytes (%v)", n, err)
+		return fmt.Errorf("header is truncated to %d bytes (%v)", n, err)
 	case binary.NativeEndian.Uint64(head[offMagic:]) != magic:
-		return errors.New("no area of a session: its first bytes are of something else")
+		return errors.New("bad magic number")
 	}
 	if v := binary.NativeEndian.Uint32(head[offVersion:]); v != LayoutVersion {
 		return fmt.Errorf("layout %d, not %d: %w", v, LayoutVersion, ErrVersion)
@@ -172,7 +168,7 @@ func (a *Area) check() error {
 	}
 	if st.Size() < areaBytes || binary.NativeEndian.Uint32(head[offRecord:])&^secondRecord > MaxRecordBytes ||
 		binary.NativeEndian.Uint32(head[offPlans:])&^secondRecord > MaxPlansBytes || binary.NativeEndian.Uint32(head[offHandles:]) > MaxHandles {
-		return errors.New("no area of a session: it is damaged")
+		return errors.New("corrupt header")
 	}
 	return nil
 }
@@ -182,9 +178,9 @@ func (a *Area) mapFile() (err error) {
 	return err
 }
 
-// index finds what is there.
+// index rebuilds the in-memory indexes from the mapping.
 func (a *Area) index() {
-	a.slots, a.again = make(map[uint64]uint32), make(map[uint64]uint32)
+	a.slots, a.resent = make(map[uint64]uint32), make(map[uint64]uint32)
 	a.seen = make(map[uint64]bool)
 	for i := range a.load32(offHandles) {
 		at := handleAt(i)
@@ -194,21 +190,21 @@ func (a *Area) index() {
 		}
 		a.slots[a.load64(at)] = i
 	}
-	for i := range uint32(maxAgain) {
-		at := againAt(i)
+	for i := range uint32(maxResent) {
+		at := resentAt(i)
 		unique := a.load64(at)
 		if unique == 0 {
-			a.spare = append(a.spare, i)
+			a.freeResent = append(a.freeResent, i)
 			continue
 		}
-		a.again[unique] = i
+		a.resent[unique] = i
 	}
 }
 
-// File returns the memfd, which is borrowed.
+// File returns the memfd. The caller must not close it.
 func (a *Area) File() *os.File { return a.file }
 
-// Record returns what NewArea or SetRecord was given last.
+// Record returns a copy of the mount description.
 func (a *Area) Record() []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -216,21 +212,21 @@ func (a *Area) Record() []byte {
 	return append([]byte(nil), a.mem[at:at+n]...)
 }
 
-// SetRecord replaces the description of the session.
+// SetRecord atomically replaces the mount description.
 func (a *Area) SetRecord(record []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(record) > MaxRecordBytes {
-		return fmt.Errorf("state of a mount: a description of %d bytes: at most %d", len(record), MaxRecordBytes)
+		return fmt.Errorf("mount state: record has %d bytes, limit is %d", len(record), MaxRecordBytes)
 	}
-	next := uint32(len(record)) | ^a.load32(offRecord)&secondRecord // the place that is not in use
+	next := uint32(len(record)) | ^a.load32(offRecord)&secondRecord // the inactive buffer
 	at, _ := recordAt(next)
 	copy(a.mem[at:], record)
 	a.store32(offRecord, next)
 	return nil
 }
 
-// recordAt returns where a record is.
+// recordAt decodes the offset and length of the record.
 func recordAt(word uint32) (at, n int) {
 	at, n = recordOffset, int(word&^secondRecord)
 	if word&secondRecord != 0 {
@@ -239,7 +235,7 @@ func recordAt(word uint32) (at, n int) {
 	return at, n
 }
 
-// Plans implements fuse.PlanState.
+// Plans returns a copy of the saved prefetch plans.
 func (a *Area) Plans() []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -247,21 +243,21 @@ func (a *Area) Plans() []byte {
 	return append([]byte(nil), a.mem[at:at+n]...)
 }
 
-// SavePlans implements fuse.PlanState.
+// SavePlans atomically replaces the saved prefetch plans, of at most MaxPlansBytes.
 func (a *Area) SavePlans(plans []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(plans) > MaxPlansBytes {
-		return fmt.Errorf("state of a mount: plans of %d bytes: at most %d", len(plans), MaxPlansBytes)
+		return fmt.Errorf("mount state: plans have %d bytes, limit is %d", len(plans), MaxPlansBytes)
 	}
-	next := uint32(len(plans)) | ^a.load32(offPlans)&secondRecord // the place that is not in use
+	next := uint32(len(plans)) | ^a.load32(offPlans)&secondRecord // the inactive buffer
 	at, _ := plansAt(next)
 	copy(a.mem[at:], plans)
 	a.store32(offPlans, next)
 	return nil
 }
 
-// plansAt returns where plans are.
+// plansAt decodes the offset and length of the plans.
 func plansAt(word uint32) (at, n int) {
 	at, n = plansOffset, int(word&^secondRecord)
 	if word&secondRecord != 0 {
@@ -270,11 +266,11 @@ func plansAt(word uint32) (at, n int) {
 	return at, n
 }
 
-// Spill returns the file and the offset from which on it is free for the listings that
-// a full disk does not take.
+// Spill returns a file and the offset from which it can store directory entries when the disk is
+// full.
 func (a *Area) Spill() (*os.File, int64) { return a.file, areaBytes }
 
-// Close unmaps the area. What is in it lives as long as anybody has the file.
+// Close unmaps the Area and closes its file. The contents survive while another descriptor is open.
 func (a *Area) Close() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -286,7 +282,7 @@ func (a *Area) Close() error {
 	return errors.Join(err, a.file.Close())
 }
 
-// Init implements fuse.SessionState.
+// Init returns the saved INIT request and reply, or nil.
 func (a *Area) Init() (request, reply []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -299,13 +295,12 @@ func (a *Area) Init() (request, reply []byte) {
 	return request, append(reply, a.mem[initOffset+maxInitBytes:initOffset+maxInitBytes+m]...)
 }
 
-// SaveInit implements fuse.SessionState. The kernel agrees once; a request that comes
-// again changes nothing but its id.
+// SaveInit saves the INIT request and reply. Only the first call has an effect.
 func (a *Area) SaveInit(request, reply []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(request) > maxInitBytes || len(reply) > maxInitBytes {
-		return fmt.Errorf("state of a mount: INIT of %d and %d bytes: at most %d", len(request), len(reply), maxInitBytes)
+		return fmt.Errorf("mount state: INIT messages have %d and %d bytes, limit is %d", len(request), len(reply), maxInitBytes)
 	}
 	if a.load32(offInit) != 0 {
 		return nil
@@ -316,10 +311,10 @@ func (a *Area) SaveInit(request, reply []byte) error {
 	return nil
 }
 
-// NextHandle implements fuse.SessionState.
+// NextHandle returns a file handle number that the mount has never used.
 func (a *Area) NextHandle() uint64 { return atomic.AddUint64(a.word64(offNextHandle), 1) }
 
-// Put implements fuse.SessionState. ENFILE says that MaxHandles are open.
+// Put records an open file. It returns ENFILE if MaxHandles files are open.
 func (a *Area) Put(h Handle) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -327,9 +322,9 @@ func (a *Area) Put(h Handle) error {
 	if n := len(a.free); n > 0 {
 		i, a.free = a.free[n-1], a.free[:n-1]
 	} else if i >= MaxHandles {
-		return fmt.Errorf("%d files of the mount are open: %w", i, syscall.ENFILE)
+		return fmt.Errorf("mount has %d open files: %w", i, syscall.ENFILE)
 	} else {
-		a.store32(offHandles, i+1) // an unused slot for whoever looks now
+		a.store32(offHandles, i+1) // the slot counts as free until its flags are set
 	}
 	at := handleAt(i)
 	a.store64(at, h.FH)
@@ -345,7 +340,7 @@ func (a *Area) Put(h Handle) error {
 	return nil
 }
 
-// Drop implements fuse.SessionState.
+// Drop removes an open file, if present.
 func (a *Area) Drop(fh uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -358,7 +353,7 @@ func (a *Area) Drop(fh uint64) {
 	a.free = append(a.free, i)
 }
 
-// Handles implements fuse.SessionState.
+// Handles returns the open files in no particular order.
 func (a *Area) Handles() []Handle {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -371,7 +366,7 @@ func (a *Area) Handles() []Handle {
 }
 
 func handleAt(i uint32) int { return handlesOffset + int(i)*handleBytes }
-func againAt(i uint32) int  { return againOffset + int(i)*againBytes }
+func resentAt(i uint32) int { return resentOffset + int(i)*resentBytes }
 
 func (a *Area) word32(at int) *uint32 { return (*uint32)(unsafe.Pointer(&a.mem[at])) }
 func (a *Area) word64(at int) *uint64 { return (*uint64)(unsafe.Pointer(&a.mem[at])) }

@@ -11,43 +11,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNoKeeper says that no keeper answers.
+// ErrNoKeeper indicates that no keeper is listening on the socket.
 var ErrNoKeeper = errors.New("no keeper")
 
-// askPatience bounds a question to a keeper, which answers from memory; a mount walks a path.
-const askPatience = 30 * time.Second
+// callTimeout bounds a request to the keeper. Only path resolution for a mount can be slow.
+const callTimeout = 30 * time.Second
 
-// How long and how often a keeper is tried that takes no connection at once.
+// Retry parameters for a keeper whose accept queue is full.
 const (
-	connectPatience = 10 * time.Second
-	connectPause    = 20 * time.Millisecond
+	connectTimeout    = 10 * time.Second
+	connectRetryDelay = 20 * time.Millisecond
 )
 
-// Client is a server's connection to its keeper. The keeper takes its end for the
-// end of the server, so it is closed last of all. Methods are safe for concurrent use.
+// A Client is a server's connection to the keeper. The keeper treats a disconnect as the server's
+// exit, so the server must close it last. It is safe for concurrent use.
 type Client struct {
-	packets
+	packetConn
 	socket  string
-	yield   chan struct{} // closed when another server wants to take over
-	gone    chan struct{} // closed when the connection has ended, also by Close
+	yield   chan struct{} // see Yield
+	gone    chan struct{} // see Gone
 	reading sync.WaitGroup
 	closing sync.Once
 
-	mu     sync.Mutex // held from queueing a question to having sent it
-	asking []*question
+	mu      sync.Mutex // keeps pending in the order that requests were sent
+	pending []*request
 }
 
-// question is one that is not answered yet. Answers come in the order of questions; one that
-// nobody waits for any more is still to come, and is not another's.
-type question struct {
+// A request awaits its response. Responses arrive in request order, so an abandoned request stays
+// queued until its response arrives.
+type request struct {
 	message
-	left int           // messages of the answer that are to come, once the first has come; the reader's
-	got  chan message  // the answer
-	quit chan struct{} // closed when nobody waits for it
+	left int           // response messages outstanding; owned by Client.read
+	got  chan message  // response messages
+	quit chan struct{} // closed when the caller stops waiting
 }
 
-// Dial connects to the keeper behind a socket; name is how it calls this server in its log.
-// The error matches ErrNoKeeper when there is none.
+// Dial connects to the keeper. name identifies the server in the keeper's log. Dial returns
+// [ErrNoKeeper] if none is running.
 func Dial(socket, name string) (*Client, error) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -61,7 +61,7 @@ func Dial(socket, name string) (*Client, error) {
 		return nil, fmt.Errorf("keeper %s: %w", socket, err)
 	}
 	c := &Client{
-		packets: packets{fileOf(fd, socket)}, socket: socket,
+		packetConn: packetConn{fileOf(fd, socket)}, socket: socket,
 		yield: make(chan struct{}), gone: make(chan struct{}),
 	}
 	c.reading.Go(c.read)
@@ -72,41 +72,41 @@ func Dial(socket, name string) (*Client, error) {
 	return c, nil
 }
 
-// connect waits for a keeper that has more connections to take than it comes to: it is there, and
-// may hold mounts.
+// connect retries while the accept queue is full. A busy keeper may hold mounts, so it must not be
+// treated as absent.
 func connect(fd int, socket string) error {
-	for end := time.Now().Add(connectPatience); ; {
+	for end := time.Now().Add(connectTimeout); ; {
 		err := unix.Connect(fd, &unix.SockaddrUnix{Name: socket})
 		switch {
 		case errors.Is(err, unix.EINTR):
 		case !errors.Is(err, unix.EAGAIN):
 			return err
 		case time.Now().After(end):
-			return fmt.Errorf("it takes no connections: %w", err)
+			return fmt.Errorf("accept queue is full: %w", err)
 		default:
-			time.Sleep(connectPause)
+			time.Sleep(connectRetryDelay)
 		}
 	}
 }
 
-// read passes on what comes until the connection ends.
+// read dispatches messages until the connection closes.
 func (c *Client) read() {
 	defer close(c.gone)
-	told := false
+	notified := false
 	for {
 		m, err := c.receive()
 		if err != nil {
 			return
 		}
 		if m.op == opYield {
-			if !told {
-				told = true
+			if !notified {
+				notified = true
 				close(c.yield)
 			}
 			continue
 		}
-		q := c.answered(m)
-		if q == nil { // nobody ever asked
+		q := c.match(m)
+		if q == nil { // unsolicited response
 			m.closeFiles()
 			_ = c.f.Close()
 			return
@@ -119,29 +119,28 @@ func (c *Client) read() {
 	}
 }
 
-// answered returns whose answer m is, or is a part of.
-func (c *Client) answered(m message) *question {
+// match returns the request that m responds to, or nil.
+func (c *Client) match(m message) *request {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.asking) == 0 {
+	if len(c.pending) == 0 {
 		return nil
 	}
-	q := c.asking[0]
+	q := c.pending[0]
 	if q.left == 0 {
 		q.left = 1
-		if m.op == opDone && (q.op == opLook || q.op == opClaim) {
+		if m.op == opDone && (q.op == opList || q.op == opClaim) {
 			q.left += int(m.n)
 		}
 	}
 	if q.left--; q.left == 0 {
-		c.asking = c.asking[1:]
+		c.pending = c.pending[1:]
 	}
 	return q
 }
 
-// undo takes back what a keeper did for somebody who does not wait any more: a mount that it
-// has and nobody knows of would be given up by it.
-func (c *Client) undo(q *question, m message) {
+// undo rolls back a mount or deposit whose caller has stopped waiting.
+func (c *Client) undo(q *request, m message) {
 	m.closeFiles()
 	if m.op != opDone || q.op != opMount && q.op != opDeposit {
 		return
@@ -151,32 +150,32 @@ func (c *Client) undo(q *question, m message) {
 			_ = unix.Unmount(q.text(0), unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
 		}
 	}
-	if drop, err := c.put(message{op: opDrop, id: m.id}); err == nil {
+	if drop, err := c.start(message{op: opDrop, id: m.id}); err == nil {
 		close(drop.quit)
 	}
 }
 
-// put asks a question. Whoever did closes quit.
-func (c *Client) put(m message) (*question, error) {
-	q := &question{message: m, got: make(chan message), quit: make(chan struct{})}
+// start sends a request. The caller must close its quit channel.
+func (c *Client) start(m message) (*request, error) {
+	q := &request{message: m, got: make(chan message), quit: make(chan struct{})}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asking = append(c.asking, q)
+	c.pending = append(c.pending, q)
 	if err := c.send(m); err != nil {
-		c.asking = c.asking[:len(c.asking)-1]
+		c.pending = c.pending[:len(c.pending)-1]
 		return nil, c.failed(err)
 	}
 	return q, nil
 }
 
-// Yield is closed when another server wants to take over: this one is to end.
+// Yield returns a channel that is closed when another server asks this one to exit.
 func (c *Client) Yield() <-chan struct{} { return c.yield }
 
-// Gone is closed when the keeper is, or Close was called.
+// Gone returns a channel that is closed when the connection ends.
 func (c *Client) Gone() <-chan struct{} { return c.gone }
 
-// Close ends the connection: what this server has claimed goes to the next. It does not
-// serve any more by then.
+// Close disconnects, which lets the next server claim the sessions. The caller must have stopped
+// serving them.
 func (c *Client) Close() {
 	c.closing.Do(func() {
 		_ = c.f.Close()
@@ -184,11 +183,11 @@ func (c *Client) Close() {
 	})
 }
 
-// call asks a question that is answered at once.
+// call sends a request and waits for a single response.
 func (c *Client) call(m message) (message, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	q, err := c.put(m)
+	q, err := c.start(m)
 	if err != nil {
 		return message{}, err
 	}
@@ -196,8 +195,8 @@ func (c *Client) call(m message) (message, error) {
 	return c.next(ctx, q)
 }
 
-// next returns the next message of an answer.
-func (c *Client) next(ctx context.Context, q *question) (message, error) {
+// next waits for the next response message.
+func (c *Client) next(ctx context.Context, q *request) (message, error) {
 	select {
 	case m := <-q.got:
 		if m.op == opFailed {
@@ -206,24 +205,24 @@ func (c *Client) next(ctx context.Context, q *question) (message, error) {
 		}
 		return m, nil
 	case <-c.gone:
-		return message{}, c.failed(errors.New("it has ended"))
+		return message{}, c.failed(errors.New("connection closed"))
 	case <-ctx.Done():
-		return message{}, c.failed(fmt.Errorf("no answer: %w", ctx.Err()))
+		return message{}, c.failed(fmt.Errorf("no response: %w", ctx.Err()))
 	}
 }
 
 func (c *Client) failed(err error) error { return fmt.Errorf("keeper %s: %w", c.socket, err) }
 
-// Look returns what the keeper holds, without the kernel's ends: to see whether this
-// program could go on with it. Their servers may be at work.
-func (c *Client) Look() ([]Session, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askPatience)
+// List returns the keeper's sessions without their /dev/fuse descriptors, so that the caller can
+// check compatibility while another server is running.
+func (c *Client) List() ([]Session, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	return c.sessions(ctx, message{op: opLook}, false)
+	return c.sessions(ctx, message{op: opList}, false)
 }
 
-// Claim waits until no other process is the server and returns what the keeper holds. With
-// replace it has the server asked to end. After an error the Client is of no use.
+// Claim waits for the current server to disconnect and returns the keeper's sessions. If replace is
+// set, the keeper asks that server to exit. After an error, the caller must close the Client.
 func (c *Client) Claim(ctx context.Context, replace bool) ([]Session, error) {
 	m := message{op: opClaim}
 	if replace {
@@ -232,9 +231,9 @@ func (c *Client) Claim(ctx context.Context, replace bool) ([]Session, error) {
 	return c.sessions(ctx, m, true)
 }
 
-// sessions asks for sessions and takes them.
-func (c *Client) sessions(ctx context.Context, m message, with bool) (all []Session, err error) {
-	q, err := c.put(m)
+// sessions sends m and receives the sessions in the response.
+func (c *Client) sessions(ctx context.Context, m message, withDev bool) (all []Session, err error) {
+	q, err := c.start(m)
 	if err != nil {
 		return nil, err
 	}
@@ -247,7 +246,7 @@ func (c *Client) sessions(ctx context.Context, m message, with bool) (all []Sess
 		var s Session
 		m, err := c.next(ctx, q)
 		if err == nil {
-			s, err = sessionOf(m, with)
+			s, err = sessionOf(m, withDev)
 		}
 		if err != nil {
 			for _, s := range all {
@@ -260,8 +259,8 @@ func (c *Client) sessions(ctx context.Context, m message, with bool) (all []Sess
 	return all, nil
 }
 
-// Mount has the keeper attach a file system of type fuse.shardwell to a directory and keep
-// it, with the area and the listings of its session, which stay the caller's.
+// Mount asks the keeper to mount a fuse.shardwell file system on dir and hold it. It returns the
+// session ID and the /dev/fuse descriptor. The caller retains ownership of area and listings.
 func (c *Client) Mount(dir, source, options string, flags uintptr, area, listings *os.File) (id uint64, dev *os.File, err error) {
 	s := Session{Area: area, Listings: listings}
 	files, err := s.descriptors()
@@ -279,7 +278,7 @@ func (c *Client) Mount(dir, source, options string, flags uintptr, area, listing
 	return m.id, fileOf(m.files[0], "/dev/fuse"), nil
 }
 
-// Deposit has the keeper hold a session that it does not know. The files stay the caller's.
+// Deposit stores an existing session in the keeper. The caller retains ownership of its files.
 func (c *Client) Deposit(s Session) (id uint64, err error) {
 	files, err := s.descriptors()
 	if err != nil {
@@ -290,14 +289,14 @@ func (c *Client) Deposit(s Session) (id uint64, err error) {
 	return m.id, err
 }
 
-// Serving says that the requests of a session are read.
+// Serving reports that the session is being served. Repeated calls act as a heartbeat.
 func (c *Client) Serving(id uint64) error {
 	m, err := c.call(message{op: opServing, id: id})
 	m.closeFiles()
 	return err
 }
 
-// Drop says that a mount has ended.
+// Drop releases the session of a mount that has ended.
 func (c *Client) Drop(id uint64) error {
 	m, err := c.call(message{op: opDrop, id: id})
 	m.closeFiles()

@@ -1,16 +1,14 @@
-// Package handover lets a mount outlive the process that serves it. It is a part of fuse.
+// Package handover lets a FUSE mount outlive the process that serves it.
 //
-// Its pieces are [Area], the memory of a session that its successive servers share;
-// [Keeper], the process that holds the kernel's end of each mount and that memory while
-// no server lives; [Client], a server's connection to it; and [Store], the same kept by
-// the service manager of the machine. What a keeper holds of a mount is a [Session].
+// A mount exists as long as some process has its /dev/fuse descriptor open. A [Keeper] is a small
+// process that holds this descriptor and the mount's state, an [Area]; together they form a
+// [Session]. A server uses a [Client] to deposit and claim sessions. [Manager] provides the same
+// with the systemd file descriptor store.
 //
-// It promises that what is in an Area is whole whatever instruction its writer was
-// killed at; that a server gets sessions only after its predecessor is surely gone: the
-// last thread that could have read from the mounts has closed its connection; that a
-// keeper never looks into a mount; and that one which nobody has served for the give-up
-// time is aborted, so that its readers get errors.
+// The keeper passes sessions on only after the previous server has disconnected, so two servers
+// never read the same mount. It aborts a mount that stays unserved, so that readers do not block
+// forever.
 //
-// What a session means is left to others: to the keeper an Area is bytes. Here are few
-// imports, for the keeper is a small program that must never have to be replaced.
+// The keeper never accesses a mount or interprets an Area, and this package has few dependencies,
+// so the keeper rarely needs an upgrade.
 package handover

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fuzzBytes is what is changed of an area: all but the most of the room for handles.
+// fuzzBytes covers the header and the first handle slots.
 const fuzzBytes = handlesOffset + 4*handleBytes
 
-// An area that is damaged is refused, or used without a fault: nothing in it is an index before it was looked at.
+// A corrupt Area must be rejected or be usable without a panic.
 func FuzzArea(f *testing.F) {
 	a := newArea(f, "record")
 	_ = a.SaveInit([]byte("request"), []byte("reply"))
@@ -23,7 +23,7 @@ func FuzzArea(f *testing.F) {
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offRecord))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offInit))
 	f.Add([]byte{0xff, 0xff, 0x0f, 0x00}, uint32(offHandles))
-	f.Add([]byte{9, 9, 9, 9, 9, 9, 9, 9}, uint32(againOffset))
+	f.Add([]byte{9, 9, 9, 9, 9, 9, 9, 9}, uint32(resentOffset))
 	f.Add([]byte{1, 0, 0, 0, 0, 0, 0, 0}, uint32(handlesOffset+handleBytes))
 	whole := append([]byte(nil), a.mem[:fuzzBytes]...)
 	f.Fuzz(func(t *testing.T, change []byte, at uint32) {

@@ -1,89 +1,89 @@
 package handover
 
-// LastBacking implements fuse.Journal.
+// LastBacking returns the most recently registered passthrough backing ID.
 func (a *Area) LastBacking() int32 { return int32(a.load32(offLastBacking)) }
 
-// BackingOpened implements fuse.Journal.
+// BackingOpened records a newly registered backing ID.
 func (a *Area) BackingOpened(id int32) { a.store32(offLastBacking, uint32(id)) }
 
-// ClosingBacking implements fuse.Journal.
+// ClosingBacking records the backing ID that is about to be closed, or 0.
 func (a *Area) ClosingBacking(id int32) { a.store32(offClosing, uint32(id)) }
 
-// BackingClosing implements fuse.Journal.
+// BackingClosing returns the value last passed to ClosingBacking.
 func (a *Area) BackingClosing() int32 { return int32(a.load32(offClosing)) }
 
-// Taken implements fuse.Journal. A request beyond those that can be counted is one that
-// came for the first time.
+// Taken records the receipt of a resent request and returns its attempt count and crash score. If
+// the table is full, it returns 1 and 0.
 func (a *Area) Taken(unique uint64) (times, blame int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	i, known := a.again[unique]
+	i, known := a.resent[unique]
 	if !known {
-		if len(a.spare) == 0 {
-			a.forgetUnseen()
+		if len(a.freeResent) == 0 {
+			a.dropUnseen()
 		}
-		n := len(a.spare)
+		n := len(a.freeResent)
 		if n == 0 {
 			return 1, 0
 		}
-		i, a.spare = a.spare[n-1], a.spare[:n-1]
-		a.again[unique] = i
-		a.store32(againAt(i)+8, 0)
-		a.store32(againAt(i)+12, 0)
-		a.store64(againAt(i), unique)
+		i, a.freeResent = a.freeResent[n-1], a.freeResent[:n-1]
+		a.resent[unique] = i
+		a.store32(resentAt(i)+8, 0)
+		a.store32(resentAt(i)+12, 0)
+		a.store64(resentAt(i), unique)
 	}
 	a.seen[unique] = true
-	at := againAt(i)
+	at := resentAt(i)
 	a.store32(at+8, a.load32(at+8)+1)
 	return int(a.load32(at + 8)), int(a.load32(at + 12))
 }
 
-// Answered implements fuse.Journal.
+// Answered removes a resent request after its reply.
 func (a *Area) Answered(unique uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if i, known := a.again[unique]; known {
+	if i, known := a.resent[unique]; known {
 		a.release(unique, i)
 	}
 }
 
-// release frees the slot of a request; mu is held.
+// release frees a resent request slot. The caller holds mu.
 func (a *Area) release(unique uint64, i uint32) {
-	a.store64(againAt(i), 0)
-	delete(a.again, unique)
+	a.store64(resentAt(i), 0)
+	delete(a.resent, unique)
 	delete(a.seen, unique)
-	a.spare = append(a.spare, i)
+	a.freeResent = append(a.freeResent, i)
 }
 
-// forgetUnseen frees the slots of requests that predecessors knew and that did not come
-// again: their callers were killed. mu is held.
-func (a *Area) forgetUnseen() {
-	for unique, i := range a.again {
+// dropUnseen frees the slots of requests that the kernel did not resend to this process because
+// their callers exited. The caller holds mu.
+func (a *Area) dropUnseen() {
+	for unique, i := range a.resent {
 		if !a.seen[unique] {
 			a.release(unique, i)
 		}
 	}
 }
 
-// Dock implements fuse.Journal.
-func (a *Area) Dock(unique uint64) { a.store64(offDock, unique) }
+// Dock records the request that is being retried in isolation, or 0.
+func (a *Area) Dock(unique uint64) { a.store64(offIsolated, unique) }
 
-// Blame implements fuse.Journal.
+// Blame adds to the crash score of the isolated request, if any.
 func (a *Area) Blame(by int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if i, known := a.again[a.load64(offDock)]; known {
-		at := againAt(i) + 12
+	if i, known := a.resent[a.load64(offIsolated)]; known {
+		at := resentAt(i) + 12
 		a.store32(at, a.load32(at)+uint32(by))
 	}
 }
 
-// Unanswered implements fuse.Journal.
+// Unanswered returns the IDs of resent requests that have no reply.
 func (a *Area) Unanswered() []uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	all := make([]uint64, 0, len(a.again))
-	for unique := range a.again {
+	all := make([]uint64, 0, len(a.resent))
+	for unique := range a.resent {
 		all = append(all, unique)
 	}
 	return all

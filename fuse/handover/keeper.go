@@ -12,77 +12,77 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Limits and defaults of a keeper.
+// Keeper limits and defaults.
 const (
 	MaxSessions    = 1024
 	maxConnections = 16
 
 	DefaultReconnectTimeout = 60 * time.Second
 	DefaultServeTimeout     = 5 * time.Minute
-	lookEvery               = 500 * time.Millisecond // at mounts that nobody serves
-	// lookLate is how late a look may be; what is beyond that is time in which the keeper itself was
-	// stopped, and counts for nobody: what it was told meanwhile is yet to be read.
-	lookLate    = 2 * time.Second
-	acceptPause = time.Second // when there are no descriptors for connections
+	checkInterval           = 500 * time.Millisecond // between checks for unserved mounts
+	// maxCheckDelay detects that the keeper itself was suspended. That time does not count toward
+	// timeouts, because heartbeats may be waiting in the socket.
+	maxCheckDelay    = 2 * time.Second
+	acceptRetryDelay = time.Second // after running out of descriptors
 )
 
-// Keeper holds mounts while nobody serves them.
+// A Keeper holds mounts across server restarts. Set all exported fields before calling Run.
 type Keeper struct {
-	// GiveUp is how long a mount may be without a server before it is aborted; a server that
-	// has it and does not serve yet does not count.
+	// ReconnectTimeout is how long a mount can remain unserved while no server is connected. The
+	// keeper then aborts it.
 	ReconnectTimeout time.Duration
-	// StartWithin is how long such a server may take, and how long one that has said
-	// repeatedly that it serves may not say so any more: it hangs then.
+	// ServeTimeout is how long a connected server has to start serving a mount, and the longest
+	// allowed gap between its heartbeats.
 	ServeTimeout time.Duration
 	Logf         func(format string, args ...any)
 
-	mu       sync.Mutex
-	next     uint64
-	sessions map[uint64]*held
-	conns    map[*conn]struct{}
-	server   *conn   // that has claimed the sessions; nil when none has
-	queue    []*conn // that wait to be it
-	ending   bool
-	looked   time.Time // by look
-	group    sync.WaitGroup
+	mu        sync.Mutex
+	next      uint64
+	sessions  map[uint64]*heldSession
+	conns     map[*conn]struct{}
+	server    *conn   // holder of the claim, or nil
+	queue     []*conn // pending claims
+	stopping  bool
+	lastCheck time.Time // time of the previous check
+	group     sync.WaitGroup
 }
 
-// held is a session in the keeper. It is not a Session, for an [os.File] of the kernel's
-// end would wake this process with each request.
-type held struct {
+// A heldSession uses raw descriptors, because an [os.File] for /dev/fuse would wake the keeper's
+// poller on every FUSE request.
+type heldSession struct {
 	id              uint64
 	dir, device     string
 	dev             int
-	rest            []int // area, listings
+	rest            []int // area and listings
 	serving         bool
-	repeats         bool      // its server says again and again that it serves
-	since, reported time.Time // when it was served last; when its server got it, or last said that it serves
+	heartbeats      bool      // the server sends heartbeats
+	since, reported time.Time // last served; last claim or heartbeat
 }
 
-// conn is a connection of a server, or of one to be.
+// A conn is a connection from a current or prospective server.
 type conn struct {
-	packets
-	mu   sync.Mutex // one sends at a time
+	packetConn
+	mu   sync.Mutex // serializes sends
 	name string
 }
 
-func (c *conn) tell(m message) error {
+func (c *conn) write(m message) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.send(m)
 }
 
-// Run takes connections on a socket of Listen until ctx ends, and closes it. What it holds
-// it lets go then: mounts whose server lives go on.
+// Run serves socket until ctx ends. It then closes the socket and releases all sessions. Mounts
+// with a running server are unaffected.
 func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
-	k.sessions, k.conns = make(map[uint64]*held), make(map[*conn]struct{})
+	k.sessions, k.conns = make(map[uint64]*heldSession), make(map[*conn]struct{})
 	closeSocket := sync.OnceFunc(func() { _ = socket.Close() })
 	defer closeSocket()
 	stop := context.AfterFunc(ctx, func() {
 		closeSocket()
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		k.ending = true
+		k.stopping = true
 		for c := range k.conns {
 			_ = c.f.Close()
 		}
@@ -101,17 +101,17 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 				_ = c.f.Close()
 			}
 			return nil
-		case noRoom(err):
-			k.Logf("take connections: %v: tried again", err)
-			wait(ctx, acceptPause)
+		case isExhausted(err):
+			k.Logf("accept: %v; retrying", err)
+			wait(ctx, acceptRetryDelay)
 			continue
 		case err != nil:
-			return fmt.Errorf("take connections: %w", err)
+			return fmt.Errorf("accept: %w", err)
 		case c == nil:
 			continue
 		}
 		if !k.admit(ctx, c) {
-			_ = c.tell(message{op: opFailed, texts: []string{fmt.Sprintf("%d servers are connected already", maxConnections)}})
+			_ = c.write(message{op: opFailed, texts: []string{fmt.Sprintf("connection limit of %d reached", maxConnections)}})
 			_ = c.f.Close()
 			continue
 		}
@@ -119,8 +119,8 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 	}
 }
 
-// noRoom reports whether a connection cannot be taken now, and may be later: no reason to end.
-func noRoom(err error) bool {
+// isExhausted reports whether err is a temporary resource shortage.
+func isExhausted(err error) bool {
 	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENOBUFS)
 }
 
@@ -133,7 +133,7 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// accept returns the next connection; nil without an error for one that is refused.
+// accept returns the next connection, or nil, nil if it was aborted or is unauthorized.
 func accept(socket *os.File) (*conn, error) {
 	raw, err := socket.SyscallConn()
 	if err != nil {
@@ -156,7 +156,7 @@ func accept(socket *os.File) (*conn, error) {
 		_ = unix.Close(fd)
 		return nil, nil
 	}
-	return &conn{packets: packets{fileOf(fd, "server")}}, nil
+	return &conn{packetConn: packetConn{fileOf(fd, "server")}}, nil
 }
 
 func (k *Keeper) admit(ctx context.Context, c *conn) bool {
@@ -169,29 +169,28 @@ func (k *Keeper) admit(ctx context.Context, c *conn) bool {
 	return true
 }
 
-// serve answers a connection until it ends, which says that the process at the other end
-// has, with all its threads. The keeper itself does not end that of a server for what it says: that
-// lives, and serves, and would have a successor beside it.
+// serve handles requests until the connection closes. It never disconnects the current server over
+// a protocol error, because a second server could then claim mounts that the first still serves.
 func (k *Keeper) serve(c *conn) {
-	defer k.lost(c)
+	defer k.disconnect(c)
 	for {
 		m, err := c.receive()
 		bad := errors.Is(err, errMessage) || errors.Is(err, errFiles)
 		switch {
 		case bad && k.isServer(c):
-			k.complain(c, err)
-			err = c.tell(message{op: opFailed, texts: []string{err.Error()}})
+			k.logError(c, err)
+			err = c.write(message{op: opFailed, texts: []string{err.Error()}})
 		case err != nil:
 			if !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) {
-				k.complain(c, err)
+				k.logError(c, err)
 			}
 			return
 		default:
-			err = k.answer(c, &m)
+			err = k.handle(c, &m)
 			m.closeFiles()
 		}
 		if err != nil {
-			k.complain(c, err)
+			k.logError(c, err)
 			if !k.isServer(c) {
 				return
 			}
@@ -205,17 +204,17 @@ func (k *Keeper) isServer(c *conn) bool {
 	return k.server == c
 }
 
-// complain logs why a connection ends, unless the keeper ends it.
-func (k *Keeper) complain(c *conn, err error) {
+// logError logs a connection error unless the keeper is stopping.
+func (k *Keeper) logError(c *conn, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.ending {
+	if !k.stopping {
 		k.Logf("connection of %s: %v", c.name, err)
 	}
 }
 
-// answer does what a message asks for. Files that it keeps it takes out of the message's.
-func (k *Keeper) answer(c *conn, m *message) error {
+// handle executes a request. It clears m.files if it takes ownership of them.
+func (k *Keeper) handle(c *conn, m *message) error {
 	reply := message{op: opDone}
 	var err error
 	switch m.op {
@@ -223,8 +222,8 @@ func (k *Keeper) answer(c *conn, m *message) error {
 		k.mu.Lock()
 		c.name = m.text(0)
 		k.mu.Unlock()
-	case opLook:
-		return k.show(c)
+	case opList:
+		return k.list(c)
 	case opClaim:
 		return k.claim(c, m.n != 0)
 	case opMount:
@@ -234,7 +233,7 @@ func (k *Keeper) answer(c *conn, m *message) error {
 			err = errMessage
 			break
 		}
-		h := &held{dir: m.text(0), device: m.text(1), dev: m.files[0], rest: m.files[1:]}
+		h := &heldSession{dir: m.text(0), device: m.text(1), dev: m.files[0], rest: m.files[1:]}
 		if err = k.add(c, h); err == nil {
 			m.files = nil
 			reply.id = h.id
@@ -250,17 +249,16 @@ func (k *Keeper) answer(c *conn, m *message) error {
 	return k.reply(c, reply, err, m)
 }
 
-// reply sends an answer; what is left of the files of the question is closed.
+// reply closes the remaining files of request m and sends the response.
 func (k *Keeper) reply(c *conn, reply message, err error, m *message) error {
 	m.closeFiles()
 	if err != nil {
 		reply = message{op: opFailed, texts: []string{err.Error()}}
 	}
-	return c.tell(reply)
+	return c.write(reply)
 }
 
-// mount attaches a file system and keeps it. The path is walked without the lock: it may
-// lead through something that does not answer.
+// mount creates a mount and holds it. It runs without the lock because path resolution can block.
 func (k *Keeper) mount(c *conn, m *message) error {
 	if len(m.files) < 1 || len(m.files) > 2 || len(m.texts) != maxTexts {
 		return k.reply(c, message{}, errMessage, m)
@@ -272,7 +270,7 @@ func (k *Keeper) mount(c *conn, m *message) error {
 	}
 	device, err := deviceOf(dir)
 	if err == nil {
-		h := &held{dir: dir, device: device, dev: dev, rest: m.files}
+		h := &heldSession{dir: dir, device: device, dev: dev, rest: m.files}
 		if err = k.add(c, h); err == nil {
 			m.files = nil
 			k.Logf("mounted %s", dir)
@@ -284,15 +282,15 @@ func (k *Keeper) mount(c *conn, m *message) error {
 	return k.reply(c, message{}, err, m)
 }
 
-// add keeps a session for the server that brought it.
-func (k *Keeper) add(c *conn, h *held) error {
+// add stores a session if c is the current server.
+func (k *Keeper) add(c *conn, h *heldSession) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
 	case k.server != c:
 		return errNotServer
 	case len(k.sessions) >= MaxSessions:
-		return fmt.Errorf("%d mounts are kept, which is the most", MaxSessions)
+		return fmt.Errorf("mount limit of %d reached", MaxSessions)
 	}
 	k.next++
 	h.id, h.since, h.reported = k.next, time.Now(), time.Now()

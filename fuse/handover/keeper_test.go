@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// run starts a keeper on a socket until the test ends or stop is called.
+// run runs a keeper until the test ends or stop is called.
 func run(t *testing.T, socket string) (stop func()) {
 	t.Helper()
 	l, err := Listen(socket)
@@ -70,7 +70,7 @@ func claim(t *testing.T, c *Client) []Session {
 	return all
 }
 
-// session makes one whose kernel's end is a pipe.
+// session returns a Session with a pipe in place of /dev/fuse.
 func session(t *testing.T, name string, listings bool) Session {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -99,7 +99,7 @@ func recordOf(t *testing.T, s Session) string {
 	return string(a.Record())
 }
 
-func TestSessionsGoFromServerToServer(t *testing.T) {
+func TestSessionHandover(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "dir", "keeper.sock")
 	run(t, socket)
 	first := dial(t, socket, "first")
@@ -107,7 +107,7 @@ func TestSessionsGoFromServerToServer(t *testing.T) {
 		t.Errorf("a new keeper has %v", got)
 	}
 	var ids []uint64
-	for i := range 40 { // a message is lost when the other end does not read
+	for i := range 40 { // more than the socket buffers
 		id, err := first.Deposit(session(t, fmt.Sprint(i), i%2 == 0))
 		if err != nil {
 			t.Fatal(err)
@@ -118,18 +118,18 @@ func TestSessionsGoFromServerToServer(t *testing.T) {
 		t.Error(err)
 	}
 	next := dial(t, socket, "next")
-	seen, err := next.Look()
+	seen, err := next.List()
 	if err != nil || len(seen) != 39 || seen[0].Dev != nil {
-		t.Fatalf("looked: %d, %v", len(seen), err)
+		t.Fatalf("List: %d, %v", len(seen), err)
 	}
 	for _, s := range seen {
 		if "/data/"+recordOf(t, s) != s.Dir {
-			t.Errorf("%s has another's area", s.Dir)
+			t.Errorf("%s has the wrong area", s.Dir)
 		}
 		_ = s.Close()
 	}
 	if _, err := next.Deposit(session(t, "x", false)); err == nil || !strings.Contains(err.Error(), "another server") {
-		t.Errorf("who is not the server deposits: %v", err)
+		t.Errorf("Deposit without a claim: %v", err)
 	}
 	waiting := make(chan []Session, 1)
 	go func() {
@@ -139,7 +139,7 @@ func TestSessionsGoFromServerToServer(t *testing.T) {
 		}
 		waiting <- all
 	}()
-	<-first.Yield() // it was asked to
+	<-first.Yield()
 	select {
 	case <-waiting:
 		t.Fatal("two servers at a time")
@@ -160,8 +160,8 @@ func TestSessionsGoFromServerToServer(t *testing.T) {
 	}
 }
 
-// A server outlives its keeper and deposits with the next.
-func TestKeeperEnds(t *testing.T) {
+// A server survives its keeper and deposits its sessions with the next one.
+func TestKeeperRestart(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	stop := run(t, socket)
 	server := dial(t, socket, "server")
@@ -176,7 +176,7 @@ func TestKeeperEnds(t *testing.T) {
 	stop()
 	<-server.Gone()
 	if _, err := server.Deposit(s); err == nil {
-		t.Error("deposited with nobody")
+		t.Error("Deposit succeeded without a keeper")
 	}
 	if _, err := Dial(socket, "server"); !errors.Is(err, ErrNoKeeper) {
 		t.Errorf("no keeper: %v", err)
@@ -196,12 +196,12 @@ func TestKeeperEnds(t *testing.T) {
 	}
 }
 
-// What is no message of the protocol ends the connection, and nothing else.
-func TestKeeperRefusesNonsense(t *testing.T) {
+// A malformed message closes only the sender's connection.
+func TestKeeperRejectsMalformedMessages(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	run(t, socket)
 	for _, b := range [][]byte{{0}, make([]byte, headerBytes), append([]byte{wireVersion}, make([]byte, headerBytes)...)} {
-		c := dial(t, socket, "nonsense")
+		c := dial(t, socket, "malformed")
 		raw, _ := c.f.SyscallConn()
 		_ = raw.Control(func(fd uintptr) { _ = unix.Sendmsg(int(fd), b, unix.UnixRights(0, 1), nil, 0) })
 		<-c.Gone()
@@ -214,11 +214,10 @@ func TestKeeperRefusesNonsense(t *testing.T) {
 	}
 	claim(t, c)
 	if _, _, err := c.Mount("/nowhere/at/all", "shardwell#x", "rootmode=40000,user_id=0,group_id=0", 0, newArea(t, "").file, nil); err == nil {
-		t.Error("mounted on nothing")
+		t.Error("Mount succeeded on a missing directory")
 	}
 }
 
-// A service manager is given each file by its name, and passes them on.
 func TestManager(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
@@ -228,10 +227,10 @@ func TestManager(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	manager := packets{fileOf(fd, "manager")}
+	manager := packetConn{fileOf(fd, "manager")}
 	defer manager.f.Close()
-	var heard []string
-	told, once := make(chan struct{}), sync.Once{}
+	var received []string
+	notified, once := make(chan struct{}), sync.Once{}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -248,15 +247,15 @@ func TestManager(t *testing.T) {
 				return
 			}
 			files, _ := filesOf(oob[:oobn])
-			if string(b[:n]) == "WATCHDOG=1" { // as often as it likes
-				once.Do(func() { close(told) })
+			if string(b[:n]) == "WATCHDOG=1" { // sent repeatedly
+				once.Do(func() { close(notified) })
 				continue
 			}
-			heard = append(heard, fmt.Sprintf("%s %d", strings.ReplaceAll(string(b[:n]), "\n", " "), len(files)))
+			received = append(received, fmt.Sprintf("%s %d", strings.ReplaceAll(string(b[:n]), "\n", " "), len(files)))
 			for _, fd := range files {
 				_ = unix.Close(fd)
 			}
-			if strings.HasPrefix(heard[len(heard)-1], "STOPPING") {
+			if strings.HasPrefix(received[len(received)-1], "STOPPING") {
 				return
 			}
 		}
@@ -271,14 +270,14 @@ func TestManager(t *testing.T) {
 		err = errors.Join(m.Drop(id), m.Serving(id))
 	}
 	t.Setenv("WATCHDOG_USEC", "20000")
-	well := make(chan struct{})
-	var telling sync.WaitGroup
-	telling.Go(func() { KeepNotifying(well) })
-	<-told
-	close(well)
-	telling.Wait()
-	t.Setenv("WATCHDOG_PID", "1") // it is not this process that is watched
-	KeepNotifying(well)
+	stop := make(chan struct{})
+	var watchdog sync.WaitGroup
+	watchdog.Go(func() { RunWatchdog(stop) })
+	<-notified
+	close(stop)
+	watchdog.Wait()
+	t.Setenv("WATCHDOG_PID", "1") // the watchdog belongs to another process
+	RunWatchdog(stop)
 	err = errors.Join(err, Notify("STOPPING=1"))
 	if err != nil {
 		t.Fatal(err)
@@ -286,7 +285,7 @@ func TestManager(t *testing.T) {
 	<-done
 	want := []string{"FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-dev 1", "FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-area 1", "FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-names 1",
 		"BARRIER=1 1", "FDSTOREREMOVE=1 FDNAME=shardwell-1-dev 0", "FDSTOREREMOVE=1 FDNAME=shardwell-1-area 0", "FDSTOREREMOVE=1 FDNAME=shardwell-1-names 0", "STOPPING=1 0"}
-	if !slices.Equal(heard, want) {
-		t.Errorf("heard\n%q, want\n%q", heard, want)
+	if !slices.Equal(received, want) {
+		t.Errorf("received\n%q, want\n%q", received, want)
 	}
 }

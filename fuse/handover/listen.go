@@ -9,17 +9,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Socket is where servers come to a keeper.
+// A Socket is a keeper's listening socket.
 type Socket struct {
 	f    *os.File
-	lock int // held as long as the socket is open: whoever has it owns the path
+	lock int // flock that guards the socket path
 }
 
-// Close ends it; connections go on.
+// Close stops listening. Established connections stay open.
 func (s *Socket) Close() error { return errors.Join(s.f.Close(), unix.Close(s.lock)) }
 
-// Listen opens the socket of a keeper, for its own user only, and makes its directory. The
-// socket of a keeper that died is replaced; that of one that lives is an error.
+// Listen creates a socket with mode 0600, and its directory. It replaces a stale socket and fails
+// if another keeper is running.
 func Listen(socket string) (*Socket, error) {
 	f, err := listen(socket)
 	if err != nil {
@@ -39,7 +39,7 @@ func listen(socket string) (*Socket, error) {
 	if err := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = unix.Close(lock)
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, errors.New("another keeper uses it: stop that one, or give this one another --socket")
+			return nil, errors.New("in use by another keeper: stop it or change --socket")
 		}
 		return nil, fmt.Errorf("lock: %w", err)
 	}
@@ -57,8 +57,8 @@ func listen(socket string) (*Socket, error) {
 	return &Socket{fileOf(fd, socket), lock}, nil
 }
 
-// bind makes the socket under another name first, so that it never stands there with a
-// wider mode than it should have, or before it takes connections.
+// bind prepares the socket under a temporary name, so that clients never see it with a wider mode
+// or before it listens.
 func bind(fd int, socket string) error {
 	temp := fmt.Sprintf("%s.%d", socket, os.Getpid())
 	_ = os.Remove(temp)
@@ -78,8 +78,7 @@ func bind(fd int, socket string) error {
 	return err
 }
 
-// callerAllowed reports whether the process at the other end may have what is kept: it is
-// of root or of the keeper's own user.
+// callerAllowed reports whether the client runs as root or as the keeper's user.
 func callerAllowed(fd int) bool {
 	cred, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	return err == nil && (cred.Uid == 0 || int(cred.Uid) == os.Geteuid())

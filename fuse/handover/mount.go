@@ -8,16 +8,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MountFUSE attaches a file system of type fuse.shardwell to dir and returns the kernel's
-// end of it, which does not block. The file system answers to nobody until requests
-// are read from there.
+// MountFUSE mounts a fuse.shardwell file system on dir and returns its non-blocking /dev/fuse
+// descriptor. Access to the mount blocks until the descriptor is served.
 func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
 			return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: mounting needs root (CAP_SYS_ADMIN)", dir, err)
 		}
-		return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: this machine has no FUSE, or hides it from us", dir, err)
+		return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: load the fuse module or add the device to the container", dir, err)
 	}
 	if err := unix.Mount(source, dir, "fuse.shardwell", flags, fmt.Sprintf("fd=%d,%s", fd, options)); err != nil {
 		_ = unix.Close(fd)
@@ -29,5 +28,4 @@ func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	return fd, nil
 }
 
-// fileOf returns a descriptor as a file.
 func fileOf(fd int, name string) *os.File { return os.NewFile(uintptr(fd), name) }

@@ -8,43 +8,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// show sends all sessions without the kernel's ends.
-func (k *Keeper) show(c *conn) error {
+// list sends all sessions without their /dev/fuse descriptors.
+func (k *Keeper) list(c *conn) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.send(c, false)
 }
 
-// send sends all sessions; mu is held. The other end reads them as they come.
-func (k *Keeper) send(c *conn, with bool) error {
-	if err := c.tell(message{op: opDone, n: uint32(len(k.sessions))}); err != nil {
+// send sends the session count and then each session. The caller holds mu.
+func (k *Keeper) send(c *conn, withDev bool) error {
+	if err := c.write(message{op: opDone, n: uint32(len(k.sessions))}); err != nil {
 		return err
 	}
 	for _, h := range k.sessions {
 		m := message{op: opSession, id: h.id, texts: []string{h.dir, h.device}}
-		if with {
+		if withDev {
 			m.files = append(m.files, h.dev)
 		}
 		m.files = append(m.files, h.rest...)
-		if err := c.tell(m); err != nil {
+		if err := c.write(m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// claim makes c the server, when there is none any more.
+// claim queues c to become the server.
 func (k *Keeper) claim(c *conn, replace bool) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.server == c || slices.Contains(k.queue, c) {
-		return c.tell(message{op: opFailed, texts: []string{"claimed twice"}})
+		return c.write(message{op: opFailed, texts: []string{"claimed twice"}})
 	}
 	k.queue = append(k.queue, c)
 	if k.server != nil {
-		k.Logf("%s waits for %s to end", c.name, k.server.name)
+		k.Logf("%s is waiting for %s to exit", c.name, k.server.name)
 		if replace {
-			return k.server.tell(message{op: opYield})
+			return k.server.write(message{op: opYield})
 		}
 		return nil
 	}
@@ -52,29 +52,29 @@ func (k *Keeper) claim(c *conn, replace bool) error {
 	return nil
 }
 
-// grant makes the first that waits the server; mu is held.
+// grant passes the sessions to the first pending claim. The caller holds mu.
 func (k *Keeper) grant() {
 	for k.server == nil && len(k.queue) > 0 {
 		c := k.queue[0]
 		k.queue = k.queue[1:]
 		k.server = c
 		for _, h := range k.sessions {
-			h.serving, h.repeats, h.reported = false, false, time.Now()
+			h.serving, h.heartbeats, h.reported = false, false, time.Now()
 		}
 		if err := k.send(c, true); err != nil {
-			k.Logf("%s does not take the mounts: %v", c.name, err)
+			k.Logf("cannot pass mounts to %s: %v", c.name, err)
 			k.server = nil
-			_ = c.f.Close() // its own goroutine cleans up
+			_ = c.f.Close() // Keeper.serve cleans up
 			continue
 		}
 		if n := len(k.sessions); n > 0 {
-			k.Logf("%s takes over %d mounts", c.name, n)
+			k.Logf("%s claimed %d mounts", c.name, n)
 		}
 	}
 }
 
-// lost forgets a connection. When it was the server's the next gets the sessions.
-func (k *Keeper) lost(c *conn) {
+// disconnect removes a connection and, if it was the server, grants the next claim.
+func (k *Keeper) disconnect(c *conn) {
 	_ = c.f.Close()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -90,13 +90,13 @@ func (k *Keeper) lost(c *conn) {
 			h.serving, h.since = false, now
 		}
 	}
-	if n := len(k.sessions); n > 0 && !k.ending {
-		k.Logf("%s is gone, %d mounts wait for the next", c.name, n)
+	if n := len(k.sessions); n > 0 && !k.stopping {
+		k.Logf("%s disconnected; holding %d mounts", c.name, n)
 	}
 	k.grant()
 }
 
-// served notes that the server reads the requests of a session. One that says so again will go on to.
+// served records a heartbeat. The second one enables hang detection.
 func (k *Keeper) served(c *conn, id uint64) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -104,12 +104,12 @@ func (k *Keeper) served(c *conn, id uint64) error {
 		return errNotServer
 	}
 	if h := k.sessions[id]; h != nil {
-		h.repeats, h.serving, h.reported = h.serving, true, time.Now()
+		h.heartbeats, h.serving, h.reported = h.serving, true, time.Now()
 	}
 	return nil
 }
 
-// drop lets a session go, whose mount has ended.
+// drop releases a session at the server's request.
 func (k *Keeper) drop(c *conn, id uint64) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -117,75 +117,75 @@ func (k *Keeper) drop(c *conn, id uint64) error {
 		return errNotServer
 	}
 	if h := k.sessions[id]; h != nil {
-		k.let(h)
+		k.closeSession(h)
 	}
 	return nil
 }
 
-// let closes what is kept of a session; mu is held.
-func (k *Keeper) let(h *held) {
+// closeSession closes a session's descriptors. The caller holds mu.
+func (k *Keeper) closeSession(h *heldSession) {
 	delete(k.sessions, h.id)
 	for _, fd := range append([]int{h.dev}, h.rest...) {
 		_ = unix.Close(fd)
 	}
 }
 
-// release lets everything go.
+// release closes all sessions.
 func (k *Keeper) release() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, h := range k.sessions {
-		k.let(h)
+		k.closeSession(h)
 	}
 }
 
-// watch looks after the mounts that nobody serves until ctx ends.
+// watch checks the sessions periodically until ctx ends.
 func (k *Keeper) watch(ctx context.Context) {
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			k.look(time.Now())
+			k.check(time.Now())
 		}
 	}
 }
 
-// look lets go of what has ended and aborts what has waited too long.
-func (k *Keeper) look(now time.Time) {
+// check releases mounts that have ended and aborts those that have timed out.
+func (k *Keeper) check(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if stopped := now.Sub(k.looked) - lookEvery; !k.looked.IsZero() && stopped > lookLate {
-		k.excuse(stopped)
+	if stopped := now.Sub(k.lastCheck) - checkInterval; !k.lastCheck.IsZero() && stopped > maxCheckDelay {
+		k.extendTimeouts(stopped)
 	}
-	k.looked = now
+	k.lastCheck = now
 	for _, h := range k.sessions {
 		switch {
-		case h.serving && (!h.repeats || now.Sub(h.reported) < k.ServeTimeout):
-			continue // its server tells when it has ended
+		case h.serving && (!h.heartbeats || now.Sub(h.reported) < k.ServeTimeout):
+			continue // the server drops it when it ends
 		case ended(h.dev):
-			k.Logf("the mount on %s is gone", h.dir)
-			k.let(h)
+			k.Logf("%s was unmounted", h.dir)
+			k.closeSession(h)
 			continue
 		case h.serving:
-			k.Logf("%s hangs: it has not said for %v that it serves the mount on %s", k.server.name, now.Sub(h.reported).Round(time.Second), h.dir)
+			k.Logf("%s sent no heartbeat for %v for the mount on %s", k.server.name, now.Sub(h.reported).Round(time.Second), h.dir)
 			h.since = h.reported
 		case k.server != nil && now.Sub(h.reported) < k.ServeTimeout, k.server == nil && now.Sub(h.since) < k.ReconnectTimeout:
 			continue
 		}
-		k.Logf("nobody has served the mount on %s for %v: its readers get errors from now on", h.dir, now.Sub(h.since).Round(time.Second))
+		k.Logf("aborting the mount on %s: not served for %v", h.dir, now.Sub(h.since).Round(time.Second))
 		if err := abort(h.device); err != nil {
-			k.Logf("%v: closing the descriptor, which does it unless a server hangs", err)
+			k.Logf("%v: closing the descriptor instead", err)
 		}
-		k.let(h)
+		k.closeSession(h)
 	}
 }
 
-// excuse leaves a time out of account in which the keeper did not run; mu is held.
-func (k *Keeper) excuse(stopped time.Duration) {
-	k.Logf("did not run for %v, which counts for nobody", stopped.Round(time.Second))
+// extendTimeouts discounts time during which the keeper was suspended. The caller holds mu.
+func (k *Keeper) extendTimeouts(stopped time.Duration) {
+	k.Logf("keeper was suspended for %v; extending timeouts", stopped.Round(time.Second))
 	for _, h := range k.sessions {
 		h.since, h.reported = h.since.Add(stopped), h.reported.Add(stopped)
 	}

@@ -5,17 +5,17 @@ import (
 	"os"
 )
 
-// Session is what is kept of a mount. Whoever has it closes it.
+// A Session holds the descriptors of one mount. The receiver must close it.
 type Session struct {
-	ID       uint64   // the keeper's
-	Dir      string   // where it is mounted
-	Device   string   // of the file system, "major:minor"
-	Dev      *os.File // the kernel's end; nil when it was only looked at
-	Area     *os.File // for OpenArea
-	Listings *os.File // nil when all of them are in the area
+	ID       uint64   // assigned by the keeper
+	Dir      string   // mount point
+	Device   string   // "major:minor"
+	Dev      *os.File // /dev/fuse; nil in the result of Client.List
+	Area     *os.File // see OpenArea
+	Listings *os.File // directory entry log; nil if it is stored in Area
 }
 
-// Close closes the files of the session.
+// Close closes the session's files.
 func (s *Session) Close() error {
 	var errs []error
 	for _, f := range []**os.File{&s.Dev, &s.Area, &s.Listings} {
@@ -27,7 +27,7 @@ func (s *Session) Close() error {
 	return errors.Join(errs...)
 }
 
-// Ended reports whether the mount is gone or was aborted.
+// Ended reports whether the mount was unmounted or aborted.
 func (s *Session) Ended() bool {
 	gone := false
 	if raw, err := s.Dev.SyscallConn(); err == nil {
@@ -36,7 +36,7 @@ func (s *Session) Ended() bool {
 	return gone
 }
 
-// descriptors returns the files as a message carries them.
+// descriptors returns the descriptors of the non-nil files in wire order.
 func (s *Session) descriptors() ([]int, error) {
 	var all []int
 	for _, f := range []*os.File{s.Dev, s.Area, s.Listings} {
@@ -54,11 +54,11 @@ func (s *Session) descriptors() ([]int, error) {
 	return all, nil
 }
 
-// sessionOf takes the files of a message; with says that the kernel's end is among them.
-func sessionOf(m message, with bool) (Session, error) {
+// sessionOf takes ownership of the files in m. withDev reports whether they include /dev/fuse.
+func sessionOf(m message, withDev bool) (Session, error) {
 	s := Session{ID: m.id, Dir: m.text(0), Device: m.text(1)}
 	want := 1
-	if with {
+	if withDev {
 		want = 2
 	}
 	if n := len(m.files); n < want || n > want+1 {
@@ -66,7 +66,7 @@ func sessionOf(m message, with bool) (Session, error) {
 		return s, errMessage
 	}
 	files := m.files
-	if with {
+	if withDev {
 		s.Dev, files = fileOf(files[0], "/dev/fuse"), files[1:]
 	}
 	s.Area = fileOf(files[0], "shardwell-session")

@@ -11,39 +11,39 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wireVersion is the first byte of every message. The keeper of one version serves
-// daemons of others: what may have to change lies in areas, which it does not read.
+// wireVersion is the first byte of every message. One keeper serves many daemon versions, so state
+// that may change belongs in the Area.
 const wireVersion = 1
 
-// Bounds of the protocol.
+// Protocol limits.
 const (
 	maxTexts     = 3
-	maxTextBytes = 8 << 10 // a path, a URI
+	maxTextBytes = 8 << 10 // fits a path or URI
 	headerBytes  = 2 + 4 + 8
 	maxMessage   = headerBytes + maxTexts*(2+maxTextBytes)
-	maxFiles     = 3 // of one message
-	sendPatience = 5 * time.Second
+	maxFiles     = 3 // per message
+	sendTimeout  = 5 * time.Second
 )
 
-// operation is what a message is about.
+// An operation is a message type.
 type operation uint8
 
-// The first of a server; what a keeper answers comes last.
+// Requests from a server, followed by messages from the keeper.
 const (
-	opHello   operation = 1 + iota // texts: name of the server
-	opLook                         // asks for all sessions, without the kernel's ends
-	opClaim                        // asks to be the one server; n: 1 tells the present one to end
-	opMount                        // n: flags; texts: directory, source, options; files: area, listings
-	opDeposit                      // texts: directory, device; files: kernel's end, area, listings
-	opServing                      // id
-	opDrop                         // id
-	opDone                         // answer: id; n: sessions that follow
-	opFailed                       // answer; texts: why
-	opSession                      // id; texts: directory, device; files as in deposit, or without the kernel's end
-	opYield                        // unasked: another server wants to take over
+	opHello   operation = 1 + iota // texts: server name
+	opList                         // lists sessions without /dev/fuse
+	opClaim                        // n: 1 asks the current server to exit
+	opMount                        // n: mount flags; texts: directory, source, options; files: area, listings
+	opDeposit                      // texts: directory, device; files: /dev/fuse, area, listings
+	opServing                      // id: session
+	opDrop                         // id: session
+	opDone                         // id: session; n: number of opSession messages that follow
+	opFailed                       // texts: error
+	opSession                      // id: session; texts and files as in opDeposit
+	opYield                        // unsolicited request to exit
 )
 
-// message is one packet. Whoever receives it owns the files.
+// A message is one packet. The receiver owns its files.
 type message struct {
 	op    operation
 	n     uint32
@@ -73,7 +73,7 @@ func (m *message) encode() ([]byte, error) {
 	binary.LittleEndian.PutUint64(b[6:], m.id)
 	for _, t := range m.texts {
 		if len(t) > maxTextBytes {
-			return nil, fmt.Errorf("a text of %d bytes: at most %d", len(t), maxTextBytes)
+			return nil, fmt.Errorf("message field has %d bytes, limit is %d", len(t), maxTextBytes)
 		}
 		b = binary.LittleEndian.AppendUint16(b, uint16(len(t)))
 		b = append(b, t...)
@@ -82,8 +82,8 @@ func (m *message) encode() ([]byte, error) {
 }
 
 var (
-	errMessage = errors.New("message of another protocol")
-	errFiles   = errors.New("files of a message did not arrive: too many are open")
+	errMessage = errors.New("malformed message")
+	errFiles   = errors.New("descriptors did not arrive: too many open files")
 )
 
 func decode(b []byte) (message, error) {
@@ -105,11 +105,11 @@ func decode(b []byte) (message, error) {
 	return m, nil
 }
 
-// packets is one end of a connection of packets with files.
-type packets struct{ f *os.File }
+// A packetConn exchanges messages over a SOCK_SEQPACKET socket.
+type packetConn struct{ f *os.File }
 
-// send sends a message; the files stay the caller's.
-func (p packets) send(m message) error {
+// send sends m without closing its files.
+func (p packetConn) send(m message) error {
 	b, err := m.encode()
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func (p packets) send(m message) error {
 	if err != nil {
 		return err
 	}
-	_ = p.f.SetWriteDeadline(time.Now().Add(sendPatience))
+	_ = p.f.SetWriteDeadline(time.Now().Add(sendTimeout))
 	var sendErr error
 	err = raw.Write(func(fd uintptr) bool {
 		sendErr = unix.Sendmsg(int(fd), b, oob, nil, unix.MSG_NOSIGNAL)
@@ -134,8 +134,8 @@ func (p packets) send(m message) error {
 	return err
 }
 
-// receive returns the next message, io.EOF when the other end is closed.
-func (p packets) receive() (message, error) {
+// receive returns the next message, or io.EOF after the peer disconnects.
+func (p packetConn) receive() (message, error) {
 	raw, err := p.f.SyscallConn()
 	if err != nil {
 		return message{}, err

@@ -98,7 +98,7 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 		return err
 	}
 	k.client.Store(client)
-	sessions, err := client.Look()
+	sessions, err := client.List()
 	defer closeSessions(sessions)
 	if err != nil {
 		return err

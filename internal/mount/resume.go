@@ -82,7 +82,7 @@ func (mgr *Manager) saveRecord(m *Mount, req control.MountRequest) error {
 
 // checkResumable returns an error if this build cannot resume s. It does not modify s.
 func checkResumable(node config.Config, s *handover.Session, log *slog.Logger) error {
-	state, err := handover.OpenAreaToLook(dup(s.Area))
+	state, err := handover.OpenAreaReadOnly(dup(s.Area))
 	if err != nil {
 		return err
 	}

@@ -8,12 +8,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
-// Absent members travel in the exchange of states between two members, since
-// memberlist itself tells a newcomer of living ones only. So a node that starts while another
-// restarts makes the same table as all others, and one that missed the word of a
-// member's leaving for good gets it.
+// memberlist tells a joining node only about live members. Members therefore add the absent ones to
+// each state exchange, so that a node that joins during another's restart builds the same ring.
 
-// Limits of the exchange.
+// Format version and limits of the absent member list.
 const (
 	absentLayout   = 1
 	maxAbsent      = 1000
@@ -22,25 +20,25 @@ const (
 
 var errAbsent = errors.New("malformed list of absent members")
 
-// absentMember is one entry of the list.
+// An absentMember is a stopped member that is still within its restart grace period.
 type absentMember struct {
 	process
-	left time.Duration // how long its place is still kept
+	left time.Duration // remaining grace period
 }
 
-// absent returns the encoded list of places that nobody holds at present.
+// absent encodes the list of absent members.
 func (v *view) absent(now time.Time) []byte {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	b := []byte{absentLayout}
 	n := 0
-	for _, pl := range v.places {
-		left := v.grace - now.Sub(pl.downSince)
-		if len(pl.live) > 0 || left <= 0 || n == maxAbsent {
+	for _, e := range v.entries {
+		left := v.grace - now.Sub(e.downSince)
+		if len(e.live) > 0 || left <= 0 || n == maxAbsent {
 			continue
 		}
 		n++
-		b = appendAbsent(b, absentMember{process: pl.last, left: left})
+		b = appendAbsent(b, absentMember{process: e.holder, left: left})
 	}
 	return b
 }
@@ -53,10 +51,10 @@ func appendAbsent(b []byte, a absentMember) []byte {
 	return b
 }
 
-// maxLeftMs bounds the time that a place is kept for an absent member: a year.
+// maxLeftMs bounds the decoded grace period to one year.
 const maxLeftMs = uint64(365 * 24 * time.Hour / time.Millisecond)
 
-// parseAbsent is the inverse of absent.
+// parseAbsent decodes the output of view.absent.
 func parseAbsent(b []byte) ([]absentMember, error) {
 	if len(b) < 1 || b[0] != absentLayout || len(b) > maxAbsentBytes {
 		return nil, errAbsent
@@ -82,8 +80,7 @@ func parseAbsent(b []byte) ([]absentMember, error) {
 	return list, nil
 }
 
-// mergeAbsent learns from another's list: places not known here, and that a member
-// which is absent here as well has left for good.
+// mergeAbsent adds unknown absent members and marks known ones that have left permanently.
 func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -94,13 +91,13 @@ func (v *view) mergeAbsent(list []absentMember, now time.Time) {
 		if v.own.mismatch(a.rec) != "" || a.rec.ID == v.own.ID {
 			continue
 		}
-		pl := v.places[a.rec.ID]
+		e := v.entries[a.rec.ID]
 		switch {
-		case pl == nil && a.left > 0 && len(v.places) < maxPlaces:
-			v.places[a.rec.ID] = &place{last: a.process, downSince: now.Add(min(a.left, v.grace) - v.grace)}
+		case e == nil && a.left > 0 && len(v.entries) < maxEntries:
+			v.entries[a.rec.ID] = &entry{holder: a.process, downSince: now.Add(min(a.left, v.grace) - v.grace)}
 			v.signal()
-		case pl != nil && pl.last.name == a.name && a.rec.Leaving && !pl.last.rec.Leaving && len(pl.live) == 0:
-			pl.last.rec = a.rec
+		case e != nil && e.holder.name == a.name && a.rec.Leaving && !e.holder.rec.Leaving && len(e.live) == 0:
+			e.holder.rec = a.rec
 			v.signal()
 		}
 	}

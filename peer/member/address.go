@@ -7,15 +7,15 @@ import (
 	"slices"
 )
 
-// errNoAddress says that this host has no address that others could reach.
-var errNoAddress = errors.New("no IPv4 address but loopback: name the one by which others reach this node (--advertise)")
+// errNoAddress indicates that the host has no routable IPv4 address.
+var errNoAddress = errors.New("no routable IPv4 address: set --advertise")
 
-// outward returns this host's IPv4 address on the way to others: that of its default route, or the first of an interface that
-// is up where there is none. It sends nothing.
-func outward() (netip.Addr, error) {
-	if c, err := net.Dial("udp4", "192.0.2.1:9"); err == nil { // an address that nobody has (RFC 5737)
+// defaultAddr returns the source address of the default IPv4 route, or else the first routable
+// address of an interface that is up. It sends no packets.
+func defaultAddr() (netip.Addr, error) {
+	if c, err := net.Dial("udp4", "192.0.2.1:9"); err == nil { // reserved for documentation (RFC 5737)
 		defer c.Close()
-		if a := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); reachable(a) {
+		if a := c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); routable(a) {
 			return a, nil
 		}
 	}
@@ -30,7 +30,7 @@ func outward() (netip.Addr, error) {
 			continue
 		}
 		for _, a := range addrs {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && reachable(p.Addr().Unmap()) {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && routable(p.Addr().Unmap()) {
 				return p.Addr().Unmap(), nil
 			}
 		}
@@ -38,6 +38,6 @@ func outward() (netip.Addr, error) {
 	return netip.Addr{}, errNoAddress
 }
 
-func reachable(a netip.Addr) bool {
+func routable(a netip.Addr) bool {
 	return a.Is4() && !a.IsLoopback() && !a.IsLinkLocalUnicast() && !a.IsUnspecified()
 }

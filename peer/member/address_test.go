@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A host with a public address only, and with one of IPv6 beside it, is reached by that.
-func TestOutward(t *testing.T) {
+// A public IPv4 address takes precedence over a private IPv6 address.
+func TestDefaultAddr(t *testing.T) {
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
 		t.Skip("a network namespace needs root")
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // and never unlock: the thread ends with its namespace
+		runtime.LockOSThread() // never unlocked, so the thread and its namespace end with the goroutine
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			t.Error(err)
 			return
 		}
-		if _, err := outward(); err != errNoAddress {
+		if _, err := defaultAddr(); err != errNoAddress {
 			t.Errorf("without an address: %v", err)
 		}
 		for _, c := range []string{"link set lo up", "link add eth0 type veth peer name other", "link set eth0 up", "link set other up",
@@ -39,7 +39,7 @@ func TestOutward(t *testing.T) {
 					t.Errorf("ip %s: %v: %s", route, err, out)
 				}
 			}
-			if a, err := outward(); err != nil || a.String() != "11.22.33.2" {
+			if a, err := defaultAddr(); err != nil || a.String() != "11.22.33.2" {
 				t.Errorf("%q: %v, %v", route, a, err)
 			}
 		}

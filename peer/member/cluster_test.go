@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/peer/member/membertest"
 )
 
-// cluster is a number of members on one network in memory.
+// A cluster is a set of members on an in-memory network.
 type cluster struct {
 	t     *testing.T
 	net   *membertest.Network
@@ -25,7 +25,7 @@ type cluster struct {
 	log   lockedBuffer
 }
 
-// node is one member and what it was told last.
+// A node is a member and the results of its OnChange calls.
 type node struct {
 	*Group
 	cfg  Config
@@ -36,11 +36,10 @@ type node struct {
 	mu     sync.Mutex
 	latest []Member
 	calls  int
-	tables int    // different placements since the start
-	table  string // what placement depends on: ids, weights and who owns
+	tables int    // number of times table changed
+	table  string // IDs and weights of the owners
 }
 
-// lockedBuffer collects log lines.
 type lockedBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -60,11 +59,11 @@ func (b *lockedBuffer) String() string {
 
 func newCluster(t *testing.T) *cluster {
 	seed := rand.Uint64()
-	t.Logf("seed of the network's losses: %d", seed)
+	t.Logf("packet loss seed: %d", seed)
 	return &cluster{t: t, net: membertest.New(seed, time.Millisecond)}
 }
 
-// config returns what members of these tests have alike, with the first node's address to join.
+// config returns a configuration that joins the first node.
 func (c *cluster) config(id string) Config {
 	cfg := Config{
 		ID: id, Name: "host-" + id, PeerPort: 7000, BindPort: membertest.Port,
@@ -78,7 +77,6 @@ func (c *cluster) config(id string) Config {
 	return cfg
 }
 
-// start runs a member at addr.
 func (c *cluster) start(cfg Config, addr netip.AddrPort) *node {
 	c.t.Helper()
 	n := &node{cfg: cfg, addr: addr, done: make(chan struct{})}
@@ -100,7 +98,7 @@ func (c *cluster) start(cfg Config, addr netip.AddrPort) *node {
 	return n
 }
 
-// add starts a new member and keeps it in c.nodes.
+// add starts a member and appends it to c.nodes.
 func (c *cluster) add(id string) *node {
 	n := c.start(c.config(id), c.net.Addr())
 	c.nodes = append(c.nodes, n)
@@ -113,7 +111,6 @@ func (c *cluster) addMany(count int) {
 	}
 }
 
-// stopAll ends all members, which a bubble waits for.
 func (c *cluster) stopAll() {
 	for _, n := range c.nodes {
 		n.stop()
@@ -121,18 +118,18 @@ func (c *cluster) stopAll() {
 	for _, n := range c.nodes {
 		<-n.done
 	}
-	// memberlist's own goroutines end in the bubble's time, which stands still once the test returns.
+	// Advance simulated time so that memberlist's goroutines exit before the test returns.
 	time.Sleep(time.Minute)
 }
 
-// crash ends a member as kill -9 would.
+// crash stops a member without announcing it.
 func (n *node) crash() {
 	n.Group.Close()
 	n.stop()
 	<-n.done
 }
 
-// restart stops a member in good order, calls meanwhile, and starts it at addr.
+// restart stops member i gracefully, calls meanwhile, and starts the member at addr.
 func (c *cluster) restart(i int, addr netip.AddrPort, meanwhile func()) {
 	old := c.nodes[i]
 	old.stop()
@@ -159,7 +156,7 @@ func (n *node) onChange(list []Member) {
 	n.calls++
 }
 
-// state returns how the node sees the member of that id; "" when it does not.
+// state returns the state of member id, or "" if the node does not know it.
 func (n *node) state(id string) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -177,7 +174,7 @@ func (n *node) seen() (members, calls, tables int, table string) {
 	return len(n.latest), n.calls, n.tables, n.table
 }
 
-// agree fails the test unless all nodes have count members and one table.
+// agree checks that the nodes, by default all, have count members and the same table.
 func (c *cluster) agree(count int, nodes ...*node) {
 	c.t.Helper()
 	if nodes == nil {
@@ -191,7 +188,7 @@ func (c *cluster) agree(count int, nodes ...*node) {
 	}
 }
 
-// eventually waits, in the bubble's time, until ok holds, and returns how long that took.
+// eventually advances simulated time until ok returns true and returns the elapsed time.
 func (c *cluster) eventually(limit time.Duration, what string, ok func() bool) time.Duration {
 	c.t.Helper()
 	start := time.Now()
@@ -205,7 +202,7 @@ func (c *cluster) eventually(limit time.Duration, what string, ok func() bool) t
 	return time.Since(start)
 }
 
-// allSee reports whether all the other nodes see id in that state.
+// allSee returns the condition that every other node sees member id in the given state.
 func (c *cluster) allSee(id, state string) func() bool {
 	return func() bool {
 		for _, n := range c.nodes {
@@ -217,7 +214,7 @@ func (c *cluster) allSee(id, state string) func() bool {
 	}
 }
 
-// allKnow reports whether all nodes have count members.
+// allKnow returns the condition that every node has count members.
 func (c *cluster) allKnow(count int) func() bool {
 	return func() bool {
 		for _, n := range c.nodes {

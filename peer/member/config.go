@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
-// Defaults of a [Config].
+// Default values for [Config].
 const (
 	DefaultBindPort     = 7946
 	DefaultRestartGrace = 5 * time.Minute
@@ -22,60 +22,59 @@ const (
 	DefaultLabel        = "shardwell"
 )
 
-// MaxWeight bounds the weight of a member.
+// MaxWeight is the largest member weight.
 const MaxWeight = 64
 
-// MaxJoinNames bounds how many names or addresses of seeds a node may be given.
+// MaxJoinNames is the maximum length of Config.Join.
 const MaxJoinNames = 64
 
-// Config says who this member is and how it finds the others.
+// Config describes the local member and how it finds the cluster.
 type Config struct {
-	ID   string // ring identity, from the cache directory; 1 to MaxIDBytes bytes
-	Name string // for people, usually the host's; "" means the ID
+	ID   string // node ID, 1 to MaxIDBytes bytes; stable across restarts
+	Name string // display name; defaults to ID
 
-	BindAddr      string // IP address to listen on, UDP and TCP
-	BindPort      int    // 0 takes any free port; also the port of seeds given without one
-	AdvertiseAddr string // IP address that others reach this member at; "" means BindAddr, or that of the default route for 0.0.0.0
-	AdvertisePort int    // 0 means the port that was bound
+	BindAddr      string // IP address for UDP and TCP
+	BindPort      int    // 0 picks a free port; also the default port of seeds
+	AdvertiseAddr string // defaults to BindAddr, or to the default route for 0.0.0.0
+	AdvertisePort int    // defaults to the bound port
 
-	Keys     [][]byte          // from peer/secret: the first encrypts, all decrypt; none means no encryption
+	Keys     [][]byte          // the first encrypts and all decrypt; empty disables encryption
 	TLS      *mtls.Credentials // authenticates TCP streams; set together with Keys
-	Insecure bool              // allow listening beyond loopback without Keys
-	Label    string            // keeps clusters apart on one network; "" means DefaultLabel
+	Insecure bool              // allows a non-loopback BindAddr without Keys
+	Label    string            // separates clusters on one network; defaults to DefaultLabel
 
-	Join     []string // host, host:port or address of other members; a name may have many addresses
-	Resolver Resolver // nil means the system's
+	Join     []string // seeds as HOST or HOST:PORT; a name may resolve to many addresses
+	Resolver Resolver // defaults to net.DefaultResolver
 
 	Zone, Rack string
-	Weight     int  // share in relation to others, at most MaxWeight; 0 means 1
-	NoOwner    bool // read only, own nothing
+	Weight     int  // relative share of the data, up to MaxWeight; 0 means 1
+	NoOwner    bool // the member reads but owns no data
 
-	CapacityBytes int64 // room for what it owns, as [Group.Offer] tells later; 0: not told
+	CapacityBytes int64 // space for owned data; 0 if unknown
 
-	PeerPort int // where this member serves blocks, at the address that it advertises
+	PeerPort int // port of the peer server on the advertised address
 
-	// What all members must have alike; others are refused.
+	// Members are rejected unless these settings are compatible.
 	Geometry                 chunk.Geometry
-	StripeThreshold          int64 // bytes
+	StripeThreshold          int64 // in bytes
 	ProtocolMin, ProtocolMax uint8
 
-	RestartGrace time.Duration // how long an absent member keeps its place; 0 means DefaultRestartGrace
-	Batch        time.Duration // how long changes are collected; 0 means DefaultBatch
+	RestartGrace time.Duration // time an absent member stays in the ring; 0 means DefaultRestartGrace
+	Batch        time.Duration // time to coalesce changes; 0 means DefaultBatch
 
-	// OnChange is called from Run with the members whenever they have changed, at most once in Batch,
-	// and for the first time when the seeds have been asked. The slice is sorted by ID and the callee's.
+	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the
+	// first attempt to join and then on changes, at most once per Batch.
 	OnChange func([]Member)
 
-	Transport memberlist.Transport // nil means UDP and TCP; tests use membertest
-	Logger    *slog.Logger         // nil discards
+	Transport memberlist.Transport // defaults to UDP and TCP sockets
+	Logger    *slog.Logger         // nil discards logs
 }
 
-// Resolver finds the addresses of a seed's name. [net.Resolver] is one.
+// A Resolver resolves seed names. [net.Resolver] implements it.
 type Resolver interface {
 	LookupHost(ctx context.Context, host string) ([]string, error)
 }
 
-// withDefaults returns c with its zero values replaced.
 func (c Config) withDefaults() Config {
 	if c.Name == "" {
 		c.Name = c.ID
@@ -101,11 +100,11 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Validate reports, in words meant for the user, why c cannot be used.
+// Validate returns an error that describes the first invalid field.
 func (c Config) Validate() error {
 	switch {
 	case c.ID == "" || len(c.ID) > MaxIDBytes:
-		return fmt.Errorf("ring id %q: must have 1 to %d bytes", c.ID, MaxIDBytes)
+		return fmt.Errorf("node ID %q: must have 1 to %d bytes", c.ID, MaxIDBytes)
 	case len(c.Name) > 255:
 		return fmt.Errorf("node name %q: must have at most 255 bytes", c.Name)
 	case len(c.Zone) > MaxZoneBytes:
@@ -123,9 +122,9 @@ func (c Config) Validate() error {
 	case c.ProtocolMin > c.ProtocolMax:
 		return fmt.Errorf("protocol range %d to %d is empty", c.ProtocolMin, c.ProtocolMax)
 	case c.StripeThreshold < 0 || c.StripeThreshold > chunk.MaxObjectBytes:
-		return fmt.Errorf("place-whole size %d: must be between 0 and %d bytes", c.StripeThreshold, int64(chunk.MaxObjectBytes))
+		return fmt.Errorf("stripe threshold %d: must be between 0 and %d bytes", c.StripeThreshold, int64(chunk.MaxObjectBytes))
 	case len(c.Join) > MaxJoinNames:
-		return fmt.Errorf("%d names to join: at most %d", len(c.Join), MaxJoinNames)
+		return fmt.Errorf("%d seeds: at most %d are allowed", len(c.Join), MaxJoinNames)
 	case c.RestartGrace < 0 || c.Batch < 0:
 		return errors.New("restart grace and batch time: must not be negative")
 	}
@@ -148,10 +147,10 @@ func (c Config) validateAddr() error {
 			return fmt.Errorf("advertise address %q: must be an IP address", c.AdvertiseAddr)
 		}
 	} else if bind.IsUnspecified() && bind.Is6() {
-		return fmt.Errorf("bind address %s: needs an advertise address beside it", bind)
+		return fmt.Errorf("bind address %s: requires an advertise address", bind)
 	}
 	if len(c.Keys) == 0 && !c.Insecure && !bind.IsLoopback() {
-		return fmt.Errorf("bind address %s: will not listen beyond loopback without a secret file (or insecure mode)", bind)
+		return fmt.Errorf("bind address %s: a non-loopback address requires --secret-file or --insecure", bind)
 	}
 	return nil
 }

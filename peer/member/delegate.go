@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// delegate is what memberlist calls. Most calls come under memberlist's lock: they
-// note what they are told and return.
+// delegate implements the memberlist callbacks. Most run under memberlist's lock and must not
+// block.
 type delegate struct{ group *Group }
 
 var (
@@ -18,13 +18,13 @@ var (
 	_ memberlist.AliveDelegate = (*delegate)(nil)
 )
 
-// addrOf returns where a node gossips.
+// addrOf returns the gossip address of n.
 func addrOf(n *memberlist.Node) netip.AddrPort {
 	ip, _ := netip.AddrFromSlice(n.Addr)
 	return netip.AddrPortFrom(ip.Unmap(), n.Port)
 }
 
-// NotifyAlive keeps out whoever cannot be a member, each time that gossip speaks of it.
+// NotifyAlive rejects incompatible nodes. memberlist calls it for every alive message.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	rec, err := ParseRecord(n.Meta)
 	reason := ""
@@ -41,7 +41,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	if reason == "" {
 		return nil
 	}
-	d.group.view.refuse(n.Name, addrOf(n), reason, time.Now())
+	d.group.view.reject(n.Name, addrOf(n), reason, time.Now())
 	return errors.New(reason)
 }
 
@@ -49,7 +49,7 @@ func (d *delegate) NotifyJoin(n *memberlist.Node)   { d.up(n) }
 func (d *delegate) NotifyUpdate(n *memberlist.Node) { d.up(n) }
 
 func (d *delegate) up(n *memberlist.Node) {
-	if rec, err := ParseRecord(n.Meta); err == nil { // NotifyAlive has seen it
+	if rec, err := ParseRecord(n.Meta); err == nil { // validated by NotifyAlive
 		d.group.view.up(process{name: n.Name, addr: addrOf(n), rec: rec, since: time.Now()})
 	}
 }
@@ -60,21 +60,21 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	}
 }
 
-// NodeMeta is what this member tells of itself.
+// NodeMeta returns the local member's encoded Record.
 func (d *delegate) NodeMeta(int) []byte { return d.group.record().AppendBinary(nil) }
 
-// LocalState and MergeRemoteState exchange the absent members.
+// LocalState returns the absent members for a state exchange.
 func (d *delegate) LocalState(bool) []byte { return d.group.view.absent(time.Now()) }
 
 func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 	list, err := parseAbsent(b)
 	if err != nil {
-		d.group.cfg.Logger.Debug("membership: list of absent members", "error", err)
+		d.group.cfg.Logger.Debug("cannot decode absent members", "error", err)
 		return
 	}
 	d.group.view.mergeAbsent(list, time.Now())
 }
 
-// There are no messages beside the members' records.
+// NotifyMsg does nothing: the package sends no user messages.
 func (d *delegate) NotifyMsg([]byte)                {}
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }

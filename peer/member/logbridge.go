@@ -10,27 +10,26 @@ import (
 	"time"
 )
 
-// logBridge takes memberlist's log lines ("[WARN] memberlist: …") to slog, and counts
-// from them the packets that memberlist dropped, which it tells in no other way. Lines above
-// debug are limited, since a stranger can cause as many as he likes.
+// A logBridge forwards memberlist's log to slog. It also counts dropped packets, which memberlist
+// reports only in its log. Lines above debug level are rate-limited because unauthenticated hosts
+// can trigger them.
 type logBridge struct {
 	to      *slog.Logger
 	dropped *atomic.Uint64
 
 	mu         sync.Mutex
-	window     time.Time // since when lines counts
+	window     time.Time // start of the current rate limit window
 	lines      int
 	suppressed int
 }
 
-// At most maxBridgeLines lines in bridgeWindow.
+// The rate limit is maxBridgeLines per bridgeWindow.
 const (
 	maxBridgeLines = 10
 	bridgeWindow   = 10 * time.Second
 )
 
-// droppedPhrases begin the lines in which memberlist v0.7.0 says that it threw away
-// something from the network; a test sends such things and counts.
+// droppedPhrases are the prefixes with which memberlist v0.7.0 logs discarded input.
 var droppedPhrases = []string{
 	"Decrypt packet failed", "discarding packet with", "discarding stream with",
 	"failed to receive", "cannot decode label", "label header cannot be empty", "unexpected double",
@@ -39,15 +38,14 @@ var droppedPhrases = []string{
 	"Failed to read remote state", "Failed to receive user message", "UDP packet too short",
 }
 
-// quietPhrases begin lines that are no news: this package says them better, or they
-// happen whenever a member restarts.
+// quietPhrases are the prefixes of lines that are routine or that duplicate this package's logs.
 var quietPhrases = []string{
 	"ignoring alive message", "Got ping for unexpected node", "Refuting", "Failed to send",
 	"Failed fallback TCP ping", "Push/Pull with", "Stream connection", "Failed to join", "handler queue full",
 	"Suspect ", "Marking ", "Failed push/pull merge",
 }
 
-// Write takes one line, as log.Logger writes them.
+// Write handles one line from a log.Logger.
 func (b *logBridge) Write(line []byte) (int, error) {
 	text := string(bytes.TrimSpace(line))
 	level := slog.LevelInfo
@@ -83,13 +81,13 @@ func hasPrefix(s string, prefixes []string) bool {
 	return false
 }
 
-// allow reports whether one more line may be written now.
+// allow applies the rate limit to one line.
 func (b *logBridge) allow(now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now.Sub(b.window) > bridgeWindow {
 		if b.suppressed > 0 {
-			b.to.Warn("gossip: lines left out", "lines", b.suppressed)
+			b.to.Warn("gossip log lines suppressed", "lines", b.suppressed)
 		}
 		b.window, b.lines, b.suppressed = now, 0, 0
 	}

@@ -1,28 +1,23 @@
-// Package member knows the other nodes of the cluster, by gossip
-// (hashicorp/memberlist). It is a part of peer.
+// Package member tracks cluster membership with hashicorp/memberlist.
 //
-// It promises that members which can reach one another come to know the same members; that changes
-// arrive in batches, so that a table is built at most once in [Config].Batch; that a
-// member which stops keeps its place for [Config].RestartGrace unless it drained; that members which cut
-// objects otherwise, or speak no protocol in common, are refused with a line in the log of both
-// sides; that packets of strangers are dropped and counted; that a cluster which was split joins again
-// when seeds or lost members can be reached. What the members own is left to peer/ring, who
-// may ask them for what to peer/transfer.
+// A [Group] joins the cluster through seed addresses and reports membership changes in batches. It
+// rejects nodes with an incompatible protocol version or chunk geometry, and keeps contacting seeds
+// and failed members so that partitions heal. Package ring maps members to data.
 //
-// # Names and places
+// # Restarts
 //
-// A place is a ring id. A process takes it under a name of its own (node name and a random
-// part), so that memberlist never takes a restarted member for the one before it, whatever its address.
-// Of several processes with one id the one that began first holds the place for as long as it answers a ping
-// under its name: then somebody has copied a cache directory, and the others are refused, with a line in the
-// log of each member; one that finds out while it starts ends with [ErrDuplicate]. One that does not answer, has said
-// that it stops, or had the address that a later one has now, was killed, and the later one takes its place.
+// A member is identified by its node ID, which is stored in its cache directory. Each process
+// gossips under a unique name, so memberlist never confuses it with its predecessor.
 //
-// A member that stops says "restarting" and leaves in memberlist's sense, so that others need
-// not find out by probing; one that was killed is found out. Either way its place stays, in state
-// [Restarting] or [Down], until the grace is over. Members tell each other of absent ones when they
-// exchange their states, so that one who starts meanwhile makes the same table. Only
-// [Group.Drain] gives a place up.
+// A member that stops or fails stays in the list as [Restarting] or [Down] for
+// [Config].RestartGrace, so a restart moves no data. [Group.Drain] removes a member permanently.
+//
+// # Duplicate IDs
+//
+// Two processes have the same node ID after a fast restart, or if a cache directory was copied.
+// Members ping both. The older process keeps the ID if it responds, and the newer one is rejected;
+// if the newer one is still starting, its Run returns [ErrDuplicateID]. Otherwise the newer process
+// takes over the ID.
 package member
 
 import (
@@ -43,78 +38,78 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// State tells what is known of a member.
+// State is the liveness of a member.
 type State uint8
 
-// States of a member.
+// Member states.
 const (
-	Alive      State = iota // answers, as far as known
-	Restarting              // said that it will be back, or comes and goes too often to be asked
-	Down                    // stopped answering; keeps its place for a while
+	Alive      State = iota // responding
+	Restarting              // announced a restart, or is flapping
+	Down                    // failed, and within its restart grace period
 )
 
 func (s State) String() string {
 	return [...]string{"alive", "restarting", "down"}[s]
 }
 
-// Member is one member of the cluster.
+// A Member is a node of the cluster.
 type Member struct {
-	ID            string         // ring identity
-	Name          string         // for people
-	Addr          netip.AddrPort // where it gossips
-	PeerAddr      netip.AddrPort // where it serves blocks
+	ID            string         // node ID
+	Name          string         // display name
+	Addr          netip.AddrPort // gossip address
+	PeerAddr      netip.AddrPort // address of the peer server
 	Zone          string
 	Rack          string
-	Weight        int   // 1 or more
-	CapacityBytes int64 // room for what it owns; 0: it does not tell
+	Weight        int   // at least 1
+	CapacityBytes int64 // space for owned data; 0 if unknown
 	NoOwner       bool
-	Draining      bool // hands on what it holds and then leaves; owns nothing any more
+	Draining      bool // migrating its data before it leaves; owns nothing
 	Self          bool
 	State         State
 }
 
-// Refusal tells of a node that was not let in.
+// A Rejection describes a node that was not allowed to join.
 type Rejection struct {
 	Name   string
 	Addr   netip.AddrPort
 	Reason string
-	Last   time.Time // when it tried last
+	Last   time.Time // most recent attempt
 }
 
-// Stats counts what happened since the start.
+// Stats holds cumulative counters.
 type Stats struct {
-	Joins          atomic.Uint64 // members that came, this one not counted
-	Leaves         atomic.Uint64 // members that stopped or were found dead
-	Changes        atomic.Uint64 // calls of OnChange
-	Rejections     atomic.Uint64 // times that a member was refused
-	Duplicates     atomic.Uint64 // ring ids found in use twice
-	DroppedPackets atomic.Uint64 // packets and streams of strangers or damaged
-	SeedContacts   atomic.Uint64 // seeds asked with success
-	SeedFailures   atomic.Uint64 // seeds that did not answer, names that did not resolve
+	Joins          atomic.Uint64 // excludes the local member
+	Leaves         atomic.Uint64 // members that stopped or failed
+	Changes        atomic.Uint64 // OnChange calls
+	Rejections     atomic.Uint64 // rejected join attempts
+	Duplicates     atomic.Uint64 // duplicate node IDs
+	DroppedPackets atomic.Uint64 // unauthenticated or malformed packets and streams
+	SeedContacts   atomic.Uint64 // successful state exchanges with seeds
+	SeedFailures   atomic.Uint64 // failed exchanges and name lookups
 }
 
-// Group is this node's membership of the cluster. Its methods are safe for concurrent use.
+// A Group is the local node's membership in a cluster. It is safe for concurrent use.
 type Group struct {
-	cfg     Config
-	list    *memberlist.Memberlist
-	wires   *transport
-	view    *view
-	keyring *memberlist.Keyring // nil without Config.Keys
-	self    netip.AddrPort
-	stats   Stats
+	cfg       Config
+	list      *memberlist.Memberlist
+	transport *transport
+	view      *view
+	keyring   *memberlist.Keyring // nil without Config.Keys
+	self      netip.AddrPort
+	stats     Stats
 
 	mu    sync.Mutex
-	own   Record // what this member tells of itself
+	own   Record // the advertised record
 	seeds SeedState
 
-	alone bool // that no seed answers is in the log; of seedLoop
+	alone bool // the warning about unreachable seeds was logged; owned by seedLoop
 
-	ending sync.Mutex // held while this member says farewell or stops; before mu
-	ended  bool
+	stopMu  sync.Mutex // serializes leave and Close; acquired before mu
+	stopped bool
 }
 
-// New starts to listen and returns the membership, of this member only so far. The
-// caller calls Run, or Close when it will not.
+// New opens the gossip port and returns a Group that contains only the local member. The caller
+// must call Run or Close.
 func New(cfg Config) (*Group, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -133,7 +128,7 @@ func New(cfg Config) (*Group, error) {
 	g.view = newView(g.own, name, cfg.RestartGrace, &g.stats, cfg.Logger)
 	logger := log.New(&logBridge{to: cfg.Logger, dropped: &g.stats.DroppedPackets}, "", 0)
 	var err error
-	if g.wires, err = newTransport(cfg, logger, &g.stats); err != nil {
+	if g.transport, err = newTransport(cfg, logger, &g.stats); err != nil {
 		return nil, fmt.Errorf("membership: listen for gossip on %s port %d: %w", cfg.BindAddr, cfg.BindPort, err)
 	}
 	listCfg, err := g.listConfig(logger)
@@ -141,39 +136,38 @@ func New(cfg Config) (*Group, error) {
 		g.list, err = memberlist.Create(listCfg)
 	}
 	if err != nil {
-		g.wires.Shutdown()
+		g.transport.Shutdown()
 		return nil, fmt.Errorf("membership: %w", err)
 	}
 	g.self = addrOf(g.list.LocalNode())
 	return g, nil
 }
 
-// listConfig returns the configuration of memberlist.
 func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	c := memberlist.DefaultLANConfig()
 	c.Name = g.view.selfName
 	c.Label = g.cfg.Label
-	c.Transport = g.wires
+	c.Transport = g.transport
 	c.AdvertiseAddr, c.AdvertisePort = g.cfg.AdvertiseAddr, g.cfg.AdvertisePort
 	if bind, err := netip.ParseAddr(g.cfg.BindAddr); err == nil && bind.IsUnspecified() && c.AdvertiseAddr == "" && g.cfg.Transport == nil {
-		// memberlist would take a private one only, and be it one of IPv6, on which nobody listens.
-		a, err := outward()
+		// memberlist would pick only a private address, possibly an IPv6 one that is not bound.
+		a, err := defaultAddr()
 		if err != nil {
 			return nil, err
 		}
 		c.AdvertiseAddr = a.String()
 	}
-	c.BindPort = g.wires.port
+	c.BindPort = g.transport.port
 	if c.AdvertisePort == 0 {
-		c.AdvertisePort = g.wires.port
+		c.AdvertisePort = g.transport.port
 	}
-	// With memberlist's 4 and 30 s, one in 3,000 pairs misses a join and learns of it
-	// after up to two minutes; tables must agree sooner.
+	// With the defaults (4 retransmits, 30 s), one pair of nodes in 3,000 misses a join and
+	// disagrees about the ring for up to two minutes.
 	c.RetransmitMult = 6
-	c.PushPullInterval = 10 * time.Second             // memberlist stretches it: 60 s at 1,000 members
-	c.ProtocolVersion = memberlist.ProtocolVersionMax // packets carry a checksum
+	c.PushPullInterval = 10 * time.Second             // scaled by memberlist: 60 s at 1,000 members
+	c.ProtocolVersion = memberlist.ProtocolVersionMax // enables packet checksums
 	c.TCPTimeout = streamTimeout
-	c.EnableCompression = false // no decompression of what others send
+	c.EnableCompression = false // records are small
 	c.DeadNodeReclaimTime = 10 * time.Second
 	c.Logger = logger
 	c.LogOutput = nil
@@ -209,46 +203,46 @@ func (g *Group) SetKeys(keys [][]byte) error {
 	return err
 }
 
-// Addr returns where this member gossips, as others know it.
+// Addr returns the advertised gossip address.
 func (g *Group) Addr() netip.AddrPort { return g.self }
 
-// Members returns the members as they are now, this one included, sorted by ID.
+// Members returns the current members, including the local one, sorted by ID.
 func (g *Group) Members() []Member {
 	list, _ := g.view.snapshot(time.Now())
 	return list
 }
 
-// Refused returns the nodes that were turned away lately, for status.
-func (g *Group) Rejections() []Rejection { return g.view.refusals(time.Now()) }
+// Rejections returns the nodes rejected in the last ten minutes.
+func (g *Group) Rejections() []Rejection { return g.view.rejections(time.Now()) }
 
-// Stats returns the counters.
+// Stats returns the group's counters.
 func (g *Group) Stats() *Stats { return &g.stats }
 
-// Drain tells the others that this member owns nothing from now on and, once Run has ended, will not
-// be back. It returns when the news has been sent out or ctx ends; the member stays one, as a reader.
+// Drain announces that the local member owns no data and will leave permanently when Run ends. It
+// can still read. Drain returns once the update is broadcast or the deadline of ctx passes.
 func (g *Group) Drain(ctx context.Context) error {
 	g.mu.Lock()
 	g.own.NoOwner, g.own.Leaving = true, true
 	g.mu.Unlock()
 	if err := g.announce(ctx); err != nil {
-		return fmt.Errorf("drain: tell the members: %w", err)
+		return fmt.Errorf("announce drain: %w", err)
 	}
 	return nil
 }
 
-// Offer tells the others how much room this member has for what it owns from now on. It returns
-// when the news has been sent out or ctx ends.
+// SetCapacity advertises the space available for owned data. It returns once the update is
+// broadcast or the deadline of ctx passes.
 func (g *Group) SetCapacity(ctx context.Context, capacityBytes int64) error {
 	g.mu.Lock()
 	g.own.CapacityBytes = capacityBytes
 	g.mu.Unlock()
 	if err := g.announce(ctx); err != nil {
-		return fmt.Errorf("offer %d bytes: tell the members: %w", capacityBytes, err)
+		return fmt.Errorf("announce capacity of %d bytes: %w", capacityBytes, err)
 	}
 	return nil
 }
 
-// announce sends this member's record to the others.
+// announce broadcasts the local record.
 func (g *Group) announce(ctx context.Context) error {
 	wait := announceTimeout
 	if d, ok := ctx.Deadline(); ok {
@@ -257,36 +251,34 @@ func (g *Group) announce(ctx context.Context) error {
 	return errors.Join(ctx.Err(), g.list.UpdateNode(wait))
 }
 
-// record returns what this member tells of itself.
 func (g *Group) record() Record {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.own
 }
 
-// Run keeps the membership until ctx ends: it asks the seeds, hands batches of
-// changes to OnChange, and in the end tells the others that this member restarts
-// (or leaves, after Drain). It returns when it has stopped listening and nothing calls
-// back any more; memberlist's own goroutines end by themselves within a few seconds.
+// Run joins the cluster and reports changes until ctx ends. It then announces a restart, or a
+// departure after Drain, and closes the group. No callback runs after Run returns, but memberlist's
+// goroutines can take a few seconds to exit.
 func (g *Group) Run(ctx context.Context) error {
 	seeds, stopSeeds := context.WithCancel(ctx)
 	var wait sync.WaitGroup
-	asked := make(chan struct{})
-	wait.Go(func() { g.seedLoop(seeds, asked) })
-	wait.Go(func() { g.rivalLoop(seeds) })
-	err := g.changeLoop(ctx, asked)
-	g.farewell()
+	joined := make(chan struct{})
+	wait.Go(func() { g.seedLoop(seeds, joined) })
+	wait.Go(func() { g.duplicateLoop(seeds) })
+	err := g.changeLoop(ctx, joined)
+	g.leave()
 	stopSeeds()
 	err = errors.Join(err, g.Close())
 	wait.Wait()
 	return err
 }
 
-// farewell tells the others that this member restarts or leaves.
-func (g *Group) farewell() {
-	g.ending.Lock()
-	defer g.ending.Unlock()
-	if g.ended {
+// leave announces that the local member is stopping.
+func (g *Group) leave() {
+	g.stopMu.Lock()
+	defer g.stopMu.Unlock()
+	if g.stopped {
 		return
 	}
 	g.mu.Lock()
@@ -294,15 +286,15 @@ func (g *Group) farewell() {
 	g.mu.Unlock()
 	err := errors.Join(g.announce(context.Background()), g.list.Leave(announceTimeout))
 	if err != nil {
-		g.cfg.Logger.Debug("membership: not all members heard of the stop", "error", err)
+		g.cfg.Logger.Debug("leave announcement timed out", "error", err)
 	}
 }
 
-// Close stops listening without a word to the others, as a crash would. Run does it in the end.
+// Close closes the gossip port without notifying other members.
 func (g *Group) Close() error {
-	g.ending.Lock()
-	defer g.ending.Unlock()
-	g.ended = true
+	g.stopMu.Lock()
+	defer g.stopMu.Unlock()
+	g.stopped = true
 	g.view.close()
 	if err := g.list.Shutdown(); err != nil {
 		return fmt.Errorf("membership: stop: %w", err)
@@ -310,16 +302,16 @@ func (g *Group) Close() error {
 	return nil
 }
 
-// changeLoop hands members to OnChange until ctx ends: first when the seeds have been asked, so that
-// no node takes itself for alone while it is not, then in batches. It returns [ErrDuplicate] when
-// another process turns out to be this member before the first call.
-func (g *Group) changeLoop(ctx context.Context, asked <-chan struct{}) error {
+// changeLoop calls OnChange until ctx ends. It waits for the first join attempt so that the node
+// does not briefly act as a cluster of one. It returns [ErrDuplicateID] if an older process has the
+// local node ID at that point.
+func (g *Group) changeLoop(ctx context.Context, joined <-chan struct{}) error {
 	select {
-	case <-asked:
+	case <-joined:
 	case <-ctx.Done():
 		return nil
 	}
-	if err := g.askRival(ctx); err != nil {
+	if err := g.checkOwnID(ctx); err != nil {
 		return err
 	}
 	var last []Member
@@ -337,8 +329,8 @@ func (g *Group) changeLoop(ctx context.Context, asked <-chan struct{}) error {
 	}
 }
 
-// waitChange waits for a change, or for the time next at which one is due (zero means none), and then
-// until a batch is full. It reports false when ctx has ended.
+// waitChange waits for a change, or until next if it is not zero, and then for the batch interval.
+// It returns false if ctx ends.
 func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
 	var due <-chan time.Time
 	if !next.IsZero() {
@@ -362,7 +354,7 @@ func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
 	}
 }
 
-// logger of refusals and the like: one line each, with the member's name and address.
+// logMember logs an event with the member's name and address.
 func logMember(l *slog.Logger, level slog.Level, msg, name string, addr netip.AddrPort, args ...any) {
 	l.Log(context.Background(), level, msg, append([]any{"member", name, "address", addr.String()}, args...)...)
 }

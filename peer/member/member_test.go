@@ -15,19 +15,19 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-func TestFiftyNodesConvergeOnALossyNetwork(t *testing.T) {
+func TestConvergenceWithPacketLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
 		c.net.SetLoss(0.05)
 		c.addMany(50)
-		t.Logf("all know all after %s", c.eventually(60*time.Second, "fifty know each other", c.allKnow(50)))
+		t.Logf("converged after %s", c.eventually(60*time.Second, "convergence", c.allKnow(50)))
 		time.Sleep(3 * time.Second)
 		c.agree(50)
 	})
 }
 
-func TestAKilledMemberIsKnownAndKeepsItsPlaceForTheGrace(t *testing.T) {
+func TestFailedMemberExpiresAfterGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -37,19 +37,19 @@ func TestAKilledMemberIsKnownAndKeepsItsPlaceForTheGrace(t *testing.T) {
 
 		c.nodes[7].crash()
 		c.nodes = append(c.nodes[:7], c.nodes[8:]...)
-		took := c.eventually(60*time.Second, "a death is known", c.allSee("id-007", "down"))
-		t.Logf("a death is known to all after %s", took)
+		took := c.eventually(60*time.Second, "failure detection", c.allSee("id-007", "down"))
+		t.Logf("failure detected after %s", took)
 		c.agree(20)
 		if _, _, _, now := c.nodes[0].seen(); now != before {
-			t.Error("the table changed although the member keeps its place")
+			t.Error("ring changed during the grace period")
 		}
-		c.eventually(DefaultRestartGrace+10*time.Second, "the place is dropped", c.allKnow(19))
+		c.eventually(DefaultRestartGrace+10*time.Second, "member expiry", c.allKnow(19))
 		time.Sleep(5 * time.Second)
 		c.agree(19)
 	})
 }
 
-func TestARestartWithinTheGraceKeepsTheTable(t *testing.T) {
+func TestRestartKeepsRing(t *testing.T) {
 	for name, sameAddr := range map[string]bool{"same address": true, "new address": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -67,11 +67,11 @@ func TestARestartWithinTheGraceKeepsTheTable(t *testing.T) {
 					addr = c.net.Addr()
 				}
 				c.restart(2, addr, func() {
-					// The others hear at once, not by probing.
-					c.eventually(3*time.Second, "the stop is known", c.allSee("id-002", "restarting"))
+					// The announcement is faster than failure detection.
+					c.eventually(3*time.Second, "restart announcement", c.allSee("id-002", "restarting"))
 					time.Sleep(20 * time.Second)
 				})
-				took := c.eventually(5*time.Second, "it is back", c.allSee("id-002", "alive"))
+				took := c.eventually(5*time.Second, "rejoin", c.allSee("id-002", "alive"))
 				t.Logf("back after %s", took)
 				c.agree(5)
 				for i, n := range c.nodes {
@@ -84,7 +84,7 @@ func TestARestartWithinTheGraceKeepsTheTable(t *testing.T) {
 	}
 }
 
-func TestOneThatStartsWhileAnotherIsAwayMakesTheSameTable(t *testing.T) {
+func TestJoinLearnsAbsentMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -93,15 +93,15 @@ func TestOneThatStartsWhileAnotherIsAwayMakesTheSameTable(t *testing.T) {
 		c.nodes[3].stop()
 		<-c.nodes[3].done
 		c.nodes = c.nodes[:3]
-		c.eventually(10*time.Second, "the stop is known", c.allSee("id-003", "restarting"))
+		c.eventually(10*time.Second, "restart announcement", c.allSee("id-003", "restarting"))
 		late := c.add("id-900")
-		c.eventually(10*time.Second, "the newcomer knows the absent one", func() bool { return late.state("id-003") == "restarting" })
-		c.eventually(10*time.Second, "all know the newcomer", c.allKnow(5))
+		c.eventually(10*time.Second, "new node learns absent member", func() bool { return late.state("id-003") == "restarting" })
+		c.eventually(10*time.Second, "join", c.allKnow(5))
 		c.agree(5)
 	})
 }
 
-func TestASplitHeals(t *testing.T) {
+func TestPartitionHeals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -112,7 +112,7 @@ func TestASplitHeals(t *testing.T) {
 			half[n.addr] = true
 		}
 		c.net.Partition(func(from, to netip.AddrPort) bool { return half[from] != half[to] })
-		c.eventually(90*time.Second, "both halves know", func() bool {
+		c.eventually(90*time.Second, "partition detection", func() bool {
 			for i, n := range c.nodes {
 				other := c.nodes[(i+5)%10].cfg.ID
 				if n.state(other) != "down" {
@@ -123,7 +123,7 @@ func TestASplitHeals(t *testing.T) {
 		})
 		time.Sleep(3 * time.Minute)
 		c.net.Partition(nil)
-		took := c.eventually(time.Minute, "one ring again", func() bool {
+		took := c.eventually(time.Minute, "partition heals", func() bool {
 			for _, n := range c.nodes {
 				for _, o := range c.nodes {
 					if n.state(o.cfg.ID) != "alive" {
@@ -138,7 +138,7 @@ func TestASplitHeals(t *testing.T) {
 	})
 }
 
-func TestASplitLongerThanTheGraceHealsThroughTheSeedsName(t *testing.T) {
+func TestLongPartitionHealsThroughSeeds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -158,11 +158,11 @@ func TestASplitLongerThanTheGraceHealsThroughTheSeedsName(t *testing.T) {
 			t.Fatalf("the smaller half knows %d members, want 2", members)
 		}
 		c.net.Partition(nil)
-		t.Logf("one ring %s after the network healed", c.eventually(time.Minute, "one ring again", c.allKnow(6)))
+		t.Logf("one ring %s after the network healed", c.eventually(time.Minute, "partition heals", c.allKnow(6)))
 	})
 }
 
-func TestAFlappingMemberIsDamped(t *testing.T) {
+func TestFlapDamping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -184,14 +184,14 @@ func TestAFlappingMemberIsDamped(t *testing.T) {
 		if most := int(time.Since(start)/DefaultBatch) + 1; calls-callsBefore > most {
 			t.Errorf("%d changes in %s", calls-callsBefore, time.Since(start))
 		}
-		c.eventually(flapSettle+5*time.Second, "it is relied on again", c.allSee("id-004", "alive"))
-		if n := len(c.nodes[0].view.places); n != 5 {
-			t.Errorf("%d places are remembered, want 5", n)
+		c.eventually(flapSettle+5*time.Second, "flap damping ends", c.allSee("id-004", "alive"))
+		if n := len(c.nodes[0].view.entries); n != 5 {
+			t.Errorf("%d entries, want 5", n)
 		}
 	})
 }
 
-func TestDrainGivesThePlaceUp(t *testing.T) {
+func TestDrainRemovesMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -201,7 +201,7 @@ func TestDrainGivesThePlaceUp(t *testing.T) {
 		if err := leaver.Drain(context.Background()); err != nil {
 			t.Fatal(err)
 		}
-		c.eventually(5*time.Second, "it owns nothing", func() bool {
+		c.eventually(5*time.Second, "drain announcement", func() bool {
 			for _, n := range c.nodes {
 				n.mu.Lock()
 				i := slices.IndexFunc(n.latest, func(m Member) bool { return m.ID == "id-005" })
@@ -216,21 +216,21 @@ func TestDrainGivesThePlaceUp(t *testing.T) {
 		leaver.stop()
 		<-leaver.done
 		c.nodes = c.nodes[:5]
-		c.eventually(5*time.Second, "it is gone", c.allKnow(5))
+		c.eventually(5*time.Second, "member removal", c.allKnow(5))
 		late := c.add("id-900")
-		c.eventually(10*time.Second, "the newcomer is in", c.allKnow(6))
+		c.eventually(10*time.Second, "join", c.allKnow(6))
 		if s := late.state("id-005"); s != "" {
-			t.Errorf("the newcomer sees the one that left as %q", s)
+			t.Errorf("new node sees the drained member as %q", s)
 		}
 	})
 }
 
-func TestMembersThatDifferAreRefusedOnBothSides(t *testing.T) {
+func TestIncompatibleMembersAreRejected(t *testing.T) {
 	for name, change := range map[string]func(*Config){
-		"chunk size":     func(c *Config) { c.Geometry.ChunkBytes = 4 << 20 },
-		"block size":     func(c *Config) { c.Geometry.BlockBytes = 512 << 10 },
-		"protocol":       func(c *Config) { c.ProtocolMin, c.ProtocolMax = 2, 3 },
-		"places objects": func(c *Config) { c.StripeThreshold = 1 << 20 },
+		"chunk size":       func(c *Config) { c.Geometry.ChunkBytes = 4 << 20 },
+		"block size":       func(c *Config) { c.Geometry.BlockBytes = 512 << 10 },
+		"protocol":         func(c *Config) { c.ProtocolMin, c.ProtocolMax = 2, 3 },
+		"stripe threshold": func(c *Config) { c.StripeThreshold = 1 << 20 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -244,12 +244,12 @@ func TestMembersThatDifferAreRefusedOnBothSides(t *testing.T) {
 				time.Sleep(time.Minute)
 				c.agree(3)
 				if members, _, _, _ := odd.seen(); members != 1 {
-					t.Errorf("the odd one knows %d members", members)
+					t.Errorf("the incompatible node knows %d members", members)
 				}
-				if !c.logHas("member refused", "member=host-odd", name) {
-					t.Errorf("no line about the odd one in:\n%s", c.log.String())
+				if !c.logHas("member rejected", "member=host-odd", name) {
+					t.Errorf("no line about the incompatible node in:\n%s", c.log.String())
 				}
-				if !c.logHas("member refused", "member=host-id-000", name) {
+				if !c.logHas("member rejected", "member=host-id-000", name) {
 					t.Errorf("no line about the others in:\n%s", c.log.String())
 				}
 				if r := c.nodes[0].Rejections(); len(r) != 1 || r[0].Addr != odd.addr || r[0].Name != "host-odd" {
@@ -261,7 +261,7 @@ func TestMembersThatDifferAreRefusedOnBothSides(t *testing.T) {
 	}
 }
 
-func TestAnOlderProtocolThatOverlapsIsWelcome(t *testing.T) {
+func TestOverlappingProtocolRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -269,13 +269,13 @@ func TestAnOlderProtocolThatOverlapsIsWelcome(t *testing.T) {
 		cfg := c.config("next")
 		cfg.ProtocolMin, cfg.ProtocolMax = 1, 2
 		c.nodes = append(c.nodes, c.start(cfg, c.net.Addr()))
-		c.eventually(30*time.Second, "all know the newer one", c.allKnow(4))
+		c.eventually(30*time.Second, "join", c.allKnow(4))
 	})
 }
 
 // SEMANTICS C8: If two running nodes have the same node ID (a copied cache directory), the older
 // one stays in the ring. Every member rejects the other and logs it.
-func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
+func TestDuplicateIDIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -284,20 +284,20 @@ func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 		_, calls, _, _ := c.nodes[0].seen()
 		cfg := c.config("id-001")
 		cfg.Name, cfg.Transport = "copy", c.net.Listen(c.net.Addr())
-		cfg.OnChange = func([]Member) { t.Error("the copy took part") }
-		twin, err := New(cfg)
+		cfg.OnChange = func([]Member) { t.Error("the duplicate called OnChange") }
+		duplicate, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		began := time.Now()
-		err = twin.Run(t.Context())
-		if !errors.Is(err, ErrDuplicateID) || !strings.Contains(err.Error(), "ring id id-001 is that of host-id-001 at "+c.nodes[1].addr.String()) {
-			t.Errorf("the copy ended with %v", err)
+		err = duplicate.Run(t.Context())
+		if !errors.Is(err, ErrDuplicateID) || !strings.Contains(err.Error(), "node ID id-001 is in use by host-id-001 at "+c.nodes[1].addr.String()) {
+			t.Errorf("duplicate's Run = %v", err)
 		}
 		if took := time.Since(began); took > 10*time.Second {
-			t.Errorf("the copy ended after %v", took)
+			t.Errorf("duplicate exited after %v", took)
 		}
-		c.eventually(5*time.Second, "all name it", func() bool {
+		c.eventually(5*time.Second, "rejection on every node", func() bool {
 			for _, n := range c.nodes {
 				if len(n.Rejections()) != 1 {
 					return false
@@ -313,17 +313,17 @@ func TestACopiedCacheDirectoryIsNamedAndTheCopyRefused(t *testing.T) {
 				t.Errorf("%s refused %v, %d duplicates", n.cfg.ID, r, n.Stats().Duplicates.Load())
 			}
 		}
-		if n := strings.Count(c.log.String(), "ring id in use twice"); n < 3 || n > 4 { // the copy itself may say it
-			t.Errorf("%d lines about the copy, want one of each member:\n%s", n, c.log.String())
+		if n := strings.Count(c.log.String(), "duplicate node ID"); n < 3 || n > 4 { // the duplicate may log it too
+			t.Errorf("%d log lines about the duplicate, want one per member:\n%s", n, c.log.String())
 		}
 		if _, now, _, _ := c.nodes[0].seen(); now != calls {
-			t.Errorf("%d changes of the members for a copy", now-calls)
+			t.Errorf("%d OnChange calls caused by the duplicate", now-calls)
 		}
 	})
 }
 
-// Killed and back at another address before its death is known: it waits a moment and has its place.
-func TestAKilledMemberComesBackElsewhereAtOnce(t *testing.T) {
+// The member restarts before its failure has been detected.
+func TestCrashRestartAtNewAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -332,7 +332,7 @@ func TestAKilledMemberComesBackElsewhereAtOnce(t *testing.T) {
 		old := c.nodes[2]
 		old.crash()
 		c.nodes[2] = c.start(old.cfg, c.net.Addr())
-		took := c.eventually(15*time.Second, "all see it there", func() bool {
+		took := c.eventually(15*time.Second, "address update", func() bool {
 			for _, n := range c.nodes {
 				for _, m := range n.Members() {
 					if m.ID == old.cfg.ID && (m.Addr != c.nodes[2].addr || m.State != Alive) {
@@ -351,25 +351,25 @@ func TestAKilledMemberComesBackElsewhereAtOnce(t *testing.T) {
 	})
 }
 
-// Two halves in each of which the id is used: nobody ends when they meet, the one that began first has the place.
-func TestTwinsThatMeetWhenASplitHealsGoOn(t *testing.T) {
+// Running duplicates do not exit when a partition heals. The older one keeps the ID.
+func TestDuplicateIDAfterPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
 		c.addMany(2)
 		c.eventually(30*time.Second, "start", c.allKnow(2))
-		lonely := c.start(func() Config { cfg := c.config("id-900"); cfg.Join = nil; return cfg }(), c.net.Addr())
+		isolated := c.start(func() Config { cfg := c.config("id-900"); cfg.Join = nil; return cfg }(), c.net.Addr())
 		cfg := c.config("id-001")
-		cfg.Name, cfg.Join = "copy", []string{lonely.addr.String()}
-		twin := c.start(cfg, c.net.Addr())
-		c.eventually(10*time.Second, "the other half", func() bool { n, _, _, _ := lonely.seen(); return n == 2 })
-		if _, err := c.nodes[0].list.Join([]string{lonely.addr.String()}); err != nil {
+		cfg.Name, cfg.Join = "copy", []string{isolated.addr.String()}
+		duplicate := c.start(cfg, c.net.Addr())
+		c.eventually(10*time.Second, "the other half", func() bool { n, _, _, _ := isolated.seen(); return n == 2 })
+		if _, err := c.nodes[0].list.Join([]string{isolated.addr.String()}); err != nil {
 			t.Fatal(err)
 		}
-		all := append(c.nodes, lonely, twin)
+		all := append(c.nodes, isolated, duplicate)
 		first := c.nodes[1].addr
 		c.nodes = all
-		c.eventually(30*time.Second, "all give the place to the first", func() bool {
+		c.eventually(30*time.Second, "older process holds the ID", func() bool {
 			for _, n := range all {
 				held := false
 				for _, m := range n.Members() {
@@ -384,7 +384,7 @@ func TestTwinsThatMeetWhenASplitHealsGoOn(t *testing.T) {
 	})
 }
 
-func TestStrangersAreDroppedAndCounted(t *testing.T) {
+func TestUnauthenticatedPacketsAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -397,13 +397,13 @@ func TestStrangersAreDroppedAndCounted(t *testing.T) {
 			"other label": func(c *Config) { c.Label = "staging" },
 		} {
 			before := c.nodes[0].Stats().DroppedPackets.Load()
-			cfg := c.config("stranger")
+			cfg := c.config("outsider")
 			cfg.Join = []string{seed}
 			change(&cfg)
 			n := c.start(cfg, c.net.Addr())
 			time.Sleep(20 * time.Second)
 			if members, _, _, _ := n.seen(); members != 1 {
-				t.Errorf("%s: the stranger knows %d members", name, members)
+				t.Errorf("%s: the outsider has %d members", name, members)
 			}
 			if c.nodes[0].Stats().DroppedPackets.Load() == before {
 				t.Errorf("%s: nothing was counted", name)
@@ -427,13 +427,13 @@ func TestStrangersAreDroppedAndCounted(t *testing.T) {
 		conn.Close()
 		time.Sleep(10 * time.Second)
 		if n := c.nodes[0].Stats().DroppedPackets.Load() - before; n < 1000 {
-			t.Errorf("of 1400 packets of garbage %d were counted", n)
+			t.Errorf("counted %d of 1400 malformed packets", n)
 		}
 		c.agree(3)
 	})
 }
 
-func TestSecretsAreChangedWithoutAStop(t *testing.T) {
+func TestKeyRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -464,7 +464,7 @@ func TestSecretsAreChangedWithoutAStop(t *testing.T) {
 	})
 }
 
-func TestChangesComeInBatches(t *testing.T) {
+func TestChangesAreBatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -481,7 +481,7 @@ func TestChangesComeInBatches(t *testing.T) {
 	})
 }
 
-func TestConfigIsRefusedInWords(t *testing.T) {
+func TestConfigValidate(t *testing.T) {
 	good := Config{ID: "x", BindAddr: "127.0.0.1", PeerPort: 1, Geometry: chunk.DefaultGeometry()}
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
@@ -505,6 +505,6 @@ func TestConfigIsRefusedInWords(t *testing.T) {
 	open := good
 	open.BindAddr, open.Insecure = "0.0.0.0", true
 	if err := open.Validate(); err != nil {
-		t.Errorf("insecure by intention: %v", err)
+		t.Errorf("with Insecure: %v", err)
 	}
 }

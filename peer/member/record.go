@@ -10,55 +10,55 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// MaxRecordBytes is what memberlist lets a member tell of itself.
+// MaxRecordBytes is memberlist's limit for node metadata.
 const MaxRecordBytes = memberlist.MetaMaxSize
 
-// Limits of the strings in a [Record], in bytes. Kubernetes labels have at most 63.
+// Maximum lengths of the strings in a [Record]. A Kubernetes label value has at most 63 bytes.
 const (
 	MaxIDBytes   = 64
 	MaxZoneBytes = 100
 	MaxRackBytes = 100
 )
 
-// recordLayout is the first byte of a record. Fields may be added behind the last one without a
-// new layout: readers ignore bytes that follow what they know.
+// recordLayout is the format version. Decoders ignore trailing bytes, so fields can be appended
+// without changing it.
 const recordLayout = 1
 
-// Flags of a record on the wire.
+// Encoded record flags.
 const (
 	flagNoOwner = 1 << iota
 	flagRestarting
 	flagLeaving
 )
 
-// Record is what a member tells all others of itself.
+// A Record is the metadata that a member gossips about itself.
 type Record struct {
-	ProtocolMin, ProtocolMax uint8 // versions of the peer protocol that it speaks
+	ProtocolMin, ProtocolMax uint8 // supported peer protocol versions
 
-	NoOwner    bool // reads only
-	Restarting bool // stops now and will be back: keep its place
-	Leaving    bool // goes for good once it has stopped: drop its place then
+	NoOwner    bool // owns no data
+	Restarting bool // stopping temporarily; stays in the ring
+	Leaving    bool // leaves the ring when it stops
 
 	PeerPort        uint16
 	Weight          uint16
 	Geometry        chunk.Geometry
-	StripeThreshold int64  // bytes up to which an object has one owner
-	Start           uint64 // nanoseconds since 1970 at which the process began: of two with one ID the later counts
+	StripeThreshold int64  // objects up to this many bytes have a single owner
+	Start           uint64 // process start in Unix nanoseconds; orders processes with the same ID
 
-	ID   string // ring identity
+	ID   string // node ID
 	Zone string
 	Rack string
 
-	CapacityBytes int64 // room for what it owns; 0: it does not tell
+	CapacityBytes int64 // space for owned data; 0 if unknown
 }
 
-// recordFixedBytes is the length of a record in front of its strings.
+// recordFixedBytes is the encoded size of the fields before the strings.
 const recordFixedBytes = 4 + 2 + 2 + 4 + 4 + 8 + 8
 
-// AppendBinary appends the encoding of r, at most [MaxRecordBytes] when the
-// strings are within their limits: layout, protocol minimum and maximum, flags (a byte each,
-// in place for ever), then little-endian peer port u16, weight u16, chunk bytes u32, block bytes
-// u32, place-whole bytes u64, start u64, the three strings, each behind its length in one byte, and capacity bytes u64.
+// AppendBinary appends the little-endian encoding of r to b. The fields are: format version,
+// minimum and maximum protocol, flags (u8 each); peer port, weight (u16); chunk size, block size
+// (u32); stripe threshold, start (u64); ID, zone, rack (u8 length and bytes); capacity (u64). The
+// result fits in [MaxRecordBytes] if the strings are within their limits.
 func (r Record) AppendBinary(b []byte) []byte {
 	var flags byte
 	if r.NoOwner {
@@ -86,14 +86,14 @@ func (r Record) AppendBinary(b []byte) []byte {
 
 var errRecord = errors.New("malformed member record")
 
-// ParseRecord is the inverse of [Record.AppendBinary].
+// ParseRecord decodes the output of [Record.AppendBinary].
 func ParseRecord(b []byte) (Record, error) {
 	var r Record
 	if len(b) < 1 {
-		return r, errors.New("no member record: not a member of Shardwell")
+		return r, errors.New("missing member record: not a Shardwell node")
 	}
 	if b[0] != recordLayout {
-		return r, fmt.Errorf("member record of layout %d: this release reads %d", b[0], recordLayout)
+		return r, fmt.Errorf("member record has layout %d, want %d", b[0], recordLayout)
 	}
 	if len(b) > MaxRecordBytes || len(b) < recordFixedBytes {
 		return r, errRecord
@@ -124,7 +124,7 @@ func ParseRecord(b []byte) (Record, error) {
 		b = b[1+int(b[0]):]
 	}
 	switch {
-	case len(b) == 0: // a member of an earlier release, which does not tell
+	case len(b) == 0: // capacity is optional
 	case len(b) < 8:
 		return Record{}, errRecord
 	default:
@@ -136,19 +136,18 @@ func ParseRecord(b []byte) (Record, error) {
 	return r, nil
 }
 
-// mismatch says why a member with record r cannot be in one cluster with one
-// of record own, in words for the log of either side; "" when it can.
+// mismatch describes why r is incompatible with the local record, or returns "".
 func (own Record) mismatch(r Record) string {
 	switch {
 	case r.ProtocolMin > own.ProtocolMax || r.ProtocolMax < own.ProtocolMin:
-		return fmt.Sprintf("it speaks protocol %d to %d, this node %d to %d",
+		return fmt.Sprintf("it supports protocol %d to %d; this node supports %d to %d",
 			r.ProtocolMin, r.ProtocolMax, own.ProtocolMin, own.ProtocolMax)
 	case r.Geometry.ChunkBytes != own.Geometry.ChunkBytes:
-		return fmt.Sprintf("its chunk size is %d bytes, this node's %d", r.Geometry.ChunkBytes, own.Geometry.ChunkBytes)
+		return fmt.Sprintf("its chunk size is %d bytes; this node uses %d", r.Geometry.ChunkBytes, own.Geometry.ChunkBytes)
 	case r.Geometry.BlockBytes != own.Geometry.BlockBytes:
-		return fmt.Sprintf("its block size is %d bytes, this node's %d", r.Geometry.BlockBytes, own.Geometry.BlockBytes)
+		return fmt.Sprintf("its block size is %d bytes; this node uses %d", r.Geometry.BlockBytes, own.Geometry.BlockBytes)
 	case r.StripeThreshold != own.StripeThreshold:
-		return fmt.Sprintf("it places objects whole up to %d bytes, this node up to %d", r.StripeThreshold, own.StripeThreshold)
+		return fmt.Sprintf("its stripe threshold is %d bytes; this node uses %d", r.StripeThreshold, own.StripeThreshold)
 	}
 	return ""
 }

@@ -36,7 +36,7 @@ func anyBytes(t *rapid.T, label string, least, most int) string {
 	return string(rapid.SliceOfN(rapid.Byte(), least, most).Draw(t, label))
 }
 
-func TestRecordsComeBackAsTheyWere(t *testing.T) {
+func TestRecordRoundTrip(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		r := anyRecord(rt)
 		b := r.AppendBinary(nil)
@@ -47,15 +47,15 @@ func TestRecordsComeBackAsTheyWere(t *testing.T) {
 		if err != nil || got != r {
 			rt.Fatalf("%+v, %v; want %+v", got, err, r)
 		}
-		// A later release may add fields behind.
+		// Unknown trailing fields are ignored.
 		if more, err := ParseRecord(append(b, 1, 2, 3)); err != nil || more != r {
 			rt.Fatalf("with more fields: %+v, %v", more, err)
 		}
 	})
 }
 
-// The layout is part of the protocol.
-func TestRecordLayoutStaysAsItIs(t *testing.T) {
+// The encoding is part of the protocol.
+func TestRecordEncodingIsStable(t *testing.T) {
 	r := Record{ProtocolMin: 1, ProtocolMax: 2, NoOwner: true, Leaving: true, PeerPort: 0x1234, Weight: 3,
 		Geometry: chunk.DefaultGeometry(), StripeThreshold: 1 << 30, Start: 5, ID: "i", Zone: "zo", Rack: "rac", CapacityBytes: 7}
 	want := []byte("\x01\x01\x02\x05\x34\x12\x03\x00\x00\x00\x80\x00\x00\x00\x04\x00" +
@@ -71,11 +71,11 @@ func TestWeightsAndIDsFitTheRing(t *testing.T) {
 	}
 }
 
-func TestDamagedRecordsAreErrors(t *testing.T) {
+func TestParseRecordErrors(t *testing.T) {
 	good := Record{Weight: 1, ID: "node", Zone: "z", Rack: "r"}.AppendBinary(nil)
 	for n := range len(good) {
 		if n == len(good)-8 {
-			continue // of an earlier release, see below
+			continue // capacity is optional
 		}
 		if _, err := ParseRecord(good[:n]); err == nil {
 			t.Errorf("a record cut to %d bytes was accepted", n)
@@ -91,7 +91,7 @@ func TestDamagedRecordsAreErrors(t *testing.T) {
 	}
 }
 
-func TestEarlierRecordsDoNotTellTheirCapacity(t *testing.T) {
+func TestRecordCapacityIsOptional(t *testing.T) {
 	want := Record{Weight: 1, ID: "node", Zone: "z", Rack: "r", CapacityBytes: 5}
 	b := want.AppendBinary(nil)
 	want.CapacityBytes = 0
@@ -115,7 +115,7 @@ func FuzzParseRecord(f *testing.F) {
 	})
 }
 
-func TestAbsentMembersComeBackAsTheyWere(t *testing.T) {
+func TestAbsentRoundTrip(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		want := absentMember{
 			process: process{

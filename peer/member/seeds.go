@@ -13,33 +13,33 @@ import (
 	"time"
 )
 
-// How seeds are asked.
+// Parameters of seed discovery.
 const (
-	seedContacts     = 3                // addresses asked at one time, at random: each costs a full exchange of states
-	seedInterval     = 15 * time.Second // between looks at the names, ± half: a healed split is one ring within a minute
+	seedContacts     = 3                // random addresses per round; each costs a full state exchange
+	seedInterval     = 15 * time.Second // between rounds, ±50%; heals a partition within a minute
 	seedFirstRetry   = 500 * time.Millisecond
-	seedFirstTimeout = 5 * time.Second // then a node that reaches nobody takes itself for alone
-	seedSettle       = 3 * time.Second // ± half, after which a new member exchanges states once more
-	// Who answered at an address that is no member's, as a service's address or one who was refused, is not
-	// asked again for so long: each time costs a full exchange.
-	seedAgain        = 45 * time.Second
+	seedFirstTimeout = 5 * time.Second // before a node proceeds without seeds
+	seedSettle       = 3 * time.Second // before a new member's second state exchange, ±50%
+	// seedCooldown spaces out exchanges with an address that responds but is not a member, such as
+	// a load balancer or a rejected node.
+	seedCooldown     = 45 * time.Second
 	lookupTimeout    = 5 * time.Second
-	maxSeedAddresses = 20_000 // of one name
+	maxSeedAddresses = 20_000 // per name
 )
 
-// seedLoop asks the seeds until ctx ends: at once, and then whenever there is an address that is
-// no member's. It closes asked when a seed has answered or it is time to go on without.
-func (g *Group) seedLoop(ctx context.Context, asked chan<- struct{}) {
-	goOn := sync.OnceFunc(func() { close(asked) })
-	defer goOn()
-	giveUp := time.AfterFunc(seedFirstTimeout, goOn)
-	defer giveUp.Stop()
+// seedLoop contacts seed addresses that are not live members until ctx ends. It closes joined when
+// a seed responds or seedFirstTimeout passes.
+func (g *Group) seedLoop(ctx context.Context, joined chan<- struct{}) {
+	proceed := sync.OnceFunc(func() { close(joined) })
+	defer proceed()
+	timer := time.AfterFunc(seedFirstTimeout, proceed)
+	defer timer.Stop()
 	retry := seedFirstRetry
-	again := make(map[netip.AddrPort]time.Time)
+	cooldown := make(map[netip.AddrPort]time.Time)
 	began := time.Now()
 	for answered, settled := false, false; ; {
-		contacted, missing := g.askSeeds(ctx, again, goOn)
-		g.judgeSeeds(time.Since(began) >= seedFirstTimeout)
+		contacted, missing := g.contactSeeds(ctx, cooldown, proceed)
+		g.logSeedState(time.Since(began) >= seedFirstTimeout)
 		wait := seedInterval/2 + rand.N(seedInterval)
 		switch {
 		case answered && !settled:
@@ -48,7 +48,7 @@ func (g *Group) seedLoop(ctx context.Context, asked chan<- struct{}) {
 		case answered:
 		case contacted > 0 || missing == 0:
 			answered = true
-			goOn()
+			proceed()
 			wait = seedSettle/2 + rand.N(seedSettle)
 		default:
 			wait = retry/2 + rand.N(retry)
@@ -64,14 +64,14 @@ func (g *Group) seedLoop(ctx context.Context, asked chan<- struct{}) {
 	}
 }
 
-// askSeeds exchanges states with some addresses that are no member's, all at once, and calls answered when one
-// has answered. It notes in again before when such an address is not to be asked another time. It
-// returns how many answered, and how many there were to choose from.
-func (g *Group) askSeeds(ctx context.Context, again map[netip.AddrPort]time.Time, answered func()) (contacted, missing int) {
+// contactSeeds exchanges state with up to seedContacts addresses concurrently. For each success it
+// calls answered and adds the address to cooldown. It returns the number of successes and
+// candidates.
+func (g *Group) contactSeeds(ctx context.Context, cooldown map[netip.AddrPort]time.Time, answered func()) (contacted, missing int) {
 	now := time.Now()
-	maps.DeleteFunc(again, func(_ netip.AddrPort, t time.Time) bool { return !now.Before(t) })
-	given := g.resolveSeeds(ctx)
-	addrs := slices.DeleteFunc(g.missing(given), func(a netip.AddrPort) bool { return now.Before(again[a]) })
+	maps.DeleteFunc(cooldown, func(_ netip.AddrPort, t time.Time) bool { return !now.Before(t) })
+	names := g.resolveSeeds(ctx)
+	addrs := slices.DeleteFunc(g.missing(names), func(a netip.AddrPort) bool { return now.Before(cooldown[a]) })
 	missing = len(addrs)
 	rand.Shuffle(missing, func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	addrs = addrs[:min(missing, seedContacts)]
@@ -84,7 +84,7 @@ func (g *Group) askSeeds(ctx context.Context, again map[netip.AddrPort]time.Time
 			}
 			if _, err := g.list.Join([]string{a.String()}); err != nil {
 				g.stats.SeedFailures.Add(1)
-				g.cfg.Logger.Debug("membership: ask a seed", "address", a.String(), "error", err)
+				g.cfg.Logger.Debug("cannot contact seed", "address", a.String(), "error", err)
 				return
 			}
 			g.stats.SeedContacts.Add(1)
@@ -96,40 +96,39 @@ func (g *Group) askSeeds(ctx context.Context, again map[netip.AddrPort]time.Time
 	for i, a := range addrs {
 		if ok[i] {
 			contacted++
-			again[a] = now.Add(seedAgain)
+			cooldown[a] = now.Add(seedCooldown)
 		}
 	}
-	g.countSeeds(given, again)
+	g.countSeeds(names, cooldown)
 	return contacted, missing
 }
 
-// SeedState tells how many seeds there are besides this member, and whether anybody is behind them.
+// SeedState summarizes the seeds other than the local member.
 type SeedState struct {
-	Asked    int // addresses behind the names to join; a name without one counts as one
-	Answered int // of these, those that are members or answered lately
+	Asked    int // seed addresses; an unresolvable name counts as one
+	Answered int // those that are members or responded recently
 }
 
-// Alone reports whether seeds were given and none has answered: they cannot be reached, or
-// have another secret, and this member is a cluster of its own.
+// Alone reports whether there are seeds and none responded, because they are unreachable or use
+// different keys.
 func (s SeedState) Alone() bool { return s.Asked > 0 && s.Answered == 0 }
 
-// Seeds returns what came of the last look at the seeds.
+// Seeds returns the result of the latest round of seed contacts.
 func (g *Group) Seeds() SeedState {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.seeds
 }
 
-// countSeeds notes what came of a look at the seeds at the addresses given. Those in answered have
-// answered lately.
-func (g *Group) countSeeds(given []seedName, answered map[netip.AddrPort]time.Time) {
+// countSeeds updates g.seeds. answered holds the addresses that responded recently.
+func (g *Group) countSeeds(names []seedName, answered map[netip.AddrPort]time.Time) {
 	members := map[netip.AddrPort]bool{}
 	for _, m := range g.Members() {
 		members[m.Addr] = m.State != Down
 	}
 	var s SeedState
 	seen := map[netip.AddrPort]bool{g.self: true}
-	for _, name := range given {
+	for _, name := range names {
 		if len(name.addrs) == 0 {
 			s.Asked++
 		}
@@ -149,22 +148,23 @@ func (g *Group) countSeeds(given []seedName, answered map[netip.AddrPort]time.Ti
 	g.seeds = s
 }
 
-// judgeSeeds logs that no seed answers, once they had time to, and that this is over: each once.
-func (g *Group) judgeSeeds(late bool) {
+// logSeedState logs when the node becomes isolated and when it recovers. late reports whether the
+// initial timeout has passed.
+func (g *Group) logSeedState(late bool) {
 	s := g.Seeds()
 	switch {
 	case s.Alone() && late && !g.alone:
 		g.alone = true
-		g.cfg.Logger.Warn(fmt.Sprintf("joined none of %d seeds (unreachable, or another secret): this node is a cluster of its own until one answers", s.Asked),
+		g.cfg.Logger.Warn(fmt.Sprintf("joined none of %d seeds (unreachable, or another secret): running alone until one responds", s.Asked),
 			"join", g.cfg.Join)
 	case !s.Alone() && g.alone:
 		g.alone = false
-		g.cfg.Logger.Info("seeds answer again", "asked", s.Asked, "answered", s.Answered)
+		g.cfg.Logger.Info("seeds are reachable again", "seeds", s.Asked, "reachable", s.Answered)
 	}
 }
 
-// exchange exchanges states with one member at random. When many start at once, gossip misses
-// some: its rumours die out after a time that follows from how few members each knew at first.
+// exchange exchanges state with a random member. Gossip misses some joins when many nodes start
+// together, because retransmissions scale with the cluster size known at the time.
 func (g *Group) exchange() {
 	var others []netip.AddrPort
 	for _, m := range g.Members() {
@@ -177,14 +177,13 @@ func (g *Group) exchange() {
 	}
 	a := others[rand.IntN(len(others))]
 	if _, err := g.list.Join([]string{a.String()}); err != nil {
-		g.cfg.Logger.Debug("membership: exchange states", "address", a.String(), "error", err)
+		g.cfg.Logger.Debug("state exchange failed", "address", a.String(), "error", err)
 	}
 }
 
-// missing returns the addresses of seeds, and of members that stopped answering or said
-// that they restart, at which no member is known to live. One that restarts may have
-// no seeds of its own, as the first of a cluster: it is for us to ask whether it is back.
-func (g *Group) missing(given []seedName) []netip.AddrPort {
+// missing returns the addresses of seeds and absent members at which no live member is known.
+// Absent members are included because a restarted node may have no seeds of its own.
+func (g *Group) missing(names []seedName) []netip.AddrPort {
 	known := map[netip.AddrPort]bool{g.self: true}
 	var lost []netip.AddrPort
 	for _, m := range g.Members() {
@@ -196,7 +195,7 @@ func (g *Group) missing(given []seedName) []netip.AddrPort {
 	}
 	var list []netip.AddrPort
 	var seeds []netip.AddrPort
-	for _, name := range given {
+	for _, name := range names {
 		seeds = append(seeds, name.addrs...)
 	}
 	for _, a := range append(seeds, lost...) {
@@ -208,10 +207,10 @@ func (g *Group) missing(given []seedName) []netip.AddrPort {
 	return list
 }
 
-// seedName is one name to join.
-type seedName struct{ addrs []netip.AddrPort } // none when it cannot be resolved
+// A seedName is a resolved entry of Config.Join.
+type seedName struct{ addrs []netip.AddrPort } // empty if the lookup failed
 
-// resolveSeeds returns the addresses of all names to join.
+// resolveSeeds resolves Config.Join concurrently.
 func (g *Group) resolveSeeds(ctx context.Context) []seedName {
 	found := make([]seedName, len(g.cfg.Join))
 	var wait sync.WaitGroup
@@ -220,7 +219,7 @@ func (g *Group) resolveSeeds(ctx context.Context) []seedName {
 			addrs, err := g.resolve(ctx, name)
 			if err != nil && ctx.Err() == nil {
 				g.stats.SeedFailures.Add(1)
-				g.cfg.Logger.Warn("membership: resolve a name to join", "name", name, "error", err)
+				g.cfg.Logger.Warn("cannot resolve seed", "name", name, "error", err)
 			}
 			found[i].addrs = addrs[:min(len(addrs), maxSeedAddresses)]
 		})
@@ -229,7 +228,7 @@ func (g *Group) resolveSeeds(ctx context.Context) []seedName {
 	return found
 }
 
-// resolve returns the addresses of one name, which may be an address and may have a port.
+// resolve resolves a host name or IP address with an optional port.
 func (g *Group) resolve(ctx context.Context, name string) ([]netip.AddrPort, error) {
 	if ap, err := netip.ParseAddrPort(name); err == nil {
 		return []netip.AddrPort{netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())}, nil
@@ -264,7 +263,7 @@ func (g *Group) resolve(ctx context.Context, name string) ([]netip.AddrPort, err
 	return list, nil
 }
 
-// defaultPort is the port of seeds that were given without one.
+// defaultPort returns the port for seeds that do not specify one.
 func (g *Group) defaultPort() uint16 {
 	if g.cfg.BindPort != 0 {
 		return uint16(g.cfg.BindPort)

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// fakeResolver answers every name with the addresses that it was given.
+// A fakeResolver resolves every name to the same addresses.
 type fakeResolver struct {
 	mu    sync.Mutex
 	hosts []string
@@ -34,7 +34,7 @@ func (r *fakeResolver) LookupHost(context.Context, string) ([]string, error) {
 	return slices.Clone(r.hosts), nil
 }
 
-func TestNoMoreThanThreeSeedsAreAskedAndNoneOnceAllAreMembers(t *testing.T) {
+func TestSeedContactsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -47,7 +47,7 @@ func TestNoMoreThanThreeSeedsAreAskedAndNoneOnceAllAreMembers(t *testing.T) {
 		cfg.Join, cfg.Resolver = []string{"peers.example"}, names
 		late := c.start(cfg, c.net.Addr())
 		c.nodes = append(c.nodes, late)
-		c.eventually(30*time.Second, "the late one is in", c.allKnow(9))
+		c.eventually(30*time.Second, "join", c.allKnow(9))
 		time.Sleep(5 * time.Minute)
 		if n := late.Stats().SeedContacts.Load(); n != seedContacts {
 			t.Errorf("%d exchanges with seeds, want %d", n, seedContacts)
@@ -55,7 +55,7 @@ func TestNoMoreThanThreeSeedsAreAskedAndNoneOnceAllAreMembers(t *testing.T) {
 	})
 }
 
-func TestANodeWhoseSeedsAreAwayGoesOnAloneAndFindsThemLater(t *testing.T) {
+func TestUnreachableSeedsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
@@ -64,13 +64,13 @@ func TestANodeWhoseSeedsAreAwayGoesOnAloneAndFindsThemLater(t *testing.T) {
 		cfg.Join = []string{later.String()}
 		early := c.start(cfg, c.net.Addr())
 		c.nodes = append(c.nodes, early)
-		took := c.eventually(seedFirstTimeout+time.Second, "it takes itself for alone", c.allKnow(1))
+		took := c.eventually(seedFirstTimeout+time.Second, "initial join timeout", c.allKnow(1))
 		time.Sleep(time.Minute)
 		if s := early.Seeds(); s != (SeedState{Asked: 1}) || !s.Alone() {
 			t.Errorf("alone: %+v", s)
 		}
 		if took < seedFirstTimeout/2 {
-			t.Errorf("it gave up after %s", took)
+			t.Errorf("join timed out after %s", took)
 		}
 		other := c.config("other")
 		other.Join = nil
@@ -83,7 +83,7 @@ func TestANodeWhoseSeedsAreAwayGoesOnAloneAndFindsThemLater(t *testing.T) {
 		if s := c.nodes[1].Seeds(); s != (SeedState{}) {
 			t.Errorf("without seeds: %+v", s)
 		}
-		for _, line := range []string{"joined none of 1 seeds (unreachable, or another secret)", "seeds answer again"} {
+		for _, line := range []string{"joined none of 1 seeds (unreachable, or another secret)", "seeds are reachable again"} {
 			if n := strings.Count(c.log.String(), line); n != 1 {
 				t.Errorf("%d lines %q, want 1:\n%s", n, line, c.log.String())
 			}
@@ -91,41 +91,41 @@ func TestANodeWhoseSeedsAreAwayGoesOnAloneAndFindsThemLater(t *testing.T) {
 	})
 }
 
-func TestASeedWithAnotherSecretIsNotJoined(t *testing.T) {
+func TestSeedWithDifferentSecret(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
 		c.add("a")
-		cfg := c.config("stranger")
+		cfg := c.config("outsider")
 		cfg.Keys = [][]byte{bytes.Repeat([]byte{8}, 32)}
-		stranger := c.start(cfg, c.net.Addr())
-		c.nodes = append(c.nodes, stranger)
+		outsider := c.start(cfg, c.net.Addr())
+		c.nodes = append(c.nodes, outsider)
 		time.Sleep(time.Minute)
-		if !stranger.Seeds().Alone() || !c.logHas("level=WARN", "joined none of 1 seeds") {
-			t.Errorf("seeds %+v; log:\n%s", stranger.Seeds(), c.log.String())
+		if !outsider.Seeds().Alone() || !c.logHas("level=WARN", "joined none of 1 seeds") {
+			t.Errorf("seeds %+v; log:\n%s", outsider.Seeds(), c.log.String())
 		}
 	})
 }
 
-// A name may yield an address behind which members are, but that none of them has.
-func TestAnAddressThatIsNobodysIsNotAskedAllTheTime(t *testing.T) {
+// A seed address such as a load balancer responds but never becomes a member.
+func TestSeedCooldown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		defer c.stopAll()
 		c.add("a")
-		odd := c.config("odd") // refused, so its address never becomes a member's
+		odd := c.config("odd") // rejected, so its seed never becomes a member
 		odd.StripeThreshold = 1
 		c.nodes = append(c.nodes, c.start(odd, c.net.Addr()))
 		before := c.nodes[1].Stats().SeedContacts.Load()
 		time.Sleep(10 * time.Minute)
 		n := c.nodes[1].Stats().SeedContacts.Load() - before
-		if most := uint64(10*time.Minute/seedAgain) + 1; n < 5 || n > most {
-			t.Errorf("asked %d times in ten minutes, want 5 to %d", n, most)
+		if most := uint64(10*time.Minute/seedCooldown) + 1; n < 5 || n > most {
+			t.Errorf("%d contacts in ten minutes, want 5 to %d", n, most)
 		}
 	})
 }
 
-func TestNamesToJoinAreReadAsPeopleWriteThem(t *testing.T) {
+func TestResolveSeed(t *testing.T) {
 	names := &fakeResolver{hosts: []string{"10.0.0.1", "fd00::1"}}
 	g := &Group{cfg: Config{Resolver: names, BindPort: 7000}}
 	for name, want := range map[string][]string{

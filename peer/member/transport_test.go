@@ -19,7 +19,7 @@ import (
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
-// socketConfig is that of a member on real sockets.
+// socketConfig returns a configuration that uses loopback sockets and TLS.
 func socketConfig(id string, changed chan<- []Member) Config {
 	bundle, _ := mtls.Derive(mtls.PeerName, [][]byte{make([]byte, 32)})
 	return Config{
@@ -29,7 +29,7 @@ func socketConfig(id string, changed chan<- []Member) Config {
 	}
 }
 
-func TestMembersOnRealSocketsMeetAndEnd(t *testing.T) {
+func TestJoinOverLoopback(t *testing.T) {
 	before := runtime.NumGoroutine()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -53,7 +53,7 @@ func TestMembersOnRealSocketsMeetAndEnd(t *testing.T) {
 	busy := socketConfig("third", firstChanges)
 	busy.BindPort = int(first.Addr().Port())
 	if _, err := New(busy); err == nil || !strings.Contains(err.Error(), "address already in use") {
-		t.Errorf("a port that is taken: %v", err)
+		t.Errorf("New on a bound port: %v", err)
 	}
 	cancel()
 	for range 2 {
@@ -63,10 +63,10 @@ func TestMembersOnRealSocketsMeetAndEnd(t *testing.T) {
 				t.Error(err)
 			}
 		case <-time.After(20 * time.Second):
-			t.Fatal("Run does not end")
+			t.Fatal("Run did not return")
 		}
 	}
-	// The port is free again, for UDP and TCP.
+	// Both the UDP and TCP ports have been released.
 	again, err := New(busy)
 	if err != nil {
 		t.Fatalf("after the end: %v", err)
@@ -75,7 +75,7 @@ func TestMembersOnRealSocketsMeetAndEnd(t *testing.T) {
 	waitGoroutines(t, before)
 }
 
-// waitMembers waits until OnChange was called with so many members.
+// waitMembers waits for an OnChange call with want members.
 func waitMembers(t *testing.T, ch <-chan []Member, want int) {
 	t.Helper()
 	timeout := time.After(20 * time.Second)
@@ -91,7 +91,7 @@ func waitMembers(t *testing.T, ch <-chan []Member, want int) {
 	}
 }
 
-// waitGoroutines waits until memberlist's goroutines have ended by themselves.
+// waitGoroutines waits until at most want goroutines remain.
 func waitGoroutines(t *testing.T, want int) {
 	t.Helper()
 	timeout := time.After(20 * time.Second)
@@ -107,7 +107,7 @@ func waitGoroutines(t *testing.T, want int) {
 	}
 }
 
-func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
+func TestStreamLimitAndShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := membertest.New(1, 0)
 		addr := network.Addr()
@@ -138,7 +138,7 @@ func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
 		if evicted != 5 {
 			t.Errorf("evicted %d streams, want 5", evicted)
 		}
-		// A dial under way ends with the transport, not with its timeout.
+		// Shutdown cancels a dial in progress.
 		network.Partition(func(_, _ netip.AddrPort) bool { return true })
 		failed := make(chan error, 1)
 		go func() {
@@ -149,7 +149,7 @@ func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
 		start := time.Now()
 		tr.Shutdown()
 		if err := <-failed; err == nil || time.Since(start) > 0 {
-			t.Errorf("the dial under way ended after %s: %v", time.Since(start), err)
+			t.Errorf("pending dial returned after %s: %v", time.Since(start), err)
 		}
 		for i, c := range outside {
 			if _, err := c.Read(make([]byte, 1)); err == nil {
@@ -158,12 +158,12 @@ func TestStreamsAreBoundedAndEndWithTheTransport(t *testing.T) {
 			c.Close()
 		}
 		if _, err := tr.DialTimeout(addr.String(), time.Second); err == nil {
-			t.Error("a dial after the end succeeded")
+			t.Error("dial succeeded after Shutdown")
 		}
 	})
 }
 
-func TestGossipLogIsTranslatedCountedAndLimited(t *testing.T) {
+func TestLogBridge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		var dropped atomic.Uint64

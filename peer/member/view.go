@@ -9,26 +9,25 @@ import (
 	"time"
 )
 
-// Limits and times of a view.
 const (
-	// A member that went down flapDowns times within flapWindow is shown as restarting
-	// until it has stayed for flapSettle: nobody waits for one that comes and goes.
+	// A member that goes down flapDowns times within flapWindow is reported as Restarting until it
+	// has been up for flapSettle, so that peers do not send it requests.
 	flapDowns  = 3
 	flapWindow = time.Minute
 	flapSettle = 10 * time.Second
 
-	talkMembers  = 100              // above it joins are logged at debug level: a start would be a thousand lines
-	maxRefusals  = 64               // refused nodes remembered
-	refusalAge   = 10 * time.Minute // how long a refusal is remembered, and repeated in the log at most once
-	maxPlaces    = 100_000          // ring ids known, absent ones included
-	maxPerPlace  = 16               // processes with one ring id; older ones are forgotten
-	nameMaxBytes = 255 + 9
+	maxLoggedJoins    = 100              // larger clusters log joins at debug level
+	maxRejections     = 64               // rejections retained
+	rejectionTTL      = 10 * time.Minute // retention of a rejection, and minimum interval between its log lines
+	maxEntries        = 100_000          // node IDs, including absent ones
+	maxProcessesPerID = 16               // processes per node ID; the oldest are dropped
+	nameMaxBytes      = 255 + 9
 )
 
-// nameSeparator stands between a node's name and the random part that each process adds.
+// nameSeparator separates the node name from the random per-process suffix.
 const nameSeparator = "#"
 
-// displayName returns a memberlist name without its random part.
+// displayName strips the random suffix from a memberlist name.
 func displayName(name string) string {
 	if i := strings.LastIndex(name, nameSeparator); i > 0 {
 		return name[:i]
@@ -36,45 +35,44 @@ func displayName(name string) string {
 	return name
 }
 
-// process is one process that was heard of.
+// A process is one run of a node.
 type process struct {
-	name  string // in memberlist
+	name  string // memberlist name
 	addr  netip.AddrPort
 	rec   Record
-	since time.Time // when it joined
+	since time.Time // join time
 
-	asked  bool // whether it answers is known: it was asked when another came with its ring id
-	silent bool // it did not answer then
+	probed       bool // pinged by duplicate detection
+	unresponsive bool // the ping failed
 }
 
-// place is what is known of one ring id.
-type place struct {
-	live      []process   // those that answer: one, but for restarts and mistakes
-	last      process     // the process that holds it, also when it lives no more
-	downSince time.Time   // when live became empty
-	downs     []time.Time // the last flapDowns times at which a process was gone
+// An entry is the state of one node ID.
+type entry struct {
+	live      []process   // more than one only after a fast restart or with a duplicate ID
+	holder    process     // the current or most recent holder of the ID
+	downSince time.Time   // when the last live process stopped
+	downs     []time.Time // the most recent flapDowns stop times
 }
 
-// view collects what gossip tells and says what it means at a given time.
+// A view turns memberlist events into the member list.
 type view struct {
 	grace   time.Duration
 	stats   *Stats
 	log     *slog.Logger
-	changed chan struct{} // has one element when something has changed since it was read
+	changed chan struct{} // signaled on every change
 
-	contested chan struct{} // has one element when a ring id came to be in use twice since it was read
+	conflicted chan struct{} // signaled when a duplicate ID appears
 
-	mu       sync.Mutex
-	closed   bool // gossip is not heard any more
-	own      Record
-	selfName string // in memberlist
-	places   map[string]*place
-	refused  map[string]*refusal // by memberlist name; by ring id and address where that is in use twice
-	met      []process           // that came, or were there, when a ring id came to be in use twice since rivals read it
+	mu        sync.Mutex
+	closed    bool // events are ignored
+	own       Record
+	selfName  string // memberlist name
+	entries   map[string]*entry
+	rejected  map[string]*loggedRejection // by memberlist name, or by ID and address for duplicates
+	conflicts []process                   // duplicates that have not been checked yet
 }
 
-// refusal is a Refusal and when it was in the log.
-type refusal struct {
+type loggedRejection struct {
 	Rejection
 	logged time.Time
 }
@@ -82,13 +80,13 @@ type refusal struct {
 func newView(own Record, selfName string, grace time.Duration, stats *Stats, log *slog.Logger) *view {
 	return &view{
 		own: own, selfName: selfName, grace: grace, stats: stats, log: log,
-		changed: make(chan struct{}, 1), contested: make(chan struct{}, 1),
-		places:  make(map[string]*place),
-		refused: make(map[string]*refusal),
+		changed: make(chan struct{}, 1), conflicted: make(chan struct{}, 1),
+		entries:  make(map[string]*entry),
+		rejected: make(map[string]*loggedRejection),
 	}
 }
 
-// close makes the view deaf: memberlist may still call for a while after its end.
+// close makes the view ignore events. memberlist can deliver some after it shuts down.
 func (v *view) close() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -102,57 +100,57 @@ func (v *view) signal() {
 	}
 }
 
-// up notes that a process lives, or what it tells of itself now.
+// up handles a join or a record update.
 func (v *view) up(p process) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.closed {
 		return
 	}
-	pl := v.places[p.rec.ID]
-	if pl == nil {
-		if len(v.places) >= maxPlaces {
+	e := v.entries[p.rec.ID]
+	if e == nil {
+		if len(v.entries) >= maxEntries {
 			return
 		}
-		pl = &place{}
-		v.places[p.rec.ID] = pl
+		e = &entry{}
+		v.entries[p.rec.ID] = e
 	}
-	delete(v.refused, p.name)
-	i := slices.IndexFunc(pl.live, func(q process) bool { return q.name == p.name })
-	before, had := pl.last.name, len(pl.live) > 0
+	delete(v.rejected, p.name)
+	i := slices.IndexFunc(e.live, func(q process) bool { return q.name == p.name })
+	before, had := e.holder.name, len(e.live) > 0
 	switch {
 	case i >= 0:
-		p.since, p.asked, p.silent = pl.live[i].since, pl.live[i].asked, pl.live[i].silent
-		pl.live[i] = p
+		p.since, p.probed, p.unresponsive = e.live[i].since, e.live[i].probed, e.live[i].unresponsive
+		e.live[i] = p
 	default:
-		pl.live = append(pl.live, p)
-		pl.live = pl.live[max(0, len(pl.live)-maxPerPlace):]
+		e.live = append(e.live, p)
+		e.live = e.live[max(0, len(e.live)-maxProcessesPerID):]
 		if p.name != v.selfName {
 			v.stats.Joins.Add(1)
 			level := slog.LevelInfo
-			if len(v.places) > talkMembers {
+			if len(v.entries) > maxLoggedJoins {
 				level = slog.LevelDebug
 			}
 			logMember(v.log, level, "member joined", p.name, p.addr, "id", p.rec.ID, "zone", p.rec.Zone, "rack", p.rec.Rack)
 		}
 	}
-	pl.choose(v.selfName)
-	if had && i < 0 && pl.last.name != before {
-		pl.fell(p.since) // the one before it was killed and not yet found dead
+	e.choose(v.selfName)
+	if had && i < 0 && e.holder.name != before {
+		e.recordDown(p.since) // the predecessor crashed and has not been declared dead yet
 	}
-	if len(pl.live) > 1 && i < 0 {
-		v.contest(pl)
+	if len(e.live) > 1 && i < 0 {
+		v.reportConflict(e)
 	}
 	v.signal()
 }
 
-// fell notes that the process that held the place is gone.
-func (pl *place) fell(now time.Time) {
-	pl.downs = append(pl.downs, now)
-	pl.downs = pl.downs[max(0, len(pl.downs)-flapDowns):]
+// recordDown records a stop for flap detection.
+func (e *entry) recordDown(now time.Time) {
+	e.downs = append(e.downs, now)
+	e.downs = e.downs[max(0, len(e.downs)-flapDowns):]
 }
 
-// before reports whether p yields to q, of the same ring id.
+// before reports whether p started before q. Names break ties.
 func (p process) before(q process) bool {
 	if p.rec.Start != q.rec.Start {
 		return p.rec.Start < q.rec.Start
@@ -160,76 +158,76 @@ func (p process) before(q process) bool {
 	return p.name < q.name
 }
 
-// down notes that a process stopped or does not answer.
+// down handles a process that stopped or failed.
 func (v *view) down(p process, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	pl := v.places[p.rec.ID]
-	if v.closed || pl == nil {
+	e := v.entries[p.rec.ID]
+	if v.closed || e == nil {
 		return
 	}
-	i := slices.IndexFunc(pl.live, func(q process) bool { return q.name == p.name })
+	i := slices.IndexFunc(e.live, func(q process) bool { return q.name == p.name })
 	if i < 0 {
 		return
 	}
-	pl.live = slices.Delete(pl.live, i, i+1)
-	if p.name == pl.last.name {
-		pl.last.rec = p.rec
+	e.live = slices.Delete(e.live, i, i+1)
+	if p.name == e.holder.name {
+		e.holder.rec = p.rec
 	}
-	pl.choose(v.selfName)
+	e.choose(v.selfName)
 	v.stats.Leaves.Add(1)
-	what := "member stopped answering"
+	what := "member failed"
 	if p.rec.Restarting || p.rec.Leaving {
 		what = "member stopped"
 	}
-	logMember(v.log, slog.LevelInfo, what, p.name, p.addr, "id", p.rec.ID, "leaves for good", p.rec.Leaving)
-	if len(pl.live) == 0 {
-		pl.downSince = now
-		pl.fell(now)
+	logMember(v.log, slog.LevelInfo, what, p.name, p.addr, "id", p.rec.ID, "permanent", p.rec.Leaving)
+	if len(e.live) == 0 {
+		e.downSince = now
+		e.recordDown(now)
 	}
 	v.signal()
 }
 
-// refuse notes that a process may not be a member, and why.
-func (v *view) refuse(name string, addr netip.AddrPort, reason string, now time.Time) {
+// reject records and logs a rejected node.
+func (v *view) reject(name string, addr netip.AddrPort, reason string, now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.closed {
 		return
 	}
 	v.stats.Rejections.Add(1)
-	r := v.refused[name]
+	r := v.rejected[name]
 	if r == nil {
-		v.forgetRefusals(now)
-		if len(v.refused) >= maxRefusals {
+		v.expireRejections(now)
+		if len(v.rejected) >= maxRejections {
 			return
 		}
-		r = &refusal{}
-		v.refused[name] = r
+		r = &loggedRejection{}
+		v.rejected[name] = r
 	}
-	again := now.Sub(r.logged) < refusalAge && r.Reason == reason
+	again := now.Sub(r.logged) < rejectionTTL && r.Reason == reason
 	r.Rejection = Rejection{Name: displayName(name), Addr: addr, Reason: reason, Last: now}
 	if !again {
 		r.logged = now
-		logMember(v.log, slog.LevelError, "member refused", name, addr, "reason", reason)
+		logMember(v.log, slog.LevelError, "member rejected", name, addr, "reason", reason)
 	}
 }
 
-func (v *view) forgetRefusals(now time.Time) {
-	for name, r := range v.refused {
-		if now.Sub(r.Last) > refusalAge {
-			delete(v.refused, name)
+func (v *view) expireRejections(now time.Time) {
+	for name, r := range v.rejected {
+		if now.Sub(r.Last) > rejectionTTL {
+			delete(v.rejected, name)
 		}
 	}
 }
 
-// refusals returns the processes refused lately.
-func (v *view) refusals(now time.Time) []Rejection {
+// rejections returns the recent rejections, sorted by name and address.
+func (v *view) rejections(now time.Time) []Rejection {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.forgetRefusals(now)
+	v.expireRejections(now)
 	var list []Rejection
-	for _, r := range v.refused {
+	for _, r := range v.rejected {
 		list = append(list, r.Rejection)
 	}
 	slices.SortFunc(list, func(a, b Rejection) int {
@@ -241,8 +239,8 @@ func (v *view) refusals(now time.Time) []Rejection {
 	return list
 }
 
-// snapshot returns the members as of now, sorted by ID, and when they will
-// change by themselves; zero means not.
+// snapshot returns the members at time now, sorted by ID, and the next time a timeout changes the
+// list, or the zero time.
 func (v *view) snapshot(now time.Time) ([]Member, time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -252,30 +250,30 @@ func (v *view) snapshot(now time.Time) ([]Member, time.Time) {
 			next = t
 		}
 	}
-	list := make([]Member, 0, len(v.places))
-	for id, pl := range v.places {
-		m := pl.last.member(v.selfName)
-		if len(pl.live) == 0 {
-			end := pl.downSince.Add(v.grace)
+	list := make([]Member, 0, len(v.entries))
+	for id, e := range v.entries {
+		m := e.holder.member(v.selfName)
+		if len(e.live) == 0 {
+			end := e.downSince.Add(v.grace)
 			if !now.Before(end) {
-				delete(v.places, id)
+				delete(v.entries, id)
 				continue
 			}
 			sooner(end)
-			if pl.last.rec.Leaving {
-				continue // its place is kept as known to be empty, until nobody can speak of it any more
+			if e.holder.rec.Leaving {
+				continue // keep a tombstone so that stale gossip cannot restore the member
 			}
 			m.State = Down
-			if pl.last.rec.Restarting {
+			if e.holder.rec.Restarting {
 				m.State = Restarting
 			}
 			list = append(list, m)
 			continue
 		}
-		if pl.last.rec.Restarting {
+		if e.holder.rec.Restarting {
 			m.State = Restarting
 		}
-		if steady := pl.steadyAt(); now.Before(steady) && !m.Self {
+		if steady := e.steadyAt(); now.Before(steady) && !m.Self {
 			m.State = Restarting
 			sooner(steady)
 		}
@@ -285,16 +283,16 @@ func (v *view) snapshot(now time.Time) ([]Member, time.Time) {
 	return list, next
 }
 
-// steadyAt returns until when a place that lives is not to be relied on.
-func (pl *place) steadyAt() time.Time {
-	up := pl.last.since
-	if len(pl.downs) < flapDowns || up.Sub(pl.downs[0]) > flapWindow {
+// steadyAt returns when a flapping member counts as alive again, or the zero time.
+func (e *entry) steadyAt() time.Time {
+	up := e.holder.since
+	if len(e.downs) < flapDowns || up.Sub(e.downs[0]) > flapWindow {
 		return time.Time{}
 	}
 	return up.Add(flapSettle)
 }
 
-// member returns p as others see it, in state Alive.
+// member converts p to a Member in state Alive.
 func (p process) member(selfName string) Member {
 	return Member{
 		ID: p.rec.ID, Name: displayName(p.name),

@@ -14,7 +14,7 @@ import (
 
 var epoch = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// proc returns the n-th process of a ring id.
+// proc returns process n of node id.
 func proc(id string, n int, start uint64) process {
 	return process{
 		name: fmt.Sprintf("host-%s#%d", id, n),
@@ -42,95 +42,94 @@ func stateOf(v *view, id string, now time.Time) string {
 	return ""
 }
 
-// A machine whose clock went back restarts with an earlier start time than it had before.
-func TestALivingProcessHoldsThePlaceWhateverTheClocksSay(t *testing.T) {
+// After a clock step, a new process can have an earlier start time than its predecessor.
+func TestRestartAfterClockStep(t *testing.T) {
 	v := testView()
 	v.up(at(proc("a", 1, 1000), epoch))
 	v.down(proc("a", 1, 1000), epoch.Add(time.Second))
 	v.up(at(proc("a", 2, 10), epoch.Add(2*time.Second)))
 	if got := stateOf(v, "a", epoch.Add(3*time.Second)); got != "alive 10.0.0.2" {
-		t.Errorf("the place is %q", got)
+		t.Errorf("state = %q", got)
 	}
 }
 
-func TestAKilledMemberThatIsBackBeforeItsDeathIsKnown(t *testing.T) {
+func TestRestartBeforeFailureDetection(t *testing.T) {
 	v := testView()
 	v.up(at(proc("a", 1, 1), epoch))
 	v.up(at(proc("a", 2, 2), epoch.Add(time.Second)))
 	if got := stateOf(v, "a", epoch.Add(2*time.Second)); got != "alive 10.0.0.1" {
-		t.Errorf("before anybody was asked, the place is %q", got)
+		t.Errorf("before probing, state = %q", got)
 	}
-	v.heard(proc("a", 1, 1), false)
-	v.heard(proc("a", 2, 2), true)
-	v.judgeRivals(v.rivals(""), epoch.Add(2*time.Second))
+	v.recordProbe(proc("a", 1, 1), false)
+	v.recordProbe(proc("a", 2, 2), true)
+	v.resolveDuplicates(v.duplicates(""), epoch.Add(2*time.Second))
 	if got := stateOf(v, "a", epoch.Add(2*time.Second)); got != "alive 10.0.0.2" {
-		t.Errorf("the place is %q", got)
+		t.Errorf("state = %q", got)
 	}
-	if r := v.refusals(epoch.Add(3 * time.Second)); len(r) != 0 {
+	if r := v.rejections(epoch.Add(3 * time.Second)); len(r) != 0 {
 		t.Errorf("refused: %v", r)
 	}
 	v.down(proc("a", 1, 1), epoch.Add(9*time.Second))
 	if got := stateOf(v, "a", epoch.Add(10*time.Second)); got != "alive 10.0.0.2" {
-		t.Errorf("once the death is known, the place is %q", got)
+		t.Errorf("after failure detection, state = %q", got)
 	}
 }
 
-func TestALaterProcessAtTheSameAddressTakesThePlaceAtOnce(t *testing.T) {
+func TestNewerProcessAtSameAddressWins(t *testing.T) {
 	v := testView()
 	first, second := proc("a", 1, 1), proc("a", 2, 2)
 	second.addr = first.addr
-	for _, p := range []process{second, first} { // in the order in which one who joins may hear of them
+	for _, p := range []process{second, first} { // a joining node can learn of them in any order
 		v.up(at(p, epoch))
 	}
-	if got := v.places["a"].last.name; got != second.name {
-		t.Errorf("the place is %s's", got)
+	if got := v.entries["a"].holder.name; got != second.name {
+		t.Errorf("holder = %s", got)
 	}
 	v.down(first, epoch.Add(time.Second))
 	if got := stateOf(v, "a", epoch.Add(2*time.Second)); got != "alive 10.0.0.1" {
-		t.Errorf("once the death is known, the place is %q", got)
+		t.Errorf("after failure detection, state = %q", got)
 	}
 }
 
-// The log has it once, however often the copy is started, and the first stays.
-func TestACopyIsRefusedAndInTheLogOnce(t *testing.T) {
+func TestDuplicateIsLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
 	v := testView()
 	v.log = slog.New(slog.NewTextHandler(&log, nil))
 	v.up(at(proc("a", 1, 1), epoch))
 	for i := range 5 {
-		twin := proc("a", 2, uint64(2+i))
-		twin.name = fmt.Sprintf("copy#%d", i)
-		v.up(at(twin, epoch))
-		for _, p := range v.rivals("") {
-			v.heard(p, true)
+		duplicate := proc("a", 2, uint64(2+i))
+		duplicate.name = fmt.Sprintf("copy#%d", i)
+		v.up(at(duplicate, epoch))
+		for _, p := range v.duplicates("") {
+			v.recordProbe(p, true)
 		}
-		v.judgeRivals(v.rivals(""), epoch)
-		v.judgeRivals(v.rivals(""), epoch)
+		v.resolveDuplicates(v.duplicates(""), epoch)
+		v.resolveDuplicates(v.duplicates(""), epoch)
 		if got := stateOf(v, "a", epoch); got != "alive 10.0.0.1" {
-			t.Errorf("the place is %q", got)
+			t.Errorf("state = %q", got)
 		}
-		twin.rec.Restarting = true
-		v.up(twin)
-		v.down(twin, epoch)
+		duplicate.rec.Restarting = true
+		v.up(duplicate)
+		v.down(duplicate, epoch)
 	}
 	if n := strings.Count(log.String(), "level=WARN"); n != 1 {
 		t.Errorf("%d warnings, want 1:\n%s", n, log.String())
 	}
-	r := v.refusals(epoch)
+	r := v.rejections(epoch)
 	if len(r) != 1 || r[0].Name != "copy" || !strings.Contains(r[0].Reason, "Remove the file node-id") {
 		t.Errorf("refused: %v", r)
 	}
-	// When the first stops, the copy has the place.
+	// The duplicate takes over when the original stops.
 	v.up(at(proc("a", 2, 9), epoch))
 	v.down(proc("a", 1, 1), epoch)
 	if got := stateOf(v, "a", epoch); got != "alive 10.0.0.2" {
-		t.Errorf("after the end of the first, the place is %q", got)
+		t.Errorf("after the original stopped, state = %q", got)
 	}
 }
 
-// Whatever comes, in whatever order: a place is alive exactly when a process lives, memory is bounded, and
-// without news it ends when the grace does.
-func TestPlacesFollowTheirProcesses(t *testing.T) {
+// For any sequence of events, a member is up exactly when one of its processes is, and its entry
+// expires after the grace period.
+func TestViewModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		v := testView()
 		now := epoch
@@ -154,7 +153,7 @@ func TestPlacesFollowTheirProcesses(t *testing.T) {
 					isDown = isDown || m.ID == id && m.State == Down
 				}
 				if got := stateOf(v, id, now); lives && (got == "" || isDown) || !lives && got != "" && !isDown {
-					rt.Fatalf("%s lives: %v, its place is %q", id, lives, got)
+					rt.Fatalf("%s live = %v, state = %q", id, lives, got)
 				}
 			}
 			if !next.IsZero() && !next.After(now) {
@@ -162,14 +161,14 @@ func TestPlacesFollowTheirProcesses(t *testing.T) {
 			}
 		}
 		if len(live) == 0 {
-			if list, next := v.snapshot(now.Add(5 * time.Minute)); len(list) != 0 || !next.IsZero() || len(v.places) != 0 {
+			if list, next := v.snapshot(now.Add(5 * time.Minute)); len(list) != 0 || !next.IsZero() || len(v.entries) != 0 {
 				rt.Fatalf("after the grace: %v, next %s", list, next)
 			}
 		}
 	})
 }
 
-func TestWhoLeftForGoodDoesNotComeBackByHearsay(t *testing.T) {
+func TestStaleGossipDoesNotRestoreMember(t *testing.T) {
 	v := testView()
 	p := at(proc("a", 1, 1), epoch)
 	v.up(p)
@@ -180,9 +179,9 @@ func TestWhoLeftForGoodDoesNotComeBackByHearsay(t *testing.T) {
 	now := epoch.Add(2 * time.Minute)
 	v.mergeAbsent([]absentMember{{process: p, left: 4 * time.Minute}}, now)
 	if got := stateOf(v, "a", now); got != "" {
-		t.Errorf("the place is %q", got)
+		t.Errorf("state = %q", got)
 	}
-	// One that missed the word hears of it by the exchange.
+	// A node that missed the departure learns of it from a state exchange.
 	other := testView()
 	other.up(p)
 	other.down(p, now)
@@ -192,37 +191,37 @@ func TestWhoLeftForGoodDoesNotComeBackByHearsay(t *testing.T) {
 	}
 	other.mergeAbsent(list, now)
 	if got := stateOf(other, "a", now); got != "" {
-		t.Errorf("with another, the place is %q", got)
+		t.Errorf("on the second node, state = %q", got)
 	}
 }
 
-func TestRefusalsAreBoundedAndInTheLogOnce(t *testing.T) {
+func TestRejectionsAreBounded(t *testing.T) {
 	var log bytes.Buffer
 	v := testView()
 	v.log = slog.New(slog.NewTextHandler(&log, nil))
 	for range 50 {
-		v.refuse("odd#1", netip.MustParseAddrPort("10.0.0.9:7946"), "its chunk size is 1", epoch)
+		v.reject("odd#1", netip.MustParseAddrPort("10.0.0.9:7946"), "its chunk size is 1", epoch)
 	}
-	if n := strings.Count(log.String(), "member refused"); n != 1 {
+	if n := strings.Count(log.String(), "member rejected"); n != 1 {
 		t.Errorf("%d lines, want 1", n)
 	}
 	for i := range 1000 {
-		v.refuse(fmt.Sprint("flood#", i), netip.MustParseAddrPort("10.0.0.9:7946"), "x", epoch)
+		v.reject(fmt.Sprint("flood#", i), netip.MustParseAddrPort("10.0.0.9:7946"), "x", epoch)
 	}
-	if n := len(v.refusals(epoch)); n != maxRefusals {
-		t.Errorf("%d refusals are remembered, want %d", n, maxRefusals)
+	if n := len(v.rejections(epoch)); n != maxRejections {
+		t.Errorf("%d rejections, want %d", n, maxRejections)
 	}
-	if n := len(v.refusals(epoch.Add(refusalAge + 1))); n != 0 {
-		t.Errorf("%d refusals are remembered for too long", n)
+	if n := len(v.rejections(epoch.Add(rejectionTTL + 1))); n != 0 {
+		t.Errorf("%d rejections did not expire", n)
 	}
 }
 
-func TestAClosedViewHearsNothing(t *testing.T) {
+func TestClosedViewIgnoresEvents(t *testing.T) {
 	v := testView()
 	v.close()
 	v.up(proc("a", 1, 1))
-	v.refuse("odd#1", netip.AddrPort{}, "x", epoch)
-	if list, _ := v.snapshot(epoch); len(list) != 0 || len(v.refusals(epoch)) != 0 {
-		t.Error("it heard something")
+	v.reject("odd#1", netip.AddrPort{}, "x", epoch)
+	if list, _ := v.snapshot(epoch); len(list) != 0 || len(v.rejections(epoch)) != 0 {
+		t.Error("closed view recorded an event")
 	}
 }

@@ -1,6 +1,5 @@
-// Package membertest is a network in memory for tests of membership: lossy,
-// with delay, and to be cut and healed at will. It works within a bubble of testing/synctest.
-// It is an implementation of memberlist's transport, a part of no production path.
+// Package membertest provides an in-memory memberlist transport with delay, packet loss and
+// partitions. It works with testing/synctest.
 package membertest
 
 import (
@@ -14,25 +13,25 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Port is the port of all transports of a network.
+// Port is the port number of every transport.
 const Port = 7946
 
-// packetQueue is how many packets wait at a transport before more are lost, as with a socket's buffer.
+// packetQueue is the receive buffer size in packets. Further packets are dropped.
 const packetQueue = 4096
 
-// Network connects transports. Its methods are safe for concurrent use.
+// A Network connects transports. It is safe for concurrent use.
 type Network struct {
 	delay time.Duration
 
 	mu    sync.Mutex
 	rng   *rand.Rand
-	loss  float64 // of packets; streams arrive or fail
+	loss  float64 // fraction of packets dropped; streams are reliable
 	cut   func(from, to netip.AddrPort) bool
 	nodes map[netip.AddrPort]*Transport
 	next  uint32
 }
 
-// New returns a network whose packets take delay, and whose losses follow from seed.
+// New returns a network that delays each packet by delay. The seed determines packet loss.
 func New(seed uint64, delay time.Duration) *Network {
 	return &Network{
 		delay: delay,
@@ -42,14 +41,15 @@ func New(seed uint64, delay time.Duration) *Network {
 	}
 }
 
-// Lose makes the network lose that part of all packets.
+// SetLoss sets the fraction of packets to drop, from 0 to 1.
 func (n *Network) SetLoss(part float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.loss = part
 }
 
-// Cut stops everything, packets and new streams, for which cut returns true; nil heals the network.
+// Partition blocks packets and new streams for which cut returns true. A nil func heals the
+// network.
 func (n *Network) Partition(cut func(from, to netip.AddrPort) bool) {
 	if cut == nil {
 		cut = func(_, _ netip.AddrPort) bool { return false }
@@ -59,7 +59,7 @@ func (n *Network) Partition(cut func(from, to netip.AddrPort) bool) {
 	n.cut = cut
 }
 
-// Addr returns an address that no transport has had.
+// Addr allocates an unused address.
 func (n *Network) Addr() netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -67,7 +67,7 @@ func (n *Network) Addr() netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, byte(n.next >> 16), byte(n.next >> 8), byte(n.next)}), Port)
 }
 
-// Listen returns the transport at addr, which must be free. Shutdown frees it.
+// Listen returns a transport at addr. It panics if addr is in use.
 func (n *Network) Listen(addr netip.AddrPort) *Transport {
 	t := &Transport{
 		network: n, addr: addr,
@@ -84,7 +84,7 @@ func (n *Network) Listen(addr netip.AddrPort) *Transport {
 	return t
 }
 
-// Inject delivers a packet to the transport at addr, as a stranger could send it.
+// Inject delivers a packet immediately, regardless of loss and partitions.
 func (n *Network) Inject(from, to netip.AddrPort, packet []byte) {
 	n.mu.Lock()
 	t := n.nodes[to]
@@ -94,19 +94,20 @@ func (n *Network) Inject(from, to netip.AddrPort, packet []byte) {
 	}
 }
 
-// Dial opens a stream to addr, as a stranger could.
+// Dial opens a stream to addr from outside the cluster.
 func (n *Network) Dial(addr netip.AddrPort, timeout time.Duration) (net.Conn, error) {
 	return n.dial(netip.AddrPort{}, addr, timeout, nil)
 }
 
-// reaches reports whether a packet arrives.
+// reaches decides whether to deliver a packet.
 func (n *Network) reaches(from, to netip.AddrPort) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return !n.cut(from, to) && n.rng.Float64() >= n.loss
 }
 
-// dial opens a stream. It takes the whole timeout when the way is cut, and fails at once when nobody listens.
+// dial opens a stream. It times out across a partition and fails immediately if there is no
+// listener.
 func (n *Network) dial(from, to netip.AddrPort, timeout time.Duration, closed <-chan struct{}) (net.Conn, error) {
 	fail := func(err error) error {
 		return &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: err}
@@ -138,7 +139,7 @@ func (n *Network) dial(from, to netip.AddrPort, timeout time.Duration, closed <-
 	}
 }
 
-// Transport is one member's end of a [Network].
+// A Transport is one endpoint of a [Network].
 type Transport struct {
 	network *Network
 	addr    netip.AddrPort
@@ -150,17 +151,17 @@ type Transport struct {
 
 var _ memberlist.NodeAwareTransport = (*Transport)(nil)
 
-// FinalAdvertiseAddr returns the address of the transport, whatever it is given.
+// FinalAdvertiseAddr returns the transport's address and ignores its arguments.
 func (t *Transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return net.IP(t.addr.Addr().AsSlice()), int(t.addr.Port()), nil
 }
 
-// WriteTo sends a packet.
+// WriteTo implements memberlist.Transport.
 func (t *Transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	return t.WriteToAddress(b, memberlist.Address{Addr: addr})
 }
 
-// WriteToAddress sends a packet, which may be lost. It fails only after Shutdown.
+// WriteToAddress sends a packet. Packet loss is not an error.
 func (t *Transport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	to, err := netip.ParseAddrPort(a.Addr)
 	if err != nil {
@@ -179,7 +180,7 @@ func (t *Transport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, e
 	return now, nil
 }
 
-// receive queues a packet, or loses it when the queue is full.
+// receive queues a packet, or drops it if the queue is full.
 func (t *Transport) receive(from netip.AddrPort, packet []byte) {
 	select {
 	case t.packets <- &memberlist.Packet{Buf: packet, From: net.UDPAddrFromAddrPort(from), Timestamp: time.Now()}:
@@ -187,18 +188,18 @@ func (t *Transport) receive(from netip.AddrPort, packet []byte) {
 	}
 }
 
-// PacketCh is where packets arrive.
+// PacketCh returns the channel of inbound packets.
 func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 
-// StreamCh is where streams arrive that others open.
+// StreamCh returns the channel of inbound streams.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream.
+// DialTimeout implements memberlist.Transport.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-// DialAddressTimeout opens a stream.
+// DialAddressTimeout implements memberlist.NodeAwareTransport.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	to, err := netip.ParseAddrPort(a.Addr)
 	if err != nil {
@@ -207,7 +208,7 @@ func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return t.network.dial(t.addr, to, timeout, t.closed)
 }
 
-// Shutdown takes the transport off the network.
+// Shutdown disconnects the transport and frees its address.
 func (t *Transport) Shutdown() error {
 	t.once.Do(func() {
 		close(t.closed)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// started is run with the keeper itself.
-func started(t *testing.T, socket string) *Keeper {
+// startKeeper is like run but returns the Keeper.
+func startKeeper(t *testing.T, socket string) *Keeper {
 	t.Helper()
 	l, err := Listen(socket)
 	if err != nil {
@@ -37,11 +37,11 @@ func (k *Keeper) count() int {
 	return len(k.sessions)
 }
 
-// An answer for which nobody waits any more is no answer to what is asked next, nor a reason to part:
-// the keeper would take that for the end of the server. What it did for nobody is undone.
-func TestLateAnswers(t *testing.T) {
+// A response to an abandoned request must not be matched to the next request or close the
+// connection. Its effect is rolled back.
+func TestAbandonedRequests(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
-	k := started(t, socket)
+	k := startKeeper(t, socket)
 	c := dial(t, socket, "server")
 	claim(t, c)
 	s := session(t, "a", true)
@@ -49,9 +49,9 @@ func TestLateAnswers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k.mu.Lock() // it does not answer now
-	for _, m := range []message{{op: opDeposit, texts: []string{s.Dir, s.Device}, files: files}, {op: opLook}} {
-		q, err := c.put(m)
+	k.mu.Lock() // delays the responses
+	for _, m := range []message{{op: opDeposit, texts: []string{s.Dir, s.Device}, files: files}, {op: opList}} {
+		q, err := c.start(m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -65,22 +65,21 @@ func TestLateAnswers(t *testing.T) {
 	if err := c.Serving(id); err != nil {
 		t.Error(err)
 	}
-	if seen, err := c.Look(); err != nil || len(seen) != 1 || seen[0].ID != 2 {
+	if seen, err := c.List(); err != nil || len(seen) != 1 || seen[0].ID != 2 {
 		t.Errorf("kept: %v, %v", seen, err)
 	} else {
 		_ = seen[0].Close()
 	}
 	select {
 	case <-c.Gone():
-		t.Error("parted")
+		t.Error("connection closed")
 	default:
 	}
 }
 
-// A server stays the server whatever it says, and when its files do not arrive.
-func TestKeeperPartsWithNoServer(t *testing.T) {
+func TestServerSurvivesProtocolErrors(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
-	k := started(t, socket)
+	k := startKeeper(t, socket)
 	c := dial(t, socket, "server")
 	claim(t, c)
 	id, err := c.Deposit(session(t, "a", true))
@@ -97,40 +96,40 @@ func TestKeeperPartsWithNoServer(t *testing.T) {
 		many[i] = int(null.Fd())
 	}
 	for text, m := range map[string]message{
-		"did not arrive":   {op: opDeposit, files: many},
-		"claimed twice":    {op: opClaim},
-		"another protocol": {op: 99},
+		"did not arrive":    {op: opDeposit, files: many},
+		"claimed twice":     {op: opClaim},
+		"malformed message": {op: 99},
 	} {
 		if _, err := c.call(m); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
 	next := dial(t, socket, "next")
-	if _, err := next.put(message{op: opClaim}); err != nil {
+	if _, err := next.start(message{op: opClaim}); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.Serving(id); err != nil || k.count() != 1 {
-		t.Errorf("it is not the server any more: %v", err)
+		t.Errorf("server lost its claim: %v", err)
 	}
 }
 
-// A mount whose server hangs is given up, but not one whose server never said twice that it serves (it
-// is of a version that does not), nor one of which the keeper heard nothing because it was stopped itself.
-func TestLookAtServed(t *testing.T) {
+// The keeper aborts a mount when heartbeats stop, unless the server never sent any or the keeper
+// itself was suspended.
+func TestHeartbeatTimeout(t *testing.T) {
 	const within = time.Minute
 	for name, c := range map[string]struct {
-		says    int
-		stopped time.Duration // the keeper
-		hangs   time.Duration // the server
-		kept    int
+		heartbeats int
+		stopped    time.Duration // keeper suspension
+		hangs      time.Duration // time without heartbeats
+		kept       int
 	}{
-		"serves":                  {2, 0, within - time.Second, 1},
-		"hangs":                   {2, 0, within + time.Second, 0},
-		"says so once":            {1, 0, time.Hour, 1},
-		"the keeper was stopped":  {2, time.Hour, within - time.Second, 1},
-		"stopped, and hangs then": {2, time.Hour, within + time.Second, 0},
+		"serves":                 {2, 0, within - time.Second, 1},
+		"hangs":                  {2, 0, within + time.Second, 0},
+		"no heartbeats":          {1, 0, time.Hour, 1},
+		"the keeper was stopped": {2, time.Hour, within - time.Second, 1},
+		"hangs after suspension": {2, time.Hour, within + time.Second, 0},
 	} {
-		k := &Keeper{ReconnectTimeout: within, ServeTimeout: within, Logf: t.Logf, sessions: map[uint64]*held{}, conns: map[*conn]struct{}{}}
+		k := &Keeper{ReconnectTimeout: within, ServeTimeout: within, Logf: t.Logf, sessions: map[uint64]*heldSession{}, conns: map[*conn]struct{}{}}
 		server := &conn{name: "server"}
 		k.server = server
 		r, w, err := os.Pipe()
@@ -139,20 +138,20 @@ func TestLookAtServed(t *testing.T) {
 		}
 		dev, err := unix.FcntlInt(r.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 		if err == nil {
-			err = k.add(server, &held{device: "none", dev: dev})
+			err = k.add(server, &heldSession{device: "none", dev: dev})
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		for range c.says {
+		for range c.heartbeats {
 			if err := k.served(server, 1); err != nil {
 				t.Fatal(err)
 			}
 		}
 		now := time.Now().Add(c.stopped)
-		k.looked = now.Add(-c.stopped)
-		for at := time.Duration(0); at <= c.hangs; at += lookEvery {
-			k.look(now.Add(at))
+		k.lastCheck = now.Add(-c.stopped)
+		for at := time.Duration(0); at <= c.hangs; at += checkInterval {
+			k.check(now.Add(at))
 		}
 		if k.count() != c.kept {
 			t.Errorf("%s: %d kept, want %d", name, k.count(), c.kept)
@@ -162,8 +161,6 @@ func TestLookAtServed(t *testing.T) {
 	}
 }
 
-// A keeper that does not come to take a connection is one all the same: who took it for none would
-// start without the mounts that it holds.
 func TestDialWaitsForABusyKeeper(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "keeper.sock")
 	l, err := Listen(socket)
@@ -171,7 +168,7 @@ func TestDialWaitsForABusyKeeper(t *testing.T) {
 		t.Fatal(err)
 	}
 	var waiting []int
-	for { // until there is no more room
+	for { // fill the accept queue
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -195,7 +192,7 @@ func TestDialWaitsForABusyKeeper(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	for i, fd := range waiting {
-		if i < len(waiting)-1 { // the last one found no room
+		if i < len(waiting)-1 { // the last one was not queued
 			if c, err := accept(l.f); err != nil || c.f.Close() != nil {
 				t.Fatal(err)
 			}

@@ -12,25 +12,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Manager is the service manager of the machine (systemd), which keeps descriptors for a
-// service over its restarts, and closes them when the service ends for good.
+// A Manager stores sessions in the systemd file descriptor store, which survives restarts of the
+// service. See sd_notify(3).
 type Manager struct {
 	socket string
 
-	mu   sync.Mutex // one deposits at a time
+	mu   sync.Mutex // serializes Deposit
 	next uint64
 }
 
-// firstPassed is the first descriptor that a service manager passes.
+// firstPassed is SD_LISTEN_FDS_START.
 const firstPassed = 3
 
-// namePrefix opens the names of descriptors; number and role follow.
+// Stored descriptors are named shardwell-ID-ROLE.
 const namePrefix = "shardwell-"
 
 var roles = [maxFiles]string{"dev", "area", "names"}
 
-// Notify tells the service manager something, such as "READY=1", with files for it. It does
-// nothing where none wants to hear.
+// Notify sends a state such as "READY=1", and optional descriptors, to systemd. It does nothing if
+// NOTIFY_SOCKET is unset.
 func Notify(state string, files ...int) error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -39,9 +39,8 @@ func Notify(state string, files ...int) error {
 	return notify(socket, state, files)
 }
 
-// KeepNotifying tells the service manager that this process is well, as often as that wants to hear
-// it (WatchdogSec= of systemd), until done is closed. It ends a process that does not say so.
-func KeepNotifying(done <-chan struct{}) {
+// RunWatchdog sends systemd watchdog heartbeats, if WatchdogSec= is set, until done is closed.
+func RunWatchdog(done <-chan struct{}) {
 	us, err := strconv.ParseInt(os.Getenv("WATCHDOG_USEC"), 10, 64)
 	if pid := os.Getenv("WATCHDOG_PID"); err != nil || us <= 0 || pid != "" && pid != strconv.Itoa(os.Getpid()) {
 		<-done
@@ -54,7 +53,7 @@ func KeepNotifying(done <-chan struct{}) {
 		case <-done:
 			return
 		case <-tick.C:
-			_ = Notify("WATCHDOG=1") // it says the same again soon
+			_ = Notify("WATCHDOG=1") // retried on the next tick
 		}
 	}
 }
@@ -78,12 +77,12 @@ func notify(socket, state string, files []int) error {
 	return nil
 }
 
-// OpenManager returns the service manager that started this process, and what it has kept
-// of its predecessor. It is called once, before anything else opens files.
+// OpenManager returns the descriptor store and the sessions that the previous process left in it.
+// Call it once, before opening other files.
 func OpenManager() (*Manager, []Session, error) {
 	m := &Manager{socket: os.Getenv("NOTIFY_SOCKET")}
 	if m.socket == "" {
-		return nil, nil, errors.New("no service manager keeps mounts: the variable NOTIFY_SOCKET is not set (systemd: Type=notify and FileDescriptorStoreMax=)")
+		return nil, nil, errors.New("NOTIFY_SOCKET is not set: run under systemd with Type=notify and FileDescriptorStoreMax=")
 	}
 	kept := make(map[uint64][]*os.File)
 	if pid, _ := strconv.Atoi(os.Getenv("LISTEN_PID")); pid == os.Getpid() {
@@ -107,7 +106,7 @@ func OpenManager() (*Manager, []Session, error) {
 	return m, all, nil
 }
 
-// take sorts one descriptor in.
+// take adds an inherited descriptor to its session.
 func (m *Manager) take(kept map[uint64][]*os.File, fd int, name string) {
 	rest, ok := strings.CutPrefix(name, namePrefix)
 	number, role, ok2 := strings.Cut(rest, "-")
@@ -126,7 +125,8 @@ func (m *Manager) take(kept map[uint64][]*os.File, fd int, name string) {
 	}
 }
 
-// Deposit has a session kept, and waits until it is. The files stay the caller's.
+// Deposit stores a session and waits for systemd to confirm it. The caller retains ownership of its
+// files.
 func (m *Manager) Deposit(s Session) (id uint64, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -140,7 +140,7 @@ func (m *Manager) Deposit(s Session) (id uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		// FDPOLL=0: the manager would look at the mount with each of its requests.
+		// FDPOLL=0 keeps systemd from waking on every FUSE request.
 		state := fmt.Sprintf("FDSTORE=1\nFDPOLL=0\nFDNAME=%s%d-%s", namePrefix, m.next, roles[i])
 		if err := notify(m.socket, state, fds); err != nil {
 			return 0, err
@@ -149,7 +149,7 @@ func (m *Manager) Deposit(s Session) (id uint64, err error) {
 	return m.next, m.barrier()
 }
 
-// barrier waits until the manager has taken what it was sent: it closes the file then.
+// barrier waits until systemd has processed all earlier messages. See sd_notify_barrier(3).
 func (m *Manager) barrier() error {
 	var p [2]int
 	if err := unix.Pipe2(p[:], unix.O_CLOEXEC); err != nil {
@@ -162,7 +162,7 @@ func (m *Manager) barrier() error {
 		return err
 	}
 	fds := []unix.PollFd{{Fd: int32(p[0]), Events: unix.POLLIN}}
-	for end := time.Now().Add(sendPatience); ; {
+	for end := time.Now().Add(sendTimeout); ; {
 		n, err := unix.Poll(fds, int(max(0, time.Until(end).Milliseconds())))
 		switch {
 		case n > 0:
@@ -170,15 +170,15 @@ func (m *Manager) barrier() error {
 		case err != nil && !errors.Is(err, unix.EINTR):
 			return fmt.Errorf("service manager: %w", err)
 		case n == 0 && err == nil:
-			return errors.New("service manager: it has not taken the mount")
+			return errors.New("service manager: timed out storing the mount")
 		}
 	}
 }
 
-// Serving does nothing: the manager knows whether the service runs.
+// Serving does nothing, because systemd monitors the service itself.
 func (m *Manager) Serving(uint64) error { return nil }
 
-// Drop says that a mount has ended.
+// Drop releases the session of a mount that has ended.
 func (m *Manager) Drop(id uint64) error {
 	for _, role := range roles {
 		if err := notify(m.socket, fmt.Sprintf("FDSTOREREMOVE=1\nFDNAME=%s%d-%s", namePrefix, id, role), nil); err != nil {

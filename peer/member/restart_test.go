@@ -1,0 +1,47 @@
+package member
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// The first node of a cluster often has no seeds, so the others must contact it after a restart.
+func TestRestartWithoutSeeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		c.addMany(3)
+		c.eventually(30*time.Second, "start", c.allKnow(3))
+		first := c.nodes[0]
+		first.stop()
+		<-first.done
+		time.Sleep(time.Second)
+		c.nodes[0] = c.start(first.cfg, first.addr) // Join is empty
+		took := c.eventually(90*time.Second, "rejoin", func() bool {
+			return c.allKnow(3)() && c.allSee("id-000", "alive")()
+		})
+		t.Logf("found after %s", took)
+		c.agree(3)
+	})
+}
+
+// A node need not ping predecessors that had its own address.
+func TestCrashRestartAtSameAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		c.addMany(4)
+		c.eventually(30*time.Second, "start", c.allKnow(4))
+		for range 3 { // each crash adds a stale process
+			old := c.nodes[2]
+			old.crash()
+			c.nodes[2] = c.start(old.cfg, old.addr)
+			began := time.Now()
+			c.eventually(15*time.Second, "first OnChange", func() bool { _, calls, _, _ := c.nodes[2].seen(); return calls > 0 })
+			if took := time.Since(began); took >= 150*time.Millisecond { // simulated time
+				t.Errorf("join took %v", took)
+			}
+		}
+	})
+}
