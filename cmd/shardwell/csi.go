@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
@@ -44,15 +43,13 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 		id = csi.Hostname()
 	}
 	daemon := csi.Socket(cfg.ControlSocket)
-	endpoints := cfg.AllowEndpoints
-	if cfg.Endpoint != "" { // from a configuration file shared with the node
-		endpoints = append(slices.Clone(endpoints), cfg.Endpoint)
-	}
 	d, err := csi.New(csi.Config{
 		Endpoint: endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
-		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath, MaxVolumes: cfg.MaxVolumes,
+		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
+		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
 		Policy: csi.Policy{
-			Sources: cfg.AuthSources, AllowEndpoints: endpoints, AllowLocal: cfg.AllowLocalEndpoints,
+			Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity,
+			NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
 			TokenAudience: cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
 		},
 		Logger: log,

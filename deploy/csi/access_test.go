@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// withKeys is a publish with a Secret.
+// withKeys returns a publish request with a Secret.
 func withKeys(id, target, access, secret string) *csi.NodePublishVolumeRequest {
 	req := inline(id, target, map[string]string{"bucketName": "data"})
 	req.Secrets = map[string]string{"AWS_ACCESS_KEY_ID": access, "AWS_SECRET_ACCESS_KEY": secret}
@@ -35,8 +35,8 @@ func (s *nodeService) mustUnpublish(t *testing.T, id, target string) {
 	}
 }
 
-// underneath counts the mounts of the daemon.
-func (s *nodeService) underneath(t *testing.T) int {
+// daemonMounts counts the mounts in the driver's state directory.
+func (s *nodeService) daemonMounts(t *testing.T) int {
 	t.Helper()
 	all, err := s.driver.volumes.host.table()
 	if err != nil {
@@ -54,23 +54,20 @@ func (s *nodeService) underneath(t *testing.T) int {
 // SEMANTICS V2: Volumes share a mount only if they have the same dataset, credentials from the same
 // namespace, and the same owner, group, permissions and consistency. A changed Secret or token
 // takes effect at the next publish, without remounting.
-//
-// Volumes share a mount with equal credentials of one namespace only, and a Secret that changes
-// reaches the mount without another one, whichever volume tells first.
 func TestRotatedSecret(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, Policy{})
 	a, b := s.at("a"), s.at("b")
 	s.mustPublish(t, withKeys("a", a, "key-1", "secret-1"))
 	s.mustPublish(t, withKeys("b", b, "key-1", "secret-1"))
-	if n := s.underneath(t); n != 1 {
+	if n := s.daemonMounts(t); n != 1 {
 		t.Fatalf("%d mounts for one Secret, want 1", n)
 	}
 	other := withKeys("c", s.at("c"), "key-1", "secret-1")
 	other.VolumeContext["csi.storage.k8s.io/pod.namespace"] = "another"
 	s.mustPublish(t, other)
 	s.mustPublish(t, withKeys("d", s.at("d"), "key-2", "secret-2"))
-	if n := s.underneath(t); n != 3 {
+	if n := s.daemonMounts(t); n != 3 {
 		t.Fatalf("%d mounts, want one more for another namespace, and one for other keys", n)
 	}
 
@@ -78,13 +75,13 @@ func TestRotatedSecret(t *testing.T) {
 	if c, _ := f.last(); c != (control.Credentials{AccessKey: "key-9", SecretKey: "secret-9"}) {
 		t.Errorf("after the Secret changed the daemon has %#v", c.AccessKey)
 	}
-	s.mustPublish(t, withKeys("b", b, "key-1", "secret-1")) // the kubelet has not heard of it for this Pod
+	s.mustPublish(t, withKeys("b", b, "key-1", "secret-1")) // this Pod still has the old Secret
 	if c, _ := f.last(); c.AccessKey != "key-9" {
 		t.Errorf("an older Secret replaced the newer one: the daemon has %q", c.AccessKey)
 	}
 	s.mustPublish(t, withKeys("b", b, "key-9", "secret-9"))
-	if c, _ := f.last(); c.AccessKey != "key-9" || s.underneath(t) != 3 {
-		t.Errorf("the daemon has %q, %d mounts", c.AccessKey, s.underneath(t))
+	if c, _ := f.last(); c.AccessKey != "key-9" || s.daemonMounts(t) != 3 {
+		t.Errorf("the daemon has %q, %d mounts", c.AccessKey, s.daemonMounts(t))
 	}
 	if strings.Contains(log.String(), "secret-") {
 		t.Errorf("a secret was logged:\n%s", log)
@@ -92,18 +89,17 @@ func TestRotatedSecret(t *testing.T) {
 	for id, target := range map[string]string{"a": a, "b": b, "c": s.at("c"), "d": s.at("d")} {
 		s.mustUnpublish(t, id, target)
 	}
-	if n := s.underneath(t); n != 0 {
+	if n := s.daemonMounts(t); n != 0 {
 		t.Errorf("%d mounts are left", n)
 	}
 }
 
-// tokens is what the kubelet sends of a service account.
+// tokens encodes a service account token as the kubelet does.
 func tokens(audience, token string) string {
 	return fmt.Sprintf(`{%q:{"token":%q,"expirationTimestamp":"2030-01-01T00:00:00Z"}}`, audience, token)
 }
 
-// A volume that reads as its Pod has the token of the service account, from the attributes or the
-// secrets, and the fresh one after each publish.
+// The token can arrive in the attributes or the secrets, and each publish renews it.
 func TestPodIdentity(t *testing.T) {
 	f := newFake()
 	s, log := fakeDriver(t, f, Policy{STSEndpoint: "https://sts.example.com"})
@@ -119,19 +115,18 @@ func TestPodIdentity(t *testing.T) {
 	req.Secrets = map[string]string{"csi.storage.k8s.io/serviceAccount.tokens": tokens("sts.amazonaws.com", "token-2")}
 	s.mustPublish(t, req)
 	want.WebIdentityToken = "token-2"
-	if c, _ := f.last(); c != want || s.underneath(t) != 1 {
-		t.Errorf("after the token changed the daemon has %v, %d mounts", c, s.underneath(t))
+	if c, _ := f.last(); c != want || s.daemonMounts(t) != 1 {
+		t.Errorf("after the token changed the daemon has %v, %d mounts", c, s.daemonMounts(t))
 	}
-	// Another Pod of the account has a token of its own; what came before is not sent again, so that the STS
-	// is asked once for each token.
+	// Two Pods have different tokens. Alternating between them would cost an STS call per publish.
 	second := inline("c", s.at("c"), attributes)
 	second.VolumeContext["csi.storage.k8s.io/serviceAccount.tokens"] = tokens("sts.amazonaws.com", "token-3")
 	s.mustPublish(t, second)
 	s.mustPublish(t, req)
-	if c, _ := f.last(); c.WebIdentityToken != "token-3" || s.underneath(t) != 1 {
-		t.Errorf("with a second Pod the daemon has another token than the last one, or %d mounts", s.underneath(t))
+	if c, _ := f.last(); c.WebIdentityToken != "token-3" || s.daemonMounts(t) != 1 {
+		t.Errorf("with a second Pod the daemon has another token than the last one, or %d mounts", s.daemonMounts(t))
 	}
-	s.mustUnpublish(t, "c", s.at("c")) // and the token with it
+	s.mustUnpublish(t, "c", s.at("c")) // invalidates its token
 	s.mustPublish(t, req)
 	if c, _ := f.last(); c.WebIdentityToken != "token-2" {
 		t.Error("the token of a Pod that is gone is still in use")
@@ -139,7 +134,7 @@ func TestPodIdentity(t *testing.T) {
 	account := inline("b", s.at("b"), attributes)
 	account.VolumeContext["csi.storage.k8s.io/serviceAccount.name"] = "other"
 	s.mustPublish(t, account)
-	if n := s.underneath(t); n != 2 {
+	if n := s.daemonMounts(t); n != 2 {
 		t.Errorf("%d mounts for two service accounts", n)
 	}
 	if strings.Contains(log.String(), "token-") {
@@ -147,8 +142,7 @@ func TestPodIdentity(t *testing.T) {
 	}
 }
 
-// After a restart of the driver, credentials are known again when the kubelet publishes; until then what is
-// mounted stays.
+// After a driver restart, a mount that needs credentials is repaired only when it is republished.
 func TestDriverRestartKeepsVolumes(t *testing.T) {
 	f := newFake()
 	s, _ := fakeDriver(t, f, Policy{})
@@ -160,31 +154,30 @@ func TestDriverRestartKeepsVolumes(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.driver.volumes = v
-	f.die()
-	v.mend(t.Context())
+	f.crash()
+	v.repair(t.Context())
 	if c, n := f.last(); n != 3 || c.Given() {
-		t.Errorf("the daemon was asked %d times, last with %v: want the volume with its own credentials mended, no other", n, c)
+		t.Errorf("%d Mount calls, the last with %v; want 3, the last with the node's identity", n, c)
 	}
 	s.mustPublish(t, withKeys("a", a, "key-1", "secret-1"))
 	for _, target := range []string{a, b} {
 		if !f.alive(target) {
-			t.Errorf("%s shows a mount that is dead", target)
+			t.Errorf("%s is disconnected", target)
 		}
 	}
 	s.mustUnpublish(t, "a", a)
 	s.mustUnpublish(t, "b", b)
-	if n := s.underneath(t); n != 0 {
+	if n := s.daemonMounts(t); n != 0 {
 		t.Errorf("%d mounts are left", n)
 	}
 }
 
-// What goes wrong is told with its code; a first publish that fails leaves nothing, and one of a volume that is
-// published never fails for good.
+// A failed first publish leaves no state. A failed republish is always retryable.
 func TestFailures(t *testing.T) {
 	for _, c := range []struct {
-		err  error
-		code codes.Code
-		says string
+		err     error
+		code    codes.Code
+		wantErr string
 	}{
 		{fmt.Errorf("no bucket: %w", objstore.ErrNoBucket), codes.NotFound, "bucketName"},
 		{fmt.Errorf("x: %w", objstore.ErrPermission), codes.PermissionDenied, "authenticationSource"},
@@ -198,12 +191,12 @@ func TestFailures(t *testing.T) {
 		s, _ := fakeDriver(t, f, Policy{})
 		req := inline("a", s.at("a"), map[string]string{"bucketName": "data"})
 		f.down = c.err
-		if _, err := s.NodePublishVolume(t.Context(), req); status.Code(err) != c.code || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%v: got %v, want %v saying %q", c.err, err, c.code, c.says)
+		if _, err := s.NodePublishVolume(t.Context(), req); status.Code(err) != c.code || !strings.Contains(err.Error(), c.wantErr) {
+			t.Errorf("%v: got %v, want %v containing %q", c.err, err, c.code, c.wantErr)
 		}
 		f.down = nil
-		if len(s.driver.volumes.shared) != 0 || s.underneath(t) != 0 {
-			t.Errorf("%v: something is left behind", c.err)
+		if len(s.driver.volumes.shared) != 0 || s.daemonMounts(t) != 0 {
+			t.Errorf("%v: state was leaked", c.err)
 		}
 		s.mustPublish(t, req)
 		f.down = c.err
@@ -211,13 +204,13 @@ func TestFailures(t *testing.T) {
 			t.Errorf("%v: published again: got %v, want %v", c.err, err, codes.Unavailable)
 		}
 		if !f.alive(req.GetTargetPath()) {
-			t.Errorf("%v: the volume went", c.err)
+			t.Errorf("%v: the volume was unmounted", c.err)
 		}
 		s.mustUnpublish(t, "a", req.GetTargetPath())
 	}
 }
 
-// An unpublish ends the publish of the same volume, which hangs; nothing is left of either.
+// An unpublish cancels a blocked publish of the same volume.
 func TestUnpublishDuringPublish(t *testing.T) {
 	f := newFake()
 	s, _ := fakeDriver(t, f, Policy{})
@@ -239,7 +232,7 @@ func TestUnpublishDuringPublish(t *testing.T) {
 	if err := <-failed; status.Code(err) != codes.Canceled {
 		t.Errorf("publish: got %v, want %v", err, codes.Canceled)
 	}
-	if len(s.driver.volumes.shared) != 0 || s.underneath(t) != 0 || len(s.driver.volumes.operations.byKey) != 0 {
-		t.Error("something is left behind")
+	if len(s.driver.volumes.shared) != 0 || s.daemonMounts(t) != 0 || len(s.driver.volumes.operations.byKey) != 0 {
+		t.Error("state was leaked")
 	}
 }

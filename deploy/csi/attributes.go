@@ -3,46 +3,76 @@ package csi
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-
-	"google.golang.org/grpc/codes"
+	"unicode"
 
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// Attributes of a volume that are the driver's own; all others are options of a mount by
-// their names in YAML.
+// Attributes that the driver interprets. All others are mount options with their YAML names.
 const (
-	attrBucket       = "bucketName"           // the bucket
-	attrPrefix       = "prefix"               // within the bucket
-	attrURI          = "uri"                  // instead of these two: s3://BUCKET/PREFIX, or file:///DIR
-	attrMountOptions = "mountOptions"         // as of mount(8), for inline volumes, which have no other
-	attrAuth         = "authenticationSource" // driver, secret or pod
-	attrCacheSize    = "cacheSize"            // another name for quota
-	attrRole         = "roleArn"              // with authenticationSource pod
+	attrBucket       = "bucketName"
+	attrPrefix       = "prefix"               // key prefix within the bucket
+	attrURI          = "uri"                  // alternative to bucketName and prefix
+	attrMountOptions = "mountOptions"         // mount(8) syntax, for inline volumes
+	attrAuth         = "authenticationSource" // "driver", "secret" or "pod"
+	attrCacheSize    = "cacheSize"            // alias for quota
+	attrRole         = "roleArn"              // requires authenticationSource "pod"
 )
 
-// kubePrefix opens the names of attributes that the kubelet and provisioners add.
+// Attributes that Kubernetes adds, and limits on all attributes.
 const (
 	kubePrefix        = "csi.storage.k8s.io/"
 	kubeProvisioner   = "storage.kubernetes.io/"
 	kubeNamespace     = kubePrefix + "pod.namespace"
 	kubeServiceAcct   = kubePrefix + "serviceAccount.name"
 	kubeTokens        = kubePrefix + "serviceAccount.tokens"
-	maxAttributes     = 128 // of one volume
+	maxAttributes     = 128 // per volume
 	maxAttributeBytes = 64 << 10
 )
 
-// closed are options of a mount that name files of the node or send its requests elsewhere:
-// they are the administrator's, not a volume's.
-var closed = []string{"caFile", "credentialsFile", "profile", "proxy", "originTimeout", "allowOther", "refuseLocal"}
+// mountOptions and s3Options list the options that a volume may set. An option that names a file on
+// the node, redirects requests or consumes shared resources without a bound must not be added.
+var (
+	mountOptions = []string{
+		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetchShards",
+		"quota", "tarView", "uid", "verifyReads",
+	}
+	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays"}
+)
 
-// ignored are flags of mount(8) that say what a volume is in any case.
-var ignored = []string{"ro", "nosuid", "nodev", "noatime", "relatime", "nodiratime", "noexec"}
+// impliedFlags are mount(8) flags that already describe every volume.
+var impliedFlags = []string{"ro", "nosuid", "nodev", "noatime", "relatime", "nodiratime"}
 
-// split sorts the attributes of a volume into those of the driver, and options of the mount.
+// regionPattern keeps a region from changing the host name that it becomes part of.
+var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
+
+func hasControl(s string) bool { return strings.ContainsFunc(s, unicode.IsControl) }
+
+func isS3(uri string) bool { return strings.HasPrefix(uri, "s3://") }
+
+// checkOptions rejects the options that a volume of uri may not set.
+func checkOptions(options map[string]string, uri string) error {
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		switch {
+		case slices.Contains(mountOptions, key):
+		case !slices.Contains(s3Options, key):
+			return invalidf("option %q is not supported for volumes: use %s",
+				key, strings.Join(slices.Concat(mountOptions, s3Options), ", "))
+		case !isS3(uri):
+			return invalidf("option %q applies only to s3:// volumes", key)
+		}
+		if options[key] == "" || hasControl(options[key]) {
+			return invalidf("option %q is empty or contains a control character", key)
+		}
+	}
+	return nil
+}
+
+// split separates the driver's attributes from mount options.
 func split(attributes map[string]string) (own, options map[string]string, err error) {
 	own, options = map[string]string{}, map[string]string{}
 	total := 0
@@ -50,26 +80,24 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 		total += len(key) + len(value)
 	}
 	if len(attributes) > maxAttributes || total > maxAttributeBytes {
-		return nil, nil, refused(codes.InvalidArgument, "more than %d volume attributes, or %d bytes of them", maxAttributes, maxAttributeBytes)
+		return nil, nil, invalidf("volume attributes exceed the limit of %d entries or %d bytes", maxAttributes, maxAttributeBytes)
 	}
 	for _, key := range slices.Sorted(maps.Keys(attributes)) {
 		value := attributes[key]
 		switch {
 		case strings.HasPrefix(key, kubePrefix), strings.HasPrefix(key, kubeProvisioner):
 		case slices.Contains([]string{attrBucket, attrPrefix, attrURI, attrMountOptions, attrAuth, attrRole}, key):
-			if strings.ContainsAny(value, "\x00\n\r") {
-				return nil, nil, refused(codes.InvalidArgument, "volume attribute %q holds a control character", key)
+			if hasControl(value) {
+				return nil, nil, invalidf("volume attribute %q contains a control character", key)
 			}
 			own[key] = value
 		case key == attrCacheSize:
 			if _, both := attributes["quota"]; both {
-				return nil, nil, refused(codes.InvalidArgument, "volume attributes %q and %q mean the same: give one", attrCacheSize, "quota")
+				return nil, nil, invalidf("volume attributes %q and %q are aliases: set only one", attrCacheSize, "quota")
 			}
 			options["quota"] = value
-		case slices.Contains(closed, key):
-			return nil, nil, refused(codes.InvalidArgument, "volume attribute %q is the administrator's: a volume cannot set it", key)
 		case key == "bucket":
-			return nil, nil, refused(codes.InvalidArgument, "unknown volume attribute %q: did you mean %q?", key, attrBucket)
+			return nil, nil, invalidf("unknown volume attribute %q: did you mean %q?", key, attrBucket)
 		default:
 			options[key] = value
 		}
@@ -77,13 +105,13 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 	return own, options, nil
 }
 
-// addMountOptions adds what was written as options of mount(8): uid=1000,file-mode=0440. Names
-// may be those of flags or of attributes.
+// addMountOptions adds options in mount(8) syntax, such as "uid=1000,file-mode=0440". It accepts
+// both flag and attribute spellings.
 func addMountOptions(options map[string]string, flags []string) error {
 	for _, flag := range flags {
 		for one := range strings.SplitSeq(flag, ",") {
 			one = strings.TrimLeft(strings.TrimSpace(one), "-")
-			if one == "" || slices.Contains(ignored, one) {
+			if one == "" || slices.Contains(impliedFlags, one) {
 				continue
 			}
 			name, value, found := strings.Cut(one, "=")
@@ -93,11 +121,9 @@ func addMountOptions(options map[string]string, flags []string) error {
 			key := camel(name)
 			switch have, twice := options[key]; {
 			case name == "rw":
-				return refused(codes.InvalidArgument, "mount option %q: volumes are read-only", name)
-			case slices.Contains(closed, key):
-				return refused(codes.InvalidArgument, "mount option %q is the administrator's: a volume cannot set it", name)
+				return invalidf("mount option %q: volumes are read-only", name)
 			case twice && have != value:
-				return refused(codes.InvalidArgument, "mount option %q is given twice, as %q and %q", name, have, value)
+				return invalidf("mount option %q is given twice, as %q and %q", name, have, value)
 			}
 			options[key] = value
 		}
@@ -105,7 +131,7 @@ func addMountOptions(options map[string]string, flags []string) error {
 	return nil
 }
 
-// camel turns the name of a flag into that of an attribute: file-mode into fileMode.
+// camel converts a flag name to an attribute name: file-mode becomes fileMode.
 func camel(name string) string {
 	parts := strings.Split(name, "-")
 	for i, p := range parts[1:] {
@@ -116,18 +142,29 @@ func camel(name string) string {
 	return strings.Join(parts, "")
 }
 
-// uriOf returns what a volume shows.
+// uriOf returns the canonical URI of the volume's dataset.
 func uriOf(own map[string]string) (string, error) {
 	uri, bucket, prefix := own[attrURI], own[attrBucket], own[attrPrefix]
 	switch {
 	case uri != "" && (bucket != "" || prefix != ""):
-		return "", refused(codes.InvalidArgument, "volume attribute %q excludes %q and %q: give one or the others", attrURI, attrBucket, attrPrefix)
+		return "", invalidf("volume attribute %q excludes %q and %q: set only one form", attrURI, attrBucket, attrPrefix)
 	case uri == "" && bucket == "":
-		return "", refused(codes.InvalidArgument, "volume attribute %q is missing: it names the bucket to show", attrBucket)
+		return "", invalidf("volume attribute %q is missing", attrBucket)
 	case uri == "" && strings.Contains(bucket, "/"):
-		return "", refused(codes.InvalidArgument, "volume attribute %q: %q is no bucket: what lies within goes into %q", attrBucket, bucket, attrPrefix)
+		return "", invalidf("volume attribute %q: %q is not a bucket name: put the path in %q", attrBucket, bucket, attrPrefix)
 	case uri == "":
 		uri = "s3://" + bucket + "/" + strings.TrimPrefix(prefix, "/")
+	}
+	return canonicalURI(uri)
+}
+
+// canonicalURI validates the URI of a directory. It rejects dot segments, which a server or proxy
+// could resolve to a location outside an allowed prefix.
+func canonicalURI(uri string) (string, error) {
+	for segment := range strings.FieldsFuncSeq(uri, func(r rune) bool { return r == '/' || r == '\\' }) {
+		if segment == "." || segment == ".." {
+			return "", invalidf("%q contains the path segment %q", uri, segment)
+		}
 	}
 	u, err := config.ParseURI(uri)
 	if err != nil {
@@ -139,16 +176,18 @@ func uriOf(own map[string]string) (string, error) {
 	return u.String(), nil
 }
 
-// complete adds what every volume has, checks the options, and returns them in one spelling, so
-// that equal volumes have equal options.
+// complete applies the Pod's fsGroup and the defaults, and validates the options.
 func complete(options map[string]string, group string) (map[string]string, error) {
+	if !regionPattern.MatchString(options["region"]) {
+		return nil, invalidf("region %q may contain only letters, digits, - and _", options["region"])
+	}
 	if group != "" {
 		n, err := strconv.ParseUint(group, 10, 31)
 		if err != nil {
-			return nil, refused(codes.InvalidArgument, "volume_mount_group %q is not the number of a group", group)
+			return nil, invalidf("volume_mount_group %q is not a numeric group ID", group)
 		}
 		if have, given := options["gid"]; given && have != group {
-			return nil, refused(codes.InvalidArgument, "volume attribute gid=%s and the Pod's fsGroup %d contradict each other: drop one", have, n)
+			return nil, invalidf("volume attribute gid=%s conflicts with the Pod's fsGroup %d: set only one", have, n)
 		}
 		options["gid"] = fmt.Sprint(n)
 	}
@@ -157,7 +196,7 @@ func complete(options map[string]string, group string) (map[string]string, error
 			options[id] = "0"
 		}
 	}
-	options["allowOther"] = "true" // a Pod's user is not the one who mounts
+	options["allowOther"] = "true" // Pods do not run as the mounting user
 	if _, err := config.Default().WithAttributes(options); err != nil {
 		return nil, err
 	}

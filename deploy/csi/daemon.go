@@ -7,8 +7,8 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// Daemon is what the driver asks of the node of this machine. Methods are safe for
-// concurrent use; their errors are those of [control.Node].
+// Daemon is the part of the node's control API that the driver uses. Implementations must be safe
+// for concurrent use.
 type Daemon interface {
 	Mount(ctx context.Context, req control.MountRequest) (control.MountReply, error)
 	Release(ctx context.Context, dir string) error
@@ -16,7 +16,7 @@ type Daemon interface {
 	Version(ctx context.Context) (control.Version, error)
 }
 
-// Limits of the calls to the daemon. The kubelet gives up after two minutes.
+// Timeouts for daemon calls. The kubelet's own timeout is two minutes.
 const (
 	mountTimeout   = 60 * time.Second
 	releaseTimeout = 8 * time.Second
@@ -24,11 +24,11 @@ const (
 	probeTimeout   = 3 * time.Second
 )
 
-// Socket is the path of a control socket, and the [Daemon] behind it. It connects for
-// each call: a daemon that was replaced is found at once.
+// Socket implements [Daemon] over the control socket at the given path. It connects for each call,
+// so it follows daemon restarts without delay.
 type Socket string
 
-// Mount implements Daemon.
+// Mount creates a mount, or updates the credentials of an existing one.
 func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply control.MountReply, err error) {
 	err = s.call(ctx, mountTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		reply, err = c.Mount(ctx, req)
@@ -37,12 +37,12 @@ func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply cont
 	return reply, err
 }
 
-// Release implements Daemon.
+// Release removes the mount at dir.
 func (s Socket) Release(ctx context.Context, dir string) error {
 	return s.call(ctx, releaseTimeout, func(ctx context.Context, c *control.Client) error { return c.Release(ctx, dir) })
 }
 
-// Usage implements Daemon.
+// Usage returns the size of the dataset mounted at dir.
 func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err error) {
 	err = s.call(ctx, usageTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		u, err = c.Usage(ctx, dir)
@@ -51,7 +51,7 @@ func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err err
 	return u, err
 }
 
-// Version implements Daemon.
+// Version returns the daemon's version.
 func (s Socket) Version(ctx context.Context) (v control.Version, err error) {
 	err = s.call(ctx, probeTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		v, err = c.Version(ctx)

@@ -1,19 +1,16 @@
-// Package csi is the driver through which Pods get Shardwell volumes: the Identity
-// and Node services of CSI, spoken on a unix socket to the kubelet of this machine.
+// Package csi implements the CSI Identity and Node services for Shardwell volumes.
 //
-// It promises that a volume is a read-only bind of a mount that the node daemon
-// serves, and that volumes of one dataset, identity and set of options share that
-// mount; that publishing what is published changes nothing and ends no reader; that
-// a publish which fails leaves nothing behind; that an unpublish ends in time whatever the
-// daemon and the readers do; that what an earlier life left without an owner is
-// taken away; and that no secret is written to a log, a file or a message.
+// The driver checks each volume against the administrator's [Policy], asks the node daemon to mount
+// the dataset, and bind-mounts it read-only into the Pod. Volumes share a daemon mount if they have
+// the same namespace, dataset, credentials and options.
 //
-// It reads no object and holds no mount itself: that is left to the daemon, which it
-// asks over the control socket. The driver may be replaced at any time, and so may
-// the daemon: mounts that ended with it are made again.
+// Publishing is idempotent, and a failed publish leaves no state. Unpublishing completes within 30
+// s even if the daemon or readers hang. The driver records its volumes on disk, without secrets, so
+// it can restart at any time. It recreates mounts that were lost with the daemon.
 package csi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,45 +26,46 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// DriverName is the name of the CSIDriver object and in volumes.
+// DriverName is the name of the CSIDriver object.
 const DriverName = "csi.shardwell.io"
 
-// Defaults and limits of a driver.
+// Driver defaults and limits.
 const (
-	DefaultKubeletDir = "/var/lib/kubelet"
-	DefaultMaxVolumes = 1000 // at once; a node serves 1024 mounts, and a kubelet runs some hundred Pods
-	maxRequestBytes   = 4 << 20
-	stopPatience      = 5 * time.Second // with calls at work when the driver stops
+	DefaultKubeletDir          = "/var/lib/kubelet"
+	DefaultMaxVolumes          = 1000 // the daemon supports 1,024 mounts
+	DefaultMaxNamespaceVolumes = 250  // keeps one tenant from taking every volume
+	maxRequestBytes            = 4 << 20
+	stopTimeout                = 5 * time.Second // for calls in progress at shutdown
 )
 
-// Config says how a driver runs. Endpoint, NodeID and Daemon are needed.
+// Config configures a Driver. Endpoint, NodeID and Daemon are required.
 type Config struct {
-	Endpoint   string // unix:///PATH of the socket on which the kubelet calls
-	NodeID     string // name of this node in Kubernetes
-	KubeletDir string // where the kubelet keeps Pods; "" means DefaultKubeletDir
-	Daemon     Daemon // the node of this machine
-	Version    string // of the program
+	Endpoint   string // CSI socket, as unix:///PATH
+	NodeID     string // Kubernetes node name
+	KubeletDir string // defaults to DefaultKubeletDir
+	Daemon     Daemon
+	Version    string // reported by GetPluginInfo
 
-	SelfRegister     bool   // make the driver known to the kubelet without a registrar beside it
-	RegistrationPath string // of the socket as the kubelet sees it; "" means that of Endpoint
+	SelfRegister     bool   // register with the kubelet without a registrar sidecar
+	RegistrationPath string // socket path as the kubelet sees it; defaults to Endpoint
 
-	MaxVolumes int    // at once; 0 means DefaultMaxVolumes
-	Policy     Policy // what volumes may ask for
+	MaxVolumes          int // per node; 0 means DefaultMaxVolumes
+	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
+	Policy              Policy
 
-	Logger *slog.Logger // nil discards
+	Logger *slog.Logger // nil discards logs
 }
 
-// Driver serves the volumes of one machine.
+// A Driver serves the volumes of one node.
 type Driver struct {
 	cfg     Config
 	log     *slog.Logger
 	socket  string
 	host    *kernel
-	volumes *volumes // set by Run before anybody can ask
+	volumes *volumes // set by Run before it serves
 }
 
-// New prepares a driver. Errors are in words meant for the user; those of type
-// *[config.Error] are about cfg.
+// New returns a Driver. It reports invalid settings as a *[config.Error].
 func New(cfg Config) (*Driver, error) {
 	if cfg.KubeletDir == "" {
 		cfg.KubeletDir = DefaultKubeletDir
@@ -83,9 +81,9 @@ func New(cfg Config) (*Driver, error) {
 	case err != nil:
 		return nil, err
 	case cfg.NodeID == "" || len(cfg.NodeID) > maxNodeIDBytes:
-		return nil, &config.Error{What: fmt.Sprintf("%q is no name of a node", cfg.NodeID), Where: "--node-id", Do: fmt.Sprintf("give its name in Kubernetes, at most %d bytes", maxNodeIDBytes)}
+		return nil, &config.Error{What: fmt.Sprintf("invalid node name %q", cfg.NodeID), Where: "--node-id", Do: fmt.Sprintf("use the Kubernetes node name, of at most %d bytes", maxNodeIDBytes)}
 	case cfg.Daemon == nil:
-		return nil, errors.New("no daemon to ask")
+		return nil, errors.New("csi: Config.Daemon is nil")
 	}
 	if cfg.RegistrationPath == "" {
 		cfg.RegistrationPath = socket
@@ -100,8 +98,8 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, log: cfg.Logger, socket: socket, host: host}, nil
 }
 
-// Run takes over what an earlier driver left, and serves until ctx ends (nil) or a part fails. Volumes stay
-// as they are then. Errors are in words meant for the user.
+// Run restores the recorded volumes and serves until ctx ends, and then returns nil. Published
+// volumes stay mounted.
 func (d *Driver) Run(ctx context.Context) error {
 	dir := filepath.Join(d.host.root, "plugins", DriverName)
 	unlock, err := lockDir(ctx, dir)
@@ -111,7 +109,8 @@ func (d *Driver) Run(ctx context.Context) error {
 	defer unlock()
 	d.cfg.Policy.caDir = filepath.Join(dir, "ca")
 	d.volumes, err = openVolumes(volumesConfig{
-		daemon: d.cfg.Daemon, host: d.host, log: d.log, maxVolumes: d.cfg.MaxVolumes, root: d.host.root, dir: dir,
+		daemon: d.cfg.Daemon, host: d.host, log: d.log, root: d.host.root, dir: dir,
+		maxVolumes: d.cfg.MaxVolumes, maxNamespaceVolumes: cmp.Or(d.cfg.MaxNamespaceVolumes, DefaultMaxNamespaceVolumes),
 	})
 	if err != nil {
 		return err
@@ -136,7 +135,7 @@ func (d *Driver) Run(ctx context.Context) error {
 	return err
 }
 
-// serve answers on a listener until ctx ends, and closes it.
+// serve serves the CSI services on l until ctx ends.
 func (d *Driver) serve(ctx context.Context, l net.Listener) error {
 	g := grpc.NewServer(grpc.UnaryInterceptor(d.logged), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WaitForHandlers(true))
 	csi.RegisterIdentityServer(g, &identityService{driver: d})
@@ -144,7 +143,7 @@ func (d *Driver) serve(ctx context.Context, l net.Listener) error {
 	return serveGRPC(ctx, g, l)
 }
 
-// serveGRPC serves until ctx ends (nil) or the listener fails, and ends what is at work.
+// serveGRPC serves until the listener fails, or until ctx ends and g has stopped.
 func serveGRPC(ctx context.Context, g *grpc.Server, l net.Listener) error {
 	served := make(chan error, 1)
 	go func() { served <- g.Serve(l) }()
@@ -154,7 +153,7 @@ func serveGRPC(ctx context.Context, g *grpc.Server, l net.Listener) error {
 		return fmt.Errorf("socket %s: %w", l.Addr(), err)
 	case <-ctx.Done():
 	}
-	cut := time.AfterFunc(stopPatience, g.Stop)
+	cut := time.AfterFunc(stopTimeout, g.Stop)
 	g.GracefulStop()
 	cut.Stop()
 	<-served

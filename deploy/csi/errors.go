@@ -14,32 +14,36 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// refusal is an error of the driver's own with the code that the kubelet is to see.
-type refusal struct {
+// A codedError is an error with an explicit gRPC code.
+type codedError struct {
 	code codes.Code
 	text string
 }
 
-func (r *refusal) Error() string { return r.text }
+func (r *codedError) Error() string { return r.text }
 
-func refused(code codes.Code, format string, args ...any) error {
-	return &refusal{code, fmt.Sprintf(format, args...)}
+func errorf(code codes.Code, format string, args ...any) error {
+	return &codedError{code, fmt.Sprintf(format, args...)}
 }
 
-// codeOf are the codes of the classes of errors, the first that fits. Texts become events of a Pod: they tell what
-// is wrong, and hint at what a person can do where they do not say it themselves.
+func invalidf(format string, args ...any) error {
+	return errorf(codes.InvalidArgument, format, args...)
+}
+
+// codeOf maps errors to gRPC codes; the first match applies. The message and hint appear as a Pod
+// event.
 var codeOf = [...]struct {
 	class error
 	code  codes.Code
 	hint  string
 }{
-	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon of this node does not answer, is its Pod running?"},
+	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon on this node is unreachable; is its Pod running?"},
 	{control.ErrRefused, codes.FailedPrecondition, ""},
 	{control.ErrUsage, codes.InvalidArgument, ""},
 	{objstore.ErrNoBucket, codes.NotFound, "check bucketName and endpoint"},
 	{objstore.ErrNotExist, codes.NotFound, ""},
-	{objstore.ErrPermission, codes.PermissionDenied, "check what the credentials of the volume may read, and whose they are (authenticationSource)"},
-	{objstore.ErrCredentials, codes.Unauthenticated, "the volume has no valid credentials: check the keys in its Secret, or what authenticationSource names"},
+	{objstore.ErrPermission, codes.PermissionDenied, "check authenticationSource and the permissions of the volume's credentials"},
+	{objstore.ErrCredentials, codes.Unauthenticated, "the volume has no valid credentials: check its Secret and authenticationSource"},
 	{objstore.ErrThrottled, codes.Unavailable, ""},
 	{objstore.ErrUnavailable, codes.Unavailable, ""},
 	{objstore.ErrClockSkew, codes.FailedPrecondition, ""},
@@ -49,9 +53,9 @@ var codeOf = [...]struct {
 	{context.DeadlineExceeded, codes.DeadlineExceeded, ""},
 }
 
-// toStatus is the one place where errors become those of gRPC.
+// toStatus converts err to a gRPC status error.
 func toStatus(err error) error {
-	var r *refusal
+	var r *codedError
 	var usage *config.Error
 	switch {
 	case err == nil:
@@ -73,8 +77,8 @@ func toStatus(err error) error {
 	return status.Error(codes.Internal, err.Error())
 }
 
-// transient is toStatus for a volume that is published: a code that the kubelet takes
-// for a verdict would have it give up a mount that works.
+// transient is like toStatus but returns only codes that the kubelet retries. A final code for a
+// published volume would make the kubelet treat a working mount as gone.
 func transient(err error) error {
 	err = toStatus(err)
 	switch status.Code(err) {
@@ -84,11 +88,11 @@ func transient(err error) error {
 	return status.Error(codes.Unavailable, status.Convert(err).Message())
 }
 
-// requestID is the name that an origin gave one request.
+// requestID matches an origin request ID in an error message.
 var requestID = regexp.MustCompile(` ?\(request [^() ]+\)`)
 
-// withoutRequest drops the names of requests from what the kubelet is told: they differ with
-// each attempt, and events are counted as one only if their texts are the same. The log has them.
+// withoutRequest removes request IDs from err, because Kubernetes aggregates only events with
+// identical text. The driver's log keeps them.
 func withoutRequest(err error) error {
 	if err == nil {
 		return nil

@@ -14,16 +14,16 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// fakeMachine is a daemon and a mount table without a kernel.
+// A fakeMachine implements Daemon and host in memory.
 type fakeMachine struct {
-	mu      sync.Mutex
-	mounts  []fuse.MountEntry
-	dead    map[string]bool // devices without a server
-	serial  int
-	asked   []control.MountRequest
-	down    error                                                   // what every call of the daemon returns
-	onMount func(ctx context.Context, r control.MountRequest) error // before a mount is made
-	attach_ error                                                   // what attach returns
+	mu        sync.Mutex
+	mounts    []fuse.MountEntry
+	dead      map[string]bool // disconnected devices
+	serial    int
+	requests  []control.MountRequest
+	down      error                                                   // returned by every daemon call
+	onMount   func(ctx context.Context, r control.MountRequest) error // called before each mount
+	attachErr error                                                   // returned by attach
 }
 
 func newFake() *fakeMachine { return &fakeMachine{dead: map[string]bool{}} }
@@ -31,7 +31,7 @@ func newFake() *fakeMachine { return &fakeMachine{dead: map[string]bool{}} }
 func (f *fakeMachine) Mount(ctx context.Context, r control.MountRequest) (control.MountReply, error) {
 	f.mu.Lock()
 	hook, down := f.onMount, f.down
-	f.asked = append(f.asked, r)
+	f.requests = append(f.requests, r)
 	f.mu.Unlock()
 	if down != nil {
 		return control.MountReply{}, down
@@ -76,13 +76,13 @@ func (f *fakeMachine) table() ([]fuse.MountEntry, error) {
 	return slices.Clone(f.mounts), nil
 }
 
-func (f *fakeMachine) attach(source, target string) error {
+func (f *fakeMachine) attach(source, target string, _ bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	e, ok := topmost(f.mounts, source)
 	switch {
-	case f.attach_ != nil:
-		return f.attach_
+	case f.attachErr != nil:
+		return f.attachErr
 	case !ok:
 		return errors.New("not mounted")
 	}
@@ -107,8 +107,8 @@ func (f *fakeMachine) alive(dir string) bool {
 
 func (f *fakeMachine) abort(dir string) error { return f.detach(dir) }
 
-// die ends the daemon as a kill does: its mounts stay, and nobody answers.
-func (f *fakeMachine) die() {
+// crash disconnects all mounts, as killing the daemon does.
+func (f *fakeMachine) crash() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range f.mounts {
@@ -122,24 +122,27 @@ func (f *fakeMachine) set(change func()) {
 	change()
 }
 
-// last returns the credentials that the daemon was given last, and how often it was asked.
+// last returns the credentials of the latest Mount call and the number of calls.
 func (f *fakeMachine) last() (control.Credentials, int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.asked) == 0 {
+	if len(f.requests) == 0 {
 		return control.Credentials{}, 0
 	}
-	return f.asked[len(f.asked)-1].Credentials, len(f.asked)
+	return f.requests[len(f.requests)-1].Credentials, len(f.requests)
 }
 
-// fakeDriver returns the Node service over a fake machine, and what it logs.
-func fakeDriver(t testing.TB, f *fakeMachine, policy Policy) (*nodeService, *lines) {
+// fakeDriver returns a Node service on f, and its log. By default it allows the node's identity.
+func fakeDriver(t testing.TB, f *fakeMachine, policy Policy) (*nodeService, *logBuffer) {
 	t.Helper()
-	log := &lines{}
+	if policy.NodeIdentity == nil {
+		policy.NodeIdentity = []string{"*=*"}
+	}
+	log := &logBuffer{}
 	logger := slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	kubelet := fuse.Canonical(t.TempDir())
 	v, err := openVolumes(volumesConfig{
-		daemon: f, host: f, log: logger, maxVolumes: 100, root: kubelet, dir: filepath.Join(kubelet, "plugins", DriverName),
+		daemon: f, host: f, log: logger, maxVolumes: 100, maxNamespaceVolumes: 10, root: kubelet, dir: filepath.Join(kubelet, "plugins", DriverName),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -148,7 +151,7 @@ func fakeDriver(t testing.TB, f *fakeMachine, policy Policy) (*nodeService, *lin
 	return &nodeService{driver: d}, log
 }
 
-// at is a target of a Pod in a driver's directory.
+// at returns the target path for a Pod.
 func (s *nodeService) at(pod string) string {
 	return filepath.Join(s.driver.cfg.KubeletDir, "pods", pod, "volumes", "data", "mount")
 }

@@ -17,34 +17,33 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// host is the mount table as the driver changes it. What can wait for a file system of
-// ours returns when its time is over, whatever that does.
+// host performs mount operations. Its methods return even if a Shardwell mount is unresponsive.
 type host interface {
-	// table lists what is mounted, in the order of mounting.
+	// table returns the mount table, oldest first.
 	table() ([]fuse.MountEntry, error)
-	// attach shows a mounted directory read-only at target, which it makes if it is
-	// not there, and over what is mounted there. It leaves nothing behind when it fails.
-	attach(source, target string) error
-	// detach takes all mounts of ours away from target, in use or not, and removes
-	// the empty directory. That there is none is no error.
+	// attach bind-mounts source read-only on top of target, creating the directory if needed. On
+	// failure it changes nothing.
+	attach(source, target string, noExec bool) error
+	// detach unmounts all Shardwell mounts at target, even busy ones, and removes the directory. A
+	// missing target is not an error.
 	detach(target string) error
-	// alive reports whether somebody answers, or may answer yet, for a mount of ours.
+	// alive reports whether the mount at dir is still connected.
 	alive(dir string) bool
-	// abort ends a mount of ours and every call that waits for it.
+	// abort aborts the mount at dir, which fails its pending calls.
 	abort(dir string) error
 }
 
-// Limits of calls into the kernel.
+// Limits on mount system calls.
 const (
-	syscallPatience = 5 * time.Second // for one that has nothing to wait for
-	maxLeftBehind   = 32              // of those that did not return in time
-	maxLayers       = 16              // of mounts over each other on one target, each of which every Pod with it has, too
+	syscallTimeout  = 5 * time.Second // for calls that normally do not block
+	maxBlockedCalls = 32              // concurrent calls, including those that timed out
+	maxLayers       = 16              // mounts stacked on one target
 )
 
-// kernel is the real host. Paths below root are walked without following links.
+// kernel implements host with system calls. It does not follow symbolic links below root.
 type kernel struct {
-	root string // the kubelet's directory, as the mount table has it
-	left chan struct{}
+	root  string // kubelet directory with symbolic links resolved
+	calls chan struct{}
 }
 
 func newKernel(kubeletDir string) (*kernel, error) {
@@ -53,30 +52,30 @@ func newKernel(kubeletDir string) (*kernel, error) {
 	}
 	root, err := filepath.EvalSymlinks(kubeletDir)
 	if err != nil {
-		return nil, &config.Error{What: fmt.Sprintf("directory %s: %v", kubeletDir, unwrapPath(err)), Where: "--kubelet-dir", Do: "name the one in which the kubelet of this machine keeps its Pods"}
+		return nil, &config.Error{What: fmt.Sprintf("directory %s: %v", kubeletDir, unwrapPath(err)), Where: "--kubelet-dir", Do: "use the kubelet's --root-dir"}
 	}
-	return &kernel{root: root, left: make(chan struct{}, maxLeftBehind)}, nil
+	return &kernel{root: root, calls: make(chan struct{}, maxBlockedCalls)}, nil
 }
 
 func (k *kernel) table() ([]fuse.MountEntry, error) { return fuse.Mounts() }
 
-// targetPath returns a target as the mount table has it, or says why it cannot be one, without
-// looking at it. Named and root are the kubelet's directory, as it names it and as it is.
+// targetPath validates target lexically and returns its path in the mount table. named is the
+// configured kubelet directory and root is its resolved form.
 func targetPath(target, named, root string) (string, error) {
 	switch {
 	case target == "":
-		return "", refused(codes.InvalidArgument, "target_path is missing")
+		return "", invalidf("target_path is missing")
 	case len(target) > maxPathBytes || strings.ContainsAny(target, "\x00\n\r"):
-		return "", refused(codes.InvalidArgument, "target_path is longer than %d bytes or holds a control character", maxPathBytes)
+		return "", invalidf("target_path is longer than %d bytes or contains a control character", maxPathBytes)
 	case !filepath.IsAbs(target) || filepath.Clean(target) != target:
-		return "", refused(codes.InvalidArgument, "target_path %q is not an absolute path without . and ..", target)
+		return "", invalidf("target_path %q is not an absolute path without . and ..", target)
 	case !strings.HasPrefix(target, named+"/"):
-		return "", refused(codes.InvalidArgument, "target_path %q does not lie under the kubelet's directory %s: start the driver with --kubelet-dir", target, named)
+		return "", invalidf("target_path %q is outside the kubelet directory %s: start the driver with --kubelet-dir", target, named)
 	}
 	return root + strings.TrimPrefix(target, named), nil
 }
 
-// parent opens the directory in which target lies.
+// parent opens the parent directory of target.
 func (k *kernel) parent(target string) (fd int, base string, err error) {
 	root, err := unix.Open(k.root, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -89,23 +88,23 @@ func (k *kernel) parent(target string) (fd int, base string, err error) {
 	})
 	switch {
 	case errors.Is(err, unix.ELOOP):
-		return -1, "", refused(codes.InvalidArgument, "target_path %s: there is a symbolic link on the way", target)
+		return -1, "", invalidf("target_path %s contains a symbolic link", target)
 	case errors.Is(err, unix.ENOTDIR):
-		return -1, "", refused(codes.InvalidArgument, "target_path %s: something on the way is no directory", target)
+		return -1, "", invalidf("target_path %s: a parent is not a directory", target)
 	case err != nil:
 		return -1, "", fmt.Errorf("target_path %s: %w", target, err)
 	}
 	return fd, filepath.Base(rel), nil
 }
 
-// attach implements host. The copy of the mount is made read-only before it is shown.
-func (k *kernel) attach(source, target string) (failed error) {
+// attach sets the mount flags before the mount becomes visible.
+func (k *kernel) attach(source, target string, noExec bool) (failed error) {
 	parent, base, err := k.parent(target)
 	if err != nil {
 		return err
 	}
 	defer unix.Close(parent)
-	if _, covers := fuse.FindMount(target); !covers { // nobody may answer for what is mounted there
+	if _, covers := fuse.FindMount(target); !covers { // do not stat an existing mount, which may be dead
 		made, err := makeDir(parent, base, target)
 		if err != nil {
 			return err
@@ -118,12 +117,15 @@ func (k *kernel) attach(source, target string) (failed error) {
 	}
 	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil {
-		return fmt.Errorf("copy of the mount %s: %w", source, err)
+		return fmt.Errorf("clone mount %s: %w", source, err)
 	}
 	defer unix.Close(tree)
 	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV}
+	if noExec {
+		attr.Attr_set |= unix.MOUNT_ATTR_NOEXEC
+	}
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr); err != nil {
-		return fmt.Errorf("copy of the mount %s: make it read-only: %w", source, err)
+		return fmt.Errorf("set flags on clone of mount %s: %w", source, err)
 	}
 	if err := unix.MoveMount(tree, "", parent, base, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return fmt.Errorf("target_path %s: mount: %w", target, err)
@@ -131,7 +133,7 @@ func (k *kernel) attach(source, target string) (failed error) {
 	return nil
 }
 
-// makeDir makes a directory and reports whether it was not there before. Something else in its place is an error.
+// makeDir creates a directory if needed and reports whether it did.
 func makeDir(parent int, base, target string) (made bool, err error) {
 	err = unix.Mkdirat(parent, base, 0o750)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
@@ -143,12 +145,11 @@ func makeDir(parent int, base, target string) (made bool, err error) {
 		return made, fmt.Errorf("target_path %s: %w", target, err)
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		return made, refused(codes.InvalidArgument, "target_path %s: is no directory", target)
+		return made, invalidf("target_path %s is not a directory", target)
 	}
 	return made, nil
 }
 
-// detach implements host.
 func (k *kernel) detach(target string) error {
 	parent, base, err := k.parent(target)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -164,11 +165,11 @@ func (k *kernel) detach(target string) error {
 			break
 		}
 		if !top.Ours() {
-			return refused(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there, which is none of this driver", target, top.Type, top.Source)
+			return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there", target, top.Type, top.Source)
 		}
-		// Through the directory that was opened: the path cannot have changed.
+		// Resolve through the open directory to prevent symbolic link races.
 		at := fmt.Sprintf("/proc/self/fd/%d/%s", parent, base)
-		if err := k.within(func() error { return unmount(at) }); err != nil {
+		if err := k.withTimeout(func() error { return unmount(at) }); err != nil {
 			return fmt.Errorf("target_path %s: unmount: %w", target, err)
 		}
 	}
@@ -176,37 +177,35 @@ func (k *kernel) detach(target string) error {
 	case err == nil, errors.Is(err, unix.ENOENT), errors.Is(err, unix.EROFS) && absent(parent, base):
 		return nil
 	case errors.Is(err, unix.ENOTDIR):
-		return refused(codes.InvalidArgument, "target_path %s: is no directory", target)
+		return invalidf("target_path %s is not a directory", target)
 	default:
 		return fmt.Errorf("target_path %s: remove the directory: %w", target, err)
 	}
 }
 
-// absent reports whether a directory has no such entry: on a file system that was made read-only the kernel
-// does not say so when it is to be removed.
+// absent reports whether the entry does not exist. On a read-only file system, rmdir returns EROFS
+// instead of ENOENT.
 func absent(parent int, base string) bool {
 	var st unix.Stat_t
 	return errors.Is(unix.Fstatat(parent, base, &st, unix.AT_SYMLINK_NOFOLLOW|unix.AT_NO_AUTOMOUNT), unix.ENOENT)
 }
 
-// unmount takes the topmost mount away; one that is in use leaves the tree, and
-// ends with its last user.
+// unmount removes the topmost mount, lazily if it is busy.
 func unmount(at string) error {
 	err := unix.Unmount(at, unix.UMOUNT_NOFOLLOW)
 	if errors.Is(err, unix.EBUSY) {
 		err = unix.Unmount(at, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
 	}
-	if errors.Is(err, unix.EINVAL) { // somebody was faster
+	if errors.Is(err, unix.EINVAL) { // already unmounted
 		return nil
 	}
 	return err
 }
 
-// alive implements host. A daemon that is being replaced does not answer, and will: no
-// answer counts as one.
+// alive treats a timeout as connected, because calls block while the daemon restarts.
 func (k *kernel) alive(dir string) bool {
 	dead := errors.New("dead")
-	err := k.within(func() error {
+	err := k.withTimeout(func() error {
 		if !fuse.Connected(dir) {
 			return dead
 		}
@@ -215,14 +214,14 @@ func (k *kernel) alive(dir string) bool {
 	return !errors.Is(err, dead)
 }
 
-// abort implements host: MNT_FORCE ends the connection with the daemon, in use or not.
+// abort uses MNT_FORCE, which aborts the FUSE connection even if the mount is busy.
 func (k *kernel) abort(dir string) error {
 	top, ok := fuse.FindMount(dir)
 	if !ok || !top.Ours() {
 		return nil
 	}
-	return k.within(func() error {
-		_ = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_FORCE) // EBUSY says that only the calls have ended
+	return k.withTimeout(func() error {
+		_ = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_FORCE) // aborts even if it returns EBUSY
 		if _, still := fuse.FindMount(dir); !still {
 			return nil
 		}
@@ -230,29 +229,29 @@ func (k *kernel) abort(dir string) error {
 	})
 }
 
-// within runs a call that should not wait, and leaves it behind if it does.
-func (k *kernel) within(call func() error) error {
+// withTimeout runs call and abandons it after syscallTimeout.
+func (k *kernel) withTimeout(call func() error) error {
 	select {
-	case k.left <- struct{}{}:
+	case k.calls <- struct{}{}:
 	default:
-		return fmt.Errorf("%d calls into the kernel do not return", maxLeftBehind)
+		return fmt.Errorf("%d mount system calls are blocked", maxBlockedCalls)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), syscallPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), syscallTimeout)
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		defer func() { <-k.left }()
+		defer func() { <-k.calls }()
 		done <- call()
 	}()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("the kernel does not return within %v", syscallPatience)
+		return fmt.Errorf("system call timed out after %v", syscallTimeout)
 	}
 }
 
-// unwrapPath drops the operation and path of an error whose reader knows them.
+// unwrapPath strips the operation and path from an *os.PathError.
 func unwrapPath(err error) error {
 	var path *os.PathError
 	if errors.As(err, &path) {

@@ -13,13 +13,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Attributes that cannot work are refused by name, before the daemon hears of them.
+// Invalid attributes are rejected by name without a call to the daemon.
 func TestAttributes(t *testing.T) {
-	policy := Policy{AllowEndpoints: []string{"https://s3.example.com"}}
+	keys := map[string]string{secretAccessKey: "k", secretSecretKey: "s", secretRegion: "eu-1"}
+	policy := Policy{NodeEndpoint: "https://s3.example.com"}
 	for _, c := range []struct {
 		attributes map[string]string
 		secrets    map[string]string
-		says       string // "" for one that works
+		wantErr    string // empty if valid
 	}{
 		{map[string]string{"bucketName": "data"}, nil, ""},
 		{map[string]string{"bucketName": "data", "prefix": "/a/b", "consistency": "ttl=5m", "cacheSize": "100Gi", "fileMode": "0440"}, nil, ""},
@@ -27,26 +28,35 @@ func TestAttributes(t *testing.T) {
 		{map[string]string{"bucketName": "data", "mountOptions": "ro,uid=7,--file-mode=0400,consistency=ttl=5s"}, nil, ""},
 		{map[string]string{"bucketName": "data", "endpoint": "https://S3.example.com:443/"}, nil, ""},
 		{map[string]string{"bucketName": "data", "csi.storage.k8s.io/whatever": "x"}, nil, ""},
+		{map[string]string{"bucketName": "data", "region": "evil.example/"}, nil, "region"},
+		{map[string]string{"bucketName": "data", "region": ""}, nil, "empty"},
+		{map[string]string{"bucketName": "data", "fileMode": "4755"}, nil, "fileMode"},
+		{map[string]string{"bucketName": "data", "anonymous": "maybe"}, nil, "true or false"},
+		{map[string]string{"bucketName": "data", "mountOptions": "refuse-local=false"}, nil, "not supported"},
+		{map[string]string{"uri": "file:///data", "region": "eu-1"}, nil, "only to s3://"},
+		{map[string]string{"uri": "file:///data"}, keys, "requires an s3:// volume"},
+		{map[string]string{"bucketName": "data", "region": "eu-2"}, keys, "conflicts"},
+		{map[string]string{"bucketName": "data", "authenticationSource": "driver"}, keys, "nodePublishSecretRef"},
 		{map[string]string{}, nil, `"bucketName" is missing`},
 		{map[string]string{"bucket": "data"}, nil, `did you mean "bucketName"`},
 		{map[string]string{"bucketName": "data", "colour": "blue"}, nil, `"colour"`},
 		{map[string]string{"bucketName": "data", "cacheDir": "/x"}, nil, `"cacheDir"`},
-		{map[string]string{"bucketName": "data", "caFile": "/etc/shadow"}, nil, `"caFile" is the administrator's`},
-		{map[string]string{"bucketName": "data", "credentialsFile": "/etc/shadow"}, nil, `"credentialsFile" is the administrator's`},
-		{map[string]string{"bucketName": "data", "mountOptions": "proxy=http://x"}, nil, `"proxy" is the administrator's`},
+		{map[string]string{"bucketName": "data", "caFile": "/etc/shadow"}, nil, `"caFile" is not supported`},
+		{map[string]string{"bucketName": "data", "credentialsFile": "/etc/shadow"}, nil, `"credentialsFile" is not supported`},
+		{map[string]string{"bucketName": "data", "mountOptions": "proxy=http://x"}, nil, `"proxy" is not supported`},
 		{map[string]string{"bucketName": "data", "mountOptions": "rw"}, nil, "read-only"},
 		{map[string]string{"bucketName": "data", "mountOptions": "uid=1,uid=2"}, nil, "twice"},
 		{map[string]string{"bucketName": "data", "cacheSize": "much"}, nil, "size"},
-		{map[string]string{"bucketName": "data", "cacheSize": "1Gi", "quota": "1Gi"}, nil, "mean the same"},
+		{map[string]string{"bucketName": "data", "cacheSize": "1Gi", "quota": "1Gi"}, nil, "aliases"},
 		{map[string]string{"bucketName": "data", "consistency": "never"}, nil, "ttl=DURATION"},
-		{map[string]string{"bucketName": "data/x"}, nil, "no bucket"},
+		{map[string]string{"bucketName": "data/x"}, nil, "not a bucket"},
 		{map[string]string{"bucketName": "data", "uri": "s3://data"}, nil, "excludes"},
 		{map[string]string{"uri": "http://data"}, nil, "scheme"},
 		{map[string]string{"bucketName": "da\nta"}, nil, "control character"},
-		{map[string]string{"bucketName": "data", "endpoint": "http://169.254.169.254"}, nil, "administrator allows"},
-		{map[string]string{"bucketName": "data", "endpoint": "https://user:pw@s3.example.com"}, nil, "xxxxx"},
-		{map[string]string{"bucketName": "data", "mountOptions": "endpoint=http://127.0.0.1"}, nil, "administrator allows"},
-		{map[string]string{"bucketName": "data", "authenticationSource": "nobody"}, nil, "none of driver, secret and pod"},
+		{map[string]string{"bucketName": "data", "endpoint": "http://169.254.169.254"}, nil, "cannot be used"},
+		{map[string]string{"bucketName": "data", "endpoint": "https://user:pw@s3.example.com"}, nil, "must have the form"},
+		{map[string]string{"bucketName": "data", "mountOptions": "endpoint=http://127.0.0.1"}, nil, "cannot be used"},
+		{map[string]string{"bucketName": "data", "authenticationSource": "nobody"}, nil, "use driver, secret or pod"},
 		{map[string]string{"bucketName": "data", "authenticationSource": "secret"}, nil, "nodePublishSecretRef"},
 		{map[string]string{"bucketName": "data", "authenticationSource": "pod"}, nil, "tokenRequests"},
 		{map[string]string{"bucketName": "data", "roleArn": "x"}, nil, "roleArn"},
@@ -57,52 +67,18 @@ func TestAttributes(t *testing.T) {
 		req := inline("a", s.at("a"), c.attributes)
 		req.Secrets = c.secrets
 		_, err := s.NodePublishVolume(t.Context(), req)
-		_, asked := f.last()
+		_, requests := f.last()
 		switch {
-		case c.says == "" && err != nil:
+		case c.wantErr == "" && err != nil:
 			t.Errorf("%v: %v", c.attributes, err)
-		case c.says != "" && (status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "\n")):
-			t.Errorf("%v: got %v, want %v saying %q", c.attributes, err, codes.InvalidArgument, c.says)
-		case c.says != "" && asked != 0:
-			t.Errorf("%v: the daemon heard of it", c.attributes)
+		case c.wantErr != "" && (status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), c.wantErr) || strings.Contains(err.Error(), "\n")):
+			t.Errorf("%v: got %v, want %v containing %q", c.attributes, err, codes.InvalidArgument, c.wantErr)
+		case c.wantErr != "" && requests != 0:
+			t.Errorf("%v: the request reached the daemon", c.attributes)
 		}
 	}
 }
 
-// SEMANTICS V4: A volume uses an endpoint that the administrator allows, or the endpoint and keys
-// in its own Secret. A Secret's endpoint cannot be a loopback, link-local or metadata service
-// address.
-//
-// The endpoint of a Secret goes with its keys, unless it is this machine or its link.
-func TestEndpointOfSecret(t *testing.T) {
-	for endpoint, ok := range map[string]bool{
-		"https://minio.example.com:9000": true, "http://10.1.2.3:9000": true, "https://[2001:db8::1]": true,
-		"http://169.254.169.254": false, "http://169.254.170.2": false, "http://127.0.0.1:9000": false, "http://localhost:9000": false,
-		"http://[::1]:9000": false, "http://[fe80::1%25eth0]": false, "http://[fd00:ec2::254]": false, "http://[fd00:ec2::23]": false, "http://[64:ff9b::a9fe:a9fe]": false, "http://[::ffff:a9fe:a9fe]": false,
-		"http://0251.0376.0251.0376": false, "http://169.254.43518": false, "http://169.254.169.254.": false, "http://127.0.0.1.:80": false, "http://LOCALHOST": false,
-		"http://169.254.169.254:80@minio.example.com": false, "http://minio.example.com\\@169.254.169.254": false,
-		"http://0.0.0.0": false, "http://[::ffff:127.0.0.1]": false,
-		"http://2130706433": false, "http://0x7f.1": false, "http://127.1": false, "http://x.localhost.": false, "http://224.0.0.1": false,
-		"ftp://x": false, "nonsense": false, "http://user:pw@minio.example.com": false,
-	} {
-		for _, local := range []bool{false, true} {
-			f := newFake()
-			s, _ := fakeDriver(t, f, Policy{AllowLocal: local})
-			req := withKeys("a", s.at("a"), "key", "secret")
-			req.Secrets["endpoint"] = endpoint
-			_, err := s.NodePublishVolume(t.Context(), req)
-			want := ok || local && strings.HasPrefix(endpoint, "http") && !strings.Contains(endpoint, "@")
-			if (err == nil) != want {
-				t.Errorf("endpoint %q, local addresses allowed %v: %v", endpoint, local, err)
-			}
-			if err == nil && f.asked[0].Options["endpoint"] != endpoint {
-				t.Errorf("endpoint %q: the daemon was told %q", endpoint, f.asked[0].Options["endpoint"])
-			}
-		}
-	}
-}
-
-// A volume has only credentials of sources that the administrator allows.
 func TestAllowedSources(t *testing.T) {
 	for _, c := range []struct {
 		sources []string
@@ -128,7 +104,7 @@ func TestAllowedSources(t *testing.T) {
 	}
 }
 
-// Requests that make no sense have the code that CSI gives them, and leave nothing.
+// Invalid requests return the code that CSI specifies and leave no state.
 func TestBadRequests(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello"})
 	conn, _ := m.driver(nil)
@@ -157,7 +133,7 @@ func TestBadRequests(t *testing.T) {
 		"dots":            {inline("a", m.kubelet+"/pods/../x", attributes), codes.InvalidArgument},
 		"elsewhere":       {inline("a", elsewhere+"/x", attributes), codes.InvalidArgument},
 		"driver's own":    {inline("a", filepath.Join(m.kubelet, "plugins", DriverName, "mounts", "x"), attributes), codes.InvalidArgument},
-		"link on the way": {inline("a", pod+"/x", attributes), codes.InvalidArgument},
+		"symlink in path": {inline("a", pod+"/x", attributes), codes.InvalidArgument},
 		"target is link":  {inline("a", pod, attributes), codes.InvalidArgument},
 		"a file":          {inline("a", m.target("file", "data"), attributes), codes.InvalidArgument},
 		"no parent":       {inline("a", m.kubelet+"/pods/none/x", attributes), codes.Internal},
@@ -170,7 +146,7 @@ func TestBadRequests(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", name, err, c.code)
 		}
 		if _, err := os.Lstat(m.target("a", "data")); err == nil {
-			t.Errorf("%s: the target stays behind", name)
+			t.Errorf("%s: the target was not removed", name)
 		}
 	}
 	good := inline("a", m.target("a", "data"), attributes)
@@ -184,12 +160,11 @@ func TestBadRequests(t *testing.T) {
 	}
 	unpublish(t, conn, "a", good.GetTargetPath())
 	if left, _ := os.ReadDir(elsewhere); len(left) != 0 {
-		t.Errorf("something was made behind the link: %v", left)
+		t.Errorf("files were created through the link: %v", left)
 	}
 }
 
-// FuzzPublish gives the driver attributes, secrets and paths of chance: it never panics, never tells a
-// secret, leaves nothing after a failure, and after a success all goes with the unpublish.
+// FuzzPublish checks that no request causes a panic, reveals a secret, or leaks a mount.
 func FuzzPublish(f *testing.F) {
 	seed := func(id, target string, attributes, secrets map[string]string, group string) {
 		a, _ := json.Marshal(attributes)
@@ -229,13 +204,13 @@ func FuzzPublish(f *testing.F) {
 				t.Errorf("left after the unpublish: %v", fake.mounts)
 			}
 		}
-		said := log.String()
+		messages := log.String()
 		if err != nil {
-			said += err.Error()
+			messages += err.Error()
 		}
 		for _, secret := range []string{"AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"} {
-			if v := req.GetSecrets()[secret]; len(v) > 7 && strings.Contains(said, v) && !strings.Contains(id+target+string(attributes)+group, v) {
-				t.Errorf("%s was told: %s", secret, said)
+			if v := req.GetSecrets()[secret]; len(v) > 7 && strings.Contains(messages, v) && !strings.Contains(id+target+string(attributes)+group, v) {
+				t.Errorf("%s was revealed: %s", secret, messages)
 			}
 		}
 	})

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/shardwell/shardwell/fuse"
@@ -27,13 +28,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-// leakPatience is how long goroutines may take to end: memberlist's sit in a read or a ticker of some seconds.
-const leakPatience = 30 * time.Second
+// leakTimeout gives memberlist's goroutines time to exit.
+const leakTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) {
 	code := m.Run()
-	for end := time.Now().Add(leakPatience); code == 0; {
-		err := goleak.Find() // waits a little itself
+	for end := time.Now().Add(leakTimeout); code == 0; {
+		err := goleak.Find() // retries internally
 		if err == nil {
 			break
 		}
@@ -45,7 +46,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// needMounts leaves a test out where FUSE mounts cannot be made, unless everything is to be tested.
+// needMounts skips the test if FUSE is unavailable, except in CI.
 func needMounts(t *testing.T) {
 	t.Helper()
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
@@ -57,25 +58,25 @@ func needMounts(t *testing.T) {
 	}
 }
 
-// lines collects what is logged.
-type lines struct {
+// A logBuffer collects log output.
+type logBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.buf.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.buf.String()
 }
 
-// newOrigin runs an S3 server with the bucket "data" until the test ends.
+// newOrigin starts an S3 server with the bucket "data".
 func newOrigin(t *testing.T, files map[string]string) *s3server.Server {
 	t.Helper()
 	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
@@ -91,7 +92,7 @@ func newOrigin(t *testing.T, files map[string]string) *s3server.Server {
 	return s
 }
 
-// background runs something until the test ends, or stop is called.
+// background calls run until the test ends or stop is called.
 func background(t *testing.T, run func(context.Context) error) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -107,28 +108,28 @@ func background(t *testing.T, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// machine is a node daemon and a kubelet's directory.
+// A machine is a real daemon and a kubelet directory.
 type machine struct {
 	t       *testing.T
 	origin  *s3server.Server
-	front   string // URL of what stands before the origin
-	log     *lines
+	front   string // endpoint of the daemon: the origin or its proxy
+	log     *logBuffer
 	kubelet string
 	socket  string
 	cache   string
-	stop    func() // of the daemon
+	stop    func() // stops the daemon
 }
 
 func newMachine(t *testing.T, files map[string]string) *machine {
 	t.Helper()
-	return newMachineBehind(t, files, nil)
+	return newMachineWithProxy(t, files, nil)
 }
 
-// newMachineBehind has something stand before the origin, whose URL before returns.
-func newMachineBehind(t *testing.T, files map[string]string, before func(origin string) string) *machine {
+// newMachineWithProxy is like newMachine but connects to the URL that before returns.
+func newMachineWithProxy(t *testing.T, files map[string]string, before func(origin string) string) *machine {
 	t.Helper()
 	needMounts(t)
-	m := &machine{t: t, origin: newOrigin(t, files), log: &lines{}, kubelet: fuse.Canonical(t.TempDir()), cache: t.TempDir()}
+	m := &machine{t: t, origin: newOrigin(t, files), log: &logBuffer{}, kubelet: fuse.Canonical(t.TempDir()), cache: t.TempDir()}
 	m.front = m.origin.URL()
 	if before != nil {
 		m.front = before(m.origin.URL())
@@ -139,7 +140,7 @@ func newMachineBehind(t *testing.T, files map[string]string, before func(origin 
 	return m
 }
 
-// startDaemon runs the daemon until the test ends or m.stop is called.
+// startDaemon starts the daemon and sets m.stop.
 func (m *machine) startDaemon() {
 	m.t.Helper()
 	cfg := config.Default()
@@ -162,11 +163,12 @@ func (m *machine) startDaemon() {
 	m.stop = func() { served(); server() }
 }
 
-// driver runs a driver until the test ends or stop is called.
+// driver starts a driver and connects to it.
 func (m *machine) driver(change func(*Config)) (_ *grpc.ClientConn, stop func()) {
 	m.t.Helper()
 	socket := filepath.Join(m.t.TempDir(), "csi.sock")
 	cfg := Config{Endpoint: "unix://" + socket, NodeID: "node-1", KubeletDir: m.kubelet, Daemon: Socket(m.socket), Version: "v1.2.3",
+		Policy: Policy{NodeIdentity: []string{"*=*"}},
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	if change != nil {
 		change(&cfg)
@@ -182,6 +184,7 @@ func (m *machine) driver(change func(*Config)) (_ *grpc.ClientConn, stop func())
 func dial(t *testing.T, socket string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///csi", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 10 * time.Millisecond, Multiplier: 2, MaxDelay: time.Second}, MinConnectTimeout: time.Minute}),
 		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
@@ -193,7 +196,7 @@ func dial(t *testing.T, socket string) *grpc.ClientConn {
 	return conn
 }
 
-// target is where the kubelet wants a volume of a Pod.
+// target returns a target path and creates its parent, as the kubelet does.
 func (m *machine) target(pod, volume string) string {
 	m.t.Helper()
 	dir := filepath.Join(m.kubelet, "pods", pod, "volumes", "kubernetes.io~csi", volume)
@@ -203,7 +206,7 @@ func (m *machine) target(pod, volume string) string {
 	return filepath.Join(dir, "mount")
 }
 
-// inline is a publish of an inline volume as the kubelet sends it.
+// inline returns the kubelet's publish request for an inline volume.
 func inline(id, target string, attributes map[string]string) *csi.NodePublishVolumeRequest {
 	context := map[string]string{
 		"csi.storage.k8s.io/ephemeral": "true", "csi.storage.k8s.io/pod.name": "pod", "csi.storage.k8s.io/pod.namespace": "team",
@@ -239,7 +242,7 @@ func unpublish(t *testing.T, conn *grpc.ClientConn, id, target string) {
 	}
 }
 
-// read returns what another process reads: this one may not open files of its own mounts.
+// read reads a file in a child process, because a process can deadlock on its own FUSE mount.
 func read(t *testing.T, path string) string {
 	t.Helper()
 	out, err := exec.Command("cat", path).CombinedOutput()
@@ -249,7 +252,7 @@ func read(t *testing.T, path string) string {
 	return string(out)
 }
 
-// mounted returns what is mounted below a directory.
+// mounted returns the mounts under the kubelet directory.
 func (m *machine) mounted() (all []fuse.MountEntry) {
 	m.t.Helper()
 	table, err := fuse.Mounts()
@@ -264,7 +267,7 @@ func (m *machine) mounted() (all []fuse.MountEntry) {
 	return all
 }
 
-// nothingMounted fails when something is left behind, and takes it away.
+// nothingMounted reports leaked mounts and state, and unmounts them.
 func (m *machine) nothingMounted() {
 	m.t.Helper()
 	for _, e := range m.mounted() {

@@ -5,44 +5,43 @@ import (
 	"sync"
 )
 
-// operations lets one operation at a time work on a volume. An unpublish ends the
-// publish that is at work, for the kubelet asks for it when nobody wants the volume any more.
+// operations serializes the operations on each volume. An unpublish cancels a publish in progress.
 type operations struct {
 	mu    sync.Mutex
 	byKey map[string]*operation
 }
 
 type operation struct {
-	turn   chan struct{}      // holds one token while somebody works
-	users  int                // who works or waits; under operations.mu
-	cancel context.CancelFunc // of who works, if it may be ended; under operations.mu
+	lock   chan struct{}      // held by the running operation
+	users  int                // running and waiting operations; guarded by operations.mu
+	cancel context.CancelFunc // cancels the running operation, or nil; guarded by operations.mu
 }
 
-// begin waits for its turn. With evict it ends the one at work first, if that may be ended.
-// The returned context ends when somebody evicts this one, which is so unless evict is set. end gives the turn back.
-func (o *operations) begin(ctx context.Context, key string, evict bool) (_ context.Context, end func(), err error) {
+// begin locks the volume until end is called. If preempt is set, begin first cancels the running
+// operation, and the new operation cannot be preempted.
+func (o *operations) begin(ctx context.Context, key string, preempt bool) (_ context.Context, end func(), err error) {
 	o.mu.Lock()
 	if o.byKey == nil {
 		o.byKey = make(map[string]*operation)
 	}
 	op := o.byKey[key]
 	if op == nil {
-		op = &operation{turn: make(chan struct{}, 1)}
+		op = &operation{lock: make(chan struct{}, 1)}
 		o.byKey[key] = op
 	}
 	op.users++
-	if evict && op.cancel != nil {
+	if preempt && op.cancel != nil {
 		op.cancel()
 	}
 	o.mu.Unlock()
 	select {
-	case op.turn <- struct{}{}:
+	case op.lock <- struct{}{}:
 	case <-ctx.Done():
 		o.leave(key, op)
 		return ctx, nil, ctx.Err()
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	if !evict {
+	if !preempt {
 		o.mu.Lock()
 		op.cancel = cancel
 		o.mu.Unlock()
@@ -52,12 +51,12 @@ func (o *operations) begin(ctx context.Context, key string, evict bool) (_ conte
 		op.cancel = nil
 		o.mu.Unlock()
 		cancel()
-		<-op.turn
+		<-op.lock
 		o.leave(key, op)
 	}, nil
 }
 
-// leave forgets an operation that nobody uses.
+// leave drops a reference to op.
 func (o *operations) leave(key string, op *operation) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -17,15 +17,13 @@ import (
 
 // SEMANTICS V1: A Pod's volume is read-only by default. Republishing it interrupts no reader and
 // sends no origin request.
-//
-// A volume shows the dataset, read-only, and volumes of one dataset share a mount underneath.
 func TestPublishAndUnpublish(t *testing.T) {
 	m := newMachine(t, map[string]string{"train/a.txt": "hello", "train/sub/b.txt": "below"})
 	conn, _ := m.driver(nil)
 	one, two := m.target("pod-1", "data"), m.target("pod-2", "data")
 	attributes := map[string]string{"bucketName": "data", "prefix": "train"}
 	publish(t, conn, inline("csi-1", one, attributes))
-	publish(t, conn, inline("csi-1", one, attributes)) // again, as after a restart of the kubelet
+	publish(t, conn, inline("csi-1", one, attributes)) // idempotent
 	publish(t, conn, inline("csi-2", two, attributes))
 	if got := read(t, one+"/a.txt") + read(t, two+"/sub/b.txt"); got != "hellobelow" {
 		t.Errorf("read %q", got)
@@ -35,16 +33,16 @@ func TestPublishAndUnpublish(t *testing.T) {
 		devices = append(devices, e.Device)
 	}
 	if len(devices) != 3 || devices[0] != devices[1] || devices[1] != devices[2] {
-		t.Errorf("mounts underneath: got devices %v, want one mount and two copies of it", devices)
+		t.Errorf("got devices %v, want one mount and two binds", devices)
 	}
 	if err := unix.Mkdir(one+"/new", 0o755); err != unix.EROFS {
 		t.Errorf("mkdir in a volume: got %v, want EROFS", err)
 	}
 	unpublish(t, conn, "csi-1", one)
 	if got := read(t, two+"/a.txt"); got != "hello" {
-		t.Errorf("after the other volume went: read %q", got)
+		t.Errorf("after unpublishing the other volume: read %q", got)
 	}
-	unpublish(t, conn, "csi-1", one) // again
+	unpublish(t, conn, "csi-1", one) // idempotent
 	unpublish(t, conn, "csi-2", two)
 	unpublish(t, conn, "never-seen", m.target("pod-3", "data"))
 	if log := m.log.String(); strings.Contains(log, "level=ERROR") {
@@ -52,7 +50,7 @@ func TestPublishAndUnpublish(t *testing.T) {
 	}
 }
 
-// Another gid is another mount: files belong to the Pod's fsGroup.
+// Files belong to the Pod's fsGroup.
 func TestFSGroup(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello"})
 	conn, _ := m.driver(nil)
@@ -70,8 +68,7 @@ func TestFSGroup(t *testing.T) {
 	unpublish(t, conn, "csi-1", req.GetTargetPath())
 }
 
-// A PersistentVolume is one volume at several places: each Pod of the machine has it, by the options of
-// mount(8), and one for a single Pod only is refused a second place.
+// Several Pods can use a PersistentVolume, unless it is ReadWriteOncePod.
 func TestPersistentVolume(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello", "sub/b.txt": "below"})
 	conn, _ := m.driver(nil)
@@ -92,9 +89,9 @@ func TestPersistentVolume(t *testing.T) {
 		t.Errorf("stat: uid %d, mode %o, %v", st.Uid, st.Mode, err)
 	}
 	if _, err := csi.NewNodeClient(conn).NodePublishVolume(t.Context(), request("c", rwop)); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("a second place for one Pod only: got %v", err)
+		t.Errorf("second target for ReadWriteOncePod: got %v", err)
 	}
-	// As the kubelet does for subPath: a directory of the volume, bound elsewhere, outlives neither.
+	// The kubelet implements subPath as a bind mount of a subdirectory.
 	sub := m.target("a", "pv-subpath")
 	if err := os.Mkdir(sub, 0o750); err != nil {
 		t.Fatal(err)
@@ -115,7 +112,7 @@ func TestPersistentVolume(t *testing.T) {
 	unpublish(t, conn, "imagenet", m.target("b", "pv"))
 }
 
-// A volume whose mount has ended says so, and is shown the next one by its Pod's next publish.
+// A dead mount is reported as unhealthy until the next publish repairs it.
 func TestHealth(t *testing.T) {
 	f := newFake()
 	s, _ := fakeDriver(t, f, Policy{})
@@ -132,13 +129,13 @@ func TestHealth(t *testing.T) {
 		return reasons
 	}
 	if _, err := s.NodeGetVolumeHealth(t.Context(), &csi.NodeGetVolumeHealthRequest{VolumeId: "a"}); status.Code(err) != codes.NotFound {
-		t.Errorf("health of what is not published: %v", err)
+		t.Errorf("health of an unknown volume: %v", err)
 	}
 	s.mustPublish(t, req)
 	if r := health(); len(r) != 0 {
 		t.Errorf("health of a volume: %v", r)
 	}
-	f.die()
+	f.crash()
 	f.set(func() { f.down = control.ErrNoNode })
 	if r := health(); !slices.Equal(r, []string{"MountEnded", "DaemonUnreachable"}) {
 		t.Errorf("health without a daemon: %v", r)
@@ -151,7 +148,6 @@ func TestHealth(t *testing.T) {
 	s.mustUnpublish(t, "a", s.at("a"))
 }
 
-// The kubelet's directory may be a link to another disk; nothing below it may be.
 func TestKubeletDirIsALink(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello"})
 	link := filepath.Join(t.TempDir(), "kubelet")

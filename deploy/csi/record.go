@@ -14,37 +14,37 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 )
 
-// maxRecordBytes bounds a record: a thousand volumes of one mount fit.
+// maxRecordBytes fits a record with 1,000 volumes.
 const maxRecordBytes = 4 << 20
 
-// record is what is written down of a mount, so that the next driver knows what is
-// published. It holds no secret.
+// A record is the persistent state of a daemon mount and its volumes. It contains no secrets.
 type record struct {
-	Name     string               `json:"name"`
-	URI      string               `json:"uri"`
-	Options  map[string]string    `json:"options"`
-	Scope    string               `json:"scope"`
-	Identity string               `json:"identity"` // of the credentials in use
-	Volumes  map[string]published `json:"volumes"`  // by keyOf
+	Name      string               `json:"name"`
+	URI       string               `json:"uri"`
+	Options   map[string]string    `json:"options"`
+	Namespace string               `json:"namespace"`
+	Source    string               `json:"source"`   // authenticationSource
+	Identity  string               `json:"identity"` // digest of the current credentials
+	Volumes   map[string]published `json:"volumes"`  // indexed by keyOf
 }
 
-// published is a volume that shows a mount.
+// published describes a volume that is bound to a mount.
 type published struct {
 	VolumeID    string `json:"volumeID"`
 	Target      string `json:"target"`
 	Fingerprint string `json:"fingerprint"`
-	Identity    string `json:"identity"` // of the credentials that it came with last
+	NoExec      bool   `json:"noExec,omitempty"`
+	Identity    string `json:"identity"` // digest of the volume's latest credentials
 
-	shown bool // not while it is published for the first time
+	bound bool // false until the first publish completes
 }
 
-// openVolumes takes over what an earlier driver left: volumes that are still shown stay,
-// all else is taken away.
+// openVolumes restores the recorded volumes that are still mounted and removes all other state.
 func openVolumes(cfg volumesConfig) (*volumes, error) {
-	v := &volumes{volumesConfig: cfg, shared: make(map[string]*shared)}
+	v := &volumes{volumesConfig: cfg, shared: make(map[string]*sharedMount)}
 	for _, d := range []string{"mounts", "volumes", "ca"} {
 		if err := os.MkdirAll(filepath.Join(v.dir, d), 0o750); err != nil {
-			return nil, fmt.Errorf("directory of the driver %s: %w", v.dir, unwrapPath(err))
+			return nil, fmt.Errorf("state directory %s: %w", v.dir, unwrapPath(err))
 		}
 	}
 	all, err := v.host.table()
@@ -53,20 +53,20 @@ func openVolumes(cfg volumesConfig) (*volumes, error) {
 	}
 	files, err := os.ReadDir(filepath.Join(v.dir, "volumes"))
 	if err != nil {
-		return nil, fmt.Errorf("directory of the driver %s: %w", v.dir, unwrapPath(err))
+		return nil, fmt.Errorf("state directory %s: %w", v.dir, unwrapPath(err))
 	}
 	for _, f := range files {
 		path := filepath.Join(v.dir, "volumes", f.Name())
 		r, err := readRecord(path)
 		if err != nil {
-			v.log.Warn("csi: record of a mount cannot be read, and is dropped", "file", path, "error", err)
+			v.log.Warn("csi: discarding unreadable mount record", "file", path, "error", err)
 		}
 		for key, p := range r.Volumes {
 			if at, mounted := topmost(all, p.Target); !mounted || !at.Ours() || key != keyOf(p.VolumeID, p.Target) {
 				delete(r.Volumes, key)
 				continue
 			}
-			p.shown = true
+			p.bound = true
 			r.Volumes[key] = p
 		}
 		if len(r.Volumes) == 0 {
@@ -95,7 +95,7 @@ func readRecord(path string) (r record, err error) {
 		return record{}, err
 	}
 	if r.Name == "" || r.Name+".json" != filepath.Base(path) {
-		return record{}, errors.New("is of another name")
+		return record{}, errors.New("record name does not match the file name")
 	}
 	return r, nil
 }
@@ -104,13 +104,13 @@ func (v *volumes) recordPath(name string) string {
 	return filepath.Join(v.dir, "volumes", name+".json")
 }
 
-// save writes a mount down, beside the old file and then in its place. A record that is lost
-// costs the next driver what volumes share, and no reader anything.
-func (v *volumes) save(s *shared) {
+// save writes the record of s. A failure is only logged, because a lost record does not affect
+// readers.
+func (v *volumes) save(s *sharedMount) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if _, ok := v.shared[s.Name]; !ok {
-		return // gone meanwhile
+		return // removed concurrently
 	}
 	text, err := json.Marshal(s.record)
 	path := v.recordPath(s.Name)
@@ -118,11 +118,11 @@ func (v *volumes) save(s *shared) {
 		err = writeFile(path, text)
 	}
 	if err != nil {
-		v.log.Warn("csi: write down what is published", "file", path, "error", unwrapPath(err))
+		v.log.Warn("csi: cannot save mount record", "file", path, "error", unwrapPath(err))
 	}
 }
 
-// writeCA writes certificates for the daemon to read. Mounts with other keys may have the same: one writes at a time.
+// writeCA writes a CA bundle for the daemon. Several mounts can share the file.
 func (v *volumes) writeCA(path, ca string) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -132,17 +132,17 @@ func (v *volumes) writeCA(path, ca string) error {
 	return writeFile(path, []byte(ca))
 }
 
-// removeUnused removes a record or certificates, unless they belong to a volume by now: who writes them has
-// joined a mount before.
+// removeUnused removes a record or CA file unless a mount uses it. Writers register their mount
+// before they write, so this cannot remove a new file.
 func (v *volumes) removeUnused(path string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.used()[strings.TrimSuffix(path, ".tmp")] {
-		_ = os.Remove(path) // else it is tried again
+		_ = os.Remove(path) // sweep retries
 	}
 }
 
-// writeFile puts a file in the place of another one, whole.
+// writeFile replaces a file atomically.
 func writeFile(path string, data []byte) error {
 	if err := os.WriteFile(path+".tmp", data, 0o600); err != nil {
 		return err
@@ -150,33 +150,32 @@ func writeFile(path string, data []byte) error {
 	return os.Rename(path+".tmp", path)
 }
 
-func (v *volumes) forget(name string) {
+func (v *volumes) removeRecord(name string) {
 	if err := os.Remove(v.recordPath(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		v.log.Warn("csi: remove the record of a mount", "name", name, "error", unwrapPath(err))
+		v.log.Warn("csi: cannot remove mount record", "name", name, "error", unwrapPath(err))
 	}
 }
 
-// Run mends volumes whose mount has ended with the daemon, and takes away what is left over, until ctx ends.
+// Run periodically repairs volumes and removes orphaned state until ctx ends.
 func (v *volumes) Run(ctx context.Context) error {
-	tick := time.NewTicker(mendEvery)
+	tick := time.NewTicker(repairInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			v.mend(ctx)
+			v.repair(ctx)
 			v.sweep(ctx)
 		}
 	}
 }
 
-// mend has mounts served again that are dead, and shows them to volumes that show a dead one. It reads the
-// mount table once for all that is well.
-func (v *volumes) mend(ctx context.Context) {
+// repair recreates dead mounts and rebinds their volumes.
+func (v *volumes) repair(ctx context.Context) {
 	tops, err := v.tops()
 	if err != nil {
-		v.log.Warn("csi: look at what is mounted", "error", err)
+		v.log.Warn("csi: cannot read the mount table", "error", err)
 		return
 	}
 	for _, s := range v.inUse() {
@@ -186,28 +185,28 @@ func (v *volumes) mend(ctx context.Context) {
 		under, ok := tops[s.dir]
 		dead := ok && !v.host.alive(s.dir)
 		if dead || len(v.stale(s, tops, under)) > 0 {
-			v.mendMount(ctx, s)
+			v.repairMount(ctx, s)
 		}
 	}
 }
 
-func (v *volumes) mendMount(ctx context.Context, s *shared) {
+func (v *volumes) repairMount(ctx context.Context, s *sharedMount) {
 	if !v.served(s) {
 		if err := v.serve(ctx, s, nil); err != nil {
-			v.log.Warn("csi: a mount has ended and is not served again yet", "uri", s.URI, "error", err)
+			v.log.Warn("csi: cannot recreate mount", "uri", s.URI, "error", err)
 			return
 		}
 	}
 	tops, err := v.tops()
 	if err != nil {
-		return // next time
+		return // retried in the next round
 	}
 	for _, p := range v.stale(s, tops, tops[s.dir]) {
-		v.mendVolume(ctx, s, p)
+		v.repairVolume(ctx, s, p)
 	}
 }
 
-// tops returns the topmost mount of each directory.
+// tops returns the topmost mount at each mount point.
 func (v *volumes) tops() (map[string]fuse.MountEntry, error) {
 	all, err := v.host.table()
 	tops := make(map[string]fuse.MountEntry, len(all))
@@ -217,19 +216,19 @@ func (v *volumes) tops() (map[string]fuse.MountEntry, error) {
 	return tops, err
 }
 
-// stale returns the volumes of a mount that show another one, or nothing.
-func (v *volumes) stale(s *shared, tops map[string]fuse.MountEntry, under fuse.MountEntry) (stale []published) {
+// stale returns the volumes of s that are not bound to the mount under.
+func (v *volumes) stale(s *sharedMount, tops map[string]fuse.MountEntry, under fuse.MountEntry) (stale []published) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, p := range s.Volumes {
-		if at, mounted := tops[p.Target]; p.shown && (!mounted || at.Device != under.Device) {
+		if at, mounted := tops[p.Target]; p.bound && (!mounted || at.Device != under.Device) {
 			stale = append(stale, p)
 		}
 	}
 	return stale
 }
 
-// abandoned reports whether the kubelet has forgotten a volume: it unmounted and removed the directory by itself.
+// abandoned reports whether the kubelet removed a volume without unpublishing it.
 func (v *volumes) abandoned(target string) bool {
 	all, err := v.host.table()
 	if err != nil {
@@ -240,30 +239,30 @@ func (v *volumes) abandoned(target string) bool {
 	return !mounted && errors.Is(err, fs.ErrNotExist)
 }
 
-func (v *volumes) mendVolume(ctx context.Context, s *shared, p published) {
+func (v *volumes) repairVolume(ctx context.Context, s *sharedMount, p published) {
 	key := keyOf(p.VolumeID, p.Target)
-	ctx, cancel := context.WithTimeout(ctx, evictPatience)
+	ctx, cancel := context.WithTimeout(ctx, preemptTimeout)
 	defer cancel()
 	_, end, err := v.operations.begin(ctx, key, false)
 	if err != nil {
-		return // somebody else is at it
+		return // another operation is running
 	}
 	defer end()
 	if v.find(key) != s {
-		return // unpublished meanwhile
+		return // unpublished concurrently
 	}
 	if v.abandoned(p.Target) {
-		v.log.Warn("csi: a volume went without an unpublish", "target", p.Target, "uri", s.URI)
+		v.log.Warn("csi: volume was removed without an unpublish", "target", p.Target, "uri", s.URI)
 		v.leave(ctx, s, key)
 		return
 	}
-	if err := v.copyTo(s, p.Target); err != nil {
-		v.log.Warn("csi: a volume is not shown again", "target", p.Target, "uri", s.URI, "error", err)
+	if err := v.bind(s, p.Target, p.NoExec); err != nil {
+		v.log.Warn("csi: cannot rebind volume", "target", p.Target, "uri", s.URI, "error", err)
 	}
 }
 
-// inUse returns the mounts that have volumes.
-func (v *volumes) inUse() (all []*shared) {
+// inUse returns all shared mounts.
+func (v *volumes) inUse() (all []*sharedMount) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.shared {
@@ -272,7 +271,7 @@ func (v *volumes) inUse() (all []*shared) {
 	return all
 }
 
-// sweep takes mounts, records and certificates away that belong to no volume.
+// sweep removes mounts, records and CA files that no volume uses.
 func (v *volumes) sweep(ctx context.Context) {
 	v.mu.Lock()
 	used := v.used()
@@ -280,12 +279,12 @@ func (v *volumes) sweep(ctx context.Context) {
 	for _, d := range []string{"mounts", "volumes", "ca"} {
 		entries, err := os.ReadDir(filepath.Join(v.dir, d))
 		if err != nil {
-			v.log.Warn("csi: look for what is left over", "error", unwrapPath(err))
+			v.log.Warn("csi: cannot scan the state directory", "error", unwrapPath(err))
 			return
 		}
 		for _, e := range entries {
 			path := filepath.Join(v.dir, d, e.Name())
-			if used[strings.TrimSuffix(path, ".tmp")] || v.uses(path) { // made since then, perhaps
+			if used[strings.TrimSuffix(path, ".tmp")] || v.uses(path) { // check again for new mounts
 				continue
 			}
 			if d != "mounts" {
@@ -293,20 +292,20 @@ func (v *volumes) sweep(ctx context.Context) {
 				continue
 			}
 			if err := v.drop(ctx, path); err != nil {
-				v.log.Warn("csi: mount of an earlier driver stays behind, and is tried again", "directory", path, "error", err)
+				v.log.Warn("csi: cannot remove orphaned mount; will retry", "directory", path, "error", err)
 			}
 		}
 	}
 }
 
-// uses reports whether a mount, record or file of certificates belongs to a volume.
+// uses reports whether a volume uses the mount, record or CA file at path.
 func (v *volumes) uses(path string) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.used()[strings.TrimSuffix(path, ".tmp")]
 }
 
-// used returns the paths of mounts, records and certificates that belong to volumes. Caller holds mu.
+// used returns the paths that volumes use. The caller holds mu.
 func (v *volumes) used() map[string]bool {
 	used := make(map[string]bool, 3*len(v.shared))
 	for _, s := range v.shared {

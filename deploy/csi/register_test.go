@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// absentDaemon is a daemon that does not run, until it has a version.
+// An absentDaemon is unreachable until version is set.
 type absentDaemon struct {
 	Daemon
 	version string
@@ -27,10 +27,9 @@ func (d *absentDaemon) Version(context.Context) (control.Version, error) {
 	return control.Version{Version: d.version}, nil
 }
 
-// The kubelet finds the driver by the socket in its directory, also when an earlier driver left one, and
-// hears that it is ready when the daemon is.
+// The driver registers on each start and is ready when the daemon is.
 func TestRegistration(t *testing.T) {
-	kubelet, log := t.TempDir(), &lines{}
+	kubelet, log := t.TempDir(), &logBuffer{}
 	if err := os.Mkdir(filepath.Join(kubelet, "plugins_registry"), 0o750); err != nil {
 		t.Fatal(err)
 	}
@@ -66,9 +65,9 @@ func TestRegistration(t *testing.T) {
 	}
 }
 
-// A second driver waits for the first to end, and neither takes the other's socket away.
+// A second driver waits for the first to exit and then serves the same socket.
 func TestOneDriverAtATime(t *testing.T) {
-	m := &machine{t: t, kubelet: t.TempDir(), log: &lines{}}
+	m := &machine{t: t, kubelet: t.TempDir(), log: &logBuffer{}}
 	socket := filepath.Join(t.TempDir(), "csi.sock")
 	change := func(c *Config) { c.Endpoint, c.Daemon = socket, &absentDaemon{version: "v1"} }
 	_, stop := m.driver(change)
@@ -84,6 +83,6 @@ func TestOneDriverAtATime(t *testing.T) {
 	probe()
 	stopSecond()
 	if _, err := os.Lstat(socket); err == nil {
-		t.Error("the socket stays behind")
+		t.Error("the socket was not removed")
 	}
 }

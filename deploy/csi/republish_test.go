@@ -20,9 +20,8 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// A volume that is published never fails for good, whatever its Secret, its token or the administrator's
-// policy have become: the kubelet would give up a mount that works.
-func TestRepublishOfWhatWouldBeRefused(t *testing.T) {
+// Republishing must fail with a retryable code, or the kubelet would abandon a working mount.
+func TestInvalidRepublishIsRetryable(t *testing.T) {
 	pod := func(target string) *csi.NodePublishVolumeRequest {
 		return inline("a", target, map[string]string{"bucketName": "data", "authenticationSource": "pod", kubeTokens: tokens("sts.amazonaws.com", "token")})
 	}
@@ -31,8 +30,8 @@ func TestRepublishOfWhatWouldBeRefused(t *testing.T) {
 		return inline("a", target, map[string]string{"bucketName": "data"})
 	}
 	for name, c := range map[string]struct {
-		request func(target string) *csi.NodePublishVolumeRequest
-		spoil   func(s *nodeService, r *csi.NodePublishVolumeRequest)
+		request    func(target string) *csi.NodePublishVolumeRequest
+		invalidate func(s *nodeService, r *csi.NodePublishVolumeRequest)
 	}{
 		"a Secret without a key":       {secret, func(_ *nodeService, r *csi.NodePublishVolumeRequest) { delete(r.Secrets, secretSecretKey) }},
 		"a Secret with a local server": {secret, func(_ *nodeService, r *csi.NodePublishVolumeRequest) { r.Secrets[secretEndpoint] = "http://127.0.0.1" }},
@@ -49,7 +48,7 @@ func TestRepublishOfWhatWouldBeRefused(t *testing.T) {
 		s, _ := fakeDriver(t, f, Policy{})
 		req := c.request(s.at("a"))
 		s.mustPublish(t, req)
-		c.spoil(s, req)
+		c.invalidate(s, req)
 		if _, err := s.NodePublishVolume(t.Context(), req); status.Code(err) != codes.Unavailable || !f.alive(s.at("a")) {
 			t.Errorf("%s: got %v, want %v, and the volume as it was", name, err, codes.Unavailable)
 		}
@@ -60,8 +59,8 @@ func TestRepublishOfWhatWouldBeRefused(t *testing.T) {
 	}
 }
 
-// The credentials of a volume that has gone are not used any longer than others came with them.
-func TestCredentialsOfWhoHasGone(t *testing.T) {
+// A mount stops using credentials once no remaining volume has them.
+func TestOrphanedCredentialsAreReplaced(t *testing.T) {
 	f := newFake()
 	s, _ := fakeDriver(t, f, Policy{})
 	for _, id := range []string{"a", "b", "c"} {
@@ -75,23 +74,22 @@ func TestCredentialsOfWhoHasGone(t *testing.T) {
 		t.Errorf("the daemon has %q, though a volume with newer keys is there", c.AccessKey)
 	}
 	s.mustUnpublish(t, "c", s.at("c"))
-	for range 2 { // also a driver that has begun anew, whose mount has ended
+	for range 2 { // the second round follows a driver restart and a daemon crash
 		s.mustPublish(t, withKeys("b", s.at("b"), "key-1", "secret-1"))
 		if c, _ := f.last(); c != (control.Credentials{AccessKey: "key-1", SecretKey: "secret-1"}) {
-			t.Errorf("the daemon has %q, which no volume came with", c.AccessKey)
+			t.Errorf("the daemon has %q, which no volume uses", c.AccessKey)
 		}
 		v, err := openVolumes(s.driver.volumes.volumesConfig)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.driver.volumes = v
-		f.die()
+		f.crash()
 	}
 	s.mustUnpublish(t, "b", s.at("b"))
 }
 
-// Volumes with the certificates of one server and keys of their own come and go at once: whenever the daemon is
-// asked for a mount the certificates are there.
+// A CA file that concurrent volumes share exists during every Mount call.
 func TestCertificatesAreShared(t *testing.T) {
 	server := httptest.NewTLSServer(nil)
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
@@ -103,7 +101,7 @@ func TestCertificatesAreShared(t *testing.T) {
 		}
 		return nil
 	}
-	s, _ := fakeDriver(t, f, Policy{})
+	s, _ := fakeDriver(t, f, Policy{AllowEndpoints: []string{"https://minio.example.com"}})
 	s.driver.cfg.Policy.caDir = filepath.Join(s.driver.volumes.dir, "ca")
 	var all sync.WaitGroup
 	for i := range 8 {
@@ -130,8 +128,7 @@ func TestCertificatesAreShared(t *testing.T) {
 	}
 }
 
-// An unpublish of what is not there is no error on a disk that was made read-only either; one of what cannot be
-// removed is.
+// On a read-only file system, detaching a missing target still succeeds.
 func TestUnpublishOnAReadOnlyDisk(t *testing.T) {
 	needMounts(t)
 	root := t.TempDir()

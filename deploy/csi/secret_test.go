@@ -20,12 +20,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-// guarded is a machine whose origin knows who asks.
+// guarded returns a machine whose origin checks credentials.
 func guarded(t *testing.T, files map[string]string) (*machine, *objstoretest.Guard) {
 	t.Helper()
 	var guard *objstoretest.Guard
-	m := newMachineBehind(t, files, func(origin string) string {
-		guard = objstoretest.NewGuard("data", passTo(t, origin))
+	m := newMachineWithProxy(t, files, func(origin string) string {
+		guard = objstoretest.NewGuard("data", proxyTo(t, origin))
 		front := httptest.NewServer(guard)
 		t.Cleanup(front.Close)
 		return front.URL
@@ -33,7 +33,7 @@ func guarded(t *testing.T, files map[string]string) (*machine, *objstoretest.Gua
 	return m, guard
 }
 
-func passTo(t *testing.T, origin string) *httputil.ReverseProxy {
+func proxyTo(t *testing.T, origin string) *httputil.ReverseProxy {
 	t.Helper()
 	u, err := url.Parse(origin)
 	if err != nil {
@@ -44,8 +44,7 @@ func passTo(t *testing.T, origin string) *httputil.ReverseProxy {
 	return p
 }
 
-// A volume reads with the keys of its Secret, and goes on with new ones without another mount: who has
-// its directory open notices nothing.
+// Rotating the keys does not disturb a process that is inside the volume.
 func TestVolumeReadsWithItsSecret(t *testing.T) {
 	m, guard := guarded(t, map[string]string{"a.txt": "hello", "b.txt": "later", "c.txt": "never"})
 	guard.SetUser("key-1", objstoretest.User{Secret: "secret of key-1"})
@@ -94,15 +93,14 @@ func TestVolumeReadsWithItsSecret(t *testing.T) {
 	unpublish(t, conn, "a", target)
 }
 
-// The endpoint in a Secret comes with its certificates.
 func TestEndpointAndCertificateOfSecret(t *testing.T) {
 	m := newMachine(t, map[string]string{"a.txt": "hello"})
-	guard := objstoretest.NewGuard("data", passTo(t, m.origin.URL()))
+	guard := objstoretest.NewGuard("data", proxyTo(t, m.origin.URL()))
 	guard.SetUser("key", objstoretest.User{Secret: "secret"})
 	front := httptest.NewTLSServer(guard)
 	t.Cleanup(front.Close)
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}))
-	conn, _ := m.driver(func(c *Config) { c.Policy.AllowLocal = true })
+	conn, _ := m.driver(func(c *Config) { c.Policy.AllowEndpoints = []string{front.URL} })
 	request := func() *csi.NodePublishVolumeRequest {
 		req := withKeys("a", m.target("a", "data"), "key", "secret")
 		req.Secrets["endpoint"], req.Secrets["region"], req.Secrets["ca.crt"] = front.URL, "us-east-1", ca
@@ -113,20 +111,19 @@ func TestEndpointAndCertificateOfSecret(t *testing.T) {
 		t.Errorf("read %q", got)
 	}
 	unpublish(t, conn, "a", m.target("a", "data"))
-	for says, change := range map[string]func(map[string]string){
-		"certificate": func(s map[string]string) { s["ca.crt"] = "nothing" },
-		"for which":   func(s map[string]string) { delete(s, "endpoint") },
+	for wantErr, change := range map[string]func(map[string]string){
+		"certificate":       func(s map[string]string) { s["ca.crt"] = "nothing" },
+		"requires endpoint": func(s map[string]string) { delete(s, "endpoint") },
 	} {
 		req := request()
 		change(req.Secrets)
-		if _, err := csi.NewNodeClient(conn).NodePublishVolume(t.Context(), req); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), says) {
-			t.Errorf("got %v, want one that says %q", err, says)
+		if _, err := csi.NewNodeClient(conn).NodePublishVolume(t.Context(), req); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("got %v, want an error containing %q", err, wantErr)
 		}
 	}
 }
 
-// A volume that reads as its Pod has the keys that the STS gives for the service account's token, and goes on with a
-// new token.
+// A Pod's service account token is exchanged at STS and can be renewed.
 func TestVolumeReadsAsItsPod(t *testing.T) {
 	m, guard := guarded(t, map[string]string{"a.txt": "hello"})
 	sts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

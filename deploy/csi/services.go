@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// identityService implements the Identity service of CSI.
+// identityService implements the CSI Identity service.
 type identityService struct {
 	csi.UnimplementedIdentityServer
 	driver *Driver
@@ -31,16 +31,16 @@ func (s *identityService) GetPluginCapabilities(context.Context, *csi.GetPluginC
 	return &csi.GetPluginCapabilitiesResponse{}, nil
 }
 
-// Probe says whether volumes can be published: whether the daemon answers.
+// Probe reports the driver as ready if the daemon responds.
 func (s *identityService) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeResponse, error) {
 	_, err := s.driver.cfg.Daemon.Version(ctx)
 	if err != nil {
-		s.driver.log.Warn("csi: not ready: the daemon does not answer", "error", err)
+		s.driver.log.Warn("csi: not ready: the daemon is unreachable", "error", err)
 	}
 	return &csi.ProbeResponse{Ready: wrapperspb.Bool(err == nil)}, nil
 }
 
-// nodeService implements the Node service of CSI.
+// nodeService implements the CSI Node service.
 type nodeService struct {
 	csi.UnimplementedNodeServer
 	driver *Driver
@@ -73,14 +73,14 @@ func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublis
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	w, err := parsePublish(req, target, s.driver.cfg.Policy)
+	spec, err := parsePublish(req, target, s.driver.cfg.Policy)
 	switch {
-	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil: // a Secret that was spoilt, a policy that is stricter now
+	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil: // the Secret or the policy changed
 		return nil, transient(err)
 	case err != nil:
 		return nil, toStatus(err)
 	}
-	if err := s.driver.volumes.publish(ctx, w); err != nil {
+	if err := s.driver.volumes.publish(ctx, spec); err != nil {
 		return nil, err
 	}
 	return &csi.NodePublishVolumeResponse{}, nil
@@ -100,9 +100,9 @@ func (s *nodeService) NodeUnpublishVolume(ctx context.Context, req *csi.NodeUnpu
 	return &csi.NodeUnpublishVolumeResponse{}, nil
 }
 
-// NodeGetVolumeStats tells the size of the dataset, as far as it was listed, as capacity, and what this node
-// holds of it as used. All of it is available, as a volume that cannot be written to never fills up: the usual
-// alerts would tell of one that is cached as a whole.
+// NodeGetVolumeStats reports the listed size of the dataset as capacity and the locally cached
+// bytes as used. It reports all capacity as available, so that a fully cached dataset does not
+// trigger disk space alerts.
 func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, toStatus(err)
@@ -111,7 +111,7 @@ func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVo
 		return nil, status.Error(codes.InvalidArgument, "volume_path is missing")
 	}
 	v := s.driver.volumes
-	shared := (*shared)(nil)
+	shared := (*sharedMount)(nil)
 	if target, err := s.driver.target(req.GetVolumePath()); err == nil {
 		shared = v.find(keyOf(req.GetVolumeId(), target))
 	}
@@ -130,7 +130,7 @@ func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVo
 	}, nil
 }
 
-// NodeGetVolumeHealth says whether a volume can be read: whether its mount and the daemon are there.
+// NodeGetVolumeHealth reports a dead mount or an unreachable daemon.
 func (s *nodeService) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, toStatus(err)
@@ -153,7 +153,7 @@ func (s *nodeService) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetV
 		})
 	}
 	if !v.served(shared) {
-		add("MountEnded", "the mount of "+shared.URI+" has ended with the daemon that served it; it is made again when that is back")
+		add("MountEnded", "the mount of "+shared.URI+" is disconnected; it will be recreated when the daemon restarts")
 	}
 	if _, err := v.daemon.Version(ctx); err != nil {
 		add("DaemonUnreachable", status.Convert(transient(err)).Message())
@@ -161,17 +161,16 @@ func (s *nodeService) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetV
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 }
 
-// target checks a target path and returns it as the mount table has it.
+// target validates a target path and returns its path in the mount table.
 func (d *Driver) target(path string) (string, error) {
 	target, err := targetPath(path, d.cfg.KubeletDir, d.volumes.root)
 	if err == nil && (target == d.volumes.dir || strings.HasPrefix(target, d.volumes.dir+"/")) {
-		err = refused(codes.InvalidArgument, "target_path %q lies in the driver's own directory", path)
+		err = invalidf("target_path %q is inside the driver's state directory", path)
 	}
 	return target, err
 }
 
-// logged writes a line for each call: what, of which volume, for how long, and what was wrong. Requests are never
-// printed, as they hold secrets.
+// logged logs each call. It never logs the request itself, which contains secrets.
 func (d *Driver) logged(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	began := time.Now()
 	reply, err := handler(ctx, req)

@@ -16,35 +16,35 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// How long a driver waits for the one before it to end.
+// Parameters for waiting until the previous driver exits.
 const (
-	lockPatience = 20 * time.Second // a Pod that is replaced has ended by then, or was killed
-	lockPoll     = 100 * time.Millisecond
+	lockTimeout = 20 * time.Second // covers the shutdown of the previous Pod
+	lockPoll    = 100 * time.Millisecond
 )
 
-// lockDir makes the driver's directory and keeps other drivers out of it until unlock is called.
+// lockDir creates the driver's state directory and locks it.
 func lockDir(ctx context.Context, dir string) (unlock func(), err error) {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
-		return nil, fmt.Errorf("directory of the driver %s: %w", dir, unwrapPath(err))
+		return nil, fmt.Errorf("state directory %s: %w", dir, unwrapPath(err))
 	}
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("directory of the driver %s: %w", dir, unwrapPath(err))
+		return nil, fmt.Errorf("state directory %s: %w", dir, unwrapPath(err))
 	}
-	patience := time.After(lockPatience)
+	timeout := time.After(lockTimeout)
 	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			return func() { _ = f.Close() }, nil
 		}
 		if !errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, errors.Join(fmt.Errorf("directory of the driver %s: lock: %w", dir, err), f.Close())
+			return nil, errors.Join(fmt.Errorf("state directory %s: lock: %w", dir, err), f.Close())
 		}
 		select {
 		case <-time.After(lockPoll):
-		case <-patience:
+		case <-timeout:
 			_ = f.Close()
-			return nil, fmt.Errorf("directory of the driver %s: another driver of this machine uses it: stop that one first", dir)
+			return nil, fmt.Errorf("state directory %s: locked by another driver: stop it first", dir)
 		case <-ctx.Done():
 			_ = f.Close()
 			return nil, ctx.Err()
@@ -52,14 +52,14 @@ func lockDir(ctx context.Context, dir string) (unlock func(), err error) {
 	}
 }
 
-// listen makes a unix socket that only root may use, in place of one that a driver before left.
+// listen creates a Unix socket with mode 0600, replacing a stale one.
 func listen(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return nil, fmt.Errorf("socket %s: %w", path, unwrapPath(err))
 	}
 	if st, err := os.Lstat(path); err == nil {
 		if st.Mode().Type() != os.ModeSocket {
-			return nil, fmt.Errorf("socket %s: something else has this name: remove it, or give another --endpoint", path)
+			return nil, fmt.Errorf("socket %s: exists and is not a socket: remove it or change --endpoint", path)
 		}
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("socket %s: %w", path, unwrapPath(err))
@@ -76,7 +76,7 @@ func listen(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// socketPath returns the path in an endpoint: unix:///PATH, or the path alone.
+// socketPath parses unix:///PATH or an absolute path.
 func socketPath(endpoint string) (string, error) {
 	path := endpoint
 	if strings.HasPrefix(endpoint, "unix:") {
@@ -85,9 +85,9 @@ func socketPath(endpoint string) (string, error) {
 			path = u.Path
 		}
 	}
-	const maxSocketBytes = 107 // sun_path of Linux
+	const maxSocketBytes = 107 // size of sun_path
 	if !filepath.IsAbs(path) || len(path) > maxSocketBytes {
-		return "", &config.Error{What: fmt.Sprintf("%q is no Unix socket", endpoint), Where: "--endpoint", Do: fmt.Sprintf("write it like unix:///csi/csi.sock, at most %d bytes", maxSocketBytes)}
+		return "", &config.Error{What: fmt.Sprintf("%q is not a Unix socket address", endpoint), Where: "--endpoint", Do: fmt.Sprintf("use the form unix:///csi/csi.sock, at most %d bytes", maxSocketBytes)}
 	}
 	return path, nil
 }

@@ -20,184 +20,206 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// Limits of what an unpublish waits for: with the calls into the kernel they stay below
-// the 30 s in which it must end.
 const (
-	evictPatience = 5 * time.Second // with the publish that it ends
-	mendEvery     = 10 * time.Second
+	preemptTimeout = 5 * time.Second // for a canceled publish; part of the 30 s unpublish budget
+	repairInterval = 10 * time.Second
 )
 
-// wish is what a publish asks for, checked.
-type wish struct {
+// A volumeSpec is a validated publish request.
+type volumeSpec struct {
 	volumeID    string
 	target      string
+	namespace   string
 	uri         string
-	options     map[string]string // as config.Config.WithAttributes takes them
-	fingerprint string            // of all that may not change while the volume is published
-	alone       bool              // it may be published at one place only (ReadWriteOncePod)
+	noExec      bool
+	options     map[string]string // input to config.Config.WithAttributes
+	fingerprint string            // hash of the immutable fields
+	exclusive   bool              // ReadWriteOncePod
 	access      access
 }
 
-// access is whose rights a volume reads with.
+// access describes the credentials of a volume.
 type access struct {
-	scope       string              // the namespace whose credentials these are; "" for the daemon's own
-	identity    string              // names the credentials, and tells nothing of them; "" likewise
-	credentials control.Credentials // secrets
-	ca          string              // certificates (PEM) for the file that the option caFile names; "" for none
+	source      string // authenticationSource
+	identity    string // digest of the credentials; "" for the node's identity
+	credentials control.Credentials
+	ca          string // PEM contents of the caFile option, if set
 }
 
-// key names a volume at a place: one PersistentVolume is published once for each Pod.
-func (w wish) key() string { return keyOf(w.volumeID, w.target) }
+// key identifies a volume at one target. A PersistentVolume has a target for each Pod.
+func (spec volumeSpec) key() string { return keyOf(spec.volumeID, spec.target) }
 
 func keyOf(volumeID, target string) string { return volumeID + "\x00" + target }
 
 type volumesConfig struct {
-	daemon     Daemon
-	host       host
-	log        *slog.Logger
-	root       string // the kubelet's directory
-	dir        string // of the driver: mounts and records lie below
-	maxVolumes int
+	daemon Daemon
+	host   host
+	log    *slog.Logger
+	root   string // kubelet directory
+	dir    string // state directory for mounts and records
+
+	maxVolumes, maxNamespaceVolumes int
 }
 
-// volumes are what is published on this machine, and the mounts underneath.
-// Lock order: a volume's operation, a shared mount's turn, mu.
+// volumes tracks the published volumes and their daemon mounts. Lock order: the volume's operation,
+// sharedMount.lock, mu.
 type volumes struct {
 	volumesConfig
 	operations operations
 
 	mu     sync.Mutex
-	shared map[string]*shared // by name
+	shared map[string]*sharedMount // by record.Name
 }
 
-// shared is a mount of the daemon that volumes are copies of.
-type shared struct {
+// A sharedMount is a daemon mount that one or more volumes are bound to.
+type sharedMount struct {
 	record
 	dir  string
-	turn chan struct{} // holds one token while somebody asks the daemon for it
-	// credentials are the last ones; not known after a restart of the driver until
-	// the kubelet publishes again. Under turn.
+	lock chan struct{} // serializes daemon calls
+	// credentials and known are guarded by lock. After a driver restart, the credentials are
+	// unknown until the kubelet republishes a volume.
 	credentials control.Credentials
 	known       bool
-	bearer      string            // the volume that they came with; "" when that is gone. Under mu
-	last        map[string]string // by volume, the digest of what it came with last. Under mu
+	supplier    string            // volume that supplied credentials, or ""; guarded by mu
+	last        map[string]string // latest credentials digest by volume; guarded by mu
 }
 
-// publish shows a volume at its target. The same again renews its credentials.
-func (v *volumes) publish(ctx context.Context, w wish) error {
-	ctx, end, err := v.operations.begin(ctx, w.key(), false)
+// publish mounts a volume at its target. Repeating the call renews its credentials.
+func (v *volumes) publish(ctx context.Context, spec volumeSpec) error {
+	ctx, end, err := v.operations.begin(ctx, spec.key(), false)
 	if err != nil {
 		return toStatus(err)
 	}
 	defer end()
-	s, existing, err := v.join(w)
+	s, existing, err := v.join(spec)
 	if err != nil {
 		return toStatus(err)
 	}
-	err = v.show(ctx, s, w)
+	err = v.mountAndBind(ctx, s, spec)
 	switch {
 	case err == nil:
-		v.shown(s, w.key())
+		v.markBound(s, spec.key())
 		v.save(s)
 		if !existing {
-			v.log.Info("csi: volume published", "volume", w.volumeID, "target", w.target, "uri", s.URI, "mount", s.Name)
+			v.log.Info("csi: volume published", "volume", spec.volumeID, "target", spec.target, "uri", s.URI, "mount", s.Name)
 		}
 		return nil
 	case existing:
 		return transient(err)
 	}
-	v.leave(context.WithoutCancel(ctx), s, w.key())
+	v.leave(context.WithoutCancel(ctx), s, spec.key())
 	return toStatus(err)
 }
 
-// shown notes that a volume is where it should be, and is to stay there.
-func (v *volumes) shown(s *shared, key string) {
+// markBound makes a volume eligible for repair.
+func (v *volumes) markBound(s *sharedMount, key string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	p := s.Volumes[key]
-	p.shown = true
+	p.bound = true
 	s.Volumes[key] = p
 }
 
-// join finds the mount that a volume shares, or reserves a new one. existing says that
-// the volume was published before.
-func (v *volumes) join(w wish) (s *shared, existing bool, err error) {
+// join assigns a volume to a matching mount or a new one. existing reports whether the volume was
+// already published.
+func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	count := 0
-	var match *shared
+	count, inNamespace := 0, 0
+	var match *sharedMount
 	for _, s := range v.shared {
-		if have, ok := s.Volumes[w.key()]; ok {
-			if have.Fingerprint != w.fingerprint {
-				return nil, true, refused(codes.AlreadyExists, "volume %s is published at %s already, with other attributes", w.volumeID, w.target)
+		if have, ok := s.Volumes[spec.key()]; ok {
+			if have.Fingerprint != spec.fingerprint {
+				return nil, true, errorf(codes.AlreadyExists, "volume %s is already published at %s with different attributes", spec.volumeID, spec.target)
 			}
-			return s, true, nil
+			return s, true, s.checkRenewal(spec)
 		}
 		count += len(s.Volumes)
+		if s.Namespace == spec.namespace {
+			inNamespace += len(s.Volumes)
+		}
 		for _, p := range s.Volumes {
-			if w.alone && p.VolumeID == w.volumeID {
-				return nil, false, refused(codes.FailedPrecondition, "volume %s is for one Pod only, and is published at %s already", w.volumeID, p.Target)
+			if spec.exclusive && p.VolumeID == spec.volumeID {
+				return nil, false, errorf(codes.FailedPrecondition, "volume %s is ReadWriteOncePod and already published at %s", spec.volumeID, p.Target)
 			}
 		}
-		if s.fits(w) {
+		if s.matches(spec) {
 			match = s
 		}
 	}
 	if count >= v.maxVolumes {
-		return nil, false, refused(codes.ResourceExhausted, "%d volumes are published on this node, the most it has: raise --max-volumes", count)
+		return nil, false, errorf(codes.ResourceExhausted, "this node has reached its limit of %d volumes: raise --max-volumes", count)
+	}
+	if inNamespace >= v.maxNamespaceVolumes {
+		return nil, false, errorf(codes.ResourceExhausted, "namespace %q has reached its limit of %d volumes on this node: "+
+			"raise the chart value csi.config.maxNamespaceVolumes", spec.namespace, inNamespace)
 	}
 	if match == nil {
 		var name [8]byte
 		_, _ = rand.Read(name[:]) // never fails
 		match = v.newShared(record{
-			Name: hex.EncodeToString(name[:]), URI: w.uri, Options: w.options, Scope: w.access.scope, Identity: w.access.identity,
+			Name: hex.EncodeToString(name[:]), URI: spec.uri, Options: spec.options,
+			Namespace: spec.namespace, Source: spec.access.source, Identity: spec.access.identity,
 			Volumes: make(map[string]published),
 		})
 	}
-	match.Volumes[w.key()] = published{VolumeID: w.volumeID, Target: w.target, Fingerprint: w.fingerprint, Identity: w.access.identity}
+	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
+		Fingerprint: spec.fingerprint, Identity: spec.access.identity}
 	return match, false, nil
 }
 
-// newShared adds a mount to the table. Caller holds mu.
-func (v *volumes) newShared(r record) *shared {
-	s := &shared{record: r, dir: filepath.Join(v.dir, "mounts", r.Name), turn: make(chan struct{}, 1), last: make(map[string]string)}
+// newShared adds a mount to the table. The caller holds mu.
+func (v *volumes) newShared(r record) *sharedMount {
+	s := &sharedMount{record: r, dir: filepath.Join(v.dir, "mounts", r.Name), lock: make(chan struct{}, 1), last: make(map[string]string)}
 	v.shared[r.Name] = s
 	return s
 }
 
-// fits reports whether a volume may share a mount: it shows the same, in the same way, with the same rights.
-func (s *shared) fits(w wish) bool {
-	return s.URI == w.uri && s.Scope == w.access.scope && s.Identity == w.access.identity && maps.Equal(s.Options, w.options)
+// matches reports whether a new volume may share s.
+func (s *sharedMount) matches(spec volumeSpec) bool {
+	return s.URI == spec.uri && s.Namespace == spec.namespace && s.Source == spec.access.source &&
+		s.Identity == spec.access.identity && maps.Equal(s.Options, spec.options)
 }
 
-// show has the daemon serve the mount underneath, and copies it to the target.
-func (v *volumes) show(ctx context.Context, s *shared, w wish) error {
-	if err := v.serve(ctx, s, &w); err != nil {
+// checkRenewal rejects a republish whose Secret changes more than the keys. The mount keeps its
+// options, so the new credentials would be sent to an endpoint that they were not authorized for.
+func (s *sharedMount) checkRenewal(spec volumeSpec) error {
+	changed := func(key string) bool { return s.Options[key] != spec.options[key] }
+	if s.Source != spec.access.source || changed("endpoint") || changed("region") || changed("caFile") {
+		return errorf(codes.Unavailable, "the credential source, endpoint, region or ca.crt of a "+
+			"mounted volume cannot change: restore the Secret or recreate the Pod")
+	}
+	return nil
+}
+
+// mountAndBind ensures that s is mounted and bound to the volume's target.
+func (v *volumes) mountAndBind(ctx context.Context, s *sharedMount, spec volumeSpec) error {
+	if err := v.serve(ctx, s, &spec); err != nil {
 		return err
 	}
-	return v.copyTo(s, w.target)
+	return v.bind(s, spec.target, spec.noExec)
 }
 
-// serve has the daemon serve a mount, with the credentials of w. Without w those that are known are used.
-func (v *volumes) serve(ctx context.Context, s *shared, w *wish) error {
+// serve asks the daemon to mount s. If spec is not nil, it first renews the credentials.
+func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) error {
 	select {
-	case s.turn <- struct{}{}:
+	case s.lock <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer func() { <-s.turn }()
-	if w != nil {
-		v.renew(s, w)
+	defer func() { <-s.lock }()
+	if spec != nil {
+		v.renew(s, spec)
 	}
-	if !s.known && s.Scope != "" {
+	if !s.known && s.Source != authDriver {
 		if v.served(s) {
-			return nil // by somebody whose credentials are newer than those of w
+			return nil // the daemon has newer credentials than spec
 		}
-		return refused(codes.Unavailable, "%s: its credentials are not known until the kubelet publishes it again", s.URI)
+		return errorf(codes.Unavailable, "%s: waiting for the kubelet to resend the credentials", s.URI)
 	}
-	if w != nil && w.access.ca != "" {
-		if err := v.writeCA(s.Options["caFile"], w.access.ca); err != nil {
-			return fmt.Errorf("certificates of the volume: %w", unwrapPath(err))
+	if spec != nil && spec.access.ca != "" {
+		if err := v.writeCA(s.Options["caFile"], spec.access.ca); err != nil {
+			return fmt.Errorf("write CA file: %w", unwrapPath(err))
 		}
 	}
 	if err := os.MkdirAll(s.dir, 0o750); err != nil {
@@ -207,30 +229,29 @@ func (v *volumes) serve(ctx context.Context, s *shared, w *wish) error {
 	return err
 }
 
-// renew takes over the credentials of a volume, if it did not come with the same before: each new token costs a
-// call to the STS. Those of another volume may be newer: the kubelet hears of a changed Secret for one Pod earlier
-// than for the other. Caller has the turn.
-func (v *volumes) renew(s *shared, w *wish) {
+// renew adopts a volume's credentials if they changed since its last publish. Unchanged credentials
+// may be older than another volume's, because the kubelet updates Pods one at a time, and switching
+// tokens costs an STS call. The caller holds s.lock.
+func (v *volumes) renew(s *sharedMount, spec *volumeSpec) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	key, c := w.key(), w.access.credentials
+	key, c := spec.key(), spec.access.credentials
 	p, ok := s.Volumes[key]
 	if !ok {
-		return // unpublished meanwhile
+		return // unpublished concurrently
 	}
 	same := digest(c.AccessKey, c.SecretKey, c.SessionToken, c.WebIdentityToken, c.RoleARN, c.STSEndpoint)
-	changed := p.Identity != w.access.identity
-	fresh := s.last[key] != same || s.bearer == "" || !s.known
-	if changed || s.orphaned() || s.Identity == w.access.identity && fresh {
-		s.Identity, s.credentials, s.known, s.bearer = w.access.identity, c, true, key
+	changed := p.Identity != spec.access.identity
+	fresh := s.last[key] != same || s.supplier == "" || !s.known
+	if changed || s.orphaned() || s.Identity == spec.access.identity && fresh {
+		s.Identity, s.credentials, s.known, s.supplier = spec.access.identity, c, true, key
 	}
-	p.Identity = w.access.identity
+	p.Identity = spec.access.identity
 	s.Volumes[key], s.last[key] = p, same
 }
 
-// orphaned reports whether the credentials in use are those of none of the volumes that are left: one changed its
-// Secret, and went. Caller holds mu.
-func (s *shared) orphaned() bool {
+// orphaned reports whether no remaining volume has the mount's credentials. The caller holds mu.
+func (s *sharedMount) orphaned() bool {
 	for _, p := range s.Volumes {
 		if p.Identity == s.Identity {
 			return false
@@ -239,8 +260,8 @@ func (s *shared) orphaned() bool {
 	return true
 }
 
-// served reports whether a mount is there and not dead.
-func (v *volumes) served(s *shared) bool {
+// served reports whether s is mounted and connected.
+func (v *volumes) served(s *sharedMount) bool {
 	all, err := v.host.table()
 	if err != nil {
 		return false
@@ -249,35 +270,35 @@ func (v *volumes) served(s *shared) bool {
 	return ok && v.host.alive(s.dir)
 }
 
-// copyTo makes target show a mount. What shows it already stays as it is. What shows one that died is covered: a mount over
-// a mount comes to the Pods that have the one below (mountPropagation: HostToContainer), a mount in its place does not.
-func (v *volumes) copyTo(s *shared, target string) error {
+// bind binds s to target if it is not bound already. It stacks the new mount on a dead one, because
+// only a stacked mount propagates to containers with mountPropagation: HostToContainer.
+func (v *volumes) bind(s *sharedMount, target string, noExec bool) error {
 	all, err := v.host.table()
 	if err != nil {
 		return err
 	}
 	under, ok := topmost(all, s.dir)
 	if !ok {
-		return refused(codes.FailedPrecondition, "the daemon's mount %s is not seen by the driver: both need %s with mount propagation (Bidirectional)", s.dir, v.dir)
+		return errorf(codes.FailedPrecondition, "the daemon's mount %s is not visible to the driver: check the mount propagation of %s", s.dir, v.dir)
 	}
 	at, mounted := topmost(all, target)
 	switch {
 	case mounted && at.Ours() && at.Device == under.Device:
 		return nil
 	case mounted && !at.Ours():
-		return refused(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there", target, at.Type, at.Source)
+		return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there", target, at.Type, at.Source)
 	case mounted && layers(all, target) >= maxLayers:
-		v.log.Warn("csi: volume is shown anew, and its Pod has to be restarted to see it: its mount has ended often", "target", target, "uri", s.URI)
+		v.log.Warn("csi: too many stacked mounts; restart the Pod to use the repaired volume", "target", target, "uri", s.URI)
 		if err := v.host.detach(target); err != nil {
 			return err
 		}
 	case mounted:
-		v.log.Info("csi: volume is shown anew: its mount has ended", "target", target, "uri", s.URI)
+		v.log.Info("csi: rebinding disconnected volume", "target", target, "uri", s.URI)
 	}
-	return v.host.attach(s.dir, target)
+	return v.host.attach(s.dir, target, noExec)
 }
 
-// layers counts what is mounted on a directory, one over the other.
+// layers counts the mounts stacked on dir.
 func layers(all []fuse.MountEntry, dir string) (n int) {
 	for _, e := range all {
 		if e.Dir == dir {
@@ -287,7 +308,7 @@ func layers(all []fuse.MountEntry, dir string) (n int) {
 	return n
 }
 
-// topmost finds what is mounted on a directory.
+// topmost returns the topmost mount on dir.
 func topmost(all []fuse.MountEntry, dir string) (e fuse.MountEntry, ok bool) {
 	for i := len(all) - 1; i >= 0; i-- {
 		if all[i].Dir == dir {
@@ -297,14 +318,14 @@ func topmost(all []fuse.MountEntry, dir string) (e fuse.MountEntry, ok bool) {
 	return e, false
 }
 
-// unpublish takes a volume away from its target, whoever uses it. One that is not known is no error.
+// unpublish unmounts a volume even if it is busy. An unknown volume is not an error.
 func (v *volumes) unpublish(ctx context.Context, volumeID, target string) error {
 	key := keyOf(volumeID, target)
-	wait, cancel := context.WithTimeout(ctx, evictPatience)
+	wait, cancel := context.WithTimeout(ctx, preemptTimeout)
 	defer cancel()
 	_, end, err := v.operations.begin(wait, key, true)
 	if err != nil {
-		return toStatus(refused(codes.Aborted, "volume %s is still being published: try again", volumeID))
+		return toStatus(errorf(codes.Aborted, "volume %s is still being published: try again", volumeID))
 	}
 	defer end()
 	if err := v.host.detach(target); err != nil {
@@ -317,8 +338,8 @@ func (v *volumes) unpublish(ctx context.Context, volumeID, target string) error 
 	return nil
 }
 
-// find returns the mount of a volume.
-func (v *volumes) find(key string) *shared {
+// find returns the mount of the volume with the given key, or nil.
+func (v *volumes) find(key string) *sharedMount {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.shared {
@@ -329,8 +350,8 @@ func (v *volumes) find(key string) *shared {
 	return nil
 }
 
-// findID returns the mount of a volume wherever that is published.
-func (v *volumes) findID(volumeID string) *shared {
+// findID returns a mount of the volume at any target, or nil.
+func (v *volumes) findID(volumeID string) *sharedMount {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, s := range v.shared {
@@ -343,13 +364,13 @@ func (v *volumes) findID(volumeID string) *shared {
 	return nil
 }
 
-// leave forgets a volume, and ends the mount underneath with its last one.
-func (v *volumes) leave(ctx context.Context, s *shared, key string) {
+// leave removes a volume from s, and removes s with its last volume.
+func (v *volumes) leave(ctx context.Context, s *sharedMount, key string) {
 	v.mu.Lock()
 	delete(s.Volumes, key)
 	delete(s.last, key)
-	if s.bearer == key {
-		s.bearer = ""
+	if s.supplier == key {
+		s.supplier = ""
 	}
 	last := len(s.Volumes) == 0
 	if last {
@@ -361,21 +382,21 @@ func (v *volumes) leave(ctx context.Context, s *shared, key string) {
 		return
 	}
 	if err := v.drop(ctx, s.dir); err != nil {
-		v.log.Warn("csi: mount stays behind, and is tried again", "directory", s.dir, "uri", s.URI, "error", err)
+		v.log.Warn("csi: cannot remove mount; will retry", "directory", s.dir, "uri", s.URI, "error", err)
 		return
 	}
-	v.forget(s.Name)
+	v.removeRecord(s.Name)
 	if ca := s.Options["caFile"]; ca != "" {
 		v.removeUnused(ca)
 	}
 }
 
-// drop ends a mount that no volume uses. When the daemon does not do it, the connection to it is
-// ended here, so that nobody waits for it; not while it is still seen elsewhere.
+// drop removes an unused mount. If the daemon fails to, drop aborts the connection to release
+// blocked readers, unless the mount is still bound elsewhere.
 func (v *volumes) drop(ctx context.Context, dir string) error {
 	err := v.daemon.Release(ctx, dir)
 	if err != nil && ctx.Err() == nil {
-		v.log.Warn("csi: the daemon does not end a mount", "directory", dir, "error", err)
+		v.log.Warn("csi: daemon failed to release mount", "directory", dir, "error", err)
 	}
 	all, tableErr := v.host.table()
 	if tableErr != nil {

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -66,6 +67,9 @@ func (d *Driver) Launch() error {
 		d.tools.Shardwell, "csi", "--endpoint", "unix://" + d.Socket, "--node-id", d.node.Name,
 		"--kubelet-dir", d.Dir, "--control-socket", d.node.Socket, "--log-level", "debug",
 	}, d.flags...)
+	if !slices.Contains(args, "--allow-node-identity") {
+		args = append(args, "--allow-node-identity", "*=*")
+	}
 	p, err := d.node.Host.Start(cage.Command{Name: "csi", Args: args})
 	if err != nil {
 		return err

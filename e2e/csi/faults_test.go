@@ -122,8 +122,6 @@ func TestUnpublishWhileBusy(t *testing.T) {
 
 // SEMANTICS V3: A failed publish leaves no state behind. An unpublish completes within 30 s
 // regardless of the daemon and readers.
-//
-// A daemon that hangs, and a reader that hangs in it, hold up no unpublish, and the reader ends.
 func TestUnpublishWhileDaemonHangs(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")

@@ -80,7 +80,7 @@ func TestPublishThatFails(t *testing.T) {
 		"no such bucket":       {map[string]string{"bucketName": "later"}, "no such bucket"},
 		"nothing there":        {map[string]string{"bucketName": bucket, "prefix": "none"}, "none"},
 		"an unknown attribute": {map[string]string{"bucketName": bucket, "colour": "blue"}, `"colour"`},
-		"a local endpoint":     {map[string]string{"bucketName": bucket, "endpoint": "http://169.254.169.254"}, "administrator allows"},
+		"a local endpoint":     {map[string]string{"bucketName": bucket, "endpoint": "http://169.254.169.254"}, "cannot be used"},
 		"a long attribute":     {map[string]string{"bucketName": bucket, "prefix": strings.Repeat("x", 4096)}, ""},
 		"a NUL":                {map[string]string{"bucketName": bucket, "prefix": "a\x00b"}, "control character"},
 		"a NUL in an option":   {map[string]string{"bucketName": bucket, "region": "a\x00b"}, "region"},

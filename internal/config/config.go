@@ -94,9 +94,10 @@ type Config struct {
 	SelfRegister        bool     `name:"self-register" scope:"csi" help:"register with the kubelet without a registrar sidecar"`
 	RegistrationPath    string   `name:"registration-path" scope:"csi" arg:"PATH" help:"driver socket path as the kubelet sees it (default: the listen path)"`
 	MaxVolumes          int      `name:"max-volumes" scope:"csi" help:"maximum number of volumes per node, 1 to 1000"`
+	MaxNamespaceVolumes int      `name:"max-namespace-volumes" scope:"csi" help:"maximum number of volumes per node for one namespace"`
 	AuthSources         []string `name:"auth-sources" scope:"csi" arg:"SOURCE" help:"credential sources that volumes may use: driver, secret, pod (default: all)"`
-	AllowEndpoints      []string `name:"allow-endpoint" scope:"csi" arg:"URL" help:"endpoints that volume attributes may name, comma-separated"`
-	AllowLocalEndpoints bool     `name:"allow-local-endpoints" scope:"csi" help:"allow a volume's Secret to name a loopback or link-local endpoint"`
+	AllowEndpoints      []string `name:"allow-endpoint" scope:"csi" arg:"URL" help:"other endpoints that volumes and their Secrets may name, comma-separated"`
+	AllowNodeIdentity   []string `name:"allow-node-identity" scope:"csi" arg:"NAMESPACE=URI" help:"what volumes without credentials may read; either side may be *"`
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
 }
@@ -111,36 +112,37 @@ const (
 // Default returns the default configuration.
 func Default() Config {
 	return Config{
-		Bind:              "127.0.0.1:7946",
-		PeerBind:          "127.0.0.1:7947",
-		Weight:            1,
-		ChunkSize:         chunk.DefaultChunkBytes,
-		BlockSize:         chunk.DefaultBlockBytes,
-		StripeThreshold:   1 << 30,
-		MinFree:           256 << 20,
-		RebalanceRate:     64 << 20,
-		DiskTimeout:       Duration(3 * time.Second),
-		ScrubRate:         16 << 20,
-		RestartGrace:      Duration(5 * time.Minute),
-		MetricsBind:       "127.0.0.1:7948",
-		ControlSocket:     "/run/shardwell/control.sock",
-		LogLevel:          "info",
-		LogFormat:         "text",
-		Addressing:        "auto",
-		MaxOriginRequests: 64,
-		AuthTTL:           Duration(time.Minute),
-		OriginTimeout:     Duration(time.Minute),
-		Consistency:       Consistency{Mode: ConsistencyTTL, TTL: time.Minute},
-		UID:               -1,
-		GID:               -1,
-		FileMode:          0o444,
-		DirMode:           0o555,
-		VerifyReads:       "auto",
-		CachePolicy:       "epoch",
-		PrefetchShards:    4,
-		BackgroundFill:    FillAuto,
-		KubeletDir:        "/var/lib/kubelet",
-		MaxVolumes:        1000,
+		Bind:                "127.0.0.1:7946",
+		PeerBind:            "127.0.0.1:7947",
+		Weight:              1,
+		ChunkSize:           chunk.DefaultChunkBytes,
+		BlockSize:           chunk.DefaultBlockBytes,
+		StripeThreshold:     1 << 30,
+		MinFree:             256 << 20,
+		RebalanceRate:       64 << 20,
+		DiskTimeout:         Duration(3 * time.Second),
+		ScrubRate:           16 << 20,
+		RestartGrace:        Duration(5 * time.Minute),
+		MetricsBind:         "127.0.0.1:7948",
+		ControlSocket:       "/run/shardwell/control.sock",
+		LogLevel:            "info",
+		LogFormat:           "text",
+		Addressing:          "auto",
+		MaxOriginRequests:   64,
+		AuthTTL:             Duration(time.Minute),
+		OriginTimeout:       Duration(time.Minute),
+		Consistency:         Consistency{Mode: ConsistencyTTL, TTL: time.Minute},
+		UID:                 -1,
+		GID:                 -1,
+		FileMode:            0o444,
+		DirMode:             0o555,
+		VerifyReads:         "auto",
+		CachePolicy:         "epoch",
+		PrefetchShards:      4,
+		BackgroundFill:      FillAuto,
+		KubeletDir:          "/var/lib/kubelet",
+		MaxVolumes:          1000,
+		MaxNamespaceVolumes: 250,
 	}
 }
 

@@ -246,6 +246,9 @@ func checkMount(c Config) *problem {
 
 func checkCSI(c Config) *problem {
 	const maxVolumes = 1000 // below the node's limit of 1024 mounts
+	if c.MaxNamespaceVolumes < 1 {
+		return &problem{[]string{"max-namespace-volumes"}, "the limit must be at least 1", ""}
+	}
 	if c.MaxVolumes < 1 || c.MaxVolumes > maxVolumes {
 		return &problem{[]string{"max-volumes"}, fmt.Sprintf("volume limit %d is not between 1 and %d", c.MaxVolumes, maxVolumes), ""}
 	}

@@ -41,13 +41,13 @@ func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
 				st, err := n.Status(t.Context())
 				return err == nil && len(st.Refused) == 1 && len(other.Rejections()) == 1
 			})
-			theirs := fmt.Sprintf("it speaks protocol %d to %d, this node %d to %d", version, version, peer.ProtocolMin, peer.ProtocolMax)
-			ours := fmt.Sprintf("it speaks protocol %d to %d, this node %d to %d", peer.ProtocolMin, peer.ProtocolMax, version, version)
+			theirs := fmt.Sprintf("it supports protocol %d to %d; this node supports %d to %d", version, version, peer.ProtocolMin, peer.ProtocolMax)
+			ours := fmt.Sprintf("it supports protocol %d to %d; this node supports %d to %d", peer.ProtocolMin, peer.ProtocolMax, version, version)
 			for who, c := range map[string]struct {
 				log *lines
 				say string
 			}{"the node": {n.log, theirs}, "the other build": {log, ours}} {
-				if got := c.log.String(); strings.Count(got, "member refused") != 1 || strings.Count(got, c.say) != 1 {
+				if got := c.log.String(); strings.Count(got, "member rejected") != 1 || strings.Count(got, c.say) != 1 {
 					t.Errorf("%s does not say %q once:\n%s", who, c.say, got)
 				}
 			}

@@ -256,7 +256,7 @@ func diagnosis() string {
 // tail returns the last lines of a text, without what is always said here: there is no DNS in the cluster.
 func tail(text string, lines int) string {
 	all := slices.DeleteFunc(strings.Split(strings.TrimRight(text, "\n"), "\n"), func(line string) bool {
-		return strings.Contains(line, "resolve a name to join")
+		return strings.Contains(line, "cannot resolve seed")
 	})
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }

@@ -1,0 +1,126 @@
+package csi
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/json"
+	"path/filepath"
+	"strings"
+
+	"github.com/shardwell/shardwell/internal/control"
+)
+
+// Keys of a volume's Secret. Other keys are ignored, so a Secret can also serve other programs.
+const (
+	secretAccessKey    = "AWS_ACCESS_KEY_ID"
+	secretSecretKey    = "AWS_SECRET_ACCESS_KEY"
+	secretSessionToken = "AWS_SESSION_TOKEN"
+	secretEndpoint     = "endpoint"
+	secretRegion       = "region"
+	secretCA           = "ca.crt"
+)
+
+const (
+	maxSecretBytes  = 64 << 10
+	defaultAudience = "sts.amazonaws.com"
+)
+
+// hasSecret reports whether the volume has a Secret. The kubelet can also pass tokens as secrets.
+func hasSecret(secrets map[string]string) bool {
+	for key := range secrets {
+		if !strings.HasPrefix(key, kubePrefix) {
+			return true
+		}
+	}
+	return false
+}
+
+// fromSecret returns the keys in a Secret and adds its endpoint, region and CA file to options.
+func (p Policy) fromSecret(options, secrets map[string]string) (a access, err error) {
+	total := 0
+	for _, v := range secrets {
+		total += len(v)
+	}
+	get := func(key string) string { return strings.TrimSpace(secrets[key]) }
+	c := control.Credentials{
+		AccessKey: get(secretAccessKey), SecretKey: get(secretSecretKey), SessionToken: get(secretSessionToken),
+	}
+	ca := secrets[secretCA]
+	switch {
+	case total > maxSecretBytes:
+		return a, invalidf("the volume's Secret is larger than %d bytes", maxSecretBytes)
+	case !hasSecret(secrets):
+		return a, invalidf("%s %q requires nodePublishSecretRef", attrAuth, authSecret)
+	case c.AccessKey == "" || c.SecretKey == "":
+		return a, invalidf("the volume's Secret must contain %s and %s", secretAccessKey, secretSecretKey)
+	case hasControl(c.AccessKey + c.SecretKey + c.SessionToken):
+		return a, invalidf("a key in the volume's Secret contains a control character")
+	case ca != "" && get(secretEndpoint) == "":
+		return a, invalidf("%s in the volume's Secret requires %s", secretCA, secretEndpoint)
+	case ca != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(ca)):
+		return a, invalidf("%s in the volume's Secret contains no PEM certificate", secretCA)
+	}
+	for _, key := range []string{secretEndpoint, secretRegion} {
+		if get(key) == "" {
+			continue
+		}
+		if value, ok := options[key]; ok && value != get(key) {
+			return a, invalidf("volume attribute %q conflicts with the volume's Secret: set only one", key)
+		}
+		options[key] = get(key)
+	}
+	if ca != "" {
+		options["caFile"] = filepath.Join(p.caDir, digest(ca)+".pem")
+	}
+	return access{ca: ca, identity: digest(c.AccessKey, c.SecretKey, c.SessionToken), credentials: c}, nil
+}
+
+// fromPod returns web identity credentials for the Pod's service account.
+func (p Policy) fromPod(role string, context, secrets map[string]string) (a access, err error) {
+	account, tokens := context[kubeServiceAcct], cmp.Or(secrets[kubeTokens], context[kubeTokens])
+	switch {
+	case context[kubeNamespace] == "" || account == "":
+		return a, invalidf("%s %q requires podInfoOnMount: true in the CSIDriver object", attrAuth, authPod)
+	case tokens == "":
+		return a, invalidf("%s %q requires tokenRequests in the CSIDriver object", attrAuth, authPod)
+	}
+	token, err := p.selectToken(tokens)
+	if err != nil {
+		return a, err
+	}
+	return access{
+		identity:    digest(account, role, p.STSEndpoint),
+		credentials: control.Credentials{WebIdentityToken: token, RoleARN: role, STSEndpoint: p.STSEndpoint},
+	}, nil
+}
+
+// selectToken extracts a token from the kubelet's encoding: {"AUDIENCE": {"token": "..."}}.
+func (p Policy) selectToken(tokens string) (string, error) {
+	var all map[string]struct {
+		Token string `json:"token"`
+	}
+	if len(tokens) > maxSecretBytes || json.Unmarshal([]byte(tokens), &all) != nil {
+		return "", invalidf("malformed service account tokens") // the JSON error could quote a token
+	}
+	audience := cmp.Or(p.TokenAudience, defaultAudience)
+	if p.TokenAudience == "" && len(all) == 1 {
+		for only := range all {
+			audience = only
+		}
+	}
+	token := all[audience].Token
+	if token == "" || hasControl(token) {
+		return "", invalidf("no service account token for audience %q: "+
+			"set the chart values csiDriver.tokenRequests and csi.config.tokenAudience", audience)
+	}
+	return token, nil
+}
+
+// digest returns an identifier for secret values that does not reveal them.
+func digest(parts ...string) string {
+	text, _ := json.Marshal(parts) // cannot fail
+	sum := sha256.Sum256(append([]byte("shardwell volume identity\n"), text...))
+	return hex.EncodeToString(sum[:16])
+}
