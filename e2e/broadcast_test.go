@@ -12,24 +12,23 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// castLink makes a broadcast last long enough for something to happen in it.
-var castLink = cage.Link{RateMbit: 100, QueueMS: 50}
+// broadcastLink is slow enough to inject a fault during a broadcast.
+var broadcastLink = cage.Link{RateMbit: 100, QueueMS: 50}
 
-// A node is killed at half of a broadcast, another one begins then: everybody has the
-// right bytes, and the origin sends little more than one copy.
-func TestBroadcastWithAKillAndALateJoiner(t *testing.T) {
+// Halfway through a broadcast, one node is killed and another starts to read.
+func TestBroadcastWithKillAndLateReader(t *testing.T) {
 	const size = 96 << 20
-	c := start(t, cluster.Options{Nodes: 5, OriginLink: castLink, NodeLink: castLink, Flags: []string{"--stripe-threshold", "16Mi"}})
-	objects := put(t, c, "cast/", 1, size)
-	dirs := mount(t, c, "s3://"+bucket+"/cast")
+	c := start(t, cluster.Options{Nodes: 5, OriginLink: broadcastLink, NodeLink: broadcastLink, Flags: []string{"--stripe-threshold", "16Mi"}})
+	objects := put(t, c, "model/", 1, size)
+	dirs := mount(t, c, "s3://"+bucket+"/model")
 	victim, late := c.Nodes[3], c.Nodes[4]
 	c.Origin.Reset()
 	before, _, err := c.Nodes[0].Host.Bytes()
 	must(t, err)
 
-	key := "cast/0000"
+	key := "model/0000"
 	read := func(n *cluster.Node) error {
-		return dataset.CompareFile(filepath.Join(dirs[n], strings.TrimPrefix(key, "cast/")), objects[key])
+		return dataset.CompareFile(filepath.Join(dirs[n], strings.TrimPrefix(key, "model/")), objects[key])
 	}
 	var wg sync.WaitGroup
 	for _, n := range c.Nodes[:4] {
@@ -56,7 +55,7 @@ func TestBroadcastWithAKillAndALateJoiner(t *testing.T) {
 	}
 }
 
-// `shardwell get` in all nodes at once is a broadcast as well, and needs no mount.
+// Concurrent get commands share one origin copy without a mount.
 func TestGetInAllNodes(t *testing.T) {
 	const size = 40 << 20
 	c := start(t, cluster.Options{Nodes: 3})
@@ -83,18 +82,16 @@ func TestGetInAllNodes(t *testing.T) {
 
 // SEMANTICS K8: Broadcast works with full caches: the origin sends one copy of an object that no
 // node has space for, provided that each node's relay reserve holds the chunks in flight.
-//
-// TestFullCachesCarryABroadcast fills all nodes with shards that are in use, so that nothing may go for the checkpoint.
-func TestFullCachesCarryABroadcast(t *testing.T) {
+func TestBroadcastWithFullCaches(t *testing.T) {
 	const (
-		keptBytes = 64 << 20 // of each node, beside a transit area of as much
+		keptBytes = 64 << 20 // per node, excluding the relay reserve
 		shards    = 300
 		size      = 128 << 20
 	)
 	c := start(t, cluster.Options{Nodes: 4, CacheSize: "128Mi",
 		Flags: []string{"--relay-reserve", "64Mi", "--stripe-threshold", "16Mi", "--memory", "64Mi"}})
 	inUse := put(t, c, "shards/", shards, 1<<20)
-	objects := put(t, c, "cast/", 1, size)
+	objects := put(t, c, "model/", 1, size)
 	must(t, readAll(mount(t, c, "s3://"+bucket+"/shards"), "shards/", inUse))
 	for _, n := range c.Nodes {
 		s, err := n.Status()
@@ -102,13 +99,13 @@ func TestFullCachesCarryABroadcast(t *testing.T) {
 		if used := s.Disks[0].UsedBytes; used < keptBytes*9/10 {
 			t.Fatalf("%s is not full: %d bytes", n.Name, used)
 		}
-		must(t, n.Host.Shape(castLink))
+		must(t, n.Host.Shape(broadcastLink))
 	}
-	must(t, c.Origin.Host.Shape(castLink))
-	dirs := mount(t, c, "s3://"+bucket+"/cast")
+	must(t, c.Origin.Host.Shape(broadcastLink))
+	dirs := mount(t, c, "s3://"+bucket+"/model")
 	c.Origin.Reset()
-	must(t, readAll(dirs, "cast/", objects))
-	// A stream of the origin that stands still is made anew, which costs a little on a busy machine. An
-	// owner that keeps nothing costs 1.4 copies and more.
+	must(t, readAll(dirs, "model/", objects))
+	// Allow for hedged requests on a loaded machine. Without the relay reserve, the origin sends at
+	// least 1.4 copies.
 	wantOriginAtMost(t, c.Origin, size*11/10, "four full nodes restore at once")
 }

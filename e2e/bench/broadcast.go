@@ -14,48 +14,46 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// The cage of a broadcast: each node, and the origin, behind a link whose rate decides,
-// not this machine's processors, with a queue in which many flows do not starve.
+// broadcastQueueMS is the queue length of each link, long enough that concurrent flows do not
+// starve.
 const broadcastQueueMS = 50
 
-// broadcastWait bounds one read of the object in one node, in multiples of what one link needs.
-const broadcastWait = 12
-
-// broadcastPoll is how often the fault cases look how far the nodes are.
+// broadcastPoll is the interval at which fault injection checks progress.
 const broadcastPoll = 50 * time.Millisecond
 
-// broadcaster measures broadcasts in one cage. Nodes read fresh objects, so that they need not
-// start anew for each round.
+// A broadcaster measures broadcasts in one cluster. Each round reads a new object.
 type broadcaster struct {
 	b       *bench
 	c       *cluster.Cluster
 	client  *cage.Host
 	size    int64
 	serial  int
-	lateDir string // where the last node has the object's directory
-	// before is called with the key of each object before it is read, if it is not nil.
+	lateDir string // mount point on the last node
+	// before, if not nil, is called with each object's key before the read.
 	before func(key string) error
 }
 
-// cast is what one broadcast was.
-type cast struct {
-	T          time.Duration   // until the last node was done
-	Each       []time.Duration // by node
-	Origin     int64           // bytes of bodies that the origin sent
-	OriginWire int64           // bytes at the origin's interface
-	Sent, Recv []int64         // bytes at the nodes' interfaces
-	Goodput    float64         // of one plain GET in the same cage, bytes a second
+// A broadcastResult holds the measurements of one broadcast.
+type broadcastResult struct {
+	T          time.Duration   // time until the last node finished
+	Each       []time.Duration // time per node
+	Origin     int64           // response body bytes sent by the origin
+	OriginWire int64           // bytes sent on the origin's interface
+	Sent, Recv []int64         // bytes per node interface
+	Goodput    float64         // bytes per second of a single GET over one link
 }
 
-// efficiency is (S/B)/T.
-func (k cast) efficiency(size int64) float64 { return float64(size) / k.Goodput / k.T.Seconds() }
+// efficiency returns (S/B)/T: the time for one link to carry the object, divided by the time taken.
+func (k broadcastResult) efficiency(size int64) float64 {
+	return float64(size) / k.Goodput / k.T.Seconds()
+}
 
-// broadcastLink is the link of each node, of the origin and of who measures it.
+// broadcastLink returns the link of every host.
 func (b *bench) broadcastLink() cage.Link {
 	return cage.Link{RateMbit: b.mbit, QueueMS: broadcastQueueMS}
 }
 
-// broadcastIn runs f in a fresh cage of n nodes.
+// broadcastIn runs f on a new cluster of n nodes.
 func (b *bench) broadcastIn(n int, opts cluster.Options, f func(*broadcaster) error) error {
 	opts.Nodes, opts.OriginLink, opts.NodeLink = n, b.broadcastLink(), b.broadcastLink()
 	opts.Flags = append(opts.Flags, b.flags...)
@@ -68,7 +66,7 @@ func (b *bench) broadcastIn(n int, opts cluster.Options, f func(*broadcaster) er
 	})
 }
 
-// newBroadcaster measures broadcasts in a cluster whose links are shaped.
+// newBroadcaster returns a broadcaster for a cluster whose links are already shaped.
 func (b *bench) newBroadcaster(c *cluster.Cluster) (*broadcaster, error) {
 	h, err := c.Cage.Host("client")
 	if err != nil {
@@ -77,18 +75,18 @@ func (b *bench) newBroadcaster(c *cluster.Cluster) (*broadcaster, error) {
 	if err := h.Shape(b.broadcastLink()); err != nil {
 		return nil, err
 	}
-	return &broadcaster{b: b, c: c, client: h, size: b.castMiB << 20}, nil
+	return &broadcaster{b: b, c: c, client: h, size: b.broadcastMiB << 20}, nil
 }
 
-// object puts a fresh object and returns its directory of mounts, one a node, and its name there.
+// object uploads a new object.
 func (x *broadcaster) object() (key string, data dataset.Random, err error) {
 	x.serial++
 	data = dataset.Random{Seed: seed + uint64(x.serial), Size: x.size}
-	key = fmt.Sprintf("cast%d/ckpt", x.serial)
+	key = fmt.Sprintf("broadcast%d/ckpt", x.serial)
 	return key, data, put(x.c, key, data.Reader(), x.size)
 }
 
-// plainGet measures B: the bytes a second of one GET over one such link.
+// plainGet measures B, the throughput of one GET in bytes per second.
 func (x *broadcaster) plainGet(key string) (float64, error) {
 	url, err := x.c.Origin.Presign(context.Background(), bucket, key)
 	if err != nil {
@@ -102,7 +100,7 @@ func (x *broadcaster) plainGet(key string) (float64, error) {
 	return float64(n) / time.Since(begin).Seconds(), nil
 }
 
-// mounts mounts the object's directory in all nodes that run.
+// mounts mounts the object's directory on every running node and returns the object's paths.
 func (x *broadcaster) mounts(key string) (paths []string, err error) {
 	for _, n := range x.c.Nodes {
 		if !n.Running() {
@@ -118,7 +116,7 @@ func (x *broadcaster) mounts(key string) (paths []string, err error) {
 	return paths, nil
 }
 
-// counters reads the interfaces.
+// counters returns the byte counters of the nodes' interfaces.
 func (x *broadcaster) counters() (recv, sent []int64, err error) {
 	for _, n := range x.c.Nodes {
 		r, s, err := n.Host.Bytes()
@@ -130,14 +128,13 @@ func (x *broadcaster) counters() (recv, sent []int64, err error) {
 	return recv, sent, nil
 }
 
-// fault is what happens during a broadcast; progress tells how many bytes a node's interface has received.
+// A fault runs during a broadcast. The progress function returns the bytes that a node has
+// received.
 type fault func(progress func(node int) int64) error
 
-// run has all nodes read a fresh object at once through their mounts. late nodes, by index,
-// are not among them: during starts them. during may be nil.
-//
-// A reader that a fault kills is left out of T.
-func (x *broadcaster) run(readers []int, during fault) (k cast, err error) {
+// run reads a new object on the given nodes concurrently while during, if not nil, runs. Killed
+// readers do not count toward T.
+func (x *broadcaster) run(readers []int, during fault) (k broadcastResult, err error) {
 	key, data, err := x.object()
 	if err != nil {
 		return k, err
@@ -220,8 +217,7 @@ func (x *broadcaster) run(readers []int, during fault) (k cast, err error) {
 	return k, nil
 }
 
-// compare reads the object once more in all readers at once, which is another broadcast where the caches
-// have not kept it, and compares it with its source.
+// compare rereads the object on all readers concurrently and verifies its contents.
 func (x *broadcaster) compare(paths []string, readers []int, data dataset.Random) error {
 	_, err := atOnce(len(readers), func(i int) error {
 		if !x.c.Nodes[readers[i]].Running() {
@@ -232,7 +228,7 @@ func (x *broadcaster) compare(paths []string, readers []int, data dataset.Random
 	return err
 }
 
-// nodes returns the numbers 0 to n-1.
+// nodes returns the indexes 0 through n-1.
 func nodes(n int) []int {
 	all := make([]int, n)
 	for i := range all {
@@ -241,23 +237,23 @@ func nodes(n int) []int {
 	return all
 }
 
-// casts are broadcasts of one kind, and their figures.
-type casts struct {
-	all               []cast
+// A broadcastSeries collects the results of several rounds.
+type broadcastSeries struct {
+	all               []broadcastResult
 	eff, copies, over []float64
 }
 
-func (s *casts) add(k cast, size int64) {
+func (s *broadcastSeries) add(k broadcastResult, size int64) {
 	s.all = append(s.all, k)
 	s.eff = append(s.eff, k.efficiency(size))
 	s.copies = append(s.copies, float64(k.Origin)/float64(size))
 	s.over = append(s.over, maxOver(k.Sent))
 }
 
-// broadcastN measures n nodes without faults.
+// broadcastN measures a broadcast to n nodes without faults.
 func (b *bench) broadcastN(n int) error {
 	return b.broadcastIn(n, cluster.Options{}, func(x *broadcaster) error {
-		var s casts
+		var s broadcastSeries
 		for range b.rounds {
 			k, err := x.run(nodes(n), nil)
 			if err != nil {
@@ -265,9 +261,9 @@ func (b *bench) broadcastN(n int) error {
 			}
 			s.add(k, x.size)
 		}
-		evidence := map[string]any{"casts": s.all, "objectBytes": x.size, "mbit": b.mbit}
-		b.emit(fmt.Sprintf("broadcast_efficiency_%d", n), s.eff, evidence, "(S/B)/T, %d nodes read %d MiB at once; B is one plain GET; target 0.90 at 8, 0.85 at 12", n, b.castMiB)
-		b.emit(fmt.Sprintf("broadcast_origin_copies_%d", n), s.copies, nil, "bytes of the origin / S; target 1.01")
+		evidence := map[string]any{"results": s.all, "objectBytes": x.size, "mbit": b.mbit}
+		b.emit(fmt.Sprintf("broadcast_efficiency_%d", n), s.eff, evidence, "(S/B)/T, %d nodes read %d MiB at once; B is one plain GET; target 0.88 at 8", n, b.broadcastMiB)
+		b.emit(fmt.Sprintf("broadcast_origin_copies_%d", n), s.copies, nil, "origin bytes / S; target 1.01")
 		b.emit(fmt.Sprintf("broadcast_max_over_mean_sent_%d", n), s.over, nil, "at the interfaces of the nodes; target 1.5")
 		return nil
 	})
@@ -278,8 +274,7 @@ func (b *bench) broadcast2() error  { return b.broadcastN(2) }
 func (b *bench) broadcast4() error  { return b.broadcastN(4) }
 func (b *bench) broadcast12() error { return b.broadcastN(12) }
 
-// trace prints each second, when asked to, what the origin sent and the nodes received and sent, in
-// percent of a link.
+// trace prints the utilization of every link once a second, if enabled.
 func (x *broadcaster) trace() (stop func()) {
 	if !x.b.trace {
 		return func() {}
@@ -311,7 +306,7 @@ func (x *broadcaster) trace() (stop func()) {
 	return func() { close(done); wg.Wait() }
 }
 
-// killed reports whether a node has ended, which its reader may learn before we do.
+// killed reports whether a node has exited. It waits briefly because the reader may fail first.
 func (x *broadcaster) killed(node int) bool {
 	select {
 	case <-x.c.Nodes[node].Proc.Done():

@@ -12,45 +12,44 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// Full caches: each node may take fullCacheMiB, of which fullTransitMiB are the transit area, as small beside the
-// object as that of a node with half a terabyte beside 140 GB. The rest is filled with pinned shards: there are
-// more of them than have room, since nodes own unequal shares.
+// Each cache has a relay reserve smaller than the object, and pinned shards fill the rest. There
+// are more shards than fit because nodes own unequal shares.
 const (
 	fullNodes       = 8
 	fullCacheMiB    = 128
-	fullTransitMiB  = 64
-	fullShards      = fullNodes * (fullCacheMiB - fullTransitMiB) * 3 / 2 // of 1 MiB
-	fullPinnedFirst = fullNodes * (fullCacheMiB - fullTransitMiB) * 9 / 10
+	fullReserveMiB  = 64
+	fullShards      = fullNodes * (fullCacheMiB - fullReserveMiB) * 3 / 2
+	fullPinnedFirst = fullNodes * (fullCacheMiB - fullReserveMiB) * 9 / 10
 	fullShardBytes  = 1 << 20
-	fullEnough      = 0.95 // of what a node may keep, held in pinned shards: this is full
-	fullPut         = 8    // shards at once
+	fullEnough      = 0.95 // pinned fraction at which a cache counts as full
+	fullPut         = 8    // concurrent uploads
 )
 
-// fullness is what a node holds, by the blocks that its files take and by its own status.
-type fullness struct {
+// A cacheUsage describes a node's cache, from its files and its status.
+type cacheUsage struct {
 	Node             string
-	ShardBytes       int64 // of the pinned shards that it keeps, on the disk
-	PassingBytes     int64 // of those for which it has no room: they are in the transit area
-	KeepsBytes       int64 // that it may keep beside the transit area
+	ShardBytes       int64 // pinned shards on disk
+	ReserveBytes     int64 // shards in the relay reserve
+	CapacityBytes    int64 // capacity outside the relay reserve
 	UsedBytes        int64
 	BudgetBytes      int64
 	PinsSeen         int
 	PinnedUntil      time.Time
-	ReadMemoryBytes  int64 // that its readers had from memory: the arena is no second cache here
-	ReadOtherBytes   int64 // from the disk, peers and the origin
+	ReadMemoryBytes  int64 // bytes read from memory
+	ReadOtherBytes   int64 // bytes read from disk, peers and the origin
 	FetchedFromPeers int64
 
-	kept map[string]int64 // ShardBytes by file
+	kept map[string]int64 // ShardBytes per file
 }
 
-// broadcastFull has eight nodes read one object at once whose caches are full of pinned shards, so that it
-// passes through the transit areas, which are smaller than it.
+// broadcastFull measures a broadcast that must pass through the relay reserves of eight full
+// caches.
 func (b *bench) broadcastFull() error {
 	opts := cluster.Options{Nodes: fullNodes, CacheSize: fmt.Sprintf("%dMi", fullCacheMiB)}
-	// Memory as a quarter of the machine would hold the object beside the disk.
-	opts.Flags = append([]string{"--relay-reserve", fmt.Sprintf("%dMi", fullTransitMiB), "--memory", "64Mi"}, b.flags...)
-	if b.castMiB <= fullTransitMiB {
-		say("an object of %d MiB fits into the transit areas: the figure says little", b.castMiB)
+	// The default memory limit would hold the whole object.
+	opts.Flags = append([]string{"--relay-reserve", fmt.Sprintf("%dMi", fullReserveMiB), "--memory", "64Mi"}, b.flags...)
+	if b.broadcastMiB <= fullReserveMiB {
+		say("an object of %d MiB fits into the relay reserves: the result is not meaningful", b.broadcastMiB)
 	}
 	return with(opts, func(c *cluster.Cluster) error {
 		if err := fillPinned(c); err != nil {
@@ -72,15 +71,15 @@ func (b *bench) broadcastFull() error {
 	})
 }
 
-// rounds measures broadcasts to n full nodes and looks before and after each whether they are full.
+// rounds measures broadcasts to n nodes and checks that their pinned shards survive.
 func (x *broadcaster) rounds(n int) error {
 	b := x.b
 	full, err := caches(x.c)
 	if err != nil {
 		return err
 	}
-	looks := [][]fullness{full}
-	var s casts
+	snapshots := [][]cacheUsage{full}
+	var s broadcastSeries
 	for range b.rounds {
 		k, err := x.run(nodes(n), nil)
 		if err != nil {
@@ -91,24 +90,23 @@ func (x *broadcaster) rounds(n int) error {
 			return err
 		}
 		for i, f := range full {
-			if lost := missing(looks[0][i].kept, f.kept); len(lost) > 0 {
+			if lost := missing(snapshots[0][i].kept, f.kept); len(lost) > 0 {
 				return fmt.Errorf("%s lost %d pinned shards that it kept before: %v", f.Node, len(lost), lost)
 			}
 		}
-		looks = append(looks, full)
+		snapshots = append(snapshots, full)
 	}
-	evidence := map[string]any{"casts": s.all, "objectBytes": x.size, "mbit": b.mbit, "cachesBeforeAndAfterEach": looks}
+	evidence := map[string]any{"results": s.all, "objectBytes": x.size, "mbit": b.mbit, "cachesBeforeAndAfterEach": snapshots}
 	b.emit("broadcast_efficiency_8_full_cache", s.eff, evidence,
-		"(S/B)/T, %d nodes read %d MiB at once, each with %d MiB of pinned shards and a transit area of %d MiB; target 0.85",
-		n, b.castMiB, fullCacheMiB-fullTransitMiB, fullTransitMiB)
-	b.emit("broadcast_origin_copies_8_full_cache", s.copies, nil, "bytes of the origin / S in the same runs; target 1.01")
+		"(S/B)/T, %d nodes read %d MiB at once, each with %d MiB of pinned shards and a relay reserve of %d MiB; target 0.85",
+		n, b.broadcastMiB, fullCacheMiB-fullReserveMiB, fullReserveMiB)
+	b.emit("broadcast_origin_copies_8_full_cache", s.copies, nil, "origin bytes / S in the same runs; target 1.01")
 	b.emit("broadcast_max_over_mean_sent_8_full_cache", s.over, nil, "at the interfaces of the nodes in the same runs; target 1.5")
 	return nil
 }
 
-// fillPinned fills the caches of all nodes with pinned shards. A pin of a directory also covers what comes into it later:
-// so the first shards, for which there is room, are warmed up with a pin, and then the others until no node has room.
-// Which of them find none, the warm-up says, and ends with 3.
+// fillPinned fills all caches with pinned shards. It pins the directory while its contents still
+// fit and then warms more shards under that pin. Exit status 3 means that some did not fit.
 func fillPinned(c *cluster.Cluster) error {
 	begin := time.Now()
 	for _, part := range []struct {
@@ -138,8 +136,8 @@ func fillPinned(c *cluster.Cluster) error {
 	return nil
 }
 
-// caches returns what each node holds. A node that is not full of pinned shards is an error.
-func caches(c *cluster.Cluster) (all []fullness, err error) {
+// caches returns the usage of each node, or an error if one is not full of pinned shards.
+func caches(c *cluster.Cluster) (all []cacheUsage, err error) {
 	for _, n := range c.Nodes {
 		s, err := n.Status()
 		if err != nil {
@@ -148,30 +146,30 @@ func caches(c *cluster.Cluster) (all []fullness, err error) {
 		if len(s.Disks) != 1 {
 			return nil, fmt.Errorf("%s: the status shows %d cache directories", n.Name, len(s.Disks))
 		}
-		f := fullness{Node: n.Name, UsedBytes: s.Disks[0].UsedBytes, BudgetBytes: s.Disks[0].BudgetBytes, PinsSeen: len(s.Pins),
+		f := cacheUsage{Node: n.Name, UsedBytes: s.Disks[0].UsedBytes, BudgetBytes: s.Disks[0].BudgetBytes, PinsSeen: len(s.Pins),
 			ReadMemoryBytes: s.Bytes.Memory, ReadOtherBytes: s.Bytes.Disk + s.Bytes.Peer + s.Bytes.Origin, FetchedFromPeers: s.Bytes.FetchedFromPeers}
-		f.KeepsBytes = f.BudgetBytes - fullTransitMiB<<20
+		f.CapacityBytes = f.BudgetBytes - fullReserveMiB<<20
 		for _, p := range s.Pins {
 			if p.URI == "s3://"+bucket+"/full/" {
 				f.PinnedUntil = p.Until
 			}
 		}
-		if f.kept, f.PassingBytes, err = shardsOn(n); err != nil {
+		if f.kept, f.ReserveBytes, err = shardsOn(n); err != nil {
 			return nil, err
 		}
 		for _, bytes := range f.kept {
 			f.ShardBytes += bytes
 		}
-		if time.Until(f.PinnedUntil) < time.Hour || float64(f.ShardBytes) < fullEnough*float64(f.KeepsBytes) {
+		if time.Until(f.PinnedUntil) < time.Hour || float64(f.ShardBytes) < fullEnough*float64(f.CapacityBytes) {
 			f.kept = nil
-			return nil, fmt.Errorf("%s is not full of what is pinned: %+v, pins %+v", n.Name, f, s.Pins)
+			return nil, fmt.Errorf("%s is not full of pinned shards: %+v, pins %+v", n.Name, f, s.Pins)
 		}
 		all = append(all, f)
 	}
 	return all, nil
 }
 
-// missing returns the names of files that there were before and are not now.
+// missing returns the names of the files in before that are not in now.
 func missing(before, now map[string]int64) (names []string) {
 	for path := range before {
 		if _, ok := now[path]; !ok {
@@ -181,9 +179,9 @@ func missing(before, now map[string]int64) (names []string) {
 	return names
 }
 
-// shardsOn returns what the shards that a node keeps take on its disk, by file, and what all others take there. They are
-// told from all else by their size, and from one another by the mode of their sidecars.
-func shardsOn(n *cluster.Node) (kept map[string]int64, passing int64, err error) {
+// shardsOn returns the disk usage of each retained shard and the total of the other shards. It
+// recognizes shards by size and retention by the sidecar's mode.
+func shardsOn(n *cluster.Node) (kept map[string]int64, reserve int64, err error) {
 	files, err := filepath.Glob(filepath.Join(n.CacheDir, "objects", "*", "*.data"))
 	if err != nil {
 		return nil, 0, err
@@ -192,18 +190,18 @@ func shardsOn(n *cluster.Node) (kept map[string]int64, passing int64, err error)
 	for _, path := range files {
 		data, err := os.Stat(path)
 		if err != nil || data.Size() != fullShardBytes {
-			continue // evicted meanwhile, or of the object
+			continue // evicted, or not a shard
 		}
 		sidecar, err := os.Stat(strings.TrimSuffix(path, ".data") + ".meta")
 		if err != nil {
 			continue
 		}
 		bytes := data.Sys().(*syscall.Stat_t).Blocks * 512
-		if sidecar.Mode().Perm()&0o100 != 0 { // all of it, or a part until it is closed
+		if sidecar.Mode().Perm()&0o100 != 0 {
 			kept[path] = bytes
 		} else {
-			passing += bytes
+			reserve += bytes
 		}
 	}
-	return kept, passing, nil
+	return kept, reserve, nil
 }

@@ -12,29 +12,27 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// naiveBytes is how much of the object each node by itself reads at most: N copies over one link take N times as long as
-// one, and the rest would take minutes.
+// naiveBytes limits the direct-download baseline, whose time is extrapolated to the whole object.
 const naiveBytes = 64 << 20
 
-// swarmKind is one existing way to bring a file to many nodes at once, at settings that were the best of those tried.
+// A swarmKind is a BitTorrent client with the best settings found for it.
 type swarmKind struct {
 	name    string
 	piece   int64
-	webSeed bool // the origin is a web server, not a member
-	waits   bool // members say "ready" and begin together
-	best    bool // one of the two that were the fastest, for the plot over N
-	once    bool // in the first round only: it takes as long as all others together
+	webSeed bool // the origin is a web seed instead of a peer
+	waits   bool // peers print "ready" and start together
+	best    bool // included in the plot over cluster sizes
+	once    bool // too slow to run in every round
 	member  func(x *broadcaster, m swarmMember) []string
-	need    func(x *broadcaster) error // makes it ready, or says why it cannot be had
+	need    func(x *broadcaster) error // builds or locates the client
 }
 
-// swarmMember is one process.
+// A swarmMember holds the arguments of one client process.
 type swarmMember struct {
 	torrent, dir, ready, done, address string
 	seed                               bool
 }
 
-// swarmKinds are the swarms that are compared.
 var swarmKinds = []swarmKind{
 	{name: "aria2", piece: 1 << 20, member: aria2, need: needAria2},
 	{name: "aria2_small_pieces", piece: 256 << 10, best: true, member: aria2, need: needAria2},
@@ -52,7 +50,7 @@ func needAria2(*broadcaster) error {
 
 func aria2(_ *broadcaster, m swarmMember) []string {
 	hook := filepath.Join(filepath.Dir(m.done), "hook-"+filepath.Base(m.done))
-	// aria2 calls it with three arguments of its own.
+	// aria2 passes its own arguments to the hook, so the path is embedded.
 	_ = os.WriteFile(hook, fmt.Appendf(nil, "#!/bin/sh\n: > %s\n", m.done), 0o755)
 	args := []string{"aria2c", "--dir=" + m.dir, "--seed-ratio=0.0", "--bt-max-peers=0", "--enable-dht=false", "--enable-dht6=false", "--bt-enable-lpd=false",
 		"--enable-peer-exchange=true", "--file-allocation=none", "--listen-port=6881", "--bt-request-peer-speed-limit=1000M", "--bt-tracker-interval=2",
@@ -64,7 +62,7 @@ func aria2(_ *broadcaster, m swarmMember) []string {
 	return append(args, m.torrent)
 }
 
-const python = "/usr/bin/python3" // which has Debian's libtorrent
+const python = "/usr/bin/python3" // can import Debian's libtorrent
 
 func needLibtorrent(*broadcaster) error {
 	if out, err := exec.Command(python, "-c", "import libtorrent").CombinedOutput(); err != nil {
@@ -77,7 +75,7 @@ func libtorrent(x *broadcaster, m swarmMember) []string {
 	return m.args(python, filepath.Join(x.c.Tools.Scripts, "swarm.py"))
 }
 
-// args is the command line of the members that are ours.
+// args returns the command line for the clients in this repository.
 func (m swarmMember) args(program ...string) []string {
 	args := append(program, "--address", m.address)
 	if m.seed {
@@ -86,12 +84,12 @@ func (m swarmMember) args(program ...string) []string {
 	return append(args, m.torrent, m.dir, m.ready, m.done)
 }
 
-// anacrolixPath is where the program is built that is a member by anacrolix/torrent.
+// anacrolixPath returns the path of the e2e/swarm binary.
 func anacrolixPath(x *broadcaster) string {
 	return filepath.Join(x.c.Tools.Root, ".cache", "bin", "swarm")
 }
 
-// needAnacrolix builds it. Its libraries come from the module proxy, and belong to a module of its own.
+// needAnacrolix builds e2e/swarm.
 func needAnacrolix(x *broadcaster) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
@@ -110,32 +108,32 @@ func (b *bench) broadcastSwarm2() error  { return b.swarmsForPlot(2) }
 func (b *bench) broadcastSwarm4() error  { return b.swarmsForPlot(4) }
 func (b *bench) broadcastSwarm12() error { return b.swarmsForPlot(12) }
 
-// swarmsForPlot compares once, with the kinds that are the fastest.
+// swarmsForPlot runs one round against the fastest clients.
 func (b *bench) swarmsForPlot(n int) error {
 	kinds := slices.DeleteFunc(slices.Clone(swarmKinds), func(k swarmKind) bool { return !k.best })
 	return b.swarmsOf(n, fmt.Sprintf("_%d", n), 1, kinds)
 }
 
-// contest is what the ways of bringing one object to n nodes did, round by round, in one cage.
-type contest struct {
+// A comparison holds the time of each distribution method in each round.
+type comparison struct {
 	Nodes             int                   `json:"nodes"`
 	BoundSeconds      []float64             `json:"boundSeconds"`
 	OurSeconds        []float64             `json:"ourSeconds"`
-	BestSwarmSeconds  []float64             `json:"bestSwarmSeconds"` // of those that came to their end in the round
-	NaiveSeconds      []float64             `json:"naiveSeconds"`     // of the first round
-	NaiveBytes        int64                 `json:"naiveBytes"`       // that were read for it; the time is for all of the object
+	BestSwarmSeconds  []float64             `json:"bestSwarmSeconds"` // among the clients that finished
+	NaiveSeconds      []float64             `json:"naiveSeconds"`     // first round only
+	NaiveBytes        int64                 `json:"naiveBytes"`       // bytes actually read
 	Swarms            map[string][]swarmRun `json:"swarms"`
-	Failed            map[string]string     `json:"failed"` // kinds that cannot be had, or did not come to their end, and why
+	Failed            map[string]string     `json:"failed"` // errors by client
 	ObjectBytes       int64                 `json:"objectBytes"`
 	Mbit              int                   `json:"mbit"`
-	versus, versusAll []float64             // T of the best swarm, of each by itself / our T
+	versus, versusAll []float64             // best swarm time and direct download time, over Shardwell's
 }
 
-// swarmsOf has n nodes bring one object to themselves by the product, by existing swarms and each by
-// itself, in one cage. A swarm that fails is reported and does not keep the others from being measured.
+// swarmsOf compares Shardwell with BitTorrent clients and direct download on n nodes. A client's
+// failure is reported after the others have run.
 func (b *bench) swarmsOf(n int, suffix string, rounds int, kinds []swarmKind) error {
 	return b.broadcastIn(n, cluster.Options{}, func(x *broadcaster) error {
-		k := &contest{Nodes: n, ObjectBytes: x.size, Mbit: b.mbit, Swarms: map[string][]swarmRun{}, Failed: map[string]string{}}
+		k := &comparison{Nodes: n, ObjectBytes: x.size, Mbit: b.mbit, Swarms: map[string][]swarmRun{}, Failed: map[string]string{}}
 		var have []swarmKind
 		for _, kind := range kinds {
 			if err := kind.need(x); err != nil {
@@ -150,23 +148,23 @@ func (b *bench) swarmsOf(n int, suffix string, rounds int, kinds []swarmKind) er
 			}
 		}
 		if len(k.versus) > 0 {
-			b.emit("broadcast_vs_swarm"+suffix, k.versus, k, "T of the best swarm / our T, %d nodes, %d MiB, the same cage and run, %d kinds failed; target 1.5 at 8", n, b.castMiB, len(k.Failed))
+			b.emit("broadcast_vs_swarm"+suffix, k.versus, k, "T of the best swarm / our T, %d nodes, %d MiB, the same cage and run, %d kinds failed; target 1.5 at 8", n, b.broadcastMiB, len(k.Failed))
 		}
-		b.emit("broadcast_vs_naive"+suffix, k.versusAll, nil, "T of %d nodes that each read the origin / our T; the former is of %d MiB and multiplied", n, k.NaiveBytes>>20)
+		b.emit("broadcast_vs_naive"+suffix, k.versusAll, nil, "T of %d nodes that each read the origin / our T; extrapolated from %d MiB", n, k.NaiveBytes>>20)
 		if len(k.Failed) > 0 {
-			return fmt.Errorf("swarms that failed, which the best of the others stands for: %v", k.Failed)
+			return fmt.Errorf("swarms excluded after failing: %v", k.Failed)
 		}
 		return nil
 	})
 }
 
-func (k *contest) fail(kind swarmKind, err error) {
+func (k *comparison) fail(kind swarmKind, err error) {
 	say("%s: %v", kind.name, err)
 	k.Failed[kind.name] = err.Error()
 }
 
-// round measures each way once, with one object.
-func (k *contest) round(x *broadcaster, round int, kinds []swarmKind) error {
+// round measures each method once with the same object.
+func (k *comparison) round(x *broadcaster, round int, kinds []swarmKind) error {
 	ours, err := x.run(nodes(k.Nodes), nil)
 	if err != nil {
 		return err
@@ -194,7 +192,7 @@ func (k *contest) round(x *broadcaster, round int, kinds []swarmKind) error {
 		k.BestSwarmSeconds, k.versus = append(k.BestSwarmSeconds, best), append(k.versus, best/ours.T.Seconds())
 	}
 	if round > 0 {
-		return nil // each by itself is the same each time
+		return nil // direct download does not vary
 	}
 	t, bytes, err := x.naive()
 	if err != nil {
@@ -204,16 +202,15 @@ func (k *contest) round(x *broadcaster, round int, kinds []swarmKind) error {
 	return nil
 }
 
-// naive has each node read the beginning of the object that was broadcast last from the origin by itself, and returns what
-// all of it would have taken.
+// naive downloads a prefix of the latest object directly on every node and extrapolates the time.
 func (x *broadcaster) naive() (t time.Duration, bytes int64, err error) {
-	url, err := x.c.Origin.Presign(context.Background(), bucket, fmt.Sprintf("cast%d/ckpt", x.serial))
+	url, err := x.c.Origin.Presign(context.Background(), bucket, fmt.Sprintf("broadcast%d/ckpt", x.serial))
 	if err != nil {
 		return 0, 0, err
 	}
 	bytes = min(x.size, naiveBytes)
 	t, err = atOnce(len(x.c.Nodes), func(i int) error { return getWhole(clientOf(x.c.Nodes[i].Host), url, 0, bytes) })
 	t = time.Duration(float64(t) * float64(x.size) / float64(bytes))
-	say("each node by itself: T %.1f s, from the first %d MiB", t.Seconds(), bytes>>20)
+	say("direct download: T %.1f s, from the first %d MiB", t.Seconds(), bytes>>20)
 	return t, bytes, err
 }

@@ -28,7 +28,7 @@ type bench struct {
 	mib    int64 // size of the large file
 	out    *json.Encoder
 
-	castMiB         int64 // size of the broadcast object
+	broadcastMiB    int64 // size of the broadcast object
 	mbit            int   // link rate for broadcasts
 	trace           bool  // print link utilization during broadcasts
 	kills, upgrades int   // number of restarts in the handover benchmark
@@ -56,6 +56,7 @@ var groups = []struct {
 	{"broadcastSwarm2", (*bench).broadcastSwarm2},
 	{"broadcastSwarm4", (*bench).broadcastSwarm4},
 	{"broadcastSwarm12", (*bench).broadcastSwarm12},
+	{"frozenMember", (*bench).frozenMember},
 	{"ring", (*bench).ring},
 	{"warm", (*bench).warm},
 	{"peer", (*bench).peer},
@@ -104,10 +105,10 @@ func main() {
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
 	flag.IntVar(&b.kills, "kills", 1000, "number of daemon kills in the handover benchmark")
 	flag.IntVar(&b.upgrades, "upgrades", 50, "number of upgrades in the handover benchmark")
-	flag.Int64Var(&b.castMiB, "cast-mib", 256, "size of what is broadcast in MiB")
-	flag.BoolVar(&b.trace, "cast-trace", false, "print each second how busy the links are in a broadcast")
-	flag.IntVar(&b.mbit, "cast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
-	nodeFlags := flag.String("cast-flags", "", "flags for the nodes of a broadcast")
+	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")
+	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
+	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
+	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Parse()
 	b.flags = strings.Fields(*nodeFlags)
 	want, err := regexp.Compile(*run)

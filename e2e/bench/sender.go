@@ -11,35 +11,32 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// sendWay is one way in which a node sends what it holds.
-type sendWay struct {
+// A sendMode is a sender configuration and its measurements.
+type sendMode struct {
 	name    string
-	starter []string // becomes the node
+	wrapper []string // wrapper command for the node
 
-	CPU       []float64 // seconds a GiB of payload
-	MiBps     []float64 // at which the receiver got it
-	Sendfile  []float64 // share of the payload that the kernel took from files
-	SentBytes []int64   // payload, as the sender counts it
+	CPU       []float64 // seconds per GiB of payload
+	MiBps     []float64 // throughput at the receiver
+	Sendfile  []float64 // fraction of the payload sent with sendfile
+	SentBytes []int64   // payload counted by the sender
 }
 
-// broadcastSender measures the CPU time of a node that sends an object which it holds whole to another process, as it
-// is and with a kernel that lacks sendfile, so that the node copies through its own memory. Links are not shaped:
-// packets are as large as those that a network card takes, and the processor is the limit.
-//
-// Both ways have a filter of system calls before them, as it costs each call a little. What the kernel does in the
-// sender's time to deliver packets to the receiver on the same machine counts as the sender's, in both.
+// broadcastSender measures the CPU time to send a cached object over an unshaped plaintext
+// connection, with and without sendfile. Both modes run under a seccomp filter, so that its
+// overhead cancels out.
 func (b *bench) broadcastSender() error {
 	copying, err := without(unix.SYS_SENDFILE)
 	if err != nil {
 		return err
 	}
-	plain, err := without(unix.SYS_SWAPON) // which no node calls
+	plain, err := without(unix.SYS_SWAPON) // never called
 	if err != nil {
 		return err
 	}
-	ways := [2]*sendWay{{name: "product", starter: plain}, {name: "copy", starter: copying}}
+	modes := [2]*sendMode{{name: "product", wrapper: plain}, {name: "copy", wrapper: copying}}
 	size := b.mib << 20
-	err = with(cluster.Options{Nodes: 1}, func(c *cluster.Cluster) error {
+	err = with(cluster.Options{Nodes: 1, Flags: []string{"--peer-plaintext-data"}}, func(c *cluster.Cluster) error {
 		const dir = "s3://" + bucket + "/sent"
 		if err := put(c, "sent/large", dataset.Random{Seed: seed, Size: size}.Reader(), size); err != nil {
 			return err
@@ -57,10 +54,10 @@ func (b *bench) broadcastSender() error {
 			return err
 		}
 		for round := range b.rounds {
-			for i := range ways {
-				way := ways[inTurn(i, round, len(ways))]
-				if err := way.send(c, sender, reader, dir, size); err != nil {
-					return fmt.Errorf("%s: %w", way.name, err)
+			for i := range modes {
+				mode := modes[inTurn(i, round, len(modes))]
+				if err := mode.send(c, sender, reader, dir, size); err != nil {
+					return fmt.Errorf("%s: %w", mode.name, err)
 				}
 			}
 		}
@@ -69,21 +66,21 @@ func (b *bench) broadcastSender() error {
 	if err != nil {
 		return err
 	}
-	product, copied := ways[0], ways[1]
+	product, copied := modes[0], modes[1]
 	evidence := map[string]any{"product": product, "copy": copied}
 	b.emit("sender_cpu_s_per_gib", ratios(product.CPU, copied.CPU), evidence,
-		"CPU seconds of a node per GiB sent to another process, %d MiB held whole / the same without sendfile, by turns; at most 0.7 hoped for", b.mib)
+		"CPU seconds of a node per GiB sent to another process, %d MiB cached / the same without sendfile; target at most 0.7", b.mib)
 	b.emit("sender_cpu_s_per_gib_product", product.CPU, nil, "CPU seconds of the sending process per GiB in the same runs; reported")
-	b.emit("sender_cpu_s_per_gib_copy", copied.CPU, nil, "likewise, when it copies through its memory; reported")
+	b.emit("sender_cpu_s_per_gib_copy", copied.CPU, nil, "the same without sendfile; reported")
 	return nil
 }
 
-// send has the reader, with an empty cache, read from the sender.
-func (w *sendWay) send(c *cluster.Cluster, sender, reader *cluster.Node, dir string, size int64) error {
+// send reads the object from sender into reader's empty cache.
+func (w *sendMode) send(c *cluster.Cluster, sender, reader *cluster.Node, dir string, size int64) error {
 	if err := sender.Stop(); err != nil {
 		return err
 	}
-	sender.SetWrapper(w.starter...)
+	sender.SetWrapper(w.wrapper...)
 	if err := sender.Start(); err != nil {
 		return err
 	}
@@ -120,7 +117,7 @@ func (w *sendWay) send(c *cluster.Cluster, sender, reader *cluster.Node, dir str
 	}
 	share := float64(bySys) / float64(sent)
 	if w.name == "copy" && share > 0 || w.name != "copy" && share < 0.99 {
-		return fmt.Errorf("%.3f of what was sent left by sendfile", share)
+		return fmt.Errorf("%.3f of the payload used sendfile", share)
 	}
 	w.CPU = append(w.CPU, perGiB(after-before, sent))
 	w.MiBps = append(w.MiBps, rate(size, took))
@@ -129,7 +126,7 @@ func (w *sendWay) send(c *cluster.Cluster, sender, reader *cluster.Node, dir str
 	return nil
 }
 
-// sentBy returns the payload that a node has sent, and what of it the kernel took from files.
+// sentBy returns a node's payload bytes sent, in total and with sendfile.
 func sentBy(n *cluster.Node) (sent, bySendfile int64, err error) {
 	m, err := n.Metrics()
 	if err != nil {

@@ -19,23 +19,22 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// Bounds of a swarm's run.
 const (
-	swarmPort     = 6969 // of the tracker and the web seed, at the origin
+	swarmPort     = 6969 // tracker and web seed on the origin host
 	swarmReady    = time.Minute
 	swarmPoll     = 20 * time.Millisecond
-	swarmWait     = 8    // times S/B: each by itself takes as long with eight nodes
-	maxSwarmBytes = 1000 // of what a process said, in an error
+	swarmWait     = 8    // timeout as a multiple of S/B
+	maxSwarmBytes = 1000 // process output included in an error
 )
 
-// swarmRun is what one swarm did.
+// A swarmRun holds the measurements of one BitTorrent run.
 type swarmRun struct {
 	T            time.Duration
-	OriginCopies float64 // bytes at the origin's interface / S
-	Sent         []int64 // bytes at the nodes' interfaces
+	OriginCopies float64 // bytes sent by the origin host / S
+	Sent         []int64 // bytes per node interface
 }
 
-// swarm has a swarm bring the object that was broadcast last to all nodes.
+// swarm distributes the latest object to all nodes with BitTorrent.
 func (x *broadcaster) swarm(kind swarmKind) (r swarmRun, err error) {
 	data := dataset.Random{Seed: seed + uint64(x.serial), Size: x.size}
 	dir, err := os.MkdirTemp(x.c.Cage.Dir, "swarm-")
@@ -61,7 +60,7 @@ func (x *broadcaster) swarm(kind swarmKind) (r swarmRun, err error) {
 		}
 		defer p.Kill()
 		if err := await(swarmReady, func() bool { return announced(server, m.address) }); err != nil {
-			return r, fmt.Errorf("the seed: %w: %s", err, lastOf(p))
+			return r, fmt.Errorf("the seed: %w: %s", err, outputTail(p))
 		}
 	}
 	_, wire, err := x.c.Origin.Host.Bytes()
@@ -88,7 +87,7 @@ func (x *broadcaster) swarm(kind swarmKind) (r swarmRun, err error) {
 		done := filepath.Join(dir, fmt.Sprintf("done-%d", i))
 		there := func() bool { _, err := os.Stat(done); return err == nil }
 		if err := await(time.Until(limit), func() bool { return there() || !members[i].Running() }); err != nil || !there() {
-			return r, fmt.Errorf("node %d, after %v: not done (%v): %s", i, time.Since(begin).Round(time.Second), err, lastOf(members[i]))
+			return r, fmt.Errorf("node %d, after %v: not done (%v): %s", i, time.Since(begin).Round(time.Second), err, outputTail(members[i]))
 		}
 	}
 	r.T = time.Since(begin)
@@ -107,8 +106,7 @@ func (x *broadcaster) swarm(kind swarmKind) (r swarmRun, err error) {
 	return r, dataset.CompareFile(filepath.Join(dir, "node-0", "ckpt"), data)
 }
 
-// startSwarm starts the members in the nodes' hosts. Some wait for the file ready; the others
-// begin at once, which takes them some milliseconds.
+// startSwarm starts a client on each node's host. Clients that support it wait for the ready file.
 func (x *broadcaster) startSwarm(kind swarmKind, dir, torrent, ready string) (members []*cage.Process, err error) {
 	for i, n := range x.c.Nodes {
 		m := swarmMember{torrent, filepath.Join(dir, fmt.Sprintf("node-%d", i)), ready, filepath.Join(dir, fmt.Sprintf("done-%d", i)), n.Host.IP, false}
@@ -126,33 +124,33 @@ func (x *broadcaster) startSwarm(kind swarmKind, dir, torrent, ready string) (me
 	}
 	for _, p := range members {
 		if err := await(swarmReady, func() bool { return strings.Contains(p.Output(), "ready") }); err != nil {
-			return members, fmt.Errorf("%w: %s", err, lastOf(p))
+			return members, fmt.Errorf("%w: %s", err, outputTail(p))
 		}
 	}
 	return members, nil
 }
 
-// lastOf returns the end of what a process said.
-func lastOf(p *cage.Process) string {
-	said := p.Output()
-	return said[max(0, len(said)-maxSwarmBytes):]
+// outputTail returns the end of a process's output.
+func outputTail(p *cage.Process) string {
+	output := p.Output()
+	return output[max(0, len(output)-maxSwarmBytes):]
 }
 
-// await polls.
+// await polls f until it returns true or limit passes.
 func await(limit time.Duration, f func() bool) error {
 	for deadline := time.Now().Add(limit); !f(); time.Sleep(swarmPoll) {
 		if time.Now().After(deadline) {
-			return errors.New("not done in time")
+			return errors.New("timed out")
 		}
 	}
 	return nil
 }
 
-// swarmServer is the tracker and the web seed.
+// A swarmServer is a BitTorrent tracker and web seed.
 type swarmServer struct {
 	http.Server
 	mu    sync.Mutex
-	peers map[string]uint16 // ports by address; guarded by mu
+	peers map[string]uint16 // port by address
 }
 
 func announced(s *swarmServer, address string) bool {
@@ -161,7 +159,7 @@ func announced(s *swarmServer, address string) bool {
 	return s.peers[address] != 0
 }
 
-// serveSwarm begins to serve below dir/seed, and as a tracker, at the origin.
+// serveSwarm starts the tracker and a web seed for dir/seed on the origin host.
 func (x *broadcaster) serveSwarm(dir string) (*swarmServer, error) {
 	s := &swarmServer{peers: map[string]uint16{}}
 	mux := http.NewServeMux()
@@ -176,7 +174,7 @@ func (x *broadcaster) serveSwarm(dir string) (*swarmServer, error) {
 	return s, os.Mkdir(filepath.Join(dir, "seed"), 0o755)
 }
 
-// announce answers a member with all others (BEP 3, 23).
+// announce responds with all other peers (BEP 3 and 23).
 func (s *swarmServer) announce(w http.ResponseWriter, r *http.Request) {
 	host, _, _ := net.SplitHostPort(r.RemoteAddr)
 	port, _ := strconv.ParseUint(r.FormValue("port"), 10, 16)
@@ -192,7 +190,7 @@ func (s *swarmServer) announce(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "d8:intervali2e12:min intervali1e5:peers%d:%se", len(others), others)
 }
 
-// writeTorrent writes the object into a directory and a torrent of it (BEP 3, 19).
+// writeTorrent writes the object to dir and its torrent file to path (BEP 3 and 19).
 func (x *broadcaster) writeTorrent(path, dir string, data dataset.Random, kind swarmKind) error {
 	f, err := os.Create(filepath.Join(dir, "ckpt"))
 	if err != nil {

@@ -1,15 +1,9 @@
-// Package cage makes a small network of hosts out of Linux network namespaces
-// on one bridge, runs processes in them, shapes their links and counts the bytes
-// that cross them.
+// Package cage builds a test network from Linux network namespaces on a bridge. It runs processes
+// in them, shapes their links and counts traffic. It requires root and iproute2.
 //
-// It promises that nothing outlives the process that made it for long: processes
-// die with it (PDEATHSIG), Close removes namespaces, and the next cage removes
-// whatever a killed run left behind. The root namespace is not touched: the
-// bridge lives in a namespace of its own. All hosts share this process's mount
-// namespace, so that a mount made in one is seen by the test.
-//
-// It needs root and iproute2. It is a part of the end-to-end tests and knows
-// nothing of what runs in it.
+// Processes die with the test process, and the next cage removes whatever a killed test left
+// behind. The root network namespace is not modified. All hosts share the test's mount namespace,
+// so the test sees their mounts.
 package cage
 
 import (
@@ -24,38 +18,38 @@ import (
 	"sync/atomic"
 )
 
-// prefix opens the name of every namespace and temporary directory: swe2e-PID-N-….
+// prefix starts the name of every namespace and temporary directory.
 const prefix = "swe2e-"
 
-// netMTU is what every link carries, as data centre defaults do.
+// netMTU is the MTU of every link.
 const netMTU = 1500
 
-// maxHosts bounds the hosts of a cage: one byte of the address, gateway-less.
+// maxHosts keeps the host number within the last byte of the address.
 const maxHosts = 200
 
-// Cage is a network of hosts. Methods are safe for concurrent use.
+// A Cage is a network of hosts. Its methods are safe for concurrent use.
 type Cage struct {
-	Dir string // of logs and files; removed by Close unless KeepDir is set
+	Dir string // holds logs and files; Close removes it unless KeepDir is set
 
 	KeepDir bool
 
-	id     string // swe2e-PID-N
+	id     string // prefix, process ID and serial number
 	bridge *Host
 
-	mu    sync.Mutex
-	hosts []*Host // guarded by mu
-	plug  string  // the bridge that the next host is plugged into; guarded by mu
+	mu            sync.Mutex
+	hosts         []*Host
+	newHostBridge string // bridge for new hosts
 }
 
 var serial atomic.Int64
 
-// New makes an empty network. Temporary files go under os.TempDir.
+// New returns an empty network with a directory under os.TempDir.
 func New() (*Cage, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("cage: network namespaces need root")
 	}
 	sweepOnce.Do(sweep)
-	c := &Cage{plug: "br0", id: fmt.Sprintf("%s%d-%d", prefix, os.Getpid(), serial.Add(1))}
+	c := &Cage{newHostBridge: "br0", id: fmt.Sprintf("%s%d-%d", prefix, os.Getpid(), serial.Add(1))}
 	c.Dir = filepath.Join(os.TempDir(), c.id)
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return nil, fmt.Errorf("cage: %w", err)
@@ -77,10 +71,10 @@ func New() (*Cage, error) {
 	return c, nil
 }
 
-// Host adds a host named name (at most 8 letters and digits) with the next free address.
+// Host adds a host with the next free address. The name has at most 8 letters and digits.
 func (c *Cage) Host(name string) (*Host, error) {
 	c.mu.Lock()
-	n, bridge := len(c.hosts)+1, c.plug
+	n, bridge := len(c.hosts)+1, c.newHostBridge
 	c.mu.Unlock()
 	if n > maxHosts {
 		return nil, fmt.Errorf("cage: more than %d hosts", maxHosts)
@@ -110,8 +104,7 @@ func (c *Cage) Host(name string) (*Host, error) {
 	return h, nil
 }
 
-// Rack makes a second bridge, which one link joins to the first, and has the hosts that are
-// made from now on plugged into it.
+// Rack adds a second bridge, connected to the first by l. Hosts added later attach to it.
 func (c *Cage) Rack(l Link) error {
 	ns := c.bridge.NS
 	for _, args := range [][]string{
@@ -132,14 +125,14 @@ func (c *Cage) Rack(l Link) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.plug = "br1"
+	c.newHostBridge = "br1"
 	return nil
 }
 
-// RackBytes returns what has crossed the link of the second bridge so far.
+// RackBytes returns the bytes that have entered and left the second rack.
 func (c *Cage) RackBytes() (in, out int64, err error) { return c.bridge.bytes("x1") }
 
-// namespace makes a network namespace whose loopback is up.
+// namespace creates a network namespace with its loopback interface up.
 func (c *Cage) namespace(name, addr string) (*Host, error) {
 	h := &Host{Name: name, IP: addr, NS: c.id + "-" + name, cage: c}
 	if err := ip("netns", "add", h.NS); err != nil {
@@ -151,8 +144,7 @@ func (c *Cage) namespace(name, addr string) (*Host, error) {
 	return h, nil
 }
 
-// Close ends every process of the cage and removes namespaces and files.
-// Mounts below Dir are detached first.
+// Close kills all processes, detaches the mounts under Dir, and removes the namespaces and files.
 func (c *Cage) Close() error {
 	c.mu.Lock()
 	hosts := c.hosts
@@ -175,7 +167,6 @@ func (c *Cage) Close() error {
 	return errors.Join(errs...)
 }
 
-// ip runs iproute2's ip.
 func ip(args ...string) error { return run("ip", args...) }
 
 func run(name string, args ...string) error {

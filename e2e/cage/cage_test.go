@@ -36,7 +36,7 @@ func newHost(t *testing.T, c *cage.Cage, name string) *cage.Host {
 	return h
 }
 
-// send serves n zero bytes to every connection until the test ends.
+// send writes n zero bytes to every connection until the test ends.
 func send(t *testing.T, ln net.Listener, n int) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -62,7 +62,7 @@ func send(t *testing.T, ln net.Listener, n int) {
 	})
 }
 
-// fetch asks for the bytes of send and returns how long the first and the last took.
+// fetch reads from send and returns the times to the first and last byte.
 func fetch(t *testing.T, from *cage.Host, addr string, n int) (first, last time.Duration) {
 	t.Helper()
 	start := time.Now()
@@ -118,7 +118,7 @@ func TestShapedAndDelayed(t *testing.T) {
 	if first < 4*oneWay || first > 4*oneWay+100*time.Millisecond {
 		t.Errorf("first byte after %v, want about %v", first, 4*oneWay)
 	}
-	// 16 MiB at 500 Mbit/s take 268 ms.
+	// 16 MiB takes 268 ms at 500 Mbit/s.
 	if d := last - first; d < 250*time.Millisecond || d > 600*time.Millisecond {
 		t.Errorf("%d bytes in %v, want about 280 ms", bytes, d)
 	}
@@ -131,7 +131,7 @@ func TestShapedAndDelayed(t *testing.T) {
 	}
 }
 
-func TestProcessDiesAndIsCounted(t *testing.T) {
+func TestProcessLifecycle(t *testing.T) {
 	c := newCage(t)
 	h := newHost(t, c, "a")
 	p, err := h.Start(cage.Command{Name: "ip", Args: []string{"ip", "-br", "addr", "show", "eth0"}})

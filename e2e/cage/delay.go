@@ -9,23 +9,20 @@ import (
 	"time"
 )
 
-// Limits of the delay proxy.
 const (
 	delayReadBytes = 64 << 10
-	// delayQueueBytes bounds what is under way in one direction of a connection:
-	// 1 Gbit/s for 250 ms.
+	// delayQueueBytes limits the data in flight per direction. It covers 250 ms at 1 Gbit/s.
 	delayQueueBytes = 32 << 20
 )
 
-// Delay passes TCP connections on and adds a one-way delay to each direction,
-// at full rate. (Kernels without netem need it.) A new connection costs one more
-// round trip, as a handshake does.
+// Delay is a TCP proxy that delays each direction without limiting its rate, for kernels without
+// netem. A new connection takes one additional round trip.
 type Delay struct {
 	OneWay time.Duration
 	Dial   func(ctx context.Context) (net.Conn, error)
 }
 
-// Serve accepts from ln until ctx ends, and returns when every connection has ended.
+// Serve accepts connections until ctx is done and then waits for them to close.
 func (d *Delay) Serve(ctx context.Context, ln net.Listener) error {
 	stop := context.AfterFunc(ctx, func() { _ = ln.Close() })
 	defer stop()
@@ -64,23 +61,22 @@ func (d *Delay) connection(ctx context.Context, client net.Conn) {
 	wg.Wait()
 }
 
-// parcel is a piece of data and when it is due.
-type parcel struct {
+// A segment is data and its delivery time.
+type segment struct {
 	due  time.Time
 	data []byte
 }
 
-// oneWay copies until the end or an error, then closes: the direction of writing
-// after a clean end, everything after an error, so that resets pass as ends.
+// oneWay copies one direction. It half-closes the destination at EOF and closes it on an error.
 func (d *Delay) oneWay(to, from net.Conn) {
-	queue := make(chan parcel, delayQueueBytes/delayReadBytes)
+	queue := make(chan segment, delayQueueBytes/delayReadBytes)
 	go func() {
 		defer close(queue)
 		for {
 			buf := make([]byte, delayReadBytes)
 			n, err := from.Read(buf)
 			if n > 0 {
-				queue <- parcel{time.Now().Add(d.OneWay), buf[:n]}
+				queue <- segment{time.Now().Add(d.OneWay), buf[:n]}
 			}
 			if err != nil {
 				if !errors.Is(err, io.EOF) {
@@ -93,7 +89,7 @@ func (d *Delay) oneWay(to, from net.Conn) {
 	for p := range queue {
 		time.Sleep(time.Until(p.due))
 		if _, err := to.Write(p.data); err != nil {
-			_ = from.Close() // ends the reader above, which closes the queue
+			_ = from.Close() // stops the reader, which closes queue
 			for range queue {
 			}
 			return
@@ -104,7 +100,7 @@ func (d *Delay) oneWay(to, from net.Conn) {
 	}
 }
 
-// wait waits for d; it reports false when ctx ended first.
+// wait sleeps for d. It returns false if ctx is done first.
 func wait(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

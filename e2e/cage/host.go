@@ -15,32 +15,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Host is one network namespace of a [Cage].
+// A Host is a network namespace in a [Cage].
 type Host struct {
 	Name string
-	IP   string // of eth0
-	NS   string // as `ip netns` names it
+	IP   string // address of eth0
+	NS   string // namespace name for ip-netns(8)
 
 	cage *Cage
 
 	mu    sync.Mutex
-	procs []*Process // guarded by mu
+	procs []*Process
 }
 
-// Do runs f on a thread that is in the host's network namespace. Sockets that f
-// opens stay there; goroutines that f starts do not run there.
+// Do runs f on a thread in the host's network namespace. Sockets that f opens belong to the
+// namespace; goroutines that it starts do not.
 func (h *Host) Do(f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
 		home, err := enter(h.NS)
 		if err != nil {
-			done <- err // the thread ends with the goroutine
+			done <- err // the locked thread exits with the goroutine
 			return
 		}
 		err = f()
 		if back := leave(home); back != nil {
-			done <- errors.Join(err, back) // likewise: it must not serve others
+			done <- errors.Join(err, back) // the thread must not be reused
 			return
 		}
 		runtime.UnlockOSThread()
@@ -49,7 +49,7 @@ func (h *Host) Do(f func() error) error {
 	return <-done
 }
 
-// enter moves the calling thread into a namespace and returns a descriptor of the one it was in.
+// enter moves the calling thread into ns and returns a descriptor for its previous namespace.
 func enter(ns string) (home int, err error) {
 	home, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -75,8 +75,7 @@ func leave(home int) error {
 	return nil
 }
 
-// Listen opens a TCP listener in the host. addr is as for net.Listen; it may be
-// served from any goroutine.
+// Listen opens a TCP listener on the host. Any goroutine may use it.
 func (h *Host) Listen(addr string) (net.Listener, error) {
 	var ln net.Listener
 	err := h.Do(func() (err error) {
@@ -86,8 +85,8 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	return ln, err
 }
 
-// Dial connects from the host; addr must be a literal IPv4 address and port. It
-// fits http.Transport's DialContext.
+// Dial connects from the host to a literal IPv4 address and port. It has the signature of
+// http.Transport.DialContext.
 func (h *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	var conn net.Conn
 	err := h.Do(func() (err error) {
@@ -98,17 +97,16 @@ func (h *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	return conn, err
 }
 
-// Link is how an interface is shaped, the same in both directions.
+// A Link describes the traffic shaping of both directions of an interface.
 type Link struct {
-	RateMbit int // payload and headers; 0 removes the shaping
-	QueueMS  int // the most that a packet waits; 0 means 50
+	RateMbit int // including headers; 0 means unlimited
+	QueueMS  int // maximum queueing delay; 0 means 50
 }
 
-// burstBytes lets tbf pass 2 ms at 500 Mbit/s at once; less costs rate when
-// timers are late on a busy machine.
+// burstBytes is 2 ms at 500 Mbit/s. A smaller tbf burst loses throughput when timers are late.
 const burstBytes = 128 << 10
 
-// Shape limits what the host sends and what it receives.
+// Shape limits the host's send and receive rates.
 func (h *Host) Shape(l Link) error {
 	if l.QueueMS == 0 {
 		l.QueueMS = 50
@@ -125,14 +123,14 @@ func (h *Host) Shape(l Link) error {
 	return nil
 }
 
-// shape limits what one interface sends.
+// shape limits the send rate of one interface.
 func (l Link) shape(ns, dev string) error {
 	return run("tc", "-n", ns, "qdisc", "replace", "dev", dev, "root", "tbf",
 		"rate", fmt.Sprintf("%dmbit", l.RateMbit), "burst", strconv.Itoa(burstBytes),
 		"latency", fmt.Sprintf("%dms", max(l.QueueMS, 1)))
 }
 
-// SetLink plugs the host's cable in or out.
+// SetLink connects or disconnects the host.
 func (h *Host) SetLink(up bool) error {
 	state := "down"
 	if up {
@@ -141,7 +139,7 @@ func (h *Host) SetLink(up bool) error {
 	return ip("-n", h.cage.bridge.NS, "link", "set", "p-"+h.Name, state)
 }
 
-// Bytes returns what has crossed the host's interface so far, headers included.
+// Bytes returns the host's interface counters, which include headers.
 func (h *Host) Bytes() (received, sent int64, err error) { return h.bytes("eth0") }
 
 func (h *Host) bytes(dev string) (received, sent int64, err error) {

@@ -8,15 +8,14 @@ import (
 	"strings"
 )
 
-// MemoryGroup is a control group (version 1 or 2) that bounds the memory of the processes in it, page cache
-// included, and kills them beyond.
+// A MemoryGroup is a cgroup (v1 or v2) that limits memory, including the page cache.
 type MemoryGroup struct {
-	Dir string // for [Command.Cgroup]
+	Dir string // value for [Command.Cgroup]
 
 	root, events string
 }
 
-// NewMemoryGroup makes a group of so many bytes. name tells groups of this process apart.
+// NewMemoryGroup creates a group with a limit in bytes. The name must be unique within the process.
 func NewMemoryGroup(name string, limit int64) (*MemoryGroup, error) {
 	g := &MemoryGroup{root: "/sys/fs/cgroup/memory", events: "memory.oom_control"}
 	file := "memory.limit_in_bytes"
@@ -34,7 +33,7 @@ func NewMemoryGroup(name string, limit int64) (*MemoryGroup, error) {
 	return g, nil
 }
 
-// Add moves a process into the group.
+// Add moves the process pid into the group.
 func (g *MemoryGroup) Add(pid int) error {
 	if err := os.WriteFile(filepath.Join(g.Dir, "cgroup.procs"), strconv.AppendInt(nil, int64(pid), 10), 0); err != nil {
 		return fmt.Errorf("cage: %w", err)
@@ -42,7 +41,7 @@ func (g *MemoryGroup) Add(pid int) error {
 	return nil
 }
 
-// Kills returns how many processes the kernel has killed for want of memory.
+// Kills returns the number of OOM kills in the group.
 func (g *MemoryGroup) Kills() int64 {
 	data, _ := os.ReadFile(filepath.Join(g.Dir, g.events))
 	for line := range strings.Lines(string(data)) {
@@ -54,11 +53,11 @@ func (g *MemoryGroup) Kills() int64 {
 	return 0
 }
 
-// Close moves what is left in the group out of it, and removes it.
+// Close moves any remaining processes out of the group and removes it.
 func (g *MemoryGroup) Close() error {
 	data, _ := os.ReadFile(filepath.Join(g.Dir, "cgroup.procs"))
 	for pid := range strings.FieldsSeq(string(data)) {
-		_ = os.WriteFile(filepath.Join(g.root, "cgroup.procs"), []byte(pid), 0) // gone, perhaps
+		_ = os.WriteFile(filepath.Join(g.root, "cgroup.procs"), []byte(pid), 0) // may have exited
 	}
 	if err := os.Remove(g.Dir); err != nil {
 		return fmt.Errorf("cage: %w", err)

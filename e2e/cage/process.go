@@ -15,26 +15,26 @@ import (
 	"time"
 )
 
-// Command says what to run in a host.
+// A Command describes a process to run on a host.
 type Command struct {
-	Name string // of the log file: HOST-NAME.log
+	Name string // the log file is HOST-NAME.log
 	Args []string
-	Env  []string // added to this process's environment
-	// Cgroup is a cgroup directory to start in, "" for this process's.
+	Env  []string // appended to the current environment
+	// Cgroup is the directory of the process's cgroup. If empty, the cgroup is inherited.
 	Cgroup string
 }
 
-// Process is a process that a [Host] runs. Its output goes to Log.
+// A Process is a process on a [Host]. Its output is written to the file Log.
 type Process struct {
 	Log string
 
 	cmd  *exec.Cmd
-	done chan struct{} // closed when it was waited for
-	err  error         // of Wait; valid after done
+	done chan struct{} // closed when Wait returns
+	err  error         // result of Wait
 }
 
-// spawns carries the starts to the one thread that makes all processes: they die
-// with the thread that made them (PDEATHSIG), so it must live as long as we do.
+// spawns runs functions on one permanent thread, because PDEATHSIG kills a child when the thread
+// that started it exits.
 var spawns = sync.OnceValue(func() chan func() {
 	ch := make(chan func())
 	go func() {
@@ -46,7 +46,7 @@ var spawns = sync.OnceValue(func() chan func() {
 	return ch
 })
 
-// Start runs a command in the host. The log is appended to.
+// Start starts a command on the host and appends its output to the log.
 func (h *Host) Start(c Command) (*Process, error) {
 	p := &Process{Log: filepath.Join(h.cage.Dir, h.Name+"-"+c.Name+".log"), done: make(chan struct{})}
 	log, err := os.OpenFile(p.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -55,7 +55,7 @@ func (h *Host) Start(c Command) (*Process, error) {
 	}
 	defer log.Close()
 	args := c.Args
-	if c.Cgroup != "" { // before the program begins, which may look
+	if c.Cgroup != "" { // join before the program reads its limits
 		args = append([]string{"/bin/sh", "-c", `echo $$ >"$0" && exec "$@"`, filepath.Join(c.Cgroup, "cgroup.procs")}, args...)
 	}
 	p.cmd = exec.Command(args[0], args[1:]...)
@@ -71,7 +71,7 @@ func (h *Host) Start(c Command) (*Process, error) {
 		}
 		err = p.cmd.Start()
 		if back := leave(home); back != nil {
-			panic(back) // every later process would start in the wrong place
+			panic(back) // later processes would start in the wrong namespace
 		}
 		started <- err
 	}
@@ -88,7 +88,7 @@ func (h *Host) Start(c Command) (*Process, error) {
 	return p, nil
 }
 
-// stopAll kills the host's processes and waits for them.
+// stopAll kills the host's processes and waits for them to exit.
 func (h *Host) stopAll() error {
 	h.mu.Lock()
 	procs := h.procs
@@ -103,13 +103,13 @@ func (h *Host) stopAll() error {
 	return errors.Join(errs...)
 }
 
-// Pid returns the process id.
+// Pid returns the process ID.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process exits.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Running reports whether the process has not ended.
+// Running reports whether the process is still running.
 func (p *Process) Running() bool {
 	select {
 	case <-p.done:
@@ -119,7 +119,7 @@ func (p *Process) Running() bool {
 	}
 }
 
-// Signal sends a signal; it is no error when the process has ended.
+// Signal sends a signal. It returns nil if the process has exited.
 func (p *Process) Signal(s syscall.Signal) error {
 	if !p.Running() {
 		return nil
@@ -130,10 +130,10 @@ func (p *Process) Signal(s syscall.Signal) error {
 	return nil
 }
 
-// killWait bounds the wait for a killed process, which may be stuck in the kernel.
+// killWait limits the wait for a killed process, which may be blocked in the kernel.
 const killWait = 10 * time.Second
 
-// Kill ends the process and its group with SIGKILL and waits.
+// Kill sends SIGKILL to the process group and waits for the process.
 func (p *Process) Kill() error {
 	if p.Running() {
 		_ = syscall.Kill(-p.Pid(), syscall.SIGKILL)
@@ -142,7 +142,7 @@ func (p *Process) Kill() error {
 	return err
 }
 
-// Stop sends SIGTERM, waits for at most d and returns the exit code.
+// Stop sends SIGTERM, waits up to d and returns the exit code.
 func (p *Process) Stop(d time.Duration) (int, error) {
 	if err := p.Signal(syscall.SIGTERM); err != nil {
 		return -1, err
@@ -150,8 +150,7 @@ func (p *Process) Stop(d time.Duration) (int, error) {
 	return p.Wait(d)
 }
 
-// Wait waits for the end for at most d and returns the exit code, -1 for a
-// process that a signal ended.
+// Wait waits up to d and returns the exit code, or -1 if a signal ended the process.
 func (p *Process) Wait(d time.Duration) (int, error) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -163,22 +162,22 @@ func (p *Process) Wait(d time.Duration) (int, error) {
 	}
 }
 
-// Output returns what the process wrote so far.
+// Output returns the contents of the log.
 func (p *Process) Output() string {
 	data, _ := os.ReadFile(p.Log)
 	return string(data)
 }
 
-// clockTicks is USER_HZ, 100 on every Linux that Go runs on.
+// clockTicks is USER_HZ, which is 100 on all Linux ports of Go.
 const clockTicks = 100
 
-// CPU returns the processor time that the process has used so far, in steps of 10 ms.
+// CPU returns the CPU time used, with a resolution of 10 ms.
 func (p *Process) CPU() (time.Duration, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid()))
 	if err != nil {
 		return 0, fmt.Errorf("cage: %w", err)
 	}
-	// The command's name is in parentheses and may hold spaces.
+	// The command name is in parentheses and may contain spaces.
 	f := bytes.Fields(data[bytes.LastIndexByte(data, ')')+1:])
 	if len(f) < 13 {
 		return 0, fmt.Errorf("cage: process %d: short stat", p.Pid())
@@ -188,7 +187,7 @@ func (p *Process) CPU() (time.Duration, error) {
 	return time.Duration(user+system) * (time.Second / clockTicks), errors.Join(err1, err2)
 }
 
-// Memory returns the resident bytes of the process now and at their highest.
+// Memory returns the current and peak resident set size in bytes.
 func (p *Process) Memory() (now, peak int64, err error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
 	if err != nil {
@@ -210,7 +209,7 @@ func (p *Process) Memory() (now, peak int64, err error) {
 	return now, peak, nil
 }
 
-// OpenFiles returns how many descriptors the process holds.
+// OpenFiles returns the number of open file descriptors.
 func (p *Process) OpenFiles() (int, error) {
 	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.Pid()))
 	return len(entries), err

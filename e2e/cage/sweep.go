@@ -15,9 +15,8 @@ import (
 
 var sweepOnce sync.Once
 
-// sweep removes what runs that were killed left behind: namespaces, mounts and
-// directories of processes that are no more. Errors are of no interest: another run
-// may sweep at the same time.
+// sweep removes the namespaces, mounts and directories of dead test processes. It ignores errors
+// because another test may be sweeping too.
 func sweep() {
 	entries, _ := os.ReadDir("/run/netns")
 	for _, e := range entries {
@@ -35,7 +34,7 @@ func sweep() {
 	}
 }
 
-// orphan reports whether name was made by a process that is gone.
+// orphan reports whether the process that created name has exited.
 func orphan(name string) bool {
 	rest, ok := strings.CutPrefix(name, prefix)
 	if !ok {
@@ -49,8 +48,8 @@ func orphan(name string) bool {
 	return errors.Is(unix.Kill(pid, 0), unix.ESRCH)
 }
 
-// detachBelow lazily unmounts all mounts under dir, the deepest first, and
-// aborts the FUSE connections among them, so that nobody hangs in one.
+// detachBelow lazily unmounts everything under dir and aborts FUSE connections to unblock their
+// users.
 func detachBelow(dir string) error {
 	var errs []error
 	for _, m := range mountsBelow(dir) {
@@ -70,7 +69,7 @@ type mountPoint struct {
 	fuse  bool
 }
 
-// mountsBelow lists the mounts under dir, the deepest first.
+// mountsBelow returns the mounts under dir, deepest first.
 func mountsBelow(dir string) []mountPoint {
 	data, _ := os.ReadFile("/proc/self/mountinfo")
 	var found []mountPoint
@@ -91,7 +90,7 @@ func mountsBelow(dir string) []mountPoint {
 	return found
 }
 
-// unescape undoes the octal escapes of mountinfo.
+// unescape decodes the octal escapes in mountinfo.
 func unescape(s string) string {
 	for _, e := range [][2]string{{`\040`, " "}, {`\011`, "\t"}, {`\012`, "\n"}, {`\134`, `\`}} {
 		s = strings.ReplaceAll(s, e[0], e[1])
@@ -99,7 +98,7 @@ func unescape(s string) string {
 	return s
 }
 
-// Mounted reports whether dir itself is a mount point.
+// Mounted reports whether dir is a mount point.
 func Mounted(dir string) bool {
 	for _, m := range mountsBelow(dir) {
 		if m.dir == dir {
@@ -109,6 +108,5 @@ func Mounted(dir string) bool {
 	return false
 }
 
-// Detach frees a mount whose server is gone or stuck. It is no error if
-// nothing is mounted.
+// Detach removes the mounts at and under dir, even if their server is dead or hung.
 func Detach(dir string) error { return detachBelow(dir) }

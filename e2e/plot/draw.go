@@ -6,27 +6,27 @@ import (
 	"math"
 )
 
-// The drawing, in pixels: both axes double at each step, as what is compared are ratios.
+// Chart dimensions in pixels. Both axes are logarithmic.
 const (
 	width, height            = 640, 400
 	left, right, top, bottom = 56, 130, 24, 48
-	ticks                    = 16 // the greatest number at a line of the grid
+	ticks                    = 16 // largest grid line value
 )
 
-// curve is one row of figures.
+// A curve is one data series.
 type curve struct {
 	name, colour string
 	at           func(point) float64
 }
 
 var curves = []curve{
-	{"each by itself", "#888888", func(p point) float64 { return p.naive }},
+	{"direct download", "#888888", func(p point) float64 { return p.naive }},
 	{"best swarm", "#c05a00", func(p point) float64 { return p.swarm }},
 	{"Shardwell", "#0058a8", func(p point) float64 { return p.ours }},
 	{"bound, S/B", "#000000", func(point) float64 { return 1 }},
 }
 
-// scale places numbers on the drawing.
+// A scale maps values to coordinates.
 type scale struct{ minX, maxX, maxY float64 }
 
 func scaleOf(points []point) scale {
@@ -45,7 +45,7 @@ func (s scale) y(t float64) float64 {
 	return height - bottom - (height-top-bottom)*math.Log(t)/math.Log(s.maxY)
 }
 
-// draw returns the drawing as an SVG.
+// draw renders the chart as SVG.
 func draw(points []point) []byte {
 	var b bytes.Buffer
 	s := scaleOf(points)
@@ -59,7 +59,7 @@ func draw(points []point) []byte {
 		fmt.Fprintf(&b, `<path d="M%.1f %dV%d" stroke="#dddddd"/><text x="%.1f" y="%d" text-anchor="middle">%d</text>`+"\n", x, top, height-bottom, x, height-bottom+18, p.nodes)
 	}
 	fmt.Fprintf(&b, `<text x="%d" y="%d" text-anchor="middle">nodes that read one object at once (N)</text>`+"\n", (left+width-right)/2, height-10)
-	fmt.Fprintf(&b, `<text transform="translate(16 %d) rotate(-90)" text-anchor="middle">time until the last has it, T over S/B</text>`+"\n", (top+height-bottom)/2)
+	fmt.Fprintf(&b, `<text transform="translate(16 %d) rotate(-90)" text-anchor="middle">time until the last node finishes, T over S/B</text>`+"\n", (top+height-bottom)/2)
 	for _, c := range curves {
 		s.curve(&b, c, points)
 	}
@@ -67,8 +67,8 @@ func draw(points []point) []byte {
 	return b.Bytes()
 }
 
-// curve draws what was measured of one row, and its name behind the last point. The bound lies so near to ours that its name
-// goes below the line.
+// curve draws a series and its label. The bound's label is lowered to avoid overlapping
+// Shardwell's.
 func (s scale) curve(b *bytes.Buffer, c curve, points []point) {
 	path, dots := "", ""
 	var x, y float64

@@ -1,12 +1,10 @@
-// Command plot draws what a broadcast to N nodes takes, T over S/B against N, from the lines that bench prints, as an SVG
-// and as a table:
+// Command plot charts broadcast time against cluster size from the output of bench.
 //
 //	go -C e2e run ./bench -run '^broadcast(2|4|8|12|Swarm.*)$' >lines
 //	go -C e2e run ./plot -svg ../docs/broadcast.svg <lines
 //
-// Ours is from broadcast_efficiency_N, or where there is none from broadcast_vs_swarm_N; the best swarm and each node by
-// itself are from the latter. The bound is 1. It promises to draw nothing that was not measured, and leaves out what
-// it does not know.
+// It also prints the values as a table. Times are multiples of S/B, the object size divided by the
+// link rate.
 package main
 
 import (
@@ -21,7 +19,7 @@ import (
 	"strconv"
 )
 
-// maxLineBytes bounds a line of the input.
+// maxLineBytes limits the length of an input line.
 const maxLineBytes = 16 << 20
 
 func main() {
@@ -43,7 +41,7 @@ func run(in io.Reader, out io.Writer, svg string) error {
 		return err
 	}
 	if len(points) < 2 {
-		return fmt.Errorf("%d numbers of nodes were measured: a curve has two", len(points))
+		return fmt.Errorf("input has %d cluster sizes, need at least 2", len(points))
 	}
 	if err := table(out, points); err != nil {
 		return err
@@ -51,21 +49,21 @@ func run(in io.Reader, out io.Writer, svg string) error {
 	return os.WriteFile(svg, draw(points), 0o644)
 }
 
-// point is one number of nodes: times over S/B, 0 where nothing was measured.
+// A point holds the times for one cluster size, as multiples of S/B. Zero means not measured.
 type point struct {
 	nodes              int
 	ours, swarm, naive float64
 }
 
-// line is what bench prints.
+// A line is one measure printed by bench.
 type line struct {
 	Measure  string          `json:"measure"`
 	Value    float64         `json:"value"`
 	Evidence json.RawMessage `json:"evidence"`
 }
 
-// contest is the evidence of a comparison.
-type contest struct {
+// A comparison is the evidence of a broadcast_vs_swarm measure.
+type comparison struct {
 	Nodes            int       `json:"nodes"`
 	BoundSeconds     []float64 `json:"boundSeconds"`
 	OurSeconds       []float64 `json:"ourSeconds"`
@@ -78,7 +76,7 @@ var (
 	versus     = regexp.MustCompile(`^broadcast_vs_swarm(_\d+)?$`)
 )
 
-// read returns what was measured, by the number of nodes. Of a figure that comes twice the later counts.
+// read returns the points sorted by cluster size. A repeated measure replaces the earlier one.
 func read(in io.Reader) ([]point, error) {
 	byNodes := map[int]*point{}
 	at := func(n int) *point {
@@ -87,13 +85,13 @@ func read(in io.Reader) ([]point, error) {
 		}
 		return byNodes[n]
 	}
-	alone := map[int]float64{} // ours, measured without swarms
+	alone := map[int]float64{} // from broadcast_efficiency_N
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, maxLineBytes)
 	for number := 1; lines.Scan(); number++ {
 		var l line
 		if err := json.Unmarshal(lines.Bytes(), &l); err != nil {
-			return nil, fmt.Errorf("line %d is not one of bench: %w", number, err)
+			return nil, fmt.Errorf("line %d is not bench output: %w", number, err)
 		}
 		if m := efficiency.FindStringSubmatch(l.Measure); m != nil && l.Value > 0 {
 			n, _ := strconv.Atoi(m[1])
@@ -102,12 +100,12 @@ func read(in io.Reader) ([]point, error) {
 		if !versus.MatchString(l.Measure) {
 			continue
 		}
-		var c contest
+		var c comparison
 		if err := json.Unmarshal(l.Evidence, &c); err != nil || c.Nodes < 1 {
 			return nil, fmt.Errorf("line %d, %s: no evidence of a comparison (%v)", number, l.Measure, err)
 		}
 		p := at(c.Nodes)
-		p.ours, p.swarm, p.naive = over(c.OurSeconds, c.BoundSeconds), over(c.BestSwarmSeconds, c.BoundSeconds), over(c.NaiveSeconds, c.BoundSeconds)
+		p.ours, p.swarm, p.naive = medianRatio(c.OurSeconds, c.BoundSeconds), medianRatio(c.BestSwarmSeconds, c.BoundSeconds), medianRatio(c.NaiveSeconds, c.BoundSeconds)
 	}
 	for n, t := range alone {
 		at(n).ours = t
@@ -120,8 +118,8 @@ func read(in io.Reader) ([]point, error) {
 	return points, lines.Err()
 }
 
-// over returns the median of the ratios, round by round; 0 when there is none.
-func over(t, bound []float64) float64 {
+// medianRatio returns the median of t[i]/bound[i], or 0 if there are no values.
+func medianRatio(t, bound []float64) float64 {
 	var r []float64
 	for i := range min(len(t), len(bound)) {
 		if bound[i] > 0 {
@@ -139,9 +137,9 @@ func over(t, bound []float64) float64 {
 	}
 }
 
-// table prints the figures that are drawn.
+// table prints the points as a Markdown table.
 func table(out io.Writer, points []point) error {
-	text := "| N | each by itself | best swarm | ours | bound |\n|---|---|---|---|---|\n"
+	text := "| N | direct download | best swarm | ours | bound |\n|---|---|---|---|---|\n"
 	for _, p := range points {
 		text += fmt.Sprintf("| %d | %s | %s | %s | 1 |\n", p.nodes, figure(p.naive), figure(p.swarm), figure(p.ours))
 	}

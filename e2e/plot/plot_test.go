@@ -18,7 +18,7 @@ const lines = `{"measure":"broadcast_efficiency_2","value":0.8,"samples":[0.8],"
 {"measure":"broadcast_vs_swarm_2","value":1.5,"samples":[1.5],"evidence":{"nodes":2,"boundSeconds":[10],"ourSeconds":[15],"bestSwarmSeconds":null,"naiveSeconds":[20]},"detail":""}
 `
 
-func TestPointsAreThoseMeasured(t *testing.T) {
+func TestPlot(t *testing.T) {
 	svg := filepath.Join(t.TempDir(), "out.svg")
 	var out strings.Builder
 	if err := run(strings.NewReader(lines), &out, svg); err != nil {
@@ -45,10 +45,10 @@ func TestPointsAreThoseMeasured(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoLineIsRefused(t *testing.T) {
+func TestInvalidInput(t *testing.T) {
 	for _, in := range []string{"bench: group\n", `{"measure":"broadcast_vs_swarm","value":1,"evidence":null}`, ""} {
 		if err := run(strings.NewReader(in), io.Discard, filepath.Join(t.TempDir(), "out.svg")); err == nil {
-			t.Errorf("%q is drawn", in)
+			t.Errorf("%q was accepted", in)
 		}
 	}
 }

@@ -1,10 +1,9 @@
-// Command swarm is one member of a BitTorrent swarm by anacrolix/torrent, with the settings that suit a data centre.
+// Command swarm is a BitTorrent client for benchmarks, based on anacrolix/torrent.
 //
 //	swarm --address ADDRESS [--seed] TORRENT DIR GO DONE
 //
-// It says "ready" when it has the torrent, begins when the file GO is there, makes the file DONE when it has
-// everything in DIR, and gives to others until it is ended. It is a module of its own, so that its libraries stay
-// out of those of the product and its tests. It leaves the measuring to the benchmark that starts it.
+// It prints "ready", waits for the file GO, downloads into DIR, creates the file DONE, and then
+// seeds until it is killed. It is a separate module to isolate its dependencies.
 package main
 
 import (
@@ -26,13 +25,13 @@ import (
 const (
 	port        = 6881
 	poll        = 10 * time.Millisecond
-	connections = 400 // of a torrent, as many as may come
+	connections = 400 // effectively unlimited
 	requestData = 8 << 20
 )
 
 func main() {
 	address := flag.String("address", "", "IPv4 address to listen at")
-	seed := flag.Bool("seed", false, "the directory has everything")
+	seed := flag.Bool("seed", false, "seed a complete download")
 	flag.Parse()
 	if flag.NArg() != 4 || *address == "" {
 		fmt.Fprintln(os.Stderr, "usage: swarm --address ADDRESS [--seed] TORRENT DIR GO DONE")
@@ -44,14 +43,14 @@ func main() {
 	}
 }
 
-// run is a member until the process is ended.
+// run downloads and then seeds until the process is killed.
 func run(address string, seed bool, path, dir, begin, done string) error {
 	file, err := metainfo.LoadFromFile(path)
 	if err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	complete := storage.NewMapPieceCompletion()
-	if seed { // unverified, as the other swarms do
+	if seed { // skip verification, like the other clients
 		info, err := file.UnmarshalInfo()
 		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)
@@ -90,8 +89,7 @@ func run(address string, seed bool, path, dir, begin, done string) error {
 	select {}
 }
 
-// config is for a network of equals: TCP without encryption, no limits of rates, no search for members but by the tracker
-// and by each other.
+// config selects unencrypted TCP without rate limits or DHT.
 func config(address string, store storage.ClientImpl) *torrent.ClientConfig {
 	c := torrent.NewDefaultClientConfig()
 	c.DefaultStorage = store
@@ -100,7 +98,7 @@ func config(address string, store storage.ClientImpl) *torrent.ClientConfig {
 	c.DisableUTP, c.DisableIPv6, c.NoDHT, c.NoDefaultPortForwarding = true, true, true, true
 	c.DisableWebtorrent, c.DisableWebseeds = true, true
 	c.Seed, c.DisableAggressiveUpload = true, false
-	c.DownloadRateLimiter, c.DialRateLimiter = nil, rate.NewLimiter(rate.Inf, 1) // uploads have none by default
+	c.DownloadRateLimiter, c.DialRateLimiter = nil, rate.NewLimiter(rate.Inf, 1) // uploads are unlimited by default
 	c.DisableAcceptRateLimiting = true
 	c.EstablishedConnsPerTorrent, c.HalfOpenConnsPerTorrent, c.TotalHalfOpenConns = connections, connections, connections
 	c.MaxAllocPeerRequestDataPerConn = requestData
