@@ -14,7 +14,7 @@ func object(bucket, key string) chunk.Object {
 
 func dataset(bucket, prefix string) Dataset { return Dataset{"https://o", bucket, prefix} }
 
-func TestJudge(t *testing.T) {
+func TestClassify(t *testing.T) {
 	const now = 100
 	table := NewTable([]Use{
 		{Dataset: dataset("b", "train/"), UsedUntil: 200},
@@ -67,7 +67,7 @@ func TestDisplaces(t *testing.T) {
 	}
 }
 
-// TestPin refuses with the figure what does not fit beside other pins.
+// A pin that does not fit reports the remaining capacity.
 func TestPin(t *testing.T) {
 	var table *Table
 	a, b, part := dataset("b", "a/"), dataset("b", "b/"), dataset("b", "a/1")

@@ -13,25 +13,24 @@ import (
 
 // A cache of items of equal size, for the simulation.
 type simulated interface {
-	// access reports whether the item was there, and lets the policy do what it does then.
+	// access records an access and reports whether it was a hit.
 	access(item int) bool
 }
 
-// ours runs the production policy: Judge, Displaces and Selection, with the item that comes
-// offered against what is there.
-type ours struct {
+// production simulates Classify, Displaces and Selection.
+type production struct {
 	table    *Table
 	capacity int
 	clock    int64
 	held     map[int]Candidate
 }
 
-func newOurs(capacity int, policy Policy) simulated {
+func newProduction(capacity int, policy Policy) simulated {
 	table := NewTable([]Use{{Dataset: dataset("b", ""), Policy: policy, UsedUntil: math.MaxInt64}})
-	return &ours{table: table, capacity: capacity, held: make(map[int]Candidate)}
+	return &production{table: table, capacity: capacity, held: make(map[int]Candidate)}
 }
 
-func (o *ours) access(item int) bool {
+func (o *production) access(item int) bool {
 	o.clock++
 	if c, ok := o.held[item]; ok {
 		c.LastUse = o.clock
@@ -43,7 +42,7 @@ func (o *ours) access(item int) bool {
 		sel := NewSelection(1)
 		for _, resident := range o.held {
 			if !Displaces(incoming, resident.Class) {
-				return false // and so for all others
+				return false // all items have the same class
 			}
 			sel.Offer(resident)
 		}
@@ -57,7 +56,7 @@ func itemID(i int) (id chunk.ObjectID) { id[0], id[1] = byte(i>>8), byte(i); ret
 
 func idItem(id chunk.ObjectID) int { return int(id[0])<<8 | int(id[1]) }
 
-// lru is the textbook's.
+// lru is a reference LRU cache.
 type lru struct {
 	capacity int
 	order    *list.List
@@ -179,8 +178,7 @@ func (s *s3fifo) fromMain() {
 	delete(s.where, out)
 }
 
-// tinyLFU: a window of a hundredth, then what is asked for more often stays, by counts
-// that are halved now and then (Einziger et al., TOS 2017); exact counts, segments left out.
+// tinyLFU is W-TinyLFU (Einziger et al., TOS 2017) with a 1% window, exact counts and no segments.
 type tinyLFU struct {
 	window, main *lru
 	counts       map[int]int
@@ -249,15 +247,14 @@ func simulate(c simulated, fixed bool) (ratio, best float64) {
 // policies to compare, by name.
 func simulations(capacity int) map[string]simulated {
 	return map[string]simulated{
-		"epoch": newOurs(capacity, Epoch), "lru": newLRU(capacity), "sieve": newSieve(capacity),
+		"epoch": newProduction(capacity, Epoch), "lru": newLRU(capacity), "sieve": newSieve(capacity),
 		"s3fifo": newS3FIFO(capacity), "tinylfu": newTinyLFU(capacity),
 	}
 }
 
-// TestTheorem: when everything is read once an epoch, each hit is of something that was held when
-// the epoch began or was evicted for it, so no policy has more hits in an epoch than its capacity;
-// ours has exactly that many. The production LRU does what the textbook's does.
-func TestTheorem(t *testing.T) {
+// When each item is read once per epoch, no policy has more hits than its capacity. The epoch
+// policy reaches that bound, and the LRU policy matches the reference.
+func TestEpochPolicyIsOptimal(t *testing.T) {
 	for _, share := range []float64{0.25, 0.5, 0.75} {
 		capacity := int(share * simItems)
 		for _, fixed := range []bool{false, true} {
@@ -273,7 +270,7 @@ func TestTheorem(t *testing.T) {
 		}
 	}
 	want, _ := simulate(newLRU(100), false)
-	if got, _ := simulate(newOurs(100, LRU), false); got != want {
+	if got, _ := simulate(newProduction(100, LRU), false); got != want {
 		t.Errorf("policy lru: %.4f, the textbook's %.4f", got, want)
 	}
 }

@@ -1,10 +1,6 @@
-// Package origin is the object store of the end-to-end tests: a real S3 server
-// (versitygw) or an S3 in memory for keys and lies that no real one offers,
-// each behind a [Counter] that counts every request and body byte as the origin
-// sees them, and injects faults.
-//
-// It promises that nothing reaches the store uncounted but what the test
-// itself writes. It is a part of the end-to-end tests.
+// Package origin provides object stores for end-to-end tests: versitygw, and an in-memory S3 that
+// allows arbitrary keys and protocol violations. A [Counter] in front records requests, injects
+// faults and models cloud latency. Only the test's own writes bypass it.
 package origin
 
 import (
@@ -20,7 +16,7 @@ import (
 // Op is a kind of request.
 type Op string
 
-// The operations that are told apart.
+// Request types.
 const (
 	OpGet   Op = "GET"  // of an object's bytes
 	OpHead  Op = "HEAD" // of an object
@@ -46,10 +42,10 @@ type Request struct {
 	Fault  bool  // whether a fault was injected
 }
 
-// maxRecords bounds the memory of a counter; requests beyond are only summed up.
+// maxRecords limits a Counter's memory. Later requests are not recorded.
 const maxRecords = 2_000_000
 
-// Counter is a handler that counts what passes it to Next, and injects faults.
+// A Counter is an HTTP handler that records requests to Next and injects faults.
 type Counter struct {
 	Next http.Handler
 
@@ -62,29 +58,29 @@ type Counter struct {
 	rng     *rand.Rand
 }
 
-// SetFault makes f decide about every request from now on; nil ends all faults.
-// f may be called from many goroutines at once.
+// SetFault sets the function that chooses each request's fault, or nil for none. It is called
+// concurrently.
 func (c *Counter) SetFault(f func(Request) *Fault) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.fault = f
 }
 
-// Reset forgets what was counted. Requests under way are counted when they end.
+// Reset clears the records. Requests in flight are recorded when they finish.
 func (c *Counter) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.records, c.peak = nil, c.open
 }
 
-// Requests returns what has ended since Reset, in the order of its end.
+// Requests returns the requests completed since Reset, in completion order.
 func (c *Counter) Requests() Requests {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append(Requests(nil), c.records...)
 }
 
-// Open returns how many requests are under way.
+// Open returns the number of requests in flight.
 func (c *Counter) Open() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,8 +157,8 @@ func parseRange(s string) (first, last int64, ok bool) {
 	return first, last, ok && found && err1 == nil && err2 == nil && last >= first
 }
 
-// countingWriter counts the body and applies the faults that happen within it.
-// It passes ReadFrom on, so that the kernel moves the bytes when nothing is to happen to them.
+// countingWriter counts body bytes and injects mid-body faults. It forwards ReadFrom to allow
+// splice.
 type countingWriter struct {
 	http.ResponseWriter
 	request *http.Request

@@ -12,39 +12,39 @@ import (
 	"time"
 )
 
-// Fault is what happens to one request. The zero value changes nothing.
+// A Fault alters one request. The zero value has no effect.
 type Fault struct {
-	// Status, when not 0, is the answer; the store is not asked.
+	// Status, if not 0, is returned without contacting the store.
 	Status int
-	Code   string // S3's name of the error; "" takes the usual one of Status
-	// RetryAfter is the header of that name in an answer with Status, in seconds; 0 sends none.
+	Code   string // S3 error code; "" derives it from Status
+	// RetryAfter, if not 0, is the Retry-After header sent with Status, in seconds.
 	RetryAfter int
 
-	// Delay holds the request back before anything is answered.
+	// Delay postpones the response.
 	Delay time.Duration
-	// Hang, when not nil, holds the request back until the channel is closed or the client leaves.
+	// Hang, if not nil, blocks the response until it is closed or the client disconnects.
 	Hang <-chan struct{}
 
-	// CutAfter ends the connection when so many body bytes were sent; 0 does not.
+	// CutAfter, if not 0, closes the connection after that many body bytes.
 	CutAfter int64
 	// Reset makes the cut a TCP reset.
 	Reset bool
-	// StallAfter stops sending when so many body bytes were sent, until Release is closed or
-	// the client leaves; 0 does not.
+	// StallAfter, if not 0, pauses after that many body bytes until Release is closed or the client
+	// disconnects.
 	StallAfter int64
 	Release    <-chan struct{}
 
-	// Lie makes the store in memory answer wrongly.
+	// Lie makes [Memory] send an incorrect response.
 	Lie Lie
 
 	mu      sync.Mutex
 	stalled bool
 }
 
-// Lie is an answer that a broken store or middlebox gives.
+// A Lie is a protocol violation by a broken store or proxy.
 type Lie string
 
-// The lies that [Memory] knows.
+// Violations that [Memory] supports.
 const (
 	LieShort    Lie = "short"     // fewer bytes than the range, with a length that says so
 	LieLong     Lie = "long"      // more bytes than asked for
@@ -63,7 +63,7 @@ func lieOf(ctx context.Context) Lie {
 	return l
 }
 
-// before applies what precedes the answer; done says that it was the answer.
+// before applies the faults that precede the body and reports whether the request is finished.
 func (f *Fault) before(w http.ResponseWriter, r *http.Request) (done bool) {
 	if sleep(r.Context(), f.Delay) != nil {
 		return true
@@ -103,7 +103,7 @@ func usualCode(status int) string {
 	return "InternalError"
 }
 
-// writeError answers as S3 does.
+// writeError sends an S3 error response.
 func writeError(w http.ResponseWriter, r *http.Request, status int, code string) {
 	body := fmt.Sprintf("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n"+
 		"<Error><Code>%s</Code><Message>injected or refused</Message><RequestId>e2e</RequestId></Error>", code)
@@ -115,7 +115,7 @@ func writeError(w http.ResponseWriter, r *http.Request, status int, code string)
 	}
 }
 
-// next returns the body position at which something is to happen, not before sent.
+// next returns the next body offset, at or after sent, that has a fault.
 func (f *Fault) next(sent int64) (at int64, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -128,7 +128,7 @@ func (f *Fault) next(sent int64) (at int64, ok bool) {
 	return 0, false
 }
 
-// at does what is to happen at the position that next told.
+// at applies the fault at the offset returned by next.
 func (f *Fault) at(w *countingWriter) {
 	_ = http.NewResponseController(w.ResponseWriter).Flush()
 	f.mu.Lock()
@@ -153,9 +153,8 @@ func (f *Fault) at(w *countingWriter) {
 	panic(http.ErrAbortHandler)
 }
 
-// Sometimes returns a decider that lets each of the faults happen to an equal
-// part of share (0 to 1) of the requests of the given operations (all, if none
-// is given), by chance from seed.
+// Sometimes returns a function for SetFault that applies a random one of faults to a share (0 to 1)
+// of the requests in ops. Empty ops matches all requests.
 func Sometimes(seed uint64, share float64, ops []Op, faults ...func(*rand.Rand) *Fault) func(Request) *Fault {
 	var mu sync.Mutex
 	rng := rand.New(rand.NewPCG(seed, 0))

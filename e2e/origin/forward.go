@@ -14,9 +14,8 @@ import (
 // maxIdle bounds the idle connections to the store.
 const maxIdle = 256
 
-// forward passes GET and HEAD requests on to an HTTP server over connections of
-// its own. Request target and headers stay as they are, so that signatures stay valid;
-// bodies are moved by splice(2), so that the proxy costs the measured little.
+// forward proxies GET and HEAD requests unchanged, so signatures stay valid. It splices bodies to
+// minimize its effect on benchmarks.
 type forward struct {
 	dial func(context.Context) (net.Conn, error)
 	idle chan *upstream
@@ -49,7 +48,7 @@ func (f *forward) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for k, v := range resp.Header {
 		w.Header()[k] = v
 	}
-	w.Header().Del("Connection") // about the other connection
+	w.Header().Del("Connection") // hop-by-hop
 	if resp.ContentLength >= 0 {
 		w.Header().Set("Content-Length", fmt.Sprint(resp.ContentLength))
 	}
@@ -86,7 +85,7 @@ func (f *forward) body(w http.ResponseWriter, r *http.Request, resp *http.Respon
 	return err
 }
 
-// roundTrip sends the request, once more over a new connection when an idle one was dead.
+// roundTrip sends a request, retrying if an idle connection was closed.
 func (f *forward) roundTrip(r *http.Request) (*upstream, *http.Response, error) {
 	for {
 		up, fresh, err := f.get(r.Context())

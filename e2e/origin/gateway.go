@@ -63,7 +63,7 @@ func (o *Origin) startGateway() error {
 	}
 }
 
-// writeUsers writes the accounts down in versitygw's own form, and returns their directory.
+// writeUsers writes versitygw's account file and returns its directory.
 func (o *Origin) writeUsers() (string, error) {
 	type account struct {
 		Access string `json:"access"`
@@ -85,7 +85,7 @@ func (o *Origin) writeUsers() (string, error) {
 	return dir, os.WriteFile(filepath.Join(dir, "users.json"), text, 0o600)
 }
 
-// SetPolicy replaces the policy of a bucket, in the words of S3.
+// SetPolicy replaces a bucket's S3 policy.
 func (o *Origin) SetPolicy(ctx context.Context, bucket, policy string) error {
 	c, err := o.Client()
 	if err != nil {
@@ -97,7 +97,7 @@ func (o *Origin) SetPolicy(ctx context.Context, bucket, policy string) error {
 	return nil
 }
 
-// Client returns a client that writes to versitygw past the counter.
+// Client returns a versitygw client that bypasses the Counter.
 func (o *Origin) Client() (*minio.Client, error) {
 	return minio.New(o.storeAddr(), &minio.Options{
 		Creds:        credentials.NewStaticV4(o.AccessKey, o.SecretKey, ""),
@@ -172,7 +172,7 @@ func (o *Origin) Delete(ctx context.Context, bucket, key string) error {
 	return c.RemoveObject(ctx, bucket, key, minio.RemoveObjectOptions{})
 }
 
-// Presign returns a URL with which anybody may GET the object, in whatever ranges, for an hour.
+// Presign returns a GET URL that is valid for an hour.
 func (o *Origin) Presign(ctx context.Context, bucket, key string) (string, error) {
 	c, err := minio.New(fmt.Sprintf("%s:%d", o.Host.IP, port), &minio.Options{
 		Creds:        credentials.NewStaticV4(o.AccessKey, o.SecretKey, ""),

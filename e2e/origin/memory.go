@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// Memory is a read-only S3 in memory: any bucket name, any bytes as keys, and
-// lies on demand. It checks no signatures. Objects may be written while it serves.
+// Memory is an in-memory S3 server for reads. It ignores bucket names and signatures and accepts
+// any bytes as keys. It is safe for concurrent use.
 type Memory struct {
 	mu      sync.RWMutex
 	objects map[string]*memoryObject // guarded by mu
@@ -43,7 +43,7 @@ func (m *Memory) Put(key string, data []byte) string {
 	return etag
 }
 
-// PutReader writes an object whose bytes are made when they are asked for.
+// PutReader adds an object whose contents are read on demand.
 func (m *Memory) PutReader(key string, data io.ReaderAt, size int64, etag string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,7 +129,7 @@ func (m *Memory) object(w http.ResponseWriter, r *http.Request, key string) {
 	_, _ = io.Copy(w, io.LimitReader(body, n))
 }
 
-// listing is S3's answer to ListObjectsV2, and to ListObjects as far as it is alike.
+// listing is a ListObjectsV2 response.
 type listing struct {
 	XMLName     xml.Name `xml:"http://s3.amazonaws.com/doc/2006-03-01/ ListBucketResult"`
 	Name        string
@@ -187,7 +187,7 @@ func (m *Memory) list(w http.ResponseWriter, q url.Values) {
 		page.KeyCount++
 		if common, ok := commonPrefix(key, prefix, delimiter); ok {
 			page.Prefixes = append(page.Prefixes, struct{ Prefix string }{escape(common)})
-			// All keys under the common prefix are passed over, on the next page as well.
+			// Skip the keys under the common prefix, including on later pages.
 			i = sort.Search(len(keys), func(j int) bool { return keys[j] > common && !strings.HasPrefix(keys[j], common) }) - 1
 			last = keys[i]
 			continue

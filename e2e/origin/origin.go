@@ -20,7 +20,7 @@ import (
 // Ports of an origin's host.
 const (
 	storePort = 7070 // versitygw, on loopback
-	innerPort = 7071 // the counter, on loopback, when a delay stands before it
+	innerPort = 7071 // the Counter, when behind a delay proxy
 	port      = 9000 // what clients see
 )
 
@@ -30,12 +30,11 @@ const Region = "us-east-1"
 // Options of an origin.
 type Options struct {
 	Name   string        // of its host; "" means "origin"
-	Store  http.Handler  // what answers; nil runs versitygw
+	Store  http.Handler  // nil runs versitygw
 	Bin    string        // versitygw's binary, when Store is nil
 	OneWay time.Duration // added to each direction; half of a round trip
 
-	// Users are accounts of versitygw beside the owner of the buckets: secret keys by access
-	// key. They may do what the policy of a bucket says, see SetPolicy.
+	// Users maps additional versitygw access keys to secret keys. SetPolicy grants them access.
 	Users map[string]string
 }
 
@@ -52,7 +51,7 @@ type Origin struct {
 	forward *forward
 
 	mu   sync.Mutex
-	stop func() error // of the listeners; nil while the origin is gone; guarded by mu
+	stop func() error // closes the listeners; nil while stopped; guarded by mu
 }
 
 // Start runs an origin in a new host of the cage. It is ended by Close, or with the cage.
@@ -93,7 +92,7 @@ func (o *Origin) Endpoint() string { return fmt.Sprintf("http://%s:%d", o.Host.I
 // Gateway is the process of versitygw, nil for another store.
 func (o *Origin) Gateway() *cage.Process { return o.gateway }
 
-// Resume begins to answer, at the start or after Vanish.
+// Resume starts accepting connections.
 func (o *Origin) Resume() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

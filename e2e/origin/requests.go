@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Requests is what a counter saw.
+// Requests is a list of recorded requests.
 type Requests []Request
 
 // Of returns the requests of one operation.
@@ -48,7 +48,7 @@ func (rs Requests) PerKey() map[string]int64 {
 	return sums
 }
 
-// String sums up for a failure's message: counts per operation and status, and bytes.
+// String summarizes the requests by operation and status.
 func (rs Requests) String() string {
 	counts := make(map[string]int)
 	for _, r := range rs {
@@ -62,7 +62,7 @@ func (rs Requests) String() string {
 	return b.String()
 }
 
-// Again returns how many body bytes were sent of what had been sent before.
+// Again returns the number of body bytes that repeat earlier ones.
 func (rs Requests) Again() (sum int64) {
 	for _, ranges := range rs.byKey() {
 		end := int64(0)
@@ -74,7 +74,7 @@ func (rs Requests) Again() (sum int64) {
 	return sum
 }
 
-// byKey returns what was sent by GETs, by key and in the order of the bytes.
+// byKey groups successful GETs by key, sorted by offset.
 func (rs Requests) byKey() map[string]Requests {
 	byKey := make(map[string]Requests)
 	for _, r := range rs.Of(OpGet) {
@@ -88,8 +88,7 @@ func (rs Requests) byKey() map[string]Requests {
 	return byKey
 }
 
-// Twice lists the keys whose GETs cover some bytes more than once, each with a
-// range that was sent again: what "once for the cluster" forbids.
+// Twice describes each GET that overlaps an earlier one.
 func (rs Requests) Twice() []string {
 	byKey := rs.byKey()
 	var found []string

@@ -1,4 +1,4 @@
-"""Loads models through a mount by mmap and compares them with a copy beside it: model.py MOUNTED COPY.
+"""Loads models through a mount by mmap and compares them with a local copy: model.py MOUNTED COPY.
 
 Both directories hold model.safetensors, model.pt (torch.save) and model.raw (float32).
 Prints one JSON object; exits with 1 if a tensor differs.

@@ -1,7 +1,7 @@
-"""Reads shards in DataLoader workers that hand over their plans: plan.py DIR WORKERS.
+"""Reads shards in DataLoader workers that submit prefetch plans: plan.py DIR WORKERS.
 
 After its first sample each worker waits until the shard that it opens next is on
-this node: nobody but the plan can have brought it. Prints one JSON object.
+this node: only the plan can have fetched it. Prints one JSON object.
 """
 import glob, json, os, sys, time
 

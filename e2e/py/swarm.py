@@ -1,7 +1,7 @@
 """One member of a BitTorrent swarm by libtorrent, with the settings that suit a data centre.
 
-It says "ready" when it has the torrent, begins when the file GO is there, makes the file DONE when it has
-everything, and gives to others until it is ended.
+It prints "ready" after loading the torrent, starts when the file GO exists, creates the file DONE
+when the download completes, and seeds until it is killed.
 """
 
 import argparse

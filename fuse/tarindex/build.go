@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// Reasons for which a member is left out.
+// Reasons for omitting a member.
 const (
 	reasonParent   = `its name has a ".." part`
 	reasonLong     = "its name is too long"
@@ -17,14 +17,14 @@ const (
 	reasonNul      = "its name holds a NUL byte"
 	reasonIsDir    = "it is also a directory"
 	reasonSymlink  = "symbolic links are not shown"
-	reasonNoTarget = "it is a link to what is not there before it"
+	reasonNoTarget = "its link target does not precede it"
 	reasonSpecial  = "devices and FIFOs are not shown"
 	reasonSparse   = "sparse files cannot be read in place"
-	reasonKind     = "members of its kind are not shown"
+	reasonKind     = "its type is not supported"
 	reasonCut      = "it is cut off by the end of the tar"
 )
 
-// builder makes an index of members that come in the order of the tar.
+// A builder constructs an index from members in archive order.
 type builder struct {
 	x   *Index
 	seq uint32
@@ -34,7 +34,7 @@ func newBuilder() *builder {
 	return &builder{x: &Index{nodes: []node{{dir: true}}}}
 }
 
-// member is what a header says, after its name was cleaned.
+// A member is a parsed header with a cleaned path.
 type member struct {
 	path  string
 	off   int64
@@ -43,19 +43,19 @@ type member struct {
 	dir   bool
 }
 
-// full reports whether the index takes all the memory that it may.
+// full reports whether the index exceeds [MaxIndexBytes].
 func (b *builder) full() bool { return b.x.Bytes() > MaxIndexBytes }
 
-// leave counts a member that is not shown.
-func (b *builder) leave(name, reason string) {
-	l := &b.x.left
+// omit records a member that is not indexed.
+func (b *builder) omit(name, reason string) {
+	l := &b.x.omitted
 	l.count++
 	if len(l.named) < MaxListedOmissions {
 		l.named = append(l.named, Omission{Name: printable(name), Reason: reason})
 	}
 }
 
-// printable quotes a name that would upset a terminal, and cuts one that is too long.
+// printable truncates a name and quotes it if it is unsafe for a terminal.
 func printable(name string) string {
 	if len(name) > maxPartBytes {
 		name = name[:maxPartBytes]
@@ -66,8 +66,7 @@ func printable(name string) string {
 	return strconv.Quote(name)
 }
 
-// clean returns a name as a path from the root of the tar, or the reason why it is none.
-// "" without a reason is the root itself.
+// clean returns name as a relative path, or the reason it is invalid. The root is "".
 func clean(name string) (path, reason string) {
 	if plain(name) {
 		return name, ""
@@ -95,7 +94,7 @@ func clean(name string) (path, reason string) {
 	return path, ""
 }
 
-// plain reports that clean would return the name as it is: the usual case, without allocation.
+// plain reports, without allocating, whether name is already clean.
 func plain(name string) bool {
 	if name == "" || len(name) > maxPartBytes || name[0] == '/' || name[0] == '.' || name[len(name)-1] == '/' {
 		return false
@@ -108,7 +107,7 @@ func plain(name string) bool {
 	return true
 }
 
-// add takes a member into the index.
+// add inserts a member.
 func (b *builder) add(m member) {
 	if m.path == "" {
 		return // the root
@@ -125,22 +124,22 @@ func (b *builder) add(m member) {
 	case m.dir && isNew:
 		v.dir, v.seq = true, b.seq
 	case m.dir && !v.dir:
-		b.turn(n)
+		b.convertToDir(n)
 	case m.dir:
 	case v.dir && !isNew:
-		b.leave(m.path, reasonIsDir)
+		b.omit(m.path, reasonIsDir)
 		return
 	default:
 		if isNew {
 			x.files++
 		}
-		v.seq = b.seq // the last of a name counts, at its place
+		v.seq = b.seq // the last duplicate wins
 		v.off, v.size = m.off, m.size
 	}
 	v.mtime = m.mtime
 }
 
-// link adds another name for the bytes of a file that is there already.
+// link adds a hard link and reports whether its target exists.
 func (b *builder) link(path, target string, mtime int64) bool {
 	to, reason := clean(target)
 	n, ok := b.x.Find(to)
@@ -152,16 +151,16 @@ func (b *builder) link(path, target string, mtime int64) bool {
 	return true
 }
 
-// turn makes a directory of a file, which is left out.
-func (b *builder) turn(n uint32) {
+// convertToDir replaces a file with a directory of the same name.
+func (b *builder) convertToDir(n uint32) {
 	x := b.x
-	b.leave(string(x.appendPath(nil, n)), reasonIsDir)
+	b.omit(string(x.appendPath(nil, n)), reasonIsDir)
 	v := &x.nodes[n]
 	v.dir, v.off, v.size, v.mtime = true, 0, 0, 0
 	x.files--
 }
 
-// enter returns the node of a path, with the directories above it. A new one has no seq.
+// enter returns the node for path, creating it and its parents if needed. A new node has seq 0.
 func (b *builder) enter(path string) (n uint32, ok bool) {
 	at := uint32(0)
 	for {
@@ -178,7 +177,7 @@ func (b *builder) enter(path string) (n uint32, ok bool) {
 		case !found:
 			v.dir, v.seq = true, b.seq
 		case !v.dir:
-			b.turn(child)
+			b.convertToDir(child)
 		}
 		at, path = child, rest
 	}
@@ -193,7 +192,7 @@ func (b *builder) append(parent uint32, name string) uint32 {
 	return n
 }
 
-// finish orders the entries of each directory. The builder is of no more use.
+// finish sorts each directory and returns the index. The builder must not be reused.
 func (b *builder) finish() *Index {
 	x := b.x
 	x.order = make([]uint32, 0, len(x.nodes)-1)
@@ -214,7 +213,7 @@ func (b *builder) finish() *Index {
 	return x
 }
 
-// inTarOrder returns the nodes but the root as they come in the tar.
+// inTarOrder returns all nodes except the root, in archive order.
 func (x *Index) inTarOrder() []uint32 {
 	all := slices.Clone(x.order)
 	slices.SortFunc(all, func(i, j uint32) int {
@@ -223,7 +222,7 @@ func (x *Index) inTarOrder() []uint32 {
 	return all
 }
 
-// table finds nodes by parent and name: open addressing, node number or 0.
+// table is an open-addressing hash table from parent and name to node. Empty slots are 0.
 type table struct {
 	slots []uint32
 	used  int
@@ -250,7 +249,7 @@ func (t *table) find(x *Index, parent uint32, name string) (uint32, bool) {
 	return 0, false
 }
 
-// add enters a node that is not there yet.
+// add inserts a new node.
 func (t *table) add(x *Index, n uint32) {
 	if (t.used+1)*2 > len(t.slots) {
 		old := t.slots

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// truth is what archive/tar says of a tar, by the rules of this package for regular files.
-func truth(b []byte) map[string][]byte {
+// referenceMembers lists a tar's regular files using archive/tar.
+func referenceMembers(b []byte) map[string][]byte {
 	out := map[string][]byte{}
 	r := tar.NewReader(bytes.NewReader(b))
 	for {
@@ -36,12 +36,12 @@ func truth(b []byte) map[string][]byte {
 }
 
 func FuzzScan(f *testing.F) {
-	f.Add(made(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600, Format: tar.FormatPAX, ModTime: time.Unix(1, 5)}))
-	f.Add(made(f, tar.Header{Name: strings.Repeat("l", 200), Size: 3, Format: tar.FormatGNU}, tar.Header{Name: "h", Typeflag: tar.TypeLink, Linkname: "x"}))
+	f.Add(makeTar(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600, Format: tar.FormatPAX, ModTime: time.Unix(1, 5)}))
+	f.Add(makeTar(f, tar.Header{Name: strings.Repeat("l", 200), Size: 3, Format: tar.FormatGNU}, tar.Header{Name: "h", Typeflag: tar.TypeLink, Linkname: "x"}))
 	f.Add([]byte("\x1f\x8b"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		x := scan(t, b)
-		want := truth(b)
+		want := referenceMembers(b)
 		for path, e := range x.All() {
 			if e.Dir {
 				continue
@@ -50,7 +50,7 @@ func FuzzScan(f *testing.F) {
 				t.Fatalf("%q lies at %d+%d of %d", path, e.Off, e.Size, len(b))
 			}
 			if strings.Contains("/"+path+"/", "/../") || path[0] == '/' {
-				t.Fatalf("%q leads out", path)
+				t.Fatalf("%q escapes the root", path)
 			}
 			if data, ok := want[path]; ok && len(want) == x.Files() && !bytes.Equal(data, b[e.Off:e.Off+e.Size]) {
 				t.Fatalf("%q: %q, archive/tar says %q", path, b[e.Off:e.Off+e.Size], data)
@@ -62,16 +62,16 @@ func FuzzScan(f *testing.F) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(encode(again, chunk.ObjectID{7}), packed) {
-			t.Fatal("the index comes back as another")
+			t.Fatal("the index does not round-trip")
 		}
 	})
 }
 
-// The short way through plain headers says what archive/tar says, or nothing.
+// The fast path must agree with archive/tar whenever it accepts a header.
 func FuzzPlainHeader(f *testing.F) {
-	f.Add(made(f, tar.Header{Name: "a", Size: 3})[:512], true)
-	f.Add(made(f, tar.Header{Name: strings.Repeat("p", 120) + "/n", Size: 3, Format: tar.FormatUSTAR})[:512], true)
-	f.Add(made(f, tar.Header{Name: "g", Size: 3, Format: tar.FormatGNU})[:512], true)
+	f.Add(makeTar(f, tar.Header{Name: "a", Size: 3})[:512], true)
+	f.Add(makeTar(f, tar.Header{Name: strings.Repeat("p", 120) + "/n", Size: 3, Format: tar.FormatUSTAR})[:512], true)
+	f.Add(makeTar(f, tar.Header{Name: "g", Size: 3, Format: tar.FormatGNU})[:512], true)
 	f.Fuzz(func(t *testing.T, b []byte, mend bool) {
 		block := make([]byte, 2*blockBytes)
 		copy(block[:blockBytes], b)
@@ -91,7 +91,7 @@ func FuzzPlainHeader(f *testing.F) {
 }
 
 func FuzzDecode(f *testing.F) {
-	x := scan(f, made(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600}, tar.Header{Name: "../x"}))
+	x := scan(f, makeTar(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600}, tar.Header{Name: "../x"}))
 	f.Add(encode(x, chunk.ObjectID{}), true)
 	f.Fuzz(func(t *testing.T, b []byte, mend bool) {
 		if mend && len(b) > 4 {
@@ -116,7 +116,7 @@ func BenchmarkScan(b *testing.B) {
 	for i := range 30000 {
 		hs = append(hs, tar.Header{Name: fmt.Sprintf("%08d.%s", i/3, []string{"jpg", "cls", "json"}[i%3]), Size: 100, ModTime: time.Unix(1700000000, 0)})
 	}
-	data := made(b, hs...)
+	data := makeTar(b, hs...)
 	b.ReportAllocs()
 	for b.Loop() {
 		s := NewScanner(int64(len(data)))

@@ -13,19 +13,19 @@ import (
 
 const blockBytes = 512
 
-// header is what the headers of one member say.
+// A header combines the header records of one member.
 type header struct {
 	name  string
 	link  string
-	kind  byte // as archive/tar has it
+	kind  byte // a tar.Type constant
 	data  int64
-	size  int64 // of the member's bytes
-	next  int64 // where the next member's headers begin
+	size  int64 // data length
+	next  int64 // offset of the next member's headers
 	mtime int64
 	pax   map[string]string
 }
 
-// sparse reports whether the bytes of the member are not as they lie in the tar.
+// sparse reports whether the member uses a GNU sparse format.
 func (h *header) sparse() bool {
 	if h.kind == tar.TypeGNUSparse {
 		return true
@@ -44,15 +44,14 @@ const (
 	atKind, atMagic, atMajor, atPrefix          = 156, 257, 329, 345
 )
 
-// plainHeader reads the header block of a regular file of the kind that nearly all members
-// are. False says that it may be any other, or none: archive/tar knows.
+// plainHeader is a fast path for ordinary regular files. If it returns false, use readHeader.
 func plainHeader(b *[blockBytes]byte, at int64) (h header, ok bool) {
 	if b[atKind] != tar.TypeReg {
 		return h, false
 	}
 	switch string(b[atMagic : atMagic+8]) {
 	case "ustar\x0000":
-		if string(b[508:]) == "tar\x00" { // star's, whose prefix is shorter
+		if string(b[508:]) == "tar\x00" { // star format, which has a shorter prefix
 			return h, false
 		}
 	case "ustar  \x00": // GNU: other fields where the prefix is
@@ -87,9 +86,9 @@ func plainHeader(b *[blockBytes]byte, at int64) (h header, ok bool) {
 	return h, true
 }
 
-// checksum adds up a header block, with spaces for its checksum.
+// checksum sums a header block, treating the checksum field as spaces.
 func checksum(b *[blockBytes]byte) (sum int64) {
-	for i := 0; i < blockBytes; i += 8 { // whole words: most of the cost of a member is here
+	for i := 0; i < blockBytes; i += 8 { // by words, because this loop dominates scanning
 		w := binary.LittleEndian.Uint64(b[i:])
 		w = w&0x00ff00ff00ff00ff + w>>8&0x00ff00ff00ff00ff
 		sum += int64(w * 0x0001000100010001 >> 48)
@@ -137,8 +136,8 @@ func roundUp(n int64) int64 { return (n + blockBytes - 1) &^ (blockBytes - 1) }
 type headerReader struct {
 	r       io.ReaderAt
 	at, end int64
-	failed  error // what r failed with
-	short   bool  // end was met
+	failed  error // error from r
+	short   bool  // reached end
 }
 
 func (h *headerReader) Read(p []byte) (int, error) {
@@ -159,11 +158,11 @@ func (h *headerReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// errHeader says that there is no header where one is expected.
-var errHeader = errors.New("no header of a member")
+// errHeader means a header is malformed.
+var errHeader = errors.New("invalid member header")
 
-// readHeader reads the headers of the member at an offset of a tar of size bytes. An error of
-// r is returned as it is, in failed; err says what is wrong with the tar.
+// readHeader parses the member at offset at. It returns format errors in err and I/O errors in
+// failed.
 func readHeader(r io.ReaderAt, at, size int64) (h header, err, failed error) {
 	in := &headerReader{r: r, at: at, end: min(size, at+maxHeaderBytes)}
 	got, err := tar.NewReader(in).Next()
@@ -175,7 +174,7 @@ func readHeader(r io.ReaderAt, at, size int64) (h header, err, failed error) {
 	case in.short:
 		return h, io.ErrUnexpectedEOF, nil
 	case errors.Is(err, tar.ErrFieldTooLong):
-		return h, errors.New("names or records of a member of more than 1 MiB"), nil
+		return h, errors.New("member name or PAX records exceed 1 MiB"), nil
 	case err != nil && !errors.Is(err, tar.ErrInsecurePath):
 		return h, errHeader, nil
 	}
@@ -193,14 +192,14 @@ func readHeader(r io.ReaderAt, at, size int64) (h header, err, failed error) {
 		}
 		h.next = roundUp(end)
 	case got.Size < 0 || got.Size > size:
-		h.size, h.next = size, size+1 // more than there is: cut off
+		h.size, h.next = size, size+1 // truncated
 	default:
 		h.next = roundUp(in.at + got.Size)
 	}
 	return h, nil, nil
 }
 
-// noData reports kinds of members that have headers only, whatever size they tell.
+// noData reports whether a member type has no data, regardless of its size field.
 func noData(kind byte) bool {
 	switch kind {
 	case tar.TypeLink, tar.TypeSymlink, tar.TypeChar, tar.TypeBlock, tar.TypeDir, tar.TypeFifo:
@@ -209,8 +208,8 @@ func noData(kind byte) bool {
 	return false
 }
 
-// sparseEnd returns where the bytes of a sparse member end, whose size in the tar archive/tar
-// keeps to itself. The member's headers begin at; what archive/tar has read of it ends at read.
+// sparseEnd returns the end of a sparse member's data, which archive/tar does not expose. The
+// headers start at offset at, and archive/tar has consumed up to read.
 func sparseEnd(r io.ReaderAt, at, read, size int64, h *header) (end int64, err, failed error) {
 	var b [blockBytes]byte
 	for {
@@ -229,14 +228,14 @@ func sparseEnd(r io.ReaderAt, at, read, size int64, h *header) (end int64, err, 
 			at = roundUp(at + blockBytes + n)
 			continue
 		case tar.TypeGNUSparse:
-			return read + n, nil, nil // the map lies between header and bytes
+			return read + n, nil, nil // the sparse map precedes the data
 		}
 		if text, ok := h.pax["size"]; ok {
 			if n, err = strconv.ParseInt(text, 10, 64); err != nil || n < 0 || n > size {
 				return 0, errHeader, nil
 			}
 		}
-		return at + blockBytes + n, nil, nil // the map, if there is one, is among the bytes
+		return at + blockBytes + n, nil, nil // the size includes any sparse map
 	}
 }
 

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// Scanner makes the index of one tar from its headers. It is not safe for concurrent use.
+// A Scanner builds an index from a tar's headers. It is not safe for concurrent use.
 type Scanner struct {
 	size    int64
-	next    int64 // where the next member's headers begin
+	next    int64 // offset of the next member's headers
 	headers int
 	done    bool
 	b       *builder
@@ -21,19 +21,17 @@ type Scanner struct {
 // NewScanner returns a Scanner of a tar of size bytes.
 func NewScanner(size int64) *Scanner { return &Scanner{size: size, b: newBuilder()} }
 
-// Next returns the offset of the headers that are wanted next.
+// Next returns the offset of the next header.
 func (s *Scanner) Next() int64 { return s.next }
 
-// Done reports whether all of the tar is known.
+// Done reports whether the scan is complete.
 func (s *Scanner) Done() bool { return s.done }
 
-// Bytes is about the memory that the scanner takes.
+// Bytes estimates the scanner's memory use.
 func (s *Scanner) Bytes() int64 { return s.b.x.Bytes() }
 
-// Scan goes on from where it stopped, as far as r has the headers. It returns nil when all of the
-// tar is known, and the error of r when that lacks bytes; then Scan may be called again with
-// a reader that has them. What is wrong with the tar is in the index, and no error. r reads bytes
-// of the tar by their offsets.
+// Scan reads headers until the end of the tar. If r fails, Scan returns its error and can be called
+// again to resume. Format errors are recorded in the index instead.
 func (s *Scanner) Scan(r io.ReaderAt) error {
 	for !s.done {
 		if err := s.member(r); err != nil {
@@ -43,14 +41,14 @@ func (s *Scanner) Scan(r io.ReaderAt) error {
 	return nil
 }
 
-// Index returns the index when Scan is done. The scanner is of no more use.
+// Index returns the result of a completed scan. The Scanner must not be reused.
 func (s *Scanner) Index() *Index { return s.b.finish() }
 
 // member reads the headers of one member.
 func (s *Scanner) member(r io.ReaderAt) error {
 	switch left := s.size - s.next; {
 	case left == 0 && s.next > 0:
-		s.done = true // without the blocks of zeros that mark the end
+		s.done = true // no end-of-archive marker
 		return nil
 	case left < blockBytes && s.next > 0 || left == 0:
 		s.damaged("the tar ends in the middle of a header")
@@ -64,7 +62,7 @@ func (s *Scanner) member(r io.ReaderAt) error {
 		return err
 	}
 	if len(b) < blockBytes {
-		s.damaged("") // no tar is as short as that
+		s.damaged("") // too short to be a tar
 		return nil
 	}
 	h, ok := plainHeader(&s.block, s.next)
@@ -90,7 +88,7 @@ func (s *Scanner) member(r io.ReaderAt) error {
 	return nil
 }
 
-// damaged ends the index before a place at which the tar cannot be understood.
+// damaged ends the scan at a format error.
 func (s *Scanner) damaged(why string) {
 	s.done = true
 	if s.headers > 0 {
@@ -102,17 +100,17 @@ func (s *Scanner) damaged(why string) {
 	if how := compression(s.block[:]); how != "" {
 		s.b.x.refused = refusal{kind: refusedCompressed, detail: how}
 	} else if sum, ok := number(s.block[atSum : atSum+8]); ok && sum == checksum(&s.block) {
-		s.b.x.refused = refusal{kind: refusedUnreadable, detail: why} // it begins as tars do
+		s.b.x.refused = refusal{kind: refusedUnreadable, detail: why} // the first header has a valid checksum
 	}
 }
 
-// take decides what becomes of a member.
+// take processes a header and advances past its member.
 func (s *Scanner) take(h *header) {
 	s.headers++
 	if h.kind == tar.TypeXGlobalHeader {
 		for k := range h.pax {
 			if k == "path" || k == "linkpath" || k == "size" || strings.HasPrefix(k, "GNU.sparse.") {
-				s.damaged(fmt.Sprintf("at byte %d: %q for all members that follow", s.next, k))
+				s.damaged(fmt.Sprintf("at byte %d: unsupported global PAX record %q", s.next, k))
 				return
 			}
 		}
@@ -128,7 +126,7 @@ func (s *Scanner) take(h *header) {
 	}
 	if h.next > s.size {
 		s.done = true
-		// The last member may lack what fills its block.
+		// The last member may lack its padding.
 		if h.data+h.size > s.size || h.sparse() {
 			s.b.x.damage = "the tar ends in the middle of a member"
 		}
@@ -166,10 +164,10 @@ func (s *Scanner) show(h *header) {
 		b.add(member{path: path, off: h.data, size: h.size, mtime: h.mtime})
 		return
 	}
-	b.leave(h.name, reason)
+	b.omit(h.name, reason)
 }
 
-// compression tells by its first bytes how something is compressed, "" when it is not.
+// compression returns the compression format that b starts with, or "".
 func compression(b []byte) string {
 	for _, k := range [...]struct{ magic, name string }{
 		{"\x1f\x8b", "gzip"}, {"\x28\xb5\x2f\xfd", "zstd"}, {"\xfd7zXZ\x00", "xz"}, {"BZh", "bzip2"},
@@ -182,7 +180,7 @@ func compression(b []byte) string {
 	return ""
 }
 
-// CompressedName reports whether a name is that of a compressed tar, and how.
+// CompressedName returns the compression format that a tar's file name implies, if any.
 func CompressedName(name string) (how string, ok bool) {
 	for _, k := range [...]struct{ suffix, how string }{
 		{".tar.gz", "gzip"}, {".tgz", "gzip"}, {".tar.zst", "zstd"}, {".tzst", "zstd"}, {".tar.xz", "xz"}, {".txz", "xz"},
@@ -198,8 +196,8 @@ func CompressedName(name string) (how string, ok bool) {
 // TarName reports whether a name is that of a tar.
 func TarName(name string) bool { return strings.HasSuffix(name, ".tar") && name != ".tar" }
 
-// Scan makes the index of a tar of size bytes, of which read fills blocks of blockBytes. An
-// error is of read.
+// Scan indexes a tar of size bytes, calling read for aligned blocks of blockBytes. It fails only if
+// read does.
 func Scan(size, blockBytes int64, read func(p []byte, off int64) error) (*Index, error) {
 	s := NewScanner(size)
 	if err := s.Scan(&scanReader{size: size, buf: make([]byte, blockBytes), at: -1, read: read}); err != nil {
@@ -208,16 +206,16 @@ func Scan(size, blockBytes int64, read func(p []byte, off int64) error) (*Index,
 	return s.Index(), nil
 }
 
-// scanReader reads a tar by whole blocks, the last of which it keeps.
+// A scanReader reads whole blocks and caches the last one.
 type scanReader struct {
 	size int64
 	buf  []byte
 	at   int64 // of the block in buf; -1: none
 	read func(p []byte, off int64) error
 
-	src   Source // told what will be read soon; nil: nothing is
-	run   int    // blocks read one after the other
-	ahead int64  // up to where that was told
+	src   Source // receives prefetch hints; may be nil
+	run   int    // consecutive blocks read
+	ahead int64  // end of the prefetched range
 }
 
 func (r *scanReader) ReadAt(p []byte, off int64) (int, error) {

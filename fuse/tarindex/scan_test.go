@@ -16,8 +16,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// made is a tar of headers, whose bodies are made up.
-func made(t testing.TB, headers ...tar.Header) []byte {
+// makeTar returns a tar with the given headers and generated contents.
+func makeTar(t testing.TB, headers ...tar.Header) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -103,7 +103,7 @@ func TestSamplesStayInOrder(t *testing.T) {
 			hs, want = append(hs, tar.Header{Name: name, Size: int64(i * 37), ModTime: at}), append(want, name)
 		}
 	}
-	b := made(t, hs...)
+	b := makeTar(t, hs...)
 	x := scan(t, b)
 	wantPaths(t, x, want...)
 	dir, _ := x.Find("train")
@@ -121,7 +121,7 @@ func TestSamplesStayInOrder(t *testing.T) {
 	}
 }
 
-// What Go's, GNU's and Python's writers make, in all their formats.
+// TestFormats covers the formats that archive/tar writes.
 func TestFormats(t *testing.T) {
 	long := strings.Repeat("d/", 120) + strings.Repeat("n", 200)
 	split := strings.Repeat("p", 120) + "/" + strings.Repeat("n", 60) // fits ustar's prefix and name
@@ -136,7 +136,7 @@ func TestFormats(t *testing.T) {
 				tar.Header{Name: "attributed", Size: 9, PAXRecords: map[string]string{"SCHILY.xattr.user.x": "1"}, Format: f})
 		}
 		hs = append(hs, tar.Header{Name: "last", Size: 1, Format: f})
-		b := made(t, hs...)
+		b := makeTar(t, hs...)
 		x := scan(t, b)
 		for _, h := range hs {
 			wantBytes(t, x, b, h.Name, body(h.Name, h.Size))
@@ -163,7 +163,7 @@ func TestToolsFormats(t *testing.T) {
 		out := filepath.Join(dir, format+".tar")
 		cmd := exec.Command("tar", "--format="+format, "-C", filepath.Join(dir, "in"), "-cf", out, ".")
 		text, err := cmd.CombinedOutput()
-		bare := format == "v7" || format == "ustar" // have no room for the long name, and leave it out
+		bare := format == "v7" || format == "ustar" // these formats cannot store the long name
 		if err != nil && !bare {
 			t.Fatalf("%s: %v: %s", format, err, text)
 		}
@@ -184,9 +184,9 @@ func TestToolsFormats(t *testing.T) {
 	}
 }
 
-// FAULTS: names that lead out, links that point out, devices, duplicates.
-func TestWhatIsShown(t *testing.T) {
-	b := made(t,
+// Escaping names, symlinks and devices are omitted, and the last duplicate wins.
+func TestOmittedMembers(t *testing.T) {
+	b := makeTar(t,
 		tar.Header{Name: "../../x", Size: 3}, tar.Header{Name: "a/../b", Size: 3},
 		tar.Header{Name: "/etc/passwd", Size: 4}, tar.Header{Name: "./here", Size: 4}, tar.Header{Name: "d//e/./f", Size: 2},
 		tar.Header{Name: "twice", Size: 5}, tar.Header{Name: "between", Size: 1}, tar.Header{Name: "twice", Size: 6},
@@ -261,7 +261,7 @@ func TestSparseMembersAreLeftOut(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	large := made(t, tar.Header{Name: "a", Format: tar.FormatPAX, PAXRecords: map[string]string{"VENDOR.x": strings.Repeat("x", 1<<19)}})
+	large := makeTar(t, tar.Header{Name: "a", Format: tar.FormatPAX, PAXRecords: map[string]string{"VENDOR.x": strings.Repeat("x", 1<<19)}})
 	copy(large[atSize:], fmt.Sprintf("%011o\x00", 3<<20))
 	sum(large)
 	for _, c := range []struct {
@@ -276,8 +276,8 @@ func TestRefusals(t *testing.T) {
 		{"gzip", append([]byte("\x1f\x8b\x08"), make([]byte, 2000)...), ErrCompressed, "gzip: compressed"},
 		{"short gzip", []byte("\x1f\x8b\x08abc"), ErrCompressed, "gzip: compressed"},
 		{"zstd", append([]byte("\x28\xb5\x2f\xfd"), make([]byte, 600)...), ErrCompressed, "zstd: compressed"},
-		{"large records first", append(large, make([]byte, 3<<20)...), ErrUnreadable, "at byte 0: names or records of a member of more than 1 MiB: a tar"},
-		{"cut off in the first headers", large[:2*blockBytes], ErrUnreadable, "the tar ends in the middle of a header: a tar"},
+		{"large records first", append(large, make([]byte, 3<<20)...), ErrUnreadable, "at byte 0: member name or PAX records exceed 1 MiB: tar has"},
+		{"cut off in the first headers", large[:2*blockBytes], ErrUnreadable, "the tar ends in the middle of a header: tar has"},
 	} {
 		x := scan(t, c.b)
 		if err := x.Err(); !errors.Is(err, c.want) || !strings.HasPrefix(err.Error(), c.text) {
@@ -293,9 +293,9 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// What comes before a damage is readable.
+// Members before the damage remain readable.
 func TestDamagedTars(t *testing.T) {
-	whole := made(t, tar.Header{Name: "a", Size: 600}, tar.Header{Name: "b", Size: 700}, tar.Header{Name: "c", Size: 5})
+	whole := makeTar(t, tar.Header{Name: "a", Size: 600}, tar.Header{Name: "b", Size: 700}, tar.Header{Name: "c", Size: 5})
 	second := int64(512 + 1024)
 	cut := func(n int64) []byte { return whole[:n] }
 	flipped := slices.Clone(whole)
@@ -327,21 +327,21 @@ func TestDamagedTars(t *testing.T) {
 	}
 }
 
-// FAULTS: megabyte PAX headers: those that archive/tar takes are read, larger ones end the index.
+// PAX headers beyond the limit of archive/tar end the scan.
 func TestLargeRecords(t *testing.T) {
 	record := func(n int) tar.Header {
 		return tar.Header{Name: "large", Size: 3, Format: tar.FormatPAX, PAXRecords: map[string]string{"VENDOR.x": strings.Repeat("x", n)}}
 	}
-	b := made(t, tar.Header{Name: "a", Size: 1}, record(1<<20-4096), tar.Header{Name: "z", Size: 1})
+	b := makeTar(t, tar.Header{Name: "a", Size: 1}, record(1<<20-4096), tar.Header{Name: "z", Size: 1})
 	wantPaths(t, scan(t, b), "a", "large", "z")
-	b = made(t, tar.Header{Name: "a", Size: 1}, record(1<<19))
+	b = makeTar(t, tar.Header{Name: "a", Size: 1}, record(1<<19))
 	i := bytes.Index(b, []byte("xxxx")) // make it larger than its writer would
 	long := slices.Concat(b[:i], bytes.Repeat([]byte("x"), 1<<20), b[i:])
 	copy(long[1024+atSize:], fmt.Sprintf("%011o\x00", 2<<20))
 	sum(long[1024:])
 	x := scan(t, long)
 	wantPaths(t, x, "a")
-	if !strings.Contains(x.Damage(), "more than 1 MiB") {
+	if !strings.Contains(x.Damage(), "exceed 1 MiB") {
 		t.Errorf("damage %q", x.Damage())
 	}
 }
@@ -356,7 +356,7 @@ func sum(b []byte) {
 	copy(b[atSum:], fmt.Sprintf("%06o\x00 ", n))
 }
 
-// endless is a tar without an end: what it reads is made when it is asked for.
+// endless generates an infinite tar.
 type endless struct {
 	block func(at int64) []byte
 	reads int
@@ -371,9 +371,8 @@ func (e *endless) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 
-// FAULTS: endless headers, millions of members: memory is bounded.
 func TestMaliciousTarsTakeBoundedMemory(t *testing.T) {
-	base := made(t, tar.Header{Name: strings.Repeat("x", 90), Size: 0})[:blockBytes]
+	base := makeTar(t, tar.Header{Name: strings.Repeat("x", 90), Size: 0})[:blockBytes]
 	many := &endless{block: func(at int64) []byte {
 		b := slices.Clone(base)
 		copy(b, fmt.Sprintf("%030d", at/blockBytes))
@@ -391,7 +390,7 @@ func TestMaliciousTarsTakeBoundedMemory(t *testing.T) {
 		t.Errorf("%d headers were read, want at most %d", many.reads, limit)
 	}
 
-	chain := slices.Clone(made(t, tar.Header{Name: strings.Repeat("l", 300), Size: 0, Format: tar.FormatGNU})[:blockBytes])
+	chain := slices.Clone(makeTar(t, tar.Header{Name: strings.Repeat("l", 300), Size: 0, Format: tar.FormatGNU})[:blockBytes])
 	copy(chain[atSize:], "00000000000\x00")
 	sum(chain)
 	if chain[atKind] != tar.TypeGNULongName {
@@ -407,10 +406,10 @@ func TestMaliciousTarsTakeBoundedMemory(t *testing.T) {
 	}
 }
 
-// errElsewhere is what a reader says of bytes that it lacks.
+// errElsewhere reports unavailable bytes.
 var errElsewhere = errors.New("elsewhere")
 
-// pieces is a tar of which only some blocks are at hand.
+// pieces is a partly available tar.
 type pieces struct {
 	b    []byte
 	size int
@@ -426,14 +425,14 @@ func (p pieces) ReadAt(b []byte, off int64) (int, error) {
 	return copy(b, p.b[off:]), nil
 }
 
-// One tar gives one index, in whichever pieces its bytes come.
-func TestScanGoesOn(t *testing.T) {
+// The index does not depend on how the input is split.
+func TestScanResumes(t *testing.T) {
 	hs := []tar.Header{{Name: strings.Repeat("long/", 300), Typeflag: tar.TypeDir, Format: tar.FormatPAX}}
 	for i := range 200 {
 		hs = append(hs, tar.Header{Name: fmt.Sprintf("%d/%s", i, strings.Repeat("x", i)), Size: int64(i * i), Format: tar.FormatPAX,
 			ModTime: time.Unix(1700000000, int64(i%2))})
 	}
-	b := made(t, hs...)
+	b := makeTar(t, hs...)
 	want := encode(scan(t, b), chunk.ObjectID{})
 	p := pieces{b: b, size: 1024, here: map[int]bool{}}
 	s := NewScanner(int64(len(b)))

@@ -1,27 +1,16 @@
-// Package tarindex knows where the members of a tar lie, so that each can be read from
-// the tar without unpacking it.
+// Package tarindex locates the members of tar archives so that they can be read in place.
 //
-// It promises that an [Index] names only bytes of regular members, inside the tar; that one
-// object version gives one index, whichever node made it and in whichever order its bytes came;
-// that nothing in a tar makes it take more than [MaxIndexBytes]; and that a damaged index is a
-// miss, never a wrong place. What a tar holds and an index does not show is counted and named
-// with its reason.
+// A [Scanner] builds an [Index] from headers alone and can resume as more bytes arrive. A [Cache]
+// keeps indexes in memory and on disk, builds them from shards that pass through the node, and
+// shares them with peers. An object version always yields the same index. Entries never point
+// outside the archive, and a damaged stored index is rebuilt.
 //
-// A [Scanner] reads headers only, from whatever part of the tar is at hand, and goes on
-// later. A [Library] keeps indexes in memory and on disk, lets them grow while shards stream
-// through the node, and asks others before it scans by itself. Headers are read by
-// archive/tar, one member at a time, but for the plain ones that nearly all are.
-//
-// It leaves to others: where bytes come from ([Source]), which node keeps the index of an
-// object ([Config.Ask]), and how members are shown (package fuse, of which this is a part).
-//
-// Which members are shown:
-//   - Regular files, and hard links to one that came before, which is the same bytes.
-//   - Of several members of one name the last one, at its place: what unpacking leaves behind.
-//   - Names relative to the root of the tar: "/a" and "./a" are "a".
-//   - A file beside a directory of its name is left out, as it is in a bucket.
-//   - Left out: symbolic links, devices, FIFOs, sparse files, names with "..", parts over 255
-//     bytes, and what is cut off at the end.
+// An index contains regular files and hard links to earlier files. "/a" and "./a" both become "a",
+// and the last of several members with one name wins. These members are omitted and reported:
+//   - symbolic links, devices, FIFOs and sparse files;
+//   - names containing ".." or a component longer than 255 bytes;
+//   - files with the same name as a directory;
+//   - truncated files.
 package tarindex
 
 import (
@@ -33,12 +22,12 @@ import (
 
 // Limits of an index.
 const (
-	// MaxIndexBytes is the memory that one index takes at most: some 700,000 members. A tar with
-	// more is refused.
+	// MaxIndexBytes limits the memory of one index, to about 700,000 members. Larger tars are
+	// rejected.
 	MaxIndexBytes = 64 << 20
-	// MaxHeaders bounds the members of a tar that are looked at, those left out included.
+	// MaxHeaders limits the members scanned, including omitted ones.
 	MaxHeaders = 16 << 20
-	// MaxNamedLeftOut is how many of the members left out an index names; it counts all.
+	// MaxListedOmissions limits the omitted members listed by name. All are counted.
 	MaxListedOmissions = 100
 
 	maxHeaderBytes = 4 << 20 // headers of one member; archive/tar takes 1 MiB each of names and records
@@ -46,24 +35,24 @@ const (
 	maxPartBytes   = 255
 )
 
-// Errors that say why there is no index, to be found with errors.Is.
+// Reasons why a tar cannot be indexed. Test for them with errors.Is.
 var (
 	ErrNotTar     = errors.New("not a tar")
-	ErrCompressed = errors.New("compressed: no member has a place of its own, only the whole can be read")
+	ErrCompressed = errors.New("compressed: members cannot be read individually")
 	ErrTooLarge   = errors.New("too many members to index")
-	ErrUnreadable = errors.New("a tar of which no member can be read")
+	ErrUnreadable = errors.New("tar has no readable member")
 )
 
-// Index says where the members of one version of a tar lie. It never changes.
+// An Index locates the members of one version of a tar. It is immutable.
 type Index struct {
 	nodes   []node // 0 is the root
 	names   []byte
-	order   []uint32 // nodes but the root, by parent and place in the tar
+	order   []uint32 // non-root nodes, sorted by parent and archive position
 	table   table
 	files   int
 	refused refusal
 	damage  string
-	left    leftOut
+	omitted omissions
 }
 
 // node is a member, or a directory.
@@ -72,52 +61,51 @@ type node struct {
 	mtime     int64  // seconds since 1970, 0 = unknown
 	parent    uint32 // node
 	name      uint32 // where it begins in names
-	seq       uint32 // place in the tar
-	first     uint32 // of a directory's children, in order
-	count     uint32 // of its children
+	seq       uint32 // archive position
+	first     uint32 // index in order of the first child
+	count     uint32 // number of children
 	nameLen   uint8
 	dir       bool
 }
 
-const nodeBytes = 56 + 4 + 8 // with its places in order and, at most half full, in table
+const nodeBytes = 56 + 4 + 8 // a node plus its slots in order and table
 
 // Node is an entry of an index. The root is 0.
 type Node uint32
 
 // Entry describes a member.
 type Entry struct {
-	Name    string // the last part
+	Name    string // base name
 	Dir     bool
 	Off     int64 // of the first byte in the tar
 	Size    int64 // bytes
 	ModTime time.Time
 }
 
-// Left is a member that an index does not show.
+// An Omission is a member excluded from an index.
 type Omission struct {
-	Name   string // as in the tar, quoted when it is no plain text
+	Name   string // quoted if unprintable
 	Reason string
 }
 
-// leftOut is what an index does not show.
-type leftOut struct {
+type omissions struct {
 	count int64
 	named []Omission
 }
 
-// Err says why the tar has no index, nil when it has one.
+// Err returns the reason the tar could not be indexed, or nil.
 func (x *Index) Err() error { return x.refused.err() }
 
-// Damage says in words why members behind some place in the tar are not known, "" when all are.
+// Damage describes the format error that ended the scan early, or returns "".
 func (x *Index) Damage() string { return x.damage }
 
-// LeftOut returns how many members are not shown, and the first of them.
-func (x *Index) Omitted() (count int64, first []Omission) { return x.left.count, x.left.named }
+// Omitted returns the number of omitted members and the first [MaxListedOmissions] of them.
+func (x *Index) Omitted() (count int64, first []Omission) { return x.omitted.count, x.omitted.named }
 
 // Files returns how many files the index shows.
 func (x *Index) Files() int { return x.files }
 
-// Bytes is about the memory that the index takes.
+// Bytes estimates the index's memory use.
 func (x *Index) Bytes() int64 {
 	return int64(len(x.nodes))*nodeBytes + int64(len(x.names)) + 4<<10
 }
@@ -181,14 +169,13 @@ func (x *Index) appendPath(b []byte, n uint32) []byte {
 	return b
 }
 
-// All yields files, and directories that the tar names, in the order of the tar, with their
-// paths.
+// All yields the paths and entries of files and empty directories, in archive order.
 func (x *Index) All() iter.Seq2[string, Entry] {
 	return func(yield func(string, Entry) bool) {
 		for _, n := range x.inTarOrder() {
 			e := x.Entry(Node(n))
 			if e.Dir && x.Len(Node(n)) > 0 {
-				continue // its entries show it
+				continue // implied by its children
 			}
 			if !yield(x.Path(Node(n)), e) {
 				return
@@ -202,7 +189,7 @@ func (x *Index) name(n uint32) []byte {
 	return x.names[v.name : v.name+uint32(v.nameLen)]
 }
 
-// refusal says why a tar has no index.
+// A refusal is the reason a tar cannot be indexed.
 type refusal struct {
 	kind   refusalKind
 	detail string

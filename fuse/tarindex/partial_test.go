@@ -8,17 +8,17 @@ import (
 	"testing"
 )
 
-// longNames is a tar whose headers take several records each, so that many go on in the next block.
+// longNames returns a tar whose headers often span block boundaries.
 func longNames(t *testing.T, n int, size int64) []byte {
 	var hs []tar.Header
 	for i := range n {
 		hs = append(hs, tar.Header{Name: strings.Repeat("long/", 60) + fmt.Sprint(i), Size: size})
 	}
-	return made(t, hs...)
+	return makeTar(t, hs...)
 }
 
 // idle reports whether nothing waits for Run.
-func (g *growing) idle() bool {
+func (g *partialSet) idle() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, x := range g.all {
@@ -29,12 +29,12 @@ func (g *growing) idle() bool {
 	return true
 }
 
-// A tar that comes by needs no read of its own, in whichever order its blocks come.
-func TestIndexGrowsWhileTheTarStreams(t *testing.T) {
+// Streaming a tar in any block order indexes it without extra reads.
+func TestIndexFromStreamedBlocks(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		order func([]int64)
-		held  bool // blocks stay here
+		held  bool // blocks remain cached
 	}{
 		{"in order, and nothing is kept", func([]int64) {}, false},
 		{"blocks overtake each other, and nothing is kept", func(b []int64) {
@@ -51,7 +51,7 @@ func TestIndexGrowsWhileTheTarStreams(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFakeTar(longNames(t, 400, 900))
-			l := library(t, f, nil)
+			l := startCache(t, f, nil)
 			order := f.blocks()
 			c.order(order)
 			for _, b := range order {
@@ -59,8 +59,8 @@ func TestIndexGrowsWhileTheTarStreams(t *testing.T) {
 				f.held[b] = c.held
 				f.mu.Unlock()
 				f.arrive(l, b)
-				if b >= 50 { // what comes next finds nobody at it
-					settle(t, l, l.growing.idle)
+				if b >= 50 { // let Run go idle first
+					settle(t, l, l.partials.idle)
 				}
 			}
 			settle(t, l, func() bool { return l.stats.Streamed.Load() == 1 })
@@ -78,17 +78,17 @@ func TestIndexGrowsWhileTheTarStreams(t *testing.T) {
 	}
 }
 
-// Who brings a block does not wait for a scan, which may wait for that block.
+// Observe must not wait for a scan, which may need its block.
 func TestBlocksDoNotWaitForScans(t *testing.T) {
 	f := newFakeTar(samples(t, 50, 10*testBlock))
 	f.hold = make(chan struct{})
-	l := library(t, f, nil)
+	l := startCache(t, f, nil)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		wantIndex(t, l, f)
 	}()
-	<-f.waiting // the scan is at it
+	<-f.waiting // the scan is blocked
 	for _, b := range f.blocks() {
 		f.arrive(l, b)
 	}
@@ -96,20 +96,19 @@ func TestBlocksDoNotWaitForScans(t *testing.T) {
 	<-done
 }
 
-// Memory is bounded, whatever comes by.
 func TestMemoryIsBounded(t *testing.T) {
 	f := newFakeTar(samples(t, 200, 100))
-	l := library(t, f, func(c *Config) { c.MemoryBytes = 3 * scan(t, f.b).Bytes() })
-	for i := range 3 * maxGrowing {
+	l := startCache(t, f, func(c *Config) { c.MemoryBytes = 3 * scan(t, f.b).Bytes() })
+	for i := range 3 * maxPartials {
 		obj := f.object()
 		obj.ETag = fmt.Sprint(i)
 		l.Observe(obj, obj.ID(), 0, f.b[:testBlock])
-		l.Observe(obj, obj.ID(), 2*testBlock, f.b[2*testBlock:3*testBlock]) // before its turn
-		l.growing.mu.Lock()
-		n := len(l.growing.all)
-		l.growing.mu.Unlock()
-		if n > maxGrowing+maxReady+1 { // those that wait for Run stay
-			t.Fatalf("%d tars grow", n)
+		l.Observe(obj, obj.ID(), 2*testBlock, f.b[2*testBlock:3*testBlock]) // out of order
+		l.partials.mu.Lock()
+		n := len(l.partials.all)
+		l.partials.mu.Unlock()
+		if n > maxPartials+maxReady+1 { // queued entries are not evicted
+			t.Fatalf("%d partial indexes", n)
 		}
 		if i < 10 {
 			if _, err := l.Index(t.Context(), obj); err != nil {
@@ -120,9 +119,9 @@ func TestMemoryIsBounded(t *testing.T) {
 	if l.bytes > l.cfg.MemoryBytes || l.memory.Len() != len(l.byID) || l.memory.Len() == 0 {
 		t.Errorf("%d bytes in %d indexes", l.bytes, l.memory.Len())
 	}
-	l.growing.mu.Lock()
-	defer l.growing.mu.Unlock()
-	if l.growing.bytes < 0 || l.growing.bytes > maxGrowingBytes {
-		t.Errorf("%d bytes grow", l.growing.bytes)
+	l.partials.mu.Lock()
+	defer l.partials.mu.Unlock()
+	if l.partials.bytes < 0 || l.partials.bytes > maxPartialBytes {
+		t.Errorf("%d bytes in partial indexes", l.partials.bytes)
 	}
 }

@@ -13,10 +13,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// shelf keeps encoded indexes in a directory, one file each, named by the object. There is no
-// fsync: an index that did not come out whole is a miss. It takes at most DirBytes; beyond that
-// some give way, whichever.
-type shelf struct {
+// A store keeps encoded indexes in a directory, one file per object, and evicts at random when
+// full. Files are not synced; a damaged one is a miss.
+type store struct {
 	dir   string
 	limit int64
 	room  func(int64) bool
@@ -24,49 +23,49 @@ type shelf struct {
 	log   *slog.Logger
 
 	timeout time.Duration
-	busy    chan struct{} // full while the disk is at work
+	busy    chan struct{} // serializes disk operations
 
 	mu    sync.Mutex
-	hung  bool                     // the disk has been at work for longer than timeout
-	files map[chunk.ObjectID]int64 // bytes that they take
+	hung  bool                     // an operation has timed out and not returned
+	files map[chunk.ObjectID]int64 // allocated sizes
 	sum   int64
 }
 
 const (
 	suffix     = ".index"
-	fileUnit   = 4096    // what a file takes is a multiple of it
-	maxFiles   = 1 << 18 // on a shelf
+	fileUnit   = 4096 // allocation unit
+	maxFiles   = 1 << 18
 	tempPrefix = "new-"
 )
 
-func newShelf(cfg Config, stats *Stats) *shelf {
-	s := &shelf{timeout: cfg.DiskTimeout, dir: cfg.Dir, limit: cfg.DirBytes, room: cfg.Reserve, stats: stats, log: cfg.Logger, busy: make(chan struct{}, 1), files: make(map[chunk.ObjectID]int64)}
+func newStore(cfg Config, stats *Stats) *store {
+	s := &store{timeout: cfg.DiskTimeout, dir: cfg.Dir, limit: cfg.DirBytes, room: cfg.Reserve, stats: stats, log: cfg.Logger, busy: make(chan struct{}, 1), files: make(map[chunk.ObjectID]int64)}
 	if s.room == nil {
 		s.room = func(int64) bool { return true }
 	}
 	return s
 }
 
-func (s *shelf) path(id chunk.ObjectID) string { return filepath.Join(s.dir, id.String()+suffix) }
+func (s *store) path(id chunk.ObjectID) string { return filepath.Join(s.dir, id.String()+suffix) }
 
-// count takes note of what is there from before, and removes what was not finished.
-func (s *shelf) count() {
+// loadDir accounts for existing indexes and removes temporary files.
+func (s *store) loadDir() {
 	if s.dir == "" {
 		return
 	}
-	s.try(func() error {
+	s.withTimeout(func() error {
 		entries, err := os.ReadDir(s.dir)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil // none yet
 		}
 		for _, e := range entries {
-			s.note(e)
+			s.loadEntry(e)
 		}
 		return err
 	})
 }
 
-func (s *shelf) note(e fs.DirEntry) {
+func (s *store) loadEntry(e fs.DirEntry) {
 	name, ok := strings.CutSuffix(e.Name(), suffix)
 	id, err := chunk.ParseObjectID(name)
 	if !ok || err != nil {
@@ -79,15 +78,15 @@ func (s *shelf) note(e fs.DirEntry) {
 	if err != nil || s.has(id) {
 		return
 	}
-	gone, ok := s.book(id, info.Size())
+	gone, ok := s.reserve(id, info.Size())
 	if !ok {
 		gone = append(gone, id)
 	}
 	s.delete(gone)
 }
 
-// book makes room for a file and counts it. It returns the files that give way.
-func (s *shelf) book(id chunk.ObjectID, bytes int64) (gone []chunk.ObjectID, ok bool) {
+// reserve accounts for a new file and returns the files that the caller must delete.
+func (s *store) reserve(id chunk.ObjectID, bytes int64) (gone []chunk.ObjectID, ok bool) {
 	n := (bytes + fileUnit - 1) / fileUnit * fileUnit
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,8 +105,8 @@ func (s *shelf) book(id chunk.ObjectID, bytes int64) (gone []chunk.ObjectID, ok 
 	return gone, true
 }
 
-// forget counts a file no more; mu is held.
-func (s *shelf) forget(id chunk.ObjectID) {
+// forget releases a file's space. s.mu must be held.
+func (s *store) forget(id chunk.ObjectID) {
 	if n := s.files[id]; n != 0 {
 		delete(s.files, id)
 		s.sum -= n
@@ -115,35 +114,35 @@ func (s *shelf) forget(id chunk.ObjectID) {
 	}
 }
 
-// delete takes files away that are not counted any more.
-func (s *shelf) delete(ids []chunk.ObjectID) {
+// delete unlinks forgotten files.
+func (s *store) delete(ids []chunk.ObjectID) {
 	for _, id := range ids {
 		if err := os.Remove(s.path(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			s.log.Warn("index of a tar stays behind", "file", s.path(id), "error", err)
+			s.log.Warn("cannot remove tar index", "file", s.path(id), "error", err)
 		}
 	}
 }
 
 // has reports whether there is an index of an object, which may be damaged.
-func (s *shelf) has(id chunk.ObjectID) bool {
+func (s *store) has(id chunk.ObjectID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.files[id] != 0
 }
 
-// load returns an index, nil when there is none. A damaged one is taken away.
-func (s *shelf) load(id chunk.ObjectID, size int64) *Index {
+// load returns a stored index, or nil. It removes a damaged one.
+func (s *store) load(id chunk.ObjectID, size int64) *Index {
 	if s.dir == "" {
 		return nil
 	}
 	found := make(chan *Index, 1)
-	if !s.try(func() error { return s.read(id, size, found) }) {
+	if !s.withTimeout(func() error { return s.read(id, size, found) }) {
 		return nil
 	}
 	return <-found
 }
 
-func (s *shelf) read(id chunk.ObjectID, size int64, to chan<- *Index) error {
+func (s *store) read(id chunk.ObjectID, size int64, to chan<- *Index) error {
 	defer close(to)
 	info, err := os.Stat(s.path(id))
 	if err != nil {
@@ -166,7 +165,7 @@ func (s *shelf) read(id chunk.ObjectID, size int64, to chan<- *Index) error {
 		return nil
 	}
 	s.stats.Damaged.Add(1)
-	s.log.Warn("damaged index of a tar is made again", "file", s.path(id), "error", err)
+	s.log.Warn("rebuilding damaged tar index", "file", s.path(id), "error", err)
 	s.mu.Lock()
 	s.forget(id)
 	s.mu.Unlock()
@@ -174,13 +173,13 @@ func (s *shelf) read(id chunk.ObjectID, size int64, to chan<- *Index) error {
 	return nil
 }
 
-// keep stores an index; when it cannot, that costs a miss later.
-func (s *shelf) keep(id chunk.ObjectID, b []byte) {
+// save stores an index on a best-effort basis.
+func (s *store) save(id chunk.ObjectID, b []byte) {
 	if s.dir == "" || len(b) > maxEncodedBytes {
 		return
 	}
-	gone, ok := s.book(id, int64(len(b)))
-	s.try(func() error {
+	gone, ok := s.reserve(id, int64(len(b)))
+	s.withTimeout(func() error {
 		s.delete(gone)
 		if !ok {
 			return nil
@@ -195,8 +194,8 @@ func (s *shelf) keep(id chunk.ObjectID, b []byte) {
 	})
 }
 
-// write makes the file complete before it has its name.
-func (s *shelf) write(id chunk.ObjectID, b []byte) error {
+// write creates the file atomically.
+func (s *store) write(id chunk.ObjectID, b []byte) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return err
 	}
@@ -214,9 +213,9 @@ func (s *shelf) write(id chunk.ObjectID, b []byte) error {
 	return err
 }
 
-// try does something with the disk beside the caller, who goes on without it when it takes
-// too long. Until it has come back nothing else is tried. It reports whether f is done.
-func (s *shelf) try(f func() error) bool {
+// withTimeout runs f and reports whether it finished in time. After a timeout, calls fail
+// immediately until f returns.
+func (s *store) withTimeout(f func() error) bool {
 	timer := time.NewTimer(s.timeout)
 	defer timer.Stop()
 	s.mu.Lock()
@@ -238,7 +237,7 @@ func (s *shelf) try(f func() error) bool {
 	go func() {
 		defer func() { <-s.busy }()
 		if err := f(); err != nil {
-			s.log.Info("indexes of tars are not kept on disk for now", "directory", s.dir, "error", err)
+			s.log.Info("tar index disk operation failed", "directory", s.dir, "error", err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -258,6 +257,6 @@ func (s *shelf) try(f func() error) bool {
 	default:
 	}
 	s.hung = true
-	s.log.Warn("the disk with indexes of tars does not answer", "directory", s.dir)
+	s.log.Warn("tar index disk timed out", "directory", s.dir)
 	return false
 }

@@ -26,7 +26,7 @@ var discard = slog.New(slog.DiscardHandler)
 
 const testBlock = 4096
 
-// fakeTar is a tar somewhere else, some of whose blocks are here.
+// fakeTar is a partly cached Source.
 type fakeTar struct {
 	b []byte
 
@@ -34,8 +34,8 @@ type fakeTar struct {
 	held    map[int64]bool
 	fetched map[int64]bool
 	err     error
-	hold    chan struct{} // reads wait for it; nil = they do not
-	waiting chan struct{} // told of each that waits
+	hold    chan struct{} // if not nil, blocks reads
+	waiting chan struct{} // signaled by each blocked read
 	open    int
 }
 
@@ -95,7 +95,7 @@ func (f *fakeTar) object() chunk.Object {
 	return chunk.Object{Origin: "https://s3.test", Bucket: "b", Key: "d/x.tar", ETag: fmt.Sprint(len(f.b)), Size: int64(len(f.b))}
 }
 
-// arrive tells a library of a block of the tar.
+// arrive passes a block to Observe.
 func (f *fakeTar) arrive(l *Cache, block int64) {
 	off := block * testBlock
 	l.Observe(f.object(), f.object().ID(), off, f.b[off:min(off+testBlock, int64(len(f.b)))])
@@ -108,8 +108,8 @@ func (f *fakeTar) blocks() (all []int64) {
 	return all
 }
 
-// library makes one that runs until the test ends.
-func library(t *testing.T, f *fakeTar, change func(*Config)) *Cache {
+// startCache runs a Cache until the test ends.
+func startCache(t *testing.T, f *fakeTar, change func(*Config)) *Cache {
 	t.Helper()
 	cfg := Config{Open: f.Open, BlockBytes: testBlock, DirBytes: 1 << 20}
 	if change != nil {
@@ -132,7 +132,7 @@ func library(t *testing.T, f *fakeTar, change func(*Config)) *Cache {
 	return l
 }
 
-// settle waits until Run has done what it was given.
+// settle waits until Run is idle.
 func settle(t *testing.T, l *Cache, ok func() bool) {
 	t.Helper()
 	for !ok() {
@@ -148,7 +148,7 @@ func samples(t *testing.T, n int, size int64) []byte {
 	for i := range n {
 		hs = append(hs, tar.Header{Name: fmt.Sprintf("%05d.bin", i), Size: size})
 	}
-	return made(t, hs...)
+	return makeTar(t, hs...)
 }
 
 func wantIndex(t *testing.T, l *Cache, f *fakeTar) {
@@ -162,21 +162,20 @@ func wantIndex(t *testing.T, l *Cache, f *fakeTar) {
 	}
 }
 
-// Headers alone are read of a tar that nobody has read, and what was read before by a stream that
-// ended early is not read again.
+// A scan reads only headers and resumes where streaming stopped.
 func TestScanReadsHeadersOnly(t *testing.T) {
 	f := newFakeTar(samples(t, 50, 10*testBlock))
-	l := library(t, f, nil)
+	l := startCache(t, f, nil)
 	for b := range int64(200) {
 		f.arrive(l, b)
 	}
 	wantIndex(t, l, f)
-	if n := len(f.fetched); n == 0 || n > 35 { // each header in its own block, those behind the 200th
+	if n := len(f.fetched); n == 0 || n > 35 { // one block per header after the 200th
 		t.Errorf("%d of %d blocks were fetched", n, len(f.blocks()))
 	}
 	for b := range f.fetched {
 		if b < 199 {
-			t.Errorf("block %d was fetched, which had come by", b)
+			t.Errorf("block %d was fetched, although it was streamed", b)
 		}
 	}
 }
@@ -198,7 +197,7 @@ func TestIndexSurvivesARestart(t *testing.T) {
 	file := filepath.Join(dir, f.object().ID().String()+suffix)
 	var whole []byte
 	t.Run("made", func(t *testing.T) {
-		l := library(t, f, keep)
+		l := startCache(t, f, keep)
 		wantIndex(t, l, f)
 		if l.stats.Scanned.Load() != 1 || booked != fileUnit {
 			t.Errorf("%d scans, %d bytes booked", l.stats.Scanned.Load(), booked)
@@ -210,7 +209,7 @@ func TestIndexSurvivesARestart(t *testing.T) {
 	})
 	t.Run("loaded", func(t *testing.T) {
 		f.fetched = map[int64]bool{}
-		l := library(t, f, keep)
+		l := startCache(t, f, keep)
 		wantIndex(t, l, f)
 		if l.stats.Loaded.Load() != 1 || len(f.fetched) != 0 {
 			t.Errorf("%d loaded, %d blocks fetched", l.stats.Loaded.Load(), len(f.fetched))
@@ -224,7 +223,7 @@ func TestIndexSurvivesARestart(t *testing.T) {
 			if err := os.WriteFile(file, damage(), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			l := library(t, f, keep)
+			l := startCache(t, f, keep)
 			wantIndex(t, l, f)
 			if l.stats.Damaged.Load() != 1 || l.stats.Scanned.Load() != 1 {
 				t.Errorf("%d damaged, %d scans", l.stats.Damaged.Load(), l.stats.Scanned.Load())
@@ -242,48 +241,47 @@ func flip(b []byte, at int) []byte {
 	return b
 }
 
-// Indexes on disk stay within their bytes, and none is kept where there is no room.
-func TestShelfIsBounded(t *testing.T) {
+func TestStoreIsBounded(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tars")
-	s := newShelf(Config{Dir: dir, DirBytes: 10 * fileUnit, DiskTimeout: DefaultDiskTimeout, Logger: discard}, new(Stats))
+	s := newStore(Config{Dir: dir, DirBytes: 10 * fileUnit, DiskTimeout: DefaultDiskTimeout, Logger: discard}, new(Stats))
 	for i := range 100 {
-		s.keep(chunk.ObjectID{byte(i)}, make([]byte, 100))
+		s.save(chunk.ObjectID{byte(i)}, make([]byte, 100))
 		files, err := os.ReadDir(dir)
 		if err != nil || len(files) > 10 || len(files) != len(s.files) || s.sum != int64(len(files))*fileUnit {
 			t.Fatalf("%d files, %d counted, %d bytes, %v", len(files), len(s.files), s.sum, err)
 		}
 	}
-	again := newShelf(Config{Dir: dir, DirBytes: 3 * fileUnit, DiskTimeout: DefaultDiskTimeout, Logger: discard}, new(Stats))
-	again.count()
+	again := newStore(Config{Dir: dir, DirBytes: 3 * fileUnit, DiskTimeout: DefaultDiskTimeout, Logger: discard}, new(Stats))
+	again.loadDir()
 	if files, _ := os.ReadDir(dir); len(files) > 3 || again.sum != int64(len(files))*fileUnit {
 		t.Errorf("%d files after the limit fell, %d bytes", len(files), again.sum)
 	}
-	full := newShelf(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: DefaultDiskTimeout, Logger: discard, Reserve: func(int64) bool { return false }}, new(Stats))
-	full.keep(chunk.ObjectID{1}, make([]byte, 100))
+	full := newStore(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: DefaultDiskTimeout, Logger: discard, Reserve: func(int64) bool { return false }}, new(Stats))
+	full.save(chunk.ObjectID{1}, make([]byte, 100))
 	if files, _ := os.ReadDir(full.dir); len(files) != 0 {
 		t.Errorf("%d files where there is no room", len(files))
 	}
 }
 
-// A disk that hangs costs time once, and then nothing.
+// Only the first operation on a hung disk waits.
 func TestDiskThatHangs(t *testing.T) {
-	s := newShelf(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: 1, Logger: discard}, new(Stats))
+	s := newStore(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: 1, Logger: discard}, new(Stats))
 	release, back := make(chan struct{}), make(chan struct{})
-	if s.try(func() error { defer close(back); <-release; return nil }) {
-		t.Fatal("what hangs is done")
+	if s.withTimeout(func() error { defer close(back); <-release; return nil }) {
+		t.Fatal("a hung operation reported success")
 	}
-	if s.load(chunk.ObjectID{1}, 1) != nil || s.try(func() error { t.Error("tried while it hangs"); return nil }) {
-		t.Error("the disk counts as well")
+	if s.load(chunk.ObjectID{1}, 1) != nil || s.withTimeout(func() error { t.Error("tried while it hangs"); return nil }) {
+		t.Error("the disk is not marked as hung")
 	}
 	close(release)
 	<-back
 	s.timeout = DefaultDiskTimeout
-	for !s.try(func() error { return nil }) { // until it is noticed
+	for !s.withTimeout(func() error { return nil }) { // until it is noticed
 	}
 }
 
-// Others are asked first; one that has nothing sensible is done without.
-func TestAsksTheNodeThatKeepsIt(t *testing.T) {
+// An invalid response from the owner falls back to a scan.
+func TestFetchFromOwner(t *testing.T) {
 	f := newFakeTar(samples(t, 20, 5000))
 	for _, c := range []struct {
 		name   string
@@ -296,7 +294,7 @@ func TestAsksTheNodeThatKeepsIt(t *testing.T) {
 		{"another's", func() ([]byte, error) { return encode(scan(t, f.b), chunk.ObjectID{9}), nil }, 0},
 		{"fails", func() ([]byte, error) { return nil, errors.New("no connection") }, 0},
 	} {
-		l := library(t, f, func(cfg *Config) {
+		l := startCache(t, f, func(cfg *Config) {
 			cfg.Fetch = func(context.Context, chunk.Object) ([]byte, error) { return c.answer() }
 		})
 		wantIndex(t, l, f)
@@ -310,13 +308,12 @@ func TestAsksTheNodeThatKeepsIt(t *testing.T) {
 	}
 }
 
-// The node that keeps an index gets it from whoever made it, where it does not make it itself.
-func TestIndexIsGivenToTheNodeThatKeepsIt(t *testing.T) {
+func TestPublishToOwner(t *testing.T) {
 	f := newFakeTar(samples(t, 400, 900))
 	size := int64(len(f.b))
 	for _, c := range []struct {
 		name  string
-		whole int64 // tars up to it come whole to who keeps the index
+		whole int64 // StripeThreshold
 		scans bool
 		given bool
 	}{
@@ -324,13 +321,13 @@ func TestIndexIsGivenToTheNodeThatKeepsIt(t *testing.T) {
 		{"small, streamed", size, false, false},
 		{"scanned", size, true, true},
 	} {
-		keeper := library(t, f, nil)
+		keeper := startCache(t, f, nil)
 		gave := make(chan error, 1)
-		l := library(t, f, func(cfg *Config) {
+		l := startCache(t, f, func(cfg *Config) {
 			cfg.StripeThreshold = c.whole
 			cfg.Publish = func(_ context.Context, obj chunk.Object, encoded []byte) error {
 				if !keeper.Lacks(obj) {
-					t.Errorf("%s: the keeper has it", c.name)
+					t.Errorf("%s: the owner already has the index", c.name)
 				}
 				gave <- keeper.Keep(obj, encoded)
 				return nil
@@ -354,17 +351,17 @@ func TestIndexIsGivenToTheNodeThatKeepsIt(t *testing.T) {
 			t.Errorf("%s: %d given, %d scans, lacks it: %v", c.name, n, keeper.stats.Scanned.Load(), keeper.Lacks(f.object()))
 		}
 	}
-	l := library(t, f, nil)
+	l := startCache(t, f, nil)
 	if err := l.Keep(f.object(), []byte("nonsense")); err == nil || !l.Lacks(f.object()) || l.stats.Damaged.Load() != 1 {
-		t.Errorf("nonsense is kept: %v", err)
+		t.Errorf("an invalid index was stored: %v", err)
 	}
 }
 
-// Many share one scan; it ends with the last who waits, and the next goes on from there.
+// A shared scan stops when its last waiter leaves, and resumes later.
 func TestScanIsShared(t *testing.T) {
 	f := newFakeTar(samples(t, 50, 10*testBlock))
 	f.hold = make(chan struct{})
-	l := library(t, f, nil)
+	l := startCache(t, f, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	for range 10 {
@@ -395,20 +392,20 @@ func TestScanIsShared(t *testing.T) {
 func TestErrorsKeepTheirClass(t *testing.T) {
 	f := newFakeTar(samples(t, 20, 5000))
 	f.err = objstore.ErrPermission
-	l := library(t, f, nil)
+	l := startCache(t, f, nil)
 	if _, err := l.Index(t.Context(), f.object()); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("got %v", err)
 	}
 	f.err = nil
 	wantIndex(t, l, f)
 	g := newFakeTar(bytes.Repeat([]byte("no tar "), 1000))
-	l = library(t, g, nil)
+	l = startCache(t, g, nil)
 	for range 2 {
 		if _, err := l.Index(t.Context(), g.object()); !errors.Is(err, ErrNotTar) {
 			t.Errorf("got %v", err)
 		}
 	}
 	if n := l.stats.Scanned.Load(); n != 1 {
-		t.Errorf("%d scans of what is no tar", n)
+		t.Errorf("%d scans of a non-tar file", n)
 	}
 }

@@ -7,17 +7,16 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// maxGifts is how many tars wait for their indexes to be given away; of more none are. Those who need
-// them make them again.
-const maxGifts = 1024
+// maxUnpublished limits the publish queue. An owner rebuilds any index that is dropped from it.
+const maxUnpublished = 1024
 
-// known returns an index that this node has, or nil.
-func (l *Cache) known(id chunk.ObjectID, size int64) *Index {
+// local returns an index from memory or disk, or nil.
+func (l *Cache) local(id chunk.ObjectID, size int64) *Index {
 	l.mu.Lock()
-	x := l.recall(id)
+	x := l.fromMemory(id)
 	l.mu.Unlock()
 	if x == nil {
-		x = l.shelf.load(id, size)
+		x = l.store.load(id, size)
 	}
 	return x
 }
@@ -26,12 +25,12 @@ func (l *Cache) known(id chunk.ObjectID, size int64) *Index {
 func (l *Cache) Lacks(obj chunk.Object) bool {
 	id := obj.ID()
 	l.mu.Lock()
-	x := l.recall(id)
+	x := l.fromMemory(id)
 	l.mu.Unlock()
-	return x == nil && !l.shelf.has(id)
+	return x == nil && !l.store.has(id)
 }
 
-// Keep takes an index that another node has made.
+// Keep stores an index published by another node.
 func (l *Cache) Keep(obj chunk.Object, encoded []byte) error {
 	id := obj.ID()
 	x, err := decode(encoded, id, obj.Size)
@@ -40,25 +39,25 @@ func (l *Cache) Keep(obj chunk.Object, encoded []byte) error {
 		return fmt.Errorf("keep the index of %s: %w", obj.URI(), err)
 	}
 	l.stats.Received.Add(1)
-	l.remember(id, x)
-	l.shelf.keep(id, encoded)
+	l.addToMemory(id, x)
+	l.store.save(id, encoded)
 	return nil
 }
 
-// giveAway has others know what was made here, until ctx ends.
-func (l *Cache) giveAway(ctx context.Context) {
+// publishLoop sends locally built indexes to their owners until ctx is done.
+func (l *Cache) publishLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case obj := <-l.gifts:
+		case obj := <-l.unpublished:
 			id := obj.ID()
-			x := l.known(id, obj.Size)
+			x := l.local(id, obj.Size)
 			if x == nil {
-				continue // it gave way meanwhile
+				continue // evicted
 			}
 			if err := l.cfg.Publish(ctx, obj, encode(x, id)); err != nil && ctx.Err() == nil {
-				l.cfg.Logger.Debug("index of a tar is kept here alone", "object", obj.URI(), "error", err)
+				l.cfg.Logger.Debug("cannot publish tar index", "object", obj.URI(), "error", err)
 			}
 		}
 	}

@@ -17,124 +17,120 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Limits and defaults of a [Library].
+// Limits and defaults of a [Cache].
 const (
-	DefaultMemoryBytes = 64 << 20 // of indexes in use
-	// DefaultScanBytes is what the tars that are read for their headers at once may take in
-	// memory: a few large ones, or many of the size of shards.
+	DefaultMemoryBytes = 64 << 20
+	// DefaultScanBytes allows a few large scans or many shard-sized ones at once.
 	DefaultScanBytes = 256 << 20
 
 	DefaultDiskTimeout = 3 * time.Second
 
-	scanShare    = 16 // of the size of a tar, is what its index is thought to take at most,
+	scanShare    = 16 // a scan reserves 1/16 of the tar's size
 	minScanBytes = 1 << 20
 
-	prefetchBytes = 16 << 20 // ahead of a scan that finds headers in every block
-	denseBlocks   = 4        // in a row, that make it one
+	prefetchBytes = 16 << 20 // readahead of a dense scan
+	denseBlocks   = 4        // consecutive blocks that make a scan dense
 )
 
-// Source is one tar, as this node reads it.
+// A Source reads one tar.
 type Source interface {
-	// ReadAt reads bytes from wherever they are, and fetches the blocks that hold them and
-	// no others, unless they are read one after the other.
+	// ReadAt reads bytes, fetching them if necessary.
 	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 	// ReadCached reads bytes that this node holds; false when it lacks some of them.
 	ReadCached(p []byte, off int64) bool
-	// Prefetch says that bytes will be read soon.
+	// Prefetch starts fetching a range.
 	Prefetch(off, n int64)
 	Close()
 }
 
-// Config is what a [Library] stands on.
+// Config configures a [Cache].
 type Config struct {
-	Open func(obj chunk.Object) (Source, error) // in the node's own name
-	// Ask gets the encoded index of an object from the node that keeps it, or says
-	// chunk.ErrNotHeld: then this node makes it. nil: there are no others.
+	Open func(obj chunk.Object) (Source, error) // uses the node's identity
+	// Fetch, if not nil, gets an encoded index from the object's owner. On error, this node builds
+	// the index.
 	Fetch func(ctx context.Context, obj chunk.Object) ([]byte, error)
 
-	// Give has the node that keeps the index of an object know one that was made here, unless
-	// this is that node. nil: there are no others.
+	// Publish, if not nil, sends a locally built index to the object's owner.
 	Publish func(ctx context.Context, obj chunk.Object, encoded []byte) error
-	// WholeBytes is how large a tar is at most that comes to the node that keeps its index
-	// whenever it comes to others: that makes the index as well.
+	// StripeThreshold is the size up to which a tar passes through a single owner. That owner
+	// builds its own index, so streamed indexes of such tars are not published.
 	StripeThreshold int64
 
-	BlockBytes  int64 // in which tars are read
-	MemoryBytes int64 // of indexes in use, the last one not counted; 0 means DefaultMemoryBytes
+	BlockBytes  int64 // read size
+	MemoryBytes int64 // for completed indexes; 0 means DefaultMemoryBytes
 
-	ScanBytes int64 // of tars that are read for their headers; at least MaxIndexBytes, 0 means DefaultScanBytes
+	ScanBytes int64 // memory for concurrent scans, at least MaxIndexBytes; 0 means DefaultScanBytes
 
-	// Dir keeps indexes on disk; it is made when it is missing. "" keeps none.
+	// Dir, if not empty, stores indexes on disk. It is created if missing.
 	Dir      string
-	DirBytes int64 // that it may take
-	// DiskTimeout is how long the disk may take for one thing before indexes are had without it.
+	DirBytes int64 // size limit of Dir
+	// DiskTimeout limits each operation on Dir.
 	DiskTimeout time.Duration
-	// Room books bytes that Dir takes more (or less), and refuses those that do not fit.
+	// Reserve accounts for a change in the size of Dir and reports whether it fits.
 	Reserve func(delta int64) bool
 
 	Logger *slog.Logger // nil discards
 }
 
-// Stats counts what a [Library] did. Read the fields with Load.
+// Stats counts indexes by how a [Cache] obtained them.
 type Stats struct {
-	Scanned  atomic.Int64 // indexes made by reading headers for them
-	Streamed atomic.Int64 // indexes made while the tar came by
-	Fetched  atomic.Int64 // indexes that another node had
-	Received atomic.Int64 // indexes that another node had made, and gave to this one to keep
+	Scanned  atomic.Int64 // built by reading headers
+	Streamed atomic.Int64 // built from blocks fetched for other reads
+	Fetched  atomic.Int64 // fetched from the owner
+	Received atomic.Int64 // published to this node
 	Loaded   atomic.Int64 // read from disk
-	Damaged  atomic.Int64 // indexes on disk or from another node that were none
+	Damaged  atomic.Int64 // rejected as invalid
 }
 
-// Library has the indexes of tars. It is safe for concurrent use.
+// A Cache builds, stores and shares tar indexes. It is safe for concurrent use.
 type Cache struct {
 	cfg   Config
 	stats Stats
-	shelf *shelf
+	store *store
 	scans *semaphore.Weighted
 
-	ctx    context.Context // of all flights; ends with Close
+	ctx    context.Context // canceled by Close
 	cancel context.CancelFunc
 	group  sync.WaitGroup
 
 	mu      sync.Mutex
 	closed  bool
-	memory  list.List // of *book, the one used last first
+	memory  list.List // of *cacheEntry, most recently used first
 	byID    map[chunk.ObjectID]*list.Element
 	bytes   int64
 	flights map[flightKey]*flight
 
-	growing growing
-	gifts   chan chunk.Object // whose indexes are for the nodes that keep them
+	partials    partialSet
+	unpublished chan chunk.Object // queue for publishLoop
 }
 
-type book struct {
+type cacheEntry struct {
 	id chunk.ObjectID
 	x  *Index
 }
 
-// flightKey tells those that may ask others from those that were asked, and those who read
-// with different rights.
+// flightKey separates requests by identity, and local requests from those of peers.
 type flightKey struct {
-	id  chunk.ObjectID
-	who string
-	ask bool
+	id       chunk.ObjectID
+	identity string
+	usePeers bool
 }
 
 type opener = func(chunk.Object) (Source, error)
 
-// flight gets one index for all who wait. It ends when nobody does.
+// A flight is a shared request for an index. It is canceled when its last waiter leaves.
 type flight struct {
-	waiters int // under Library.mu
+	waiters int // guarded by Cache.mu
 	cancel  context.CancelFunc
 	done    chan struct{}
 	x       *Index // set, like err, before done is closed
 	err     error
 }
 
-// ErrClosed says that the library was closed.
-var ErrClosed = errors.New("library of tar indexes is closed")
+// ErrClosed means the Cache is closed.
+var ErrClosed = errors.New("tar index cache is closed")
 
-// NewLibrary returns a Library. Run serves it, Close ends it.
+// NewCache returns a Cache. The caller must start [Cache.Run] and call [Cache.Close].
 func NewCache(cfg Config) *Cache {
 	if cfg.MemoryBytes <= 0 {
 		cfg.MemoryBytes = DefaultMemoryBytes
@@ -150,9 +146,9 @@ func NewCache(cfg Config) *Cache {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	l := &Cache{cfg: cfg, scans: semaphore.NewWeighted(cfg.ScanBytes), byID: make(map[chunk.ObjectID]*list.Element), flights: make(map[flightKey]*flight),
-		gifts: make(chan chunk.Object, maxGifts)}
-	l.shelf = newShelf(cfg, &l.stats)
-	l.growing.init()
+		unpublished: make(chan chunk.Object, maxUnpublished)}
+	l.store = newStore(cfg, &l.stats)
+	l.partials.init()
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	return l
 }
@@ -160,7 +156,7 @@ func NewCache(cfg Config) *Cache {
 // Stats returns the counters.
 func (l *Cache) Stats() *Stats { return &l.stats }
 
-// Close ends what is under way and waits for it.
+// Close cancels pending requests and waits for them.
 func (l *Cache) Close() {
 	l.mu.Lock()
 	l.closed = true
@@ -169,18 +165,16 @@ func (l *Cache) Close() {
 	l.group.Wait()
 }
 
-// Index returns the index of a tar: from memory, from disk, from the node that keeps it, or by
-// reading headers. An error has a class of this package when there is none, and of objstore
-// when the tar cannot be read.
+// Index returns a tar's index from memory, disk, its owner or a scan, in that order. Errors wrap
+// one of this package's errors if the tar cannot be indexed, or the read error.
 func (l *Cache) Index(ctx context.Context, obj chunk.Object) (*Index, error) {
 	return l.IndexAs(ctx, obj, "", l.cfg.Open)
 }
 
-// IndexAs is Index on behalf of somebody with a name, for whom open opens tars to read their
-// headers. What is known already is told to all alike: the caller has seen to it that this one
-// may read the tar.
-func (l *Cache) IndexAs(ctx context.Context, obj chunk.Object, who string, open func(chunk.Object) (Source, error)) (*Index, error) {
-	x, err := l.get(ctx, obj, flightKey{obj.ID(), who, l.cfg.Fetch != nil}, open)
+// IndexAs is like Index but scans with open, on behalf of identity. Cached indexes are shared
+// between identities, so the caller must authorize access to the tar.
+func (l *Cache) IndexAs(ctx context.Context, obj chunk.Object, identity string, open func(chunk.Object) (Source, error)) (*Index, error) {
+	x, err := l.get(ctx, obj, flightKey{obj.ID(), identity, l.cfg.Fetch != nil}, open)
 	if err == nil {
 		err = x.Err()
 	}
@@ -190,8 +184,8 @@ func (l *Cache) IndexAs(ctx context.Context, obj chunk.Object, who string, open 
 	return x, nil
 }
 
-// Encoded returns the index of a tar for another node, and asks none itself. That the tar
-// has no index is no error but in what it returns.
+// Encoded returns an index for a peer, without contacting other nodes. If the tar cannot be
+// indexed, the result encodes the reason.
 func (l *Cache) Encoded(ctx context.Context, obj chunk.Object) ([]byte, error) {
 	x, err := l.get(ctx, obj, flightKey{obj.ID(), "", false}, l.cfg.Open)
 	if err != nil {
@@ -200,10 +194,10 @@ func (l *Cache) Encoded(ctx context.Context, obj chunk.Object) ([]byte, error) {
 	return encode(x, obj.ID()), nil
 }
 
-// get returns an index from memory, or shares in the flight that gets it.
+// get returns an index from memory, or joins or starts a flight.
 func (l *Cache) get(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
 	l.mu.Lock()
-	if x := l.recall(key.id); x != nil {
+	if x := l.fromMemory(key.id); x != nil {
 		l.mu.Unlock()
 		return x, nil
 	}
@@ -227,7 +221,7 @@ func (l *Cache) get(ctx context.Context, obj chunk.Object, key flightKey, open o
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	f.waiters--
-	if f.waiters == 0 { // what was scanned stays for the next who asks
+	if f.waiters == 0 { // the next request resumes the scan
 		f.cancel()
 		if l.flights[key] == f {
 			delete(l.flights, key)
@@ -258,18 +252,18 @@ func (l *Cache) start(f *flight, key flightKey, obj chunk.Object, open opener) {
 
 // find gets an index that is not in memory.
 func (l *Cache) find(ctx context.Context, obj chunk.Object, key flightKey, open opener) (*Index, error) {
-	if x := l.shelf.load(key.id, obj.Size); x != nil {
-		l.remember(key.id, x)
+	if x := l.store.load(key.id, obj.Size); x != nil {
+		l.addToMemory(key.id, x)
 		return x, nil
 	}
-	if key.ask {
+	if key.usePeers {
 		b, err := l.cfg.Fetch(ctx, obj)
 		if err == nil {
 			var x *Index
 			if x, err = decode(b, key.id, obj.Size); err == nil {
 				l.stats.Fetched.Add(1)
-				l.remember(key.id, x)
-				l.shelf.keep(key.id, b)
+				l.addToMemory(key.id, x)
+				l.store.save(key.id, b)
 				return x, nil
 			}
 			l.stats.Damaged.Add(1)
@@ -278,7 +272,7 @@ func (l *Cache) find(ctx context.Context, obj chunk.Object, key flightKey, open 
 			return nil, ctx.Err()
 		}
 		if !errors.Is(err, chunk.ErrNotCached) {
-			l.cfg.Logger.Info("no index of a tar from the node that keeps it", "object", obj.URI(), "error", err)
+			l.cfg.Logger.Info("cannot fetch tar index from its owner", "object", obj.URI(), "error", err)
 		}
 	}
 	return l.scan(ctx, obj, key.id, open)
@@ -291,13 +285,13 @@ func (l *Cache) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, o
 		return nil, err
 	}
 	defer l.scans.Release(room)
-	g := l.growing.of(obj, id)
-	defer l.growing.release(g)
-	g.take()
-	defer g.give()
-	if g.s == nil { // it came to its end meanwhile, or long ago
-		if x := l.known(id, obj.Size); x != nil {
-			l.remember(id, x)
+	g := l.partials.acquire(obj, id)
+	defer l.partials.release(g)
+	g.lockForScan()
+	defer g.unlockAfterScan()
+	if g.s == nil { // already completed
+		if x := l.local(id, obj.Size); x != nil {
+			l.addToMemory(id, x)
 			return x, nil
 		}
 		g.s = NewScanner(obj.Size)
@@ -318,7 +312,7 @@ func (l *Cache) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, o
 		}
 		return err
 	}
-	defer l.growing.weigh(g)
+	defer l.partials.updateSize(g)
 	if err := g.s.Scan(r); err != nil {
 		return nil, err
 	}
@@ -326,100 +320,99 @@ func (l *Cache) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, o
 	return l.complete(g, true), nil
 }
 
-// complete keeps the index of a tar of which all is known, and has it given to the node that
-// keeps it for others; g.mu is held.
-func (l *Cache) complete(g *growth, give bool) *Index {
+// complete stores a finished index and optionally publishes it. g.mu must be held.
+func (l *Cache) complete(g *partialIndex, publish bool) *Index {
 	x := g.s.Index()
 	g.end()
-	l.remember(g.id, x)
-	l.shelf.keep(g.id, encode(x, g.id))
-	if give && l.cfg.Publish != nil {
+	l.addToMemory(g.id, x)
+	l.store.save(g.id, encode(x, g.id))
+	if publish && l.cfg.Publish != nil {
 		select {
-		case l.gifts <- g.obj:
+		case l.unpublished <- g.obj:
 		default:
 		}
 	}
 	if left, first := x.Omitted(); left > 0 || x.Damage() != "" {
-		args := []any{"object", g.obj.URI(), "members", x.Files(), "left out", left, "damage", x.Damage()}
+		args := []any{"object", g.obj.URI(), "members", x.Files(), "omitted", left, "damage", x.Damage()}
 		if left > 0 {
 			args = append(args, "first", first[0].Name, "reason", first[0].Reason)
 		}
-		l.cfg.Logger.Info("tar with members that are not shown", args...)
+		l.cfg.Logger.Info("tar has omitted members", args...)
 	}
 	return x
 }
 
-// recall returns an index from memory, or nil; mu is held.
-func (l *Cache) recall(id chunk.ObjectID) *Index {
+// fromMemory returns a cached index, or nil. l.mu must be held.
+func (l *Cache) fromMemory(id chunk.ObjectID) *Index {
 	e := l.byID[id]
 	if e == nil {
 		return nil
 	}
 	l.memory.MoveToFront(e)
-	return e.Value.(*book).x
+	return e.Value.(*cacheEntry).x
 }
 
-// remember keeps an index in memory, in place of those that were used before all others.
-func (l *Cache) remember(id chunk.ObjectID, x *Index) {
+// addToMemory caches an index, evicting the least recently used.
+func (l *Cache) addToMemory(id chunk.ObjectID, x *Index) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byID[id] != nil {
 		return
 	}
-	l.byID[id] = l.memory.PushFront(&book{id, x})
+	l.byID[id] = l.memory.PushFront(&cacheEntry{id, x})
 	l.bytes += x.Bytes()
 	for l.bytes > l.cfg.MemoryBytes && l.memory.Len() > 1 {
-		b := l.memory.Remove(l.memory.Back()).(*book)
+		b := l.memory.Remove(l.memory.Back()).(*cacheEntry)
 		delete(l.byID, b.id)
 		l.bytes -= b.x.Bytes()
 	}
 }
 
-// Arrived tells of bytes of an object that came to this node, in any order: the index
-// grows as far as they reach. It keeps nothing of data and does not block.
+// Observe extends a tar's index with a fetched block. Blocks may arrive in any order. It does not
+// block or retain data.
 func (l *Cache) Observe(obj chunk.Object, id chunk.ObjectID, off int64, data []byte) {
 	if !strings.HasSuffix(obj.Key, ".tar") {
 		return
 	}
-	g := l.growing.of(obj, id)
-	defer l.growing.release(g)
-	if l.growing.feed(g, off, data) {
-		l.growing.queue(g)
+	g := l.partials.acquire(obj, id)
+	defer l.partials.release(g)
+	if l.partials.feed(g, off, data) {
+		l.partials.queue(g)
 	}
 }
 
-// Run completes indexes of tars that came by, and gives them to those who keep them, until ctx ends.
+// Run completes and publishes streamed indexes until ctx is done.
 func (l *Cache) Run(ctx context.Context) error {
-	l.shelf.count()
+	l.store.loadDir()
 	var giving sync.WaitGroup
 	defer giving.Wait()
-	giving.Go(func() { l.giveAway(ctx) })
+	giving.Go(func() { l.publishLoop(ctx) })
 	buf := make([]byte, l.cfg.BlockBytes)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case g := <-l.growing.ready:
-			l.grow(g, buf)
-			l.growing.unqueue(g)
+		case g := <-l.partials.ready:
+			l.advance(g, buf)
+			l.partials.unqueue(g)
 		}
 	}
 }
 
-// errNotHere is what a reader says of bytes that are not at hand.
-var errNotHere = errors.New("bytes are not here")
+// errNotCached pauses a scan at bytes that have not arrived.
+var errNotCached = errors.New("bytes are not cached")
 
-// grow goes on with what this node holds, and completes what is known whole.
-func (l *Cache) grow(g *growth, buf []byte) {
-	if g.slow.Load() > 0 {
-		return // whoever reads it completes it
+// advance continues a partial index from locally cached blocks.
+func (l *Cache) advance(g *partialIndex, buf []byte) {
+	if g.scanners.Load() > 0 {
+		return // the running scan will complete it
 	}
-	g.take()
-	defer g.give()
+	g.lockForScan()
+	defer g.unlockAfterScan()
 	if g.s == nil {
 		return
 	}
-	defer l.growing.weigh(g)
+	defer l.partials.updateSize(g)
 	if !g.s.Done() {
 		src, err := l.cfg.Open(g.obj)
 		if err != nil {
@@ -427,8 +420,8 @@ func (l *Cache) grow(g *growth, buf []byte) {
 		}
 		defer src.Close()
 		r := &scanReader{size: g.obj.Size, buf: buf, at: -1, read: func(p []byte, off int64) error {
-			if !l.growing.readAside(g, p, off) && !src.ReadCached(p, off) {
-				return errNotHere
+			if !l.partials.readBuffered(g, p, off) && !src.ReadCached(p, off) {
+				return errNotCached
 			}
 			return nil
 		}}
@@ -436,7 +429,7 @@ func (l *Cache) grow(g *growth, buf []byte) {
 			return
 		}
 	}
-	if l.shelf.has(g.id) { // since an earlier time
+	if l.store.has(g.id) { // already stored
 		g.end()
 		return
 	}

@@ -11,13 +11,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
-// An index on disk and between nodes: magic, identity of the object, size of the tar, why there
-// is none, entries in the order of the tar, damage, members left out; and a CRC32C of it all.
-// Paths are kept as what differs from the path before, offsets as what differs from where a
-// plain member would lie, all of it compressed: some ten bytes a member.
+// An encoded index is magic, the object ID, an S2-compressed body and a CRC32C. The body holds the
+// refusal, the entries in archive order, the damage and the omissions. Paths and offsets are
+// delta-encoded, so a member takes about ten bytes.
 const magic = "shardwell tar 1\n"
 
-// maxEncodedBytes bounds an encoded index, and what it is when it is unpacked.
+// maxEncodedBytes limits an encoded index before and after decompression.
 const maxEncodedBytes = MaxIndexBytes
 
 const (
@@ -25,7 +24,7 @@ const (
 	entryDir  = 1
 )
 
-var errDamaged = errors.New("damaged index of a tar")
+var errDamaged = errors.New("damaged tar index")
 
 // encode is the inverse of decode.
 func encode(x *Index, id chunk.ObjectID) []byte {
@@ -59,9 +58,9 @@ func encode(x *Index, id chunk.ObjectID) []byte {
 		before, path = path, before
 	}
 	b = varint.AppendText(b, x.damage)
-	b = varint.Append(b, uint64(x.left.count))
-	b = varint.Append(b, uint64(len(x.left.named)))
-	for _, l := range x.left.named {
+	b = varint.Append(b, uint64(x.omitted.count))
+	b = varint.Append(b, uint64(len(x.omitted.named)))
+	for _, l := range x.omitted.named {
 		b = varint.AppendText(varint.AppendText(b, l.Name), l.Reason)
 	}
 	out := append([]byte(magic), id[:]...)
@@ -69,7 +68,7 @@ func encode(x *Index, id chunk.ObjectID) []byte {
 	return binary.LittleEndian.AppendUint32(out, chunk.Checksum(out))
 }
 
-// decode returns the index of an object of size bytes that encode was given.
+// decode parses and validates the index of an object of size bytes.
 func decode(b []byte, id chunk.ObjectID, size int64) (*Index, error) {
 	head, sum := len(magic)+len(id), 4
 	switch {
@@ -121,18 +120,18 @@ func decodeIndex(d *varint.Decoder, size int64) (*Index, error) {
 			return nil, fmt.Errorf("%w: too large", errDamaged)
 		}
 	}
-	if b.x.left.count != 0 || len(b.x.nodes) != n+1 {
-		return nil, errDamaged // entries that exclude each other
+	if b.x.omitted.count != 0 || len(b.x.nodes) != n+1 {
+		return nil, errDamaged // conflicting entries
 	}
 	b.x.damage = string(d.Text(maxEncodedBytes))
-	b.x.left.count = int64(d.Number())
+	b.x.omitted.count = int64(d.Number())
 	for range min(d.Count(), MaxListedOmissions) {
-		b.x.left.named = append(b.x.left.named, Omission{Name: string(d.Text(maxEncodedBytes)), Reason: string(d.Text(maxEncodedBytes))})
+		b.x.omitted.named = append(b.x.omitted.named, Omission{Name: string(d.Text(maxEncodedBytes)), Reason: string(d.Text(maxEncodedBytes))})
 	}
 	return b.finish(), nil
 }
 
-// decodeMember takes one entry. before and last are the path and the entry before.
+// decodeMember reads one entry. before and last hold the previous path and entry.
 func decodeMember(d *varint.Decoder, before *[]byte, last *member) member {
 	kind := d.Byte()
 	shared := d.Number()
