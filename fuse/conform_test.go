@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
 func TestFSTest(t *testing.T) {
@@ -355,7 +356,7 @@ func TestOptions(t *testing.T) {
 	o.put("elsewhere", []byte("y"))
 	m := mount(t, o, func(c *Config) {
 		c.Prefix, c.UID, c.GID, c.FileMode, c.DirMode, c.AllowOther = "p/q", 1234, 5678, 0o640, 0o750, true
-		c.ReadAheadBytes = 4 << 20
+		c.Prefetch = prefetch.Whole
 	})
 	if got := names(t, m.dir); !slices.Equal(got, []string{"d/"}) {
 		t.Errorf("root holds %q", got)
@@ -374,7 +375,7 @@ func TestOptions(t *testing.T) {
 	if !ok || !e.Ours() || e.URI() != "s3://bucket/p/q" || e.Type != "fuse.shardwell" {
 		t.Errorf("mount table: %+v", e)
 	}
-	if kb, err := os.ReadFile("/sys/class/bdi/" + e.Device + "/read_ahead_kb"); err != nil || strings.TrimSpace(string(kb)) != "4096" {
+	if kb, err := os.ReadFile("/sys/class/bdi/" + e.Device + "/read_ahead_kb"); err != nil || strings.TrimSpace(string(kb)) != "1024" {
 		t.Errorf("readahead: %q, %v", kb, err)
 	}
 	var st unix.Statfs_t

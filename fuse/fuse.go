@@ -24,6 +24,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -32,7 +33,6 @@ import (
 // Defaults of the Config fields with the same names.
 const (
 	DefaultMetadataTimeout = 60 * time.Second
-	DefaultReadAheadBytes  = 1 << 20
 	DefaultPrefetchBytes   = 2 << 30
 	DefaultNextFiles       = 4
 )
@@ -82,10 +82,10 @@ type Config struct {
 	FileMode, DirMode fs.FileMode // default 0444 and 0555
 	AllowOther        bool        // allow access by other users, subject to the modes
 
-	ReadAheadBytes int64 // kernel readahead per open file
-	PrefetchBytes  int64 // shared by all sequential readers; negative disables
-	NextFiles      int   // upcoming files to prefetch per reader; negative disables
-	NoPassthrough  bool  // route all reads through this process
+	Prefetch      prefetch.Mode // also sets the kernel readahead
+	PrefetchBytes int64         // shared by all sequential readers; negative disables
+	NextFiles     int           // upcoming files to prefetch per reader; negative disables
+	NoPassthrough bool          // route all reads through this process
 
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
@@ -117,7 +117,6 @@ func (c *Config) setDefaults() {
 	c.URI = cmp.Or(c.URI, c.keyURI(c.Prefix))
 	c.FileMode = cmp.Or(c.FileMode, 0o444)
 	c.DirMode = cmp.Or(c.DirMode, 0o555)
-	c.ReadAheadBytes = cmp.Or(c.ReadAheadBytes, DefaultReadAheadBytes)
 	c.PrefetchBytes = cmp.Or(c.PrefetchBytes, DefaultPrefetchBytes)
 	c.NextFiles = cmp.Or(c.NextFiles, DefaultNextFiles)
 	c.MetadataTimeout = cmp.Or(c.MetadataTimeout, DefaultMetadataTimeout)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"os"
 	"sync"
-	"sync/atomic"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
@@ -21,12 +20,7 @@ type handle struct {
 	size   int64
 	key    string
 	thread uint32 // the opening thread, or 0 to exclude the file from next-file prediction
-
-	streaming atomic.Bool // counted in handleTable.streams
-
-	mu       sync.Mutex
-	reads    prefetch.Detector
-	reported bool // the next-file prefetcher knows that the file is being read
+	reads  *prefetch.Reader
 }
 
 func (h *handle) setReply(out *gofuse.OpenOut) {
@@ -60,7 +54,7 @@ type handleTable struct {
 	stats *Stats
 	errs  errorLog
 
-	streams atomic.Int64 // handles that are read sequentially
+	prefetch prefetch.Group
 
 	mu        sync.Mutex
 	byFH      map[uint64]*handle
@@ -71,6 +65,7 @@ type handleTable struct {
 func newHandleTable(cfg *Config, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
 	return &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
+		prefetch:  prefetch.Group{Mode: cfg.Prefetch, Bytes: cfg.PrefetchBytes},
 		byFH:      make(map[uint64]*handle),
 		byRequest: make(map[openKey]*handle),
 		inodes:    make(map[uint64]inode),
@@ -98,7 +93,7 @@ func (t *handleTable) newHandle(rec handover.Handle, ext namespace.Extent) (*han
 	if ext.Member {
 		file = newMember(file, ext.Off, ext.Size)
 	}
-	return &handle{Handle: rec, file: file, size: ext.Size, key: ext.Name, reads: prefetch.New(ext.Name, ext.Size)}, nil
+	return &handle{Handle: rec, file: file, size: ext.Size, key: ext.Name, reads: t.prefetch.Open(ext.Name, ext.Size, file)}, nil
 }
 
 // open creates a handle for an OPEN request.
@@ -170,9 +165,7 @@ func (t *handleTable) release(fh uint64) {
 	if h == nil {
 		return
 	}
-	if h.streaming.Swap(false) {
-		t.streams.Add(-1)
-	}
+	h.reads.Close()
 	h.file.Close()
 	t.stats.OpenFiles.Add(-1)
 }
@@ -221,6 +214,7 @@ func (t *handleTable) restore(extent func(id uint64) (namespace.Extent, error)) 
 		if err != nil {
 			t.errs.warn("cannot reopen file after restart", "object", ext.Name, "error", err)
 			h = &handle{Handle: rec, file: failedFile{err}, size: ext.Size, key: ext.Name}
+			h.reads = t.prefetch.Open("", 0, h.file)
 		}
 		t.insert(h)
 	}
@@ -242,6 +236,7 @@ func (t *handleTable) closeAll() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, h := range t.byFH {
+		h.reads.Close()
 		h.file.Close()
 	}
 	clear(t.byFH)

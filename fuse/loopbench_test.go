@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
 // oneFile is a file system with one file in memory, served by go-fuse's own Server.
@@ -78,7 +79,7 @@ func serveOneFile(b *testing.B, data []byte) string {
 		}
 	})
 	path := "/sys/class/bdi/" + deviceOf(dir) + "/read_ahead_kb"
-	if err := os.WriteFile(path, fmt.Append(nil, DefaultReadAheadBytes>>10), 0); err != nil {
+	if err := os.WriteFile(path, fmt.Append(nil, prefetch.Auto.KernelReadahead()>>10), 0); err != nil {
 		b.Fatal(err)
 	}
 	return filepath.Join(dir, "f")

@@ -181,7 +181,7 @@ func connectionDevice(dev int) string {
 // raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB.
 func (s *Session) raiseReadAhead() {
 	path := "/sys/class/bdi/" + s.device + "/read_ahead_kb"
-	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.ReadAheadBytes>>10, 10), 0); err != nil {
+	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.Prefetch.KernelReadahead()>>10, 10), 0); err != nil {
 		s.cfg.Logger.Warn("cannot raise kernel readahead", "directory", s.Dir(), "error", err)
 	}
 }

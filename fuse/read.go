@@ -9,11 +9,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/prefetch"
 )
-
-// minWindowBytes is the smallest share of Config.PrefetchBytes that a sequential reader gets.
-const minWindowBytes = 16 << 20
 
 // ReadData never returns a short read, which the kernel would treat as the end of the file.
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, gofuse.Status) {
@@ -30,7 +26,7 @@ func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func
 	if err != nil {
 		return 0, f.errs.report(readErrno(err), err, "read", h.key)
 	}
-	f.observeData(h, off, data)
+	h.reads.Inspect(off, data)
 	f.stats.ReadBytes.Add(n)
 	return len(data), gofuse.OK
 }
@@ -57,50 +53,14 @@ func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) 
 
 // observeRead starts the prefetch that the access pattern suggests.
 func (f *fileSystem) observeRead(h *handle, off, n int64) {
-	if f.cfg.PrefetchBytes < 0 {
-		return
-	}
-	h.mu.Lock()
-	want := h.reads.Read(off, n, f.windowBytes())
-	report := h.thread != 0 && !h.reported && h.reads.Walked()
-	h.reported = h.reported || report
-	h.mu.Unlock()
-	if report {
+	progress := h.reads.Read(off, n)
+	if progress.Consumed && h.thread != 0 {
 		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
-	f.prefetch(h, off, want)
-}
-
-// observeData starts the prefetch that a file's header or footer suggests.
-func (f *fileSystem) observeData(h *handle, off int64, data []byte) {
-	if f.cfg.PrefetchBytes < 0 || off != 0 && off+int64(len(data)) < h.size {
-		return
-	}
-	h.mu.Lock()
-	want := h.reads.Saw(off, data, f.windowBytes())
-	h.mu.Unlock()
-	f.prefetch(h, off, want)
-}
-
-// prefetch fetches want for a reader at off.
-func (f *fileSystem) prefetch(h *handle, off int64, want prefetch.Range) {
-	if want.N == 0 {
-		return
-	}
-	if want.Whole {
-		if !h.streaming.Swap(true) {
-			f.handles.streams.Add(1)
-			f.stats.SequentialReads.Add(1)
-		}
-		if filler, ok := h.file.(Filler); ok && filler.Fill(off) {
-			return
+	if progress.Sequential {
+		f.stats.SequentialReads.Add(1)
+		if filler, ok := h.file.(Filler); ok {
+			filler.Fill(off)
 		}
 	}
-	h.file.Prefetch(want.Off, want.N)
-}
-
-// windowBytes returns one reader's current share of Config.PrefetchBytes.
-func (f *fileSystem) windowBytes() int64 {
-	total := f.cfg.PrefetchBytes
-	return min(total, max(minWindowBytes, total/max(1, f.handles.streams.Load())))
 }

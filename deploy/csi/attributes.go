@@ -38,7 +38,7 @@ const (
 // the node, redirects requests or consumes shared resources without a bound must not be added.
 var (
 	mountOptions = []string{
-		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetchShards",
+		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetch", "prefetchShards",
 		"quota", "tarView", "uid", "verifyReads",
 	}
 	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays"}

@@ -8,115 +8,108 @@ import (
 	"strings"
 )
 
-// Kind is what a file is, as far as that says how it will be read.
-type Kind uint8
+// kind is a file format, which suggests an access pattern.
+type kind uint8
 
-// The kinds of files that are told apart.
 const (
-	Unknown     Kind = iota
-	Tar              // in order, member after member
-	Records          // in order: TFRecord
-	Compressed       // in order, as nothing can be found in it otherwise
-	Safetensors      // a header whose length is known, then tensors
-	Parquet          // a footer whose length is known, then columns
-	Arrow            // the same, then batches
-	Zip              // a directory at the end, then members: npz, PyTorch's checkpoints
-	HDF5             // anywhere
-	numKinds
+	kindUnknown     kind = iota
+	kindTar              // sequential
+	kindRecords          // TFRecord; sequential
+	kindCompressed       // sequential
+	kindSafetensors      // header, then tensors
+	kindParquet          // footer, then columns
+	kindArrow            // footer, then batches
+	kindZip              // directory, then members; includes npz and PyTorch checkpoints
+	kindHDF5             // random
 )
 
-var kindNames = [numKinds]string{"unknown", "tar", "tfrecord", "compressed", "safetensors", "parquet", "arrow", "zip", "hdf5"}
+// inOrder reports whether the format is read from start to end.
+func (k kind) inOrder() bool { return k == kindTar || k == kindRecords || k == kindCompressed }
 
-func (k Kind) String() string { return kindNames[k%numKinds] }
+// jumps reports whether the format has an index for random access.
+func (k kind) jumps() bool { return k >= kindSafetensors }
 
-// inOrder reports whether such files are made to be read from the start to the end.
-func (k Kind) inOrder() bool { return k == Tar || k == Records || k == Compressed }
-
-// jumps reports whether readers of such files look up where to read.
-func (k Kind) jumps() bool { return k >= Safetensors }
-
-var kindsByExtension = map[string]Kind{
-	".tar": Tar, ".tfrecord": Records, ".tfrecords": Records,
-	".gz": Compressed, ".tgz": Compressed, ".zst": Compressed, ".xz": Compressed, ".bz2": Compressed, ".lz4": Compressed,
-	".safetensors": Safetensors, ".parquet": Parquet, ".arrow": Arrow, ".feather": Arrow,
-	".zip": Zip, ".npz": Zip, ".pt": Zip, ".pth": Zip, ".ckpt": Zip,
-	".h5": HDF5, ".hdf5": HDF5,
+var kindsByExtension = map[string]kind{
+	".tar": kindTar, ".tfrecord": kindRecords, ".tfrecords": kindRecords,
+	".gz": kindCompressed, ".tgz": kindCompressed, ".zst": kindCompressed, ".xz": kindCompressed, ".bz2": kindCompressed, ".lz4": kindCompressed,
+	".safetensors": kindSafetensors, ".parquet": kindParquet, ".arrow": kindArrow, ".feather": kindArrow,
+	".zip": kindZip, ".npz": kindZip, ".pt": kindZip, ".pth": kindZip, ".ckpt": kindZip,
+	".h5": kindHDF5, ".hdf5": kindHDF5,
 }
 
-// KindOfName returns what a file with such a name most likely is.
-func KindOfName(name string) Kind {
+// kindOfName guesses the format from a file name.
+func kindOfName(name string) kind {
 	base := strings.ToLower(path.Base(name))
 	if k, ok := kindsByExtension[path.Ext(base)]; ok {
 		return k
 	}
 	if strings.Contains(base, ".tfrecord") { // data.tfrecord-00017-of-01024
-		return Records
+		return kindRecords
 	}
-	return Unknown
+	return kindUnknown
 }
 
-// What headers and footers may be, in bytes; beyond it they are taken for damaged.
+// Larger headers and footers are treated as invalid.
 const (
 	maxHeaderBytes = 100 << 20 // safetensors' own limit
 	maxFooterBytes = 256 << 20
 )
 
-// SniffBytes of its head are enough to tell the kind of a file.
-const SniffBytes = 512
+// sniffBytes is the prefix length needed to identify a format.
+const sniffBytes = 512
 
-// Saw takes note of the bytes of a read at off that was served, and returns what to ask for
-// now that more is known: the header of the file, its footer, or the next bytes of
-// one that is read in order. Reads elsewhere than at the start and the end tell nothing.
-func (d *Detector) Saw(off int64, data []byte, limit int64) Range {
+// inspect examines data read at either end of the file. It returns the rest of the header or
+// footer, or the first window of a sequential format.
+func (d *detector) inspect(off int64, data []byte, limit int64) span {
 	switch {
 	case len(data) == 0 || limit <= 0:
-		return Range{}
+		return span{}
 	case off == 0 && !d.sniffed:
-		return d.sawHead(data, limit)
+		return d.inspectHead(data, limit)
 	case off+int64(len(data)) == d.size:
-		return d.sawTail(off, data, limit)
+		return d.inspectTail(off, data, limit)
 	}
-	return Range{}
+	return span{}
 }
 
-func (d *Detector) sawHead(head []byte, limit int64) Range {
-	if len(head) < SniffBytes && int64(len(head)) < d.size {
-		return Range{}
+func (d *detector) inspectHead(head []byte, limit int64) span {
+	if len(head) < sniffBytes && int64(len(head)) < d.size {
+		return span{}
 	}
 	d.sniffed = true
 	named := d.kind
-	if d.kind = sniff(head, d.size); d.kind == Unknown && !named.inOrder() {
+	if d.kind = sniff(head, d.size); d.kind == kindUnknown && !named.inOrder() {
 		d.kind = named
 	}
-	if d.kind == Safetensors {
+	if d.kind == kindSafetensors {
 		if n := headerBytes(head, d.size); n > int64(len(head)) {
-			return Range{Off: int64(len(head)), N: min(n-int64(len(head)), limit)}
+			return span{off: int64(len(head)), n: min(n-int64(len(head)), limit)}
 		}
 	}
 	if s := &d.streams[0]; d.clock == 1 && d.kind != named && s.reads == 1 {
-		return d.ask(s, limit) // it was the first read, and nothing was asked for yet
+		return d.request(s, limit) // the first read was handled under the wrong format
 	}
-	return Range{}
+	return span{}
 }
 
-func (d *Detector) sawTail(off int64, tail []byte, limit int64) Range {
+func (d *detector) inspectTail(off int64, tail []byte, limit int64) span {
 	n := footerBytes(tail)
 	if n <= int64(len(tail)) || n > min(d.size, maxFooterBytes) {
-		return Range{}
+		return span{}
 	}
 	from := d.size - n
-	return Range{Off: from, N: min(off-from, limit)}
+	return span{off: from, n: min(off-from, limit)}
 }
 
-// sniff returns what the first bytes of a file of size bytes tell of it.
-func sniff(head []byte, size int64) Kind {
+// sniff identifies a format from the start of the file.
+func sniff(head []byte, size int64) kind {
 	for _, m := range [...]struct {
 		magic string
-		kind  Kind
+		kind  kind
 	}{
-		{"PAR1", Parquet}, {"PARE", Parquet}, {"ARROW1", Arrow}, {"PK\x03\x04", Zip}, {"PK\x05\x06", Zip},
-		{"\x89HDF\r\n\x1a\n", HDF5}, {"\x1f\x8b", Compressed}, {"\x28\xb5\x2f\xfd", Compressed},
-		{"\xfd7zXZ\x00", Compressed}, {"BZh", Compressed}, {"\x04\x22\x4d\x18", Compressed},
+		{"PAR1", kindParquet}, {"PARE", kindParquet}, {"ARROW1", kindArrow}, {"PK\x03\x04", kindZip}, {"PK\x05\x06", kindZip},
+		{"\x89HDF\r\n\x1a\n", kindHDF5}, {"\x1f\x8b", kindCompressed}, {"\x28\xb5\x2f\xfd", kindCompressed},
+		{"\xfd7zXZ\x00", kindCompressed}, {"BZh", kindCompressed}, {"\x04\x22\x4d\x18", kindCompressed},
 	} {
 		if bytes.HasPrefix(head, []byte(m.magic)) {
 			return m.kind
@@ -124,17 +117,16 @@ func sniff(head []byte, size int64) Kind {
 	}
 	switch {
 	case isTar(head):
-		return Tar
+		return kindTar
 	case headerBytes(head, size) > 0:
-		return Safetensors
+		return kindSafetensors
 	case isRecord(head):
-		return Records
+		return kindRecords
 	}
-	return Unknown
+	return kindUnknown
 }
 
-// isTar reports whether a tar's header comes first: its checksum, the same in all
-// dialects, is right.
+// isTar reports whether head starts with a tar header that has a valid checksum.
 func isTar(head []byte) bool {
 	const sumAt, sumBytes = 148, 8
 	if len(head) < 512 || head[0] == 0 {
@@ -158,7 +150,7 @@ func isTar(head []byte) bool {
 	return digits > 0 && sum == want
 }
 
-// headerBytes returns how long the header of a safetensors file is, its length included, or 0.
+// headerBytes returns the size of a safetensors header including its length prefix, or 0.
 func headerBytes(head []byte, size int64) int64 {
 	if len(head) < 9 || head[8] != '{' {
 		return 0
@@ -172,7 +164,7 @@ func headerBytes(head []byte, size int64) int64 {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// isRecord reports whether a record of a TFRecord file comes first: a length and its checksum.
+// isRecord reports whether head starts with a TFRecord length and its masked CRC.
 func isRecord(head []byte) bool {
 	if len(head) < 12 {
 		return false
@@ -181,8 +173,7 @@ func isRecord(head []byte) bool {
 	return binary.LittleEndian.Uint32(head[8:]) == (crc>>15|crc<<17)+0xa282ead8
 }
 
-// footerBytes returns how many bytes at the end of a file readers look at first, as its last
-// bytes tell, or 0.
+// footerBytes returns the size of the Parquet, Arrow or zip footer that tail ends, or 0.
 func footerBytes(tail []byte) int64 {
 	end := len(tail)
 	switch {
@@ -191,7 +182,7 @@ func footerBytes(tail []byte) int64 {
 	case end >= 10 && bytes.HasSuffix(tail, []byte("ARROW1")):
 		return int64(binary.LittleEndian.Uint32(tail[end-10:])) + 10
 	}
-	const recordBytes, sizeAt = 22, 12 // the end of a zip's directory; behind it only a comment
+	const recordBytes, sizeAt = 22, 12 // zip end-of-central-directory record
 	for at := end - recordBytes; at >= max(0, end-recordBytes-1<<16); at-- {
 		if bytes.HasPrefix(tail[at:], []byte("PK\x05\x06")) {
 			return int64(binary.LittleEndian.Uint32(tail[at+sizeAt:])) + int64(end-at)

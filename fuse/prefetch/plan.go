@@ -4,24 +4,23 @@ import "slices"
 
 // Limits of a [Plan].
 const (
-	MaxPlanNames = 1 << 17  // of one plan
-	MaxPlanBytes = 16 << 20 // of the names of one plan
+	MaxPlanNames = 1 << 17
+	MaxPlanBytes = 16 << 20 // total length of the names
 )
 
-// Plan is an ordered list of files that somebody is going to read, and how far he has got.
-// Several processes may read one plan and share its files out among them: then they
-// open them roughly in its order. It is not safe for concurrent use. The zero value
-// is an empty plan.
+// A Plan is an ordered list of files to be read, and the progress through it. Several processes may
+// share one if they open files in roughly that order. The zero value is empty. A Plan is not safe
+// for concurrent use.
 type Plan struct {
 	names  []string
 	bytes  int
 	opened []bool
-	places map[string][]int // of each name, in order
-	at     int              // before it everything was opened
-	late   map[int]bool     // places that were left over when another epoch began: one open is of the last
+	places map[string][]int // indexes of each name, ascending
+	at     int              // index of the first unopened name
+	late   map[int]bool     // indexes whose next open belongs to the previous epoch
 }
 
-// Add appends names. False says that the plan is full, and that nothing was added.
+// Add appends names. If they exceed the limits, it adds none and returns false.
 func (p *Plan) Add(names ...string) bool {
 	bytes := p.bytes
 	for _, n := range names {
@@ -42,7 +41,7 @@ func (p *Plan) Add(names ...string) bool {
 	return true
 }
 
-// nameOverhead is what a name of a plan takes beside its bytes, about.
+// nameOverhead estimates the bookkeeping bytes per name.
 const nameOverhead = 128
 
 // MemoryBytes returns about how much memory the plan takes.
@@ -59,9 +58,8 @@ func (p *Plan) Len() (names, opened int) {
 	return len(p.names), opened
 }
 
-// Opened takes note of a file that was opened, and reports whether it is in the plan. A file that
-// comes several times counts once for each time. When all were opened, or nearly all, and one of the first is
-// opened again, another epoch begins.
+// Opened records an open and reports whether name is in the plan. Repeated names are consumed one
+// at a time. Reopening an early name when the plan is nearly finished starts a new epoch.
 func (p *Plan) Opened(name string) bool {
 	places := p.places[name]
 	if len(places) == 0 {
@@ -83,8 +81,7 @@ func (p *Plan) Opened(name string) bool {
 	return true
 }
 
-// over reports whether an open of a file that was opened before, at a place, begins another epoch: what was
-// not opened are the last files of some workers, or files that are left out.
+// over reports whether reopening the name at place starts a new epoch.
 func (p *Plan) over(place int) bool {
 	n := len(p.names)
 	if p.at == n {
@@ -101,7 +98,7 @@ func (p *Plan) over(place int) bool {
 	return missing <= max(1, n/leftPart) && last-place >= n/2
 }
 
-// leftPart is the part of a plan, one in so many, that may be left when another epoch begins.
+// leftPart allows a new epoch while 1/8 of the plan is unopened.
 const leftPart = 8
 
 // restart begins another epoch.
@@ -116,21 +113,20 @@ func (p *Plan) restart() {
 	p.at = 0
 }
 
-// advance moves at on to the first that was not opened.
+// advance moves at past opened names.
 func (p *Plan) advance() {
 	for p.at < len(p.names) && p.opened[p.at] {
 		p.at++
 	}
 }
 
-// Next returns the first count names that were not opened, in the order of the plan,
-// each once. Those that a reader left out are not waited for beyond twice the count.
+// Next returns up to count distinct unopened names, in order.
 func (p *Plan) Next(count int) (next []string) {
 	last := len(p.opened) - 1
 	for last >= p.at && !p.opened[last] {
 		last--
 	}
-	// What lies far behind the last that was opened was left out.
+	// Assume that names far behind the last open were skipped.
 	from := max(p.at, last+1-2*count)
 	for i := from; i < len(p.names) && len(next) < count; i++ {
 		if !p.opened[i] && !slices.Contains(next, p.names[i]) {
@@ -140,22 +136,20 @@ func (p *Plan) Next(count int) (next []string) {
 	return next
 }
 
-// maxStride is how far apart the numbers of files may be that one process reads one
-// after the other: ranks times workers.
+// maxStride limits the step between a process's shard numbers, which is ranks times workers.
 const maxStride = 1 << 16
 
-// Sequence watches the names of the files that one process opens, one after the other. It is
-// not safe for concurrent use. The zero value is ready.
+// A Sequence detects a constant numeric stride in the names that one process opens. The zero value
+// is ready to use. A Sequence is not safe for concurrent use.
 type Sequence struct {
 	last   string
 	group  int // which run of digits differed last
 	stride int64
-	times  int // that it was the same in a row
+	times  int // consecutive opens with this stride
 }
 
-// Opened takes note of a file that was opened and returns the names of the next count, when the
-// numbers in the last three names differ by the same: as in shards that are shared out
-// among ranks and workers.
+// Opened records an open. If the last three names have a constant stride, it returns the next count
+// names.
 func (s *Sequence) Opened(name string, count int) (next []string) {
 	if name == s.last {
 		return s.next(count)
@@ -187,10 +181,10 @@ func (s *Sequence) next(count int) (next []string) {
 	return next
 }
 
-// maxDigits of a number are looked at: it fits an int64.
+// maxDigits is the longest number that fits an int64.
 const maxDigits = 18
 
-// digits returns where the next run of digits from at on begins and ends.
+// digits returns the bounds of the first run of digits in name[at:].
 func digits(name string, at int) (begin, end int, ok bool) {
 	for begin = at; begin < len(name) && !isDigit(name[begin]); begin++ {
 	}
@@ -201,8 +195,8 @@ func digits(name string, at int) (begin, end int, ok bool) {
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
-// difference tells which run of digits two names differ in, and by how much; false when they
-// differ in something else as well, or in length other than of a number without zeros before it.
+// difference returns the index of the only number that differs between a and b, and the difference.
+// It fails if anything else differs, including zero padding.
 func difference(a, b string) (group int, by int64, ok bool) {
 	group = -1
 	for i, ai, bi := 0, 0, 0; ; i++ {
@@ -232,7 +226,7 @@ func number(s string) (n int64) {
 	return n
 }
 
-// advance adds to a run of digits in a name, which keeps its width.
+// advance adds by to the group'th number in name, preserving zero padding.
 func advance(name string, group int, by int64) (string, bool) {
 	begin, end := 0, 0
 	for i := 0; i <= group; i++ {
@@ -255,9 +249,9 @@ func advance(name string, group int, by int64) (string, bool) {
 		buf[at] = byte('0' + n%10)
 	}
 	if name[begin] == '0' && len(buf)-at > end-begin {
-		return "", false // would not be a name of this kind
+		return "", false // overflows the padded width
 	}
-	if name[begin] != '0' && n == 0 { // no zeros before a number that has none
+	if name[begin] != '0' && n == 0 { // not padded
 		for at < len(buf)-1 && buf[at] == '0' {
 			at++
 		}

@@ -118,8 +118,7 @@ func TestPlanIsBounded(t *testing.T) {
 	}
 }
 
-// Workers that take the files of a plan in turns, at speeds that differ, find each of them
-// among the next ones before they open it.
+// Workers that share a plan at different speeds find their files prefetched.
 func TestPlanOfManyWorkers(t *testing.T) {
 	const workers, shards, ahead = 8, 400, 16
 	r := rand.New(rand.NewPCG(1, 1))
@@ -149,7 +148,7 @@ func TestPlanOfManyWorkers(t *testing.T) {
 	}
 }
 
-// A plan goes on in the next epoch though some of its files are never opened, or late.
+// A plan restarts even if some files are skipped or opened late.
 func TestPlanOfSeveralEpochs(t *testing.T) {
 	const shards = 100
 	var p Plan
@@ -189,7 +188,7 @@ func TestPlanOfSeveralEpochs(t *testing.T) {
 	if _, opened := p.Len(); opened != 2 {
 		t.Errorf("%d opened", opened)
 	}
-	// Who looks at the first files again in the middle begins nothing.
+	// Reopening early files in mid-epoch does not restart the plan.
 	p = Plan{}
 	p.Add(all...)
 	for _, name := range all[:60] {

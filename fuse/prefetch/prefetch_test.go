@@ -1,216 +1,233 @@
 package prefetch
 
 import (
-	"math/rand/v2"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
 	"testing"
-	"time"
+	"testing/synctest"
 )
 
-const (
-	kib = int64(1) << 10
-	mib = int64(1) << 20
-)
+// fakeFile is a file of zeros between a head and a tail. Prefetches complete instantly.
+type fakeFile struct {
+	size            int64
+	head, tail      []byte
+	hang            bool           // ReadAt blocks until canceled
+	fetched, needed map[int64]bool // by block
+	misses          int
+	reader          *Reader
+}
 
-// total returns the bytes asked for, each counted once.
-func total(d *Detector, limit int64, reads [][2]int64) (asked int64) {
-	var have []Range
-	for _, r := range reads {
-		got := d.Read(r[0], r[1], limit)
-		if got.N == 0 {
+func (f *fakeFile) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
+	if f.hang {
+		<-ctx.Done()
+		return 0, ctx.Err()
+	}
+	if at := off - (f.size - int64(len(f.tail))); at >= 0 {
+		copy(p, f.tail[at:])
+	} else if off < int64(len(f.head)) {
+		copy(p, f.head[off:])
+	}
+	return len(p), nil
+}
+
+func (f *fakeFile) Prefetch(off, n int64) {
+	for b := off / block; b*block < off+n; b++ {
+		f.fetched[b] = true
+	}
+}
+
+func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
+	g := &Group{Mode: mode, Bytes: 2 << 30}
+	f.fetched, f.needed, f.reader = map[int64]bool{}, map[int64]bool{}, g.Open(name, f.size, f)
+	t.Cleanup(func() {
+		if f.reader.Close(); g.layoutBytes.Load() != 0 || g.streams.Load() != 0 {
+			t.Error("Close did not release the group's resources")
+		}
+	})
+	return f
+}
+
+// read reads a range block by block, skipping blocks that would be in the page cache.
+func (f *fakeFile) read(off, n int64) {
+	for b := off / block; b*block < off+n; b++ {
+		if f.needed[b] {
 			continue
 		}
-		for _, h := range have { // ranges of one stream grow to the right
-			if got.Off < h.Off+h.N && got.Off >= h.Off {
-				cut := min(got.N, h.Off+h.N-got.Off)
-				got.Off, got.N = got.Off+cut, got.N-cut
+		if !f.fetched[b] {
+			f.misses++
+		}
+		f.fetched[b], f.needed[b] = true, true
+		f.reader.Read(b*block, min(block, f.size-b*block))
+		synctest.Wait()
+	}
+}
+
+func (f *fakeFile) check(t *testing.T, amplification, missRatio float64) {
+	t.Helper()
+	n := float64(len(f.needed))
+	if a, m := float64(len(f.fetched))/n, float64(f.misses)/n; a > amplification || m > missRatio {
+		t.Errorf("amplification %.2f and miss ratio %.3f, want at most %v and %v", a, m, amplification, missRatio)
+	}
+}
+
+// model returns a safetensors file of 32 layers with three tensors each, stored in lexical order,
+// and its tensors in model order.
+func model(unit int64) (*fakeFile, []span) {
+	const base = 64 << 10
+	index := map[string]int{}
+	for i := range 96 {
+		index[fmt.Sprintf("layers.%d.%c", i/3, 'a'+i%3)] = i
+	}
+	header, tensors, off := map[string]any{"__metadata__": map[string]string{"format": "pt"}}, make([]span, 96), int64(0)
+	for _, name := range slices.Sorted(maps.Keys(index)) {
+		n := unit * int64(2+index[name]%3)
+		header[name] = map[string]any{"data_offsets": []int64{off, off + n}}
+		tensors[index[name]], off = span{off: base + off, n: n}, off+n
+	}
+	text, _ := json.Marshal(header)
+	return &fakeFile{size: base + off, head: fmt.Appendf(binary.LittleEndian.AppendUint64(nil, base-8), "%-*s", base-8, text)}, tensors
+}
+
+func TestSafetensors(t *testing.T) {
+	eager := func(f *fakeFile, tensors []span) {
+		for _, s := range tensors {
+			f.read(s.off, s.n)
+		}
+	}
+	probe := func(f *fakeFile, tensors []span) {
+		for _, s := range tensors {
+			f.read(s.off, 1)
+		}
+	}
+	slice := func(f *fakeFile, tensors []span, rank int64) {
+		for _, s := range tensors {
+			f.read(s.off, 1)
+			f.read(s.off+rank*s.n/4, s.n/4)
+		}
+	}
+	for _, c := range []struct {
+		name                     string
+		mode                     Mode
+		load                     func(f *fakeFile, tensors []span, rank int64)
+		amplification, missRatio float64
+	}{
+		{"tensor parallel", Auto, slice, 1.15, 0.15},
+		{"pipeline", Auto, func(f *fakeFile, s []span, r int64) { eager(f, s[24*r:][:24]) }, 1.3, 0.05},
+		{"lazy pipeline", Auto, func(f *fakeFile, s []span, r int64) { probe(f, s[24*r:][:24]); eager(f, s[24*r:][:24]) }, 1.4, 0.01},
+		{"lazy whole", Auto, func(f *fakeFile, s []span, _ int64) { probe(f, s); eager(f, s) }, 1, 0.002},
+		{"lazy slices", Partial, func(f *fakeFile, s []span, r int64) { probe(f, s); slice(f, s, r) }, 1.15, 0.15},
+	} {
+		for _, unit := range []int64{7 * mib, 29 * mib} {
+			for rank := range int64(4) {
+				t.Run(fmt.Sprint(c.name, "/", unit/mib, "/", rank), func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						f, tensors := model(unit)
+						f.open(t, c.mode, "m.safetensors").needed[0] = true // read through another descriptor
+						c.load(f, tensors, rank)
+						f.check(t, c.amplification, c.missRatio)
+					})
+				})
 			}
 		}
-		asked += got.N
-		have = append(have, got)
 	}
-	return asked
 }
 
-func sequence(from, n, step, count int64) (reads [][2]int64) {
-	for i := range count {
-		reads = append(reads, [2]int64{from + i*step, n})
-	}
-	return reads
-}
-
-func TestPatterns(t *testing.T) {
-	const size, limit = int64(4) << 30, 64 << 20
-	random := func() (reads [][2]int64) {
-		r := rand.New(rand.NewPCG(1, 2))
-		for range 2000 {
-			reads = append(reads, [2]int64{r.Int64N(size), 128 * kib})
+// table returns a Parquet file of 12 row groups with 10 column chunks of n bytes each.
+func table(n int64) *fakeFile {
+	b := []byte{4<<4 | thriftList, 12<<4 | thriftStruct}
+	for group := range int64(12) {
+		b = append(b, 1<<4|thriftList, 10<<4|thriftStruct)
+		for column := range int64(10) {
+			b = binary.AppendVarint(append(b, 3<<4|thriftStruct, 7<<4|thriftI64), n)
+			b = append(binary.AppendVarint(append(b, 2<<4|thriftI64), 4+(group*10+column)*n), 0, 0)
 		}
-		return reads
+		b = append(b, 0)
 	}
-	shuffled := sequence(0, 128*kib, 128*kib, 800)
-	for i := 0; i+3 < len(shuffled); i += 4 { // the kernel's readahead overtakes itself
-		shuffled[i], shuffled[i+2] = shuffled[i+2], shuffled[i]
-		shuffled[i+1], shuffled[i+3] = shuffled[i+3], shuffled[i+1]
+	b = append(binary.LittleEndian.AppendUint32(append(b, 0), uint32(len(b)+1)), "PAR1"...)
+	return &fakeFile{size: 4 + 120*n + int64(len(b)), tail: b}
+}
+
+func TestParquetColumn(t *testing.T) {
+	for _, column := range []int64{0, 4, 9} {
+		synctest.Test(t, func(t *testing.T) {
+			const n = 9 * mib
+			f := table(n).open(t, Auto, "t.parquet")
+			f.read(f.size-8, 8)
+			for group := range int64(12) {
+				f.read(4+(group*10+column)*n, n)
+			}
+			f.check(t, 1.05, 0.1)
+		})
 	}
-	var two [][2]int64
-	for i := range int64(100) {
-		two = append(two, [2]int64{i * mib, mib}, [2]int64{size/2 + i*mib, mib})
+}
+
+// The file was written by pyarrow, which reported the chunk ranges in chunks.txt.
+func TestParquetFromPyarrow(t *testing.T) {
+	data, err := os.ReadFile("testdata/pyarrow.parquet")
+	want, err2 := os.ReadFile("testdata/chunks.txt")
+	if err = errors.Join(err, err2); err != nil {
+		t.Fatal(err)
 	}
-	tests := map[string]struct {
-		reads    [][2]int64
-		min, max int64
-	}{
-		"one read":           {sequence(0, 128*kib, 0, 1), 0, 0},
-		"sequential":         {sequence(0, mib, mib, 100), 155 * mib, 164 * mib},
-		"10 KiB steps":       {sequence(512, 10*kib, 10*kib, 10000), 97*mib + 55*mib, 98*mib + 64*mib},
-		"small skips":        {sequence(0, 100*kib, 120*kib, 1000), 110 * mib, 200 * mib},
-		"readahead shuffled": {shuffled, 150 * mib, 170 * mib},
-		"two streams":        {two, 2 * 155 * mib, 2 * 168 * mib},
-		"backwards":          {sequence(size-mib, 128*kib, -128*kib, 1000), 0, 2 * mib},
-		"far strides":        {sequence(0, 128*kib, 16*mib, 200), 0, 0},
-		"random":             {random(), 0, 3 * mib},
-		"same block":         {sequence(0, 4*kib, 0, 1000), 0, 2 * mib},
+	var got []byte
+	for _, e := range loadLayout(kindParquet, int64(len(data)), func(off, n int64) []byte { return data[off : off+n] }) {
+		got = fmt.Appendln(got, e.class, e.off, e.n)
 	}
-	for name, c := range tests {
-		t.Run(name, func(t *testing.T) {
-			d := New("x", size)
-			if got := total(&d, limit, c.reads); got < c.min || got > c.max {
-				t.Errorf("asked for %.1f MiB, want %.1f to %.1f", float64(got)/float64(mib), float64(c.min)/float64(mib), float64(c.max)/float64(mib))
+	if !bytes.Equal(got, want) {
+		t.Errorf("got:\n%swant:\n%s", got, want)
+	}
+}
+
+func TestModesAfterFirstMiB(t *testing.T) {
+	for mode, want := range map[Mode]int64{Auto: 256, Whole: 576, Partial: 1, Random: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			f, _ := model(2 * mib)
+			f.open(t, mode, "m.safetensors").read(0, mib)
+			if got := int64(len(f.fetched)) * block / mib; got != want {
+				t.Errorf("%s: fetched %d MiB, want %d", ModeNames[mode], got, want)
 			}
 		})
 	}
 }
 
-// A random reader that begins to read in sequence is recognised when it has read a MiB in a row.
-func TestSwitch(t *testing.T) {
-	d := New("x", 1<<41)
-	r := rand.New(rand.NewPCG(3, 4))
-	for range 100 {
-		d.Read(r.Int64N(1<<40), 4*kib, 64*mib)
-	}
-	for off := int64(0); off < 8*mib; off += 128 * kib {
-		got := d.Read(7<<30+off, 128*kib, 64*mib)
-		if asked := got.N > 0; asked && off < mib-128*kib {
-			t.Errorf("after %d KiB in a row asked for %+v", off/kib, got)
-		} else if read := off + 128*kib; read == mib && (got.Off != 7<<30+read || got.N < 2*mib) {
-			t.Errorf("after a MiB in a row asked for %+v", got)
-		}
-	}
+func TestMissingLayout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// Neither reads nor Close wait for a stalled load.
+		(&fakeFile{size: 1 << 30, hang: true}).open(t, Auto, "m.safetensors").read(100*mib, mib)
+
+		invalid := (&fakeFile{size: 200 * mib}).open(t, Auto, "m.safetensors")
+		invalid.read(100*mib, 100*mib)
+		invalid.check(t, 1, 0.01)
+	})
 }
 
-// Beyond the first chunks what is asked for anew is whole chunks.
-func TestWholeChunks(t *testing.T) {
-	const size, limit, chunk = 1000*mib + 5, 64 * mib, 8 * mib
-	d := New("x", size)
-	end, asks := int64(0), 0
-	for off := int64(0); off < size; off += mib {
-		got := d.Read(off, mib, limit)
-		if got.N == 0 || got.Off+got.N == end {
-			continue
+func FuzzLayout(f *testing.F) {
+	m, _ := model(mib)
+	f.Add(m.head, false)
+	f.Add(table(mib).tail, true)
+	f.Fuzz(func(t *testing.T, data []byte, columnar bool) {
+		file, k := &fakeFile{size: 1 << 40, head: data, tail: data}, kindSafetensors
+		if columnar {
+			k = kindParquet
 		}
-		if got.Off < 16*mib {
-			end = got.Off + got.N
-			continue
-		}
-		if end%chunk != 0 || got.Off > end {
-			t.Fatalf("asked from %d on after an end at %d", got.Off, end)
-		}
-		end = got.Off + got.N
-		asks++
-	}
-	if end != size || asks > int(size/chunk) {
-		t.Errorf("asked up to %d in %d steps, want %d in at most %d", end, asks, size, size/chunk)
-	}
-}
-
-// While a window grows, the reader has more than it has read asked for ahead of it, so that it
-// never waits for the next doubling.
-func TestGrows(t *testing.T) {
-	d := New("x", 1<<40)
-	ahead := int64(0)
-	for read := mib; read <= 64*mib; read += mib {
-		if got := d.Read(read-mib, mib, 64*mib); got.N > 0 {
-			ahead = got.Off + got.N
-		}
-		if lead := ahead - read; read > mib && lead < min(read, 56*mib) {
-			t.Errorf("%d MiB ahead after %d", lead/mib, read/mib)
-		}
-	}
-}
-
-// From a cold start the link of 500 Mbit/s with 30 ms is full: a simulated origin
-// serves chunks of 8 MiB, each a request of its own, all sharing the link.
-func TestFillsLink(t *testing.T) {
-	const (
-		size      = int64(1) << 30
-		chunk     = int64(8) << 20
-		rate      = 500e6 / 8 // bytes a second
-		roundTrip = 30 * time.Millisecond
-		tick      = time.Millisecond
-		read      = int64(1) << 20
-	)
-	var (
-		d       = New("x", size)
-		ready   = make(map[int64]time.Duration) // chunk → when its request reaches the link
-		done    = make(map[int64]int64)         // chunk → bytes here
-		order   []int64
-		off     int64
-		elapsed time.Duration
-	)
-	ask := func(from, n int64) {
-		for c := from / chunk; c*chunk < from+n; c++ {
-			if _, ok := ready[c]; !ok {
-				ready[c] = elapsed + roundTrip
-				order = append(order, c)
+		extents := loadLayout(k, file.size, func(off, n int64) []byte {
+			p := make([]byte, min(n, mib))
+			_, _ = file.ReadAt(t.Context(), p, off)
+			return p
+		})
+		p := newPredictor(extents, columnar, true, func(s span) {
+			if s.off < 0 || s.n < 0 || s.end() > file.size {
+				t.Fatalf("requested %+v", s)
 			}
-		}
-	}
-	for ; off < size && elapsed < time.Minute; elapsed += tick {
-		budget := int64(rate * tick.Seconds())
-		for _, c := range order { // the link serves requests in order
-			if ready[c] <= elapsed && budget > 0 {
-				n := min(budget, chunk-done[c])
-				done[c] += n
-				budget -= n
-			}
-		}
-		for off < size {
-			ask(off, read)
-			if c := off / chunk; done[c] < off%chunk+read {
-				break
-			}
-			off += read
-			if r := d.Read(off-read, read, 64<<20); r.N > 0 {
-				ask(r.Off, r.N)
-			}
-		}
-	}
-	ideal := time.Duration(float64(size)/rate*float64(time.Second)) + roundTrip
-	if share := float64(ideal) / float64(elapsed); share < 0.97 {
-		t.Errorf("took %v, the link needs %v: %.3f", elapsed, ideal, share)
-	}
-}
-
-func FuzzDetector(f *testing.F) {
-	f.Add(uint64(1), int64(1<<30), int64(64<<20), "x.tar", []byte("PAR1"))
-	f.Add(uint64(2), int64(1<<20), int64(1), "x.parquet", []byte("\x08\x00\x00\x00PAR1"))
-	f.Fuzz(func(t *testing.T, seed uint64, size, limit int64, name string, data []byte) {
-		r := rand.New(rand.NewPCG(seed, seed))
-		size = min(max(1, size), 1<<46)
-		d := New(name, size)
-		check := func(got Range) {
-			if got.N != 0 && (got.N < 0 || got.N > limit || got.Off < 0 || got.Off+got.N > size) {
-				t.Fatalf("seed %d: asked for %+v of %d bytes, limit %d", seed, got, size, limit)
-			}
-		}
-		for range 200 {
-			off, n := r.Int64N(size), 1+r.Int64N(1<<20)
-			if r.IntN(4) == 0 {
-				off = 0
-			}
-			check(d.Read(off, n, limit))
-			check(d.Saw(off, data, limit))
-			check(d.Saw(max(0, size-int64(len(data))), data, limit))
+		})
+		for _, e := range extents {
+			p.read(span{off: e.off + e.n/2, n: 2 * mib}, 1<<30)
 		}
 	})
 }

@@ -71,6 +71,7 @@ type Config struct {
 
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
 	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cluster-wide cache limit for the dataset (default: unlimited)"`
+	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache the dataset while idle: auto (after sequential reads), on or off"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
@@ -138,6 +139,7 @@ func Default() Config {
 		DirMode:             0o555,
 		VerifyReads:         "auto",
 		CachePolicy:         "epoch",
+		Prefetch:            "auto",
 		PrefetchShards:      4,
 		BackgroundFill:      FillAuto,
 		KubeletDir:          "/var/lib/kubelet",

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/spf13/pflag"
+
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
 // GroupAnnotation is the flag annotation under which [Bind] records the help section.
@@ -44,6 +46,7 @@ func Completions() map[string][]string {
 		"addressing":   addressings,
 		"verify-reads": verifyReads,
 
+		"prefetch":        prefetch.ModeNames,
 		"background-fill": backgroundFills,
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
 // Valid values of the enumerated options.
@@ -231,6 +233,9 @@ func checkMount(c Config) *problem {
 	}
 	if !slices.Contains([]string{"epoch", "lru", "none"}, c.CachePolicy) {
 		return &problem{[]string{"cache-policy"}, fmt.Sprintf("%q is not a cache policy", c.CachePolicy), "use epoch, lru or none"}
+	}
+	if _, err := prefetch.ParseMode(c.Prefetch); err != nil {
+		return &problem{[]string{"prefetch"}, err.Error(), ""}
 	}
 	if c.PrefetchShards < 0 || c.PrefetchShards > maxPrefetchShards {
 		return &problem{[]string{"prefetch-shards"}, fmt.Sprintf("shard count %d is not between 0 and %d", c.PrefetchShards, maxPrefetchShards), ""}

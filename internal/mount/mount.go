@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
@@ -92,6 +93,7 @@ func (m *Mount) sameOptions(other *Mount) bool {
 // baseConfig returns the session settings that follow from m's options.
 func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 	o := m.Options
+	mode, _ := prefetch.ParseMode(o.Prefetch) // validated with the options
 	return fuse.Config{
 		Bucket:          m.Bucket,
 		Prefix:          m.rawPrefix,
@@ -104,6 +106,7 @@ func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 		DirMode:         fs.FileMode(o.DirMode),
 		AllowOther:      o.AllowOther,
 		NoPassthrough:   o.VerifyReads == "always",
+		Prefetch:        mode,
 		NextFiles:       cmp.Or(o.PrefetchShards, -1), // fuse treats 0 as the default and -1 as off
 		MetadataTimeout: time.Duration(o.OriginTimeout),
 		Logger:          log,

@@ -10,32 +10,32 @@ import (
 	"testing"
 )
 
-// block is what is fetched at least.
+// block is the minimum fetch size.
 const block = 256 * kib
 
-// outcome is what a reader cost and got.
+// outcome is the result of a simulation.
 type outcome struct {
 	touched, fetched int64 // distinct blocks
 	waits            int   // times that a reader had to ask for a block itself
-	ranges           int   // asked for ahead
+	ranges           int   // requested ahead
 }
 
 func (o outcome) amplification() float64 { return float64(o.fetched) / float64(o.touched) }
 
-// simulate has a file read, with everything that is asked for coming at once.
-func simulate(d *Detector, content map[int64][]byte, reads [][2]int64) (o outcome) {
+// simulate replays reads, with prefetches completing instantly.
+func simulate(d *detector, content map[int64][]byte, reads [][2]int64) (o outcome) {
 	touched, here := map[int64]bool{}, map[int64]bool{}
-	bring := func(r Range) {
-		for b := r.Off / block; r.N > 0 && b*block < r.Off+r.N; b++ {
+	bring := func(r span) {
+		for b := r.off / block; r.n > 0 && b*block < r.off+r.n; b++ {
 			here[b] = true
 		}
-		if r.N > 0 {
+		if r.n > 0 {
 			o.ranges++
 		}
 	}
 	for _, r := range reads {
 		off, n := r[0], min(r[1], d.size-r[0])
-		got := d.Read(off, n, 1<<40)
+		got := d.read(off, n, 1<<40)
 		missing := false
 		for b := off / block; b*block < off+n; b++ {
 			missing = missing || !here[b]
@@ -46,7 +46,7 @@ func simulate(d *Detector, content map[int64][]byte, reads [][2]int64) (o outcom
 		}
 		bring(got)
 		if data, ok := content[off]; ok {
-			bring(d.Saw(off, data, 1<<40))
+			bring(d.inspect(off, data, 1<<40))
 		}
 	}
 	o.touched, o.fetched = int64(len(touched)), int64(len(here))
@@ -97,14 +97,14 @@ func TestReaders(t *testing.T) {
 		"webdataset, unnamed":         {"a", shard, head(tarHead), sequence(0, 64*kib, 64*kib, shard/64/kib), 1, 1},
 		"sequential, unknown":         {"a", shard, nil, sequence(0, 128*kib, 128*kib, shard/128/kib), 1, 2},
 		"a small file":                {"a.jpg", 900 * kib, nil, sequence(0, 64*kib, 64*kib, 15), 1, 1},
-		"looked at only":              {"a", shard, nil, sequence(0, 64*kib, 0, 1), 1, 1},
-		"a tar that is looked at":     {"a.tar", shard, head(tarHead), sequence(0, 64*kib, 0, 1), 9, 1},
+		"header only":                 {"a", shard, nil, sequence(0, 64*kib, 0, 1), 1, 1},
+		"tar header only":             {"a.tar", shard, head(tarHead), sequence(0, 64*kib, 0, 1), 9, 1},
 		"random 4 KiB":                {"a.bin", large, nil, places(1, large, 4*kib, 4*kib, 3000), 1.01, 3000},
 		"random 4 KiB, a tar":         {"a.tar", large, nil, places(2, large, 4*kib, 4*kib, 3000), 1.01, 3000},
 		"random 1 MiB, in odd pieces": {"a.bin", large, nil, places(3, large, mib+4*kib, mib, 2000), 1.1, 4000},
 		// wids: a sample of 300 KiB anywhere, in the kernel's steps.
 		"samples by index": {"a.tar", large, nil, places(4, large, 300*kib, 64*kib, 2000), 1.15, 2100},
-		// Columns of 8 MiB anywhere: asked for as a whole when a few were seen.
+		// Columns of 8 MiB anywhere: requested as a whole when a few were seen.
 		"columns":       {"a.parquet", large, nil, places(5, large, 8*mib, mib, 500), 1.1, 600},
 		"eight threads": {"a.bin", large, nil, interleave(threads(8, large)...), 1.1, 8 * 400},
 		// A descriptor that is shared by readers of sections.
@@ -112,7 +112,7 @@ func TestReaders(t *testing.T) {
 	}
 	for name, c := range tests {
 		t.Run(name, func(t *testing.T) {
-			d := New(c.name, c.size)
+			d := newDetector(c.name, c.size)
 			got := simulate(&d, c.content, c.reads)
 			if got.amplification() > c.amplification || got.waits > c.waits {
 				t.Errorf("amplification %.3f, want %.3f; waits %d, want %d; %+v", got.amplification(), c.amplification, got.waits, c.waits, got)
@@ -137,10 +137,10 @@ func sections(n int, bytes int64) (all [][][2]int64) {
 	return all
 }
 
-// A reader that jumped for long has a window again when it has read little in a row.
+// Readahead resumes soon after a random reader becomes sequential.
 func TestSwitchesBack(t *testing.T) {
 	const size = 10 << 10 * mib
-	d := New("a.tar", size)
+	d := newDetector("a.tar", size)
 	simulate(&d, nil, places(9, size, 300*kib, 64*kib, 500))
 	got := simulate(&d, nil, sequence(5<<10*mib, 128*kib, 128*kib, 800))
 	if got.waits > 6 {
@@ -148,7 +148,7 @@ func TestSwitchesBack(t *testing.T) {
 	}
 }
 
-// The header, or the footer, is asked for as a whole as soon as its length is known.
+// The header, or the footer, is requested as a whole as soon as its length is known.
 func TestHeadersAndFooters(t *testing.T) {
 	const size = 1 << 30
 	safetensors := append(binary.LittleEndian.AppendUint64(nil, 5<<20), []byte(`{"a":{"dtype":"F32"`)...)
@@ -163,22 +163,22 @@ func TestHeadersAndFooters(t *testing.T) {
 		name string
 		off  int64
 		data []byte
-		want Range
+		want span
 	}{
-		"safetensors": {"m.safetensors", 0, safetensors, Range{Off: 64 << 10, N: 5<<20 + 8 - 64<<10}},
-		"parquet":     {"t.parquet", size - 64<<10, parquet, Range{Off: size - 3<<20 - 8, N: 3<<20 + 8 - 64<<10}},
-		"arrow":       {"t.arrow", size - 64<<10, arrow, Range{Off: size - 3<<20 - 10, N: 3<<20 + 10 - 64<<10}},
-		"zip":         {"t.npz", size - 64<<10, directory, Range{Off: size - 3<<20 - 29, N: 3<<20 + 29 - 64<<10}},
-		"nothing":     {"t", size - 64<<10, make([]byte, 64<<10), Range{}},
+		"safetensors": {"m.safetensors", 0, safetensors, span{off: 64 << 10, n: 5<<20 + 8 - 64<<10}},
+		"parquet":     {"t.parquet", size - 64<<10, parquet, span{off: size - 3<<20 - 8, n: 3<<20 + 8 - 64<<10}},
+		"arrow":       {"t.arrow", size - 64<<10, arrow, span{off: size - 3<<20 - 10, n: 3<<20 + 10 - 64<<10}},
+		"zip":         {"t.npz", size - 64<<10, directory, span{off: size - 3<<20 - 29, n: 3<<20 + 29 - 64<<10}},
+		"nothing":     {"t", size - 64<<10, make([]byte, 64<<10), span{}},
 	}
 	for name, c := range tests {
 		t.Run(name, func(t *testing.T) {
-			d := New(c.name, size)
-			if got := d.Read(c.off, int64(len(c.data)), 1<<30); got != (Range{}) {
-				t.Errorf("before: asked for %+v", got)
+			d := newDetector(c.name, size)
+			if got := d.read(c.off, int64(len(c.data)), 1<<30); got != (span{}) {
+				t.Errorf("before: requested %+v", got)
 			}
-			if got := d.Saw(c.off, c.data, 1<<30); got != c.want {
-				t.Errorf("asked for %+v, want %+v", got, c.want)
+			if got := d.inspect(c.off, c.data, 1<<30); got != c.want {
+				t.Errorf("requested %+v, want %+v", got, c.want)
 			}
 		})
 	}
@@ -217,35 +217,35 @@ func TestKinds(t *testing.T) {
 	tests := map[string]struct {
 		name string
 		head []byte
-		want Kind
+		want kind
 	}{
-		"tar":                          {"noname", tarOf(t), Tar},
-		"no tar by its sum":            {"x", damaged, Unknown},
-		"named as something else":      {"x.parquet", tarOf(t), Tar},
-		"an empty tar keeps its name":  {"x.tar", make([]byte, 1024), Unknown},
-		"record":                       {"x", record, Records},
-		"record's name":                {"train.tfrecord-00001-of-00128", nil, Records},
-		"zip":                          {"x", zipped.Bytes(), Zip},
-		"parquet":                      {"x", []byte("PAR1 and so on"), Parquet},
-		"hdf5":                         {"x", []byte("\x89HDF\r\n\x1a\n"), HDF5},
-		"safetensors":                  {"x", append(binary.LittleEndian.AppendUint64(nil, 100), '{'), Safetensors},
-		"a length beyond the file":     {"x", append(binary.LittleEndian.AppendUint64(nil, 1<<40), '{'), Unknown},
-		"zstandard":                    {"x", []byte("\x28\xb5\x2f\xfd...."), Compressed},
-		"a name in capitals":           {"X.TAR", nil, Tar},
-		"text":                         {"x", []byte("hello"), Unknown},
-		"text that is named parquet":   {"x.parquet", []byte("hello"), Parquet},
-		"text that is named as a tar":  {"x.tar", bytes.Repeat([]byte("hello"), 200), Unknown},
-		"a checkpoint by its old name": {"x.ckpt", nil, Zip},
+		"tar":                          {"noname", tarOf(t), kindTar},
+		"no tar by its sum":            {"x", damaged, kindUnknown},
+		"named as something else":      {"x.parquet", tarOf(t), kindTar},
+		"an empty tar keeps its name":  {"x.tar", make([]byte, 1024), kindUnknown},
+		"record":                       {"x", record, kindRecords},
+		"record's name":                {"train.tfrecord-00001-of-00128", nil, kindRecords},
+		"zip":                          {"x", zipped.Bytes(), kindZip},
+		"parquet":                      {"x", []byte("PAR1 and so on"), kindParquet},
+		"hdf5":                         {"x", []byte("\x89HDF\r\n\x1a\n"), kindHDF5},
+		"safetensors":                  {"x", append(binary.LittleEndian.AppendUint64(nil, 100), '{'), kindSafetensors},
+		"a length beyond the file":     {"x", append(binary.LittleEndian.AppendUint64(nil, 1<<40), '{'), kindUnknown},
+		"zstandard":                    {"x", []byte("\x28\xb5\x2f\xfd...."), kindCompressed},
+		"a name in capitals":           {"X.TAR", nil, kindTar},
+		"text":                         {"x", []byte("hello"), kindUnknown},
+		"text that is named parquet":   {"x.parquet", []byte("hello"), kindParquet},
+		"text that is named as a tar":  {"x.tar", bytes.Repeat([]byte("hello"), 200), kindUnknown},
+		"a checkpoint by its old name": {"x.ckpt", nil, kindZip},
 	}
 	for name, c := range tests {
 		t.Run(name, func(t *testing.T) {
-			head := append(c.head, bytes.Repeat([]byte("."), max(0, SniffBytes-len(c.head)))...)
-			d := New(c.name, 1<<30)
+			head := append(c.head, bytes.Repeat([]byte("."), max(0, sniffBytes-len(c.head)))...)
+			d := newDetector(c.name, 1<<30)
 			if c.head != nil {
-				d.Saw(0, head, 1<<30)
+				d.inspect(0, head, 1<<30)
 			}
-			if d.Kind() != c.want {
-				t.Errorf("is %v, want %v", d.Kind(), c.want)
+			if d.kind != c.want {
+				t.Errorf("is %v, want %v", d.kind, c.want)
 			}
 		})
 	}

@@ -2,8 +2,8 @@ package prefetch
 
 import "encoding/binary"
 
-// AppendBinary appends the plan and how far its reader is to b. Names are written as what differs from
-// the one before: some eight bytes each, where they are numbered.
+// AppendBinary appends the plan and its progress to b. Prefix compression reduces numbered names to
+// about eight bytes each.
 func (p *Plan) AppendBinary(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(p.names)))
 	before := ""
@@ -35,8 +35,8 @@ func (p *Plan) AppendBinary(b []byte) []byte {
 	return b
 }
 
-// ParsePlan reads a plan that AppendBinary wrote from the start of b, and returns what follows it;
-// false when there is none, or one beyond the limits.
+// ParsePlan decodes the output of AppendBinary and returns the remaining bytes. It fails on invalid
+// or oversized input.
 func ParsePlan(b []byte) (p *Plan, rest []byte, ok bool) {
 	r := reader{b: b, ok: true}
 	p = new(Plan)
@@ -64,13 +64,13 @@ func ParsePlan(b []byte) (p *Plan, rest []byte, ok bool) {
 	return p, r.b, r.ok
 }
 
-// reader takes numbers and bytes from b as long as there are some.
+// reader decodes from b. Any error clears ok.
 type reader struct {
 	b  []byte
 	ok bool
 }
 
-// number returns the next number, or 0 when there is none up to most.
+// number reads a uvarint no greater than most.
 func (r *reader) number(most int) int {
 	n, size := binary.Uvarint(r.b)
 	if size <= 0 || n > uint64(most) {
@@ -81,7 +81,7 @@ func (r *reader) number(most int) int {
 	return int(n)
 }
 
-// bytes returns the next n bytes, or none when there are fewer.
+// bytes reads n bytes.
 func (r *reader) bytes(n int) []byte {
 	if n > len(r.b) {
 		r.b, r.ok = nil, false

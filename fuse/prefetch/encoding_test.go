@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A plan that was written is the same when it is read, wherever its readers are.
-func TestPlansComeBack(t *testing.T) {
+// Encoding preserves names and progress.
+func TestPlanRoundTrip(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 5))
 	var all []string
 	for i := range 1000 {

@@ -1,0 +1,179 @@
+package prefetch
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"slices"
+	"strconv"
+)
+
+const (
+	maxExtents    = 1 << 16
+	maxNameBytes  = 256 // longer tensor names are truncated
+	extentBytes   = 512 // upper bound on the memory for an extent and its pattern
+	parseOverhead = 16  // memory for parsing, per byte of metadata
+)
+
+// An extent is a tensor or a Parquet column chunk.
+type extent struct {
+	span
+	name  string // sorts in model order
+	class string // shared by the same tensor of every layer, or the chunks of one column
+}
+
+// loadLayout returns a file's non-empty extents, sorted and disjoint, or nil if its metadata is
+// unreadable or invalid. read returns exactly n bytes, or nil.
+func loadLayout(k kind, size int64, read func(off, n int64) []byte) []extent {
+	var extents []extent
+	if k == kindSafetensors {
+		if n := headerBytes(read(0, 9), size); n > 0 {
+			extents = parseSafetensors(read(8, n-8), n)
+		}
+	} else if n := footerBytes(read(size-8, 8)); n > 8 && n <= size {
+		extents = parseParquet(read(size-n, n-8))
+	}
+	extents = slices.DeleteFunc(extents, func(e extent) bool { return e.n == 0 })
+	slices.SortFunc(extents, func(a, b extent) int { return cmp.Compare(a.off, b.off) })
+	var end int64
+	for _, e := range extents {
+		if e.off < end || e.n < 0 || e.n > size-e.off {
+			return nil
+		}
+		end = e.end()
+	}
+	return extents
+}
+
+// parseSafetensors parses the JSON header described at https://github.com/huggingface/safetensors.
+// Its offsets are relative to base.
+func parseSafetensors(header []byte, base int64) (extents []extent) {
+	var tensors map[string]struct {
+		Offsets [2]int64 `json:"data_offsets"`
+	}
+	if json.Unmarshal(header, &tensors) != nil || len(tensors) > maxExtents {
+		return nil
+	}
+	for name, t := range tensors {
+		name = name[:min(len(name), maxNameBytes)]
+		var key, class []byte
+		for at := 0; at < len(name); {
+			begin, end, _ := digits(name, at)
+			class = append(class, name[at:begin]...)
+			// A length before each number sorts layer 2 before layer 10.
+			key = append(append(append(key, name[at:begin]...), byte(end-begin)), name[begin:end]...)
+			at = end
+		}
+		s := span{off: base + t.Offsets[0], n: t.Offsets[1] - t.Offsets[0]}
+		extents = append(extents, extent{s, string(key), string(class)})
+	}
+	return extents
+}
+
+// parseParquet extracts the column chunks from a FileMetaData structure. Field IDs are from
+// parquet.thrift in https://github.com/apache/parquet-format.
+func parseParquet(footer []byte) (extents []extent) {
+	const (
+		rowGroups, columns, metaData             = 4, 1, 3
+		compressedSize, dataPage, dictionaryPage = 7, 9, 11
+	)
+	var column int
+	var chunk span
+	t := thrift{reader: reader{b: footer, ok: true}}
+	t.visit = func(path []int64, v int64) {
+		switch {
+		case slices.Equal(path, []int64{rowGroups}):
+			column = 0
+		case len(path) < 3 || [3]int64(path) != [3]int64{rowGroups, columns, metaData}:
+		case len(path) == 3:
+			extents = append(extents, extent{span: chunk, class: strconv.Itoa(column)})
+			column, chunk = column+1, span{}
+			t.ok = t.ok && len(extents) <= maxExtents
+		case path[3] == compressedSize:
+			chunk.n = v
+		case (path[3] == dataPage || path[3] == dictionaryPage) && v > 0:
+			chunk.off = min(v, cmp.Or(chunk.off, v))
+		}
+	}
+	if t.value(thriftStruct, make([]int64, 0, maxThriftDepth), 0); !t.ok {
+		return nil
+	}
+	return extents
+}
+
+// Type codes of the Thrift compact protocol. Parquet does not use maps.
+const (
+	thriftTrue = 1 + iota
+	thriftFalse
+	thriftByte
+	thriftI16
+	thriftI32
+	thriftI64
+	thriftDouble
+	thriftBinary
+	thriftList
+	thriftSet
+	_
+	thriftStruct
+
+	maxThriftDepth = 32
+)
+
+// thrift walks a message in the Thrift compact protocol. It calls visit with the path of field IDs
+// for each integer, and at the end of each struct.
+type thrift struct {
+	reader
+	visit func(path []int64, v int64)
+}
+
+func (t *thrift) value(typ byte, path []int64, depth int) {
+	t.ok = t.ok && depth < maxThriftDepth
+	switch typ {
+	case thriftTrue, thriftFalse, thriftByte:
+		t.bytes(1)
+	case thriftI16, thriftI32, thriftI64:
+		t.visit(path, t.integer())
+	case thriftDouble:
+		t.bytes(8)
+	case thriftBinary:
+		t.bytes(t.number(len(t.b)))
+	case thriftList, thriftSet:
+		n, elem := t.header()
+		if n == 15 {
+			n = t.number(len(t.b))
+		}
+		for ; n > 0 && t.ok; n-- {
+			t.value(elem, path, depth+1)
+		}
+	case thriftStruct:
+		for id := int64(0); t.ok; {
+			delta, field := t.header()
+			if field == 0 {
+				t.visit(path, 0)
+				return
+			}
+			if id += int64(delta); delta == 0 {
+				id = t.integer()
+			}
+			if field > thriftFalse { // a boolean field's type is its value
+				t.value(field, append(path, id), depth+1)
+			}
+		}
+	default:
+		t.ok = false
+	}
+}
+
+// header splits a field or list header into its count and type.
+func (t *thrift) header() (int, byte) {
+	if b := t.bytes(1); t.ok {
+		return int(b[0] >> 4), b[0] & 15
+	}
+	return 0, 0
+}
+
+func (t *thrift) integer() int64 {
+	v, n := binary.Varint(t.b)
+	t.b, t.ok = t.b[max(n, 0):], t.ok && n > 0
+	return v
+}

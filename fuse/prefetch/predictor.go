@@ -1,0 +1,238 @@
+package prefetch
+
+import (
+	"cmp"
+	"slices"
+	"sort"
+)
+
+const (
+	// overshootBytes is the most that kernel readahead adds to an extent that is not being read.
+	overshootBytes = 3 << 19
+	// speculationShare limits requests for extents not yet reached to 1/4 of the bytes in use. This
+	// bounds the waste when a reader stops, as a pipeline stage does after its last layer.
+	speculationShare = 4
+	// lazyProbes is the number of tensors opened but not read that indicates a lazy load. It exceeds
+	// the four threads with which transformers opens tensors.
+	lazyProbes = 6
+	// maxLookahead limits the extents examined for each one that the reader reaches.
+	maxLookahead = 1024
+	// nearExtents is how far apart two extents may be and still count as read in order.
+	nearExtents = 8
+	// patternSlots is the resolution of a pattern.
+	patternSlots = 256
+)
+
+// A pattern records which fractions of the extents of one class have been read.
+type pattern struct {
+	slots [patternSlots]bool
+	count int64
+}
+
+// A part is an extent and its read history.
+type part struct {
+	span
+	pattern   *pattern
+	rank      [2]int // position in each of predictor.orders
+	read      int64  // bytes
+	requested int64  // bytes
+
+	probed  bool // the first byte was read
+	deep    bool // bytes away from both ends were read
+	entered bool // more was read than kernel readahead explains
+	wanted  bool // entered, or probed during a lazy load
+}
+
+// A predictor prefetches within a file whose layout is known.
+//
+// Readers treat the extents of a class alike: a tensor-parallel rank takes the same slice from
+// every layer, and a query takes the same columns from every row group. The predictor replays each
+// class's pattern on the extent that the reader enters and on those that follow it. It requests
+// whole tensors if earlier ones were read in full, or if the reader opens many tensors without
+// reading them, as from_pretrained does.
+type predictor struct {
+	submit    func(span)
+	columnar  bool // extents are read in full or not at all
+	allowLazy bool
+
+	orders [2][]*part // by offset and by name
+	scores [2]int     // how often the reader followed each order
+	last   *part      // most recently wanted large extent
+
+	probed, deep int     // number of large extents with that flag
+	probes       []*part // probed since the load last looked lazy
+
+	current                  *part // most recently entered large extent
+	enteredSize, enteredRead int64 // totals over entered extents
+
+	total, wanted, speculative int64 // bytes read, requested for wanted extents, and for others
+}
+
+func newPredictor(extents []extent, columnar, allowLazy bool, submit func(span)) *predictor {
+	p := &predictor{submit: submit, columnar: columnar, allowLazy: allowLazy && !columnar}
+	patterns := make(map[string]*pattern)
+	for i, e := range extents {
+		if patterns[e.class] == nil {
+			patterns[e.class] = new(pattern)
+		}
+		p.orders[0] = append(p.orders[0], &part{span: e.span, pattern: patterns[e.class], rank: [2]int{i}})
+	}
+	p.orders[1] = slices.Clone(p.orders[0])
+	slices.SortStableFunc(p.orders[1], func(a, b *part) int {
+		return cmp.Compare(extents[a.rank[0]].name, extents[b.rank[0]].name)
+	})
+	for i, e := range p.orders[1] {
+		e.rank[1] = i
+	}
+	return p
+}
+
+func (e *part) large() bool { return e.n > overshootBytes }
+
+// from returns the extents that end after off.
+func (p *predictor) from(off int64) []*part {
+	parts := p.orders[0]
+	return parts[sort.Search(len(parts), func(i int) bool { return parts[i].end() > off }):]
+}
+
+// read records a read and submits predictions, at most limit bytes of them speculative.
+func (p *predictor) read(s span, limit int64) {
+	p.total += s.n
+	for _, e := range p.from(s.off) {
+		if e.off >= s.end() {
+			break
+		}
+		p.record(e, s)
+		if !e.entered && (e.read >= min(overshootBytes, e.n) || e.requested > 0 && e.read >= e.requested/2) {
+			e.entered = true
+			p.enteredSize, p.enteredRead = p.enteredSize+e.n, p.enteredRead+e.read
+			if e.large() {
+				p.current = e
+			}
+			p.want(e, limit)
+		}
+	}
+	if p.lazy() {
+		for _, e := range p.probes {
+			p.want(e, limit)
+		}
+		p.probes = p.probes[:0]
+	}
+}
+
+// record adds the part of s that overlaps e to e's history.
+func (p *predictor) record(e *part, s span) {
+	lo, hi := max(s.off, e.off)-e.off, min(s.end(), e.end())-e.off
+	e.read += hi - lo
+	if e.entered {
+		p.enteredRead += hi - lo
+	}
+	if e.large() && lo == 0 && !e.probed {
+		e.probed, p.probed, p.probes = true, p.probed+1, append(p.probes, e)
+	}
+	if e.large() && lo > 0 && hi < e.n && !e.deep {
+		e.deep, p.deep = true, p.deep+1
+	}
+	if p.columnar && e.read >= overshootBytes {
+		lo, hi = 0, e.n
+	}
+	slot := func(off int64) int64 { return (off*patternSlots + e.n/2) / e.n }
+	for i := slot(lo); i < slot(hi); i++ {
+		if !e.pattern.slots[i] {
+			e.pattern.slots[i] = true
+			e.pattern.count++
+		}
+	}
+}
+
+// lazy reports whether the reader maps tensors now and will read them later. The safetensors
+// library touches the first page of each tensor that it returns.
+func (p *predictor) lazy() bool {
+	return p.allowLazy && p.probed >= lazyProbes && p.deep*4 < p.probed
+}
+
+// wholeTensors reports whether tensors should be requested in full.
+func (p *predictor) wholeTensors() bool {
+	size, read := p.enteredSize, p.enteredRead
+	if p.current != nil { // still being read
+		size, read = size-p.current.n, read-p.current.read
+	}
+	return p.lazy() || !p.columnar && size > 2*overshootBytes && read >= size-size/4
+}
+
+// want requests e and, within the speculation budget, the extents that follow it.
+func (p *predictor) want(e *part, limit int64) {
+	if e.wanted {
+		return
+	}
+	e.wanted = true
+	p.speculative -= e.requested
+	p.request(e)
+	p.wanted += e.requested
+	if e.large() {
+		for i := range p.scores {
+			if p.last != nil && e.rank[i] > p.last.rank[i] && e.rank[i] <= p.last.rank[i]+nearExtents {
+				p.scores[i]++
+			}
+		}
+		p.last = e
+	}
+	order := 0
+	if p.scores[1] > p.scores[0] {
+		order = 1
+	}
+	budget := min(limit, max(p.wanted, p.total)/speculationShare)
+	following := p.orders[order][e.rank[order]+1:]
+	for _, next := range following[:min(len(following), maxLookahead)] {
+		if next.wanted || next.requested > 0 {
+			continue
+		}
+		if p.speculative+p.predicted(next) > budget {
+			break
+		}
+		p.request(next)
+		p.speculative += next.requested
+	}
+}
+
+// predicted returns the number of bytes of e that the reader is expected to read.
+func (p *predictor) predicted(e *part) int64 {
+	if p.wholeTensors() {
+		return e.n
+	}
+	return e.n * e.pattern.count / patternSlots
+}
+
+// request submits the predicted ranges of e.
+func (p *predictor) request(e *part) {
+	n := p.predicted(e)
+	if n <= e.requested {
+		return
+	}
+	if e.requested = n; n == e.n {
+		p.submit(e.span)
+		return
+	}
+	for i := int64(0); i < patternSlots; i++ {
+		first := i
+		for i < patternSlots && e.pattern.slots[i] {
+			i++
+		}
+		if i > first {
+			lo, hi := e.n*first/patternSlots, e.n*i/patternSlots
+			p.submit(span{off: e.off + lo, n: hi - lo})
+		}
+	}
+}
+
+// clip limits a stream's readahead, which covers reads that no pattern predicted. It stays within
+// the current extent and within half of those reads.
+func (p *predictor) clip(s span) span {
+	parts := p.from(s.off)
+	if len(parts) == 0 {
+		return s
+	}
+	e := parts[0]
+	s.n = min(s.n, e.end()-s.off, (e.read-max(e.requested, overshootBytes))/2)
+	return s
+}
