@@ -10,7 +10,7 @@ import (
 // Without room on the disk, what is fetched ahead of the readers must stay in
 // memory until they come, or the origin is asked for it twice.
 func TestFetchingAheadWithoutADiskAsksTheOriginOnce(t *testing.T) {
-	for _, buffers := range []int{2, 4, 16, 64} {
+	for _, buffers := range []int{4, 16, 64} {
 		for _, readers := range []int{1, 4} {
 			t.Run(fmt.Sprintf("%d buffers, %d readers", buffers, readers), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,8 +14,7 @@ import (
 func TestBring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data := make([]byte, 3*512<<10+77)
-		w := &watched{up: slowly(data, 10*time.Millisecond)}
-		r := newRig(t, 64, func(c *Config) { c.Origin = w })
+		r := newRig(t, 64, func(c *Config) { c.Origin = slowly(data, 10*time.Millisecond) })
 		obj, _ := r.put("k", len(data))
 		defer r.shut(t)
 		f := r.open(t, obj)
@@ -22,7 +22,7 @@ func TestBring(t *testing.T) {
 		span := func(i uint32) chunk.Span { return small.ChunkSpan(obj.Size, i) }
 		for range 2 {
 			for i := range uint32(2) {
-				if err := f.Bring(t.Context(), i, false); err != nil || !f.Holds(span(i)) {
+				if err := f.EnsureCached(t.Context(), i, chunk.Bulk); err != nil || !f.Holds(span(i)) {
 					t.Fatalf("chunk %d: %v, held %v", i, err, f.Holds(span(i)))
 				}
 			}
@@ -41,14 +41,14 @@ func TestBring(t *testing.T) {
 		if _, err := f.ReadAt(t.Context(), buf, 2*512<<10); err != nil {
 			t.Fatal(err)
 		}
-		if err := f.Bring(t.Context(), 2, false); err != nil || f.Holds(span(2)) {
+		if err := f.EnsureCached(t.Context(), 2, chunk.Bulk); !errors.Is(err, ErrNoSpace) || f.Holds(span(2)) {
 			t.Fatalf("%v, held by a tier that is full", err)
 		}
 		if r.Stats().MemoryBlocks.Load() == 0 {
 			t.Fatal("nothing is in memory")
 		}
 		full(false)
-		if err := f.Bring(t.Context(), 2, false); err != nil || !f.Holds(span(2)) {
+		if err := f.EnsureCached(t.Context(), 2, chunk.Bulk); err != nil || !f.Holds(span(2)) {
 			t.Errorf("%v, held %v", err, f.Holds(span(2)))
 		}
 		r.DropFromMemory(obj)

@@ -1,38 +1,21 @@
-// Package cache is the read path of one node: its own tiers, then its peers,
-// then the origin.
+// Package cache implements the read path of a node: memory, disk, peers and the origin.
 //
-// The life of a read. [File.ReadAt] takes the blocks it needs from memory and
-// from the disk tier. For those that are missing it joins the flight of their
-// chunk: one a chunk and node, which knows every block that is on its way and
-// everybody who waits for it. A block that nobody fetches yet is fetched by a
-// call of the flight, first from [Config.Peers]; when these answer
-// [chunk.ErrNotHeld] this node is the one to ask [Config.Origin]. A block that
-// lands is put into the disk tier, then copied to each reader and lent to each
-// peer that waits ([Cache.Lend]), all in the order in which blocks arrive. A
-// block that the disk does not admit stays in memory while there is room, and
-// streams through to those who wait when there is none. What is fetched ahead of a
-// reader keeps its place, on the disk or in memory, until he has had it.
+// [File.ReadAt] and [Cache.ServeBlocks] return the blocks that the node holds and wait for the
+// rest. All waiters for a block share one fetch, which tries [Config.Peers] and then
+// [Config.Origin]. A block is available from memory as soon as it arrives and is written to disk in
+// the background. Transfers that no reader is blocked on ([File.Prefetch], [File.EnsureCached]) go
+// through one scheduler, which paces them by priority, bandwidth and space.
 //
-// It promises: right bytes or an error, never a short read before the end; every
-// block is fetched once however many ask, here or from peers; what an upstream
-// delivered before it failed is kept and only the rest asked again; a failure
-// of the disk costs a hit, never a read; one buffer of the arena is enough for
-// progress. Errors keep their class (objstore.ErrChanged and its siblings). Those who wait
-// for a block may have different rights at the origin: when it refuses one of them, he alone
-// gets the error, and the fetch goes on with the right of the next.
+// A read returns the bytes of one object version or an error that keeps its objstore class. A disk
+// failure is a cache miss. The package does not predict reads (see fuse/prefetch), choose peers
+// (see peer) or authorize: it serves cached data to every caller.
 //
-// It leaves to others: who owns a chunk and which peer to ask (package peer),
-// what to prefetch (fuse/prefetch), what to evict (cache/disk), names (cache/meta), and who may
-// open what: what is here is served to whoever opened it.
-//
-// Parts: cache/mem, the arena. Implementations: cache/disk, a
-// [Tier] by way of [TierOf]. cache/meta stands beside it.
-//
-// Lock order: leash.mu, then flight.mu, then object.mu, then fill.mu, then ahead.mu, then Cache.mu; idle.mu, due.mu and
-// unread.mu stand alone. No I/O under any of them.
+// The lock order is scheduler.mu, object.mu, then Cache.mu or pageStore.mu. None is held during
+// I/O. See docs/design/read-path.md for the order of all other waits.
 package cache
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,214 +28,133 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Defaults of a [Config].
-const (
-	DefaultProgressTimeout = 60 * time.Second
-	DefaultPeerStall       = 30 * time.Second
-	DefaultOriginStall     = 30 * time.Second
-	DefaultLinger          = time.Second
-	DefaultMaxFetches      = 256 // calls to upstreams; each holds at most one buffer
-	DefaultMaxPrefetches   = 128 // of these and of those queued, where that many fill a link
-	DefaultFillChunks      = 4
+// DefaultProgressTimeout is the default for [Config.ProgressTimeout].
+const DefaultProgressTimeout = 60 * time.Second
 
-	// DefaultFastFillChunks hides the way down a chain of some fifty nodes, which takes as
-	// long as fifty blocks, where links are so fast that the share of one chunk is no matter.
-	DefaultFastFillChunks = 16
-
-	// DefaultFastestFillChunks keeps links busy that bring more than 1 GB/s: what a node is to receive next comes at times that differ more
-	// than the chunks take.
-	DefaultFastestFillChunks = 32
+var (
+	// ErrClosed is returned by operations that need a fetch after [Cache.Close].
+	ErrClosed = errors.New("cache is closed")
+	// ErrNoSpace is returned by [File.EnsureCached] if the node could not store the data.
+	ErrNoSpace = errors.New("no cache space for the data")
 )
 
-// Config is what a [Cache] stands on. Peers, Disk, Owned and Keeps may be nil.
+// Config configures a [Cache]. Geometry, Arena and Origin are required. Its functions must not
+// block, except OnChanged.
 type Config struct {
 	Geometry chunk.Geometry
-	Disk     Tier       // nil: blocks are kept in memory only
-	Arena    *mem.Arena // its buffers hold a block at least
-	Peers    chunk.Fetcher
-	Origin   chunk.Fetcher
+	Arena    *mem.Arena   // each buffer must hold a block
+	Disk     Tier         // nil keeps blocks only in memory
+	Memory   MemoryPolicy // used only if Disk is nil; nil evicts the least recently used block
 
-	// Owned reports whether this node is the owner of the request's span. An
-	// owner's flight asks peers only for what they hold, so any peer may wait for it.
-	Owned func(chunk.Request) bool
+	// Peers is tried first. It returns [chunk.ErrNotCached] if this node should read the origin.
+	Peers  chunk.Fetcher
+	Origin chunk.Fetcher
 
-	// Cut reports whether an origin cannot be reached from this node while other members are there, nil:
-	// never. Then peers are given what is here and on its way, and told to ask those.
+	// Level returns this node's position in the wait order for the request's chunk. It must not
+	// call the Cache. The default is [chunk.LevelOwner].
+	Level func(chunk.Request) chunk.Level
+
+	// OriginUnreachable reports whether peers should fetch from origin through another node.
 	OriginUnreachable func(origin string) bool
 
-	// Keeps reports whether this node owns a part of an object. Then the tier keeps
-	// the object as one of its own: it drops objects whole, and with one that is owned chunk by
-	// chunk it would drop what nobody else is to have. nil: Owned of the first chunk.
+	// OwnsPart reports whether this node owns any chunk of an object. The default is true.
 	OwnsPart func(chunk.Object, chunk.ObjectID) bool
 
-	// Arrived, unless nil, is told of each block that comes to this node, by whatever way, after
-	// the disk tier has had it. It must not block, and keeps nothing of the block's data.
+	// OnBlock is called for each fetched block. It must not retain the block's data.
 	OnBlock func(chunk.Object, chunk.ObjectID, chunk.Block)
 
-	// Changed, unless nil, is told that the origin does not have a version any more, before those who wait
-	// for blocks of it get the error. It may be told again and again.
+	// OnChanged is called when a fetch finds that a version no longer exists at the origin,
+	// before any waiter receives the error.
 	OnChanged func(chunk.Object)
 
-	// MemoryBlocks is how many buffers of the arena may hold blocks for later
-	// readers; the rest is for blocks in transit, at least one. Default and
-	// maximum: half of the arena. Negative keeps none.
-	MemoryBlocks int
-	// Memory says what blocks are worth there, on a node without disks; nil: the least recently used goes.
-	Memory MemoryPolicy
-
-	// ReadBudget is how long a reader waits without a block before he gets an error. It is
-	// one budget, whoever is asked how often: each is told what is left of it.
+	// ProgressTimeout is the maximum time a read waits for its next block, including retries.
 	ProgressTimeout time.Duration
-	Linger          time.Duration // how long a fetch goes on after the last who wanted it was interrupted
 
-	// How long an attempt may bring no block before it is cut and made anew. They
-	// are the last resort: peer/transfer tells a peer that is dead from one that waits
-	// for the origin within seconds, and objstore/s3 a body that stalls. A shorter time
-	// than theirs would have a slow origin asked again and again.
-	PeerStall   time.Duration
-	OriginStall time.Duration
-
-	MaxFetches          int // at once, for the node
-	MaxFetchesPerBucket int // at once, so that one slow bucket leaves room; default 3/4 of MaxFetches
-	MaxPrefetches       int // fetches ahead of readers, running or queued
-	FillChunks          int // of an object that [File.Fill] has under way at once
-	FastFillChunks      int // the same where chunks take less than fastChunk
-	FastestFillChunks   int // the same where all under way together come faster than fastestRate
-
-	Logger *slog.Logger
-	Trace  func(Event) // for tests; called while others wait
+	Logger *slog.Logger // nil discards
 }
 
 func (c *Config) setDefaults() {
-	for _, d := range []struct {
-		field *time.Duration
-		value time.Duration
-	}{
-		{&c.ProgressTimeout, DefaultProgressTimeout}, {&c.PeerStall, DefaultPeerStall},
-		{&c.OriginStall, DefaultOriginStall}, {&c.Linger, DefaultLinger},
-	} {
-		if *d.field <= 0 {
-			*d.field = d.value
-		}
+	c.ProgressTimeout = cmp.Or(c.ProgressTimeout, DefaultProgressTimeout)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.Disk != nil {
+		c.Memory = nil
 	}
-	half := c.Arena.Buffers() / 2
-	if c.MemoryBlocks == 0 || c.MemoryBlocks > half {
-		c.MemoryBlocks = half
+	if c.Level == nil {
+		c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner }
 	}
-	if c.MaxFetches <= 0 {
-		c.MaxFetches = DefaultMaxFetches
-	}
-	if c.MaxFetchesPerBucket <= 0 {
-		c.MaxFetchesPerBucket = max(1, c.MaxFetches*3/4)
-	}
-	if c.MaxPrefetches <= 0 {
-		c.MaxPrefetches = DefaultMaxPrefetches
-	}
-	if c.FillChunks <= 0 {
-		c.FillChunks = DefaultFillChunks
-	}
-	if c.FastFillChunks <= 0 {
-		c.FastFillChunks = max(c.FillChunks, DefaultFastFillChunks)
-	}
-	if c.FastestFillChunks <= 0 {
-		c.FastestFillChunks = max(c.FastFillChunks, DefaultFastestFillChunks)
-	}
-	if c.Owned == nil {
-		c.Owned = func(chunk.Request) bool { return c.Peers == nil }
+	if c.OriginUnreachable == nil {
+		c.OriginUnreachable = func(string) bool { return false }
 	}
 	if c.OwnsPart == nil {
-		c.OwnsPart = func(obj chunk.Object, id chunk.ObjectID) bool {
-			return c.Owned(chunk.Request{Object: obj, ID: id, Span: c.Geometry.ChunkSpan(obj.Size, 0)})
-		}
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
+		c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return true }
 	}
 }
 
-// ErrClosed says that the cache was closed.
-var ErrClosed = errors.New("cache is closed")
-
-// Cache is the read path of one node. Its methods are safe for concurrent use.
+// A Cache is the read path of one node. Its methods are safe for concurrent use.
 type Cache struct {
-	cfg   Config
-	pages *pages
-	slots *slots
-	ahead ahead
-	idle  idle
-	stats Stats
-
-	refused atomic.Bool // the tier did not admit the last block of any object
-	without atomic.Bool // nor open the last object
-
-	ctx    context.Context // of all calls; ends with Close
-	cancel context.CancelCauseFunc
-	calls  sync.WaitGroup
-
+	cfg     Config
+	pages   *pageStore
+	sched   *scheduler
 	traffic trafficTable
-	arrived atomic.Int64 // blocks, by all fetches
+	stats   Stats
 
-	waiters sync.Pool // of *waiter; not global, since their channels belong to one synctest bubble
+	reserved     [numSpaces]atomic.Int64 // pinned blocks, by the space they are charged to
+	dirty        atomic.Int64            // blocks queued for writing
+	diskRejected atomic.Bool             // the latest write of any object failed
+	diskDown     atomic.Bool             // the latest Tier.Acquire failed
+
+	ctx     context.Context // parent of all fetches
+	cancel  context.CancelFunc
+	workers sync.WaitGroup // fetches and disk writers
 
 	mu      sync.Mutex
 	closed  bool
-	objects map[chunk.ObjectID]*object // those in use; refs > 0
+	objects map[chunk.ObjectID]*object // referenced objects
 }
 
 var _ chunk.BlockServer = (*Cache)(nil)
 
-// New returns a cache. Close it, or let [Cache.Run] do so.
+// New returns a Cache. The caller must close it.
 func New(cfg Config) (*Cache, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, err
 	}
 	if cfg.Arena == nil || cfg.Origin == nil {
-		return nil, errors.New("cache: an arena and an origin are needed")
+		return nil, errors.New("cache: Arena and Origin are required")
 	}
-	if int64(cfg.Arena.BufBytes()) < cfg.Geometry.BlockBytes {
-		return nil, fmt.Errorf("cache: the arena's buffers of %d bytes do not hold a block of %d", cfg.Arena.BufBytes(), cfg.Geometry.BlockBytes)
+	if n := cfg.Arena.BufBytes(); int64(n) < cfg.Geometry.BlockBytes {
+		return nil, fmt.Errorf("cache: arena buffer size %d is less than block size %d", n, cfg.Geometry.BlockBytes)
 	}
 	cfg.setDefaults()
-	c := &Cache{cfg: cfg, objects: make(map[chunk.ObjectID]*object)}
-	c.pages = newPages(cfg.Arena, cfg.MemoryBlocks, &c.stats.MemoryBlocks)
-	if cfg.Memory != nil && cfg.Disk == nil {
-		c.pages.keptMax, c.pages.admits = keptOf(c.pages.max), cfg.Memory.Admits
-	}
-	c.slots = newSlots(cfg.MaxFetches, cfg.MaxFetchesPerBucket, cfg.MaxPrefetches)
-	c.ahead.c, c.ahead.window = c, newWindow(cfg.MaxPrefetches, cfg.Geometry.ChunkBytes)
-	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c := &Cache{cfg: cfg, objects: make(map[chunk.ObjectID]*object), traffic: newTrafficTable()}
+	c.pages = newPageStore(cfg.Arena, cfg.Memory, &c.stats.MemoryBlocks)
+	c.sched = newScheduler(cfg.Geometry, cfg.Arena.Buffers())
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c, nil
 }
 
-// Run waits until ctx ends, then closes the cache.
-func (c *Cache) Run(ctx context.Context) error {
-	<-ctx.Done()
-	c.Close()
-	return nil
-}
-
-// Close ends all fetches and waits for them; who waits for a block gets
-// [ErrClosed]. Files may be closed afterwards.
+// Close cancels all fetches and waits for pending disk writes. Blocked calls return [ErrClosed].
+// Files may be closed afterwards.
 func (c *Cache) Close() {
 	c.mu.Lock()
 	c.closed = true
 	c.mu.Unlock()
-	c.cancel(ErrClosed)
-	c.calls.Wait()
+	c.cancel()
+	c.workers.Wait()
 	c.pages.close()
 }
 
-// Stats returns the counters, which go on counting.
+// Stats returns the live counters.
 func (c *Cache) Stats() *Stats { return &c.stats }
 
-// Open opens an object for readers, who fetch what is missing in this node's own name.
-func (c *Cache) Open(obj chunk.Object) (*File, error) { return c.OpenAs(obj, nil) }
+// Open is [Cache.OpenAs] with the node's own identity.
+func (c *Cache) Open(obj chunk.Object) (*File, error) {
+	return c.OpenAs(obj, func() chunk.Identity { return chunk.NodeIdentity })
+}
 
-// OpenAs opens an object for readers. It does no I/O beyond the look-up in the disk
-// tier; a tier that fails is done without. What is missing is fetched on behalf of who, asked
-// each time, nil being the node itself. What is here is served to all alike: the caller
-// has seen to it that this one may read the object.
-func (c *Cache) OpenAs(obj chunk.Object, who func() chunk.Identity) (*File, error) {
+// OpenAs opens an object version without fetching anything. Each fetch calls identity to select
+// its origin credentials. The caller must have authorized the read.
+func (c *Cache) OpenAs(obj chunk.Object, identity func() chunk.Identity) (*File, error) {
 	if obj.Size < 0 || obj.Size > chunk.MaxObjectBytes {
 		return nil, fmt.Errorf("open %s: size %d is out of range", obj.URI(), obj.Size)
 	}
@@ -262,23 +164,5 @@ func (c *Cache) OpenAs(obj chunk.Object, who func() chunk.Identity) (*File, erro
 	}
 	o.files.Add(1)
 	o.traffic.open.Add(1)
-	return &File{c: c, obj: o, who: who}, nil
-}
-
-// Suspect implements [chunk.Lender].
-func (c *Cache) Suspect(id chunk.ObjectID, block uint32) {
-	c.pages.drop(pageKey{id, block})
-	if c.cfg.Disk == nil {
-		return
-	}
-	f, err := c.cfg.Disk.Find(id)
-	if err != nil {
-		return // nothing there that could be damaged
-	}
-	defer f.Release()
-	had := f.Has(block)
-	f.Suspect(block)
-	if had && !f.Has(block) {
-		c.stats.CorruptBlocks.Add(1)
-	}
+	return &File{obj: o, version: obj, identity: identity, priority: chunk.Prefetch}, nil
 }

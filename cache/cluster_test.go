@@ -3,8 +3,8 @@ package cache
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,20 +17,22 @@ import (
 type cluster struct {
 	nodes []*rig
 	owner []int // by node
-	asked atomic.Int64
 }
 
 func (cl *cluster) fetcher(self int) chunk.Fetcher {
 	return fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 		to := cl.owner[self]
-		if to == self || req.Hops >= chunk.MaxHops {
+		if to == self || req.Level == chunk.LevelOwner {
 			return chunk.ErrNotCached
 		}
-		req.Source.Set(fmt.Sprint(to))
-		req.Hops++
 		req.From = fmt.Sprint(self)
-		req.Source = nil
-		cl.asked.Add(1)
+		go func() {
+			select {
+			case <-req.Promoted:
+				cl.nodes[to].Promote(req.ID, req.Span)
+			case <-ctx.Done():
+			}
+		}()
 		return cl.nodes[to].ServeBlocks(ctx, req, func(p chunk.BlockRef) error {
 			return d(chunk.Block{Index: p.Index, CRC: p.CRC, Data: p.Data})
 		})
@@ -40,9 +42,14 @@ func (cl *cluster) fetcher(self int) chunk.Fetcher {
 func newCluster(t *testing.T, owners ...int) *cluster {
 	cl := &cluster{owner: owners}
 	for i := range owners {
-		cl.nodes = append(cl.nodes, newRig(t, 8, func(c *Config) {
+		cl.nodes = append(cl.nodes, newRig(t, 16, func(c *Config) {
 			c.Peers = cl.fetcher(i)
-			c.Owned = func(chunk.Request) bool { return cl.owner[i] == i }
+			c.Level = func(chunk.Request) chunk.Level {
+				if cl.owner[i] == i {
+					return chunk.LevelOwner
+				}
+				return readerLevel
+			}
 			if i > 0 {
 				c.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{cl.nodes[0].origin}, Arena: c.Arena}
 			}
@@ -115,37 +122,54 @@ func TestTablesThatDisagreeDoNotHangReaders(t *testing.T) {
 	}
 }
 
-// behindTheAsker are peers of which this node's own fetch gets nothing: its source waits for whoever asks this node.
-type behindTheAsker struct{}
-
-func (behindTheAsker) Fetch(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
-	if req.Hops > 0 {
-		return chunk.ErrNotCached
+// TestRandomSchedulesDoNotDeadlock overloads nodes that have minimal memory, one origin slot and a
+// new opinion about levels and routes for every fetch. Timeouts are disabled in effect, so a wait
+// cycle makes the fake clock jump by a year.
+func TestRandomSchedulesDoNotDeadlock(t *testing.T) {
+	for range 10 {
+		seed := rand.Uint64()
+		t.Logf("seed %d", seed)
+		synctest.Test(t, func(t *testing.T) { runRandomSchedule(t, seed) })
 	}
-	req.Source.Set("second")
-	<-ctx.Done()
-	return ctx.Err()
 }
 
-// When an owner dies, the first of its chain asks the successor, which may be the third. That one fetches anew.
-func TestNewOwnerLetsNobodyWaitForItsOldSource(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var owns atomic.Bool
-		r := newRig(t, 16, func(c *Config) {
-			c.Peers, c.Owned = behindTheAsker{}, func(chunk.Request) bool { return owns.Load() }
+func runRandomSchedule(t *testing.T, seed uint64) {
+	const year = 365 * 24 * time.Hour
+	random := (&flaky{rng: rand.New(rand.NewPCG(seed, 0))}).dice
+	cl := new(cluster)
+	for range 2 + random(3) {
+		r := newRig(t, 4+random(12), func(c *Config) {
+			c.ProgressTimeout = year
+			c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner + chunk.Level(random(4)) }
+			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
+				time.Sleep(time.Duration(random(5)) * time.Millisecond)
+				return cl.nodes[random(len(cl.nodes))].ServeBlocks(ctx, req, func(b chunk.BlockRef) error {
+					buf, err := c.Arena.Get(ctx)
+					if err != nil {
+						return err
+					}
+					defer c.Arena.Put(buf)
+					time.Sleep(time.Duration(random(3)) * time.Millisecond)
+					return deliver(chunk.Block{Index: b.Index, CRC: b.CRC, Data: buf[:copy(buf, b.Data)]})
+				})
+			})
 		})
-		obj, _ := r.put("k", chunkBytes)
-		defer r.shut(t)
-		f := r.open(t, obj)
-		defer f.Close()
-		f.Prefetch(0, chunkBytes)
-		synctest.Wait()
-		owns.Store(true)
-		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-		defer cancel()
-		req := chunk.Request{Object: obj, ID: obj.ID(), Span: small.ChunkSpan(obj.Size, 0), From: "first", Hops: 1}
-		if err := f.c.ServeBlocks(ctx, req, func(chunk.BlockRef) error { return nil }); err != nil {
-			t.Error(err)
+		cl.nodes = append(cl.nodes, r)
+		r.origin, r.tier.full = cl.nodes[0].origin, random(2) == 0
+		r.limitOrigin(1)
+	}
+	defer cl.shut(t)
+	start := time.Now()
+	var wg sync.WaitGroup
+	for i := range 4 {
+		obj, data := cl.nodes[0].put(fmt.Sprint(i), chunkBytes+i*block+1)
+		for j := range 24 {
+			r, rng := cl.nodes[j%len(cl.nodes)], rand.New(rand.NewPCG(seed, uint64(100*i+j)))
+			wg.Go(func() { operation(t, r, rng, obj, data) })
 		}
-	})
+	}
+	wg.Wait()
+	if elapsed := time.Since(start); elapsed > time.Hour {
+		t.Errorf("operations took %v", elapsed)
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +25,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // small is a geometry in which a chunk has eight blocks.
 var small = chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 
-const block = 64 << 10
+const (
+	block      = 64 << 10
+	chunkBytes = 8 * block
+)
 
 var errDisk = errors.New("input/output error")
 
@@ -36,6 +40,8 @@ type fakeTier struct {
 	full       bool                          // refuses every block
 	refuse     func(chunk.Block) bool        // refuses some
 	unreadable func(block uint32) (bad bool) // reads fail, the block stays
+	writable   chan struct{}                 // if not nil, writes block until it is closed
+	holds      atomic.Int64
 	noAcquire  bool
 	owned      map[chunk.ObjectID]bool // as acquired last
 }
@@ -76,6 +82,7 @@ type fakeFile struct {
 	size   int64
 	refs   int
 	reads  int
+	writes int
 	spent  int // releases by readers who had all of it
 	blocks map[uint32]chunk.Block
 }
@@ -94,19 +101,6 @@ func (f *fakeFile) CachedBytes() (n int64) {
 		n += int64(len(b.Data))
 	}
 	return n
-}
-
-func (f *fakeFile) Put(b chunk.Block) error {
-	f.t.mu.Lock()
-	defer f.t.mu.Unlock()
-	if f.t.full || f.t.refuse != nil && f.t.refuse(b) {
-		return errors.New("not admitted")
-	}
-	if _, ok := f.blocks[b.Index]; !ok {
-		b.Data = bytes.Clone(b.Data)
-		f.blocks[b.Index] = b
-	}
-	return nil
 }
 
 func (f *fakeFile) ReadAt(p []byte, off int64) (int, error) {
@@ -135,10 +129,39 @@ func (f *fakeFile) Ref(i uint32) (chunk.BlockRef, bool) {
 	f.t.mu.Lock()
 	defer f.t.mu.Unlock()
 	b, ok := f.blocks[i]
+	if ok {
+		f.t.holds.Add(1)
+	}
 	return chunk.BlockRef{Index: i, CRC: b.CRC, Len: len(b.Data), Data: b.Data}, ok
 }
 
-func (f *fakeFile) Unref(uint32) {}
+func (f *fakeFile) Hold(b uint32) bool {
+	_, ok := f.Ref(b)
+	return ok
+}
+
+func (f *fakeFile) Unref(uint32) { f.t.holds.Add(-1) }
+
+func (f *fakeFile) Window() int64 { return 1 << 40 }
+
+func (f *fakeFile) PutRun(run []chunk.Block) error {
+	if f.t.writable != nil {
+		<-f.t.writable
+	}
+	f.t.mu.Lock()
+	defer f.t.mu.Unlock()
+	f.writes++
+	for _, b := range run {
+		if f.t.full || f.t.refuse != nil && f.t.refuse(b) {
+			return errors.New("not admitted")
+		}
+		if _, ok := f.blocks[b.Index]; !ok {
+			b.Data = bytes.Clone(b.Data)
+			f.blocks[b.Index] = b
+		}
+	}
+	return nil
+}
 
 func (f *fakeFile) Suspect(i uint32) {
 	f.t.mu.Lock()
@@ -238,6 +261,9 @@ func newRig(t *testing.T, buffers int, change func(*Config)) *rig {
 func (r *rig) shut(t *testing.T) {
 	t.Helper()
 	r.Close()
+	if n := r.tier.holds.Load(); n != 0 {
+		t.Errorf("%d blocks are still held on disk", n)
+	}
 	if n := r.tier.held(); n != 0 {
 		t.Errorf("%d references to tier files are left", n)
 	}
@@ -247,14 +273,13 @@ func (r *rig) shut(t *testing.T) {
 	if n := r.Stats().Fetching.Load(); n != 0 {
 		t.Errorf("%d fetches are still counted", n)
 	}
-	if n, left := r.ahead.calls.Load(), r.ahead.left.Load(); n != 0 || left != 0 {
-		t.Errorf("%d fetches ahead with %d blocks are still counted", n, left)
+	for _, l := range r.sched.lanes.Values() {
+		if l.inFlight != 0 || l.permits != 0 || len(l.files) != 0 {
+			t.Errorf("lane is not empty: %+v", l)
+		}
 	}
-	if r.slots.running != 0 || r.slots.prefetches != 0 || len(r.slots.queue) != 0 || len(r.slots.perBucket) != 0 {
-		t.Errorf("slots are left: %d running, %d prefetches, %d queued", r.slots.running, r.slots.prefetches, len(r.slots.queue))
-	}
-	if r.pages.ahead != 0 || r.pages.bufs != 0 {
-		t.Errorf("memory is left: %d blocks promised room, %d buffers", r.pages.ahead, r.pages.bufs)
+	if disk, memory := r.reserved[diskSpace].Load(), r.reserved[memorySpace].Load(); disk != 0 || memory != 0 {
+		t.Errorf("%d blocks are still pinned on disk and %d in memory", disk, memory)
 	}
 	if err := r.arena.Close(); err != nil {
 		t.Error(err)
@@ -324,4 +349,19 @@ func slowly(data []byte, pause time.Duration) fetcherFunc {
 func blockOf(data []byte, b uint32) chunk.Block {
 	d := data[int(b)*block : min(len(data), int(b+1)*block)]
 	return chunk.Block{Index: b, CRC: chunk.Checksum(d), Data: d}
+}
+
+// limitOrigin puts the origin behind a limiter with n slots.
+func (r *rig) limitOrigin(n int) {
+	store := objstore.NewLimiter(n).Wrap(r.origin, objstore.Bucket{}, nil)
+	r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{store}, Arena: r.arena}
+}
+
+// readerLevel is the level of a node that does not own the chunk.
+const readerLevel = chunk.LevelOwner + 2
+
+// moveToDisk waits for pending writes and removes the object from memory.
+func (r *rig) moveToDisk(f *File) {
+	f.obj.disk.flush()
+	r.DropFromMemory(f.Object())
 }

@@ -3,156 +3,181 @@ package cache
 import (
 	"context"
 	"fmt"
-	"io"
+	"math"
 	"os"
 	"sync/atomic"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// File is an open object version. Its methods are safe for concurrent use; none
-// but Close may be under way or begin once Close is called.
+// A File is an open object version. Its methods are safe for concurrent use, except that no other
+// method may run during or after Close.
 type File struct {
-	c      *Cache
-	obj    *object
-	who    func() chunk.Identity // on whose behalf it fetches; nil: the node's own
-	closed atomic.Bool
-	given  atomic.Bool // the kernel may read it by itself
+	obj      *object
+	version  chunk.Object // as opened; obj.Object may have another S3 version ID
+	identity func() chunk.Identity
 
-	// Where the last read ended, and how many bytes were read in a row up to
-	// there. Races between readers cost a guess, no more.
-	next, streak atomic.Int64
+	closed      atomic.Bool
+	passthrough atomic.Bool  // Backing has succeeded
+	bytesRead   atomic.Int64 // by ReadAt and ReadLate
 
-	bound int64 // where the bytes end that will be read; 0: at the end of the object
+	// Guarded by scheduler.mu.
+	wanted   rangeQueue
+	priority chunk.Priority
 }
 
 // Object returns the version that the file reads.
-func (f *File) Object() chunk.Object { return f.obj.Object }
+func (f *File) Object() chunk.Object { return f.version }
 
-// access returns on whose behalf the file fetches.
-func (f *File) access() chunk.Access {
-	if f.who == nil {
-		return chunk.Access{}
+// request returns the template for fetches on behalf of f.
+func (f *File) request(priority chunk.Priority) chunk.Request {
+	return chunk.Request{
+		Level: localLevel, Priority: priority, Access: chunk.Access{Identity: f.identity()},
+		Object: f.version, ProgressTimeout: f.obj.c.cfg.ProgressTimeout,
 	}
-	return chunk.Access{Identity: f.who()}
 }
 
-// ReadAt fills p with the bytes from off on, or returns an error; it reads less
-// than len(p) only at the end of the object, with [io.EOF]. When ctx ends, the
-// reader was interrupted: ReadAt returns at once and what it caused to be fetched
-// goes on for others, or ends if there are none. The error has a class of
-// objstore or is what happened last before the read budget ended.
-func (f *File) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
-	return f.read(ctx, read{off: off, n: len(p), p: p})
+// Prefetch announces that the bytes [off, off+n) will be read soon. It does not block.
+//
+// The range may have any size: it is fetched, one request per chunk, as bandwidth and space allow.
+// A file queues up to 4096 disjoint ranges and fetches them in order, except that a read within a
+// queued range moves the rest of that range to the front.
+func (f *File) Prefetch(off, n int64) { f.prefetch(off, n, chunk.Readahead) }
+
+// PrefetchLater is like Prefetch for a file that has no reader yet. Such files are served in order,
+// after all readahead, and only while the disk admits their data.
+func (f *File) PrefetchLater(off, n int64) { f.prefetch(off, n, chunk.Prefetch) }
+
+func (f *File) prefetch(off, n int64, priority chunk.Priority) {
+	o := f.obj
+	if span := o.c.cfg.Geometry.SpanOf(o.Size, off, min(n, o.Size)); span.Count > 0 {
+		o.touch()
+		o.c.sched.submit(f, span, priority)
+	}
 }
 
-// ReadLate is ReadAt for n bytes into the buffer that take returns (of at least n
-// bytes). It waits for the bytes before it takes the buffer, unless there is no
-// other place for them. It calls take at most once, from the calling goroutine;
-// an error of take ends the read.
-func (f *File) ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error)) (int, error) {
-	return f.read(ctx, read{off: off, n: n, take: take})
+// CancelPrefetch removes the bytes [off, off+n) from the queued ranges and lets the cache evict
+// those that were prefetched. Running fetches continue.
+func (f *File) CancelPrefetch(off, n int64) {
+	o, s := f.obj, f.obj.c.sched
+	span := s.geometry.SpanOf(o.Size, off, min(n, o.Size))
+	s.cancel(f, span)
+	o.releaseUnread(span.First, span.End())
 }
 
-func (f *File) read(ctx context.Context, r read) (int, error) {
-	if r.off < 0 || r.n < 0 {
-		return 0, fmt.Errorf("read %s: offset %d, length %d: must not be negative", f.obj.URI(), r.off, r.n)
-	}
-	if r.off >= f.obj.Size {
-		return 0, io.EOF
-	}
-	var end error
-	if left := f.obj.Size - r.off; int64(r.n) > left {
-		r.n, end = int(left), io.EOF
-	}
-	if r.n == 0 {
-		return 0, end
-	}
-	if f.c.ahead.short.Load() {
-		f.c.ahead.pump() // what this reader was given last may have made room
-	}
-	r.f, r.extend = f, f.within(f.guess(r.off, r.n), r.off, r.n)
-	if r.p != nil {
-		r.p = r.p[:r.n]
-	}
-	if g := f.c.cfg.Geometry; r.off/g.ChunkBytes != (r.off+int64(r.n)-1)/g.ChunkBytes {
-		next := (r.off/g.ChunkBytes + 1) * g.ChunkBytes
-		f.now(next, r.off+int64(r.n)-next) // not one chunk after the other
-	}
-	if err := r.all(ctx); err != nil {
-		return 0, err
-	}
-	return r.n, end
+// Wanted reports whether any prefetch range is waiting to be fetched.
+func (f *File) Wanted() bool {
+	s := f.obj.c.sched
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !f.wanted.empty() && !f.obj.suspended.Load()
 }
 
-// guess returns how many blocks a fetch may go beyond a read: as many as were read
-// in a row before it. So a random read fetches its own blocks only, and a
-// sequential one its head first and then growing ranges, up to whole chunks.
-func (f *File) guess(off int64, n int) uint32 {
-	before := int64(0)
-	if d := off - f.next.Load(); d > -maxReorder && d < maxReorder {
-		before = f.streak.Load()
+// EnsureCached fetches the missing blocks of a chunk and returns when [File.Holds] is true for it.
+// The priority is [chunk.Bulk] or [chunk.Idle]. The scheduler paces concurrent calls, so callers
+// should make many. The error wraps [ErrNoSpace], [ErrClosed], the cause of ctx or a fetch error.
+func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Priority) error {
+	o, c := f.obj, f.obj.c
+	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
+	if missing := o.missing(span); !missing.empty() {
+		err := c.sched.withPermit(ctx, o.lane, priority, int64(missing.count())*c.cfg.Geometry.BlockBytes, func() error {
+			w := o.addWaiter(&waiter{req: f.request(priority)}, missing)
+			defer w.close()
+			for {
+				if ready, _, err := w.next(ctx); ready.empty() {
+					return err
+				}
+			}
+		})
+		if err != nil {
+			return fmt.Errorf("cache %s: %w", o.URI(), err)
+		}
 	}
-	f.next.Store(off + int64(n))
-	f.streak.Store(before + int64(n))
-	return uint32(min(before, f.c.cfg.Geometry.ChunkBytes) / f.c.cfg.Geometry.BlockBytes)
+	if f.Holds(span) {
+		return nil
+	}
+	// The disk may now admit blocks that it rejected when they arrived.
+	for b := span.First; b < span.End() && o.disk != nil; b++ {
+		if p := c.pages.get(pageKey{o.id, b}); p != nil {
+			o.disk.write(p.Block)
+			c.pages.unref(p)
+		}
+	}
+	if !f.Holds(span) {
+		return fmt.Errorf("cache %s: %w", o.URI(), ErrNoSpace)
+	}
+	return nil
 }
 
-// maxReorder is how far from the expected offset a read, in bytes, still continues
-// the row: the kernel's readahead requests overtake each other.
-const maxReorder = 1 << 20
-
-// Holds reports whether the disk tier of this node, or its memory where it has no disks, has all blocks of a span.
+// Holds reports whether all blocks of s are on disk, or in memory on a node without disks. It
+// waits for pending writes.
 func (f *File) Holds(s chunk.Span) bool {
-	for b := s.First; b != s.End(); b++ {
-		if !f.obj.onDisk(b) && (f.c.cfg.Disk != nil || !f.c.pages.has(pageKey{f.obj.id, b})) {
+	o := f.obj
+	o.disk.flush()
+	for b := s.First; b < s.End(); b++ {
+		if !o.disk.has(b) && (o.c.cfg.Disk != nil || !o.has(b)) {
 			return false
 		}
 	}
 	return true
 }
 
-// Backing returns a file that holds all the bytes and may be read by the kernel
-// without us, when the disk tier has one. It stays open until Close.
+// CachedBytes returns how many bytes of the object are on disk. It waits for pending writes.
+func (f *File) CachedBytes() int64 {
+	d := f.obj.disk
+	if d == nil {
+		return 0
+	}
+	d.flush()
+	return d.file.CachedBytes()
+}
+
+// Backing returns a local file with the object's complete contents, if there is one that the kernel
+// may read directly. It waits for pending writes. The file is valid until Close.
 func (f *File) Backing() (*os.File, bool) {
-	if f.obj.tier == nil {
+	d := f.obj.disk
+	if d == nil {
 		return nil, false
 	}
-	file, ok := f.obj.tier.Backing()
+	d.flush()
+	file, ok := d.file.Backing()
 	if ok {
-		f.given.Store(true)
+		f.passthrough.Store(true)
+		f.obj.releaseUnread(0, math.MaxUint32) // the cache will not see the reads
 	}
 	return file, ok
 }
 
-// consumed reports whether the reader has had all of it in a row, as far as is known: what the kernel reads
-// by itself is not seen. Small files are indexes and the like, which are read again.
-func (f *File) consumed() bool {
-	size := f.obj.Size
-	return size >= f.c.cfg.Geometry.ChunkBytes && (f.given.Load() || f.next.Load() == size && f.streak.Load() >= size-size/8)
-}
-
-// CachedBytes tells how many bytes of the object the disk tier of this node holds.
-func (f *File) CachedBytes() int64 {
-	if f.obj.tier == nil {
-		return 0
-	}
-	return f.obj.tier.CachedBytes()
-}
-
-// Close gives the file back. What is fetched ahead for it, and nobody waits for, ends with the
-// object's last file. A second Close does nothing.
+// Close discards the file's queued ranges. Closing the last file of an object also cancels the
+// prefetches that no peer waits for. Further calls do nothing.
 func (f *File) Close() {
-	if !f.closed.Swap(true) {
-		f.c.ahead.forget(f)
-		if f.given.Load() || f.streak.Load() > 0 { // else it had no reader
-			f.obj.spent.Store(f.consumed())
+	if f.closed.Swap(true) {
+		return
+	}
+	o := f.obj
+	o.c.sched.cancel(f, between(0, math.MaxUint32))
+	if n, direct := f.bytesRead.Load(), f.passthrough.Load(); n > 0 || direct {
+		// Small objects are often indexes, which are read again. Readers of shards skip trailers.
+		o.consumed.Store(o.Size >= o.c.cfg.Geometry.ChunkBytes && (direct || n >= o.Size-o.Size/8))
+	}
+	if o.files.Add(-1) == 0 {
+		o.cancelPrefetches()
+		o.releaseUnread(0, math.MaxUint32)
+	}
+	o.traffic.open.Add(-1)
+	o.release()
+}
+
+// cancelPrefetches has each prefetch check whether it is still needed. One that is nearly complete
+// may finish, because tar readers close a shard just before its end.
+func (o *object) cancelPrefetches() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, fl := range o.flights {
+		for _, f := range fl.fetches {
+			if f.file != nil && f.pending.count() > int(o.c.cfg.Geometry.BlocksPerChunk()/8) {
+				f.watchdog.Reset(0)
+			}
 		}
-		if f.obj.files.Add(-1) == 0 {
-			f.obj.abandon()
-			f.obj.forsake(0)
-		}
-		f.obj.traffic.open.Add(-1)
-		f.obj.release()
 	}
 }

@@ -1,80 +1,112 @@
 package cache
 
 import (
-	"sync"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// flight is one chunk while blocks of it are on their way or waited for. There is
-// at most one a chunk and node.
+var errNoProgress = errors.New("timed out waiting for data")
+
+// localLevel is the level of local waiters. No fetch waits for them, so they may join any fetch.
+const localLevel = chunk.Level(math.MaxUint32)
+
+// A flight holds the fetches and waiters of one chunk. Its fields are guarded by object.mu.
 type flight struct {
-	obj   *object
-	index uint32
-	span  chunk.Span
-
-	refs int // waiters and calls; under object.mu
-
-	mu      sync.Mutex
-	calls   []*call
+	fetches []*fetch
 	waiters []*waiter
+
+	failures int   // transient failures since the latest block
+	lastErr  error // the latest of them
 }
 
-// waiter is a reader or a peer that waits for blocks of a flight. Its fields
-// but the first four are under flight.mu.
-type waiter struct {
-	req    chunk.Request // hops, from, held-only, background
-	off    int64         // a reader's bytes: [off, off+n)
-	n      int
-	extend uint32 // by how many blocks a fetch may go beyond what is missing
-
-	missing blockSet // not arrived and not given up
-	copied  blockSet // in the reader's buffer
-	p       []byte   // the reader's buffer; nil for a peer, or a reader that has none yet
-	peer    bool
-	fills   bool      // wants blocks in the tier only, and is given none
-	ready   []arrival // for a peer: all that arrived; for a reader without p: what no tier keeps
-	err     error     // of the fetch of a missing block
-	until   time.Time // when it gives up, unless a block comes
-	notify  chan struct{}
-	timer   *time.Timer // reused; stopped unless it waits
-}
-
-// arrival is a block that came while somebody waited for it.
-type arrival struct {
-	block uint32
-	from  Source
-	page  *page // held; nil: it is in the tier
-	held  bool  // in the tier, until it was sent
-}
-
-func (c *Cache) newWaiter(req chunk.Request) *waiter {
-	w, _ := c.waiters.Get().(*waiter)
-	if w == nil {
-		w = &waiter{notify: make(chan struct{}, 1)}
+// flight returns the flight of the chunk that starts at block base. The caller holds o.mu and must
+// add to the flight or call pruneFlight.
+func (o *object) flight(base uint32) *flight {
+	fl := o.flights[base]
+	if fl == nil {
+		fl = new(flight)
+		o.flights[base] = fl
 	}
-	w.req = req
+	return fl
+}
+
+func (o *object) pruneFlight(base uint32) {
+	if fl := o.flights[base]; len(fl.fetches) == 0 && len(fl.waiters) == 0 {
+		delete(o.flights, base)
+	}
+}
+
+// uncovered returns the blocks of set that no fetch below level will deliver.
+func (fl *flight) uncovered(set blockSet, level chunk.Level) blockSet {
+	for _, f := range fl.fetches {
+		if f.serves(level) {
+			set.subtract(&f.pending)
+		}
+	}
+	return set
+}
+
+// A waiter is a local reader or a peer that needs blocks of one chunk. It joins the fetches that
+// its level allows and starts fetches for the remaining blocks, again after a failure.
+type waiter struct {
+	obj    *object
+	flight *flight
+	req    chunk.Request // template for the fetches that the waiter starts
+	remote bool          // the waiter is a peer
+	pins   bool          // pin blocks until the waiter has used them
+	buf    []byte        // if not nil, arriving blocks are copied here and never become ready
+	off    int64         // offset of buf in the object
+	notify chan struct{}
+
+	// Guarded by object.mu.
+	missing  blockSet
+	ready    blockSet // arrived, and not yet returned by next
+	pinned   blockSet
+	skipped  bool      // an OnlyIfCached waiter gave up on some blocks
+	source   Source    // of the latest block
+	progress time.Time // start of the current progress timeout
+	err      error
+}
+
+// addWaiter registers w for the missing blocks. The caller must close it.
+func (o *object) addWaiter(w *waiter, missing blockSet) *waiter {
+	w.obj, w.notify, w.progress = o, make(chan struct{}, 1), time.Now()
+	w.missing, w.ready.base, w.pinned.base = missing, missing.base, missing.base
+	w.source = FromMemory
+	if limit := o.c.cfg.ProgressTimeout; w.req.ProgressTimeout <= 0 || w.req.ProgressTimeout > limit {
+		w.req.ProgressTimeout = limit
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	w.flight = o.flight(missing.base)
+	w.flight.waiters = append(w.flight.waiters, w)
 	return w
 }
 
-// freeWaiter gives back what w holds of an object. It is in no flight any more.
-func (c *Cache) freeWaiter(o *object, w *waiter) {
-	for _, a := range w.ready {
-		if a.page != nil {
-			c.pages.put(a.page)
-		}
-		if a.held {
-			o.tier.Unref(a.block)
+func (w *waiter) close() {
+	o, fl := w.obj, w.flight
+	o.mu.Lock()
+	for b := range w.pinned.all() {
+		w.unpin(b)
+	}
+	fl.waiters = slices.DeleteFunc(fl.waiters, func(v *waiter) bool { return v == w })
+	for _, f := range fl.fetches {
+		if w.waitsFor(f) {
+			f.watchdog.Reset(linger)
 		}
 	}
-	select {
-	case <-w.notify:
-	default:
+	o.pruneFlight(w.missing.base)
+	o.mu.Unlock()
+	if w.pins {
+		o.c.sched.poll()
 	}
-	clear(w.ready)
-	*w = waiter{notify: w.notify, timer: w.timer, ready: w.ready[:0]}
-	c.waiters.Put(w)
 }
 
 func (w *waiter) wake() {
@@ -84,216 +116,165 @@ func (w *waiter) wake() {
 	}
 }
 
-// enter adds w, whose patience begins now. Callers hold mu.
-func (fl *flight) enter(w *waiter) {
-	fl.waiters = append(fl.waiters, w)
-	w.until = time.Now().Add(fl.obj.c.patience(w.req))
-	for _, c := range fl.calls {
-		if w.missing.meets(&c.left) && c.serves(w.req) {
-			c.join(w.until, w.req.Background)
+// waitsFor reports whether w depends on f. The caller holds object.mu.
+func (w *waiter) waitsFor(f *fetch) bool {
+	return f.serves(w.req.Level) && w.missing.intersects(&f.pending)
+}
+
+// next waits for blocks and returns those that have arrived since the previous call, with their
+// source. It returns an empty set when no block is missing.
+func (w *waiter) next(ctx context.Context) (blockSet, Source, error) {
+	o := w.obj
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for {
+		if w.err == nil {
+			w.err = ctx.Err()
 		}
+		w.request()
+		if ready := w.ready; !ready.empty() || w.missing.empty() {
+			w.ready = blockSet{base: ready.base}
+			return ready, w.source, nil
+		}
+		left := w.timeLeft()
+		if w.err == nil && left <= 0 {
+			w.err = w.timeoutError()
+		}
+		if w.err != nil {
+			return blockSet{}, 0, w.err
+		}
+		o.mu.Unlock()
+		timer := time.NewTimer(left)
+		select {
+		case <-w.notify:
+		case <-ctx.Done():
+		case <-timer.C:
+		}
+		timer.Stop()
+		o.mu.Lock()
 	}
 }
 
-// exit removes w. A call that w alone still waited for is left to linger.
-// Callers hold mu.
-func (fl *flight) exit(w *waiter) {
-	for i, other := range fl.waiters {
-		if other == w {
-			last := len(fl.waiters) - 1
-			fl.waiters[i] = fl.waiters[last]
-			fl.waiters[last] = nil
-			fl.waiters = fl.waiters[:last]
-			break
-		}
+// request makes sure that the missing blocks are being fetched. The caller holds object.mu.
+func (w *waiter) request() {
+	if w.err != nil {
+		return
 	}
-	if w.missing.empty() || w.err != nil {
-		return // it had what it wanted
-	}
-	for _, c := range fl.calls {
-		if w.missing.meets(&c.left) && !c.detached && !fl.wanted(c) {
-			c.linger()
-		}
-	}
-}
-
-// wanted reports whether anybody waits for a block that c is to bring. Callers hold mu.
-func (fl *flight) wanted(c *call) bool {
-	for _, w := range fl.waiters {
-		if w.missing.meets(&c.left) {
-			return true
-		}
-	}
-	return false
-}
-
-// present returns those of set that can be read here without a fetch. What a call
-// is about to land is not among them, though the tier has it already: it comes
-// to the waiter in memory. Callers hold mu, so that no block lands between this and
-// [flight.uncovered].
-func (fl *flight) present(set *blockSet, req chunk.Request) blockSet {
-	var have blockSet
-	rest := fl.uncovered(set, req)
-	for i, ok := rest.next(0); ok; i, ok = rest.next(i + 1) {
-		if fl.obj.isLocal(fl.span.First + i) {
-			have.add(i)
-		}
-	}
-	return have
-}
-
-func (o *object) isLocal(block uint32) bool {
-	return o.onDisk(block) || o.c.pages.has(pageKey{o.id, block})
-}
-
-// uncovered returns those of set that no call is to bring for such a request.
-// Callers hold mu.
-func (fl *flight) uncovered(set *blockSet, req chunk.Request) blockSet {
-	rest := *set
-	for _, c := range fl.calls {
-		if c.serves(req) {
-			rest = rest.minus(&c.left)
-		}
-	}
-	return rest
-}
-
-// launch starts calls for what w misses and nobody brings. Callers hold mu.
-func (fl *flight) launch(w *waiter) {
-	rest := fl.uncovered(&w.missing, w.req)
-	for first, end, ok := rest.run(0); ok; first, end, ok = rest.run(end) {
-		wanted := end
-		if w.extend > 0 {
-			end = fl.extended(end, w)
-		}
-		ahead := end
-		if fl.obj.passes() {
-			ahead, end = wanted, wanted+uint32(fl.obj.c.pages.promise(int(end-wanted)))
-		}
-		fl.start(first, ahead, end, w.req, w.until, false)
-	}
-}
-
-// extended returns how far a run that ends at end may reach: at most w.extend
-// blocks on, up to the first that is here or on its way. Callers hold mu.
-func (fl *flight) extended(end uint32, w *waiter) uint32 {
-	limit := min(end+w.extend, fl.span.Count)
-	for end < limit {
-		var one blockSet
-		one.add(end)
-		if free := fl.uncovered(&one, w.req); free.empty() || fl.obj.isLocal(fl.span.First+end) {
-			break
-		}
-		end++
-	}
-	return end
-}
-
-// land hands out a block that a call brought. It returns a page of borrowed data
-// on which the caller must wait, if there is one. Callers hold mu.
-func (fl *flight) land(by *call, b chunk.Block, from Source, stored bool) *page {
-	ps := fl.obj.c.pages
-	i := b.Index - fl.span.First
-	fl.progress(by)
-	promises := 0
-	for _, c := range fl.calls {
-		if !c.left.has(i) {
-			continue
-		}
-		c.left.remove(i)
-		c.recount()
-		if c.ahead.has(i) {
-			c.ahead.remove(i)
-			promises++
-		}
-		if c != by && c.left.empty() { // by ends by itself, and its connection lives on
-			c.stop(errServed)
-		}
-	}
-	var kept, borrowed *page
-	stays := stored && !fl.obj.slides()
-	if !stays || fl.inSteps(i, b) {
-		promised := promises > 0 && !stays && !fl.awaited(i)
-		kept = ps.keep(fl.obj, b, promised)
-		if promised {
-			promises--
-		}
-	}
-	ps.unpromise(promises)
-	ahead := by.forReaders()
-	for _, w := range fl.waiters {
-		if !w.missing.has(i) {
-			continue
-		}
-		w.missing.remove(i)
-		ahead = ahead && w.peer
+	o := w.obj
+	need := w.flight.uncovered(w.missing, w.req.Level)
+	for b := range need.all() {
 		switch {
-		case w.fills:
-		case w.p != nil:
-			w.copyFrom(fl, b)
-			w.copied.add(i)
-		case stored && w.peer:
-			w.ready = append(w.ready, arrival{b.Index, from, nil, fl.obj.hold(b.Index)})
-		case stays:
-			// it finds the block in the tier
+		case o.has(b):
+			w.ready.add(b)
+		case w.req.OnlyIfCached:
+			w.skipped = true
 		default:
-			p := kept
-			if p == nil {
-				if borrowed == nil {
-					borrowed = ps.borrow(b)
-				}
-				p = borrowed
-			}
-			ps.retain(p)
-			w.ready = append(w.ready, arrival{b.Index, from, p, false})
+			w.unpin(b) // its fetch may have failed
+			continue
 		}
-		w.wake()
+		w.missing.remove(b)
+		need.remove(b)
 	}
-	if ahead && stays {
-		fl.obj.keepDue(b.Index)
+	allowed := w.allowance()
+	for _, run := range need.runs() {
+		if run.Count = min(run.Count, allowed); run.Count > 0 && o.startFetch(w.req, run, nil) == nil {
+			w.err = ErrClosed
+		}
+		allowed -= run.Count
 	}
-	if kept != nil {
-		ps.put(kept)
-	} else if !stored {
-		fl.obj.c.stats.Streamed.Add(1)
-	}
-	return borrowed
-}
-
-// awaited reports whether anybody waits for a block. Callers hold mu.
-func (fl *flight) awaited(i uint32) bool {
-	for _, w := range fl.waiters {
-		if w.missing.has(i) {
-			return true
+	for _, f := range w.flight.fetches {
+		if w.waitsFor(f) {
+			w.join(f)
 		}
 	}
-	return false
 }
 
-// inSteps reports whether a reader waits for a part of the block only, so that
-// the next step is about to ask for more of it. Callers hold mu.
-func (fl *flight) inSteps(i uint32, b chunk.Block) bool {
-	start := int64(b.Index) * fl.obj.c.cfg.Geometry.BlockBytes
-	for _, w := range fl.waiters {
-		if !w.peer && !w.fills && w.missing.has(i) && (w.off > start || w.off+int64(w.n) < start+int64(len(b.Data))) {
-			return true
+// allowance returns how many blocks w may start to fetch. A fetch never waits for a slow peer, so
+// without a disk the peer's blocks are fetched in batches that fit in memory.
+func (w *waiter) allowance() uint32 {
+	switch c := w.obj.c; {
+	case !w.remote || w.obj.disk.admits():
+		return maxChunkBlocks
+	case !w.pinned.empty():
+		return 0
+	default:
+		return uint32(max(1, (c.freeMemory()+int64(c.pages.maxRelay))/2))
+	}
+}
+
+// join passes w's priority to f and pins the blocks that w needs from it.
+func (w *waiter) join(f *fetch) {
+	if w.req.Priority == chunk.Demand {
+		f.ticket.Promote()
+	}
+	if !w.pins {
+		return
+	}
+	s := memorySpace
+	if w.obj.disk.admits() {
+		s = diskSpace
+	}
+	unpinned := w.missing
+	unpinned.subtract(&w.pinned)
+	for b := range unpinned.all() {
+		if f.pending.has(b) {
+			w.pinned.add(b)
+			*w.counter(w.obj.pin(b, s))++
 		}
 	}
-	return false
 }
 
-// copyFrom copies w's part of a block into its buffer.
-func (w *waiter) copyFrom(fl *flight, b chunk.Block) {
-	start := int64(b.Index) * fl.obj.c.cfg.Geometry.BlockBytes
-	n := copyBlock(w.p[:w.n], w.off, b.Data, start)
-	fl.obj.served(max(w.off, start), n, FromMemory)
-}
-
-// copyBlock copies what dst, which begins at offset off of the object, and a
-// block that begins at start have in common.
-func copyBlock(dst []byte, off int64, block []byte, start int64) int {
-	if start < off {
-		return copy(dst, block[off-start:])
+func (w *waiter) counter(p *pin) *int {
+	if w.remote {
+		return &p.peers
 	}
-	return copy(dst[start-off:], block)
+	return &p.readers
+}
+
+func (w *waiter) unpin(block uint32) {
+	if w.pinned.has(block) {
+		w.pinned.remove(block)
+		p := w.obj.pins[block]
+		*w.counter(p)--
+		w.obj.trimPin(block, p)
+	}
+}
+
+// finish unpins a block that next returned. If the block was evicted before it could be used, it
+// becomes missing again.
+func (w *waiter) finish(block uint32, used bool) {
+	w.obj.mu.Lock()
+	defer w.obj.mu.Unlock()
+	w.unpin(block)
+	if used {
+		w.progress = time.Now()
+	} else {
+		w.missing.add(block)
+	}
+}
+
+// timeLeft returns the remainder of the progress timeout. Time in an origin queue that is moving
+// does not count. The caller holds object.mu.
+func (w *waiter) timeLeft() time.Duration {
+	for _, f := range w.flight.fetches {
+		if t := f.ticket.QueueProgress(); t.After(w.progress) && w.waitsFor(f) {
+			w.progress = t
+		}
+	}
+	return w.req.ProgressTimeout - time.Since(w.progress)
+}
+
+// timeoutError describes why w timed out. A peer receives ErrUnavailable only if the origin is at
+// fault, because that error ends its search for another source.
+func (w *waiter) timeoutError() error {
+	err := errNoProgress
+	if last := w.flight.lastErr; last != nil {
+		err = fmt.Errorf("%w; last error: %w", err, last)
+	}
+	atOrigin := func(f *fetch) bool { return f.level == chunk.LevelOrigin && w.waitsFor(f) }
+	if !w.remote || slices.ContainsFunc(w.flight.fetches, atOrigin) {
+		err = objstore.Unavailable(err)
+	}
+	w.obj.c.stats.Failures.Add(1)
+	return err
 }

@@ -18,19 +18,16 @@ import (
 
 // first chunk, all of it, as a peer asks for it.
 func ask(obj chunk.Object, from string) chunk.Request {
-	return chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{Count: 8}, Hops: 1, From: from}
+	return chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{Count: 8}, Level: readerLevel, From: from}
 }
 
 func TestBlocksGoOnAsTheyArrive(t *testing.T) {
-	for _, mode := range []string{"disk", "memory", "streaming"} {
+	for _, mode := range []string{"disk", "memory"} {
 		t.Run(mode, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var up fetcherFunc
 				r := newRig(t, 8, func(c *Config) {
 					c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error { return up(ctx, req, d) })
-					if mode == "streaming" {
-						c.MemoryBlocks = -1
-					}
 				})
 				defer r.shut(t)
 				r.tier.full = mode != "disk"
@@ -50,9 +47,6 @@ func TestBlocksGoOnAsTheyArrive(t *testing.T) {
 				})
 				if err != nil || n != 8 {
 					t.Errorf("got %d blocks, %v", n, err)
-				}
-				if got, want := r.Stats().Streamed.Load(), map[string]int64{"streaming": 8}[mode]; got != want {
-					t.Errorf("streamed: got %d, want %d", got, want)
 				}
 			})
 		})
@@ -116,7 +110,7 @@ func TestFinalErrorsPassAtOnceAndTransientOnesAfterTheBudget(t *testing.T) {
 				if objstore.IsPermanent(class) && took != 0 {
 					t.Errorf("a final error took %v", took)
 				}
-				if !objstore.IsPermanent(class) && (took < DefaultProgressTimeout-maxPause || took > DefaultProgressTimeout) {
+				if !objstore.IsPermanent(class) && (took < DefaultProgressTimeout || took > DefaultProgressTimeout) {
 					t.Errorf("gave up after %v, want about %v", took, DefaultProgressTimeout)
 				}
 				req := ask(obj, "p")
@@ -127,40 +121,6 @@ func TestFinalErrorsPassAtOnceAndTransientOnesAfterTheBudget(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStalledPeerIsCutAndAskedElsewhere(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var data []byte
-		calls := 0
-		r := newRig(t, 8, func(c *Config) {
-			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-				if calls++; calls > 1 {
-					return chunk.ErrNotCached
-				}
-				for b := range uint32(3) {
-					if err := d(blockOf(data, b)); err != nil {
-						return err
-					}
-				}
-				<-ctx.Done()
-				return ctx.Err()
-			})
-		})
-		defer r.shut(t)
-		var obj chunk.Object
-		obj, data = r.put("k", 512<<10)
-		f := r.open(t, obj)
-		defer f.Close()
-		began := time.Now()
-		wantRead(t, f, data, 0, len(data))
-		if took := time.Since(began); took < DefaultPeerStall || took > DefaultPeerStall+time.Second {
-			t.Errorf("took %v, want the stall time and a short pause", took)
-		}
-		if r.Stats().Stalls.Load() != 1 || r.origin.Bytes() != 5*block {
-			t.Errorf("stalls %d, origin bytes %d", r.Stats().Stalls.Load(), r.origin.Bytes())
-		}
-	})
 }
 
 // SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
@@ -192,7 +152,7 @@ func TestInterruptedReader(t *testing.T) {
 		if err := interrupt(); !errors.Is(err, context.Canceled) {
 			t.Errorf("interrupted: got %v", err)
 		}
-		time.Sleep(2 * DefaultLinger)
+		time.Sleep(2 * linger)
 		gate.Open()
 		wg.Wait()
 		if got := r.origin.Requests(objstore.OpGet); got != 1 {
@@ -210,7 +170,7 @@ func TestInterruptedReader(t *testing.T) {
 			t.Error("the fetch ended with its reader at once")
 		}
 		wg.Go(func() { wantRead(t, f, data, 0, len(data)) })
-		time.Sleep(2 * DefaultLinger)
+		time.Sleep(2 * linger)
 		gate.Open()
 		wg.Wait()
 		if got := r.origin.Requests(objstore.OpGet); got != 1 {
@@ -222,54 +182,12 @@ func TestInterruptedReader(t *testing.T) {
 		f = r.open(t, obj)
 		gate = r.origin.Hold(objstore.OpGet)
 		interrupt()
-		time.Sleep(2 * DefaultLinger)
+		time.Sleep(2 * linger)
 		synctest.Wait()
 		if r.Stats().Fetching.Load() != 0 || r.Stats().Abandoned.Load() != 1 {
 			t.Error("the fetch goes on though nobody wants it")
 		}
 		gate.Open()
-	})
-}
-
-func TestSlowBucketLeavesRoomForOthers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var data []byte
-		r := newRig(t, 8, func(c *Config) {
-			c.MaxFetches, c.MaxFetchesPerBucket = 8, 6
-			origin := c.Origin
-			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-				if req.Object.Bucket == "slow" {
-					<-ctx.Done()
-					return ctx.Err()
-				}
-				return origin.Fetch(ctx, req, d)
-			})
-		})
-		var obj chunk.Object
-		obj, data = r.put("k", 512<<10)
-		var wg sync.WaitGroup
-		for i := range 100 {
-			wg.Go(func() {
-				slow := chunk.Object{Origin: "o", Bucket: "slow", Key: fmt.Sprint(i), ETag: "e", Size: 100}
-				f := r.open(t, slow)
-				defer f.Close()
-				if _, err := f.ReadAt(t.Context(), make([]byte, 10), 0); !errors.Is(err, ErrClosed) {
-					t.Errorf("stuck read: got %v, want ErrClosed", err)
-				}
-			})
-		}
-		synctest.Wait()
-		f := r.open(t, obj)
-		began := time.Now()
-		wantRead(t, f, data, 0, len(data))
-		wantRead(t, f, data, 0, len(data))
-		if took := time.Since(began); took != 0 {
-			t.Errorf("a read of another bucket took %v", took)
-		}
-		f.Close()
-		r.Close()
-		wg.Wait()
-		r.shut(t)
 	})
 }
 
@@ -297,7 +215,7 @@ func TestReadOverManyChunksAsksForThemAtOnce(t *testing.T) {
 // A body that stalls between blocks holds no buffer: others get on with two.
 func TestStalledBodiesHoldNoBuffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 2, nil)
+		r := newRig(t, 4, nil)
 		obj, data := r.put("k", 512<<10)
 		stall := make(chan struct{})
 		slow := &OriginFetcher{Geometry: small, Arena: r.arena, Origins: oneStore{stalling{r.origin, stall}}}
@@ -340,20 +258,19 @@ func TestHeldOnly(t *testing.T) {
 		var data []byte
 		r := newRig(t, 8, func(c *Config) {
 			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-				req.Source.Set("owner")
 				return slowly(data, time.Second)(ctx, req, d)
 			})
-			c.Owned = func(chunk.Request) bool { return false }
 		})
 		defer r.shut(t)
 		var obj chunk.Object
 		obj, data = r.put("k", 512<<10)
-		held := func(from string, span chunk.Span) ([]chunk.Block, error) {
-			req := ask(obj, from)
+		held := func(level chunk.Level, span chunk.Span) ([]chunk.Block, error) {
+			req := ask(obj, "p")
+			req.Level = level
 			req.OnlyIfCached, req.Span = true, span
 			return r.collect(t.Context(), req)
 		}
-		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 0 || !errors.Is(err, chunk.ErrNotCached) {
+		if got, err := held(readerLevel, chunk.Span{Count: 8}); len(got) != 0 || !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("of what nobody has: %d blocks, %v", len(got), err)
 		}
 		if r.Stats().Fetches.Load() != 0 {
@@ -365,13 +282,13 @@ func TestHeldOnly(t *testing.T) {
 		wg.Go(func() { wantRead(t, f, data, 0, 4*block) })
 		time.Sleep(1500 * time.Millisecond) // block 0 is here, 1 to 3 on their way
 		began := time.Now()
-		if got, err := held("owner", chunk.Span{Count: 4}); len(got) != 1 || !errors.Is(err, chunk.ErrNotCached) || time.Since(began) != 0 {
+		if got, err := held(chunk.LevelOwner, chunk.Span{Count: 4}); len(got) != 1 || !errors.Is(err, chunk.ErrNotCached) || time.Since(began) != 0 {
 			t.Errorf("to the one from whom they come: %d blocks, %v after %v", len(got), err, time.Since(began))
 		}
-		if got, err := held("p", chunk.Span{Count: 4}); len(got) != 4 || err != nil {
+		if got, err := held(readerLevel, chunk.Span{Count: 4}); len(got) != 4 || err != nil {
 			t.Errorf("of what is on its way: %d blocks, %v", len(got), err)
 		}
-		if got, err := held("p", chunk.Span{Count: 8}); len(got) != 4 || !errors.Is(err, chunk.ErrNotCached) {
+		if got, err := held(readerLevel, chunk.Span{Count: 8}); len(got) != 4 || !errors.Is(err, chunk.ErrNotCached) {
 			t.Errorf("of more than is held: %d blocks, %v", len(got), err)
 		}
 		wg.Wait()
@@ -384,21 +301,15 @@ func TestCloseEndsThoseWhoWait(t *testing.T) {
 		obj, data := r.put("k", 512<<10)
 		f := r.open(t, obj)
 		gate := r.origin.Hold(objstore.OpGet)
-		ctx, stop := context.WithCancel(t.Context())
-		ran := make(chan error)
-		go func() { ran <- r.Run(ctx) }()
 		done := make(chan error)
 		go func() {
 			_, err := f.ReadAt(t.Context(), make([]byte, len(data)), 0)
 			done <- err
 		}()
 		synctest.Wait()
-		stop()
+		r.Close()
 		if err := <-done; !errors.Is(err, ErrClosed) {
 			t.Errorf("got %v, want ErrClosed", err)
-		}
-		if err := <-ran; err != nil {
-			t.Error(err)
 		}
 		if _, err := f.ReadAt(t.Context(), make([]byte, 1), 0); !errors.Is(err, ErrClosed) {
 			t.Errorf("after Close: got %v, want ErrClosed", err)

@@ -43,24 +43,6 @@ func TestReadHeld(t *testing.T) {
 	}
 }
 
-// A file that is bound to some bytes fetches the blocks that hold them and no more, however
-// they are read.
-func TestBoundFetchesNothingBeyond(t *testing.T) {
-	r := newRig(t, 16, nil)
-	defer r.shut(t)
-	obj, data := r.put("k", 32*block)
-	f := r.open(t, obj)
-	defer f.Close()
-	const from, to = 2*block + 100, 7*block - 100
-	f.Bound(from, to-from)
-	for off := from; off < to; off += 10 << 10 {
-		wantRead(t, f, data, off, min(10<<10, to-off))
-	}
-	if got := f.CachedBytes(); got != 5*block {
-		t.Errorf("%d bytes came, want 5 blocks", got)
-	}
-}
-
 // Every block is told of once for each time that it comes, kept or not.
 func TestArrivedIsToldOfEachBlock(t *testing.T) {
 	for _, full := range []bool{false, true} {

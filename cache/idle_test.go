@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // What nobody asked for is fetched when nothing was for a second, and is on disk then.
@@ -27,10 +28,10 @@ func TestBringIdleWaitsForQuiet(t *testing.T) {
 		synctest.Wait()
 		began := time.Now()
 		wg.Go(func() {
-			if err := f.BringIdle(t.Context(), 1); err != nil {
+			if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil {
 				t.Errorf("bring: %v", err)
 			}
-			if took := time.Since(began); took < 10*time.Second+quietFor {
+			if took := time.Since(began); took < 10*time.Second+idleDelay {
 				t.Errorf("was brought after %v, beside a reader", took)
 			}
 		})
@@ -40,40 +41,8 @@ func TestBringIdleWaitsForQuiet(t *testing.T) {
 		if got := f.CachedBytes(); got != chunkBytes {
 			t.Errorf("cached %d bytes, want the second chunk", got)
 		}
-		if err := f.BringIdle(t.Context(), 1); err != nil || r.origin.Bytes() != chunkBytes+block {
+		if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil || r.origin.Bytes() != chunkBytes+block {
 			t.Errorf("brought again: %v, %d bytes from the origin", err, r.origin.Bytes())
-		}
-	})
-}
-
-// It stops at once when a reader needs something, keeps what came, and goes on later.
-func TestBringIdleYields(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
-		obj, _ := r.put("k", chunkBytes)
-		other, data := r.put("other", chunkBytes)
-		f, reader := r.open(t, obj), r.open(t, other)
-		defer f.Close()
-		defer reader.Close()
-		gate := r.origin.Hold(objstore.OpGet)
-		done := make(chan error, 1)
-		go func() { done <- f.BringIdle(t.Context(), 0) }()
-		time.Sleep(2 * quietFor)
-		synctest.Wait()
-		if got := r.Stats().Fetching.Load(); got != 1 {
-			t.Fatalf("%d fetches, want one", got)
-		}
-		var wg sync.WaitGroup
-		wg.Go(func() { wantRead(t, reader, data, 0, 100) })
-		synctest.Wait()
-		if got, gone := r.Stats().Fetching.Load(), r.Stats().Abandoned.Load(); got != 1 || gone != 1 {
-			t.Errorf("%d fetches beside a reader, %d ended; want his alone", got, gone)
-		}
-		gate.Open()
-		wg.Wait()
-		if err := <-done; err != nil || f.CachedBytes() != chunkBytes {
-			t.Errorf("in the end: %v, %d bytes", err, f.CachedBytes())
 		}
 	})
 }
@@ -88,8 +57,8 @@ func TestReadersJoinWhatIsBrought(t *testing.T) {
 		defer f.Close()
 		gate := r.origin.Hold(objstore.OpGet)
 		done := make(chan error, 1)
-		go func() { done <- f.BringIdle(t.Context(), 0) }()
-		time.Sleep(2 * quietFor)
+		go func() { done <- f.EnsureCached(t.Context(), 0, chunk.Idle) }()
+		time.Sleep(2 * idleDelay)
 		var wg sync.WaitGroup
 		wg.Go(func() { wantRead(t, f, data, 0, len(data)) })
 		synctest.Wait()
@@ -112,7 +81,7 @@ func TestBringIdleSaysWhyNot(t *testing.T) {
 		f := r.open(t, full)
 		defer f.Close()
 		r.tier.full = true
-		if err := f.BringIdle(t.Context(), 0); !errors.Is(err, ErrNoSpace) {
+		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("a full disk: %v", err)
 		}
 		r.tier.full = false
@@ -122,19 +91,20 @@ func TestBringIdleSaysWhyNot(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		gate := r.origin.Hold(objstore.OpGet)
 		done := make(chan error, 1)
-		go func() { done <- f.BringIdle(ctx, 0) }()
-		time.Sleep(2 * quietFor)
+		go func() { done <- f.EnsureCached(ctx, 0, chunk.Idle) }()
+		time.Sleep(2 * idleDelay)
 		cancel()
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Errorf("cancelled: %v", err)
 		}
+		time.Sleep(linger)
 		synctest.Wait()
 		if got := r.Stats().Fetching.Load(); got != 0 {
 			t.Errorf("%d fetches are left", got)
 		}
 		gate.Open()
 		r.origin.Delete("k")
-		if err := f.BringIdle(t.Context(), 0); !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrChanged) {
+		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrChanged) {
 			t.Errorf("gone: %v", err)
 		}
 	})

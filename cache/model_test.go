@@ -42,8 +42,7 @@ func (f *flaky) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) e
 	return f.Fetcher.Fetch(ctx, req, func(b chunk.Block) error {
 		if n++; n > after {
 			if f.dice(3) == 0 {
-				<-ctx.Done()
-				return ctx.Err()
+				sleep(ctx, time.Second)
 			}
 			return broke
 		}
@@ -62,7 +61,7 @@ func (f *flaky) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) e
 // caches of all kinds. The model is the objects' bytes: every read agrees with
 // them, or was interrupted.
 func TestRandomOperationsAgainstTheBytes(t *testing.T) {
-	for _, buffers := range []int{2, 3, 16} {
+	for _, buffers := range []int{4, 7, 32} {
 		for _, disk := range []string{"disk", "half", "full", "none"} {
 			t.Run(fmt.Sprintf("%d buffers, disk %s", buffers, disk), func(t *testing.T) {
 				seed := rand.Uint64()
@@ -74,12 +73,9 @@ func TestRandomOperationsAgainstTheBytes(t *testing.T) {
 }
 
 func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
-	rng := rand.New(rand.NewPCG(seed, 1))
 	r := newRig(t, buffers, func(c *Config) {
 		c.Origin = &flaky{Fetcher: c.Origin, rng: rand.New(rand.NewPCG(seed, 2))}
-		c.MaxFetches = 1 + rng.IntN(8)
-		c.MaxFetchesPerBucket = c.MaxFetches
-		c.ProgressTimeout, c.OriginStall, c.Linger = time.Hour, time.Second, 100*time.Millisecond
+		c.ProgressTimeout = time.Hour
 		if disk == "none" {
 			c.Disk = nil
 		}
@@ -102,6 +98,9 @@ func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
 		wg.Go(func() {
 			for range 30 {
 				i := rng.IntN(len(objs))
+				if rng.IntN(10) == 0 {
+					r.tier.damage(objs[i].ID(), uint32(rng.IntN(16)))
+				}
 				operation(t, r, rng, objs[i], bytesOf[i])
 			}
 		})
@@ -127,17 +126,12 @@ func operation(t *testing.T, r *rig, rng *rand.Rand, obj chunk.Object, data []by
 		n = rng.IntN(20000)
 	}
 	switch rng.IntN(10) {
-	case 0:
-		if r.cfg.Disk != nil {
-			r.tier.damage(obj.ID(), uint32(rng.IntN(16)))
-		}
-		return
 	case 1, 2:
 		g := r.cfg.Geometry
 		span := g.ChunkSpan(obj.Size, uint32(rng.IntN(int(g.Chunks(obj.Size)))))
 		skip := uint32(rng.IntN(int(span.Count)))
 		span.First, span.Count = span.First+skip, span.Count-skip
-		req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, Hops: 1, From: "p", OnlyIfCached: rng.IntN(3) == 0}
+		req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, Level: readerLevel, From: "p", OnlyIfCached: rng.IntN(3) == 0}
 		checkLend(t, r, ctx, req, data)
 		return
 	}

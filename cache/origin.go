@@ -10,9 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// OriginFetcher is the [chunk.Fetcher] that reads the origin: one ranged GET for
-// a span, pinned to the version, cut into blocks in buffers of the arena.
-// Each block's CRC is computed here, once for the cluster.
+// An OriginFetcher is a [chunk.Fetcher] that sends one ranged GET per request, pinned to the
+// object's version. It computes the checksum that accompanies each block through the cluster.
 type OriginFetcher struct {
 	Geometry chunk.Geometry
 	Origins  objstore.Origins
@@ -21,12 +20,10 @@ type OriginFetcher struct {
 
 var _ chunk.Fetcher = (*OriginFetcher)(nil)
 
-// peekBytes is how much of a block is read before a buffer is taken for it, so
-// that a body that stalls between blocks holds none.
+// peekBytes is how much of a block is read before a buffer is acquired for it.
 const peekBytes = 1 << 10
 
-// Fetch implements [chunk.Fetcher]. It holds at most one buffer, and none while it
-// waits for the answer's head or for a block to begin.
+// Fetch implements [chunk.Fetcher]. It holds a buffer only while a block is partly received.
 func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	o := req.Object
 	store, err := objstore.OpenAs(ctx, f.Origins, objstore.Bucket{Origin: o.Origin, Name: o.Bucket}, req.Access)
@@ -67,7 +64,7 @@ func (f *OriginFetcher) block(ctx context.Context, o chunk.Object, index uint32,
 	return deliver(chunk.Block{Index: index, CRC: chunk.Checksum(data), Data: data})
 }
 
-// unexpected makes the end of a body an error: more bytes were due.
+// unexpected converts io.EOF to io.ErrUnexpectedEOF.
 func unexpected(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

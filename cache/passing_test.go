@@ -31,7 +31,7 @@ func TestPassingBlocksWaitForTheirPeer(t *testing.T) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	origin := objstoretest.NewMem()
 	c, dir := overDisk(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: 2 << 20, RelayBytes: 4 * (g.BlockBytes + 8<<10), Policy: protecting{}},
-		cache.Config{MemoryBlocks: -1})
+		cache.Config{})
 	lend := func(key string, slow bool) {
 		data := make([]byte, g.ChunkBytes)
 		rand.Read(data)
@@ -39,7 +39,7 @@ func TestPassingBlocksWaitForTheirPeer(t *testing.T) {
 		origin.ResetCounts()
 		span := g.ChunkSpan(obj.Size, 0)
 		sent := make(map[uint32]bool)
-		err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, From: "peer"}, func(p chunk.BlockRef) error {
+		err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, From: "peer", Level: chunk.LevelOwner + 1}, func(p chunk.BlockRef) error {
 			for end := time.Now().Add(200 * time.Millisecond); slow && len(sent) == 0 && origin.Bytes() < obj.Size && time.Now().Before(end); {
 				time.Sleep(time.Millisecond) // the origin goes on, as far as it can
 			}

@@ -60,7 +60,7 @@ func TestReadersHaveOneBudget(t *testing.T) {
 				for i := range 5 { // those who join do not make the first wait longer
 					wg.Go(func() {
 						time.Sleep(time.Duration(i) * 1200 * time.Millisecond)
-						wantLate(t, f, 0, objstore.ErrUnavailable, budget-maxPause, budget+readersGrace)
+						wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
 					})
 				}
 				wg.Wait()
@@ -87,8 +87,8 @@ func TestJoinersDoNotProlongTheWait(t *testing.T) {
 		}
 		began := time.Now()
 		_, err := f.ReadAt(t.Context(), make([]byte, 1), 0)
-		if took := time.Since(began); !errors.Is(err, objstore.ErrUnavailable) || took > budget+readersGrace {
-			t.Errorf("%v after %v, want at most %v", err, took, budget+readersGrace)
+		if took := time.Since(began); !errors.Is(err, objstore.ErrUnavailable) || took > budget {
+			t.Errorf("%v after %v, want at most %v", err, took, budget)
 		}
 	})
 }
@@ -108,14 +108,14 @@ func TestFailureHoldsForAMoment(t *testing.T) {
 		obj, _ := r.put("k", 2*512<<10)
 		f := r.open(t, obj)
 		defer f.Close()
-		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget+readersGrace)
+		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
 		before := fetches
 		wantLate(t, f, 0, objstore.ErrUnavailable, 0, 0)
 		if fetches != before {
 			t.Error("the origin was asked again")
 		}
-		wantLate(t, f, 512<<10, objstore.ErrUnavailable, budget, budget+readersGrace) // of another chunk nothing is known
-		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget+readersGrace)       // a moment later neither
+		wantLate(t, f, 512<<10, objstore.ErrUnavailable, budget, budget) // of another chunk nothing is known
+		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)       // a moment later neither
 	})
 }
 
@@ -138,47 +138,6 @@ func TestEachBlockIsProgress(t *testing.T) {
 	})
 }
 
-// Nor is one whose calls have to queue, as long as those before them get on.
-func TestQueueThatMovesIsProgress(t *testing.T) {
-	for name, up := range map[string]bool{"slow": true, "gone": false} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var all sync.Map // bytes by key
-				r := newRig(t, 8, func(c *Config) {
-					c.ProgressTimeout, c.MaxFetches, c.MaxFetchesPerBucket = budget, 1, 1
-					c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-						if !up {
-							return hangs(ctx, req, d)
-						}
-						data, _ := all.Load(req.Object.Key)
-						return slowly(data.([]byte), 3*time.Second)(ctx, req, d)
-					})
-				})
-				defer r.shut(t)
-				var wg sync.WaitGroup
-				for i := range 6 {
-					obj, data := r.put(fmt.Sprint("k", i), block)
-					all.Store(obj.Key, data)
-					f := r.open(t, obj)
-					defer f.Close()
-					wg.Go(func() {
-						began := time.Now()
-						_, err := f.ReadAt(t.Context(), make([]byte, block), 0)
-						took := time.Since(began)
-						if up && err != nil {
-							t.Errorf("%v after %v", err, took)
-						}
-						if !up && (err == nil || took > budget+readersGrace) {
-							t.Errorf("%v after %v", err, took)
-						}
-					})
-				}
-				wg.Wait()
-			})
-		})
-	}
-}
-
 // A peer is told within the time it gave why nothing comes: that it is the origin, or not.
 func TestPeerIsToldInTime(t *testing.T) {
 	for _, owner := range []bool{true, false} {
@@ -199,7 +158,7 @@ func TestPeerIsToldInTime(t *testing.T) {
 				req.ProgressTimeout = 2 * time.Second
 				began := time.Now()
 				_, err := r.collect(t.Context(), req)
-				if took := time.Since(began); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.IsPermanent(err) || took < req.ProgressTimeout || took > req.ProgressTimeout+peersGrace/2 {
+				if took := time.Since(began); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.IsPermanent(err) || took < req.ProgressTimeout || took > req.ProgressTimeout {
 					t.Errorf("%v after %v", err, took)
 				}
 			})
@@ -210,10 +169,6 @@ func TestPeerIsToldInTime(t *testing.T) {
 // Three nodes that do not agree who the owner is, and an origin that is gone.
 func TestOneBudgetThroughTheCluster(t *testing.T) {
 	for _, owners := range [][]int{{1, 1, 1}, {1, 2, 2}, {1, 2, 0}, {0, 0, 0}} {
-		class := objstore.ErrUnavailable
-		if owners[2] == 0 && owners[0] == 1 {
-			class = errLate // some wait for others that wait, and cannot tell for what
-		}
 		t.Run(fmt.Sprint(owners), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cl := newCluster(t, owners...)
@@ -226,7 +181,7 @@ func TestOneBudgetThroughTheCluster(t *testing.T) {
 					wg.Go(func() {
 						f := r.open(t, obj)
 						defer f.Close()
-						wantLate(t, f, 0, class, budget, budget+readersGrace)
+						wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
 					})
 				}
 				wg.Wait()

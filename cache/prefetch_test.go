@@ -14,8 +14,6 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-const chunkBytes = 512 << 10
-
 // keysOf returns the keys of GETs in order.
 func keysOf(gets []objstoretest.Get) (keys []string) {
 	for _, g := range gets {
@@ -24,79 +22,13 @@ func keysOf(gets []objstoretest.Get) (keys []string) {
 	return keys
 }
 
-// What is asked for ahead is fetched a few chunks at a time, and a reader of some of it, or
-// of others, comes before it.
-func TestPrefetchYieldsToReaders(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 8, func(c *Config) { c.MaxPrefetches, c.MaxFetches, c.MaxFetchesPerBucket = 3, 1, 1 })
-		defer r.shut(t)
-		obj, data := r.put("k", 8*chunkBytes)
-		f := r.open(t, obj)
-		defer f.Close()
-		gate := r.origin.Hold(objstore.OpGet)
-		f.Prefetch(0, obj.Size)
-		synctest.Wait()
-		if got := r.Stats().Fetching.Load(); got != 2 || !f.Wanted() {
-			t.Errorf("prefetches: got %d, want 2 and more to come", got)
-		}
-		var wg sync.WaitGroup
-		for _, i := range []int{7, 5} {
-			wg.Go(func() { wantRead(t, f, data, i*chunkBytes, chunkBytes) })
-			synctest.Wait()
-		}
-		gate.Open()
-		wg.Wait()
-		synctest.Wait()
-		var order []int64
-		for _, g := range r.origin.Gets() {
-			order = append(order, g.Off/chunkBytes)
-		}
-		if want := []int64{7, 5}; len(order) != 8 || !slices.Equal(order[1:3], want) {
-			t.Errorf("origin was asked for chunks %v, want %v second and third", order, want)
-		}
-		if got := f.CachedBytes(); got != obj.Size || f.Wanted() || r.origin.Bytes() != obj.Size {
-			t.Errorf("cached %d of %d bytes, origin gave %d", got, obj.Size, r.origin.Bytes())
-		}
-		f.Prefetch(-5, 10)
-		f.Prefetch(obj.Size+10, 10)
-		f.Prefetch(0, -1)
-	})
-}
-
-// While memory is short nothing is fetched ahead; it is when there is some again.
-func TestPrefetchWaitsForMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 8, nil)
-		defer r.shut(t)
-		obj, data := r.put("k", 4*chunkBytes)
-		f := r.open(t, obj)
-		defer f.Close()
-		var held [][]byte
-		for b := r.arena.TryGetBackground(); b != nil; b = r.arena.TryGetBackground() {
-			held = append(held, b)
-		}
-		f.Prefetch(0, obj.Size)
-		synctest.Wait()
-		if r.Stats().PrefetchDropped.Load() != 1 || r.Stats().Fetching.Load() != 0 || r.origin.Bytes() != 0 {
-			t.Error("prefetched though memory is short")
-		}
-		for _, b := range held {
-			r.arena.Put(b)
-		}
-		wantRead(t, f, data, 0, 10)
-		synctest.Wait()
-		if got := f.CachedBytes(); got != obj.Size {
-			t.Errorf("cached %d of %d bytes", got, obj.Size)
-		}
-	})
-}
-
 // Whoever is nearest to what he lacks comes first: readers get on side by side, whoever asked
 // first and for how much.
 func TestPrefetchIsFair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, func(c *Config) { c.MaxPrefetches, c.MaxFetches, c.MaxFetchesPerBucket = 1, 1, 1 })
+		r := newRig(t, 16, nil)
 		defer r.shut(t)
+		r.sched.maxChunks = 1
 		gate := r.origin.Hold(objstore.OpGet)
 		for _, key := range []string{"next", "a", "b", "c"} {
 			obj, _ := r.put(key, 3*chunkBytes)
@@ -118,45 +50,11 @@ func TestPrefetchIsFair(t *testing.T) {
 	})
 }
 
-// A reader who moves on takes his window along, and several who share a file have one each.
-func TestPrefetchFollowsItsReader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, func(c *Config) { c.MaxPrefetches = 1 })
-		defer r.shut(t)
-		obj, _ := r.put("k", 100*chunkBytes)
-		f := r.open(t, obj)
-		defer f.Close()
-		gate := r.origin.Hold(objstore.OpGet)
-		f.Prefetch(0, 10*chunkBytes)
-		f.Prefetch(8*chunkBytes, 4*chunkBytes) // the same reader, farther
-		for i := range int64(20) {
-			f.Prefetch((20+3*i)*chunkBytes, chunkBytes)
-		}
-		if got := len(r.ahead.wants); got != maxWants {
-			t.Errorf("%d wants are kept, want %d", got, maxWants)
-		}
-		gate.Open()
-		synctest.Wait()
-		var chunks []int64
-		for _, g := range r.origin.Gets() {
-			chunks = append(chunks, g.Off/chunkBytes)
-		}
-		slices.Sort(chunks)
-		want := []int64{0}
-		for i := range int64(maxWants) {
-			want = append(want, 20+3*(20-maxWants+i))
-		}
-		if !slices.Equal(chunks, want) {
-			t.Errorf("fetched chunks %v, want %v", chunks, want)
-		}
-	})
-}
-
 // What is fetched ahead ends when the last file is closed: what was queued at once, and what
 // is under way too.
 func TestPrefetchEndsWithTheLastFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, func(c *Config) { c.MaxPrefetches = 2 })
+		r := newRig(t, 16, nil)
 		defer r.shut(t)
 		obj, _ := r.put("k", 20*chunkBytes)
 		f, other := r.open(t, obj), r.open(t, obj)
@@ -173,7 +71,7 @@ func TestPrefetchEndsWithTheLastFile(t *testing.T) {
 		if got := r.Stats().Fetching.Load(); got != 0 || r.Stats().Failures.Load() != 0 {
 			t.Errorf("%d fetches go on, %d failed", got, r.Stats().Failures.Load())
 		}
-		if got := len(r.origin.Gets()); got > 2 {
+		if got := len(r.origin.Gets()); got > r.sched.maxChunks {
 			t.Errorf("origin was asked %d times", got)
 		}
 	})
@@ -238,7 +136,7 @@ func TestPrefetchIsDetachedFromTheRead(t *testing.T) {
 // Many shards at once: all get on, nothing comes twice.
 func TestManyShardsShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 32, func(c *Config) { c.MaxPrefetches = 4 })
+		r := newRig(t, 32, nil)
 		defer r.shut(t)
 		var wg sync.WaitGroup
 		var total int64
@@ -342,6 +240,7 @@ func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
 		defer f.Close()
 		r.tier.full = true
 		wantRead(t, f, data, 0, block) // which is not taken
+		synctest.Wait()
 		later.Close()
 		later = r.open(t, next)
 		defer later.Close()
@@ -351,39 +250,6 @@ func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
 			t.Errorf("fetched %v, and more is wanted: %v", got, later.Wanted())
 		}
 	})
-}
-
-// What was asked for in one piece when memory was short is fetched when there is some again, though nobody asks
-// a second time.
-func TestSmallPrefetchWaitsForMemory(t *testing.T) {
-	for _, later := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, 8, nil)
-			defer r.shut(t)
-			next, _ := r.put("next", chunkBytes)
-			other, data := r.put("other", block)
-			f, reader := r.open(t, next), r.open(t, other)
-			defer f.Close()
-			defer reader.Close()
-			var held [][]byte
-			for b := r.arena.TryGetBackground(); b != nil; b = r.arena.TryGetBackground() {
-				held = append(held, b)
-			}
-			f.want(0, next.Size, later)
-			synctest.Wait()
-			if f.CachedBytes() != 0 || !f.Wanted() {
-				t.Errorf("later %v: %d bytes came while memory is short, and more is wanted: %v", later, f.CachedBytes(), f.Wanted())
-			}
-			for _, b := range held {
-				r.arena.Put(b)
-			}
-			wantRead(t, reader, data, 0, 10)
-			synctest.Wait()
-			if got := f.CachedBytes(); got != next.Size {
-				t.Errorf("later %v: cached %d of %d bytes", later, got, next.Size)
-			}
-		})
-	}
 }
 
 // What could not be fetched ahead and was read meanwhile is not fetched for nobody.
@@ -398,35 +264,12 @@ func TestPrefetchThatCameTooLateIsDropped(t *testing.T) {
 		defer f.Close()
 		defer reader.Close()
 		wantRead(t, reader, otherData, 0, block) // which is not taken
-		var held [][]byte
-		for b := r.arena.TryGetBackground(); b != nil; b = r.arena.TryGetBackground() {
-			held = append(held, b)
-		}
 		f.Prefetch(0, obj.Size)
 		wantRead(t, f, data, 0, len(data))
-		for _, b := range held {
-			r.arena.Put(b)
-		}
 		wantRead(t, reader, otherData, block, block)
 		synctest.Wait()
 		if got := r.origin.Bytes(); got != obj.Size+other.Size {
 			t.Errorf("the origin gave %d bytes of %d", got, obj.Size+other.Size)
 		}
 	})
-}
-
-// A file that is closed while its turn comes wants nothing any more.
-func TestPrefetchOfAClosedFileIsForgotten(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
-	obj, _ := r.put("k", chunkBytes)
-	f := r.open(t, obj)
-	r.ahead.add(f, 0, obj.Size, true)
-	part, ok := r.ahead.take()
-	f.Close()
-	r.ahead.putBack(part)
-	if !ok || len(r.ahead.wants) != 0 {
-		t.Errorf("taken: %v; %d wants are left", ok, len(r.ahead.wants))
-	}
-	part.f.obj.release()
 }

@@ -4,321 +4,227 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// read is one ReadAt or ReadLate on its way. All bytes lie within the object.
-type read struct {
-	f      *File
-	off    int64
-	n      int
-	p      []byte // n bytes; nil until taken
-	take   func() ([]byte, error)
-	extend uint32 // blocks by which a fetch may go beyond
+// ReadAt reads len(p) bytes at offset off. It reads fewer only at the end of the object, and then
+// returns [io.EOF]. Outside ranges passed to [File.Prefetch] it fetches only the blocks it needs.
+// If ctx is done, ReadAt returns at once and its fetches continue for other waiters.
+func (f *File) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
+	return f.read(ctx, off, len(p), p, nil)
 }
 
-// part is what a read wants of one chunk.
-type part struct {
-	index uint32
-	first uint32   // number of the chunk's first block
-	want  blockSet // relative to first
+// ReadLate is like ReadAt, but gets a buffer of at least n bytes from take once the data has
+// arrived, so that slow reads do not hold buffers. It calls take earlier only if the cache has no
+// space for the data. It calls take at most once, on the calling goroutine.
+func (f *File) ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error)) (int, error) {
+	return f.read(ctx, off, n, nil, take)
 }
 
-// part returns the i-th part of the read, false behind the last.
-func (r *read) part(i int) (part, bool) {
-	g := r.f.c.cfg.Geometry
-	span := g.SpanOf(r.f.obj.Size, r.off, int64(r.n))
-	index := g.ChunkOf(span.First) + uint32(i)
-	p := part{index: index, first: index * g.BlocksPerChunk()}
-	for b := max(span.First, p.first); b < min(span.End(), p.first+g.BlocksPerChunk()); b++ {
-		p.want.add(b - p.first)
+func (f *File) read(ctx context.Context, off int64, n int, p []byte, take func() ([]byte, error)) (int, error) {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	if off < 0 || n < 0 {
+		return 0, fmt.Errorf("read %s: negative offset %d or length %d", o.URI(), off, n)
 	}
-	return p, !p.want.empty()
+	if off >= o.Size {
+		return 0, io.EOF
+	}
+	var eof error
+	if left := o.Size - off; int64(n) > left {
+		n, eof = int(left), io.EOF
+	}
+	if n == 0 {
+		return 0, nil
+	}
+	span := g.SpanOf(o.Size, off, int64(n))
+	o.touch()
+	o.position.Store(int64(span.First))
+
+	var err error
+	if take != nil && (o.disk.admits() || o.c.freeMemory() >= int64(span.Count)) {
+		pinning := f.startRead(span, nil, 0)
+		defer closeAll(pinning)
+		err = o.await(ctx, pinning)
+	}
+	if take != nil && err == nil {
+		p, err = take()
+	}
+	if err == nil {
+		copying := f.startRead(span, p[:n], off)
+		err = o.await(ctx, copying)
+		closeAll(copying)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("read %s: %w", o.URI(), err)
+	}
+	f.bytesRead.Add(int64(n))
+	end := uint32((off + int64(n)) / g.BlockBytes) // the next read may need the rest of this block
+	if off+int64(n) == o.Size {
+		end = span.End()
+	}
+	o.position.Store(int64(end))
+	o.releaseUnread(span.First, end)
+	return n, eof
 }
 
-// all reads every part. A read without a buffer waits for its parts one by one
-// and then reads them; a block that has no other place makes it take the
-// buffer early, and then it goes on like any other.
-func (r *read) all(ctx context.Context) error {
-	began := -1 // the part at which the buffer was taken early: that one is read
-	if r.p == nil {
-		for i := 0; ; i++ {
-			p, ok := r.part(i)
-			if !ok {
-				break
-			}
-			if err := r.await(ctx, p); err != nil {
-				return err
-			}
-			if r.p != nil {
-				began = i
-				break
+// startRead copies the cached blocks of span to buf, which holds the object's bytes from off, and
+// requests the others. It returns one waiter for each incomplete chunk. If buf is nil, nothing is
+// copied and the waiters pin their blocks instead.
+func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*waiter) {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	for part, rest := splitChunk(g, span); part.Count > 0; part, rest = splitChunk(g, rest) {
+		missing := newBlockSet(g, part)
+		for b := part.First; b < part.End(); b++ {
+			if buf == nil && o.has(b) || buf != nil && o.readBlock(buf, off, b) {
+				missing.remove(b)
 			}
 		}
-		if err := r.buffer(); err != nil {
-			return err
-		}
-	}
-	for i := 0; ; i++ {
-		p, ok := r.part(i)
-		if !ok {
-			return nil
-		}
-		if i == began {
+		if missing.empty() {
 			continue
 		}
-		if err := r.fill(ctx, p); err != nil {
-			return err
+		w := o.addWaiter(&waiter{req: f.request(chunk.Demand), buf: buf, off: off, pins: buf == nil}, missing)
+		waiters = append(waiters, w)
+		if !o.c.sched.expedite(f, part) {
+			o.releaseUnread(0, span.First) // reclaim what the reader skipped
 		}
+		o.mu.Lock()
+		if t := o.timeouts[missing.base]; time.Since(t.at) < timeoutTTL {
+			w.err = t.err
+		}
+		w.request()
+		o.mu.Unlock()
 	}
+	return waiters
 }
 
-// buffer makes sure that there is one.
-func (r *read) buffer() error {
-	if r.p != nil {
-		return nil
+// await waits until the waiters of a read have all their blocks.
+func (o *object) await(ctx context.Context, waiters []*waiter) error {
+	for len(waiters) > 0 {
+		w := waiters[0]
+		ready, _, err := w.next(ctx)
+		switch {
+		case errors.Is(err, errNoProgress):
+			o.recordTimeout(w.missing.base, err)
+			return err
+		case err != nil:
+			return err
+		case ready.empty():
+			waiters = waiters[1:]
+		case w.buf != nil:
+			for b := range ready.all() {
+				w.finish(b, o.readBlock(w.buf, w.off, b))
+			}
+		}
 	}
-	buf, err := r.take()
-	if err != nil {
-		return fmt.Errorf("read %s: %w", r.f.obj.URI(), err)
-	}
-	r.p = buf[:r.n]
 	return nil
 }
 
-// await waits until all blocks of a part are here. If it had to take the buffer
-// for them, it returns with all of the part read.
-func (r *read) await(ctx context.Context, p part) error {
-	missing := p.want
-	for i, ok := p.want.next(0); ok; i, ok = p.want.next(i + 1) {
-		if r.f.obj.isLocal(p.first + i) {
-			missing.remove(i)
+func closeAll(waiters []*waiter) {
+	for _, w := range waiters {
+		w.close()
+	}
+}
+
+// timeoutTTL is how long a read timeout also fails other reads of the chunk. The kernel repeats a
+// failed readahead as a synchronous read, which would otherwise double the timeout.
+const timeoutTTL = time.Second
+
+type timeout struct {
+	at  time.Time
+	err error
+}
+
+func (o *object) recordTimeout(base uint32, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.timeouts == nil {
+		o.timeouts = make(map[uint32]timeout)
+	}
+	maps.DeleteFunc(o.timeouts, func(_ uint32, t timeout) bool { return time.Since(t.at) >= timeoutTTL })
+	if _, ok := o.timeouts[base]; !ok {
+		o.timeouts[base] = timeout{time.Now(), err}
+	}
+}
+
+// intersect returns the part of buf, which holds the object's bytes from off, that lies in a block,
+// and the offset of that part within the block.
+func (o *object) intersect(buf []byte, off int64, block uint32) (part []byte, skip int64) {
+	size := o.c.cfg.Geometry.BlockBytes
+	start := int64(block)*size - off
+	return buf[max(0, start):min(start+size, int64(len(buf)))], max(0, -start)
+}
+
+// copyOut copies to buf its part of b. It reports whether that includes the end of b.
+func (o *object) copyOut(buf []byte, off int64, b chunk.Block, tier Source) (atEnd bool) {
+	part, skip := o.intersect(buf, off, b.Index)
+	atEnd = int(skip)+copy(part, b.Data[skip:]) == len(b.Data)
+	o.countRead(b.Index, len(part), atEnd, tier)
+	return atEnd
+}
+
+// readBlock copies to buf its part of a cached block. It reports false on a miss.
+func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
+	pages, g := o.c.pages, o.c.cfg.Geometry
+	if p := pages.get(pageKey{o.id, block}); p != nil {
+		if o.copyOut(buf, off, p.Block, FromMemory) && o.disk.has(block) {
+			pages.drop(p.key) // reuse the buffer while it is in the CPU cache
 		}
-	}
-	if missing.empty() {
-		return nil
-	}
-	copied, err := r.fly(ctx, p, missing)
-	if err != nil || r.p == nil {
-		return err
-	}
-	p.want = p.want.minus(&copied)
-	return r.fill(ctx, p)
-}
-
-// fill reads a part into the buffer.
-func (r *read) fill(ctx context.Context, p part) error {
-	missing := r.local(p, p.want)
-	if missing.empty() {
-		return nil
-	}
-	_, err := r.fly(ctx, p, missing)
-	return err
-}
-
-// fly waits in the chunk's flight for missing blocks. With a buffer, all of them
-// are in it at the end. Without, each is in a tier, or it took the buffer; it
-// returns which blocks it copied.
-func (r *read) fly(ctx context.Context, p part, missing blockSet) (copied blockSet, err error) {
-	o := r.f.obj
-	if err := o.justFailed(p.index); err != nil {
-		return copied, err
-	}
-	fl := o.join(p.index)
-	defer o.leave(fl)
-	w := o.c.newWaiter(chunk.Request{Access: r.f.access()})
-	defer o.c.freeWaiter(o, w)
-	w.off, w.n, w.p, w.extend, w.missing = r.off, r.n, r.p, r.extend, missing
-
-	fl.mu.Lock()
-	fl.enter(w)
-	for {
-		here := fl.present(&w.missing, w.req)
-		if len(w.ready) > 0 || (w.p != nil && !here.empty()) {
-			r.collect(fl, w, p, here)
-			continue
-		}
-		w.missing = w.missing.minus(&here)
-		if w.missing.empty() || w.err != nil || ctx.Err() != nil {
-			break
-		}
-		fl.launch(w)
-		fl.wait(ctx, w)
-	}
-	fl.exit(w)
-	copied, err = w.copied, w.err
-	done := w.missing.empty()
-	fl.mu.Unlock()
-	switch {
-	case err != nil:
-		o.remember(p.index, err)
-	case !done:
-		err = fmt.Errorf("read %s: %w", o.URI(), ctx.Err())
-	}
-	return copied, err
-}
-
-// collect copies what arrived in memory only and, if there was a buffer
-// before, what is here. Callers hold fl.mu, which it gives up meanwhile.
-func (r *read) collect(fl *flight, w *waiter, p part, here blockSet) {
-	arrived := w.ready
-	w.ready = nil
-	had := w.p != nil
-	if had {
-		w.missing = w.missing.minus(&here)
-	}
-	fl.mu.Unlock()
-
-	err := r.buffer()
-	var copied, failed blockSet
-	for _, a := range arrived {
-		if err == nil {
-			r.copyPage(a.page, a.block, FromMemory)
-			copied.add(a.block - p.first)
-		}
-		r.f.c.pages.put(a.page)
-	}
-	if had {
-		failed = r.local(p, here)
-		here = here.minus(&failed)
-		copied.union(&here)
-	}
-
-	fl.mu.Lock()
-	w.missing.union(&failed)
-	w.copied.union(&copied)
-	w.p = r.p
-	if err != nil && w.err == nil {
-		w.err = err
-	}
-}
-
-// bounds returns which bytes of the object the read wants of a block, and
-// whether that is all of it.
-func (r *read) bounds(block uint32) (lo, hi int64, whole bool) {
-	g := r.f.c.cfg.Geometry
-	start := int64(block) * g.BlockBytes
-	end := min(start+g.BlockBytes, r.f.obj.Size)
-	lo, hi = max(start, r.off), min(end, r.off+int64(r.n))
-	return lo, hi, lo == start && hi == end
-}
-
-func (r *read) copyPage(pg *page, block uint32, tier Source) {
-	start := int64(block) * r.f.c.cfg.Geometry.BlockBytes
-	n := copyBlock(r.p, r.off, pg.data, start)
-	r.f.obj.served(max(r.off, start), n, tier)
-}
-
-// local reads those blocks of set that memory or the tier has, and returns the others.
-//
-// Whole blocks come straight from the tier, which checks them. Of a block that
-// is read in part, a checked copy is kept in memory: the next steps of a reader
-// (10 KiB each, say) are then copies of 10 KiB and not checks of 256.
-func (r *read) local(p part, set blockSet) (missing blockSet) {
-	o := r.f.obj
-	for i, ok := set.next(0); ok; i, ok = set.next(i + 1) {
-		block := p.first + i
-		if pg := o.c.pages.get(pageKey{o.id, block}); pg != nil {
-			r.copyPage(pg, block, FromMemory)
-			o.c.pages.put(pg)
-			continue
-		}
-		if !o.onDisk(block) {
-			missing.add(i)
-			continue
-		}
-		if lo, hi, whole := r.bounds(block); !whole {
-			if !r.step(block, lo, hi) {
-				missing.add(i)
-			}
-			continue
-		}
-		end := r.diskRun(p, set, i)
-		if !r.fromDisk(p.first+i, end-i) {
-			for j := i; j < end; j++ { // all but what is damaged
-				if end-i == 1 || !r.fromDisk(p.first+j, 1) {
-					missing.add(j)
-				}
-			}
-		}
-		i = end - 1
-	}
-	return missing
-}
-
-// diskRun returns the end of the run of whole blocks from i on that come from the tier.
-func (r *read) diskRun(p part, set blockSet, i uint32) uint32 {
-	o := r.f.obj
-	for i++; set.has(i); i++ {
-		_, _, whole := r.bounds(p.first + i)
-		if !whole || !o.onDisk(p.first+i) || o.c.pages.has(pageKey{o.id, p.first + i}) {
-			break
-		}
-	}
-	return i
-}
-
-// fromDisk reads the read's part of count blocks from the tier. False means
-// that at least one of them has to be fetched.
-func (r *read) fromDisk(block, count uint32) bool {
-	o := r.f.obj
-	lo, _, _ := r.bounds(block)
-	_, hi, _ := r.bounds(block + count - 1)
-	if !o.readTier(r.p[lo-r.off:hi-r.off], lo, block, count) {
-		return false
-	}
-	for b := block; b < block+count; b++ {
-		lo, hi, _ := r.bounds(b)
-		o.served(lo, int(hi-lo), FromDisk)
-	}
-	return true
-}
-
-// step reads a part of a block by way of a copy of all of it in memory, or
-// directly when memory is short.
-func (r *read) step(block uint32, lo, hi int64) bool {
-	o := r.f.obj
-	buf := o.c.pages.buffer()
-	if buf == nil {
-		return r.fromDisk(block, 1)
-	}
-	g := o.c.cfg.Geometry
-	n, start := g.BlockLen(o.Size, block), int64(block)*g.BlockBytes
-	if !o.readTier(buf[:n], start, block, 1) {
-		o.c.pages.discard(buf)
-		return false
-	}
-	crc := uint32(0)
-	if p, ok := o.tier.Ref(block); ok { // it knows, and was just read against it
-		crc = p.CRC
-		o.tier.Unref(block)
-	} else {
-		crc = chunk.Checksum(buf[:n])
-	}
-	pg := o.c.pages.insert(pageKey{o.id, block}, buf, n, crc)
-	r.copyPage(pg, block, FromDisk)
-	o.c.pages.put(pg)
-	return true
-}
-
-// readTier reads bytes of count blocks and counts what goes wrong. It logs
-// damage; the tier is asked no more for a block that it has and cannot read.
-func (o *object) readTier(p []byte, off int64, block, count uint32) bool {
-	if count == 1 && !o.onDisk(block) {
-		return false
-	}
-	_, err := o.tier.ReadAt(p, off)
-	switch {
-	case err == nil:
+		pages.unref(p)
 		return true
-	case errors.Is(err, chunk.ErrCorrupt):
-		o.c.stats.CorruptBlocks.Add(1)
-		o.c.cfg.Logger.Warn("damaged block is fetched again", "op", "read", "object", o.URI(), "block", block, "error", err)
-	case count == 1 && o.tier.Has(block):
-		o.c.stats.DiskErrors.Add(1)
-		o.setUnreadable(block)
-		o.c.cfg.Logger.Warn("disk tier cannot read a block", "op", "read", "object", o.URI(), "block", block, "error", err)
 	}
-	return false
+	if !o.disk.has(block) {
+		return false
+	}
+	part, skip := o.intersect(buf, off, block)
+	start, length := int64(block)*g.BlockBytes, g.BlockLen(o.Size, block)
+	var scratch []byte
+	if len(part) < length {
+		scratch = o.c.cfg.Arena.TryGet()
+	}
+	if scratch == nil {
+		ok := o.disk.read(part, start+skip, block)
+		if ok {
+			o.countRead(block, len(part), int(skip)+len(part) == length, FromDisk)
+		}
+		return ok
+	}
+	// The disk verifies whole blocks. Keep this one in memory for the next small read.
+	defer o.c.cfg.Arena.Put(scratch)
+	b := chunk.Block{Index: block, Data: scratch[:length]}
+	if !o.disk.read(b.Data, start, block) {
+		return false
+	}
+	o.copyOut(buf, off, b, FromDisk)
+	if ref, ok := o.disk.file.Ref(block); ok {
+		b.CRC = ref.CRC
+		o.disk.file.Unref(block)
+		if p := pages.add(o, b); p != nil {
+			pages.unref(p)
+		}
+	}
+	return true
+}
+
+// ReadCached fills p from offset off if the node holds all of those bytes, and reports whether it
+// does. It fetches nothing and is not counted in [Stats].
+func (f *File) ReadCached(p []byte, off int64) bool {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	if off < 0 || off+int64(len(p)) > o.Size {
+		return false
+	}
+	span := g.SpanOf(o.Size, off, int64(len(p)))
+	for b := span.First; b < span.End(); b++ {
+		part, skip := o.intersect(p, off, b)
+		if pg := o.c.pages.get(pageKey{o.id, b}); pg != nil {
+			copy(part, pg.Data[skip:])
+			o.c.pages.unref(pg)
+		} else if !o.disk.has(b) || !o.disk.read(part, int64(b)*g.BlockBytes+skip, b) {
+			return false
+		}
+	}
+	return true
 }

@@ -76,7 +76,7 @@ func TestEveryBlockIsFetchedOnceHoweverManyAsk(t *testing.T) {
 				}
 				for i := range 10 {
 					wg.Go(func() {
-						req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: 0, Count: 8}, Hops: 1, From: string(rune('a' + i))}
+						req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: 0, Count: 8}, Level: readerLevel, From: string(rune('a' + i))}
 						got, err := r.collect(t.Context(), req)
 						if err != nil || len(got) != 8 {
 							t.Errorf("lend: %d blocks, %v", len(got), err)
@@ -94,38 +94,16 @@ func TestEveryBlockIsFetchedOnceHoweverManyAsk(t *testing.T) {
 	}
 }
 
-func TestReadsOfSequentialReadersGrowToWholeChunks(t *testing.T) {
+func TestRandomReadsFetchOnlyTheirBlocks(t *testing.T) {
 	r := newRig(t, 8, nil)
 	defer r.shut(t)
-	obj, data := r.put("k", 4*512<<10)
+	obj, data := r.put("k", 64*512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
-	for off := 0; off < len(data); off += block {
-		wantRead(t, f, data, off, block)
-	}
-	var sizes []int64
-	for _, g := range r.origin.Gets() {
-		sizes = append(sizes, g.N/block)
-	}
-	want := []int64{1, 2, 4, 1, 8, 8, 8}
-	if len(sizes) != len(want) {
-		t.Fatalf("blocks a GET: got %v, want %v", sizes, want)
-	}
-	for i := range want {
-		if sizes[i] != want[i] {
-			t.Fatalf("blocks a GET: got %v, want %v", sizes, want)
-		}
-	}
-
-	r2 := newRig(t, 8, nil)
-	defer r2.shut(t)
-	obj, data = r2.put("k", 64*512<<10)
-	f2 := r2.open(t, obj)
-	defer f2.Close()
 	for _, chunkIndex := range []int{50, 3, 40, 11, 60} {
-		wantRead(t, f2, data, chunkIndex*512<<10+5000, 4096)
+		wantRead(t, f, data, chunkIndex*512<<10+5000, 4096)
 	}
-	if got := r2.origin.Bytes(); got != 5*block {
+	if got := r.origin.Bytes(); got != 5*block {
 		t.Errorf("five random reads: origin bytes %d, want one block each", got)
 	}
 }
@@ -137,6 +115,7 @@ func TestSmallReadsAreOneCheckABlock(t *testing.T) {
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 0, len(data))
+	r.moveToDisk(f)
 	file := r.tier.files[obj.ID()]
 	file.reads = 0
 	for off := 0; off+10240 <= len(data); off += 10240 {
@@ -154,6 +133,7 @@ func TestLocalReadsDoNotAllocate(t *testing.T) {
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 0, len(data))
+	r.moveToDisk(f)
 	ctx := context.Background()
 	step, whole := make([]byte, 10240), make([]byte, 4*block)
 	wantRead(t, f, data, 10240, 10240)
@@ -179,6 +159,7 @@ func TestDamagedAndUnreadableBlocksAreFetchedAgain(t *testing.T) {
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 0, len(data))
+	r.moveToDisk(f)
 	r.tier.damage(obj.ID(), 3)
 	r.origin.ResetCounts()
 	wantRead(t, f, data, 0, len(data))
@@ -189,6 +170,7 @@ func TestDamagedAndUnreadableBlocksAreFetchedAgain(t *testing.T) {
 		t.Errorf("corrupt blocks: got %d, want 1", got)
 	}
 
+	r.moveToDisk(f)
 	r.tier.unreadable = func(b uint32) bool { return b == 5 }
 	r.origin.ResetCounts()
 	wantRead(t, f, data, 0, len(data))
@@ -222,14 +204,10 @@ func TestTierThatFailsIsDoneWithout(t *testing.T) {
 }
 
 func TestReadLate(t *testing.T) {
-	for _, mode := range []string{"disk", "full disk", "streaming"} {
+	for _, mode := range []string{"disk", "full disk"} {
 		t.Run(mode, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, 8, func(c *Config) {
-					if mode == "streaming" {
-						c.MemoryBlocks = -1
-					}
-				})
+				r := newRig(t, 64, nil)
 				defer r.shut(t)
 				r.tier.full = mode != "disk"
 				obj, data := r.put("k", 2*512<<10)
@@ -322,7 +300,6 @@ func TestTierKeepsWhatIsOwnedInPart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		keeps := true
 		r := newRig(t, 8, func(c *Config) {
-			c.Owned = func(req chunk.Request) bool { return req.Span.First > 0 }
 			c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return keeps }
 		})
 		defer r.shut(t)

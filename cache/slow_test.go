@@ -52,7 +52,7 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 	obj := object(origin, "k", data)
 	first := g.ChunkSpan(obj.Size, 0)
 	next := uint32(0)
-	err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: first, From: "slow"}, func(p chunk.BlockRef) error {
+	err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: first, From: "slow", Level: chunk.LevelOwner + 1}, func(p chunk.BlockRef) error {
 		got := make([]byte, p.Len)
 		half := p.Len / 2
 		send := func(from, to int) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -57,9 +58,16 @@ type tracer struct {
 
 func runTrace(t *testing.T, script string) string {
 	tr := &tracer{t: t, objs: map[string]chunk.Object{}, data: map[string][]byte{}, held: map[string]chunk.Span{}, open: map[string]*File{}}
-	tr.rig = newRig(t, 8, func(c *Config) {
+	tr.rig = newRig(t, 16, func(c *Config) {
+		// Pausing after each block keeps the order of reads and disk writes deterministic.
+		origin := c.Origin
+		c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
+			return origin.Fetch(ctx, req, func(b chunk.Block) error {
+				time.Sleep(time.Millisecond)
+				return d(b)
+			})
+		})
 		c.Peers = fetcherFunc(tr.peer)
-		c.Trace = func(e Event) { tr.printf("  %v", e) }
 	})
 	defer tr.shut(t)
 	for line := range strings.Lines(script) {
@@ -115,7 +123,7 @@ func (tr *tracer) command(args []string) {
 	switch args[0] {
 	case "put": // KEY BYTES
 		tr.objs[key], tr.data[key] = tr.put(key, num(2))
-	case "held": // KEY FIRST COUNT
+	case "peer": // KEY FIRST COUNT
 		tr.held[key] = chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}
 	case "disk": // full | free
 		tr.tier.full = key == "full"
@@ -131,8 +139,8 @@ func (tr *tracer) command(args []string) {
 		tr.open[key].Close()
 	case "prefetch": // KEY OFFSET BYTES, of an open file
 		tr.open[key].Prefetch(int64(num(2)), int64(num(3)))
-	case "lend": // KEY FIRST COUNT [held]
-		req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}, Hops: 1, From: "p"}
+	case "serve": // KEY FIRST COUNT [cached]
+		req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}, Level: readerLevel, From: "p"}
 		req.OnlyIfCached = len(args) > 4
 		if _, err := tr.collect(tr.t.Context(), req); err != nil {
 			tr.printf("  %v", err)
@@ -140,7 +148,12 @@ func (tr *tracer) command(args []string) {
 	default:
 		tr.t.Fatalf("unknown command %q", args[0])
 	}
-	synctest.Wait() // until it is here, and nobody holds anything who has done his work
+	time.Sleep(time.Second) // let fetches and writes finish
+	for _, from := range Sources() {
+		if n := tr.Stats().ReadBytes[from].Swap(0) + tr.Stats().ServedBytes[from].Swap(0); n > 0 {
+			tr.printf("  %d bytes from %v", n, from)
+		}
+	}
 	for _, g := range tr.origin.Gets()[before:] {
 		tr.printf("  origin GET %s [%d, +%d)", g.Key, g.Off, g.N)
 	}

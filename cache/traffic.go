@@ -5,141 +5,124 @@ import (
 	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Limits of what is remembered of the traffic of objects.
 const (
-	maxTraffic    = 256
-	trafficFor    = 2 * time.Minute // after the last block
-	latelySeconds = 5               // seconds
+	maxTrafficObjects = 256
+	trafficTTL        = 2 * time.Minute // after the latest block
+	rateSeconds       = 5               // period over which Traffic.Rate is averaged
 )
 
-// Traffic is what has come and gone of one object lately.
+// Traffic describes the recent transfers of one object.
 type Traffic struct {
 	Object                     chunk.Object
-	Received, FromOrigin, Sent int64 // bytes; FromOrigin is a part of Received
-	Cached                     int64 // bytes that the disk tier holds
+	Received, FromOrigin, Sent int64 // bytes; Received includes FromOrigin
+	Cached                     int64 // bytes on disk after the latest write
 	Started, Last              time.Time
-	Rate                       float64 // at which it comes, bytes a second, over the last five
-	Open                       bool    // by a reader of this node
+	Rate                       float64 // bytes received per second over the last five seconds
+	Open                       bool    // a local reader has the object open
 }
 
-// traffic counts for one object. It outlives the object's shared state.
+// traffic holds the counters behind a Traffic. It outlives the object.
 type traffic struct {
-	object                     chunk.Object
-	received, fromOrigin, sent atomic.Int64
-	here                       atomic.Int64 // as of the last block that came
-	begun                      time.Time    // guarded by trafficTable.mu
-	last                       atomic.Int64 // Unix nanoseconds
-	open                       atomic.Int64 // files
-	lately                     lately
-}
+	table        trafficTable
+	id           chunk.ObjectID
+	open, cached atomic.Int64
 
-// lately is what came in each of the last seconds. The zero value is ready.
-type lately struct {
 	mu      sync.Mutex
-	seconds [latelySeconds]struct{ at, bytes int64 } // at: Unix time
+	totals  Traffic
+	seconds [rateSeconds]struct{ unix, bytes int64 } // ring of bytes received per second
 }
 
-func (l *lately) add(now time.Time, n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	s := &l.seconds[now.Unix()%latelySeconds]
-	if s.at != now.Unix() {
-		s.at, s.bytes = now.Unix(), 0
-	}
-	s.bytes += int64(n)
-}
-
-func (l *lately) restart() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	clear(l.seconds[:])
-}
-
-// rate returns how much came a second, where the first bytes came at begun.
-func (l *lately) rate(begun, now time.Time) float64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	from := now.Unix() - latelySeconds + 1
-	var sum int64
-	for _, s := range l.seconds {
-		if s.at >= from {
-			sum += s.bytes
-		}
-	}
-	return float64(sum) / max(time.Second, min(now.Sub(begun), now.Sub(time.Unix(from, 0)))).Seconds()
-}
-
-// trafficTable remembers objects with traffic. The zero value is ready.
+// A trafficTable holds the counters of the most recently active objects.
 type trafficTable struct {
-	mu sync.Mutex
-	m  map[chunk.ObjectID]*traffic // guarded by mu
+	entries *lru.Cache[chunk.ObjectID, *traffic]
 }
 
-// of returns the counters of an object.
-func (t *trafficTable) of(obj chunk.Object, id chunk.ObjectID) *traffic {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if x := t.m[id]; x != nil {
-		return x
+func newTrafficTable() trafficTable {
+	entries, _ := lru.New[chunk.ObjectID, *traffic](maxTrafficObjects) // fails only if the size is not positive
+	return trafficTable{entries}
+}
+
+func (tt trafficTable) get(obj chunk.Object, id chunk.ObjectID) *traffic {
+	t, ok := tt.entries.Get(id)
+	if !ok {
+		now := time.Now()
+		t = &traffic{table: tt, id: id, totals: Traffic{Object: obj, Started: now, Last: now}}
+		tt.entries.Add(id, t)
 	}
-	if t.m == nil {
-		t.m = make(map[chunk.ObjectID]*traffic)
+	return t
+}
+
+func (tt trafficTable) reset(id chunk.ObjectID) {
+	if t, ok := tt.entries.Peek(id); ok {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.totals = Traffic{Object: t.totals.Object, Started: time.Now(), Last: t.totals.Last}
+		t.cached.Store(0)
+		clear(t.seconds[:])
 	}
+}
+
+// touch records activity and returns the Unix time. The caller holds t.mu.
+func (t *traffic) touch() int64 {
 	now := time.Now()
-	x := &traffic{object: obj, begun: now}
-	x.last.Store(now.UnixNano())
-	if len(t.m) >= maxTraffic {
-		t.makeRoom()
+	if now.Unix() != t.totals.Last.Unix() {
+		t.table.entries.Add(t.id, t)
 	}
-	t.m[id] = x
-	return x
+	t.totals.Last = now
+	return now.Unix()
 }
 
-// restart counts an object anew, if anything was counted of it.
-func (t *trafficTable) restart(id chunk.ObjectID) {
+func (t *traffic) addReceived(n int64, from Source) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if x := t.m[id]; x != nil {
-		x.begun = time.Now()
-		for _, n := range [...]*atomic.Int64{&x.received, &x.fromOrigin, &x.sent, &x.here} {
-			n.Store(0)
-		}
-		x.lately.restart()
+	t.totals.Received += n
+	if from == FromOrigin {
+		t.totals.FromOrigin += n
 	}
+	now := t.touch()
+	s := &t.seconds[now%rateSeconds]
+	if s.unix != now {
+		s.unix, s.bytes = now, 0
+	}
+	s.bytes += n
 }
 
-// makeRoom forgets the object whose last block is the oldest. Callers hold mu.
-func (t *trafficTable) makeRoom() {
-	var oldest chunk.ObjectID
-	var at int64
-	for id, x := range t.m {
-		if last := x.last.Load(); at == 0 || last < at {
-			oldest, at = id, last
-		}
-	}
-	delete(t.m, oldest)
+func (t *traffic) addSent(n int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.totals.Sent += n
+	t.touch()
 }
 
-func (x *traffic) touch() { x.last.Store(time.Now().UnixNano()) }
+func (t *traffic) snapshot() Traffic {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out := t.totals
+	out.Cached, out.Open = t.cached.Load(), t.open.Load() > 0
+	first := time.Now().Unix() - rateSeconds + 1
+	period := max(time.Second, min(time.Since(out.Started), time.Since(time.Unix(first, 0))))
+	for _, s := range t.seconds {
+		if s.unix >= first {
+			out.Rate += float64(s.bytes) / period.Seconds()
+		}
+	}
+	return out
+}
 
-// Traffic returns what has come and gone lately, by object.
+// Traffic returns the transfers of up to 256 objects that were active in the last two minutes.
 func (c *Cache) Traffic() map[chunk.ObjectID]Traffic {
-	t := &c.traffic
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	out := make(map[chunk.ObjectID]Traffic, len(t.m))
-	now := time.Now()
-	for id, x := range t.m {
-		last := time.Unix(0, x.last.Load())
-		if now.Sub(last) > trafficFor {
-			delete(t.m, id)
-			continue
+	out := make(map[chunk.ObjectID]Traffic)
+	for _, t := range c.traffic.entries.Values() {
+		if s := t.snapshot(); time.Since(s.Last) <= trafficTTL {
+			out[t.id] = s
+		} else {
+			c.traffic.entries.Remove(t.id)
 		}
-		out[id] = Traffic{Object: x.object, Received: x.received.Load(), FromOrigin: x.fromOrigin.Load(), Sent: x.sent.Load(),
-			Cached: x.here.Load(), Started: x.begun, Last: last, Rate: x.lately.rate(x.begun, now), Open: x.open.Load() > 0}
 	}
 	return out
 }

@@ -4,28 +4,30 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // The rate is that of the last seconds: it falls to nothing when nothing comes.
 func TestRateIsOfTheLastSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var l lately
+		l := newTrafficTable().get(chunk.Object{}, chunk.ObjectID{})
 		begun := time.Now()
 		want := func(least, most float64) {
 			t.Helper()
-			if got := l.rate(begun, time.Now()); got < least || got > most {
+			if got := l.snapshot().Rate; got < least || got > most {
 				t.Errorf("after %v: %v, want %v to %v", time.Since(begun), got, least, most)
 			}
 		}
 		for range 200 {
-			l.add(time.Now(), 10)
+			l.addReceived(10, FromPeer)
 			time.Sleep(100 * time.Millisecond)
 			want(10, 125)
 		}
 		want(95, 105)
-		time.Sleep(latelySeconds * time.Second)
+		time.Sleep(rateSeconds * time.Second)
 		want(0, 0)
-		l.add(time.Now(), 100)
+		l.addReceived(100, FromPeer)
 		want(20, 25)
 	})
 }

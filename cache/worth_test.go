@@ -116,7 +116,7 @@ func TestMemoryGoesByClasses(t *testing.T) {
 		if got := r.read(t, "lru", 152, 200); got != 0 {
 			t.Errorf("by recency the last 48 are kept; %d were not", got)
 		}
-		if got := r.pages.kept; got != 48 {
+		if got := r.pages.owned; got != 48 {
 			t.Errorf("%d blocks are kept", got)
 		}
 
@@ -145,7 +145,7 @@ func TestMemoryGoesByClasses(t *testing.T) {
 
 // TestSmallestMemoryServes reads in small steps with the fewest buffers, all of them kept for something.
 func TestSmallestMemoryServes(t *testing.T) {
-	for _, buffers := range []int{2, 4, 8, 16} {
+	for _, buffers := range []int{4, 8, 16} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newMemoryRig(t, buffers)
 			defer r.shut(t)

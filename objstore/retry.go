@@ -9,40 +9,36 @@ import (
 	"time"
 )
 
-// RetryConfig says how long and how often a request is made again.
+// RetryConfig configures a [Retry].
 type RetryConfig struct {
-	// Budget is how long a request may go without progress before its error is
-	// returned. Every byte of a body is progress.
+	// Budget is how long a request may fail without progress before its error is returned.
+	// Receiving any body byte is progress.
 	Budget time.Duration
-	// MinWait and MaxWait bound the pause before the next attempt: a random time
-	// between 0 and MinWait·2^attempt, at most MaxWait.
+	// The backoff after n failures is uniform in [0, min(MinWait·2^(n-1), MaxWait)].
 	MinWait, MaxWait time.Duration
-	// OnRetry, when not nil, is told of each failed attempt that will be repeated
-	// after wait. It is called from the goroutine of the request.
+	// OnRetry, if not nil, is called on the request's goroutine before each backoff.
 	OnRetry func(op Op, key string, attempt int, wait time.Duration, err error)
-	// GiveUp, when not nil, is asked after each failed attempt whether its error is to be returned
-	// at once: somebody else may be better placed to ask. It must not block.
+	// GiveUp, if not nil, reports whether to return a transient error at once, for example because
+	// another node can reach the origin. It must not block.
 	GiveUp func(err error) bool
 }
 
-// DefaultRetryConfig returns what the design promises: 60 s until a reader sees an error.
+// DefaultRetryConfig returns the default durations.
 func DefaultRetryConfig() RetryConfig {
 	return RetryConfig{Budget: 60 * time.Second, MinWait: 100 * time.Millisecond, MaxWait: 5 * time.Second}
 }
 
-// maxRetryAfter bounds what an origin can make us wait at once, so that a wrong
-// Retry-After costs less than the budget.
+// maxRetryAfter caps Retry-After so that one wrong header cannot use up the budget.
 const maxRetryAfter = 30 * time.Second
 
-// Retry is a [Store] that makes failed requests again, unless they are
-// [Final], and goes on with a broken body at the byte where it broke, under the
-// same version.
+// Retry is a [Store] that repeats requests after transient errors (see [IsPermanent]). It resumes a
+// broken body at the next unread byte of the same version.
 type Retry struct {
 	store Store
 	cfg   RetryConfig
 }
 
-// NewRetry wraps store. Zero durations of cfg take their defaults.
+// NewRetry wraps store. Zero durations in cfg mean the defaults.
 func NewRetry(store Store, cfg RetryConfig) *Retry {
 	def := DefaultRetryConfig()
 	if cfg.Budget <= 0 {
@@ -57,20 +53,17 @@ func NewRetry(store Store, cfg RetryConfig) *Retry {
 	return &Retry{store: store, cfg: cfg}
 }
 
-// Unwrap returns the store below.
-func (r *Retry) Unwrap() Store { return r.store }
-
-// tries is the state of one request between its attempts.
-type tries struct {
+// retryState tracks the attempts of one request.
+type retryState struct {
 	r     *Retry
 	op    Op
 	key   string
-	n     int       // failed attempts since the last progress
-	since time.Time // of the last progress, or the beginning
+	n     int       // failures since the latest progress
+	since time.Time // time of the latest progress, or of the first attempt
 }
 
-// again waits before the next attempt, or returns why there is none.
-func (t *tries) again(ctx context.Context, err error) error {
+// backOff waits before the next attempt, or returns the final error.
+func (t *retryState) backOff(ctx context.Context, err error) error {
 	if ctx.Err() != nil || IsPermanent(err) || t.r.cfg.GiveUp != nil && t.r.cfg.GiveUp(err) {
 		return err
 	}
@@ -78,7 +71,7 @@ func (t *tries) again(ctx context.Context, err error) error {
 	wait := t.wait(err)
 	left := t.r.cfg.Budget - time.Since(t.since)
 	if wait >= left {
-		return fmt.Errorf("given up after %d attempts in %v: %w", t.n, time.Since(t.since).Round(time.Millisecond), err)
+		return fmt.Errorf("failed after %d attempts in %v: %w", t.n, time.Since(t.since).Round(time.Millisecond), err)
 	}
 	if t.r.cfg.OnRetry != nil {
 		t.r.cfg.OnRetry(t.op, t.key, t.n, wait, err)
@@ -89,14 +82,12 @@ func (t *tries) again(ctx context.Context, err error) error {
 	case <-timer.C:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%w (while waiting after: %w)", ctx.Err(), err)
+		return fmt.Errorf("%w (last error: %w)", ctx.Err(), err)
 	}
 }
 
-// wait returns the pause after the n-th failure, err. What the origin asks for
-// is a lower bound, spread over half as much again so that those who wait do not
-// come back together.
-func (t *tries) wait(err error) time.Duration {
+// wait returns the backoff after err. It adds up to 50% of jitter to a Retry-After.
+func (t *retryState) wait(err error) time.Duration {
 	top := t.r.cfg.MaxWait
 	if shift := t.n - 1; shift < 16 {
 		top = min(top, t.r.cfg.MinWait<<shift)
@@ -112,13 +103,13 @@ func (t *tries) wait(err error) time.Duration {
 	return rand.N(top + 1)
 }
 
-func (r *Retry) tries(op Op, key string) *tries {
-	return &tries{r: r, op: op, key: key, since: time.Now()}
+func (r *Retry) newState(op Op, key string) *retryState {
+	return &retryState{r: r, op: op, key: key, since: time.Now()}
 }
 
 // Get implements [Store].
 func (r *Retry) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	b := &retryBody{ctx: ctx, tries: r.tries(OpGet, key), etag: etag, off: off, left: n}
+	b := &retryBody{ctx: ctx, state: r.newState(OpGet, key), etag: etag, off: off, left: n}
 	if err := b.open(); err != nil {
 		return nil, err
 	}
@@ -127,13 +118,13 @@ func (r *Retry) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 
 // Head implements [Store].
 func (r *Retry) Head(ctx context.Context, key string) (Info, error) {
-	t := r.tries(OpHead, key)
+	t := r.newState(OpHead, key)
 	for {
 		info, err := r.store.Head(ctx, key)
 		if err == nil {
 			return info, nil
 		}
-		if err = t.again(ctx, err); err != nil {
+		if err = t.backOff(ctx, err); err != nil {
 			return Info{}, err
 		}
 	}
@@ -141,38 +132,38 @@ func (r *Retry) Head(ctx context.Context, key string) (Info, error) {
 
 // List implements [Store].
 func (r *Retry) List(ctx context.Context, req ListRequest) (Page, error) {
-	t := r.tries(OpList, req.Prefix)
+	t := r.newState(OpList, req.Prefix)
 	for {
 		page, err := r.store.List(ctx, req)
 		if err == nil {
 			return page, nil
 		}
-		if err = t.again(ctx, err); err != nil {
+		if err = t.backOff(ctx, err); err != nil {
 			return Page{}, err
 		}
 	}
 }
 
-// retryBody is a range that mends itself.
+// A retryBody requests its remaining range again after a read error.
 type retryBody struct {
 	ctx   context.Context
-	tries *tries
+	state *retryState
 	etag  string
-	off   int64 // of the next byte
-	left  int64 // bytes still to come
+	off   int64 // offset of the next byte
+	left  int64 // unread bytes
 	body  io.ReadCloser
-	err   error // final
+	err   error // sticky
 }
 
-// open opens the rest of the range, with as many attempts as it takes.
+// open requests the remaining range, with retries.
 func (b *retryBody) open() error {
 	for {
-		body, err := b.tries.r.store.Get(b.ctx, b.tries.key, b.etag, b.off, b.left)
+		body, err := b.state.r.store.Get(b.ctx, b.state.key, b.etag, b.off, b.left)
 		if err == nil {
 			b.body = body
 			return nil
 		}
-		if err = b.tries.again(b.ctx, err); err != nil {
+		if err = b.state.backOff(b.ctx, err); err != nil {
 			return err
 		}
 	}
@@ -195,19 +186,19 @@ func (b *retryBody) Read(p []byte) (int, error) {
 		if n > 0 {
 			b.off += int64(n)
 			b.left -= int64(n)
-			b.tries.n, b.tries.since = 0, time.Now()
+			b.state.n, b.state.since = 0, time.Now()
 		}
 		switch {
 		case b.left < 0:
-			b.err = fmt.Errorf("get %q: the store gave %d bytes too many", b.tries.key, -b.left)
+			b.err = fmt.Errorf("get %q: response is %d bytes too long", b.state.key, -b.left)
 			return 0, b.err
 		case err == io.EOF && b.left > 0:
 			err = io.ErrUnexpectedEOF
 		case err == io.EOF:
-			err = nil // the next Read says so
+			err = nil // the next Read returns io.EOF
 		}
 		if err != nil {
-			b.mend(err)
+			b.handleError(err)
 		}
 		if n > 0 {
 			return n, nil
@@ -215,17 +206,16 @@ func (b *retryBody) Read(p []byte) (int, error) {
 	}
 }
 
-// mend drops a broken body and prepares for the next, or sets the final error.
-func (b *retryBody) mend(err error) {
-	_ = b.body.Close() // broken already; the reason is err
+// handleError closes a broken body and either backs off or sets b.err.
+func (b *retryBody) handleError(err error) {
+	_ = b.body.Close() // err is the more useful error
 	b.body = nil
 	if b.left == 0 {
-		// All bytes came, and then the store found the answer wrong: ask for
-		// nothing more, but do not call it good.
+		// The store rejected the response after its last byte, so there is nothing to resume.
 		b.err = err
 		return
 	}
-	b.err = b.tries.again(b.ctx, err)
+	b.err = b.state.backOff(b.ctx, err)
 }
 
 func (b *retryBody) Close() error {

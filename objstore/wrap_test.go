@@ -2,13 +2,9 @@ package objstore_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"go.uber.org/goleak"
 
@@ -17,86 +13,6 @@ import (
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-func TestLimitBoundsRequests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m, f, info, _ := object(100)
-		l := objstore.NewLimit(f, 2, 0)
-		other := l.Share(f)
-		gate := m.Hold(objstore.OpHead)
-		var wg sync.WaitGroup
-		for i := range 6 {
-			s := objstore.Store(l)
-			if i%2 == 0 {
-				s = other
-			}
-			wg.Go(func() {
-				if _, err := s.Head(t.Context(), "k"); err != nil {
-					t.Error(err)
-				}
-			})
-		}
-		synctest.Wait()
-		if n := m.Requests(objstore.OpHead); n != 2 {
-			t.Errorf("%d requests under way, limit 2", n)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		if _, err := l.List(ctx, objstore.ListRequest{}); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("waiting for a place: %v", err)
-		}
-		gate.Open()
-		wg.Wait()
-
-		// A body holds its place until it is closed.
-		a, err := l.Get(t.Context(), "k", info.ETag, 0, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		b, err := l.Get(t.Context(), "k", info.ETag, 0, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := l.Head(ctx, "k"); err == nil {
-			t.Error("a third request passed")
-		}
-		for _, c := range []io.Closer{a, a, b, a} { // more than once does no harm
-			if err := c.Close(); err != nil {
-				t.Error(err)
-			}
-		}
-		for range 5 {
-			if _, err := l.Head(t.Context(), "k"); err != nil {
-				t.Error(err)
-			}
-		}
-	})
-}
-
-func TestLimitBoundsBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		_, f, info, _ := object(10 << 20)
-		l := objstore.NewLimit(f, 0, 1<<20)
-		start := time.Now()
-		var wg sync.WaitGroup
-		for i := range 4 {
-			wg.Go(func() {
-				if _, err := readAll(t.Context(), l, info, int64(i)<<20, 1<<20); err != nil {
-					t.Error(err)
-				}
-			})
-		}
-		wg.Wait()
-		if took := time.Since(start); took < 3500*time.Millisecond || took > 4500*time.Millisecond {
-			t.Errorf("4 MiB at 1 MiB/s took %v", took)
-		}
-		l.SetRate(0)
-		start = time.Now()
-		if _, err := readAll(t.Context(), l, info, 0, 10<<20); err != nil || time.Since(start) > 0 {
-			t.Errorf("without a limit: %v, %v", err, time.Since(start))
-		}
-	})
-}
 
 func TestCount(t *testing.T) {
 	_, f, info, _ := object(100)

@@ -73,20 +73,14 @@ func newBreakers(cfg BreakerConfig, stats *Stats, r *rand.Rand) *breakers {
 
 // allow reports whether the member may be asked now. After true the caller
 // reports the outcome with succeeded, failed or abandoned.
-func (b *breakers) allow(id string, now time.Time) bool { return b.admit(id, now, false) }
-
-// allowNamed is allow for a member that an owner has named, which may be asked beside a probe. A probe lasts as long as its
-// chunk, and a member that was not asked meanwhile would be reported as failed, and lose its place in the circle.
-func (b *breakers) allowNamed(id string, now time.Time) bool { return b.admit(id, now, true) }
-
-func (b *breakers) admit(id string, now time.Time, besideProbe bool) bool {
+func (b *breakers) allow(id string, now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m := b.members[id]
 	if m == nil || !m.open {
 		return true
 	}
-	if m.probing && !besideProbe || now.Before(m.until) {
+	if m.probing || now.Before(m.until) {
 		return false
 	}
 	m.probing = true

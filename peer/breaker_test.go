@@ -111,7 +111,7 @@ func TestProbeFailsBesideOthers(t *testing.T) {
 	b, now := newBreakers(BreakerConfig{}, new(Stats), nil), time.Now()
 	b.failed("m", now, true)
 	now = now.Add(time.Second)
-	if !b.allow("m", now) || !b.allowNamed("m", now) {
+	if !b.allow("m", now) {
 		t.Fatal("it is left alone for longer than its backoff")
 	}
 	b.abandoned("m")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,17 +13,12 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// gateFunc is a transfer.Gate that a test makes up.
-type gateFunc func(transfer.Request) transfer.Verdict
-
-func (g gateFunc) Admit(_ context.Context, r transfer.Request) transfer.Verdict { return g(r) }
-
 // pretend puts a server with a gate of the test's own in a node's place. It knows
 // the secret.
-func (c *cluster) pretend(id string, lender chunk.BlockServer, bounds transfer.ServerConfig, gate transfer.Gate) (stop func()) {
+func (c *cluster) pretend(id string, blocks transfer.BlockStore, bounds transfer.ServerConfig) (stop func()) {
 	c.t.Helper()
 	c.nodes[id].stop()
-	bounds.Self, bounds.Geometry, bounds.Lender, bounds.Gate = id, small, lender, gate
+	bounds.Self, bounds.Geometry, bounds.Blocks = id, small, blocks
 	srv := transfer.NewServer(bounds).HTTP()
 	port := transfer.NewPort(c.net.listen(id+":1"), c.security, nil)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -34,78 +28,17 @@ func (c *cluster) pretend(id string, lender chunk.BlockServer, bounds transfer.S
 	return func() { srv.Close(); cancel(); wg.Wait() }
 }
 
-func TestRedirectsThatLeadNowhere(t *testing.T) {
-	for name, to := range map[string]string{
-		"to nobody":      "203.0.113.7:80",
-		"to the asker":   "n2",
-		"to itself":      "n0",
-		"to a dead node": "n3",
-	} {
-		t.Run(name, func(t *testing.T) {
-			inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
-				c.net.kill("n3:1")
-				asked := 0
-				var last []string
-				stop := c.pretend("n0", c.nodes["n0"], transfer.ServerConfig{}, gateFunc(func(r transfer.Request) transfer.Verdict {
-					asked, last = asked+1, r.Failed
-					return transfer.Verdict{Redirect: to}
-				}))
-				within(t, time.Second, func() { c.readAll("n2") })
-				if asked < 2 || !slices.Contains(last, transfer.AnyMember) {
-					t.Errorf("the owner was asked %d times, at last with %v", asked, last)
-				}
-				if n := c.net.dials["203.0.113.7:80"]; n != 0 {
-					t.Error("an address that is no member was dialled")
-				}
-				st := c.nodes["n2"].peers.Stats()
-				if to != "n3" && st.RedirectsRefused.Load() == 0 {
-					t.Error("not counted")
-				}
-				stop()
-			})
-		})
-	}
-}
-
-// The redirect's target has it, and then the owner is asked again for the rest.
-func TestRedirectFailsInTheMiddle(t *testing.T) {
-	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
-		c.readAll("n0", "n1")
-		c.nodes["n1"].slow = func(_ context.Context, index uint32) error {
-			if index == 4 {
-				c.net.kill("n1:1")
-			}
-			return nil
-		}
-		var failed []string
-		var spans []chunk.Span
-		stop := c.pretend("n0", c.nodes["n0"], transfer.ServerConfig{}, gateFunc(func(r transfer.Request) transfer.Verdict {
-			spans = append(spans, r.Span)
-			if failed = r.Failed; len(failed) == 0 {
-				return transfer.Verdict{Redirect: "n1"}
-			}
-			return transfer.Verdict{}
-		}))
-		within(t, time.Second, func() { c.readAll("n2") })
-		if !slices.Equal(failed, []string{"n1"}) || !slices.Equal(spans, []chunk.Span{{First: 0, Count: 8}, {First: 4, Count: 4}}) {
-			t.Errorf("the owner was asked for %v, at last without %v", spans, failed)
-		}
-		c.wantCopies(1, 8)
-		stop()
-	})
-}
-
 func TestBusyOwnerIsWaitedFor(t *testing.T) {
 	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
 		n0 := c.nodes["n0"]
 		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 100*time.Millisecond) }
-		stop := c.pretend("n0", n0, transfer.ServerConfig{MaxStreams: 1}, nil)
+		stop := c.pretend("n0", n0, transfer.ServerConfig{MaxStreams: 1})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { // takes the one stream for 0.8 s
 			client := transfer.NewClient(transfer.ClientConfig{Self: "x", Geometry: small, Security: c.security, Dial: c.net.dialer("x")})
 			defer client.Close()
-			req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Span: chunk.Span{Count: 8}, Hops: 1}}
+			req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: chunk.Span{Count: 8}}}
 			if err := client.Fetch(ctx, transfer.Target{ID: "n0", Addr: "n0:1"}, req, func(chunk.Block) error { return nil }); err != nil {
 				t.Error(err)
 			}
@@ -226,7 +159,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv, err := NewServer(ServerConfig{Self: "n0", Geometry: small, Lender: n0, Names: n0, Members: c.members,
+	srv, err := NewServer(ServerConfig{Self: "n0", Geometry: small, Blocks: n0, Names: n0, Members: c.members,
 		Security: c.security})
 	if err != nil {
 		t.Fatal(err)
@@ -245,7 +178,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 		t.Error(err)
 	}
 	n := 0
-	req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: chunk.Span{Count: 8}}
+	req := chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: chunk.Span{Count: 8}}
 	if err := p.Fetch(ctx, req, func(chunk.Block) error { n++; return nil }); err != nil || n != 8 {
 		t.Errorf("%d blocks, %v", n, err)
 	}

@@ -12,402 +12,345 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Fetch implements chunk.Fetcher. It walks from the owner through its successors
-// to the first that answers. When it meets this node in that list, or nobody is left,
-// it asks the owners of earlier tables whether they hold the blocks, and then returns
-// chunk.ErrNotHeld: the caller asks the origin for what was not delivered.
+const (
+	// maxRelayAttempts is the number of relays tried before a request goes to the owner.
+	maxRelayAttempts = 3
+	// maxEarlierOwners limits the round trips that precede an origin request.
+	maxEarlierOwners = 3
+	// A busy member is retried maxBusyRetries times, with a delay that doubles from busyDelay.
+	maxBusyRetries = 4
+	busyDelay      = 200 * time.Millisecond
+)
+
+var (
+	errNobody  = fmt.Errorf("%w: unreachable from this node and all peers tried", objstore.ErrUnavailable)
+	errNoRelay = errors.New("no usable relay")
+)
+
+// Fetch implements chunk.Fetcher. It requests the blocks from a relay if the chunk is hot, and
+// otherwise from the owner and then its successors. When that list reaches this node or ends, Fetch
+// tries members that may have a cached copy and then returns chunk.ErrNotCached: the caller reads
+// the undelivered blocks from the origin. No outgoing request has a level above req.Level.
 //
-// Errors of the origin that a retry cannot help, throttling, and that it did not answer
-// in the owner's time are returned as the owner gave them: others would only ask the same
-// origin again. An error of deliver is returned as it is. When req.Patience is over
-// without a block Fetch asks nobody else, and returns the last error.
+// Fetch returns errors of deliver, and origin errors reported by an owner, without trying other
+// members. It also stops once req.ProgressTimeout has passed without a block.
 func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	if req.OnlyIfCached {
-		return chunk.ErrNotCached // such a question is for one node only
+		return chunk.ErrNotCached
 	}
-	w := &walk{p: p, req: req, left: newLeft(req.Span), since: time.Now()}
-	w.deliver = func(b chunk.Block) error {
-		if err := deliver(b); err != nil {
-			return err
-		}
-		w.came, w.since = w.came+1, time.Now()
-		w.left.remove(b.Index)
-		return nil
-	}
-	key := p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span)
-	if req.Hops < chunk.MaxHops {
-		owners := p.cfg.Ring.Owners(key, nil)
-		if req.Hops > 0 && len(owners) > 0 && owners[0] != p.cfg.Self {
-			representative := p.representative(req, owners[0], "")
-			if representative == p.cfg.Self {
-				w.req.Fill = false // it asks for its rack, of which a member waits
-			}
-			forRack := representative != "" && sameRack(p.cfg.Members, req.From, p.cfg.Self)
-			w.standsIn = !forRack && slices.Contains(owners, p.cfg.Self)
-		}
-		var ids []string
-		w.representatives, ids = p.instead(req, owners)
-		if done, err := w.candidates(ctx, ids); done {
-			return unwrapDeliver(err)
-		}
-	}
-	return unwrapDeliver(w.asOwner(ctx, key))
-}
-
-// unwrapDeliver gives the caller its own error back.
-func unwrapDeliver(err error) error {
-	var d *transfer.DeliverError
-	if errors.As(err, &d) {
-		return d.Err
+	f := &fetch{p: p, req: req, deliver: deliver, owners: p.owners(req),
+		have: make([]bool, req.Span.Count), lastBlock: time.Now()}
+	err := f.run(ctx)
+	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
+		return local.Err
 	}
 	return err
 }
 
-// walk is one Fetch on its way through the members.
-type walk struct {
+// A fetch is the state of one call to Fetch.
+type fetch struct {
 	p       *Peers
 	req     chunk.Request
 	deliver chunk.Deliver
-	left    *left
-	failed  []string // members that failed, for those asked later
-	came    int      // blocks
-	named   bool     // somebody was named to this node, and it to others perhaps
-	// standsIn says that this node is asked as a successor, by a member that the owner has failed. Whom the owner would name may be
-	// waiting for that member, and so for this node: it is to name nobody.
-	standsIn bool
-	// representatives is how many of those who are asked are asked for the rack.
-	representatives int
-	since           time.Time // of the last block, or the beginning
+	owners  []string
+
+	route       *objectRoute // nil if relays are not, or no longer, an option
+	onAck       func()       // non-nil if other fetches wait for this one's first response
+	have        []bool       // by block, relative to req.Span
+	lastBlock   time.Time    // or the start of the fetch
+	failed      []string     // members that failed as owner
+	triedRelays []string
 }
 
-// patience returns what is left of the asker's, 0 when it has not said.
-func (w *walk) patience() time.Duration {
-	if w.req.ProgressTimeout <= 0 {
-		return 0
-	}
-	return max(time.Millisecond, w.req.ProgressTimeout-time.Since(w.since))
-}
-
-// late reports whether the asker's patience is over.
-func (w *walk) late() bool {
-	return w.req.ProgressTimeout > 0 && time.Since(w.since) >= w.req.ProgressTimeout
-}
-
-// noteFailed remembers a member that could not help.
-func (w *walk) noteFailed(id string) {
-	w.p.near.forget(w.req, id)
-	if !slices.Contains(w.failed, id) && len(w.failed) < transfer.MaxFailed-1 {
-		w.failed = append(w.failed, id)
-	}
-}
-
-func (p *Peers) cut(origin string) bool   { return p.cfg.Routes != nil && p.cfg.Routes.Cut(origin) }
-func (p *Peers) shaky(origin string) bool { return p.cfg.Routes != nil && p.cfg.Routes.Shaky(origin) }
-
-// errNobody says that the origin answers neither this node nor those that were asked in its place.
-var errNobody = fmt.Errorf("%w: nor others", objstore.ErrUnavailable)
-
-// candidates asks owner and successors in their order, up to this node, or past it when its own way
-// to the origin is cut. done is false when this node is to act as the owner.
-func (w *walk) candidates(ctx context.Context, ids []string) (done bool, err error) {
-	now, origin, noRoute := time.Now(), w.req.Object.Origin, false
-	for i, id := range ids {
-		if id == w.p.cfg.Self {
-			switch {
-			case i < w.representatives:
-				w.req.Fill = false // the owner need not put racks in order as it does nodes
-				continue
-			case w.p.cut(origin):
-				continue
-			}
-			break
+func (f *fetch) run(ctx context.Context) error {
+	if len(f.path()) > 0 {
+		var first bool
+		if f.route, first = f.p.routes.get(ctx, f.req.ID); first {
+			f.onAck = f.route.setReady
+			defer f.acknowledged()
 		}
-		m, ok := w.p.cfg.Members.Lookup(id)
-		if !ok || id == w.req.From {
-			noRoute = noRoute || ok && i >= w.representatives // it would not ask if it could fetch
-			continue
-		}
-		if !w.p.breakers.allow(id, now) {
-			w.noteFailed(id)
-			continue
-		}
-		if i > 0 && ids[i-1] != w.p.cfg.Self {
-			w.p.stats.NextCandidate.Add(1)
-		}
-		err := w.askCandidate(ctx, m)
-		switch {
-		case err == nil:
-			return true, nil
-		case errors.Is(err, errDelegated):
-			return false, nil
-		case ends(ctx, err), w.late():
-			return true, err
-		}
-		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
-		w.noteFailed(id)
-		if w.named && errors.Is(err, transfer.ErrUnreachable) {
-			// Others may wait for this node by now, of which the next one knows nothing. It is to name nobody.
-			w.failed = append(w.failed, transfer.AnyMember)
-		}
-		w.p.cfg.Logger.Info("peer could not serve", "object", w.req.Object.URI(), "blocks", w.req.Span, "peer", id, "error", err)
-	}
-	if noRoute && w.p.shaky(origin) {
-		return true, errNobody
-	}
-	return false, nil
-}
-
-// ends reports whether an error is the answer, wherever else one might ask.
-func ends(ctx context.Context, err error) bool {
-	if ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError)) {
-		return true
-	}
-	var remote *transfer.RemoteError
-	if !errors.As(err, &remote) {
-		return false
-	}
-	// ErrInvalid is about the message between us, the clock about that node.
-	if errors.Is(err, objstore.ErrInvalid) || errors.Is(err, objstore.ErrClockSkew) || errors.Is(err, objstore.ErrCredentials) {
-		return false
-	}
-	return objstore.IsPermanent(err) || errors.Is(err, objstore.ErrThrottled) || errors.Is(err, objstore.ErrUnavailable)
-}
-
-// maxBusyPause bounds one wait for a busy member; then its successor is asked.
-const maxBusyPause = 2 * time.Second
-
-// askCandidate asks one member as the owner, follows where it points, and comes back
-// when that leads nowhere.
-func (w *walk) askCandidate(ctx context.Context, m Member) error {
-	redirects, busy := 0, 0
-	for {
-		if (w.standsIn || redirects == w.p.cfg.MaxRedirects) && !slices.Contains(w.failed, transfer.AnyMember) {
-			w.failed = append(w.failed, transfer.AnyMember)
-		}
-		before := w.came
-		err := w.ask(ctx, m, anyhow)
-		var redirect *transfer.RedirectError
-		var remote *transfer.RemoteError
-		switch {
-		case errors.As(err, &redirect) && redirects < w.p.cfg.MaxRedirects:
-			redirects++
-			w.named = true
-			if redirect.Lags && w.p.cfg.OnLag != nil {
-				w.p.cfg.OnLag(w.req.ID)
-			}
-			if redirect.Member == w.p.cfg.Self && w.req.Background {
-				w.p.stats.Delegated.Add(1)
-				w.p.delegated.put(w.p.chunkOf(w.req), m.ID)
-				return errDelegated
-			}
-			if err := w.follow(ctx, m, redirect.Member); err == nil || ends(ctx, err) && !isRemote(err) {
+		if f.route.Hot(int(f.req.Span.Count)) {
+			if err := f.fromRelays(ctx); err != errNoRelay {
 				return err
 			}
-		case errors.As(err, &remote) && remote.Class == transfer.ErrBusy && busy < w.p.cfg.MaxBusyRetries:
-			if err := pause(ctx, w.p.jitter(min(remote.RetryAfter<<busy, maxBusyPause))); err != nil {
+		}
+	}
+	done, err := f.fromOwners(ctx)
+	f.acknowledged()
+	if done {
+		return err
+	}
+	return f.fromCachedCopies(ctx, err)
+}
+
+func (f *fetch) acknowledged() {
+	if f.onAck != nil {
+		f.onAck()
+	}
+}
+
+// path returns the relays that this fetch's level allows it to wait for.
+func (f *fetch) path() []string {
+	if f.req.Level <= levelRoot || len(f.owners) == 0 {
+		return nil
+	}
+	path := f.p.relayPath(f.req, f.owners[0], f.triedRelays)
+	return path[:min(len(path), int(f.req.Level-levelRoot))]
+}
+
+// fromRelays requests the blocks from this node's relay and then from its replacements. It returns
+// errNoRelay if the owner has to serve the rest.
+func (f *fetch) fromRelays(ctx context.Context) error {
+	f.route = nil
+	f.acknowledged()
+	for range maxRelayAttempts {
+		path := f.path()
+		if len(path) == 0 {
+			break
+		}
+		id := path[len(path)-1]
+		f.triedRelays = append(f.triedRelays, id)
+		m, ok := f.p.acquire(id)
+		if !ok {
+			continue
+		}
+		depth := slices.Index(path, id)
+		src := source{Member: m, level: levelRoot + chunk.Level(depth) + 1, upstream: f.owners[0]}
+		if depth > 0 {
+			src.upstream = path[depth-1]
+		}
+		f.p.stats.RedirectsFollowed.Add(1)
+		err := f.request(ctx, src)
+		if err == nil || ends(ctx, err) || f.expired() {
+			return err
+		}
+		f.logFailure(id, err)
+	}
+	return errNoRelay
+}
+
+// fromOwners requests the blocks from the owner and its successors. It stops at this node, unless
+// this node cannot reach the origin. If done is false, err is the result of the fetch in case no
+// member has a cached copy.
+func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
+	origin, originUnreachable := f.req.Object.Origin, false
+	for _, id := range f.owners {
+		if id == f.p.cfg.Self && !f.p.cut(origin) {
+			break
+		}
+		// An owner sends requests to its successor only when it cannot reach the origin.
+		originUnreachable = originUnreachable || id == f.req.From
+		if id == f.p.cfg.Self || id == f.req.From || f.req.Level <= chunk.LevelOwner {
+			continue
+		}
+		m, ok := f.p.acquire(id)
+		if !ok {
+			continue
+		}
+		if id != f.owners[0] {
+			f.p.stats.NextCandidate.Add(1)
+		}
+		err := f.fromOwner(ctx, m)
+		if err == nil || ends(ctx, err) || f.expired() {
+			return true, err
+		}
+		originUnreachable = originUnreachable || errors.Is(err, chunk.ErrOriginUnreachable)
+		f.failed = append(f.failed, id)
+		f.logFailure(id, err)
+	}
+	if originUnreachable && f.p.shaky(origin) {
+		return false, errNobody
+	}
+	return false, chunk.ErrNotCached
+}
+
+// fromOwner requests the blocks from one owner and follows its redirect to the relay tree.
+func (f *fetch) fromOwner(ctx context.Context, m Member) error {
+	src := source{Member: m, level: min(f.req.Level, levelRoot), redirectable: f.route != nil}
+	err := f.request(ctx, src)
+	if !src.redirectable {
+		return err
+	}
+	redirect, ok := errors.AsType[*transfer.RedirectError](err)
+	if !ok {
+		f.route.Served()
+		return err
+	}
+	f.route.Redirected(int(f.req.Span.Count), redirect.RepeatedBlocks)
+	if err := f.fromRelays(ctx); err != errNoRelay {
+		return err
+	}
+	src.redirectable = false
+	return f.request(ctx, src)
+}
+
+// fromCachedCopies requests the blocks from replicas and earlier owners, none of which may start a
+// fetch for them. It returns miss if blocks remain.
+func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
+	var ids []string
+	if f.p.cfg.Replicas != nil {
+		ids = f.p.cfg.Replicas(f.req)
+	}
+	attempts := len(ids) + maxEarlierOwners
+	key := f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span)
+	for _, id := range slices.Concat(ids, f.p.cfg.Ring.EarlierOwners(key, nil)) {
+		if attempts == 0 || f.expired() {
+			break
+		}
+		if id == f.p.cfg.Self || id == f.req.From || slices.Contains(f.failed, id) {
+			continue
+		}
+		m, ok := f.p.acquire(id)
+		if !ok {
+			continue
+		}
+		err := f.request(ctx, source{Member: m, level: chunk.LevelOwner, onlyIfCached: true})
+		if err == nil {
+			f.p.stats.EarlierOwnerHits.Add(1)
+		}
+		if err == nil || isLocal(ctx, err) {
+			return err
+		}
+		f.failed, attempts = append(f.failed, id), attempts-1
+	}
+	return miss
+}
+
+// A source is a member and the role in which it receives a request.
+type source struct {
+	Member
+	level        chunk.Level
+	redirectable bool
+	onlyIfCached bool
+	upstream     string // for a relay, the member that it fetches from
+}
+
+// request fetches all missing blocks from one member. It holds the retry policy of the peer hop.
+func (f *fetch) request(ctx context.Context, src source) (err error) {
+	defer func() { f.p.report(ctx, src.ID, err) }()
+	var corrupt []uint32
+	for busy := 0; ; {
+		span := f.nextMissing()
+		if span.Count == 0 {
+			return nil
+		}
+		progressed, err := f.attempt(ctx, src, span)
+		bad, isCorrupt := errors.AsType[*transfer.CorruptError](err)
+		switch {
+		case err == nil:
+		case ctx.Err() != nil || f.expired():
+			return err
+		case isCorrupt && !slices.Contains(corrupt, bad.Block):
+			// The sender has been notified and has dropped the block if its copy was damaged.
+			corrupt = append(corrupt, bad.Block)
+			if f.p.report(ctx, src.ID, err); !f.p.available(src.ID) {
+				return err
+			}
+		case errors.Is(err, transfer.ErrBusy) && busy < maxBusyRetries:
+			f.acknowledged()
+			if err := pause(ctx, f.p.jitter(busyDelay<<busy)); err != nil {
 				return err
 			}
 			busy++
-		case errors.Is(err, transfer.ErrWaited) && w.came > before && w.req.ProgressTimeout > 0 && !w.late():
-			// It sent a part and waits for the rest. Asked anew, it can say for what.
-		case errors.Is(err, transfer.ErrUnreachable) && w.came > before && w.req.Background && !w.late():
-			// It may have ended the stream because it has become slow, and then names others.
+		case progressed && errors.Is(err, transfer.ErrUnreachable),
+			progressed && errors.Is(err, transfer.ErrWaited) && f.req.ProgressTimeout > 0:
+			// A response that has begun cannot carry an error or a redirect; a new one can.
 		default:
-			w.failed = slices.DeleteFunc(w.failed, func(id string) bool { return id == transfer.AnyMember })
 			return err
 		}
 	}
 }
 
-func isRemote(err error) bool { return errors.As(err, new(*transfer.RemoteError)) }
-
-// errDelegated says that the owner wants this node to fetch blocks from the origin.
-var errDelegated = errors.New("the owner is slow, and leaves it to this node")
-
-// errNoMember refuses a redirect to somebody who is not to be asked.
-var errNoMember = errors.New("named member is none, or has failed")
-
-// follow asks the member that an owner named for what it holds.
-func (w *walk) follow(ctx context.Context, owner Member, id string) error {
-	m, ok := w.p.cfg.Members.Lookup(id)
-	if !ok || id == w.p.cfg.Self || id == owner.ID || slices.Contains(w.failed, id) {
-		w.p.stats.RedirectsRefused.Add(1)
-		w.p.cfg.Logger.Warn("refused a redirect", "object", w.req.Object.URI(), "peer", owner.ID, "to", id)
-		w.noteFailed(id)
-		return errNoMember
+// attempt sends one request and reports whether it delivered a block.
+func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progressed bool, err error) {
+	req := transfer.Request{Request: f.req, Redirectable: src.redirectable, Acknowledge: f.onAck != nil,
+		Unresponsive: f.p.liveness.unresponsiveMembers()}
+	req.Span, req.Level, req.OnlyIfCached = span, src.level, src.onlyIfCached
+	if req.ProgressTimeout > 0 {
+		req.ProgressTimeout = max(time.Millisecond, req.ProgressTimeout-time.Since(f.lastBlock))
 	}
-	if !w.p.breakers.allowNamed(id, time.Now()) {
-		w.noteFailed(id)
-		return errNoMember
+	select {
+	case <-req.Promoted:
+		req.Priority, req.Promoted = chunk.Demand, nil
+	default:
 	}
-	w.p.stats.RedirectsFollowed.Add(1)
-	w.req.Source.Share()
-	err := w.ask(ctx, m, held)
-	if err != nil {
-		w.noteFailed(id)
+	if src.onlyIfCached {
+		req.Access.Presigned = chunk.PresignedURL{}
+	} else {
+		req.Access = f.access(ctx)
 	}
-	return err
-}
-
-// asOwner asks the owners of earlier tables for what they hold.
-func (w *walk) asOwner(ctx context.Context, key Key) error {
-	if err := w.elsewhere(ctx); err == nil || ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError)) {
-		return err
+	ctx, m := f.p.startMonitor(ctx, &f.p.blockLatency, src, req.Request)
+	defer m.stop()
+	req.OnActivity = func() {
+		m.member.markActive()
+		f.acknowledged()
 	}
-	asked := 0
-	for _, id := range w.p.cfg.Ring.EarlierOwners(key, nil) {
-		m, ok := w.p.cfg.Members.Lookup(id)
-		if w.late() {
-			break
-		}
-		if !ok || id == w.p.cfg.Self || id == w.req.From || slices.Contains(w.failed, id) || !w.p.breakers.allow(id, time.Now()) {
-			continue
-		}
-		err := w.ask(ctx, m, settled)
-		switch {
-		case err == nil:
-			w.p.stats.EarlierOwnerHits.Add(1)
-			return nil
-		case ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError)):
+	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
+		m.step()
+		if err := f.deliver(b); err != nil {
 			return err
 		}
-		if asked++; asked == w.p.cfg.MaxEarlierOwners {
-			break
-		}
-	}
-	w.p.stats.ActedAsOwner.Add(1)
-	w.req.Source.Set("")
-	return chunk.ErrNotCached
+		f.have[b.Index-f.req.Span.First], f.lastBlock, progressed = true, time.Now(), true
+		return nil
+	})
+	return progressed, err
 }
 
-// elsewhere asks those that this node, the owner, knows to have the blocks or to get them without it.
-func (w *walk) elsewhere(ctx context.Context) error {
-	for range w.p.cfg.MaxRedirects {
-		if w.p.cfg.Elsewhere == nil || w.late() {
-			break
-		}
-		id, delegate := w.p.cfg.Elsewhere(w.req, w.failed)
-		m, ok := w.p.cfg.Members.Lookup(id)
-		if id == "" || !ok || id == w.req.From {
-			break
-		}
-		d := settled
-		if delegate {
-			d = fetched
-		}
-		err := w.ask(ctx, m, d)
-		if err == nil || ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError)) {
-			return err
-		}
-		w.noteFailed(id)
-	}
-	return errNoMember
-}
-
-// Owned reports whether this node would act as the owner of a request: it asks
-// others only for what they hold, and then the origin.
-func (p *Peers) Owned(req chunk.Request) bool {
-	if req.Hops >= chunk.MaxHops {
-		return true
-	}
-	now, cut := time.Now(), p.cut(req.Object.Origin)
-	for _, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span), nil) {
-		if id == p.cfg.Self {
-			if cut {
-				continue
-			}
-			return true
-		}
-		if _, ok := p.cfg.Members.Lookup(id); ok && id != req.From && !p.breakers.isOpen(id, now) {
-			return false
-		}
-	}
-	return true
-}
-
-// demand is how much is asked of a member: see chunk.Request.
-type demand int
-
-const (
-	anyhow  demand = iota // fetch it if need be
-	held                  // held, or on its way
-	settled               // held, or on its way from the origin
-	fetched               // by itself, if need be, from the origin
-)
-
-// ask requests what is left from one member. A block that arrives damaged is asked for
-// again: the member was told, and has dropped it if the damage is on its disk. One that is
-// damaged again, by the way between us perhaps, is for somebody else.
-func (w *walk) ask(ctx context.Context, m Member, d demand) error {
-	var damaged []uint32
-	for {
-		err := w.askOnce(ctx, m, d)
-		w.p.report(ctx, m.ID, err)
-		var bad *transfer.CorruptError
-		if !errors.As(err, &bad) || slices.Contains(damaged, bad.Block) || ctx.Err() != nil || !w.p.breakers.allow(m.ID, time.Now()) {
-			return err
-		}
-		damaged = append(damaged, bad.Block)
-	}
-}
-
-// askOnce requests what is left run of blocks by run.
-func (w *walk) askOnce(ctx context.Context, m Member, d demand) error {
-	for {
-		span, ok := w.left.next()
-		if !ok {
-			return nil
-		}
-		req := transfer.Request{Request: w.req, Failed: w.failed}
-		req.Span = span
-		req.Hops++
-		req.ProgressTimeout = w.patience()
-		req.OnlyIfCached, req.Settled = d == held || d == settled, d == settled
-		if d == fetched { // it names nobody, and asks nobody
-			req.Hops = chunk.MaxHops
-			req.Failed = append(w.failed[:len(w.failed):len(w.failed)], transfer.AnyMember)
-		}
-		if req.Access = (chunk.Access{}); !req.OnlyIfCached { // the other questions never lead to the origin
-			req.Access, req.Near = w.access(ctx), w.p.near.of(w.req)
-			if w.req.Background && w.p.cfg.Slow != nil {
-				req.Slow, req.Doubted = w.p.cfg.Slow(w.req.ID)
-			}
-		}
-		w.req.Source.Set(m.ID)
-		if err := w.p.cfg.Transfer.Fetch(ctx, transfer.Target{ID: m.ID, Addr: m.Addr}, req, w.deliver); err != nil {
-			return err
-		}
-		w.p.near.note(w.req, m.ID)
-	}
-}
-
-// access returns on whose behalf a member is asked, with a grant that is still good.
-func (w *walk) access(ctx context.Context) chunk.Access {
-	o := w.req.Object
-	return w.p.grant(ctx, objstore.Bucket{Origin: o.Origin, Name: o.Bucket}, w.req.Access, func(by objstore.Presigner) (string, error) {
+// access returns the request's identity, with a fresh presigned URL if this node can sign one.
+func (f *fetch) access(ctx context.Context) chunk.Access {
+	o := f.req.Object
+	bucket := objstore.Bucket{Origin: o.Origin, Name: o.Bucket}
+	return f.p.grant(ctx, bucket, f.req.Access, func(by objstore.Presigner) (string, error) {
 		return by.Presign(ctx, o.Key, o.ETag, grantTTL)
 	})
 }
 
-// left is which blocks of a span are still wanted.
-type left struct {
-	span chunk.Span
-	have []bool
+// nextMissing returns the first run of undelivered blocks, or an empty span.
+func (f *fetch) nextMissing() chunk.Span {
+	first := slices.Index(f.have, false)
+	if first < 0 {
+		return chunk.Span{}
+	}
+	n := slices.Index(f.have[first:], true)
+	if n < 0 {
+		n = len(f.have) - first
+	}
+	return chunk.Span{First: f.req.Span.First + uint32(first), Count: uint32(n)}
 }
 
-func newLeft(s chunk.Span) *left { return &left{span: s, have: make([]bool, s.Count)} }
+func (f *fetch) expired() bool {
+	return f.req.ProgressTimeout > 0 && time.Since(f.lastBlock) >= f.req.ProgressTimeout
+}
 
-func (l *left) remove(block uint32) { l.have[block-l.span.First] = true }
+func (f *fetch) logFailure(id string, err error) {
+	f.p.cfg.Logger.Info("peer request failed", "object", f.req.Object.URI(), "blocks", f.req.Span,
+		"peer", id, "error", err)
+}
 
-// next returns the first run of blocks that are wanted.
-func (l *left) next() (chunk.Span, bool) {
-	first := slices.Index(l.have, false)
-	if first < 0 {
-		return chunk.Span{}, false
+func (p *Peers) cut(origin string) bool {
+	return p.cfg.Routes != nil && p.cfg.Routes.Cut(origin)
+}
+
+func (p *Peers) shaky(origin string) bool {
+	return p.cfg.Routes != nil && p.cfg.Routes.Shaky(origin)
+}
+
+// isLocal reports whether the caller, rather than the peer, ended a request.
+func isLocal(ctx context.Context, err error) bool {
+	return ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError))
+}
+
+// ends reports whether another member would fail in the same way.
+func ends(ctx context.Context, err error) bool {
+	if isLocal(ctx, err) {
+		return true
 	}
-	n := slices.Index(l.have[first:], true)
-	if n < 0 {
-		n = len(l.have) - first
+	// These classes depend on the member's version, clock and credentials.
+	memberSpecific := errors.Is(err, objstore.ErrInvalid) || errors.Is(err, objstore.ErrClockSkew) ||
+		errors.Is(err, objstore.ErrCredentials)
+	if memberSpecific || !errors.As(err, new(*transfer.RemoteError)) {
+		return false
 	}
-	return chunk.Span{First: l.span.First + uint32(first), Count: uint32(n)}, true
+	return objstore.IsPermanent(err) || errors.Is(err, objstore.ErrThrottled) ||
+		errors.Is(err, objstore.ErrUnavailable)
 }

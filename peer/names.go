@@ -82,8 +82,8 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 			}
 			break
 		}
-		m, ok := p.cfg.Members.Lookup(id)
-		if !ok || !p.breakers.allow(id, time.Now()) {
+		m, ok := p.acquire(id)
+		if !ok {
 			continue
 		}
 		if i > 0 {
@@ -93,7 +93,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 		if q.Hops > 0 {
 			timeout /= 2 // so that the peer which asked us is still there
 		}
-		err := p.call(ctx, m, timeout, do)
+		err := p.monitoredCall(ctx, m, timeout, do)
 		p.report(ctx, id, err)
 		if err == nil || ends(ctx, err) {
 			return err
@@ -104,7 +104,6 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 	if noRoute && p.shaky(q.Bucket.Origin) {
 		return errNobody
 	}
-	p.stats.ActedAsOwner.Add(1)
 	return chunk.ErrNotCached
 }
 

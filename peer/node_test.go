@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,31 +71,29 @@ func (o *origin) copies() (most, total int) {
 
 // flight is one fetch of a chunk on one node, which others join.
 type flight struct {
-	source *chunk.Source
-	owner  bool
-	hops   int
-	done   chan struct{}
-	err    error // valid after done
+	level chunk.Level // guarded by node.mu
+	done  chan struct{}
+	err   error // valid after done
 }
 
 // node is a toy of a cache on top of Peers and Server: it keeps every block, and has
 // one flight a chunk.
 type node struct {
-	id     string
-	ways   *ways
-	origin *origin
-	object chunk.Object
-	peers  *Peers
-	server *Server
-	stop   func()
-	spoil  func(*chunk.BlockRef) // damages what it lends
-	mends  bool                  // drops what was found damaged
-	slow   func(ctx context.Context, index uint32) error
-	ctx    context.Context // of flights: ends with the cluster
-	end    func()
-	flying sync.WaitGroup
-	fill   bool // reads as one who brings the whole object to itself
-	tar    func(context.Context, chunk.Object) ([]byte, error)
+	id         string
+	ways       *ways
+	origin     *origin
+	object     chunk.Object
+	peers      *Peers
+	server     *Server
+	stop       func()
+	spoil      func(*chunk.BlockRef) // damages what it lends
+	mends      bool                  // drops what was found damaged
+	slow       func(ctx context.Context, index uint32) error
+	ctx        context.Context // of flights: ends with the cluster
+	end        func()
+	promotions atomic.Int32
+	flying     sync.WaitGroup
+	tar        func(context.Context, chunk.Object) ([]byte, error)
 
 	mu       sync.Mutex
 	kept     map[chunk.Object][]byte // indexes of tars that others gave; guarded by mu
@@ -109,7 +108,7 @@ func (n *node) read(ctx context.Context, index uint32) ([]byte, error) {
 	span := small.ChunkSpan(n.object.Size, index)
 	var out []byte
 	for b := span.First; b < span.End(); b++ {
-		data, err := n.get(ctx, chunk.Request{Object: n.object, ID: n.object.ID(), Span: span, Background: n.fill, Fill: n.fill}, b)
+		data, err := n.get(ctx, chunk.Request{Object: n.object, ID: n.object.ID(), Span: span}, b)
 		if err != nil {
 			return nil, err
 		}
@@ -128,14 +127,8 @@ func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, er
 			return data, nil
 		}
 		f := n.flights[small.ChunkOf(b)]
-		if f != nil && req.From != "" && f.source.Member() == req.From && !f.owner {
-			f = nil // it waits for the asker
-		}
-		if f != nil && req.From != "" && !req.OnlyIfCached && !f.owner && f.hops < req.Hops {
-			f = nil // it asks in a wider circle than the asker's own would: as in package cache
-		}
-		if f != nil && req.Settled && !f.owner {
-			f = nil // likewise
+		if f != nil && req.From != "" && f.level >= req.Level {
+			f = nil
 		}
 		if f == nil {
 			if req.OnlyIfCached {
@@ -164,9 +157,11 @@ func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, er
 func (n *node) fly(req chunk.Request) *flight {
 	index := small.ChunkOf(req.Span.First)
 	span := req.Span
-	f := &flight{hops: req.Hops, source: new(chunk.Source), done: make(chan struct{})}
-	req.Source, req.OnlyIfCached = f.source, false
-	f.owner = n.peers.Owned(req)
+	f := &flight{level: n.peers.Level(req), done: make(chan struct{})}
+	if req.From != "" {
+		f.level = min(f.level, req.Level-1)
+	}
+	req.Level = f.level
 	n.flights[index] = f
 	n.flying.Add(1)
 	go func() {
@@ -184,15 +179,16 @@ func (n *node) fly(req chunk.Request) *flight {
 	return f
 }
 
-// HoldsAll implements transfer.Holder.
-func (n *node) HoldsAll(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) bool {
+func (n *node) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) (count uint32) {
 	for b := s.First; b < s.End(); b++ {
-		if !n.holds(b) {
-			return false
+		if n.holds(b) {
+			count++
 		}
 	}
-	return true
+	return count
 }
+
+func (n *node) Promote(chunk.ObjectID, chunk.Span) { n.promotions.Add(1) }
 
 // fetch asks the peers for the first run of blocks that are missing, and then the
 // origin for every one.
@@ -213,7 +209,7 @@ func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chu
 		return err
 	}
 	n.mu.Lock()
-	f.owner = true
+	f.level = chunk.LevelOrigin
 	n.mu.Unlock()
 	n.origin.note(req.Access)
 	for b := span.First; b < span.End(); b++ {
@@ -248,7 +244,7 @@ func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chu
 	var lacking error
 	leave := !req.OnlyIfCached && n.ways.Cut("") // as in package cache
 	if leave {
-		req.OnlyIfCached, req.Settled = true, true
+		req.OnlyIfCached, req.Level = true, chunk.LevelOwner
 		defer func() {
 			if errors.Is(err, chunk.ErrNotCached) {
 				err = chunk.ErrOriginUnreachable
@@ -379,14 +375,13 @@ func (c *cluster) start(id string) *node {
 	stats := new(transfer.Stats)
 	client := transfer.NewClient(transfer.ClientConfig{Self: id, Geometry: small, Security: c.security, Dial: c.net.dialer(id), Stats: stats, Logger: logger})
 	peers, err := New(Config{Self: id, Geometry: small, Ring: c.rings[id], Members: c.members, Transfer: client, Security: c.security,
-		Dial: c.net.dialer(id), Routes: n.ways, Logger: logger, Rand: rand.New(rand.NewPCG(1, 2)),
-		Elsewhere: func(req chunk.Request, failed []string) (string, bool) { return n.server.Elsewhere(req, failed) }})
+		Dial: c.net.dialer(id), Routes: n.ways, Logger: logger, Rand: rand.New(rand.NewPCG(1, 2))})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	n.peers = peers
-	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Lender: n, Names: n, Members: c.members, Stats: peers.Stats(),
-		Transfer: stats, Security: c.security, Logger: logger, Owned: peers.Owned, Routes: n.ways,
+	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Names: n, Members: c.members, Stats: peers.Stats(),
+		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, Routes: n.ways,
 		Tars:   n,
 		Forget: func(context.Context, objstore.Bucket, string) (int, error) { return 3, nil },
 		Status: func(context.Context) ([]byte, error) { return []byte(`{"node":"` + id + `"}`), nil }})
@@ -477,12 +472,6 @@ func (c *cluster) wantCopies(most, total int) {
 	c.t.Helper()
 	if m, n := c.origin.copies(); m > most || n > total {
 		c.t.Errorf("a block left the origin %d times, %d blocks in all; want %d and %d", m, n, most, total)
-		for id, n := range c.nodes {
-			if s := n.peers.Stats(); s.NextCandidate.Load() > 0 || s.BreakerOpens.Load() > 0 || s.ActedAsOwner.Load() > 0 {
-				c.t.Logf("%s: %d times the next candidate, %d breakers opened, %d times as owner, %d delegated, %d redirects refused", id, s.NextCandidate.Load(),
-					s.BreakerOpens.Load(), s.ActedAsOwner.Load(), s.Delegated.Load(), s.RedirectsRefused.Load())
-			}
-		}
 	}
 }
 

@@ -23,6 +23,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/broadcast"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -54,19 +55,16 @@ type Member struct {
 	Rack string
 }
 
+func (m Member) target() transfer.Target { return transfer.Target{ID: m.ID, Addr: m.Addr} }
+
 // Members knows who belongs to the cluster now. Safe for concurrent use.
 type Members interface {
 	// Lookup returns a current member by its ring id.
 	Lookup(id string) (Member, bool)
 	// All returns every current member, this node included.
 	All() []Member
-}
-
-// Racks is Members that knows who stands together.
-type Racks interface {
-	// Rack returns the ring ids of the members in the rack of m, m included, or none
-	// when racks are not known. The slice is shared: do not change it.
-	Rack(m Member) []string
+	// Topology returns the relay topology of the current members.
+	Topology() *broadcast.Topology
 }
 
 // Routes knows this node's own ways to origins. A node whose way is cut is no owner of what lies there:
@@ -97,14 +95,6 @@ type Config struct {
 	// CallTimeout bounds one control call to one member, default 20 s; a question that is
 	// passed on for a peer has half of it.
 	CallTimeout time.Duration
-	// MaxRedirects is how many members an owner may name for one request before it
-	// has to serve it itself, default 3.
-	MaxRedirects int
-	// MaxEarlierOwners is how many owners by earlier tables are asked, default 3.
-	MaxEarlierOwners int
-	// MaxBusyRetries is how often a member that has too many streams is asked
-	// again before the next one is, default 4.
-	MaxBusyRetries int
 
 	// Presigner, unless nil, returns what signs requests to a bucket on behalf of an identity,
 	// where this node has its credentials: an owner that lacks them asks the origin with
@@ -114,16 +104,9 @@ type Config struct {
 	// Routes knows which origins this node cannot reach by itself; nil: none.
 	Routes Routes
 
-	// OnLag, unless nil, is told when an owner says that this node is far behind others who
-	// fill an object.
-	OnLag func(chunk.ObjectID)
-	// Elsewhere, unless nil, names a member that has what this node is to fetch from the origin as
-	// the owner, or that is to fetch it on its behalf, which is a delegate; "" for none.
-	Elsewhere func(req chunk.Request, failed []string) (member string, delegate bool)
-
-	// Slow, unless nil, reports whether this node's link was found slow, and by whom if that one may be what is slow. Owners are
-	// told when it fills an object.
-	Slow func(chunk.ObjectID) (slow bool, doubted string)
+	// Replicas, if not nil, returns members that keep a replica of the requested chunk. They are
+	// tried before the origin.
+	Replicas func(chunk.Request) []string
 
 	Breaker BreakerConfig
 	// Rand gives the jitter; nil means a source of its own.
@@ -136,15 +119,6 @@ func (c *Config) setDefaults() {
 	}
 	if c.CallTimeout == 0 {
 		c.CallTimeout = 20 * time.Second
-	}
-	if c.MaxRedirects == 0 {
-		c.MaxRedirects = 3
-	}
-	if c.MaxEarlierOwners == 0 {
-		c.MaxEarlierOwners = 3
-	}
-	if c.MaxBusyRetries == 0 {
-		c.MaxBusyRetries = 4
 	}
 }
 

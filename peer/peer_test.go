@@ -47,50 +47,6 @@ func TestEachBlockLeavesTheOriginOnce(t *testing.T) {
 	}
 }
 
-// An owner that sends enough copies names others, so nobody sends to everybody.
-func TestOwnerNamesOthers(t *testing.T) {
-	inCluster(t, 8, 512<<10, func(t *testing.T, c *cluster) {
-		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 10*time.Millisecond) }
-		c.readAll(c.ids()...)
-		c.wantCopies(1, 8)
-		given := c.nodes["n0"].peers.Stats().RedirectsGiven.Load()
-		if given < 3 {
-			t.Errorf("the owner named others %d times", given)
-		}
-		if sent := c.nodes["n0"].peers.cfg.Transfer.Stats().SentBlocks.Load(); sent > 4*8 {
-			t.Errorf("the owner sent %d blocks for 8", sent)
-		}
-	})
-}
-
-// SEMANTICS C7: When many nodes read one large object concurrently, the origin sends one copy and
-// no node uploads more than a few times what it received.
-//
-// Two hundred nodes, through the real transfer code.
-func TestBroadcastTo200Nodes(t *testing.T) {
-	const nodes, blocks = 200, 32
-	inCluster(t, nodes, blocks*64<<10, func(t *testing.T, c *cluster) {
-		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 10*time.Millisecond) }
-		for _, n := range c.nodes {
-			n.fill = true
-		}
-		within(t, 40*time.Second, func() { c.readAll(c.ids()...) })
-		c.wantCopies(1, blocks)
-		synctest.Wait() // senders count a block when it has left
-		var most, sum int64
-		for _, n := range c.nodes {
-			sent := n.peers.cfg.Transfer.Stats().SentBlocks.Load()
-			most, sum = max(most, sent), sum+sent
-		}
-		if sum != (nodes-1)*blocks {
-			t.Errorf("%d blocks were sent, want %d", sum, (nodes-1)*blocks)
-		}
-		if most > 4*blocks {
-			t.Errorf("a node sent %d blocks of an object of %d", most, blocks)
-		}
-	})
-}
-
 func TestOwnerDiesInTheMiddle(t *testing.T) {
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		c.nodes["n0"].slow = func(_ context.Context, index uint32) error {
@@ -298,7 +254,7 @@ func TestSlowPeerIsLeft(t *testing.T) {
 // the rest of a chunk is asked once more what for.
 func TestPatienceIsOneForAllMembers(t *testing.T) {
 	fetch := func(c *cluster, patience time.Duration) error {
-		req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0), ProgressTimeout: patience}
+		req := chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: small.ChunkSpan(c.object.Size, 0), ProgressTimeout: patience}
 		return c.nodes["n3"].peers.Fetch(c.t.Context(), req, func(chunk.Block) error { return nil })
 	}
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
@@ -334,31 +290,6 @@ func TestPatienceIsOneForAllMembers(t *testing.T) {
 		if n := c.nodes["n3"].peers.Stats().NextCandidate.Load(); n != 0 {
 			t.Log(c.logs.String())
 			t.Errorf("%d others were asked", n)
-		}
-	})
-}
-
-// A caller that gives up on a silent member before we do is not sent there again.
-func TestImpatientCaller(t *testing.T) {
-	inCluster(t, 3, 1<<20, func(t *testing.T, c *cluster) {
-		c.net.sever("n2", "n0:1")
-		tooSlow := errors.New("no block for 1.8 s")
-		fetch := func(index uint32) error {
-			ctx, cancel := context.WithTimeoutCause(t.Context(), 1800*time.Millisecond, tooSlow)
-			defer cancel()
-			req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, index)}
-			return c.nodes["n2"].peers.Fetch(ctx, req, func(chunk.Block) error { return nil })
-		}
-		if err := fetch(0); !errors.Is(err, tooSlow) {
-			t.Errorf("%v", err)
-		}
-		within(t, time.Second, func() {
-			if err := fetch(0); err != nil {
-				t.Errorf("%v", err)
-			}
-		})
-		if n := c.nodes["n2"].peers.Stats().BreakerOpens.Load(); n != 1 {
-			t.Errorf("%d members were set aside", n)
 		}
 	})
 }

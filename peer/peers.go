@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hedge"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -15,12 +16,15 @@ import (
 // objstore.Names: both answer with chunk.ErrNotHeld when this node is the one to
 // ask the origin. Safe for concurrent use.
 type Peers struct {
-	cfg       Config
-	stats     Stats
-	breakers  *breakers
-	calls     *callers
-	near      neighbours
-	delegated delegations
+	cfg        Config
+	stats      Stats
+	breakers   *breakers
+	calls      *callers
+	routes     *objectRoutes
+	liveness   *liveness
+	slowRelays slowRelays
+
+	blockLatency, metadataLatency hedge.Estimator
 
 	mu   sync.Mutex
 	rand *rand.Rand // guarded by mu
@@ -38,7 +42,7 @@ func New(cfg Config) (*Peers, error) {
 	}
 	p.breakers = newBreakers(cfg.Breaker, &p.stats, rand.New(rand.NewPCG(p.rand.Uint64(), p.rand.Uint64())))
 	p.calls = newCallers(cfg)
-	p.near.self, p.near.known = cfg.Self, make(map[chunk.ObjectID]neighbour)
+	p.routes, p.liveness = newObjectRoutes(), newLiveness(p.ping)
 	return p, nil
 }
 
@@ -47,36 +51,17 @@ func (p *Peers) Stats() *Stats { return &p.stats }
 
 // Close closes the connections that are idle and all control connections.
 func (p *Peers) Close() error {
+	p.liveness.close()
 	p.cfg.Transfer.Close()
 	return p.calls.close()
 }
 
-// TellSlow tells a member that it takes less of an object than this node could send, and how much that is, in bytes a second.
-func (p *Peers) TellSlow(ctx context.Context, member string, object chunk.ObjectID, rate float64) error {
-	m, ok := p.cfg.Members.Lookup(member)
-	if !ok {
-		return errNoMember
+func (p *Peers) ping(ctx context.Context, id string) error {
+	m, ok := p.cfg.Members.Lookup(id)
+	if !ok || id == p.cfg.Self {
+		return transfer.ErrUnreachable
 	}
-	return p.cfg.Transfer.Slow(ctx, transfer.Target{ID: m.ID, Addr: m.Addr}, object, rate)
-}
-
-// TakesLess asks a member whether little comes to it from everybody, beside so many bytes a second.
-func (p *Peers) TakesLess(ctx context.Context, member string, object chunk.ObjectID, rate float64) (bool, error) {
-	m, ok := p.cfg.Members.Lookup(member)
-	if !ok {
-		return false, errNoMember
-	}
-	return p.cfg.Transfer.TakesLess(ctx, transfer.Target{ID: m.ID, Addr: m.Addr}, object, rate)
-}
-
-// TellNarrow tells a member which found this node slow that it is its own link that sends slowly, and how much comes to this node
-// from others, in bytes a second.
-func (p *Peers) TellNarrow(ctx context.Context, member string, object chunk.ObjectID, rate float64) error {
-	m, ok := p.cfg.Members.Lookup(member)
-	if !ok {
-		return errNoMember
-	}
-	return p.cfg.Transfer.Narrow(ctx, transfer.Target{ID: m.ID, Addr: m.Addr}, object, rate)
+	return p.cfg.Transfer.Ping(ctx, m.target())
 }
 
 // jitter returns a duration between half of d and d.
@@ -119,7 +104,7 @@ func judge(ctx context.Context, err error) verdict {
 	switch {
 	case err == nil || errors.As(err, new(*transfer.RedirectError)):
 		return healthy
-	case errors.As(err, &deliver), context.Cause(ctx) == chunk.ErrStarved, context.Cause(ctx) == chunk.ErrAnew:
+	case errors.As(err, &deliver), errors.Is(err, errSlowRelay):
 		return nothing
 	case errors.Is(err, transfer.ErrSlow): // the next wait would cost a reader as much
 		return harmful

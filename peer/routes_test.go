@@ -135,7 +135,7 @@ func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
 				var all []Member
 				for _, id := range c.ids() {
 					all = append(all, Member{ID: id, Addr: id + ":1", Rack: tt.racks[id]})
-					c.rings[id].owners, c.nodes[id].fill = []string{"n0", tt.successor}, tt.racks != nil
+					c.rings[id].owners = []string{"n0", tt.successor}
 				}
 				c.members.Set(all)
 				var asked atomic.Int64
@@ -157,25 +157,4 @@ func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
 			})
 		})
 	}
-}
-
-// An owner that is cut off leaves it to its successor to put members in order, but for what it holds.
-func TestOwnerThatIsCutOffNamesNobody(t *testing.T) {
-	inCluster(t, 6, 512<<10, func(t *testing.T, c *cluster) {
-		for _, n := range c.nodes {
-			n.fill = true
-		}
-		owner := c.nodes["n0"]
-		owner.ways.set(true, true)
-		c.readAll("n1", "n2", "n3")
-		if n := owner.peers.Stats().RedirectsGiven.Load(); n > 0 {
-			t.Errorf("it named %d members for what it lacks", n)
-		}
-		c.readAll("n0")
-		c.readAll("n4", "n5")
-		if owner.peers.Stats().RedirectsGiven.Load() == 0 {
-			t.Error("it sends what it holds to everybody itself")
-		}
-		c.wantCopies(1, 8)
-	})
 }

@@ -2,18 +2,15 @@ package peer
 
 import "sync/atomic"
 
-// Stats counts what went on between this node and the others; bytes are
-// counted in transfer.Stats. All counters only grow.
+// Stats holds cumulative routing counters. Byte counts are in transfer.Stats.
 type Stats struct {
-	RedirectsGiven    atomic.Int64 // this node named another member
-	RedirectsFollowed atomic.Int64 // this node went where an owner pointed
-	RedirectsRefused  atomic.Int64 // a named member was none, or had failed
-	BreakerOpens      atomic.Int64 // a member was set aside
-	NextCandidate     atomic.Int64 // a successor was asked because one before it failed
-	Delegated         atomic.Int64 // requests that a slow owner left to this node
-	ActedAsOwner      atomic.Int64 // requests that went to this node's origin
-	EarlierOwnerHits  atomic.Int64 // fetches an owner by an earlier table answered
-	GrantsGiven       atomic.Int64 // requests that were signed for another member
-	CallsMade         atomic.Int64 // control calls to others
-	CallsServed       atomic.Int64
+	RedirectsGiven    atomic.Int64 // requests that this node redirected to the relay tree
+	RedirectsFollowed atomic.Int64 // requests that this node sent to a relay
+	Stragglers        atomic.Int64 // requests abandoned because the member was slow or unresponsive
+	BreakerOpens      atomic.Int64 // times a circuit breaker opened
+	NextCandidate     atomic.Int64 // requests sent to a successor of the owner
+	EarlierOwnerHits  atomic.Int64 // fetches completed by an earlier owner or a replica
+	GrantsGiven       atomic.Int64 // URLs presigned for other members
+	CallsMade         atomic.Int64 // RPCs sent
+	CallsServed       atomic.Int64 // RPCs received
 }

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/broadcast"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
 )
@@ -53,22 +54,20 @@ type Directory struct {
 }
 
 type directoryState struct {
-	all   []Member
-	byID  map[string]Member
-	racks map[string][]string // ring ids
+	all      []Member
+	byID     map[string]Member
+	topology *broadcast.Topology
 }
 
 // Set makes members those of now. The slice is not kept.
 func (d *Directory) Set(members []Member) {
 	s := &directoryState{all: append([]Member(nil), members...), byID: make(map[string]Member, len(members))}
-	s.racks = make(map[string][]string)
+	nodes := make([]broadcast.Node, 0, len(members))
 	for _, m := range members {
 		s.byID[m.ID] = m
-		if m.Rack != "" {
-			rack := m.Zone + "/" + m.Rack
-			s.racks[rack] = append(s.racks[rack], m.ID)
-		}
+		nodes = append(nodes, broadcast.Node{ID: m.ID, Zone: m.Zone, Rack: m.Rack})
 	}
+	s.topology = broadcast.NewTopology(nodes)
 	d.now.Store(s)
 }
 
@@ -91,13 +90,12 @@ func (d *Directory) All() []Member {
 	return s.all
 }
 
-// Rack implements Racks.
-func (d *Directory) Rack(m Member) []string {
-	s := d.now.Load()
-	if s == nil || m.Rack == "" {
-		return nil
+// Topology implements [Members].
+func (d *Directory) Topology() *broadcast.Topology {
+	if s := d.now.Load(); s != nil {
+		return s.topology
 	}
-	return s.racks[m.Zone+"/"+m.Rack]
+	return broadcast.NewTopology(nil)
 }
 
 // Reachable returns those of a group's members that can be asked: who is restarting or

@@ -261,7 +261,7 @@ func (f *File) slide() bool {
 // Slides reports whether the object is evicting its own older copies.
 func (f *File) Slides() bool { return f.window.slid.Load() }
 
-// Window returns how many bytes of the object the directory can hold at once without evicting other
+// Window returns how many more bytes of the object the directory can hold at once without evicting
 // owned data.
 func (f *File) Window() int64 {
 	var here usage
@@ -276,7 +276,7 @@ func (f *File) Window() int64 {
 	l := &f.d.space
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.capacity() - (l.owned() - (here.used - here.copies))
+	return l.capacity() - l.owned()
 }
 
 // punch removes unreferenced blocks, deallocates them and returns their number. A concurrent read

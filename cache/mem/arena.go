@@ -1,13 +1,7 @@
-// Package mem is the memory of the read path: an arena of equal buffers in one
-// anonymous mapping outside of Go's heap, and the arithmetic that cuts a memory
-// limit into an arena and a heap.
+// Package mem provides the block buffers of the read path and divides a node's memory limit.
 //
-// It promises that no more than the size given at start is ever in use, that
-// readers who wait are served in order, and that background callers (prefetch) are
-// refused while readers could still need what is left. It leaves to others
-// when to give a buffer back and what to do when none is to be had.
-//
-// The package is a part of package cache, which keeps its memory tier in an arena.
+// An [Arena] is one anonymous mapping outside the Go heap, so its size is a hard bound and its
+// contents do not affect garbage collection.
 package mem
 
 import (
@@ -20,43 +14,36 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// MinBuffers is the smallest arena: one buffer to fill while another is being
-// handed out, so that a lone reader always gets on.
-const MinBuffers = 2
+// MinBuffers is the size of the smallest arena. The cache divides an arena into quarters.
+const MinBuffers = 4
 
-// reservedShare is the part of the arena that only readers may take: one
-// buffer in this many, at least one.
-const reservedShare = 4
-
-// ErrInUse says that an arena cannot be unmapped yet.
+// ErrInUse is returned by [Arena.Close] while buffers are allocated.
 var ErrInUse = errors.New("buffers are still in use")
 
-// ErrClosed says that the arena was closed.
+// ErrClosed is returned by [Arena.Get] after Close.
 var ErrClosed = errors.New("arena is closed")
 
-// Arena is a fixed set of equal buffers. All methods are safe for concurrent use.
+// An Arena is a fixed set of reference-counted buffers of equal size. Its methods are safe for
+// concurrent use.
 type Arena struct {
 	bufBytes int
 	mapping  []byte
 	base     uintptr
-	reserve  int // buffers that background callers leave alone
 
 	mu      sync.Mutex
-	free    []uint32 // stack: the buffer used last is the next one out, its pages are warm
-	out     []bool   // by buffer: handed out
+	free    []uint32 // a stack, so that recently used memory is reused first
+	refs    []int32  // reference count of each buffer
 	waiters []*waiter
 	closed  bool
 }
 
-// waiter is one blocked Get. Its channel has room for one buffer, so that Put
-// never blocks.
+// A waiter is a blocked Get. Its channel is buffered so that Put does not block.
 type waiter struct {
 	got chan []byte
 }
 
-// New maps totalBytes of memory, cut into buffers of bufBytes. Both are rounded:
-// bufBytes up to whole pages, totalBytes down to whole buffers but never below
-// [MinBuffers]. Pages cost memory only after their first use.
+// New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
+// at least [MinBuffers]. Memory becomes resident on first use.
 func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if bufBytes <= 0 || totalBytes < 0 {
 		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: sizes must be positive", totalBytes, bufBytes)
@@ -71,13 +58,13 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if err != nil {
 		return nil, fmt.Errorf("map memory arena of %d bytes: %w", n*int64(bufBytes), err)
 	}
+	_ = unix.Madvise(mapping, unix.MADV_HUGEPAGE) // optional; avoids 64 page faults per new buffer
 	a := &Arena{
 		bufBytes: bufBytes,
 		mapping:  mapping,
 		base:     uintptr(unsafe.Pointer(unsafe.SliceData(mapping))),
-		reserve:  max(1, int(n)/reservedShare),
 		free:     make([]uint32, n),
-		out:      make([]bool, n),
+		refs:     make([]int32, n),
 	}
 	for i := range a.free {
 		a.free[i] = uint32(int(n) - 1 - i)
@@ -85,24 +72,24 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	return a, nil
 }
 
-// BufBytes returns the length of every buffer.
+// BufBytes returns the length of each buffer.
 func (a *Arena) BufBytes() int { return a.bufBytes }
 
-// Buffers returns how many buffers there are.
-func (a *Arena) Buffers() int { return len(a.out) }
+// Buffers returns the number of buffers.
+func (a *Arena) Buffers() int { return len(a.refs) }
 
-// InUse returns how many buffers are handed out now.
+// InUse returns the number of allocated buffers.
 func (a *Arena) InUse() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.out) - len(a.free)
+	return len(a.refs) - len(a.free)
 }
 
-// Get returns a buffer for a reader, waiting its turn until one is free. Its bytes
-// are whatever its last user left. The error is ctx's or [ErrClosed].
+// Get allocates a buffer with arbitrary contents. If none is free, callers wait in FIFO order. The
+// error is that of ctx or [ErrClosed].
 func (a *Arena) Get(ctx context.Context) ([]byte, error) {
 	a.mu.Lock()
-	if b := a.take(0); b != nil {
+	if b := a.take(); b != nil {
 		a.mu.Unlock()
 		return b, nil
 	}
@@ -123,31 +110,22 @@ func (a *Arena) Get(ctx context.Context) ([]byte, error) {
 	}
 }
 
-// TryGet returns a buffer for a reader, or nil when none is free.
+// TryGet is like Get but returns nil if no buffer is free.
 func (a *Arena) TryGet() []byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.take(0)
+	return a.take()
 }
 
-// TryGetBackground returns a buffer for work that nobody waits for, or nil when
-// what is left is reserved for readers.
-func (a *Arena) TryGetBackground() []byte {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.take(a.reserve)
-}
-
-// take pops a free buffer if more than keep are free. Callers hold mu. Free
-// buffers and waiters never exist at once.
-func (a *Arena) take(keep int) []byte {
+// take pops a free buffer or returns nil. The caller holds a.mu.
+func (a *Arena) take() []byte {
 	n := len(a.free)
-	if n <= keep || a.closed {
+	if n == 0 || a.closed {
 		return nil
 	}
 	i := a.free[n-1]
 	a.free = a.free[:n-1]
-	a.out[i] = true
+	a.refs[i] = 1
 	return a.buf(i)
 }
 
@@ -156,16 +134,37 @@ func (a *Arena) buf(i uint32) []byte {
 	return a.mapping[off : off+a.bufBytes : off+a.bufBytes]
 }
 
-// Put gives back a buffer that Get or one of its kin returned; any slice that
-// begins where the buffer begins will do. It panics on a buffer that is not of
-// this arena or not handed out: that would give one buffer to two owners.
-func (a *Arena) Put(b []byte) {
+// indexOf returns the allocated buffer that b is a prefix of. The caller holds a.mu.
+func (a *Arena) indexOf(b []byte) (i uint32, ok bool) {
 	off := uintptr(unsafe.Pointer(unsafe.SliceData(b))) - a.base
-	i := uint32(off / uintptr(a.bufBytes))
+	i = uint32(off / uintptr(a.bufBytes))
+	return i, off%uintptr(a.bufBytes) == 0 && off < uintptr(len(a.mapping)) && a.refs[i] > 0
+}
+
+// Retain adds a reference to the allocated buffer that b is a prefix of, and reports whether there
+// is one. A buffer must not be modified while it has several references.
+func (a *Arena) Retain(b []byte) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if off%uintptr(a.bufBytes) != 0 || off >= uintptr(len(a.mapping)) || !a.out[i] {
-		panic("mem: Put of a buffer that this arena did not hand out")
+	i, ok := a.indexOf(b)
+	if ok {
+		a.refs[i]++
+	}
+	return ok
+}
+
+// Put releases a reference to the buffer that b is a prefix of. It panics if there is no such
+// allocated buffer.
+func (a *Arena) Put(b []byte) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	i, ok := a.indexOf(b)
+	if !ok {
+		panic("mem: Put of a buffer that is not allocated from this arena")
+	}
+	if a.refs[i] > 1 {
+		a.refs[i]--
+		return
 	}
 	if len(a.waiters) > 0 {
 		w := a.waiters[0]
@@ -174,12 +173,11 @@ func (a *Arena) Put(b []byte) {
 		w.got <- a.buf(i)
 		return
 	}
-	a.out[i] = false
+	a.refs[i] = 0
 	a.free = append(a.free, i)
 }
 
-// leave takes w out of the queue; if a buffer reached it meanwhile, the buffer
-// goes on to the next in line.
+// leave removes w from the queue, or releases the buffer that w has just received.
 func (a *Arena) leave(w *waiter) {
 	a.mu.Lock()
 	for i, other := range a.waiters {
@@ -193,15 +191,15 @@ func (a *Arena) leave(w *waiter) {
 	a.Put(<-w.got)
 }
 
-// Close unmaps the memory. It returns [ErrInUse] and changes nothing while a
-// buffer is handed out. A second Close does nothing.
+// Close unmaps the arena. It fails with [ErrInUse] while any buffer is allocated. Further calls
+// after a successful one do nothing.
 func (a *Arena) Close() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.closed {
 		return nil
 	}
-	if n := len(a.out) - len(a.free); n > 0 {
+	if n := len(a.refs) - len(a.free); n > 0 {
 		return fmt.Errorf("close memory arena: %d %w", n, ErrInUse)
 	}
 	a.closed = true

@@ -47,7 +47,7 @@ func TestSizes(t *testing.T) {
 	for _, bad := range [][2]int64{{0, 100}, {-1, 100}, {4096, -1}} {
 		if a, err := New(int(bad[0]), bad[1]); err == nil {
 			a.Close()
-			t.Errorf("New(%d, %d) works", bad[0], bad[1])
+			t.Errorf("New(%d, %d) succeeded", bad[0], bad[1])
 		}
 	}
 }
@@ -66,57 +66,38 @@ func TestBuffersDoNotOverlap(t *testing.T) {
 		all = append(all, b)
 	}
 	if a.TryGet() != nil || a.InUse() != 8 {
-		t.Fatalf("%d buffers in use of 8, and one more", a.InUse())
+		t.Fatalf("%d buffers in use and TryGet succeeded; want 8 and nil", a.InUse())
 	}
 	for i, b := range all {
 		if b[0] != byte(i) || b[4095] != byte(i) {
 			t.Fatalf("buffer %d was overwritten", i)
 		}
-		a.Put(b[:10]) // any slice that begins there
+		a.Put(b[:10]) // a prefix identifies the buffer
 	}
 	if a.InUse() != 0 {
 		t.Fatalf("%d buffers in use", a.InUse())
 	}
 }
 
-func TestBackgroundIsRefusedFirst(t *testing.T) {
-	a := newArena(t, 4096, 8*4096)
-	var got [][]byte
-	for b := a.TryGetBackground(); b != nil; b = a.TryGetBackground() {
-		got = append(got, b)
-	}
-	if len(got) != 6 {
-		t.Errorf("background got %d buffers of 8", len(got))
-	}
-	for range 2 {
-		b := a.TryGet()
-		if b == nil {
-			t.Fatal("a reader was refused")
-		}
-		got = append(got, b)
-	}
-	for _, b := range got {
-		a.Put(b)
-	}
-}
-
-func TestSmallestArenaServesReaders(t *testing.T) {
+func TestRetain(t *testing.T) {
 	a := newArena(t, 4096, 0)
-	b := a.TryGetBackground()
-	if b == nil {
-		t.Fatal("background never gets on")
+	b := a.TryGet()
+	if a.Retain(b[1:]) || a.Retain(make([]byte, 1)) || !a.Retain(b[:1]) {
+		t.Fatal("Retain must accept exactly the prefixes of allocated buffers")
 	}
-	r := a.TryGet()
-	if r == nil || a.TryGetBackground() != nil {
-		t.Fatal("a reader was refused, or background was not")
+	if a.Put(b); a.InUse() != 1 {
+		t.Error("buffer freed while retained")
 	}
-	a.Put(b)
-	a.Put(r)
+	if a.Put(b); a.Retain(b) {
+		t.Error("Retain accepted a free buffer")
+	}
 }
 
 func TestGetWaitsInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newArena(t, 4096, 2*4096)
+		a := newArena(t, 4096, 4*4096)
+		defer a.Put(a.TryGet())
+		defer a.Put(a.TryGet())
 		first, second := a.TryGet(), a.TryGet()
 		var mu sync.Mutex
 		var order []int
@@ -146,9 +127,11 @@ func TestGetWaitsInOrder(t *testing.T) {
 	})
 }
 
-func TestGetGivesUp(t *testing.T) {
+func TestGetHonorsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := newArena(t, 4096, 2*4096)
+		a := newArena(t, 4096, 4*4096)
+		defer a.Put(a.TryGet())
+		defer a.Put(a.TryGet())
 		first, second := a.TryGet(), a.TryGet()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -181,7 +164,7 @@ func TestPutPanics(t *testing.T) {
 	}
 }
 
-func TestCloseWaitsForNobody(t *testing.T) {
+func TestCloseFailsWhileInUse(t *testing.T) {
 	a, err := New(4096, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -203,8 +186,7 @@ func TestCloseWaitsForNobody(t *testing.T) {
 	}
 }
 
-// TestManyUsers hands buffers round and checks that each has one owner.
-func TestManyUsers(t *testing.T) {
+func TestConcurrentUse(t *testing.T) {
 	a := newArena(t, 4096, 4*4096)
 	var wg sync.WaitGroup
 	for w := range 8 {
@@ -213,8 +195,6 @@ func TestManyUsers(t *testing.T) {
 			for range 500 {
 				var b []byte
 				switch rng.IntN(4) {
-				case 0:
-					b = a.TryGetBackground()
 				case 1:
 					b = a.TryGet()
 				case 2:

@@ -57,27 +57,33 @@ func (b *bench) epochs() error {
 		{"epoch_hit_ratio_unequal_half", 0.5, false, unequalCaches},
 		{"epoch_hit_ratio_unequal_three_quarters", 0.75, false, unequalCaches},
 	} {
-		if err := b.epoch(e.measure, e.capacity, e.fixed, e.caches); err != nil {
+		if err := b.epoch(e.measure, e.capacity, e.fixed, e.caches, epochCacheBytes, epochObjectBytes); err != nil {
 			return fmt.Errorf("%s: %w", e.measure, err)
 		}
 	}
 	return nil
 }
 
-func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []float64) error {
+// shardEpochs is like epochs for shards that exceed both the relay reserve and the memory tier, so
+// that prefetched data can be evicted before it is read.
+func (b *bench) shardEpochs() error {
+	return b.epoch("epoch_hit_ratio_half_shards", 0.5, false, equalCaches, 256<<20, 16<<20)
+}
+
+func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []float64, cacheBytes, objectBytes int64) error {
 	opts := cluster.Options{Nodes: epochNodes, Flags: []string{"--memory", epochMemory}}
 	var sizes []int64
 	for _, part := range caches {
-		size := int64(part * epochCacheBytes)
+		size := int64(part * float64(cacheBytes))
 		sizes, opts.CacheSizes = append(sizes, size), append(opts.CacheSizes, fmt.Sprint(size))
 	}
 	return with(opts, func(c *cluster.Cluster) error {
-		objects := int(epochNodes * epochCacheBytes / capacity / epochObjectBytes)
-		r := epochRun{c: c, sizes: sizes, most: make([]atomic.Int64, len(sizes)), total: int64(objects) * epochObjectBytes}
+		objects := int(float64(epochNodes*cacheBytes/objectBytes) / capacity)
+		r := epochRun{c: c, sizes: sizes, most: make([]atomic.Int64, len(sizes)), total: int64(objects) * objectBytes}
 		for i := range objects {
-			data := dataset.Random{Seed: seed + uint64(i), Size: epochObjectBytes}
+			data := dataset.Random{Seed: seed + uint64(i), Size: objectBytes}
 			r.data = append(r.data, data)
-			if err := put(c, fmt.Sprintf("d/%05d", i), data.Reader(), epochObjectBytes); err != nil {
+			if err := put(c, fmt.Sprintf("d/%05d", i), data.Reader(), objectBytes); err != nil {
 				return err
 			}
 		}
@@ -121,13 +127,13 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 		evidence := map[string]any{
 			"servedToReaders": map[string]int64{"origin": served.Origin, "peer": served.Peer, "disk": served.Disk, "memory": served.Memory},
 			"readByReaders":   r.total * (1 + epochRounds), "passthroughOpens": served.PassthroughOpens,
-			"originBytes": origin, "ofThemSentBefore": again, "heldAfter": held, "datasetBytes": r.total, "cacheBytes": epochNodes * epochCacheBytes,
+			"originBytes": origin, "ofThemSentBefore": again, "heldAfter": held, "datasetBytes": r.total, "cacheBytes": epochNodes * cacheBytes,
 			"mostUsedBytes": r.mostUsed(), "budgetBytes": sizes, "looks": r.looks.Load(),
 		}
 		b.emit(measure, hits, evidence, "hits of epochs 2 to %d, counted at the origin: %d objects of %d KiB, %d nodes of %d MiB on the average, %v of it each (capacity %.2f of the dataset), each object read once an epoch; target %.2f ± 0.02, blocks used never over the budget",
-			1+epochRounds, objects, epochObjectBytes>>10, epochNodes, epochCacheBytes>>20, caches, capacity, capacity)
+			1+epochRounds, objects, objectBytes>>10, epochNodes, cacheBytes>>20, caches, capacity, capacity)
 		all := float64(r.total * (1 + epochRounds))
-		passed := served.PassthroughOpens * epochObjectBytes // nodes do not count passthrough reads
+		passed := served.PassthroughOpens * objectBytes // nodes do not count passthrough reads
 		seen := served.Origin + served.Peer + served.Disk + served.Memory + passed
 		switch {
 		case float64(served.Memory) > epochMaxMemoryShare*all:
@@ -198,7 +204,7 @@ func (r *epochRun) readOne(mnt string, i int) error {
 	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
 		return err
 	}
-	got := make([]byte, epochObjectBytes)
+	got := make([]byte, r.data[i].Size)
 	if _, err := f.ReadAt(got, 0); err != nil {
 		return err
 	}

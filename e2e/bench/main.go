@@ -28,6 +28,8 @@ type bench struct {
 	mib    int64 // size of the large file
 	out    *json.Encoder
 
+	restoreCases string // see defaultRestoreCases
+
 	broadcastMiB    int64 // size of the broadcast object
 	mbit            int   // link rate for broadcasts
 	trace           bool  // print link utilization during broadcasts
@@ -57,6 +59,10 @@ var groups = []struct {
 	{"broadcastSwarm4", (*bench).broadcastSwarm4},
 	{"broadcastSwarm12", (*bench).broadcastSwarm12},
 	{"frozenMember", (*bench).frozenMember},
+	{"restore", (*bench).restore},
+	{"overload", (*bench).overload},
+	{"peerUnshaped", (*bench).peerUnshaped},
+	{"shardEpochs", (*bench).shardEpochs},
 	{"ring", (*bench).ring},
 	{"warm", (*bench).warm},
 	{"peer", (*bench).peer},
@@ -103,6 +109,7 @@ func main() {
 	run := flag.String("run", ".", "run the groups whose names match this regular expression")
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
+	flag.StringVar(&b.restoreCases, "restore-cases", defaultRestoreCases, "comma-separated `MBPS:MIB:NODES` for the restore group")
 	flag.IntVar(&b.kills, "kills", 1000, "number of daemon kills in the handover benchmark")
 	flag.IntVar(&b.upgrades, "upgrades", 50, "number of upgrades in the handover benchmark")
 	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")

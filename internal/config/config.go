@@ -60,7 +60,7 @@ type Config struct {
 	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to loopback or link-local addresses"`
 	OriginDirs        []string `name:"origin-dir" scope:"node" arg:"DIR" help:"shared directory that file:// URIs may read; repeatable"`
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may read from an origin (default: unlimited)"`
-	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent origin requests per node"`
+	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
 
 	Anonymous       bool     `name:"anonymous" scope:"node,origin" group:"Credentials" help:"send unsigned requests, for public buckets"`
@@ -129,7 +129,7 @@ func Default() Config {
 		LogLevel:            "info",
 		LogFormat:           "text",
 		Addressing:          "auto",
-		MaxOriginRequests:   64,
+		MaxOriginRequests:   400,
 		AuthTTL:             Duration(time.Minute),
 		OriginTimeout:       Duration(time.Minute),
 		Consistency:         Consistency{Mode: ConsistencyTTL, TTL: time.Minute},

@@ -73,8 +73,6 @@ func TestCast(t *testing.T) {
 	})
 }
 
-// SEMANTICS C9: Once a node was found to have a slower link than the others, nobody who fills an object waits for what it has yet to get, and what it owns is fetched once by those who want it. Until then, some five seconds, and a little longer where several are slow, the others may be slowed. The owner of an object below 64 chunks is not found.
-//
 // A quarter of the rate, wherever the node stands: first, in the middle or last in the circle, or as the owner
 // of the object. Mostly 0.95, the owner 0.92.
 func TestCastWithOneSlowLink(t *testing.T) {

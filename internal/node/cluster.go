@@ -14,7 +14,6 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
@@ -75,23 +74,6 @@ func openNetwork(n *Node) (_ *network, err error) {
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
 		Security: c.security, Presigner: n.origins.Presigner, Routes: n.origins.Health(), Logger: n.log,
-		OnLag: func(id chunk.ObjectID) {
-			if c.server != nil { // made before the first fetch
-				c.server.Lags(id)
-			}
-		},
-		Slow: func(id chunk.ObjectID) (slow bool, doubted string) {
-			if c.server == nil {
-				return false, ""
-			}
-			return c.server.IsSlow(id)
-		},
-		Elsewhere: func(req chunk.Request, failed []string) (string, bool) {
-			if c.server == nil {
-				return "", false
-			}
-			return c.server.Elsewhere(req, failed)
-		},
 	})
 	return c, err
 }
@@ -120,13 +102,10 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 // openServer makes what answers the other members, when the layers it answers from exist.
 func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Version: Version, Geometry: n.geometry, Lender: n.cache, Names: n.names, Members: &c.Directory,
+		Self: n.id, Version: Version, Geometry: n.geometry, Blocks: n.cache, Names: n.names, Members: &c.Directory,
 		Stats: c.peers.Stats(), Transfer: &c.bytes, Security: c.security, Logger: n.log,
-		Bounds: transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload),
-			Received: n.received},
-		Owned:    c.peers.Owned,
-		Anew:     n.cache.Anew,
-		TellSlow: c.peers.TellSlow, TellNarrow: c.peers.TellNarrow, TakesLess: c.peers.TakesLess,
+		Bounds:   transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
+		Peers:    c.peers,
 		Routes:   n.origins.Health(),
 		Keeper:   keeper{n},
 		Tars:     n.tars,
@@ -149,11 +128,6 @@ func (c *network) openServer(n *Node) (err error) {
 		},
 	})
 	return err
-}
-
-// received returns how many bytes have come to this node, from peers and origins, ever.
-func (n *Node) received() int64 {
-	return n.cluster.bytes.ReceivedBytes.Load() + n.origins.Stats().Bytes.Load()
 }
 
 // addr returns where peers reach this node.

@@ -291,7 +291,7 @@ func (n *Node) fillObject(ctx context.Context, ds evict.Dataset, obj chunk.Objec
 		case !n.roomToFill(id):
 			return cache.ErrNoSpace
 		}
-		err := f.BringIdle(ctx, i)
+		err := f.EnsureCached(ctx, i, chunk.Idle)
 		switch {
 		case errors.Is(err, objstore.ErrChanged), errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrPermission):
 			return nil // this object only

@@ -20,9 +20,6 @@ const (
 	replyShare = 8
 	// runtimeBytes is what the program itself takes: code, stacks, tables of the runtime.
 	runtimeBytes = 32 << 20
-	// buffersPerFetch is how many buffers of the arena there are at least for
-	// each fetch at a time: one that receives, one that waits to be read.
-	buffersPerFetch = 2
 )
 
 // takeMemory divides the limit between the arena, reply buffers and Go's heap.
@@ -50,11 +47,6 @@ func (n *Node) takeMemory() (err error) {
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory divided", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil
-}
-
-// maxFetches is how many fetches the arena can serve at a time.
-func (n *Node) maxFetches() int {
-	return max(4, min(256, n.arena.Buffers()/buffersPerFetch))
 }
 
 // machineMemory returns the bytes of memory of this machine.

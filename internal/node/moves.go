@@ -233,7 +233,7 @@ func (n *Node) take(ctx context.Context, obj chunk.Object, chunks []uint32) (tak
 			if err = n.mayTake(ctx, obj, span); err != nil {
 				return taken, err
 			}
-			if err = f.Bring(ctx, i, false); err != nil {
+			if err = f.EnsureCached(ctx, i, chunk.Bulk); err != nil && !errors.Is(err, cache.ErrNoSpace) {
 				return taken, err
 			}
 		}

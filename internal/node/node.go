@@ -38,7 +38,6 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
-	"github.com/shardwell/shardwell/peer"
 )
 
 // Version is the version of the program; the linker sets it.
@@ -169,13 +168,12 @@ func (n *Node) joinLayers() (err error) {
 		Disk:              diskTier(n.disks),
 		Arena:             n.arena,
 		Memory:            n.policy,
-		Peers:             peer.NewTurns(n.cluster.peers, peer.DefaultMaxStreams),
-		Origin:            n.cluster.peers.Timed(&cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena}, n.received),
-		Owned:             func(r chunk.Request) bool { return n.cluster.peers.Owned(r) || n.cluster.peers.Represents(r) },
+		Peers:             n.cluster.peers,
+		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena},
+		Level:             n.cluster.peers.Level,
 		OwnsPart:          n.cluster.Ring.OwnsPartOf,
 		OriginUnreachable: n.origins.Health().Cut,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
-		MaxFetches:        n.maxFetches(),
 		Logger:            n.log,
 	})
 	if err != nil {

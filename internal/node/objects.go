@@ -16,6 +16,8 @@ func (n *Node) openOrigins() (err error) {
 		return err
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
+	// Stalled responses hold one buffer each and must not take those of other buckets.
+	cfg.MaxRequests = min(cfg.MaxRequests, n.arena.Buffers()/2)
 	cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.pace(endpoint) }
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
 	if n.origins, err = origin.New(cfg); err != nil {

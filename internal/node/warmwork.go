@@ -341,7 +341,7 @@ func (br *bringer) bring(ctx context.Context, f *cache.File, index uint32, span 
 		}
 		// What is under way comes to its end though the caller has gone: another who runs the job
 		// asks for it within seconds, and half a chunk would be fetched twice.
-		if err := f.Bring(br.n.requests.ctx, index, br.b.Fill); err != nil {
+		if err := f.EnsureCached(br.n.requests.ctx, index, chunk.Bulk); err != nil && !errors.Is(err, cache.ErrNoSpace) {
 			return reasonOf(err), short(err)
 		}
 		if f.Holds(span) {

@@ -12,10 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-const (
-	readStepBytes  = 1 << 20
-	readAheadBytes = 128 << 20 // for objects that the cache does not fetch whole
-)
+const readStepBytes = 1 << 20
 
 // Read streams one object through the cache. It calls begin with the object's metadata and then
 // write with consecutive parts of its data. write must not retain its argument.
@@ -45,11 +42,9 @@ func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principa
 		return err
 	}
 	defer f.Close()
+	f.Prefetch(0, obj.Size)
 	buf := make([]byte, min(readStepBytes, obj.Size))
 	for off := int64(0); off < obj.Size; {
-		if !f.Fill(off) && off%int64(s.Config.ChunkSize) == 0 {
-			f.Prefetch(off, readAheadBytes)
-		}
 		part := buf[:min(int64(len(buf)), obj.Size-off)]
 		if n, err := f.ReadAt(ctx, part, off); n < len(part) {
 			return fmt.Errorf("get %s: %w", obj.URI(), err)

@@ -1,15 +1,9 @@
-// Package chunk is the vocabulary of Shardwell: what an object version, a
-// chunk, a block and a span of blocks are, how they are numbered and named,
-// and the one seam through which verified blocks travel.
+// Package chunk defines object versions, their division into chunks and blocks, and the interfaces
+// through which blocks move between packages. It does no I/O.
 //
-// It promises that two nodes with the same [Geometry] mean the same bytes by
-// the same numbers. It does no I/O and imports no other package of the project.
-//
-// Units. A chunk (8 MiB by default) is the unit of ownership, of scheduling and
-// of one origin range. A block (256 KiB by default) is the unit of presence, of
-// checksums and of forwarding, and the smallest fetch of a random reader. Both
-// are one value for a whole cluster. Blocks are numbered from 0 through the
-// whole object, not within their chunk.
+// A chunk (8 MiB by default) is the unit of ownership and the largest request. A block (256 KiB by
+// default) is the unit of storage, checksums and forwarding, and the smallest request. All nodes of
+// a cluster use the same [Geometry]. Blocks are numbered from 0 within the object.
 package chunk
 
 import (
@@ -17,32 +11,31 @@ import (
 	"hash/crc32"
 )
 
-// Limits and defaults of a [Geometry], in bytes.
+// Defaults and limits of a [Geometry], in bytes.
 const (
 	DefaultChunkBytes = 8 << 20
 	DefaultBlockBytes = 256 << 10
 
 	MinBlockBytes = 64 << 10
-	MaxBlockBytes = 1 << 20 // one block fits one FUSE reply
+	MaxBlockBytes = 1 << 20 // a block must fit in one FUSE reply
 	MaxChunkBytes = 64 << 20
 
-	// MaxObjectBytes is the largest object that S3 and its kin can hold (50 TB
-	// since 2025), rounded up. It keeps block numbers within uint32.
+	// MaxObjectBytes exceeds the largest S3 object (50 TB) and keeps block numbers within uint32.
 	MaxObjectBytes = 1 << 46
 )
 
-// Geometry is how objects are cut. The zero value is not valid; see [DefaultGeometry].
+// A Geometry gives the sizes of chunks and blocks. The zero value is invalid.
 type Geometry struct {
-	ChunkBytes int64 // a multiple of BlockBytes
-	BlockBytes int64 // a power of two
+	ChunkBytes int64 // must be a multiple of BlockBytes
+	BlockBytes int64 // must be a power of two
 }
 
-// DefaultGeometry returns the sizes that a cluster uses unless told otherwise.
+// DefaultGeometry returns the default sizes.
 func DefaultGeometry() Geometry {
 	return Geometry{ChunkBytes: DefaultChunkBytes, BlockBytes: DefaultBlockBytes}
 }
 
-// Validate reports, in words meant for the user, why g cannot be used.
+// Validate returns an error, suitable for users, if g is invalid.
 func (g Geometry) Validate() error {
 	switch {
 	case g.BlockBytes < MinBlockBytes || g.BlockBytes > MaxBlockBytes:
@@ -57,30 +50,30 @@ func (g Geometry) Validate() error {
 	return nil
 }
 
-// BlocksPerChunk returns how many blocks a full chunk has.
+// BlocksPerChunk returns the number of blocks in a full chunk.
 func (g Geometry) BlocksPerChunk() uint32 { return uint32(g.ChunkBytes / g.BlockBytes) }
 
-// Blocks returns the number of blocks of an object of size bytes.
+// Blocks returns the number of blocks in an object of size bytes.
 func (g Geometry) Blocks(size int64) uint32 {
 	return uint32((size + g.BlockBytes - 1) / g.BlockBytes)
 }
 
-// Chunks returns the number of chunks of an object of size bytes.
+// Chunks returns the number of chunks in an object of size bytes.
 func (g Geometry) Chunks(size int64) uint32 {
 	return uint32((size + g.ChunkBytes - 1) / g.ChunkBytes)
 }
 
-// BlockLen returns the length of a block: BlockBytes, or less for the last
-// block of the object. It returns 0 for a block that lies behind the end.
+// BlockLen returns the length of a block in an object of size bytes. The last block may be short,
+// and blocks after it have length 0.
 func (g Geometry) BlockLen(size int64, block uint32) int {
 	off := int64(block) * g.BlockBytes
 	return int(max(0, min(g.BlockBytes, size-off)))
 }
 
-// ChunkOf returns the chunk in which a block lies.
+// ChunkOf returns the index of the chunk that contains block.
 func (g Geometry) ChunkOf(block uint32) uint32 { return block / g.BlocksPerChunk() }
 
-// ChunkSpan returns all the blocks of a chunk of an object of size bytes.
+// ChunkSpan returns the blocks of a chunk in an object of size bytes.
 func (g Geometry) ChunkSpan(size int64, index uint32) Span {
 	first := uint64(index) * uint64(g.BlocksPerChunk())
 	total := uint64(g.Blocks(size))
@@ -90,8 +83,8 @@ func (g Geometry) ChunkSpan(size int64, index uint32) Span {
 	return Span{First: uint32(first), Count: uint32(min(uint64(g.BlocksPerChunk()), total-first))}
 }
 
-// SpanOf returns the blocks that hold the bytes [off, off+n) of an object of
-// size bytes, cut at the object's end.
+// SpanOf returns the blocks that contain the bytes [off, off+n) of an object of size bytes. It
+// ignores bytes past the end.
 func (g Geometry) SpanOf(size, off, n int64) Span {
 	end := min(size, off+n)
 	if off < 0 || end <= off {
@@ -102,29 +95,28 @@ func (g Geometry) SpanOf(size, off, n int64) Span {
 	return Span{First: first, Count: last - first + 1}
 }
 
-// Bytes returns the byte range that a span covers in an object of size bytes.
+// Bytes returns the byte range of s in an object of size bytes.
 func (g Geometry) Bytes(size int64, s Span) (off, n int64) {
 	off = int64(s.First) * g.BlockBytes
 	return off, max(0, min(size-off, int64(s.Count)*g.BlockBytes))
 }
 
-// Span is a run of consecutive blocks of one object.
+// A Span is a run of consecutive blocks of one object.
 type Span struct {
 	First uint32
 	Count uint32
 }
 
-// End returns the number of the block behind the last one.
+// End returns the number of the first block after s.
 func (s Span) End() uint32 { return s.First + s.Count }
 
-// Contains reports whether block lies in s.
+// Contains reports whether block is in s.
 func (s Span) Contains(block uint32) bool { return block >= s.First && block-s.First < s.Count }
 
 func (s Span) String() string { return fmt.Sprintf("blocks %d+%d", s.First, s.Count) }
 
-// castagnoli is the polynomial of CRC32C (RFC 3720, appendix B.4), which amd64
-// and arm64 compute in hardware.
+// castagnoli is the CRC-32C table (RFC 3720, appendix B.4).
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Checksum returns the CRC32C of data.
+// Checksum returns the CRC-32C of data.
 func Checksum(data []byte) uint32 { return crc32.Checksum(data, castagnoli) }

@@ -25,7 +25,7 @@ func TestMem(t *testing.T) {
 func TestWrappersKeepThePromises(t *testing.T) {
 	objstoretest.TestStore(t, func(*testing.T) objstoretest.Target {
 		m := objstoretest.NewMem()
-		s := objstore.NewRetry(objstore.NewLimit(objstore.NewCount(objstoretest.NewFault(m), new(objstore.Stats)), 4, 1<<30), objstore.RetryConfig{})
+		s := objstore.NewRetry(objstore.NewLimiter(4).Wrap(objstore.NewCount(objstoretest.NewFault(m), new(objstore.Stats)), objstore.Bucket{}, nil), objstore.RetryConfig{})
 		return memTarget(m, s)
 	})
 }

@@ -37,7 +37,7 @@ type Config struct {
 	S3 s3.Config
 	// Dirs lists the directories that may be read as origins.
 	Dirs []string
-	// MaxRequests bounds concurrent requests. Zero means [objstore.DefaultMaxRequests].
+	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
 	MaxRequests int
 	// Timeout is how long a request is retried without progress. It must be positive.
 	Timeout time.Duration
@@ -55,7 +55,8 @@ type Pool struct {
 	endpoint  string // canonical form of cfg.S3.Endpoint
 	stats     objstore.Stats
 	presigned objstore.Stats
-	limit     *objstore.Limit
+	limit     *objstore.Limiter
+	hedger    *objstore.Hedger
 	health    *Health
 
 	mu      sync.Mutex
@@ -78,7 +79,8 @@ func New(cfg Config) (*Pool, error) {
 	p := &Pool{
 		cfg:      cfg,
 		endpoint: endpoint,
-		limit:    objstore.NewLimit(nil, cfg.MaxRequests, 0),
+		limit:    objstore.NewLimiter(cfg.MaxRequests),
+		hedger:   objstore.NewHedger(),
 		health:   newHealth(cfg.Logger, cfg.HasPeers),
 		clients:  make(map[clientKey]*client),
 		dirs:     make(map[string]*dir.Store),
@@ -129,14 +131,14 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 	return objstore.NewCount(store.WithPresignedURL(a.Presigned), &p.presigned), nil
 }
 
-// wrap adds metrics, health tracking, limits and retries to store.
+// wrap adds metrics, health tracking, hedging, limits and retries to store.
 func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	var pace objstore.Pace
 	if p.cfg.Pace != nil {
 		pace = p.cfg.Pace(b.Origin)
 	}
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
-	return objstore.NewRetry(p.limit.Paced(store, pace), objstore.RetryConfig{
+	return objstore.NewRetry(p.limit.Wrap(p.hedger.Wrap(store, b), b, pace), objstore.RetryConfig{
 		Budget: p.cfg.Timeout,
 		GiveUp: func(error) bool { return p.health.Cut(b.Origin) },
 		OnRetry: func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {

@@ -74,7 +74,7 @@ type Config struct {
 	StallTimeout time.Duration
 	// DialTimeout bounds a connection's making, TLS included. 0 means 10 s.
 	DialTimeout time.Duration
-	// MaxIdleConns bounds idle connections that are kept. 0 means 128.
+	// MaxIdleConns bounds idle connections that are kept. 0 means DefaultMaxIdleConns.
 	MaxIdleConns int
 	// Logger is told what was found out about the server; nil means nobody.
 	Logger *slog.Logger
@@ -84,7 +84,7 @@ type Config struct {
 const (
 	DefaultStallTimeout = 12 * time.Second // less than a peer waits for an owner (20 s), which is to have asked again by then
 	DefaultDialTimeout  = 10 * time.Second
-	DefaultMaxIdleConns = 128
+	DefaultMaxIdleConns = objstore.DefaultMaxRequests
 	defaultRegion       = "us-east-1"
 )
 

@@ -137,7 +137,7 @@ func (n *nodes) start(ctx context.Context, group *sync.WaitGroup, count, streams
 			Ask: func(ctx context.Context, want float64) (Lease, error) { return n.ask(ctx, rate, i, want) }})
 		n.purses = append(n.purses, p)
 		group.Go(func() { _ = p.Run(ctx) })
-		store := objstore.NewLimit(nil, 0, 0).Paced(endless{bytes: &n.bytes}, p)
+		store := objstore.NewLimiter(0).Wrap(endless{bytes: &n.bytes}, objstore.Bucket{}, p)
 		for range streams {
 			group.Go(func() {
 				body, err := store.Get(ctx, "k", "e", 0, 1)

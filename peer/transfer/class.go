@@ -4,7 +4,6 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -17,9 +16,9 @@ var (
 	// ErrUnreachable says that there was no connection, or it broke.
 	ErrUnreachable = errors.New("peer cannot be reached")
 	// ErrSlow says that no sign of life or no block came in time.
-	ErrSlow = errors.New("peer is too slow")
+	ErrSlow = errors.New("peer is unresponsive")
 	// ErrWaited says that a peer is at work, and that its first block took too long.
-	ErrWaited = errors.New("peer is still waiting for the blocks itself")
+	ErrWaited = errors.New("peer made no progress before the timeout")
 	// ErrRemote says that the peer failed for a reason that has no class.
 	ErrRemote = errors.New("peer failed")
 	// ErrMisdirected says that another member answers at that address by now.
@@ -33,8 +32,8 @@ var classes = [...]struct {
 	err    error
 	status int
 }{
-	{"not-held", chunk.ErrNotCached, http.StatusNotFound},
-	{"no-route", chunk.ErrOriginUnreachable, http.StatusServiceUnavailable},
+	{"not-cached", chunk.ErrNotCached, http.StatusNotFound},
+	{"origin-unreachable", chunk.ErrOriginUnreachable, http.StatusServiceUnavailable},
 	{"not-exist", objstore.ErrNotExist, http.StatusNotFound},
 	{"no-bucket", objstore.ErrNoBucket, http.StatusNotFound},
 	{"permission", objstore.ErrPermission, http.StatusForbidden},
@@ -77,8 +76,6 @@ type RemoteError struct {
 	Peer    string // ring id
 	Class   error  // what errors.Is finds
 	Message string // the peer's own words, cut to a line
-
-	RetryAfter time.Duration // with ErrBusy: when to ask again
 }
 
 func (e *RemoteError) Error() string {
@@ -96,15 +93,13 @@ func (e *RemoteError) Error() string {
 // Unwrap returns the class.
 func (e *RemoteError) Unwrap() error { return e.Class }
 
-// RedirectError is a peer's answer that another member is to be asked. The name
-// is not yet known to be one.
+// A RedirectError reports that a chunk is hot and should be fetched through the relay tree.
 type RedirectError struct {
-	Peer   string // who said so
-	Member string // ring id of the one to ask
-	Lags   bool   // the asker is far behind others who fill the object: nobody should wait for it
+	// RepeatedBlocks counts the duplicate block requests that the owner has seen for the chunk.
+	RepeatedBlocks int
 }
 
-func (e *RedirectError) Error() string { return "peer " + e.Peer + " names member " + e.Member }
+func (*RedirectError) Error() string { return "redirected to the relay tree" }
 
 // DeliverError is an error of the receiver's own Deliver, which says nothing
 // about the peer.

@@ -11,13 +11,16 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
+
+// maxIdleConnections covers a full read window, so that a broadcast does not repeat TLS handshakes.
+// Callers bound the number of active connections.
+const maxIdleConnections = 1024
 
 // DialFunc opens a connection to a peer port.
 type DialFunc func(ctx context.Context, addr string) (net.Conn, error)
@@ -45,9 +48,6 @@ type ClientConfig struct {
 	Stats    *Stats
 	Logger   *slog.Logger // nil discards
 
-	// MaxConnections bounds the connections of this client to all peers, default
-	// 512. A quarter of them may be idle.
-	MaxConnections int
 	// IdleTimeout closes a connection that nobody used, default 90 s.
 	IdleTimeout time.Duration
 	// DialTimeout bounds opening a connection, default 2 s.
@@ -63,10 +63,6 @@ type ClientConfig struct {
 }
 
 func (c *ClientConfig) setDefaults() {
-	if c.MaxConnections == 0 {
-		c.MaxConnections = 512
-	}
-	c.MaxConnections = max(c.MaxConnections, 4)
 	for _, d := range [...]struct {
 		to  *time.Duration
 		def time.Duration
@@ -106,17 +102,14 @@ func (p *pool) Put(b []byte)                        { p.p.Put(&b) }
 type Client struct {
 	cfg       ClientConfig
 	transport *http.Transport
-	slots     chan struct{} // one for each request under way
 }
 
 // NewClient returns a Client. Call Close when it is no longer used.
 func NewClient(cfg ClientConfig) *Client {
 	cfg.setDefaults()
 	dial := cfg.Security.dialBlocks(cfg.Dial)
-	idle := cfg.MaxConnections / 4
 	return &Client{
-		cfg:   cfg,
-		slots: make(chan struct{}, cfg.MaxConnections-idle),
+		cfg: cfg,
 		transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 				ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
@@ -124,8 +117,8 @@ func NewClient(cfg ClientConfig) *Client {
 				return dial(ctx, addr)
 			},
 			DisableCompression:     true,
-			MaxIdleConns:           idle,
-			MaxIdleConnsPerHost:    idle,
+			MaxIdleConns:           maxIdleConnections,
+			MaxIdleConnsPerHost:    maxIdleConnections / 8,
 			IdleConnTimeout:        cfg.IdleTimeout,
 			MaxResponseHeaderBytes: maxHeaderBytes,
 			ReadBufferSize:         clientBufferBytes,
@@ -152,25 +145,14 @@ func (c *Client) Close() { c.transport.CloseIdleConnections() }
 //   - the cause of ctx's end, and ErrSlow with it when the peer was silent then.
 //
 // Blocks delivered before the error are good.
-func (c *Client) Fetch(ctx context.Context, to Target, req Request, deliver chunk.Deliver) error {
-	select {
-	case c.slots <- struct{}{}:
-		c.cfg.Stats.FetchesInUse.Add(1)
-		defer func() { c.cfg.Stats.FetchesInUse.Add(-1); <-c.slots }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	req.From = c.cfg.Self
-	return c.fetch(ctx, to, req, deliver)
-}
-
-func (c *Client) fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
+func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
+	c.cfg.Stats.FetchesInUse.Add(1)
+	defer c.cfg.Stats.FetchesInUse.Add(-1)
 	l := c.limits(&req)
 	w := watch(parent, l.silence, l.wait)
 	defer w.end()
-	h := make(http.Header, 12)
-	req.setHeaders(h, to.ID, c.cfg.Geometry)
-	resp, err := c.roundTrip(w, to, http.MethodGet, req.target(), h)
+	w.onActivity = req.OnActivity
+	resp, err := c.roundTrip(w, to, http.MethodGet, req.target(blocksPath), c.headers(to, req))
 	if err != nil {
 		return w.explain(parent, "fetch "+req.String()+" from peer "+to.ID, err)
 	}
@@ -178,9 +160,9 @@ func (c *Client) fetch(parent context.Context, to Target, req Request, deliver c
 	if err := c.checkAnswer(to, resp); err != nil {
 		return err
 	}
-	if got := resp.Header.Get(headerAnswers); got != req.target() {
+	if got := resp.Header.Get(headerAnswers); got != req.target(blocksPath) {
 		c.cfg.Stats.MalformedSends.Add(1)
-		return fmt.Errorf("fetch %v from peer %s: %w: it answers %q", req, to.ID, ErrMalformed, got)
+		return fmt.Errorf("fetch %v from peer %s: %w: response is for %q", req, to.ID, ErrMalformed, got)
 	}
 	if want := bodyBytes(c.cfg.Geometry, req.Object.Size, req.Span); resp.ContentLength != want {
 		c.cfg.Stats.MalformedSends.Add(1)
@@ -193,10 +175,12 @@ func (c *Client) fetch(parent context.Context, to Target, req Request, deliver c
 		return nil
 	case errors.As(err, &bad):
 		c.cfg.Stats.CorruptBlocks.Add(1)
-		c.cfg.Logger.Warn("block arrived damaged", "object", req.Object.URI(), "block", bad.Block, "peer", to.ID)
+		c.cfg.Logger.Warn("received a corrupt block", "object", req.Object.URI(), "block", bad.Block, "peer", to.ID)
 		resp.Body.Close()
-		if err := c.Suspect(parent, to, req.ID, bad.Block); err != nil {
-			c.cfg.Logger.Info("could not tell a peer of damage", "peer", to.ID, "error", err)
+		report := req.Request
+		report.Span = chunk.Span{First: bad.Block, Count: 1}
+		if _, err := c.callForSpan(parent, to, http.MethodPost, suspectPath, report); err != nil {
+			c.cfg.Logger.Info("cannot report corrupt block", "peer", to.ID, "error", err)
 		}
 	case errors.Is(err, ErrMalformed):
 		c.cfg.Stats.MalformedSends.Add(1)
@@ -220,7 +204,7 @@ const answerGrace = time.Second
 // is asked for elsewhere. So has a peer that was cut off: there must be time for others.
 func (c *Client) limits(req *Request) limits {
 	l := limits{silence: c.cfg.SilenceTimeout, stall: c.cfg.StallTimeout, wait: c.cfg.MaxWait}
-	if req.Hops > 1 {
+	if req.From != "" {
 		l.wait /= 2
 	}
 	if req.ProgressTimeout <= 0 {
@@ -238,8 +222,7 @@ func (c *Client) limits(req *Request) limits {
 
 // receive reads the body and delivers its blocks.
 func (c *Client) receive(w *watchdog, stall time.Duration, body io.Reader, req Request, deliver chunk.Deliver) error {
-	frames := newFrameReader(body, c.cfg.Geometry, req.Object.Size, req.Span)
-	frames.alive = func() { w.reset(stall) }
+	frames := newFrameReader(activityReader{body, w, stall}, c.cfg.Geometry, req.Object.Size, req.Span)
 	for {
 		w.resume(stall)
 		h, err := frames.head()
@@ -282,7 +265,7 @@ func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameRea
 func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http.Header) (*http.Response, error) {
 	// Waiting for a connection has its own limit.
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
-		w.reset(w.silence)
+		w.activity(w.silence)
 		return nil
 	}}
 	r, err := http.NewRequestWithContext(httptrace.WithClientTrace(w.ctx, trace), method, "http://"+to.Addr+target, nil)
@@ -290,8 +273,7 @@ func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http
 		return nil, err
 	}
 	r.Header = h
-	resp, err := c.transport.RoundTrip(r)
-	return resp, err
+	return c.transport.RoundTrip(r)
 }
 
 // checkAnswer believes an answer when its proof is right, and returns what it
@@ -307,69 +289,72 @@ func (c *Client) checkAnswer(to Target, resp *http.Response) error {
 	switch {
 	case resp.StatusCode == http.StatusOK || resp.StatusCode == http.StatusNoContent:
 		return nil
-	case resp.StatusCode == http.StatusMisdirectedRequest && validMemberID(strings.TrimSuffix(h.Get(headerRedirect), lagsSuffix)):
-		member, lags := strings.CutSuffix(h.Get(headerRedirect), lagsSuffix)
-		return &RedirectError{Peer: to.ID, Member: member, Lags: lags}
+	case resp.StatusCode == http.StatusMisdirectedRequest:
+		repeated, err := blockCount(h)
+		if err != nil {
+			return err
+		}
+		return &RedirectError{RepeatedBlocks: repeated}
 	case remote.Class == nil:
 		remote.Class = ErrMalformed
 		remote.Message = "status " + resp.Status
-	case remote.Class == ErrBusy:
-		remote.RetryAfter = retryAfter(h.Get("Retry-After"))
 	}
 	return remote
 }
 
-// maxRetryAfter bounds how long a busy peer can make us wait.
-const maxRetryAfter = 5 * time.Second
-
-func retryAfter(s string) time.Duration {
-	f, err := strconv.ParseFloat(s, 64)
-	if err != nil || !(f > 0) {
-		return 200 * time.Millisecond
+func blockCount(h http.Header) (int, error) {
+	n, ok := parseNumber(h.Get(headerBlockCount), math.MaxInt32)
+	if !ok {
+		return 0, fmt.Errorf("%w: block count %q", ErrMalformed, h.Get(headerBlockCount))
 	}
-	return time.Duration(min(f, maxRetryAfter.Seconds()) * float64(time.Second))
+	return int(n), nil
 }
 
-// reportTimeout bounds a report, which nobody waits for gladly.
-const reportTimeout = time.Second
+func (c *Client) headers(to Target, req Request) http.Header {
+	h := make(http.Header, 12)
+	req.From = c.cfg.Self
+	req.setHeaders(h, to.ID, c.cfg.Geometry)
+	return h
+}
 
-// Suspect tells a member that a block which it sent was damaged on arrival.
-func (c *Client) Suspect(ctx context.Context, to Target, id chunk.ObjectID, block uint32) error {
-	_, err := c.report(ctx, to, suspectPath, id, block)
+// Ping checks that a member responds. It returns [ErrSlow] after one second.
+func (c *Client) Ping(ctx context.Context, to Target) error {
+	_, err := c.call(ctx, to, http.MethodGet, pingPath, http.Header{headerTo: {to.ID}})
 	return err
 }
 
-// Slow tells a member that it takes less of an object than this node could send, and how much that is, in bytes a second. What is
-// said within an answer would come behind all that waits in the way for the slow link.
-func (c *Client) Slow(ctx context.Context, to Target, id chunk.ObjectID, rate float64) error {
-	_, err := c.report(ctx, to, slowPath, id, kibs(rate))
+// Promote tells a member that a reader is now waiting for the blocks of req.
+func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) error {
+	_, err := c.callForSpan(ctx, to, http.MethodPost, promotePath, req)
 	return err
 }
 
-// Narrow tells a member which said that this one is slow that it is its own link which sends slowly, and how much comes to this
-// node from others, in bytes a second.
-func (c *Client) Narrow(ctx context.Context, to Target, id chunk.ObjectID, rate float64) error {
-	_, err := c.report(ctx, to, narrowPath, id, kibs(rate))
-	return err
-}
-
-// TakesLess asks a member whether little comes to it from everybody, beside so many bytes a second.
-func (c *Client) TakesLess(ctx context.Context, to Target, id chunk.ObjectID, rate float64) (bool, error) {
-	return c.report(ctx, to, takesPath, id, kibs(rate))
-}
-
-// kibs returns a rate in KiB a second, which is no less than one.
-func kibs(rate float64) uint32 { return uint32(min(max(1, rate/1024), math.MaxUint32)) }
-
-// report tells a member a number about an object, and returns whether it agrees.
-func (c *Client) report(parent context.Context, to Target, path string, id chunk.ObjectID, n uint32) (bool, error) {
-	w := watch(parent, reportTimeout, reportTimeout)
-	defer w.end()
-	h := http.Header{headerTo: {to.ID}, headerFrom: {c.cfg.Self}}
-	resp, err := c.roundTrip(w, to, http.MethodPost, path+id.String()+"/"+strconv.FormatUint(uint64(n), 10), h)
+// CachedBlocks returns the number of blocks of req that a member has.
+func (c *Client) CachedBlocks(ctx context.Context, to Target, req chunk.Request) (int, error) {
+	h, err := c.callForSpan(ctx, to, http.MethodGet, cachedPath, req)
 	if err != nil {
-		return false, w.explain(parent, "report to peer "+to.ID, err)
+		return 0, err
+	}
+	return blockCount(h)
+}
+
+func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix string, req chunk.Request) (http.Header, error) {
+	req.Access.Presigned, req.ProgressTimeout = chunk.PresignedURL{}, 0
+	r := Request{Request: req}
+	return c.call(ctx, to, method, r.target(prefix), c.headers(to, r))
+}
+
+// callTimeout limits requests that the server handles without waiting.
+const callTimeout = time.Second
+
+// call sends a request whose response has no body and returns the response headers.
+func (c *Client) call(parent context.Context, to Target, method, target string, h http.Header) (http.Header, error) {
+	w := watch(parent, callTimeout, 2*callTimeout)
+	defer w.end()
+	resp, err := c.roundTrip(w, to, method, target, h)
+	if err != nil {
+		return nil, w.explain(parent, method+" "+target+" on peer "+to.ID, err)
 	}
 	defer resp.Body.Close()
-	return resp.StatusCode == http.StatusNoContent, c.checkAnswer(to, resp)
+	return resp.Header, c.checkAnswer(to, resp)
 }

@@ -1,44 +1,22 @@
-// Package transfer moves blocks of one chunk between two nodes over HTTP/1.1,
-// checked on arrival. It is a part of package peer.
+// Package transfer moves the blocks of one chunk between two nodes over HTTP/1.1, and provides the
+// authenticated peer port that it shares with gRPC.
 //
-// It promises that a delivered block has the length that the object's size
-// demands and the checksum that its first reader computed; that both sides have
-// proved knowledge of the cluster's secret; that a request or answer cannot be
-// used again elsewhere; that classes of errors (objstore, chunk) survive the wire;
-// and that files leave by sendfile, from an offset of their own.
+// The client verifies the index, length and checksum of every block before it delivers the block.
+// Error classes of packages objstore and chunk survive the wire. Neither side queues requests, so
+// the package adds no waits between fetches. Choosing a member and retrying are left to package peer.
 //
-// It leaves to others whom to ask and what to do about failure (package peer),
-// what to lend (chunk.Lender), and secrecy: bytes and grants travel in the clear. Members are
-// trusted not to lie; what is found out is every fault.
+// # Protocol
 //
-// # On the wire
+//	GET  /v1/blocks/{object}/{first}-{last}   200 with frames, or 421 to redirect to the relay tree
+//	GET  /v1/cached/{object}/{first}-{last}   204 with the number of cached blocks in a header
+//	POST /v1/promote/{object}/{first}-{last}  204; a reader is now waiting for these blocks
+//	POST /v1/suspect/{object}/{block}-{block} 204; the block failed its checksum on arrival
+//	GET  /v1/ping                             204
 //
-//	GET /v1/blocks/{object id}/{first}-{last}
-//	200, Content-Length, frames · 421 with a member's id · 4xx, 5xx with a class
+// Shardwell-* headers carry the fields of [Request] and the class of an error.
 //
-// Behind the member's id a "*" says that the asker lags behind others who fill the object.
-//
-// Each frame is a 16-byte little-endian header {block, length, CRC32C, zero} and the
-// block's bytes, in the order in which the holder gets them. [Signs] frames {2³²−1, 0, 0, 0}
-// without bytes are spread over the answer: one for each second in which the holder
-// waits for a block, the rest before the last block. So the length is known, and an
-// owner that waits for its origin is told from one that is stuck. Before the answer
-// begins, interim answers (102) say the same. A holder that cannot go on cuts the connection.
-//
-//	POST /v1/suspect/{object id}/{block}
-//
-// tells a holder that a block arrived damaged.
-//
-//	POST /v1/slow/{object id}/{KiB a second}
-//
-// tells a receiver that it takes less than the sender could send, and how much that is.
-//
-//	POST /v1/narrow/{object id}/{KiB a second}
-//
-// tells a member that said so that more comes from others, and how much that is: it sends slowly.
-//
-//	POST /v1/takes/{object id}/{KiB a second}
-//	204: yes · 200: no
-//
-// asks a member whether little comes to it, from everybody, beside that.
+// A frame is a 16-byte little-endian header {block, length, CRC32C, 0} followed by the block. Blocks
+// may arrive in any order. While the server waits for a block it sends a heartbeat every second: a
+// 102 response before the first block, and the empty frame {2³²−1, 0, 0, 0} after it. A server that
+// fails after the first block closes the connection.
 package transfer

@@ -2,7 +2,6 @@ package transfer
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"net"
 	"net/http"
@@ -73,8 +72,8 @@ func TestFaultyAnswers(t *testing.T) {
 		"http redirect": {func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "http://127.0.0.1:1/", http.StatusTemporaryRedirect)
 		}, 0, ErrMalformed},
-		"redirect to no name": {func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set(headerRedirect, "a,b")
+		"invalid redirect": {func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set(headerBlockCount, "a,b")
 			w.WriteHeader(http.StatusMisdirectedRequest)
 		}, 0, ErrMalformed},
 		"endless headers": {func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X", strings.Repeat("x", 64<<10)) }, 0, ErrUnreachable},
@@ -91,31 +90,6 @@ func TestFaultyAnswers(t *testing.T) {
 				t.Errorf("%v, %v; want %d blocks, %v", order, err, c.blocks, c.want)
 			}
 		})
-	}
-}
-
-func TestConnectionsAreBounded(t *testing.T) {
-	r := start(t, newLender(t, 4<<20, true), func(_ *ServerConfig, c *ClientConfig) { c.MaxConnections = 4 })
-	var most int64
-	r.before = func(context.Context, int) error {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		most = max(most, r.stats.ConnectionsInUse.Load())
-		return nil
-	}
-	var wg sync.WaitGroup
-	for i := range uint32(32) {
-		wg.Go(func() {
-			if _, err := r.fetch(t, r.request(i%8)); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	wg.Wait()
-	r.settle()
-	// One that is being closed may still count while its successor is open.
-	if most > 5 {
-		t.Errorf("%d connections", most)
 	}
 }
 
@@ -140,12 +114,13 @@ func TestUnsignedGarbageCostsNothing(t *testing.T) {
 	for _, target := range []string{"/", "/v1/blocks/", "/v1/blocks/x/0-0", "/v1/suspect/x/1", "/v1/blocks/" + strings.Repeat("a", 32) + "/0-4294967295"} {
 		for _, method := range []string{"GET", "POST", "DELETE"} {
 			req, _ := http.NewRequestWithContext(t.Context(), method, "http://"+r.to.Addr+target, strings.NewReader(""))
+			req.Header.Set(headerTo, r.to.ID)
 			resp, err := r.client.transport.RoundTrip(req)
 			if err != nil {
 				t.Fatal(err)
 			}
 			resp.Body.Close()
-			if resp.StatusCode != 401 && resp.StatusCode != 400 {
+			if resp.StatusCode != 400 {
 				t.Errorf("%s %s: %d", method, target, resp.StatusCode)
 			}
 		}
@@ -168,18 +143,5 @@ func BenchmarkFetchOverLoopback(b *testing.B) {
 				}
 			}
 		})
-	}
-}
-
-// BenchmarkRedirect asks an owner that names another member: both ends' work for a chunk that the owner does not send.
-func BenchmarkRedirect(b *testing.B) {
-	gate := gateFunc(func(Request) Verdict { return Verdict{Redirect: "other"} })
-	r := start(b, newLender(b, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) { s.Gate = gate })
-	b.ReportAllocs()
-	for b.Loop() {
-		var redirect *RedirectError
-		if err := r.client.Fetch(b.Context(), r.to, r.request(0), nil); !errors.As(err, &redirect) {
-			b.Fatal(err)
-		}
 	}
 }

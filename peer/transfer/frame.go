@@ -13,7 +13,7 @@ import (
 const FrameHeaderBytes = 16
 
 // ErrMalformed says that an answer breaks the wire format.
-var ErrMalformed = errors.New("malformed answer from peer")
+var ErrMalformed = errors.New("malformed response from peer")
 
 // FrameHeader announces one block: little-endian block, length, CRC32C, zero.
 type FrameHeader struct {
@@ -96,8 +96,7 @@ type frameReader struct {
 	geometry chunk.Geometry
 	size     int64 // of the object
 	got      blockSet
-	signs    int    // seen
-	alive    func() // called for each of them; may be nil
+	signs    int // seen
 }
 
 func newFrameReader(r io.Reader, g chunk.Geometry, size int64, span chunk.Span) *frameReader {
@@ -127,7 +126,7 @@ func (f *frameReader) head() (FrameHeader, error) {
 		return FrameHeader{}, fmt.Errorf("%w: block %d of %d bytes for %v", ErrMalformed, h.Block, h.Length, f.got.span)
 	}
 	if !f.got.add(h.Block) {
-		return FrameHeader{}, fmt.Errorf("%w: block %d comes twice", ErrMalformed, h.Block)
+		return FrameHeader{}, fmt.Errorf("%w: duplicate block %d", ErrMalformed, h.Block)
 	}
 	return h, nil
 }
@@ -135,13 +134,13 @@ func (f *frameReader) head() (FrameHeader, error) {
 // end returns io.EOF when nothing is missing or too much.
 func (f *frameReader) end() error {
 	if f.signs != Signs {
-		return fmt.Errorf("%w: %d signs of life", ErrMalformed, f.signs)
+		return fmt.Errorf("%w: %d heartbeats", ErrMalformed, f.signs)
 	}
 	var one [1]byte
 	if n, err := io.ReadFull(f.r, one[:]); n == 0 {
 		return err
 	}
-	return fmt.Errorf("%w: bytes behind the last block", ErrMalformed)
+	return fmt.Errorf("%w: data after the last block", ErrMalformed)
 }
 
 // block reads and checks the bytes that h announces into buf, which has room for
@@ -169,10 +168,7 @@ func (f *frameReader) header() (FrameHeader, error) {
 			return h, err
 		}
 		if f.signs++; f.signs > Signs {
-			return h, fmt.Errorf("%w: more than %d signs of life", ErrMalformed, Signs)
-		}
-		if f.alive != nil {
-			f.alive()
+			return h, fmt.Errorf("%w: more than %d heartbeats", ErrMalformed, Signs)
 		}
 	}
 }

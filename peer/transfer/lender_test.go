@@ -21,6 +21,7 @@ type lender struct {
 	change   func(*chunk.BlockRef)                     // spoils a piece
 	requests []chunk.Request                           // guarded by mu
 	suspects []uint32                                  // guarded by mu
+	promoted []chunk.Span
 	mu       sync.Mutex
 }
 
@@ -87,5 +88,13 @@ func (l *lender) Suspect(_ chunk.ObjectID, block uint32) {
 
 func (l *lender) request(index uint32) Request {
 	return Request{Request: chunk.Request{Object: l.object, ID: l.object.ID(),
-		Span: small.ChunkSpan(l.object.Size, index), Hops: 1}}
+		Span: small.ChunkSpan(l.object.Size, index), Level: 3}}
+}
+
+func (l *lender) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) uint32 { return s.Count }
+
+func (l *lender) Promote(_ chunk.ObjectID, s chunk.Span) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.promoted = append(l.promoted, s)
 }

@@ -48,7 +48,7 @@ func inBubble(t *testing.T, size int, change func(*ServerConfig, *ClientConfig),
 	synctest.Test(t, func(t *testing.T) {
 		l := newLender(t, size, false)
 		var network pipeNet
-		sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Stats: new(Stats)}
+		sc := ServerConfig{Self: "holder", Geometry: small, Blocks: l, Stats: new(Stats)}
 		cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats), Dial: network.dial}
 		if change != nil {
 			change(&sc, &cc)

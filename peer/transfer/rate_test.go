@@ -1,24 +1,17 @@
 package transfer
 
 import (
-	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
-// What a node sends stays below its rate, and its askers hear that it lives.
 func TestUploadRate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := NewServer(ServerConfig{Geometry: small, MaxSentBytesPerSecond: 4 * small.BlockBytes})
-		begin := time.Now()
-		for range 9 {
-			if err := s.rate.WaitN(context.Background(), int(small.BlockBytes)); err != nil {
-				t.Fatal(err)
+	limit := func(s *ServerConfig, _ *ClientConfig) { s.MaxSentBytesPerSecond = small.BlockBytes }
+	inBubble(t, 512<<10, limit, func(t *testing.T, r *rig) {
+		within(t, 7*time.Second, 7*time.Second, func() {
+			if _, err := r.fetch(t, r.request(0)); err != nil {
+				t.Error(err)
 			}
-		}
-		if took := time.Since(begin); took != 2*time.Second {
-			t.Errorf("nine blocks at four a second took %v", took)
-		}
+		})
 	})
 }

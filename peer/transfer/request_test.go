@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/http"
 	"reflect"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +16,7 @@ import (
 
 func someRequest(size int64) Request {
 	o := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "train/\xff0.tar", ETag: "e1", Size: size}
-	r := Request{Request: chunk.Request{Object: o, ID: o.ID(), Hops: 1, From: "node-a"}}
+	r := Request{Request: chunk.Request{Object: o, ID: o.ID(), Level: 3, From: "node-a"}}
 	r.Span = small.ChunkSpan(size, 0)
 	return r
 }
@@ -25,14 +24,13 @@ func someRequest(size int64) Request {
 func TestRequestCrossesTheWire(t *testing.T) {
 	r := someRequest(1 << 20)
 	r.Span = chunk.Span{First: 9, Count: 3}
-	r.OnlyIfCached, r.Background, r.Hops = true, true, 3
+	r.OnlyIfCached, r.Acknowledge, r.Priority = true, true, chunk.Bulk
 	r.ProgressTimeout = 1500 * time.Millisecond
-	r.Slow, r.Doubted = true, "node-d"
-	r.Failed = []string{"node-b", AnyMember}
+	r.Unresponsive = []string{"node-b", "node-d"}
 	r.Access = chunk.Access{Identity: "tenant-1", Presigned: chunk.NewPresignedURL("https://s3.example.com/b/k?X-Amz-Signature=secret")}
 	h := http.Header{}
 	r.setHeaders(h, "node-c", small)
-	got, err := parseRequest(r.target(), h, small)
+	_, got, err := parseRequest(r.target(blocksPath), h, small)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,22 +59,18 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		"a sign":              func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/+0-1" },
 		"huge":                func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/0-4294967295" },
 		"other sizes":         func(_ *string, h http.Header) { h.Set(headerGeometry, "8388608/262144") },
-		"no hops":             func(_ *string, h http.Header) { h.Del(headerHops) },
-		"from nowhere":        func(_ *string, h http.Header) { h.Set(headerHops, "0") },
-		"too many hops":       func(_ *string, h http.Header) { h.Set(headerHops, "4") },
+		"no hops":             func(_ *string, h http.Header) { h.Del(headerLevel) },
+		"unknown priority":    func(_ *string, h http.Header) { h.Set(headerPriority, "9") },
+		"too many hops":       func(_ *string, h http.Header) { h.Set(headerLevel, "17") },
 		"no asking member":    func(_ *string, h http.Header) { h.Del(headerFrom) },
 		"asking member":       func(_ *string, h http.Header) { h.Set(headerFrom, "a b") },
 		"long member":         func(_ *string, h http.Header) { h.Set(headerFrom, strings.Repeat("a", MaxMemberIDBytes+1)) },
-		"a flag":              func(_ *string, h http.Header) { h.Set(headerHeldOnly, "true") },
-		"many failed members": func(_ *string, h http.Header) { h.Set(headerFailed, strings.Repeat("a,", MaxFailed)+"a") },
-		"no patience":         func(_ *string, h http.Header) { h.Set(headerPatience, "0") },
-		"much patience":       func(_ *string, h http.Header) { h.Set(headerPatience, "3600001") },
-		"spelt patience":      func(_ *string, h http.Header) { h.Set(headerPatience, "01") },
-		"slow no":             func(_ *string, h http.Header) { h.Set(headerSlow, "0") },
-		"slow twice":          func(_ *string, h http.Header) { h[headerSlow] = []string{"1", "1"} },
-		"a doubt of nothing":  func(_ *string, h http.Header) { h.Set(headerDoubted, "node-d") },
-		"empty failed member": func(_ *string, h http.Header) { h.Set(headerFailed, "a,,b") },
-		"a header twice":      func(_ *string, h http.Header) { h.Add(headerHops, "1") },
+		"a flag":              func(_ *string, h http.Header) { h.Set(headerFlags, "true") },
+		"many failed members": func(_ *string, h http.Header) { h.Set(headerUnresponsive, strings.Repeat("a,", MaxUnresponsive)+"a") },
+		"much patience":       func(_ *string, h http.Header) { h.Set(headerTimeout, "3600001") },
+		"spelt patience":      func(_ *string, h http.Header) { h.Set(headerTimeout, "01") },
+		"empty failed member": func(_ *string, h http.Header) { h.Set(headerUnresponsive, "a,,b") },
+		"a header twice":      func(_ *string, h http.Header) { h.Add(headerLevel, "1") },
 		"long grant": func(_ *string, h http.Header) {
 			h.Set(headerIdentity, "t")
 			h.Set(headerGrant, strings.Repeat("a", chunk.MaxPresignedURLBytes+1))
@@ -89,10 +83,10 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		"identity twice": func(_ *string, h http.Header) { h[headerIdentity] = []string{"a", "b"} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			path, h := base.target(), http.Header{}
+			path, h := base.target(blocksPath), http.Header{}
 			base.setHeaders(h, "node-c", small)
 			change(&path, h)
-			if _, err := parseRequest(path, h, small); !errors.Is(err, objstore.ErrInvalid) {
+			if _, _, err := parseRequest(path, h, small); !errors.Is(err, objstore.ErrInvalid) {
 				t.Errorf("error %v, want class ErrInvalid", err)
 			}
 		})
@@ -112,21 +106,17 @@ func TestClassesCrossTheWire(t *testing.T) {
 }
 
 func FuzzTarget(f *testing.F) {
-	f.Add(someRequest(1 << 20).target())
+	f.Add(someRequest(1 << 20).target(blocksPath))
 	f.Add(blocksPath + strings.Repeat("a", 32) + "/0-0")
-	f.Add(slowPath + strings.Repeat("a", 32) + "/4096")
 	f.Fuzz(func(t *testing.T, path string) {
-		if id, span, err := parseTarget(path); err == nil {
+		if prefix, id, span, err := parseTarget(path); err == nil {
 			if span.Count == 0 || span.Count > maxSpanBlocks || span.End() < span.First {
 				t.Fatalf("%q is %v", path, span)
 			}
-			back := Request{Request: chunk.Request{ID: id, Span: span}}.target()
+			back := Request{Request: chunk.Request{ID: id, Span: span}}.target(prefix)
 			if !strings.EqualFold(back, path) {
 				t.Fatalf("%q was accepted for %q", path, back)
 			}
-		}
-		if id, n, err := parseReport(path, slowPath); err == nil && !strings.EqualFold(slowPath+id.String()+"/"+strconv.FormatUint(uint64(n), 10), path) {
-			t.Fatalf("%q was accepted for %v, %d", path, id, n)
 		}
 	})
 }

@@ -1,13 +1,13 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
-	"strings"
-	"sync"
+	"strconv"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -15,165 +15,68 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Gate decides who serves a request that this node could serve.
-type Gate interface {
-	// Admit is asked once for each well-formed request, before the Lender is.
-	Admit(ctx context.Context, req Request) Verdict
+// A BlockStore is the cache from which a [Server] responds.
+type BlockStore interface {
+	chunk.BlockServer
+	// CachedBlocks returns the number of blocks in span that can be served without waiting.
+	CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) uint32
+	// Promote raises fetches that overlap span to demand priority.
+	Promote(id chunk.ObjectID, span chunk.Span)
 }
 
-// Verdict is a Gate's decision.
-type Verdict struct {
-	// Redirect is the ring id of the member to ask instead, "" to serve here.
-	Redirect string
-	// Lags is told to the asker with a Redirect; see [RedirectError].
-	Lags bool
-	// Refuse, unless nil, is the error that the asker gets instead of blocks.
-	Refuse error
-	// Done is called once when a request that was served here has ended, with nil
-	// when every block left. May be nil.
-	Done func(error)
+// An Admission is the permission to send one response.
+type Admission interface {
+	// Revoked is called before each block. If it returns true, the server redirects the client.
+	Revoked() bool
+	// Close is called once, when the response ends.
+	Close()
 }
 
-// ServerConfig is what [NewServer] needs. Zero values mean the defaults.
+// ServerConfig configures a [Server]. Geometry and Blocks are required.
 type ServerConfig struct {
-	Self     string // ring id; a request signed for another member is refused
+	Self     string // this node's ID; requests addressed to another ID are rejected
 	Geometry chunk.Geometry
-	Lender   chunk.BlockServer
-	Gate     Gate // nil serves everything here
+	Blocks   BlockStore
 	Stats    *Stats
-	Logger   *slog.Logger // nil discards
+	Logger   *slog.Logger
 
-	// MaxStreams is how many answers are under way at once, those that wait for the
-	// origin included, default 512; others get "busy" with RetryAfter, default 200 ms.
+	// Admit, if not nil, is called for each valid block request. An error, such as a
+	// [*RedirectError], becomes the response. A nil Admission places no conditions.
+	Admit func(context.Context, Request) (Admission, error)
+
+	// MaxStreams limits concurrent block responses; further requests fail with [ErrBusy]. The
+	// default is three quarters of the port's connections, which leaves room for probes.
 	MaxStreams int
-	RetryAfter time.Duration
-	// MaxSentBytesPerSecond bounds the payload that leaves, all answers together; 0 sets no
-	// bound.
+	// MaxSentBytesPerSecond limits the total payload rate. Zero means no limit.
 	MaxSentBytesPerSecond int64
-	// StallTimeout is how long one block may take to leave, default 20 s.
+	// StallTimeout limits the time to write one block. The default is 20 s.
 	StallTimeout time.Duration
-	// LifeSign is how often an asker is told that its next block is still awaited,
-	// default 1 s.
+	// LifeSign is the time between heartbeats. The default is 1 s.
 	LifeSign time.Duration
-	// Received returns how many bytes have come to this node, from peers and origins, ever; nil counts
-	// those from peers.
-	Received func() int64
-	// OnSlowTaker, unless nil, is told when a member takes less of an object than this node could send it, and how much
-	// that is, in bytes a second, and how much leaves this node if nearly all of that goes to the member, -1 if others take the rest of what
-	// can leave, else 0: at most once a second for each member. It returns at once.
-	OnSlowTaker func(member string, object chunk.ObjectID, could, alone float64)
-	// OnSlow, unless nil, is told when a member finds the same of this node.
-	OnSlow func(member string, object chunk.ObjectID, rate float64)
-	// OnNarrow, unless nil, is told when a member that this node found slow gets more from others, and how much that is.
-	OnNarrow func(member string, object chunk.ObjectID, rate float64)
-	// TakesLess, unless nil, reports whether little comes to this node from everybody, beside so many bytes a second.
-	TakesLess func(rate float64) bool
 }
 
-func (c *ServerConfig) setDefaults() {
-	if c.MaxStreams == 0 {
-		c.MaxStreams = 512
-	}
-	if c.RetryAfter == 0 {
-		c.RetryAfter = 200 * time.Millisecond
-	}
-	if c.StallTimeout == 0 {
-		c.StallTimeout = 20 * time.Second
-	}
-	if c.LifeSign == 0 {
-		c.LifeSign = time.Second
-	}
-	if c.Stats == nil {
-		c.Stats = new(Stats)
-	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.Received == nil {
-		c.Received = c.Stats.ReceivedBytes.Load
-	}
-}
-
-// Server answers requests for blocks. It is an http.Handler; [Server.HTTP] returns
-// the http.Server that it belongs in.
+// A Server is the http.Handler for the block protocol.
 type Server struct {
 	cfg     ServerConfig
-	streams chan struct{} // one slot for each answer under way
-	rate    *rate.Limiter // of payload; nil without a bound
-	pace    *pace
-
-	mu    sync.Mutex
-	fills map[*fillAnswer]struct{} // under way; at most MaxStreams; guarded by mu
+	streams chan struct{} // semaphore for MaxStreams
+	rate    *rate.Limiter // nil if unlimited
 }
 
-// fillAnswer is an answer to a member that fills an object.
-type fillAnswer struct {
-	object   chunk.ObjectID
-	heldOnly bool
-	cut      context.CancelFunc
-}
-
-// CutFills ends the answers to members that were sent here for an object they fill, so
-// that they go elsewhere for the rest. What it held whole when it was asked it goes on to send.
-func (s *Server) CutFills(object chunk.ObjectID) { s.cutFills(object, true) }
-
-// CutAllFills is CutFills for those too who asked this node as the owner.
-func (s *Server) CutAllFills(object chunk.ObjectID) { s.cutFills(object, false) }
-
-func (s *Server) cutFills(object chunk.ObjectID, heldOnly bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for f := range s.fills {
-		if f.object == object && (f.heldOnly || !heldOnly) {
-			f.cut()
-		}
-	}
-}
-
-// asFill lets CutFills end an answer. The caller calls the function in the end.
-func (s *Server) asFill(ctx context.Context, req Request) (context.Context, func()) {
-	if !req.Background || s.holds(req) {
-		return ctx, func() {}
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	f := &fillAnswer{object: req.ID, heldOnly: req.OnlyIfCached, cut: cancel}
-	s.mu.Lock()
-	s.fills[f] = struct{}{}
-	s.mu.Unlock()
-	return ctx, func() {
-		s.mu.Lock()
-		delete(s.fills, f)
-		s.mu.Unlock()
-		cancel()
-	}
-}
-
-// holds reports whether all of a request can be sent without waiting for it, as far as the Lender
-// can tell.
-func (s *Server) holds(req Request) bool {
-	h, ok := s.cfg.Lender.(Holder)
-	return ok && h.HoldsAll(req.Object, req.ID, req.Span)
-}
-
-// Holder is a Lender that knows what it has.
-type Holder interface {
-	// HoldsAll reports whether all blocks of a span are there.
-	HoldsAll(obj chunk.Object, id chunk.ObjectID, s chunk.Span) bool
-}
-
-// NewServer returns a Server.
+// NewServer returns a Server for cfg.
 func NewServer(cfg ServerConfig) *Server {
-	cfg.setDefaults()
-	s := &Server{cfg: cfg, fills: make(map[*fillAnswer]struct{}), streams: make(chan struct{}, cfg.MaxStreams),
-		pace: newPace(cfg.Received)}
+	cfg.MaxStreams = cmp.Or(cfg.MaxStreams, maxConnections*3/4)
+	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, 20*time.Second)
+	cfg.LifeSign = cmp.Or(cfg.LifeSign, time.Second)
+	cfg.Stats = cmp.Or(cfg.Stats, new(Stats))
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	s := &Server{cfg: cfg, streams: make(chan struct{}, cfg.MaxStreams)}
 	if cfg.MaxSentBytesPerSecond > 0 {
-		// One block at once; what was not used is not saved up.
 		s.rate = rate.NewLimiter(rate.Limit(cfg.MaxSentBytesPerSecond), int(cfg.Geometry.BlockBytes))
 	}
 	return s
 }
 
-// HTTP returns an http.Server with the limits of a peer port.
+// HTTP returns an http.Server that runs s with the limits of the peer port.
 func (s *Server) HTTP() *http.Server {
 	return &http.Server{
 		Handler:           s,
@@ -185,56 +88,89 @@ func (s *Server) HTTP() *http.Server {
 	}
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP handles one request of the block protocol.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header()["Content-Type"] = []string{"application/octet-stream"}
-	ans := &answer{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w), turn: make(chan struct{}, 1)}
-	// Nothing that this server answers has a body to read.
-	if r.ContentLength != 0 {
-		ans.fail(invalid("request with a body"))
+	resp := &answer{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w),
+		turn: make(chan struct{}, 1)}
+	if err := s.dispatch(resp, r); err != nil {
+		s.cfg.Stats.RequestsRefused.Add(1)
+		s.cfg.Logger.Warn("rejected peer request", "peer", r.RemoteAddr, "path", r.URL.Path, "error", err)
+		resp.fail(err)
+	}
+}
+
+// dispatch responds to a valid request and returns an error for an invalid one.
+func (s *Server) dispatch(resp *answer, r *http.Request) error {
+	switch {
+	case r.ContentLength != 0:
+		return invalid("request has a body")
+	case s.cfg.Self != "" && r.Header.Get(headerTo) != s.cfg.Self:
+		return fmt.Errorf("%w: %s", ErrMisdirected, s.cfg.Self)
+	case r.Method == http.MethodGet && r.URL.Path == pingPath:
+		resp.begin(http.StatusNoContent, nil)
+		return nil
+	}
+	prefix, req, err := parseRequest(r.URL.Path, r.Header, s.cfg.Geometry)
+	if err != nil {
+		return err
+	}
+	switch r.Method + prefix {
+	case http.MethodGet + blocksPath:
+		s.serveBlocks(r.Context(), resp, req)
+		return nil
+	case http.MethodGet + cachedPath:
+		n := s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
+		resp.w.Header().Set(headerBlockCount, strconv.Itoa(int(n)))
+	case http.MethodPost + promotePath:
+		s.cfg.Blocks.Promote(req.ID, req.Span)
+	case http.MethodPost + suspectPath:
+		s.cfg.Stats.SuspectsHeard.Add(1)
+		s.cfg.Logger.Warn("peer reported a corrupt block", "object", req.Object.URI(),
+			"block", req.Span.First, "peer", req.From)
+		s.cfg.Blocks.Suspect(req.ID, req.Span.First)
+	default:
+		return invalid("%s %s", r.Method, r.URL.Path)
+	}
+	resp.begin(http.StatusNoContent, nil)
+	return nil
+}
+
+func (s *Server) serveBlocks(ctx context.Context, resp *answer, req Request) {
+	err := s.sendBlocks(ctx, resp, req)
+	begun := resp.endLife()
+	if err == nil && !resp.left.full() {
+		err = fmt.Errorf("cache returned %d of %d blocks", resp.left.n, req.Span.Count)
+	}
+	if err == nil {
+		s.cfg.Stats.RequestsServed.Add(1)
 		return
+	}
+	redirect, redirected := errors.AsType[*RedirectError](err)
+	if ctx.Err() == nil && !redirected && !errors.Is(err, chunk.ErrNotCached) && err != ErrBusy {
+		s.cfg.Logger.Info("cannot serve peer request", "object", req.Object.URI(), "request", req,
+			"peer", req.From, "error", err)
 	}
 	switch {
-	case r.Method == http.MethodGet && strings.HasPrefix(r.URL.Path, blocksPath):
-		s.serveBlocks(ans, r)
-	case r.Method == http.MethodPost && strings.HasPrefix(r.URL.Path, suspectPath):
-		s.serveReport(ans, r, suspectPath, s.suspected)
-	case r.Method == http.MethodPost && strings.HasPrefix(r.URL.Path, slowPath):
-		s.serveReport(ans, r, slowPath, rateFor(s.cfg.OnSlow))
-	case r.Method == http.MethodPost && strings.HasPrefix(r.URL.Path, narrowPath):
-		s.serveReport(ans, r, narrowPath, rateFor(s.cfg.OnNarrow))
-	case r.Method == http.MethodPost && strings.HasPrefix(r.URL.Path, takesPath):
-		s.serveReport(ans, r, takesPath, s.takesLess)
+	case begun:
+		panic(http.ErrAbortHandler)
+	case redirected:
+		resp.begin(http.StatusMisdirectedRequest, map[string]string{
+			headerBlockCount: strconv.Itoa(redirect.RepeatedBlocks), "Content-Length": "0"})
 	default:
-		ans.fail(invalid("%s %s", r.Method, r.URL.Path))
+		resp.fail(err)
 	}
 }
 
-// verify checks who asks, and notes in the answer what proves that we are we.
-func (s *Server) verify(ans *answer, r *http.Request) error {
-	h := r.Header
-	var err error
-	if s.cfg.Self != "" && h.Get(headerTo) != s.cfg.Self {
-		err = fmt.Errorf("%w: %s", ErrMisdirected, s.cfg.Self)
+func (s *Server) sendBlocks(ctx context.Context, resp *answer, req Request) (err error) {
+	var admission Admission
+	if s.cfg.Admit != nil {
+		if admission, err = s.cfg.Admit(ctx, req); err != nil {
+			return err
+		}
 	}
-	if err != nil {
-		s.cfg.Stats.RequestsRefused.Add(1)
-		s.cfg.Logger.Warn("refused a peer's request", "peer", r.RemoteAddr, "target", r.URL.Path, "error", err)
-	}
-	return err
-}
-
-func (s *Server) serveBlocks(ans *answer, r *http.Request) {
-	if err := s.verify(ans, r); err != nil {
-		ans.fail(err)
-		return
-	}
-	req, err := parseRequest(r.URL.Path, r.Header, s.cfg.Geometry)
-	if err != nil {
-		s.cfg.Stats.RequestsRefused.Add(1)
-		s.cfg.Logger.Warn("refused a peer's request", "peer", r.Header.Get(headerFrom), "error", err)
-		ans.fail(err)
-		return
+	if admission != nil {
+		defer admission.Close()
 	}
 	select {
 	case s.streams <- struct{}{}:
@@ -242,125 +178,27 @@ func (s *Server) serveBlocks(ans *answer, r *http.Request) {
 		defer func() { s.cfg.Stats.StreamsInUse.Add(-1); <-s.streams }()
 	default:
 		s.cfg.Stats.RequestsBusy.Add(1)
-		ans.fail(ErrBusy)
-		return
+		return ErrBusy
 	}
-	verdict := Verdict{}
-	if s.cfg.Gate != nil {
-		verdict = s.cfg.Gate.Admit(r.Context(), req)
+	resp.target, resp.size, resp.left = req.target(blocksPath), req.Object.Size, blockSet{span: req.Span}
+	resp.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)
+	if req.Acknowledge {
+		resp.begin(http.StatusProcessing, nil)
 	}
-	if verdict.Redirect != "" {
-		if verdict.Lags {
-			verdict.Redirect += lagsSuffix
-		}
-		ans.redirect(verdict.Redirect)
-		return
-	}
-	if verdict.Refuse != nil {
-		ans.fail(verdict.Refuse)
-		return
-	}
-	err = errAborted
-	defer func() {
-		if verdict.Done != nil {
-			verdict.Done(err)
-		}
-	}()
-	err = s.lend(ans, r.Context(), req)
-}
-
-// errAborted is how a stream ended that panicked.
-var errAborted = errors.New("answer was cut off")
-
-// lend answers with the blocks of a request. It panics with
-// http.ErrAbortHandler when the connection has to be cut.
-func (s *Server) lend(ans *answer, ctx context.Context, req Request) error {
-	ans.target, ans.asker, ans.object = req.target(), req.From, req.ID
-	ans.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)
-	ans.left = blockSet{span: req.Span}
-	ans.size = req.Object.Size
-	ctx, done := s.asFill(ctx, req)
-	defer done()
-	ans.signLife()
-	err := s.cfg.Lender.ServeBlocks(ctx, req.Request, func(p chunk.BlockRef) error {
-		// A Lender looks at ctx when it waits, and behind a slow link the next block is always there.
+	resp.signLife()
+	return s.cfg.Blocks.ServeBlocks(ctx, req.Request, func(b chunk.BlockRef) error {
+		// The cache checks ctx only when it has to wait for a block.
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+		if admission != nil && admission.Revoked() {
+			return new(RedirectError)
+		}
 		if s.rate != nil {
-			// Signs of life go on meanwhile.
-			if err := s.rate.WaitN(ctx, p.Len); err != nil {
-				return fmt.Errorf("wait for this node's upload rate: %w", err)
+			if err := s.rate.WaitN(ctx, b.Len); err != nil {
+				return fmt.Errorf("wait for upload rate limit: %w", err)
 			}
 		}
-		return ans.send(p)
+		return resp.send(b)
 	})
-	begun := ans.endLife()
-	switch {
-	case err == nil && ans.left.full():
-		s.cfg.Stats.RequestsServed.Add(1)
-		return nil
-	case err == nil:
-		err = fmt.Errorf("lender gave %d of %d blocks", ans.left.n, req.Span.Count)
-	}
-	if ctx.Err() == nil && !errors.Is(err, chunk.ErrNotCached) {
-		s.cfg.Logger.Info("could not serve a peer", "object", req.Object.URI(), "request", req, "peer", req.From, "error", err)
-	}
-	if !begun {
-		ans.fail(err)
-		return err
-	}
-	panic(http.ErrAbortHandler)
-}
-
-// serveReport answers a member that tells a number about an object.
-func (s *Server) serveReport(ans *answer, r *http.Request, prefix string, told func(from string, id chunk.ObjectID, n uint32) error) {
-	err := s.verify(ans, r)
-	if err == nil {
-		var id chunk.ObjectID
-		var n uint32
-		if id, n, err = parseReport(r.URL.Path, prefix); err == nil {
-			err = told(r.Header.Get(headerFrom), id, n)
-		}
-	}
-	switch {
-	case err == nil:
-		ans.begin(http.StatusNoContent, nil)
-	case errors.Is(err, errDisagrees):
-		ans.begin(http.StatusOK, map[string]string{"Content-Length": "0"})
-	default:
-		ans.fail(err)
-	}
-}
-
-// errDisagrees answers a report with "no".
-var errDisagrees = errors.New("not so")
-
-// suspected is told of a block that arrived damaged.
-func (s *Server) suspected(from string, id chunk.ObjectID, block uint32) error {
-	if block >= maxBlocks {
-		return invalid("block %d", block)
-	}
-	s.cfg.Stats.SuspectsHeard.Add(1)
-	s.cfg.Logger.Warn("peer found a block from here damaged", "object id", id, "block", block, "peer", from)
-	s.cfg.Lender.Suspect(id, block)
-	return nil
-}
-
-// rateFor passes KiB a second on to one who wants bytes, if there is one.
-func rateFor(told func(member string, object chunk.ObjectID, rate float64)) func(from string, id chunk.ObjectID, n uint32) error {
-	return func(from string, id chunk.ObjectID, n uint32) error {
-		if told != nil {
-			told(from, id, float64(n)*1024)
-		}
-		return nil
-	}
-}
-
-// takesLess answers whether little comes to this node beside so many KiB a second.
-func (s *Server) takesLess(_ string, _ chunk.ObjectID, rate uint32) error {
-	if s.cfg.TakesLess == nil || !s.cfg.TakesLess(float64(rate)*1024) {
-		return errDisagrees
-	}
-	return nil
 }

@@ -73,7 +73,7 @@ func TestPatienceOfAnAsker(t *testing.T) {
 	}{
 		"short":        {func(r *Request) { r.ProgressTimeout = 5 * time.Second }, 5 * time.Second},
 		"long":         {func(r *Request) { r.ProgressTimeout = time.Minute }, 20 * time.Second},
-		"passed on":    {func(r *Request) { r.ProgressTimeout, r.Hops = time.Minute, 2 }, 10 * time.Second},
+		"passed on":    {func(r *Request) { r.ProgressTimeout, r.From = time.Minute, "other" }, 10 * time.Second},
 		"what is held": {func(r *Request) { r.ProgressTimeout, r.OnlyIfCached = 5*time.Second, true }, 2500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"go.uber.org/goleak"
 
@@ -51,7 +50,7 @@ func (r *rig) settle() { r.serving.Wait() }
 // start serves l on a real TCP port, so that sendfile is what the kernel does.
 func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *rig {
 	t.Helper()
-	sc := ServerConfig{Self: "holder", Geometry: small, Lender: l, Stats: new(Stats)}
+	sc := ServerConfig{Self: "holder", Geometry: small, Blocks: l, Stats: new(Stats)}
 	cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats)}
 	if change != nil {
 		change(&sc, &cc)
@@ -159,7 +158,7 @@ func TestBlocksFromMemory(t *testing.T) {
 		t.Fatalf("%v, %v", order, err)
 	}
 	r.settle()
-	if got := r.requests[0]; got.From != "asker" || got.Hops != 1 || got.ID != req.ID || got.Access != req.Access {
+	if got := r.requests[0]; got.From != "asker" || got.Level != req.Level || got.ID != req.ID || got.Access != req.Access {
 		t.Errorf("the lender was asked %+v", got)
 	}
 	if r.stats.CopiedBytes.Load() != 300<<10 || r.stats.SendfileCalls.Load() != 0 {
@@ -285,49 +284,59 @@ func TestBusy(t *testing.T) {
 	<-inside
 	_, err := r.fetch(t, r.request(0))
 	var remote *RemoteError
-	if !errors.As(err, &remote) || !errors.Is(err, ErrBusy) || remote.RetryAfter != 200*time.Millisecond {
+	if !errors.As(err, &remote) || !errors.Is(err, ErrBusy) {
 		t.Errorf("%v", err)
 	}
 	close(leave)
 	wg.Wait()
 }
 
-type gateFunc func(Request) Verdict
-
-func (g gateFunc) Admit(_ context.Context, r Request) Verdict { return g(r) }
-
 func TestRedirect(t *testing.T) {
-	var asked Request
-	gate := gateFunc(func(r Request) Verdict { asked = r; return Verdict{Redirect: "other"} })
-	r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) { s.Gate = gate })
-	req := r.request(0)
-	req.Failed = []string{"x", "y"}
-	_, err := r.fetch(t, req)
-	var redirect *RedirectError
-	if !errors.As(err, &redirect) || redirect.Member != "other" || redirect.Peer != "holder" {
-		t.Errorf("%v", err)
-	}
-	if !slices.Equal(asked.Failed, req.Failed) {
-		t.Errorf("asked %+v", asked)
+	r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) {
+		s.Admit = func(context.Context, Request) (Admission, error) { return nil, &RedirectError{RepeatedBlocks: 7} }
+	})
+	_, err := r.fetch(t, r.request(0))
+	if redirect, ok := errors.AsType[*RedirectError](err); !ok || redirect.RepeatedBlocks != 7 {
+		t.Errorf("Fetch = %#v, want a redirect with 7 repeated blocks", err)
 	}
 }
 
-func TestGateLearnsTheEnd(t *testing.T) {
-	ends := make(chan error, 2)
-	gate := gateFunc(func(Request) Verdict { return Verdict{Done: func(err error) { ends <- err }} })
-	r := start(t, newLender(t, 200<<10, false), func(s *ServerConfig, _ *ClientConfig) { s.Gate = gate })
-	if _, err := r.fetch(t, r.request(0)); err != nil || <-ends != nil {
-		t.Errorf("%v", err)
-	}
-	r.before = func(_ context.Context, sent int) error {
-		if sent == 2 {
-			return errors.New("gone")
+// limitedAdmission is revoked after a number of blocks.
+type limitedAdmission struct {
+	blocks int
+	closed chan struct{}
+}
+
+func (a *limitedAdmission) Revoked() bool { a.blocks--; return a.blocks < 0 }
+func (a *limitedAdmission) Close()        { close(a.closed) }
+
+func TestRevokedAdmission(t *testing.T) {
+	for _, blocks := range []int{0, 2, 4} {
+		a := &limitedAdmission{blocks, make(chan struct{})}
+		r := start(t, newLender(t, 200<<10, false), func(s *ServerConfig, _ *ClientConfig) {
+			s.Admit = func(context.Context, Request) (Admission, error) { return a, nil }
+		})
+		order, err := r.fetch(t, r.request(0))
+		if len(order) != blocks || (err == nil) != (blocks == 4) || errors.As(err, new(*RedirectError)) != (blocks == 0) {
+			t.Errorf("revoked after %d of 4 blocks: Fetch = %v, %v", blocks, order, err)
 		}
-		return nil
+		<-a.closed
 	}
-	if _, err := r.fetch(t, r.request(0)); err == nil || <-ends == nil {
-		t.Errorf("%v", err)
-	}
+}
+
+func TestProbesAndPromotion(t *testing.T) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+		req := r.request(0).Request
+		if err := r.client.Ping(t.Context(), r.to); err != nil {
+			t.Errorf("Ping = %v", err)
+		}
+		if n, err := r.client.CachedBlocks(t.Context(), r.to, req); n != 4 || err != nil {
+			t.Errorf("CachedBlocks = %d, %v; want 4", n, err)
+		}
+		if err := r.client.Promote(t.Context(), r.to, req); err != nil || !slices.Equal(r.promoted, []chunk.Span{req.Span}) {
+			t.Errorf("Promote = %v; promoted %v, want %v", err, r.promoted, req.Span)
+		}
+	})
 }
 
 func TestStrangersAreRefused(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
+	"io"
 	"time"
 )
 
@@ -16,7 +16,8 @@ type watchdog struct {
 	block   *time.Timer   // until the next block
 	wait    time.Duration // of block
 	silence time.Duration // of timer, before the answer
-	sign    atomic.Int64  // when the peer was last known to be at work, Unix nanoseconds
+
+	onActivity func() // may be nil
 }
 
 // silent is how long a peer says nothing, with a life sign due each second, until an
@@ -27,31 +28,43 @@ const silent = 1500 * time.Millisecond
 // block has come.
 func watch(parent context.Context, silence, wait time.Duration) *watchdog {
 	ctx, cancel := context.WithCancelCause(parent)
-	w := &watchdog{ctx: ctx, cancel: cancel,
+	return &watchdog{ctx: ctx, cancel: cancel,
 		timer: time.AfterFunc(silence, func() { cancel(ErrSlow) }),
 		block: time.AfterFunc(wait, func() { cancel(ErrWaited) }), wait: wait, silence: silence}
-	w.mark()
-	return w
 }
 
-func (w *watchdog) mark() { w.sign.Store(time.Now().UnixNano()) }
-
-// reset gives the peer d from now on.
-func (w *watchdog) reset(d time.Duration) {
-	w.mark()
+// activity records that bytes arrived and allows the peer to be silent for another d.
+func (w *watchdog) activity(d time.Duration) {
 	w.timer.Reset(d)
+	if w.onActivity != nil {
+		w.onActivity()
+	}
+}
+
+// An activityReader reports every successful read to a watchdog.
+type activityReader struct {
+	r       io.Reader
+	w       *watchdog
+	timeout time.Duration
+}
+
+func (a activityReader) Read(p []byte) (int, error) {
+	n, err := a.r.Read(p)
+	if n > 0 {
+		a.w.activity(a.timeout)
+	}
+	return n, err
 }
 
 // pause lets time pass that is not the peer's.
 func (w *watchdog) pause() {
-	w.mark()
 	w.timer.Stop()
 	w.block.Stop()
 }
 
 // resume waits for a block.
 func (w *watchdog) resume(d time.Duration) {
-	w.reset(d)
+	w.timer.Reset(d)
 	w.block.Reset(w.wait)
 }
 
@@ -66,8 +79,6 @@ func (w *watchdog) end() {
 func (w *watchdog) explain(parent context.Context, op string, err error) error {
 	var deliver *DeliverError
 	switch {
-	case parent.Err() != nil && time.Since(time.Unix(0, w.sign.Load())) >= silent:
-		return fmt.Errorf("%s: %w: %w", op, context.Cause(parent), ErrSlow)
 	case parent.Err() != nil:
 		return fmt.Errorf("%s: %w", op, context.Cause(parent))
 	case errors.As(err, &deliver):

@@ -1,0 +1,89 @@
+package cache
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// An attribution remembers the source of each fetched block until it is read, so that reading a
+// prefetched block counts as a miss. A mark lasts for at most as many bytes as the block has, and
+// ends when the block's last byte is read.
+//
+// Marks take 4 bytes per block, in groups that are allocated on demand and freed once empty.
+// Readers do not lock. The zero value is ready to use.
+type attribution struct {
+	groups atomic.Pointer[[]atomic.Pointer[markGroup]]
+	mu     sync.Mutex // serializes add
+}
+
+// A markGroup holds the marks of groupBlocks consecutive blocks.
+type markGroup struct {
+	blocks atomic.Int32    // number of marks, or briefly more
+	marks  []atomic.Uint32 // (source+1)<<markShift | bytes left; 0 if unmarked
+}
+
+const (
+	groupBlocks = 1024
+	markShift   = 24 // chunk.MaxBlockBytes needs 21 bits
+)
+
+// add marks a fetched block of n bytes in an object with the given number of blocks.
+func (a *attribution) add(block, blocks uint32, n int, from Source) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	groups := a.groups.Load()
+	if groups == nil {
+		made := make([]atomic.Pointer[markGroup], (blocks+groupBlocks-1)/groupBlocks)
+		groups = &made
+		a.groups.Store(groups)
+	}
+	p := (*groups)[block/groupBlocks].Load()
+	if p == nil {
+		for i := range *groups {
+			if old := (*groups)[i].Load(); old != nil && old.blocks.Load() == 0 {
+				(*groups)[i].Store(nil)
+			}
+		}
+		p = &markGroup{marks: make([]atomic.Uint32, min(groupBlocks, blocks))}
+		(*groups)[block/groupBlocks].Store(p)
+	}
+	p.blocks.Add(1)
+	if p.marks[block%groupBlocks].Swap(uint32(from+1)<<markShift|uint32(n)) != 0 {
+		p.blocks.Add(-1)
+	}
+}
+
+// take returns the source to which a read of n bytes of a block counts: the source of the block's
+// mark, or else tier. If last is set, the read includes the block's last byte.
+func (a *attribution) take(block uint32, n int, last bool, tier Source) Source {
+	groups := a.groups.Load()
+	if groups == nil {
+		return tier
+	}
+	p := (*groups)[block/groupBlocks].Load()
+	if p == nil {
+		return tier
+	}
+	for mark := &p.marks[block%groupBlocks]; ; {
+		old := mark.Load()
+		if old == 0 {
+			return tier
+		}
+		from, left := Source(old>>markShift)-1, int(old&(1<<markShift-1))
+		if n > left {
+			from = tier // some bytes were read twice
+		} else {
+			left -= n
+		}
+		next := old&^(1<<markShift-1) | uint32(left)
+		if last || left == 0 {
+			next = 0
+		}
+		if mark.CompareAndSwap(old, next) {
+			if next == 0 {
+				p.blocks.Add(-1)
+			}
+			return from
+		}
+	}
+}

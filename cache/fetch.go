@@ -1,0 +1,313 @@
+package cache
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/window"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// linger is how long a fetch outlives its last waiter. Interrupted reads are usually repeated.
+	linger = time.Second
+	// Bounds of the exponential backoff before the blocks of a failed fetch are requested again.
+	minBackoff = 50 * time.Millisecond
+	maxBackoff = time.Second
+)
+
+// A fetch is one attempt to get a run of blocks, from peers and then from the origin. It does not
+// retry. If it fails, each remaining waiter starts a fetch with its own level and credentials.
+type fetch struct {
+	obj    *object
+	flight *flight
+	req    chunk.Request
+	file   *File // whose wanted range this is; nil if a waiter started the fetch
+	ticket *objstore.Ticket
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	// Guarded by scheduler.mu.
+	stream window.Stream
+	charge int64 // bytes counted against the window
+
+	// Guarded by object.mu.
+	level    chunk.Level // never increases
+	pending  blockSet
+	progress time.Time // start of the fetch, or arrival of its latest block
+	watchdog *time.Timer
+}
+
+// startFetch starts to fetch span for a waiter that made the request req. It returns nil if the
+// cache is closed. The caller holds o.mu.
+func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fetch {
+	c := o.c
+	f := &fetch{obj: o, file: file, ticket: objstore.NewTicket(req.Priority), progress: time.Now()}
+	req.ID, req.Span = o.id, span
+	req.Level = max(chunk.LevelOwner, min(c.cfg.Level(req), req.Level-1))
+	req.Promoted = f.ticket.Promoted()
+	f.req, f.level, f.pending = req, req.Level, newBlockSet(c.cfg.Geometry, span)
+	f.ctx, f.cancel = context.WithCancel(objstore.WithTicket(c.ctx, f.ticket))
+	if !o.spawn(f.run) {
+		f.cancel()
+		return nil
+	}
+	f.flight = o.flight(f.pending.base)
+	for _, other := range f.flight.fetches {
+		rest := other.pending
+		if rest.subtract(&f.pending); rest.empty() && !other.pending.empty() && f.level < other.level {
+			other.cancel() // its waiters can use f, so the blocks need not arrive twice
+		}
+	}
+	f.flight.fetches = append(f.flight.fetches, f)
+	f.watchdog = time.AfterFunc(c.cfg.ProgressTimeout+linger, f.check)
+	c.stats.Fetches.Add(1)
+	c.stats.Fetching.Add(1)
+	return f
+}
+
+// serves reports whether a waiter of the given level may wait for f. The caller holds object.mu.
+func (f *fetch) serves(level chunk.Level) bool { return f.level < level && f.ctx.Err() == nil }
+
+// awaited reports whether any waiter depends on f. The caller holds object.mu.
+func (f *fetch) awaited() bool {
+	return slices.ContainsFunc(f.flight.waiters, func(w *waiter) bool { return w.waitsFor(f) })
+}
+
+// check cancels f if it is no longer needed or has outlasted the progress timeout.
+func (f *fetch) check() {
+	o := f.obj
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	stalled := min(time.Since(f.progress), time.Since(f.ticket.QueueProgress()))
+	left := o.c.cfg.ProgressTimeout + linger - stalled
+	prefetching := o.files.Load() > 0 && (f.file != nil || o.unread.Load() > 0)
+	switch {
+	case f.ctx.Err() != nil:
+	case left <= 0:
+		o.c.stats.Stalls.Add(1)
+		f.cancel()
+	case !prefetching && !f.awaited():
+		o.c.stats.Abandoned.Add(1)
+		f.cancel()
+	default:
+		f.watchdog.Reset(left)
+	}
+}
+
+func (f *fetch) run() {
+	o, c := f.obj, f.obj.c
+	c.sched.fetchStarted(f)
+	err := f.transfer()
+	switch {
+	case err == nil || f.ctx.Err() != nil:
+		err = nil
+	case objstore.IsPermanent(err):
+		c.stats.Failures.Add(1)
+		c.cfg.Logger.Warn("fetch failed", "op", "fetch", "object", o.URI(), "blocks", f.req.Span.String(), "error", err)
+		if c.cfg.OnChanged != nil && errors.Is(err, objstore.ErrChanged) {
+			c.cfg.OnChanged(f.req.Object)
+		}
+	default:
+		f.backOff(err)
+		err = nil
+	}
+	c.sched.fetchEnded(f, f.finish(err), err != nil)
+}
+
+func (f *fetch) transfer() error {
+	cfg := &f.obj.c.cfg
+	if cfg.Peers != nil {
+		if err := f.receive(cfg.Peers, f.req.Span, FromPeer); !errors.Is(err, chunk.ErrNotCached) {
+			return err
+		}
+	}
+	for _, run := range f.switchToOrigin() {
+		if err := f.receive(cfg.Origin, run, FromOrigin); err != nil {
+			return objstore.Unavailable(err)
+		}
+	}
+	return nil
+}
+
+// switchToOrigin lowers f's level and returns the pending blocks that no other fetch is reading
+// from the origin.
+func (f *fetch) switchToOrigin() []chunk.Span {
+	f.obj.mu.Lock()
+	defer f.obj.mu.Unlock()
+	f.pending = f.flight.uncovered(f.pending, chunk.LevelOwner)
+	f.level = chunk.LevelOrigin
+	return f.pending.runs()
+}
+
+// receive fetches span from one upstream.
+func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) error {
+	o, g := f.obj, f.obj.c.cfg.Geometry
+	req := f.req
+	req.Span, req.Priority = span, f.ticket.Priority()
+	expected := newBlockSet(g, span)
+	err := upstream.Fetch(f.ctx, req, func(b chunk.Block) error {
+		if !span.Contains(b.Index) || len(b.Data) != g.BlockLen(o.Size, b.Index) {
+			return fmt.Errorf("unexpected block %d of %d bytes", b.Index, len(b.Data))
+		}
+		if expected.has(b.Index) {
+			expected.remove(b.Index)
+			f.deliver(b, from)
+		}
+		return f.ctx.Err()
+	})
+	switch {
+	case err == nil && expected.empty():
+		return nil
+	case err == nil:
+		err = fmt.Errorf("response lacks %d blocks", expected.count())
+	case objstore.ClassOf(err) == objstore.ClassCanceled:
+		err = errors.New(err.Error()) // an upstream timeout must not look like an interrupted read
+	}
+	return fmt.Errorf("fetch %v from %v: %w", span, from, err)
+}
+
+// deliver stores a block and publishes it. It may wait for the disk but never for a waiter.
+func (f *fetch) deliver(b chunk.Block, from Source) {
+	o, c := f.obj, f.obj.c
+	o.countFetched(b, from)
+	pg := c.pages.add(o, b)
+	if pg == nil && o.disk != nil {
+		o.disk.write(b)
+		o.movePinToDisk(b.Index)
+	}
+	if c.cfg.OnBlock != nil {
+		c.cfg.OnBlock(o.Object, o.id, b)
+	}
+	if pg != nil && o.disk != nil {
+		c.pages.ref(pg)
+		o.disk.writeBehind(pg) // before publishing, so that a flush after a read includes it
+	}
+	f.publish(b, pg, from)
+	c.sched.blockArrived(f, len(b.Data), from)
+}
+
+// publish attaches a block to its pin and notifies its waiters. If pg, the block's page, is not
+// nil, publish releases the caller's reference to it.
+func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
+	o, fl := f.obj, f.flight
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if p := o.pins[b.Index]; p != nil && (!p.onDisk || !o.disk.has(b.Index)) {
+		if pg == nil && p.peers > 0 {
+			pg = o.c.pages.addRelay(o, b)
+		}
+		o.setPinnedPage(p, pg)
+		o.trimPin(b.Index, p)
+	}
+	if pg != nil {
+		o.c.pages.unref(pg)
+	} else if !o.disk.has(b.Index) {
+		o.c.stats.Streamed.Add(1)
+	}
+	f.progress, fl.failures, fl.lastErr = time.Now(), 0, nil
+	for _, w := range fl.waiters {
+		if w.waitsFor(f) {
+			w.progress = f.progress
+		}
+		if !w.missing.has(b.Index) {
+			continue
+		}
+		w.missing.remove(b.Index)
+		w.source = from
+		if w.buf != nil {
+			o.copyOut(w.buf, w.off, b, FromMemory)
+		} else {
+			w.ready.add(b.Index)
+		}
+		if w.remote || w.missing.empty() {
+			w.wake()
+		}
+	}
+	for _, other := range fl.fetches {
+		if !other.pending.has(b.Index) {
+			continue
+		}
+		// Canceling f itself would close a connection that is about to become reusable.
+		if other.pending.remove(b.Index); other != f && other.pending.empty() {
+			other.cancel()
+		}
+	}
+}
+
+// backOff records a transient error and sleeps. Meanwhile f still covers its blocks, so that its
+// waiters do not request them again too early. Peers that have a better option fail at once.
+func (f *fetch) backOff(err error) {
+	o, fl := f.obj, f.flight
+	unreachable := o.c.cfg.OriginUnreachable(o.Origin)
+	o.c.stats.Retries.Add(1)
+	o.mu.Lock()
+	delay := maxBackoff
+	if f.awaited() {
+		delay = min(minBackoff<<min(fl.failures, 16), maxBackoff)
+	}
+	fl.failures++
+	fl.lastErr = err
+	for _, w := range fl.waiters {
+		if w.remote && w.waitsFor(f) && (unreachable || w.req.OnlyIfCached) {
+			w.err = chunk.ErrOriginUnreachable
+			w.wake()
+		}
+	}
+	o.mu.Unlock()
+	sleep(f.ctx, delay/2+rand.N(delay/2))
+}
+
+// finish removes f from its flight and returns the blocks that it did not deliver. A permanent
+// error err fails the waiters that it applies to.
+func (f *fetch) finish(err error) []chunk.Span {
+	o, fl := f.obj, f.flight
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	fl.fetches = slices.DeleteFunc(fl.fetches, func(g *fetch) bool { return g == f })
+	for _, w := range fl.waiters {
+		if lost := fl.uncovered(w.missing, w.req.Level); err != nil && lost.intersects(&f.pending) {
+			if appliesTo(err, f.req, w.req) {
+				w.err = err
+			} else {
+				o.c.stats.AccessRetries.Add(1)
+			}
+		}
+		w.wake()
+	}
+	lost := fl.uncovered(f.pending, localLevel)
+	for b := range lost.all() {
+		o.clearUnread(b)
+	}
+	f.cancel()
+	f.watchdog.Stop()
+	o.pruneFlight(f.pending.base)
+	o.c.stats.Fetching.Add(-1)
+	return lost.runs()
+}
+
+// appliesTo reports whether other would fail with the same permanent error as failed.
+func appliesTo(err error, failed, other chunk.Request) bool {
+	switch {
+	case failed.Object.ETag != other.Object.ETag:
+		return false // a request with a version ID can read an overwritten object
+	case errors.Is(err, objstore.ErrPermission):
+		return failed.Access.Identity == other.Access.Identity
+	case errors.Is(err, objstore.ErrCredentials):
+		return failed.Access == other.Access
+	}
+	return true
+}
+
+// sleep returns after d or when ctx is done.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}

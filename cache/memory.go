@@ -1,0 +1,98 @@
+package cache
+
+import (
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/mem"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A MemoryPolicy decides which blocks a node without disks retains. Its methods must not block.
+type MemoryPolicy interface {
+	// Owns reports whether this node owns the chunk that contains block.
+	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// Classify returns the eviction class of the owned part of an object.
+	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
+	// Admits reports whether n more owned bytes fit in the object's quota, and if so counts them.
+	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
+}
+
+// OwnedCapacity returns how many owned blocks a node without disks can retain in a. That is three
+// quarters of the memory tier; the rest holds copies and prefetched blocks.
+func OwnedCapacity(a *mem.Arena) int { return a.Buffers() / 2 * 3 / 4 }
+
+func (s *pageStore) classify(obj chunk.Object, key pageKey) evict.Class {
+	if s.policy == nil {
+		return evict.Copy
+	}
+	class, _ := s.policy.Classify(obj, key.id)
+	if class > evict.Stale && !s.policy.Owns(obj, key.id, key.block) {
+		return evict.Copy
+	}
+	return class
+}
+
+// PolicyChanged reclassifies the owned blocks in memory after [Config.Memory] has changed.
+func (c *Cache) PolicyChanged() {
+	s := c.pages
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key, p := range s.index {
+		if p.class <= evict.Copy {
+			continue
+		}
+		class := s.classify(p.obj, key)
+		if class == p.class {
+			continue
+		}
+		if p.class = class; class <= evict.Copy {
+			s.owned--
+		}
+		if p.refs == 0 {
+			p.unlink()
+			s.link(p)
+		}
+	}
+}
+
+// HasMemorySpace reports whether a node without disks can retain more owned blocks.
+func (c *Cache) HasMemorySpace() bool {
+	c.pages.mu.Lock()
+	defer c.pages.mu.Unlock()
+	return c.pages.owned < c.pages.maxOwned
+}
+
+// DropFromMemory removes an object's blocks from memory and resets its [Traffic].
+func (c *Cache) DropFromMemory(obj chunk.Object) {
+	id := obj.ID()
+	c.traffic.reset(id)
+	for b := range c.cfg.Geometry.Blocks(obj.Size) {
+		c.pages.drop(pageKey{id, b})
+	}
+}
+
+// InMemory lists the blocks of an object that are in memory.
+type InMemory struct {
+	Object chunk.Object
+	ID     chunk.ObjectID
+	Blocks []uint32 // unordered
+}
+
+// EachInMemory calls visit for each object in the memory of a node without disks. It stops at the
+// first error and returns it. On a node with disks it does nothing.
+func (c *Cache) EachInMemory(visit func(InMemory) error) error {
+	if c.cfg.Memory == nil {
+		return nil
+	}
+	all := make(map[chunk.ObjectID]InMemory)
+	c.pages.mu.Lock()
+	for key, p := range c.pages.index {
+		all[key.id] = InMemory{Object: p.obj, ID: key.id, Blocks: append(all[key.id].Blocks, key.block)}
+	}
+	c.pages.mu.Unlock()
+	for _, m := range all {
+		if err := visit(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,185 @@
+package cache
+
+import (
+	"math"
+	"time"
+)
+
+// A space is the budget that a pin is charged to.
+type space uint8
+
+const (
+	diskSpace space = iota
+	memorySpace
+	numSpaces
+)
+
+const (
+	// unreadTTL is how long prefetched blocks stay pinned after their object was last active.
+	unreadTTL = 30 * time.Second
+	// pinsPerBuffer bounds the heap used by pins on disk to a few percent of the arena.
+	pinsPerBuffer = 64
+)
+
+// A pin protects a block from eviction between its arrival and its use. A pin is created before the
+// block arrives, so it also reserves space. Its fields are guarded by object.mu.
+type pin struct {
+	space   space
+	unread  bool // prefetched and not yet read
+	readers int  // local waiters
+	peers   int  // remote waiters
+
+	page   *page // referenced, or nil
+	onDisk bool  // held in the cache file
+}
+
+// pin returns the pin of a block, charging a new one to s. The caller holds o.mu.
+func (o *object) pin(block uint32, s space) *pin {
+	p := o.pins[block]
+	if p == nil {
+		p = &pin{space: s}
+		o.pins[block] = p
+		o.c.reserved[s].Add(1)
+	}
+	return p
+}
+
+// trimPin releases what the remaining users of p do not need. The caller holds o.mu.
+func (o *object) trimPin(block uint32, p *pin) {
+	unused := !p.unread && p.readers == 0 && p.peers == 0
+	if unused || p.peers == 0 && p.page != nil && p.page.relay {
+		o.setPinnedPage(p, nil)
+	}
+	if !unused {
+		return
+	}
+	if p.onDisk {
+		o.disk.file.Unref(block)
+	}
+	delete(o.pins, block)
+	o.c.reserved[p.space].Add(-1)
+}
+
+// setPinnedPage makes p reference pg, which may be nil. The caller holds o.mu.
+func (o *object) setPinnedPage(p *pin, pg *page) {
+	if pg != nil {
+		o.c.pages.ref(pg)
+	}
+	if p.page != nil {
+		o.c.pages.unref(p.page)
+	}
+	p.page = pg
+}
+
+// movePinToDisk makes the block's pin, if any, hold the copy on disk instead of the one in memory.
+// It reports whether the copy in memory is now redundant.
+func (o *object) movePinToDisk(block uint32) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	p, stored := o.pins[block], o.disk.has(block)
+	switch {
+	case p == nil:
+		return stored
+	case !stored: // the disk rejected the block, so it occupies memory
+		o.c.reserved[p.space].Add(-1)
+		p.space = memorySpace
+		o.c.reserved[p.space].Add(1)
+		return false
+	case p.space == memorySpace && p.page != nil:
+		return false
+	}
+	if p.onDisk = p.onDisk || o.disk.file.Hold(block); p.onDisk {
+		o.setPinnedPage(p, nil)
+	}
+	return p.onDisk
+}
+
+// freeMemory returns how many more blocks can be pinned in memory. It may be negative.
+func (c *Cache) freeMemory() int64 {
+	return int64(c.pages.max-c.pages.maxOwned) - c.reserved[memorySpace].Load()
+}
+
+// prefetchSpace returns how many more unread blocks o may have, and where. An object that has no
+// reader yet (speculative) uses only the disk, and less of it.
+//
+// Prefetching uses at most three quarters of a space. An object may hold twice as much as remains
+// free, so that an early reader leaves a share for later ones (Choudhury and Hahne, "Dynamic queue
+// length thresholds for shared-memory packet switches", 1998).
+func (o *object) prefetchSpace(speculative bool) (blocks int64, s space) {
+	c := o.c
+	var capacity [numSpaces]int64
+	if o.disk.admits() {
+		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*pinsPerBuffer)
+	}
+	if speculative {
+		capacity[diskSpace] /= 2
+	} else {
+		capacity[memorySpace] = int64(c.pages.max - c.pages.maxOwned)
+	}
+	free := func(s space) int64 { return capacity[s]*3/4 - c.reserved[s].Load() }
+	if free(memorySpace) > free(diskSpace) {
+		s = memorySpace
+	}
+	return max(0, (2*free(s)-o.unread.Load())/3), s
+}
+
+// pinUnread pins a block until it is read. The caller holds o.mu.
+func (o *object) pinUnread(block uint32, s space) {
+	if p := o.pin(block, s); !p.unread {
+		p.unread = true
+		o.unread.Add(1)
+	}
+	if o.expiry == nil {
+		o.expiry = time.AfterFunc(unreadTTL, o.expireUnread)
+	}
+}
+
+// clearUnread undoes pinUnread. The caller holds o.mu.
+func (o *object) clearUnread(block uint32) {
+	if p := o.pins[block]; p != nil && p.unread {
+		p.unread = false
+		o.unread.Add(-1)
+		o.trimPin(block, p)
+	}
+}
+
+// releaseUnread undoes pinUnread for the blocks [first, end) and lets the scheduler use the space.
+func (o *object) releaseUnread(first, end uint32) {
+	if o.unread.Load() == 0 {
+		return
+	}
+	o.mu.Lock()
+	if int64(end-first) <= int64(len(o.pins)) {
+		for b := first; b < end; b++ {
+			o.clearUnread(b)
+		}
+	} else {
+		for b := range o.pins {
+			if first <= b && b < end {
+				o.clearUnread(b)
+			}
+		}
+	}
+	if o.unread.Load() == 0 && o.expiry != nil && o.expiry.Stop() {
+		o.expiry = nil
+	}
+	o.mu.Unlock()
+	o.c.sched.poll()
+}
+
+// expireUnread unpins the blocks that the reader skipped, or all blocks if it has stopped.
+func (o *object) expireUnread() {
+	end := uint32(max(0, o.position.Load()))
+	if o.inactive() {
+		o.suspended.Store(true)
+		end = math.MaxUint32
+	}
+	o.releaseUnread(0, end)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.unread.Load() > 0 {
+		o.expiry.Reset(unreadTTL)
+	} else {
+		o.expiry = nil
+	}
+}

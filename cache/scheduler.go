@@ -1,0 +1,297 @@
+package cache
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/shardwell/shardwell/cache/window"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// maxWindowChunks fills 100 Gbit/s through a relay tree with a delay of 0.7 s.
+	maxWindowChunks = 1024
+	// maxLanes bounds the buckets whose window is remembered.
+	maxLanes = 1024
+	// fetchesPerChunk bounds the number of small fetches: each counts against the window as at
+	// least this fraction of a chunk.
+	fetchesPerChunk = 4
+	// idleDelay is how long the node must have fetched nothing else before Idle work starts. It
+	// is longer than the gaps between the reads of a running job.
+	idleDelay = time.Second
+)
+
+// The scheduler decides when to start the fetches that no reader or peer is blocked on. Work that
+// it has not started is only a range in a queue, which nothing can wait for.
+type scheduler struct {
+	geometry  chunk.Geometry
+	maxChunks int
+
+	mu       sync.Mutex
+	lanes    *simplelru.LRU[laneKey, *lane]
+	backlog  map[*lane]struct{} // lanes with queued work
+	busy     int                // running fetches above Idle priority
+	lastBusy time.Time          // when the latest of them ended
+}
+
+type laneKey struct{ origin, bucket string }
+
+// A lane is the window and the queues of one bucket, so that a stalled bucket does not hold up
+// others. Its fields are guarded by scheduler.mu.
+type lane struct {
+	window   *window.Window
+	inFlight int64     // bytes charged by fetches and permits
+	files    []*File   // with wanted ranges, oldest first
+	queue    []*permit // by priority, then oldest first
+	permits  int       // granted and not yet released
+}
+
+// A permit is the share of a window that one EnsureCached call uses.
+type permit struct {
+	priority chunk.Priority
+	charge   int64
+	granted  chan struct{}
+}
+
+func newScheduler(g chunk.Geometry, buffers int) *scheduler {
+	lanes, _ := simplelru.NewLRU[laneKey, *lane](maxLanes, nil) // fails only if the size is not positive
+	// Each stream needs a receive buffer, and a quarter of the arena is kept free for those.
+	return &scheduler{geometry: g, maxChunks: min(maxWindowChunks, buffers/4), lanes: lanes, backlog: make(map[*lane]struct{})}
+}
+
+func (s *scheduler) laneFor(obj chunk.Object) *lane {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	key := laneKey{obj.Origin, obj.Bucket}
+	l, ok := s.lanes.Get(key)
+	if !ok {
+		l = &lane{window: window.New(s.geometry.ChunkBytes, s.maxChunks)}
+		s.lanes.Add(key, l)
+	}
+	return l
+}
+
+// chargeFor returns how much of a window a fetch uses while it has n bytes left to receive.
+func (s *scheduler) chargeFor(n int64) int64 { return max(n, s.geometry.ChunkBytes/fetchesPerChunk) }
+
+// submit adds span to the wanted ranges of f.
+func (s *scheduler) submit(f *File, span chunk.Span, priority chunk.Priority) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f.priority = min(f.priority, priority)
+	f.wanted.add(span)
+	s.enqueue(f)
+	s.dispatch()
+}
+
+// enqueue adds f to its lane if necessary. The caller holds s.mu.
+func (s *scheduler) enqueue(f *File) {
+	if l := f.obj.lane; !f.wanted.empty() && !f.closed.Load() && !slices.Contains(l.files, f) {
+		l.files = append(l.files, f)
+		s.backlog[l] = struct{}{}
+	}
+}
+
+// cancel removes span from the wanted ranges of f.
+func (s *scheduler) cancel(f *File, span chunk.Span) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f.wanted.remove(span)
+	f.wanted.latest = chunk.Span{}
+	s.dispatch()
+}
+
+// expedite is called when a read of f misses span, which lies within one chunk. If those blocks
+// are wanted, it fetches them now together with the wanted blocks after them in the chunk, and
+// continues prefetching from there. It reports false if there was no space to do so.
+func (s *scheduler) expedite(f *File, span chunk.Span) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !f.wanted.seek(span) {
+		return true
+	}
+	head, _ := splitChunk(s.geometry, f.wanted.front())
+	blocks, _ := f.obj.prefetchSpace(false)
+	head = between(span.First, head.End())
+	head.Count = uint32(min(int64(head.Count), blocks))
+	if head.Count > span.Count {
+		s.start(f, head, chunk.Demand)
+	}
+	f.wanted.remove(span)
+	return blocks > 0
+}
+
+// poll starts queued work after space was freed or time has passed.
+func (s *scheduler) poll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dispatch()
+}
+
+// dispatch starts as much queued work as the windows allow. The caller holds s.mu.
+func (s *scheduler) dispatch() {
+	for l := range s.backlog {
+		if l.permits == 0 {
+			s.grant(l) // even with a full window, so that readahead cannot starve a drain
+		}
+		for l.inFlight+s.geometry.ChunkBytes <= l.window.Bytes() {
+			if f, span := s.pick(l); f != nil {
+				s.start(f, span, f.priority)
+			} else if !s.grant(l) {
+				break
+			}
+		}
+		l.files = slices.DeleteFunc(l.files, func(f *File) bool { return f.wanted.empty() })
+		if len(l.files) == 0 && len(l.queue) == 0 {
+			delete(s.backlog, l)
+		}
+	}
+}
+
+// pick returns the range to prefetch next: that of the reader with the least unread data, or else
+// that of the oldest file without a reader. It returns nil if no file has space.
+func (s *scheduler) pick(l *lane) (best *File, span chunk.Span) {
+	for _, f := range l.files {
+		o, speculative := f.obj, f.priority == chunk.Prefetch
+		if speculative && !o.disk.admits() {
+			f.wanted = rangeQueue{}
+		}
+		unread := o.unread.Load()
+		if f.wanted.empty() || o.suspended.Load() {
+			continue
+		}
+		if best != nil && (speculative || best.priority == f.priority && best.obj.unread.Load() <= unread) {
+			continue
+		}
+		head, _ := splitChunk(s.geometry, f.wanted.front())
+		// While the reader has data, wait for more space instead of sending tiny requests.
+		if blocks, _ := o.prefetchSpace(speculative); blocks >= min(int64(head.Count), unread/2+1) {
+			head.Count = uint32(min(int64(head.Count), blocks))
+			best, span = f, head
+		}
+	}
+	return best, span
+}
+
+// start removes span from the wanted ranges of f, and pins and fetches its missing blocks.
+func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
+	f.wanted.remove(span)
+	o, req := f.obj, f.request(priority)
+	_, space := o.prefetchSpace(priority == chunk.Prefetch)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	missing := o.missing(span)
+	for b := range missing.all() {
+		o.pinUnread(b, space)
+	}
+	need := o.flight(missing.base).uncovered(missing, localLevel)
+	for _, run := range need.runs() {
+		if started := o.startFetch(req, run, f); started != nil {
+			started.charge = s.chargeFor(int64(run.Count) * s.geometry.BlockBytes)
+			o.lane.inFlight += started.charge
+		}
+	}
+	o.pruneFlight(missing.base)
+}
+
+// grant grants the first queued permit if it may run, and reports whether it did.
+func (s *scheduler) grant(l *lane) bool {
+	if len(l.queue) == 0 {
+		return false
+	}
+	p := l.queue[0]
+	// Idle work is not preempted, so only a little of it may be in flight.
+	if p.priority == chunk.Idle && (s.busy > 0 || time.Since(s.lastBusy) < idleDelay || l.permits >= window.MinChunks) {
+		return false
+	}
+	l.queue = l.queue[1:]
+	l.permits++
+	l.inFlight += p.charge
+	close(p.granted)
+	return true
+}
+
+// withPermit waits until the window of l has space for n bytes and then calls work.
+func (s *scheduler) withPermit(ctx context.Context, l *lane, priority chunk.Priority, n int64, work func() error) error {
+	p := &permit{priority: priority, charge: s.chargeFor(n), granted: make(chan struct{})}
+	s.mu.Lock()
+	i := len(l.queue)
+	for i > 0 && l.queue[i-1].priority > priority {
+		i--
+	}
+	l.queue = slices.Insert(l.queue, i, p)
+	s.backlog[l] = struct{}{}
+	s.mu.Unlock()
+	defer s.releasePermit(l, p)
+	for {
+		s.poll()
+		select {
+		case <-p.granted:
+			return work()
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(idleDelay):
+		}
+	}
+}
+
+func (s *scheduler) releasePermit(l *lane, p *permit) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.Index(l.queue, p); i >= 0 {
+		l.queue = slices.Delete(l.queue, i, i+1)
+	} else {
+		l.permits--
+		l.inFlight -= p.charge
+	}
+	s.dispatch()
+}
+
+// fetchStarted, blockArrived and fetchEnded are called for every fetch, including those that the
+// scheduler did not start, because all of them measure the same path.
+func (s *scheduler) fetchStarted(f *fetch) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f.stream = f.obj.lane.window.Open(time.Now())
+	if f.req.Priority != chunk.Idle {
+		s.busy++
+	}
+}
+
+func (s *scheduler) blockArrived(f *fetch, n int, from Source) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l := f.obj.lane
+	l.window.Observe(&f.stream, time.Now(), n, from == FromPeer)
+	charge := min(f.charge, s.chargeFor(f.charge-int64(n)))
+	l.inFlight -= f.charge - charge
+	f.charge = charge
+	s.dispatch()
+}
+
+// fetchEnded queues the lost blocks of a prefetch again. If it failed permanently, it cancels
+// the file's other ranges instead.
+func (s *scheduler) fetchEnded(f *fetch, lost []chunk.Span, permanent bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f.obj.lane.window.Close()
+	f.obj.lane.inFlight -= f.charge
+	if f.req.Priority != chunk.Idle {
+		s.busy--
+		s.lastBusy = time.Now()
+	}
+	switch {
+	case f.file == nil || len(lost) == 0:
+	case permanent || f.file.closed.Load():
+		f.file.wanted = rangeQueue{}
+	default:
+		f.obj.suspended.Store(f.obj.inactive())
+		f.file.wanted.pushFront(lost...)
+		s.enqueue(f.file)
+	}
+	s.dispatch()
+}

@@ -1,0 +1,146 @@
+package cache
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// ServeBlocks implements [chunk.BlockServer].
+func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
+	g := c.cfg.Geometry
+	whole := g.ChunkSpan(req.Object.Size, g.ChunkOf(req.Span.First))
+	if req.Span.Count == 0 || !whole.Contains(req.Span.First) || req.Span.Count > whole.End()-req.Span.First {
+		return fmt.Errorf("serve %s: %v are not within one chunk", req.Object.URI(), req.Span)
+	}
+	o, err := c.acquire(req.Object, req.ID)
+	if err == nil {
+		defer o.release()
+		err = o.serve(ctx, req, send)
+	}
+	if err != nil {
+		return fmt.Errorf("serve %s: %w", req.Object.URI(), err)
+	}
+	return nil
+}
+
+func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
+	incomplete := chunk.ErrNotCached
+	if req.Level <= chunk.LevelOwner {
+		req.OnlyIfCached = true // there is no lower level at which to start a fetch
+	}
+	if !req.OnlyIfCached && o.c.cfg.OriginUnreachable(o.Origin) {
+		req.OnlyIfCached, incomplete = true, chunk.ErrOriginUnreachable
+	}
+	awaited := o.missing(req.Span)
+	w := o.addWaiter(&waiter{req: req, remote: true, pins: true}, newBlockSet(o.c.cfg.Geometry, req.Span))
+	defer w.close()
+	for {
+		ready, upstream, err := w.next(ctx)
+		if ready.empty() {
+			if req.OnlyIfCached && ctx.Err() == nil && (err != nil || w.skipped) {
+				return incomplete
+			}
+			return err
+		}
+		progress := false
+		for b := range ready.all() {
+			from, ok, err := o.sendBlock(b, send)
+			if err != nil {
+				return err
+			}
+			if awaited.has(b) {
+				from = upstream
+			}
+			if w.finish(b, ok); ok {
+				o.countServed(b, from)
+				progress = true
+			}
+		}
+		if !progress {
+			sleep(ctx, minBackoff) // let other transfers free memory
+		}
+	}
+}
+
+// sendBlock sends a block from memory or disk. It reports false on a miss.
+func (o *object) sendBlock(block uint32, send func(chunk.BlockRef) error) (from Source, ok bool, err error) {
+	if p := o.c.pages.get(pageKey{o.id, block}); p != nil {
+		defer o.c.pages.unref(p)
+		return FromMemory, true, send(chunk.BlockRef{Index: block, CRC: p.CRC, Len: len(p.Data), Data: p.Data})
+	}
+	// Hold fails during an eviction, so a failure of Ref after it is a read error.
+	if !o.disk.has(block) || !o.disk.file.Hold(block) {
+		return 0, false, nil
+	}
+	defer o.disk.file.Unref(block)
+	ref, ok := o.disk.file.Ref(block)
+	if !ok {
+		if o.disk.has(block) {
+			o.disk.markUnreadable(block)
+		}
+		return 0, false, nil
+	}
+	defer o.disk.file.Unref(block)
+	return FromDisk, true, send(ref)
+}
+
+// Promote raises the running fetches that overlap span to [chunk.Demand] priority.
+func (c *Cache) Promote(id chunk.ObjectID, span chunk.Span) {
+	c.mu.Lock()
+	o := c.objects[id]
+	c.mu.Unlock()
+	if o == nil {
+		return
+	}
+	g := c.cfg.Geometry
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if fl := o.flights[g.ChunkOf(span.First)*g.BlocksPerChunk()]; fl != nil {
+		for _, f := range fl.fetches {
+			if overlap(f.req.Span, span) {
+				f.ticket.Promote()
+			}
+		}
+	}
+}
+
+// CachedBlocks returns how many blocks of span are in memory or on disk.
+func (c *Cache) CachedBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) (n uint32) {
+	o, err := c.acquire(obj, id)
+	if err != nil {
+		return 0
+	}
+	defer o.release()
+	for b := span.First; b < span.End(); b++ {
+		if o.has(b) {
+			n++
+		}
+	}
+	return n
+}
+
+// Suspect implements [chunk.BlockServer].
+func (c *Cache) Suspect(id chunk.ObjectID, block uint32) {
+	if p := c.pages.get(pageKey{id, block}); p != nil {
+		if chunk.Checksum(p.Data) != p.CRC {
+			c.pages.drop(p.key)
+			c.stats.CorruptBlocks.Add(1)
+		}
+		c.pages.unref(p)
+	}
+	if c.cfg.Disk == nil {
+		return
+	}
+	f, err := c.cfg.Disk.Find(id)
+	if err != nil {
+		return // not on disk
+	}
+	defer f.Release()
+	had := f.Has(block)
+	f.Suspect(block)
+	if had && !f.Has(block) {
+		c.stats.CorruptBlocks.Add(1)
+	}
+}

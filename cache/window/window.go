@@ -1,0 +1,128 @@
+// Package window computes how many bytes a node should have in flight from one bucket.
+//
+// An object store limits each stream but hardly limits the total, so more streams are faster until
+// a link saturates. Beyond that point they only delay the data that readers need first. A [Window]
+// finds that point from the interval between the blocks of a stream, which stays constant while
+// there is spare bandwidth and grows with the number of streams afterwards. It then holds a small
+// multiple of the bandwidth-delay product, as BBR does (Cardwell et al., ACM Queue 14(5), 2016).
+//
+// The package does no I/O and reads no clock.
+package window
+
+import "time"
+
+// MinChunks is the smallest window. It keeps a slow link busy while a new request waits for its
+// first byte.
+const MinChunks = 3
+
+const (
+	// initialChunks reaches 32 streams after one round and costs a slow link only a few seconds
+	// of reordering.
+	initialChunks = 8
+	// minPeerChunks is the smallest window while data comes from peers. Each chunk of a broadcast
+	// has its own relay, so a window of few chunks would use few of the cluster's uplinks.
+	minPeerChunks = 16
+	// growth multiplies the window after a round without saturation.
+	growth = 4
+	// headroom is both the slowdown of a stream that indicates saturation and the multiple of the
+	// bandwidth-delay product that a saturated window holds.
+	headroom = 1.5
+	// minRound keeps bursts from socket buffers from being mistaken for bandwidth.
+	minRound = 40 * time.Millisecond
+	// minDelay is a lower bound on the delay in the bandwidth-delay product. It exceeds the time
+	// of a chunk from S3, so that fast responses from warm peers cannot close the window on the
+	// cold chunks between them.
+	minDelay = 400 * time.Millisecond
+)
+
+// A Window is a limit on bytes in flight. It is not safe for concurrent use.
+type Window struct {
+	chunkBytes float64
+	maxChunks  float64
+	chunks     float64
+
+	open     int     // streams between Open and Close
+	interval float64 // seconds between the blocks of a stream on an unsaturated path
+	peak     float64 // highest throughput since interval was reset, in blocks per second
+	round    round
+}
+
+// A round collects about one block from every open stream.
+type round struct {
+	id        int
+	start     time.Time
+	streams   int // that delivered a block
+	blocks    int
+	bytes     int
+	peers     bool          // some blocks came from peers
+	intervals time.Duration // sum over blocks
+}
+
+// A Stream is the state that a [Window] keeps for one request.
+type Stream struct {
+	last  time.Time // of the latest block, or of the request
+	round int       // in which the latest block arrived
+}
+
+// New returns a window that never exceeds maxChunks chunks of chunkBytes each.
+func New(chunkBytes int64, maxChunks int) *Window {
+	return &Window{chunkBytes: float64(chunkBytes), maxChunks: float64(maxChunks), chunks: initialChunks}
+}
+
+// Bytes returns the current limit.
+func (w *Window) Bytes() int64 {
+	return int64(min(max(w.chunks, MinChunks), w.maxChunks) * w.chunkBytes)
+}
+
+// Open records the start of a request. The caller must call Close when the request ends.
+func (w *Window) Open(now time.Time) Stream {
+	if w.open++; w.open == 1 {
+		w.round = round{id: w.round.id + 1, start: now} // idle time is not a measurement
+	}
+	return Stream{last: now}
+}
+
+// Close records the end of a request.
+func (w *Window) Close() { w.open-- }
+
+// Observe records that a block of n bytes arrived on s, from a peer or from the origin.
+func (w *Window) Observe(s *Stream, now time.Time, n int, fromPeer bool) {
+	r := &w.round
+	r.peers = r.peers || fromPeer
+	if s.round != r.id {
+		r.streams++
+	}
+	r.blocks++
+	r.bytes += n
+	r.intervals += now.Sub(s.last)
+	s.last, s.round = now, r.id
+	if elapsed := now.Sub(r.start); r.blocks >= w.open && elapsed >= minRound {
+		w.adjust(elapsed.Seconds())
+		w.round = round{id: r.id + 1, start: now}
+	}
+}
+
+// adjust sets the window from a round that took elapsed seconds.
+func (w *Window) adjust(elapsed float64) {
+	r := &w.round
+	interval := r.intervals.Seconds() / float64(r.blocks)
+	elapsed = max(elapsed, interval)
+	rate := float64(r.blocks) / elapsed
+	streams := float64(min(r.streams, w.open))
+
+	switch {
+	case w.peak == 0 || rate < w.peak/growth:
+		// Saturation slows streams but not their sum, so the source or the load has changed.
+		w.interval, w.peak = interval, rate
+	case interval <= headroom*w.interval:
+		w.interval, w.peak = min(w.interval, interval), max(w.peak, rate)
+		w.chunks = max(w.chunks, growth*streams)
+	default:
+		w.peak = max(w.peak, rate)
+		w.chunks = headroom * w.peak * w.interval
+	}
+	w.chunks = max(w.chunks, float64(r.bytes)/elapsed*minDelay.Seconds()/w.chunkBytes)
+	if r.peers {
+		w.chunks = max(w.chunks, minPeerChunks)
+	}
+}

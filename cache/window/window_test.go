@@ -1,0 +1,114 @@
+package window
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+const chunkBytes, blockBytes = 8 << 20, 256 << 10
+
+// A path is a link that streams share equally, each with its own limit. Rates are bytes per second.
+type path struct {
+	link, stream float64
+	latency      time.Duration
+}
+
+// A simulation drives a Window in steps of one millisecond.
+type simulation struct {
+	*Window
+	now time.Time
+}
+
+// transfer receives total bytes. It returns the time taken and the median number of streams.
+func (s *simulation) transfer(p path, total int) (time.Duration, int) {
+	type request struct {
+		Stream
+		firstByte time.Time
+		left      int
+		partial   float64
+	}
+	var open []*request
+	var counts []int
+	start := s.now
+	for total > 0 || len(open) > 0 {
+		inFlight, flowing := 0, 0.0
+		for _, r := range open {
+			inFlight += max(r.left, chunkBytes/4)
+			if !s.now.Before(r.firstByte) {
+				flowing++
+			}
+		}
+		for ; total > 0 && int64(inFlight+chunkBytes) <= s.Bytes(); inFlight += chunkBytes {
+			open = append(open, &request{Stream: s.Open(s.now), firstByte: s.now.Add(p.latency), left: min(total, chunkBytes)})
+			total -= chunkBytes
+		}
+		s.now = s.now.Add(time.Millisecond)
+		counts = append(counts, len(open))
+		for _, r := range open {
+			if s.now.After(r.firstByte) {
+				r.partial += min(p.stream, p.link/flowing) / 1000
+			}
+			for ; r.partial >= blockBytes && r.left > 0; r.partial -= blockBytes {
+				s.Observe(&r.Stream, s.now, blockBytes, false)
+				if r.left -= blockBytes; r.left == 0 {
+					s.Close()
+				}
+			}
+		}
+		open = slices.DeleteFunc(open, func(r *request) bool { return r.left == 0 })
+	}
+	slices.Sort(counts)
+	return s.now.Sub(start), counts[len(counts)/2]
+}
+
+func TestWindowFillsPath(t *testing.T) {
+	const ms = time.Millisecond
+	warm := path{1e9, 1e9, ms}
+	for _, tt := range []struct {
+		name       string
+		before     *path // used for 1 GiB first
+		path       path
+		chunks     int
+		efficiency float64 // minimum, relative to requesting everything at once
+		maxStreams int
+	}{
+		{"50 Mbit/s", nil, path{6.25e6, 80e6, 30 * ms}, 64, 0.98, 8},
+		{"500 Mbit/s", nil, path{62.5e6, 80e6, 30 * ms}, 256, 0.98, 24},
+		{"10 Gbit/s", nil, path{1.25e9, 80e6, 60 * ms}, 2048, 0.95, 160},
+		{"100 Gbit/s", nil, path{12.5e9, 80e6, 100 * ms}, 16384, 0.9, 2048},
+		{"slow streams, small object", nil, path{12.5e9, 4e6, 50 * ms}, 32, 0.9, 32},
+		{"slow streams, large object", nil, path{12.5e9, 4e6, 50 * ms}, 256, 0.75, 256},
+		{"very slow streams", nil, path{12.5e9, 0.4e6, 50 * ms}, 256, 0.75, 256},
+		{"cold after warm", &warm, path{1e9, 4e6, 50 * ms}, 256, 0.7, 256},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+			if tt.before != nil {
+				s.transfer(*tt.before, 1<<30)
+			}
+			s.transfer(tt.path, blockBytes) // the first read of a file
+			took, streams := s.transfer(tt.path, tt.chunks*chunkBytes)
+			ideal := tt.path.latency.Seconds() + max(float64(tt.chunks)*chunkBytes/tt.path.link, chunkBytes/tt.path.stream)
+			if e := ideal / took.Seconds(); e < tt.efficiency || streams > tt.maxStreams {
+				t.Errorf("efficiency %.2f with %d streams, want at least %.2f with at most %d", e, streams, tt.efficiency, tt.maxStreams)
+			}
+		})
+	}
+}
+
+func TestWindowBounds(t *testing.T) {
+	for _, tt := range []struct {
+		max      int
+		fromPeer bool
+		want     int64
+	}{{100, false, MinChunks}, {100, true, minPeerChunks}, {2, true, 2}} {
+		w, now := New(chunkBytes, tt.max), time.Unix(0, 0)
+		s := w.Open(now)
+		w.Observe(&s, now.Add(time.Second), blockBytes, tt.fromPeer)
+		w.Observe(&s, now.Add(3*time.Second), blockBytes, tt.fromPeer)
+		if got := w.Bytes() / chunkBytes; got != tt.want {
+			t.Errorf("%+v: got %d chunks", tt, got)
+		}
+	}
+}

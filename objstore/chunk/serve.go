@@ -1,0 +1,31 @@
+package chunk
+
+import (
+	"context"
+	"os"
+)
+
+// A BlockRef refers to a stored block, either in a file or in memory.
+type BlockRef struct {
+	Index  uint32
+	CRC    uint32
+	Len    int
+	File   *os.File // nil if the block is in Data
+	Offset int64    // position of the block in File
+	Data   []byte
+}
+
+// A BlockServer provides blocks to peers.
+type BlockServer interface {
+	// ServeBlocks calls send once for each block of req.Span, on the calling goroutine, as the
+	// blocks become available. A BlockRef is valid until send returns. The receiver must verify it.
+	//
+	// ServeBlocks waits only for fetches below req.Level. If req.OnlyIfCached is set or req.Level
+	// is at most [LevelOwner], it starts no fetch, and returns [ErrNotCached] if it could not send
+	// every block. Other errors wrap [ErrOriginUnreachable], an objstore error or that of send.
+	ServeBlocks(ctx context.Context, req Request, send func(BlockRef) error) error
+
+	// Suspect reports that a block arrived corrupt. The server verifies its copy and removes it if
+	// it is corrupt.
+	Suspect(id ObjectID, block uint32)
+}

@@ -1,0 +1,103 @@
+package objstore_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const stallTime = time.Minute
+
+// A stallingStore stalls a given number of responses before their headers or within their bodies.
+type stallingStore struct {
+	objstore.Store
+	headers, bodies, requests atomic.Int64
+}
+
+func stall(ctx context.Context, remaining *atomic.Int64) error {
+	if remaining.Add(-1) >= 0 {
+		select {
+		case <-time.After(stallTime):
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
+
+func (s *stallingStore) Head(ctx context.Context, key string) (objstore.Info, error) {
+	s.requests.Add(1)
+	if err := stall(ctx, &s.headers); err != nil {
+		return objstore.Info{}, err
+	}
+	return s.Store.Head(ctx, key)
+}
+
+func (s *stallingStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	if _, err := s.Head(ctx, key); err != nil {
+		return nil, err
+	}
+	body, err := s.Store.Get(ctx, key, etag, off, n)
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(io.LimitReader(body, n/2), stallingReader{ctx, &s.bodies}, body), body}, err
+}
+
+type stallingReader struct {
+	ctx       context.Context
+	remaining *atomic.Int64
+}
+
+func (r stallingReader) Read([]byte) (int, error) {
+	if err := stall(r.ctx, r.remaining); err != nil {
+		return 0, err
+	}
+	return 0, io.EOF
+}
+
+func TestHedger(t *testing.T) {
+	for _, tt := range []struct {
+		name            string
+		head            bool
+		headers, bodies int64 // stalls
+		maxHedges       int64
+		maxTime         time.Duration
+	}{
+		{"healthy", false, 0, 0, 0, 0},
+		{"late HEAD", true, 1, 0, 1, time.Second},
+		{"late GET", false, 1, 0, 1, time.Second},
+		{"late body", false, 0, 1, 1, time.Second},
+		{"all late", false, 100, 100, 3, 25 * stallTime},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				m, _, info, data := object(1 << 20)
+				origin := &stallingStore{Store: m}
+				s := objstore.NewHedger().Wrap(origin, objstore.Bucket{})
+				start := time.Now()
+				for i := range 20 {
+					if i == 10 {
+						origin.headers.Store(tt.headers)
+						origin.bodies.Store(tt.bodies)
+					}
+					if tt.head {
+						if got, err := s.Head(t.Context(), "k"); err != nil || got.Size != info.Size {
+							t.Fatalf("Head = %v, %v", got, err)
+						}
+					} else if got, err := readAll(t.Context(), s, info, 0, info.Size); err != nil || !bytes.Equal(got, data) {
+						t.Fatalf("wrong data, error %v", err)
+					}
+				}
+				if hedges, took := origin.requests.Load()-20, time.Since(start); hedges > tt.maxHedges || took > tt.maxTime {
+					t.Errorf("%d hedges in %v, want at most %d in %v", hedges, took, tt.maxHedges, tt.maxTime)
+				}
+			})
+		})
+	}
+}

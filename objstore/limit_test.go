@@ -1,0 +1,99 @@
+package objstore_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+func TestLimiterIsolatesStalledBuckets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := objstore.NewLimiter(64)
+		for _, tt := range []struct {
+			origin, bucket string
+			priority       chunk.Priority
+			want           int // requests started
+		}{
+			{"x", "a", chunk.Readahead, 48},
+			{"x", "a", chunk.Demand, 8},
+			{"x", "b", chunk.Demand, 7},
+			{"x", "c", chunk.Demand, 1},
+			{"x", "d", chunk.Demand, 1},
+			{"y", "a", chunk.Demand, 56},
+		} {
+			m, _, _, _ := object(1)
+			defer m.Hold(objstore.OpHead).Open()
+			s := l.Wrap(m, objstore.Bucket{Origin: tt.origin, Name: tt.bucket}, nil)
+			for range 100 {
+				go s.Head(objstore.WithTicket(t.Context(), objstore.NewTicket(tt.priority)), "k")
+			}
+			synctest.Wait()
+			if got := m.Requests(objstore.OpHead); int(got) != tt.want {
+				t.Errorf("%+v: %d requests started", tt, got)
+			}
+		}
+	})
+}
+
+func TestLimiterOrdersByPriority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, info, _ := object(100)
+		s := objstore.NewLimiter(1).Wrap(m, objstore.Bucket{}, nil)
+		body, err := s.Get(t.Context(), "k", info.ETag, 99, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := s.List(ctx, objstore.ListRequest{}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("List while a body holds the slot: got %v, want a timeout", err)
+		}
+		var ticket *objstore.Ticket
+		for i, p := range []chunk.Priority{chunk.Bulk, chunk.Readahead, chunk.Demand, chunk.Idle} {
+			ticket = objstore.NewTicket(p)
+			go readAll(objstore.WithTicket(t.Context(), ticket), s, info, int64(i), 1)
+			synctest.Wait()
+		}
+		ticket.Promote()
+		synctest.Wait()
+		body.Close()
+		body.Close() // must not release a second slot
+		synctest.Wait()
+		var got []int64
+		for _, g := range m.Gets() {
+			got = append(got, g.Off)
+		}
+		if want := []int64{99, 2, 3, 1, 0}; !slices.Equal(got, want) {
+			t.Errorf("request order %v, want %v", got, want)
+		}
+	})
+}
+
+func TestLimiterPacesBodies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, info, _ := object(1 << 20)
+		s := objstore.NewLimiter(0).Wrap(m, objstore.Bucket{}, rate.NewLimiter(1<<20, 256<<10))
+		start := time.Now()
+		var wg sync.WaitGroup
+		for range 4 {
+			wg.Go(func() {
+				if _, err := readAll(t.Context(), s, info, 0, 1<<20); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		if took := time.Since(start); took.Round(time.Second) != 4*time.Second {
+			t.Errorf("4 MiB at 1 MiB/s took %v", took)
+		}
+	})
+}

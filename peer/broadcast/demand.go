@@ -1,0 +1,171 @@
+package broadcast
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// DemandTTL is how long an idle chunk or object remains hot. It covers the skew between the
+	// ranks of a job, but not the time between epochs.
+	DemandTTL = 10 * time.Second
+
+	maxTrackedChunks = 4096 // several full read windows
+	maxTrackedReads  = 8    // per chunk
+)
+
+// Demand records the recent requests to an owner and detects hot chunks. It is safe for concurrent
+// use.
+//
+// A chunk becomes hot when members have repeated each other's requests for half a chunk of blocks
+// and compete for the owner's uplink, that is, while another member is receiving the same object.
+// Disjoint ranges, small shared ranges and consecutive readers are served directly.
+type Demand struct {
+	threshold int // repeated blocks
+
+	mu      sync.Mutex
+	chunks  *simplelru.LRU[Chunk, *chunkDemand]
+	streams map[chunk.ObjectID]map[string]int // responses in progress, by member
+}
+
+type chunkDemand struct {
+	last     time.Time
+	reads    []read
+	repeated int // blocks that more than one member requested
+	hot      bool
+	hasRelay bool        // a request that cannot be redirected was admitted
+	relayed  atomic.Bool // hot && hasRelay
+}
+
+type read struct {
+	member string
+	span   chunk.Span
+}
+
+// NewDemand returns an empty Demand.
+func NewDemand(g chunk.Geometry) *Demand {
+	chunks, _ := simplelru.NewLRU[Chunk, *chunkDemand](maxTrackedChunks, nil) // the size is valid
+	return &Demand{
+		threshold: int(g.BlocksPerChunk()+1) / 2,
+		chunks:    chunks,
+		streams:   make(map[chunk.ObjectID]map[string]int),
+	}
+}
+
+// Admit records a request. If the chunk is hot and the member can use a relay, it returns nil and
+// the number of repeated blocks. Otherwise the owner serves the request and closes the Stream.
+func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, redirectable bool) (*Stream, int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	state, ok := d.chunks.Get(c)
+	if !ok || now.Sub(state.last) > DemandTTL {
+		state = new(chunkDemand)
+		d.chunks.Add(c, state)
+	}
+	state.last = now
+	overlap := state.record(read{member, span})
+	active := d.streams[c.Object]
+	contended := len(active) > 1 || len(active) == 1 && active[member] == 0
+	state.hot = state.hot || contended && state.repeated >= d.threshold
+	state.hasRelay = state.hasRelay || !redirectable
+	state.relayed.Store(state.hot && state.hasRelay)
+	if redirectable && state.hot && overlap > 0 {
+		return nil, state.repeated
+	}
+	if active == nil {
+		active = make(map[string]int)
+		d.streams[c.Object] = active
+	}
+	active[member]++
+	return &Stream{d, state, c.Object, member, redirectable && !state.hot}, 0
+}
+
+// record adds r and returns its largest overlap, in blocks, with a request of another member.
+func (c *chunkDemand) record(r read) (overlap int) {
+	for _, other := range c.reads {
+		if other.member != r.member {
+			first, end := max(r.span.First, other.span.First), min(r.span.End(), other.span.End())
+			overlap = max(overlap, int(end)-int(first))
+		}
+	}
+	if len(c.reads) == maxTrackedReads {
+		c.reads = append(c.reads[:0], c.reads[1:]...)
+	}
+	c.reads = append(c.reads, r)
+	c.repeated += overlap
+	return overlap
+}
+
+// A Stream is a response that an owner is sending.
+type Stream struct {
+	demand    *Demand
+	chunk     *chunkDemand
+	object    chunk.ObjectID
+	member    string
+	revocable bool
+}
+
+// Revoked reports whether the chunk has become hot and a relay is fetching it. The owner should then
+// end the response; otherwise it would upload the first reader's whole window twice.
+func (s *Stream) Revoked() bool { return s.revocable && s.chunk.relayed.Load() }
+
+// Close records the end of the response. It must be called exactly once.
+func (s *Stream) Close() {
+	s.demand.mu.Lock()
+	defer s.demand.mu.Unlock()
+	active := s.demand.streams[s.object]
+	if active[s.member]--; active[s.member] == 0 {
+		delete(active, s.member)
+	}
+	if len(active) == 0 {
+		delete(s.demand.streams, s.object)
+	}
+}
+
+// maxCreditBlocks limits how much a reader relays between two requests to an owner: 2 GiB with the
+// default block size.
+const maxCreditBlocks = 8192
+
+// A Predictor guesses whether a reader's next request for an object is hot. Each redirect earns
+// credit for as many blocks as have been hot in a row. Owners therefore see a logarithmic share of
+// a broadcast's requests, and a wrong guess relays no more than right guesses did before it.
+//
+// The zero value predicts that nothing is hot. A Predictor is safe for concurrent use.
+type Predictor struct {
+	mu     sync.Mutex
+	streak int // blocks relayed since an owner last served a request
+	credit int // blocks
+}
+
+// Hot reports whether a request for the given number of blocks should go straight to the relay.
+func (p *Predictor) Hot(blocks int) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.credit < blocks {
+		return false
+	}
+	p.credit -= blocks
+	p.streak += blocks
+	return true
+}
+
+// Redirected records that an owner redirected a request. The repeated count from [Demand.Admit]
+// grows with the number of readers, so members of a large job earn credit at once.
+func (p *Predictor) Redirected(blocks, repeated int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.streak += blocks
+	p.credit = min(max(p.credit, p.streak, repeated), maxCreditBlocks)
+}
+
+// Served records that an owner served a request that it could have redirected.
+func (p *Predictor) Served() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.streak = 0
+}

@@ -1,0 +1,184 @@
+// Package broadcast routes chunks that many nodes read through a tree of relays.
+//
+//	owner -> cluster relay -> section relays -> group relays -> readers
+//
+// Every node derives the tree from the member list ([Topology]), so there is no tracker. The relay
+// roles rotate from chunk to chunk, and each node uploads about as much as it downloads. An owner
+// uses [Demand] to detect hot chunks. A reader uses [Predictor] to go to its relay without
+// consulting the owner. The package does no I/O and reads no clock.
+//
+// See docs/design/broadcast.md.
+package broadcast
+
+import (
+	"cmp"
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// MaxDepth is the largest number of relays between an owner and a reader.
+	MaxDepth = 3
+	// maxFanout limits the members of a group, and the groups of a zone that is one section.
+	// Readers need at least this many chunks in flight to use every uplink of a full group.
+	maxFanout = 32
+)
+
+// A Chunk identifies one chunk of an object.
+type Chunk struct {
+	Object chunk.ObjectID
+	Index  uint32
+}
+
+// A Node is a cluster member and its location. Zone and Rack may be empty.
+type Node struct{ ID, Zone, Rack string }
+
+// A Topology divides a cluster into nested scopes. A group is a rack, or a part of a rack that has
+// more than 32 nodes; nodes without a label count as one rack. A section is a set of groups in one
+// zone. A Topology is immutable and does not depend on the order of its nodes.
+type Topology struct {
+	members map[string]*member
+}
+
+type member struct {
+	Node
+	hash   uint64
+	scopes []*scope // the distinct scopes that contain the member, outermost first
+}
+
+// A scope is a set of members that receives each chunk once.
+type scope struct {
+	members []*member // sorted by compareHash
+}
+
+func compareHash(a, b *member) int {
+	if a.hash != b.hash {
+		return cmp.Compare(a.hash, b.hash)
+	}
+	return cmp.Compare(a.ID, b.ID)
+}
+
+// NewTopology returns the topology of nodes, whose IDs must be distinct.
+func NewTopology(nodes []Node) *Topology {
+	t := &Topology{members: make(map[string]*member, len(nodes))}
+	all := make([]*member, len(nodes))
+	for i, n := range nodes {
+		all[i] = &member{Node: n, hash: xxhash.Sum64String(n.ID)}
+		t.members[n.ID] = all[i]
+	}
+	slices.SortFunc(all, func(a, b *member) int {
+		return cmp.Or(cmp.Compare(a.Zone, b.Zone), cmp.Compare(a.Rack, b.Rack), compareHash(a, b))
+	})
+	addScope(all)
+	for _, zone := range runs(all, func(m *member) string { return m.Zone }) {
+		var groups [][]*member
+		for _, rack := range runs(zone, func(m *member) string { return m.Rack }) {
+			groups = append(groups, split(rack, maxFanout)...)
+		}
+		perSection := len(groups)
+		if perSection > maxFanout {
+			perSection = int(math.Ceil(math.Sqrt(float64(len(groups)))))
+		}
+		for _, section := range split(groups, perSection) {
+			addScope(slices.Concat(section...))
+			for _, group := range section {
+				addScope(group)
+			}
+		}
+	}
+	return t
+}
+
+// addScope makes members a scope, unless they already form the enclosing scope.
+func addScope(members []*member) {
+	s := &scope{slices.SortedFunc(slices.Values(members), compareHash)}
+	for _, m := range members {
+		if n := len(m.scopes); n == 0 || len(m.scopes[n-1].members) > len(members) {
+			m.scopes = append(m.scopes, s)
+		}
+	}
+}
+
+// runs splits members into maximal runs that have the same key.
+func runs(members []*member, key func(*member) string) (parts [][]*member) {
+	start := 0
+	for i, m := range members {
+		if i+1 == len(members) || key(members[i+1]) != key(m) {
+			parts, start = append(parts, members[start:i+1]), i+1
+		}
+	}
+	return parts
+}
+
+// split divides s into the fewest parts of nearly equal length that do not exceed limit.
+func split[T any](s []T, limit int) [][]T {
+	parts := make([][]T, (len(s)+limit-1)/limit)
+	for i := range parts {
+		parts[i] = s[i*len(s)/len(parts) : (i+1)*len(s)/len(parts)]
+	}
+	return parts
+}
+
+// Path appends to buf the relays through which c travels from owner to reader, one per scope and
+// outermost first. A relay also serves the inner scopes that contain it, so entries may repeat.
+// The path ends before the first scope whose relay is the reader itself.
+//
+// The owner and the members for which skip returns true are never relays. Readers that skip the
+// same members agree on their replacements.
+func (t *Topology) Path(buf []string, c Chunk, owner, reader string, skip func(id string) bool) []string {
+	self := t.members[reader]
+	if self == nil {
+		return buf
+	}
+	excluded := t.members[owner]
+	var relay *member
+	for depth, s := range self.scopes {
+		if !relay.in(s, depth) {
+			omit := len(s.members)
+			if excluded.in(s, depth) {
+				omit, _ = slices.BinarySearchFunc(s.members, excluded, compareHash)
+			}
+			relay = s.relay(c, omit, skip)
+		}
+		if relay == nil || relay == self {
+			break
+		}
+		buf = append(buf, relay.ID)
+	}
+	return buf
+}
+
+func (m *member) in(s *scope, depth int) bool {
+	return m != nil && depth < len(m.scopes) && m.scopes[depth] == s
+}
+
+// relay returns the scope's relay for c, or nil. It ignores the member at index omit, if any.
+//
+// Consecutive chunks go to consecutive members, which balances a short run better than hashing.
+// Each round starts one member later, so that strided reads are spread too, and uses a different
+// replacement for a skipped member.
+func (s *scope) relay(c Chunk, omit int, skip func(string) bool) *member {
+	n := len(s.members)
+	if omit < n {
+		n--
+	}
+	for attempt := range n {
+		round := int(c.Index) / n
+		i := int(binary.LittleEndian.Uint16(c.Object[:])) + int(c.Index) + round
+		if attempt > 0 {
+			i += 1 + (round+attempt)%(n-1)
+		}
+		if i %= n; i >= omit {
+			i++
+		}
+		if m := s.members[i]; !skip(m.ID) {
+			return m
+		}
+	}
+	return nil
+}

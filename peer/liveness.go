@@ -1,0 +1,148 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/shardwell/shardwell/objstore/hedge"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+const (
+	// probeTimeout is the shortest silence after which a member is unresponsive. It allows for two
+	// TCP retransmissions. A false positive costs duplicate origin requests.
+	probeTimeout = time.Second
+	// confirmTimeout replaces probeTimeout when another member has already waited that long.
+	confirmTimeout = 50 * time.Millisecond
+)
+
+// liveness detects members that neither respond nor refuse connections, such as stopped processes.
+// Gossip needs many seconds to remove them. An unresponsive member receives only background pings
+// until it responds, so that reads do not pay for testing its recovery.
+type liveness struct {
+	ping    func(ctx context.Context, id string) error
+	members *lru.Cache[string, *memberActivity]
+	ctx     context.Context // canceled by close
+	cancel  func()
+	probes  sync.WaitGroup
+
+	mu           sync.Mutex
+	probing      map[string]chan struct{} // closed when the probe ends
+	unresponsive map[string]bool          // a subset of probing
+}
+
+// memberActivity holds the time, in Unix nanoseconds, at which a member last sent anything.
+type memberActivity struct{ last atomic.Int64 }
+
+func (m *memberActivity) markActive()         { m.last.Store(time.Now().UnixNano()) }
+func (m *memberActivity) idle() time.Duration { return time.Since(time.Unix(0, m.last.Load())) }
+
+func newLiveness(ping func(context.Context, string) error) *liveness {
+	l := &liveness{ping: ping, probing: map[string]chan struct{}{}, unresponsive: map[string]bool{}}
+	l.members, _ = lru.New[string, *memberActivity](maxBreakers) // the size is valid
+	l.ctx, l.cancel = context.WithCancel(context.Background())
+	return l
+}
+
+// close stops all probes and waits for them.
+func (l *liveness) close() {
+	l.mu.Lock()
+	l.cancel()
+	l.mu.Unlock()
+	l.probes.Wait()
+}
+
+func (l *liveness) member(id string) *memberActivity {
+	m := new(memberActivity)
+	if existing, ok, _ := l.members.PeekOrAdd(id, m); ok {
+		return existing
+	}
+	return m
+}
+
+func (l *liveness) isUnresponsive(id string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.unresponsive[id]
+}
+
+// unresponsiveMembers returns as many unresponsive members as fit in a request.
+func (l *liveness) unresponsiveMembers() (ids []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for id := range l.unresponsive {
+		if ids = append(ids, id); len(ids) == transfer.MaxUnresponsive {
+			break
+		}
+	}
+	return ids
+}
+
+// check pings a member. It returns false, and marks the member unresponsive, if nothing arrives from
+// it on any connection within timeout. Concurrent checks share one ping.
+func (l *liveness) check(ctx context.Context, id string, timeout time.Duration) bool {
+	m := l.member(id)
+	if m.idle() < hedge.MinDelay {
+		return true
+	}
+	if l.isUnresponsive(id) {
+		return false
+	}
+	done := l.startProbe(id)
+	select {
+	case <-done:
+		return true
+	case <-ctx.Done():
+		return true
+	case <-time.After(timeout):
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if done == nil || l.probing[id] != done || m.idle() < timeout {
+		return true
+	}
+	l.unresponsive[id] = true
+	return false
+}
+
+// confirm checks members that a peer reported as unresponsive. The report alone is not enough,
+// because the fault may be on the peer's side.
+func (l *liveness) confirm(ctx context.Context, ids []string) {
+	for _, id := range ids {
+		if l.member(id).idle() >= probeTimeout {
+			l.check(ctx, id, confirmTimeout)
+		}
+	}
+}
+
+// startProbe pings a member until a ping does not time out. Other failures are left to the circuit
+// breaker, because they do not delay requests. It returns nil after close.
+func (l *liveness) startProbe(id string) chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if done := l.probing[id]; done != nil || l.ctx.Err() != nil {
+		return done
+	}
+	done := make(chan struct{})
+	l.probing[id] = done
+	l.probes.Go(func() {
+		err := l.ping(l.ctx, id)
+		for errors.Is(err, transfer.ErrSlow) && l.ctx.Err() == nil {
+			err = l.ping(l.ctx, id)
+		}
+		if err == nil {
+			l.member(id).markActive()
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.probing, id)
+		delete(l.unresponsive, id)
+		close(done)
+	})
+	return done
+}

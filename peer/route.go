@@ -1,0 +1,113 @@
+package peer
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/broadcast"
+)
+
+// levelRoot is the level of a chunk's outermost relay, and the highest level sent to an owner. Each
+// further scope of the relay tree adds one. The level between it and chunk.LevelOwner lets a node
+// that is not the owner in its own view forward a request once.
+const levelRoot = chunk.LevelOwner + 2
+
+// Level returns this node's level for a chunk: chunk.LevelOwner if it would read the origin, and
+// otherwise its depth in the relay tree. The level does not depend on whether the chunk is hot, so
+// a relay's own fetch can serve readers that arrive later.
+func (p *Peers) Level(req chunk.Request) chunk.Level {
+	owners := p.owners(req)
+	if p.actsAsOwner(req, owners) {
+		return chunk.LevelOwner
+	}
+	return levelRoot + chunk.Level(len(p.relayPath(req, owners[0], nil)))
+}
+
+// Owned reports whether this node would read the requested blocks from the origin.
+func (p *Peers) Owned(req chunk.Request) bool { return p.actsAsOwner(req, p.owners(req)) }
+
+func (p *Peers) owners(req chunk.Request) []string {
+	return p.cfg.Ring.Owners(p.cfg.Ring.KeyOfBlocks(req.Object, req.ID, req.Span), nil)
+}
+
+func (p *Peers) actsAsOwner(req chunk.Request, owners []string) bool {
+	for _, id := range owners {
+		if id == p.cfg.Self {
+			if !p.cut(req.Object.Origin) {
+				return true
+			}
+		} else if id != req.From && p.available(id) {
+			return false
+		}
+	}
+	return true
+}
+
+// available reports whether id is a member that may receive requests.
+func (p *Peers) available(id string) bool {
+	_, ok := p.cfg.Members.Lookup(id)
+	return ok && !p.breakers.isOpen(id, time.Now()) && !p.liveness.isUnresponsive(id)
+}
+
+// acquire is like available, but may claim the trial request of a half-open breaker. If it returns
+// true, the caller must call report.
+func (p *Peers) acquire(id string) (Member, bool) {
+	m, ok := p.cfg.Members.Lookup(id)
+	return m, ok && !p.liveness.isUnresponsive(id) && p.breakers.allow(id, time.Now())
+}
+
+// relayPath returns the usable relays between the owner and this node, outermost first.
+func (p *Peers) relayPath(req chunk.Request, owner string, failed []string) []string {
+	c := broadcast.Chunk{Object: req.ID, Index: p.cfg.Geometry.ChunkOf(req.Span.First)}
+	return p.cfg.Members.Topology().Path(nil, c, owner, p.cfg.Self, func(id string) bool {
+		return slices.Contains(failed, id) || !p.available(id) || p.slowRelays.contains(id)
+	})
+}
+
+// maxObjectRoutes limits the number of objects with routing state.
+const maxObjectRoutes = 1024
+
+// objectRoutes holds the routing state of recently read objects.
+type objectRoutes struct {
+	mu      sync.Mutex
+	objects *simplelru.LRU[chunk.ObjectID, *objectRoute]
+}
+
+type objectRoute struct {
+	broadcast.Predictor
+	lastUsed time.Time     // guarded by objectRoutes.mu
+	ready    chan struct{} // closed when the first request was acknowledged or ended
+	setReady func()
+}
+
+func newObjectRoutes() *objectRoutes {
+	objects, _ := simplelru.NewLRU[chunk.ObjectID, *objectRoute](maxObjectRoutes, nil) // valid size
+	return &objectRoutes{objects: objects}
+}
+
+// get returns the state of an object. The first caller must call setReady as soon as it hears from
+// the owner, and later callers wait for that round trip. Otherwise every node of a large job would
+// send its whole initial window to one owner. The owner acknowledges before it waits for anything.
+func (o *objectRoutes) get(ctx context.Context, id chunk.ObjectID) (r *objectRoute, first bool) {
+	o.mu.Lock()
+	r, ok := o.objects.Get(id)
+	if first = !ok || time.Since(r.lastUsed) > broadcast.DemandTTL; first {
+		ready := make(chan struct{})
+		r = &objectRoute{ready: ready, setReady: sync.OnceFunc(func() { close(ready) })}
+		o.objects.Add(id, r)
+	}
+	r.lastUsed = time.Now()
+	o.mu.Unlock()
+	if !first {
+		select {
+		case <-r.ready:
+		case <-ctx.Done():
+		}
+	}
+	return r, first
+}
