@@ -21,6 +21,9 @@ type Query struct {
 	// MaxAge bounds the age of the answer: how long ago the origin may have
 	// been asked. 0 wants an answer that was asked for after this call began.
 	MaxAge time.Duration
+	// AllowStale permits a response older than MaxAge while the origin is unreachable. It must
+	// not be set if the response serves as authorization.
+	AllowStale bool
 	// Access is on whose behalf the origin is asked. Those who have one identity share
 	// answers; others never see them.
 	Access chunk.Access

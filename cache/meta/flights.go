@@ -11,21 +11,20 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// query gets an answer that the origin was asked for at need or later. It notes in
-// state what it waits for.
-type query func(ctx context.Context, need time.Time, s *state) (*answer, error)
+// A fetchFunc returns a response fetched at notBefore or later, and records its progress in s.
+type fetchFunc func(ctx context.Context, notBefore time.Time, s *progress) (*response, error)
 
-// state is what those who cannot wait any more may say.
-type state struct {
-	atOrigin atomic.Bool           // it waits for the origin
-	last     atomic.Pointer[error] // why the last attempt failed
+// progress explains a timeout to the callers of a flight.
+type progress struct {
+	atOrigin atomic.Bool           // waiting for the origin rather than a peer
+	last     atomic.Pointer[error] // error of the last attempt
 }
 
-// late returns the error of a caller whose time is over.
-func (s *state) late() error {
-	var err error = errLate
+// timeoutError returns the error for a caller whose deadline has passed.
+func (s *progress) timeoutError() error {
+	var err error = errTimeout
 	if last := s.last.Load(); last != nil {
-		err = fmt.Errorf("%w, at last: %w", errLate, *last)
+		err = fmt.Errorf("%w; last error: %w", errTimeout, *last)
 	}
 	if s.atOrigin.Load() {
 		return objstore.Unavailable(err)
@@ -33,44 +32,44 @@ func (s *state) late() error {
 	return err
 }
 
-var errLate = errors.New("no answer about names in time")
+var errTimeout = errors.New("metadata request timed out")
 
-// flights makes at most one query at a time for each name. How many there are
-// is bounded by those who wait.
+// flights coalesces concurrent fetches. Unlike singleflight, it honors each caller's freshness
+// bound.
 type flights struct {
-	budget time.Duration
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-	done   sync.WaitGroup
+	timeout time.Duration
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	done    sync.WaitGroup
 
 	mu     sync.Mutex
 	closed bool
-	m      map[string]*flight // those that run
+	m      map[string]*flight // running flights
 }
 
-// flight is one query, on its way or to follow the one on its way. answer and
-// err are set before done is closed; the rest is under flights.mu.
+// A flight is a running or queued fetch. Its result is set before done is closed; flights.mu guards
+// the other fields.
 type flight struct {
-	name    string
-	fn      query
-	need    time.Time // the latest that any of its callers needs
-	until   time.Time // when the last who waited before it began has no more time
-	waiters int
-	cancel  context.CancelFunc // nil until it runs
-	next    *flight            // for those who need a younger answer
-	done    chan struct{}
-	answer  *answer
-	err     error
-	state   state
+	name      string
+	fn        fetchFunc
+	notBefore time.Time // strictest bound among the callers
+	deadline  time.Time // latest deadline among the callers that joined before it started
+	waiters   int
+	cancel    context.CancelFunc // nil while queued
+	next      *flight            // queued for callers that need a newer response
+	done      chan struct{}
+	response  *response
+	err       error
+	progress  progress
 }
 
-func newFlights(budget time.Duration) *flights {
-	f := &flights{budget: budget, m: make(map[string]*flight)}
+func newFlights(timeout time.Duration) *flights {
+	f := &flights{timeout: timeout, m: make(map[string]*flight)}
 	f.ctx, f.cancel = context.WithCancelCause(context.Background())
 	return f
 }
 
-// close ends all queries and waits for them.
+// close cancels all flights and waits for them.
 func (f *flights) close() {
 	f.mu.Lock()
 	f.closed = true
@@ -79,15 +78,13 @@ func (f *flights) close() {
 	f.done.Wait()
 }
 
-// do returns an answer that was asked for at need or later: that of the query on
-// its way if that promises one, else that of the next, which all who wait for it
-// share. A query ends when nobody waits for it. Shared tells that another
-// caller began it.
-// It may end before a later caller's time does, who then begins another.
-func (f *flights) do(ctx context.Context, name string, need time.Time, fn query) (a *answer, shared bool, err error) {
-	until, ok := ctx.Deadline()
-	if latest := time.Now().Add(f.budget); !ok || until.After(latest) {
-		until = latest
+// do joins the running flight if it satisfies notBefore, and otherwise the one queued behind it.
+// shared reports that another caller created the flight, whose deadline may then be earlier than
+// that of ctx.
+func (f *flights) do(ctx context.Context, name string, notBefore time.Time, fn fetchFunc) (resp *response, shared bool, err error) {
+	deadline, ok := ctx.Deadline()
+	if latest := time.Now().Add(f.timeout); !ok || deadline.After(latest) {
+		deadline = latest
 	}
 	f.mu.Lock()
 	if f.closed {
@@ -97,20 +94,20 @@ func (f *flights) do(ctx context.Context, name string, need time.Time, fn query)
 	fl := f.m[name]
 	switch {
 	case fl == nil:
-		fl = &flight{name: name, fn: fn, need: need, until: until, done: make(chan struct{})}
+		fl = &flight{name: name, fn: fn, notBefore: notBefore, deadline: deadline, done: make(chan struct{})}
 		f.run(fl)
-	case !need.After(fl.need):
+	case !notBefore.After(fl.notBefore):
 		shared = true
 	case fl.next == nil:
-		fl.next = &flight{name: name, fn: fn, need: need, until: until, done: make(chan struct{})}
+		fl.next = &flight{name: name, fn: fn, notBefore: notBefore, deadline: deadline, done: make(chan struct{})}
 		fl = fl.next
 	default:
 		fl, shared = fl.next, true
-		if need.After(fl.need) {
-			fl.need = need
+		if notBefore.After(fl.notBefore) {
+			fl.notBefore = notBefore
 		}
-		if until.After(fl.until) {
-			fl.until = until
+		if deadline.After(fl.deadline) {
+			fl.deadline = deadline
 		}
 	}
 	fl.waiters++
@@ -118,56 +115,55 @@ func (f *flights) do(ctx context.Context, name string, need time.Time, fn query)
 
 	select {
 	case <-fl.done:
-		return fl.answer, shared, fl.err
+		return fl.response, shared, fl.err
 	case <-ctx.Done():
 		f.leave(fl)
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return nil, shared, fl.state.late()
+			return nil, shared, fl.progress.timeoutError()
 		}
-		return nil, shared, fmt.Errorf("wait for an answer about names: %w", ctx.Err())
+		return nil, shared, fmt.Errorf("wait for metadata: %w", ctx.Err())
 	}
 }
 
-// run begins a query. Callers hold mu.
+// run starts a flight. f.mu must be held.
 func (f *flights) run(fl *flight) {
-	ctx, cancel := context.WithDeadline(f.ctx, fl.until)
+	ctx, cancel := context.WithDeadline(f.ctx, fl.deadline)
 	fl.cancel = cancel
 	f.m[fl.name] = fl
 	f.done.Add(1)
-	need := fl.need
+	notBefore := fl.notBefore
 	go func() {
 		defer f.done.Done()
 		defer cancel()
-		a, err := fl.fn(ctx, need, &fl.state)
+		resp, err := fl.fn(ctx, notBefore, &fl.progress)
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		f.end(fl, a, err)
+		f.end(fl, resp, err)
 	}()
 }
 
-// end hands out what a query brought, and lets the next begin, unless the answer
-// is young enough for its callers as well.
-// Callers hold mu.
-func (f *flights) end(fl *flight, a *answer, err error) {
+// end publishes a result and starts the queued flight, unless the result satisfies it too. f.mu
+// must be held.
+func (f *flights) end(fl *flight, resp *response, err error) {
 	if err != nil && f.ctx.Err() != nil {
 		err = ErrClosed
 	}
 	if f.m[fl.name] == fl {
 		delete(f.m, fl.name)
 	}
-	fl.answer, fl.err = a, err
+	fl.response, fl.err = resp, err
 	close(fl.done)
 	next := fl.next
 	switch {
 	case next == nil || next.waiters == 0:
-	case f.closed || err == nil && !a.asked.Before(next.need):
-		f.end(next, a, err)
+	case f.closed || err == nil && !resp.fetched.Before(next.notBefore):
+		f.end(next, resp, err)
 	default:
 		f.run(next)
 	}
 }
 
-// leave says that one waits no more. Nobody joins a query that was cancelled.
+// leave removes a waiter and cancels the flight if none remain.
 func (f *flights) leave(fl *flight) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -180,8 +176,8 @@ func (f *flights) leave(fl *flight) {
 	delete(f.m, running.name)
 }
 
-// pauseFor pauses and reports whether ctx goes on.
-func pauseFor(ctx context.Context, pause time.Duration) bool {
+// sleep waits for pause and returns false if ctx is done first.
+func sleep(ctx context.Context, pause time.Duration) bool {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	select {

@@ -1,20 +1,11 @@
-// Package meta asks for metadata once: HEADs and listing pages, cached with the
-// time at which the origin was asked.
+// Package meta caches HEAD responses and LIST pages for all users of a node.
 //
-// It promises: an answer is never older than the caller allows; for one name there
-// and identity is one query on its way, however many ask, here or from peers; a caller who wants
-// an answer younger than the query on its way shares the next one with all
-// who do; that there is no such object is an answer as well, and so is, for a moment, that
-// the origin denies one; answers are shown to the
-// identity on whose behalf the origin was asked, and to nobody else. Memory is bounded,
-// a page of a thousand names takes some 30 KB; the store may forget at any time, and then
-// the origin is asked again.
+// Each caller states the maximum age it accepts. Concurrent requests share one fetch, and
+// [Config.Peers] extends that to the cluster. Missing objects are cached, as are denials for a
+// short time. A response is visible only to the identity that fetched it.
 //
-// It leaves to others: which node asks the origin ([Config.Peers]), what a
-// mount's consistency allows (fuse), retries at the origin (objstore.Retry).
-//
-// It is a part of the read path that stands beside package cache; neither imports
-// the other.
+// If the origin is unreachable, callers that set [objstore.Query.AllowStale] are served from
+// expired responses, which persist across restarts, and from the manifests of pinned datasets.
 package meta
 
 import (
@@ -29,70 +20,79 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
-// Defaults of a [Config].
+// Defaults for [Config].
 const (
-	DefaultMemoryBytes = 64 << 20 // two million names in pages
+	DefaultMemoryBytes = 64 << 20 // about two million listed keys
 	DefaultTimeout     = 60 * time.Second
 )
 
-// refusalTTL is how long it is remembered that somebody may not know: a program that tries again and
-// again costs the origin one request in this time, and a permission that is granted is seen this much later.
-const refusalTTL = 5 * time.Second
+// denialTTL is how long a denial is cached. It limits both the request rate of a retry loop and the
+// delay before a new permission takes effect.
+const denialTTL = 5 * time.Second
 
-// Config is what a [Cache] stands on.
+// Config configures a [Cache]. Only Origins is required.
 type Config struct {
 	Origins objstore.Origins
-	// Peers answers for the cluster, or says [chunk.ErrNotHeld]: then this node asks
-	// the origin. It is told the query's Hops. nil: there are none.
+	// Peers forwards a request to its owner. It returns [chunk.ErrNotHeld] if this node should
+	// query the origin.
 	Peers objstore.Metadata
 
-	// Replaced, unless nil, is told which versions of a bucket's objects are current no
-	// more, by an answer of the origin that differs from the one before, forgotten or not. What the
-	// store had to drop is not noticed. It must not block.
+	// Replaced receives the versions that a new origin response shows to be overwritten or deleted,
+	// if the previous response is still in memory. It must not block.
 	Replaced func(b objstore.Bucket, old []objstore.Info)
 
-	MemoryBytes int64         // of cached answers
-	Timeout     time.Duration // how long a caller waits for an answer, whoever is asked, retries included
+	// Pinned returns the local manifests of a bucket's pinned datasets. They must
+	// have been listed with the node's identity, which alone may see them.
+	Pinned func(objstore.Bucket) []*manifest.Reader
+	// State persists the responses of the node's identity, up to StateBytes.
+	State      StateStore
+	StateBytes int64
+
+	MemoryBytes int64         // limit for cached responses
+	Timeout     time.Duration // per call, including retries
 	Logger      *slog.Logger
 }
 
-// Stats counts what a [Cache] did since it was made.
+// Stats holds the counters of a [Cache].
 type Stats struct {
-	Hits        atomic.Int64 // answered from memory
-	Shared      atomic.Int64 // answered by a query that another caller began
-	PeerQueries atomic.Int64 // asked of peers
-	Heads       atomic.Int64 // asked of the origin
-	Lists       atomic.Int64 // asked of the origin
-	Errors      atomic.Int64 // queries that ended without an answer
-	Invalidated atomic.Int64 // answers dropped by Forget
+	Hits        atomic.Int64 // served from memory
+	Shared      atomic.Int64 // joined another caller's fetch
+	PeerQueries atomic.Int64 // sent to peers
+	Heads       atomic.Int64 // sent to the origin
+	Lists       atomic.Int64 // sent to the origin
+	Errors      atomic.Int64 // failed fetches
+	Invalidated atomic.Int64 // responses affected by Invalidate
 }
 
-// ErrClosed says that the cache was closed.
+// ErrClosed is returned by a closed Cache.
 var ErrClosed = errors.New("metadata cache is closed")
 
-// Cache implements [objstore.Names]. Its methods are safe for concurrent use.
+// A Cache implements [objstore.Metadata]. It is safe for concurrent use.
 type Cache struct {
-	cfg   Config
-	stats Stats
-	store store
-	gone  goneVersions
+	cfg      Config
+	stats    Stats
+	store    store
+	dirty    atomic.Bool // the store changed since the last save
+	fallback *fallback
+	outages  outages
+	stale    staleVersions
 
-	// Queries on their way: to the cluster, by what is asked and hops, so that
-	// none waits for one that waits for it; and to the origin, by what is asked.
+	// Cluster flights are keyed by hop count as well, so that a forwarding loop cannot deadlock.
 	cluster, origin *flights
 
-	mu        sync.Mutex
-	forgotten []forgotten // since QueryBudget ago, oldest first
+	mu            sync.Mutex
+	invalidations []invalidation // those that a running fetch may predate, oldest first
 }
 
 var _ objstore.Metadata = (*Cache)(nil)
 
-// New returns a cache; close it.
+// New returns a Cache. The caller must close it.
 func New(cfg Config) (*Cache, error) {
 	if cfg.Origins == nil {
-		return nil, errors.New("metadata cache: origins are needed")
+		return nil, errors.New("metadata cache: Origins is required")
 	}
 	if cfg.MemoryBytes <= 0 {
 		cfg.MemoryBytes = DefaultMemoryBytes
@@ -107,199 +107,215 @@ func New(cfg Config) (*Cache, error) {
 	if err := c.store.open(cfg.MemoryBytes); err != nil {
 		return nil, fmt.Errorf("metadata cache: %w", err)
 	}
+	c.fallback = newFallback(&c.store, cfg)
+	c.load()
 	return c, nil
 }
 
-// Run waits until ctx ends, then closes the cache.
+// Run saves the cache periodically, and a last time when ctx is done.
 func (c *Cache) Run(ctx context.Context) error {
-	<-ctx.Done()
-	c.Close()
+	for sleep(ctx, saveInterval) {
+		c.save()
+	}
+	c.save()
 	return nil
 }
 
-// Close ends all queries and waits for them. Callers get [ErrClosed].
+// Close cancels all fetches, whose callers get [ErrClosed], and waits for them.
 func (c *Cache) Close() {
 	c.cluster.close()
 	c.origin.close()
 	c.store.close()
 }
 
-// Stats returns the counters, which go on counting.
+// Stats returns the live counters.
 func (c *Cache) Stats() *Stats { return &c.stats }
 
-// Head implements [objstore.Names].
+// Head implements [objstore.Metadata].
 func (c *Cache) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	a, age, err := c.ask(ctx, q, question{bucket: q.Bucket, who: q.Access.Identity, name: key})
+	resp, age, err := c.get(ctx, q, request{bucket: q.Bucket, identity: q.Access.Identity, name: key})
 	switch {
 	case err != nil:
 		return objstore.Info{}, age, err
-	case a.refused != nil:
-		return objstore.Info{}, age, a.refused
-	case a.missing:
+	case resp.denied != nil:
+		return objstore.Info{}, age, resp.denied
+	case resp.missing:
 		return objstore.Info{}, age, fmt.Errorf("head %q: %w", key, objstore.ErrNotExist)
 	}
-	return a.info, age, nil
+	return resp.info, age, nil
 }
 
-// List implements [objstore.Names].
+// List implements [objstore.Metadata].
 func (c *Cache) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	a, age, err := c.ask(ctx, q, question{bucket: q.Bucket, who: q.Access.Identity, name: req.Prefix, list: true, req: req})
+	resp, age, err := c.get(ctx, q, request{bucket: q.Bucket, identity: q.Access.Identity, name: req.Prefix, list: true, req: req})
 	switch {
 	case err != nil:
 		return objstore.Page{}, age, err
-	case a.refused != nil:
-		return objstore.Page{}, age, a.refused
+	case resp.denied != nil:
+		return objstore.Page{}, age, resp.denied
 	}
-	page, err := decodePage(a.page)
+	page, err := decodePage(resp.page)
 	if err != nil {
-		return objstore.Page{}, age, fmt.Errorf("list %q: %w", req.Prefix, err) // our own memory: cannot be
+		return objstore.Page{}, age, fmt.Errorf("list %q: %w", req.Prefix, err)
 	}
 	return page, age, nil
 }
 
-// ask answers from memory, by a query on its way, or by a new one.
-func (c *Cache) ask(ctx context.Context, q objstore.Query, qu question) (*answer, time.Duration, error) {
-	began := time.Now()
-	need := began.Add(-max(0, q.MaxAge))
-	if t := c.forgottenAt(qu); t.After(need) {
-		need = t
+// get returns a response and its age.
+func (c *Cache) get(ctx context.Context, q objstore.Query, r request) (*response, time.Duration, error) {
+	start := time.Now()
+	notBefore := start.Add(-max(0, q.MaxAge))
+	if t := c.invalidatedAt(r); t.After(notBefore) {
+		notBefore = t
 	}
-	if q.MaxAge > 0 {
-		if a := c.store.get(qu); a.holds(need, began) && c.gone.since(a).IsZero() {
-			c.stats.Hits.Add(1)
-			return a, time.Since(a.asked), nil
+	fetch := func(ctx context.Context) (*response, error) {
+		resp, err := c.fetch(ctx, q, r, notBefore)
+		if err != nil {
+			return nil, err
 		}
+		if !resp.fetched.Before(start.Add(-outageThreshold)) {
+			c.outages.end(r)
+		}
+		if at := c.stale.since(resp); !at.IsZero() { // the owner may not know yet
+			return c.fetch(ctx, q, r, at.Add(1))
+		}
+		return resp, nil
 	}
-	a, err := c.query(ctx, q, qu, need)
-	if err == nil {
-		if at := c.gone.since(a); !at.IsZero() { // who answered has not heard of it
-			a, err = c.query(ctx, q, qu, at.Add(1))
-		}
+	var err error
+	resp := c.store.get(r)
+	switch {
+	case q.MaxAge > 0 && resp.satisfies(notBefore, start) && c.stale.since(resp).IsZero():
+		c.stats.Hits.Add(1)
+	case q.AllowStale:
+		resp, err = c.fetchOrFallBack(ctx, r, fetch)
+	default:
+		resp, err = fetch(ctx)
 	}
 	if err != nil {
 		return nil, 0, err
 	}
-	return a, time.Since(a.asked), nil
+	return resp, time.Since(resp.fetched), nil
 }
 
-// query gets an answer that the origin was asked for at need or later.
-func (c *Cache) query(ctx context.Context, q objstore.Query, qu question, need time.Time) (*answer, error) {
-	key := qu.key()
+// fetch returns a response fetched at notBefore or later.
+func (c *Cache) fetch(ctx context.Context, q objstore.Query, r request, notBefore time.Time) (*response, error) {
+	key := r.key()
 	if c.cfg.Peers == nil {
-		return c.wait(ctx, c.origin, key, need, c.fromOrigin(qu, q.Access))
+		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, q.Access))
 	}
-	return c.wait(ctx, c.cluster, fmt.Sprintf("%d %s", q.Hops, key), need, func(ctx context.Context, need time.Time, s *state) (*answer, error) {
-		return c.askCluster(ctx, need, q, qu, s)
+	return c.wait(ctx, c.cluster, fmt.Sprintf("%d %s", q.Hops, key), notBefore, func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
+		return c.fetchCluster(ctx, notBefore, q, r, s)
 	})
 }
 
-// wait gets an answer within the caller's budget, by a second query when one that others
-// began ended without an answer in theirs.
-func (c *Cache) wait(parent context.Context, fl *flights, name string, need time.Time, fn query) (*answer, error) {
+// wait joins a flight. It retries if a shared flight fails before this caller's deadline.
+func (c *Cache) wait(parent context.Context, fl *flights, name string, notBefore time.Time, fn fetchFunc) (*response, error) {
 	ctx, cancel := context.WithTimeout(parent, c.cfg.Timeout)
 	defer cancel()
 	end, _ := ctx.Deadline()
 	for {
-		a, shared, err := fl.do(ctx, name, need, fn)
+		resp, shared, err := fl.do(ctx, name, notBefore, fn)
 		if shared {
 			c.stats.Shared.Add(1)
 		}
-		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minAgain || !pauseFor(ctx, firstPause) {
-			return a, err
+		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minRetryTime || !sleep(ctx, firstPause) {
+			return resp, err
 		}
 	}
 }
 
-// Forget ends the use of all answers about the names under a prefix, and those on their
-// way to callers who ask from now on. It returns how many there were.
+// Invalidate prevents further use of the responses, cached or in flight, that concern keys under
+// prefix. It returns the number of cached responses affected.
 func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
 	now := time.Now()
 	c.mu.Lock()
-	c.forgotten = append(c.expired(now), forgotten{bucket: bucket, prefix: prefix, at: now})
-	if len(c.forgotten) > maxForgotten { // rather forget too much
-		c.forgotten = append(c.forgotten[:0], forgotten{all: true, at: now})
+	c.invalidations = append(c.recentInvalidations(now), invalidation{bucket: bucket, prefix: prefix, at: now})
+	if len(c.invalidations) > maxInvalidations { // collapse into one that covers everything
+		c.invalidations = append(c.invalidations[:0], invalidation{all: true, at: now})
 	}
 	c.mu.Unlock()
-	f := forgotten{bucket: bucket, prefix: prefix}
-	dropped := c.store.forget(func(a *answer) bool { return f.covers(a.question) })
+	f := invalidation{bucket: bucket, prefix: prefix}
+	dropped := c.store.invalidate(func(resp *response) bool { return f.covers(resp.request) })
+	c.fallback.reset()
+	c.dirty.Store(true)
 	c.stats.Invalidated.Add(int64(dropped))
 	return dropped
 }
 
-// maxForgotten bounds the prefixes forgotten within one query's budget.
-const maxForgotten = 256
+// maxInvalidations limits Cache.invalidations.
+const maxInvalidations = 256
 
-// forgotten is one Forget.
-type forgotten struct {
+// An invalidation records a call to Invalidate.
+type invalidation struct {
 	bucket objstore.Bucket
 	prefix string
 	at     time.Time
 	all    bool
 }
 
-// covers reports whether an answer to qu may tell of a name under the prefix.
-func (f forgotten) covers(qu question) bool {
+// covers reports whether the response to a request can include a key under the prefix.
+func (f invalidation) covers(r request) bool {
 	if f.all {
 		return true
 	}
-	return f.bucket == qu.bucket &&
-		(strings.HasPrefix(qu.name, f.prefix) || qu.list && strings.HasPrefix(f.prefix, qu.name))
+	return f.bucket == r.bucket &&
+		(strings.HasPrefix(r.name, f.prefix) || r.list && strings.HasPrefix(f.prefix, r.name))
 }
 
-// forgottenAt returns since when answers to qu count: those that were asked for
-// before were forgotten.
-func (c *Cache) forgottenAt(qu question) (t time.Time) {
+// invalidatedAt returns the earliest fetch time that is still valid for a request.
+func (c *Cache) invalidatedAt(r request) (t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, f := range c.forgotten {
-		if f.covers(qu) {
-			t = f.at.Add(1) // later than that
+	for _, f := range c.invalidations {
+		if f.covers(r) {
+			t = f.at.Add(1)
 		}
 	}
 	return t
 }
 
-// expired returns c.forgotten without what no query can be older than. Callers hold mu.
-func (c *Cache) expired(now time.Time) []forgotten {
+// recentInvalidations drops the invalidations that no running fetch can predate. c.mu must be held.
+func (c *Cache) recentInvalidations(now time.Time) []invalidation {
 	i := 0
-	for i < len(c.forgotten) && now.Sub(c.forgotten[i].at) > 2*c.cfg.Timeout {
+	for i < len(c.invalidations) && now.Sub(c.invalidations[i].at) > 2*c.cfg.Timeout {
 		i++
 	}
-	return append(c.forgotten[:0], c.forgotten[i:]...)
+	return append(c.invalidations[:0], c.invalidations[i:]...)
 }
 
-// keep stores an answer unless it was forgotten since it was asked for.
-func (c *Cache) keep(a *answer) {
+// put caches a response unless it was invalidated in flight.
+func (c *Cache) put(resp *response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, f := range c.forgotten {
-		if f.covers(a.question) && !a.asked.After(f.at) {
+	for _, f := range c.invalidations {
+		if f.covers(resp.request) && !resp.fetched.After(f.at) {
 			return
 		}
 	}
-	c.store.set(a)
+	c.store.set(resp)
+	c.dirty.Store(true)
 }
 
-// askCluster asks the peers, and the origin when they say that it is this
-// node's turn. Transient errors are tried again until ctx ends; then the last one is returned.
-func (c *Cache) askCluster(ctx context.Context, need time.Time, q objstore.Query, qu question, s *state) (*answer, error) {
+// fetchCluster queries the owner, or the origin if this node is the owner. It retries transient
+// errors until ctx is done.
+func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, q objstore.Query, r request, s *progress) (*response, error) {
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
-		a, err := c.askPeers(ctx, need, q, qu)
+		resp, err := c.fetchPeers(ctx, notBefore, q, r)
 		switch {
 		case err == nil:
-			c.keep(a)
-			return a, nil
+			c.put(resp)
+			return resp, nil
 		case errors.Is(err, chunk.ErrNotCached):
 			s.atOrigin.Store(true)
-			a, _, err = c.origin.do(ctx, qu.key(), need, c.fromOrigin(qu, q.Access))
+			resp, _, err = c.origin.do(ctx, r.key(), notBefore, c.fromOrigin(r, q.Access))
 			if err == nil || errors.Is(err, ErrClosed) {
-				return a, err
+				return resp, err
 			}
 			if ctx.Err() == nil {
-				s.atOrigin.Store(false) // the peers again
+				s.atOrigin.Store(false)
 			}
 		}
-		if objstore.IsPermanent(err) && !ofContext(err) {
+		if objstore.IsPermanent(err) && !isContextError(err) {
 			c.stats.Errors.Add(1)
 			return nil, err
 		}
@@ -307,101 +323,100 @@ func (c *Cache) askCluster(ctx context.Context, need time.Time, q objstore.Query
 			s.last.Store(&err)
 		}
 		end, _ := ctx.Deadline()
-		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minAgain || !pauseFor(ctx, pause) {
+		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime || !sleep(ctx, pause) {
 			c.stats.Errors.Add(1)
-			return nil, s.late()
+			return nil, s.timeoutError()
 		}
 	}
 }
 
-// Pauses between attempts double from the first on. An origin that has not answered
-// somebody in his time is asked again only if there is some left.
+// Retry delays double from firstPause to maxPause. A retry needs minRetryTime before the deadline.
 const (
-	firstPause = 50 * time.Millisecond
-	maxPause   = 2 * time.Second
-	minAgain   = time.Second
+	firstPause   = 50 * time.Millisecond
+	maxPause     = 2 * time.Second
+	minRetryTime = time.Second
 )
 
-// ofContext reports whether err is some context's end, which says nothing about the name.
-func ofContext(err error) bool {
+func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-func (c *Cache) askPeers(ctx context.Context, need time.Time, q objstore.Query, qu question) (*answer, error) {
-	began := time.Now()
-	if q.MaxAge = began.Sub(need); q.MaxAge < time.Millisecond {
+func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, q objstore.Query, r request) (*response, error) {
+	start := time.Now()
+	if q.MaxAge = start.Sub(notBefore); q.MaxAge < time.Millisecond {
 		q.MaxAge = 0
 	}
+	q.AllowStale = false
 	c.stats.PeerQueries.Add(1)
 	var age time.Duration
 	var err error
-	a := &answer{question: qu}
-	if qu.list {
+	resp := &response{request: r}
+	if r.list {
 		var page objstore.Page
-		page, age, err = c.cfg.Peers.List(ctx, q, qu.req)
-		a.page = encodePage(page)
+		page, age, err = c.cfg.Peers.List(ctx, q, r.req)
+		resp.page = encodePage(page)
 	} else {
-		a.info, age, err = c.cfg.Peers.Head(ctx, q, qu.name)
+		resp.info, age, err = c.cfg.Peers.Head(ctx, q, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
-			a.missing, err = true, nil
+			resp.missing, err = true, nil
 		}
 	}
-	// The age was told at some moment of the call; the origin was not asked earlier
-	// than this, and not before need when the peer kept to MaxAge.
-	a.asked = began.Add(-age)
-	if a.asked.Before(need) && age <= time.Since(need) {
-		a.asked = need
+	// The peer measured the age during the call, so start-age is a lower bound. So is notBefore if
+	// the peer honored MaxAge.
+	resp.fetched = start.Add(-age)
+	if resp.fetched.Before(notBefore) && age <= time.Since(notBefore) {
+		resp.fetched = notBefore
 	}
 	if errors.Is(err, objstore.ErrPermission) {
-		return refusal(qu, a.asked, err, c.store.last(qu)), nil
+		return denial(r, resp.fetched, err, c.store.last(r)), nil
 	}
-	return a, err
+	return resp, err
 }
 
-// fromOrigin is the query that asks the origin. Of those who share it the first one's grant
-// counts: all have one identity.
-func (c *Cache) fromOrigin(qu question, as chunk.Access) query {
-	return func(ctx context.Context, need time.Time, s *state) (*answer, error) {
-		if a := c.store.get(qu); a.holds(need, time.Now()) {
-			return a, nil // came since the caller looked
+// fromOrigin returns a fetchFunc that queries the origin. Callers that share it have the same
+// identity.
+func (c *Cache) fromOrigin(r request, as chunk.Access) fetchFunc {
+	return func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
+		if resp := c.store.get(r); resp.satisfies(notBefore, time.Now()) {
+			return resp, nil // cached in the meantime
 		}
 		s.atOrigin.Store(true)
-		a, err := c.askOrigin(ctx, qu, as)
+		resp, err := c.fetchOrigin(ctx, r, as)
 		if err != nil && ctx.Err() != nil {
-			err = fmt.Errorf("%s %q: %w: %v", qu.op(), qu.name, errLate, err) // not a context's end
+			err = fmt.Errorf("%s %q: %w: %v", r.op(), r.name, errTimeout, err) // %v hides the context error from other callers
 		}
-		return a, objstore.Unavailable(err)
+		return resp, objstore.Unavailable(err)
 	}
 }
 
-func (c *Cache) askOrigin(ctx context.Context, qu question, as chunk.Access) (*answer, error) {
-	a := &answer{question: qu, asked: time.Now()}
-	store, err := objstore.OpenAs(ctx, c.cfg.Origins, qu.bucket, as)
+func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*response, error) {
+	resp := &response{request: r, fetched: time.Now()}
+	store, err := objstore.OpenAs(ctx, c.cfg.Origins, r.bucket, as)
 	switch {
 	case err != nil:
-	case qu.list:
+	case r.list:
 		c.stats.Lists.Add(1)
 		var page objstore.Page
-		page, err = store.List(ctx, qu.req)
-		a.page = encodePage(page)
+		page, err = store.List(ctx, r.req)
+		resp.page = encodePage(page)
 	default:
 		c.stats.Heads.Add(1)
-		a.info, err = store.Head(ctx, qu.name)
+		resp.info, err = store.Head(ctx, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
-			a.missing, err = true, nil
+			resp.missing, err = true, nil
 		}
 	}
 	if err != nil {
 		c.stats.Errors.Add(1)
-		c.cfg.Logger.Warn("no answer about names", "op", qu.op(), "bucket", qu.bucket.Name, "name", qu.name, "error", err)
+		c.cfg.Logger.Warn("metadata request failed", "op", r.op(), "bucket", r.bucket.Name, "name", r.name, "error", err)
 		if !errors.Is(err, objstore.ErrPermission) {
 			return nil, err
 		}
-		a = refusal(qu, a.asked, err, c.store.last(qu))
-		c.keep(a)
-		return a, nil
+		resp = denial(r, resp.fetched, err, c.store.last(r))
+		c.put(resp)
+		return resp, nil
 	}
-	c.compare(a)
-	c.keep(a)
-	return a, nil
+	c.compare(resp)
+	c.put(resp)
+	return resp, nil
 }

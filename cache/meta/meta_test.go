@@ -49,12 +49,12 @@ func wantRequests(t *testing.T, origin *objstoretest.Mem, op objstore.Op, want i
 	}
 }
 
-func TestAnswersAreCachedWithTheirAge(t *testing.T) {
+func TestResponseAge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, origin := newCache(t, nil)
 		defer c.Close()
 		info := origin.Put("k", []byte("abc"))
-		ask := func(max time.Duration, wantAge time.Duration, requests int64) {
+		check := func(max time.Duration, wantAge time.Duration, requests int64) {
 			t.Helper()
 			got, age, err := c.Head(t.Context(), maxAge(max), "k")
 			if err != nil || got != info || age != wantAge {
@@ -63,18 +63,18 @@ func TestAnswersAreCachedWithTheirAge(t *testing.T) {
 			c.store.r.Wait()
 			wantRequests(t, origin, objstore.OpHead, requests)
 		}
-		ask(time.Minute, 0, 1)
+		check(time.Minute, 0, 1)
 		time.Sleep(40 * time.Second)
-		ask(time.Minute, 40*time.Second, 1)
-		ask(0, 0, 2)
+		check(time.Minute, 40*time.Second, 1)
+		check(0, 0, 2)
 		time.Sleep(61 * time.Second)
-		ask(time.Minute, 0, 3)
-		ask(1<<62, 0, 3)
+		check(time.Minute, 0, 3)
+		check(1<<62, 0, 3)
 
 		for range 2 {
 			_, age, err := c.Head(t.Context(), maxAge(time.Minute), "none")
 			if !errors.Is(err, objstore.ErrNotExist) || age > time.Minute {
-				t.Errorf("of no key: got %v, age %v", err, age)
+				t.Errorf("missing key: got %v, age %v", err, age)
 			}
 			c.store.r.Wait()
 			time.Sleep(time.Second)
@@ -111,16 +111,15 @@ func TestManyCallersShareOneQuery(t *testing.T) {
 	})
 }
 
-// A query that began before a caller with MaxAge 0 is too old for it; all such
-// callers share the next.
+// Callers with MaxAge 0 cannot use a fetch that started earlier, so they share the next one.
 func TestFreshCallersShareTheNextQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, origin := newCache(t, nil)
 		defer c.Close()
-		old := origin.Put("k", []byte("old"))
+		origin.Put("k", []byte("old"))
 		gate := origin.Hold(objstore.OpHead)
 		var wg sync.WaitGroup
-		ask := func(max time.Duration, etag string) {
+		check := func(max time.Duration, etag string) {
 			wg.Go(func() {
 				got, _, err := c.Head(t.Context(), maxAge(max), "k")
 				if err != nil || etag != "" && got.ETag != etag {
@@ -128,21 +127,20 @@ func TestFreshCallersShareTheNextQuery(t *testing.T) {
 				}
 			})
 		}
-		ask(time.Minute, "")
+		check(time.Minute, "")
 		synctest.Wait()
 		time.Sleep(time.Second)
-		fresh := origin.Put("k", []byte("new")) // Mem answers with what there is when the gate opens
+		fresh := origin.Put("k", []byte("new")) // visible once the gate opens
 		for range 50 {
-			ask(0, fresh.ETag)
+			check(0, fresh.ETag)
 		}
 		for range 50 {
-			ask(time.Minute, "")
+			check(time.Minute, "")
 		}
 		synctest.Wait()
 		gate.Open()
 		wg.Wait()
 		wantRequests(t, origin, objstore.OpHead, 2)
-		_ = old
 	})
 }
 
@@ -159,7 +157,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := len(c.origin.m); n != 0 {
-			t.Errorf("%d queries go on", n)
+			t.Errorf("%d flights still running", n)
 		}
 		done := make(chan error)
 		go func() {
@@ -168,7 +166,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 		}()
 		time.Sleep(DefaultTimeout + time.Second)
 		if err := <-done; !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) {
-			t.Errorf("behind the budget: got %v", err)
+			t.Errorf("after the timeout: got %v", err)
 		}
 		go func() {
 			_, _, err := c.Head(t.Context(), maxAge(0), "k")
@@ -182,14 +180,14 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 	})
 }
 
-func TestForget(t *testing.T) {
+func TestInvalidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, origin := newCache(t, nil)
 		defer c.Close()
 		for _, k := range []string{"a/x", "a/y", "b/x"} {
 			origin.Put(k, []byte(k))
 		}
-		ask := func() {
+		check := func() {
 			for _, k := range []string{"a/x", "a/y", "b/x"} {
 				if _, _, err := c.Head(t.Context(), maxAge(time.Hour), k); err != nil {
 					t.Error(err)
@@ -203,22 +201,22 @@ func TestForget(t *testing.T) {
 			c.store.r.Wait()
 			time.Sleep(time.Second)
 		}
-		ask()
+		check()
 		for _, step := range []struct {
 			bucket, prefix string
-			heads, lists   int64 // requests to the origin so far, after asking again
+			heads, lists   int64 // cumulative origin requests
 		}{
-			{"b", "zz", 3, 4}, // what lists everything may tell of zz
+			{"b", "zz", 3, 4}, // affects the listing of the whole bucket
 			{"b", "a/x", 4, 6}, {"b", "a/", 6, 8}, {"c", "", 6, 8}, {"b", "", 9, 11},
 		} {
 			c.Invalidate(objstore.Bucket{Origin: bucket.Origin, Name: step.bucket}, step.prefix)
 			time.Sleep(time.Second)
-			ask()
+			check()
 			wantRequests(t, origin, objstore.OpHead, step.heads)
 			wantRequests(t, origin, objstore.OpList, step.lists)
 		}
 
-		// An answer on its way when it was forgotten is neither kept nor given to later callers.
+		// A response invalidated in flight is neither cached nor shared with later callers.
 		gate := origin.Hold(objstore.OpHead)
 		done := make(chan bool)
 		go func() {
@@ -238,16 +236,16 @@ func TestForget(t *testing.T) {
 		<-done
 		wantRequests(t, origin, objstore.OpHead, 1)
 
-		for i := range 2 * maxForgotten {
+		for i := range 2 * maxInvalidations {
 			c.Invalidate(bucket, fmt.Sprint(i))
 		}
-		if n := len(c.forgotten); n > maxForgotten {
-			t.Errorf("%d prefixes remembered as forgotten", n)
+		if n := len(c.invalidations); n > maxInvalidations {
+			t.Errorf("%d invalidations retained", n)
 		}
 	})
 }
 
-// ring of caches, each of which believes that another is the owner.
+// peers forwards the requests of node self to node owner[self].
 type peers struct {
 	nodes []*Cache
 	owner []int
@@ -267,7 +265,7 @@ func (p peers) Head(ctx context.Context, q objstore.Query, key string) (objstore
 	if err != nil {
 		return objstore.Info{}, 0, err
 	}
-	if end, ok := ctx.Deadline(); ok { // as package peer does, for the way back
+	if end, ok := ctx.Deadline(); ok { // leave time for the reply, as package peer does
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, end.Add(-time.Until(end)/10))
 		defer cancel()
@@ -285,10 +283,10 @@ func (p peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequ
 
 // SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once
 // per TTL.
-func TestClusterAsksOnce(t *testing.T) {
+func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int
-		max   int64 // requests of each kind
+		max   int64 // origin requests per distinct request
 	}{{[]int{2, 2, 2, 2}, 1}, {[]int{1, 0}, 2}, {[]int{1, 2, 0}, 3}} {
 		t.Run(fmt.Sprint(tc.owner), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -347,7 +345,7 @@ func (b *brokenPeers) Head(context.Context, objstore.Query, string) (objstore.In
 	return objstore.Info{}, 0, chunk.ErrNotCached
 }
 
-func TestTransientErrorsOfPeersAreTriedAgain(t *testing.T) {
+func TestTransientPeerErrorsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &brokenPeers{fails: 5, err: errors.New("broken pipe")}
 		c, origin := newCache(t, func(c *Config) { c.Peers = p })
@@ -363,13 +361,12 @@ func TestTransientErrorsOfPeersAreTriedAgain(t *testing.T) {
 		p.fails = 1e9
 		p.err = errors.New("broken pipe")
 		if _, _, err := c.Head(t.Context(), maxAge(0), "k"); !errors.Is(err, p.err) {
-			t.Errorf("behind the budget: got %v", err)
+			t.Errorf("after the timeout: got %v", err)
 		}
 	})
 }
 
-// TestRandomOperations compares with an origin that changes: no answer may be older
-// than its caller allows, and its age is true.
+// TestRandomOperations checks response ages against a changing origin.
 func TestRandomOperations(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -384,7 +381,7 @@ func TestRandomOperations(t *testing.T) {
 			})
 			defer nodes[i].Close()
 		}
-		changed := map[string]time.Time{} // when the version before the current one ended
+		changed := map[string]time.Time{} // time of the last overwrite
 		var mu sync.Mutex
 		etags := map[string]string{}
 		for range 2000 {
@@ -408,8 +405,8 @@ func TestRandomOperations(t *testing.T) {
 				if age > max+time.Millisecond {
 					t.Errorf("age %v of at most %v", age, max)
 				}
-				if asked := time.Now().Add(-age); info.ETag != etags[k] && asked.After(changed[k]) {
-					t.Errorf("an answer asked for at %v is that of before %v", asked, changed[k])
+				if fetched := time.Now().Add(-age); info.ETag != etags[k] && fetched.After(changed[k]) {
+					t.Errorf("response from %v misses the overwrite at %v", fetched, changed[k])
 				}
 			}
 		}
@@ -478,14 +475,14 @@ func TestMillionNamesStayCached(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	page := encodePage(randomPage(rng, 1000))
 	for i := range 1000 {
-		qu := question{bucket: bucket, name: "imagenet/train/", list: true, req: objstore.ListRequest{Prefix: "imagenet/train/", Token: fmt.Sprint(i)}}
-		c.keep(&answer{question: qu, asked: time.Now(), page: page})
+		r := request{bucket: bucket, name: "imagenet/train/", list: true, req: objstore.ListRequest{Prefix: "imagenet/train/", Token: fmt.Sprint(i)}}
+		c.put(&response{request: r, fetched: time.Now(), page: page})
 		c.store.r.Wait()
 	}
 	n := 0
-	c.store.r.IterValues(func(*answer) bool { n++; return false })
+	c.store.r.IterValues(func(*response) bool { n++; return false })
 	if n != 1000 {
-		t.Errorf("of 1000 pages %d stayed", n)
+		t.Errorf("%d of 1000 pages cached", n)
 	}
 	used := c.store.r.MaxCost() - c.store.r.RemainingCost()
 	t.Logf("a million names: %d MiB", used>>20)

@@ -6,29 +6,28 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// compare tells what a new answer of the origin says is not current any more.
-func (c *Cache) compare(a *answer) {
+// compare reports the versions that a new origin response supersedes.
+func (c *Cache) compare(a *response) {
 	if c.cfg.Replaced == nil {
 		return
 	}
-	old := c.store.last(a.question)
-	if old == nil || old.asked.After(a.asked) {
+	old := c.store.last(a.request)
+	if old == nil || old.fetched.After(a.fetched) {
 		return
 	}
-	if gone := replaced(old, a); len(gone) > 0 {
-		c.cfg.Replaced(a.question.bucket, gone)
+	if stale := replaced(old, a); len(stale) > 0 {
+		c.cfg.Replaced(a.request.bucket, stale)
 	}
 }
 
-// replaced returns the versions in an old answer that a new one to the same question shows
-// to have another successor, or none. Names that may only have moved to another
-// page are not among them.
-func replaced(old, now *answer) (gone []objstore.Info) {
-	if !old.question.list {
+// replaced returns the versions in old that now shows to be overwritten or deleted. It omits keys
+// that may have moved to another page.
+func replaced(old, now *response) (stale []objstore.Info) {
+	if !old.request.list {
 		if !old.missing && (now.missing || !sameVersion(old.info, now.info)) {
-			gone = append(gone, old.info)
+			stale = append(stale, old.info)
 		}
-		return gone
+		return stale
 	}
 	if bytes.Equal(old.page, now.page) {
 		return nil
@@ -48,10 +47,10 @@ func replaced(old, now *answer) (gone []objstore.Info) {
 	whole := before.Next == "" && after.Next == ""
 	for _, o := range before.Objects {
 		if n, ok := current[o.Key]; ok && !sameVersion(o, n) || !ok && whole {
-			gone = append(gone, o)
+			stale = append(stale, o)
 		}
 	}
-	return gone
+	return stale
 }
 
 func sameVersion(a, b objstore.Info) bool { return a.ETag == b.ETag && a.Size == b.Size }

@@ -1,22 +1,22 @@
 package meta
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/dgraph-io/ristretto/v2"
 )
 
-// store keeps answers within a number of bytes. It may drop any of them at any
-// time, one that was just set included. Ristretto must not be used while or
-// after it is closed; here that does nothing.
+// A store is a size-limited set of responses that may evict at any time. Unlike ristretto itself,
+// it is safe to use during and after close.
 type store struct {
 	mu sync.RWMutex
-	r  *ristretto.Cache[string, *answer] // nil when closed
+	r  *ristretto.Cache[string, *response] // nil when closed
 }
 
 func (s *store) open(maxBytes int64) error {
-	r, err := ristretto.NewCache(&ristretto.Config[string, *answer]{
-		NumCounters: max(10_000, maxBytes/100), // half a byte each, in four rows; several for a small answer
+	r, err := ristretto.NewCache(&ristretto.Config[string, *response]{
+		NumCounters: max(10_000, maxBytes/100), // several counters per small response
 		MaxCost:     maxBytes,
 		BufferItems: 64,
 	})
@@ -33,60 +33,69 @@ func (s *store) close() {
 	}
 }
 
-// get returns an answer to a question, or nil.
-func (s *store) get(qu question) *answer {
-	if a := s.last(qu); a != nil && !a.forgotten {
-		return a
+// get returns the valid response to a request, or nil.
+func (s *store) get(r request) *response {
+	if resp := s.last(r); resp != nil && !resp.invalidated {
+		return resp
 	}
 	return nil
 }
 
-// last is get for an answer that may be forgotten.
-func (s *store) last(qu question) *answer {
+// last is like get but includes invalidated responses.
+func (s *store) last(r request) *response {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.r == nil {
 		return nil
 	}
-	a, _ := s.r.Get(qu.key())
-	if a == nil || a.question != qu { // keys are told apart by hashes
+	resp, _ := s.r.Get(r.key())
+	if resp == nil || resp.request != r { // ristretto compares only hashes
 		return nil
 	}
-	return a
+	return resp
 }
 
-// set keeps an answer, if there is room for it, to be found from its return on:
-// whoever finds the query gone finds its answer.
-func (s *store) set(a *answer) {
+// set stores responses. Those that are admitted are visible when set returns.
+func (s *store) set(all ...*response) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if s.r != nil {
-		s.r.Set(a.question.key(), a, a.cost())
+	if s.r == nil {
+		return
+	}
+	for batch := range slices.Chunk(all, 1024) { // ristretto drops sets when its buffer is full
+		for _, resp := range batch {
+			s.r.Set(resp.request.key(), resp, resp.cost())
+		}
 		s.r.Wait()
 	}
 }
 
-// forget marks the answers that match, those that were set before the call
-// included, and returns how many there were. One that is set meanwhile may be lost: the origin is asked once more.
-func (s *store) forget(match func(*answer) bool) int {
+// invalidate marks the matching responses and returns their number. It may overwrite a concurrent
+// set, which costs one more fetch.
+func (s *store) invalidate(match func(*response) bool) int {
+	found := s.filter(match)
+	for i, resp := range found {
+		marked := *resp // responses are immutable
+		marked.invalidated = true
+		found[i] = &marked
+	}
+	s.set(found...)
+	return len(found)
+}
+
+// filter returns the valid responses that match.
+func (s *store) filter(match func(*response) bool) (found []*response) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.r == nil {
-		return 0
+		return nil
 	}
-	s.r.Wait() // sets take effect a little later
-	var found []*answer
-	s.r.IterValues(func(a *answer) bool {
-		if !a.forgotten && match(a) {
-			found = append(found, a)
+	s.r.Wait() // flush buffered sets
+	s.r.IterValues(func(resp *response) bool {
+		if !resp.invalidated && match(resp) {
+			found = append(found, resp)
 		}
 		return false
 	})
-	for _, a := range found {
-		was := *a // answers do not change
-		was.forgotten = true
-		s.r.Set(was.question.key(), &was, was.cost())
-	}
-	s.r.Wait()
-	return len(found)
+	return found
 }

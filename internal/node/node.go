@@ -156,7 +156,10 @@ func (n *Node) judged() {
 
 // joinLayers makes the read path and the names on top of disks, cluster and origins.
 func (n *Node) joinLayers() (err error) {
-	n.names, err = meta.New(meta.Config{Peers: n.cluster.peers, Origins: n.origins, Replaced: n.replaced, Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log})
+	n.names, err = meta.New(meta.Config{
+		Peers: n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
+		Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
+	})
 	if err != nil {
 		return fmt.Errorf("names: %w", err)
 	}
@@ -216,6 +219,7 @@ func (n *Node) Run(ctx context.Context) error {
 		group.Go(func() error { return part(forDisks, e.name, e.run) })
 	}
 	group.Go(func() error { return part(forCluster, "indexes of tars", n.tars.Run) })
+	group.Go(func() error { return part(forCluster, "metadata cache", n.names.Run) })
 	group.Go(func() error {
 		n.mounts.WatchKeeper(forDisks, stop)
 		return nil
@@ -296,4 +300,13 @@ func (n *Node) close() {
 	if err != nil { // somebody holds a buffer that we have waited for: a fault of ours
 		n.log.Error("memory stays behind", "error", err)
 	}
+}
+
+// metadataStateBytes limits the saved metadata cache to 0.5% of the first cache directory.
+func metadataStateBytes(disks *disk.Set) int64 {
+	if len(disks.Dirs()) == 0 {
+		return 0
+	}
+	_, budget := disks.Dirs()[0].Usage()
+	return min(budget/200, meta.DefaultMemoryBytes)
 }

@@ -32,7 +32,7 @@ func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(
 		head:  r.authorize,
 		index: Tars(s.Tars, s.Cache, p).Index,
 		page: func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-			page, _, err := r.metadata.List(ctx, objstore.Query{Bucket: p.Bucket(), MaxAge: r.maxAge}, req)
+			page, _, err := r.metadata.List(ctx, r.query(), req)
 			return page, err
 		},
 	}

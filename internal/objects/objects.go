@@ -73,9 +73,16 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	return &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}, nil
 }
 
+// query returns the freshness that the request needs. A principal that requires authorization
+// never receives stale metadata.
+func (r *request) query() objstore.Query {
+	stale := r.maxAge > 0 && r.principal.AuthTTL() == 0
+	return objstore.Query{Bucket: r.principal.Bucket(), MaxAge: r.maxAge, AllowStale: stale}
+}
+
 // authorize returns the metadata of key if the principal may read the object.
 func (r *request) authorize(ctx context.Context, key string) (objstore.Info, error) {
-	q := objstore.Query{Bucket: r.principal.Bucket(), MaxAge: r.maxAge}
+	q := r.query()
 	if ttl := r.principal.AuthTTL(); ttl > 0 {
 		q.MaxAge = min(q.MaxAge, ttl)
 	}

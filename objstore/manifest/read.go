@@ -11,7 +11,6 @@ import (
 	"io"
 	"sort"
 	"strings"
-	"sync"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/klauspost/compress/zstd"
@@ -24,9 +23,9 @@ import (
 // cachedBlocks is the number of decoded blocks that a Reader keeps for lookups, about 4 MiB.
 const cachedBlocks = 32
 
-var decoder = sync.OnceValues(func() (*zstd.Decoder, error) {
-	return zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxBlockBytes))
-})
+// decoder is created eagerly so that its channels belong to no synctest bubble. NewReader fails
+// only for invalid options.
+var decoder, _ = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxBlockBytes))
 
 // A Source fills p with the manifest's bytes at offset off, or returns an error. It must be safe
 // for concurrent use.
@@ -121,15 +120,11 @@ func (r *Reader) readBlock(ctx context.Context, i int) ([]objstore.Info, error) 
 	if sha256.Sum256(compressed) != ref.sum {
 		return nil, corruptf("checksum mismatch in the block at offset %d", ref.offset)
 	}
-	zr, err := decoder()
-	if err != nil {
-		return nil, err
-	}
 	after := ""
 	if i > 0 {
 		after = r.blocks[i-1].lastKey
 	}
-	raw, err := zr.DecodeAll(compressed, nil)
+	raw, err := decoder.DecodeAll(compressed, nil)
 	entries, ok := parseBlock(raw, after, ref.lastKey)
 	if err != nil || !ok {
 		return nil, corruptf("malformed block at offset %d", ref.offset)

@@ -8,9 +8,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// An origin that has lost a version is asked for the next one once, whoever in the cluster finds out, and answers
-// that do not tell of it stay.
-func TestGoneVersionsAreAskedForOnce(t *testing.T) {
+// The cluster refetches a stale version once and keeps unrelated responses.
+func TestMarkStaleRefetchesOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		owner, origin := newCache(t, nil)
 		defer owner.Close()
@@ -22,7 +21,7 @@ func TestGoneVersionsAreAskedForOnce(t *testing.T) {
 			defer c.Close()
 			all = append(all, c)
 		}
-		ask := func(c *Cache, want objstore.Info) {
+		check := func(c *Cache, want objstore.Info) {
 			t.Helper()
 			got, _, err := c.Head(t.Context(), maxAge(time.Hour), "d/k")
 			page, _, errList := c.List(t.Context(), maxAge(time.Hour), objstore.ListRequest{Prefix: "d/"})
@@ -33,26 +32,26 @@ func TestGoneVersionsAreAskedForOnce(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		for _, c := range all {
-			ask(c, old)
+			check(c, old)
 		}
 		fresh := origin.Put("d/k", []byte("fresh"))
-		did := 0
+		calls := 0
 		for _, c := range all {
 			for range 3 {
-				c.MarkStale(bucket, "d/k", old.ETag, func() { did++ })
-				ask(c, fresh)
+				c.MarkStale(bucket, "d/k", old.ETag, func() { calls++ })
+				check(c, fresh)
 			}
 		}
-		if did != len(all) {
-			t.Errorf("%d of %d were told, or more than once", did, len(all))
+		if calls != len(all) {
+			t.Errorf("%d callbacks, want %d", calls, len(all))
 		}
 		wantRequests(t, origin, objstore.OpHead, 2)
 		wantRequests(t, origin, objstore.OpList, 3)
 	})
 }
 
-// An origin that tells of a version and does not give it is asked once a minute, not at every open.
-func TestGoneVersionsThatAreToldOfAgain(t *testing.T) {
+// A version that HEAD keeps reporting but GET rejects is refetched once a minute.
+func TestMarkStaleIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, origin := newCache(t, nil)
 		defer c.Close()

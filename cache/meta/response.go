@@ -1,0 +1,71 @@
+package meta
+
+import (
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
+)
+
+// A request identifies a HEAD or one LIST page.
+type request struct {
+	bucket   objstore.Bucket
+	identity chunk.Identity
+	name     string // key, or prefix of a LIST
+	list     bool
+	req      objstore.ListRequest // zero for a HEAD
+}
+
+func (q request) op() string {
+	if q.list {
+		return "list"
+	}
+	return "head"
+}
+
+// key returns an unambiguous encoding of the request.
+func (q request) key() string {
+	b := make([]byte, 0, 64+len(q.name))
+	for _, s := range [...]string{q.op(), string(q.identity), q.bucket.Origin, q.bucket.Name, q.name, q.req.Delimiter, q.req.Token} {
+		b = varint.AppendText(b, s)
+	}
+	return string(varint.AppendSigned(b, int64(q.req.Limit)))
+}
+
+// A response is the immutable result of a request.
+type response struct {
+	request request
+	fetched time.Time
+	missing bool          // HEAD found no object
+	info    objstore.Info // result of a HEAD
+	page    []byte        // result of a LIST; see encodePage
+
+	denied      error // access was denied; the fields above keep the previous result
+	restored    bool  // loaded from disk; may have missed an invalidation, so used only in outages
+	invalidated bool  // kept only to detect replaced versions
+}
+
+// denial returns an access-denied response. It retains the result of before, which may be nil, so
+// that a later response can be compared with it.
+func denial(r request, fetched time.Time, err error, before *response) *response {
+	resp := &response{request: r, fetched: fetched, denied: err, missing: true}
+	if before != nil {
+		resp.missing, resp.info, resp.page = before.missing, before.info, before.page
+	}
+	return resp
+}
+
+// satisfies reports whether the response was fetched at notBefore or later and is still usable. The
+// receiver may be nil.
+func (resp *response) satisfies(notBefore, now time.Time) bool {
+	return resp != nil && !resp.restored && !resp.fetched.Before(notBefore) && (resp.denied == nil || now.Sub(resp.fetched) < denialTTL)
+}
+
+// responseBytes estimates the fixed memory cost of a cached response.
+const responseBytes = 400
+
+func (resp *response) cost() int64 {
+	q := resp.request
+	return int64(responseBytes + 2*len(q.name) + 2*len(q.req.Token) + len(resp.info.ETag) + cap(resp.page))
+}
