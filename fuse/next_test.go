@@ -83,7 +83,7 @@ func waitPrefetched(t *testing.T, o *fakeOrigin, want string) {
 func TestPlanIsFetchedAheadOfItsReaders(t *testing.T) {
 	o := shards(10)
 	m := mount(t, o, func(c *Config) { c.NextFiles = 2 })
-	plan := Plan{Label: "rank 0", Names: []string{"s-007.tar", "not there", "s-001.tar", "s-004.tar", "../sub/s-009.tar"}}
+	plan := Plan{Label: "rank 0", Names: []string{"s-007.tar", "not there", "s-001.tar", "s-004.tar", "./s-009.tar"}}
 	if err := plan.Submit(m.openDir(t, "sub")); err != nil {
 		t.Fatal(err)
 	}

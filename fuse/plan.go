@@ -19,7 +19,7 @@ import (
 const (
 	// PlanIoctl is _IOW('S', 0x50, char[PlanBytes]). Its argument is NUL-padded text. The first
 	// line is "new LABEL" to replace a plan or "more LABEL" to extend it, where LABEL has 0 to 64
-	// bytes. Each further line is a path relative to the directory.
+	// bytes. Each further line is a path below the directory, relative to it.
 	PlanIoctl = 1<<30 | PlanBytes<<16 | 'S'<<8 | 0x50
 	// PlanBytes is the size of the ioctl argument.
 	PlanBytes = 8192
@@ -41,7 +41,7 @@ func (f *fileSystem) Ioctl(_ <-chan struct{}, in *gofuse.IoctlIn, arg []byte, _ 
 	if !ok {
 		return gofuse.EINVAL
 	}
-	if err := f.next.Submit(label, add, f.pathOf(prefix), names); err != nil {
+	if err := f.next.Submit(in.Uid, label, add, f.pathOf(prefix), names); err != nil {
 		return gofuse.ToStatus(err)
 	}
 	return gofuse.OK

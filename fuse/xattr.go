@@ -49,7 +49,7 @@ func (f *fileSystem) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string
 	case n.Kind == tree.File:
 		value, err = f.fileXattr(f.conn.Context(h), n.ID, attr)
 	case attr == xattrPlan:
-		value = f.next.Describe()
+		value = f.next.Describe(h.Uid)
 	case attr == xattrSource:
 		value, err = f.ns.DirKey(n.ID)
 		value = f.cfg.keyURI(value)

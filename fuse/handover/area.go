@@ -254,6 +254,9 @@ func (a *Area) SavePlans(plans []byte) error {
 	at, _ := plansAt(next)
 	copy(a.mem[at:], plans)
 	a.store32(offPlans, next)
+	// Free the previous version, so that evicted plans do not keep using memory.
+	old, _ := plansAt(next ^ secondRecord)
+	_ = unix.Fallocate(int(a.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(old), MaxPlansBytes)
 	return nil
 }
 

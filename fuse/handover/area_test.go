@@ -180,6 +180,14 @@ func TestAreaKeepsPlans(t *testing.T) {
 			t.Error("Plans returned a partial write")
 		}
 	}
+	for range 2 { // both buffers
+		if err := a.SavePlans(nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if bytes.Count(a.mem[plansOffset:], []byte{0}) != 2*MaxPlansBytes {
+		t.Error("replaced plans were not freed")
+	}
 	if err := a.SavePlans(make([]byte, MaxPlansBytes+1)); err == nil {
 		t.Error("SavePlans accepted oversized plans")
 	}

@@ -7,19 +7,18 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"os"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 	"unicode/utf8"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
@@ -62,6 +61,7 @@ type LaterPrefetcher interface {
 type Config struct {
 	Files      int           // upcoming files per reader; negative disables prefetching
 	Bytes      int64         // total for all readers
+	Budget     *Budget       // shared with other mounts; nil for a private one
 	MissingTTL time.Duration // how long Resolve caches missing names
 
 	Resolve func(ctx context.Context, path string, effort namespace.Effort) (chunk.Object, error)
@@ -80,12 +80,12 @@ type Prefetcher struct {
 	unsaved   chan struct{} // signals that plans need saving
 
 	mu    sync.Mutex
-	plans map[string]*activePlan // guarded by mu
+	plans map[planKey]*activePlan // guarded by mu
 
 	// The remaining fields belong to the run goroutine.
 	sequences map[sequenceKey]*sequence
 	held      map[string]*heldFile // by path
-	missing   map[string]time.Time // retry time by path
+	missing   map[uint64]time.Time // retry time by hash of the path, which can be long
 	misses    map[string]misses    // by name pattern
 }
 
@@ -134,21 +134,25 @@ type heldFile struct {
 
 // New returns a Prefetcher. The caller must start Run.
 func New(cfg Config) *Prefetcher {
+	if cfg.Budget == nil {
+		cfg.Budget = NewBudget(maxPlansBytes)
+	}
 	return &Prefetcher{
 		cfg:       cfg,
 		events:    make(chan event, maxEvents),
 		submitted: make(chan struct{}, 1),
 		unsaved:   make(chan struct{}, 1),
-		plans:     make(map[string]*activePlan),
+		plans:     make(map[planKey]*activePlan),
 		sequences: make(map[sequenceKey]*sequence),
 		held:      make(map[string]*heldFile),
-		missing:   make(map[string]time.Time),
+		missing:   make(map[uint64]time.Time),
 		misses:    make(map[string]misses),
 	}
 }
 
 // Run prefetches files and saves plans until ctx is done.
 func (x *Prefetcher) Run(ctx context.Context) {
+	defer x.cfg.Budget.release(x)
 	var wg sync.WaitGroup
 	wg.Go(func() { x.saveLoop(ctx) })
 	x.run(ctx)
@@ -177,80 +181,12 @@ func ValidLabel(label string) bool {
 		!strings.ContainsFunc(label, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// Submit replaces the plan with the given label, or extends it if add is set. Names are relative to
-// dir, which is empty or ends in a slash. It returns ENOSPC if the plan is too long.
-func (x *Prefetcher) Submit(label string, add bool, dir string, names []string) error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	p := x.plans[label]
-	if p == nil || !add {
-		p = &activePlan{Plan: new(prefetch.Plan)}
-		x.plans[label] = p
-	}
-	p.used = time.Now()
-	paths := make([]string, len(names))
-	for i, n := range names {
-		paths[i] = path.Clean(dir + n)
-	}
-	if !p.Add(paths...) {
-		return syscall.ENOSPC
-	}
-	if n, _ := p.Len(); n == 0 {
-		delete(x.plans, label)
-	}
-	for len(x.plans) > maxPlans || len(x.plans) > 1 && x.planBytes() > maxPlansBytes {
-		x.dropPlan()
-	}
-	x.wake()
-	x.changed()
-	return nil
-}
-
 // wake makes run reconsider the plans.
 func (x *Prefetcher) wake() {
 	select {
 	case x.submitted <- struct{}{}:
 	default:
 	}
-}
-
-// planBytes estimates the memory used by all plans. x.mu must be held.
-func (x *Prefetcher) planBytes() (sum int) {
-	for _, p := range x.plans {
-		sum += p.MemoryBytes()
-	}
-	return sum
-}
-
-// dropPlan evicts the least recently used plan. x.mu must be held.
-func (x *Prefetcher) dropPlan() {
-	oldest := ""
-	for label, p := range x.plans {
-		if oldest == "" || p.used.Before(x.plans[oldest].used) {
-			oldest = label
-		}
-	}
-	delete(x.plans, oldest)
-}
-
-// Describe returns one line of progress per plan.
-func (x *Prefetcher) Describe() string {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	var b strings.Builder
-	for _, label := range slices.Sorted(maps.Keys(x.plans)) {
-		if b.Len() > maxDescribeBytes {
-			break
-		}
-		p := x.plans[label]
-		n, opened := p.Len()
-		fmt.Fprintf(&b, "%s: %d of %d opened", cmp.Or(label, "-"), opened, n)
-		if next := p.Next(max(1, x.cfg.Files)); len(next) > 0 {
-			b.WriteString(", next " + next[0])
-		}
-		b.WriteByte('\n')
-	}
-	return b.String()
 }
 
 // run processes events and starts prefetches until ctx is done.
@@ -347,7 +283,7 @@ func processOf(thread uint32) string {
 
 func (x *Prefetcher) expire(now time.Time) {
 	maps.DeleteFunc(x.sequences, func(_ sequenceKey, w *sequence) bool { return now.Sub(w.used) > idleTimeout })
-	maps.DeleteFunc(x.missing, func(_ string, until time.Time) bool { return !now.Before(until) })
+	maps.DeleteFunc(x.missing, func(_ uint64, until time.Time) bool { return !now.Before(until) })
 	maps.DeleteFunc(x.misses, func(_ string, m misses) bool { return !now.Before(m.until) })
 }
 
@@ -390,7 +326,7 @@ func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 		}
 	}
 	until := now.Add(max(minMissingTTL, min(x.cfg.MissingTTL, idleTimeout)))
-	x.missing[w.path] = until
+	x.missing[xxhash.Sum64String(w.path)] = until
 	if !w.predicted || !errors.Is(err, objstore.ErrNotExist) {
 		return
 	}
@@ -411,10 +347,10 @@ func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
 		predicted bool
 	}
 	var lists []list
-	isMissing := func(name string) bool { return now.Before(x.missing[name]) }
+	isMissing := func(name string) bool { return now.Before(x.missing[xxhash.Sum64String(name)]) }
 	x.mu.Lock()
-	for _, label := range slices.Sorted(maps.Keys(x.plans)) {
-		if p := x.plans[label]; now.Sub(p.used) <= idleTimeout {
+	for _, key := range slices.SortedFunc(maps.Keys(x.plans), planKey.compare) {
+		if p := x.plans[key]; now.Sub(p.used) <= idleTimeout {
 			lists = append(lists, list{paths: slices.DeleteFunc(p.Next(x.cfg.Files), isMissing)})
 		}
 	}

@@ -43,7 +43,7 @@ func newPrefetcher(shards, files int) (*Prefetcher, map[string]int) {
 func FuzzRestorePlans(f *testing.F) {
 	x := New(Config{Files: 1})
 	for _, label := range []string{"", "0.1"} {
-		if err := x.Submit(label, false, "d/", []string{"a", "b"}); err != nil {
+		if err := x.Submit(0, label, false, "d/", []string{"a", "b"}); err != nil {
 			f.Fatal(err)
 		}
 	}
@@ -55,8 +55,8 @@ func FuzzRestorePlans(f *testing.F) {
 			t.Fatalf("%d plans", len(x.plans))
 		}
 		y.Restore(x.appendPlans(nil))
-		if x.Describe() != y.Describe() || len(x.plans) != len(y.plans) {
-			t.Fatalf("%q comes back as %q", x.Describe(), y.Describe())
+		if x.Describe(0) != y.Describe(0) || len(x.plans) != len(y.plans) {
+			t.Fatalf("%q comes back as %q", x.Describe(0), y.Describe(0))
 		}
 	})
 }
@@ -72,14 +72,14 @@ func TestPlansOfASuccessorAreBounded(t *testing.T) {
 			_, _ = r.Read(name)
 			names[j] = fmt.Sprintf("%d-%d-%x", j, i, name)
 		}
-		if err := x.Submit(fmt.Sprint(i), false, "", names); err != nil {
+		if err := x.Submit(0, fmt.Sprint(i), false, "", names); err != nil {
 			t.Fatal(err)
 		}
 	}
 	saved := x.appendPlans(nil)
 	y.Restore(saved)
-	if len(saved) > handover.MaxPlansBytes || len(y.plans) != 2 || y.plans["4"] == nil || y.plans["3"] == nil {
-		t.Errorf("%d bytes, %q", len(saved), y.Describe())
+	if len(saved) > handover.MaxPlansBytes || len(y.plans) != 2 || y.plans[planKey{0, "4"}] == nil || y.plans[planKey{0, "3"}] == nil {
+		t.Errorf("%d bytes, %q", len(saved), y.Describe(0))
 	}
 }
 
@@ -142,18 +142,18 @@ func TestPlansAreBoundedTogether(t *testing.T) {
 		long[i] = fmt.Sprintf("%d-%s", i, strings.Repeat("x", 4000))
 	}
 	for i := range 100 {
-		if err := x.Submit(fmt.Sprint(i), false, "", long); err != nil {
+		if err := x.Submit(0, fmt.Sprint(i), false, "", long); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if n := x.planBytes(); n > maxPlansBytes || n < maxPlansBytes/2 {
 		t.Errorf("plans take %d bytes", n)
 	}
-	if x.plans["99"] == nil || x.plans["0"] != nil {
+	if x.plans[planKey{0, "99"}] == nil || x.plans[planKey{0, "0"}] != nil {
 		t.Error("not the oldest went")
 	}
 	for i := range 2 * maxPlans {
-		if err := x.Submit(fmt.Sprint("short ", i), false, "", []string{"a"}); err != nil {
+		if err := x.Submit(0, fmt.Sprint("short ", i), false, "", []string{"a"}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -199,7 +199,7 @@ func TestPlansOfNothingEnd(t *testing.T) {
 		for i := range names {
 			names[i] = fmt.Sprintf("none-%d-%d", label, i)
 		}
-		if err := x.Submit(fmt.Sprint(label), false, "", names); err != nil {
+		if err := x.Submit(0, fmt.Sprint(label), false, "", names); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -59,13 +59,14 @@ func (x *Prefetcher) changed() {
 func (x *Prefetcher) appendPlans(b []byte) []byte {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	labels := slices.SortedFunc(maps.Keys(x.plans), func(a, b string) int {
-		return cmp.Or(x.plans[b].used.Compare(x.plans[a].used), cmp.Compare(a, b))
+	keys := slices.SortedFunc(maps.Keys(x.plans), func(a, b planKey) int {
+		return cmp.Or(x.plans[b].used.Compare(x.plans[a].used), a.compare(b))
 	})
-	for _, label := range labels {
+	for _, key := range keys {
 		whole := len(b)
-		b = append(binary.AppendUvarint(b, uint64(len(label))), label...)
-		if b = x.plans[label].AppendBinary(b); len(b) > handover.MaxPlansBytes {
+		b = binary.LittleEndian.AppendUint32(b, key.uid)
+		b = append(binary.AppendUvarint(b, uint64(len(key.label))), key.label...)
+		if b = x.plans[key].AppendBinary(b); len(b) > handover.MaxPlansBytes {
 			b = b[:whole]
 		}
 	}
@@ -75,13 +76,16 @@ func (x *Prefetcher) appendPlans(b []byte) []byte {
 // Restore loads plans passed to Config.Save by a previous process, up to the first malformed one.
 // It must precede Run.
 func (x *Prefetcher) Restore(b []byte) {
-	if x.cfg.Files < 0 {
+	if x.cfg.Files < 0 || len(b) == 0 {
 		return
 	}
+	defer x.cfg.Budget.charge(x)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	now := time.Now()
-	for len(b) > 0 && len(x.plans) < maxPlans {
+	for len(b) > 4 && len(x.plans) < maxPlans && x.planBytes() < maxPlansBytes {
+		uid := binary.LittleEndian.Uint32(b)
+		b = b[4:]
 		n, size := binary.Uvarint(b)
 		if size <= 0 || n > maxLabelBytes || int(n) > len(b)-size {
 			return
@@ -91,11 +95,7 @@ func (x *Prefetcher) Restore(b []byte) {
 		if !ok || !ValidLabel(label) {
 			return
 		}
-		x.plans[label] = &activePlan{Plan: p, used: now}
+		x.plans[planKey{uid, label}] = &activePlan{Plan: p, used: now}
 		b = rest
 	}
-	for len(x.plans) > 1 && x.planBytes() > maxPlansBytes {
-		x.dropPlan()
-	}
-	x.wake()
 }

@@ -63,6 +63,14 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Transfer.SentBytes.Load()) }),
 	counter("peer_sendfile_bytes_total", "Block bytes sent to peers with sendfile.").
 		from(func(s *scrape) { s.emit(s.Transfer.SendfileBytes.Load()) }),
+	counter("peer_rejected_connections_total", "Connections to the peer port that did not authenticate.").
+		from(func(s *scrape) { s.emit(s.Transfer.ConnectionsRejected.Load()) }),
+	gauge("cluster_secrets_info", "Always 1. The label lists the fingerprints of the loaded secrets in file order.", "fingerprints").
+		from(func(s *scrape) {
+			if s.Keys != nil {
+				s.emit(1, s.Keys.Keys().Fingerprints())
+			}
+		}),
 	counter("peer_received_bytes_total", "Verified block bytes received from peers.").
 		from(func(s *scrape) { s.emit(s.Transfer.ReceivedBytes.Load()) }),
 	counter("peer_redirects_total", "Redirects to another peer, issued or followed.", "direction").

@@ -16,10 +16,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
 // maxConcurrentScrapes limits the CPU time that unauthenticated clients can consume.
 const maxConcurrentScrapes = 4
+
+// maxConnections bounds the memory and descriptors that unauthenticated clients can hold.
+const maxConnections = 256
 
 // Health is the input of the health checks.
 type Health struct {
@@ -75,7 +79,7 @@ func Serve(ctx context.Context, l net.Listener, h http.Handler) error {
 		MaxHeaderBytes:    16 << 10,
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
-	if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	if err := server.Serve(connlimit.Listener(l, maxConnections)); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

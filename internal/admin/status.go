@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/secret"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -29,6 +30,7 @@ type Sources struct {
 	Cluster  *cluster.View
 	Peers    *peer.Stats
 	Transfer *transfer.Stats
+	Keys     *secret.Keyring // nil without a cluster secret
 	Tars     *tarindex.Cache
 	Mounts   *mount.Manager
 	Warm     func() WarmStats

@@ -26,6 +26,7 @@ func (n *Node) openAdmin() error {
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
+		Keys: n.cluster.keys,
 		Warm: n.warmStats,
 	}
 	return errors.Join(

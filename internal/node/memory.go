@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -18,6 +19,8 @@ const (
 	machineShare = 4
 	// replyShare bounds the reply buffers of all mounts to this part of the limit.
 	replyShare = 8
+	// planShare limits the prefetch plans of all mounts to this fraction of the limit.
+	planShare = 16
 	// runtimeBytes is what the program itself takes: code, stacks, tables of the runtime.
 	runtimeBytes = 32 << 20
 )
@@ -44,6 +47,7 @@ func (n *Node) takeMemory() (err error) {
 	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: give more by --memory", limit, err)
 	}
+	n.plans = nextfile.NewBudget(int(limit / planShare))
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory divided", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil

@@ -23,7 +23,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
-	c.Buffers = n.buffers
+	c.Buffers, c.PlanBudget = n.buffers, n.plans
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.capacityHere()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 }

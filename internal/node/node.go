@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -54,6 +55,7 @@ type Node struct {
 	disks   *disk.Set // nil without a cache directory
 	arena   *mem.Arena
 	buffers *kernel.Buffers // of all mounts
+	plans   *nextfile.Budget
 	origins *origin.Pool
 	auth    *auth.Authorizer
 	objects *objects.Service

@@ -1,0 +1,149 @@
+package nextfile
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/prefetch"
+)
+
+// A Budget bounds the memory of the plans of several mounts. When it is exceeded, the mount that
+// uses the most loses its least recently used plan, so a mount within an equal share loses nothing.
+type Budget struct {
+	limit int
+
+	mu   sync.Mutex          // acquired before Prefetcher.mu
+	used map[*Prefetcher]int // bytes
+}
+
+// NewBudget returns a Budget of limit bytes.
+func NewBudget(limit int) *Budget {
+	return &Budget{limit: limit, used: make(map[*Prefetcher]int)}
+}
+
+// charge updates the usage of x and evicts plans until the total is within the limit.
+func (b *Budget) charge(x *Prefetcher) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.used[x] = x.trim(maxPlansBytes)
+	for {
+		total, largest := 0, x
+		for other, n := range b.used {
+			if total += n; n > b.used[largest] {
+				largest = other
+			}
+		}
+		if total <= b.limit {
+			return
+		}
+		b.used[largest] = largest.trim(b.used[largest] - 1)
+	}
+}
+
+func (b *Budget) release(x *Prefetcher) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	delete(b.used, x)
+}
+
+// A planKey identifies a plan. Each user of a mount has separate labels.
+type planKey struct {
+	uid   uint32
+	label string
+}
+
+func (k planKey) compare(other planKey) int {
+	return cmp.Or(cmp.Compare(k.label, other.label), cmp.Compare(k.uid, other.uid))
+}
+
+// Submit replaces the plan of user uid with the given label, or extends it if add is set. Names are
+// relative to dir, which is empty or ends in a slash. Submit returns EINVAL for a name outside dir,
+// because the caller may see only that part of the mount, and ENOSPC if the plan is too long.
+func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, names []string) error {
+	// Strings are copied so that a short one does not retain its whole request buffer.
+	key, paths := planKey{uid, strings.Clone(label)}, make([]string, len(names))
+	for i, name := range names {
+		if !filepath.IsLocal(name) {
+			return syscall.EINVAL
+		}
+		paths[i] = strings.Clone(path.Clean(dir + name))
+	}
+	ok := x.addNames(key, add, paths)
+	x.cfg.Budget.charge(x)
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if !ok || len(paths) > 0 && x.plans[key] == nil {
+		return syscall.ENOSPC
+	}
+	return nil
+}
+
+func (x *Prefetcher) addNames(key planKey, add bool, paths []string) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	p := x.plans[key]
+	if p == nil || !add {
+		p = &activePlan{Plan: new(prefetch.Plan)}
+		x.plans[key] = p
+	}
+	p.used = time.Now()
+	ok := p.Add(paths...)
+	if n, _ := p.Len(); n == 0 {
+		delete(x.plans, key)
+	}
+	return ok
+}
+
+// trim evicts the least recently used plans until at most maxPlans remain and they fit in limit
+// bytes. It returns their size.
+func (x *Prefetcher) trim(limit int) int {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for len(x.plans) > maxPlans || x.planBytes() > limit {
+		delete(x.plans, slices.MinFunc(slices.Collect(maps.Keys(x.plans)), func(a, b planKey) int {
+			return x.plans[a].used.Compare(x.plans[b].used)
+		}))
+	}
+	x.wake()
+	x.changed()
+	return x.planBytes()
+}
+
+// planOverhead approximates the memory of an empty plan, in bytes.
+const planOverhead = 512
+
+// planBytes estimates the memory used by all plans. x.mu must be held.
+func (x *Prefetcher) planBytes() (sum int) {
+	for _, p := range x.plans {
+		sum += planOverhead + p.MemoryBytes()
+	}
+	return sum
+}
+
+// Describe returns one line of progress for each plan of user uid. Root sees all plans.
+func (x *Prefetcher) Describe(uid uint32) string {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	var b strings.Builder
+	for _, key := range slices.SortedFunc(maps.Keys(x.plans), planKey.compare) {
+		if uid != 0 && key.uid != uid || b.Len() > maxDescribeBytes {
+			continue
+		}
+		p := x.plans[key]
+		n, opened := p.Len()
+		fmt.Fprintf(&b, "%s: %d of %d opened", cmp.Or(key.label, "-"), opened, n)
+		if next := p.Next(max(1, x.cfg.Files)); len(next) > 0 {
+			b.WriteString(", next " + next[0])
+		}
+		b.WriteByte('\n')
+	}
+	return b.String()
+}
