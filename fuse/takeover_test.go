@@ -167,7 +167,7 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 		failed <- err
 	}()
 	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
-	await(t, "only that is noted", func() bool { return len(area.Unanswered()) == 1 })
+	await(t, "only that is noted", func() bool { return len(area.Pending()) == 1 })
 	m.suspend(t)
 	next := resume(t, m.Session, nil)
 	next.fs.conn.Features.Resend.Store(false)
@@ -179,7 +179,7 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 	if err := unix.Stat(next.path("f"), &st); err != nil {
 		t.Errorf("what comes after it: %v", err)
 	}
-	await(t, "nothing is unanswered", func() bool { return len(area.Unanswered()) == 0 })
+	await(t, "nothing is unanswered", func() bool { return len(area.Pending()) == 0 })
 }
 
 // mountedOnly mounts a bucket with the file f of one byte, whose server has not begun. The caller closes session and area.

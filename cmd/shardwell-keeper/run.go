@@ -23,9 +23,9 @@ type options struct {
 
 const usage = `Usage: shardwell-keeper [flags]
 
-Holds the daemon's mounts open across restarts, upgrades and crashes. It needs CAP_SYS_ADMIN,
-/dev/fuse, and the same mount point paths as the daemon. Start it first and pass --keeper-socket
-to the daemon. Restart the keeper only while the daemon is running.
+Holds the daemon's mounts open across restarts, upgrades and crashes. Start it first and pass
+--keeper-socket to the daemon. Restart the keeper only while the daemon is running. It needs no
+capabilities; with access to /sys/fs/fuse/connections it can also abort the mounts of a hung daemon.
 
 Flags:
 `

@@ -73,7 +73,9 @@ func (n *Node) keeperSocket() string { return filepath.Join(filepath.Dir(n.Socke
 // StartKeeper starts the node's keeper and waits for its socket.
 func (n *Node) StartKeeper(flags ...string) (err error) {
 	_ = os.Remove(n.keeperSocket())
-	args := append([]string{n.cluster.Tools.Keeper, "--socket", n.keeperSocket()}, flags...)
+	// The keeper runs without capabilities, as in the Helm chart.
+	args := append([]string{"setpriv", "--bounding-set=-all", "--inh-caps=-all", "--no-new-privs",
+		n.cluster.Tools.Keeper, "--socket", n.keeperSocket()}, flags...)
 	if n.Keeper, err = n.Host.Start(cage.Command{Name: "keeper", Args: args}); err != nil {
 		return err
 	}

@@ -200,21 +200,21 @@ func TestCrashScoreOfIsolatedRequest(t *testing.T) {
 	a := newArea(t, "")
 	for i := 1; i <= 5; i++ {
 		for _, unique := range []uint64{10, 20} {
-			if times, kills := a.Taken(unique); times != i || kills != max(0, i-1)*int(unique%20/10) {
+			if times, kills := a.RecordAttempt(unique); times != i || kills != max(0, i-1)*int(unique%20/10) {
 				t.Errorf("round %d: request %d has %d attempts, score %d", i, unique, times, kills)
 			}
 		}
-		a.Dock(10)
+		a.SetIsolated(10)
 		a = reopen(t, a)
-		a.Blame(1)
-		a.Dock(0)
-		a.Blame(1) // no request is isolated
+		a.Penalize(1)
+		a.SetIsolated(0)
+		a.Penalize(1) // no request is isolated
 	}
-	if a.Answered(10); !slices.Equal(a.Unanswered(), []uint64{20}) {
-		t.Errorf("unanswered: %v", a.Unanswered())
+	if a.Complete(10); !slices.Equal(a.Pending(), []uint64{20}) {
+		t.Errorf("unanswered: %v", a.Pending())
 	}
 	a = reopen(t, a)
-	if times, kills := a.Taken(10); times != 1 || kills != 0 {
+	if times, kills := a.RecordAttempt(10); times != 1 || kills != 0 {
 		t.Errorf("completed request was retained: %d, %d", times, kills)
 	}
 }
@@ -222,18 +222,18 @@ func TestCrashScoreOfIsolatedRequest(t *testing.T) {
 func TestStaleResentRequestsAreDropped(t *testing.T) {
 	a := newArea(t, "")
 	for i := range uint64(maxResent) {
-		a.Taken(i + 1)
+		a.RecordAttempt(i + 1)
 	}
-	if times, _ := a.Taken(1 << 40); times != 1 || len(a.Unanswered()) != maxResent {
-		t.Errorf("with a full table: %d, %d", times, len(a.Unanswered()))
+	if times, _ := a.RecordAttempt(1 << 40); times != 1 || len(a.Pending()) != maxResent {
+		t.Errorf("with a full table: %d, %d", times, len(a.Pending()))
 	}
 	a = reopen(t, a)
-	a.Taken(5)
-	a.Taken(1 << 41)
-	if left := a.Unanswered(); len(left) != 2 {
+	a.RecordAttempt(5)
+	a.RecordAttempt(1 << 41)
+	if left := a.Pending(); len(left) != 2 {
 		t.Errorf("%d requests are known", len(left))
 	}
-	if times, _ := a.Taken(5); times != 3 {
+	if times, _ := a.RecordAttempt(5); times != 3 {
 		t.Errorf("attempts = %d, want 3", times)
 	}
 }
@@ -247,7 +247,7 @@ func TestAreaIsFull(t *testing.T) {
 }
 
 func FuzzDecode(f *testing.F) {
-	m := message{op: opMount, n: 7, id: 9, texts: []string{"/data", "shardwell#x", ""}}
+	m := message{op: opDeposit, n: 7, id: 9, texts: []string{"/data", "shardwell#x", ""}}
 	b, err := m.encode()
 	if err != nil {
 		f.Fatal(err)

@@ -14,7 +14,7 @@ import (
 // ErrNoKeeper indicates that no keeper is listening on the socket.
 var ErrNoKeeper = errors.New("no keeper")
 
-// callTimeout bounds a request to the keeper. Only path resolution for a mount can be slow.
+// callTimeout bounds a request to the keeper.
 const callTimeout = 30 * time.Second
 
 // Retry parameters for a keeper whose accept queue is full.
@@ -139,16 +139,11 @@ func (c *Client) match(m message) *request {
 	return q
 }
 
-// undo rolls back a mount or deposit whose caller has stopped waiting.
+// undo rolls back a deposit whose caller has stopped waiting.
 func (c *Client) undo(q *request, m message) {
 	m.closeFiles()
-	if m.op != opDone || q.op != opMount && q.op != opDeposit {
+	if m.op != opDone || q.op != opDeposit {
 		return
-	}
-	if q.op == opMount {
-		if device, err := deviceOf(q.text(0)); err == nil && device == m.text(0) {
-			_ = unix.Unmount(q.text(0), unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
-		}
 	}
 	if drop, err := c.start(message{op: opDrop, id: m.id}); err == nil {
 		close(drop.quit)
@@ -259,23 +254,25 @@ func (c *Client) sessions(ctx context.Context, m message, withDev bool) (all []S
 	return all, nil
 }
 
-// Mount asks the keeper to mount a fuse.shardwell file system on dir and hold it. It returns the
+// Mount calls [MountFUSE] and deposits the new session before it serves any request. It returns the
 // session ID and the /dev/fuse descriptor. The caller retains ownership of area and listings.
+//
+// The calling process performs the mount, so the keeper needs no privileges.
 func (c *Client) Mount(dir, source, options string, flags uintptr, area, listings *os.File) (id uint64, dev *os.File, err error) {
-	s := Session{Area: area, Listings: listings}
-	files, err := s.descriptors()
+	fd, err := MountFUSE(dir, source, options, flags)
 	if err != nil {
 		return 0, nil, err
 	}
-	m, err := c.call(message{op: opMount, n: uint32(flags), texts: []string{dir, source, options}, files: files})
+	s := Session{Dir: dir, Dev: fileOf(fd, "/dev/fuse"), Area: area, Listings: listings}
+	if s.Device, err = deviceOf(dir); err == nil {
+		id, err = c.Deposit(s)
+	}
 	if err != nil {
+		_ = s.Dev.Close()
+		_ = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
 		return 0, nil, err
 	}
-	if len(m.files) != 1 {
-		m.closeFiles()
-		return 0, nil, c.failed(errMessage)
-	}
-	return m.id, fileOf(m.files[0], "/dev/fuse"), nil
+	return id, s.Dev, nil
 }
 
 // Deposit stores an existing session in the keeper. The caller retains ownership of its files.

@@ -16,9 +16,9 @@ func FuzzArea(f *testing.F) {
 	_ = a.SaveInit([]byte("request"), []byte("reply"))
 	for i := range uint64(3) {
 		_ = a.Put(Handle{FH: a.NextHandle(), NodeID: i, Unique: i, Backing: 1})
-		a.Taken(i + 1)
+		a.RecordAttempt(i + 1)
 	}
-	a.Dock(2)
+	a.SetIsolated(2)
 	f.Add([]byte{}, uint32(0))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offRecord))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff}, uint32(offInit))
@@ -48,7 +48,7 @@ func FuzzArea(f *testing.F) {
 		defer a.Close()
 		a.Record()
 		a.Init()
-		a.Blame(1)
+		a.Penalize(1)
 		handles := a.Handles()
 		for _, h := range handles[:min(len(handles), 5)] {
 			a.Drop(h.FH)
@@ -56,9 +56,9 @@ func FuzzArea(f *testing.F) {
 		if err := a.Put(Handle{FH: a.NextHandle()}); err == nil && len(a.Handles()) == 0 {
 			t.Error("a handle is lost")
 		}
-		a.Taken(77)
-		a.Answered(77)
-		a.Unanswered()
+		a.RecordAttempt(77)
+		a.Complete(77)
+		a.Pending()
 		if err := a.SetRecord([]byte("next")); err != nil || string(a.Record()) != "next" {
 			t.Errorf("record %q, %v", a.Record(), err)
 		}

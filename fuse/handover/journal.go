@@ -12,9 +12,9 @@ func (a *Area) ClosingBacking(id int32) { a.store32(offClosing, uint32(id)) }
 // BackingClosing returns the value last passed to ClosingBacking.
 func (a *Area) BackingClosing() int32 { return int32(a.load32(offClosing)) }
 
-// Taken records the receipt of a resent request and returns its attempt count and crash score. If
+// RecordAttempt records the receipt of a resent request and returns its attempt count and crash score. If
 // the table is full, it returns 1 and 0.
-func (a *Area) Taken(unique uint64) (times, blame int) {
+func (a *Area) RecordAttempt(unique uint64) (times, score int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	i, known := a.resent[unique]
@@ -38,8 +38,8 @@ func (a *Area) Taken(unique uint64) (times, blame int) {
 	return int(a.load32(at + 8)), int(a.load32(at + 12))
 }
 
-// Answered removes a resent request after its reply.
-func (a *Area) Answered(unique uint64) {
+// Complete removes a resent request after its reply.
+func (a *Area) Complete(unique uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if i, known := a.resent[unique]; known {
@@ -65,11 +65,11 @@ func (a *Area) dropUnseen() {
 	}
 }
 
-// Dock records the request that is being retried in isolation, or 0.
-func (a *Area) Dock(unique uint64) { a.store64(offIsolated, unique) }
+// SetIsolated records the request that is being retried in isolation, or 0.
+func (a *Area) SetIsolated(unique uint64) { a.store64(offIsolated, unique) }
 
-// Blame adds to the crash score of the isolated request, if any.
-func (a *Area) Blame(by int) {
+// Penalize adds to the crash score of the isolated request, if any.
+func (a *Area) Penalize(by int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if i, known := a.resent[a.load64(offIsolated)]; known {
@@ -78,8 +78,8 @@ func (a *Area) Blame(by int) {
 	}
 }
 
-// Unanswered returns the IDs of resent requests that have no reply.
-func (a *Area) Unanswered() []uint64 {
+// Pending returns the IDs of resent requests that have no reply.
+func (a *Area) Pending() []uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all := make([]uint64, 0, len(a.resent))

@@ -226,8 +226,6 @@ func (k *Keeper) handle(c *conn, m *message) error {
 		return k.list(c)
 	case opClaim:
 		return k.claim(c, m.n != 0)
-	case opMount:
-		return k.mount(c, m)
 	case opDeposit:
 		if len(m.files) < 2 || len(m.files) > maxFiles {
 			err = errMessage
@@ -256,30 +254,6 @@ func (k *Keeper) reply(c *conn, reply message, err error, m *message) error {
 		reply = message{op: opFailed, texts: []string{err.Error()}}
 	}
 	return c.write(reply)
-}
-
-// mount creates a mount and holds it. It runs without the lock because path resolution can block.
-func (k *Keeper) mount(c *conn, m *message) error {
-	if len(m.files) < 1 || len(m.files) > 2 || len(m.texts) != maxTexts {
-		return k.reply(c, message{}, errMessage, m)
-	}
-	dir := m.texts[0]
-	dev, err := MountFUSE(dir, m.texts[1], m.texts[2], uintptr(m.n))
-	if err != nil {
-		return k.reply(c, message{}, err, m)
-	}
-	device, err := deviceOf(dir)
-	if err == nil {
-		h := &heldSession{dir: dir, device: device, dev: dev, rest: m.files}
-		if err = k.add(c, h); err == nil {
-			m.files = nil
-			k.Logf("mounted %s", dir)
-			return k.reply(c, message{op: opDone, id: h.id, texts: []string{device}, files: []int{dev}}, nil, m)
-		}
-	}
-	_ = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
-	_ = unix.Close(dev)
-	return k.reply(c, message{}, err, m)
 }
 
 // add stores a session if c is the current server.

@@ -207,7 +207,7 @@ func TestKeeperRejectsMalformedMessages(t *testing.T) {
 		<-c.Gone()
 	}
 	c := dial(t, socket, "server")
-	for _, m := range []message{{op: opMount}, {op: opDeposit, files: []int{0}}, {op: 99}, {op: opServing, id: 3}} {
+	for _, m := range []message{{op: opDeposit, files: []int{0}}, {op: 99}, {op: opServing, id: 3}} {
 		if _, err := c.call(m); err == nil {
 			t.Errorf("%+v: no error", m)
 		}

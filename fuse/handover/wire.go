@@ -33,7 +33,7 @@ const (
 	opHello   operation = 1 + iota // texts: server name
 	opList                         // lists sessions without /dev/fuse
 	opClaim                        // n: 1 asks the current server to exit
-	opMount                        // n: mount flags; texts: directory, source, options; files: area, listings
+	_                              // reserved
 	opDeposit                      // texts: directory, device; files: /dev/fuse, area, listings
 	opServing                      // id: session
 	opDrop                         // id: session

@@ -218,7 +218,7 @@ func (c *Conn) reply(b []byte) syscall.Errno {
 		c.cfg.Logger.Error("kernel rejected a FUSE reply", "bytes", len(b), "error", err)
 	}
 	if unique := binary.NativeEndian.Uint64(b[8:]); c.journaled(unique) {
-		c.cfg.State.Answered(unique &^ uniqueResent)
+		c.cfg.State.Complete(unique &^ uniqueResent)
 	}
 	return errnoOf(b)
 }

@@ -30,7 +30,7 @@ func (c *Conn) Recover() error {
 	c.adopted = true
 	request, reply := c.cfg.State.Init()
 	if request != nil && !c.Features.Resend.Load() {
-		pending := c.cfg.State.Unanswered()
+		pending := c.cfg.State.Pending()
 		c.cfg.Logger.Warn("failing pending FUSE requests; resending them needs Linux 6.9", "requests", len(pending))
 		for _, unique := range pending {
 			c.replyStatus(unique, syscall.EIO)
@@ -71,7 +71,7 @@ func (c *Conn) journal(h *gofuse.InHeader) (suspect, rejected bool) {
 	if !c.journaled(h.Unique) {
 		return false, false
 	}
-	attempts, penalty := c.cfg.State.Taken(RequestID(h))
+	attempts, penalty := c.cfg.State.RecordAttempt(RequestID(h))
 	if penalty < maxPenalty {
 		return attempts > killsBeforeIsolation || c.cfg.Crashed && attempts > crashesBeforeIsolation, false
 	}
@@ -88,9 +88,9 @@ func (c *Conn) isolate(r *request) (release func(), ok bool) {
 	case <-r.ctx.Done():
 		return nil, false
 	}
-	c.cfg.State.Dock(RequestID(headerOf(r.bytes)))
+	c.cfg.State.SetIsolated(RequestID(headerOf(r.bytes)))
 	free := sync.OnceFunc(func() {
-		c.cfg.State.Dock(0)
+		c.cfg.State.SetIsolated(0)
 		<-c.quarantine
 	})
 	timer := time.AfterFunc(isolationTime, free)
@@ -106,6 +106,6 @@ func (c *Conn) penalizeIsolated() {
 	if c.cfg.Crashed {
 		penalty = crashPenalty
 	}
-	c.cfg.State.Blame(penalty)
-	c.cfg.State.Dock(0)
+	c.cfg.State.Penalize(penalty)
+	c.cfg.State.SetIsolated(0)
 }

@@ -312,7 +312,7 @@ func sameFile(a, b *os.File) bool {
 	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
 }
 
-// A keeperMounter creates a kernel mount through the keeper, or directly while it is unreachable.
+// A keeperMounter creates a kernel mount and deposits it with the keeper, if that is reachable.
 type keeperMounter struct {
 	keeper *Keeper
 	mount  *Mount
@@ -330,7 +330,6 @@ func (km keeperMounter) Mount(dir, source, options string, flags uintptr) (*os.F
 			return nil, err
 		}
 	}
-	removeStale(dir) // the keeper may have died between mounting and responding
 	fd, err := handover.MountFUSE(dir, source, options, flags)
 	if err != nil {
 		return nil, err
