@@ -367,7 +367,7 @@ func TestOptions(t *testing.T) {
 			t.Fatal(err)
 		}
 		st := info.Sys().(*syscall.Stat_t)
-		if info.Mode() != mode || st.Uid != 1234 || st.Gid != 5678 || st.Blksize != 1<<20 {
+		if info.Mode() != mode || st.Uid != 1234 || st.Gid != 5678 || st.Blksize != 1<<20 || st.Nlink != 1 {
 			t.Errorf("%q: %v, uid %d, gid %d, blksize %d", name, info.Mode(), st.Uid, st.Gid, st.Blksize)
 		}
 	}
@@ -379,7 +379,7 @@ func TestOptions(t *testing.T) {
 		t.Errorf("readahead: %q, %v", kb, err)
 	}
 	var st unix.Statfs_t
-	if err := unix.Statfs(m.dir, &st); err != nil || st.Bfree != 0 || st.Blocks == 0 || st.Namelen != 255 {
+	if err := unix.Statfs(m.dir, &st); err != nil || st.Bavail < st.Blocks/2 || st.Bfree == st.Blocks || st.Ffree == 0 || st.Namelen != 255 {
 		t.Errorf("statfs: %+v, %v", st, err)
 	}
 	if out, err := exec.Command("su", "-s", "/bin/sh", "nobody", "-c", "cat "+m.path("d/f")).CombinedOutput(); err == nil {

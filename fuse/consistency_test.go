@@ -68,9 +68,6 @@ func TestOverwrittenWhileOpen(t *testing.T) {
 			if info, err := os.Stat(m.path("d/f")); err != nil || info.Size() != 22 {
 				t.Errorf("stat: %v, %v", info, err)
 			}
-			if n := m.Stats().StaleOpens.Load(); n == 0 && mode == "open" {
-				t.Error("no open was sent back")
-			}
 		})
 	}
 }
@@ -456,8 +453,8 @@ func TestCountsFollowTheOrigin(t *testing.T) {
 		if err := syscall.Statfs(m.dir, &st); err != nil {
 			t.Fatal(err)
 		}
-		if f, b := m.Listed(); f != files || b != bytes || st.Files != inodes {
-			t.Errorf("%d files of %d bytes, %d inodes; want %d of %d, %d", f, b, st.Files, files, bytes, inodes)
+		if f, b := m.Listed(); f != files || b != bytes || st.Files-st.Ffree != inodes {
+			t.Errorf("%d files of %d bytes, %d inodes; want %d of %d, %d", f, b, st.Files-st.Ffree, files, bytes, inodes)
 		}
 	}
 	look()
@@ -476,4 +473,16 @@ func TestCountsFollowTheOrigin(t *testing.T) {
 	m.Invalidate(t.Context(), "new/")
 	look()
 	want(12, 11*3+7, 1+1+12+12)
+}
+
+func TestOpenModeStatIsCurrent(t *testing.T) {
+	o := newOrigin()
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
+	for size := range int64(5) {
+		o.put("d/f", make([]byte, size))
+		if info, err := os.Stat(m.path("d/f")); err != nil || info.Size() != size {
+			t.Errorf("Stat = %v, %v; want size %d", info, err, size)
+		}
+		names(t, m.path("d"))
+	}
 }

@@ -166,10 +166,7 @@ func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
 	out.Ino = n.ID
 	out.Mode = f.mode(n.Kind)
 	out.Owner = gofuse.Owner{Uid: f.cfg.UID, Gid: f.cfg.GID}
-	out.Nlink = 1
-	if n.Kind == tree.Dir {
-		out.Nlink = 2
-	}
+	out.Nlink = 1 // for a directory, tells find(1) that the number of subdirectories is unknown
 	out.Size = uint64(n.Size)
 	out.Blocks = (out.Size + 511) / 512
 	out.Blksize = kernel.MaxReplyBytes
@@ -192,6 +189,11 @@ func (f *fileSystem) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.S
 	out.Bsize, out.Frsize = kernel.MaxReplyBytes, unit
 	out.Blocks = (uint64(max(0, seen.Bytes)) + unit - 1) / unit
 	out.Files = uint64(1 + seen.Files + seen.Dirs)
+	// A bucket has no capacity. Report ample free space so that it does not look full.
+	out.Bfree, out.Ffree = max(1<<50/unit, 99*out.Blocks), 1<<40
+	out.Bavail = out.Bfree
+	out.Blocks += out.Bfree
+	out.Files += out.Ffree
 	out.NameLen = tree.MaxNameBytes
 	return gofuse.OK
 }

@@ -160,7 +160,7 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 		index = d.table[slot] - 1
 		old := d.store.view(d.offsets[index], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
-		if t := d.ticks(at, q); t < d.verified[index] || !old.Deleted && same || d.keepsDir(old, q) {
+		if t := d.ticks(at, q); t < d.verified[index] || !old.Deleted && same || keepsDir(old, t) {
 			d.verified[index] = max(d.verified[index], t)
 			return index, false, nil
 		}
@@ -180,7 +180,7 @@ func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	}
 	index := d.table[slot] - 1
 	old := d.store.view(d.offsets[index], false)
-	if t := d.ticks(at, q); t < d.verified[index] || old.Deleted || d.keepsDir(old, q) {
+	if t := d.ticks(at, q); t < d.verified[index] || old.Deleted || keepsDir(old, t) {
 		d.verified[index] = max(d.verified[index], t)
 		return nil
 	}
@@ -188,11 +188,9 @@ func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	return err
 }
 
-// keepsDir reports whether old is a directory that a response from generation q is too old to
-// replace. Replacing a directory discards its node ID. d.mu must be held.
-func (d *Dir) keepsDir(old View, q Generation) bool {
-	return old.Kind == tree.Dir && q != d.generation
-}
+// keepsDir reports whether old is a directory that a response with tick t is too
+// unreliable to replace. Replacing a directory discards its node ID.
+func keepsDir(old View, t uint32) bool { return old.Kind == tree.Dir && t <= longAgo }
 
 // add appends r and indexes it. d.mu must be held.
 func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, error) {

@@ -11,6 +11,22 @@ import (
 // longAgo is the tick of a loaded record whose verification time is unknown.
 const longAgo = 1
 
+// LongAgo returns the earliest verification time, more than a year in the past.
+func (s *Store) LongAgo() time.Time { return s.epoch }
+
+// ConfirmPath records that d, and hence each of its ancestors, existed at the given
+// time. It does not undo an invalidation.
+func (d *Dir) ConfirmPath(at time.Time) {
+	t := d.store.ticks(at)
+	for parent, i := d.store.Owner(d.ID); parent != nil; parent, i = d.store.Owner(parent.ID) {
+		parent.mu.Lock()
+		if parent.verified[i] != 0 {
+			parent.verified[i] = max(parent.verified[i], t)
+		}
+		parent.mu.Unlock()
+	}
+}
+
 // Verified returns when a record was last confirmed by the origin, or the zero time.
 func (d *Dir) Verified(index uint32) time.Time {
 	d.mu.RLock()

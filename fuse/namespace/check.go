@@ -32,7 +32,7 @@ func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
 	}
 	// A file system origin can have empty directories, which only their parent lists.
 	for req := (objstore.ListRequest{Prefix: key, Delimiter: "/"}); ; req.Token = page.Next {
-		page, _, err = s.list(ctx, req, s.maxAge.entry)
+		page, _, err = s.list(ctx, req, s.maxAge.entry, true)
 		switch {
 		case err != nil:
 			return fmt.Errorf("%s: %w", uri, err)

@@ -11,6 +11,8 @@ import (
 )
 
 const (
+	// pageNames is the page size of S3.
+	pageNames = 1000
 	// maxListAhead is how many names a listing may run ahead of its readers, so
 	// that peeking at a huge directory does not list all of it.
 	maxListAhead = 32 << 10
@@ -27,6 +29,7 @@ type directory struct {
 	mu      sync.Mutex
 	listed  time.Time // time of the last complete listing, or zero
 	listing *listing  // in progress, or nil
+	usage   usage
 }
 
 // A listing is one pass over the pages of a directory. It is guarded by directory.mu.
@@ -43,12 +46,18 @@ type listing struct {
 	// they are recorded only after the last page.
 	overDirs map[uint32]tree.Entry
 
-	readPos  uint32        // furthest position read
-	waiters  int           // readers blocked on the next page
-	bypassed bool          // readers use the previous listing instead of waiting
-	progress chan struct{} // closed and replaced after each page; closed at the end
-	demand   chan struct{} // signals an increase of readPos or waiters
-	err      error
+	started    time.Time
+	cancel     context.CancelFunc
+	done       chan struct{}
+	background bool          // no reader needs the listing yet
+	superseded bool          // ended early because its pages predate an invalidation
+	window     int           // names to list beyond readPos
+	readPos    uint32        // furthest position read
+	waiters    int           // readers blocked on the next page
+	bypassed   bool          // readers use the previous listing instead of waiting
+	progress   chan struct{} // closed and replaced after each page; closed at the end
+	demand     chan struct{} // signals an increase of readPos or waiters
+	err        error
 }
 
 func newListing(d *dirlog.Dir, rules tree.Rules) *listing {
@@ -57,10 +66,30 @@ func newListing(d *dirlog.Dir, rules tree.Rules) *listing {
 		gen:      d.Generation(),
 		known:    d.Len(),
 		oldest:   time.Now(),
+		started:  time.Now(),
+		cancel:   func() {},
+		done:     make(chan struct{}),
+		window:   maxListAhead,
 		overDirs: make(map[uint32]tree.Entry),
 		progress: make(chan struct{}),
 		demand:   make(chan struct{}, 1),
 	}
+}
+
+// blocking reports whether readers must wait for l, which may be nil.
+func (l *listing) blocking() bool { return l != nil && !l.bypassed && !l.background }
+
+func (l *listing) paused() bool { return l.waiters == 0 && l.count > int(l.readPos)+l.window }
+
+// finish ends l unless it has already ended. d.mu must be held.
+func (d *directory) finish(l *listing, err error) {
+	if d.listing != l {
+		return
+	}
+	l.err, d.listing = err, nil
+	l.cancel()
+	close(l.progress)
+	close(l.done)
 }
 
 func (l *listing) broadcast() {
@@ -109,7 +138,7 @@ func (d *directory) classify(pos uint32) (uint32, visibility) {
 	current := d.log.Current(pos)
 	v := d.log.View(current, false)
 	switch l := d.listing; {
-	case l == nil, l.bypassed:
+	case !l.blocking():
 		if v.Deleted {
 			return current, hidden
 		}
@@ -149,12 +178,12 @@ func (d *directory) unsubscribe(l *listing) (done bool, err error) {
 	return d.listing != l, l.err
 }
 
-// throttle blocks while l is more than maxListAhead names ahead of its readers.
+// throttle blocks while l is too far ahead of its readers.
 func (d *directory) throttle(ctx context.Context, l *listing) error {
 	idle := time.After(listIdleTimeout)
 	for {
 		d.mu.Lock()
-		ahead := l.waiters == 0 && l.count > int(l.readPos)+maxListAhead
+		ahead := l.paused()
 		d.mu.Unlock()
 		if !ahead {
 			return ctx.Err()
@@ -193,7 +222,7 @@ func (d *directory) complete(l *listing) error {
 	if l.gen != d.log.Generation() {
 		return nil
 	}
-	d.listed = l.oldest
+	d.listed, d.usage.duration = l.oldest, time.Since(l.started)
 	return d.log.SetListed(l.oldest)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/dirlog"
@@ -14,14 +15,16 @@ import (
 
 // A lister runs directory listings and streams them to concurrent readers.
 type lister struct {
-	src *source
+	src           *source
+	slots         chan struct{} // semaphore of maxBackgroundListings
+	invalidations atomic.Int64  // calls to Namespace.Invalidate
 
 	mu   sync.Mutex
 	dirs map[*dirlog.Dir]*directory
 }
 
 func newLister(src *source) *lister {
-	return &lister{src: src, dirs: make(map[*dirlog.Dir]*directory)}
+	return &lister{src: src, slots: make(chan struct{}, maxBackgroundListings), dirs: make(map[*dirlog.Dir]*directory)}
 }
 
 func (ls *lister) dir(log *dirlog.Dir) *directory {
@@ -47,7 +50,7 @@ func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bo
 			return pos, v == undecided
 		}
 	}
-	return pos, d.listing != nil && !d.listing.bypassed
+	return pos, d.listing.blocking()
 }
 
 // wait implements Namespace.WaitDir for a key prefix.
@@ -78,8 +81,11 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l, err) {
 			return nil
 		}
-		if err = errors.Join(ctx.Err(), err); err != nil || done {
+		if err = errors.Join(ctx.Err(), err); err != nil || done && !l.superseded {
 			return err
+		}
+		if done {
+			return ls.wait(ctx, log, pos)
 		}
 	}
 }
@@ -106,35 +112,98 @@ func (ls *lister) ensureListing(d *directory, pos uint32) *listing {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	expired := d.listed.IsZero() || pos == 0 && remaining(d.listed, ls.src.maxAge.entry) < 0
-	switch {
-	case d.listing != nil || !expired:
+	if l := d.listing; l != nil && pos == 0 && l.gen != d.log.Generation() {
+		l.superseded = true
+		d.finish(l, nil)
+	}
+	switch l := d.listing; {
+	case l != nil && !l.background:
+		return l
+	case !expired:
+		return nil
 	case ls.src.maxAge.serveStale && !d.listed.IsZero() && ls.src.outage.active():
 		ls.src.Stats.StaleResponses.Add(1)
-	default:
-		ls.start(d, ls.src.maxAge.page)
+		return nil
+	case l != nil:
+		l.background, l.window = false, max(l.window, maxListAhead)
+		return l
 	}
-	return d.listing
+	return ls.start(d, ls.src.maxAge.page)
 }
 
 // start begins a listing with pages no older than maxAge. d.mu must be held.
 func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
+	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
 	l := newListing(d.log, ls.src.Rules)
-	d.listing = l
+	l.cancel, d.listing, d.usage.names = cancel, l, nil
+	allowStale := d.listed.IsZero() // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
-		err := catchFault(func() error { return ls.run(ls.src.tasks.ctx, d, l, maxAge) })
+		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		l.err, d.listing = err, nil
-		close(l.progress)
+		if err != nil && d.listing == l {
+			d.usage.retryAt = time.Now().Add(ls.src.maxAge.page)
+		}
+		d.finish(l, err)
 	})
 	return l
 }
 
-func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time.Duration) error {
+// startBackground begins a listing that readers ignore until they need it. Without
+// demand, it pauses two pages beyond the known size. d.mu must be held.
+func (ls *lister) startBackground(d *directory, maxAge time.Duration) *listing {
+	l := ls.start(d, maxAge)
+	l.background, l.window = true, int(l.known)+2*pageNames
+	return l
+}
+
+// acquire reserves one of maxBackgroundListings. It returns false if ctx is done.
+func (ls *lister) acquire(ctx context.Context) bool {
+	select {
+	case ls.slots <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (ls *lister) release() { <-ls.slots }
+
+// needsListing reports whether d is neither fresh nor being listed. d.mu must be held.
+func (ls *lister) needsListing(d *directory) bool {
+	return d.listing == nil && remaining(d.listed, ls.src.maxAge.entry) < 0
+}
+
+// prefetch lists d in the background, if necessary, and waits for the listing to end.
+func (ls *lister) prefetch(d *directory) {
+	var l *listing
+	d.mu.Lock()
+	if ls.needsListing(d) {
+		l = ls.startBackground(d, ls.src.maxAge.page/2)
+	}
+	d.mu.Unlock()
+	if l != nil {
+		<-l.done
+	}
+}
+
+// install records page as the complete listing of a directory, if it needs one. It
+// returns false on failure or if there has been an invalidation since epoch.
+func (ls *lister) install(log *dirlog.Dir, page objstore.Page, at time.Time, epoch int64) bool {
+	d := ls.dir(log)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if ls.invalidations.Load() != epoch {
+		return false
+	}
+	return !ls.needsListing(d) || ls.record(d, newListing(log, ls.src.Rules), page, at, log.Generation()) == nil
+}
+
+func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time.Duration, allowStale bool) error {
 	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
 	for {
 		gen := d.log.Generation()
-		page, at, err := ls.src.list(ctx, req, maxAge)
+		page, at, err := ls.src.list(ctx, req, maxAge, allowStale)
 		if err != nil {
 			return fmt.Errorf("list %q: %w", req.Prefix, err)
 		}
@@ -151,10 +220,20 @@ func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time
 	}
 }
 
-// addPage records a page and wakes the readers of l.
 func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.listing != l {
+		return context.Canceled
+	}
+	return ls.record(d, l, page, at, gen)
+}
+
+// record stores a page and wakes the readers of l. d.mu must be held.
+func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
+	if len(page.Objects)+len(page.Prefixes) > 0 {
+		d.log.ConfirmPath(at)
+	}
 	l.oldest = earlier(l.oldest, at)
 	entries, skipped := l.pages.Add(page)
 	l.count += len(entries)

@@ -21,9 +21,10 @@ const (
 
 // A resolver looks up and revalidates single names.
 type resolver struct {
-	src     *source
-	lister  *lister
-	missing *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
+	src       *source
+	lister    *lister
+	refresher *refresher
+	missing   *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
 }
 
 // A missingKey includes the generation so that invalidation makes it unreachable.
@@ -35,7 +36,7 @@ type missingKey struct {
 
 func newResolver(src *source, l *lister) *resolver {
 	missing, _ := lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
-	return &resolver{src: src, lister: l, missing: missing}
+	return &resolver{src: src, lister: l, refresher: &refresher{src: src, lister: l}, missing: missing}
 }
 
 // findDir returns the newest record of name if that is a directory.
@@ -69,7 +70,11 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 
 // result returns an existing record with its remaining lifetime.
 func (s *source) result(r ref) result {
-	return result{r, remaining(r.dir.Verified(r.index), s.maxAge.entry)}
+	maxAge := s.maxAge.entry
+	if r.view().Kind == tree.File {
+		maxAge = s.maxAge.file
+	}
+	return result{r, remaining(r.dir.Verified(r.index), maxAge)}
 }
 
 // cached returns the result for name if no origin request is needed.
@@ -85,22 +90,26 @@ func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
 	return result{res.ref, staleTTL}, true
 }
 
+// lookup returns the cached result for name, revalidating it if necessary.
 func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (result, error) {
-	return r.lookupWithin(ctx, d, name, r.src.maxAge.entry)
-}
-
-// lookupWithin returns the cached result for name or fetches one no older than maxAge.
-func (r *resolver) lookupWithin(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	r.refresher.use(d, name)
+	revalidate := func(ctx context.Context) (res result, err error) {
+		if r.refresher.await(ctx, d, name, func() (ok bool) {
+			res, ok = r.cached(d, name)
+			return ok
+		}) {
+			return res, nil
+		}
+		return r.fetch(ctx, d, name, min(r.src.maxAge.file, r.src.maxAge.page))
+	}
 	last, ok := r.last(d, name)
 	switch {
-	case ok && last.ttl >= 0 && maxAge > 0:
+	case ok && last.ttl >= 0:
 		return last, nil
 	case !ok || !r.src.maxAge.serveStale:
-		return r.fetch(ctx, d, name, maxAge)
+		return revalidate(ctx)
 	}
-	return r.src.outage.withFallback(ctx, result{last.ref, staleTTL}, func(ctx context.Context) (result, error) {
-		return r.fetch(ctx, d, name, maxAge)
-	})
+	return r.src.outage.withFallback(ctx, result{last.ref, staleTTL}, revalidate)
 }
 
 // fetch queries and records name. A known file usually needs only a HEAD.
@@ -120,16 +129,9 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 
 // discover determines whether name is a file, a directory or missing.
 func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
-	var (
-		resp           tree.Responses
-		headAt, listAt time.Time
-		wg             sync.WaitGroup
-	)
 	key, gen := d.Prefix+name, d.Generation()
-	wg.Go(func() { resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge) })
-	resp.Below, listAt, resp.ListErr = r.src.firstPage(ctx, objstore.ListRequest{Prefix: key + "/", Limit: 1}, maxAge)
-	wg.Wait()
-	at := earlier(headAt, listAt)
+	_, wasDir := findDir(d, name)
+	resp, at := r.probe(ctx, key, maxAge, wasDir)
 	e, ok, shadowed, err := tree.Resolve(name, resp)
 	// A key that the origin rejects for its length does not exist.
 	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > maxS3KeyBytes; err != nil && !tooLong {
@@ -153,6 +155,44 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	return result{ttl: remaining(at, r.src.maxAge.missing)}, nil
 }
 
+// probe sends a HEAD for key and a LIST for the keys below it, in parallel. For an
+// expected directory it sends the HEAD only if the LIST finds nothing.
+//
+// During an outage only one of the two may be cached, so one success then suffices.
+func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, expectDir bool) (tree.Responses, time.Time) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var (
+		resp           tree.Responses
+		headAt, listAt time.Time
+		wg             sync.WaitGroup
+	)
+	head := func() {
+		if resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge); resp.HeadErr == nil {
+			r.src.outage.cancelIfDown(ctx, cancel)
+		}
+	}
+	if !expectDir {
+		wg.Go(head)
+	}
+	resp.Below, listAt, resp.ListErr = r.src.firstPage(ctx, objstore.ListRequest{Prefix: key + "/", Limit: 1}, maxAge)
+	isDir := resp.ListErr == nil && len(resp.Below.Objects)+len(resp.Below.Prefixes) > 0
+	switch {
+	case expectDir && (isDir || resp.ListErr != nil):
+		resp.HeadErr = objstore.ErrNotExist
+		return resp, listAt
+	case expectDir:
+		head()
+	case isDir:
+		r.src.outage.cancelIfDown(ctx, cancel)
+	}
+	wg.Wait()
+	if resp.HeadErr == nil && resp.ListErr != nil && errors.Is(context.Cause(ctx), errSlowOrigin) {
+		resp.ListErr, listAt = nil, r.src.Store.LongAgo()
+	}
+	return resp, earlier(headAt, listAt)
+}
+
 func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
 	index, _, err := d.Put(e, at, gen)
 	if err != nil || d.View(index, false).Deleted { // a newer response reported a deletion
@@ -167,12 +207,16 @@ func (r *resolver) checkOpen(ctx context.Context, file ref) error {
 		return ErrStale
 	}
 	name := string(file.view().Name)
-	resolve, maxAge := r.lookupWithin, r.src.maxAge.open
+	var (
+		current result
+		err     error
+	)
 	if ttl := r.src.authTTL(); ttl > 0 {
 		// Neither a listing nor an expired entry shows that the object is readable.
-		resolve, maxAge = r.fetch, min(maxAge, ttl)
+		current, err = r.fetch(ctx, file.dir, name, min(r.src.maxAge.file, ttl))
+	} else {
+		current, err = r.lookup(ctx, file.dir, name)
 	}
-	current, err := resolve(ctx, file.dir, name, maxAge)
 	switch {
 	case err != nil:
 		return err

@@ -90,6 +90,7 @@ type Namespace struct {
 	lister   *lister
 	resolver *resolver
 	tars     *tarView
+	walker   *walker
 }
 
 // New returns a Namespace. The caller must close it before closing cfg.Store.
@@ -97,7 +98,7 @@ func New(cfg Config) *Namespace {
 	src := newSource(cfg)
 	l := newLister(src)
 	r := newResolver(src, l)
-	return &Namespace{src: src, lister: l, resolver: r, tars: newTarView(src, r, l)}
+	return &Namespace{src: src, lister: l, resolver: r, tars: newTarView(src, r, l), walker: newWalker(src, l)}
 }
 
 // Close cancels background requests and waits for them.
@@ -200,6 +201,9 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 		return Entry{}, false
 	}
 	r, ok := ns.resolver.cached(d, name)
+	if ok {
+		ns.resolver.refresher.use(d, name)
+	}
 	return ns.entry(r), ok
 }
 
@@ -248,6 +252,9 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	defer cancel()
 	if d.Virtual {
 		return ns.tars.wait(ctx, d, pos)
+	}
+	if pos == 0 {
+		ns.walker.visit(d)
 	}
 	return ns.lister.wait(ctx, d, pos)
 }
@@ -315,6 +322,24 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64) error {
 	return ns.tars.checkOpen(ctx, loc)
 }
 
+// TryOpen reports whether CheckOpen would succeed without blocking.
+func (ns *Namespace) TryOpen(id uint64) bool {
+	r, err := ns.ref(id)
+	if err != nil || ns.src.authTTL() > 0 {
+		return false
+	}
+	if r.dir.Virtual {
+		loc, err := ns.tars.locate(r.dir)
+		if err != nil {
+			return false
+		}
+		archive, ok := loc.current()
+		return ok && ns.TryOpen(archive.dir.NodeID(archive.index))
+	}
+	e, ok := ns.TryLookup(r.dir.ID, string(r.view().Name))
+	return ok && e.ID == id
+}
+
 // Authorize is like CheckOpen but does nothing unless Config.AuthTTL applies.
 func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
 	if ns.src.authTTL() == 0 {
@@ -367,6 +392,7 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 // Invalidate expires the entries under a key prefix and the directories leading
 // to it. Entries that turn out to be unchanged keep their IDs.
 func (ns *Namespace) Invalidate(prefix string) error {
+	ns.lister.invalidations.Add(1)
 	var errs []error
 	for d := range ns.src.Store.Dirs {
 		if match, ok := namePrefix(d, prefix); ok {

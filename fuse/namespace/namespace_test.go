@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -37,7 +38,9 @@ type faults struct {
 	err        error
 	listErr    error
 	pageSize   int
-	emptyPages int // precede the first page
+	unsorted   bool
+	stale      *objstoretest.Mem // serves existing keys to queries that allow it
+	emptyPages int               // precede the first page
 }
 
 var down = faults{latency: 24 * time.Hour}
@@ -62,7 +65,12 @@ func (o *fakeOrigin) delay(ctx context.Context) (*faults, error) {
 	return f, objstore.ErrUnavailable
 }
 
-func (o *fakeOrigin) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (o *fakeOrigin) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	if stale := o.faults.Load().stale; stale != nil && q.AllowStale {
+		if info, err := stale.Head(ctx, key); err == nil {
+			return info, time.Hour, nil
+		}
+	}
 	o.heads.Add(1)
 	f, err := o.delay(ctx)
 	if err != nil {
@@ -72,7 +80,12 @@ func (o *fakeOrigin) Head(ctx context.Context, _ objstore.Query, key string) (ob
 	return info, f.age, err
 }
 
-func (o *fakeOrigin) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (o *fakeOrigin) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	if stale := o.faults.Load().stale; stale != nil && q.AllowStale {
+		if page, _ := stale.List(ctx, req); len(page.Objects)+len(page.Prefixes) > 0 {
+			return page, time.Hour, nil
+		}
+	}
 	o.lists.Add(1)
 	f, err := o.delay(ctx)
 	if err = cmp.Or(err, f.listErr); err != nil {
@@ -86,6 +99,9 @@ func (o *fakeOrigin) List(ctx context.Context, _ objstore.Query, req objstore.Li
 	}
 	req.Limit = cmp.Or(req.Limit, f.pageSize)
 	page, err := o.Mem.List(ctx, req)
+	if f.unsorted {
+		slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return cmp.Compare(filepath.Base(a.Key), filepath.Base(b.Key)) })
+	}
 	return page, f.age, err
 }
 
@@ -109,6 +125,7 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 		}
 		defer store.Close()
 		ns := New(Config{
+			Bucket:   objstore.Bucket{Name: "bucket"},
 			Metadata: o, Store: store, Consistency: Consistency{mode, testTTL}, Timeout: testTimeout,
 			Stats: new(Stats), Logger: slog.New(slog.DiscardHandler),
 		})

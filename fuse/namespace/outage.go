@@ -20,6 +20,8 @@ const (
 	probeInterval = 2 * time.Second
 	// probeTimeout leaves a probe time for several retries.
 	probeTimeout = 10 * time.Second
+	// fallbackGrace is ample for Metadata to find a stale response.
+	fallbackGrace = 20 * time.Millisecond
 	// maxDetached limits revalidations that continue after their caller fell
 	// back. They keep entries fresh when the origin is merely slow.
 	maxDetached = 64
@@ -79,7 +81,7 @@ func (o *outage) probe(ctx context.Context) {
 	req := objstore.ListRequest{Prefix: o.src.Store.Root().Prefix, Delimiter: "/", Limit: 1}
 	for ctx.Err() == nil {
 		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-		_, _, err := o.src.list(probeCtx, req, staleTTL) // a nonzero age lets nodes share a probe
+		_, _, err := o.src.list(probeCtx, req, staleTTL, false) // a nonzero age lets nodes share a probe
 		cancel()
 		if ctx.Err() == nil && !IsTransient(err) {
 			o.end()
@@ -137,4 +139,22 @@ func (o *outage) withFallback(ctx context.Context, stale result, revalidate func
 	o.begin(cause)
 	o.src.Stats.StaleResponses.Add(1)
 	return stale, nil
+}
+
+// cancelIfDown cancels an optional request with errSlowOrigin if the origin is, or
+// turns out to be, down and the mount accepts stale metadata.
+func (o *outage) cancelIfDown(ctx context.Context, cancel context.CancelCauseFunc) {
+	if !o.src.query(0, true).AllowStale {
+		return
+	}
+	o.src.tasks.Go(func() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-o.started():
+		case <-time.After(outageThreshold):
+			o.begin(errSlowOrigin)
+		}
+		time.AfterFunc(fallbackGrace, func() { cancel(errSlowOrigin) })
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 func TestOutageServesExpiredEntries(t *testing.T) {
@@ -116,5 +117,38 @@ func TestOpenModeFailsDuringOutage(t *testing.T) {
 		f.origin.Delete("f")
 		f.origin.set(faults{latency: testTimeout * 3 / 4})
 		f.takes(testTimeout, func() { f.wantLookupError(RootID, "f", objstore.ErrUnavailable) })
+	})
+}
+
+func TestStaleResponsesLastOnlyForTheOutage(t *testing.T) {
+	for _, mode := range []Mode{ModeTTL, ModeImmutable} {
+		run(t, mode, []string{"d/f", "d/new"}, func(f fixture) {
+			pinned := objstoretest.NewMem()
+			pinned.Put("d/f", []byte("old"))
+			f.origin.set(faults{latency: down.latency, stale: pinned})
+			var d, file uint64
+			f.takes(0, func() {
+				d = f.lookup(RootID, "d").ID
+				file = f.lookup(d, "f").ID
+				f.wantOpen(file, nil)
+				f.wantList(d, "f")
+			})
+			f.origin.set(faults{})
+			time.Sleep(probeTimeout + 2*probeInterval)
+			f.wantOpen(file, ErrStale)
+			f.wantList(d, "f", "new")
+		})
+	}
+}
+
+func TestStaleResponseDoesNotAuthorize(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.ns.src.AuthTTL = func() time.Duration { return time.Minute }
+		file := f.lookup(RootID, "f").ID
+		f.origin.set(faults{latency: down.latency, stale: f.origin.Mem})
+		f.wantOpen(file, objstore.ErrUnavailable)
+		if f.ns.TryOpen(file) {
+			f.Error("TryOpen skipped authorization")
+		}
 	})
 }

@@ -8,7 +8,7 @@ type Mode int
 // Consistency modes.
 const (
 	ModeTTL       Mode = iota // after Consistency.TTL
-	ModeOpen                  // on every open
+	ModeOpen                  // on every lookup and open
 	ModeImmutable             // never, except that missing names expire after Consistency.TTL
 )
 
@@ -29,10 +29,10 @@ const (
 
 // A policy holds the maximum age of each kind of metadata.
 type policy struct {
-	entry   time.Duration // existing names and complete listings
+	entry   time.Duration // directories and complete listings
 	missing time.Duration // missing names
 	page    time.Duration // pages of a new listing
-	open    time.Duration // the version that an open resolves
+	file    time.Duration // files
 
 	serveStale bool // expired entries may be used during an outage
 }
@@ -46,9 +46,9 @@ func (c Consistency) policy() policy {
 	case ModeOpen:
 		return policy{entry: openModeTTL, page: openModeTTL}
 	case ModeImmutable:
-		return policy{entry: Forever, missing: ttl, page: ttl, open: Forever, serveStale: true}
+		return policy{entry: Forever, missing: ttl, page: ttl, file: Forever, serveStale: true}
 	}
-	return policy{entry: ttl, missing: ttl, page: ttl, open: ttl, serveStale: true}
+	return policy{entry: ttl, missing: ttl, page: ttl, file: ttl, serveStale: true}
 }
 
 // MissingTTL returns how long the absence of a name is cached.

@@ -49,28 +49,37 @@ func (s *source) authTTL() time.Duration {
 	return max(0, s.AuthTTL())
 }
 
+// query builds a metadata query. A mount that needs authorization never accepts stale responses.
+func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
+	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && s.maxAge.serveStale && s.authTTL() == 0}
+}
+
 // head returns an object's metadata and the time at which it was current.
 func (s *source) head(ctx context.Context, key string, maxAge time.Duration) (objstore.Info, time.Time, error) {
 	s.Stats.Heads.Add(1)
-	start := time.Now()
-	info, age, err := s.Metadata.Head(ctx, objstore.Query{Bucket: s.Bucket, MaxAge: maxAge}, key)
-	return info, responseTime(start, age, maxAge), err
+	start, q := time.Now(), s.query(maxAge, true)
+	info, age, err := s.Metadata.Head(ctx, q, key)
+	return info, s.responseTime(q, start, age), err
 }
 
 // list returns a page and the time at which it was current.
-func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time.Duration) (objstore.Page, time.Time, error) {
+func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time.Duration, allowStale bool) (objstore.Page, time.Time, error) {
 	s.Stats.ListPages.Add(1)
-	start := time.Now()
-	page, age, err := s.Metadata.List(ctx, objstore.Query{Bucket: s.Bucket, MaxAge: maxAge}, req)
-	return page, responseTime(start, age, maxAge), err
+	start, q := time.Now(), s.query(maxAge, allowStale)
+	page, age, err := s.Metadata.List(ctx, q, req)
+	return page, s.responseTime(q, start, age), err
 }
 
-// responseTime converts the age of a response to a time. Ages are rounded up in
-// transit, but a response with a maxAge of 0 cannot predate its request.
-func responseTime(start time.Time, age, maxAge time.Duration) time.Time {
+// responseTime converts the age of a response to a time. A stale response signals
+// an outage and gets a time that has expired in every mode.
+func (s *source) responseTime(q objstore.Query, start time.Time, age time.Duration) time.Time {
 	at := time.Now().Add(-age)
-	if maxAge == 0 && at.Before(start) {
-		return start
+	switch {
+	case q.MaxAge == 0 && at.Before(start):
+		return start // ages are rounded up in transit
+	case q.AllowStale && start.Sub(at) > q.MaxAge:
+		s.outage.begin(errSlowOrigin)
+		return s.Store.LongAgo()
 	}
 	return at
 }
@@ -79,7 +88,7 @@ func responseTime(start time.Time, age, maxAge time.Duration) time.Time {
 func (s *source) firstPage(ctx context.Context, req objstore.ListRequest, maxAge time.Duration) (objstore.Page, time.Time, error) {
 	oldest := time.Now()
 	for range maxEmptyPages {
-		page, at, err := s.list(ctx, req, maxAge)
+		page, at, err := s.list(ctx, req, maxAge, true)
 		oldest = earlier(oldest, at)
 		if err != nil || len(page.Objects)+len(page.Prefixes) > 0 || page.Next == "" {
 			return page, oldest, err

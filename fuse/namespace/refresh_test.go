@@ -1,0 +1,92 @@
+package namespace
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const latency = 30 * time.Millisecond
+
+// epoch opens the named files of directory "d" and returns the time spent waiting.
+func (f fixture) epoch(names []string) time.Duration {
+	f.Helper()
+	start := time.Now()
+	for _, name := range names {
+		f.wantOpen(f.lookup(f.lookup(RootID, "d").ID, name).ID, nil)
+	}
+	return time.Since(start)
+}
+
+// wantRequests checks upper bounds on the requests since the previous call.
+func (f fixture) wantRequests(heads, lists int64) {
+	f.Helper()
+	if h, l := f.origin.heads.Swap(0), f.origin.lists.Swap(0); h > heads || l > lists {
+		f.Errorf("%d HEADs and %d LISTs, want at most %d and %d", h, l, heads, lists)
+	}
+}
+
+func TestDirectoryInUseIsRefreshedAheadOfExpiry(t *testing.T) {
+	names := numbered("%04d", 2000)
+	run(t, ModeTTL, numbered("d/%04d", len(names)), func(f fixture) {
+		f.origin.set(faults{latency: latency})
+		f.epoch(names) // never reads the directory
+		f.wantRequests(firstListingTokens, firstListingTokens+2)
+		for size := range int64(5) {
+			f.origin.Put("d/0007", make([]byte, size))
+			time.Sleep(testTTL + time.Millisecond)
+			if wait := f.epoch(names); wait != 0 {
+				f.Errorf("epoch waited %v for the origin", wait)
+			}
+			if got := f.lookup(f.lookup(RootID, "d").ID, "0007").Size; got != size {
+				f.Errorf("size one TTL after an overwrite = %d, want %d", got, size)
+			}
+		}
+		f.wantRequests(0, 6*2)
+
+		time.Sleep(100 * testTTL)
+		f.wantRequests(0, (maxSavedListings-1)*2)
+		f.epoch(names)
+		f.wantRequests(0, 2+1)
+	})
+}
+
+func TestSparseUseDoesNotListLargeDirectory(t *testing.T) {
+	run(t, ModeTTL, numbered("%04d", 5000), func(f fixture) {
+		f.wantList(RootID, numbered("%04d", 5000)...)
+		f.wantRequests(0, 5)
+		for range 100 {
+			time.Sleep(testTTL / 10)
+			f.wantOpen(f.lookup(RootID, "0001").ID, nil)
+		}
+		f.wantRequests(10, 0)
+	})
+}
+
+func TestRefreshWithoutListPermission(t *testing.T) {
+	names := numbered("%03d", 100)
+	run(t, ModeTTL, names, func(f fixture) {
+		f.origin.set(faults{listErr: objstore.ErrPermission})
+		for _, name := range names {
+			f.wantOpen(f.lookup(RootID, name).ID, nil)
+		}
+		f.wantRequests(100, 100+1)
+	})
+}
+
+func TestReadDirAfterInvalidateIgnoresEarlierPages(t *testing.T) {
+	run(t, ModeTTL, []string{"a", "b", "c", "d"}, func(f fixture) {
+		f.origin.set(faults{latency: latency, pageSize: 1})
+		var wg sync.WaitGroup
+		wg.Go(func() { f.wantList(RootID, "a", "b", "c", "d") })
+		time.Sleep(latency * 5 / 2)
+		f.origin.Delete("a")
+		if err := f.ns.Invalidate(""); err != nil {
+			f.Error(err)
+		}
+		f.wantList(RootID, "b", "c", "d")
+		wg.Wait()
+	})
+}
