@@ -28,7 +28,7 @@ const (
 // response to the same request, complete cached listings, and pinned manifests.
 type fallback struct {
 	store  *store
-	pinned func(objstore.Bucket) []*manifest.Reader
+	pinned func(context.Context, objstore.Bucket) []*manifest.Reader
 	log    *slog.Logger
 
 	mu      sync.Mutex // serializes indexing
@@ -56,7 +56,7 @@ func (f *fallback) find(ctx context.Context, r request) (best *response) {
 	}
 	sources := f.listings(ctx, r)
 	if f.pinned != nil && r.identity == chunk.NodeIdentity {
-		sources = append(sources, f.pinned(r.bucket)...)
+		sources = append(sources, f.pinned(ctx, r.bucket)...)
 	}
 	for _, m := range sources {
 		if best != nil && !m.Header.Created.After(best.fetched) {

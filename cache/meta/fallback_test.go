@@ -2,6 +2,7 @@ package meta
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -66,7 +67,9 @@ func pinned(t *testing.T, prefix string, n int) func(*Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return func(c *Config) { c.Pinned = func(objstore.Bucket) []*manifest.Reader { return []*manifest.Reader{m} } }
+	return func(c *Config) {
+		c.Pinned = func(context.Context, objstore.Bucket) []*manifest.Reader { return []*manifest.Reader{m} }
+	}
 }
 
 func TestPinnedManifestServesOutage(t *testing.T) {

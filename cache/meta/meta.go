@@ -44,9 +44,9 @@ type Config struct {
 	// if the previous response is still in memory. It must not block.
 	Replaced func(b objstore.Bucket, old []objstore.Info)
 
-	// Pinned returns the local manifests of a bucket's pinned datasets. They must
+	// Pinned returns the manifests of a bucket's pinned datasets. They must
 	// have been listed with the node's identity, which alone may see them.
-	Pinned func(objstore.Bucket) []*manifest.Reader
+	Pinned func(context.Context, objstore.Bucket) []*manifest.Reader
 	// State persists the responses of the node's identity, up to StateBytes.
 	State      StateStore
 	StateBytes int64
