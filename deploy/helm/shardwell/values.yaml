@@ -55,7 +55,7 @@ hostNetwork: true
 hostPID: true
 # "::" where Pods have IPv6 addresses: it takes IPv4 connections as well.
 listen: 0.0.0.0
-# On the network of hosts no other Pod may have them: 7948 is a port of the NVIDIA GPU exporter, too.
+# With host networking, these ports must be free on every node.
 ports:
   gossip: 7946
   peer: 7947
