@@ -161,3 +161,10 @@ clean:
 .PHONY: docs
 docs: ## Regenerate docs/reference from the code
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
+
+PREFIX ?= /usr
+.PHONY: install
+install: ## Install the built binaries and the mount(8) helper
+	install -D -t $(DESTDIR)$(PREFIX)/bin bin/shardwell bin/shardwell-keeper
+	mkdir -p $(DESTDIR)/sbin
+	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell

@@ -407,7 +407,7 @@ func TestMountErrors(t *testing.T) {
 		m.dir:             "mount " + m.dir + ": s3://bucket/p is mounted there already",
 		file:              "mount " + file + ": not a directory",
 		"/nowhere/at/all": "mount /nowhere/at/all: no such directory: create it first",
-		"/proc":           "mount /proc: busy: a file system of type proc (proc) is mounted there",
+		"/proc":           "mount /proc: busy: a non-empty proc file system is mounted there: choose another directory",
 	} {
 		if err := s.Mount(dir); err == nil || err.Error() != want {
 			t.Errorf("%v, want %s", err, want)

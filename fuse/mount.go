@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -21,16 +23,23 @@ const sourcePrefix = "shardwell#"
 
 // openDevice mounts the file system on dir and returns its /dev/fuse descriptor.
 func (c *Config) openDevice(dir string) (fd int, err error) {
-	if err := checkMountPoint(dir); err != nil {
+	if err := CheckMountPoint(dir); err != nil {
 		return -1, err
 	}
-	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,default_permissions", os.Getuid(), os.Getgid())
+	access := "default_permissions"
 	if c.AllowOther {
-		options += ",allow_other"
+		access += ",allow_other"
 	}
+	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,%s", os.Getuid(), os.Getgid(), access)
 	flags := uintptr(unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV)
 	if c.Mounter == nil {
-		return handover.MountFUSE(dir, sourcePrefix+c.URI, options, flags)
+		fd, err = handover.MountFUSE(dir, sourcePrefix+c.URI, options, flags)
+		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {
+			if fd, err = mountUnprivileged(dir, sourcePrefix+c.URI, access, flags); err != nil {
+				err = fmt.Errorf("mount %s: %w", dir, err)
+			}
+		}
+		return fd, err
 	}
 	dev, err := c.Mounter.Mount(dir, sourcePrefix+c.URI, options, flags)
 	if err != nil {
@@ -56,13 +65,16 @@ func ownDevice(dev *os.File) (fd int, err error) {
 	return fd, nil
 }
 
-// checkMountPoint returns an error if dir cannot be used as a mount point.
-func checkMountPoint(dir string) error {
-	if m, ok := FindMount(dir); ok {
-		if m.Ours() {
-			return fmt.Errorf("mount %s: %s is mounted there already", dir, m.URI())
-		}
-		return fmt.Errorf("mount %s: busy: a file system of type %s (%s) is mounted there", dir, m.Type, m.Source)
+// CheckMountPoint returns an error if dir cannot be used as a mount point. Another file system
+// may be mounted on dir only if it is empty, such as a container's volume.
+func CheckMountPoint(dir string) error {
+	switch m, mounted := FindMount(dir); {
+	case m.Ours():
+		return fmt.Errorf("mount %s: %s is mounted there already", dir, m.URI())
+	case m.Type == "autofs": // the node would block on the automount that it is meant to complete
+		return fmt.Errorf("mount %s: automount points are not supported: use a regular mount", dir)
+	case mounted && !isEmptyDir(dir):
+		return fmt.Errorf("mount %s: busy: a non-empty %s file system is mounted there: choose another directory", dir, m.Type)
 	}
 	info, err := os.Stat(dir)
 	switch {
@@ -74,6 +86,17 @@ func checkMountPoint(dir string) error {
 		return fmt.Errorf("mount %s: not a directory", dir)
 	}
 	return nil
+}
+
+// isEmptyDir reports whether dir is readable and contains at most lost+found.
+func isEmptyDir(dir string) bool {
+	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	names, err := f.Readdirnames(2)
+	return errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})
 }
 
 // A MountEntry is an entry of the mount table.
@@ -178,10 +201,10 @@ func connectionDevice(dev int) string {
 	return ""
 }
 
-// raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB.
+// raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB. It requires root.
 func (s *Session) raiseReadAhead() {
 	path := "/sys/class/bdi/" + s.device + "/read_ahead_kb"
-	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.Prefetch.KernelReadahead()>>10, 10), 0); err != nil {
+	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.Prefetch.KernelReadahead()>>10, 10), 0); err != nil && os.Geteuid() == 0 {
 		s.cfg.Logger.Warn("cannot raise kernel readahead", "directory", s.Dir(), "error", err)
 	}
 }
@@ -208,9 +231,13 @@ func Connected(dir string) bool {
 // UnmountDir unmounts the topmost mount on dir. If lazy is set, a busy mount is detached and
 // remains usable through open files.
 func UnmountDir(dir string, lazy bool) error {
-	err := unix.Unmount(dir, unix.UMOUNT_NOFOLLOW)
+	m, _ := FindMount(dir)
+	if !m.Ours() { // never unmount the file system underneath
+		return fmt.Errorf("unmount %s: not a Shardwell mount", dir)
+	}
+	err := m.unmount(0)
 	if errors.Is(err, unix.EBUSY) && lazy {
-		err = unix.Unmount(dir, unix.UMOUNT_NOFOLLOW|unix.MNT_DETACH)
+		err = m.unmount(unix.MNT_DETACH)
 	}
 	switch {
 	case errors.Is(err, unix.EBUSY):

@@ -273,7 +273,7 @@ func TestKilledDaemon(t *testing.T) {
 	if _, err := os.Open(filepath.Join(dir, "f")); !errors.Is(err, syscall.ENOTCONN) {
 		t.Errorf("afterwards: %v", err)
 	}
-	if err := checkMountPoint(dir); err == nil || !strings.Contains(err.Error(), "mounted there already") {
+	if err := CheckMountPoint(dir); err == nil || !strings.Contains(err.Error(), "mounted there already") {
 		t.Errorf("mounting over it: %v", err)
 	}
 	if err := UnmountDir(dir, true); err != nil {

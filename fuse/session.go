@@ -172,10 +172,11 @@ func (s *Session) Run(ctx context.Context) error {
 
 // unmount unmounts the directory unless it now holds a different mount.
 func (s *Session) unmount(flags int) error {
-	if m, ok := FindMount(s.Dir()); !ok || !m.Ours() || m.Device != s.device {
+	m, _ := FindMount(s.Dir())
+	if !m.Ours() || m.Device != s.device {
 		return nil
 	}
-	return unix.Unmount(s.Dir(), unix.UMOUNT_NOFOLLOW|flags)
+	return m.unmount(flags)
 }
 
 // disconnect detaches the mount, if the session owns it, and closes the device.

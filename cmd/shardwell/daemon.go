@@ -70,13 +70,16 @@ const idlePollInterval = time.Second
 // inUse reports whether the node has clients or mounts.
 func (d *daemon) inUse() bool { return d.server.Connections() > 0 || d.node.Mounts() > 0 }
 
-// awaitOthers blocks until the node is unused or has stopped. Other commands may have connected to
-// it in the meantime.
+// awaitOthers keeps the node running for other commands that have connected to it.
 func (d *daemon) awaitOthers(s streams) {
-	if !d.inUse() {
-		return
+	if d.inUse() {
+		fmt.Fprintln(s.err, "waiting for other commands that use this node; press Ctrl-C to stop")
+		d.awaitIdle()
 	}
-	fmt.Fprintln(s.err, "waiting for other commands that use this node; press Ctrl-C to stop")
+}
+
+// awaitIdle blocks until the node is unused or has stopped.
+func (d *daemon) awaitIdle() {
 	tick := time.NewTicker(idlePollInterval)
 	defer tick.Stop()
 	for d.inUse() {

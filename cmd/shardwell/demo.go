@@ -14,16 +14,16 @@ import (
 func newDemo(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "demo [--nodes 3] [--check] [--keep]",
-		Short: "Show a cluster on this machine",
-		Long: `Runs an S3 server and some nodes on this machine, lets all of them read a small dataset for two epochs and restore
-one large checkpoint at once, compares every byte with the source, and prints who sent what. It needs root for the
-mounts, takes a minute at most, and leaves nothing behind. With --keep it waits for Ctrl-C before it removes everything.`,
+		Short: "Run a demo cluster on this machine",
+		Long: `Start an S3 server and several nodes on this machine. Each node reads a dataset for two epochs and
+restores a checkpoint, first directly and then through Shardwell. The demo verifies the data, prints
+a comparison and cleans up. It needs access to /dev/fuse, and either root or fusermount3.`,
 		Args: exactArgs(),
 	}
 	o := demo.Options{Progress: s.err, Result: s.out}
-	cmd.Flags().IntVar(&o.Nodes, "nodes", 3, fmt.Sprintf("How many nodes, up to %d.", demo.MaxNodes))
-	cmd.Flags().BoolVar(&o.Keep, "keep", false, "Leave it running until Ctrl-C, and print what there is to look at.")
-	check := cmd.Flags().Bool("check", false, "Fail when the origin sent more than one copy, or anything in the second epoch.")
+	cmd.Flags().IntVar(&o.Nodes, "nodes", 3, fmt.Sprintf("run `N` nodes, at most %d", demo.MaxNodes))
+	cmd.Flags().BoolVar(&o.Keep, "keep", false, "keep the cluster running until Ctrl-C")
+	check := cmd.Flags().Bool("check", false, "fail if the origin sends any data twice")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if o.Nodes < 1 || o.Nodes > demo.MaxNodes {
 			return usagef("--nodes %d: must be 1 to %d", o.Nodes, demo.MaxNodes)
@@ -31,14 +31,14 @@ mounts, takes a minute at most, and leaves nothing behind. With --keep it waits 
 		if o.Executable, err = os.Executable(); err != nil {
 			return err
 		}
-		complaints, err := demo.Run(cmd.Context(), o)
+		warnings, err := demo.Run(cmd.Context(), o)
 		if err != nil {
 			return err
 		}
-		if *check && len(complaints) > 0 {
-			return errors.New(strings.Join(complaints, "; "))
+		if *check && len(warnings) > 0 {
+			return errors.New(strings.Join(warnings, "; "))
 		}
-		for _, c := range complaints {
+		for _, c := range warnings {
 			fmt.Fprintln(s.err, c)
 		}
 		return nil

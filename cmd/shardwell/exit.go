@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
@@ -32,6 +34,11 @@ func usagef(format string, args ...any) error { return usageError{fmt.Sprintf(fo
 // A partialError reports that only some of the work succeeded.
 type partialError struct{ error }
 
+// A reportedError is the exit code of a failure that has already been printed.
+type reportedError int
+
+func (reportedError) Error() string { return "" }
+
 // A stopSignal is the cause of a cancellation by a signal.
 type stopSignal struct{ os.Signal }
 
@@ -44,10 +51,13 @@ func (s stopSignal) Is(target error) bool { return target == context.Canceled }
 func exitCode(ctx context.Context, err error) int {
 	var usage usageError
 	var cfg *config.Error
+	var reported reportedError
 	var some partialError
 	switch {
 	case err == nil:
 		return exitOK
+	case errors.As(err, &reported):
+		return int(reported)
 	case errors.As(err, &usage), errors.As(err, &cfg), errors.Is(err, control.ErrUsage):
 		return exitUsage
 	case ctx.Err() != nil && errors.Is(err, context.Canceled):
@@ -86,6 +96,9 @@ func explain(err error) string {
 	}
 	if strings.Contains(text, "origin directory") && errors.Is(err, objstore.ErrNoBucket) {
 		return text + ": check the path, and that it is mounted on this machine"
+	}
+	if system := config.Default().ControlSocket; errors.Is(err, control.ErrNoNode) && unix.Access(system, unix.W_OK) == unix.EACCES {
+		return text + ": run as root to use the node at " + system
 	}
 	class := control.Classify(err)
 	for _, a := range advice {

@@ -66,25 +66,16 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	switch {
 	case err == nil:
 		defer client.Close()
-		if err := onlyMountOptions(cfg); err != nil {
+		if err := rejectNodeFlags(cfg); err != nil {
 			return err
 		}
 		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: cfg.Attributes()}).all(ctx, uri, dir)
 	case !errors.Is(err, control.ErrNoNode):
 		return err
 	}
-	if err := ownCache(s, &cfg.Config); err != nil {
-		return err
-	}
-	if u, err := config.ParseURI(uri); err == nil && u.Dir != "" {
-		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // the user named it, and nobody else asks
-	}
-	if cfg.Source("log-level").Kind == "default" {
-		cfg.LogLevel = "warn"
-	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	d, err := startDaemon(ctx, s, cfg.Config, nil, newLogger(s, cfg.Config))
+	d, err := startTemporaryNode(ctx, s, cfg, uri)
 	if err != nil {
 		return err
 	}

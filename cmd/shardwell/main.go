@@ -10,7 +10,11 @@ import "os"
 func main() {
 	hooks := &exitHooks{}
 	ctx, stop := interruptible(hooks, os.Stderr)
-	code := run(ctx, os.Args[1:], streams{in: os.Stdin, out: os.Stdout, err: os.Stderr, hooks: hooks})
+	entry := run
+	if isMountHelper(os.Args[0]) {
+		entry = runMountHelper
+	}
+	code := entry(ctx, os.Args[1:], streams{in: os.Stdin, out: os.Stdout, err: os.Stderr, hooks: hooks})
 	stop()
 	os.Exit(code)
 }

@@ -23,7 +23,11 @@ type streams struct {
 
 // run executes a command line and returns the exit code.
 func run(ctx context.Context, args []string, s streams) int {
-	root := newRoot(s)
+	return execute(ctx, newRoot(s), args, s)
+}
+
+// execute runs root, prints any error, and returns the exit code.
+func execute(ctx context.Context, root *cobra.Command, args []string, s streams) int {
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
@@ -141,5 +145,9 @@ func configured(cmd *cobra.Command, scopes ...config.Scope) *options {
 
 // load merges the flags, the environment and the configuration file.
 func (o *options) load() (config.Resolved, error) {
-	return config.Load(config.Inputs{Flags: o.flags, Environ: os.Environ(), File: o.file})
+	cfg, err := config.Load(config.Inputs{Flags: o.flags, Environ: os.Environ(), File: o.file})
+	if err == nil && cfg.Source("control-socket").Kind == "default" {
+		cfg.ControlSocket, err = defaultSocket()
+	}
+	return cfg, err
 }

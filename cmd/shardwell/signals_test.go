@@ -162,7 +162,7 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	lines := bufio.NewScanner(stderr)
 	for n := 0; !reached && lines.Scan(); n++ {
 		log += lines.Text() + "\n"
-		mounted = mounted || lines.Text() == "Ctrl-C unmounts"
+		mounted = mounted || lines.Text() == "press Ctrl-C to unmount"
 		reached = n == line || mounted
 	}
 	ended := make(chan struct{})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 
 	"github.com/spf13/cobra"
 
@@ -27,20 +26,13 @@ has died.`,
 		if err != nil {
 			return err
 		}
-		dir, err := filepath.Abs(args[0])
-		if err != nil {
-			return fmt.Errorf("%s: %w", args[0], err)
-		}
-		return runUmount(cmd.Context(), s, cfg, dir)
+		return runUmount(cmd.Context(), s, cfg, fuse.Canonical(args[0]))
 	}
 	return cmd
 }
 
 func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) error {
 	m, mounted := fuse.FindMount(dir)
-	if real, err := filepath.EvalSymlinks(dir); !mounted && err == nil {
-		m, mounted = fuse.FindMount(real)
-	}
 	if !mounted {
 		return fmt.Errorf("%s: nothing is mounted there", dir)
 	}
@@ -50,18 +42,22 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
 		defer client.Close()
-		if err := client.Umount(ctx, m.Dir); err != nil {
-			return err
-		}
-		fmt.Fprintf(s.err, "unmounted %s from %s\n", m.URI(), m.Dir)
-		return nil
-	}
-	if !errors.Is(err, control.ErrNoNode) || fuse.Connected(m.Dir) {
+		err = client.Umount(ctx, dir)
+	} else if !errors.Is(err, control.ErrNoNode) {
 		return err
 	}
-	if err := fuse.UnmountDir(m.Dir, true); err != nil {
-		return err
+	stale := false
+	if err != nil && ctx.Err() == nil && !errors.Is(err, control.ErrRefused) {
+		// The mount may belong to another node, such as one that mount.shardwell started.
+		stale = !fuse.Connected(dir)
+		err = fuse.UnmountDir(dir, stale)
 	}
-	fmt.Fprintf(s.err, "removed the stale mount of %s\n", m.URI())
-	return nil
+	switch {
+	case err != nil:
+	case stale:
+		fmt.Fprintf(s.err, "removed the stale mount of %s\n", m.URI())
+	default:
+		fmt.Fprintf(s.err, "unmounted %s from %s\n", m.URI(), dir)
+	}
+	return err
 }

@@ -2,6 +2,7 @@ package mount
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
@@ -49,6 +51,7 @@ type fixture struct {
 	t           *testing.T
 	cache       *cache.Cache
 	meta        *meta.Cache
+	buffers     *kernel.Buffers
 	claims      atomic.Int64
 	beforeCheck func() error
 	drained     chan struct{}
@@ -61,7 +64,7 @@ func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 		keeper.Close()
 		t.Skip("requires root and /dev/fuse")
 	}
-	f := &fixture{t: t, drained: make(chan struct{})}
+	f := &fixture{t: t, buffers: kernel.NewBuffers(32 << 20), drained: make(chan struct{})}
 	pool, err := origin.New(origin.Config{Dirs: cfg.OriginDirs, Timeout: time.Minute})
 	must(t, err)
 	arena, err := mem.New(int(cfg.BlockSize), 64<<20)
@@ -95,7 +98,7 @@ func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 		f.meta.Close()
 		pool.Close()
 		disks.Close()
-		must(t, arena.Close())
+		must(t, errors.Join(arena.Close(), f.buffers.Close()))
 	})
 	t.Cleanup(f.stop)
 	<-f.ready
@@ -103,6 +106,7 @@ func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 }
 
 func (f *fixture) Configure(m *Mount, c *fuse.Config) {
+	c.Buffers = f.buffers
 	c.Metadata, c.Data = m.Principal.Metadata(f.meta), objects.Data(f.cache, m.Principal)
 }
 

@@ -169,7 +169,8 @@ func (mgr *Manager) create(ctx context.Context, m *Mount, req control.MountReque
 
 // attach acquires m's resources and creates the kernel mount.
 func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountRequest) (err error) {
-	if err := checkMountpoint(m.Dir); err != nil {
+	removeStale(m.Dir)
+	if err := fuse.CheckMountPoint(m.Dir); err != nil {
 		return err
 	}
 	if m.Principal, err = mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket); err != nil {

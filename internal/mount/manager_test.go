@@ -40,7 +40,7 @@ func TestInvalidRequests(t *testing.T) {
 		{f.uri("train"), file, nil, "not a directory"},
 		{f.uri("train"), file + "/x", nil, "not a directory"},
 		{f.uri("train"), busy, nil, "busy"},
-		{f.uri("train"), taken, nil, "already mounted"},
+		{f.uri("train"), taken, nil, "mounted there already"},
 	} {
 		_, err := f.Mount(t.Context(), control.MountRequest{URI: tt.uri, Dir: tt.dir, Options: tt.options})
 		wantError(t, err, tt.want)
@@ -187,4 +187,21 @@ func TestReleasedMountStopsWhenIdle(t *testing.T) {
 	if fuse.Connected(alias) {
 		t.Error("bind mount is still served")
 	}
+}
+
+func TestMountOverEmptyBindMount(t *testing.T) {
+	f := start(t, testConfig(t), nil)
+	volume, dir := t.TempDir(), mountpoint(t)
+	must(t, os.Mkdir(volume+"/lost+found", 0o700))
+	must(t, unix.Mount(volume, dir, "", unix.MS_BIND, ""))
+	f.mount("train", dir, nil)
+	wantFile(t, dir+"/a", "train/a")
+	m := f.All()[0]
+	must(t, f.Unmount(t.Context(), dir))
+
+	// No repeated request may remove the volume.
+	wantError(t, f.Unmount(t.Context(), dir), "not mounted")
+	wantError(t, m.Session.Unmount(true), "not a Shardwell mount")
+	must(t, f.Release(t.Context(), dir))
+	must(t, unix.Access(dir+"/lost+found", unix.F_OK))
 }

@@ -2,12 +2,10 @@ package mount
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -130,28 +128,6 @@ func (m *Mount) isAttached() bool {
 	return err != nil || slices.ContainsFunc(entries, func(e fuse.MountEntry) bool {
 		return e.Dir == m.Dir && e.Ours() && e.URI() == m.URI && e.Device == m.Session.DeviceNumber()
 	})
-}
-
-// checkMountpoint returns an error if dir cannot be mounted on. It consults the mount table before
-// the directory, because stat blocks on a mount that no process serves.
-func checkMountpoint(dir string) error {
-	removeStale(dir)
-	if e, ok := fuse.FindMount(dir); ok {
-		if e.Ours() {
-			return fmt.Errorf("mountpoint %s: %s is already mounted by another process: unmount it first", dir, e.URI())
-		}
-		return fmt.Errorf("mountpoint %s: busy: %s (%s) is mounted there: choose another directory", dir, e.Source, e.Type)
-	}
-	info, err := os.Stat(dir)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Errorf("mountpoint %s: no such directory: create it first", dir)
-	case err != nil:
-		return fmt.Errorf("mountpoint %s: %w", dir, errors.Unwrap(err))
-	case !info.IsDir():
-		return fmt.Errorf("mountpoint %s: not a directory", dir)
-	}
-	return nil
 }
 
 // removeStale unmounts dir if it is a Shardwell mount whose process has died. It reports whether

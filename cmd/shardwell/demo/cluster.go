@@ -18,40 +18,39 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// How long nodes may take.
 const (
-	startTimeout = 20 * time.Second // to answer, and to know each other
-	stopTimeout  = 10 * time.Second // to end by themselves
+	startTimeout = 20 * time.Second // for all nodes to join and mount
+	stopTimeout  = 10 * time.Second // between SIGTERM and SIGKILL
 	pollInterval = 50 * time.Millisecond
-	maxLogBytes  = 800 // of a log that is shown in an error
+	maxLogBytes  = 800 // log tail included in an error
 )
 
-// cluster is the nodes of a demonstration.
+// A cluster is the set of node processes.
 type cluster struct {
 	executable, dir, endpoint string
-	secret                    string // path of the file
+	secret                    string // secret file
 	all                       []*member
-	warden                    *warden
+	launcher                  *launcher
 }
 
-// member is one node: a process, its places and its ports.
+// A member is one node process.
 type member struct {
 	name, dir           string
 	mount, socket, log  string
 	bind, peer, metrics string
 	process             *exec.Cmd
-	exited              chan struct{} // closed when the process has ended
+	exited              chan struct{} // closed when the process exits
 	client              *control.Client
 }
 
 func newCluster(executable, dir, endpoint string) *cluster {
-	return &cluster{executable: executable, dir: dir, endpoint: endpoint, secret: filepath.Join(dir, "secret"), warden: newWarden()}
+	return &cluster{executable: executable, dir: dir, endpoint: endpoint, secret: filepath.Join(dir, "secret"), launcher: newLauncher()}
 }
 
-// start runs n nodes, waits until they know each other, and mounts.
+// start launches n nodes and mounts the dataset on each.
 func (c *cluster) start(ctx context.Context, n int) error {
 	secret := make([]byte, 32)
-	_, _ = rand.Read(secret) // never fails
+	_, _ = rand.Read(secret) // cannot fail
 	if err := os.WriteFile(c.secret, []byte(hex.EncodeToString(secret)+"\n"), 0o600); err != nil {
 		return err
 	}
@@ -72,33 +71,33 @@ func (c *cluster) start(ctx context.Context, n int) error {
 	return c.join(ctx)
 }
 
-// join waits until all nodes know each other, and mounts.
+// join waits for the ring to converge and then mounts.
 func (c *cluster) join(ctx context.Context) error {
-	timely, cancel := context.WithTimeout(ctx, startTimeout)
+	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for _, m := range c.all {
-		if err := m.await(timely, len(c.all)); err != nil {
-			return m.blame(ctx, "start", err)
+		if err := m.await(startCtx, len(c.all)); err != nil {
+			return m.wrapError(ctx, "start", err)
 		}
 	}
 	for _, m := range c.all {
 		req := control.MountRequest{URI: "s3://" + bucketName + "/", Dir: m.mount}
-		if _, err := m.client.Mount(timely, req); err != nil {
-			return m.blame(ctx, "mount", err)
+		if _, err := m.client.Mount(startCtx, req); err != nil {
+			return m.wrapError(ctx, "mount", err)
 		}
 	}
 	return nil
 }
 
-// blame returns the end of ctx as the reason if it has ended, else that of m.
-func (m *member) blame(ctx context.Context, what string, err error) error {
+// wrapError returns ctx's cause if it is done, and otherwise err with m's log.
+func (m *member) wrapError(ctx context.Context, what string, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	return m.failed(what, err)
 }
 
-// launch starts the process of a node.
+// launch starts m's process.
 func (c *cluster) launch(m *member) error {
 	if err := os.MkdirAll(m.mount, 0o700); err != nil {
 		return err
@@ -107,12 +106,12 @@ func (c *cluster) launch(m *member) error {
 	if err != nil {
 		return err
 	}
-	defer log.Close() // the process has its own
+	defer log.Close()
 	args := []string{
 		"node", "--name", m.name, "--cache-dir", filepath.Join(m.dir, "cache"),
 		"--bind", m.bind, "--peer-bind", m.peer, "--metrics-bind", m.metrics, "--control-socket", m.socket,
 		"--secret-file", c.secret, "--endpoint", c.endpoint, "--region", "us-east-1", "--addressing", "path", "--anonymous",
-		"--stripe-threshold", "64Mi", // the checkpoint is to be owned chunk by chunk, as larger ones are
+		"--stripe-threshold", "64Mi", // stripe the checkpoint as if it were a large one
 	}
 	if len(c.all) > 0 {
 		args = append(args, "--join", c.all[0].bind)
@@ -120,20 +119,20 @@ func (c *cluster) launch(m *member) error {
 	m.process = exec.Command(c.executable, args...)
 	m.process.Env = cleanEnviron(os.Environ())
 	m.process.Stdout, m.process.Stderr = log, log
-	// A group of its own, so that Ctrl-C on the terminal reaches us alone and the
-	// end has an order; and SIGTERM, on which a node unmounts, should we be killed.
+	// A separate process group keeps Ctrl-C from reaching the node directly. Pdeathsig makes it
+	// unmount if the demo is killed.
 	m.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
-	if err := c.warden.start(m.process); err != nil {
+	if err := c.launcher.start(m.process); err != nil {
 		return err
 	}
 	go func() {
-		_ = m.process.Wait() // how it ended is in its log
+		_ = m.process.Wait() // the log records any failure
 		close(m.exited)
 	}()
 	return nil
 }
 
-// cleanEnviron drops variables that would configure a node otherwise than we do.
+// cleanEnviron removes the variables that would change a node's configuration.
 func cleanEnviron(environ []string) []string {
 	var out []string
 	for _, kv := range environ {
@@ -145,8 +144,7 @@ func cleanEnviron(environ []string) []string {
 	return out
 }
 
-// await waits until the node answers and sees n members that are alive and own
-// their share: before, the ring is not settled and who owns what may yet change.
+// await waits until the node's ring has n live owners.
 func (m *member) await(ctx context.Context, n int) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -158,17 +156,17 @@ func (m *member) await(ctx context.Context, n int) error {
 		select {
 		case <-tick.C:
 		case <-m.exited:
-			return errors.New("the process ended")
+			return errors.New("process exited")
 		case <-ctx.Done():
 			if err == nil {
-				err = fmt.Errorf("it sees %d of %d members", alive, n)
+				err = fmt.Errorf("%d of %d members joined", alive, n)
 			}
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
 
-// alive returns how many members with a share the node sees.
+// alive returns the number of live owners in the node's ring.
 func (m *member) alive(ctx context.Context) (int, error) {
 	if m.client == nil {
 		client, err := control.Dial(ctx, m.socket)
@@ -187,7 +185,7 @@ func (m *member) alive(ctx context.Context) (int, error) {
 	return n, err
 }
 
-// failed adds to an error the end of the node's log.
+// failed adds the tail of the node's log to err.
 func (m *member) failed(what string, err error) error {
 	log, _ := os.ReadFile(m.log)
 	if len(log) > maxLogBytes {
@@ -196,11 +194,11 @@ func (m *member) failed(what string, err error) error {
 	if len(bytes.TrimSpace(log)) == 0 {
 		return fmt.Errorf("%s of %s: %w", what, m.name, err)
 	}
-	return fmt.Errorf("%s of %s: %w; its log ends: %s", what, m.name, err, bytes.TrimSpace(log))
+	return fmt.Errorf("%s of %s: %w; log tail: %s", what, m.name, err, bytes.TrimSpace(log))
 }
 
-// end stops all processes: first asked, then told.
-func (c *cluster) end() error {
+// stop sends SIGTERM to all nodes and kills those that do not exit in time.
+func (c *cluster) stop() error {
 	var errs []error
 	for _, m := range c.all {
 		if m.client != nil {
@@ -225,17 +223,16 @@ func (c *cluster) end() error {
 			continue
 		default:
 		}
-		errs = append(errs, m.failed("end", fmt.Errorf("not within %v of SIGTERM", stopTimeout)))
+		errs = append(errs, m.failed("shutdown", fmt.Errorf("still running %v after SIGTERM", stopTimeout)))
 		_ = syscall.Kill(-m.process.Process.Pid, syscall.SIGKILL)
-		takeAwayMounts(m.dir) // a process that waits for its own mount dies only then
+		unmountAll(m.dir)
 		<-m.exited
 	}
-	c.warden.end()
+	c.launcher.stop()
 	return errors.Join(errs...)
 }
 
-// freePorts returns n loopback addresses whose ports were free for TCP and UDP
-// a moment ago.
+// freePorts returns n loopback addresses that were free for both TCP and UDP.
 func freePorts(n int) ([]string, error) {
 	var out []string
 	var open []interface{ Close() error }
@@ -249,10 +246,10 @@ func freePorts(n int) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		open = append(open, l) // until all are found, so that none comes twice
+		open = append(open, l) // keep it open so that the ports are distinct
 		p, err := net.ListenPacket("udp", l.Addr().String())
 		if err != nil {
-			continue // taken by somebody's UDP
+			continue
 		}
 		open = append(open, p)
 		out = append(out, l.Addr().String())

@@ -16,17 +16,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dataset is the source that everything is compared with.
+// A dataset holds the reference data that reads are compared with.
 type dataset struct {
 	shards     []sourceFile
 	checkpoint sourceFile
 }
 
-// sourceFile is a file of the source, mapped into memory.
+// A sourceFile is a memory-mapped reference file.
 type sourceFile struct {
-	key  string // in the bucket
+	key  string // object key
 	path string
-	data []byte // the mapping
+	data []byte
 }
 
 func (d *dataset) files() []sourceFile {
@@ -50,7 +50,7 @@ func (d *dataset) close() {
 	}
 }
 
-// makeDataset writes a WebDataset and a checkpoint under dir.
+// makeDataset generates WebDataset shards and a checkpoint in dir.
 func makeDataset(ctx context.Context, dir string) (*dataset, error) {
 	d := &dataset{shards: make([]sourceFile, shardCount)}
 	group, ctx := errgroup.WithContext(ctx)
@@ -73,7 +73,7 @@ func makeDataset(ctx context.Context, dir string) (*dataset, error) {
 	return d, nil
 }
 
-// makeFile writes a file and maps it.
+// makeFile creates a file with write and maps it into memory.
 func makeFile(dir, key string, write func(*os.File) error) (sourceFile, error) {
 	s := sourceFile{key: key, path: filepath.Join(dir, key)}
 	if err := os.MkdirAll(filepath.Dir(s.path), 0o700); err != nil {
@@ -95,8 +95,8 @@ func makeFile(dir, key string, write func(*os.File) error) (sourceFile, error) {
 	return s, err
 }
 
-// writeShard writes samples as WebDataset has them: members of one tar with the
-// same name and other endings.
+// writeShard writes a WebDataset shard: a tar archive in which the files of a sample share a base
+// name.
 func writeShard(ctx context.Context, f *os.File, shard int) error {
 	w := tar.NewWriter(f)
 	for i := range samplesInShard {
@@ -112,14 +112,14 @@ func writeShard(ctx context.Context, f *os.File, shard int) error {
 		}
 		name := fmt.Sprintf("sample-%08d", n)
 		for _, m := range []struct {
-			ending string
-			data   []byte
+			extension string
+			data      []byte
 		}{
 			{"cls", fmt.Append(nil, class)},
 			{"jpg", picture.Bytes()},
 			{"json", fmt.Appendf(nil, `{"shape":%q,"seed":[%d,%d]}`, shapeNames[class], seed, n)},
 		} {
-			h := &tar.Header{Name: name + "." + m.ending, Mode: 0o644, Size: int64(len(m.data)), Format: tar.FormatUSTAR}
+			h := &tar.Header{Name: name + "." + m.extension, Mode: 0o644, Size: int64(len(m.data)), Format: tar.FormatUSTAR}
 			if err := w.WriteHeader(h); err != nil {
 				return err
 			}
@@ -131,7 +131,7 @@ func writeShard(ctx context.Context, f *os.File, shard int) error {
 	return w.Close()
 }
 
-// writeNoise writes random bytes, as weights look to whoever would compress them.
+// writeNoise writes incompressible bytes that stand in for model weights.
 func writeNoise(ctx context.Context, f *os.File, size int) error {
 	var key [32]byte
 	binary.LittleEndian.PutUint64(key[:], seed)
@@ -141,7 +141,7 @@ func writeNoise(ctx context.Context, f *os.File, size int) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		_, _ = noise.Read(buf) // never fails
+		_, _ = noise.Read(buf) // cannot fail
 		if _, err := f.Write(buf); err != nil {
 			return err
 		}

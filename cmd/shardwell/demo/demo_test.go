@@ -24,7 +24,7 @@ func TestDatasetIsAWebDatasetOfPictures(t *testing.T) {
 	if n := len(file.data); n < 1<<20 || n > 16<<20 {
 		t.Errorf("a shard has %d bytes, want some MB", n)
 	}
-	endings := map[string]int{}
+	extensions := map[string]int{}
 	for r := tar.NewReader(bytes.NewReader(file.data)); ; {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -33,7 +33,7 @@ func TestDatasetIsAWebDatasetOfPictures(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		endings[path.Ext(h.Name)]++
+		extensions[path.Ext(h.Name)]++
 		if path.Ext(h.Name) == ".jpg" {
 			if c, err := jpeg.DecodeConfig(r); err != nil || c.Width != pictureWidth || c.Height != pictureHeight {
 				t.Errorf("%s: got %+v, %v", h.Name, c, err)
@@ -41,13 +41,12 @@ func TestDatasetIsAWebDatasetOfPictures(t *testing.T) {
 		}
 	}
 	for _, e := range []string{".jpg", ".cls", ".json"} {
-		if endings[e] != samplesInShard {
-			t.Errorf("%d members end in %s, want %d", endings[e], e, samplesInShard)
+		if extensions[e] != samplesInShard {
+			t.Errorf("%d members end in %s, want %d", extensions[e], e, samplesInShard)
 		}
 	}
 }
 
-// What README.md warms up is what the demonstration has.
 func TestReadmeWarmsUpTheDataset(t *testing.T) {
 	readme, err := os.ReadFile("../../../README.md")
 	if err != nil {
@@ -60,12 +59,12 @@ func TestReadmeWarmsUpTheDataset(t *testing.T) {
 }
 
 func TestCompare(t *testing.T) {
-	want := bytes.Repeat([]byte("shardwell"), 300_000) // more than one read
+	want := bytes.Repeat([]byte("shardwell"), 300_000) // larger than one read
 	file := filepath.Join(t.TempDir(), "f")
 	for _, c := range []struct {
 		name  string
 		got   func() []byte
-		error string // "" for none
+		error string
 	}{
 		{"equal", func() []byte { return want }, ""},
 		{"one byte", func() []byte { b := bytes.Clone(want); b[2_000_000]++; return b }, "at byte 2000000"},
@@ -85,18 +84,17 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-func TestJudge(t *testing.T) {
-	d := &demo{}
+func TestViolations(t *testing.T) {
 	good := []step{{name: "epoch 1", unique: 100, origin: 100}, {name: "epoch 2", unique: 100}, {name: "checkpoint", unique: 7, origin: 7}}
-	if got := d.judge(good); len(got) != 0 {
-		t.Errorf("all as promised: got %q", got)
+	if got := violations(good); len(got) != 0 {
+		t.Errorf("valid steps: got %q", got)
 	}
 	good[1].sources.Origin = 5
-	if got := d.judge(good); len(got) != 1 || got[0] != "epoch 2: nodes say that readers had 5 bytes from the origin" {
-		t.Errorf("nodes that count otherwise than the origin: got %q", got)
+	if got := violations(good); len(got) != 1 || got[0] != "epoch 2: nodes attribute 5 bytes to the origin" {
+		t.Errorf("wrong attribution: got %q", got)
 	}
 	bad := []step{{name: "epoch 1", unique: 100, origin: 101}, {name: "epoch 2", unique: 100, origin: 1}, {name: "checkpoint", unique: 7, origin: 14}}
-	got := strings.Join(d.judge(bad), "\n")
+	got := strings.Join(violations(bad), "\n")
 	want := "epoch 1: the origin sent 101 bytes of 100, 1.01 copies\nepoch 2: the origin sent 1 bytes again\ncheckpoint: the origin sent 14 bytes of 7, 2.00 copies"
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)

@@ -7,9 +7,9 @@ import (
 	"math/rand/v2"
 )
 
-// Pictures have the size of those that image classifiers are trained on.
+// Image dimensions in pixels.
 const (
-	pictureWidth  = 512 // pixels
+	pictureWidth  = 512
 	pictureHeight = 384
 )
 
@@ -17,7 +17,7 @@ var shapeNames = [...]string{"disc", "ring", "square", "diamond", "stripes", "wa
 
 const classes = len(shapeNames)
 
-// inside tells for each class whether a point of the square from -1 to 1 lies in its shape.
+// inside reports, for each class, whether a point in [-1, 1]² is part of the shape.
 var inside = [classes]func(x, y float64) bool{
 	func(x, y float64) bool { return x*x+y*y < 1 },
 	func(x, y float64) bool { r := x*x + y*y; return r < 1 && r > 0.5 },
@@ -27,24 +27,24 @@ var inside = [classes]func(x, y float64) bool{
 	func(x, y float64) bool { return math.Mod(y+0.2*math.Sin(x*6)+4, 0.5) < 0.25 },
 }
 
-// draw makes a picture of a class: a gradient, some shapes, and the noise of a sensor.
+// draw generates an image of the given class: shapes on a gradient, with noise.
 func draw(rng *rand.Rand, class int) image.Image {
 	img := image.NewRGBA(image.Rect(0, 0, pictureWidth, pictureHeight))
-	gradient(img, someColor(rng), someColor(rng), rng.IntN(2) == 0)
+	gradient(img, randomColor(rng), randomColor(rng), rng.IntN(2) == 0)
 	for range 1 + rng.IntN(4) {
 		center := image.Pt(rng.IntN(pictureWidth), rng.IntN(pictureHeight))
-		shape(img, class, center, 30+rng.IntN(90), someColor(rng))
+		shape(img, class, center, 30+rng.IntN(90), randomColor(rng))
 	}
 	grain(img, rng)
 	return img
 }
 
-func someColor(rng *rand.Rand) color.RGBA {
+func randomColor(rng *rand.Rand) color.RGBA {
 	n := rng.Uint32()
 	return color.RGBA{uint8(n), uint8(n >> 8), uint8(n >> 16), 255}
 }
 
-// gradient fills a picture from one colour to another, across or down.
+// gradient fills img with a horizontal or vertical gradient.
 func gradient(img *image.RGBA, from, to color.RGBA, across bool) {
 	for y := range pictureHeight {
 		for x := range pictureWidth {
@@ -58,7 +58,7 @@ func gradient(img *image.RGBA, from, to color.RGBA, across bool) {
 	}
 }
 
-// shape draws the shape of a class within size pixels of its center.
+// shape draws a shape with a radius of size pixels.
 func shape(img *image.RGBA, class int, center image.Point, size int, c color.RGBA) {
 	box := image.Rect(center.X-size, center.Y-size, center.X+size, center.Y+size).Intersect(img.Rect)
 	for y := box.Min.Y; y < box.Max.Y; y++ {
@@ -70,14 +70,14 @@ func shape(img *image.RGBA, class int, center image.Point, size int, c color.RGB
 	}
 }
 
-// grain adds noise of some levels to each channel.
+// grain adds noise, so that the image compresses like a photograph.
 func grain(img *image.RGBA, rng *rand.Rand) {
 	var noise uint64
 	for i, v := range img.Pix {
 		if i%8 == 0 {
 			noise = rng.Uint64()
 		}
-		if i%4 != 3 { // opaque stays
+		if i%4 != 3 { // skip alpha
 			img.Pix[i] = uint8(max(0, min(255, int(v)+int(noise%32)-16)))
 		}
 		noise >>= 8

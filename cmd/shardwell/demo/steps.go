@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -17,35 +16,24 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// step is what one step read, and from where.
+// A step holds the measurements of one workload. Sizes are in bytes.
 type step struct {
 	name     string
+	direct   time.Duration // without the cache
 	duration time.Duration
-	unique   int64 // bytes that were asked for, each counted once
-	read     int64 // by all nodes
-	origin   int64 // bytes that left the origin, counted there
-	gets     int64 // requests for them
+	unique   int64 // size of the data
+	read     int64 // total read by all nodes
+	origin   int64 // sent by the origin
 	sources  control.Bytes
-	sent     []int64             // to peers, by node
-	casts    []control.Broadcast // of the checkpoint, as the status shows them
+	sent     []int64 // sent to peers, per node
 }
 
-// passthrough is what readers got and no daemon gave: the kernel read it from a
-// file of the cache by itself.
-func (s step) passthrough() int64 {
-	if s.sources.PassthroughOpens == 0 {
-		return 0
-	}
-	b := s.sources
-	return max(0, s.read-b.Origin-b.Peer-b.Disk-b.Memory)
-}
-
-// show runs the steps. Those that are done are returned with an error too.
-func (d *demo) show(ctx context.Context) ([]step, error) {
+// runSteps runs all workloads. On error it also returns the completed steps.
+func (d *demo) runSteps(ctx context.Context) ([]step, error) {
 	var steps []step
 	for _, s := range []struct {
 		name string
-		// files returns what a node reads, in its order.
+		// files returns the files that a node reads, in order.
 		files func(node int) []sourceFile
 	}{
 		{"epoch 1", d.rotated},
@@ -56,30 +44,18 @@ func (d *demo) show(ctx context.Context) ([]step, error) {
 		if err != nil {
 			return steps, fmt.Errorf("%s: %w", s.name, err)
 		}
-		if s.name == "checkpoint" {
-			st, err := d.nodes.all[0].client.Status(ctx)
-			if err != nil {
-				return steps, d.nodes.all[0].blame(ctx, "status", err)
-			}
-			for _, b := range st.Broadcasts {
-				if strings.HasSuffix(b.Object, d.source.checkpoint.key) {
-					done.casts = append(done.casts, b)
-				}
-			}
-		}
 		steps = append(steps, done)
 	}
 	return steps, nil
 }
 
-// rotated returns all shards, from another one on for every node, as ranks
-// of a training job have them.
+// rotated returns all shards, starting at a different one on each node.
 func (d *demo) rotated(node int) []sourceFile {
 	first := node * shardCount / d.Options.Nodes
 	return append(append([]sourceFile{}, d.source.shards[first:]...), d.source.shards[:first]...)
 }
 
-// step lets all nodes read at once and compares what they get.
+// step measures one workload, first without and then with the cache.
 func (d *demo) step(ctx context.Context, name string, files func(node int) []sourceFile) (step, error) {
 	s := step{name: name}
 	for _, f := range files(0) {
@@ -89,14 +65,18 @@ func (d *demo) step(ctx context.Context, name string, files func(node int) []sou
 	if err != nil {
 		return s, err
 	}
-	gets, sent := d.origin.Counter.Gets.Load(), d.origin.Counter.Bytes.Load()
+	d.logf("%s: reading directly, then through Shardwell", name)
+	if s.direct, err = d.readDirect(ctx, files); err != nil {
+		return s, err
+	}
+	sent := d.origin.Counter.Bytes.Load()
 	started := time.Now()
 	if err := d.readAll(ctx, files); err != nil {
 		return s, err
 	}
 	s.duration = time.Since(started)
 	s.read = s.unique * int64(len(d.nodes.all))
-	s.origin, s.gets = d.origin.Counter.Bytes.Load()-sent, d.origin.Counter.Gets.Load()-gets
+	s.origin = d.origin.Counter.Bytes.Load() - sent
 	after, err := d.counters(ctx)
 	if err != nil {
 		return s, err
@@ -109,8 +89,8 @@ func (d *demo) step(ctx context.Context, name string, files func(node int) []sou
 	return s, nil
 }
 
-// readAll returns when all readers have ended, at the first error or the end of
-// ctx. A reader that waits in the kernel is then freed by the end of its node.
+// readAll reads through all mounts concurrently. After an error or cancellation, it stops the nodes
+// if a reader remains blocked.
 func (d *demo) readAll(ctx context.Context, files func(node int) []sourceFile) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for i, m := range d.nodes.all {
@@ -133,22 +113,22 @@ func (d *demo) readAll(ctx context.Context, files func(node int) []sourceFile) e
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(stopTimeout / 5): // stuck in the kernel
-		_ = d.nodes.end()
+	case <-time.After(stopTimeout / 5):
+		_ = d.nodes.stop()
 		return errors.Join(context.Cause(ctx), <-done)
 	}
 }
 
-const readBytes = 1 << 20 // of one read
+const readBytes = 1 << 20
 
-// compare reads a file from a mount, once and in order, and compares every byte.
+// compare reads path sequentially and compares it with want.
 func compare(ctx context.Context, path string, want []byte) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	// What the kernel kept of an earlier step would hide where bytes come from.
+	// Drop the page cache so that the reads reach the node.
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	st, err := f.Stat()
 	if err != nil {
@@ -188,13 +168,13 @@ func firstDifference(a, b []byte) int {
 	return len(a)
 }
 
-// counters asks all nodes what they have counted.
+// counters returns the byte counters of each node.
 func (d *demo) counters(ctx context.Context) ([]control.Bytes, error) {
 	var out []control.Bytes
 	for _, m := range d.nodes.all {
 		st, err := m.client.Status(ctx)
 		if err != nil {
-			return nil, m.blame(ctx, "status", err)
+			return nil, m.wrapError(ctx, "status", err)
 		}
 		out = append(out, st.Bytes)
 	}

@@ -25,6 +25,8 @@ type Config struct {
 	Dir     string   // of the objects; must exist, is used by this server alone, and is not emptied
 	Addr    string   // to listen on; "" means 127.0.0.1:0
 	Buckets []string // to be there from the start
+	// Wrap, if not nil, wraps the handler, for example to simulate a network.
+	Wrap func(http.Handler) http.Handler
 }
 
 // Server is a running S3 server.
@@ -58,6 +60,9 @@ func New(cfg Config) (*Server, error) {
 	s := &Server{backend: b, lis: lis}
 	s.Counter = NewCounter(unchunk(pin(gofakes3.New(b).Server())))
 	s.http = &http.Server{Handler: s.Counter, ReadHeaderTimeout: 10 * time.Second}
+	if cfg.Wrap != nil {
+		s.http.Handler = cfg.Wrap(s.http.Handler)
+	}
 	return s, nil
 }
 

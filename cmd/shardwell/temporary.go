@@ -1,0 +1,121 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/internal/config"
+)
+
+// defaultCachePercent is the share of a file system that a temporary node uses by default.
+const defaultCachePercent = 20
+
+// startTemporaryNode starts a node for a command that reads uri and found no node running.
+func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri string) (*daemon, error) {
+	if r.Source("keeper-socket").Kind == "flag" {
+		return nil, usagef("--keeper-socket requires `shardwell node`")
+	}
+	isSet := func(name string) bool { return r.Source(name).Kind != "default" }
+	cfg, defaults := r.Config, config.Default()
+	// Later mounts on this node must not inherit the first mount's access rights.
+	cfg.UID, cfg.GID, cfg.AllowOther = defaults.UID, defaults.GID, defaults.AllowOther
+	cfg.FileMode, cfg.DirMode = defaults.FileMode, defaults.DirMode
+	if len(cfg.CacheDirs) == 0 {
+		dir, err := defaultCacheDir("shardwell")
+		if err != nil {
+			return nil, err
+		}
+		cfg.CacheDirs = []config.CacheDir{dir}
+		fmt.Fprintf(s.err, "caching up to %s in %s (change with --cache-dir)\n", size(int64(dir.Budget)), dir.Path)
+	}
+	if u, err := config.ParseURI(uri); err == nil && u.Dir != "" {
+		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir)
+	}
+	if !isSet("log-level") {
+		cfg.LogLevel = "warn"
+	}
+	if !isSet("metrics-bind") {
+		cfg.MetricsBind = "off"
+	}
+	if !slices.ContainsFunc([]string{"join", "bind", "peer-bind", "secret-file", "insecure"}, isSet) {
+		if err := isolate(&cfg); err != nil {
+			return nil, fmt.Errorf("create a secret: %w", err)
+		}
+	}
+	return startDaemon(ctx, s, cfg, nil, newLogger(s, cfg))
+}
+
+// isolate gives a node free ports and a random secret, so that it neither conflicts with other
+// users' nodes nor lets them read its cache. The secret stays in memory until the process exits.
+func isolate(cfg *config.Config) error {
+	fd, err := unix.MemfdCreate("secret", unix.MFD_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	cfg.Bind, cfg.PeerBind, cfg.SecretFile = "127.0.0.1:0", "127.0.0.1:0", fmt.Sprintf("/proc/self/fd/%d", fd)
+	_, err = unix.Write(fd, []byte(rand.Text()+rand.Text()))
+	return errors.Join(err, unix.Fchmod(fd, 0o600))
+}
+
+// cacheHome returns the parent of this user's default cache directories.
+func cacheHome() string {
+	if dir, err := os.UserCacheDir(); err == nil && os.Geteuid() != 0 {
+		return dir
+	}
+	return "/var/cache"
+}
+
+// defaultCacheDir creates a cache directory in cacheHome and sizes it.
+func defaultCacheDir(name string) (config.CacheDir, error) {
+	path := filepath.Join(cacheHome(), name)
+	var st unix.Statfs_t
+	err := os.MkdirAll(path, 0o700)
+	if err == nil {
+		err = unix.Statfs(path, &st)
+	}
+	if err != nil {
+		return config.CacheDir{}, fmt.Errorf("default cache directory: %w: set --cache-dir", err)
+	}
+	return config.CacheDir{Path: path, Budget: config.Bytes(int64(st.Blocks) * st.Frsize / 100 * defaultCachePercent)}, nil
+}
+
+// defaultSocket returns the system-wide control socket if this user can use or create it, and a
+// per-user socket otherwise.
+func defaultSocket() (string, error) {
+	system := config.Default().ControlSocket
+	uid := os.Geteuid()
+	if uid == 0 || unix.Access(system, unix.W_OK) == nil || unix.Access(filepath.Dir(system), unix.W_OK) == nil {
+		return system, nil
+	}
+	// Batch jobs often inherit an XDG_RUNTIME_DIR that does not exist on their machine.
+	base := os.Getenv("XDG_RUNTIME_DIR")
+	if unix.Access(base, unix.W_OK) != nil {
+		base = "/tmp"
+	}
+	dir := filepath.Join(base, fmt.Sprint("shardwell-", uid))
+	if err := mkdirPrivate(dir); err != nil {
+		return "", fmt.Errorf("%w: set --control-socket", err)
+	}
+	return filepath.Join(dir, filepath.Base(system)), nil
+}
+
+// mkdirPrivate ensures that dir is a directory that only this user can access. Another user who
+// controlled it could impersonate the node.
+func mkdirPrivate(dir string) error {
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	var st unix.Stat_t
+	if unix.Lstat(dir, &st) != nil || st.Mode&(unix.S_IFMT|0o077) != unix.S_IFDIR || int(st.Uid) != os.Geteuid() {
+		return fmt.Errorf("%s is not a private directory of this user", dir)
+	}
+	return nil
+}
