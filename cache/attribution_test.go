@@ -7,9 +7,8 @@ import (
 	"testing"
 )
 
-// However a block is read, no more bytes of it count as its source's than it has,
-// and all of them when it is read in order.
-func TestUnreadCountsABlockOnce(t *testing.T) {
+// At most a block's size is attributed to its source, and exactly that if it is read in order.
+func TestAttributionCountsBlockOnce(t *testing.T) {
 	const n = 100_000
 	for _, step := range []int{1, 999, 10240, n - 1, n} {
 		var a attribution
@@ -47,10 +46,10 @@ func TestUnreadCountsABlockOnce(t *testing.T) {
 	}
 }
 
-func TestUnreadLastsFromArrivalToTheEnd(t *testing.T) {
+func TestAttributionEndsAtLastByte(t *testing.T) {
 	var a attribution
 	a.add(0, 1, 100, FromPeer)
-	a.add(0, 1, 100, FromOrigin) // it was lost and came again, from elsewhere
+	a.add(0, 1, 100, FromOrigin) // evicted and fetched again
 	if got := a.take(0, 10, true, FromDisk); got != FromOrigin {
 		t.Errorf("the last bytes: from %v", got)
 	}
@@ -59,8 +58,7 @@ func TestUnreadLastsFromArrivalToTheEnd(t *testing.T) {
 	}
 }
 
-// held returns how many groups there are.
-func (a *attribution) held() (n int) {
+func (a *attribution) allocatedGroups() (n int) {
 	groups := *a.groups.Load()
 	for i := range groups {
 		if groups[i].Load() != nil {
@@ -70,8 +68,7 @@ func (a *attribution) held() (n int) {
 	return n
 }
 
-// What was read goes out of memory when other blocks come; what was not stays.
-func TestUnreadKeepsOnlyPartsWithMarks(t *testing.T) {
+func TestAttributionFreesEmptyGroups(t *testing.T) {
 	const blocks = 5*groupBlocks + 3
 	var a attribution
 	a.add(blocks-1, blocks, 7, FromOrigin)
@@ -80,8 +77,8 @@ func TestUnreadKeepsOnlyPartsWithMarks(t *testing.T) {
 		if got := a.take(b, 7, true, FromDisk); got != FromPeer {
 			t.Fatalf("block %d: from %v", b, got)
 		}
-		if got := a.held(); got > 2 {
-			t.Fatalf("at block %d, with one attribution elsewhere: %d groups", b, got)
+		if got := a.allocatedGroups(); got > 2 {
+			t.Fatalf("at block %d, with one other mark: %d groups", b, got)
 		}
 	}
 	if got := a.take(blocks-1, 7, true, FromDisk); got != FromOrigin {
@@ -89,7 +86,7 @@ func TestUnreadKeepsOnlyPartsWithMarks(t *testing.T) {
 	}
 }
 
-func TestUnreadLosesNoMarkOfConcurrentFetches(t *testing.T) {
+func TestAttributionConcurrent(t *testing.T) {
 	const blocks = 5*groupBlocks + 3
 	const workers = 4
 	var a attribution

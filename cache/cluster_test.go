@@ -12,11 +12,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// cluster is caches that are each other's peers, each with its own idea of who
-// owns everything.
+// A cluster is a set of caches, each with its own view of the node that owns all objects.
 type cluster struct {
-	nodes []*rig
-	owner []int // by node
+	nodes []*fixture
+	owner []int // indexed by node
 }
 
 func (cl *cluster) fetcher(self int) chunk.Fetcher {
@@ -42,7 +41,7 @@ func (cl *cluster) fetcher(self int) chunk.Fetcher {
 func newCluster(t *testing.T, owners ...int) *cluster {
 	cl := &cluster{owner: owners}
 	for i := range owners {
-		cl.nodes = append(cl.nodes, newRig(t, 16, func(c *Config) {
+		cl.nodes = append(cl.nodes, newFixture(t, 16, func(c *Config) {
 			c.Peers = cl.fetcher(i)
 			c.Level = func(chunk.Request) chunk.Level {
 				if cl.owner[i] == i {
@@ -58,12 +57,12 @@ func newCluster(t *testing.T, owners ...int) *cluster {
 	return cl
 }
 
-func (cl *cluster) shut(t *testing.T) {
+func (cl *cluster) shutdown(t *testing.T) {
 	for _, r := range cl.nodes {
-		r.Close() // all of them before any is looked at: they lend to each other
+		r.Close() // stop all fetches before checking any node for leaks
 	}
 	for _, r := range cl.nodes {
-		r.shut(t)
+		r.shutdown(t)
 	}
 }
 
@@ -90,17 +89,17 @@ func TestClusterReadsTheOriginOnce(t *testing.T) {
 		if got := cl.nodes[0].origin.Bytes(); got != obj.Size {
 			t.Errorf("origin bytes: got %d, want %d", got, obj.Size)
 		}
-		cl.shut(t)
+		cl.shutdown(t)
 	})
 }
 
-func TestTablesThatDisagreeDoNotHangReaders(t *testing.T) {
+func TestInconsistentOwnersDoNotBlock(t *testing.T) {
 	for _, owners := range [][]int{{1, 0}, {1, 2, 0}, {1, 1, 1, 0}, {1, 2, 3, 4, 0}} {
 		t.Run(fmt.Sprint(owners), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cl := newCluster(t, owners...)
 				obj, data := cl.nodes[0].put("k", 512<<10)
-				began := time.Now()
+				start := time.Now()
 				var wg sync.WaitGroup
 				for _, r := range cl.nodes {
 					wg.Go(func() {
@@ -110,13 +109,13 @@ func TestTablesThatDisagreeDoNotHangReaders(t *testing.T) {
 					})
 				}
 				wg.Wait()
-				if took := time.Since(began); took != 0 {
-					t.Errorf("took %v: somebody waited for somebody who waited", took)
+				if took := time.Since(start); took != 0 {
+					t.Errorf("took %v, want no timeout", took)
 				}
 				if got := cl.nodes[0].origin.Bytes(); got > int64(len(owners))*obj.Size {
 					t.Errorf("origin bytes: got %d of %d", got, obj.Size)
 				}
-				cl.shut(t)
+				cl.shutdown(t)
 			})
 		})
 	}
@@ -135,10 +134,10 @@ func TestRandomSchedulesDoNotDeadlock(t *testing.T) {
 
 func runRandomSchedule(t *testing.T, seed uint64) {
 	const year = 365 * 24 * time.Hour
-	random := (&flaky{rng: rand.New(rand.NewPCG(seed, 0))}).dice
+	random := (&flakyFetcher{rng: rand.New(rand.NewPCG(seed, 0))}).intN
 	cl := new(cluster)
 	for range 2 + random(3) {
-		r := newRig(t, 4+random(12), func(c *Config) {
+		r := newFixture(t, 4+random(12), func(c *Config) {
 			c.ProgressTimeout = year
 			c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner + chunk.Level(random(4)) }
 			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
@@ -158,7 +157,7 @@ func runRandomSchedule(t *testing.T, seed uint64) {
 		r.origin, r.tier.full = cl.nodes[0].origin, random(2) == 0
 		r.limitOrigin(1)
 	}
-	defer cl.shut(t)
+	defer cl.shutdown(t)
 	start := time.Now()
 	var wg sync.WaitGroup
 	for i := range 4 {

@@ -23,20 +23,20 @@ type oneStore struct{ objstore.Store }
 
 func (o oneStore) Open(context.Context, objstore.Bucket) (objstore.Store, error) { return o.Store, nil }
 
-// onDisk makes a cache over a real cache directory.
-func onDisk(t testing.TB, path string, g chunk.Geometry, origin objstore.Store) *cache.Cache {
+// newDiskCache returns a cache with a real 1 GiB cache directory.
+func newDiskCache(t testing.TB, path string, g chunk.Geometry, origin objstore.Store) *cache.Cache {
 	t.Helper()
-	c, _ := overDisk(t, origin, disk.Config{Path: path, Geometry: g, BudgetBytes: 1 << 30}, cache.Config{})
+	c, _ := startDiskCache(t, origin, disk.Config{Path: path, Geometry: g, BudgetBytes: 1 << 30}, cache.Config{})
 	return c
 }
 
-// overDisk makes a cache, with 16 blocks of memory unless it has an arena, over a cache directory that is looked after,
-// until the test ends.
-func overDisk(t testing.TB, origin objstore.Store, d disk.Config, cfg cache.Config) (*cache.Cache, *disk.Dir) {
+// startDiskCache runs a cache and a real cache directory until the test ends. The default arena has
+// 16 buffers.
+func startDiskCache(t testing.TB, origin objstore.Store, d disk.Config, cfg cache.Config) (*cache.Cache, *disk.Dir) {
 	t.Helper()
 	g := d.Geometry
 	if cfg.Arena == nil {
-		cfg.Arena = memory(t, g, 16)
+		cfg.Arena = newArena(t, g, 16)
 	}
 	arena := cfg.Arena
 	dir, err := disk.Open(d)
@@ -66,8 +66,7 @@ func overDisk(t testing.TB, origin objstore.Store, d disk.Config, cfg cache.Conf
 	return c, dir
 }
 
-// memory returns an arena for so many blocks.
-func memory(t testing.TB, g chunk.Geometry, blocks int64) *mem.Arena {
+func newArena(t testing.TB, g chunk.Geometry, blocks int64) *mem.Arena {
 	t.Helper()
 	arena, err := mem.New(int(g.BlockBytes), blocks*g.BlockBytes)
 	if err != nil {
@@ -83,7 +82,7 @@ func object(origin *objstoretest.Mem, key string, data []byte) chunk.Object {
 
 // SEMANTICS B4: A corrupt cached block is a cache miss: the node quarantines it, counts it and
 // fetches it again.
-func TestOverARealDisk(t *testing.T) {
+func TestRealDisk(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 20<<20+12345)
 	rand.Read(data)
@@ -91,7 +90,7 @@ func TestOverARealDisk(t *testing.T) {
 	obj := object(origin, "k", data)
 	path := t.TempDir()
 	t.Run("cold", func(t *testing.T) {
-		c := onDisk(t, path, g, origin)
+		c := newDiskCache(t, path, g, origin)
 		var wg sync.WaitGroup
 		for i := range 4 {
 			wg.Go(func() {
@@ -115,7 +114,7 @@ func TestOverARealDisk(t *testing.T) {
 			t.Fatalf("after all was read: backing %v, %d bytes cached", ok, f.CachedBytes())
 		}
 		if got, err := io.ReadAll(io.NewSectionReader(backing, 0, obj.Size)); err != nil || !bytes.Equal(got, data) {
-			t.Errorf("the backing file has not the right bytes: %v", err)
+			t.Errorf("the backing file has wrong data: %v", err)
 		}
 	})
 	t.Run("after a restart, with a flipped bit", func(t *testing.T) {
@@ -125,7 +124,7 @@ func TestOverARealDisk(t *testing.T) {
 		}
 		flip(t, files[0], 5<<20)
 		origin.ResetCounts()
-		c := onDisk(t, path, g, origin)
+		c := newDiskCache(t, path, g, origin)
 		f, err := c.Open(obj)
 		if err != nil {
 			t.Fatal(err)
@@ -138,12 +137,12 @@ func TestOverARealDisk(t *testing.T) {
 		if got := c.Stats().CorruptBlocks.Load(); got != 1 {
 			t.Errorf("corrupt blocks: got %d, want 1", got)
 		}
-		checkLent(t, c, obj, data, g.ChunkSpan(obj.Size, 1))
+		checkServedFromDisk(t, c, obj, data, g.ChunkSpan(obj.Size, 1))
 	})
 }
 
-// checkLent borrows a span like a peer that asks what is held.
-func checkLent(t *testing.T, c *cache.Cache, obj chunk.Object, data []byte, span chunk.Span) {
+// checkServedFromDisk checks that a cached span is served as file ranges.
+func checkServedFromDisk(t *testing.T, c *cache.Cache, obj chunk.Object, data []byte, span chunk.Span) {
 	n := 0
 	err := c.ServeBlocks(t.Context(), chunk.Request{Object: obj, ID: obj.ID(), Span: span, OnlyIfCached: true, From: "p"}, func(p chunk.BlockRef) error {
 		n++
@@ -152,12 +151,12 @@ func checkLent(t *testing.T, c *cache.Cache, obj chunk.Object, data []byte, span
 			return err
 		}
 		if off := int64(p.Index) * chunk.DefaultBlockBytes; chunk.Checksum(got) != p.CRC || !bytes.Equal(got, data[off:off+int64(p.Len)]) {
-			t.Errorf("block %d is not lent rightly", p.Index)
+			t.Errorf("block %d has wrong data", p.Index)
 		}
 		return nil
 	})
 	if err != nil || n != int(span.Count) {
-		t.Errorf("lent %d blocks of %v, %v", n, span, err)
+		t.Errorf("served %d blocks of %v, %v", n, span, err)
 	}
 }
 
@@ -189,15 +188,14 @@ func readAll(t *testing.T, f *cache.File, data []byte, step int) {
 	}
 }
 
-// BenchmarkRead reads a cached object over a real disk: bytes a second and
-// allocations by the size of the reads.
+// BenchmarkRead measures cached reads of several sizes.
 func BenchmarkRead(b *testing.B) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 64<<20)
 	rand.Read(data)
 	origin := objstoretest.NewMem()
 	obj := object(origin, "k", data)
-	c := onDisk(b, b.TempDir(), g, origin)
+	c := newDiskCache(b, b.TempDir(), g, origin)
 	f, err := c.Open(obj)
 	if err != nil {
 		b.Fatal(err)
@@ -226,13 +224,13 @@ func BenchmarkRead(b *testing.B) {
 	}
 }
 
-// BenchmarkCold fetches an object through the disk tier.
+// BenchmarkCold measures reads that fetch and store an object.
 func BenchmarkCold(b *testing.B) {
 	g := chunk.DefaultGeometry()
 	data := make([]byte, 64<<20)
 	rand.Read(data)
 	origin := objstoretest.NewMem()
-	c := onDisk(b, b.TempDir(), g, origin)
+	c := newDiskCache(b, b.TempDir(), g, origin)
 	b.SetBytes(int64(len(data)))
 	b.ReportAllocs()
 	p := make([]byte, 1<<20)

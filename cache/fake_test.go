@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// small is a geometry in which a chunk has eight blocks.
+// small has eight blocks per chunk.
 var small = chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 
 const (
@@ -32,18 +32,19 @@ const (
 
 var errDisk = errors.New("input/output error")
 
-// fakeTier is a disk in memory whose blocks can be damaged and refused.
+// A fakeTier is an in-memory Tier with fault injection.
 type fakeTier struct {
 	mu    sync.Mutex
 	files map[chunk.ObjectID]*fakeFile
 
-	full       bool                          // refuses every block
-	refuse     func(chunk.Block) bool        // refuses some
-	unreadable func(block uint32) (bad bool) // reads fail, the block stays
+	full       bool                          // reject all blocks
+	reject     func(chunk.Block) bool        // reject matching blocks
+	unreadable func(block uint32) (bad bool) // fail reads of matching blocks
 	writable   chan struct{}                 // if not nil, writes block until it is closed
+	writeDelay time.Duration
 	holds      atomic.Int64
 	noAcquire  bool
-	owned      map[chunk.ObjectID]bool // as acquired last
+	owned      map[chunk.ObjectID]bool // argument of the latest Acquire
 }
 
 func newTier() *fakeTier {
@@ -83,7 +84,7 @@ type fakeFile struct {
 	refs   int
 	reads  int
 	writes int
-	spent  int // releases by readers who had all of it
+	spent  int // calls of ReleaseSpent
 	blocks map[uint32]chunk.Block
 }
 
@@ -145,6 +146,7 @@ func (f *fakeFile) Unref(uint32) { f.t.holds.Add(-1) }
 func (f *fakeFile) Window() int64 { return 1 << 40 }
 
 func (f *fakeFile) PutRun(run []chunk.Block) error {
+	time.Sleep(f.t.writeDelay)
 	if f.t.writable != nil {
 		<-f.t.writable
 	}
@@ -152,7 +154,7 @@ func (f *fakeFile) PutRun(run []chunk.Block) error {
 	defer f.t.mu.Unlock()
 	f.writes++
 	for _, b := range run {
-		if f.t.full || f.t.refuse != nil && f.t.refuse(b) {
+		if f.t.full || f.t.reject != nil && f.t.reject(b) {
 			return errors.New("not admitted")
 		}
 		if _, ok := f.blocks[b.Index]; !ok {
@@ -189,8 +191,8 @@ func (f *fakeFile) Release() {
 	}
 }
 
-// damage flips a bit of a block and reports whether it was there.
-func (t *fakeTier) damage(id chunk.ObjectID, i uint32) bool {
+// corrupt flips a bit in a block and reports whether the block was present.
+func (t *fakeTier) corrupt(id chunk.ObjectID, i uint32) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.files[id]
@@ -198,14 +200,14 @@ func (t *fakeTier) damage(id chunk.ObjectID, i uint32) bool {
 		return false
 	}
 	b := f.blocks[i]
-	b.Data = bytes.Clone(b.Data) // pieces of it may be lent
+	b.Data = bytes.Clone(b.Data) // a BlockRef may point to it
 	b.Data[len(b.Data)/2] ^= 4
 	f.blocks[i] = b
 	return true
 }
 
-// held returns how many references the cache holds.
-func (t *fakeTier) held() (n int) {
+// openFiles returns the number of unreleased files.
+func (t *fakeTier) openFiles() (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, f := range t.files {
@@ -214,36 +216,34 @@ func (t *fakeTier) held() (n int) {
 	return n
 }
 
-// oneStore is an origin of one store, whatever the bucket.
+// oneStore serves all buckets from one store.
 type oneStore struct{ objstore.Store }
 
 func (o oneStore) Open(context.Context, objstore.Bucket) (objstore.Store, error) { return o.Store, nil }
 
-// fetcherFunc is a Fetcher made of a function.
 type fetcherFunc func(context.Context, chunk.Request, chunk.Deliver) error
 
 func (f fetcherFunc) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 	return f(ctx, req, d)
 }
 
-// rig is a cache and what it stands on.
-type rig struct {
+// A fixture is a Cache with its dependencies.
+type fixture struct {
 	*Cache
 	tier   *fakeTier
 	origin *objstoretest.Mem
 	arena  *mem.Arena
 }
 
-// newRig makes a cache over a fake disk and an origin in memory; change may
-// change its configuration. It is closed with the test, or by shut, which a test
-// in a synctest bubble has to call.
-func newRig(t *testing.T, buffers int, change func(*Config)) *rig {
+// newFixture returns a cache with a fake disk and origin. If change is not nil, it edits the
+// configuration. The caller must call shutdown.
+func newFixture(t *testing.T, buffers int, change func(*Config)) *fixture {
 	t.Helper()
 	arena, err := mem.New(block, int64(buffers)*block)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &rig{tier: newTier(), origin: objstoretest.NewMem(), arena: arena}
+	r := &fixture{tier: newTier(), origin: objstoretest.NewMem(), arena: arena}
 	cfg := Config{
 		Geometry: small, Arena: arena, Disk: TierOf(r.tier),
 		Origin: &OriginFetcher{Geometry: small, Origins: oneStore{r.origin}, Arena: arena},
@@ -257,14 +257,14 @@ func newRig(t *testing.T, buffers int, change func(*Config)) *rig {
 	return r
 }
 
-// shut closes the cache and checks that everything was given back.
-func (r *rig) shut(t *testing.T) {
+// shutdown closes the cache and checks for leaks.
+func (r *fixture) shutdown(t *testing.T) {
 	t.Helper()
 	r.Close()
 	if n := r.tier.holds.Load(); n != 0 {
 		t.Errorf("%d blocks are still held on disk", n)
 	}
-	if n := r.tier.held(); n != 0 {
+	if n := r.tier.openFiles(); n != 0 {
 		t.Errorf("%d references to tier files are left", n)
 	}
 	if n := r.Stats().OpenObjects.Load(); n != 0 {
@@ -286,8 +286,8 @@ func (r *rig) shut(t *testing.T) {
 	}
 }
 
-// put stores a new object of size random bytes at the origin.
-func (r *rig) put(key string, size int) (chunk.Object, []byte) {
+// put creates an object with size pseudo-random bytes.
+func (r *fixture) put(key string, size int) (chunk.Object, []byte) {
 	data := make([]byte, size)
 	rng := rand.NewChaCha8([32]byte{byte(size), byte(len(key))})
 	rng.Read(data)
@@ -298,7 +298,7 @@ func objectOf(info objstore.Info) chunk.Object {
 	return chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: info.Key, ETag: info.ETag, Size: info.Size}
 }
 
-func (r *rig) open(t *testing.T, obj chunk.Object) *File {
+func (r *fixture) open(t *testing.T, obj chunk.Object) *File {
 	t.Helper()
 	f, err := r.Open(obj)
 	if err != nil {
@@ -307,7 +307,7 @@ func (r *rig) open(t *testing.T, obj chunk.Object) *File {
 	return f
 }
 
-// wantRead reads and compares.
+// wantRead checks that reading n bytes at off returns that part of data.
 func wantRead(t *testing.T, f *File, data []byte, off, n int) {
 	t.Helper()
 	p := make([]byte, n)
@@ -316,12 +316,12 @@ func wantRead(t *testing.T, f *File, data []byte, off, n int) {
 		t.Fatalf("read %d bytes at %d: %v", n, off, err)
 	}
 	if got != n || !bytes.Equal(p, data[off:off+n]) {
-		t.Fatalf("read %d bytes at %d: got %d, and not the right ones", n, off, got)
+		t.Fatalf("read %d bytes at %d: got %d, and wrong data", n, off, got)
 	}
 }
 
-// collect lends a span and returns what came, in order, copied.
-func (r *rig) collect(ctx context.Context, req chunk.Request) (got []chunk.Block, err error) {
+// collect returns copies of the blocks that ServeBlocks sends.
+func (r *fixture) collect(ctx context.Context, req chunk.Request) (got []chunk.Block, err error) {
 	err = r.ServeBlocks(ctx, req, func(p chunk.BlockRef) error {
 		got = append(got, chunk.Block{Index: p.Index, CRC: p.CRC, Data: bytes.Clone(p.Data)})
 		return nil
@@ -329,8 +329,8 @@ func (r *rig) collect(ctx context.Context, req chunk.Request) (got []chunk.Block
 	return got, err
 }
 
-// slowly is an upstream that delivers the blocks of data, one each pause.
-func slowly(data []byte, pause time.Duration) fetcherFunc {
+// slowFetcher delivers the blocks of data with a pause before each.
+func slowFetcher(data []byte, pause time.Duration) fetcherFunc {
 	return func(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 		for b := req.Span.First; b < req.Span.End(); b++ {
 			select {
@@ -352,7 +352,7 @@ func blockOf(data []byte, b uint32) chunk.Block {
 }
 
 // limitOrigin puts the origin behind a limiter with n slots.
-func (r *rig) limitOrigin(n int) {
+func (r *fixture) limitOrigin(n int) {
 	store := objstore.NewLimiter(n).Wrap(r.origin, objstore.Bucket{}, nil)
 	r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{store}, Arena: r.arena}
 }
@@ -361,7 +361,7 @@ func (r *rig) limitOrigin(n int) {
 const readerLevel = chunk.LevelOwner + 2
 
 // moveToDisk waits for pending writes and removes the object from memory.
-func (r *rig) moveToDisk(f *File) {
+func (r *fixture) moveToDisk(f *File) {
 	f.obj.disk.flush()
 	r.DropFromMemory(f.Object())
 }

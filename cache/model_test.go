@@ -16,37 +16,37 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// flaky is an upstream that fails, stalls, reorders and stops half-way.
-type flaky struct {
+// A flakyFetcher fails and stalls at random points.
+type flakyFetcher struct {
 	chunk.Fetcher
 	mu  sync.Mutex
 	rng *rand.Rand
 }
 
-func (f *flaky) dice(n int) int {
+func (f *flakyFetcher) intN(n int) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.rng.IntN(n)
 }
 
-func (f *flaky) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-	broke := errors.New("broken pipe")
+func (f *flakyFetcher) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
+	errBroken := errors.New("broken pipe")
 	after := 1 << 30
-	switch f.dice(6) {
+	switch f.intN(6) {
 	case 0:
-		return broke
+		return errBroken
 	case 1, 2:
-		after = f.dice(int(req.Span.Count) + 1)
+		after = f.intN(int(req.Span.Count) + 1)
 	}
 	n := 0
 	return f.Fetcher.Fetch(ctx, req, func(b chunk.Block) error {
 		if n++; n > after {
-			if f.dice(3) == 0 {
+			if f.intN(3) == 0 {
 				sleep(ctx, time.Second)
 			}
-			return broke
+			return errBroken
 		}
-		if ms := f.dice(40); ms > 20 {
+		if ms := f.intN(40); ms > 20 {
 			select {
 			case <-time.After(time.Duration(ms) * time.Millisecond):
 			case <-ctx.Done():
@@ -57,10 +57,9 @@ func (f *flaky) Fetch(ctx context.Context, req chunk.Request, d chunk.Deliver) e
 	})
 }
 
-// TestRandomOperationsAgainstTheBytes runs readers, peers, prefetch and damage on
-// caches of all kinds. The model is the objects' bytes: every read agrees with
-// them, or was interrupted.
-func TestRandomOperationsAgainstTheBytes(t *testing.T) {
+// Under random reads, peer requests, prefetches and faults, each read returns the correct bytes
+// unless it is interrupted.
+func TestRandomOperations(t *testing.T) {
 	for _, buffers := range []int{4, 7, 32} {
 		for _, disk := range []string{"disk", "half", "full", "none"} {
 			t.Run(fmt.Sprintf("%d buffers, disk %s", buffers, disk), func(t *testing.T) {
@@ -73,17 +72,17 @@ func TestRandomOperationsAgainstTheBytes(t *testing.T) {
 }
 
 func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
-	r := newRig(t, buffers, func(c *Config) {
-		c.Origin = &flaky{Fetcher: c.Origin, rng: rand.New(rand.NewPCG(seed, 2))}
+	r := newFixture(t, buffers, func(c *Config) {
+		c.Origin = &flakyFetcher{Fetcher: c.Origin, rng: rand.New(rand.NewPCG(seed, 2))}
 		c.ProgressTimeout = time.Hour
 		if disk == "none" {
 			c.Disk = nil
 		}
 	})
-	defer r.shut(t)
+	defer r.shutdown(t)
 	r.tier.full = disk == "full"
 	if disk == "half" {
-		r.tier.refuse = func(b chunk.Block) bool { return b.Index%2 == 1 }
+		r.tier.reject = func(b chunk.Block) bool { return b.Index%2 == 1 }
 		r.tier.unreadable = func(b uint32) bool { return b%7 == 4 }
 	}
 	var objs []chunk.Object
@@ -99,7 +98,7 @@ func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
 			for range 30 {
 				i := rng.IntN(len(objs))
 				if rng.IntN(10) == 0 {
-					r.tier.damage(objs[i].ID(), uint32(rng.IntN(16)))
+					r.tier.corrupt(objs[i].ID(), uint32(rng.IntN(16)))
 				}
 				operation(t, r, rng, objs[i], bytesOf[i])
 			}
@@ -108,12 +107,12 @@ func randomOperations(t *testing.T, seed uint64, buffers int, disk string) {
 	wg.Wait()
 	for _, from := range [...]Source{FromOrigin, FromPeer} {
 		if read, fetched := r.Stats().ReadBytes[from].Load(), r.Stats().FetchedBytes[from].Load(); read > fetched {
-			t.Errorf("readers got %d bytes from %v, from where %d came", read, from, fetched)
+			t.Errorf("readers got %d bytes from %v, but only %d were fetched", read, from, fetched)
 		}
 	}
 }
 
-func operation(t *testing.T, r *rig, rng *rand.Rand, obj chunk.Object, data []byte) {
+func operation(t *testing.T, r *fixture, rng *rand.Rand, obj chunk.Object, data []byte) {
 	ctx := t.Context()
 	if rng.IntN(5) == 0 {
 		short, cancel := context.WithTimeout(ctx, time.Duration(rng.IntN(50))*time.Millisecond)
@@ -132,7 +131,7 @@ func operation(t *testing.T, r *rig, rng *rand.Rand, obj chunk.Object, data []by
 		skip := uint32(rng.IntN(int(span.Count)))
 		span.First, span.Count = span.First+skip, span.Count-skip
 		req := chunk.Request{Object: obj, ID: obj.ID(), Span: span, Level: readerLevel, From: "p", OnlyIfCached: rng.IntN(3) == 0}
-		checkLend(t, r, ctx, req, data)
+		checkServe(t, r, ctx, req, data)
 		return
 	}
 	f := r.open(t, obj)
@@ -154,39 +153,39 @@ func operation(t *testing.T, r *rig, rng *rand.Rand, obj chunk.Object, data []by
 	case err != nil && !(err == io.EOF && off+int64(n) > obj.Size || off >= obj.Size):
 		t.Errorf("read %d at %d of %d: %v", n, off, obj.Size, err)
 	case got != len(want) || !bytes.Equal(p[:got], want):
-		t.Errorf("read %d at %d of %d: %d bytes, not the right ones", n, off, obj.Size, got)
+		t.Errorf("read %d at %d of %d: %d bytes, wrong data", n, off, obj.Size, got)
 	}
 }
 
-func checkLend(t *testing.T, r *rig, ctx context.Context, req chunk.Request, data []byte) {
+func checkServe(t *testing.T, r *fixture, ctx context.Context, req chunk.Request, data []byte) {
 	got, err := r.collect(ctx, req)
 	seen := make(map[uint32]bool)
 	for _, b := range got {
 		want := blockOf(data, b.Index)
-		// A tier lends without a check: the receiver finds the damage.
+		// A corrupt block may be served, but only with a checksum that exposes it.
 		if seen[b.Index] || b.CRC != want.CRC || (!bytes.Equal(b.Data, want.Data) && chunk.Checksum(b.Data) == b.CRC) {
-			t.Errorf("lent block %d twice or wrongly", b.Index)
+			t.Errorf("served block %d twice or with wrong data", b.Index)
 		}
 		seen[b.Index] = true
 	}
 	switch {
 	case err == nil && len(got) != int(req.Span.Count):
-		t.Errorf("lent %d of %v and no error", len(got), req.Span)
+		t.Errorf("served %d of %v and no error", len(got), req.Span)
 	case err != nil && ctx.Err() == nil && !(req.OnlyIfCached && errors.Is(err, chunk.ErrNotCached)):
-		t.Errorf("lend %v: %v", req.Span, err)
+		t.Errorf("serve %v: %v", req.Span, err)
 	}
 }
 
 func TestChangedObjectIsNeverMixed(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 2*512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 0, block)
 	fresh := bytes.Repeat([]byte{7}, len(data))
 	newer := objectOf(r.origin.Put("k", fresh))
-	wantRead(t, f, data, 100, 1000) // the old bytes, as long as they are held
+	wantRead(t, f, data, 100, 1000) // cached bytes of the old version
 	if _, err := f.ReadAt(t.Context(), make([]byte, 10), 512<<10); !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("old version, bytes not held: got %v, want ErrChanged", err)
 	}

@@ -9,12 +9,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/shardwell/shardwell/objstore/objstoretest"
-
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-// keysOf returns the keys of GETs in order.
 func keysOf(gets []objstoretest.Get) (keys []string) {
 	for _, g := range gets {
 		keys = append(keys, g.Key)
@@ -22,12 +20,11 @@ func keysOf(gets []objstoretest.Get) (keys []string) {
 	return keys
 }
 
-// Whoever is nearest to what he lacks comes first: readers get on side by side, whoever asked
-// first and for how much.
+// Readers take turns, and a file without a reader goes last.
 func TestPrefetchIsFair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		r.sched.maxChunks = 1
 		gate := r.origin.Hold(objstore.OpGet)
 		for _, key := range []string{"next", "a", "b", "c"} {
@@ -35,7 +32,7 @@ func TestPrefetchIsFair(t *testing.T) {
 			f := r.open(t, obj)
 			defer f.Close()
 			if key == "next" {
-				f.PrefetchLater(0, obj.Size) // the window has one place, and this takes it
+				f.PrefetchLater(0, obj.Size) // takes the only place in the window
 			} else {
 				f.Prefetch(0, obj.Size)
 			}
@@ -45,17 +42,15 @@ func TestPrefetchIsFair(t *testing.T) {
 		synctest.Wait()
 		want := []string{"next", "a", "b", "c", "a", "b", "c", "a", "b", "c", "next", "next"}
 		if got := keysOf(r.origin.Gets()); !slices.Equal(got, want) {
-			t.Errorf("origin was asked in the order\n%v, want\n%v", got, want)
+			t.Errorf("request order\n%v, want\n%v", got, want)
 		}
 	})
 }
 
-// What is fetched ahead ends when the last file is closed: what was queued at once, and what
-// is under way too.
 func TestPrefetchEndsWithTheLastFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		obj, _ := r.put("k", 20*chunkBytes)
 		f, other := r.open(t, obj), r.open(t, obj)
 		r.origin.Hold(objstore.OpGet)
@@ -64,31 +59,30 @@ func TestPrefetchEndsWithTheLastFile(t *testing.T) {
 		f.Close()
 		synctest.Wait()
 		if got := r.Stats().Fetching.Load(); got == 0 {
-			t.Error("ended though another has the file open")
+			t.Error("prefetch canceled while a file is open")
 		}
 		other.Close()
 		synctest.Wait()
 		if got := r.Stats().Fetching.Load(); got != 0 || r.Stats().Failures.Load() != 0 {
-			t.Errorf("%d fetches go on, %d failed", got, r.Stats().Failures.Load())
+			t.Errorf("%d fetches running, %d failed", got, r.Stats().Failures.Load())
 		}
 		if got := len(r.origin.Gets()); got > r.sched.maxChunks {
-			t.Errorf("origin was asked %d times", got)
+			t.Errorf("%d origin requests exceed the window", got)
 		}
 	})
 }
 
-// A peer that waits for what is fetched ahead gets it, whoever closes the file.
-func TestPrefetchGoesOnForPeers(t *testing.T) {
+func TestPrefetchContinuesForPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		obj, _ := r.put("k", chunkBytes)
 		f := r.open(t, obj)
 		gate := r.origin.Hold(objstore.OpGet)
 		f.Prefetch(0, obj.Size)
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			got, err := r.collect(t.Context(), ask(obj, "p"))
+			got, err := r.collect(t.Context(), peerRequest(obj, "p"))
 			if err != nil || len(got) != 8 {
 				t.Errorf("peer got %d blocks, %v", len(got), err)
 			}
@@ -99,16 +93,15 @@ func TestPrefetchGoesOnForPeers(t *testing.T) {
 		gate.Open()
 		wg.Wait()
 		if got := len(r.origin.Gets()); got != 1 {
-			t.Errorf("origin was asked %d times, want once", got)
+			t.Errorf("%d origin requests, want 1", got)
 		}
 	})
 }
 
-// A reader who is interrupted returns at once, and what he caused to be fetched ahead goes on.
 func TestPrefetchIsDetachedFromTheRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		obj, _ := r.put("k", 4*chunkBytes)
 		f := r.open(t, obj)
 		defer f.Close()
@@ -133,11 +126,10 @@ func TestPrefetchIsDetachedFromTheRead(t *testing.T) {
 	})
 }
 
-// Many shards at once: all get on, nothing comes twice.
-func TestManyShardsShare(t *testing.T) {
+func TestConcurrentShardsAreFetchedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 32, nil)
-		defer r.shut(t)
+		r := newFixture(t, 32, nil)
+		defer r.shutdown(t)
 		var wg sync.WaitGroup
 		var total int64
 		for i := range 64 {
@@ -159,21 +151,20 @@ func TestManyShardsShare(t *testing.T) {
 	})
 }
 
-// A shard that was read to its end is the first copy to go; one that was left in the middle, or is looked up
-// again and again, is not.
-func TestShardsThatWereReadAreSpent(t *testing.T) {
+// Only large objects that were read almost completely are marked for early eviction.
+func TestConsumedObjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		for name, c := range map[string]struct {
 			size, from, to int
 			want           int
 		}{
-			"whole":             {3 * chunkBytes, 0, 3 * chunkBytes, 1},
-			"but its beginning": {3 * chunkBytes, block, 3 * chunkBytes, 1},
-			"a half":            {3 * chunkBytes, 0, 3 * chunkBytes / 2, 0},
-			"its end":           {3 * chunkBytes, 2 * chunkBytes, 3 * chunkBytes, 0},
-			"small":             {chunkBytes / 2, 0, chunkBytes / 2, 0},
+			"whole":                   {3 * chunkBytes, 0, 3 * chunkBytes, 1},
+			"all but the first block": {3 * chunkBytes, block, 3 * chunkBytes, 1},
+			"a half":                  {3 * chunkBytes, 0, 3 * chunkBytes / 2, 0},
+			"its end":                 {3 * chunkBytes, 2 * chunkBytes, 3 * chunkBytes, 0},
+			"small":                   {chunkBytes / 2, 0, chunkBytes / 2, 0},
 		} {
 			obj, data := r.put(name, c.size)
 			f := r.open(t, obj)
@@ -189,10 +180,9 @@ func TestShardsThatWereReadAreSpent(t *testing.T) {
 	})
 }
 
-// Who had a file open ahead of its reader, and closes it after him, does not take back that it was read.
-func TestShardsThatWereFetchedAheadAreSpent(t *testing.T) {
-	r := newRig(t, 16, nil)
-	defer r.shut(t)
+func TestUnreadFileDoesNotResetConsumed(t *testing.T) {
+	r := newFixture(t, 16, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 2*chunkBytes)
 	ahead, f := r.open(t, obj), r.open(t, obj)
 	for off := 0; off < len(data); off += block {
@@ -206,11 +196,10 @@ func TestShardsThatWereFetchedAheadAreSpent(t *testing.T) {
 	}
 }
 
-// The end of a file that is on its way when its reader closes it comes all the same.
-func TestPrefetchOfAnEndIsFinished(t *testing.T) {
+func TestShortPrefetchSurvivesClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		obj, data := r.put("k", chunkBytes+100)
 		f := r.open(t, obj)
 		wantRead(t, f, data, 0, chunkBytes)
@@ -229,17 +218,16 @@ func TestPrefetchOfAnEndIsFinished(t *testing.T) {
 	})
 }
 
-// What nobody reads yet is not fetched into memory: that is for those who read now.
 func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		obj, data := r.put("now", 2*chunkBytes)
 		next, _ := r.put("next", 2*chunkBytes)
 		f, later := r.open(t, obj), r.open(t, next)
 		defer f.Close()
 		r.tier.full = true
-		wantRead(t, f, data, 0, block) // which is not taken
+		wantRead(t, f, data, 0, block) // the disk rejects this block
 		synctest.Wait()
 		later.Close()
 		later = r.open(t, next)
@@ -252,24 +240,57 @@ func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
 	})
 }
 
-// What could not be fetched ahead and was read meanwhile is not fetched for nobody.
-func TestPrefetchThatCameTooLateIsDropped(t *testing.T) {
+func TestPrefetchSkipsBlocksAlreadyRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		r.tier.full = true
 		obj, data := r.put("k", chunkBytes-100)
 		other, otherData := r.put("other", 2*block)
 		f, reader := r.open(t, obj), r.open(t, other)
 		defer f.Close()
 		defer reader.Close()
-		wantRead(t, reader, otherData, 0, block) // which is not taken
+		wantRead(t, reader, otherData, 0, block) // the disk rejects this block
 		f.Prefetch(0, obj.Size)
 		wantRead(t, f, data, 0, len(data))
 		wantRead(t, reader, otherData, block, block)
 		synctest.Wait()
 		if got := r.origin.Bytes(); got != obj.Size+other.Size {
-			t.Errorf("the origin gave %d bytes of %d", got, obj.Size+other.Size)
+			t.Errorf("fetched %d bytes of %d", got, obj.Size+other.Size)
 		}
 	})
+}
+
+// With a full disk, prefetched blocks must stay in memory until they are read.
+func TestPrefetchIntoMemoryFetchesOnce(t *testing.T) {
+	for _, buffers := range []int{4, 16, 64} {
+		for _, readers := range []int{1, 4} {
+			t.Run(fmt.Sprintf("%d buffers, %d readers", buffers, readers), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					r := newFixture(t, buffers, nil)
+					defer r.shutdown(t)
+					r.tier.full = true
+					var wg sync.WaitGroup
+					var total int64
+					for i := range readers {
+						obj, data := r.put(fmt.Sprint(i), 6*512<<10-1000*i)
+						total += obj.Size
+						wg.Go(func() {
+							f := r.open(t, obj)
+							defer f.Close()
+							const step = 2 * block
+							for off := 0; off < len(data); off += step {
+								wantRead(t, f, data, off, min(step, len(data)-off))
+								f.Prefetch(int64(off+step), 512<<10)
+							}
+						})
+					}
+					wg.Wait()
+					if got := r.origin.Bytes(); got != total {
+						t.Errorf("origin bytes: got %d, want %d", got, total)
+					}
+				})
+			})
+		}
+	}
 }

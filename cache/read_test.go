@@ -14,8 +14,8 @@ import (
 )
 
 func TestReadAtEdges(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 2*512<<10+100)
 	f := r.open(t, obj)
 	defer f.Close()
@@ -28,7 +28,7 @@ func TestReadAtEdges(t *testing.T) {
 		t.Errorf("over the end: got %d, %v; want 50, EOF", n, err)
 	}
 	if !bytes.Equal(p[:50], data[len(data)-50:]) {
-		t.Error("over the end: not the right bytes")
+		t.Error("over the end: wrong data")
 	}
 	for _, off := range []int64{obj.Size, obj.Size + 1} {
 		if n, err := f.ReadAt(t.Context(), p, off); n != 0 || err != io.EOF {
@@ -53,16 +53,16 @@ func TestReadAtEdges(t *testing.T) {
 	}
 }
 
-func TestEveryBlockIsFetchedOnceHoweverManyAsk(t *testing.T) {
+func TestConcurrentRequestsShareFetches(t *testing.T) {
 	for _, mode := range []string{"disk", "full disk", "no disk"} {
 		t.Run(mode, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, 64, func(c *Config) {
+				r := newFixture(t, 64, func(c *Config) {
 					if mode == "no disk" {
 						c.Disk = nil
 					}
 				})
-				defer r.shut(t)
+				defer r.shutdown(t)
 				r.tier.full = mode == "full disk"
 				obj, data := r.put("k", 3*512<<10)
 				gate := r.origin.Hold(objstore.OpGet)
@@ -79,7 +79,7 @@ func TestEveryBlockIsFetchedOnceHoweverManyAsk(t *testing.T) {
 						req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: 0, Count: 8}, Level: readerLevel, From: string(rune('a' + i))}
 						got, err := r.collect(t.Context(), req)
 						if err != nil || len(got) != 8 {
-							t.Errorf("lend: %d blocks, %v", len(got), err)
+							t.Errorf("serve: %d blocks, %v", len(got), err)
 						}
 					})
 				}
@@ -95,8 +95,8 @@ func TestEveryBlockIsFetchedOnceHoweverManyAsk(t *testing.T) {
 }
 
 func TestRandomReadsFetchOnlyTheirBlocks(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 64*512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
@@ -108,9 +108,9 @@ func TestRandomReadsFetchOnlyTheirBlocks(t *testing.T) {
 	}
 }
 
-func TestSmallReadsAreOneCheckABlock(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+func TestSmallReadsVerifyBlockOnce(t *testing.T) {
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
@@ -127,8 +127,8 @@ func TestSmallReadsAreOneCheckABlock(t *testing.T) {
 }
 
 func TestLocalReadsDoNotAllocate(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
@@ -153,18 +153,18 @@ func TestLocalReadsDoNotAllocate(t *testing.T) {
 }
 
 func TestDamagedAndUnreadableBlocksAreFetchedAgain(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	obj, data := r.put("k", 512<<10)
 	f := r.open(t, obj)
 	defer f.Close()
 	wantRead(t, f, data, 0, len(data))
 	r.moveToDisk(f)
-	r.tier.damage(obj.ID(), 3)
+	r.tier.corrupt(obj.ID(), 3)
 	r.origin.ResetCounts()
 	wantRead(t, f, data, 0, len(data))
 	if got := r.origin.Bytes(); got != block {
-		t.Errorf("after damage of one block: origin bytes %d, want %d", got, block)
+		t.Errorf("after corrupt of one block: origin bytes %d, want %d", got, block)
 	}
 	if got := r.Stats().CorruptBlocks.Load(); got != 1 {
 		t.Errorf("corrupt blocks: got %d, want 1", got)
@@ -182,17 +182,17 @@ func TestDamagedAndUnreadableBlocksAreFetchedAgain(t *testing.T) {
 		t.Errorf("disk errors: got %d, want 1", got)
 	}
 
-	r.tier.damage(obj.ID(), 6)
+	r.tier.corrupt(obj.ID(), 6)
 	r.Suspect(obj.ID(), 6)
 	if r.tier.files[obj.ID()].Has(6) {
-		t.Error("a damaged block that a peer suspects is still there")
+		t.Error("a damaged block is present after Suspect")
 	}
-	r.Suspect(chunk.ObjectID{1}, 0) // not held: nothing happens
+	r.Suspect(chunk.ObjectID{1}, 0) // unknown objects are ignored
 }
 
-func TestTierThatFailsIsDoneWithout(t *testing.T) {
-	r := newRig(t, 8, nil)
-	defer r.shut(t)
+func TestFailedDiskIsBypassed(t *testing.T) {
+	r := newFixture(t, 8, nil)
+	defer r.shutdown(t)
 	r.tier.noAcquire = true
 	obj, data := r.put("k", 512<<10)
 	f := r.open(t, obj)
@@ -207,8 +207,8 @@ func TestReadLate(t *testing.T) {
 	for _, mode := range []string{"disk", "full disk"} {
 		t.Run(mode, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, 64, nil)
-				defer r.shut(t)
+				r := newFixture(t, 64, nil)
+				defer r.shutdown(t)
 				r.tier.full = mode != "disk"
 				obj, data := r.put("k", 2*512<<10)
 				f := r.open(t, obj)
@@ -230,7 +230,7 @@ func TestReadLate(t *testing.T) {
 				synctest.Wait()
 				select {
 				case <-taken:
-					t.Error("took the buffer before there was a byte")
+					t.Error("take called before data arrived")
 				default:
 				}
 				gate.Open()
@@ -238,11 +238,11 @@ func TestReadLate(t *testing.T) {
 					t.Errorf("got %v, want EOF", err)
 				}
 				if !bytes.Equal(buf[:len(data)-1000], data[1000:]) {
-					t.Error("not the right bytes")
+					t.Error("wrong data")
 				}
 
-				// What was waited for came from the origin, though it lay in a tier
-				// when there was a buffer; the second chunk may have come meanwhile.
+				// Awaited blocks count as origin reads although they were cached before take was
+				// called.
 				if got := r.Stats().ReadBytes[FromOrigin].Load(); got < 512<<10-1000 {
 					t.Errorf("bytes counted as from the origin: got %d", got)
 				}
@@ -256,13 +256,12 @@ func TestReadLate(t *testing.T) {
 	}
 }
 
-// Readers who wait for the same bytes make the origin send them once, and only one of
-// them is counted as having them from there.
-func TestBytesFromTheOriginAreReadOnce(t *testing.T) {
+// Only one of several concurrent readers of a block counts as reading from the origin.
+func TestOriginBytesAreCountedOnce(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, 8, nil)
-			defer r.shut(t)
+			r := newFixture(t, 8, nil)
+			defer r.shutdown(t)
 			obj, data := r.put("k", 512<<10)
 			gate := r.origin.Hold(objstore.OpGet)
 			var wg sync.WaitGroup
@@ -277,7 +276,7 @@ func TestBytesFromTheOriginAreReadOnce(t *testing.T) {
 					}
 					buf := make([]byte, len(data))
 					if _, err := f.ReadLate(t.Context(), 0, len(buf), func() ([]byte, error) { return buf, nil }); err != nil || !bytes.Equal(buf, data) {
-						t.Errorf("read late: %v, or not the right bytes", err)
+						t.Errorf("read late: %v, or wrong data", err)
 					}
 				})
 			}
@@ -295,22 +294,21 @@ func TestBytesFromTheOriginAreReadOnce(t *testing.T) {
 	}
 }
 
-// An object of which this node owns only a later chunk is one of its own for the tier.
-func TestTierKeepsWhatIsOwnedInPart(t *testing.T) {
+func TestOwnershipIsPassedToTier(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		keeps := true
-		r := newRig(t, 8, func(c *Config) {
-			c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return keeps }
+		owns := true
+		r := newFixture(t, 8, func(c *Config) {
+			c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return owns }
 		})
-		defer r.shut(t)
+		defer r.shutdown(t)
 		obj, data := r.put("k", 3*512<<10)
-		for _, keeps = range []bool{true, false, true} { // the ring may change between two opens
+		for _, owns = range []bool{true, false, true} { // ownership may change between opens
 			f := r.open(t, obj)
 			wantRead(t, f, data, 0, len(data))
 			f.Close()
-			synctest.Wait() // until the last fetch has let go of the object
-			if got := r.tier.owned[obj.ID()]; got != keeps {
-				t.Errorf("the tier was told owned %v, want %v", got, keeps)
+			synctest.Wait() // wait for the object to be released
+			if got := r.tier.owned[obj.ID()]; got != owns {
+				t.Errorf("Acquire got owned = %v, want %v", got, owns)
 			}
 		}
 	})

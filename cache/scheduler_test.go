@@ -17,7 +17,7 @@ import (
 )
 
 // requestedChunks returns the chunk of each origin GET, in order.
-func (r *rig) requestedChunks() (chunks []int64) {
+func (r *fixture) requestedChunks() (chunks []int64) {
 	for _, g := range r.origin.Gets() {
 		chunks = append(chunks, g.Off/chunkBytes)
 	}
@@ -29,7 +29,7 @@ func TestReaderPromotesQueuedPrefetch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cl := newCluster(t, 0, 0)
-				defer cl.shut(t)
+				defer cl.shutdown(t)
 				owner := cl.nodes[0]
 				owner.limitOrigin(1)
 				obj, data := owner.put("k", 4*chunkBytes)
@@ -54,8 +54,8 @@ func TestReaderPromotesQueuedPrefetch(t *testing.T) {
 
 func TestPrefetchFollowsSeekAndCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		r.sched.maxChunks = 1
 		obj, data := r.put("k", 7*chunkBytes)
 		f := r.open(t, obj)
@@ -80,8 +80,8 @@ func TestPrefetchFollowsSeekAndCancel(t *testing.T) {
 
 func TestInactiveReaderReleasesSpaceAndResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 64, func(c *Config) { c.Disk = nil })
-		defer r.shut(t)
+		r := newFixture(t, 64, func(c *Config) { c.Disk = nil })
+		defer r.shutdown(t)
 		obj, data := r.put("k", 20*chunkBytes)
 		f := r.open(t, obj)
 		defer f.Close()
@@ -102,8 +102,8 @@ func TestInactiveReaderReleasesSpaceAndResumes(t *testing.T) {
 func TestFailedPrefetch(t *testing.T) {
 	for failure, want := range map[error]int64{io.ErrUnexpectedEOF: 4 * chunkBytes, objstore.ErrPermission: 0} {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, 16, nil)
-			defer r.shut(t)
+			r := newFixture(t, 16, nil)
+			defer r.shutdown(t)
 			r.sched.maxChunks = 1
 			var failed atomic.Bool
 			r.cfg.Peers = fetcherFunc(func(context.Context, chunk.Request, chunk.Deliver) error {
@@ -126,11 +126,11 @@ func TestFailedPrefetch(t *testing.T) {
 
 func TestStalledReadaheadDoesNotBlockOtherWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, nil)
-		defer r.shut(t)
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
 		r.cfg.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 			if req.Object.Key == "stalled" {
-				return hangs(ctx, req, d)
+				return hang(ctx, req, d)
 			}
 			return chunk.ErrNotCached
 		})
@@ -170,10 +170,10 @@ func (s delayedStore) Get(ctx context.Context, key, etag string, off, n int64) (
 }
 
 func TestMovingOriginQueueExtendsTimeout(t *testing.T) {
-	for delay, want := range map[time.Duration]error{budget / 2: nil, time.Hour: objstore.ErrUnavailable} {
+	for delay, want := range map[time.Duration]error{testTimeout / 2: nil, time.Hour: objstore.ErrUnavailable} {
 		synctest.Test(t, func(t *testing.T) {
-			r := newRig(t, 8, func(c *Config) { c.ProgressTimeout = budget })
-			defer r.shut(t)
+			r := newFixture(t, 8, func(c *Config) { c.ProgressTimeout = testTimeout })
+			defer r.shutdown(t)
 			store := objstore.NewLimiter(1).Wrap(delayedStore{r.origin, delay}, objstore.Bucket{}, nil)
 			r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: oneStore{store}, Arena: r.arena}
 			start := time.Now()
@@ -184,7 +184,7 @@ func TestMovingOriginQueueExtendsTimeout(t *testing.T) {
 					f := r.open(t, obj)
 					defer f.Close()
 					_, err := f.ReadAt(t.Context(), make([]byte, block), 0)
-					if !errors.Is(err, want) || err != nil && time.Since(start) != budget {
+					if !errors.Is(err, want) || err != nil && time.Since(start) != testTimeout {
 						t.Errorf("delay %v: got %v after %v, want %v", delay, err, time.Since(start), want)
 					}
 				})
@@ -196,14 +196,14 @@ func TestMovingOriginQueueExtendsTimeout(t *testing.T) {
 
 func TestBlockedDiskDelaysNeitherReadersNorPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 64, nil)
-		defer r.shut(t)
+		r := newFixture(t, 64, nil)
+		defer r.shutdown(t)
 		r.tier.writable = make(chan struct{})
 		obj, data := r.put("k", chunkBytes)
 		f := r.open(t, obj)
 		defer f.Close()
 		wantRead(t, f, data, 0, len(data))
-		if got, err := r.collect(t.Context(), ask(obj, "p")); len(got) != 8 || r.origin.Bytes() != obj.Size {
+		if got, err := r.collect(t.Context(), peerRequest(obj, "p")); len(got) != 8 || r.origin.Bytes() != obj.Size {
 			t.Errorf("served %d blocks (error %v) for %d origin bytes", len(got), err, r.origin.Bytes())
 		}
 		close(r.tier.writable)
@@ -215,10 +215,10 @@ func TestBlockedDiskDelaysNeitherReadersNorPeers(t *testing.T) {
 
 func TestFrozenPeerDoesNotDelayReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 4, func(c *Config) { c.Disk = nil })
-		defer r.shut(t)
+		r := newFixture(t, 4, func(c *Config) { c.Disk = nil })
+		defer r.shutdown(t)
 		obj, data := r.put("k", chunkBytes)
-		r.cfg.Origin = slowly(data, time.Second)
+		r.cfg.Origin = slowFetcher(data, time.Second)
 		f := r.open(t, obj)
 		defer f.Close()
 		thaw := make(chan struct{})
@@ -229,7 +229,7 @@ func TestFrozenPeerDoesNotDelayReader(t *testing.T) {
 		})
 		synctest.Wait()
 		sent := 0
-		err := r.ServeBlocks(t.Context(), ask(obj, "p"), func(chunk.BlockRef) error {
+		err := r.ServeBlocks(t.Context(), peerRequest(obj, "p"), func(chunk.BlockRef) error {
 			<-thaw
 			sent++
 			return nil
@@ -242,21 +242,21 @@ func TestFrozenPeerDoesNotDelayReader(t *testing.T) {
 
 func TestLowerLevelFetchReplacesHigher(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 16, func(c *Config) {
+		r := newFixture(t, 16, func(c *Config) {
 			c.Level = func(chunk.Request) chunk.Level { return readerLevel }
 			c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				if req.Level == readerLevel {
-					return hangs(ctx, req, d)
+					return hang(ctx, req, d)
 				}
 				return chunk.ErrNotCached
 			})
 		})
-		defer r.shut(t)
+		defer r.shutdown(t)
 		obj, _ := r.put("k", chunkBytes)
 		f := r.open(t, obj)
 		defer f.Close()
 		f.Prefetch(0, chunkBytes)
-		_, err := r.collect(t.Context(), ask(obj, "p"))
+		_, err := r.collect(t.Context(), peerRequest(obj, "p"))
 		synctest.Wait()
 		if n := r.Stats().Fetching.Load(); err != nil || n != 0 {
 			t.Errorf("error %v and %d running fetches, want none", err, n)

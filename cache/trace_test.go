@@ -15,10 +15,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what the traces in testdata now show")
+var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata")
 
-// TestTraces runs the scripts in testdata: commands, and under each which tier
-// served which block to whom, and what the origin was asked for.
+// TestTraces runs the scripts in testdata. Indented lines give the expected sources and origin
+// requests of the preceding command.
 func TestTraces(t *testing.T) {
 	paths, err := filepath.Glob("testdata/*.trace")
 	if err != nil || len(paths) == 0 {
@@ -43,14 +43,14 @@ func TestTraces(t *testing.T) {
 	}
 }
 
-// tracer runs one script.
+// A tracer runs one script.
 type tracer struct {
-	*rig
+	*fixture
 	t    *testing.T
 	objs map[string]chunk.Object
 	data map[string][]byte
-	held map[string]chunk.Span // what a peer holds
-	open map[string]*File      // by a reader who stays
+	held map[string]chunk.Span // blocks that the peer has
+	open map[string]*File
 
 	mu  sync.Mutex
 	out strings.Builder
@@ -58,8 +58,8 @@ type tracer struct {
 
 func runTrace(t *testing.T, script string) string {
 	tr := &tracer{t: t, objs: map[string]chunk.Object{}, data: map[string][]byte{}, held: map[string]chunk.Span{}, open: map[string]*File{}}
-	tr.rig = newRig(t, 16, func(c *Config) {
-		// Pausing after each block keeps the order of reads and disk writes deterministic.
+	tr.fixture = newFixture(t, 16, func(c *Config) {
+		// Pausing after each block owns the order of reads and disk writes deterministic.
 		origin := c.Origin
 		c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 			return origin.Fetch(ctx, req, func(b chunk.Block) error {
@@ -69,11 +69,12 @@ func runTrace(t *testing.T, script string) string {
 		})
 		c.Peers = fetcherFunc(tr.peer)
 	})
-	defer tr.shut(t)
+	defer tr.shutdown(t)
+	tr.tier.writeDelay = time.Microsecond
 	for line := range strings.Lines(script) {
 		line = strings.TrimRight(line, "\n")
 		if strings.HasPrefix(line, " ") {
-			continue // what came out the last time
+			continue // expected output
 		}
 		tr.printf("%s", line)
 		if line != "" && line[0] != '#' {
@@ -89,7 +90,7 @@ func (tr *tracer) printf(format string, args ...any) {
 	fmt.Fprintf(&tr.out, format+"\n", args...)
 }
 
-// peer is an upstream that has what the script says.
+// peer delivers the blocks declared by the "peer" command.
 func (tr *tracer) peer(_ context.Context, req chunk.Request, d chunk.Deliver) error {
 	all := true
 	for b := req.Span.First; b < req.Span.End(); b++ {
@@ -97,6 +98,7 @@ func (tr *tracer) peer(_ context.Context, req chunk.Request, d chunk.Deliver) er
 			all = false
 			continue
 		}
+		time.Sleep(time.Millisecond)
 		if err := d(blockOf(tr.data[req.Object.Key], b)); err != nil {
 			return err
 		}
@@ -121,23 +123,23 @@ func (tr *tracer) command(args []string) {
 	obj := tr.objs[key]
 	before := len(tr.origin.Gets())
 	switch args[0] {
-	case "put": // KEY BYTES
+	case "put": // args: KEY BYTES
 		tr.objs[key], tr.data[key] = tr.put(key, num(2))
-	case "peer": // KEY FIRST COUNT
+	case "peer": // args: KEY FIRST COUNT
 		tr.held[key] = chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}
-	case "disk": // full | free
+	case "disk": // args: full | free
 		tr.tier.full = key == "full"
-	case "damage": // KEY BLOCK
-		tr.tier.damage(obj.ID(), uint32(num(2)))
-	case "read": // KEY OFFSET BYTES
-		f := tr.rig.open(tr.t, obj)
+	case "corrupt": // args: KEY BLOCK
+		tr.tier.corrupt(obj.ID(), uint32(num(2)))
+	case "read": // args: KEY OFFSET BYTES
+		f := tr.fixture.open(tr.t, obj)
 		wantRead(tr.t, f, tr.data[key], num(2), num(3))
 		f.Close()
-	case "open": // KEY
-		tr.open[key] = tr.rig.open(tr.t, obj)
-	case "close": // KEY
+	case "open": // args: KEY
+		tr.open[key] = tr.fixture.open(tr.t, obj)
+	case "close": // args: KEY
 		tr.open[key].Close()
-	case "prefetch": // KEY OFFSET BYTES, of an open file
+	case "prefetch": // args: KEY OFFSET BYTES
 		tr.open[key].Prefetch(int64(num(2)), int64(num(3)))
 	case "serve": // KEY FIRST COUNT [cached]
 		req := chunk.Request{Object: obj, ID: obj.ID(), Span: chunk.Span{First: uint32(num(2)), Count: uint32(num(3))}, Level: readerLevel, From: "p"}

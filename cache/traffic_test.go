@@ -8,15 +8,14 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// The rate is that of the last seconds: it falls to nothing when nothing comes.
-func TestRateIsOfTheLastSeconds(t *testing.T) {
+func TestTrafficRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTrafficTable().get(chunk.Object{}, chunk.ObjectID{})
-		begun := time.Now()
+		start := time.Now()
 		want := func(least, most float64) {
 			t.Helper()
 			if got := l.snapshot().Rate; got < least || got > most {
-				t.Errorf("after %v: %v, want %v to %v", time.Since(begun), got, least, most)
+				t.Errorf("after %v: %v, want %v to %v", time.Since(start), got, least, most)
 			}
 		}
 		for range 200 {

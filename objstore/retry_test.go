@@ -17,7 +17,7 @@ import (
 
 var errFlaky = errors.New("connection reset by a test")
 
-// object returns an origin that fails as told, with one object in it.
+// object returns a store with one object, "k", and a fault injector around it.
 func object(n int) (*objstoretest.Mem, *objstoretest.Fault, objstore.Info, []byte) {
 	m := objstoretest.NewMem()
 	data := objstoretest.Bytes(7, n)
@@ -40,7 +40,7 @@ func TestRetryResumesWhereTheBodyBroke(t *testing.T) {
 			objstoretest.Failure{Err: errFlaky},
 			objstoretest.Failure{Body: true, At: 300},
 			objstoretest.Failure{Body: true, At: 0},
-			objstoretest.Failure{Body: true, At: 200, BodyErr: io.EOF}) // a store that breaks its promise
+			objstoretest.Failure{Body: true, At: 200, BodyErr: io.EOF}) // violates the Store contract
 		got, err := readAll(t.Context(), objstore.NewRetry(f, objstore.RetryConfig{}), info, 100, 900)
 		if err != nil || !bytes.Equal(got, data[100:]) {
 			t.Fatalf("%d bytes, %v", len(got), err)
@@ -87,7 +87,7 @@ func TestRetryGivesUpAfterTheBudget(t *testing.T) {
 	})
 }
 
-func TestRetryLeavesFinalErrorsAlone(t *testing.T) {
+func TestRetryReturnsPermanentErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, class := range []error{objstore.ErrNotExist, objstore.ErrNoBucket, objstore.ErrPermission, objstore.ErrCredentials,
 			objstore.ErrChanged, objstore.ErrClockSkew, objstore.ErrInvalid} {
@@ -103,7 +103,7 @@ func TestRetryLeavesFinalErrorsAlone(t *testing.T) {
 	})
 }
 
-func TestRetryWaitsAsLongAsTheOriginSays(t *testing.T) {
+func TestRetryHonorsRetryAfter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, f, info, _ := object(10)
 		f.Next(objstore.OpGet, objstoretest.Failure{Err: &objstore.ThrottledError{After: 7 * time.Second, Err: errors.New("SlowDown")}},
@@ -118,7 +118,7 @@ func TestRetryWaitsAsLongAsTheOriginSays(t *testing.T) {
 	})
 }
 
-// An object that changes while a broken body is mended is an error, not a mix.
+// Resuming a body fails if the object has changed.
 func TestRetryNeverMixesVersions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f, info, data := object(1000)

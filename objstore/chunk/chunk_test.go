@@ -11,7 +11,7 @@ import (
 func TestGeometryValidate(t *testing.T) {
 	for _, c := range []struct {
 		g    Geometry
-		want string // part of the error, "" for none
+		want string // error substring; empty if valid
 	}{
 		{DefaultGeometry(), ""},
 		{Geometry{1 << 20, 1 << 20}, ""},
@@ -62,8 +62,7 @@ func TestGeometryEdges(t *testing.T) {
 	}
 }
 
-// The chunks of an object are its blocks, each once and in order, and a span
-// of bytes covers exactly the blocks that hold one of them.
+// The chunks of an object cover each block once, in order.
 func TestSpansTile(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := Geometry{BlockBytes: MinBlockBytes}
@@ -102,7 +101,7 @@ func TestObjectIdentity(t *testing.T) {
 	o := Object{Origin: "https://s3.example.com", Bucket: "b", Key: "a/\xff\x00 key", ETag: "e-1", Size: 5}
 	ids := map[ObjectID]Object{}
 	for _, v := range []Object{o,
-		{o.Origin + "b", "", o.Key, o.ETag, o.Size}, // the same characters, cut elsewhere
+		{o.Origin + "b", "", o.Key, o.ETag, o.Size}, // same concatenation, different fields
 		{o.Origin, "", "b" + o.Key, o.ETag, o.Size},
 		{o.Origin, o.Bucket, o.Key, "e-2", o.Size},
 		{o.Origin, o.Bucket, o.Key, o.ETag, 6},

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestIdentityThatCanTravel(t *testing.T) {
+func TestIdentityValid(t *testing.T) {
 	for text, want := range map[Identity]bool{
 		"": true, Anonymous: true, "0aZ-9": true, Identity(strings.Repeat("a", MaxIdentityBytes)): true,
 		Identity(strings.Repeat("a", MaxIdentityBytes+1)): false, "a b": false, "a\n": false, "ä": false, "a,b": false,
@@ -20,8 +20,7 @@ func TestIdentityThatCanTravel(t *testing.T) {
 	}
 }
 
-// No way to print or log shows the URL of a grant, on its own or within what carries it.
-func TestGrantIsNotPrinted(t *testing.T) {
+func TestPresignedURLIsRedacted(t *testing.T) {
 	g := NewPresignedURL("https://s3.example.com/b/k?X-Amz-Signature=hush")
 	req := Request{Access: Access{Identity: "tenant", Presigned: g}}
 	var log bytes.Buffer

@@ -1,50 +1,44 @@
-// Package varint takes apart what was put together of variable-length numbers: records kept on
-// disk and sent between nodes, which may be damaged or forged.
+// Package varint encodes and decodes records of [encoding/binary] varints and strings.
 //
-// It promises that nothing read lies outside of the bytes given, that nothing is allocated for a
-// length that the bytes do not have, and that one look at [Decoder.Whole] after the last value
-// tells whether all of them were there. Layouts, their versions and what values mean are left to
-// those who write them. The numbers are those of [encoding/binary]: protobuf's varints.
-//
-// It is a part: objstore/chunk imports it, and so may all above.
+// A [Decoder] is safe on untrusted input and does not allocate. Callers read all fields and then
+// check [Decoder.Whole] once.
 package varint
 
 import "encoding/binary"
 
-// Append appends a number.
+// Append appends an unsigned varint.
 func Append(b []byte, n uint64) []byte { return binary.AppendUvarint(b, n) }
 
-// AppendSigned appends a number that may be negative (zigzag, as [binary.AppendVarint]).
+// AppendSigned appends a zigzag-encoded varint.
 func AppendSigned(b []byte, n int64) []byte { return binary.AppendVarint(b, n) }
 
-// AppendText appends the length of s in bytes, and s.
+// AppendText appends s, prefixed with its length.
 func AppendText[T ~string | ~[]byte](b []byte, s T) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// A Decoder takes values off the front of bytes, which it does not change. After the first value
-// that is not there, or a call of Fail, all values are zero and Bad is true. The zero Decoder has nothing left.
+// A Decoder reads values from a byte slice. After the first failure, all values are zero.
 type Decoder struct {
 	b   []byte
 	bad bool
 }
 
-// NewDecoder returns a decoder of b, which must not change while it is used.
+// NewDecoder returns a Decoder that reads b. The caller must not modify b while it is in use.
 func NewDecoder(b []byte) Decoder { return Decoder{b: b} }
 
-// Bad reports whether a value was missing or refused so far.
+// Bad reports whether decoding has failed.
 func (d *Decoder) Bad() bool { return d.bad }
 
-// Whole reports whether all values were there and nothing follows them.
+// Whole reports whether the whole input was decoded without failure.
 func (d *Decoder) Whole() bool { return !d.bad && len(d.b) == 0 }
 
-// Left returns the number of bytes not taken yet; none after a failure.
+// Left returns the number of unread bytes, which is 0 after a failure.
 func (d *Decoder) Left() int { return len(d.b) }
 
-// Fail refuses what was read: the caller knows that a value cannot be right.
+// Fail marks the input as invalid.
 func (d *Decoder) Fail() { d.b, d.bad = nil, true }
 
-// Byte takes one byte.
+// Byte reads one byte.
 func (d *Decoder) Byte() byte {
 	if len(d.b) == 0 {
 		d.Fail()
@@ -55,7 +49,7 @@ func (d *Decoder) Byte() byte {
 	return c
 }
 
-// Number takes a number written by Append. Longer spellings of the same number are taken as well.
+// Number reads an unsigned varint. It accepts non-minimal encodings.
 func (d *Decoder) Number() uint64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
@@ -66,7 +60,7 @@ func (d *Decoder) Number() uint64 {
 	return v
 }
 
-// Signed takes a number written by AppendSigned.
+// Signed reads a zigzag-encoded varint.
 func (d *Decoder) Signed() int64 {
 	v, n := binary.Varint(d.b)
 	if n <= 0 {
@@ -77,7 +71,7 @@ func (d *Decoder) Signed() int64 {
 	return v
 }
 
-// AtMost takes a number and refuses one above limit.
+// AtMost is like Number but fails if the value exceeds limit.
 func (d *Decoder) AtMost(limit uint64) uint64 {
 	n := d.Number()
 	if n > limit {
@@ -87,11 +81,11 @@ func (d *Decoder) AtMost(limit uint64) uint64 {
 	return n
 }
 
-// Count takes the number of things that follow, each of a byte at least, so that it is safe to
-// make room for as many.
+// Count reads an element count. It fails if the count exceeds the input's length, so the result is
+// a safe allocation size.
 func (d *Decoder) Count() int { return int(d.AtMost(uint64(len(d.b)))) }
 
-// Bytes takes n bytes. They are the decoder's own, not a copy.
+// Bytes reads n bytes. The result aliases the input.
 func (d *Decoder) Bytes(n uint64) []byte {
 	if n > uint64(len(d.b)) {
 		d.Fail()
@@ -102,5 +96,5 @@ func (d *Decoder) Bytes(n uint64) []byte {
 	return s
 }
 
-// Text takes what AppendText wrote, of at most limit bytes. They are the decoder's own, not a copy.
+// Text reads a length-prefixed string of at most limit bytes. The result aliases the input.
 func (d *Decoder) Text(limit uint64) []byte { return d.Bytes(d.AtMost(limit)) }

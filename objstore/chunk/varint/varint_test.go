@@ -37,7 +37,6 @@ func TestDecoder(t *testing.T) {
 	}
 }
 
-// TestDecoderRefuses reads what is cut off, too long or beyond a limit.
 func TestDecoderRefuses(t *testing.T) {
 	for _, c := range []struct {
 		name string

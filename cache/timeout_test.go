@@ -13,20 +13,20 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-const budget = 5 * time.Second
+const testTimeout = 5 * time.Second
 
-// wantLate reads and fails unless the read ends with class after low to high.
-func wantLate(t *testing.T, f *File, off int64, class error, low, high time.Duration) {
+// wantTimeout checks that a read fails with class after a time between low and high.
+func wantTimeout(t *testing.T, f *File, off int64, class error, low, high time.Duration) {
 	t.Helper()
-	began := time.Now()
+	start := time.Now()
 	_, err := f.ReadAt(t.Context(), make([]byte, 100), off)
-	if took := time.Since(began); !errors.Is(err, class) || took < low || took > high {
+	if took := time.Since(start); !errors.Is(err, class) || took < low || took > high {
 		t.Errorf("%v after %v; want %v after %v to %v", err, took, class, low, high)
 	}
 }
 
-// hangs is an upstream that brings nothing.
-func hangs(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
+// hang is a fetcher that never delivers.
+func hang(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -34,17 +34,17 @@ func hangs(ctx context.Context, _ chunk.Request, _ chunk.Deliver) error {
 // SEMANTICS E1: A missing object is ENOENT, denied access is EACCES, and an object that changes
 // while open is ESTALE. Transient failures are retried until the origin timeout (default 60 s per
 // call) and then return EIO.
-func TestReadersHaveOneBudget(t *testing.T) {
+func TestProgressTimeoutIncludesRetries(t *testing.T) {
 	for name, origin := range map[string]fetcherFunc{
-		"hangs":   hangs,
+		"hang":    hang,
 		"refuses": func(context.Context, chunk.Request, chunk.Deliver) error { return errors.New("connection refused") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, 8, func(c *Config) {
-					c.ProgressTimeout, c.Origin = budget, origin
+				r := newFixture(t, 8, func(c *Config) {
+					c.ProgressTimeout, c.Origin = testTimeout, origin
 					c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, _ chunk.Deliver) error {
-						select { // members that are dead take some of it
+						select { // failover takes part of the timeout
 						case <-time.After(req.ProgressTimeout / 3):
 							return chunk.ErrNotCached
 						case <-ctx.Done():
@@ -52,15 +52,15 @@ func TestReadersHaveOneBudget(t *testing.T) {
 						}
 					})
 				})
-				defer r.shut(t)
+				defer r.shutdown(t)
 				obj, _ := r.put("k", 512<<10)
 				f := r.open(t, obj)
 				defer f.Close()
 				var wg sync.WaitGroup
-				for i := range 5 { // those who join do not make the first wait longer
+				for i := range 5 { // later readers must not extend earlier timeouts
 					wg.Go(func() {
 						time.Sleep(time.Duration(i) * 1200 * time.Millisecond)
-						wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
+						wantTimeout(t, f, 0, objstore.ErrUnavailable, testTimeout, testTimeout)
 					})
 				}
 				wg.Wait()
@@ -69,11 +69,10 @@ func TestReadersHaveOneBudget(t *testing.T) {
 	}
 }
 
-// A reader who began first gives up first, whoever joined its call since.
-func TestJoinersDoNotProlongTheWait(t *testing.T) {
+func TestLaterReadersDoNotExtendTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, 8, func(c *Config) { c.ProgressTimeout, c.Origin = budget, fetcherFunc(hangs) })
-		defer r.shut(t)
+		r := newFixture(t, 8, func(c *Config) { c.ProgressTimeout, c.Origin = testTimeout, fetcherFunc(hang) })
+		defer r.shutdown(t)
 		obj, _ := r.put("k", 512<<10)
 		f := r.open(t, obj)
 		defer f.Close()
@@ -85,51 +84,50 @@ func TestJoinersDoNotProlongTheWait(t *testing.T) {
 				_, _ = f.ReadAt(t.Context(), make([]byte, 1), 0)
 			})
 		}
-		began := time.Now()
+		start := time.Now()
 		_, err := f.ReadAt(t.Context(), make([]byte, 1), 0)
-		if took := time.Since(began); !errors.Is(err, objstore.ErrUnavailable) || took > budget {
-			t.Errorf("%v after %v, want at most %v", err, took, budget)
+		if took := time.Since(start); !errors.Is(err, objstore.ErrUnavailable) || took > testTimeout {
+			t.Errorf("%v after %v, want at most %v", err, took, testTimeout)
 		}
 	})
 }
 
-// The kernel reads a page again when reading ahead has failed: no second wait.
-func TestFailureHoldsForAMoment(t *testing.T) {
+// The kernel repeats a failed readahead at once. That read must not wait again.
+func TestTimeoutIsCachedBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fetches := 0
-		r := newRig(t, 8, func(c *Config) {
-			c.ProgressTimeout = budget
+		r := newFixture(t, 8, func(c *Config) {
+			c.ProgressTimeout = testTimeout
 			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				fetches++
-				return hangs(ctx, req, d)
+				return hang(ctx, req, d)
 			})
 		})
-		defer r.shut(t)
+		defer r.shutdown(t)
 		obj, _ := r.put("k", 2*512<<10)
 		f := r.open(t, obj)
 		defer f.Close()
-		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
+		wantTimeout(t, f, 0, objstore.ErrUnavailable, testTimeout, testTimeout)
 		before := fetches
-		wantLate(t, f, 0, objstore.ErrUnavailable, 0, 0)
+		wantTimeout(t, f, 0, objstore.ErrUnavailable, 0, 0)
 		if fetches != before {
-			t.Error("the origin was asked again")
+			t.Error("repeated read started a fetch")
 		}
-		wantLate(t, f, 512<<10, objstore.ErrUnavailable, budget, budget) // of another chunk nothing is known
-		wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)       // a moment later neither
+		wantTimeout(t, f, 512<<10, objstore.ErrUnavailable, testTimeout, testTimeout) // another chunk
+		wantTimeout(t, f, 0, objstore.ErrUnavailable, testTimeout, testTimeout)       // the cached error has expired
 	})
 }
 
-// An origin that is slow is not one that is gone: each block is a new beginning.
 func TestEachBlockIsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var data []byte
-		r := newRig(t, 8, func(c *Config) {
-			c.ProgressTimeout = budget
+		r := newFixture(t, 8, func(c *Config) {
+			c.ProgressTimeout = testTimeout
 			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-				return slowly(data, budget-time.Second)(ctx, req, d)
+				return slowFetcher(data, testTimeout-time.Second)(ctx, req, d)
 			})
 		})
-		defer r.shut(t)
+		defer r.shutdown(t)
 		var obj chunk.Object
 		obj, data = r.put("k", 512<<10)
 		f := r.open(t, obj)
@@ -138,27 +136,27 @@ func TestEachBlockIsProgress(t *testing.T) {
 	})
 }
 
-// A peer is told within the time it gave why nothing comes: that it is the origin, or not.
-func TestPeerIsToldInTime(t *testing.T) {
+// A peer gets an error within its own timeout, which tells whether the origin is at fault.
+func TestPeerTimeout(t *testing.T) {
 	for _, owner := range []bool{true, false} {
 		t.Run(fmt.Sprint("owner ", owner), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t, 8, func(c *Config) {
-					c.Origin = fetcherFunc(hangs)
+				r := newFixture(t, 8, func(c *Config) {
+					c.Origin = fetcherFunc(hang)
 					c.Peers = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 						if owner {
 							return chunk.ErrNotCached
 						}
-						return hangs(ctx, req, d)
+						return hang(ctx, req, d)
 					})
 				})
-				defer r.shut(t)
+				defer r.shutdown(t)
 				obj, _ := r.put("k", 512<<10)
-				req := ask(obj, "p")
+				req := peerRequest(obj, "p")
 				req.ProgressTimeout = 2 * time.Second
-				began := time.Now()
+				start := time.Now()
 				_, err := r.collect(t.Context(), req)
-				if took := time.Since(began); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.IsPermanent(err) || took < req.ProgressTimeout || took > req.ProgressTimeout {
+				if took := time.Since(start); err == nil || errors.Is(err, objstore.ErrUnavailable) != owner || objstore.IsPermanent(err) || took < req.ProgressTimeout || took > req.ProgressTimeout {
 					t.Errorf("%v after %v", err, took)
 				}
 			})
@@ -166,14 +164,13 @@ func TestPeerIsToldInTime(t *testing.T) {
 	}
 }
 
-// Three nodes that do not agree who the owner is, and an origin that is gone.
-func TestOneBudgetThroughTheCluster(t *testing.T) {
+func TestTimeoutsDoNotAddAcrossHops(t *testing.T) {
 	for _, owners := range [][]int{{1, 1, 1}, {1, 2, 2}, {1, 2, 0}, {0, 0, 0}} {
 		t.Run(fmt.Sprint(owners), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				cl := newCluster(t, owners...)
 				for _, r := range cl.nodes {
-					r.cfg.ProgressTimeout, r.cfg.Origin = budget, fetcherFunc(hangs)
+					r.cfg.ProgressTimeout, r.cfg.Origin = testTimeout, fetcherFunc(hang)
 				}
 				obj, _ := cl.nodes[0].put("k", 512<<10)
 				var wg sync.WaitGroup
@@ -181,11 +178,11 @@ func TestOneBudgetThroughTheCluster(t *testing.T) {
 					wg.Go(func() {
 						f := r.open(t, obj)
 						defer f.Close()
-						wantLate(t, f, 0, objstore.ErrUnavailable, budget, budget)
+						wantTimeout(t, f, 0, objstore.ErrUnavailable, testTimeout, testTimeout)
 					})
 				}
 				wg.Wait()
-				cl.shut(t)
+				cl.shutdown(t)
 			})
 		})
 	}

@@ -1,0 +1,219 @@
+package cache
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// EnsureCached stores chunks only on disk, and writes blocks that the disk rejected earlier.
+func TestEnsureCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		data := make([]byte, 3*512<<10+77)
+		r := newFixture(t, 64, func(c *Config) { c.Origin = slowFetcher(data, 10*time.Millisecond) })
+		obj, _ := r.put("k", len(data))
+		defer r.shutdown(t)
+		f := r.open(t, obj)
+		defer f.Close()
+		span := func(i uint32) chunk.Span { return small.ChunkSpan(obj.Size, i) }
+		for range 2 {
+			for i := range uint32(2) {
+				if err := f.EnsureCached(t.Context(), i, chunk.Bulk); err != nil || !f.Holds(span(i)) {
+					t.Fatalf("chunk %d: %v, held %v", i, err, f.Holds(span(i)))
+				}
+			}
+		}
+		if kept := r.Stats().MemoryBlocks.Load(); kept != 0 {
+			t.Errorf("%d blocks are in memory as well", kept)
+		}
+		full := func(is bool) {
+			r.tier.mu.Lock()
+			defer r.tier.mu.Unlock()
+			r.tier.full = is
+		}
+		full(true)
+		// This read leaves a block in memory only.
+		buf := make([]byte, 1000)
+		if _, err := f.ReadAt(t.Context(), buf, 2*512<<10); err != nil {
+			t.Fatal(err)
+		}
+		if err := f.EnsureCached(t.Context(), 2, chunk.Bulk); !errors.Is(err, ErrNoSpace) || f.Holds(span(2)) {
+			t.Fatalf("full disk: got %v, want ErrNoSpace", err)
+		}
+		if r.Stats().MemoryBlocks.Load() == 0 {
+			t.Fatal("nothing is in memory")
+		}
+		full(false)
+		if err := f.EnsureCached(t.Context(), 2, chunk.Bulk); err != nil || !f.Holds(span(2)) {
+			t.Errorf("%v, held %v", err, f.Holds(span(2)))
+		}
+		r.DropFromMemory(obj)
+		if kept := r.Stats().MemoryBlocks.Load(); kept != 0 {
+			t.Errorf("%d blocks are in memory after DropFromMemory", kept)
+		}
+	})
+}
+
+func TestIdleFetchWaitsForOtherFetches(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
+		obj, _ := r.put("k", 2*chunkBytes)
+		other, data := r.put("other", chunkBytes)
+		f, reader := r.open(t, obj), r.open(t, other)
+		defer f.Close()
+		defer reader.Close()
+		gate := r.origin.Hold(objstore.OpGet)
+		var wg sync.WaitGroup
+		wg.Go(func() { wantRead(t, reader, data, 0, 100) })
+		synctest.Wait()
+		start := time.Now()
+		wg.Go(func() {
+			if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil {
+				t.Errorf("EnsureCached: %v", err)
+			}
+			if took := time.Since(start); took < 10*time.Second+idleDelay {
+				t.Errorf("idle fetch finished after %v, during a read", took)
+			}
+		})
+		time.Sleep(10 * time.Second)
+		gate.Open()
+		wg.Wait()
+		if got := f.CachedBytes(); got != chunkBytes {
+			t.Errorf("cached %d bytes, want the second chunk", got)
+		}
+		if err := f.EnsureCached(t.Context(), 1, chunk.Idle); err != nil || r.origin.Bytes() != chunkBytes+block {
+			t.Errorf("second call: %v, %d bytes from the origin", err, r.origin.Bytes())
+		}
+	})
+}
+
+func TestReaderJoinsIdleFetch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
+		obj, data := r.put("k", chunkBytes)
+		f := r.open(t, obj)
+		defer f.Close()
+		gate := r.origin.Hold(objstore.OpGet)
+		done := make(chan error, 1)
+		go func() { done <- f.EnsureCached(t.Context(), 0, chunk.Idle) }()
+		time.Sleep(2 * idleDelay)
+		var wg sync.WaitGroup
+		wg.Go(func() { wantRead(t, f, data, 0, len(data)) })
+		synctest.Wait()
+		gate.Open()
+		wg.Wait()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+		if got := len(r.origin.Gets()); got != 1 {
+			t.Errorf("%d origin requests, want 1", got)
+		}
+	})
+}
+
+func TestEnsureCachedErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 16, nil)
+		defer r.shutdown(t)
+		full, _ := r.put("full", chunkBytes)
+		f := r.open(t, full)
+		defer f.Close()
+		r.tier.full = true
+		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, ErrNoSpace) {
+			t.Errorf("a full disk: %v", err)
+		}
+		r.tier.full = false
+		obj, _ := r.put("k", chunkBytes)
+		f = r.open(t, obj)
+		defer f.Close()
+		ctx, cancel := context.WithCancel(t.Context())
+		gate := r.origin.Hold(objstore.OpGet)
+		done := make(chan error, 1)
+		go func() { done <- f.EnsureCached(ctx, 0, chunk.Idle) }()
+		time.Sleep(2 * idleDelay)
+		cancel()
+		if err := <-done; !errors.Is(err, context.Canceled) {
+			t.Errorf("cancelled: %v", err)
+		}
+		time.Sleep(linger)
+		synctest.Wait()
+		if got := r.Stats().Fetching.Load(); got != 0 {
+			t.Errorf("%d fetches are left", got)
+		}
+		gate.Open()
+		r.origin.Delete("k")
+		if err := f.EnsureCached(t.Context(), 0, chunk.Idle); !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrChanged) {
+			t.Errorf("gone: %v", err)
+		}
+	})
+}
+
+func TestReadCached(t *testing.T) {
+	for _, disk := range []bool{true, false} {
+		r := newFixture(t, 16, func(c *Config) {
+			if !disk {
+				c.Disk = nil
+			}
+		})
+		obj, data := r.put("k", 3*block+100)
+		f := r.open(t, obj)
+		p := make([]byte, 200)
+		if f.ReadCached(p, 0) {
+			t.Error("ReadCached succeeded on a cold object")
+		}
+		wantRead(t, f, data, block, 2*block+100)
+		requests, ops := r.origin.Requests(objstore.OpGet), r.Stats().ReadOps[FromDisk].Load()+r.Stats().ReadOps[FromMemory].Load()
+		for _, off := range []int{block, 2*block - 100, 3*block - 100} {
+			if !f.ReadCached(p, int64(off)) || !bytes.Equal(p, data[off:off+200]) {
+				t.Errorf("disk %v: at %d: miss or wrong data", disk, off)
+			}
+		}
+		for _, off := range []int64{0, block - 100, obj.Size - 100, obj.Size, -1} {
+			if f.ReadCached(p, off) {
+				t.Errorf("disk %v: at %d: unexpected hit", disk, off)
+			}
+		}
+		if now := r.Stats().ReadOps[FromDisk].Load() + r.Stats().ReadOps[FromMemory].Load(); r.origin.Requests(objstore.OpGet) != requests || now != ops {
+			t.Errorf("disk %v: fetched, or counted as read", disk)
+		}
+		f.Close()
+		r.shutdown(t)
+	}
+}
+
+func TestOnBlock(t *testing.T) {
+	for _, full := range []bool{false, true} {
+		var mu sync.Mutex
+		calls := map[uint32]int{}
+		var want []byte
+		r := newFixture(t, 16, func(c *Config) {
+			c.OnBlock = func(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
+				mu.Lock()
+				defer mu.Unlock()
+				calls[b.Index]++
+				if id != obj.ID() || !bytes.Equal(b.Data, want[int(b.Index)*block:][:len(b.Data)]) {
+					t.Errorf("block %d of %v is wrong", b.Index, obj)
+				}
+			}
+		})
+		r.tier.full = full
+		obj, data := r.put("k", 5*block+1)
+		want = data
+		f := r.open(t, obj)
+		wantRead(t, f, data, 0, len(data))
+		f.Close()
+		r.shutdown(t)
+		if len(calls) != 6 {
+			t.Errorf("full %v: %d blocks were reported, want 6", full, len(calls))
+		}
+	}
+}
