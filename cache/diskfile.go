@@ -13,10 +13,10 @@ import (
 const (
 	// maxDirtyBytes bounds the write-behind queues of a node. The page cache absorbs longer
 	// bursts. Beyond the bound, fetches write their own blocks and so slow down to the disk.
-	maxDirtyBytes = 128 << 20
+	maxDirtyBytes = 64 << 20
 	// hotBytes is how far ahead of its reader a written block stays in memory, which saves
 	// reading and verifying it again.
-	hotBytes = 128 << 20
+	hotBytes = 32 << 20
 	// maxUnreadable is the number of unreadable blocks at which the whole file is ignored.
 	maxUnreadable = 4096
 )
@@ -147,9 +147,7 @@ func (d *diskFile) writePages(pages []*page) {
 		}
 		d.write(run...)
 		for _, p := range pages[i+1-len(run) : i+1] {
-			at := o.position.Load()
-			distance := (int64(p.Index) - at) * g.BlockBytes
-			if hot := at >= 0 && distance >= 0 && distance < hotBytes; o.movePinToDisk(p.Index) && !hot {
+			if o.movePinToDisk(p.Index) && !o.hot(p.Index) {
 				o.c.pages.drop(p.key)
 			}
 			o.c.pages.unref(p)

@@ -236,6 +236,9 @@ func (w *waiter) unpin(block uint32) {
 		w.pinned.remove(block)
 		p := w.obj.pins[block]
 		*w.counter(p)--
+		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
+			w.obj.c.pages.drop(pageKey{w.obj.id, block})
+		}
 		w.obj.trimPin(block, p)
 	}
 }

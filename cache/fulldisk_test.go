@@ -27,7 +27,7 @@ func (protectAll) Admits(chunk.Object, chunk.ObjectID, int64) bool  { return tru
 func (protectAll) Rotates(chunk.Object) (ds evict.Dataset, ok bool) { return ds, false }
 func (protectAll) Freed(evict.Dataset, int64)                       {}
 
-// An owner with a full disk owns the blocks of a slow peer until they are sent, even if its relay
+// An owner with a full disk keeps the blocks of a slow peer until they are sent, even if its relay
 // reserve is smaller than a chunk.
 func TestRelayThroughFullDisk(t *testing.T) { synctest.Test(t, relayThroughFullDisk) }
 

@@ -131,6 +131,12 @@ func (o *object) missing(span chunk.Span) blockSet {
 	return set
 }
 
+// hot reports whether a local reader is about to reach block.
+func (o *object) hot(block uint32) bool {
+	at := o.position.Load()
+	return at >= 0 && int64(block) >= at && (int64(block)-at)*o.c.cfg.Geometry.BlockBytes < hotBytes
+}
+
 func (o *object) touch() {
 	o.lastActive.Store(time.Now().UnixNano())
 	o.suspended.Store(false)

@@ -91,7 +91,7 @@ func (o *object) movePinToDisk(block uint32) bool {
 	if p.onDisk = p.onDisk || o.disk.file.Hold(block); p.onDisk {
 		o.setPinnedPage(p, nil)
 	}
-	return p.onDisk
+	return p.onDisk && p.peers == 0
 }
 
 // freeMemory returns how many more blocks can be pinned in memory. It may be negative.

@@ -59,7 +59,7 @@ type tracer struct {
 func runTrace(t *testing.T, script string) string {
 	tr := &tracer{t: t, objs: map[string]chunk.Object{}, data: map[string][]byte{}, held: map[string]chunk.Span{}, open: map[string]*File{}}
 	tr.fixture = newFixture(t, 16, func(c *Config) {
-		// Pausing after each block owns the order of reads and disk writes deterministic.
+		// Delays keep the order of reads and disk writes deterministic.
 		origin := c.Origin
 		c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 			return origin.Fetch(ctx, req, func(b chunk.Block) error {
