@@ -168,3 +168,13 @@ install: ## Install the built binaries and the mount(8) helper
 	install -D -t $(DESTDIR)$(PREFIX)/bin bin/shardwell bin/shardwell-keeper
 	mkdir -p $(DESTDIR)/sbin
 	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell
+
+S3_SERVERS := $(CURDIR)/.cache/s3-servers
+
+$(S3_SERVERS):
+	micromamba create -y -p $@ -c conda-forge minio-server seaweedfs rclone
+
+.PHONY: conformance
+conformance: | $(S3_SERVERS) ## Run the origin conformance suite against MinIO, SeaweedFS, rclone and versitygw
+	e2e/setup
+	PATH="$$PATH:$(S3_SERVERS)/bin:$(CURDIR)/.cache/bin" go test -count=1 -tags conformance -run TestServers -v ./objstore/s3

@@ -21,7 +21,9 @@ import (
 
 type oneStore struct{ objstore.Store }
 
-func (o oneStore) Open(context.Context, objstore.Bucket) (objstore.Store, error) { return o.Store, nil }
+func (o oneStore) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
+	return o.Store, nil
+}
 
 // newDiskCache returns a cache with a real 1 GiB cache directory.
 func newDiskCache(t testing.TB, path string, g chunk.Geometry, origin objstore.Store) *cache.Cache {

@@ -219,7 +219,9 @@ func (t *fakeTier) openFiles() (n int) {
 // oneStore serves all buckets from one store.
 type oneStore struct{ objstore.Store }
 
-func (o oneStore) Open(context.Context, objstore.Bucket) (objstore.Store, error) { return o.Store, nil }
+func (o oneStore) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
+	return o.Store, nil
+}
 
 type fetcherFunc func(context.Context, chunk.Request, chunk.Deliver) error
 

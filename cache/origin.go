@@ -26,7 +26,7 @@ const peekBytes = 1 << 10
 // Fetch implements [chunk.Fetcher]. It holds a buffer only while a block is partly received.
 func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deliver) error {
 	o := req.Object
-	store, err := objstore.OpenAs(ctx, f.Origins, objstore.Bucket{Origin: o.Origin, Name: o.Bucket}, req.Access)
+	store, err := f.Origins.Open(ctx, objstore.Bucket{Origin: o.Origin, Name: o.Bucket}, req.Access)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Extended attributes. Those of a tar member describe its archive.
@@ -68,7 +69,7 @@ func (f *fileSystem) fileXattr(ctx context.Context, id uint64, attr string) (str
 	case err != nil:
 		return "", err
 	case attr == xattrETag:
-		return ext.Object.ETag, nil
+		return chunk.ParseVersion(ext.Object.ETag).ETag, nil
 	case attr == xattrVersion:
 		return ext.Object.ID().String(), nil
 	case attr == xattrSource:

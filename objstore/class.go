@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// Class is the kind of an outcome, for counters and for translation at borders.
+// A Class is the kind of outcome of a request. It labels metrics.
 type Class uint8
 
-// The classes of outcomes. Those between OK and Canceled are the errors of this package.
+// The classes. Those between ClassOK and ClassCanceled match the errors of this package.
 const (
 	ClassOK Class = iota
 	ClassNotExist
@@ -21,9 +21,9 @@ const (
 	ClassThrottled
 	ClassClockSkew
 	ClassInvalid
-	ClassCanceled  // the caller's context ended
-	ClassTransient // everything else
-	NumClasses     // how many there are
+	ClassCanceled  // the caller's context is done
+	ClassTransient // any other error
+	NumClasses
 )
 
 var classes = [NumClasses]struct {
@@ -43,7 +43,7 @@ var classes = [NumClasses]struct {
 	ClassTransient:   {"transient", nil},
 }
 
-// String returns the class as a metric label: "ok", "not_exist", "throttled".
+// String returns the metric label of c, such as "ok" or "not_exist".
 func (c Class) String() string {
 	if c >= NumClasses {
 		return "unknown"
@@ -51,7 +51,7 @@ func (c Class) String() string {
 	return classes[c].name
 }
 
-// ClassOf returns the class of err; nil is [ClassOK].
+// ClassOf returns the class of err. It returns [ClassOK] for nil.
 func ClassOf(err error) Class {
 	if err == nil {
 		return ClassOK
@@ -67,14 +67,12 @@ func ClassOf(err error) Class {
 	return ClassTransient
 }
 
-// Throttled is an error of class [ErrThrottled] that carries how long the
-// origin wants to be left alone.
+// A ThrottledError is an [ErrThrottled] with the delay that the origin requested.
 type ThrottledError struct {
-	After time.Duration // 0 when the origin did not say
-	Err   error         // what the origin said
+	After time.Duration // from Retry-After; 0 if absent
+	Err   error         // the origin's response
 }
 
-// Error implements error.
 func (t *ThrottledError) Error() string {
 	if t.After > 0 {
 		return fmt.Sprintf("%v for %v: %v", ErrThrottled, t.After, t.Err)
@@ -82,5 +80,5 @@ func (t *ThrottledError) Error() string {
 	return fmt.Sprintf("%v: %v", ErrThrottled, t.Err)
 }
 
-// Unwrap makes t match ErrThrottled and its cause.
+// Unwrap returns [ErrThrottled] and the cause.
 func (t *ThrottledError) Unwrap() []error { return []error{ErrThrottled, t.Err} }

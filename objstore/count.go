@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// Stats counts what went to an origin. The zero value is ready; fields only grow.
+// Stats counts origin requests. The zero value is ready to use.
 type Stats struct {
-	Requests [NumOps][NumClasses]atomic.Int64 // by outcome; a GET counts when it is opened
-	Nanos    [NumOps]atomic.Int64             // time until the answer began, summed, in nanoseconds
-	Bytes    atomic.Int64                     // of bodies, as they were read
-	Broken   atomic.Int64                     // bodies that ended in an error
-	Open     atomic.Int64                     // bodies open now (a gauge)
+	Requests [NumOps][NumClasses]atomic.Int64 // by outcome; a GET counts when its body opens
+	Nanos    [NumOps]atomic.Int64             // total time to the response header
+	Bytes    atomic.Int64                     // body bytes read
+	Broken   atomic.Int64                     // bodies that ended with an error
+	Open     atomic.Int64                     // bodies currently open
 }
 
-// Total returns the requests of op, whatever their outcome.
+// Total returns the number of op requests of all classes.
 func (s *Stats) Total(op Op) int64 {
 	var n int64
 	for c := range s.Requests[op] {
@@ -25,19 +25,15 @@ func (s *Stats) Total(op Op) int64 {
 	return n
 }
 
-// Count is a [Store] that counts what passes through it.
+// Count is a [Store] that records its requests in a [Stats].
 type Count struct {
 	store Store
 	stats *Stats
 }
 
-// NewCount wraps store. Several wrappers may share one stats.
+// NewCount wraps store. Several wrappers may share stats.
 func NewCount(store Store, stats *Stats) *Count { return &Count{store: store, stats: stats} }
 
-// Unwrap returns the store below.
-func (c *Count) Unwrap() Store { return c.store }
-
-// done counts a request that began at start and ended with err.
 func (c *Count) done(op Op, start time.Time, err error) {
 	c.stats.Requests[op][ClassOf(err)].Add(1)
 	c.stats.Nanos[op].Add(int64(time.Since(start)))

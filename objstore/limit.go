@@ -63,7 +63,7 @@ func NewLimiter(maxRequests int) *Limiter {
 // Wrap returns store with the limits of bucket applied. A GET holds its slot until its body is
 // closed. If pace is not nil, it limits the rate at which bodies are read.
 func (l *Limiter) Wrap(store Store, bucket Bucket, pace Pace) Store {
-	return &limitedStore{limiter: l, store: store, endpoint: bucket.Origin, bucket: bucket.Name, pace: pace}
+	return &limitedStore{limiter: l, store: store, endpoint: Endpoint(bucket.Origin), bucket: bucket.Name, pace: pace}
 }
 
 // dispatch starts the queued requests that fit, the least busy bucket first within a priority, and

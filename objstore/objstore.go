@@ -1,10 +1,8 @@
-// Package objstore reads immutable versions of objects from an origin: an S3
-// bucket (objstore/s3) or a directory that every node has mounted (objstore/dir).
+// Package objstore defines how Shardwell reads immutable object versions from an origin.
 //
-// It promises that bytes belong to the version asked for or an error says why
-// not, and that errors carry a class ([ErrNotExist] and its siblings) whatever the
-// implementation. Retry, limits, counts and faults are wrappers of [Store] in this
-// package. Caching, checksums of blocks and the choice of ranges are left to others.
+// A [Store] returns the bytes of the requested version or an error, never other bytes. Packages s3
+// and dir implement it, and package objstoretest checks implementations. The wrappers in this
+// package add retries, limits and metrics. Caching and checksums belong to the callers.
 package objstore
 
 import (
@@ -15,51 +13,60 @@ import (
 	"time"
 )
 
-// Store reads one bucket. Methods are safe for concurrent use, return promptly
-// when ctx ends, and return errors that name operation and key and match one
-// of the classes below, or none when the failure may be transient.
+// A Store reads one bucket. Its methods are safe for concurrent use and return promptly when ctx is
+// done. Errors name the operation and the key, and wrap one of this package's error classes unless
+// they are transient.
 type Store interface {
-	// Get opens the bytes [off, off+n) of the version etag of key; n > 0 and the
-	// range lies within the object. The body yields exactly n bytes or an error
-	// other than io.EOF: a short or long answer, another range or another version
-	// never goes unnoticed ([ErrChanged] for the last). The caller closes the body.
+	// Get opens the bytes [off, off+n) of key at the version etag, which comes from [Info.ETag].
+	// The range must be non-empty and lie within the object. The body yields exactly n bytes or an
+	// error other than io.EOF. The error is [ErrChanged] if the origin no longer has that version.
+	// The caller must close the body.
 	Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error)
 
-	// Head describes the current version of key.
+	// Head returns the current version of key. Its ETag is never empty.
 	Head(ctx context.Context, key string) (Info, error)
 
-	// List returns one page of the names under a prefix.
+	// List returns one page of the keys under a prefix.
 	List(ctx context.Context, req ListRequest) (Page, error)
 }
 
-// Info describes one version of an object.
+// A VersionLister is a store that can list S3 version IDs.
+type VersionLister interface {
+	// ListVersions is like [Store.List], but each version tag includes the ID of the current
+	// version, so Get can read it after the key is overwritten or deleted. Objects written while
+	// versioning was off have the ID "null". req.Delimiter must be empty, and tokens are not
+	// interchangeable with those of List. The error wraps [errors.ErrUnsupported] if the server
+	// does not implement ListObjectVersions.
+	ListVersions(ctx context.Context, req ListRequest) (Page, error)
+}
+
+// Info describes one object version.
 type Info struct {
 	Key     string
-	Size    int64  // bytes
-	ETag    string // without quotes; "" when the origin tells none: nobody can read that
+	Size    int64  // in bytes
+	ETag    string // version tag, see [chunk.Version]; if a listing leaves it empty, use Head
 	ModTime time.Time
 }
 
-// ListRequest asks for a page of names.
+// A ListRequest selects one page of a listing.
 type ListRequest struct {
 	Prefix string
-	// Delimiter is "/" to see one level of names, with [Page.Prefixes] for those
-	// below, or "" to see all keys.
+	// Delimiter is "/" to list one level, with subdirectories in [Page.Prefixes], or "" to list all
+	// keys.
 	Delimiter string
-	Token     string // "" for the first page, else the Next of the page before
-	Limit     int    // at most this many entries; 0 means 1000, the most S3 gives
+	Token     string // "" for the first page, then the previous page's Next
+	Limit     int    // maximum entries; 0 means 1000, the S3 limit
 }
 
-// Page is a part of a listing. Origins mostly sort by key bytes; callers must
-// not depend on it.
+// A Page is part of a listing. Callers must not assume that it is sorted or non-empty.
 type Page struct {
 	Objects  []Info
-	Prefixes []string // each ends with the delimiter
-	Next     string   // token of the following page, "" at the end
+	Prefixes []string // including the trailing delimiter
+	Next     string   // token of the next page; "" on the last
 }
 
-// Classes of errors, to be found with errors.Is. Everything else counts as transient.
-// [ErrUnavailable] is transient as well: it says that this was so until somebody's time for it was over.
+// Error classes, for use with [errors.Is]. Any other error is transient. ErrUnavailable marks a
+// transient error that outlasted the retry timeout.
 var (
 	ErrNotExist    = errors.New("no such object")
 	ErrNoBucket    = errors.New("no such bucket")
@@ -72,8 +79,8 @@ var (
 	ErrUnavailable = errors.New("origin does not answer")
 )
 
-// Final reports whether asking again cannot help: the error has a class other
-// than [ErrThrottled] and [ErrUnavailable], or ctx ended.
+// IsPermanent reports whether a retry cannot help. That is so for context errors and for every
+// class except [ErrThrottled] and [ErrUnavailable].
 func IsPermanent(err error) bool {
 	for _, class := range [...]error{ErrNotExist, ErrNoBucket, ErrPermission, ErrCredentials, ErrChanged,
 		ErrClockSkew, ErrInvalid, context.Canceled, context.DeadlineExceeded} {
@@ -84,8 +91,7 @@ func IsPermanent(err error) bool {
 	return false
 }
 
-// Unavailable gives a transient error of an origin the class [ErrUnavailable], when
-// the time to try again is over. Other errors stay as they are.
+// Unavailable wraps a transient error in [ErrUnavailable]. It returns other errors unchanged.
 func Unavailable(err error) error {
 	if err == nil || IsPermanent(err) || errors.Is(err, ErrThrottled) || errors.Is(err, ErrUnavailable) {
 		return err

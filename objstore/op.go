@@ -1,17 +1,17 @@
 package objstore
 
-// Op is one of the three operations of a [Store].
+// An Op is an operation of a [Store].
 type Op uint8
 
-// The operations, in the order in which counters hold them.
+// The operations. They index the counters in [Stats].
 const (
 	OpGet Op = iota
 	OpHead
 	OpList
-	NumOps // how many there are
+	NumOps
 )
 
-// String returns "get", "head" or "list".
+// String returns the metric label of o: "get", "head" or "list".
 func (o Op) String() string {
 	switch o {
 	case OpGet:

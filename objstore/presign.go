@@ -5,18 +5,16 @@ import (
 	"time"
 )
 
-// Presigner is a further ability of some stores: to write down the permission for one
-// request, for a node that has no permission of its own.
+// A Presigner is a store that can delegate one request to a node without credentials.
 //
-// What its methods return is a URL with which anybody can make that request for ttl (at
-// most 7 days; whole seconds). It is a secret. Errors are of class [ErrCredentials] for an
-// anonymous store. No method asks the origin.
+// Each method returns a secret URL that lets its holder make the request for ttl, which must be
+// between one second and seven days. No method contacts the origin. An anonymous store returns
+// [ErrCredentials].
 type Presigner interface {
-	// Presign allows to GET key, ranges included. The URL does not pin the version: whoever
-	// uses it sends If-Match with etag, which the signature demands when etag is not "".
+	// Presign signs a GET of any range of key at the version etag.
 	Presign(ctx context.Context, key, etag string, ttl time.Duration) (string, error)
-	// PresignHead allows to HEAD key.
+	// PresignHead signs a HEAD of key.
 	PresignHead(ctx context.Context, key string, ttl time.Duration) (string, error)
-	// PresignList allows to ask for one page of a listing.
+	// PresignList signs the request for one page of a listing.
 	PresignList(ctx context.Context, req ListRequest, ttl time.Duration) (string, error)
 }

@@ -16,7 +16,7 @@ const grantTTL = 5 * time.Minute
 // can sign on behalf of that identity, else as it came. Where signing fails, or was not
 // possible anywhere, the member has to do without, or this node asks the origin in the end.
 func (p *Peers) grant(ctx context.Context, b objstore.Bucket, a chunk.Access, sign func(objstore.Presigner) (string, error)) chunk.Access {
-	if a.Identity == "" || a.Identity == chunk.Anonymous || p.cfg.Presigner == nil {
+	if a.Identity == "" || a.Identity == chunk.NodeIdentity || a.Identity == chunk.Anonymous || p.cfg.Presigner == nil {
 		return a
 	}
 	by, ok := p.cfg.Presigner(ctx, b, a.Identity)

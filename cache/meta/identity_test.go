@@ -21,7 +21,7 @@ type guardedOrigin struct {
 	opened []chunk.Access
 }
 
-func (d *guardedOrigin) OpenAs(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+func (d *guardedOrigin) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.opened = append(d.opened, a)

@@ -391,7 +391,7 @@ func (c *Cache) fromOrigin(r request, as chunk.Access) fetchFunc {
 
 func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*response, error) {
 	resp := &response{request: r, fetched: time.Now()}
-	store, err := objstore.OpenAs(ctx, c.cfg.Origins, r.bucket, as)
+	store, err := c.cfg.Origins.Open(ctx, r.bucket, as)
 	switch {
 	case err != nil:
 	case r.list:

@@ -22,7 +22,9 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 type oneStore struct{ objstore.Store }
 
-func (o oneStore) Open(context.Context, objstore.Bucket) (objstore.Store, error) { return o.Store, nil }
+func (o oneStore) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
+	return o.Store, nil
+}
 
 var bucket = objstore.Bucket{Origin: "https://s3.example.com", Name: "b"}
 

@@ -121,8 +121,14 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if waitErr := work.Wait(); err == nil {
 		err = waitErr
 	}
-	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist)) { // uri may be a single object
+	// uri may be a single object, which needs no list permission.
+	denied := errors.Is(err, objstore.ErrPermission) && !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
+	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || denied) {
+		listErr := err
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
+		if denied && errors.Is(err, objstore.ErrNotExist) {
+			err = listErr
+		}
 	}
 	stop()
 	switch {

@@ -122,8 +122,7 @@ type Responses struct {
 
 // Resolve derives the entry for name. shadowed reports that a directory hides a file of that name.
 func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
-	// If LIST works, a key that HEAD rejects as invalid does not exist.
-	missing := errors.Is(a.HeadErr, objstore.ErrNotExist) || errors.Is(a.HeadErr, objstore.ErrInvalid) && a.ListErr == nil
+	missing := errors.Is(a.HeadErr, objstore.ErrNotExist)
 	switch {
 	case a.ListErr == nil && len(a.Below.Objects)+len(a.Below.Prefixes) > 0:
 		e = Entry{Name: name, Kind: Dir}

@@ -65,7 +65,7 @@ func TestResolve(t *testing.T) {
 		"no right at all":        {Responses{HeadErr: denied, ListErr: denied}, 0, false, objstore.ErrPermission},
 		"none, no right to list": {Responses{HeadErr: missing, ListErr: denied}, 0, false, objstore.ErrPermission},
 		"file, listing broken":   {Responses{Head: file, ListErr: broken}, 0, false, broken},
-		"head refused":           {Responses{HeadErr: refused}, 0, false, nil},
+		"head refused":           {Responses{HeadErr: refused}, 0, false, objstore.ErrInvalid},
 		"all refused":            {Responses{HeadErr: refused, ListErr: refused}, 0, false, objstore.ErrInvalid},
 		"head broken":            {Responses{HeadErr: broken}, 0, false, broken},
 		"head denied, directory": {Responses{HeadErr: denied, Below: below}, Dir, false, nil},

@@ -30,25 +30,30 @@ const (
 	verifiedTokenTTL  = 10 * time.Minute
 )
 
+// Cache sizes. An eviction costs only a repeated request.
+const (
+	maxSources            = 256
+	maxAuthorizedVersions = 16 << 10 // about 200 bytes each
+)
+
 // An Authorizer creates principals. It is safe for concurrent use.
 type Authorizer struct {
-	// Shared reports whether tenants read a bucket, and Announce records that they do.
-	Shared   func(objstore.Bucket) bool
-	Announce func(context.Context, objstore.Bucket)
-
 	node     config.Config
 	pool     *origin.Pool
 	log      *slog.Logger
 	secret   atomic.Pointer[[]byte]
 	verified *lru.Cache[chunk.Identity, time.Time] // by token digest
+	sources  *lru.Cache[s3.Config, *s3.CredentialCache]
+	versions *lru.Cache[versionKey, time.Time] // when the origin last allowed the read
 }
 
 // New returns an authorizer that registers credentials with pool.
 func New(node config.Config, pool *origin.Pool, log *slog.Logger) *Authorizer {
 	a := &Authorizer{node: node, pool: pool, log: log}
-	a.Shared, a.Announce = func(objstore.Bucket) bool { return false }, func(context.Context, objstore.Bucket) {}
 	a.SetSecret(nil)
-	a.verified, _ = lru.New[chunk.Identity, time.Time](maxVerifiedTokens) // the size is positive
+	a.verified, _ = lru.New[chunk.Identity, time.Time](maxVerifiedTokens) // the sizes are positive
+	a.sources, _ = lru.New[s3.Config, *s3.CredentialCache](maxSources)
+	a.versions, _ = lru.New[versionKey, time.Time](maxAuthorizedVersions)
 	return a
 }
 
@@ -64,7 +69,7 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 		return nil, err
 	}
 	if creds.WebIdentityToken != "" {
-		if err := a.verifyToken(ctx, cfg, creds, b); err != nil {
+		if err := a.verifyToken(ctx, cfg, creds); err != nil {
 			return nil, fmt.Errorf("exchange the web identity token: %w", err)
 		}
 	}
@@ -76,7 +81,6 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds control.Credentials, b objstore.Bucket) (p *Principal, err error) {
 	p = &Principal{auth: a, bucket: b, id: chunk.NodeIdentity, release: func() {}}
 	c := S3Config(cfg)
-	c.Bucket = b.Name
 	switch {
 	case b.Name == "":
 	case creds.Given():
@@ -84,8 +88,10 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds contr
 		err = p.use(a.identify(c, creds.WebIdentityToken), c)
 	case c.Credentials == S3Config(a.node).Credentials:
 		err = p.use(chunk.NodeIdentity, c)
+	case cfg.Anonymous:
+		err = p.use(a.identify(c, ""), c)
 	default:
-		p.source = &c
+		p.cfg, p.source = c, a.credentialCache(c)
 		err = p.reload(ctx)
 	}
 	if errors.Is(err, origin.ErrConflict) {
@@ -96,9 +102,21 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds contr
 		return nil, err
 	}
 	if !p.IsNode() {
-		a.Announce(ctx, b)
+		p.bucket = b.Shared()
 	}
 	return p, nil
+}
+
+// credentialCache returns the cache for the profile in c. Requests that name the same profile share
+// it, so they also share one role session and one identity.
+func (a *Authorizer) credentialCache(c s3.Config) *s3.CredentialCache {
+	c.Logger = a.log
+	source, ok := a.sources.Get(c)
+	if !ok {
+		source = s3.NewCredentialCache(c)
+		a.sources.Add(c, source)
+	}
+	return source
 }
 
 // validate refuses incomplete or ambiguous credentials.
@@ -112,6 +130,9 @@ func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b ob
 		what, do = "a directory origin does not accept credentials", "remove them"
 	case cfg.Anonymous && !a.node.Anonymous, cfg.CredentialsFile != a.node.CredentialsFile, cfg.Profile != a.node.Profile:
 		what, do = "the request has credentials, but its options name others", "use only one"
+	case a.isNodeEndpoint(b) && (cfg.CAFile != a.node.CAFile || cfg.Proxy != a.node.Proxy):
+		// Otherwise a tenant could impersonate the endpoint and poison the shared cache.
+		what, do = "a tenant cannot set the CA file or proxy of the node's endpoint", "remove the option"
 	case hasToken && creds.AccessKey+creds.SecretKey+creds.SessionToken != "":
 		what, do = "the request has both keys and a web identity token", "use only one"
 	case !hasToken && (creds.RoleARN != "" || creds.STSEndpoint != ""):
@@ -124,15 +145,20 @@ func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b ob
 	return &config.Error{What: what, Do: do}
 }
 
+func (a *Authorizer) isNodeEndpoint(b objstore.Bucket) bool {
+	endpoint, err := S3Config(a.node).Origin()
+	return err == nil && endpoint == objstore.Endpoint(b.Origin)
+}
+
 // verifyToken checks that STS accepts the token. Its claims must not be trusted before that.
-func (a *Authorizer) verifyToken(ctx context.Context, cfg config.Config, creds control.Credentials, b objstore.Bucket) error {
+func (a *Authorizer) verifyToken(ctx context.Context, cfg config.Config, creds control.Credentials) error {
 	key := a.digest("verified", creds.STSEndpoint, creds.RoleARN, creds.WebIdentityToken)
 	if at, ok := a.verified.Get(key); ok && time.Since(at) < verifiedTokenTTL {
 		return nil
 	}
 	c := S3Config(cfg)
-	c.Bucket = b.Name
-	if _, err := s3Credentials(creds).Keys(ctx, c); err != nil {
+	c.Credentials = s3Credentials(creds)
+	if _, err := s3.NewCredentialCache(c).Keys(ctx); err != nil {
 		return err
 	}
 	a.verified.Add(key, time.Now())

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"log/slog"
@@ -35,14 +36,35 @@ func Options(node config.Config, options map[string]string) (config.Config, erro
 	if (hasFile || hasProfile) && !hasAnonymous {
 		node.Anonymous = false
 	}
-	return node.WithAttributes(options)
+	// An inherited CA file, such as AWS_CA_BUNDLE, is no error with an http endpoint.
+	cfg := node
+	cfg.CAFile = ""
+	cfg, err := cfg.WithAttributes(options)
+	cfg.CAFile = cmp.Or(cfg.CAFile, node.CAFile)
+	if err != nil || cfg.Profile == node.Profile && cfg.CredentialsFile == node.CredentialsFile || cfg.Anonymous {
+		return cfg, err
+	}
+	// The request's profile overrides the node's settings, but not the request's own options.
+	profile, _ := s3.ProfileSettings(S3Config(cfg).Credentials) // Authenticate reports a bad profile
+	cfg.Endpoint = cmp.Or(options["endpoint"], profile.Endpoint, cfg.Endpoint)
+	cfg.Region = cmp.Or(options["region"], profile.Region, cfg.Region)
+	cfg.CAFile = cmp.Or(options["caFile"], profile.CAFile, cfg.CAFile)
+	return cfg, nil
+}
+
+// WithAWSSettings fills the unset endpoint, region and CA file of cfg from the AWS environment
+// variables and the selected profile.
+func WithAWSSettings(cfg config.Config) (config.Config, error) {
+	c, err := S3Config(cfg).WithAWSSettings()
+	cfg.Endpoint, cfg.Region, cfg.CAFile = c.Endpoint, c.Region, c.CAFile
+	return cfg, err
 }
 
 // S3Config returns the S3 client settings in cfg, without a bucket.
 func S3Config(cfg config.Config) s3.Config {
 	c := s3.Config{
 		Endpoint: cfg.Endpoint, Region: cfg.Region, Addressing: cfg.Addressing, CAFile: cfg.CAFile,
-		Proxy: cfg.Proxy, RequesterPays: cfg.RequesterPays, RefuseLocal: cfg.RefuseLocal,
+		Proxy: cfg.Proxy, TrustETags: cfg.TrustETags, RequesterPays: cfg.RequesterPays, RefuseLocal: cfg.RefuseLocal,
 	}
 	switch {
 	case cfg.Anonymous:
@@ -56,23 +78,29 @@ func S3Config(cfg config.Config) s3.Config {
 // PoolConfig returns the origin pool settings in cfg.
 func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
 	return origin.Config{
-		S3:          S3Config(cfg),
-		Dirs:        cfg.OriginDirs,
-		MaxRequests: cfg.MaxOriginRequests,
-		Timeout:     time.Duration(cfg.OriginTimeout),
-		Logger:      log,
+		S3:              S3Config(cfg),
+		TenantEndpoints: cfg.TenantEndpoints,
+		Dirs:            cfg.OriginDirs,
+		MaxRequests:     cfg.MaxOriginRequests,
+		Timeout:         time.Duration(cfg.OriginTimeout),
+		Logger:          log,
 	}
 }
 
 // SameOrigin reports whether a and b connect to an endpoint with the same options.
 func SameOrigin(a, b config.Config) bool { return S3Config(a).SameConnection(S3Config(b)) }
 
-// Locate returns the bucket and the key prefix that u refers to under cfg. It refuses a directory
+// Locate returns the bucket and the key prefix that u refers to under cfg, in the scope of the
+// node's identity; tenants must use [Principal.Bucket] instead. It refuses a directory
 // outside cfg.OriginDirs with [objstore.ErrInvalid].
 func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, err error) {
 	if u.Dir == "" {
 		endpoint, err := S3Config(cfg).Origin()
-		return objstore.Bucket{Origin: endpoint, Name: u.Bucket}, u.Prefix, err
+		b = objstore.Bucket{Origin: endpoint, Name: u.Bucket}
+		if cfg.ShareWithTenants {
+			b = b.Shared()
+		}
+		return b, u.Prefix, err
 	}
 	for _, root := range cfg.OriginDirs {
 		if rest, ok := relative(root, u.Dir); ok {
@@ -97,10 +125,10 @@ func CheckFiles(cfg config.Config, log *slog.Logger) error {
 	if cfg.CAFile != "" {
 		pem, err := os.ReadFile(cfg.CAFile)
 		if err != nil {
-			return &config.Error{What: fmt.Sprintf("cannot read the CA file: %v", err), Where: "--ca-file"}
+			return &config.Error{What: fmt.Sprintf("cannot read the CA file: %v", err), Where: "--ca-file or AWS_CA_BUNDLE"}
 		}
 		if !x509.NewCertPool().AppendCertsFromPEM(pem) {
-			return &config.Error{What: cfg.CAFile + " holds no certificate (PEM)", Where: "--ca-file",
+			return &config.Error{What: cfg.CAFile + " holds no certificate (PEM)", Where: "--ca-file or AWS_CA_BUNDLE",
 				Do: "use a file with PEM certificates or remove the option"}
 		}
 	}

@@ -10,27 +10,26 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-const reloadInterval = 30 * time.Second
+// reloadTimeout bounds how long a read waits for changed credentials before it tries the old ones.
+const reloadTimeout = 2 * time.Second
 
 // A Principal is the party on whose behalf a mount or command reads one bucket: the node itself or
 // a tenant. Its credentials may be replaced while it is in use. It is safe for concurrent use.
 type Principal struct {
 	auth   *Authorizer
 	bucket objstore.Bucket
-	source *s3.Config
 
 	mu      sync.Mutex
 	id      chunk.Identity
-	cfg     s3.Config // as registered for id
-	release func()    // ends the registration
-	loaded  time.Time
+	cfg     s3.Config           // as registered for id
+	release func()              // ends the registration
+	source  *s3.CredentialCache // of the selected profile; nil for other credentials
 	closed  bool
 }
 
-// use switches p to the identity id, whose credentials are in cfg.
+// use switches p to the identity id, whose credentials are in cfg. The caller holds p.mu, unless p
+// is not shared yet.
 func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	if p.closed {
 		return nil
 	}
@@ -39,48 +38,62 @@ func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
 		return err
 	}
 	p.release()
-	p.id, p.cfg, p.release, p.loaded = id, cfg, release, time.Now()
+	p.id, p.cfg, p.release = id, cfg, release
 	return nil
 }
 
-func (p *Principal) reload(ctx context.Context) (err error) {
-	cfg := *p.source
-	if cfg.Credentials, err = cfg.Credentials.Keys(ctx, cfg); err != nil {
+// reload switches p to the current keys of its profile. New keys may belong to another user, so
+// they are a new identity and inherit no authorizations.
+func (p *Principal) reload(ctx context.Context) error {
+	p.mu.Lock()
+	source := p.source
+	p.mu.Unlock()
+	if source == nil {
+		return nil
+	}
+	keys, err := source.Keys(ctx)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err != nil || source != p.source || keys == p.cfg.Credentials {
 		return err
 	}
+	cfg := p.cfg
+	cfg.Credentials = keys
 	return p.use(p.auth.identify(cfg, ""), cfg)
 }
 
 // Bucket returns the bucket through which p must read.
 func (p *Principal) Bucket() objstore.Bucket { return p.bucket }
 
-// Identity returns the current identity of p.
+// Identity returns the current identity of p. If p uses a profile, Identity first picks up rotated
+// keys, which can block for up to two seconds.
 func (p *Principal) Identity() chunk.Identity {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.source != nil {
+		p.mu.Unlock()
+		ctx, cancel := context.WithTimeout(context.Background(), reloadTimeout)
+		_ = p.reload(ctx) // the source logs failures, and the origin judges the old keys
+		cancel()
+		p.mu.Lock()
+	}
 	return p.id
 }
 
 // Access returns the access with which p makes origin requests.
-func (p *Principal) Access() chunk.Access {
-	p.mu.Lock()
-	stale := p.source != nil && time.Since(p.loaded) > reloadInterval
-	p.mu.Unlock()
-	if stale {
-		if err := p.reload(context.Background()); err != nil {
-			p.auth.log.Warn("cannot reload the credentials of a mount", "error", err)
-		}
-	}
-	return chunk.Access{Identity: p.Identity()}
-}
+func (p *Principal) Access() chunk.Access { return chunk.Access{Identity: p.Identity()} }
 
 // IsNode reports whether p uses the node's own credentials.
-func (p *Principal) IsNode() bool { return p.Identity() == chunk.NodeIdentity }
+func (p *Principal) IsNode() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.id == chunk.NodeIdentity
+}
 
 // AuthTTL returns the maximum age of the HEAD response that authorizes p to read an object. Zero
 // means that p needs no authorization, because its own credentials fetched all the cached data.
 func (p *Principal) AuthTTL() time.Duration {
-	if p.IsNode() && !p.auth.Shared(p.bucket) {
+	if !p.bucket.IsShared() {
 		return 0
 	}
 	return time.Duration(p.auth.node.AuthTTL)
@@ -93,8 +106,11 @@ func (p *Principal) Adopt(other *Principal) {
 		return
 	}
 	other.mu.Lock()
-	id, cfg := other.id, other.cfg
+	id, cfg, source := other.id, other.cfg, other.source
 	other.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.source = source
 	_ = p.use(id, cfg) // cannot fail while other holds the same registration
 }
 

@@ -58,16 +58,19 @@ type Config struct {
 	CAFile            string   `name:"ca-file" scope:"node,origin" arg:"FILE" help:"additional PEM certificates to trust for the endpoint"`
 	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint (default: from HTTPS_PROXY and HTTP_PROXY)"`
 	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to loopback or link-local addresses"`
+	TrustETags        bool     `name:"trust-etags" scope:"node" help:"identify object versions by ETag alone, ignoring Last-Modified"`
+	TenantEndpoints   []string `name:"tenant-endpoint" scope:"node" arg:"URL" help:"further endpoints at which to fetch for tenants of other nodes"`
 	OriginDirs        []string `name:"origin-dir" scope:"node" arg:"DIR" help:"shared directory that file:// URIs may read; repeatable"`
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may read from an origin (default: unlimited)"`
 	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
 
-	Anonymous       bool     `name:"anonymous" scope:"node,origin" group:"Credentials" help:"send unsigned requests, for public buckets"`
-	CredentialsFile string   `name:"credentials-file" scope:"node,origin" arg:"FILE" help:"AWS credentials file (default: the standard credential chain)"`
-	Profile         string   `name:"profile" scope:"node,origin" arg:"NAME" help:"profile in the credentials file"`
-	RequesterPays   bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
-	AuthTTL         Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
+	Anonymous        bool     `name:"anonymous" scope:"node,origin" group:"Credentials" help:"send unsigned requests, for public buckets"`
+	CredentialsFile  string   `name:"credentials-file" scope:"node,origin" arg:"FILE" help:"AWS credentials file (default: the standard credential chain)"`
+	Profile          string   `name:"profile" scope:"node,origin" arg:"NAME" help:"profile in the credentials file"`
+	RequesterPays    bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
+	AuthTTL          Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
+	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
 	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cluster-wide cache limit for the dataset (default: unlimited)"`

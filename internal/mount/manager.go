@@ -128,7 +128,7 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.M
 	conflict := func(detail string) error {
 		return fmt.Errorf("mountpoint %s: %s is already mounted%s: unmount it first", m.Dir, existing.URI, detail)
 	}
-	if existing.Bucket != m.Bucket || existing.Prefix != m.Prefix {
+	if existing.Bucket.Shared() != m.Bucket.Shared() || existing.Prefix != m.Prefix {
 		return conflict("")
 	}
 	if !existing.sameOptions(m) {
@@ -176,6 +176,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if m.Principal, err = mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
 		return err
 	}
+	m.Bucket = m.Principal.Bucket()
 	m.unclaim = mgr.cfg.Backend.Claim(ctx, m, true)
 	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
 		return err

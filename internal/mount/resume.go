@@ -173,6 +173,7 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 	if m.Principal, err = mgr.cfg.Auth.Restore(ctx, m.Options, creds, m.Bucket); err != nil {
 		return err
 	}
+	m.Bucket = m.Principal.Bucket()
 	m.unclaim = mgr.cfg.Backend.Claim(ctx, m, false)
 	c := mgr.sessionConfig(m)
 	c.Resume, c.LogFile, c.Crashed = true, dup(s.Listings), mgr.cfg.Keeper.crashed

@@ -229,7 +229,7 @@ func castRanked(k peer.Key, ring []string) []string {
 }
 
 // Open implements objstore.Origins.
-func (n *castNode) Open(context.Context, objstore.Bucket) (objstore.Store, error) {
+func (n *castNode) Open(context.Context, objstore.Bucket, chunk.Access) (objstore.Store, error) {
 	return castStore{n.m.store, n}, nil
 }
 

@@ -221,14 +221,14 @@ func (n *Node) wantFills(filling map[*mount.Mount]func()) {
 // fill fetches what this node owns of a dataset and lacks, while that is wanted. Its error says why it did not come to the end.
 func (n *Node) fill(ctx context.Context, ds evict.Dataset) error {
 	bucket := bucketOfDataset(ds)
-	if _, err := n.origins.Open(ctx, bucket); err != nil {
+	if _, err := n.origins.Open(ctx, bucket, chunk.Access{Identity: chunk.NodeIdentity}); err != nil {
 		return err // another's endpoint, that this node does not read
 	}
 	// Who cannot go on ends the others after the chunk that they are at: to cut it off would waste it.
 	var group errgroup.Group
 	var ended atomic.Bool
 	group.SetLimit(fillObjects)
-	q := objstore.Query{Bucket: bucket, MaxAge: fillAgain / 2}
+	q := objstore.Query{Bucket: bucket, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: fillAgain / 2}
 	dirs := []string{ds.Prefix}
 	var err error
 	for err == nil && len(dirs) > 0 && !ended.Load() {

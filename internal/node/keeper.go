@@ -34,8 +34,6 @@ var _ peer.Keeper = keeper{}
 
 // Use implements peer.Keeper.
 func (k keeper) Use(member string, uses []peer.DatasetUse, ttl time.Duration) {
-	k.n.foreign.hear(uses)
-	uses = slices.DeleteFunc(uses, func(u peer.DatasetUse) bool { return u.Foreign })
 	k.n.uses.hear(member, uses, ttl)
 	k.n.fills.hear(member, uses, ttl)
 }
@@ -61,7 +59,7 @@ func (n *Node) period() time.Duration {
 func (n *Node) tell(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, n.period())
 	defer cancel()
-	if err := n.cluster.peers.Use(ctx, slices.Concat(n.foreign.tell(), n.uses.tell(time.Now()), n.fills.tell()), tellTTLs*n.period()); err != nil && ctx.Err() == nil {
+	if err := n.cluster.peers.Use(ctx, slices.Concat(n.uses.tell(time.Now()), n.fills.tell()), tellTTLs*n.period()); err != nil && ctx.Err() == nil {
 		n.log.Debug("some members did not hear what is used here", "error", oneLine(err))
 	}
 }
@@ -148,7 +146,7 @@ func (n *Node) pin(ctx context.Context, uri string, ttl time.Duration) (objects,
 
 // measure adds up the objects under a prefix.
 func (n *Node) measure(ctx context.Context, b objstore.Bucket, prefix string) (objects, bytes int64, err error) {
-	q := objstore.Query{Bucket: b, MaxAge: time.Minute}
+	q := objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Minute}
 	for r := (objstore.ListRequest{Prefix: prefix}); ; {
 		page, _, err := n.names.List(ctx, q, r)
 		if err != nil {

@@ -66,7 +66,6 @@ type Node struct {
 	cluster *network
 	mounts  *mount.Manager
 	admin   *admin.Sources
-	foreign *foreign // what others than the node read
 	usage   usage
 
 	policy  *policy       // what this node owns and what that is worth
@@ -94,6 +93,9 @@ var _ control.Node = (*Node)(nil)
 // closes keeper after the node.
 func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, err error) {
 	if err := cfg.Validate(); err != nil {
+		return nil, err
+	}
+	if cfg, err = auth.WithAWSSettings(cfg); err != nil {
 		return nil, err
 	}
 	if log == nil {

@@ -24,8 +24,6 @@ func (n *Node) openOrigins() (err error) {
 		return err
 	}
 	n.auth = auth.New(n.cfg, n.origins, n.log)
-	n.foreign = newForeign(n.log, n.disks, n.uses.signal)
-	n.auth.Shared, n.auth.Announce = n.foreign.has, n.admitForeign
 	return nil
 }
 

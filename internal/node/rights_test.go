@@ -4,7 +4,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -26,82 +26,42 @@ import (
 // onlyList allows listings.
 func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 
-// Who asks in the node's own name proves nothing where nobody else reads, and as much as
-// everybody where others do: what the cluster holds of a bucket then is not all its own.
-func TestOwnNameBesideTenants(t *testing.T) {
+// SEMANTICS T5: A mount with the node's credentials never returns data that only a tenant may read.
+// This does not depend on other nodes or on their settings.
+func TestNodeCannotReadTenantData(t *testing.T) {
 	needMounts(t)
-	files := map[string][]byte{"all/x": randomBytes(900<<10, 1), "alice/x": randomBytes(900<<10, 2)}
-	w := newTenants(t, files, 2, nil)
+	public, private := map[string][]byte{"all/x": randomBytes(900<<10, 1)}, map[string][]byte{"alice/x": randomBytes(900<<10, 2)}
+	files := maps.Clone(public)
+	maps.Copy(files, private)
+	w := newTenants(t, files, 2, func(i int, cfg *config.Config) { cfg.ShareWithTenants = i == 1 })
 	w.SetUser("", objstoretest.User{Allow: func(op objstore.Op, name string) bool {
 		return onlyList(op, name) || strings.HasPrefix(name, "all/")
 	}})
-	w.user("alice", mayRead("alice/"))
-	own := []string{w.nodes[0].mountOn(t, "s3://data/"), w.nodes[1].mountOn(t, "s3://data/")}
-	for _, dir := range own {
-		if _, err := namesIn(filepath.Join(dir, "all")); err != nil {
+	w.user("alice", nil)
+	for i, n := range w.nodes {
+		if err := readAll(w.mount(t, i, "alice", "s3://data/"), files); err != nil {
 			t.Fatal(err)
 		}
-		if err := readAll(dir, map[string][]byte{"all/x": files["all/x"]}); err != nil {
-			t.Fatal(err)
+		dir := n.mountOn(t, "s3://data/")
+		for _, sub := range []string{"all", "alice"} {
+			if got, err := namesIn(filepath.Join(dir, sub)); err != nil || len(got) != 1 {
+				t.Errorf("node %d: list %s = %q, %v", i, sub, got, err)
+			}
 		}
-	}
-	heads := 0
-	for _, a := range w.Requests() {
-		if a.Op == objstore.OpHead && a.Name == "all/x" {
-			heads++
+		w.Requests()
+		if err := readAll(dir, public); err != nil {
+			t.Errorf("node %d: %v", i, err)
 		}
-	}
-	if heads > 1 { // of the look-up, on one of the nodes
-		t.Errorf("%d HEADs without a tenant", heads)
-	}
-	if err := readAll(w.mount(t, 0, "alice", "s3://data/alice"), map[string][]byte{"x": files["alice/x"]}); err != nil {
-		t.Fatal(err)
-	}
-	for _, dir := range own {
-		if got, err := namesIn(filepath.Join(dir, "alice")); err != nil || len(got) != 1 {
-			t.Errorf("the node, which may list, sees %q, %v", got, err)
+		// The private scope needs no authorization, and the shared scope no second download.
+		unwanted := []objstore.Op{objstore.OpHead, objstore.OpGet}[i]
+		for _, r := range w.Requests() {
+			if r.Op == unwanted && r.Name == "all/x" {
+				t.Errorf("node %d: unexpected request %+v", i, r)
+			}
 		}
-		denied(t, "the node", filepath.Join(dir, "alice", "x"))
-		if err := readAll(dir, map[string][]byte{"all/x": files["all/x"]}); err != nil {
-			t.Errorf("what the node may read: %v", err)
+		if err := readAll(dir, private); !errors.Is(err, syscall.EACCES) {
+			t.Errorf("node %d: read the tenant's file: %v, want EACCES", i, err)
 		}
-	}
-	// A node that starts again still knows.
-	cfg := w.nodes[1].cfg
-	if err := w.nodes[1].stop(); err != nil {
-		t.Fatal(err)
-	}
-	cfg.Join = []string{w.nodes[0].cluster.Group.Addr().String()}
-	again := start(t, cfg)
-	if !again.foreign.has(objstore.Bucket{Origin: w.url, Name: "data"}) {
-		t.Error("a node forgets which buckets tenants read")
-	}
-}
-
-func TestForeignBuckets(t *testing.T) {
-	notes, told := make(memoryNotes), 0
-	f := newForeign(slog.New(slog.DiscardHandler), notes, func() { told++ })
-	a, b := objstore.Bucket{Origin: "o", Name: "a"}, objstore.Bucket{Origin: "o", Name: "b"}
-	if f.has(a) || !f.add(a) || f.add(a) || !f.has(a) || f.has(b) || told != 1 {
-		t.Error("a bucket is not on the list once")
-	}
-	other := newForeign(slog.New(slog.DiscardHandler), make(memoryNotes), func() {})
-	other.hear(f.tell())
-	if !other.has(a) || other.has(b) {
-		t.Error("what was told was not heard")
-	}
-	if again := newForeign(slog.New(slog.DiscardHandler), notes, func() {}); !again.has(a) || again.has(b) {
-		t.Error("what was written down is not known again")
-	}
-	notes[foreignName] = []byte("{")
-	if broken := newForeign(slog.New(slog.DiscardHandler), notes, func() {}); !broken.has(a) || !broken.has(b) {
-		t.Error("with a damaged file not all buckets count")
-	}
-	for i := range maxForeign {
-		f.add(objstore.Bucket{Origin: "o", Name: fmt.Sprint("more", i)})
-	}
-	if !f.has(b) || len(f.tell()) > maxForeign {
-		t.Errorf("%d buckets are told, others forgotten", len(f.tell()))
 	}
 }
 

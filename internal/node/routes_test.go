@@ -83,13 +83,13 @@ func TestOneNodesWayIsCut(t *testing.T) {
 		if got := nodes[0].origins.Stats().Bytes.Load(); got != 0 {
 			t.Errorf("%d nodes: %d bytes came by the way that is cut", count, got)
 		}
-		said := strings.Count(nodes[0].log.String(), "origin does not answer this node") // none, should it own nothing
+		said := strings.Count(nodes[0].log.String(), "origin unreachable from this node") // none, should it own nothing
 		if said > 1 {
 			t.Errorf("%d nodes: the node says %d times that its way is cut", count, said)
 		}
 		ways[0].cut.Store(false)
 		until(t, "the way is found to work again", func() bool { return !nodes[0].origins.Health().Shaky(o.URL()) })
-		if got := strings.Count(nodes[0].log.String(), "origin answers this node again"); got != said {
+		if got := strings.Count(nodes[0].log.String(), "origin reachable again"); got != said {
 			t.Errorf("%d nodes: the node says %d times that its way works again, and %d times that it does not", count, got, said)
 		}
 	}

@@ -24,7 +24,7 @@ const (
 func (n *Node) newTars() *tarindex.Cache {
 	cfg := tarindex.Config{
 		Open: func(obj chunk.Object) (tarindex.Source, error) {
-			return objects.OpenTar(n.cache, obj, func() chunk.Identity { return chunk.NodeIdentity })
+			return objects.OpenTar(n.cache, obj)
 		},
 		Fetch:   n.cluster.peers.TarIndex,
 		Publish: n.cluster.peers.GiveTarIndex, StripeThreshold: int64(n.cfg.StripeThreshold),

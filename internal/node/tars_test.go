@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // shard is a tar of members that were made up.
@@ -195,7 +196,7 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	var lacking []string
 	for i := range count {
 		obj := objectOf(o.URL(), fmt.Sprintf("%d.tar", i))
-		info, _, err := nodes[0].names.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, MaxAge: time.Hour}, obj.Key)
+		info, _, err := nodes[0].names.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Hour}, obj.Key)
 		if err != nil {
 			t.Fatal(err)
 		}

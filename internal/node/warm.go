@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/warm"
@@ -64,7 +65,7 @@ func (n *Node) checkOptions(options map[string]string) error {
 		if !ok {
 			continue
 		}
-		if cfg, err := n.cfg.WithAttributes(map[string]string{key: text}); err != nil || !reflect.DeepEqual(cfg, n.cfg) {
+		if cfg, err := auth.Options(n.cfg, map[string]string{key: text}); err != nil || !reflect.DeepEqual(cfg, n.cfg) {
 			return &config.Error{What: fmt.Sprintf("the option %q of this command is not the node's, which warms up with its own options and credentials", key),
 				Do: "leave it out, or ask a node that has it (--control-socket)"}
 		}

@@ -152,7 +152,7 @@ func uriOf(b objstore.Bucket, key string) string {
 // list yields the pages of a listing, until yield is false.
 func (r *resolver) list(ctx context.Context, b objstore.Bucket, prefix, delimiter string, yield func(objstore.Page) bool) error {
 	for req := (objstore.ListRequest{Prefix: prefix, Delimiter: delimiter}); ; {
-		page, _, err := r.n.names.List(ctx, objstore.Query{Bucket: b, MaxAge: time.Since(r.began)}, req)
+		page, _, err := r.n.names.List(ctx, objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Since(r.began)}, req)
 		if err != nil {
 			return err
 		}
@@ -168,7 +168,7 @@ func (r *resolver) add(ctx context.Context, b objstore.Bucket, i objstore.Info) 
 	if i.ETag == "" {
 		var err error
 		key := i.Key
-		if i, _, err = r.n.names.Head(ctx, objstore.Query{Bucket: b, MaxAge: time.Since(r.began)}, key); err != nil {
+		if i, _, err = r.n.names.Head(ctx, objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Since(r.began)}, key); err != nil {
 			return r.lost(ctx, b, key, err)
 		}
 		if i.ETag == "" {
@@ -208,7 +208,7 @@ func (r *resolver) lost(ctx context.Context, b objstore.Bucket, key string, err 
 
 // answers reports whether an origin takes questions at all, or did so long ago: whoever asks in a wrong way is refused all.
 func (r *resolver) answers(ctx context.Context, b objstore.Bucket, age time.Duration) bool {
-	_, _, err := r.n.names.List(ctx, objstore.Query{Bucket: b, MaxAge: age}, objstore.ListRequest{Limit: 1})
+	_, _, err := r.n.names.List(ctx, objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: age}, objstore.ListRequest{Limit: 1})
 	return err == nil || errors.Is(err, objstore.ErrPermission)
 }
 
@@ -377,7 +377,7 @@ func (r *resolver) byListing(ctx context.Context, b objstore.Bucket, at, delimit
 
 // byName takes one object, or all below a directory of that name.
 func (r *resolver) byName(ctx context.Context, b objstore.Bucket, name string) error {
-	info, _, err := r.n.names.Head(ctx, objstore.Query{Bucket: b, MaxAge: time.Since(r.began)}, name)
+	info, _, err := r.n.names.Head(ctx, objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Since(r.began)}, name)
 	if err == nil {
 		return r.add(ctx, b, info)
 	}

@@ -51,6 +51,9 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		}
 		cfg.OriginDirs = append(cfg.OriginDirs, dir)
 	}
+	if cfg, err = auth.WithAWSSettings(cfg); err != nil {
+		return err
+	}
 	bucket, prefix, err := auth.Locate(cfg, u)
 	if err != nil {
 		return err
@@ -60,7 +63,7 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		return err
 	}
 	defer pool.Close()
-	store, err := pool.OpenAs(ctx, bucket, chunk.Access{Identity: chunk.NodeIdentity})
+	store, err := pool.Open(ctx, bucket, chunk.Access{Identity: chunk.NodeIdentity})
 	if err != nil {
 		return err
 	}
@@ -134,7 +137,7 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 }
 
 func entry(name string, info objstore.Info) control.Entry {
-	return control.Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: info.ETag}
+	return control.Entry{Name: name, Size: info.Size, ModTime: info.ModTime, ETag: chunk.ParseVersion(info.ETag).ETag}
 }
 
 // isTar reports whether key has the extension of a tar archive, compressed or not.

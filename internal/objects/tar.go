@@ -26,12 +26,22 @@ type cachedTars struct {
 
 func (t cachedTars) Index(ctx context.Context, obj chunk.Object) (*tarindex.Index, error) {
 	return t.indexes.IndexAs(ctx, obj, string(t.principal.Identity()), func(obj chunk.Object) (tarindex.Source, error) {
-		return OpenTar(t.cache, obj, t.principal.Identity)
+		return openTar(t.cache, obj, t.principal.Identity)
 	})
 }
 
-// OpenTar opens an archive for indexing and fetches missing data as identity.
-func OpenTar(c *cache.Cache, obj chunk.Object, identity func() chunk.Identity) (tarindex.Source, error) {
+// OpenTar opens an archive to build its index in the background or for a peer. In the shared scope
+// a tenant may have caused the work, so only cached data is read. If that fails, the requesting
+// node builds the index with the tenant's credentials.
+func OpenTar(c *cache.Cache, obj chunk.Object) (tarindex.Source, error) {
+	id := chunk.NodeIdentity
+	if (objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}).IsShared() {
+		id = chunk.NoIdentity
+	}
+	return openTar(c, obj, func() chunk.Identity { return id })
+}
+
+func openTar(c *cache.Cache, obj chunk.Object, identity func() chunk.Identity) (tarindex.Source, error) {
 	open := func() (*cache.File, error) { return c.OpenAs(obj, identity) }
 	f, err := open()
 	if err != nil {

@@ -6,13 +6,15 @@ import (
 	"log/slog"
 )
 
-// Identity names on whose behalf an origin is asked. "" is the node itself, with the
-// credentials of its own configuration. It is no secret, and means the same on every
-// node of a cluster: those who share it share what the origin told and allowed them.
+// An Identity names the credentials for an origin request. It is not secret and has the same
+// meaning on every node. The zero value names no credentials, and origins refuse it.
 type Identity string
 
 // NodeIdentity stands for the credentials in the configuration of the node.
-const NodeIdentity Identity = ""
+const NodeIdentity Identity = "node"
+
+// NoIdentity has no credentials on any node. Reads that use it can return only cached data.
+const NoIdentity Identity = "none"
 
 // Anonymous is the identity of those who ask without credentials, where the node has some.
 const Anonymous Identity = "anonymous"
@@ -62,10 +64,9 @@ func (g PresignedURL) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, g.S
 // LogValue makes slog print what String does.
 func (g PresignedURL) LogValue() slog.Value { return slog.StringValue(g.String()) }
 
-// Access is on whose behalf, and on what strength, an origin is asked. The zero value
-// is the node itself.
+// An Access identifies the requester of an origin request.
 type Access struct {
 	Identity Identity
-	// Grant serves a node that lacks the credentials of Identity.
+	// Presigned lets a node that lacks the credentials of Identity make the request.
 	Presigned PresignedURL
 }

@@ -15,7 +15,7 @@ type Object struct {
 	Origin string // canonical endpoint URL: "https://s3.example.com", "file:///mnt/data"
 	Bucket string // "" for a directory origin
 	Key    string // any bytes that the origin accepts, not necessarily UTF-8
-	ETag   string // without quotes; for a directory origin what objstore/dir derives
+	ETag   string // version tag; see [Version]
 	Size   int64  // bytes
 }
 
@@ -49,6 +49,7 @@ func ParseObjectID(s string) (ObjectID, error) {
 // ID returns the identity of o. It hashes; hold on to the result.
 func (o Object) ID() ObjectID {
 	var buf [512]byte
+	o.ETag = ContentTag(o.ETag)
 	sum := sha256.Sum256(o.AppendBinary(buf[:0]))
 	return ObjectID(sum[:16])
 }

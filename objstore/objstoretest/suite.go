@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // Target is an origin under test, empty at first.
@@ -63,7 +64,7 @@ func (tg Target) put(t *testing.T, key string, data []byte) objstore.Info {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if info.Key != key || info.Size != int64(len(data)) || info.ETag == "" || strings.Contains(info.ETag, `"`) {
+	if info.Key != key || info.Size != int64(len(data)) || info.ETag == "" || chunk.ParseVersion(info.ETag).String() != info.ETag {
 		t.Fatalf("head %q of %d bytes: %+v", key, len(data), info)
 	}
 	return info

@@ -124,12 +124,13 @@ func (p *Pool) remove(key clientKey) {
 func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	c := p.clients[clientKey{b.Origin, id}]
+	endpoint := objstore.Endpoint(b.Origin)
+	c := p.clients[clientKey{endpoint, id}]
 	switch {
 	case p.closed:
 		return nil, errClosed
-	case c == nil && p.clients[clientKey{b.Origin, chunk.Anonymous}] == nil:
-		return nil, notConfigured(b.Origin)
+	case c == nil && p.clients[clientKey{endpoint, chunk.Anonymous}] == nil:
+		return nil, notConfigured(endpoint)
 	case c == nil:
 		return nil, fmt.Errorf("open bucket %s: %w: %w", b.Name, objstore.ErrCredentials, errUnknownIdentity)
 	}
@@ -151,17 +152,17 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 	return store, nil
 }
 
-// BucketsNamed returns b and the buckets of the same name at all other known endpoints.
+// BucketsNamed returns the buckets with the name of b at all known endpoints, in both scopes.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
-	all := []objstore.Bucket{b}
 	if b.Name == "" {
-		return all
+		return []objstore.Bucket{b}
 	}
+	var all []objstore.Bucket
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key := range p.clients {
 		if other := (objstore.Bucket{Origin: key.endpoint, Name: b.Name}); !slices.Contains(all, other) {
-			all = append(all, other)
+			all = append(all, other, other.Shared())
 		}
 	}
 	return all

@@ -2,173 +2,168 @@ package origin
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 const (
-	// cutAfter is how long an origin answers nothing to this node before others are asked to
-	// fetch in its place. It is longer than what a server needs to restart a connection's other end.
-	cutAfter = 3 * time.Second
-	// shakyFor is how long a way that works again may be what others' are about to.
-	shakyFor = 5 * time.Second
-	// lookEvery is how often it is looked whether a way that is cut works again.
-	lookEvery = 2 * time.Second
-	// maxRoutes bounds the origins that are monitored at once.
-	maxRoutes = 128
+	// unreachableAfter is how long requests must get no response before the origin is probed. It
+	// outlasts the connection resets of a restarting load balancer. It also bounds that probe.
+	unreachableAfter = 3 * time.Second
+	// probeInterval is the time between probes of an unreachable origin.
+	probeInterval = 2 * time.Second
+	// recoveryPeriod gives the other nodes two probe intervals to notice that an origin is back.
+	recoveryPeriod = 5 * time.Second
 )
 
-// routes are this node's own ways to origins, as far as they bring no answers. An origin that answers with an
-// error has answered. While a way is cut and other members are there, they are asked in this node's place;
-// that an origin answers nobody looks the same from here, and ends the same way.
+// Health tracks which configured origins this node can reach, so that peers can fetch in its place.
+//
+// An origin is unreachable when requests have got no response for a few seconds and an anonymous
+// probe gets none either. Any HTTP status counts as a response. A failing key, credential source or
+// tenant therefore never affects other readers. Health is safe for concurrent use.
 type Health struct {
-	log   *slog.Logger
-	alone func() bool // nobody else can be asked; set before the first use
-	news  chan struct{}
+	log      *slog.Logger
+	hasPeers func() bool // may be nil
+	probe    func(context.Context, objstore.Bucket) error
 
-	mu sync.Mutex
-	by map[string]*route // by origin; none for one that answers
+	mu     sync.Mutex
+	states map[string]*healthState // by endpoint; the keys are fixed
 }
 
-// route is the way to an origin that does not answer, or did not a moment ago.
-type route struct {
-	bucket objstore.Bucket // that was asked for
-	since  time.Time       // when the first of the requests began that have had no answer; zero: none
-	cut    bool
-	back   time.Time // when the way was cut no more; zero: it never was
+type healthState struct {
+	bucket       objstore.Bucket // to probe
+	failingSince time.Time       // zero after any response
+	probing      bool
+	unreachable  bool
+	recoveredAt  time.Time
 }
 
-func newHealth(log *slog.Logger, hasPeers func() bool) *Health {
-	alone := func() bool { return hasPeers == nil || !hasPeers() }
-	return &Health{log: log, alone: alone, news: make(chan struct{}, 1), by: make(map[string]*route)}
+// Cut reports whether origin is unreachable from this node. It is false on a node without peers.
+func (h *Health) Cut(origin string) bool {
+	return h.state(origin).unreachable && h.hasPeers != nil && h.hasPeers()
 }
 
-// Cut implements peer.Routes.
-func (r *Health) Cut(origin string) bool {
-	r.mu.Lock()
-	x := r.by[origin]
-	cut := x != nil && x.cut
-	r.mu.Unlock()
-	return cut && !r.alone()
+// Shaky reports whether origin is unreachable or has only just recovered. It is false on a node
+// without peers.
+func (h *Health) Shaky(origin string) bool {
+	s := h.state(origin)
+	return (s.unreachable || time.Since(s.recoveredAt) < recoveryPeriod) && h.hasPeers != nil && h.hasPeers()
 }
 
-// Shaky implements peer.Routes.
-func (r *Health) Shaky(origin string) bool {
-	r.mu.Lock()
-	x := r.by[origin]
-	shaky := x != nil && (x.cut || time.Since(x.back) < shakyFor)
-	r.mu.Unlock()
-	return shaky && !r.alone()
-}
-
-// note takes in how a request ended that began at some time.
-func (r *Health) note(b objstore.Bucket, began time.Time, err error) {
-	class := objstore.ClassOf(err)
-	if class == objstore.ClassCanceled {
-		return // says nothing
+func (h *Health) state(origin string) healthState {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if s := h.states[objstore.Endpoint(origin)]; s != nil {
+		return *s
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	x := r.by[b.Origin]
-	if class != objstore.ClassTransient {
-		r.answered(b.Origin, x)
+	return healthState{}
+}
+
+// responded reports whether a request that ended with err got a response.
+func responded(err error) bool {
+	var status *s3.ResponseError
+	class := objstore.ClassOf(err)
+	return class != objstore.ClassTransient && class != objstore.ClassCanceled || errors.As(err, &status)
+}
+
+// observe records the outcome of a request that began at start. It may block for one probe.
+func (h *Health) observe(ctx context.Context, b objstore.Bucket, start time.Time, err error) {
+	s := h.states[objstore.Endpoint(b.Origin)]
+	if s == nil || ctx.Err() != nil {
 		return
 	}
-	if x == nil {
-		if len(r.by) >= maxRoutes {
-			return
-		}
-		x = &route{}
-		r.by[b.Origin] = x
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if responded(err) {
+		h.markReachable(s)
+		return
 	}
-	if x.since.IsZero() {
-		x.bucket, x.since = b, began
+	if s.failingSince.IsZero() {
+		s.bucket, s.failingSince = b, start
 	}
-	if !x.cut && time.Since(x.since) >= cutAfter {
-		x.cut = true
-		r.log.Warn("origin does not answer this node; other members are asked in its place", "origin", b.Origin, "error", err)
-		select {
-		case r.news <- struct{}{}:
-		default:
-		}
+	if !s.unreachable && !s.probing && time.Since(s.failingSince) >= unreachableAfter {
+		h.check(ctx, s, unreachableAfter)
 	}
 }
 
-// answered notes that an origin has answered, x being the way to it if it did not. Caller holds mu.
-func (r *Health) answered(origin string, x *route) {
+// check probes the origin and updates s. The caller holds h.mu, which check releases meanwhile.
+func (h *Health) check(ctx context.Context, s *healthState, timeout time.Duration) {
+	probeCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	b := s.bucket
+	s.probing = true
+	h.mu.Unlock()
+	err := h.probe(probeCtx, b)
+	h.mu.Lock()
+	s.probing = false
 	switch {
-	case x == nil:
-	case x.cut:
-		r.log.Info("origin answers this node again", "origin", origin)
-		*x = route{back: time.Now()}
-	case time.Since(x.back) < shakyFor:
-		x.since = time.Time{}
-	default:
-		delete(r.by, origin)
+	case responded(err):
+		h.markReachable(s)
+	case ctx.Err() == nil && !s.unreachable && !s.failingSince.IsZero():
+		s.unreachable = true
+		h.log.Warn("origin unreachable from this node", "origin", objstore.Endpoint(b.Origin), "error", err)
 	}
 }
 
-// broken returns a bucket of each origin to which the way is cut.
-func (r *Health) broken() (all []objstore.Bucket) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, x := range r.by {
-		if x.cut {
-			all = append(all, x.bucket)
-		}
+// markReachable records a response. The caller holds h.mu.
+func (h *Health) markReachable(s *healthState) {
+	if s.unreachable {
+		s.recoveredAt = time.Now()
+		h.log.Info("origin reachable again", "origin", objstore.Endpoint(s.bucket.Origin))
 	}
-	return all
+	s.unreachable, s.failingSince = false, time.Time{}
 }
 
-// Run looks whether ways that are cut work again, until ctx ends. ask puts a question to the origin of a bucket.
-func (r *Health) run(ctx context.Context, ask func(context.Context, objstore.Bucket) error) error {
-	tick := time.NewTicker(lookEvery)
+// run probes unreachable origins until ctx is done.
+func (h *Health) run(ctx context.Context) error {
+	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	for {
-		for _, b := range r.broken() {
-			r.note(b, time.Now(), ask(ctx, b))
-		}
-		next := tick.C
-		if len(r.broken()) == 0 {
-			next = nil
-		}
 		select {
-		case <-next:
-		case <-r.news:
+		case <-tick.C:
 		case <-ctx.Done():
 			return nil
 		}
+		h.mu.Lock()
+		for _, s := range h.states {
+			if s.unreachable {
+				h.check(ctx, s, probeTimeout)
+			}
+		}
+		h.mu.Unlock()
 	}
 }
 
-// monitored notes how requests end.
+// monitored is a store that reports the outcome of each request to a Health.
 type monitored struct {
 	objstore.Store
-	routes *Health
+	health *Health
 	bucket objstore.Bucket
 }
 
-func (w monitored) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	began := time.Now()
-	body, err := w.Store.Get(ctx, key, etag, off, n)
-	w.routes.note(w.bucket, began, err)
+func (m monitored) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	start := time.Now()
+	body, err := m.Store.Get(ctx, key, etag, off, n)
+	m.health.observe(ctx, m.bucket, start, err)
 	return body, err
 }
 
-func (w monitored) Head(ctx context.Context, key string) (objstore.Info, error) {
-	began := time.Now()
-	info, err := w.Store.Head(ctx, key)
-	w.routes.note(w.bucket, began, err)
+func (m monitored) Head(ctx context.Context, key string) (objstore.Info, error) {
+	start := time.Now()
+	info, err := m.Store.Head(ctx, key)
+	m.health.observe(ctx, m.bucket, start, err)
 	return info, err
 }
 
-func (w monitored) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-	began := time.Now()
-	page, err := w.Store.List(ctx, req)
-	w.routes.note(w.bucket, began, err)
+func (m monitored) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	start := time.Now()
+	page, err := m.Store.List(ctx, req)
+	m.health.observe(ctx, m.bucket, start, err)
 	return page, err
 }

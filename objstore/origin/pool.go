@@ -35,6 +35,9 @@ var errClosed = errors.New("origin pool is closed")
 type Config struct {
 	// S3 holds the node's own endpoint and credentials. Its Bucket is ignored.
 	S3 s3.Config
+	// TenantEndpoints lists further endpoints to which peers may delegate presigned and anonymous
+	// requests. The node's credentials are not used there.
+	TenantEndpoints []string
 	// Dirs lists the directories that may be read as origins.
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
@@ -52,7 +55,6 @@ type Config struct {
 // A Pool opens stores on behalf of identities. It is safe for concurrent use.
 type Pool struct {
 	cfg       Config
-	endpoint  string // canonical form of cfg.S3.Endpoint
 	stats     objstore.Stats
 	presigned objstore.Stats
 	limit     *objstore.Limiter
@@ -77,19 +79,27 @@ func New(cfg Config) (*Pool, error) {
 		return nil, err
 	}
 	p := &Pool{
-		cfg:      cfg,
-		endpoint: endpoint,
-		limit:    objstore.NewLimiter(cfg.MaxRequests),
-		hedger:   objstore.NewHedger(),
-		health:   newHealth(cfg.Logger, cfg.HasPeers),
-		clients:  make(map[clientKey]*client),
-		dirs:     make(map[string]*dir.Store),
+		cfg:     cfg,
+		limit:   objstore.NewLimiter(cfg.MaxRequests),
+		hedger:  objstore.NewHedger(),
+		clients: make(map[clientKey]*client),
+		dirs:    make(map[string]*dir.Store),
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
-	anonymous := cfg.S3
-	anonymous.Credentials = s3.Credentials{Source: s3.SourceAnonymous}
+	p.health = &Health{log: cfg.Logger, hasPeers: cfg.HasPeers, probe: p.probe, states: make(map[string]*healthState)}
 	p.clients[clientKey{endpoint, chunk.NodeIdentity}] = &client{cfg: cfg.S3, refs: 1}
-	p.clients[clientKey{endpoint, chunk.Anonymous}] = &client{cfg: anonymous, refs: 1}
+	for _, url := range append(slices.Clone(cfg.TenantEndpoints), cfg.S3.Endpoint) {
+		anonymous := cfg.S3
+		anonymous.Endpoint, anonymous.Credentials = url, s3.Credentials{Source: s3.SourceAnonymous}
+		if endpoint, err = anonymous.Origin(); err != nil {
+			return nil, err
+		}
+		p.clients[clientKey{endpoint, chunk.Anonymous}] = &client{cfg: anonymous, refs: 1}
+		p.health.states[endpoint] = new(healthState)
+	}
+	for _, root := range cfg.Dirs {
+		p.health.states[dir.Origin(root)] = new(healthState)
+	}
 	return p, nil
 }
 
@@ -103,12 +113,7 @@ func (p *Pool) PresignedStats() *objstore.Stats { return &p.presigned }
 func (p *Pool) Health() *Health { return p.health }
 
 // Open implements [objstore.Origins].
-func (p *Pool) Open(ctx context.Context, b objstore.Bucket) (objstore.Store, error) {
-	return p.OpenAs(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
-}
-
-// OpenAs implements [objstore.Delegate].
-func (p *Pool) OpenAs(_ context.Context, b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+func (p *Pool) Open(_ context.Context, b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
 	store, err := p.newStore(b, a)
 	if err != nil {
 		return nil, err
@@ -118,11 +123,15 @@ func (p *Pool) OpenAs(_ context.Context, b objstore.Bucket, a chunk.Access) (obj
 
 // newStore returns the store for b without limits or retries.
 func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	if a.Identity != chunk.NodeIdentity && !b.IsShared() {
+		return nil, fmt.Errorf("open bucket %s: %w: identity %q cannot fetch into the private scope",
+			b.Name, objstore.ErrCredentials, a.Identity)
+	}
 	if b.Name == "" {
 		return p.dirStore(b.Origin)
 	}
 	store, err := p.s3Store(b, a.Identity)
-	if !errors.Is(err, errUnknownIdentity) || a.Presigned.Secret() == "" {
+	if !errors.Is(err, errUnknownIdentity) || a.Presigned.Secret() == "" || !b.IsShared() {
 		return store, err
 	}
 	if store, err = p.s3Store(b, chunk.Anonymous); err != nil {
@@ -135,7 +144,7 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	var pace objstore.Pace
 	if p.cfg.Pace != nil {
-		pace = p.cfg.Pace(b.Origin)
+		pace = p.cfg.Pace(objstore.Endpoint(b.Origin))
 	}
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
 	return objstore.NewRetry(p.limit.Wrap(p.hedger.Wrap(store, b), b, pace), objstore.RetryConfig{
@@ -205,4 +214,28 @@ func (p *Pool) Close() {
 		_ = d.Close() // opened read-only
 	}
 	clear(p.dirs)
+}
+
+// ListVersions calls [objstore.VersionLister.ListVersions] as id, with the usual limits and
+// retries. The error wraps [errors.ErrUnsupported] if the origin has no version IDs.
+func (p *Pool) ListVersions(ctx context.Context, b objstore.Bucket, id chunk.Identity, req objstore.ListRequest) (objstore.Page, error) {
+	store, err := p.newStore(b, chunk.Access{Identity: id})
+	if err != nil {
+		return objstore.Page{}, err
+	}
+	lister, ok := store.(objstore.VersionLister)
+	if !ok {
+		return objstore.Page{}, fmt.Errorf("list versions in %s: %w", b.Origin, errors.ErrUnsupported)
+	}
+	return p.wrap(versionStore{store, lister}, b).List(ctx, req)
+}
+
+// versionStore presents ListVersions as List, so that the store wrappers apply to it.
+type versionStore struct {
+	objstore.Store
+	lister objstore.VersionLister
+}
+
+func (s versionStore) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	return s.lister.ListVersions(ctx, req)
 }

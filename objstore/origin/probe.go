@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // Together these bound how long an interactive command waits for a failing origin.
@@ -37,8 +38,10 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, id chunk.Identit
 	}
 	switch err := p.listOne(second, store, prefix); {
 	case err == nil, errors.Is(err, objstore.ErrPermission): // op may not need list permission
+	case errors.Is(err, s3.ErrCredentialsPending):
+		return fmt.Errorf("%w: %w", objstore.ErrUnavailable, s3.ErrCredentialsPending)
 	case second.Err() != nil && ctx.Err() == nil:
-		return fmt.Errorf("%w: no response from %s within %v", ErrUnreachable, b.Origin, probeTimeout)
+		return fmt.Errorf("%w: no response from %s within %v", ErrUnreachable, objstore.Endpoint(b.Origin), probeTimeout)
 	default:
 		return err
 	}
@@ -46,7 +49,7 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, id chunk.Identit
 		return err
 	}
 	return fmt.Errorf("%w: %s responds to this node, but the request timed out: check the logs of all nodes",
-		objstore.ErrUnavailable, b.Origin)
+		objstore.ErrUnavailable, objstore.Endpoint(b.Origin))
 }
 
 // conclusive reports whether err names a cause other than a timeout.
@@ -61,15 +64,18 @@ func (p *Pool) listOne(ctx context.Context, store objstore.Store, prefix string)
 	return err
 }
 
-// Run probes unreachable origins until ctx is done.
-func (p *Pool) Run(ctx context.Context) error {
-	return p.health.run(ctx, func(ctx context.Context, b objstore.Bucket) error {
-		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-		defer cancel()
-		store, err := p.newStore(b, chunk.Access{Identity: chunk.Anonymous})
-		if err != nil {
-			return err
-		}
-		return p.listOne(ctx, store, "")
-	})
+// probe sends a request that depends on no credential source and no particular key.
+func (p *Pool) probe(ctx context.Context, b objstore.Bucket) error {
+	id := chunk.Anonymous
+	if b.Name == "" {
+		id = chunk.NodeIdentity
+	}
+	store, err := p.newStore(b.Shared(), chunk.Access{Identity: id})
+	if err != nil {
+		return err
+	}
+	return p.listOne(ctx, store, "")
 }
+
+// Run probes unreachable origins until ctx is done.
+func (p *Pool) Run(ctx context.Context) error { return p.health.run(ctx) }

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// BenchmarkGet reads chunks of 8 MiB from a server on loopback, several at once.
+// BenchmarkGet reads 8 MiB ranges in parallel over loopback.
 func BenchmarkGet(b *testing.B) {
 	const size, n = 64 << 20, 8 << 20
 	server := objstoretest.S3Server(b)
@@ -41,7 +41,7 @@ func BenchmarkGet(b *testing.B) {
 					if err != nil || got != n {
 						b.Errorf("%d bytes, %v", got, err)
 					}
-					_ = body.Close() // read to its end
+					_ = body.Close()
 				}
 			})
 		})

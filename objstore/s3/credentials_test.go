@@ -18,18 +18,18 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// keyOf returns the access key that signed a request, "" for none.
+// keyOf returns the access key that signed r, or "".
 func keyOf(r *http.Request) string {
 	_, rest, _ := strings.Cut(r.Header.Get("Authorization"), "Credential=")
 	key, _, _ := strings.Cut(rest, "/")
 	return key
 }
 
-// accepting serves an object to those who sign with the current key.
+// accepting starts a server that accepts only the current access key.
 func accepting(t *testing.T, current *atomic.Value) *fake {
 	return serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		if keyOf(r) != current.Load() {
-			refuse(w, 403, "InvalidAccessKeyId", "")
+			writeError(w, 403, "InvalidAccessKeyId", "")
 			return
 		}
 		object(w, r, "e1", []byte("x"))
@@ -44,8 +44,6 @@ func writeKeys(t *testing.T, file, key string) {
 	}
 }
 
-// Keys that are rotated in their file are taken up when the server refuses the
-// old ones, and requests go on as if nothing had happened.
 func TestRotatedFileIsReadAgain(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "credentials")
 	var current atomic.Value
@@ -67,7 +65,7 @@ func TestRotatedFileIsReadAgain(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	// Revoked, and nothing new in the file: an error, and no storm of requests.
+	// Revoked keys without a replacement fail after one request each.
 	current.Store("NONE")
 	before := len(f.requests())
 	for range 5 {
@@ -99,14 +97,13 @@ func TestCredentialSources(t *testing.T) {
 		t.Errorf("nothing configured: %v", err)
 	}
 	if n := len(f.requests()); n != 0 {
-		t.Errorf("%d requests without credentials: anonymous access must be asked for", n)
+		t.Errorf("%d requests without credentials, want 0", n)
 	}
 	try("static by auto", s3.Credentials{AccessKey: "KEY", SecretKey: "secret"})
 
 	t.Setenv("AWS_ACCESS_KEY_ID", "KEY")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
-	try("environment", s3.Credentials{Source: s3.SourceEnv})
-	try("environment by auto", s3.Credentials{Source: s3.SourceAuto})
+	try("environment", s3.Credentials{Source: s3.SourceAuto})
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
 
 	file := filepath.Join(t.TempDir(), "credentials")
@@ -119,13 +116,13 @@ func TestCredentialSources(t *testing.T) {
 		t.Errorf("missing file: %v", err)
 	}
 
-	// Anonymous requests carry no signature.
+	// Anonymous requests are unsigned.
 	open := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { object(w, r, "e1", []byte("x")) })
 	s := newStore(t, s3.Config{Endpoint: open.URL, Credentials: s3.Credentials{Source: s3.SourceAnonymous}})
 	if _, err := get(t, s, 0, 1); err != nil {
 		t.Error(err)
 	}
-	_, _ = s.List(t.Context(), objstore.ListRequest{}) // the answer is no listing
+	_, _ = s.List(t.Context(), objstore.ListRequest{}) // only the request matters
 	for _, r := range open.requests() {
 		if r.Header.Get("Authorization") != "" {
 			t.Error("an anonymous request is signed")
@@ -133,11 +130,11 @@ func TestCredentialSources(t *testing.T) {
 	}
 }
 
-// sts gives out keys that are valid for ttl, numbered.
+// sts starts a server that issues numbered keys valid for ttl.
 func sts(t *testing.T, ttl time.Duration, current *atomic.Value) *fake {
 	return serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		if r.FormValue("WebIdentityToken") != "the-token" || r.FormValue("RoleArn") != "arn:role" {
-			refuse(w, 400, "InvalidIdentityToken", "")
+			writeError(w, 400, "InvalidIdentityToken", "")
 			return
 		}
 		key := fmt.Sprintf("STS%d", n)
@@ -150,7 +147,7 @@ func sts(t *testing.T, ttl time.Duration, current *atomic.Value) *fake {
 
 func TestWebIdentity(t *testing.T) {
 	token := filepath.Join(t.TempDir(), "token")
-	if err := os.WriteFile(token, []byte("the-token\n"), 0o600); err != nil {
+	if err := os.WriteFile(token, []byte("the-token"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	var current atomic.Value
@@ -167,7 +164,7 @@ func TestWebIdentity(t *testing.T) {
 		}
 	}
 	if n := len(issuer.requests()); n != 1 {
-		t.Errorf("the STS was asked %d times", n)
+		t.Errorf("%d STS requests, want 1", n)
 	}
 	for _, r := range f.requests() {
 		if r.Header.Get("X-Amz-Security-Token") != "t" {
@@ -177,22 +174,18 @@ func TestWebIdentity(t *testing.T) {
 }
 
 func TestRefusedTokenIsACredentialError(t *testing.T) {
-	token := filepath.Join(t.TempDir(), "token")
-	if err := os.WriteFile(token, []byte("another"), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	var current atomic.Value
 	current.Store("x")
 	issuer := sts(t, time.Hour, &current)
 	s := newStore(t, s3.Config{Endpoint: accepting(t, &current).URL, Credentials: s3.Credentials{
-		Source: s3.SourceAuto, RoleARN: "arn:role", TokenFile: token, STSEndpoint: issuer.URL}})
+		Source: s3.SourceWebIdentity, RoleARN: "arn:role", Token: s3.NewToken("another"), STSEndpoint: issuer.URL}})
 	for range 3 {
-		if _, err := get(t, s, 0, 1); !errors.Is(err, objstore.ErrCredentials) || !strings.Contains(err.Error(), "web identity") {
+		if _, err := get(t, s, 0, 1); !errors.Is(err, objstore.ErrCredentials) || !strings.Contains(err.Error(), "WebIdentity") {
 			t.Errorf("%v", err)
 		}
 	}
 	if n := len(issuer.requests()); n != 1 {
-		t.Errorf("the STS was asked %d times in a moment", n)
+		t.Errorf("%d STS requests, want 1", n)
 	}
 }
 
@@ -202,6 +195,7 @@ func TestInstanceMetadata(t *testing.T) {
 	meta := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.Method == http.MethodPut && r.URL.Path == "/latest/api/token":
+			w.Header().Set("X-Aws-Ec2-Metadata-Token-Ttl-Seconds", "300")
 			fmt.Fprint(w, "session")
 		case r.Header.Get("X-aws-ec2-metadata-token") != "session":
 			w.WriteHeader(401)
@@ -212,8 +206,10 @@ func TestInstanceMetadata(t *testing.T) {
 				time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
 		}
 	})
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "false")
+	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", meta.URL)
 	s := newStore(t, s3.Config{Endpoint: accepting(t, &current).URL, Credentials: s3.Credentials{
-		Source: s3.SourceInstance, InstanceEndpoint: meta.URL}})
+		Source: s3.SourceAuto}})
 	for range 3 {
 		if _, err := get(t, s, 0, 1); err != nil {
 			t.Error(err)
@@ -224,7 +220,7 @@ func TestInstanceMetadata(t *testing.T) {
 	}
 }
 
-func TestSecretsStayOut(t *testing.T) {
+func TestSecretsAreRedacted(t *testing.T) {
 	c := s3.Credentials{Source: s3.SourceStatic, AccessKey: "AKIA", SecretKey: "hunter2", SessionToken: "hunter3"}
 	var b strings.Builder
 	slog.New(slog.NewTextHandler(&b, nil)).Info("x", "credentials", c)
@@ -235,19 +231,18 @@ func TestSecretsStayOut(t *testing.T) {
 	}
 }
 
-// A token that is replaced is exchanged when the keys of the one before have expired or
-// were refused, and Keys shows what a source stands for.
+// The next exchange after a rejection uses the replaced token.
 func TestTokenIsReplaced(t *testing.T) {
-	var asked []string
+	var requests []string
 	var mu sync.Mutex
 	sts := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		_ = r.ParseForm()
 		mu.Lock()
 		defer mu.Unlock()
-		asked = append(asked, r.Form.Get("WebIdentityToken")+" "+r.Form.Get("RoleArn"))
+		requests = append(requests, r.Form.Get("WebIdentityToken")+" "+r.Form.Get("RoleArn"))
 		fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><AssumeRoleWithWebIdentityResult>
 <Credentials><AccessKeyId>KEY%d</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>%s</Expiration></Credentials>
-</AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, len(asked), time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
+</AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, len(requests), time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
 	})
 	var current atomic.Value
 	current.Store("KEY1")
@@ -258,20 +253,20 @@ func TestTokenIsReplaced(t *testing.T) {
 	if _, err := get(t, s, 0, 1); err != nil {
 		t.Fatal(err)
 	}
-	token.Set("two")
+	token.Replace(s3.NewToken("two"))
 	current.Store("KEY2")
 	if _, err := get(t, s, 0, 1); err != nil {
 		t.Fatal(err)
 	}
-	keys, err := c.Keys(t.Context(), s3.Config{Endpoint: f.URL, Bucket: "bucket"})
+	keys, err := s3.NewCredentialCache(s3.Config{Credentials: c}).Keys(t.Context())
 	if err != nil || keys != (s3.Credentials{Source: s3.SourceStatic, AccessKey: "KEY3", SecretKey: "s", SessionToken: "t"}) {
 		t.Errorf("keys: %v, %v", keys.AccessKey, err)
 	}
-	if want := []string{"one arn:r", "two arn:r", "two arn:r"}; !slices.Equal(asked, want) {
-		t.Errorf("the STS was asked with %q, want %q", asked, want)
+	if want := []string{"one arn:r", "two arn:r", "two arn:r"}; !slices.Equal(requests, want) {
+		t.Errorf("STS requests: %q, want %q", requests, want)
 	}
-	anon, err := s3.Credentials{Source: s3.SourceAnonymous}.Keys(t.Context(), s3.Config{Bucket: "bucket"})
+	anon, err := s3.NewCredentialCache(s3.Config{Credentials: s3.Credentials{Source: s3.SourceAnonymous}}).Keys(t.Context())
 	if err != nil || anon != (s3.Credentials{Source: s3.SourceAnonymous}) {
-		t.Errorf("keys of nobody: %v, %v", anon, err)
+		t.Errorf("anonymous keys: %v, %v", anon, err)
 	}
 }

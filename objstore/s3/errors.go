@@ -2,14 +2,15 @@ package s3
 
 import (
 	"bytes"
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -17,19 +18,18 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// refusal is what a server said when it did not do what was asked.
-type refusal struct {
+// A ResponseError is an error response from the server.
+type ResponseError struct {
 	status  int
-	code    string // "NoSuchKey"; "" when the server gave none
+	code    string // such as "NoSuchKey"; may be empty
 	message string
-	request string // the server's number of the request
-	region  string // that the server named
+	request string // request ID
+	region  string // of the bucket, if the server named it
 	skew    time.Duration
-	after   time.Duration // Retry-After
+	after   time.Duration // from Retry-After
 }
 
-// Error implements error.
-func (r *refusal) Error() string {
+func (r *ResponseError) Error() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "status %d", r.status)
 	if r.code != "" {
@@ -47,10 +47,10 @@ func (r *refusal) Error() string {
 	return b.String()
 }
 
-// maxMessageBytes bounds what of a server's words goes into errors and logs.
+// maxMessageBytes bounds the server-supplied text in errors and logs.
 const maxMessageBytes = 256
 
-// errorXML is the body of a refusal. Old Ceph and some proxies leave out parts.
+// errorXML is the body of an error response. Any field may be missing.
 type errorXML struct {
 	XMLName   xml.Name `xml:"Error"`
 	Code      string
@@ -59,12 +59,12 @@ type errorXML struct {
 	Region    string
 }
 
-// parseRefusal reads an answer that is no success. HEAD has no body, so headers
-// that repeat the code are used where a server has them.
-func parseRefusal(x *exchange) *refusal {
-	r := &refusal{status: x.status}
+// parseError parses an error response. Some servers repeat the code in a header, which is the only
+// source for a HEAD.
+func parseError(x *exchange) *ResponseError {
+	r := &ResponseError{status: x.status}
 	var e errorXML
-	if err := xml.Unmarshal(bytes.TrimSpace(x.refusal), &e); err == nil {
+	if err := xml.Unmarshal(bytes.TrimSpace(x.errorBody), &e); err == nil {
 		r.code, r.message, r.request, r.region = e.Code, e.Message, e.RequestID, e.Region
 	}
 	h := x.header
@@ -79,6 +79,9 @@ func parseRefusal(x *exchange) *refusal {
 	if v := h.Get("X-Amz-Bucket-Region"); v != "" {
 		r.region = v
 	}
+	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
+		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
+	}
 	r.code, r.message, r.request = clip(r.code), clip(r.message), clip(r.request)
 	r.after = retryAfter(h.Get("Retry-After"), time.Now())
 	if date, err := http.ParseTime(h.Get("Date")); err == nil {
@@ -87,7 +90,7 @@ func parseRefusal(x *exchange) *refusal {
 	return r
 }
 
-// clip makes a server's words fit for one line of a log.
+// clip makes server-supplied text safe for one log line.
 func clip(s string) string {
 	s = strings.Map(func(c rune) rune {
 		if c < ' ' || c == 0x7f {
@@ -101,7 +104,7 @@ func clip(s string) string {
 	return s
 }
 
-// retryAfter reads a Retry-After header: seconds or a date.
+// retryAfter parses a Retry-After header, which holds seconds or a date.
 func retryAfter(v string, now time.Time) time.Duration {
 	if v == "" {
 		return 0
@@ -115,9 +118,9 @@ func retryAfter(v string, now time.Time) time.Duration {
 	return 0
 }
 
-// wantsVirtual reports whether the server demands the bucket in the host name:
-// COS, OSS and OBS by their codes.
-func (r *refusal) wantsVirtual() bool {
+// wantsVirtual reports whether the server requires virtual-hosted addressing. The codes are those
+// of COS, OSS and OBS.
+func (r *ResponseError) wantsVirtual() bool {
 	switch r.code {
 	case "PathStyleDomainForbidden", "SecondLevelDomainForbidden", "VirtualHostDomainRequired":
 		return true
@@ -125,29 +128,37 @@ func (r *refusal) wantsVirtual() bool {
 	return false
 }
 
-// wantsRegion reports whether the refusal is about the region of the request.
-func (r *refusal) wantsRegion() bool {
+// wantsRegion reports whether the error may be caused by a wrong region.
+func (r *ResponseError) wantsRegion() bool {
 	switch r.code {
 	case "AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect", "TemporaryRedirect",
 		"IllegalLocationConstraintException", "IncorrectEndpoint":
 		return true
 	case "":
-		// The answer to a HEAD has no code.
+		// A HEAD response has no code.
 		return r.status == http.StatusMovedPermanently || r.status == http.StatusTemporaryRedirect ||
 			r.status == http.StatusBadRequest
 	}
 	return false
 }
 
-// maxClockSkew is what S3 and its kin allow between a request's date and theirs.
+// maxClockSkew is the largest clock difference that S3 accepts.
 const maxClockSkew = 15 * time.Minute
 
-// codeClasses are the error codes of S3, MinIO, Ceph RGW, OSS, OBS and COS that
-// mean more than their status.
+// codeClasses maps the error codes of S3 and compatible servers to classes. A code takes precedence
+// over the HTTP status.
 var codeClasses = map[string]error{
 	"NoSuchKey":     objstore.ErrNotExist,
 	"NoSuchVersion": objstore.ErrNotExist,
+	"NotFound":      objstore.ErrNotExist,
 	"NoSuchObject":  objstore.ErrNotExist,
+
+	// No object can have such a key.
+	"KeyTooLong":                objstore.ErrNotExist,
+	"KeyTooLongError":           objstore.ErrNotExist,
+	"InvalidObjectName":         objstore.ErrNotExist,
+	"XMinioInvalidObjectName":   objstore.ErrNotExist,
+	"XMinioInvalidResourceName": objstore.ErrNotExist,
 
 	"NoSuchBucket":      objstore.ErrNoBucket,
 	"InvalidBucketName": objstore.ErrNoBucket,
@@ -155,7 +166,8 @@ var codeClasses = map[string]error{
 	"AccessDenied":      objstore.ErrPermission,
 	"AllAccessDisabled": objstore.ErrPermission,
 	"AccountProblem":    objstore.ErrPermission,
-	"UserDisable":       objstore.ErrPermission, // OSS: the account owes money
+	"UserDisable":       objstore.ErrPermission, // OSS: account in arrears
+	"UserSuspended":     objstore.ErrPermission,
 	"Forbidden":         objstore.ErrPermission,
 
 	"InvalidAccessKeyId":          objstore.ErrCredentials,
@@ -177,7 +189,7 @@ var codeClasses = map[string]error{
 	"RequestTimeTooSkewed": objstore.ErrClockSkew,
 
 	"PreconditionFailed": objstore.ErrChanged,
-	"InvalidRange":       objstore.ErrChanged, // the range lies within the version that is pinned
+	"InvalidRange":       objstore.ErrChanged, // the range was valid for the requested version
 
 	"SlowDown":                         objstore.ErrThrottled,
 	"SlowDownRead":                     objstore.ErrThrottled,
@@ -192,24 +204,20 @@ var codeClasses = map[string]error{
 	"QpsLimitExceeded":                 objstore.ErrThrottled,
 	"DownloadTrafficRateLimitExceeded": objstore.ErrThrottled,
 
-	"InvalidObjectState": objstore.ErrInvalid, // archived
-	"KeyTooLong":         objstore.ErrInvalid,
-	"KeyTooLongError":    objstore.ErrInvalid,
-	"InvalidObjectName":  objstore.ErrInvalid,
+	"InvalidObjectState": objstore.ErrInvalid, // archived object
 	"InvalidURI":         objstore.ErrInvalid,
 	"NotImplemented":     objstore.ErrInvalid,
 	"MethodNotAllowed":   objstore.ErrInvalid,
 
-	// These have a status of 400 or 403 and pass.
+	// Transient, whatever the status.
 	"RequestTimeout":   nil,
 	"OperationAborted": nil,
 	"InternalError":    nil,
 	"IncompleteBody":   nil,
 }
 
-// class returns the objstore class of a refusal, nil for a transient one. It is
-// the only place where status codes and error codes become classes.
-func (r *refusal) class() error {
+// class returns the objstore error class of r, or nil if r is transient.
+func (r *ResponseError) class() error {
 	if class, known := codeClasses[r.code]; known {
 		return class
 	}
@@ -233,31 +241,32 @@ func (r *refusal) class() error {
 	case http.StatusRequestTimeout, http.StatusConflict, 499:
 		return nil
 	}
-	if r.status >= 300 && r.status < 500 {
+	if r.status >= 300 && r.status < 500 || r.status == http.StatusNotImplemented {
 		return objstore.ErrInvalid
 	}
 	return nil
 }
 
-// errNotS3 explains answers that no S3 server gives.
-var errNotS3 = errors.New("the answer is not S3's; is the endpoint right?")
+var errNotS3 = errors.New("not an S3 response: check the endpoint")
 
-// failure returns the error of a failed exchange, with its class.
+// failure returns the classified error of a failed exchange.
 func failure(op objstore.Op, x *exchange) error {
 	if x.err != nil {
 		return transportError(x.err)
 	}
-	r := parseRefusal(x)
+	r := parseError(x)
 	class := r.class()
 	switch {
 	case class == objstore.ErrNotExist && op == objstore.OpList:
-		// A bucket is missing, or the server is of another kind: S3's always say which.
+		// An S3 server always sends a code here.
 		if r.code == "" {
 			return fmt.Errorf("%w: %w (%w)", objstore.ErrInvalid, errNotS3, r)
 		}
 		class = objstore.ErrNoBucket
+	case class == objstore.ErrNotExist && r.code != "" && codeClasses[r.code] == nil:
+		class = objstore.ErrInvalid // a 404 for another reason, such as a missing encryption key
 	case class == objstore.ErrNotExist && op == objstore.OpGet:
-		class = objstore.ErrChanged // the version was there
+		class = objstore.ErrChanged // the version existed when it was looked up
 	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:
 		return fmt.Errorf("%w by %v: %w", class, r.skew.Round(time.Second).Abs(), r)
 	case class == objstore.ErrThrottled:
@@ -272,8 +281,7 @@ func failure(op objstore.Op, x *exchange) error {
 	return fmt.Errorf("%w: %w", class, r)
 }
 
-// transportError gives errors that come before any answer a class where asking
-// again cannot help: certificates, and plain HTTP where TLS was meant.
+// transportError marks TLS misconfigurations as permanent.
 func transportError(err error) error {
 	var (
 		unknown  x509.UnknownAuthorityError
@@ -288,27 +296,39 @@ func transportError(err error) error {
 	case errors.As(err, &record) && string(record.RecordHeader[:]) == "HTTP/":
 		return invalid("the endpoint speaks http, not https: %w", err)
 	case errors.As(err, &dns) && dns.IsNotFound:
-		return fmt.Errorf("the endpoint's name is unknown: %w", err)
+		return fmt.Errorf("cannot resolve the endpoint: %w", err)
 	}
 	return err
 }
 
-// fail names the operation and the object of an error.
+// fail adds the operation and the object to err.
 func (s *Store) fail(op objstore.Op, key string, err error) error {
 	return fmt.Errorf("%s s3://%s/%s: %w", op, s.cfg.Bucket, key, err)
 }
 
-// explain finds out why a HEAD failed, when its answer, which has no body, does
-// not say: it asks for the first byte, whose refusal has one. It returns the
-// answer that says more.
-func (s *Store) explain(ctx context.Context, key string, x *exchange) *exchange {
-	if x.err != nil || (x.status != http.StatusForbidden && x.status != http.StatusBadRequest) || parseRefusal(x).code != "" {
-		return x
+// embeddedError returns the error in the body of a status 200 response, or nil if there is none.
+// It consumes the body. Callers use it only on a response that failed validation, because an object
+// may itself contain an error document.
+func embeddedError(op objstore.Op, x *exchange) error {
+	if x.status != http.StatusOK || x.header.Get("Content-Range") != "" {
+		return nil
 	}
-	y := s.ask(ctx, query{op: objstore.OpGet, method: http.MethodGet, key: key,
-		header: map[string]string{"Range": "bytes=0-0"}})
-	if y.failed() && (y.err != nil || parseRefusal(y).code == "") {
-		return x
+	x.errorBody, _ = io.ReadAll(io.LimitReader(x.body, maxErrorBytes)) // a partial body is still useful
+	if rootElement(x.errorBody) != "Error" {
+		return nil
 	}
-	return y
+	return failure(op, x)
+}
+
+// rootElement returns the name of the first XML element in data, or "".
+func rootElement(data []byte) string {
+	for d := xml.NewDecoder(bytes.NewReader(data)); ; {
+		token, err := d.Token()
+		if err != nil {
+			return ""
+		}
+		if start, ok := token.(xml.StartElement); ok {
+			return start.Name.Local
+		}
+	}
 }

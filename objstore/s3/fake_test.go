@@ -17,39 +17,40 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// No variable of whoever runs the tests gets into them.
+	// Isolate the tests from the developer's AWS configuration.
 	for _, kv := range os.Environ() {
 		if name, _, _ := strings.Cut(kv, "="); strings.HasPrefix(name, "AWS_") {
-			_ = os.Unsetenv(name) // fails for no valid name
+			_ = os.Unsetenv(name)
 		}
 	}
+	_ = os.Setenv("HOME", "/nonexistent")
+	_ = os.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	goleak.VerifyTestMain(m)
 }
 
-// fake is a server whose answers a test decides, one function for all requests.
-// It keeps the requests it got.
+// A fake is a scripted server that records its requests.
 type fake struct {
 	*httptest.Server
 	mu   sync.Mutex
 	reqs []*http.Request
 }
 
-// serve starts a fake. answer gets the number of the request, from 1.
-func serve(t *testing.T, answer func(n int, w http.ResponseWriter, r *http.Request)) *fake {
+// serve starts a fake. respond receives the request number, starting at 1.
+func serve(t *testing.T, respond func(n int, w http.ResponseWriter, r *http.Request)) *fake {
 	t.Helper()
 	f := &fake{}
-	f.Server = httptest.NewServer(f.handler(answer))
+	f.Server = httptest.NewServer(f.handler(respond))
 	t.Cleanup(f.Close)
 	return f
 }
 
-func (f *fake) handler(answer func(n int, w http.ResponseWriter, r *http.Request)) http.Handler {
+func (f *fake) handler(respond func(n int, w http.ResponseWriter, r *http.Request)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		f.mu.Lock()
 		f.reqs = append(f.reqs, r)
 		n := len(f.reqs)
 		f.mu.Unlock()
-		answer(n, w, r)
+		respond(n, w, r)
 	})
 }
 
@@ -59,21 +60,21 @@ func (f *fake) requests() []*http.Request {
 	return append([]*http.Request(nil), f.reqs...)
 }
 
-// refuse writes a refusal as S3 does.
-func refuse(w http.ResponseWriter, status int, code, more string) {
+// writeError writes an S3 error response.
+func writeError(w http.ResponseWriter, status int, code, more string) {
 	w.Header().Set("Content-Type", "application/xml")
 	w.WriteHeader(status)
 	fmt.Fprintf(w, `<?xml version="1.0" encoding="UTF-8"?>`+"\n"+
 		`<Error><Code>%s</Code><Message>the message</Message>%s<RequestId>4711</RequestId></Error>`, code, more)
 }
 
-// object answers GET and HEAD of one version, ranges included, as S3 does.
+// object serves a GET or HEAD for one object version.
 func object(w http.ResponseWriter, r *http.Request, etag string, data []byte) {
 	h := w.Header()
 	h.Set("ETag", `"`+etag+`"`)
 	h.Set("Last-Modified", time.Now().UTC().Format(http.TimeFormat))
 	if v := r.Header.Get("If-Match"); v != "" && v != `"`+etag+`"` {
-		refuse(w, http.StatusPreconditionFailed, "PreconditionFailed", "")
+		writeError(w, http.StatusPreconditionFailed, "PreconditionFailed", "")
 		return
 	}
 	var first, last int
@@ -81,7 +82,7 @@ func object(w http.ResponseWriter, r *http.Request, etag string, data []byte) {
 		h.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", first, last, len(data)))
 		h.Set("Content-Length", fmt.Sprint(last-first+1))
 		w.WriteHeader(http.StatusPartialContent)
-		_, _ = w.Write(data[first : last+1]) // the client may have gone
+		_, _ = w.Write(data[first : last+1])
 		return
 	}
 	h.Set("Content-Length", fmt.Sprint(len(data)))
@@ -90,7 +91,7 @@ func object(w http.ResponseWriter, r *http.Request, etag string, data []byte) {
 	}
 }
 
-// page writes a listing.
+// page writes a listing response.
 func page(w http.ResponseWriter, inner string) {
 	w.Header().Set("Content-Type", "application/xml")
 	fmt.Fprintf(w, `<?xml version="1.0" encoding="UTF-8"?><ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">%s</ListBucketResult>`, inner)

@@ -1,11 +1,13 @@
 package s3
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -14,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Get implements objstore.Store.
+// Get implements [objstore.Store].
 func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	body, err := s.get(ctx, key, etag, off, n)
 	if err != nil {
@@ -23,75 +25,109 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	return body, nil
 }
 
-func (s *Store) get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	q, err := getQuery(key, etag, off, n)
+func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.ReadCloser, error) {
+	q, err := getQuery(key, tag, off, n)
 	if err != nil {
 		return nil, err
 	}
-	x := s.ask(ctx, q)
+	if s.skipIfMatch.Load() {
+		delete(q.header, "If-Match")
+	}
+	x := s.do(ctx, q)
+	if x.status == http.StatusPreconditionFailed && q.header["If-Match"] != "" &&
+		!errors.Is(checkVersion(x.header, chunk.ParseVersion(tag)), objstore.ErrChanged) {
+		// If-Match never matches on servers with weak or unquoted ETags. It is safe to omit,
+		// because openRange checks the version of the response.
+		head := s.do(ctx, query{op: objstore.OpHead, method: http.MethodHead, key: key, params: q.params})
+		if !head.failed() && checkVersion(head.header, chunk.ParseVersion(tag)) == nil {
+			s.skipIfMatch.Store(true)
+			return s.get(ctx, key, tag, off, n)
+		}
+	}
 	if x.failed() {
 		return nil, failure(objstore.OpGet, x)
 	}
-	if err := checkRange(x, etag, off, n); err != nil {
-		x.drop()
-		return nil, err
-	}
-	return &exactBody{body: x.body, left: n}, nil
+	return s.openRange(x, tag, off, n)
 }
 
-// getQuery returns the request for a range of a version.
-func getQuery(key, etag string, off, n int64) (query, error) {
+// getQuery builds the request for a range of the version tag.
+func getQuery(key, tag string, off, n int64) (query, error) {
 	if err := checkKey(key); err != nil {
 		return query{}, err
 	}
-	if off < 0 || n <= 0 || etag == "" || strings.ContainsAny(etag, "\"\r\n") {
-		return query{}, invalid("range [%d, +%d) of version %q", off, n, etag)
+	v := chunk.ParseVersion(tag)
+	if off < 0 || n <= 0 || chunk.ContentTag(tag) == "" || v.String() != tag || cleanETag(v.ETag) != v.ETag {
+		return query{}, invalid("range [%d, +%d) of version %q", off, n, tag)
 	}
-	return query{op: objstore.OpGet, method: http.MethodGet, key: key, header: map[string]string{
-		"Range":    fmt.Sprintf("bytes=%d-%d", off, off+n-1),
-		"If-Match": `"` + etag + `"`,
-	}}, nil
+	q := query{op: objstore.OpGet, method: http.MethodGet, key: key,
+		header: map[string]string{"Range": fmt.Sprintf("bytes=%d-%d", off, off+n-1)}}
+	if v.ETag != "" {
+		q.header["If-Match"] = `"` + v.ETag + `"`
+	}
+	if v.ID != "" {
+		q.params = url.Values{"versionId": {v.ID}}
+	}
+	return q, nil
 }
 
-// checkRange compares an answer's headers with what was asked for. Answers that
-// may come out right another time are transient errors.
-func checkRange(x *exchange, etag string, off, n int64) error {
-	if got := cleanETag(x.header.Get("ETag")); got == "" {
-		return invalid("the answer has no ETag, so nobody can tell versions apart")
-	} else if got != etag {
-		return fmt.Errorf("%w: version is %q, not %q", objstore.ErrChanged, got, etag)
+// rangeGrace is how long a server may ignore every Range header before that is a permanent error.
+// Caching proxies ignore it briefly while they fill.
+const rangeGrace = 3 * time.Second
+
+var errRangeIgnored = errors.New("the server ignored the Range header")
+
+// openRange returns the body of a 2xx response if it is the requested range of the version tag.
+func (s *Store) openRange(x *exchange, tag string, off, n int64) (io.ReadCloser, error) {
+	err := cmp.Or(checkVersion(x.header, chunk.ParseVersion(tag)), checkRange(x, off, n))
+	if err == nil {
+		if x.header.Get("Content-Range") != "" {
+			s.rangesWork.Store(true)
+		}
+		return &exactBody{body: x.body, left: n}, nil
 	}
-	length := int64(-1)
-	if v := x.header.Get("Content-Length"); v != "" {
-		var err error
-		if length, err = strconv.ParseInt(v, 10, 64); err != nil {
-			return fmt.Errorf("the answer has Content-Length %q", clip(v))
+	defer x.discard()
+	if embedded := embeddedError(objstore.OpGet, x); embedded != nil {
+		return nil, embedded
+	}
+	switch {
+	case errors.Is(err, errNoValidator) && x.header.Get("Content-Range") != "":
+		return nil, invalid("%w", err)
+	case errors.Is(err, errRangeIgnored) && !s.rangesWork.Load():
+		s.rangeIgnoredAt.CompareAndSwap(nil, new(time.Now()))
+		if time.Since(*s.rangeIgnoredAt.Load()) > rangeGrace {
+			return nil, invalid("%w", err)
 		}
 	}
-	switch x.status {
-	case http.StatusPartialContent:
-		first, last, err := parseContentRange(x.header.Get("Content-Range"))
-		if err != nil {
-			return err
+	return nil, err
+}
+
+// checkRange verifies that the headers of x describe the bytes [off, off+n).
+func checkRange(x *exchange, off, n int64) error {
+	length, contentRange := x.header.Get("Content-Length"), x.header.Get("Content-Range")
+	wantLength := strconv.FormatInt(n, 10)
+	switch {
+	case x.status != http.StatusOK && x.status != http.StatusPartialContent:
+		return fmt.Errorf("unexpected status %d for a range request", x.status)
+	case x.status == http.StatusOK && contentRange == "": // the whole object
+		if off != 0 || length != wantLength {
+			return errRangeIgnored
 		}
-		if first != off || last != off+n-1 {
-			return fmt.Errorf("asked for bytes %d-%d, the answer holds %d-%d", off, off+n-1, first, last)
-		}
-	case http.StatusOK:
-		// The whole object: right only if that is what was asked for.
-		if off != 0 || length != n {
-			return fmt.Errorf("asked for bytes %d-%d, the answer is the whole object (%d bytes)", off, off+n-1, length)
-		}
-	default:
-		return fmt.Errorf("asked for a range, the answer has status %d", x.status)
+		return nil
 	}
-	if length >= 0 && length != n {
-		return fmt.Errorf("asked for %d bytes, the answer holds %d", n, length)
+	// rclone sends partial content with status 200, so only Content-Range counts.
+	first, last, err := parseContentRange(contentRange)
+	switch {
+	case err != nil:
+		return err
+	case first != off || last != off+n-1:
+		return fmt.Errorf("requested bytes %d-%d, received %d-%d", off, off+n-1, first, last)
+	case length != "" && length != wantLength:
+		return fmt.Errorf("requested %d bytes, but Content-Length is %s", n, clip(length))
 	}
 	return nil
 }
 
-// parseContentRange reads "bytes 0-99/1000" or "bytes 0-99/*".
+// parseContentRange parses "bytes 0-99/1000" or "bytes 0-99/*".
 func parseContentRange(v string) (first, last int64, err error) {
 	rest, ok := strings.CutPrefix(v, "bytes ")
 	span, _, ok2 := strings.Cut(rest, "/")
@@ -105,14 +141,13 @@ func parseContentRange(v string) (first, last int64, err error) {
 			return first, last, nil
 		}
 	}
-	return 0, 0, fmt.Errorf("the answer has Content-Range %q", clip(v))
+	return 0, 0, fmt.Errorf("invalid Content-Range %q", clip(v))
 }
 
-// errLong says that a body goes on behind the range. It is transient.
 var errLong = errors.New("the body is longer than the range")
 
-// exactBody yields left bytes or an error that is not io.EOF. It holds the last
-// bytes back until it has seen the end of the body.
+// exactBody yields exactly left bytes or an error other than io.EOF. It withholds the final bytes
+// until it has seen the end of the body.
 type exactBody struct {
 	body io.ReadCloser
 	left int64
@@ -133,9 +168,9 @@ func (b *exactBody) Read(p []byte) (int, error) {
 	b.left -= int64(n)
 	if b.left == 0 {
 		if err == nil {
-			err = end(b.body)
+			err = expectEOF(b.body)
 		}
-		b.err = err // io.EOF, if all is well
+		b.err = err // io.EOF on success
 		if err != io.EOF {
 			return 0, err
 		}
@@ -150,10 +185,10 @@ func (b *exactBody) Read(p []byte) (int, error) {
 	return n, b.err
 }
 
-// end returns io.EOF if a body has nothing more.
-func end(body io.Reader) error {
+// expectEOF returns io.EOF if body has no more data.
+func expectEOF(body io.Reader) error {
 	var one [1]byte
-	for range 16 { // a reader may yield nothing, without an error, for a while
+	for range 16 { // Read may return 0, nil
 		n, err := body.Read(one[:])
 		if n > 0 {
 			return errLong
@@ -167,31 +202,17 @@ func end(body io.Reader) error {
 
 func (b *exactBody) Close() error { return b.body.Close() }
 
-// infoOf reads the headers of a HEAD.
-func infoOf(key string, h http.Header) (objstore.Info, error) {
-	info := objstore.Info{Key: key, ETag: cleanETag(h.Get("ETag"))} // perhaps none, as in a listing
-	size, err := strconv.ParseInt(h.Get("Content-Length"), 10, 64)
-	if err != nil || size < 0 || size > chunk.MaxObjectBytes {
-		return info, fmt.Errorf("the answer has Content-Length %q", clip(h.Get("Content-Length")))
-	}
-	info.Size = size
-	info.ModTime = parseTime(h.Get("Last-Modified"))
-	return info, nil
-}
-
-// cleanETag takes off the quotes, and the mark of a weak ETag, which proxies put
-// on: our If-Match is a strong comparison, and S3's own ETags are strong.
-// It returns "" for one that could not be sent back.
+// cleanETag removes the quotes and the weak prefix that some proxies add. It returns "" for an ETag
+// that cannot be sent in a header or stored in a version tag.
 func cleanETag(v string) string {
 	v = strings.Trim(strings.TrimPrefix(strings.TrimSpace(v), "W/"), `"`)
-	if len(v) > chunk.MaxETagBytes || strings.ContainsFunc(v, func(c rune) bool { return c == '"' || c < ' ' || c == 0x7f }) {
+	if len(v) > maxETagBytes || strings.ContainsFunc(v, func(c rune) bool { return c == '"' || c < ' ' || c == 0x7f }) {
 		return ""
 	}
 	return v
 }
 
-// parseTime reads the dates that headers and listings hold; the zero time when
-// it cannot, since a modification time is only shown.
+// parseTime parses a date in a header or listing. It returns the zero time on failure.
 func parseTime(v string) time.Time {
 	for _, layout := range [...]string{http.TimeFormat, time.RFC3339Nano, "2006-01-02T15:04:05.999999999", time.RFC1123Z, time.RFC1123} {
 		if t, err := time.Parse(layout, v); err == nil {

@@ -16,12 +16,12 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// Answers that are not the range that was asked for are found, whatever the server claims.
-func TestGetFindsWrongAnswers(t *testing.T) {
+func TestGetRejectsInvalidResponses(t *testing.T) {
 	data := objstoretest.Bytes(1, 1000)
 	head := func(w http.ResponseWriter, status int, kv ...string) {
 		w.Header().Set("ETag", `"e1"`)
@@ -35,8 +35,8 @@ func TestGetFindsWrongAnswers(t *testing.T) {
 		w.WriteHeader(status)
 	}
 	for name, c := range map[string]struct {
-		class  error // nil: transient
-		answer func(w http.ResponseWriter)
+		class   error // nil means transient
+		respond func(w http.ResponseWriter)
 	}{
 		"short body": {nil, func(w http.ResponseWriter) {
 			head(w, 206, "Content-Range", "bytes 100-299/1000", "Content-Length", "200")
@@ -77,7 +77,7 @@ func TestGetFindsWrongAnswers(t *testing.T) {
 			head(w, 206, "Content-Range", "bytes */1000", "Content-Length", "200")
 			_, _ = w.Write(data[100:300])
 		}},
-		"200 with a refusal": {nil, func(w http.ResponseWriter) {
+		"200 with an error body": {nil, func(w http.ResponseWriter) {
 			head(w, 200, "Content-Length", "62")
 			_, _ = w.Write([]byte("<Error><Code>InternalError</Code><Message>try</Message></Error>"[:62]))
 		}},
@@ -92,19 +92,19 @@ func TestGetFindsWrongAnswers(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { c.answer(w) })
+			f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { c.respond(w) })
 			s := newStore(t, s3.Config{Endpoint: f.URL})
 			body, err := s.Get(t.Context(), "key", "e1", 100, 200)
 			if err == nil {
-				// Not even a reader that asks for exactly its bytes may be content.
+				// The error must reach a reader that stops at the expected length.
 				_, err = io.ReadFull(body, make([]byte, 200))
 				_ = body.Close()
 			}
 			switch {
 			case err == nil:
-				t.Fatal("a wrong answer was taken for right")
+				t.Fatal("an invalid response was accepted")
 			case c.class == nil && objstore.IsPermanent(err):
-				t.Errorf("%v would not be tried again", err)
+				t.Errorf("%v is permanent, want transient", err)
 			case c.class != nil && !errors.Is(err, c.class):
 				t.Errorf("%v, want %v", err, c.class)
 			}
@@ -112,12 +112,11 @@ func TestGetFindsWrongAnswers(t *testing.T) {
 	}
 }
 
-// Right answers in unusual dress are accepted.
-func TestGetAcceptsOddAnswers(t *testing.T) {
+func TestGetAcceptsUnusualResponses(t *testing.T) {
 	data := objstoretest.Bytes(1, 200)
-	for name, answer := range map[string]func(w http.ResponseWriter){
+	for name, respond := range map[string]func(w http.ResponseWriter){
 		"in chunks, unknown size": func(w http.ResponseWriter) {
-			w.Header().Set("ETag", "e1") // OBS and old RGW leave the quotes out in places
+			w.Header().Set("ETag", "e1") // unquoted
 			w.Header().Set("Content-Range", "bytes 0-199/*")
 			w.WriteHeader(206)
 			w.(http.Flusher).Flush()
@@ -129,7 +128,7 @@ func TestGetAcceptsOddAnswers(t *testing.T) {
 			w.WriteHeader(206)
 			_, _ = w.Write(data)
 		},
-		"200 for all there is": func(w http.ResponseWriter) {
+		"200 for the whole object": func(w http.ResponseWriter) {
 			w.Header().Set("ETag", `"e1"`)
 			w.Header().Set("Content-Length", "200")
 			_, _ = w.Write(data)
@@ -145,7 +144,7 @@ func TestGetAcceptsOddAnswers(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { answer(w) })
+			f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { respond(w) })
 			got, err := get(t, newStore(t, s3.Config{Endpoint: f.URL}), 0, 200)
 			if err != nil || !bytes.Equal(got, data) {
 				t.Errorf("%d bytes, %v", len(got), err)
@@ -154,7 +153,7 @@ func TestGetAcceptsOddAnswers(t *testing.T) {
 	}
 }
 
-func TestGetSaysWhatItWants(t *testing.T) {
+func TestGetRequestHeaders(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Set-Cookie", "session=1; Path=/")
 		object(w, r, "e1", make([]byte, 100))
@@ -174,7 +173,7 @@ func TestGetSaysWhatItWants(t *testing.T) {
 			t.Error("a cookie of the server is sent back")
 		}
 		if h.Get("Accept-Encoding") == "gzip" {
-			t.Error("asks for a compressed body")
+			t.Error("the request accepts a compressed body")
 		}
 		if auth := h.Get("Authorization"); !strings.Contains(auth, "x-amz-request-payer") || !strings.Contains(auth, "if-match") {
 			t.Errorf("signed headers of %q", auth)
@@ -182,10 +181,10 @@ func TestGetSaysWhatItWants(t *testing.T) {
 	}
 }
 
-// minio-go must not repeat requests: our wrapper does, and knows why.
+// Only objstore.Retry may retry, not minio-go.
 func TestRequestsAreMadeOnce(t *testing.T) {
 	for _, status := range []int{500, 502, 503, 429, 408} {
-		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { refuse(w, status, "InternalError", "") })
+		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { writeError(w, status, "InternalError", "") })
 		s := newStore(t, s3.Config{Endpoint: f.URL})
 		_, err := get(t, s, 0, 1)
 		_, err2 := s.Head(t.Context(), "key")
@@ -199,7 +198,7 @@ func TestRequestsAreMadeOnce(t *testing.T) {
 	}
 }
 
-func TestStalledServersAreCut(t *testing.T) {
+func TestStallTimeout(t *testing.T) {
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
@@ -222,9 +221,9 @@ func TestStalledServersAreCut(t *testing.T) {
 		t.Errorf("a body that stalls: %d bytes, %v", len(got), err)
 	}
 	if _, err := s.Head(t.Context(), "silent"); err == nil || objstore.IsPermanent(err) {
-		t.Errorf("an answer that does not begin: %v", err)
+		t.Errorf("no response header: %v", err)
 	}
-	// The caller's own deadline stays what it is.
+	// The caller's own deadline is reported as such.
 	slow := newStore(t, s3.Config{Endpoint: f.URL, StallTimeout: time.Minute})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
@@ -241,7 +240,7 @@ func TestStalledServersAreCut(t *testing.T) {
 	}
 }
 
-func TestNobodyListens(t *testing.T) {
+func TestConnectionRefused(t *testing.T) {
 	f := serve(t, func(int, http.ResponseWriter, *http.Request) {})
 	f.Close()
 	_, err := newStore(t, s3.Config{Endpoint: f.URL}).Head(t.Context(), "key")
@@ -271,7 +270,7 @@ func TestRedirectsAreNotFollowed(t *testing.T) {
 func TestCertificates(t *testing.T) {
 	var f fake
 	f.Server = httptest.NewTLSServer(f.handler(func(_ int, w http.ResponseWriter, r *http.Request) { object(w, r, "e1", []byte("x")) }))
-	f.Config.ErrorLog = log.New(io.Discard, "", 0) // of handshakes that are meant to fail
+	f.Config.ErrorLog = log.New(io.Discard, "", 0) // handshake failures are expected
 	t.Cleanup(f.Close)
 	if _, err := newStore(t, s3.Config{Endpoint: f.URL}).Head(t.Context(), "key"); !errors.Is(err, objstore.ErrInvalid) {
 		t.Errorf("unknown authority: %v", err)
@@ -295,7 +294,7 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
-// A key of spaces alone is one that minio-go refuses.
+// minio-go rejects some valid keys, such as those that are all white space.
 func TestKeysThatMinioRefuses(t *testing.T) {
 	server := objstoretest.S3Server(t)
 	s := newStore(t, s3.Config{Endpoint: server.URL()})
@@ -342,7 +341,7 @@ func TestPresign(t *testing.T) {
 		t.Fatal(err)
 	}
 	req.Header.Set("Range", "bytes=2-4")
-	req.Header.Set("If-Match", `"`+info.ETag+`"`)
+	req.Header.Set("If-Match", `"`+chunk.ParseVersion(info.ETag).ETag+`"`)
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -355,25 +354,24 @@ func TestPresign(t *testing.T) {
 		t.Errorf("%v", q)
 	}
 	anonymous := newStore(t, s3.Config{Endpoint: server.URL(), Credentials: s3.Credentials{Source: s3.SourceAnonymous}})
-	if _, err := anonymous.Presign(t.Context(), "k", "", time.Minute); !errors.Is(err, objstore.ErrCredentials) {
+	if _, err := anonymous.Presign(t.Context(), "k", "e", time.Minute); !errors.Is(err, objstore.ErrCredentials) {
 		t.Errorf("anonymous: %v", err)
 	}
 	for _, ttl := range []time.Duration{0, 8 * 24 * time.Hour} {
-		if _, err := s.Presign(t.Context(), "k", "", ttl); !errors.Is(err, objstore.ErrInvalid) {
+		if _, err := s.Presign(t.Context(), "k", "e", ttl); !errors.Is(err, objstore.ErrInvalid) {
 			t.Errorf("%v: %v", ttl, err)
 		}
 	}
 	http.DefaultClient.CloseIdleConnections()
 }
 
-// The wrapper and the store together: an origin that fails in a third of its
-// requests serves right bytes, and each range is asked for again under If-Match.
+// Reads succeed when a third of the requests fail, and every retry is conditional.
 func TestRetriesOverFaultyServer(t *testing.T) {
 	data := objstoretest.Bytes(3, 64<<10)
 	f := serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
 		switch n % 6 {
 		case 1:
-			refuse(w, 503, "SlowDown", "")
+			writeError(w, 503, "SlowDown", "")
 		case 3:
 			w.Header().Set("ETag", `"e1"`)
 			w.Header().Set("Content-Range", strings.Replace(r.Header.Get("Range"), "=", " ", 1)+"/65536")

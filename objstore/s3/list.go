@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/xml"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -17,21 +16,21 @@ import (
 )
 
 const (
-	// maxPageEntries is the most that S3 gives on one page.
+	// maxPageEntries is the S3 limit on entries per page.
 	maxPageEntries = 1000
-	// maxPageBytes bounds the answer to a listing: 1000 keys of 1024 bytes, each
-	// byte as "%XX", and their attributes, four times over.
+	// maxPageBytes bounds a listing response. It is four times the size of 1000 fully escaped
+	// 1024-byte keys with their attributes.
 	maxPageBytes = 16 << 20
 )
 
-// Tokens of pages say by which version of the protocol the next page is asked
-// for, and hold the server's token or, for the first version, the last name.
+// A page token is one of these prefixes, which selects ListObjects or ListObjectsV2, followed by
+// the marker or continuation token.
 const (
 	tokenV1 = "1:"
 	tokenV2 = "2:"
 )
 
-// List implements objstore.Store.
+// List implements [objstore.Store].
 func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	page, err := s.list(ctx, req)
 	if err != nil {
@@ -41,27 +40,49 @@ func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 }
 
 func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-	v1, err := s.listVersion(req)
+	v1, err := s.useListV1(req)
 	if err != nil {
 		return objstore.Page{}, err
 	}
-	x := s.ask(ctx, listQuery(req, v1))
-	if x.failed() {
-		if v1 || req.Token != "" || !knowsOnlyV1(x) {
-			return objstore.Page{}, failure(objstore.OpList, x)
+	x := s.do(ctx, listQuery(req, v1))
+	if x.failed() && !v1 && req.Token == "" && rejectsAPI(x) {
+		if y := s.do(ctx, listQuery(req, true)); !y.failed() || y.status == http.StatusNotFound {
+			s.v1.Store(true)
+			x = y
 		}
-		y := s.ask(ctx, listQuery(req, true))
-		if y.failed() {
-			return objstore.Page{}, failure(objstore.OpList, x)
-		}
-		s.v1.Store(true)
-		x = y
 	}
-	return readPage(x, req)
+	switch {
+	case !x.failed():
+		return s.readPage(x, req)
+	case x.err == nil && req.Token == "" && req.Prefix != "":
+		return objstore.Page{}, s.emptyOrError(ctx, x)
+	}
+	return objstore.Page{}, failure(objstore.OpList, x)
 }
 
-// listVersion reports whether a page is to be asked for by the first version of the protocol.
-func (s *Store) listVersion(req objstore.ListRequest) (v1 bool, err error) {
+// emptyOrError returns nil if the error response x to a listing means that no key has the prefix.
+// Some servers report that with 404. A listing of the bucket's root distinguishes it from a missing
+// bucket or a wrong endpoint.
+func (s *Store) emptyOrError(ctx context.Context, x *exchange) error {
+	r := parseError(x)
+	if codeClasses[r.code] == objstore.ErrNotExist {
+		return nil
+	}
+	if x.status != http.StatusNotFound {
+		return failure(objstore.OpList, x)
+	}
+	_, err := s.list(ctx, objstore.ListRequest{Delimiter: "/", Limit: 1})
+	switch {
+	case !errors.Is(err, objstore.ErrPermission):
+		return err
+	case r.code == "": // the bucket exists, but only the prefix may be listed
+		return nil
+	}
+	return failure(objstore.OpList, x)
+}
+
+// useListV1 validates req and reports whether it needs the original ListObjects API.
+func (s *Store) useListV1(req objstore.ListRequest) (v1 bool, err error) {
 	if req.Prefix != "" {
 		if err := checkKey(req.Prefix); err != nil {
 			return false, err
@@ -75,23 +96,47 @@ func (s *Store) listVersion(req objstore.ListRequest) (v1 bool, err error) {
 	case strings.HasPrefix(req.Token, tokenV2):
 		return false, nil
 	}
-	return false, invalid("token %q of a listing", req.Token)
+	return false, invalid("page token %q", req.Token)
 }
 
-// readPage reads the page that a good answer holds.
-func readPage(x *exchange, req objstore.ListRequest) (objstore.Page, error) {
-	data, err := io.ReadAll(io.LimitReader(x.body, maxPageBytes+1))
-	x.drop()
+// readPage reads the page in a 2xx response.
+func (s *Store) readPage(x *exchange, req objstore.ListRequest) (objstore.Page, error) {
+	data, err := readListing(x)
 	if err != nil {
 		return objstore.Page{}, err
 	}
-	if len(data) > maxPageBytes {
-		return objstore.Page{}, fmt.Errorf("the page is larger than %d bytes", maxPageBytes)
+	page, err := parsePage(data, req)
+	for i, o := range page.Objects {
+		page.Objects[i].ETag = s.listedTag(o.ETag, o.ModTime, "")
 	}
-	return parsePage(data, req)
+	return page, err
 }
 
-// listQuery returns the request for one page.
+func readListing(x *exchange) ([]byte, error) {
+	defer x.discard()
+	data, err := io.ReadAll(io.LimitReader(x.body, maxPageBytes+1))
+	if len(data) > maxPageBytes {
+		return nil, invalid("the listing response exceeds %d bytes", maxPageBytes)
+	}
+	return data, err
+}
+
+var errNoNextPage = errors.New("the listing is truncated but has no new continuation token")
+
+// decodeListing decodes an XML document with the given root element into v.
+func decodeListing(data []byte, root string, v any) error {
+	data = escapeControls(data)
+	switch got := rootElement(data); got {
+	case root:
+		return xml.Unmarshal(data, v) // transient: the response may have been cut short
+	case "Error":
+		return failure(objstore.OpList, &exchange{status: http.StatusOK, errorBody: data})
+	default:
+		return invalid("%w (root element %q)", errNotS3, clip(got))
+	}
+}
+
+// listQuery builds the request for one page.
 func listQuery(req objstore.ListRequest, v1 bool) query {
 	limit := req.Limit
 	if limit <= 0 || limit > maxPageEntries {
@@ -117,21 +162,20 @@ func listQuery(req objstore.ListRequest, v1 bool) query {
 	return query{op: objstore.OpList, method: http.MethodGet, params: params}
 }
 
-// knowsOnlyV1 reports whether a refusal may be about list-type=2.
-func knowsOnlyV1(x *exchange) bool {
+// rejectsAPI reports whether an error response may mean that the server lacks the requested API.
+func rejectsAPI(x *exchange) bool {
 	if x.err != nil {
 		return false
 	}
-	switch parseRefusal(x).code {
+	switch parseError(x).code {
 	case "NotImplemented", "InvalidArgument", "InvalidRequest", "MethodNotAllowed":
 		return true
 	}
 	return x.status == http.StatusNotImplemented
 }
 
-// pageXML is a page of either version, and a refusal in the dress of a success.
+// pageXML is a ListObjects or ListObjectsV2 response.
 type pageXML struct {
-	XMLName               xml.Name
 	EncodingType          string
 	IsTruncated           bool
 	NextContinuationToken string
@@ -143,24 +187,13 @@ type pageXML struct {
 		Size         int64
 	}
 	CommonPrefixes []struct{ Prefix string }
-	Code           string // of a refusal
-	Message        string
 }
 
-// parsePage reads one page and leaves out what cannot belong to it: names that
-// do not begin with the prefix, the marker itself, and repetitions.
+// parsePage parses a listing. It drops duplicates, the marker itself and keys outside the prefix.
 func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 	var in pageXML
-	if err := xml.Unmarshal(armour(data), &in); err != nil {
-		return objstore.Page{}, invalid("%w (%v)", errNotS3, err)
-	}
-	switch in.XMLName.Local {
-	case "ListBucketResult":
-	case "Error":
-		x := &exchange{status: http.StatusOK, refusal: data}
-		return objstore.Page{}, failure(objstore.OpList, x)
-	default:
-		return objstore.Page{}, invalid("%w (<%s>)", errNotS3, clip(in.XMLName.Local))
+	if err := decodeListing(data, "ListBucketResult", &in); err != nil {
+		return objstore.Page{}, err
 	}
 	encoded := strings.EqualFold(strings.TrimSpace(in.EncodingType), "url")
 	marker, byMarker := strings.CutPrefix(req.Token, tokenV1)
@@ -176,7 +209,7 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 		return true
 	}
 	var page objstore.Page
-	last := "" // the greatest name of the page, whether it is new or not
+	last := "" // greatest name on the page, including dropped ones
 	for _, c := range in.Contents {
 		key := decodeName(c.Key, encoded)
 		last = max(last, key)
@@ -204,22 +237,21 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 	}
 	page.Next = nextToken(&in, encoded, last)
 	if page.Next == "" || page.Next == req.Token {
-		return objstore.Page{}, errors.New("the page says that there is more, but not where")
+		return objstore.Page{}, errNoNextPage
 	}
 	return page, nil
 }
 
-// nextToken returns how to ask for the following page. Servers that know only
-// the first version ignore list-type=2 and answer without a continuation token,
-// and some that know the second forget it; the last name serves all of them.
+// nextToken returns the token of the next page. It falls back to a marker for servers that ignore
+// list-type=2 or omit the continuation token.
 func nextToken(in *pageXML, encoded bool, last string) string {
 	if in.NextContinuationToken != "" {
 		return tokenV2 + in.NextContinuationToken
 	}
 	next := last
 	if in.NextMarker != "" && in.NextMarker != last {
-		// Ceph did not encode markers for a long time although it said so: when
-		// one of the two readings is the last name, it is that one.
+		// Older Ceph RGW leaves markers unencoded despite EncodingType, so prefer whichever reading
+		// equals the last name.
 		if decoded := decodeName(in.NextMarker, encoded); decoded != last {
 			next = decoded
 		}
@@ -230,16 +262,16 @@ func nextToken(in *pageXML, encoded bool, last string) string {
 	return tokenV1 + next
 }
 
-// decodeName undoes encoding-type=url and the armour of control characters. A
-// name that cannot be such an encoding is taken as it is.
+// decodeName reverses escapeControls and encoding-type=url. It leaves a name that is not validly
+// encoded unchanged.
 func decodeName(name string, encoded bool) string {
-	name = unarmour(name)
+	name = unescapeControls(name)
 	if !encoded {
 		return name
 	}
 	for i := range len(name) {
 		if name[i] <= ' ' || name[i] >= 0x7f {
-			return name // never in an encoded name
+			return name // an encoded name cannot contain this byte
 		}
 	}
 	decoded, err := url.QueryUnescape(name)
@@ -249,13 +281,12 @@ func decodeName(name string, encoded bool) string {
 	return decoded
 }
 
-// XML 1.0 cannot hold most control characters, but servers that do not know
-// encoding-type send keys that have them, raw or as "&#x1;". They travel through
-// the decoder as characters of a private area, U+F8F00 on, which is a plane no key has use for.
-const armourBase = 0xF8F00
+// escapeBase is the start of the private-use range to which control characters are mapped. XML 1.0
+// forbids most of them, but servers that ignore encoding-type send them anyway.
+const escapeBase = 0xF8F00
 
-// armour hides control characters from the XML decoder.
-func armour(data []byte) []byte {
+// escapeControls hides control characters, raw or as references, from the XML decoder.
+func escapeControls(data []byte) []byte {
 	if bytes.IndexFunc(data, isControl) < 0 && !bytes.Contains(data, []byte("&#")) {
 		return data
 	}
@@ -263,12 +294,12 @@ func armour(data []byte) []byte {
 	for i := 0; i < len(data); i++ {
 		c := data[i]
 		if isControl(rune(c)) {
-			out = append(out, string(rune(armourBase+int(c)))...)
+			out = append(out, string(rune(escapeBase+int(c)))...)
 			continue
 		}
 		if c == '&' && i+2 < len(data) && data[i+1] == '#' {
 			if v, n := charRef(data[i:]); n > 0 && isControl(v) {
-				out = append(out, string(armourBase+v)...)
+				out = append(out, string(escapeBase+v)...)
 				i += n - 1
 				continue
 			}
@@ -278,12 +309,11 @@ func armour(data []byte) []byte {
 	return out
 }
 
-// isControl reports whether XML cannot hold c, or does not hand it out as it is
-// (carriage return).
+// isControl reports whether the XML decoder would reject or normalize c.
 func isControl(c rune) bool { return c < 0x20 && c != '\t' && c != '\n' && c >= 0 }
 
-// charRef reads a character reference at the beginning of data, and returns its
-// value and length, or 0, 0.
+// charRef parses a character reference at the start of data and returns its value and length, or 0,
+// 0.
 func charRef(data []byte) (v rune, n int) {
 	end := bytes.IndexByte(data[:min(len(data), 10)], ';')
 	if end < 3 {
@@ -300,11 +330,11 @@ func charRef(data []byte) (v rune, n int) {
 	return rune(u), end + 1
 }
 
-// unarmour undoes armour in a decoded name.
-func unarmour(name string) string {
+// unescapeControls reverses escapeControls.
+func unescapeControls(name string) string {
 	return strings.Map(func(c rune) rune {
-		if c >= armourBase && c < armourBase+0x20 {
-			return c - armourBase
+		if c >= escapeBase && c < escapeBase+0x20 {
+			return c - escapeBase
 		}
 		return c
 	}, name)

@@ -9,20 +9,18 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// metadata are addresses of clouds' own services that do not show by their number what they are.
+// metadata lists cloud metadata addresses outside the link-local ranges.
 var metadata = []netip.Prefix{
-	netip.MustParsePrefix("fd00:ec2::/32"),      // AWS: instances, Pods (EKS), time
-	netip.MustParsePrefix("fd20:ce::254/128"),   // Google Cloud
-	netip.MustParsePrefix("168.63.129.16/32"),   // Azure
-	netip.MustParsePrefix("100.100.100.200/32"), // Alibaba Cloud
+	netip.MustParsePrefix("fd00:ec2::/32"),      // AWS
+	netip.MustParsePrefix("fd20:ce::254/128"),   // Google
+	netip.MustParsePrefix("168.63.129.16/32"),   // Microsoft Azure
+	netip.MustParsePrefix("100.100.100.200/32"), // Alibaba
 }
 
-// nat64 is what translators between IPv6 and IPv4 listen to (RFC 6052): the last four bytes are an
-// IPv4 address. Those of ::/96 are IPv4 addresses in a spelling that is out of use.
+// nat64 lists the IPv6 prefixes whose last four bytes are an IPv4 address (RFC 6052, RFC 4291).
 var nat64 = []netip.Prefix{netip.MustParsePrefix("64:ff9b::/96"), netip.MustParsePrefix("::/96")}
 
-// LocalAddr reports whether an address is of this machine's loopback, of its link, or of a metadata
-// service: what nobody but the administrator may have a node talk to.
+// IsLocalAddr reports whether a is a loopback, link-local, multicast or cloud metadata address.
 func IsLocalAddr(a netip.Addr) bool {
 	a = a.WithZone("").Unmap()
 	within := func(p netip.Prefix) bool { return p.Contains(a) }
@@ -36,8 +34,8 @@ func IsLocalAddr(a netip.Addr) bool {
 	return false
 }
 
-// refuseLocal is for a net.Dialer: it sees the address that a name was resolved to, so that no name
-// can stand for another address when it is looked up again.
+// refuseLocal is a net.Dialer Control function. It checks the resolved address, which defeats DNS
+// rebinding.
 func refuseLocal(_, address string, _ syscall.RawConn) error {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil || IsLocalAddr(at.Addr()) {

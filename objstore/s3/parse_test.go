@@ -3,14 +3,18 @@ package s3
 import (
 	"encoding/xml"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 	"unicode/utf8"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Whatever a server sends, a page holds only names that were asked for, once each.
+// A page contains only unique names under the prefix.
 func FuzzParsePage(f *testing.F) {
 	for _, s := range []string{
 		"", "<ListBucketResult/>", "<Error><Code>SlowDown</Code></Error>",
@@ -44,7 +48,7 @@ func FuzzParsePage(f *testing.F) {
 	})
 }
 
-// Every key comes through XML as it is, however a server writes it.
+// Keys survive both raw control characters and character references.
 func FuzzNamesSurviveXML(f *testing.F) {
 	for _, s := range []string{"plain", "a\x01b", "\r\n\t", "&#x1;", "&amp;", "日本", "+ %2B", "\x1f"} {
 		f.Add(s)
@@ -75,10 +79,9 @@ func FuzzNamesSurviveXML(f *testing.F) {
 	})
 }
 
-// noXML reports characters that XML cannot hold and S3 does not allow either, and our
-// own private ones.
+// noXML reports whether c is invalid in both XML and S3 keys, or reserved by escapeControls.
 func noXML(c rune) bool {
-	return c == 0 || c == 0xFFFE || c == 0xFFFF || (c >= armourBase && c < armourBase+0x20)
+	return c == 0 || c == 0xFFFE || c == 0xFFFF || (c >= escapeBase && c < escapeBase+0x20)
 }
 
 func FuzzParseContentRange(f *testing.F) {
@@ -89,6 +92,50 @@ func FuzzParseContentRange(f *testing.F) {
 		first, last, err := parseContentRange(s)
 		if err == nil && (first < 0 || last < first) {
 			t.Errorf("%q: %d-%d", s, first, last)
+		}
+	})
+}
+
+func FuzzParseVersions(f *testing.F) {
+	f.Add([]byte("<ListVersionsResult><IsTruncated>true</IsTruncated><NextKeyMarker>p</NextKeyMarker><Version><Key>p</Key>" +
+		"<ETag>e</ETag><VersionId>1</VersionId><IsLatest>true</IsLatest></Version></ListVersionsResult>"))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		s := &Store{cfg: Config{TrustETags: true}}
+		page, _ := s.parseVersions(data, objstore.ListRequest{Prefix: "p"})
+		for _, o := range page.Objects {
+			if !strings.HasPrefix(o.Key, "p") || o.Size < 0 || chunk.ParseVersion(o.ETag).String() != o.ETag {
+				t.Errorf("invalid entry %+v", o)
+			}
+		}
+	})
+}
+
+func TestTrustedETagHosts(t *testing.T) {
+	for host, want := range map[string]bool{
+		"s3.amazonaws.com": true, "s3.cn-north-1.amazonaws.com.cn": true, "s3-fips.dualstack.us-east-2.amazonaws.com": true,
+		"account.r2.cloudflarestorage.com": true, "minio.us-east-1.elb.amazonaws.com": false, "s3.example.com": false,
+	} {
+		if got := trustedETagHosts.MatchString(host); got != want {
+			t.Errorf("%s: trusted = %v, want %v", host, got, want)
+		}
+	}
+}
+
+func TestIgnoredRangeBecomesPermanent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := new(Store)
+		permanent := func() bool {
+			_, err := s.openRange(&exchange{status: 200, header: http.Header{"Etag": {"e"}}, body: http.NoBody}, "e", 1, 1)
+			return objstore.IsPermanent(err)
+		}
+		if permanent() {
+			t.Error("the first ignored range is a permanent error")
+		}
+		if time.Sleep(2 * rangeGrace); !permanent() {
+			t.Error("the error is still transient after the grace period")
+		}
+		if s.rangesWork.Store(true); permanent() {
+			t.Error("the error is permanent although ranges have worked")
 		}
 	})
 }

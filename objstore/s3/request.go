@@ -6,8 +6,8 @@ import (
 	"net/url"
 	"unicode/utf8"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"github.com/minio/minio-go/v7/pkg/signer"
 
@@ -15,24 +15,24 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// query is a request to be made, before it is known where the bucket lives.
+// A query is a request without its route and signature.
 type query struct {
 	op     objstore.Op
 	method string
-	key    string // "" for the bucket itself
+	key    string // "" addresses the bucket
 	params url.Values
 	header map[string]string
 }
 
-// payerHeader accepts the cost of a request.
+// payerHeader accepts requester-pays charges.
 const payerHeader = "X-Amz-Request-Payer"
 
-// maxRounds bounds how often one request is changed and made again: once for
-// the region, once for the addressing, once for credentials, and a spare.
+// maxRounds allows the first attempt and one correction each for region, addressing and
+// credentials.
 const maxRounds = 4
 
-// ask makes a request, and makes it again where the answer says how it must differ.
-func (s *Store) ask(ctx context.Context, q query) *exchange {
+// do sends q. It sends it again only if the response shows how to correct the request.
+func (s *Store) do(ctx context.Context, q query) *exchange {
 	if s.cfg.RequesterPays {
 		header := map[string]string{payerHeader: "requester"}
 		for k, v := range q.header {
@@ -42,7 +42,7 @@ func (s *Store) ask(ctx context.Context, q query) *exchange {
 	}
 	for round := 1; ; round++ {
 		r := s.route.Load()
-		used, err := s.id.get(ctx)
+		used, err := s.creds.get(ctx)
 		if err != nil {
 			return &exchange{err: err}
 		}
@@ -53,13 +53,13 @@ func (s *Store) ask(ctx context.Context, q query) *exchange {
 	}
 }
 
-// send makes a request once.
-func (s *Store) send(ctx context.Context, r *route, q query, id credentials.Value) *exchange {
+// send makes one attempt.
+func (s *Store) send(ctx context.Context, r *route, q query, id aws.Credentials) *exchange {
 	if r.core == nil || q.key == "" || s3utils.CheckValidObjectName(q.key) != nil {
 		return s.direct(ctx, r, q, id)
 	}
 	x := new(exchange)
-	var opts minio.GetObjectOptions
+	opts := minio.GetObjectOptions{VersionID: q.params.Get("versionId")}
 	for k, v := range q.header {
 		opts.Set(k, v)
 	}
@@ -72,12 +72,11 @@ func (s *Store) send(ctx context.Context, r *route, q query, id credentials.Valu
 	switch {
 	case err == nil || x.status > 299:
 	case x.status != 0 && x.err == nil:
-		// A good answer with a header that minio-go does not accept, such as a
-		// date in another format. We can do without that header.
-		x.drop()
+		// minio-go rejected a header of a successful response, such as an unusual date format.
+		x.discard()
 		return s.direct(ctx, r, q, id)
 	case x.err == nil:
-		x.err = err // there was no request: credentials, for one
+		x.err = err // minio-go sent no request
 	}
 	if x.err != nil {
 		x.err = transient(ctx, x.err)
@@ -85,8 +84,8 @@ func (s *Store) send(ctx context.Context, r *route, q query, id credentials.Valu
 	return x
 }
 
-// direct makes a request without minio-go, but for the signature.
-func (s *Store) direct(ctx context.Context, r *route, q query, id credentials.Value) *exchange {
+// direct makes one attempt that uses minio-go only for signing.
+func (s *Store) direct(ctx context.Context, r *route, q query, id aws.Credentials) *exchange {
 	x := new(exchange)
 	req, err := http.NewRequestWithContext(withExchange(ctx, x), q.method, r.scheme+"://"+r.host, nil)
 	if err != nil {
@@ -98,7 +97,7 @@ func (s *Store) direct(ctx context.Context, r *route, q query, id credentials.Va
 		req.Header.Set(k, v)
 	}
 	req.Header.Set("User-Agent", "shardwell/1")
-	if !id.SignerType.IsAnonymous() {
+	if id.HasKeys() {
 		req.Header.Set("X-Amz-Content-Sha256", emptySHA256)
 		req = signer.SignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region)
 	}
@@ -111,16 +110,16 @@ func (s *Store) direct(ctx context.Context, r *route, q query, id credentials.Va
 		return x
 	}
 	if q.method == http.MethodHead {
-		_ = res.Body.Close() // there is none
+		_ = res.Body.Close() // empty
 	}
 	return x
 }
 
-// emptySHA256 is the hash of an empty body.
+// emptySHA256 is the SHA-256 of an empty body.
 const emptySHA256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
-// checkKey refuses keys that cannot be asked for: signatures and XML are defined
-// over UTF-8, and minio-go's signer would sign another key.
+// checkKey rejects keys that S3 cannot represent. minio-go would sign a different key for invalid
+// UTF-8.
 func checkKey(key string) error {
 	switch {
 	case key == "":
@@ -133,24 +132,25 @@ func checkKey(key string) error {
 	return nil
 }
 
-// adapt changes what an answer shows to be wrong about the request, and reports
-// whether there is something to try again. r and used are what the request was
-// made with; when they were replaced meanwhile, that alone is worth a try.
-func (s *Store) adapt(ctx context.Context, r *route, x *exchange, used credentials.Value) bool {
+// adapt corrects the route or credentials after the failure x and reports whether to try again. r
+// and used are those of the failed attempt.
+func (s *Store) adapt(ctx context.Context, r *route, x *exchange, used aws.Credentials) bool {
 	if x.err != nil {
 		return false
 	}
 	if s.route.Load() != r {
 		return true
 	}
-	ref := parseRefusal(x)
+	response := parseError(x)
 	switch {
-	case ref.wantsVirtual() && s.cfg.Addressing == AddressAuto && !r.virtual:
+	case response.wantsVirtual() && s.cfg.Addressing == AddressAuto && !r.virtual:
 		return s.reroute(r, r.region, true)
-	case ref.region != "" && ref.region != r.region && ref.wantsRegion() && regionName.MatchString(ref.region):
-		return s.reroute(r, ref.region, r.virtual)
-	case ref.class() == objstore.ErrCredentials:
-		return s.id.renew(ctx, used)
+	case response.region != "" && response.region != r.region && response.wantsRegion() && regionName.MatchString(response.region):
+		return s.reroute(r, response.region, r.virtual)
+	case response.class() == objstore.ErrCredentials:
+		renewed, err := s.creds.renew(ctx, used)
+		x.err = err
+		return renewed
 	}
 	return false
 }

@@ -13,25 +13,22 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 )
 
-// route is a way to the bucket. It is never changed.
+// A route says how to address the bucket. It is immutable.
 type route struct {
-	core    *minio.Core // nil where minio-go would send requests elsewhere
+	core    *minio.Core // nil if minio-go would choose another host
 	scheme  string
-	host    string // of the endpoint, without the bucket
+	host    string // without the bucket
 	region  string
 	virtual bool
 }
 
-// start sets the first route.
+// start sets the initial route.
 func (s *Store) start() (*Store, error) {
 	region := s.cfg.Region
 	if region == "" && s.base != nil {
 		region = s3utils.GetRegionFromURL(*s.base)
 	}
-	if region == "" {
-		region = regionFromEnv()
-	}
-	r, err := s.newRoute(region, s.virtualAtFirst())
+	r, err := s.newRoute(region, s.startsVirtual())
 	if err != nil {
 		return nil, err
 	}
@@ -39,18 +36,17 @@ func (s *Store) start() (*Store, error) {
 	return s, nil
 }
 
-// virtualHostSuffixes are endpoints that demand or prefer the bucket in the host
-// name, besides those that minio-go knows (AWS, Google, OSS): Huawei OBS, Tencent
-// COS, Volcengine TOS, and OSS by other names.
+// virtualHostSuffixes lists providers that need virtual-hosted addressing, in addition to those
+// that minio-go knows: Huawei OBS, Tencent COS, Volcengine TOS and Alibaba OSS.
 var virtualHostSuffixes = [...]string{".myhuaweicloud.com", ".myqcloud.com", ".volces.com", ".aliyuncs.com"}
 
-// virtualAtFirst chooses the addressing before the server was heard.
-func (s *Store) virtualAtFirst() bool {
+// startsVirtual reports whether to try virtual-hosted addressing first.
+func (s *Store) startsVirtual() bool {
 	switch {
 	case s.cfg.Addressing != AddressAuto:
 		return s.cfg.Addressing == AddressVirtual
 	case s.base == nil:
-		return !strings.Contains(s.cfg.Bucket, ".") // the certificate covers one label
+		return !strings.Contains(s.cfg.Bucket, ".") // a wildcard certificate covers one label
 	case s.base.Scheme == "https" && strings.Contains(s.cfg.Bucket, "."):
 		return false
 	case s3utils.IsVirtualHostSupported(*s.base, s.cfg.Bucket):
@@ -64,23 +60,26 @@ func (s *Store) virtualAtFirst() bool {
 	return false
 }
 
-// newRoute makes a route. For AWS the region chooses the host.
+// newRoute returns a route. On AWS the region selects the host.
 func (s *Store) newRoute(region string, virtual bool) (*route, error) {
 	if region == "" {
 		region = defaultRegion
 	}
 	r := &route{scheme: "https", region: region, virtual: virtual}
 	if s.base == nil || isPlainAWS(s.base.Hostname()) {
+		if !regionName.MatchString(region) {
+			return nil, invalid("%q is not an AWS region", region)
+		}
 		r.host = awsHost(region)
 	} else {
 		r.scheme, r.host = s.base.Scheme, s.base.Host
 	}
-	core, err := s.newCore(r, credentials.New(forCore{s.id}))
+	core, err := s.newCore(r, credentials.New(minioProvider{s.creds}))
 	if err != nil {
 		return nil, invalid("endpoint %q: %v", r.host, err)
 	}
-	// minio-go has a table of AWS's regions, and takes one that it does not know
-	// for us-east-1. A presigned URL, made with other keys, shows where it sends requests.
+	// minio-go maps unknown AWS regions to us-east-1. A dummy presigned URL reveals which host it
+	// would use.
 	probe, err := s.newCore(r, credentials.NewStaticV4("probe", "probe", ""))
 	if err != nil {
 		return nil, invalid("endpoint %q: %v", r.host, err)
@@ -92,7 +91,7 @@ func (s *Store) newRoute(region string, virtual bool) (*route, error) {
 	return r, nil
 }
 
-// awsHost returns the name under which a region of AWS serves S3.
+// awsHost returns the S3 host of an AWS region.
 func awsHost(region string) string {
 	host := "s3." + region + ".amazonaws.com"
 	if strings.HasPrefix(region, "cn-") {
@@ -101,7 +100,7 @@ func awsHost(region string) string {
 	return host
 }
 
-// newCore returns minio-go's client for a route.
+// newCore returns a minio-go client for r.
 func (s *Store) newCore(r *route, creds *credentials.Credentials) (*minio.Core, error) {
 	lookup := minio.BucketLookupPath
 	if r.virtual {
@@ -110,7 +109,7 @@ func (s *Store) newCore(r *route, creds *credentials.Credentials) (*minio.Core, 
 	core, err := minio.NewCore(r.host, &minio.Options{
 		Creds:        creds,
 		Secure:       r.scheme == "https",
-		Transport:    s.tap,
+		Transport:    s.recorder,
 		Region:       r.region,
 		BucketLookup: lookup,
 		MaxRetries:   1,
@@ -123,9 +122,8 @@ func (s *Store) newCore(r *route, creds *credentials.Credentials) (*minio.Core, 
 	return core, nil
 }
 
-// isPlainAWS reports whether a host is one of the names that stand for S3 in a
-// region, so that the region may choose another; FIPS, dual-stack, private links
-// and accelerated names are kept as they are.
+// isPlainAWS reports whether host is a standard S3 host, which may be replaced by that of another
+// region. FIPS, dual-stack, PrivateLink and accelerated hosts are not.
 func isPlainAWS(host string) bool {
 	rest, ok := strings.CutSuffix(host, ".amazonaws.com")
 	if !ok {
@@ -138,25 +136,23 @@ func isPlainAWS(host string) bool {
 	return rest == "s3" || (ok && !strings.Contains(region, "."))
 }
 
-// reroute replaces the route r.
+// reroute replaces r and reports whether the new route is valid.
 func (s *Store) reroute(r *route, region string, virtual bool) bool {
 	next, err := s.newRoute(region, virtual)
 	if err != nil {
 		return false
 	}
 	if s.route.CompareAndSwap(r, next) {
-		s.log.Info("s3: the server wants another address", "bucket", s.cfg.Bucket, "host", next.host,
+		s.log.Info("bucket route changed", "bucket", s.cfg.Bucket, "host", next.host,
 			"region", region, "virtual_host", virtual)
 	}
 	return true
 }
 
-// regionName is what we accept as a region from a server, since it may become
-// part of a host name.
+// regionName matches the regions that are safe to use in a host name.
 var regionName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{1,40}$`)
 
-// url returns the address of a key. The path is written out, not joined, so
-// that nothing cleans "a//b" or "..".
+// url returns the URL of key. It does not clean the path, so "a//b" and ".." are preserved.
 func (r *route) url(bucket, key string, params url.Values) *url.URL {
 	u := &url.URL{Scheme: r.scheme, Host: r.host, Path: "/" + key, RawPath: "/" + s3utils.EncodePath(key)}
 	if r.virtual {

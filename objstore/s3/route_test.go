@@ -11,13 +11,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// COS, OSS and OBS demand the bucket in the host name, each by a code of its
-// own. The fake is the proxy of the requests, so that any host name reaches it.
+// COS, OSS and OBS each have their own error code. The fake acts as a proxy, so that every host
+// name reaches it.
 func TestAddressingIsLearned(t *testing.T) {
 	for _, code := range []string{"PathStyleDomainForbidden", "SecondLevelDomainForbidden", "VirtualHostDomainRequired"} {
 		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 			if r.Host != "data.store.example.com" {
-				refuse(w, 403, code, "")
+				writeError(w, 403, code, "")
 				return
 			}
 			if r.URL.Path == "/" {
@@ -34,7 +34,7 @@ func TestAddressingIsLearned(t *testing.T) {
 			t.Errorf("%s: %q, %v", code, got, err)
 		}
 		if n := len(f.requests()); n != 3 {
-			t.Errorf("%s: %d requests, want one more than two", code, n)
+			t.Errorf("%s: %d requests, want 3", code, n)
 		}
 		fixed := newStore(t, s3.Config{Endpoint: "http://store.example.com", Proxy: f.URL, Addressing: s3.AddressPath})
 		if _, err := get(t, fixed, 0, 10); !errors.Is(err, objstore.ErrPermission) || !strings.Contains(err.Error(), code) {
@@ -54,12 +54,11 @@ func TestAddressing(t *testing.T) {
 		{"http://s3.eu-central-1.amazonaws.com", "data", "path", "s3.eu-central-1.amazonaws.com", "/data/a//b"},
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
-			// A request for AWS is sent by TLS whatever the endpoint says, so it
-			// comes as CONNECT and ends here.
+			// Requests to AWS always use TLS, so they arrive as CONNECT.
 			object(w, r, "e1", []byte("x"))
 		})
 		s := newStore(t, s3.Config{Endpoint: c.endpoint, Bucket: c.bucket, Addressing: c.addressing, Proxy: f.URL})
-		_, _ = s.Head(t.Context(), "a//b") // what was asked is what counts
+		_, _ = s.Head(t.Context(), "a//b") // only the request matters
 		r := f.requests()[0]
 		if r.Method == http.MethodConnect {
 			if r.Host != c.host+":443" {
@@ -68,12 +67,12 @@ func TestAddressing(t *testing.T) {
 			continue
 		}
 		if r.Host != c.host || r.URL.Path != c.path {
-			t.Errorf("%+v: asked %s for %s", c, r.Host, r.URL.Path)
+			t.Errorf("%+v: host %s, path %s", c, r.Host, r.URL.Path)
 		}
 	}
 }
 
-// AWS is found by its region, also where minio-go has never heard of that.
+// This includes regions that minio-go does not know.
 func TestRegionChoosesTheHost(t *testing.T) {
 	for _, c := range []struct{ endpoint, region, host string }{
 		{"", "", "data.s3.us-east-1.amazonaws.com:443"},
@@ -87,8 +86,8 @@ func TestRegionChoosesTheHost(t *testing.T) {
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { w.WriteHeader(502) })
 		s := newStore(t, s3.Config{Endpoint: c.endpoint, Region: c.region, Proxy: f.URL})
-		_, _ = s.Head(t.Context(), "key")                  // both end at the proxy;
-		_, _ = s.List(t.Context(), objstore.ListRequest{}) // where they were bound for counts
+		_, _ = s.Head(t.Context(), "key") // only the requests matter
+		_, _ = s.List(t.Context(), objstore.ListRequest{})
 		for _, r := range f.requests() {
 			if r.Method != http.MethodConnect || (c.host != "" && r.Host != c.host) || r.Host != f.requests()[0].Host {
 				t.Errorf("%+v: %s %s", c, r.Method, r.Host)
@@ -97,12 +96,10 @@ func TestRegionChoosesTheHost(t *testing.T) {
 	}
 }
 
-// Without a region in the configuration the server's word is taken, by its code
-// or, on a HEAD, by its header.
 func TestRegionIsLearned(t *testing.T) {
 	for name, wrong := range map[string]func(w http.ResponseWriter, r *http.Request){
 		"by code": func(w http.ResponseWriter, _ *http.Request) {
-			refuse(w, 400, "AuthorizationHeaderMalformed", "<Region>eu-west-3</Region>")
+			writeError(w, 400, "AuthorizationHeaderMalformed", "<Region>eu-west-3</Region>")
 		},
 		"by header": func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Amz-Bucket-Region", "eu-west-3")
@@ -110,7 +107,7 @@ func TestRegionIsLearned(t *testing.T) {
 		},
 		"by redirect": func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("X-Amz-Bucket-Region", "eu-west-3")
-			refuse(w, 301, "PermanentRedirect", "<Endpoint>elsewhere</Endpoint>")
+			writeError(w, 301, "PermanentRedirect", "<Endpoint>elsewhere</Endpoint>")
 		},
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
@@ -128,28 +125,29 @@ func TestRegionIsLearned(t *testing.T) {
 		}
 		want := 3
 		if name == "by code" {
-			want = 5 // the answer to a HEAD has no code: a GET found it, and was made again
+			want = 4 // a GET finds the region and is sent again
 		}
 		if n := len(f.requests()); n != want {
 			t.Errorf("%s: %d requests for two HEADs, want %d", name, n, want)
 		}
 	}
-	// A region that could become another host's name is not believed.
+	// A region that would change the host is rejected.
 	f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
-		refuse(w, 400, "AuthorizationHeaderMalformed", "<Region>x.evil.example/</Region>")
+		writeError(w, 400, "AuthorizationHeaderMalformed", "<Region>x.evil.example/</Region>")
 	})
 	if _, err := get(t, newStore(t, s3.Config{Endpoint: f.URL}), 0, 1); !errors.Is(err, objstore.ErrInvalid) || len(f.requests()) != 1 {
 		t.Errorf("%v after %d requests", err, len(f.requests()))
 	}
 }
 
-func TestRefusalsHaveClasses(t *testing.T) {
+func TestErrorClasses(t *testing.T) {
 	for _, c := range []struct {
 		status int
 		code   string
 		get    objstore.Class
 		list   objstore.Class
 	}{
+		{404, "KMS.NotFoundException", objstore.ClassInvalid, objstore.ClassNoBucket},
 		{404, "NoSuchKey", objstore.ClassChanged, objstore.ClassNoBucket},
 		{404, "NoSuchBucket", objstore.ClassNoBucket, objstore.ClassNoBucket},
 		{404, "", objstore.ClassChanged, objstore.ClassInvalid},
@@ -179,7 +177,7 @@ func TestRefusalsHaveClasses(t *testing.T) {
 				w.WriteHeader(c.status)
 				return
 			}
-			refuse(w, c.status, c.code, "")
+			writeError(w, c.status, c.code, "")
 		})
 		s := newStore(t, s3.Config{Endpoint: f.URL})
 		_, err := get(t, s, 0, 1)
@@ -187,7 +185,7 @@ func TestRefusalsHaveClasses(t *testing.T) {
 			t.Errorf("get, %d %s: %v, want %v", c.status, c.code, err, c.get)
 		}
 		if c.code != "" && !strings.Contains(err.Error(), c.code) {
-			t.Errorf("%v does not say %s", err, c.code)
+			t.Errorf("%v does not contain %s", err, c.code)
 		}
 		_, err = s.List(t.Context(), objstore.ListRequest{})
 		if objstore.ClassOf(err) != c.list {
@@ -196,20 +194,20 @@ func TestRefusalsHaveClasses(t *testing.T) {
 	}
 }
 
-// The answer to a HEAD has no body; the reason is found out by a GET.
-func TestHeadExplainsRefusals(t *testing.T) {
+// A HEAD response has no body, so a GET fetches the error code.
+func TestHeadErrorReason(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodHead {
 			w.WriteHeader(403)
 			return
 		}
-		refuse(w, 403, "InvalidAccessKeyId", "")
+		writeError(w, 403, "InvalidAccessKeyId", "")
 	})
 	s := newStore(t, s3.Config{Endpoint: f.URL})
 	if _, err := s.Head(t.Context(), "key"); !errors.Is(err, objstore.ErrCredentials) {
 		t.Errorf("%v", err)
 	}
-	// MinIO repeats the code in a header.
+	// MinIO sends the code in a header.
 	minio := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("X-Minio-Error-Code", "NoSuchBucket")
 		w.WriteHeader(404)
@@ -226,7 +224,7 @@ func TestHeadExplainsRefusals(t *testing.T) {
 	}
 }
 
-func TestThrottlingSaysHowLong(t *testing.T) {
+func TestRetryAfter(t *testing.T) {
 	for header, want := range map[string]time.Duration{
 		"":   0,
 		"7":  7 * time.Second,
@@ -236,7 +234,7 @@ func TestThrottlingSaysHowLong(t *testing.T) {
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Retry-After", header)
-			refuse(w, 503, "SlowDown", "")
+			writeError(w, 503, "SlowDown", "")
 		})
 		_, err := get(t, newStore(t, s3.Config{Endpoint: f.URL}), 0, 1)
 		var th *objstore.ThrottledError
@@ -249,7 +247,7 @@ func TestThrottlingSaysHowLong(t *testing.T) {
 func TestClockSkewIsNamed(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Date", time.Now().Add(-3*time.Hour).UTC().Format(http.TimeFormat))
-		w.WriteHeader(403) // as the answer to a HEAD
+		w.WriteHeader(403) // without a body, as for a HEAD
 	})
 	_, err := newStore(t, s3.Config{Endpoint: f.URL}).Head(t.Context(), "key")
 	if !errors.Is(err, objstore.ErrClockSkew) || !strings.Contains(err.Error(), "3h0m") {
@@ -263,6 +261,7 @@ func TestConfigIsChecked(t *testing.T) {
 		word string
 	}{
 		{s3.Config{Bucket: ""}, "bucket"},
+		{s3.Config{Bucket: "data", Region: "evil.example.com/"}, "region"},
 		{s3.Config{Bucket: "a/b"}, "bucket"},
 		{s3.Config{Bucket: "x--use1-az4--x-s3"}, "directory"},
 		{s3.Config{Bucket: "data", Endpoint: "s3.example.com"}, "http"},
@@ -273,12 +272,9 @@ func TestConfigIsChecked(t *testing.T) {
 		{s3.Config{Bucket: "data", Credentials: s3.Credentials{Source: "vault"}}, "vault"},
 		{s3.Config{Bucket: "data", Credentials: s3.Credentials{AccessKey: "x"}}, "secret key"},
 	} {
-		err := c.cfg.Validate()
+		_, err := s3.New(c.cfg)
 		if !errors.Is(err, objstore.ErrInvalid) || !strings.Contains(err.Error(), c.word) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%+v: %v", c.cfg, err)
-		}
-		if _, err := s3.New(c.cfg); err == nil {
-			t.Errorf("%+v: accepted", c.cfg)
 		}
 	}
 	for endpoint, want := range map[string]string{

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// newTransport returns the connections to one endpoint. HTTP/1.1 only: each
-// range has a connection of its own, where HTTP/2 would share one window.
+// newTransport returns a transport for one endpoint. It uses HTTP/1.1, because HTTP/2 would put all
+// ranges on one TCP connection.
 func newTransport(cfg Config) (*http.Transport, error) {
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
@@ -38,7 +38,7 @@ func newTransport(cfg Config) (*http.Transport, error) {
 		}
 		proxy = http.ProxyURL(u)
 	}
-	dialer := &net.Dialer{Timeout: cfg.DialTimeout, KeepAlive: 15 * time.Second}
+	dialer := &net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second}
 	if cfg.RefuseLocal {
 		dialer.Control = refuseLocal
 	}
@@ -48,20 +48,20 @@ func newTransport(cfg Config) (*http.Transport, error) {
 		Proxy:                  proxy,
 		DialContext:            dialer.DialContext,
 		TLSClientConfig:        tlsConfig,
-		TLSHandshakeTimeout:    cfg.DialTimeout,
+		TLSHandshakeTimeout:    dialTimeout,
 		ResponseHeaderTimeout:  cfg.StallTimeout,
 		ExpectContinueTimeout:  time.Second,
-		IdleConnTimeout:        55 * time.Second, // most servers and balancers drop after 60 s
-		MaxIdleConns:           cfg.MaxIdleConns,
-		MaxIdleConnsPerHost:    cfg.MaxIdleConns,
-		ReadBufferSize:         128 << 10, // bytes; fewer system calls on bodies of 8 MiB
+		IdleConnTimeout:        55 * time.Second, // most servers close after 60 s
+		MaxIdleConns:           maxIdleConns,
+		MaxIdleConnsPerHost:    maxIdleConns,
+		ReadBufferSize:         128 << 10, // fewer system calls for large bodies
 		MaxResponseHeaderBytes: 1 << 20,
-		DisableCompression:     true, // a range of a compressed body is not a range of the object
+		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
 	}, nil
 }
 
-// certPool returns the system's certificates and those of a file.
+// certPool returns the system certificates plus those in file.
 func certPool(file string) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(file)
 	if err != nil {
@@ -77,47 +77,45 @@ func certPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// maxErrorBytes bounds what is read of the body of a refusal.
+// maxErrorBytes bounds the body of an error response.
 const maxErrorBytes = 64 << 10
 
-// exchange is one request and what came of it.
+// An exchange is the outcome of one HTTP request.
 type exchange struct {
-	status  int // 0 when there was no answer
-	header  http.Header
-	body    io.ReadCloser // of a good answer
-	refusal []byte        // body of another answer, at most maxErrorBytes
-	err     error         // why there was no answer
+	status    int // 0 without a response
+	header    http.Header
+	body      io.ReadCloser // of a 2xx response
+	errorBody []byte        // of any other response
+	err       error         // why there is no response
 }
 
-// failed reports whether there is no good answer.
+// failed reports whether x lacks a 2xx response.
 func (x *exchange) failed() bool { return x.err != nil || x.status < 200 || x.status > 299 }
 
-// drop closes the body of a good answer that nobody wants.
-func (x *exchange) drop() {
+// discard closes the response body.
+func (x *exchange) discard() {
 	if x.body != nil {
-		_ = x.body.Close() // nothing was written
+		_ = x.body.Close() // read-only
 	}
 }
 
 type exchangeKey struct{}
 
-// withExchange makes the tap fill in x for the request that carries the context.
+// withExchange returns a context that makes the recorder fill in x.
 func withExchange(ctx context.Context, x *exchange) context.Context {
 	return context.WithValue(ctx, exchangeKey{}, x)
 }
 
-// errStalled says that a server stopped sending. It is transient.
-var errStalled = errors.New("the server sent nothing for too long")
+var errStalled = errors.New("response stalled")
 
-// tap is the transport below minio-go and below our own requests: it notes what
-// the server said, reads refusals whole, watches bodies, and drops cookies.
-type tap struct {
+// A recorder is a transport that saves each response in the request's exchange. It also enforces
+// the stall timeout and drops cookies, which minio-go would otherwise send back.
+type recorder struct {
 	base  *http.Transport
 	stall time.Duration
 }
 
-// RoundTrip implements http.RoundTripper.
-func (t *tap) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	x, _ := req.Context().Value(exchangeKey{}).(*exchange)
 	if x == nil {
 		x = new(exchange)
@@ -136,23 +134,22 @@ func (t *tap) RoundTrip(req *http.Request) (*http.Response, error) {
 		x.body, res.Body = body, body
 		return res, nil
 	}
-	refusal, err := io.ReadAll(io.LimitReader(body, maxErrorBytes))
-	_ = body.Close() // the answer is a refusal, whole or not
-	if err != nil && len(refusal) == 0 {
+	errorBody, err := io.ReadAll(io.LimitReader(body, maxErrorBytes))
+	_ = body.Close() // a partial error body is still useful
+	if err != nil && len(errorBody) == 0 {
 		x.err = fmt.Errorf("status %d: %w", res.StatusCode, err)
 		return nil, x.err
 	}
-	x.refusal = refusal
-	res.Body = io.NopCloser(bytes.NewReader(refusal))
+	x.errorBody = errorBody
+	res.Body = io.NopCloser(bytes.NewReader(errorBody))
 	return res, nil
 }
 
-// watchedBody ends a body that yields nothing for stall. The time runs only
-// while somebody reads.
+// watchedBody aborts a Read that blocks for longer than stall.
 type watchedBody struct {
 	body   io.ReadCloser
 	stall  time.Duration
-	ctx    context.Context // of the caller
+	ctx    context.Context // the caller's
 	cancel context.CancelCauseFunc
 	timer  *time.Timer
 }
@@ -183,9 +180,8 @@ func (b *watchedBody) Close() error {
 	return err
 }
 
-// transient hides from errors.Is that err is about some deadline or
-// cancellation when it is not the caller's: net and net/http call their own
-// timeouts context.DeadlineExceeded, and those may be tried again.
+// transient returns the error of ctx if it is done. Otherwise it hides context errors in err,
+// because net/http reports its own timeouts that way and those should be retried.
 func transient(ctx context.Context, err error) error {
 	if cause := ctx.Err(); cause != nil {
 		return cause

@@ -18,12 +18,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// guarded is an origin that checks who asks, the store of somebody whom it knows, and that
-// of a node that has no credentials for it.
+// guarded is an origin that checks signatures, with one store that has valid credentials and one
+// that does not.
 type guarded struct {
 	*objstoretest.Guard
-	url         string
-	giver, node *s3.Store
+	url          string
+	signer, node *s3.Store
 }
 
 func newGuarded(t *testing.T, keys ...string) guarded {
@@ -48,17 +48,17 @@ func newGuarded(t *testing.T, keys ...string) guarded {
 		transport.CloseIdleConnections()
 	})
 	g.url = front.URL
-	g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
+	g.SetUser("SIGNER", objstoretest.User{Secret: "secret", Token: "the token"})
 	cfg := s3.Config{Endpoint: front.URL, Bucket: "data", Region: "eu-x-1"}
-	cfg.Credentials = s3.Credentials{AccessKey: "GIVER", SecretKey: "giver's", SessionToken: "the token"}
-	g.giver = newStore(t, cfg)
+	cfg.Credentials = s3.Credentials{AccessKey: "SIGNER", SecretKey: "secret", SessionToken: "the token"}
+	g.signer = newStore(t, cfg)
 	cfg.Credentials, cfg.Region = s3.Credentials{AccessKey: "NODE", SecretKey: "unknown"}, ""
 	g.node = newStore(t, cfg)
 	return g
 }
 
-// granted returns the node's store with what the giver signed.
-func (g guarded) granted(t *testing.T, sign func() (string, error)) objstore.Store {
+// presigned returns the node's store for the URL that sign returns.
+func (g guarded) presigned(t *testing.T, sign func() (string, error)) objstore.Store {
 	t.Helper()
 	u, err := sign()
 	if err != nil {
@@ -67,21 +67,19 @@ func (g guarded) granted(t *testing.T, sign func() (string, error)) objstore.Sto
 	return g.node.WithPresignedURL(chunk.NewPresignedURL(u))
 }
 
-// What one may read another may ask for with a grant: a range of a version, a description, a
-// page, whatever the names.
-func TestGrantsAreUsed(t *testing.T) {
+func TestPresignedRequests(t *testing.T) {
 	keys := []string{"a b/c+d", "a b/ü~%41", "x"}
 	g := newGuarded(t, keys...)
 	for _, key := range keys {
-		want, err := g.giver.Head(t.Context(), key)
+		want, err := g.signer.Head(t.Context(), key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		info, err := g.granted(t, func() (string, error) { return g.giver.PresignHead(t.Context(), key, time.Minute) }).Head(t.Context(), key)
+		info, err := g.presigned(t, func() (string, error) { return g.signer.PresignHead(t.Context(), key, time.Minute) }).Head(t.Context(), key)
 		if err != nil || info != want {
 			t.Errorf("head %q: %+v, %v", key, info, err)
 		}
-		s := g.granted(t, func() (string, error) { return g.giver.Presign(t.Context(), key, want.ETag, time.Minute) })
+		s := g.presigned(t, func() (string, error) { return g.signer.Presign(t.Context(), key, want.ETag, time.Minute) })
 		for off := int64(0); off < 9; off += 4 {
 			body, err := s.Get(t.Context(), key, want.ETag, off, 2)
 			if err != nil {
@@ -98,7 +96,7 @@ func TestGrantsAreUsed(t *testing.T) {
 	}
 	var names []string
 	for req := (objstore.ListRequest{Prefix: "a b/", Limit: 1}); ; {
-		page, err := g.granted(t, func() (string, error) { return g.giver.PresignList(t.Context(), req, time.Minute) }).List(t.Context(), req)
+		page, err := g.presigned(t, func() (string, error) { return g.signer.PresignList(t.Context(), req, time.Minute) }).List(t.Context(), req)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,40 +111,39 @@ func TestGrantsAreUsed(t *testing.T) {
 		t.Errorf("listed %q", names)
 	}
 	for _, a := range g.Requests() {
-		if a.User != "GIVER" {
+		if a.User != "SIGNER" {
 			t.Errorf("%+v", a)
 		}
 	}
 }
 
-// A grant is good for its question alone, and only at the endpoint that the node was told:
-// what is not is refused before anybody is asked.
-func TestGrantsLeadNowhereElse(t *testing.T) {
+// A URL that does not match the request is rejected before anything is sent.
+func TestPresignedURLMustMatchRequest(t *testing.T) {
 	g := newGuarded(t, "k", "other")
-	good, err := g.giver.Presign(t.Context(), "k", "e", time.Minute)
+	good, err := g.signer.Presign(t.Context(), "k", "e", time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
-	list, err := g.giver.PresignList(t.Context(), objstore.ListRequest{Prefix: "p/"}, time.Minute)
+	list, err := g.signer.PresignList(t.Context(), objstore.ListRequest{Prefix: "p/"}, time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
 	elsewhere := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { object(w, r, "e", []byte("x")) })
 	for name, u := range map[string]string{
-		"nothing":          "",
-		"no URL":           "http://\x7f",
-		"another host":     strings.Replace(good, g.url, elsewhere.URL, 1),
-		"another scheme":   strings.Replace(good, "http://", "https://", 1),
-		"a user":           strings.Replace(good, "http://", "http://u@", 1),
-		"another key":      strings.Replace(good, "/data/k?", "/data/other?", 1),
-		"another bucket":   strings.Replace(good, "/data/k?", "/secret/k?", 1),
-		"dots":             strings.Replace(good, "/data/k?", "/data/../data/k?", 1),
-		"another question": good + "&acl=",
-		"a list":           list,
-		"twice":            good + "&X-Amz-Date=20200101T000000Z",
-		"a header":         strings.Replace(good, "SignedHeaders=host", "SignedHeaders=host%3Bcookie", 1),
-		"a fragment":       good + "#x",
-		"broken query":     good + "&%zz",
+		"nothing":        "",
+		"no URL":         "http://\x7f",
+		"another host":   strings.Replace(good, g.url, elsewhere.URL, 1),
+		"another scheme": strings.Replace(good, "http://", "https://", 1),
+		"a user":         strings.Replace(good, "http://", "http://u@", 1),
+		"another key":    strings.Replace(good, "/data/k?", "/data/other?", 1),
+		"another bucket": strings.Replace(good, "/data/k?", "/secret/k?", 1),
+		"dots":           strings.Replace(good, "/data/k?", "/data/../data/k?", 1),
+		"another query":  good + "&acl=",
+		"a list":         list,
+		"twice":          good + "&X-Amz-Date=20200101T000000Z",
+		"a header":       strings.Replace(good, "SignedHeaders=host", "SignedHeaders=host%3Bcookie", 1),
+		"a fragment":     good + "#x",
+		"broken query":   good + "&%zz",
 	} {
 		if _, err := g.node.WithPresignedURL(chunk.NewPresignedURL(u)).Get(t.Context(), "k", "e", 0, 1); !errors.Is(err, objstore.ErrCredentials) {
 			t.Errorf("%s: %v", name, err)
@@ -160,29 +157,28 @@ func TestGrantsLeadNowhereElse(t *testing.T) {
 	}
 }
 
-// What is wrong with a grant is not what its giver may do: it is another class of error, so
-// that the giver asks himself. Nothing of a grant gets into an error.
-func TestGrantsThatAreRefused(t *testing.T) {
+// A bad URL is ErrCredentials, so that the signer retries with its own credentials.
+func TestPresignedURLErrors(t *testing.T) {
 	g := newGuarded(t, "k")
-	info, err := g.giver.Head(t.Context(), "k")
+	info, err := g.signer.Head(t.Context(), "k")
 	if err != nil {
 		t.Fatal(err)
 	}
-	may := objstoretest.User{Secret: "giver's", Token: "the token"}
+	user := objstoretest.User{Secret: "secret", Token: "the token"}
 	for name, c := range map[string]struct {
 		change func()
 		class  error
 	}{
-		"expired":           {func() { g.SetClockSkew(10 * time.Minute) }, objstore.ErrCredentials},
-		"of a fast clock":   {func() { g.SetClockSkew(-20 * time.Minute) }, objstore.ErrCredentials},
-		"of a lost user":    {func() { g.RemoveUser("GIVER") }, objstore.ErrCredentials},
-		"broken":            {func() { g.SetUser("GIVER", objstoretest.User{Secret: "new", Token: "the token"}) }, objstore.ErrCredentials},
-		"of who may not":    {func() { may.Allow = func(objstore.Op, string) bool { return false }; g.SetUser("GIVER", may) }, objstore.ErrPermission},
-		"of an old session": {func() { g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "next"}) }, objstore.ErrCredentials},
+		"expired":       {func() { g.SetClockSkew(10 * time.Minute) }, objstore.ErrCredentials},
+		"fast clock":    {func() { g.SetClockSkew(-20 * time.Minute) }, objstore.ErrCredentials},
+		"deleted user":  {func() { g.RemoveUser("SIGNER") }, objstore.ErrCredentials},
+		"broken":        {func() { g.SetUser("SIGNER", objstoretest.User{Secret: "new", Token: "the token"}) }, objstore.ErrCredentials},
+		"access denied": {func() { user.Allow = func(objstore.Op, string) bool { return false }; g.SetUser("SIGNER", user) }, objstore.ErrPermission},
+		"old session":   {func() { g.SetUser("SIGNER", objstoretest.User{Secret: "secret", Token: "next"}) }, objstore.ErrCredentials},
 	} {
 		g.SetClockSkew(0)
-		g.SetUser("GIVER", objstoretest.User{Secret: "giver's", Token: "the token"})
-		u, err := g.giver.Presign(t.Context(), "k", info.ETag, 5*time.Minute)
+		g.SetUser("SIGNER", objstoretest.User{Secret: "secret", Token: "the token"})
+		u, err := g.signer.Presign(t.Context(), "k", info.ETag, 5*time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -201,9 +197,8 @@ func TestGrantsThatAreRefused(t *testing.T) {
 	}
 }
 
-// A server that cannot be reached, or that answers in the words of the request, does not get a
-// grant into an error either.
-func TestGrantsAreNotQuoted(t *testing.T) {
+// Errors never contain the signature, even if the server echoes it.
+func TestPresignedURLIsRedacted(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusForbidden)
 		_, _ = io.WriteString(w, "<Error><Code>AccessDenied</Code><Message>no: "+r.URL.RawQuery[len(r.URL.RawQuery)-90:]+"</Message></Error>")
@@ -227,10 +222,10 @@ func TestGrantsAreNotQuoted(t *testing.T) {
 	check("unreachable")
 }
 
-// The region that a grant for AWS was signed for chooses among the hosts of AWS, and no other.
-func TestGrantsOfAWS(t *testing.T) {
-	giver := newStore(t, s3.Config{Bucket: "bucket", Region: "eu-west-1", Credentials: s3.Credentials{AccessKey: "K", SecretKey: "s"}})
-	u, err := giver.Presign(t.Context(), "k", "e", time.Minute)
+// On AWS, a presigned URL may name only the host of its signing region.
+func TestPresignedURLOnAWS(t *testing.T) {
+	signer := newStore(t, s3.Config{Bucket: "bucket", Region: "eu-west-1", Credentials: s3.Credentials{AccessKey: "K", SecretKey: "s"}})
+	u, err := signer.Presign(t.Context(), "k", "e", time.Minute)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -240,7 +235,7 @@ func TestGrantsOfAWS(t *testing.T) {
 	node := newStore(t, s3.Config{Bucket: "bucket", Proxy: "http://127.0.0.1:1", Credentials: s3.Credentials{Source: s3.SourceAnonymous}})
 	for _, c := range []struct {
 		u    string
-		asks bool
+		sent bool
 	}{
 		{u, true},
 		{strings.Replace(u, "s3.eu-west-1.amazonaws.com", "s3.eu-west-2.amazonaws.com", 1), false},
@@ -248,8 +243,8 @@ func TestGrantsOfAWS(t *testing.T) {
 		{strings.Replace(u, "bucket.s3", "other.s3", 1), false},
 	} {
 		_, err := node.WithPresignedURL(chunk.NewPresignedURL(c.u)).Get(t.Context(), "k", "e", 0, 1)
-		if asks := err != nil && !errors.Is(err, objstore.ErrCredentials); asks != c.asks {
-			t.Errorf("asks %v: %v", asks, err)
+		if sent := err != nil && !errors.Is(err, objstore.ErrCredentials); sent != c.sent {
+			t.Errorf("request sent = %v: %v", sent, err)
 		}
 	}
 }

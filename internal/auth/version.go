@@ -1,0 +1,57 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+type versionKey struct {
+	identity chunk.Identity
+	object   chunk.ObjectID
+}
+
+// AuthorizeVersion checks that p may read the object version in info, which need not be current and
+// may come from an untrusted source such as a snapshot manifest. It returns the age of the
+// authorization, at most [Principal.AuthTTL]. It does nothing if that is zero.
+//
+// A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
+// is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
+// no longer has the version.
+func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.Metadata, info objstore.Info) (time.Duration, error) {
+	ttl := p.AuthTTL()
+	if ttl == 0 || info.Size == 0 {
+		return 0, nil
+	}
+	access := p.Access()
+	key := versionKey{access.Identity, p.bucket.Object(info).ID()}
+	if at, ok := p.auth.versions.Get(key); ok && time.Since(at) < ttl {
+		return time.Since(at), nil
+	}
+	current, age, err := m.Head(ctx, objstore.Query{Bucket: p.bucket, Access: access, MaxAge: ttl}, info.Key)
+	switch {
+	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
+		return age, nil
+	case err != nil && !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrPermission):
+		return 0, err
+	}
+	store, err := p.auth.pool.Open(ctx, p.bucket, access)
+	if err != nil {
+		return 0, err
+	}
+	start := time.Now()
+	body, err := store.Get(ctx, info.Key, info.ETag, 0, 1)
+	if err != nil {
+		return 0, err
+	}
+	defer body.Close()
+	if _, err := io.Copy(io.Discard, body); err != nil {
+		return 0, err
+	}
+	p.auth.versions.Add(key, start)
+	return 0, nil
+}

@@ -1,0 +1,76 @@
+package objstore
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A Bucket names an S3 bucket or the root of a directory origin, in one of two cache scopes.
+//
+// The private scope holds only data fetched with the node's identity, so that identity may read it
+// without a check. The shared scope holds data fetched by any identity, so every reader must be
+// authorized by the origin. The scope is part of Origin and therefore of every cache key.
+type Bucket struct {
+	Origin string // canonical endpoint URL, followed by "#shared" in the shared scope
+	Name   string // "" for a directory origin
+}
+
+const sharedSuffix = "#shared"
+
+// Shared returns b in the shared scope. Directory origins have only the private scope.
+func (b Bucket) Shared() Bucket {
+	if b.Name != "" && !b.IsShared() {
+		b.Origin += sharedSuffix
+	}
+	return b
+}
+
+// IsShared reports whether b is in the shared scope.
+func (b Bucket) IsShared() bool { return b.Name != "" && strings.HasSuffix(b.Origin, sharedSuffix) }
+
+// Endpoint returns the URL in a [Bucket.Origin], without the scope.
+func Endpoint(origin string) string { return strings.TrimSuffix(origin, sharedSuffix) }
+
+// Object returns the object version in b that info describes.
+func (b Bucket) Object(info Info) chunk.Object {
+	return chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: info.Key, ETag: info.ETag, Size: info.Size}
+}
+
+// Origins opens buckets.
+type Origins interface {
+	// Open returns a store that reads b with the credentials of a.Identity. If this node does not
+	// have them, the store uses a.Presigned and can make only the request that it was signed for.
+	// There is no default identity.
+	//
+	// Open returns [ErrInvalid] for an origin that is not configured, and [ErrCredentials] if a is
+	// not usable on this node.
+	Open(ctx context.Context, b Bucket, a chunk.Access) (Store, error)
+}
+
+// A Query holds the parameters common to all [Metadata] requests.
+type Query struct {
+	Bucket Bucket
+	// MaxAge bounds the time since the origin was queried. Zero requires an origin request that
+	// starts after the call.
+	MaxAge time.Duration
+	// AllowStale permits a response older than MaxAge while the origin is unreachable. It must
+	// not be set if the response serves as authorization.
+	AllowStale bool
+	// Access identifies the requester. Responses are shared only within one identity.
+	Access chunk.Access
+	// Hops counts the nodes that have forwarded the query.
+	Hops int
+}
+
+// Metadata serves object metadata from a cache, a peer or the origin. It returns the same error
+// classes as [Store]. Callers must not modify a response.
+type Metadata interface {
+	// Head returns the current version of key and the age of the response. An [ErrNotExist]
+	// response also has an age.
+	Head(ctx context.Context, q Query, key string) (Info, time.Duration, error)
+	// List returns one page of a listing and its age.
+	List(ctx context.Context, q Query, req ListRequest) (Page, time.Duration, error)
+}

@@ -1,0 +1,233 @@
+package s3_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantContent reads an object both directly and through a presigned URL.
+func wantContent(t *testing.T, s *s3.Store, info objstore.Info, want string) {
+	t.Helper()
+	read := func(store objstore.Store) {
+		t.Helper()
+		body, err := store.Get(t.Context(), info.Key, info.ETag, 1, info.Size-1)
+		check(t, err)
+		defer body.Close()
+		if got, err := io.ReadAll(body); err != nil || string(got) != want[1:] {
+			t.Errorf("Get(%q) = %q, %v, want %q", info.Key, got, err, want[1:])
+		}
+	}
+	read(s)
+	signed, err := s.Presign(t.Context(), info.Key, info.ETag, time.Minute)
+	check(t, err)
+	read(s.WithPresignedURL(chunk.NewPresignedURL(signed)))
+}
+
+const digest = `"9e107d9d372bb6826bd81d3542a419d6"`
+
+var modified = time.Date(2024, 2, 29, 10, 11, 12, 0, time.UTC)
+
+func serveContent(w http.ResponseWriter, r *http.Request, etag string, modTime time.Time, data string) {
+	if etag != "" {
+		w.Header().Set("ETag", etag)
+	}
+	http.ServeContent(w, r, "", modTime, strings.NewReader(data))
+}
+
+// status200 reports partial content with status 200.
+type status200 struct{ http.ResponseWriter }
+
+func (status200) WriteHeader(int) {}
+
+func TestDialectsThatWork(t *testing.T) {
+	type dialect struct {
+		etag       string
+		headStatus int
+		ranges200  bool
+		getOffset  time.Duration // of Last-Modified in GET responses
+	}
+	for name, d := range map[string]dialect{
+		"ranges with status 200": {etag: digest, ranges200: true},
+		"no ETag":                {},
+		"weak ETag":              {etag: "W/" + digest},
+		"unquoted ETag":          {etag: "abc"},
+		"rounded time":           {etag: digest, getOffset: time.Second},
+		"HEAD 400":               {etag: digest, headStatus: 400},
+		"HEAD 307":               {etag: digest, headStatus: 307},
+		"HEAD 405":               {etag: digest, headStatus: 405},
+		"HEAD 501":               {etag: digest, headStatus: 501},
+		"HEAD without headers":   {etag: digest, headStatus: 200},
+	} {
+		t.Run(name, func(t *testing.T) {
+			const content = "<Error><Code>NoSuchKey</Code></Error>" // an object may look like an error
+			f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+				switch {
+				case r.Method == http.MethodHead && d.headStatus != 0:
+					w.WriteHeader(d.headStatus)
+				case r.Method == http.MethodHead:
+					serveContent(w, r, d.etag, modified, content)
+				case d.ranges200:
+					serveContent(status200{w}, r, d.etag, modified, content)
+				default:
+					serveContent(w, r, d.etag, modified.Add(d.getOffset), content)
+				}
+			})
+			s := newStore(t, s3.Config{Endpoint: f.URL})
+			info, err := s.Head(t.Context(), "key")
+			check(t, err)
+			wantContent(t, s, info, content)
+		})
+	}
+}
+
+func TestOverwriteWithSameETag(t *testing.T) {
+	for etag, after := range map[string]time.Duration{
+		"": time.Second, `"00000000000000000000000000000000-1"`: time.Second, digest: 2 * time.Second,
+	} {
+		var overwritten atomic.Bool
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			if overwritten.Load() {
+				serveContent(w, r, etag, modified.Add(after), "new")
+			} else {
+				serveContent(w, r, etag, modified, "old")
+			}
+		})
+		for _, trust := range []bool{false, true} {
+			overwritten.Store(false)
+			s := newStore(t, s3.Config{Endpoint: f.URL, TrustETags: trust})
+			old, err := s.Head(t.Context(), "key")
+			check(t, err)
+			overwritten.Store(true)
+			current, err := s.Head(t.Context(), "key")
+			check(t, err)
+			wantContent(t, s, current, "new")
+			if same := old.ETag == current.ETag; same != (trust && etag != "") {
+				t.Errorf("ETag %s, trusted %v: tags %q and %q", etag, trust, old.ETag, current.ETag)
+			} else if !same {
+				if _, err := s.Get(t.Context(), "key", old.ETag, 0, 1); !errors.Is(err, objstore.ErrChanged) {
+					t.Errorf("ETag %s: Get of the old version: %v, want ErrChanged", etag, err)
+				}
+			}
+		}
+	}
+}
+
+func TestUnreadableObjectIsNotMissing(t *testing.T) {
+	for want, handler := range map[string]http.HandlerFunc{
+		"InvalidRequest": func(w http.ResponseWriter, _ *http.Request) { writeError(w, 400, "InvalidRequest", "") }, // SSE-C
+		"other.example":  http.RedirectHandler("http://other.example/key", 307).ServeHTTP,
+		"Last-Modified":  func(w http.ResponseWriter, r *http.Request) { serveContent(w, r, "", time.Time{}, "data") },
+	} {
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { handler(w, r) })
+		_, err := newStore(t, s3.Config{Endpoint: f.URL}).Head(t.Context(), "key")
+		if objstore.ClassOf(err) != objstore.ClassInvalid || !strings.Contains(err.Error(), want) {
+			t.Errorf("Head: %v, want ErrInvalid mentioning %q", err, want)
+		}
+	}
+}
+
+func TestErrorWithStatus200(t *testing.T) {
+	for code, want := range map[string]objstore.Class{
+		"InternalError": objstore.ClassTransient, "SlowDown": objstore.ClassThrottled, "AccessDenied": objstore.ClassPermission,
+	} {
+		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { writeError(w, 200, code, "") })
+		s := newStore(t, s3.Config{Endpoint: f.URL})
+		_, getErr := get(t, s, 0, 10)
+		_, headErr := s.Head(t.Context(), "key")
+		for _, err := range []error{getErr, headErr} {
+			if objstore.ClassOf(err) != want || !strings.Contains(err.Error(), code) {
+				t.Errorf("%s: %v, want class %v", code, err, want)
+			}
+		}
+	}
+}
+
+func TestEmptyListingWithStatus404(t *testing.T) {
+	for _, c := range []struct {
+		code       string
+		rootStatus int
+		want       objstore.Class
+	}{
+		{"NoSuchKey", 403, objstore.ClassOK},
+		{"", 200, objstore.ClassOK},
+		{"", 403, objstore.ClassOK},
+		{"NoSuchBucket", 200, objstore.ClassOK},
+		{"NoSuchBucket", 403, objstore.ClassNoBucket},
+		{"", 404, objstore.ClassInvalid},
+		{"", 500, objstore.ClassTransient},
+	} {
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			if r.FormValue("prefix") != "" {
+				writeError(w, 404, c.code, "")
+				return
+			}
+			w.WriteHeader(c.rootStatus)
+			page(w, entry("key"))
+		})
+		names, err := all(t, newStore(t, s3.Config{Endpoint: f.URL}), objstore.ListRequest{Prefix: "key/"})
+		if objstore.ClassOf(err) != c.want || len(names) != 0 {
+			t.Errorf("%+v: List = %q, %v", c, names, err)
+		}
+	}
+}
+
+func listVersions(t *testing.T, s *s3.Store) (infos []objstore.Info, err error) {
+	for req := (objstore.ListRequest{Limit: 2}); ; {
+		page, err := s.ListVersions(t.Context(), req)
+		if infos, req.Token = append(infos, page.Objects...), page.Next; req.Token == "" {
+			return infos, err
+		}
+	}
+}
+
+func TestVersionIDs(t *testing.T) {
+	version := func(key, id string, latest bool) string {
+		return strings.ReplaceAll(strings.Replace(entry(key), "<Size>",
+			fmt.Sprintf("<VersionId>%s</VersionId><IsLatest>%v</IsLatest><Size>", id, latest), 1), "Contents", "Version")
+	}
+	const document = "<ListVersionsResult><EncodingType>url</EncodingType>%s</ListVersionsResult>"
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		switch q := r.URL.Query(); {
+		case !q.Has("versions"):
+			serveContent(w, r, `"e-1"`, modified, q.Get("versionId"))
+		case q.Get("key-marker") == "a b" && q.Get("version-id-marker") == "id+/1":
+			fmt.Fprintf(w, document, version("a+b", "id+/0", false)+
+				"<DeleteMarker><Key>b</Key><IsLatest>true</IsLatest></DeleteMarker>"+version("c", "id+/2", true))
+		default:
+			fmt.Fprintf(w, document, version("a+b", "id+/1", true)+
+				"<IsTruncated>true</IsTruncated><NextKeyMarker>a+b</NextKeyMarker><NextVersionIdMarker>id+/1</NextVersionIdMarker>")
+		}
+	})
+	s := newStore(t, s3.Config{Endpoint: f.URL})
+	infos, err := listVersions(t, s)
+	if err != nil || len(infos) != 2 || infos[0].Key != "a b" {
+		t.Fatalf("ListVersions = %v, %v", infos, err)
+	}
+	wantContent(t, s, infos[0], "id+/1")
+	wantContent(t, s, infos[1], "id+/2")
+
+	ignoring := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { page(w, entry("a")) })
+	for _, endpoint := range []string{ignoring.URL, objstoretest.S3Server(t).URL()} {
+		if _, err := listVersions(t, newStore(t, s3.Config{Endpoint: endpoint})); !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("ListVersions without server support: %v, want ErrUnsupported", err)
+		}
+	}
+}

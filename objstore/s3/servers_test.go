@@ -1,0 +1,210 @@
+//go:build conformance
+
+package s3_test
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+const testAccessKey, testSecretKey = "conformance", "conformance-secret"
+
+// TestServers runs the conformance suite against real servers, whose programs must be in PATH.
+func TestServers(t *testing.T) {
+	for _, server := range []struct {
+		name, command string
+		versioned     bool
+		unsupported   string // characters that the server cannot store or list in a key
+	}{
+		{"MinIO", "minio server --quiet --address 127.0.0.1:$PORT --console-address 127.0.0.1:$FREE $DIR", true, ""},
+		{"SeaweedFS", "weed server -ip 127.0.0.1 -ip.bind 127.0.0.1 -dir $DIR -master.volumeSizeLimitMB 64 -volume.max 64" +
+			" -master.telemetry=false -master.port $FREE -master.port.grpc $FREE -volume.port $FREE -volume.port.grpc $FREE" +
+			" -filer.port $FREE -filer.port.grpc $FREE -s3 -s3.port $PORT -s3.port.grpc $FREE", true, ""},
+		{"rclone", "rclone serve s3 --addr 127.0.0.1:$PORT --auth-key " + testAccessKey + "," + testSecretKey + " $DIR", false, ""},
+		{"versitygw", "versitygw --quiet --port 127.0.0.1:$PORT posix $DIR", false, "\x07"},
+	} {
+		t.Run(server.name, func(t *testing.T) {
+			cfg := startServer(t, server.command)
+			buckets := 0
+			newTarget := func(t *testing.T) objstoretest.Target {
+				buckets++
+				cfg.Bucket = fmt.Sprint("bucket", buckets)
+				return remoteTarget(t, cfg, server.unsupported)
+			}
+			objstoretest.TestStore(t, newTarget)
+			t.Run("Versions", func(t *testing.T) {
+				target := newTarget(t)
+				if server.versioned {
+					check(t, minioClient(t, cfg).EnableVersioning(t.Context(), cfg.Bucket))
+				}
+				testVersions(t, target, server.versioned)
+			})
+			t.Run("Presigned", func(t *testing.T) { testPresigned(t, newTarget(t)) })
+			t.Run("Errors", func(t *testing.T) {
+				wrongKey, noBucket := cfg, cfg
+				wrongKey.Credentials.SecretKey, noBucket.Bucket = "wrong", "missing"
+				for cfg, want := range map[s3.Config]error{wrongKey: objstore.ErrCredentials, noBucket: objstore.ErrNoBucket} {
+					if _, err := newStore(t, cfg).List(t.Context(), objstore.ListRequest{Prefix: "p/"}); !errors.Is(err, want) {
+						t.Errorf("List: %v, want %v", err, want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// TestEndpoint runs the suite against an existing service, using the AWS environment and profile.
+// It deletes every object in the bucket named by SHARDWELL_SCRATCH_BUCKET.
+func TestEndpoint(t *testing.T) {
+	cfg := s3.Config{Bucket: os.Getenv("SHARDWELL_SCRATCH_BUCKET")}
+	if cfg.Bucket == "" {
+		t.Fatal("set SHARDWELL_SCRATCH_BUCKET to a bucket whose contents may be deleted")
+	}
+	for _, variable := range originalEnv {
+		name, value, _ := strings.Cut(variable, "=")
+		t.Setenv(name, value)
+	}
+	cfg, err := cfg.WithAWSSettings()
+	check(t, err)
+	cfg.Credentials, err = s3.NewCredentialCache(cfg).Keys(t.Context())
+	check(t, err)
+	objstoretest.TestStore(t, func(t *testing.T) objstoretest.Target { return remoteTarget(t, cfg, "") })
+	testPresigned(t, remoteTarget(t, cfg, ""))
+}
+
+// originalEnv is captured before TestMain clears the AWS variables.
+var originalEnv = os.Environ()
+
+// startServer runs command until the test ends and returns a configuration for it.
+func startServer(t *testing.T, command string) s3.Config {
+	freePort := func() string {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		check(t, err)
+		defer l.Close()
+		return strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
+	}
+	vars := map[string]string{"PORT": freePort(), "DIR": t.TempDir()}
+	args := strings.Fields(os.Expand(command, func(name string) string { return cmp.Or(vars[name], freePort()) }))
+	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+	cmd.Dir = t.TempDir()
+	cmd.Env = []string{"HOME=" + cmd.Dir, "MINIO_UPDATE=off",
+		"MINIO_ROOT_USER=" + testAccessKey, "MINIO_ROOT_PASSWORD=" + testSecretKey,
+		"ROOT_ACCESS_KEY=" + testAccessKey, "ROOT_SECRET_KEY=" + testSecretKey,
+		"AWS_ACCESS_KEY_ID=" + testAccessKey, "AWS_SECRET_ACCESS_KEY=" + testSecretKey}
+	var output bytes.Buffer
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = &output, &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	check(t, cmd.Start())
+	exited := make(chan struct{})
+	go func() {
+		_ = cmd.Wait() // killed when the test ends
+		close(exited)
+	}()
+	t.Cleanup(func() { <-exited })
+	cfg := s3.Config{Endpoint: "http://127.0.0.1:" + vars["PORT"], StallTimeout: time.Minute,
+		Credentials: s3.Credentials{AccessKey: testAccessKey, SecretKey: testSecretKey}}
+	for client := minioClient(t, cfg); client.MakeBucket(t.Context(), "ready", minio.MakeBucketOptions{}) != nil; {
+		select {
+		case <-exited:
+			t.Fatalf("%s exited:\n%s", args[0], &output)
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+	return cfg
+}
+
+func minioClient(t *testing.T, cfg s3.Config) *minio.Client {
+	endpoint, err := cfg.Origin()
+	check(t, err)
+	scheme, host, _ := strings.Cut(endpoint, "://")
+	transport, keys := new(http.Transport), cfg.Credentials
+	t.Cleanup(transport.CloseIdleConnections)
+	client, err := minio.New(host, &minio.Options{
+		Transport: transport, Secure: scheme == "https", Region: cmp.Or(cfg.Region, "us-east-1"),
+		Creds: credentials.NewStaticV4(keys.AccessKey, keys.SecretKey, keys.SessionToken),
+	})
+	check(t, err)
+	return client
+}
+
+// remoteTarget creates or empties cfg.Bucket. It uses only keys that are valid file paths, because
+// most self-hosted servers store objects as files.
+func remoteTarget(t *testing.T, cfg s3.Config, unsupported string) objstoretest.Target {
+	ctx, client := t.Context(), minioClient(t, cfg)
+	if exists, _ := client.BucketExists(ctx, cfg.Bucket); !exists {
+		check(t, client.MakeBucket(ctx, cfg.Bucket, minio.MakeBucketOptions{}))
+	}
+	remove := func(key string) error { return client.RemoveObject(ctx, cfg.Bucket, key, minio.RemoveObjectOptions{}) }
+	for o := range client.ListObjectsIter(ctx, cfg.Bucket, minio.ListObjectsOptions{Recursive: true}) {
+		check(t, cmp.Or(o.Err, remove(o.Key)))
+	}
+	return objstoretest.Target{
+		Store:  newStore(t, cfg),
+		Delete: remove,
+		Put: func(key string, data []byte) error {
+			_, err := client.PutObject(ctx, cfg.Bucket, key, bytes.NewReader(data), int64(len(data)),
+				minio.PutObjectOptions{DisableContentSha256: true})
+			return err
+		},
+		SupportsKey: func(key string) bool {
+			return fs.ValidPath(key) && key != "." && key != "a" && !strings.ContainsAny(key, unsupported)
+		},
+	}
+}
+
+func testPresigned(t *testing.T, target objstoretest.Target) {
+	s := target.Store.(*s3.Store)
+	check(t, target.Put("a b+ü", []byte("data")))
+	signed, err := s.PresignHead(t.Context(), "a b+ü", time.Minute)
+	check(t, err)
+	info, err := s.WithPresignedURL(chunk.NewPresignedURL(signed)).Head(t.Context(), "a b+ü")
+	check(t, err)
+	wantContent(t, s, info, "data")
+}
+
+// testVersions reads listed versions after their keys were overwritten or deleted.
+func testVersions(t *testing.T, target objstoretest.Target, versioned bool) {
+	s := target.Store.(*s3.Store)
+	for _, key := range []string{"a b+c", "deleted", "d/e"} {
+		check(t, errors.Join(target.Put(key, []byte("older")), target.Put(key, []byte(key))))
+	}
+	check(t, target.Delete("deleted"))
+	infos, err := listVersions(t, s)
+	if !versioned && errors.Is(err, errors.ErrUnsupported) {
+		t.Log(err)
+		return
+	}
+	if err != nil || len(infos) != 2 {
+		t.Fatalf("ListVersions = %v, %v, want 2 objects", infos, err)
+	}
+	for _, info := range infos {
+		if head, err := s.Head(t.Context(), info.Key); err != nil || head.ETag != chunk.ContentTag(info.ETag) {
+			t.Errorf("Head = %v, %v, want the content tag of %v", head, err, info)
+		}
+	}
+	if versioned {
+		check(t, errors.Join(target.Put("a b+c", []byte("newer")), target.Delete("d/e")))
+	}
+	for _, info := range infos {
+		wantContent(t, s, info, info.Key)
+	}
+}

@@ -1,0 +1,155 @@
+package s3
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// maxETagBytes leaves room for a modification time and a version ID in a version tag.
+const maxETagBytes = chunk.MaxETagBytes / 2
+
+// trustedETagHosts lists the providers whose ETags change whenever the content does: AWS, GCS, R2,
+// OSS, COS and OBS.
+var trustedETagHosts = regexp.MustCompile(`(^|\.)(s3(-fips)?\.([a-z0-9-]+\.){0,3}amazonaws\.com(\.cn)?|` +
+	`storage\.googleapis\.com|r2\.cloudflarestorage\.com|aliyuncs\.com|myqcloud\.com|myhuaweicloud\.com)$`)
+
+// version returns the version of an object with the given validators. Some servers give every
+// object the same ETag, and no single response reveals that. Unless the ETag is trusted, the
+// modification time is therefore part of the version.
+func (s *Store) version(etag string, modTime time.Time) chunk.Version {
+	v := chunk.Version{ETag: etag}
+	if (etag == "" || !s.cfg.TrustETags) && !modTime.IsZero() {
+		v.ModTime = modTime.Unix()
+	}
+	return v
+}
+
+// listedTag returns the version tag for a listing entry. It returns "" if the entry lacks a
+// validator, because a HEAD might then yield a different tag.
+func (s *Store) listedTag(etag string, modTime time.Time, id string) string {
+	if etag == "" || modTime.IsZero() && !s.cfg.TrustETags {
+		return ""
+	}
+	v := s.version(etag, modTime)
+	v.ID = id
+	return v.String()
+}
+
+var errNoValidator = errors.New("the response lacks the ETag or Last-Modified header that identifies the object version")
+
+// checkVersion verifies that a response with header h is for the version want.
+func checkVersion(h http.Header, want chunk.Version) error {
+	etag, modTime := cleanETag(h.Get("ETag")), parseTime(h.Get("Last-Modified"))
+	hasETag, hasTime := want.ETag != "" && etag != "", want.ModTime != 0 && !modTime.IsZero()
+	var tolerance time.Duration
+	if hasETag && looksLikeDigest(etag) {
+		tolerance = time.Second // some servers round differently in listings and headers
+	}
+	wantTime := time.Unix(want.ModTime, 0).UTC()
+	switch {
+	case hasETag && etag != want.ETag:
+		return fmt.Errorf("%w: ETag is %q, expected %q", objstore.ErrChanged, etag, want.ETag)
+	case hasTime && modTime.Truncate(time.Second).Sub(wantTime).Abs() > tolerance:
+		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
+			objstore.ErrChanged, modTime, wantTime)
+	case !hasETag && !hasTime:
+		return errNoValidator
+	}
+	return nil
+}
+
+// looksLikeDigest reports whether etag could be a content hash rather than a placeholder.
+func looksLikeDigest(etag string) bool {
+	return len(etag) >= 32 && strings.Count(etag, etag[:1]) < len(etag)/2
+}
+
+// versionsXML is a ListObjectVersions response without its delete markers.
+type versionsXML struct {
+	EncodingType  string
+	IsTruncated   bool
+	NextKeyMarker string
+	NextIDMarker  string `xml:"NextVersionIdMarker"`
+	Version       []struct {
+		Key, LastModified, ETag string
+		ID                      string `xml:"VersionId"`
+		IsLatest                bool
+		Size                    int64
+	}
+}
+
+// ListVersions implements [objstore.VersionLister].
+func (s *Store) ListVersions(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	page, err := s.listVersions(ctx, req)
+	if err != nil {
+		return objstore.Page{}, fmt.Errorf("list versions of s3://%s/%s: %w", s.cfg.Bucket, req.Prefix, err)
+	}
+	return page, nil
+}
+
+func (s *Store) listVersions(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	markers, err := url.ParseQuery(req.Token)
+	if err != nil || req.Delimiter != "" || req.Token != "" && !markers.Has("key-marker") {
+		return objstore.Page{}, invalid("page token %q or delimiter %q", req.Token, req.Delimiter)
+	}
+	q := listQuery(objstore.ListRequest{Prefix: req.Prefix, Limit: req.Limit}, true)
+	q.params.Set("versions", "")
+	for _, name := range []string{"key-marker", "version-id-marker"} {
+		if marker := markers.Get(name); marker != "" {
+			q.params.Set(name, marker)
+		}
+	}
+	x := s.do(ctx, q)
+	switch {
+	case x.failed() && req.Token == "" && rejectsAPI(x):
+		return objstore.Page{}, invalid("%w: %w", errors.ErrUnsupported, parseError(x))
+	case x.failed():
+		return objstore.Page{}, failure(objstore.OpList, x)
+	}
+	data, err := readListing(x)
+	if err != nil {
+		return objstore.Page{}, err
+	}
+	return s.parseVersions(data, req)
+}
+
+func (s *Store) parseVersions(data []byte, req objstore.ListRequest) (page objstore.Page, err error) {
+	if rootElement(data) == "ListBucketResult" { // the server ignored the versions parameter
+		return page, invalid("%w", errors.ErrUnsupported)
+	}
+	var in versionsXML
+	if err := decodeListing(data, "ListVersionsResult", &in); err != nil {
+		return page, err
+	}
+	encoded := strings.EqualFold(in.EncodingType, "url")
+	for _, v := range in.Version {
+		info := objstore.Info{Key: decodeName(v.Key, encoded), Size: v.Size, ModTime: parseTime(v.LastModified)}
+		if !v.IsLatest || !strings.HasPrefix(info.Key, req.Prefix) {
+			continue
+		}
+		// The "null" version is kept if versioning is on when the key is next written. If it is
+		// replaced instead, the ETag check fails as usual.
+		info.ETag = s.listedTag(cleanETag(v.ETag), info.ModTime, v.ID)
+		if checkKey(info.Key) != nil || len(info.ETag) > chunk.MaxETagBytes || v.Size < 0 || v.Size > chunk.MaxObjectBytes {
+			return objstore.Page{}, invalid("unusable key, size or version ID for %q", clip(info.Key))
+		}
+		page.Objects = append(page.Objects, info)
+	}
+	if in.IsTruncated {
+		page.Next = url.Values{
+			"key-marker": {decodeName(in.NextKeyMarker, encoded)}, "version-id-marker": {in.NextIDMarker},
+		}.Encode()
+		if in.NextKeyMarker == "" || page.Next == req.Token {
+			return objstore.Page{}, errNoNextPage
+		}
+	}
+	return page, nil
+}
