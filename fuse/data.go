@@ -34,10 +34,3 @@ type LateReader interface {
 	// calling goroutine, to obtain the buffer when the first byte is available.
 	ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error)) (int, error)
 }
-
-// Filler is implemented by a File that can be fetched as a whole.
-type Filler interface {
-	// Fill starts fetching as much of the file as fits in the cache, beginning at
-	// off. If it returns false, the caller falls back to Prefetch.
-	Fill(off int64) bool
-}

@@ -5,12 +5,6 @@ import (
 	"os"
 )
 
-// Bounded is implemented by a File that can restrict fetching to a range.
-type Bounded interface {
-	// Bound declares that only [off, off+n) will be read. It precedes the first read.
-	Bound(off, n int64)
-}
-
 // A member is a byte range of an open tar archive. Passthrough does not support offsets, so it has
 // no backing file.
 type member struct {
@@ -19,9 +13,6 @@ type member struct {
 }
 
 func newMember(f File, off, size int64) File {
-	if b, ok := f.(Bounded); ok {
-		b.Bound(off, size)
-	}
 	m := &member{f, off, size}
 	if late, ok := f.(LateReader); ok {
 		return &lateMember{m, late}

@@ -59,8 +59,5 @@ func (f *fileSystem) observeRead(h *handle, off, n int64) {
 	}
 	if progress.Sequential {
 		f.stats.SequentialReads.Add(1)
-		if filler, ok := h.file.(Filler); ok {
-			filler.Fill(off)
-		}
 	}
 }

@@ -60,6 +60,7 @@ var groups = []struct {
 	{"broadcastSwarm12", (*bench).broadcastSwarm12},
 	{"frozenMember", (*bench).frozenMember},
 	{"restore", (*bench).restore},
+	{"clients", (*bench).clients},
 	{"overload", (*bench).overload},
 	{"peerUnshaped", (*bench).peerUnshaped},
 	{"shardEpochs", (*bench).shardEpochs},

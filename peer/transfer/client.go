@@ -118,7 +118,7 @@ func NewClient(cfg ClientConfig) *Client {
 			},
 			DisableCompression:     true,
 			MaxIdleConns:           maxIdleConnections,
-			MaxIdleConnsPerHost:    maxIdleConnections / 8,
+			MaxIdleConnsPerHost:    maxIdleConnections / 2,
 			IdleConnTimeout:        cfg.IdleTimeout,
 			MaxResponseHeaderBytes: maxHeaderBytes,
 			ReadBufferSize:         clientBufferBytes,

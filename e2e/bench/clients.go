@@ -1,0 +1,132 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cage"
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+const (
+	clientsKey  = "model.safetensors"
+	clientsURI  = "s3://" + bucket + "/" + clientsKey
+	clientsMBps = 4 // per response
+)
+
+// A clientRun reads one model with several S3 clients, which e2e/baselines/setup installs.
+type clientRun struct {
+	*cluster.Cluster
+	size int64
+}
+
+// clients compares a cold read on one node with other S3 clients. That is the least favorable case
+// for a shared cache. The command-line tools get 32 streams instead of their lower defaults.
+func (b *bench) clients() error {
+	m := origin.NewMemory()
+	return with(cluster.Options{Nodes: 1, Origin: origin.Options{Store: m}}, func(c *cluster.Cluster) error {
+		model, err := os.ReadFile(filepath.Join(c.Tools.Root, ".cache/frameworks/gpt2", clientsKey))
+		if err != nil {
+			return err
+		}
+		m.Put(clientsKey, model)
+		r := clientRun{c, int64(len(model))}
+		for _, client := range []struct {
+			name string
+			read func() (time.Duration, error)
+		}{
+			{"shardwell", r.shardwell},
+			{"s5cmd", r.s5cmd},
+			{"rclone_mount", r.rclone},
+			{"s3torchconnector", func() (time.Duration, error) { return r.python("s3torchconnector") }},
+			{"runai_streamer", func() (time.Duration, error) { return r.python("runai") }},
+		} {
+			var seconds []float64
+			for range b.rounds {
+				c.Origin.SetProfile(cloudProfile(clientsMBps))
+				c.Origin.Reset()
+				took, err := client.read()
+				if err != nil {
+					return fmt.Errorf("%s: %w", client.name, err)
+				}
+				seconds = append(seconds, took.Seconds())
+			}
+			evidence := map[string]any{"origin": c.Origin.Requests().String(), "peakStreams": c.Origin.Peak()}
+			b.emit("cold_read_s_"+client.name, seconds, evidence, "%d MiB at %d MB/s per response, one node", r.size>>20, clientsMBps)
+		}
+		return nil
+	})
+}
+
+// start runs an installed program on the node's host.
+func (r clientRun) start(program string, args ...string) (*cage.Process, error) {
+	return r.Nodes[0].Host.Start(cage.Command{
+		Name: filepath.Base(program),
+		Args: append([]string{filepath.Join(r.Tools.Root, ".cache/baselines", program)}, args...),
+		Env: []string{
+			"AWS_ACCESS_KEY_ID=" + r.Origin.AccessKey, "AWS_SECRET_ACCESS_KEY=" + r.Origin.SecretKey,
+			"AWS_REGION=" + origin.Region, "AWS_ENDPOINT_URL=" + r.Origin.Endpoint(), "AWS_CA_BUNDLE=",
+			"AWS_EC2_METADATA_DISABLED=true", "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING=0",
+		},
+	})
+}
+
+// run is like start but waits for the program and returns its output.
+func (r clientRun) run(program string, args ...string) (string, error) {
+	p, err := r.start(program, args...)
+	if err != nil {
+		return "", err
+	}
+	code, err := p.Wait(5 * time.Minute)
+	if err == nil && code != 0 {
+		err = fmt.Errorf("exit status %d: %s", code, p.Output())
+	}
+	return p.Output(), err
+}
+
+func (r clientRun) shardwell() (time.Duration, error) {
+	mnt, err := restartEmpty(r.Nodes[0], "s3://"+bucket)
+	if err != nil {
+		return 0, err
+	}
+	return readFile(filepath.Join(mnt, clientsKey), r.size)
+}
+
+func (r clientRun) s5cmd() (time.Duration, error) {
+	start := time.Now()
+	_, err := r.run("bin/s5cmd", "--endpoint-url", r.Origin.Endpoint(), "cp",
+		"--concurrency", fmt.Sprint(directStreams), "--part-size", "8", clientsURI, filepath.Join(r.Cage.Dir, "download"))
+	return time.Since(start), err
+}
+
+func (r clientRun) rclone() (time.Duration, error) {
+	mnt, err := os.MkdirTemp(r.Cage.Dir, "rclone")
+	if err != nil {
+		return 0, err
+	}
+	p, err := r.start("bin/rclone", "mount", ":s3:"+bucket, mnt, "--read-only", "--s3-provider", "Other", "--s3-env-auth",
+		"--s3-endpoint", r.Origin.Endpoint(), "--vfs-read-chunk-streams", fmt.Sprint(directStreams), "--vfs-read-chunk-size", "8M")
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _, _ = p.Stop(untilWait) }() // rclone unmounts on SIGTERM
+	path := filepath.Join(mnt, clientsKey)
+	if err := until(func() error { _, err := os.Stat(path); return err }); err != nil {
+		return 0, fmt.Errorf("%w: %s", err, p.Output())
+	}
+	return readFile(path, r.size)
+}
+
+func (r clientRun) python(library string) (time.Duration, error) {
+	out, err := r.run("venv/bin/python", filepath.Join(r.Tools.Root, "e2e/baselines/load.py"), library, clientsURI)
+	if err != nil {
+		return 0, err
+	}
+	var seconds float64
+	_, err = fmt.Sscanf(out[max(0, strings.LastIndex(out, "seconds:")):], "seconds: %g", &seconds)
+	return time.Duration(seconds * float64(time.Second)), err
+}
