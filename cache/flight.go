@@ -190,10 +190,10 @@ func (w *waiter) request() {
 }
 
 // allowance returns how many blocks w may start to fetch. A fetch never waits for a slow peer, so
-// without a disk the peer's blocks are fetched in batches that fit in memory.
+// without disk space the peer's blocks are fetched in batches that fit in memory.
 func (w *waiter) allowance() uint32 {
 	switch c := w.obj.c; {
-	case !w.remote || w.obj.disk.admits():
+	case !w.remote || w.obj.fitsOnDisk():
 		return maxChunkBlocks
 	case !w.pinned.empty():
 		return 0
@@ -211,7 +211,7 @@ func (w *waiter) join(f *fetch) {
 		return
 	}
 	s := memorySpace
-	if w.obj.disk.admits() {
+	if w.obj.fitsOnDisk() {
 		s = diskSpace
 	}
 	unpinned := w.missing

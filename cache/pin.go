@@ -94,6 +94,11 @@ func (o *object) movePinToDisk(block uint32) bool {
 	return p.onDisk && p.peers == 0
 }
 
+// fitsOnDisk reports whether another chunk of o can be pinned on disk.
+func (o *object) fitsOnDisk() bool {
+	return o.disk.admits() && o.disk.capacity.Load()-o.c.reserved[diskSpace].Load() >= int64(o.c.cfg.Geometry.BlocksPerChunk())
+}
+
 // freeMemory returns how many more blocks can be pinned in memory. It may be negative.
 func (c *Cache) freeMemory() int64 {
 	return int64(c.pages.max-c.pages.maxOwned) - c.reserved[memorySpace].Load()

@@ -45,7 +45,7 @@ func (f *File) read(ctx context.Context, off int64, n int, p []byte, take func()
 	o.position.Store(int64(span.First))
 
 	var err error
-	if take != nil && (o.disk.admits() || o.c.freeMemory() >= int64(span.Count)) {
+	if take != nil && (o.fitsOnDisk() || o.c.freeMemory() >= int64(span.Count)) {
 		pinning := f.startRead(span, nil, 0)
 		defer closeAll(pinning)
 		err = o.await(ctx, pinning)
