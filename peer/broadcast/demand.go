@@ -62,15 +62,16 @@ func NewDemand(g chunk.Geometry) *Demand {
 func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, redirectable bool) (*Stream, int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	active := d.streams[c.Object]
+	contended := len(active) > 1 || len(active) == 1 && active[member] == 0
 	state, ok := d.chunks.Get(c)
-	if !ok || now.Sub(state.last) > DemandTTL {
+	// A hot chunk does not expire during its broadcast, so that late readers use the relays too.
+	if !ok || now.Sub(state.last) > DemandTTL && !(state.hot && contended) {
 		state = new(chunkDemand)
 		d.chunks.Add(c, state)
 	}
 	state.last = now
 	overlap := state.record(read{member, span})
-	active := d.streams[c.Object]
-	contended := len(active) > 1 || len(active) == 1 && active[member] == 0
 	state.hot = state.hot || contended && state.repeated >= d.threshold
 	state.hasRelay = state.hasRelay || !redirectable
 	state.relayed.Store(state.hot && state.hasRelay)
