@@ -255,6 +255,8 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 		case progressed && errors.Is(err, transfer.ErrUnreachable),
 			progressed && errors.Is(err, transfer.ErrWaited) && f.req.ProgressTimeout > 0:
 			// A response that has begun cannot carry an error or a redirect; a new one can.
+		case progressed && errors.Is(err, transfer.ErrSlow) && f.p.available(src.ID):
+			// One connection stalled or used up its heartbeats, but the member responds.
 		default:
 			return err
 		}

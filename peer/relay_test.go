@@ -183,3 +183,13 @@ func TestReplicaIsTriedBeforeOrigin(t *testing.T) {
 		c.wantCopies(1, 8)
 	})
 }
+
+func TestResponseOutlastsItsHeartbeats(t *testing.T) {
+	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
+		c.setOriginDelay(9 * time.Second)
+		c.readAll("n1")
+		if n := c.nodes["n0"].sentBlocks(); n != 8 {
+			t.Errorf("owner sent %d blocks, want 8", n)
+		}
+	})
+}
