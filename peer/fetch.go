@@ -176,7 +176,7 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 		f.route.Served()
 		return err
 	}
-	f.route.Redirected(int(f.req.Span.Count), redirect.RepeatedBlocks)
+	f.route.Confirm(int(f.req.Span.Count), redirect.RepeatedBlocks)
 	if err := f.fromRelays(ctx); err != errNoRelay {
 		return err
 	}

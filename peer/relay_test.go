@@ -79,15 +79,15 @@ func TestDisjointRangesUseNoRelay(t *testing.T) {
 // SEMANTICS C9: Readers bypass a relay that fails or is much slower than the others, without
 // additional origin requests.
 func TestRelayIsReplaced(t *testing.T) {
-	for _, fault := range []string{"killed", "slow"} {
+	for _, fault := range []string{"killed", "stalled"} {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
 			c.setOriginDelay(time.Millisecond)
 			relay := c.rootRelay(1)
 			c.nodes[relay].slow = func(ctx context.Context, block uint32) error {
 				if block == 10 && fault == "killed" {
 					c.net.kill(relay + ":1")
-				} else if fault == "slow" {
-					return pause(ctx, 500*time.Millisecond)
+				} else if block == 10 && fault == "stalled" {
+					return pause(ctx, time.Minute)
 				}
 				return nil
 			}

@@ -72,6 +72,10 @@ func (p *Peers) relayPath(req chunk.Request, owner string, failed []string) []st
 // maxObjectRoutes limits the number of objects with routing state.
 const maxObjectRoutes = 1024
 
+// routeTTL is how long unused routing state is valid. It exceeds the time between the requests of a
+// reader on a slow link.
+const routeTTL = time.Minute
+
 // objectRoutes holds the routing state of recently read objects.
 type objectRoutes struct {
 	mu      sync.Mutex
@@ -96,7 +100,7 @@ func newObjectRoutes() *objectRoutes {
 func (o *objectRoutes) get(ctx context.Context, id chunk.ObjectID) (r *objectRoute, first bool) {
 	o.mu.Lock()
 	r, ok := o.objects.Get(id)
-	if first = !ok || time.Since(r.lastUsed) > broadcast.DemandTTL; first {
+	if first = !ok || time.Since(r.lastUsed) > routeTTL; first {
 		ready := make(chan struct{})
 		r = &objectRoute{ready: ready, setReady: sync.OnceFunc(func() { close(ready) })}
 		o.objects.Add(id, r)
@@ -110,4 +114,14 @@ func (o *objectRoutes) get(ctx context.Context, id chunk.ObjectID) (r *objectRou
 		}
 	}
 	return r, first
+}
+
+// confirm records that several members requested the same blocks of an object from this node.
+func (o *objectRoutes) confirm(id chunk.ObjectID, repeated int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if r, ok := o.objects.Peek(id); ok {
+		r.lastUsed = time.Now()
+		r.Confirm(0, repeated)
+	}
 }

@@ -154,16 +154,19 @@ func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
 	wg.Wait()
 }
 
-// admit redirects requests for hot chunks that this node receives as their owner.
+// admit tracks demand and redirects requests for hot chunks to the relay tree.
 func (s *Server) admit(ctx context.Context, req transfer.Request) (transfer.Admission, error) {
 	if s.cfg.Peers != nil {
 		s.cfg.Peers.liveness.confirm(ctx, req.Unresponsive)
 	}
-	if req.OnlyIfCached || req.Level > levelRoot {
+	if req.OnlyIfCached {
 		return nil, nil
 	}
 	c := broadcast.Chunk{Object: req.ID, Index: s.cfg.Geometry.ChunkOf(req.Span.First)}
 	stream, repeated := s.demand.Admit(time.Now(), c, req.Span, req.From, req.Redirectable)
+	if repeated > 0 && s.cfg.Peers != nil {
+		s.cfg.Peers.routes.confirm(req.ID, repeated)
+	}
 	if stream == nil {
 		s.cfg.Stats.RedirectsGiven.Add(1)
 		return nil, &transfer.RedirectError{RepeatedBlocks: repeated}

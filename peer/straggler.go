@@ -30,27 +30,35 @@ type monitor struct {
 	src     source
 	req     chunk.Request // zero for metadata
 	member  *memberActivity
-	stop    func() // ends the monitor and waits for it
+	cancel  context.CancelCauseFunc
+	wg      sync.WaitGroup
 
 	start    time.Time
 	lastStep time.Time    // used only by the requesting goroutine
 	steps    atomic.Int32 // blocks or responses received
+
+	baseline    *transfer.Progress // of the relay, when the request was first late
+	ownBaseline int64              // bytes that this node had received by then
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
 func (p *Peers) startMonitor(ctx context.Context, latency *hedge.Estimator, src source, req chunk.Request) (context.Context, *monitor) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	now, done := time.Now(), make(chan struct{})
+	now := time.Now()
 	m := &monitor{p: p, latency: latency, src: src, req: req, member: p.liveness.member(src.ID),
-		start: now, lastStep: now, stop: func() { cancel(nil); <-done }}
-	go func() {
-		defer close(done)
+		start: now, lastStep: now, cancel: cancel}
+	m.wg.Go(func() {
 		if err := m.run(ctx); err != nil {
 			p.stats.Stragglers.Add(1)
 			cancel(err)
 		}
-	}()
+	})
 	return ctx, m
+}
+
+func (m *monitor) stop() {
+	m.cancel(nil)
+	m.wg.Wait()
 }
 
 // unresponsiveKey is the gRPC metadata key that corresponds to transfer.Request.Unresponsive.
@@ -100,7 +108,7 @@ func (m *monitor) run(ctx context.Context) error {
 			promoted = nil
 			if m.steps.Load() == 0 {
 				// A lost promotion only delays the request.
-				_ = m.p.cfg.Transfer.Promote(ctx, m.src.target(), m.req)
+				m.wg.Go(func() { _ = m.p.cfg.Transfer.Promote(ctx, m.src.target(), m.req) })
 			}
 			continue
 		case <-timer.C:
@@ -117,20 +125,43 @@ func (m *monitor) run(ctx context.Context) error {
 		if measured && m.relayIsSlow(ctx) {
 			return errSlowRelay
 		}
-		timer.Reset(max(interval, time.Since(m.start)/2) / 2)
+		timer.Reset(max(interval, time.Since(m.start)/4))
 	}
 }
 
-// relayIsSlow reports whether the source is a relay that has delivered only a fraction of the blocks
-// available to it. A healthy relay trails by two blocks: one inbound and one outbound.
+// relayIsSlow reports whether the source is a relay that has a backlog for this request although its
+// link carries much less than this node's. It compares whole links because single TCP streams on a
+// congested link vary too much, and a needless switch costs the upstream node a second upload.
 func (m *monitor) relayIsSlow(ctx context.Context) bool {
+	client := m.p.cfg.Transfer
 	upstream, ok := m.p.cfg.Members.Lookup(m.src.upstream)
 	if !ok {
 		return false
 	}
-	cached, err := m.p.cfg.Transfer.CachedBlocks(ctx, upstream.target(), m.req)
-	return err == nil && cached > hedge.Factor*int(m.steps.Load())+2 &&
-		m.p.slowRelays.add(m.src.ID, len(m.p.cfg.Members.All()))
+	relay, err := client.Probe(ctx, m.src.target(), m.req)
+	if err != nil {
+		return false
+	}
+	own := client.Stats().ReceivedBytes.Load()
+	if m.baseline == nil {
+		m.baseline, m.ownBaseline = &relay, own
+		return false
+	}
+	slow := func(bytes int64) bool { return bytes*hedge.Factor <= own-m.ownBaseline }
+	// A healthy relay trails by two blocks: one inbound and one outbound.
+	backlog := func(p transfer.Progress) bool { return p.CachedBlocks > int(m.steps.Load())+2 }
+	if !slow(relay.SentBytes - m.baseline.SentBytes) {
+		return false
+	}
+	if !backlog(relay) {
+		if !slow(relay.ReceivedBytes - m.baseline.ReceivedBytes) {
+			return false
+		}
+		if source, err := client.Probe(ctx, upstream.target(), m.req); err != nil || !backlog(source) {
+			return false
+		}
+	}
+	return m.p.slowRelays.add(m.src.ID, len(m.p.cfg.Members.All()))
 }
 
 const (

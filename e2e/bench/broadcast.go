@@ -62,6 +62,9 @@ func (b *bench) broadcastIn(n int, opts cluster.Options, f func(*broadcaster) er
 		if err != nil {
 			return err
 		}
+		if b.trace {
+			defer func() { say("%s", c.Logs(40)) }()
+		}
 		return f(x)
 	})
 }

@@ -23,7 +23,7 @@ const slowRate = 50e6 / 8 / 4
 func (c *cluster) checkBroadcast(size int64, times []time.Duration, want float64) {
 	c.t.Helper()
 	efficiency, copies := float64(size)/slowRate/slices.Max(times).Seconds(), c.originCopies(size)
-	c.t.Logf("efficiency %.3f, origin copies %.3f, times %v", efficiency, copies, times)
+	c.t.Logf("efficiency %.3f, origin copies %.3f", efficiency, copies)
 	if efficiency < want || copies > 1.02 {
 		c.t.Errorf("want efficiency at least %.2f and at most 1.02 copies", want)
 	}

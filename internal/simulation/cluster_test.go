@@ -107,7 +107,7 @@ func (c *cluster) add() *node {
 		Origin: n, Level: n.peers.Level, Logger: log})
 	c.check(err)
 	server, err := peer.NewServer(peer.ServerConfig{Self: n.id, Geometry: g, Blocks: n.cache, Names: n.peers,
-		Members: &n.view, Peers: n.peers, Logger: log})
+		Members: &n.view, Peers: n.peers, Transfer: client.Stats(), Logger: log})
 	c.check(err)
 	ctx, cancel := context.WithCancel(context.Background())
 	done, listener := make(chan error, 1), n.host.listen()

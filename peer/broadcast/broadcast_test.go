@@ -139,7 +139,7 @@ func TestPredictor(t *testing.T) {
 	for range 128 {
 		if !p.Hot(32) {
 			toOwner++
-			p.Redirected(32, 32)
+			p.Confirm(32, 32)
 		}
 	}
 	for range 1000 {

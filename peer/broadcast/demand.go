@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// DemandTTL is how long an idle chunk or object remains hot. It covers the skew between the
+	// demandTTL is how long an idle chunk remains hot. It covers the skew between the
 	// ranks of a job, but not the time between epochs.
-	DemandTTL = 10 * time.Second
+	demandTTL = 10 * time.Second
 
 	maxTrackedChunks = 4096 // several full read windows
 	maxTrackedReads  = 8    // per chunk
 )
 
-// Demand records the recent requests to an owner and detects hot chunks. It is safe for concurrent
+// Demand records the recent requests to a node and detects hot chunks. It is safe for concurrent
 // use.
 //
 // A chunk becomes hot when members have repeated each other's requests for half a chunk of blocks
@@ -57,16 +57,17 @@ func NewDemand(g chunk.Geometry) *Demand {
 	}
 }
 
-// Admit records a request. If the chunk is hot and the member can use a relay, it returns nil and
-// the number of repeated blocks. Otherwise the owner serves the request and closes the Stream.
-func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, redirectable bool) (*Stream, int) {
+// Admit records a request. It returns a nil Stream if the member should use its relay; otherwise the
+// caller serves the request and closes the Stream. The count of repeated blocks is zero unless the
+// request is hot.
+func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, redirectable bool) (s *Stream, repeated int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	active := d.streams[c.Object]
 	contended := len(active) > 1 || len(active) == 1 && active[member] == 0
 	state, ok := d.chunks.Get(c)
 	// A hot chunk does not expire during its broadcast, so that late readers use the relays too.
-	if !ok || now.Sub(state.last) > DemandTTL && !(state.hot && contended) {
+	if !ok || now.Sub(state.last) > demandTTL && !(state.hot && contended) {
 		state = new(chunkDemand)
 		d.chunks.Add(c, state)
 	}
@@ -75,15 +76,17 @@ func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, r
 	state.hot = state.hot || contended && state.repeated >= d.threshold
 	state.hasRelay = state.hasRelay || !redirectable
 	state.relayed.Store(state.hot && state.hasRelay)
-	if redirectable && state.hot && overlap > 0 {
-		return nil, state.repeated
+	if state.hot && overlap > 0 {
+		if repeated = state.repeated; redirectable {
+			return nil, repeated
+		}
 	}
 	if active == nil {
 		active = make(map[string]int)
 		d.streams[c.Object] = active
 	}
 	active[member]++
-	return &Stream{d, state, c.Object, member, redirectable && !state.hot}, 0
+	return &Stream{d, state, c.Object, member, redirectable && !state.hot}, repeated
 }
 
 // record adds r and returns its largest overlap, in blocks, with a request of another member.
@@ -155,9 +158,10 @@ func (p *Predictor) Hot(blocks int) bool {
 	return true
 }
 
-// Redirected records that an owner redirected a request. The repeated count from [Demand.Admit]
+// Confirm records evidence that the object is hot: a redirected request for the given number of
+// blocks, or repeated requests to this node as a relay. The repeated count from [Demand.Admit]
 // grows with the number of readers, so members of a large job earn credit at once.
-func (p *Predictor) Redirected(blocks, repeated int) {
+func (p *Predictor) Confirm(blocks, repeated int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.streak += blocks

@@ -319,7 +319,7 @@ func (c *Client) headers(to Target, req Request) http.Header {
 
 // Ping checks that a member responds. It returns [ErrSlow] after one second.
 func (c *Client) Ping(ctx context.Context, to Target) error {
-	_, err := c.call(ctx, to, http.MethodGet, pingPath, http.Header{headerTo: {to.ID}})
+	_, err := c.call(ctx, to, http.MethodGet, pingPath, http.Header{headerTo: {to.ID}}, pingTimeout)
 	return err
 }
 
@@ -329,27 +329,36 @@ func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) erro
 	return err
 }
 
-// CachedBlocks returns the number of blocks of req that a member has.
-func (c *Client) CachedBlocks(ctx context.Context, to Target, req chunk.Request) (int, error) {
-	h, err := c.callForSpan(ctx, to, http.MethodGet, cachedPath, req)
+// Progress is a member's response to a probe.
+type Progress struct {
+	CachedBlocks             int   // within the probed span
+	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
+}
+
+// Probe returns a member's progress on the blocks of req.
+func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Progress, err error) {
+	h, err := c.callForSpan(ctx, to, http.MethodGet, probePath, req)
 	if err != nil {
-		return 0, err
+		return p, err
 	}
-	return blockCount(h)
+	if _, err := fmt.Sscan(h.Get(headerProgress), &p.CachedBlocks, &p.SentBytes, &p.ReceivedBytes); err != nil {
+		return p, fmt.Errorf("%w: header %s: %w", ErrMalformed, headerProgress, err)
+	}
+	return p, nil
 }
 
 func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix string, req chunk.Request) (http.Header, error) {
 	req.Access.Presigned, req.ProgressTimeout = chunk.PresignedURL{}, 0
 	r := Request{Request: req}
-	return c.call(ctx, to, method, r.target(prefix), c.headers(to, r))
+	return c.call(ctx, to, method, r.target(prefix), c.headers(to, r), c.cfg.StallTimeout)
 }
 
-// callTimeout limits requests that the server handles without waiting.
-const callTimeout = time.Second
+// pingTimeout is shorter than the dial timeout, so that dropped packets yield ErrSlow.
+const pingTimeout = time.Second
 
 // call sends a request whose response has no body and returns the response headers.
-func (c *Client) call(parent context.Context, to Target, method, target string, h http.Header) (http.Header, error) {
-	w := watch(parent, callTimeout, 2*callTimeout)
+func (c *Client) call(parent context.Context, to Target, method, target string, h http.Header, timeout time.Duration) (http.Header, error) {
+	w := watch(parent, timeout, 2*timeout)
 	defer w.end()
 	resp, err := c.roundTrip(w, to, method, target, h)
 	if err != nil {

@@ -34,11 +34,12 @@ const (
 	headerAnswers    = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
+	headerProgress   = "Shardwell-Progress" // the fields of Progress, separated by spaces
 )
 
 const (
 	blocksPath  = "/v1/blocks/"
-	cachedPath  = "/v1/cached/"
+	probePath   = "/v1/probe/"
 	promotePath = "/v1/promote/"
 	suspectPath = "/v1/suspect/"
 	pingPath    = "/v1/ping"

@@ -119,9 +119,10 @@ func (s *Server) dispatch(resp *answer, r *http.Request) error {
 	case http.MethodGet + blocksPath:
 		s.serveBlocks(r.Context(), resp, req)
 		return nil
-	case http.MethodGet + cachedPath:
+	case http.MethodGet + probePath:
 		n := s.cfg.Blocks.CachedBlocks(req.Object, req.ID, req.Span)
-		resp.w.Header().Set(headerBlockCount, strconv.Itoa(int(n)))
+		stats := s.cfg.Stats
+		resp.w.Header().Set(headerProgress, fmt.Sprint(n, stats.SentBytes.Load(), stats.ReceivedBytes.Load()))
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:

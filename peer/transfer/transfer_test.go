@@ -330,8 +330,8 @@ func TestProbesAndPromotion(t *testing.T) {
 		if err := r.client.Ping(t.Context(), r.to); err != nil {
 			t.Errorf("Ping = %v", err)
 		}
-		if n, err := r.client.CachedBlocks(t.Context(), r.to, req); n != 4 || err != nil {
-			t.Errorf("CachedBlocks = %d, %v; want 4", n, err)
+		if p, err := r.client.Probe(t.Context(), r.to, req); p.CachedBlocks != 4 || err != nil {
+			t.Errorf("Probe = %+v, %v; want 4 cached blocks", p, err)
 		}
 		if err := r.client.Promote(t.Context(), r.to, req); err != nil || !slices.Equal(r.promoted, []chunk.Span{req.Span}) {
 			t.Errorf("Promote = %v; promoted %v, want %v", err, r.promoted, req.Span)
