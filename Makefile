@@ -130,11 +130,14 @@ bench-prefetch: bin/shardwell
 # processes, mounts and TCP. More than an hour; the machine should have nothing else to do. `go -C e2e run ./bench -run NAME` measures a part.
 bench-broadcast: bin/shardwell
 	./e2e/setup aria2 python3-libtorrent
-	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^broadcast' -rounds 3
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^(broadcast|frozenMember)' -rounds 3
 
-# The planner on a model of 1,000 and 10,000 nodes. -benchtime=1x: one run of each is the figure.
-bench-scale:
-	go test -run='^$$' -bench=Scale -benchtime=1x -timeout 60m ./peer/broadcast | grep '^{'
+.PHONY: simulate
+simulate: ## Run broadcasts with slow links and random faults in virtual time
+	go test -tags simulation -count=1 ./internal/simulation
+
+bench-scale: ## Model a 1 TB restore to 1,250 nodes (SCALE_FLAGS="-nodes N -gb N")
+	go test ./internal/simulation -run='^$$' -bench=Scale -benchtime=1x -timeout 60m $(SCALE_FLAGS) | grep '^{'
 
 # The figures that handing mounts over is judged by: 1,000 kills and 50 upgrades of a node under readers of
 # every kind, and the read loop beside go-fuse's own server. Half an hour; HANDOVER_FLAGS="-kills 100" makes it shorter.

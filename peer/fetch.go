@@ -155,6 +155,10 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 			return true, err
 		}
 		originUnreachable = originUnreachable || errors.Is(err, chunk.ErrOriginUnreachable)
+		if errors.Is(err, errSlowLink) {
+			// At this level the successor cannot forward the request to the slow owner.
+			f.req.Level = min(f.req.Level, chunk.LevelOwner+1)
+		}
 		f.failed = append(f.failed, id)
 		f.logFailure(id, err)
 	}

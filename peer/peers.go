@@ -104,7 +104,7 @@ func judge(ctx context.Context, err error) verdict {
 	switch {
 	case err == nil || errors.As(err, new(*transfer.RedirectError)):
 		return healthy
-	case errors.As(err, &deliver), errors.Is(err, errSlowRelay):
+	case errors.As(err, &deliver), errors.Is(err, errSlowLink):
 		return nothing
 	case errors.Is(err, transfer.ErrSlow): // the next wait would cost a reader as much
 		return harmful

@@ -76,8 +76,8 @@ func TestDisjointRangesUseNoRelay(t *testing.T) {
 	})
 }
 
-// SEMANTICS C9: Readers bypass a relay that fails or is much slower than the others, without
-// additional origin requests.
+// SEMANTICS C9: Readers bypass a relay that fails or is much slower than the others. Only chunks
+// that this node owns may be read from the origin again.
 func TestRelayIsReplaced(t *testing.T) {
 	for _, fault := range []string{"killed", "stalled"} {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {

@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-var errSlowRelay = errors.New("relay is slower than its source")
+var errSlowLink = errors.New("peer has a slow link")
 
 // A monitor applies the straggler rule to one block or metadata request. When the request is late
 // by the definition of package hedge, the monitor sends a probe to find out whether the member is
@@ -122,11 +122,19 @@ func (m *monitor) run(ctx context.Context) error {
 		if !m.p.liveness.check(ctx, m.src.ID, max(probeTimeout, interval)) {
 			return transfer.ErrSlow
 		}
-		if measured && m.relayIsSlow(ctx) {
-			return errSlowRelay
+		if measured && (m.knownSlow() || m.relayIsSlow(ctx)) {
+			return errSlowLink
 		}
 		timer.Reset(max(interval, time.Since(m.start)/4))
 	}
+}
+
+// knownSlow reports whether to abandon a late block request to a member that has proved slow as a
+// relay. Leaving an owner costs a second origin request, so it requires a working origin and the
+// same minimum wait as leaving an unresponsive member.
+func (m *monitor) knownSlow() bool {
+	return m.req.Span.Count > 0 && m.p.slowRelays.contains(m.src.ID) &&
+		time.Since(m.start) >= probeTimeout && !m.p.shaky(m.req.Object.Origin)
 }
 
 // relayIsSlow reports whether the source is a relay that has a backlog for this request although its

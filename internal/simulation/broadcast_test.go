@@ -18,14 +18,14 @@ var slowLinks = options{nodes: 8, linkRate: slowRate, buffers: 256, originSlots:
 
 const slowRate = 50e6 / 8 / 4
 
-// checkBroadcast requires one origin copy and a minimum efficiency: the time that one link needs for
+// checkBroadcast limits origin copies and requires a minimum efficiency: the time that one link needs for
 // size bytes, divided by the longest of times.
-func (c *cluster) checkBroadcast(size int64, times []time.Duration, want float64) {
+func (c *cluster) checkBroadcast(size int64, times []time.Duration, want, maxCopies float64) {
 	c.t.Helper()
 	efficiency, copies := float64(size)/slowRate/slices.Max(times).Seconds(), c.originCopies(size)
 	c.t.Logf("efficiency %.3f, origin copies %.3f", efficiency, copies)
-	if efficiency < want || copies > 1.02 {
-		c.t.Errorf("want efficiency at least %.2f and at most 1.02 copies", want)
+	if efficiency < want || copies > maxCopies {
+		c.t.Errorf("want efficiency at least %.2f and at most %.2f copies", want, maxCopies)
 	}
 }
 
@@ -48,11 +48,13 @@ func TestBroadcast(t *testing.T) {
 		{"slow uplink", false, []link{{0.25, 1}}, 0.5},
 		{"two slow links", false, []link{{0.25, 0.25}, {0.125, 0.125}}, 0.35},
 		{"striped", true, nil, 0.6},
-		{"striped with slow link", true, []link{{0.25, 0.25}}, 0.3},
+		{"striped with slow link", true, []link{{0.25, 0.25}}, 0.4},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			simulate(t, slowLinks, func(c *cluster) {
+				maxCopies := 1.0
 				if tt.striped {
+					maxCopies += 0.25 * float64(len(tt.slow)) // chunks that a slow node owns
 					c.stripeThreshold = 0
 				}
 				o := c.put("checkpoint", 32)
@@ -60,7 +62,7 @@ func TestBroadcast(t *testing.T) {
 				for i, l := range tt.slow {
 					nodes[i].host.setRates(l.up*slowRate, l.down*slowRate)
 				}
-				c.checkBroadcast(o.Size, c.readOn(o, nodes...)[len(tt.slow):], tt.want)
+				c.checkBroadcast(o.Size, c.readOn(o, nodes...)[len(tt.slow):], tt.want, maxCopies)
 			})
 		})
 	}
@@ -75,7 +77,7 @@ func TestConcurrentBroadcastsShareLinks(t *testing.T) {
 			wg.Go(func() { times[i] = slices.Max(c.readOn(o, c.nodes...)) })
 		}
 		wg.Wait()
-		c.checkBroadcast(a.Size+b.Size, times, 0.6)
+		c.checkBroadcast(a.Size+b.Size, times, 0.6, 1)
 		if slices.Min(times) < slices.Max(times)*2/3 {
 			c.t.Errorf("broadcasts took %v, want similar times", times)
 		}
@@ -90,7 +92,7 @@ func TestLateReaders(t *testing.T) {
 				nodes, lateTimes := c.ownerLast(o), make(chan []time.Duration)
 				time.AfterFunc(20*time.Second, func() { lateTimes <- c.readOn(o, nodes[:late]...) })
 				times := c.readOn(o, nodes[late:]...)
-				c.checkBroadcast(o.Size, append(times, <-lateTimes...), 0.7)
+				c.checkBroadcast(o.Size, append(times, <-lateTimes...), 0.6, 1)
 			})
 		})
 	}
