@@ -51,7 +51,7 @@ func query(b *peerpb.Bucket, maxAge int64, hops uint32, who, grant string) (objs
 
 // cut reports whether a question had better go to another member.
 func (a *answers) cut(q objstore.Query) bool {
-	return a.cfg.Routes != nil && a.cfg.Routes.Cut(q.Bucket.Origin)
+	return a.cfg.OriginHealth != nil && a.cfg.OriginHealth.Unreachable(q.Bucket.Origin)
 }
 
 // failure makes the origin's error data. The asker's own end is an error of the call.
@@ -95,7 +95,7 @@ func (a *answers) Head(ctx context.Context, r *peerpb.HeadRequest) (*peerpb.Head
 	}
 	soon, cancel := inTime(ctx)
 	defer cancel()
-	info, age, err := a.cfg.Names.Head(soon, q, string(r.Key))
+	info, age, err := a.cfg.Metadata.Head(soon, q, string(r.Key))
 	f, err := failure(ctx, err)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (a *answers) ListPage(ctx context.Context, r *peerpb.ListPageRequest) (*pee
 	}
 	soon, cancel := inTime(ctx)
 	defer cancel()
-	page, age, err := a.cfg.Names.List(soon, q, objstore.ListRequest{
+	page, age, err := a.cfg.Metadata.List(soon, q, objstore.ListRequest{
 		Prefix: string(r.Prefix), Delimiter: r.Delimiter, Token: string(r.Token), Limit: int(r.Limit)})
 	f, err := failure(ctx, err)
 	if err != nil {

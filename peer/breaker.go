@@ -7,18 +7,17 @@ import (
 	"time"
 )
 
-// BreakerConfig says how long a member that failed is left alone.
+// BreakerConfig configures the per-member circuit breakers.
 type BreakerConfig struct {
-	// Threshold is how many failures in a row open the breaker, default 2. An
-	// answer that cannot be believed opens it at once.
+	// Threshold is the number of consecutive failures that opens a breaker. The default is 2. A
+	// malformed response opens it immediately.
 	Threshold int
-	// DamagedBlocks is how many blocks that arrive damaged within DamageWindow open the
-	// breaker, defaults 4 and 10 s. A disk has a bad block now and then, and whoever
-	// sent it fetches it again; cables and memory that damage go on.
-	DamagedBlocks int
-	DamageWindow  time.Duration
-	// MinBackoff and MaxBackoff bound how long it stays open; it doubles with each
-	// failed probe and is drawn from [half, whole]. Defaults 500 ms and 30 s.
+	// CorruptBlocks corrupt blocks within CorruptionWindow open a breaker. The defaults, 4 and 10
+	// s, tolerate an occasional bad disk block but not faulty memory or cables.
+	CorruptBlocks    int
+	CorruptionWindow time.Duration
+	// MinBackoff and MaxBackoff bound the time that a breaker stays open, before jitter. It doubles
+	// after each failed trial request. The defaults are 500 ms and 30 s.
 	MinBackoff, MaxBackoff time.Duration
 }
 
@@ -26,11 +25,11 @@ func (c *BreakerConfig) setDefaults() {
 	if c.Threshold == 0 {
 		c.Threshold = 2
 	}
-	if c.DamagedBlocks == 0 {
-		c.DamagedBlocks = 4
+	if c.CorruptBlocks == 0 {
+		c.CorruptBlocks = 4
 	}
-	if c.DamageWindow == 0 {
-		c.DamageWindow = 10 * time.Second
+	if c.CorruptionWindow == 0 {
+		c.CorruptionWindow = 10 * time.Second
 	}
 	if c.MinBackoff == 0 {
 		c.MinBackoff = 500 * time.Millisecond
@@ -40,27 +39,26 @@ func (c *BreakerConfig) setDefaults() {
 	}
 }
 
-// maxBreakers bounds the members remembered; beyond it closed ones are dropped.
+// maxBreakers limits the number of members with health state.
 const maxBreakers = 16384
 
-// breakers remembers which members failed lately. A member is closed (asked
-// freely), open (not asked), or half open: one request probes it.
+// breakers holds one circuit breaker per member. A half-open breaker admits one trial request.
 type breakers struct {
 	cfg   BreakerConfig
 	stats *Stats
 
 	mu      sync.Mutex
-	rand    *rand.Rand          // guarded by mu
-	members map[string]*breaker // by ring id; absent means closed
+	rand    *rand.Rand
+	members map[string]*breaker // by ID; absent means closed
 }
 
 type breaker struct {
-	failures int // in a row
-	trips    int // doublings of the backoff since the last success
+	failures int // consecutive
+	trips    int // times opened since the last success
 	until    time.Time
 	open     bool
 	probing  bool
-	damaged  []time.Time // when blocks came damaged, oldest first; fewer than DamagedBlocks
+	corrupt  []time.Time // arrival times of recent corrupt blocks
 }
 
 func newBreakers(cfg BreakerConfig, stats *Stats, r *rand.Rand) *breakers {
@@ -71,8 +69,7 @@ func newBreakers(cfg BreakerConfig, stats *Stats, r *rand.Rand) *breakers {
 	return &breakers{cfg: cfg, stats: stats, rand: r, members: make(map[string]*breaker)}
 }
 
-// allow reports whether the member may be asked now. After true the caller
-// reports the outcome with succeeded, failed or abandoned.
+// allow reports whether a request may be sent. If so, the caller must record its outcome.
 func (b *breakers) allow(id string, now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -87,7 +84,7 @@ func (b *breakers) allow(id string, now time.Time) bool {
 	return true
 }
 
-// isOpen reports whether the member is being left alone.
+// isOpen reports whether allow would return false.
 func (b *breakers) isOpen(id string, now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,37 +92,36 @@ func (b *breakers) isOpen(id string, now time.Time) bool {
 	return m != nil && m.open && (m.probing || now.Before(m.until))
 }
 
-// succeeded closes the breaker. Damage is remembered: most blocks of a member whose
-// memory is bad arrive well.
+// succeeded closes the breaker. It keeps the corruption history, because faulty hardware corrupts
+// only some blocks.
 func (b *breakers) succeeded(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m := b.members[id]
 	switch {
 	case m == nil:
-	case len(m.damaged) == 0:
+	case len(m.corrupt) == 0:
 		delete(b.members, id)
 	default:
-		*m = breaker{damaged: m.damaged}
+		*m = breaker{corrupt: m.corrupt}
 	}
 }
 
-// sentDamage counts a block that arrived damaged, and opens the breaker when there were
-// too many of late.
-func (b *breakers) sentDamage(id string, now time.Time) {
+// corrupted records a corrupt block and opens the breaker if there were too many.
+func (b *breakers) corrupted(id string, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m := b.member(id, now)
-	m.damaged = slices.DeleteFunc(m.damaged, func(t time.Time) bool { return now.Sub(t) > b.cfg.DamageWindow })
-	if m.damaged = append(m.damaged, now); len(m.damaged) < b.cfg.DamagedBlocks {
+	m.corrupt = slices.DeleteFunc(m.corrupt, func(t time.Time) bool { return now.Sub(t) > b.cfg.CorruptionWindow })
+	if m.corrupt = append(m.corrupt, now); len(m.corrupt) < b.cfg.CorruptBlocks {
 		m.probing = false
 		return
 	}
-	m.damaged = nil
+	m.corrupt = nil
 	b.count(m, now, true)
 }
 
-// abandoned ends a request that told nothing about the member.
+// abandoned records a request without an outcome.
 func (b *breakers) abandoned(id string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -134,14 +130,14 @@ func (b *breakers) abandoned(id string) {
 	}
 }
 
-// failed counts a failure; severe ones open the breaker at once.
+// failed records a failure. A severe failure opens the breaker immediately.
 func (b *breakers) failed(id string, now time.Time, severe bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.count(b.member(id, now), now, severe)
 }
 
-// member returns what is remembered of a member from now on. Callers hold mu.
+// member returns the breaker for id, creating it if needed. The caller holds b.mu.
 func (b *breakers) member(id string, now time.Time) *breaker {
 	m := b.members[id]
 	if m == nil {
@@ -152,13 +148,13 @@ func (b *breakers) member(id string, now time.Time) *breaker {
 	return m
 }
 
-// count adds a failure. Callers hold mu.
+// count records a failure in m. The caller holds b.mu.
 func (b *breakers) count(m *breaker, now time.Time, severe bool) {
 	m.failures++
-	wasProbe := m.probing || m.open && !now.Before(m.until) // or a request beside one
+	wasProbe := m.probing || m.open && !now.Before(m.until)
 	m.probing = false
 	if m.open && !wasProbe {
-		return // a request from before it opened
+		return // the request started before the breaker opened
 	}
 	if !severe && !wasProbe && m.failures < b.cfg.Threshold {
 		return

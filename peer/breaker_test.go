@@ -19,7 +19,7 @@ func TestBreaker(t *testing.T) {
 	}
 	ask(true)
 	b.failed("a", now, false)
-	ask(true) // once is no pattern
+	ask(true) // below the threshold
 	b.succeeded("a")
 	ask(true)
 	b.failed("a", now, false)
@@ -28,20 +28,20 @@ func TestBreaker(t *testing.T) {
 	if !b.isOpen("a", now) || b.isOpen("b", now) {
 		t.Error("a is open and b is not")
 	}
-	b.failed("a", now, false) // a request from before it opened
+	b.failed("a", now, false) // the request started before the breaker opened
 	backoff := 500 * time.Millisecond
-	for range 10 { // each failed probe doubles the wait
+	for range 10 { // the backoff doubles
 		now = now.Add(backoff / 2).Add(-time.Millisecond)
 		ask(false)
 		now = now.Add(backoff/2 + time.Millisecond)
 		ask(true)
-		ask(false) // one probe at a time
+		ask(false) // only one trial request
 		b.failed("a", now, false)
 		backoff = min(2*backoff, 30*time.Second)
 	}
 	now = now.Add(backoff)
 	ask(true)
-	b.abandoned("a") // the probe told nothing
+	b.abandoned("a")
 	ask(true)
 	b.succeeded("a")
 	ask(true)
@@ -53,45 +53,45 @@ func TestBreaker(t *testing.T) {
 	}
 }
 
-// Four damaged blocks within ten seconds open the breaker, whatever arrives well between.
-func TestBreakerCountsDamage(t *testing.T) {
+// Successful requests do not reset the corruption count.
+func TestBreakerCountsCorruption(t *testing.T) {
 	var stats Stats
 	b := newBreakers(BreakerConfig{}, &stats, nil)
 	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
-	for range 20 { // now and then
+	for range 20 { // below the rate limit
 		now = now.Add(4 * time.Second)
-		b.sentDamage("a", now)
+		b.corrupted("a", now)
 		b.succeeded("a")
 	}
 	if b.isOpen("a", now) {
-		t.Error("set aside for a damaged block every four seconds")
+		t.Error("breaker opened for a damaged block every four seconds")
 	}
 	now = now.Add(time.Minute)
 	for i := range 4 {
 		if b.isOpen("a", now) {
-			t.Errorf("set aside after %d blocks", i)
+			t.Errorf("breaker opened after %d blocks", i)
 		}
 		now = now.Add(3 * time.Second)
-		b.sentDamage("a", now)
+		b.corrupted("a", now)
 		b.succeeded("b")
 		if i < 3 {
 			b.succeeded("a")
 		}
 	}
 	if !b.isOpen("a", now) || stats.BreakerOpens.Load() != 1 {
-		t.Error("not set aside after the fourth")
+		t.Error("breaker closed after the fourth")
 	}
 	now = now.Add(time.Second)
 	if !b.allow("a", now) {
 		t.Fatal("not probed")
 	}
-	b.sentDamage("a", now) // the probe shows damage
+	b.corrupted("a", now) // during the trial request
 	if !b.allow("a", now) {
 		t.Error("not probed again")
 	}
 	b.succeeded("a")
 	if b.isOpen("a", now) {
-		t.Error("still set aside after a good probe")
+		t.Error("breaker open after a good probe")
 	}
 }
 
@@ -106,13 +106,13 @@ func TestBreakersAreBounded(t *testing.T) {
 	}
 }
 
-// A probe that fails counts, whatever became of requests beside it.
-func TestProbeFailsBesideOthers(t *testing.T) {
+// A failed trial reopens the breaker even if another request was abandoned meanwhile.
+func TestFailedTrialReopensBreaker(t *testing.T) {
 	b, now := newBreakers(BreakerConfig{}, new(Stats), nil), time.Now()
 	b.failed("m", now, true)
 	now = now.Add(time.Second)
 	if !b.allow("m", now) {
-		t.Fatal("it is left alone for longer than its backoff")
+		t.Fatal("breaker still open after the backoff")
 	}
 	b.abandoned("m")
 	b.failed("m", now, false)

@@ -23,8 +23,8 @@ const (
 )
 
 var (
-	errNobody  = fmt.Errorf("%w: unreachable from this node and all peers tried", objstore.ErrUnavailable)
-	errNoRelay = errors.New("no usable relay")
+	errOriginOutage = fmt.Errorf("%w: unreachable from this node and all peers tried", objstore.ErrUnavailable)
+	errNoRelay      = errors.New("no usable relay")
 )
 
 // Fetch implements chunk.Fetcher. It requests the blocks from a relay if the chunk is hot, and
@@ -121,7 +121,7 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 		}
 		f.p.stats.RedirectsFollowed.Add(1)
 		err := f.request(ctx, src)
-		if err == nil || ends(ctx, err) || f.expired() {
+		if err == nil || isFinal(ctx, err) || f.expired() {
 			return err
 		}
 		f.logFailure(id, err)
@@ -135,7 +135,7 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	origin, originUnreachable := f.req.Object.Origin, false
 	for _, id := range f.owners {
-		if id == f.p.cfg.Self && !f.p.cut(origin) {
+		if id == f.p.cfg.Self && !f.p.originUnreachable(origin) {
 			break
 		}
 		// An owner sends requests to its successor only when it cannot reach the origin.
@@ -148,10 +148,10 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 			continue
 		}
 		if id != f.owners[0] {
-			f.p.stats.NextCandidate.Add(1)
+			f.p.stats.Failovers.Add(1)
 		}
 		err := f.fromOwner(ctx, m)
-		if err == nil || ends(ctx, err) || f.expired() {
+		if err == nil || isFinal(ctx, err) || f.expired() {
 			return true, err
 		}
 		originUnreachable = originUnreachable || errors.Is(err, chunk.ErrOriginUnreachable)
@@ -162,8 +162,8 @@ func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 		f.failed = append(f.failed, id)
 		f.logFailure(id, err)
 	}
-	if originUnreachable && f.p.shaky(origin) {
-		return false, errNobody
+	if originUnreachable && f.p.originDegraded(origin) {
+		return false, errOriginOutage
 	}
 	return false, chunk.ErrNotCached
 }
@@ -257,9 +257,9 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 			}
 			busy++
 		case progressed && errors.Is(err, transfer.ErrUnreachable),
-			progressed && errors.Is(err, transfer.ErrWaited) && f.req.ProgressTimeout > 0:
+			progressed && errors.Is(err, transfer.ErrNoProgress) && f.req.ProgressTimeout > 0:
 			// A response that has begun cannot carry an error or a redirect; a new one can.
-		case progressed && errors.Is(err, transfer.ErrSlow) && f.p.available(src.ID):
+		case progressed && errors.Is(err, transfer.ErrUnresponsive) && f.p.available(src.ID):
 			// One connection stalled or used up its heartbeats, but the member responds.
 		default:
 			return err
@@ -306,8 +306,8 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 func (f *fetch) access(ctx context.Context) chunk.Access {
 	o := f.req.Object
 	bucket := objstore.Bucket{Origin: o.Origin, Name: o.Bucket}
-	return f.p.grant(ctx, bucket, f.req.Access, func(by objstore.Presigner) (string, error) {
-		return by.Presign(ctx, o.Key, o.ETag, grantTTL)
+	return f.p.presign(ctx, bucket, f.req.Access, func(by objstore.Presigner) (string, error) {
+		return by.Presign(ctx, o.Key, o.ETag, presignTTL)
 	})
 }
 
@@ -333,12 +333,12 @@ func (f *fetch) logFailure(id string, err error) {
 		"peer", id, "error", err)
 }
 
-func (p *Peers) cut(origin string) bool {
-	return p.cfg.Routes != nil && p.cfg.Routes.Cut(origin)
+func (p *Peers) originUnreachable(origin string) bool {
+	return p.cfg.OriginHealth != nil && p.cfg.OriginHealth.Unreachable(origin)
 }
 
-func (p *Peers) shaky(origin string) bool {
-	return p.cfg.Routes != nil && p.cfg.Routes.Shaky(origin)
+func (p *Peers) originDegraded(origin string) bool {
+	return p.cfg.OriginHealth != nil && p.cfg.OriginHealth.Degraded(origin)
 }
 
 // isLocal reports whether the caller, rather than the peer, ended a request.
@@ -347,7 +347,7 @@ func isLocal(ctx context.Context, err error) bool {
 }
 
 // ends reports whether another member would fail in the same way.
-func ends(ctx context.Context, err error) bool {
+func isFinal(ctx context.Context, err error) bool {
 	if isLocal(ctx, err) {
 		return true
 	}

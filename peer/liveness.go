@@ -132,7 +132,7 @@ func (l *liveness) startProbe(id string) chan struct{} {
 	l.probing[id] = done
 	l.probes.Go(func() {
 		err := l.ping(l.ctx, id)
-		for errors.Is(err, transfer.ErrSlow) && l.ctx.Err() == nil {
+		for errors.Is(err, transfer.ErrUnresponsive) && l.ctx.Err() == nil {
 			err = l.ping(l.ctx, id)
 		}
 		if err == nil {

@@ -20,7 +20,7 @@ import (
 // returns chunk.ErrNotHeld when this node is the one to ask the origin.
 func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	var reply *peerpb.HeadReply
-	as := p.grant(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, grantTTL) })
+	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
 	err := p.askNames(ctx, q, directory(key), func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
@@ -41,7 +41,7 @@ func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstor
 // returns chunk.ErrNotHeld when this node is the one to ask the origin.
 func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	var reply *peerpb.ListPageReply
-	as := p.grant(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, grantTTL) })
+	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
 	err := p.askNames(ctx, q, directory(req.Prefix), func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
@@ -77,7 +77,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 	noRoute := false
 	for i, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(nameKey(q.Bucket, dir)), nil) {
 		if id == p.cfg.Self {
-			if p.cut(q.Bucket.Origin) {
+			if p.originUnreachable(q.Bucket.Origin) {
 				continue
 			}
 			break
@@ -87,7 +87,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 			continue
 		}
 		if i > 0 {
-			p.stats.NextCandidate.Add(1)
+			p.stats.Failovers.Add(1)
 		}
 		timeout := p.cfg.CallTimeout
 		if q.Hops > 0 {
@@ -95,14 +95,14 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 		}
 		err := p.monitoredCall(ctx, m, timeout, do)
 		p.report(ctx, id, err)
-		if err == nil || ends(ctx, err) {
+		if err == nil || isFinal(ctx, err) {
 			return err
 		}
 		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
 		p.cfg.Logger.Info("peer could not answer", "bucket", q.Bucket.Name, "directory", dir, "peer", id, "error", err)
 	}
-	if noRoute && p.shaky(q.Bucket.Origin) {
-		return errNobody
+	if noRoute && p.originDegraded(q.Bucket.Origin) {
+		return errOriginOutage
 	}
 	return chunk.ErrNotCached
 }
@@ -140,7 +140,7 @@ func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration,
 		said := status.Convert(err).Message()
 		return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrMisdirected, Message: said}
 	case codes.DeadlineExceeded: // the origin may be what is slow
-		return fmt.Errorf("call peer %s: %w", m.ID, transfer.ErrWaited)
+		return fmt.Errorf("call peer %s: %w", m.ID, transfer.ErrNoProgress)
 	case codes.Unavailable:
 		return fmt.Errorf("call peer %s: %w: %w", m.ID, transfer.ErrUnreachable, err)
 	}

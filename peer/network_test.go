@@ -8,13 +8,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// network is what the nodes of a test speak over: net.Pipe, with faults.
+// A network connects nodes with net.Pipe and injects faults.
 type network struct {
 	mu        sync.Mutex
-	listeners map[string]*pipeListener // by address; guarded by mu
-	conns     map[string][]net.Conn    // accepted ones by address; guarded by mu
-	cut       map[[2]string]bool       // from, to; guarded by mu
-	dials     map[string]int           // by address; guarded by mu
+	listeners map[string]*pipeListener // by address
+	conns     map[string][]net.Conn    // server ends by address
+	cut       map[[2]string]bool       // by source node and destination address
+	dials     map[string]int           // by address
 }
 
 func newNetwork() *network {
@@ -54,14 +54,13 @@ func (n *network) listen(addr string) net.Listener {
 	return l
 }
 
-// dialer returns the DialFunc of a node.
 func (n *network) dialer(from string) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		n.mu.Lock()
 		l, cut := n.listeners[addr], n.cut[[2]string{from, addr}]
 		n.dials[addr]++
 		n.mu.Unlock()
-		if cut { // packets vanish
+		if cut { // drop packets
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
@@ -85,7 +84,7 @@ func (n *network) dialer(from string) func(context.Context, string) (net.Conn, e
 	}
 }
 
-// kill makes an address dead at once, with the streams that it serves.
+// kill closes the listener at addr and its connections.
 func (n *network) kill(addr string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -99,30 +98,30 @@ func (n *network) kill(addr string) {
 	delete(n.conns, addr)
 }
 
-// sever drops what from sends to addr from now on, without a word.
+// sever makes new connections from a node to addr hang.
 func (n *network) sever(from, addr string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.cut[[2]string{from, addr}] = true
 }
 
-// toyRing is one order of owners for everything, or one a node.
-type toyRing struct {
+// A fakeRing returns the same owners for every key.
+type fakeRing struct {
 	mu      sync.Mutex
-	owners  []string // guarded by mu
-	earlier []string // guarded by mu
+	owners  []string
+	earlier []string
 }
 
-func (r *toyRing) KeyOfBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) Key {
+func (r *fakeRing) KeyOfBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) Key {
 	return Key(small.ChunkOf(s.First))
 }
-func (r *toyRing) KeyOfName(name string) Key { return Key(len(name)) }
-func (r *toyRing) Owners(_ Key, buf []string) []string {
+func (r *fakeRing) KeyOfName(name string) Key { return Key(len(name)) }
+func (r *fakeRing) Owners(_ Key, buf []string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append(buf, r.owners...)
 }
-func (r *toyRing) EarlierOwners(_ Key, buf []string) []string {
+func (r *fakeRing) EarlierOwners(_ Key, buf []string) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append(buf, r.earlier...)

@@ -20,26 +20,26 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// small is the geometry of these tests: chunks of 8 blocks of 64 KiB.
+// small has chunks of eight 64 KiB blocks.
 var small = chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 
-// origin counts who reads what.
+// origin is a fake origin that counts requests.
 type origin struct {
 	data  []byte
-	err   error                           // returned instead of bytes
-	delay func(ctx context.Context) error // before each block
-	hang  func(ctx context.Context) error // before each answer about names
+	err   error                           // returned instead of data
+	delay func(ctx context.Context) error // called before each block
+	hang  func(ctx context.Context) error // replaces metadata responses
 
-	mu    sync.Mutex
-	reads map[uint32]int // of each block; guarded by mu
-	heads int            // guarded by mu
-	asked []chunk.Access // on whose behalf, with each first block and name; guarded by mu
+	mu       sync.Mutex
+	reads    map[uint32]int // per block
+	heads    int
+	accesses []chunk.Access // one entry per request
 }
 
-func (o *origin) note(a chunk.Access) {
+func (o *origin) record(a chunk.Access) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.asked = append(o.asked, a)
+	o.accesses = append(o.accesses, a)
 }
 
 func (o *origin) block(ctx context.Context, index uint32) ([]byte, error) {
@@ -58,7 +58,7 @@ func (o *origin) block(ctx context.Context, index uint32) ([]byte, error) {
 	return o.data[off : off+n], nil
 }
 
-// copies returns how often the most read block was read, and how many reads there were.
+// copies returns the largest read count of any block and the total.
 func (o *origin) copies() (most, total int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -69,41 +69,40 @@ func (o *origin) copies() (most, total int) {
 	return most, total
 }
 
-// flight is one fetch of a chunk on one node, which others join.
+// A flight is a fetch that concurrent requests share.
 type flight struct {
 	level chunk.Level // guarded by node.mu
 	done  chan struct{}
-	err   error // valid after done
+	err   error // set before done is closed
 }
 
-// node is a toy of a cache on top of Peers and Server: it keeps every block, and has
-// one flight a chunk.
+// A node is a minimal cache on top of Peers and Server. It never evicts.
 type node struct {
-	id         string
-	ways       *ways
-	origin     *origin
-	object     chunk.Object
-	peers      *Peers
-	server     *Server
-	stop       func()
-	spoil      func(*chunk.BlockRef) // damages what it lends
-	mends      bool                  // drops what was found damaged
-	slow       func(ctx context.Context, index uint32) error
-	ctx        context.Context // of flights: ends with the cluster
-	end        func()
-	promotions atomic.Int32
-	flying     sync.WaitGroup
-	tar        func(context.Context, chunk.Object) ([]byte, error)
+	id          string
+	health      *fakeHealth
+	origin      *origin
+	object      chunk.Object
+	peers       *Peers
+	server      *Server
+	stop        func()
+	corrupt     func(*chunk.BlockRef) // modifies outgoing blocks
+	dropCorrupt bool                  // drop blocks that are reported corrupt
+	beforeSend  func(ctx context.Context, index uint32) error
+	ctx         context.Context // parent of all flights
+	end         func()
+	promotions  atomic.Int32
+	running     sync.WaitGroup
+	tar         func(context.Context, chunk.Object) ([]byte, error)
 
 	mu       sync.Mutex
-	kept     map[chunk.Object][]byte // indexes of tars that others gave; guarded by mu
-	have     map[uint32][]byte       // guarded by mu
-	came     chan struct{}           // closed and renewed when a block lands; guarded by mu
-	flights  map[uint32]*flight      // by chunk; guarded by mu
-	suspects []uint32                // guarded by mu
+	kept     map[chunk.Object][]byte // tar indexes received
+	have     map[uint32][]byte
+	arrived  chan struct{}      // closed and replaced when a block arrives
+	flights  map[uint32]*flight // by chunk
+	suspects []uint32
 }
 
-// read gets a chunk as a reader of this node does.
+// read reads a chunk as a local reader.
 func (n *node) read(ctx context.Context, index uint32) ([]byte, error) {
 	span := small.ChunkSpan(n.object.Size, index)
 	var out []byte
@@ -117,11 +116,11 @@ func (n *node) read(ctx context.Context, index uint32) ([]byte, error) {
 	return out, nil
 }
 
-// get waits for one block, by a flight that serves such a request.
+// get waits for one block, starting a flight if needed.
 func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, error) {
 	for {
 		n.mu.Lock()
-		data, came := n.have[b], n.came
+		data, came := n.have[b], n.arrived
 		if data != nil {
 			n.mu.Unlock()
 			return data, nil
@@ -135,7 +134,7 @@ func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, er
 				n.mu.Unlock()
 				return nil, chunk.ErrNotCached
 			}
-			f = n.fly(req)
+			f = n.startFlight(req)
 		}
 		n.mu.Unlock()
 		select {
@@ -153,8 +152,8 @@ func (n *node) get(ctx context.Context, req chunk.Request, b uint32) ([]byte, er
 	}
 }
 
-// fly begins a flight for what the chunk lacks. Callers hold mu.
-func (n *node) fly(req chunk.Request) *flight {
+// startFlight fetches the missing blocks of req. The caller holds n.mu.
+func (n *node) startFlight(req chunk.Request) *flight {
 	index := small.ChunkOf(req.Span.First)
 	span := req.Span
 	f := &flight{level: n.peers.Level(req), done: make(chan struct{})}
@@ -163,9 +162,9 @@ func (n *node) fly(req chunk.Request) *flight {
 	}
 	req.Level = f.level
 	n.flights[index] = f
-	n.flying.Add(1)
+	n.running.Add(1)
 	go func() {
-		defer n.flying.Done()
+		defer n.running.Done()
 		ctx, cancel := context.WithTimeout(n.ctx, 5*time.Minute)
 		defer cancel()
 		f.err = n.fetch(ctx, f, req, span)
@@ -190,8 +189,7 @@ func (n *node) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) (cou
 
 func (n *node) Promote(chunk.ObjectID, chunk.Span) { n.promotions.Add(1) }
 
-// fetch asks the peers for the first run of blocks that are missing, and then the
-// origin for every one.
+// fetch tries the peers and then the origin.
 func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chunk.Span) error {
 	for n.holds(span.First) && span.Count > 0 {
 		span.First++
@@ -202,7 +200,7 @@ func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chu
 	}
 	req.Span = span
 	err := n.peers.Fetch(ctx, req, func(b chunk.Block) error {
-		n.land(b.Index, bytes.Clone(b.Data))
+		n.store(b.Index, bytes.Clone(b.Data))
 		return nil
 	})
 	if !errors.Is(err, chunk.ErrNotCached) {
@@ -211,7 +209,7 @@ func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chu
 	n.mu.Lock()
 	f.level = chunk.LevelOrigin
 	n.mu.Unlock()
-	n.origin.note(req.Access)
+	n.origin.record(req.Access)
 	for b := span.First; b < span.End(); b++ {
 		if n.holds(b) {
 			continue
@@ -220,7 +218,7 @@ func (n *node) fetch(ctx context.Context, f *flight, req chunk.Request, span chu
 		if err != nil {
 			return err
 		}
-		n.land(b, data)
+		n.store(b, data)
 	}
 	return nil
 }
@@ -231,18 +229,17 @@ func (n *node) holds(block uint32) bool {
 	return n.have[block] != nil
 }
 
-func (n *node) land(index uint32, data []byte) {
+func (n *node) store(index uint32, data []byte) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.have[index] = data
-	close(n.came)
-	n.came = make(chan struct{})
+	close(n.arrived)
+	n.arrived = make(chan struct{})
 }
 
-// Lend implements chunk.Lender.
 func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) (err error) {
 	var lacking error
-	leave := !req.OnlyIfCached && n.ways.Cut("") // as in package cache
+	leave := !req.OnlyIfCached && n.health.Unreachable("") // mirrors package cache
 	if leave {
 		req.OnlyIfCached, req.Level = true, chunk.LevelOwner
 		defer func() {
@@ -260,15 +257,15 @@ func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chu
 		case err != nil:
 			return err
 		}
-		if n.slow != nil {
-			if err := n.slow(ctx, b); err != nil {
+		if n.beforeSend != nil {
+			if err := n.beforeSend(ctx, b); err != nil {
 				return err
 			}
 		}
-		off := int64(b) * small.BlockBytes // of the checksum that the first reader computed
+		off := int64(b) * small.BlockBytes // the checksum is that of the origin's data
 		p := chunk.BlockRef{Index: b, Len: len(data), CRC: chunk.Checksum(n.origin.data[off : off+int64(len(data))]), Data: data}
-		if n.spoil != nil {
-			n.spoil(&p)
+		if n.corrupt != nil {
+			n.corrupt(&p)
 		}
 		if err := send(p); err != nil {
 			return err
@@ -277,23 +274,22 @@ func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chu
 	return lacking
 }
 
-// Suspect implements chunk.Lender.
 func (n *node) Suspect(_ chunk.ObjectID, block uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.suspects = append(n.suspects, block)
-	if n.mends {
+	if n.dropCorrupt {
 		delete(n.have, block)
 	}
 }
 
-// Head implements objstore.Names: whatever peers do not know is asked of the origin.
+// Head falls back to the origin and reports this node's ID as the ETag.
 func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	info, age, err := n.peers.Head(ctx, q, key)
 	if !errors.Is(err, chunk.ErrNotCached) {
 		return info, age, err
 	}
-	n.origin.note(q.Access)
+	n.origin.record(q.Access)
 	if n.origin.hang != nil {
 		return info, 0, n.origin.hang(ctx)
 	}
@@ -306,13 +302,12 @@ func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore
 	return objstore.Info{Key: key, Size: 7, ETag: n.id}, time.Second, nil
 }
 
-// List implements objstore.Names.
 func (n *node) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	page, age, err := n.peers.List(ctx, q, req)
 	if !errors.Is(err, chunk.ErrNotCached) {
 		return page, age, err
 	}
-	n.origin.note(q.Access)
+	n.origin.record(q.Access)
 	if n.origin.hang != nil {
 		return page, 0, n.origin.hang(ctx)
 	}
@@ -323,18 +318,18 @@ func (n *node) List(ctx context.Context, q objstore.Query, req objstore.ListRequ
 		Prefixes: []string{req.Prefix + "d/"}, Next: "\xfe" + req.Token}, 2 * time.Second, nil
 }
 
-// cluster is some nodes in one process. Everything that is asked for belongs to n0, then
-// to n1 and so on, unless a test says otherwise.
+// A cluster is a set of in-process nodes. By default n0 owns everything, with successors n1, n2 and
+// so on.
 type cluster struct {
 	t        *testing.T
 	net      *network
 	origin   *origin
 	object   chunk.Object
 	members  *Directory
-	rings    map[string]*toyRing
+	rings    map[string]*fakeRing
 	mu       sync.Mutex
-	all      []*node          // that were ever started
-	nodes    map[string]*node // changed under mu by the test's goroutine
+	all      []*node          // including stopped nodes
+	nodes    map[string]*node // written under mu by the test goroutine
 	security transfer.Security
 	logs     bytes.Buffer
 }
@@ -349,7 +344,7 @@ func newCluster(t *testing.T, n, size int) *cluster {
 		t.Fatal(err)
 	}
 	c := &cluster{t: t, net: newNetwork(), origin: &origin{data: data, reads: map[uint32]int{}}, members: new(Directory),
-		rings: map[string]*toyRing{}, nodes: map[string]*node{}, security: transfer.Security{TLS: mtls.New(bundle)},
+		rings: map[string]*fakeRing{}, nodes: map[string]*node{}, security: transfer.Security{TLS: mtls.New(bundle)},
 		object: chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "ckpt", ETag: "e", Size: int64(size)}}
 	var all []Member
 	var owners []string
@@ -360,28 +355,28 @@ func newCluster(t *testing.T, n, size int) *cluster {
 	}
 	c.members.Set(all)
 	for _, id := range owners {
-		c.rings[id] = &toyRing{owners: owners}
+		c.rings[id] = &fakeRing{owners: owners}
 		c.start(id)
 	}
 	return c
 }
 
-// start starts a node with an empty cache.
+// start starts the node id with an empty cache.
 func (c *cluster) start(id string) *node {
 	c.t.Helper()
-	n := &node{id: id, ways: new(ways), origin: c.origin, object: c.object, have: map[uint32][]byte{}, came: make(chan struct{}), flights: map[uint32]*flight{}}
+	n := &node{id: id, health: new(fakeHealth), origin: c.origin, object: c.object, have: map[uint32][]byte{}, arrived: make(chan struct{}), flights: map[uint32]*flight{}}
 	n.ctx, n.end = context.WithCancel(context.Background())
 	logger := slog.New(slog.NewTextHandler(&lockedWriter{w: &c.logs}, nil)).With("node", id)
 	stats := new(transfer.Stats)
 	client := transfer.NewClient(transfer.ClientConfig{Self: id, Geometry: small, Security: c.security, Dial: c.net.dialer(id), Stats: stats, Logger: logger})
 	peers, err := New(Config{Self: id, Geometry: small, Ring: c.rings[id], Members: c.members, Transfer: client, Security: c.security,
-		Dial: c.net.dialer(id), Routes: n.ways, Logger: logger, Rand: rand.New(rand.NewPCG(1, 2))})
+		Dial: c.net.dialer(id), OriginHealth: n.health, Logger: logger, Rand: rand.New(rand.NewPCG(1, 2))})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	n.peers = peers
-	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Names: n, Members: c.members, Stats: peers.Stats(),
-		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, Routes: n.ways,
+	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Metadata: n, Members: c.members, Stats: peers.Stats(),
+		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health,
 		Tars:   n,
 		Forget: func(context.Context, objstore.Bucket, string) (int, error) { return 3, nil },
 		Status: func(context.Context) ([]byte, error) { return []byte(`{"node":"` + id + `"}`), nil }})
@@ -419,18 +414,17 @@ func (l *lockedWriter) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// stop ends every node.
 func (c *cluster) stop() {
 	for _, n := range c.all {
 		n.end()
 	}
 	for _, n := range c.all {
-		n.flying.Wait()
+		n.running.Wait()
 		n.stop()
 	}
 }
 
-// readAll makes each node read the whole object, all at once, and compares.
+// readAll reads and verifies the object on the given nodes concurrently.
 func (c *cluster) readAll(ids ...string) {
 	c.t.Helper()
 	var wg sync.WaitGroup
@@ -453,7 +447,7 @@ func (c *cluster) readObject(id string) {
 		}
 		off := int64(i) * small.ChunkBytes
 		if !bytes.Equal(got, c.origin.data[off:min(off+small.ChunkBytes, c.object.Size)]) {
-			c.t.Errorf("%s reads chunk %d: other bytes", id, i)
+			c.t.Errorf("%s reads chunk %d: wrong data", id, i)
 		}
 	}
 }
@@ -467,11 +461,11 @@ func (c *cluster) ids() []string {
 	return ids
 }
 
-// wantCopies fails unless the origin sent each block at most so often.
+// wantCopies limits the origin reads per block and in total.
 func (c *cluster) wantCopies(most, total int) {
 	c.t.Helper()
 	if m, n := c.origin.copies(); m > most || n > total {
-		c.t.Errorf("a block left the origin %d times, %d blocks in all; want %d and %d", m, n, most, total)
+		c.t.Errorf("origin sent a block %d times, %d blocks in all; want %d and %d", m, n, most, total)
 	}
 }
 

@@ -1,17 +1,12 @@
-// Package peer finds the other nodes and gets blocks and names from them: the
-// cluster as one chunk.Fetcher and one objstore.Names ([Peers]), and this node's
-// answer to the same questions ([Server]).
+// Package peer fetches blocks and metadata from other nodes ([Peers]) and serves their requests
+// ([Server]).
 //
-// It promises that a request passes at most two nodes, that every block was
-// checked on arrival, that only current members are asked and believed, and that a
-// member which is dead, slow or damaged costs a retry elsewhere, never an error:
-// when nobody is left it says chunk.ErrNotHeld, and the caller asks the origin.
+// Requests go only to current members. A dead, slow or corrupt member causes failover, not an
+// error. When no member is left, the result is chunk.ErrNotCached and the caller reads the origin.
+// A block request waits only for fetches of a lower chunk.Level, so nodes cannot deadlock.
 //
-// It leaves to others: who owns what ([Ring], implemented by peer/ring), who is a
-// member ([Members], by peer/member), bytes of one chunk between two nodes
-// (peer/transfer), whom an owner names to those it does not serve itself
-// (peer/broadcast), and the cache in front of it. These four are parts of this
-// package, as is the wire form of its control calls, peer/peerpb.
+// Subpackages provide placement (ring), membership (member), the relay tree (broadcast) and the
+// wire protocol (transfer). See docs/design/broadcast.md.
 package peer
 
 import (
@@ -27,89 +22,86 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Key is a place on the ring, as peer/ring computes it.
+// A Key is a ring.Key.
 type Key = uint64
 
-// Ring says who owns what by the present table, and who did by earlier ones.
-// Methods are safe for concurrent use, do not block, and append to buf.
+// A Ring maps chunks and names to their current and earlier owners. Its methods must be safe for
+// concurrent use and must not block.
 type Ring interface {
-	// KeyOfBlocks returns the key of the chunk in which span lies, or of the whole
-	// object when that has one owner.
+	// KeyOfBlocks returns the key of the chunk that contains span.
 	KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key
-	// KeyOfName returns the key of a directory of a bucket.
+	// KeyOfName returns the key of a name.
 	KeyOfName(name string) Key
-	// Owners appends the ring ids of the owner and its successors, in the order in
-	// which they are to be asked; members that are restarting are left out.
+	// Owners appends the IDs of the owner and its successors to buf in failover order. It omits
+	// restarting members.
 	Owners(key Key, buf []string) []string
-	// EarlierOwners appends the ring ids of owners by earlier tables, newest first,
-	// without the present owner.
+	// EarlierOwners appends the IDs of past owners to buf, most recent first. It omits the current
+	// owner.
 	EarlierOwners(key Key, buf []string) []string
 }
 
-// Member is another node as membership knows it.
+// A Member is a node of the cluster.
 type Member struct {
-	ID   string // ring id
-	Name string // for people
-	Addr string // host:port of its peer port
+	ID   string // node ID
+	Name string // display name
+	Addr string // host:port of the peer port
 	Zone string
 	Rack string
 }
 
 func (m Member) target() transfer.Target { return transfer.Target{ID: m.ID, Addr: m.Addr} }
 
-// Members knows who belongs to the cluster now. Safe for concurrent use.
+// Members is the current membership. Its methods must be safe for concurrent use.
 type Members interface {
-	// Lookup returns a current member by its ring id.
+	// Lookup returns the member with the given ID.
 	Lookup(id string) (Member, bool)
-	// All returns every current member, this node included.
+	// All returns all members, including this node.
 	All() []Member
 	// Topology returns the relay topology of the current members.
 	Topology() *broadcast.Topology
 }
 
-// Routes knows this node's own ways to origins. A node whose way is cut is no owner of what lies there:
-// members that ask it are told so ([chunk.ErrNoRoute]) and ask its successors, and so does it for its own
-// readers. Safe for concurrent use.
-type Routes interface {
-	// Cut reports whether an origin does not answer this node, while other members are there.
-	Cut(origin string) bool
-	// Shaky reports whether that is so or was a moment ago: then whoever does not answer others may be about
-	// to, and this node does not act in their place, lest all do when an origin comes back.
-	Shaky(origin string) bool
+// OriginHealth reports whether this node can reach origins. If it cannot, its successors fetch the
+// chunks that it owns. The methods must be safe for concurrent use.
+type OriginHealth interface {
+	// Unreachable reports whether the origin does not respond to this node and other members exist.
+	Unreachable(origin string) bool
+	// Degraded reports whether the origin is or recently was unreachable. A degraded node does not
+	// take over from owners that report the origin unreachable; otherwise all nodes would at the
+	// end of an outage.
+	Degraded(origin string) bool
 }
 
-// Config is what [New] needs. Zero durations and counts mean the defaults.
+// Config configures [Peers]. Self, Geometry, Ring, Members and Transfer are required.
 type Config struct {
-	Self     string // ring id of this node
-	Version  string // of the program, for people
+	Self     string // this node's ID
+	Version  string // software version
 	Geometry chunk.Geometry
 	Ring     Ring
 	Members  Members
 	Transfer *transfer.Client
 	Security transfer.Security
-	Logger   *slog.Logger // nil discards
+	Logger   *slog.Logger // nil disables logging
 
-	// Dial opens the connection of control calls; nil dials TCP.
+	// Dial opens RPC connections. It defaults to TCP.
 	Dial transfer.DialFunc
 
-	// CallTimeout bounds one control call to one member, default 20 s; a question that is
-	// passed on for a peer has half of it.
+	// CallTimeout limits one RPC. It is halved for forwarded requests. The default is 20 s.
 	CallTimeout time.Duration
 
-	// Presigner, unless nil, returns what signs requests to a bucket on behalf of an identity,
-	// where this node has its credentials: an owner that lacks them asks the origin with
-	// what was signed.
+	// Presigner, if not nil, returns a signer for an identity whose credentials this node has.
+	// Owners without the credentials use the presigned URLs.
 	Presigner func(ctx context.Context, b objstore.Bucket, who chunk.Identity) (objstore.Presigner, bool)
 
-	// Routes knows which origins this node cannot reach by itself; nil: none.
-	Routes Routes
+	// OriginHealth may be nil, in which case all origins count as reachable.
+	OriginHealth OriginHealth
 
 	// Replicas, if not nil, returns members that keep a replica of the requested chunk. They are
 	// tried before the origin.
 	Replicas func(chunk.Request) []string
 
 	Breaker BreakerConfig
-	// Rand gives the jitter; nil means a source of its own.
+	// Rand, if not nil, is the source of jitter.
 	Rand *rand.Rand
 }
 
@@ -122,15 +114,15 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// Validate reports what is missing.
+// Validate returns an error if a required field is missing or invalid.
 func (c Config) Validate() error {
 	switch {
 	case c.Self == "":
-		return errors.New("peer: no ring id for this node")
+		return errors.New("peer: Config.Self is required")
 	case c.Ring == nil || c.Members == nil:
-		return errors.New("peer: no ring or no members")
+		return errors.New("peer: Config.Ring and Config.Members are required")
 	case c.Transfer == nil:
-		return errors.New("peer: no transfer client")
+		return errors.New("peer: Config.Transfer is required")
 	}
 	if err := c.Geometry.Validate(); err != nil {
 		return err

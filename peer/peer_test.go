@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// inCluster runs f with n nodes and an object of size bytes in synctest's time.
+// inCluster runs f in virtual time with n nodes and an object of size bytes.
 func inCluster(t *testing.T, n, size int, f func(t *testing.T, c *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, n, size)
@@ -28,7 +28,7 @@ func inCluster(t *testing.T, n, size int, f func(t *testing.T, c *cluster)) {
 	})
 }
 
-// within fails unless f took at most d of the bubble's time.
+// within fails the test if f takes longer than d.
 func within(t *testing.T, d time.Duration, f func()) {
 	t.Helper()
 	begin := time.Now()
@@ -38,7 +38,7 @@ func within(t *testing.T, d time.Duration, f func()) {
 	}
 }
 
-func TestEachBlockLeavesTheOriginOnce(t *testing.T) {
+func TestOneOriginReadPerBlock(t *testing.T) {
 	for _, n := range []int{1, 3, 8} {
 		inCluster(t, n, 2<<20+77, func(t *testing.T, c *cluster) {
 			within(t, time.Second, func() { c.readAll(c.ids()...) })
@@ -47,21 +47,21 @@ func TestEachBlockLeavesTheOriginOnce(t *testing.T) {
 	}
 }
 
-func TestOwnerDiesInTheMiddle(t *testing.T) {
+func TestOwnerCrashesMidResponse(t *testing.T) {
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
-		c.nodes["n0"].slow = func(_ context.Context, index uint32) error {
+		c.nodes["n0"].beforeSend = func(_ context.Context, index uint32) error {
 			if index == 5 {
 				c.net.kill("n0:1")
 			}
 			return nil
 		}
 		within(t, 2*time.Second, func() { c.readAll("n2") })
-		// n1 acts for n0, from the block on that n2 still lacks.
+		// n1 fetches only the blocks that n2 lacks.
 		c.wantCopies(2, 8+3)
 	})
 }
 
-func TestOwnerIsGone(t *testing.T) {
+func TestOwnerRefusesConnections(t *testing.T) {
 	inCluster(t, 4, 2<<20, func(t *testing.T, c *cluster) {
 		c.net.kill("n0:1")
 		within(t, 2*time.Second, func() { c.readAll("n1", "n2", "n3") })
@@ -69,7 +69,7 @@ func TestOwnerIsGone(t *testing.T) {
 	})
 }
 
-func TestOwnerIsUnplugged(t *testing.T) {
+func TestOwnerDropsPackets(t *testing.T) {
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.net.sever(id, "n0:1")
@@ -79,7 +79,7 @@ func TestOwnerIsUnplugged(t *testing.T) {
 	})
 }
 
-func TestNobodyElseIsLeft(t *testing.T) {
+func TestAllPeersDown(t *testing.T) {
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		for _, id := range []string{"n0", "n1", "n2"} {
 			c.net.kill(id + ":1")
@@ -89,7 +89,7 @@ func TestNobodyElseIsLeft(t *testing.T) {
 	})
 }
 
-// A member that is left alone is probed, and asked again once it is back.
+// An open breaker limits dials and closes when the member returns.
 func TestBreakerProbes(t *testing.T) {
 	inCluster(t, 2, 4<<20, func(t *testing.T, c *cluster) {
 		c.net.kill("n0:1")
@@ -114,9 +114,9 @@ func TestBreakerProbes(t *testing.T) {
 	})
 }
 
-func TestEarlierOwnerHasIt(t *testing.T) {
+func TestFetchFromEarlierOwner(t *testing.T) {
 	inCluster(t, 3, 1<<20, func(t *testing.T, c *cluster) {
-		c.readAll("n1") // n0 fetches, and both have it
+		c.readAll("n1") // caches the object on n0 and n1
 		for _, r := range c.rings {
 			r.mu.Lock()
 			r.owners, r.earlier = []string{"n2", "n0", "n1"}, []string{"n0"}
@@ -124,14 +124,13 @@ func TestEarlierOwnerHasIt(t *testing.T) {
 		}
 		c.readAll("n2")
 		c.wantCopies(1, 16)
-		synctest.Wait() // a chunk is counted after its last block was read
+		synctest.Wait() // counters are updated after delivery
 		if n := c.nodes["n2"].peers.Stats().EarlierOwnerHits.Load(); n != 2 {
 			t.Errorf("%d chunks from the earlier owner", n)
 		}
 	})
 }
 
-// Tables that disagree, in every order of three, cost neither a circle nor a wait.
 func TestTablesDisagree(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		c.rings["n0"].owners = []string{"n1", "n2", "n0"}
@@ -147,7 +146,7 @@ func TestTablesDisagree(t *testing.T) {
 	})
 }
 
-func TestAnswersOfTheOriginAreFinal(t *testing.T) {
+func TestOriginErrorsAreFinal(t *testing.T) {
 	for _, class := range []error{objstore.ErrChanged, objstore.ErrPermission, objstore.ErrNotExist, objstore.ErrThrottled, objstore.ErrUnavailable} {
 		inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 			c.origin.err = class
@@ -164,29 +163,29 @@ func TestAnswersOfTheOriginAreFinal(t *testing.T) {
 
 // SEMANTICS C3: A node rejects corrupt, truncated or unrequested blocks from a peer and fetches
 // them from another source.
-// Short and foreign answers, of every kind, are in transfer's TestFaultyAnswers.
-func TestPoisonedPeer(t *testing.T) {
-	for name, spoil := range map[string]func(*chunk.BlockRef){
+// See also TestFaultyResponses in package transfer.
+func TestCorruptPeer(t *testing.T) {
+	for name, corrupt := range map[string]func(*chunk.BlockRef){
 		"wrong bytes":    func(p *chunk.BlockRef) { p.Data = bytes.Clone(p.Data); p.Data[1] ^= 1 },
 		"wrong checksum": func(p *chunk.BlockRef) { p.CRC++ },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, 3, 1<<20, func(t *testing.T, c *cluster) {
-				c.nodes["n0"].spoil = func(p *chunk.BlockRef) {
+				c.nodes["n0"].corrupt = func(p *chunk.BlockRef) {
 					if p.Index == 3 {
-						spoil(p)
+						corrupt(p)
 					}
 				}
 				within(t, time.Second, func() { c.readAll("n2") })
 				n0, n2 := c.nodes["n0"], c.nodes["n2"]
-				// Asked once more in case that it mended it, by n2 and by n1 that acts for n0.
+				// Both n2 and the successor n1 try the block twice.
 				if !slices.Equal(n0.suspects, []uint32{3, 3, 3, 3}) {
-					t.Errorf("the member heard of %v", n0.suspects)
+					t.Errorf("corruption reports: %v", n0.suspects)
 				}
 				if n := n2.peers.cfg.Transfer.Stats().CorruptBlocks.Load(); n != 2 {
 					t.Errorf("%d damaged blocks were counted", n)
 				}
-				c.wantCopies(2, 16+5) // the rest of that chunk
+				c.wantCopies(2, 16+5) // the remainder of the chunk is read again
 				if !strings.Contains(c.logs.String(), "peer=n0") {
 					t.Errorf("log: %s", c.logs.String())
 				}
@@ -195,9 +194,8 @@ func TestPoisonedPeer(t *testing.T) {
 	}
 }
 
-// A bad block on a member's disk costs that block: the member hears of it, fetches it
-// again and is asked again at once.
-func TestDamagedBlockCostsThatBlock(t *testing.T) {
+// The sender drops a block that is reported corrupt, and only that block is fetched again.
+func TestOnlyCorruptBlockIsRefetched(t *testing.T) {
 	for _, asked := range []string{"as the owner", "as an earlier owner"} {
 		t.Run(asked, func(t *testing.T) {
 			inCluster(t, 3, 1<<20, func(t *testing.T, c *cluster) {
@@ -206,7 +204,7 @@ func TestDamagedBlockCostsThatBlock(t *testing.T) {
 				n0.mu.Lock()
 				n0.have[3] = bytes.Clone(n0.have[3])
 				n0.have[3][7] ^= 1
-				n0.mends = true
+				n0.dropCorrupt = true
 				n0.mu.Unlock()
 				if asked == "as an earlier owner" {
 					for _, r := range c.rings {
@@ -216,58 +214,57 @@ func TestDamagedBlockCostsThatBlock(t *testing.T) {
 				within(t, time.Second, func() { c.readAll("n2") })
 				c.wantCopies(2, 16+1)
 				st := c.nodes["n2"].peers.Stats()
-				if st.BreakerOpens.Load() != 0 || st.NextCandidate.Load() != 0 {
-					t.Errorf("the member was set aside %d times, and others asked %d times", st.BreakerOpens.Load(), st.NextCandidate.Load())
+				if st.BreakerOpens.Load() != 0 || st.Failovers.Load() != 0 {
+					t.Errorf("%d breaker opens and %d failovers, want none", st.BreakerOpens.Load(), st.Failovers.Load())
 				}
 			})
 		})
 	}
 }
 
-// A member whose blocks are damaged again and again is set aside after the fourth.
-func TestMemberThatDamagesIsSetAside(t *testing.T) {
+func TestCorruptionOpensBreaker(t *testing.T) {
 	inCluster(t, 3, 4<<20, func(t *testing.T, c *cluster) {
-		c.nodes["n0"].spoil = func(p *chunk.BlockRef) { p.CRC++ }
+		c.nodes["n0"].corrupt = func(p *chunk.BlockRef) { p.CRC++ }
 		within(t, time.Second, func() { c.readAll("n2") })
 		n2 := c.nodes["n2"]
 		if opens, bad := n2.peers.Stats().BreakerOpens.Load(), n2.peers.cfg.Transfer.Stats().CorruptBlocks.Load(); opens != 1 || bad != 4 {
-			t.Errorf("set aside %d times after %d blocks", opens, bad)
+			t.Errorf("breaker opened %d times after %d blocks", opens, bad)
 		}
 	})
 }
 
-func TestSlowPeerIsLeft(t *testing.T) {
+func TestStalledOwnerFailover(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
-		c.nodes["n0"].slow = func(ctx context.Context, index uint32) error {
+		c.nodes["n0"].beforeSend = func(ctx context.Context, index uint32) error {
 			if index >= 2 {
 				return pause(ctx, time.Hour)
 			}
 			return nil
 		}
-		// n2 waits for 20 s until it asks n1, which waits half as long.
+		// n2 waits 20 s and then tries n1, which waits 10 s.
 		within(t, 31*time.Second, func() { c.readAll("n2") })
 		c.wantCopies(2, 14)
 	})
 }
 
-// Nobody else is asked when the time of the asker is over, and an owner that waits for
-// the rest of a chunk is asked once more what for.
-func TestPatienceIsOneForAllMembers(t *testing.T) {
-	fetch := func(c *cluster, patience time.Duration) error {
-		req := chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: small.ChunkSpan(c.object.Size, 0), ProgressTimeout: patience}
+// A fetch tries no further members after its timeout. It retries a stalled owner to learn the
+// cause.
+func TestProgressTimeoutSpansMembers(t *testing.T) {
+	fetch := func(c *cluster, timeout time.Duration) error {
+		req := chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: small.ChunkSpan(c.object.Size, 0), ProgressTimeout: timeout}
 		return c.nodes["n3"].peers.Fetch(c.t.Context(), req, func(chunk.Block) error { return nil })
 	}
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		for _, id := range []string{"n0", "n1", "n2"} {
-			c.nodes[id].slow = func(ctx context.Context, _ uint32) error { return pause(ctx, time.Hour) }
+			c.nodes[id].beforeSend = func(ctx context.Context, _ uint32) error { return pause(ctx, time.Hour) }
 		}
 		within(t, 6*time.Second, func() {
-			if err := fetch(c, 5*time.Second); !errors.Is(err, transfer.ErrWaited) {
+			if err := fetch(c, 5*time.Second); !errors.Is(err, transfer.ErrNoProgress) {
 				t.Errorf("%v", err)
 			}
 		})
-		if n := c.nodes["n3"].peers.Stats().NextCandidate.Load(); n != 0 {
-			t.Errorf("%d others were asked", n)
+		if n := c.nodes["n3"].peers.Stats().Failovers.Load(); n != 0 {
+			t.Errorf("%d failovers, want 0", n)
 		}
 	})
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
@@ -287,14 +284,14 @@ func TestPatienceIsOneForAllMembers(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 		})
-		if n := c.nodes["n3"].peers.Stats().NextCandidate.Load(); n != 0 {
+		if n := c.nodes["n3"].peers.Stats().Failovers.Load(); n != 0 {
 			t.Log(c.logs.String())
-			t.Errorf("%d others were asked", n)
+			t.Errorf("%d failovers, want 0", n)
 		}
 	})
 }
 
-func TestNames(t *testing.T) {
+func TestMetadata(t *testing.T) {
 	inCluster(t, 3, 64<<10, func(t *testing.T, c *cluster) {
 		q := objstore.Query{Bucket: objstore.Bucket{Origin: "o", Name: "b"}, MaxAge: time.Minute}
 		for _, id := range c.ids() {
@@ -324,9 +321,8 @@ func TestNames(t *testing.T) {
 	})
 }
 
-// An owner whose origin does not answer says so before its asker's time is over, and
-// nobody else is asked.
-func TestNamesWhileTheOriginHangs(t *testing.T) {
+// The owner reports an origin timeout before the requester's deadline, so there is no failover.
+func TestMetadataOriginTimeout(t *testing.T) {
 	inCluster(t, 3, 64<<10, func(t *testing.T, c *cluster) {
 		c.origin.hang = func(ctx context.Context) error {
 			<-ctx.Done()
@@ -351,8 +347,8 @@ func TestNamesWhileTheOriginHangs(t *testing.T) {
 				cancel()
 			}
 		}
-		if st := c.nodes["n2"].peers.Stats(); st.NextCandidate.Load() != 0 || st.BreakerOpens.Load() != 0 {
-			t.Errorf("others were asked %d times, members set aside %d times", st.NextCandidate.Load(), st.BreakerOpens.Load())
+		if st := c.nodes["n2"].peers.Stats(); st.Failovers.Load() != 0 || st.BreakerOpens.Load() != 0 {
+			t.Errorf("%d failovers and %d breaker opens, want none", st.Failovers.Load(), st.BreakerOpens.Load())
 		}
 	})
 }
@@ -372,7 +368,7 @@ func TestCallsToAll(t *testing.T) {
 		if len(all) != 2 || string(all["n3"]) != `{"node":"n3"}` || !errors.Is(err, transfer.ErrUnreachable) || !strings.Contains(err.Error(), "n0") {
 			t.Errorf("%s, %v", all, err)
 		}
-		m.Addr = "n2:1" // another member has the address now
+		m.Addr = "n2:1" // the address was reused
 		if _, err := p.Hello(t.Context(), m); !errors.Is(err, transfer.ErrMisdirected) || err.Error() != "peer n0: another member has this address: n2" {
 			t.Errorf("a call to another member: %v", err)
 		}
@@ -392,7 +388,7 @@ func TestReadersThatOwnNothing(t *testing.T) {
 			r.mu.Unlock()
 		}
 		if !c.nodes["n1"].peers.Owned(chunk.Request{Object: c.object, Span: chunk.Span{Count: 1}}) {
-			t.Error("without owners everybody asks the origin")
+			t.Error("Owned = false on a ring without owners")
 		}
 	})
 }

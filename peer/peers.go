@@ -12,9 +12,9 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Peers is the cluster as seen from this node. It implements chunk.Fetcher and
-// objstore.Names: both answer with chunk.ErrNotHeld when this node is the one to
-// ask the origin. Safe for concurrent use.
+// Peers is the client for the rest of the cluster. It implements chunk.Fetcher and
+// objstore.Metadata, and returns chunk.ErrNotCached when this node should use the origin. It is
+// safe for concurrent use.
 type Peers struct {
 	cfg        Config
 	stats      Stats
@@ -27,10 +27,10 @@ type Peers struct {
 	blockLatency, metadataLatency hedge.Estimator
 
 	mu   sync.Mutex
-	rand *rand.Rand // guarded by mu
+	rand *rand.Rand
 }
 
-// New returns Peers. Call Close when it is no longer used.
+// New returns a Peers. The caller must close it.
 func New(cfg Config) (*Peers, error) {
 	cfg.setDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -46,10 +46,10 @@ func New(cfg Config) (*Peers, error) {
 	return p, nil
 }
 
-// Stats returns the counters.
+// Stats returns the live counters.
 func (p *Peers) Stats() *Stats { return &p.stats }
 
-// Close closes the connections that are idle and all control connections.
+// Close stops background probes and closes RPC connections and idle block connections.
 func (p *Peers) Close() error {
 	p.liveness.close()
 	p.cfg.Transfer.Close()
@@ -64,7 +64,7 @@ func (p *Peers) ping(ctx context.Context, id string) error {
 	return p.cfg.Transfer.Ping(ctx, m.target())
 }
 
-// jitter returns a duration between half of d and d.
+// jitter returns a random duration between d/2 and d.
 func (p *Peers) jitter(d time.Duration) time.Duration {
 	if d <= 1 {
 		return d
@@ -74,7 +74,7 @@ func (p *Peers) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(p.rand.Int64N(int64(d/2)+1))
 }
 
-// pause waits for d, or less when ctx ends.
+// pause sleeps for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -86,58 +86,58 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// verdict is what the outcome of a request says about the member.
-type verdict int
+// An outcome is the effect of a request on a member's circuit breaker.
+type outcome int
 
 const (
-	nothing verdict = iota // our context ended, or a local error
-	healthy
-	failing  // counts towards the threshold
-	damaging // set aside when it happens often
-	harmful  // set aside at once
+	outcomeNone outcome = iota // canceled, or a local error
+	outcomeSuccess
+	outcomeFailure // counts toward BreakerConfig.Threshold
+	outcomeCorrupt // counts toward BreakerConfig.CorruptBlocks
+	outcomeSevere  // opens the breaker immediately
 )
 
-// judge reads a member's health off the outcome of a request.
-func judge(ctx context.Context, err error) verdict {
+// outcomeOf classifies the result of a request.
+func outcomeOf(ctx context.Context, err error) outcome {
 	var deliver *transfer.DeliverError
 	var remote *transfer.RemoteError
 	switch {
 	case err == nil || errors.As(err, new(*transfer.RedirectError)):
-		return healthy
+		return outcomeSuccess
 	case errors.As(err, &deliver), errors.Is(err, errSlowLink):
-		return nothing
-	case errors.Is(err, transfer.ErrSlow): // the next wait would cost a reader as much
-		return harmful
+		return outcomeNone
+	case errors.Is(err, transfer.ErrUnresponsive): // a retry would stall as long
+		return outcomeSevere
 	case errors.Is(err, chunk.ErrCorrupt):
-		return damaging
+		return outcomeCorrupt
 	case ctx.Err() != nil:
-		return nothing
+		return outcomeNone
 	case errors.Is(err, transfer.ErrMalformed), errors.Is(err, transfer.ErrUnauthorized):
-		return harmful
+		return outcomeSevere
 	case errors.As(err, &remote):
 		switch {
 		case errors.Is(err, transfer.ErrMisdirected):
-			return harmful
+			return outcomeSevere
 		case errors.Is(err, transfer.ErrRemote):
-			return failing
+			return outcomeFailure
 		}
-		return healthy // it answered; the answer is about the object
+		return outcomeSuccess // the error concerns the object
 	}
-	return failing // ErrWaited too: once it may be the origin that is slow
+	return outcomeFailure // includes ErrNoProgress, which a slow origin can cause
 }
 
-// report tells the breakers how a request to a member ended.
+// report updates the member's circuit breaker.
 func (p *Peers) report(ctx context.Context, id string, err error) {
-	switch judge(ctx, err) {
-	case nothing:
+	switch outcomeOf(ctx, err) {
+	case outcomeNone:
 		p.breakers.abandoned(id)
-	case healthy:
+	case outcomeSuccess:
 		p.breakers.succeeded(id)
-	case failing:
+	case outcomeFailure:
 		p.breakers.failed(id, time.Now(), false)
-	case damaging:
-		p.breakers.sentDamage(id, time.Now())
-	case harmful:
+	case outcomeCorrupt:
+		p.breakers.corrupted(id, time.Now())
+	case outcomeSevere:
 		p.breakers.failed(id, time.Now(), true)
 	}
 }

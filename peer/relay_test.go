@@ -83,7 +83,7 @@ func TestRelayIsReplaced(t *testing.T) {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
 			c.setOriginDelay(time.Millisecond)
 			relay := c.rootRelay(1)
-			c.nodes[relay].slow = func(ctx context.Context, block uint32) error {
+			c.nodes[relay].beforeSend = func(ctx context.Context, block uint32) error {
 				if block == 10 && fault == "killed" {
 					c.net.kill(relay + ":1")
 				} else if block == 10 && fault == "stalled" {

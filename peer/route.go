@@ -38,7 +38,7 @@ func (p *Peers) owners(req chunk.Request) []string {
 func (p *Peers) actsAsOwner(req chunk.Request, owners []string) bool {
 	for _, id := range owners {
 		if id == p.cfg.Self {
-			if !p.cut(req.Object.Origin) {
+			if !p.originUnreachable(req.Object.Origin) {
 				return true
 			}
 		} else if id != req.From && p.available(id) {

@@ -19,51 +19,50 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// ServerConfig is what [NewServer] needs. Zero durations and counts mean the defaults.
+// ServerConfig configures a [Server]. Self, Geometry, Blocks, Metadata and Members are required.
 type ServerConfig struct {
-	Self     string // ring id of this node
-	Version  string // of the program, for people
-	Geometry chunk.Geometry
-	Blocks   transfer.BlockStore
-	Names    objstore.Metadata // names from this node's cache, or as their owner
-	Members  Members
-	Stats    *Stats          // shared with Peers; nil for one of its own
-	Transfer *transfer.Stats // shared with the transfer client; nil likewise
-	Security transfer.Security
-	Peers    *Peers                // receives reports of unresponsive members; may be nil
-	Routes   Routes                // as in Config
-	Logger   *slog.Logger          // nil discards
-	RingHash func() uint64         // of the present table, for Hello; may be nil
-	Forget   ForgetFunc            // nil forgets nothing
-	Status   StatusFunc            // nil says "{}"
-	Keeper   Keeper                // nil keeps nothing
-	Tars     Tars                  // nil knows of no tar
-	Lessor   Lessor                // nil leases nothing
-	Worker   Worker                // nil does no work for others
-	Bounds   transfer.ServerConfig // MaxStreams and timeouts; the other fields are set here
+	Self         string // this node's ID
+	Version      string // software version
+	Geometry     chunk.Geometry
+	Blocks       transfer.BlockStore
+	Metadata     objstore.Metadata
+	Members      Members
+	Stats        *Stats          // shared with Peers
+	Transfer     *transfer.Stats // shared with the transfer client
+	Security     transfer.Security
+	Peers        *Peers // receives reports of unresponsive members; may be nil
+	OriginHealth OriginHealth
+	Logger       *slog.Logger  // nil disables logging
+	RingHash     func() uint64 // fingerprint of the current table
+	Forget       ForgetFunc
+	Status       StatusFunc
+	Keeper       Keeper // nil keeps nothing
+	Tars         Tars
+	Lessor       Lessor                // nil leases nothing
+	Worker       Worker                // nil does no work for others
+	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
-	// Grace is how long streams under way may go on after Run's context ended,
-	// default 3 s.
+	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
 	Grace time.Duration
 }
 
-// ForgetFunc drops what this node knows of the names under a prefix and returns how
-// many there were.
+// A ForgetFunc invalidates this node's metadata under a prefix and returns the number of entries
+// removed.
 type ForgetFunc func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
 
-// StatusFunc returns this node's own status as JSON.
+// A StatusFunc returns this node's status as JSON.
 type StatusFunc func(ctx context.Context) ([]byte, error)
 
-// Server answers the other members on the peer port.
+// A Server serves block requests and RPCs on the peer port.
 type Server struct {
 	cfg    ServerConfig
 	demand *broadcast.Demand
 }
 
-// NewServer returns a Server; nothing listens before [Server.Run].
+// NewServer returns a Server. Call [Server.Run] to start it.
 func NewServer(cfg ServerConfig) (*Server, error) {
-	if cfg.Self == "" || cfg.Blocks == nil || cfg.Names == nil || cfg.Members == nil {
-		return nil, errors.New("peer server: Self, Blocks, Names and Members are required")
+	if cfg.Self == "" || cfg.Blocks == nil || cfg.Metadata == nil || cfg.Members == nil {
+		return nil, errors.New("peer server: Self, Blocks, Metadata and Members are required")
 	}
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, fmt.Errorf("peer server: %w", err)
@@ -83,8 +82,8 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	return &Server{cfg: cfg, demand: broadcast.NewDemand(cfg.Geometry)}, nil
 }
 
-// Run serves the peer port on l until ctx ends, and then for Grace what is under
-// way. It closes l, and returns when every connection and goroutine has ended.
+// Run serves on l until ctx is done and then shuts down gracefully. It closes l and waits for all
+// connections to end.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	port := transfer.NewPort(l, s.cfg.Security, s.cfg.Transfer)
 	blocks := s.blocks()
@@ -120,7 +119,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 }
 
 func (s *Server) blocks() *http.Server {
-	cfg := s.cfg.Bounds
+	cfg := s.cfg.Limits
 	cfg.Self, cfg.Geometry, cfg.Blocks, cfg.Admit = s.cfg.Self, s.cfg.Geometry, s.cfg.Blocks, s.admit
 	cfg.Stats, cfg.Logger = s.cfg.Transfer, s.cfg.Logger
 	return transfer.NewServer(cfg).HTTP()
@@ -136,7 +135,7 @@ func (s *Server) calls() *grpc.Server {
 	return g
 }
 
-// stop lets both servers finish within Grace and then cuts what is left.
+// stop shuts down both servers and closes the connections that remain after Grace.
 func (s *Server) stop(blocks *http.Server, calls *grpc.Server) {
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.Grace)
 	defer cancel()

@@ -8,9 +8,9 @@ type Stats struct {
 	RedirectsFollowed atomic.Int64 // requests that this node sent to a relay
 	Stragglers        atomic.Int64 // requests abandoned because the member was slow or unresponsive
 	BreakerOpens      atomic.Int64 // times a circuit breaker opened
-	NextCandidate     atomic.Int64 // requests sent to a successor of the owner
+	Failovers         atomic.Int64 // requests sent to a successor of the owner
 	EarlierOwnerHits  atomic.Int64 // fetches completed by an earlier owner or a replica
-	GrantsGiven       atomic.Int64 // URLs presigned for other members
+	PresignedURLs     atomic.Int64 // URLs presigned for other members
 	CallsMade         atomic.Int64 // RPCs sent
 	CallsServed       atomic.Int64 // RPCs received
 }

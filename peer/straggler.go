@@ -120,7 +120,7 @@ func (m *monitor) run(ctx context.Context) error {
 		}
 		interval, _ := m.latency.Delay(1)
 		if !m.p.liveness.check(ctx, m.src.ID, max(probeTimeout, interval)) {
-			return transfer.ErrSlow
+			return transfer.ErrUnresponsive
 		}
 		if measured && (m.knownSlow() || m.relayIsSlow(ctx)) {
 			return errSlowLink
@@ -134,7 +134,7 @@ func (m *monitor) run(ctx context.Context) error {
 // same minimum wait as leaving an unresponsive member.
 func (m *monitor) knownSlow() bool {
 	return m.req.Span.Count > 0 && m.p.slowRelays.contains(m.src.ID) &&
-		time.Since(m.start) >= probeTimeout && !m.p.shaky(m.req.Object.Origin)
+		time.Since(m.start) >= probeTimeout && !m.p.originDegraded(m.req.Object.Origin)
 }
 
 // relayIsSlow reports whether the source is a relay that has a backlog for this request although its

@@ -9,21 +9,21 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
-// historyRing is Ring by the tables of peer/ring.
+// historyRing implements Ring with a ring.History.
 type historyRing struct {
-	history    *ring.History
-	geometry   chunk.Geometry
-	placeWhole int64
+	history         *ring.History
+	geometry        chunk.Geometry
+	stripeThreshold int64
 }
 
-// RingOf returns the Ring of a history of tables. Objects of up to placeWhole bytes
-// have one owner; all nodes of a cluster must agree about it.
-func RingOf(h *ring.History, g chunk.Geometry, placeWhole int64) Ring {
-	return historyRing{history: h, geometry: g, placeWhole: placeWhole}
+// RingOf returns a Ring backed by h. Objects of up to stripeThreshold bytes have one owner; all
+// nodes must use the same value.
+func RingOf(h *ring.History, g chunk.Geometry, stripeThreshold int64) Ring {
+	return historyRing{history: h, geometry: g, stripeThreshold: stripeThreshold}
 }
 
 func (r historyRing) KeyOfBlocks(obj chunk.Object, id chunk.ObjectID, span chunk.Span) Key {
-	return Key(ring.KeyOf(id, obj.Size, r.placeWhole, r.geometry.ChunkOf(span.First)))
+	return Key(ring.KeyOf(id, obj.Size, r.stripeThreshold, r.geometry.ChunkOf(span.First)))
 }
 
 func (r historyRing) KeyOfName(name string) Key { return Key(ring.KeyOfName(name)) }
@@ -47,8 +47,7 @@ func appendAlive(buf []string, members []*ring.Member) []string {
 	return buf
 }
 
-// Directory is Members as a snapshot that somebody replaces when membership
-// changes. The zero value has no members.
+// A Directory implements [Members] with a replaceable snapshot. The zero value is empty.
 type Directory struct {
 	now atomic.Pointer[directoryState]
 }
@@ -59,7 +58,7 @@ type directoryState struct {
 	topology *broadcast.Topology
 }
 
-// Set makes members those of now. The slice is not kept.
+// Set replaces the members with a copy of the argument.
 func (d *Directory) Set(members []Member) {
 	s := &directoryState{all: append([]Member(nil), members...), byID: make(map[string]Member, len(members))}
 	nodes := make([]broadcast.Node, 0, len(members))
@@ -71,7 +70,7 @@ func (d *Directory) Set(members []Member) {
 	d.now.Store(s)
 }
 
-// Lookup implements Members.
+// Lookup implements [Members].
 func (d *Directory) Lookup(id string) (Member, bool) {
 	s := d.now.Load()
 	if s == nil {
@@ -81,7 +80,7 @@ func (d *Directory) Lookup(id string) (Member, bool) {
 	return m, ok
 }
 
-// All implements Members. The slice is shared: do not change it.
+// All implements [Members]. The caller must not modify the result.
 func (d *Directory) All() []Member {
 	s := d.now.Load()
 	if s == nil {
@@ -98,8 +97,7 @@ func (d *Directory) Topology() *broadcast.Topology {
 	return broadcast.NewTopology(nil)
 }
 
-// Reachable returns those of a group's members that can be asked: who is restarting or
-// down keeps its place on the ring, and is left out here.
+// Reachable returns this node and the members that are alive.
 func Reachable(group []member.Member) []Member {
 	out := make([]Member, 0, len(group))
 	for _, m := range group {

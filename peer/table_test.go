@@ -48,7 +48,7 @@ func TestRingOfTables(t *testing.T) {
 	if len(first) != 3 || len(r.EarlierOwners(whole, nil)) != 0 {
 		t.Fatalf("owners %v", first)
 	}
-	// The owner restarts: its successor answers, and the table stays.
+	// A restarting owner is skipped.
 	var members []ring.Member
 	for _, id := range []string{"a", "b", "c"} {
 		m := ring.Member{ID: id}
@@ -61,7 +61,7 @@ func TestRingOfTables(t *testing.T) {
 	if got := r.Owners(whole, nil); !slices.Equal(got, first[1:]) {
 		t.Errorf("owners %v, want %v", got, first[1:])
 	}
-	// The owner hands its place over and stays to be read from.
+	// A drained owner becomes an earlier owner.
 	for i := range members {
 		members[i].State = ring.Alive
 		members[i].NoOwner = members[i].ID == first[0]

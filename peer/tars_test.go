@@ -123,7 +123,7 @@ func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer time.AfterFunc(time.Minute, cancel).Stop() // a deadline would be the owner's as well, who may be the first to tell
 		if _, err := c.nodes["n2"].peers.TarIndex(ctx, c.object); !errors.Is(err, context.Canceled) {
-			t.Errorf("an asker without patience: %v", err)
+			t.Errorf("an asker without timeout: %v", err)
 		}
 		<-gone
 

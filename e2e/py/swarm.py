@@ -1,7 +1,6 @@
-"""One member of a BitTorrent swarm by libtorrent, with the settings that suit a data centre.
+"""BitTorrent client for benchmarks, based on libtorrent.
 
-It prints "ready" after loading the torrent, starts when the file GO exists, creates the file DONE
-when the download completes, and seeds until it is killed.
+Prints "ready", waits for the file GO, downloads, creates the file DONE, and seeds until killed.
 """
 
 import argparse

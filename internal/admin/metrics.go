@@ -55,7 +55,7 @@ var originMetrics = []Metric{
 			s.emitRequests(s.Origins.PresignedStats())
 		}),
 	counter("presigned_urls_total", "URLs presigned for other nodes.").
-		from(func(s *scrape) { s.emit(s.Peers.GrantsGiven.Load()) }),
+		from(func(s *scrape) { s.emit(s.Peers.PresignedURLs.Load()) }),
 }
 
 var peerMetrics = []Metric{

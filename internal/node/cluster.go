@@ -73,7 +73,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
-		Security: c.security, Presigner: n.origins.Presigner, Routes: n.origins.Health(), Logger: n.log,
+		Security: c.security, Presigner: n.origins.Presigner, OriginHealth: n.origins.Health(), Logger: n.log,
 	})
 	return c, err
 }
@@ -102,16 +102,16 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 // openServer makes what answers the other members, when the layers it answers from exist.
 func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Version: Version, Geometry: n.geometry, Blocks: n.cache, Names: n.names, Members: &c.Directory,
+		Self: n.id, Version: Version, Geometry: n.geometry, Blocks: n.cache, Metadata: n.names, Members: &c.Directory,
 		Stats: c.peers.Stats(), Transfer: &c.bytes, Security: c.security, Logger: n.log,
-		Bounds:   transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
-		Peers:    c.peers,
-		Routes:   n.origins.Health(),
-		Keeper:   keeper{n},
-		Tars:     n.tars,
-		Lessor:   n.budgets,
-		Worker:   worker{n},
-		RingHash: func() uint64 { return c.Ring.History().Current().Fingerprint() },
+		Limits:       transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
+		Peers:        c.peers,
+		OriginHealth: n.origins.Health(),
+		Keeper:       keeper{n},
+		Tars:         n.tars,
+		Lessor:       n.budgets,
+		Worker:       worker{n},
+		RingHash:     func() uint64 { return c.Ring.History().Current().Fingerprint() },
 		Forget: func(ctx context.Context, b objstore.Bucket, prefix string) (count int, err error) {
 			err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 				count, err = n.objects.Invalidate(ctx, b, prefix)

@@ -179,7 +179,7 @@ func (n *Node) joinLayers() (err error) {
 		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena},
 		Level:             n.cluster.peers.Level,
 		OwnsPart:          n.cluster.Ring.OwnsPartOf,
-		OriginUnreachable: n.origins.Health().Cut,
+		OriginUnreachable: n.origins.Health().Unreachable,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
 		Logger:            n.log,
 	})

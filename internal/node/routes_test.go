@@ -88,7 +88,7 @@ func TestOneNodesWayIsCut(t *testing.T) {
 			t.Errorf("%d nodes: the node says %d times that its way is cut", count, said)
 		}
 		ways[0].cut.Store(false)
-		until(t, "the way is found to work again", func() bool { return !nodes[0].origins.Health().Shaky(o.URL()) })
+		until(t, "the way is found to work again", func() bool { return !nodes[0].origins.Health().Degraded(o.URL()) })
 		if got := strings.Count(nodes[0].log.String(), "origin reachable again"); got != said {
 			t.Errorf("%d nodes: the node says %d times that its way works again, and %d times that it does not", count, got, said)
 		}
@@ -145,7 +145,7 @@ func TestOriginComesBackToAll(t *testing.T) {
 		everyNodeReads(t, dirs, files)
 	}()
 	for _, n := range nodes { // one after the other acts for those before, and finds out
-		until(t, "a node knows", func() bool { return n.origins.Health().Cut(o.URL()) })
+		until(t, "a node knows", func() bool { return n.origins.Health().Unreachable(o.URL()) })
 	}
 	for _, w := range ways {
 		w.cut.Store(false)

@@ -106,7 +106,7 @@ func (c *cluster) add() *node {
 	n.cache, err = cache.New(cache.Config{Geometry: g, Disk: &disk{c: c}, Arena: n.arena, Peers: n.peers,
 		Origin: n, Level: n.peers.Level, Logger: log})
 	c.check(err)
-	server, err := peer.NewServer(peer.ServerConfig{Self: n.id, Geometry: g, Blocks: n.cache, Names: n.peers,
+	server, err := peer.NewServer(peer.ServerConfig{Self: n.id, Geometry: g, Blocks: n.cache, Metadata: n.peers,
 		Members: &n.view, Peers: n.peers, Transfer: client.Stats(), Logger: log})
 	c.check(err)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -44,14 +44,14 @@ type healthState struct {
 	recoveredAt  time.Time
 }
 
-// Cut reports whether origin is unreachable from this node. It is false on a node without peers.
-func (h *Health) Cut(origin string) bool {
+// Unreachable reports whether origin is unreachable from this node. It is false on a node without peers.
+func (h *Health) Unreachable(origin string) bool {
 	return h.state(origin).unreachable && h.hasPeers != nil && h.hasPeers()
 }
 
-// Shaky reports whether origin is unreachable or has only just recovered. It is false on a node
+// Degraded reports whether origin is unreachable or has only just recovered. It is false on a node
 // without peers.
-func (h *Health) Shaky(origin string) bool {
+func (h *Health) Degraded(origin string) bool {
 	s := h.state(origin)
 	return (s.unreachable || time.Since(s.recoveredAt) < recoveryPeriod) && h.hasPeers != nil && h.hasPeers()
 }

@@ -9,24 +9,23 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Errors that say something about the peer rather than the object.
+// Errors that concern the peer rather than the object.
 var (
-	// ErrBusy says that the peer has as many streams as it allows itself.
+	// ErrBusy indicates that the peer has reached its stream limit.
 	ErrBusy = errors.New("peer is busy")
-	// ErrUnreachable says that there was no connection, or it broke.
+	// ErrUnreachable indicates a failed or broken connection.
 	ErrUnreachable = errors.New("peer cannot be reached")
-	// ErrSlow says that no sign of life or no block came in time.
-	ErrSlow = errors.New("peer is unresponsive")
-	// ErrWaited says that a peer is at work, and that its first block took too long.
-	ErrWaited = errors.New("peer made no progress before the timeout")
-	// ErrRemote says that the peer failed for a reason that has no class.
+	// ErrUnresponsive indicates that the peer sent neither data nor heartbeats in time.
+	ErrUnresponsive = errors.New("peer is unresponsive")
+	// ErrNoProgress indicates that the peer is alive but did not deliver in time.
+	ErrNoProgress = errors.New("peer made no progress before the timeout")
+	// ErrRemote indicates an unclassified failure on the peer.
 	ErrRemote = errors.New("peer failed")
-	// ErrMisdirected says that another member answers at that address by now.
+	// ErrMisdirected indicates that the address now belongs to a different member.
 	ErrMisdirected = errors.New("another member has this address")
 )
 
-// classes is how an error with a class travels. The order decides when several
-// match. Names are part of the protocol.
+// classes maps errors to their wire names. The first match wins.
 var classes = [...]struct {
 	name   string
 	err    error
@@ -47,10 +46,10 @@ var classes = [...]struct {
 	{"misdirected", ErrMisdirected, http.StatusUnauthorized},
 }
 
-// classFailed is for errors without a class.
+// classFailed is the wire name of unclassified errors.
 const classFailed = "failed"
 
-// ClassOf returns the name and HTTP status under which err crosses the wire.
+// ClassOf returns the wire name and HTTP status for err.
 func ClassOf(err error) (name string, status int) {
 	for _, c := range classes {
 		if errors.Is(err, c.err) {
@@ -60,8 +59,7 @@ func ClassOf(err error) (name string, status int) {
 	return classFailed, http.StatusBadGateway
 }
 
-// ErrorOfClass is the inverse of [ClassOf]; a name that this version does not know
-// counts as no class.
+// ErrorOfClass is the inverse of [ClassOf]. It returns [ErrRemote] for an unknown name.
 func ErrorOfClass(name string) error {
 	for _, c := range classes {
 		if c.name == name {
@@ -71,11 +69,11 @@ func ErrorOfClass(name string) error {
 	return ErrRemote
 }
 
-// RemoteError is what a peer answered instead of blocks.
+// A RemoteError is an error response from a peer.
 type RemoteError struct {
-	Peer    string // ring id
-	Class   error  // what errors.Is finds
-	Message string // the peer's own words, cut to a line
+	Peer    string // node ID
+	Class   error  // matched by errors.Is
+	Message string // one line from the peer; may be empty
 }
 
 func (e *RemoteError) Error() string {
@@ -90,7 +88,7 @@ func (e *RemoteError) Error() string {
 	}
 }
 
-// Unwrap returns the class.
+// Unwrap returns e.Class.
 func (e *RemoteError) Unwrap() error { return e.Class }
 
 // A RedirectError reports that a chunk is hot and should be fetched through the relay tree.
@@ -101,11 +99,10 @@ type RedirectError struct {
 
 func (*RedirectError) Error() string { return "redirected to the relay tree" }
 
-// DeliverError is an error of the receiver's own Deliver, which says nothing
-// about the peer.
+// A DeliverError is a local failure to buffer or deliver a block.
 type DeliverError struct{ Err error }
 
 func (e *DeliverError) Error() string { return e.Err.Error() }
 
-// Unwrap returns the receiver's error.
+// Unwrap returns e.Err.
 func (e *DeliverError) Unwrap() error { return e.Err }

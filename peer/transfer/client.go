@@ -22,43 +22,40 @@ import (
 // Callers bound the number of active connections.
 const maxIdleConnections = 1024
 
-// DialFunc opens a connection to a peer port.
+// A DialFunc opens a connection to a peer port.
 type DialFunc func(ctx context.Context, addr string) (net.Conn, error)
 
-// Buffers lends memory for one block each. Get may wait, and returns an error
-// when ctx ends; a buffer has room for BlockBytes.
+// Buffers allocates buffers of one block each. Get may block until ctx is done.
 type Buffers interface {
 	Get(ctx context.Context) ([]byte, error)
 	Put([]byte)
 }
 
-// Target is the member that is asked.
+// A Target is the recipient of a request.
 type Target struct {
-	ID   string // ring id
-	Addr string // host:port of its peer port
+	ID   string // node ID
+	Addr string // host:port of the peer port
 }
 
-// ClientConfig is what [NewClient] needs. Zero values mean the defaults.
+// ClientConfig configures a [Client]. Self and Geometry are required.
 type ClientConfig struct {
-	Self     string // ring id of this node
+	Self     string // this node's ID
 	Geometry chunk.Geometry
 	Security Security
-	Dial     DialFunc // nil dials TCP
-	Buffers  Buffers  // nil allocates, at most one buffer a fetch
+	Dial     DialFunc // defaults to TCP
+	Buffers  Buffers  // defaults to a sync.Pool
 	Stats    *Stats
-	Logger   *slog.Logger // nil discards
+	Logger   *slog.Logger // nil disables logging
 
-	// IdleTimeout closes a connection that nobody used, default 90 s.
+	// IdleTimeout is how long an unused connection stays open. The default is 90 s.
 	IdleTimeout time.Duration
-	// DialTimeout bounds opening a connection, default 2 s.
+	// DialTimeout limits connection setup. The default is 2 s.
 	DialTimeout time.Duration
-	// SilenceTimeout is how long a peer may be silent before its answer begins,
-	// default 3 s. StallTimeout is how long a block may take to arrive, default 5 s. A sign of
-	// life starts both anew.
+	// SilenceTimeout and StallTimeout limit the time without data or a heartbeat, before and after
+	// the response headers. The defaults are 3 s and 5 s.
 	SilenceTimeout, StallTimeout time.Duration
-	// MaxWait is how long a reader's request may wait for its next block, life signs
-	// or not, so that nodes which wait for each other part again; one that is passed
-	// on for a peer waits half of it, so that the peer is still there. Default 20 s.
+	// MaxWait limits the wait for each block, regardless of heartbeats. It is halved for requests
+	// made on behalf of a peer. The default is 20 s.
 	MaxWait time.Duration
 }
 
@@ -87,8 +84,7 @@ func (c *ClientConfig) setDefaults() {
 	}
 }
 
-// pool is Buffers without a bound of its own: a fetch holds at most one, and
-// fetches are bounded.
+// pool is the default Buffers. It needs no limit because a fetch holds at most one buffer.
 type pool struct{ p sync.Pool }
 
 func newPool(g chunk.Geometry) *pool {
@@ -98,13 +94,13 @@ func newPool(g chunk.Geometry) *pool {
 func (p *pool) Get(context.Context) ([]byte, error) { return *p.p.Get().(*[]byte), nil }
 func (p *pool) Put(b []byte)                        { p.p.Put(&b) }
 
-// Client asks peers for blocks over persistent connections. Safe for concurrent use.
+// A Client requests blocks from peers over persistent connections. It is safe for concurrent use.
 type Client struct {
 	cfg       ClientConfig
 	transport *http.Transport
 }
 
-// NewClient returns a Client. Call Close when it is no longer used.
+// NewClient returns a Client. The caller must close it.
 func NewClient(cfg ClientConfig) *Client {
 	cfg.setDefaults()
 	dial := cfg.Security.dialBlocks(cfg.Dial)
@@ -126,25 +122,20 @@ func NewClient(cfg ClientConfig) *Client {
 	}
 }
 
-// Stats returns the counters.
+// Stats returns the live counters.
 func (c *Client) Stats() *Stats { return c.cfg.Stats }
 
-// Close closes idle connections; fetches under way end by themselves.
+// Close closes idle connections. It does not interrupt requests.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Fetch asks one member for the blocks of a request and delivers each that
-// arrives and passes its check. req.From is set to this node. It returns nil
-// after the last block, and otherwise an error that matches one of:
+// Fetch requests blocks from one member and delivers each after verifying it. Blocks delivered before
+// an error are valid. An error matches one of:
 //
-//   - [*RedirectError]: the peer names another member;
-//   - [*RemoteError] with a class: what the peer answered;
-//   - [ErrUnreachable], [ErrSlow]: no connection, no sign of life, a broken stream;
-//   - [ErrWaited]: it is alive, and the next block did not come in time;
-//   - [chunk.ErrCorrupt], [ErrMalformed]: the answer cannot be believed;
-//   - [*DeliverError]: deliver's own error;
-//   - the cause of ctx's end, and ErrSlow with it when the peer was silent then.
-//
-// Blocks delivered before the error are good.
+//   - [*RedirectError] or [*RemoteError]: the peer's response;
+//   - [ErrUnreachable], [ErrUnresponsive] or [ErrNoProgress]: a connection failure or timeout;
+//   - [chunk.ErrCorrupt] or [ErrMalformed]: an invalid response;
+//   - [*DeliverError]: a local failure;
+//   - the cause of the context's cancellation.
 func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver chunk.Deliver) error {
 	c.cfg.Stats.FetchesInUse.Add(1)
 	defer c.cfg.Stats.FetchesInUse.Add(-1)
@@ -154,18 +145,18 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 	w.onActivity = req.OnActivity
 	resp, err := c.roundTrip(w, to, http.MethodGet, req.target(blocksPath), c.headers(to, req))
 	if err != nil {
-		return w.explain(parent, "fetch "+req.String()+" from peer "+to.ID, err)
+		return w.classify(parent, "fetch "+req.String()+" from peer "+to.ID, err)
 	}
 	defer resp.Body.Close()
-	if err := c.checkAnswer(to, resp); err != nil {
+	if err := c.checkResponse(to, resp); err != nil {
 		return err
 	}
-	if got := resp.Header.Get(headerAnswers); got != req.target(blocksPath) {
-		c.cfg.Stats.MalformedSends.Add(1)
+	if got := resp.Header.Get(headerTarget); got != req.target(blocksPath) {
+		c.cfg.Stats.MalformedResponses.Add(1)
 		return fmt.Errorf("fetch %v from peer %s: %w: response is for %q", req, to.ID, ErrMalformed, got)
 	}
 	if want := bodyBytes(c.cfg.Geometry, req.Object.Size, req.Span); resp.ContentLength != want {
-		c.cfg.Stats.MalformedSends.Add(1)
+		c.cfg.Stats.MalformedResponses.Add(1)
 		return fmt.Errorf("fetch %v from peer %s: %w: %d bytes instead of %d", req, to.ID, ErrMalformed, resp.ContentLength, want)
 	}
 	err = c.receive(w, l.stall, resp.Body, req, deliver)
@@ -183,25 +174,25 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 			c.cfg.Logger.Info("cannot report corrupt block", "peer", to.ID, "error", err)
 		}
 	case errors.Is(err, ErrMalformed):
-		c.cfg.Stats.MalformedSends.Add(1)
+		c.cfg.Stats.MalformedResponses.Add(1)
 	}
-	return w.explain(parent, "fetch "+req.String()+" from peer "+to.ID, err)
+	return w.classify(parent, "fetch "+req.String()+" from peer "+to.ID, err)
 }
 
-// limits are how long one request waits.
+// limits holds the timeouts of one request.
 type limits struct {
-	silence time.Duration // for a sign of life, until the answer begins
-	stall   time.Duration // for one, or for a block's bytes, from then on
-	wait    time.Duration // for the next block
+	silence time.Duration // inactivity before the response headers
+	stall   time.Duration // inactivity after the response headers
+	wait    time.Duration // time per block
 }
 
-// answerGrace is how long an asker waits beyond the time that it gave a peer, so that
-// this one can say why it brought nothing.
-const answerGrace = time.Second
+// responseGrace extends the client's timeout beyond the server's, so that the server can report the
+// cause.
+const responseGrace = time.Second
 
-// limits returns the times for a request, and writes into it what the peer is told.
-// A question of what is held has half of the asker's time: what it does not bring
-// is asked for elsewhere. So has a peer that was cut off: there must be time for others.
+// limits returns the timeouts for req and sets req.ProgressTimeout to the server's share.
+// Inactivity and only-if-cached requests get a fraction of the total, which leaves time for another
+// source.
 func (c *Client) limits(req *Request) limits {
 	l := limits{silence: c.cfg.SilenceTimeout, stall: c.cfg.StallTimeout, wait: c.cfg.MaxWait}
 	if req.From != "" {
@@ -210,17 +201,17 @@ func (c *Client) limits(req *Request) limits {
 	if req.ProgressTimeout <= 0 {
 		return l
 	}
-	l.silence = min(l.silence, max(req.ProgressTimeout/3, silent))
-	l.stall = min(l.stall, max(req.ProgressTimeout/2, silent))
+	l.silence = min(l.silence, max(req.ProgressTimeout/3, minInactivity))
+	l.stall = min(l.stall, max(req.ProgressTimeout/2, minInactivity))
 	if req.OnlyIfCached {
 		req.ProgressTimeout /= 2
 	}
-	req.ProgressTimeout = max(time.Millisecond, min(req.ProgressTimeout, l.wait, maxPatience))
-	l.wait = req.ProgressTimeout + answerGrace
+	req.ProgressTimeout = max(time.Millisecond, min(req.ProgressTimeout, l.wait, maxProgressTimeout))
+	l.wait = req.ProgressTimeout + responseGrace
 	return l
 }
 
-// receive reads the body and delivers its blocks.
+// receive delivers the blocks in body.
 func (c *Client) receive(w *watchdog, stall time.Duration, body io.Reader, req Request, deliver chunk.Deliver) error {
 	frames := newFrameReader(activityReader{body, w, stall}, c.cfg.Geometry, req.Object.Size, req.Span)
 	for {
@@ -239,8 +230,8 @@ func (c *Client) receive(w *watchdog, stall time.Duration, body io.Reader, req R
 	}
 }
 
-// receiveBlock takes a buffer only now that bytes are on their way. Streams that
-// waited with one in hand could leave none for those they wait for.
+// receiveBlock takes a buffer only after the frame header has arrived. If waiting streams held
+// buffers, they could starve the streams that they wait for.
 func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameReader, h FrameHeader, deliver chunk.Deliver) error {
 	buf, err := c.cfg.Buffers.Get(w.ctx)
 	if err != nil {
@@ -249,7 +240,7 @@ func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameRea
 	defer c.cfg.Buffers.Put(buf)
 	w.resume(stall)
 	b, err := frames.block(h, buf)
-	w.pause() // a slow disk here is not the peer's fault
+	w.pause() // delivery time does not count against the peer
 	if err != nil {
 		return err
 	}
@@ -261,9 +252,8 @@ func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameRea
 	return nil
 }
 
-// roundTrip sends a request and waits for the answer's headers.
+// roundTrip sends a request and waits for the response's headers.
 func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http.Header) (*http.Response, error) {
-	// Waiting for a connection has its own limit.
 	trace := &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
 		w.activity(w.silence)
 		return nil
@@ -276,9 +266,8 @@ func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http
 	return c.transport.RoundTrip(r)
 }
 
-// checkAnswer believes an answer when its proof is right, and returns what it
-// says unless that is "here are the blocks".
-func (c *Client) checkAnswer(to Target, resp *http.Response) error {
+// checkResponse returns the error or redirect in resp, or nil on success.
+func (c *Client) checkResponse(to Target, resp *http.Response) error {
 	h := resp.Header
 	remote := &RemoteError{Peer: to.ID}
 	if resp.StatusCode >= 400 && h.Get(headerError) != "" {
@@ -317,7 +306,7 @@ func (c *Client) headers(to Target, req Request) http.Header {
 	return h
 }
 
-// Ping checks that a member responds. It returns [ErrSlow] after one second.
+// Ping checks that a member responds. It returns [ErrUnresponsive] after one second.
 func (c *Client) Ping(ctx context.Context, to Target) error {
 	_, err := c.call(ctx, to, http.MethodGet, pingPath, http.Header{headerTo: {to.ID}}, pingTimeout)
 	return err
@@ -353,7 +342,7 @@ func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix stri
 	return c.call(ctx, to, method, r.target(prefix), c.headers(to, r), c.cfg.StallTimeout)
 }
 
-// pingTimeout is shorter than the dial timeout, so that dropped packets yield ErrSlow.
+// pingTimeout is shorter than the dial timeout, so that dropped packets yield ErrUnresponsive.
 const pingTimeout = time.Second
 
 // call sends a request whose response has no body and returns the response headers.
@@ -362,8 +351,8 @@ func (c *Client) call(parent context.Context, to Target, method, target string, 
 	defer w.end()
 	resp, err := c.roundTrip(w, to, method, target, h)
 	if err != nil {
-		return nil, w.explain(parent, method+" "+target+" on peer "+to.ID, err)
+		return nil, w.classify(parent, method+" "+target+" on peer "+to.ID, err)
 	}
 	defer resp.Body.Close()
-	return resp.Header, c.checkAnswer(to, resp)
+	return resp.Header, c.checkResponse(to, resp)
 }

@@ -9,20 +9,20 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// FrameHeaderBytes is the size of the header before each block on the wire.
+// FrameHeaderBytes is the encoded size of a [FrameHeader].
 const FrameHeaderBytes = 16
 
-// ErrMalformed says that an answer breaks the wire format.
+// ErrMalformed indicates a response that violates the protocol.
 var ErrMalformed = errors.New("malformed response from peer")
 
-// FrameHeader announces one block: little-endian block, length, CRC32C, zero.
+// A FrameHeader precedes each block on the wire.
 type FrameHeader struct {
-	Block  uint32 // within the object
-	Length uint32 // bytes that follow
-	CRC    uint32 // CRC32C of them
+	Block  uint32 // index within the object
+	Length uint32 // payload bytes
+	CRC    uint32 // CRC32C of the payload
 }
 
-// Append appends the encoding of h to b.
+// Append appends the wire encoding of h to b.
 func (h FrameHeader) Append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, h.Block)
 	b = binary.LittleEndian.AppendUint32(b, h.Length)
@@ -30,7 +30,7 @@ func (h FrameHeader) Append(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, 0)
 }
 
-// ParseFrameHeader is the inverse of [FrameHeader.Append].
+// ParseFrameHeader decodes the output of [FrameHeader.Append].
 func ParseFrameHeader(b []byte) (FrameHeader, error) {
 	if len(b) != FrameHeaderBytes {
 		return FrameHeader{}, fmt.Errorf("%w: frame header of %d bytes", ErrMalformed, len(b))
@@ -45,35 +45,32 @@ func ParseFrameHeader(b []byte) (FrameHeader, error) {
 	}, nil
 }
 
-// Signs is how many signs of life every answer carries, so that its length is
-// known before anybody knows how long its blocks will take. A sender that waits for a block
-// sends one now and then; those left over go before the last block. 32 of them, one a
-// second, outlast a throttled origin and are 512 bytes.
-const Signs = 32
+// heartbeatFrames is the number of heartbeat frames in every response. A fixed count allows a
+// Content-Length, which sendfile requires. Unused heartbeats precede the last block.
+const heartbeatFrames = 32
 
-// noBlock marks a sign of life: a frame without a block.
+// noBlock is the block index of a heartbeat frame.
 const noBlock = ^uint32(0)
 
-var sign = FrameHeader{Block: noBlock}
+var heartbeat = FrameHeader{Block: noBlock}
 
-// bodyBytes is the length of an answer: every block of the span with its header,
-// and the signs of life.
+// bodyBytes returns the Content-Length of the response for a span.
 func bodyBytes(g chunk.Geometry, size int64, s chunk.Span) int64 {
 	_, n := g.Bytes(size, s)
-	return n + (int64(s.Count)+Signs)*FrameHeaderBytes
+	return n + (int64(s.Count)+heartbeatFrames)*FrameHeaderBytes
 }
 
-// maxSpanBlocks is how many blocks the largest chunk has.
+// maxSpanBlocks is the number of blocks in the largest chunk.
 const maxSpanBlocks = chunk.MaxChunkBytes / chunk.MinBlockBytes
 
-// blockSet remembers which blocks of a span were seen.
+// A blockSet is a subset of a span.
 type blockSet struct {
 	span chunk.Span
 	bits [maxSpanBlocks / 64]uint64
 	n    uint32
 }
 
-// add reports whether the block lies in the span and is new.
+// add adds a block. It returns false for a duplicate or a block outside the span.
 func (s *blockSet) add(block uint32) bool {
 	if !s.span.Contains(block) {
 		return false
@@ -90,30 +87,29 @@ func (s *blockSet) add(block uint32) bool {
 
 func (s *blockSet) full() bool { return s.n == s.span.Count }
 
-// frameReader takes an answer apart and trusts nothing in it.
+// A frameReader decodes and validates a response body.
 type frameReader struct {
-	r        io.Reader
-	geometry chunk.Geometry
-	size     int64 // of the object
-	got      blockSet
-	signs    int // seen
+	r          io.Reader
+	geometry   chunk.Geometry
+	size       int64 // object size
+	got        blockSet
+	heartbeats int // count so far
 }
 
 func newFrameReader(r io.Reader, g chunk.Geometry, size int64, span chunk.Span) *frameReader {
 	return &frameReader{r: r, geometry: g, size: size, got: blockSet{span: span}}
 }
 
-// CorruptError is a block that arrived with another checksum than announced.
+// A CorruptError reports a block that failed its checksum.
 type CorruptError struct{ Block uint32 }
 
 func (e *CorruptError) Error() string { return fmt.Sprintf("block %d: %v", e.Block, chunk.ErrCorrupt) }
 
-// Unwrap makes errors.Is find chunk.ErrCorrupt.
+// Unwrap returns chunk.ErrCorrupt.
 func (e *CorruptError) Unwrap() error { return chunk.ErrCorrupt }
 
-// head reads the header of the next block and checks that it is one that is
-// wanted. It returns io.EOF after the last block of the span, and io.ErrUnexpectedEOF
-// when the sender went away before it.
+// head reads and validates the next block's header. It returns io.EOF after the last block and
+// io.ErrUnexpectedEOF if the body ends early.
 func (f *frameReader) head() (FrameHeader, error) {
 	if f.got.full() {
 		return FrameHeader{}, f.end()
@@ -131,10 +127,10 @@ func (f *frameReader) head() (FrameHeader, error) {
 	return h, nil
 }
 
-// end returns io.EOF when nothing is missing or too much.
+// end returns io.EOF if the body ends where it should.
 func (f *frameReader) end() error {
-	if f.signs != Signs {
-		return fmt.Errorf("%w: %d heartbeats", ErrMalformed, f.signs)
+	if f.heartbeats != heartbeatFrames {
+		return fmt.Errorf("%w: %d heartbeats", ErrMalformed, f.heartbeats)
 	}
 	var one [1]byte
 	if n, err := io.ReadFull(f.r, one[:]); n == 0 {
@@ -143,8 +139,7 @@ func (f *frameReader) end() error {
 	return fmt.Errorf("%w: data after the last block", ErrMalformed)
 }
 
-// block reads and checks the bytes that h announces into buf, which has room for
-// the largest block.
+// block reads the payload for h into buf and verifies it.
 func (f *frameReader) block(h FrameHeader, buf []byte) (chunk.Block, error) {
 	data := buf[:h.Length]
 	if _, err := io.ReadFull(f.r, data); err != nil {
@@ -156,7 +151,7 @@ func (f *frameReader) block(h FrameHeader, buf []byte) (chunk.Block, error) {
 	return chunk.Block{Index: h.Block, CRC: h.CRC, Data: data}, nil
 }
 
-// header reads the next header that announces a block.
+// header returns the next header that is not a heartbeat.
 func (f *frameReader) header() (FrameHeader, error) {
 	for {
 		var head [FrameHeaderBytes]byte
@@ -167,13 +162,13 @@ func (f *frameReader) header() (FrameHeader, error) {
 		if err != nil || h.Block != noBlock || h.Length != 0 {
 			return h, err
 		}
-		if f.signs++; f.signs > Signs {
-			return h, fmt.Errorf("%w: more than %d heartbeats", ErrMalformed, Signs)
+		if f.heartbeats++; f.heartbeats > heartbeatFrames {
+			return h, fmt.Errorf("%w: more than %d heartbeats", ErrMalformed, heartbeatFrames)
 		}
 	}
 }
 
-// truncated turns the end of the input into what it is within a frame.
+// truncated converts io.EOF to io.ErrUnexpectedEOF.
 func truncated(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

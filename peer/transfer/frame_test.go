@@ -11,10 +11,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// small is the geometry of these tests: chunks of 8 blocks of 64 KiB.
+// small has chunks of eight 64 KiB blocks.
 var small = chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 
-// someBytes returns n bytes that depend on seed.
+// someBytes returns n pseudorandom bytes.
 func someBytes(seed uint64, n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
@@ -22,20 +22,20 @@ func someBytes(seed uint64, n int) []byte {
 	return b
 }
 
-// signs encodes n signs of life.
-func signs(n int) (out []byte) {
+// heartbeats encodes n heartbeat frames.
+func heartbeats(n int) (out []byte) {
 	for range n {
-		out = sign.Append(out)
+		out = heartbeat.Append(out)
 	}
 	return out
 }
 
-// frames encodes blocks of data in the order given, behind the signs of life.
+// frames encodes a response body: all heartbeats, then the given blocks.
 func frames(data []byte, order ...uint32) []byte {
-	return append(signs(Signs), blocks(data, order...)...)
+	return append(heartbeats(heartbeatFrames), blocks(data, order...)...)
 }
 
-// blocks encodes blocks of data in the order given.
+// blocks encodes the given blocks of data.
 func blocks(data []byte, order ...uint32) []byte {
 	var out []byte
 	for _, i := range order {
@@ -47,7 +47,7 @@ func blocks(data []byte, order ...uint32) []byte {
 	return out
 }
 
-// readAll reads frames until the end or an error.
+// readAll decodes frames until EOF or an error.
 func readAll(wire []byte, size int64, span chunk.Span) (got []chunk.Block, err error) {
 	f := newFrameReader(bytes.NewReader(wire), small, size, span)
 	buf := make([]byte, small.BlockBytes)
@@ -69,10 +69,10 @@ func readAll(wire []byte, size int64, span chunk.Span) (got []chunk.Block, err e
 }
 
 func TestFrames(t *testing.T) {
-	data := someBytes(1, 200<<10) // 3 blocks and a last one of 8 KiB
+	data := someBytes(1, 200<<10) // three full blocks and 8 KiB
 	all := chunk.Span{First: 0, Count: 4}
 	good := frames(data, 2, 0, 3, 1)
-	flip := func(at int) []byte { b := bytes.Clone(good); b[Signs*FrameHeaderBytes+at] ^= 1; return b }
+	flip := func(at int) []byte { b := bytes.Clone(good); b[heartbeatFrames*FrameHeaderBytes+at] ^= 1; return b }
 	for _, c := range []struct {
 		name   string
 		wire   []byte
@@ -83,18 +83,18 @@ func TestFrames(t *testing.T) {
 		{"a bit of the bytes", flip(FrameHeaderBytes + 5), 0, chunk.ErrCorrupt},
 		{"a bit of the checksum", flip(8), 0, chunk.ErrCorrupt},
 		{"a bit of the length", flip(4), 0, ErrMalformed},
-		{"a bit of the number", flip(0), 3, ErrMalformed}, // 3 instead of 2, whose length differs or which comes twice
+		{"a bit of the number", flip(0), 3, ErrMalformed}, // turns block 2 into block 3
 		{"a bit of the reserved field", flip(12), 0, ErrMalformed},
 		{"twice", frames(data, 0, 0, 1, 2), 1, ErrMalformed},
 		{"of another chunk", frames(someBytes(1, 600<<10), 8), 0, ErrMalformed},
-		{"signs of life between", append(append(signs(5), blocks(data, 0, 1, 2)...), append(signs(Signs-5), blocks(data, 3)...)...), 4, nil},
-		{"a sign too many", append(signs(1), good...), 0, ErrMalformed},
-		{"a sign too few", good[FrameHeaderBytes:], 4, ErrMalformed},
+		{"heartbeats between", append(append(heartbeats(5), blocks(data, 0, 1, 2)...), append(heartbeats(heartbeatFrames-5), blocks(data, 3)...)...), 4, nil},
+		{"extra heartbeat", append(heartbeats(1), good...), 0, ErrMalformed},
+		{"missing heartbeat", good[FrameHeaderBytes:], 4, ErrMalformed},
 		{"cut in a header", good[:FrameHeaderBytes-1], 0, io.ErrUnexpectedEOF},
 		{"cut in a block", good[:len(good)-1], 3, io.ErrUnexpectedEOF},
 		{"cut between blocks", frames(data, 0, 1), 2, io.ErrUnexpectedEOF},
 		{"nothing", nil, 0, io.ErrUnexpectedEOF},
-		{"more behind", append(bytes.Clone(good), 0), 4, ErrMalformed},
+		{"trailing data", append(bytes.Clone(good), 0), 4, ErrMalformed},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, err := readAll(c.wire, int64(len(data)), all)
@@ -107,7 +107,7 @@ func TestFrames(t *testing.T) {
 			for _, b := range got {
 				off, n := small.Bytes(int64(len(data)), chunk.Span{First: b.Index, Count: 1})
 				if !bytes.Equal(b.Data, data[off:off+n]) {
-					t.Errorf("block %d has other bytes", b.Index)
+					t.Errorf("block %d has wrong data", b.Index)
 				}
 			}
 		})

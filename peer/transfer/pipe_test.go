@@ -8,10 +8,10 @@ import (
 	"testing/synctest"
 )
 
-// pipeNet is a network of net.Pipe, for time that is ours.
+// A pipeNet is an in-memory network for synctest.
 type pipeNet struct {
 	mu        sync.Mutex
-	listeners map[string]*subListener // by address; guarded by mu
+	listeners map[string]*subListener // by address
 }
 
 type pipeAddr string
@@ -43,21 +43,21 @@ func (n *pipeNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return a, nil
 }
 
-// inBubble runs f with a server on a pipe, in synctest's time.
-func inBubble(t *testing.T, size int, change func(*ServerConfig, *ClientConfig), f func(t *testing.T, r *rig)) {
+// inBubble runs f with an in-memory fixture in virtual time.
+func inBubble(t *testing.T, size int, change func(*ServerConfig, *ClientConfig), f func(t *testing.T, r *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLender(t, size, false)
+		l := newFakeStore(t, size, false)
 		var network pipeNet
-		sc := ServerConfig{Self: "holder", Geometry: small, Blocks: l, Stats: new(Stats)}
-		cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats), Dial: network.dial}
+		sc := ServerConfig{Self: "server", Geometry: small, Blocks: l, Stats: new(Stats)}
+		cc := ClientConfig{Self: "client", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats), Dial: network.dial}
 		if change != nil {
 			change(&sc, &cc)
 		}
-		port := NewPort(network.listen("holder:1"), cc.Security, sc.Stats)
+		port := NewPort(network.listen("server:1"), cc.Security, sc.Stats)
 		sender := NewServer(sc)
 		srv := sender.HTTP()
 		ctx, cancel := context.WithCancel(context.Background())
-		r := &rig{lender: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "holder", Addr: "holder:1"}, stats: sc.Stats}
+		r := &fixture{fakeStore: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "server", Addr: "server:1"}, stats: sc.Stats}
 		srv.Handler = r.handler(srv.Handler)
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = port.Run(ctx) })

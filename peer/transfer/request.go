@@ -26,12 +26,12 @@ const (
 	headerTimeout      = "Shardwell-Progress-Timeout" // milliseconds; 0 if unset
 	headerUnresponsive = "Shardwell-Unresponsive"     // comma-separated member IDs
 	headerIdentity     = "Shardwell-Identity"
-	headerGrant        = "Shardwell-Presigned-Url" // secret
+	headerPresignedURL = "Shardwell-Presigned-Url" // secret
 )
 
 // Response headers.
 const (
-	headerAnswers    = "Shardwell-Target" // echoes the request path
+	headerTarget     = "Shardwell-Target" // echoes the request path
 	headerError      = "Shardwell-Error"  // error class
 	headerBlockCount = "Shardwell-Block-Count"
 	headerProgress   = "Shardwell-Progress" // the fields of Progress, separated by spaces
@@ -51,10 +51,10 @@ const (
 	// MaxMemberIDBytes limits the length of a member ID.
 	MaxMemberIDBytes = 128
 
-	maxLevel        = 16 // also limits how often a request can be forwarded
-	maxPatience     = time.Hour
-	maxHeaderBytes  = 32 << 10 // fits the longest object encoding and presigned URL
-	maxMessageBytes = 512      // error text
+	maxLevel           = 16 // also limits how often a request can be forwarded
+	maxProgressTimeout = time.Hour
+	maxHeaderBytes     = 32 << 10 // fits the longest object encoding and presigned URL
+	maxMessageBytes    = 512      // error text
 )
 
 var b64 = base64.RawURLEncoding.Strict()
@@ -92,7 +92,7 @@ func geometryHeader(g chunk.Geometry) string {
 	return strconv.FormatInt(g.ChunkBytes, 10) + "/" + strconv.FormatInt(g.BlockBytes, 10)
 }
 
-// setHeaders writes everything but path and signature.
+// setHeaders encodes the fields that are not part of the path.
 func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	h[headerObject] = []string{b64.EncodeToString(r.Object.AppendBinary(nil))}
 	h[headerGeometry] = []string{geometryHeader(g)}
@@ -114,17 +114,17 @@ func (r Request) setHeaders(h http.Header, to string, g chunk.Geometry) {
 	if r.Access.Identity != "" {
 		h[headerIdentity] = []string{string(r.Access.Identity)}
 	}
-	if grant := r.Access.Presigned.Secret(); grant != "" {
-		h[headerGrant] = []string{grant}
+	if url := r.Access.Presigned.Secret(); url != "" {
+		h[headerPresignedURL] = []string{url}
 	}
 }
 
-// invalid is an error of class objstore.ErrInvalid, for requests nobody can answer.
+// invalid returns an error of class objstore.ErrInvalid.
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{objstore.ErrInvalid}, args...)...)
 }
 
-// parseRequest is the strict inverse of target and setHeaders.
+// parseRequest decodes and validates the output of target and setHeaders.
 func parseRequest(path string, h http.Header, g chunk.Geometry) (prefix string, r Request, err error) {
 	for name, values := range h {
 		if len(values) > 1 {
@@ -164,7 +164,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	}
 	r.Level = chunk.Level(number(headerLevel, maxLevel))
 	r.Priority = chunk.Priority(number(headerPriority, uint32(chunk.Idle)))
-	r.ProgressTimeout = time.Duration(number(headerTimeout, uint32(maxPatience.Milliseconds()))) * time.Millisecond
+	r.ProgressTimeout = time.Duration(number(headerTimeout, uint32(maxProgressTimeout.Milliseconds()))) * time.Millisecond
 	flags := number(headerFlags, 1<<len(r.flags())-1)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 			return invalid("header %s: entry %d: %q", headerUnresponsive, i, id)
 		}
 	}
-	r.Access = chunk.Access{Identity: chunk.Identity(h.Get(headerIdentity)), Presigned: chunk.NewPresignedURL(h.Get(headerGrant))}
+	r.Access = chunk.Access{Identity: chunk.Identity(h.Get(headerIdentity)), Presigned: chunk.NewPresignedURL(h.Get(headerPresignedURL))}
 	if !r.Access.Identity.Valid() {
 		return invalid("identity of %d bytes", len(r.Access.Identity))
 	}
@@ -193,7 +193,7 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	return nil
 }
 
-// validMemberID accepts what can stand in a header and in a list.
+// validMemberID reports whether id can appear in a comma-separated header.
 func validMemberID(id string) bool {
 	if id == "" || len(id) > MaxMemberIDBytes {
 		return false

@@ -21,7 +21,7 @@ func someRequest(size int64) Request {
 	return r
 }
 
-func TestRequestCrossesTheWire(t *testing.T) {
+func TestRequestRoundTrip(t *testing.T) {
 	r := someRequest(1 << 20)
 	r.Span = chunk.Span{First: 9, Count: 3}
 	r.OnlyIfCached, r.Acknowledge, r.Priority = true, true, chunk.Bulk
@@ -40,42 +40,42 @@ func TestRequestCrossesTheWire(t *testing.T) {
 	var log strings.Builder
 	slog.New(slog.NewTextHandler(&log, nil)).Info("x", "request", r, "pointer", &r)
 	if s := log.String() + fmt.Sprint(r) + fmt.Sprintf("%+v", r); strings.Contains(s, "secret") {
-		t.Errorf("the grant is printed: %s", s)
+		t.Errorf("the url is printed: %s", s)
 	}
 }
 
-func TestRequestsThatAreRefused(t *testing.T) {
-	base := someRequest(1 << 20) // 16 blocks, 2 chunks
+func TestInvalidRequests(t *testing.T) {
+	base := someRequest(1 << 20) // two chunks
 	for name, change := range map[string]func(path *string, h http.Header){
 		"identity of another object": func(p *string, _ http.Header) {
 			*p = blocksPath + strings.Repeat("0", 32) + "/0-1"
 		},
-		"no identity":         func(_ *string, h http.Header) { h.Del(headerObject) },
-		"broken identity":     func(_ *string, h http.Header) { h.Set(headerObject, h.Get(headerObject)+"A") },
-		"two chunks":          func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/7-8" },
-		"behind the end":      func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/16-16" },
-		"last before first":   func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/2-1" },
-		"another spelling":    func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/00-1" },
-		"a sign":              func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/+0-1" },
-		"huge":                func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/0-4294967295" },
-		"other sizes":         func(_ *string, h http.Header) { h.Set(headerGeometry, "8388608/262144") },
-		"no hops":             func(_ *string, h http.Header) { h.Del(headerLevel) },
-		"unknown priority":    func(_ *string, h http.Header) { h.Set(headerPriority, "9") },
-		"too many hops":       func(_ *string, h http.Header) { h.Set(headerLevel, "17") },
-		"no asking member":    func(_ *string, h http.Header) { h.Del(headerFrom) },
-		"asking member":       func(_ *string, h http.Header) { h.Set(headerFrom, "a b") },
-		"long member":         func(_ *string, h http.Header) { h.Set(headerFrom, strings.Repeat("a", MaxMemberIDBytes+1)) },
-		"a flag":              func(_ *string, h http.Header) { h.Set(headerFlags, "true") },
-		"many failed members": func(_ *string, h http.Header) { h.Set(headerUnresponsive, strings.Repeat("a,", MaxUnresponsive)+"a") },
-		"much patience":       func(_ *string, h http.Header) { h.Set(headerTimeout, "3600001") },
-		"spelt patience":      func(_ *string, h http.Header) { h.Set(headerTimeout, "01") },
-		"empty failed member": func(_ *string, h http.Header) { h.Set(headerUnresponsive, "a,,b") },
-		"a header twice":      func(_ *string, h http.Header) { h.Add(headerLevel, "1") },
-		"long grant": func(_ *string, h http.Header) {
+		"no identity":               func(_ *string, h http.Header) { h.Del(headerObject) },
+		"broken identity":           func(_ *string, h http.Header) { h.Set(headerObject, h.Get(headerObject)+"A") },
+		"two chunks":                func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/7-8" },
+		"past the end":              func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/16-16" },
+		"last before first":         func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/2-1" },
+		"another spelling":          func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/00-1" },
+		"a sign":                    func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/+0-1" },
+		"huge":                      func(p *string, _ http.Header) { *p = blocksPath + base.ID.String() + "/0-4294967295" },
+		"other sizes":               func(_ *string, h http.Header) { h.Set(headerGeometry, "8388608/262144") },
+		"no level":                  func(_ *string, h http.Header) { h.Del(headerLevel) },
+		"unknown priority":          func(_ *string, h http.Header) { h.Set(headerPriority, "9") },
+		"level too high":            func(_ *string, h http.Header) { h.Set(headerLevel, "17") },
+		"no requester":              func(_ *string, h http.Header) { h.Del(headerFrom) },
+		"requester":                 func(_ *string, h http.Header) { h.Set(headerFrom, "a b") },
+		"long member":               func(_ *string, h http.Header) { h.Set(headerFrom, strings.Repeat("a", MaxMemberIDBytes+1)) },
+		"a flag":                    func(_ *string, h http.Header) { h.Set(headerFlags, "true") },
+		"many unresponsive members": func(_ *string, h http.Header) { h.Set(headerUnresponsive, strings.Repeat("a,", MaxUnresponsive)+"a") },
+		"timeout too long":          func(_ *string, h http.Header) { h.Set(headerTimeout, "3600001") },
+		"noncanonical timeout":      func(_ *string, h http.Header) { h.Set(headerTimeout, "01") },
+		"empty unresponsive member": func(_ *string, h http.Header) { h.Set(headerUnresponsive, "a,,b") },
+		"a header twice":            func(_ *string, h http.Header) { h.Add(headerLevel, "1") },
+		"long url": func(_ *string, h http.Header) {
 			h.Set(headerIdentity, "t")
-			h.Set(headerGrant, strings.Repeat("a", chunk.MaxPresignedURLBytes+1))
+			h.Set(headerPresignedURL, strings.Repeat("a", chunk.MaxPresignedURLBytes+1))
 		},
-		"grant of nobody": func(_ *string, h http.Header) { h.Set(headerGrant, "https://presigned") },
+		"URL without identity": func(_ *string, h http.Header) { h.Set(headerPresignedURL, "https://presigned") },
 		"long identity": func(_ *string, h http.Header) {
 			h.Set(headerIdentity, strings.Repeat("a", chunk.MaxIdentityBytes+1))
 		},
@@ -93,7 +93,7 @@ func TestRequestsThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestClassesCrossTheWire(t *testing.T) {
+func TestClassRoundTrip(t *testing.T) {
 	for _, c := range classes {
 		name, status := ClassOf(fmt.Errorf("head x: %w", c.err))
 		if back := ErrorOfClass(name); back != c.err || status < 400 {

@@ -10,148 +10,148 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// answer is one response on its way out.
-type answer struct {
+// A response is the server's state for one request.
+type response struct {
 	server    *Server
 	w         http.ResponseWriter
 	rc        *http.ResponseController
 	plaintext bool // see prepareResponse
 
-	target string // of the request
-	length int64  // of the body
-	size   int64  // of the object
+	target string // request path
+	length int64  // body length
+	size   int64  // object size
 
-	// turn is held over w and what follows while the Lender is at work, by it or by the
-	// timer: a lock that may be held while a write waits for the asker.
-	turn  chan struct{}
-	left  blockSet    // sent
-	signs int         // of life, left to be sent after the answer began
-	begun bool        // the status line is out
-	wrote time.Time   // something last
-	timer *time.Timer // nil when the time of life signs is over
-	head  []byte      // reused
-	frame fileFrame   // reused
+	// sem guards w and the fields below against the heartbeat timer. It is a channel because it is
+	// held across network writes.
+	sem        chan struct{}
+	sent       blockSet    // blocks sent
+	heartbeats int         // heartbeat frames not yet sent
+	begun      bool        // the final status has been written
+	wrote      time.Time   // time of the last write
+	timer      *time.Timer // nil once heartbeats have stopped
+	head       []byte      // scratch space
+	frame      fileFrame   // scratch space
 }
 
 // begin writes the status line and headers.
-func (a *answer) begin(status int, extra map[string]string) {
-	h := a.w.Header()
+func (r *response) begin(status int, extra map[string]string) {
+	h := r.w.Header()
 	for k, v := range extra {
 		h[k] = []string{v}
 	}
-	// A deadline of an earlier answer on this connection may have passed.
-	a.setDeadline()
-	a.w.WriteHeader(status)
+	// Replace the deadline of the connection's previous response.
+	r.setDeadline()
+	r.w.WriteHeader(status)
 }
 
-// fail answers with an error's class, and its text for people.
-func (a *answer) fail(err error) {
+// fail responds with the class and message of err.
+func (r *response) fail(err error) {
 	class, status := ClassOf(err)
 	text := err.Error()
-	if a.plaintext {
+	if r.plaintext {
 		text = ""
 	}
 	if len(text) > maxMessageBytes {
 		text = text[:maxMessageBytes]
 	}
 	extra := map[string]string{headerError: class, "Content-Length": strconv.Itoa(len(text))}
-	a.begin(status, extra)
-	_, _ = a.w.Write([]byte(text)) // the asker may have gone: nothing to do about it
+	r.begin(status, extra)
+	_, _ = r.w.Write([]byte(text)) // the client may have disconnected
 }
 
-// signLife tells the asker now and then that its request is being worked on,
-// until endLife: by interim answers before the first block, by frames without a block after it.
-func (a *answer) signLife() {
-	every := a.server.cfg.LifeSign
-	a.lock()
-	defer a.unlock()
-	a.signs, a.wrote = Signs, time.Now()
-	a.timer = time.AfterFunc(every, func() {
-		a.lock()
-		defer a.unlock()
-		if a.timer == nil {
+// startHeartbeats sends a heartbeat whenever the response has been idle for one interval, until
+// stopHeartbeats is called.
+func (r *response) startHeartbeats() {
+	every := r.server.cfg.HeartbeatInterval
+	r.lock()
+	defer r.unlock()
+	r.heartbeats, r.wrote = heartbeatFrames, time.Now()
+	r.timer = time.AfterFunc(every, func() {
+		r.lock()
+		defer r.unlock()
+		if r.timer == nil {
 			return
 		}
-		if wait := every - time.Since(a.wrote); wait > 0 {
-			a.timer.Reset(wait)
+		if wait := every - time.Since(r.wrote); wait > 0 {
+			r.timer.Reset(wait)
 			return
 		}
-		a.setDeadline()
+		r.setDeadline()
 		switch {
-		case !a.begun:
-			a.w.WriteHeader(http.StatusProcessing)
-		case a.signs == 0:
-			return // the asker's patience ends with ours
+		case !r.begun:
+			r.w.WriteHeader(http.StatusProcessing)
+		case r.heartbeats == 0:
+			return // the client will time out and retry
 		default:
-			a.signs--
-			// An error here is one for the next block as well.
-			_, _ = a.w.Write(sign.Append(a.head[:0]))
-			_ = a.rc.Flush()
+			r.heartbeats--
+			// A write error will recur with the next block.
+			_, _ = r.w.Write(heartbeat.Append(r.head[:0]))
+			_ = r.rc.Flush()
 		}
-		a.wrote = time.Now()
-		a.timer.Reset(every)
+		r.wrote = time.Now()
+		r.timer.Reset(every)
 	})
 }
 
-func (a *answer) lock()   { a.turn <- struct{}{} }
-func (a *answer) unlock() { <-a.turn }
+func (r *response) lock()   { r.sem <- struct{}{} }
+func (r *response) unlock() { <-r.sem }
 
-// setDeadline gives what is written next its time to leave.
-func (a *answer) setDeadline() {
-	_ = a.rc.SetWriteDeadline(time.Now().Add(a.server.cfg.StallTimeout))
+// setDeadline sets the deadline for the next write.
+func (r *response) setDeadline() {
+	_ = r.rc.SetWriteDeadline(time.Now().Add(r.server.cfg.StallTimeout))
 }
 
-// endLife stops the life signs and reports whether the answer has begun.
-func (a *answer) endLife() bool {
-	a.lock()
-	defer a.unlock()
-	if a.timer != nil {
-		a.timer.Stop()
-		a.timer = nil
+// stopHeartbeats stops the timer and reports whether the final status has been written.
+func (r *response) stopHeartbeats() bool {
+	r.lock()
+	defer r.unlock()
+	if r.timer != nil {
+		r.timer.Stop()
+		r.timer = nil
 	}
-	return a.begun
+	return r.begun
 }
 
-// send is what the Lender calls for each block.
-func (a *answer) send(p chunk.BlockRef) error {
-	a.lock()
-	defer a.unlock()
-	g := a.server.cfg.Geometry
-	if p.Len != g.BlockLen(a.size, p.Index) || (p.File == nil && len(p.Data) != p.Len) || !a.left.add(p.Index) {
-		return fmt.Errorf("cache returned block %d of %d bytes for %v", p.Index, p.Len, a.left.span)
+// send validates and writes one block.
+func (r *response) send(p chunk.BlockRef) error {
+	r.lock()
+	defer r.unlock()
+	g := r.server.cfg.Geometry
+	if p.Len != g.BlockLen(r.size, p.Index) || (p.File == nil && len(p.Data) != p.Len) || !r.sent.add(p.Index) {
+		return fmt.Errorf("cache returned block %d of %d bytes for %v", p.Index, p.Len, r.sent.span)
 	}
-	if !a.begun {
-		a.begun = true
-		a.begin(http.StatusOK, map[string]string{headerAnswers: a.target, "Content-Length": strconv.FormatInt(a.length, 10)})
+	if !r.begun {
+		r.begun = true
+		r.begin(http.StatusOK, map[string]string{headerTarget: r.target, "Content-Length": strconv.FormatInt(r.length, 10)})
 	}
-	a.setDeadline()
-	head := a.head[:0]
-	if a.left.full() {
-		for ; a.signs > 0; a.signs-- {
-			head = sign.Append(head)
+	r.setDeadline()
+	head := r.head[:0]
+	if r.sent.full() {
+		for ; r.heartbeats > 0; r.heartbeats-- {
+			head = heartbeat.Append(head)
 		}
 	}
-	a.head = FrameHeader{Block: p.Index, Length: uint32(p.Len), CRC: p.CRC}.Append(head)
-	err := a.sendPiece(p)
-	a.wrote = time.Now()
+	r.head = FrameHeader{Block: p.Index, Length: uint32(p.Len), CRC: p.CRC}.Append(head)
+	err := r.sendFrame(p)
+	r.wrote = time.Now()
 	return err
 }
 
-func (a *answer) sendPiece(p chunk.BlockRef) error {
-	st := a.server.cfg.Stats
+func (r *response) sendFrame(p chunk.BlockRef) error {
+	st := r.server.cfg.Stats
 	if p.File == nil {
-		if err := a.sendData(a.head, p.Data); err != nil {
+		if err := r.sendData(r.head, p.Data); err != nil {
 			return err
 		}
 		st.CopiedBytes.Add(int64(p.Len))
 	} else {
-		a.frame = fileFrame{head: a.head, file: p.File, off: p.Offset, n: int64(p.Len)}
-		if err := a.sendFile(); err != nil {
+		r.frame = fileFrame{head: r.head, file: p.File, off: p.Offset, n: int64(p.Len)}
+		if err := r.sendFile(); err != nil {
 			return err
 		}
-		st.SendfileBytes.Add(a.frame.bySys)
-		st.CopiedBytes.Add(int64(p.Len) - a.frame.bySys)
-		if a.frame.bySys > 0 {
+		st.SendfileBytes.Add(r.frame.bySys)
+		st.CopiedBytes.Add(int64(p.Len) - r.frame.bySys)
+		if r.frame.bySys > 0 {
 			st.SendfileCalls.Add(1)
 		}
 	}
@@ -160,26 +160,25 @@ func (a *answer) sendPiece(p chunk.BlockRef) error {
 	return nil
 }
 
-// sendData writes header and bytes, and sees them off: a block that waits in a
-// buffer helps nobody.
-func (a *answer) sendData(head, data []byte) error {
-	if _, err := a.w.Write(head); err != nil {
+// sendData writes and flushes one frame.
+func (r *response) sendData(head, data []byte) error {
+	if _, err := r.w.Write(head); err != nil {
 		return err
 	}
-	if _, err := a.w.Write(data); err != nil {
+	if _, err := r.w.Write(data); err != nil {
 		return err
 	}
-	if a.left.full() {
-		return nil // the end of the handler flushes
+	if r.sent.full() {
+		return nil // net/http flushes when the handler returns
 	}
-	return a.rc.Flush()
+	return r.rc.Flush()
 }
 
-// sendFile hands the frame to the connection as it is: response.ReadFrom passes
-// its source on to the connection's own ReadFrom once the headers are out.
-func (a *answer) sendFile() error {
-	want := a.frame.n + int64(len(a.frame.head))
-	n, err := io.Copy(a.w, &a.frame)
+// sendFile writes a frame from a file. Package net/http passes the frame to the connection's
+// ReadFrom, which can use sendfile.
+func (r *response) sendFile() error {
+	want := r.frame.n + int64(len(r.frame.head))
+	n, err := io.Copy(r.w, &r.frame)
 	if err == nil && n != want {
 		err = io.ErrShortWrite
 	}

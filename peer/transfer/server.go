@@ -51,8 +51,8 @@ type ServerConfig struct {
 	MaxSentBytesPerSecond int64
 	// StallTimeout limits the time to write one block. The default is 20 s.
 	StallTimeout time.Duration
-	// LifeSign is the time between heartbeats. The default is 1 s.
-	LifeSign time.Duration
+	// HeartbeatInterval is the time between heartbeats. The default is 1 s.
+	HeartbeatInterval time.Duration
 }
 
 // A Server is the http.Handler for the block protocol.
@@ -66,7 +66,7 @@ type Server struct {
 func NewServer(cfg ServerConfig) *Server {
 	cfg.MaxStreams = cmp.Or(cfg.MaxStreams, maxConnections*3/4)
 	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, 20*time.Second)
-	cfg.LifeSign = cmp.Or(cfg.LifeSign, time.Second)
+	cfg.HeartbeatInterval = cmp.Or(cfg.HeartbeatInterval, time.Second)
 	cfg.Stats = cmp.Or(cfg.Stats, new(Stats))
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Server{cfg: cfg, streams: make(chan struct{}, cfg.MaxStreams)}
@@ -91,8 +91,8 @@ func (s *Server) HTTP() *http.Server {
 // ServeHTTP handles one request of the block protocol.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header()["Content-Type"] = []string{"application/octet-stream"}
-	resp := &answer{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w),
-		turn: make(chan struct{}, 1)}
+	resp := &response{server: s, w: w, plaintext: prepareResponse(w, r), rc: http.NewResponseController(w),
+		sem: make(chan struct{}, 1)}
 	if err := s.dispatch(resp, r); err != nil {
 		s.cfg.Stats.RequestsRefused.Add(1)
 		s.cfg.Logger.Warn("rejected peer request", "peer", r.RemoteAddr, "path", r.URL.Path, "error", err)
@@ -101,7 +101,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // dispatch responds to a valid request and returns an error for an invalid one.
-func (s *Server) dispatch(resp *answer, r *http.Request) error {
+func (s *Server) dispatch(resp *response, r *http.Request) error {
 	switch {
 	case r.ContentLength != 0:
 		return invalid("request has a body")
@@ -126,7 +126,7 @@ func (s *Server) dispatch(resp *answer, r *http.Request) error {
 	case http.MethodPost + promotePath:
 		s.cfg.Blocks.Promote(req.ID, req.Span)
 	case http.MethodPost + suspectPath:
-		s.cfg.Stats.SuspectsHeard.Add(1)
+		s.cfg.Stats.CorruptionReports.Add(1)
 		s.cfg.Logger.Warn("peer reported a corrupt block", "object", req.Object.URI(),
 			"block", req.Span.First, "peer", req.From)
 		s.cfg.Blocks.Suspect(req.ID, req.Span.First)
@@ -137,11 +137,11 @@ func (s *Server) dispatch(resp *answer, r *http.Request) error {
 	return nil
 }
 
-func (s *Server) serveBlocks(ctx context.Context, resp *answer, req Request) {
+func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
 	err := s.sendBlocks(ctx, resp, req)
-	begun := resp.endLife()
-	if err == nil && !resp.left.full() {
-		err = fmt.Errorf("cache returned %d of %d blocks", resp.left.n, req.Span.Count)
+	begun := resp.stopHeartbeats()
+	if err == nil && !resp.sent.full() {
+		err = fmt.Errorf("cache returned %d of %d blocks", resp.sent.n, req.Span.Count)
 	}
 	if err == nil {
 		s.cfg.Stats.RequestsServed.Add(1)
@@ -163,7 +163,7 @@ func (s *Server) serveBlocks(ctx context.Context, resp *answer, req Request) {
 	}
 }
 
-func (s *Server) sendBlocks(ctx context.Context, resp *answer, req Request) (err error) {
+func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (err error) {
 	var admission Admission
 	if s.cfg.Admit != nil {
 		if admission, err = s.cfg.Admit(ctx, req); err != nil {
@@ -181,12 +181,12 @@ func (s *Server) sendBlocks(ctx context.Context, resp *answer, req Request) (err
 		s.cfg.Stats.RequestsBusy.Add(1)
 		return ErrBusy
 	}
-	resp.target, resp.size, resp.left = req.target(blocksPath), req.Object.Size, blockSet{span: req.Span}
+	resp.target, resp.size, resp.sent = req.target(blocksPath), req.Object.Size, blockSet{span: req.Span}
 	resp.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)
 	if req.Acknowledge {
 		resp.begin(http.StatusProcessing, nil)
 	}
-	resp.signLife()
+	resp.startHeartbeats()
 	return s.cfg.Blocks.ServeBlocks(ctx, req.Request, func(b chunk.BlockRef) error {
 		// The cache checks ctx only when it has to wait for a block.
 		if err := ctx.Err(); err != nil {

@@ -2,27 +2,27 @@ package transfer
 
 import "sync/atomic"
 
-// Stats counts what a [Server], a [Client] and a [Port] did. Bytes are payload,
-// without headers of frames or of HTTP. All but InUse fields only grow.
+// Stats holds the counters of a [Server], [Client] and [Port]. Byte counts exclude frame and HTTP
+// headers. The InUse fields are gauges.
 type Stats struct {
-	SentBytes     atomic.Int64 // payload that left
+	SentBytes     atomic.Int64
 	SentBlocks    atomic.Int64
-	SendfileBytes atomic.Int64 // of SentBytes, those the kernel copied from a file
-	SendfileCalls atomic.Int64 // blocks sent so
-	CopiedBytes   atomic.Int64 // of SentBytes, those that went through memory
+	SendfileBytes atomic.Int64 // part of SentBytes sent with sendfile
+	SendfileCalls atomic.Int64 // blocks sent with sendfile
+	CopiedBytes   atomic.Int64 // part of SentBytes sent from memory
 
-	ReceivedBytes  atomic.Int64 // payload that arrived and was checked
-	ReceivedBlocks atomic.Int64
-	CorruptBlocks  atomic.Int64 // arrived with a wrong checksum
-	MalformedSends atomic.Int64 // answers that broke the format: truncated, too long, foreign blocks
+	ReceivedBytes      atomic.Int64 // after verification
+	ReceivedBlocks     atomic.Int64
+	CorruptBlocks      atomic.Int64 // received with a wrong checksum
+	MalformedResponses atomic.Int64 // responses that violated the protocol
 
 	RequestsServed      atomic.Int64
-	RequestsRefused     atomic.Int64 // signature, clock, replay or form
-	RequestsBusy        atomic.Int64 // more streams than allowed
-	SuspectsHeard       atomic.Int64 // peers that reported damage of a block from here
+	RequestsRefused     atomic.Int64 // invalid or misdirected
+	RequestsBusy        atomic.Int64 // rejected at MaxStreams
+	CorruptionReports   atomic.Int64 // received from peers
 	ConnectionsRejected atomic.Int64 // failed or timed out before authenticating
 
-	StreamsInUse     atomic.Int64 // gauge: responses under way
-	FetchesInUse     atomic.Int64 // gauge: requests under way
-	ConnectionsInUse atomic.Int64 // gauge: accepted on the peer port
+	StreamsInUse     atomic.Int64 // responses in progress
+	FetchesInUse     atomic.Int64 // requests in progress
+	ConnectionsInUse atomic.Int64 // accepted connections
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// wait waits in synctest's time.
 func wait(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
@@ -21,7 +20,7 @@ func wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// within fails unless f took between low and high.
+// within fails the test unless f takes between low and high.
 func within(t *testing.T, low, high time.Duration, f func()) {
 	t.Helper()
 	begin := time.Now()
@@ -31,11 +30,11 @@ func within(t *testing.T, low, high time.Duration, f func()) {
 	}
 }
 
-func TestLifeSignsKeepAPatientAsker(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+func TestHeartbeatsBeforeFirstBlock(t *testing.T) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 0 {
-				return wait(ctx, 18*time.Second) // a slow origin
+				return wait(ctx, 18*time.Second) // origin latency
 			}
 			return nil
 		}
@@ -44,7 +43,7 @@ func TestLifeSignsKeepAPatientAsker(t *testing.T) {
 				t.Errorf("%v, %v", order, err)
 			}
 		})
-		// The connection is as good as new, long after the last deadline.
+		// An expired write deadline must not affect the next request.
 		_ = wait(t.Context(), 60*time.Second)
 		r.before = nil
 		if _, err := r.fetch(t, r.request(0)); err != nil {
@@ -53,50 +52,49 @@ func TestLifeSignsKeepAPatientAsker(t *testing.T) {
 	})
 }
 
-func TestWaitingHasAnEnd(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+func TestMaxWait(t *testing.T) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Hour) }
 		within(t, 19*time.Second, 21*time.Second, func() {
-			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrWaited) {
+			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrNoProgress) {
 				t.Errorf("%v", err)
 			}
 		})
 	})
 }
 
-// A peer is told how long its asker waits, and is given a moment more to say why it
-// brings nothing.
-func TestPatienceOfAnAsker(t *testing.T) {
+// The server receives a timeout that ends shortly before the client's.
+func TestProgressTimeout(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*Request)
-		told   time.Duration
+		change        func(*Request)
+		serverTimeout time.Duration
 	}{
-		"short":        {func(r *Request) { r.ProgressTimeout = 5 * time.Second }, 5 * time.Second},
-		"long":         {func(r *Request) { r.ProgressTimeout = time.Minute }, 20 * time.Second},
-		"passed on":    {func(r *Request) { r.ProgressTimeout, r.From = time.Minute, "other" }, 10 * time.Second},
-		"what is held": {func(r *Request) { r.ProgressTimeout, r.OnlyIfCached = 5*time.Second, true }, 2500 * time.Millisecond},
+		"short":          {func(r *Request) { r.ProgressTimeout = 5 * time.Second }, 5 * time.Second},
+		"long":           {func(r *Request) { r.ProgressTimeout = time.Minute }, 20 * time.Second},
+		"forwarded":      {func(r *Request) { r.ProgressTimeout, r.From = time.Minute, "other" }, 10 * time.Second},
+		"only if cached": {func(r *Request) { r.ProgressTimeout, r.OnlyIfCached = 5*time.Second, true }, 2500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+			inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 				req := r.request(0)
 				c.change(&req)
 				r.before = func(ctx context.Context, _ int) error {
-					if err := wait(ctx, c.told); err != nil {
+					if err := wait(ctx, c.serverTimeout); err != nil {
 						return err
 					}
 					return objstore.ErrUnavailable
 				}
-				within(t, c.told, c.told, func() {
+				within(t, c.serverTimeout, c.serverTimeout, func() {
 					if _, err := r.fetch(t, req); !errors.Is(err, objstore.ErrUnavailable) || objstore.IsPermanent(err) {
 						t.Errorf("%v", err)
 					}
 				})
-				if got := r.requests[0].ProgressTimeout; got != c.told {
-					t.Errorf("the peer was told %v, want %v", got, c.told)
+				if got := r.requests[0].ProgressTimeout; got != c.serverTimeout {
+					t.Errorf("server timeout is %v, want %v", got, c.serverTimeout)
 				}
 				r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Hour) }
-				within(t, c.told+answerGrace, c.told+answerGrace, func() {
-					if _, err := r.fetch(t, req); !errors.Is(err, ErrWaited) {
+				within(t, c.serverTimeout+responseGrace, c.serverTimeout+responseGrace, func() {
+					if _, err := r.fetch(t, req); !errors.Is(err, ErrNoProgress) {
 						t.Errorf("%v", err)
 					}
 				})
@@ -105,8 +103,8 @@ func TestPatienceOfAnAsker(t *testing.T) {
 	}
 }
 
-func TestErrorAfterLifeSigns(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+func TestErrorAfterHeartbeats(t *testing.T) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, _ int) error {
 			if err := wait(ctx, 5*time.Second); err != nil {
 				return err
@@ -120,10 +118,10 @@ func TestErrorAfterLifeSigns(t *testing.T) {
 }
 
 func TestSilentPeer(t *testing.T) {
-	inBubble(t, 200<<10, func(s *ServerConfig, _ *ClientConfig) { s.LifeSign = time.Hour }, func(t *testing.T, r *rig) {
+	inBubble(t, 200<<10, func(s *ServerConfig, _ *ClientConfig) { s.HeartbeatInterval = time.Hour }, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Minute) }
 		within(t, 3*time.Second, 4*time.Second, func() {
-			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrSlow) {
+			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrUnresponsive) {
 				t.Errorf("%v", err)
 			}
 		})
@@ -131,7 +129,7 @@ func TestSilentPeer(t *testing.T) {
 }
 
 func TestStalledStream(t *testing.T) {
-	inBubble(t, 512<<10, func(s *ServerConfig, _ *ClientConfig) { s.LifeSign = time.Hour }, func(t *testing.T, r *rig) {
+	inBubble(t, 512<<10, func(s *ServerConfig, _ *ClientConfig) { s.HeartbeatInterval = time.Hour }, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			switch sent {
 			case 0:
@@ -139,22 +137,21 @@ func TestStalledStream(t *testing.T) {
 			case 3:
 				return wait(ctx, time.Minute)
 			}
-			return wait(ctx, 4*time.Second) // each block within its time
+			return wait(ctx, 4*time.Second) // below StallTimeout
 		}
 		within(t, 13*time.Second, 14*time.Second, func() {
-			if order, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrSlow) || len(order) != 3 {
+			if order, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrUnresponsive) || len(order) != 3 {
 				t.Errorf("%v, %v", order, err)
 			}
 		})
 	})
 }
 
-// An origin that is throttled in the middle of a chunk is no reason to leave the owner.
-func TestLifeSignsWithinTheStream(t *testing.T) {
-	inBubble(t, 512<<10, nil, func(t *testing.T, r *rig) {
+func TestHeartbeatsBetweenBlocks(t *testing.T) {
+	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 2 || sent == 4 {
-				return wait(ctx, 18*time.Second) // more signs than there are, in all
+				return wait(ctx, 18*time.Second) // uses up the heartbeat frames
 			}
 			return nil
 		}
@@ -164,7 +161,7 @@ func TestLifeSignsWithinTheStream(t *testing.T) {
 			}
 		})
 	})
-	inBubble(t, 512<<10, nil, func(t *testing.T, r *rig) {
+	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 2 {
 				return wait(ctx, time.Hour)
@@ -172,17 +169,16 @@ func TestLifeSignsWithinTheStream(t *testing.T) {
 			return nil
 		}
 		within(t, 20*time.Second, 21*time.Second, func() {
-			if order, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrWaited) || len(order) != 2 {
+			if order, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrNoProgress) || len(order) != 2 {
 				t.Errorf("%v, %v", order, err)
 			}
 		})
 	})
 }
 
-// A disk of the receiver's that takes its time is no reason to leave the peer, but the
-// sender does not wait for it for ever.
+// Slow delivery does not trigger the client's timeouts, but eventually the server's.
 func TestSlowReceiver(t *testing.T) {
-	inBubble(t, 512<<10, nil, func(t *testing.T, r *rig) {
+	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		n := 0
 		deliver := func(d time.Duration) chunk.Deliver {
 			return func(chunk.Block) error { n++; return wait(t.Context(), d) }
@@ -200,8 +196,8 @@ func TestSlowReceiver(t *testing.T) {
 	})
 }
 
-func TestAskerGivesUp(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+func TestClientCancellation(t *testing.T) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		ended := make(chan error, 1)
 		r.before = func(ctx context.Context, _ int) error {
 			err := wait(ctx, time.Hour)
@@ -211,24 +207,24 @@ func TestAskerGivesUp(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		err := r.client.Fetch(ctx, r.to, r.request(0), func(chunk.Block) error { return nil })
-		if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrSlow) { // it showed signs of life
+		if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnresponsive) {
 			t.Errorf("%v", err)
 		}
 		if err := <-ended; !errors.Is(err, context.Canceled) {
-			t.Errorf("the lender ended with %v", err)
+			t.Errorf("the store ended with %v", err)
 		}
 	})
 }
 
-// A connection that says nothing, or too little, is closed, and takes nobody's place.
+// The server closes connections that do not complete a request.
 func TestSilentConnections(t *testing.T) {
-	inBubble(t, 200<<10, func(_ *ServerConfig, c *ClientConfig) { c.Security = Security{} }, func(t *testing.T, r *rig) {
-		for _, said := range []string{"", "GE", "GET /v1/blocks/x HTTP/1.1\r\nHost:"} {
+	inBubble(t, 200<<10, func(_ *ServerConfig, c *ClientConfig) { c.Security = Security{} }, func(t *testing.T, r *fixture) {
+		for _, sent := range []string{"", "GE", "GET /v1/blocks/x HTTP/1.1\r\nHost:"} {
 			c, err := r.client.cfg.Dial(t.Context(), r.to.Addr)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := io.WriteString(c, said); err != nil {
+			if _, err := io.WriteString(c, sent); err != nil {
 				t.Fatal(err)
 			}
 			within(t, 5*time.Second, 11*time.Second, func() { _, _ = io.Copy(io.Discard, c) })

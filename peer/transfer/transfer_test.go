@@ -23,20 +23,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a server on loopback and a client for it.
-type rig struct {
-	*lender
+// A fixture is a server and a client.
+type fixture struct {
+	*fakeStore
 	server ServerConfig
 	sender *Server
 	client *Client
 	to     Target
-	stats  *Stats // of the server
+	stats  *Stats // server counters
 
-	serving sync.WaitGroup // requests that a handler is at work on
+	serving sync.WaitGroup // running handlers
 }
 
-// handler returns a handler whose end settle can await.
-func (r *rig) handler(h http.Handler) http.Handler {
+// handler wraps h so that settle can wait for it.
+func (r *fixture) handler(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		r.serving.Add(1)
 		defer r.serving.Done()
@@ -44,14 +44,14 @@ func (r *rig) handler(h http.Handler) http.Handler {
 	})
 }
 
-// settle waits until the server has counted what the client has already got.
-func (r *rig) settle() { r.serving.Wait() }
+// settle waits for running handlers, which update counters after the client has its data.
+func (r *fixture) settle() { r.serving.Wait() }
 
-// start serves l on a real TCP port, so that sendfile is what the kernel does.
-func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *rig {
+// start serves l over loopback TCP, where sendfile is available.
+func start(t testing.TB, l *fakeStore, change func(*ServerConfig, *ClientConfig)) *fixture {
 	t.Helper()
-	sc := ServerConfig{Self: "holder", Geometry: small, Blocks: l, Stats: new(Stats)}
-	cc := ClientConfig{Self: "asker", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats)}
+	sc := ServerConfig{Self: "server", Geometry: small, Blocks: l, Stats: new(Stats)}
+	cc := ClientConfig{Self: "client", Geometry: small, Security: testSecurity(t, 'a', true), Stats: new(Stats)}
 	if change != nil {
 		change(&sc, &cc)
 	}
@@ -63,7 +63,7 @@ func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *
 	sender := NewServer(sc)
 	srv := sender.HTTP()
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &rig{lender: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "holder", Addr: ln.Addr().String()}, stats: sc.Stats}
+	r := &fixture{fakeStore: l, server: sc, sender: sender, client: NewClient(cc), to: Target{ID: "server", Addr: ln.Addr().String()}, stats: sc.Stats}
 	srv.Handler = r.handler(srv.Handler)
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = port.Run(ctx) })
@@ -80,13 +80,13 @@ func start(t testing.TB, l *lender, change func(*ServerConfig, *ClientConfig)) *
 	return r
 }
 
-// fetch fetches a chunk and compares what it got; it returns the blocks' order.
-func (r *rig) fetch(t testing.TB, req Request) (order []uint32, err error) {
+// fetch verifies the blocks of req and returns their arrival order.
+func (r *fixture) fetch(t testing.TB, req Request) (order []uint32, err error) {
 	t.Helper()
 	err = r.client.Fetch(t.Context(), r.to, req, func(b chunk.Block) error {
 		off, n := small.Bytes(r.object.Size, chunk.Span{First: b.Index, Count: 1})
 		if !bytes.Equal(b.Data, r.data[off:off+n]) || b.CRC != chunk.Checksum(b.Data) {
-			t.Errorf("block %d has other bytes", b.Index)
+			t.Errorf("block %d has wrong data", b.Index)
 		}
 		order = append(order, b.Index)
 		return nil
@@ -94,8 +94,8 @@ func (r *rig) fetch(t testing.TB, req Request) (order []uint32, err error) {
 	return order, err
 }
 
-func TestBlocksLeaveBySendfile(t *testing.T) {
-	r := start(t, newLender(t, 1<<20+100, true), nil)
+func TestSendfile(t *testing.T) {
+	r := start(t, newFakeStore(t, 1<<20+100, true), nil)
 	r.order = func(s chunk.Span) []uint32 {
 		var o []uint32
 		for b := s.First; b < s.End(); b++ {
@@ -115,7 +115,7 @@ func TestBlocksLeaveBySendfile(t *testing.T) {
 	}
 	r.settle()
 	s := r.stats
-	// Up to 512 bytes of an answer leave with its HTTP headers.
+	// Package net/http copies up to 512 bytes of each body.
 	if calls := s.SendfileCalls.Load(); calls != 17 {
 		t.Errorf("%d blocks by sendfile, want 17", calls)
 	}
@@ -126,12 +126,12 @@ func TestBlocksLeaveBySendfile(t *testing.T) {
 		t.Errorf("%d bytes received", got)
 	}
 	if at, _ := r.file.Seek(0, io.SeekCurrent); at != 0 {
-		t.Errorf("the lender's file moved to %d", at)
+		t.Errorf("the store's file moved to %d", at)
 	}
 }
 
 func TestManyResponsesShareOneFile(t *testing.T) {
-	r := start(t, newLender(t, 2<<20, true), nil)
+	r := start(t, newFakeStore(t, 2<<20, true), nil)
 	var wg sync.WaitGroup
 	for range 8 {
 		for i := range uint32(4) {
@@ -150,7 +150,7 @@ func TestManyResponsesShareOneFile(t *testing.T) {
 }
 
 func TestBlocksFromMemory(t *testing.T) {
-	r := start(t, newLender(t, 300<<10, false), nil)
+	r := start(t, newFakeStore(t, 300<<10, false), nil)
 	req := r.request(0)
 	req.Access = chunk.Access{Identity: "tenant", Presigned: chunk.NewPresignedURL("https://presigned")}
 	order, err := r.fetch(t, req)
@@ -158,18 +158,17 @@ func TestBlocksFromMemory(t *testing.T) {
 		t.Fatalf("%v, %v", order, err)
 	}
 	r.settle()
-	if got := r.requests[0]; got.From != "asker" || got.Level != req.Level || got.ID != req.ID || got.Access != req.Access {
-		t.Errorf("the lender was asked %+v", got)
+	if got := r.requests[0]; got.From != "client" || got.Level != req.Level || got.ID != req.ID || got.Access != req.Access {
+		t.Errorf("the store received a request %+v", got)
 	}
 	if r.stats.CopiedBytes.Load() != 300<<10 || r.stats.SendfileCalls.Load() != 0 {
-		t.Error("memory does not leave by sendfile")
+		t.Error("blocks from memory were not counted as copied")
 	}
 }
 
-// A file that is shorter than its holder thinks cuts the connection; what came
-// before is good.
-func TestFileCutShort(t *testing.T) {
-	r := start(t, newLender(t, 512<<10, true), nil)
+// A truncated file aborts the response after the complete blocks.
+func TestTruncatedFile(t *testing.T) {
+	r := start(t, newFakeStore(t, 512<<10, true), nil)
 	if err := os.Truncate(r.file.Name(), 200<<10); err != nil {
 		t.Fatal(err)
 	}
@@ -179,24 +178,24 @@ func TestFileCutShort(t *testing.T) {
 	}
 }
 
-func TestErrorsCrossTheWire(t *testing.T) {
+func TestRemoteErrors(t *testing.T) {
 	for _, class := range []error{chunk.ErrNotCached, objstore.ErrChanged, objstore.ErrPermission, objstore.ErrNotExist,
 		objstore.ErrThrottled, objstore.ErrNoBucket, objstore.ErrCredentials} {
-		r := start(t, newLender(t, 100<<10, false), func(_ *ServerConfig, c *ClientConfig) { c.Security.PlaintextBlocks = false })
+		r := start(t, newFakeStore(t, 100<<10, false), func(_ *ServerConfig, c *ClientConfig) { c.Security.PlaintextBlocks = false })
 		r.before = func(context.Context, int) error { return fmt.Errorf("get b/k.tar: %w", class) }
 		order, err := r.fetch(t, r.request(0))
 		if !errors.Is(err, class) || len(order) != 0 {
 			t.Errorf("%v arrives as %v", class, err)
 		}
 		var remote *RemoteError
-		if !errors.As(err, &remote) || remote.Peer != "holder" || !strings.Contains(err.Error(), "get b/k.tar") {
+		if !errors.As(err, &remote) || remote.Peer != "server" || !strings.Contains(err.Error(), "get b/k.tar") {
 			t.Errorf("%v arrives as %#v", class, err)
 		}
 	}
 }
 
 func TestFailureInTheMiddle(t *testing.T) {
-	r := start(t, newLender(t, 512<<10, true), nil)
+	r := start(t, newFakeStore(t, 512<<10, true), nil)
 	r.before = func(_ context.Context, sent int) error {
 		if sent == 5 {
 			return errors.New("disk is gone")
@@ -210,9 +209,8 @@ func TestFailureInTheMiddle(t *testing.T) {
 }
 
 // SEMANTICS B3: A node verifies a block's checksum before it returns, forwards or stores the block.
-// What is delivered is what will be shown, forwarded and kept.
-func TestDamageIsReported(t *testing.T) {
-	r := start(t, newLender(t, 512<<10, false), nil)
+func TestCorruptionIsReported(t *testing.T) {
+	r := start(t, newFakeStore(t, 512<<10, false), nil)
 	r.change = func(p *chunk.BlockRef) {
 		if p.Index == 2 {
 			p.Data = bytes.Clone(p.Data)
@@ -229,20 +227,19 @@ func TestDamageIsReported(t *testing.T) {
 	if !slices.Equal(r.suspects, []uint32{2}) {
 		t.Errorf("suspects %v", r.suspects)
 	}
-	if r.client.Stats().CorruptBlocks.Load() != 1 || r.stats.SuspectsHeard.Load() != 1 {
+	if r.client.Stats().CorruptBlocks.Load() != 1 || r.stats.CorruptionReports.Load() != 1 {
 		t.Error("not counted")
 	}
 }
 
-// A lender that breaks its contract does not reach the wire.
-func TestLenderIsChecked(t *testing.T) {
+func TestServerValidatesBlocks(t *testing.T) {
 	for name, change := range map[string]func(*chunk.BlockRef){
 		"length":  func(p *chunk.BlockRef) { p.Len-- },
 		"bytes":   func(p *chunk.BlockRef) { p.Data = p.Data[1:] },
 		"foreign": func(p *chunk.BlockRef) { p.Index += 8 },
 		"twice":   func(p *chunk.BlockRef) { p.Index = 0 },
 	} {
-		r := start(t, newLender(t, 1<<20, false), nil)
+		r := start(t, newFakeStore(t, 1<<20, false), nil)
 		r.change = change
 		if _, err := r.fetch(t, r.request(0)); err == nil {
 			t.Errorf("%s: no error", name)
@@ -251,7 +248,7 @@ func TestLenderIsChecked(t *testing.T) {
 }
 
 func TestDeliverEndsTheFetch(t *testing.T) {
-	r := start(t, newLender(t, 512<<10, true), nil)
+	r := start(t, newFakeStore(t, 512<<10, true), nil)
 	full := errors.New("disk full")
 	n := 0
 	err := r.client.Fetch(t.Context(), r.to, r.request(0), func(chunk.Block) error {
@@ -267,7 +264,7 @@ func TestDeliverEndsTheFetch(t *testing.T) {
 
 func TestBusy(t *testing.T) {
 	inside, leave := make(chan struct{}), make(chan struct{})
-	r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) { s.MaxStreams = 1 })
+	r := start(t, newFakeStore(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) { s.MaxStreams = 1 })
 	r.before = func(_ context.Context, sent int) error {
 		if sent == 0 {
 			inside <- struct{}{}
@@ -292,7 +289,7 @@ func TestBusy(t *testing.T) {
 }
 
 func TestRedirect(t *testing.T) {
-	r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) {
+	r := start(t, newFakeStore(t, 100<<10, false), func(s *ServerConfig, _ *ClientConfig) {
 		s.Admit = func(context.Context, Request) (Admission, error) { return nil, &RedirectError{RepeatedBlocks: 7} }
 	})
 	_, err := r.fetch(t, r.request(0))
@@ -313,7 +310,7 @@ func (a *limitedAdmission) Close()        { close(a.closed) }
 func TestRevokedAdmission(t *testing.T) {
 	for _, blocks := range []int{0, 2, 4} {
 		a := &limitedAdmission{blocks, make(chan struct{})}
-		r := start(t, newLender(t, 200<<10, false), func(s *ServerConfig, _ *ClientConfig) {
+		r := start(t, newFakeStore(t, 200<<10, false), func(s *ServerConfig, _ *ClientConfig) {
 			s.Admit = func(context.Context, Request) (Admission, error) { return a, nil }
 		})
 		order, err := r.fetch(t, r.request(0))
@@ -325,7 +322,7 @@ func TestRevokedAdmission(t *testing.T) {
 }
 
 func TestProbesAndPromotion(t *testing.T) {
-	inBubble(t, 200<<10, nil, func(t *testing.T, r *rig) {
+	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		req := r.request(0).Request
 		if err := r.client.Ping(t.Context(), r.to); err != nil {
 			t.Errorf("Ping = %v", err)
@@ -339,7 +336,7 @@ func TestProbesAndPromotion(t *testing.T) {
 	})
 }
 
-func TestStrangersAreRefused(t *testing.T) {
+func TestMismatchedServer(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*ServerConfig, *ClientConfig)
 		want   error
@@ -348,22 +345,22 @@ func TestStrangersAreRefused(t *testing.T) {
 		"a server with other chunk sizes": {func(s *ServerConfig, _ *ClientConfig) { s.Geometry = chunk.DefaultGeometry() }, objstore.ErrInvalid},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := start(t, newLender(t, 100<<10, false), c.change)
+			r := start(t, newFakeStore(t, 100<<10, false), c.change)
 			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, c.want) {
 				t.Errorf("%v, want %v", err, c.want)
 			}
 		})
 	}
 	t.Run("no secret on either side", func(t *testing.T) {
-		r := start(t, newLender(t, 100<<10, false), func(s *ServerConfig, c *ClientConfig) { c.Security = Security{} })
+		r := start(t, newFakeStore(t, 100<<10, false), func(s *ServerConfig, c *ClientConfig) { c.Security = Security{} })
 		if _, err := r.fetch(t, r.request(0)); err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-func TestNobodyThere(t *testing.T) {
-	r := start(t, newLender(t, 100<<10, false), nil)
+func TestConnectionRefused(t *testing.T) {
+	r := start(t, newFakeStore(t, 100<<10, false), nil)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -375,42 +372,41 @@ func TestNobodyThere(t *testing.T) {
 	}
 }
 
-// meter is Buffers that counts how many are lent.
-type meter struct {
-	lent atomic.Int64
-	back chan struct{} // told of each that came back
+// countingBuffers counts the buffers in use.
+type countingBuffers struct {
+	inUse atomic.Int64
+	back  chan struct{} // signaled by Put
 }
 
-func (m *meter) Get(context.Context) ([]byte, error) {
-	m.lent.Add(1)
+func (m *countingBuffers) Get(context.Context) ([]byte, error) {
+	m.inUse.Add(1)
 	return make([]byte, small.BlockBytes), nil
 }
 
-func (m *meter) Put([]byte) {
-	m.lent.Add(-1)
+func (m *countingBuffers) Put([]byte) {
+	m.inUse.Add(-1)
 	m.back <- struct{}{}
 }
 
-// Streams that wait for a block leave the memory to those that have one.
 func TestWaitingHoldsNoBuffer(t *testing.T) {
-	m := meter{back: make(chan struct{}, 8)}
-	r := start(t, newLender(t, 512<<10, true), func(_ *ServerConfig, c *ClientConfig) { c.Buffers = &m })
+	m := countingBuffers{back: make(chan struct{}, 8)}
+	r := start(t, newFakeStore(t, 512<<10, true), func(_ *ServerConfig, c *ClientConfig) { c.Buffers = &m })
 	r.before = func(_ context.Context, sent int) error {
 		if sent > 0 {
-			<-m.back // the asker is done with what was sent, and waits for more
-			if n := m.lent.Load(); n != 0 {
-				t.Errorf("%d buffers are lent", n)
+			<-m.back // the client is now waiting for the next block
+			if n := m.inUse.Load(); n != 0 {
+				t.Errorf("%d buffers are in use", n)
 			}
 		}
 		return nil
 	}
-	if order, err := r.fetch(t, r.request(0)); err != nil || len(order) != 8 || m.lent.Load() != 0 {
-		t.Errorf("%v, %v, %d buffers are lent", order, err, m.lent.Load())
+	if order, err := r.fetch(t, r.request(0)); err != nil || len(order) != 8 || m.inUse.Load() != 0 {
+		t.Errorf("%v, %v, %d buffers are in use", order, err, m.inUse.Load())
 	}
 }
 
 func TestPlaintextResponsesOmitErrorMessages(t *testing.T) {
-	r := start(t, newLender(t, 100<<10, false), nil)
+	r := start(t, newFakeStore(t, 100<<10, false), nil)
 	r.before = func(context.Context, int) error { return fmt.Errorf("key AKIA: %w", objstore.ErrPermission) }
 	if _, err := r.fetch(t, r.request(0)); !errors.Is(err, objstore.ErrPermission) || strings.Contains(err.Error(), "AKIA") {
 		t.Errorf("Fetch = %v, want ErrPermission without the message", err)

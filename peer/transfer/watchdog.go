@@ -8,29 +8,27 @@ import (
 	"time"
 )
 
-// watchdog ends a request whose peer shows no progress.
+// A watchdog cancels a request that makes no progress.
 type watchdog struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
-	timer   *time.Timer   // until the next sign of life
-	block   *time.Timer   // until the next block
-	wait    time.Duration // of block
-	silence time.Duration // of timer, before the answer
+	timer   *time.Timer   // inactivity timeout
+	block   *time.Timer   // per-block timeout
+	wait    time.Duration // duration of block
+	silence time.Duration // duration of timer before the response headers
 
-	onActivity func() // may be nil
+	onActivity func() // optional
 }
 
-// silent is how long a peer says nothing, with a life sign due each second, until an
-// asker who gives up says that it was the peer's fault.
-const silent = 1500 * time.Millisecond
+// minInactivity is the shortest inactivity timeout. It exceeds the heartbeat interval.
+const minInactivity = 1500 * time.Millisecond
 
-// watch returns a watchdog that bites after silence, or when wait is over before a
-// block has come.
+// watch returns a running watchdog.
 func watch(parent context.Context, silence, wait time.Duration) *watchdog {
 	ctx, cancel := context.WithCancelCause(parent)
 	return &watchdog{ctx: ctx, cancel: cancel,
-		timer: time.AfterFunc(silence, func() { cancel(ErrSlow) }),
-		block: time.AfterFunc(wait, func() { cancel(ErrWaited) }), wait: wait, silence: silence}
+		timer: time.AfterFunc(silence, func() { cancel(ErrUnresponsive) }),
+		block: time.AfterFunc(wait, func() { cancel(ErrNoProgress) }), wait: wait, silence: silence}
 }
 
 // activity records that bytes arrived and allows the peer to be silent for another d.
@@ -56,13 +54,13 @@ func (a activityReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// pause lets time pass that is not the peer's.
+// pause stops both timers.
 func (w *watchdog) pause() {
 	w.timer.Stop()
 	w.block.Stop()
 }
 
-// resume waits for a block.
+// resume restarts both timers, with an inactivity timeout of d.
 func (w *watchdog) resume(d time.Duration) {
 	w.timer.Reset(d)
 	w.block.Reset(w.wait)
@@ -73,17 +71,16 @@ func (w *watchdog) end() {
 	w.cancel(nil)
 }
 
-// explain gives an error of the request its class: the caller's context (and
-// ErrSlow when the peer had gone silent before it ended), a peer that was too slow, an
-// answer that cannot be believed, a local error, or else a connection that broke.
-func (w *watchdog) explain(parent context.Context, op string, err error) error {
+// classify wraps a request error with the operation and one of the classes documented at
+// [Client.Fetch].
+func (w *watchdog) classify(parent context.Context, op string, err error) error {
 	var deliver *DeliverError
 	switch {
 	case parent.Err() != nil:
 		return fmt.Errorf("%s: %w", op, context.Cause(parent))
 	case errors.As(err, &deliver):
 		return err
-	case context.Cause(w.ctx) == ErrSlow || context.Cause(w.ctx) == ErrWaited:
+	case context.Cause(w.ctx) == ErrUnresponsive || context.Cause(w.ctx) == ErrNoProgress:
 		return fmt.Errorf("%s: %w", op, context.Cause(w.ctx))
 	case errors.Is(err, ErrMalformed) || errors.As(err, new(*CorruptError)):
 		return fmt.Errorf("%s: %w", op, err)

@@ -1,6 +1,5 @@
-// Package utp stands in the place of the µTP part of anacrolix/torrent, which module proxies do not all have. Members of our
-// swarms speak TCP alone, as everything else that is compared: so it promises no more than that a program links, and says
-// that there is no µTP to who asks for it.
+// Package utp replaces the µTP dependency of anacrolix/torrent, which is not available from every
+// module proxy. The benchmarks use only TCP, so its constructors return an error.
 package utp
 
 import (
@@ -10,19 +9,19 @@ import (
 	"net"
 )
 
-// Default is the name of the implementation.
+// Default names the implementation.
 const Default = "none"
 
-// ErrNone is what all constructors return.
+// ErrNone is returned by all constructors.
 var ErrNone = errors.New("this program was built without µTP")
 
-// FirewallCallback would be asked whether a new connection is to be dropped.
+// A FirewallCallback decides whether to drop a connection.
 type FirewallCallback func(net.Addr) bool
 
-// Option of a socket.
+// An Option configures a Socket.
 type Option struct{}
 
-// Socket is what nobody gets.
+// A Socket is a µTP socket.
 type Socket interface {
 	net.PacketConn
 	Accept() (net.Conn, error)
@@ -31,11 +30,11 @@ type Socket interface {
 	SetFirewallCallback(FirewallCallback)
 }
 
-// WithLogger has no effect.
+// WithLogger returns an Option that has no effect.
 func WithLogger(*slog.Logger) Option { return Option{} }
 
-// NewSocket returns ErrNone.
+// NewSocket returns [ErrNone].
 func NewSocket(network, addr string, opts ...Option) (Socket, error) { return nil, ErrNone }
 
-// NewSocketFromPacketConn returns ErrNone.
+// NewSocketFromPacketConn returns [ErrNone].
 func NewSocketFromPacketConn(pc net.PacketConn, opts ...Option) (Socket, error) { return nil, ErrNone }

@@ -13,9 +13,8 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// pretend puts a server with a gate of the test's own in a node's place. It knows
-// the secret.
-func (c *cluster) pretend(id string, blocks transfer.BlockStore, bounds transfer.ServerConfig) (stop func()) {
+// replaceServer replaces a node's server with a block server that has the given limits.
+func (c *cluster) replaceServer(id string, blocks transfer.BlockStore, bounds transfer.ServerConfig) (stop func()) {
 	c.t.Helper()
 	c.nodes[id].stop()
 	bounds.Self, bounds.Geometry, bounds.Blocks = id, small, blocks
@@ -28,14 +27,14 @@ func (c *cluster) pretend(id string, blocks transfer.BlockStore, bounds transfer
 	return func() { srv.Close(); cancel(); wg.Wait() }
 }
 
-func TestBusyOwnerIsWaitedFor(t *testing.T) {
+func TestBusyOwnerIsRetried(t *testing.T) {
 	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
 		n0 := c.nodes["n0"]
 		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 100*time.Millisecond) }
-		stop := c.pretend("n0", n0, transfer.ServerConfig{MaxStreams: 1})
+		stop := c.replaceServer("n0", n0, transfer.ServerConfig{MaxStreams: 1})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { // takes the one stream for 0.8 s
+		wg.Go(func() { // occupies the only stream for 0.8 s
 			client := transfer.NewClient(transfer.ClientConfig{Self: "x", Geometry: small, Security: c.security, Dial: c.net.dialer("x")})
 			defer client.Close()
 			req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: chunk.Span{Count: 8}}}
@@ -52,7 +51,6 @@ func TestBusyOwnerIsWaitedFor(t *testing.T) {
 	})
 }
 
-// kill -9 of the owner and of a receiver while a chunk goes to all.
 func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 	for _, victim := range []string{"n0", "n1"} {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
@@ -61,7 +59,7 @@ func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 				c.net.kill(victim + ":1")
 				c.nodes[victim].peers.Close()
 			})
-			c.nodes[victim].slow = func(_ context.Context, index uint32) error {
+			c.nodes[victim].beforeSend = func(_ context.Context, index uint32) error {
 				if index == 4 {
 					kill()
 				}
@@ -77,7 +75,7 @@ func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 }
 
 // SEMANTICS C1: Reads do not fail when another node crashes, restarts or joins.
-func TestMembersComeAndGo(t *testing.T) {
+func TestMembershipChurn(t *testing.T) {
 	inCluster(t, 6, 8<<20, func(t *testing.T, c *cluster) {
 		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 20*time.Millisecond) }
 		owners := func(ids ...string) {
@@ -97,11 +95,11 @@ func TestMembersComeAndGo(t *testing.T) {
 			}
 			f()
 		}
-		after(300*time.Millisecond, func() { c.net.kill("n0:1") })   // dies
-		after(300*time.Millisecond, func() { c.nodes["n1"].stop() }) // stops in order
+		after(300*time.Millisecond, func() { c.net.kill("n0:1") })   // crash
+		after(300*time.Millisecond, func() { c.nodes["n1"].stop() }) // graceful stop
 		n0, n1 := c.nodes["n0"], c.nodes["n1"]
-		after(400*time.Millisecond, func() { n0.stop(); c.start("n0") }) // comes back, with nothing
-		after(300*time.Millisecond, func() { owners("n5", "n0", "n4") }) // joins, and owns all
+		after(400*time.Millisecond, func() { n0.stop(); c.start("n0") }) // restart with an empty cache
+		after(300*time.Millisecond, func() { owners("n5", "n0", "n4") }) // new owner
 		after(300*time.Millisecond, func() { c.net.kill("n5:1") })
 		wg.Wait()
 		if took := time.Since(begin); took > 10*time.Second {
@@ -120,7 +118,7 @@ func TestStreamsEndWithinGrace(t *testing.T) {
 	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
 		n0 := c.nodes["n0"]
 		begun := make(chan struct{})
-		n0.slow = func(ctx context.Context, index uint32) error {
+		n0.beforeSend = func(ctx context.Context, index uint32) error {
 			if index == 0 {
 				close(begun)
 			}
@@ -136,7 +134,7 @@ func TestStreamsEndWithinGrace(t *testing.T) {
 	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
 		n0 := c.nodes["n0"]
 		begun := make(chan struct{})
-		n0.slow = func(ctx context.Context, index uint32) error {
+		n0.beforeSend = func(ctx context.Context, index uint32) error {
 			if index == 0 {
 				close(begun)
 			}
@@ -150,7 +148,7 @@ func TestStreamsEndWithinGrace(t *testing.T) {
 	})
 }
 
-// The same over TCP: blocks and calls through one port of the kernel's.
+// Blocks and RPCs share one TCP port.
 func TestOnePortOnLoopback(t *testing.T) {
 	c := newCluster(t, 2, 512<<10)
 	n0 := c.nodes["n0"]
@@ -159,7 +157,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv, err := NewServer(ServerConfig{Self: "n0", Geometry: small, Blocks: n0, Names: n0, Members: c.members,
+	srv, err := NewServer(ServerConfig{Self: "n0", Geometry: small, Blocks: n0, Metadata: n0, Members: c.members,
 		Security: c.security})
 	if err != nil {
 		t.Fatal(err)

@@ -10,25 +10,25 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// lender lends the blocks of one object, as the tests want it.
-type lender struct {
+// A fakeStore is a BlockStore with one object and hooks for faults.
+type fakeStore struct {
 	object chunk.Object
 	data   []byte
-	file   *os.File // nil lends from memory
+	file   *os.File // nil serves from memory
 
-	order    func(chunk.Span) []uint32                 // nil: ascending
-	before   func(ctx context.Context, sent int) error // called before each block
-	change   func(*chunk.BlockRef)                     // spoils a piece
-	requests []chunk.Request                           // guarded by mu
-	suspects []uint32                                  // guarded by mu
+	order    func(chunk.Span) []uint32                 // ascending if nil
+	before   func(ctx context.Context, sent int) error // runs before each block
+	change   func(*chunk.BlockRef)                     // modifies each block
+	requests []chunk.Request
+	suspects []uint32
 	promoted []chunk.Span
 	mu       sync.Mutex
 }
 
-// newLender makes up an object of size bytes; with a file its bytes are in one.
-func newLender(t testing.TB, size int, inFile bool) *lender {
+// newFakeStore returns a store with an object of size bytes, in a file or in memory.
+func newFakeStore(t testing.TB, size int, inFile bool) *fakeStore {
 	t.Helper()
-	l := &lender{data: someBytes(uint64(size), size)}
+	l := &fakeStore{data: someBytes(uint64(size), size)}
 	l.object = chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "k.tar", ETag: "e", Size: int64(size)}
 	if inFile {
 		name := filepath.Join(t.TempDir(), "object")
@@ -45,7 +45,7 @@ func newLender(t testing.TB, size int, inFile bool) *lender {
 	return l
 }
 
-func (l *lender) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
+func (l *fakeStore) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
 	l.mu.Lock()
 	l.requests = append(l.requests, req)
 	l.mu.Unlock()
@@ -80,20 +80,22 @@ func (l *lender) ServeBlocks(ctx context.Context, req chunk.Request, send func(c
 	return nil
 }
 
-func (l *lender) Suspect(_ chunk.ObjectID, block uint32) {
+func (l *fakeStore) Suspect(_ chunk.ObjectID, block uint32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.suspects = append(l.suspects, block)
 }
 
-func (l *lender) request(index uint32) Request {
+func (l *fakeStore) request(index uint32) Request {
 	return Request{Request: chunk.Request{Object: l.object, ID: l.object.ID(),
 		Span: small.ChunkSpan(l.object.Size, index), Level: 3}}
 }
 
-func (l *lender) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) uint32 { return s.Count }
+func (l *fakeStore) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) uint32 {
+	return s.Count
+}
 
-func (l *lender) Promote(_ chunk.ObjectID, s chunk.Span) {
+func (l *fakeStore) Promote(_ chunk.ObjectID, s chunk.Span) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.promoted = append(l.promoted, s)

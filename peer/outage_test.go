@@ -11,31 +11,31 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// ways is what a node knows of its own way to the origin.
-type ways struct {
-	mu         sync.Mutex
-	cut, shaky bool
+// fakeHealth is a settable OriginHealth.
+type fakeHealth struct {
+	mu                    sync.Mutex
+	unreachable, degraded bool
 }
 
-func (w *ways) set(cut, shaky bool) {
+func (w *fakeHealth) set(unreachable, degraded bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cut, w.shaky = cut, shaky
+	w.unreachable, w.degraded = unreachable, degraded
 }
 
-func (w *ways) Cut(string) bool {
+func (w *fakeHealth) Unreachable(string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.cut
+	return w.unreachable
 }
 
-func (w *ways) Shaky(string) bool {
+func (w *fakeHealth) Degraded(string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.cut || w.shaky
+	return w.unreachable || w.degraded
 }
 
-// heads asks each node for a name, and returns which of them asked the origin.
+// heads looks up a key on each node and returns the IDs of the nodes that queried the origin.
 func (c *cluster) heads(ctx context.Context, ids ...string) (by []string, err error) {
 	q := objstore.Query{Bucket: objstore.Bucket{Origin: c.object.Origin, Name: "b"}, MaxAge: time.Minute}
 	for _, id := range ids {
@@ -48,39 +48,35 @@ func (c *cluster) heads(ctx context.Context, ids ...string) (by []string, err er
 
 // SEMANTICS O8: If one node cannot reach the origin and others can, reads succeed on every node.
 // Another node fetches that node's chunks, once.
-//
-// While owners cannot reach the origin the next successor who can fetches in their place, once for all, also for
-// their own readers; what they hold they give.
-func TestOwnersWayToTheOriginIsCut(t *testing.T) {
-	for cut := 1; cut < 4; cut++ {
+func TestOwnerCannotReachOrigin(t *testing.T) {
+	for unreachable := 1; unreachable < 4; unreachable++ {
 		inCluster(t, 4, 2<<20+77, func(t *testing.T, c *cluster) {
-			for _, id := range c.ids()[:cut] {
-				c.nodes[id].ways.set(true, true)
+			for _, id := range c.ids()[:unreachable] {
+				c.nodes[id].health.set(true, true)
 			}
 			within(t, time.Second, func() { c.readAll(c.ids()...) })
 			c.wantCopies(1, 33)
-			acts := c.ids()[cut]
+			acts := c.ids()[unreachable]
 			by, err := c.heads(t.Context(), c.ids()...)
 			for i, who := range by {
 				if who != acts {
-					t.Errorf("of %d cut off, %s is answered by %q, want %s", cut, c.ids()[i], who, acts)
+					t.Errorf("of %d cut off, %s is answered by %q, want %s", unreachable, c.ids()[i], who, acts)
 				}
 			}
 			if err != nil {
-				t.Errorf("of %d cut off: %v", cut, err)
+				t.Errorf("of %d cut off: %v", unreachable, err)
 			}
-			c.readAll(c.ids()...) // from the owner, who has it by now
+			c.readAll(c.ids()...) // now cached
 			c.wantCopies(1, 33)
 		})
 	}
 }
 
-// An origin that answers nobody is asked by nobody in another's place, and when it comes back to one after the
-// other it is still the owner who asks, once.
-func TestOriginComesBack(t *testing.T) {
+// During and just after a general outage, no successor takes over from the owner.
+func TestOriginRecovery(t *testing.T) {
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		for _, id := range c.ids() {
-			c.nodes[id].ways.set(true, true)
+			c.nodes[id].health.set(true, true)
 		}
 		silent := func(when string) {
 			t.Helper()
@@ -96,38 +92,37 @@ func TestOriginComesBack(t *testing.T) {
 				t.Errorf("%s: the origin was asked for %d blocks and %d names", when, most, c.origin.heads)
 			}
 		}
-		silent("nobody reaches it")
+		silent("during the outage")
 		for _, id := range []string{"n1", "n2", "n3"} {
-			c.nodes[id].ways.set(false, true)
+			c.nodes[id].health.set(false, true)
 		}
-		silent("it has just come back, and not to the owner")
-		c.nodes["n0"].ways.set(false, true)
+		silent("before the owner recovers")
+		c.nodes["n0"].health.set(false, true)
 		c.readAll(c.ids()...)
 		c.wantCopies(1, 8)
 		if by, err := c.heads(t.Context(), c.ids()...); err != nil || by[3] != "n0" {
 			t.Errorf("names by %q, %v", by, err)
 		}
 	})
-	// Whoever's way is shaky acts in the place of the dead all the same.
+	// A degraded node still takes over from a dead owner.
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		c.net.kill("n0:1")
 		for _, id := range []string{"n1", "n2", "n3"} {
-			c.nodes[id].ways.set(false, true)
+			c.nodes[id].health.set(false, true)
 		}
 		within(t, 2*time.Second, func() { c.readAll("n1", "n2", "n3") })
 		c.wantCopies(1, 8)
 	})
 }
 
-// The first of a chain turns to the successor when the owner fails it. Were the successor, who asks the owner in turn, sent to
-// the end of that chain, all three would wait for each other.
-func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
+// Readers that fail over to the successor must not end up waiting for each other.
+func TestFailoverHasNoCycle(t *testing.T) {
 	for _, tt := range []struct {
 		name, successor string
 		racks           map[string]string
 	}{
 		{"no racks", "n1", nil},
-		{"it represents another rack", "n1", map[string]string{"n1": "b", "n4": "b"}},
+		{"first node of another rack", "n1", map[string]string{"n1": "b", "n4": "b"}},
 		{"it is in another rack", "n4", map[string]string{"n1": "b", "n4": "b"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -143,7 +138,7 @@ func TestSuccessorWaitsForNobodyWhoWaitsForIt(t *testing.T) {
 					if asked.Add(1) > 1 {
 						return nil
 					}
-					return errors.Join(pause(ctx, 300*time.Millisecond), errors.New("the owner's own trouble"))
+					return errors.Join(pause(ctx, 300*time.Millisecond), errors.New("transient failure"))
 				}
 				within(t, time.Second, func() {
 					var wg sync.WaitGroup

@@ -14,8 +14,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// evil starts a server that answers by f, and returns a rig whose client asks it.
-func evil(t *testing.T, f http.HandlerFunc) *rig {
+// startFaulty returns a fixture whose server is f.
+func startFaulty(t *testing.T, f http.HandlerFunc) *fixture {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -24,18 +24,18 @@ func evil(t *testing.T, f http.HandlerFunc) *rig {
 	srv := &http.Server{Handler: f}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(ln) })
-	r := &rig{lender: newLender(t, 300<<10, false), to: Target{ID: "holder", Addr: ln.Addr().String()},
-		client: NewClient(ClientConfig{Self: "asker", Geometry: small, Stats: new(Stats)})}
+	r := &fixture{fakeStore: newFakeStore(t, 300<<10, false), to: Target{ID: "server", Addr: ln.Addr().String()},
+		client: NewClient(ClientConfig{Self: "client", Geometry: small, Stats: new(Stats)})}
 	t.Cleanup(func() { r.client.Close(); srv.Close(); wg.Wait() })
 	return r
 }
 
-// A faulty peer's answer never gets further than its first fault.
-func TestFaultyAnswers(t *testing.T) {
-	data := newLender(t, 300<<10, false).data
+// The client delivers nothing after the first fault in a response.
+func TestFaultyResponses(t *testing.T) {
+	data := newFakeStore(t, 300<<10, false).data
 	whole := frames(data, 0, 1, 2, 3, 4)
-	answer := func(w http.ResponseWriter, r *http.Request, body []byte) {
-		w.Header().Set(headerAnswers, r.URL.Path)
+	response := func(w http.ResponseWriter, r *http.Request, body []byte) {
+		w.Header().Set(headerTarget, r.URL.Path)
 		w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 		_, _ = w.Write(body)
 	}
@@ -44,30 +44,30 @@ func TestFaultyAnswers(t *testing.T) {
 		blocks int
 		want   error
 	}{
-		"right": {func(w http.ResponseWriter, r *http.Request) { answer(w, r, whole) }, 5, nil},
+		"right": {func(w http.ResponseWriter, r *http.Request) { response(w, r, whole) }, 5, nil},
 		"truncated": {func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set(headerAnswers, r.URL.Path)
+			w.Header().Set(headerTarget, r.URL.Path)
 			w.Header().Set("Content-Length", strconv.Itoa(len(whole)))
 			_, _ = w.Write(whole[:len(whole)-(130<<10)])
 			panic(http.ErrAbortHandler)
 		}, 2, ErrUnreachable},
-		"too short": {func(w http.ResponseWriter, r *http.Request) { answer(w, r, whole[:len(whole)-1]) }, 0, ErrMalformed},
-		"too long":  {func(w http.ResponseWriter, r *http.Request) { answer(w, r, append(bytes.Clone(whole), 0)) }, 0, ErrMalformed},
+		"too short": {func(w http.ResponseWriter, r *http.Request) { response(w, r, whole[:len(whole)-1]) }, 0, ErrMalformed},
+		"too long":  {func(w http.ResponseWriter, r *http.Request) { response(w, r, append(bytes.Clone(whole), 0)) }, 0, ErrMalformed},
 		"of no length": {func(w http.ResponseWriter, r *http.Request) {
-			w.Header().Set(headerAnswers, r.URL.Path)
+			w.Header().Set(headerTarget, r.URL.Path)
 			_ = http.NewResponseController(w).Flush()
 			_, _ = w.Write(whole)
 		}, 0, ErrMalformed},
 		"of another object": {func(w http.ResponseWriter, r *http.Request) {
 			r.URL.Path = blocksPath + strings.Repeat("0", 32) + "/0-4"
-			answer(w, r, whole)
+			response(w, r, whole)
 		}, 0, ErrMalformed},
 		"blocks of another chunk": {func(w http.ResponseWriter, r *http.Request) {
 			wire := bytes.Clone(whole)
-			wire[Signs*FrameHeaderBytes] = 9
-			answer(w, r, wire)
+			wire[heartbeatFrames*FrameHeaderBytes] = 9
+			response(w, r, wire)
 		}, 0, ErrMalformed},
-		"garbage": {func(w http.ResponseWriter, r *http.Request) { answer(w, r, someBytes(3, len(whole))) }, 0, ErrMalformed},
+		"garbage": {func(w http.ResponseWriter, r *http.Request) { response(w, r, someBytes(3, len(whole))) }, 0, ErrMalformed},
 		"status":  {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) }, 0, ErrMalformed},
 		"http redirect": {func(w http.ResponseWriter, r *http.Request) {
 			http.Redirect(w, r, "http://127.0.0.1:1/", http.StatusTemporaryRedirect)
@@ -81,10 +81,10 @@ func TestFaultyAnswers(t *testing.T) {
 			w.Header().Set(headerError, "from the future")
 			w.WriteHeader(500)
 		}, 0, ErrRemote},
-		"cut before the answer": {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, 0, ErrUnreachable},
+		"cut before the response": {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, 0, ErrUnreachable},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := evil(t, c.f)
+			r := startFaulty(t, c.f)
 			order, err := r.fetch(t, r.request(0))
 			if !errors.Is(err, c.want) || len(order) != c.blocks {
 				t.Errorf("%v, %v; want %d blocks, %v", order, err, c.blocks, c.want)
@@ -94,7 +94,7 @@ func TestFaultyAnswers(t *testing.T) {
 }
 
 func TestIdleConnectionsClose(t *testing.T) {
-	inBubble(t, 100<<10, nil, func(t *testing.T, r *rig) {
+	inBubble(t, 100<<10, nil, func(t *testing.T, r *fixture) {
 		if _, err := r.fetch(t, r.request(0)); err != nil {
 			t.Fatal(err)
 		}
@@ -108,9 +108,8 @@ func TestIdleConnectionsClose(t *testing.T) {
 	})
 }
 
-// What does not count before the signature is right is not looked at.
-func TestUnsignedGarbageCostsNothing(t *testing.T) {
-	r := start(t, newLender(t, 100<<10, false), nil)
+func TestInvalidPaths(t *testing.T) {
+	r := start(t, newFakeStore(t, 100<<10, false), nil)
 	for _, target := range []string{"/", "/v1/blocks/", "/v1/blocks/x/0-0", "/v1/suspect/x/1", "/v1/blocks/" + strings.Repeat("a", 32) + "/0-4294967295"} {
 		for _, method := range []string{"GET", "POST", "DELETE"} {
 			req, _ := http.NewRequestWithContext(t.Context(), method, "http://"+r.to.Addr+target, strings.NewReader(""))
@@ -126,14 +125,14 @@ func TestUnsignedGarbageCostsNothing(t *testing.T) {
 		}
 	}
 	if len(r.requests)+len(r.suspects) != 0 {
-		t.Error("the lender was asked")
+		t.Error("the store received a request")
 	}
 }
 
 func BenchmarkFetchOverLoopback(b *testing.B) {
 	for _, inFile := range []bool{true, false} {
 		b.Run("file="+strconv.FormatBool(inFile), func(b *testing.B) {
-			l := newLender(b, 1<<20, inFile)
+			l := newFakeStore(b, 1<<20, inFile)
 			r := start(b, l, nil)
 			req := r.request(0)
 			b.SetBytes(int64(req.Span.Count) * small.BlockBytes)

@@ -1,0 +1,31 @@
+package peer
+
+import (
+	"context"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// presignTTL is the lifetime of a presigned URL: about a minute for the request, plus clock skew.
+const presignTTL = 5 * time.Minute
+
+// presign returns a with a fresh presigned URL if this node has the identity's credentials.
+// Otherwise, or if signing fails, it returns a unchanged.
+func (p *Peers) presign(ctx context.Context, b objstore.Bucket, a chunk.Access, sign func(objstore.Presigner) (string, error)) chunk.Access {
+	if a.Identity == "" || a.Identity == chunk.NodeIdentity || a.Identity == chunk.Anonymous || p.cfg.Presigner == nil {
+		return a
+	}
+	by, ok := p.cfg.Presigner(ctx, b, a.Identity)
+	if !ok {
+		return a
+	}
+	url, err := sign(by)
+	if err != nil {
+		p.cfg.Logger.Info("cannot presign request", "bucket", b.Name, "error", err)
+		return a
+	}
+	p.stats.PresignedURLs.Add(1)
+	return chunk.Access{Identity: a.Identity, Presigned: chunk.NewPresignedURL(url)}
+}
