@@ -136,6 +136,15 @@ bench-broadcast: bin/shardwell
 simulate: ## Run broadcasts with slow links and random faults in virtual time
 	go test -tags simulation -count=1 ./internal/simulation
 
+.PHONY: bench-restore bench-clients
+bench-restore: bin/shardwell ## Compare restores with direct downloads (about 20 minutes)
+	./e2e/setup
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -rounds 3 -run '^(restore|overload|frozenMember|peerUnshaped|shardEpochs)$$'
+
+bench-clients: bin/shardwell ## Compare a cold read with other S3 clients (needs micromamba)
+	./e2e/setup && ./e2e/frameworks/setup && ./e2e/baselines/setup
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -rounds 3 -run '^clients$$'
+
 bench-scale: ## Model a 1 TB restore to 1,250 nodes (SCALE_FLAGS="-nodes N -gb N")
 	go test ./internal/simulation -run='^$$' -bench=Scale -benchtime=1x -timeout 60m $(SCALE_FLAGS) | grep '^{'
 

@@ -207,8 +207,6 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	}
 	if pg != nil {
 		o.c.pages.unref(pg)
-	} else if !o.disk.has(b.Index) {
-		o.c.stats.Streamed.Add(1)
 	}
 	f.progress, fl.failures, fl.lastErr = time.Now(), 0, nil
 	for _, w := range fl.waiters {

@@ -38,7 +38,6 @@ type Stats struct {
 	CorruptBlocks atomic.Int64 // cached blocks that failed verification
 	DiskErrors    atomic.Int64 // other failures to open or read a cache file
 	NotAdmitted   atomic.Int64 // blocks that the disk rejected
-	Streamed      atomic.Int64 // blocks stored neither on disk nor in memory
 	Fetches       atomic.Int64 // fetches started
 	Retries       atomic.Int64 // fetches that ended with a transient error
 	Stalls        atomic.Int64 // fetches canceled by the progress timeout

@@ -27,9 +27,10 @@ func readHead(t *testing.T, f *os.File, want dataset.Random) {
 }
 
 // readOld reads a file whose object was replaced. The first heldBytes must be old data, and each
-// later MiB old data or ESTALE. It returns the number of ESTALE results.
-func readOld(t *testing.T, f *os.File, old dataset.Random) (stale int) {
+// later MiB old data or ESTALE. The mount must not prefetch the whole file.
+func readOld(t *testing.T, f *os.File, old dataset.Random) {
 	t.Helper()
+	stale := 0
 	got, want := make([]byte, 1<<20), make([]byte, 1<<20)
 	for off := int64(0); off < old.Size; off += 1 << 20 {
 		n, err := f.ReadAt(got, off)
@@ -46,7 +47,9 @@ func readOld(t *testing.T, f *os.File, old dataset.Random) (stale int) {
 			t.Errorf("old handle at %d MiB: %d bytes, %v; want the old bytes or ESTALE", off>>20, n, err)
 		}
 	}
-	return stale
+	if stale == 0 {
+		t.Error("no read returned ESTALE; the object was cached before it changed")
+	}
 }
 
 // An open handle returns old data or ESTALE after an overwrite or delete. A new handle sees the new
@@ -63,7 +66,7 @@ func TestReplacedWhileOpen(t *testing.T) {
 			fresh := dataset.Random{Seed: seed + 1, Size: change.size}
 			_, err := c.Origin.Put(t.Context(), bucket, "d/k", old.Reader(), size)
 			must(t, err)
-			dirs := mount(t, c, "s3://"+bucket+"/d", "--consistency", "open")
+			dirs := mount(t, c, "s3://"+bucket+"/d", "--consistency", "open", "--prefetch", "random")
 			var files []*os.File
 			for _, dir := range dirs {
 				f, err := os.Open(filepath.Join(dir, "k"))
@@ -79,7 +82,7 @@ func TestReplacedWhileOpen(t *testing.T) {
 				must(t, err)
 			}
 			for _, f := range files {
-				t.Logf("%d of %d MiB were stale", readOld(t, f, old), size>>20)
+				readOld(t, f, old)
 			}
 			for _, dir := range dirs {
 				path := filepath.Join(dir, "k")
@@ -103,13 +106,13 @@ func TestOriginThatIgnoresIfMatch(t *testing.T) {
 	m.PutReader("d/k", old, size, "11111111111111111111111111111111")
 	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: m}})
 	c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Lie: origin.LieNoMatch} })
-	dir := mount(t, c, "s3://"+bucket+"/d", "--consistency", "open")[c.Nodes[0]]
+	dir := mount(t, c, "s3://"+bucket+"/d", "--consistency", "open", "--prefetch", "random")[c.Nodes[0]]
 	f, err := os.Open(filepath.Join(dir, "k"))
 	must(t, err)
 	defer f.Close()
 	readHead(t, f, old)
 	m.PutReader("d/k", fresh, size, "22222222222222222222222222222222")
-	t.Logf("%d of %d MiB were stale", readOld(t, f, old), size>>20)
+	readOld(t, f, old)
 	if err := dataset.CompareFile(filepath.Join(dir, "k"), fresh); err != nil {
 		t.Errorf("new open: %v", err)
 	}

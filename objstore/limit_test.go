@@ -15,6 +15,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
+// SEMANTICS O9: Requests to a stalled bucket cannot take all origin request slots from other
+// buckets.
 func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := objstore.NewLimiter(64)

@@ -55,6 +55,7 @@ type restoreCase struct {
 	Nodes int
 
 	DirectSeconds, Seconds, NodeCPUSeconds, OriginCopies float64
+	RampSeconds                                          float64 // from the first GET to the 32nd
 	OriginGets, PeakOriginStreams                        int
 }
 
@@ -114,6 +115,7 @@ func (r *restoreCase) run(c *cluster.Cluster, data dataset.Tiled) error {
 	r.DirectSeconds, r.Seconds, r.NodeCPUSeconds = direct.Seconds(), took.Seconds(), cpu.Seconds()
 	r.OriginCopies = float64(gets.Bytes()) / float64(data.Size)
 	r.OriginGets, r.PeakOriginStreams = len(gets), c.Origin.Peak()
+	r.RampSeconds = gets[min(len(gets), directStreams)-1].At.Sub(gets[0].At).Seconds()
 	f, err := os.Open(filepath.Join(mounts[0], "checkpoint"))
 	if err != nil {
 		return err

@@ -16,14 +16,14 @@ const NodeIdentity Identity = "node"
 // NoIdentity has no credentials on any node. Reads that use it can return only cached data.
 const NoIdentity Identity = "none"
 
-// Anonymous is the identity of those who ask without credentials, where the node has some.
+// Anonymous is the identity for unsigned requests on a node that has credentials.
 const Anonymous Identity = "anonymous"
 
-// MaxIdentityBytes bounds an [Identity].
+// MaxIdentityBytes is the maximum length of an [Identity].
 const MaxIdentityBytes = 64
 
-// Valid reports whether an identity is one that can travel: short, and of letters,
-// digits and hyphens.
+// Valid reports whether i can be sent to a peer: it must have at most [MaxIdentityBytes] ASCII
+// letters, digits and hyphens.
 func (i Identity) Valid() bool {
 	if len(i) > MaxIdentityBytes {
 		return false
@@ -36,32 +36,31 @@ func (i Identity) Valid() bool {
 	return true
 }
 
-// MaxGrantBytes bounds a [Grant].
+// MaxPresignedURLBytes is the maximum length of a [PresignedURL].
 const MaxPresignedURLBytes = 8192
 
-// Grant is a presigned URL: with it a node that lacks the credentials of an identity may
-// put one question to the origin on its behalf, for a short time. It is a secret. Only
-// [Grant.Secret] shows it: whatever prints or logs a Grant prints a placeholder.
+// A PresignedURL lets a node make one kind of origin request for an identity whose credentials it
+// lacks. It is a secret, so formatting and logging print a placeholder.
 type PresignedURL struct{ url string }
 
-// NewGrant returns the grant that a presigned URL is; "" is none.
+// NewPresignedURL wraps url. An empty url yields the zero value.
 func NewPresignedURL(url string) PresignedURL { return PresignedURL{url} }
 
-// Secret returns the URL, "" for none.
+// Secret returns the URL, which is empty for the zero value.
 func (g PresignedURL) Secret() string { return g.url }
 
-// String says whether there is one.
+// String returns a placeholder.
 func (g PresignedURL) String() string {
 	if g.url == "" {
-		return "no grant"
+		return "none"
 	}
-	return "a grant"
+	return "REDACTED"
 }
 
-// Format prints what String does, whatever the verb.
+// Format prints the placeholder for every verb.
 func (g PresignedURL) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, g.String()) }
 
-// LogValue makes slog print what String does.
+// LogValue implements [slog.LogValuer] with the placeholder.
 func (g PresignedURL) LogValue() slog.Value { return slog.StringValue(g.String()) }
 
 // An Access identifies the requester of an origin request.

@@ -24,8 +24,8 @@ func TestPresignedURLIsRedacted(t *testing.T) {
 	g := NewPresignedURL("https://s3.example.com/b/k?X-Amz-Signature=hush")
 	req := Request{Access: Access{Identity: "tenant", Presigned: g}}
 	var log bytes.Buffer
-	slog.New(slog.NewJSONHandler(&log, nil)).Info("x", "grant", g, "access", req.Access, "request", req)
-	slog.New(slog.NewTextHandler(&log, nil)).Info("x", "grant", g, "access", req.Access, "request", req)
+	slog.New(slog.NewJSONHandler(&log, nil)).Info("x", "url", g, "access", req.Access, "request", req)
+	slog.New(slog.NewTextHandler(&log, nil)).Info("x", "url", g, "access", req.Access, "request", req)
 	text := log.String()
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%d"} {
 		text += fmt.Sprintf(verb+verb+verb+verb, g, &g, req, &req)
@@ -35,9 +35,9 @@ func TestPresignedURLIsRedacted(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text += string(doc); strings.Contains(text, "hush") || strings.Contains(text, fmt.Sprintf("%x", "hush")) {
-		t.Errorf("a grant is printed: %s", text)
+		t.Errorf("output contains the URL: %s", text)
 	}
 	if g.Secret() == "" || NewPresignedURL("") != (PresignedURL{}) {
-		t.Error("a grant is not what it was made of")
+		t.Error("Secret does not return the original URL")
 	}
 }

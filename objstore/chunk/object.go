@@ -9,17 +9,17 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
-// Object names one version of one object of one origin. Two objects are the
-// same bytes exactly when all fields are equal.
+// An Object identifies one version of an object. Objects with the same [Object.ID] have the same
+// contents.
 type Object struct {
-	Origin string // canonical endpoint URL: "https://s3.example.com", "file:///mnt/data"
-	Bucket string // "" for a directory origin
-	Key    string // any bytes that the origin accepts, not necessarily UTF-8
+	Origin string // canonical URL, such as "https://s3.example.com" or "file:///mnt/data"
+	Bucket string // empty for a directory origin
+	Key    string // not necessarily UTF-8
 	ETag   string // version tag; see [Version]
-	Size   int64  // bytes
+	Size   int64  // in bytes
 }
 
-// Limits of the parts of an [Object], in bytes. S3 allows keys of 1024.
+// Maximum lengths of the fields of an [Object].
 const (
 	MaxKeyBytes    = 4096
 	MaxOriginBytes = 1024
@@ -27,14 +27,14 @@ const (
 	MaxETagBytes   = 512
 )
 
-// ObjectID is the identity of an [Object] in file names and on the wire: the
-// first 16 bytes of SHA-256 over its encoding, which no tenant can collide.
+// An ObjectID identifies an [Object] in file names and messages. It is a SHA-256 hash truncated to
+// 16 bytes, so a tenant cannot construct the ID of another object.
 type ObjectID [16]byte
 
-// String returns 32 lower-case hexadecimal digits.
+// String returns id as 32 lowercase hexadecimal digits.
 func (id ObjectID) String() string { return hex.EncodeToString(id[:]) }
 
-// ParseObjectID is the inverse of [ObjectID.String].
+// ParseObjectID parses the result of [ObjectID.String].
 func ParseObjectID(s string) (ObjectID, error) {
 	var id ObjectID
 	if len(s) != 2*len(id) {
@@ -46,7 +46,7 @@ func ParseObjectID(s string) (ObjectID, error) {
 	return id, nil
 }
 
-// ID returns the identity of o. It hashes; hold on to the result.
+// ID computes the ID of o.
 func (o Object) ID() ObjectID {
 	var buf [512]byte
 	o.ETag = ContentTag(o.ETag)
@@ -54,8 +54,7 @@ func (o Object) ID() ObjectID {
 	return ObjectID(sum[:16])
 }
 
-// URI returns how a user writes the object: s3://bucket/key, or origin/key for
-// an origin without buckets.
+// URI returns s3://BUCKET/KEY, or ORIGIN/KEY for a directory origin.
 func (o Object) URI() string {
 	if o.Bucket == "" {
 		return o.Origin + "/" + o.Key
@@ -63,12 +62,11 @@ func (o Object) URI() string {
 	return "s3://" + o.Bucket + "/" + o.Key
 }
 
-// objectVersion opens every encoding, so that a later layout can be told apart.
+// objectVersion is the first byte of an encoded Object.
 const objectVersion = 1
 
-// AppendBinary appends the encoding of o to b: one version byte, the four
-// strings, each behind its length as an unsigned varint, and the size as a varint.
-// The encoding is canonical: equal objects, equal bytes.
+// AppendBinary appends the canonical encoding of o to b: a version byte, four length-prefixed
+// strings and the size. Lengths and the size are unsigned varints.
 func (o Object) AppendBinary(b []byte) []byte {
 	b = append(b, objectVersion)
 	for _, s := range [...]string{o.Origin, o.Bucket, o.Key, o.ETag} {
@@ -79,8 +77,7 @@ func (o Object) AppendBinary(b []byte) []byte {
 
 var errObject = errors.New("malformed object identity")
 
-// ParseObject is the inverse of [Object.AppendBinary]. It returns an error for
-// anything that AppendBinary would not have written, trailing bytes included.
+// ParseObject parses the result of [Object.AppendBinary] and rejects any other input.
 func ParseObject(b []byte) (Object, error) {
 	var o Object
 	d := varint.NewDecoder(b)
@@ -95,7 +92,7 @@ func ParseObject(b []byte) (Object, error) {
 	if !d.Whole() {
 		return Object{}, errObject
 	}
-	// Varints have longer spellings of the same number; only ours is accepted.
+	// Reject non-minimal varints.
 	if string(o.AppendBinary(nil)) != string(b) {
 		return Object{}, errObject
 	}
