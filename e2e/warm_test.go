@@ -20,10 +20,10 @@ import (
 type warmJob struct {
 	Event string `json:"event"`
 	Job   struct {
-		ID       string `json:"id"`
-		State    string `json:"state"`
-		Runner   string `json:"runner"`
-		Progress struct {
+		ID          string `json:"id"`
+		State       string `json:"state"`
+		Coordinator string `json:"coordinator"`
+		Progress    struct {
 			Bytes     int64 `json:"bytes"`
 			DoneBytes int64 `json:"doneBytes"`
 		} `json:"progress"`
@@ -67,30 +67,30 @@ func TestWarmUpCoordinatorFailover(t *testing.T) {
 	r, err = c.Nodes[1].Run("warm", "--list", "--json")
 	must(t, err)
 	var rec struct {
-		Runner string `json:"runner"`
-		State  string `json:"state"`
+		Coordinator string `json:"coordinator"`
+		State       string `json:"state"`
 	}
 	must(t, json.Unmarshal([]byte(r.Stdout), &rec))
 	if rec.State != "running" {
 		t.Fatalf("the warm-up is %s", rec.State)
 	}
 	for _, n := range c.Nodes {
-		if n.Name == rec.Runner {
+		if n.Name == rec.Coordinator {
 			victim = n
 		}
 	}
 	if victim == nil {
-		t.Fatalf("runs at %q", rec.Runner)
+		t.Fatalf("runs at %q", rec.Coordinator)
 	}
 	must(t, victim.Kill())
-	asker := c.Nodes[(slices.Index(c.Nodes, victim)+1)%len(c.Nodes)]
-	r, err = asker.Run("warm", "--json", "--attach", id)
+	client := c.Nodes[(slices.Index(c.Nodes, victim)+1)%len(c.Nodes)]
+	r, err = client.Run("warm", "--json", "--attach", id)
 	must(t, err)
 	all := events(t, r.Stdout)
-	if last := all[len(all)-1]; last.Event != "ended" || last.Job.State != "done" || last.Job.Runner == victim.Name || last.Job.Progress.DoneBytes != unique {
+	if last := all[len(all)-1]; last.Event != "ended" || last.Job.State != "done" || last.Job.Coordinator == victim.Name || last.Job.Progress.DoneBytes != unique {
 		t.Errorf("the warm-up ended as %+v", last)
 	}
-	if _, err := asker.Run("warm", "--check", uri); err != nil {
+	if _, err := client.Run("warm", "--check", uri); err != nil {
 		t.Errorf("check: %v", err)
 	}
 	// The killed node's share is fetched again.
@@ -150,7 +150,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 		}
 	}
 	slices.Sort(got)
-	if !slices.Equal(got, want) || last.State != "partly" {
+	if !slices.Equal(got, want) || last.State != "partial" {
 		t.Errorf("%s without %q, want %q", last.State, got, want)
 	}
 	gets := c.Origin.Requests().Of(origin.OpGet)

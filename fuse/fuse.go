@@ -92,6 +92,10 @@ type Config struct {
 	Buffers    *kernel.Buffers
 	PlanBudget *nextfile.Budget // shared by all mounts; may be nil
 	Logger     *slog.Logger
+
+	// OnSequentialRead, if set, is called with the object key when a file is found to be read
+	// sequentially. It must not block.
+	OnSequentialRead func(key string)
 }
 
 // Validate returns an error if c is not usable.

@@ -17,6 +17,8 @@ import (
 // maxFailureBytes bounds the text of an error that is sent to a peer.
 const maxFailureBytes = 512
 
+var errMalformed = status.Error(codes.InvalidArgument, "malformed message")
+
 // answers is this node's side of the control calls.
 type answers struct {
 	peerpb.UnimplementedPeerServer

@@ -35,12 +35,25 @@ type caller struct {
 	addr   string
 	conn   *grpc.ClientConn
 	client peerpb.PeerClient
-	work   peerpb.WorkClient
 	tars   peerpb.TarsClient
 }
 
 func newCallers(cfg Config) *callers {
 	return &callers{cfg: cfg, conns: make(map[string]*caller)}
+}
+
+// Conn returns the control connection to a live member. It connects on first use.
+func (p *Peers) Conn(member string) (grpc.ClientConnInterface, error) {
+	m, ok := p.cfg.Members.Lookup(member)
+	if !ok {
+		return nil, errors.New("not a live member")
+	}
+	c, err := p.calls.to(m)
+	if err != nil {
+		return nil, err
+	}
+	p.stats.CallsMade.Add(1)
+	return c.conn, nil
 }
 
 var errClosed = errors.New("peers are closed")
@@ -79,7 +92,7 @@ func (c *callers) to(m Member) (*caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.conns[m.ID] = &caller{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn), work: peerpb.NewWorkClient(conn), tars: peerpb.NewTarsClient(conn)}
+	c.conns[m.ID] = &caller{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn), tars: peerpb.NewTarsClient(conn)}
 	return c.conns[m.ID], nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
 	"github.com/shardwell/shardwell/peer/peerpb"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -36,10 +37,8 @@ type ServerConfig struct {
 	RingHash     func() uint64 // fingerprint of the current table
 	Forget       ForgetFunc
 	Status       StatusFunc
-	Keeper       Keeper // nil keeps nothing
 	Tars         Tars
-	Lessor       Lessor                // nil leases nothing
-	Worker       Worker                // nil does no work for others
+	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
 	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
@@ -130,7 +129,9 @@ func (s *Server) calls() *grpc.Server {
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
 	peerpb.RegisterPeerServer(g, &answers{cfg: s.cfg})
-	peerpb.RegisterWorkServer(g, &workAnswers{cfg: s.cfg})
+	if s.cfg.Control != nil {
+		s.cfg.Control.Register(g)
+	}
 	peerpb.RegisterTarsServer(g, &tarAnswers{cfg: s.cfg})
 	return g
 }

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/warm/pattern"
 )
 
 // maxPlanLineBytes limits the line length in a shard list.
@@ -110,7 +110,7 @@ func expand(shards []string) (all []string, err error) {
 			all = append(all, shard)
 			continue
 		}
-		names, err := warm.Expand(shard, fuse.MaxPlanNames)
+		names, err := pattern.Expand(shard, fuse.MaxPlanNames)
 		if err != nil {
 			return nil, usagef("%v", err)
 		}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -59,6 +60,9 @@ func statusTables(out io.Writer, st control.Status) error {
 		fmt.Fprintf(w, "%d of %s reachable\n", st.Seeds.Reachable, count(st.Seeds.Configured, "seed"))
 	}
 	memberTable(w, st)
+	if len(st.Unresponsive) > 0 {
+		fmt.Fprintf(w, "\nno response from %s; cluster totals are incomplete\n", printable(strings.Join(st.Unresponsive, ", ")))
+	}
 	switch {
 	case st.Resuming > 0:
 		fmt.Fprintf(w, "\nresuming %s\n", count(st.Resuming, "mount"))

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/warm/pattern"
 )
 
 // Defaults of `shardwell warm`.
@@ -37,7 +38,7 @@ type warmOptions struct {
 	nodes                                  []string
 	pin, rate, interrupt                   string
 	attach, cancel                         string
-	parallel                               int
+	parallel, replicas                     int
 	dryRun, check, evict, force, everyNode bool
 	list, wait, asJSON, perNode            bool
 	spec                                   warm.Spec
@@ -93,8 +94,9 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.StringSliceVar(&o.nodes, "nodes", nil, "Only on these `NODES`, by name or ring id, separated by commas: copies of all with --every-node, else their share.")
 	f.StringVar(&o.pin, "pin", "", "Protect it above everything else for `TTL` after the end, a week if none is given; 0 takes pins back.")
 	f.Lookup("pin").NoOptDefVal = defaultPin
+	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies of each chunk, in different racks where possible")
 	f.BoolVar(&o.force, "force", false, "Go on although it does not fit.")
-	f.IntVarP(&o.parallel, "parallel", "p", 0, "Chunks that each node fetches at once. Default (0): 16, and 6 with --every-node.")
+	f.IntVarP(&o.parallel, "parallel", "p", 0, "Chunks that each node fetches at once. Default (0): 128.")
 	f.StringVar(&o.rate, "max-origin-rate", "", "Most `BYTES` a second that the warm-up takes from the origin, beside the limit of the nodes.")
 	f.BoolVar(&o.wait, "wait", true, "Wait until it has ended and show how far it is. --wait=false ends with 0 when it has begun.")
 	f.StringVar(&o.interrupt, "on-interrupt", "detach", "What Ctrl-C does: detach (it goes on) or cancel.")
@@ -130,11 +132,13 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		return usagef("%d URIs are more than %d: put the template in quotes, so that the shell leaves it alone, or give a list (-f)", len(args), warm.MaxSources)
 	case pinned && o.pin != "0" && (o.check || o.evict):
 		return usagef("--pin protects what is warmed up: --check and --evict pin nothing")
+	case o.replicas < 1:
+		return usagef("--replicas: %d is less than 1", o.replicas)
 	case o.parallel < 0:
 		return usagef("--parallel: %d is less than 1", o.parallel)
 	}
 	for _, a := range args {
-		if _, err := warm.ParseSource(a); err != nil {
+		if _, err := pattern.ParseSource(a); err != nil {
 			var d config.Duration
 			if pinned && o.pin == defaultPin && d.UnmarshalText([]byte(a)) == nil {
 				return usagef("--pin takes its time behind a =: write --pin=%s", a)
@@ -142,7 +146,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			return usagef("%v", err)
 		}
 	}
-	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel}
+	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel, Replicas: o.replicas}
 	if err := o.quantities(pinned); err != nil {
 		return err
 	}
@@ -221,7 +225,7 @@ func copyList(to io.Writer, path string, in io.Reader) (names int, err error) {
 		defer f.Close()
 		in = f
 	}
-	err = warm.ReadList(in, func(src warm.Source) error {
+	err = pattern.ReadList(in, func(src pattern.Source) error {
 		names++
 		_, err := io.WriteString(to, src.String()+"\n")
 		return err
@@ -245,13 +249,13 @@ func (o *warmOptions) run(ctx context.Context, s streams, w control.Warmer) erro
 		fmt.Fprintf(s.err, "warm-up %s has ended: what it has brought stays\n", o.cancel)
 		return nil
 	case o.dryRun:
-		return o.look(ctx, s, w, req, control.WarmPlan)
+		return o.look(ctx, s, w, req, warm.Plan)
 	case o.check:
-		return o.look(ctx, s, w, req, control.WarmCheck)
+		return o.look(ctx, s, w, req, warm.Check)
 	case o.evict:
-		return o.look(ctx, s, w, req, control.WarmEvict)
+		return o.look(ctx, s, w, req, warm.Evict)
 	case o.unpin:
-		return o.look(ctx, s, w, req, control.WarmUnpin)
+		return o.look(ctx, s, w, req, warm.Unpin)
 	}
 	return o.stay(ctx, s, w, req)
 }
@@ -325,8 +329,8 @@ var errEarlier = errors.New("the node that took the warm-up on was lost with it:
 // follow waits for a job that was started at a time, or later.
 func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, id string, started int64) error {
 	show := o.shower(s)
-	var last warm.Record
-	err := w.FollowWarm(ctx, id, func(rec warm.Record) error {
+	var last warm.Job
+	err := w.FollowWarm(ctx, id, func(rec warm.Job) error {
 		if rec.Started < started {
 			return errEarlier
 		}
@@ -347,12 +351,12 @@ func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, i
 	switch last.State {
 	case warm.Done:
 		return nil
-	case warm.Partly:
-		return partialError{fmt.Errorf("%s missing: %s", areParts(last.Lost()), reasons(last.Counts))}
+	case warm.Partial:
+		return partialError{fmt.Errorf("%s missing: %s", areParts(last.MissingCount()), reasons(last.Counts))}
 	case warm.Canceled:
 		return fmt.Errorf("warm-up %s was canceled", id)
 	case warm.Failed:
-		return fmt.Errorf("warm-up %s: %s", id, last.Why)
+		return fmt.Errorf("warm-up %s: %s", id, last.Error)
 	}
 	return lostSight{fmt.Errorf("warm-up %s: the node that was asked ended before it did: see `shardwell warm --attach %s`", id, id), true}
 }
@@ -372,28 +376,28 @@ func (o *warmOptions) interrupted(s streams, w control.Warmer, id string, cause 
 }
 
 // look does what needs no job.
-func (o *warmOptions) look(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, do control.WarmLook) error {
+func (o *warmOptions) look(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action) error {
 	show := o.shower(s)
-	var sum control.WarmSum
-	err := w.LookWarm(ctx, req, do, func(f control.WarmFound) error {
+	var sum warm.Summary
+	err := w.ApplyWarm(ctx, req, action, func(f warm.Event) error {
 		if f.Missing != nil {
 			return show.missing(*f.Missing)
 		}
-		sum = *f.Sum
+		sum = *f.Summary
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := show.found(sum, do); err != nil {
+	if err := show.found(sum, action); err != nil {
 		return err
 	}
 	switch {
-	case sum.Missing > 0 && do == control.WarmEvict:
+	case sum.Missing > 0 && action == warm.Evict:
 		return partialError{fmt.Errorf("%d objects are not gone: %s", sum.Missing, reasons(sum.Counts))}
 	case sum.Missing > 0:
 		return partialError{fmt.Errorf("%s missing: %s", areParts(sum.Missing), reasons(sum.Counts))}
-	case len(sum.Short) > 0:
+	case len(sum.Shortfalls) > 0:
 		return partialError{errors.New("it does not fit")}
 	}
 	return nil

@@ -27,21 +27,21 @@ type forgetful struct {
 // errAway is that of a node that is restarted.
 var errAway = fmt.Errorf("nothing answers: %w", control.ErrNoNode)
 
-func (f *forgetful) StartWarm(_ context.Context, req control.WarmRequest) (warm.Record, bool, error) {
+func (f *forgetful) StartWarm(_ context.Context, req control.WarmRequest) (warm.Job, bool, error) {
 	if f.starts > 0 && f.away > 0 {
 		f.away--
-		return warm.Record{}, false, errAway
+		return warm.Job{}, false, errAway
 	}
 	f.starts++
-	return warm.Record{ID: req.Spec.ID(), Spec: req.Spec, Started: int64(1000 + f.starts), State: warm.Running}, false, nil
+	return warm.Job{ID: req.Spec.ID(), Spec: req.Spec, Started: int64(1000 + f.starts), State: warm.Running}, false, nil
 }
 
-func (f *forgetful) FollowWarm(_ context.Context, id string, tell func(warm.Record) error) error {
-	rec := warm.Record{ID: id, Started: int64(1000 + f.starts), State: warm.Done}
+func (f *forgetful) FollowWarm(_ context.Context, id string, report func(warm.Job) error) error {
+	rec := warm.Job{ID: id, Started: int64(1000 + f.starts), State: warm.Done}
 	switch {
 	case f.starts == 1 && f.away > 0:
 		rec.State = warm.Running
-		if err := tell(rec); err != nil {
+		if err := report(rec); err != nil {
 			return err
 		}
 		return errAway
@@ -51,7 +51,7 @@ func (f *forgetful) FollowWarm(_ context.Context, id string, tell func(warm.Reco
 	default:
 		return errors.New("no warm-up is known")
 	}
-	return tell(rec)
+	return report(rec)
 }
 
 // An earlier warm-up of the same objects, all of which were there then, tells nothing of this one.
@@ -118,7 +118,7 @@ func TestPlansOfTemplates(t *testing.T) {
 // Who joins a warm-up hears that its limits are those of whoever began it.
 func TestJoinedWarmUpsKeepTheirLimits(t *testing.T) {
 	var text bytes.Buffer
-	(&warmOptions{}).shower(streams{err: &text}).begun(warm.Record{ID: "x"}, true)
+	(&warmOptions{}).shower(streams{err: &text}).begun(warm.Job{ID: "x"}, true)
 	if !strings.Contains(text.String(), "its own --parallel and --max-origin-rate hold") {
 		t.Error(text.String())
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/vbauerster/mpb/v8/decor"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/warm"
 )
 
@@ -57,15 +56,15 @@ func hasRoom(f *os.File) bool {
 
 // warmEvent is a line of --json.
 type warmEvent struct {
-	Event   string           `json:"event"` // begun, progress, ended, missing or sum
-	Job     *warm.Record     `json:"job,omitempty"`
-	Joined  bool             `json:"joined,omitempty"` // begun: it was under way already
-	Missing *warm.Missing    `json:"missing,omitempty"`
-	Sum     *control.WarmSum `json:"sum,omitempty"`
+	Event   string        `json:"event"` // begun, progress, ended, missing or sum
+	Job     *warm.Job     `json:"job,omitempty"`
+	Joined  bool          `json:"joined,omitempty"` // begun: it was under way already
+	Missing *warm.Missing `json:"missing,omitempty"`
+	Summary *warm.Summary `json:"sum,omitempty"`
 }
 
 // begun says which job it is.
-func (w *shower) begun(rec warm.Record, joined bool) {
+func (w *shower) begun(rec warm.Job, joined bool) {
 	switch {
 	case w.json != nil:
 		_ = w.json.Encode(warmEvent{Event: "begun", Job: &rec, Joined: joined})
@@ -77,7 +76,7 @@ func (w *shower) begun(rec warm.Record, joined bool) {
 }
 
 // at shows how far a job is.
-func (w *shower) at(rec warm.Record) {
+func (w *shower) at(rec warm.Job) {
 	p, now := rec.Progress, time.Now()
 	switch {
 	case rec.State.Ended():
@@ -197,7 +196,7 @@ func (w *shower) stop() {
 }
 
 // ended shows how a job has ended: what is missing as a table on the standard output.
-func (w *shower) ended(rec warm.Record) error {
+func (w *shower) ended(rec warm.Job) error {
 	if w.json != nil {
 		return w.json.Encode(warmEvent{Event: "ended", Job: &rec})
 	}
@@ -206,11 +205,11 @@ func (w *shower) ended(rec warm.Record) error {
 			return err
 		}
 	}
-	if rec.Cut {
-		fmt.Fprintf(w.s.err, "these are the first %d of %d: --check names all\n", len(rec.Missing), rec.Lost())
+	if rec.Truncated {
+		fmt.Fprintf(w.s.err, "these are the first %d of %d: --check names all\n", len(rec.Missing), rec.MissingCount())
 	}
 	p := rec.Progress
-	if rec.State == warm.Done || rec.State == warm.Partly {
+	if rec.State == warm.Done || rec.State == warm.Partial {
 		took := time.Duration(rec.Ended - rec.Started).Round(10 * time.Millisecond)
 		fmt.Fprintf(w.s.err, "%s: %s of %s are where they should be, %s of it fetched now, in %v\n", countObjects(p.Objects), size(p.DoneBytes), size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
 	}
@@ -237,21 +236,21 @@ func (w *shower) missing(m warm.Missing) error {
 }
 
 // found shows the sum of a look.
-func (w *shower) found(sum control.WarmSum, do control.WarmLook) error {
+func (w *shower) found(sum warm.Summary, action warm.Action) error {
 	if w.json != nil {
-		return w.json.Encode(warmEvent{Event: "sum", Sum: &sum})
+		return w.json.Encode(warmEvent{Event: "sum", Summary: &sum})
 	}
 	fmt.Fprintf(w.s.err, "%s, %s", countObjects(sum.Objects), size(sum.Bytes))
-	switch do {
-	case control.WarmCheck:
-		fmt.Fprintf(w.s.err, "; %s are where they should be\n", size(sum.HeldBytes))
-	case control.WarmEvict:
+	switch action {
+	case warm.Check:
+		fmt.Fprintf(w.s.err, "; %s are where they should be\n", size(sum.CachedBytes))
+	case warm.Evict:
 		gone := "and are gone"
 		if sum.Missing > 0 {
 			gone = "and all is gone but what is named"
 		}
-		fmt.Fprintf(w.s.err, "; %s were held %s; %s\n", size(sum.HeldBytes), gone, pins(sum))
-	case control.WarmUnpin:
+		fmt.Fprintf(w.s.err, "; %s were held %s; %s\n", size(sum.CachedBytes), gone, pins(sum))
+	case warm.Unpin:
 		fmt.Fprintf(w.s.err, "; %s\n", pins(sum))
 	default:
 		fmt.Fprintln(w.s.err)
@@ -264,7 +263,7 @@ func (w *shower) found(sum control.WarmSum, do control.WarmLook) error {
 const maxPinsNamed = 3
 
 // pins says which pins were taken back, and which were not as they are of more than was named.
-func pins(sum control.WarmSum) string {
+func pins(sum warm.Summary) string {
 	text := "nothing was pinned by that name"
 	if sum.Unpinned > 0 {
 		text = "pins were taken back"
@@ -282,23 +281,23 @@ func pins(sum control.WarmSum) string {
 	return text + "; still protected by the pin of " + strings.Join(names, ", ")
 }
 
-func printPlan(out io.Writer, sum control.WarmSum) error {
+func printPlan(out io.Writer, sum warm.Summary) error {
 	t := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(t, "NODE\tobjects or chunks\tbytes\n")
 	for _, n := range sum.Nodes {
 		fmt.Fprintf(t, "%s\t%d\t%s\n", printable(n.Node), n.Parts, size(n.Bytes))
 	}
-	for i, n := range sum.Short {
+	for i, n := range sum.Shortfalls {
 		if i == 0 {
 			fmt.Fprintf(t, "\nNO ROOM\tneeds\thas\n")
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", printable(n.Node), size(n.NeedBytes), size(n.RoomBytes))
+		fmt.Fprintf(t, "%s\t%s\t%s\n", printable(n.Node), size(n.NeedBytes), size(n.AvailableBytes))
 	}
 	return t.Flush()
 }
 
 // printJobs lists jobs.
-func printJobs(out io.Writer, recs []warm.Record, asJSON bool) error {
+func printJobs(out io.Writer, recs []warm.Job, asJSON bool) error {
 	if asJSON {
 		enc := json.NewEncoder(out)
 		for _, rec := range recs {
@@ -316,7 +315,7 @@ func printJobs(out io.Writer, recs []warm.Record, asJSON bool) error {
 			what = strings.TrimSpace(what + " (a list)")
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", rec.ID, rec.State, time.Unix(0, rec.Started).Format(time.DateTime),
-			size(rec.Progress.DoneBytes), size(rec.Progress.Bytes), rec.Progress.FailedParts, dash(rec.Runner), printable(what))
+			size(rec.Progress.DoneBytes), size(rec.Progress.Bytes), rec.Progress.FailedParts, dash(rec.Coordinator), printable(what))
 	}
 	return t.Flush()
 }

@@ -65,6 +65,7 @@ var groups = []struct {
 	{"peerUnshaped", (*bench).peerUnshaped},
 	{"shardEpochs", (*bench).shardEpochs},
 	{"ring", (*bench).ring},
+	{"metadataControl", (*bench).controlRPCs},
 	{"warm", (*bench).warm},
 	{"peer", (*bench).peer},
 	{"cold", (*bench).cold},

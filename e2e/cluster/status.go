@@ -22,6 +22,8 @@ type Status struct {
 	Bytes       Bytes        `json:"bytes"`
 	Disks       []Disk       `json:"disks"`
 	SkippedKeys []SkippedKey `json:"skippedKeys"`
+
+	Unresponsive []string `json:"unresponsive"`
 }
 
 // Member is one node of the cluster.

@@ -19,14 +19,14 @@ type Dir struct {
 
 	store *Store
 
-	mu       sync.RWMutex
-	offsets  []uint32   // record offsets in units of recordAlign
-	verified []uint32   // verification tick per record; 0 means never
-	table    []uint32   // open-addressing table of newest index+1 by name
-	names    uint32     // occupied slots in table
-	replaced bool       // some record is superseded
+	mu         sync.RWMutex
+	offsets    []uint32   // record offsets in units of recordAlign
+	verified   []uint32   // verification tick per record; 0 means never
+	table      []uint32   // open-addressing table of newest index+1 by name
+	names      uint32     // occupied slots in table
+	replaced   bool       // some record is superseded
 	generation Generation // incremented by Invalidate
-	listed   int64      // offset of the kindListed record, or 0
+	listed     int64      // offset of the kindListed record, or 0
 
 	// Guarded by Store.mu.
 	counts   Counts // totals of the current records

@@ -42,18 +42,18 @@ const (
 
 // Record kinds in addition to tree.File and tree.Dir.
 const (
-	kindDeleted     = 3 // the name was deleted
-	kindSerial   = 4 // assigns a serial to a directory; size is its node ID, name its key prefix
-	kindFiller   = 5 // padding at the end of a segment
-	kindIdentity = 6 // first record; identifies the mount
-	kindListed   = 7 // time of the last complete listing, or 0; updated in place
+	kindDeleted    = 3 // the name was deleted
+	kindSerial     = 4 // assigns a serial to a directory; size is its node ID, name its key prefix
+	kindFiller     = 5 // padding at the end of a segment
+	kindIdentity   = 6 // first record; identifies the mount
+	kindListed     = 7 // time of the last complete listing, or 0; updated in place
 	kindInvalidate = 8 // invalidates earlier records that match the name as a prefix
 )
 
 // Record flags.
 const (
-	flagReplaces = 1 << iota // supersedes an earlier record of the same name
-	flagHexETag              // a 32-digit hexadecimal ETag stored as 16 bytes
+	flagReplaces   = 1 << iota // supersedes an earlier record of the same name
+	flagHexETag                // a 32-digit hexadecimal ETag stored as 16 bytes
 	flagUnverified             // requested before an invalidation
 )
 

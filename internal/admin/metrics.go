@@ -175,16 +175,16 @@ var mountMetrics = []Metric{
 
 var warmMetrics = []Metric{
 	gauge("warmups", "Warm-up jobs that this node coordinates.").
-		from(func(s *scrape) { s.emit(s.Warm().Running) }),
+		from(func(s *scrape) { s.emit(s.Warm.RunningJobs.Load()) }),
 	counter("warmup_bytes_total", "Warm-up bytes assigned to this node: already cached, fetched or missing.", "result").
 		from(func(s *scrape) {
-			w := s.Warm()
-			s.emit(w.CachedBytes, "cached")
-			s.emit(w.FetchedBytes, "fetched")
-			s.emit(w.MissingBytes, "missing")
+			w := s.Warm
+			s.emit(w.CachedBytes.Load(), "cached")
+			s.emit(w.FetchedBytes.Load(), "fetched")
+			s.emit(w.MissingBytes.Load(), "missing")
 		}),
 	counter("background_fill_bytes_total", "Owned bytes fetched while the node was idle.").
-		from(func(s *scrape) { s.emit(s.Warm().BackgroundFillBytes) }),
+		from(func(s *scrape) { s.emit(s.Warm.FilledBytes.Load()) }),
 }
 
 func (s *scrape) sumDisks(value func(*disk.Dir) int64) (sum int64) {

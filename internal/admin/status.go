@@ -6,12 +6,15 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/secret"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
@@ -33,14 +36,10 @@ type Sources struct {
 	Keys     *secret.Keyring // nil without a cluster secret
 	Tars     *tarindex.Cache
 	Mounts   *mount.Manager
-	Warm     func() WarmStats
-}
-
-// WarmStats counts the work of warm-ups and background fill since the node started.
-type WarmStats struct {
-	Running                                 int64 // jobs that this node coordinates
-	CachedBytes, FetchedBytes, MissingBytes int64 // bytes assigned to this node, by result
-	BackgroundFillBytes                     int64
+	Warm     *warm.Stats
+	Datasets *dataset.Registry
+	Usage    *dataset.Scanner
+	Endpoint *rpc.Endpoint
 }
 
 // Health returns the node's current health.

@@ -15,7 +15,6 @@ const (
 	OpList    Operation = "ls"
 	OpRead    Operation = "get"
 	OpVersion Operation = "version"
-	OpPin     Operation = "pin"
 	OpDrain   Operation = "drain"
 	OpWarm    Operation = "warm"
 )

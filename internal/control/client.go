@@ -175,15 +175,6 @@ func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) er
 	}
 }
 
-// Pin is [Node.Pin].
-func (c *Client) Pin(ctx context.Context, uri string, ttl time.Duration) (objects, bytes int64, err error) {
-	reply, err := c.rpc.Pin(ctx, &controlpb.PinRequest{Uri: uri, TtlNs: int64(ttl)})
-	if err != nil {
-		return 0, 0, fromWire(err)
-	}
-	return reply.GetObjects(), reply.GetBytes(), nil
-}
-
 // Drain calls [Node.Drain].
 func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
 	ctx, cancel := context.WithCancel(ctx)

@@ -37,10 +37,6 @@ type Node interface {
 	// Read reads one version of an object. It calls begin with the metadata, then write with the
 	// verified bytes in order. write must not retain its argument.
 	Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error
-	// Pin protects what lies under a URI in all caches of the cluster for ttl, and returns
-	// how much that is; an error tells the figure when it cannot fit. A ttl of 0 takes
-	// the pin back.
-	Pin(ctx context.Context, uri string, ttl time.Duration) (objects, bytes int64, err error)
 	// Drain migrates the node's data to other nodes and stops it, reporting progress periodically.
 	Drain(ctx context.Context, report func(DrainProgress) error) error
 }

@@ -48,9 +48,6 @@ func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
 }
 func (f *fakeNode) Status(context.Context) (Status, error)       { return f.status, f.err }
 func (f *fakeNode) Refresh(context.Context, string) (int, error) { return 42, f.err }
-func (f *fakeNode) Pin(_ context.Context, _ string, ttl time.Duration) (int64, int64, error) {
-	return 2, int64(ttl), f.err
-}
 func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) error {
 	if err := report(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
 		return err

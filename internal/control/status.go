@@ -26,6 +26,8 @@ type Status struct {
 	// SkippedKeys holds up to 100 of the SkippedTotal keys that are not valid paths.
 	SkippedKeys  []SkippedKey `json:"skippedKeys"`
 	SkippedTotal int64        `json:"skippedTotal"`
+	// Unresponsive names the members whose data is missing from Datasets and Broadcasts.
+	Unresponsive []string `json:"unresponsive"`
 }
 
 // A Member is one node of the cluster.
@@ -133,6 +135,7 @@ func (s Status) normalized() Status {
 	s.Refused = orEmpty(s.Refused)
 	s.Mounts = orEmpty(s.Mounts)
 	s.Datasets = orEmpty(s.Datasets)
+	s.Unresponsive = orEmpty(s.Unresponsive)
 	s.Pins = orEmpty(s.Pins)
 	s.Broadcasts = orEmpty(s.Broadcasts)
 	s.Disks = orEmpty(s.Disks)

@@ -11,45 +11,44 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// fakeWarmer is a node that warms up what it is told to.
 type fakeWarmer struct {
 	fakeNode
 	got  WarmRequest
-	look WarmLook
+	look warm.Action
 }
 
-func (f *fakeWarmer) StartWarm(_ context.Context, req WarmRequest) (warm.Record, bool, error) {
+func (f *fakeWarmer) StartWarm(_ context.Context, req WarmRequest) (warm.Job, bool, error) {
 	f.got = req
-	return warm.Record{ID: req.Spec.ID(), Spec: req.Spec, State: warm.Running}, true, f.err
+	return warm.Job{ID: req.Spec.ID(), Spec: req.Spec, State: warm.Running}, true, f.err
 }
 
-func (f *fakeWarmer) FollowWarm(_ context.Context, id string, tell func(warm.Record) error) error {
+func (f *fakeWarmer) FollowWarm(_ context.Context, id string, report func(warm.Job) error) error {
 	for i := range 3 {
 		f.yielded++
-		if err := tell(warm.Record{ID: id, Seq: int64(i)}); err != nil {
+		if err := report(warm.Job{ID: id, Seq: int64(i)}); err != nil {
 			return err
 		}
 	}
 	return f.err
 }
 
-func (f *fakeWarmer) WarmJobs(context.Context) ([]warm.Record, error) {
-	return []warm.Record{{ID: "a"}, {ID: "b", State: warm.Done}}, f.err
+func (f *fakeWarmer) WarmJobs(context.Context) ([]warm.Job, error) {
+	return []warm.Job{{ID: "a"}, {ID: "b", State: warm.Done}}, f.err
 }
 
 func (f *fakeWarmer) CancelWarm(context.Context, string) error { return f.err }
 
-func (f *fakeWarmer) LookWarm(_ context.Context, req WarmRequest, do WarmLook, tell func(WarmFound) error) error {
-	f.got, f.look = req, do
+func (f *fakeWarmer) ApplyWarm(_ context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error) error {
+	f.got, f.look = req, action
 	for i := range 1000 {
-		if err := tell(WarmFound{Missing: &warm.Missing{URI: fmt.Sprint(i), Reason: warm.NotFound}}); err != nil {
+		if err := report(warm.Event{Missing: &warm.Missing{URI: fmt.Sprint(i), Reason: warm.NotFound}}); err != nil {
 			return err
 		}
 	}
 	if f.err != nil {
 		return f.err
 	}
-	return tell(WarmFound{Sum: &WarmSum{Objects: 7}})
+	return report(warm.Event{Summary: &warm.Summary{Objects: 7}})
 }
 
 func TestWarmUpsCrossTheSocket(t *testing.T) {
@@ -65,36 +64,36 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 		t.Errorf("the node got a list of %d bytes, want %d: %+v", len(node.got.List), len(list), node.got.Spec)
 	}
 	var seqs []int64
-	if err := c.FollowWarm(t.Context(), "x", func(r warm.Record) error {
+	if err := c.FollowWarm(t.Context(), "x", func(r warm.Job) error {
 		seqs = append(seqs, r.Seq)
 		return nil
 	}); err != nil || len(seqs) != 3 || seqs[2] != 2 {
 		t.Errorf("follow: %v, %v", seqs, err)
 	}
 	enough := errors.New("enough")
-	if err := c.FollowWarm(t.Context(), "x", func(warm.Record) error { return enough }); !errors.Is(err, enough) {
+	if err := c.FollowWarm(t.Context(), "x", func(warm.Job) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("follow that is ended: %v", err)
 	}
 	if recs, err := c.WarmJobs(t.Context()); err != nil || len(recs) != 2 || recs[1].State != warm.Done {
 		t.Errorf("jobs: %+v, %v", recs, err)
 	}
-	missing, sum := 0, WarmSum{}
-	if err := c.LookWarm(t.Context(), req, WarmCheck, func(f WarmFound) error {
-		if f.Sum != nil {
-			sum = *f.Sum
+	missing, sum := 0, warm.Summary{}
+	if err := c.ApplyWarm(t.Context(), req, warm.Check, func(f warm.Event) error {
+		if f.Summary != nil {
+			sum = *f.Summary
 		} else {
 			missing++
 		}
 		return nil
-	}); err != nil || missing != 1000 || sum.Objects != 7 || node.look != WarmCheck {
+	}); err != nil || missing != 1000 || sum.Objects != 7 || node.look != warm.Check {
 		t.Errorf("look %q: %d, %+v, %v", node.look, missing, sum, err)
 	}
 	node.err = fmt.Errorf("no such: %w", objstore.ErrPermission)
 	for op, err := range map[string]error{
 		"start":  func() error { _, _, err := c.StartWarm(t.Context(), req); return err }(),
-		"follow": c.FollowWarm(t.Context(), "x", func(warm.Record) error { return nil }),
+		"follow": c.FollowWarm(t.Context(), "x", func(warm.Job) error { return nil }),
 		"cancel": c.CancelWarm(t.Context(), "x"),
-		"look":   c.LookWarm(t.Context(), req, WarmPlan, func(WarmFound) error { return nil }),
+		"look":   c.ApplyWarm(t.Context(), req, warm.Plan, func(warm.Event) error { return nil }),
 	} {
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("%s: %v has lost its class", op, err)
@@ -102,7 +101,6 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 	}
 }
 
-// A node that does no warm-ups says so.
 func TestWarmUpsOfANodeWithout(t *testing.T) {
 	c := serve(t, &fakeNode{})
 	if _, _, err := c.StartWarm(t.Context(), WarmRequest{}); !errors.Is(err, ErrUsage) {

@@ -13,23 +13,21 @@ import (
 	"github.com/shardwell/shardwell/internal/warm"
 )
 
-// How documents about warm-ups travel.
 const (
 	listPartBytes   = 512 << 10
-	maxFoundAtOnce  = 256 // findings of a look in one message
+	maxEvents       = 256 // per message
 	maxFoundPending = 64 << 10
 )
 
-// errNoWarmer is the answer of a node that warms nothing up.
 var errNoWarmer = &classifiedError{text: "this node does no warm-ups", class: ErrUsage}
 
-// warmHandlers are the methods of warm.proto.
+// warmHandlers implements the service in warm.proto.
 type warmHandlers struct {
 	controlpb.UnimplementedWarmServer
 	*handlers
 }
 
-// warmer admits a call and returns who answers it.
+// warmer authorizes a call and returns the node that serves it.
 func (h *warmHandlers) warmer(ctx context.Context, object string) (Warmer, Caller, error) {
 	caller, err := h.admit(ctx, OpWarm, object)
 	if err != nil {
@@ -42,39 +40,38 @@ func (h *warmHandlers) warmer(ctx context.Context, object string) (Warmer, Calle
 	return w, caller, nil
 }
 
-// specDocument is what travels of a request beside its list.
+// specDocument is the JSON form of a request, without its list.
 type specDocument struct {
 	warm.Spec
 	Options map[string]string `json:"options,omitempty"`
 }
 
-// receiver is the side of a stream that gets a request in parts.
 type receiver interface {
 	Recv() (*controlpb.WarmRequest, error)
 }
 
-// receiveRequest puts a request together.
-func receiveRequest(in receiver) (req WarmRequest, look WarmLook, err error) {
+// receiveRequest assembles a request from a stream.
+func receiveRequest(in receiver) (req WarmRequest, action warm.Action, err error) {
 	for first := true; ; first = false {
 		part, err := in.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && first:
-			return req, look, &classifiedError{text: "no request came", class: ErrUsage}
+			return req, action, &classifiedError{text: "no request came", class: ErrUsage}
 		case errors.Is(err, io.EOF):
-			return req, look, nil
+			return req, action, nil
 		case err != nil:
-			return req, look, err
+			return req, action, err
 		}
 		if first {
-			look = WarmLook(part.GetLook())
+			action = warm.Action(part.GetAction())
 			var doc specDocument
 			if err := json.Unmarshal(part.GetSpec(), &doc); err != nil {
-				return req, look, &classifiedError{text: fmt.Sprintf("request: %v", err), class: ErrUsage}
+				return req, action, &classifiedError{text: fmt.Sprintf("request: %v", err), class: ErrUsage}
 			}
 			req.Spec, req.Options = doc.Spec, doc.Options
 		}
 		if len(req.List)+len(part.GetList()) > warm.MaxListBytes {
-			return req, look, &classifiedError{text: fmt.Sprintf("the list takes more than %d bytes, compressed: give it in several parts", warm.MaxListBytes), class: ErrUsage}
+			return req, action, &classifiedError{text: fmt.Sprintf("the list takes more than %d bytes, compressed: give it in several parts", warm.MaxListBytes), class: ErrUsage}
 		}
 		req.List = append(req.List, part.GetList()...)
 	}
@@ -90,11 +87,11 @@ func (h *warmHandlers) Start(in grpc.ClientStreamingServer[controlpb.WarmRequest
 		return toWire(err)
 	}
 	req.Caller = caller
-	rec, joined, err := w.StartWarm(in.Context(), req)
+	job, joined, err := w.StartWarm(in.Context(), req)
 	if err != nil {
 		return toWire(err)
 	}
-	doc, err := json.Marshal(rec)
+	doc, err := json.Marshal(job)
 	if err != nil {
 		return toWire(err)
 	}
@@ -106,8 +103,8 @@ func (h *warmHandlers) Follow(in *controlpb.WarmID, out grpc.ServerStreamingServ
 	if err != nil {
 		return err
 	}
-	return toWire(w.FollowWarm(out.Context(), in.GetId(), func(rec warm.Record) error {
-		doc, err := json.Marshal(rec)
+	return toWire(w.FollowWarm(out.Context(), in.GetId(), func(job warm.Job) error {
+		doc, err := json.Marshal(job)
 		if err != nil {
 			return err
 		}
@@ -120,13 +117,13 @@ func (h *warmHandlers) Jobs(ctx context.Context, _ *controlpb.WarmJobsRequest) (
 	if err != nil {
 		return nil, err
 	}
-	recs, err := w.WarmJobs(ctx)
+	jobs, err := w.WarmJobs(ctx)
 	if err != nil {
 		return nil, toWire(err)
 	}
 	reply := &controlpb.WarmJobs{}
-	for _, rec := range recs {
-		doc, err := json.Marshal(rec)
+	for _, job := range jobs {
+		doc, err := json.Marshal(job)
 		if err != nil {
 			return nil, toWire(err)
 		}
@@ -146,12 +143,12 @@ func (h *warmHandlers) Cancel(ctx context.Context, in *controlpb.WarmID) (*contr
 	return &controlpb.WarmCanceled{}, nil
 }
 
-func (h *warmHandlers) Look(io grpc.BidiStreamingServer[controlpb.WarmRequest, controlpb.WarmFound]) error {
+func (h *warmHandlers) Apply(io grpc.BidiStreamingServer[controlpb.WarmRequest, controlpb.WarmEvents]) error {
 	w, caller, err := h.warmer(io.Context(), "")
 	if err != nil {
 		return err
 	}
-	req, look, err := receiveRequest(io)
+	req, action, err := receiveRequest(io)
 	if err != nil {
 		return toWire(err)
 	}
@@ -162,17 +159,17 @@ func (h *warmHandlers) Look(io grpc.BidiStreamingServer[controlpb.WarmRequest, c
 		if len(pending) == 0 {
 			return nil
 		}
-		err := io.Send(&controlpb.WarmFound{Found: pending})
+		err := io.Send(&controlpb.WarmEvents{Events: pending})
 		pending, bytes = nil, 0
 		return err
 	}
-	err = w.LookWarm(io.Context(), req, look, func(f WarmFound) error {
+	err = w.ApplyWarm(io.Context(), req, action, func(f warm.Event) error {
 		doc, err := json.Marshal(f)
 		if err != nil {
 			return err
 		}
 		pending, bytes = append(pending, doc), bytes+len(doc)
-		if len(pending) < maxFoundAtOnce && bytes < maxFoundPending {
+		if len(pending) < maxEvents && bytes < maxFoundPending {
 			return nil
 		}
 		return flush()
@@ -183,18 +180,17 @@ func (h *warmHandlers) Look(io grpc.BidiStreamingServer[controlpb.WarmRequest, c
 	return toWire(err)
 }
 
-// sender is the side of a stream that gives a request in parts.
 type sender interface {
 	Send(*controlpb.WarmRequest) error
 }
 
-// sendRequest gives a request in parts. An error of Send says only that the answer tells more.
-func sendRequest(out sender, req WarmRequest, look WarmLook) error {
+// sendRequest streams a request. If Send fails, the response carries the cause.
+func sendRequest(out sender, req WarmRequest, action warm.Action) error {
 	spec, err := json.Marshal(specDocument{req.Spec, req.Options})
 	if err != nil {
 		return err
 	}
-	part := &controlpb.WarmRequest{Spec: spec, Look: string(look)}
+	part := &controlpb.WarmRequest{Spec: spec, Action: string(action)}
 	for list := req.List; ; {
 		n := min(len(list), listPartBytes)
 		part.List, list = list[:n], list[n:]
@@ -205,28 +201,28 @@ func sendRequest(out sender, req WarmRequest, look WarmLook) error {
 	}
 }
 
-// StartWarm is [Warmer.StartWarm].
-func (c *Client) StartWarm(ctx context.Context, req WarmRequest) (rec warm.Record, joined bool, err error) {
+// StartWarm implements [Warmer].
+func (c *Client) StartWarm(ctx context.Context, req WarmRequest) (job warm.Job, joined bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, err := c.warm.Start(ctx)
 	if err != nil {
-		return rec, false, fromWire(err)
+		return job, false, fromWire(err)
 	}
 	if err := sendRequest(stream, req, ""); err != nil {
-		return rec, false, err
+		return job, false, err
 	}
 	reply, err := stream.CloseAndRecv()
 	if err != nil {
-		return rec, false, fromWire(err)
+		return job, false, fromWire(err)
 	}
-	return rec, reply.GetJoined(), json.Unmarshal(reply.GetRecord(), &rec)
+	return job, reply.GetJoined(), json.Unmarshal(reply.GetRecord(), &job)
 }
 
-// FollowWarm is [Warmer.FollowWarm].
-func (c *Client) FollowWarm(ctx context.Context, id string, tell func(warm.Record) error) error {
+// FollowWarm implements [Warmer].
+func (c *Client) FollowWarm(ctx context.Context, id string, report func(warm.Job) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream when tell fails
+	defer cancel() // ends the stream if report fails
 	stream, err := c.warm.Follow(ctx, &controlpb.WarmID{Id: id})
 	if err != nil {
 		return fromWire(err)
@@ -239,46 +235,46 @@ func (c *Client) FollowWarm(ctx context.Context, id string, tell func(warm.Recor
 		if err != nil {
 			return fromWire(err)
 		}
-		var rec warm.Record
-		if err := json.Unmarshal(reply.GetRecord(), &rec); err != nil {
+		var job warm.Job
+		if err := json.Unmarshal(reply.GetRecord(), &job); err != nil {
 			return fmt.Errorf("decode a job: %w", err)
 		}
-		if err := tell(rec); err != nil {
+		if err := report(job); err != nil {
 			return err
 		}
 	}
 }
 
-// WarmJobs is [Warmer.WarmJobs].
-func (c *Client) WarmJobs(ctx context.Context) ([]warm.Record, error) {
+// WarmJobs implements [Warmer].
+func (c *Client) WarmJobs(ctx context.Context) ([]warm.Job, error) {
 	reply, err := c.warm.Jobs(ctx, &controlpb.WarmJobsRequest{})
 	if err != nil {
 		return nil, fromWire(err)
 	}
-	recs := make([]warm.Record, len(reply.GetRecords()))
+	jobs := make([]warm.Job, len(reply.GetRecords()))
 	for i, doc := range reply.GetRecords() {
-		if err := json.Unmarshal(doc, &recs[i]); err != nil {
+		if err := json.Unmarshal(doc, &jobs[i]); err != nil {
 			return nil, fmt.Errorf("decode a job: %w", err)
 		}
 	}
-	return recs, nil
+	return jobs, nil
 }
 
-// CancelWarm is [Warmer.CancelWarm].
+// CancelWarm implements [Warmer].
 func (c *Client) CancelWarm(ctx context.Context, id string) error {
 	_, err := c.warm.Cancel(ctx, &controlpb.WarmID{Id: id})
 	return fromWire(err)
 }
 
-// LookWarm is [Warmer.LookWarm].
-func (c *Client) LookWarm(ctx context.Context, req WarmRequest, do WarmLook, tell func(WarmFound) error) error {
+// ApplyWarm implements [Warmer].
+func (c *Client) ApplyWarm(ctx context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends the stream when tell fails
-	stream, err := c.warm.Look(ctx)
+	defer cancel() // ends the stream if report fails
+	stream, err := c.warm.Apply(ctx)
 	if err != nil {
 		return fromWire(err)
 	}
-	if err := sendRequest(stream, req, do); err != nil {
+	if err := sendRequest(stream, req, action); err != nil {
 		return err
 	}
 	if err := stream.CloseSend(); err != nil {
@@ -292,12 +288,12 @@ func (c *Client) LookWarm(ctx context.Context, req WarmRequest, do WarmLook, tel
 		if err != nil {
 			return fromWire(err)
 		}
-		for _, doc := range reply.GetFound() {
-			var f WarmFound
+		for _, doc := range reply.GetEvents() {
+			var f warm.Event
 			if err := json.Unmarshal(doc, &f); err != nil {
 				return fmt.Errorf("decode what was found: %w", err)
 			}
-			if err := tell(f); err != nil {
+			if err := report(f); err != nil {
 				return err
 			}
 		}

@@ -117,7 +117,7 @@ func (f *fixture) Check(ctx context.Context, m *Mount) error {
 	return m.Session.Check(ctx)
 }
 
-func (f *fixture) Claim(context.Context, *Mount, bool) func() {
+func (f *fixture) Claim(context.Context, *Mount) func() {
 	f.claims.Add(1)
 	return func() { f.claims.Add(-1) }
 }

@@ -37,9 +37,9 @@ type Backend interface {
 	Configure(m *Mount, cfg *fuse.Config)
 	// Check verifies that m's session can list its dataset. It runs before the kernel mount.
 	Check(ctx context.Context, m *Mount) error
-	// Claim marks m's dataset as in use until release is called. If announce is set, it waits
-	// briefly for other nodes to learn of the claim.
-	Claim(ctx context.Context, m *Mount, announce bool) (release func())
+	// Claim marks m's dataset as in use until release is called. It runs after Check, so that a
+	// refused mount leaves no state in the cluster.
+	Claim(ctx context.Context, m *Mount) (release func())
 }
 
 // Config holds the dependencies of a [Manager].
@@ -177,7 +177,6 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
-	m.unclaim = mgr.cfg.Backend.Claim(ctx, m, true)
 	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
 		return err
 	}
@@ -195,6 +194,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := mgr.cfg.Backend.Check(ctx, m); err != nil {
 		return err
 	}
+	m.unclaim = mgr.cfg.Backend.Claim(ctx, m)
 	return m.Session.Mount(m.Dir)
 }
 
@@ -202,6 +202,11 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 	c := m.baseConfig(mgr.log)
 	if m.state != nil {
 		c.State, c.Mounter = m.state, keeperMounter{mgr.cfg.Keeper, m}
+	}
+	c.OnSequentialRead = func(key string) {
+		if m.OnSequentialRead != nil {
+			m.OnSequentialRead(key)
+		}
 	}
 	mgr.cfg.Backend.Configure(m, &c)
 	return c

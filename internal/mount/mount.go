@@ -33,6 +33,9 @@ type Mount struct {
 	Principal *auth.Principal
 	Session   *fuse.Session
 
+	// OnSequentialRead, if [Backend.Claim] sets it, is called as in [fuse.Config].
+	OnSequentialRead func(key string)
+
 	rawPrefix    string         // Prefix as written in the URI
 	stateDir     string         // empty for a resumed mount
 	state        *handover.Area // shared with the keeper; nil without one

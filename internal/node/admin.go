@@ -27,8 +27,9 @@ func (n *Node) openAdmin() error {
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
 		Keys: n.cluster.keys,
-		Warm: n.warmStats,
+		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc,
 	}
+	n.admin.ServeReports()
 	return errors.Join(
 		n.openEndpoint("metrics", n.cfg.MetricsBind, admin.Handler(n.admin, n.admin.Health)),
 		n.openEndpoint("pprof", n.cfg.PprofBind, admin.PprofHandler()),
@@ -53,13 +54,6 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 		}
 	})})
 	return nil
-}
-
-func (n *Node) warmStats() admin.WarmStats {
-	return admin.WarmStats{
-		Running: n.jobs.running(), BackgroundFillBytes: n.fills.bytes.Load(),
-		CachedBytes: n.warmed.held.Load(), FetchedBytes: n.warmed.fetched.Load(), MissingBytes: n.warmed.missing.Load(),
-	}
 }
 
 // listen opens a TCP port. Its error starts with name and ends with remedy.

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
@@ -33,7 +33,6 @@ type network struct {
 	log      *slog.Logger
 	bytes    transfer.Stats // of client and server
 
-	news, moved <-chan struct{}
 }
 
 // openCluster opens the ports of n and joins nobody yet. openServer completes it.
@@ -66,9 +65,10 @@ func openNetwork(n *Node) (_ *network, err error) {
 		}
 		return nil, err
 	}
-	n.policy.ring.Store(c.Ring.History())
-	c.news, c.moved = c.Watch(), c.Watch()
 	c.peers, err = peer.New(peer.Config{
+		Replicas: func(r chunk.Request) []string {
+			return n.policy.ReplicaHolders(r.Object, r.ID, n.geometry.ChunkOf(r.Span.First))
+		},
 		Self: n.id, Version: Version, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
@@ -88,7 +88,7 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 	mc := member.Config{
 		ID: n.id, Name: n.name, BindAddr: bind.Addr().String(), BindPort: int(bind.Port()),
 		AdvertiseAddr: cfg.Advertise, Insecure: cfg.Insecure, Join: cfg.Join,
-		Zone: cfg.Zone, Rack: cfg.Rack, Weight: cfg.Weight, NoOwner: cfg.NoOwner, CapacityBytes: n.offer.told,
+		Zone: cfg.Zone, Rack: cfg.Rack, Weight: cfg.Weight, NoOwner: cfg.NoOwner, CapacityBytes: n.capacity.Bytes(),
 		Geometry: n.geometry, StripeThreshold: int64(cfg.StripeThreshold),
 		ProtocolMin: peer.ProtocolMin, ProtocolMax: peer.ProtocolMax,
 		RestartGrace: time.Duration(cfg.RestartGrace), Logger: n.log,
@@ -107,25 +107,9 @@ func (c *network) openServer(n *Node) (err error) {
 		Limits:       transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),
-		Keeper:       keeper{n},
 		Tars:         n.tars,
-		Lessor:       n.budgets,
-		Worker:       worker{n},
+		Control:      n.rpc,
 		RingHash:     func() uint64 { return c.Ring.History().Current().Fingerprint() },
-		Forget: func(ctx context.Context, b objstore.Bucket, prefix string) (count int, err error) {
-			err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-				count, err = n.objects.Invalidate(ctx, b, prefix)
-				return err
-			})
-			return count, err
-		},
-		Status: func(ctx context.Context) (doc []byte, err error) {
-			err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-				doc, err = n.statusHere(ctx)
-				return err
-			})
-			return doc, err
-		},
 	})
 	return err
 }

@@ -18,7 +18,7 @@ import (
 func TestOriginGivesOneCopy(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // names that are guessed cost listings, at any time
 	var dirs []string
@@ -115,12 +115,12 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 		t.Errorf("dataset of the other: %+v", d)
 	}
 	// Each chunk of the big one was kept by its owner too, and only those.
-	usage, err := nodes[1].shares(t.Context())
+	usage, err := nodes[1].usage.Usage(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, s := range usage {
-		if s.Dir == "a/" && (s.LocalBytes != s.OwnedBytes || s.LocalBytes%(1<<20) != 0) {
+		if s.Dir.Prefix == "a/" && (s.LocalBytes != s.OwnedBytes || s.LocalBytes%(1<<20) != 0) {
 			t.Errorf("the node that only answers holds %+v", s)
 		}
 	}
@@ -130,7 +130,7 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 func TestRollingRestartUnderReaders(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, nil)
 	for _, n := range nodes {
@@ -182,7 +182,7 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 func TestNodeDiesUnderReaders(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, nil)
 	dir := nodes[0].mountOn(t, "s3://data/")
@@ -204,7 +204,7 @@ func TestNodeDiesUnderReaders(t *testing.T) {
 func TestReaderThatOwnsNothing(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, func(i int, cfg *config.Config) { cfg.NoOwner = i == 2 })
 	if err := readAll(nodes[2].mountOn(t, "s3://data/"), files); err != nil {
@@ -291,7 +291,7 @@ func TestRefreshOfAnEndpointThatAMountBrought(t *testing.T) {
 func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, "http://127.0.0.1:1", 3, nil)
 	dir := mountpoint(t)

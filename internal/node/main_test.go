@@ -318,7 +318,7 @@ func sizeOf(files map[string][]byte) (sum int64) {
 }
 
 // dataset returns small objects that have one owner each, and one that has several.
-func dataset() map[string][]byte {
+func testFiles() map[string][]byte {
 	files := map[string][]byte{"ckpt/model.bin": randomBytes(6<<20+4321, 99)}
 	for i := range 8 {
 		files[fmt.Sprintf("train/%06d.tar", i)] = randomBytes(700<<10+i, uint64(i))

@@ -3,8 +3,11 @@ package node
 import (
 	"context"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
 )
@@ -24,7 +27,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
 	c.Buffers, c.PlanBudget = n.buffers, n.plans
-	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.capacityHere()/prefetchDivisor)
+	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 }
 
@@ -32,11 +35,25 @@ func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
 	return b.n.origins.FailFast(ctx, m.Bucket, m.Principal.Identity(), m.Prefix, m.Session.Check)
 }
 
-func (b mountBackend) Claim(ctx context.Context, m *mount.Mount, announce bool) (release func()) {
-	if announce {
-		return b.n.use(ctx, m)
+func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
+	policy, _ := evict.ParsePolicy(m.Options.CachePolicy) // validated with the options
+	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota)}
+	stopFill := func() {}
+	switch {
+	case !m.Principal.IsNode(): // no background fill, which reads with the node's identity
+		claim.Tenant = string(m.Principal.Identity())
+	case policy == evict.None:
+	case m.Options.BackgroundFill == config.FillOn:
+		stopFill = b.n.warm.Fill(m.Dataset())
+	case m.Options.BackgroundFill == config.FillAuto:
+		filler := b.n.warm.NewSeriesFiller(m.Bucket)
+		m.OnSequentialRead, stopFill = filler.Observe, filler.Close
 	}
-	return b.n.claimUse(m)
+	unclaim := b.n.policy.Registry.Claim(ctx, claim)
+	return func() {
+		stopFill()
+		unclaim()
+	}
 }
 
 // Mount implements [control.Node].
@@ -65,9 +82,9 @@ func (n *Node) Usage(ctx context.Context, dir string) (u control.Usage, err erro
 		if err != nil {
 			return err
 		}
-		local, err := n.shares(ctx)
+		local, err := n.usage.Usage(ctx)
 		u.Objects, u.Bytes = m.Session.Listed()
-		u.LocalBytes, _ = under(local, m.Bucket, m.Prefix)
+		u.LocalBytes, _ = local.Under(m.Dataset())
 		return err
 	})
 	return u, err

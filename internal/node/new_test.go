@@ -155,15 +155,11 @@ func TestRequestsEndBeforeTheNode(t *testing.T) {
 			ended <- r.do(context.Background(), func(ctx context.Context) error {
 				close(entered)
 				<-ctx.Done()
-				time.Sleep(time.Second) // goes on for a while
+				time.Sleep(2 * time.Second)
 				return ctx.Err()
 			})
 		}()
 		<-entered
-		r.begin(func(ctx context.Context) {
-			<-ctx.Done()
-			time.Sleep(2 * time.Second)
-		})
 		began := time.Now()
 		r.close()
 		if took := time.Since(began); took != 2*time.Second {
@@ -174,9 +170,6 @@ func TestRequestsEndBeforeTheNode(t *testing.T) {
 		}
 		if err := r.do(context.Background(), func(context.Context) error { panic("begun") }); err != ErrStopping {
 			t.Errorf("a request after the end: %v", err)
-		}
-		if r.begin(func(context.Context) { panic("begun") }) {
-			t.Error("something began after the end")
 		}
 	})
 }

@@ -22,7 +22,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
@@ -37,7 +36,9 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -59,25 +60,18 @@ type Node struct {
 	origins *origin.Pool
 	auth    *auth.Authorizer
 	objects *objects.Service
-	budgets *budgets // of the origins
 	names   *meta.Cache
 	cache   *cache.Cache
 	tars    *tarindex.Cache
 	cluster *network
 	mounts  *mount.Manager
 	admin   *admin.Sources
-	usage   usage
 
-	policy  *policy       // what this node owns and what that is worth
-	uses    *datasets     // how datasets are used, here and elsewhere
-	fills   fills         // which of them are fetched before they are read
-	offer   offer         // of keepOffering, once the node runs
-	taking  *rate.Limiter // bytes that others hand on to this node
+	controlPlane
+
 	left    chan struct{} // closed when the node was drained and is to end
 	leaving sync.Once
 
-	jobs     *jobs // warm-ups
-	warmed   warmed
 	requests *requests
 
 	endpoints    []endpoint
@@ -113,27 +107,21 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 			return nil, fmt.Errorf("name of this node: %w: give --name", err)
 		}
 	}
-	n.policy = &policy{geometry: n.geometry, placeWhole: int64(cfg.StripeThreshold)}
-	if n.disks, err = openDisks(cfg, n.policy, log); err != nil {
+	if n.disks, err = openDisks(cfg, &n.policy, log); err != nil {
 		return nil, err
 	}
-	n.uses = newDatasets(log, n.disks, n.judged)
-	n.policy.datasets = n.uses
-	n.policy.held.open(log, n.disks, time.Now())
 	if n.id = n.disks.NodeID(); n.id == "" {
 		var random [8]byte
 		_, _ = rand.Read(random[:]) // never fails
 		n.id = hex.EncodeToString(random[:])
 	}
-	n.policy.self = n.id
 	if err := n.takeMemory(); err != nil {
 		return nil, err
 	}
 	if err := n.openOrigins(); err != nil {
 		return nil, err
 	}
-	n.recallOffer()
-	n.budgets, n.jobs, n.taking = newBudgets(n), newJobs(n), newTaking(cfg)
+	n.loadCapacity()
 	if n.cluster, err = openNetwork(n); err != nil {
 		return nil, err
 	}
@@ -150,18 +138,11 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	return n, nil
 }
 
-// judged says that worths of datasets have changed.
-func (n *Node) judged() {
-	n.disks.PolicyChanged()
-	if n.cache != nil { // none while the node is being made
-		n.cache.PolicyChanged()
-	}
-}
-
 // joinLayers makes the read path and the names on top of disks, cluster and origins.
 func (n *Node) joinLayers() (err error) {
 	n.names, err = meta.New(meta.Config{
-		Peers: n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
+		Pinned: func(ctx context.Context, b objstore.Bucket) []*manifest.Reader { return n.manifests.Readers(ctx, b) },
+		Peers:  n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
 		Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
 	})
 	if err != nil {
@@ -174,7 +155,7 @@ func (n *Node) joinLayers() (err error) {
 		Geometry:          n.geometry,
 		Disk:              diskTier(n.disks),
 		Arena:             n.arena,
-		Memory:            n.policy,
+		Memory:            &n.policy,
 		Peers:             n.cluster.peers,
 		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena},
 		Level:             n.cluster.peers.Level,
@@ -186,6 +167,7 @@ func (n *Node) joinLayers() (err error) {
 	if err != nil {
 		return err
 	}
+	n.openControlPlane()
 	n.objects = n.newObjects()
 	return n.cluster.openServer(n)
 }
@@ -228,14 +210,8 @@ func (n *Node) Run(ctx context.Context) error {
 		n.mounts.WatchKeeper(forDisks, stop)
 		return nil
 	})
-	group.Go(func() error { return part(forCluster, "uses", n.keepTelling) })
+	group.Go(func() error { return part(forCluster, "control plane", n.runControlPlane) })
 	group.Go(func() error { return part(forCluster, "origin health", n.origins.Run) })
-	group.Go(func() error { return part(forCluster, "moves", n.keepMoving) })
-	group.Go(func() error { return part(forCluster, "warm-ups", n.keepJobs) })
-	group.Go(func() error { return part(forCluster, "capacity", n.keepOffering) })
-	group.Go(func() error { return part(forCluster, "quotas", n.keepCounting) })
-	group.Go(func() error { return part(forCluster, "background fill", n.keepFilling) })
-	group.Go(func() error { return part(forCluster, "overwritten versions", n.keepFreeing) })
 	group.Go(func() error {
 		select {
 		case <-n.left: // drained
@@ -275,6 +251,9 @@ func (n *Node) close() {
 	n.httpRequests.close()
 	for _, e := range n.endpoints {
 		_ = e.listener.Close()
+	}
+	if n.rpc != nil {
+		n.rpc.Close()
 	}
 	if n.cluster != nil {
 		n.cluster.Close()

@@ -18,7 +18,9 @@ func (n *Node) openOrigins() (err error) {
 	cfg := auth.PoolConfig(n.cfg, n.log)
 	// Stalled responses hold one buffer each and must not take those of other buckets.
 	cfg.MaxRequests = min(cfg.MaxRequests, n.arena.Buffers()/2)
-	cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.pace(endpoint) }
+	if n.cfg.MaxOriginRate > 0 {
+		cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.Origin(endpoint) }
+	}
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
 	if n.origins, err = origin.New(cfg); err != nil {
 		return err
@@ -31,7 +33,8 @@ func (n *Node) newObjects() *objects.Service {
 	return &objects.Service{
 		Config: n.cfg, Auth: n.auth, Origins: n.origins, Metadata: n.names, Cache: n.cache,
 		Tars: n.tars, Logger: n.log,
-		InvalidatePeers: n.cluster.peers.Forget,
+		Exempt:          n.policy.Registry.Exempt,
+		InvalidatePeers: n.invalidator.InvalidatePeers,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error {
 				return n.mounts.Invalidate(ctx, b, prefix)

@@ -67,16 +67,3 @@ func (r *requests) do(ctx context.Context, f func(context.Context) error) error 
 	}
 	return err
 }
-
-// begin runs f beside the request that calls it, for longer than that lasts. It
-// reports false when the node is stopping.
-func (r *requests) begin(f func(context.Context)) bool {
-	if !r.enter() {
-		return false
-	}
-	go func() {
-		defer r.group.Done()
-		f(r.ctx)
-	}()
-	return true
-}

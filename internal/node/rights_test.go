@@ -125,7 +125,7 @@ func TestRevokedPermission(t *testing.T) {
 // is minutes ahead), the node of the tenant asks by itself: no error, right bytes.
 func TestGrantsOfNoUse(t *testing.T) {
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	for name, c := range map[string]struct {
 		skew   time.Duration
 		change func(int, *config.Config)

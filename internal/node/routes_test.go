@@ -67,7 +67,7 @@ func everyNodeReads(t *testing.T, dirs []string, files map[string][]byte) {
 func TestOneNodesWayIsCut(t *testing.T) {
 	needMounts(t)
 	for _, count := range []int{2, 3} {
-		files := dataset()
+		files := testFiles()
 		o := newOrigin(t, files)
 		ways, change := behindWays(t, count)
 		nodes := startCluster(t, o.URL(), count, change)
@@ -98,7 +98,7 @@ func TestOneNodesWayIsCut(t *testing.T) {
 // The owner whose way is cut has no use for a grant either: who acts in its place is given one of its own.
 func TestTenantsBehindAnOwnersCutWay(t *testing.T) {
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	ways, change := behindWays(t, 3)
 	w := newTenants(t, files, 3, change)
 	w.user("alice", nil)
@@ -124,7 +124,7 @@ func TestTenantsBehindAnOwnersCutWay(t *testing.T) {
 // An origin that has answered nobody for a while is not asked by all for everything when it comes back.
 func TestOriginComesBackToAll(t *testing.T) {
 	needMounts(t)
-	files := dataset()
+	files := testFiles()
 	o := newOrigin(t, files)
 	ways, change := behindWays(t, 3)
 	nodes := startCluster(t, o.URL(), 3, change)

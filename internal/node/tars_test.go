@@ -195,7 +195,7 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	}
 	var lacking []string
 	for i := range count {
-		obj := objectOf(o.URL(), fmt.Sprintf("%d.tar", i))
+		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: fmt.Sprintf("%d.tar", i)}
 		info, _, err := nodes[0].names.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Hour}, obj.Key)
 		if err != nil {
 			t.Fatal(err)
@@ -284,7 +284,7 @@ func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 		}
 		etag = info.ETag
 	}
-	obj := objectOf(w.url, key)
+	obj := chunk.Object{Origin: w.url, Bucket: "data", Key: key}
 	obj.ETag, obj.Size = etag, size
 	return w.nodes[node].policy.Owns(obj, obj.ID(), 0)
 }

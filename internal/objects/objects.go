@@ -35,6 +35,8 @@ type Service struct {
 	Tars     *tarindex.Cache
 	Logger   *slog.Logger
 
+	// Exempt keeps the quotas of mounts from applying to an object until release is called.
+	Exempt func(context.Context, chunk.Object) (release func())
 	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
 	// of entries dropped.
 	InvalidatePeers func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
@@ -91,7 +93,7 @@ func (r *request) authorize(ctx context.Context, key string) (objstore.Info, err
 }
 
 // Refresh drops the cached metadata under uri on every node and returns the number of entries
-// dropped. The error names the nodes that did not respond; their entries expire normally.
+// dropped. Nodes that do not respond drop their entries when they reconnect.
 func (s *Service) Refresh(ctx context.Context, uri string) (count int, err error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {

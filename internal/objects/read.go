@@ -37,6 +37,7 @@ func (s *Service) Read(ctx context.Context, req control.ReadRequest, begin func(
 }
 
 func (s *Service) stream(ctx context.Context, obj chunk.Object, p *auth.Principal, write func([]byte) error) error {
+	defer s.Exempt(ctx, obj)()
 	f, err := s.Cache.OpenAs(obj, p.Identity)
 	if err != nil {
 		return err

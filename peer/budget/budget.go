@@ -1,116 +1,175 @@
-// Package budget divides the bytes a second that a cluster may take from an origin
-// among its members: one of them, the lessor, leases parts for a second at a time
-// ([Ledger]), the others keep to what they have leased ([Purse]).
+// Package budget enforces a cluster-wide limit on the bytes per second read from each origin.
 //
-// It promises that at any time the leases that are good add up to no more than the
-// rate, that members which want less than an equal part leave the rest to the others, and that
-// a lessor which dies or is replaced does not raise the sum: who cannot reach it lets its lease
-// run out, waits until those of the others have, and goes on with an equal part; a new
-// lessor gives nobody more than that until it cannot know less than the one before.
-//
-// It leaves to others who the lessor is and how it is asked, and what the bytes are. It is a
-// part of package peer.
+// The ring assigns each origin a coordinator, which leases max-min fair shares of the rate for one
+// second at a time. Unexpired leases never sum to more than the rate. A member that cannot reach
+// the coordinator waits for all leases to expire and then uses an equal share. A new coordinator
+// grants no more than an equal share until earlier leases have expired.
 package budget
 
 import (
-	"slices"
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-// How leases run.
 const (
-	LeaseTime  = time.Second
-	firstTime  = LeaseTime / 10 // of a member that the lessor did not know: until others have asked as well
-	retryTime  = LeaseTime / 20 // for who got nothing
-	wantTime   = 2 * LeaseTime  // for so long a wish counts
-	settleTime = 3 * LeaseTime  // of a new lessor: longer than anybody goes on without one
-	maxLessees = 100_000        // members that a ledger remembers
+	// maxLedgers bounds the origins that one member coordinates at a time.
+	maxLedgers = 1024
+	// idleTimeout is how long an unused limiter is kept.
+	idleTimeout = time.Minute
 )
 
-// Lease is a part of the rate.
-type Lease struct {
-	BytesPerSecond float64       // 0: nothing is free now
-	For            time.Duration // from when it was asked for; after that it is to be asked for again
+var leaseMethod = rpc.Method[leaseRequest, grant]{Name: "budget.Lease", Timeout: requestTimeout}
+
+type leaseRequest struct {
+	Origin, Member string
+	Rate, Demand   float64 // bytes per second: the cluster's limit and the member's demand
 }
 
-// Ledger is the lessor's book for one origin. The zero value is ready. It is pure and not safe
-// for concurrent use.
-type Ledger struct {
-	since   time.Time // of the first question since it is the lessor
-	lessees map[string]lessee
+// A Manager limits this node's origin traffic and coordinates the origins that the ring assigns
+// to it. It is safe for concurrent use. The caller must start [Manager.Run].
+type Manager struct {
+	rate     float64
+	endpoint *rpc.Endpoint
+	table    func() *ring.Table
+	wake     chan struct{} // asks Run to start new limiters
+
+	mu       sync.Mutex
+	limiters map[string]*activeLimiter // by origin
+	ledgers  map[string]*ledger        // by origin
 }
 
-type lessee struct {
-	rate   float64
-	until  time.Time // rate is good
-	want   float64
-	wanted time.Time
+type activeLimiter struct {
+	*limiter
+	waiters  int
+	lastUsed time.Time
+	stop     context.CancelFunc // nil until Run starts the limiter
 }
 
-// Resign says that another member is the lessor now. A Ledger that is asked again begins anew.
-func (l *Ledger) Resign() { *l = Ledger{} }
+// NewManager returns a manager for a cluster-wide rate in bytes per second. Zero means no limit.
+func NewManager(endpoint *rpc.Endpoint, table func() *ring.Table, rate int64) *Manager {
+	m := &Manager{
+		rate: float64(rate), endpoint: endpoint, table: table, wake: make(chan struct{}, 1),
+		limiters: make(map[string]*activeLimiter), ledgers: make(map[string]*ledger),
+	}
+	leaseMethod.Handle(endpoint, m.serveLease)
+	return m
+}
 
-// Ask leases a part of rate, in bytes a second, to a member that wants so much, in a cluster of
-// so many members.
-func (l *Ledger) Ask(now time.Time, rate float64, member string, want float64, members int) Lease {
-	if l.lessees == nil {
-		l.since, l.lessees = now, make(map[string]lessee)
+// An Origin is the budget of one origin.
+type Origin struct {
+	manager *Manager
+	name    string
+}
+
+// Origin returns the budget of the named origin.
+func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
+
+// WaitN blocks until n bytes may be read from the origin or ctx is done.
+func (o Origin) WaitN(ctx context.Context, n int) error {
+	m := o.manager
+	if m.rate <= 0 {
+		return nil
 	}
-	l.expire(now)
-	me, known := l.lessees[member]
-	if !known && len(l.lessees) >= maxLessees {
-		return Lease{0, LeaseTime}
-	}
-	want = max(0, min(want, rate))
-	me.want, me.wanted = want, now
-	l.lessees[member] = me
-	grant := l.fair(rate, member)
-	if now.Sub(l.since) < settleTime {
-		grant = min(grant, rate/float64(max(1, members)))
-	}
-	free := rate
-	for id, other := range l.lessees {
-		if id != member && other.until.After(now) {
-			free -= other.rate
+	l := m.acquire(o.name)
+	err := l.WaitN(ctx, n)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l.waiters--
+	l.lastUsed = time.Now()
+	return err
+}
+
+func (m *Manager) acquire(origin string) *activeLimiter {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.limiters[origin]
+	if l == nil {
+		l = &activeLimiter{limiter: newLimiter(limiterConfig{
+			BytesPerSecond: m.rate,
+			members:        func() int { return m.table().Len() },
+			request:        func(ctx context.Context, demand float64) (grant, error) { return m.request(ctx, origin, demand) },
+		})}
+		m.limiters[origin] = l
+		select {
+		case m.wake <- struct{}{}:
+		default:
 		}
 	}
-	grant = max(0, min(grant, free))
-	for_ := LeaseTime
-	switch {
-	case want > 0 && grant <= rate*1e-9:
-		grant, for_ = 0, retryTime
-	case !known && members > 1:
-		for_ = firstTime
-	}
-	me.rate, me.until = grant, now.Add(for_)
-	l.lessees[member] = me
-	return Lease{grant, for_}
+	l.waiters++
+	return l
 }
 
-// expire forgets members that have not asked for a while.
-func (l *Ledger) expire(now time.Time) {
-	for id, x := range l.lessees {
-		if now.Sub(x.wanted) > wantTime && !x.until.After(now) {
-			delete(l.lessees, id)
+// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done.
+func (m *Manager) Run(ctx context.Context) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	ticker := time.NewTicker(leaseTTL / 4)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-m.wake:
+		case <-ticker.C:
+		case <-ctx.Done():
+			return nil
 		}
+		m.mu.Lock()
+		maps.DeleteFunc(m.ledgers, func(origin string, l *ledger) bool {
+			return m.coordinator(origin) != m.endpoint.Self() || time.Since(l.lastRequest) > demandTTL
+		})
+		for origin, l := range m.limiters {
+			if l.stop == nil {
+				ctx, stop := context.WithCancel(ctx)
+				l.stop = stop
+				running.Go(func() { _ = l.run(ctx) })
+			} else if l.waiters == 0 && time.Since(l.lastUsed) > idleTimeout {
+				l.stop()
+				delete(m.limiters, origin)
+			}
+		}
+		m.mu.Unlock()
 	}
 }
 
-// fair returns a member's part when rate is divided so that nobody gets more than he wants, and
-// who gets less has as much as anybody.
-func (l *Ledger) fair(rate float64, member string) float64 {
-	wants := make([]float64, 0, len(l.lessees))
-	for _, x := range l.lessees {
-		wants = append(wants, x.want)
+func (m *Manager) coordinator(origin string) string {
+	if owner := m.table().Acting(ring.KeyOfName("budget", origin)); owner != nil {
+		return owner.ID
 	}
-	slices.Sort(wants)
-	left := rate
-	for i, w := range wants {
-		part := left / float64(len(wants)-i)
-		if w > part {
-			return min(part, l.lessees[member].want)
-		}
-		left -= w
-	}
-	return l.lessees[member].want
+	return m.endpoint.Self()
 }
+
+func (m *Manager) request(ctx context.Context, origin string, demand float64) (grant, error) {
+	g, err := leaseMethod.Call(ctx, m.endpoint, m.coordinator(origin), leaseRequest{origin, m.endpoint.Self(), m.rate, demand})
+	if err == nil && (!inRange(g.BytesPerSecond, m.rate) || g.TTL <= 0 || g.TTL > leaseTTL) {
+		err = errors.New("malformed lease")
+	}
+	return g, err
+}
+
+func (m *Manager) serveLease(_ context.Context, req leaseRequest) (grant, error) {
+	if !inRange(req.Rate, math.MaxInt64) || !inRange(req.Demand, math.MaxInt64) ||
+		len(req.Origin) > chunk.MaxOriginBytes || len(req.Member) > ring.MaxIDBytes {
+		return grant{}, errors.New("malformed lease request")
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.ledgers[req.Origin]
+	if m.coordinator(req.Origin) != m.endpoint.Self() || l == nil && len(m.ledgers) >= maxLedgers {
+		return grant{TTL: shortTTL}, nil // the member retries shortly
+	}
+	if l == nil {
+		l = new(ledger)
+		m.ledgers[req.Origin] = l
+	}
+	return l.request(time.Now(), req.Rate, req.Member, req.Demand, m.table().Len()), nil
+}
+
+// inRange reports whether 0 <= rate <= limit. It is false for NaN.
+func inRange(rate, limit float64) bool { return rate >= 0 && rate <= limit }

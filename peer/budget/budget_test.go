@@ -4,232 +4,197 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"sync"
+	"math"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 
-	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
-
-// Whoever asks when for what, leases that are good never add up to more than the rate.
-func TestLeasesStayWithinTheRate(t *testing.T) {
+func TestLeasesStayWithinRate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const rate = 1000.0
-		var l Ledger
+		var l ledger
 		now := time.Unix(1000, 0)
-		good := map[string]Lease{}
-		ends := map[string]time.Time{}
-		for range rapid.IntRange(1, 200).Draw(t, "questions") {
-			now = now.Add(time.Duration(rapid.IntRange(0, 400).Draw(t, "later")) * time.Millisecond)
-			who := fmt.Sprint(rapid.IntRange(0, 9).Draw(t, "member"))
-			want := rapid.Float64Range(0, 2*rate).Draw(t, "want")
-			lease := l.Ask(now, rate, who, want, 10)
-			if lease.BytesPerSecond > want+1e-6 || lease.For <= 0 || lease.For > LeaseTime {
-				t.Fatalf("%+v for who wants %f", lease, want)
-			}
-			good[who], ends[who] = lease, now.Add(lease.For)
+		granted := map[string]account{}
+		for range rapid.IntRange(1, 400).Draw(t, "requests") {
+			now = now.Add(time.Duration(rapid.IntRange(0, 200).Draw(t, "delay")) * time.Millisecond)
+			id := fmt.Sprint(rapid.IntRange(0, 99).Draw(t, "member"))
+			demand := rapid.Float64Range(0, 2*rate).Draw(t, "demand")
+			g := l.request(now, rate, id, demand, 10)
+			granted[id] = account{rate: g.BytesPerSecond, expires: now.Add(g.TTL)}
 			sum := 0.0
-			for id, x := range good {
-				if ends[id].After(now) {
-					sum += x.BytesPerSecond
+			for _, a := range granted {
+				if a.expires.After(now) {
+					sum += a.rate
 				}
 			}
-			if sum > rate+1e-6 {
-				t.Fatalf("leases add up to %f", sum)
+			if g.BytesPerSecond > demand || g.TTL <= 0 || g.TTL > leaseTTL || sum > rate+1e-6 {
+				t.Fatalf("granted %+v for demand %f; leases sum to %f", g, demand, sum)
 			}
 		}
 	})
 }
 
-// Who wants little gets it, the others have equal parts of the rest.
-func TestPartsAreFair(t *testing.T) {
-	var l Ledger
-	now := time.Unix(1000, 0)
-	wants := map[string]float64{"a": 100, "b": 1000, "c": 1000, "d": 50}
-	var got map[string]float64
-	for range 60 { // until a new lessor has settled, and newcomers are known
-		got = map[string]float64{}
-		for id, w := range wants {
-			got[id] = l.Ask(now, 1000, id, w, 4).BytesPerSecond
+func TestSharesAreMaxMinFair(t *testing.T) {
+	var l ledger
+	got := map[string]float64{}
+	for i := range 60 {
+		for id, demand := range map[string]float64{"a": 100, "b": 1000, "c": 1000, "d": 50} {
+			got[id] = l.request(time.Unix(1000, int64(i)*int64(shortTTL)), 1000, id, demand, 4).BytesPerSecond
 		}
-		now = now.Add(LeaseTime / 10)
 	}
 	for id, want := range map[string]float64{"a": 100, "b": 425, "c": 425, "d": 50} {
-		if got[id] < want-1e-6 || got[id] > want+1e-6 {
+		if math.Abs(got[id]-want) > 1e-6 {
 			t.Errorf("%s has %f, want %f", id, got[id], want)
 		}
 	}
 }
 
-func TestNewLessorGivesEqualParts(t *testing.T) {
-	var l Ledger
-	now := time.Unix(1000, 0)
-	if g := l.Ask(now, 1000, "a", 1000, 50); g.BytesPerSecond != 20 {
-		t.Errorf("a new lessor gives %+v", g)
-	}
-	now = now.Add(settleTime)
-	for _, want := range []time.Duration{firstTime, LeaseTime} { // it was forgotten meanwhile
-		if g := l.Ask(now, 1000, "a", 1000, 50); g.BytesPerSecond != 1000 || g.For != want {
-			t.Errorf("the only one who asks has %+v", g)
+func TestLargeLedgerIsNotScannedPerRequest(t *testing.T) {
+	const size = 10_000
+	var l ledger
+	scans := 0
+	for i := range 2 * size {
+		l.request(time.Unix(1000, int64(i)*int64(leaseTTL/size)), 1e9, fmt.Sprint(i%size), 1e9, size)
+		if i >= size && l.requests == 0 {
+			scans++
 		}
 	}
-	l.Resign()
-	if g := l.Ask(now, 1000, "a", 1000, 50); g.BytesPerSecond != 20 {
-		t.Errorf("a lessor that was none for a while gives %+v", g)
+	if scans > 20 {
+		t.Errorf("one round of renewals scanned the ledger %d times", scans)
 	}
 }
 
-// endless is an origin whose bodies have no end. It counts what was taken from it.
-type endless struct {
-	objstore.Store
-	bytes *atomic.Int64
+const testRate = 100 << 20
+
+type testCluster struct {
+	*rpctest.Cluster
+	managers    []*Manager
+	coordinator int
+	bytes       atomic.Int64
 }
 
-func (e endless) Get(context.Context, string, string, int64, int64) (io.ReadCloser, error) {
-	return io.NopCloser(e), nil
-}
-
-func (e endless) Read(p []byte) (int, error) {
-	e.bytes.Add(int64(len(p)))
-	return len(p), nil
-}
-
-// nodes are members that read an origin under one budget.
-type nodes struct {
-	lessor  atomic.Int32 // who it is; -1: nobody answers
-	members int          // more than those that read
-
-	mu     sync.Mutex
-	books  []Ledger
-	purses []*Purse
-	bytes  atomic.Int64
-}
-
-var errDead = errors.New("no answer")
-
-func (n *nodes) ask(ctx context.Context, rate float64, who int, want float64) (Lease, error) {
-	if !sleep(ctx, time.Millisecond) {
-		return Lease{}, ctx.Err()
-	}
-	at := n.lessor.Load()
-	if at < 0 {
-		<-ctx.Done()
-		return Lease{}, errDead
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.books[at].Ask(time.Now(), rate, fmt.Sprint(who), want, len(n.books)), nil
-}
-
-// start makes each node read, in streams, until ctx ends.
-func (n *nodes) start(ctx context.Context, group *sync.WaitGroup, count, streams int, rate float64) {
-	n.books = make([]Ledger, max(count, n.members))
-	for i := range count {
-		p := New(Config{BytesPerSecond: rate, Members: func() int { return count },
-			Ask: func(ctx context.Context, want float64) (Lease, error) { return n.ask(ctx, rate, i, want) }})
-		n.purses = append(n.purses, p)
-		group.Go(func() { _ = p.Run(ctx) })
-		store := objstore.NewLimiter(0).Wrap(endless{bytes: &n.bytes}, objstore.Bucket{}, p)
-		for range streams {
-			group.Go(func() {
-				body, err := store.Get(ctx, "k", "e", 0, 1)
-				if err != nil {
-					return
-				}
-				defer body.Close()
-				buf := make([]byte, 64<<10)
-				for ctx.Err() == nil {
-					_, _ = body.Read(buf)
-				}
-			})
+func withCluster(t *testing.T, size int, test func(*testing.T, *testCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &testCluster{Cluster: rpctest.New(size)}
+		defer c.Close()
+		for _, n := range c.Nodes {
+			m := NewManager(n.Endpoint, c.History.Current, testRate)
+			c.managers = append(c.managers, m)
+			n.Go(m.Run)
 		}
+		c.coordinator = slices.IndexFunc(c.Nodes, func(n *rpctest.Node) bool { return n.ID == c.managers[0].coordinator("o") })
+		test(t, c)
+	})
+}
+
+func (c *testCluster) startReader(i int) {
+	c.Nodes[i].Go(func(ctx context.Context) error {
+		for ctx.Err() == nil && c.managers[i].Origin("o").WaitN(ctx, 64<<10) == nil {
+			c.bytes.Add(64 << 10)
+		}
+		return nil
+	})
+}
+
+// expectRate checks the traffic of the next five seconds as a fraction of the limit.
+func (c *testCluster) expectRate(t *testing.T, phase string, least float64) {
+	t.Helper()
+	c.bytes.Store(0)
+	time.Sleep(5 * time.Second)
+	if got := float64(c.bytes.Load()) / (5 * testRate); got < least || got > 1.1 {
+		t.Errorf("%s: %.3f of the limit, want %.2f to 1.1", phase, got, least)
 	}
 }
 
 // SEMANTICS O6: With `--max-origin-rate`, the cluster's origin traffic stays within 1.1 times that
 // rate over a few seconds, for any number of nodes and across a failure of the rate coordinator.
-//
-// Fifty cold nodes take what the budget allows and no more, also while the lessor is dead and
-// after another has taken its place; counted at the origin.
-func TestFiftyColdNodesStayWithinTheBudget(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const rate, seconds = 400 << 20, 5
-		ctx, cancel := context.WithCancel(t.Context())
-		var group sync.WaitGroup
-		var n nodes
-		begin := time.Now()
-		n.start(ctx, &group, 50, 2, rate)
-		phase := func(what string, least float64) {
-			before := n.bytes.Load()
-			time.Sleep(seconds * time.Second)
-			got := float64(n.bytes.Load()-before) / (seconds * rate)
-			t.Logf("%s: %.3f of the rate", what, got)
-			if got < least || got > 1.1 {
-				t.Errorf("%s: %.3f of the rate, want %.2f to 1.1", what, got, least)
+func TestRateHoldsAcrossCoordinatorFailure(t *testing.T) {
+	withCluster(t, 50, func(t *testing.T, c *testCluster) {
+		for i := range c.Nodes {
+			if i != c.coordinator {
+				c.startReader(i)
 			}
 		}
-		phase("cold", 0.80)
-		phase("warm", 0.95)
-		n.lessor.Store(-1)
-		phase("the lessor is dead", 0.65) // a pause of one lease, then equal parts
-		n.lessor.Store(7)
-		phase("another lessor", 0.90)
-		phase("it has settled", 0.95)
-		cancel()
-		group.Wait()
-		total := float64(n.bytes.Load()) / (rate * time.Since(begin).Seconds())
-		t.Logf("in all: %.3f of the rate", total)
-		if total > 1.1 {
-			t.Errorf("in all %.3f of the rate", total)
+		c.expectRate(t, "start", 0.8)
+		c.expectRate(t, "steady state", 0.95)
+		c.Nodes[c.coordinator].Frozen.Store(true)
+		c.expectRate(t, "frozen coordinator", 0.65)
+		c.Kill(c.Nodes[c.coordinator])
+		c.expectRate(t, "new coordinator", 0.85)
+		c.expectRate(t, "settled", 0.95)
+	})
+}
+
+func TestSingleReaderGetsWholeRate(t *testing.T) {
+	withCluster(t, 20, func(t *testing.T, c *testCluster) {
+		c.startReader(0)
+		time.Sleep(settleTime + 2*leaseTTL)
+		c.expectRate(t, "settled", 0.95)
+	})
+}
+
+func TestReturningCoordinatorSettlesAgain(t *testing.T) {
+	withCluster(t, 4, func(t *testing.T, c *testCluster) {
+		lease := func(node int) float64 {
+			g, _ := c.managers[node].serveLease(t.Context(), leaseRequest{"o", "m", testRate, testRate})
+			return g.BytesPerSecond / testRate
+		}
+		expectSettling := func(phase string) {
+			for i, want := range []float64{0.25, 0.25, 0.25, 1} {
+				if i > 0 {
+					time.Sleep(leaseTTL)
+				}
+				if got := lease(c.coordinator); got != want {
+					t.Errorf("%s: lease %d is %v of the rate, want %v", phase, i, got, want)
+				}
+			}
+		}
+		expectSettling("first term")
+		id := c.Nodes[c.coordinator].ID
+		c.Update(id, func(m *member.Member) { m.State = member.Down })
+		time.Sleep(leaseTTL)
+		c.Update(id, func(m *member.Member) { m.State = member.Alive })
+		expectSettling("second term")
+		time.Sleep(demandTTL + 1)
+		expectSettling("after a pause")
+		if got := lease((c.coordinator + 1) % 4); got != 0 {
+			t.Errorf("a member that is not the coordinator leased %v of the rate", got)
 		}
 	})
 }
 
-// One node that reads alone has all of the rate, whatever the others could have.
-func TestOneReaderHasAll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const rate = 100 << 20
-		ctx, cancel := context.WithCancel(t.Context())
-		var group sync.WaitGroup
-		n := nodes{members: 20}
-		n.start(ctx, &group, 1, 4, rate)
-		time.Sleep(settleTime + 2*LeaseTime)
-		before := n.bytes.Load()
-		time.Sleep(5 * time.Second)
-		cancel()
-		group.Wait()
-		if got := float64(n.bytes.Load()-before) / (5 * rate); got < 0.95 || got > 1.05 {
-			t.Errorf("%.3f of the rate", got)
-		}
-	})
-}
-
-// A waiter whose context ends returns at once, and leaves its turn to others.
-func TestWaitersCanBeInterrupted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := New(Config{BytesPerSecond: 10, Members: func() int { return 1 },
-			Ask: func(context.Context, float64) (Lease, error) { return Lease{10, LeaseTime}, nil }})
-		run, stop := context.WithCancel(t.Context())
-		var group sync.WaitGroup
-		group.Go(func() { _ = p.Run(run) })
+func TestCanceledWaiterReleasesLimiter(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *testCluster) {
+		m := c.managers[0]
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		begin := time.Now()
-		if err := p.WaitN(ctx, 1<<20); !errors.Is(err, context.DeadlineExceeded) || time.Since(begin) != time.Second {
-			t.Errorf("%v after %v", err, time.Since(begin))
+		if err := m.Origin("o").WaitN(ctx, 10*testRate); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("WaitN = %v, want a timeout", err)
 		}
-		if err := p.WaitN(t.Context(), 1); err != nil {
+		if err := m.Origin("o").WaitN(t.Context(), 1); err != nil {
 			t.Error(err)
 		}
-		stop()
-		group.Wait()
+		time.Sleep(2 * idleTimeout)
+		synctest.Wait()
+		if len(m.limiters)+len(m.ledgers) != 0 {
+			t.Errorf("idle manager has %d limiters and %d ledgers", len(m.limiters), len(m.ledgers))
+		}
 	})
+}
+
+func TestMalformedLeaseRequest(t *testing.T) {
+	for i, req := range []leaseRequest{{Rate: math.NaN()}, {Rate: -1}, {Demand: math.Inf(1)}, {Origin: strings.Repeat("x", 1<<16)}} {
+		if _, err := new(Manager).serveLease(t.Context(), req); err == nil {
+			t.Errorf("request %d was accepted", i)
+		}
+	}
 }

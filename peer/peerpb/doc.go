@@ -3,4 +3,4 @@
 // and what the answers mean is said in package peer, of which it is a part.
 package peerpb
 
-//go:generate sh -c "protoc --go_out=. --go_opt=paths=source_relative --go-grpc_out=. --go-grpc_opt=paths=source_relative peer.proto work.proto tars.proto"
+//go:generate sh -c "protoc --go_out=. --go_opt=paths=source_relative --go-grpc_out=. --go-grpc_opt=paths=source_relative peer.proto rpc.proto tars.proto"

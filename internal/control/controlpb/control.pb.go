@@ -1113,110 +1113,6 @@ func (x *Failure) GetClass() string {
 	return ""
 }
 
-type PinRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
-	TtlNs         int64                  `protobuf:"varint,2,opt,name=ttl_ns,json=ttlNs,proto3" json:"ttl_ns,omitempty"` // 0 takes the pin back
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PinRequest) Reset() {
-	*x = PinRequest{}
-	mi := &file_control_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PinRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PinRequest) ProtoMessage() {}
-
-func (x *PinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PinRequest.ProtoReflect.Descriptor instead.
-func (*PinRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *PinRequest) GetUri() string {
-	if x != nil {
-		return x.Uri
-	}
-	return ""
-}
-
-func (x *PinRequest) GetTtlNs() int64 {
-	if x != nil {
-		return x.TtlNs
-	}
-	return 0
-}
-
-type PinReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Objects       int64                  `protobuf:"varint,1,opt,name=objects,proto3" json:"objects,omitempty"`
-	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *PinReply) Reset() {
-	*x = PinReply{}
-	mi := &file_control_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *PinReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*PinReply) ProtoMessage() {}
-
-func (x *PinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use PinReply.ProtoReflect.Descriptor instead.
-func (*PinReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *PinReply) GetObjects() int64 {
-	if x != nil {
-		return x.Objects
-	}
-	return 0
-}
-
-func (x *PinReply) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
 type DrainRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1225,7 +1121,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1237,7 +1133,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1250,7 +1146,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{23}
+	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
 // DrainReply tells how far the node is in handing on what it holds.
@@ -1265,7 +1161,7 @@ type DrainReply struct {
 
 func (x *DrainReply) Reset() {
 	*x = DrainReply{}
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1173,7 @@ func (x *DrainReply) String() string {
 func (*DrainReply) ProtoMessage() {}
 
 func (x *DrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1186,7 @@ func (x *DrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainReply.ProtoReflect.Descriptor instead.
 func (*DrainReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{24}
+	return file_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DrainReply) GetDoneBytes() int64 {
@@ -1394,14 +1290,7 @@ const file_control_proto_rawDesc = "" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x1f\n" +
 	"\aFailure\x12\x14\n" +
-	"\x05class\x18\x01 \x01(\tR\x05class\"5\n" +
-	"\n" +
-	"PinRequest\x12\x10\n" +
-	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x15\n" +
-	"\x06ttl_ns\x18\x02 \x01(\x03R\x05ttlNs\":\n" +
-	"\bPinReply\x12\x18\n" +
-	"\aobjects\x18\x01 \x01(\x03R\aobjects\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"\x0e\n" +
+	"\x05class\x18\x01 \x01(\tR\x05class\"\x0e\n" +
 	"\fDrainRequest\"o\n" +
 	"\n" +
 	"DrainReply\x12\x1d\n" +
@@ -1409,7 +1298,7 @@ const file_control_proto_rawDesc = "" +
 	"done_bytes\x18\x01 \x01(\x03R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
 	"totalBytes\x12!\n" +
-	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes2\x80\a\n" +
+	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes2\xb7\x06\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
@@ -1419,8 +1308,7 @@ const file_control_proto_rawDesc = "" +
 	"\aRefresh\x12$.shardwell.control.v1.RefreshRequest\x1a\".shardwell.control.v1.RefreshReply\x12L\n" +
 	"\x04List\x12!.shardwell.control.v1.ListRequest\x1a\x1f.shardwell.control.v1.ListReply0\x01\x12L\n" +
 	"\x04Read\x12!.shardwell.control.v1.ReadRequest\x1a\x1f.shardwell.control.v1.ReadReply0\x01\x12S\n" +
-	"\aVersion\x12$.shardwell.control.v1.VersionRequest\x1a\".shardwell.control.v1.VersionReply\x12G\n" +
-	"\x03Pin\x12 .shardwell.control.v1.PinRequest\x1a\x1e.shardwell.control.v1.PinReply\x12O\n" +
+	"\aVersion\x12$.shardwell.control.v1.VersionRequest\x1a\".shardwell.control.v1.VersionReply\x12O\n" +
 	"\x05Drain\x12\".shardwell.control.v1.DrainRequest\x1a .shardwell.control.v1.DrainReply0\x01B;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
 
 var (
@@ -1435,7 +1323,7 @@ func file_control_proto_rawDescGZIP() []byte {
 	return file_control_proto_rawDescData
 }
 
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_control_proto_goTypes = []any{
 	(*MountRequest)(nil),   // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),    // 1: shardwell.control.v1.Credentials
@@ -1458,21 +1346,19 @@ var file_control_proto_goTypes = []any{
 	(*VersionRequest)(nil), // 18: shardwell.control.v1.VersionRequest
 	(*VersionReply)(nil),   // 19: shardwell.control.v1.VersionReply
 	(*Failure)(nil),        // 20: shardwell.control.v1.Failure
-	(*PinRequest)(nil),     // 21: shardwell.control.v1.PinRequest
-	(*PinReply)(nil),       // 22: shardwell.control.v1.PinReply
-	(*DrainRequest)(nil),   // 23: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),     // 24: shardwell.control.v1.DrainReply
-	nil,                    // 25: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                    // 26: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                    // 27: shardwell.control.v1.ReadRequest.OptionsEntry
+	(*DrainRequest)(nil),   // 21: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),     // 22: shardwell.control.v1.DrainReply
+	nil,                    // 23: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                    // 24: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                    // 25: shardwell.control.v1.ReadRequest.OptionsEntry
 }
 var file_control_proto_depIdxs = []int32{
-	25, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	23, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	26, // 2: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	24, // 2: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
 	1,  // 3: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	15, // 4: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	27, // 5: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	25, // 5: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
 	1,  // 6: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	0,  // 7: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
 	3,  // 8: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
@@ -1483,21 +1369,19 @@ var file_control_proto_depIdxs = []int32{
 	13, // 13: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
 	16, // 14: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
 	18, // 15: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	21, // 16: shardwell.control.v1.Control.Pin:input_type -> shardwell.control.v1.PinRequest
-	23, // 17: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	2,  // 18: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 19: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 20: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 21: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 22: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	12, // 23: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	14, // 24: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	17, // 25: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	19, // 26: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	22, // 27: shardwell.control.v1.Control.Pin:output_type -> shardwell.control.v1.PinReply
-	24, // 28: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	18, // [18:29] is the sub-list for method output_type
-	7,  // [7:18] is the sub-list for method input_type
+	21, // 16: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	2,  // 17: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 18: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 19: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 20: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 21: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	12, // 22: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	14, // 23: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	17, // 24: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	19, // 25: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	22, // 26: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	17, // [17:27] is the sub-list for method output_type
+	7,  // [7:17] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -1514,7 +1398,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

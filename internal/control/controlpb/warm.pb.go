@@ -24,8 +24,8 @@ const (
 type WarmRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Spec          []byte                 `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
-	Look          string                 `protobuf:"bytes,2,opt,name=look,proto3" json:"look,omitempty"` // of Look: plan, check or evict
-	List          []byte                 `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"` // a part of the compressed list of names
+	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // for Apply: plan, check, unpin or evict
+	List          []byte                 `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"`     // a part of the compressed list of names
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -67,9 +67,9 @@ func (x *WarmRequest) GetSpec() []byte {
 	return nil
 }
 
-func (x *WarmRequest) GetLook() string {
+func (x *WarmRequest) GetAction() string {
 	if x != nil {
-		return x.Look
+		return x.Action
 	}
 	return ""
 }
@@ -293,27 +293,27 @@ func (*WarmCanceled) Descriptor() ([]byte, []int) {
 	return file_warm_proto_rawDescGZIP(), []int{5}
 }
 
-type WarmFound struct {
+type WarmEvents struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Found         [][]byte               `protobuf:"bytes,1,rep,name=found,proto3" json:"found,omitempty"`
+	Events        [][]byte               `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *WarmFound) Reset() {
-	*x = WarmFound{}
+func (x *WarmEvents) Reset() {
+	*x = WarmEvents{}
 	mi := &file_warm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *WarmFound) String() string {
+func (x *WarmEvents) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*WarmFound) ProtoMessage() {}
+func (*WarmEvents) ProtoMessage() {}
 
-func (x *WarmFound) ProtoReflect() protoreflect.Message {
+func (x *WarmEvents) ProtoReflect() protoreflect.Message {
 	mi := &file_warm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -325,14 +325,14 @@ func (x *WarmFound) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use WarmFound.ProtoReflect.Descriptor instead.
-func (*WarmFound) Descriptor() ([]byte, []int) {
+// Deprecated: Use WarmEvents.ProtoReflect.Descriptor instead.
+func (*WarmEvents) Descriptor() ([]byte, []int) {
 	return file_warm_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *WarmFound) GetFound() [][]byte {
+func (x *WarmEvents) GetEvents() [][]byte {
 	if x != nil {
-		return x.Found
+		return x.Events
 	}
 	return nil
 }
@@ -342,10 +342,10 @@ var File_warm_proto protoreflect.FileDescriptor
 const file_warm_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"warm.proto\x12\x14shardwell.control.v1\"I\n" +
+	"warm.proto\x12\x14shardwell.control.v1\"M\n" +
 	"\vWarmRequest\x12\x12\n" +
-	"\x04spec\x18\x01 \x01(\fR\x04spec\x12\x12\n" +
-	"\x04look\x18\x02 \x01(\tR\x04look\x12\x12\n" +
+	"\x04spec\x18\x01 \x01(\fR\x04spec\x12\x16\n" +
+	"\x06action\x18\x02 \x01(\tR\x06action\x12\x12\n" +
 	"\x04list\x18\x03 \x01(\fR\x04list\"9\n" +
 	"\aWarmJob\x12\x16\n" +
 	"\x06record\x18\x01 \x01(\fR\x06record\x12\x16\n" +
@@ -355,15 +355,16 @@ const file_warm_proto_rawDesc = "" +
 	"\x0fWarmJobsRequest\"$\n" +
 	"\bWarmJobs\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\fR\arecords\"\x0e\n" +
-	"\fWarmCanceled\"!\n" +
-	"\tWarmFound\x12\x14\n" +
-	"\x05found\x18\x01 \x03(\fR\x05found2\x87\x03\n" +
+	"\fWarmCanceled\"$\n" +
+	"\n" +
+	"WarmEvents\x12\x16\n" +
+	"\x06events\x18\x01 \x03(\fR\x06events2\x89\x03\n" +
 	"\x04Warm\x12K\n" +
 	"\x05Start\x12!.shardwell.control.v1.WarmRequest\x1a\x1d.shardwell.control.v1.WarmJob(\x01\x12G\n" +
 	"\x06Follow\x12\x1c.shardwell.control.v1.WarmID\x1a\x1d.shardwell.control.v1.WarmJob0\x01\x12M\n" +
 	"\x04Jobs\x12%.shardwell.control.v1.WarmJobsRequest\x1a\x1e.shardwell.control.v1.WarmJobs\x12J\n" +
-	"\x06Cancel\x12\x1c.shardwell.control.v1.WarmID\x1a\".shardwell.control.v1.WarmCanceled\x12N\n" +
-	"\x04Look\x12!.shardwell.control.v1.WarmRequest\x1a\x1f.shardwell.control.v1.WarmFound(\x010\x01B;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
+	"\x06Cancel\x12\x1c.shardwell.control.v1.WarmID\x1a\".shardwell.control.v1.WarmCanceled\x12P\n" +
+	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01B;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
 
 var (
 	file_warm_proto_rawDescOnce sync.Once
@@ -385,19 +386,19 @@ var file_warm_proto_goTypes = []any{
 	(*WarmJobsRequest)(nil), // 3: shardwell.control.v1.WarmJobsRequest
 	(*WarmJobs)(nil),        // 4: shardwell.control.v1.WarmJobs
 	(*WarmCanceled)(nil),    // 5: shardwell.control.v1.WarmCanceled
-	(*WarmFound)(nil),       // 6: shardwell.control.v1.WarmFound
+	(*WarmEvents)(nil),      // 6: shardwell.control.v1.WarmEvents
 }
 var file_warm_proto_depIdxs = []int32{
 	0, // 0: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
 	2, // 1: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
 	3, // 2: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
 	2, // 3: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
-	0, // 4: shardwell.control.v1.Warm.Look:input_type -> shardwell.control.v1.WarmRequest
+	0, // 4: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
 	1, // 5: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
 	1, // 6: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
 	4, // 7: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
 	5, // 8: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
-	6, // 9: shardwell.control.v1.Warm.Look:output_type -> shardwell.control.v1.WarmFound
+	6, // 9: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
 	5, // [5:10] is the sub-list for method output_type
 	0, // [0:5] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name

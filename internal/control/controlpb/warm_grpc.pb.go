@@ -23,22 +23,22 @@ const (
 	Warm_Follow_FullMethodName = "/shardwell.control.v1.Warm/Follow"
 	Warm_Jobs_FullMethodName   = "/shardwell.control.v1.Warm/Jobs"
 	Warm_Cancel_FullMethodName = "/shardwell.control.v1.Warm/Cancel"
-	Warm_Look_FullMethodName   = "/shardwell.control.v1.Warm/Look"
+	Warm_Apply_FullMethodName  = "/shardwell.control.v1.Warm/Apply"
 )
 
 // WarmClient is the client API for Warm service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Warm is what commands ask about warm-ups. Documents are JSON, as `shardwell warm --json` has them.
+// Warm manages warm-ups. Specs, records and events are the JSON forms of internal/warm types.
 type WarmClient interface {
-	// Start begins or joins a job. The first message has the spec, the others parts of the list.
+	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
 	Start(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[WarmRequest, WarmJob], error)
 	Follow(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WarmJob], error)
 	Jobs(ctx context.Context, in *WarmJobsRequest, opts ...grpc.CallOption) (*WarmJobs, error)
 	Cancel(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (*WarmCanceled, error)
-	// Look is as Start, without a job.
-	Look(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmFound], error)
+	// Apply performs an action that needs no job. Its requests are like those of Start.
+	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmEvents], error)
 }
 
 type warmClient struct {
@@ -101,32 +101,32 @@ func (c *warmClient) Cancel(ctx context.Context, in *WarmID, opts ...grpc.CallOp
 	return out, nil
 }
 
-func (c *warmClient) Look(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmFound], error) {
+func (c *warmClient) Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmEvents], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[2], Warm_Look_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[2], Warm_Apply_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
-	x := &grpc.GenericClientStream[WarmRequest, WarmFound]{ClientStream: stream}
+	x := &grpc.GenericClientStream[WarmRequest, WarmEvents]{ClientStream: stream}
 	return x, nil
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_LookClient = grpc.BidiStreamingClient[WarmRequest, WarmFound]
+type Warm_ApplyClient = grpc.BidiStreamingClient[WarmRequest, WarmEvents]
 
 // WarmServer is the server API for Warm service.
 // All implementations must embed UnimplementedWarmServer
 // for forward compatibility.
 //
-// Warm is what commands ask about warm-ups. Documents are JSON, as `shardwell warm --json` has them.
+// Warm manages warm-ups. Specs, records and events are the JSON forms of internal/warm types.
 type WarmServer interface {
-	// Start begins or joins a job. The first message has the spec, the others parts of the list.
+	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
 	Start(grpc.ClientStreamingServer[WarmRequest, WarmJob]) error
 	Follow(*WarmID, grpc.ServerStreamingServer[WarmJob]) error
 	Jobs(context.Context, *WarmJobsRequest) (*WarmJobs, error)
 	Cancel(context.Context, *WarmID) (*WarmCanceled, error)
-	// Look is as Start, without a job.
-	Look(grpc.BidiStreamingServer[WarmRequest, WarmFound]) error
+	// Apply performs an action that needs no job. Its requests are like those of Start.
+	Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error
 	mustEmbedUnimplementedWarmServer()
 }
 
@@ -149,8 +149,8 @@ func (UnimplementedWarmServer) Jobs(context.Context, *WarmJobsRequest) (*WarmJob
 func (UnimplementedWarmServer) Cancel(context.Context, *WarmID) (*WarmCanceled, error) {
 	return nil, status.Error(codes.Unimplemented, "method Cancel not implemented")
 }
-func (UnimplementedWarmServer) Look(grpc.BidiStreamingServer[WarmRequest, WarmFound]) error {
-	return status.Error(codes.Unimplemented, "method Look not implemented")
+func (UnimplementedWarmServer) Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error {
+	return status.Error(codes.Unimplemented, "method Apply not implemented")
 }
 func (UnimplementedWarmServer) mustEmbedUnimplementedWarmServer() {}
 func (UnimplementedWarmServer) testEmbeddedByValue()              {}
@@ -227,12 +227,12 @@ func _Warm_Cancel_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Warm_Look_Handler(srv interface{}, stream grpc.ServerStream) error {
-	return srv.(WarmServer).Look(&grpc.GenericServerStream[WarmRequest, WarmFound]{ServerStream: stream})
+func _Warm_Apply_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(WarmServer).Apply(&grpc.GenericServerStream[WarmRequest, WarmEvents]{ServerStream: stream})
 }
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
-type Warm_LookServer = grpc.BidiStreamingServer[WarmRequest, WarmFound]
+type Warm_ApplyServer = grpc.BidiStreamingServer[WarmRequest, WarmEvents]
 
 // Warm_ServiceDesc is the grpc.ServiceDesc for Warm service.
 // It's only intended for direct use with grpc.RegisterService,
@@ -262,8 +262,8 @@ var Warm_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 		{
-			StreamName:    "Look",
-			Handler:       _Warm_Look_Handler,
+			StreamName:    "Apply",
+			Handler:       _Warm_Apply_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
 		},

@@ -1,0 +1,274 @@
+package dataset_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/datasettest"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+type cluster = datasettest.Cluster
+
+func withCluster(t *testing.T, size int, test func(*testing.T, *cluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := datasettest.New(size)
+		defer c.Close()
+		time.Sleep(5 * time.Second)
+		test(t, c)
+	})
+}
+
+func prefix(p string) evict.Dataset {
+	return evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: p}
+}
+
+func object(key string) chunk.Object { return chunk.Object{Origin: "https://o", Bucket: "b", Key: key} }
+
+func expectClass(t *testing.T, nodes []*datasettest.Node, key string, want evict.Class) {
+	t.Helper()
+	for _, n := range nodes {
+		if got, _ := n.Policy.Classify(object(key), chunk.ObjectID{}); got != want {
+			t.Fatalf("%s: %q is %v, want %v", n.ID, key, got, want)
+		}
+	}
+}
+
+func pin(t *testing.T, n *datasettest.Node, p string, bytes int64) error {
+	return n.Policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix(p), Bytes: bytes}}, time.Hour, 100)
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
+	withCluster(t, 10, func(t *testing.T, c *cluster) {
+		claim := dataset.Claim{Dataset: prefix("a/")}
+		first := c.Nodes[0].Policy.Registry.Claim(t.Context(), claim)
+		second := c.Nodes[1].Policy.Registry.Claim(t.Context(), claim)
+		c.Nodes[9].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("crashed/")})
+		c.Kill(c.Nodes[9].Node)
+		first()
+		for range gossip.LeaseTTL/time.Second + 5 {
+			time.Sleep(time.Second)
+			expectClass(t, c.Nodes[:9], "a/x", evict.Protected)
+		}
+		expectClass(t, c.Nodes[:9], "crashed/x", evict.Idle)
+		second()
+		time.Sleep(dataset.ReleaseDelay)
+		expectClass(t, c.Nodes[:9], "a/x", evict.Idle)
+	})
+}
+
+// SEMANTICS K9: A mount's quota and cache policy never reduce what is cached for another mount,
+// `get`, a warm-up or a pin.
+func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
+	for _, attack := range []dataset.Claim{{QuotaBytes: 1}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
+		withCluster(t, 1, func(t *testing.T, c *cluster) {
+			policy, registry := c.Nodes[0].Policy, c.Nodes[0].Policy.Registry
+			attack.Dataset = prefix("")
+			registry.Claim(t.Context(), attack,
+				dataset.Claim{Dataset: prefix("node/")},
+				dataset.Claim{Dataset: prefix("tenant/"), Tenant: "y"},
+				dataset.Claim{Dataset: prefix("quota/"), Tenant: "y", QuotaBytes: 15},
+				dataset.Claim{Dataset: prefix("job/"), Job: "j"})
+			check(t, pin(t, c.Nodes[0], "pin/", 1))
+			registry.Exempt(t.Context(), object("get/x"))
+			cached := func(key string) bool {
+				class, _ := policy.Classify(object(key), chunk.ObjectID{})
+				return class > evict.Idle && policy.Admits(object(key), chunk.ObjectID{}, 10)
+			}
+			for _, key := range []string{"node/x", "tenant/x", "quota/x", "job/x", "pin/x", "get/x"} {
+				if _, rotates := policy.Rotates(object(key)); !cached(key) || rotates {
+					t.Errorf("%+v restricts %s", attack, key)
+				}
+			}
+			if cached("own/x") || cached("quota/y") {
+				t.Errorf("%+v: a mount's own limit was not enforced", attack)
+			}
+		})
+	}
+}
+
+func TestTenantsCannotFillTheClaimTable(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		registry := c.Nodes[0].Policy.Registry
+		var flood []dataset.Claim
+		for i := range 5000 {
+			flood = append(flood, dataset.Claim{Dataset: prefix(fmt.Sprint(i, "/")), Tenant: "x"})
+		}
+		registry.Claim(t.Context(), flood...)
+		registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("other/"), Tenant: "y"})
+		expectClass(t, c.Nodes, "other/x", evict.Protected)
+		expectClass(t, c.Nodes, "300/x", evict.Idle)
+	})
+}
+
+// SEMANTICS K2: A pinned dataset has the highest retention priority until the pin expires. A pin
+// that does not fit alongside existing pins is rejected with the sizes involved.
+func TestPins(t *testing.T) {
+	withCluster(t, 2, func(t *testing.T, c *cluster) {
+		check(t, pin(t, c.Nodes[0], "p/", 70))
+		expectClass(t, c.Nodes, "p/x", evict.Pinned)
+		if err, ok := errors.AsType[*evict.PinError](pin(t, c.Nodes[1], "q/", 40)); !ok || err.NeedBytes != 40 || err.FreeBytes != 30 {
+			t.Errorf("oversized pin: %v", err)
+		}
+		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")})
+		expectClass(t, c.Nodes, "p/x", evict.Idle)
+		check(t, pin(t, c.Nodes[0], "q/", 40))
+		time.Sleep(time.Hour + 2*time.Second)
+		expectClass(t, c.Nodes, "q/x", evict.Idle)
+	})
+}
+
+func TestPinsAndReplicationsAreBounded(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		registry := c.Nodes[0].Policy.Registry
+		var pins []dataset.Pin
+		var rules []dataset.Replication
+		for i := range 1025 {
+			pins = append(pins, dataset.Pin{Dataset: prefix(fmt.Sprint(i, "/"))})
+			rules = append(rules, dataset.Replication{Dataset: pins[i].Dataset})
+		}
+		check(t, registry.Pin(t.Context(), pins[1:], time.Hour, 1))
+		check(t, registry.Replicate(t.Context(), rules[1:], time.Hour))
+		if pin(t, c.Nodes[0], "0/", 0) == nil || registry.Replicate(t.Context(), rules[:1], time.Hour) == nil {
+			t.Error("a full table accepted another entry")
+		}
+		check(t, pin(t, c.Nodes[0], "1/", 0))
+		registry.Unpin(t.Context(), []evict.Dataset{prefix("1/")})
+		check(t, pin(t, c.Nodes[0], "0/", 0))
+	})
+}
+
+func TestStateSurvivesRestart(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		state := c.Nodes[0].State
+		restart := func() {
+			c.Nodes[0].Stop()
+			time.Sleep(2 * gossip.LeaseTTL)
+			c.Nodes[0] = c.NewNode(c.Start("n0"), state)
+		}
+		c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted/")})
+		check(t, pin(t, c.Nodes[0], "\xff/", 1))
+		check(t, c.Nodes[0].Policy.Registry.Replicate(t.Context(), []dataset.Replication{{Dataset: prefix("r/"), Replicas: 3}}, time.Hour))
+		restart()
+		expectClass(t, c.Nodes, "mounted/x", evict.Protected)
+		expectClass(t, c.Nodes, "\xff/x", evict.Pinned)
+		if got := c.Nodes[0].Policy.Replicas(object("r/x")); got != 3 {
+			t.Errorf("replicas = %d, want 3", got)
+		}
+		for _, damaged := range []string{"", "{", "\x00\x01"} {
+			check(t, state.WriteState("datasets", []byte(damaged)))
+			restart()
+			expectClass(t, c.Nodes, "\xff/x", evict.Idle)
+		}
+	})
+}
+
+func TestHungDiskDoesNotBlockClaims(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		state := &datasettest.State{Gate: make(chan struct{})}
+		defer close(state.Gate)
+		c.Nodes[0].Stop()
+		c.Nodes[0] = c.NewNode(c.Start("n0"), state)
+		for _, p := range []string{"a/", "b/"} {
+			c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix(p)})
+			expectClass(t, c.Nodes, p, evict.Protected)
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, c *cluster) {
+		start := time.Now()
+		var dropped [3]atomic.Int64 // minutes, plus one
+		for i, ttl := range []time.Duration{0, time.Minute, time.Hour} {
+			n := c.Nodes[i]
+			n.Policy.Stale = dataset.NewStaleVersions(n.Overlay, func() time.Duration { return ttl },
+				func(chunk.ObjectID) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) })
+		}
+		for _, n := range c.Nodes {
+			n.Go(n.Policy.Stale.Run)
+		}
+		c.Nodes[0].Policy.Stale.Add([]chunk.ObjectID{{}})
+		time.Sleep(time.Second)
+		expectClass(t, c.Nodes, "k", evict.Stale)
+		time.Sleep(11 * time.Minute)
+		expectClass(t, c.Nodes, "k", evict.Idle)
+		for i, want := range []int64{0, 1, 10} {
+			if got := dropped[i].Load() - 1; got != want {
+				t.Errorf("n%d dropped the version after %d minutes, want %d", i, got, want)
+			}
+		}
+	})
+}
+
+// SEMANTICS F9: A member that does not respond to `refresh` does not make it fail. That member
+// applies the refresh when it reconnects, if it does so within an hour.
+func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, c *cluster) {
+		var calls [3]atomic.Int64
+		var v *dataset.Invalidator
+		for i, n := range c.Nodes {
+			v = dataset.NewInvalidator(n.Endpoint, n.Overlay, c.Members, func(context.Context, objstore.Bucket, string) (int, error) {
+				return int(calls[i].Add(1)), nil
+			}, slog.New(slog.DiscardHandler))
+			n.Go(v.Run)
+		}
+		c.Nodes[0].Frozen.Store(true)
+		start := time.Now()
+		if count, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/"); count != 1 || err != nil || time.Since(start) > time.Second {
+			t.Errorf("InvalidatePeers = %d, %v after %v", count, err, time.Since(start))
+		}
+		time.Sleep(time.Minute)
+		c.Nodes[0].Frozen.Store(false)
+		time.Sleep(time.Minute)
+		if calls[0].Load() != 1 || calls[1].Load() != 1 {
+			t.Errorf("members invalidated %d and %d times, want once each", calls[0].Load(), calls[1].Load())
+		}
+	})
+}
+
+func TestHoldersSpanRacksAndAreStable(t *testing.T) {
+	for _, racks := range []int{1, 2, 5} {
+		var members []ring.Member
+		for i := range 40 {
+			members = append(members, ring.Member{ID: fmt.Sprint(i), Rack: fmt.Sprint(i % racks)})
+		}
+		table, err := ring.Build(nil, members)
+		check(t, err)
+		for i := range 2000 {
+			key := ring.KeyOfName(fmt.Sprint(i))
+			holders := dataset.Holders(table, key, 3, dataset.Alive)
+			lost := holders[i%3]
+			after := dataset.Holders(table, key, 3, func(m *ring.Member) bool { return m.ID != lost })
+			used := make(map[string]bool)
+			for _, id := range holders {
+				if used[table.Member(id).Rack] = true; id != lost && !slices.Contains(after, id) {
+					t.Fatalf("losing %s changed the holders from %v to %v", lost, holders, after)
+				}
+			}
+			if holders[0] != table.Owner(key).ID || len(used) != min(3, racks) {
+				t.Fatalf("%d racks: holders %v use %d", racks, holders, len(used))
+			}
+		}
+	}
+}

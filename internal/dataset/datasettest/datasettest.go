@@ -1,0 +1,189 @@
+// Package datasettest runs dataset registries on an in-memory cluster with simulated caches. Use it
+// inside a testing/synctest bubble.
+package datasettest
+
+import (
+	"context"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+// The simulated caches use 1 MiB chunks, stripe objects above two chunks and take FetchTime per chunk.
+const (
+	ChunkBytes = 1 << 20
+	FetchTime  = 10 * time.Millisecond
+)
+
+// A Cluster is a set of nodes and a simulated origin.
+type Cluster struct {
+	*rpctest.Cluster
+	Nodes       []*Node
+	Layout      dataset.Layout
+	OriginBytes atomic.Int64
+
+	mu          sync.Mutex // guards the fields below and all stores
+	originError func(chunk.Object) error
+}
+
+// A Node is a member with a running registry. It implements the cache interfaces of the warm and
+// rebalance packages.
+type Node struct {
+	*rpctest.Node
+	Overlay  *gossip.Overlay
+	Policy   *dataset.Policy
+	State    *State
+	Capacity atomic.Int64 // bytes
+	InUse    atomic.Bool  // while set, Evict removes nothing
+
+	cluster *Cluster
+	chunks  map[chunk.Object][]uint32
+	used    int64
+}
+
+// New starts a cluster. The caller must close it.
+func New(size int) *Cluster {
+	c := &Cluster{Cluster: rpctest.New(size), originError: func(chunk.Object) error { return nil }}
+	c.Layout = dataset.Layout{Geometry: chunk.Geometry{ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8}, StripeThreshold: 2 * ChunkBytes, Ring: c.History}
+	for _, n := range c.Cluster.Nodes {
+		c.Nodes = append(c.Nodes, c.NewNode(n, new(State)))
+	}
+	return c
+}
+
+// NewNode starts a registry on a member, with an empty cache.
+func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
+	n := &Node{Node: member, State: state, Overlay: gossip.NewOverlay(member.Endpoint, c.History.Current), cluster: c, chunks: make(map[chunk.Object][]uint32)}
+	n.Capacity.Store(1 << 40)
+	n.Policy = &dataset.Policy{
+		Self: n.ID, Layout: c.Layout,
+		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.Overlay, State: state, OnChange: func() {}, Logger: slog.New(slog.DiscardHandler)}),
+		Stale:    dataset.NewStaleVersions(n.Overlay, func() time.Duration { return 0 }, func(chunk.ObjectID) {}),
+	}
+	n.Go(n.Policy.Registry.Run)
+	return n
+}
+
+// FailOrigin makes origin reads return the result of fail. Calls to fail are serialized.
+func (c *Cluster) FailOrigin(fail func(chunk.Object) error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.originError = fail
+}
+
+// Copies returns the IDs of the live nodes that store a chunk.
+func (c *Cluster) Copies(obj chunk.Object, index uint32) []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.copies(obj, index)
+}
+
+func (c *Cluster) copies(obj chunk.Object, index uint32) (ids []string) {
+	for _, n := range c.Nodes {
+		if m := c.History.Current().Member(n.ID); m != nil && dataset.Alive(m) && slices.Contains(n.chunks[obj], index) {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+// Used returns the stored bytes.
+func (n *Node) Used() int64 {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	return n.used
+}
+
+// Available returns the capacity.
+func (n *Node) Available(context.Context, []evict.Dataset) int64 { return n.Capacity.Load() }
+
+// HasSpace is like [dataset.Store.HasSpace].
+func (n *Node) HasSpace(_ chunk.Object, bytes int64) bool { return n.Used()+bytes <= n.Capacity.Load() }
+
+// Missing is like [dataset.Store.Missing].
+func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(chunks), func(index uint32) bool { return slices.Contains(n.chunks[obj], index) }), nil
+}
+
+// Fetch stores a chunk. It reads the origin unless a live node has a copy.
+func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.Priority) error {
+	time.Sleep(FetchTime)
+	c, size := n.cluster, n.cluster.Layout.SizeOf(obj, index)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if slices.Contains(n.chunks[obj], index) {
+		return nil
+	}
+	if len(c.copies(obj, index)) == 0 {
+		if err := c.originError(obj); err != nil {
+			return err
+		}
+		c.OriginBytes.Add(size)
+	}
+	if n.used+size > n.Capacity.Load() {
+		return cache.ErrNoSpace
+	}
+	n.chunks[obj], n.used = append(n.chunks[obj], index), n.used+size
+	return nil
+}
+
+// Evict is like [dataset.Store.Evict].
+func (n *Node) Evict(obj chunk.Object) (int64, error) {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	size := n.cluster.Layout.SizeOf(obj, n.chunks[obj]...)
+	if !n.InUse.Load() {
+		n.used -= size
+		delete(n.chunks, obj)
+	}
+	return size, nil
+}
+
+// Walk is like [dataset.Store.Walk].
+func (n *Node) Walk(_ context.Context, visit func(chunk.Object) error) (int64, error) {
+	n.cluster.mu.Lock()
+	objects := slices.Collect(maps.Keys(n.chunks))
+	n.cluster.mu.Unlock()
+	for _, obj := range objects {
+		if err := visit(obj); err != nil {
+			return 0, err
+		}
+	}
+	return 0, nil
+}
+
+// State is a [dataset.StateStore] in memory.
+type State struct {
+	Gate  chan struct{} // if set, writes wait until it is closed
+	files sync.Map
+}
+
+// ReadState implements [dataset.StateStore].
+func (s *State) ReadState(name string, _ int64) ([]byte, error) {
+	if data, ok := s.files.Load(name); ok {
+		return data.([]byte), nil
+	}
+	return nil, fs.ErrNotExist
+}
+
+// WriteState implements [dataset.StateStore].
+func (s *State) WriteState(name string, data []byte) error {
+	if s.Gate != nil {
+		<-s.Gate
+	}
+	s.files.Store(name, data)
+	return nil
+}

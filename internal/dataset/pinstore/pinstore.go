@@ -1,0 +1,221 @@
+// Package pinstore keeps the manifests of pinned datasets, so that their files can be listed and
+// opened while the origin is unreachable.
+//
+// A manifest is named by its SHA-256 and stored on five members, in different racks where possible.
+// Other members read its blocks on demand. Holders restore lost or damaged copies and delete a
+// manifest when no pin refers to it.
+package pinstore
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	maxReadBytes     = 1 << 20 // per request
+	maxManifestBytes = 4 << 30 // exceeds the manifest of the largest warm-up
+)
+
+type ref = dataset.ManifestRef
+
+var (
+	readMethod = rpc.Method[readRequest, []byte]{Name: "pinstore.Read", Timeout: 2 * time.Second}
+	// copyMethod asks a holder to download a manifest. The response is false if it has no disk.
+	copyMethod = rpc.Method[copyRequest, bool]{Name: "pinstore.Copy", Timeout: 5 * time.Minute}
+)
+
+type readRequest struct {
+	Ref            ref
+	Offset, Length int64
+}
+
+type copyRequest struct {
+	Ref  ref
+	From string // a member that has the manifest
+}
+
+// Config configures a [Store].
+type Config struct {
+	Endpoint *rpc.Endpoint
+	Table    func() *ring.Table
+	Pins     func() []dataset.Pin
+	Logger   *slog.Logger
+
+	// Dir holds this member's manifests. It is created on demand, and is empty without a disk.
+	Dir string
+	// GuardIO runs a file operation with a timeout, and calls late if it completes afterwards.
+	GuardIO func(op string, call func() error, late func()) error
+}
+
+// A Store is one member's access to the cluster's pin manifests. It is safe for concurrent use. The
+// caller must start [Store.Run].
+type Store struct {
+	cfg    Config
+	dir    directory
+	copyMu sync.Mutex // serializes downloads
+
+	mu       sync.Mutex
+	outgoing map[ref][]byte // manifests that Save is distributing
+	readers  map[ref]*manifest.Reader
+}
+
+// New returns a store and registers its RPC methods.
+func New(cfg Config) *Store {
+	s := &Store{cfg: cfg, dir: directory{cfg.Dir, cfg.GuardIO}, outgoing: make(map[ref][]byte), readers: make(map[ref]*manifest.Reader)}
+	readMethod.Handle(cfg.Endpoint, s.serveRead)
+	copyMethod.Handle(cfg.Endpoint, s.serveCopy)
+	return s
+}
+
+// Save builds a manifest from objects, given in any order, and returns when its reachable holders
+// have it on disk. It fails if none has. In a cluster without disks it returns the zero reference.
+// The caller must attach the reference to a pin within ten minutes.
+func (s *Store) Save(ctx context.Context, header manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
+	var buf bytes.Buffer
+	entries := func(yield func(objstore.Info, error) bool) {
+		objects(func(info objstore.Info) bool { return yield(info, nil) })
+	}
+	if err := manifest.Write(&buf, header, manifest.Sort(ctx, entries, s.dir.scratch())); err != nil {
+		return ref{}, err
+	}
+	r := ref{Digest: sha256.Sum256(buf.Bytes()), Size: int64(buf.Len())}
+	s.mu.Lock()
+	s.outgoing[r] = buf.Bytes()
+	s.mu.Unlock()
+	copies, err := s.distribute(ctx, r, s.holders(r))
+	s.mu.Lock()
+	delete(s.outgoing, r)
+	s.mu.Unlock()
+	if copies == 0 {
+		s.cfg.Logger.Warn("pin manifest not stored on any disk; the dataset cannot be listed during an origin outage", "bucket", header.Bucket)
+		return ref{}, err
+	}
+	return r, nil
+}
+
+// Readers returns the manifests of the active pins in a bucket, newest first. It omits those that
+// it cannot open. They were listed with the nodes' identity and must not be shown to others.
+func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*manifest.Reader) {
+	seen := map[ref]bool{{}: true}
+	for _, p := range s.cfg.Pins() {
+		if p.Dataset.Origin != b.Origin || p.Dataset.Bucket != b.Name || seen[p.Manifest] {
+			continue
+		}
+		seen[p.Manifest] = true
+		if reader, err := s.open(ctx, p.Manifest); err == nil {
+			readers = append(readers, reader)
+		} else {
+			s.cfg.Logger.Debug("cannot open pin manifest", "dataset", dataset.URI(p.Dataset), "error", err)
+		}
+	}
+	slices.SortFunc(readers, func(a, b *manifest.Reader) int { return b.Header.Created.Compare(a.Header.Created) })
+	return readers
+}
+
+func (s *Store) open(ctx context.Context, r ref) (reader *manifest.Reader, err error) {
+	s.mu.Lock()
+	reader = s.readers[r]
+	s.mu.Unlock()
+	if reader != nil {
+		return reader, nil
+	}
+	if reader, err = manifest.Open(ctx, s.source(r, s.cfg.Endpoint.Self()), r.Size); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.readers[r] = reader
+	return reader, nil
+}
+
+func (s *Store) holders(r ref) []string {
+	return dataset.Holders(s.cfg.Table(), ring.KeyOfName("manifest", string(r.Digest[:])), dataset.MaxReplicas, dataset.Alive)
+}
+
+// source reads a manifest from the member that last succeeded, initially first, and fails over to
+// the holders in random order.
+func (s *Store) source(r ref, first string) manifest.Source {
+	var preferred atomic.Pointer[string]
+	preferred.Store(&first)
+	return func(ctx context.Context, p []byte, off int64) (err error) {
+		holders := s.holders(r)
+		rand.Shuffle(len(holders), func(i, j int) { holders[i], holders[j] = holders[j], holders[i] })
+		for _, member := range append([]string{*preferred.Load()}, holders...) {
+			if err = s.readFrom(ctx, member, r, p, off); err == nil {
+				preferred.Store(&member)
+				break
+			}
+		}
+		return err
+	}
+}
+
+func (s *Store) readFrom(ctx context.Context, member string, r ref, p []byte, off int64) error {
+	for part := range slices.Chunk(p, maxReadBytes) {
+		data, err := readMethod.Call(ctx, s.cfg.Endpoint, member, readRequest{r, off, int64(len(part))})
+		if err != nil {
+			return err
+		}
+		if len(data) != len(part) {
+			return fmt.Errorf("member %s: short read", member)
+		}
+		off += int64(copy(part, data))
+	}
+	return nil
+}
+
+func (s *Store) serveRead(_ context.Context, req readRequest) ([]byte, error) {
+	if req.Offset < 0 || req.Length < 0 || req.Length > maxReadBytes || req.Offset > req.Ref.Size-req.Length {
+		return nil, errors.New("read out of range")
+	}
+	s.mu.Lock()
+	data, ok := s.outgoing[req.Ref]
+	s.mu.Unlock()
+	if ok {
+		return data[req.Offset : req.Offset+req.Length], nil
+	}
+	return s.dir.read(req.Ref, req.Offset, req.Length)
+}
+
+// distribute has the holders download a manifest. It returns the number of copies and one failure.
+func (s *Store) distribute(ctx context.Context, r ref, holders []string) (copies int, err error) {
+	stored, failures := copyMethod.Gather(ctx, s.cfg.Endpoint, holders, copyRequest{r, s.cfg.Endpoint.Self()})
+	for _, id := range holders {
+		if err = cmp.Or(err, failures[id]); stored[id] {
+			copies++
+		}
+	}
+	return copies, err
+}
+
+func (s *Store) serveCopy(ctx context.Context, req copyRequest) (bool, error) {
+	if req.Ref.Size <= 0 || req.Ref.Size > maxManifestBytes {
+		return false, errors.New("manifest size out of range")
+	}
+	if s.cfg.Dir == "" {
+		return false, nil
+	}
+	s.copyMu.Lock()
+	defer s.copyMu.Unlock()
+	if s.dir.has(req.Ref) {
+		return true, nil
+	}
+	return true, s.dir.write(ctx, req.Ref, s.source(req.Ref, req.From))
+}

@@ -1,0 +1,103 @@
+package pinstore
+
+import (
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+type testCluster struct {
+	*rpctest.Cluster
+	stores map[string]*Store // running nodes
+	pins   atomic.Value
+	ref    ref
+}
+
+// withManifest pins a manifest of count objects on eight nodes.
+func withManifest(t *testing.T, count int, test func(*testing.T, *testCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &testCluster{Cluster: rpctest.New(8), stores: make(map[string]*Store)}
+		defer c.Close()
+		c.pins.Store([]dataset.Pin{})
+		for _, n := range c.Nodes {
+			c.stores[n.ID] = New(Config{Endpoint: n.Endpoint, Table: c.History.Current, Logger: slog.New(slog.DiscardHandler), Dir: t.TempDir(),
+				Pins:    func() []dataset.Pin { return c.pins.Load().([]dataset.Pin) },
+				GuardIO: func(_ string, call func() error, _ func()) error { return call() }})
+			n.Go(c.stores[n.ID].Run)
+		}
+		var objects []objstore.Info
+		for i := range count {
+			objects = append(objects, objstore.Info{Key: fmt.Sprint(i), Size: int64(i), ETag: rand.Text() + rand.Text()})
+		}
+		var err error
+		if c.ref, err = c.stores["n0"].Save(t.Context(), manifest.Header{Origin: "https://o", Bucket: "b"}, slices.Values(objects)); err != nil {
+			t.Fatal(err)
+		}
+		c.pins.Store([]dataset.Pin{{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Manifest: c.ref}})
+		c.expectCopies(t, dataset.MaxReplicas)
+		test(t, c)
+	})
+}
+
+func (c *testCluster) expectCopies(t *testing.T, want int) {
+	t.Helper()
+	got := 0
+	for _, s := range c.stores {
+		if s.dir.verify(t.Context(), c.ref) == nil {
+			got++
+		}
+	}
+	if got != want {
+		t.Errorf("%d intact copies, want %d", got, want)
+	}
+}
+
+func TestManifestSurvivesLossOfHolders(t *testing.T) {
+	withManifest(t, 40_000, func(t *testing.T, c *testCluster) { // larger than one read
+		lost := c.stores["n0"].holders(c.ref)[:4]
+		for _, n := range c.Nodes {
+			if slices.Contains(lost, n.ID) {
+				c.Kill(n)
+				delete(c.stores, n.ID)
+			}
+		}
+		for id, s := range c.stores {
+			readers := s.Readers(t.Context(), objstore.Bucket{Origin: "https://o", Name: "b"})
+			if len(readers) != 1 || len(s.Readers(t.Context(), objstore.Bucket{Origin: "https://other", Name: "b"})) != 0 {
+				t.Fatalf("%s has %d manifests, or one for another origin", id, len(readers))
+			}
+			if info, err := readers[0].Head(t.Context(), "777"); err != nil || info.Size != 777 {
+				t.Errorf("%s: Head = %+v, %v", id, info, err)
+			}
+		}
+		time.Sleep(3 * repairInterval)
+		c.expectCopies(t, 4)
+	})
+}
+
+func TestDamagedCopyIsReplacedAndUnpinnedOneRemoved(t *testing.T) {
+	withManifest(t, 10, func(t *testing.T, c *testCluster) {
+		holder := c.stores[c.stores["n0"].holders(c.ref)[0]]
+		if err := os.WriteFile(filepath.Join(holder.cfg.Dir, fileName(c.ref)), make([]byte, c.ref.Size), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(verifyInterval + time.Minute)
+		c.expectCopies(t, dataset.MaxReplicas)
+		c.pins.Store([]dataset.Pin{})
+		time.Sleep(orphanTTL + time.Minute)
+		c.expectCopies(t, 0)
+	})
+}

@@ -1,0 +1,90 @@
+package dataset
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+const (
+	// MaxReplicas is the largest replica count: an owner and all its successors.
+	MaxReplicas = 1 + ring.Successors
+
+	// replicaProbes is the number of ring positions searched for distinct racks. With two equal
+	// racks, all 40 candidates share a rack with a probability below 1e-11.
+	replicaProbes = 8
+	// probeStride is 2^64 divided by the golden ratio, which spreads the probes evenly.
+	probeStride = 0x9e3779b97f4a7c15
+)
+
+// A Layout maps the chunks of objects to ring positions.
+type Layout struct {
+	chunk.Geometry
+	StripeThreshold int64 // bytes; an object up to this size has a single owner
+	Ring            *ring.History
+}
+
+// Key returns the ring position of a chunk.
+func (l Layout) Key(obj chunk.Object, id chunk.ObjectID, index uint32) ring.Key {
+	return ring.KeyOf(id, obj.Size, l.StripeThreshold, index)
+}
+
+// SizeOf returns the total size in bytes of the given chunks of obj.
+func (l Layout) SizeOf(obj chunk.Object, chunks ...uint32) (total int64) {
+	for _, index := range chunks {
+		_, n := l.Bytes(obj.Size, l.ChunkSpan(obj.Size, index))
+		total += n
+	}
+	return total
+}
+
+// AllChunks returns the indexes of all chunks of obj.
+func (l Layout) AllChunks(obj chunk.Object) []uint32 {
+	all := make([]uint32, l.Chunks(obj.Size))
+	for i := range all {
+		all[i] = uint32(i)
+	}
+	return all
+}
+
+// CheckChunks validates an object and chunk indexes that were received from another member.
+func (l Layout) CheckChunks(obj chunk.Object, chunks []uint32) error {
+	if _, err := chunk.ParseObject(obj.AppendBinary(nil)); err != nil {
+		return err
+	}
+	if len(chunks) > 0 && slices.Max(chunks) >= l.Chunks(obj.Size) {
+		return errors.New("chunk index out of range")
+	}
+	return nil
+}
+
+// Alive reports whether m is reachable. It is the usual filter for [Holders].
+func Alive(m *ring.Member) bool { return m.State == ring.Alive }
+
+// Holders returns the IDs of up to n eligible members that should store key. It takes the owner
+// and its successors in order, preferring racks that it has not used. Members without a rack or
+// zone label count as racks of their own. Making one holder ineligible does not displace the others.
+func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) bool) []string {
+	var buf [MaxReplicas]*ring.Member
+	var chosen, spare []*ring.Member
+	for probe := 0; probe < replicaProbes && len(chosen) < n; probe++ {
+		for _, m := range t.Owners(key+ring.Key(probe)*probeStride, buf[:0]) {
+			sameRack := func(o *ring.Member) bool { return o.Zone == m.Zone && o.Rack == m.Rack }
+			switch {
+			case !eligible(m) || slices.Contains(chosen, m) || slices.Contains(spare, m):
+			case (m.Zone != "" || m.Rack != "") && slices.ContainsFunc(chosen, sameRack):
+				spare = append(spare, m)
+			default:
+				chosen = append(chosen, m)
+			}
+		}
+	}
+	chosen = append(chosen, spare...)
+	ids := make([]string, min(n, len(chosen)))
+	for i := range ids {
+		ids[i] = chosen[i].ID
+	}
+	return ids
+}

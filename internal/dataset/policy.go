@@ -1,0 +1,132 @@
+package dataset
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A Policy tells the cache which chunks this node is responsible for and how to rank them for
+// eviction. The exported fields must be set before its first use. Its methods are safe for
+// concurrent use and do no I/O.
+type Policy struct {
+	Self     string // this node's member ID
+	Layout   Layout
+	Registry *Registry
+	Stale    *StaleVersions
+
+	mu        sync.Mutex
+	quotaUsed map[evict.Dataset]int64 // owned bytes of datasets that have a quota
+}
+
+var _ disk.Policy = (*Policy)(nil)
+
+// Owns implements [disk.Policy]. Replicas count as owned.
+func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
+	index := p.Layout.ChunkOf(block)
+	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) || slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
+}
+
+func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
+	owner := p.Layout.Ring.Current().Owner(p.Layout.Key(obj, id, index))
+	return owner != nil && owner.ID == p.Self
+}
+
+func (p *Policy) hasFullCopy(obj chunk.Object) bool {
+	for _, rule := range p.Registry.rules.Load().replications {
+		if rule.Replicas != 0 || !rule.Dataset.Covers(obj) {
+			continue
+		}
+		for id := range strings.SplitSeq(rule.Members, ",") {
+			if id == "" || id == p.Self {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Replicas returns the number of copies that the cluster should keep of each chunk of obj.
+func (p *Policy) Replicas(obj chunk.Object) int {
+	n := 1
+	for _, rule := range p.Registry.rules.Load().replications {
+		if rule.Replicas > n && rule.Dataset.Covers(obj) {
+			n = min(rule.Replicas, MaxReplicas)
+		}
+	}
+	return n
+}
+
+// HasReplicas reports whether any dataset has more than one replica.
+func (p *Policy) HasReplicas() bool {
+	return slices.ContainsFunc(p.Registry.rules.Load().replications, func(r Replication) bool { return r.Replicas > 1 })
+}
+
+// ReplicaHolders returns the live members that should store a chunk, which may include this node.
+// It returns nil if obj is not replicated.
+func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint32) []string {
+	n := p.Replicas(obj)
+	if n == 1 {
+		return nil
+	}
+	return Holders(p.Layout.Ring.Current(), p.Layout.Key(obj, id, index), n, Alive)
+}
+
+// Classify implements [disk.Policy].
+func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
+	if p.Stale.contains(id) {
+		return evict.Stale, 0
+	}
+	return p.Registry.rules.Load().table.Classify(obj, time.Now().UnixNano())
+}
+
+// Admits implements [disk.Policy]. A node's share of a quota equals its share of the ring.
+func (p *Policy) Admits(obj chunk.Object, _ chunk.ObjectID, n int64) bool {
+	u, ok := p.Registry.rules.Load().quota(obj, time.Now().UnixNano())
+	if !ok {
+		return true
+	}
+	limit := p.Layout.Ring.Current().OwnedShare(p.Self) * float64(u.QuotaBytes)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if float64(p.quotaUsed[u.Dataset]+n) > limit {
+		return false
+	}
+	if p.quotaUsed == nil {
+		p.quotaUsed = make(map[evict.Dataset]int64)
+	}
+	p.quotaUsed[u.Dataset] += n
+	return true
+}
+
+// Rotates implements [disk.Policy].
+func (p *Policy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
+	rules, now := p.Registry.rules.Load(), time.Now().UnixNano()
+	u, ok := rules.quota(obj, now)
+	if !ok {
+		return evict.Dataset{}, false
+	}
+	class, _ := rules.table.Classify(obj, now)
+	return u.Dataset, class == evict.Recent
+}
+
+// Freed implements [disk.Policy].
+func (p *Policy) Freed(ds evict.Dataset, n int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if used, ok := p.quotaUsed[ds]; ok {
+		p.quotaUsed[ds] = max(0, used-n)
+	}
+}
+
+// setQuotaUsed replaces the running quota counts, which miss evictions, with the result of a scan.
+func (p *Policy) setQuotaUsed(used map[evict.Dataset]int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.quotaUsed = used
+}

@@ -1,0 +1,201 @@
+// Package dataset decides which cached data a node retains.
+//
+// The [Registry] tracks, across the cluster, which datasets are in use, pinned or replicated. A
+// dataset is the set of objects under a key prefix. The [Policy] combines the registry with the
+// ring to answer the cache's admission and eviction queries. The [Store] reports and changes the
+// contents of the local cache for warm-ups, rebalancing and status.
+//
+// See docs/design/control-plane.md.
+package dataset
+
+import (
+	"context"
+	"log/slog"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/gossip"
+)
+
+// Limits apply to the whole cluster. The cache scans these tables to classify an object.
+const (
+	maxClaims          = 4096 // distinct claims; tenants have a separate table
+	maxClaimsPerTenant = maxClaims / 16
+	maxPins            = 1024
+	maxReplications    = 1024
+
+	// claimFlushTimeout is the longest delay that an unresponsive member can add to a mount.
+	claimFlushTimeout = 100 * time.Millisecond
+	// pinFlushTimeout gives the neighbors time to write a pin to disk.
+	pinFlushTimeout = 2 * time.Second
+)
+
+// A Claim states that a dataset is in use and how it should be cached. Identical claims from many
+// nodes count as one. Where claims and pins overlap, the most permissive applies, so a claim never
+// reduces what is cached for another reader.
+type Claim struct {
+	Dataset    evict.Dataset
+	Policy     evict.Policy
+	QuotaBytes int64 // for the whole cluster; zero means no quota
+
+	// Tenant is the identity whose limit the claim counts against, or empty for the nodes' own.
+	Tenant string
+
+	// Job is the ID of the warm-up that holds the claim, if any.
+	Job string
+}
+
+// Config configures a [Registry]. All fields are required.
+type Config struct {
+	Overlay  *gossip.Overlay
+	State    StateStore
+	OnChange func() // called when the retention of some object may have changed
+	Logger   *slog.Logger
+}
+
+// A Registry is a node's replica of the cluster's claims, pins and replication rules. It is safe
+// for concurrent use. The caller must start [Registry.Run].
+type Registry struct {
+	cfg          Config
+	nodeClaims   *gossip.Set[Claim]
+	tenantClaims *gossip.Set[Claim]
+	pins         *gossip.Map[evict.Dataset, pinValue]
+	replications *gossip.Map[Replication, struct{}]
+
+	rules   atomic.Pointer[rules]
+	unsaved atomic.Bool
+
+	// Lock order: pinMu, then refreshMu or saveMu.
+	pinMu     sync.Mutex // makes a capacity check and its pin atomic
+	refreshMu sync.Mutex
+	saveMu    sync.Mutex
+}
+
+// NewRegistry returns a registry with the state that the previous process saved.
+func NewRegistry(cfg Config) *Registry {
+	r := &Registry{cfg: cfg}
+	r.nodeClaims = gossip.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
+	r.tenantClaims = gossip.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
+	r.pins = gossip.NewMap(cfg.Overlay, gossip.Config[evict.Dataset, pinValue]{
+		Name: "pins", MaxEntries: maxPins, OnChange: func([]pinEntry) { r.commit() }})
+	r.replications = gossip.NewMap(cfg.Overlay, gossip.Config[Replication, struct{}]{
+		Name: "replications", MaxEntries: maxReplications, OnChange: func([]replicationEntry) { r.commit() }})
+	r.load()
+	r.rules.Store(r.buildRules(time.Now()))
+	return r
+}
+
+// Run replicates, expires and saves the registry until ctx is done.
+func (r *Registry) Run(ctx context.Context) error {
+	var group errgroup.Group
+	for _, run := range []func(context.Context) error{r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run} {
+		group.Go(func() error { return run(ctx) })
+	}
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+		if !time.Now().Before(r.rules.Load().validUntil) {
+			r.refresh()
+		}
+		r.save()
+	}
+	return group.Wait()
+}
+
+// Claim registers claims until release is called. They apply to this node at once and reach the
+// other members asynchronously. A claim that exceeds the table limits is logged and has no effect,
+// so that one tenant cannot prevent another from mounting.
+func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) {
+	var held []Claim
+	for _, c := range claims {
+		err := gossip.ErrFull
+		if r.withinTenantLimit(c) {
+			err = r.setFor(c).Hold(c)
+			held = append(held, c)
+		}
+		if err != nil {
+			r.cfg.Logger.Warn("too many datasets in use; cache policy and quota not applied",
+				"dataset", URI(c.Dataset), "tenant", c.Tenant)
+		}
+	}
+	r.refresh()
+	if len(held) > 0 {
+		r.setFor(held[0]).Flush(ctx, claimFlushTimeout)
+	}
+	return sync.OnceFunc(func() {
+		for _, c := range held {
+			grace := gossip.ReleaseGrace
+			if c.Job != "" {
+				grace = 0
+			}
+			r.setFor(c).Release(c, grace)
+		}
+		r.refresh()
+	})
+}
+
+// Exempt lets the cache admit obj regardless of the quotas and policies of mounts, until release is
+// called. It is for readers that have no claim, and does nothing if obj is unrestricted.
+func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
+	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
+	if !slices.ContainsFunc(r.rules.Load().table.Uses(), restricts) {
+		return func() {}
+	}
+	dir, _ := path.Split(obj.Key) // one claim serves the download of a directory
+	return r.Claim(ctx, Claim{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU})
+}
+
+// Releasing reports whether a released claim is still in effect. It ends within [ReleaseDelay].
+func (r *Registry) Releasing() bool { return r.rules.Load().releasing }
+
+// ReleaseDelay bounds the time for which a released claim stays in effect.
+const ReleaseDelay = gossip.ReleaseGrace + 2*time.Second
+
+func (r *Registry) setFor(c Claim) *gossip.Set[Claim] {
+	if c.Tenant == "" {
+		return r.nodeClaims
+	}
+	return r.tenantClaims
+}
+
+func (r *Registry) withinTenantLimit(c Claim) bool {
+	if c.Tenant == "" {
+		return true
+	}
+	others, now := 0, time.Now()
+	for _, l := range r.tenantClaims.Leases() {
+		if l.Key.Tenant == c.Tenant && l.Key != c && l.Live(now) {
+			others++
+		}
+	}
+	return others < maxClaimsPerTenant
+}
+
+// refresh rebuilds the rules from the replicated tables.
+func (r *Registry) refresh() {
+	r.refreshMu.Lock()
+	defer r.refreshMu.Unlock()
+	next := r.buildRules(time.Now())
+	previous := r.rules.Swap(next)
+	r.unsaved.Store(true)
+	if !next.equal(previous) {
+		r.cfg.OnChange()
+	}
+}
+
+// commit applies a change and writes it to disk.
+func (r *Registry) commit() {
+	r.refresh()
+	r.save()
+}

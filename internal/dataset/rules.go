@@ -1,0 +1,115 @@
+package dataset
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/gossip"
+)
+
+// rules is an immutable view of the registry, read without locks on the data path.
+type rules struct {
+	table        *evict.Table // claims and pins
+	quotas       []evict.Use  // the claims that have a quota
+	pins         []Pin
+	replications []Replication
+	releasing    bool      // some claim is in its release grace period
+	validUntil   time.Time // the first expiry
+}
+
+func (r *Registry) buildRules(now time.Time) *rules {
+	next := &rules{validUntil: now.Add(time.Minute)}
+	uses := next.addClaims(append(r.nodeClaims.Leases(), r.tenantClaims.Leases()...), now)
+	for _, e := range r.pins.Entries() {
+		if e.Live(now) {
+			next.expireBy(e.Expires)
+			next.pins = append(next.pins, Pin{Dataset: e.Key, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Until: e.Expires})
+		}
+	}
+	slices.SortFunc(next.pins, func(a, b Pin) int { return Compare(a.Dataset, b.Dataset) })
+	for _, p := range next.pins {
+		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
+	}
+	next.table = evict.NewTable(uses)
+	for _, e := range r.replications.Entries() {
+		if e.Live(now) {
+			next.expireBy(e.Expires)
+			next.replications = append(next.replications, e.Key)
+		}
+	}
+	slices.SortFunc(next.replications, func(a, b Replication) int {
+		return cmp.Or(Compare(a.Dataset, b.Dataset), cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members))
+	})
+	return next
+}
+
+// addClaims converts leases to sorted table entries. An expired lease records when its dataset was
+// last used, which orders the eviction of idle datasets.
+func (r *rules) addClaims(leases []gossip.Lease[Claim], now time.Time) (uses []evict.Use) {
+	lastUsed := make(map[evict.Dataset]int64)
+	for _, l := range leases {
+		c := l.Key
+		if !l.Live(now) {
+			lastUsed[c.Dataset] = max(lastUsed[c.Dataset], l.Expires.UnixNano())
+			continue
+		}
+		r.expireBy(l.Expires)
+		r.releasing = r.releasing || l.TTL < gossip.LeaseTTL
+		uses = append(uses, evict.Use{Dataset: c.Dataset, Policy: c.Policy, QuotaBytes: c.QuotaBytes, UsedUntil: math.MaxInt64})
+	}
+	for ds, last := range lastUsed {
+		uses = append(uses, evict.Use{Dataset: ds, UsedUntil: last})
+	}
+	slices.SortFunc(uses, func(a, b evict.Use) int {
+		return cmp.Or(Compare(a.Dataset, b.Dataset), cmp.Compare(a.Policy, b.Policy),
+			cmp.Compare(a.QuotaBytes, b.QuotaBytes), cmp.Compare(a.UsedUntil, b.UsedUntil))
+	})
+	for _, u := range uses {
+		if u.QuotaBytes > 0 {
+			r.quotas = append(r.quotas, u)
+		}
+	}
+	return uses
+}
+
+func (r *rules) expireBy(t time.Time) {
+	if t.Before(r.validUntil) {
+		r.validUntil = t
+	}
+}
+
+func (r *rules) equal(other *rules) bool {
+	return slices.Equal(r.table.Uses(), other.table.Uses()) && slices.Equal(r.replications, other.replications)
+}
+
+// quota returns the claim whose quota applies to obj. That is the largest, and none if obj is
+// pinned or claimed without a quota.
+func (r *rules) quota(obj chunk.Object, now int64) (largest evict.Use, ok bool) {
+	if !slices.ContainsFunc(r.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
+		return evict.Use{}, false
+	}
+	for _, u := range r.table.Uses() {
+		switch {
+		case !u.Active(now) || !u.Covers(obj) || u.Policy == evict.None:
+		case u.QuotaBytes == 0:
+			return evict.Use{}, false
+		case u.QuotaBytes > largest.QuotaBytes:
+			largest = u
+		}
+	}
+	return largest, largest.QuotaBytes > 0
+}
+
+// Compare orders datasets by origin, bucket and prefix.
+func Compare(a, b evict.Dataset) int {
+	return cmp.Or(cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Prefix, b.Prefix))
+}
+
+// URI returns the dataset in the form that users write.
+func URI(ds evict.Dataset) string {
+	return chunk.Object{Origin: ds.Origin, Bucket: ds.Bucket, Key: ds.Prefix}.URI()
+}

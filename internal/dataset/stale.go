@@ -1,0 +1,94 @@
+package dataset
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/gossip"
+)
+
+const (
+	// maxStaleVersions bounds the table to a few MiB. Further versions leave by normal eviction.
+	maxStaleVersions = 32 << 10
+	// staleTTL is finite because an overwritten object can be restored with the same ETag.
+	staleTTL = 10 * time.Minute
+)
+
+type staleEntry = gossip.Entry[chunk.ObjectID, struct{}]
+
+// StaleVersions tracks overwritten object versions across the cluster. They are evicted first, and
+// are dropped once no local mount can still resolve them. The caller must start Run.
+type StaleVersions struct {
+	versions *gossip.Map[chunk.ObjectID, struct{}]
+	delay    func() time.Duration
+	drop     func(chunk.ObjectID)
+
+	mu     sync.Mutex
+	dropAt map[chunk.ObjectID]time.Time
+}
+
+// NewStaleVersions returns an empty table. The delay function returns the longest metadata TTL of
+// the local mounts, and drop removes a version from the local cache.
+func NewStaleVersions(overlay *gossip.Overlay, delay func() time.Duration, drop func(chunk.ObjectID)) *StaleVersions {
+	s := &StaleVersions{delay: delay, drop: drop, dropAt: make(map[chunk.ObjectID]time.Time)}
+	s.versions = gossip.NewMap(overlay, gossip.Config[chunk.ObjectID, struct{}]{
+		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
+	return s
+}
+
+// Add marks versions as overwritten on all members. It does not block.
+func (s *StaleVersions) Add(ids []chunk.ObjectID) {
+	var entries []staleEntry
+	for _, id := range ids {
+		if !s.contains(id) {
+			entries = append(entries, staleEntry{Key: id, TTL: staleTTL, Expires: time.Now().Add(staleTTL)})
+		}
+	}
+	_ = s.versions.Set(entries...) // see maxStaleVersions
+	s.schedule(entries)
+}
+
+func (s *StaleVersions) contains(id chunk.ObjectID) bool { return s.versions.Get(id).Live(time.Now()) }
+
+func (s *StaleVersions) schedule(entries []staleEntry) {
+	now, delay := time.Now(), min(s.delay(), staleTTL)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, e := range entries {
+		if e.Live(now) && len(s.dropAt) < maxStaleVersions {
+			s.dropAt[e.Key] = now.Add(delay)
+		}
+	}
+}
+
+// Run replicates the table and drops versions until ctx is done.
+func (s *StaleVersions) Run(ctx context.Context) error {
+	done := make(chan error)
+	go func() { done <- s.versions.Run(ctx) }()
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		select {
+		case now := <-ticker.C:
+			for _, id := range s.takeDue(now) {
+				s.drop(id)
+			}
+		case err := <-done:
+			return err
+		}
+	}
+}
+
+func (s *StaleVersions) takeDue(now time.Time) (ids []chunk.ObjectID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id, at := range s.dropAt {
+		if !at.After(now) {
+			ids = append(ids, id)
+			delete(s.dropAt, id)
+		}
+	}
+	return ids
+}

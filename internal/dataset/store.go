@@ -1,0 +1,233 @@
+package dataset
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// sampleTimeout bounds the scan in [Store.Available].
+const sampleTimeout = 10 * time.Second
+
+// ErrDiskFailed reports that the cache directory of an object is not working.
+var ErrDiskFailed = errors.New("cache directory failed")
+
+// A Store gives chunk-level access to the local cache: the disks, or memory on a node that has
+// none. It is safe for concurrent use.
+type Store struct {
+	Cache       *cache.Cache
+	Disks       *disk.Set
+	Policy      *Policy
+	MemoryBytes int64 // capacity for owned data on a node without disks
+}
+
+func (s *Store) diskless() bool { return len(s.Disks.Dirs()) == 0 }
+
+// Capacity returns the number of bytes of owned data that the node can store.
+func (s *Store) Capacity() (total int64) {
+	if s.diskless() {
+		return s.MemoryBytes
+	}
+	for _, d := range s.Disks.Dirs() {
+		if d.State() != disk.Down {
+			_, limit := d.Capacity()
+			total += max(0, limit)
+		}
+	}
+	return total
+}
+
+// HasSpace reports whether n more bytes of obj fit without evicting owned data.
+func (s *Store) HasSpace(obj chunk.Object, n int64) bool {
+	if s.diskless() {
+		return s.Cache.HasMemorySpace()
+	}
+	owned, limit := s.Disks.DirFor(obj.ID()).Capacity()
+	return owned+n <= limit
+}
+
+// Missing returns those of the given chunks that are not completely stored. If it cannot tell, it
+// returns all of them and an error.
+func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
+	var has func(chunk.Span) bool
+	switch f, err := s.Disks.Find(obj.ID()); {
+	case err == nil:
+		defer f.Release()
+		has = f.HasAll
+	case errors.Is(err, disk.ErrNotPresent):
+		return chunks, nil
+	case errors.Is(err, disk.ErrNoDisk):
+		f, err := s.Cache.Open(obj)
+		if err != nil {
+			return chunks, err
+		}
+		defer f.Close()
+		has = f.Holds
+	default:
+		return chunks, fmt.Errorf("%w: %w", ErrDiskFailed, err)
+	}
+	return slices.DeleteFunc(slices.Clone(chunks), func(index uint32) bool {
+		return has(s.Policy.Layout.ChunkSpan(obj.Size, index))
+	}), nil
+}
+
+// Fetch stores a chunk, reading it from peers or, with the node's identity, from the origin. It
+// returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
+func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority) error {
+	f, err := s.Cache.Open(obj)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	err = f.EnsureCached(ctx, index, priority)
+	if errors.Is(err, cache.ErrNoSpace) && !s.diskless() {
+		if d := s.Disks.DirFor(obj.ID()); d.State() == disk.Down {
+			return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
+		}
+	}
+	return err
+}
+
+// Evict starts to remove obj and returns the bytes that it had on disk. An open object stays until
+// its last reader closes it; Evict returns zero once it is gone.
+func (s *Store) Evict(obj chunk.Object) (int64, error) {
+	s.Cache.DropFromMemory(obj)
+	f, err := s.Disks.Find(obj.ID())
+	if errors.Is(err, disk.ErrNotPresent) || errors.Is(err, disk.ErrNoDisk) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", ErrDiskFailed, err)
+	}
+	n := f.CachedBytes()
+	f.Release()
+	s.Drop(obj.ID())
+	return n, nil
+}
+
+// Drop removes an object from disk when its last reader has closed it.
+func (s *Store) Drop(id chunk.ObjectID) {
+	if !s.diskless() {
+		s.Disks.DirFor(id).Drop(id)
+	}
+}
+
+// Walk calls visit for each object that is at least partly stored, until visit fails or ctx is
+// done. It skips unreadable directories and returns the owned bytes in them.
+func (s *Store) Walk(ctx context.Context, visit func(chunk.Object) error) (unreadable int64, err error) {
+	return s.walk(ctx, func(o storedObject) error { return visit(o.Object) })
+}
+
+// Available returns the capacity that is not taken by pinned or protected data outside the given
+// datasets. It extrapolates from a sample if the cache is too large to scan in ten seconds.
+func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) int64 {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	var protected, scanned, used int64
+	_, err := s.walk(ctx, func(o storedObject) error {
+		scanned += o.diskBytes
+		class, _ := s.Policy.Classify(o.Object, o.id)
+		if class >= evict.Protected && !slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(o.Object) }) {
+			protected += s.bytesWhere(o, func(index uint32) bool {
+				return s.Policy.Owns(o.Object, o.id, index*s.Policy.Layout.BlocksPerChunk())
+			})
+		}
+		return nil
+	})
+	for _, d := range s.Disks.Dirs() {
+		n, _ := d.Usage()
+		used += n
+	}
+	if err != nil && scanned > 0 && used > scanned {
+		protected = int64(float64(protected) / float64(scanned) * float64(used))
+	}
+	return max(0, s.Capacity()-protected)
+}
+
+type storedObject struct {
+	chunk.Object
+	id        chunk.ObjectID
+	bytes     int64    // of data
+	diskBytes int64    // including file system overhead
+	inMemory  []uint32 // block indexes, on a node without disks
+}
+
+func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unreadable int64, err error) {
+	blockBytes := s.Policy.Layout.BlockBytes
+	for _, d := range s.Disks.Dirs() {
+		var visitErr error
+		err := d.Each(ctx, func(e disk.Entry) error {
+			visitErr = visit(storedObject{Object: e.Object, id: e.ID, bytes: min(int64(e.Present)*blockBytes, e.Object.Size), diskBytes: e.Bytes})
+			return visitErr
+		})
+		if visitErr != nil || ctx.Err() != nil {
+			return unreadable, errors.Join(visitErr, ctx.Err())
+		}
+		if err != nil {
+			s.Policy.Registry.cfg.Logger.Warn("cannot scan cache directory", "dir", d.Path(), "error", err)
+			owned, _ := d.Capacity()
+			unreadable += owned
+		}
+	}
+	return unreadable, s.Cache.EachInMemory(func(m cache.InMemory) error {
+		return visit(storedObject{Object: m.Object, id: m.ID, bytes: min(int64(len(m.Blocks))*blockBytes, m.Object.Size), inMemory: m.Blocks})
+	})
+}
+
+// bytesWhere returns the stored bytes of o in the chunks that match a placement predicate.
+func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total int64) {
+	layout := s.Policy.Layout
+	if o.Size <= layout.StripeThreshold {
+		if match(0) {
+			return o.bytes
+		}
+		return 0
+	}
+	for _, block := range o.inMemory {
+		if match(layout.ChunkOf(block)) {
+			total += int64(layout.BlockLen(o.Size, block))
+		}
+	}
+	f, err := s.Disks.Find(o.id)
+	if err != nil {
+		return total // in memory, or evicted during the scan
+	}
+	defer f.Release()
+	for index := range layout.Chunks(o.Size) {
+		if !match(index) {
+			continue
+		}
+		span := layout.ChunkSpan(o.Size, index)
+		for block := span.First; block < span.End(); block++ {
+			if f.Has(block) {
+				total += int64(layout.BlockLen(o.Size, block))
+			}
+		}
+	}
+	return total
+}
+
+// scan measures the cache by directory and corrects the quota counts.
+func (s *Store) scan(ctx context.Context) Usage {
+	counter, quotaUsed := newUsageCounter(maxUsageDirs), make(map[evict.Dataset]int64)
+	rules, now := s.Policy.Registry.rules.Load(), time.Now().UnixNano()
+	_, err := s.walk(ctx, func(o storedObject) error {
+		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
+		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
+		if u, ok := rules.quota(o.Object, now); ok {
+			quotaUsed[u.Dataset] += owned
+		}
+		return nil
+	})
+	if err == nil {
+		s.Policy.setQuotaUsed(quotaUsed)
+	}
+	return counter.usage()
+}

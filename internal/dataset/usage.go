@@ -1,0 +1,164 @@
+package dataset
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+)
+
+const (
+	// A Usage is part of a status response, so its size is bounded.
+	maxUsageDirs  = 1024
+	maxUsageDepth = 64
+
+	// A scan result is reused for scanIdleFactor times the duration of the scan, and at least for
+	// minUsageAge. Scans therefore take about 5% of the disks' time at most.
+	minUsageAge    = time.Second
+	scanIdleFactor = 20
+
+	// scanWait is how long a request waits for a scan before it gets the previous result.
+	scanWait = 3 * time.Second
+	// quotaScanInterval is the period of scans while any dataset has a quota.
+	quotaScanInterval = time.Minute
+)
+
+// A DirUsage is the data that one node has cached from one directory.
+type DirUsage struct {
+	Dir        evict.Dataset `json:"dir"`
+	LocalBytes int64         `json:"localBytes"`
+	OwnedBytes int64         `json:"ownedBytes"` // the part of LocalBytes for which the node is the primary owner
+}
+
+// Usage lists cached bytes by directory. Beyond 1,024 directories, the deepest ones are merged into
+// their parents.
+type Usage []DirUsage
+
+// Under returns the totals for the directories in ds.
+func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
+	for _, d := range u {
+		if ds.Contains(d.Dir) {
+			localBytes += d.LocalBytes
+			ownedBytes += d.OwnedBytes
+		}
+	}
+	return localBytes, ownedBytes
+}
+
+// A Scanner measures the local cache on demand. It is safe for concurrent use. The caller must
+// start [Scanner.Run].
+type Scanner struct {
+	scan     func(context.Context) Usage
+	hasQuota func() bool
+	wake     chan struct{}
+
+	mu      sync.Mutex
+	usage   Usage
+	expires time.Time
+	done    chan struct{} // closed when the requested scan ends; nil if none is requested
+}
+
+// NewScanner returns a scanner for store.
+func NewScanner(store *Store) *Scanner {
+	return &Scanner{scan: store.scan, wake: make(chan struct{}, 1),
+		hasQuota: func() bool { return len(store.Policy.Registry.rules.Load().quotas) > 0 }}
+}
+
+// Usage returns a recent measurement, or the previous one if a scan takes more than three seconds.
+// It fails only if ctx is done. The caller must not modify the result.
+func (s *Scanner) Usage(ctx context.Context) (Usage, error) {
+	if done := s.request(); done != nil {
+		select {
+		case <-done:
+		case <-time.After(scanWait):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.usage, nil
+}
+
+// request schedules a scan and returns its completion channel, or nil if the result is still fresh.
+func (s *Scanner) request() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.done == nil && !time.Now().Before(s.expires) {
+		s.done = make(chan struct{})
+		s.wake <- struct{}{}
+	}
+	return s.done
+}
+
+// Run performs scans until ctx is done.
+func (s *Scanner) Run(ctx context.Context) error {
+	ticker := time.NewTicker(quotaScanInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+			if s.hasQuota() {
+				s.request()
+			}
+		case <-s.wake:
+			start := time.Now()
+			usage := s.scan(ctx)
+			s.mu.Lock()
+			s.usage, s.expires = usage, time.Now().Add(max(minUsageAge, scanIdleFactor*time.Since(start)))
+			close(s.done)
+			s.done = nil
+			s.mu.Unlock()
+		}
+	}
+}
+
+// A usageCounter sums bytes by directory and truncates paths to stay within a limit. It never
+// merges different buckets.
+type usageCounter struct {
+	limit int
+	depth int // path elements kept
+	dirs  map[evict.Dataset]DirUsage
+}
+
+func newUsageCounter(limit int) *usageCounter {
+	return &usageCounter{limit: limit, depth: maxUsageDepth, dirs: make(map[evict.Dataset]DirUsage)}
+}
+
+// add counts u, whose prefix may be an object key.
+func (c *usageCounter) add(u DirUsage) {
+	c.merge(u)
+	for len(c.dirs) > c.limit && c.depth > 0 {
+		deeper := c.usage()
+		clear(c.dirs)
+		c.depth--
+		for _, u := range deeper {
+			c.merge(u)
+		}
+	}
+}
+
+func (c *usageCounter) merge(u DirUsage) {
+	u.Dir.Prefix = truncateDir(u.Dir.Prefix, c.depth)
+	sum := c.dirs[u.Dir]
+	c.dirs[u.Dir] = DirUsage{u.Dir, sum.LocalBytes + u.LocalBytes, sum.OwnedBytes + u.OwnedBytes}
+}
+
+func (c *usageCounter) usage() Usage { return slices.Collect(maps.Values(c.dirs)) }
+
+// truncateDir returns the first depth directories of key, with a trailing slash unless it is empty.
+func truncateDir(key string, depth int) string {
+	end := 0
+	for i := 0; i < len(key) && depth > 0; i++ {
+		if key[i] == '/' {
+			end = i + 1
+			depth--
+		}
+	}
+	return key[:end]
+}

@@ -1,0 +1,130 @@
+package node
+
+import (
+	"context"
+	"math"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pinstore"
+	"github.com/shardwell/shardwell/internal/rebalance"
+	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/budget"
+	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// controlPlane holds the components that coordinate with other members.
+type controlPlane struct {
+	policy      dataset.Policy
+	store       dataset.Store
+	capacity    *rebalance.Capacity
+	rpc         *rpc.Endpoint
+	usage       *dataset.Scanner
+	manifests   *pinstore.Store
+	invalidator *dataset.Invalidator
+	budgets     *budget.Manager
+	rebalancer  *rebalance.Rebalancer
+	warm        *warm.Service
+}
+
+// loadCapacity determines the capacity that the node advertises when it joins.
+func (n *Node) loadCapacity() {
+	n.store = dataset.Store{Disks: n.disks, Policy: &n.policy, MemoryBytes: int64(cache.OwnedCapacity(n.arena)) * n.geometry.BlockBytes}
+	n.capacity = rebalance.LoadCapacity(n.disks, n.store.Capacity, n.log)
+}
+
+// openControlPlane requires the network, the cache and the metadata cache.
+func (n *Node) openControlPlane() {
+	history, members := n.cluster.Ring.History(), n.cluster.Group.Members
+	n.rpc = rpc.NewEndpoint(n.id, n.cluster.peers.Conn)
+	overlay := gossip.NewOverlay(n.rpc, history.Current)
+
+	n.store.Cache = n.cache
+	n.policy.Self = n.id
+	n.policy.Layout = dataset.Layout{Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history}
+	n.policy.Stale = dataset.NewStaleVersions(overlay, func() time.Duration { return n.mounts.LongestTTL(math.MaxInt64) }, n.store.Drop)
+	n.policy.Registry = dataset.NewRegistry(dataset.Config{Overlay: overlay, State: n.disks, Logger: n.log, OnChange: func() {
+		n.disks.PolicyChanged()
+		n.cache.PolicyChanged()
+	}})
+	n.usage = dataset.NewScanner(&n.store)
+	n.invalidator = dataset.NewInvalidator(n.rpc, overlay, members, func(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
+		return n.objects.Invalidate(ctx, b, prefix)
+	}, n.log)
+
+	manifests := pinstore.Config{Endpoint: n.rpc, Table: history.Current, Pins: n.policy.Registry.Pins, GuardIO: n.disks.WithTimeout, Logger: n.log}
+	if dirs := n.disks.Dirs(); len(dirs) > 0 {
+		manifests.Dir = filepath.Join(dirs[0].Path(), "pins")
+	}
+	n.manifests = pinstore.New(manifests)
+	n.budgets = budget.NewManager(n.rpc, history.Current, int64(n.cfg.MaxOriginRate))
+	n.rebalancer = rebalance.New(rebalance.Config{
+		Endpoint: n.rpc, Policy: &n.policy, Store: &n.store, Members: members,
+		BytesPerSecond: int64(n.cfg.RebalanceRate), Logger: n.log,
+	})
+	n.warm = warm.New(warm.Config{
+		Endpoint: n.rpc, Overlay: overlay, Members: members, Policy: &n.policy, Store: &n.store,
+		Metadata: n.names, SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
+		Locate: func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
+	})
+}
+
+// runControlPlane runs until ctx is done.
+func (n *Node) runControlPlane(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	for _, run := range []func(context.Context) error{
+		n.policy.Registry.Run, n.policy.Stale.Run, n.usage.Run, n.invalidator.Run, n.budgets.Run, n.rebalancer.Run,
+	} {
+		group.Go(func() error { return run(ctx) })
+	}
+	select {
+	case <-n.cluster.Joined(): // until then, the ring assigns everything to this node
+		group.Go(func() error { return n.warm.Run(ctx) })
+		group.Go(func() error { return n.manifests.Run(ctx) })
+		group.Go(func() error { return n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
+	case <-ctx.Done():
+	}
+	return group.Wait()
+}
+
+// replaced frees overwritten versions on all members.
+func (n *Node) replaced(b objstore.Bucket, old []objstore.Info) {
+	ids := make([]chunk.ObjectID, len(old))
+	for i, info := range old {
+		ids[i] = b.Object(info).ID()
+	}
+	n.policy.Stale.Add(ids)
+}
+
+// Status implements [control.Node].
+func (n *Node) Status(ctx context.Context) (st control.Status, err error) {
+	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
+		st, err = n.admin.ClusterStatus(ctx)
+		return err
+	})
+	return st, err
+}
+
+// Drain implements [control.Node]. The node stops when it succeeds.
+func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) error) error {
+	err := n.requests.do(ctx, func(ctx context.Context) error {
+		if err := n.cluster.Group.Drain(ctx); err != nil {
+			return err
+		}
+		return n.rebalancer.Drain(ctx, func(p rebalance.Progress) error { return report(control.DrainProgress(p)) })
+	})
+	if err == nil {
+		n.leaving.Do(func() { close(n.left) })
+	}
+	return err
+}

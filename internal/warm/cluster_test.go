@@ -1,0 +1,173 @@
+package warm
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/datasettest"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/manifest"
+)
+
+const mib = datasettest.ChunkBytes
+
+var (
+	testBucket  = objstore.Bucket{Origin: "https://o", Name: "b"}
+	wholeBucket = []string{"s3://b/"}
+)
+
+// testCluster runs warm services and serves the metadata of one bucket.
+type testCluster struct {
+	*datasettest.Cluster
+	t            *testing.T
+	services     []*Service
+	lists, heads atomic.Int64
+
+	mu    sync.Mutex
+	files map[string]int64               // sizes by key
+	fail  func(op, subject string) error // op is "head" or "list"
+}
+
+// numbered returns count files of 1 MiB.
+func numbered(format string, count int) map[string]int64 {
+	files := make(map[string]int64)
+	for i := range count {
+		files[fmt.Sprintf(format, i)] = mib
+	}
+	return files
+}
+
+func withCluster(t *testing.T, size int, files map[string]int64, test func(*testing.T, *testCluster)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &testCluster{Cluster: datasettest.New(size), t: t, files: files, fail: func(string, string) error { return nil }}
+		defer c.Close()
+		for _, n := range c.Nodes {
+			s := New(Config{
+				Endpoint: n.Endpoint, Overlay: n.Overlay, Members: c.Members, Policy: n.Policy, Store: n, Metadata: c, Logger: slog.New(slog.DiscardHandler),
+				Locate: func(u config.URI) (objstore.Bucket, string, error) { return testBucket, u.Prefix, nil },
+				SaveManifest: func(_ context.Context, _ manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
+					return dataset.ManifestRef{Size: int64(len(slices.Collect(objects)))}, nil
+				},
+			})
+			c.services = append(c.services, s)
+			n.Go(s.Run)
+		}
+		time.Sleep(3 * time.Second)
+		test(t, c)
+	})
+}
+
+func (c *testCluster) failMetadata(fail func(op, subject string) error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fail = fail
+}
+
+func (c *testCluster) Head(_ context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	c.heads.Add(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	size, ok := c.files[key]
+	err := c.fail("head", key)
+	if err == nil && !ok {
+		err = objstore.ErrNotExist
+	}
+	return objstore.Info{Key: key, ETag: "e" + key, Size: size}, 0, err
+}
+
+func (c *testCluster) List(_ context.Context, _ objstore.Query, req objstore.ListRequest) (page objstore.Page, _ time.Duration, _ error) {
+	c.lists.Add(1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, key := range slices.Sorted(maps.Keys(c.files)) {
+		if rest, ok := strings.CutPrefix(key, req.Prefix); !ok || key < req.Token || req.Delimiter != "" && strings.Contains(rest, "/") {
+			continue
+		}
+		if len(page.Objects) == 1000 {
+			page.Next = key
+			break
+		}
+		page.Objects = append(page.Objects, objstore.Info{Key: key, ETag: "e" + key, Size: c.files[key]})
+	}
+	return page, 0, c.fail("list", req.Prefix)
+}
+
+// start submits spec on a node, with a list of the given keys if there are any.
+func (c *testCluster) start(node int, spec Spec, keys ...string) (job Job, joined bool) {
+	c.t.Helper()
+	var list bytes.Buffer
+	if len(keys) > 0 {
+		z := gzip.NewWriter(&list)
+		_, _ = fmt.Fprint(z, "s3://b/", strings.Join(keys, "\ns3://b/"))
+		_ = z.Close()
+		spec.ListSum, spec.ListBytes = checksum(list.Bytes()), int64(list.Len())
+	}
+	job, joined, err := c.services[node].Start(c.t.Context(), spec, list.Bytes())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return job, joined
+}
+
+func (c *testCluster) await(node int, job Job, want State) Job {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Minute)
+	defer cancel()
+	if err := c.services[node].Follow(ctx, job.ID, func(j Job) error { job = j; return nil }); err != nil || job.State != want {
+		c.t.Fatalf("job is %s (%q, %v), %v; want %s", job.State, job.Error, job.Counts, err, want)
+	}
+	return job
+}
+
+func (c *testCluster) run(spec Spec, want State, keys ...string) Job {
+	c.t.Helper()
+	job, _ := c.start(0, spec, keys...)
+	return c.await(0, job, want)
+}
+
+func (c *testCluster) apply(action Action, spec Spec) (sum *Summary) {
+	c.t.Helper()
+	if err := c.services[0].Apply(c.t.Context(), action, spec, nil, func(e Event) error { sum = e.Summary; return nil }); err != nil {
+		c.t.Fatal(err)
+	}
+	return sum
+}
+
+// owners returns the number of nodes that count a file as their own.
+func (c *testCluster) owners(key string) (count int) {
+	for _, n := range c.Nodes {
+		if obj := object("b", key, mib); n.Policy.Owns(obj, obj.ID(), 0) {
+			count++
+		}
+	}
+	return count
+}
+
+// expect compares the printed forms of got and want.
+func expect(t *testing.T, what string, got, want any) {
+	t.Helper()
+	if fmt.Sprint(got) != fmt.Sprint(want) {
+		t.Errorf("%s = %v, want %v", what, got, want)
+	}
+}
+
+func missingURIs(job Job) (uris []string) {
+	for _, m := range job.Missing {
+		uris = append(uris, string(m.Reason)+":"+strings.TrimPrefix(m.URI, "s3://b/"))
+	}
+	return uris
+}

@@ -1,0 +1,257 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	jobReplicas  = 3
+	maxJobs      = 512 // per member; ended jobs take at most half
+	jobRetention = 24 * time.Hour
+	jobTimeout   = 5 * time.Second // of one request to a replica
+
+	// syncInterval is the period at which a coordinator sends its job to the other replicas. A
+	// replica that receives nothing for staleAfter sends its own record to the current coordinator.
+	syncInterval = time.Second
+	staleAfter   = 6 * syncInterval
+)
+
+var (
+	putMethod      = rpc.Method[putRequest, putResponse]{Name: "warm.PutJob", Timeout: jobTimeout}
+	getMethod      = rpc.Method[string, Job]{Name: "warm.GetJob", Timeout: jobTimeout}
+	listJobsMethod = rpc.Method[struct{}, []Job]{Name: "warm.ListJobs", Timeout: jobTimeout}
+)
+
+type putRequest struct {
+	Job    Job
+	From   string // member from which to download the job's list
+	Submit bool   // a user's request, as opposed to replication
+}
+
+type putResponse struct {
+	Job    Job // the merged record
+	Joined bool
+}
+
+// A jobTable stores this member's job replicas and runs the jobs that it coordinates.
+type jobTable struct {
+	cfg   *Config
+	stats *Stats
+	lists *listStore
+	wake  chan struct{}
+
+	mu      sync.Mutex
+	entries map[string]*jobEntry
+}
+
+type jobEntry struct {
+	job         Job
+	updated     time.Time
+	releaseList func()             // set while the job is running
+	cancel      context.CancelFunc // set while this member coordinates the job
+	unsynced    bool               // the other replicas lack a local update
+	syncing     bool
+}
+
+func newJobTable(cfg *Config, stats *Stats) *jobTable {
+	t := &jobTable{cfg: cfg, stats: stats, lists: newListStore(cfg.Endpoint), wake: make(chan struct{}, 1), entries: make(map[string]*jobEntry)}
+	putMethod.HandleStream(cfg.Endpoint, t.servePut)
+	getMethod.Handle(cfg.Endpoint, func(_ context.Context, id string) (Job, error) { return t.get(id), nil })
+	listJobsMethod.Handle(cfg.Endpoint, t.serveList)
+	return t
+}
+
+// replicas returns the members that store a job, starting with its coordinator.
+func (t *jobTable) replicas(id string) []string {
+	if ids := dataset.Holders(t.cfg.Policy.Layout.Ring.Current(), ring.KeyOfName("job", id), jobReplicas, dataset.Alive); len(ids) > 0 {
+		return ids
+	}
+	return []string{t.cfg.Policy.Self}
+}
+
+func (t *jobTable) get(id string) Job {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.entries[id]; e != nil {
+		return e.job
+	}
+	return Job{}
+}
+
+func (t *jobTable) serveList(context.Context, struct{}) (jobs []Job, _ error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, e := range t.entries {
+		job := e.job
+		job.Missing, job.Progress.Nodes = nil, nil
+		jobs = append(jobs, job)
+	}
+	return jobs, nil
+}
+
+// servePut stores a job together with its list. Responses before the last are heartbeats.
+func (t *jobTable) servePut(ctx context.Context, req putRequest, send func(putResponse) error) (err error) {
+	if !validID(req.Job.ID) {
+		return errors.New("malformed job ID")
+	}
+	var list []byte
+	if spec := req.Job.Spec; req.Job.State == Running {
+		if list, err = t.lists.load(ctx, req.From, spec, func() error { return send(putResponse{}) }); err != nil {
+			return err
+		}
+		if t.get(req.Job.ID).State != Running {
+			if err := spec.Validate(list); err != nil {
+				return err
+			}
+		}
+	}
+	resp, err := t.put(req, list)
+	if err != nil {
+		return err
+	}
+	return send(resp)
+}
+
+func (t *jobTable) put(req putRequest, list []byte) (resp putResponse, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e := t.entries[req.Job.ID]
+	if e == nil {
+		if len(t.entries) >= maxJobs {
+			return resp, fmt.Errorf("the limit of %d jobs is reached", maxJobs)
+		}
+		e = &jobEntry{}
+		t.entries[req.Job.ID] = e
+	}
+	resp.Job = mergeJobs(req.Job, e.job)
+	if req.Submit {
+		resp.Job, resp.Joined = joinJob(e.job, req.Job)
+		e.unsynced = true
+		select {
+		case t.wake <- struct{}{}:
+		default:
+		}
+	}
+	if resp.Job.State == Running && e.releaseList == nil {
+		e.releaseList = t.lists.share(resp.Job.Spec.ListSum, list)
+	}
+	e.set(resp.Job)
+	return resp, nil
+}
+
+// set replaces the record, and stops the local run if that run has ended or been superseded.
+func (e *jobEntry) set(job Job) {
+	if e.cancel != nil && (job.State.Ended() || job.Started != e.job.Started) {
+		e.cancel()
+	}
+	if e.releaseList != nil && job.State.Ended() {
+		e.releaseList()
+		e.releaseList = nil
+	}
+	e.job, e.updated = job, time.Now()
+}
+
+func (t *jobTable) run(ctx context.Context) error {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	ticker := time.NewTicker(syncInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-t.wake:
+		case <-ctx.Done():
+			return nil
+		}
+		t.mu.Lock()
+		t.prune()
+		for id, e := range t.entries {
+			job := e.job
+			if job.State == Running && e.cancel == nil && t.replicas(id)[0] == t.cfg.Policy.Self {
+				ctx, cancel := context.WithCancel(ctx)
+				e.cancel = cancel
+				tasks.Go(func() { t.coordinate(ctx, e, job) })
+			}
+			if !e.syncing && (e.unsynced || job.State == Running && time.Since(e.updated) > staleAfter) {
+				e.syncing, e.unsynced = true, false
+				tasks.Go(func() { t.sync(ctx, e, job) })
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
+// prune removes old jobs. The caller holds t.mu.
+func (t *jobTable) prune() {
+	var ended []*Job
+	for _, e := range t.entries {
+		if e.job.State.Ended() {
+			ended = append(ended, &e.job)
+		}
+	}
+	slices.SortFunc(ended, func(a, b *Job) int { return cmp.Compare(b.Ended, a.Ended) })
+	for i, job := range ended {
+		if i >= maxJobs/2 || time.Since(time.Unix(0, job.Ended)) > jobRetention {
+			delete(t.entries, job.ID)
+		}
+	}
+}
+
+// coordinate runs a job until it ends or ctx is done.
+func (t *jobTable) coordinate(ctx context.Context, e *jobEntry, job Job) {
+	t.stats.RunningJobs.Add(1)
+	defer t.stats.RunningJobs.Add(-1)
+	name := memberNames(t.cfg.Members()).of(t.cfg.Policy.Self)
+	update := func(change func(*Job)) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if next := e.job; ctx.Err() == nil {
+			change(&next)
+			next.Coordinator, next.Seq = name, next.Seq+1
+			if next.State.Ended() {
+				next.Ended = time.Now().UnixNano()
+			}
+			e.set(next)
+			e.unsynced = true
+		}
+	}
+	t.cfg.Logger.Info("warm-up started", "job", job.ID, "sources", job.Spec.Sources)
+	if err := runJob(ctx, t.cfg, job, t.lists.get(job.Spec.ListSum), update); err != nil {
+		update(func(j *Job) { j.State, j.Error = Failed, err.Error() })
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cfg.Logger.Info("warm-up stopped", "job", job.ID, "state", e.job.State, "error", e.job.Error)
+	e.cancel()
+	e.cancel = nil
+}
+
+// sync exchanges a job with the other replicas. It stops the local run once a new coordinator has
+// accepted the job.
+func (t *jobTable) sync(ctx context.Context, e *jobEntry, job Job) {
+	self, replicas := t.cfg.Policy.Self, t.replicas(job.ID)
+	others := slices.DeleteFunc(slices.Clone(replicas), func(id string) bool { return id == self })
+	responses, failures := putMethod.Gather(ctx, t.cfg.Endpoint, others, putRequest{Job: job, From: self})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e.syncing, e.unsynced = false, e.unsynced || len(failures) > 0
+	for id, resp := range responses {
+		// A later run must arrive through servePut, which also obtains its list.
+		if resp.Job.State.Ended() || e.job.State == Running {
+			e.set(mergeJobs(e.job, resp.Job))
+		}
+		if id == replicas[0] && e.cancel != nil {
+			e.cancel()
+		}
+	}
+}

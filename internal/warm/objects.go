@@ -1,0 +1,124 @@
+package warm
+
+import (
+	"encoding/binary"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// restartInterval is the distance between entries that store their whole key, as in LevelDB blocks.
+const restartInterval = 32
+
+// An objectList is an append-only list of distinct object versions. Prefix compression keeps sorted
+// keys at 50 to 60 bytes per object. Concurrent reads are safe.
+type objectList struct {
+	buckets  []objstore.Bucket
+	data     []byte
+	restarts []int // offsets in data
+	count    int
+	bytes    int64 // total size of the objects
+	lastKey  string
+	seen     map[chunk.ObjectID]struct{}
+}
+
+// add appends o and reports whether it was new.
+func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
+	id := o.ID()
+	if _, ok := l.seen[id]; ok {
+		return false
+	}
+	if l.seen == nil {
+		l.seen = make(map[chunk.ObjectID]struct{})
+	}
+	l.seen[id] = struct{}{}
+	bucket := objstore.Bucket{Origin: o.Origin, Name: o.Bucket}
+	if !slices.Contains(l.buckets, bucket) {
+		l.buckets = append(l.buckets, bucket)
+	}
+	if l.count%restartInterval == 0 {
+		l.restarts, l.lastKey = append(l.restarts, len(l.data)), ""
+	}
+	shared := len(commonPrefix(o.Key, l.lastKey))
+	var nanos int64
+	if !modTime.IsZero() {
+		nanos = modTime.UnixNano()
+	}
+	for _, n := range [...]int64{int64(slices.Index(l.buckets, bucket)), int64(shared), o.Size, nanos} {
+		l.data = binary.AppendUvarint(l.data, uint64(n))
+	}
+	for _, s := range [...]string{o.Key[shared:], o.ETag} {
+		l.data = append(binary.AppendUvarint(l.data, uint64(len(s))), s...)
+	}
+	l.count, l.bytes, l.lastKey = l.count+1, l.bytes+o.Size, o.Key
+	return true
+}
+
+// seal frees the duplicate index. The caller must not add further objects.
+func (l *objectList) seal() { l.seen = nil }
+
+func (l *objectList) len() int { return l.count }
+
+func (l *objectList) at(i int) chunk.Object {
+	c := cursor{buckets: l.buckets, data: l.data[l.restarts[i/restartInterval]:]}
+	for range i%restartInterval + 1 {
+		c.next()
+	}
+	return c.bucket.Object(c.info)
+}
+
+func (l *objectList) all() iter.Seq2[int, chunk.Object] {
+	return func(yield func(int, chunk.Object) bool) {
+		c := cursor{buckets: l.buckets, data: l.data}
+		for i := range l.count {
+			if c.next(); !yield(i, c.bucket.Object(c.info)) {
+				return
+			}
+		}
+	}
+}
+
+// infos yields the metadata of the objects in one bucket.
+func (l *objectList) infos(bucket objstore.Bucket) iter.Seq[objstore.Info] {
+	return func(yield func(objstore.Info) bool) {
+		c := cursor{buckets: l.buckets, data: l.data}
+		for range l.count {
+			if c.next(); c.bucket == bucket && !yield(c.info) {
+				return
+			}
+		}
+	}
+}
+
+// A cursor decodes consecutive entries of an objectList.
+type cursor struct {
+	buckets []objstore.Bucket
+	data    []byte
+	bucket  objstore.Bucket
+	info    objstore.Info
+}
+
+func (c *cursor) next() {
+	c.bucket = c.buckets[c.number()]
+	shared, size, nanos := c.number(), c.number(), c.number()
+	c.info = objstore.Info{Key: c.info.Key[:shared] + c.text(), ETag: c.text(), Size: size}
+	if nanos != 0 {
+		c.info.ModTime = time.Unix(0, nanos)
+	}
+}
+
+func (c *cursor) number() int64 {
+	v, n := binary.Uvarint(c.data)
+	c.data = c.data[n:]
+	return int64(v)
+}
+
+func (c *cursor) text() string {
+	n := c.number()
+	s := string(c.data[:n])
+	c.data = c.data[n:]
+	return s
+}

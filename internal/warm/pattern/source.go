@@ -1,0 +1,131 @@
+package pattern
+
+import (
+	"iter"
+	"strings"
+	"unicode/utf8"
+)
+
+// A Source selects objects of one bucket or directory origin.
+type Source struct {
+	text  string
+	base  string // "s3://bucket/" or "file:///"
+	names template
+	globs []string // the expansions of names, if any has a wildcard
+}
+
+// ParseSource parses an s3://BUCKET/PATH or file:///PATH URI whose path may contain braces and
+// wildcards. Errors have type [*UsageError].
+func ParseSource(s string) (Source, error) {
+	src := Source{text: s}
+	scheme, rest, ok := strings.Cut(s, "://")
+	switch {
+	case strings.ContainsAny(s, "\x00\n\r"):
+		return src, usagef("%q contains a control character", s)
+	case !utf8.ValidString(s):
+		return src, usagef("%q is not UTF-8: put it in a list (-f)", s)
+	case !ok || scheme != "s3" && scheme != "file":
+		return src, usagef("%q is not a URI: write s3://BUCKET/PREFIX or file:///DIR", s)
+	}
+	bucket, names, _ := strings.Cut(rest, "/")
+	if (bucket == "") != (scheme == "file") || strings.ContainsAny(bucket, "{}*?[]\\") {
+		return src, usagef("%q: the bucket name must be literal: write s3://BUCKET/PREFIX or file:///DIR", s)
+	}
+	src.base = scheme + "://" + bucket + "/"
+	var err error
+	if src.names, err = parseTemplate(names); err != nil {
+		return src, err
+	}
+	n := src.names.count()
+	if n > MaxNames {
+		return src, usagef("%q expands to more than %d names", s, MaxNames)
+	}
+	if !src.names.hasGlob() {
+		return src, nil
+	}
+	if n > MaxGlobs {
+		return src, usagef("%q expands to %d wildcard patterns; the limit is %d", s, n, MaxGlobs)
+	}
+	for name := range src.names.all() {
+		if _, err := parseGlob(name); err != nil {
+			return src, err
+		}
+		src.globs = append(src.globs, name)
+	}
+	return src, nil
+}
+
+// parseLine parses one line of a list. It returns nil for a blank line or a comment.
+func parseLine(line string) (*Source, error) {
+	line = strings.TrimRight(line, "\r")
+	if strings.TrimSpace(line) == "" || line[0] == '#' {
+		return nil, nil
+	}
+	scheme, rest, ok := strings.Cut(line, "://")
+	bucket, name, _ := strings.Cut(rest, "/")
+	if !ok || scheme != "s3" && scheme != "file" || (bucket == "") != (scheme == "file") || strings.ContainsRune(line, 0) {
+		return nil, usagef("%q is not a URI: write s3://BUCKET/KEY or file:///PATH", line[:min(len(line), shownLineBytes)])
+	}
+	return &Source{text: line, base: scheme + "://" + bucket + "/", names: template{{text: escape.Replace(name)}}}, nil
+}
+
+var escape = strings.NewReplacer(`\`, `\\`, "{", `\{`, "}", `\}`, "*", `\*`, "?", `\?`, "[", `\[`, ",", `\,`)
+
+// String returns the original text.
+func (s Source) String() string { return s.text }
+
+// Base returns "s3://BUCKET/" or "file:///".
+func (s Source) Base() string { return s.base }
+
+// A Target is one expansion of a source. At most one field is set.
+type Target struct {
+	// Name is an object key or a directory, with or without a trailing slash.
+	Name string
+	// Glob is a pattern for [Matcher].
+	Glob string
+}
+
+// Matcher returns a predicate for a [Target] glob and the prefix of all keys that can match.
+func Matcher(pattern string) (match func(key string) bool, prefix string) {
+	g, err := parseGlob(pattern)
+	return func(key string) bool { return err == nil && g.match(key) }, globPrefix(pattern)
+}
+
+// Targets yields the expansions of s in order.
+func (s Source) Targets() iter.Seq[Target] {
+	return func(yield func(Target) bool) {
+		if s.globs != nil {
+			for _, g := range s.globs {
+				w := Target{Glob: g}
+				if !hasGlob(g) {
+					w = Target{Name: unescape(g)}
+				}
+				if !yield(w) {
+					return
+				}
+			}
+			return
+		}
+		for name := range s.names.all() {
+			if !yield(Target{Name: unescape(name)}) {
+				return
+			}
+		}
+	}
+}
+
+// Expand returns the brace expansions of s in order, or an error if there are more than limit.
+func Expand(s string, limit int) ([]string, error) {
+	t, err := parseTemplate(s)
+	if err != nil {
+		return nil, err
+	}
+	if t.count() > uint64(limit) {
+		return nil, usagef("%q expands to more than %d names", s, limit)
+	}
+	var names []string
+	for name := range t.all() {
+		names = append(names, unescape(name))
+	}
+	return names, nil
+}

@@ -1,0 +1,250 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+const (
+	wholeObject = ^uint32(0) // in place of a chunk index
+	unassigned  = ""         // in place of a member ID, when too few members are alive
+)
+
+// A part is the unit of assignment: an object, or one chunk of a striped object.
+type part struct {
+	object uint32 // index in plan.objects
+	chunk  uint32
+}
+
+// A share is the parts of one member, in the order of the object list.
+type share struct {
+	parts []part
+	bytes int64
+}
+
+// An assignment maps member IDs to their shares.
+type assignment map[string]share
+
+func (a assignment) add(id string, p part, bytes int64) {
+	s := a[id]
+	a[id] = share{append(s.parts, p), s.bytes + bytes}
+}
+
+// A plan is the resolved form of a spec.
+type plan struct {
+	cfg      *Config
+	layout   dataset.Layout
+	spec     Spec
+	objects  *objectList
+	dirs     []evict.Dataset // directories that were selected as a whole
+	datasets []evict.Dataset // sorted prefixes that cover the objects
+	listed   time.Time       // start of the resolution
+	names    nameTable       // as of the last assignment
+}
+
+// newPlan returns a plan without objects, or an error if the cluster cannot satisfy the placement.
+func newPlan(cfg *Config, spec Spec) (*plan, error) {
+	p := &plan{cfg: cfg, layout: cfg.Policy.Layout, spec: spec}
+	members, owners := cfg.Members(), 0
+	for _, m := range members {
+		if !m.NoOwner && !m.Draining {
+			owners++
+		}
+	}
+	if spec.Replicas > max(1, owners) {
+		return nil, &config.Error{What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", spec.Replicas, owners), Where: "--replicas"}
+	}
+	for _, name := range spec.Nodes {
+		i := slices.IndexFunc(members, func(m member.Member) bool { return m.ID == name || m.Name == name })
+		switch {
+		case i < 0:
+			return nil, &config.Error{What: "no such member: " + name, Where: "--nodes", Do: "see `shardwell status`"}
+		case members[i].Draining:
+			return nil, fmt.Errorf("member %s is draining: remove it from --nodes", name)
+		case members[i].State != member.Alive && !spec.EveryNode:
+			return nil, fmt.Errorf("member %s is unavailable: remove it from --nodes or wait until it returns", name)
+		}
+	}
+	return p, nil
+}
+
+func resolvePlan(ctx context.Context, cfg *Config, spec Spec, list []byte, onMissing func(Missing)) (*plan, error) {
+	p, err := newPlan(cfg, spec)
+	if err != nil {
+		return nil, err
+	}
+	r := newResolver(cfg, onMissing)
+	if err := r.resolve(ctx, spec.Sources, list); err != nil {
+		return nil, err
+	}
+	p.objects, p.dirs, p.datasets = &r.objects, r.dirs, cover(&r.objects, r.dirs)
+	p.listed = r.notBefore
+	return p, nil
+}
+
+// selected returns the sorted IDs of the members that the spec applies to. It includes unavailable
+// members, because they return with their caches.
+func (p *plan) selected() (ids []string) {
+	for _, m := range p.cfg.Members() {
+		if !m.Draining && (len(p.spec.Nodes) == 0 || slices.Contains(p.spec.Nodes, m.ID) || slices.Contains(p.spec.Nodes, m.Name)) {
+			ids = append(ids, m.ID)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// assign distributes the objects according to the current ring.
+func (p *plan) assign() (assignment, error) {
+	p.names = memberNames(p.cfg.Members())
+	if p.spec.EveryNode {
+		return p.assignEverywhere(), nil
+	}
+	table := p.layout.Ring.Current()
+	if table.Owner(0) == nil {
+		return nil, errors.New("no member owns data: start a node without --no-owner")
+	}
+	a := make(assignment)
+	for i, obj := range p.objects.all() {
+		id, indexes := obj.ID(), []uint32{wholeObject}
+		if obj.Size > p.layout.StripeThreshold {
+			indexes = p.layout.AllChunks(obj)
+		}
+		for _, index := range indexes {
+			holders := dataset.Holders(table, p.layout.Key(obj, id, index), p.spec.replicas(), dataset.Alive)
+			if len(holders) < p.spec.replicas() {
+				holders = append(holders, unassigned)
+			}
+			for _, holder := range holders {
+				a.add(holder, part{uint32(i), index}, p.sizeOf(obj, index))
+			}
+		}
+	}
+	if len(p.spec.Nodes) > 0 {
+		selected := p.selected()
+		maps.DeleteFunc(a, func(id string, _ share) bool { return !slices.Contains(selected, id) })
+	}
+	return a, nil
+}
+
+func (p *plan) assignEverywhere() assignment {
+	all := share{make([]part, p.objects.len()), p.objects.bytes}
+	for i := range all.parts {
+		all.parts[i] = part{uint32(i), wholeObject}
+	}
+	a := make(assignment)
+	for _, id := range p.selected() {
+		a[id] = all
+	}
+	return a
+}
+
+func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
+	if index == wholeObject {
+		return obj.Size
+	}
+	return p.layout.SizeOf(obj, index)
+}
+
+// A Shortfall describes a node that lacks the space for its share.
+type Shortfall struct {
+	Node           string `json:"node"`
+	NeedBytes      int64  `json:"needBytes"`
+	AvailableBytes int64  `json:"availableBytes"`
+}
+
+// shortfalls returns the members that lack space, worst first. It skips members that do not
+// respond; the final verification reports their shares.
+func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error) {
+	short := []Shortfall{}
+	// A dataset that was just unmounted is protected for a few more seconds.
+	for retry := p.cfg.Policy.Registry.Releasing(); ; retry, short = false, short[:0] {
+		available, _ := availableMethod.Gather(ctx, p.cfg.Endpoint, slices.Collect(maps.Keys(a)), p.datasets)
+		for id, bytes := range available {
+			if a[id].bytes > bytes {
+				short = append(short, Shortfall{p.names.of(id), a[id].bytes, bytes})
+			}
+		}
+		if len(short) == 0 || !retry || sleep(ctx, dataset.ReleaseDelay) != nil {
+			break
+		}
+	}
+	slices.SortFunc(short, func(a, b Shortfall) int {
+		return cmp.Or(cmp.Compare(b.NeedBytes-b.AvailableBytes, a.NeedBytes-a.AvailableBytes), cmp.Compare(a.Node, b.Node))
+	})
+	return short, ctx.Err()
+}
+
+// pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.
+func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
+	copies := int64(p.spec.replicas())
+	if p.spec.EveryNode {
+		copies = int64(len(p.selected()))
+	}
+	for _, ds := range p.datasets {
+		pins = append(pins, dataset.Pin{Dataset: ds})
+	}
+	i := 0
+	for _, obj := range p.objects.all() {
+		if !p.datasets[i].Covers(obj) {
+			i = slices.IndexFunc(p.datasets, func(ds evict.Dataset) bool { return ds.Covers(obj) })
+		}
+		pins[i].Bytes += obj.Size * max(copies, int64(p.cfg.Policy.Replicas(obj)))
+	}
+	for _, m := range p.cfg.Members() {
+		if !m.Draining && (!m.NoOwner || p.spec.EveryNode) {
+			capacityBytes += m.CapacityBytes
+		}
+	}
+	return pins, capacityBytes
+}
+
+func (p *plan) manifestHeader(b objstore.Bucket) manifest.Header {
+	h := manifest.Header{Origin: b.Origin, Bucket: b.Name, Created: p.listed}
+	for _, dir := range outermost(slices.Clone(p.dirs)) {
+		if dir.Origin == b.Origin && dir.Bucket == b.Name {
+			h.Prefixes = append(h.Prefixes, dir.Prefix)
+		}
+	}
+	return h
+}
+
+// describe converts a failed outcome to one entry per missing chunk, or one for the whole object.
+func (p *plan) describe(o outcome) (all []Missing) {
+	obj := p.objects.at(int(o.part.object))
+	m := Missing{URI: obj.URI(), Node: p.names.of(o.member), Reason: o.reason, Detail: o.detail}
+	if len(o.chunks) == 0 || len(o.chunks) == int(p.layout.Chunks(obj.Size)) {
+		return []Missing{m}
+	}
+	for _, index := range o.chunks {
+		m.Chunk = &index
+		all = append(all, m)
+	}
+	return all
+}
+
+// A nameTable maps member IDs to node names.
+type nameTable map[string]string
+
+func memberNames(members []member.Member) nameTable {
+	names := nameTable{unassigned: "(none)"}
+	for _, m := range members {
+		names[m.ID] = m.Name
+	}
+	return names
+}
+
+func (t nameTable) of(id string) string { return cmp.Or(t[id], id) }

@@ -1,0 +1,253 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// Round n is followed by a delay of n*roundDelay. The total of 20 s outlasts failure detection.
+	maxRounds  = 5
+	roundDelay = 2 * time.Second
+
+	// Extra copies without a pin count as owned for this long after the job. Full copies serve a job
+	// that is about to start, whereas replicas protect one that runs.
+	fullCopyTTL = 30 * time.Minute
+	replicaTTL  = 24 * time.Hour
+)
+
+// A jobRun is the coordinator's state for one job.
+type jobRun struct {
+	*plan
+	registry   *dataset.Registry
+	update     func(func(*Job)) // modifies the job record
+	progress   *tracker
+	unresolved []Missing
+}
+
+// runJob executes a job and records its result through update, unless it returns an error.
+func runJob(ctx context.Context, cfg *Config, job Job, list []byte, update func(func(*Job))) (err error) {
+	r := &jobRun{registry: cfg.Policy.Registry, update: update}
+	if r.plan, err = resolvePlan(ctx, cfg, job.Spec, list, func(m Missing) { r.unresolved = append(r.unresolved, m) }); err != nil {
+		return err
+	}
+	failed, err := r.execute(ctx, job.ID)
+	if err != nil {
+		return err
+	}
+	missing := r.unresolved
+	for _, o := range failed {
+		missing = append(missing, r.describe(o)...)
+	}
+	slices.SortFunc(missing, compareMissing)
+	// A request that joins the job may extend the pin at any time before the job ends.
+	for ended := false; !ended && ctx.Err() == nil; {
+		if err := r.retain(ctx, true); err != nil {
+			return err
+		}
+		update(func(j *Job) {
+			if ended = j.Spec.Pin == r.spec.Pin; !ended {
+				r.spec.Pin = j.Spec.Pin
+				return
+			}
+			j.State, j.Progress, j.PinnedUntil = Done, r.progress.snapshot(), r.pinnedUntil()
+			for _, m := range missing {
+				j.State = Partial
+				j.addMissing(m)
+			}
+		})
+	}
+	return nil
+}
+
+// execute protects the datasets from eviction, loads them and returns the parts that are missing.
+func (r *jobRun) execute(ctx context.Context, id string) ([]outcome, error) {
+	a, err := r.assign()
+	if err != nil {
+		return nil, err
+	}
+	if err := r.checkSpace(ctx, a); err != nil {
+		return nil, err
+	}
+	if err := r.retain(ctx, false); err != nil {
+		return nil, err
+	}
+	var claims []dataset.Claim
+	for _, ds := range r.datasets {
+		claims = append(claims, dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id})
+	}
+	defer r.registry.Claim(ctx, claims...)()
+	defer every(ctx, fullCopyTTL/4, func(ctx context.Context) {
+		_ = r.replicate(ctx) // extending existing rules cannot fail
+	})()
+	r.progress = &tracker{objects: r.objects.len(), unresolved: len(r.unresolved)}
+	r.progress.reset(a, r.names, nil, nil)
+	publish := func(context.Context) { r.update(func(j *Job) { j.Progress = r.progress.snapshot() }) }
+	publish(ctx)
+	defer every(ctx, progressInterval, publish)()
+	return r.rounds(ctx, a)
+}
+
+func (r *jobRun) checkSpace(ctx context.Context, a assignment) error {
+	if r.spec.Force {
+		return nil
+	}
+	short, err := r.shortfalls(ctx, a)
+	if err != nil || len(short) == 0 {
+		return err
+	}
+	var nodes []string
+	for _, s := range short[:min(len(short), 3)] {
+		nodes = append(nodes, fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB", s.Node, float64(s.NeedBytes)/(1<<20), float64(s.AvailableBytes)/(1<<20)))
+	}
+	if more := len(short) - len(nodes); more > 0 {
+		nodes = append(nodes, fmt.Sprintf("and %d more", more))
+	}
+	return fmt.Errorf("the data does not fit (%s): select less or use --force", strings.Join(nodes, "; "))
+}
+
+// retain creates or extends the job's pins and replication rules. Manifests are attached only at
+// the end, so that an earlier manifest stays in use until the new versions are cached.
+func (r *jobRun) retain(ctx context.Context, withManifests bool) (err error) {
+	if r.spec.Pin > 0 {
+		pins, capacity := r.pins()
+		manifests := make(map[objstore.Bucket]dataset.ManifestRef)
+		for i, p := range pins {
+			bucket := objstore.Bucket{Origin: p.Dataset.Origin, Name: p.Dataset.Bucket}
+			if _, saved := manifests[bucket]; withManifests && !saved {
+				if manifests[bucket], err = r.cfg.SaveManifest(ctx, r.manifestHeader(bucket), r.objects.infos(bucket)); err != nil {
+					return fmt.Errorf("save the manifest of the pin: %w", err)
+				}
+			}
+			pins[i].Manifest = manifests[bucket]
+		}
+		if err := r.registry.Pin(ctx, pins, r.spec.Pin, capacity); err != nil {
+			return err
+		}
+	}
+	return r.replicate(ctx)
+}
+
+func (r *jobRun) replicate(ctx context.Context) error {
+	rule, ttl := dataset.Replication{Replicas: r.spec.replicas()}, replicaTTL
+	if r.spec.EveryNode {
+		if rule.Replicas, ttl = 0, fullCopyTTL; len(r.spec.Nodes) > 0 {
+			if rule.Members = strings.Join(r.selected(), ","); rule.Members == "" {
+				return nil // all selected members have left
+			}
+		}
+	}
+	if rule.Replicas == 1 {
+		return nil
+	}
+	var rules []dataset.Replication
+	for _, rule.Dataset = range r.datasets {
+		rules = append(rules, rule)
+	}
+	return r.registry.Replicate(ctx, rules, max(ttl, r.spec.Pin, time.Until(time.Unix(0, r.pinnedUntil()))))
+}
+
+// pinnedUntil returns the value of Job.PinnedUntil.
+func (r *jobRun) pinnedUntil() (first int64) {
+	for _, ds := range r.datasets {
+		until, ok := r.registry.PinnedUntil(ds)
+		if !ok {
+			return 0
+		}
+		if first == 0 || until.UnixNano() < first {
+			first = until.UnixNano()
+		}
+	}
+	return first
+}
+
+type location struct {
+	member string
+	part   part
+}
+
+// rounds alternates between fetching and verifying until no missing part is worth a retry.
+func (r *jobRun) rounds(ctx context.Context, todo assignment) ([]outcome, error) {
+	failures := make(map[location]outcome) // of the latest fetch of each part
+	for round := 1; ; round++ {
+		if err := r.fetch(ctx, todo, failures); err != nil {
+			return nil, err
+		}
+		missing, err := r.verify(ctx, failures)
+		if err != nil {
+			return nil, err
+		}
+		todo = make(assignment)
+		var delay time.Duration
+		for _, o := range missing {
+			// One retry gives eviction the time to make space.
+			if o.reason.permanent() || o.reason == NoSpace && round > 1 {
+				continue
+			}
+			todo.add(o.member, o.part, 0)
+			if _, failed := failures[location{o.member, o.part}]; o.reason == NodeLost || failed && o.reason != NoSpace {
+				delay = time.Duration(round) * roundDelay
+			}
+		}
+		if len(todo) == 0 || round == maxRounds {
+			return missing, nil
+		}
+		if err := sleep(ctx, delay); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (r *jobRun) fetch(ctx context.Context, todo assignment, failures map[location]outcome) error {
+	req := batchRequest{Op: opFetch, Parallel: r.spec.Parallel, BytesPerSecond: r.spec.OriginRate}
+	// With EveryNode, all members request the same bytes, which leave the origin once.
+	if req.BytesPerSecond > 0 && !r.spec.EveryNode {
+		req.BytesPerSecond = max(1, req.BytesPerSecond/int64(max(1, len(todo))))
+	}
+	r.progress.setChecking(false)
+	d := dispatcher{plan: r.plan, request: req, onBytes: r.progress.addBytes, onPart: func(o outcome) {
+		r.progress.addPart(o)
+		if at := (location{o.member, o.part}); o.reason == "" {
+			delete(failures, at)
+		} else {
+			failures[at] = o
+		}
+	}}
+	return d.run(ctx, todo)
+}
+
+// verify checks all parts against the current ring and returns the missing ones, in order.
+func (r *jobRun) verify(ctx context.Context, failures map[location]outcome) (missing []outcome, err error) {
+	a, err := r.assign()
+	if err != nil {
+		return nil, err
+	}
+	r.progress.setChecking(true)
+	cached := make(map[string]int64)
+	d := dispatcher{plan: r.plan, request: batchRequest{Op: opCheck}}
+	d.onBytes = func(member string, n, _ int64) { cached[member] += n }
+	d.onPart = func(o outcome) {
+		if cause, ok := failures[location{o.member, o.part}]; ok && o.reason == NotCached {
+			o.reason, o.detail = cause.reason, cause.detail
+		}
+		if o.reason != "" {
+			missing = append(missing, o)
+		}
+	}
+	if err := d.run(ctx, a); err != nil {
+		return nil, err
+	}
+	slices.SortFunc(missing, func(a, b outcome) int {
+		return cmp.Or(cmp.Compare(a.part.object, b.part.object), cmp.Compare(a.part.chunk, b.part.chunk))
+	})
+	r.progress.reset(a, r.names, cached, missing)
+	return missing, nil
+}

@@ -1,0 +1,59 @@
+package warm
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/dataset"
+)
+
+var (
+	smallCluster = flag.Int("small-cluster", 12, "nodes in the baseline of TestMountStormCostPerNode")
+	largeCluster = flag.Int("large-cluster", 48, "nodes in the comparison of TestMountStormCostPerNode")
+)
+
+// All nodes do the control-plane work of a mount within 100 ms: they claim a dataset and request a
+// background fill. The control_rpcs_per_node_growth benchmark parses this test's log.
+func TestMountStormCostPerNode(t *testing.T) {
+	for _, datasets := range []int{1, 8} {
+		smallMean, smallMax := mountStorm(t, *smallCluster, datasets)
+		largeMean, largeMax := mountStorm(t, *largeCluster, datasets)
+		t.Logf("RPCs per node: datasets=%d mean=%.2f,%.2f max=%d,%d", datasets, smallMean, largeMean, smallMax, largeMax)
+		if largeMean > 2*smallMean {
+			t.Errorf("%d datasets: the cost per node grew from %.1f to %.1f RPCs", datasets, smallMean, largeMean)
+		}
+	}
+}
+
+// mountStorm returns the mean and the maximum of the RPCs that a node sends and receives.
+func mountStorm(t *testing.T, size, datasets int) (mean float64, most int64) {
+	withCluster(t, size, nil, func(t *testing.T, c *testCluster) {
+		for _, n := range c.Nodes {
+			n.Sent.Store(0)
+			n.Received.Store(0)
+		}
+		r := rand.New(rand.NewPCG(1, 1))
+		for i, n := range c.Nodes {
+			ds := fillDataset
+			ds.Prefix = fmt.Sprint(i%datasets, "/")
+			time.AfterFunc(time.Duration(r.IntN(100))*time.Millisecond, func() {
+				c.services[i].Fill(ds)
+				n.Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: ds})
+			})
+		}
+		time.Sleep(10 * time.Second)
+		for _, n := range c.Nodes {
+			calls := n.Sent.Load() + n.Received.Load()
+			mean, most = mean+float64(calls)/float64(size), max(most, calls)
+			for i := range datasets {
+				obj := object("b", fmt.Sprint(i, "/k"), 1)
+				class, _ := n.Policy.Classify(obj, obj.ID())
+				expect(t, obj.Key+" on "+n.ID, class, "protected")
+			}
+		}
+	})
+	return mean, most
+}

@@ -1,0 +1,160 @@
+// Package rpc provides typed control-plane calls between cluster members.
+//
+// A package declares a [Method] next to its request and response types and registers a handler on
+// the node's [Endpoint]. Calls share the authenticated gRPC connections of the peer port. Calls to
+// the local member skip the network, so callers treat all members alike.
+//
+// Messages use encoding/gob, which preserves object keys that are not UTF-8 and ignores unknown
+// fields. Renaming a field changes the protocol. Handlers must validate their requests.
+package rpc
+
+import (
+	"bytes"
+	"context"
+	"encoding/gob"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// gatherConcurrency bounds the connection handshakes that one Gather starts at a time.
+	gatherConcurrency = 64
+
+	// ackTimeout is how long Gather waits for a member to accept a call. It covers a TLS handshake
+	// and one retransmission within a data center.
+	ackTimeout = 500 * time.Millisecond
+)
+
+// ErrNoResponse reports that a member did not respond in time.
+var ErrNoResponse = errors.New("no response")
+
+// A Method is a remote procedure with request type Req and response type Resp.
+type Method[Req, Resp any] struct {
+	// Name identifies the method on the wire, by convention "package.Verb".
+	Name string
+	// Timeout bounds the wait for each response message. It must be positive.
+	Timeout time.Duration
+}
+
+// Handle registers the handler of a method with a single response.
+func (m Method[Req, Resp]) Handle(e *Endpoint, handle func(context.Context, Req) (Resp, error)) {
+	m.HandleStream(e, func(ctx context.Context, req Req, send func(Resp) error) error {
+		resp, err := handle(ctx, req)
+		if err != nil {
+			return err
+		}
+		return send(resp)
+	})
+}
+
+// HandleStream registers the handler of a method with a stream of responses. The handler must not
+// call send concurrently, and must return when its context is done.
+func (m Method[Req, Resp]) HandleStream(e *Endpoint, handle func(ctx context.Context, req Req, send func(Resp) error) error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.handlers[m.Name] = func(ctx context.Context, body []byte, send func([]byte) error) error {
+		req, err := decode[Req](body)
+		if err != nil {
+			return err
+		}
+		return handle(ctx, req, func(resp Resp) error {
+			body, err := encode(resp)
+			if err != nil {
+				return err
+			}
+			return send(body)
+		})
+	}
+}
+
+// Call invokes the method on the member with the given ID. Only the text of a remote handler's
+// error is preserved.
+func (m Method[Req, Resp]) Call(ctx context.Context, e *Endpoint, member string, req Req) (Resp, error) {
+	return m.call(ctx, e, member, req, m.Timeout)
+}
+
+func (m Method[Req, Resp]) call(ctx context.Context, e *Endpoint, member string, req Req, ack time.Duration) (resp Resp, err error) {
+	err = m.stream(ctx, e, member, req, ack, func(r Resp) error {
+		resp = r
+		return nil
+	})
+	return resp, err
+}
+
+// Stream invokes the method on a member and passes each response to receive, in order. An error
+// from receive cancels the call.
+func (m Method[Req, Resp]) Stream(ctx context.Context, e *Endpoint, member string, req Req, receive func(Resp) error) error {
+	return m.stream(ctx, e, member, req, m.Timeout, receive)
+}
+
+func (m Method[Req, Resp]) stream(ctx context.Context, e *Endpoint, member string, req Req, ack time.Duration, receive func(Resp) error) error {
+	body, err := encode(req)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := time.AfterFunc(ack, func() { cancel(ErrNoResponse) })
+	defer watchdog.Stop()
+	progress := func() { watchdog.Reset(m.Timeout) }
+	err = e.invoke(ctx, member, m.Name, body, progress, func(body []byte) error {
+		progress()
+		resp, err := decode[Resp](body)
+		if err != nil {
+			return err
+		}
+		return receive(resp)
+	})
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return fmt.Errorf("member %s: %w", member, err)
+}
+
+// Gather invokes the method on several members and returns a response or an error for each, keyed
+// by member ID. It gives up on a member that does not accept the call within half a second, so a
+// frozen member costs much less than the method's timeout.
+//
+// The cost is linear in len(members). Use Gather for operator commands, not for events that occur
+// on every node; package gossip serves those.
+func (m Method[Req, Resp]) Gather(ctx context.Context, e *Endpoint, members []string, req Req) (map[string]Resp, map[string]error) {
+	responses, failures := make(map[string]Resp), make(map[string]error)
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(gatherConcurrency)
+	for _, member := range members {
+		group.Go(func() error {
+			resp, err := m.call(ctx, e, member, req, ackTimeout)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failures[member] = err
+			} else {
+				responses[member] = resp
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // errors are in failures
+	return responses, failures
+}
+
+func encode(v any) ([]byte, error) {
+	var buf bytes.Buffer
+	err := gob.NewEncoder(&buf).Encode(v)
+	return buf.Bytes(), err
+}
+
+func decode[T any](body []byte) (v T, err error) {
+	if err := gob.NewDecoder(bytes.NewReader(body)).Decode(&v); err != nil {
+		return v, fmt.Errorf("malformed message: %w", err)
+	}
+	return v, nil
+}
