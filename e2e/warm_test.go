@@ -202,14 +202,14 @@ func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 		message := &lockedText{}
 		cmd.Stderr = message
 		must(t, cmd.Start())
-		waitFor(t, "the warm-up has begun or is joined", func() bool {
-			return strings.Contains(message.String(), "has begun") || strings.Contains(message.String(), "joined it")
+		waitFor(t, "the warm-up started or is joined", func() bool {
+			return strings.Contains(message.String(), "started") || strings.Contains(message.String(), "joined running")
 		})
 		must(t, cmd.Process.Signal(syscall.SIGINT))
 		_ = cmd.Wait()
 		return cmd.ProcessState.ExitCode(), message.String()
 	}
-	if code, out := interrupt(); code != 130 || !strings.Contains(out, "goes on") {
+	if code, out := interrupt(); code != 130 || !strings.Contains(out, "continues") {
 		t.Errorf("Ctrl-C: exit code %d, %s", code, out)
 	}
 	if code, out := interrupt("--on-interrupt", "cancel"); code != 130 {
@@ -228,5 +228,5 @@ func TestConcurrentAndInterruptedWarmUps(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	wantOrigin(t, c.Origin, sizeOf(objects), "warm-ups at once, after one that was canceled")
+	wantOrigin(t, c.Origin, sizeOf(objects), "concurrent warm-ups after a canceled one")
 }

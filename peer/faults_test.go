@@ -172,7 +172,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.Hello(ctx, m); err != nil {
+	if err := ping(ctx, p, m); err != nil {
 		t.Error(err)
 	}
 	n := 0
@@ -184,7 +184,7 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stranger.Hello(ctx, m); !errors.Is(err, transfer.ErrUnreachable) {
+	if err := ping(ctx, stranger, m); !errors.Is(err, transfer.ErrUnreachable) {
 		t.Errorf("a call without TLS: %v", err)
 	}
 	p.Close()

@@ -25,7 +25,7 @@ func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstor
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
 			Bucket: bucketOut(q.Bucket), Key: []byte(key), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
-			Identity: string(as.Identity), Grant: as.Presigned.Secret(),
+			Identity: string(as.Identity), PresignedUrl: as.Presigned.Secret(),
 		})
 		return reply.GetFailure(), err
 	})
@@ -47,7 +47,7 @@ func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListReq
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
 			Bucket: bucketOut(q.Bucket), Prefix: []byte(req.Prefix), Delimiter: req.Delimiter, Token: []byte(req.Token),
 			Limit: uint32(req.Limit), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
-			Identity: string(as.Identity), Grant: as.Presigned.Secret(),
+			Identity: string(as.Identity), PresignedUrl: as.Presigned.Secret(),
 		})
 		return reply.GetFailure(), err
 	})
@@ -109,7 +109,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 
 // call makes one control call to one member within its time.
 func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do call) error {
-	return p.connect(parent, m, timeout, func(ctx context.Context, c *caller) error {
+	return p.connect(parent, m, timeout, func(ctx context.Context, c *memberConn) error {
 		failure, err := do(ctx, c.client)
 		if err == nil && failure != nil {
 			return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrorOfClass(failure.GetClass()), Message: failure.GetMessage()}
@@ -119,7 +119,7 @@ func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do
 }
 
 // connect calls do with the connection to a member, and translates what gRPC says.
-func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration, do func(context.Context, *caller) error) error {
+func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration, do func(context.Context, *memberConn) error) error {
 	ctx, cancel := context.WithTimeout(parent, timeout)
 	defer cancel()
 	c, err := p.calls.to(m)

@@ -377,9 +377,8 @@ func (c *cluster) start(id string) *node {
 	n.peers = peers
 	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Metadata: n, Members: c.members, Stats: peers.Stats(),
 		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health,
-		Tars:   n,
-		Forget: func(context.Context, objstore.Bucket, string) (int, error) { return 3, nil },
-		Status: func(context.Context) ([]byte, error) { return []byte(`{"node":"` + id + `"}`), nil }})
+		Tars: n,
+	})
 	if err != nil {
 		c.t.Fatal(err)
 	}

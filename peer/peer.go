@@ -75,7 +75,6 @@ type OriginHealth interface {
 // Config configures [Peers]. Self, Geometry, Ring, Members and Transfer are required.
 type Config struct {
 	Self     string // this node's ID
-	Version  string // software version
 	Geometry chunk.Geometry
 	Ring     Ring
 	Members  Members

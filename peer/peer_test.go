@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/peerpb"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -353,23 +354,20 @@ func TestMetadataOriginTimeout(t *testing.T) {
 	})
 }
 
-func TestCallsToAll(t *testing.T) {
+// ping makes one RPC to m and ignores the origin's result.
+func ping(ctx context.Context, p *Peers, m Member) error {
+	return p.call(ctx, m, p.cfg.CallTimeout, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+		_, err := c.Head(ctx, &peerpb.HeadRequest{Key: []byte("k"), Hops: 1, Identity: string(chunk.NodeIdentity)})
+		return nil, err
+	})
+}
+
+func TestMisdirectedCallIsRejected(t *testing.T) {
 	inCluster(t, 4, 64<<10, func(t *testing.T, c *cluster) {
 		p := c.nodes["n1"].peers
-		if n, err := p.Forget(t.Context(), objstore.Bucket{Name: "b"}, "a/"); n != 9 || err != nil {
-			t.Errorf("%d, %v", n, err)
-		}
 		m, _ := c.members.Lookup("n0")
-		if h, err := p.Hello(t.Context(), m); err != nil || h.Member != "n0" {
-			t.Errorf("%v, %v", h, err)
-		}
-		c.net.kill("n0:1")
-		all, err := p.Statuses(t.Context())
-		if len(all) != 2 || string(all["n3"]) != `{"node":"n3"}` || !errors.Is(err, transfer.ErrUnreachable) || !strings.Contains(err.Error(), "n0") {
-			t.Errorf("%s, %v", all, err)
-		}
 		m.Addr = "n2:1" // the address was reused
-		if _, err := p.Hello(t.Context(), m); !errors.Is(err, transfer.ErrMisdirected) || err.Error() != "peer n0: another member has this address: n2" {
+		if err := ping(t.Context(), p, m); !errors.Is(err, transfer.ErrMisdirected) || err.Error() != "peer n0: another member has this address: n2" {
 			t.Errorf("a call to another member: %v", err)
 		}
 	})

@@ -19,7 +19,7 @@ type Peers struct {
 	cfg        Config
 	stats      Stats
 	breakers   *breakers
-	calls      *callers
+	calls      *connPool
 	routes     *objectRoutes
 	liveness   *liveness
 	slowRelays slowRelays
@@ -41,7 +41,7 @@ func New(cfg Config) (*Peers, error) {
 		p.rand = rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
 	}
 	p.breakers = newBreakers(cfg.Breaker, &p.stats, rand.New(rand.NewPCG(p.rand.Uint64(), p.rand.Uint64())))
-	p.calls = newCallers(cfg)
+	p.calls = newConnPool(cfg)
 	p.routes, p.liveness = newObjectRoutes(), newLiveness(p.ping)
 	return p, nil
 }

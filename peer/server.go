@@ -23,7 +23,6 @@ import (
 // ServerConfig configures a [Server]. Self, Geometry, Blocks, Metadata and Members are required.
 type ServerConfig struct {
 	Self         string // this node's ID
-	Version      string // software version
 	Geometry     chunk.Geometry
 	Blocks       transfer.BlockStore
 	Metadata     objstore.Metadata
@@ -33,10 +32,7 @@ type ServerConfig struct {
 	Security     transfer.Security
 	Peers        *Peers // receives reports of unresponsive members; may be nil
 	OriginHealth OriginHealth
-	Logger       *slog.Logger  // nil disables logging
-	RingHash     func() uint64 // fingerprint of the current table
-	Forget       ForgetFunc
-	Status       StatusFunc
+	Logger       *slog.Logger // nil disables logging
 	Tars         Tars
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
@@ -44,13 +40,6 @@ type ServerConfig struct {
 	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
 	Grace time.Duration
 }
-
-// A ForgetFunc invalidates this node's metadata under a prefix and returns the number of entries
-// removed.
-type ForgetFunc func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
-
-// A StatusFunc returns this node's status as JSON.
-type StatusFunc func(ctx context.Context) ([]byte, error)
 
 // A Server serves block requests and RPCs on the peer port.
 type Server struct {
@@ -128,7 +117,7 @@ func (s *Server) calls() *grpc.Server {
 	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self),
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
-	peerpb.RegisterPeerServer(g, &answers{cfg: s.cfg})
+	peerpb.RegisterPeerServer(g, &metadataService{cfg: s.cfg})
 	if s.cfg.Control != nil {
 		s.cfg.Control.Register(g)
 	}

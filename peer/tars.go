@@ -79,7 +79,7 @@ func (p *Peers) GiveTarIndex(ctx context.Context, obj chunk.Object, encoded []by
 		return nil
 	}
 	give := func(m Member, index []byte) (lacks bool, err error) {
-		err = p.connect(ctx, m, p.cfg.CallTimeout, func(ctx context.Context, c *caller) error {
+		err = p.connect(ctx, m, p.cfg.CallTimeout, func(ctx context.Context, c *memberConn) error {
 			r, err := c.tars.KeepTarIndex(ctx, &peerpb.KeepTarIndexRequest{Object: obj.AppendBinary(nil), Index: index})
 			lacks = r.GetLacks()
 			return err
@@ -102,7 +102,7 @@ func (p *Peers) GiveTarIndex(ctx context.Context, obj chunk.Object, encoded []by
 
 // tarIndexOf asks one member.
 func (p *Peers) tarIndexOf(ctx context.Context, m Member, obj chunk.Object) (b []byte, err error) {
-	err = p.connect(ctx, m, math.MaxInt64, func(ctx context.Context, c *caller) error {
+	err = p.connect(ctx, m, math.MaxInt64, func(ctx context.Context, c *memberConn) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		silent := time.AfterFunc(tarSilence, func() { cancel(fmt.Errorf("peer %s says nothing for %v", m.ID, tarSilence)) })

@@ -25,7 +25,7 @@ type meter struct {
 
 func newMeter(out io.Writer, what string) *meter {
 	m := &meter{out: out, what: what, began: time.Now(), next: time.Now().Add(progressInterval)}
-	if f, ok := out.(*os.File); ok && hasRoom(f) {
+	if f, ok := out.(*os.File); ok && canDrawBars(f) {
 		m.bars = mpb.New(mpb.WithOutput(f), mpb.WithWidth(48))
 	}
 	return m

@@ -47,11 +47,11 @@ func (p *reconnectingSource) Read(ctx context.Context, req control.ReadRequest, 
 func (p *reconnectingSource) retry(ctx context.Context, request func() error) error {
 	for {
 		err := request()
-		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.downtime() > backPatience {
+		if !errors.Is(err, control.ErrNoNode) || ctx.Err() != nil || p.downtime() > reconnectTimeout {
 			return err
 		}
 		select {
-		case <-time.After(backPoll):
+		case <-time.After(reconnectInterval):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -70,7 +70,7 @@ func (p *reconnectingSource) downtime() time.Duration {
 	defer p.mu.Unlock()
 	if p.downSince.IsZero() {
 		p.downSince = time.Now()
-		fmt.Fprintf(p.s.err, "node unavailable; retrying for up to %v\n", backPatience)
+		fmt.Fprintf(p.s.err, "node unavailable; retrying for up to %v\n", reconnectTimeout)
 	}
 	return time.Since(p.downSince)
 }

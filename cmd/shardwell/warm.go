@@ -23,16 +23,15 @@ import (
 	"github.com/shardwell/shardwell/internal/warm/pattern"
 )
 
-// Defaults of `shardwell warm`.
 const (
-	defaultPin    = "168h"          // of --pin without a value: a week
-	cancelTimeout = 5 * time.Second // to tell the cluster, after Ctrl-C
-	startTries    = 3               // of a warm-up that the cluster forgets
-	backPatience  = 2 * time.Minute // with a node that went away
-	backPoll      = time.Second
+	defaultPin        = "168h"          // for --pin without a value
+	cancelTimeout     = 5 * time.Second // for the cancellation after Ctrl-C
+	maxJobStarts      = 3               // if the cluster loses the job
+	reconnectTimeout  = 2 * time.Minute // while the local node restarts
+	reconnectInterval = time.Second
 )
 
-// warmOptions are the flags of the command.
+// warmOptions holds the flags of the warm command.
 type warmOptions struct {
 	lists                                  []string
 	nodes                                  []string
@@ -44,19 +43,19 @@ type warmOptions struct {
 	spec                                   warm.Spec
 	names                                  []byte
 	unpin                                  bool
-	options                                map[string]string // of origins, from the environment or a file
+	options                                map[string]string // from the environment or a configuration file
 }
 
 func newWarm(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "warm URI… [flags]",
-		Short: "Bring datasets into the caches, and say what is there",
-		Long: `Has each node fetch its share of what the URIs name, from the origin once for the whole cluster, and checks at the end
-that every byte is where it should be: only then it ends with 0. It ends with 3 when something is missing, and prints what, where and
-why. The work goes on in the cluster when this command ends, and when the node that runs it does.
+		Short: "Load datasets into the cache, pin them or verify them",
+		Long: `Warm has each node fetch its share of the objects, then verifies the result. It exits 0 if
+every byte is cached, and exits 3 with a list of what is missing otherwise. The job runs in the
+cluster and survives the exit of this command and the failure of a node.
 
-A URI may be an object, a prefix that ends in a slash, a directory, a template as shells have them ({000..127}, {a,b}, nested) or a
-pattern (* ? [a-z] within a name, ** for any directories). A backslash takes their meaning from { } , * ? [.`,
+A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) and wildcards
+(*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.`,
 		Example: `  shardwell warm 's3://datasets/imagenet/train-{000000..001023}.tar' --pin=72h
   shardwell warm s3://models/llama/ckpt-4000/ --every-node
   shardwell warm -f shards.txt --check`,
@@ -86,29 +85,29 @@ pattern (* ? [a-z] within a name, ** for any directories). A backslash takes the
 
 func (o *warmOptions) bind(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringArrayVarP(&o.lists, "file", "f", nil, "`LIST` of names: one URI of an object a line, taken as it is; - is the standard input.")
-	f.BoolVar(&o.dryRun, "dry-run", false, "Say how much it is, where it would go and whether it fits.")
-	f.BoolVar(&o.check, "check", false, "Only check whether everything is where it should be.")
-	f.BoolVar(&o.evict, "evict", false, "Have it gone from all caches, and take its pins back.")
-	f.BoolVar(&o.everyNode, "every-node", false, "Put a copy on each node, which they pass on to each other.")
-	f.StringSliceVar(&o.nodes, "nodes", nil, "Only on these `NODES`, by name or ring id, separated by commas: copies of all with --every-node, else their share.")
-	f.StringVar(&o.pin, "pin", "", "Protect it above everything else for `TTL` after the end, a week if none is given; 0 takes pins back.")
+	f.StringArrayVarP(&o.lists, "file", "f", nil, "read literal URIs from `FILE`, one per line; - is standard input")
+	f.BoolVar(&o.dryRun, "dry-run", false, "show the size and placement, and whether the data fits")
+	f.BoolVar(&o.check, "check", false, "verify that the data is cached, without fetching")
+	f.BoolVar(&o.evict, "evict", false, "unpin the data and remove it from all caches")
+	f.BoolVar(&o.everyNode, "every-node", false, "store a full copy on each node")
+	f.StringSliceVar(&o.nodes, "nodes", nil, "warm only these `NODES` (comma-separated names or IDs)")
+	f.StringVar(&o.pin, "pin", "", "protect the data from eviction for `DURATION`; 0 removes pins")
 	f.Lookup("pin").NoOptDefVal = defaultPin
 	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies of each chunk, in different racks where possible")
-	f.BoolVar(&o.force, "force", false, "Go on although it does not fit.")
-	f.IntVarP(&o.parallel, "parallel", "p", 0, "Chunks that each node fetches at once. Default (0): 128.")
-	f.StringVar(&o.rate, "max-origin-rate", "", "Most `BYTES` a second that the warm-up takes from the origin, beside the limit of the nodes.")
-	f.BoolVar(&o.wait, "wait", true, "Wait until it has ended and show how far it is. --wait=false ends with 0 when it has begun.")
-	f.StringVar(&o.interrupt, "on-interrupt", "detach", "What Ctrl-C does: detach (it goes on) or cancel.")
-	f.BoolVar(&o.list, "list", false, "List the warm-ups that the cluster knows of.")
-	f.StringVar(&o.attach, "attach", "", "Wait for the warm-up `ID`.")
-	f.StringVar(&o.cancel, "cancel", "", "End the warm-up `ID`. What it has brought stays.")
-	f.BoolVar(&o.perNode, "per-node", false, "Show how far each node is.")
-	f.BoolVar(&o.asJSON, "json", false, "Print one JSON document a line for each event.")
+	f.BoolVar(&o.force, "force", false, "cache what fits instead of refusing")
+	f.IntVarP(&o.parallel, "parallel", "p", 0, "fetch up to `N` chunks at once on each node (default 128)")
+	f.StringVar(&o.rate, "max-origin-rate", "", "limit this job to `BYTES` per second from the origin")
+	f.BoolVar(&o.wait, "wait", true, "wait for the job and show its progress")
+	f.StringVar(&o.interrupt, "on-interrupt", "detach", "`ACTION` on Ctrl-C: detach or cancel")
+	f.BoolVar(&o.list, "list", false, "list recent jobs")
+	f.StringVar(&o.attach, "attach", "", "wait for the job with this `ID`")
+	f.StringVar(&o.cancel, "cancel", "", "cancel the job with this `ID`; its data stays cached")
+	f.BoolVar(&o.perNode, "per-node", false, "show the progress of each node")
+	f.BoolVar(&o.asJSON, "json", false, "print one JSON event per line")
 	_ = cmd.RegisterFlagCompletionFunc("on-interrupt", cobra.FixedCompletions([]string{"detach", "cancel"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// prepare checks the command line and makes the spec of it.
+// prepare validates the command line and builds the spec.
 func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	modes := 0
 	for _, set := range []bool{o.dryRun, o.check, o.evict, o.list, o.attach != "", o.cancel != ""} {
@@ -119,7 +118,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	jobs := o.list || o.attach != "" || o.cancel != ""
 	switch {
 	case modes > 1:
-		return usagef("--dry-run, --check, --evict, --list, --attach and --cancel exclude each other")
+		return usagef("--dry-run, --check, --evict, --list, --attach and --cancel are mutually exclusive")
 	case o.interrupt != "detach" && o.interrupt != "cancel":
 		return usagef("--on-interrupt: %q is neither detach nor cancel", o.interrupt)
 	case jobs && (len(args) > 0 || len(o.lists) > 0):
@@ -127,11 +126,11 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	case jobs:
 		return nil
 	case len(args) == 0 && len(o.lists) == 0:
-		return usagef("nothing is named: write `shardwell warm URI…` or give a list (-f)")
+		return usagef("no objects specified: give a URI or a list (-f)")
 	case len(args) > warm.MaxSources:
-		return usagef("%d URIs are more than %d: put the template in quotes, so that the shell leaves it alone, or give a list (-f)", len(args), warm.MaxSources)
+		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args), warm.MaxSources)
 	case pinned && o.pin != "0" && (o.check || o.evict):
-		return usagef("--pin protects what is warmed up: --check and --evict pin nothing")
+		return usagef("--pin cannot be combined with --check or --evict")
 	case o.replicas < 1:
 		return usagef("--replicas: %d is less than 1", o.replicas)
 	case o.parallel < 0:
@@ -141,20 +140,20 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		if _, err := pattern.ParseSource(a); err != nil {
 			var d config.Duration
 			if pinned && o.pin == defaultPin && d.UnmarshalText([]byte(a)) == nil {
-				return usagef("--pin takes its time behind a =: write --pin=%s", a)
+				return usagef("--pin needs an equals sign: use --pin=%s", a)
 			}
 			return usagef("%v", err)
 		}
 	}
 	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel, Replicas: o.replicas}
-	if err := o.quantities(pinned); err != nil {
+	if err := o.parseQuantities(pinned); err != nil {
 		return err
 	}
 	return o.readLists(s.in)
 }
 
-// quantities reads --pin and --max-origin-rate.
-func (o *warmOptions) quantities(pinned bool) error {
+// parseQuantities parses --pin and --max-origin-rate.
+func (o *warmOptions) parseQuantities(pinned bool) error {
 	if pinned {
 		var d config.Duration
 		if err := d.UnmarshalText([]byte(o.pin)); err != nil && o.pin != "0" {
@@ -171,13 +170,13 @@ func (o *warmOptions) quantities(pinned bool) error {
 			return usagef("--max-origin-rate: %q %v", o.rate, err)
 		}
 		if o.spec.OriginRate = int64(b); b <= 0 {
-			return usagef("--max-origin-rate: %q is no rate: leave it out for none", o.rate)
+			return usagef("--max-origin-rate: %q must be positive", o.rate)
 		}
 	}
 	return nil
 }
 
-// readLists compresses the lists of names.
+// readLists combines and compresses the lists.
 func (o *warmOptions) readLists(in io.Reader) error {
 	if len(o.lists) == 0 {
 		return nil
@@ -189,14 +188,14 @@ func (o *warmOptions) readLists(in io.Reader) error {
 		n, err := copyList(z, path, in)
 		found += n
 		if err == nil && names.Len() > warm.MaxListBytes {
-			err = fmt.Errorf("takes more than %d MiB, compressed: give it in several parts", warm.MaxListBytes>>20)
+			err = fmt.Errorf("exceeds %d MiB when compressed; split it", warm.MaxListBytes>>20)
 		}
 		if err != nil {
-			return &config.Error{What: fmt.Sprintf("list %s: %s", nameOfList(path), oneLine(err.Error())), Where: "-f"}
+			return &config.Error{What: fmt.Sprintf("list %s: %s", listName(path), oneLine(err.Error())), Where: "-f"}
 		}
 	}
 	if found == 0 {
-		return &config.Error{What: fmt.Sprintf("list %s names nothing", strings.Join(o.lists, ", ")), Where: "-f"}
+		return &config.Error{What: fmt.Sprintf("list %s is empty", strings.Join(o.lists, ", ")), Where: "-f"}
 	}
 	if err := z.Close(); err != nil {
 		return err
@@ -207,15 +206,15 @@ func (o *warmOptions) readLists(in io.Reader) error {
 	return nil
 }
 
-// nameOfList is what a list is called in messages.
-func nameOfList(path string) string {
+// listName returns the name of a list for error messages.
+func listName(path string) string {
 	if path == "-" {
 		return "on the standard input"
 	}
 	return path
 }
 
-// copyList writes the names of a list, a line each.
+// copyList validates a list and writes its URIs, one per line.
 func copyList(to io.Writer, path string, in io.Reader) (names int, err error) {
 	if path != "-" {
 		f, err := os.Open(path)
@@ -237,105 +236,104 @@ func (o *warmOptions) run(ctx context.Context, s streams, w control.Warmer) erro
 	req := control.WarmRequest{Spec: o.spec, List: o.names, Options: o.options}
 	switch {
 	case o.list:
-		recs, err := w.WarmJobs(ctx)
+		jobs, err := w.WarmJobs(ctx)
 		if err != nil {
 			return err
 		}
-		return printJobs(s.out, recs, o.asJSON)
+		return printJobs(s.out, jobs, o.asJSON)
 	case o.cancel != "":
 		if err := w.CancelWarm(ctx, o.cancel); err != nil {
 			return err
 		}
-		fmt.Fprintf(s.err, "warm-up %s has ended: what it has brought stays\n", o.cancel)
+		fmt.Fprintf(s.err, "warm-up %s stopped; its data stays cached\n", o.cancel)
 		return nil
 	case o.dryRun:
-		return o.look(ctx, s, w, req, warm.Plan)
+		return o.apply(ctx, s, w, req, warm.Plan)
 	case o.check:
-		return o.look(ctx, s, w, req, warm.Check)
+		return o.apply(ctx, s, w, req, warm.Check)
 	case o.evict:
-		return o.look(ctx, s, w, req, warm.Evict)
+		return o.apply(ctx, s, w, req, warm.Evict)
 	case o.unpin:
-		return o.look(ctx, s, w, req, warm.Unpin)
+		return o.apply(ctx, s, w, req, warm.Unpin)
 	}
-	return o.stay(ctx, s, w, req)
+	return o.runJob(ctx, s, w, req)
 }
 
-// stay begins the warm-up, or joins it, and waits for its end. A node that goes away meanwhile, because it is upgraded
-// perhaps, is waited for: the warm-up goes on without it.
-func (o *warmOptions) stay(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) error {
+// runJob starts or joins a job and waits for it to end, even if the local node restarts.
+func (o *warmOptions) runJob(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) error {
 	id := o.attach
-	var away time.Time
+	var outage time.Time
 	for failures := 0; ; {
-		begun, err := o.once(ctx, s, w, req)
-		id = cmp.Or(begun, id)
-		var lost lostSight
+		startedID, err := o.attempt(ctx, s, w, req)
+		id = cmp.Or(startedID, id)
+		var lost disconnectedError
 		if id == "" || !errors.As(err, &lost) {
 			return err
 		}
 		if ctx.Err() != nil {
 			return o.interrupted(s, w, id, context.Cause(ctx))
 		}
-		if lost.told {
-			away = time.Time{}
+		if lost.updated {
+			outage = time.Time{}
 		}
 		switch {
-		case errors.Is(err, control.ErrNoNode) && away.IsZero():
-			away = time.Now()
-			fmt.Fprintf(s.err, "the node does not answer: warm-up %s goes on; waiting up to %v for the node\n", id, backPatience)
-		case errors.Is(err, control.ErrNoNode) && time.Since(away) < backPatience:
-		case errors.Is(err, control.ErrNoNode), o.attach != "" && !lost.told:
+		case errors.Is(err, control.ErrNoNode) && outage.IsZero():
+			outage = time.Now()
+			fmt.Fprintf(s.err, "the node is not responding; warm-up %s continues; retrying for %v\n", id, reconnectTimeout)
+		case errors.Is(err, control.ErrNoNode) && time.Since(outage) < reconnectTimeout:
+		case errors.Is(err, control.ErrNoNode), o.attach != "" && !lost.updated:
 			return err
 		default:
-			if failures++; failures == startTries {
+			if failures++; failures == maxJobStarts {
 				return err
 			}
 		}
 		select {
-		case <-time.After(backPoll):
+		case <-time.After(reconnectInterval):
 		case <-ctx.Done():
 			return o.interrupted(s, w, id, context.Cause(ctx))
 		}
 	}
 }
 
-// once begins or joins, and waits as long as the node tells something.
-func (o *warmOptions) once(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) (id string, err error) {
+// attempt starts or joins a job and follows it until it ends or the node stops reporting.
+func (o *warmOptions) attempt(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) (id string, err error) {
 	if o.attach != "" {
 		return "", o.follow(ctx, s, w, o.attach, 0)
 	}
-	rec, joined, err := w.StartWarm(ctx, req)
+	job, joined, err := w.StartWarm(ctx, req)
 	if err != nil {
-		return "", lostSight{err, false}
+		return "", disconnectedError{err, false}
 	}
-	o.shower(s).begun(rec, joined)
+	o.printer(s).started(job, joined)
 	if !o.wait {
-		return rec.ID, nil
+		return job.ID, nil
 	}
-	return rec.ID, o.follow(ctx, s, w, rec.ID, rec.Started)
+	return job.ID, o.follow(ctx, s, w, job.ID, job.Started)
 }
 
-// lostSight is the error of a warm-up of which nobody tells any more, though it has not ended: the node went away, or who
-// knew of it was lost before it had told others.
-type lostSight struct {
+// A disconnectedError reports that a job can no longer be followed, because the local node stopped
+// or the cluster lost the job.
+type disconnectedError struct {
 	error
-	told bool // something, before
+	updated bool // at least one update arrived
 }
 
-func (l lostSight) Unwrap() error { return l.error }
+func (l disconnectedError) Unwrap() error { return l.error }
 
-// errEarlier says that the cluster knows of an earlier warm-up with the same ID only.
-var errEarlier = errors.New("the node that took the warm-up on was lost with it: start it again")
+// errJobLost reports that the cluster knows only an earlier run of the job.
+var errJobLost = errors.New("the warm-up was lost with its coordinator: start it again")
 
-// follow waits for a job that was started at a time, or later.
+// follow waits for a run of the job that began no earlier than started.
 func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, id string, started int64) error {
-	show := o.shower(s)
+	show := o.printer(s)
 	var last warm.Job
-	err := w.FollowWarm(ctx, id, func(rec warm.Job) error {
-		if rec.Started < started {
-			return errEarlier
+	err := w.FollowWarm(ctx, id, func(job warm.Job) error {
+		if job.Started < started {
+			return errJobLost
 		}
-		last = rec
-		show.at(rec)
+		last = job
+		show.progress(job)
 		return nil
 	})
 	show.stop()
@@ -343,7 +341,7 @@ func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, i
 	case ctx.Err() != nil:
 		return o.interrupted(s, w, id, context.Cause(ctx))
 	case err != nil:
-		return lostSight{err, last.ID != ""}
+		return disconnectedError{err, last.ID != ""}
 	}
 	if err := show.ended(last); err != nil {
 		return err
@@ -352,19 +350,19 @@ func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, i
 	case warm.Done:
 		return nil
 	case warm.Partial:
-		return partialError{fmt.Errorf("%s missing: %s", areParts(last.MissingCount()), reasons(last.Counts))}
+		return partialError{fmt.Errorf("%s missing: %s", count(int(last.MissingCount()), "part"), reasons(last.Counts))}
 	case warm.Canceled:
 		return fmt.Errorf("warm-up %s was canceled", id)
 	case warm.Failed:
 		return fmt.Errorf("warm-up %s: %s", id, last.Error)
 	}
-	return lostSight{fmt.Errorf("warm-up %s: the node that was asked ended before it did: see `shardwell warm --attach %s`", id, id), true}
+	return disconnectedError{fmt.Errorf("warm-up %s: the local node stopped first: see `shardwell warm --attach %s`", id, id), true}
 }
 
-// interrupted does what Ctrl-C is to do.
+// interrupted applies --on-interrupt.
 func (o *warmOptions) interrupted(s streams, w control.Warmer, id string, cause error) error {
 	if o.interrupt == "detach" {
-		fmt.Fprintf(s.err, "warm-up %s goes on: `shardwell warm --attach %s` waits for it, --cancel %s ends it\n", id, id, id)
+		fmt.Fprintf(s.err, "warm-up %s continues: use `shardwell warm --attach %s` or --cancel %s\n", id, id, id)
 		return cause
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
@@ -375,9 +373,9 @@ func (o *warmOptions) interrupted(s streams, w control.Warmer, id string, cause 
 	return cause
 }
 
-// look does what needs no job.
-func (o *warmOptions) look(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action) error {
-	show := o.shower(s)
+// apply performs an action that needs no job.
+func (o *warmOptions) apply(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action) error {
+	show := o.printer(s)
 	var sum warm.Summary
 	err := w.ApplyWarm(ctx, req, action, func(f warm.Event) error {
 		if f.Missing != nil {
@@ -389,29 +387,21 @@ func (o *warmOptions) look(ctx context.Context, s streams, w control.Warmer, req
 	if err != nil {
 		return err
 	}
-	if err := show.found(sum, action); err != nil {
+	if err := show.summary(sum, action); err != nil {
 		return err
 	}
 	switch {
 	case sum.Missing > 0 && action == warm.Evict:
-		return partialError{fmt.Errorf("%d objects are not gone: %s", sum.Missing, reasons(sum.Counts))}
+		return partialError{fmt.Errorf("%d objects were not evicted: %s", sum.Missing, reasons(sum.Counts))}
 	case sum.Missing > 0:
-		return partialError{fmt.Errorf("%s missing: %s", areParts(sum.Missing), reasons(sum.Counts))}
+		return partialError{fmt.Errorf("%s missing: %s", count(int(sum.Missing), "part"), reasons(sum.Counts))}
 	case len(sum.Shortfalls) > 0:
-		return partialError{errors.New("it does not fit")}
+		return partialError{errors.New("the data does not fit")}
 	}
 	return nil
 }
 
-// areParts says how many parts there are, with the verb.
-func areParts(n int64) string {
-	if n == 1 {
-		return "1 object or part of one is"
-	}
-	return fmt.Sprintf("%d objects or parts of them are", n)
-}
-
-// reasons says how often there was which reason.
+// reasons formats the number of missing parts for each reason.
 func reasons(counts map[warm.Reason]int64) string {
 	var all []string
 	for r, n := range counts {
@@ -420,7 +410,7 @@ func reasons(counts map[warm.Reason]int64) string {
 	slices.Sort(all)
 	text := strings.Join(all, ", ")
 	if counts[warm.Forbidden] > 0 {
-		text += ": nodes read with their own credentials, whatever this command has"
+		text += " (warm-ups use the nodes' credentials)"
 	}
 	return text
 }

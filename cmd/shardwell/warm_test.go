@@ -15,55 +15,54 @@ import (
 	"github.com/shardwell/shardwell/internal/warm"
 )
 
-// forgetful is a cluster that loses a warm-up with the node that took it on, so many times.
-type forgetful struct {
+// flakyWarmer loses a job a given number of times.
+type flakyWarmer struct {
 	control.Warmer
 	loses   int
-	earlier bool // it knows of one with the same ID that has ended
-	away    int  // questions that find no node, once a warm-up has begun
+	earlier bool // it reports an earlier, finished run instead of an error
+	outage  int  // requests that fail after the first start
 	starts  int
 }
 
-// errAway is that of a node that is restarted.
-var errAway = fmt.Errorf("nothing answers: %w", control.ErrNoNode)
+var errNodeDown = fmt.Errorf("no response: %w", control.ErrNoNode)
 
-func (f *forgetful) StartWarm(_ context.Context, req control.WarmRequest) (warm.Job, bool, error) {
-	if f.starts > 0 && f.away > 0 {
-		f.away--
-		return warm.Job{}, false, errAway
+func (f *flakyWarmer) StartWarm(_ context.Context, req control.WarmRequest) (warm.Job, bool, error) {
+	if f.starts > 0 && f.outage > 0 {
+		f.outage--
+		return warm.Job{}, false, errNodeDown
 	}
 	f.starts++
 	return warm.Job{ID: req.Spec.ID(), Spec: req.Spec, Started: int64(1000 + f.starts), State: warm.Running}, false, nil
 }
 
-func (f *forgetful) FollowWarm(_ context.Context, id string, report func(warm.Job) error) error {
-	rec := warm.Job{ID: id, Started: int64(1000 + f.starts), State: warm.Done}
+func (f *flakyWarmer) FollowWarm(_ context.Context, id string, report func(warm.Job) error) error {
+	job := warm.Job{ID: id, Started: int64(1000 + f.starts), State: warm.Done}
 	switch {
-	case f.starts == 1 && f.away > 0:
-		rec.State = warm.Running
-		if err := report(rec); err != nil {
+	case f.starts == 1 && f.outage > 0:
+		job.State = warm.Running
+		if err := report(job); err != nil {
 			return err
 		}
-		return errAway
+		return errNodeDown
 	case f.starts > f.loses:
 	case f.earlier:
-		rec.Started = 7
+		job.Started = 7
 	default:
-		return errors.New("no warm-up is known")
+		return errors.New("no such job")
 	}
-	return report(rec)
+	return report(job)
 }
 
-// An earlier warm-up of the same objects, all of which were there then, tells nothing of this one.
-func TestWarmUpsThatAreForgottenBeginAnew(t *testing.T) {
+// The result of an earlier run must not be mistaken for that of the lost one.
+func TestLostWarmUpIsRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, tt := range []struct {
 			loses  int
 			ok     bool
 			starts int
-		}{{0, true, 1}, {1, true, 2}, {startTries - 1, true, startTries}, {startTries, false, startTries}} {
+		}{{0, true, 1}, {1, true, 2}, {maxJobStarts - 1, true, maxJobStarts}, {maxJobStarts, false, maxJobStarts}} {
 			for _, earlier := range []bool{true, false} {
-				f := &forgetful{loses: tt.loses, earlier: earlier}
+				f := &flakyWarmer{loses: tt.loses, earlier: earlier}
 				if _, err := f.warmUp(t.Context()); (err == nil) != tt.ok || f.starts != tt.starts {
 					t.Errorf("lost %d times, an earlier one is known: %v: %v after %d starts", tt.loses, earlier, err, f.starts)
 				}
@@ -72,34 +71,31 @@ func TestWarmUpsThatAreForgottenBeginAnew(t *testing.T) {
 	})
 }
 
-// warmUp is the command.
-func (f *forgetful) warmUp(ctx context.Context) (said string, err error) {
+func (f *flakyWarmer) warmUp(ctx context.Context) (stderr string, err error) {
 	o := &warmOptions{spec: warm.Spec{Sources: []string{"s3://b/x"}}, wait: true, interrupt: "detach"}
 	var out, text bytes.Buffer
 	err = o.run(ctx, streams{out: &out, err: &text}, f)
 	return text.String(), err
 }
 
-// A node that is restarted under the command is waited for, not for ever, and Ctrl-C ends the waiting.
-func TestWarmUpsWaitForTheirNode(t *testing.T) {
+func TestWarmUpWaitsForRestartingNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		back := &forgetful{away: 30}
-		if said, err := back.warmUp(t.Context()); err != nil || back.starts != 2 || strings.Count(said, "does not answer") != 1 {
-			t.Errorf("%v after %d starts: %s", err, back.starts, said)
+		back := &flakyWarmer{outage: 30}
+		if stderr, err := back.warmUp(t.Context()); err != nil || back.starts != 2 || strings.Count(stderr, "not responding") != 1 {
+			t.Errorf("%v after %d starts: %s", err, back.starts, stderr)
 		}
-		gone := &forgetful{away: 100_000}
+		gone := &flakyWarmer{outage: 100_000}
 		if _, err := gone.warmUp(t.Context()); exitCode(t.Context(), err) != exitFailed || !errors.Is(err, control.ErrNoNode) {
-			t.Errorf("a node that is not back: %v", err)
+			t.Errorf("a node that never returns: %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		if said, err := (&forgetful{away: 100_000}).warmUp(ctx); err == nil || !strings.Contains(said, "goes on: `shardwell warm --attach") {
-			t.Errorf("interrupted: %v: %s", err, said)
+		if stderr, err := (&flakyWarmer{outage: 100_000}).warmUp(ctx); err == nil || !strings.Contains(stderr, "continues: use `shardwell warm --attach") {
+			t.Errorf("interrupted: %v: %s", err, stderr)
 		}
 	})
 }
 
-// A list that a shell made of a template is refused before anything is sent.
 func TestTooManySources(t *testing.T) {
 	args := strings.Fields(strings.Repeat("s3://b/x ", warm.MaxSources+1))
 	if err := (&warmOptions{interrupt: "detach"}).prepare(streams{}, args, false); err == nil || !strings.Contains(err.Error(), "in quotes") {
@@ -107,19 +103,17 @@ func TestTooManySources(t *testing.T) {
 	}
 }
 
-// Templates of plans are expanded where no shell has done it.
-func TestPlansOfTemplates(t *testing.T) {
+func TestPlanExpandsBraces(t *testing.T) {
 	got, err := expand([]string{"x", "a{1..2}.tar"})
 	if err != nil || !slices.Equal(got, []string{"x", "a1.tar", "a2.tar"}) {
 		t.Errorf("%q, %v", got, err)
 	}
 }
 
-// Who joins a warm-up hears that its limits are those of whoever began it.
 func TestJoinedWarmUpsKeepTheirLimits(t *testing.T) {
 	var text bytes.Buffer
-	(&warmOptions{}).shower(streams{err: &text}).begun(warm.Job{ID: "x"}, true)
-	if !strings.Contains(text.String(), "its own --parallel and --max-origin-rate hold") {
+	(&warmOptions{}).printer(streams{err: &text}).started(warm.Job{ID: "x"}, true)
+	if !strings.Contains(text.String(), "its own --parallel and --max-origin-rate apply") {
 		t.Error(text.String())
 	}
 }

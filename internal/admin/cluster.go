@@ -12,8 +12,9 @@ import (
 )
 
 // reportMethod returns a member's contribution to the cluster totals of the given datasets. The
-// timeout exceeds the wait in [dataset.Scanner.Usage].
-var reportMethod = rpc.Method[[]evict.Dataset, memberReport]{Name: "admin.Report", Timeout: 5 * time.Second}
+// timeout exceeds the wait in [dataset.Scanner.Usage]. Status skips slow members early, because it
+// names them.
+var reportMethod = rpc.Method[[]evict.Dataset, memberReport]{Name: "admin.Report", Timeout: 5 * time.Second, AckTimeout: time.Second / 2}
 
 type memberReport struct {
 	Usage     dataset.Usage // one entry per requested dataset

@@ -13,8 +13,8 @@ import (
 
 type fakeWarmer struct {
 	fakeNode
-	got  WarmRequest
-	look warm.Action
+	got    WarmRequest
+	action warm.Action
 }
 
 func (f *fakeWarmer) StartWarm(_ context.Context, req WarmRequest) (warm.Job, bool, error) {
@@ -39,7 +39,7 @@ func (f *fakeWarmer) WarmJobs(context.Context) ([]warm.Job, error) {
 func (f *fakeWarmer) CancelWarm(context.Context, string) error { return f.err }
 
 func (f *fakeWarmer) ApplyWarm(_ context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error) error {
-	f.got, f.look = req, action
+	f.got, f.action = req, action
 	for i := range 1000 {
 		if err := report(warm.Event{Missing: &warm.Missing{URI: fmt.Sprint(i), Reason: warm.NotFound}}); err != nil {
 			return err
@@ -56,9 +56,9 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 	c := serve(t, node)
 	list := bytes.Repeat([]byte("0123456789abcdef"), 3*listPartBytes/16+1)
 	req := WarmRequest{Spec: warm.Spec{Sources: []string{"s3://b/x"}, EveryNode: true}, List: list, Options: map[string]string{"profile": "p"}}
-	rec, joined, err := c.StartWarm(t.Context(), req)
-	if err != nil || !joined || rec.ID != req.Spec.ID() || !rec.Spec.EveryNode {
-		t.Errorf("start: %+v, %v, %v", rec, joined, err)
+	job, joined, err := c.StartWarm(t.Context(), req)
+	if err != nil || !joined || job.ID != req.Spec.ID() || !job.Spec.EveryNode {
+		t.Errorf("start: %+v, %v, %v", job, joined, err)
 	}
 	if !bytes.Equal(node.got.List, list) || node.got.Spec.Sources[0] != "s3://b/x" || node.got.Caller.PID == 0 {
 		t.Errorf("the node got a list of %d bytes, want %d: %+v", len(node.got.List), len(list), node.got.Spec)
@@ -72,10 +72,10 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 	}
 	enough := errors.New("enough")
 	if err := c.FollowWarm(t.Context(), "x", func(warm.Job) error { return enough }); !errors.Is(err, enough) {
-		t.Errorf("follow that is ended: %v", err)
+		t.Errorf("follow with a failing callback: %v", err)
 	}
-	if recs, err := c.WarmJobs(t.Context()); err != nil || len(recs) != 2 || recs[1].State != warm.Done {
-		t.Errorf("jobs: %+v, %v", recs, err)
+	if jobs, err := c.WarmJobs(t.Context()); err != nil || len(jobs) != 2 || jobs[1].State != warm.Done {
+		t.Errorf("jobs: %+v, %v", jobs, err)
 	}
 	missing, sum := 0, warm.Summary{}
 	if err := c.ApplyWarm(t.Context(), req, warm.Check, func(f warm.Event) error {
@@ -85,15 +85,15 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 			missing++
 		}
 		return nil
-	}); err != nil || missing != 1000 || sum.Objects != 7 || node.look != warm.Check {
-		t.Errorf("look %q: %d, %+v, %v", node.look, missing, sum, err)
+	}); err != nil || missing != 1000 || sum.Objects != 7 || node.action != warm.Check {
+		t.Errorf("apply %q: %d, %+v, %v", node.action, missing, sum, err)
 	}
 	node.err = fmt.Errorf("no such: %w", objstore.ErrPermission)
 	for op, err := range map[string]error{
 		"start":  func() error { _, _, err := c.StartWarm(t.Context(), req); return err }(),
 		"follow": c.FollowWarm(t.Context(), "x", func(warm.Job) error { return nil }),
 		"cancel": c.CancelWarm(t.Context(), "x"),
-		"look":   c.ApplyWarm(t.Context(), req, warm.Plan, func(warm.Event) error { return nil }),
+		"apply":  c.ApplyWarm(t.Context(), req, warm.Plan, func(warm.Event) error { return nil }),
 	} {
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("%s: %v has lost its class", op, err)

@@ -19,7 +19,7 @@ const (
 	maxFoundPending = 64 << 10
 )
 
-var errNoWarmer = &classifiedError{text: "this node does no warm-ups", class: ErrUsage}
+var errNoWarmer = &classifiedError{text: "this node does not support warm-ups", class: ErrUsage}
 
 // warmHandlers implements the service in warm.proto.
 type warmHandlers struct {
@@ -56,7 +56,7 @@ func receiveRequest(in receiver) (req WarmRequest, action warm.Action, err error
 		part, err := in.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && first:
-			return req, action, &classifiedError{text: "no request came", class: ErrUsage}
+			return req, action, &classifiedError{text: "empty request", class: ErrUsage}
 		case errors.Is(err, io.EOF):
 			return req, action, nil
 		case err != nil:
@@ -71,7 +71,7 @@ func receiveRequest(in receiver) (req WarmRequest, action warm.Action, err error
 			req.Spec, req.Options = doc.Spec, doc.Options
 		}
 		if len(req.List)+len(part.GetList()) > warm.MaxListBytes {
-			return req, action, &classifiedError{text: fmt.Sprintf("the list takes more than %d bytes, compressed: give it in several parts", warm.MaxListBytes), class: ErrUsage}
+			return req, action, &classifiedError{text: fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes), class: ErrUsage}
 		}
 		req.List = append(req.List, part.GetList()...)
 	}
@@ -291,7 +291,7 @@ func (c *Client) ApplyWarm(ctx context.Context, req WarmRequest, action warm.Act
 		for _, doc := range reply.GetEvents() {
 			var f warm.Event
 			if err := json.Unmarshal(doc, &f); err != nil {
-				return fmt.Errorf("decode what was found: %w", err)
+				return fmt.Errorf("decode an event: %w", err)
 			}
 			if err := report(f); err != nil {
 				return err

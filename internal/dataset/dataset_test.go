@@ -235,7 +235,7 @@ func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 		}
 		c.Nodes[0].Frozen.Store(true)
 		start := time.Now()
-		if count, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/"); count != 1 || err != nil || time.Since(start) > time.Second {
+		if count, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/"); count != 1 || err != nil || time.Since(start) > 2*time.Second {
 			t.Errorf("InvalidatePeers = %d, %v after %v", count, err, time.Since(start))
 		}
 		time.Sleep(time.Minute)

@@ -69,7 +69,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 		Replicas: func(r chunk.Request) []string {
 			return n.policy.ReplicaHolders(r.Object, r.ID, n.geometry.ChunkOf(r.Span.First))
 		},
-		Self: n.id, Version: Version, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
+		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
@@ -102,14 +102,13 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 // openServer makes what answers the other members, when the layers it answers from exist.
 func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Version: Version, Geometry: n.geometry, Blocks: n.cache, Metadata: n.names, Members: &c.Directory,
+		Self: n.id, Geometry: n.geometry, Blocks: n.cache, Metadata: n.names, Members: &c.Directory,
 		Stats: c.peers.Stats(), Transfer: &c.bytes, Security: c.security, Logger: n.log,
 		Limits:       transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),
 		Tars:         n.tars,
 		Control:      n.rpc,
-		RingHash:     func() uint64 { return c.Ring.History().Current().Fingerprint() },
 	})
 	return err
 }

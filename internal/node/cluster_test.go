@@ -361,9 +361,10 @@ func TestNoStrangersWithoutASecret(t *testing.T) {
 			t.Errorf("GET %s without a signature: status %d", path, resp.StatusCode)
 		}
 	}
-	if _, err := nodes[0].cluster.peers.Statuses(t.Context()); err != nil {
-		t.Errorf("members with the secret: %v", err)
-	}
+	until(t, "members with the secret respond", func() bool {
+		st, err := nodes[0].Status(t.Context())
+		return err == nil && len(st.Unresponsive) == 0
+	})
 	stranger := testConfig(t, "http://127.0.0.1:1")
 	stranger.Join = []string{nodes[0].cluster.Group.Addr().String()}
 	s := start(t, stranger)

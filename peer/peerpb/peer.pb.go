@@ -4,8 +4,7 @@
 // 	protoc        v3.21.12
 // source: peer.proto
 
-// The control calls between the members of one cluster. Chunk bytes do not
-// travel here; see peer/transfer.
+// Metadata requests between cluster members. Package peer/transfer carries the data.
 
 package peerpb
 
@@ -24,182 +23,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type HelloRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Member        string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
-	ProtocolMin   uint32                 `protobuf:"varint,2,opt,name=protocol_min,json=protocolMin,proto3" json:"protocol_min,omitempty"`
-	ProtocolMax   uint32                 `protobuf:"varint,3,opt,name=protocol_max,json=protocolMax,proto3" json:"protocol_max,omitempty"`
-	ChunkBytes    int64                  `protobuf:"varint,4,opt,name=chunk_bytes,json=chunkBytes,proto3" json:"chunk_bytes,omitempty"`
-	BlockBytes    int64                  `protobuf:"varint,5,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
-	RingHash      uint64                 `protobuf:"varint,6,opt,name=ring_hash,json=ringHash,proto3" json:"ring_hash,omitempty"` // of the caller's table, 0 when it has none
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HelloRequest) Reset() {
-	*x = HelloRequest{}
-	mi := &file_peer_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HelloRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HelloRequest) ProtoMessage() {}
-
-func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
-func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *HelloRequest) GetMember() string {
-	if x != nil {
-		return x.Member
-	}
-	return ""
-}
-
-func (x *HelloRequest) GetProtocolMin() uint32 {
-	if x != nil {
-		return x.ProtocolMin
-	}
-	return 0
-}
-
-func (x *HelloRequest) GetProtocolMax() uint32 {
-	if x != nil {
-		return x.ProtocolMax
-	}
-	return 0
-}
-
-func (x *HelloRequest) GetChunkBytes() int64 {
-	if x != nil {
-		return x.ChunkBytes
-	}
-	return 0
-}
-
-func (x *HelloRequest) GetBlockBytes() int64 {
-	if x != nil {
-		return x.BlockBytes
-	}
-	return 0
-}
-
-func (x *HelloRequest) GetRingHash() uint64 {
-	if x != nil {
-		return x.RingHash
-	}
-	return 0
-}
-
-type HelloReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Member        string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`
-	ProtocolMin   uint32                 `protobuf:"varint,2,opt,name=protocol_min,json=protocolMin,proto3" json:"protocol_min,omitempty"`
-	ProtocolMax   uint32                 `protobuf:"varint,3,opt,name=protocol_max,json=protocolMax,proto3" json:"protocol_max,omitempty"`
-	ChunkBytes    int64                  `protobuf:"varint,4,opt,name=chunk_bytes,json=chunkBytes,proto3" json:"chunk_bytes,omitempty"`
-	BlockBytes    int64                  `protobuf:"varint,5,opt,name=block_bytes,json=blockBytes,proto3" json:"block_bytes,omitempty"`
-	RingHash      uint64                 `protobuf:"varint,6,opt,name=ring_hash,json=ringHash,proto3" json:"ring_hash,omitempty"`
-	Version       string                 `protobuf:"bytes,7,opt,name=version,proto3" json:"version,omitempty"` // of the program, for people
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HelloReply) Reset() {
-	*x = HelloReply{}
-	mi := &file_peer_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HelloReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HelloReply) ProtoMessage() {}
-
-func (x *HelloReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HelloReply.ProtoReflect.Descriptor instead.
-func (*HelloReply) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *HelloReply) GetMember() string {
-	if x != nil {
-		return x.Member
-	}
-	return ""
-}
-
-func (x *HelloReply) GetProtocolMin() uint32 {
-	if x != nil {
-		return x.ProtocolMin
-	}
-	return 0
-}
-
-func (x *HelloReply) GetProtocolMax() uint32 {
-	if x != nil {
-		return x.ProtocolMax
-	}
-	return 0
-}
-
-func (x *HelloReply) GetChunkBytes() int64 {
-	if x != nil {
-		return x.ChunkBytes
-	}
-	return 0
-}
-
-func (x *HelloReply) GetBlockBytes() int64 {
-	if x != nil {
-		return x.BlockBytes
-	}
-	return 0
-}
-
-func (x *HelloReply) GetRingHash() uint64 {
-	if x != nil {
-		return x.RingHash
-	}
-	return 0
-}
-
-func (x *HelloReply) GetVersion() string {
-	if x != nil {
-		return x.Version
-	}
-	return ""
-}
-
 type Bucket struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Origin        string                 `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -210,7 +33,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_peer_proto_msgTypes[2]
+	mi := &file_peer_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -222,7 +45,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[2]
+	mi := &file_peer_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -235,7 +58,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{2}
+	return file_peer_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Bucket) GetOrigin() string {
@@ -252,8 +75,7 @@ func (x *Bucket) GetName() string {
 	return ""
 }
 
-// Info describes one version of an object. Keys are bytes: an origin does not
-// promise UTF-8.
+// Info describes one version of an object. Keys are bytes: they need not be UTF-8.
 type Info struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Key             []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -266,7 +88,7 @@ type Info struct {
 
 func (x *Info) Reset() {
 	*x = Info{}
-	mi := &file_peer_proto_msgTypes[3]
+	mi := &file_peer_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -278,7 +100,7 @@ func (x *Info) String() string {
 func (*Info) ProtoMessage() {}
 
 func (x *Info) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[3]
+	mi := &file_peer_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -291,7 +113,7 @@ func (x *Info) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Info.ProtoReflect.Descriptor instead.
 func (*Info) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{3}
+	return file_peer_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Info) GetKey() []byte {
@@ -322,8 +144,8 @@ func (x *Info) GetModTimeUnixNano() int64 {
 	return 0
 }
 
-// Failure is an error of the origin, as data: a "no such object" has an age
-// like any other answer.
+// Failure is an origin error. It is part of the response because "not found" is cached and has
+// an age.
 type Failure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Class         string                 `protobuf:"bytes,1,opt,name=class,proto3" json:"class,omitempty"` // as in the Shardwell-Error header of chunk transfers
@@ -334,7 +156,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_peer_proto_msgTypes[4]
+	mi := &file_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +168,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[4]
+	mi := &file_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +181,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{4}
+	return file_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Failure) GetClass() string {
@@ -382,15 +204,15 @@ type HeadRequest struct {
 	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	MaxAgeNanos   int64                  `protobuf:"varint,3,opt,name=max_age_nanos,json=maxAgeNanos,proto3" json:"max_age_nanos,omitempty"`
 	Hops          uint32                 `protobuf:"varint,4,opt,name=hops,proto3" json:"hops,omitempty"`
-	Grant         string                 `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`       // a presigned URL on whose strength the owner may ask; a secret
-	Identity      string                 `protobuf:"bytes,6,opt,name=identity,proto3" json:"identity,omitempty"` // on whose behalf, "": the members' own
+	PresignedUrl  string                 `protobuf:"bytes,5,opt,name=presigned_url,json=presignedUrl,proto3" json:"presigned_url,omitempty"` // lets the owner query the origin as the requester; secret
+	Identity      string                 `protobuf:"bytes,6,opt,name=identity,proto3" json:"identity,omitempty"`                             // of the requester
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HeadRequest) Reset() {
 	*x = HeadRequest{}
-	mi := &file_peer_proto_msgTypes[5]
+	mi := &file_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -402,7 +224,7 @@ func (x *HeadRequest) String() string {
 func (*HeadRequest) ProtoMessage() {}
 
 func (x *HeadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[5]
+	mi := &file_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -415,7 +237,7 @@ func (x *HeadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadRequest.ProtoReflect.Descriptor instead.
 func (*HeadRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{5}
+	return file_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HeadRequest) GetBucket() *Bucket {
@@ -446,9 +268,9 @@ func (x *HeadRequest) GetHops() uint32 {
 	return 0
 }
 
-func (x *HeadRequest) GetGrant() string {
+func (x *HeadRequest) GetPresignedUrl() string {
 	if x != nil {
-		return x.Grant
+		return x.PresignedUrl
 	}
 	return ""
 }
@@ -471,7 +293,7 @@ type HeadReply struct {
 
 func (x *HeadReply) Reset() {
 	*x = HeadReply{}
-	mi := &file_peer_proto_msgTypes[6]
+	mi := &file_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +305,7 @@ func (x *HeadReply) String() string {
 func (*HeadReply) ProtoMessage() {}
 
 func (x *HeadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[6]
+	mi := &file_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +318,7 @@ func (x *HeadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadReply.ProtoReflect.Descriptor instead.
 func (*HeadReply) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{6}
+	return file_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HeadReply) GetInfo() *Info {
@@ -529,7 +351,7 @@ type ListPageRequest struct {
 	Limit         uint32                 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	MaxAgeNanos   int64                  `protobuf:"varint,6,opt,name=max_age_nanos,json=maxAgeNanos,proto3" json:"max_age_nanos,omitempty"`
 	Hops          uint32                 `protobuf:"varint,7,opt,name=hops,proto3" json:"hops,omitempty"`
-	Grant         string                 `protobuf:"bytes,8,opt,name=grant,proto3" json:"grant,omitempty"`
+	PresignedUrl  string                 `protobuf:"bytes,8,opt,name=presigned_url,json=presignedUrl,proto3" json:"presigned_url,omitempty"`
 	Identity      string                 `protobuf:"bytes,9,opt,name=identity,proto3" json:"identity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -537,7 +359,7 @@ type ListPageRequest struct {
 
 func (x *ListPageRequest) Reset() {
 	*x = ListPageRequest{}
-	mi := &file_peer_proto_msgTypes[7]
+	mi := &file_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -549,7 +371,7 @@ func (x *ListPageRequest) String() string {
 func (*ListPageRequest) ProtoMessage() {}
 
 func (x *ListPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[7]
+	mi := &file_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -562,7 +384,7 @@ func (x *ListPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPageRequest.ProtoReflect.Descriptor instead.
 func (*ListPageRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{7}
+	return file_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListPageRequest) GetBucket() *Bucket {
@@ -614,9 +436,9 @@ func (x *ListPageRequest) GetHops() uint32 {
 	return 0
 }
 
-func (x *ListPageRequest) GetGrant() string {
+func (x *ListPageRequest) GetPresignedUrl() string {
 	if x != nil {
-		return x.Grant
+		return x.PresignedUrl
 	}
 	return ""
 }
@@ -641,7 +463,7 @@ type ListPageReply struct {
 
 func (x *ListPageReply) Reset() {
 	*x = ListPageReply{}
-	mi := &file_peer_proto_msgTypes[8]
+	mi := &file_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -653,7 +475,7 @@ func (x *ListPageReply) String() string {
 func (*ListPageReply) ProtoMessage() {}
 
 func (x *ListPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[8]
+	mi := &file_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -666,7 +488,7 @@ func (x *ListPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPageReply.ProtoReflect.Descriptor instead.
 func (*ListPageReply) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{8}
+	return file_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListPageReply) GetObjects() []*Info {
@@ -704,208 +526,12 @@ func (x *ListPageReply) GetFailure() *Failure {
 	return nil
 }
 
-type ForgetRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bucket        *Bucket                `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ForgetRequest) Reset() {
-	*x = ForgetRequest{}
-	mi := &file_peer_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ForgetRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ForgetRequest) ProtoMessage() {}
-
-func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
-func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *ForgetRequest) GetBucket() *Bucket {
-	if x != nil {
-		return x.Bucket
-	}
-	return nil
-}
-
-func (x *ForgetRequest) GetPrefix() []byte {
-	if x != nil {
-		return x.Prefix
-	}
-	return nil
-}
-
-type ForgetReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Forgotten     uint64                 `protobuf:"varint,1,opt,name=forgotten,proto3" json:"forgotten,omitempty"` // names dropped
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ForgetReply) Reset() {
-	*x = ForgetReply{}
-	mi := &file_peer_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ForgetReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ForgetReply) ProtoMessage() {}
-
-func (x *ForgetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[10]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ForgetReply.ProtoReflect.Descriptor instead.
-func (*ForgetReply) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *ForgetReply) GetForgotten() uint64 {
-	if x != nil {
-		return x.Forgotten
-	}
-	return 0
-}
-
-type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StatusRequest) Reset() {
-	*x = StatusRequest{}
-	mi := &file_peer_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StatusRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StatusRequest) ProtoMessage() {}
-
-func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
-func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{11}
-}
-
-type StatusReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // the document of `shardwell status --json`, of this member only
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StatusReply) Reset() {
-	*x = StatusReply{}
-	mi := &file_peer_proto_msgTypes[12]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StatusReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StatusReply) ProtoMessage() {}
-
-func (x *StatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_proto_msgTypes[12]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StatusReply.ProtoReflect.Descriptor instead.
-func (*StatusReply) Descriptor() ([]byte, []int) {
-	return file_peer_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *StatusReply) GetJson() []byte {
-	if x != nil {
-		return x.Json
-	}
-	return nil
-}
-
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"peer.proto\x12\x11shardwell.peer.v1\"\xcb\x01\n" +
-	"\fHelloRequest\x12\x16\n" +
-	"\x06member\x18\x01 \x01(\tR\x06member\x12!\n" +
-	"\fprotocol_min\x18\x02 \x01(\rR\vprotocolMin\x12!\n" +
-	"\fprotocol_max\x18\x03 \x01(\rR\vprotocolMax\x12\x1f\n" +
-	"\vchunk_bytes\x18\x04 \x01(\x03R\n" +
-	"chunkBytes\x12\x1f\n" +
-	"\vblock_bytes\x18\x05 \x01(\x03R\n" +
-	"blockBytes\x12\x1b\n" +
-	"\tring_hash\x18\x06 \x01(\x04R\bringHash\"\xe3\x01\n" +
-	"\n" +
-	"HelloReply\x12\x16\n" +
-	"\x06member\x18\x01 \x01(\tR\x06member\x12!\n" +
-	"\fprotocol_min\x18\x02 \x01(\rR\vprotocolMin\x12!\n" +
-	"\fprotocol_max\x18\x03 \x01(\rR\vprotocolMax\x12\x1f\n" +
-	"\vchunk_bytes\x18\x04 \x01(\x03R\n" +
-	"chunkBytes\x12\x1f\n" +
-	"\vblock_bytes\x18\x05 \x01(\x03R\n" +
-	"blockBytes\x12\x1b\n" +
-	"\tring_hash\x18\x06 \x01(\x04R\bringHash\x12\x18\n" +
-	"\aversion\x18\a \x01(\tR\aversion\"4\n" +
+	"peer.proto\x12\x11shardwell.peer.v1\"4\n" +
 	"\x06Bucket\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"m\n" +
@@ -916,18 +542,18 @@ const file_peer_proto_rawDesc = "" +
 	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\"9\n" +
 	"\aFailure\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xbc\x01\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xcb\x01\n" +
 	"\vHeadRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\"\n" +
 	"\rmax_age_nanos\x18\x03 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
-	"\x04hops\x18\x04 \x01(\rR\x04hops\x12\x14\n" +
-	"\x05grant\x18\x05 \x01(\tR\x05grant\x12\x1a\n" +
+	"\x04hops\x18\x04 \x01(\rR\x04hops\x12#\n" +
+	"\rpresigned_url\x18\x05 \x01(\tR\fpresignedUrl\x12\x1a\n" +
 	"\bidentity\x18\x06 \x01(\tR\bidentity\"\x8b\x01\n" +
 	"\tHeadReply\x12+\n" +
 	"\x04info\x18\x01 \x01(\v2\x17.shardwell.peer.v1.InfoR\x04info\x12\x1b\n" +
 	"\tage_nanos\x18\x02 \x01(\x03R\bageNanos\x124\n" +
-	"\afailure\x18\x03 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure\"\x90\x02\n" +
+	"\afailure\x18\x03 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure\"\x9f\x02\n" +
 	"\x0fListPageRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1c\n" +
@@ -935,29 +561,18 @@ const file_peer_proto_rawDesc = "" +
 	"\x05token\x18\x04 \x01(\fR\x05token\x12\x14\n" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\x12\"\n" +
 	"\rmax_age_nanos\x18\x06 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
-	"\x04hops\x18\a \x01(\rR\x04hops\x12\x14\n" +
-	"\x05grant\x18\b \x01(\tR\x05grant\x12\x1a\n" +
+	"\x04hops\x18\a \x01(\rR\x04hops\x12#\n" +
+	"\rpresigned_url\x18\b \x01(\tR\fpresignedUrl\x12\x1a\n" +
 	"\bidentity\x18\t \x01(\tR\bidentity\"\xc5\x01\n" +
 	"\rListPageReply\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.shardwell.peer.v1.InfoR\aobjects\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x1b\n" +
 	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\x124\n" +
-	"\afailure\x18\x05 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure\"Z\n" +
-	"\rForgetRequest\x121\n" +
-	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\"+\n" +
-	"\vForgetReply\x12\x1c\n" +
-	"\tforgotten\x18\x01 \x01(\x04R\tforgotten\"\x0f\n" +
-	"\rStatusRequest\"!\n" +
-	"\vStatusReply\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json2\xff\x02\n" +
-	"\x04Peer\x12G\n" +
-	"\x05Hello\x12\x1f.shardwell.peer.v1.HelloRequest\x1a\x1d.shardwell.peer.v1.HelloReply\x12D\n" +
+	"\afailure\x18\x05 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure2\x9e\x01\n" +
+	"\x04Peer\x12D\n" +
 	"\x04Head\x12\x1e.shardwell.peer.v1.HeadRequest\x1a\x1c.shardwell.peer.v1.HeadReply\x12P\n" +
-	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReply\x12J\n" +
-	"\x06Forget\x12 .shardwell.peer.v1.ForgetRequest\x1a\x1e.shardwell.peer.v1.ForgetReply\x12J\n" +
-	"\x06Status\x12 .shardwell.peer.v1.StatusRequest\x1a\x1e.shardwell.peer.v1.StatusReplyB,Z*github.com/shardwell/shardwell/peer/peerpbb\x06proto3"
+	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReplyB,Z*github.com/shardwell/shardwell/peer/peerpbb\x06proto3"
 
 var (
 	file_peer_proto_rawDescOnce sync.Once
@@ -971,45 +586,32 @@ func file_peer_proto_rawDescGZIP() []byte {
 	return file_peer_proto_rawDescData
 }
 
-var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_peer_proto_goTypes = []any{
-	(*HelloRequest)(nil),    // 0: shardwell.peer.v1.HelloRequest
-	(*HelloReply)(nil),      // 1: shardwell.peer.v1.HelloReply
-	(*Bucket)(nil),          // 2: shardwell.peer.v1.Bucket
-	(*Info)(nil),            // 3: shardwell.peer.v1.Info
-	(*Failure)(nil),         // 4: shardwell.peer.v1.Failure
-	(*HeadRequest)(nil),     // 5: shardwell.peer.v1.HeadRequest
-	(*HeadReply)(nil),       // 6: shardwell.peer.v1.HeadReply
-	(*ListPageRequest)(nil), // 7: shardwell.peer.v1.ListPageRequest
-	(*ListPageReply)(nil),   // 8: shardwell.peer.v1.ListPageReply
-	(*ForgetRequest)(nil),   // 9: shardwell.peer.v1.ForgetRequest
-	(*ForgetReply)(nil),     // 10: shardwell.peer.v1.ForgetReply
-	(*StatusRequest)(nil),   // 11: shardwell.peer.v1.StatusRequest
-	(*StatusReply)(nil),     // 12: shardwell.peer.v1.StatusReply
+	(*Bucket)(nil),          // 0: shardwell.peer.v1.Bucket
+	(*Info)(nil),            // 1: shardwell.peer.v1.Info
+	(*Failure)(nil),         // 2: shardwell.peer.v1.Failure
+	(*HeadRequest)(nil),     // 3: shardwell.peer.v1.HeadRequest
+	(*HeadReply)(nil),       // 4: shardwell.peer.v1.HeadReply
+	(*ListPageRequest)(nil), // 5: shardwell.peer.v1.ListPageRequest
+	(*ListPageReply)(nil),   // 6: shardwell.peer.v1.ListPageReply
 }
 var file_peer_proto_depIdxs = []int32{
-	2,  // 0: shardwell.peer.v1.HeadRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	3,  // 1: shardwell.peer.v1.HeadReply.info:type_name -> shardwell.peer.v1.Info
-	4,  // 2: shardwell.peer.v1.HeadReply.failure:type_name -> shardwell.peer.v1.Failure
-	2,  // 3: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	3,  // 4: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
-	4,  // 5: shardwell.peer.v1.ListPageReply.failure:type_name -> shardwell.peer.v1.Failure
-	2,  // 6: shardwell.peer.v1.ForgetRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	0,  // 7: shardwell.peer.v1.Peer.Hello:input_type -> shardwell.peer.v1.HelloRequest
-	5,  // 8: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
-	7,  // 9: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
-	9,  // 10: shardwell.peer.v1.Peer.Forget:input_type -> shardwell.peer.v1.ForgetRequest
-	11, // 11: shardwell.peer.v1.Peer.Status:input_type -> shardwell.peer.v1.StatusRequest
-	1,  // 12: shardwell.peer.v1.Peer.Hello:output_type -> shardwell.peer.v1.HelloReply
-	6,  // 13: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
-	8,  // 14: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
-	10, // 15: shardwell.peer.v1.Peer.Forget:output_type -> shardwell.peer.v1.ForgetReply
-	12, // 16: shardwell.peer.v1.Peer.Status:output_type -> shardwell.peer.v1.StatusReply
-	12, // [12:17] is the sub-list for method output_type
-	7,  // [7:12] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	0, // 0: shardwell.peer.v1.HeadRequest.bucket:type_name -> shardwell.peer.v1.Bucket
+	1, // 1: shardwell.peer.v1.HeadReply.info:type_name -> shardwell.peer.v1.Info
+	2, // 2: shardwell.peer.v1.HeadReply.failure:type_name -> shardwell.peer.v1.Failure
+	0, // 3: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
+	1, // 4: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
+	2, // 5: shardwell.peer.v1.ListPageReply.failure:type_name -> shardwell.peer.v1.Failure
+	3, // 6: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
+	5, // 7: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
+	4, // 8: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
+	6, // 9: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_peer_proto_init() }
@@ -1023,7 +625,7 @@ func file_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_proto_rawDesc), len(file_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -4,8 +4,7 @@
 // - protoc             v3.21.12
 // source: peer.proto
 
-// The control calls between the members of one cluster. Chunk bytes do not
-// travel here; see peer/transfer.
+// Metadata requests between cluster members. Package peer/transfer carries the data.
 
 package peerpb
 
@@ -22,27 +21,18 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Peer_Hello_FullMethodName    = "/shardwell.peer.v1.Peer/Hello"
 	Peer_Head_FullMethodName     = "/shardwell.peer.v1.Peer/Head"
 	Peer_ListPage_FullMethodName = "/shardwell.peer.v1.Peer/ListPage"
-	Peer_Forget_FullMethodName   = "/shardwell.peer.v1.Peer/Forget"
-	Peer_Status_FullMethodName   = "/shardwell.peer.v1.Peer/Status"
 )
 
 // PeerClient is the client API for Peer service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type PeerClient interface {
-	// Hello tells what the two sides speak, before anything else is asked.
-	Hello(ctx context.Context, in *HelloRequest, opts ...grpc.CallOption) (*HelloReply, error)
 	// Head describes the current version of a key.
 	Head(ctx context.Context, in *HeadRequest, opts ...grpc.CallOption) (*HeadReply, error)
 	// ListPage returns one page of a listing.
 	ListPage(ctx context.Context, in *ListPageRequest, opts ...grpc.CallOption) (*ListPageReply, error)
-	// Forget drops what the member knows of the names under a prefix.
-	Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetReply, error)
-	// Status returns the member's own part of the cluster's status.
-	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error)
 }
 
 type peerClient struct {
@@ -51,16 +41,6 @@ type peerClient struct {
 
 func NewPeerClient(cc grpc.ClientConnInterface) PeerClient {
 	return &peerClient{cc}
-}
-
-func (c *peerClient) Hello(ctx context.Context, in *HelloRequest, opts ...grpc.CallOption) (*HelloReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(HelloReply)
-	err := c.cc.Invoke(ctx, Peer_Hello_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *peerClient) Head(ctx context.Context, in *HeadRequest, opts ...grpc.CallOption) (*HeadReply, error) {
@@ -83,40 +63,14 @@ func (c *peerClient) ListPage(ctx context.Context, in *ListPageRequest, opts ...
 	return out, nil
 }
 
-func (c *peerClient) Forget(ctx context.Context, in *ForgetRequest, opts ...grpc.CallOption) (*ForgetReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ForgetReply)
-	err := c.cc.Invoke(ctx, Peer_Forget_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *peerClient) Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(StatusReply)
-	err := c.cc.Invoke(ctx, Peer_Status_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 // PeerServer is the server API for Peer service.
 // All implementations must embed UnimplementedPeerServer
 // for forward compatibility.
 type PeerServer interface {
-	// Hello tells what the two sides speak, before anything else is asked.
-	Hello(context.Context, *HelloRequest) (*HelloReply, error)
 	// Head describes the current version of a key.
 	Head(context.Context, *HeadRequest) (*HeadReply, error)
 	// ListPage returns one page of a listing.
 	ListPage(context.Context, *ListPageRequest) (*ListPageReply, error)
-	// Forget drops what the member knows of the names under a prefix.
-	Forget(context.Context, *ForgetRequest) (*ForgetReply, error)
-	// Status returns the member's own part of the cluster's status.
-	Status(context.Context, *StatusRequest) (*StatusReply, error)
 	mustEmbedUnimplementedPeerServer()
 }
 
@@ -127,20 +81,11 @@ type PeerServer interface {
 // pointer dereference when methods are called.
 type UnimplementedPeerServer struct{}
 
-func (UnimplementedPeerServer) Hello(context.Context, *HelloRequest) (*HelloReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Hello not implemented")
-}
 func (UnimplementedPeerServer) Head(context.Context, *HeadRequest) (*HeadReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Head not implemented")
 }
 func (UnimplementedPeerServer) ListPage(context.Context, *ListPageRequest) (*ListPageReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPage not implemented")
-}
-func (UnimplementedPeerServer) Forget(context.Context, *ForgetRequest) (*ForgetReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Forget not implemented")
-}
-func (UnimplementedPeerServer) Status(context.Context, *StatusRequest) (*StatusReply, error) {
-	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
 }
 func (UnimplementedPeerServer) mustEmbedUnimplementedPeerServer() {}
 func (UnimplementedPeerServer) testEmbeddedByValue()              {}
@@ -161,24 +106,6 @@ func RegisterPeerServer(s grpc.ServiceRegistrar, srv PeerServer) {
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&Peer_ServiceDesc, srv)
-}
-
-func _Peer_Hello_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(HelloRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServer).Hello(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Peer_Hello_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServer).Hello(ctx, req.(*HelloRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _Peer_Head_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -217,42 +144,6 @@ func _Peer_ListPage_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
-func _Peer_Forget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ForgetRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServer).Forget(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Peer_Forget_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServer).Forget(ctx, req.(*ForgetRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _Peer_Status_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(StatusRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServer).Status(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: Peer_Status_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServer).Status(ctx, req.(*StatusRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 // Peer_ServiceDesc is the grpc.ServiceDesc for Peer service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -261,24 +152,12 @@ var Peer_ServiceDesc = grpc.ServiceDesc{
 	HandlerType: (*PeerServer)(nil),
 	Methods: []grpc.MethodDesc{
 		{
-			MethodName: "Hello",
-			Handler:    _Peer_Hello_Handler,
-		},
-		{
 			MethodName: "Head",
 			Handler:    _Peer_Head_Handler,
 		},
 		{
 			MethodName: "ListPage",
 			Handler:    _Peer_ListPage_Handler,
-		},
-		{
-			MethodName: "Forget",
-			Handler:    _Peer_Forget_Handler,
-		},
-		{
-			MethodName: "Status",
-			Handler:    _Peer_Status_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -9,6 +9,7 @@
 package rpc
 
 import (
+	"cmp"
 	"bytes"
 	"context"
 	"encoding/gob"
@@ -24,9 +25,8 @@ const (
 	// gatherConcurrency bounds the connection handshakes that one Gather starts at a time.
 	gatherConcurrency = 64
 
-	// ackTimeout is how long Gather waits for a member to accept a call. It covers a TLS handshake
-	// and one retransmission within a data center.
-	ackTimeout = 500 * time.Millisecond
+	// defaultAckTimeout covers a TLS handshake with a retransmitted SYN.
+	defaultAckTimeout = 2 * time.Second
 )
 
 // ErrNoResponse reports that a member did not respond in time.
@@ -38,6 +38,8 @@ type Method[Req, Resp any] struct {
 	Name string
 	// Timeout bounds the wait for each response message. It must be positive.
 	Timeout time.Duration
+	// AckTimeout is how long Gather waits for a member to accept the call. The default is 2 s.
+	AckTimeout time.Duration
 }
 
 // Handle registers the handler of a method with a single response.
@@ -119,7 +121,7 @@ func (m Method[Req, Resp]) stream(ctx context.Context, e *Endpoint, member strin
 }
 
 // Gather invokes the method on several members and returns a response or an error for each, keyed
-// by member ID. It gives up on a member that does not accept the call within half a second, so a
+// by member ID. It gives up on a member that does not accept the call within AckTimeout, so a
 // frozen member costs much less than the method's timeout.
 //
 // The cost is linear in len(members). Use Gather for operator commands, not for events that occur
@@ -131,7 +133,7 @@ func (m Method[Req, Resp]) Gather(ctx context.Context, e *Endpoint, members []st
 	group.SetLimit(gatherConcurrency)
 	for _, member := range members {
 		group.Go(func() error {
-			resp, err := m.call(ctx, e, member, req, ackTimeout)
+			resp, err := m.call(ctx, e, member, req, cmp.Or(m.AckTimeout, defaultAckTimeout))
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {

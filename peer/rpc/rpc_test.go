@@ -24,7 +24,7 @@ func withCluster(t *testing.T, test func(*testing.T, []*rpctest.Node)) {
 				case "fail":
 					return "", errors.New("handler failed")
 				case "slow":
-					time.Sleep(2 * time.Second)
+					time.Sleep(5 * time.Second)
 				case "hang":
 					<-ctx.Done()
 				}
@@ -60,7 +60,7 @@ func TestGatherWaitsForSlowHandlersButNotFrozenMembers(t *testing.T) {
 		nodes[2].Frozen.Store(true)
 		start := time.Now()
 		got, failed := echo.Gather(t.Context(), nodes[0].Endpoint, []string{"n0", "n1", "n2"}, "slow")
-		if len(got) != 2 || !errors.Is(failed["n2"], rpc.ErrNoResponse) || time.Since(start) != 2*time.Second {
+		if len(got) != 2 || !errors.Is(failed["n2"], rpc.ErrNoResponse) || time.Since(start) != 5*time.Second {
 			t.Errorf("Gather = %v, %v after %v", got, failed, time.Since(start))
 		}
 	})

@@ -15,31 +15,31 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// maxCallBytes is the longest control message: a page of 1,000 keys of the
-// longest kind is about 5 MB.
+// maxCallBytes bounds an RPC message. A page of 1,000 keys of maximum length takes about 5 MB.
 const maxCallBytes = 16 << 20
 
-// callIdleTimeout closes a control connection that nobody used.
-const callIdleTimeout = 5 * time.Minute
+// callIdleTimeout closes unused connections, such as those left by a cluster-wide command.
+const callIdleTimeout = time.Minute
 
-// callers keeps one control connection for each member that was called.
-type callers struct {
+// A connPool keeps one gRPC connection to each member that this node has called.
+type connPool struct {
 	cfg Config
 
-	mu     sync.Mutex
-	closed bool               // guarded by mu
-	conns  map[string]*caller // by ring id; guarded by mu
+	mu      sync.Mutex
+	closed  bool
+	conns   map[string]*memberConn // by member ID
+	pruneAt int                    // size at which to prune next
 }
 
-type caller struct {
+type memberConn struct {
 	addr   string
 	conn   *grpc.ClientConn
 	client peerpb.PeerClient
 	tars   peerpb.TarsClient
 }
 
-func newCallers(cfg Config) *callers {
-	return &callers{cfg: cfg, conns: make(map[string]*caller)}
+func newConnPool(cfg Config) *connPool {
+	return &connPool{cfg: cfg, conns: make(map[string]*memberConn)}
 }
 
 // Conn returns the control connection to a live member. It connects on first use.
@@ -56,35 +56,35 @@ func (p *Peers) Conn(member string) (grpc.ClientConnInterface, error) {
 	return c.conn, nil
 }
 
-var errClosed = errors.New("peers are closed")
+var errClosed = errors.New("connection pool is closed")
 
-// to returns the connection to a member, at the address that it has now.
-func (c *callers) to(m Member) (*caller, error) {
+// to returns the connection to the member's current address.
+func (c *connPool) to(m Member) (*memberConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, errClosed
 	}
-	if have := c.conns[m.ID]; have != nil {
-		if have.addr == m.Addr {
-			return have, nil
+	if pooled := c.conns[m.ID]; pooled != nil {
+		if pooled.addr == m.Addr {
+			return pooled, nil
 		}
-		have.conn.Close()
+		pooled.conn.Close()
 		delete(c.conns, m.ID)
 	}
-	c.forgetStrangers()
+	c.prune()
 	dial := c.cfg.Dial
 	if dial == nil {
 		dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return (&net.Dialer{Timeout: 2 * time.Second}).DialContext(ctx, "tcp", addr)
 		}
 	}
-	// A member that comes back is found within a second.
+	// Reconnect to a restarted member within a second.
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
 	conn, err := grpc.NewClient("passthrough:///"+m.Addr, append(transfer.RPCDialOptions(c.cfg.Security, dial, c.cfg.Self, m.ID),
 		grpc.WithNoProxy(),
 		grpc.WithIdleTimeout(callIdleTimeout),
-		// A member that lost its power says nothing.
+		// Detect a member that fails without closing its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 2 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxCallBytes), grpc.MaxCallSendMsgSize(maxCallBytes)),
@@ -92,28 +92,32 @@ func (c *callers) to(m Member) (*caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.conns[m.ID] = &caller{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn), tars: peerpb.NewTarsClient(conn)}
+	c.conns[m.ID] = &memberConn{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn), tars: peerpb.NewTarsClient(conn)}
 	return c.conns[m.ID], nil
 }
 
-// forgetStrangers closes the connections to those who are no members any more. It
-// is called before a new one is made, so there are never more than members.
-func (c *callers) forgetStrangers() {
-	for id, have := range c.conns {
+// prune closes the connections to former members. It scans only when the pool has doubled, so that
+// connecting to N members takes O(N) time.
+func (c *connPool) prune() {
+	if len(c.conns) < c.pruneAt {
+		return
+	}
+	for id, pooled := range c.conns {
 		if _, ok := c.cfg.Members.Lookup(id); !ok {
-			have.conn.Close()
+			pooled.conn.Close()
 			delete(c.conns, id)
 		}
 	}
+	c.pruneAt = 2 * len(c.conns)
 }
 
-func (c *callers) close() error {
+func (c *connPool) close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
 	var errs []error
-	for id, have := range c.conns {
-		errs = append(errs, have.conn.Close())
+	for id, pooled := range c.conns {
+		errs = append(errs, pooled.conn.Close())
 		delete(c.conns, id)
 	}
 	return errors.Join(errs...)

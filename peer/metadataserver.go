@@ -1,0 +1,122 @@
+package peer
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/peerpb"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+// maxFailureBytes bounds the error text that is sent to a peer.
+const maxFailureBytes = 512
+
+var errMalformed = status.Error(codes.InvalidArgument, "malformed message")
+
+// metadataService serves the metadata requests of other members.
+type metadataService struct {
+	peerpb.UnimplementedPeerServer
+	cfg ServerConfig
+}
+
+// parseQuery validates the fields that all metadata requests share.
+func parseQuery(b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string) (objstore.Query, error) {
+	access := chunk.Access{Identity: chunk.Identity(identity), Presigned: chunk.NewPresignedURL(presigned)}
+	if !access.Identity.Valid() || len(presigned) > chunk.MaxPresignedURLBytes || presigned != "" && identity == "" {
+		return objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
+	}
+	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes || len(b.GetName()) > chunk.MaxBucketBytes {
+		return objstore.Query{}, errMalformed
+	}
+	return objstore.Query{Bucket: bucketIn(b), Access: access, MaxAge: time.Duration(maxAge), Hops: int(hops)}, nil
+}
+
+// originUnreachable reports whether the requester should try another member.
+func (s *metadataService) originUnreachable(q objstore.Query) bool {
+	return s.cfg.OriginHealth != nil && s.cfg.OriginHealth.Unreachable(q.Bucket.Origin)
+}
+
+// encodeFailure converts an origin error to response data. If the requester has given up, it
+// returns an RPC error instead.
+func encodeFailure(ctx context.Context, err error) (*peerpb.Failure, error) {
+	if err == nil {
+		return nil, nil
+	}
+	if ctx.Err() != nil {
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+	class, _ := transfer.ClassOf(err)
+	return &peerpb.Failure{Class: class, Message: validText(err.Error())}, nil
+}
+
+// validText truncates text and makes it valid UTF-8, as protobuf requires.
+func validText(text string) string {
+	return strings.ToValidUTF8(text[:min(len(text), maxFailureBytes)], "?")
+}
+
+// maxResponseMargin is the part of a request's deadline that is reserved for the response.
+const maxResponseMargin = 500 * time.Millisecond
+
+// withResponseMargin expires before ctx, so that the requester learns the cause of a timeout.
+func withResponseMargin(ctx context.Context) (context.Context, context.CancelFunc) {
+	end, ok := ctx.Deadline()
+	if !ok {
+		return context.WithCancel(ctx)
+	}
+	return context.WithDeadline(ctx, end.Add(-min(maxResponseMargin, time.Until(end)/10)))
+}
+
+func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*peerpb.HeadReply, error) {
+	s.cfg.Stats.CallsServed.Add(1)
+	q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
+	if err != nil || len(r.Key) > chunk.MaxKeyBytes {
+		return nil, errMalformed
+	}
+	if s.originUnreachable(q) {
+		f, err := encodeFailure(ctx, chunk.ErrOriginUnreachable)
+		return &peerpb.HeadReply{Failure: f}, err
+	}
+	originCtx, cancel := withResponseMargin(ctx)
+	defer cancel()
+	info, age, err := s.cfg.Metadata.Head(originCtx, q, string(r.Key))
+	f, err := encodeFailure(ctx, err)
+	if err != nil {
+		return nil, err
+	}
+	if f != nil {
+		return &peerpb.HeadReply{AgeNanos: int64(age), Failure: f}, nil
+	}
+	return &peerpb.HeadReply{Info: infoOut(info), AgeNanos: int64(age)}, nil
+}
+
+func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageRequest) (*peerpb.ListPageReply, error) {
+	s.cfg.Stats.CallsServed.Add(1)
+	q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
+	if err != nil || len(r.Prefix) > chunk.MaxKeyBytes || r.Limit > 1<<20 {
+		return nil, errMalformed
+	}
+	if s.originUnreachable(q) {
+		f, err := encodeFailure(ctx, chunk.ErrOriginUnreachable)
+		return &peerpb.ListPageReply{Failure: f}, err
+	}
+	originCtx, cancel := withResponseMargin(ctx)
+	defer cancel()
+	page, age, err := s.cfg.Metadata.List(originCtx, q, objstore.ListRequest{
+		Prefix: string(r.Prefix), Delimiter: r.Delimiter, Token: string(r.Token), Limit: int(r.Limit)})
+	f, err := encodeFailure(ctx, err)
+	if err != nil {
+		return nil, err
+	}
+	if f != nil {
+		return &peerpb.ListPageReply{AgeNanos: int64(age), Failure: f}, nil
+	}
+	reply := pageOut(page)
+	reply.AgeNanos = int64(age)
+	return reply, nil
+}
