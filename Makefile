@@ -190,3 +190,13 @@ $(S3_SERVERS):
 conformance: | $(S3_SERVERS) ## Run the origin conformance suite against MinIO, SeaweedFS, rclone and versitygw
 	e2e/setup
 	PATH="$$PATH:$(S3_SERVERS)/bin:$(CURDIR)/.cache/bin" go test -count=1 -tags conformance -run TestServers -v ./objstore/s3
+
+.PHONY: e2e-frameworks bench-frameworks
+FRAMEWORKS := cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go test -tags frameworks -count=1 -timeout 30m ./frameworks
+e2e-frameworks: build ## Test with current torch, transformers and pyarrow (needs micromamba)
+	./e2e/frameworks/setup
+	$(FRAMEWORKS) -v
+
+bench-frameworks: build ## Compare from_pretrained with downloading first (needs micromamba)
+	./e2e/frameworks/setup
+	$(FRAMEWORKS) -run '^$$' -bench . -benchtime 1x

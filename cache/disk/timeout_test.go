@@ -177,10 +177,10 @@ func hangingWorkload(t *testing.T, cfg Config, objects []content) {
 }
 
 func BenchmarkReadBlock(b *testing.B) {
-	for _, guarded := range []bool{false, true} {
-		b.Run(fmt.Sprint("guarded=", guarded), func(b *testing.B) {
+	for _, timeout := range []bool{false, true} {
+		b.Run(fmt.Sprint("timeout=", timeout), func(b *testing.B) {
 			cfg := testConfig(b.TempDir())
-			if guarded {
+			if timeout {
 				cfg.CallTimeout = time.Minute
 			}
 			d := openDir(b, cfg)

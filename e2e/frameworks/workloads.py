@@ -1,0 +1,191 @@
+"""Read data with real ML frameworks: workloads.py NAME DIR [RANK RANKS].
+
+Each workload prints one JSON object: a checksum of what it read, the bytes it
+needed, and the seconds it took, excluding imports. "generate" writes the inputs.
+"""
+
+import io
+import json
+import os
+import sys
+import tarfile
+import time
+import zlib
+
+import numpy as np
+
+LAYERS, WIDTH = 12, 1024
+
+
+class Result:
+    def __init__(self):
+        self.checksum, self.needed, self.start = 0, 0, time.monotonic()
+
+    def add(self, array):
+        data = np.asarray(array).tobytes()
+        self.checksum, self.needed = zlib.crc32(data, self.checksum), self.needed + len(data)
+
+
+def generate(root):
+    import datasets
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+    import torch
+    import torch.distributed.checkpoint as dcp
+    from safetensors.torch import save_file
+
+    rng = np.random.default_rng(1)
+
+    def tensor(*shape):
+        return torch.from_numpy(rng.random(shape, dtype=np.float32))
+
+    model = {}
+    for layer in range(LAYERS):
+        for name, shape in dict(qkv=(3 * WIDTH, WIDTH), up=(4 * WIDTH, WIDTH), down=(WIDTH, 4 * WIDTH), norm=(WIDTH,)).items():
+            model[f"layers.{layer}.{name}"] = tensor(*shape)
+    save_file(model, f"{root}/model.safetensors")
+    dcp.save({k: v for k, v in model.items() if int(k.split(".")[1]) < 4}, checkpoint_id=f"{root}/dcp")
+    for step in range(1, 6):
+        os.makedirs(f"{root}/run/step-{step}00")
+        for shard in range(4):
+            save_file({"w": tensor(WIDTH, WIDTH)}, f"{root}/run/step-{step}00/model-{shard:05}.safetensors")
+    rng.integers(50_000, size=200_000_000, dtype=np.uint16).tofile(f"{root}/tokens.bin")
+    datasets.Dataset.from_dict({"x": rng.random(1000)}).save_to_disk(f"{root}/hf")
+    table = pa.table({f"c{i}": rng.random(2_000_000) for i in range(20)})
+    pq.write_table(table, f"{root}/table.parquet", row_group_size=250_000, compression="none", use_dictionary=False)
+    for shard in range(8):
+        with tarfile.open(f"{root}/train-{shard}.tar", "w") as tar:
+            for sample in range(32):
+                info = tarfile.TarInfo(f"{shard}-{sample}.bin")
+                info.size = 100_000
+                tar.addfile(info, io.BytesIO(rng.bytes(info.size)))
+    return Result()
+
+
+def from_pretrained(root):
+    import torch
+    from transformers import GPT2LMHeadModel
+
+    result = Result()
+    with torch.no_grad():
+        result.add(GPT2LMHeadModel.from_pretrained(root)(torch.tensor([[464, 3139, 286, 4881, 318]])).logits)
+    return result
+
+
+def load_tensors(path, select):
+    """Read select(name, slice) of every tensor, in name order, skipping None."""
+    import torch  # noqa: F401 (keep the import out of the timing)
+    from safetensors import safe_open
+
+    result = Result()
+    with safe_open(path, "pt") as f:
+        for name in f.keys():
+            part = select(name, f.get_slice(name))
+            if part is not None:
+                result.add(part.clone())
+    return result
+
+
+def whole_model(root):
+    return load_tensors(f"{root}/model.safetensors", lambda _, t: t[:])
+
+
+def tensor_parallel(root, rank, ranks):
+    def rows(_, t):
+        n = t.get_shape()[0] // ranks
+        return t[rank * n : (rank + 1) * n]
+
+    return load_tensors(f"{root}/model.safetensors", rows)
+
+
+def pipeline_parallel(root, rank, ranks):
+    def stage(name, t):
+        return t[:] if int(name.split(".")[1]) * ranks // LAYERS == rank else None
+
+    return load_tensors(f"{root}/model.safetensors", stage)
+
+
+def one_checkpoint(root):
+    from safetensors.numpy import load_file
+
+    result = Result()
+    for shard in range(4):
+        result.add(load_file(f"{root}/run/step-300/model-{shard:05}.safetensors")["w"])
+    return result
+
+
+def distributed_checkpoint(root, rank, ranks):
+    import torch
+    import torch.distributed.checkpoint as dcp
+
+    result = Result()
+    saved = dcp.FileSystemReader(f"{root}/dcp").read_metadata().state_dict_metadata
+    state = {k: torch.empty(v.size) for k, v in saved.items() if int(k.split(".")[1]) % ranks == rank}
+    dcp.load(state, checkpoint_id=f"{root}/dcp")
+    for name in sorted(state):
+        result.add(state[name])
+    return result
+
+
+def parquet_column(root, rank, ranks):
+    import pyarrow.parquet as pq
+
+    result = Result()
+    f = pq.ParquetFile(f"{root}/table.parquet")
+    for group in range(f.num_row_groups):
+        result.add(f.read_row_group(group, columns=[f"c{rank * 20 // ranks}"])[0])
+        time.sleep(0.3)  # processing time, during which a prefetcher could run ahead
+    return result
+
+
+def parquet_table(root):
+    import pyarrow.parquet as pq
+
+    result = Result()
+    for column in pq.ParquetFile(f"{root}/table.parquet").read():
+        result.add(column)
+    return result
+
+
+def hf_dataset(root):
+    import datasets
+
+    result = Result()
+    doubled = datasets.load_from_disk(f"{root}/hf").map(lambda row: {"x": 2 * row["x"]}, keep_in_memory=True)
+    result.add(doubled[:]["x"])
+    return result
+
+
+def windows(root, read):
+    result = Result()
+    for offset in np.random.default_rng(2).integers(os.path.getsize(f"{root}/tokens.bin") - 2000, size=200):
+        result.add(read(offset, 2000))
+    return result
+
+
+def random_memmap(root):
+    data = np.memmap(f"{root}/tokens.bin", mode="r")
+    return windows(root, lambda offset, n: data[offset : offset + n])
+
+
+def random_pread(root):
+    with open(f"{root}/tokens.bin", "rb") as f:
+        return windows(root, lambda offset, n: np.frombuffer(os.pread(f.fileno(), n, offset), np.uint8))
+
+
+def webdataset_epoch(root, rank, ranks):
+    import shardwell
+    import torch
+    import webdataset as wds
+
+    os.environ.update(RANK=str(rank), WORLD_SIZE=str(ranks))
+    result = Result()
+    dataset = shardwell.prefetch(wds.WebDataset(root + "/train-{0..7}.tar", shardshuffle=False), shuffle=True)
+    for sample in torch.utils.data.DataLoader(dataset, batch_size=None, num_workers=2):
+        result.add(np.frombuffer(sample["bin"], np.uint8))
+    return result
+
+
+if __name__ == "__main__":
+    done = globals()[sys.argv[1]](sys.argv[2], *map(int, sys.argv[3:]))
+    print(json.dumps({"checksum": done.checksum, "needed": done.needed, "seconds": time.monotonic() - done.start}))
