@@ -20,6 +20,8 @@ type File interface {
 	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 	// Prefetch starts fetching [off, off+n) in the background.
 	Prefetch(off, n int64)
+	// CancelPrefetch withdraws the requests for [off, off+n) that have not started.
+	CancelPrefetch(off, n int64)
 	// Backing returns a local file with the whole content, if there is one. It
 	// remains open until Close.
 	Backing() (*os.File, bool)

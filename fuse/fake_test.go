@@ -337,7 +337,8 @@ func (f *fakeFile) ReadLate(ctx context.Context, off int64, want int, take func(
 	return n, nil
 }
 
-func (f *fakeFile) Prefetch(off, n int64) { f.o.prefetched.Store(f.obj.Key, off+n) }
+func (f *fakeFile) CancelPrefetch(int64, int64) {}
+func (f *fakeFile) Prefetch(off, n int64)       { f.o.prefetched.Store(f.obj.Key, off+n) }
 
 func (f *fakeFile) Backing() (*os.File, bool) { return f.back, f.back != nil }
 

@@ -246,6 +246,7 @@ func (t *handleTable) closeAll() {
 type failedFile struct{ err error }
 
 func (f failedFile) ReadAt(context.Context, []byte, int64) (int, error) { return 0, f.err }
+func (f failedFile) CancelPrefetch(int64, int64)                        {}
 func (f failedFile) Prefetch(int64, int64)                              {}
 func (f failedFile) Backing() (*os.File, bool)                          { return nil, false }
 func (f failedFile) CachedBytes() int64                                 { return 0 }

@@ -15,6 +15,10 @@ const (
 	// lazyProbes is the number of tensors opened but not read that indicates a lazy load. It exceeds
 	// the four threads with which transformers opens tensors.
 	lazyProbes = 6
+	// faultBytes is how much the kernel reads on each side of a page fault in torch's mappings.
+	faultBytes = 256 << 10
+	// headsShare limits the first pages of all tensors to 1/12 of the file; see requestHeads.
+	headsShare = 12
 	// maxLookahead limits the extents examined for each one that the reader reaches.
 	maxLookahead = 1024
 	// nearExtents is how far apart two extents may be and still count as read in order.
@@ -51,9 +55,10 @@ type part struct {
 // whole tensors if earlier ones were read in full, or if the reader opens many tensors without
 // reading them, as from_pretrained does.
 type predictor struct {
-	submit    func(span)
-	columnar  bool // extents are read in full or not at all
-	allowLazy bool
+	submit                     func(span)
+	columnar                   bool // extents are read in full or not at all
+	allowLazy                  bool
+	headsTried, headsRequested bool
 
 	orders [2][]*part // by offset and by name
 	scores [2]int     // how often the reader followed each order
@@ -112,12 +117,37 @@ func (p *predictor) read(s span, limit int64) {
 			p.want(e, limit)
 		}
 	}
+	if p.allowLazy && !p.headsTried && p.probed >= lazyProbes/2 && p.deep == 0 {
+		p.headsTried, p.headsRequested = true, p.requestHeads()
+	}
 	if p.lazy() {
 		for _, e := range p.probes {
 			p.want(e, limit)
 		}
 		p.probes = p.probes[:0]
 	}
+}
+
+// requestHeads requests the start of every tensor, if that is cheap, and reports whether it did. A
+// lazy reader can then open its tensors without a round trip each, which reveals at once which of
+// them it wants.
+func (p *predictor) requestHeads() bool {
+	parts := p.orders[0]
+	size := parts[len(parts)-1].end()
+	var heads []span
+	var total, end int64
+	for _, e := range parts {
+		off := max(end, e.off-faultBytes)
+		end = min(size, e.off+faultBytes)
+		heads, total = append(heads, span{off: off, n: end - off}), total+end-off
+	}
+	if total > size/headsShare {
+		return false
+	}
+	for _, s := range heads {
+		p.submit(s)
+	}
+	return true
 }
 
 // record adds the part of s that overlaps e to e's history.
@@ -176,6 +206,9 @@ func (p *predictor) want(e *part, limit int64) {
 			}
 		}
 		p.last = e
+	}
+	if p.headsRequested && p.lazy() {
+		return // the reader is about to name its tensors
 	}
 	order := 0
 	if p.scores[1] > p.scores[0] {

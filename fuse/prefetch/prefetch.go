@@ -51,14 +51,10 @@ const (
 	maxBacklog     = 256       // reads remembered while a layout loads
 )
 
-// File is an open object in the cache. Prefetch must not block.
+// File is an open object in the cache. Only ReadAt may block.
 type File interface {
 	ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 	Prefetch(off, n int64)
-}
-
-// A Canceler is a File that can withdraw prefetch requests.
-type Canceler interface {
 	CancelPrefetch(off, n int64)
 }
 
@@ -122,9 +118,7 @@ func (r *Reader) Read(off, n int64) Progress {
 	}
 	next := d.read(off, n, r.group.window())
 	if r.stopLoad == nil && r.needsLayout() {
-		if c, ok := r.file.(Canceler); ok {
-			c.CancelPrefetch(0, d.size) // the reader is not copying the file after all
-		}
+		r.file.CancelPrefetch(0, d.size) // the reader is not copying the file after all
 		r.startLoad()
 	}
 	switch {

@@ -20,6 +20,7 @@ type fakeFile struct {
 	head, tail      []byte
 	hang            bool           // ReadAt blocks until canceled
 	fetched, needed map[int64]bool // by block
+	canceled        span
 	misses          int
 	reader          *Reader
 }
@@ -42,6 +43,8 @@ func (f *fakeFile) Prefetch(off, n int64) {
 		f.fetched[b] = true
 	}
 }
+
+func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n: n} }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
 	g := &Group{Mode: mode, Bytes: 2 << 30}
@@ -120,7 +123,7 @@ func TestSafetensors(t *testing.T) {
 	}{
 		{"tensor parallel", Auto, slice, 1.15, 0.15},
 		{"pipeline", Auto, func(f *fakeFile, s []span, r int64) { eager(f, s[24*r:][:24]) }, 1.3, 0.05},
-		{"lazy pipeline", Auto, func(f *fakeFile, s []span, r int64) { probe(f, s[24*r:][:24]); eager(f, s[24*r:][:24]) }, 1.4, 0.01},
+		{"lazy pipeline", Auto, func(f *fakeFile, s []span, r int64) { probe(f, s[24*r:][:24]); eager(f, s[24*r:][:24]) }, 1.2, 0.01},
 		{"lazy whole", Auto, func(f *fakeFile, s []span, _ int64) { probe(f, s); eager(f, s) }, 1, 0.002},
 		{"lazy slices", Partial, func(f *fakeFile, s []span, r int64) { probe(f, s); slice(f, s, r) }, 1.15, 0.15},
 	} {
@@ -194,6 +197,18 @@ func TestModesAfterFirstMiB(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSeekCancelsWholeFileReadahead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, tensors := model(2 * mib)
+		if f.open(t, Auto, "m.safetensors").read(0, 8*mib); f.canceled.n != 0 {
+			t.Error("a sequential read canceled readahead")
+		}
+		if f.read(tensors[9].off, 1); f.canceled.n != f.size {
+			t.Errorf("a seek canceled %+v, want the whole file", f.canceled)
+		}
+	})
 }
 
 func TestMissingLayout(t *testing.T) {
