@@ -41,7 +41,7 @@ the command runs a temporary one.`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -79,7 +79,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	if err != nil {
 		return err
 	}
-	if err = (&getter{from: d.node, s: s}).all(ctx, uri, dir); ctx.Err() == nil {
+	if err = (&getter{from: d.node, s: s, options: map[string]string{"snapshot": cfg.Snapshot}}).all(ctx, uri, dir); ctx.Err() == nil {
 		d.awaitOthers(s)
 	}
 	stop()

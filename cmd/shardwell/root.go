@@ -81,7 +81,7 @@ objects as files.`,
 	root.SetVersionTemplate(versionLine() + "\n")
 	root.SetUsageFunc(printUsage)
 	addGroup(root, "Read data", newMount(s), newUmount(s), newLs(s), newGet(s), newPlan(s))
-	addGroup(root, "Manage the cache", newWarm(s), newRefresh(s), newDrain(s))
+	addGroup(root, "Manage the cache", newWarm(s), newSnapshot(s), newRefresh(s), newDrain(s))
 	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s), newDemo(s))
 	addGroup(root, "Inspect", newStatus(s), newVerify(s), newConfig(s))
 	addGroup(root, "Other", newVersion(s), newCompletion(s))

@@ -41,7 +41,7 @@ var (
 		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetch", "prefetchShards",
 		"quota", "tarView", "uid", "verifyReads",
 	}
-	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays"}
+	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}
 )
 
 // impliedFlags are mount(8) flags that already describe every volume.
@@ -68,6 +68,9 @@ func checkOptions(options map[string]string, uri string) error {
 		if options[key] == "" || hasControl(options[key]) {
 			return invalidf("option %q is empty or contains a control character", key)
 		}
+	}
+	if snapshot, ok := options["snapshot"]; ok && !isS3(snapshot) { // a path would name a file on the node
+		return invalidf("option \"snapshot\" must have the form s3://BUCKET/KEY")
 	}
 	return nil
 }

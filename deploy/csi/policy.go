@@ -87,6 +87,11 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 	case source == authDriver:
 		// Anonymous volumes need a rule too: a bucket may trust the node's network address.
 		err = p.checkNodeIdentity(spec.namespace, spec.uri)
+		if manifest, ok := spec.options["snapshot"]; ok && err == nil {
+			if manifest, err = canonicalURI(manifest); err == nil {
+				err = p.checkNodeIdentity(spec.namespace, manifest)
+			}
+		}
 	case anonymous || !isS3(spec.uri):
 		return invalidf("%s %q requires an s3:// volume that is not anonymous", attrAuth, source)
 	case source == authSecret:

@@ -89,6 +89,7 @@ var groups = []struct {
 	{"handoverKills", (*bench).handover},
 	{"handoverTimeout", (*bench).reconnectTimeout},
 	{"pods", (*bench).pods},
+	{"metadataSnapshot", (*bench).snapshotMount},
 	{"tars", (*bench).tars},
 }
 

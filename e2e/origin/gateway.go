@@ -24,7 +24,7 @@ func (o *Origin) storeAddr() string { return fmt.Sprintf("127.0.0.1:%d", storePo
 
 // startGateway runs versitygw over a directory and waits until it answers.
 func (o *Origin) startGateway() error {
-	for _, sub := range []string{"posix", "empty"} {
+	for _, sub := range []string{"posix", "versions", "empty"} {
 		if err := os.MkdirAll(filepath.Join(o.dir, sub), 0o755); err != nil {
 			return fmt.Errorf("origin: %w", err)
 		}
@@ -39,7 +39,7 @@ func (o *Origin) startGateway() error {
 	}
 	p, err := o.Host.Start(cage.Command{
 		Name: "versitygw",
-		Args: append(args, "posix", filepath.Join(o.dir, "posix")),
+		Args: append(args, "posix", "--versioning-dir", filepath.Join(o.dir, "versions"), filepath.Join(o.dir, "posix")),
 		Env:  []string{"ROOT_ACCESS_KEY=" + o.AccessKey, "ROOT_SECRET_KEY=" + o.SecretKey},
 	})
 	if err != nil {

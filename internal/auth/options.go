@@ -23,6 +23,7 @@ import (
 // Options returns the node's configuration with the options of a request applied. Options that
 // select credentials replace the node's selection instead of combining with it.
 func Options(node config.Config, options map[string]string) (config.Config, error) {
+	node.Snapshot = "" // a temporary node has the options of its first request
 	_, hasFile := options["credentialsFile"]
 	_, hasProfile := options["profile"]
 	text, hasAnonymous := options["anonymous"]

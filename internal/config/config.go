@@ -77,6 +77,7 @@ type Config struct {
 	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache the dataset while idle: auto (the shard series being read), on or off"`
+	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`
 	GID            int         `name:"gid" scope:"node,mount" arg:"GID" help:"group of the files; -1 means the mounting user's group"`

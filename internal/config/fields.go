@@ -31,6 +31,7 @@ const (
 	ScopeNode   Scope = "node"   // shardwell node
 	ScopeOrigin Scope = "origin" // any request that reads an origin
 	ScopeMount  Scope = "mount"  // a mount request
+	ScopeGet    Scope = "get"    // shardwell get
 	ScopeClient Scope = "client" // commands that connect to the node
 	ScopeCSI    Scope = "csi"    // shardwell csi
 )

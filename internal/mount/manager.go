@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -44,14 +45,15 @@ type Backend interface {
 
 // Config holds the dependencies of a [Manager].
 type Config struct {
-	Node    config.Config // defaults for mount options
-	Auth    *auth.Authorizer
-	Backend Backend
-	Disks   *disk.Set       // stores each session's directory log
-	Keeper  *Keeper         // nil if mounts end with the process
-	Joined  <-chan struct{} // closed when the node has tried to join the cluster
-	Drained <-chan struct{} // closed when the node leaves permanently; mounts are then not kept
-	Logger  *slog.Logger
+	Node      config.Config // defaults for mount options
+	Auth      *auth.Authorizer
+	Backend   Backend
+	Snapshots *snapshot.Service
+	Disks     *disk.Set       // stores each session's directory log
+	Keeper    *Keeper         // nil if mounts end with the process
+	Joined    <-chan struct{} // closed when the node has tried to join the cluster
+	Drained   <-chan struct{} // closed when the node leaves permanently; mounts are then not kept
+	Logger    *slog.Logger
 }
 
 // A Manager owns the mounts of a node. It is safe for concurrent use.
@@ -177,6 +179,13 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
+	if m.Options.Snapshot != "" {
+		ref, err := mgr.cfg.Snapshots.View(m.Options, m.Principal).Check(ctx, m.Prefix)
+		if err != nil {
+			return err
+		}
+		m.snapshot = ref.String()
+	}
 	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
 		return err
 	}
@@ -209,6 +218,11 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 		}
 	}
 	mgr.cfg.Backend.Configure(m, &c)
+	if m.snapshot != "" {
+		options := m.Options
+		options.Snapshot = m.snapshot
+		c.Metadata = mgr.cfg.Snapshots.View(options, m.Principal)
+	}
 	return c
 }
 

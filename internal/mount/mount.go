@@ -37,6 +37,7 @@ type Mount struct {
 	OnSequentialRead func(key string)
 
 	rawPrefix    string         // Prefix as written in the URI
+	snapshot     string         // Options.Snapshot with the ID that it had at mount time
 	stateDir     string         // empty for a resumed mount
 	state        *handover.Area // shared with the keeper; nil without one
 	registration atomic.Pointer[registration]
@@ -56,6 +57,11 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 		return nil, &config.Error{
 			What: fmt.Sprintf("all mounts share the node's origin timeout of %v", node.OriginTimeout),
 			Do:   "set --origin-timeout on the node",
+		}
+	}
+	if opts.Snapshot != "" {
+		if opts, err = withSnapshotDefaults(opts, req.Options); err != nil {
+			return nil, err
 		}
 	}
 	if opts.UID < 0 {
@@ -79,6 +85,21 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 		m.Prefix = strings.TrimSuffix(m.rawPrefix, "/") + "/"
 	}
 	return m, nil
+}
+
+// withSnapshotDefaults disables the features that follow the live bucket. It rejects a request
+// that asks for them.
+func withSnapshotDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
+	implied := map[string]string{"consistency": "immutable", "backgroundFill": "off"}
+	for key, value := range implied {
+		if given, ok := requested[key]; ok && given != value {
+			return opts, &config.Error{
+				What: fmt.Sprintf("a snapshot mount does not support %s=%s", key, given), Do: "remove the option",
+			}
+		}
+	}
+	opts.Consistency, opts.BackgroundFill = config.Consistency{Mode: config.ConsistencyImmutable}, "off"
+	return opts, nil
 }
 
 // Dataset returns the dataset that m exposes.

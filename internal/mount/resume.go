@@ -35,6 +35,7 @@ type record struct {
 	URI         string              `json:"uri"`
 	Dir         string              `json:"dir"`
 	Options     map[string]string   `json:"options"`
+	Snapshot    string              `json:"snapshot,omitempty"` // includes the ID
 	Caller      control.Caller      `json:"caller"`
 	Credentials control.Credentials `json:"credentials"`
 }
@@ -44,7 +45,7 @@ func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	options := m.Options.MountAttributes()
 	maps.Copy(options, req.Options)
 	return json.Marshal(record{
-		Version: recordVersion, Node: m.Options.ControlSocket,
+		Version: recordVersion, Node: m.Options.ControlSocket, Snapshot: m.snapshot,
 		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
 	})
 }
@@ -61,7 +62,11 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Cred
 		return nil, creds, fmt.Errorf("it belongs to the node at %s; each node needs its own keeper", r.Node)
 	}
 	m, err = newMount(node, control.MountRequest{URI: r.URI, Dir: r.Dir, Options: r.Options, Caller: r.Caller})
-	return m, r.Credentials, err
+	if err != nil {
+		return nil, creds, err
+	}
+	m.snapshot = r.Snapshot
+	return m, r.Credentials, nil
 }
 
 // saveRecord creates or replaces m's record if the node has a keeper.

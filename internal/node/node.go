@@ -130,7 +130,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	}
 	n.mounts = mount.NewManager(mount.Config{
 		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper,
-		Joined: n.cluster.Joined(), Drained: n.left, Logger: log,
+		Joined: n.cluster.Joined(), Drained: n.left, Snapshots: n.objects.Snapshots, Logger: log,
 	})
 	if err := n.openAdmin(); err != nil {
 		return nil, err

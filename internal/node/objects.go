@@ -6,6 +6,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
@@ -32,9 +33,9 @@ func (n *Node) openOrigins() (err error) {
 func (n *Node) newObjects() *objects.Service {
 	return &objects.Service{
 		Config: n.cfg, Auth: n.auth, Origins: n.origins, Metadata: n.names, Cache: n.cache,
-		Tars: n.tars, Logger: n.log,
 		Exempt:          n.policy.Registry.Exempt,
 		InvalidatePeers: n.invalidator.InvalidatePeers,
+		Snapshots:       snapshot.NewService(n.cache, n.names), Tars: n.tars, Logger: n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error {
 				return n.mounts.Invalidate(ctx, b, prefix)

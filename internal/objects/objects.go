@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -27,13 +28,14 @@ import (
 // A Service lists, reads and invalidates objects. All fields are required and must not change
 // after the first call. Its methods are safe for concurrent use.
 type Service struct {
-	Config   config.Config // of the node
-	Auth     *auth.Authorizer
-	Origins  *origin.Pool
-	Metadata *meta.Cache
-	Cache    *cache.Cache
-	Tars     *tarindex.Cache
-	Logger   *slog.Logger
+	Config    config.Config // of the node
+	Auth      *auth.Authorizer
+	Origins   *origin.Pool
+	Metadata  *meta.Cache
+	Snapshots *snapshot.Service
+	Cache     *cache.Cache
+	Tars      *tarindex.Cache
+	Logger    *slog.Logger
 
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
@@ -72,7 +74,16 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 		return nil, err
 	}
 	maxAge, _ := cfg.Consistency.MaxAge()
-	return &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}, nil
+	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
+	if cfg.Snapshot != "" {
+		view := s.Snapshots.View(cfg, p)
+		if _, err := view.Check(ctx, key); err != nil {
+			p.Close()
+			return nil, err
+		}
+		r.metadata = view
+	}
+	return r, nil
 }
 
 // query returns the freshness that the request needs. A principal that requires authorization

@@ -205,7 +205,7 @@ func TestFrozenMemberDoesNotDelayOthers(t *testing.T) {
 		}
 		frozen.Frozen.Store(true)
 		job, _ := c.start(0, spec)
-		if time.Sleep(3*time.Second); c.Nodes[0].Used() == 0 {
+		if time.Sleep(3 * time.Second); c.Nodes[0].Used() == 0 {
 			t.Error("the healthy members have not started")
 		}
 		time.Sleep(20 * time.Second)

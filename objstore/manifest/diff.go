@@ -31,15 +31,15 @@ func (c Change) Kind() string {
 func Diff(before, after Entries) iter.Seq2[Change, error] {
 	return func(yield func(Change, error) bool) {
 		for c, err := range join(before, after) {
-			if (err != nil || contentID(c.Old) != contentID(c.New)) && !yield(c, err) {
+			if (err != nil || !sameContent(c.Old, c.New)) && !yield(c, err) {
 				return
 			}
 		}
 	}
 }
 
-func contentID(e objstore.Info) chunk.ObjectID {
-	return chunk.Object{Key: e.Key, ETag: e.ETag, Size: e.Size}.ID()
+func sameContent(a, b objstore.Info) bool {
+	return a.Key == b.Key && a.Size == b.Size && chunk.ContentTag(a.ETag) == chunk.ContentTag(b.ETag)
 }
 
 // join is a full outer join of two sorted sequences by key.

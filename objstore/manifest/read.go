@@ -88,6 +88,14 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	return r, nil
 }
 
+// WithSource returns a reader that shares the index and the cached blocks of r but loads other
+// blocks from source.
+func (r *Reader) WithSource(source Source) *Reader {
+	clone := *r
+	clone.source = source
+	return &clone
+}
+
 // parseIndex decodes an index whose blocks must cover exactly dataBytes.
 func (r *Reader) parseIndex(index []byte, dataBytes int64) bool {
 	d := varint.NewDecoder(index)

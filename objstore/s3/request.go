@@ -1,7 +1,9 @@
 package s3
 
 import (
+	"cmp"
 	"context"
+	"io"
 	"net/http"
 	"net/url"
 	"unicode/utf8"
@@ -22,6 +24,9 @@ type query struct {
 	key    string // "" addresses the bucket
 	params url.Values
 	header map[string]string
+
+	body       *io.SectionReader // may be nil
+	bodySHA256 string            // hexadecimal
 }
 
 // payerHeader accepts requester-pays charges.
@@ -55,7 +60,8 @@ func (s *Store) do(ctx context.Context, q query) *exchange {
 
 // send makes one attempt.
 func (s *Store) send(ctx context.Context, r *route, q query, id aws.Credentials) *exchange {
-	if r.core == nil || q.key == "" || s3utils.CheckValidObjectName(q.key) != nil {
+	isRead := q.method == http.MethodGet || q.method == http.MethodHead
+	if !isRead || r.core == nil || q.key == "" || s3utils.CheckValidObjectName(q.key) != nil {
 		return s.direct(ctx, r, q, id)
 	}
 	x := new(exchange)
@@ -93,12 +99,16 @@ func (s *Store) direct(ctx context.Context, r *route, q query, id aws.Credential
 	}
 	req.URL = r.url(s.cfg.Bucket, q.key, q.params)
 	req.Host = req.URL.Host
+	if q.body != nil && q.body.Size() > 0 {
+		req.ContentLength = q.body.Size()
+		req.Body = io.NopCloser(io.NewSectionReader(q.body, 0, req.ContentLength))
+	}
 	for k, v := range q.header {
 		req.Header.Set(k, v)
 	}
 	req.Header.Set("User-Agent", "shardwell/1")
 	if id.HasKeys() {
-		req.Header.Set("X-Amz-Content-Sha256", emptySHA256)
+		req.Header.Set("X-Amz-Content-Sha256", cmp.Or(q.bodySHA256, emptySHA256))
 		req = signer.SignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region)
 	}
 	res, err := s.http.Do(req)

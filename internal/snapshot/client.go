@@ -1,0 +1,190 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/objstore/origin"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// readBytes is the size of a Client's manifest reads. It amortizes S3's latency when a whole
+// manifest is scanned.
+const readBytes = 8 << 20
+
+// A Client manages snapshots with the credentials of its own process. It needs no node.
+type Client struct {
+	cfg  config.Config
+	pool *origin.Pool
+}
+
+// NewClient returns a client for the origins in cfg. The caller must close it.
+func NewClient(cfg config.Config) (*Client, error) {
+	cfg, err := auth.WithAWSSettings(cfg)
+	if err != nil {
+		return nil, err
+	}
+	pool, err := origin.New(auth.PoolConfig(cfg, nil))
+	if err != nil {
+		return nil, err
+	}
+	return &Client{cfg, pool}, nil
+}
+
+// Close closes idle connections.
+func (c *Client) Close() { c.pool.Close() }
+
+func (c *Client) store(ctx context.Context, u config.URI) (objstore.Store, error) {
+	b, _, err := auth.Locate(c.cfg, u)
+	if err != nil {
+		return nil, err
+	}
+	return c.pool.Open(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
+}
+
+// write calls f with a store that can modify the bucket.
+func (c *Client) write(bucket string, f func(*s3.Store) error) error {
+	cfg := auth.S3Config(c.cfg)
+	cfg.Bucket = bucket
+	store, err := s3.New(cfg)
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	return f(store)
+}
+
+// Open opens a snapshot and verifies its index.
+func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.Reader, err error) {
+	source, size, err := c.source(ctx, ref.URI)
+	if err == nil {
+		r, err = manifest.Open(ctx, source, size)
+	}
+	if err == nil {
+		err = checkID(r, ref)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("snapshot %s: %w", ref.URI, err)
+	}
+	return r, nil
+}
+
+func (c *Client) source(ctx context.Context, u config.URI) (manifest.Source, int64, error) {
+	if u.Dir != "" {
+		obj, err := statFile(u.Dir)
+		return fileSource(u.Dir), obj.Size, err
+	}
+	store, err := c.store(ctx, u)
+	if err != nil {
+		return nil, 0, err
+	}
+	info, err := store.Head(ctx, u.Prefix)
+	return (&bufferedObject{store: store, info: info}).read, info.Size, err
+}
+
+// A bufferedObject reads an object in large ranges and keeps the latest one.
+type bufferedObject struct {
+	store objstore.Store
+	info  objstore.Info
+
+	mu    sync.Mutex
+	start int64
+	data  []byte
+}
+
+func (o *bufferedObject) read(ctx context.Context, p []byte, off int64) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if off < o.start || off+int64(len(p)) > o.start+int64(len(o.data)) {
+		data := make([]byte, max(int64(len(p)), min(readBytes, o.info.Size-off)))
+		body, err := o.store.Get(ctx, o.info.Key, o.info.ETag, off, int64(len(data)))
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		if _, err := io.ReadFull(body, data); err != nil {
+			return err
+		}
+		o.start, o.data = off, data
+	}
+	copy(p, o.data[off-o.start:])
+	return nil
+}
+
+// List returns the objects or files directly in dir. Use [Client.Open] to check that each is a
+// snapshot.
+func (c *Client) List(ctx context.Context, dir config.URI) (refs []config.SnapshotRef, err error) {
+	if dir.Dir != "" {
+		entries, err := os.ReadDir(dir.Dir)
+		for _, e := range entries {
+			if !e.IsDir() {
+				refs = append(refs, config.SnapshotRef{URI: config.URI{Dir: filepath.Join(dir.Dir, e.Name())}})
+			}
+		}
+		return refs, err
+	}
+	store, err := c.store(ctx, dir)
+	if err != nil {
+		return nil, err
+	}
+	for e, err := range paginate(ctx, store.List, objstore.ListRequest{Prefix: asDir(dir.Prefix), Delimiter: "/"}) {
+		if err != nil {
+			return nil, err
+		}
+		if !strings.HasSuffix(e.Key, "/") {
+			refs = append(refs, config.SnapshotRef{URI: config.URI{Bucket: dir.Bucket, Prefix: e.Key}})
+		}
+	}
+	return refs, nil
+}
+
+// Delete deletes a manifest, never the objects that it lists. Unless force is set, it returns
+// [manifest.ErrCorrupt] for anything but a valid manifest, so a mistyped name cannot delete data.
+func (c *Client) Delete(ctx context.Context, ref config.SnapshotRef, force bool) error {
+	if _, err := c.Open(ctx, ref); err != nil && (!force || !errors.Is(err, manifest.ErrCorrupt)) {
+		return err
+	}
+	if ref.URI.Dir != "" {
+		return os.Remove(ref.URI.Dir)
+	}
+	return c.write(ref.URI.Bucket, func(s *s3.Store) error { return s.Delete(ctx, ref.URI.Prefix) })
+}
+
+func asDir(prefix string) string {
+	if prefix == "" {
+		return ""
+	}
+	return strings.TrimSuffix(prefix, "/") + "/"
+}
+
+type listFunc func(context.Context, objstore.ListRequest) (objstore.Page, error)
+
+// paginate returns the objects on all pages of a listing.
+func paginate(ctx context.Context, list listFunc, first objstore.ListRequest) manifest.Entries {
+	return func(yield func(objstore.Info, error) bool) {
+		for req, more := first, true; more; more = req.Token != "" {
+			page, err := list(ctx, req)
+			if err != nil {
+				yield(objstore.Info{}, err)
+				return
+			}
+			for _, e := range page.Objects {
+				if !yield(e, nil) {
+					return
+				}
+			}
+			req.Token = page.Next
+		}
+	}
+}

@@ -1,0 +1,183 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+var (
+	// ErrExists reports that the snapshot's location is taken.
+	ErrExists = errors.New("already exists: snapshots are immutable, so choose another name")
+	// ErrUnstable reports that the dataset changed while it was being listed.
+	ErrUnstable = errors.New("the dataset changed while it was being listed")
+)
+
+// A Summary describes a new snapshot.
+type Summary struct {
+	manifest.Header
+	ID string
+	// Unversioned counts the objects without a version ID. Overwriting one makes it unreadable.
+	Unversioned int64
+}
+
+// Create records the objects under sources, which must be directories of one bucket, in a new
+// manifest at dest.
+//
+// Listings are not atomic. Create lists the sources twice and returns [ErrUnstable] if the results
+// differ. It stores nothing if it fails.
+func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.URI) (Summary, error) {
+	// This check fails before the listing, and covers servers that ignore conditional writes.
+	if _, _, err := c.source(ctx, dest); err == nil {
+		return Summary{}, fmt.Errorf("%s %w", dest, ErrExists)
+	} else if errors.Is(err, objstore.ErrUnavailable) {
+		return Summary{}, err
+	}
+	s, err := c.newScanner(ctx, sources)
+	if err != nil {
+		return Summary{}, err
+	}
+	f, err := os.CreateTemp("", "shardwell-snapshot-")
+	if err != nil {
+		return Summary{}, err
+	}
+	defer f.Close()
+	if err := os.Remove(f.Name()); err != nil {
+		return Summary{}, err
+	}
+	summary, content, err := s.record(ctx, f)
+	if err != nil {
+		return Summary{}, err
+	}
+	if dest.Dir != "" {
+		err = createFile(dest.Dir, content)
+	} else {
+		err = c.write(dest.Bucket, func(s *s3.Store) error { return s.Create(ctx, dest.Prefix, content) })
+	}
+	if errors.Is(err, os.ErrExist) {
+		err = fmt.Errorf("%s %w", dest, ErrExists)
+	}
+	return summary, err
+}
+
+// A scanner lists the sources of a snapshot.
+type scanner struct {
+	header      manifest.Header
+	store       objstore.Store
+	list        listFunc
+	unversioned int64 // in the latest scan
+}
+
+func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner, error) {
+	bucket, _, err := auth.Locate(c.cfg, sources[0])
+	if err != nil {
+		return nil, err
+	}
+	s := &scanner{header: manifest.Header{
+		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
+	}}
+	for _, u := range sources {
+		b, prefix, err := auth.Locate(c.cfg, u)
+		if err != nil {
+			return nil, err
+		}
+		if b != bucket {
+			return nil, &config.Error{What: fmt.Sprintf("%s and %s are in different buckets", sources[0], u),
+				Do: "create one snapshot per bucket"}
+		}
+		s.header.Prefixes = append(s.header.Prefixes, asDir(prefix))
+	}
+	if s.store, err = c.store(ctx, sources[0]); err != nil {
+		return nil, err
+	}
+	s.list = func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+		return c.pool.ListVersions(ctx, bucket, chunk.NodeIdentity, req)
+	}
+	_, err = s.list(ctx, objstore.ListRequest{Prefix: s.header.Prefixes[0], Limit: 1})
+	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, objstore.ErrPermission) {
+		s.list, err = s.store.List, nil
+	}
+	return s, err
+}
+
+// record writes a manifest to f and compares it with a second listing.
+func (s *scanner) record(ctx context.Context, f *os.File) (Summary, *io.SectionReader, error) {
+	if err := manifest.Write(f, s.header, s.scan(ctx)); err != nil {
+		return Summary{}, nil, err
+	}
+	size, err := f.Seek(0, io.SeekCurrent)
+	if err != nil {
+		return Summary{}, nil, err
+	}
+	r, err := manifest.Open(ctx, manifest.FromReaderAt(f), size)
+	if err != nil {
+		return Summary{}, nil, err
+	}
+	for change, err := range manifest.Diff(r.All(ctx), s.scan(ctx)) {
+		if err == nil {
+			err = fmt.Errorf("%w: %q was %s: stop the writers and try again", ErrUnstable, change.Key(), change.Kind())
+		}
+		return Summary{}, nil, err
+	}
+	return Summary{r.Header, r.ID, s.unversioned}, io.NewSectionReader(f, 0, size), nil
+}
+
+// scan returns the current objects in key order. An empty source is an error, because it is
+// usually a typo.
+func (s *scanner) scan(ctx context.Context) manifest.Entries {
+	return manifest.Sort(ctx, func(yield func(objstore.Info, error) bool) {
+		s.unversioned = 0
+		for i, prefix := range s.header.Prefixes {
+			empty := true
+			for e, err := range paginate(ctx, s.list, objstore.ListRequest{Prefix: prefix}) {
+				if err == nil && e.ETag == "" {
+					e, err = s.store.Head(ctx, e.Key)
+				}
+				if id := chunk.ParseVersion(e.ETag).ID; id == "" || id == "null" {
+					s.unversioned++
+				}
+				if empty = false; !yield(e, err) {
+					return
+				}
+			}
+			if empty {
+				yield(objstore.Info{}, fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist))
+				return
+			}
+		}
+	}, "")
+}
+
+// createFile durably creates path, or fails with [os.ErrExist]: it writes and syncs a temporary
+// file, links it to path, and syncs the directory.
+func createFile(path string, content io.Reader) error {
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	f, err := os.CreateTemp(dir.Name(), ".shardwell-snapshot-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = io.Copy(f, content)
+	if err := errors.Join(err, f.Chmod(0o644), f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := os.Link(f.Name(), path); err != nil {
+		return err
+	}
+	return dir.Sync()
+}

@@ -1,0 +1,249 @@
+// Package snapshot creates and serves dataset snapshots.
+//
+// A snapshot is a manifest (see package manifest) stored as an S3 object or a local file. A
+// [Client] creates, lists and deletes snapshots directly at the origin. On a node, a [View] serves
+// a snapshot as [objstore.Metadata], in place of the origin's listings.
+//
+// A manifest grants no access. The reader must be allowed to read the manifest, and each object
+// version is authorized separately when it is opened.
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
+)
+
+// maxIndexes bounds the parsed manifests that a node holds, however many views exist. An evicted
+// one is parsed again from the block cache.
+const maxIndexes = 16
+
+// A Service opens snapshots on a node. It reads S3 manifests through the block cache, so the origin
+// sends one copy for the whole cluster. It is safe for concurrent use.
+type Service struct {
+	cache   *cache.Cache
+	live    objstore.Metadata
+	indexes *lru.Cache[chunk.ObjectID, *manifest.Reader]
+}
+
+// NewService returns a service that uses live to locate manifests and to authorize reads.
+func NewService(c *cache.Cache, live objstore.Metadata) *Service {
+	indexes, _ := lru.New[chunk.ObjectID, *manifest.Reader](maxIndexes) // the size is positive
+	return &Service{cache: c, live: live, indexes: indexes}
+}
+
+// A View is a snapshot as one principal sees it. It is safe for concurrent use.
+type View struct {
+	service   *Service
+	options   config.Config
+	principal *auth.Principal
+	resolved  atomic.Pointer[resolution]
+}
+
+// A resolution is the manifest version that a View is bound to.
+type resolution struct {
+	ref    config.SnapshotRef // with the complete ID
+	object chunk.Object
+}
+
+// View returns a view of options.Snapshot. It performs no I/O: the view binds to the manifest on
+// first use and never switches to another. p must stay open while the view is used.
+func (s *Service) View(options config.Config, p *auth.Principal) *View {
+	return &View{service: s, options: options, principal: p}
+}
+
+// Check verifies that the snapshot is readable and covers some keys that start with prefix. It
+// returns a reference that includes the snapshot's ID.
+func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, error) {
+	r, err := v.reader(ctx)
+	if err != nil {
+		return config.SnapshotRef{}, err
+	}
+	h, b := r.Header, v.principal.Bucket()
+	overlaps := func(p string) bool { return strings.HasPrefix(p, prefix) || strings.HasPrefix(prefix, p) }
+	switch {
+	case h.Bucket == "" && b.Name == "" && h.Origin != objstore.Endpoint(b.Origin):
+		return config.SnapshotRef{}, &config.Error{
+			What: fmt.Sprintf("snapshot %s is relative to %s, not %s", v.options.Snapshot, h.Origin, b.Origin),
+			Do:   "use the same --origin-dir for the node and for `shardwell snapshot create`",
+		}
+	// S3 endpoints are not compared, because one server often has several addresses.
+	case h.Bucket != b.Name || !slices.ContainsFunc(h.Prefixes, overlaps):
+		return config.SnapshotRef{}, &config.Error{
+			What: fmt.Sprintf("snapshot %s does not cover %s", v.options.Snapshot, b.Object(objstore.Info{Key: prefix}).URI()),
+			Do:   "use a URI within " + strings.Join(Sources(h), " or "),
+		}
+	}
+	return v.resolved.Load().ref, nil
+}
+
+// Head implements [objstore.Metadata]. It also authorizes the principal to read the version.
+func (v *View) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	r, err := v.reader(ctx)
+	if err != nil {
+		return objstore.Info{}, 0, err
+	}
+	info, err := r.Head(ctx, key)
+	if err != nil {
+		return objstore.Info{}, 0, v.annotate(err)
+	}
+	age, err := v.principal.AuthorizeVersion(ctx, v.service.live, info)
+	return info, age, err
+}
+
+// List implements [objstore.Metadata].
+func (v *View) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	r, err := v.reader(ctx)
+	if err != nil {
+		return objstore.Page{}, 0, err
+	}
+	page, err := r.List(ctx, req)
+	return page, 0, v.annotate(err)
+}
+
+func (v *View) annotate(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("snapshot %s: %w", v.options.Snapshot, err)
+}
+
+func (v *View) reader(ctx context.Context) (r *manifest.Reader, err error) {
+	if v.resolved.Load() == nil {
+		err = v.resolve(ctx)
+	}
+	if err == nil {
+		r, err = v.open(ctx, v.resolved.Load())
+	}
+	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, os.ErrNotExist) {
+		// Drop the error class, so that a lookup does not report its own key as missing.
+		err = errors.New("the manifest does not exist: check the location with `shardwell snapshot list`")
+	}
+	return r, v.annotate(err)
+}
+
+func (v *View) resolve(ctx context.Context) error {
+	ref, err := config.ParseSnapshot(v.options.Snapshot)
+	if err != nil {
+		return err
+	}
+	res := &resolution{ref: ref}
+	if res.object, err = v.stat(ctx, ref.URI); err != nil {
+		return err
+	}
+	r, err := v.open(ctx, res)
+	if err != nil {
+		return err
+	}
+	res.ref.ID = r.ID
+	v.resolved.CompareAndSwap(nil, res)
+	return nil
+}
+
+// stat returns the manifest's version. For an S3 object, the HEAD request is also the principal's
+// authorization to read it.
+func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
+	if u.Dir != "" {
+		return statFile(u.Dir)
+	}
+	b := objstore.Bucket{Origin: v.principal.Bucket().Origin, Name: u.Bucket}
+	if v.principal.Bucket().Name == "" { // a directory origin, which the node's identity reads
+		var err error
+		if b, _, err = auth.Locate(v.options, u); err != nil {
+			return chunk.Object{}, err
+		}
+	}
+	// One HEAD per second serves all nodes of a job, and a new snapshot is usable almost at once.
+	q := objstore.Query{Bucket: b, Access: v.principal.Access(), MaxAge: time.Second,
+		AllowStale: v.principal.AuthTTL() == 0}
+	info, _, err := v.service.live.Head(ctx, q, u.Prefix)
+	return b.Object(info), err
+}
+
+func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, err error) {
+	source := v.cacheSource(res.object)
+	if path := res.ref.URI.Dir; path != "" {
+		source = fileSource(path)
+	}
+	id := res.object.ID()
+	r, ok := v.service.indexes.Get(id)
+	if !ok {
+		if r, err = manifest.Open(ctx, source, res.object.Size); err != nil {
+			return nil, err
+		}
+		v.service.indexes.Add(id, r)
+	}
+	return r.WithSource(source), checkID(r, res.ref)
+}
+
+func (v *View) cacheSource(obj chunk.Object) manifest.Source {
+	return func(ctx context.Context, p []byte, off int64) error {
+		f, err := v.service.cache.OpenAs(obj, v.principal.Identity)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if n, err := f.ReadAt(ctx, p, off); n < len(p) {
+			return err
+		}
+		return nil
+	}
+}
+
+func checkID(r *manifest.Reader, ref config.SnapshotRef) error {
+	if !strings.HasPrefix(r.ID, ref.ID) {
+		return fmt.Errorf("its ID is %.12s, not %.12s: the manifest was replaced", r.ID, ref.ID)
+	}
+	return nil
+}
+
+// statFile identifies the current content of a local manifest.
+func statFile(path string) (chunk.Object, error) {
+	st, err := os.Stat(path)
+	if err != nil {
+		return chunk.Object{}, err
+	}
+	if !st.Mode().IsRegular() {
+		return chunk.Object{}, errors.New("not a regular file")
+	}
+	sys := st.Sys().(*syscall.Stat_t)
+	return chunk.Object{Key: path, Size: st.Size(), ETag: fmt.Sprint(sys.Ino, sys.Ctim)}, nil
+}
+
+// fileSource reads a local manifest. The block checksums detect a replaced file.
+func fileSource(path string) manifest.Source {
+	return func(_ context.Context, p []byte, off int64) error {
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		_, err = io.ReadFull(io.NewSectionReader(f, off, int64(len(p))), p)
+		return err
+	}
+}
+
+// Sources returns the URIs of the prefixes that a snapshot covers.
+func Sources(h manifest.Header) []string {
+	uris := make([]string, len(h.Prefixes))
+	for i, prefix := range h.Prefixes {
+		uris[i] = chunk.Object{Origin: h.Origin, Bucket: h.Bucket, Key: prefix}.URI()
+	}
+	return uris
+}
