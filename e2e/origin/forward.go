@@ -14,7 +14,7 @@ import (
 // maxIdle bounds the idle connections to the store.
 const maxIdle = 256
 
-// forward proxies GET and HEAD requests unchanged, so signatures stay valid. It splices bodies to
+// forward proxies requests unchanged, so signatures stay valid. It splices bodies to
 // minimize its effect on benchmarks.
 type forward struct {
 	dial func(context.Context) (net.Conn, error)
@@ -97,15 +97,15 @@ func (f *forward) roundTrip(r *http.Request) (*upstream, *http.Response, error) 
 			return up, resp, nil
 		}
 		_ = up.conn.Close()
-		if fresh {
+		if fresh || r.ContentLength > 0 { // a request body cannot be replayed
 			return nil, nil, err
 		}
 	}
 }
 
 func (u *upstream) roundTrip(r *http.Request) (*http.Response, error) {
-	if r.ContentLength != 0 {
-		return nil, errors.New("origin: the counter passes no bodies to the store")
+	if r.ContentLength < 0 {
+		return nil, errors.New("origin: chunked request bodies are not supported")
 	}
 	w := bufio.NewWriter(u.conn)
 	fmt.Fprintf(w, "%s %s HTTP/1.1\r\nHost: %s\r\n", r.Method, r.RequestURI, r.Host)
@@ -113,6 +113,9 @@ func (u *upstream) roundTrip(r *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	fmt.Fprint(w, "\r\n")
+	if _, err := io.Copy(w, r.Body); err != nil {
+		return nil, err
+	}
 	if err := w.Flush(); err != nil {
 		return nil, err
 	}
