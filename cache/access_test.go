@@ -187,17 +187,26 @@ func TestPrefetchUsesFileIdentity(t *testing.T) {
 	})
 }
 
-// An origin without delegation denies every identity except the node's.
-func TestOriginWithoutDelegation(t *testing.T) {
+// aliceOnly serves a store to the identity "alice".
+type aliceOnly struct{ objstore.Store }
+
+func (o aliceOnly) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	if a.Identity != "alice" {
+		return nil, objstore.ErrPermission
+	}
+	return o.Store, nil
+}
+
+func TestOriginFetcherPassesIdentity(t *testing.T) {
 	r := newFixture(t, 8, nil)
 	defer r.shutdown(t)
-	obj, data := r.put("k", 64<<10)
-	f := r.openAs(t, obj, "alice")
-	defer f.Close()
-	if _, err := f.ReadAt(t.Context(), make([]byte, 1), 0); !errors.Is(err, objstore.ErrPermission) {
-		t.Errorf("alice: %v", err)
+	r.cfg.Origin = &OriginFetcher{Geometry: small, Origins: aliceOnly{r.origin}, Arena: r.arena}
+	obj, data := r.put("k", block)
+	node, alice := r.open(t, obj), r.openAs(t, obj, "alice")
+	defer node.Close()
+	defer alice.Close()
+	if _, err := node.ReadAt(t.Context(), make([]byte, 1), 0); !errors.Is(err, objstore.ErrPermission) {
+		t.Errorf("read as the node: got %v, want ErrPermission", err)
 	}
-	own := r.open(t, obj)
-	defer own.Close()
-	wantRead(t, own, data, 0, len(data))
+	wantRead(t, alice, data, 0, len(data))
 }

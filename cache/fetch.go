@@ -53,11 +53,11 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 	req.Promoted = f.ticket.Promoted()
 	f.req, f.level, f.pending = req, req.Level, newBlockSet(c.cfg.Geometry, span)
 	f.ctx, f.cancel = context.WithCancel(objstore.WithTicket(c.ctx, f.ticket))
+	f.flight = o.flight(f.pending.base)
 	if !o.spawn(f.run) {
 		f.cancel()
 		return nil
 	}
-	f.flight = o.flight(f.pending.base)
 	for _, other := range f.flight.fetches {
 		rest := other.pending
 		if rest.subtract(&f.pending); rest.empty() && !other.pending.empty() && f.level < other.level {

@@ -100,6 +100,7 @@ func (r *restoreCase) run(c *cluster.Cluster, data dataset.Tiled) error {
 		return err
 	}
 	c.Origin.Reset()
+	start := time.Now()
 	took, err := atOnce(r.Nodes, func(i int) error {
 		_, err := readFile(filepath.Join(mounts[i], "checkpoint"), data.Size)
 		return err
@@ -112,6 +113,9 @@ func (r *restoreCase) run(c *cluster.Cluster, data dataset.Tiled) error {
 		return err
 	}
 	gets := c.Origin.Requests().Of(origin.OpGet)
+	// The origin may record the last direct request after Reset.
+	gets = gets.Where(func(get origin.Request) bool { return get.At.After(start) })
+	slices.SortFunc(gets, func(a, b origin.Request) int { return a.At.Compare(b.At) })
 	r.DirectSeconds, r.Seconds, r.NodeCPUSeconds = direct.Seconds(), took.Seconds(), cpu.Seconds()
 	r.OriginCopies = float64(gets.Bytes()) / float64(data.Size)
 	r.OriginGets, r.PeakOriginStreams = len(gets), c.Origin.Peak()
