@@ -200,3 +200,7 @@ e2e-frameworks: build ## Test with current torch, transformers and pyarrow (need
 bench-frameworks: build ## Compare from_pretrained with downloading first (needs micromamba)
 	./e2e/frameworks/setup
 	$(FRAMEWORKS) -run '^$$' -bench . -benchtime 1x
+
+.PHONY: test-console
+test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
+	go test -count=1 -tags browser -run TestBrowser ./internal/console

@@ -17,6 +17,7 @@ import (
 
 // A daemon is an in-process node and its control server.
 type daemon struct {
+	cfg     config.Config
 	node    *node.Node
 	server  *control.Server
 	stopped chan struct{} // closed after both have stopped
@@ -36,7 +37,7 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *moun
 		keeper.Close()
 		return nil, err
 	}
-	d := &daemon{node: n, server: control.NewServer(n, node.Version, log), stopped: make(chan struct{})}
+	d := &daemon{cfg: cfg, node: n, server: control.NewServer(n, node.Version, log), stopped: make(chan struct{})}
 	remove := s.hooks.add(n.Detach)
 	go func() {
 		defer close(d.stopped)

@@ -57,8 +57,8 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 	}
 	count := 0
 	err = list(ctx, control.ListRequest{URI: uri, Options: cfg.Attributes(), Members: true}, func(e control.Entry) error {
-		if e.LeftOut != "" && !asJSON {
-			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.LeftOut)
+		if e.SkipReason != "" && !asJSON {
+			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.SkipReason)
 			return err
 		}
 		count++
@@ -112,18 +112,18 @@ func printable(name string) string {
 
 // A jsonEntry is an element of the output of "shardwell ls --json".
 type jsonEntry struct {
-	Name    string     `json:"name"`
-	Size    int64      `json:"size"`
-	ModTime *time.Time `json:"modTime"` // null for prefixes
-	ETag    string     `json:"etag"`
-	LeftOut string     `json:"leftOut,omitempty"` // why a tar member cannot be read
+	Name       string     `json:"name"`
+	Size       int64      `json:"size"`
+	ModTime    *time.Time `json:"modTime"` // null for prefixes
+	ETag       string     `json:"etag"`
+	SkipReason string     `json:"skipReason,omitempty"` // why a tar member cannot be read
 }
 
 // jsonEntries returns a function that prints successive elements of a JSON array.
 func jsonEntries() func(*bufio.Writer, control.Entry) error {
 	separator := "["
 	return func(w *bufio.Writer, e control.Entry) error {
-		j := jsonEntry{Name: e.Name, Size: e.Size, ETag: e.ETag, LeftOut: e.LeftOut}
+		j := jsonEntry{Name: e.Name, Size: e.Size, ETag: e.ETag, SkipReason: e.SkipReason}
 		if !e.ModTime.IsZero() {
 			at := e.ModTime.UTC()
 			j.ModTime = &at

@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/doctor"
 	"github.com/shardwell/shardwell/internal/node"
 )
 
@@ -123,6 +124,7 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 		Caller: control.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
 	})
 	if err == nil {
+		doctor.LogWarnings(ctx, d.cfg, newLogger(m.s, d.cfg))
 		m.report(reply)
 		if ready != nil {
 			_, _ = ready.Write([]byte{1}) // fails only if the parent was killed

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/doctor"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
 )
@@ -68,6 +70,11 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 		log.Warn("cannot notify systemd", "error", err)
 	}
 	log.Info("control: listening", "socket", cfg.ControlSocket)
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	checks.Go(func() { doctor.LogWarnings(ctx, cfg.Config, log) })
 	handover.RunWatchdog(d.stopped)
 	return d.err
 }

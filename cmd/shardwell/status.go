@@ -25,6 +25,7 @@ are stable.`,
 	}
 	opts := configured(cmd, config.ScopeClient)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
+	watch := cmd.Flags().BoolP("watch", "w", false, "update continuously and show throughput, until Ctrl-C")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -35,6 +36,9 @@ are stable.`,
 			return err
 		}
 		defer client.Close()
+		if *watch {
+			return watchStatus(cmd.Context(), s, client.Status, *asJSON)
+		}
 		st, err := client.Status(cmd.Context())
 		if err != nil {
 			return err

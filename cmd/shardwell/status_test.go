@@ -1,8 +1,12 @@
 package main
 
 import (
+	"context"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/shardwell/shardwell/internal/control"
 )
@@ -60,4 +64,30 @@ empty part   "a//b\x1b"
 	if out.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
 	}
+}
+
+func TestWatchStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+		defer cancel()
+		members := slices.Repeat([]control.Member{{Name: "live-node", State: "alive"}}, 1250)
+		members[700] = control.Member{Name: "lost-node", State: "dead"}
+		start := time.Now()
+		var out strings.Builder
+		err := watchStatus(ctx, streams{out: &out, err: &out}, func(context.Context) (control.Status, error) {
+			if time.Since(start) == 0 {
+				return control.Status{}, control.ErrNoNode
+			}
+			fetched := int64(time.Since(start).Seconds() * (3 << 20))
+			return control.Status{Members: members, Bytes: control.Bytes{FetchedFromPeers: fetched}}, nil
+		}, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for text, want := range map[string]int{"retrying": 1, "lost-node": 2, "live-node": 0, "peers 3.0 MiB/s": 1} {
+			if got := strings.Count(out.String(), text); got != want {
+				t.Errorf("%q appears %d times, want %d:\n%s", text, got, want, &out)
+			}
+		}
+	})
 }

@@ -86,3 +86,29 @@ func (s *Sources) addMountedDatasets(st *control.Status) (datasets []evict.Datas
 	}
 	return datasets
 }
+
+// An Inventory lists what one node stores and serves.
+type Inventory struct {
+	Version   string
+	Disks     []control.Disk
+	Mounts    []MountedDataset
+	Usage     dataset.Usage
+	Transfers []Transfer
+}
+
+// A MountedDataset is the dataset of one mount.
+type MountedDataset struct {
+	Dataset     evict.Dataset
+	ListedBytes int64 // total size of the objects listed so far
+}
+
+// Inventory returns the local node's inventory. It fails only if ctx is done.
+func (s *Sources) Inventory(ctx context.Context) (Inventory, error) {
+	usage, err := s.Usage.Usage(ctx)
+	inv := Inventory{Version: s.Version, Disks: s.disks(), Usage: usage, Transfers: Transfers(s.Cache)}
+	for _, m := range s.Mounts.All() {
+		_, bytes := m.Session.Listed()
+		inv.Mounts = append(inv.Mounts, MountedDataset{m.Dataset(), bytes})
+	}
+	return inv, err
+}

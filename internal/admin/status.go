@@ -56,7 +56,7 @@ func (s *Sources) seeds() control.Seeds {
 // Datasets, Pins and Broadcasts empty.
 func (s *Sources) Status() control.Status {
 	st := control.Status{
-		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.bytes(), Seeds: s.seeds(), Disks: s.disks(),
+		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
 		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(),
 	}
 	table := s.Cluster.Ring.History().Current()
@@ -106,7 +106,8 @@ func (s *Sources) disks() (list []control.Disk) {
 	return list
 }
 
-func (s *Sources) bytes() control.Bytes {
+// Bytes returns the traffic counters.
+func (s *Sources) Bytes() control.Bytes {
 	c := s.Cache.Stats()
 	return control.Bytes{
 		Origin:            c.ReadBytes[cache.FromOrigin].Load(),

@@ -87,12 +87,14 @@ type Config struct {
 	TarView        bool        `name:"tar-view" scope:"node,mount" help:"expose the members of DIR/x.tar under DIR/.tar/x.tar"`
 	VerifyReads    string      `name:"verify-reads" scope:"node,mount" arg:"MODE" help:"checksum verification: auto, or always (disables passthrough)"`
 
-	ControlSocket string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`
-	KeeperSocket  string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket, or systemd; keeps mounts across restarts"`
-	MetricsBind   string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
-	PprofBind     string `name:"pprof-bind" scope:"node" arg:"IP:PORT" help:"loopback address for Go profiles (default: off)"`
-	LogLevel      string `name:"log-level" scope:"node,csi" arg:"LEVEL" help:"log level: debug, info, warn or error"`
-	LogFormat     string `name:"log-format" scope:"node,csi" arg:"FORMAT" help:"log format: text or json"`
+	ControlSocket       string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`
+	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket, or systemd; keeps mounts across restarts"`
+	MetricsBind         string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
+	ConsoleBind         string `name:"console-bind" scope:"node" arg:"IP:PORT" help:"address of the web console (default: off)"`
+	ConsolePasswordFile string `name:"console-password-file" scope:"node" arg:"FILE" help:"password for the console; required except on loopback"`
+	PprofBind           string `name:"pprof-bind" scope:"node" arg:"IP:PORT" help:"loopback address for Go profiles (default: off)"`
+	LogLevel            string `name:"log-level" scope:"node,csi" arg:"LEVEL" help:"log level: debug, info, warn or error"`
+	LogFormat           string `name:"log-format" scope:"node,csi" arg:"FORMAT" help:"log format: text or json"`
 
 	NodeID              string   `name:"node-id" scope:"csi" group:"CSI" arg:"NAME" help:"Kubernetes node name (default: the host name)"`
 	KubeletDir          string   `name:"kubelet-dir" scope:"csi" arg:"DIR" help:"root directory of the kubelet"`

@@ -177,6 +177,7 @@ func TestErrorMessages(t *testing.T) {
 		{"exposed", Inputs{Environ: []string{"SHARDWELL_BIND=0.0.0.0:7946"}}, `refusing to listen on 0.0.0.0:7946 without a secret: SHARDWELL_BIND: set --secret-file, or --insecure on a trusted network`},
 		{"insecure with a secret", Inputs{Environ: []string{"SHARDWELL_SECRET_FILE=/s", "SHARDWELL_INSECURE=true"}}, `--secret-file and --insecure are mutually exclusive: SHARDWELL_SECRET_FILE, SHARDWELL_INSECURE: remove --insecure`},
 		{"anonymous with a profile", Inputs{File: "anonymous: true\nprofile: p\n"}, `--anonymous and --profile are mutually exclusive: FILE:1, FILE:2: remove one`},
+		{"exposed console", Inputs{File: "consoleBind: 0.0.0.0:80"}, `refusing to serve the console on 0.0.0.0:80 without a password: FILE:1: set --console-password-file`},
 		{"same port", Inputs{Environ: []string{"SHARDWELL_PEER_BIND=127.0.0.1:7946"}}, `--bind and --peer-bind are both 127.0.0.1:7946: SHARDWELL_PEER_BIND: use different ports`},
 		{"overlap", Inputs{Environ: []string{"SHARDWELL_CACHE_DIR=/a,/a/b"}}, `cache directories /a and /a/b overlap: SHARDWELL_CACHE_DIR: use separate directories`},
 		{"geometry", Inputs{Environ: []string{"SHARDWELL_BLOCK_SIZE=300Ki"}}, `block size 307200: must be a power of two: SHARDWELL_BLOCK_SIZE`},

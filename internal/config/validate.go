@@ -40,7 +40,7 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 // Validate returns an error for the first invalid value or combination. It performs no I/O.
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
-		checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkMember, checkNode,
+		checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember, checkNode,
 		checkOrigin, checkCredentials, checkMount, checkCSI,
 	} {
 		if p := check(c); p != nil {
@@ -128,6 +128,21 @@ func checkExposure(c Config) *problem {
 		if addr, err := netip.ParseAddrPort(a.value); err == nil && !addr.Addr().IsLoopback() {
 			return &problem{[]string{a.name}, fmt.Sprintf("refusing to listen on %s without a secret", a.value), "set --secret-file, or --insecure on a trusted network"}
 		}
+	}
+	return nil
+}
+
+// checkConsole requires a password beyond loopback, because the console shows dataset names.
+func checkConsole(c Config) *problem {
+	off := c.ConsoleBind == "" || c.ConsoleBind == "off"
+	switch addr, err := netip.ParseAddrPort(c.ConsoleBind); {
+	case off && c.ConsolePasswordFile != "":
+		return &problem{[]string{"console-password-file"}, "the console is off", "set --console-bind"}
+	case off:
+	case err != nil:
+		return &problem{[]string{"console-bind"}, fmt.Sprintf("%q is not an address and port", c.ConsoleBind), "use a value like 127.0.0.1:7949"}
+	case !addr.Addr().IsLoopback() && c.ConsolePasswordFile == "":
+		return &problem{[]string{"console-bind"}, "refusing to serve the console on " + c.ConsoleBind + " without a password", "set --console-password-file"}
 	}
 	return nil
 }

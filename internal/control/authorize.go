@@ -16,6 +16,7 @@ const (
 	OpRead    Operation = "get"
 	OpVersion Operation = "version"
 	OpDrain   Operation = "drain"
+	OpDoctor  Operation = "doctor"
 	OpWarm    Operation = "warm"
 )
 

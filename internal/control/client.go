@@ -117,7 +117,7 @@ func (c *Client) Refresh(ctx context.Context, uri string) (int, error) {
 	if err != nil {
 		return 0, fromWire(err)
 	}
-	return int(reply.GetForgotten()), nil
+	return int(reply.GetInvalidated()), nil
 }
 
 // List calls [Node.List].

@@ -39,6 +39,8 @@ type Node interface {
 	Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error
 	// Drain migrates the node's data to other nodes and stops it, reporting progress periodically.
 	Drain(ctx context.Context, report func(DrainProgress) error) error
+	// Doctor diagnoses the node. Failed checks are findings, not errors.
+	Doctor(ctx context.Context, req DoctorRequest) (Diagnosis, error)
 }
 
 // DrainProgress reports the progress of [Node.Drain].
@@ -123,11 +125,11 @@ type ReadRequest struct {
 
 // An Entry is an object, a common prefix or a tar member.
 type Entry struct {
-	Name    string // relative to the listed URI; prefixes end in "/"
-	Size    int64  // in bytes
-	ModTime time.Time
-	ETag    string
-	LeftOut string // why a tar member cannot be read, if it cannot
+	Name       string // relative to the listed URI; prefixes end in "/"
+	Size       int64  // in bytes
+	ModTime    time.Time
+	ETag       string
+	SkipReason string // why a tar member cannot be read, if it cannot
 }
 
 // Caller identifies the client process.

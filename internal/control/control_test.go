@@ -48,6 +48,9 @@ func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
 }
 func (f *fakeNode) Status(context.Context) (Status, error)       { return f.status, f.err }
 func (f *fakeNode) Refresh(context.Context, string) (int, error) { return 42, f.err }
+func (f *fakeNode) Doctor(context.Context, DoctorRequest) (Diagnosis, error) {
+	return Diagnosis{}, f.err
+}
 func (f *fakeNode) Drain(_ context.Context, report func(DrainProgress) error) error {
 	if err := report(DrainProgress{DoneBytes: 1, TotalBytes: 3, FailedBytes: 2}); err != nil {
 		return err
@@ -302,7 +305,7 @@ func TestListen(t *testing.T) {
 }
 
 func TestAuthorize(t *testing.T) {
-	all := []Operation{OpMount, OpUmount, OpStatus, OpRefresh, OpList, OpVersion}
+	all := []Operation{OpMount, OpUmount, OpStatus, OpRefresh, OpList, OpVersion, OpDoctor}
 	const self = 500
 	for _, op := range all {
 		for _, uid := range []uint32{0, self} {

@@ -166,7 +166,7 @@ func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.RefreshReply{Forgotten: int64(n)}, nil
+	return &controlpb.RefreshReply{Invalidated: int64(n)}, nil
 }
 
 func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServer[controlpb.ListReply]) error {
@@ -248,7 +248,7 @@ func credentialsFromWire(w *controlpb.Credentials) Credentials {
 }
 
 func entryToWire(e Entry) *controlpb.Entry {
-	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag, LeftOut: e.LeftOut}
+	w := &controlpb.Entry{Name: []byte(e.Name), Size: e.Size, Etag: e.ETag, SkipReason: e.SkipReason}
 	if !e.ModTime.IsZero() {
 		w.ModTimeNs = e.ModTime.UnixNano()
 	}
@@ -256,7 +256,7 @@ func entryToWire(e Entry) *controlpb.Entry {
 }
 
 func entryFromWire(w *controlpb.Entry) Entry {
-	e := Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), LeftOut: w.GetLeftOut()}
+	e := Entry{Name: string(w.GetName()), Size: w.GetSize(), ETag: w.GetEtag(), SkipReason: w.GetSkipReason()}
 	if w.GetModTimeNs() != 0 {
 		e.ModTime = time.Unix(0, w.GetModTimeNs())
 	}

@@ -9,6 +9,10 @@ import (
 	"syscall"
 
 	"github.com/shardwell/shardwell/internal/admin"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/console"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/doctor"
 )
 
 // An endpoint is an HTTP listener for operators.
@@ -21,7 +25,7 @@ type endpoint struct {
 func (e endpoint) run(ctx context.Context) error { return admin.Serve(ctx, e.listener, e.handler) }
 
 // openAdmin opens the configured HTTP endpoints.
-func (n *Node) openAdmin() error {
+func (n *Node) openAdmin() (err error) {
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
@@ -30,7 +34,17 @@ func (n *Node) openAdmin() error {
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc,
 	}
 	n.admin.ServeReports()
+	doctor.ServeProbes(n.rpc)
+	n.consoleAgent = console.NewAgent(n.rpc, n.admin)
+	n.console = console.NewCollector(console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
+	password := ""
+	if n.cfg.ConsolePasswordFile != "" {
+		if password, err = console.ReadPassword(n.cfg.ConsolePasswordFile); err != nil {
+			return &config.Error{What: err.Error(), Where: "--console-password-file"}
+		}
+	}
 	return errors.Join(
+		n.openEndpoint("console", n.cfg.ConsoleBind, console.Handler(n.console, password)),
 		n.openEndpoint("metrics", n.cfg.MetricsBind, admin.Handler(n.admin, n.admin.Health)),
 		n.openEndpoint("pprof", n.cfg.PprofBind, admin.PprofHandler()),
 	)
@@ -54,6 +68,15 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 		}
 	})})
 	return nil
+}
+
+// Doctor implements [control.Node].
+func (n *Node) Doctor(ctx context.Context, req control.DoctorRequest) (d control.Diagnosis, err error) {
+	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
+		d, err = doctor.Diagnose(ctx, doctor.Node{Config: n.cfg, Status: n.admin.Status(), Endpoint: n.rpc, Auth: n.auth, Origins: n.origins}, req)
+		return err
+	})
+	return d, err
 }
 
 // listen opens a TCP port. Its error starts with name and ends with remedy.

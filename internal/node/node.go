@@ -33,6 +33,7 @@ import (
 	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/console"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -74,6 +75,8 @@ type Node struct {
 
 	requests *requests
 
+	console      *console.Collector
+	consoleAgent *console.Agent
 	endpoints    []endpoint
 	httpRequests *requests // outlives requests, so that health checks pass during shutdown
 	closing      sync.Once
@@ -211,6 +214,8 @@ func (n *Node) Run(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error { return part(forCluster, "control plane", n.runControlPlane) })
+	group.Go(func() error { return part(forCluster, "console", n.console.Run) })
+	group.Go(func() error { return part(forCluster, "console agent", n.consoleAgent.Run) })
 	group.Go(func() error { return part(forCluster, "origin health", n.origins.Run) })
 	group.Go(func() error {
 		select {

@@ -293,7 +293,7 @@ func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 func members(t *testing.T, uri string, list func(control.ListRequest, func(control.Entry) error) error) (names []string, err error) {
 	t.Helper()
 	err = list(control.ListRequest{URI: uri, Members: true}, func(e control.Entry) error {
-		names = append(names, fmt.Sprint(e.Name, " ", e.Size, " ", e.LeftOut))
+		names = append(names, fmt.Sprint(e.Name, " ", e.Size, " ", e.SkipReason))
 		return nil
 	})
 	return names, err

@@ -23,14 +23,7 @@ func (n *Node) doWarm(ctx context.Context, options map[string]string, f func(con
 				Do: "remove it, or use a node that has it (--control-socket)"}
 		}
 	}
-	return n.requests.do(ctx, func(ctx context.Context) error {
-		select {
-		case <-n.cluster.Joined():
-			return n.named(f(ctx))
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	})
+	return n.doJoined(ctx, func(ctx context.Context) error { return n.named(f(ctx)) })
 }
 
 // StartWarm implements [control.Warmer].

@@ -164,12 +164,12 @@ func (l *lister) listMembers(ctx context.Context, obj chunk.Object) error {
 	}
 	count, skipped := index.Omitted()
 	for _, s := range skipped {
-		if err := l.yield(control.Entry{Name: s.Name, LeftOut: s.Reason}); err != nil {
+		if err := l.yield(control.Entry{Name: s.Name, SkipReason: s.Reason}); err != nil {
 			return err
 		}
 	}
 	if more := count - int64(len(skipped)); more > 0 {
-		if err := l.yield(control.Entry{Name: fmt.Sprintf("%d more", more), LeftOut: "for similar reasons"}); err != nil {
+		if err := l.yield(control.Entry{Name: fmt.Sprintf("%d more", more), SkipReason: "for similar reasons"}); err != nil {
 			return err
 		}
 	}

@@ -29,6 +29,7 @@ const (
 type cluster struct {
 	executable, dir, endpoint string
 	secret                    string // secret file
+	console                   string // address on the first node
 	all                       []*member
 	launcher                  *launcher
 }
@@ -54,10 +55,11 @@ func (c *cluster) start(ctx context.Context, n int) error {
 	if err := os.WriteFile(c.secret, []byte(hex.EncodeToString(secret)+"\n"), 0o600); err != nil {
 		return err
 	}
-	ports, err := freePorts(3 * n)
+	ports, err := freePorts(3*n + 1)
 	if err != nil {
 		return fmt.Errorf("find free ports: %w", err)
 	}
+	c.console = ports[3*n]
 	for i := range n {
 		m := &member{name: fmt.Sprintf("node-%d", i+1), exited: make(chan struct{})}
 		m.dir = filepath.Join(c.dir, m.name)
@@ -115,6 +117,8 @@ func (c *cluster) launch(m *member) error {
 	}
 	if len(c.all) > 0 {
 		args = append(args, "--join", c.all[0].bind)
+	} else {
+		args = append(args, "--console-bind", c.console)
 	}
 	m.process = exec.Command(c.executable, args...)
 	m.process.Env = cleanEnviron(os.Environ())

@@ -184,4 +184,5 @@ func (d *demo) printHints() {
 		d.logf("%s: mount %s, metrics http://%s/metrics", n.name, n.mount, n.metrics)
 	}
 	d.logf("origin: %s", d.origin.URL())
+	d.logf("\nWeb console: http://%s/", d.nodes.console)
 }

@@ -25,8 +25,8 @@ type MountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Dir           string                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`                                                                                   // absolute path
-	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // names as in volume attributes
-	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                   // absent: those that the options name, or the node's own
+	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by YAML key
+	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                   // optional; overrides the options
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -89,7 +89,7 @@ func (x *MountRequest) GetCredentials() *Credentials {
 	return nil
 }
 
-// Credentials are those of a caller who does not ask with the node's own. All of it but
+// Credentials holds a caller's origin credentials. Every field except
 // the role and the endpoint is secret.
 type Credentials struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
@@ -177,8 +177,8 @@ func (x *Credentials) GetStsEndpoint() string {
 
 type MountReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Source        string                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`      // what is mounted, in full
-	Existing      bool                   `protobuf:"varint,2,opt,name=existing,proto3" json:"existing,omitempty"` // the same was mounted there already
+	Source        string                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`      // the mounted URI
+	Existing      bool                   `protobuf:"varint,2,opt,name=existing,proto3" json:"existing,omitempty"` // the mount already existed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -431,12 +431,12 @@ func (x *UsageRequest) GetDir() string {
 	return ""
 }
 
-// UsageReply is what the node knows of what is mounted on a directory.
+// UsageReply describes a mounted dataset.
 type UsageReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Objects       int64                  `protobuf:"varint,1,opt,name=objects,proto3" json:"objects,omitempty"`                         // as far as they were listed
-	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`                             // of them
-	LocalBytes    int64                  `protobuf:"varint,3,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"` // that this node holds
+	Objects       int64                  `protobuf:"varint,1,opt,name=objects,proto3" json:"objects,omitempty"`                         // listed so far
+	Bytes         int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`                             // total size of those objects
+	LocalBytes    int64                  `protobuf:"varint,3,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"` // cached on this node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -530,7 +530,7 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 
 type StatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // the document that `shardwell status --json` promises
+	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // control.Status
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -618,7 +618,7 @@ func (x *RefreshRequest) GetUri() string {
 
 type RefreshReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Forgotten     int64                  `protobuf:"varint,1,opt,name=forgotten,proto3" json:"forgotten,omitempty"` // names and listings that the cluster knew
+	Invalidated   int64                  `protobuf:"varint,1,opt,name=invalidated,proto3" json:"invalidated,omitempty"` // metadata entries dropped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -653,9 +653,9 @@ func (*RefreshReply) Descriptor() ([]byte, []int) {
 	return file_control_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *RefreshReply) GetForgotten() int64 {
+func (x *RefreshReply) GetInvalidated() int64 {
 	if x != nil {
-		return x.Forgotten
+		return x.Invalidated
 	}
 	return 0
 }
@@ -663,9 +663,9 @@ func (x *RefreshReply) GetForgotten() int64 {
 type ListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
-	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the origin, names as in volume attributes
+	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	Members       bool                   `protobuf:"varint,4,opt,name=members,proto3" json:"members,omitempty"` // of a tar, if the URI names one
+	Members       bool                   `protobuf:"varint,4,opt,name=members,proto3" json:"members,omitempty"` // list the members if the URI is a tar archive
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,7 +779,7 @@ type Entry struct {
 	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`                              // bytes
 	ModTimeNs     int64                  `protobuf:"varint,3,opt,name=mod_time_ns,json=modTimeNs,proto3" json:"mod_time_ns,omitempty"` // since 1970, 0 for a prefix
 	Etag          string                 `protobuf:"bytes,4,opt,name=etag,proto3" json:"etag,omitempty"`
-	LeftOut       string                 `protobuf:"bytes,5,opt,name=left_out,json=leftOut,proto3" json:"left_out,omitempty"` // why a member of a tar cannot be read by itself
+	SkipReason    string                 `protobuf:"bytes,5,opt,name=skip_reason,json=skipReason,proto3" json:"skip_reason,omitempty"` // why a member of a tar cannot be read by itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -842,9 +842,9 @@ func (x *Entry) GetEtag() string {
 	return ""
 }
 
-func (x *Entry) GetLeftOut() string {
+func (x *Entry) GetSkipReason() string {
 	if x != nil {
-		return x.LeftOut
+		return x.SkipReason
 	}
 	return ""
 }
@@ -853,7 +853,7 @@ type ReadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                                                                 // relative to the URI, as in a listing; empty: the URI is the object
-	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the origin, names as in volume attributes
+	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -918,7 +918,7 @@ func (x *ReadRequest) GetCredentials() *Credentials {
 }
 
 // ReadReply is a part of an object, in order, without gaps. The first one carries
-// no bytes and says what is to come.
+// only the size and ETag.
 type ReadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Size          int64                  `protobuf:"varint,1,opt,name=size,proto3" json:"size,omitempty"` // of the object
@@ -1067,7 +1067,7 @@ func (x *VersionReply) GetPid() int64 {
 	return 0
 }
 
-// Failure is the detail of an error: what kind it is, for the other side's
+// Failure is a status detail that carries the error class for the client's
 // errors.Is. The text for the user is the status message.
 type Failure struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1149,12 +1149,12 @@ func (*DrainRequest) Descriptor() ([]byte, []int) {
 	return file_control_proto_rawDescGZIP(), []int{21}
 }
 
-// DrainReply tells how far the node is in handing on what it holds.
+// DrainReply reports the progress of the migration.
 type DrainReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DoneBytes     int64                  `protobuf:"varint,1,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
 	TotalBytes    int64                  `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
-	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"` // that nobody took
+	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"` // not migrated
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1210,6 +1210,110 @@ func (x *DrainReply) GetFailedBytes() int64 {
 	return 0
 }
 
+type DoctorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`                                                                                   // optional
+	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
+	Bench         bool                   `protobuf:"varint,3,opt,name=bench,proto3" json:"bench,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DoctorRequest) Reset() {
+	*x = DoctorRequest{}
+	mi := &file_control_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DoctorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DoctorRequest) ProtoMessage() {}
+
+func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
+func (*DoctorRequest) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *DoctorRequest) GetUri() string {
+	if x != nil {
+		return x.Uri
+	}
+	return ""
+}
+
+func (x *DoctorRequest) GetOptions() map[string]string {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *DoctorRequest) GetBench() bool {
+	if x != nil {
+		return x.Bench
+	}
+	return false
+}
+
+type DoctorReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // control.Diagnosis
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DoctorReply) Reset() {
+	*x = DoctorReply{}
+	mi := &file_control_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DoctorReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DoctorReply) ProtoMessage() {}
+
+func (x *DoctorReply) ProtoReflect() protoreflect.Message {
+	mi := &file_control_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DoctorReply.ProtoReflect.Descriptor instead.
+func (*DoctorReply) Descriptor() ([]byte, []int) {
+	return file_control_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DoctorReply) GetJson() []byte {
+	if x != nil {
+		return x.Json
+	}
+	return nil
+}
+
 var File_control_proto protoreflect.FileDescriptor
 
 const file_control_proto_rawDesc = "" +
@@ -1254,9 +1358,9 @@ const file_control_proto_rawDesc = "" +
 	"\vStatusReply\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\fR\x04json\"\"\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
-	"\x03uri\x18\x01 \x01(\tR\x03uri\",\n" +
-	"\fRefreshReply\x12\x1c\n" +
-	"\tforgotten\x18\x01 \x01(\x03R\tforgotten\"\x84\x02\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\"0\n" +
+	"\fRefreshReply\x12 \n" +
+	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\"\x84\x02\n" +
 	"\vListRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12H\n" +
 	"\aoptions\x18\x02 \x03(\v2..shardwell.control.v1.ListRequest.OptionsEntryR\aoptions\x12C\n" +
@@ -1266,13 +1370,14 @@ const file_control_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
 	"\tListReply\x125\n" +
-	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"~\n" +
+	"\aentries\x18\x01 \x03(\v2\x1b.shardwell.control.v1.EntryR\aentries\"\x84\x01\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x1e\n" +
 	"\vmod_time_ns\x18\x03 \x01(\x03R\tmodTimeNs\x12\x12\n" +
-	"\x04etag\x18\x04 \x01(\tR\x04etag\x12\x19\n" +
-	"\bleft_out\x18\x05 \x01(\tR\aleftOut\"\xfe\x01\n" +
+	"\x04etag\x18\x04 \x01(\tR\x04etag\x12\x1f\n" +
+	"\vskip_reason\x18\x05 \x01(\tR\n" +
+	"skipReason\"\xfe\x01\n" +
 	"\vReadRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12H\n" +
@@ -1298,7 +1403,16 @@ const file_control_proto_rawDesc = "" +
 	"done_bytes\x18\x01 \x01(\x03R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
 	"totalBytes\x12!\n" +
-	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes2\xb7\x06\n" +
+	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\"\xbf\x01\n" +
+	"\rDoctorRequest\x12\x10\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\x12J\n" +
+	"\aoptions\x18\x02 \x03(\v20.shardwell.control.v1.DoctorRequest.OptionsEntryR\aoptions\x12\x14\n" +
+	"\x05bench\x18\x03 \x01(\bR\x05bench\x1a:\n" +
+	"\fOptionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"!\n" +
+	"\vDoctorReply\x12\x12\n" +
+	"\x04json\x18\x01 \x01(\fR\x04json2\x89\a\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
@@ -1309,7 +1423,8 @@ const file_control_proto_rawDesc = "" +
 	"\x04List\x12!.shardwell.control.v1.ListRequest\x1a\x1f.shardwell.control.v1.ListReply0\x01\x12L\n" +
 	"\x04Read\x12!.shardwell.control.v1.ReadRequest\x1a\x1f.shardwell.control.v1.ReadReply0\x01\x12S\n" +
 	"\aVersion\x12$.shardwell.control.v1.VersionRequest\x1a\".shardwell.control.v1.VersionReply\x12O\n" +
-	"\x05Drain\x12\".shardwell.control.v1.DrainRequest\x1a .shardwell.control.v1.DrainReply0\x01B;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
+	"\x05Drain\x12\".shardwell.control.v1.DrainRequest\x1a .shardwell.control.v1.DrainReply0\x01\x12P\n" +
+	"\x06Doctor\x12#.shardwell.control.v1.DoctorRequest\x1a!.shardwell.control.v1.DoctorReplyB;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
 
 var (
 	file_control_proto_rawDescOnce sync.Once
@@ -1323,7 +1438,7 @@ func file_control_proto_rawDescGZIP() []byte {
 	return file_control_proto_rawDescData
 }
 
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_control_proto_goTypes = []any{
 	(*MountRequest)(nil),   // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),    // 1: shardwell.control.v1.Credentials
@@ -1348,43 +1463,49 @@ var file_control_proto_goTypes = []any{
 	(*Failure)(nil),        // 20: shardwell.control.v1.Failure
 	(*DrainRequest)(nil),   // 21: shardwell.control.v1.DrainRequest
 	(*DrainReply)(nil),     // 22: shardwell.control.v1.DrainReply
-	nil,                    // 23: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                    // 24: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                    // 25: shardwell.control.v1.ReadRequest.OptionsEntry
+	(*DoctorRequest)(nil),  // 23: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),    // 24: shardwell.control.v1.DoctorReply
+	nil,                    // 25: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                    // 26: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                    // 27: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                    // 28: shardwell.control.v1.DoctorRequest.OptionsEntry
 }
 var file_control_proto_depIdxs = []int32{
-	23, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	25, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	24, // 2: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	26, // 2: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
 	1,  // 3: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	15, // 4: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	25, // 5: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	27, // 5: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
 	1,  // 6: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	0,  // 7: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 8: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 9: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 10: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 11: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	11, // 12: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	13, // 13: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	16, // 14: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	18, // 15: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	21, // 16: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	2,  // 17: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 18: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 19: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 20: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 21: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	12, // 22: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	14, // 23: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	17, // 24: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	19, // 25: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	22, // 26: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	17, // [17:27] is the sub-list for method output_type
-	7,  // [7:17] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	28, // 7: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	0,  // 8: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 9: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 10: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 11: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 12: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	11, // 13: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	13, // 14: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	16, // 15: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	18, // 16: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	21, // 17: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	23, // 18: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	2,  // 19: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 20: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 21: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 22: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 23: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	12, // 24: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	14, // 25: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	17, // 26: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	19, // 27: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	22, // 28: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	24, // 29: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	19, // [19:30] is the sub-list for method output_type
+	8,  // [8:19] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_control_proto_init() }
@@ -1398,7 +1519,7 @@ func file_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,14 +29,15 @@ const (
 	Control_Read_FullMethodName    = "/shardwell.control.v1.Control/Read"
 	Control_Version_FullMethodName = "/shardwell.control.v1.Control/Version"
 	Control_Drain_FullMethodName   = "/shardwell.control.v1.Control/Drain"
+	Control_Doctor_FullMethodName  = "/shardwell.control.v1.Control/Doctor"
 )
 
 // ControlClient is the client API for Control service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Control is what commands ask of the node that runs on their machine, over a
-// unix socket. Answers are given for the user and group at the other end.
+// Control is the API of the local node, served on a Unix socket. The Go interface
+// control.Node documents the methods.
 type ControlClient interface {
 	Mount(ctx context.Context, in *MountRequest, opts ...grpc.CallOption) (*MountReply, error)
 	Umount(ctx context.Context, in *UmountRequest, opts ...grpc.CallOption) (*UmountReply, error)
@@ -48,6 +49,7 @@ type ControlClient interface {
 	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadReply], error)
 	Version(ctx context.Context, in *VersionRequest, opts ...grpc.CallOption) (*VersionReply, error)
 	Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainReply], error)
+	Doctor(ctx context.Context, in *DoctorRequest, opts ...grpc.CallOption) (*DoctorReply, error)
 }
 
 type controlClient struct {
@@ -185,12 +187,22 @@ func (c *controlClient) Drain(ctx context.Context, in *DrainRequest, opts ...grp
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Control_DrainClient = grpc.ServerStreamingClient[DrainReply]
 
+func (c *controlClient) Doctor(ctx context.Context, in *DoctorRequest, opts ...grpc.CallOption) (*DoctorReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DoctorReply)
+	err := c.cc.Invoke(ctx, Control_Doctor_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ControlServer is the server API for Control service.
 // All implementations must embed UnimplementedControlServer
 // for forward compatibility.
 //
-// Control is what commands ask of the node that runs on their machine, over a
-// unix socket. Answers are given for the user and group at the other end.
+// Control is the API of the local node, served on a Unix socket. The Go interface
+// control.Node documents the methods.
 type ControlServer interface {
 	Mount(context.Context, *MountRequest) (*MountReply, error)
 	Umount(context.Context, *UmountRequest) (*UmountReply, error)
@@ -202,6 +214,7 @@ type ControlServer interface {
 	Read(*ReadRequest, grpc.ServerStreamingServer[ReadReply]) error
 	Version(context.Context, *VersionRequest) (*VersionReply, error)
 	Drain(*DrainRequest, grpc.ServerStreamingServer[DrainReply]) error
+	Doctor(context.Context, *DoctorRequest) (*DoctorReply, error)
 	mustEmbedUnimplementedControlServer()
 }
 
@@ -241,6 +254,9 @@ func (UnimplementedControlServer) Version(context.Context, *VersionRequest) (*Ve
 }
 func (UnimplementedControlServer) Drain(*DrainRequest, grpc.ServerStreamingServer[DrainReply]) error {
 	return status.Error(codes.Unimplemented, "method Drain not implemented")
+}
+func (UnimplementedControlServer) Doctor(context.Context, *DoctorRequest) (*DoctorReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Doctor not implemented")
 }
 func (UnimplementedControlServer) mustEmbedUnimplementedControlServer() {}
 func (UnimplementedControlServer) testEmbeddedByValue()                 {}
@@ -422,6 +438,24 @@ func _Control_Drain_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Control_DrainServer = grpc.ServerStreamingServer[DrainReply]
 
+func _Control_Doctor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DoctorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServer).Doctor(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Control_Doctor_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServer).Doctor(ctx, req.(*DoctorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Control_ServiceDesc is the grpc.ServiceDesc for Control service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -456,6 +490,10 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Version",
 			Handler:    _Control_Version_Handler,
+		},
+		{
+			MethodName: "Doctor",
+			Handler:    _Control_Doctor_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

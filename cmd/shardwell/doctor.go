@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/doctor"
+)
+
+func newDoctor(s streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "doctor [URI]",
+		Short: "Check the machine, peers and origin access, and find the bottleneck",
+		Long: `Check the kernel, FUSE access, limits, cache directories, clock, peers and credentials, and suggest
+a remedy for each problem. With a URI, also check that it can be listed and read. The exit code is 1
+if any check fails; warnings do not affect it.
+
+If a node is running, it performs the checks with its own configuration and identity. Otherwise, or
+with --config or a node flag such as --cache-dir, the command checks that configuration instead.`,
+		Example: `  shardwell doctor s3://datasets/imagenet --bench
+  shardwell doctor --config /etc/shardwell/node.yaml`,
+		ValidArgsFunction: completeURI,
+	}
+	var req control.DoctorRequest
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient)
+	cmd.Flags().BoolVar(&req.Bench, "bench", false, "measure origin, peer and disk throughput for a few seconds each")
+	asJSON := cmd.Flags().Bool("json", false, "print JSON")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 {
+			if err := exactArgs("URI")(cmd, args); err != nil {
+				return err
+			}
+			req.URI = args[0]
+		}
+		d, err := diagnose(cmd.Context(), opts, req)
+		if err != nil {
+			return err
+		}
+		if *asJSON {
+			err = json.NewEncoder(s.out).Encode(d)
+		} else {
+			err = printDiagnosis(s.out, d)
+		}
+		if err == nil && countResults(d, control.Fail) > 0 {
+			return reportedError(exitFailed)
+		}
+		return err
+	}
+	return cmd
+}
+
+func diagnose(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+	cfg, err := opts.load()
+	if err != nil {
+		return control.Diagnosis{}, err
+	}
+	if opts.file == "" && rejectNodeFlags(cfg) == nil {
+		client, err := control.Dial(ctx, cfg.ControlSocket)
+		if err == nil {
+			defer client.Close()
+			req.Options = cfg.Attributes()
+			return client.Doctor(ctx, req)
+		}
+		if !errors.Is(err, control.ErrNoNode) {
+			return control.Diagnosis{}, err
+		}
+	}
+	if len(cfg.CacheDirs) == 0 { // check where a temporary node would cache
+		dir := cacheHome()
+		if _, err := os.Stat(dir); err == nil {
+			dir = filepath.Join(dir, "shardwell")
+		}
+		cfg.CacheDirs = []config.CacheDir{{Path: dir}}
+	}
+	return doctor.Preflight(ctx, cfg.Config, req)
+}
+
+func printDiagnosis(out io.Writer, d control.Diagnosis) error {
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	if d.Node == "" {
+		fmt.Fprint(w, "Checked this machine and configuration, not a running node.\n\n")
+	} else {
+		fmt.Fprintf(w, "Checked the running node %s.\n\n", printable(d.Node))
+	}
+	for _, f := range d.Findings {
+		result := string(f.Result)
+		if f.Result == control.Warn || f.Result == control.Fail {
+			result = strings.ToUpper(result)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\n", result, f.Check, oneLine(f.Detail))
+		if f.Remedy != "" {
+			fmt.Fprintf(w, "\t\t-> %s\n", f.Remedy)
+		}
+	}
+	fmt.Fprintf(w, "\n%s, %s\n", count(countResults(d, control.Fail), "failure"), count(countResults(d, control.Warn), "warning"))
+	return w.Flush()
+}
+
+func countResults(d control.Diagnosis, result control.Result) (n int) {
+	for _, f := range d.Findings {
+		if f.Result == result {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,57 @@
+package console
+
+import (
+	"fmt"
+	"html/template"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+	"github.com/go-analyze/charts"
+)
+
+// renderChart draws history, which is newest first, as SVG. The result is safe to embed because it
+// contains only numbers and fixed text.
+func renderChart(history []rates) template.HTML {
+	series := make([][]float64, 3)
+	var labels []string
+	for i, r := range slices.Backward(history) {
+		for j, v := range []int64{r.Origin, r.Peers, r.Local} {
+			series[j] = append(series[j], float64(v))
+		}
+		seconds := i * int(sampleInterval.Seconds())
+		labels = append(labels, fmt.Sprintf("-%d:%02d", seconds/60, seconds%60))
+	}
+	labels[len(labels)-1] = "now"
+	opt := charts.NewLineChartOptionWithData(series)
+	opt.Theme = charts.GetDefaultTheme().WithSeriesColors([]charts.Color{
+		charts.ColorFromHex("#d97706"), charts.ColorFromHex("#2563eb"), charts.ColorFromHex("#059669"),
+	})
+	opt.Symbol = charts.Symbol{Shape: charts.SymbolNone}
+	opt.Legend.SeriesNames = []string{"Origin", "Peers", "Local cache"}
+	opt.XAxis.Labels, opt.XAxis.LabelCount, opt.XAxis.BoundaryGap = labels, 6, new(false)
+	axis := &opt.YAxis[0]
+	axis.Min, axis.LabelCount = new(0.0), 5
+	axis.Max = new(axisMax(slices.Max(slices.Concat(series...))))
+	axis.ValueFormatter = func(v float64) string { return formatBytes(int64(v)) + "/s" }
+	p := charts.NewPainter(charts.PainterOptions{OutputFormat: charts.ChartOutputSVG, Width: 1400, Height: 260})
+	var svg []byte
+	err := p.LineChart(opt)
+	if err == nil {
+		svg, err = p.Bytes()
+	}
+	if err != nil {
+		return template.HTML(template.HTMLEscapeString("Cannot draw the chart: " + err.Error()))
+	}
+	return template.HTML(svg)
+}
+
+// axisMax rounds peak up to a power of two, so that the labels are round in binary units.
+func axisMax(peak float64) float64 {
+	limit := float64(1 << 20)
+	for limit < peak {
+		limit *= 2
+	}
+	return limit
+}
+
+func formatBytes(n int64) string { return humanize.IBytes(uint64(max(0, n))) }

@@ -1,0 +1,137 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"crypto/subtle"
+	"embed"
+	"fmt"
+	"html/template"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+)
+
+const (
+	// minPasswordBytes makes guessing impractical without a limit on attempts.
+	minPasswordBytes = 16
+	// maxActivityRows limits the tables of warm-ups and restores.
+	maxActivityRows = 5
+	// The chart uses style attributes. Scripts and all other resources must come from the node.
+	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'"
+)
+
+//go:embed page.html static
+var assets embed.FS
+
+// ReadPassword reads a password of at least 16 bytes from a file, without surrounding white space.
+func ReadPassword(path string) (string, error) {
+	data, err := os.ReadFile(path)
+	if data = bytes.TrimSpace(data); err == nil && len(data) < minPasswordBytes {
+		err = fmt.Errorf("the password in %s must have at least %d characters", path, minPasswordBytes)
+	}
+	return string(data), err
+}
+
+// Handler returns the console's HTTP handler. With a password, it requires basic authentication
+// (RFC 7617) and ignores the user name. Without one, it accepts only requests addressed to a
+// loopback host, so that a web page cannot read it through DNS rebinding.
+func Handler(c *Collector, password string) http.Handler {
+	tmpl := template.Must(template.New("page.html").Funcs(template.FuncMap{
+		"bytes":   formatBytes,
+		"rate":    func(v float64) string { return formatBytes(int64(v)) + "/s" },
+		"percent": func(v float64) string { return fmt.Sprintf("%.3g%%", 100*v) },
+		"ago":     func(nanos int64) string { return humanize.Time(time.Unix(0, nanos)) },
+		"name":    displayName,
+	}).ParseFS(assets, "page.html"))
+	mux := http.NewServeMux()
+	mux.Handle("GET /static/{file}", http.FileServerFS(assets))
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
+		var body bytes.Buffer
+		s, err := c.snapshot(r.Context())
+		if err == nil {
+			err = tmpl.Execute(&body, newPage(s, r.URL.Query()))
+		}
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		_, _ = body.WriteTo(w)
+	})
+	want := sha256.Sum256([]byte(password))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.Header().Set("Cache-Control", "no-store")
+		_, given, _ := r.BasicAuth()
+		switch got := sha256.Sum256([]byte(given)); {
+		case password == "" && !isLoopbackHost(r.Host):
+			http.Error(w, "use localhost, or start the node with --console-password-file", http.StatusForbidden)
+		case password != "" && subtle.ConstantTimeCompare(got[:], want[:]) != 1:
+			w.Header().Set("WWW-Authenticate", `Basic realm="Shardwell"`)
+			http.Error(w, "password required", http.StatusUnauthorized)
+		default:
+			mux.ServeHTTP(w, r)
+		}
+	})
+}
+
+func isLoopbackHost(hostPort string) bool {
+	host := (&url.URL{Host: hostPort}).Hostname()
+	ip, _ := netip.ParseAddr(host)
+	return ip.IsLoopback() || host == "localhost"
+}
+
+// displayName escapes control characters, direction overrides and invalid UTF-8, with which one
+// name could pose as another.
+func displayName(s string) string {
+	quoted := strconv.Quote(s)
+	return strings.ReplaceAll(quoted[1:len(quoted)-1], `\"`, `"`)
+}
+
+// A page is the input of the template: a snapshot with one viewer's selection of nodes.
+type page struct {
+	*snapshot
+	Filter        string
+	Selected      int // index in Datasets, or -1
+	SelectedID    string
+	Rows          []nodeRow
+	Matches       int
+	Number, Pages int
+	ActivityRows  int
+}
+
+func newPage(s *snapshot, query url.Values) page {
+	p := page{snapshot: s, Filter: query.Get("q"), SelectedID: query.Get("dataset"), ActivityRows: maxActivityRows}
+	filter := strings.ToLower(p.Filter)
+	for _, n := range s.Nodes {
+		text := strings.Join([]string{n.Name, n.Address, n.Zone, n.Rack, n.Version, cmp.Or(n.Problem, "healthy")}, "\n")
+		if strings.Contains(strings.ToLower(text), filter) {
+			p.Rows = append(p.Rows, n)
+		}
+	}
+	p.Selected = slices.IndexFunc(s.Datasets, func(d datasetRow) bool { return d.ID == p.SelectedID })
+	if i := p.Selected; i >= 0 {
+		slices.SortStableFunc(p.Rows, func(a, b nodeRow) int { return cmp.Compare(b.Usage[i].LocalBytes, a.Usage[i].LocalBytes) })
+	}
+	number, _ := strconv.Atoi(query.Get("page")) // an invalid number selects the nearest page
+	p.Matches = len(p.Rows)
+	p.Pages = max(1, (p.Matches+maxRows-1)/maxRows)
+	p.Number = min(max(number, 1), p.Pages)
+	p.Rows = first(p.Rows[(p.Number-1)*maxRows:], maxRows)
+	return p
+}
+
+// Link returns the URL of the page at the given distance from p.
+func (p page) Link(delta int) string {
+	return "?" + url.Values{"q": {p.Filter}, "dataset": {p.SelectedID}, "page": {strconv.Itoa(p.Number + delta)}}.Encode() + "#nodes"
+}
