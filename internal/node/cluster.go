@@ -21,8 +21,7 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// cluster is this node's part in the cluster: membership, ring, and both ends of
-// the peer port.
+// A network holds the membership view and the client and server of the peer protocol.
 type network struct {
 	*cluster.View
 	peers    *peer.Peers
@@ -31,11 +30,11 @@ type network struct {
 	keys     *secret.Keyring // nil without a secret
 	security transfer.Security
 	log      *slog.Logger
-	bytes    transfer.Stats // of client and server
+	bytes    transfer.Stats // shared by the client and the server
 
 }
 
-// openCluster opens the ports of n and joins nobody yet. openServer completes it.
+// openNetwork opens the peer and gossip ports. The caller must then call openServer.
 func openNetwork(n *Node) (_ *network, err error) {
 	cfg := n.cfg
 	c := &network{log: n.log}
@@ -60,7 +59,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 	}
 	mc.PeerPort = c.listen.Addr().(*net.TCPAddr).Port
 	if c.View, err = cluster.New(mc); err != nil {
-		if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist keeps the text only
+		if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist does not wrap errors
 			return nil, fmt.Errorf("gossip: cannot listen on %s: %w: choose another --bind", cfg.Bind, syscall.EADDRINUSE)
 		}
 		return nil, err
@@ -78,12 +77,12 @@ func openNetwork(n *Node) (_ *network, err error) {
 	return c, err
 }
 
-// memberConfig translates the configuration.
+// memberConfig returns the gossip settings of n.
 func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 	cfg := n.cfg
 	bind, err := netip.ParseAddrPort(cfg.Bind)
 	if err != nil {
-		return member.Config{}, fmt.Errorf("--bind: %w", err) // was validated
+		return member.Config{}, fmt.Errorf("--bind: %w", err)
 	}
 	mc := member.Config{
 		ID: n.id, Name: n.name, BindAddr: bind.Addr().String(), BindPort: int(bind.Port()),
@@ -99,10 +98,10 @@ func memberConfig(n *Node, keys *secret.Keyring) (member.Config, error) {
 	return mc, nil
 }
 
-// openServer makes what answers the other members, when the layers it answers from exist.
+// openServer creates the peer server. It requires the caches and the control plane.
 func (c *network) openServer(n *Node) (err error) {
 	c.server, err = peer.NewServer(peer.ServerConfig{
-		Self: n.id, Geometry: n.geometry, Blocks: n.cache, Metadata: n.names, Members: &c.Directory,
+		Self: n.id, Geometry: n.geometry, Blocks: n.cache, Metadata: n.metadata, Members: &c.Directory,
 		Stats: c.peers.Stats(), Transfer: &c.bytes, Security: c.security, Logger: n.log,
 		Limits:       transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
 		Peers:        c.peers,
@@ -113,12 +112,11 @@ func (c *network) openServer(n *Node) (err error) {
 	return err
 }
 
-// addr returns where peers reach this node.
+// addr returns the address of the peer port.
 func (c *network) addr() string { return c.listen.Addr().String() }
 
-// Run serves the peer port and gossips until ctx ends, or one of both fails. Peers
-// are served a little longer than this node is a member, so that those who have
-// not heard yet get answers.
+// Run gossips and serves peers until ctx is done or either fails. The server stops last, so that it
+// can respond to peers that have not yet seen this node leave.
 func (c *network) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -139,7 +137,7 @@ func (c *network) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Close gives back ports and connections.
+// Close closes the ports and connections.
 func (c *network) Close() {
 	if c.listen != nil {
 		_ = c.listen.Close()

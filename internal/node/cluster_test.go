@@ -14,13 +14,13 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// Three nodes read everything at once, small objects and one large one.
-func TestOriginGivesOneCopy(t *testing.T) {
+// Three nodes concurrently read small objects and a striped one.
+func TestOriginIsReadOnce(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
 	o := newOrigin(t, files)
-	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // names that are guessed cost listings, at any time
+	nodes := startCluster(t, o.URL(), 3, func(_ int, cfg *config.Config) { cfg.PrefetchShards = 0 }) // prefetching would add listings
 	var dirs []string
 	for _, n := range nodes {
 		dirs = append(dirs, n.mountOn(t, "s3://data/"))
@@ -33,10 +33,10 @@ func TestOriginGivesOneCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
-		t.Errorf("the origin gave %d bytes, want %d, each once", got, want)
+		t.Errorf("the origin sent %d bytes, want %d, each once", got, want)
 	}
 	lists := o.Counter.Lists.Load()
-	for range 2 { // by passthrough, and after the kernel has forgotten
+	for range 2 {
 		for _, dir := range dirs {
 			if err := readAll(dir, files); err != nil {
 				t.Error(err)
@@ -49,7 +49,7 @@ func TestOriginGivesOneCopy(t *testing.T) {
 	checkDatasets(t, nodes, files)
 }
 
-// checkDatasets looks at the status of nodes that have all read all of s3://data/.
+// checkDatasets checks the status of nodes that have each read all files.
 func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	t.Helper()
 	var share float64
@@ -85,7 +85,7 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	}
 }
 
-// What a node holds counts by directory, owned or not, also before everything is there.
+// Status attributes owned and copied bytes to the right dataset.
 func TestStatusCountsPartsOfObjects(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -114,14 +114,14 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	if d := st.Datasets[0]; d.CachedBytes != 1<<20 || d.LocalBytes != 1<<20 {
 		t.Errorf("dataset of the other: %+v", d)
 	}
-	// Each chunk of the big one was kept by its owner too, and only those.
+	// The other node stores only the chunks that it owns.
 	usage, err := nodes[1].usage.Usage(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, s := range usage {
 		if s.Dir.Prefix == "a/" && (s.LocalBytes != s.OwnedBytes || s.LocalBytes%(1<<20) != 0) {
-			t.Errorf("the node that only answers holds %+v", s)
+			t.Errorf("the serving node caches %+v", s)
 		}
 	}
 }
@@ -162,7 +162,7 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 			t.Errorf("node %d came back as %s, was %s", i, again.id, nodes[i].id)
 		}
 		nodes[i] = again
-		agree(t, nodes...)
+		awaitMembers(t, nodes...)
 		cancel()
 		if err := <-epochs; err != nil {
 			t.Errorf("reading while node %d restarts: %v", i, err)
@@ -174,11 +174,11 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 		}
 	}
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
-		t.Errorf("the origin gave %d bytes, want %d, each once", got, want)
+		t.Errorf("the origin sent %d bytes, want %d, each once", got, want)
 	}
 }
 
-// A member is closed without a word, while another reads what it owns for the first time.
+// A member crashes during another node's cold read.
 func TestNodeDiesUnderReaders(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -188,20 +188,20 @@ func TestNodeDiesUnderReaders(t *testing.T) {
 	dir := nodes[0].mountOn(t, "s3://data/")
 	read := make(chan error, 1)
 	go func() { read <- readAll(dir, files) }()
-	nodes[1].cluster.Group.Close()  // no farewell,
-	nodes[1].cluster.listen.Close() // and nobody answers
+	nodes[1].cluster.Group.Close() // without a leave message
+	nodes[1].cluster.listen.Close()
 	if err := <-read; err != nil {
 		t.Errorf("reading while a member dies: %v", err)
 	}
 	if err := nodes[1].stop(); err == nil {
-		t.Error("a node whose peer port has failed went on")
+		t.Error("node kept running after its peer port failed")
 	} else if !strings.Contains(err.Error(), "cluster") {
-		t.Errorf("the error does not name the part that failed: %v", err)
+		t.Errorf("the error does not name the failed component: %v", err)
 	}
-	nodes[1].stop = func() error { return nil } // known already
+	nodes[1].stop = func() error { return nil } // the error was checked above
 }
 
-func TestReaderThatOwnsNothing(t *testing.T) {
+func TestNonOwnerReadsThroughPeers(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := testFiles()
@@ -211,14 +211,14 @@ func TestReaderThatOwnsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
-		t.Errorf("the origin gave %d bytes, want %d", got, want)
+		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
 	st, err := nodes[2].Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if st.Bytes.FetchedFromOrigin != 0 {
-		t.Errorf("a reader that owns nothing asked the origin for %d bytes", st.Bytes.FetchedFromOrigin)
+		t.Errorf("non-owner fetched %d bytes from the origin", st.Bytes.FetchedFromOrigin)
 	}
 	for _, m := range st.Members {
 		if (m.OwnedShare == 0) != (m.ID == nodes[2].id) {
@@ -253,7 +253,7 @@ func TestRefreshReachesEveryNode(t *testing.T) {
 		put(t, o, "a/another", []byte("x"))
 		defer o.Delete("data", "a/another")
 		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/"); err != nil || n == 0 {
-			t.Errorf("refresh: %d names forgotten, %v", n, err)
+			t.Errorf("refresh: %d entries invalidated, %v", n, err)
 		}
 		for i, dir := range dirs {
 			if err := readAll(dir, map[string][]byte{"a/k": []byte("new and longer"), "a/another": []byte("x"), "b/k": []byte("old")}); err != nil {
@@ -268,7 +268,7 @@ func TestRefreshReachesEveryNode(t *testing.T) {
 	}
 }
 
-func TestRefreshOfAnEndpointThatAMountBrought(t *testing.T) {
+func TestRefreshOfPerMountEndpoint(t *testing.T) {
 	needMounts(t)
 	o := newOrigin(t, map[string][]byte{"k": []byte("old")})
 	n := start(t, testConfig(t, "http://"+freeAddr(t)))
@@ -286,8 +286,7 @@ func TestRefreshOfAnEndpointThatAMountBrought(t *testing.T) {
 	}
 }
 
-// The other members do not read the endpoint that a mount brought: the node of the mount asks
-// it itself, each byte once. Nothing is fetched on a guess, which may be cut off before it is read.
+// If peers do not know a mount's endpoint, the mounting node fetches each byte once itself.
 func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -300,7 +299,7 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 		t.Error(err)
 	}
 	if got, want := o.Counter.Bytes.Load(), sizeOf(files); got != want {
-		t.Errorf("the origin gave %d bytes, want %d", got, want)
+		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
 }
 
@@ -319,7 +318,7 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 			t.Errorf("status: %+v, %v", st.Refused, err)
 		}
 		if !strings.Contains(n.log.String(), "refuse") || !strings.Contains(n.log.String(), "4194304") {
-			t.Errorf("no line tells of the refusal and the sizes:\n%s", n.log)
+			t.Errorf("log lacks the refusal and the sizes:\n%s", n.log)
 		}
 		if got := n.cluster.Ring.History().Current().Len(); got != 1 {
 			t.Errorf("the ring has %d members", got)
@@ -329,7 +328,7 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 
 // SEMANTICS C5: A node without a secret listens only on loopback unless `--insecure` is set. Every
 // peer request is authenticated.
-func TestNoStrangersWithoutASecret(t *testing.T) {
+func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, change := range []func(*config.Config){
 		func(c *config.Config) { c.Bind = "0.0.0.0:0" },
@@ -342,7 +341,7 @@ func TestNoStrangersWithoutASecret(t *testing.T) {
 		if err == nil {
 			n.Close()
 		}
-		oneGoodLine(t, err, "refuses to listen", "--secret-file")
+		wantErrorLine(t, err, "refusing to listen", "--secret-file")
 	}
 	secretFile := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(secretFile, []byte(strings.Repeat("0123456789", 4)+"\n"), 0o600); err != nil {
@@ -365,9 +364,9 @@ func TestNoStrangersWithoutASecret(t *testing.T) {
 		st, err := nodes[0].Status(t.Context())
 		return err == nil && len(st.Unresponsive) == 0
 	})
-	stranger := testConfig(t, "http://127.0.0.1:1")
-	stranger.Join = []string{nodes[0].cluster.Group.Addr().String()}
-	s := start(t, stranger)
+	outsider := testConfig(t, "http://127.0.0.1:1")
+	outsider.Join = []string{nodes[0].cluster.Group.Addr().String()}
+	s := start(t, outsider)
 	<-s.cluster.Joined()
 	if got := s.cluster.Ring.History().Current().Len(); got != 1 {
 		t.Errorf("a node without the secret sees %d members", got)

@@ -74,7 +74,7 @@ func (n *Node) openControlPlane() {
 	})
 	n.warm = warm.New(warm.Config{
 		Endpoint: n.rpc, Overlay: overlay, Members: members, Policy: &n.policy, Store: &n.store,
-		Metadata: n.names, SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
+		Metadata: n.metadata, SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
 		Locate: func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
 	})
 }
@@ -124,7 +124,7 @@ func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) err
 		return n.rebalancer.Drain(ctx, func(p rebalance.Progress) error { return report(control.DrainProgress(p)) })
 	})
 	if err == nil {
-		n.leaving.Do(func() { close(n.left) })
+		n.drainOnce.Do(func() { close(n.drained) })
 	}
 	return err
 }

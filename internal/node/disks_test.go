@@ -17,7 +17,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// failingDisk is an ext4 file system on a loop device, which gets EIO for what lies behind the end of its image.
+// A failingDisk is an ext4 file system on a loop device. Truncating its image causes EIO.
 type failingDisk struct {
 	t          *testing.T
 	dir, image string
@@ -36,7 +36,7 @@ func newFailingDisk(t *testing.T) *failingDisk {
 			t.Fatalf("%v: %v: %s", args, err, out)
 		}
 	}
-	t.Cleanup(func() { // after the node's own
+	t.Cleanup(func() { // runs after the node has stopped
 		d.resize(d.imageBytes)
 		if err := unix.Unmount(d.dir, unix.MNT_DETACH); err != nil {
 			t.Error(err)
@@ -52,7 +52,7 @@ func (d *failingDisk) resize(n int64) {
 	}
 }
 
-// fail loses all that is on the disk but for what is in memory; of a file nothing is.
+// fail evicts file from the page cache and truncates the image.
 func (d *failingDisk) fail(file string) {
 	d.t.Helper()
 	f, err := os.Open(file)
@@ -73,7 +73,7 @@ func (d *failingDisk) fail(file string) {
 // cache. After a probe fails, new opens read through the daemon, even if other handles to the file
 // remain open.
 //
-// TestPassthroughOnAFailingDisk has one of two disks lose what it holds.
+// One of two disks fails.
 func TestPassthroughOnAFailingDisk(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -90,7 +90,7 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	if err := readAll(dir, files); err != nil {
 		t.Fatal(err)
 	}
-	file, name := "", "" // an object on the disk that is going to fail
+	file, name := "", "" // an object on the failing disk
 	err := n.disks.Dirs()[1].Each(t.Context(), func(e disk.Entry) error {
 		file, name = dataFile(n.disks.Dirs()[1], e.ID), e.Object.Key
 		return nil
@@ -113,9 +113,9 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 	}
 	bad.fail(file)
 	if got, err := before.readAll(); !errors.Is(err, unix.EIO) {
-		t.Errorf("the kernel reads %d bytes of a disk that is gone: %v", len(got), err)
+		t.Errorf("passthrough read of a failed disk = %d bytes, %v; want EIO", len(got), err)
 	}
-	until(t, "the node finds that the disk fails", func() bool { return n.disks.Dirs()[1].State() != disk.Normal })
+	until(t, "the node detects the failure", func() bool { return n.disks.Dirs()[1].State() != disk.Normal })
 	after, err := openFile(filepath.Join(dir, name))
 	if err != nil {
 		t.Fatal(err)
@@ -125,17 +125,17 @@ func TestPassthroughOnAFailingDisk(t *testing.T) {
 		t.Errorf("opened after the failure was found: %d bytes, %v", len(got), err)
 	}
 	if passed(fuse.PassthroughBroken) != 1 {
-		t.Error("it was not opened beside the other one")
+		t.Error("the second open did not bypass passthrough")
 	}
 	if err := readAll(dir, files); err != nil {
 		t.Error(err)
 	}
 	if n.disks.Dirs()[0].State() != disk.Normal {
-		t.Error("the other disk suffers")
+		t.Error("the healthy disk changed state")
 	}
 }
 
-// dataFile is where a directory keeps the bytes of an object.
+// dataFile returns the path of an object's data file.
 func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 	return filepath.Join(d.Path(), "objects", id.String()[:2], id.String()+".data")
 }
@@ -143,10 +143,10 @@ func dataFile(d *disk.Dir, id chunk.ObjectID) string {
 // SEMANTICS K6: A failed, full or unresponsive cache disk, including at startup, slows reads
 // through the daemon but never fails them.
 //
-// A disk that fails at the start of a node costs hits: the node goes on with the others, or without any, and says so.
+// The node starts and reports the disk's state.
 //
-// The file system is read-only by then, as one is whose disk has failed before.
-func TestStartBesideAFaultyDisk(t *testing.T) {
+// The file system is read-only, as it would be after an I/O error.
+func TestStartWithFaultyDisk(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	for _, alone := range []bool{false, true} {

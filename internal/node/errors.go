@@ -4,23 +4,23 @@ import (
 	"strings"
 )
 
-// oneLine says in one line what joined errors say in several.
+// oneLine formats joined errors on a single line.
 func oneLine(err error) error {
-	return told{strings.ReplaceAll(err.Error(), "\n", "; "), err}
+	return rewordedError{strings.ReplaceAll(err.Error(), "\n", "; "), err}
 }
 
-// told is an error that says all there is to say, and has a class.
-type told struct {
+// A rewordedError wraps an error and replaces its message.
+type rewordedError struct {
 	text  string
 	class error
 }
 
-func (e told) Error() string { return e.text }
+func (e rewordedError) Error() string { return e.text }
 
-func (e told) Unwrap() error { return e.class }
+func (e rewordedError) Unwrap() error { return e.class }
 
-// named writes the names of members for their ring ids in an error that a user is to read.
-func (n *Node) named(err error) error {
+// withNames replaces the ring IDs in err's message with node names.
+func (n *Node) withNames(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (n *Node) named(err error) error {
 		pairs = append(pairs, m.ID, m.Name)
 	}
 	if text := strings.NewReplacer(pairs...).Replace(err.Error()); text != err.Error() {
-		return told{text, err}
+		return rewordedError{text, err}
 	}
 	return err
 }

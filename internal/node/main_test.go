@@ -27,14 +27,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-// leakPatience is how long goroutines may take to end: memberlist's sit in a read
-// or a ticker of some seconds after Shutdown.
-const leakPatience = 30 * time.Second
+// leakTimeout allows for memberlist's goroutines, which outlive Shutdown by several seconds.
+const leakTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) {
 	code := m.Run()
-	for end := time.Now().Add(leakPatience); code == 0; {
-		err := goleak.Find() // waits a little itself
+	for end := time.Now().Add(leakTimeout); code == 0; {
+		err := goleak.Find() // retries briefly
 		if err == nil {
 			break
 		}
@@ -46,8 +45,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// needMounts leaves a test out where FUSE mounts cannot be made, unless everything
-// is to be tested.
+// needMounts skips the test if it cannot mount, except in CI.
 func needMounts(t *testing.T) {
 	t.Helper()
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
@@ -59,7 +57,7 @@ func needMounts(t *testing.T) {
 	}
 }
 
-// newOrigin runs an S3 server with the bucket "data" until the test ends.
+// newOrigin starts an S3 server with files in the bucket "data".
 func newOrigin(t *testing.T, files map[string][]byte) *s3server.Server {
 	t.Helper()
 	s, err := s3server.New(s3server.Config{Dir: t.TempDir(), Buckets: []string{"data"}})
@@ -88,7 +86,7 @@ func put(t *testing.T, s *s3server.Server, key string, data []byte) {
 	}
 }
 
-// proxyTo returns a handler that passes requests on to an origin.
+// proxyTo returns a reverse proxy for s.
 func proxyTo(t *testing.T, s *s3server.Server) *httputil.ReverseProxy {
 	t.Helper()
 	u, err := url.Parse(s.URL())
@@ -100,7 +98,7 @@ func proxyTo(t *testing.T, s *s3server.Server) *httputil.ReverseProxy {
 	return p
 }
 
-// randomBytes returns n bytes that are the same for a seed.
+// randomBytes returns n pseudo-random bytes determined by seed.
 func randomBytes(n int, seed uint64) []byte {
 	r := rand.New(rand.NewPCG(seed, seed))
 	b := make([]byte, n)
@@ -113,8 +111,7 @@ func randomBytes(n int, seed uint64) []byte {
 	return b
 }
 
-// testConfig is a node on free ports of loopback with small chunks, which reads an
-// endpoint without credentials.
+// testConfig returns a configuration with free loopback ports, small chunks and no credentials.
 func testConfig(t *testing.T, endpoint string) config.Config {
 	t.Helper()
 	cfg := config.Default()
@@ -123,13 +120,13 @@ func testConfig(t *testing.T, endpoint string) config.Config {
 	cfg.ChunkSize, cfg.BlockSize, cfg.StripeThreshold = 1<<20, 128<<10, 2<<20
 	cfg.Memory = 128 << 20
 	cfg.MinFree = 1 << 20
-	cfg.BackgroundFill = config.FillOff // tests that want it say so: others count what they cause themselves
+	cfg.BackgroundFill = config.FillOff // would disturb request counts
 	cfg.Endpoint, cfg.Region, cfg.Anonymous = endpoint, "us-east-1", true
 	cfg.Consistency = config.Consistency{Mode: config.ConsistencyTTL, TTL: time.Hour}
 	return cfg
 }
 
-// lines collects what a node logs.
+// lines is a log buffer that is safe for concurrent use.
 type lines struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -147,15 +144,15 @@ func (l *lines) String() string {
 	return l.buf.String()
 }
 
-// running is a node that runs.
+// running is a started node.
 type running struct {
 	*Node
 	cfg  config.Config
 	log  *lines
-	stop func() error // ends Run and returns its error; may be called again
+	stop func() error // stops the node and returns Run's error; idempotent
 }
 
-// start runs a node until the test ends, and checks that it leaves nothing behind.
+// start runs a node until the test ends, and then checks for leaked mounts and state.
 func start(t *testing.T, cfg config.Config) *running {
 	t.Helper()
 	log := new(lines)
@@ -178,25 +175,25 @@ func start(t *testing.T, cfg config.Config) *running {
 		}
 		for _, m := range mounts {
 			if _, ok := fuse.FindMount(m.Dir); ok {
-				t.Errorf("node %s: the mount on %s stays behind", cfg.Name, m.Dir)
+				t.Errorf("node %s: the mount on %s leaked", cfg.Name, m.Dir)
 				_ = unix.Unmount(m.Dir, unix.MNT_DETACH)
 			}
 		}
-		n.Close() // once more does no harm
+		n.Close() // must be idempotent
 		if t.Failed() {
 			t.Logf("log of %s:\n%s", cfg.Name, log)
 		}
 		for _, d := range cfg.CacheDirs {
 			if _, err := os.Stat(filepath.Join(d.Path, "sessions")); !os.IsNotExist(err) {
-				t.Errorf("node %s: state of mounts stays behind: %v", cfg.Name, err)
+				t.Errorf("node %s: mount state leaked: %v", cfg.Name, err)
 			}
 		}
 	})
 	return r
 }
 
-// cluster starts nodes that have found each other. change may adapt the configuration
-// of the i-th.
+// startCluster starts count nodes and waits for them to join. change, if not nil, edits each
+// configuration.
 func startCluster(t *testing.T, endpoint string, count int, change func(i int, cfg *config.Config)) []*running {
 	t.Helper()
 	var all []*running
@@ -211,12 +208,12 @@ func startCluster(t *testing.T, endpoint string, count int, change func(i int, c
 		}
 		all = append(all, start(t, cfg))
 	}
-	agree(t, all...)
+	awaitMembers(t, all...)
 	return all
 }
 
-// agree waits until each node knows all of them, and no others.
-func agree(t *testing.T, all ...*running) {
+// awaitMembers waits until every node's ring contains exactly the given nodes.
+func awaitMembers(t *testing.T, all ...*running) {
 	t.Helper()
 	for _, n := range all {
 		until(t, "nodes agree", func() bool {
@@ -231,19 +228,19 @@ func agree(t *testing.T, all ...*running) {
 	}
 }
 
-// until waits for something that gives no sign.
+// until polls until ok returns true.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(30 * time.Second); !ok(); <-tick.C {
 		if time.Now().After(end) {
-			t.Fatalf("not within 30 s: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// mountOn mounts s3://data/ of a node on a new directory, which it returns.
+// mountOn mounts uri on a new directory and returns the directory.
 func (r *running) mountOn(t *testing.T, uri string) string {
 	t.Helper()
 	dir := mountpoint(t)
@@ -253,13 +250,13 @@ func (r *running) mountOn(t *testing.T, uri string) string {
 	return dir
 }
 
-// mountpoint returns a new directory.
+// mountpoint returns an empty directory.
 func mountpoint(t *testing.T) string {
 	t.Helper()
 	return t.TempDir()
 }
 
-// readAll compares all files under a mount with what they should be.
+// readAll checks the contents of files under dir.
 func readAll(dir string, files map[string][]byte) error {
 	for key, want := range files {
 		f, err := openFile(filepath.Join(dir, key))
@@ -278,9 +275,8 @@ func readAll(dir string, files map[string][]byte) error {
 	return nil
 }
 
-// mounted is a file of a mount of this process. It is opened by the bare system call: an
-// *os.File has the runtime ask the file system whether the file can be polled, with a
-// lock held that the runtime needs to run the goroutine that is to answer.
+// mounted is a raw descriptor. Package os would register it with the runtime's poller, which can
+// deadlock when the same process serves the mount.
 type mounted struct{ fd int }
 
 func openFile(path string) (mounted, error) {
@@ -317,7 +313,7 @@ func sizeOf(files map[string][]byte) (sum int64) {
 	return sum
 }
 
-// dataset returns small objects that have one owner each, and one that has several.
+// testFiles returns several small objects and one striped object.
 func testFiles() map[string][]byte {
 	files := map[string][]byte{"ckpt/model.bin": randomBytes(6<<20+4321, 99)}
 	for i := range 8 {
@@ -326,7 +322,7 @@ func testFiles() map[string][]byte {
 	return files
 }
 
-// freeAddr returns an address on loopback on which nobody listens.
+// freeAddr returns an unused loopback address.
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -337,8 +333,8 @@ func freeAddr(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// oneGoodLine checks an error that a user sees.
-func oneGoodLine(t *testing.T, err error, want ...string) {
+// wantErrorLine checks that err is one line, contains each of want, and does not repeat itself.
+func wantErrorLine(t *testing.T, err error, want ...string) {
 	t.Helper()
 	if err == nil {
 		t.Errorf("no error, want one with %q", want)
@@ -356,7 +352,7 @@ func oneGoodLine(t *testing.T, err error, want ...string) {
 	parts := strings.Split(text, ": ")
 	for i, p := range parts {
 		if slices.Contains(parts[:i], p) {
-			t.Errorf("error %q says %q twice", text, p)
+			t.Errorf("error %q repeats %q", text, p)
 		}
 	}
 }

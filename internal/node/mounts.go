@@ -21,7 +21,7 @@ type mountBackend struct{ n *Node }
 
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
-	c.Metadata, c.Data = m.Principal.Metadata(n.names), objects.Data(n.cache, m.Principal)
+	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
 	c.AuthTTL = m.Principal.AuthTTL
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)

@@ -22,9 +22,8 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 )
 
-// What keeps a node from starting is said in one line, and everything that was opened
-// before is closed again.
-func TestNodesThatCannotStart(t *testing.T) {
+// A failed start returns a one-line error and releases all resources.
+func TestStartErrors(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, []byte("short\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -79,11 +78,11 @@ func TestNodesThatCannotStart(t *testing.T) {
 			if err == nil {
 				n.Close()
 			}
-			oneGoodLine(t, err, c.want...)
-			// What it had opened is free again.
+			wantErrorLine(t, err, c.want...)
+			// The same ports and directories must be available again.
 			n, err = New(good, nil, nil)
 			if err != nil {
-				t.Fatalf("something stays behind: %v", err)
+				t.Fatalf("something leaked: %v", err)
 			}
 			n.Close()
 			n.Close()
@@ -91,20 +90,20 @@ func TestNodesThatCannotStart(t *testing.T) {
 	}
 }
 
-func TestStateOfKilledMountsIsSweptUp(t *testing.T) {
+func TestStaleMountStateIsRemoved(t *testing.T) {
 	cfg := testConfig(t, "http://127.0.0.1:1")
 	n, err := New(cfg, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	n.Close()
-	left := filepath.Join(cfg.CacheDirs[0].Path, "sessions", "mount-1", "names")
-	if err := os.MkdirAll(left, 0o700); err != nil {
+	stale := filepath.Join(cfg.CacheDirs[0].Path, "sessions", "mount-1", "names")
+	if err := os.MkdirAll(stale, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	start(t, cfg) // its end checks that nothing is left
-	if _, err := os.Stat(left); !os.IsNotExist(err) {
-		t.Errorf("what a killed node left: %v", err)
+	start(t, cfg)
+	if _, err := os.Stat(stale); !os.IsNotExist(err) {
+		t.Errorf("stale state was not removed: %v", err)
 	}
 }
 
@@ -123,8 +122,7 @@ func TestStateOfMountsWithoutADisk(t *testing.T) {
 	}
 }
 
-// A part that fails ends the node, which says which one it was.
-func TestPartsThatFail(t *testing.T) {
+func TestComponentFailureStopsNode(t *testing.T) {
 	for name, fail := range map[string]func(*Node) error{
 		"metrics": func(n *Node) error { return n.endpoints[0].listener.Close() },
 		"cluster": func(n *Node) error { return n.cluster.listen.Close() },
@@ -139,15 +137,15 @@ func TestPartsThatFail(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := n.Run(t.Context()); err == nil || !strings.HasPrefix(err.Error(), name+": ") {
-			t.Errorf("%s fails: the node ends with %v", name, err)
+			t.Errorf("after closing the %s listener, Run = %v", name, err)
 		}
 	}
-	if err := part(t.Context(), "x", func(context.Context) error { return nil }); err == nil || err.Error() != "x: ended by itself" {
-		t.Errorf("a part that ends: %v", err)
+	if err := supervise(t.Context(), "x", func(context.Context) error { return nil }); err == nil || err.Error() != "x: stopped unexpectedly" {
+		t.Errorf("supervise of a component that returns early: %v", err)
 	}
 }
 
-func TestRequestsEndBeforeTheNode(t *testing.T) {
+func TestCloseWaitsForRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRequests()
 		entered, ended := make(chan struct{}), make(chan error, 2)
@@ -163,18 +161,18 @@ func TestRequestsEndBeforeTheNode(t *testing.T) {
 		began := time.Now()
 		r.close()
 		if took := time.Since(began); took != 2*time.Second {
-			t.Errorf("close waited %v for what took 2 s", took)
+			t.Errorf("close waited %v for a request that took 2 s", took)
 		}
 		if err := <-ended; err != ErrStopping {
-			t.Errorf("a request under way: %v", err)
+			t.Errorf("in-flight request: %v", err)
 		}
 		if err := r.do(context.Background(), func(context.Context) error { panic("begun") }); err != ErrStopping {
-			t.Errorf("a request after the end: %v", err)
+			t.Errorf("request after close: %v", err)
 		}
 	})
 }
 
-// scrape reads the metrics of a node as Prometheus does.
+// scrape fetches and parses the node's metrics.
 func scrape(t *testing.T, n *running) map[string]*dto.MetricFamily {
 	t.Helper()
 	resp, err := http.Get("http://" + n.endpoints[0].listener.Addr().String() + "/metrics")
@@ -190,7 +188,7 @@ func scrape(t *testing.T, n *running) map[string]*dto.MetricFamily {
 	return all
 }
 
-// value returns a sample by its name and the values of its labels.
+// value returns the sample with the given label values, or -1.
 func value(all map[string]*dto.MetricFamily, name string, labels ...string) float64 {
 	for _, m := range all[name].GetMetric() {
 		fits := len(m.Label) == len(labels)
@@ -258,7 +256,7 @@ func TestMetrics(t *testing.T) {
 		read += value(after, "shardwell_read_bytes_total", source)
 	}
 	if read < 3<<20 {
-		t.Errorf("readers got %v bytes, says the node", read)
+		t.Errorf("read_bytes_total = %v, want at least 3 MiB", read)
 	}
 	for state, want := range map[string]float64{"normal": 1, "unstable": 0, "down": 0} {
 		if got := value(after, "shardwell_disk_state", path, state); got != want {
@@ -273,11 +271,11 @@ func TestMetrics(t *testing.T) {
 	}
 	last := scrape(t, n)
 	if was, got := value(after, "shardwell_fuse_op_seconds", "read"), value(last, "shardwell_fuse_op_seconds", "read"); got < was {
-		t.Errorf("reads fell from %v to %v with the mount", was, got)
+		t.Errorf("reads fell from %v to %v after the unmount", was, got)
 	}
 }
 
-func TestHealthAnswersWhileTheNodeLives(t *testing.T) {
+func TestLiveness(t *testing.T) {
 	cfg := testConfig(t, "http://127.0.0.1:1")
 	cfg.MetricsBind = "127.0.0.1:0"
 	n := start(t, cfg)

@@ -1,13 +1,8 @@
-// Package node is one Shardwell node: the one place where everything meets. It
-// makes the cache directories, the memory arena, the origins, the membership, the
-// peer port and the mounts from one [config.Config], joins them by the seams that
-// they declare, and ends them in the order that loses nothing.
+// Package node assembles a Shardwell node from a [config.Config].
 //
-// It promises that what [New] took is given back when [Node.Run] returns, that
-// errors of New are in words meant for the user, and that a part that fails ends
-// the node rather than limp. It decides nothing about chunks, names or
-// placement: that is left to the packages that it joins. It implements
-// [control.Node]; internal/control and cmd stand on it.
+// It constructs the components, connects them, runs them, and stops them in dependency order.
+// [Node] implements [control.Node] by delegation and contains no caching or placement logic. See
+// docs/design/node.md for the start-up and shutdown sequences.
 package node
 
 import (
@@ -43,35 +38,35 @@ import (
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
-// Version is the version of the program; the linker sets it.
+// Version is the program version, set at link time.
 var Version = "0.1.0-dev"
 
-// Node is one node of a cluster.
+// A Node is one member of a cluster.
 type Node struct {
 	cfg      config.Config
 	log      *slog.Logger
 	name     string
-	id       string // ring id
+	id       string // ring ID
 	geometry chunk.Geometry
 
-	disks   *disk.Set // nil without a cache directory
-	arena   *mem.Arena
-	buffers *kernel.Buffers // of all mounts
-	plans   *nextfile.Budget
-	origins *origin.Pool
-	auth    *auth.Authorizer
-	objects *objects.Service
-	names   *meta.Cache
-	cache   *cache.Cache
-	tars    *tarindex.Cache
-	cluster *network
-	mounts  *mount.Manager
-	admin   *admin.Sources
+	disks    *disk.Set
+	arena    *mem.Arena
+	buffers  *kernel.Buffers // shared by all mounts
+	plans    *nextfile.Budget
+	origins  *origin.Pool
+	auth     *auth.Authorizer
+	objects  *objects.Service
+	metadata *meta.Cache
+	cache    *cache.Cache
+	tars     *tarindex.Cache
+	cluster  *network
+	mounts   *mount.Manager
+	admin    *admin.Sources
 
 	controlPlane
 
-	left    chan struct{} // closed when the node was drained and is to end
-	leaving sync.Once
+	drained   chan struct{} // closed after a successful drain
+	drainOnce sync.Once
 
 	requests *requests
 
@@ -98,7 +93,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	n := &Node{cfg: cfg, log: log, geometry: cfg.Geometry(), requests: newRequests(), left: make(chan struct{})}
+	n := &Node{cfg: cfg, log: log, geometry: cfg.Geometry(), requests: newRequests(), drained: make(chan struct{})}
 	n.httpRequests = newRequests()
 	defer func() {
 		if err != nil {
@@ -107,7 +102,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	}()
 	if n.name = cfg.Name; n.name == "" {
 		if n.name, err = os.Hostname(); err != nil {
-			return nil, fmt.Errorf("name of this node: %w: give --name", err)
+			return nil, fmt.Errorf("get host name: %w: set --name", err)
 		}
 	}
 	if n.disks, err = openDisks(cfg, &n.policy, log); err != nil {
@@ -115,10 +110,10 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	}
 	if n.id = n.disks.NodeID(); n.id == "" {
 		var random [8]byte
-		_, _ = rand.Read(random[:]) // never fails
+		_, _ = rand.Read(random[:]) // cannot fail
 		n.id = hex.EncodeToString(random[:])
 	}
-	if err := n.takeMemory(); err != nil {
+	if err := n.allocateMemory(); err != nil {
 		return nil, err
 	}
 	if err := n.openOrigins(); err != nil {
@@ -128,12 +123,12 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	if n.cluster, err = openNetwork(n); err != nil {
 		return nil, err
 	}
-	if err := n.joinLayers(); err != nil {
+	if err := n.openCaches(); err != nil {
 		return nil, err
 	}
 	n.mounts = mount.NewManager(mount.Config{
 		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper,
-		Joined: n.cluster.Joined(), Drained: n.left, Snapshots: n.objects.Snapshots, Logger: log,
+		Joined: n.cluster.Joined(), Drained: n.drained, Snapshots: n.objects.Snapshots, Logger: log,
 	})
 	if err := n.openAdmin(); err != nil {
 		return nil, err
@@ -141,19 +136,19 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	return n, nil
 }
 
-// joinLayers makes the read path and the names on top of disks, cluster and origins.
-func (n *Node) joinLayers() (err error) {
-	n.names, err = meta.New(meta.Config{
+// openCaches creates the metadata and data caches and the services that use them.
+func (n *Node) openCaches() (err error) {
+	n.metadata, err = meta.New(meta.Config{
 		Pinned: func(ctx context.Context, b objstore.Bucket) []*manifest.Reader { return n.manifests.Readers(ctx, b) },
 		Peers:  n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
 		Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
 	})
 	if err != nil {
-		return fmt.Errorf("names: %w", err)
+		return fmt.Errorf("metadata cache: %w", err)
 	}
 	n.tars = n.newTars()
 	n.cache, err = cache.New(cache.Config{
-		OnBlock:           n.tarArrived,
+		OnBlock:           n.observeTarBlock,
 		OnChanged:         func(obj chunk.Object) { n.objects.Overwritten(obj) },
 		Geometry:          n.geometry,
 		Disk:              diskTier(n.disks),
@@ -175,53 +170,57 @@ func (n *Node) joinLayers() (err error) {
 	return n.cluster.openServer(n)
 }
 
-// Run serves until ctx ends, and then ends what stands on others before what it
-// stands on: requests and mounts go away, but those that a keeper holds, the other members hear that this one
-// restarts, the keeper's mounts are left to it, streams under way finish, and the cache directories are marked clean. It
-// returns nil then, and the error of the part that failed otherwise.
+// Run serves until ctx is done, the node is drained or taken over, or a component fails. It returns
+// that component's error, if any, and closes the node.
+//
+// Shutdown has three stages, each with its own context: mounts, then the cluster, then the disks.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.Close()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	group, run := errgroup.WithContext(ctx)
-	rest := context.WithoutCancel(ctx)
-	forCluster, stopCluster := context.WithCancel(rest)
-	forDisks, stopDisks := context.WithCancel(rest)
+	group, mountCtx := errgroup.WithContext(ctx)
+	detached := context.WithoutCancel(ctx)
+	clusterCtx, stopCluster := context.WithCancel(detached)
+	diskCtx, stopDisks := context.WithCancel(detached)
 	group.Go(func() error {
 		defer stopCluster()
-		n.mounts.Resume(run)
-		<-run.Done()
+		n.mounts.Resume(mountCtx)
+		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()
 		return nil
 	})
 	group.Go(func() error {
 		defer stopDisks()
-		err := part(forCluster, "cluster", n.cluster.Run)
+		err := supervise(clusterCtx, "cluster", n.cluster.Run)
 		stop()
-		<-forCluster.Done()
+		<-clusterCtx.Done()
 		n.mounts.Close() // kept mounts serve reads until the node has left the cluster
 		return err
 	})
-	group.Go(func() error { return part(forDisks, "cache directories", n.disks.Run) })
-	for _, e := range n.endpoints {
-		group.Go(func() error { return part(forDisks, e.name, e.run) })
+	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
+	for name, f := range map[string]func(context.Context) error{
+		"tar indexes":    n.tars.Run,
+		"metadata cache": n.metadata.Run,
+		"control plane":  n.runControlPlane,
+		"console":        n.console.Run,
+		"console agent":  n.consoleAgent.Run,
+		"origin health":  n.origins.Run,
+	} {
+		group.Go(func() error { return supervise(clusterCtx, name, f) })
 	}
-	group.Go(func() error { return part(forCluster, "indexes of tars", n.tars.Run) })
-	group.Go(func() error { return part(forCluster, "metadata cache", n.names.Run) })
+	for _, e := range n.endpoints {
+		group.Go(func() error { return supervise(diskCtx, e.name, e.run) })
+	}
 	group.Go(func() error {
-		n.mounts.WatchKeeper(forDisks, stop)
+		n.mounts.WatchKeeper(diskCtx, stop)
 		return nil
 	})
-	group.Go(func() error { return part(forCluster, "control plane", n.runControlPlane) })
-	group.Go(func() error { return part(forCluster, "console", n.console.Run) })
-	group.Go(func() error { return part(forCluster, "console agent", n.consoleAgent.Run) })
-	group.Go(func() error { return part(forCluster, "origin health", n.origins.Run) })
 	group.Go(func() error {
 		select {
-		case <-n.left: // drained
+		case <-n.drained:
 			stop()
-		case <-run.Done():
+		case <-mountCtx.Done():
 		}
 		return nil
 	})
@@ -235,11 +234,11 @@ func (n *Node) Run(ctx context.Context) error {
 	return nil
 }
 
-// part runs a part of the node, which is to end with ctx and not before.
-func part(ctx context.Context, name string, run func(context.Context) error) error {
+// supervise runs a component and treats a return before ctx is done as a failure.
+func supervise(ctx context.Context, name string, run func(context.Context) error) error {
 	err := run(ctx)
 	if err == nil && ctx.Err() == nil {
-		err = errors.New("ended by itself")
+		err = errors.New("stopped unexpectedly")
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -247,8 +246,7 @@ func part(ctx context.Context, name string, run func(context.Context) error) err
 	return nil
 }
 
-// Close gives back what New took. Run does it in the end; it may be called again, but
-// not beside Run.
+// Close releases the node's resources. It is idempotent, but must not be called during Run.
 func (n *Node) Close() { n.closing.Do(n.close) }
 
 func (n *Node) close() {
@@ -269,8 +267,8 @@ func (n *Node) close() {
 	if n.cache != nil {
 		n.cache.Close()
 	}
-	if n.names != nil {
-		n.names.Close()
+	if n.metadata != nil {
+		n.metadata.Close()
 	}
 	if n.origins != nil {
 		n.origins.Close()
@@ -285,8 +283,8 @@ func (n *Node) close() {
 	if n.arena != nil {
 		err = errors.Join(err, n.arena.Close())
 	}
-	if err != nil { // somebody holds a buffer that we have waited for: a fault of ours
-		n.log.Error("memory stays behind", "error", err)
+	if err != nil {
+		n.log.Error("buffers leaked at shutdown", "error", err)
 	}
 }
 

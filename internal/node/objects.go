@@ -32,10 +32,10 @@ func (n *Node) openOrigins() (err error) {
 
 func (n *Node) newObjects() *objects.Service {
 	return &objects.Service{
-		Config: n.cfg, Auth: n.auth, Origins: n.origins, Metadata: n.names, Cache: n.cache,
+		Config: n.cfg, Auth: n.auth, Origins: n.origins, Metadata: n.metadata, Cache: n.cache,
 		Exempt:          n.policy.Registry.Exempt,
 		InvalidatePeers: n.invalidator.InvalidatePeers,
-		Snapshots:       snapshot.NewService(n.cache, n.names), Tars: n.tars, Logger: n.log,
+		Snapshots:       snapshot.NewService(n.cache, n.metadata), Tars: n.tars, Logger: n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
 			return n.requests.do(ctx, func(ctx context.Context) error {
 				return n.mounts.Invalidate(ctx, b, prefix)
@@ -48,7 +48,7 @@ func (n *Node) newObjects() *objects.Service {
 func (n *Node) Refresh(ctx context.Context, uri string) (count int, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		if count, err = n.objects.Refresh(ctx, uri); err != nil {
-			return n.named(oneLine(err))
+			return n.withNames(oneLine(err))
 		}
 		return nil
 	})
@@ -57,7 +57,7 @@ func (n *Node) Refresh(ctx context.Context, uri string) (count int, err error) {
 
 // List implements [control.Node].
 func (n *Node) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
-	return n.requests.do(ctx, func(ctx context.Context) error { return n.named(n.objects.List(ctx, req, yield)) })
+	return n.requests.do(ctx, func(ctx context.Context) error { return n.withNames(n.objects.List(ctx, req, yield)) })
 }
 
 // Read implements [control.Node].

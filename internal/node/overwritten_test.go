@@ -13,7 +13,7 @@ import (
 
 // SEMANTICS F5: After a read fails with ESTALE, the next open on that node resolves the current
 // version in every consistency mode. The cluster queries the origin once for it.
-func TestOverwrittenIsOpenedAgain(t *testing.T) {
+func TestReopenAfterOverwrite(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	old, now := randomBytes(24<<20, 1), randomBytes(24<<20, 2)
@@ -52,7 +52,7 @@ func TestOverwrittenIsOpenedAgain(t *testing.T) {
 			t.Errorf("node %d: %v", i, err)
 		}
 		if _, err := openFile(filepath.Join(dir, "deleted")); !errors.Is(err, unix.ENOENT) {
-			t.Errorf("node %d: what was deleted: %v", i, err)
+			t.Errorf("node %d: open of a deleted object: %v", i, err)
 		}
 		var got bytes.Buffer
 		err := nodes[i].Read(t.Context(), control.ReadRequest{URI: "s3://data/d/k"}, func(control.Entry) error { return nil },
@@ -62,6 +62,6 @@ func TestOverwrittenIsOpenedAgain(t *testing.T) {
 		}
 	}
 	if got := o.Counter.Heads.Load() - heads; got > 4 {
-		t.Errorf("%d questions about two names", got)
+		t.Errorf("%d HEAD requests for two objects, want at most 4", got)
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/shardwell/shardwell/peer/member"
 )
 
-// A build that speaks another protocol of peers is refused by name and number, once on each side, and neither
-// is a member of the other's cluster.
-func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
+// Nodes with incompatible protocols refuse each other, and each logs both versions once.
+func TestIncompatibleProtocolIsRefused(t *testing.T) {
 	for what, version := range map[string]uint8{"before": peer.ProtocolMin - 1, "after": peer.ProtocolMax + 1} {
 		t.Run(what, func(t *testing.T) {
 			n := start(t, testConfig(t, "http://127.0.0.1:1"))
@@ -48,7 +47,7 @@ func TestBuildsOfOtherProtocolsAreRefused(t *testing.T) {
 				say string
 			}{"the node": {n.log, theirs}, "the other build": {log, ours}} {
 				if got := c.log.String(); strings.Count(got, "member rejected") != 1 || strings.Count(got, c.say) != 1 {
-					t.Errorf("%s does not say %q once:\n%s", who, c.say, got)
+					t.Errorf("%s did not log %q exactly once:\n%s", who, c.say, got)
 				}
 			}
 			if st, err := n.Status(t.Context()); err != nil || len(st.Members) != 1 || st.Refused[0].Name != "other-build" || st.Refused[0].Reason != theirs {

@@ -7,19 +7,18 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 )
 
-// ErrStopping says that the node ends and takes no requests any more.
-var ErrStopping error = told{"the node is stopping", control.ErrNoNode}
+// ErrStopping indicates that the node is shutting down. It matches [control.ErrNoNode].
+var ErrStopping error = rewordedError{"the node is stopping", control.ErrNoNode}
 
-// requests are the calls from outside that a node is answering: of the control
-// socket, of peers, of those who collect metrics, and what these set going. They
-// use all that the node has, so none begins or goes on once it gives that back.
+// requests tracks in-flight calls, so that shutdown can cancel and await them before it closes the
+// components that they use.
 type requests struct {
-	ctx    context.Context // ends with close
+	ctx    context.Context // canceled by close
 	cancel context.CancelCauseFunc
 
 	mu     sync.Mutex
 	closed bool
-	group  sync.WaitGroup // grows under mu only, and not once closed
+	group  sync.WaitGroup // incremented under mu, and only before close
 }
 
 func newRequests() *requests {
@@ -28,7 +27,7 @@ func newRequests() *requests {
 	return r
 }
 
-// close ends the context of all requests and waits for them. It may be called again.
+// close cancels all requests and waits for them. It is idempotent.
 func (r *requests) close() {
 	r.mu.Lock()
 	r.closed = true
@@ -37,7 +36,7 @@ func (r *requests) close() {
 	r.group.Wait()
 }
 
-// enter counts one request more, unless the node is stopping.
+// enter registers a request. It returns false after close.
 func (r *requests) enter() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -48,8 +47,7 @@ func (r *requests) enter() bool {
 	return true
 }
 
-// do runs f with a context that ends with ctx and when the node stops. The
-// error is [ErrStopping] in the latter case.
+// do runs f with a context that close also cancels, in which case the error is [ErrStopping].
 func (r *requests) do(ctx context.Context, f func(context.Context) error) error {
 	if !r.enter() {
 		if err := ctx.Err(); err != nil {

@@ -190,7 +190,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 	}
 	req.Credentials = control.Credentials{}
 	_, err = w.nodes[0].Mount(t.Context(), req)
-	oneGoodLine(t, err, "different credential source")
+	wantErrorLine(t, err, "different credential source")
 	for _, c := range []struct {
 		given   control.Credentials
 		options map[string]string
@@ -202,7 +202,7 @@ func TestCredentialsAreReplaced(t *testing.T) {
 		{keysOf("two"), map[string]string{"anonymous": "false", "profile": "p"}, "its options name others"},
 	} {
 		_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: c.given, Options: c.options})
-		oneGoodLine(t, err, c.want)
+		wantErrorLine(t, err, c.want)
 	}
 }
 

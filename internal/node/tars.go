@@ -9,18 +9,18 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// tarsName is the directory in the first cache directory that holds indexes of tars.
+// tarsName is the subdirectory of the first cache directory that stores tar indexes.
 const tarsName = "tars"
 
-// What indexes of tars may take of the first cache directory: far more than those of all
-// the tars that fit it, which take some ten bytes for each of their members.
+// Tar indexes may use 1/tarsShare of that directory, within these bounds. An index needs only tens
+// of bytes per member.
 const (
 	tarsShare    = 256
 	minTarsBytes = 4 << 20
 	maxTarsBytes = 4 << 30
 )
 
-// newTars makes the library of what this node knows of tars.
+// newTars creates the tar index cache.
 func (n *Node) newTars() *tarindex.Cache {
 	cfg := tarindex.Config{
 		Open: func(obj chunk.Object) (tarindex.Source, error) {
@@ -41,7 +41,7 @@ func (n *Node) newTars() *tarindex.Cache {
 	return tarindex.NewCache(cfg)
 }
 
-// tarArrived lets the index of a tar grow with each of its blocks that comes.
-func (n *Node) tarArrived(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
+// observeTarBlock passes a fetched block to the streaming tar indexer.
+func (n *Node) observeTarBlock(obj chunk.Object, id chunk.ObjectID, b chunk.Block) {
 	n.tars.Observe(obj, id, int64(b.Index)*n.geometry.BlockBytes, b.Data)
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// shard is a tar of members that were made up.
+// shard returns a tar archive with random members.
 func shard(t *testing.T, count, size int) (data []byte, names []string, bodies map[string][]byte) {
 	t.Helper()
 	var b bytes.Buffer
@@ -48,7 +48,7 @@ func writeOut(w *tar.Writer, p []byte) error {
 	return err
 }
 
-// blocksOf adds the blocks in which the bytes [off, off+n) lie.
+// blocksOf adds to set the blocks that overlap [off, off+n).
 func blocksOf(set map[int64]bool, off, n, block int64) {
 	for b := off / block; b <= (off+n-1)/block; b++ {
 		set[b] = true
@@ -79,7 +79,7 @@ func withTarView(_ int, cfg *config.Config) { cfg.TarView = true }
 
 // SEMANTICS M4: Reading a member fetches only the blocks that contain it. The cluster indexes each
 // archive once, from its headers or during a sequential read, and the index survives restarts.
-func TestTarMembersCostTheirBlocks(t *testing.T) {
+func TestTarMemberReadsFetchOnlyTheirBlocks(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	data, names, bodies := shard(t, 30, 700<<10)
@@ -127,11 +127,11 @@ func TestTarMembersCostTheirBlocks(t *testing.T) {
 		}
 		blocksOf(want, places[name], int64(len(bodies[name])), block)
 		if got := o.Counter.Bytes.Load(); got != bytesOf() {
-			t.Errorf("member %s: the origin gave %d bytes by now, its blocks are %d", name, got, bytesOf())
+			t.Errorf("member %s: the origin sent %d bytes by now, its blocks are %d", name, got, bytesOf())
 		}
 	}
 	before := o.Counter.Bytes.Load()
-	for i, n := range nodes { // each knows it after a restart, without the others
+	for i, n := range nodes { // each node persists the index
 		if err := n.stop(); err != nil {
 			t.Fatal(err)
 		}
@@ -147,12 +147,12 @@ func TestTarMembersCostTheirBlocks(t *testing.T) {
 		}
 	}
 	if got := o.Counter.Bytes.Load(); got != before {
-		t.Errorf("after the restart the origin gave %d bytes", got-before)
+		t.Errorf("after the restart the origin sent %d bytes", got-before)
 	}
 }
 
-// A tar that is read needs no byte beyond that for its index, also where nothing is kept.
-func TestTarIndexComesWithTheTar(t *testing.T) {
+// A sequential read builds the index without extra origin reads, even without a disk cache.
+func TestSequentialReadBuildsTarIndex(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	for _, policy := range []string{"epoch", "none"} {
@@ -168,13 +168,12 @@ func TestTarIndexComesWithTheTar(t *testing.T) {
 			t.Errorf("%s: %d members, want %d", policy, len(got), len(names))
 		}
 		if got := o.Counter.Bytes.Load(); got != int64(len(data)) || n.tars.Stats().Scanned.Load() != 0 {
-			t.Errorf("%s: the origin gave %d bytes of %d, %d scans", policy, got, len(data), n.tars.Stats().Scanned.Load())
+			t.Errorf("%s: the origin sent %d bytes of %d, %d scans", policy, got, len(data), n.tars.Stats().Scanned.Load())
 		}
 	}
 }
 
-// A tar that has an owner for each chunk comes whole only to who reads it: the index that grows there is given to
-// the owner of its first chunk, and no header is read for it by anybody.
+// The reader of a striped archive publishes its index to the owner of the first chunk.
 func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -196,7 +195,7 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	var lacking []string
 	for i := range count {
 		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: fmt.Sprintf("%d.tar", i)}
-		info, _, err := nodes[0].names.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Hour}, obj.Key)
+		info, _, err := nodes[0].metadata.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Hour}, obj.Key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -226,12 +225,11 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 		asked, scanned = asked+n.tars.Stats().Fetched.Load(), scanned+n.tars.Stats().Scanned.Load()
 	}
 	if asked != int64(len(lacking)) || scanned != 0 || o.Counter.Bytes.Load() != before || before != count*int64(len(data)) {
-		t.Errorf("%d asked, %d lacked it, %d scans; the origin gave %d bytes, then %d more", asked, len(lacking), scanned, before, o.Counter.Bytes.Load()-before)
+		t.Errorf("%d index fetches, want %d, %d scans; the origin sent %d bytes, then %d more", asked, len(lacking), scanned, before, o.Counter.Bytes.Load()-before)
 	}
 }
 
-// The owner of a tenant's tar cannot read it: the index that the first tenant's node makes is given to it, and who may read the
-// tar has it from there. Who may not has nothing.
+// Tenants share an index, but only if they may read the archive.
 func TestTarIndexOfATenantIsShared(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -261,7 +259,7 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 		})
 	}
 	if made, given := scans(); made != 1 || given > 1 {
-		t.Errorf("the index was made %d times, and given %d times", made, given)
+		t.Errorf("the index was built %d times and published %d times", made, given)
 	}
 	dir := w.mount(t, 1, "bob", "s3://data/a")
 	if err := readAll(dir, map[string][]byte{path.Join(".tar/x.tar", names[3]): bodies[names[3]]}); err != nil {
@@ -269,16 +267,16 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 	}
 	dir = w.mount(t, 2, "mallory", "s3://data/a")
 	if got, err := namesIn(filepath.Join(dir, ".tar/x.tar")); err == nil {
-		t.Errorf("who may not read the tar sees %q", got)
+		t.Errorf("unauthorized tenant listed %q", got)
 	}
 }
 
-// ownsTar reports whether a node owns the first chunk of a tar.
+// ownsTar reports whether a node owns the first chunk of an archive.
 func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 	t.Helper()
 	var etag string
 	for _, m := range w.nodes[node].mounts.All() {
-		info, _, err := m.Principal.Metadata(w.nodes[node].names).Head(t.Context(), objstore.Query{Bucket: m.Bucket, MaxAge: time.Hour}, key)
+		info, _, err := m.Principal.Metadata(w.nodes[node].metadata).Head(t.Context(), objstore.Query{Bucket: m.Bucket, MaxAge: time.Hour}, key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -289,7 +287,7 @@ func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
 	return w.nodes[node].policy.Owns(obj, obj.ID(), 0)
 }
 
-// members lists a tar as `shardwell ls` does.
+// members lists an archive like "shardwell ls".
 func members(t *testing.T, uri string, list func(control.ListRequest, func(control.Entry) error) error) (names []string, err error) {
 	t.Helper()
 	err = list(control.ListRequest{URI: uri, Members: true}, func(e control.Entry) error {
@@ -321,7 +319,7 @@ func TestListMembers(t *testing.T) {
 		}
 		for _, uri := range []string{"s3://data/d/x.tar.gz", "s3://data/gz.tar"} {
 			_, err := members(t, uri, list)
-			oneGoodLine(t, err, uri, "gzip", "compressed")
+			wantErrorLine(t, err, uri, "gzip", "compressed")
 			if !errors.Is(err, tarindex.ErrCompressed) {
 				t.Errorf("%s: %s: %v", name, uri, err)
 			}
@@ -337,7 +335,6 @@ func TestListMembers(t *testing.T) {
 	}
 }
 
-// A directory is listed without a node too, and a tar in it.
 func TestListMembersOfADirectory(t *testing.T) {
 	t.Parallel()
 	data, names, _ := shard(t, 3, 100)
@@ -353,7 +350,7 @@ func TestListMembersOfADirectory(t *testing.T) {
 	}
 }
 
-// listers are the two ways to list.
+// listers returns functions that list through n and directly from the origin.
 func listers(t *testing.T, n *running) map[string]func(control.ListRequest, func(control.Entry) error) error {
 	return map[string]func(control.ListRequest, func(control.Entry) error) error{
 		"node": func(r control.ListRequest, yield func(control.Entry) error) error {

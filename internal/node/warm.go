@@ -23,7 +23,7 @@ func (n *Node) doWarm(ctx context.Context, options map[string]string, f func(con
 				Do: "remove it, or use a node that has it (--control-socket)"}
 		}
 	}
-	return n.doJoined(ctx, func(ctx context.Context) error { return n.named(f(ctx)) })
+	return n.doJoined(ctx, func(ctx context.Context) error { return n.withNames(f(ctx)) })
 }
 
 // StartWarm implements [control.Warmer].

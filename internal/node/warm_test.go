@@ -116,7 +116,7 @@ func TestWarmRefusesOtherOriginOptions(t *testing.T) {
 	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
 	for key, value := range map[string]string{"endpoint": "http://other", "profile": "p", "requesterPays": "true"} {
 		_, _, err := n.StartWarm(t.Context(), control.WarmRequest{Spec: warm.Spec{Sources: wholeBucket}, Options: map[string]string{key: value}})
-		oneGoodLine(t, err, key)
+		wantErrorLine(t, err, key)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestDrain(t *testing.T) {
 			if owned == 0 || last != (control.DrainProgress{DoneBytes: owned, TotalBytes: owned}) {
 				t.Errorf("progress = %+v, want %d bytes moved", last, owned)
 			}
-			agree(t, nodes[0], nodes[2])
+			awaitMembers(t, nodes[0], nodes[2])
 			nodes[0].getAll(t, files)
 			if got := o.Counter.Bytes.Load(); got != sizeOf(files) {
 				t.Errorf("origin sent %d bytes, want %d", got, sizeOf(files))

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
-// nodes returns members of these numbers; a negative one owns nothing.
+// nodes returns members with the given numbers. A negative number yields a non-owner.
 func nodes(numbers ...int) (all []member.Member) {
 	for _, n := range numbers {
 		m := member.Member{State: member.Alive, Weight: 1}
@@ -35,7 +35,7 @@ func tableOf(t *testing.T, all []member.Member) *ring.Table {
 	return p.history.Current()
 }
 
-// keys are spread over the ring.
+// keys returns keys spread over the ring.
 func keys() (all []ring.Key) {
 	for i := range 500 {
 		all = append(all, ring.KeyOfName(fmt.Sprint(i)))
@@ -43,13 +43,12 @@ func keys() (all []ring.Key) {
 	return all
 }
 
-// A node that joins asks the owners of the time before it, however it gets to know them,
-// and does not ask longer than it must.
-func TestJoinerKnowsWhoOwnedBefore(t *testing.T) {
+// A joining node finds the previous owners in whatever order it discovers the members.
+func TestJoinerFindsPreviousOwners(t *testing.T) {
 	const self = 9
 	for name, c := range map[string]struct {
-		seen   [][]member.Member // by update, a second apart
-		before []member.Member   // whose owners it has to ask
+		seen   [][]member.Member // successive updates, one second apart
+		before []member.Member   // membership before the join
 	}{
 		"all at once":         {[][]member.Member{nodes(self), nodes(1, 2, 3, self)}, nodes(1, 2, 3)},
 		"in batches":          {[][]member.Member{nodes(self), nodes(1, self), nodes(1, 2, self), nodes(1, 2, 3, 4, self)}, nodes(1, 2, 3, 4)},
@@ -66,20 +65,20 @@ func TestJoinerKnowsWhoOwnedBefore(t *testing.T) {
 					if err := p.update(all); err != nil {
 						t.Fatal(err)
 					}
-					time.Sleep(time.Second) // past the time in which successors count
+					time.Sleep(time.Second) // exceeds the grace period
 				}
 				if got, want := p.history.Current().Fingerprint(), tableOf(t, c.seen[len(c.seen)-1]).Fingerprint(); got != want {
-					t.Error("the table in use is not that of the members of now")
+					t.Error("current table does not match the membership")
 				}
 				before := tableOf(t, c.before)
 				for _, k := range keys() {
 					earlier := p.EarlierOwners(uint64(k), nil)
 					owner := before.Owner(k)
 					if owner == nil && len(earlier) > 0 {
-						t.Fatalf("asks %v, and nobody owned anything", earlier)
+						t.Fatalf("EarlierOwners = %v, want none", earlier)
 					}
 					if now := p.history.Current().Owner(k); owner != nil && now.ID == p.self && !slices.Contains(earlier, owner.ID) {
-						t.Fatalf("asks %v, and %s owned it", earlier, owner.ID)
+						t.Fatalf("EarlierOwners = %v, want %s included", earlier, owner.ID)
 					}
 				}
 			})
@@ -87,7 +86,7 @@ func TestJoinerKnowsWhoOwnedBefore(t *testing.T) {
 	}
 }
 
-// Who joins when this node was there for long had nothing before.
+// A node that joins after the join window is never a previous owner.
 func TestLateJoinersAreNew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlacement("node-1", chunk.DefaultGeometry(), 1<<30, time.Nanosecond)
@@ -99,15 +98,13 @@ func TestLateJoinersAreNew(t *testing.T) {
 		}
 		for _, k := range keys() {
 			if earlier := p.EarlierOwners(uint64(k), nil); slices.Contains(earlier, "node-3") {
-				t.Fatalf("asks %v", earlier)
+				t.Fatalf("EarlierOwners = %v, want node-3 excluded", earlier)
 			}
 		}
 	})
 }
 
-// What is owned chunk by chunk is kept by everybody who owns a chunk, what is owned whole by its
-// owner, or by the member that acts for one that restarts.
-func TestWhoKeepsAnObject(t *testing.T) {
+func TestOwnsPartOf(t *testing.T) {
 	g := chunk.DefaultGeometry()
 	const stripeThreshold = 2 * chunk.DefaultChunkBytes
 	all := nodes(1, 2, 3, 4, -5)
@@ -132,17 +129,17 @@ func TestWhoKeepsAnObject(t *testing.T) {
 					notFirst++
 				}
 				if got := p.OwnsPartOf(obj, obj.ID()); got != want {
-					t.Fatalf("%s keeps object %d of %d bytes: %v, want %v", m.ID, i, obj.Size, got, want)
+					t.Fatalf("%s: OwnsPartOf(object %d, %d bytes) = %v, want %v", m.ID, i, obj.Size, got, want)
 				}
 			}
 		}
 	}
 	if notFirst == 0 {
-		t.Error("nobody owned a later chunk only")
+		t.Error("no test case has a node that owns only later chunks")
 	}
 }
 
-// Weights are what users say times what there is room for.
+// A member's share is proportional to its weight times its capacity.
 func TestPlacementWeighsCapacities(t *testing.T) {
 	all := []member.Member{
 		{ID: "a", Weight: 1, CapacityBytes: 1 << 40},
@@ -165,12 +162,11 @@ func TestPlacementWeighsCapacities(t *testing.T) {
 		all[i].CapacityBytes = 0
 	}
 	if got := tableOf(t, all[:2]).OwnedShare("a"); math.Abs(got-0.5) > 0.01 {
-		t.Errorf("when nobody tells, one of two owns %.3f", got)
+		t.Errorf("without capacities, one of two nodes owns %.3f", got)
 	}
 }
 
-// For a while after a change of the members, those who may have acted for an absent
-// owner are asked as well; afterwards only owners of earlier tables.
+// Successors count as earlier owners only shortly after a membership change.
 func TestEarlierOwners(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const grace = time.Minute
@@ -194,22 +190,22 @@ func TestEarlierOwners(t *testing.T) {
 		update()
 		acting := p.Owners(key, nil)
 		if slices.Contains(acting, "m0") {
-			t.Fatalf("%v answer while m0 restarts", acting)
+			t.Fatalf("Owners = %v while m0 restarts", acting)
 		}
 		all[0].State = member.Alive
 		update()
 		if got := p.EarlierOwners(key, nil); !slices.Contains(got, acting[0]) || slices.Contains(got, "m0") {
-			t.Errorf("after the restart %v are asked, want %s among them", got, acting[0])
+			t.Errorf("after the restart EarlierOwners = %v, want %s among them", got, acting[0])
 		}
 		got := p.EarlierOwners(key, []string{"first"})
 		if got[0] != "first" || len(got) != len(slices.Compact(slices.Sorted(slices.Values(got)))) {
-			t.Errorf("%v: not appended, or twice the same", got)
+			t.Errorf("%v: prefix lost or entries duplicated", got)
 		}
 		time.Sleep(2*grace + time.Second)
 		if got, want := p.EarlierOwners(key, nil), p.Ring.EarlierOwners(key, nil); !slices.Equal(got, want) {
-			t.Errorf("long after the restart %v are asked, want the owners of earlier tables: %v", got, want)
+			t.Errorf("long after the restart EarlierOwners = %v, want the owners of earlier tables: %v", got, want)
 		}
-		// A new member asks those that it took something from.
+		// After a join, the previous owner of each moved key is an earlier owner.
 		all = append(all, member.Member{ID: "new", Weight: 1})
 		before := make(map[uint64]string)
 		for k := uint64(0); k < 1<<60; k += 1 << 52 {
@@ -218,7 +214,7 @@ func TestEarlierOwners(t *testing.T) {
 		update()
 		for k, owner := range before {
 			if now := p.Owners(k, nil)[0]; now != owner && !slices.Contains(p.EarlierOwners(k, nil), owner) {
-				t.Errorf("%s took %x from %s and does not ask it", now, k, owner)
+				t.Errorf("%s took %x from %s but does not list it as an earlier owner", now, k, owner)
 			}
 		}
 	})
