@@ -53,8 +53,8 @@ func (c *Client) store(ctx context.Context, u config.URI) (objstore.Store, error
 	return c.pool.Open(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
 }
 
-// write calls f with a store that can modify the bucket.
-func (c *Client) write(bucket string, f func(*s3.Store) error) error {
+// withS3 calls f with a client for the operations that objstore.Store lacks.
+func (c *Client) withS3(bucket string, f func(*s3.Store) error) error {
 	cfg := auth.S3Config(c.cfg)
 	cfg.Bucket = bucket
 	store, err := s3.New(cfg)
@@ -158,7 +158,7 @@ func (c *Client) Delete(ctx context.Context, ref config.SnapshotRef, force bool)
 	if ref.URI.Dir != "" {
 		return os.Remove(ref.URI.Dir)
 	}
-	return c.write(ref.URI.Bucket, func(s *s3.Store) error { return s.Delete(ctx, ref.URI.Prefix) })
+	return c.withS3(ref.URI.Bucket, func(s *s3.Store) error { return s.Delete(ctx, ref.URI.Prefix) })
 }
 
 func asDir(prefix string) string {

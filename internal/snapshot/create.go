@@ -63,7 +63,7 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)
 	} else {
-		err = c.write(dest.Bucket, func(s *s3.Store) error { return s.Create(ctx, dest.Prefix, content) })
+		err = c.withS3(dest.Bucket, func(s *s3.Store) error { return s.Create(ctx, dest.Prefix, content) })
 	}
 	if errors.Is(err, os.ErrExist) {
 		err = fmt.Errorf("%s %w", dest, ErrExists)
@@ -105,6 +105,14 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		return c.pool.ListVersions(ctx, bucket, chunk.NodeIdentity, req)
 	}
 	_, err = s.list(ctx, objstore.ListRequest{Prefix: s.header.Prefixes[0], Limit: 1})
+	if err == nil {
+		err = c.withS3(bucket.Name, func(s *s3.Store) error {
+			if s.NeverVersioned(ctx) { // version IDs would only make readers need s3:GetObjectVersion
+				return errors.ErrUnsupported
+			}
+			return nil
+		})
+	}
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, objstore.ErrPermission) {
 		s.list, err = s.store.List, nil
 	}
