@@ -204,3 +204,8 @@ bench-frameworks: build ## Compare from_pretrained with downloading first (needs
 .PHONY: test-console
 test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
 	go test -count=1 -tags browser -run TestBrowser ./internal/console
+
+.PHONY: bench-metadata
+bench-metadata: bin/shardwell ## Measure small files, revalidation, tree walks and reads during an outage
+	./e2e/setup
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^metadata'

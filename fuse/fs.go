@@ -198,6 +198,24 @@ func (f *fileSystem) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.S
 	return gofuse.OK
 }
 
+func (f *fileSystem) TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool {
+	// A running prefetch must pass to a handle whose content is open, or it would be canceled.
+	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY || f.next.Active() || !f.ns.TryOpen(in.NodeId) {
+		return false
+	}
+	ext, err := f.ns.Extent(in.NodeId)
+	if err != nil {
+		return false
+	}
+	h := f.handles.tryOpen(&in.InHeader, ext)
+	if h != nil {
+		h.setReply(out)
+	}
+	return h != nil
+}
+
+func (f *fileSystem) TryRelease(in *gofuse.ReleaseIn) bool { return f.handles.tryRelease(in.Fh) }
+
 func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
 	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		return gofuse.EROFS

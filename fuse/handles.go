@@ -1,8 +1,6 @@
 package fuse
 
 import (
-	"context"
-	"os"
 	"sync"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
@@ -13,14 +11,29 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
+// maxSmallFileBytes is the size up to which the kernel's page cache is faster than
+// passthrough, which has to open and register the cache file on every open. Small
+// files are opened in the cache only when the kernel reads them.
+const maxSmallFileBytes = 256 << 10
+
 // A handle is an open file.
 type handle struct {
 	handover.Handle
-	file   File
-	size   int64
-	key    string
+	ext    namespace.Extent
 	thread uint32 // the opening thread, or 0 to exclude the file from next-file prediction
-	reads  *prefetch.Reader
+
+	mu    sync.Mutex // held while handleTable.load sets the fields below
+	file  File
+	reads *prefetch.Reader
+}
+
+func (h *handle) close() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.file != nil {
+		h.reads.Close()
+		h.file.Close()
+	}
 }
 
 func (h *handle) setReply(out *gofuse.OpenOut) {
@@ -85,25 +98,74 @@ func (t *handleTable) openedBy(in *gofuse.InHeader) *handle {
 	return t.byRequest[openKey{kernel.RequestID(in), in.NodeId}]
 }
 
-func (t *handleTable) newHandle(rec handover.Handle, ext namespace.Extent) (*handle, error) {
-	file, err := t.data.Open(ext.Object)
+func (t *handleTable) newHandle(in *gofuse.InHeader, ext namespace.Extent) *handle {
+	h := &handle{Handle: handover.Handle{FH: t.state.NextHandle(), NodeID: in.NodeId, Unique: kernel.RequestID(in)}, ext: ext}
+	if !ext.Member {
+		h.thread = in.Pid
+	}
+	return h
+}
+
+// load opens the content of h unless it is already open.
+func (t *handleTable) load(h *handle) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.file != nil {
+		return nil
+	}
+	file, err := t.data.Open(h.ext.Object)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if ext.Member {
-		file = newMember(file, ext.Off, ext.Size)
+	if h.ext.Member {
+		file = newMember(file, h.ext.Off, h.ext.Size)
 	}
-	return &handle{Handle: rec, file: file, size: ext.Size, key: ext.Name, reads: t.prefetch.Open(ext.Name, ext.Size, file)}, nil
+	h.file, h.reads = file, t.prefetch.Open(h.ext.Name, h.ext.Size, file)
+	return nil
+}
+
+// tryOpen creates a handle for a small file without blocking, or returns nil.
+func (t *handleTable) tryOpen(in *gofuse.InHeader, ext namespace.Extent) *handle {
+	if ext.Size > maxSmallFileBytes || !t.mu.TryLock() { // the holder may be waiting for a disk
+		return nil
+	}
+	defer t.mu.Unlock()
+	if t.inodes[in.NodeId].backing != 0 || t.byRequest[openKey{kernel.RequestID(in), in.NodeId}] != nil {
+		return nil
+	}
+	h := t.newHandle(in, ext)
+	if t.state.Put(h.Handle) != nil {
+		return nil
+	}
+	t.insert(h)
+	t.stats.Passthrough[PassthroughSmall].Add(1)
+	return h
+}
+
+// tryRelease releases a handle whose content was never opened, without blocking.
+func (t *handleTable) tryRelease(fh uint64) bool {
+	if !t.mu.TryLock() {
+		return false
+	}
+	defer t.mu.Unlock()
+	h := t.byFH[fh]
+	if h == nil || h.Backing != 0 || !h.mu.TryLock() {
+		return false
+	}
+	defer h.mu.Unlock()
+	if h.file != nil {
+		return false
+	}
+	t.remove(fh)
+	t.stats.OpenFiles.Add(-1)
+	return true
 }
 
 // open creates a handle for an OPEN request.
 func (t *handleTable) open(in *gofuse.InHeader, ext namespace.Extent) (*handle, error) {
-	h, err := t.newHandle(handover.Handle{FH: t.state.NextHandle(), NodeID: in.NodeId, Unique: kernel.RequestID(in)}, ext)
-	if err != nil {
+	h := t.newHandle(in, ext)
+	if err := t.load(h); err != nil {
 		return nil, err
-	}
-	if !ext.Member {
-		h.thread = in.Pid
 	}
 	if err := t.add(h); err != nil {
 		t.release(h.FH)
@@ -126,6 +188,9 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	if ino.backing == 0 && !t.conn.Features.Passthrough.Load() {
 		return PassthroughOff
 	}
+	if ino.backing == 0 && h.ext.Size <= maxSmallFileBytes {
+		return PassthroughSmall
+	}
 	h.Backing = ino.backing
 	file, ok := h.file.Backing()
 	switch {
@@ -141,7 +206,7 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	}
 	var err error
 	if h.Backing, err = t.conn.OpenBacking(file); err != nil {
-		t.errs.warn("kernel refused passthrough", "object", h.key, "error", err)
+		t.errs.warn("kernel refused passthrough", "object", h.ext.Name, "error", err)
 		return PassthroughRefused
 	}
 	t.state.BackingOpened(h.Backing)
@@ -161,18 +226,18 @@ func (t *handleTable) insert(h *handle) {
 
 // release closes a handle. It ignores unknown handles, since RELEASE may be resent.
 func (t *handleTable) release(fh uint64) {
+	t.mu.Lock()
 	h := t.remove(fh)
+	t.mu.Unlock()
 	if h == nil {
 		return
 	}
-	h.reads.Close()
-	h.file.Close()
+	h.close()
 	t.stats.OpenFiles.Add(-1)
 }
 
+// remove deletes and returns a handle, if it exists. t.mu must be held.
 func (t *handleTable) remove(fh uint64) *handle {
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	h := t.byFH[fh]
 	if h == nil {
 		return nil
@@ -194,7 +259,7 @@ func (t *handleTable) remove(fh uint64) *handle {
 	t.state.ClosingBacking(ino.backing)
 	t.state.Drop(fh)
 	if err := t.conn.CloseBacking(ino.backing); err != nil {
-		t.errs.warn("cannot unregister passthrough file", "object", h.key, "error", err)
+		t.errs.warn("cannot unregister passthrough file", "object", h.ext.Name, "error", err)
 	}
 	t.state.ClosingBacking(0)
 	t.stats.OpenBacking.Add(-1)
@@ -206,15 +271,13 @@ func (t *handleTable) restore(extent func(id uint64) (namespace.Extent, error)) 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, rec := range t.state.Handles() {
-		var h *handle
 		ext, err := extent(rec.NodeID)
+		h := &handle{Handle: rec, ext: ext}
 		if err == nil {
-			h, err = t.newHandle(rec, ext)
+			err = t.load(h) // retried by each read
 		}
 		if err != nil {
 			t.errs.warn("cannot reopen file after restart", "object", ext.Name, "error", err)
-			h = &handle{Handle: rec, file: failedFile{err}, size: ext.Size, key: ext.Name}
-			h.reads = t.prefetch.Open("", 0, h.file)
 		}
 		t.insert(h)
 	}
@@ -236,18 +299,7 @@ func (t *handleTable) closeAll() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, h := range t.byFH {
-		h.reads.Close()
-		h.file.Close()
+		h.close()
 	}
 	clear(t.byFH)
 }
-
-// A failedFile stands in for a file that could not be reopened.
-type failedFile struct{ err error }
-
-func (f failedFile) ReadAt(context.Context, []byte, int64) (int, error) { return 0, f.err }
-func (f failedFile) CancelPrefetch(int64, int64)                        {}
-func (f failedFile) Prefetch(int64, int64)                              {}
-func (f failedFile) Backing() (*os.File, bool)                          { return nil, false }
-func (f failedFile) CachedBytes() int64                                 { return 0 }
-func (f failedFile) Close()                                             {}

@@ -3,6 +3,7 @@ package fuse
 import (
 	"bytes"
 	"os"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -114,11 +115,11 @@ func TestPassthroughNeverMixes(t *testing.T) {
 func TestPassthroughOff(t *testing.T) {
 	o := newOrigin()
 	o.backing = t.TempDir()
-	o.put("f", []byte("x"))
+	o.put("f", []byte(large))
 	o.complete(t, "f")
 	m := mount(t, o, func(c *Config) { c.NoPassthrough = true })
-	if got := content(t, m.path("f")); got != "x" {
-		t.Error(got)
+	if got := content(t, m.path("f")); got != large {
+		t.Error("wrong content")
 	}
 	if got := passthroughs(m); got[PassthroughOff] != 1 {
 		t.Errorf("opens: %v", got)
@@ -132,7 +133,7 @@ func TestPassthroughRefused(t *testing.T) {
 	below.put("x", []byte("x"))
 	lower := mount(t, below, nil)
 	o := newOrigin()
-	o.put("f", []byte("hello"))
+	o.put("f", []byte(large))
 	o.backing, o.backingName = lower.dir, "x"
 	m := mount(t, o, nil)
 	<-m.Ready()
@@ -140,12 +141,34 @@ func TestPassthroughRefused(t *testing.T) {
 		skip(t, "the kernel has no passthrough")
 	}
 	for range 2 {
-		if got := content(t, m.path("f")); got != "hello" {
-			t.Error(got)
+		if got := content(t, m.path("f")); got != large {
+			t.Error("wrong content")
 		}
 		until(t, "nothing is open", func() bool { return m.Stats().OpenFiles.Load() == 0 })
 	}
 	if got := passthroughs(m); got[PassthroughRefused] != 2 {
 		t.Errorf("opens: %v", got)
 	}
+}
+
+// large is the content of a file that qualifies for passthrough.
+var large = strings.Repeat("x", maxSmallFileBytes+1)
+
+func TestSmallFileIsReadFromPageCache(t *testing.T) {
+	o := newOrigin()
+	o.backing = t.TempDir()
+	o.put("f", []byte("small"))
+	o.complete(t, "f")
+	m := mount(t, o, nil)
+	const opens = 100
+	for range opens {
+		if got := content(t, m.path("f")); got != "small" {
+			t.Fatalf("content = %q", got)
+		}
+	}
+	// The margin allows for page cache eviction.
+	if n := o.opens.Load(); n > opens/10 {
+		t.Errorf("%d opens caused %d opens in the cache", opens, n)
+	}
+	until(t, "all handles are released", func() bool { return len(m.cfg.State.Handles()) == 0 })
 }

@@ -14,17 +14,20 @@ import (
 // ReadData never returns a short read, which the kernel would treat as the end of the file.
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, gofuse.Status) {
 	h, off := f.handles.get(in.Fh), int64(in.Offset)
-	if h == nil || off < 0 {
+	if h == nil || h.ext.Name == "" || off < 0 {
 		return 0, gofuse.EBADF
 	}
-	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.size-off))
+	if err := f.handles.load(h); err != nil {
+		return 0, f.errs.report(readErrno(err), err, "read", h.ext.Name)
+	}
+	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.ext.Size-off))
 	if n == 0 {
 		return 0, gofuse.OK
 	}
 	f.observeRead(h, off, n)
 	data, err := readFull(ctx, h.file, off, int(n), alloc)
 	if err != nil {
-		return 0, f.errs.report(readErrno(err), err, "read", h.key)
+		return 0, f.errs.report(readErrno(err), err, "read", h.ext.Name)
 	}
 	h.reads.Inspect(off, data)
 	f.stats.ReadBytes.Add(n)
@@ -55,7 +58,7 @@ func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) 
 func (f *fileSystem) observeRead(h *handle, off, n int64) {
 	progress := h.reads.Read(off, n)
 	if progress.Consumed && h.thread != 0 {
-		f.next.Reading(f.pathOf(h.key), h.thread)
+		f.next.Reading(f.pathOf(h.ext.Name), h.thread)
 	}
 	if progress.Sequential {
 		f.stats.SequentialReads.Add(1)

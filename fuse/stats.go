@@ -18,10 +18,11 @@ const (
 	PassthroughRefused                             // the kernel rejected the cache file
 	PassthroughOff                                 // unsupported or disabled
 	PassthroughBroken                              // the registered cache file is no longer usable
+	PassthroughSmall                               // small files use the page cache instead
 	NumPassthroughResults
 )
 
-var passthroughNames = [NumPassthroughResults]string{"used", "incomplete", "cached_open", "refused", "off", "broken"}
+var passthroughNames = [NumPassthroughResults]string{"used", "incomplete", "cached_open", "refused", "off", "broken", "small"}
 
 func (r PassthroughResult) String() string { return passthroughNames[r] }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -16,12 +15,12 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Head implements objstore.Names: the owner of the key's directory answers. It
-// returns chunk.ErrNotHeld when this node is the one to ask the origin.
+// Head implements [objstore.Metadata] by querying the owner of the key. It returns
+// [chunk.ErrNotCached] if this node should query the origin itself.
 func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	var reply *peerpb.HeadReply
 	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
-	err := p.askNames(ctx, q, directory(key), func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
 			Bucket: bucketOut(q.Bucket), Key: []byte(key), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
@@ -37,12 +36,12 @@ func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstor
 	return info, age, err
 }
 
-// List implements objstore.Names: every page of a directory has one owner. It
-// returns chunk.ErrNotHeld when this node is the one to ask the origin.
+// List is like Head for one page. Each page has its own owner, so a large directory spreads over
+// the cluster.
 func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	var reply *peerpb.ListPageReply
 	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
-	err := p.askNames(ctx, q, directory(req.Prefix), func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
 			Bucket: bucketOut(q.Bucket), Prefix: []byte(req.Prefix), Delimiter: req.Delimiter, Token: []byte(req.Token),
@@ -59,23 +58,21 @@ func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListReq
 	return page, age, err
 }
 
-// directory returns the part of a key up to its last slash: what a listing of its
-// neighbours has as a prefix.
-func directory(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
+// metadataKey returns the name under which a metadata request is placed on the ring.
+func metadataKey(b objstore.Bucket, name string) string {
+	return b.Origin + "\x00" + b.Name + "\x00" + name
+}
 
-// nameKey is what is put on the ring for a directory of a bucket.
-func nameKey(b objstore.Bucket, dir string) string { return b.Origin + "\x00" + b.Name + "\x00" + dir }
-
-// call is one control call; a failure is the origin's, an error the peer's.
+// A call performs one RPC. A Failure comes from the origin, an error from the peer.
 type call func(context.Context, peerpb.PeerClient) (*peerpb.Failure, error)
 
-// askNames walks from the owner of a directory through its successors, like Fetch.
-func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do call) error {
+// callOwner tries the owner of name and then its successors.
+func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do call) error {
 	if q.Hops >= chunk.MaxHops {
 		return chunk.ErrNotCached
 	}
 	noRoute := false
-	for i, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(nameKey(q.Bucket, dir)), nil) {
+	for i, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(metadataKey(q.Bucket, name)), nil) {
 		if id == p.cfg.Self {
 			if p.originUnreachable(q.Bucket.Origin) {
 				continue
@@ -91,7 +88,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 		}
 		timeout := p.cfg.CallTimeout
 		if q.Hops > 0 {
-			timeout /= 2 // so that the peer which asked us is still there
+			timeout /= 2 // finish before the forwarding peer times out
 		}
 		err := p.monitoredCall(ctx, m, timeout, do)
 		p.report(ctx, id, err)
@@ -99,7 +96,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 			return err
 		}
 		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
-		p.cfg.Logger.Info("peer could not answer", "bucket", q.Bucket.Name, "directory", dir, "peer", id, "error", err)
+		p.cfg.Logger.Info("metadata request to peer failed", "bucket", q.Bucket.Name, "name", name, "peer", id, "error", err)
 	}
 	if noRoute && p.originDegraded(q.Bucket.Origin) {
 		return errOriginOutage
@@ -107,7 +104,7 @@ func (p *Peers) askNames(ctx context.Context, q objstore.Query, dir string, do c
 	return chunk.ErrNotCached
 }
 
-// call makes one control call to one member within its time.
+// call performs an RPC and converts a Failure to an error.
 func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do call) error {
 	return p.connect(parent, m, timeout, func(ctx context.Context, c *memberConn) error {
 		failure, err := do(ctx, c.client)
@@ -118,7 +115,7 @@ func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do
 	})
 }
 
-// connect calls do with the connection to a member, and translates what gRPC says.
+// connect calls do with a connection to m and translates gRPC errors.
 func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration, do func(context.Context, *memberConn) error) error {
 	ctx, cancel := context.WithTimeout(parent, timeout)
 	defer cancel()
@@ -137,9 +134,9 @@ func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration,
 	}
 	switch status.Code(err) {
 	case codes.Unauthenticated:
-		said := status.Convert(err).Message()
-		return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrMisdirected, Message: said}
-	case codes.DeadlineExceeded: // the origin may be what is slow
+		message := status.Convert(err).Message()
+		return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrMisdirected, Message: message}
+	case codes.DeadlineExceeded: // the cause may be a slow origin
 		return fmt.Errorf("call peer %s: %w", m.ID, transfer.ErrNoProgress)
 	case codes.Unavailable:
 		return fmt.Errorf("call peer %s: %w: %w", m.ID, transfer.ErrUnreachable, err)
@@ -163,10 +160,10 @@ func infoOut(i objstore.Info) *peerpb.Info {
 	return out
 }
 
-// infoIn refuses what no origin says.
+// infoIn decodes and validates object metadata.
 func infoIn(i *peerpb.Info) (objstore.Info, error) {
 	if i == nil || i.Size < 0 || i.Size > chunk.MaxObjectBytes || len(i.Key) > chunk.MaxKeyBytes || len(i.Etag) > chunk.MaxETagBytes {
-		return objstore.Info{}, fmt.Errorf("%w: description of an object", transfer.ErrMalformed)
+		return objstore.Info{}, fmt.Errorf("%w: invalid object metadata", transfer.ErrMalformed)
 	}
 	out := objstore.Info{Key: string(i.Key), Size: i.Size, ETag: string(i.Etag)}
 	if i.ModTimeUnixNano != 0 {

@@ -72,6 +72,10 @@ var groups = []struct {
 	{"unshaped", (*bench).unshaped},
 	{"once", (*bench).once},
 	{"names", (*bench).names},
+	{"metadataSmall", (*bench).smallFiles},
+	{"metadataTTL", (*bench).epochAfterTTL},
+	{"metadataWalk", (*bench).walk},
+	{"metadataOutage", (*bench).outage},
 	{"warmup", (*bench).warmup},
 	{"warmMillion", (*bench).warmMillion},
 	{"warmTiny", (*bench).warmTiny},
@@ -101,6 +105,10 @@ func main() {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
+		return
+	}
+	if len(os.Args) == 3 && os.Args[1] == cachedCommand {
+		fmt.Fprintln(os.Stderr, serveCached(os.Args[2]))
 		return
 	}
 	if len(os.Args) > 3 && os.Args[1] == withoutCommand {

@@ -40,6 +40,9 @@ type FileSystem interface {
 	gofuse.RawFileSystem
 	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
 	TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool)
+	// TryOpen and TryRelease are likewise tried before Open and Release.
+	TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool
+	TryRelease(in *gofuse.ReleaseIn) bool
 	// ReadData replaces Read. It calls alloc at most once, as late as possible,
 	// fills the returned buffer, and returns the number of bytes.
 	ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(n int) ([]byte, error)) (int, gofuse.Status)

@@ -75,7 +75,9 @@ func (c *Conn) Serve(ctx context.Context) error {
 				return nil
 			}
 		case unix.EAGAIN:
-			runtime.Gosched() // run new handlers before this thread blocks
+			if len(c.slots) > 0 {
+				runtime.Gosched() // run new handlers before this thread blocks
+			}
 			if stopped, err := c.waitReadable(); err != nil || stopped {
 				return err
 			}
@@ -131,6 +133,17 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	switch h.Opcode {
 	case opGetattr, opStatfs, opOpendir, opReleasedir:
 		errno = c.serveFixed(req)
+	case opOpen:
+		var out gofuse.OpenOut
+		if !c.cfg.FS.TryOpen(as[gofuse.OpenIn](req), &out) {
+			return false
+		}
+		c.replyFixed(h.Unique, 0, bytesOf(&out))
+	case opRelease:
+		if !c.cfg.FS.TryRelease(as[gofuse.ReleaseIn](req)) {
+			return false
+		}
+		c.replyStatus(h.Unique, 0)
 	case opLookup:
 		name := nameOf(req)
 		if name == pollProbeName {

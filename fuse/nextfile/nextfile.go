@@ -78,6 +78,8 @@ type Prefetcher struct {
 	events    chan event
 	submitted chan struct{} // signals a new plan
 	unsaved   chan struct{} // signals that plans need saving
+	planned   atomic.Bool   // a plan exists
+	fetching  atomic.Int64  // held files that are open
 
 	mu    sync.Mutex
 	plans map[planKey]*activePlan // guarded by mu
@@ -162,6 +164,10 @@ func (x *Prefetcher) Run(ctx context.Context) {
 // Opened reports that a file was opened. It does not block.
 func (x *Prefetcher) Opened(path string) { x.send(event{path: path}) }
 
+// Active reports whether there are plans or running prefetches. If not, the caller
+// may omit calls to Opened.
+func (x *Prefetcher) Active() bool { return x.planned.Load() || x.fetching.Load() > 0 }
+
 // Reading reports that a thread is reading a file sequentially. It does not block.
 func (x *Prefetcher) Reading(path string, thread uint32) { x.send(event{path, thread}) }
 
@@ -181,8 +187,9 @@ func ValidLabel(label string) bool {
 		!strings.ContainsFunc(label, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// wake makes run reconsider the plans.
+// wake makes run reconsider the plans. x.mu must be held.
 func (x *Prefetcher) wake() {
+	x.planned.Store(len(x.plans) > 0)
 	select {
 	case x.submitted <- struct{}{}:
 	default:
@@ -235,6 +242,7 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		x.release(o.path)
 		return
 	}
+	x.release(o.path) // Opened may have been omitted
 	key := sequenceKey{processOf(o.thread), patternOf(o.path)}
 	w := x.sequences[key]
 	if w == nil {
@@ -398,6 +406,7 @@ func (x *Prefetcher) fetch(ctx context.Context, w candidate, room int64, now tim
 		return &heldFile{}, nil
 	}
 	h := &heldFile{file: file, bytes: min(obj.Size, room)}
+	x.fetching.Add(1)
 	x.cfg.Started.Add(1)
 	if later, ok := file.(LaterPrefetcher); ok {
 		later.PrefetchLater(0, h.bytes)
@@ -410,6 +419,7 @@ func (x *Prefetcher) fetch(ctx context.Context, w candidate, room int64, now tim
 func (x *Prefetcher) release(name string) {
 	if h := x.held[name]; h != nil && h.file != nil {
 		h.file.Close()
+		x.fetching.Add(-1)
 	}
 	delete(x.held, name)
 }

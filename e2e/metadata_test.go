@@ -1,0 +1,64 @@
+package e2e_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/outage"
+)
+
+func TestPinnedDatasetSurvivesOutage(t *testing.T) {
+	failures, err := outage.Run(start(t, outage.Options()), bucket)
+	for name, errs := range failures {
+		if len(errs) > 0 {
+			t.Errorf("%s: %d errors, such as %v", name, len(errs), errs[0])
+		}
+	}
+	must(t, err)
+}
+
+// Without a pin, a node serves the metadata that it had cached before the restart.
+func TestCachedMetadataSurvivesRestart(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-timeout", "15s"}})
+	n, uri := c.Nodes[0], "s3://"+bucket+"/d/"
+	objects := put(t, c, "d/", 4, 300_000)
+	_, err := n.Command("warm", uri)
+	must(t, errors.Join(err, c.Origin.Vanish(), n.Stop(), n.Start()))
+	must(t, readAll(mount(t, c, uri), "d/", objects))
+	dest := t.TempDir()
+	_, err = n.Command("ls", uri)
+	must(t, err)
+	for key := range objects {
+		_, err = n.Command("get", "s3://"+bucket+"/"+key, filepath.Join(dest, filepath.Base(key)))
+		must(t, err)
+	}
+	must(t, readAll(map[int]string{0: dest}, "d/", objects))
+}
+
+func TestNestedMountSurvivesOverwriteAndRefresh(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	write := func(key, data string) {
+		_, err := c.Origin.PutBytes(t.Context(), bucket, key, []byte(data))
+		must(t, err)
+	}
+	write("d/out/keep", "x")
+	write("d/f", "old")
+	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/")
+	must(t, syscall.Mount("tmpfs", dir+"/d/out", "tmpfs", 0, ""))
+	defer func() { _ = syscall.Unmount(dir+"/d/out", syscall.MNT_DETACH) }()
+	must(t, os.WriteFile(dir+"/d/out/checkpoint", nil, 0o600))
+	_, err := os.Stat(dir + "/d/f")
+	must(t, err)
+	write("d/f", "newer")
+	if _, err := os.ReadFile(dir + "/d/f"); !errors.Is(err, syscall.ESTALE) {
+		t.Errorf("read of the overwritten version: %v, want ESTALE", err)
+	}
+	_, err = c.Nodes[0].Command("refresh", "s3://"+bucket+"/")
+	must(t, err)
+	_, err = os.Stat(dir + "/d/out/checkpoint")
+	must(t, err)
+}
