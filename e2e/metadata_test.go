@@ -26,14 +26,14 @@ func TestCachedMetadataSurvivesRestart(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-timeout", "15s"}})
 	n, uri := c.Nodes[0], "s3://"+bucket+"/d/"
 	objects := put(t, c, "d/", 4, 300_000)
-	_, err := n.Command("warm", uri)
+	_, err := n.Run("warm", uri)
 	must(t, errors.Join(err, c.Origin.Vanish(), n.Stop(), n.Start()))
 	must(t, readAll(mount(t, c, uri), "d/", objects))
 	dest := t.TempDir()
-	_, err = n.Command("ls", uri)
+	_, err = n.Run("ls", uri)
 	must(t, err)
 	for key := range objects {
-		_, err = n.Command("get", "s3://"+bucket+"/"+key, filepath.Join(dest, filepath.Base(key)))
+		_, err = n.Run("get", "s3://"+bucket+"/"+key, filepath.Join(dest, filepath.Base(key)))
 		must(t, err)
 	}
 	must(t, readAll(map[int]string{0: dest}, "d/", objects))
@@ -57,7 +57,7 @@ func TestNestedMountSurvivesOverwriteAndRefresh(t *testing.T) {
 	if _, err := os.ReadFile(dir + "/d/f"); !errors.Is(err, syscall.ESTALE) {
 		t.Errorf("read of the overwritten version: %v, want ESTALE", err)
 	}
-	_, err = c.Nodes[0].Command("refresh", "s3://"+bucket+"/")
+	_, err = c.Nodes[0].Run("refresh", "s3://"+bucket+"/")
 	must(t, err)
 	_, err = os.Stat(dir + "/d/out/checkpoint")
 	must(t, err)

@@ -17,14 +17,13 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// endless is an origin whose one directory has count names, made up page by page, so
-// that a measurement of memory sees the file system and not the test.
-type endless struct {
+// A generatedOrigin synthesizes listing pages, so that it adds nothing to memory measurements.
+type generatedOrigin struct {
 	*fakeOrigin
 	count int
 }
 
-func (o endless) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (o generatedOrigin) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	from := 0
 	if req.Token != "" {
 		if _, err := fmt.Sscan(req.Token, &from); err != nil {
@@ -57,20 +56,19 @@ func rssBytes(b *testing.B) float64 {
 	return kb * 1024
 }
 
-// BenchmarkMillionEntries lists a directory of a million names through the kernel and
-// measures what the process grew by: heap, mapped listing and all.
+// BenchmarkMillionEntries measures the time and resident memory needed to list a million names.
 func BenchmarkMillionEntries(b *testing.B) {
 	const count = 1_000_000
 	for b.Loop() {
 		o := newOrigin()
 		debug.FreeOSMemory()
 		before := rssBytes(b)
-		m := mount(b, o, func(c *Config) { c.Metadata = endless{o, count} })
+		m := mount(b, o, func(c *Config) { c.Metadata = generatedOrigin{o, count} })
 		fd, err := unix.Open(m.dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 		if err != nil {
 			b.Fatal(err)
 		}
-		began := time.Now()
+		start := time.Now()
 		var first, all time.Duration
 		buf := make([]byte, 256<<10)
 		for {
@@ -82,11 +80,11 @@ func BenchmarkMillionEntries(b *testing.B) {
 				break
 			}
 			if first == 0 {
-				first = time.Since(began)
+				first = time.Since(start)
 			}
 			_, _, _ = unix.ParseDirent(buf[:n], -1, nil)
 		}
-		all = time.Since(began)
+		all = time.Since(start)
 		_ = unix.Close(fd)
 		if n := m.Stats().Entries.Load(); n != count {
 			b.Fatalf("%d names", n)

@@ -13,20 +13,20 @@ import (
 	"github.com/shardwell/shardwell/objstore/dir"
 )
 
-// dirNames asks a directory origin.
-type dirNames struct{ *dir.Store }
+// dirMetadata adapts a directory origin to objstore.Metadata.
+type dirMetadata struct{ *dir.Store }
 
-func (d dirNames) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (d dirMetadata) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	info, err := d.Store.Head(ctx, key)
 	return info, 0, err
 }
 
-func (d dirNames) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (d dirMetadata) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	page, err := d.Store.List(ctx, req)
 	return page, 0, err
 }
 
-// An empty directory of a directory origin can be mounted; there is no bucket to tell of.
+// An empty directory of a directory origin can be mounted.
 func TestCheckDirectoryOrigin(t *testing.T) {
 	root := t.TempDir()
 	for _, d := range []string{"a/empty", "a/empty-2"} {
@@ -53,7 +53,7 @@ func TestCheckDirectoryOrigin(t *testing.T) {
 		"none/at/all": origin + "/none/at/all: no such directory",
 		"a/empty-1.f": origin + "/a/empty-1.f names an object, not a directory: mount its parent",
 	} {
-		s, err := New(Config{Bucket: objstore.Bucket{Origin: origin}, Prefix: prefix, Metadata: dirNames{store}, Data: newOrigin(),
+		s, err := New(Config{Bucket: objstore.Bucket{Origin: origin}, Prefix: prefix, Metadata: dirMetadata{store}, Data: newOrigin(),
 			StateDir: t.TempDir(), Buffers: buffers})
 		if err != nil {
 			t.Fatal(err)

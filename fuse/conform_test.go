@@ -34,7 +34,7 @@ func TestFSTest(t *testing.T) {
 	}
 }
 
-// keys that are awkward, and the names they must have; "" for those left out.
+// awkward maps unusual keys to their paths, or to "" if they are skipped.
 var awkward = map[string]string{
 	"a//b":                        "",
 	"/a":                          "",
@@ -46,8 +46,8 @@ var awkward = map[string]string{
 	"..." + "x":                   "...x",
 	strings.Repeat("n", 255):      strings.Repeat("n", 255),
 	strings.Repeat("n", 256):      "",
-	"not\xff\xfeutf8":             "not\xff\xfeutf8", // at an origin that takes it
-	"dir\xc3/of some":             "dir\xc3/of some", // as well
+	"not\xff\xfeutf8":             "not\xff\xfeutf8", // unless UTF8Keys is set
+	"dir\xc3/of some":             "dir\xc3/of some", // likewise
 	"ctl\x01\n\t":                 "ctl\x01\n\t",
 	`back\slash`:                  `back\slash`,
 	"caf\u00e9":                   "caf\u00e9",
@@ -74,7 +74,7 @@ var awkward = map[string]string{
 // no other name can, except `.tar` (M2).
 func TestAwkwardKeys(t *testing.T) {
 	o := newOrigin()
-	o.pageSize = 3 // `red` and `red/` come in different pages
+	o.pageSize = 3 // puts "red" and "red/" on different pages
 	for key := range awkward {
 		o.put(key, []byte("content of "+key))
 	}
@@ -175,7 +175,6 @@ func TestReadOnly(t *testing.T) {
 	}
 }
 
-// A mount that was made writable by mistake stays read-only.
 func TestReadOnlyAfterRemount(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))
@@ -195,7 +194,7 @@ func TestReadOnlyAfterRemount(t *testing.T) {
 	}
 }
 
-// dirents reads a directory with a buffer of n bytes; f is called for each entry.
+// dirents calls f for each entry of a directory, reading n bytes at a time.
 func dirents(fd, n int, f func(name string, off int64, ino uint64)) error {
 	buf := make([]byte, n)
 	for {
@@ -215,7 +214,7 @@ func dirents(fd, n int, f func(name string, off int64, ino uint64)) error {
 
 // SEMANTICS N5: All callers see a directory's entries in the same order. Reading a directory in
 // several calls neither skips nor repeats an entry.
-func TestSmallSteps(t *testing.T) {
+func TestReadDirOffsets(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 7
 	var want []string
@@ -253,7 +252,7 @@ func TestSmallSteps(t *testing.T) {
 	if !slices.Equal(got[:2], []string{".", ".."}) || !slices.Equal(got[2:], want) {
 		t.Errorf("got %q", got)
 	}
-	// Every cookie leads to the entry behind it.
+	// Seeking to an entry's offset yields the next entry.
 	for i := len(all) - 2; i >= 0; i -= 9 {
 		if _, err := unix.Seek(fd, all[i].off, 0); err != nil {
 			t.Fatal(err)
@@ -318,8 +317,8 @@ func TestXattrs(t *testing.T) {
 	}
 }
 
-// A fault on a mapped page is no system call: the runtime of the process that has it
-// cannot stop the world meanwhile. So another process maps the file.
+// The mapping is in a child process, because a page fault in this one would block garbage
+// collection and with it the server.
 func TestMmap(t *testing.T) {
 	o := newOrigin()
 	o.putSized("big", 9<<20+77)
@@ -331,7 +330,7 @@ func TestMmap(t *testing.T) {
 	}
 }
 
-// mapFile is the other process of TestMmap.
+// mapFile is the child process of TestMmap.
 func mapFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

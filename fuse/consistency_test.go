@@ -25,9 +25,6 @@ func content(t *testing.T, path string) string {
 	return string(b)
 }
 
-// An object that is overwritten under an open handle: the handle gets ESTALE, never
-// new bytes; a new open gets the new version.
-//
 // SEMANTICS B1: A file handle reads exactly one version of an object: the version that open
 // resolved.
 //
@@ -54,7 +51,7 @@ func TestOverwrittenWhileOpen(t *testing.T) {
 			defer f.Close()
 			o.put("d/f", []byte("newer and longer bytes"))
 			if c.TTL > 0 {
-				<-time.After(2 * tickOfSnapshots) // the promise is that old
+				<-time.After(2 * logTick) // let the entry expire
 			}
 			if got := content(t, m.path("d/f")); got != "newer and longer bytes" {
 				t.Errorf("a new open reads %q", got)
@@ -72,10 +69,9 @@ func TestOverwrittenWhileOpen(t *testing.T) {
 	}
 }
 
-const tickOfSnapshots = time.Second / 16
+const logTick = time.Second / 16
 
-// What was read before stays readable from the kernel's pages; only what is not
-// there gives ESTALE.
+// Pages in the kernel's cache stay readable; other reads return ESTALE.
 func TestDeletedWhileOpen(t *testing.T) {
 	o := newOrigin()
 	o.putSized("f", 4<<20)
@@ -91,10 +87,10 @@ func TestDeletedWhileOpen(t *testing.T) {
 	}
 	o.delete("f")
 	if _, err := f.ReadAt(p, 0); err != nil {
-		t.Errorf("what was read: %v", err)
+		t.Errorf("cached range: %v", err)
 	}
 	if _, err := f.ReadAt(p, 3<<20); !errors.Is(err, syscall.ESTALE) {
-		t.Errorf("what was not: %v", err)
+		t.Errorf("uncached range: %v", err)
 	}
 	if _, err := os.Open(m.path("f")); !errors.Is(err, syscall.ENOENT) {
 		t.Errorf("a new open: %v", err)
@@ -105,8 +101,8 @@ func TestDeletedWhileOpen(t *testing.T) {
 }
 
 // With namespace.ModeOpen a name that is gone is ENOENT, also where answers of up to a second ago
-// say otherwise: the look-up that follows a stale open takes those.
-func TestGoneBehindOldAnswers(t *testing.T) {
+// say otherwise: the lookup that follows a stale open takes those.
+func TestOpenModeSeesDeletion(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("f", []byte("x"))
 	old.put("f", []byte("x"))
@@ -127,7 +123,7 @@ func TestGoneBehindOldAnswers(t *testing.T) {
 
 // A name that is not there is asked for anew with namespace.ModeOpen: an open sees what was
 // written before it.
-func TestNewBehindOldAnswers(t *testing.T) {
+func TestOpenModeSeesCreation(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("d/other", nil)
 	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen })
@@ -144,8 +140,8 @@ func TestNewBehindOldAnswers(t *testing.T) {
 	}
 }
 
-// What was asked before a Forget and answered after it does not count as fresh.
-func TestForgetWhileAsking(t *testing.T) {
+// A response requested before Invalidate is not fresh.
+func TestInvalidateDuringLookup(t *testing.T) {
 	o := newOrigin()
 	o.put("f", []byte("one"))
 	var session atomic.Pointer[testMount]
@@ -155,7 +151,7 @@ func TestForgetWhileAsking(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	o.answered = func(string) { once() }
+	o.onHead = func(string) { once() }
 	m := mount(t, o, nil)
 	session.Store(m)
 	if _, err := os.Stat(m.path("f")); err != nil {
@@ -166,7 +162,6 @@ func TestForgetWhileAsking(t *testing.T) {
 	}
 }
 
-// A file that becomes a directory, and back.
 func TestFileBecomesDirectory(t *testing.T) {
 	o := newOrigin()
 	o.put("n", []byte("file"))
@@ -177,7 +172,7 @@ func TestFileBecomesDirectory(t *testing.T) {
 	o.delete("n")
 	o.put("n/x", []byte("below"))
 	if _, err := os.Open(m.path("n")); err != nil {
-		t.Errorf("open of what is a directory now: %v", err)
+		t.Errorf("open of the new directory: %v", err)
 	}
 	if got := content(t, m.path("n/x")); got != "below" {
 		t.Errorf("n/x: %q", got)
@@ -190,8 +185,6 @@ func TestFileBecomesDirectory(t *testing.T) {
 	}
 }
 
-// Within the TTL, listed names are opened and looked at without a request.
-//
 // SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
 // that long ago, except during an origin outage (O5).
 func TestNoRequestsWithinTTL(t *testing.T) {
@@ -224,7 +217,7 @@ func TestNoRequestsWithinTTL(t *testing.T) {
 	}
 	names(t, m.path("shards"))
 	if n := o.requests() - before; n != 0 {
-		t.Errorf("%d requests for opens, stats, names that are not there and a second listing", n)
+		t.Errorf("%d requests for opens, stats, missing names and a second listing", n)
 	}
 }
 
@@ -249,8 +242,7 @@ func TestImmutable(t *testing.T) {
 	}
 }
 
-// Names that no listing showed cost one HEAD and one LIST each, once, also when there
-// is none.
+// An unlisted name costs one HEAD and one LIST, whether or not it exists.
 func TestLookupUnlisted(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("x"))
@@ -268,7 +260,7 @@ func TestLookupUnlisted(t *testing.T) {
 	}
 }
 
-func TestForget(t *testing.T) {
+func TestInvalidate(t *testing.T) {
 	for _, way := range []string{"expire", "invalidate"} {
 		t.Run(way, func(t *testing.T) {
 			o := newOrigin()
@@ -311,7 +303,7 @@ func TestForget(t *testing.T) {
 	}
 }
 
-// A directory that changes between two listings shows each name once.
+// Each name appears once after a directory changes.
 func TestRelisting(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 10
@@ -332,7 +324,7 @@ func TestRelisting(t *testing.T) {
 			o.put(key+"new", []byte("x"))
 		}
 	}
-	<-time.After(2 * tickOfSnapshots)
+	<-time.After(2 * logTick)
 	got := names(t, m.path("d"))
 	if len(got) != 100 || got[0] != "001" || got[1] != "002" || got[2] != "002new" {
 		t.Errorf("%d names: %q", len(got), got)
@@ -373,14 +365,14 @@ func TestErrors(t *testing.T) {
 		{io.ErrUnexpectedEOF, syscall.EIO},
 		{fmt.Errorf("dial: %w", syscall.ECONNREFUSED), syscall.EIO},
 		{fmt.Errorf("head: %w", objstore.ErrNoBucket), syscall.ENOENT},
-		{fmt.Errorf("no answer of S3: %w", objstore.ErrInvalid), syscall.EIO},
+		{fmt.Errorf("malformed response: %w", objstore.ErrInvalid), syscall.EIO},
 	} {
 		set(c.err)
 		if _, err := os.Open(m.path("d/f")); !errors.Is(err, c.want) {
 			t.Errorf("open, %v: %v", c.err, err)
 		}
 		if _, err := os.Stat(m.path("other")); !errors.Is(err, c.want) {
-			t.Errorf("look-up, %v: %v", c.err, err)
+			t.Errorf("lookup, %v: %v", c.err, err)
 		}
 		m.Invalidate(t.Context(), "")
 		if _, err := os.ReadDir(m.dir); !errors.Is(err, c.want) {
@@ -393,7 +385,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A key that the origin refuses for its length is not there; that is no failure of the origin.
+// A key that the origin rejects for its length does not exist.
 func TestKeyTooLongForOrigin(t *testing.T) {
 	o := newOrigin()
 	deep := strings.Repeat(strings.Repeat("d", 250)+"/", 5)
@@ -410,7 +402,7 @@ func TestKeyTooLongForOrigin(t *testing.T) {
 	}
 }
 
-// Many callers of one directory share one listing.
+// Concurrent readers share one listing.
 func TestSharedListing(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 50
@@ -432,7 +424,7 @@ func TestSharedListing(t *testing.T) {
 	}
 }
 
-// What exists is counted, not what ever did: of a directory that vanishes, all below it goes.
+// Counts exclude deleted files and subtrees.
 func TestCountsFollowTheOrigin(t *testing.T) {
 	o := newOrigin()
 	for i := range 20 {

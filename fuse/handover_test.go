@@ -83,8 +83,7 @@ func (m *testMount) run() *testMount {
 	return m
 }
 
-// A session goes on under another one: open files, passed through or not, a directory
-// read half-way, a read that waits, node ids.
+// Open files, directory offsets, blocked reads and node IDs survive a handover.
 func TestHandOver(t *testing.T) {
 	o := newOrigin()
 	o.backing = t.TempDir()
@@ -123,7 +122,7 @@ func TestHandOver(t *testing.T) {
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		if b, err := os.ReadFile(m.path("stuck")); err != nil || len(b) != 1<<20 || b[4097] != pattern(4097) {
-			t.Errorf("the read that waits: %d bytes, %v", len(b), err)
+			t.Errorf("blocked read: %d bytes, %v", len(b), err)
 		}
 	})
 	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
@@ -141,9 +140,9 @@ func TestHandOver(t *testing.T) {
 	}
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
-		t.Errorf("directory read across: %d names, %d wanted", len(got), len(want))
+		t.Errorf("directory read across the handover: %d names, %d wanted", len(got), len(want))
 	}
-	again := open(t, m.path("d/passing")) // with the backing id that the first has
+	again := open(t, m.path("d/passing")) // reuses the backing ID
 	if n, err := again.ReadAt(p, 1<<20); n != 100 || err != nil {
 		t.Errorf("opened again: %d, %v", n, err)
 	}
@@ -163,12 +162,12 @@ func TestHandOver(t *testing.T) {
 		return next.Stats().OpenFiles.Load() == 0 && next.Stats().OpenBacking.Load() == 0
 	})
 	if left := next.cfg.State.Handles(); len(left) != 0 {
-		t.Errorf("handles stay recorded: %+v", left)
+		t.Errorf("leaked handles: %+v", left)
 	}
 }
 
-// A caller that waits across a hand-over is interrupted as before, also when the
-// predecessor had the kernel's only report.
+// A blocked caller can be interrupted after a handover, although the previous server consumed its
+// INTERRUPT.
 func TestHandOverOfWaitingCallers(t *testing.T) {
 	for _, n := range []syscall.Signal{unix.SIGINT, unix.SIGKILL} {
 		t.Run(n.String(), func(t *testing.T) {
@@ -176,16 +175,16 @@ func TestHandOverOfWaitingCallers(t *testing.T) {
 			m := mount(t, o, nil)
 			p := call(t, "stat", m.path("stuck-name"))
 			until(t, "the call waits", func() bool { return o.waiting.Load() > 0 })
-			everydaySignalsPass(t, m, p)
+			sendRoutineSignals(t, m, p)
 			m.successor(t)
 			until(t, "the call waits again", func() bool { return o.waiting.Load() > 0 })
 			p.signal(t, n)
-			p.ends(t, map[bool]string{true: "interrupted system call"}[n == unix.SIGINT], 5*time.Second)
+			p.wantResult(t, map[bool]string{true: "interrupted system call"}[n == unix.SIGINT], time.Minute)
 		})
 	}
 }
 
-// A successor with other options would not mean the same by the kernel's requests.
+// A session with incompatible options cannot resume a mount.
 func TestHandOverOtherOptions(t *testing.T) {
 	o := newOrigin()
 	o.put("f", []byte("x"))
@@ -203,9 +202,8 @@ func TestHandOverOtherOptions(t *testing.T) {
 	}
 }
 
-// A successor knows what names there are: who goes on with a directory, lists it again or opens what is in it waits
-// for no question, and while the origin is silent that goes on as it would have without a change of servers.
-func TestHandOverOfNames(t *testing.T) {
+// A resumed session serves known entries without origin requests, including during an outage.
+func TestHandOverKeepsMetadata(t *testing.T) {
 	o := newOrigin()
 	for i := range 300 {
 		o.put(fmt.Sprintf("many/%04d", i), []byte("x"))
@@ -236,11 +234,11 @@ func TestHandOverOfNames(t *testing.T) {
 		t.Error(got)
 	}
 	if pages, heads := next.Stats().ListPages.Load(), next.Stats().Heads.Load(); pages+heads != 0 {
-		t.Errorf("the successor asked for %d pages and %d names", pages, heads)
+		t.Errorf("resumed session sent %d LISTs and %d HEADs", pages, heads)
 	}
 
-	speak := o.hush()
-	defer speak()
+	endOutage := o.startOutage()
+	defer endOutage()
 	next.suspend(t)
 	last := resume(t, next.Session, func(c *Config) { c.Consistency.TTL = time.Nanosecond }).run()
 	for {
@@ -251,7 +249,7 @@ func TestHandOverOfNames(t *testing.T) {
 		count += k
 	}
 	if err != nil || count != len(want) {
-		t.Errorf("the directory read across: %d names, %v", count, err)
+		t.Errorf("the directory read across the handover: %d names, %v", count, err)
 	}
 	for name, data := range map[string]string{"byname": "y", "many/0100": "x"} {
 		var st unix.Stat_t

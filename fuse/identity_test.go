@@ -33,7 +33,7 @@ func nestMount(t *testing.T, dir string) (check func()) {
 	}
 }
 
-func (m *testMount) forget(t *testing.T, prefix string) {
+func (m *testMount) invalidate(t *testing.T, prefix string) {
 	t.Helper()
 	if err := m.Invalidate(t.Context(), prefix); err != nil {
 		t.Fatal(err)
@@ -42,7 +42,7 @@ func (m *testMount) forget(t *testing.T, prefix string) {
 
 // SEMANTICS F6: A directory keeps its identity for as long as it exists in the bucket: `refresh`,
 // overwritten objects and origin errors do not affect mounts or working directories inside it.
-func TestNestedMountSurvivesForget(t *testing.T) {
+func TestNestedMountSurvivesInvalidate(t *testing.T) {
 	for _, kernel := range []string{"current", "old"} {
 		t.Run(kernel, func(t *testing.T) {
 			o := newOrigin()
@@ -55,16 +55,16 @@ func TestNestedMountSurvivesForget(t *testing.T) {
 			t.Chdir(m.path("d"))
 			for _, prefix := range []string{"", "d", "d/", "d/f", "d/out/", "other/"} {
 				o.put("d/f", []byte(prefix))
-				m.forget(t, prefix)
+				m.invalidate(t, prefix)
 				check()
 				if _, err := unix.Getwd(); err != nil {
-					t.Errorf("getcwd after Forget(%q): %v", prefix, err)
+					t.Errorf("getcwd after Invalidate(%q): %v", prefix, err)
 				}
 				if !strings.HasPrefix("d/f", prefix) {
 					continue
 				}
 				if info, err := os.Stat(m.path("d/f")); err != nil || info.Size() != int64(len(prefix)) {
-					t.Errorf("stat after Forget(%q) = %v, %v", prefix, info, err)
+					t.Errorf("stat after Invalidate(%q) = %v, %v", prefix, info, err)
 				}
 			}
 		})
@@ -81,7 +81,7 @@ func TestNestedMountSurvivesOriginErrors(t *testing.T) {
 		content(t, m.path("d/f"))
 		for _, err := range []error{objstore.ErrPermission, objstore.ErrCredentials, objstore.ErrInvalid, objstore.ErrUnavailable} {
 			o.refuse(err)
-			m.forget(t, "")
+			m.invalidate(t, "")
 			check()
 			if _, got := os.ReadFile(m.path("d/f")); !errors.Is(got, toErrno(err)) {
 				t.Errorf("mode %d, origin error %q: read error = %v", mode, err, got)
@@ -90,22 +90,22 @@ func TestNestedMountSurvivesOriginErrors(t *testing.T) {
 	}
 }
 
-// A listing that predates both a directory and a Forget must not remove the directory.
-func TestNestedMountSurvivesOutdatedAnswer(t *testing.T) {
+// A listing that predates both a directory and a Invalidate must not remove the directory.
+func TestNestedMountSurvivesOutdatedResponse(t *testing.T) {
 	o := newOrigin()
 	o.put("out/", nil)
 	m := mount(t, o, nil)
 	check := nestMount(t, m.path("out"))
 	root := m.store.Root()
 	q := root.Generation()
-	m.forget(t, "")
+	m.invalidate(t, "")
 	if err := root.Remove("out", time.Now().Add(-time.Minute), q); err != nil {
 		t.Fatal(err)
 	}
 	check()
 }
 
-func TestForgetTouchesOnlyPrefix(t *testing.T) {
+func TestInvalidateAffectsOnlyPrefix(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", nil)
 	o.put("d2/f", nil)
@@ -113,7 +113,7 @@ func TestForgetTouchesOnlyPrefix(t *testing.T) {
 	content(t, m.path("d/f"))
 	content(t, m.path("d2/f"))
 	o.delete("d/f")
-	m.forget(t, "d/f")
+	m.invalidate(t, "d/f")
 	before := o.requests()
 	content(t, m.path("d2/f"))
 	if n := o.requests() - before; n != 0 {

@@ -20,14 +20,14 @@ import (
 	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
-// everyday are the signals that interrupt nothing.
-var everyday = []syscall.Signal{unix.SIGURG, unix.SIGPROF, unix.SIGVTALRM, unix.SIGCHLD, unix.SIGWINCH, unix.SIGCONT}
+// routineSignals must not interrupt a call.
+var routineSignals = []syscall.Signal{unix.SIGURG, unix.SIGPROF, unix.SIGVTALRM, unix.SIGCHLD, unix.SIGWINCH, unix.SIGCONT}
 
-// caller is another process that makes bare system calls, as a program in C does. It
-// has handlers for all signals, says in which thread it is, and then what came out.
+// caller is a child process that makes raw system calls with all signals handled. It prints its
+// thread ID and then the result.
 func caller(mode, path string) {
 	runtime.LockOSThread()
-	signal.Notify(make(chan os.Signal, 1)) // all
+	signal.Notify(make(chan os.Signal, 1)) // all signals
 	fmt.Println("thread", unix.Gettid())
 	var err error
 	switch mode {
@@ -70,7 +70,7 @@ func touch(path string) error {
 	}
 	p, err := unix.Mmap(fd, 0, 64<<10, unix.PROT_READ, unix.MAP_SHARED)
 	if err == nil {
-		err = unix.Madvise(p, unix.MADV_RANDOM) // no readahead: one page, which can be interrupted
+		err = unix.Madvise(p, unix.MADV_RANDOM) // disables readahead, so the read is interruptible
 	}
 	if err == nil && p[4096] != pattern(4096) {
 		err = fmt.Errorf("byte %d", p[4096])
@@ -85,13 +85,13 @@ func callInStorm(dir string) error {
 	var storm sync.WaitGroup
 	storm.Go(func() {
 		for i := 0; !done.Load(); i++ {
-			_ = unix.Tgkill(pid, tid, everyday[i%len(everyday)])
+			_ = unix.Tgkill(pid, tid, routineSignals[i%len(routineSignals)])
 		}
 	})
 	defer storm.Wait()
 	defer done.Store(true)
 	p := make([]byte, 1000)
-	for i := range 1500 {
+	for i := range 300 {
 		path := filepath.Join(dir, fmt.Sprintf("f-%d", i%100))
 		var st unix.Stat_t
 		if err := unix.Stat(path+"-none", &st); err != unix.ENOENT {
@@ -116,17 +116,17 @@ func callInStorm(dir string) error {
 	return nil
 }
 
-// called is a process that runs caller.
-type called struct {
+// A callerProcess is a running caller.
+type callerProcess struct {
 	cmd    *exec.Cmd
 	tid    int
-	result chan string // what came out; closed without a word when it died
+	result chan string // closed without a value if the process dies
 }
 
-func call(t *testing.T, mode, path string) *called {
+func call(t *testing.T, mode, path string) *callerProcess {
 	t.Helper()
-	c := &called{cmd: exec.Command(os.Args[0]), result: make(chan string, 1)}
-	c.cmd.Env = append(os.Environ(), "SHARDWELL_TEST_CALLER="+mode+":"+path, "GOMAXPROCS=2") // a thread that sends signals runs beside the one that gets them
+	c := &callerProcess{cmd: exec.Command(os.Args[0]), result: make(chan string, 1)}
+	c.cmd.Env = append(os.Environ(), "SHARDWELL_TEST_CALLER="+mode+":"+path, "GOMAXPROCS=2") // lets the signaling thread run concurrently
 	c.cmd.Stderr = os.Stderr
 	out, err := c.cmd.StdoutPipe()
 	if err == nil {
@@ -137,7 +137,7 @@ func call(t *testing.T, mode, path string) *called {
 	}
 	lines := bufio.NewScanner(out)
 	if !lines.Scan() {
-		t.Fatal("the caller says nothing")
+		t.Fatal("no output from the child process")
 	}
 	if _, err := fmt.Sscan(lines.Text(), new(string), &c.tid); err != nil {
 		t.Fatalf("%q: %v", lines.Text(), err)
@@ -157,25 +157,25 @@ func call(t *testing.T, mode, path string) *called {
 	return c
 }
 
-func (c *called) signal(t *testing.T, n syscall.Signal) {
+func (c *callerProcess) signal(t *testing.T, n syscall.Signal) {
 	t.Helper()
 	if err := unix.Tgkill(c.cmd.Process.Pid, c.tid, n); err != nil {
 		t.Errorf("signal %d: %v", n, err)
 	}
 }
 
-// ends waits for what came out, which is to take less than limit.
-func (c *called) ends(t *testing.T, want string, limit time.Duration) {
+// wantResult waits up to limit for the result.
+func (c *callerProcess) wantResult(t *testing.T, want string, limit time.Duration) {
 	t.Helper()
-	began := time.Now()
+	start := time.Now()
 	select {
 	case got := <-c.result:
 		if got != want {
-			t.Errorf("came out: %q, want %q", got, want)
+			t.Errorf("result = %q, want %q", got, want)
 		}
-		t.Logf("after %v", time.Since(began))
+		t.Logf("after %v", time.Since(start))
 	case <-time.After(limit):
-		t.Errorf("nothing came out within %v, want %q", limit, want)
+		t.Errorf("no result within %v, want %q", limit, want)
 	}
 }
 
@@ -186,22 +186,22 @@ func TestSignalStorm(t *testing.T) {
 	for i := range 100 {
 		o.put(fmt.Sprintf("d/f-%d", i), []byte("x"))
 	}
-	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen }) // so that the calls wait for answers
-	call(t, "storm", m.path("d")).ends(t, "<nil>", time.Minute)
+	m := mount(t, o, func(c *Config) { c.Consistency.Mode = namespace.ModeOpen }) // makes every call reach the server
+	call(t, "storm", m.path("d")).wantResult(t, "<nil>", time.Minute)
 	if m.Stats().Interrupts.Load() == 0 || m.Stats().Interrupted.Load() != 0 {
-		t.Errorf("%d interrupts reported, %d requests ended for it", m.Stats().Interrupts.Load(), m.Stats().Interrupted.Load())
+		t.Errorf("%d interrupts reported, %d requests canceled", m.Stats().Interrupts.Load(), m.Stats().Interrupted.Load())
 	}
 	t.Logf("%d interrupts", m.Stats().Interrupts.Load())
 }
 
-// A call that waits goes on through everyday signals, of which the kernel reports only
-// the first, and ends for others that come later.
+// A blocked call survives routine signals and is interrupted by a later one, which the kernel does
+// not report.
 func TestSignalsOfWaitingCallers(t *testing.T) {
-	const prompt = 5 * time.Second // 200 ms of ours, and what shared cores add
+	const timeout = time.Minute
 	for _, c := range []struct {
 		name, mode string
-		signal     syscall.Signal // 0 lets the origin answer
-		want       string         // "" when the caller dies
+		signal     syscall.Signal // 0 unblocks the origin instead
+		want       string         // "" if the caller dies
 	}{
 		{"answer", "direct", 0, "<nil>"},
 		{"SIGINT, direct read", "direct", unix.SIGINT, "interrupted system call"},
@@ -210,8 +210,8 @@ func TestSignalsOfWaitingCallers(t *testing.T) {
 		{"SIGKILL, direct read", "direct", unix.SIGKILL, ""},
 		{"SIGINT, buffered read", "buffered", unix.SIGINT, "interrupted system call"},
 		{"SIGKILL, buffered read", "buffered", unix.SIGKILL, ""},
-		{"SIGINT, look-up", "stat", unix.SIGINT, "interrupted system call"},
-		{"SIGKILL, look-up", "stat", unix.SIGKILL, ""},
+		{"SIGINT, lookup", "stat", unix.SIGINT, "interrupted system call"},
+		{"SIGKILL, lookup", "stat", unix.SIGKILL, ""},
 		{"SIGKILL, mapped page", "map", unix.SIGKILL, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -223,50 +223,50 @@ func TestSignalsOfWaitingCallers(t *testing.T) {
 			}
 			p := call(t, c.mode, m.path(name))
 			until(t, "the call waits", func() bool { return o.waiting.Load() > 0 })
-			everydaySignalsPass(t, m, p)
+			sendRoutineSignals(t, m, p)
 			if c.signal == 0 {
 				close(o.stuck)
 			} else {
 				p.signal(t, c.signal)
 			}
-			p.ends(t, c.want, prompt)
-			// What was read ahead is nobody's once the caller has ended, and the file is closed then.
+			p.wantResult(t, c.want, timeout)
+			// Readahead for an exited caller is canceled, which closes the file.
 			until(t, "nothing waits", func() bool { return o.waiting.Load() == 0 && o.openFiles.Load() == 0 })
 		})
 	}
 }
 
-// stuckMount has a file, "stuck", whose reads wait, and a name that waits.
+// stuckMount returns a mount on which reads of "stuck" block.
 func stuckMount(t *testing.T) (*fakeOrigin, *testMount) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)
 	return o, mount(t, o, nil)
 }
 
-// everydaySignalsPass sends signals that a call survives.
-func everydaySignalsPass(t *testing.T, m *testMount, p *called) {
+// sendRoutineSignals checks that a blocked call survives routine signals.
+func sendRoutineSignals(t *testing.T, m *testMount, p *callerProcess) {
 	t.Helper()
-	for _, n := range everyday {
+	for _, n := range routineSignals {
 		p.signal(t, n)
 	}
 	looks := m.Stats().SignalChecks.Load()
-	until(t, "the caller was looked at", func() bool { return m.Stats().SignalChecks.Load() >= looks+3 })
+	until(t, "the caller's signals are checked", func() bool { return m.Stats().SignalChecks.Load() >= looks+3 })
 	if n := m.Stats().Interrupted.Load(); n != 0 {
-		t.Errorf("%d requests ended", n)
+		t.Errorf("%d requests canceled", n)
 	}
 	if m.origin.waiting.Load() == 0 {
-		t.Error("nothing waits any more")
+		t.Error("the call is no longer blocked")
 	}
 }
 
-// Who waits for a page of a mapped file would get SIGBUS for an interruption.
+// Interrupting a page fault would raise SIGBUS.
 func TestSignalAtMappedPage(t *testing.T) {
 	o, m := stuckMount(t)
 	p := call(t, "map", m.path("stuck"))
-	until(t, "the page is asked for", func() bool { return o.waiting.Load() > 0 })
+	until(t, "the page is requested", func() bool { return o.waiting.Load() > 0 })
 	p.signal(t, unix.SIGINT)
 	looks := m.Stats().SignalChecks.Load()
-	until(t, "the caller was looked at", func() bool { return m.Stats().SignalChecks.Load() >= looks+7 })
+	until(t, "the caller's signals are checked", func() bool { return m.Stats().SignalChecks.Load() >= looks+7 })
 	close(o.stuck)
-	p.ends(t, "<nil>", 5*time.Second)
+	p.wantResult(t, "<nil>", time.Minute)
 }

@@ -23,18 +23,18 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
-// keptMount is a mount that a keeper in this process holds, and that processes serve which
-// are killed. No file of it is opened by os.Open: the keeper must go on while nobody answers.
+// A keptMount is held by an in-process keeper and served by child processes. Tests must avoid
+// os.Open on it, which can stall the runtime while there is no server.
 type keptMount struct {
 	t      *testing.T
-	dir    string // mounted on
+	dir    string // mount point
 	socket string
-	files  string // complete files
+	files  string // backing files
 	origin *fakeOrigin
 	cmd    *exec.Cmd
 }
 
-// keptOrigin is what every server of a keptMount shows.
+// keptOrigin returns the content of a keptMount.
 func keptOrigin(files string) *fakeOrigin {
 	o := newOrigin()
 	o.backing = files
@@ -45,11 +45,11 @@ func keptOrigin(files string) *fakeOrigin {
 	for i := range 500 {
 		o.put(fmt.Sprintf("many/%04d", i), []byte("x"))
 	}
-	o.put("deadly", []byte("x"))
+	o.put("crash", []byte("x"))
 	return o
 }
 
-// keep starts a keeper that lives as long as the test, and makes what is to be mounted.
+// keep starts a keeper for the duration of the test.
 func keep(t *testing.T, change func(*handover.Keeper)) *keptMount {
 	t.Helper()
 	needFUSE(t)
@@ -87,7 +87,7 @@ func keep(t *testing.T, change func(*handover.Keeper)) *keptMount {
 	return m
 }
 
-// serve starts a server and returns when it reads requests.
+// serve starts a server process and waits until it has the mount.
 func (m *keptMount) serve(env ...string) {
 	m.t.Helper()
 	m.cmd = exec.Command(os.Args[0])
@@ -100,10 +100,10 @@ func (m *keptMount) serve(env ...string) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	said, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil || said != "serving\n" {
+	line, err := bufio.NewReader(out).ReadString('\n')
+	if err != nil || line != "serving\n" {
 		rest, _ := io.ReadAll(out)
-		m.t.Fatalf("server: %q, %v %s", said, err, rest)
+		m.t.Fatalf("server: %q, %v %s", line, err, rest)
 	}
 }
 
@@ -118,7 +118,7 @@ func (m *keptMount) kill() {
 
 func (m *keptMount) path(name string) string { return filepath.Join(m.dir, name) }
 
-// keptServer is the process of a server.
+// keptServer is the main function of a server process.
 func keptServer(base string) {
 	if err := serveKept(base); err != nil {
 		fmt.Println(err)
@@ -126,15 +126,15 @@ func keptServer(base string) {
 	}
 }
 
-// through mounts by way of a keeper.
-type through struct {
+// A keeperMounter registers mounts with a keeper.
+type keeperMounter struct {
 	client   *handover.Client
 	area     *handover.Area
 	listings *os.File
 	id       uint64
 }
 
-func (m *through) Mount(dir, source, options string, flags uintptr) (dev *os.File, err error) {
+func (m *keeperMounter) Mount(dir, source, options string, flags uintptr) (dev *os.File, err error) {
 	m.id, dev, err = m.client.Mount(dir, source, options, flags, m.area.File(), m.listings)
 	return dev, err
 }
@@ -152,18 +152,18 @@ func serveKept(base string) error {
 	for _, key := range strings.Fields(os.Getenv("SHARDWELL_TEST_STUCK")) {
 		o.putSized(key, 1<<20)
 	}
-	if os.Getenv("SHARDWELL_TEST_GO_ON") != "" {
+	if os.Getenv("SHARDWELL_TEST_UNBLOCK") != "" {
 		close(o.stuck)
 	}
-	o.answered = func(key string) {
-		if key == "deadly-name" {
+	o.onHead = func(key string) {
+		if key == "crash-name" {
 			_ = os.WriteFile(filepath.Join(base, "crashed"), nil, 0o600)
 			_ = unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 	}
 	cfg := Config{Bucket: fakeBucket, Metadata: o, Data: o, StateDir: filepath.Join(base, "state"), Buffers: kernel.NewBuffers(8 << 20),
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
-	mounter := &through{client: c}
+	mounter := &keeperMounter{client: c}
 	if len(sessions) == 0 {
 		if mounter.area, err = handover.NewArea([]byte("test")); err != nil {
 			return err
@@ -196,7 +196,7 @@ func serveKept(base string) error {
 	return s.Run(context.Background())
 }
 
-// reader uses a mount and says what went wrong.
+// A reader runs workloads on a mount.
 type reader struct {
 	m     *keptMount
 	ops   atomic.Int64
@@ -204,7 +204,7 @@ type reader struct {
 	group sync.WaitGroup
 }
 
-// loop runs f until stop, at least once after the last kill.
+// loop calls f repeatedly until r.stop is set.
 func (r *reader) loop(what string, f func(*rand.Rand) error) {
 	r.group.Go(func() {
 		rnd := rand.New(rand.NewPCG(1, uint64(len(what))))
@@ -218,7 +218,7 @@ func (r *reader) loop(what string, f func(*rand.Rand) error) {
 	})
 }
 
-// checkRead reads a piece of a file and compares it.
+// checkRead verifies a random range of a file.
 func checkRead(fd int, rnd *rand.Rand, size int) error {
 	p := make([]byte, 1+rnd.IntN(64<<10))
 	off := rnd.IntN(size - len(p))
@@ -242,13 +242,13 @@ func openRaw(path string, flags int) (int, error) {
 	return fd, nil
 }
 
-// use starts readers of every kind.
+// use starts read, open, stat and readdir workloads.
 func (m *keptMount) use() *reader {
 	r := &reader{m: m}
 	for _, kind := range []string{"data", "whole"} {
 		for _, flags := range []int{0, unix.O_DIRECT} {
 			if kind == "whole" && flags != 0 {
-				continue // the kernel reads a file of ours, which wants aligned offsets
+				continue // direct passthrough reads need aligned offsets
 			}
 			held, err := openRaw(m.path(kind+"/00"), flags)
 			if err != nil {
@@ -272,7 +272,7 @@ func (m *keptMount) use() *reader {
 			return fmt.Errorf("%d bytes, %w", st.Size, err)
 		}
 		if err := unix.Stat(m.path(fmt.Sprintf("many/none-%d", rnd.Int())), &st); !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("a name that is not: %w", err)
+			return fmt.Errorf("missing name: %w", err)
 		}
 		return nil
 	})
@@ -298,33 +298,22 @@ func (m *keptMount) use() *reader {
 	return r
 }
 
-// await waits for a condition that processes bring about, on a machine that may be busy.
-func await(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within a minute: %s", what)
-		}
-	}
-}
-
-// keptKills is enough to meet every state that a request can be in more than once; the
-// thousand of the benchmark are for what is rare.
+// keptKills covers the common request states. The handover benchmark covers rare ones.
 const keptKills = 25
 
-// Servers are killed one after the other while readers of every kind go on: no error, no wrong byte.
+// Readers see no errors or wrong data while servers are killed repeatedly.
 func TestKilledServersAreNotNoticed(t *testing.T) {
 	m := keep(t, nil)
 	m.serve()
 	r := m.use()
 	for range keptKills {
 		before := r.ops.Load()
-		await(t, "readers go on", func() bool { return r.ops.Load() > before+20 || t.Failed() })
+		until(t, "readers make progress", func() bool { return r.ops.Load() > before+20 || t.Failed() })
 		m.kill()
 		m.serve()
 	}
 	before := r.ops.Load()
-	await(t, "readers go on at the end", func() bool { return r.ops.Load() > before+100 || t.Failed() })
+	until(t, "readers make progress at the end", func() bool { return r.ops.Load() > before+100 || t.Failed() })
 	r.stop.Store(true)
 	r.group.Wait()
 	t.Logf("%d operations over %d kills", r.ops.Load(), keptKills)

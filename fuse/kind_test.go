@@ -10,8 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a file is, its first bytes tell, whatever its name: of a tar more is fetched after the first read, and
-// of a model its header.
+// File formats are detected by content, regardless of the name.
 func TestFilesAreKnownByTheirContent(t *testing.T) {
 	const size = 64 << 20
 	o := newOrigin()

@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// oneFile is a file system with one file in memory, served by go-fuse's own Server.
+// oneFile is a baseline file system for go-fuse's Server.
 type oneFile struct {
 	gofuse.RawFileSystem
 	data []byte
@@ -54,13 +54,13 @@ func (f *oneFile) Open(_ <-chan struct{}, _ *gofuse.OpenIn, out *gofuse.OpenOut)
 	return gofuse.OK
 }
 
-// Read copies, as ours has to: what it reads is in a file of the cache.
+// Read copies the data, as a Session must.
 func (f *oneFile) Read(_ <-chan struct{}, in *gofuse.ReadIn, buf []byte) (gofuse.ReadResult, gofuse.Status) {
 	n := copy(buf[:in.Size], f.data[min(int(in.Offset), len(f.data)):])
 	return gofuse.ReadResultData(buf[:n]), gofuse.OK
 }
 
-// serveOneFile mounts it with the same sizes of requests as ours.
+// serveOneFile mounts a oneFile with the request sizes of a Session.
 func serveOneFile(b *testing.B, data []byte) string {
 	dir := b.TempDir()
 	srv, err := gofuse.NewServer(&oneFile{gofuse.NewDefaultRawFileSystem(), data}, dir, &gofuse.MountOptions{
@@ -85,7 +85,7 @@ func serveOneFile(b *testing.B, data []byte) string {
 	return filepath.Join(dir, "f")
 }
 
-// rateOf reads a file in sequence through an empty page cache, in MiB a second.
+// rateOf returns the uncached sequential read rate of a file in MiB/s.
 func rateOf(b *testing.B, path string, size int64) float64 {
 	fd, err := unix.Open(path, unix.O_RDONLY, 0)
 	if err != nil {
@@ -94,17 +94,16 @@ func rateOf(b *testing.B, path string, size int64) float64 {
 	defer unix.Close(fd)
 	_ = unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED)
 	buf := make([]byte, 1<<20)
-	began := time.Now()
+	start := time.Now()
 	for off := int64(0); off < size; off += int64(len(buf)) {
 		if n, err := unix.Pread(fd, buf, off); n != len(buf) || err != nil {
 			b.Fatalf("read at %d: %d, %v", off, n, err)
 		}
 	}
-	return float64(size>>20) / time.Since(began).Seconds()
+	return float64(size>>20) / time.Since(start).Seconds()
 }
 
-// BenchmarkLoopFigures compares the read loop of a Session with go-fuse's own Server on the
-// same buffered reads, in pairs that take turns, and prints the figure.
+// BenchmarkLoopFigures compares the read throughput of a Session and go-fuse's Server.
 func BenchmarkLoopFigures(b *testing.B) {
 	const pairs, passes = 15, 4
 	data := randomBytes(64<<20, 3)
@@ -128,7 +127,7 @@ func BenchmarkLoopFigures(b *testing.B) {
 			ratios = append(ratios, rates[0][pair]/rates[1][pair])
 		}
 		sorted := slices.Sorted(slices.Values(ratios))
-		// The 4th and 12th of 15 bound the median with 96 % confidence, by the signs of the pairs.
+		// The 4th and 12th of 15 samples are a 96% confidence interval for the median (sign test).
 		line, err := json.Marshal(map[string]any{
 			"measure": "loop_vs_server", "value": sorted[pairs/2], "samples": ratios,
 			"evidence": map[string]any{"interval": []float64{sorted[3], sorted[pairs-4]}, "loopMiBps": rates[0], "serverMiBps": rates[1]},

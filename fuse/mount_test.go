@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// randomBytes returns n bytes that are the same for a seed.
+// randomBytes returns n deterministic pseudo-random bytes.
 func randomBytes(n int, seed uint64) []byte {
 	r := rand.New(rand.NewPCG(seed, seed))
 	b := make([]byte, n)
@@ -67,7 +67,7 @@ func TestReadListStat(t *testing.T) {
 		t.Errorf("x: %q, %v", got, err)
 	}
 	if _, err := os.Stat(m.path("data/none")); !os.IsNotExist(err) {
-		t.Errorf("stat of nothing: %v", err)
+		t.Errorf("stat of a missing file: %v", err)
 	}
 	f, err := os.Open(m.path("data/big.bin"))
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/nextfile"
 )
 
-// shards makes an origin of numbered files.
+// shards returns an origin with n numbered files.
 func shards(n int) *fakeOrigin {
 	o := newOrigin()
 	for i := range n {
@@ -24,7 +24,7 @@ func shards(n int) *fakeOrigin {
 	return o
 }
 
-// open opens a file of the mount, in the way that does not need Go's poller.
+// openFile opens a file until the test ends.
 func (m *testMount) openFile(t *testing.T, name string) {
 	t.Helper()
 	fd, err := unix.Open(m.path(name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -57,7 +57,7 @@ func (m *testMount) openDir(t *testing.T, name string) int {
 	return fd
 }
 
-// prefetchedKeys returns the numbers of the files that were fetched, as sorted text.
+// prefetchedKeys returns the sorted numbers of the prefetched files.
 func (o *fakeOrigin) prefetchedKeys() string {
 	var all []string
 	o.prefetched.Range(func(key, _ any) bool {
@@ -68,7 +68,7 @@ func (o *fakeOrigin) prefetchedKeys() string {
 	return strings.Join(all, " ")
 }
 
-// waitPrefetched waits until exactly these were.
+// waitPrefetched waits until prefetchedKeys returns want.
 func waitPrefetched(t *testing.T, o *fakeOrigin, want string) {
 	t.Helper()
 	deadline := time.Now().Add(30 * time.Second)
@@ -92,7 +92,7 @@ func TestPlanIsFetchedAheadOfItsReaders(t *testing.T) {
 	waitPrefetched(t, o, "001 007")
 	m.openFile(t, "sub/s-001.tar")
 	waitPrefetched(t, o, "001 004 007")
-	m.openFile(t, "sub/s-004.tar") // the one that is not there is far behind
+	m.openFile(t, "sub/s-004.tar") // moves the window past the missing file
 	waitPrefetched(t, o, "001 004 007 009")
 
 	buf := make([]byte, 1000)
@@ -131,7 +131,7 @@ func TestLongPlans(t *testing.T) {
 	}
 }
 
-// One process that reads every fourth file has the next ones fetched; one that only opens them has not.
+// Reading files at a constant stride triggers prefetching; only opening them does not.
 func TestNextOfASequenceIsFetched(t *testing.T) {
 	o := shards(40)
 	m := mount(t, o, func(c *Config) { c.NextFiles = 3 })
@@ -144,7 +144,7 @@ func TestNextOfASequenceIsFetched(t *testing.T) {
 	waitPrefetched(t, o, "013 017 021")
 	m.readFile(t, "sub/s-013.tar")
 	waitPrefetched(t, o, "013 017 021 025")
-	m.readFile(t, "sub/s-033.tar") // no more: a jump
+	m.readFile(t, "sub/s-033.tar") // breaks the sequence
 	m.readFile(t, "sub/s-037.tar")
 	m.readFile(t, "sub/s-038.tar")
 	if got := m.Stats().NextFiles.Load(); got != 4 {
@@ -152,7 +152,7 @@ func TestNextOfASequenceIsFetched(t *testing.T) {
 	}
 }
 
-// A successor goes on with the plans, from where their readers were.
+// Plans keep their progress across a handover.
 func TestPlansAreHandedOver(t *testing.T) {
 	o := shards(10)
 	m := mount(t, o, func(c *Config) { c.NextFiles = 2 })
@@ -179,7 +179,6 @@ func TestPlansAreHandedOver(t *testing.T) {
 	waitPrefetched(t, o, "001 004 006 008")
 }
 
-// What readers of a mount have ahead of themselves bounds what is fetched before it is opened.
 func TestNextFilesAreBoundedInBytes(t *testing.T) {
 	o := newOrigin()
 	for i := range 10 {
@@ -198,7 +197,7 @@ func TestNextFilesAreBoundedInBytes(t *testing.T) {
 	waitPrefetched(t, o, "000 001 002 003")
 }
 
-func TestPlansThatAreRefused(t *testing.T) {
+func TestInvalidPlans(t *testing.T) {
 	o := shards(1)
 	m := mount(t, o, nil)
 	dir := m.openDir(t, "")
@@ -237,7 +236,7 @@ func TestPlansThatAreRefused(t *testing.T) {
 	}
 	off := mount(t, shards(1), func(c *Config) { c.NextFiles = -1 })
 	if err := (Plan{Names: []string{"x"}}).Submit(off.openDir(t, "")); !errors.Is(err, syscall.EOPNOTSUPP) {
-		t.Errorf("a mount that fetches nothing ahead: %v", err)
+		t.Errorf("prefetching disabled: %v", err)
 	}
 	home, err := unix.Open(t.TempDir(), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {

@@ -66,8 +66,8 @@ func TestPassthrough(t *testing.T) {
 	}
 }
 
-// Opens of one inode are all buffered or all passed through, but for those that find the
-// file in the cache no good: they are read through the daemon, past the others.
+// Buffered and passthrough handles never share an inode. If the backing file fails, new handles use
+// direct I/O.
 func TestPassthroughNeverMixes(t *testing.T) {
 	o := newOrigin()
 	o.backing = t.TempDir()
@@ -92,7 +92,7 @@ func TestPassthroughNeverMixes(t *testing.T) {
 	b.Close()
 	until(t, "nothing is open", func() bool { return m.Stats().OpenFiles.Load() == 0 })
 	c := open(t, m.path("f"))
-	if err := os.RemoveAll(o.backing); err != nil { // dropped from the cache: who has it open keeps it
+	if err := os.RemoveAll(o.backing); err != nil { // simulates eviction
 		t.Fatal(err)
 	}
 	d := open(t, m.path("f"))
@@ -126,8 +126,7 @@ func TestPassthroughOff(t *testing.T) {
 	}
 }
 
-// A cache file that the kernel cannot read itself, for it lies on a FUSE file system,
-// is read through the daemon.
+// The kernel refuses a backing file on FUSE, so the server reads it instead.
 func TestPassthroughRefused(t *testing.T) {
 	below := newOrigin()
 	below.put("x", []byte("x"))

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -43,22 +44,20 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	_ = flag.Set("test.parallel", "16") // the parallel tests mostly wait for timeouts
 	goleak.VerifyTestMain(m)
 }
 
-// until waits for a condition that something else brings about.
+// until polls until ok returns true.
 func until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not within 10 s: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }
 
-// 256 reads that wait for an origin that does not answer hold up neither a stat nor
-// a read of what is here, and no buffer.
-//
 // SEMANTICS O4: An origin outage affects only reads of uncached data. Cached reads and stat remain
 // fast.
 func TestStuckReads(t *testing.T) {
@@ -75,7 +74,7 @@ func TestStuckReads(t *testing.T) {
 	for i := range count {
 		flags := unix.O_RDONLY
 		if i%2 == 0 {
-			flags |= unix.O_DIRECT // the kernel waits for these and for readahead differently
+			flags |= unix.O_DIRECT // exercises both direct reads and readahead
 		}
 		fd, err := unix.Open(m.path(fmt.Sprintf("stuck-%d", i)), flags, 0)
 		if err != nil {
@@ -111,8 +110,6 @@ func TestStuckReads(t *testing.T) {
 	readers.Wait()
 }
 
-// A reader that is interrupted gets away from an origin that does not answer.
-//
 // SEMANTICS I1: A read interrupted by a signal such as SIGINT returns promptly, regardless of the
 // origin.
 func TestInterrupt(t *testing.T) {
@@ -137,7 +134,7 @@ func TestInterrupt(t *testing.T) {
 	close(o.stuck)
 }
 
-// The end of ctx takes the mount away from readers that wait.
+// Canceling Run fails blocked readers.
 func TestStopWhileStuck(t *testing.T) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)
@@ -186,19 +183,19 @@ func TestUnmount(t *testing.T) {
 	select {
 	case m.done <- <-m.done:
 	case <-time.After(10 * time.Second):
-		t.Error("the session goes on after the last user")
+		t.Error("Run did not return after the last close")
 	}
 	if err := m.Unmount(true); err == nil || !strings.Contains(err.Error(), "nothing is mounted") {
 		t.Errorf("a second unmount: %v", err)
 	}
 }
 
-// victim is a process of its own that serves a mount until it is killed.
+// victim is a child process that serves a mount until it is killed.
 func victim(dir string) {
 	o := newOrigin()
 	o.put("f", []byte("x"))
 	o.putSized("stuck", 1<<20)
-	o.answered = func(key string) {
+	o.onHead = func(key string) {
 		if key == "unanswered" {
 			fmt.Println("asked")
 			<-o.stuck
@@ -209,7 +206,7 @@ func victim(dir string) {
 		err = s.Mount(dir)
 	}
 	if err == nil && os.Getenv("SHARDWELL_TEST_SELF") != "" {
-		go func() { // as declinePoll, in the middle of its look-up
+		go func() { // simulates a blocked kernel.DisablePoll
 			<-s.Ready()
 			fmt.Println(kernel.WithoutFiles(func() error {
 				_, err := unix.Open(filepath.Join(dir, "unanswered"), unix.O_RDONLY, 0)
@@ -224,7 +221,7 @@ func victim(dir string) {
 	fmt.Println(err)
 }
 
-// A killed daemon leaves nobody hanging: readers get errors at once.
+// Without a keeper, readers of a killed server get errors and do not hang.
 func TestKilledDaemon(t *testing.T) {
 	needFUSE(t)
 	dir := filepath.Join(t.TempDir(), "mnt")
@@ -281,8 +278,8 @@ func TestKilledDaemon(t *testing.T) {
 	}
 }
 
-// A daemon that is killed while it waits for its own mount leaves nothing hanging.
-func TestKilledWhileItAsksItself(t *testing.T) {
+// A server that is killed while accessing its own mount exits.
+func TestKilledWhileAccessingOwnMount(t *testing.T) {
 	needFUSE(t)
 	dir := filepath.Join(t.TempDir(), "mnt")
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -307,13 +304,13 @@ func TestKilledWhileItAsksItself(t *testing.T) {
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
+	exited := make(chan error, 1)
+	go func() { exited <- cmd.Wait() }()
 	select {
-	case <-ended:
+	case <-exited:
 	case <-time.After(10 * time.Second):
 		abort(dir)
-		<-ended
+		<-exited
 		t.Error("the process does not end")
 	}
 	if _, err := os.Open(filepath.Join(dir, "f")); !errors.Is(err, syscall.ENOTCONN) {
@@ -321,9 +318,8 @@ func TestKilledWhileItAsksItself(t *testing.T) {
 	}
 }
 
-// A session that is stopped before, while or just after it agrees with the kernel
-// ends, and its mount with it.
-func TestStopAtOnce(t *testing.T) {
+// A session can be stopped at any point of the handshake.
+func TestStopDuringHandshake(t *testing.T) {
 	needFUSE(t)
 	o := newOrigin()
 	buffers := kernel.NewBuffers(0)

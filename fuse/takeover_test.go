@@ -16,8 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
-// What a reader waits for when its server is killed is answered by the next one, also when
-// that stood by, and when names are in memory because the disk is full.
+// A standby server completes a blocked read, even if the directory log has spilled to memory.
 func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	m := keep(t, nil)
 	state := filepath.Join(filepath.Dir(m.dir), "state")
@@ -27,7 +26,7 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	t.Cleanup(func() { _ = unix.Unmount(state, unix.MNT_DETACH) })
 	m.serve("SHARDWELL_TEST_STUCK=stuck-1")
 	var st unix.Stat_t
-	if err := unix.Stat(m.path("many/0001"), &st); err != nil { // ids of names that the disk did not take
+	if err := unix.Stat(m.path("many/0001"), &st); err != nil { // recorded in the spill
 		t.Fatal(err)
 	}
 	fd, err := openRaw(m.path("stuck-1"), 0)
@@ -50,20 +49,20 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	ready := make(chan struct{})
 	go func() {
 		defer close(ready)
-		standby.serve("SHARDWELL_TEST_STUCK=stuck-1", "SHARDWELL_TEST_GO_ON=1")
+		standby.serve("SHARDWELL_TEST_STUCK=stuck-1", "SHARDWELL_TEST_UNBLOCK=1")
 	}()
 	select {
 	case err := <-result:
 		t.Fatalf("the read did not wait: %v", err)
 	case <-ready:
 		t.Fatal("two servers at a time")
-	case <-time.After(200 * time.Millisecond): // long enough for what must not happen
+	case <-time.After(200 * time.Millisecond): // gives the failures above time to occur
 	}
 	_, _ = first.Process.Kill(), first.Wait()
 	m.cmd = nil
 	<-ready
 	if err := <-result; err != nil {
-		t.Errorf("the read that waited: %v", err)
+		t.Errorf("blocked read: %v", err)
 	}
 	ino := st.Ino
 	if err := unix.Stat(m.path("many/0001"), &st); err != nil || st.Ino != ino {
@@ -71,8 +70,8 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	}
 }
 
-// Readers of a mount that nobody comes back for get an error.
-func TestGiveUp(t *testing.T) {
+// Readers get an error if no server reconnects.
+func TestReconnectTimeout(t *testing.T) {
 	m := keep(t, func(k *handover.Keeper) { k.ReconnectTimeout = time.Second })
 	m.serve()
 	held, err := openRaw(m.path("data/00"), unix.O_DIRECT)
@@ -81,17 +80,16 @@ func TestGiveUp(t *testing.T) {
 	}
 	defer unix.Close(held)
 	m.kill()
-	began := time.Now()
+	start := time.Now()
 	_, err = unix.Pread(held, make([]byte, 4096), 0)
-	if took := time.Since(began); err == nil || took > 30*time.Second {
+	if took := time.Since(start); err == nil || took > 30*time.Second {
 		t.Errorf("got %v after %v", err, took)
 	}
-	await(t, "the mount is dead", func() bool { return !Connected(m.dir) })
+	until(t, "the mount is dead", func() bool { return !Connected(m.dir) })
 }
 
-// A request that ends its server whenever it is served fails in the end, and what was
-// beside it does not.
-func TestDeadlyRequest(t *testing.T) {
+// A request that crashes every server eventually fails, and concurrent requests do not.
+func TestCrashingRequestIsIsolated(t *testing.T) {
 	m := keep(t, nil)
 	m.serve("SHARDWELL_TEST_STUCK=stuck-1")
 	fd, err := openRaw(m.path("stuck-1"), 0)
@@ -99,42 +97,42 @@ func TestDeadlyRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	var beside sync.WaitGroup
-	beside.Go(func() {
+	var concurrent sync.WaitGroup
+	concurrent.Go(func() {
 		if n, err := unix.Pread(fd, make([]byte, 4096), 0); n != 4096 || err != nil {
-			t.Errorf("the read beside it: %d, %v", n, err)
+			t.Errorf("concurrent read: %d, %v", n, err)
 		}
 	})
 	failed := make(chan error, 1)
 	go func() {
 		var st unix.Stat_t
-		failed <- unix.Stat(m.path("deadly-name"), &st)
+		failed <- unix.Stat(m.path("crash-name"), &st)
 	}()
-	ends := 0
+	deaths := 0
 	const crashes = 12 // until the penalty reaches its limit
 	for range 3 * crashes {
 		select {
 		case err := <-failed:
-			if !errors.Is(err, unix.EIO) || ends < crashes {
-				t.Errorf("it failed with %v after %d servers", err, ends)
+			if !errors.Is(err, unix.EIO) || deaths < crashes {
+				t.Errorf("it failed with %v after %d servers", err, deaths)
 			}
 			m.kill()
-			m.serve("SHARDWELL_TEST_STUCK=stuck-1", "SHARDWELL_TEST_GO_ON=1")
-			beside.Wait()
+			m.serve("SHARDWELL_TEST_STUCK=stuck-1", "SHARDWELL_TEST_UNBLOCK=1")
+			concurrent.Wait()
 			return
-		case <-ended(m):
-			ends++
+		case <-exited(m):
+			deaths++
 			m.kill()
 			m.serve("SHARDWELL_TEST_STUCK=stuck-1")
 		}
 	}
-	t.Errorf("it has ended %d servers and goes on", ends)
+	t.Errorf("request still pending after %d crashes", deaths)
 	abort(m.dir)
-	beside.Wait()
+	concurrent.Wait()
 }
 
-// ended is closed when the server has ended by itself.
-func ended(m *keptMount) <-chan struct{} {
+// exited returns a channel that is closed when the server exits.
+func exited(m *keptMount) <-chan struct{} {
 	done := make(chan struct{})
 	p := m.cmd.Process
 	go func() {
@@ -144,8 +142,8 @@ func ended(m *keptMount) <-chan struct{} {
 	return done
 }
 
-// Where the kernel sends nothing again, what a predecessor took fails, and nobody waits for ever.
-func TestKernelThatSendsNothingAgain(t *testing.T) {
+// Without FUSE_NOTIFY_RESEND, pending requests fail and do not hang.
+func TestTakeoverWithoutResend(t *testing.T) {
 	o := newOrigin()
 	o.putSized("stuck", 1<<20)
 	o.put("f", []byte("x"))
@@ -167,22 +165,22 @@ func TestKernelThatSendsNothingAgain(t *testing.T) {
 		failed <- err
 	}()
 	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
-	await(t, "only that is noted", func() bool { return len(area.Pending()) == 1 })
+	until(t, "one request is journaled", func() bool { return len(area.Pending()) == 1 })
 	m.suspend(t)
 	next := resume(t, m.Session, nil)
 	next.fs.conn.Features.Resend.Store(false)
 	next.run()
 	if err := <-failed; !errors.Is(err, unix.EIO) {
-		t.Errorf("the read that waited: %v", err)
+		t.Errorf("blocked read: %v", err)
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(next.path("f"), &st); err != nil {
-		t.Errorf("what comes after it: %v", err)
+		t.Errorf("later request: %v", err)
 	}
-	await(t, "nothing is unanswered", func() bool { return len(area.Pending()) == 0 })
+	until(t, "nothing is unanswered", func() bool { return len(area.Pending()) == 0 })
 }
 
-// mountedOnly mounts a bucket with the file f of one byte, whose server has not begun. The caller closes session and area.
+// mountedOnly returns a mounted session that is not running.
 func mountedOnly(t *testing.T) *Session {
 	t.Helper()
 	needFUSE(t)
@@ -206,8 +204,8 @@ func mountedOnly(t *testing.T) *Session {
 	return s
 }
 
-// A server may end before it has agreed with the kernel, before it has said so, and after.
-func TestKilledWhileAgreeing(t *testing.T) {
+// A mount survives the death of its server before INIT, and between saving and sending the reply.
+func TestKilledDuringHandshake(t *testing.T) {
 	for _, taken := range []bool{false, true} {
 		s := mountedOnly(t)
 		if taken {
@@ -227,9 +225,9 @@ func TestKilledWhileAgreeing(t *testing.T) {
 	}
 }
 
-// A server may end with the kernel's first request in its hands. Where that comes again the next one answers it; where it does not
-// (since Linux 7) the next one says so and takes the mount away, instead of waiting for ever.
-func TestKilledWithTheFirstRequest(t *testing.T) {
+// If a server dies after reading INIT, the next one either receives it again or, on Linux 7,
+// reports the loss and unmounts.
+func TestKilledAfterReadingInit(t *testing.T) {
 	s := mountedOnly(t)
 	dev, err := s.Device()
 	if err != nil {
@@ -248,7 +246,7 @@ func TestKilledWithTheFirstRequest(t *testing.T) {
 		}
 	case err := <-next.done:
 		if err == nil || !strings.Contains(err.Error(), "handshake") {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("Run = %v", err)
 		}
 		if m, ok := FindMount(s.Dir()); ok {
 			t.Errorf("still mounted: %+v", m)
@@ -258,8 +256,7 @@ func TestKilledWithTheFirstRequest(t *testing.T) {
 	}
 }
 
-// Files that a server registered and did not note, or was about to unregister, when it was
-// killed, are unregistered by the next, and those in use are not.
+// A resumed session releases leaked backing IDs and keeps those in use.
 func TestSweepBacking(t *testing.T) {
 	o := newOrigin()
 	o.backing = t.TempDir()
@@ -291,7 +288,7 @@ func TestSweepBacking(t *testing.T) {
 	area.BackingOpened(noted)
 	area.ClosingBacking(closing)
 	next := m.successor(t)
-	await(t, "swept", func() bool { return area.BackingClosing() == 0 })
+	until(t, "swept", func() bool { return area.BackingClosing() == 0 })
 	for _, id := range []int32{closing, noted, lost} {
 		if err := next.fs.conn.CloseBacking(id); err == nil {
 			t.Errorf("%d stayed registered", id)

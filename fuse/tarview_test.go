@@ -24,7 +24,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// fakeTars scans the tars of an origin.
+// fakeTars indexes the archives of a fakeOrigin.
 type fakeTars struct {
 	o     *fakeOrigin
 	scans atomic.Int64
@@ -46,7 +46,7 @@ func (f *fakeTars) Index(_ context.Context, obj chunk.Object) (*tarindex.Index, 
 	return x, nil
 }
 
-// pack makes a tar of names and what they hold.
+// pack builds an archive from name and content pairs.
 func pack(t testing.TB, pairs ...string) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -65,7 +65,7 @@ func pack(t testing.TB, pairs ...string) []byte {
 	return b.Bytes()
 }
 
-// mountTars shows an origin with the members of its tars.
+// mountTars mounts o with the tar view.
 func mountTars(t testing.TB, o *fakeOrigin, change func(*Config)) (*testMount, *fakeTars) {
 	tars := &fakeTars{o: o}
 	return mount(t, o, func(c *Config) {
@@ -76,7 +76,7 @@ func mountTars(t testing.TB, o *fakeOrigin, change func(*Config)) (*testMount, *
 	}), tars
 }
 
-// entries reads a directory, in its order.
+// entries returns the names in a directory, unsorted.
 func entries(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -84,7 +84,7 @@ func entries(t *testing.T, dir string) (names []string) {
 		t.Fatal(err)
 	}
 	defer unix.Close(fd)
-	buf := make([]byte, 300) // small steps
+	buf := make([]byte, 300) // forces many calls
 	for {
 		n, err := unix.Getdents(fd, buf)
 		if err != nil {
@@ -97,7 +97,7 @@ func entries(t *testing.T, dir string) (names []string) {
 	}
 }
 
-// contentOf reads a file of a mount of this process.
+// contentOf reads a file with raw system calls.
 func contentOf(t *testing.T, path string) string {
 	t.Helper()
 	b, err := readAll(path)
@@ -158,13 +158,13 @@ func TestTarViewShowsMembers(t *testing.T) {
 		}
 	}
 	if got := contentOf(t, m.path("d/.tar/x.tar/sub/deep/file")); got != "the last" {
-		t.Errorf("the last of a name: %q", got)
+		t.Errorf("duplicate member: %q", got)
 	}
 	if got := contentOf(t, m.path(".tar/y.tar/one")); got != "1" {
 		t.Errorf("at the root: %q", got)
 	}
 	if got := contentOf(t, m.path("d/x.tar")); got != string(raw) {
-		t.Error("the tar itself is not what it was")
+		t.Error("wrong archive content")
 	}
 	for _, none := range []string{"d/.tar/none.tar", "d/.tar/note.txt", "d/.tar/x.tar/none", "d/.tar/x.tar/sub/none", "d/.tar/d", "d/.tar/.tar", ".tar/d"} {
 		if _, err := os.Lstat(m.path(none)); !errors.Is(err, fs.ErrNotExist) {
@@ -184,7 +184,7 @@ func TestTarViewIsNotListed(t *testing.T) {
 	o.put("c/.tar/x.tar", []byte("below a key"))
 	o.put("c/x.tar", pack(t, "one", "1"))
 	m, _ := mountTars(t, o, nil)
-	for _, dir := range []string{"a", "b", "c"} { // before the walk, which must not find it for that
+	for _, dir := range []string{"a", "b", "c"} { // a lookup must not add ".tar" to listings
 		_, _ = os.Lstat(m.path(dir + "/.tar/x.tar/one"))
 	}
 	var seen []string
@@ -212,8 +212,7 @@ func TestTarViewIsNotListed(t *testing.T) {
 	}
 }
 
-// A new version of a tar is another directory; who has a member of the old one open reads on or
-// gets ESTALE.
+// An overwritten archive becomes a new directory, and its open members become stale.
 func TestTarViewFollowsVersions(t *testing.T) {
 	o := newOrigin()
 	o.put("x.tar", pack(t, "one", "first", "gone", "1"))
@@ -265,8 +264,7 @@ func TestTarViewRefuses(t *testing.T) {
 	}
 }
 
-// Node ids, directory cookies and open members mean the same to a successor, which needs no
-// index for what is known.
+// Node IDs, directory offsets and open members survive a handover.
 func TestTarViewSurvivesHandOver(t *testing.T) {
 	o := newOrigin()
 	var pairs, want []string
@@ -320,8 +318,8 @@ func TestTarViewSurvivesHandOver(t *testing.T) {
 	}
 }
 
-// A successor without the view goes on with what is open, and shows no more of it.
-func TestTarViewIsTakenAway(t *testing.T) {
+// After a restart without the tar view, open members remain readable but lookups fail.
+func TestTarViewDisabledByRestart(t *testing.T) {
 	o := newOrigin()
 	o.put("x.tar", pack(t, "one", "1", "two", "2"))
 	m, _ := mountTars(t, o, nil)
@@ -340,7 +338,7 @@ func TestTarViewIsTakenAway(t *testing.T) {
 		t.Error("a member is shown")
 	}
 	if n := o.heads.Load(); n > 10 {
-		t.Errorf("%d questions", n)
+		t.Errorf("%d HEADs", n)
 	}
 }
 
@@ -353,8 +351,8 @@ func inodeOf(t *testing.T, path string) uint64 {
 	return st.Ino
 }
 
-// A mount that has to prove that it may read proves it of the tar before it shows what is in it.
-func TestTarViewNeedsAProof(t *testing.T) {
+// Member names and content require read access to the archive.
+func TestTarViewRequiresAuthorization(t *testing.T) {
 	o := newOrigin()
 	o.put("x.tar", pack(t, "one", "1", "two", "2"))
 	m, _ := mountTars(t, o, func(c *Config) { c.AuthTTL = func() time.Duration { return 1 } })
@@ -365,23 +363,22 @@ func TestTarViewNeedsAProof(t *testing.T) {
 	o.headErr = objstore.ErrPermission
 	o.mu.Unlock()
 	if _, err := os.Lstat(m.path(".tar/x.tar/two")); err == nil {
-		t.Error("a member is shown to who may not read the tar")
+		t.Error("a member is shown without access to the archive")
 	}
 	if _, err := os.ReadDir(m.path(".tar/x.tar")); err == nil {
-		t.Error("members are listed to who may not read the tar")
+		t.Error("members are listed without access to the archive")
 	}
 	if _, err := readAll(m.path(".tar/x.tar/one")); err == nil {
-		t.Error("a member is read by who may not read the tar")
+		t.Error("a member is read without access to the archive")
 	}
 }
 
-// Attributes, and paths that lead back.
 func TestTarViewDirectories(t *testing.T) {
 	o := newOrigin()
 	o.put("d/x.tar", pack(t, "sub/one", "1"))
 	m, _ := mountTars(t, o, nil)
 	if got, want := inodeOf(t, m.path("d/.tar/..")), inodeOf(t, m.path("d")); got != want {
-		t.Errorf("the way back leads to %d, want %d", got, want)
+		t.Errorf("parent inode = %d, want %d", got, want)
 	}
 	buf := make([]byte, 200)
 	n, err := unix.Lgetxattr(m.path("d/.tar/x.tar/sub/one"), xattrSource, buf)

@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// Listings without ETags: HEAD tells the version at look-up or open, once, and what it
-// told outlives the next listing.
+// If listings lack ETags, HEAD supplies them, and later listings keep them.
 func TestListingWithoutETags(t *testing.T) {
 	o := newOrigin()
 	o.bareList = true
@@ -30,23 +29,23 @@ func TestListingWithoutETags(t *testing.T) {
 		}
 	}
 	read("one")
-	<-time.After(time.Second + 2*tickOfSnapshots)
+	<-time.After(time.Second + 2*logTick)
 	records := m.store.Records()
 	read("one")
 	if n := m.store.Records() - records; n != 0 {
-		t.Errorf("%d new versions of what did not change", n)
+		t.Errorf("%d new records for unchanged files", n)
 	}
 	for i := range 5 {
 		o.put(fmt.Sprintf("d/%d", i), []byte("two"))
 	}
-	<-time.After(time.Second + 2*tickOfSnapshots)
+	<-time.After(time.Second + 2*logTick)
 	read("two")
 	if keys := m.SkippedKeys(); len(keys) != 0 {
-		t.Errorf("left out: %v", keys)
+		t.Errorf("skipped: %v", keys)
 	}
 }
 
-// An object that has no ETag anywhere is left out and named; others are read.
+// An object without any ETag is skipped and reported.
 func TestNoETagAnywhere(t *testing.T) {
 	o := newOrigin()
 	o.bareList, o.bareHead = true, map[string]bool{"all/a": true, "all/b": true, "some/b": true}
@@ -71,15 +70,15 @@ func TestNoETagAnywhere(t *testing.T) {
 		if got := content(t, m.path("some/a")); got != "x" {
 			t.Errorf("some/a: %q", got)
 		}
-		<-time.After(200*time.Millisecond + 2*tickOfSnapshots)
+		<-time.After(200*time.Millisecond + 2*logTick)
 	}
 	if keys := m.SkippedKeys(); len(keys) != 3 || m.Stats().Skipped.Load() != 3 || keys[0].Reason != "has no version: the origin gives no ETag" {
-		t.Errorf("left out: %v", keys)
+		t.Errorf("skipped: %v", keys)
 	}
 	o.mu.Lock()
 	o.bareHead = nil
 	o.mu.Unlock()
-	<-time.After(200*time.Millisecond + 2*tickOfSnapshots)
+	<-time.After(200*time.Millisecond + 2*logTick)
 	if got := content(t, m.path("all/a")); got != "x" {
 		t.Errorf("all/a with a version: %q", got)
 	}

@@ -10,14 +10,6 @@ import (
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
-func TestDirectoryOfAKey(t *testing.T) {
-	for key, want := range map[string]string{"": "", "a": "", "a/": "a/", "a/b/c.tar": "a/b/", "/x": "/"} {
-		if got := directory(key); got != want {
-			t.Errorf("directory(%q) = %q, want %q", key, got, want)
-		}
-	}
-}
-
 func TestRingOfTables(t *testing.T) {
 	h := ring.NewHistory(0)
 	push := func(members ...ring.Member) {

@@ -61,7 +61,7 @@ func Run(c *cluster.Cluster, bucket string) (map[string][]error, error) {
 	if err := mount(); err != nil {
 		return nil, err
 	}
-	if _, err := c.Nodes[0].Command("warm", "--pin", "--replicas", "2", uri+"data/train/"); err != nil {
+	if _, err := c.Nodes[0].Run("warm", "--pin", "--replicas", "2", uri+"data/train/"); err != nil {
 		return nil, err
 	}
 	failures := make(map[string][]error)

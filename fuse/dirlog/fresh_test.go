@@ -8,15 +8,15 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
-func generation(t *testing.T, d *Dir, prefix string) {
+func invalidate(t *testing.T, d *Dir, prefix string) {
 	t.Helper()
 	if err := d.Invalidate(prefix); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// again opens the log that another process left, whose last words may be anywhere.
-func again(t *testing.T, path string, s *Store, now time.Time) *Store {
+// reopen closes s and loads its log.
+func reopen(t *testing.T, path string, s *Store, now time.Time) *Store {
 	t.Helper()
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -29,9 +29,8 @@ func again(t *testing.T, path string, s *Store, now time.Time) *Store {
 	return s
 }
 
-// What was known of names, and of which directory all are, a successor knows as well, and what a
-// refresh made doubtful is doubtful to it.
-func TestFreshnessIsFoundAgain(t *testing.T) {
+// Listing times and invalidations survive a restart.
+func TestFreshnessSurvivesRestart(t *testing.T) {
 	path, now := t.TempDir(), time.Now()
 	s, err := Create(path, "mount", "", now, Spill{}, func(err error) { t.Error(err) })
 	if err != nil {
@@ -55,12 +54,12 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 	if err := root.Remove("gone", now, root.Generation()); err != nil {
 		t.Fatal(err)
 	}
-	asked := root.Generation()
-	generation(t, root, "a")
-	if _, _, err := root.Put(tree.Entry{Name: "doubtful", Kind: tree.File, Size: 2, ETag: "f"}, now, asked); err != nil {
+	blocked := root.Generation()
+	invalidate(t, root, "a")
+	if _, _, err := root.Put(tree.Entry{Name: "doubtful", Kind: tree.File, Size: 2, ETag: "f"}, now, blocked); err != nil {
 		t.Fatal(err)
 	}
-	s = again(t, path, s, now.Add(time.Minute))
+	s = reopen(t, path, s, now.Add(time.Minute))
 	root = s.Root()
 	for name, known := range map[string]bool{"a": false, "ab": false, "b": true, "doubtful": false, "gone": true} {
 		if at := verified(root, name); at.IsZero() == known || at.After(now.Add(-300*24*time.Hour)) {
@@ -68,7 +67,7 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 		}
 	}
 	if at := root.Listed(); !at.IsZero() {
-		t.Errorf("listed at %v, and it never was", at)
+		t.Errorf("listed at %v, want never", at)
 	}
 	for _, ago := range []time.Duration{50 * time.Second, 10 * time.Second} { // the second overwrites the first
 		if err := root.SetListed(now.Add(-ago)); err != nil {
@@ -77,7 +76,7 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 	}
 	put(t, root, tree.Entry{Name: "later", Kind: tree.File, Size: 1, ETag: "e"}, now)
 	end := s.end
-	s = again(t, path, s, now)
+	s = reopen(t, path, s, now)
 	root = s.Root()
 	if at := root.Listed(); !at.Equal(time.Unix(0, now.Add(-10*time.Second).UnixNano())) || s.end != end {
 		t.Errorf("listed at %v, %v before the restart", at, now.Sub(at))
@@ -87,16 +86,16 @@ func TestFreshnessIsFoundAgain(t *testing.T) {
 			t.Errorf("%s was verified %v ago", name, age)
 		}
 	}
-	generation(t, root, "")
-	s = again(t, path, s, now)
+	invalidate(t, root, "")
+	s = reopen(t, path, s, now)
 	root = s.Root()
 	if at := verified(root, "b"); !at.IsZero() || !root.Listed().IsZero() {
 		t.Errorf("trusted after a refresh: %v, %v", at, root.Listed())
 	}
 }
 
-// A clock that was set back makes no listing one that never ages.
-func TestListingFromTheFutureIsNone(t *testing.T) {
+// A listing time in the future is discarded.
+func TestFutureListingTimeIsIgnored(t *testing.T) {
 	path, now := t.TempDir(), time.Now()
 	s, err := Create(path, "mount", "", now, Spill{}, func(err error) { t.Error(err) })
 	if err != nil {
@@ -106,7 +105,7 @@ func TestListingFromTheFutureIsNone(t *testing.T) {
 	if err := s.Root().SetListed(now); err != nil {
 		t.Fatal(err)
 	}
-	s = again(t, path, s, now.Add(-time.Hour))
+	s = reopen(t, path, s, now.Add(-time.Hour))
 	if at := s.Root().Listed(); !at.IsZero() {
 		t.Errorf("listed at %v", at)
 	}
@@ -116,8 +115,7 @@ func TestListingFromTheFutureIsNone(t *testing.T) {
 	}
 }
 
-// A note about a directory that there is not is damage.
-func TestNoteOfNoDirectoryIsDamage(t *testing.T) {
+func TestRecordOfUnknownDirectoryIsRejected(t *testing.T) {
 	path, now := t.TempDir(), time.Now()
 	s, err := Create(path, "mount", "", now, Spill{}, func(err error) { t.Error(err) })
 	if err != nil {

@@ -14,34 +14,33 @@ import (
 
 var errSilent = errors.New("no answer")
 
-// A disk that stops answering, at whichever call, holds nobody up: the log goes on in memory, and a successor
-// finds every name under the id that it was shown with.
-func TestSilentDisk(t *testing.T) {
+// If the disk stalls at any call, the log continues in memory and node IDs survive a restart.
+func TestStalledDisk(t *testing.T) {
 	now := time.Now()
-	const each = 6_000 // names in a generation, more than a segment
-	run := func(silentFrom int) (calls int) {
+	const each = 6_000 // names per restart; more than a segment
+	run := func(stallFrom int) (calls int) {
 		fd, err := unix.MemfdCreate("spill", unix.MFD_CLOEXEC)
 		if err != nil {
 			t.Fatal(err)
 		}
 		memory := os.NewFile(uintptr(fd), "spill")
 		defer memory.Close()
-		told := 0
+		reports := 0
 		spill := Spill{File: memory, GuardIO: func(what string, call func() error, _ func()) error {
-			if calls++; silentFrom > 0 && calls >= silentFrom {
+			if calls++; stallFrom > 0 && calls >= stallFrom {
 				return errSilent
 			}
 			return call()
 		}}
 		path := t.TempDir()
-		lost := func(error) { told++ }
+		lost := func(error) { reports++ }
 		s, err := Create(path, "mount", "", now, spill, lost)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for generation := range 2 {
 			for i := range each {
-				s.touchedAt = time.Time{} // time passes
+				s.touchedAt = time.Time{} // expires touchTTL
 				put(t, s.Root(), tree.Entry{Name: fmt.Sprintf("%0200d", generation*each+i), Kind: tree.File, ETag: "e"}, now)
 			}
 			var log *os.File
@@ -56,20 +55,20 @@ func TestSilentDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			if s, err = OpenFile(log, "mount", now, spill, lost); err != nil {
-				t.Fatalf("silent from call %d: %v", silentFrom, err)
+				t.Fatalf("stalled from call %d: %v", stallFrom, err)
 			}
 			if n := int(s.Root().Len()); n != (generation+1)*each {
-				t.Fatalf("silent from call %d: %d names of %d", silentFrom, n, (generation+1)*each)
+				t.Fatalf("stalled from call %d: %d names of %d", stallFrom, n, (generation+1)*each)
 			}
 			for i := range (generation + 1) * each {
 				if e, _ := s.Root().Entry(uint32(i)); e.Name != fmt.Sprintf("%0200d", i) {
-					t.Fatalf("silent from call %d: entry %d is %q", silentFrom, i, e.Name)
+					t.Fatalf("stalled from call %d: entry %d is %q", stallFrom, i, e.Name)
 				}
 			}
 		}
 		_ = s.Close()
-		if want := min(silentFrom, 1); told != want {
-			t.Errorf("silent from call %d of %d: told %d times", silentFrom, calls, told)
+		if want := min(stallFrom, 1); reports != want {
+			t.Errorf("stalled from call %d of %d: onLost called %d times", stallFrom, calls, reports)
 		}
 		return calls
 	}
@@ -79,8 +78,8 @@ func TestSilentDisk(t *testing.T) {
 	}
 }
 
-// Memory that is written for the first time goes through InTime, page by page, and names cost few such calls.
-func TestWritesAskTheDiskOnceAPage(t *testing.T) {
+// Appends call GuardIO about once per page.
+func TestGuardIOIsCalledOncePerPage(t *testing.T) {
 	calls := 0
 	s, err := Create(t.TempDir(), "mount", "", time.Now(), Spill{GuardIO: func(_ string, call func() error, _ func()) error {
 		calls++
@@ -91,7 +90,7 @@ func TestWritesAskTheDiskOnceAPage(t *testing.T) {
 	}
 	defer s.Close()
 	for i := range 1000 {
-		s.touchedAt = time.Now() // no time passes
+		s.touchedAt = time.Now() // stays within touchTTL
 		put(t, s.Root(), tree.Entry{Name: fmt.Sprint(i), Kind: tree.File, ETag: "e"}, time.Now())
 	}
 	if pages := int(s.end/pageBytes) + 1; calls < pages || calls > 2*pages+10 {

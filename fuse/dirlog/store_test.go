@@ -11,8 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/tree"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/tree"
 )
 
 func create(t testing.TB, dir string, now time.Time) *Store {
@@ -55,7 +56,7 @@ func TestVersions(t *testing.T) {
 	two := one
 	two.ETag, two.Size = "e2", 20
 	if j, changed := put(t, d, two, now); j != i || changed {
-		t.Errorf("old news: %d, %v", j, changed)
+		t.Errorf("outdated response: %d, %v", j, changed)
 	}
 	j, changed := put(t, d, two, now.Add(2*time.Second))
 	if !changed || j == i || d.Current(i) != j || !d.View(j, true).Replaces || s.Counts() != (Counts{Files: 1, Bytes: 20}) {
@@ -65,7 +66,7 @@ func TestVersions(t *testing.T) {
 		t.Errorf("the old record is %+v", e)
 	}
 	if err := d.Remove("f", now.Add(time.Second), d.Generation()); err != nil || d.Current(i) != j {
-		t.Errorf("removed by old news: %v", err)
+		t.Errorf("removed by outdated response: %v", err)
 	}
 	if err := d.Remove("f", now.Add(3*time.Second), d.Generation()); err != nil {
 		t.Fatal(err)
@@ -79,81 +80,80 @@ func TestVersions(t *testing.T) {
 	if k, changed := put(t, d, one, now.Add(4*time.Second)); !changed || d.Current(i) != k {
 		t.Errorf("back again: %d, %v", k, changed)
 	}
-	generation(t, d, "f")
+	invalidate(t, d, "f")
 	if k, _ := d.Find("f"); !d.Verified(k).IsZero() {
 		t.Error("still trusted")
 	}
-	asked := d.Generation()
-	generation(t, d, "other")
-	if _, _, err := d.Put(one, now.Add(5*time.Second), asked); err != nil || !d.Verified(d.Current(i)).IsZero() {
-		t.Errorf("trusted on an answer to what was asked before: %v", err)
+	blocked := d.Generation()
+	invalidate(t, d, "other")
+	if _, _, err := d.Put(one, now.Add(5*time.Second), blocked); err != nil || !d.Verified(d.Current(i)).IsZero() {
+		t.Errorf("verified by a response from an earlier generation: %v", err)
 	}
 	if _, _, err := d.Put(one, now.Add(5*time.Second), d.Generation()); err != nil || d.Verified(d.Current(i)).IsZero() {
 		t.Errorf("not trusted: %v", err)
 	}
 }
 
-// toyDir is what a Dir should hold.
-type toyDir struct {
+// A modelDir is the reference model of a Dir.
+type modelDir struct {
 	entries []tree.Entry
 	gone    []bool
 	newest  map[string]uint32
 }
 
-// Random changes of some directories, compared with a toy, through closing and
-// opening again, as after the end of the process that wrote.
+// TestRandomReopen compares random operations and restarts with a model.
 func TestRandomReopen(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	path, now := t.TempDir(), time.Now()
 	s := create(t, path, now)
-	toys := map[uint64]*toyDir{RootID: {newest: map[string]uint32{}}}
+	models := map[uint64]*modelDir{RootID: {newest: map[string]uint32{}}}
 	ids := []uint64{RootID}
 	for step := range 20000 {
 		id := ids[r.IntN(len(ids))]
-		toy, d := toys[id], s.Known(id)
+		model, d := models[id], s.Known(id)
 		now = now.Add(tick)
 		e := tree.Entry{Name: fmt.Sprintf("%d%s", r.IntN(200), strings.Repeat("x", r.IntN(2)*r.IntN(240))), Kind: tree.File, Size: r.Int64N(3),
 			ETag: []string{"", "0123456789abcdef0123456789abcdef", "0123456789ABCDEF0123456789abcdef", "multi-3"}[r.IntN(4)]}
-		switch old, known := toy.newest[e.Name]; {
+		switch old, known := model.newest[e.Name]; {
 		case r.IntN(4) == 0:
 			if err := d.Remove(e.Name, now, d.Generation()); err != nil {
 				t.Fatal(err)
 			}
-			if known && !toy.gone[old] {
-				toy.newest[e.Name] = uint32(len(toy.entries))
-				toy.entries, toy.gone = append(toy.entries, tree.Entry{Name: e.Name}), append(toy.gone, true)
+			if known && !model.gone[old] {
+				model.newest[e.Name] = uint32(len(model.entries))
+				model.entries, model.gone = append(model.entries, tree.Entry{Name: e.Name}), append(model.gone, true)
 			}
 		default:
 			if r.IntN(10) == 0 {
 				e = tree.Entry{Name: e.Name, Kind: tree.Dir}
 			}
 			index, changed := put(t, d, e, now)
-			if same := known && !toy.gone[old] && toy.entries[old].SameVersion(e); changed == same {
+			if same := known && !model.gone[old] && model.entries[old].SameVersion(e); changed == same {
 				t.Fatalf("step %d: changed %v, known %v", step, changed, known)
 			} else if !same {
-				toy.newest[e.Name] = uint32(len(toy.entries))
-				toy.entries, toy.gone = append(toy.entries, e), append(toy.gone, false)
+				model.newest[e.Name] = uint32(len(model.entries))
+				model.entries, model.gone = append(model.entries, e), append(model.gone, false)
 			}
-			if index != toy.newest[e.Name] {
-				t.Fatalf("step %d: index %d, want %d", step, index, toy.newest[e.Name])
+			if index != model.newest[e.Name] {
+				t.Fatalf("step %d: index %d, want %d", step, index, model.newest[e.Name])
 			}
-			if r.IntN(2) == 0 { // perhaps one that has vanished, which somebody is still in
-				index = uint32(r.IntN(len(toy.entries)))
-				e = toy.entries[index]
+			if r.IntN(2) == 0 { // may be a deleted directory
+				index = uint32(r.IntN(len(model.entries)))
+				e = model.entries[index]
 			}
-			if e.Kind == tree.Dir && len(ids) < 60 && r.IntN(9) == 0 && toys[d.NodeID(index)] == nil {
+			if e.Kind == tree.Dir && len(ids) < 60 && r.IntN(9) == 0 && models[d.NodeID(index)] == nil {
 				sub, err := s.DirOf(d.NodeID(index), d.Prefix+e.Name+"/")
 				if err != nil {
 					t.Fatal(err)
 				}
 				ids = append(ids, sub.ID)
-				toys[sub.ID] = &toyDir{newest: map[string]uint32{}}
+				models[sub.ID] = &modelDir{newest: map[string]uint32{}}
 			}
 		}
 		if step%100 != 0 {
-		} else if want := existing(s, toys, RootID); s.Counts() != want {
+		} else if want := existing(s, models, RootID); s.Counts() != want {
 			t.Fatalf("step %d: counts %+v, want %+v", step, s.Counts(), want)
 		}
 		if step%7000 == 6999 {
@@ -169,24 +169,24 @@ func TestRandomReopen(t *testing.T) {
 			if !s.Created().Equal(created) || s.Counts() != counts || s.Records() != records {
 				t.Errorf("reopened: created %v, %+v, %d records; want %v, %+v, %d", s.Created(), s.Counts(), s.Records(), created, counts, records)
 			}
-			compare(t, s, toys)
+			compare(t, s, models)
 		}
 	}
-	compare(t, s, toys)
+	compare(t, s, models)
 }
 
-// existing counts what is in a directory and below it.
-func existing(s *Store, toys map[uint64]*toyDir, id uint64) (c Counts) {
-	toy := toys[id]
-	if toy == nil {
+// existing returns the totals of a subtree.
+func existing(s *Store, models map[uint64]*modelDir, id uint64) (c Counts) {
+	model := models[id]
+	if model == nil {
 		return Counts{}
 	}
-	for _, i := range toy.newest {
-		switch e := toy.entries[i]; {
-		case toy.gone[i]:
+	for _, i := range model.newest {
+		switch e := model.entries[i]; {
+		case model.gone[i]:
 		case e.Kind == tree.Dir:
 			c.Dirs++
-			c.add(existing(s, toys, s.Known(id).NodeID(i)), 1)
+			c.add(existing(s, models, s.Known(id).NodeID(i)), 1)
 		default:
 			c.add(Counts{Files: 1, Bytes: e.Size}, 1)
 		}
@@ -194,28 +194,28 @@ func existing(s *Store, toys map[uint64]*toyDir, id uint64) (c Counts) {
 	return c
 }
 
-func compare(t *testing.T, s *Store, toys map[uint64]*toyDir) {
+func compare(t *testing.T, s *Store, models map[uint64]*modelDir) {
 	t.Helper()
-	for id, toy := range toys {
+	for id, model := range models {
 		d := s.Known(id)
 		if d == nil {
 			t.Fatalf("directory %x is lost", id)
 		}
-		if int(d.Len()) != len(toy.entries) {
-			t.Fatalf("%d records, want %d", d.Len(), len(toy.entries))
+		if int(d.Len()) != len(model.entries) {
+			t.Fatalf("%d records, want %d", d.Len(), len(model.entries))
 		}
 		first := map[string]bool{}
-		for i, want := range toy.entries {
+		for i, want := range model.entries {
 			got, gone := d.Entry(uint32(i))
-			if gone != toy.gone[i] || got.Name != want.Name || !gone && got != want {
+			if gone != model.gone[i] || got.Name != want.Name || !gone && got != want {
 				t.Fatalf("record %d: %+v, gone %v; want %+v", i, got, gone, want)
 			}
 			if v := d.View(uint32(i), false); v.Replaces != first[want.Name] {
 				t.Fatalf("record %d of %q: replaces %v", i, want.Name, v.Replaces)
 			}
 			first[want.Name] = true
-			if c := d.Current(uint32(i)); c != toy.newest[want.Name] {
-				t.Fatalf("newest of %q: %d, want %d", want.Name, c, toy.newest[want.Name])
+			if c := d.Current(uint32(i)); c != model.newest[want.Name] {
+				t.Fatalf("newest of %q: %d, want %d", want.Name, c, model.newest[want.Name])
 			}
 			if owner, index := s.Owner(d.NodeID(uint32(i))); owner != d || index != uint32(i) {
 				t.Fatalf("node id %x leads elsewhere", d.NodeID(uint32(i)))
@@ -236,14 +236,13 @@ func TestOpenErrors(t *testing.T) {
 		t.Errorf("another mount's: %v", err)
 	}
 	if owner, _ := s.Owner(1<<32 | 77); owner != nil {
-		t.Error("an id that was never given out has an owner")
+		t.Error("an id that was never assigned has an owner")
 	}
 	if owner, _ := s.Owner(99 << 32); owner != nil {
-		t.Error("a serial that was never given out has an owner")
+		t.Error("a serial that was never assigned has an owner")
 	}
 }
 
-// A disk that takes no more does not keep names from being shown.
 func TestFullDisk(t *testing.T) {
 	now := time.Now()
 	full := filepath.Join(t.TempDir(), "full")
@@ -273,14 +272,13 @@ func TestFullDisk(t *testing.T) {
 				}
 			}
 			if len(lost) != 1 {
-				t.Errorf("told %d times: %v", len(lost), lost)
+				t.Errorf("onLost called %d times: %v", len(lost), lost)
 			}
 		})
 	}
 }
 
-// A process may be killed at any store: whatever bytes of the last record are
-// there, the records before it are read, and writing goes on.
+// A partial last record is ignored and overwritten.
 func TestKilledWhileWriting(t *testing.T) {
 	now := time.Now()
 	path := t.TempDir()
@@ -288,7 +286,7 @@ func TestKilledWhileWriting(t *testing.T) {
 	for i := range 10 {
 		put(t, s.Root(), tree.Entry{Name: fmt.Sprint("file", i), Kind: tree.File, ETag: "e"}, now)
 	}
-	copy(s.at(s.end)[4:], strings.Repeat("\xff", 100)) // all but the length
+	copy(s.at(s.end)[4:], strings.Repeat("\xff", 100)) // everything but the length
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -355,7 +353,7 @@ func FuzzOpen(f *testing.F) {
 	})
 }
 
-// The memory of a name, beside its record in the page cache.
+// BenchmarkMillionNames measures the heap used per name.
 func BenchmarkMillionNames(b *testing.B) {
 	for b.Loop() {
 		now := time.Now()
@@ -374,8 +372,7 @@ func BenchmarkMillionNames(b *testing.B) {
 	}
 }
 
-// What a full disk did not take is found by a successor, from the same files.
-func TestSpilledLogIsReadAgain(t *testing.T) {
+func TestSpillSurvivesRestart(t *testing.T) {
 	now := time.Now()
 	full := filepath.Join(t.TempDir(), "full")
 	if err := os.Mkdir(full, 0o700); err != nil {
@@ -397,8 +394,8 @@ func TestSpilledLogIsReadAgain(t *testing.T) {
 			if err := memory.Truncate(spill.Offset); err != nil {
 				t.Fatal(err)
 			}
-			told := 0
-			s, err := Create(dir, "mount", "", now, spill, func(error) { told++ })
+			reports := 0
+			s, err := Create(dir, "mount", "", now, spill, func(error) { reports++ })
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -430,8 +427,8 @@ func TestSpilledLogIsReadAgain(t *testing.T) {
 					t.Fatalf("entry %d: %+v", i, e)
 				}
 			}
-			if told != 1 {
-				t.Errorf("told %d times", told)
+			if reports != 1 {
+				t.Errorf("onLost called %d times", reports)
 			}
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -440,7 +437,7 @@ func TestSpilledLogIsReadAgain(t *testing.T) {
 	}
 }
 
-// skip ends a test that this machine cannot run; on CI it fails.
+// skip skips the test, or fails it in CI.
 func skip(t *testing.T, why string) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {

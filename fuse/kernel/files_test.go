@@ -10,8 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A thread without the descriptors of the process still runs Go: it may collect garbage there, which polls the
-// network, and set timers, which wakes who polls.
+// Garbage collection and timers, which use the network poller, work on the isolated thread.
 func TestWithoutFilesRunsGo(t *testing.T) {
 	file, err := os.Open("/proc/self/stat")
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A caller whose signals cannot be seen is let go after a while.
-func TestUnseenCaller(t *testing.T) {
+// An interrupted caller that is not visible in /proc is released after signalGrace.
+func TestInvisibleCaller(t *testing.T) {
 	var w watcher
 	r := &request{bytes: make([]byte, inHeaderBytes), start: time.Now()}
 	headerOf(r.bytes).Opcode = opLookup
@@ -19,14 +19,14 @@ func TestUnseenCaller(t *testing.T) {
 		now := time.Now()
 		r.reported.Store(0)
 		if w.interrupted(r, now.Add(time.Hour)) {
-			t.Error("not reported, but ended")
+			t.Error("canceled without an INTERRUPT")
 		}
 		r.reported.Store(now.UnixNano())
 		if w.interrupted(r, now.Add(signalGrace/2)) || !w.interrupted(r, now.Add(signalGrace+time.Millisecond)) {
-			t.Error("not ended after the grace, or before")
+			t.Error("not canceled exactly after signalGrace")
 		}
 	}
-	// One that is nowhere has ended, if that can be known: nobody waits for what was read for it.
+	// Reads for an exited caller are canceled, but only if PIDs are comparable.
 	for _, samePIDNamespace := range []bool{false, true} {
 		for _, c := range []struct {
 			pid  uint32

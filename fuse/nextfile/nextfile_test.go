@@ -39,7 +39,7 @@ func newPrefetcher(shards, files int) (*Prefetcher, map[string]int) {
 	return New(Config{Files: files, Bytes: 1 << 30, Resolve: resolve, Open: open, Started: new(atomic.Int64)}), absent
 }
 
-// Whatever a predecessor left, a session takes up what can be plans and stays within its limits.
+// Restore accepts arbitrary input within its limits.
 func FuzzRestorePlans(f *testing.F) {
 	x := New(Config{Files: 1})
 	for _, label := range []string{"", "0.1"} {
@@ -61,13 +61,13 @@ func FuzzRestorePlans(f *testing.F) {
 	})
 }
 
-// Plans that are too many for a successor: it has those that were used last.
-func TestPlansOfASuccessorAreBounded(t *testing.T) {
+// If the plans do not fit the handover state, the most recently used are saved.
+func TestSavedPlansAreBounded(t *testing.T) {
 	x, y := New(Config{Files: 1}), New(Config{Files: 1})
 	r := rand.NewChaCha8([32]byte{1})
 	for i := range 5 {
 		names := make([]string, 1000)
-		for j := range names { // nothing that two of them share
+		for j := range names { // defeats prefix compression
 			name := make([]byte, 750)
 			_, _ = r.Read(name)
 			names[j] = fmt.Sprintf("%d-%d-%x", j, i, name)
@@ -83,9 +83,8 @@ func TestPlansOfASuccessorAreBounded(t *testing.T) {
 	}
 }
 
-// Where numbers end, the origin is asked for few names that do not exist: one of each reader, a handful of all
-// that read alike, and none a second time before the answer is as old as an answer may be.
-func TestWrongGuessesAreFewQuestions(t *testing.T) {
+// Predictions past the end of a series cause few origin requests.
+func TestWrongPredictionsAreBounded(t *testing.T) {
 	x, absent := newPrefetcher(80, 4)
 	now := time.Now()
 	read := func(process uint32, shard int) {
@@ -97,36 +96,36 @@ func TestWrongGuessesAreFewQuestions(t *testing.T) {
 	}
 	want := func(when string, most int) {
 		t.Helper()
-		asked := 0
+		requests := 0
 		for key, times := range absent {
-			if asked += times; times > 1 {
-				t.Errorf("%s: %s was asked for %d times", when, key, times)
+			if requests += times; times > 1 {
+				t.Errorf("%s: %s was requested %d times", when, key, times)
 			}
 		}
-		if asked > most {
-			t.Errorf("%s: %d questions for what is not there: %v", when, asked, absent)
+		if requests > most {
+			t.Errorf("%s: %d requests for missing files: %v", when, requests, absent)
 		}
 		clear(absent)
 	}
-	const nobody = 1 << 30 // no thread has such an id
+	const fakeThread = 1 << 30 // above any real thread ID
 	for i := range 80 {
-		read(nobody, i)
+		read(fakeThread, i)
 	}
 	want("one reader", 1)
 	for epoch := range 2 {
 		for i := range 80 {
-			read(nobody+1, i)
+			read(fakeThread+1, i)
 		}
 		want(fmt.Sprintf("epoch %d, soon after", epoch), 0)
 	}
 	now = now.Add(minMissingTTL + time.Second)
 	for i := range 80 {
-		read(nobody, i)
+		read(fakeThread, i)
 	}
 	want("later", 1)
 	now = now.Add(minMissingTTL + time.Second)
-	for i := range 80 { // 16 workers take shards in turns, and all come to the end
-		read(nobody+100+uint32(i%16), i)
+	for i := range 80 { // 16 workers reach the end together
+		read(fakeThread+100+uint32(i%16), i)
 	}
 	want("workers", maxMisses)
 	if n := x.cfg.Started.Load(); n < 79 {
@@ -134,7 +133,7 @@ func TestWrongGuessesAreFewQuestions(t *testing.T) {
 	}
 }
 
-// However many plans are given, they take a bounded amount of memory: the ones unused for longest go.
+// Plans are evicted in LRU order to bound memory.
 func TestPlansAreBoundedTogether(t *testing.T) {
 	x := New(Config{Files: 1})
 	long := make([]string, 1000)
@@ -150,7 +149,7 @@ func TestPlansAreBoundedTogether(t *testing.T) {
 		t.Errorf("plans take %d bytes", n)
 	}
 	if x.plans[planKey{0, "99"}] == nil || x.plans[planKey{0, "0"}] != nil {
-		t.Error("not the oldest went")
+		t.Error("plans were not evicted in LRU order")
 	}
 	for i := range 2 * maxPlans {
 		if err := x.Submit(0, fmt.Sprint("short ", i), false, "", []string{"a"}); err != nil {
@@ -162,11 +161,10 @@ func TestPlansAreBoundedTogether(t *testing.T) {
 	}
 }
 
-// Threads of a process overtake each other: what was begun for their next reads is not given up for that, only when
-// they read others instead.
-func TestOvertakingKeepsWhatWasBegun(t *testing.T) {
+// Slightly reordered reads keep running prefetches; unrelated reads cancel them.
+func TestReorderedReadsKeepPrefetches(t *testing.T) {
 	x, _ := newPrefetcher(60, 3)
-	const nobody = 1 << 30 // no thread has such an id
+	const fakeThread = 1 << 30 // above any real thread ID
 	for _, step := range []struct {
 		shard int
 		held  string
@@ -175,7 +173,7 @@ func TestOvertakingKeepsWhatWasBegun(t *testing.T) {
 		{20, "8 9 10"}, {41, "8 9 10"}, {33, "8 9 10"}, {50, ""},
 	} {
 		path := fmt.Sprintf("sub/s-%03d.tar", step.shard)
-		for _, thread := range []uint32{0, nobody} {
+		for _, thread := range []uint32{0, fakeThread} {
 			x.record(event{path, thread}, time.Now())
 			x.reconcile(t.Context(), time.Now())
 		}
@@ -191,8 +189,8 @@ func TestOvertakingKeepsWhatWasBegun(t *testing.T) {
 	}
 }
 
-// More names that are not there than are remembered end the search for what to fetch all the same.
-func TestPlansOfNothingEnd(t *testing.T) {
+// reconcile terminates even if more files are missing than it can remember.
+func TestPlansOfMissingFilesTerminate(t *testing.T) {
 	x, _ := newPrefetcher(1, 256)
 	for label := range 20 {
 		names := make([]string, 256)

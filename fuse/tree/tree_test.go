@@ -53,7 +53,7 @@ func TestResolve(t *testing.T) {
 	below := objstore.Page{Objects: []objstore.Info{{Key: "p/n/x"}}}
 	for name, c := range map[string]struct {
 		a        Responses
-		kind     Kind // 0 = none
+		kind     Kind // 0 if missing
 		shadowed bool
 		err      error
 	}{
@@ -77,7 +77,7 @@ func TestResolve(t *testing.T) {
 	}
 }
 
-// pages lists keys under prefix as an origin does; limit names a page.
+// pages simulates a delimited listing with limit names per page.
 func pages(keys []string, prefix string, limit int) (all []objstore.Page) {
 	var page objstore.Page
 	last := ""
@@ -105,8 +105,8 @@ func pages(keys []string, prefix string, limit int) (all []objstore.Page) {
 	return append(all, page)
 }
 
-// toy lists a directory in the plainest way.
-func toy(rules Rules, keys []string, prefix string) (entries map[string]Kind, skipped map[string]Reason) {
+// model is the reference implementation of a listing.
+func model(rules Rules, keys []string, prefix string) (entries map[string]Kind, skipped map[string]Reason) {
 	entries, skipped = map[string]Kind{}, map[string]Reason{}
 	for _, key := range keys {
 		rest, ok := strings.CutPrefix(key, prefix)
@@ -141,7 +141,7 @@ func toy(rules Rules, keys []string, prefix string) (entries map[string]Kind, sk
 
 func check(t *testing.T, rules Rules, keys []string, prefix string, limit int) {
 	t.Helper()
-	wantEntries, wantSkipped := toy(rules, keys, prefix)
+	wantEntries, wantSkipped := model(rules, keys, prefix)
 	l := NewLister(prefix, rules)
 	entries, skipped := map[string]Kind{}, map[string]Reason{}
 	for _, p := range pages(keys, prefix, limit) {
@@ -160,7 +160,7 @@ func check(t *testing.T, rules Rules, keys []string, prefix string, limit int) {
 		}
 		for name, kind := range wantEntries {
 			if l.Passed(name, kind) && entries[name] == 0 {
-				t.Fatalf("listing passed %q, which did not come out", name)
+				t.Fatalf("listing passed %q, which Add did not return", name)
 			}
 		}
 	}
@@ -168,7 +168,7 @@ func check(t *testing.T, rules Rules, keys []string, prefix string, limit int) {
 		t.Fatalf("keys %q under %q, %d a page:\n got %v, skipped %v\nwant %v, skipped %v", keys, prefix, limit, entries, skipped, wantEntries, wantSkipped)
 	}
 	if !l.Sorted() {
-		t.Fatal("taken for unsorted")
+		t.Fatal("Sorted = false")
 	}
 }
 
@@ -208,8 +208,7 @@ func TestListerRandom(t *testing.T) {
 	}
 }
 
-// An origin that does not sort, one that does not know delimiters, and one that
-// lists what it was not asked for.
+// The origin is unsorted, ignores the delimiter and returns keys outside the prefix.
 func TestOddOrigins(t *testing.T) {
 	l := NewLister("p/", Rules{})
 	entries, _ := l.Add(objstore.Page{Objects: []objstore.Info{{Key: "p/z"}, {Key: "p/y"}}, Next: "1"})
@@ -224,7 +223,7 @@ func TestOddOrigins(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if l.Sorted() || l.Passed("a", File) {
-		t.Error("taken for sorted")
+		t.Error("Sorted = true")
 	}
 	var keys []string
 	for _, s := range skipped {

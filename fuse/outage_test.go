@@ -11,7 +11,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/namespace"
 )
 
-// The kernel looks a name up twice when the first answer is an error; its caller waits once.
+// The kernel repeats a failed revalidation, but the caller waits for only one timeout.
 func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	const timeout = time.Second
 	o := newOrigin()
@@ -20,25 +20,23 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	if _, err := os.Stat(m.path("f")); err != nil {
 		t.Fatal(err)
 	}
-	m.forget(t, "f")
-	defer o.hush()()
-	began := time.Now()
+	m.invalidate(t, "f")
+	defer o.startOutage()()
+	start := time.Now()
 	_, err := os.Stat(m.path("f"))
-	if took := time.Since(began); !errors.Is(err, syscall.EIO) || took < timeout {
+	if took := time.Since(start); !errors.Is(err, syscall.EIO) || took < timeout {
 		t.Errorf("%v after %v, want EIO after %v", err, took, timeout)
 	}
-	if n := o.asked.Load(); n != 1 {
+	if n := o.blocked.Load(); n != 1 {
 		t.Errorf("%d origin requests, want 1", n)
 	}
 }
 
-// Through the kernel: what is complete reads on by name.
-//
 // SEMANTICS O5: With `ttl` or `immutable`, a mount detects an outage when revalidation takes more
 // than 2 s. Until the origin recovers, the mount serves lookups, opens and complete listings from
 // expired metadata, including missing names. Requests for uncached or refreshed metadata, and all
 // requests in `open` mode, wait for the origin timeout (E1).
-func TestSilentOriginThroughTheKernel(t *testing.T) {
+func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	const timeout = time.Second
 	o := newOrigin()
 	o.put("d/f", []byte("cached"))
@@ -48,8 +46,8 @@ func TestSilentOriginThroughTheKernel(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-time.After(400 * time.Millisecond)
-	speak := o.hush()
-	defer speak()
+	endOutage := o.startOutage()
+	defer endOutage()
 	check := func() {
 		if got := content(t, m.path("d/f")); got != "cached" {
 			t.Errorf("d/f: %q", got)
@@ -66,13 +64,13 @@ func TestSilentOriginThroughTheKernel(t *testing.T) {
 	if err := m.Invalidate(t.Context(), "d/f"); err != nil {
 		t.Fatal(err)
 	}
-	began := time.Now()
+	start := time.Now()
 	_, err := os.Stat(m.path("d/f"))
-	if took := time.Since(began); !errors.Is(err, syscall.EIO) || took < timeout {
-		t.Errorf("forgotten: %v after %v, want EIO after %v", err, took, timeout)
+	if took := time.Since(start); !errors.Is(err, syscall.EIO) || took < timeout {
+		t.Errorf("invalidated: %v after %v, want EIO after %v", err, took, timeout)
 	}
 	o.put("d/new", []byte("new"))
-	speak()
+	endOutage()
 	if got := content(t, m.path("d/new")); got != "new" {
 		t.Errorf("d/new: %q", got)
 	}

@@ -14,9 +14,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Where opens prove that the mount may read, each asks for the object itself, whatever a listing
-// told, and takes no answer that is older than the proof may be.
-func TestOpensProve(t *testing.T) {
+// With AuthTTL, every open needs a HEAD, even of a listed file.
+func TestOpenRequiresAuthorization(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("bytes"))
 	var within atomic.Int64
@@ -26,12 +25,12 @@ func TestOpensProve(t *testing.T) {
 		cfg.AuthTTL = func() time.Duration { return time.Duration(within.Load()) }
 	})
 	names(t, m.path("d"))
-	before := o.heads.Load() // of the look-up of the directory
+	before := o.heads.Load() // excludes the directory lookup
 	if got := content(t, m.path("d/f")); got != "bytes" || o.heads.Load() != before {
-		t.Errorf("without proofs: %q after %d HEADs", got, o.heads.Load()-before)
+		t.Errorf("without AuthTTL: %q after %d HEADs", got, o.heads.Load()-before)
 	}
 	within.Store(int64(time.Minute))
-	for want := int64(1); want <= 2; want++ { // the answers are for Names to keep
+	for want := int64(1); want <= 2; want++ { // caching them is up to Metadata
 		if got := content(t, m.path("d/f")); got != "bytes" || o.heads.Load() != before+want {
 			t.Errorf("%q after %d HEADs, want %d", got, o.heads.Load()-before, want)
 		}
@@ -46,38 +45,37 @@ func TestOpensProve(t *testing.T) {
 	o.headErr = objstore.ErrPermission
 	o.mu.Unlock()
 	if _, err := os.Open(m.path("d/f")); !errors.Is(err, syscall.EACCES) {
-		t.Errorf("open of what may not be read: %v", err)
+		t.Errorf("open without permission: %v", err)
 	}
 	if info, err := os.Stat(m.path("d/f")); err != nil || info.Size() != 5 {
-		t.Errorf("stat of what was listed: %v, %v", info, err)
+		t.Errorf("stat of a listed file: %v, %v", info, err)
 	}
 	if _, err := unix.Getxattr(m.path("d/f"), xattrCached, make([]byte, 64)); !errors.Is(err, syscall.EACCES) {
-		t.Errorf("how much of it is cached: %v", err)
+		t.Errorf("getxattr without permission: %v", err)
 	}
 	p := make([]byte, 5)
 	if n, err := held.ReadAt(p, 0); n != 5 || err != nil {
 		t.Errorf("the open handle: %d bytes, %v", n, err)
 	}
 
-	// A silent origin proves nothing: what was true when it last answered does not count.
+	// An outage does not extend an authorization.
 	o.mu.Lock()
-	o.headErr, o.silent = nil, make(chan struct{})
+	o.headErr, o.outage = nil, make(chan struct{})
 	o.mu.Unlock()
 	if _, err := os.Open(m.path("d/f")); !errors.Is(err, syscall.EIO) {
-		t.Errorf("open while the origin is silent: %v", err)
+		t.Errorf("open during an outage: %v", err)
 	}
 	o.mu.Lock()
-	close(o.silent)
-	o.silent = nil
+	close(o.outage)
+	o.outage = nil
 	o.mu.Unlock()
 	if got := content(t, m.path("d/f")); got != "bytes" {
 		t.Errorf("afterwards %q", got)
 	}
 }
 
-// An overwritten object is proven by its new version: the open goes to that one, also where
-// names are never asked for again.
-func TestProofOfANewVersion(t *testing.T) {
+// Authorization discovers an overwrite, even in immutable mode.
+func TestAuthorizationSeesOverwrite(t *testing.T) {
 	o := newOrigin()
 	o.put("d/f", []byte("old"))
 	m := mount(t, o, func(cfg *Config) {
