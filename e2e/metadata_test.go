@@ -11,6 +11,9 @@ import (
 	"github.com/shardwell/shardwell/e2e/outage"
 )
 
+// SEMANTICS O10: After `warm --pin`, the dataset can be mounted, listed and read during an origin
+// outage, also after all nodes restart. This applies to `ttl` and `immutable` mounts that need no
+// per-object authorization.
 func TestPinnedDatasetSurvivesOutage(t *testing.T) {
 	failures, err := outage.Run(start(t, outage.Options()), bucket)
 	for name, errs := range failures {

@@ -65,10 +65,9 @@ var awkward = map[string]string{
 // SEMANTICS N1: Keys map to paths by splitting at `/`. Every key that is a valid path is readable
 // under that path.
 //
-// SEMANTICS N2: A key is skipped, counted and reported by `shardwell status` if it has no
-// identifiable version or is not a valid path: an empty component, `.`, `..`, a NUL byte, a
-// component over 255 bytes, a key over 4095 bytes, `a` alongside `a/b`, or invalid UTF-8 on S3.
-// Other keys are unaffected.
+// SEMANTICS N2: A key is skipped, counted and reported by `shardwell status` if it is not a valid
+// path: an empty component, `.`, `..`, a NUL byte, a component over 255 bytes, a key over 4095
+// bytes, `a` alongside `a/b`, or invalid UTF-8 on S3. Other keys are unaffected.
 //
 // SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
 // no other name can, except `.tar` (M2).

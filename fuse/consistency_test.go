@@ -35,8 +35,8 @@ func content(t *testing.T, path string) string {
 // SEMANTICS F1: With `ttl=DURATION` (default 60s), open resolves a version that was current at most
 // that long ago, except during an origin outage (O5).
 //
-// SEMANTICS F2: With `open`, open resolves a version that was current after the call began, or
-// returns ENOENT if the object was deleted by then.
+// SEMANTICS F2: With `open`, open and stat resolve a version that was current after the call began,
+// or return ENOENT if the object was deleted by then.
 func TestOverwrittenWhileOpen(t *testing.T) {
 	for mode, c := range map[string]namespace.Consistency{"open": {Mode: namespace.ModeOpen}, "ttl": {TTL: time.Millisecond}} {
 		t.Run(mode, func(t *testing.T) {
@@ -100,8 +100,7 @@ func TestDeletedWhileOpen(t *testing.T) {
 	}
 }
 
-// With namespace.ModeOpen a name that is gone is ENOENT, also where answers of up to a second ago
-// say otherwise: the lookup that follows a stale open takes those.
+// ModeOpen ignores recent responses in the metadata cache.
 func TestOpenModeSeesDeletion(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("f", []byte("x"))
@@ -121,8 +120,7 @@ func TestOpenModeSeesDeletion(t *testing.T) {
 	}
 }
 
-// A name that is not there is asked for anew with namespace.ModeOpen: an open sees what was
-// written before it.
+// ModeOpen ignores recent responses in the metadata cache.
 func TestOpenModeSeesCreation(t *testing.T) {
 	o, old := newOrigin(), newOrigin()
 	o.put("d/other", nil)

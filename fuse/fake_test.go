@@ -38,11 +38,10 @@ type fakeOrigin struct {
 	onHead   func(key string) // called before Head returns
 	headErr  error
 	listErr  error
-	outage   chan struct{}   // if set, metadata requests block until it is closed
-	bareList bool            // LIST omits ETags
-	bareHead map[string]bool // keys for which HEAD omits the ETag
-	onlyUTF8 bool            // reject requests for invalid UTF-8 keys
-	backing  string          // directory of backing files, if any
+	outage   chan struct{} // if set, metadata requests block until it is closed
+	bareList bool          // LIST omits ETags
+	onlyUTF8 bool          // reject requests for invalid UTF-8 keys
+	backing  string        // directory of backing files, if any
 
 	backingName string // overrides the name of every backing file
 
@@ -123,9 +122,6 @@ func (o *fakeOrigin) Head(ctx context.Context, q objstore.Query, key string) (ob
 	obj, ok := o.objects[key]
 	if !ok {
 		return objstore.Info{}, 0, fmt.Errorf("head %q: %w", key, objstore.ErrNotExist)
-	}
-	if o.bareHead[key] {
-		obj.info.ETag = ""
 	}
 	return obj.info, o.responseAge(q), nil
 }

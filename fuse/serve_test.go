@@ -185,7 +185,7 @@ func TestUnmount(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Error("Run did not return after the last close")
 	}
-	if err := m.Unmount(true); err == nil || !strings.Contains(err.Error(), "nothing is mounted") {
+	if err := m.Unmount(true); err == nil || !strings.Contains(err.Error(), "not a Shardwell mount") {
 		t.Errorf("a second unmount: %v", err)
 	}
 }

@@ -284,7 +284,8 @@ func (p peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequ
 }
 
 // SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once
-// per TTL.
+// per TTL. Refreshing a directory ahead of expiry shortens that interval, to no less than a quarter
+// of the TTL.
 func TestClusterFetchesOnce(t *testing.T) {
 	for _, tc := range []struct {
 		owner []int

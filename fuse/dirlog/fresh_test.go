@@ -21,7 +21,7 @@ func reopen(t *testing.T, path string, s *Store, now time.Time) *Store {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s, err := Open(path, "mount", now, Spill{}, func(err error) { t.Error(err) })
+	s, err := openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func TestRecordOfUnknownDirectoryIsRejected(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if s, err := Open(path, "mount", now, Spill{}, func(err error) { t.Error(err) }); err == nil {
+	if s, err := openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) }); err == nil {
 		t.Error("opened")
 		_ = s.Close()
 	}

@@ -168,17 +168,9 @@ func (s *Store) fallBack(err error) {
 	s.onLost(fmt.Errorf("directory log %s: %w", s.path, err))
 }
 
-// Open loads the log in dir, which must have no other writer. Entries count as verified at their
-// directory's last complete listing, or else as expired.
-func Open(dir, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
-	f, err := os.OpenFile(filepath.Join(dir, "names.log"), os.O_RDWR, 0)
-	if err != nil {
-		return nil, fmt.Errorf("open directory log: %w", err)
-	}
-	return OpenFile(f, identity, now, spill, onLost)
-}
-
-// OpenFile is like Open but takes ownership of an open log. f is nil if the whole log is in spill.
+// OpenFile loads a log that has no other writer and takes ownership of f, which is nil if the whole
+// log is in spill. Entries count as verified at their directory's last complete listing, or else
+// as expired.
 func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := "in memory"
 	if f != nil {

@@ -162,7 +162,7 @@ func TestRandomReopen(t *testing.T) {
 				t.Fatal(err)
 			}
 			var err error
-			if s, err = Open(path, "mount", now, Spill{}, func(err error) { t.Error(err) }); err != nil {
+			if s, err = openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) }); err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
@@ -226,13 +226,13 @@ func compare(t *testing.T, s *Store, models map[uint64]*modelDir) {
 
 func TestOpenErrors(t *testing.T) {
 	now := time.Now()
-	if _, err := Open(t.TempDir(), "mount", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, os.ErrNotExist) {
+	if _, err := openDir(t.TempDir(), "mount", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("nothing there: %v", err)
 	}
 	path := t.TempDir()
 	s := create(t, path, now)
 	put(t, s.Root(), tree.Entry{Name: "f", Kind: tree.File}, now)
-	if _, err := Open(path, "another", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, ErrMismatch) {
+	if _, err := openDir(path, "another", now, Spill{}, func(err error) { t.Error(err) }); !errors.Is(err, ErrMismatch) {
 		t.Errorf("another mount's: %v", err)
 	}
 	if owner, _ := s.Owner(1<<32 | 77); owner != nil {
@@ -291,7 +291,7 @@ func TestKilledWhileWriting(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		s, err := Open(path, "mount", now, Spill{}, func(err error) { t.Error(err) })
+		s, err := openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -332,7 +332,7 @@ func FuzzOpen(f *testing.F) {
 		if err := errors.Join(os.WriteFile(name, log, 0o600), os.Truncate(name, segmentBytes)); err != nil {
 			t.Fatal(err)
 		}
-		s, err := Open(path, "m", time.Now(), Spill{}, func(err error) { t.Error(err) })
+		s, err := openDir(path, "m", time.Now(), Spill{}, func(err error) { t.Error(err) })
 		if err != nil {
 			return
 		}
@@ -444,4 +444,12 @@ func skip(t *testing.T, why string) {
 		t.Fatal(why)
 	}
 	t.Skip(why)
+}
+
+func openDir(dir, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
+	f, err := os.OpenFile(filepath.Join(dir, "names.log"), os.O_RDWR, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open directory log: %w", err)
+	}
+	return OpenFile(f, identity, now, spill, onLost)
 }

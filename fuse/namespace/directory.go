@@ -40,7 +40,6 @@ type listing struct {
 	oldest time.Time         // time of the oldest page
 	seen   bitset            // records that a page confirmed
 	count  int               // names so far
-	etags  etagSupport
 	// overDirs holds files that have the name of a known directory, by the
 	// directory's index. An unsorted origin may still list the directory, so
 	// they are recorded only after the last page.
@@ -196,6 +195,22 @@ func (d *directory) throttle(ctx context.Context, l *listing) error {
 			return ctx.Err()
 		}
 	}
+}
+
+// keepETag handles a file listed without an ETag, which a later HEAD supplies. It
+// reports whether the current record appears unchanged and stays. d.mu must be held.
+func (d *directory) keepETag(l *listing, e tree.Entry) bool {
+	index, ok := d.log.Find(e.Name)
+	if !ok {
+		return false
+	}
+	v := d.log.View(index, false)
+	sameTime := e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix() // HEAD has seconds only
+	if v.Kind != tree.File || v.NoETag || v.Size != e.Size || !sameTime {
+		return false
+	}
+	l.seen.set(index)
+	return true
 }
 
 // complete finishes a listing by deleting the names that it did not contain,

@@ -207,9 +207,6 @@ func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time
 		if err != nil {
 			return fmt.Errorf("list %q: %w", req.Prefix, err)
 		}
-		if l.etags == etagsUnknown {
-			l.etags = ls.probeETags(ctx, page)
-		}
 		if err := ls.addPage(d, l, page, at, gen); err != nil || page.Next == "" {
 			return err
 		}
@@ -241,7 +238,7 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 		ls.src.skip(k.Key, k.Reason)
 	}
 	for _, e := range entries {
-		if e.Kind == tree.File && (e.ETag == "" && ls.skipUnversioned(d, l, e) || ls.deferToDir(d, l, e)) {
+		if e.Kind == tree.File && (e.ETag == "" && d.keepETag(l, e) || ls.deferToDir(d, l, e)) {
 			continue
 		}
 		index, _, err := d.log.Put(e, at, gen)

@@ -118,9 +118,9 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 		gen := d.Generation()
 		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
 		switch {
-		case err == nil && info.ETag != "":
+		case err == nil:
 			return r.record(d, tree.FileEntry(name, info), at, gen)
-		case err != nil && !errors.Is(err, objstore.ErrNotExist):
+		case !errors.Is(err, objstore.ErrNotExist):
 			return result{}, err
 		}
 	}
@@ -140,9 +140,7 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	if shadowed {
 		r.src.skip(key, tree.Shadowed)
 	}
-	if ok && e.Kind == tree.File && e.ETag == "" {
-		r.src.skip(key, tree.NoVersion)
-	} else if ok {
+	if ok {
 		return r.record(d, e, at, gen)
 	}
 	if err := d.Remove(name, at, gen); err != nil {

@@ -37,6 +37,7 @@ type faults struct {
 	age        time.Duration // reported for all responses
 	err        error
 	listErr    error
+	pages      map[string]objstore.Page // scripted responses by token
 	pageSize   int
 	unsorted   bool
 	stale      *objstoretest.Mem // serves existing keys to queries that allow it
@@ -90,6 +91,9 @@ func (o *fakeOrigin) List(ctx context.Context, q objstore.Query, req objstore.Li
 	f, err := o.delay(ctx)
 	if err = cmp.Or(err, f.listErr); err != nil {
 		return objstore.Page{}, 0, err
+	}
+	if f.pages != nil {
+		return f.pages[req.Token], 0, nil
 	}
 	if strings.Trim(req.Token, "*") == "" {
 		if len(req.Token) < f.emptyPages {
@@ -266,6 +270,20 @@ func TestResolve(t *testing.T) {
 			if obj, err := f.ns.Resolve(f.Context(), tt.path, tt.effort); obj.Key != tt.want {
 				f.Errorf("Resolve(%q, %d) = %q, %v; want %q", tt.path, tt.effort, obj.Key, err, tt.want)
 			}
+		}
+	})
+}
+
+func TestUnsortedListingKeepsDirectoryID(t *testing.T) {
+	run(t, ModeTTL, []string{"a/f"}, func(f fixture) {
+		id := f.lookup(RootID, "a").ID
+		f.origin.set(faults{pages: map[string]objstore.Page{
+			"":  {Objects: []objstore.Info{{Key: "a", ETag: "e"}, {Key: "z", ETag: "e"}}, Next: "2"},
+			"2": {Prefixes: []string{"a/"}},
+		}})
+		f.wantList(RootID, "a", "z")
+		if got := f.lookup(RootID, "a").ID; got != id {
+			f.Errorf("directory ID changed from %d to %d", id, got)
 		}
 	})
 }

@@ -55,9 +55,3 @@ func (s *skipSet) add(key string, reason tree.Reason) bool {
 	}
 	return true
 }
-
-func (s *skipSet) has(key string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.seen[maphash.String(skipSeed, key)]
-}

@@ -56,13 +56,11 @@ const (
 	OutsidePrefix // listed outside the requested prefix
 	LongKey       // no room for a slash within chunk.MaxKeyBytes
 	NotUTF8       // see [Rules]
-	NoVersion     // no ETag from LIST or HEAD
 )
 
 var reasons = [...]string{"", "has an empty part", "has a part that is . or ..", "holds a NUL byte",
 	"has a part longer than 255 bytes", "is also a directory", "is not under the prefix that was listed",
-	fmt.Sprintf("is longer than %d bytes", chunk.MaxKeyBytes-1), "is not UTF-8, which the origin needs",
-	"has no version: the origin gives no ETag"}
+	fmt.Sprintf("is longer than %d bytes", chunk.MaxKeyBytes-1), "is not UTF-8, which the origin needs"}
 
 func (r Reason) String() string { return reasons[r] }
 
