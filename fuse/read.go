@@ -63,7 +63,7 @@ func (f *fileSystem) observeRead(h *handle, off, n int64) {
 	if progress.Sequential {
 		f.stats.SequentialReads.Add(1)
 		if f.cfg.OnSequentialRead != nil {
-			f.cfg.OnSequentialRead(h.key)
+			f.cfg.OnSequentialRead(h.ext.Name)
 		}
 	}
 }
