@@ -121,7 +121,7 @@ func (s *Server) calls() *grpc.Server {
 	if s.cfg.Control != nil {
 		s.cfg.Control.Register(g)
 	}
-	peerpb.RegisterTarsServer(g, &tarAnswers{cfg: s.cfg})
+	peerpb.RegisterTarsServer(g, &tarServer{cfg: s.cfg})
 	return g
 }
 

@@ -18,29 +18,28 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Bounds of what members tell each other of tars.
+// Limits of the tar index RPCs.
 const (
-	MaxTarIndexBytes = 64 << 20 // encoded
-	maxGivenBytes    = 8 << 20  // of an index that is given to the owner: some 800,000 members
+	MaxTarIndexBytes = 64 << 20 // encoded size
+	maxPushBytes     = 8 << 20  // index pushed to an owner; about 800,000 entries
 	tarPartBytes     = 1 << 20
-	// tarSilence is how long the owner of a tar may say nothing while it reads headers; it says
-	// something every tarSignEvery.
-	tarSilence   = 20 * time.Second
-	tarSignEvery = 4 * time.Second
+	// The owner sends heartbeats while it builds an index.
+	tarIdleTimeout       = 20 * time.Second
+	tarHeartbeatInterval = 4 * time.Second
 )
 
-// Tars is what this node knows of tars.
+// Tars is this node's store of tar indexes.
 type Tars interface {
-	// Encoded returns the encoded index of a tar, which it makes if need be.
+	// Encoded returns the encoded index of an archive, building it if needed.
 	Encoded(ctx context.Context, obj chunk.Object) ([]byte, error)
-	// Lacks reports whether the index of a tar would have to be made.
+	// Lacks reports whether the index would have to be built.
 	Lacks(obj chunk.Object) bool
-	// Keep takes an encoded index that another member has made.
+	// Keep stores an encoded index received from another member.
 	Keep(obj chunk.Object, encoded []byte) error
 }
 
-// TarIndex asks the owner of a tar, or who acts for it, where its members lie. It returns
-// chunk.ErrNotHeld when this node is the one to find out.
+// TarIndex fetches an archive's encoded index from its owner or a successor. It returns
+// chunk.ErrNotCached if this node should build the index.
 func (p *Peers) TarIndex(ctx context.Context, obj chunk.Object) ([]byte, error) {
 	for m := range p.ownersOfTar(obj) {
 		b, err := p.tarIndexOf(ctx, m, obj)
@@ -50,14 +49,14 @@ func (p *Peers) TarIndex(ctx context.Context, obj chunk.Object) ([]byte, error) 
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case errors.As(err, new(*transfer.RemoteError)):
-			return nil, err // it is there, and has none
+			return nil, err // the owner could not build it
 		}
-		p.cfg.Logger.Info("peer could not tell of a tar", "object", obj.URI(), "peer", m.ID, "error", err)
+		p.cfg.Logger.Info("tar index request failed", "object", obj.URI(), "peer", m.ID, "error", err)
 	}
 	return nil, chunk.ErrNotCached
 }
 
-// ownersOfTar yields the members that keep the index of a tar, the owner first, up to this node.
+// ownersOfTar yields the available owner and successors of an archive that precede this node.
 func (p *Peers) ownersOfTar(obj chunk.Object) iter.Seq[Member] {
 	return func(yield func(Member) bool) {
 		key := p.cfg.Ring.KeyOfBlocks(obj, obj.ID(), chunk.Span{Count: 1})
@@ -65,17 +64,17 @@ func (p *Peers) ownersOfTar(obj chunk.Object) iter.Seq[Member] {
 			if id == p.cfg.Self {
 				return
 			}
-			if m, ok := p.cfg.Members.Lookup(id); ok && p.breakers.allow(id, time.Now()) && !yield(m) {
+			if m, ok := p.cfg.Members.Lookup(id); ok && p.available(id) && !yield(m) {
 				return
 			}
 		}
 	}
 }
 
-// GiveTarIndex gives an index that this node has made to the owner of the tar, or who acts for it, if that
-// lacks it. An index that is too long for one call is given to nobody.
+// GiveTarIndex pushes an index to the archive's owner or a successor, unless that member has it
+// already or it exceeds 8 MiB.
 func (p *Peers) GiveTarIndex(ctx context.Context, obj chunk.Object, encoded []byte) error {
-	if len(encoded) > maxGivenBytes {
+	if len(encoded) > maxPushBytes {
 		return nil
 	}
 	give := func(m Member, index []byte) (lacks bool, err error) {
@@ -100,13 +99,15 @@ func (p *Peers) GiveTarIndex(ctx context.Context, obj chunk.Object, encoded []by
 	return errors.Join(errs...)
 }
 
-// tarIndexOf asks one member.
+// tarIndexOf fetches the index from one member.
 func (p *Peers) tarIndexOf(ctx context.Context, m Member, obj chunk.Object) (b []byte, err error) {
+	ctx, monitor := p.startMonitor(ctx, &p.metadataLatency, source{Member: m}, chunk.Request{})
+	defer monitor.stop()
 	err = p.connect(ctx, m, math.MaxInt64, func(ctx context.Context, c *memberConn) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		silent := time.AfterFunc(tarSilence, func() { cancel(fmt.Errorf("peer %s says nothing for %v", m.ID, tarSilence)) })
-		defer silent.Stop()
+		idle := time.AfterFunc(tarIdleTimeout, func() { cancel(fmt.Errorf("peer %s sent nothing for %v", m.ID, tarIdleTimeout)) })
+		defer idle.Stop()
 		stream, err := c.tars.TarIndex(ctx, &peerpb.TarIndexRequest{Object: obj.AppendBinary(nil)})
 		if err != nil {
 			return err
@@ -121,24 +122,24 @@ func (p *Peers) tarIndexOf(ctx context.Context, m Member, obj chunk.Object) (b [
 			case err != nil:
 				return err
 			case len(b)+len(r.Part) > MaxTarIndexBytes:
-				return fmt.Errorf("peer %s: index of a tar of more than %d bytes", m.ID, MaxTarIndexBytes)
+				return fmt.Errorf("peer %s: tar index exceeds %d bytes", m.ID, MaxTarIndexBytes)
 			}
-			silent.Reset(tarSilence)
+			idle.Reset(tarIdleTimeout)
 			b = append(b, r.Part...)
 		}
 	})
 	return b, err
 }
 
-// tarAnswers is this node's side of tars.proto.
-type tarAnswers struct {
+// tarServer implements the service in tars.proto.
+type tarServer struct {
 	peerpb.UnimplementedTarsServer
 	cfg ServerConfig
 }
 
-var errNoTars = status.Error(codes.Unimplemented, "this member has no indexes of tars")
+var errNoTars = status.Error(codes.Unimplemented, "tar indexes are disabled on this member")
 
-func (a *tarAnswers) KeepTarIndex(_ context.Context, r *peerpb.KeepTarIndexRequest) (*peerpb.KeepTarIndexReply, error) {
+func (a *tarServer) KeepTarIndex(_ context.Context, r *peerpb.KeepTarIndexRequest) (*peerpb.KeepTarIndexReply, error) {
 	a.cfg.Stats.CallsServed.Add(1)
 	if a.cfg.Tars == nil {
 		return nil, errNoTars
@@ -156,7 +157,7 @@ func (a *tarAnswers) KeepTarIndex(_ context.Context, r *peerpb.KeepTarIndexReque
 	return &peerpb.KeepTarIndexReply{Lacks: lacks}, nil
 }
 
-func (a *tarAnswers) TarIndex(r *peerpb.TarIndexRequest, out grpc.ServerStreamingServer[peerpb.TarIndexReply]) error {
+func (a *tarServer) TarIndex(r *peerpb.TarIndexRequest, out grpc.ServerStreamingServer[peerpb.TarIndexReply]) error {
 	a.cfg.Stats.CallsServed.Add(1)
 	if a.cfg.Tars == nil {
 		return errNoTars
@@ -165,18 +166,18 @@ func (a *tarAnswers) TarIndex(r *peerpb.TarIndexRequest, out grpc.ServerStreamin
 	if err != nil {
 		return errMalformed
 	}
-	type answer struct {
+	type result struct {
 		b   []byte
 		err error
 	}
 	ctx, cancel := context.WithCancel(out.Context())
-	got := make(chan answer, 1)
+	got := make(chan result, 1)
 	go func() {
 		b, err := a.cfg.Tars.Encoded(ctx, obj)
-		got <- answer{b, err}
+		got <- result{b, err}
 	}()
-	sign := time.NewTicker(tarSignEvery)
-	defer sign.Stop()
+	heartbeat := time.NewTicker(tarHeartbeatInterval)
+	defer heartbeat.Stop()
 	for {
 		select {
 		case x := <-got:
@@ -190,7 +191,7 @@ func (a *tarAnswers) TarIndex(r *peerpb.TarIndexRequest, out grpc.ServerStreamin
 				}
 			}
 			return nil
-		case <-sign.C:
+		case <-heartbeat.C:
 			if err := out.Send(&peerpb.TarIndexReply{}); err != nil {
 				cancel()
 				<-got

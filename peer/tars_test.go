@@ -39,7 +39,6 @@ func (n *node) keeps(obj chunk.Object) string {
 	return string(n.kept[obj])
 }
 
-// Who has made an index gives it to the owner of the tar, once, or to who acts for it.
 func TestTarIndexIsGivenToTheOwner(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		give := func(from, index string) error {
@@ -54,10 +53,10 @@ func TestTarIndexIsGivenToTheOwner(t *testing.T) {
 			}
 		}
 		if err := give("n2", "bad"); err == nil {
-			t.Error("what is no index is taken")
+			t.Error("invalid index was accepted")
 		}
-		if err := give("n2", strings.Repeat("x", maxGivenBytes+1)); err != nil {
-			t.Errorf("one that is too long: %v", err)
+		if err := give("n2", strings.Repeat("x", maxPushBytes+1)); err != nil {
+			t.Errorf("oversized index: %v", err)
 		}
 		if err := give("n0", "its own"); err != nil {
 			t.Errorf("by the owner: %v", err)
@@ -74,15 +73,15 @@ func TestTarIndexIsGivenToTheOwner(t *testing.T) {
 		want("without the owner", "first", "third", "")
 		c.net.kill("n1:1")
 		if err := give("n2", "fourth"); err == nil {
-			t.Error("given to nobody")
+			t.Error("no error although all owners are down")
 		}
 	})
 }
 
-// The owner of a tar is asked where its members lie, whoever asks, and as long as it takes.
-func TestTarIndexIsTheOwners(t *testing.T) {
+// Heartbeats keep the request alive while the owner builds the index.
+func TestTarIndexFromOwner(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
-		want := bytes.Repeat([]byte("index"), 1<<20) // several parts
+		want := bytes.Repeat([]byte("index"), 1<<20) // spans several messages
 		c.nodes["n0"].tar = func(ctx context.Context, obj chunk.Object) ([]byte, error) {
 			if obj != c.object {
 				t.Errorf("asked of %v", obj)
@@ -100,8 +99,7 @@ func TestTarIndexIsTheOwners(t *testing.T) {
 	})
 }
 
-// Whatever the owner does, the asker comes to an end: it finds out by itself then.
-func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
+func TestTarIndexOwnerFailure(t *testing.T) {
 	cannot := errors.New("it cannot be read")
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		c.nodes["n0"].tar = func(context.Context, chunk.Object) ([]byte, error) { return nil, cannot }
@@ -110,10 +108,10 @@ func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
 		}
 		c.nodes["n0"].tar = func(context.Context, chunk.Object) ([]byte, error) { return make([]byte, MaxTarIndexBytes+1), nil }
 		if b, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); err == nil {
-			t.Errorf("%d bytes are taken", len(b))
+			t.Errorf("%d bytes were accepted", len(b))
 		}
 
-		// The asker goes: so does what was done for it.
+		// Canceling the request cancels the owner's work.
 		gone := make(chan struct{})
 		c.nodes["n0"].tar = func(ctx context.Context, _ chunk.Object) ([]byte, error) {
 			<-ctx.Done()
@@ -121,9 +119,9 @@ func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		defer time.AfterFunc(time.Minute, cancel).Stop() // a deadline would be the owner's as well, who may be the first to tell
+		defer time.AfterFunc(time.Minute, cancel).Stop() // a deadline would propagate and race with the owner's error
 		if _, err := c.nodes["n2"].peers.TarIndex(ctx, c.object); !errors.Is(err, context.Canceled) {
-			t.Errorf("an asker without timeout: %v", err)
+			t.Errorf("canceled request: %v", err)
 		}
 		<-gone
 
@@ -134,7 +132,18 @@ func TestTarIndexOfAnOwnerThatFails(t *testing.T) {
 		}
 		c.net.kill("n1:1")
 		if _, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); !errors.Is(err, chunk.ErrNotCached) {
-			t.Errorf("nobody can be reached: %v", err)
+			t.Errorf("all owners unreachable: %v", err)
+		}
+	})
+}
+
+func TestTarIndexDoesNotHoldBreakerTrial(t *testing.T) {
+	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
+		c.nodes["n0"].tar = func(context.Context, chunk.Object) ([]byte, error) { return []byte("index"), nil }
+		p := c.nodes["n1"].peers
+		p.breakers.failed("n0", time.Now().Add(-time.Minute), true)
+		if _, err := p.TarIndex(t.Context(), c.object); err != nil || !p.available("n0") {
+			t.Errorf("TarIndex = %v, owner available = %v; want nil, true", err, p.available("n0"))
 		}
 	})
 }

@@ -73,11 +73,13 @@ var peerMetrics = []Metric{
 		}),
 	counter("peer_received_bytes_total", "Verified block bytes received from peers.").
 		from(func(s *scrape) { s.emit(s.Transfer.ReceivedBytes.Load()) }),
-	counter("peer_redirects_total", "Redirects to another peer, issued or followed.", "direction").
+	counter("peer_redirects_total", "Requests redirected to the relay tree (issued) or sent to a relay (followed).", "direction").
 		from(func(s *scrape) {
 			s.emit(s.Peers.RedirectsGiven.Load(), "issued")
 			s.emit(s.Peers.RedirectsFollowed.Load(), "followed")
 		}),
+	counter("peer_stragglers_total", "Requests abandoned because the peer was slow or unresponsive.").
+		from(func(s *scrape) { s.emit(s.Peers.Stragglers.Load()) }),
 	counter("peer_breaker_opens_total", "Times that a peer's circuit breaker opened.").
 		from(func(s *scrape) { s.emit(s.Peers.BreakerOpens.Load()) }),
 	gauge("ring_members", "Members of the ring, including those that are restarting.").

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tcpPair returns both ends of a connection, the first by the client's dialer.
+// tcpPair returns the client and server ends of a TCP connection.
 func tcpPair(t *testing.T) (*batchConn, *net.TCPConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -33,7 +33,7 @@ func tcpPair(t *testing.T) (*batchConn, *net.TCPConn) {
 	return c.(*batchConn), far.(*net.TCPConn)
 }
 
-// readable reports whether who waits for bytes of c would be woken.
+// readable reports whether poll(2) finds c readable.
 func readable(t *testing.T, c *batchConn) bool {
 	t.Helper()
 	n := 0
@@ -45,7 +45,7 @@ func readable(t *testing.T, c *batchConn) bool {
 	return n > 0
 }
 
-// sendSlowly writes n bytes in pieces, each when the one before it has arrived.
+// sendSlowly writes n bytes in pieces and waits for each to be acknowledged.
 func sendSlowly(c *net.TCPConn, n, piece int) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -69,8 +69,7 @@ func sendSlowly(c *net.TCPConn, n, piece int) error {
 	return nil
 }
 
-// Who reads a long piece is woken when there is enough of it, not by each packet.
-func TestLongReadIsWokenForMuch(t *testing.T) {
+func TestLongReadBatchesWakeups(t *testing.T) {
 	const want, some = 48 << 10, 6 << 10
 	near, far := tcpPair(t)
 	if err := sendSlowly(far, 1, 1); err != nil {
@@ -95,8 +94,8 @@ func TestLongReadIsWokenForMuch(t *testing.T) {
 	}
 }
 
-// Short reads, and the end of the stream, are not waited for: not even after a long read.
-func TestShortReadComesAtOnce(t *testing.T) {
+// A previous long read must not delay a short read or EOF.
+func TestShortReadIsNotDelayed(t *testing.T) {
 	near, far := tcpPair(t)
 	sent := make(chan error, 1)
 	go func() { sent <- sendSlowly(far, clientBufferBytes+1, clientBufferBytes+1) }()
