@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"runtime/debug"
 	"strconv"
 	"sync"
 	"testing"
@@ -38,7 +39,11 @@ func TestNoDeadlockWithConflictingViews(t *testing.T) {
 		simulate(t, opts, func(c *cluster) {
 			c.stripeThreshold = int64(rng.IntN(2)) << 30
 			objects := []chunk.Object{c.put("a", 6), c.put("b", 3), c.put("c", 1)}
-			start := time.Now()
+			defer time.AfterFunc(shortestTimer, func() {
+				// A deadlocked cluster may not shut down, and a panic prints the goroutines.
+				debug.SetTraceback("all")
+				panic(fmt.Sprintf("seed %d: reads still blocked after %v", seed, shortestTimer))
+			}).Stop()
 			var readers sync.WaitGroup
 			for _, n := range c.nodes {
 				for _, o := range objects {
@@ -56,9 +61,6 @@ func TestNoDeadlockWithConflictingViews(t *testing.T) {
 				time.Sleep(time.Duration(rng.IntN(100)) * time.Microsecond)
 			}
 			readers.Wait()
-			if elapsed := time.Since(start); elapsed >= shortestTimer {
-				c.t.Errorf("reads took %v, so they depended on a timer", elapsed)
-			}
 		})
 	})
 }
