@@ -102,7 +102,7 @@ func (x *broadcaster) owner(key string) (int, error) {
 	}
 	for line := range strings.Lines(r.Stdout) {
 		var e struct {
-			Sum struct {
+			Summary struct {
 				Nodes []struct {
 					Node  string
 					Parts int
@@ -112,7 +112,7 @@ func (x *broadcaster) owner(key string) (int, error) {
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			return 0, fmt.Errorf("shardwell warm --dry-run --json: %w in %s", err, line)
 		}
-		for _, n := range e.Sum.Nodes {
+		for _, n := range e.Summary.Nodes {
 			i := slices.IndexFunc(x.c.Nodes, func(c *cluster.Node) bool { return c.Name == n.Node })
 			if n.Parts > 0 && i >= 0 {
 				return i, nil
