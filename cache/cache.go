@@ -147,11 +147,6 @@ func (c *Cache) Close() {
 // Stats returns the live counters.
 func (c *Cache) Stats() *Stats { return &c.stats }
 
-// Open is [Cache.OpenAs] with the node's own identity.
-func (c *Cache) Open(obj chunk.Object) (*File, error) {
-	return c.OpenAs(obj, func() chunk.Identity { return chunk.NodeIdentity })
-}
-
 // OpenAs opens an object version without fetching anything. Each fetch calls identity to select
 // its origin credentials. The caller must have authorized the read.
 func (c *Cache) OpenAs(obj chunk.Object, identity func() chunk.Identity) (*File, error) {

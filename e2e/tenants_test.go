@@ -122,7 +122,29 @@ func TestTenants(t *testing.T) {
 	}
 	for user, secret := range users {
 		if logs := c.Logs(1 << 20); strings.Contains(logs, secret) || strings.Contains(logs, "X-Amz-Signature") {
-			t.Errorf("a log shows the secret of %s, or a grant", user)
+			t.Errorf("a log shows the secret of %s, or a presigned URL", user)
 		}
 	}
+}
+
+// An open file picks up a rotated credentials file, and get needs no list permission for one object.
+func TestRotationAndGetObjectOnly(t *testing.T) {
+	users := map[string]string{"alice": "alices-secret-key-0123456789", "bob": "bobs-secret-key-0123456789"}
+	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Users: users}, Flags: []string{"--anonymous"}})
+	object := put(t, c, "d/", 1, 20<<20)["d/0000"]
+	must(t, c.Origin.SetPolicy(t.Context(), bucket, policy(
+		statement("alice", "s3:ListBucket", bucket), statement("alice", "s3:GetObject", bucket+"/*"))))
+	flags := credentials(t, "alice", users["alice"])
+	f, err := os.Open(filepath.Join(mountOn(t, c.Nodes[0], "s3://"+bucket+"/d", flags...), "0000"))
+	must(t, err)
+	defer f.Close()
+
+	must(t, c.Origin.SetPolicy(t.Context(), bucket, policy(statement("bob", "s3:GetObject", bucket+"/*"))))
+	must(t, os.Rename(credentials(t, "bob", users["bob"])[2], flags[2]))
+	must(t, dataset.Compare(io.NewSectionReader(f, 0, object.Size), object, object.Size))
+
+	dir := t.TempDir()
+	_, err = c.Nodes[1].Run(append([]string{"get", "s3://" + bucket + "/d/0000", dir}, flags...)...)
+	must(t, err)
+	must(t, readAll(map[int]string{0: dir}, "d/", map[string]dataset.Random{"d/0000": object}))
 }

@@ -136,8 +136,5 @@ func (c *Config) logIdentity() string {
 
 // keyURI returns the URI of a key or prefix.
 func (c *Config) keyURI(key string) string {
-	if c.Bucket.Name == "" {
-		return c.Bucket.Origin + "/" + key
-	}
-	return "s3://" + c.Bucket.Name + "/" + key
+	return c.Bucket.Object(objstore.Info{Key: key}).URI()
 }

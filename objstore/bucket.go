@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Bucket names an S3 bucket or the root of a directory origin, in one of two cache scopes.
+// A Bucket names an S3 bucket, a Hub repository or a directory origin, in one of two cache scopes.
 //
 // The private scope holds only data fetched with the node's identity, so that identity may read it
 // without a check. The shared scope holds data fetched by any identity, so every reader must be
@@ -18,11 +18,17 @@ type Bucket struct {
 	Name   string // "" for a directory origin
 }
 
+// IsHub reports whether b is a revision of a Hugging Face repository.
+func (b Bucket) IsHub() bool { return b.Origin == chunk.HubOrigin }
+
+// IsS3 reports whether b is an S3 bucket.
+func (b Bucket) IsS3() bool { return b.Name != "" && !b.IsHub() }
+
 const sharedSuffix = "#shared"
 
-// Shared returns b in the shared scope. Directory origins have only the private scope.
+// Shared returns b in the shared scope. Only S3 buckets have one.
 func (b Bucket) Shared() Bucket {
-	if b.Name != "" && !b.IsShared() {
+	if b.IsS3() && !b.IsShared() {
 		b.Origin += sharedSuffix
 	}
 	return b
@@ -37,6 +43,15 @@ func Endpoint(origin string) string { return strings.TrimSuffix(origin, sharedSu
 // Object returns the object version in b that info describes.
 func (b Bucket) Object(info Info) chunk.Object {
 	return chunk.Object{Origin: b.Origin, Bucket: b.Name, Key: info.Key, ETag: info.ETag, Size: info.Size}
+}
+
+// BackgroundIdentity returns the identity for work on obj that has no requester. A tenant may have
+// chosen an object in the shared scope, so such work must not use the node's credentials there.
+func BackgroundIdentity(obj chunk.Object) chunk.Identity {
+	if (Bucket{obj.Origin, obj.Bucket}).IsShared() {
+		return chunk.NoIdentity
+	}
+	return chunk.NodeIdentity
 }
 
 // Origins opens buckets.

@@ -72,11 +72,11 @@ var (
 	ErrNoBucket    = errors.New("no such bucket")
 	ErrPermission  = errors.New("access denied")
 	ErrCredentials = errors.New("no usable credentials")
-	ErrChanged     = errors.New("object was changed or deleted meanwhile")
-	ErrThrottled   = errors.New("origin asks to slow down")
+	ErrChanged     = errors.New("object was changed or deleted")
+	ErrThrottled   = errors.New("throttled by the origin")
 	ErrClockSkew   = errors.New("this machine's clock differs too much from the origin's")
-	ErrInvalid     = errors.New("request cannot be made")
-	ErrUnavailable = errors.New("origin does not answer")
+	ErrInvalid     = errors.New("invalid request")
+	ErrUnavailable = errors.New("origin unavailable")
 )
 
 // IsPermanent reports whether a retry cannot help. That is so for context errors and for every

@@ -100,6 +100,9 @@ func explain(err error) string {
 	if system := config.Default().ControlSocket; errors.Is(err, control.ErrNoNode) && unix.Access(system, unix.W_OK) == unix.EACCES {
 		return text + ": run as root to use the node at " + system
 	}
+	if strings.Contains(text, "hf://") { // Hub errors include their remedy
+		return text
+	}
 	class := control.Classify(err)
 	for _, a := range advice {
 		if (errors.Is(err, a.class) || class == a.class) && !strings.Contains(text, a.do) {

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 const (
@@ -105,6 +106,9 @@ type getter struct {
 
 // all copies the objects under uri into dir.
 func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
+	if uri, err = g.pin(ctx, uri); err != nil {
+		return err
+	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("directory %s: %w", dir, errors.Unwrap(err))
 	}
@@ -146,6 +150,20 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		return partialError{err}
 	}
 	return err
+}
+
+// pin replaces the revision in a Hub URI with its commit, so that all files come from that commit.
+func (g *getter) pin(ctx context.Context, uri string) (string, error) {
+	u, err := config.ParseURI(uri)
+	if err != nil || !u.IsHub() {
+		return uri, err
+	}
+	req := control.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: hf.CommitKey, Options: g.options}
+	err = g.from.Read(ctx, req, func(e control.Entry) error {
+		u.Bucket = hf.AtCommit(u.Bucket, e.ETag)
+		return nil
+	}, func([]byte) error { return nil })
+	return u.String(), err
 }
 
 // under schedules a recursive copy of prefix and returns the number of objects found.

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
@@ -38,6 +39,9 @@ const (
 
 // An Authorizer creates principals. It is safe for concurrent use.
 type Authorizer struct {
+	// Metadata resolves Hub revisions. By default it is uncached. Set it before the first call.
+	Metadata objstore.Metadata
+
 	node     config.Config
 	pool     *origin.Pool
 	log      *slog.Logger
@@ -49,7 +53,7 @@ type Authorizer struct {
 
 // New returns an authorizer that registers credentials with pool.
 func New(node config.Config, pool *origin.Pool, log *slog.Logger) *Authorizer {
-	a := &Authorizer{node: node, pool: pool, log: log}
+	a := &Authorizer{Metadata: pool.Metadata(), node: node, pool: pool, log: log}
 	a.SetSecret(nil)
 	a.verified, _ = lru.New[chunk.Identity, time.Time](maxVerifiedTokens) // the sizes are positive
 	a.sources, _ = lru.New[s3.Config, *s3.CredentialCache](maxSources)
@@ -63,7 +67,7 @@ func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
 // and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
-// The caller must close the principal.
+// The principal's bucket is pinned; see [Authorizer.Pin]. The caller must close the principal.
 func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds control.Credentials, b objstore.Bucket) (*Principal, error) {
 	if err := a.validate(cfg, creds, b); err != nil {
 		return nil, err
@@ -73,7 +77,23 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 			return nil, fmt.Errorf("exchange the web identity token: %w", err)
 		}
 	}
+	b, err := a.Pin(ctx, cfg, b)
+	if err != nil {
+		return nil, err
+	}
 	return a.Restore(ctx, cfg, creds, b)
+}
+
+// Pin resolves the revision of a Hub bucket to a commit, as recently as cfg.Consistency requires.
+// It returns other buckets unchanged.
+func (a *Authorizer) Pin(ctx context.Context, cfg config.Config, b objstore.Bucket) (pinned objstore.Bucket, err error) {
+	maxAge, _ := cfg.Consistency.MaxAge()
+	q := objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: maxAge, AllowStale: maxAge > 0}
+	err = a.pool.FailFast(ctx, b, chunk.NodeIdentity, "", func(ctx context.Context) (err error) {
+		pinned, err = hf.Pin(ctx, a.Metadata, q)
+		return err
+	})
+	return pinned, err
 }
 
 // Restore is like Authenticate for a mount inherited from the previous process, which already
@@ -82,7 +102,7 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds contr
 	p = &Principal{auth: a, bucket: b, id: chunk.NodeIdentity, release: func() {}}
 	c := S3Config(cfg)
 	switch {
-	case b.Name == "":
+	case !b.IsS3():
 	case creds.Given():
 		c.Credentials = s3Credentials(creds)
 		err = p.use(a.identify(c, creds.WebIdentityToken), c)
@@ -124,10 +144,12 @@ func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b ob
 	hasToken := creds.WebIdentityToken != ""
 	var what, do string
 	switch {
+	case b.IsHub() && S3Config(cfg) != S3Config(a.node):
+		what, do = "endpoint and credential options do not apply to hf://", "set HF_ENDPOINT and HF_TOKEN on the node"
 	case !creds.Given():
 		return nil
-	case b.Name == "":
-		what, do = "a directory origin does not accept credentials", "remove them"
+	case !b.IsS3():
+		what, do = "only S3 origins accept credentials with a request", "remove them"
 	case cfg.Anonymous && !a.node.Anonymous, cfg.CredentialsFile != a.node.CredentialsFile, cfg.Profile != a.node.Profile:
 		what, do = "the request has credentials, but its options name others", "use only one"
 	case a.isNodeEndpoint(b) && (cfg.CAFile != a.node.CAFile || cfg.Proxy != a.node.Proxy):

@@ -15,7 +15,9 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/dir"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
@@ -78,7 +80,10 @@ func S3Config(cfg config.Config) s3.Config {
 
 // PoolConfig returns the origin pool settings in cfg.
 func PoolConfig(cfg config.Config, log *slog.Logger) origin.Config {
+	hub := hf.ConfigFromEnv()
+	hub.CAFile, hub.Proxy = cfg.CAFile, cfg.Proxy
 	return origin.Config{
+		Hub:             hub,
 		S3:              S3Config(cfg),
 		TenantEndpoints: cfg.TenantEndpoints,
 		Dirs:            cfg.OriginDirs,
@@ -95,6 +100,9 @@ func SameOrigin(a, b config.Config) bool { return S3Config(a).SameConnection(S3C
 // node's identity; tenants must use [Principal.Bucket] instead. It refuses a directory
 // outside cfg.OriginDirs with [objstore.ErrInvalid].
 func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, err error) {
+	if u.IsHub() {
+		return objstore.Bucket{Origin: chunk.HubOrigin, Name: u.Bucket}, u.Prefix, nil
+	}
 	if u.Dir == "" {
 		endpoint, err := S3Config(cfg).Origin()
 		b = objstore.Bucket{Origin: endpoint, Name: u.Bucket}

@@ -7,17 +7,18 @@ import (
 	"strings"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // A URI identifies the objects under a bucket prefix or a directory.
 type URI struct {
-	Bucket string // empty for a directory
+	Bucket string // S3 bucket, or Hub repository and revision; empty for a directory
 	Prefix string // key prefix, verbatim
 	Dir    string // absolute path; empty for a bucket
 }
 
-// ParseURI parses s3://BUCKET[/PREFIX] or file:///DIR. It does not decode percent escapes. Errors
-// have type *[Error].
+// ParseURI parses s3://BUCKET[/PREFIX], hf://[datasets/]OWNER/NAME[@REVISION][/PREFIX] or
+// file:///DIR. It does not decode percent escapes. Errors have type *[Error].
 func ParseURI(s string) (URI, error) {
 	fail := func(what, do string) (URI, error) {
 		return URI{}, &Error{What: fmt.Sprintf("%q %s", s, what), Do: do}
@@ -28,14 +29,20 @@ func ParseURI(s string) (URI, error) {
 	scheme, rest, found := strings.Cut(s, "://")
 	switch {
 	case !found:
-		return fail("is not a URI", "use s3://BUCKET/PREFIX or file:///DIR")
+		return fail("is not a URI", "use s3://BUCKET/PREFIX, hf://OWNER/NAME or file:///DIR")
 	case scheme == "file":
 		if !path.IsAbs(rest) || filepath.Clean(rest) != strings.TrimSuffix(rest, "/") && rest != "/" {
 			return fail("is not a clean absolute path", "use file:///DIR")
 		}
 		return URI{Dir: filepath.Clean(rest)}, nil
+	case scheme == "hf":
+		repo, prefix, ok := hf.Split(rest)
+		if !ok || len(prefix) > chunk.MaxKeyBytes {
+			return fail("is not a Hugging Face repository", "use hf://[datasets/]OWNER/NAME[@REVISION][/PATH]")
+		}
+		return URI{Bucket: repo, Prefix: prefix}, nil
 	case scheme != "s3":
-		return fail("has an unknown scheme", "use s3://BUCKET/PREFIX or file:///DIR")
+		return fail("has an unknown scheme", "use s3://BUCKET/PREFIX, hf://OWNER/NAME or file:///DIR")
 	}
 	bucket, prefix, _ := strings.Cut(rest, "/")
 	switch {
@@ -53,5 +60,11 @@ func (u URI) String() string {
 	if u.Dir != "" {
 		return "file://" + u.Dir
 	}
+	if u.IsHub() {
+		return "hf://" + u.Bucket + "/" + u.Prefix
+	}
 	return "s3://" + u.Bucket + "/" + u.Prefix
 }
+
+// IsHub reports whether u names a Hugging Face repository. S3 bucket names cannot contain a slash.
+func (u URI) IsHub() bool { return strings.Contains(u.Bucket, "/") }

@@ -64,7 +64,7 @@ func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	case errors.Is(err, disk.ErrNotPresent):
 		return chunks, nil
 	case errors.Is(err, disk.ErrNoDisk):
-		f, err := s.Cache.Open(obj)
+		f, err := s.Cache.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
 		if err != nil {
 			return chunks, err
 		}
@@ -78,10 +78,10 @@ func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	}), nil
 }
 
-// Fetch stores a chunk, reading it from peers or, with the node's identity, from the origin. It
+// Fetch stores a chunk, reading it from peers or, with the identity id, from the origin. It
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
-func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority) error {
-	f, err := s.Cache.Open(obj)
+func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error {
+	f, err := s.Cache.OpenAs(obj, func() chunk.Identity { return id })
 	if err != nil {
 		return err
 	}

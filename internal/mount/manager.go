@@ -130,6 +130,9 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.M
 	conflict := func(detail string) error {
 		return fmt.Errorf("mountpoint %s: %s is already mounted%s: unmount it first", m.Dir, existing.URI, detail)
 	}
+	if m.Bucket.IsHub() && m.URI == existing.URI {
+		m.Bucket = existing.Bucket // keep the commit
+	}
 	if existing.Bucket.Shared() != m.Bucket.Shared() || existing.Prefix != m.Prefix {
 		return conflict("")
 	}

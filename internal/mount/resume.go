@@ -33,6 +33,7 @@ type record struct {
 	Version     int                 `json:"version"`
 	Node        string              `json:"node"` // control socket of the owning node
 	URI         string              `json:"uri"`
+	Bucket      string              `json:"bucket"` // includes the pinned commit of a Hub repository
 	Dir         string              `json:"dir"`
 	Options     map[string]string   `json:"options"`
 	Snapshot    string              `json:"snapshot,omitempty"` // includes the ID
@@ -45,7 +46,7 @@ func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	options := m.Options.MountAttributes()
 	maps.Copy(options, req.Options)
 	return json.Marshal(record{
-		Version: recordVersion, Node: m.Options.ControlSocket, Snapshot: m.snapshot,
+		Version: recordVersion, Node: m.Options.ControlSocket, Bucket: m.Bucket.Name, Snapshot: m.snapshot,
 		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
 	})
 }
@@ -66,6 +67,9 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Cred
 		return nil, creds, err
 	}
 	m.snapshot = r.Snapshot
+	if m.Bucket.IsHub() {
+		m.Bucket.Name = r.Bucket
+	}
 	return m, r.Credentials, nil
 }
 

@@ -166,6 +166,7 @@ func (n *Node) openCaches() (err error) {
 		return err
 	}
 	n.openControlPlane()
+	n.auth.Metadata = n.metadata
 	n.objects = n.newObjects()
 	return n.cluster.openServer(n)
 }

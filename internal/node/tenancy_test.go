@@ -19,15 +19,14 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-// tenants is a cluster whose own credentials read nothing, before an origin that checks who
-// asks for what.
+// tenants is a cluster without permissions of its own, in front of an origin with access control.
 type tenants struct {
 	*objstoretest.Guard
 	url   string
 	nodes []*running
 }
 
-// mayRead allows what lies under a prefix, and listings of what leads there.
+// mayRead allows all requests under prefix.
 func mayRead(prefix string) func(objstore.Op, string) bool {
 	return func(op objstore.Op, name string) bool { return strings.HasPrefix(name, prefix) }
 }
@@ -35,8 +34,8 @@ func mayRead(prefix string) func(objstore.Op, string) bool {
 func newTenants(t *testing.T, files map[string][]byte, count int, change func(int, *config.Config)) *tenants {
 	t.Helper()
 	return newTenantsFor(t, files, count, func(i int, cfg *config.Config) {
-		cfg.AuthTTL = config.Duration(time.Hour) // nothing expires unless a test wants it
-		cfg.PrefetchShards = 0                   // only what the test reads is asked for
+		cfg.AuthTTL = config.Duration(time.Hour) // authorizations do not expire
+		cfg.PrefetchShards = 0                   // no speculative requests
 		if change != nil {
 			change(i, cfg)
 		}
@@ -53,17 +52,17 @@ func newTenantsFor(t *testing.T, files map[string][]byte, count int, change func
 	return w
 }
 
-// keysOf are credentials of a user of [tenants].
+// keysOf returns the credentials of a user.
 func keysOf(user string) control.Credentials {
 	return control.Credentials{AccessKey: user, SecretKey: "secret of " + user}
 }
 
-// user makes a user known who may do what may says.
+// user creates or updates a user at the origin.
 func (w *tenants) user(name string, may func(objstore.Op, string) bool) {
 	w.SetUser(name, objstoretest.User{Secret: "secret of " + name, Allow: may})
 }
 
-// mount mounts the bucket on a node for a user.
+// mount mounts uri on a node with the credentials of user.
 func (w *tenants) mount(t *testing.T, node int, user, uri string) string {
 	t.Helper()
 	dir := mountpoint(t)
@@ -73,7 +72,7 @@ func (w *tenants) mount(t *testing.T, node int, user, uri string) string {
 	return dir
 }
 
-// denied checks that a file cannot be opened, though it is there.
+// denied checks that opening path returns EACCES.
 func denied(t *testing.T, what, path string) {
 	t.Helper()
 	f, err := openFile(path)
@@ -85,7 +84,7 @@ func denied(t *testing.T, what, path string) {
 	}
 }
 
-// namesIn lists a directory of a mount by the bare system calls.
+// namesIn lists dir with raw system calls.
 func namesIn(dir string) (found []string, err error) {
 	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -109,7 +108,7 @@ func namesIn(dir string) (found []string, err error) {
 //
 // SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if
 // another identity has cached them.
-func TestTenantsAreApart(t *testing.T) {
+func TestTenantIsolation(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"alice/large": randomBytes(6<<20+777, 5), "bob/x": randomBytes(300<<10, 7)}
 	for i := range 6 {
@@ -118,20 +117,20 @@ func TestTenantsAreApart(t *testing.T) {
 	w := newTenants(t, files, 3, nil)
 	w.user("alice", mayRead("alice/"))
 	w.user("bob", mayRead("bob/"))
-	w.user("carol", func(op objstore.Op, _ string) bool { return op == objstore.OpList }) // may list only
+	w.user("carol", func(op objstore.Op, _ string) bool { return op == objstore.OpList })
 	alices := map[string][]byte{}
 	for key, data := range files {
 		if rest, ok := strings.CutPrefix(key, "alice/"); ok {
 			alices[rest] = data
 		}
 	}
-	// Alice reads all of it on two nodes: it is on the third as well, which owns a part.
+	// Alice reads on two nodes. The third caches the part that it owns.
 	for node := range 2 {
 		if err := readAll(w.mount(t, node, "alice", "s3://data/alice"), alices); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.onceBy(t, "alice", alices)
+	w.checkFetchedOnce(t, "alice", alices)
 	for node := range 3 {
 		carol := w.mount(t, node, "carol", "s3://data/")
 		if got, err := namesIn(filepath.Join(carol, "alice")); err != nil || len(got) != len(alices) {
@@ -144,14 +143,14 @@ func TestTenantsAreApart(t *testing.T) {
 		dir := mountpoint(t)
 		_, err := w.nodes[node].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dir, Credentials: keysOf("bob")})
 		if !errors.Is(err, objstore.ErrPermission) {
-			t.Errorf("bob mounts what is alice's: %v", err)
+			t.Errorf("bob mounts alice's prefix: %v", err)
 		}
 		for name := range alices {
 			denied(t, "carol", filepath.Join(carol, "alice", name))
 			uri := "s3://data/alice/" + name
 			for _, who := range []string{"bob", "carol"} {
 				err := w.nodes[node].Read(t.Context(), control.ReadRequest{URI: uri, Credentials: keysOf(who)},
-					func(control.Entry) error { return errors.New("tells the size") }, func([]byte) error { return errors.New("gives bytes") })
+					func(control.Entry) error { return errors.New("size leaked") }, func([]byte) error { return errors.New("data leaked") })
 				if !errors.Is(err, objstore.ErrPermission) {
 					t.Errorf("%s reads %s: %v", who, uri, err)
 				}
@@ -162,7 +161,7 @@ func TestTenantsAreApart(t *testing.T) {
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("bob lists alice's: %v", err)
 		}
-		// Nor does the node itself, whose own credentials may do nothing, show any of it.
+		// The node's own identity has no access either.
 		err = w.nodes[node].List(t.Context(), control.ListRequest{URI: "s3://data/alice/"}, func(e control.Entry) error { return fmt.Errorf("names %s", e.Name) })
 		if !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("the node lists: %v", err)
@@ -177,18 +176,18 @@ func TestTenantsAreApart(t *testing.T) {
 	}
 }
 
-// onceBy checks that a user's objects left the origin once, each with his signature, and that
-// some of it was asked for by a member that has a grant only.
-func (w *tenants) onceBy(t *testing.T, user string, files map[string][]byte) {
+// checkFetchedOnce checks that each file was fetched and authorized once as user, at least in part
+// through presigned URLs.
+func (w *tenants) checkFetchedOnce(t *testing.T, user string, files map[string][]byte) {
 	t.Helper()
-	granted, sum := 0, int64(0)
+	presigned, sum := 0, int64(0)
 	heads, seen := map[string]int{}, map[string]int{}
 	for _, a := range w.Requests() {
 		if a.User != user || a.Status != 200 {
 			t.Errorf("%+v", a)
 		}
 		if a.Presigned {
-			granted++
+			presigned++
 		}
 		switch a.Op {
 		case objstore.OpHead:
@@ -200,19 +199,19 @@ func (w *tenants) onceBy(t *testing.T, user string, files map[string][]byte) {
 			}
 			sum += last - first + 1
 			if seen[a.Name+a.Range]++; seen[a.Name+a.Range] > 1 {
-				t.Errorf("asked for twice: %+v", a)
+				t.Errorf("duplicate request: %+v", a)
 			}
 		}
 	}
 	if sum != sizeOf(files) {
-		t.Errorf("%d bytes left the origin, of %d", sum, sizeOf(files))
+		t.Errorf("the origin sent %d bytes, want %d", sum, sizeOf(files))
 	}
 	for key := range files {
 		if n := heads[user+"/"+key]; n != 1 {
-			t.Errorf("%d proofs for %s", n, key)
+			t.Errorf("%d HEADs for %s", n, key)
 		}
 	}
-	if granted == 0 {
-		t.Error("no member asked by a grant")
+	if presigned == 0 {
+		t.Error("no node used a presigned URL")
 	}
 }

@@ -151,7 +151,7 @@ func (s *Service) Overwritten(obj chunk.Object) {
 
 // withURI adds u to the message of err unless it is already there.
 func withURI(u config.URI, err error) error {
-	if errors.Is(err, objstore.ErrNoBucket) { // drop the context added at each hop
+	if errors.Is(err, objstore.ErrNoBucket) && !u.IsHub() { // drop the context added at each hop
 		return fmt.Errorf("list %s: %w", u, objstore.ErrNoBucket)
 	}
 	if strings.Contains(err.Error(), strings.TrimSuffix(u.String(), "/")) {

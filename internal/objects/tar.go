@@ -34,10 +34,7 @@ func (t cachedTars) Index(ctx context.Context, obj chunk.Object) (*tarindex.Inde
 // a tenant may have caused the work, so only cached data is read. If that fails, the requesting
 // node builds the index with the tenant's credentials.
 func OpenTar(c *cache.Cache, obj chunk.Object) (tarindex.Source, error) {
-	id := chunk.NodeIdentity
-	if (objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}).IsShared() {
-		id = chunk.NoIdentity
-	}
+	id := objstore.BackgroundIdentity(obj)
 	return openTar(c, obj, func() chunk.Identity { return id })
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -40,7 +41,7 @@ type Store interface {
 	Walk(ctx context.Context, visit func(chunk.Object) error) (unreadable int64, err error)
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
 	HasSpace(obj chunk.Object, n int64) bool
-	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority) error
+	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
 }
 
 // Config configures a [Rebalancer].
@@ -175,7 +176,7 @@ func (r *Rebalancer) servePull(ctx context.Context, req pullRequest) (resp pullR
 				return resp, err
 			}
 		}
-		if err := r.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk); err != nil {
+		if err := r.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, objstore.BackgroundIdentity(obj)); err != nil {
 			resp.Retry = class == evict.Pinned || !errors.Is(err, cache.ErrNoSpace)
 			break
 		}

@@ -49,7 +49,7 @@ func withData(t *testing.T, replicas int, test func(*testing.T, *testCluster)) {
 		for _, n := range c.Nodes {
 			c.eachChunk(func(obj chunk.Object, index uint32) {
 				if n.Policy.Owns(obj, obj.ID(), index*c.Layout.BlocksPerChunk()) {
-					_ = n.Fetch(t.Context(), obj, index, chunk.Bulk)
+					_ = n.Fetch(t.Context(), obj, index, chunk.Bulk, chunk.NodeIdentity)
 				}
 			})
 			r := New(Config{Endpoint: n.Endpoint, Policy: n.Policy, Store: n, Members: c.Members, BytesPerSecond: testRate, Logger: discard})

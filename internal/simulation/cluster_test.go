@@ -171,7 +171,7 @@ func (c *cluster) readOn(o chunk.Object, nodes ...*node) []time.Duration {
 }
 
 func (n *node) read(o chunk.Object) error {
-	f, err := n.cache.Open(o)
+	f, err := n.cache.OpenAs(o, func() chunk.Identity { return chunk.NodeIdentity })
 	if err != nil {
 		return err
 	}

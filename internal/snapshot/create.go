@@ -84,6 +84,9 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 	if err != nil {
 		return nil, err
 	}
+	if bucket.IsHub() {
+		return nil, &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
+	}
 	s := &scanner{header: manifest.Header{
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
 	}}

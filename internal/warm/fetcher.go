@@ -143,13 +143,13 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		priority = chunk.Idle
 	}
 	before := f.fetched.Load()
-	err := f.cfg.Store.Fetch(ctx, obj, index, priority)
+	err := f.cfg.Store.Fetch(ctx, obj, index, priority, chunk.NodeIdentity)
 	for start, delay := time.Now(), spacePollInterval; errors.Is(err, cache.ErrNoSpace) && time.Since(start) < spaceTimeout; delay *= 2 {
 		if err := sleep(ctx, delay); err != nil {
 			return err
 		}
 		if f.cfg.Store.HasSpace(obj, f.layout.BlockBytes) {
-			err = f.cfg.Store.Fetch(ctx, obj, index, priority)
+			err = f.cfg.Store.Fetch(ctx, obj, index, priority, chunk.NodeIdentity)
 		}
 	}
 	switch reason := reasonFor(err); {

@@ -21,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/internal/warm/pattern"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // One LIST page describes up to 1,000 objects, so the resolver prefers listings to HEAD requests
@@ -37,8 +38,9 @@ const (
 // A resolver expands sources into object versions.
 type resolver struct {
 	cfg       *Config
-	notBefore time.Time                    // cached metadata must be at least this recent
-	keys      map[objstore.Bucket][]string // exact keys, resolved last and in bulk
+	notBefore time.Time                           // cached metadata must be at least this recent
+	keys      map[objstore.Bucket][]string        // exact keys, resolved last and in bulk
+	commits   map[objstore.Bucket]objstore.Bucket // pinned Hub revisions
 
 	failedLookups, dirProbes atomic.Int64
 
@@ -50,7 +52,8 @@ type resolver struct {
 }
 
 func newResolver(cfg *Config, onMissing func(Missing)) *resolver {
-	return &resolver{cfg: cfg, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string), onMissing: onMissing}
+	return &resolver{cfg: cfg, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
+		commits: make(map[objstore.Bucket]objstore.Bucket), onMissing: onMissing}
 }
 
 // resolve adds the objects of the sources and of a compressed list. It reports individual keys
@@ -93,6 +96,9 @@ func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) e
 func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 	for target := range src.Targets() {
 		bucket, key, err := r.locate(src.Base(), target.Name+target.Glob)
+		if err == nil && bucket.IsHub() {
+			bucket, err = r.commitOf(ctx, bucket)
+		}
 		if err != nil {
 			return err
 		}
@@ -117,8 +123,19 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 	return ctx.Err()
 }
 
+// commitOf resolves the revision of a Hub repository, once for all sources.
+func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objstore.Bucket, err error) {
+	if pinned, ok := r.commits[b]; ok {
+		return pinned, nil
+	}
+	if pinned, err = hf.Pin(ctx, r.cfg.Metadata, r.query(b)); err == nil {
+		r.commits[b] = pinned
+	}
+	return pinned, err
+}
+
 func (r *resolver) locate(base, name string) (objstore.Bucket, string, error) {
-	if bucket, ok := strings.CutPrefix(base, "s3://"); ok {
+	if scheme, bucket, _ := strings.Cut(base, "://"); scheme != "file" {
 		return r.cfg.Locate(config.URI{Bucket: strings.TrimSuffix(bucket, "/"), Prefix: name})
 	}
 	bucket, key, err := r.cfg.Locate(config.URI{Dir: "/" + strings.TrimSuffix(name, "/")})

@@ -46,7 +46,7 @@ type Store interface {
 	Available(ctx context.Context, datasets []evict.Dataset) int64
 	HasSpace(obj chunk.Object, n int64) bool
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
-	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority) error
+	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
 	Evict(obj chunk.Object) (int64, error)
 }
 

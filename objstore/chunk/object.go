@@ -9,10 +9,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
-// An Object identifies one version of an object. Objects with the same [Object.ID] have the same
-// contents.
+// An Object names one version of an object at an origin. Objects with the same [Object.ID] have the
+// same content.
 type Object struct {
-	Origin string // canonical URL, such as "https://s3.example.com" or "file:///mnt/data"
+	Origin string // as in objstore.Bucket, such as "https://s3.example.com" or "file:///mnt/data"
 	Bucket string // empty for a directory origin
 	Key    string // not necessarily UTF-8
 	ETag   string // version tag; see [Version]
@@ -27,11 +27,11 @@ const (
 	MaxETagBytes   = 512
 )
 
-// An ObjectID identifies an [Object] in file names and messages. It is a SHA-256 hash truncated to
-// 16 bytes, so a tenant cannot construct the ID of another object.
+// An ObjectID identifies an [Object] in file names and peer requests. It is the first 16 bytes of
+// the SHA-256 of the object's encoding, without any S3 version ID.
 type ObjectID [16]byte
 
-// String returns id as 32 lowercase hexadecimal digits.
+// String returns id as 32 lower-case hexadecimal digits.
 func (id ObjectID) String() string { return hex.EncodeToString(id[:]) }
 
 // ParseObjectID parses the result of [ObjectID.String].
@@ -46,7 +46,7 @@ func ParseObjectID(s string) (ObjectID, error) {
 	return id, nil
 }
 
-// ID computes the ID of o.
+// ID computes the identifier of o. Callers on hot paths should keep the result.
 func (o Object) ID() ObjectID {
 	var buf [512]byte
 	o.ETag = ContentTag(o.ETag)
@@ -54,19 +54,22 @@ func (o Object) ID() ObjectID {
 	return ObjectID(sum[:16])
 }
 
-// URI returns s3://BUCKET/KEY, or ORIGIN/KEY for a directory origin.
+// URI returns the s3://, hf:// or file:// URI of o.
 func (o Object) URI() string {
 	if o.Bucket == "" {
 		return o.Origin + "/" + o.Key
 	}
+	if o.Origin == HubOrigin {
+		return "hf://" + o.Bucket + "/" + o.Key
+	}
 	return "s3://" + o.Bucket + "/" + o.Key
 }
 
-// objectVersion is the first byte of an encoded Object.
+// objectVersion is the first byte of the encoding.
 const objectVersion = 1
 
-// AppendBinary appends the canonical encoding of o to b: a version byte, four length-prefixed
-// strings and the size. Lengths and the size are unsigned varints.
+// AppendBinary appends the canonical encoding of o to b: a version byte, the four strings with
+// uvarint length prefixes, and the size as a uvarint.
 func (o Object) AppendBinary(b []byte) []byte {
 	b = append(b, objectVersion)
 	for _, s := range [...]string{o.Origin, o.Bucket, o.Key, o.ETag} {
@@ -77,7 +80,8 @@ func (o Object) AppendBinary(b []byte) []byte {
 
 var errObject = errors.New("malformed object identity")
 
-// ParseObject parses the result of [Object.AppendBinary] and rejects any other input.
+// ParseObject is the inverse of [Object.AppendBinary]. It rejects non-canonical encodings and
+// trailing bytes.
 func ParseObject(b []byte) (Object, error) {
 	var o Object
 	d := varint.NewDecoder(b)
@@ -92,9 +96,13 @@ func ParseObject(b []byte) (Object, error) {
 	if !d.Whole() {
 		return Object{}, errObject
 	}
-	// Reject non-minimal varints.
+	// Reject overlong varints.
 	if string(o.AppendBinary(nil)) != string(b) {
 		return Object{}, errObject
 	}
 	return o, nil
 }
+
+// HubOrigin is the Origin of Hugging Face objects. It names no endpoint, because a commit has the
+// same content on every mirror.
+const HubOrigin = "huggingface"

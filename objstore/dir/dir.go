@@ -1,19 +1,14 @@
-// Package dir reads a directory as if it were a bucket: a parallel file system
-// or NFS that every node has mounted at the same path. It is an implementation
-// of objstore.Store.
+// Package dir implements [objstore.Store] for a directory, typically on a network file system that
+// every node mounts at the same path.
 //
-// A key is a path below the root. The ETag of a file is made of its size, its
-// modification time in nanoseconds and its inode, so every node sees the same
-// one, and a file that is replaced or written gets another. It promises that
-// bytes were read between two looks at the file that showed the version asked for. A
-// writer that changes a file within the granularity of its time stamps (4 ms on
-// older kernels), to the same size, goes unnoticed; so does one that sets the time
-// back: replace files by rename. Symbolic links are followed within the root and
-// refused when they leave it. A listing leaves those out, and what is neither file nor
-// directory, without a word: they are not objects. Names with empty, "." or ".." parts do not exist.
+// A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed
+// only within the root. Listings omit other links and special files.
 //
-// The kernel cannot be told to give up a read of a file system that hangs: such
-// a call returns when the file system does, whatever its context says.
+// The ETag consists of the size, modification time and inode number, and is checked before and
+// after each read. An in-place write that preserves the size and the timestamp is not detected, so
+// writers should replace files by renaming.
+//
+// A system call on a hung file system cannot be canceled, so it may outlast its context.
 package dir
 
 import (
@@ -32,7 +27,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Store reads the files below one directory. It is safe for concurrent use.
+// A Store reads the files below a directory. It is safe for concurrent use.
 type Store struct {
 	root *os.Root
 	path string
@@ -41,8 +36,8 @@ type Store struct {
 
 var _ objstore.Store = (*Store)(nil)
 
-// New opens a directory. path is absolute. A missing directory is an error of
-// class objstore.ErrNoBucket.
+// New opens the directory at an absolute path. The error is [objstore.ErrNoBucket] if it is
+// missing.
 func New(path string) (*Store, error) {
 	if !filepath.IsAbs(path) {
 		return nil, fmt.Errorf("origin directory %q: must be absolute: %w", path, objstore.ErrInvalid)
@@ -59,19 +54,19 @@ func New(path string) (*Store, error) {
 	return &Store{root: root, path: path, scan: scanner{maxNames: maxWindowNames}}, nil
 }
 
-// errNoDirectory is what a bucket that is missing is called here.
+// errNoDirectory is [objstore.ErrNoBucket] with a message suited to directories.
 type errNoDirectory struct{}
 
 func (errNoDirectory) Error() string { return "no such directory" }
 func (errNoDirectory) Unwrap() error { return objstore.ErrNoBucket }
 
-// Close gives the directory back. Bodies that are open read on.
+// Close closes the directory. Open bodies remain readable.
 func (s *Store) Close() error { return s.root.Close() }
 
-// Origin returns the canonical URL of a directory: "file:///mnt/data".
+// Origin returns the canonical URL of a directory, such as "file:///mnt/data".
 func Origin(path string) string { return "file://" + filepath.Clean(path) }
 
-// version returns the ETag of a file.
+// version derives the ETag of a file.
 func version(info fs.FileInfo) string {
 	var inode uint64
 	if st, ok := info.Sys().(*syscall.Stat_t); ok {
@@ -80,26 +75,24 @@ func version(info fs.FileInfo) string {
 	return fmt.Sprintf("%x-%x-%x", info.Size(), info.ModTime().UnixNano(), inode)
 }
 
-// infoOf describes a file.
 func infoOf(key string, info fs.FileInfo) objstore.Info {
 	return objstore.Info{Key: key, Size: info.Size(), ETag: version(info), ModTime: info.ModTime().UTC()}
 }
 
-// checkKey refuses keys that os.Root would read as another file's name.
+// checkKey rejects keys that os.Root would resolve to a different name.
 func checkKey(key string) error {
 	if key == "" || len(key) > chunk.MaxKeyBytes || strings.IndexByte(key, 0) >= 0 {
 		return fmt.Errorf("%w: key of %d bytes", objstore.ErrInvalid, len(key))
 	}
 	for part := range strings.SplitSeq(key, "/") {
 		if part == "" || part == "." || part == ".." {
-			return fmt.Errorf("%w: %w", objstore.ErrNotExist, errors.New("no file has such a name"))
+			return fmt.Errorf("%w: %w", objstore.ErrNotExist, errors.New("not a valid path"))
 		}
 	}
 	return nil
 }
 
-// classOf is the only place where errors of the system become classes; nil is
-// a transient one.
+// classOf returns the objstore error class of a system error, or nil if it is transient.
 func classOf(err error) error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.ENAMETOOLONG),
@@ -117,8 +110,7 @@ func classOf(err error) error {
 	return nil
 }
 
-// errEscape is what os.Root says of a path that leaves it. The value has no
-// name, so we provoke it once.
+// errEscape returns the unexported error with which os.Root rejects a path outside the root.
 var errEscape = sync.OnceValue(func() error {
 	root, err := os.OpenRoot("/")
 	if err != nil {
@@ -132,24 +124,24 @@ var errEscape = sync.OnceValue(func() error {
 	return err
 })
 
-// isEscape reports whether os.Root refused a link that leaves the root.
+// isEscape reports whether err was caused by a link that leaves the root.
 func isEscape(err error) bool {
 	var pe *fs.PathError
 	return errors.As(err, &pe) && pe.Err == errEscape()
 }
 
-// fail names the operation and the key, and gives err its class.
+// fail adds the operation, key and error class to err.
 func fail(op objstore.Op, key string, err error) error {
 	if class := classOf(err); class != nil && !errors.Is(err, class) {
 		if op == objstore.OpGet && class == objstore.ErrNotExist {
-			class = objstore.ErrChanged // the version was there
+			class = objstore.ErrChanged // the version existed when it was looked up
 		}
 		err = fmt.Errorf("%w: %w", class, err)
 	}
 	return fmt.Errorf("%s %q: %w", op, key, err)
 }
 
-// Head implements objstore.Store.
+// Head implements [objstore.Store].
 func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if err := errors.Join(ctx.Err(), checkKey(key)); err != nil {
 		return objstore.Info{}, fail(objstore.OpHead, key, err)
@@ -164,7 +156,7 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return infoOf(key, info), nil
 }
 
-// Get implements objstore.Store.
+// Get implements [objstore.Store].
 func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	if off < 0 || n <= 0 {
 		return nil, fail(objstore.OpGet, key, fmt.Errorf("range [%d, +%d): %w", off, n, objstore.ErrInvalid))
@@ -172,20 +164,20 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	if err := errors.Join(ctx.Err(), checkKey(key)); err != nil {
 		return nil, fail(objstore.OpGet, key, err)
 	}
-	// Without O_NONBLOCK the open of a FIFO waits for a writer.
+	// O_NONBLOCK keeps the open of a FIFO from blocking.
 	f, err := s.root.OpenFile(key, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fail(objstore.OpGet, key, err)
 	}
 	b := &body{ctx: ctx, file: f, key: key, etag: etag, off: off, left: n}
 	if err := b.check(); err != nil {
-		_ = f.Close() // nothing was written
+		_ = f.Close() // read-only
 		return nil, fail(objstore.OpGet, key, err)
 	}
 	return b, nil
 }
 
-// body reads a range of one version.
+// A body reads a range of one file version.
 type body struct {
 	ctx       context.Context
 	file      *os.File
@@ -193,7 +185,7 @@ type body struct {
 	off, left int64
 }
 
-// check looks whether the file is still the version asked for.
+// check verifies that the file still has the requested version.
 func (b *body) check() error {
 	info, err := b.file.Stat()
 	if err != nil {
@@ -208,8 +200,7 @@ func (b *body) check() error {
 	return nil
 }
 
-// Read implements io.Reader. It looks at the file after each read, before it
-// hands the bytes out; one look costs about a microsecond.
+// Read checks the version after reading, before it returns any bytes.
 func (b *body) Read(p []byte) (int, error) {
 	if b.left == 0 {
 		return 0, io.EOF
@@ -235,5 +226,4 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Close implements io.Closer.
 func (b *body) Close() error { return b.file.Close() }

@@ -20,7 +20,7 @@ func open(t *testing.T, root string) *dir.Store {
 	return s
 }
 
-// write replaces a file by rename.
+// write replaces a file atomically.
 func write(root, key string, data []byte) error {
 	path := filepath.Join(root, key)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -33,9 +33,9 @@ func write(root, key string, data []byte) error {
 	return os.Rename(tmp, path)
 }
 
-// holds tells which keys can be paths. Two of the suite's cannot be side by side
-// on a file system: those below a key that is itself a file.
-func holds(key string) bool {
+// supportsKey reports whether key can be a path. It excludes keys that the suite also uses as
+// directories.
+func supportsKey(key string) bool {
 	for part := range strings.SplitSeq(key, "/") {
 		if part == "" || part == "." || part == ".." || len(part) > 255 {
 			return false
@@ -54,7 +54,7 @@ func TestConformance(t *testing.T) {
 			Store:       open(t, root),
 			Put:         func(key string, data []byte) error { return write(root, key, data) },
 			Delete:      func(key string) error { return os.Remove(filepath.Join(root, key)) },
-			SupportsKey: holds,
+			SupportsKey: supportsKey,
 		}
 	})
 }

@@ -1,4 +1,4 @@
 package dir
 
-// SetWindow makes scans keep only n names, so that a small directory is a large one.
+// SetWindow limits scans to n names.
 func (s *Store) SetWindow(n int) { s.scan.maxNames = n }

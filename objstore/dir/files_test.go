@@ -17,7 +17,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/dir"
 )
 
-// must fails the test for an error of its preparations.
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -25,7 +24,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// names lists everything.
+// names returns the names on all pages.
 func names(t *testing.T, s *dir.Store, req objstore.ListRequest) []string {
 	t.Helper()
 	var all []string
@@ -51,7 +50,6 @@ func read(s *dir.Store, info objstore.Info) (string, error) {
 	return string(data), errors.Join(err, body.Close())
 }
 
-// Links lead to files and directories of the root, and nowhere else.
 func TestLinks(t *testing.T) {
 	top := t.TempDir()
 	root := filepath.Join(top, "root")
@@ -84,7 +82,7 @@ func TestLinks(t *testing.T) {
 	if got := names(t, s, objstore.ListRequest{Delimiter: "/"}); !slices.Equal(got, []string{"in", "d/", "dirlink/"}) {
 		t.Errorf("listed %q", got)
 	}
-	// Circles end where a directory comes for the second time.
+	// Symbolic link cycles are not followed.
 	got := names(t, s, objstore.ListRequest{Limit: 1})
 	slices.Sort(got)
 	if want := []string{"d/file", "dirlink/file", "in"}; !slices.Equal(got, want) {
@@ -92,7 +90,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoFile(t *testing.T) {
+func TestSpecialFiles(t *testing.T) {
 	root := t.TempDir()
 	must(t, syscall.Mkfifo(filepath.Join(root, "fifo"), 0o644))
 	must(t, os.Mkdir(filepath.Join(root, "empty"), 0o755))
@@ -102,7 +100,7 @@ func TestWhatIsNoFile(t *testing.T) {
 		if _, err := s.Head(t.Context(), key); !errors.Is(err, objstore.ErrNotExist) {
 			t.Errorf("head %q: %v", key, err)
 		}
-		// The open of a FIFO must not wait for a writer.
+		// Opening a FIFO must not block.
 		if _, err := s.Get(t.Context(), key, "x", 0, 1); !errors.Is(err, objstore.ErrChanged) {
 			t.Errorf("get %q: %v", key, err)
 		}
@@ -117,7 +115,7 @@ func TestWhatIsNoFile(t *testing.T) {
 			t.Errorf("head %.20q: %v", key, err)
 		}
 	}
-	// A name that is not UTF-8 is a key like any other.
+	// Keys need not be UTF-8.
 	info, err := s.Head(t.Context(), "bad-\xff\xfe")
 	must(t, err)
 	if got, err := read(s, info); err != nil || got != "x" {
@@ -128,7 +126,6 @@ func TestWhatIsNoFile(t *testing.T) {
 	}
 }
 
-// A file that is written in place, to the same size, while it is read.
 func TestWrittenInPlace(t *testing.T) {
 	root := t.TempDir()
 	path := filepath.Join(root, "k")
@@ -170,8 +167,7 @@ func TestNew(t *testing.T) {
 	}
 }
 
-// A directory with more names than a window: every name once, in order, with
-// any page size, and the same again after names came and went.
+// A directory larger than the scan window is listed completely and in order.
 func TestLargeDirectory(t *testing.T) {
 	const n = 1500
 	root := t.TempDir()

@@ -13,12 +13,11 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// maxPageEntries is the most entries of one page, as on S3.
+// maxPageEntries matches the S3 limit.
 const maxPageEntries = 1000
 
-// List implements objstore.Store. Names come in the order of their bytes, as
-// S3 has it; a token is the last name of the page before. A directory shows up
-// as a prefix even when it is empty.
+// List implements [objstore.Store]. Names are sorted bytewise, and a token is the last name of the
+// previous page. Empty directories appear as prefixes.
 func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	if req.Delimiter != "" && req.Delimiter != "/" {
 		return objstore.Page{}, fail(objstore.OpList, req.Prefix, fmt.Errorf("delimiter %q: %w", req.Delimiter, objstore.ErrInvalid))
@@ -34,20 +33,20 @@ func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 	return w.page, nil
 }
 
-// errFull ends a walk whose page is full.
+// errFull stops a walk.
 var errFull = errors.New("page is full")
 
-// walk collects one page.
+// A walk builds one page.
 type walk struct {
 	ctx   context.Context
 	store *Store
 	req   objstore.ListRequest
 	limit int
 	page  objstore.Page
-	last  string // name that was added last
+	last  string // last name added
 }
 
-// start finds the directory in which the names begin with the prefix.
+// start walks the directory that contains the prefix.
 func (w *walk) start() error {
 	root, err := identify(w.store.root, ".")
 	if err != nil {
@@ -60,27 +59,27 @@ func (w *walk) start() error {
 			continue
 		}
 		if checkKey(base[:i]) != nil {
-			return nil // no file has such a name
+			return nil // no file can match
 		}
 		id, err := identify(w.store.root, base[:i])
 		if err != nil {
-			return unlessGone(err)
+			return ignoreMissing(err)
 		}
 		above = append(above, id)
 	}
 	return w.dir(base, above)
 }
 
-// unlessGone returns nil for an error that means that there are no names.
-func unlessGone(err error) error {
+// ignoreMissing returns nil if err means that the file does not exist.
+func ignoreMissing(err error) error {
 	if classOf(err) == objstore.ErrNotExist {
 		return nil
 	}
 	return err
 }
 
-// dir adds the names in a directory, "" or ending in a slash. above are the
-// directories on the way, this one included.
+// dir adds the entries of dir, which is empty or ends in a slash. above lists dir and its
+// ancestors.
 func (w *walk) dir(dir string, above []fileID) error {
 	namePrefix := ""
 	if len(w.req.Prefix) > len(dir) {
@@ -95,13 +94,13 @@ func (w *walk) dir(dir string, above []fileID) error {
 	}
 	here, err := w.store.root.OpenRoot(cmp.Or(strings.TrimSuffix(dir, "/"), "."))
 	if err != nil {
-		return unlessGone(err)
+		return ignoreMissing(err)
 	}
 	defer here.Close()
 	for {
 		names, more, err := w.store.scan.names(w.ctx, w.store.root, dir, namePrefix, from, w.req.Token == "")
 		if err != nil {
-			return unlessGone(err)
+			return ignoreMissing(err)
 		}
 		for _, name := range names {
 			if err := w.entry(here, dir, name, above); err != nil {
@@ -115,7 +114,7 @@ func (w *walk) dir(dir string, above []fileID) error {
 	}
 }
 
-// entry adds one name of the directory dir, which is open as here, or what lies below it.
+// entry adds one entry of dir, which is open as here, recursively if there is no delimiter.
 func (w *walk) entry(here *os.Root, dir, base string, above []fileID) error {
 	if err := w.ctx.Err(); err != nil {
 		return err
@@ -135,12 +134,12 @@ func (w *walk) entry(here *os.Root, dir, base string, above []fileID) error {
 	if isDir {
 		return w.add(name, func() { w.page.Prefixes = append(w.page.Prefixes, name) })
 	}
-	info, err := here.Lstat(base) // one system call, where a path takes one a part
+	info, err := here.Lstat(base) // one system call instead of one per path element
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
 		info, err = w.store.root.Stat(name)
 	}
 	if err != nil {
-		return unlessGone(err)
+		return ignoreMissing(err)
 	}
 	if !info.Mode().IsRegular() {
 		return nil
@@ -148,7 +147,7 @@ func (w *walk) entry(here *os.Root, dir, base string, above []fileID) error {
 	return w.add(name, func() { w.page.Objects = append(w.page.Objects, infoOf(name, info)) })
 }
 
-// add puts a name on the page unless that is full.
+// add calls put unless the page is full.
 func (w *walk) add(name string, put func()) error {
 	if len(w.page.Objects)+len(w.page.Prefixes) == w.limit {
 		w.page.Next = w.last
@@ -159,12 +158,11 @@ func (w *walk) add(name string, put func()) error {
 	return nil
 }
 
-// below adds what a directory holds, unless it is one of those above: links may
-// make circles.
+// below walks a subdirectory unless it is its own ancestor through a symbolic link.
 func (w *walk) below(dir string, above []fileID) error {
 	id, err := identify(w.store.root, strings.TrimSuffix(dir, "/"))
 	if err != nil {
-		return unlessGone(err)
+		return ignoreMissing(err)
 	}
 	for _, a := range above {
 		if a == id {
@@ -174,7 +172,7 @@ func (w *walk) below(dir string, above []fileID) error {
 	return w.dir(dir, append(above[:len(above):len(above)], id))
 }
 
-// fileID tells directories apart.
+// A fileID identifies a directory.
 type fileID struct{ dev, inode uint64 }
 
 func identify(root *os.Root, name string) (fileID, error) {

@@ -14,37 +14,34 @@ import (
 	"time"
 )
 
-// A file system gives names in no order, S3 in the order of their bytes. To sort
-// a directory of a million names without holding them all, a scan keeps the
-// smallest ones that are not yet listed, and the next pages are taken from
-// those: one scan for some 64 pages.
+// File systems return names unsorted. To bound memory, a scan keeps only a window of the smallest
+// names not yet listed, which serves the next 64 pages.
 const (
-	maxWindowNames = 64 << 10         // of up to 256 bytes each
-	maxWindows     = 8                // that are kept for the next page
-	maxWindowAge   = 60 * time.Second // since the scan
-	scanBatch      = 1024             // names read at once
+	maxWindowNames = 64 << 10 // up to 256 bytes each
+	maxWindows     = 8        // cached for later pages
+	maxWindowAge   = 60 * time.Second
+	scanBatch      = 1024 // names per ReadDir call
 )
 
-// scanner reads directories in order.
+// A scanner returns directory entries in sorted order.
 type scanner struct {
-	maxNames int // of a window
+	maxNames int // per window
 
 	mu      sync.Mutex
-	windows []*window // used last first
+	windows []*window // most recently used first
 }
 
-// window is a run of sorted names of a directory. It is never changed.
+// A window is an immutable run of sorted names in a directory.
 type window struct {
-	dir, prefix string // the directory, and what the names begin with
-	from        string // the names are those at or behind from
+	dir, prefix string
+	from        string // inclusive lower bound
 	names       []string
-	more        bool // there are names behind the last
+	more        bool // further names follow
 	at          time.Time
 }
 
-// names returns names in dir, in order, that begin with prefix and are not
-// smaller than from, and whether more follow. Directories end in a slash, and
-// sort so. fresh wants a scan made now.
+// names returns sorted names in dir that have the prefix and are at least from, and whether more
+// follow. Directory names end in a slash. fresh bypasses the cache.
 func (s *scanner) names(ctx context.Context, root *os.Root, dir, prefix, from string, fresh bool) (names []string, more bool, err error) {
 	w := s.find(dir, prefix, from)
 	if w == nil || fresh {
@@ -57,7 +54,7 @@ func (s *scanner) names(ctx context.Context, root *os.Root, dir, prefix, from st
 	return w.names[i:], w.more, nil
 }
 
-// find returns a window that holds a name at from or behind.
+// find returns a cached window that covers from, or nil.
 func (s *scanner) find(dir, prefix, from string) *window {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,7 +81,7 @@ func (s *scanner) keep(w *window) {
 	}
 }
 
-// scan reads a whole directory and keeps its smallest names at or behind from.
+// scan reads all of dir and keeps the smallest names that are at least from.
 func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from string) (*window, error) {
 	path := strings.TrimSuffix(dir, "/")
 	if path == "" {
@@ -126,14 +123,14 @@ func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from str
 	return &window{dir: dir, prefix: prefix, from: from, names: names, more: more, at: at}, nil
 }
 
-// entryName returns how an entry is listed: a file by its name, a directory with
-// a slash, what a link leads to likewise, and "" for anything else.
+// entryName returns the listed name of e after following links: with a slash for a directory, and
+// "" for a special file.
 func entryName(root *os.Root, dir string, e fs.DirEntry) string {
 	typ := e.Type()
 	if typ&fs.ModeSymlink != 0 {
 		info, err := root.Stat(dir + e.Name())
 		if err != nil {
-			return "" // leads nowhere, or out of the root
+			return "" // dangling or outside the root
 		}
 		typ = info.Mode().Type()
 	}
@@ -146,7 +143,7 @@ func entryName(root *os.Root, dir string, e fs.DirEntry) string {
 	return ""
 }
 
-// nameHeap has its greatest name on top.
+// nameHeap is a max-heap.
 type nameHeap []string
 
 func (h nameHeap) Len() int           { return len(h) }

@@ -9,25 +9,23 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Failure is what happens to one request instead of, or before, the right answer.
-// The zero value does nothing.
+// A Failure describes how one request fails. The zero value lets it succeed.
 type Failure struct {
-	Gate *Gate // the request waits here first
-	Err  error // the request fails with it
+	Gate *Gate // blocks the request first
+	Err  error // returned instead of a response
 
-	// Body breaks the body of a GET after At bytes. The other fields say how.
+	// Body injects a fault into a GET body at offset At.
 	Body    bool
 	At      int64
-	BodyErr error // the body ends with it; nil means io.ErrUnexpectedEOF
-	Stall   bool  // the body yields nothing more until the context ends
-	Flip    bool  // the byte at At is inverted, and the body goes on
+	BodyErr error // ends the body; nil means io.ErrUnexpectedEOF
+	Stall   bool  // block until the context is done
+	Flip    bool  // invert the byte at At and continue
 
-	// Shift answers with the range that begins Shift bytes later than asked for:
-	// a liar that only checksums find.
+	// Shift silently adds to the offset of a GET.
 	Shift int64
 }
 
-// Fault is a store that fails as told. It is safe for concurrent use.
+// Fault is a store that injects failures. It is safe for concurrent use.
 type Fault struct {
 	store objstore.Store
 
@@ -37,32 +35,32 @@ type Fault struct {
 	count  [objstore.NumOps]int64
 }
 
-// NewFault wraps store.
+// NewFault returns a Fault that wraps store.
 func NewFault(store objstore.Store) *Fault { return &Fault{store: store} }
 
-// Next gives the following requests of op one failure each.
+// Next queues one failure for each of the next op requests.
 func (f *Fault) Next(op objstore.Op, failures ...Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.queue[op] = append(f.queue[op], failures...)
 }
 
-// Set decides about all requests of op for which Next has nothing. n counts
-// them from 1; nil ends it.
+// Set chooses the failure of op requests when none is queued. n counts from 1. A nil decide clears
+// it.
 func (f *Fault) Set(op objstore.Op, decide func(n int64, key string) Failure) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.always[op] = decide
 }
 
-// Requests returns how many requests of op came, failed ones included.
+// Requests returns the number of op requests, including failed ones.
 func (f *Fault) Requests(op objstore.Op) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.count[op]
 }
 
-// begin takes the failure of a request, and lives through what comes first.
+// begin selects the failure for a request and applies its Gate and Err.
 func (f *Fault) begin(ctx context.Context, op objstore.Op, key string) (Failure, error) {
 	f.mu.Lock()
 	f.count[op]++
@@ -85,7 +83,7 @@ func (f *Fault) begin(ctx context.Context, op objstore.Op, key string) (Failure,
 	return fail, nil
 }
 
-// Get implements objstore.Store.
+// Get implements [objstore.Store].
 func (f *Fault) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	fail, err := f.begin(ctx, objstore.OpGet, key)
 	if err != nil {
@@ -98,7 +96,7 @@ func (f *Fault) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	return &faultBody{ctx: ctx, body: body, fail: fail}, nil
 }
 
-// Head implements objstore.Store.
+// Head implements [objstore.Store].
 func (f *Fault) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if _, err := f.begin(ctx, objstore.OpHead, key); err != nil {
 		return objstore.Info{}, err
@@ -106,7 +104,7 @@ func (f *Fault) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return f.store.Head(ctx, key)
 }
 
-// List implements objstore.Store.
+// List implements [objstore.Store].
 func (f *Fault) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	if _, err := f.begin(ctx, objstore.OpList, req.Prefix); err != nil {
 		return objstore.Page{}, err
@@ -114,7 +112,6 @@ func (f *Fault) List(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 	return f.store.List(ctx, req)
 }
 
-// faultBody breaks at a byte.
 type faultBody struct {
 	ctx  context.Context
 	body io.ReadCloser

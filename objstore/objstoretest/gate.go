@@ -5,22 +5,22 @@ import (
 	"sync"
 )
 
-// Gate stops what passes it until it is opened, and tells how many wait.
+// A Gate blocks callers until it is opened.
 type Gate struct {
 	open chan struct{}
 
 	mu      sync.Mutex
 	arrived int
-	changed chan struct{} // closed and replaced when arrived grows
+	changed chan struct{} // closed and replaced on each arrival
 	once    sync.Once
 }
 
-// NewGate returns a closed gate.
+// NewGate returns a gate that is closed.
 func NewGate() *Gate {
 	return &Gate{open: make(chan struct{}), changed: make(chan struct{})}
 }
 
-// Pass waits until the gate is open or ctx ends.
+// Pass blocks until the gate is open or ctx is done.
 func (g *Gate) Pass(ctx context.Context) error {
 	g.mu.Lock()
 	g.arrived++
@@ -35,7 +35,7 @@ func (g *Gate) Pass(ctx context.Context) error {
 	}
 }
 
-// Arrived waits until n have come to the gate since it was made, or ctx ends.
+// WaitForArrivals blocks until Pass has been called n times in total or ctx is done.
 func (g *Gate) WaitForArrivals(ctx context.Context, n int) error {
 	for {
 		g.mu.Lock()
@@ -52,5 +52,5 @@ func (g *Gate) WaitForArrivals(ctx context.Context, n int) error {
 	}
 }
 
-// Open lets all pass, now and later. It may be called more than once.
+// Open releases all current and future callers. It may be called more than once.
 func (g *Gate) Open() { g.once.Do(func() { close(g.open) }) }

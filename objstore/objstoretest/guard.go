@@ -15,78 +15,76 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// User is somebody whom a [Guard] knows.
+// A User is an account of a [Guard].
 type User struct {
 	Secret string
-	Token  string // session token that requests must show, "" for none
-	// May decides on a request: of a list, name is the prefix. nil allows everything.
+	Token  string // required session token, if any
+	// Allow authorizes a request for a key or list prefix. Nil allows everything.
 	Allow func(op objstore.Op, name string) bool
 }
 
-// Asked is a request that came to a [Guard].
+// A Request records one request to a [Guard].
 type Request struct {
 	Op        objstore.Op
-	Name      string // key or prefix
-	User      string // access key, "" for an anonymous request
-	Presigned bool   // by a presigned URL
+	Name      string // key or list prefix
+	User      string // access key; "" if anonymous
+	Presigned bool
 	Status    int
-	Range     string // header
+	Range     string // Range header
 }
 
-// Guard stands before an S3 server that checks nothing, and lets through what its users may:
-// it checks signatures of version 4, in headers and in presigned URLs, their dates, and
-// then the rights of who signed. Safe for concurrent use.
+// A Guard adds authentication and authorization to an S3 server. It verifies Signature Version 4 in
+// headers and presigned URLs. It is safe for concurrent use.
 type Guard struct {
 	bucket string
 	next   http.Handler
 
-	mu    sync.Mutex
-	users map[string]User
-	asked []Request
-	skew  time.Duration // of its clock
+	mu       sync.Mutex
+	users    map[string]User
+	requests []Request
+	skew     time.Duration // added to the clock
 }
 
-// NewGuard returns a guard of one bucket, addressed by path, before next. It knows nobody.
+// NewGuard returns a guard without users for one path-style bucket served by next.
 func NewGuard(bucket string, next http.Handler) *Guard {
 	return &Guard{bucket: bucket, next: next, users: make(map[string]User)}
 }
 
-// Set makes a user known by an access key, "" being those who do not sign, or changes what he may.
+// SetUser adds or replaces the user with an access key. The key "" is the anonymous user.
 func (g *Guard) SetUser(key string, u User) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.users[key] = u
 }
 
-// Drop makes an access key unknown.
+// RemoveUser revokes an access key.
 func (g *Guard) RemoveUser(key string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.users, key)
 }
 
-// Skew puts the guard's clock before the true time.
+// SetClockSkew sets the guard's clock ahead by d.
 func (g *Guard) SetClockSkew(d time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.skew = d
 }
 
-// Asked returns the requests since the last call.
+// Requests returns the requests received since the previous call.
 func (g *Guard) Requests() []Request {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	all := g.asked
-	g.asked = nil
+	all := g.requests
+	g.requests = nil
 	return all
 }
 
-// ServeHTTP implements http.Handler.
 func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	op, name := g.question(r)
+	op, name := g.classify(r)
 	g.mu.Lock()
 	now := time.Now().Add(g.skew)
-	user, granted, code := g.check(r, now)
+	user, presigned, code := g.check(r, now)
 	if u, known := g.users[user]; code == "" && (!known || u.Allow != nil && !u.Allow(op, name)) {
 		code = "AccessDenied"
 	}
@@ -94,7 +92,7 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if code != "" {
 		status = http.StatusForbidden
 	}
-	g.asked = append(g.asked, Request{Op: op, Name: name, User: user, Presigned: granted, Status: status, Range: r.Header.Get("Range")})
+	g.requests = append(g.requests, Request{Op: op, Name: name, User: user, Presigned: presigned, Status: status, Range: r.Header.Get("Range")})
 	g.mu.Unlock()
 	w.Header().Set("Date", now.UTC().Format(http.TimeFormat))
 	if code == "" {
@@ -104,11 +102,11 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	code, message, _ := strings.Cut(code, ": ")
 	w.Header().Set("Content-Type", "application/xml")
 	w.WriteHeader(status)
-	_, _ = fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, message) // the client may have gone
+	_, _ = fmt.Fprintf(w, "<Error><Code>%s</Code><Message>%s</Message></Error>", code, message)
 }
 
-// question reads what a request asks for.
-func (g *Guard) question(r *http.Request) (objstore.Op, string) {
+// classify returns the operation and the key or prefix of r.
+func (g *Guard) classify(r *http.Request) (objstore.Op, string) {
 	key := strings.TrimPrefix(strings.TrimPrefix(r.URL.Path, "/"+g.bucket), "/")
 	switch {
 	case key == "":
@@ -119,8 +117,9 @@ func (g *Guard) question(r *http.Request) (objstore.Op, string) {
 	return objstore.OpGet, key
 }
 
-// check returns who signed a request, or the code of a refusal. Callers hold mu.
-func (g *Guard) check(r *http.Request, now time.Time) (user string, granted bool, code string) {
+// check returns the signer of r, and an S3 error code if it is not authentic. The caller holds
+// g.mu.
+func (g *Guard) check(r *http.Request, now time.Time) (user string, presigned bool, code string) {
 	q := r.URL.Query()
 	if q.Has("X-Amz-Signature") {
 		user, code = g.verify(r, now, signature{
@@ -147,10 +146,10 @@ func (g *Guard) check(r *http.Request, now time.Time) (user string, granted bool
 	return user, false, code
 }
 
-// signature is what a request says of its own.
+// A signature holds the signing parameters of a request.
 type signature struct {
 	credential, headers, sum, date, token, payload string
-	expires                                        string // "" in headers
+	expires                                        string // presigned URLs only
 }
 
 const (
@@ -158,7 +157,7 @@ const (
 	maxSkew    = 15 * time.Minute
 )
 
-// verify checks a signature and its date. Callers hold mu.
+// verify checks a signature and its date. The caller holds g.mu.
 func (g *Guard) verify(r *http.Request, now time.Time, s signature) (user, code string) {
 	scope := strings.Split(s.credential, "/")
 	if len(scope) != 5 {
@@ -186,7 +185,7 @@ func (g *Guard) verify(r *http.Request, now time.Time, s signature) (user, code 
 	return scope[0], ""
 }
 
-// sign computes what a signature should be.
+// sign computes the expected signature.
 func (u User) sign(r *http.Request, s signature, scope []string) string {
 	var query []string
 	for name, values := range r.URL.Query() {

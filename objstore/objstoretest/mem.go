@@ -1,10 +1,7 @@
-// Package objstoretest proves implementations of objstore.Store, and stands in
-// for them: a conformance suite ([TestStore]), a store in memory that counts and
-// blocks ([Mem]), a wrapper that breaks ([Fault]), and a real S3 server on
-// loopback ([S3Server]).
+// Package objstoretest helps test implementations and users of [objstore.Store].
 //
-// It promises that Mem passes the same suite as the real implementations. It is
-// for tests only: nothing in the product imports it.
+// [TestStore] is the conformance suite. [Mem] is an in-memory store that passes it, [Fault] injects
+// failures, [S3Server] runs a server on loopback, and [Guard] adds access control.
 package objstoretest
 
 import (
@@ -22,34 +19,33 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Mem is an origin in memory. It is safe for concurrent use.
+// Mem is an in-memory store that records its requests. It is safe for concurrent use.
 type Mem struct {
 	mu       sync.Mutex
 	objects  map[string]memObject
-	keys     []string // sorted; nil when it must be made anew
+	keys     []string // sorted; nil after a change
 	gates    [objstore.NumOps]*Gate
 	requests [objstore.NumOps]int64
 	bytes    int64
 	gets     []Get
 }
 
-// memObject is the current version of a key. data is never changed.
+// A memObject is an immutable object version.
 type memObject struct {
 	info objstore.Info
 	data []byte
 }
 
-// Get is a range that was asked for.
+// A Get records one range request.
 type Get struct {
 	Key, ETag string
-	Off, N    int64 // bytes
+	Off, N    int64 // in bytes
 }
 
-// NewMem returns an empty origin.
+// NewMem returns an empty store.
 func NewMem() *Mem { return &Mem{objects: make(map[string]memObject)} }
 
-// Put stores a copy of data as the new version of key. The ETag is the MD5 of the
-// bytes, so the same bytes again are the same version, as on S3.
+// Put stores a copy of data under key. The ETag is the MD5 of data.
 func (m *Mem) Put(key string, data []byte) objstore.Info {
 	sum := md5.Sum(data)
 	info := objstore.Info{
@@ -67,7 +63,7 @@ func (m *Mem) Put(key string, data []byte) objstore.Info {
 	return info
 }
 
-// Delete removes key, if it is there.
+// Delete removes key if it exists.
 func (m *Mem) Delete(key string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -75,35 +71,35 @@ func (m *Mem) Delete(key string) {
 	m.keys = nil
 }
 
-// Requests returns how many requests of op came, refused ones included.
+// Requests returns the number of op requests, including failed ones.
 func (m *Mem) Requests(op objstore.Op) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.requests[op]
 }
 
-// Bytes returns how many bytes of bodies were read.
+// Bytes returns the number of body bytes read.
 func (m *Mem) Bytes() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.bytes
 }
 
-// Gets returns the ranges that were asked for, in their order.
+// Gets returns the range requests in order.
 func (m *Mem) Gets() []Get {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.gets)
 }
 
-// ResetCounts forgets what Requests, Bytes and Gets tell.
+// ResetCounts resets Requests, Bytes and Gets.
 func (m *Mem) ResetCounts() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.requests, m.bytes, m.gets = [objstore.NumOps]int64{}, 0, nil
 }
 
-// Hold makes all further requests of op wait at a new gate until it is opened.
+// Hold blocks further op requests at the returned gate.
 func (m *Mem) Hold(op objstore.Op) *Gate {
 	g := NewGate()
 	m.mu.Lock()
@@ -112,7 +108,7 @@ func (m *Mem) Hold(op objstore.Op) *Gate {
 	return g
 }
 
-// arrive counts a request and waits at the gate, if there is one.
+// arrive counts a request and waits at its gate, if any.
 func (m *Mem) arrive(ctx context.Context, op objstore.Op) error {
 	m.mu.Lock()
 	m.requests[op]++
@@ -124,7 +120,7 @@ func (m *Mem) arrive(ctx context.Context, op objstore.Op) error {
 	return ctx.Err()
 }
 
-// Get implements objstore.Store.
+// Get implements [objstore.Store].
 func (m *Mem) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	m.mu.Lock()
 	m.gets = append(m.gets, Get{Key: key, ETag: etag, Off: off, N: n})
@@ -146,7 +142,7 @@ func (m *Mem) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadC
 	return &memBody{ctx: ctx, m: m, r: bytes.NewReader(o.data[off : off+n])}, nil
 }
 
-// Head implements objstore.Store.
+// Head implements [objstore.Store].
 func (m *Mem) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if err := m.arrive(ctx, objstore.OpHead); err != nil {
 		return objstore.Info{}, fmt.Errorf("head %q: %w", key, err)
@@ -160,7 +156,7 @@ func (m *Mem) Head(ctx context.Context, key string) (objstore.Info, error) {
 	return o.info, nil
 }
 
-// List implements objstore.Store. Its tokens are the last name of the page.
+// List implements [objstore.Store]. A token is the last name of the previous page.
 func (m *Mem) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	if err := m.arrive(ctx, objstore.OpList); err != nil {
 		return objstore.Page{}, fmt.Errorf("list %q: %w", req.Prefix, err)
@@ -184,7 +180,7 @@ func (m *Mem) List(ctx context.Context, req objstore.ListRequest) (objstore.Page
 	return m.page(req, limit), nil
 }
 
-// page makes one page. Caller holds mu.
+// page builds one page. The caller holds m.mu.
 func (m *Mem) page(req objstore.ListRequest, limit int) objstore.Page {
 	var page objstore.Page
 	last := ""
@@ -217,8 +213,7 @@ func (m *Mem) page(req objstore.ListRequest, limit int) objstore.Page {
 	return page
 }
 
-// after returns the index of the first key behind name, which stands at i and
-// covers all keys that begin with it when it is a prefix.
+// after returns the index of the first key that the entry at i does not cover.
 func (m *Mem) after(i int, name string, isPrefix bool) int {
 	if !isPrefix {
 		return i + 1
@@ -229,7 +224,6 @@ func (m *Mem) after(i int, name string, isPrefix bool) int {
 	return i
 }
 
-// memBody is an open range of a Mem.
 type memBody struct {
 	ctx context.Context
 	m   *Mem

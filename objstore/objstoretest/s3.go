@@ -7,11 +7,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-// Counter counts requests and bytes at an S3 server.
+// Counter counts the requests and bytes of an S3 server.
 type Counter = s3server.Counter
 
-// S3Server runs an S3 server on loopback until the test ends. Its buckets are
-// those named, or one called "data". It accepts any credentials.
+// S3Server runs an S3 server on loopback until the test ends. It accepts any credentials. The
+// default bucket is "data".
 func S3Server(t testing.TB, buckets ...string) *s3server.Server {
 	t.Helper()
 	if len(buckets) == 0 {

@@ -17,22 +17,24 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Target is an origin under test, empty at first.
+// A Target is an initially empty origin under test.
 type Target struct {
 	Store objstore.Store
-	// Put stores data as the new version of key; Delete removes key. They act on
-	// the origin itself, not through Store.
+	// Put and Delete modify the origin directly.
 	Put    func(key string, data []byte) error
 	Delete func(key string) error
-	// Holds tells which keys the origin can hold; nil means all.
+	// SupportsKey reports whether the origin can store key. Nil means all keys.
 	SupportsKey func(key string) bool
+	// NoModTime is set if the origin has no modification times.
+	NoModTime bool
+	// SkipListing, if not nil, selects listings that the server is known to paginate incorrectly.
+	SkipListing func(objstore.ListRequest) bool
 }
 
-// Factory makes a new, empty origin for one test.
+// A Factory creates a target for one test.
 type Factory func(t *testing.T) Target
 
-// TestStore runs the conformance suite: what the comments of objstore.Store
-// promise, of every implementation alike.
+// TestStore checks an implementation against the contract of [objstore.Store].
 func TestStore(t *testing.T, factory Factory) {
 	for _, c := range []struct {
 		name string
@@ -54,7 +56,7 @@ func TestStore(t *testing.T, factory Factory) {
 	}
 }
 
-// put stores data and returns its description by Head.
+// put stores data and returns the result of Head.
 func (tg Target) put(t *testing.T, key string, data []byte) objstore.Info {
 	t.Helper()
 	if err := tg.Put(key, data); err != nil {
@@ -79,14 +81,14 @@ func read(ctx context.Context, s objstore.Store, info objstore.Info, off, n int6
 	return data, errors.Join(err, body.Close())
 }
 
-// Bytes returns n random bytes, always the same for one seed.
+// Bytes returns n pseudo-random bytes determined by seed.
 func Bytes(seed uint64, n int) []byte {
 	var key [32]byte
 	for i := range 8 {
 		key[i] = byte(seed >> (8 * i))
 	}
 	data := make([]byte, n)
-	_, _ = rand.NewChaCha8(key).Read(data) // never fails
+	_, _ = rand.NewChaCha8(key).Read(data) // cannot fail
 	return data
 }
 
@@ -103,7 +105,7 @@ func testGet(t *testing.T, tg Target) {
 			t.Errorf("range [%d, +%d): %d bytes, not those of the object", r[0], r[1], len(got))
 		}
 	}
-	// A body that is closed early harms nobody.
+	// A body may be closed early.
 	body, err := tg.Store.Get(t.Context(), info.Key, info.ETag, 0, size)
 	if err != nil {
 		t.Fatal(err)
@@ -119,24 +121,24 @@ func testGet(t *testing.T, tg Target) {
 func testGetPinned(t *testing.T, tg Target) {
 	one, two := Bytes(1, 5000), Bytes(2, 5000)
 	old := tg.put(t, "k", one)
-	young := tg.put(t, "k", two) // same size
-	if old.ETag == young.ETag {
+	current := tg.put(t, "k", two)
+	if old.ETag == current.ETag {
 		t.Fatalf("two versions have the ETag %q", old.ETag)
 	}
 	if _, err := read(t.Context(), tg.Store, old, 0, 5000); !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("old version: %v, want ErrChanged", err)
 	}
-	if got, err := read(t.Context(), tg.Store, young, 0, 5000); err != nil || !bytes.Equal(got, two) {
+	if got, err := read(t.Context(), tg.Store, current, 0, 5000); err != nil || !bytes.Equal(got, two) {
 		t.Errorf("new version: %d bytes, %v", len(got), err)
 	}
-	wrong := young
+	wrong := current
 	wrong.ETag = "0123456789abcdef0123456789abcdef"
 	if _, err := read(t.Context(), tg.Store, wrong, 10, 10); !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("unknown version: %v, want ErrChanged", err)
 	}
 	shorter := tg.put(t, "k", one[:100])
-	if _, err := read(t.Context(), tg.Store, young, 4000, 1000); !errors.Is(err, objstore.ErrChanged) {
-		t.Errorf("range behind the end of the new version: %v, want ErrChanged", err)
+	if _, err := read(t.Context(), tg.Store, current, 4000, 1000); !errors.Is(err, objstore.ErrChanged) {
+		t.Errorf("range beyond the end of the new version: %v, want ErrChanged", err)
 	}
 	if err := tg.Delete("k"); err != nil {
 		t.Fatal(err)
@@ -150,7 +152,7 @@ func testGetPinned(t *testing.T, tg Target) {
 	}
 }
 
-// A body that is open while its object changes yields the old bytes or an error.
+// An open body yields the old bytes or an error after an overwrite.
 func testGetWhileChanged(t *testing.T, tg Target) {
 	one, two := bytes.Repeat([]byte{1}, 8<<20), bytes.Repeat([]byte{2}, 8<<20)
 	info := tg.put(t, "k", one)
@@ -178,7 +180,7 @@ func testGetInvalid(t *testing.T, tg Target) {
 		if got, err := read(t.Context(), tg.Store, info, r[0], r[1]); err == nil {
 			t.Errorf("range [%d, +%d) of 100 bytes: %d bytes, no error", r[0], r[1], len(got))
 		} else if !objstore.IsPermanent(err) && r[1] <= 0 {
-			t.Errorf("range [%d, +%d): %v would be tried again", r[0], r[1], err)
+			t.Errorf("range [%d, +%d): %v is transient, want permanent", r[0], r[1], err)
 		}
 	}
 	if _, err := tg.Store.Get(t.Context(), "", "x", 0, 1); err == nil {
@@ -189,11 +191,14 @@ func testGetInvalid(t *testing.T, tg Target) {
 func testHead(t *testing.T, tg Target) {
 	before := time.Now().Add(-time.Minute)
 	info := tg.put(t, "a/b", Bytes(1, 10))
-	if info.ModTime.Before(before) || info.ModTime.After(time.Now().Add(time.Minute)) {
+	if !tg.NoModTime && (info.ModTime.Before(before) || info.ModTime.After(time.Now().Add(time.Minute))) {
 		t.Errorf("modified at %v", info.ModTime)
 	}
 	tg.put(t, "empty", nil)
 	for _, key := range []string{"missing", "a", "a/b/c", "a/", "A/B"} {
+		if key == "a/" && tg.SupportsKey != nil && !tg.SupportsKey(key) {
+			continue // a server with real directories may report a directory marker
+		}
 		_, err := tg.Store.Head(t.Context(), key)
 		if !errors.Is(err, objstore.ErrNotExist) {
 			t.Errorf("head %q: %v, want ErrNotExist", key, err)
@@ -203,7 +208,7 @@ func testHead(t *testing.T, tg Target) {
 	}
 }
 
-// OddKeys are keys that survive only where nothing cleans, folds or decodes them.
+// UnusualKeys are valid keys that path cleaning, normalization or wrong escaping would change.
 var UnusualKeys = []string{
 	"plain", "with space", " leading", "trailing ", "plus+plus", "per%cent", "%2F", "%41", "a&b=c", "q?x=1#frag",
 	"semi;colon", "quote\"'quote", "back\\slash", "tab\there", "new\nline", "cr\rhere", "bell\x07", "del\x7f", "ünïcode",
@@ -247,7 +252,7 @@ func testKeys(t *testing.T, tg Target) {
 	}
 }
 
-// listAll returns all names, and fails the test when one comes twice.
+// listAll returns the names on all pages and reports duplicates.
 func listAll(t *testing.T, s objstore.Store, req objstore.ListRequest) (objects, prefixes []string) {
 	t.Helper()
 	seen := make(map[string]bool)
@@ -302,7 +307,7 @@ func testList(t *testing.T, tg Target) {
 	}
 }
 
-// testListPages compares listings of all page sizes with a model.
+// testListPages compares listings of several page sizes with a reference model.
 func testListPages(t *testing.T, tg Target) {
 	keys := []string{"0", "a", "a-b/1", "a-b/2", "a.txt", "a/1", "a/2", "a/3/x", "a/3/y", "a0", "aa/1", "b/1/2/3", "b/1/2/4", "c/",
 		"d d/1", "d d/2", "d+d/1", "é/1", "é/2", "z"}
@@ -320,11 +325,14 @@ func testListPages(t *testing.T, tg Target) {
 	for _, prefix := range []string{"", "a", "a/", "a/3", "b/1/", "many/", "many/00", "shard-", "d d/", "d+", "é", "é/", "nothing", "z", "zz"} {
 		for _, delimiter := range []string{"/", ""} {
 			wantObjects, wantPrefixes := expect(keys, prefix, delimiter)
-			for _, limit := range []int{1, 2, 3, 7, 1000, 0} {
+			for _, limit := range []int{1, 2, 3, 7, 20, 1000, 0} {
 				if limit > 0 && limit < 3 && delimiter == "" && len(wantObjects) > 40 {
-					continue // many requests for little
+					continue // too many requests
 				}
 				req := objstore.ListRequest{Prefix: prefix, Delimiter: delimiter, Limit: limit}
+				if tg.SkipListing != nil && tg.SkipListing(req) {
+					continue
+				}
 				objects, prefixes := listAll(t, tg.Store, req)
 				slices.Sort(objects)
 				slices.Sort(prefixes)
@@ -336,7 +344,7 @@ func testListPages(t *testing.T, tg Target) {
 	}
 }
 
-// expect is the model of a listing.
+// expect is the reference model of a listing.
 func expect(keys []string, prefix, delimiter string) (objects, prefixes []string) {
 	for _, key := range keys {
 		rest, ok := strings.CutPrefix(key, prefix)

@@ -154,7 +154,7 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 
 // BucketsNamed returns the buckets with the name of b at all known endpoints, in both scopes.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
-	if b.Name == "" {
+	if !b.IsS3() {
 		return []objstore.Bucket{b}
 	}
 	var all []objstore.Bucket

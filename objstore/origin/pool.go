@@ -22,6 +22,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/dir"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
@@ -38,6 +39,8 @@ type Config struct {
 	// TenantEndpoints lists further endpoints to which peers may delegate presigned and anonymous
 	// requests. The node's credentials are not used there.
 	TenantEndpoints []string
+	// Hub holds the node's Hugging Face endpoint and token.
+	Hub hf.Config
 	// Dirs lists the directories that may be read as origins.
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
@@ -60,6 +63,7 @@ type Pool struct {
 	limit     *objstore.Limiter
 	hedger    *objstore.Hedger
 	health    *Health
+	hub       *hf.Client
 
 	mu      sync.Mutex
 	clients map[clientKey]*client
@@ -84,6 +88,9 @@ func New(cfg Config) (*Pool, error) {
 		hedger:  objstore.NewHedger(),
 		clients: make(map[clientKey]*client),
 		dirs:    make(map[string]*dir.Store),
+	}
+	if p.hub, err = hf.New(cfg.Hub); err != nil {
+		return nil, err
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
 	p.health = &Health{log: cfg.Logger, hasPeers: cfg.HasPeers, probe: p.probe, states: make(map[string]*healthState)}
@@ -126,6 +133,9 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 	if a.Identity != chunk.NodeIdentity && !b.IsShared() {
 		return nil, fmt.Errorf("open bucket %s: %w: identity %q cannot fetch into the private scope",
 			b.Name, objstore.ErrCredentials, a.Identity)
+	}
+	if b.IsHub() {
+		return p.hub.Store(b.Name)
 	}
 	if b.Name == "" {
 		return p.dirStore(b.Origin)
@@ -207,6 +217,7 @@ func (p *Pool) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
+	p.hub.Close()
 	for _, c := range p.clients {
 		c.close()
 	}
@@ -238,4 +249,25 @@ type versionStore struct {
 
 func (s versionStore) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	return s.lister.ListVersions(ctx, req)
+}
+
+// Metadata returns an [objstore.Metadata] that sends every request to the origin.
+func (p *Pool) Metadata() objstore.Metadata { return uncached{p} }
+
+type uncached struct{ pool *Pool }
+
+func (u uncached) Head(ctx context.Context, q objstore.Query, key string) (info objstore.Info, _ time.Duration, err error) {
+	store, err := u.pool.Open(ctx, q.Bucket, q.Access)
+	if err == nil {
+		info, err = store.Head(ctx, key)
+	}
+	return info, 0, err
+}
+
+func (u uncached) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (page objstore.Page, _ time.Duration, err error) {
+	store, err := u.pool.Open(ctx, q.Bucket, q.Access)
+	if err == nil {
+		page, err = store.List(ctx, req)
+	}
+	return page, 0, err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
@@ -36,7 +37,7 @@ func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, id chunk.Identit
 	if err != nil {
 		return err
 	}
-	switch err := p.listOne(second, store, prefix); {
+	switch err := p.probeStore(second, store, prefix); {
 	case err == nil, errors.Is(err, objstore.ErrPermission): // op may not need list permission
 	case errors.Is(err, s3.ErrCredentialsPending):
 		return fmt.Errorf("%w: %w", objstore.ErrUnavailable, s3.ErrCredentialsPending)
@@ -58,7 +59,11 @@ func conclusive(ctx context.Context, err error) bool {
 		!errors.Is(err, objstore.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded)
 }
 
-func (p *Pool) listOne(ctx context.Context, store objstore.Store, prefix string) error {
+func (p *Pool) probeStore(ctx context.Context, store objstore.Store, prefix string) error {
+	if _, ok := store.(*hf.Store); ok { // an unresolved revision cannot be listed
+		_, err := objstore.NewCount(store, &p.stats).Head(ctx, hf.CommitKey)
+		return err
+	}
 	req := objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: 1}
 	_, err := objstore.NewCount(store, &p.stats).List(ctx, req)
 	return err
@@ -74,7 +79,7 @@ func (p *Pool) probe(ctx context.Context, b objstore.Bucket) error {
 	if err != nil {
 		return err
 	}
-	return p.listOne(ctx, store, "")
+	return p.probeStore(ctx, store, "")
 }
 
 // Run probes unreachable origins until ctx is done.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -133,6 +134,7 @@ func TestOverwriteWithSameETag(t *testing.T) {
 func TestUnreadableObjectIsNotMissing(t *testing.T) {
 	for want, handler := range map[string]http.HandlerFunc{
 		"InvalidRequest": func(w http.ResponseWriter, _ *http.Request) { writeError(w, 400, "InvalidRequest", "") }, // SSE-C
+		"decompresses":   func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Goog-Stored-Content-Encoding", "gzip") },
 		"other.example":  http.RedirectHandler("http://other.example/key", 307).ServeHTTP,
 		"Last-Modified":  func(w http.ResponseWriter, r *http.Request) { serveContent(w, r, "", time.Time{}, "data") },
 	} {
@@ -209,7 +211,7 @@ func TestVersionIDs(t *testing.T) {
 		case !q.Has("versions"):
 			serveContent(w, r, `"e-1"`, modified, q.Get("versionId"))
 		case q.Get("key-marker") == "a b" && q.Get("version-id-marker") == "id+/1":
-			fmt.Fprintf(w, document, version("a+b", "id+/0", false)+
+			fmt.Fprintf(w, document, version("a+b", "id+/1", true)+version("a+b", "id+/0", false)+
 				"<DeleteMarker><Key>b</Key><IsLatest>true</IsLatest></DeleteMarker>"+version("c", "id+/2", true))
 		default:
 			fmt.Fprintf(w, document, version("a+b", "id+/1", true)+
@@ -228,6 +230,48 @@ func TestVersionIDs(t *testing.T) {
 	for _, endpoint := range []string{ignoring.URL, objstoretest.S3Server(t).URL()} {
 		if _, err := listVersions(t, newStore(t, s3.Config{Endpoint: endpoint})); !errors.Is(err, errors.ErrUnsupported) {
 			t.Errorf("ListVersions without server support: %v, want ErrUnsupported", err)
+		}
+	}
+}
+
+func TestRepeatedPrefixes(t *testing.T) {
+	list := func(pages ...string) ([]string, error) {
+		f := serve(t, func(n int, w http.ResponseWriter, _ *http.Request) {
+			page(w, fmt.Sprintf("<IsTruncated>%v</IsTruncated><NextContinuationToken>%d</NextContinuationToken>%s",
+				n < len(pages), n, pages[n-1]))
+		})
+		return all(t, newStore(t, s3.Config{Endpoint: f.URL}), objstore.ListRequest{Delimiter: "/"})
+	}
+	if got, err := list(prefix("d/")+entry("a"), prefix("d/")+entry("b")); err != nil || !slices.Equal(got, []string{"a", "d/", "b"}) {
+		t.Errorf("List = %q, %v", got, err)
+	}
+	if _, err := list(prefix("d/"), entry("a"), prefix("d/"), entry("a")); !errors.Is(err, objstore.ErrInvalid) {
+		t.Errorf("restarted listing: %v, want ErrInvalid", err)
+	}
+}
+
+func TestNullVersion(t *testing.T) {
+	for _, c := range []struct {
+		current   string
+		versioned bool
+		want      error
+	}{{"old", false, nil}, {"new", true, nil}, {"new", false, objstore.ErrChanged}} {
+		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.FormValue("versionId") == "":
+				object(w, r, c.current, []byte(c.current))
+			case c.versioned:
+				object(w, r, "old", []byte("old"))
+			default:
+				writeError(w, 400, "InvalidArgument", "")
+			}
+		})
+		tag := chunk.Version{ETag: "old", ID: "null"}.String()
+		body, err := newStore(t, s3.Config{Endpoint: f.URL}).Get(t.Context(), "key", tag, 0, 3)
+		if !errors.Is(err, c.want) {
+			t.Errorf("%+v: %v", c, err)
+		} else if err == nil {
+			check(t, body.Close())
 		}
 	}
 }

@@ -2,13 +2,10 @@ package s3
 
 import (
 	"bytes"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -16,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // A ResponseError is an error response from the server.
@@ -46,9 +44,6 @@ func (r *ResponseError) Error() string {
 	}
 	return b.String()
 }
-
-// maxMessageBytes bounds the server-supplied text in errors and logs.
-const maxMessageBytes = 256
 
 // errorXML is the body of an error response. Any field may be missing.
 type errorXML struct {
@@ -82,40 +77,12 @@ func parseError(x *exchange) *ResponseError {
 	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
 		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
 	}
-	r.code, r.message, r.request = clip(r.code), clip(r.message), clip(r.request)
-	r.after = retryAfter(h.Get("Retry-After"), time.Now())
+	r.code, r.message, r.request = httpio.Clip(r.code), httpio.Clip(r.message), httpio.Clip(r.request)
+	r.after = httpio.RetryAfter(h.Get("Retry-After"), time.Now())
 	if date, err := http.ParseTime(h.Get("Date")); err == nil {
 		r.skew = time.Since(date)
 	}
 	return r
-}
-
-// clip makes server-supplied text safe for one log line.
-func clip(s string) string {
-	s = strings.Map(func(c rune) rune {
-		if c < ' ' || c == 0x7f {
-			return ' '
-		}
-		return c
-	}, strings.TrimSpace(s))
-	if len(s) > maxMessageBytes {
-		s = strings.ToValidUTF8(s[:maxMessageBytes], "") + "…"
-	}
-	return s
-}
-
-// retryAfter parses a Retry-After header, which holds seconds or a date.
-func retryAfter(v string, now time.Time) time.Duration {
-	if v == "" {
-		return 0
-	}
-	if s, err := strconv.ParseInt(strings.TrimSpace(v), 10, 32); err == nil {
-		return max(0, time.Duration(s)*time.Second)
-	}
-	if at, err := http.ParseTime(v); err == nil {
-		return max(0, at.Sub(now))
-	}
-	return 0
 }
 
 // wantsVirtual reports whether the server requires virtual-hosted addressing. The codes are those
@@ -252,7 +219,7 @@ var errNotS3 = errors.New("not an S3 response: check the endpoint")
 // failure returns the classified error of a failed exchange.
 func failure(op objstore.Op, x *exchange) error {
 	if x.err != nil {
-		return transportError(x.err)
+		return httpio.ClassifyError(x.err)
 	}
 	r := parseError(x)
 	class := r.class()
@@ -279,26 +246,6 @@ func failure(op objstore.Op, x *exchange) error {
 		return r
 	}
 	return fmt.Errorf("%w: %w", class, r)
-}
-
-// transportError marks TLS misconfigurations as permanent.
-func transportError(err error) error {
-	var (
-		unknown  x509.UnknownAuthorityError
-		hostname x509.HostnameError
-		cert     x509.CertificateInvalidError
-		record   tls.RecordHeaderError
-		dns      *net.DNSError
-	)
-	switch {
-	case errors.As(err, &unknown), errors.As(err, &hostname), errors.As(err, &cert):
-		return invalid("certificate of the endpoint: %w", err)
-	case errors.As(err, &record) && string(record.RecordHeader[:]) == "HTTP/":
-		return invalid("the endpoint speaks http, not https: %w", err)
-	case errors.As(err, &dns) && dns.IsNotFound:
-		return fmt.Errorf("cannot resolve the endpoint: %w", err)
-	}
-	return err
 }
 
 // fail adds the operation and the object to err.

@@ -8,17 +8,22 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // Get implements [objstore.Store].
 func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	body, err := s.get(ctx, key, etag, off, n)
+	body, err := s.get(ctx, key, withoutNullID(etag), off, n)
+	if errors.Is(err, objstore.ErrChanged) && withoutNullID(etag) != etag {
+		if old, oldErr := s.get(ctx, key, etag, off, n); !objstore.IsPermanent(oldErr) || ctx.Err() != nil {
+			body, err = old, oldErr
+		}
+	}
 	if err != nil {
 		return nil, s.fail(objstore.OpGet, key, err)
 	}
@@ -74,16 +79,14 @@ func getQuery(key, tag string, off, n int64) (query, error) {
 // Caching proxies ignore it briefly while they fill.
 const rangeGrace = 3 * time.Second
 
-var errRangeIgnored = errors.New("the server ignored the Range header")
-
 // openRange returns the body of a 2xx response if it is the requested range of the version tag.
 func (s *Store) openRange(x *exchange, tag string, off, n int64) (io.ReadCloser, error) {
-	err := cmp.Or(checkVersion(x.header, chunk.ParseVersion(tag)), checkRange(x, off, n))
+	err := cmp.Or(checkEncoding(x.header), checkVersion(x.header, chunk.ParseVersion(tag)), httpio.CheckRange(x.status, x.header, off, n))
 	if err == nil {
 		if x.header.Get("Content-Range") != "" {
 			s.rangesWork.Store(true)
 		}
-		return &exactBody{body: x.body, left: n}, nil
+		return httpio.Exact(x.body, n), nil
 	}
 	defer x.discard()
 	if embedded := embeddedError(objstore.OpGet, x); embedded != nil {
@@ -92,7 +95,7 @@ func (s *Store) openRange(x *exchange, tag string, off, n int64) (io.ReadCloser,
 	switch {
 	case errors.Is(err, errNoValidator) && x.header.Get("Content-Range") != "":
 		return nil, invalid("%w", err)
-	case errors.Is(err, errRangeIgnored) && !s.rangesWork.Load():
+	case errors.Is(err, httpio.ErrRangeIgnored) && !s.rangesWork.Load():
 		s.rangeIgnoredAt.CompareAndSwap(nil, new(time.Now()))
 		if time.Since(*s.rangeIgnoredAt.Load()) > rangeGrace {
 			return nil, invalid("%w", err)
@@ -100,107 +103,6 @@ func (s *Store) openRange(x *exchange, tag string, off, n int64) (io.ReadCloser,
 	}
 	return nil, err
 }
-
-// checkRange verifies that the headers of x describe the bytes [off, off+n).
-func checkRange(x *exchange, off, n int64) error {
-	length, contentRange := x.header.Get("Content-Length"), x.header.Get("Content-Range")
-	wantLength := strconv.FormatInt(n, 10)
-	switch {
-	case x.status != http.StatusOK && x.status != http.StatusPartialContent:
-		return fmt.Errorf("unexpected status %d for a range request", x.status)
-	case x.status == http.StatusOK && contentRange == "": // the whole object
-		if off != 0 || length != wantLength {
-			return errRangeIgnored
-		}
-		return nil
-	}
-	// rclone sends partial content with status 200, so only Content-Range counts.
-	first, last, err := parseContentRange(contentRange)
-	switch {
-	case err != nil:
-		return err
-	case first != off || last != off+n-1:
-		return fmt.Errorf("requested bytes %d-%d, received %d-%d", off, off+n-1, first, last)
-	case length != "" && length != wantLength:
-		return fmt.Errorf("requested %d bytes, but Content-Length is %s", n, clip(length))
-	}
-	return nil
-}
-
-// parseContentRange parses "bytes 0-99/1000" or "bytes 0-99/*".
-func parseContentRange(v string) (first, last int64, err error) {
-	rest, ok := strings.CutPrefix(v, "bytes ")
-	span, _, ok2 := strings.Cut(rest, "/")
-	from, to, ok3 := strings.Cut(strings.TrimSpace(span), "-")
-	if ok && ok2 && ok3 {
-		first, err = strconv.ParseInt(from, 10, 64)
-		if err == nil {
-			last, err = strconv.ParseInt(to, 10, 64)
-		}
-		if err == nil && first >= 0 && last >= first {
-			return first, last, nil
-		}
-	}
-	return 0, 0, fmt.Errorf("invalid Content-Range %q", clip(v))
-}
-
-var errLong = errors.New("the body is longer than the range")
-
-// exactBody yields exactly left bytes or an error other than io.EOF. It withholds the final bytes
-// until it has seen the end of the body.
-type exactBody struct {
-	body io.ReadCloser
-	left int64
-	err  error
-}
-
-func (b *exactBody) Read(p []byte) (int, error) {
-	if b.err != nil {
-		return 0, b.err
-	}
-	if len(p) == 0 {
-		return 0, nil
-	}
-	if int64(len(p)) > b.left {
-		p = p[:b.left]
-	}
-	n, err := b.body.Read(p)
-	b.left -= int64(n)
-	if b.left == 0 {
-		if err == nil {
-			err = expectEOF(b.body)
-		}
-		b.err = err // io.EOF on success
-		if err != io.EOF {
-			return 0, err
-		}
-		return n, nil
-	}
-	if err == io.EOF {
-		err = io.ErrUnexpectedEOF
-	}
-	if err != nil {
-		b.err = fmt.Errorf("body ended %d bytes early: %w", b.left, err)
-	}
-	return n, b.err
-}
-
-// expectEOF returns io.EOF if body has no more data.
-func expectEOF(body io.Reader) error {
-	var one [1]byte
-	for range 16 { // Read may return 0, nil
-		n, err := body.Read(one[:])
-		if n > 0 {
-			return errLong
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return io.ErrNoProgress
-}
-
-func (b *exactBody) Close() error { return b.body.Close() }
 
 // cleanETag removes the quotes and the weak prefix that some proxies add. It returns "" for an ETag
 // that cannot be sent in a header or stored in a version tag.
@@ -220,4 +122,12 @@ func parseTime(v string) time.Time {
 		}
 	}
 	return time.Time{}
+}
+
+// checkEncoding rejects an object that GCS decompressed, because its size and ranges are unknown.
+func checkEncoding(h http.Header) error {
+	if h.Get("X-Goog-Stored-Content-Encoding") == "gzip" && h.Get("Content-Encoding") == "" {
+		return invalid("the server decompresses this object: set Cache-Control: no-transform on it")
+	}
+	return nil
 }

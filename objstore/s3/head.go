@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // Head implements [objstore.Store].
@@ -65,9 +66,12 @@ func inconclusive(x *exchange) bool {
 
 // parseInfo returns the metadata in the headers of a response for a whole object.
 func (s *Store) parseInfo(key string, h http.Header) (objstore.Info, error) {
+	if err := checkEncoding(h); err != nil {
+		return objstore.Info{}, err
+	}
 	size, err := strconv.ParseInt(h.Get("Content-Length"), 10, 64)
 	if err != nil || size < 0 || size > chunk.MaxObjectBytes {
-		return objstore.Info{}, fmt.Errorf("invalid object size %q in the response", clip(h.Get("Content-Length")))
+		return objstore.Info{}, fmt.Errorf("invalid object size %q in the response", httpio.Clip(h.Get("Content-Length")))
 	}
 	info := objstore.Info{Key: key, Size: size, ModTime: parseTime(h.Get("Last-Modified"))}
 	if info.ETag = s.version(cleanETag(h.Get("ETag")), info.ModTime).String(); info.ETag == "" {

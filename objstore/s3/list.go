@@ -5,14 +5,18 @@ import (
 	"context"
 	"encoding/xml"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 const (
@@ -88,7 +92,7 @@ func (s *Store) useListV1(req objstore.ListRequest) (v1 bool, err error) {
 			return false, err
 		}
 	}
-	switch {
+	switch req.Token, _ = splitToken(req.Token); {
 	case req.Token == "":
 		return s.v1.Load(), nil
 	case strings.HasPrefix(req.Token, tokenV1):
@@ -105,11 +109,38 @@ func (s *Store) readPage(x *exchange, req objstore.ListRequest) (objstore.Page, 
 	if err != nil {
 		return objstore.Page{}, err
 	}
+	var first string
+	req.Token, first = splitToken(req.Token)
 	page, err := parsePage(data, req)
+	if len(page.Prefixes) > 0 {
+		// rclone repeats the prefixes of the first page on later ones. If they fill a page, the
+		// listing never ends.
+		switch sum := fmt.Sprintf("%016x", xxhash.Sum64String(strings.Join(page.Prefixes, "\x00"))); {
+		case req.Token == "":
+			first = sum
+		case sum == first && len(page.Objects) == 0 && page.Next != "":
+			return objstore.Page{}, invalid("the server restarted the listing instead of continuing it")
+		case sum == first:
+			page.Prefixes = nil
+		}
+	}
+	if page.Next != "" && first != "" {
+		page.Next = "#" + first + "#" + page.Next
+	}
 	for i, o := range page.Objects {
 		page.Objects[i].ETag = s.listedTag(o.ETag, o.ModTime, "")
 	}
 	return page, err
+}
+
+// splitToken separates a token from its optional "#HASH#" prefix, a hash of the common prefixes on
+// the first page.
+func splitToken(token string) (rest, hash string) {
+	if token, ok := strings.CutPrefix(token, "#"); ok {
+		hash, rest, _ = strings.Cut(token, "#")
+		return rest, hash
+	}
+	return token, ""
 }
 
 func readListing(x *exchange) ([]byte, error) {
@@ -132,12 +163,13 @@ func decodeListing(data []byte, root string, v any) error {
 	case "Error":
 		return failure(objstore.OpList, &exchange{status: http.StatusOK, errorBody: data})
 	default:
-		return invalid("%w (root element %q)", errNotS3, clip(got))
+		return invalid("%w (root element %q)", errNotS3, httpio.Clip(got))
 	}
 }
 
 // listQuery builds the request for one page.
 func listQuery(req objstore.ListRequest, v1 bool) query {
+	req.Token, _ = splitToken(req.Token)
 	limit := req.Limit
 	if limit <= 0 || limit > maxPageEntries {
 		limit = maxPageEntries

@@ -39,7 +39,7 @@ func IsLocalAddr(a netip.Addr) bool {
 func refuseLocal(_, address string, _ syscall.RawConn) error {
 	at, err := netip.ParseAddrPort(address)
 	if err != nil || IsLocalAddr(at.Addr()) {
-		return fmt.Errorf("%s is an address of this machine or its link, which this endpoint may not be: %w", address, objstore.ErrInvalid)
+		return fmt.Errorf("%s is an address of this machine or its link, which is not allowed for this endpoint: %w", address, objstore.ErrInvalid)
 	}
 	return nil
 }

@@ -84,18 +84,6 @@ func noXML(c rune) bool {
 	return c == 0 || c == 0xFFFE || c == 0xFFFF || (c >= escapeBase && c < escapeBase+0x20)
 }
 
-func FuzzParseContentRange(f *testing.F) {
-	for _, s := range []string{"bytes 0-99/1000", "bytes 0-99/*", "bytes */1000", "bytes 9-1/10", "", "bytes 0-/1", "bytes -1-2/3"} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		first, last, err := parseContentRange(s)
-		if err == nil && (first < 0 || last < first) {
-			t.Errorf("%q: %d-%d", s, first, last)
-		}
-	})
-}
-
 func FuzzParseVersions(f *testing.F) {
 	f.Add([]byte("<ListVersionsResult><IsTruncated>true</IsTruncated><NextKeyMarker>p</NextKeyMarker><Version><Key>p</Key>" +
 		"<ETag>e</ETag><VersionId>1</VersionId><IsLatest>true</IsLatest></Version></ListVersionsResult>"))

@@ -18,7 +18,7 @@ const maxPresignTTL = 7 * 24 * time.Hour
 
 // Presign implements [objstore.Presigner].
 func (s *Store) Presign(ctx context.Context, key, etag string, ttl time.Duration) (string, error) {
-	q, err := getQuery(key, etag, 0, 1)
+	q, err := getQuery(key, withoutNullID(etag), 0, 1)
 	if err != nil {
 		return "", s.fail(objstore.OpGet, key, err)
 	}

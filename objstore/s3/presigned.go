@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // A presignedStore makes the one request that a presigned URL allows. It signs nothing.
@@ -31,7 +32,10 @@ func (s *Store) WithPresignedURL(g chunk.PresignedURL) objstore.Store { return p
 
 // Get implements [objstore.Store].
 func (g presignedStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	body, err := g.get(ctx, key, etag, off, n)
+	body, err := g.get(ctx, key, withoutNullID(etag), off, n)
+	if errors.Is(err, objstore.ErrChanged) && withoutNullID(etag) != etag {
+		err = badURL("the null version is no longer current")
+	}
 	if err != nil {
 		return nil, g.s.fail(objstore.OpGet, key, err)
 	}
@@ -128,7 +132,7 @@ func (g presignedStore) do(ctx context.Context, q query) (*exchange, error) {
 	if !strings.Contains(params.Get("X-Amz-SignedHeaders"), "if-match") {
 		req.Header.Del("If-Match")
 	}
-	req.Header.Set("User-Agent", "shardwell/1")
+	req.Header.Set("User-Agent", httpio.UserAgent)
 	res, err := g.s.http.Do(req)
 	switch {
 	case err != nil && x.err == nil:
@@ -140,7 +144,7 @@ func (g presignedStore) do(ctx context.Context, q query) (*exchange, error) {
 		_ = res.Body.Close() // empty
 	}
 	if x.err != nil {
-		x.err = transient(ctx, x.err)
+		x.err = httpio.Transient(ctx, x.err)
 	}
 	if x.failed() {
 		return nil, presignedFailure(q.op, x, params)

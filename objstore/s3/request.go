@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // A query is a request without its route and signature.
@@ -85,7 +86,7 @@ func (s *Store) send(ctx context.Context, r *route, q query, id aws.Credentials)
 		x.err = err // minio-go sent no request
 	}
 	if x.err != nil {
-		x.err = transient(ctx, x.err)
+		x.err = httpio.Transient(ctx, x.err)
 	}
 	return x
 }
@@ -106,7 +107,7 @@ func (s *Store) direct(ctx context.Context, r *route, q query, id aws.Credential
 	for k, v := range q.header {
 		req.Header.Set(k, v)
 	}
-	req.Header.Set("User-Agent", "shardwell/1")
+	req.Header.Set("User-Agent", httpio.UserAgent)
 	if id.HasKeys() {
 		req.Header.Set("X-Amz-Content-Sha256", cmp.Or(q.bodySHA256, emptySHA256))
 		req = signer.SignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region)
@@ -116,7 +117,7 @@ func (s *Store) direct(ctx context.Context, r *route, q query, id aws.Credential
 		if x.err == nil {
 			x.err = err
 		}
-		x.err = transient(ctx, x.err)
+		x.err = httpio.Transient(ctx, x.err)
 		return x
 	}
 	if q.method == http.MethodHead {

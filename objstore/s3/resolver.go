@@ -27,6 +27,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // A resolver retrieves keys with the AWS SDK. It reads the environment and the profile on every
@@ -61,7 +62,7 @@ func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
 	case ctx.Err() != nil:
 		return keys, fmt.Errorf("%w within %v", ErrCredentialsPending, retrieveTimeout)
 	case isOverloaded(err), errors.Is(err, context.DeadlineExceeded), errors.Is(err, io.ErrUnexpectedEOF),
-		errors.As(err, new(*url.Error)) && !objstore.IsPermanent(transportError(err)):
+		errors.As(err, new(*url.Error)) && !objstore.IsPermanent(httpio.ClassifyError(err)):
 		return keys, fmt.Errorf("credential source unavailable: %s", oneLine(err))
 	}
 	return keys, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
@@ -188,17 +189,17 @@ func (p processProvider) Retrieve(ctx context.Context) (aws.Credentials, error) 
 	case err == nil:
 		return keys, nil
 	case errors.As(err, &exit):
-		return keys, fmt.Errorf("credential_process: %w: %s", exit, clip(string(stderr)))
+		return keys, fmt.Errorf("credential_process: %w: %s", exit, httpio.Clip(string(stderr)))
 	case errors.Is(err, exec.ErrNotFound):
 		return keys, fmt.Errorf("credential_process: %w", err)
 	}
 	return keys, errors.New("credential_process did not print valid version 1 credentials")
 }
 
-// A prefixBuffer keeps the first maxMessageBytes written to it.
+// A prefixBuffer keeps the first httpio.MaxMessageBytes written to it.
 type prefixBuffer []byte
 
 func (b *prefixBuffer) Write(p []byte) (int, error) {
-	*b = append(*b, p[:min(len(p), maxMessageBytes-len(*b))]...)
+	*b = append(*b, p[:min(len(p), httpio.MaxMessageBytes-len(*b))]...)
 	return len(p), nil
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // Values for [Config.Addressing].
@@ -62,12 +63,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-const (
-	defaultStallTimeout = 12 * time.Second // leaves time for a retry before a waiting peer gives up
-	dialTimeout         = 10 * time.Second
-	maxIdleConns        = objstore.DefaultMaxRequests
-	defaultRegion       = "us-east-1"
-)
+const defaultRegion = "us-east-1"
 
 // A Store reads one S3 bucket. It is safe for concurrent use.
 type Store struct {
@@ -101,7 +97,7 @@ func New(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{cfg: cfg, base: base, recorder: &recorder{base: tr, stall: cfg.StallTimeout}, log: cfg.Logger}
+	s := &Store{cfg: cfg, base: base, recorder: &recorder{base: tr}, log: cfg.Logger}
 	s.http = &http.Client{Transport: s.recorder, CheckRedirect: noRedirect}
 	s.creds = NewCredentialCache(cfg)
 	s.cfg.TrustETags = cfg.TrustETags || base == nil || trustedETagHosts.MatchString(base.Hostname())
@@ -146,7 +142,7 @@ func (cfg Config) complete() (Config, *url.URL, error) {
 		return cfg, nil, invalid("addressing %q: must be auto, path or virtual", cfg.Addressing)
 	}
 	if cfg.StallTimeout <= 0 {
-		cfg.StallTimeout = defaultStallTimeout
+		cfg.StallTimeout = httpio.DefaultStallTimeout
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)

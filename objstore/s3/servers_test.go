@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path"
 	"strconv"
 	"strings"
 	"syscall"
@@ -29,6 +30,15 @@ import (
 
 const testAccessKey, testSecretKey = "conformance", "conformance-secret"
 
+// paginationDefects holds the server defects described in docs/reference/s3-compatibility.md.
+var paginationDefects = map[string]func(objstore.ListRequest) bool{
+	"SeaweedFS": func(r objstore.ListRequest) bool {
+		_, partial := path.Split(r.Prefix)
+		return partial != "" && r.Limit > 0 && r.Limit < 20
+	},
+	"rclone": func(r objstore.ListRequest) bool { return r.Delimiter != "" && r.Limit > 0 && r.Limit < 20 },
+}
+
 // TestServers runs the conformance suite against real servers, whose programs must be in PATH.
 func TestServers(t *testing.T) {
 	for _, server := range []struct {
@@ -37,9 +47,9 @@ func TestServers(t *testing.T) {
 		unsupported   string // characters that the server cannot store or list in a key
 	}{
 		{"MinIO", "minio server --quiet --address 127.0.0.1:$PORT --console-address 127.0.0.1:$FREE $DIR", true, ""},
-		{"SeaweedFS", "weed server -ip 127.0.0.1 -ip.bind 127.0.0.1 -dir $DIR -master.volumeSizeLimitMB 64 -volume.max 64" +
+		{"SeaweedFS", "weed server -ip 127.0.0.1 -ip.bind 127.0.0.1 -dir $DIR -master.volumeSizeLimitMB 64 -volume.max 200" +
 			" -master.telemetry=false -master.port $FREE -master.port.grpc $FREE -volume.port $FREE -volume.port.grpc $FREE" +
-			" -filer.port $FREE -filer.port.grpc $FREE -s3 -s3.port $PORT -s3.port.grpc $FREE", true, ""},
+			" -filer.port $FREE -filer.port.grpc $FREE -s3 -s3.port $PORT -s3.port.grpc $FREE", true, `\`},
 		{"rclone", "rclone serve s3 --addr 127.0.0.1:$PORT --auth-key " + testAccessKey + "," + testSecretKey + " $DIR", false, ""},
 		{"versitygw", "versitygw --quiet --port 127.0.0.1:$PORT posix $DIR", false, "\x07"},
 	} {
@@ -49,7 +59,9 @@ func TestServers(t *testing.T) {
 			newTarget := func(t *testing.T) objstoretest.Target {
 				buckets++
 				cfg.Bucket = fmt.Sprint("bucket", buckets)
-				return remoteTarget(t, cfg, server.unsupported)
+				target := remoteTarget(t, cfg, server.unsupported)
+				target.SkipListing = paginationDefects[server.name]
+				return target
 			}
 			objstoretest.TestStore(t, newTarget)
 			t.Run("Versions", func(t *testing.T) {

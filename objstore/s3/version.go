@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // maxETagBytes leaves room for a modification time and a version ID in a version tag.
@@ -44,6 +45,15 @@ func (s *Store) listedTag(etag string, modTime time.Time, id string) string {
 	return v.String()
 }
 
+// withoutNullID removes the version ID "null" from tag. Reads try the current version first in that
+// case, because unversioned buckets may reject the ID or require another permission for it.
+func withoutNullID(tag string) string {
+	if chunk.ParseVersion(tag).ID == "null" {
+		return chunk.ContentTag(tag)
+	}
+	return tag
+}
+
 var errNoValidator = errors.New("the response lacks the ETag or Last-Modified header that identifies the object version")
 
 // checkVersion verifies that a response with header h is for the version want.
@@ -56,7 +66,7 @@ func checkVersion(h http.Header, want chunk.Version) error {
 	}
 	wantTime := time.Unix(want.ModTime, 0).UTC()
 	switch {
-	case hasETag && etag != want.ETag:
+	case hasETag && !strings.EqualFold(etag, want.ETag): // OSS uses upper case
 		return fmt.Errorf("%w: ETag is %q, expected %q", objstore.ErrChanged, etag, want.ETag)
 	case hasTime && modTime.Truncate(time.Second).Sub(wantTime).Abs() > tolerance:
 		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
@@ -130,22 +140,24 @@ func (s *Store) parseVersions(data []byte, req objstore.ListRequest) (page objst
 		return page, err
 	}
 	encoded := strings.EqualFold(in.EncodingType, "url")
+	token, _ := url.ParseQuery(req.Token) // validated by the caller
+	last := token.Get("last")             // versitygw repeats it on the next page
 	for _, v := range in.Version {
 		info := objstore.Info{Key: decodeName(v.Key, encoded), Size: v.Size, ModTime: parseTime(v.LastModified)}
-		if !v.IsLatest || !strings.HasPrefix(info.Key, req.Prefix) {
+		if !v.IsLatest || info.Key == last || !strings.HasPrefix(info.Key, req.Prefix) {
 			continue
 		}
 		// The "null" version is kept if versioning is on when the key is next written. If it is
 		// replaced instead, the ETag check fails as usual.
 		info.ETag = s.listedTag(cleanETag(v.ETag), info.ModTime, v.ID)
 		if checkKey(info.Key) != nil || len(info.ETag) > chunk.MaxETagBytes || v.Size < 0 || v.Size > chunk.MaxObjectBytes {
-			return objstore.Page{}, invalid("unusable key, size or version ID for %q", clip(info.Key))
+			return objstore.Page{}, invalid("unusable key, size or version ID for %q", httpio.Clip(info.Key))
 		}
-		page.Objects = append(page.Objects, info)
+		page.Objects, last = append(page.Objects, info), info.Key
 	}
 	if in.IsTruncated {
 		page.Next = url.Values{
-			"key-marker": {decodeName(in.NextKeyMarker, encoded)}, "version-id-marker": {in.NextIDMarker},
+			"key-marker": {decodeName(in.NextKeyMarker, encoded)}, "version-id-marker": {in.NextIDMarker}, "last": {last},
 		}.Encode()
 		if in.NextKeyMarker == "" || page.Next == req.Token {
 			return objstore.Page{}, errNoNextPage

@@ -31,7 +31,11 @@ origin:
 
 # Options of `shardwell node`, by their names in YAML, besides those that the chart sets itself
 # (docs/OPERATIONS.md; `shardwell config` lists them).
-config: {}
+config:
+  # Volumes with their own credentials can use data that `shardwell warm` loaded. The cost is one
+  # HEAD per file and minute for volumes with the node's identity, which then also cannot open
+  # files during an origin outage. Set it to false if no volume has its own credentials.
+  shareWithTenants: true
   # maxOriginRate: 2Gi
   # consistency: ttl=60s
 

@@ -119,7 +119,7 @@ func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 }
 
 // Fetch stores a chunk. It reads the origin unless a live node has a copy.
-func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.Priority) error {
+func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.Priority, id chunk.Identity) error {
 	time.Sleep(FetchTime)
 	c, size := n.cluster, n.cluster.Layout.SizeOf(obj, index)
 	c.mu.Lock()

@@ -4,6 +4,8 @@ import (
 	"iter"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/shardwell/shardwell/objstore/hf"
 )
 
 // A Source selects objects of one bucket or directory origin.
@@ -14,24 +16,23 @@ type Source struct {
 	globs []string // the expansions of names, if any has a wildcard
 }
 
-// ParseSource parses an s3://BUCKET/PATH or file:///PATH URI whose path may contain braces and
+// ParseSource parses an s3://, hf:// or file:// URI whose path may contain braces and
 // wildcards. Errors have type [*UsageError].
 func ParseSource(s string) (Source, error) {
 	src := Source{text: s}
-	scheme, rest, ok := strings.Cut(s, "://")
+	base, names, ok := splitURI(s)
 	switch {
 	case strings.ContainsAny(s, "\x00\n\r"):
 		return src, usagef("%q contains a control character", s)
 	case !utf8.ValidString(s):
 		return src, usagef("%q is not UTF-8: put it in a list (-f)", s)
-	case !ok || scheme != "s3" && scheme != "file":
+	case !ok:
 		return src, usagef("%q is not a URI: write s3://BUCKET/PREFIX or file:///DIR", s)
 	}
-	bucket, names, _ := strings.Cut(rest, "/")
-	if (bucket == "") != (scheme == "file") || strings.ContainsAny(bucket, "{}*?[]\\") {
+	if strings.ContainsAny(base, "{}*?[]\\") {
 		return src, usagef("%q: the bucket name must be literal: write s3://BUCKET/PREFIX or file:///DIR", s)
 	}
-	src.base = scheme + "://" + bucket + "/"
+	src.base = base
 	var err error
 	if src.names, err = parseTemplate(names); err != nil {
 		return src, err
@@ -55,18 +56,28 @@ func ParseSource(s string) (Source, error) {
 	return src, nil
 }
 
+// splitURI splits s after the slash that follows its bucket or repository.
+func splitURI(s string) (base, name string, ok bool) {
+	scheme, rest, found := strings.Cut(s, "://")
+	bucket, name, _ := strings.Cut(rest, "/")
+	ok = scheme == "s3" && bucket != "" || scheme == "file" && bucket == ""
+	if scheme == "hf" {
+		bucket, name, ok = hf.Split(rest)
+	}
+	return scheme + "://" + bucket + "/", name, found && ok
+}
+
 // parseLine parses one line of a list. It returns nil for a blank line or a comment.
 func parseLine(line string) (*Source, error) {
 	line = strings.TrimRight(line, "\r")
 	if strings.TrimSpace(line) == "" || line[0] == '#' {
 		return nil, nil
 	}
-	scheme, rest, ok := strings.Cut(line, "://")
-	bucket, name, _ := strings.Cut(rest, "/")
-	if !ok || scheme != "s3" && scheme != "file" || (bucket == "") != (scheme == "file") || strings.ContainsRune(line, 0) {
+	base, name, ok := splitURI(line)
+	if !ok || strings.ContainsRune(line, 0) {
 		return nil, usagef("%q is not a URI: write s3://BUCKET/KEY or file:///PATH", line[:min(len(line), shownLineBytes)])
 	}
-	return &Source{text: line, base: scheme + "://" + bucket + "/", names: template{{text: escape.Replace(name)}}}, nil
+	return &Source{text: line, base: base, names: template{{text: escape.Replace(name)}}}, nil
 }
 
 var escape = strings.NewReplacer(`\`, `\\`, "{", `\{`, "}", `\}`, "*", `\*`, "?", `\?`, "[", `\[`, ",", `\,`)
@@ -74,7 +85,7 @@ var escape = strings.NewReplacer(`\`, `\\`, "{", `\{`, "}", `\}`, "*", `\*`, "?"
 // String returns the original text.
 func (s Source) String() string { return s.text }
 
-// Base returns "s3://BUCKET/" or "file:///".
+// Base returns "s3://BUCKET/", "hf://REPOSITORY/" or "file:///".
 func (s Source) Base() string { return s.base }
 
 // A Target is one expansion of a source. At most one field is set.

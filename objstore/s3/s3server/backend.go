@@ -19,8 +19,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 )
 
-// backend keeps objects as files that are never changed: a new version is a new
-// file, and the old one goes when its last reader closed it.
+// backend stores each object version in its own immutable file.
 type backend struct {
 	dir string
 
@@ -29,18 +28,18 @@ type backend struct {
 	buckets map[string]*bucket
 }
 
-// bucket is an index of keys. Its fields stand under backend.mu.
+// A bucket is guarded by backend.mu.
 type bucket struct {
 	objects map[string]*object
-	keys    []string // sorted; nil when it must be made anew
+	keys    []string // sorted; nil after a change
 	created time.Time
 }
 
-// object is one version; it is never changed.
+// An object is an immutable version.
 type object struct {
 	path string
 	size int64
-	hash []byte // MD5
+	hash []byte // MD5 of the content
 	time time.Time
 	meta map[string]string
 }
@@ -54,7 +53,7 @@ func newBackend(dir string) (*backend, error) {
 	return &backend{dir: dir, buckets: make(map[string]*bucket)}, nil
 }
 
-// find returns an object. Caller holds mu.
+// find looks up an object. The caller holds b.mu.
 func (b *backend) find(bucketName, key string) (*object, error) {
 	bk, ok := b.buckets[bucketName]
 	if !ok {
@@ -71,7 +70,7 @@ func (b *backend) putBytes(bucketName, key string, data []byte) (string, error) 
 	return b.put(bucketName, key, nil, bytes.NewReader(data), nil)
 }
 
-// put writes a new version and returns its ETag.
+// put stores a new version and returns its ETag.
 func (b *backend) put(bucketName, key string, meta map[string]string, input io.Reader, cond *gofakes3.PutConditions) (etag string, err error) {
 	b.mu.Lock()
 	b.serial++
@@ -94,7 +93,7 @@ func (b *backend) put(bucketName, key string, meta map[string]string, input io.R
 			info.Hash = old.hash
 		}
 		if err := gofakes3.CheckPutConditions(cond, info); err != nil {
-			_ = os.Remove(path) // the condition is what the caller must hear
+			_ = os.Remove(path) // report the failed condition instead
 			return "", err
 		}
 	}
@@ -102,7 +101,7 @@ func (b *backend) put(bucketName, key string, meta map[string]string, input io.R
 	if old == nil {
 		bk.keys = nil
 	} else {
-		_ = os.Remove(old.path) // only disk space is lost if this fails
+		_ = os.Remove(old.path) // a failure only leaks disk space
 	}
 	return hex.EncodeToString(o.hash), nil
 }
@@ -120,7 +119,7 @@ func writeObject(path string, meta map[string]string, input io.Reader) (*object,
 	return &object{path: path, size: size, hash: hash.Sum(nil), time: time.Now().UTC(), meta: maps.Clone(meta)}, nil
 }
 
-// describe fills in what gofakes3 answers with.
+// describe returns the metadata of o for gofakes3.
 func (o *object) describe(key string) *gofakes3.Object {
 	meta := maps.Clone(o.meta)
 	if meta == nil {
@@ -168,8 +167,7 @@ func (b *backend) GetObject(bucketName, key string, want *gofakes3.ObjectRangeRe
 	return result, nil
 }
 
-// contents is the rest of a range. net/http sends it with sendfile, because
-// WriteTo shows it the LimitedReader over the file.
+// contents is a range of a file. Its WriteTo lets net/http use sendfile.
 type contents struct {
 	io.LimitedReader
 	file *os.File
@@ -215,8 +213,7 @@ func (b *backend) CopyObject(srcBucket, srcKey, dstBucket, dstKey string, meta m
 	return gofakes3.CopyObject(b, srcBucket, srcKey, dstBucket, dstKey, meta)
 }
 
-// sorted returns the keys of a bucket in byte order. Caller holds mu; the slice
-// is not changed later.
+// sorted returns the keys in order. The caller holds backend.mu. The slice is immutable.
 func (bk *bucket) sorted() []string {
 	if bk.keys == nil {
 		bk.keys = slices.Sorted(maps.Keys(bk.objects))

@@ -9,9 +9,8 @@ import (
 	"strings"
 )
 
-// unchunk decodes uploads in "aws-chunked" before the server below sees them:
-// gofakes3 does so for whole objects, not for parts of one, and not for uploads
-// with trailers. Signatures and checksums of chunks are not checked.
+// unchunk decodes aws-chunked uploads without verifying signatures or checksums. gofakes3 does not
+// decode multipart uploads or those with trailers.
 func unchunk(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && strings.HasPrefix(r.Header.Get("X-Amz-Content-Sha256"), "STREAMING-") {
@@ -36,15 +35,14 @@ func unchunk(next http.Handler) http.Handler {
 
 var errChunk = errors.New("malformed aws-chunked body")
 
-// maxChunkLine bounds the line before a chunk, in bytes.
+// maxChunkLine bounds a chunk header in bytes.
 const maxChunkLine = 1024
 
-// chunkReader yields what the chunks hold: each is a line "SIZE;attributes", in
-// hexadecimal, its bytes and an empty line; one of size 0 is the last.
+// chunkReader decodes chunks of the form "HEXSIZE;attributes\r\nDATA\r\n" up to one of size zero.
 type chunkReader struct {
 	r    *bufio.Reader
-	left int64 // of the chunk
-	tail bool  // the empty line of a chunk is due
+	left int64 // bytes left in the chunk
+	tail bool  // a CRLF precedes the next header
 	done bool
 }
 

@@ -7,15 +7,14 @@ import (
 	"sync/atomic"
 )
 
-// Counter is a handler that counts what passes: requests by kind, bytes of
-// bodies, and how often each range of each object was asked for.
+// Counter is an HTTP handler that counts S3 requests, body bytes and ranges.
 type Counter struct {
-	Gets  atomic.Int64 // GET of objects
-	Heads atomic.Int64 // HEAD of objects
-	Lists atomic.Int64 // GET of buckets
-	Other atomic.Int64 // everything else
-	Bytes atomic.Int64 // of the bodies of GETs of objects that were sent with 200 or 206
-	// Refused counts answers of 400 and above, whatever the kind.
+	Gets  atomic.Int64 // object GETs
+	Heads atomic.Int64 // object HEADs
+	Lists atomic.Int64 // bucket GETs
+	Other atomic.Int64
+	Bytes atomic.Int64 // in successful object GETs
+	// Refused counts responses with a status of 400 or above.
 	Refused atomic.Int64
 
 	next   http.Handler
@@ -23,15 +22,15 @@ type Counter struct {
 	ranges map[string]int64
 }
 
-// NewCounter counts what goes to next, a server with path addressing.
+// NewCounter wraps a server that uses path-style addressing.
 func NewCounter(next http.Handler) *Counter {
 	return &Counter{next: next, ranges: make(map[string]int64)}
 }
 
-// maxRanges bounds the ranges that are told apart; more are counted in the totals only.
+// maxRanges bounds the distinct ranges recorded.
 const maxRanges = 1 << 20
 
-// Ranges returns how often each GET was made, by "/bucket/key bytes=0-99".
+// Ranges returns the number of GETs per range, with keys such as "/bucket/key bytes=0-99".
 func (c *Counter) Ranges() map[string]int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -42,7 +41,7 @@ func (c *Counter) Ranges() map[string]int64 {
 	return ranges
 }
 
-// Reset sets everything to zero.
+// Reset zeroes all counts.
 func (c *Counter) Reset() {
 	for _, n := range []*atomic.Int64{&c.Gets, &c.Heads, &c.Lists, &c.Other, &c.Bytes, &c.Refused} {
 		n.Store(0)
@@ -52,7 +51,6 @@ func (c *Counter) Reset() {
 	clear(c.ranges)
 }
 
-// ServeHTTP implements http.Handler.
 func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	cw := &countWriter{ResponseWriter: w}
 	object := isObject(r.URL.Path)
@@ -82,7 +80,7 @@ func (c *Counter) note(what string) {
 	}
 }
 
-// isObject reports whether a path is /bucket/key with a key.
+// isObject reports whether path has the form /BUCKET/KEY.
 func isObject(path string) bool {
 	for i := 1; i < len(path); i++ {
 		if path[i] == '/' {
@@ -92,8 +90,7 @@ func isObject(path string) bool {
 	return false
 }
 
-// countWriter counts the bytes of good bodies. It passes ReadFrom on, so that
-// net/http can send files without a copy.
+// countWriter counts the bytes of successful responses. It forwards ReadFrom to preserve sendfile.
 type countWriter struct {
 	http.ResponseWriter
 	status int
@@ -128,5 +125,5 @@ func (w *countWriter) ReadFrom(r io.Reader) (int64, error) {
 	return n, err
 }
 
-// Unwrap serves http.ResponseController.
+// Unwrap supports [http.ResponseController].
 func (w *countWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

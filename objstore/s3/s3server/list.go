@@ -8,11 +8,10 @@ import (
 	"github.com/johannesboyne/gofakes3"
 )
 
-// maxKeys is the most entries of one page, as on S3.
+// maxKeys matches the S3 limit on entries per page.
 const maxKeys = 1000
 
-// ListBucket implements gofakes3.Backend. Its marker is the last name of the
-// page before, a key or a prefix, so that no prefix shows up on two pages.
+// ListBucket uses the last key or prefix of a page as the marker, so no prefix is listed twice.
 func (b *backend) ListBucket(name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage) (*gofakes3.ObjectList, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -36,7 +35,7 @@ func (b *backend) ListBucket(name string, prefix *gofakes3.Prefix, page gofakes3
 	return bk.list(pre, delim, page.Marker, limit), nil
 }
 
-// list makes one page of the names behind marker. Caller holds backend.mu.
+// list returns the page after marker. The caller holds backend.mu.
 func (bk *bucket) list(pre, delim, marker string, limit int) *gofakes3.ObjectList {
 	result := gofakes3.NewObjectList()
 	keys := bk.sorted()
@@ -77,7 +76,7 @@ func (bk *bucket) list(pre, delim, marker string, limit int) *gofakes3.ObjectLis
 	return result
 }
 
-// skip returns the index of the first key at or behind i that does not begin with prefix.
+// skip returns the first index from i whose key lacks prefix.
 func skip(keys []string, i int, prefix string) int {
 	for i < len(keys) && strings.HasPrefix(keys[i], prefix) {
 		i++
@@ -85,7 +84,6 @@ func skip(keys []string, i int, prefix string) int {
 	return i
 }
 
-// ListBuckets implements gofakes3.Backend.
 func (b *backend) ListBuckets() ([]gofakes3.BucketInfo, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -97,7 +95,6 @@ func (b *backend) ListBuckets() ([]gofakes3.BucketInfo, error) {
 	return infos, nil
 }
 
-// CreateBucket implements gofakes3.Backend.
 func (b *backend) CreateBucket(name string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -108,7 +105,6 @@ func (b *backend) CreateBucket(name string) error {
 	return nil
 }
 
-// BucketExists implements gofakes3.Backend.
 func (b *backend) BucketExists(name string) (bool, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -116,7 +112,6 @@ func (b *backend) BucketExists(name string) (bool, error) {
 	return ok, nil
 }
 
-// DeleteBucket implements gofakes3.Backend.
 func (b *backend) DeleteBucket(name string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -131,7 +126,6 @@ func (b *backend) DeleteBucket(name string) error {
 	return nil
 }
 
-// ForceDeleteBucket implements gofakes3.Backend.
 func (b *backend) ForceDeleteBucket(name string) error {
 	b.mu.Lock()
 	bk, ok := b.buckets[name]

@@ -1,11 +1,7 @@
-// Package s3server is an S3 server on loopback for the demo and for tests: the
-// protocol is gofakes3's, the objects are files, and every request is counted.
+// Package s3server is a file-backed S3 server for the demo and tests, built on gofakes3.
 //
-// It promises that a range under If-Match is of that version or 412, that
-// listings page like S3's, and that bytes go from file to socket without a copy
-// in this process. It leaves out what a production server must have: it checks
-// no signatures and keeps no index on disk. It is a part of no package; the demo
-// command and objstoretest use it.
+// It supports If-Match, paginates like S3, uses sendfile and counts requests. It does not check
+// signatures, and its objects do not survive a restart.
 package s3server
 
 import (
@@ -20,25 +16,24 @@ import (
 	"github.com/johannesboyne/gofakes3"
 )
 
-// Config says where the server listens and keeps its objects.
+// Config configures a [Server].
 type Config struct {
-	Dir     string   // of the objects; must exist, is used by this server alone, and is not emptied
-	Addr    string   // to listen on; "" means 127.0.0.1:0
-	Buckets []string // to be there from the start
+	Dir     string   // for object files; must not be shared, and is not cleaned up
+	Addr    string   // listen address; "" means 127.0.0.1:0
+	Buckets []string // created at start
 	// Wrap, if not nil, wraps the handler, for example to simulate a network.
 	Wrap func(http.Handler) http.Handler
 }
 
-// Server is a running S3 server.
+// A Server serves the S3 API.
 type Server struct {
-	Counter *Counter // of the requests that came
+	Counter *Counter
 	backend *backend
 	lis     net.Listener
 	http    *http.Server
 }
 
-// New listens; [Server.Run] serves. The files it keeps in cfg.Dir have no names
-// of keys and are of no use to a later server.
+// New opens the listener. The caller must call [Server.Run].
 func New(cfg Config) (*Server, error) {
 	b, err := newBackend(cfg.Dir)
 	if err != nil {
@@ -58,7 +53,7 @@ func New(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("s3 server: %w", err)
 	}
 	s := &Server{backend: b, lis: lis}
-	s.Counter = NewCounter(unchunk(pin(gofakes3.New(b).Server())))
+	s.Counter = NewCounter(unchunk(ifMatch(gofakes3.New(b).Server())))
 	s.http = &http.Server{Handler: s.Counter, ReadHeaderTimeout: 10 * time.Second}
 	if cfg.Wrap != nil {
 		s.http.Handler = cfg.Wrap(s.http.Handler)
@@ -66,13 +61,13 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// URL returns the endpoint, as "http://127.0.0.1:34567".
+// URL returns the endpoint, such as "http://127.0.0.1:34567".
 func (s *Server) URL() string { return "http://" + s.lis.Addr().String() }
 
-// Run serves until ctx ends, then cuts what is still open and returns nil.
+// Run serves until ctx is done, then closes all connections and returns nil.
 func (s *Server) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() {
-		_ = s.http.Close() // the listener's error is that of Serve
+		_ = s.http.Close() // Serve reports listener errors
 	})
 	defer stop()
 	err := s.http.Serve(s.lis)
@@ -82,8 +77,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return fmt.Errorf("s3 server: %w", err)
 }
 
-// Put stores a copy of the file at path as the
-// new version of key, without HTTP and without counting. It returns the ETag.
+// Put copies the file at path to key, bypassing HTTP and the counter. It returns the ETag.
 func (s *Server) Put(bucket, key, path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -93,12 +87,12 @@ func (s *Server) Put(bucket, key, path string) (string, error) {
 	return s.backend.put(bucket, key, nil, f, nil)
 }
 
-// PutBytes stores data as the new version of key, like Put.
+// PutBytes is like Put for data in memory.
 func (s *Server) PutBytes(bucket, key string, data []byte) (string, error) {
 	return s.backend.putBytes(bucket, key, data)
 }
 
-// Delete removes key without counting.
+// Delete removes key, bypassing HTTP and the counter.
 func (s *Server) Delete(bucket, key string) error {
 	_, err := s.backend.DeleteObject(bucket, key)
 	return err

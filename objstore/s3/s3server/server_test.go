@@ -40,7 +40,7 @@ func start(t *testing.T) *s3server.Server {
 	return s
 }
 
-// do makes a request and returns status, headers and body.
+// do sends a request and returns the status, header and body.
 func do(t *testing.T, method, url string, kv ...string) (int, http.Header, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, url, nil)
@@ -110,7 +110,7 @@ func TestCounter(t *testing.T) {
 	do(t, "GET", s.URL()+"/data/")
 	do(t, "DELETE", s.URL()+"/data/none")
 	c := s.Counter
-	// A body is counted once it was sent, and its reader may have gone on by then.
+	// The server counts a body after sending it, possibly after the client has read it.
 	for until := time.Now().Add(10 * time.Second); c.Bytes.Load() < 233472 && time.Now().Before(until); {
 		runtime.Gosched()
 	}
@@ -127,7 +127,7 @@ func TestCounter(t *testing.T) {
 	}
 }
 
-// The server is one to which ordinary clients can write, in parts as well.
+// A standard client can upload, including in parts.
 func TestOrdinaryClient(t *testing.T) {
 	s := start(t)
 	transport := &http.Transport{}
@@ -168,8 +168,7 @@ func TestOrdinaryClient(t *testing.T) {
 	}
 }
 
-// Versions that nobody can read any more take no space, and one that is being
-// read stays whole.
+// An overwrite frees the old file without disturbing its readers.
 func TestVersionsAreFiles(t *testing.T) {
 	dir := t.TempDir()
 	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}})
@@ -199,7 +198,7 @@ func TestVersionsAreFiles(t *testing.T) {
 	if err != nil || len(body) != 16<<20 || bytes.IndexByte(body, 2) >= 0 {
 		t.Errorf("%d bytes, %v", len(body), err)
 	}
-	_ = res.Body.Close() // read to its end
+	_ = res.Body.Close()
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
 		t.Errorf("%d files for one object, %v", len(files), err)
 	}

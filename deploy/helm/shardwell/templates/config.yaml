@@ -7,6 +7,13 @@ metadata:
 data:
   node.yaml: |
     # config
+    {{- $endpoints := list }}
+    {{- range .Values.csi.config.allowEndpoint }}
+    {{- if not (contains "*" .) }}{{ $endpoints = append $endpoints . }}{{ end }}
+    {{- end }}
+    {{- if and $endpoints (not (hasKey .Values.config "tenantEndpoint")) }}
+    tenantEndpoint: {{ toJson $endpoints }}
+    {{- end }}
     {{- with .Values.config }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

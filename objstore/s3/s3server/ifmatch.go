@@ -7,29 +7,28 @@ import (
 	"strings"
 )
 
-// pin adds If-Match to a server that does not know it: an answer whose ETag is
-// another one becomes 412. It looks at the answer, not at the object before, so
-// that no overwrite comes between.
-func pin(next http.Handler) http.Handler {
+// ifMatch adds If-Match support to next. It checks the ETag of the response itself, so it cannot
+// race with an overwrite.
+func ifMatch(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		want := r.Header.Get("If-Match")
 		if want == "" || want == "*" || (r.Method != http.MethodGet && r.Method != http.MethodHead) {
 			next.ServeHTTP(w, r)
 			return
 		}
-		next.ServeHTTP(&pinWriter{ResponseWriter: w, want: strings.Trim(want, `"`)}, r)
+		next.ServeHTTP(&ifMatchWriter{ResponseWriter: w, want: strings.Trim(want, `"`)}, r)
 	})
 }
 
-// pinWriter replaces the answer when its version is not the one wanted.
-type pinWriter struct {
+// ifMatchWriter replaces a response that has the wrong ETag with status 412.
+type ifMatchWriter struct {
 	http.ResponseWriter
 	want    string
 	begun   bool
 	refused bool
 }
 
-func (w *pinWriter) WriteHeader(status int) {
+func (w *ifMatchWriter) WriteHeader(status int) {
 	if w.begun {
 		return
 	}
@@ -49,7 +48,7 @@ func (w *pinWriter) WriteHeader(status int) {
 		`<Condition>If-Match</Condition></Error>`)
 }
 
-func (w *pinWriter) Write(p []byte) (int, error) {
+func (w *ifMatchWriter) Write(p []byte) (int, error) {
 	if !w.begun {
 		w.WriteHeader(http.StatusOK)
 	}
@@ -59,7 +58,7 @@ func (w *pinWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-func (w *pinWriter) ReadFrom(r io.Reader) (int64, error) {
+func (w *ifMatchWriter) ReadFrom(r io.Reader) (int64, error) {
 	if !w.begun {
 		w.WriteHeader(http.StatusOK)
 	}
@@ -69,4 +68,4 @@ func (w *pinWriter) ReadFrom(r io.Reader) (int64, error) {
 	return io.Copy(w.ResponseWriter, r)
 }
 
-func (w *pinWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *ifMatchWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

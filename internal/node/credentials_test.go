@@ -23,7 +23,6 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-// onlyList allows listings.
 func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 
 // SEMANTICS T5: A mount with the node's credentials never returns data that only a tenant may read.
@@ -102,17 +101,17 @@ func TestRevokedPermission(t *testing.T) {
 		return err != nil
 	})
 	if got, err := open.readAll(); err != nil || string(got) != string(files["small"]) {
-		t.Errorf("what is open and cached: %d bytes, %v", len(got), err)
+		t.Errorf("cached read of an open file: %d bytes, %v", len(got), err)
 	}
 	if _, err := unix.Pread(cold.fd, make([]byte, 1<<20), 3<<20); !errors.Is(err, syscall.EACCES) {
-		t.Errorf("what is open and was not fetched: %v, want EACCES", err)
+		t.Errorf("uncached read of an open file: %v, want EACCES", err)
 	}
-	// Nobody else suffers, and what comes back comes back.
+	// Other tenants are unaffected, and a restored permission takes effect.
 	if err := readAll(bobs, files); err != nil {
 		t.Errorf("bob: %v", err)
 	}
 	w.user("alice", nil)
-	until(t, "what is allowed again is read", func() bool { // a refusal holds for a moment
+	until(t, "the restored permission takes effect", func() bool { // denials are cached briefly
 		err := readAll(dir, files)
 		if err != nil && !errors.Is(err, syscall.EACCES) {
 			t.Fatal(err)
@@ -121,9 +120,8 @@ func TestRevokedPermission(t *testing.T) {
 	})
 }
 
-// Where grants are of no use (an owner that does not know the endpoint, an origin whose clock
-// is minutes ahead), the node of the tenant asks by itself: no error, right bytes.
-func TestGrantsOfNoUse(t *testing.T) {
+// If an owner cannot use a presigned URL, the tenant's node reads the origin itself.
+func TestUnusablePresignedURLs(t *testing.T) {
 	needMounts(t)
 	files := testFiles()
 	for name, c := range map[string]struct {
@@ -155,13 +153,13 @@ func TestGrantsOfNoUse(t *testing.T) {
 				}
 			}
 			if used > 0 || (refused > 0) != (c.skew > 0) {
-				t.Errorf("%d grants were used, %d refused", used, refused)
+				t.Errorf("%d presigned URLs were used, %d refused", used, refused)
 			}
 		})
 	}
 }
 
-// Credentials are replaced by asking for the same mount again; files that are open go on.
+// Repeating a mount request replaces its credentials, including for open files.
 func TestCredentialsAreReplaced(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"x": randomBytes(5<<20, 1), "y": randomBytes(10<<10, 2)}
@@ -206,17 +204,17 @@ func TestCredentialsAreReplaced(t *testing.T) {
 	}
 }
 
-// sts exchanges tokens that begin with its own header for keys of the subject.
+// sts exchanges genuine tokens for the keys of their subject.
 type sts struct {
-	mu    sync.Mutex
-	asked []string
+	mu     sync.Mutex
+	tokens []string
 }
 
 func (s *sts) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = r.ParseForm()
 	token := r.Form.Get("WebIdentityToken")
 	s.mu.Lock()
-	s.asked = append(s.asked, token)
+	s.tokens = append(s.tokens, token)
 	s.mu.Unlock()
 	_, subject, genuine := strings.Cut(token, ".genuine-")
 	if !genuine {
@@ -229,7 +227,7 @@ func (s *sts) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 </AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, subject, subject, time.Now().Add(time.Hour).UTC().Format(time.RFC3339))
 }
 
-// token is one of a service account; serial tells its tokens apart.
+// token returns a service account token. serial distinguishes tokens of one account.
 func token(subject string, serial int, genuine bool) string {
 	body := base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, `{"iss":"https://k8s","sub":%q,"jti":"%d"}`, subject, serial))
 	if !genuine {
@@ -238,7 +236,7 @@ func token(subject string, serial int, genuine bool) string {
 	return "e30." + body + ".genuine-" + subject
 }
 
-// All tokens of a service account are one identity, on all nodes; who makes one up is nobody.
+// All tokens of a service account map to one identity on every node.
 func TestWebIdentities(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"alice/x": randomBytes(700<<10, 1)}
@@ -268,31 +266,31 @@ func TestWebIdentities(t *testing.T) {
 		}
 	}
 	if heads != 1 {
-		t.Errorf("%d proofs of one service account on two nodes", heads)
+		t.Errorf("%d HEADs for one service account, want 1", heads)
 	}
-	// A token that the STS does not take gets nothing, whatever it states; the mount that is there goes on.
+	// A forged token is rejected and does not disturb the existing mount.
 	for _, dir := range []string{mountpoint(t), dirs[0]} {
 		_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dir, Credentials: given(9, false)})
 		if !errors.Is(err, objstore.ErrCredentials) || strings.Contains(fmt.Sprint(err), "forged") {
 			t.Errorf("a forged token: %v", err)
 		}
 	}
-	before := len(exchange.asked)
-	for range 3 { // as the kubelet does, again and again
+	before := len(exchange.tokens)
+	for range 3 { // the kubelet republishes periodically
 		if _, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/alice", Dir: dirs[0], Credentials: given(0, true)}); err != nil {
 			t.Error(err)
 		}
 	}
-	if n := len(exchange.asked) - before; n != 0 {
-		t.Errorf("the STS was asked %d times for a token that it had taken", n)
+	if n := len(exchange.tokens) - before; n != 0 {
+		t.Errorf("%d STS requests for a verified token, want 0", n)
 	}
 	if err := readAll(dirs[0], map[string][]byte{"x": files["alice/x"]}); err != nil {
 		t.Error(err)
 	}
 }
 
-// Options that say whose a mount is replace what the node's own say, and do not mix with them.
-func TestMountsOfOthersThanTheNode(t *testing.T) {
+// The credential options of a mount replace those of the node.
+func TestMountCredentialOptions(t *testing.T) {
 	needMounts(t)
 	files := map[string][]byte{"public/x": randomBytes(100<<10, 1), "node/x": randomBytes(100<<10, 2), "alice/x": randomBytes(100<<10, 3)}
 	paths := map[string]string{}

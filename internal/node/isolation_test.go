@@ -15,9 +15,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// Who may list a tar that another tenant has read learns nothing of what is in it, nor how much of it is cached: not by
-// the view of its members, by attributes, by a plan that names it, by the commands, or by their errors.
-func TestSideDoorsAreShut(t *testing.T) {
+// List permission reveals neither the members of a cached archive nor how much of it is cached.
+func TestListPermissionLeaksNothing(t *testing.T) {
 	needMounts(t)
 	data, names, bodies := shard(t, 40, 3000)
 	w := newTenants(t, map[string][]byte{"d/x.tar": data}, 2, func(_ int, cfg *config.Config) {
@@ -52,7 +51,7 @@ func TestSideDoorsAreShut(t *testing.T) {
 			t.Errorf("carol looks at a member: %v, %d bytes", err, st.Size)
 		}
 		if err := unix.Stat(filepath.Join(carols, "d/.tar/x.tar/none"), &st); !errors.Is(err, syscall.EACCES) {
-			t.Errorf("carol looks for a member that is not there: %v, as of one that is", err)
+			t.Errorf("carol looks for a member that is not there: %v, want EACCES", err)
 		}
 		buf := make([]byte, 256)
 		for _, attr := range []string{"user.shardwell.cached", "user.shardwell.cached_bytes"} {
@@ -71,7 +70,6 @@ func TestSideDoorsAreShut(t *testing.T) {
 	}
 }
 
-// givePlan gives a mount a plan as any process does that may open its directory.
 func givePlan(t *testing.T, dir string, names ...string) {
 	t.Helper()
 	fd, err := unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -81,5 +79,29 @@ func givePlan(t *testing.T, dir string, names ...string) {
 	defer unix.Close(fd)
 	if err := (fuse.Plan{Names: names}).Submit(fd); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// Indexing an archive for a tenant must not use the node's credentials, on any node or endpoint.
+func TestTarIndexUsesTenantCredentials(t *testing.T) {
+	needMounts(t)
+	data, names, _ := shard(t, 5, 3000)
+	files := make(map[string][]byte)
+	for i := range 16 { // enough that both nodes own some
+		files[fmt.Sprintf("%d.tar", i)] = data
+	}
+	w := newTenants(t, files, 2, withTarView)
+	w.user("alice", nil)
+	w.mount(t, 1, "alice", "s3://data/")
+	dir := w.mount(t, 0, "alice", "s3://data/")
+	for name := range files {
+		if got := membersIn(t, filepath.Join(dir, ".tar", name)); len(got) != len(names) {
+			t.Errorf("%s has %d members, want %d", name, len(got), len(names))
+		}
+	}
+	for _, r := range w.Requests() {
+		if r.User != "alice" {
+			t.Errorf("request without the tenant's credentials: %+v", r)
+		}
 	}
 }

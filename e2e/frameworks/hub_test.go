@@ -1,0 +1,95 @@
+//go:build frameworks
+
+package frameworks
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+)
+
+// A hostNode runs on loopback in the host's network namespace, so that it can reach the Hub.
+type hostNode struct{ bin, socket string }
+
+func (n hostNode) run(args ...string) ([]byte, error) {
+	out, err := exec.Command(n.bin, append(args, "--control-socket", n.socket)...).Output()
+	if exit := new(exec.ExitError); errors.As(err, &exit) {
+		err = fmt.Errorf("shardwell %v: %w: %s", args, err, exit.Stderr)
+	}
+	return out, err
+}
+
+// status returns the zero value until the node is running.
+func (n hostNode) status() (st cluster.Status) {
+	out, _ := n.run("status", "--json")
+	_ = json.Unmarshal(out, &st)
+	return st
+}
+
+func startOnHost(t *testing.T, count int) (nodes []hostNode) {
+	tools, err := cluster.Prepare()
+	must(t, err)
+	subnet := fmt.Sprintf("127.%d.%d.", 1+os.Getpid()>>8%250, os.Getpid()%256)
+	for i := range count {
+		dir, ip := t.TempDir(), fmt.Sprint(subnet, i+1)
+		n := hostNode{tools.Shardwell, filepath.Join(dir, "socket")}
+		cmd := exec.CommandContext(t.Context(), n.bin, "node", "--name", ip, "--bind", ip+":17946", "--peer-bind", ip+":17947",
+			"--join", subnet+"1:17946", "--metrics-bind", "off", "--memory", "512Mi", "--log-level", "warn",
+			"--cache-dir", filepath.Join(dir, "cache")+"=2Gi", "--control-socket", n.socket)
+		cmd.Stderr, cmd.Cancel = t.Output(), func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+		must(t, cmd.Start())
+		t.Cleanup(func() { _ = cmd.Wait() })
+		nodes = append(nodes, n)
+	}
+	poll, timeout := time.Tick(200*time.Millisecond), time.After(time.Minute)
+	for slices.ContainsFunc(nodes, func(n hostNode) bool { return n.status().Owners() != count }) {
+		select {
+		case <-poll:
+		case <-timeout:
+			t.Fatal("the nodes did not form a cluster")
+		}
+	}
+	return nodes
+}
+
+// Three nodes load, warm and copy a real model, and download it once.
+func TestHubModel(t *testing.T) {
+	const uri = "hf://openai-community/gpt2"
+	mountDir, copyDir := t.TempDir(), t.TempDir()
+	nodes := startOnHost(t, 3)
+	_, err := nodes[0].run("mount", uri, mountDir)
+	must(t, err)
+	if got, want := run(t, "from_pretrained", mountDir), run(t, "from_pretrained", env("gpt2")); got.Checksum != want.Checksum {
+		t.Errorf("loaded %+v through the mount, want %+v", got, want)
+	}
+	_, err = nodes[1].run("warm", uri+"/{config.json,model.safetensors}")
+	must(t, err)
+	_, err = nodes[2].run("get", uri+"/model.safetensors", copyDir)
+	must(t, err)
+	must(t, exec.Command("cmp", filepath.Join(copyDir, "model.safetensors"), env("gpt2/model.safetensors")).Run())
+
+	info, err := os.Stat(env("gpt2/model.safetensors"))
+	must(t, err)
+	var copies float64
+	for _, n := range nodes {
+		copies += float64(n.status().Bytes.FetchedFromOrigin) / float64(info.Size())
+	}
+	if report("hub_copies", copies, "3 nodes, %s", uri); copies < 1 || copies > 1.05 {
+		t.Errorf("downloaded %.3f copies, want 1", copies)
+	}
+	if _, err := nodes[0].run("ls", uri+"@no-such-revision"); err == nil || !strings.Contains(err.Error(), ": no such") {
+		t.Errorf("missing revision: %v", err)
+	} else {
+		t.Log(err)
+	}
+}

@@ -1,0 +1,155 @@
+package auth
+
+import (
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
+	"github.com/shardwell/shardwell/objstore/origin"
+)
+
+// A fixture is an authorizer in front of an origin with one key. The key's current ETag is "new",
+// and version "1" has the ETag "old".
+type fixture struct {
+	*Authorizer
+	*objstoretest.Guard
+}
+
+func newFixture(t *testing.T) fixture {
+	guard := objstoretest.NewGuard("data", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("ETag", map[string]string{"": `"new"`, "1": `"old"`}[r.FormValue("versionId")])
+		http.ServeContent(w, r, "", time.Unix(1e9, 0), strings.NewReader("data"))
+	}))
+	server := httptest.NewServer(guard)
+	t.Cleanup(server.Close)
+	cfg := config.Default()
+	cfg.Endpoint, cfg.TrustETags, cfg.AuthTTL = server.URL, true, config.Duration(time.Hour)
+	pool, err := origin.New(PoolConfig(cfg, nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(pool.Close)
+	return fixture{New(cfg, pool, slog.New(slog.DiscardHandler)), guard}
+}
+
+func (f fixture) principal(t *testing.T, options map[string]string, creds control.Credentials) *Principal {
+	t.Helper()
+	cfg, err := Options(f.node, options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b, _, _ := Locate(cfg, config.URI{Bucket: "data"})
+	p, err := f.Authenticate(t.Context(), cfg, creds, b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	return p
+}
+
+func keys(user string) control.Credentials {
+	return control.Credentials{AccessKey: user, SecretKey: "s"}
+}
+
+func TestIdentitiesAreDistinct(t *testing.T) {
+	f := newFixture(t)
+	tenants := []*Principal{
+		f.principal(t, nil, keys("alice")),
+		f.principal(t, nil, control.Credentials{AccessKey: "alice", SecretKey: "guess"}),
+		f.principal(t, nil, control.Credentials{AccessKey: "alic", SecretKey: "es"}),
+		f.principal(t, map[string]string{"region": "other"}, keys("alice")),
+		f.principal(t, map[string]string{"anonymous": "true", "region": "other"}, control.Credentials{}),
+		f.principal(t, map[string]string{"anonymous": "true"}, control.Credentials{}),
+	}
+	if f.principal(t, nil, keys("alice")).Identity() != tenants[0].Identity() {
+		t.Error("equal credentials have different identities")
+	}
+	f.SetSecret([]byte("another cluster"))
+	seen := make(map[chunk.Identity]bool)
+	for i, p := range append(tenants, f.principal(t, nil, keys("alice"))) {
+		if id := p.Identity(); seen[id] || !id.Valid() || p.AuthTTL() == 0 || !p.Bucket().IsShared() {
+			t.Errorf("tenant %d: identity %q, AuthTTL %v, bucket %v", i, id, p.AuthTTL(), p.Bucket())
+		}
+		seen[p.Identity()] = true
+	}
+	if p := f.principal(t, nil, control.Credentials{}); !p.IsNode() || p.AuthTTL() != 0 || p.Bucket().IsShared() {
+		t.Error("tenants changed the node's principal")
+	}
+}
+
+func TestTenantCannotReplaceNodeCA(t *testing.T) {
+	f := newFixture(t)
+	cfg := f.node
+	cfg.CAFile = "/tenant.pem"
+	b, _, _ := Locate(cfg, config.URI{Bucket: "data"})
+	if _, err := f.Authenticate(t.Context(), cfg, keys("alice"), b); err == nil {
+		t.Error("Authenticate succeeded")
+	}
+}
+
+func TestRequestProfile(t *testing.T) {
+	f, file := newFixture(t), filepath.Join(t.TempDir(), "credentials")
+	write := func(user string) {
+		text := "[default]\nendpoint_url = http://profile\naws_secret_access_key = s\naws_access_key_id = " + user
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("alice")
+	p := f.principal(t, map[string]string{"credentialsFile": file}, control.Credentials{})
+	if got := objstore.Endpoint(p.Bucket().Origin); got != "http://profile" {
+		t.Errorf("endpoint = %q, want that of the profile", got)
+	}
+	bob := f.principal(t, nil, keys("bob")).Identity()
+	if write("bob"); p.Identity() != bob {
+		t.Error("the identity did not follow the rotated file")
+	}
+	if write(""); p.Identity() != bob {
+		t.Error("an incomplete file changed the identity")
+	}
+}
+
+func TestInheritedCAFileWithHTTPEndpoint(t *testing.T) {
+	node := config.Default()
+	node.Endpoint, node.CAFile = "http://origin", "/bundle.pem"
+	if cfg, err := Options(node, nil); err != nil || cfg.CAFile != node.CAFile {
+		t.Errorf("Options: CA file %q, %v", cfg.CAFile, err)
+	}
+}
+
+func TestAuthorizeVersion(t *testing.T) {
+	f := newFixture(t)
+	f.SetUser("alice", objstoretest.User{Secret: "s"})
+	f.SetUser("bob", objstoretest.User{Secret: "s", Allow: func(op objstore.Op, _ string) bool { return op == objstore.OpHead }})
+	for _, c := range []struct {
+		user, etag, id string
+		want           error
+		wantGets       int
+	}{
+		{"alice", "new", "2", nil, 0},
+		{"alice", "old", "1", nil, 1},
+		{"alice", "old", "1", nil, 0}, // cached
+		{"bob", "old", "1", objstore.ErrPermission, 1},
+		{"alice", "forged", "1", objstore.ErrChanged, 1},
+		{"alice", "forged", "", objstore.ErrChanged, 1},
+	} {
+		info := objstore.Info{Key: "k", Size: 4, ETag: chunk.Version{ETag: c.etag, ID: c.id}.String()}
+		_, err := f.principal(t, nil, keys(c.user)).AuthorizeVersion(t.Context(), f.pool.Metadata(), info)
+		gets := slices.DeleteFunc(f.Requests(), func(r objstoretest.Request) bool { return r.Op != objstore.OpGet })
+		if !errors.Is(err, c.want) || len(gets) != c.wantGets {
+			t.Errorf("%+v: %v after %d GETs", c, err, len(gets))
+		}
+	}
+}

@@ -1,0 +1,164 @@
+package hf
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
+)
+
+const (
+	maxRedirects = 5        // a rename, the Hub's cache and the CDN need three
+	maxJSONBytes = 16 << 20 // mirrors may add the list of all files to a revision
+)
+
+var errNotHub = fmt.Errorf("%w: not a Hugging Face Hub response: check HF_ENDPOINT", objstore.ErrInvalid)
+
+// A response is a successful response at the end of a chain of redirects.
+type response struct {
+	*http.Response
+	etag     string // of the file, if the Hub stated it
+	external bool   // the chain left the Hub
+}
+
+func (c *Client) get(ctx context.Context, rawURL, byteRange string) (response, error) {
+	u, err := url.Parse(rawURL)
+	if err != nil {
+		return response{}, fmt.Errorf("%w: %w", objstore.ErrInvalid, err)
+	}
+	return c.follow(ctx, u, byteRange, false)
+}
+
+// follow sends a GET and follows redirects. Once a request leaves the Hub's exact scheme, host and
+// port, neither it nor any later one carries the token. http.Client would send it to subdomains,
+// and would put signed URLs in errors.
+func (c *Client) follow(ctx context.Context, u *url.URL, byteRange string, external bool) (res response, err error) {
+	res.external = external
+	for range maxRedirects + 1 {
+		req := &http.Request{Method: http.MethodGet, URL: u, Header: http.Header{"User-Agent": {httpio.UserAgent}}}
+		res.external = res.external || u.Scheme != c.base.Scheme || u.Host != c.base.Host
+		if c.token != "" && !res.external {
+			req.Header.Set("Authorization", "Bearer "+c.token)
+		}
+		if byteRange != "" {
+			req.Header.Set("Range", byteRange)
+		}
+		if res.Response, err = httpio.RoundTrip(c.transport, req.WithContext(ctx)); err != nil {
+			return response{}, httpio.ClassifyError(httpio.Transient(ctx, err))
+		}
+		if !res.external {
+			res.etag = cmp.Or(res.etag, fileETag(res.Response))
+		}
+		if res.StatusCode/100 == 2 {
+			return res, nil
+		}
+		_, _ = io.CopyN(io.Discard, res.Body, 16<<10) // allows the connection to be reused
+		_ = res.Body.Close()
+		next, err := res.Location()
+		switch {
+		case res.StatusCode/100 != 3 || err != nil:
+			return response{}, c.statusError(res)
+		case next.Scheme != "https" && next.Scheme != u.Scheme:
+			return response{}, fmt.Errorf("%w: insecure redirect to %s", objstore.ErrInvalid, next.Host)
+		}
+		u = next
+	}
+	return response{}, fmt.Errorf("%w: too many redirects", objstore.ErrInvalid)
+}
+
+// fileETag returns the file hash in a Hub response, or "". It ignores an ETag that is not a Git
+// object ID, because CDNs and mirrors generate their own.
+func fileETag(res *http.Response) string {
+	if etag := strings.Trim(res.Header.Get("ETag"), `W/"`); res.StatusCode/100 == 2 && commitHash.MatchString(etag) {
+		return strings.Trim(cmp.Or(res.Header.Get("X-Linked-Etag"), etag), `W/"`)
+	}
+	return strings.Trim(res.Header.Get("X-Linked-Etag"), `W/"`)
+}
+
+// download opens a range of a file. It reuses the CDN URL of earlier ranges until that fails,
+// because the Hub limits the rate of its own requests.
+func (c *Client) download(ctx context.Context, file, etag, byteRange string) (response, error) {
+	key := file + " " + etag
+	if u, ok := c.downloads.Get(key); ok {
+		if res, err := c.follow(ctx, u, byteRange, true); err == nil || ctx.Err() != nil || errors.Is(err, objstore.ErrThrottled) {
+			return res, err
+		}
+		c.downloads.Remove(key)
+	}
+	res, err := c.get(ctx, file, byteRange)
+	switch {
+	case errors.Is(err, objstore.ErrNoBucket):
+		return res, fmt.Errorf("%w: the commit or file no longer exists", objstore.ErrChanged)
+	case err != nil:
+		return res, err
+	case res.etag != "" && res.etag != etag:
+		_ = res.Body.Close()
+		return response{}, fmt.Errorf("%w: ETag is %q, expected %q", objstore.ErrChanged, httpio.Clip(res.etag), etag)
+	case res.external:
+		c.downloads.Add(key, res.Request.URL)
+	}
+	return res, nil
+}
+
+// getJSON decodes an API response into v and returns its header.
+func (c *Client) getJSON(ctx context.Context, rawURL string, v any) (http.Header, error) {
+	res, err := c.get(ctx, rawURL, "")
+	if err != nil {
+		return nil, err
+	}
+	defer res.Body.Close()
+	data, err := io.ReadAll(io.LimitReader(res.Body, maxJSONBytes))
+	if err != nil {
+		return nil, err
+	}
+	if json.Unmarshal(data, v) != nil {
+		return nil, errNotHub
+	}
+	return res.Header, nil
+}
+
+// A hubError has an objstore class, but a message in the Hub's terms.
+type hubError struct {
+	class   error
+	message string
+}
+
+func (e hubError) Error() string { return e.message }
+func (e hubError) Unwrap() error { return e.class }
+
+// statusError classifies an error response. A node without a token reports ErrCredentials, so that
+// a requesting peer that has one sends the request itself.
+func (c *Client) statusError(res response) error {
+	status, code := res.StatusCode, res.Header.Get("X-Error-Code")
+	detail := strings.TrimSpace(fmt.Sprintf("status %d %s", status, httpio.Clip(res.Header.Get("X-Error-Message"))))
+	denied, remedy := objstore.ErrPermission, "check that the node's HF_TOKEN is valid and has access"
+	if c.token == "" {
+		denied, remedy = objstore.ErrCredentials, "set HF_TOKEN in the node's environment"
+	}
+	switch {
+	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
+		return &objstore.ThrottledError{After: httpio.RetryAfter(res.Header.Get("Retry-After"), time.Now()), Err: errors.New(detail)}
+	case status == http.StatusRequestedRangeNotSatisfiable:
+		return fmt.Errorf("%w: %s", objstore.ErrChanged, detail)
+	case status >= 500, status == http.StatusRequestTimeout, res.external && code == "":
+		return fmt.Errorf("%s from %s", detail, res.Request.URL.Host) // a retry obtains a new CDN URL
+	case code == "GatedRepo":
+		return hubError{denied, "the repository is gated: request access on its Hub page and " + remedy}
+	case code == "RevisionNotFound":
+		return hubError{objstore.ErrNoBucket, "no such branch, tag or commit"}
+	case status == http.StatusNotFound:
+		return hubError{objstore.ErrNoBucket, "no such repository or revision: check the name (datasets start with hf://datasets/)"}
+	case status == http.StatusUnauthorized, status == http.StatusForbidden:
+		return hubError{denied, fmt.Sprintf("the repository is private or does not exist (%s): check the name, or %s", detail, remedy)}
+	}
+	return fmt.Errorf("%w: %s", objstore.ErrInvalid, detail)
+}

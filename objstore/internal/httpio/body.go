@@ -1,0 +1,120 @@
+package httpio
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+)
+
+// RoundTrip sends req over a transport from [NewTransport] and applies its stall timeout to the
+// response body. The caller must close the body.
+func RoundTrip(t *http.Transport, req *http.Request) (*http.Response, error) {
+	ctx, cancel := context.WithCancelCause(req.Context())
+	res, err := t.RoundTrip(req.WithContext(ctx))
+	if err != nil {
+		cancel(nil)
+		return nil, err
+	}
+	res.Body = &watchedBody{body: res.Body, stall: t.ResponseHeaderTimeout, ctx: req.Context(), cancel: cancel}
+	return res, nil
+}
+
+// Exact returns a body that yields exactly n bytes of body or an error other than io.EOF.
+func Exact(body io.ReadCloser, n int64) io.ReadCloser { return &exactBody{body: body, left: n} }
+
+var errStalled = errors.New("response stalled")
+
+// watchedBody aborts a Read that blocks for longer than stall.
+type watchedBody struct {
+	body   io.ReadCloser
+	stall  time.Duration
+	ctx    context.Context // the caller's
+	cancel context.CancelCauseFunc
+	timer  *time.Timer
+}
+
+func (b *watchedBody) Read(p []byte) (int, error) {
+	if b.timer == nil {
+		b.timer = time.AfterFunc(b.stall, func() { b.cancel(errStalled) })
+	} else {
+		b.timer.Reset(b.stall)
+	}
+	n, err := b.body.Read(p)
+	stalled := !b.timer.Stop()
+	if err == nil || err == io.EOF {
+		return n, err
+	}
+	if stalled && b.ctx.Err() == nil {
+		return n, fmt.Errorf("%w (%v)", errStalled, b.stall)
+	}
+	return n, Transient(b.ctx, err)
+}
+
+func (b *watchedBody) Close() error {
+	if b.timer != nil {
+		b.timer.Stop()
+	}
+	err := b.body.Close()
+	b.cancel(nil)
+	return err
+}
+
+var errLong = errors.New("the body is longer than the range")
+
+// exactBody withholds its final bytes until it has seen the end of the underlying body.
+type exactBody struct {
+	body io.ReadCloser
+	left int64
+	err  error
+}
+
+func (b *exactBody) Read(p []byte) (int, error) {
+	if b.err != nil {
+		return 0, b.err
+	}
+	if len(p) == 0 {
+		return 0, nil
+	}
+	if int64(len(p)) > b.left {
+		p = p[:b.left]
+	}
+	n, err := b.body.Read(p)
+	b.left -= int64(n)
+	if b.left == 0 {
+		if err == nil {
+			err = expectEOF(b.body)
+		}
+		b.err = err // io.EOF on success
+		if err != io.EOF {
+			return 0, err
+		}
+		return n, nil
+	}
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		b.err = fmt.Errorf("body ended %d bytes early: %w", b.left, err)
+	}
+	return n, b.err
+}
+
+// expectEOF returns io.EOF if body has no more data.
+func expectEOF(body io.Reader) error {
+	var one [1]byte
+	for range 16 { // Read may return 0, nil
+		n, err := body.Read(one[:])
+		if n > 0 {
+			return errLong
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return io.ErrNoProgress
+}
+
+func (b *exactBody) Close() error { return b.body.Close() }

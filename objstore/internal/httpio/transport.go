@@ -1,0 +1,131 @@
+// Package httpio holds the HTTP transport and response checks that origin clients share.
+package httpio
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// UserAgent identifies Shardwell to origins.
+	UserAgent = "shardwell/1"
+	// DefaultStallTimeout leaves time for a retry before a waiting peer gives up.
+	DefaultStallTimeout = 12 * time.Second
+
+	dialTimeout = 10 * time.Second
+)
+
+// Config configures a transport.
+type Config struct {
+	CAFile       string        // PEM certificates to trust in addition to the system's
+	Proxy        string        // URL or "none"; if empty, the proxy environment variables apply
+	StallTimeout time.Duration // for the response header and for each read of the body
+	// Control, if not nil, vets each address before it is dialed.
+	Control func(network, address string, c syscall.RawConn) error
+}
+
+// NewTransport returns a transport for one endpoint. It uses HTTP/1.1, because HTTP/2 would put all
+// ranges on one TCP connection.
+func NewTransport(cfg Config) (*http.Transport, error) {
+	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
+	if cfg.CAFile != "" {
+		pool, err := certPool(cfg.CAFile)
+		if err != nil {
+			return nil, err
+		}
+		tlsConfig.RootCAs = pool
+	}
+	proxy := http.ProxyFromEnvironment
+	switch cfg.Proxy {
+	case "":
+	case "none":
+		proxy = nil
+	default:
+		u, err := url.Parse(cfg.Proxy)
+		if err != nil || u.Host == "" {
+			return nil, invalid("proxy: must be a URL such as http://proxy.example.com:3128")
+		}
+		proxy = http.ProxyURL(u)
+	}
+	dialer := &net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second, Control: cfg.Control}
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	return &http.Transport{
+		Proxy:                  proxy,
+		DialContext:            dialer.DialContext,
+		TLSClientConfig:        tlsConfig,
+		TLSHandshakeTimeout:    dialTimeout,
+		ResponseHeaderTimeout:  cfg.StallTimeout,
+		ExpectContinueTimeout:  time.Second,
+		IdleConnTimeout:        55 * time.Second, // most servers close after 60 s
+		MaxIdleConns:           objstore.DefaultMaxRequests,
+		MaxIdleConnsPerHost:    objstore.DefaultMaxRequests,
+		ReadBufferSize:         128 << 10, // fewer system calls for large bodies
+		MaxResponseHeaderBytes: 1 << 20,
+		DisableCompression:     true, // ranges must refer to the stored bytes
+		Protocols:              &protocols,
+	}, nil
+}
+
+// certPool returns the system certificates plus those in file.
+func certPool(file string) (*x509.CertPool, error) {
+	pem, err := os.ReadFile(file)
+	if err != nil {
+		return nil, invalid("CA file: %w", err)
+	}
+	pool, err := x509.SystemCertPool()
+	if err != nil {
+		pool = x509.NewCertPool()
+	}
+	if !pool.AppendCertsFromPEM(pem) {
+		return nil, invalid("CA file %q: holds no PEM certificate", file)
+	}
+	return pool, nil
+}
+
+// Transient returns the error of ctx if it is done. Otherwise it hides context errors in err,
+// because net/http reports its own timeouts that way and those should be retried.
+func Transient(ctx context.Context, err error) error {
+	if cause := ctx.Err(); cause != nil {
+		return cause
+	}
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
+		return errors.New(err.Error())
+	}
+	return err
+}
+
+// ClassifyError marks TLS misconfigurations as permanent.
+func ClassifyError(err error) error {
+	var (
+		unknown  x509.UnknownAuthorityError
+		hostname x509.HostnameError
+		cert     x509.CertificateInvalidError
+		record   tls.RecordHeaderError
+		dns      *net.DNSError
+	)
+	switch {
+	case errors.As(err, &unknown), errors.As(err, &hostname), errors.As(err, &cert):
+		return invalid("certificate of the endpoint: %w", err)
+	case errors.As(err, &record) && string(record.RecordHeader[:]) == "HTTP/":
+		return invalid("the endpoint speaks http, not https: %w", err)
+	case errors.As(err, &dns) && dns.IsNotFound:
+		return fmt.Errorf("cannot resolve the endpoint: %w", err)
+	}
+	return err
+}
+
+func invalid(format string, args ...any) error {
+	return fmt.Errorf("%w: %w", objstore.ErrInvalid, fmt.Errorf(format, args...))
+}

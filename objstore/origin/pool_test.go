@@ -1,0 +1,150 @@
+package origin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+var (
+	asNode   = chunk.Access{Identity: chunk.NodeIdentity}
+	nodeKeys = s3.Credentials{AccessKey: "node", SecretKey: "s"}
+)
+
+func newPool(t *testing.T, cfg Config) *Pool {
+	t.Helper()
+	cfg.S3.Credentials, cfg.Timeout, cfg.HasPeers = nodeKeys, time.Minute, func() bool { return true }
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.Close)
+	return p
+}
+
+func register(t *testing.T, p *Pool, id chunk.Identity, endpoint string) (release func()) {
+	t.Helper()
+	release, err := p.Register(id, s3.Config{Endpoint: endpoint, Credentials: s3.Credentials{AccessKey: string(id), SecretKey: "s"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return release
+}
+
+func TestCredentialsAreBoundToEndpointAndScope(t *testing.T) {
+	p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}, TenantEndpoints: []string{"http://listed"}})
+	register(t, p, "alice", "http://own")
+	register(t, p, "bob", "http://other")
+	for _, c := range []struct {
+		origin    string
+		id        chunk.Identity
+		presigned string
+		ok        bool
+	}{
+		{"http://own", chunk.NodeIdentity, "", true},
+		{"http://own#shared", chunk.NodeIdentity, "", true},
+		{"http://own#shared", "alice", "", true},
+		{"http://other#shared", "bob", "", true},
+		{"http://listed#shared", "carol", "url", true},
+		{"http://own", "", "", false},
+		{"http://own#shared", "", "", false},
+		{"http://own#shared", chunk.NoIdentity, "", false},
+		{"http://own", "alice", "", false},
+		{"http://own", chunk.Anonymous, "", false},
+		{"http://own#shared", "bob", "", false},
+		{"http://other", chunk.NodeIdentity, "", false},
+		{"http://other#shared", chunk.NodeIdentity, "", false},
+		{"http://other#shared", "alice", "", false},
+		{"http://other#shared", "carol", "url", false},
+		{"http://listed#shared", chunk.NodeIdentity, "", false},
+		{"http://listed", chunk.NodeIdentity, "url", false},
+	} {
+		access := chunk.Access{Identity: c.id, Presigned: chunk.NewPresignedURL(c.presigned)}
+		if _, err := p.Open(t.Context(), objstore.Bucket{Origin: c.origin, Name: "data"}, access); (err == nil) != c.ok {
+			t.Errorf("%+v: Open: %v", c, err)
+		}
+	}
+}
+
+func TestStoresAreEvicted(t *testing.T) {
+	p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}})
+	for i := range maxStores + 10 {
+		if _, err := p.Open(t.Context(), objstore.Bucket{Origin: "http://own", Name: fmt.Sprint("bucket", i)}, asNode); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if n := p.stores.Len(); n != maxStores {
+		t.Errorf("%d stores, want %d", n, maxStores)
+	}
+}
+
+func TestClientsAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPool(t, Config{})
+		has := func(i int) bool { return p.clients[clientKey{fmt.Sprint("http://host", i), "id"}] != nil }
+		var releases []func()
+		for len(p.clients) < maxClients {
+			releases = append(releases, register(t, p, "id", fmt.Sprint("http://host", len(releases))))
+		}
+		if _, err := p.Register("extra", s3.Config{}); err == nil {
+			t.Error("Register succeeded with every client in use")
+		}
+		if _, err := p.Register("id", s3.Config{Endpoint: "http://host0", Region: "other"}); !errors.Is(err, ErrConflict) {
+			t.Errorf("Register with other options: %v, want ErrConflict", err)
+		}
+		for _, release := range releases[1:4] {
+			release()
+			time.Sleep(time.Second)
+		}
+		if register(t, p, "first", ""); has(1) || !has(2) {
+			t.Error("Register did not evict exactly the longest-idle client")
+		}
+		time.Sleep(clientLinger)
+		if register(t, p, "second", ""); !has(0) || has(2) || has(3) {
+			t.Error("Register did not evict exactly the expired clients")
+		}
+	})
+}
+
+func TestHealth(t *testing.T) {
+	refused := errors.New("connection refused")
+	for name, c := range map[string]struct {
+		request, probe  error
+		wantUnreachable bool
+	}{
+		"server errors":      {new(s3.ResponseError), new(s3.ResponseError), false},
+		"one key hangs":      {errors.New("response stalled"), objstore.ErrPermission, false},
+		"connections fail":   {refused, refused, true},
+		"packets are lost":   {errors.New("timeout"), context.DeadlineExceeded, true},
+		"access is rejected": {objstore.ErrPermission, refused, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}})
+			h, b := p.Health(), objstore.Bucket{Origin: "http://own", Name: "data"}
+			h.probe = func(context.Context, objstore.Bucket) error { return c.probe }
+			if h.observe(t.Context(), b, time.Now(), c.request); h.Unreachable(b.Origin) {
+				t.Errorf("%s: unreachable after one failure", name)
+			}
+			time.Sleep(unreachableAfter)
+			if h.observe(t.Context(), b, time.Now(), c.request); h.Unreachable(b.Shared().Origin) != c.wantUnreachable {
+				t.Errorf("%s: unreachable = %v", name, !c.wantUnreachable)
+			}
+			c.probe = nil
+			ctx, cancel := context.WithTimeout(t.Context(), probeInterval+time.Second)
+			defer cancel()
+			if _ = p.Run(ctx); h.Unreachable(b.Origin) || h.Degraded(b.Origin) != c.wantUnreachable {
+				t.Errorf("%s: wrong state after a successful probe: %+v", name, h.state(b.Origin))
+			}
+			if time.Sleep(recoveryPeriod); h.Degraded(b.Origin) {
+				t.Errorf("%s: still recovering", name)
+			}
+		})
+	}
+}
