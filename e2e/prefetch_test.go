@@ -149,13 +149,13 @@ func TestPlanCommand(t *testing.T) {
 	_, err = n.Command("plan", dir, "--rank", "7", "--end")
 	must(t, err)
 	for what, args := range map[string][]string{
-		"is in no mount of Shardwell":       {"plan", t.TempDir(), "x"},
-		"is not under s3://" + bucket:       {"plan", dir, "s3://other/x"},
-		"DIR is missing":                    {"plan"},
-		"--end takes no shards":             {"plan", dir, "--end", "x"},
-		"no such file or directory":         {"plan", dir, "-f", "/nowhere"},
-		"is not under " + dir:               {"plan", dir, "/etc/passwd"},
-		"a character that cannot be, or is": {"plan", dir, "--rank", "a\nb", "x"},
+		"not in a Shardwell mount":    {"plan", t.TempDir(), "x"},
+		"is not under s3://" + bucket: {"plan", dir, "s3://other/x"},
+		"DIR is missing":              {"plan"},
+		"--end takes no shards":       {"plan", dir, "--end", "x"},
+		"no such file or directory":   {"plan", dir, "-f", "/nowhere"},
+		"is not under " + dir:         {"plan", dir, "/etc/passwd"},
+		"has an invalid character":    {"plan", dir, "--rank", "a\nb", "x"},
 	} {
 		if r, err := n.Command(args...); err == nil || !strings.Contains(r.Stderr, what) || strings.Count(r.Stderr, "\n") != 1 {
 			t.Errorf("%q: %d, %q, want one line with %q", args, r.Code, r.Stderr, what)

@@ -167,8 +167,8 @@ func TestTarView(t *testing.T) {
 		}
 		wantFiles(t, filepath.Join(second, "d/.tar/evil.tar"), map[string][]byte{"etc/passwd": []byte("22"), "twice": bytes.Repeat([]byte(":"), 10), "last": bytes.Repeat([]byte(">"), 14)})
 		r, err := c.Nodes[2].Run("ls", "s3://"+bucket+"/t/d/evil.tar")
-		if n := strings.Count(r.Stderr, "left out"); err != nil || n != 8 || strings.Contains(r.Stdout+r.Stderr, "\x1b") {
-			t.Errorf("ls: %v, %d left out, %q, %q", err, n, r.Stdout, r.Stderr)
+		if n := strings.Count(r.Stderr, "skipped"); err != nil || n != 8 || strings.Contains(r.Stdout+r.Stderr, "\x1b") {
+			t.Errorf("ls: %v, %d skipped, %q, %q", err, n, r.Stdout, r.Stderr)
 		}
 		if log := c.Nodes[0].Proc.Output() + c.Nodes[1].Proc.Output() + c.Nodes[2].Proc.Output(); !strings.Contains(log, "d/evil.tar") || !strings.Contains(log, "d/plain.tar") || strings.Contains(log, "\x1b") {
 			t.Error("no log line reports the skipped members")

@@ -123,6 +123,7 @@ func (p *predictor) read(s span, limit int64) {
 	if p.lazy() {
 		for _, e := range p.probes {
 			p.want(e, limit)
+			p.request(e) // it may have been wanted in part before the load looked lazy
 		}
 		p.probes = p.probes[:0]
 	}
@@ -157,8 +158,11 @@ func (p *predictor) record(e *part, s span) {
 	if e.entered {
 		p.enteredRead += hi - lo
 	}
-	if e.large() && lo == 0 && !e.probed {
-		e.probed, p.probed, p.probes = true, p.probed+1, append(p.probes, e)
+	if lo == 0 && !e.probed {
+		e.probed, p.probes = true, append(p.probes, e)
+		if e.large() {
+			p.probed++
+		}
 	}
 	if e.large() && lo > 0 && hi < e.n && !e.deep {
 		e.deep, p.deep = true, p.deep+1

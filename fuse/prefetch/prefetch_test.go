@@ -142,6 +142,26 @@ func TestSafetensors(t *testing.T) {
 	}
 }
 
+func TestLazyLoadRequestsEveryOpenedTensor(t *testing.T) {
+	// The tiny tensors start the lookahead before the load is recognized as lazy.
+	var extents []extent
+	var off int64
+	for i := range 60 {
+		n := []int64{4 * kib, 8 * mib, mib}[i%3]
+		extents, off = append(extents, extent{span: span{off: off, n: n}, class: fmt.Sprint(i % 3)}), off+n
+	}
+	requested := map[span]bool{}
+	p := newPredictor(extents, false, true, func(s span) { requested[s] = true })
+	for _, e := range extents {
+		p.read(span{off: e.off, n: min(e.n, block)}, 1<<30)
+	}
+	for i, e := range extents {
+		if !requested[e.span] {
+			t.Errorf("tensor %d was not requested in full", i)
+		}
+	}
+}
+
 // table returns a Parquet file of 12 row groups with 10 column chunks of n bytes each.
 func table(n int64) *fakeFile {
 	b := []byte{4<<4 | thriftList, 12<<4 | thriftStruct}
