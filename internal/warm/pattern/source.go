@@ -27,10 +27,10 @@ func ParseSource(s string) (Source, error) {
 	case !utf8.ValidString(s):
 		return src, usagef("%q is not UTF-8: put it in a list (-f)", s)
 	case !ok:
-		return src, usagef("%q is not a URI: write s3://BUCKET/PREFIX or file:///DIR", s)
+		return src, usagef("%q is not a URI: use s3://BUCKET/PREFIX or file:///DIR", s)
 	}
 	if strings.ContainsAny(base, "{}*?[]\\") {
-		return src, usagef("%q: the bucket name must be literal: write s3://BUCKET/PREFIX or file:///DIR", s)
+		return src, usagef("%q: the bucket name must be literal: use s3://BUCKET/PREFIX or file:///DIR", s)
 	}
 	src.base = base
 	var err error
@@ -75,7 +75,7 @@ func parseLine(line string) (*Source, error) {
 	}
 	base, name, ok := splitURI(line)
 	if !ok || strings.ContainsRune(line, 0) {
-		return nil, usagef("%q is not a URI: write s3://BUCKET/KEY or file:///PATH", line[:min(len(line), shownLineBytes)])
+		return nil, usagef("%q is not a URI: use s3://BUCKET/KEY or file:///PATH", line[:min(len(line), shownLineBytes)])
 	}
 	return &Source{text: line, base: base, names: template{{text: escape.Replace(name)}}}, nil
 }
