@@ -137,3 +137,36 @@ func TestSnapshotGrantsNoAccess(t *testing.T) {
 	}
 	runSnapshot(t, c, "delete", snapshotV1)
 }
+
+// SEMANTICS S3: Warming a snapshot fetches only versions that are not cached. A pinned snapshot can
+// be mounted and read during an origin outage.
+func TestWarmSnapshot(t *testing.T) {
+	const size, snapshotV2 = 300_001, bucketURI + "snapshots/v2"
+	c := start(t, cluster.Options{Nodes: 3})
+	objects := put(t, c, "d/", 8, size)
+	warm := func(snapshot string, wantObjects int64) {
+		t.Helper()
+		runSnapshot(t, c, "create", snapshot, bucketURI+"d")
+		c.Origin.Reset()
+		_, err := c.Nodes[0].Run("warm", bucketURI+"d", "--snapshot", snapshot, "--pin", "--replicas", "2")
+		must(t, err)
+		if r := c.Origin.Requests(); r.Bytes()/size != wantObjects || len(r.Of(origin.OpList)) > 0 {
+			t.Errorf("warming %s caused %v, want %d objects and no LIST", snapshot, r, wantObjects)
+		}
+	}
+	warm(snapshotV1, 8)
+	for _, key := range []string{"d/0000", "d/new"} {
+		_, err := c.Origin.PutBytes(t.Context(), bucket, key, make([]byte, size))
+		must(t, err)
+	}
+	warm(snapshotV2, 2)
+	warm(filepath.Join(t.TempDir(), "local"), 0)
+	if r, _ := c.Nodes[0].Run("warm", "s3://other/d", "--snapshot", snapshotV1, "--check"); r.Code != 2 {
+		t.Errorf("another bucket: exit code %d, want 2", r.Code)
+	}
+	_, err := c.Nodes[0].Run("refresh", bucketURI) // only the pin still has the manifest's version
+	must(t, err)
+	must(t, c.Origin.Vanish())
+	must(t, c.Nodes[0].Kill())
+	must(t, readAll(map[int]string{0: mountOn(t, c.Nodes[2], bucketURI+"d", "--snapshot", snapshotV1)}, "d/", objects))
+}

@@ -36,7 +36,7 @@ type warmOptions struct {
 	lists                                  []string
 	nodes                                  []string
 	pin, rate, interrupt                   string
-	attach, cancel                         string
+	attach, cancel, snapshot               string
 	parallel, replicas                     int
 	dryRun, check, evict, force, everyNode bool
 	list, wait, asJSON, perNode            bool
@@ -69,6 +69,7 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 		if err != nil {
 			return err
 		}
+		o.snapshot = cmp.Or(o.snapshot, cfg.Snapshot)
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
 			return err
 		}
@@ -86,6 +87,7 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 func (o *warmOptions) bind(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringArrayVarP(&o.lists, "file", "f", nil, "read literal URIs from `FILE`, one per line; - is standard input")
+	f.StringVar(&o.snapshot, "snapshot", "", "use the object versions in this `SNAPSHOT`: s3://BUCKET/KEY or /PATH")
 	f.BoolVar(&o.dryRun, "dry-run", false, "show the size and placement, and whether the data fits")
 	f.BoolVar(&o.check, "check", false, "verify that the data is cached, without fetching")
 	f.BoolVar(&o.evict, "evict", false, "unpin the data and remove it from all caches")
@@ -145,7 +147,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			return usagef("%v", err)
 		}
 	}
-	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel, Replicas: o.replicas}
+	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel, Replicas: o.replicas, Snapshot: o.snapshot}
 	if err := o.parseQuantities(pinned); err != nil {
 		return err
 	}

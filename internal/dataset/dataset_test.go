@@ -40,7 +40,7 @@ func object(key string) chunk.Object { return chunk.Object{Origin: "https://o", 
 func expectClass(t *testing.T, nodes []*datasettest.Node, key string, want evict.Class) {
 	t.Helper()
 	for _, n := range nodes {
-		if got, _ := n.Policy.Classify(object(key), chunk.ObjectID{}); got != want {
+		if got, _ := n.Policy.Classify(object(key), object(key).ID()); got != want {
 			t.Fatalf("%s: %q is %v, want %v", n.ID, key, got, want)
 		}
 	}
@@ -91,8 +91,8 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 			check(t, pin(t, c.Nodes[0], "pin/", 1))
 			registry.Exempt(t.Context(), object("get/x"))
 			cached := func(key string) bool {
-				class, _ := policy.Classify(object(key), chunk.ObjectID{})
-				return class > evict.Idle && policy.Admits(object(key), chunk.ObjectID{}, 10)
+				class, _ := policy.Classify(object(key), object(key).ID())
+				return class > evict.Idle && policy.Admits(object(key), object(key).ID(), 10)
 			}
 			for _, key := range []string{"node/x", "tenant/x", "quota/x", "job/x", "pin/x", "get/x"} {
 				if _, rotates := policy.Rotates(object(key)); !cached(key) || rotates {
@@ -203,12 +203,12 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 		for i, ttl := range []time.Duration{0, time.Minute, time.Hour} {
 			n := c.Nodes[i]
 			n.Policy.Stale = dataset.NewStaleVersions(n.Overlay, func() time.Duration { return ttl },
-				func(chunk.ObjectID) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) })
+				func(chunk.Object) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) })
 		}
 		for _, n := range c.Nodes {
 			n.Go(n.Policy.Stale.Run)
 		}
-		c.Nodes[0].Policy.Stale.Add([]chunk.ObjectID{{}})
+		c.Nodes[0].Policy.Stale.Add([]chunk.Object{object("k")})
 		time.Sleep(time.Second)
 		expectClass(t, c.Nodes, "k", evict.Stale)
 		time.Sleep(11 * time.Minute)

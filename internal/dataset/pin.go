@@ -16,6 +16,7 @@ type Pin struct {
 	Dataset  evict.Dataset
 	Bytes    int64       // reserved capacity, including replicas
 	Manifest ManifestRef // zero if the pin has none
+	Snapshot bool        // as in Claim
 	Until    time.Time   // set by the registry
 }
 
@@ -28,6 +29,7 @@ type ManifestRef struct {
 type pinValue struct {
 	Bytes    int64
 	Manifest ManifestRef
+	Snapshot bool
 }
 
 // A Replication makes members other than the owner retain a dataset as if they owned it.
@@ -85,9 +87,10 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 	now := time.Now()
 	sizes := make(map[evict.Dataset]int64)
 	for _, p := range pins {
-		e := pinEntry{Key: p.Dataset, Value: pinValue{p.Bytes, p.Manifest}, Version: now.UnixNano(), TTL: ttl}
+		e := pinEntry{Key: p.Dataset, Value: pinValue{p.Bytes, p.Manifest, p.Snapshot}, Version: now.UnixNano(), TTL: ttl}
 		if old := r.pins.Get(p.Dataset); old.Live(now) {
 			e.TTL = max(ttl, old.Expires.Sub(now))
+			e.Value.Snapshot = p.Snapshot || old.Value.Snapshot
 			if p.Manifest == (ManifestRef{}) {
 				e.Value.Manifest = old.Value.Manifest
 			}
@@ -102,7 +105,10 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 	}
 	_, absorbed, err := r.rules.Load().table.Pin(sizes, capacityBytes, now.Add(ttl).UnixNano(), now.UnixNano())
 	for _, ds := range absorbed {
-		entries = append(entries, pinEntry{Key: ds, Version: now.UnixNano()})
+		// A snapshot and the live bucket have different versions, so neither pin replaces the other.
+		if !r.pins.Get(ds).Value.Snapshot && !pins[0].Snapshot {
+			entries = append(entries, pinEntry{Key: ds, Version: now.UnixNano()})
+		}
 	}
 	return entries, err
 }

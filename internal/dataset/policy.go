@@ -79,10 +79,11 @@ func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint3
 
 // Classify implements [disk.Policy].
 func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
-	if p.Stale.contains(id) {
+	rules := p.Registry.rules.Load()
+	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
-	return p.Registry.rules.Load().table.Classify(obj, time.Now().UnixNano())
+	return rules.table.Classify(obj, time.Now().UnixNano())
 }
 
 // Admits implements [disk.Policy]. A node's share of a quota equals its share of the ring.

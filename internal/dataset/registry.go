@@ -48,6 +48,9 @@ type Claim struct {
 	// Tenant is the identity whose limit the claim counts against, or empty for the nodes' own.
 	Tenant string
 
+	// Snapshot keeps overwritten versions in the dataset from being freed.
+	Snapshot bool
+
 	// Job is the ID of the warm-up that holds the claim, if any.
 	Job string
 }

@@ -13,8 +13,9 @@ import (
 
 // rules is an immutable view of the registry, read without locks on the data path.
 type rules struct {
-	table        *evict.Table // claims and pins
-	quotas       []evict.Use  // the claims that have a quota
+	table        *evict.Table    // claims and pins
+	quotas       []evict.Use     // the claims that have a quota
+	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin
 	replications []Replication
 	releasing    bool      // some claim is in its release grace period
@@ -27,11 +28,14 @@ func (r *Registry) buildRules(now time.Time) *rules {
 	for _, e := range r.pins.Entries() {
 		if e.Live(now) {
 			next.expireBy(e.Expires)
-			next.pins = append(next.pins, Pin{Dataset: e.Key, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Until: e.Expires})
+			next.pins = append(next.pins, Pin{Dataset: e.Key, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Snapshot: e.Value.Snapshot, Until: e.Expires})
 		}
 	}
 	slices.SortFunc(next.pins, func(a, b Pin) int { return Compare(a.Dataset, b.Dataset) })
 	for _, p := range next.pins {
+		if p.Snapshot {
+			next.snapshots = append(next.snapshots, p.Dataset)
+		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}
 	next.table = evict.NewTable(uses)
@@ -56,6 +60,9 @@ func (r *rules) addClaims(leases []gossip.Lease[Claim], now time.Time) (uses []e
 		if !l.Live(now) {
 			lastUsed[c.Dataset] = max(lastUsed[c.Dataset], l.Expires.UnixNano())
 			continue
+		}
+		if c.Snapshot {
+			r.snapshots = append(r.snapshots, c.Dataset)
 		}
 		r.expireBy(l.Expires)
 		r.releasing = r.releasing || l.TTL < gossip.LeaseTTL
@@ -84,6 +91,11 @@ func (r *rules) expireBy(t time.Time) {
 
 func (r *rules) equal(other *rules) bool {
 	return slices.Equal(r.table.Uses(), other.table.Uses()) && slices.Equal(r.replications, other.replications)
+}
+
+// inSnapshot reports whether a snapshot may need obj even after it is overwritten.
+func (r *rules) inSnapshot(obj chunk.Object) bool {
+	return slices.ContainsFunc(r.snapshots, func(ds evict.Dataset) bool { return ds.Covers(obj) })
 }
 
 // quota returns the claim whose quota applies to obj. That is the largest, and none if obj is

@@ -10,20 +10,20 @@ import (
 )
 
 const (
-	// maxStaleVersions bounds the table to a few MiB. Further versions leave by normal eviction.
+	// maxStaleVersions bounds the table to about 10 MiB. Further versions leave by normal eviction.
 	maxStaleVersions = 32 << 10
 	// staleTTL is finite because an overwritten object can be restored with the same ETag.
 	staleTTL = 10 * time.Minute
 )
 
-type staleEntry = gossip.Entry[chunk.ObjectID, struct{}]
+type staleEntry = gossip.Entry[chunk.ObjectID, chunk.Object]
 
 // StaleVersions tracks overwritten object versions across the cluster. They are evicted first, and
 // are dropped once no local mount can still resolve them. The caller must start Run.
 type StaleVersions struct {
-	versions *gossip.Map[chunk.ObjectID, struct{}]
+	versions *gossip.Map[chunk.ObjectID, chunk.Object]
 	delay    func() time.Duration
-	drop     func(chunk.ObjectID)
+	drop     func(chunk.Object)
 
 	mu     sync.Mutex
 	dropAt map[chunk.ObjectID]time.Time
@@ -31,19 +31,19 @@ type StaleVersions struct {
 
 // NewStaleVersions returns an empty table. The delay function returns the longest metadata TTL of
 // the local mounts, and drop removes a version from the local cache.
-func NewStaleVersions(overlay *gossip.Overlay, delay func() time.Duration, drop func(chunk.ObjectID)) *StaleVersions {
+func NewStaleVersions(overlay *gossip.Overlay, delay func() time.Duration, drop func(chunk.Object)) *StaleVersions {
 	s := &StaleVersions{delay: delay, drop: drop, dropAt: make(map[chunk.ObjectID]time.Time)}
-	s.versions = gossip.NewMap(overlay, gossip.Config[chunk.ObjectID, struct{}]{
+	s.versions = gossip.NewMap(overlay, gossip.Config[chunk.ObjectID, chunk.Object]{
 		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
 	return s
 }
 
 // Add marks versions as overwritten on all members. It does not block.
-func (s *StaleVersions) Add(ids []chunk.ObjectID) {
+func (s *StaleVersions) Add(objects []chunk.Object) {
 	var entries []staleEntry
-	for _, id := range ids {
-		if !s.contains(id) {
-			entries = append(entries, staleEntry{Key: id, TTL: staleTTL, Expires: time.Now().Add(staleTTL)})
+	for _, obj := range objects {
+		if id := obj.ID(); !s.contains(id) {
+			entries = append(entries, staleEntry{Key: id, Value: obj, TTL: staleTTL, Expires: time.Now().Add(staleTTL)})
 		}
 	}
 	_ = s.versions.Set(entries...) // see maxStaleVersions
@@ -73,7 +73,9 @@ func (s *StaleVersions) Run(ctx context.Context) error {
 		select {
 		case now := <-ticker.C:
 			for _, id := range s.takeDue(now) {
-				s.drop(id)
+				if e := s.versions.Get(id); e.Key == id {
+					s.drop(e.Value)
+				}
 			}
 		case err := <-done:
 			return err

@@ -108,14 +108,15 @@ func (s *Store) Evict(obj chunk.Object) (int64, error) {
 	}
 	n := f.CachedBytes()
 	f.Release()
-	s.Drop(obj.ID())
+	s.Disks.DirFor(obj.ID()).Drop(obj.ID())
 	return n, nil
 }
 
-// Drop removes an object from disk when its last reader has closed it.
-func (s *Store) Drop(id chunk.ObjectID) {
-	if !s.diskless() {
-		s.Disks.DirFor(id).Drop(id)
+// DropStale removes an overwritten version when its last reader has closed it, unless a snapshot
+// mount or snapshot pin covers its key.
+func (s *Store) DropStale(obj chunk.Object) {
+	if !s.diskless() && !s.Policy.Registry.rules.Load().inSnapshot(obj) {
+		s.Disks.DirFor(obj.ID()).Drop(obj.ID())
 	}
 }
 

@@ -52,7 +52,7 @@ func (n *Node) openControlPlane() {
 	n.store.Cache = n.cache
 	n.policy.Self = n.id
 	n.policy.Layout = dataset.Layout{Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history}
-	n.policy.Stale = dataset.NewStaleVersions(overlay, func() time.Duration { return n.mounts.LongestTTL(math.MaxInt64) }, n.store.Drop)
+	n.policy.Stale = dataset.NewStaleVersions(overlay, func() time.Duration { return n.mounts.LongestTTL(math.MaxInt64) }, n.store.DropStale)
 	n.policy.Registry = dataset.NewRegistry(dataset.Config{Overlay: overlay, State: n.disks, Logger: n.log, OnChange: func() {
 		n.disks.PolicyChanged()
 		n.cache.PolicyChanged()
@@ -73,6 +73,9 @@ func (n *Node) openControlPlane() {
 		BytesPerSecond: int64(n.cfg.RebalanceRate), Logger: n.log,
 	})
 	n.warm = warm.New(warm.Config{
+		OpenSnapshot: func(ctx context.Context, location string) (*warm.Snapshot, error) {
+			return n.objects.Snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
+		},
 		Endpoint: n.rpc, Overlay: overlay, Members: members, Policy: &n.policy, Store: &n.store,
 		Metadata: n.metadata, SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
 		Locate: func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
@@ -99,11 +102,11 @@ func (n *Node) runControlPlane(ctx context.Context) error {
 
 // replaced frees overwritten versions on all members.
 func (n *Node) replaced(b objstore.Bucket, old []objstore.Info) {
-	ids := make([]chunk.ObjectID, len(old))
+	versions := make([]chunk.Object, len(old))
 	for i, info := range old {
-		ids[i] = b.Object(info).ID()
+		versions[i] = b.Object(info)
 	}
-	n.policy.Stale.Add(ids)
+	n.policy.Stale.Add(versions)
 }
 
 // Status implements [control.Node].

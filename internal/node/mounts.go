@@ -37,7 +37,7 @@ func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
 
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
 	policy, _ := evict.ParsePolicy(m.Options.CachePolicy) // validated with the options
-	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota)}
+	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota), Snapshot: m.Options.Snapshot != ""}
 	stopFill := func() {}
 	switch {
 	case !m.Principal.IsNode(): // no background fill, which reads with the node's identity

@@ -4,11 +4,14 @@ import (
 	"fmt"
 	"math"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -202,5 +205,30 @@ func TestUnequalDisksFormOneCache(t *testing.T) {
 	epoch(1)
 	if hits := 1 - float64(o.Counter.Bytes.Load()-before)/total; hits < onDisk-0.06 || hits > onDisk+inMemory+0.02 {
 		t.Errorf("hit ratio = %.3f with %.3f of the dataset on disk and %.3f in memory", hits, onDisk, inMemory)
+	}
+}
+
+// SEMANTICS S4: As an exception to K5, an overwritten version is not freed while a snapshot mount
+// or snapshot pin covers its key.
+func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, map[string][]byte{"live": {1}, "mounted": {2}, "pinned": {3}}).URL()))
+	n.warmUp(t, warm.Spec{Sources: wholeBucket}, warm.Done)
+	prefix := func(p string) evict.Dataset { return evict.Dataset{Origin: n.cfg.Endpoint, Bucket: "data", Prefix: p} }
+	defer n.policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted"), Snapshot: true})()
+	if err := n.policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("pinned"), Snapshot: true}}, time.Hour, 1); err != nil {
+		t.Fatal(err)
+	}
+	var cached []chunk.Object
+	n.bytesOnDisk(t, func(e disk.Entry) bool { cached = append(cached, e.Object); return true })
+	n.policy.Stale.Add(cached)
+	until(t, "the version without a snapshot is freed", func() bool {
+		return n.bytesOnDisk(t, func(e disk.Entry) bool { return e.Object.Key == "live" }) == 0
+	})
+	for _, obj := range cached {
+		class, _ := n.policy.Classify(obj, obj.ID())
+		if missing, _ := n.store.Missing(obj, []uint32{0}); obj.Key != "live" && (class < evict.Protected || len(missing) > 0) {
+			t.Errorf("%s is %v and lacks chunks %v", obj.Key, class, missing)
+		}
 	}
 }

@@ -50,9 +50,11 @@ type plan struct {
 	spec     Spec
 	objects  *objectList
 	dirs     []evict.Dataset // directories that were selected as a whole
-	datasets []evict.Dataset // sorted prefixes that cover the objects
+	datasets []evict.Dataset // prefixes that cover the objects
 	listed   time.Time       // start of the resolution
 	names    nameTable       // as of the last assignment
+
+	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
 }
 
 // newPlan returns a plan without objects, or an error if the cluster cannot satisfy the placement.
@@ -87,12 +89,27 @@ func resolvePlan(ctx context.Context, cfg *Config, spec Spec, list []byte, onMis
 		return nil, err
 	}
 	r := newResolver(cfg, onMissing)
+	if spec.Snapshot != "" {
+		if r.snapshot, err = cfg.OpenSnapshot(ctx, spec.Snapshot); err != nil {
+			return nil, err
+		}
+		defer r.snapshot.Close()
+		r.metadata, p.snapshotManifest = manifestMetadata{r.snapshot.Reader}, r.snapshot.Object
+	}
 	if err := r.resolve(ctx, spec.Sources, list); err != nil {
 		return nil, err
 	}
 	p.objects, p.dirs, p.datasets = &r.objects, r.dirs, cover(&r.objects, r.dirs)
 	p.listed = r.notBefore
+	if obj := p.snapshotManifest; obj.Key != "" { // mounts need the manifest as well as the data
+		p.objects.add(obj, time.Time{})
+		p.datasets = append(p.datasets, objectDataset(obj))
+	}
 	return p, nil
+}
+
+func objectDataset(obj chunk.Object) evict.Dataset {
+	return evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: obj.Key}
 }
 
 // selected returns the sorted IDs of the members that the spec applies to. It includes unavailable
@@ -195,7 +212,7 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 		copies = int64(len(p.selected()))
 	}
 	for _, ds := range p.datasets {
-		pins = append(pins, dataset.Pin{Dataset: ds})
+		pins = append(pins, dataset.Pin{Dataset: ds, Snapshot: p.spec.Snapshot != ""})
 	}
 	i := 0
 	for _, obj := range p.objects.all() {
@@ -212,14 +229,36 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 	return pins, capacityBytes
 }
 
-func (p *plan) manifestHeader(b objstore.Bucket) manifest.Header {
+// attachManifests stores the metadata that serves the pins during an outage. For a snapshot, that
+// is only the version of its manifest: live mounts must not see the snapshot's older objects.
+func (p *plan) attachManifests(ctx context.Context, pins []dataset.Pin) (err error) {
+	saved := make(map[objstore.Bucket]dataset.ManifestRef)
+	for i, pin := range pins {
+		if pin.Snapshot && pin.Dataset != objectDataset(p.snapshotManifest) {
+			continue
+		}
+		b := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
+		if _, ok := saved[b]; !ok {
+			if saved[b], err = p.saveManifest(ctx, b); err != nil {
+				return fmt.Errorf("save the manifest of the pin: %w", err)
+			}
+		}
+		pins[i].Manifest = saved[b]
+	}
+	return nil
+}
+
+func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.ManifestRef, error) {
 	h := manifest.Header{Origin: b.Origin, Bucket: b.Name, Created: p.listed}
+	if obj := p.snapshotManifest; obj.Key != "" {
+		return p.cfg.SaveManifest(ctx, h, slices.Values([]objstore.Info{{Key: obj.Key, Size: obj.Size, ETag: obj.ETag}}))
+	}
 	for _, dir := range outermost(slices.Clone(p.dirs)) {
 		if dir.Origin == b.Origin && dir.Bucket == b.Name {
 			h.Prefixes = append(h.Prefixes, dir.Prefix)
 		}
 	}
-	return h
+	return p.cfg.SaveManifest(ctx, h, p.objects.infos(b))
 }
 
 // describe converts a failed outcome to one entry per missing chunk, or one for the whole object.

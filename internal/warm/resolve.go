@@ -22,6 +22,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
 // One LIST page describes up to 1,000 objects, so the resolver prefers listings to HEAD requests
@@ -41,6 +42,8 @@ type resolver struct {
 	notBefore time.Time                           // cached metadata must be at least this recent
 	keys      map[objstore.Bucket][]string        // exact keys, resolved last and in bulk
 	commits   map[objstore.Bucket]objstore.Bucket // pinned Hub revisions
+	metadata  objstore.Metadata
+	snapshot  *Snapshot // nil for the live bucket
 
 	failedLookups, dirProbes atomic.Int64
 
@@ -52,7 +55,7 @@ type resolver struct {
 }
 
 func newResolver(cfg *Config, onMissing func(Missing)) *resolver {
-	return &resolver{cfg: cfg, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
+	return &resolver{cfg: cfg, metadata: cfg.Metadata, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
 		commits: make(map[objstore.Bucket]objstore.Bucket), onMissing: onMissing}
 }
 
@@ -98,6 +101,9 @@ func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
 		bucket, key, err := r.locate(src.Base(), target.Name+target.Glob)
 		if err == nil && bucket.IsHub() {
 			bucket, err = r.commitOf(ctx, bucket)
+		}
+		if err == nil && r.snapshot != nil {
+			err = r.snapshot.checkBucket(bucket)
 		}
 		if err != nil {
 			return err
@@ -152,7 +158,7 @@ func (r *resolver) query(b objstore.Bucket) objstore.Query {
 // scan adds the listed objects that match. It stops early if more returns false after a page.
 func (r *resolver) scan(ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool, more func() bool) error {
 	for {
-		page, _, err := r.cfg.Metadata.List(ctx, r.query(b), req)
+		page, _, err := r.metadata.List(ctx, r.query(b), req)
 		if err != nil {
 			return err
 		}
@@ -192,7 +198,7 @@ var errTooManyObjects = fmt.Errorf("more than %d objects; split the warm-up", ma
 
 func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Info) (err error) {
 	if key := info.Key; info.ETag == "" { // some servers omit the version from listings
-		if info, _, err = r.cfg.Metadata.Head(ctx, r.query(b), key); err != nil {
+		if info, _, err = r.metadata.Head(ctx, r.query(b), key); err != nil {
 			return r.handleError(ctx, b, key, err)
 		}
 	}
@@ -286,7 +292,7 @@ func (r *resolver) addByListing(ctx context.Context, b objstore.Bucket, delimite
 
 // addKey adds the object or directory with the given name.
 func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string) error {
-	info, _, err := r.cfg.Metadata.Head(ctx, r.query(b), key)
+	info, _, err := r.metadata.Head(ctx, r.query(b), key)
 	if err == nil {
 		return r.add(ctx, b, info)
 	}
@@ -305,7 +311,7 @@ func (r *resolver) handleError(ctx context.Context, b objstore.Bucket, key strin
 	switch reason := reasonFor(err); {
 	case err == nil || ctx.Err() != nil:
 		return ctx.Err()
-	case errors.Is(err, errTooManyObjects):
+	case errors.Is(err, errTooManyObjects), errors.Is(err, manifest.ErrCorrupt):
 		return err
 	case errors.Is(err, objstore.ErrNoBucket):
 		return fmt.Errorf("%s: %w", keyURI(b, ""), objstore.ErrNoBucket)
@@ -323,7 +329,7 @@ func (r *resolver) handleError(ctx context.Context, b objstore.Bucket, key strin
 func (r *resolver) originWorks(ctx context.Context, b objstore.Bucket) bool {
 	q := r.query(b)
 	q.MaxAge = 0
-	_, _, err := r.cfg.Metadata.List(ctx, q, objstore.ListRequest{Limit: 1})
+	_, _, err := r.metadata.List(ctx, q, objstore.ListRequest{Limit: 1})
 	return err == nil || errors.Is(err, objstore.ErrPermission)
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
-	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
@@ -82,7 +81,7 @@ func (r *jobRun) execute(ctx context.Context, id string) ([]outcome, error) {
 	}
 	var claims []dataset.Claim
 	for _, ds := range r.datasets {
-		claims = append(claims, dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id})
+		claims = append(claims, dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id, Snapshot: r.spec.Snapshot != ""})
 	}
 	defer r.registry.Claim(ctx, claims...)()
 	defer every(ctx, fullCopyTTL/4, func(ctx context.Context) {
@@ -116,18 +115,13 @@ func (r *jobRun) checkSpace(ctx context.Context, a assignment) error {
 
 // retain creates or extends the job's pins and replication rules. Manifests are attached only at
 // the end, so that an earlier manifest stays in use until the new versions are cached.
-func (r *jobRun) retain(ctx context.Context, withManifests bool) (err error) {
+func (r *jobRun) retain(ctx context.Context, withManifests bool) error {
 	if r.spec.Pin > 0 {
 		pins, capacity := r.pins()
-		manifests := make(map[objstore.Bucket]dataset.ManifestRef)
-		for i, p := range pins {
-			bucket := objstore.Bucket{Origin: p.Dataset.Origin, Name: p.Dataset.Bucket}
-			if _, saved := manifests[bucket]; withManifests && !saved {
-				if manifests[bucket], err = r.cfg.SaveManifest(ctx, r.manifestHeader(bucket), r.objects.infos(bucket)); err != nil {
-					return fmt.Errorf("save the manifest of the pin: %w", err)
-				}
+		if withManifests {
+			if err := r.attachManifests(ctx, pins); err != nil {
+				return err
 			}
-			pins[i].Manifest = manifests[bucket]
 		}
 		if err := r.registry.Pin(ctx, pins, r.spec.Pin, capacity); err != nil {
 			return err

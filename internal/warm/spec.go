@@ -26,6 +26,7 @@ type Spec struct {
 	Sources   []string `json:"sources"`             // URIs, as in [pattern.ParseSource]
 	ListSum   string   `json:"listSum,omitempty"`   // hex SHA-256 of the compressed list
 	ListBytes int64    `json:"listBytes,omitempty"` // size of the compressed list
+	Snapshot  string   `json:"snapshot,omitempty"`  // resolves the sources in place of the live bucket
 
 	Replicas  int      `json:"replicas,omitempty"`  // copies of each chunk; zero means one
 	EveryNode bool     `json:"everyNode,omitempty"` // a full copy on each node
@@ -40,7 +41,8 @@ type Spec struct {
 // ID returns the job ID. Specs with the same sources and placement have the same ID.
 func (s Spec) ID() string {
 	canonical := func(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }
-	return checksum(fmt.Appendf(nil, "%+q %+q %t %d %+q", canonical(s.Sources), s.ListSum, s.EveryNode, s.replicas(), canonical(s.Nodes)))[:idLength]
+	return checksum(fmt.Appendf(nil, "%+q %+q %+q %t %d %+q",
+		canonical(s.Sources), s.ListSum, s.Snapshot, s.EveryNode, s.replicas(), canonical(s.Nodes)))[:idLength]
 }
 
 const idLength = 16

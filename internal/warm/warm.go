@@ -62,6 +62,8 @@ type Config struct {
 
 	// Locate returns the bucket and key that a URI refers to.
 	Locate func(config.URI) (objstore.Bucket, string, error)
+	// OpenSnapshot opens the snapshot that Spec.Snapshot names.
+	OpenSnapshot func(ctx context.Context, location string) (*Snapshot, error)
 	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 
@@ -113,6 +115,14 @@ func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, j
 	}
 	if _, err := newPlan(s.cfg, spec); err != nil {
 		return job, false, err
+	}
+	if spec.Snapshot != "" { // bind the job to this snapshot's ID
+		snap, err := s.cfg.OpenSnapshot(ctx, spec.Snapshot)
+		if err != nil {
+			return job, false, err
+		}
+		spec.Snapshot = snap.Ref
+		snap.Close()
 	}
 	job = Job{ID: spec.ID(), Spec: spec, Started: time.Now().UnixNano(), State: Running}
 	defer s.jobs.lists.share(spec.ListSum, list)()

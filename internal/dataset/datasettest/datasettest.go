@@ -69,7 +69,7 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 	n.Policy = &dataset.Policy{
 		Self: n.ID, Layout: c.Layout,
 		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.Overlay, State: state, OnChange: func() {}, Logger: slog.New(slog.DiscardHandler)}),
-		Stale:    dataset.NewStaleVersions(n.Overlay, func() time.Duration { return 0 }, func(chunk.ObjectID) {}),
+		Stale:    dataset.NewStaleVersions(n.Overlay, func() time.Duration { return 0 }, func(chunk.Object) {}),
 	}
 	n.Go(n.Policy.Registry.Run)
 	return n
