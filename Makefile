@@ -160,6 +160,11 @@ bench-pods: bin/shardwell
 	./e2e/setup
 	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^pods$$'
 
+.PHONY: bench-security
+bench-security: build ## Measure the CPU cost of TLS and peak memory under attack
+	./e2e/setup
+	cd e2e && SHARDWELL_BIN=$(CURDIR)/bin/shardwell go run ./bench -run '^security'
+
 # Generated code is committed, so that building needs no protoc (Debian: protobuf-compiler).
 generate:
 	mkdir -p .cache/bin

@@ -53,7 +53,8 @@ var groups = []struct {
 	{"broadcastSlowOwner", (*bench).broadcastSlowOwner},
 	{"broadcastRacks", (*bench).broadcastRacks},
 	{"broadcastFull", (*bench).broadcastFull},
-	{"broadcastSender", (*bench).broadcastSender},
+	{"securityCPU", (*bench).securityCPU},
+	{"securityMemory", (*bench).securityMemory},
 	{"broadcastSwarm", (*bench).broadcastSwarm},
 	{"broadcastSwarm2", (*bench).broadcastSwarm2},
 	{"broadcastSwarm4", (*bench).broadcastSwarm4},
@@ -110,11 +111,6 @@ func main() {
 	if len(os.Args) == 3 && os.Args[1] == cachedCommand {
 		fmt.Fprintln(os.Stderr, serveCached(os.Args[2]))
 		return
-	}
-	if len(os.Args) > 3 && os.Args[1] == withoutCommand {
-		err := runWithout(os.Args[2], os.Args[3:])
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
 	}
 	b := &bench{out: json.NewEncoder(os.Stdout)}
 	run := flag.String("run", ".", "run the groups whose names match this regular expression")
