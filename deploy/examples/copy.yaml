@@ -1,5 +1,4 @@
-# A checkpoint on local disk before a server starts: an init container copies it from a volume. Nodes that do so at once
-# pass it on to each other.
+# An init container copies a checkpoint to local disk. Nodes that start together share one download.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,4 +1,4 @@
-# A dataset that the nodes' own credentials may not read: the volume brings some, in the names of AWS.
+# A volume with its own credentials.
 apiVersion: v1
 kind: Secret
 metadata:

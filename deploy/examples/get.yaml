@@ -1,5 +1,5 @@
-# The same by `shardwell get`: verified files, and an exit code that says when some are missing. It asks the node of the machine
-# through the folder of its socket, which takes this from root only.
+# Downloads and verifies files with `shardwell get`. The control socket gives full control of the
+# node's daemon, so use this only in trusted namespaces.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -1,10 +1,10 @@
-# A dataset as a volume that an administrator makes, for teams that claim it by name.
+# An administrator creates the volume and a team claims it by name.
 apiVersion: v1
 kind: PersistentVolume
 metadata:
   name: imagenet
 spec:
-  # Kubernetes wants a size; it means nothing here.
+  # Required by Kubernetes and unused by the driver.
   capacity: {storage: 1Ti}
   accessModes: [ReadOnlyMany]
   storageClassName: ""

@@ -1,4 +1,5 @@
-# The least: a dataset in a Pod. It is read with the credentials that the administrator gave the nodes.
+# A minimal Pod that reads with the node's identity. The chart value csi.config.allowNodeIdentity
+# must include default=s3://datasets/imagenet/.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -20,7 +21,7 @@ spec:
       volumeMounts:
         - name: data
           mountPath: /data
-          # Should the node's daemon ever lose its mounts, the new ones show in the running Pod.
+          # Lets the running container see a mount that the driver has repaired.
           mountPropagation: HostToContainer
   volumes:
     - name: data

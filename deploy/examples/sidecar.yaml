@@ -1,5 +1,5 @@
-# A Pod that mounts by itself, where the driver may not be installed: a native sidecar is a node of its own, with its cache in
-# the Pod, and shows its mount to the other container. Mounts that leave a container need a privileged one.
+# Mounts a dataset without the CSI driver. A privileged sidecar runs a standalone node with its
+# cache inside the Pod.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -7,7 +7,7 @@ metadata:
 spec:
   restartPolicy: Never
   initContainers:
-    # The top of a volume is a mount already: the dataset gets a folder of its own in it.
+    # Creates the mount point inside the shared volume.
     - name: folder
       image: busybox:1
       command: [mkdir, /shared/data]
@@ -15,7 +15,7 @@ spec:
         - {name: shared, mountPath: /shared}
     - name: shardwell
       image: ghcr.io/shardwell/shardwell:0.1.0
-      # This makes it a sidecar: it starts before the others, and ends after them.
+      # A native sidecar starts before the other containers and stops after them.
       restartPolicy: Always
       args:
         - mount

@@ -1,5 +1,5 @@
-# Training on four GPU nodes, one Pod each, which read the shards of a WebDataset as files. The first epoch brings each
-# byte from the bucket once for all of them; later ones read the nodes' disks and each other.
+# Trains on a WebDataset with four GPU nodes. The first epoch downloads each byte once, and later
+# epochs read from the cache.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,10 +42,10 @@ spec:
     spec:
       restartPolicy: Never
       subdomain: train
-      # GPU nodes are tainted, as a rule.
+      # GPU nodes are usually tainted.
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
-      # A Pod a node: its eight ranks share one mount, and what the node has cached.
+      # One Pod per node. Its eight ranks share a mount.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -83,7 +83,7 @@ spec:
             volumeAttributes:
               bucketName: datasets
               prefix: imagenet
-              # The shards never change: names that were found are not asked for again.
+              # The shards never change, so skip revalidation.
               consistency: immutable
         - name: code
           configMap: {name: train}

@@ -1,5 +1,5 @@
-# A dataset in the caches before the training starts. The Job ends well only when every byte was seen where it should be;
-# its nodes go on when the Pod is killed, and the next Pod joins them.
+# Caches a dataset before training. The Job succeeds once every byte is cached. If the Pod is
+# killed, the warm-up continues and the next Pod reattaches to it.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -9,7 +9,7 @@ spec:
   template:
     spec:
       restartPolicy: Never
-      # Any machine with a node will do: each brings its own share.
+      # The Pod can run on any Shardwell node.
       tolerations:
         - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
       containers:
@@ -23,6 +23,6 @@ spec:
           volumeMounts:
             - {name: run, mountPath: /run/shardwell, readOnly: true}
       volumes:
-        # The socket of the machine's node, which takes this from root only.
+        # The control socket gives full control of the daemon. Use it only in trusted namespaces.
         - name: run
           hostPath: {path: /run/shardwell, type: Directory}

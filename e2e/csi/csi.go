@@ -1,7 +1,4 @@
-// Package csi runs the product's CSI driver beside a node of a cluster, and asks it as
-// a kubelet does, over its socket and with the requests of a kubelet.
-//
-// It knows the driver by its command line and by CSI. It is a part of the end-to-end tests.
+// Package csi runs the CSI driver for a test cluster node and sends it kubelet requests.
 package csi
 
 import (
@@ -23,11 +20,11 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// Driver is `shardwell csi` for one node.
+// A Driver is a `shardwell csi` process.
 type Driver struct {
-	Dir    string // the kubelet's directory
+	Dir    string // kubelet directory
 	Socket string
-	Proc   *cage.Process // of the last start
+	Proc   *cage.Process // the most recently started process
 	Conn   *grpc.ClientConn
 	Node   csi.NodeClient
 
@@ -36,8 +33,8 @@ type Driver struct {
 	flags []string
 }
 
-// Start runs a driver for a node of a cluster, with flags besides those that it needs. Close must be called
-// before the cluster is closed.
+// Start starts a driver for n. Unless flags has its own --allow-node-identity, every volume may use
+// the node's identity. Close the driver before the cluster.
 func Start(c *cluster.Cluster, n *cluster.Node, flags ...string) (*Driver, error) {
 	d := &Driver{Dir: filepath.Join(c.Cage.Dir, n.Name, "kubelet"), tools: c.Tools, node: n, flags: flags}
 	d.Socket = filepath.Join(d.Dir, "csi.sock")
@@ -58,10 +55,10 @@ func Start(c *cluster.Cluster, n *cluster.Node, flags ...string) (*Driver, error
 	return d, d.Launch()
 }
 
-// startWait bounds the wait for a driver to answer.
+// startWait is the timeout for starting or stopping a driver.
 const startWait = 30 * time.Second
 
-// Launch runs the process and waits until it answers; also after it was ended.
+// Launch starts or restarts the process and waits until it responds.
 func (d *Driver) Launch() error {
 	args := append([]string{
 		d.tools.Shardwell, "csi", "--endpoint", "unix://" + d.Socket, "--node-id", d.node.Name,
@@ -78,12 +75,12 @@ func (d *Driver) Launch() error {
 	ctx, cancel := context.WithTimeout(context.Background(), startWait)
 	defer cancel()
 	if _, err := csi.NewIdentityClient(d.Conn).Probe(ctx, &csi.ProbeRequest{}); err != nil {
-		return fmt.Errorf("csi: the driver of %s does not answer: %w\n%s", d.node.Name, err, p.Output())
+		return fmt.Errorf("csi: the driver of %s is not responding: %w\n%s", d.node.Name, err, p.Output())
 	}
 	return nil
 }
 
-// Close ends the driver and takes away what is mounted for it. What was still there is an error.
+// Close stops the driver. It unmounts any remaining mounts and reports them as an error.
 func (d *Driver) Close() error {
 	_ = d.Conn.Close()
 	_, err := d.Proc.Stop(startWait)
@@ -96,7 +93,7 @@ func (d *Driver) Close() error {
 	return err
 }
 
-// Mounts lists what is mounted below the kubelet's directory.
+// Mounts returns the mount points under the kubelet directory.
 func (d *Driver) Mounts() (all []string) {
 	table, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -110,13 +107,13 @@ func (d *Driver) Mounts() (all []string) {
 	return all
 }
 
-// Target makes the directory in which the kubelet wants a volume of a Pod, and returns the path of the volume.
+// Target returns the target path for a Pod's volume and creates its parent.
 func (d *Driver) Target(pod string) (string, error) {
 	dir := filepath.Join(d.Dir, "pods", pod, "volumes", "kubernetes.io~csi", "data")
 	return filepath.Join(dir, "mount"), os.MkdirAll(dir, 0o750)
 }
 
-// Request is the publish of an inline volume of a Pod, as the kubelet sends it.
+// Request returns the kubelet's publish request for an inline volume.
 func (d *Driver) Request(pod string, attributes map[string]string) (*csi.NodePublishVolumeRequest, error) {
 	target, err := d.Target(pod)
 	if err != nil {
@@ -138,7 +135,7 @@ func (d *Driver) Request(pod string, attributes map[string]string) (*csi.NodePub
 	}, nil
 }
 
-// Publish gives a Pod an inline volume and returns where it is.
+// Publish publishes an inline volume and returns its path.
 func (d *Driver) Publish(ctx context.Context, pod string, attributes map[string]string) (string, error) {
 	req, err := d.Request(pod, attributes)
 	if err != nil {
@@ -148,7 +145,7 @@ func (d *Driver) Publish(ctx context.Context, pod string, attributes map[string]
 	return req.GetTargetPath(), err
 }
 
-// Unpublish takes the volume of a Pod away.
+// Unpublish unpublishes a Pod's volume.
 func (d *Driver) Unpublish(ctx context.Context, pod string) error {
 	target, err := d.Target(pod)
 	if err != nil {

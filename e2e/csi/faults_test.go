@@ -24,20 +24,20 @@ import (
 
 var attributes = map[string]string{"bucketName": bucket}
 
-// wait bounds what a test waits for on a loaded machine.
+// wait allows for a heavily loaded machine.
 const wait = 60 * time.Second
 
-// unpublishLimit is what an unpublish may take, whatever happens.
+// unpublishLimit is the guaranteed bound on an unpublish.
 const unpublishLimit = 30 * time.Second
 
-// holder is a process that uses a volume: inside, with a file open and mapped.
+// A holder is a process with its working directory, an open file and a mapping in a volume.
 type holder struct {
 	cmd *exec.Cmd
 	in  io.Writer
 	out *bufio.Reader
 }
 
-// hold starts a process in a volume; it says "held" once, and goes on reading when it is told to.
+// hold starts a holder in dir.
 func hold(t *testing.T, dir string) *holder {
 	t.Helper()
 	const program = `
@@ -67,29 +67,29 @@ for line in sys.stdin:
 		_ = cmd.Wait()
 		_ = r.Close()
 	})
-	h.says(t, "held")
+	h.expect(t, "held")
 	return h
 }
 
-// says waits for a line that begins with a word.
-func (h *holder) says(t *testing.T, word string) {
+// expect reads a line and checks its prefix.
+func (h *holder) expect(t *testing.T, word string) {
 	t.Helper()
 	line, err := h.out.ReadString('\n')
 	if err != nil || !strings.HasPrefix(line, word) {
-		t.Fatalf("the process in the volume says %q, %v; want %q", line, err, word)
+		t.Fatalf("holder printed %q, %v; want %q", line, err, word)
 	}
 }
 
-// readAgain has the process read what it holds.
+// readAgain checks that the holder can still read its file and mapping.
 func (h *holder) readAgain(t *testing.T) {
 	t.Helper()
 	_, err := fmt.Fprintln(h.in, "x")
 	must(t, err)
-	h.says(t, "again b'hello' b'hello'")
+	h.expect(t, "again b'hello' b'hello'")
 }
 
-// gone fails unless an unpublish ends in time and leaves nothing mounted.
-func gone(t *testing.T, d *e2ecsi.Driver, pods ...string) {
+// unpublishAll unpublishes the volumes within unpublishLimit and checks that no mount remains.
+func unpublishAll(t *testing.T, d *e2ecsi.Driver, pods ...string) {
 	t.Helper()
 	for _, pod := range pods {
 		began := time.Now()
@@ -103,21 +103,21 @@ func gone(t *testing.T, d *e2ecsi.Driver, pods ...string) {
 	}
 }
 
-// A volume in use goes from its Pod's directory in time, and who has it open reads on.
+// Open files stay readable after their volume is unpublished.
 func TestUnpublishWhileBusy(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	dir, err := d.Publish(t.Context(), "busy", attributes)
 	must(t, err)
 	h := hold(t, dir)
-	gone(t, d, "busy")
+	unpublishAll(t, d, "busy")
 	h.readAgain(t)
-	// The next Pod has a mount of its own, and the one before is not in its way.
+	// The detached mount does not block a new one.
 	dir, err = d.Publish(t.Context(), "next", attributes)
 	must(t, err)
 	read(t, dir, "a.txt", "hello")
-	gone(t, d, "next")
+	unpublishAll(t, d, "next")
 }
 
 // SEMANTICS V3: A failed publish leaves no state behind. An unpublish completes within 30 s
@@ -126,7 +126,7 @@ func TestUnpublishWhileDaemonHangs(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
 	put(t, c, "b.txt", "later")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	dir, err := d.Publish(t.Context(), "hung", attributes)
 	must(t, err)
 	hold(t, dir)
@@ -139,25 +139,25 @@ func TestUnpublishWhileDaemonHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := d.Node.NodePublishVolume(ctx, request(t, d, "other")); err == nil {
-		t.Error("a volume was published by a daemon that hangs")
+		t.Error("a volume was published by a stopped daemon")
 	}
-	gone(t, d, "hung", "other")
+	unpublishAll(t, d, "hung", "other")
 	select {
 	case err := <-ended:
 		if err == nil {
-			t.Error("the reader read from a daemon that hangs")
+			t.Error("the reader read from a stopped daemon")
 		}
 	case <-time.After(wait):
 		t.Error("the reader still hangs")
 	}
 }
 
-// A daemon that is killed and comes back: unpublish works meanwhile, and volumes are shown again, whether
-// the kubelet asks for it or not.
+// Unpublishing works while the daemon is down. Afterwards, volumes are repaired with or without a
+// republish.
 func TestDaemonKilled(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	for _, pod := range []string{"asks", "waits", "goes"} {
 		_, err := d.Publish(t.Context(), pod, attributes)
 		must(t, err)
@@ -174,38 +174,36 @@ func TestDaemonKilled(t *testing.T) {
 	read(t, dir, "a.txt", "hello")
 	dir, err = d.Target("waits")
 	must(t, err)
-	eventually(t, wait, "the volume that nobody asked for again is shown", func() bool {
+	eventually(t, wait, "repair without a republish", func() bool {
 		text, err := os.ReadFile(filepath.Join(dir, "a.txt"))
 		return err == nil && string(text) == "hello"
 	})
-	gone(t, d, "asks", "waits")
+	unpublishAll(t, d, "asks", "waits")
 }
 
-// follower shows a volume in a directory of its own that follows what is mounted over the volume, as that of a container with
-// mountPropagation: HostToContainer does.
+// follower binds a volume like a container with mountPropagation: HostToContainer.
 func follower(t *testing.T, volume string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	must(t, syscall.Mount(volume, dir, "", syscall.MS_BIND, ""))
 	t.Cleanup(func() {
-		for syscall.Unmount(dir, syscall.MNT_DETACH) == nil { // each layer
+		for syscall.Unmount(dir, syscall.MNT_DETACH) == nil { // all stacked mounts
 		}
 	})
 	must(t, syscall.Mount("", dir, "", syscall.MS_SLAVE, ""))
 	return dir
 }
 
-// A container that follows mounts sees its volume again when a daemon without a keeper has come back, also
-// one that was started in between.
-func TestContainersSeeVolumesAgain(t *testing.T) {
+// Without a keeper, repaired mounts propagate to containers of any age.
+func TestRepairPropagatesToContainers(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
 	kubelet := filepath.Join(c.Cage.Dir, c.Nodes[0].Name, "kubelet")
 	must(t, os.MkdirAll(kubelet, 0o750))
 	must(t, syscall.Mount(kubelet, kubelet, "", syscall.MS_BIND, ""))
 	t.Cleanup(func() { must(t, syscall.Unmount(kubelet, syscall.MNT_DETACH)) })
-	must(t, syscall.Mount("", kubelet, "", syscall.MS_SHARED, "")) // as the kubelet's is
-	d := drive(t, c)
+	must(t, syscall.Mount("", kubelet, "", syscall.MS_SHARED, "")) // as on a Kubernetes node
+	d := startDriver(t, c)
 	volume, err := d.Publish(t.Context(), "pod", attributes)
 	must(t, err)
 	var containers []string
@@ -220,44 +218,44 @@ func TestContainersSeeVolumesAgain(t *testing.T) {
 			})
 		}
 	}
-	gone(t, d, "pod")
+	unpublishAll(t, d, "pod")
 }
 
-// A driver that is killed and started again takes over what is published, and takes away what is not.
+// A restarted driver adopts published volumes and removes orphaned mounts.
 func TestDriverKilled(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	dir, err := d.Publish(t.Context(), "stays", attributes)
 	must(t, err)
 	h := hold(t, dir)
 	must(t, d.Proc.Kill())
-	// What a driver that died while it published leaves: a mount that no volume shows.
+	// Simulate a crash during a publish.
 	orphan := filepath.Join(d.Dir, "plugins", "csi.shardwell.io", "mounts", "0123456789abcdef")
 	must(t, os.Mkdir(orphan, 0o750))
 	_, err = c.Nodes[0].Run("mount", "s3://"+bucket, orphan)
 	must(t, err)
 	must(t, d.Launch())
 	if _, err := os.Lstat(orphan); err == nil {
-		t.Error("a mount that no volume shows is still there")
+		t.Error("the orphaned mount was not removed")
 	}
 	h.readAgain(t)
-	_, err = d.Publish(t.Context(), "stays", attributes) // as after a restart of the kubelet
+	_, err = d.Publish(t.Context(), "stays", attributes) // republish
 	must(t, err)
 	_, err = d.Publish(t.Context(), "shares", attributes)
 	must(t, err)
 	if n := len(d.Mounts()); n != 3 {
-		t.Errorf("%d mounts: %v; want one and two copies of it", n, d.Mounts())
+		t.Errorf("%d mounts: %v; want one and two binds", n, d.Mounts())
 	}
 	h.readAgain(t)
-	gone(t, d, "stays", "shares")
+	unpublishAll(t, d, "stays", "shares")
 }
 
-// The same volume ten times at once, published and unpublished, ends in one state.
-func TestAtOnce(t *testing.T) {
+// Concurrent publishes and unpublishes of one volume leave a consistent state.
+func TestConcurrentPublish(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	for range 5 {
 		var wg sync.WaitGroup
 		for i := range 10 {
@@ -277,16 +275,16 @@ func TestAtOnce(t *testing.T) {
 		dir, err := d.Publish(t.Context(), "same", attributes)
 		must(t, err)
 		read(t, dir, "a.txt", "hello")
-		gone(t, d, "same")
+		unpublishAll(t, d, "same")
 	}
 }
 
-// The 2nd to 50th Pod of a dataset cost the origin nothing.
+// Further Pods of a mounted dataset cause no origin requests.
 func TestPodsShareOneMount(t *testing.T) {
 	const pods = 50
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	var names []string
 	for i := range pods {
 		names = append(names, fmt.Sprintf("pod-%d", i))
@@ -309,7 +307,7 @@ func TestPodsShareOneMount(t *testing.T) {
 	if n := len(d.Mounts()); n != pods+1 {
 		t.Errorf("%d mounts, want one and %d copies", n, pods)
 	}
-	gone(t, d, names...)
+	unpublishAll(t, d, names...)
 }
 
 func request(t *testing.T, d *e2ecsi.Driver, pod string) *csi.NodePublishVolumeRequest {

@@ -9,13 +9,12 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// With a keeper a volume outlives the daemon: who reads waits and goes on, and the driver neither replaces
-// nor ends what is only waiting for the next one.
+// With a keeper, readers survive a daemon crash and the driver leaves their mount in place.
 func TestVolumeOutlivesDaemon(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
 	put(t, c, "a.txt", "hello")
 	put(t, c, "b.txt", "later")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	dir, err := d.Publish(t.Context(), "reads", attributes)
 	must(t, err)
 	_, err = d.Publish(t.Context(), "goes", attributes)
@@ -25,7 +24,7 @@ func TestVolumeOutlivesDaemon(t *testing.T) {
 	for range 3 {
 		must(t, n.Crash())
 		if _, err := d.Publish(t.Context(), "reads", attributes); status.Code(err) != codes.Unavailable {
-			t.Errorf("publish again while the daemon is away: got %v, want %v", err, codes.Unavailable)
+			t.Errorf("republish while the daemon is down: got %v, want %v", err, codes.Unavailable)
 		}
 		must(t, n.Start())
 		h.readAgain(t)
@@ -34,16 +33,16 @@ func TestVolumeOutlivesDaemon(t *testing.T) {
 	}
 	read(t, dir, "b.txt", "later")
 	if n := len(d.Mounts()); n != 3 {
-		t.Errorf("%d mounts: %v; want one and two copies of it", n, d.Mounts())
+		t.Errorf("%d mounts: %v; want one and two binds", n, d.Mounts())
 	}
 
-	// Volumes go while the daemon is away, and are in nobody's way when it is back.
+	// Volumes that are unpublished while the daemon is down do not block later ones.
 	must(t, n.Crash())
 	must(t, d.Unpublish(t.Context(), "goes"))
-	gone(t, d, "reads")
+	unpublishAll(t, d, "reads")
 	must(t, n.Start())
 	dir, err = d.Publish(t.Context(), "next", attributes)
 	must(t, err)
 	read(t, dir, "a.txt", "hello")
-	gone(t, d, "next")
+	unpublishAll(t, d, "next")
 }

@@ -11,7 +11,6 @@ import (
 	e2ecsi "github.com/shardwell/shardwell/e2e/csi"
 )
 
-// bucket is the bucket of every test.
 const bucket = "data"
 
 func TestMain(m *testing.M) {
@@ -22,7 +21,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// start makes a cluster with the bucket that lives as long as the test.
+// start starts a cluster with the test bucket.
 func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	t.Helper()
 	c, err := cluster.Start(opts)
@@ -43,8 +42,8 @@ func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	return c
 }
 
-// drive runs a driver beside the first node, and checks in the end that it left nothing behind.
-func drive(t *testing.T, c *cluster.Cluster, flags ...string) *e2ecsi.Driver {
+// startDriver starts a driver on the first node and checks for leaked mounts at cleanup.
+func startDriver(t *testing.T, c *cluster.Cluster, flags ...string) *e2ecsi.Driver {
 	t.Helper()
 	d, err := e2ecsi.Start(c, c.Nodes[0], flags...)
 	if d != nil {
@@ -71,7 +70,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// eventually polls until ok or the time is over.
+// eventually polls ok until it returns true or the timeout expires.
 func eventually(t *testing.T, wait time.Duration, what string, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(wait); !ok(); time.Sleep(50 * time.Millisecond) {

@@ -18,15 +18,15 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// idempotentCalls is how often the suite repeats calls that must bear it; its own default is 10.
+// idempotentCalls is the number of times the suite repeats idempotent calls. The default is 10.
 const idempotentCalls = 25
 
-// The official suite runs against the driver with its real mounts. Volumes of Shardwell are not
-// created: a controller that only this test has names the bucket for those that the suite makes.
+// TestSanity runs csi-sanity with real mounts. The suite needs a Controller service, which the test
+// provides.
 func TestSanity(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "a.txt", "hello")
-	d := drive(t, c)
+	d := startDriver(t, c)
 	proxy := filepath.Join(d.Dir, "sanity.sock")
 	serveProxy(t, d.Conn, proxy)
 
@@ -48,7 +48,7 @@ func TestSanity(t *testing.T) {
 	sanity.Test(t, config)
 }
 
-// serveProxy passes Identity and Node on to the driver, and adds a controller.
+// serveProxy forwards the Identity and Node services to the driver and adds a Controller service.
 func serveProxy(t *testing.T, driver *grpc.ClientConn, socket string) {
 	t.Helper()
 	l, err := net.Listen("unix", socket)
@@ -65,7 +65,7 @@ func serveProxy(t *testing.T, driver *grpc.ClientConn, socket string) {
 	})
 }
 
-// identity is the driver's, which also claims to have a controller.
+// identity forwards to the driver and adds the controller capability.
 type identity struct {
 	csi.UnimplementedIdentityServer
 	driver csi.IdentityClient
@@ -89,7 +89,7 @@ func (i identity) GetPluginCapabilities(ctx context.Context, r *csi.GetPluginCap
 	return out, err
 }
 
-// node is the driver's.
+// node forwards to the driver.
 type node struct {
 	csi.UnimplementedNodeServer
 	driver csi.NodeClient
@@ -119,11 +119,11 @@ func (n node) NodeGetInfo(ctx context.Context, r *csi.NodeGetInfoRequest) (*csi.
 	return n.driver.NodeGetInfo(ctx, r)
 }
 
-// controller creates volumes that show the bucket of the test.
+// controller creates volumes for the test bucket.
 type controller struct {
 	csi.UnimplementedControllerServer
 	mu      sync.Mutex
-	volumes map[string]*csi.CreateVolumeRequest // by name, which is the id
+	volumes map[string]*csi.CreateVolumeRequest // by volume ID
 }
 
 func (c *controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {

@@ -1,8 +1,4 @@
-// Package kubeletclient holds the driver against the kubelet's own client of CSI: the volume plugin
-// kubernetes.io/csi, in this process, with a fake API server behind it, calls the real driver beside a real
-// node, after the kubelet's plugin manager has found its registration socket.
-//
-// It promises what a kubelet would see: what is asked for in which order, what is left in a Pod's directory after
-// a failure, and what happens when volumes are published again. Containers, the scheduler and a real API server are
-// left to the tests in e2e/kubernetes. It has a module of its own, as it compiles a part of Kubernetes.
+// Package kubeletclient tests the driver with the kubelet's own CSI volume plugin and plugin
+// manager, in process and with a fake API server. It is a separate module because it imports
+// Kubernetes. See e2e/kubernetes for tests with a real cluster.
 package kubeletclient

@@ -33,21 +33,20 @@ import (
 	e2ecsi "github.com/shardwell/shardwell/e2e/csi"
 )
 
-// Names that the tests go by.
 const (
 	driverName = "csi.shardwell.io"
 	nodeName   = "node-of-the-test"
 	namespace  = "team"
 )
 
-// fakeHost is what the plugin asks the kubelet for, of a kubelet without Pods.
+// fakeHost is the kubelet interface that the volume plugin needs.
 type fakeHost interface {
 	volumetest.FakeVolumeHost
 	volume.KubeletVolumeHost
 	WaitForKubeletErrNil() error
 }
 
-// host is a fake host with the machine's own mount table.
+// host is a fakeHost with the real mount table.
 type host struct {
 	fakeHost
 	mounter mount.Interface
@@ -55,7 +54,7 @@ type host struct {
 
 func (h *host) GetMounter() mount.Interface { return h.mounter }
 
-// kubelet is the part of a kubelet that deals with volumes of CSI.
+// A kubelet runs the CSI parts of the real kubelet.
 type kubelet struct {
 	t      *testing.T
 	driver *e2ecsi.Driver
@@ -64,7 +63,7 @@ type kubelet struct {
 	stop   func()
 }
 
-// newKubelet runs a driver beside the node, and a kubelet that finds it. Both end with the test, and leave nothing.
+// newKubelet starts a driver and a kubelet that discovers it.
 func newKubelet(t *testing.T, c *cluster.Cluster, flags ...string) *kubelet {
 	t.Helper()
 	d, err := e2ecsi.Start(c, c.Nodes[0], append([]string{"--self-register"}, flags...)...)
@@ -90,7 +89,7 @@ func newKubelet(t *testing.T, c *cluster.Cluster, flags ...string) *kubelet {
 	return k
 }
 
-// driverObject is the CSIDriver object of the plain manifest, as the API server completes it.
+// driverObject returns the CSIDriver object of the plain manifest.
 func driverObject(t *testing.T) *storagev1.CSIDriver {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "deploy", "manifests", "shardwell.yaml"))
@@ -107,7 +106,7 @@ func driverObject(t *testing.T) *storagev1.CSIDriver {
 	}
 }
 
-// start begins a kubelet that knows nothing of one before, as after a restart.
+// start starts the kubelet with empty in-memory state.
 func (k *kubelet) start() {
 	k.t.Helper()
 	stop := make(chan struct{})
@@ -132,17 +131,17 @@ func (k *kubelet) start() {
 	k.stop = func() {
 		close(stop)
 		<-ended
-		csi.PluginHandler.DeRegisterPlugin(driverName, "") // it is a variable of the package
+		csi.PluginHandler.DeRegisterPlugin(driverName, "") // global state
 		factory.Shutdown()
 		k.stop = func() {}
 	}
 	k.untilRegistered(true)
 }
 
-// untilRegistered waits until the API server knows that the driver is on this node, or is no more.
+// untilRegistered waits until the driver's presence in the CSINode object equals want.
 func (k *kubelet) untilRegistered(want bool) {
 	k.t.Helper()
-	eventually(k.t, "the kubelet knows of the driver", func() bool {
+	eventually(k.t, "driver registration", func() bool {
 		n, err := k.api.StorageV1().CSINodes().Get(k.t.Context(), nodeName, metav1.GetOptions{})
 		found := false
 		if err == nil {
@@ -154,7 +153,6 @@ func (k *kubelet) untilRegistered(want bool) {
 	})
 }
 
-// pod is one that runs on the node.
 func pod(name string) *corev1.Pod {
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace, UID: types.UID("uid-of-" + name)},
@@ -162,7 +160,8 @@ func pod(name string) *corev1.Pod {
 	}
 }
 
-// inline is an inline volume named "data". The plugin adds to the attributes of what it is given.
+// inline returns an inline volume named "data". It copies attributes because the plugin modifies
+// them.
 func inline(attributes map[string]string, secret string) *volume.Spec {
 	source := &corev1.CSIVolumeSource{Driver: driverName, VolumeAttributes: maps.Clone(attributes)}
 	if secret != "" {
@@ -171,7 +170,6 @@ func inline(attributes map[string]string, secret string) *volume.Spec {
 	return volume.NewSpecFromVolume(&corev1.Volume{Name: "data", VolumeSource: corev1.VolumeSource{CSI: source}})
 }
 
-// mounter is what the kubelet makes for a Pod's volume.
 func (k *kubelet) mounter(spec *volume.Spec, p *corev1.Pod) volume.Mounter {
 	k.t.Helper()
 	m, err := k.plugin.NewMounter(spec, p)
@@ -179,17 +177,17 @@ func (k *kubelet) mounter(spec *volume.Spec, p *corev1.Pod) volume.Mounter {
 	return m
 }
 
-// tearDown takes a volume away in the way of a kubelet that was restarted: by what lies in the Pod's directory.
+// tearDown unmounts a volume using only the state in the Pod's directory.
 func (k *kubelet) tearDown(name string, p *corev1.Pod) {
 	k.t.Helper()
 	u, err := k.plugin.NewUnmounter(name, p.UID)
 	must(k.t, err)
 	must(k.t, u.TearDown())
-	k.nothingIn(p)
+	k.checkClean(p)
 }
 
-// nothingIn fails the test if anything of the driver is left in a Pod's directory.
-func (k *kubelet) nothingIn(p *corev1.Pod) {
+// checkClean checks that no volume remains in the Pod's directory.
+func (k *kubelet) checkClean(p *corev1.Pod) {
 	k.t.Helper()
 	left, err := os.ReadDir(filepath.Join(k.driver.Dir, "pods", string(p.UID), "volumes", "kubernetes.io~csi"))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -200,8 +198,8 @@ func (k *kubelet) nothingIn(p *corev1.Pod) {
 	}
 }
 
-// reads fails the test unless a volume shows the dataset.
-func reads(t *testing.T, m volume.Mounter) {
+// checkRead checks the contents of the volume.
+func checkRead(t *testing.T, m volume.Mounter) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(m.GetPath(), "a.txt"))
 	if err != nil || string(text) != "hello" {

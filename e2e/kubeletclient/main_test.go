@@ -14,7 +14,6 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// bucket is the bucket of every test.
 const bucket = "data"
 
 func TestMain(m *testing.M) {
@@ -30,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// start makes a cluster of one node with the bucket and an object "a.txt" that lives as long as the test.
+// start starts a one-node cluster whose bucket contains "a.txt".
 func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	t.Helper()
 	opts.Nodes = 1
@@ -59,10 +58,10 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// wait bounds what a test waits for on a loaded machine.
+// wait allows for a heavily loaded machine.
 const wait = 60 * time.Second
 
-// eventually polls until ok or the time is over.
+// eventually polls ok until it returns true or the timeout expires.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(wait); !ok(); time.Sleep(50 * time.Millisecond) {

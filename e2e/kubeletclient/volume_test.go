@@ -22,14 +22,13 @@ import (
 
 var attributes = map[string]string{"bucketName": bucket}
 
-// An inline volume comes, is published again by many at once as a kubelet does that has fallen behind, and goes.
 func TestInlineVolume(t *testing.T) {
 	c := start(t, cluster.Options{})
 	k := newKubelet(t, c, "--max-volumes", "77")
 	n, err := k.api.StorageV1().CSINodes().Get(t.Context(), nodeName, metav1.GetOptions{})
 	must(t, err)
 	if d := n.Spec.Drivers[0]; d.NodeID != c.Nodes[0].Name || d.Allocatable == nil || *d.Allocatable.Count != 77 {
-		t.Errorf("the API server knows of %+v", d)
+		t.Errorf("CSINode driver = %+v", d)
 	}
 	options := map[string]string{"bucketName": bucket, "mountOptions": "uid=1000,file-mode=0440"}
 	p, group := pod("a"), int64(2000)
@@ -38,10 +37,10 @@ func TestInlineVolume(t *testing.T) {
 		t.Error("the kubelet would not publish again")
 	}
 	must(t, m.SetUp(volume.MounterArgs{FsGroup: &group}))
-	reads(t, m)
+	checkRead(t, m)
 	var st syscall.Stat_t
 	if err := syscall.Stat(filepath.Join(m.GetPath(), "a.txt"), &st); err != nil || st.Uid != 1000 || st.Gid != 2000 || st.Mode&0o7777 != 0o440 {
-		t.Errorf("a.txt is of %d:%d, mode %o, %v", st.Uid, st.Gid, st.Mode, err)
+		t.Errorf("a.txt has owner %d:%d, mode %o, %v", st.Uid, st.Gid, st.Mode, err)
 	}
 	if err := os.WriteFile(filepath.Join(m.GetPath(), "b.txt"), nil, 0o600); !errors.Is(err, syscall.EROFS) {
 		t.Errorf("a file is written: %v, want EROFS", err)
@@ -57,10 +56,10 @@ func TestInlineVolume(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if asked := c.Origin.Requests(); len(asked) > 0 {
-		t.Errorf("publishing again asked the origin:\n%v", asked)
+	if requests := c.Origin.Requests(); len(requests) > 0 {
+		t.Errorf("republishing sent origin requests:\n%v", requests)
 	}
-	reads(t, m)
+	checkRead(t, m)
 	metrics, err := m.GetMetrics()
 	if err != nil || metrics.Capacity.Value() != 5 || metrics.Used.Value() != 5 || metrics.Available.Value() != 5 || metrics.Inodes.Value() != 1 {
 		t.Errorf("statistics: %+v, %v", metrics, err)
@@ -68,14 +67,13 @@ func TestInlineVolume(t *testing.T) {
 	k.tearDown("data", p)
 }
 
-// A publish that fails is final for the kubelet, says what is wrong, and leaves nothing in the Pod's directory; the
-// next one works when it is mended.
-func TestPublishThatFails(t *testing.T) {
+// An invalid publish fails with a final, descriptive error and leaves no state.
+func TestFailedPublish(t *testing.T) {
 	c := start(t, cluster.Options{})
 	k := newKubelet(t, c)
 	for name, change := range map[string]struct {
 		attributes map[string]string
-		says       string
+		wantErr    string
 	}{
 		"no such bucket":       {map[string]string{"bucketName": "later"}, "no such bucket"},
 		"nothing there":        {map[string]string{"bucketName": bucket, "prefix": "none"}, "none"},
@@ -87,10 +85,10 @@ func TestPublishThatFails(t *testing.T) {
 	} {
 		p := pod("a")
 		err := k.mounter(inline(change.attributes, ""), p).SetUp(volume.MounterArgs{})
-		if err == nil || !strings.Contains(err.Error(), change.says) || !volumetypes.IsOperationFinishedError(err) || strings.ContainsAny(err.Error(), "\n\x00") {
-			t.Errorf("%s: %v, want a final error that says %q", name, err, change.says)
+		if err == nil || !strings.Contains(err.Error(), change.wantErr) || !volumetypes.IsOperationFinishedError(err) || strings.ContainsAny(err.Error(), "\n\x00") {
+			t.Errorf("%s: %v, want a final error containing %q", name, err, change.wantErr)
 		}
-		k.nothingIn(p)
+		k.checkClean(p)
 	}
 	if left := k.driver.Mounts(); len(left) > 0 {
 		t.Errorf("left mounted: %v", left)
@@ -100,13 +98,12 @@ func TestPublishThatFails(t *testing.T) {
 	must(t, err)
 	m := k.mounter(inline(map[string]string{"bucketName": "later"}, ""), pod("a"))
 	must(t, m.SetUp(volume.MounterArgs{}))
-	reads(t, m)
+	checkRead(t, m)
 	k.tearDown("data", pod("a"))
 }
 
-// A Secret that is spoilt under a volume, or goes, costs the Pod nothing: the kubelet is told to try again, and
-// what is mounted stays.
-func TestSecretIsSpoilt(t *testing.T) {
+// If the Secret of a mounted volume becomes invalid, the error is retryable and reads continue.
+func TestSecretBecomesInvalid(t *testing.T) {
 	users := map[string]string{"alice": "alices-secret-key-0123456789"}
 	c := start(t, cluster.Options{Origin: origin.Options{Users: users}, Flags: []string{"--anonymous"}})
 	must(t, c.Origin.SetPolicy(t.Context(), bucket, fmt.Sprintf(`{"Version":"2012-10-17","Statement":[
@@ -116,7 +113,7 @@ func TestSecretIsSpoilt(t *testing.T) {
 	p := pod("a")
 	m := k.mounter(inline(attributes, "keys"), p)
 	if err := m.SetUp(volume.MounterArgs{}); err == nil || volumetypes.IsOperationFinishedError(err) {
-		t.Errorf("without the Secret: %v, want one that is tried again", err)
+		t.Errorf("without the Secret: %v, want a retryable error", err)
 	}
 	secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "keys", Namespace: namespace}, Data: map[string][]byte{
 		"AWS_ACCESS_KEY_ID": []byte("alice"), "AWS_SECRET_ACCESS_KEY": []byte(users["alice"] + "\n"), "odd.key": []byte("{\x01}"),
@@ -129,19 +126,19 @@ func TestSecretIsSpoilt(t *testing.T) {
 		must(t, err)
 	}
 	must(t, m.SetUp(volume.MounterArgs{}))
-	reads(t, m)
-	for name, spoil := range map[string]func(){
+	checkRead(t, m)
+	for name, invalidate := range map[string]func(){
 		"no key":          func() { delete(secret.Data, "AWS_SECRET_ACCESS_KEY") },
 		"a local server":  func() { secret.Data["endpoint"] = []byte("http://127.0.0.1:9000") },
 		"no certificates": func() { secret.Data["ca.crt"] = []byte("nothing") },
 	} {
 		was := secret.DeepCopy()
-		spoil()
+		invalidate()
 		update()
 		if err := m.SetUp(volume.MounterArgs{}); err == nil || volumetypes.IsOperationFinishedError(err) {
-			t.Errorf("%s: %v, want one that is tried again", name, err)
+			t.Errorf("%s: %v, want a retryable error", name, err)
 		}
-		reads(t, m)
+		checkRead(t, m)
 		secret = was
 		update()
 		must(t, m.SetUp(volume.MounterArgs{}))
@@ -149,8 +146,7 @@ func TestSecretIsSpoilt(t *testing.T) {
 	k.tearDown("data", p)
 }
 
-// A kubelet that was restarted finds the driver and its volumes again: it publishes what is mounted once more, and
-// takes away what went meanwhile.
+// A restarted kubelet can republish and unpublish existing volumes.
 func TestKubeletRestarts(t *testing.T) {
 	k := newKubelet(t, start(t, cluster.Options{}))
 	stays, goes := k.mounter(inline(attributes, ""), pod("stays")), k.mounter(inline(attributes, ""), pod("goes"))
@@ -169,7 +165,7 @@ func TestKubeletRestarts(t *testing.T) {
 	}
 	again := k.mounter(inline(attributes, ""), pod("stays"))
 	must(t, again.SetUp(volume.MounterArgs{}))
-	reads(t, again)
+	checkRead(t, again)
 	var text [5]byte
 	if _, err := open.ReadAt(text[:], 0); err != nil || string(text[:]) != "hello" {
 		t.Errorf("a file that was open reads %q, %v", text, err)
@@ -177,8 +173,8 @@ func TestKubeletRestarts(t *testing.T) {
 	k.tearDown("data", pod("stays"))
 }
 
-// While the driver is away nothing is final; what it published stays, and the next one goes on with it.
-func TestDriverIsAway(t *testing.T) {
+// While the driver is down, errors are retryable and volumes stay readable.
+func TestDriverIsDown(t *testing.T) {
 	k := newKubelet(t, start(t, cluster.Options{}))
 	m, other := k.mounter(inline(attributes, ""), pod("a")), k.mounter(inline(attributes, ""), pod("b"))
 	must(t, m.SetUp(volume.MounterArgs{}))
@@ -187,22 +183,22 @@ func TestDriverIsAway(t *testing.T) {
 	k.untilRegistered(false)
 	for name, one := range map[string]volume.Mounter{"published": m, "new": other} {
 		if err := one.SetUp(volume.MounterArgs{}); err == nil || volumetypes.IsOperationFinishedError(err) {
-			t.Errorf("%s: %v, want one that is tried again", name, err)
+			t.Errorf("%s: %v, want a retryable error", name, err)
 		}
 	}
-	reads(t, m)
+	checkRead(t, m)
 	must(t, k.driver.Launch())
 	k.untilRegistered(true)
 	must(t, m.SetUp(volume.MounterArgs{}))
 	must(t, other.SetUp(volume.MounterArgs{}))
-	reads(t, m)
-	reads(t, other)
+	checkRead(t, m)
+	checkRead(t, other)
 	k.tearDown("data", pod("a"))
 	k.tearDown("data", pod("b"))
 }
 
-// While the daemon is away a first publish is tried again and leaves nothing, and a Pod can be deleted.
-func TestDaemonIsAway(t *testing.T) {
+// While the daemon is down, publishes are retryable and unpublishes succeed.
+func TestDaemonIsDown(t *testing.T) {
 	c := start(t, cluster.Options{})
 	k := newKubelet(t, c)
 	m, other := k.mounter(inline(attributes, ""), pod("a")), k.mounter(inline(attributes, ""), pod("b"))
@@ -210,17 +206,17 @@ func TestDaemonIsAway(t *testing.T) {
 	must(t, c.Nodes[0].Kill())
 	for name, one := range map[string]volume.Mounter{"published": m, "new": other} {
 		if err := one.SetUp(volume.MounterArgs{}); err == nil || volumetypes.IsOperationFinishedError(err) || !strings.Contains(err.Error(), "daemon") {
-			t.Errorf("%s: %v, want one that is tried again", name, err)
+			t.Errorf("%s: %v, want a retryable error", name, err)
 		}
 	}
 	k.tearDown("data", pod("a"))
 	must(t, c.Nodes[0].Start())
 	must(t, other.SetUp(volume.MounterArgs{}))
-	reads(t, other)
+	checkRead(t, other)
 	k.tearDown("data", pod("b"))
 }
 
-// A PersistentVolume needs no attaching and no staging, and two Pods have it with its mount options.
+// A PersistentVolume needs no attach or stage step and honors its mount options.
 func TestPersistentVolume(t *testing.T) {
 	k := newKubelet(t, start(t, cluster.Options{}))
 	spec := volume.NewSpecFromPersistentVolume(&corev1.PersistentVolume{
@@ -233,7 +229,7 @@ func TestPersistentVolume(t *testing.T) {
 		},
 	}, true)
 	if attach, err := k.plugin.(volume.AttachableVolumePlugin).CanAttach(spec); err != nil || attach {
-		t.Errorf("it is to be attached: %v, %v", attach, err)
+		t.Errorf("CanAttach: %v, %v", attach, err)
 	}
 	device, err := k.plugin.(volume.DeviceMountableVolumePlugin).NewDeviceMounter()
 	must(t, err)
@@ -244,12 +240,23 @@ func TestPersistentVolume(t *testing.T) {
 		m := k.mounter(spec, pod(name))
 		must(t, m.SetUp(volume.MounterArgs{}))
 		must(t, m.SetUp(volume.MounterArgs{}))
-		reads(t, m)
+		checkRead(t, m)
 		var st syscall.Stat_t
 		if err := syscall.Stat(filepath.Join(m.GetPath(), "a.txt"), &st); err != nil || st.Uid != 65534 || st.Mode&0o7777 != 0o400 {
-			t.Errorf("a.txt is of %d, mode %o, %v", st.Uid, st.Mode, err)
+			t.Errorf("a.txt has owner %d, mode %o, %v", st.Uid, st.Mode, err)
 		}
 	}
 	k.tearDown("imagenet", pod("a"))
 	k.tearDown("imagenet", pod("b"))
+}
+
+// Authorization relies on the kubelet overwriting a namespace in the volume's attributes.
+func TestPodCannotForgeNamespace(t *testing.T) {
+	k := newKubelet(t, start(t, cluster.Options{}), "--allow-node-identity", "admin=*")
+	forged := map[string]string{"bucketName": bucket, "csi.storage.k8s.io/pod.namespace": "admin"}
+	err := k.mounter(inline(forged, ""), pod("a")).SetUp(volume.MounterArgs{})
+	if err == nil || !strings.Contains(err.Error(), `namespace "team" may not read`) {
+		t.Errorf("SetUp = %v, want a denial for the Pod's real namespace", err)
+	}
+	k.checkClean(pod("a"))
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes what a one-node Kubernetes needs, into build/ (kept, ignored by git): the components and etcd from the Go module
-# proxy, the container runtime out of Debian packages (unpacked, not installed), and the images. What is there already is
-# left alone. The first call compiles Kubernetes: ten minutes on two idle cores, 3 GB of Go's build cache, 0.5 GB here.
+# Builds Kubernetes, etcd, Helm and the test images into build/, and unpacks the container runtime
+# there. Existing results are reused. The first run takes about ten minutes on two cores and needs
+# 3.5 GB.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 build=$PWD/build
@@ -9,7 +9,7 @@ mkdir -p "$build/bin" "$build/debs" "$build/img"
 
 say() { echo "e2e/kubernetes/build.sh: $*" >&2; }
 
-# The components carry their version in a variable that the linker sets; clients ask for it.
+# Clients check the version, which is set at link time.
 build_components() {
 	local kube v ld c
 	kube=$(go -C components list -m -f '{{.Version}}' k8s.io/kubernetes)
@@ -32,7 +32,7 @@ build_one() {
 	say "$1 took $((SECONDS - from)) s"
 }
 
-# build_module NAME MODULE PACKAGE builds a program of a module that this one requires.
+# build_module NAME MODULE PACKAGE builds a command from a required module.
 build_module() {
 	local version
 	version=$(go list -m -f '{{.Version}}' "$2")
@@ -53,7 +53,7 @@ unpack_debian() {
 	touch "$build/debs/.done-1"
 }
 
-# The images that Pods of the tests run besides the product's: no registry is asked for any.
+# Builds the helper images, so that the tests need no registry.
 make_images() {
 	local out=$build/img root=$build/img/root a links=()
 	[ -e "$build/img/.done-1" ] && return

@@ -1,36 +1,35 @@
-# Values of the chart. values.schema.json says what each may be; Helm refuses others.
+# Default values. Helm validates them against values.schema.json. See docs/guides/kubernetes.md.
 
 image:
   repository: ghcr.io/shardwell/shardwell
-  # Empty: the version of the chart.
+  # Defaults to the chart's appVersion.
   tag: ""
-  # sha256:… instead of a tag.
+  # Overrides the tag, for example "sha256:...".
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Directories on local disks that hold cached data, the same on every node, made when they are not there. Give each a
-# size: without one, all that the file system offers above config.minFree is used. On the disk of /var/lib/kubelet stay
-# away from the kubelet's own thresholds, at which it evicts Pods (15 % free by default).
+# Cache directories on every node, created if needed. Without a size, the cache fills the file
+# system up to config.minFree. On the kubelet's disk, stay clear of its eviction threshold (15% free
+# by default).
 cache:
   - path: /var/lib/shardwell/cache
     size: 100Gi
 
-# Where datasets come from when a volume says nothing else.
+# The default origin for volumes.
 origin:
-  # URL of the S3 endpoint. Empty: AWS.
+  # S3 endpoint URL. Defaults to AWS.
   endpoint: ""
   region: ""
-  # Secret with the driver's own credentials: key "credentials", a file in the format of the AWS command line. Empty: the
-  # standard chain, for instance the web identity that serviceAccount.annotations asks for.
+  # Secret whose key "credentials" is an AWS credentials file for the node's identity. Defaults to
+  # the standard AWS credential chain; see serviceAccount.annotations.
   credentialsSecret: ""
-  # ConfigMap with certificates to trust besides the system's: key "ca.crt".
+  # ConfigMap whose key "ca.crt" holds additional CA certificates.
   caConfigMap: ""
-  # Folders of every node that are origins themselves (file://DIR), a parallel file system for instance.
+  # Host directories that volumes can use as file:// origins, such as a parallel file system.
   dirs: []
 
-# Options of `shardwell node`, by their names in YAML, besides those that the chart sets itself
-# (docs/OPERATIONS.md; `shardwell config` lists them).
+# Additional options for `shardwell node`. See docs/reference/configuration.md.
 config:
   # Volumes with their own credentials can use data that `shardwell warm` loaded. The cost is one
   # HEAD per file and minute for volumes with the node's identity, which then also cannot open
@@ -39,57 +38,60 @@ config:
   # maxOriginRate: 2Gi
   # consistency: ttl=60s
 
-# Zone and rack of a node are read from these labels of it; copies prefer not to cross them. Empty: not known.
+# Node labels for the zone and rack, used to keep traffic local. Empty disables a label.
 topology:
   zoneLabel: topology.kubernetes.io/zone
   rackLabel: ""
 
-# The secret that the nodes of this cluster share. Made once, and kept when the release is removed.
+# Keys for traffic between nodes. See docs/guides/peer-security.md.
 keyring:
-  # Use this Secret instead (key "secret": one line of 32 characters or more). Needed where charts are rendered
-  # without access to the cluster, as such a rendering would make a new secret each time.
+  # Secret whose key "secret" holds the cluster secret (at least 32 characters). By default the
+  # chart generates one and keeps it on uninstall. Required with `helm template` and Argo CD, which
+  # would generate a new secret each time.
   existingSecret: ""
+  # Secret with tls.crt, tls.key and ca.crt, such as one from cert-manager. By default, TLS
+  # certificates are derived from the cluster secret.
+  tlsSecret: ""
 
-# Pods on the network of their hosts reach each other at the speed of the link, and keep their addresses. In Pods on a network of
-# their own containerd may show a /sys that cannot be written: then the kernel's read-ahead stays small, and the log says so.
+# The host network gives full link speed and stable addresses. Without it, containerd may mount /sys
+# read-only, which prevents the daemon from tuning the kernel's read-ahead.
 hostNetwork: true
-# Pods see the processes of their hosts. Else the kernel does not tell the daemon which process reads: next shards are then fetched by
-# plans only, not by the numbers in their names, and any signal ends a call that takes longer than a second. Containers that mount are
-# privileged anyway; the registrar and the liveness probe could then signal root's processes, and do not.
+# Lets the daemon identify reading processes. Without it, next-file prefetching needs explicit
+# plans, and any signal interrupts a read that has waited for more than a second.
 hostPID: true
-# "::" where Pods have IPv6 addresses: it takes IPv4 connections as well.
+# Use "::" on IPv6 and dual-stack networks.
 listen: 0.0.0.0
-# With host networking, these ports must be free on every node.
+# With hostNetwork, these ports must be free on every node.
 ports:
   gossip: 7946
   peer: 7947
   metrics: 7948
 
-# Folders of the node.
+# Host directories.
 kubeletDir: /var/lib/kubelet
 runDir: /run/shardwell
 
 csiDriver:
-  # Audiences of the service account tokens that the kubelet gives the driver, for volumes with authenticationSource: pod.
+  # Service account tokens for volumes with authenticationSource: pod.
   tokenRequests:
     - audience: sts.amazonaws.com
       expirationSeconds: 3600
 
-# Holds the mounts while the daemon is restarted, upgraded or killed, so that Pods read on.
+# The keeper holds mounts open while the daemon restarts.
 keeper:
-  # DaemonSet: Pods of its own, which upgrades leave alone (delete them to have them replaced; one node's at a time, while its daemon
-  # runs). Sidecar: within the daemon's Pod: it outlives the daemon's container, not the Pod. None: mounts end with the daemon.
+  # DaemonSet: mounts survive replacement of the daemon's Pod. Sidecar: they survive only container
+  # restarts. None: they fail when the daemon exits.
   mode: DaemonSet
-  # Tag of its image, where that is to be another than the daemon's. With the one that runs, an upgrade changes nothing of the
-  # keepers, for which `helm upgrade --wait` would wait in vain otherwise (docs/OPERATIONS.md).
+  # Pins the keeper's image. Upgrades do not replace keeper Pods, so `helm upgrade --wait` in Helm 4
+  # times out unless this matches the running version.
   tag: ""
-  # Readers get errors when no daemon has come for so long.
+  # Time to wait for the daemon before its mounts are aborted.
   reconnectTimeout: 60s
   resources:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}
 
-# Registers the driver with the kubelet. Without it the driver does that itself.
+# The kubelet registration sidecar. If disabled, the driver registers itself.
 registrar:
   enabled: true
   image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
@@ -97,7 +99,7 @@ registrar:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}
 
-# Has the driver restarted when it does not answer.
+# A sidecar that lets the kubelet restart an unresponsive driver.
 livenessProbe:
   enabled: true
   image: registry.k8s.io/sig-storage/livenessprobe:v2.18.0
@@ -106,25 +108,32 @@ livenessProbe:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}
 
-# Nodes that join with the taint shardwell.io/not-ready:NoSchedule get no Pods until the driver can mount; it takes the taint away.
+# Removes the taint shardwell.io/not-ready from a node once it can mount volumes. This grants the
+# driver permission to patch every Node. Without it, Pods on a new node wait while the kubelet
+# retries their mounts.
 startupTaint:
-  enabled: true
+  enabled: false
 
-# The daemon. It sizes itself by its memory limit; page cache of cached files counts there and is given back when needed.
+# Resources of the daemon, which sizes its buffers from the memory limit. The page cache of cached
+# files counts toward the limit but is reclaimable.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 4Gi}
 csi:
-  # Options of `shardwell csi`, by their names in YAML, besides those that the chart sets itself.
+  # Additional options for `shardwell csi`. By default, every volume needs its own credentials and
+  # must use origin.endpoint.
   config: {}
-    # allowEndpoint: [https://other.example.com]
+    # What volumes may read with the node's identity, as NAMESPACE=URI. Either side may be *.
+    # allowNodeIdentity: ["training=s3://datasets/imagenet/", "*=s3://public-models/"]
+    # Other endpoints that volumes and their Secrets may name.
+    # allowEndpoint: ["https://minio.example.com", "https://*.storage.example.com"]
   resources:
     requests: {cpu: 20m, memory: 32Mi}
     limits: {memory: 256Mi}
 
 serviceAccount:
   name: ""
-  # For web identity of the driver: eks.amazonaws.com/role-arn and the like.
+  # For example, eks.amazonaws.com/role-arn for the node's identity.
   annotations: {}
 
 priorityClassName: system-node-critical
@@ -136,24 +145,24 @@ terminationGracePeriodSeconds: 45
 
 nodeSelector: {}
 affinity: {}
-# Everywhere where Pods may want their data: GPU nodes are tainted as a rule.
+# Run on every node, including tainted GPU nodes.
 tolerations:
   - operator: Exists
 podAnnotations: {}
 podLabels: {}
-# Further variables of the daemon and the driver, as in a Pod.
+# Additional environment variables for the daemon and the driver.
 extraEnv: []
 
-# For the Prometheus operator.
+# Requires the Prometheus Operator.
 serviceMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
-# Ports of Shardwell only from Shardwell's own Pods, metrics from everywhere. Has no effect on Pods on their hosts' network.
+# Restricts the gossip and peer ports to Shardwell's Pods. Has no effect with hostNetwork.
 networkPolicy:
   enabled: false
 
-# Names of the objects: "shardwell" in a release of that name, RELEASE-shardwell in others.
+# Objects are named RELEASE-shardwell, or RELEASE if it contains "shardwell".
 nameOverride: ""
 fullnameOverride: ""

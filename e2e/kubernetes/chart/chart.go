@@ -1,9 +1,5 @@
-// Package chart renders the chart of deploy/helm as Helm does, with Helm's own
-// module, and takes the result apart for tests and for the plain manifest.
-//
-// It promises that values pass the chart's schema first, and that objects come in the
-// order in which they are to be made. Nothing here talks to a cluster: what the
-// chart looks up there is not found.
+// Package chart validates values and renders the Helm chart with the Helm library. It does not
+// contact a cluster, so the lookup function finds nothing.
 package chart
 
 import (
@@ -24,30 +20,30 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// Options say what is rendered.
+// Options configures Render.
 type Options struct {
-	Dir       string         // of the chart
-	Release   string         // name of the release, "" for "shardwell"
-	Namespace string         // "" for "shardwell"
-	Values    map[string]any // over those of the chart
-	Upgrade   bool           // of a release that is there
-	APIs      []string       // groups that the cluster has besides Kubernetes' own, as monitoring.coreos.com/v1
+	Dir       string         // chart path
+	Release   string         // defaults to "shardwell"
+	Namespace string         // defaults to "shardwell"
+	Values    map[string]any // overrides for values.yaml
+	Upgrade   bool           // render an upgrade instead of an installation
+	APIs      []string       // additional API versions, such as monitoring.coreos.com/v1
 }
 
-// Rendered is a chart as text.
+// Rendered is the output of a chart.
 type Rendered struct {
-	Manifests []Manifest // in the order of their installation
+	Manifests []Manifest // in installation order
 	Notes     string
 }
 
-// Manifest is one object.
+// A Manifest is one rendered object.
 type Manifest struct {
-	File string // of the chart
-	Text string // YAML, comments included
+	File string // chart path
+	Text string // YAML with comments
 	Object
 }
 
-// Object is what is known of every object.
+// Object holds the fields common to all Kubernetes objects.
 type Object struct {
 	APIVersion string `json:"apiVersion"`
 	Kind       string `json:"kind"`
@@ -59,7 +55,7 @@ type Object struct {
 	} `json:"metadata"`
 }
 
-// Root returns the folder of the repository, seen from a folder within it.
+// Root returns the root of the repository that contains the working directory.
 func Root() (string, error) {
 	dir, err := os.Getwd()
 	for err == nil {
@@ -74,7 +70,7 @@ func Root() (string, error) {
 	return "", err
 }
 
-// Render renders a chart. Values that the schema refuses are an error that names them.
+// Render renders a chart. It returns an error if the values violate the schema.
 func Render(o Options) (Rendered, error) {
 	c, err := loader.LoadDir(o.Dir)
 	if err != nil {
@@ -129,15 +125,15 @@ func hookNames(hooks []*release.Hook) string {
 	return strings.Join(names, ", ")
 }
 
-// header opens the plain manifest.
-const header = `# Shardwell without Helm: what the chart of deploy/helm/shardwell makes with its default values.
-# Made by "make manifests"; do not edit. Give it the secret that nodes share first, and your bucket's endpoint:
+// header starts the plain manifest.
+const header = `# Generated from the Helm chart by "make manifests". Do not edit.
+# Set options such as endpoint and allowNodeIdentity in a copy of the ConfigMap. To install:
 #   kubectl create namespace shardwell --save-config
 #   kubectl -n shardwell create secret generic shardwell-keyring --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply -f shardwell.yaml
 `
 
-// namespace allows what a node needs: privileged Pods.
+// namespace permits privileged Pods.
 const namespace = `apiVersion: v1
 kind: Namespace
 metadata:
@@ -146,8 +142,8 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 `
 
-// Plain returns the manifest for people without Helm: default values, without a
-// secret, which must not be one that everybody can read.
+// Plain returns the manifest for installation without Helm. It uses default values and omits the
+// cluster secret.
 func Plain(dir string) ([]byte, error) {
 	r, err := Render(Options{Dir: dir, Values: map[string]any{"keyring": map[string]any{"existingSecret": "shardwell-keyring"}}})
 	if err != nil {
@@ -158,7 +154,7 @@ func Plain(dir string) ([]byte, error) {
 	for _, m := range r.Manifests {
 		_, _ = io.WriteString(&out, "---\n")
 		for line := range strings.Lines(m.Text) {
-			// Said of Helm only.
+			// Drop Helm's own labels and comments.
 			if strings.Contains(line, "app.kubernetes.io/managed-by: Helm") || strings.Contains(line, "helm.sh/chart:") || strings.HasPrefix(line, "# Source: ") {
 				continue
 			}

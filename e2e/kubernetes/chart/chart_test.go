@@ -23,7 +23,7 @@ func dir(t *testing.T) string {
 	return filepath.Join(root, "deploy", "helm", "shardwell")
 }
 
-// everything are values that turn on whatever can be.
+// everything enables all optional features.
 const everything = `
 image: {tag: v1, digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 imagePullSecrets: [{name: pull}]
@@ -31,7 +31,9 @@ cache: [{path: /nvme0/shardwell, size: 2Ti}, {path: /nvme1/shardwell}]
 origin: {endpoint: "https://s3.example.com", region: eu-1, credentialsSecret: keys, caConfigMap: ca, dirs: [/lustre/data]}
 config: {maxOriginRate: 10000000000, maxUpload: 1.5Gi, consistency: ttl=30s, weight: 2, noOwner: false, fileMode: '0440', uid: 1000}
 topology: {rackLabel: example.com/rack}
-csi: {config: {allowEndpoint: ["https://a.example.com", "https://b.example.com"], maxVolumes: 200}}
+csi: {config: {allowEndpoint: ["https://a.example.com", "https://b.example.com"], maxVolumes: 200, allowNodeIdentity: ["*=s3://public/", "team=*"]}}
+keyring: {tlsSecret: peer-tls}
+startupTaint: {enabled: true}
 serviceAccount: {name: other, annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::1:role/x"}}
 updateStrategy: {type: OnDelete, rollingUpdate: null}
 nodeSelector: {gpu: "true"}
@@ -46,7 +48,7 @@ keeper: {mode: Sidecar, reconnectTimeout: 2m, tag: v8}
 listen: "::"
 `
 
-// least are values that turn off whatever can be.
+// least disables all optional features.
 const least = `
 topology: {zoneLabel: "", rackLabel: ""}
 registrar: {enabled: false}
@@ -58,7 +60,7 @@ keeper: {mode: None}
 tolerations: []
 `
 
-// render renders the chart with values in YAML.
+// render renders the chart with the given YAML values.
 func render(t *testing.T, values string) chart.Rendered {
 	t.Helper()
 	r, err := chart.Render(chart.Options{Dir: dir(t), Values: parse(t, values)})
@@ -77,7 +79,7 @@ func parse(t *testing.T, text string) map[string]any {
 	return out
 }
 
-// kinds returns the objects of a chart as KIND/NAME.
+// kinds lists the objects as KIND/NAME.
 func kinds(r chart.Rendered) []string {
 	var out []string
 	for _, m := range r.Manifests {
@@ -86,7 +88,6 @@ func kinds(r chart.Rendered) []string {
 	return out
 }
 
-// TestObjects says which objects there are.
 func TestObjects(t *testing.T) {
 	for _, c := range []struct {
 		name, values, want string
@@ -110,7 +111,7 @@ func TestObjects(t *testing.T) {
 	}
 }
 
-// TestNames follow the release, and stay short enough for what is derived from them.
+// Object names follow the release name and fit in 63 characters.
 func TestNames(t *testing.T) {
 	for release, want := range map[string]string{"shardwell": "shardwell", "a": "a-shardwell", "my-shardwell": "my-shardwell", strings.Repeat("x", 53): strings.Repeat("x", 52)} {
 		r, err := chart.Render(chart.Options{Dir: dir(t), Release: release, Namespace: "other"})
@@ -131,9 +132,8 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// TestSchemaRefuses gives values that cannot work; the error names each.
 func TestSchemaRefuses(t *testing.T) {
-	for _, c := range []struct{ values, says string }{
+	for _, c := range []struct{ values, wantErr string }{
 		{`cache: []`, "cache"},
 		{`cache: [{path: relative}]`, "path"},
 		{`cache: [{path: /a, size: lots}]`, "size"},
@@ -147,6 +147,7 @@ func TestSchemaRefuses(t *testing.T) {
 		{`config: {secretFile: /etc/passwd}`, "secretFile"},
 		{`config: {maxOriginRat: 1Gi}`, "maxOriginRat"},
 		{`csi: {config: {kubeletDir: /x}}`, "kubeletDir"},
+		{`csi: {config: {allowNodeIdentity: ["s3://data"]}}`, "allowNodeIdentity"},
 		{`ports: {gossip: 0}`, "gossip"},
 		{`ports: {metrics: "http"}`, "metrics"},
 		{`image: {pullPolicy: Sometimes}`, "pullPolicy"},
@@ -161,13 +162,13 @@ func TestSchemaRefuses(t *testing.T) {
 		{`resources: {limits: {memory: much}}`, "memory"},
 	} {
 		_, err := chart.Render(chart.Options{Dir: dir(t), Values: parse(t, c.values)})
-		if err == nil || !strings.Contains(err.Error(), c.says) {
+		if err == nil || !strings.Contains(err.Error(), c.wantErr) {
 			t.Errorf("%s: error is %v", c.values, err)
 		}
 	}
 }
 
-// TestPlainManifest fails when the chart has changed since the manifest was made.
+// The committed manifest must match the chart.
 func TestPlainManifest(t *testing.T) {
 	want, err := chart.Plain(dir(t))
 	if err != nil {
@@ -178,14 +179,13 @@ func TestPlainManifest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != string(want) {
-		t.Error("deploy/manifests/shardwell.yaml is not what the chart makes: run `make manifests`")
+		t.Error("deploy/manifests/shardwell.yaml is out of date: run `make manifests`")
 	}
 	if strings.Contains(string(got), "kind: Secret") {
 		t.Error("the plain manifest holds a secret, which all its users would share")
 	}
 }
 
-// container is what is looked at of a container.
 type container struct {
 	Name            string   `json:"name"`
 	Image           string   `json:"image"`
@@ -214,7 +214,7 @@ type workload struct {
 	} `json:"spec"`
 }
 
-// containers returns the containers of all workloads of a chart.
+// containers returns all containers, including init containers.
 func containers(t *testing.T, r chart.Rendered) []container {
 	t.Helper()
 	var out []container
@@ -228,10 +228,9 @@ func containers(t *testing.T, r chart.Rendered) []container {
 	return out
 }
 
-// TestContainersAreConfined wants limits and requests for memory everywhere, a root file system that
-// cannot be written, and privileges where mounts are made only.
+// Every container has memory bounds and a read-only root. Only those that mount are privileged.
 func TestContainersAreConfined(t *testing.T) {
-	mounters := []string{"node", "csi", "keeper"}
+	mounters := []string{"node", "csi"}
 	for _, values := range []string{"", everything, least} {
 		for _, c := range containers(t, render(t, values)) {
 			s := c.SecurityContext
@@ -251,9 +250,9 @@ func TestContainersAreConfined(t *testing.T) {
 	}
 }
 
-// TestReadersAreSeen wants whoever mounts and whoever serves in the namespace in which all readers have a number.
-func TestReadersAreSeen(t *testing.T) {
-	for values, want := range map[string]int{"": 2, "keeper: {mode: Sidecar}": 1, "hostPID: false": 0} {
+// Only the daemon needs the host's PID namespace.
+func TestHostPID(t *testing.T) {
+	for values, want := range map[string]int{"": 1, "keeper: {mode: Sidecar}": 1, "hostPID: false": 0} {
 		got := 0
 		for _, m := range render(t, values).Manifests {
 			var w workload
@@ -265,12 +264,12 @@ func TestReadersAreSeen(t *testing.T) {
 			}
 		}
 		if got != want {
-			t.Errorf("%q: %d DaemonSets see the processes of hosts, want %d", values, got, want)
+			t.Errorf("%q: %d DaemonSets use hostPID, want %d", values, got, want)
 		}
 	}
 }
 
-// TestVolumesMatch wants each mount to have its volume, and each volume a mount.
+// Every volume is mounted and every mount has a volume.
 func TestVolumesMatch(t *testing.T) {
 	for _, values := range []string{"", everything, least} {
 		for _, m := range render(t, values).Manifests {
@@ -288,7 +287,7 @@ func TestVolumesMatch(t *testing.T) {
 			for _, v := range spec.Volumes {
 				there[v.Name] = true
 				if !used[v.Name] {
-					t.Errorf("%s: nobody mounts volume %s", m.Metadata.Name, v.Name)
+					t.Errorf("%s: unused volume %s", m.Metadata.Name, v.Name)
 				}
 			}
 			for name := range used {
@@ -300,7 +299,7 @@ func TestVolumesMatch(t *testing.T) {
 	}
 }
 
-// binary returns the program under test; it is built when none is named.
+// binary returns $SHARDWELL_BIN or builds shardwell.
 func binary(t *testing.T) string {
 	t.Helper()
 	if bin := os.Getenv("SHARDWELL_BIN"); bin != "" {
@@ -309,7 +308,6 @@ func binary(t *testing.T) string {
 	return build(t, "shardwell")
 }
 
-// build builds a program of the product.
 func build(t *testing.T, name string) string {
 	t.Helper()
 	root, err := chart.Root()
@@ -330,7 +328,7 @@ var (
 	ours     = regexp.MustCompile(`/shardwell(:|@)`)
 )
 
-// flags returns the flags that --help of a command lists.
+// flags returns the flags in a command's help.
 func flags(t *testing.T, bin string, command ...string) []string {
 	t.Helper()
 	out, err := exec.Command(bin, slices.Concat(command, []string{"--help"})...).CombinedOutput()
@@ -347,7 +345,7 @@ func flags(t *testing.T, bin string, command ...string) []string {
 	return names
 }
 
-// TestArgumentsAreFlags compares each argument of the chart with the flags of the command it is given to.
+// Every container argument must be a flag of its command.
 func TestArgumentsAreFlags(t *testing.T) {
 	bin, keeper := binary(t), build(t, "shardwell-keeper")
 	seen := 0
@@ -368,18 +366,18 @@ func TestArgumentsAreFlags(t *testing.T) {
 			for _, a := range c.Args[words:] {
 				name, _, _ := strings.Cut(strings.TrimPrefix(a, "--"), "=")
 				if !strings.HasPrefix(a, "--") || !slices.Contains(known, name) {
-					t.Errorf("%s: %q is no flag of %s %s", c.Name, a, filepath.Base(bin), strings.Join(c.Args[:words], " "))
+					t.Errorf("%s: %q is not a flag of %s %s", c.Name, a, filepath.Base(bin), strings.Join(c.Args[:words], " "))
 				}
 				seen++
 			}
 		}
 	}
 	if seen < 20 {
-		t.Errorf("only %d arguments were looked at", seen)
+		t.Errorf("only %d arguments were checked", seen)
 	}
 }
 
-// TestValuesOfArguments has the program itself judge what the chart gives the node.
+// The binary must accept the rendered configuration.
 func TestValuesOfArguments(t *testing.T) {
 	bin := binary(t)
 	for _, values := range []string{"", everything, least} {
@@ -419,15 +417,32 @@ func TestValuesOfArguments(t *testing.T) {
 	}
 }
 
-// TestNotes says what is to be done next.
 func TestNotes(t *testing.T) {
 	if notes := render(t, "").Notes; !strings.Contains(notes, "shardwell-keyring") || !strings.Contains(notes, "pod-security") {
 		t.Errorf("notes are:\n%s", notes)
 	}
 	for _, upgrade := range []bool{false, true} {
 		r, err := chart.Render(chart.Options{Dir: dir(t), Upgrade: upgrade})
-		if err != nil || strings.Contains(r.Notes, "Keepers run on as they were") != upgrade {
+		if err != nil || strings.Contains(r.Notes, "Keeper Pods were not replaced") != upgrade {
 			t.Errorf("upgrade %v: %v, notes are:\n%s", upgrade, err, r.Notes)
 		}
+	}
+}
+
+func TestDefaultRBACOnlyReadsNodes(t *testing.T) {
+	var granted []string
+	for _, m := range render(t, "").Manifests {
+		var role struct {
+			Rules []struct{ Verbs, Resources []string }
+		}
+		if err := yaml.Unmarshal([]byte(m.Text), &role); err != nil {
+			t.Fatal(err)
+		}
+		for _, rule := range role.Rules {
+			granted = slices.Concat(granted, rule.Verbs, rule.Resources)
+		}
+	}
+	if got := strings.Join(granted, " "); got != "get nodes" {
+		t.Errorf("default permissions = %q, want %q", got, "get nodes")
 	}
 }

@@ -21,14 +21,13 @@ import (
 	"github.com/shardwell/shardwell/e2e/kubernetes/chart"
 )
 
-// others has another value than that of values.yaml, in YAML, for each value of the schema that is neither a switch nor
-// one of a few words. Those of config and csi.config are judged by the binary, elsewhere.
+// others holds a non-default YAML value for each setting that is not a boolean or an enum.
 var others = map[string]string{
 	"image.repository": "registry.example.com/x", "image.tag": "v9", "image.digest": "sha256:" + strings.Repeat("0", 64),
 	"imagePullSecrets": "[{name: p}]", "cache": "[{path: /c, size: 1Gi}]",
 	"origin.endpoint": "https://s3.example.com", "origin.region": "eu-1", "origin.credentialsSecret": "s", "origin.caConfigMap": "c", "origin.dirs": "[/lustre]",
 	"config": "{maxOriginRate: 1000000000}", "topology.zoneLabel": `""`, "topology.rackLabel": "example.com/rack",
-	"keyring.existingSecret": "mine", "ports.gossip": "17946", "ports.peer": "17947", "ports.metrics": "19400",
+	"keyring.existingSecret": "mine", "keyring.tlsSecret": "tls", "ports.gossip": "17946", "ports.peer": "17947", "ports.metrics": "19400",
 	"kubeletDir": "/var/lib/k0s/kubelet", "runDir": "/var/run/shardwell", "csiDriver.tokenRequests": "[{audience: a}]",
 	"registrar.image": "r", "livenessProbe.image": "l", "livenessProbe.port": "9809", "csi.config": "{maxVolumes: 10, authSources: [secret]}",
 	"resources": "{limits: {memory: 8Gi}}", "registrar.resources": "{limits: {memory: 8Gi}}", "livenessProbe.resources": "{limits: {memory: 8Gi}}",
@@ -40,14 +39,14 @@ var others = map[string]string{
 	"serviceMonitor.interval": "10s", "serviceMonitor.labels": "{a: b}", "nameOverride": "other", "fullnameOverride": "other",
 }
 
-// schema is what is looked at of a JSON schema.
+// schema is a subset of JSON Schema.
 type schema struct {
 	Type       any               `json:"type"`
 	Enum       []any             `json:"enum"`
 	Properties map[string]schema `json:"properties"`
 }
 
-// visit calls f for each value of the chart, with its path and what it may be instead.
+// visit calls f with the path of each setting and the values to try.
 func visit(t *testing.T, s schema, path string, f func(path string, values ...string)) {
 	t.Helper()
 	if v, ok := others[path]; ok {
@@ -55,7 +54,7 @@ func visit(t *testing.T, s schema, path string, f func(path string, values ...st
 		return
 	}
 	switch {
-	case path == "global": // Helm's
+	case path == "global": // reserved by Helm
 	case s.Type == "boolean":
 		f(path, "true", "false")
 	case len(s.Enum) > 0:
@@ -69,17 +68,17 @@ func visit(t *testing.T, s schema, path string, f func(path string, values ...st
 			visit(t, s.Properties[name], strings.TrimPrefix(path+"."+name, "."), f)
 		}
 	default:
-		t.Errorf("nobody tries the value %s: add one to others", path)
+		t.Errorf("no test value for %s: add one to others", path)
 	}
 }
 
-// nest returns a value at a path, in YAML.
+// nest returns YAML that sets a dotted path to value.
 func nest(path, value string) string {
 	parts := strings.Split(path, ".")
 	return strings.Join(parts, ": {") + ": " + value + strings.Repeat("}", len(parts)-1)
 }
 
-// text returns everything that a chart makes but the keyring, which differs each time.
+// text returns the rendered output without the random Secret.
 func text(r chart.Rendered) string {
 	var all strings.Builder
 	for _, m := range r.Manifests {
@@ -90,9 +89,8 @@ func text(r chart.Rendered) string {
 	return all.String()
 }
 
-// TestEveryValueCounts changes each value of the schema alone: what it makes is valid, and one of the values makes
-// something else than values.yaml does, be it where all else is turned on.
-func TestEveryValueCounts(t *testing.T) {
+// Every setting must affect the output and produce valid objects.
+func TestEveryValueHasEffect(t *testing.T) {
 	raw, err := os.ReadFile(filepath.Join(dir(t), "values.schema.json"))
 	if err != nil {
 		t.Fatal(err)
@@ -128,7 +126,7 @@ func TestEveryValueCounts(t *testing.T) {
 	}
 }
 
-// merge adds values to others.
+// merge recursively merges from into to.
 func merge(to *map[string]any, from map[string]any) {
 	if *to == nil {
 		*to = map[string]any{}
@@ -144,7 +142,7 @@ func merge(to *map[string]any, from map[string]any) {
 	}
 }
 
-// strict fails for fields that Kubernetes does not know, and for those that are given twice.
+// strict checks the objects for unknown and duplicate fields.
 func strict(t *testing.T, what string, r chart.Rendered) {
 	t.Helper()
 	for _, m := range r.Manifests {
@@ -173,7 +171,7 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 		case "ServiceMonitor":
 			into = new(monitoringv1.ServiceMonitor)
 		default:
-			t.Errorf("%s: nobody knows what a %s is", what, m.Kind)
+			t.Errorf("%s: unknown kind %s", what, m.Kind)
 			continue
 		}
 		if err := yaml.UnmarshalStrict([]byte(m.Text), into); err != nil {

@@ -23,7 +23,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/kubernetes/chart"
 )
 
-// dockerfile returns the stages of deploy/Dockerfile as BuildKit reads them, and the folder of the repository.
+// dockerfile returns the parsed stages of deploy/Dockerfile and the repository root.
 func dockerfile(t *testing.T) (stages []instructions.Stage, root string) {
 	t.Helper()
 	root, err := chart.Root()
@@ -52,7 +52,7 @@ func dockerfile(t *testing.T) (stages []instructions.Stage, root string) {
 	return stages, root
 }
 
-// only returns the one instruction of a kind in a stage.
+// only returns the single instruction of type T in a stage.
 func only[T instructions.Command](t *testing.T, s instructions.Stage) (one T) {
 	t.Helper()
 	n := 0
@@ -68,7 +68,7 @@ func only[T instructions.Command](t *testing.T, s instructions.Stage) (one T) {
 	return one
 }
 
-// TestDockerfileIsTheSameImage compares what `docker build` makes with what this command makes.
+// The Dockerfile and this command must produce the same image configuration.
 func TestDockerfileIsTheSameImage(t *testing.T) {
 	stages, _ := dockerfile(t)
 	last := stages[1]
@@ -92,8 +92,7 @@ func TestDockerfileIsTheSameImage(t *testing.T) {
 	}
 }
 
-// TestDockerfileBuilds runs the build of the Dockerfile on what Docker would send of the repository, and looks
-// at the programs.
+// TestDockerfileBuilds runs the Dockerfile's build command on the Docker build context.
 func TestDockerfileBuilds(t *testing.T) {
 	stages, root := dockerfile(t)
 	dir := t.TempDir()
@@ -105,7 +104,7 @@ func TestDockerfileBuilds(t *testing.T) {
 		}
 	}
 	if !strings.Contains(build, " /out/ ") {
-		t.Fatalf("it builds by %q, not into /out/", build)
+		t.Fatalf("build command %q does not write to /out/", build)
 	}
 	cmd := exec.Command("sh", "-c", strings.Replace(build, " /out/ ", " "+dir+"/out/ ", 1))
 	cmd.Dir = filepath.Join(dir, "src")
@@ -127,7 +126,7 @@ func TestDockerfileBuilds(t *testing.T) {
 		}
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("it has %q, the programs are %q", got, want)
+		t.Errorf("binaries = %q, want %q", got, want)
 	}
 	for _, name := range got {
 		static(t, filepath.Join(dir, "out", name))
@@ -138,7 +137,7 @@ func TestDockerfileBuilds(t *testing.T) {
 	}
 }
 
-// static fails for a program that needs anything of the image it is in.
+// static checks that a binary is statically linked.
 func static(t *testing.T, path string) {
 	t.Helper()
 	f, err := elf.Open(path)
@@ -153,7 +152,7 @@ func static(t *testing.T, path string) {
 	}
 }
 
-// copyContext copies what Docker sends: everything that .dockerignore does not name.
+// copyContext copies the files that .dockerignore does not exclude.
 func copyContext(t *testing.T, root, to string) {
 	t.Helper()
 	f, err := os.Open(filepath.Join(root, ".dockerignore"))
@@ -190,7 +189,7 @@ func copyContext(t *testing.T, root, to string) {
 			return nil
 		}
 		body, err := os.ReadFile(path)
-		if errors.Is(err, fs.ErrNotExist) { // of another test, and gone by now
+		if errors.Is(err, fs.ErrNotExist) { // removed by a concurrent test
 			return nil
 		}
 		if err != nil {
@@ -208,8 +207,7 @@ func copyContext(t *testing.T, root, to string) {
 
 var linkerFlags = regexp.MustCompile(`-s -w (?:-X \S+=\S*\s*)+`)
 
-// TestDockerfileLinksAsTheMakefileDoes compares the flags that set the version.
-func TestDockerfileLinksAsTheMakefileDoes(t *testing.T) {
+func TestDockerfileLinkerFlags(t *testing.T) {
 	_, root := dockerfile(t)
 	flags := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(root, name))

@@ -1,11 +1,6 @@
-// Command image writes an OCI image archive of static binaries, without Docker and
-// without a network: one layer with the files it is given, CA certificates and a
-// user that is not root.
-//
-// It promises that the same files make the same archive, byte for byte, and that
-// `ctr images import`, `podman load` and `skopeo copy oci-archive:` read it.
-// deploy/Dockerfile makes the same image where there is Docker; what the files do
-// is not known here.
+// Command image writes a reproducible OCI image archive without Docker or network access. The image
+// has one layer with the given files, CA certificates and a non-root user. It is equivalent to the
+// image from deploy/Dockerfile.
 package main
 
 import (
@@ -29,25 +24,24 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// User is whom the image runs as when nothing else is said, "nonroot" of many base images.
+// User is the image's default UID and GID, the conventional "nonroot".
 const User = 65532
 
-// maxFileBytes bounds a file of the image: it is read into memory.
+// maxFileBytes bounds each input file, which is read into memory.
 const maxFileBytes = 1 << 30
 
-// options of the command.
 type options struct {
-	out        string // the archive
-	name       string // of the image, with its tag
+	out        string // archive path
+	name       string // image name and tag
 	version    string
 	entrypoint string
 	arch       string
-	caFile     string // certificates of the system, "" for none
+	caFile     string // CA bundle; may be empty
 	files      []file
 	links      []link
 }
 
-// file is a file of the image; link a symbolic link.
+// Entries of the image.
 type (
 	file struct{ from, to string }
 	link struct{ at, target string }
@@ -92,7 +86,7 @@ func main() {
 	}
 }
 
-// write makes the archive. It appears under its name when it is whole.
+// write creates the archive atomically.
 func write(o options) error {
 	img, err := build(o)
 	if err != nil {
@@ -109,7 +103,7 @@ func write(o options) error {
 	}
 	_, tag, _ := strings.Cut(path.Base(o.name), ":")
 	err = p.AppendImage(img, layout.WithAnnotations(map[string]string{
-		"io.containerd.image.name":          o.name, // the full name, for `ctr images import`
+		"io.containerd.image.name":          o.name, // used by `ctr images import`
 		"org.opencontainers.image.ref.name": tag,
 	}), layout.WithPlatform(v1.Platform{OS: "linux", Architecture: o.arch}))
 	if err != nil {
@@ -122,7 +116,7 @@ func write(o options) error {
 	return os.Rename(archive, o.out)
 }
 
-// build returns the image: one layer and a configuration.
+// build assembles the image.
 func build(o options) (v1.Image, error) {
 	data, err := rootFS(o)
 	if err != nil {
@@ -157,7 +151,7 @@ func build(o options) (v1.Image, error) {
 	return mutate.MediaType(mutate.ConfigMediaType(img, types.OCIConfigJSON), types.OCIManifestSchema1), nil
 }
 
-// labels says what the image is.
+// labels returns the OCI labels.
 func labels(o options) map[string]string {
 	return map[string]string{
 		"org.opencontainers.image.title":    strings.TrimSuffix(path.Base(o.name), ":"+tagOf(o.name)),
@@ -171,7 +165,8 @@ func tagOf(name string) string {
 	return tag
 }
 
-// rootFS returns the layer: everything is root's, read-only, of the year 1970.
+// rootFS returns the layer as a tar archive of read-only files that belong to root and have no
+// timestamps.
 func rootFS(o options) ([]byte, error) {
 	contents := map[string]*tar.Header{}
 	bodies := map[string][]byte{}
@@ -206,7 +201,7 @@ func rootFS(o options) ([]byte, error) {
 	for name := range contents {
 		names = append(names, name)
 	}
-	slices.Sort(names) // a folder before what is in it
+	slices.Sort(names) // parents sort before their children
 	for _, name := range names {
 		if err := w.WriteHeader(contents[name]); err != nil {
 			return nil, err
@@ -218,7 +213,7 @@ func rootFS(o options) ([]byte, error) {
 	return buf.Bytes(), w.Close()
 }
 
-// addDirs adds the folders above all files, and /tmp.
+// addDirs adds /tmp and the parent directories of all entries.
 func addDirs(contents map[string]*tar.Header) {
 	dirs := map[string]int64{"tmp/": 0o1777}
 	for name := range contents {
@@ -242,7 +237,7 @@ func readFile(name string) ([]byte, error) {
 	return os.ReadFile(name)
 }
 
-// pack writes a layout directory as an archive, in an order of its own.
+// pack archives an OCI layout directory in lexical order.
 func pack(dir, to string) error {
 	out, err := os.Create(to)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
-// example writes an archive of one program and returns its path.
+// example writes a small image archive and returns its path.
 func example(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -32,7 +32,7 @@ func example(t *testing.T) string {
 	return out
 }
 
-// unpack returns an archive as an image layout.
+// unpack extracts an archive.
 func unpack(t *testing.T, archive string) layout.Path {
 	t.Helper()
 	dir := t.TempDir()
@@ -63,7 +63,6 @@ func unpack(t *testing.T, archive string) layout.Path {
 	}
 }
 
-// TestArchiveIsAnImage reads the archive as any runtime would: every digest and size is compared.
 func TestArchiveIsAnImage(t *testing.T) {
 	index, err := unpack(t, example(t)).ImageIndex()
 	if err != nil {
@@ -125,7 +124,6 @@ func TestArchiveIsAnImage(t *testing.T) {
 	}
 }
 
-// TestArchiveIsReproducible makes the archive twice.
 func TestArchiveIsReproducible(t *testing.T) {
 	a, err := os.ReadFile(example(t))
 	if err != nil {

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Runs a command, or a function of lib.sh, inside the node: in its namespaces and in its cgroups, which entering the
-# cgroup namespace alone does not do.
+# Runs a command or a lib.sh function in the node's namespaces and cgroups.
 #   usage: KUBE_DIR=DIR NODE_IP=ADDRESS in.sh COMMAND...
 . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
 while read -r own; do echo $$ > "$own/cgroup.procs"; done < "$KUBE_DIR/run/cgroups"

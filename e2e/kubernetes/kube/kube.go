@@ -1,11 +1,6 @@
-// Package kube runs a real Kubernetes of one node: etcd, the API server, the
-// controllers, the scheduler, the kubelet, containerd and runc, in namespaces of
-// their own on a host of a cage.
-//
-// It promises that nothing of it outlives the process that started it, that each
-// component can be killed and started alone, and that the node can be restarted
-// with what it had. ../build.sh makes the programs. What runs in the cluster
-// is left to the tests. It is a part of the end-to-end tests.
+// Package kube runs a single-node Kubernetes cluster in private namespaces. Tests can kill and
+// restart individual components or the whole node. All components exit with the calling process.
+// Run ../build.sh first.
 package kube
 
 import (
@@ -25,31 +20,30 @@ import (
 	"github.com/shardwell/shardwell/e2e/kubernetes/chart"
 )
 
-// NodeName is the name of the node in Kubernetes.
+// NodeName is the Kubernetes node name.
 const NodeName = "node-1"
 
-// Labels that the node joins with.
+// Topology labels of the node.
 const (
-	Zone = "zone-a" // topology.kubernetes.io/zone
-	Rack = "rack-1" // example.com/rack
+	Zone = "zone-a" // label topology.kubernetes.io/zone
+	Rack = "rack-1" // label example.com/rack
 )
 
-// podNet is the network of Pods.
 const podNet = "10.244.0.0/24"
 
-// startTime bounds the start of a node: 10 s on an idle machine.
+// startTime is the startup timeout. An idle machine needs 10 s.
 const startTime = 5 * time.Minute
 
-// Node is a cluster of one node.
+// A Node is a single-node cluster.
 type Node struct {
 	Host *cage.Host
-	Dir  string // state, logs
+	Dir  string // state and logs
 
 	scripts string
 	proc    *cage.Process
 }
 
-// Components of a node, by the names of their processes.
+// Process names of the components.
 const (
 	Kubelet    = "kubelet"
 	Containerd = "containerd"
@@ -57,8 +51,7 @@ const (
 	Etcd       = "etcd"
 )
 
-// New makes a node in a host of its own, and starts it. images are archives that
-// its runtime gets.
+// New starts a node on a new host and imports the image archives.
 func New(c *cage.Cage, images ...string) (*Node, error) {
 	root, err := chart.Root()
 	if err != nil {
@@ -79,7 +72,7 @@ func New(c *cage.Cage, images ...string) (*Node, error) {
 	return n, n.Start()
 }
 
-// Reach lets another host of the cage answer to Pods.
+// Reach adds a route from h to the Pod network.
 func (n *Node) Reach(h *cage.Host) error {
 	out, err := exec.Command("ip", "-n", h.NS, "route", "replace", podNet, "via", n.Host.IP).CombinedOutput()
 	if err != nil {
@@ -88,7 +81,7 @@ func (n *Node) Reach(h *cage.Host) error {
 	return nil
 }
 
-// Start starts the node, on what an earlier life of it left, and returns when it is ready.
+// Start starts the node with its previous state and waits until it is ready.
 func (n *Node) Start() error {
 	var err error
 	n.proc, err = n.Host.Start(cage.Command{Name: "node", Args: []string{"bash", filepath.Join(n.scripts, "start.sh")}, Env: n.env()})
@@ -113,7 +106,7 @@ func (n *Node) is(name string) bool {
 	return err == nil
 }
 
-// findHolder writes down the node's first process, as this PID namespace numbers it.
+// findHolder records the host PID of the node's init process.
 func (n *Node) findHolder() {
 	pid := strconv.Itoa(n.proc.Pid())
 	children, _ := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
@@ -123,7 +116,7 @@ func (n *Node) findHolder() {
 	}
 }
 
-// Stop ends the node at once, as a power cut would, and waits until nothing of it is left.
+// Stop kills all of the node's processes and waits for them to exit.
 func (n *Node) Stop() error {
 	if n.proc == nil {
 		return nil
@@ -133,14 +126,14 @@ func (n *Node) Stop() error {
 	deadline := time.Now().Add(30 * time.Second)
 	for own := range strings.Lines(string(text)) {
 		for !removeTree(strings.TrimSpace(own)) && time.Now().Before(deadline) {
-			time.Sleep(50 * time.Millisecond) // the kernel is ending processes
+			time.Sleep(50 * time.Millisecond) // processes are still exiting
 		}
 	}
 	n.proc = nil
 	return errors.Join(err, os.RemoveAll(filepath.Join(n.Dir, "run", "ready")))
 }
 
-// removeTree removes a cgroup with those below it, and reports whether it is gone.
+// removeTree removes a cgroup recursively and reports whether it succeeded.
 func removeTree(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -156,7 +149,7 @@ func removeTree(dir string) bool {
 
 func (n *Node) env() []string { return []string{"KUBE_DIR=" + n.Dir, "NODE_IP=" + n.Host.IP} }
 
-// Command returns a command that runs inside the node, where kubectl, helm and ctr are.
+// Command returns a command that runs inside the node, with kubectl, helm and ctr in its PATH.
 func (n *Node) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "bash", append([]string{filepath.Join(n.scripts, "in.sh")}, args...)...)
 	cmd.Env = append(os.Environ(), n.env()...)
@@ -164,19 +157,19 @@ func (n *Node) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Run runs a command inside the node and returns its standard output. The error
-// has what it said on standard error.
+// Run runs a command inside the node and returns its standard output. Errors include its standard
+// error.
 func (n *Node) Run(ctx context.Context, in io.Reader, args ...string) (string, error) {
 	cmd := n.Command(ctx, args...)
-	var out, said bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, &out, &said
+	var out, output bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, &out, &output
 	if err := cmd.Run(); err != nil {
-		return out.String(), fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(said.String()))
+		return out.String(), fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(output.String()))
 	}
 	return out.String(), nil
 }
 
-// KillComponent ends a component by SIGKILL.
+// KillComponent sends SIGKILL to a component.
 func (n *Node) KillComponent(ctx context.Context, name string) error {
 	pid, err := os.ReadFile(filepath.Join(n.Dir, "run", name+".pid"))
 	if err != nil {
@@ -186,13 +179,13 @@ func (n *Node) KillComponent(ctx context.Context, name string) error {
 	return err
 }
 
-// StartComponent starts a component that was killed.
+// StartComponent restarts a killed component.
 func (n *Node) StartComponent(ctx context.Context, name string) error {
 	_, err := n.Run(ctx, nil, "start_"+name)
 	return err
 }
 
-// Logs returns the last lines of what each component said.
+// Logs returns the last lines of each component's log.
 func (n *Node) Logs(lines int) string {
 	var out strings.Builder
 	files, _ := filepath.Glob(filepath.Join(n.Dir, "run", "log", "*.log"))

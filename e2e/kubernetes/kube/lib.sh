@@ -1,6 +1,6 @@
-# Sourced by the scripts of the node. KUBE_DIR is the node's own folder, NODE_IP its address.
-#   KUBE_DIR/state  what a restart of the node finds again
-#   KUBE_DIR/run    process ids, logs, and the mark that the node is ready
+# Shared by the node's scripts. KUBE_DIR is the node's directory and NODE_IP its address.
+#   KUBE_DIR/state  persists across restarts
+#   KUBE_DIR/run    PIDs, logs and the readiness marker
 here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 build=$here/../build
 export PATH=$build/bin:$build/debs/x/usr/bin:$build/debs/x/usr/sbin:$PATH
@@ -9,8 +9,8 @@ export KUBECACHEDIR=$KUBE_DIR/state/kubecache
 export HELM_CACHE_HOME=$KUBE_DIR/state/helm HELM_CONFIG_HOME=$KUBE_DIR/state/helm HELM_DATA_HOME=$KUBE_DIR/state/helm
 node_name=node-1
 
-# start NAME COMMAND...: starts COMMAND in the background, with its pid, as the node's
-# PID namespace numbers it, in run/NAME.pid.
+# start NAME COMMAND... runs COMMAND in the background and writes its PID within the node to
+# run/NAME.pid.
 start() {
 	local name=$1
 	shift
@@ -22,13 +22,13 @@ wait_for() { # SECONDS COMMAND...
 	local end=$((SECONDS + $1))
 	shift
 	until "$@" > /dev/null 2>&1; do
-		[ $SECONDS -lt $end ] || { echo "gave up waiting for: $*" >&2; return 1; }
+		[ $SECONDS -lt $end ] || { echo "timed out waiting for: $*" >&2; return 1; }
 		sleep 0.1
 	done
 }
 
 start_etcd() {
-	# It is ended by SIGKILL only; a test needs no fsync.
+	# Tests kill only processes, so fsync is unnecessary.
 	start etcd etcd --name node --data-dir "$KUBE_DIR/state/etcd" --unsafe-no-fsync \
 		--listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
 		--listen-peer-urls http://127.0.0.1:2380
@@ -49,7 +49,7 @@ start_kube-apiserver() {
 }
 
 start_kube-controller-manager() {
-	# Without credentials of their own its controllers never take the taints of a new node away.
+	# The controllers need their own credentials to remove a new node's taints.
 	start kube-controller-manager kube-controller-manager --kubeconfig="$KUBE_DIR/state/kubeconfig/kcm" \
 		--leader-elect=false --use-service-account-credentials=true --root-ca-file="$KUBE_DIR/state/pki/apiserver.crt" \
 		--service-account-private-key-file="$KUBE_DIR/state/pki/sa.key"
@@ -63,7 +63,7 @@ start_containerd() {
 	start containerd containerd --config "$KUBE_DIR/state/containerd.toml"
 }
 
-# It ends at once when containerd does not answer.
+# The kubelet exits if containerd is not ready.
 start_kubelet() {
 	wait_for 60 ctr -n k8s.io version
 	start kubelet kubelet --kubeconfig="$KUBE_DIR/state/kubeconfig/kubelet" --config="$KUBE_DIR/state/kubelet.yaml" \

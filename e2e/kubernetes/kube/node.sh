@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The node's first process: lays out its namespaces, starts every component, and then only reaps. When it ends, the
-# kernel ends all the rest. Nothing of it shows outside but processes and one cgroup per hierarchy.
+# PID 1 of the node. It sets up the namespaces, starts the components and reaps children. The kernel
+# kills all components when it exits.
 set -euo pipefail
 . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
 cd "$KUBE_DIR"
@@ -9,7 +9,7 @@ stage() { printf '%6d ms  %s\n' $((($(date +%s%N) - t0) / 1000000)) "$1"; }
 
 ### namespaces
 mount --make-rprivate /
-# Keep no copy of others' FUSE mounts: it would hold them open past their umount.
+# Drop inherited FUSE mounts, which would otherwise stay open after the host unmounts them.
 mapfile -t foreign < <(awk '$3 ~ /^fuse(\.|blk|$)/ {print $2}' /proc/self/mounts)
 for m in "${foreign[@]}"; do umount -l "$(printf %b "$m")"; done
 mapfile -t hierarchies < <(cut -d: -f2 /proc/self/cgroup)
@@ -23,7 +23,7 @@ for h in "${hierarchies[@]}"; do
 	*) mkdir "/sys/fs/cgroup/$h"; mount -t cgroup -o "$h" cgroup "/sys/fs/cgroup/$h" ;;
 	esac
 done
-# What the components make below these folders goes to state/over, not to the host.
+# Redirect writes in these directories to state/over.
 for d in /var/lib /var/log /opt /usr/libexec; do
 	o=$KUBE_DIR/state/over/$(echo "${d#/}" | tr / -)
 	mkdir -p "$o/upper" "$o/work"
@@ -32,15 +32,15 @@ done
 # Mount propagation into Pods needs the kubelet's tree to be a shared mount.
 mount --make-rshared /
 mount -t tmpfs -o mode=755 tmpfs /run
-# The cache directory is ext4 or what else the host has: not an overlay.
+# The cache directory must be on the host's file system, not an overlay.
 for d in kubelet:/var/lib/kubelet pods:/var/log/pods containers:/var/log/containers shardwell:/var/lib/shardwell; do
 	mkdir -p "state/${d%%:*}" "${d#*:}"
 	mount --bind "state/${d%%:*}" "${d#*:}"
-	# A peer group of its own: else mounts made below it show in state/ as well.
+	# Use a new peer group so that submounts do not propagate to state/.
 	mount --make-private "${d#*:}"
 	mount --make-shared "${d#*:}"
 done
-# The kubelet sets these for the whole machine: let it write plain files instead.
+# The kubelet sets these host-wide, so cover them with plain files.
 mkdir -p state/sysctl
 while read -r key value; do
 	echo "$value" > "state/sysctl/$key"
@@ -53,7 +53,7 @@ done <<- 'SYSCTLS'
 	kernel.keys.root_maxkeys 1000000
 	kernel.keys.root_maxbytes 25000000
 SYSCTLS
-# The kubelet wants a default route.
+# The kubelet requires a default route.
 ip route show default | grep -q . || ip route add default dev eth0
 echo 1 > /proc/sys/net/ipv4/ip_forward
 
@@ -80,7 +80,7 @@ for u in admin kubelet kcm scheduler; do
 		current-context: x
 	YAML
 done
-# Critical Pods are admitted where a quota lets them in, as in GKE.
+# Require a quota for critical Pods, as GKE does.
 cat > state/admission.yaml <<- YAML
 	apiVersion: apiserver.config.k8s.io/v1
 	kind: AdmissionConfiguration
@@ -106,11 +106,11 @@ cat > state/kubelet.yaml <<- YAML
 	resolvConf: ""
 	makeIPTablesUtilChains: false
 	maxPods: 150
-	# Volumes are published again at each synchronisation: do not make tests of that wait for a minute.
+	# Republish volumes more often than the default of one minute.
 	syncFrequency: 10s
 	volumeStatsAggPeriod: 5s
 	registerWithTaints: [{key: shardwell.io/not-ready, effect: NoSchedule}]
-	# Images cannot be pulled again: never collect them, and do not evict on a fullish disk.
+	# Images cannot be pulled again, so disable their collection and disk eviction.
 	imageGCHighThresholdPercent: 100
 	evictionHard: {memory.available: 50Mi, nodefs.available: 1%, imagefs.available: 1%}
 YAML
@@ -164,7 +164,7 @@ wait_for 60 kubectl get serviceaccount default
 stage "default service account there"
 touch run/ready
 
-# Reap, until ended.
+# Reap children until terminated.
 trap 'exit 0' TERM
 while :; do
 	sleep 3600 &

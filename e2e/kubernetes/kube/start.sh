@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Starts the node in namespaces and cgroups of its own; it ends with this process. The network namespace is that of the caller.
+# Runs the node in new mount, PID and cgroup namespaces and the caller's network namespace.
 #   usage: KUBE_DIR=DIR NODE_IP=ADDRESS start.sh
 set -euo pipefail
 . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
 rm -rf "$KUBE_DIR/run"
 mkdir -p "$KUBE_DIR/run/log" "$KUBE_DIR/state"
 
-# A cgroup below the current one in each hierarchy, which the cgroup namespace made afterwards shows as "/".
+# Create a child cgroup in each hierarchy as the root of the new cgroup namespace.
 : > "$KUBE_DIR/run/cgroups"
 own_cgroups=$(cat /proc/self/cgroup) # read before any of it changes
 while IFS=: read -r _ names path; do

@@ -1,7 +1,4 @@
-// Command manifests writes deploy/manifests from the chart.
-//
-// It promises the same text for the same chart; a test compares what is committed
-// with what it would write. Everything else is package chart's.
+// Command manifests generates deploy/manifests from the Helm chart.
 package main
 
 import (

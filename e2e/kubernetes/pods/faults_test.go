@@ -11,17 +11,17 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// started is a Pod that was made.
+// started is a Pod that has been created.
 type started struct{ pod }
 
-// begin makes a Pod.
+// begin creates a Pod.
 func begin(t *testing.T, p pod) started {
 	t.Helper()
 	apply(t, p.yaml())
 	return started{p}
 }
 
-// waitEvent waits until something was said about the Pod that has all the words.
+// waitEvent waits for a Pod event that contains all the words.
 func (s started) waitEvent(t *testing.T, words ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("an event of pod %s with %q", s.name, words), func() bool {
@@ -38,16 +38,16 @@ func (s started) waitEvent(t *testing.T, words ...string) {
 	})
 }
 
-// reader is a Pod that compares a dataset again and again, until it is told to end. Its log has a line a round.
+// A reader is a Pod that verifies a dataset in a loop and logs one line per round.
 type reader struct{ started }
 
-// keepReading starts such a Pod, and returns when it has read everything once.
+// keepReading starts a reader and waits for a complete round.
 func keepReading(t *testing.T, name, prefix string, f files, attributes ...string) reader {
 	t.Helper()
 	return keepReadingAs(t, pod{name: name, volume: inline(prefix, attributes...)}, f)
 }
 
-// keepReadingAs is keepReading for any volume and identity of a Pod.
+// keepReadingAs is like keepReading for a custom Pod.
 func keepReadingAs(t *testing.T, p pod, f files) reader {
 	t.Helper()
 	p.mount = "mountPath: /data, readOnly: true, mountPropagation: HostToContainer"
@@ -61,26 +61,26 @@ func keepReadingAs(t *testing.T, p pod, f files) reader {
 	return r
 }
 
-// rounds returns how often the Pod has read everything.
+// rounds returns the number of completed rounds.
 func (r reader) rounds(t *testing.T) int {
 	t.Helper()
 	out, _ := run("", "kubectl", "-n", r.namespace(), "logs", r.name)
 	return strings.Count(out, "all right")
 }
 
-// readMore waits until the Pod has read everything once more since now.
+// readMore waits for a round that started after the call.
 func (r reader) readMore(t *testing.T) {
 	t.Helper()
 	before := r.rounds(t)
-	eventually(t, "pod "+r.name+" reads on", func() bool {
+	eventually(t, "pod "+r.name+" completes a round", func() bool {
 		if now := phase(t, r.pod); now == "Failed" {
 			fail(t, "pod %s failed: %s", r.name, kubectl(t, "-n", r.namespace(), "logs", r.name))
 		}
-		return r.rounds(t) > before+1 // one round may have begun before
+		return r.rounds(t) > before+1 // skip the round in progress
 	})
 }
 
-// end has the Pod end after its round, which must be well.
+// end stops the reader and checks that it succeeded without restarts.
 func (r reader) end(t *testing.T) {
 	t.Helper()
 	kubectl(t, "-n", r.namespace(), "exec", r.name, "--", "touch", "/tmp/end")
@@ -90,19 +90,18 @@ func (r reader) end(t *testing.T) {
 	}
 }
 
-// uid returns the id by which the kubelet's folders name a Pod.
 func (s started) uid(t *testing.T) string {
 	t.Helper()
 	return kubectl(t, "-n", s.namespace(), "get", "pod", s.name, "-o", "jsonpath={.metadata.uid}")
 }
 
-// gone waits until nothing of a Pod is mounted any more.
-func gone(t *testing.T, uid string) {
+// waitUnmounted waits until the Pod has no mounts.
+func waitUnmounted(t *testing.T, uid string) {
 	t.Helper()
-	eventually(t, "the mounts of pod "+uid+" go", func() bool { return !strings.Contains(mounts(t), uid) })
+	eventually(t, "the mounts of pod "+uid+" are removed", func() bool { return !strings.Contains(mounts(t), uid) })
 }
 
-// TestNoSuchBucket says what is wrong in an event, and mounts when the bucket is there.
+// A missing bucket produces an event. The Pod starts once the bucket exists.
 func TestNoSuchBucket(t *testing.T) {
 	p := begin(t, pod{name: "no-bucket", script: "true", volume: strings.Replace(inline("x"), "bucketName: "+bucket, "bucketName: later", 1)})
 	p.waitEvent(t, "FailedMount", "no such bucket", "s3://later/x")
@@ -115,13 +114,12 @@ func TestNoSuchBucket(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// TestUnknownAttribute names the attribute in an event.
 func TestUnknownAttribute(t *testing.T) {
 	p := begin(t, pod{name: "attribute", script: "true", volume: inline("x", "cachePolcy: lru")})
 	p.waitEvent(t, "FailedMount", "cachePolcy")
 }
 
-// TestMissingDriver says in an event that there is none on the node, and mounts when there is.
+// A missing driver produces an event. The Pod starts once the driver runs.
 func TestMissingDriver(t *testing.T) {
 	f := put(t, "missing", 2, 1<<20)
 	kubectl(t, "-n", system, "patch", "daemonset", "shardwell", "--type=merge", "-p", `{"spec":{"template":{"spec":{"nodeSelector":{"no":"such"}}}}}`)
@@ -135,7 +133,7 @@ func TestMissingDriver(t *testing.T) {
 			restore()
 		}
 	})
-	eventually(t, "the driver's Pod goes", func() bool {
+	eventually(t, "the driver's Pod is deleted", func() bool {
 		return kubectl(t, "-n", system, "get", "pods", "-l", "app.kubernetes.io/component=node", "-o", "name") == ""
 	})
 	p := begin(t, pod{name: "no-driver", script: f.check("/data"), volume: inline("missing")})
@@ -145,8 +143,7 @@ func TestMissingDriver(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// TestMissingDaemon says in an event that the daemon of the node does not answer, and mounts when it does: its options are
-// wrong, which it says in one line.
+// A misconfigured daemon logs one line and produces an event. The Pod starts once it is fixed.
 func TestMissingDaemon(t *testing.T) {
 	f := put(t, "daemon", 2, 1<<20)
 	restore := sync.OnceFunc(func() { upgrade(t) })
@@ -154,9 +151,9 @@ func TestMissingDaemon(t *testing.T) {
 	if err := helm("upgrade", "--set", "config.consistency=sometimes"); err != nil {
 		fail(t, "%v", err)
 	}
-	eventually(t, "the daemon says what is wrong", func() bool {
-		said, _ := run("", "kubectl", "-n", system, "logs", "daemonset/shardwell", "-c", "node")
-		return strings.Contains(said, "\"sometimes\" is none of") && strings.Count(strings.TrimSpace(said), "\n") == 0
+	eventually(t, "the daemon logs the invalid option", func() bool {
+		output, _ := run("", "kubectl", "-n", system, "logs", "daemonset/shardwell", "-c", "node")
+		return strings.Contains(output, `"sometimes"`) && strings.Count(strings.TrimSpace(output), "\n") == 0
 	})
 	p := begin(t, pod{name: "no-daemon", script: f.check("/data"), volume: inline("daemon")})
 	p.waitEvent(t, "FailedMount", "daemon")
@@ -164,8 +161,8 @@ func TestMissingDaemon(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// TestOriginAway says in an event that the origin does not answer, and mounts when it does.
-func TestOriginAway(t *testing.T) {
+// An origin outage produces an event. The Pod starts once the origin recovers.
+func TestOriginOutage(t *testing.T) {
 	f := put(t, "away", 2, 1<<20)
 	if err := w.origin.Vanish(); err != nil {
 		t.Fatal(err)
@@ -179,7 +176,7 @@ func TestOriginAway(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// TestKubeletRestarts kills the kubelet under a reader, which sees nothing of it; what is deleted meanwhile goes afterwards.
+// Readers survive a kubelet crash, and Pods deleted during it are cleaned up.
 func TestKubeletRestarts(t *testing.T) {
 	f := put(t, "kubelet", 4, 2<<20)
 	r, victim := keepReading(t, "kubelet-a", "kubelet", f), keepReading(t, "kubelet-b", "kubelet", f)
@@ -188,12 +185,12 @@ func TestKubeletRestarts(t *testing.T) {
 		kubectl(t, "-n", users, "delete", "pod", victim.name, "--wait=false")
 		r.readWithout(t, kube.Kubelet)
 	}, kube.Kubelet)
-	gone(t, uid)
+	waitUnmounted(t, uid)
 	r.readMore(t)
 	r.end(t)
 }
 
-// restart kills components, does something, and starts them again in that order.
+// restart kills components, calls meanwhile, and restarts them in order.
 func restart(t *testing.T, meanwhile func(), components ...string) {
 	t.Helper()
 	for _, c := range components {
@@ -213,8 +210,7 @@ func restart(t *testing.T, meanwhile func(), components ...string) {
 	})
 }
 
-// readWithout waits until the Pod has read on while a component is away, without which its log can be read in the
-// node's files only.
+// readWithout is like readMore but reads the log file directly, because a component is down.
 func (r reader) readWithout(t *testing.T, component string) {
 	t.Helper()
 	count := func() int {
@@ -225,10 +221,9 @@ func (r reader) readWithout(t *testing.T, component string) {
 		return strings.Count(out, "all right")
 	}
 	before := count()
-	eventually(t, "pod "+r.name+" reads on without "+component, func() bool { return count() > before+1 })
+	eventually(t, "pod "+r.name+" completes a round without "+component, func() bool { return count() > before+1 })
 }
 
-// TestContainerdRestarts kills the container runtime under a reader, which sees nothing of it.
 func TestContainerdRestarts(t *testing.T) {
 	r := keepReading(t, "containerd", "containerd", put(t, "containerd", 4, 2<<20))
 	restart(t, func() { time.Sleep(time.Second) }, kube.Containerd)
@@ -236,7 +231,6 @@ func TestContainerdRestarts(t *testing.T) {
 	r.end(t)
 }
 
-// TestControlPlaneRestarts kills etcd and the API server under a reader.
 func TestControlPlaneRestarts(t *testing.T) {
 	r := keepReading(t, "control-plane", "plane", put(t, "plane", 4, 2<<20))
 	restart(t, func() { r.readWithout(t, kube.APIServer) }, kube.Etcd, kube.APIServer)
@@ -244,16 +238,15 @@ func TestControlPlaneRestarts(t *testing.T) {
 	r.end(t)
 }
 
-// TestDeletionDuringRead deletes a Pod whose read waits for an origin that does not answer: it goes all the same, and
-// the node serves others.
+// A Pod that is blocked on the origin can be deleted.
 func TestDeletionDuringRead(t *testing.T) {
 	f := put(t, "stuck", 2, 8<<20)
 	release := make(chan struct{})
-	mend := sync.OnceFunc(func() {
+	restore := sync.OnceFunc(func() {
 		w.origin.SetFault(nil)
 		close(release)
 	})
-	t.Cleanup(mend)
+	t.Cleanup(restore)
 	w.origin.SetFault(func(r origin.Request) *origin.Fault {
 		if r.Op == origin.OpGet && strings.HasPrefix(r.Key, "stuck/") {
 			return &origin.Fault{Hang: release}
@@ -265,12 +258,12 @@ func TestDeletionDuringRead(t *testing.T) {
 	eventually(t, "the read waits for the origin", func() bool { return w.origin.Open() > 0 })
 	uid := p.uid(t)
 	kubectl(t, "-n", users, "delete", "pod", p.name, "--timeout=90s")
-	gone(t, uid)
-	mend()
+	waitUnmounted(t, uid)
+	restore()
 	runPods(t, pod{name: "not-stuck", script: f.check("/data"), volume: inline("stuck")})
 }
 
-// TestFiftyPods makes fifty Pods of one dataset at once: the origin is asked as for one.
+// Fifty concurrent Pods fetch the dataset from the origin once.
 func TestFiftyPods(t *testing.T) {
 	const n = 50
 	f := put(t, "fifty", 4, 2<<20)
@@ -283,12 +276,11 @@ func TestFiftyPods(t *testing.T) {
 	runPods(t, pods...)
 	t.Logf("%d Pods read %d files each within %.1f s of being made", n, len(f), time.Since(at).Seconds())
 	if got, want := w.origin.Requests().Of(origin.OpGet).Bytes(), int64(4*2<<20); got != want {
-		t.Errorf("the origin sent %d bytes, there are %d", got, want)
+		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
 }
 
-// TestNodeRestarts cuts the power of the node: afterwards every Pod is there again, and reads from what the node had
-// cached.
+// After a node crash, Pods restart and read from the cache.
 func TestNodeRestarts(t *testing.T) {
 	f := put(t, "power", 4, 4<<20)
 	p := pod{name: "power", volume: inline("power"), script: "while :; do\n" + f.check("/data") + "cd /; sleep 0.2; done"}

@@ -8,11 +8,9 @@ import (
 	"time"
 )
 
-// readyRounds is how often a Pod with a volume and one without are made, one after the other.
 const readyRounds = 5
 
-// TestPodReady measures from the making of a Pod until it is ready, with an inline volume of a known dataset and without,
-// and prints the figure. It judges that both become ready.
+// TestPodReady reports how much an inline volume delays Pod readiness.
 func TestPodReady(t *testing.T) {
 	f := put(t, "ready", 1, 1<<20)
 	runPods(t, pod{name: "ready-first", script: f.check("/data"), volume: inline("ready")})

@@ -1,9 +1,5 @@
-// Package pods_test runs the product as its users do: installed by Helm into a real
-// Kubernetes, read by Pods.
-//
-// It promises that a test that passes has compared every byte that a Pod read with
-// its source, by sums that were made before the bytes went to the bucket. The tests share one
-// cluster and run one after the other. ../kube runs the cluster.
+// Package pods_test installs the chart in a real Kubernetes cluster and verifies the checksums of
+// everything that Pods read. The tests share one cluster and run sequentially.
 package pods_test
 
 import (
@@ -27,37 +23,37 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// bucket holds the data of all tests, each under a prefix of its own; private what only some accounts may read.
+// Each test uses its own prefix. Only selected accounts may read the private bucket.
 const (
 	bucket  = "data"
 	private = "private"
 )
 
-// accounts are those of the origin that own nothing, with their keys.
+// accounts maps unprivileged origin accounts to their secret keys.
 var accounts = map[string]string{
 	"first": "key-of-first-0123456789", "second": "key-of-second-0123456789", "trainer": "key-of-trainer-0123456789",
 }
 
-// Namespaces: of the product, and of Pods under the restricted profile of Pod Security.
+// Namespaces for Shardwell and for restricted Pods.
 const (
 	system = "shardwell"
 	users  = "users"
 )
 
-// setUpTime bounds the start of the cluster and the installation.
+// setUpTime is the installation timeout.
 const setUpTime = 15 * time.Minute
 
-// world is what all tests share.
-type world struct {
+// environment is shared by all tests.
+type environment struct {
 	cage   *cage.Cage
 	origin *origin.Origin
 	node   *kube.Node
 	tools  cluster.Tools
-	root   string // of the repository
-	image  string // name and tag of the product's image
+	root   string // repository root
+	image  string // Shardwell image name and tag
 }
 
-var w world
+var w environment
 
 func TestMain(m *testing.M) {
 	code, err := runAll(m)
@@ -82,7 +78,7 @@ func runAll(m *testing.M) (code int, err error) {
 	}
 	archive := os.Getenv("SHARDWELL_IMAGE")
 	if archive == "" {
-		return 1, errors.New("SHARDWELL_IMAGE names no archive: use `make e2e-kubernetes`")
+		return 1, errors.New("SHARDWELL_IMAGE is not set: use `make e2e-kubernetes`")
 	}
 	if w.image, err = nameOf(archive); err != nil {
 		return 1, err
@@ -99,7 +95,6 @@ func runAll(m *testing.M) (code int, err error) {
 	return m.Run(), nil
 }
 
-// start starts the network, the origin and the node.
 func start(archive string) (err error) {
 	if w.cage, err = cage.New(); err != nil {
 		return err
@@ -133,7 +128,7 @@ func stop() error {
 	return errors.Join(errs...)
 }
 
-// nameOf returns the name of the image in an archive.
+// nameOf returns the image name in an archive.
 func nameOf(archive string) (string, error) {
 	f, err := os.Open(archive)
 	if err != nil {
@@ -158,27 +153,28 @@ func nameOf(archive string) (string, error) {
 	}
 }
 
-// values are those of the installation.
+// values returns the chart values.
 func values() string {
 	repository, tag, _ := strings.Cut(w.image, ":")
 	return fmt.Sprintf(`
 image: {repository: %s, tag: %q, pullPolicy: Never}
 origin: {endpoint: %q, region: %s, credentialsSecret: origin}
 cache: [{path: /var/lib/shardwell/cache, size: 4Gi}]
-# Who reads with credentials of its own is soon told that it may not any more.
+# A short authTtl makes revocation fast.
 config: {minFree: 64Mi, originTimeout: 20s, authTtl: 3s}
-csi: {config: {stsEndpoint: "http://%s:%d"}}
+csi: {config: {stsEndpoint: "http://%s:%d", allowNodeIdentity: ["users=s3://data/", "users=s3://later/", "default=*"]}}
+startupTaint: {enabled: true}
 topology: {rackLabel: example.com/rack}
 resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 1Gi}}
-# Images that no registry is there for; the driver registers itself.
+# There is no registry for the sidecar images.
 registrar: {enabled: false}
 livenessProbe: {enabled: false}
-# There is no kube-proxy, through which the API server would have the address that Pods are told.
+# There is no kube-proxy, so Pods need the API server's real address.
 extraEnv: [{name: KUBERNETES_SERVICE_HOST, value: %q}, {name: KUBERNETES_SERVICE_PORT, value: "6443"}]
 `, repository, tag, w.origin.Endpoint(), origin.Region, w.origin.Host.IP, stsPort, w.node.Host.IP)
 }
 
-// install installs the chart as its readers would.
+// install creates the namespaces and credentials and installs the chart.
 func install(ctx context.Context) error {
 	objects := fmt.Sprintf(`
 apiVersion: v1
@@ -216,8 +212,8 @@ stringData:
 	return helm("install")
 }
 
-// helm installs, upgrades or removes the release, and waits as docs/OPERATIONS.md says: an upgrade leaves the keeper's
-// Pods as they are, for which Helm 4's own way of waiting would wait in vain.
+// helm installs, upgrades or uninstalls the release. Upgrades use legacy waiting, because Helm 4
+// would wait for the keeper Pods to be replaced.
 func helm(verb string, more ...string) error {
 	args := []string{"helm", verb, "shardwell", "--namespace", system, "--timeout", "5m"}
 	if verb == "upgrade" {
@@ -236,7 +232,7 @@ func helm(verb string, more ...string) error {
 	return err
 }
 
-// diagnosis is what helps to understand a failure.
+// diagnosis returns the cluster's state and logs.
 func diagnosis() string {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -253,7 +249,7 @@ func diagnosis() string {
 	return out.String()
 }
 
-// tail returns the last lines of a text, without what is always said here: there is no DNS in the cluster.
+// tail returns the last lines of text, without the expected DNS errors.
 func tail(text string, lines int) string {
 	all := slices.DeleteFunc(strings.Split(strings.TrimRight(text, "\n"), "\n"), func(line string) bool {
 		return strings.Contains(line, "cannot resolve seed")

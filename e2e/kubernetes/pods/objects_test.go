@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/kubernetes/chart"
 )
 
-// monitors lets the API server know ServiceMonitors, as far as their name goes.
+// monitors is a minimal ServiceMonitor CRD.
 const monitors = `
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -25,7 +25,7 @@ spec:
     - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
 `
 
-// TestChartIsAccepted has Helm judge the chart, and the API server what it makes of many values, and the plain manifest.
+// helm lint and the API server must accept the chart and the plain manifest.
 func TestChartIsAccepted(t *testing.T) {
 	apply(t, monitors)
 	kubectl(t, "wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com", "--timeout=60s")
@@ -52,7 +52,7 @@ func TestChartIsAccepted(t *testing.T) {
 		}
 		var all []string
 		for _, m := range r.Manifests {
-			if m.Kind != "CSIDriver" { // there can be one only, which is installed
+			if m.Kind != "CSIDriver" { // already installed, with a fixed name
 				all = append(all, m.Text)
 			}
 		}
@@ -65,7 +65,7 @@ func TestChartIsAccepted(t *testing.T) {
 	accepted(t, "the plain manifest", string(plain))
 }
 
-// accepted has the API server judge objects, strictly, without making them.
+// accepted validates objects with a strict server-side dry run.
 func accepted(t *testing.T, what, objects string) {
 	t.Helper()
 	_, err := run(objects, "kubectl", "apply", "--dry-run=server", "--validate=strict", "-f", "-")
@@ -74,7 +74,7 @@ func accepted(t *testing.T, what, objects string) {
 	}
 }
 
-// TestExamples has the API server judge every example, and runs those that a cluster without GPUs can.
+// TestExamples validates every example and runs those that need no GPU.
 func TestExamples(t *testing.T) {
 	const size, n = 1 << 20, 3
 	put(t, "examples", n, size)
@@ -103,7 +103,7 @@ func TestExamples(t *testing.T) {
 				"AKIAEXAMPLE", w.origin.AccessKey, "replace-me", w.origin.SecretKey,
 			).Replace(string(text)))
 			if name == "warm" {
-				kubectl(t, "wait", "--for=condition=Complete", "job/warm", "--timeout="+patience.String())
+				kubectl(t, "wait", "--for=condition=Complete", "job/warm", "--timeout="+waitTimeout.String())
 				return
 			}
 			p := pod{name: name, ns: "default"}
@@ -115,8 +115,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// TestCriticalPods wants the cluster to be one that admits Pods of the system's priority classes by a quota only, as GKE is: then
-// the installation shows that the chart brings one.
+// The test cluster requires a quota for critical Pods, so installing the chart tests its quota.
 func TestCriticalPods(t *testing.T) {
 	p := pod{name: "critical", ns: "default", script: "true"}
 	critical := strings.Replace(p.yaml(), "restartPolicy: Never", "restartPolicy: Never\n  priorityClassName: system-node-critical", 1)

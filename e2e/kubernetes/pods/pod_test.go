@@ -15,20 +15,20 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-// patience bounds every wait for something that is to happen.
-const patience = 3 * time.Minute
+const waitTimeout = 3 * time.Minute
 
-// commandTime bounds one command. Commands do not end with the context of the test, as clean-up runs some, too.
+// commandTime is the timeout for a command. Cleanup runs commands after the test's context has
+// ended.
 const commandTime = 10 * time.Minute
 
-// run runs a command in the node.
+// run runs a command inside the node with the given standard input.
 func run(in string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), commandTime)
 	defer cancel()
 	return w.node.Run(ctx, strings.NewReader(in), args...)
 }
 
-// kubectl runs kubectl, which must succeed.
+// kubectl runs kubectl and fails the test on error.
 func kubectl(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := run("", append([]string{"kubectl"}, args...)...)
@@ -38,7 +38,7 @@ func kubectl(t *testing.T, args ...string) string {
 	return out
 }
 
-// apply makes objects, and has them deleted when the test is over.
+// apply creates objects and deletes them at cleanup.
 func apply(t *testing.T, objects string) {
 	t.Helper()
 	if _, err := run(objects, "kubectl", "apply", "-f", "-"); err != nil {
@@ -49,40 +49,39 @@ func apply(t *testing.T, objects string) {
 
 func remove(t *testing.T, objects string) {
 	t.Helper()
-	_, err := run(objects, "kubectl", "delete", "--ignore-not-found", "--wait", "--timeout="+patience.String(), "-f", "-")
+	_, err := run(objects, "kubectl", "delete", "--ignore-not-found", "--wait", "--timeout="+waitTimeout.String(), "-f", "-")
 	if err != nil {
 		t.Errorf("clean-up: %v", err)
 	}
 }
 
-// fail ends the test with everything that helps to understand why.
+// fail fails the test with diagnostics.
 func fail(t *testing.T, format string, args ...any) {
 	t.Helper()
 	t.Fatalf("%s\n%s", fmt.Sprintf(format, args...), diagnosis())
 }
 
-// eventually waits until a condition holds.
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); !holds(); {
+	for deadline := time.Now().Add(waitTimeout); !holds(); {
 		if time.Now().After(deadline) {
-			fail(t, "gave up waiting: %s", what)
+			fail(t, "timed out waiting: %s", what)
 		}
 		time.Sleep(250 * time.Millisecond)
 	}
 }
 
-// pod is a Pod of one container. It has the restricted profile of Pod Security unless told otherwise.
+// A pod describes a single-container Pod. By default it meets the restricted Pod Security profile.
 type pod struct {
 	name     string
-	ns       string // "" for users
-	script   string // of a shell
-	volume   string // in YAML, as in a Pod; "" for none
-	mount    string // of that volume, "" for "mountPath: /data, readOnly: true"
-	mounts   string // further ones
+	ns       string // defaults to users
+	script   string // shell script
+	volume   string // YAML; may be empty
+	mount    string // defaults to "mountPath: /data, readOnly: true"
+	mounts   string // additional volume mounts
 	volumes  string
-	security string // of the Pod, "" for a user who is not root
-	account  string // service account, "" for default
+	security string // Pod security context; defaults to a non-root user
+	account  string // service account
 }
 
 func (p pod) namespace() string { return or(p.ns, users) }
@@ -94,7 +93,6 @@ func or(s, instead string) string {
 	return s
 }
 
-// yaml returns the Pod as an object.
 func (p pod) yaml() string {
 	mounts, volumes := p.mounts, p.volumes
 	if p.volume != "" {
@@ -122,19 +120,18 @@ spec:
 		p.script, mounts, volumes)
 }
 
-// inline returns an inline volume of what lies under a prefix, with further attributes.
+// inline returns an inline volume for a prefix of the test bucket.
 func inline(prefix string, attributes ...string) string {
 	return fmt.Sprintf("{name: data, csi: {driver: csi.shardwell.io, readOnly: true, volumeAttributes: {%s}}}",
 		strings.Join(append([]string{"bucketName: " + bucket, fmt.Sprintf("prefix: %q", prefix)}, attributes...), ", "))
 }
 
-// phase returns the phase of a Pod.
 func phase(t *testing.T, p pod) string {
 	t.Helper()
 	return kubectl(t, "-n", p.namespace(), "get", "pod", p.name, "-o", "jsonpath={.status.phase}")
 }
 
-// runPods makes Pods and waits until all have ended well; it returns what each said.
+// runPods runs Pods to success and returns their logs by name.
 func runPods(t *testing.T, pods ...pod) map[string]string {
 	t.Helper()
 	var objects []string
@@ -150,40 +147,39 @@ func runPods(t *testing.T, pods ...pod) map[string]string {
 	return out
 }
 
-// waitEnd waits until a Pod has ended well.
+// waitEnd waits until a Pod has succeeded.
 func waitEnd(t *testing.T, p pod) {
 	t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(250 * time.Millisecond) {
+	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(250 * time.Millisecond) {
 		now := phase(t, p)
 		if now == "Succeeded" {
 			return
 		}
 		if now == "Failed" || time.Now().After(deadline) {
-			said, _ := run("", "kubectl", "-n", p.namespace(), "logs", p.name, "--all-containers", "--prefix")
-			fail(t, "pod %s is %s. It said:\n%s", p.name, now, said)
+			output, _ := run("", "kubectl", "-n", p.namespace(), "logs", p.name, "--all-containers", "--prefix")
+			fail(t, "pod %s is %s. Log:\n%s", p.name, now, output)
 		}
 	}
 }
 
-// waitReady waits until a Pod is ready.
 func waitReady(t *testing.T, p pod) {
 	t.Helper()
-	_, err := run("", "kubectl", "-n", p.namespace(), "wait", "--for=condition=Ready", "pod/"+p.name, "--timeout="+patience.String())
+	_, err := run("", "kubectl", "-n", p.namespace(), "wait", "--for=condition=Ready", "pod/"+p.name, "--timeout="+waitTimeout.String())
 	if err != nil {
 		fail(t, "%v", err)
 	}
 }
 
-// files are objects with the sums of their bytes.
-type files map[string]string // name below the prefix → SHA-256
+// files maps relative object names to their SHA-256 sums.
+type files map[string]string
 
-// put writes objects of random bytes under a prefix.
+// put writes n random objects under a prefix.
 func put(t *testing.T, prefix string, n int, size int64) files {
 	t.Helper()
 	return putIn(t, bucket, prefix, n, size)
 }
 
-// putIn is put for any bucket.
+// putIn is like put for a given bucket.
 func putIn(t *testing.T, bucket, prefix string, n int, size int64) files {
 	t.Helper()
 	out := files{}
@@ -199,7 +195,7 @@ func putIn(t *testing.T, bucket, prefix string, n int, size int64) files {
 	return out
 }
 
-// check is a script that compares all files below a directory with their sums, and finds no other ones.
+// check returns a script that verifies that dir contains exactly these files.
 func (f files) check(dir string) string {
 	var b strings.Builder
 	b.WriteString("set -e; cd " + dir + "; sha256sum -c - <<'EOF' >/dev/null\n")
@@ -210,14 +206,14 @@ func (f files) check(dir string) string {
 	return b.String()
 }
 
-// events returns what was said about a Pod.
+// events returns a Pod's events, one per line.
 func events(t *testing.T, name string) string {
 	t.Helper()
 	return kubectl(t, "-n", users, "get", "events", "--field-selector", "involvedObject.name="+name, "-o",
 		`jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}`)
 }
 
-// mounts returns the mounts of the kubelet's tree in the node.
+// mounts returns the mountinfo lines under the kubelet directory.
 func mounts(t *testing.T) string {
 	t.Helper()
 	out, err := run("", "grep", " /var/lib/kubelet/", "/proc/1/mountinfo")

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// secret returns a Secret with credentials in the names of AWS.
+// secret returns a Secret with AWS keys.
 func secret(name, access, key string) string {
 	return fmt.Sprintf(`
 apiVersion: v1
@@ -20,19 +20,18 @@ stringData: {AWS_ACCESS_KEY_ID: %q, AWS_SECRET_ACCESS_KEY: %q}
 `, name, users, access, key)
 }
 
-// withSecret returns an inline volume that reads with a Secret.
+// withSecret returns an inline volume that uses the named Secret.
 func withSecret(prefix, name string) string {
 	return strings.Replace(inline(prefix, "authenticationSource: secret"), "volumeAttributes:", fmt.Sprintf("nodePublishSecretRef: {name: %s}, volumeAttributes:", name), 1)
 }
 
-// TestSecretOfAVolume reads with the credentials of a volume's own Secret.
 func TestSecretOfAVolume(t *testing.T) {
 	f := put(t, "secret", 2, 1<<20)
 	apply(t, secret("mine", w.origin.AccessKey, w.origin.SecretKey))
 	runPods(t, pod{name: "with-secret", script: f.check("/data"), volume: withSecret("secret", "mine")})
 }
 
-// TestWrongSecret says in an event that the credentials are no good, and mounts when the Secret is right.
+// Invalid keys produce an event. The Pod starts once they are fixed.
 func TestWrongSecret(t *testing.T) {
 	f := put(t, "wrong-secret", 2, 1<<20)
 	apply(t, secret("wrong", w.origin.AccessKey, "not-the-key"))
@@ -45,7 +44,7 @@ func TestWrongSecret(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// TestMissingSecret says in an event that there is none, and mounts when there is.
+// A missing Secret produces an event. The Pod starts once it exists.
 func TestMissingSecret(t *testing.T) {
 	f := put(t, "no-secret", 2, 1<<20)
 	p := begin(t, pod{name: "no-secret", script: f.check("/data"), volume: withSecret("no-secret", "missing")})
@@ -54,7 +53,7 @@ func TestMissingSecret(t *testing.T) {
 	waitEnd(t, p.pod)
 }
 
-// allow lets accounts read the private bucket, and no others.
+// allow sets the accounts that may read the private bucket.
 func allow(t *testing.T, accounts ...string) {
 	t.Helper()
 	var statements []string
@@ -69,12 +68,12 @@ func allow(t *testing.T, accounts ...string) {
 	}
 }
 
-// inPrivate makes a volume one of the private bucket.
+// inPrivate points a volume at the private bucket.
 func inPrivate(volume string) string {
 	return strings.Replace(volume, "bucketName: "+bucket, "bucketName: "+private, 1)
 }
 
-// mountOf returns the mounts of a Pod as the kernel has them, with their ids.
+// mountOf returns the mountinfo lines of a Pod's CSI volumes.
 func mountOf(t *testing.T, uid string) string {
 	t.Helper()
 	var own []string
@@ -86,7 +85,7 @@ func mountOf(t *testing.T, uid string) string {
 	return strings.Join(own, "")
 }
 
-// identityOf returns the identity that the daemon reads a prefix of the private bucket with, "" for none.
+// identityOf returns the identity of the mount for a private prefix, or "".
 func identityOf(s status, prefix string) string {
 	for _, m := range s.Mounts {
 		if strings.TrimSuffix(m.URI, "/") == "s3://"+private+"/"+prefix {
@@ -96,8 +95,7 @@ func identityOf(s status, prefix string) string {
 	return ""
 }
 
-// TestRotatedSecret gives a volume's Secret other keys while a Pod reads, and then takes the rights of the former
-// ones: the Pod reads on through the same mount.
+// A Pod keeps reading through the same mount while its keys are replaced and the old ones revoked.
 func TestRotatedSecret(t *testing.T) {
 	const prefix = "rotated"
 	f := putIn(t, private, prefix, 3, 1<<20)
@@ -115,15 +113,15 @@ func TestRotatedSecret(t *testing.T) {
 	t.Logf("new keys were in use %.1f s after the Secret had changed; the kubelet looks each 10 s here", time.Since(at).Seconds())
 	allow(t, "second")
 	w.origin.Reset()
-	eventually(t, "the origin is asked in the name of the new keys", func() bool {
-		asked := w.origin.Requests().Where(func(q origin.Request) bool {
+	eventually(t, "origin requests use the new keys", func() bool {
+		requests := w.origin.Requests().Where(func(q origin.Request) bool {
 			return q.Bucket == private && strings.HasPrefix(q.Key, prefix+"/") && q.Status == 200
 		})
-		return len(asked) > 3
+		return len(requests) > 3
 	})
 	r.readMore(t)
 	if now := mountOf(t, r.uid(t)); now != mounted || now == "" {
-		t.Errorf("the mount is another one:\n%s\nit was\n%s", now, mounted)
+		t.Errorf("the mount was replaced:\n%s\nit was\n%s", now, mounted)
 	}
 	r.end(t)
 	if refused := w.origin.Requests().Where(func(q origin.Request) bool { return q.Bucket == private && q.Status == 403 }); len(refused) > 0 {
@@ -131,7 +129,7 @@ func TestRotatedSecret(t *testing.T) {
 	}
 }
 
-// TestRevokedSecret takes the rights of a volume's keys: the Pod reads no longer, though everything is cached.
+// Revoked keys cannot read cached data.
 func TestRevokedSecret(t *testing.T) {
 	const prefix = "revoked"
 	f := putIn(t, private, prefix, 2, 1<<20)
@@ -145,8 +143,8 @@ func TestRevokedSecret(t *testing.T) {
 	waitEnd(t, p)
 }
 
-// TestPodIdentity reads as the service account of a Pod: its token, which is genuine, gets keys at an STS, again and
-// again as they expire, and is followed by another when the kubelet has one. Another account gets none.
+// A Pod's service account token is exchanged for keys, which are renewed before they expire. Other
+// service accounts are denied.
 func TestPodIdentity(t *testing.T) {
 	const prefix = "identity"
 	f := putIn(t, private, prefix, 3, 1<<20)
@@ -158,13 +156,13 @@ func TestPodIdentity(t *testing.T) {
 	volume := inPrivate(inline(prefix, "authenticationSource: pod", "roleArn: 'arn:aws:iam::1:role/reader'"))
 	r := keepReadingAs(t, pod{name: "trainer", account: "trainer", volume: volume}, f)
 	mounted := mountOf(t, r.uid(t))
-	eventually(t, "keys are asked for again before they expire", func() bool { return s.exchanges() > 2 })
+	eventually(t, "keys are renewed before they expire", func() bool { return s.exchanges() > 2 })
 	r.readMore(t)
-	restart(t, func() {}, kube.Kubelet) // which forgets the tokens that it has
+	restart(t, func() {}, kube.Kubelet) // clears the kubelet's token cache
 	eventually(t, "another token is used", func() bool { return len(s.tokens()) > 1 })
 	r.readMore(t)
 	if now := mountOf(t, r.uid(t)); now != mounted || now == "" {
-		t.Errorf("the mount is another one:\n%s\nit was\n%s", now, mounted)
+		t.Errorf("the mount was replaced:\n%s\nit was\n%s", now, mounted)
 	}
 	r.end(t)
 
@@ -176,4 +174,11 @@ func TestPodIdentity(t *testing.T) {
 			t.Error("a token is in a log or an event")
 		}
 	}
+}
+
+// A Pod cannot use the node's identity outside its rules, even if it claims another namespace.
+func TestNodeIdentityIsRestricted(t *testing.T) {
+	volume := inPrivate(inline("x", "csi.storage.k8s.io/pod.namespace: default"))
+	p := begin(t, pod{name: "no-rule", script: "true", volume: volume})
+	p.waitEvent(t, "FailedMount", "users=s3://private/x/", "csi.config.allowNodeIdentity")
 }

@@ -15,24 +15,21 @@ import (
 	"time"
 )
 
-// stsPort is where the host of the origin exchanges tokens.
 const stsPort = 9100
 
-// stsLife is how long keys are good that the STS gives.
+// stsLife is the lifetime of issued keys.
 const stsLife = 30 * time.Second
 
-// sts exchanges the tokens of one service account for the keys of one of the origin's accounts, when the API server
-// says that they are genuine.
+// sts verifies tokens with the API server and issues origin keys to one service account.
 type sts struct {
-	account string // of Kubernetes: system:serviceaccount:NAMESPACE:NAME
-	user    string // of the origin
+	account string // system:serviceaccount:NAMESPACE:NAME
+	user    string // origin account
 
 	mu    sync.Mutex
 	count int
-	seen  []string // tokens, each once
+	seen  []string // distinct tokens
 }
 
-// startSTS serves until the test ends.
 func startSTS(t *testing.T, account, user string) *sts {
 	t.Helper()
 	ln, err := w.origin.Host.Listen(fmt.Sprintf("%s:%d", w.origin.Host.IP, stsPort))
@@ -60,14 +57,14 @@ func (s *sts) exchanges() int {
 	return s.count
 }
 
-// tokens returns those that were genuine and of the account.
+// tokens returns the accepted tokens.
 func (s *sts) tokens() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]string(nil), s.seen...)
 }
 
-// ServeHTTP implements AssumeRoleWithWebIdentity.
+// ServeHTTP handles AssumeRoleWithWebIdentity.
 func (s *sts) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 	if err := r.ParseForm(); err != nil {
 		rw.WriteHeader(http.StatusBadRequest)
@@ -86,41 +83,41 @@ func (s *sts) ServeHTTP(rw http.ResponseWriter, r *http.Request) {
 		s.seen = append(s.seen, token)
 	}
 	s.mu.Unlock()
-	var answer struct {
+	var response struct {
 		XMLName xml.Name `xml:"https://sts.amazonaws.com/doc/2011-06-15/ AssumeRoleWithWebIdentityResponse"`
 		Result  struct {
 			Credentials struct{ AccessKeyId, SecretAccessKey, SessionToken, Expiration string }
 		} `xml:"AssumeRoleWithWebIdentityResult"`
 	}
-	c := &answer.Result.Credentials
+	c := &response.Result.Credentials
 	c.AccessKeyId, c.SecretAccessKey, c.Expiration = s.user, accounts[s.user], time.Now().Add(stsLife).UTC().Format(time.RFC3339)
-	_ = xml.NewEncoder(rw).Encode(answer)
+	_ = xml.NewEncoder(rw).Encode(response)
 }
 
-// review asks the API server whose token it is.
+// review returns the user name of a token, using a TokenReview.
 func review(ctx context.Context, token string) (who string, err error) {
-	ask, err := json.Marshal(map[string]any{
+	request, err := json.Marshal(map[string]any{
 		"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
 		"spec": map[string]any{"token": token, "audiences": []string{"sts.amazonaws.com"}},
 	})
 	if err != nil {
 		return "", err
 	}
-	text, err := w.node.Run(ctx, strings.NewReader(string(ask)), "kubectl", "create", "-o", "json", "-f", "-")
+	text, err := w.node.Run(ctx, strings.NewReader(string(request)), "kubectl", "create", "-o", "json", "-f", "-")
 	if err != nil {
 		return "", err
 	}
-	var told struct {
+	var response struct {
 		Status struct {
 			Authenticated bool
 			User          struct{ Username string }
 		}
 	}
-	if err := json.Unmarshal([]byte(text), &told); err != nil {
+	if err := json.Unmarshal([]byte(text), &response); err != nil {
 		return "", err
 	}
-	if !told.Status.Authenticated {
+	if !response.Status.Authenticated {
 		return "", errors.New("not authenticated")
 	}
-	return told.Status.User.Username, nil
+	return response.Status.User.Username, nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// upgrade upgrades the release to the values of the tests and more, and waits until it runs.
+// upgrade upgrades the release with additional Helm arguments and waits for the rollout.
 func upgrade(t *testing.T, more ...string) {
 	t.Helper()
 	if err := helm("upgrade", more...); err != nil {
@@ -18,7 +18,6 @@ func upgrade(t *testing.T, more ...string) {
 	rollOut(t)
 }
 
-// TestUpgradeKeepsTheSecret upgrades the release: the secret that nodes share stays the same, and the new Pods are ready.
 func TestUpgradeKeepsTheSecret(t *testing.T) {
 	secret := func() string {
 		return kubectl(t, "-n", system, "get", "secret", "shardwell-keyring", "-o", "jsonpath={.data.secret}")
@@ -33,11 +32,11 @@ func TestUpgradeKeepsTheSecret(t *testing.T) {
 	}
 }
 
-// TestUpgradeUnderLoad upgrades to another build and back under readers, twice: they see nothing, and the keeper stays.
+// Upgrades and rollbacks do not disturb readers or replace the keeper.
 func TestUpgradeUnderLoad(t *testing.T) {
 	archive := os.Getenv("SHARDWELL_IMAGE_NEXT")
 	if archive == "" {
-		t.Fatal("SHARDWELL_IMAGE_NEXT names no archive: use `make e2e-kubernetes`")
+		t.Fatal("SHARDWELL_IMAGE_NEXT is not set: use `make e2e-kubernetes`")
 	}
 	name, err := nameOf(archive)
 	if err != nil {
@@ -57,7 +56,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	for _, tag := range []string{next, this, next, this} {
 		upgrade(t, "--set-string", "image.tag="+tag)
 		waitStatus(t, "version "+tag+" serves", func(s status) bool { return s.Version == tag && s.TakingOver == 0 })
-		readOn(t, readers)
+		readAll(t, readers)
 	}
 	if got := podsOf(t, "keeper", "metadata.uid"); got != keeper {
 		t.Error("the keeper was replaced")
@@ -65,24 +64,23 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	endAll(t, readers)
 }
 
-// TestPodNetwork moves the daemon from its host's network to that of Pods, and back, under readers.
+// Toggling hostNetwork does not disturb readers.
 func TestPodNetwork(t *testing.T) {
 	readers := twoReaders(t, "network")
 	t.Cleanup(func() { upgrade(t) })
 	upgrade(t, "--set", "hostNetwork=false")
-	waitStatus(t, "the node has an address of Pods", func(s status) bool {
+	waitStatus(t, "the node has a Pod network address", func(s status) bool {
 		return len(s.Members) == 1 && strings.HasPrefix(s.Members[0].Address, "10.244.") && s.TakingOver == 0
 	})
-	readOn(t, readers)
+	readAll(t, readers)
 	f := put(t, "from-pod-network", 3, 4<<20)
 	runPods(t, pod{name: "pod-network", script: f.check("/data"), volume: inline("from-pod-network")})
 	upgrade(t)
-	readOn(t, readers)
+	readAll(t, readers)
 	endAll(t, readers)
 }
 
-// TestRemoval removes the release while a Pod has a volume of it, and installs it again: the cache and the secret were
-// kept, what the Pod left is cleaned up, and nothing else stays behind.
+// Reinstalling while a volume is mounted keeps the cache and the secret, and cleans up the volume.
 func TestRemoval(t *testing.T) {
 	f := put(t, "removal", 3, 2<<20)
 	secret := func() string {
@@ -96,7 +94,7 @@ func TestRemoval(t *testing.T) {
 	if err := helm("uninstall"); err != nil {
 		fail(t, "%v", err)
 	}
-	eventually(t, "the kubelet forgets the driver", func() bool {
+	eventually(t, "the driver is unregistered", func() bool {
 		return kubectl(t, "get", "csinode", "node-1", "-o", "jsonpath={.spec.drivers[*].name}") == ""
 	})
 	if got := kubectl(t, "-n", system, "get", "all,configmaps,serviceaccounts", "-l", "app.kubernetes.io/name=shardwell", "-o", "name"); got != "" {
@@ -107,7 +105,7 @@ func TestRemoval(t *testing.T) {
 		fail(t, "%v", err)
 	}
 	rollOut(t)
-	gone(t, uid)
+	waitUnmounted(t, uid)
 	if secret() != before {
 		t.Error("the secret changed")
 	}

@@ -14,9 +14,9 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// TestInstalled looks at what an installation leaves: a ready node that knows its place, without the start-up taint.
+// After installation, the node is ready, has its topology labels, and has no startup taint.
 func TestInstalled(t *testing.T) {
-	eventually(t, "the start-up taint goes", func() bool {
+	eventually(t, "the start-up taint is removed", func() bool {
 		return !strings.Contains(kubectl(t, "get", "node", "node-1", "-o", "jsonpath={.spec.taints}"), "shardwell.io/not-ready")
 	})
 	s := waitStatus(t, "the keeper is there", func(s status) bool { return s.Keeper == "connected" })
@@ -32,17 +32,17 @@ func TestInstalled(t *testing.T) {
 	}
 }
 
-// TestRights looks at what the service account of the product may do, and at who has its token.
-func TestRights(t *testing.T) {
-	for ask, want := range map[string]string{
+// TestPermissions checks the service account with startupTaint enabled.
+func TestPermissions(t *testing.T) {
+	for request, want := range map[string]string{
 		"get nodes": "yes", "patch nodes": "yes", "get csinodes.storage.k8s.io": "yes",
 		"list nodes": "no", "update nodes": "no", "delete nodes": "no", "get pods": "no", "list pods": "no", "get secrets": "no", "create pods": "no",
 		"get configmaps": "no", "get persistentvolumes": "no", "create serviceaccounts/token": "no", "* *": "no",
 	} {
-		args := append([]string{"kubectl", "auth", "can-i"}, strings.Fields(ask)...)
+		args := append([]string{"kubectl", "auth", "can-i"}, strings.Fields(request)...)
 		got, err := run("", append(args, "--as=system:serviceaccount:"+system+":shardwell", "-n", system)...)
-		if got = strings.TrimSpace(got); got != want { // "no" is an error, too
-			t.Errorf("%s: %q, %v", ask, got, err)
+		if got = strings.TrimSpace(got); got != want { // kubectl also exits non-zero for "no"
+			t.Errorf("%s: %q, %v", request, got, err)
 		}
 	}
 	const token = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -55,7 +55,7 @@ func TestRights(t *testing.T) {
 	}
 }
 
-// TestStatistics has the kubelet tell sizes of volumes: as metrics of a PersistentVolume, and in its summary of an inline one.
+// The kubelet reports PersistentVolumes in its metrics and inline volumes in its summary.
 func TestStatistics(t *testing.T) {
 	const n, size = 3, 1 << 20
 	f := put(t, "statistics", n, size)
@@ -99,8 +99,7 @@ func TestStatistics(t *testing.T) {
 	})
 }
 
-// TestWholeDataset has a Pod read a WebDataset through an inline volume: every sum is right, and the origin
-// sends each byte once. The Pod has the restricted profile, and is not root.
+// A restricted Pod reads a WebDataset correctly, and the origin sends each byte once.
 func TestWholeDataset(t *testing.T) {
 	dir := filepath.Join(w.cage.Dir, "wds")
 	sizes, err := dataset.WebDataset(w.tools.Python, w.tools.Scripts, w.tools.Pictures, dir, 5, 400, 8)
@@ -121,10 +120,10 @@ func TestWholeDataset(t *testing.T) {
 	runPods(t, pod{name: "whole", script: f.check("/data"), volume: inline("wds")})
 	got := w.origin.Requests().Of(origin.OpGet).Where(func(r origin.Request) bool { return strings.HasSuffix(r.Key, ".tar") }).Bytes()
 	if got != bytes {
-		t.Errorf("the origin sent %d bytes of tars, there are %d", got, bytes)
+		t.Errorf("the origin sent %d bytes of tars, want %d", got, bytes)
 	}
 
-	// The program that reads such datasets in earnest, from the folders of the machine.
+	// Read it with the webdataset library from the host.
 	runPods(t, pod{
 		name: "webdataset", ns: "default", volume: inline("wds"), security: "runAsUser: 1000",
 		script: fmt.Sprintf("%s %s/epoch.py /data /data/manifest.json 2 2", w.tools.Python, w.tools.Scripts),
@@ -136,11 +135,10 @@ func TestWholeDataset(t *testing.T) {
 	w.origin.Reset()
 	runPods(t, pod{name: "again", script: f.check("/data"), volume: inline("wds")})
 	if n := w.origin.Requests().Of(origin.OpGet); len(n) > 0 {
-		t.Errorf("a second reader of the same dataset cost the origin:\n%s", n)
+		t.Errorf("a second reader of the same dataset sent origin requests:\n%s", n)
 	}
 }
 
-// TestTwoPodsShare has two Pods of one dataset on a node read through one mount: the origin is asked once.
 func TestTwoPodsShare(t *testing.T) {
 	f := put(t, "two", 6, 20<<20)
 	w.origin.Reset()
@@ -149,18 +147,17 @@ func TestTwoPodsShare(t *testing.T) {
 		pod{name: "two-b", script: f.check("/data"), volume: inline("two")},
 	)
 	if got, want := w.origin.Requests().Of(origin.OpGet).Bytes(), int64(6*20<<20); got != want {
-		t.Errorf("the origin sent %d bytes, there are %d", got, want)
+		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
 	heads := map[string]int{}
 	for _, r := range w.origin.Requests().Of(origin.OpHead) {
 		if heads[r.Key]++; heads[r.Key] > 1 {
-			t.Errorf("the origin was asked again about %s", r.Key)
+			t.Errorf("duplicate HEAD for %s", r.Key)
 		}
 	}
 }
 
-// TestVolumeForms reads through what an inline volume may be besides: subPath, fsGroup, several volumes of one
-// dataset, options of a mount.
+// TestVolumeForms covers subPath, fsGroup, mount options and several volumes in one Pod.
 func TestVolumeForms(t *testing.T) {
 	f := put(t, "forms/deep/er", 3, 1<<20)
 	owners := f.check("/data") + "stat -c '%u %g %a' /data/part-0000.bin /data"
@@ -180,7 +177,7 @@ func TestVolumeForms(t *testing.T) {
 	}
 }
 
-// staticVolume returns a PersistentVolume of a prefix, and its claim.
+// staticVolume returns a PersistentVolume and its claim.
 func staticVolume(prefix string) string {
 	return strings.NewReplacer("NAMESPACE", users, "BUCKET", bucket, "NAME", prefix).Replace(`
 apiVersion: v1
@@ -205,7 +202,6 @@ spec:
 `)
 }
 
-// TestStaticVolume reads through a PersistentVolume, for many Pods at once.
 func TestStaticVolume(t *testing.T) {
 	f := put(t, "static", 3, 4<<20)
 	apply(t, staticVolume("static"))

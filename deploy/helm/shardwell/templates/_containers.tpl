@@ -10,7 +10,7 @@
 {{- end }}
 {{- end }}
 
-{{/* Of containers that use sockets and files only. */}}
+{{/* Security context of unprivileged containers. */}}
 {{- define "shardwell.confined" -}}
 allowPrivilegeEscalation: false
 readOnlyRootFilesystem: true
@@ -40,6 +40,9 @@ seccompProfile: {type: RuntimeDefault}
     - --advertise=$(POD_IP)
     - --join={{ include "shardwell.seeds" . }}.{{ .Release.Namespace }}.svc
     - --secret-file=/etc/shardwell/keyring/secret
+    {{- if .Values.keyring.tlsSecret }}
+    - --peer-tls-dir=/etc/shardwell/tls
+    {{- end }}
     - --control-socket={{ .Values.runDir }}/control.sock
     {{- if ne .Values.keeper.mode "None" }}
     - --keeper-socket={{ .Values.runDir }}/keeper.sock
@@ -65,7 +68,7 @@ seccompProfile: {type: RuntimeDefault}
     - {name: gossip-udp, containerPort: {{ .Values.ports.gossip }}, protocol: UDP}
     - {name: peer, containerPort: {{ .Values.ports.peer }}, protocol: TCP}
     - {name: metrics, containerPort: {{ .Values.ports.metrics }}, protocol: TCP}
-  # A large cache may take its time to open: that is no reason to be killed.
+  # Opening a large cache can take minutes.
   startupProbe:
     httpGet: {path: /healthz, port: metrics}
     periodSeconds: 5
@@ -83,7 +86,7 @@ seccompProfile: {type: RuntimeDefault}
     failureThreshold: 3
   resources: {{- toYaml .Values.resources | nindent 4 }}
   securityContext:
-    # FUSE mounts that reach other Pods: Kubernetes lets privileged containers only.
+    # Kubernetes allows Bidirectional mount propagation only in privileged containers.
     privileged: true
     readOnlyRootFilesystem: true
   volumeMounts:
@@ -93,10 +96,13 @@ seccompProfile: {type: RuntimeDefault}
     {{- range $i, $dir := .Values.origin.dirs }}
     - {name: origin-{{ $i }}, mountPath: {{ $dir }}, readOnly: true, mountPropagation: HostToContainer}
     {{- end }}
-    # What it mounts is shown to Pods by the driver: it sees no Pod's folders itself.
+    # Only the driver mounts the Pods' directories.
     - {name: plugin, mountPath: {{ .Values.kubeletDir }}/plugins/csi.shardwell.io, mountPropagation: Bidirectional}
     - {name: run, mountPath: {{ .Values.runDir }}}
     - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+    {{- if .Values.keyring.tlsSecret }}
+    - {name: tls, mountPath: /etc/shardwell/tls, readOnly: true}
+    {{- end }}
     {{- if include "shardwell.readsLabels" . }}
     - {name: effective, mountPath: /etc/shardwell/effective, readOnly: true}
     {{- else }}
@@ -131,7 +137,7 @@ seccompProfile: {type: RuntimeDefault}
   {{- if .Values.livenessProbe.enabled }}
   ports:
     - {name: healthz, containerPort: {{ .Values.livenessProbe.port }}, protocol: TCP}
-  # It asks whether volumes can be mounted, which the daemon has its part in: a driver is restarted late.
+  # The probe also fails while the daemon is down, so the threshold is high.
   livenessProbe:
     httpGet: {path: /healthz, port: healthz}
     periodSeconds: 20
@@ -145,11 +151,11 @@ seccompProfile: {type: RuntimeDefault}
   {{- end }}
   resources: {{- toYaml .Values.csi.resources | nindent 4 }}
   securityContext:
-    # It binds the daemon's mounts to where the kubelet wants them.
+    # Required for Bidirectional mount propagation.
     privileged: true
     readOnlyRootFilesystem: true
   volumeMounts:
-    # The driver's socket and that of its registration lie here as well.
+    # Includes the CSI and registration sockets.
     - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
     - {name: run, mountPath: {{ .Values.runDir }}}
     - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
@@ -167,15 +173,13 @@ seccompProfile: {type: RuntimeDefault}
     - --socket={{ .Values.runDir }}/keeper.sock
     - --reconnect-timeout={{ .Values.keeper.reconnectTimeout }}
   {{- if eq .Values.keeper.mode "Sidecar" }}
-  # It starts before the daemon, and ends after it.
+  # A native sidecar starts before the daemon and stops after it.
   restartPolicy: Always
   {{- end }}
   resources: {{- toYaml .Values.keeper.resources | nindent 4 }}
-  securityContext:
-    # It makes the mounts.
-    privileged: true
-    readOnlyRootFilesystem: true
+  securityContext: {{- include "shardwell.confined" . | nindent 4 }}
+    # SELinux would otherwise deny access to the host socket directory and the daemon's descriptors.
+    seLinuxOptions: {type: spc_t}
   volumeMounts:
-    - {name: plugin, mountPath: {{ .Values.kubeletDir }}/plugins/csi.shardwell.io, mountPropagation: Bidirectional}
     - {name: run, mountPath: {{ .Values.runDir }}}
 {{- end }}

@@ -2,7 +2,7 @@
 {{- default .Chart.Name .Values.nameOverride | trunc 52 | trimSuffix "-" }}
 {{- end }}
 
-{{/* "shardwell" in a release that is called so, RELEASE-shardwell in others. Short enough for suffixes. */}}
+{{/* The base name of all objects, truncated to leave room for suffixes. */}}
 {{- define "shardwell.fullname" -}}
 {{- if .Values.fullnameOverride }}
 {{- .Values.fullnameOverride | trunc 52 | trimSuffix "-" }}
@@ -58,7 +58,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- if or .Values.topology.zoneLabel .Values.topology.rackLabel }}true{{ end }}
 {{- end }}
 
-{{/* Where the token for the API server is mounted, in the containers that need it only. */}}
+{{/* The volume mount of the API server token. */}}
 {{- define "shardwell.tokenMount" -}}
 - name: api-token
   mountPath: /var/run/secrets/kubernetes.io/serviceaccount

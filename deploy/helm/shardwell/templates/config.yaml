@@ -20,7 +20,7 @@ data:
   csi.yaml: |
     # csi.config
     {{- with .Values.origin.endpoint }}
-    # Volumes may name the endpoint that they have anyway.
+    # Volumes may always name the daemon's endpoint.
     endpoint: {{ . }}
     {{- end }}
     {{- with .Values.csi.config }}

@@ -3,15 +3,16 @@ kind: CSIDriver
 metadata:
   name: csi.shardwell.io
   labels: {{- include "shardwell.labels" . | nindent 4 }}
-    # Inline volumes of this driver are read-only views of a bucket: Pods of every security profile may have them.
+    # The driver authorizes each inline volume, so restricted Pods may use them.
     security.kubernetes.io/csi-ephemeral-volume-profile: restricted
 spec:
   attachRequired: false
+  # Required for authorization: the kubelet then overwrites any namespace that a Pod claims.
   podInfoOnMount: true
   volumeLifecycleModes: [Ephemeral, Persistent]
-  # The driver presents files with the Pod's fsGroup itself; nothing is to be chowned.
+  # The driver applies the Pod's fsGroup itself.
   fsGroupPolicy: None
-  # Rotated Secrets and tokens come with the next publish.
+  # Republishing delivers rotated Secrets and tokens.
   requiresRepublish: true
   {{- with .Values.csiDriver.tokenRequests }}
   tokenRequests: {{- toYaml . | nindent 4 }}

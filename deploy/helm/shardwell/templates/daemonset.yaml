@@ -21,7 +21,7 @@ spec:
         {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: node
-        # Pods are replaced when their options change.
+        # Triggers a rollout when the configuration changes.
         checksum/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -40,7 +40,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       {{- end }}
       {{- if .Values.hostPID }}
-      # Else the kernel does not tell which process reads.
+      # Lets the daemon identify reading processes.
       hostPID: true
       {{- end }}
       {{- with .Values.nodeSelector }}
@@ -53,7 +53,7 @@ spec:
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
       securityContext:
-        # Mounts are made by root; the image runs as another user otherwise.
+        # Mounting requires root. The image defaults to another user.
         runAsUser: 0
         runAsGroup: 0
       {{- $sidecar := eq .Values.keeper.mode "Sidecar" }}
@@ -130,6 +130,10 @@ spec:
           hostPath: {path: {{ .Values.runDir }}, type: DirectoryOrCreate}
         - name: keyring
           secret: {secretName: {{ include "shardwell.keyring" . }}, defaultMode: 0400}
+        {{- with .Values.keyring.tlsSecret }}
+        - name: tls
+          secret: {secretName: {{ . }}, defaultMode: 0400}
+        {{- end }}
         - name: config
           configMap: {name: {{ include "shardwell.fullname" . }}}
         {{- if $labels }}
@@ -145,7 +149,7 @@ spec:
           configMap: {name: {{ . }}}
         {{- end }}
         {{- if $token }}
-        # What Kubernetes would mount into every container.
+        # Mounted only in the containers that call the API server.
         - name: api-token
           projected:
             sources:

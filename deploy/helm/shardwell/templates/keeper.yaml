@@ -10,7 +10,7 @@ spec:
   selector:
     matchLabels: {{- include "shardwell.selector" . | nindent 6 }}
       app.kubernetes.io/component: keeper
-  # A keeper is replaced by hand only, when it has to be: all mounts hang on it while a daemon is away.
+  # Mounts fail if the keeper and the daemon restart together, so upgrades do not replace keepers.
   updateStrategy: {type: OnDelete}
   template:
     metadata:
@@ -25,12 +25,8 @@ spec:
       {{- end }}
       priorityClassName: {{ .Values.priorityClassName }}
       terminationGracePeriodSeconds: 10
-      # It needs no network; the host's is ready first.
+      # The keeper opens no ports. This lets it start before the Pod network is ready.
       hostNetwork: true
-      {{- if .Values.hostPID }}
-      # The kernel numbers readers as whoever made the mount sees them.
-      hostPID: true
-      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -46,8 +42,6 @@ spec:
       containers:
         {{- include "shardwell.keeperContainer" . | nindent 8 }}
       volumes:
-        - name: plugin
-          hostPath: {path: {{ .Values.kubeletDir }}/plugins/csi.shardwell.io, type: DirectoryOrCreate}
         - name: run
           hostPath: {path: {{ .Values.runDir }}, type: DirectoryOrCreate}
 {{- end }}

@@ -8,12 +8,12 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "shardwell.labels" . | nindent 4 }}
   annotations:
-    # Nodes that run on while the release is installed anew go on with the same secret.
+    # A reinstalled release keeps the same secret.
     helm.sh/resource-policy: keep
 type: Opaque
 data:
   {{- if $existing }}
-  {{- /* Made once: an upgrade takes what is there, with what was added by hand for a rotation. */}}
+  {{- /* Preserve the existing data, including a rotation in progress. */}}
   {{- range $key, $value := $existing.data }}
   {{ $key }}: {{ $value }}
   {{- end }}

@@ -1,5 +1,5 @@
 {{- if hasPrefix "system-" .Values.priorityClassName }}
-# Some clusters (GKE) admit Pods of the system's priority classes where a quota says that they may be, and nowhere else.
+# GKE admits Pods with a system priority class only in namespaces that have a quota for it.
 apiVersion: v1
 kind: ResourceQuota
 metadata:

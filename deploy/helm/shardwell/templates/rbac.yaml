@@ -6,12 +6,12 @@ metadata:
   name: {{ include "shardwell.fullname" . }}
   labels: {{- include "shardwell.labels" . | nindent 4 }}
 rules:
-  # Labels of the node: its zone and rack; its taints.
+  # Read the zone and rack labels, and taints.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
   {{- if .Values.startupTaint.enabled }}
-  # To take the start-up taint away, once the kubelet knows the driver.
+  # Remove the startup taint once the driver has registered.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [patch]

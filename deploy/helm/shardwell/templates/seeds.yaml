@@ -1,4 +1,4 @@
-# The addresses of all nodes, also of those that are not ready: a cluster forms before anybody in it is.
+# Seed addresses. Unready Pods are included because nodes join before they become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -7,5 +7,5 @@ metadata:
   {{- with .Values.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-# The containers that ask the API server mount a token; the daemon does not.
+# Containers that call the API server mount the token explicitly.
 automountServiceAccountToken: false

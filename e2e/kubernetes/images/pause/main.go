@@ -1,7 +1,4 @@
-// Command pause is the first process of every Pod of the tests: it waits, and
-// reaps what is left to it.
-//
-// It promises to end when it is asked to. Whatever a Pod does is left to its containers.
+// Command pause is the sandbox process of test Pods. It reaps children until it is terminated.
 package main
 
 import (
