@@ -74,7 +74,7 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, onInit func()
 		Stats: &stats.Stats, Logger: cfg.Logger,
 	})
 	f.next = nextfile.New(nextfile.Config{
-		Budget: cfg.PlanBudget,
+		Budget: cfg.Budgets.plans,
 		Files:  cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
 		Resolve: f.ns.Resolve, Save: cfg.State.SavePlans, Started: &stats.NextFiles, Logger: cfg.Logger,
 		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },

@@ -24,7 +24,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
-	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -88,10 +87,10 @@ type Config struct {
 	NextFiles     int           // upcoming files to prefetch per reader; negative disables
 	NoPassthrough bool          // route all reads through this process
 
-	Mounter    Mounter // by default this process calls mount(2)
-	Buffers    *kernel.Buffers
-	PlanBudget *nextfile.Budget // shared by all mounts; may be nil
-	Logger     *slog.Logger
+	Mounter Mounter // by default this process calls mount(2)
+	Buffers *kernel.Buffers
+	Budgets Budgets // shared by all mounts
+	Logger  *slog.Logger
 
 	// OnSequentialRead, if set, is called with the object key when a file is found to be read
 	// sequentially. It must not block.

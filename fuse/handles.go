@@ -1,10 +1,13 @@
 package fuse
 
 import (
+	"fmt"
 	"sync"
+	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
@@ -68,6 +71,7 @@ type handleTable struct {
 	errs  errorLog
 
 	prefetch prefetch.Group
+	memory   *budget.Account // handleBytes for each entry of byFH
 
 	mu        sync.Mutex
 	byFH      map[uint64]*handle
@@ -78,7 +82,8 @@ type handleTable struct {
 func newHandleTable(cfg *Config, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
 	return &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
-		prefetch:  prefetch.Group{Mode: cfg.Prefetch, Bytes: cfg.PrefetchBytes},
+		prefetch:  prefetch.Group{Mode: cfg.Prefetch, Bytes: cfg.PrefetchBytes, Layouts: cfg.Budgets.layouts.NewAccount()},
+		memory:    cfg.Budgets.handles.NewAccount(),
 		byFH:      make(map[uint64]*handle),
 		byRequest: make(map[openKey]*handle),
 		inodes:    make(map[uint64]inode),
@@ -178,7 +183,9 @@ func (t *handleTable) add(h *handle) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.stats.Passthrough[t.chooseBacking(h)].Add(1)
-	t.insert(h)
+	if !t.insert(h) {
+		return fmt.Errorf("%d open files exceed the mount's share of --memory: %w", len(t.byFH), syscall.ENFILE)
+	}
 	return t.state.Put(h.Handle)
 }
 
@@ -213,8 +220,8 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	return PassthroughUsed
 }
 
-// insert indexes h. t.mu must be held.
-func (t *handleTable) insert(h *handle) {
+// insert indexes h and reports whether the mount is within its budget. t.mu must be held.
+func (t *handleTable) insert(h *handle) bool {
 	ino := t.inodes[h.NodeID]
 	if ino.handles == 0 && h.Backing != 0 {
 		t.stats.OpenBacking.Add(1)
@@ -222,6 +229,7 @@ func (t *handleTable) insert(h *handle) {
 	t.inodes[h.NodeID] = inode{ino.handles + 1, h.Backing}
 	t.byFH[h.FH], t.byRequest[openKey{h.Unique, h.NodeID}] = h, h
 	t.stats.OpenFiles.Add(1)
+	return t.memory.Add(handleBytes)
 }
 
 // release closes a handle. It ignores unknown handles, since RELEASE may be resent.
@@ -243,6 +251,7 @@ func (t *handleTable) remove(fh uint64) *handle {
 		return nil
 	}
 	delete(t.byFH, fh)
+	t.memory.Add(-handleBytes)
 	delete(t.byRequest, openKey{h.Unique, h.NodeID})
 	ino := t.inodes[h.NodeID]
 	if ino.handles--; ino.handles > 0 {
@@ -301,5 +310,6 @@ func (t *handleTable) closeAll() {
 	for _, h := range t.byFH {
 		h.close()
 	}
+	t.memory.Add(-handleBytes * int64(len(t.byFH)))
 	clear(t.byFH)
 }

@@ -170,7 +170,7 @@ func Open(cfg Config) (*Dir, error) {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if cfg.MaxOpen <= 0 {
-		cfg.MaxOpen = defaultMaxOpen()
+		cfg.MaxOpen = defaultMaxOpen(1)
 	}
 	d := &Dir{
 		cfg:    cfg,
@@ -218,13 +218,14 @@ func (d *Dir) release() {
 	}
 }
 
-// defaultMaxOpen leaves three quarters of the descriptors to connections and mounts.
-func defaultMaxOpen() int {
+// defaultMaxOpen divides a quarter of the descriptors among dirs directories. The rest are for
+// connections and mounts.
+func defaultMaxOpen(dirs int) int {
 	var lim unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &lim); err != nil {
 		return 128
 	}
-	return int(min(maxOpenDefault, max(16, lim.Cur/8)))
+	return int(min(maxOpenDefault, max(16, lim.Cur/8/uint64(dirs))))
 }
 
 // Path returns the directory's path.

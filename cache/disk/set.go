@@ -39,6 +39,9 @@ func OpenSet(configs []Config, log *slog.Logger) (*Set, error) {
 	s := new(Set)
 	for _, cfg := range configs {
 		cfg.Logger = log
+		if cfg.MaxOpen <= 0 {
+			cfg.MaxOpen = defaultMaxOpen(len(configs))
+		}
 		d, err := Open(cfg)
 		if errors.Is(err, ErrFaulty) {
 			log.Error("cache directory disabled until restart", "dir", cfg.Path, "error", err)

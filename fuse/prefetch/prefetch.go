@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/shardwell/shardwell/fuse/budget"
 )
 
 // Mode selects a mount's prefetch strategy.
@@ -45,10 +47,9 @@ func (m Mode) KernelReadahead() int64 {
 }
 
 const (
-	minStreamBytes = 16 << 20  // window of a stream, however many share Group.Bytes
-	minLayoutFile  = 16 << 20  // smaller files take too few requests to be worth parsing
-	maxLayoutBytes = 128 << 20 // memory for all layouts of a Group
-	maxBacklog     = 256       // reads remembered while a layout loads
+	minStreamBytes = 16 << 20 // window of a stream, however many share Group.Bytes
+	minLayoutFile  = 16 << 20 // smaller files take too few requests to be worth parsing
+	maxBacklog     = 256      // reads remembered while a layout loads
 )
 
 // File is an open object in the cache. Only ReadAt may block.
@@ -60,11 +61,11 @@ type File interface {
 
 // A Group holds the settings and limits shared by the readers of one mount.
 type Group struct {
-	Mode  Mode
-	Bytes int64 // total lookahead, divided among sequential readers
+	Mode    Mode
+	Bytes   int64           // total lookahead, divided among sequential readers
+	Layouts *budget.Account // memory for parsed layouts
 
-	streams     atomic.Int64
-	layoutBytes atomic.Int64
+	streams atomic.Int64
 }
 
 // window returns one reader's share of the lookahead.
@@ -86,7 +87,7 @@ type Reader struct {
 	backlog   []span     // reads seen while loading
 	predictor *predictor // nil without a layout
 
-	reserved int64 // part of Group.layoutBytes; owned by the load until it ends
+	reserved int64 // part of Group.Layouts; owned by the load until it ends
 }
 
 // Progress reports milestones of a reader. Each is reported at most once.
@@ -161,7 +162,7 @@ func (r *Reader) Close() {
 	r.mu.Unlock()
 	if r.stopLoad != nil {
 		r.stopLoad()
-		r.group.layoutBytes.Add(-r.reserved)
+		r.group.Layouts.Add(-r.reserved)
 	}
 	if r.progress.Sequential {
 		r.group.streams.Add(-1)
@@ -218,11 +219,11 @@ func (r *Reader) startLoad() {
 // reserve sets the Reader's layout memory to n bytes. If that does not fit, it sets it to zero and
 // returns false.
 func (r *Reader) reserve(n int64) bool {
-	total := r.group.layoutBytes.Add(n - r.reserved)
+	ok := r.group.Layouts.Add(n - r.reserved)
 	r.reserved = n
-	if total > maxLayoutBytes {
-		r.group.layoutBytes.Add(-n)
+	if !ok {
+		r.group.Layouts.Add(-n)
 		r.reserved = 0
 	}
-	return total <= maxLayoutBytes
+	return ok
 }

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+
+	"github.com/shardwell/shardwell/fuse/budget"
 )
 
 // fakeFile is a file of zeros between a head and a tail. Prefetches complete instantly.
@@ -47,10 +49,10 @@ func (f *fakeFile) Prefetch(off, n int64) {
 func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n: n} }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
-	g := &Group{Mode: mode, Bytes: 2 << 30}
+	g := &Group{Mode: mode, Bytes: 2 << 30, Layouts: budget.NewPool(256 << 20).NewAccount()}
 	f.fetched, f.needed, f.reader = map[int64]bool{}, map[int64]bool{}, g.Open(name, f.size, f)
 	t.Cleanup(func() {
-		if f.reader.Close(); g.layoutBytes.Load() != 0 || g.streams.Load() != 0 {
+		if f.reader.Close(); !g.Layouts.Add(128<<20) || g.streams.Load() != 0 {
 			t.Error("Close did not release the group's resources")
 		}
 	})

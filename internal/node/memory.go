@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/cache/mem"
+	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -18,8 +18,6 @@ const (
 	machineShare = 4
 	// replyShare limits the FUSE reply buffers to this fraction of the limit.
 	replyShare = 8
-	// planShare limits the prefetch plans of all mounts to this fraction of the limit.
-	planShare = 16
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )
@@ -46,7 +44,7 @@ func (n *Node) allocateMemory() (err error) {
 	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
-	n.plans = nextfile.NewBudget(int(limit / planShare))
+	n.mountBudgets = fuse.NewBudgets(limit)
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil

@@ -26,7 +26,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
-	c.Buffers, c.PlanBudget = n.buffers, n.plans
+	c.Buffers, c.Budgets = n.buffers, n.mountBudgets
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 }

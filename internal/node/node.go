@@ -22,8 +22,8 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
+	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/auth"
@@ -49,19 +49,19 @@ type Node struct {
 	id       string // ring ID
 	geometry chunk.Geometry
 
-	disks    *disk.Set
-	arena    *mem.Arena
-	buffers  *kernel.Buffers // shared by all mounts
-	plans    *nextfile.Budget
-	origins  *origin.Pool
-	auth     *auth.Authorizer
-	objects  *objects.Service
-	metadata *meta.Cache
-	cache    *cache.Cache
-	tars     *tarindex.Cache
-	cluster  *network
-	mounts   *mount.Manager
-	admin    *admin.Sources
+	disks        *disk.Set
+	arena        *mem.Arena
+	buffers      *kernel.Buffers // shared by all mounts
+	mountBudgets fuse.Budgets
+	origins      *origin.Pool
+	auth         *auth.Authorizer
+	objects      *objects.Service
+	metadata     *meta.Cache
+	cache        *cache.Cache
+	tars         *tarindex.Cache
+	cluster      *network
+	mounts       *mount.Manager
+	admin        *admin.Sources
 
 	controlPlane
 

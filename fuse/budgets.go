@@ -1,0 +1,28 @@
+package fuse
+
+import (
+	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/nextfile"
+)
+
+// handleBytes approximates the memory of an open file, including its state in the cache.
+const handleBytes = 2 << 10
+
+// Budgets bounds the memory that applications can make a node allocate across all of its mounts.
+// With the zero value, only the per-mount limits apply.
+type Budgets struct {
+	handles *budget.Pool
+	layouts *budget.Pool
+	plans   *nextfile.Budget
+}
+
+// NewBudgets returns budgets for a node with a memory limit of the given number of bytes. Open
+// files get the largest part, because exhausting it fails an open, while exhausting the others only
+// reduces prefetching.
+func NewBudgets(memory int64) Budgets {
+	return Budgets{
+		handles: budget.NewPool(memory / 4),
+		layouts: budget.NewPool(memory / 16),
+		plans:   nextfile.NewBudget(int(memory / 16)),
+	}
+}
