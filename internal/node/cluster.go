@@ -27,7 +27,7 @@ type network struct {
 	peers    *peer.Peers
 	server   *peer.Server
 	listen   net.Listener
-	keys     *secret.Keyring // nil without a secret
+	keys     *secret.Keyring // nil with --insecure
 	security transfer.Security
 	log      *slog.Logger
 	bytes    transfer.Stats // shared by the client and the server
@@ -47,6 +47,12 @@ func openNetwork(n *Node) (_ *network, err error) {
 		if c.keys, err = secret.Open(cfg.SecretFile, cfg.PeerTLSDir); err != nil {
 			return nil, &config.Error{What: err.Error(), Where: "--secret-file or --peer-tls-dir"}
 		}
+	} else if !cfg.Insecure {
+		if c.keys, err = secret.OpenLocal(n.log); err != nil {
+			return nil, err
+		}
+	}
+	if c.keys != nil {
 		c.security = transfer.Security{TLS: c.keys.TLS(), PlaintextBlocks: cfg.PeerPlaintextData}
 		n.auth.SetSecret(c.keys.Keys().IdentityKey())
 	}

@@ -16,7 +16,7 @@ func TestIncompatibleProtocolIsRefused(t *testing.T) {
 	for what, version := range map[string]uint8{"before": peer.ProtocolMin - 1, "after": peer.ProtocolMax + 1} {
 		t.Run(what, func(t *testing.T) {
 			n := start(t, testConfig(t, "http://127.0.0.1:1"))
-			cfg, err := memberConfig(n.Node, nil)
+			cfg, err := memberConfig(n.Node, n.cluster.keys)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -3,6 +3,7 @@ package secret
 import (
 	"bytes"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -165,4 +166,30 @@ func TestReloadKeepsLastValidKeys(t *testing.T) {
 			t.Errorf("gossip updates = %v, %v; want one update with 2 keys", updates, k.Keys())
 		}
 	})
+}
+
+func TestLocalSecret(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "secret")
+	open := func(path string) string {
+		k, err := openLocal(path, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return k.Keys().Fingerprints()
+	}
+	first := open(path)
+	if open(path) != first || open(path+"2") == first {
+		t.Error("nodes must have the same secret exactly when they share the file")
+	}
+	if err := os.Symlink(path, path+".link"); err != nil || open(path+".link") == first {
+		t.Errorf("a symbolic link was trusted (%v)", err)
+	}
+	if err := os.Chmod(path, 0o644); err != nil || open(path) == first {
+		t.Errorf("a world-readable secret was trusted (%v)", err)
+	}
+	if os.Geteuid() == 0 {
+		if err := errors.Join(os.Chmod(path, 0o600), os.Chown(path, 1, 1)); err != nil || open(path) == first {
+			t.Errorf("another user's secret was trusted (%v)", err)
+		}
+	}
 }

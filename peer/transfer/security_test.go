@@ -88,7 +88,7 @@ func (w *capture) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return &duplexConn{Conn: c, r: io.TeeReader(c, &w.received), w: io.MultiWriter(&w.sent, c)}, err
 }
 
-// SEMANTICS C10: With a secret, peer connections use mutual TLS 1.3. With
+// SEMANTICS C10: By default, peer connections use mutual TLS 1.3. With
 // `--peer-plaintext-data` on both nodes, only block responses are unencrypted; they contain no
 // credentials.
 func TestCapturedTraffic(t *testing.T) {
