@@ -1,5 +1,5 @@
-# Shardwell without Helm: what the chart of deploy/helm/shardwell makes with its default values.
-# Made by "make manifests"; do not edit. Give it the secret that nodes share first, and your bucket's endpoint:
+# Generated from the Helm chart by "make manifests". Do not edit.
+# Set options such as endpoint and allowNodeIdentity in a copy of the ConfigMap. To install:
 #   kubectl create namespace shardwell --save-config
 #   kubectl -n shardwell create secret generic shardwell-keyring --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply -f shardwell.yaml
@@ -11,7 +11,7 @@ metadata:
   labels:
     pod-security.kubernetes.io/enforce: privileged
 ---
-# Some clusters (GKE) admit Pods of the system's priority classes where a quota says that they may be, and nowhere else.
+# GKE admits Pods with a system priority class only in namespaces that have a quota for it.
 apiVersion: v1
 kind: ResourceQuota
 metadata:
@@ -36,7 +36,7 @@ metadata:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.1.0"
-# The containers that ask the API server mount a token; the daemon does not.
+# Containers that call the API server mount the token explicitly.
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -63,16 +63,9 @@ metadata:
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.1.0"
 rules:
-  # Labels of the node: its zone and rack; its taints.
+  # Read the zone and rack labels, and taints.
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [get]
-  # To take the start-up taint away, once the kubelet knows the driver.
-  - apiGroups: [""]
-    resources: [nodes]
-    verbs: [patch]
-  - apiGroups: [storage.k8s.io]
-    resources: [csinodes]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -92,7 +85,7 @@ subjects:
     name: shardwell
     namespace: shardwell
 ---
-# The addresses of all nodes, also of those that are not ready: a cluster forms before anybody in it is.
+# Seed addresses. Unready Pods are included because nodes join before they become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -144,7 +137,7 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: node
-        # Pods are replaced when their options change.
+        # Triggers a rollout when the configuration changes.
         checksum/config: e43e6f8ae655fbad9756ca7a1939f77604d3787892fea2627d28c9e0f76ee5ad
     spec:
       serviceAccountName: shardwell
@@ -154,12 +147,12 @@ spec:
       terminationGracePeriodSeconds: 45
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      # Else the kernel does not tell which process reads.
+      # Lets the daemon identify reading processes.
       hostPID: true
       tolerations:
         - operator: Exists
       securityContext:
-        # Mounts are made by root; the image runs as another user otherwise.
+        # Mounting requires root. The image defaults to another user.
         runAsUser: 0
         runAsGroup: 0
       initContainers:
@@ -223,7 +216,7 @@ spec:
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
             - {name: peer, containerPort: 7947, protocol: TCP}
             - {name: metrics, containerPort: 7948, protocol: TCP}
-          # A large cache may take its time to open: that is no reason to be killed.
+          # Opening a large cache can take minutes.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 5
@@ -246,12 +239,12 @@ spec:
               cpu: 500m
               memory: 2Gi
           securityContext:
-            # FUSE mounts that reach other Pods: Kubernetes lets privileged containers only.
+            # Kubernetes allows Bidirectional mount propagation only in privileged containers.
             privileged: true
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: cache-0, mountPath: /var/lib/shardwell/cache}
-            # What it mounts is shown to Pods by the driver: it sees no Pod's folders itself.
+            # Only the driver mounts the Pods' directories.
             - {name: plugin, mountPath: /var/lib/kubelet/plugins/csi.shardwell.io, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run/shardwell}
             - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
@@ -266,7 +259,6 @@ spec:
             - --node-id=$(NODE_NAME)
             - --kubelet-dir=/var/lib/kubelet
             - --control-socket=/run/shardwell/control.sock
-            - --startup-taint
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -274,7 +266,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
             - {name: healthz, containerPort: 9808, protocol: TCP}
-          # It asks whether volumes can be mounted, which the daemon has its part in: a driver is restarted late.
+          # The probe also fails while the daemon is down, so the threshold is high.
           livenessProbe:
             httpGet: {path: /healthz, port: healthz}
             periodSeconds: 20
@@ -292,17 +284,14 @@ spec:
               cpu: 20m
               memory: 32Mi
           securityContext:
-            # It binds the daemon's mounts to where the kubelet wants them.
+            # Required for Bidirectional mount propagation.
             privileged: true
             readOnlyRootFilesystem: true
           volumeMounts:
-            # The driver's socket and that of its registration lie here as well.
+            # Includes the CSI and registration sockets.
             - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run/shardwell}
             - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
-            - name: api-token
-              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
-              readOnly: true
         - name: registrar
           image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
           args:
@@ -357,7 +346,7 @@ spec:
           configMap: {name: shardwell}
         - name: effective
           emptyDir: {}
-        # What Kubernetes would mount into every container.
+        # Mounted only in the containers that call the API server.
         - name: api-token
           projected:
             sources:
@@ -380,7 +369,7 @@ spec:
       app.kubernetes.io/name: shardwell
       app.kubernetes.io/instance: shardwell
       app.kubernetes.io/component: keeper
-  # A keeper is replaced by hand only, when it has to be: all mounts hang on it while a daemon is away.
+  # Mounts fail if the keeper and the daemon restart together, so upgrades do not replace keepers.
   updateStrategy: {type: OnDelete}
   template:
     metadata:
@@ -394,10 +383,8 @@ spec:
       enableServiceLinks: false
       priorityClassName: system-node-critical
       terminationGracePeriodSeconds: 10
-      # It needs no network; the host's is ready first.
+      # The keeper opens no ports. This lets it start before the Pod network is ready.
       hostNetwork: true
-      # The kernel numbers readers as whoever made the mount sees them.
-      hostPID: true
       tolerations:
         - operator: Exists
       securityContext:
@@ -418,15 +405,15 @@ spec:
               cpu: 10m
               memory: 16Mi
           securityContext:
-            # It makes the mounts.
-            privileged: true
+            allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+            # SELinux would otherwise deny access to the host socket directory and the daemon's descriptors.
+            seLinuxOptions: {type: spc_t}
           volumeMounts:
-            - {name: plugin, mountPath: /var/lib/kubelet/plugins/csi.shardwell.io, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run/shardwell}
       volumes:
-        - name: plugin
-          hostPath: {path: /var/lib/kubelet/plugins/csi.shardwell.io, type: DirectoryOrCreate}
         - name: run
           hostPath: {path: /run/shardwell, type: DirectoryOrCreate}
 ---
@@ -438,15 +425,16 @@ metadata:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.1.0"
-    # Inline volumes of this driver are read-only views of a bucket: Pods of every security profile may have them.
+    # The driver authorizes each inline volume, so restricted Pods may use them.
     security.kubernetes.io/csi-ephemeral-volume-profile: restricted
 spec:
   attachRequired: false
+  # Required for authorization: the kubelet then overwrites any namespace that a Pod claims.
   podInfoOnMount: true
   volumeLifecycleModes: [Ephemeral, Persistent]
-  # The driver presents files with the Pod's fsGroup itself; nothing is to be chowned.
+  # The driver applies the Pod's fsGroup itself.
   fsGroupPolicy: None
-  # Rotated Secrets and tokens come with the next publish.
+  # Republishing delivers rotated Secrets and tokens.
   requiresRepublish: true
   tokenRequests:
     - audience: sts.amazonaws.com
