@@ -349,15 +349,11 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 	}
 	withSecret := func(_ int, cfg *config.Config) { cfg.SecretFile = secretFile }
 	nodes := startCluster(t, "http://127.0.0.1:1", 2, withSecret)
-	id := "00112233445566778899aabbccddeeff"
-	for _, path := range []string{"/v1/blocks/" + id + "/0-0", "/", "/v1/status"} {
-		resp, err := http.Get(fmt.Sprintf("http://%s%s", nodes[0].cluster.addr(), path))
-		if err != nil {
-			t.Fatal(err)
-		}
-		resp.Body.Close()
-		if resp.StatusCode < 400 {
-			t.Errorf("GET %s without a signature: status %d", path, resp.StatusCode)
+	local := startCluster(t, "http://127.0.0.1:1", 1, func(int, *config.Config) {})
+	for _, n := range append(local, nodes...) {
+		if resp, err := http.Get(fmt.Sprintf("http://%s/", n.cluster.addr())); err == nil {
+			resp.Body.Close()
+			t.Errorf("GET without TLS: status %d, want a closed connection", resp.StatusCode)
 		}
 	}
 	until(t, "members with the secret respond", func() bool {
