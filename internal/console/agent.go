@@ -24,7 +24,7 @@ import (
 const (
 	// An agent keeps five minutes of history, which is at most about 1 KiB per report.
 	sampleInterval = 5 * time.Second
-	historySamples = 60
+	historySamples = 61
 	// maxCachedDirs limits how many unmounted directories a node proposes as datasets.
 	maxCachedDirs = 8
 )

@@ -317,7 +317,7 @@ func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
 		if err != nil || len(st.Refused) != 1 || !strings.Contains(st.Refused[0].Reason, "chunk") {
 			t.Errorf("status: %+v, %v", st.Refused, err)
 		}
-		if !strings.Contains(n.log.String(), "refuse") || !strings.Contains(n.log.String(), "4194304") {
+		if !strings.Contains(n.log.String(), "member rejected") || !strings.Contains(n.log.String(), "4194304") {
 			t.Errorf("log lacks the refusal and the sizes:\n%s", n.log)
 		}
 		if got := n.cluster.Ring.History().Current().Len(); got != 1 {

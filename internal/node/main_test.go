@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -31,6 +32,17 @@ import (
 const leakTimeout = 30 * time.Second
 
 func TestMain(m *testing.M) {
+	// Hide this machine's AWS credentials.
+	for _, entry := range os.Environ() {
+		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "AWS_") {
+			os.Unsetenv(name)
+		}
+	}
+	os.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	os.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
+	os.Setenv("AWS_CONFIG_FILE", os.DevNull)
+	// The tests mostly wait for gossip and timeouts. The command line overrides this default.
+	_ = flag.Set("test.parallel", "8")
 	code := m.Run()
 	for end := time.Now().Add(leakTimeout); code == 0; {
 		err := goleak.Find() // retries briefly

@@ -53,11 +53,7 @@ func unresponsive(t *testing.T) string {
 // A failed mount returns a one-line error and leaks nothing.
 func TestMountOriginErrors(t *testing.T) {
 	needMounts(t)
-	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
-	t.Setenv("HOME", t.TempDir())
-	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE", "AWS_SHARED_CREDENTIALS_FILE"} {
-		t.Setenv(name, "")
-	}
+	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"train/a.tar": []byte("hello")})
 	n := start(t, testConfig(t, o.URL()))
 	dir := mountpoint(t)
@@ -105,8 +101,7 @@ func TestMountOriginErrors(t *testing.T) {
 // A failed mount does not constrain the endpoint options of later mounts.
 func TestFailedMountReleasesEndpointOptions(t *testing.T) {
 	needMounts(t)
-	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
-	t.Setenv("HOME", t.TempDir())
+	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"k": []byte("hello")})
 	n := start(t, testConfig(t, "http://"+freeAddr(t)))
 	dir := mountpoint(t)

@@ -34,6 +34,7 @@ func printResults(out io.Writer, steps []step, nodeCount int) {
 		fmt.Fprintln(w)
 	}
 	fmt.Fprintln(w, "\nEvery byte matched the source. Origin traffic was counted at the origin.")
+	fmt.Fprintln(w, "All nodes share this machine's CPUs, so other load lowers the speedup.")
 	_ = w.Flush()
 }
 
