@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -36,7 +35,7 @@ func TestCachedMetadataSurvivesRestart(t *testing.T) {
 	_, err = n.Run("ls", uri)
 	must(t, err)
 	for key := range objects {
-		_, err = n.Run("get", "s3://"+bucket+"/"+key, filepath.Join(dest, filepath.Base(key)))
+		_, err = n.Run("get", "s3://"+bucket+"/"+key, dest)
 		must(t, err)
 	}
 	must(t, readAll(map[int]string{0: dest}, "d/", objects))

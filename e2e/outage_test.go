@@ -40,14 +40,15 @@ func TestOutageLongerThanTTL(t *testing.T) {
 			time.Sleep(ttl + time.Second)
 			must(t, way.stop(c))
 
-			limit := time.Duration(len(dirs))*2*time.Second + 2*time.Second // each node takes 2 s to detect the outage
+			// Each node takes 2 s to detect the outage, once its refreshed entries have expired.
+			detection := time.Duration(len(dirs)) * 2 * time.Second
 			for end := time.Now().Add(3 * budget); time.Now().Before(end); time.Sleep(ttl / 2) {
 				began := time.Now()
 				readNames(t, dirs, objects)
-				if took := time.Since(began); took > limit {
+				took := time.Since(began)
+				if detection -= max(0, took-2*time.Second); detection < 0 { // 2 s for a busy machine
 					t.Errorf("cached reads took %v", took)
 				}
-				limit = 2 * time.Second // the machine may be busy
 			}
 			dir := filepath.Join(dirs[c.Nodes[0]], "never-seen")
 			began := time.Now()
