@@ -51,6 +51,7 @@ metadata:
 data:
   node.yaml: |
     # config
+    shareWithTenants: true
   csi.yaml: |
     # csi.config
 ---
@@ -138,7 +139,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when the configuration changes.
-        checksum/config: e43e6f8ae655fbad9756ca7a1939f77604d3787892fea2627d28c9e0f76ee5ad
+        checksum/config: 7b7feead907a6e9aee0edd1e9c9a3c5426ac7f1523d4a2725722fffaee35915e
     spec:
       serviceAccountName: shardwell
       automountServiceAccountToken: false

@@ -8,7 +8,7 @@ data:
   node.yaml: |
     # config
     {{- $endpoints := list }}
-    {{- range .Values.csi.config.allowEndpoint }}
+    {{- range index .Values.csi.config "allowEndpoint" }}
     {{- if not (contains "*" .) }}{{ $endpoints = append $endpoints . }}{{ end }}
     {{- end }}
     {{- if and $endpoints (not (hasKey .Values.config "tenantEndpoint")) }}
