@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
 )
 
 // Three nodes concurrently read small objects and a striped one.
@@ -54,11 +55,14 @@ func checkDatasets(t *testing.T, nodes []*running, files map[string][]byte) {
 	t.Helper()
 	var share float64
 	for _, n := range nodes {
-		st, err := n.Status(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if len(st.Datasets) != 1 || len(st.Mounts) != 1 || len(st.Disks) != 1 || len(st.Members) != len(nodes) {
+		// Status reuses recent scans and omits members that respond late.
+		var st control.Status
+		until(t, "status reports all bytes as cached", func() bool {
+			var err error
+			st, err = n.Status(t.Context())
+			return err == nil && len(st.Datasets) == 1 && min(st.Datasets[0].CachedBytes, st.Datasets[0].LocalBytes) >= sizeOf(files)
+		})
+		if len(st.Mounts) != 1 || len(st.Disks) != 1 || len(st.Members) != len(nodes) {
 			t.Fatalf("status: %+v", st)
 		}
 		d, total := st.Datasets[0], sizeOf(files)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -41,8 +40,6 @@ func TestMain(m *testing.M) {
 	os.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	os.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
 	os.Setenv("AWS_CONFIG_FILE", os.DevNull)
-	// The tests mostly wait for gossip and timeouts. The command line overrides this default.
-	_ = flag.Set("test.parallel", "8")
 	code := m.Run()
 	for end := time.Now().Add(leakTimeout); code == 0; {
 		err := goleak.Find() // retries briefly
