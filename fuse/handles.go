@@ -139,10 +139,11 @@ func (t *handleTable) tryOpen(in *gofuse.InHeader, ext namespace.Extent) *handle
 		return nil
 	}
 	h := t.newHandle(in, ext)
-	if t.state.Put(h.Handle) != nil {
+	if !t.insert(h) || t.state.Put(h.Handle) != nil { // the blocking path reports the error
+		t.remove(h.FH)
+		t.stats.OpenFiles.Add(-1)
 		return nil
 	}
-	t.insert(h)
 	t.stats.Passthrough[PassthroughSmall].Add(1)
 	return h
 }

@@ -84,7 +84,7 @@ func TestOriginUnreachableFromOneNode(t *testing.T) {
 		}
 		proxies[0].down.Store(false)
 		until(t, "the origin is reachable", func() bool { return !nodes[0].origins.Health().Degraded(o.URL()) })
-		if got := strings.Count(nodes[0].log.String(), "origin reachable again"); got != outages {
+		if got := strings.Count(nodes[0].log.String(), `msg="origin reachable again" origin=`); got != outages {
 			t.Errorf("%d nodes: %d recoveries and %d outages logged", count, got, outages)
 		}
 	}
