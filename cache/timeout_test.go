@@ -95,22 +95,15 @@ func TestLaterReadersDoNotExtendTimeout(t *testing.T) {
 // The kernel repeats a failed readahead at once. That read must not wait again.
 func TestTimeoutIsCachedBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fetches := 0
-		r := newFixture(t, 8, func(c *Config) {
-			c.ProgressTimeout = testTimeout
-			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
-				fetches++
-				return hang(ctx, req, d)
-			})
-		})
+		r := newFixture(t, 8, func(c *Config) { c.ProgressTimeout, c.Origin = testTimeout, fetcherFunc(hang) })
 		defer r.shutdown(t)
 		obj, _ := r.put("k", 2*512<<10)
 		f := r.open(t, obj)
 		defer f.Close()
 		wantTimeout(t, f, 0, objstore.ErrUnavailable, testTimeout, testTimeout)
-		before := fetches
+		before := r.Stats().Fetches.Load()
 		wantTimeout(t, f, 0, objstore.ErrUnavailable, 0, 0)
-		if fetches != before {
+		if r.Stats().Fetches.Load() != before {
 			t.Error("repeated read started a fetch")
 		}
 		wantTimeout(t, f, 512<<10, objstore.ErrUnavailable, testTimeout, testTimeout) // another chunk
