@@ -5,6 +5,11 @@
 //
 // It also prints the values as a table. Times are multiples of S/B, the object size divided by the
 // link rate.
+//
+// With -chart clients, it draws the cold read time of each S3 client as a bar instead.
+//
+//	go -C e2e run ./bench -run '^clients$' >lines
+//	go -C e2e run ./plot -chart clients -svg ../docs/clients.svg <lines
 package main
 
 import (
@@ -24,18 +29,20 @@ const maxLineBytes = 16 << 20
 
 func main() {
 	svg := flag.String("svg", "", "file to write the drawing to")
+	name := flag.String("chart", "broadcast", "chart to draw: broadcast or clients")
 	flag.Parse()
-	if *svg == "" || flag.NArg() > 0 {
-		fmt.Fprintln(os.Stderr, "usage: plot -svg FILE <LINES")
+	plot := map[string]func(io.Reader, io.Writer, string) error{"broadcast": plotBroadcast, "clients": plotClients}[*name]
+	if plot == nil || *svg == "" || flag.NArg() > 0 {
+		fmt.Fprintln(os.Stderr, "usage: plot [-chart broadcast|clients] -svg FILE <LINES")
 		os.Exit(2)
 	}
-	if err := run(os.Stdin, os.Stdout, *svg); err != nil {
+	if err := plot(os.Stdin, os.Stdout, *svg); err != nil {
 		fmt.Fprintln(os.Stderr, "plot:", err)
 		os.Exit(1)
 	}
 }
 
-func run(in io.Reader, out io.Writer, svg string) error {
+func plotBroadcast(in io.Reader, out io.Writer, svg string) error {
 	points, err := read(in)
 	if err != nil {
 		return err
@@ -59,6 +66,7 @@ type point struct {
 type line struct {
 	Measure  string          `json:"measure"`
 	Value    float64         `json:"value"`
+	Detail   string          `json:"detail"`
 	Evidence json.RawMessage `json:"evidence"`
 }
 

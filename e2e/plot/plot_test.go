@@ -21,7 +21,7 @@ const lines = `{"measure":"broadcast_efficiency_2","value":0.8,"samples":[0.8],"
 func TestPlot(t *testing.T) {
 	svg := filepath.Join(t.TempDir(), "out.svg")
 	var out strings.Builder
-	if err := run(strings.NewReader(lines), &out, svg); err != nil {
+	if err := plotBroadcast(strings.NewReader(lines), &out, svg); err != nil {
 		t.Fatal(err)
 	}
 	want := "| 2 | 2.00 |  | 1.25 | 1 |\n| 8 | 8.00 | 2.00 | 1.20 | 1 |\n"
@@ -47,8 +47,41 @@ func TestPlot(t *testing.T) {
 
 func TestInvalidInput(t *testing.T) {
 	for _, in := range []string{"bench: group\n", `{"measure":"broadcast_vs_swarm","value":1,"evidence":null}`, ""} {
-		if err := run(strings.NewReader(in), io.Discard, filepath.Join(t.TempDir(), "out.svg")); err == nil {
+		if err := plotBroadcast(strings.NewReader(in), io.Discard, filepath.Join(t.TempDir(), "out.svg")); err == nil {
 			t.Errorf("%q was accepted", in)
 		}
+	}
+}
+
+func TestPlotClients(t *testing.T) {
+	const clients = `{"measure":"cold_read_s_shardwell","value":9}
+{"measure":"cold_read_s_shardwell","value":4}
+{"measure":"cold_read_s_s5cmd","value":2,"detail":"a < b"}
+`
+	svg := filepath.Join(t.TempDir(), "out.svg")
+	if err := plotClients(strings.NewReader(lines), io.Discard, svg); err == nil {
+		t.Error("input without clients was accepted")
+	}
+	var out strings.Builder
+	if err := plotClients(strings.NewReader(lines+clients), &out, svg); err != nil {
+		t.Fatal(err)
+	}
+	if want := "| s5cmd | 2.00 |\n| Shardwell | 4.00 |\n"; !strings.HasSuffix(out.String(), want) {
+		t.Errorf("table = %q, want suffix %q", out.String(), want)
+	}
+	drawn, err := os.ReadFile(svg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var chart struct {
+		Rects []struct {
+			Width float64 `xml:"width,attr"`
+		} `xml:"rect"`
+	}
+	if err := xml.Unmarshal(drawn, &chart); err != nil {
+		t.Fatal(err)
+	}
+	if r := chart.Rects; len(r) != 3 || r[2].Width != 2*r[1].Width {
+		t.Errorf("rectangles = %v, want a background and two bars in the ratio 1:2", r)
 	}
 }
