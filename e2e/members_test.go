@@ -51,7 +51,7 @@ func checkBytes(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	sum, err := c.Bytes()
 	must(t, err)
-	if got := c.Origin.Requests().Bytes(); sum.FetchedFromOrigin != got {
+	if got := c.Origin.Requests().WithoutHedges().Bytes(); sum.FetchedFromOrigin != got {
 		t.Errorf("nodes say they took %d bytes from the origin, the origin counted %d", sum.FetchedFromOrigin, got)
 	}
 }

@@ -154,7 +154,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 		t.Errorf("%s without %q, want %q", last.State, got, want)
 	}
 	gets := c.Origin.Requests().Of(origin.OpGet)
-	for key, n := range gets.PerKey() {
+	for key, n := range gets.WithoutHedges().PerKey() {
 		if n > 3*size {
 			t.Errorf("%s: %d bytes", key, n)
 		}

@@ -13,6 +13,7 @@ type Stats struct {
 	Nanos    [NumOps]atomic.Int64             // total time to the response header
 	Bytes    atomic.Int64                     // body bytes read
 	Broken   atomic.Int64                     // bodies that ended with an error
+	Hedges   atomic.Int64                     // requests that repeated a late one
 	Open     atomic.Int64                     // bodies currently open
 }
 
@@ -34,7 +35,10 @@ type Count struct {
 // NewCount wraps store. Several wrappers may share stats.
 func NewCount(store Store, stats *Stats) *Count { return &Count{store: store, stats: stats} }
 
-func (c *Count) done(op Op, start time.Time, err error) {
+func (c *Count) done(ctx context.Context, op Op, start time.Time, err error) {
+	if IsHedge(ctx) {
+		c.stats.Hedges.Add(1)
+	}
 	c.stats.Requests[op][ClassOf(err)].Add(1)
 	c.stats.Nanos[op].Add(int64(time.Since(start)))
 }
@@ -43,7 +47,7 @@ func (c *Count) done(op Op, start time.Time, err error) {
 func (c *Count) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	start := time.Now()
 	body, err := c.store.Get(ctx, key, etag, off, n)
-	c.done(OpGet, start, err)
+	c.done(ctx, OpGet, start, err)
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +59,7 @@ func (c *Count) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 func (c *Count) Head(ctx context.Context, key string) (Info, error) {
 	start := time.Now()
 	info, err := c.store.Head(ctx, key)
-	c.done(OpHead, start, err)
+	c.done(ctx, OpHead, start, err)
 	return info, err
 }
 
@@ -63,7 +67,7 @@ func (c *Count) Head(ctx context.Context, key string) (Info, error) {
 func (c *Count) List(ctx context.Context, req ListRequest) (Page, error) {
 	start := time.Now()
 	page, err := c.store.List(ctx, req)
-	c.done(OpList, start, err)
+	c.done(ctx, OpList, start, err)
 	return page, err
 }
 

@@ -23,7 +23,7 @@ const (
 
 // A Hedger repeats origin requests that are late by the rule of package hedge. A late request races
 // with its duplicate. A late response body is replaced by a request for its remainder, so that the
-// origin does not send the data twice.
+// origin repeats only the data that was in transit.
 type Hedger struct {
 	buckets *lru.Cache[Bucket, *bucketLatency]
 }
@@ -54,6 +54,13 @@ type hedgedStore struct {
 	*bucketLatency
 }
 
+type hedgeKey struct{}
+
+func asHedge(ctx context.Context) context.Context { return context.WithValue(ctx, hedgeKey{}, true) }
+
+// IsHedge reports whether ctx belongs to a request that a [Hedger] sent because another was late.
+func IsHedge(ctx context.Context) bool { return ctx.Value(hedgeKey{}) != nil }
+
 // race calls request, and calls it again concurrently if it is late. It returns the result of the
 // duplicate if that succeeds first, and of the original otherwise. Discard receives an unused
 // result. The caller must call cancel when it has finished with the result.
@@ -68,7 +75,7 @@ func race[T any](ctx context.Context, latency *hedge.Estimator, budget *hedge.Bu
 	timer := time.AfterFunc(max(delay, minOriginHedge), func() {
 		defer close(duplicate)
 		if known && budget.Spend() {
-			if v, err := request(secondCtx); err == nil {
+			if v, err := request(asHedge(secondCtx)); err == nil {
 				duplicate <- v
 				if !decided.Swap(true) {
 					cancelFirst()
@@ -112,7 +119,7 @@ func (s *hedgedStore) List(ctx context.Context, req ListRequest) (Page, error) {
 
 func (s *hedgedStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	b := &hedgedBody{store: s, ctx: ctx, key: key, etag: etag, off: off, end: off + n}
-	if err := b.open(); err != nil {
+	if err := b.open(ctx); err != nil {
 		return nil, err
 	}
 	return b, nil
@@ -132,12 +139,12 @@ type hedgedBody struct {
 }
 
 // open requests the unread range. If it fails, b is unchanged.
-func (b *hedgedBody) open() error {
+func (b *hedgedBody) open(ctx context.Context) error {
 	s := b.store
 	request := func(ctx context.Context) (io.ReadCloser, error) {
 		return s.store.Get(ctx, b.key, b.etag, b.off, b.end-b.off)
 	}
-	body, cancel, err := race(b.ctx, &s.get, &s.budget, request, func(r io.ReadCloser) { _ = r.Close() })
+	body, cancel, err := race(ctx, &s.get, &s.budget, request, func(r io.ReadCloser) { _ = r.Close() })
 	if err != nil {
 		cancel()
 		return err
@@ -155,7 +162,7 @@ func (b *hedgedBody) Read(p []byte) (int, error) {
 		if err == nil || b.off >= b.end || b.ctx.Err() != nil || !b.late.Swap(false) {
 			return n, err
 		}
-		if err := b.open(); n > 0 || err != nil {
+		if err := b.open(asHedge(b.ctx)); n > 0 || err != nil {
 			return n, err
 		}
 	}

@@ -79,7 +79,8 @@ func TestHedger(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m, _, info, data := object(1 << 20)
 				origin := &stallingStore{Store: m}
-				s := objstore.NewHedger().Wrap(origin, objstore.Bucket{})
+				var stats objstore.Stats
+				s := objstore.NewHedger().Wrap(objstore.NewCount(origin, &stats), objstore.Bucket{})
 				start := time.Now()
 				for i := range 20 {
 					if i == 10 {
@@ -93,6 +94,9 @@ func TestHedger(t *testing.T) {
 					} else if got, err := readAll(t.Context(), s, info, 0, info.Size); err != nil || !bytes.Equal(got, data) {
 						t.Fatalf("wrong data, error %v", err)
 					}
+				}
+				if got, want := stats.Hedges.Load(), origin.requests.Load()-20; got != want {
+					t.Errorf("counted %d hedges, want %d", got, want)
 				}
 				if hedges, took := origin.requests.Load()-20, time.Since(start); hedges > tt.maxHedges || took > tt.maxTime {
 					t.Errorf("%d hedges in %v, want at most %d in %v", hedges, took, tt.maxHedges, tt.maxTime)

@@ -34,6 +34,7 @@ type Request struct {
 	IfMatch string
 	Token   string // of LIST: the continuation token
 	Client  string // address of the other end, without port
+	Hedge   bool   // the client marked it as the repetition of a late request
 	At      time.Time
 
 	// Filled in when the request ends.
@@ -129,6 +130,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func describe(r *http.Request) Request {
 	req := Request{Op: OpOther, Length: -1, IfMatch: strings.Trim(r.Header.Get("If-Match"), `"`), At: time.Now()}
 	req.Client, _, _ = strings.Cut(r.RemoteAddr, ":")
+	req.Hedge = strings.HasSuffix(r.UserAgent(), "(hedge)")
 	var hasKey bool
 	req.Bucket, req.Key, hasKey = strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	hasKey = hasKey && req.Key != ""

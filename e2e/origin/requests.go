@@ -1,6 +1,7 @@
 package origin
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -74,6 +75,36 @@ func (rs Requests) Again() (sum int64) {
 	return sum
 }
 
+// WithoutHedges merges each hedged GET into the GET that it repeats, which is the nearest in time
+// from the same client for a range with the same end. Bytes that both responses contain count once.
+// All other duplicates remain.
+func (rs Requests) WithoutHedges() Requests {
+	isHedge := func(r Request) bool { return r.Hedge && r.Op == OpGet && r.Status < 300 }
+	merged, hedges := rs.Where(func(r Request) bool { return !isHedge(r) }), rs.Where(isHedge)
+	slices.SortFunc(hedges, func(a, b Request) int { return cmp.Compare(a.Offset, b.Offset) })
+	for _, h := range hedges {
+		var original *Request
+		for i, r := range merged {
+			if h.continues(r) && (original == nil || h.At.Sub(r.At).Abs() < h.At.Sub(original.At).Abs()) {
+				original = &merged[i]
+			}
+		}
+		if original == nil {
+			merged = append(merged, h)
+		} else {
+			original.Bytes = max(original.Bytes, h.Offset+h.Bytes-original.Offset)
+		}
+	}
+	return merged
+}
+
+// continues reports whether r requests the rest of first, from a point that first has reached.
+func (r Request) continues(first Request) bool {
+	return first.Op == OpGet && first.Status < 300 && r.Client == first.Client &&
+		r.Bucket == first.Bucket && r.Key == first.Key && r.Offset+r.Length == first.Offset+first.Length &&
+		first.Offset <= r.Offset && r.Offset <= first.Offset+first.Bytes
+}
+
 // byKey groups successful GETs by key, sorted by offset.
 func (rs Requests) byKey() map[string]Requests {
 	byKey := make(map[string]Requests)
@@ -88,9 +119,9 @@ func (rs Requests) byKey() map[string]Requests {
 	return byKey
 }
 
-// Twice describes each GET that overlaps an earlier one.
+// Twice describes each GET that overlaps an earlier one, unless a hedge explains the overlap.
 func (rs Requests) Twice() []string {
-	byKey := rs.byKey()
+	byKey := rs.WithoutHedges().byKey()
 	var found []string
 	for _, key := range slices.Sorted(maps.Keys(byKey)) {
 		ranges := byKey[key]

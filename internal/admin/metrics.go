@@ -50,6 +50,8 @@ var originMetrics = []Metric{
 		from(func(s *scrape) {
 			s.emitRequests(s.Origins.Stats())
 		}),
+	counter("origin_hedges_total", "Origin requests that repeated a late request.").
+		from(func(s *scrape) { s.emit(s.Origins.Stats().Hedges.Load()) }),
 	counter("origin_presigned_requests_total", "Origin requests made with a URL that another node presigned.", "op", "code").
 		from(func(s *scrape) {
 			s.emitRequests(s.Origins.PresignedStats())

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
@@ -57,6 +58,11 @@ func (t *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	x, _ := req.Context().Value(exchangeKey{}).(*exchange)
 	if x == nil {
 		x = new(exchange)
+	}
+	if objstore.IsHedge(req.Context()) {
+		// The user agent appears in access logs and is not signed.
+		req = req.Clone(req.Context())
+		req.Header.Set("User-Agent", req.UserAgent()+" (hedge)")
 	}
 	res, err := httpio.RoundTrip(t.base, req)
 	if err != nil {
