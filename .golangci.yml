@@ -5,6 +5,8 @@ linters:
   enable: [funlen, gochecknoinits, godox, misspell, revive]
   settings:
     funlen: {lines: 80, statements: -1}
+    staticcheck:
+      checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022] # revive checks comments
     revive:
       rules:
         - name: exported

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"runtime/debug"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -37,6 +38,7 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *moun
 		keeper.Close()
 		return nil, err
 	}
+	debug.SetMemoryLimit(n.HeapLimit())
 	d := &daemon{cfg: cfg, node: n, server: control.NewServer(n, node.Version, log), stopped: make(chan struct{})}
 	remove := s.hooks.add(n.Detach)
 	go func() {

@@ -104,19 +104,15 @@ func TestStatusCountsPartsOfObjects(t *testing.T) {
 	if err := readAll(other, map[string][]byte{"other": files["b/other"]}); err != nil {
 		t.Fatal(err)
 	}
-	st, err := nodes[0].Status(t.Context())
-	if err != nil || len(st.Datasets) != 1 {
-		t.Fatalf("status: %+v, %v", st.Datasets, err)
-	}
-	if d := st.Datasets[0]; d.CachedBytes != 9<<20 || d.LocalBytes != 9<<20 || d.Bytes != 9<<20 || d.Objects != 2 {
-		t.Errorf("dataset of the reader: %+v", d)
-	}
-	st, err = nodes[1].Status(t.Context())
-	if err != nil || len(st.Datasets) != 1 {
-		t.Fatalf("status: %+v, %v", st.Datasets, err)
-	}
-	if d := st.Datasets[0]; d.CachedBytes != 1<<20 || d.LocalBytes != 1<<20 {
-		t.Errorf("dataset of the other: %+v", d)
+	for i, want := range []struct{ bytes, objects int64 }{{9 << 20, 2}, {1 << 20, 1}} {
+		until(t, "status counts the blocks, which are written in the background", func() bool {
+			st, err := nodes[i].Status(t.Context())
+			if err != nil || len(st.Datasets) != 1 {
+				t.Fatalf("status: %+v, %v", st.Datasets, err)
+			}
+			d := st.Datasets[0]
+			return d.CachedBytes == want.bytes && d.LocalBytes == want.bytes && d.Bytes == want.bytes && d.Objects == want.objects
+		})
 	}
 	// The other node stores only the chunks that it owns.
 	usage, err := nodes[1].usage.Usage(t.Context())

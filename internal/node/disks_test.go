@@ -67,6 +67,11 @@ func (d *failingDisk) fail(file string) {
 		d.t.Fatal(err)
 	}
 	d.resize(1 << 20)
+	// Shrink the device too. Otherwise a later write would extend the image and end the failure.
+	shrink := exec.Command("sh", "-c", `losetup --set-capacity "$(findmnt -no SOURCE "$0")"`, d.dir)
+	if out, err := shrink.CombinedOutput(); err != nil {
+		d.t.Fatalf("%v: %s", err, out)
+	}
 }
 
 // SEMANTICS K7: A node probes disks that back passthrough files every 5 s, bypassing the page

@@ -2,7 +2,6 @@ package node
 
 import (
 	"fmt"
-	"runtime/debug"
 
 	"golang.org/x/sys/unix"
 
@@ -40,7 +39,7 @@ func (n *Node) allocateMemory() (err error) {
 	}
 	replies := min(kernel.DefaultBufferBytes, limit/replyShare)
 	plan := mem.Plan(limit, replies+runtimeBytes)
-	debug.SetMemoryLimit(plan.GoMemLimit)
+	n.heapLimit = plan.GoMemLimit
 	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
@@ -49,6 +48,10 @@ func (n *Node) allocateMemory() (err error) {
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil
 }
+
+// HeapLimit returns the Go heap's share of the memory limit, in bytes. The setting is process-wide,
+// so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
+func (n *Node) HeapLimit() int64 { return n.heapLimit }
 
 // machineMemory returns the size of physical memory in bytes.
 func machineMemory() int64 {

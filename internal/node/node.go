@@ -52,6 +52,7 @@ type Node struct {
 	disks        *disk.Set
 	arena        *mem.Arena
 	buffers      *kernel.Buffers // shared by all mounts
+	heapLimit    int64
 	mountBudgets fuse.Budgets
 	origins      *origin.Pool
 	auth         *auth.Authorizer

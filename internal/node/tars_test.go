@@ -255,7 +255,7 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 		}
 		until(t, "the owner has the index", func() bool {
 			made, given := scans()
-			return made == 1 && (given == 1 || w.nodes[0].tars.Stats().Scanned.Load() == 1 && w.ownsTar(t, 0, "a/x.tar", int64(len(data))))
+			return made == 1 && (given == 1 || w.nodes[0].tars.Stats().Scanned.Load() == 1 && w.ownsTar(t, 0, "a/x.tar"))
 		})
 	}
 	if made, given := scans(); made != 1 || given > 1 {
@@ -272,18 +272,16 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 }
 
 // ownsTar reports whether a node owns the first chunk of an archive.
-func (w *tenants) ownsTar(t *testing.T, node int, key string, size int64) bool {
+func (w *tenants) ownsTar(t *testing.T, node int, key string) bool {
 	t.Helper()
-	var etag string
+	var obj chunk.Object
 	for _, m := range w.nodes[node].mounts.All() {
 		info, _, err := m.Principal.Metadata(w.nodes[node].metadata).Head(t.Context(), objstore.Query{Bucket: m.Bucket, MaxAge: time.Hour}, key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		etag = info.ETag
+		obj = m.Bucket.Object(info)
 	}
-	obj := chunk.Object{Origin: w.url, Bucket: "data", Key: key}
-	obj.ETag, obj.Size = etag, size
 	return w.nodes[node].policy.Owns(obj, obj.ID(), 0)
 }
 

@@ -9,8 +9,8 @@
 package rpc
 
 import (
-	"cmp"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/gob"
 	"errors"
