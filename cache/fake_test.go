@@ -315,10 +315,10 @@ func wantRead(t *testing.T, f *File, data []byte, off, n int) {
 	p := make([]byte, n)
 	got, err := f.ReadAt(t.Context(), p, int64(off))
 	if err != nil {
-		t.Fatalf("read %d bytes at %d: %v", n, off, err)
+		t.Errorf("read %d bytes at %d: %v", n, off, err)
 	}
-	if got != n || !bytes.Equal(p, data[off:off+n]) {
-		t.Fatalf("read %d bytes at %d: got %d, and wrong data", n, off, got)
+	if err == nil && (got != n || !bytes.Equal(p, data[off:off+n])) {
+		t.Errorf("read %d bytes at %d: got %d, and wrong data", n, off, got)
 	}
 }
 

@@ -22,7 +22,7 @@ type progress struct {
 
 // timeoutError returns the error for a caller whose deadline has passed.
 func (s *progress) timeoutError() error {
-	var err error = errTimeout
+	err := errTimeout
 	if last := s.last.Load(); last != nil {
 		err = fmt.Errorf("%w; last error: %w", errTimeout, *last)
 	}

@@ -156,6 +156,6 @@ func serveGRPC(ctx context.Context, g *grpc.Server, l net.Listener) error {
 	cut := time.AfterFunc(stopTimeout, g.Stop)
 	g.GracefulStop()
 	cut.Stop()
-	<-served
+	<-served //nolint:errcheck // the server was stopped on purpose
 	return nil
 }

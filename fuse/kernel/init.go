@@ -52,10 +52,10 @@ func (c *Conn) serveInit(req []byte) bool {
 	}
 	if err != nil {
 		c.cfg.Logger.Error("FUSE handshake failed", "error", err)
-		c.replyStatus(headerOf(req).Unique, syscall.EIO)
+		_ = c.replyStatus(headerOf(req).Unique, syscall.EIO)
 		return false
 	}
-	c.reply(reply)
+	_ = c.reply(reply)
 	c.Features.set(req, reply)
 	c.cfg.OnInit()
 	return true

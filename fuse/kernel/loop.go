@@ -117,7 +117,7 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) bool {
 	case opInit:
 		return c.serveInit(req)
 	case opDestroy:
-		c.replyStatus(h.Unique, 0)
+		_ = c.replyStatus(h.Unique, 0)
 		return true
 	}
 	suspect, rejected := c.journal(h)
@@ -138,12 +138,12 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 		if !c.cfg.FS.TryOpen(as[gofuse.OpenIn](req), &out) {
 			return false
 		}
-		c.replyFixed(h.Unique, 0, bytesOf(&out))
+		_ = c.replyFixed(h.Unique, 0, bytesOf(&out))
 	case opRelease:
 		if !c.cfg.FS.TryRelease(as[gofuse.ReleaseIn](req)) {
 			return false
 		}
-		c.replyStatus(h.Unique, 0)
+		_ = c.replyStatus(h.Unique, 0)
 	case opLookup:
 		name := nameOf(req)
 		if name == pollProbeName {

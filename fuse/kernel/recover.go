@@ -33,7 +33,7 @@ func (c *Conn) Recover() error {
 		pending := c.cfg.State.Pending()
 		c.cfg.Logger.Warn("failing pending FUSE requests; resending them needs Linux 6.9", "requests", len(pending))
 		for _, unique := range pending {
-			c.replyStatus(unique, syscall.EIO)
+			_ = c.replyStatus(unique, syscall.EIO)
 		}
 		return nil
 	}
@@ -42,7 +42,7 @@ func (c *Conn) Recover() error {
 		if request == nil {
 			return c.checkInitQueued()
 		}
-		c.reply(reply)
+		_ = c.reply(reply)
 		c.cfg.OnInit()
 		err = c.notify(gofuse.NOTIFY_RESEND, nil)
 	}
@@ -77,7 +77,7 @@ func (c *Conn) journal(h *gofuse.InHeader) (suspect, rejected bool) {
 	}
 	c.cfg.Logger.Error("failing a FUSE request that repeatedly crashed the server",
 		"operation", opOf(h.Opcode).String(), "node", h.NodeId, "attempts", attempts)
-	c.replyStatus(h.Unique, syscall.EIO)
+	_ = c.replyStatus(h.Unique, syscall.EIO)
 	return false, true
 }
 

@@ -66,7 +66,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	cut := time.AfterFunc(s.gracePeriod, g.Stop)
 	g.GracefulStop()
 	cut.Stop()
-	<-served
+	<-served //nolint:errcheck // the server was stopped on purpose
 	return nil
 }
 

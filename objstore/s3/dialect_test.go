@@ -135,7 +135,7 @@ func TestUnreadableObjectIsNotMissing(t *testing.T) {
 	for want, handler := range map[string]http.HandlerFunc{
 		"InvalidRequest": func(w http.ResponseWriter, _ *http.Request) { writeError(w, 400, "InvalidRequest", "") }, // SSE-C
 		"decompresses":   func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Goog-Stored-Content-Encoding", "gzip") },
-		"other.example":  http.RedirectHandler("http://other.example/key", 307).ServeHTTP,
+		"other.example":  http.RedirectHandler("http://other.example/key", http.StatusTemporaryRedirect).ServeHTTP,
 		"Last-Modified":  func(w http.ResponseWriter, r *http.Request) { serveContent(w, r, "", time.Time{}, "data") },
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { handler(w, r) })

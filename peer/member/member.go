@@ -136,7 +136,7 @@ func New(cfg Config) (*Group, error) {
 		g.list, err = memberlist.Create(listCfg)
 	}
 	if err != nil {
-		g.transport.Shutdown()
+		_ = g.transport.Shutdown()
 		return nil, fmt.Errorf("membership: %w", err)
 	}
 	g.self = addrOf(g.list.LocalNode())

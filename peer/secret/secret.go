@@ -146,7 +146,7 @@ func (s Set) Len() int { return len(s.gossip) }
 func (s Set) String() string { return fmt.Sprintf("%d secrets", s.Len()) }
 
 // Format prints [Set.String] for every verb, so that %+v and %x cannot reveal keys.
-func (s Set) Format(f fmt.State, _ rune) { io.WriteString(f, s.String()) }
+func (s Set) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, s.String()) }
 
 // LogValue implements [slog.LogValuer].
 func (s Set) LogValue() slog.Value { return slog.StringValue(s.String()) }

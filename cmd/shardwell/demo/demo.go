@@ -28,7 +28,8 @@ type Options struct {
 }
 
 const (
-	MaxNodes = 9 // largest valid Options.Nodes
+	// MaxNodes is the largest valid Options.Nodes.
+	MaxNodes = 9
 
 	bucketName     = "datasets" // the documentation's examples use this name
 	shardName      = "imagenet/train-%06d.tar"
