@@ -253,7 +253,7 @@ func (w *warmPrinter) summary(sum warm.Summary, action warm.Action) error {
 
 const maxPinsShown = 3
 
-// pins describes the removed pins and the wider ones that remain.
+// pins describes the removed pins and the overlapping ones that remain.
 func pins(sum warm.Summary) string {
 	text := "no matching pins"
 	if sum.Unpinned > 0 {

@@ -129,11 +129,23 @@ func TestPins(t *testing.T) {
 		if err, ok := errors.AsType[*evict.PinError](pin(t, c.Nodes[1], "q/", 40)); !ok || err.NeedBytes != 40 || err.FreeBytes != 30 {
 			t.Errorf("oversized pin: %v", err)
 		}
-		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")})
+		c.Nodes[1].Policy.Registry.Unpin(t.Context(), []evict.Dataset{prefix("p/")}, "")
 		expectClass(t, c.Nodes, "p/x", evict.Idle)
 		check(t, pin(t, c.Nodes[0], "q/", 40))
 		time.Sleep(time.Hour + 2*time.Second)
 		expectClass(t, c.Nodes, "q/x", evict.Idle)
+	})
+}
+
+func TestPinsOfOneDatasetReserveTheLargestSize(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		n := c.Nodes[0]
+		check(t, pin(t, n, "p/", 70))
+		check(t, n.Policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("p/"), Bytes: 50, Snapshot: "v1"}}, 2*time.Hour, 100))
+		if pin(t, n, "q/", 31) == nil {
+			t.Error("a smaller snapshot reduced the reservation")
+		}
+		check(t, pin(t, n, "q/", 30))
 	})
 }
 
@@ -152,7 +164,7 @@ func TestPinsAndReplicationsAreBounded(t *testing.T) {
 			t.Error("a full table accepted another entry")
 		}
 		check(t, pin(t, c.Nodes[0], "1/", 0))
-		registry.Unpin(t.Context(), []evict.Dataset{prefix("1/")})
+		registry.Unpin(t.Context(), []evict.Dataset{prefix("1/")}, "")
 		check(t, pin(t, c.Nodes[0], "0/", 0))
 	})
 }

@@ -11,12 +11,13 @@ import (
 	"github.com/shardwell/shardwell/peer/gossip"
 )
 
-// A Pin gives a dataset the highest retention priority.
+// A Pin gives a dataset the highest retention priority. A dataset has a separate pin for the live
+// bucket and for each snapshot. They share most data, so only the largest reserves capacity.
 type Pin struct {
 	Dataset  evict.Dataset
 	Bytes    int64       // reserved capacity, including replicas
 	Manifest ManifestRef // zero if the pin has none
-	Snapshot bool        // as in Claim
+	Snapshot string      // location and ID; empty for the live bucket
 	Until    time.Time   // set by the registry
 }
 
@@ -26,10 +27,14 @@ type ManifestRef struct {
 	Size   int64 // bytes
 }
 
+type pinKey struct {
+	Dataset  evict.Dataset
+	Snapshot string
+}
+
 type pinValue struct {
 	Bytes    int64
 	Manifest ManifestRef
-	Snapshot bool
 }
 
 // A Replication makes members other than the owner retain a dataset as if they owned it.
@@ -42,11 +47,11 @@ type Replication struct {
 }
 
 type (
-	pinEntry         = gossip.Entry[evict.Dataset, pinValue]
+	pinEntry         = gossip.Entry[pinKey, pinValue]
 	replicationEntry = gossip.Entry[Replication, struct{}]
 )
 
-// Pins returns the active pins, sorted by dataset. The caller must not modify the slice.
+// Pins returns the active pins, sorted by dataset and expiry. The caller must not modify them.
 func (r *Registry) Pins() []Pin { return r.rules.Load().pins }
 
 // PinnedUntil returns the latest expiry of the pins that contain ds, and whether there is one.
@@ -87,10 +92,9 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 	now := time.Now()
 	sizes := make(map[evict.Dataset]int64)
 	for _, p := range pins {
-		e := pinEntry{Key: p.Dataset, Value: pinValue{p.Bytes, p.Manifest, p.Snapshot}, Version: now.UnixNano(), TTL: ttl}
-		if old := r.pins.Get(p.Dataset); old.Live(now) {
+		e := pinEntry{Key: pinKey{p.Dataset, p.Snapshot}, Value: pinValue{p.Bytes, p.Manifest}, Version: now.UnixNano(), TTL: ttl}
+		if old := r.pins.Get(e.Key); old.Live(now) {
 			e.TTL = max(ttl, old.Expires.Sub(now))
-			e.Value.Snapshot = p.Snapshot || old.Value.Snapshot
 			if p.Manifest == (ManifestRef{}) {
 				e.Value.Manifest = old.Value.Manifest
 			}
@@ -101,27 +105,44 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 			e.Value.Bytes = 0 // the enclosing pin has reserved the capacity
 		}
 		sizes[p.Dataset] = e.Value.Bytes
+		for _, other := range r.Pins() {
+			if other.Dataset == p.Dataset && other.Snapshot != p.Snapshot {
+				sizes[p.Dataset] = max(sizes[p.Dataset], other.Bytes)
+			}
+		}
 		entries = append(entries, e)
 	}
 	_, absorbed, err := r.rules.Load().table.Pin(sizes, capacityBytes, now.Add(ttl).UnixNano(), now.UnixNano())
 	for _, ds := range absorbed {
-		// A snapshot and the live bucket have different versions, so neither pin replaces the other.
-		if !r.pins.Get(ds).Value.Snapshot && !pins[0].Snapshot {
-			entries = append(entries, pinEntry{Key: ds, Version: now.UnixNano()})
+		// A pin is replaced only by one that can serve the same versions during an outage.
+		old := r.pins.Get(pinKey{Dataset: ds})
+		if old.Live(now) && slices.ContainsFunc(pins, func(p Pin) bool {
+			return p.Dataset.Contains(ds) && p.Snapshot == "" && (p.Manifest != ManifestRef{} || old.Value.Manifest == ManifestRef{})
+		}) {
+			entries = append(entries, pinEntry{Key: old.Key, Version: now.UnixNano()})
 		}
 	}
 	return entries, err
 }
 
-// Unpin removes the pins of the datasets, and the replication rules of the datasets and of
-// anything inside those that are directories.
-func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset) {
+// Unpin removes one snapshot's pins of the datasets, or all their pins if snapshot is empty. It
+// also removes the replication rules of the datasets and of anything inside those that are
+// directories, except where a pin of the rule's dataset remains.
+func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot string) {
 	version := time.Now().UnixNano()
+	stillPinned := make(map[evict.Dataset]bool)
 	// Set fails only for a key that is absent, which needs no tombstone.
+	for _, p := range r.Pins() {
+		if slices.Contains(datasets, p.Dataset) && (snapshot == "" || p.Snapshot == snapshot) {
+			_ = r.pins.Set(pinEntry{Key: pinKey{p.Dataset, p.Snapshot}, Version: version})
+		} else {
+			stillPinned[p.Dataset] = true
+		}
+	}
 	for _, ds := range datasets {
-		_ = r.pins.Set(pinEntry{Key: ds, Version: version})
+		_ = r.pins.Set(pinEntry{Key: pinKey{ds, snapshot}, Version: version}) // the pin may still be in transit
 		for _, rule := range r.rules.Load().replications {
-			if rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset) {
+			if !stillPinned[rule.Dataset] && (rule.Dataset == ds || ds.IsDir() && ds.Contains(rule.Dataset)) {
 				_ = r.replications.Set(replicationEntry{Key: rule, Version: version})
 			}
 		}

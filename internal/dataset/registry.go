@@ -69,7 +69,7 @@ type Registry struct {
 	cfg          Config
 	nodeClaims   *gossip.Set[Claim]
 	tenantClaims *gossip.Set[Claim]
-	pins         *gossip.Map[evict.Dataset, pinValue]
+	pins         *gossip.Map[pinKey, pinValue]
 	replications *gossip.Map[Replication, struct{}]
 
 	rules   atomic.Pointer[rules]
@@ -86,7 +86,7 @@ func NewRegistry(cfg Config) *Registry {
 	r := &Registry{cfg: cfg}
 	r.nodeClaims = gossip.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
 	r.tenantClaims = gossip.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
-	r.pins = gossip.NewMap(cfg.Overlay, gossip.Config[evict.Dataset, pinValue]{
+	r.pins = gossip.NewMap(cfg.Overlay, gossip.Config[pinKey, pinValue]{
 		Name: "pins", MaxEntries: maxPins, OnChange: func([]pinEntry) { r.commit() }})
 	r.replications = gossip.NewMap(cfg.Overlay, gossip.Config[Replication, struct{}]{
 		Name: "replications", MaxEntries: maxReplications, OnChange: func([]replicationEntry) { r.commit() }})

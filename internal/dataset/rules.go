@@ -28,13 +28,16 @@ func (r *Registry) buildRules(now time.Time) *rules {
 	for _, e := range r.pins.Entries() {
 		if e.Live(now) {
 			next.expireBy(e.Expires)
-			next.pins = append(next.pins, Pin{Dataset: e.Key, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Snapshot: e.Value.Snapshot, Until: e.Expires})
+			next.pins = append(next.pins, Pin{Dataset: e.Key.Dataset, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Snapshot: e.Key.Snapshot, Until: e.Expires})
 		}
 	}
-	slices.SortFunc(next.pins, func(a, b Pin) int { return Compare(a.Dataset, b.Dataset) })
-	for _, p := range next.pins {
-		if p.Snapshot {
+	slices.SortFunc(next.pins, func(a, b Pin) int { return cmp.Or(Compare(a.Dataset, b.Dataset), a.Until.Compare(b.Until)) })
+	for i, p := range next.pins {
+		if p.Snapshot != "" {
 			next.snapshots = append(next.snapshots, p.Dataset)
+		}
+		if last := len(uses) - 1; i > 0 && next.pins[i-1].Dataset == p.Dataset { // one reservation per dataset
+			p.Bytes, uses = max(p.Bytes, uses[last].PinBytes), uses[:last]
 		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}

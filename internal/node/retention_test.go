@@ -216,7 +216,7 @@ func TestSnapshotRetainsOverwrittenVersions(t *testing.T) {
 	n.warmUp(t, warm.Spec{Sources: wholeBucket}, warm.Done)
 	prefix := func(p string) evict.Dataset { return evict.Dataset{Origin: n.cfg.Endpoint, Bucket: "data", Prefix: p} }
 	defer n.policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted"), Snapshot: true})()
-	if err := n.policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("pinned"), Snapshot: true}}, time.Hour, 1); err != nil {
+	if err := n.policy.Registry.Pin(t.Context(), []dataset.Pin{{Dataset: prefix("pinned"), Snapshot: "v1"}}, time.Hour, 1); err != nil {
 		t.Fatal(err)
 	}
 	var cached []chunk.Object

@@ -38,7 +38,7 @@ type Summary struct {
 	Nodes       []NodeSummary    `json:"nodes"`
 	Shortfalls  []Shortfall      `json:"shortfalls"`
 	Unpinned    int64            `json:"unpinned"` // number of pins removed
-	Pins        []string         `json:"pins"`     // URIs of wider pins that still cover some objects
+	Pins        []string         `json:"pins"`     // URIs of other pins that still cover some objects
 }
 
 // NodeSummary is one node's share of a [Summary].
@@ -115,6 +115,9 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 		r.unpin(ctx)
 	case Evict:
 		r.unpin(ctx)
+		if err := r.excludePinned(ctx); err != nil {
+			return err
+		}
 		a, d.request.Op = r.assignEverywhere(), opEvict
 		err = d.run(ctx, a)
 	default:
@@ -131,23 +134,35 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 
 // unpin removes the pins that the same sources created, even if some objects have been deleted
 // since, the pins inside selected directories, and pins that are named by their own URI.
+// With a snapshot, it removes only the pins of that snapshot.
 func (r *actionRun) unpin(ctx context.Context) {
+	pins := r.cfg.Policy.Registry.Pins()
 	var pinned []evict.Dataset
-	for _, p := range r.cfg.Policy.Registry.Pins() {
+	for _, p := range pins {
 		pinned = append(pinned, p.Dataset)
 	}
-	remove := slices.Clone(r.datasets)
+	remove, keepManifest := slices.Clone(r.datasets), false
 	for i, stem := range stems(r.objects, pinned) {
 		ds, uri := pinned[i], dataset.URI(pinned[i])
 		named := slices.ContainsFunc(r.notFound, func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
 		inDir := slices.ContainsFunc(r.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
+		selected := named || inDir || slices.Contains(r.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
+		sameSnapshot := pins[i].Snapshot == r.spec.Snapshot
 		switch {
-		case named, inDir, slices.Contains(r.datasets, ds), !ds.IsDir() && stem == ds.Prefix:
+		case sameSnapshot && ds == objectDataset(r.snapshotManifest):
+		case selected && (sameSnapshot || r.spec.Snapshot == ""):
 			remove = append(remove, ds)
 			r.summary.Unpinned++
-		case stem != "", slices.ContainsFunc(r.datasets, ds.Contains):
-			r.summary.Pins = append(r.summary.Pins, uri)
+		default:
+			keepManifest = keepManifest || sameSnapshot
+			if stem != "" || slices.ContainsFunc(r.datasets, ds.Contains) {
+				r.summary.Pins = append(r.summary.Pins, uri)
+			}
 		}
 	}
-	r.cfg.Policy.Registry.Unpin(ctx, remove)
+	if keepManifest {
+		remove = slices.DeleteFunc(remove, func(ds evict.Dataset) bool { return ds == objectDataset(r.snapshotManifest) })
+	}
+	r.summary.Pins = slices.Compact(r.summary.Pins)
+	r.cfg.Policy.Registry.Unpin(ctx, remove, r.spec.Snapshot)
 }

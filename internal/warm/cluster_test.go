@@ -36,6 +36,7 @@ type testCluster struct {
 	t            *testing.T
 	services     []*Service
 	lists, heads atomic.Int64
+	snapshots    sync.Map // *Snapshot by name
 
 	mu    sync.Mutex
 	files map[string]int64               // sizes by key
@@ -58,6 +59,10 @@ func withCluster(t *testing.T, size int, files map[string]int64, test func(*test
 		for _, n := range c.Nodes {
 			s := New(Config{
 				Endpoint: n.Endpoint, Overlay: n.Overlay, Members: c.Members, Policy: n.Policy, Store: n, Metadata: c, Logger: slog.New(slog.DiscardHandler),
+				OpenSnapshot: func(_ context.Context, name string) (*Snapshot, error) {
+					snap, _ := c.snapshots.Load(name)
+					return snap.(*Snapshot), nil
+				},
 				Locate: func(u config.URI) (objstore.Bucket, string, error) { return testBucket, u.Prefix, nil },
 				SaveManifest: func(_ context.Context, _ manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
 					return dataset.ManifestRef{Size: int64(len(slices.Collect(objects)))}, nil

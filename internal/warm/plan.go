@@ -94,6 +94,7 @@ func resolvePlan(ctx context.Context, cfg *Config, spec Spec, list []byte, onMis
 			return nil, err
 		}
 		defer r.snapshot.Close()
+		p.spec.Snapshot = r.snapshot.Ref
 		r.metadata, p.snapshotManifest = manifestMetadata{r.snapshot.Reader}, r.snapshot.Object
 	}
 	if err := r.resolve(ctx, spec.Sources, list); err != nil {
@@ -212,7 +213,7 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 		copies = int64(len(p.selected()))
 	}
 	for _, ds := range p.datasets {
-		pins = append(pins, dataset.Pin{Dataset: ds, Snapshot: p.spec.Snapshot != ""})
+		pins = append(pins, dataset.Pin{Dataset: ds, Snapshot: p.spec.Snapshot})
 	}
 	i := 0
 	for _, obj := range p.objects.all() {
@@ -234,7 +235,7 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 func (p *plan) attachManifests(ctx context.Context, pins []dataset.Pin) (err error) {
 	saved := make(map[objstore.Bucket]dataset.ManifestRef)
 	for i, pin := range pins {
-		if pin.Snapshot && pin.Dataset != objectDataset(p.snapshotManifest) {
+		if pin.Snapshot != "" && pin.Dataset != objectDataset(p.snapshotManifest) {
 			continue
 		}
 		b := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}

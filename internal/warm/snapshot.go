@@ -2,10 +2,14 @@ package warm
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
@@ -25,6 +29,60 @@ func (s *Snapshot) checkBucket(b objstore.Bucket) error {
 	if h := s.Reader.Header; h.Bucket != b.Name || b.Name == "" && h.Origin != objstore.Endpoint(b.Origin) {
 		return &config.Error{What: fmt.Sprintf("snapshot %s does not cover %s", s.Ref, keyURI(b, "")), Where: "--snapshot"}
 	}
+	return nil
+}
+
+// contains reports whether obj is a version that the snapshot lists, or the manifest itself.
+func (s *Snapshot) contains(ctx context.Context, obj chunk.Object) (bool, error) {
+	info, err := s.Reader.Head(ctx, obj.Key)
+	if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+		return false, err
+	}
+	listed := objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}.Object(info)
+	return obj.ID() == listed.ID() || obj.ID() == s.Object.ID(), nil
+}
+
+// excludePinned removes the objects that a pin needs from the plan of a snapshot, because
+// snapshots share their unchanged objects with each other and with the live bucket.
+func (p *plan) excludePinned(ctx context.Context) error {
+	if p.spec.Snapshot == "" {
+		return nil
+	}
+	for _, pin := range p.cfg.Policy.Registry.Pins() {
+		overlaps := func(ds evict.Dataset) bool { return ds.Contains(pin.Dataset) || pin.Dataset.Contains(ds) }
+		if !slices.ContainsFunc(p.datasets, overlaps) {
+			continue
+		}
+		if err := p.exclude(ctx, pin); err != nil {
+			return fmt.Errorf("check which objects the pin of %s needs: %w", dataset.URI(pin.Dataset), err)
+		}
+	}
+	return nil
+}
+
+// exclude removes the objects that pin needs. A pin of the live bucket may need any version.
+func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
+	var snap *Snapshot
+	if pin.Snapshot != "" {
+		if snap, err = p.cfg.OpenSnapshot(ctx, pin.Snapshot); err != nil {
+			return err
+		}
+		defer snap.Close()
+	}
+	rest := new(objectList)
+	for _, obj := range p.objects.all() {
+		needed := pin.Dataset.Covers(obj)
+		if needed && snap != nil {
+			if needed, err = snap.contains(ctx, obj); err != nil {
+				return err
+			}
+		}
+		if !needed {
+			rest.add(obj, time.Time{})
+		}
+	}
+	rest.seal()
+	p.objects = rest
 	return nil
 }
 

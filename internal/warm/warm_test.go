@@ -270,6 +270,17 @@ func TestPinCoversOnlySelectedFiles(t *testing.T) {
 	})
 }
 
+func TestUnfinishedWarmUpKeepsEarlierManifests(t *testing.T) {
+	withCluster(t, 1, map[string]int64{"d/a/f": mib, "d/b/f": mib}, func(t *testing.T, c *testCluster) {
+		c.run(Spec{Sources: []string{"s3://b/d/a/"}, Pin: time.Hour}, Done)
+		job, _ := c.start(0, Spec{Sources: []string{"s3://b/d/"}, Pin: time.Hour, OriginRate: mib / 60})
+		time.Sleep(10 * time.Second)
+		expect(t, "pins during the job", c.pins(), "[d/@ d/a/@]")
+		c.await(0, job, Done)
+		expect(t, "pins afterwards", c.pins(), "[d/@]")
+	})
+}
+
 func TestPinThatDoesNotFit(t *testing.T) {
 	withCluster(t, 2, numbered("f%d", 10), func(t *testing.T, c *testCluster) {
 		for _, n := range c.Nodes {

@@ -1,0 +1,77 @@
+package warm
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/manifest"
+)
+
+// createSnapshot records the current files.
+func (c *testCluster) createSnapshot(name string) {
+	page, _, _ := c.List(c.t.Context(), objstore.Query{}, objstore.ListRequest{})
+	var buf bytes.Buffer
+	expect(c.t, "Write", manifest.Write(&buf, manifest.Header{Bucket: "b"}, func(yield func(objstore.Info, error) bool) {
+		for _, info := range page.Objects {
+			if !yield(info, nil) {
+				return
+			}
+		}
+	}), nil)
+	r, err := manifest.Open(c.t.Context(), manifest.FromReaderAt(bytes.NewReader(buf.Bytes())), int64(buf.Len()))
+	expect(c.t, "Open", err, nil)
+	c.snapshots.Store(name, &Snapshot{Ref: name, Reader: r, Object: object("b", name, 1), Close: func() {}})
+}
+
+// pins returns the pins in the form PREFIX@SNAPSHOT.
+func (c *testCluster) pins() (all []string) {
+	for _, p := range c.Nodes[0].Policy.Registry.Pins() {
+		all = append(all, p.Dataset.Prefix+"@"+p.Snapshot)
+	}
+	return all
+}
+
+// SEMANTICS S5: Unpinning or evicting a snapshot keeps the pins and the pinned data of other
+// snapshots and of the live bucket.
+func TestSnapshotsArePinnedSeparately(t *testing.T) {
+	files := numbered("d/%d", 5)
+	withCluster(t, 3, files, func(t *testing.T, c *testCluster) {
+		spec := func(snapshot string) Spec {
+			return Spec{Sources: []string{"s3://b/d/"}, Snapshot: snapshot, Pin: time.Hour, Replicas: 2}
+		}
+		c.createSnapshot("v1")
+		files["d/0"] = mib / 2
+		delete(files, "d/1")
+		c.createSnapshot("v2")
+		c.run(spec("v1"), Done)
+		c.run(spec("v2"), Done)
+
+		expect(t, "evicted MiB", c.apply(Evict, spec("v1")).CachedBytes/mib, 2*2)
+		expect(t, "pins", c.pins(), "[d/@v2 v2@v2]")
+		expect(t, "parts missing from v2", c.apply(Check, spec("v2")).Missing, 0)
+		expect(t, "owners", c.owners("d/2"), 2)
+
+		c.run(spec(""), Done)
+		expect(t, "evicted MiB under a live pin", c.apply(Evict, spec("v2")).CachedBytes/mib, 0)
+		expect(t, "pins", c.pins(), "[d/@]")
+
+		c.run(spec("v2"), Done)
+		expect(t, "pins removed without a snapshot", c.apply(Unpin, spec("")).Unpinned, 2)
+		expect(t, "pins", c.pins(), "[v2@v2]")
+		expect(t, "owners", c.owners("d/2"), 1)
+	})
+}
+
+func TestSnapshotManifestStaysUntilItsLastPin(t *testing.T) {
+	withCluster(t, 1, map[string]int64{"a/f": mib, "b/f": mib}, func(t *testing.T, c *testCluster) {
+		c.createSnapshot("v1")
+		sources := []string{"s3://b/a/", "s3://b/b/"}
+		c.run(Spec{Sources: sources, Snapshot: "v1", Pin: time.Hour}, Done)
+		expect(t, "evicted bytes", c.apply(Evict, Spec{Sources: sources[:1], Snapshot: "v1"}).CachedBytes, mib)
+		expect(t, "pins", c.pins(), "[b/@v1 v1@v1]")
+		c.apply(Unpin, Spec{Sources: sources[1:], Snapshot: "v1"})
+		expect(t, "pins", c.pins(), "[]")
+	})
+}
