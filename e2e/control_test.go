@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -56,8 +57,9 @@ func TestCommandsWorkWithAFrozenMember(t *testing.T) {
 		}
 	})
 	timed("refresh", func() {
-		_, err := n.Run("refresh", uri)
-		must(t, err)
+		if r, err := n.Run("refresh", uri); err != nil || !strings.Contains(r.Stderr, frozen.Name) {
+			t.Errorf("refresh printed %q, %v; want a warning about %s", r.Stderr, err, frozen.Name)
+		}
 	})
 }
 

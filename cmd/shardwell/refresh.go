@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -32,11 +33,15 @@ Cached data of unchanged objects is kept.`,
 			return err
 		}
 		defer client.Close()
-		n, err := client.Refresh(cmd.Context(), args[0])
+		result, err := client.Refresh(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", n, args[0])
+		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", result.Invalidated, args[0])
+		if len(result.Deferred) > 0 {
+			fmt.Fprintf(s.err, "warning: these nodes did not respond and may serve old metadata until they reconnect: %s\n",
+				printable(strings.Join(result.Deferred, ", ")))
+		}
 		return nil
 	}
 	return cmd

@@ -112,12 +112,12 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // Refresh calls [Node.Refresh].
-func (c *Client) Refresh(ctx context.Context, uri string) (int, error) {
+func (c *Client) Refresh(ctx context.Context, uri string) (RefreshResult, error) {
 	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri})
 	if err != nil {
-		return 0, fromWire(err)
+		return RefreshResult{}, fromWire(err)
 	}
-	return int(reply.GetInvalidated()), nil
+	return RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
 }
 
 // List calls [Node.List].

@@ -29,9 +29,8 @@ type Node interface {
 	Usage(ctx context.Context, dir string) (Usage, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (Status, error)
-	// Refresh invalidates the metadata under uri on all nodes and returns the number of entries
-	// dropped.
-	Refresh(ctx context.Context, uri string) (int, error)
+	// Refresh invalidates the metadata under uri on all nodes.
+	Refresh(ctx context.Context, uri string) (RefreshResult, error)
 	// List calls yield for each object and prefix directly under a URI.
 	List(ctx context.Context, req ListRequest, yield func(Entry) error) error
 	// Read reads one version of an object. It calls begin with the metadata, then write with the
@@ -142,4 +141,10 @@ type Caller struct {
 type Version struct {
 	Version string
 	PID     int
+}
+
+// A RefreshResult is the result of [Node.Refresh].
+type RefreshResult struct {
+	Invalidated int      // metadata entries dropped
+	Deferred    []string // names of the nodes that did not respond and may still serve old metadata
 }

@@ -46,8 +46,10 @@ func (f *fakeNode) Release(context.Context, string) error { return f.err }
 func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
 	return Usage{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }
-func (f *fakeNode) Status(context.Context) (Status, error)       { return f.status, f.err }
-func (f *fakeNode) Refresh(context.Context, string) (int, error) { return 42, f.err }
+func (f *fakeNode) Status(context.Context) (Status, error) { return f.status, f.err }
+func (f *fakeNode) Refresh(context.Context, string) (RefreshResult, error) {
+	return RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
+}
 func (f *fakeNode) Doctor(context.Context, DoctorRequest) (Diagnosis, error) {
 	return Diagnosis{}, f.err
 }
@@ -123,8 +125,8 @@ func TestRoundTrip(t *testing.T) {
 	if st, err := c.Status(t.Context()); err != nil || st.Node != "n1" || st.Bytes.Origin != 7 {
 		t.Errorf("status: got %+v, %v", st, err)
 	}
-	if n, err := c.Refresh(t.Context(), "s3://b/"); err != nil || n != 42 {
-		t.Errorf("refresh: got %d, %v, want 42", n, err)
+	if n, err := c.Refresh(t.Context(), "s3://b/"); err != nil || n.Invalidated != 42 || len(n.Deferred) != 1 {
+		t.Errorf("refresh: got %+v, %v, want 42 entries and one deferred node", n, err)
 	}
 	if u, err := c.Usage(t.Context(), "/data"); err != nil || u != (Usage{Objects: 3, Bytes: 5, LocalBytes: 4}) {
 		t.Errorf("usage: got %+v, %v", u, err)

@@ -162,11 +162,11 @@ func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*
 	if _, err := h.admit(ctx, OpRefresh, in.GetUri()); err != nil {
 		return nil, err
 	}
-	n, err := h.server.node.Refresh(ctx, in.GetUri())
+	result, err := h.server.node.Refresh(ctx, in.GetUri())
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.RefreshReply{Invalidated: int64(n)}, nil
+	return &controlpb.RefreshReply{Invalidated: int64(result.Invalidated), Deferred: result.Deferred}, nil
 }
 
 func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServer[controlpb.ListReply]) error {

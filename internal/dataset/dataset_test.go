@@ -247,8 +247,9 @@ func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 		}
 		c.Nodes[0].Frozen.Store(true)
 		start := time.Now()
-		if count, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/"); count != 1 || err != nil || time.Since(start) > 2*time.Second {
-			t.Errorf("InvalidatePeers = %d, %v after %v", count, err, time.Since(start))
+		count, deferred, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/")
+		if count != 1 || len(deferred) != 1 || err != nil || time.Since(start) > 2*time.Second {
+			t.Errorf("InvalidatePeers = %d, %q, %v after %v", count, deferred, err, time.Since(start))
 		}
 		time.Sleep(time.Minute)
 		c.Nodes[0].Frozen.Store(false)

@@ -57,30 +57,32 @@ func NewInvalidator(endpoint *rpc.Endpoint, overlay *gossip.Overlay, members fun
 	return v
 }
 
-// InvalidatePeers is an [InvalidateFunc] for all other members. It waits for those that respond.
-// The rest apply the invalidation when they reconnect, if they do so within an hour.
-func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (total int, err error) {
+// InvalidatePeers drops the metadata under prefix on all other members. It returns the number of
+// entries dropped and the names of the members that did not confirm. Those apply the invalidation
+// when they reconnect, if they do so within an hour.
+func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (total int, deferred []string, err error) {
 	var others, missed []string
-	for _, m := range v.members() {
+	members := v.members()
+	for _, m := range members {
 		if m.ID != v.endpoint.Self() {
 			others = append(others, m.ID)
 		}
 	}
 	req := invalidation{b, prefix}
 	counts, failures := invalidateMethod.Gather(ctx, v.endpoint, others, req)
-	for _, id := range others {
-		if total += counts[id]; failures[id] != nil {
-			missed = append(missed, id)
+	for _, m := range members {
+		if total += counts[m.ID]; failures[m.ID] != nil {
+			missed, deferred = append(missed, m.ID), append(deferred, m.Name)
 		}
 	}
 	if len(missed) == 0 {
-		return total, nil
+		return total, nil, nil
 	}
 	if err := v.deferred.Set(deferredEntry{Key: req, Value: missed, Version: time.Now().UnixNano(), TTL: deferredTTL}); err != nil {
-		return total, fmt.Errorf("%w, and too many refreshes are deferred", failures[missed[0]])
+		return total, nil, fmt.Errorf("%w, and too many refreshes are deferred", failures[missed[0]])
 	}
 	v.log.Warn("refresh deferred for unreachable members", "bucket", b.Name, "prefix", prefix, "members", len(missed), "error", failures[missed[0]])
-	return total, ctx.Err()
+	return total, deferred, ctx.Err()
 }
 
 // Run applies the invalidations that this member missed until ctx is done.

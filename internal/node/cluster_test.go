@@ -252,8 +252,8 @@ func TestRefreshReachesEveryNode(t *testing.T) {
 		put(t, o, "b/k", []byte("new and longer"))
 		put(t, o, "a/another", []byte("x"))
 		defer o.Delete("data", "a/another")
-		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/"); err != nil || n == 0 {
-			t.Errorf("refresh: %d entries invalidated, %v", n, err)
+		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/"); err != nil || n.Invalidated == 0 {
+			t.Errorf("refresh: %d entries invalidated, %v", n.Invalidated, err)
 		}
 		for i, dir := range dirs {
 			if err := readAll(dir, map[string][]byte{"a/k": []byte("new and longer"), "a/another": []byte("x"), "b/k": []byte("old")}); err != nil {

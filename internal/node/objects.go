@@ -45,14 +45,14 @@ func (n *Node) newObjects() *objects.Service {
 }
 
 // Refresh implements [control.Node].
-func (n *Node) Refresh(ctx context.Context, uri string) (count int, err error) {
+func (n *Node) Refresh(ctx context.Context, uri string) (result control.RefreshResult, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-		if count, err = n.objects.Refresh(ctx, uri); err != nil {
+		if result, err = n.objects.Refresh(ctx, uri); err != nil {
 			return n.withNames(oneLine(err))
 		}
 		return nil
 	})
-	return count, err
+	return result, err
 }
 
 // List implements [control.Node].

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,8 +41,8 @@ type Service struct {
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
 	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
-	// of entries dropped.
-	InvalidatePeers func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
+	// of entries dropped and the names of the nodes that did not respond.
+	InvalidatePeers func(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.
 	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
 }
@@ -105,26 +106,29 @@ func (r *request) authorize(ctx context.Context, key string) (objstore.Info, err
 
 // Refresh drops the cached metadata under uri on every node and returns the number of entries
 // dropped. Nodes that do not respond drop their entries when they reconnect.
-func (s *Service) Refresh(ctx context.Context, uri string) (count int, err error) {
+func (s *Service) Refresh(ctx context.Context, uri string) (result control.RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {
-		return 0, err
+		return result, err
 	}
 	bucket, prefix, err := auth.Locate(s.Config, u)
 	if err != nil {
-		return 0, err
+		return result, err
 	}
 	var errs []error
 	for _, b := range s.Origins.BucketsNamed(bucket) { // a URI does not name the endpoint
-		remote, remoteErr := s.InvalidatePeers(ctx, b, prefix)
+		remote, deferred, remoteErr := s.InvalidatePeers(ctx, b, prefix)
 		local, localErr := s.Invalidate(ctx, b, prefix)
-		count += remote + local
+		result.Invalidated += remote + local
+		result.Deferred = append(result.Deferred, deferred...)
 		errs = append(errs, remoteErr, localErr)
 	}
+	slices.Sort(result.Deferred)
+	result.Deferred = slices.Compact(result.Deferred)
 	if err := errors.Join(errs...); err != nil {
-		return count, fmt.Errorf("refresh %s failed on some nodes: %w", u, err)
+		return result, fmt.Errorf("refresh %s failed on some nodes: %w", u, err)
 	}
-	return count, nil
+	return result, nil
 }
 
 // Invalidate drops this node's metadata under prefix and returns the number of entries dropped.

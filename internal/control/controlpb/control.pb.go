@@ -619,6 +619,7 @@ func (x *RefreshRequest) GetUri() string {
 type RefreshReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Invalidated   int64                  `protobuf:"varint,1,opt,name=invalidated,proto3" json:"invalidated,omitempty"` // metadata entries dropped
+	Deferred      []string               `protobuf:"bytes,2,rep,name=deferred,proto3" json:"deferred,omitempty"`        // names of the nodes that did not respond
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -658,6 +659,13 @@ func (x *RefreshReply) GetInvalidated() int64 {
 		return x.Invalidated
 	}
 	return 0
+}
+
+func (x *RefreshReply) GetDeferred() []string {
+	if x != nil {
+		return x.Deferred
+	}
+	return nil
 }
 
 type ListRequest struct {
@@ -1358,9 +1366,10 @@ const file_control_proto_rawDesc = "" +
 	"\vStatusReply\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\fR\x04json\"\"\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
-	"\x03uri\x18\x01 \x01(\tR\x03uri\"0\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\"L\n" +
 	"\fRefreshReply\x12 \n" +
-	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\"\x84\x02\n" +
+	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\x12\x1a\n" +
+	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\x84\x02\n" +
 	"\vListRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12H\n" +
 	"\aoptions\x18\x02 \x03(\v2..shardwell.control.v1.ListRequest.OptionsEntryR\aoptions\x12C\n" +
