@@ -149,5 +149,8 @@ func (o *options) load() (config.Resolved, error) {
 	if err == nil && cfg.Source("control-socket").Kind == "default" {
 		cfg.ControlSocket, err = defaultSocket()
 	}
+	if err == nil {
+		cfg.Snapshot, err = absSnapshot(cfg.Snapshot)
+	}
 	return cfg, err
 }

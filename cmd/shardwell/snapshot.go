@@ -200,3 +200,12 @@ func (c *snapshotCommand) delete(ctx context.Context, args []string) error {
 	}
 	return err
 }
+
+// absSnapshot makes the path of a manifest file absolute, because the node that opens it has
+// another working directory.
+func absSnapshot(location string) (string, error) {
+	if location == "" || strings.Contains(location, "://") {
+		return location, nil
+	}
+	return filepath.Abs(location)
+}

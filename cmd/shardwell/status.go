@@ -124,6 +124,9 @@ func datasetTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")
 	}
 	for _, p := range st.Pins {
+		if p.Snapshot != "" {
+			p.URI += " in " + p.Snapshot[:max(0, strings.LastIndexByte(p.Snapshot, '@'))]
+		}
 		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(p.URI), size(p.Bytes), p.Until.Format(time.DateTime))
 	}
 	if len(st.Broadcasts) > 0 {

@@ -69,7 +69,9 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 		if err != nil {
 			return err
 		}
-		o.snapshot = cmp.Or(o.snapshot, cfg.Snapshot)
+		if o.snapshot, err = absSnapshot(cmp.Or(o.snapshot, cfg.Snapshot)); err != nil {
+			return err
+		}
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
 			return err
 		}

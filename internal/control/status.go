@@ -82,6 +82,8 @@ type Pin struct {
 	URI   string    `json:"uri"`
 	Until time.Time `json:"until"`
 	Bytes int64     `json:"bytes"` // reserved capacity
+
+	Snapshot string `json:"snapshot,omitempty"` // location and ID
 }
 
 // A Broadcast is an object that several nodes are receiving concurrently.

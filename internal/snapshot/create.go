@@ -22,6 +22,8 @@ var (
 	ErrExists = errors.New("already exists: snapshots are immutable, so choose another name")
 	// ErrUnstable reports that the dataset changed while it was being listed.
 	ErrUnstable = errors.New("the dataset changed while it was being listed")
+
+	errHub = &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
 )
 
 // A Summary describes a new snapshot.
@@ -85,7 +87,7 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		return nil, err
 	}
 	if bucket.IsHub() {
-		return nil, &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
+		return nil, errHub
 	}
 	s := &scanner{header: manifest.Header{
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
@@ -94,6 +96,10 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		b, prefix, err := auth.Locate(c.cfg, u)
 		if err != nil {
 			return nil, err
+		}
+		if b != bucket && b.Name == "" && bucket.Name == "" {
+			return nil, &config.Error{What: fmt.Sprintf("%s and %s are in different origin directories", sources[0], u),
+				Do: "pass the nodes' --origin-dir that contains both"}
 		}
 		if b != bucket {
 			return nil, &config.Error{What: fmt.Sprintf("%s and %s are in different buckets", sources[0], u),

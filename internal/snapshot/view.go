@@ -71,6 +71,9 @@ func (s *Service) View(options config.Config, p *auth.Principal) *View {
 // Check verifies that the snapshot is readable and covers some keys that start with prefix. It
 // returns a reference that includes the snapshot's ID.
 func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, error) {
+	if v.principal.Bucket().IsHub() {
+		return config.SnapshotRef{}, errHub
+	}
 	r, err := v.reader(ctx)
 	if err != nil {
 		return config.SnapshotRef{}, err
