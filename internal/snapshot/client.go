@@ -65,6 +65,19 @@ func (c *Client) withS3(bucket string, f func(*s3.Store) error) error {
 	return f(store)
 }
 
+// modify calls f with a writer for the bucket of u.
+func (c *Client) modify(u config.URI, f func(objstore.Writer) error) error {
+	b, _, err := auth.Locate(c.cfg, u)
+	if err != nil {
+		return err
+	}
+	w, err := c.pool.Writer(b, chunk.NodeIdentity)
+	if err != nil {
+		return err
+	}
+	return f(w)
+}
+
 // Open opens a snapshot and verifies its index.
 func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.Reader, err error) {
 	source, size, err := c.source(ctx, ref.URI)
@@ -158,7 +171,7 @@ func (c *Client) Delete(ctx context.Context, ref config.SnapshotRef, force bool)
 	if ref.URI.Dir != "" {
 		return os.Remove(ref.URI.Dir)
 	}
-	return c.withS3(ref.URI.Bucket, func(s *s3.Store) error { return s.Delete(ctx, ref.URI.Prefix) })
+	return c.modify(ref.URI, func(w objstore.Writer) error { return w.Delete(ctx, ref.URI.Prefix, "") })
 }
 
 func asDir(prefix string) string {

@@ -65,9 +65,12 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)
 	} else {
-		err = c.withS3(dest.Bucket, func(s *s3.Store) error { return s.Create(ctx, dest.Prefix, content) })
+		err = c.modify(dest, func(w objstore.Writer) error {
+			_, err := w.Put(ctx, dest.Prefix, content, "")
+			return err
+		})
 	}
-	if errors.Is(err, os.ErrExist) {
+	if errors.Is(err, os.ErrExist) || errors.Is(err, objstore.ErrChanged) {
 		err = fmt.Errorf("%s %w", dest, ErrExists)
 	}
 	return summary, err

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // File systems return names unsorted. To bound memory, a scan keeps only a window of the smallest
@@ -124,8 +126,11 @@ func (s *scanner) scan(ctx context.Context, root *os.Root, dir, prefix, from str
 }
 
 // entryName returns the listed name of e after following links: with a slash for a directory, and
-// "" for a special file.
+// "" for a special file or an unfinished upload.
 func entryName(root *os.Root, dir string, e fs.DirEntry) string {
+	if strings.HasPrefix(e.Name(), objstore.TempPrefix) {
+		return ""
+	}
 	typ := e.Type()
 	if typ&fs.ModeSymlink != 0 {
 		info, err := root.Stat(dir + e.Name())

@@ -60,6 +60,7 @@ type Pool struct {
 	cfg       Config
 	stats     objstore.Stats
 	presigned objstore.Stats
+	writes    objstore.WriteStats
 	limit     *objstore.Limiter
 	hedger    *objstore.Hedger
 	health    *Health

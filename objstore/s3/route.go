@@ -33,6 +33,7 @@ func (s *Store) start() (*Store, error) {
 		return nil, err
 	}
 	s.route.Store(r)
+	s.writeSlots = make(chan struct{}, maxWriteRequests)
 	return s, nil
 }
 

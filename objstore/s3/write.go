@@ -1,44 +1,190 @@
 package s3
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/xml"
+	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/http"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-// Create uploads a new object of at most 5 GiB in one request. The error wraps [fs.ErrExist] if key
-// exists and the server supports conditional writes.
-func (s *Store) Create(ctx context.Context, key string, content *io.SectionReader) error {
-	hash := sha256.New()
-	if _, err := io.Copy(hash, io.NewSectionReader(content, 0, content.Size())); err != nil {
-		return err
-	}
-	return s.modify(ctx, query{method: http.MethodPut, key: key, header: map[string]string{"If-None-Match": "*"},
-		body: content, bodySHA256: hex.EncodeToString(hash.Sum(nil))})
+const (
+	// writeIDHeader holds a unique ID that starts with the time of the write. It identifies a write
+	// whose response was lost, and orders objects with the same Last-Modified.
+	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
+	// maxWriteRequests bounds the concurrent write requests of a Store.
+	maxWriteRequests = 128
+	// maxResultBytes fits a page of 1000 multipart uploads with the longest keys.
+	maxResultBytes = 4 << 20
+)
+
+// A Writer implements [objstore.Writer] with conditional requests. It streams content, so its
+// memory use does not depend on the object size.
+type Writer struct {
+	store   *Store
+	timeout time.Duration
+	stats   *objstore.WriteStats
 }
 
-// Delete deletes key. Deleting a missing key succeeds.
-func (s *Store) Delete(ctx context.Context, key string) error {
-	return s.modify(ctx, query{method: http.MethodDelete, key: key})
+// Writer returns a writer that retries each request for timeout, which must be positive.
+func (s *Store) Writer(timeout time.Duration, stats *objstore.WriteStats) *Writer {
+	return &Writer{s, timeout, stats}
 }
 
-func (s *Store) modify(ctx context.Context, q query) error {
-	if err := checkKey(q.key); err != nil {
-		return err
+// A result holds the fields of all responses that a Writer uses.
+type result struct {
+	header   http.Header
+	ETag     string
+	UploadID string `xml:"UploadId"`
+	Upload   []struct {
+		Key, Initiated string
+		UploadID       string `xml:"UploadId"`
 	}
-	x := s.do(ctx, q)
-	if x.discard(); !x.failed() {
+}
+
+// call sends q with retries.
+func (w *Writer) call(ctx context.Context, q query) (res result, err error) {
+	if q.key != "" || q.method != http.MethodGet {
+		if err := checkKey(q.key); err != nil {
+			return res, err
+		}
+	}
+	select {
+	case w.store.writeSlots <- struct{}{}:
+		defer func() { <-w.store.writeSlots }()
+	case <-ctx.Done():
+		return res, ctx.Err()
+	}
+	if q.body != nil {
+		hash := sha256.New()
+		if _, err := io.CopyN(hash, io.NewSectionReader(q.body, 0, q.body.Size()), q.body.Size()); err != nil {
+			return res, fmt.Errorf("read content of %q: %w", q.key, err)
+		}
+		q.bodySHA256 = hex.EncodeToString(hash.Sum(nil))
+	}
+	attempts := 0
+	err = objstore.Repeat(ctx, w.timeout, func() (err error) {
+		if attempts++; attempts > 1 {
+			w.stats.Retries.Add(1)
+		}
+		res, err = w.attempt(ctx, q)
+		return httpio.Transient(ctx, err)
+	})
+	if err != nil {
+		return res, fmt.Errorf("%s s3://%s/%s: %w", q.method, w.store.cfg.Bucket, q.key, err)
+	}
+	if q.method == http.MethodPut && q.body != nil {
+		w.stats.Bytes.Add(q.body.Size())
+	}
+	return res, nil
+}
+
+func (w *Writer) attempt(ctx context.Context, q query) (res result, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// The transport has no timeout for a server that stops reading the request.
+	stall := time.AfterFunc(w.timeout, cancel)
+	if q.body != nil {
+		q.body = io.NewSectionReader(watchedReader{q.body, stall, w.timeout}, 0, q.body.Size())
+	}
+	x := w.store.do(ctx, q)
+	stall.Stop()
+	defer x.discard()
+	if x.failed() {
+		return res, failure(objstore.OpHead, x) // as for HEAD, statuses have their usual meaning
+	}
+	res = result{header: x.header, ETag: x.header.Get("ETag")}
+	if q.method == http.MethodHead {
+		return res, nil
+	}
+	data, err := io.ReadAll(io.LimitReader(x.body, maxResultBytes))
+	switch root := rootElement(data); {
+	case err != nil:
+	case root == "Error": // copies and completions can fail after status 200
+		x.errorBody = data
+		err = failure(objstore.OpHead, x)
+	case root != "":
+		err = xml.Unmarshal(data, &res)
+	case q.method == http.MethodPost || q.header[copySourceHeader] != "":
+		err = errors.New("the response has no result")
+	}
+	return res, err
+}
+
+// A watchedReader postpones a timer on each read.
+type watchedReader struct {
+	io.ReaderAt
+	timer   *time.Timer
+	timeout time.Duration
+}
+
+func (r watchedReader) ReadAt(p []byte, off int64) (int, error) {
+	r.timer.Reset(r.timeout)
+	return r.ReaderAt.ReadAt(p, off)
+}
+
+func quotedETag(version string) string { return `"` + chunk.ParseVersion(version).ETag + `"` }
+
+// Put implements [objstore.Writer].
+func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (objstore.Info, error) {
+	return w.write(ctx, upload{key: key, size: content.Size(), previous: previous, metadata: map[string]string{},
+		setContent: func(q *query, off, n int64) { q.body = io.NewSectionReader(content, off, n) }})
+}
+
+// write performs an upload and returns the version that it created.
+func (w *Writer) write(ctx context.Context, u upload) (objstore.Info, error) {
+	id := fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text())
+	u.metadata[writeIDHeader] = id
+	res, err := w.send(ctx, u)
+	if err != nil && !objstore.IsPermanent(err) {
+		return objstore.Info{}, err
+	}
+	// The version tag may include Last-Modified, which only a HEAD returns. The HEAD also detects
+	// a retry that was rejected because an earlier attempt had succeeded.
+	etag := cleanETag(res.ETag)
+	head, headErr := w.call(ctx, query{method: http.MethodHead, key: u.key})
+	switch {
+	case headErr == nil && head.header.Get(writeIDHeader) == id && (err != nil || cleanETag(head.ETag) == etag):
+		return w.store.parseInfo(u.key, head.header)
+	case errors.Is(err, objstore.ErrNotExist): // If-Match on a deleted object
+		return objstore.Info{}, fmt.Errorf("write %q: %w", u.key, objstore.ErrChanged)
+	case err != nil || etag == "":
+		return objstore.Info{}, cmp.Or(err, errNoValidator)
+	}
+	return objstore.Info{Key: u.key, Size: u.size, ETag: etag, ModTime: time.Now()}, nil
+}
+
+// Delete implements [objstore.Writer]. Servers without conditional deletes ignore version.
+func (w *Writer) Delete(ctx context.Context, key, version string) error {
+	q := query{method: http.MethodDelete, key: key}
+	if version != "" {
+		q.header = map[string]string{"If-Match": quotedETag(version)}
+	}
+	_, err := w.call(ctx, q)
+	if r, ok := errors.AsType[*ResponseError](err); ok && version != "" && r.status == http.StatusNotImplemented {
+		return w.Delete(ctx, key, "")
+	}
+	if errors.Is(err, objstore.ErrNotExist) {
 		return nil
 	}
-	err := failure(objstore.OpHead, x) // statuses have no operation-specific meaning, as for HEAD
-	if x.status == http.StatusPreconditionFailed {
-		err = fs.ErrExist
-	}
-	return fmt.Errorf("%s s3://%s/%s: %w", q.method, s.cfg.Bucket, q.key, err)
+	return err
 }
+
+// MakeDir implements [objstore.Writer] with an empty marker object.
+func (w *Writer) MakeDir(ctx context.Context, dir string) error {
+	_, err := w.call(ctx, query{method: http.MethodPut, key: dir})
+	return err
+}
+
+// RemoveDir implements [objstore.Writer].
+func (w *Writer) RemoveDir(ctx context.Context, dir string) error { return w.Delete(ctx, dir, "") }

@@ -1,0 +1,236 @@
+package dir
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// copyStepBytes is the amount that Put copies between checks of its context.
+const copyStepBytes = 1 << 20
+
+// A Writer implements [objstore.Writer] with temporary files and rename(2). It follows no symbolic
+// links, because one could lead out of the directory that a mount may modify.
+//
+// Creating a file is exclusive on every file system. Replacing or deleting one checks its version
+// under flock(2), which excludes other machines only if the file system has cluster-wide locks.
+type Writer struct {
+	store *Store
+	stats *objstore.WriteStats
+}
+
+// Writer returns a writer for the files of s.
+func (s *Store) Writer(stats *objstore.WriteStats) *Writer { return &Writer{s, stats} }
+
+// A location is a name in an open directory.
+type location struct {
+	dir  int
+	name string
+}
+
+// at calls f with the location of key, and then syncs the parent directory.
+func (w *Writer) at(key string, f func(location) error) (err error) {
+	defer func() {
+		if class := classOf(err); class != nil && !errors.Is(err, class) {
+			err = fmt.Errorf("%w: %w", class, err)
+		}
+		if err != nil {
+			err = fmt.Errorf("write %q: %w", key, err)
+		}
+	}()
+	key = strings.TrimSuffix(key, "/")
+	if err := checkKey(key); err != nil {
+		return err
+	}
+	dir, err := w.store.root.Open(".")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = dir.Close() }()
+	for name := range strings.SplitSeq(path.Dir(key), "/") {
+		next, err := location{int(dir.Fd()), name}.open(unix.O_DIRECTORY)
+		if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
+			return fmt.Errorf("%q is a symbolic link or a file: %w", name, objstore.ErrPermission)
+		} else if err != nil {
+			return err
+		}
+		_ = dir.Close()
+		dir = next
+	}
+	if err := f(location{int(dir.Fd()), path.Base(key)}); err != nil {
+		return err
+	}
+	return dir.Sync()
+}
+
+func (l location) open(flags int) (*os.File, error) {
+	fd, err := unix.Openat(l.dir, l.name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o666)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), l.name), nil
+}
+
+// lock locks the directory until it is closed, if the file system supports that.
+func (l location) lock() { _ = unix.Flock(l.dir, unix.LOCK_EX) }
+
+func (w *Writer) checkVersion(key, want string) error {
+	info, err := w.store.root.Stat(key)
+	if err == nil && version(info) != want {
+		return objstore.ErrChanged
+	}
+	return err
+}
+
+// replace renames src to dst, whose key must have the version previous.
+func (w *Writer) replace(src, dst location, key, previous string) (err error) {
+	if previous == "" {
+		// Network file systems lack RENAME_NOREPLACE.
+		if err = unix.Linkat(src.dir, src.name, dst.dir, dst.name, 0); err == nil {
+			if err = unix.Fsync(dst.dir); err == nil {
+				err = unix.Unlinkat(src.dir, src.name, 0)
+			}
+		}
+	} else {
+		dst.lock()
+		if err = w.checkVersion(key, previous); err == nil {
+			err = unix.Renameat(src.dir, src.name, dst.dir, dst.name)
+		}
+	}
+	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return objstore.ErrChanged
+	}
+	return err
+}
+
+// Put implements [objstore.Writer].
+func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (info objstore.Info, err error) {
+	err = w.at(key, func(dst location) error {
+		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
+		f, err := temp.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = unix.Unlinkat(temp.dir, temp.name, 0) }() // already gone on success
+		err = w.fill(ctx, f, content)
+		stat, statErr := f.Stat()
+		if err := errors.Join(err, statErr, f.Close()); err != nil {
+			return err
+		}
+		info = infoOf(key, stat)
+		return w.replace(temp, dst, key, previous)
+	})
+	return info, err
+}
+
+func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader) error {
+	buf := make([]byte, min(copyStepBytes, content.Size()))
+	for off := int64(0); off < content.Size(); off += copyStepBytes {
+		p := buf[:min(copyStepBytes, content.Size()-off)]
+		if n, err := content.ReadAt(p, off); n < len(p) || ctx.Err() != nil {
+			return cmp.Or(ctx.Err(), err)
+		}
+		if _, err := f.Write(p); err != nil {
+			return err
+		}
+		w.stats.Bytes.Add(int64(len(p)))
+	}
+	// Inode numbers are reused and the kernel's timestamps are coarse, so two versions could
+	// otherwise get the same ETag.
+	now := unix.NsecToTimeval(time.Now().UnixNano())
+	return errors.Join(unix.Futimes(int(f.Fd()), []unix.Timeval{now, now}), f.Sync())
+}
+
+// Move implements [objstore.Writer].
+func (w *Writer) Move(_ context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	err := w.at(from.Key, func(src location) error {
+		if err := w.checkVersion(from.Key, from.ETag); err != nil {
+			return err
+		}
+		return w.at(to, func(dst location) error { return w.replace(src, dst, to, previous) })
+	})
+	from.Key = to
+	return from, err
+}
+
+// Delete implements [objstore.Writer].
+func (w *Writer) Delete(_ context.Context, key, version string) error {
+	return ignoreMissing(w.at(key, func(l location) error {
+		if l.lock(); version != "" {
+			if err := w.checkVersion(key, version); err != nil {
+				return err
+			}
+		}
+		return unix.Unlinkat(l.dir, l.name, 0)
+	}))
+}
+
+// MakeDir implements [objstore.Writer]. The parent must exist.
+func (w *Writer) MakeDir(_ context.Context, dir string) error {
+	return w.at(dir, func(l location) error {
+		if err := unix.Mkdirat(l.dir, l.name, 0o777); !errors.Is(err, unix.EEXIST) {
+			return err
+		}
+		return nil
+	})
+}
+
+// RemoveDir implements [objstore.Writer]. It makes uploads into dir fail.
+func (w *Writer) RemoveDir(ctx context.Context, dir string) error {
+	return ignoreMissing(w.at(dir, func(l location) error {
+		if err := w.AbortUploads(ctx, dir, time.Now()); err != nil {
+			return err
+		}
+		return unix.Unlinkat(l.dir, l.name, unix.AT_REMOVEDIR)
+	}))
+}
+
+// MoveDir implements [objstore.Writer] atomically.
+func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
+	err = w.walk(ctx, from, func(key string, stat fs.FileInfo) error {
+		moved = append(moved, objstore.Moved{From: infoOf(key, stat), To: infoOf(to+strings.TrimPrefix(key, from), stat)})
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return moved, w.at(from, func(src location) error {
+		return w.at(to, func(dst location) error { return unix.Renameat(src.dir, src.name, dst.dir, dst.name) })
+	})
+}
+
+// AbortUploads implements [objstore.Writer].
+func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time) error {
+	return w.walk(ctx, dir, func(key string, stat fs.FileInfo) error {
+		if strings.HasPrefix(stat.Name(), objstore.TempPrefix) && stat.ModTime().Before(before) {
+			return w.Delete(ctx, key, "")
+		}
+		return nil
+	})
+}
+
+// walk visits the regular files under dir.
+func (w *Writer) walk(ctx context.Context, dir string, visit func(key string, stat fs.FileInfo) error) error {
+	return fs.WalkDir(w.store.root.FS(), path.Clean(dir), func(key string, e fs.DirEntry, err error) error {
+		if err = cmp.Or(ctx.Err(), err); err != nil || !e.Type().IsRegular() {
+			return ignoreMissing(err)
+		}
+		stat, err := e.Info()
+		if err != nil {
+			return ignoreMissing(err)
+		}
+		return visit(key, stat)
+	})
+}

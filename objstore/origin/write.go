@@ -1,0 +1,28 @@
+package origin
+
+import (
+	"fmt"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// Writer returns a writer that modifies b with the credentials of id, which this node must hold.
+func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Writer, error) {
+	store, err := p.newStore(b, chunk.Access{Identity: id})
+	if err != nil {
+		return nil, err
+	}
+	switch store := store.(type) {
+	case *s3.Store:
+		return store.Writer(p.cfg.Timeout, &p.writes), nil
+	case *dir.Store:
+		return store.Writer(&p.writes), nil
+	}
+	return nil, fmt.Errorf("origin %s is read-only: %w", b.Origin, objstore.ErrInvalid)
+}
+
+// WriteStats returns the counters of all writers.
+func (p *Pool) WriteStats() *objstore.WriteStats { return &p.writes }

@@ -1,0 +1,143 @@
+package s3
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	copySourceHeader = "X-Amz-Copy-Source"
+	// maxMovedObjects bounds the memory and duration of MoveDir.
+	maxMovedObjects = 100_000
+)
+
+// A copySource is an object with the headers that a copy preserves.
+type copySource struct {
+	objstore.Info
+	metadata map[string]string
+}
+
+func (w *Writer) statSource(ctx context.Context, key string) (src copySource, err error) {
+	res, err := w.call(ctx, query{method: http.MethodHead, key: key})
+	if err != nil {
+		return src, err
+	}
+	src.metadata = make(map[string]string)
+	for name := range res.header {
+		if name == "Content-Type" || name == "Content-Encoding" || strings.HasPrefix(name, "X-Amz-Meta-") {
+			src.metadata[name] = res.header.Get(name)
+		}
+	}
+	src.Info, err = w.store.parseInfo(key, res.header)
+	return src, err
+}
+
+func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) (objstore.Info, error) {
+	return w.write(ctx, upload{key: to, size: src.Size, previous: previous, metadata: src.metadata,
+		setContent: func(q *query, off, n int64) {
+			q.header[copySourceHeader] = s3utils.EncodePath(w.store.cfg.Bucket + "/" + src.Key)
+			q.header[copySourceHeader+"-If-Match"] = quotedETag(src.ETag)
+			if n == src.Size {
+				q.header["X-Amz-Metadata-Directive"] = "REPLACE"
+			} else {
+				q.header[copySourceHeader+"-Range"] = fmt.Sprintf("bytes=%d-%d", off, off+n-1)
+			}
+		}})
+}
+
+// Move implements [objstore.Writer] with a server-side copy and a delete.
+func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	src, err := w.statSource(ctx, from.Key)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	if quotedETag(src.ETag) != quotedETag(from.ETag) {
+		return objstore.Info{}, fmt.Errorf("move %q: %w", from.Key, objstore.ErrChanged)
+	}
+	info, err := w.copy(ctx, src, to, previous)
+	if err != nil {
+		return info, err
+	}
+	return info, w.Delete(ctx, from.Key, from.ETag)
+}
+
+// MoveDir implements [objstore.Writer]. A failed call leaves its copies in place: deleting them
+// could lose data if another node is making the same move.
+func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
+	sources, dirs, err := w.listTree(ctx, from)
+	if err != nil {
+		return nil, err
+	}
+	for _, src := range sources {
+		info, err := w.copy(ctx, src, to+strings.TrimPrefix(src.Key, from), "")
+		if err != nil {
+			return nil, err
+		}
+		moved = append(moved, objstore.Moved{From: src.Info, To: info})
+	}
+	for _, dir := range dirs {
+		if err := w.MakeDir(ctx, to+strings.TrimPrefix(dir, from)); err != nil {
+			return nil, err
+		}
+	}
+	for _, src := range slices.Backward(sources) {
+		if err := w.Delete(ctx, src.Key, src.ETag); err != nil {
+			return nil, err
+		}
+	}
+	for _, dir := range slices.Backward(dirs) {
+		if err := w.RemoveDir(ctx, dir); err != nil {
+			return nil, err
+		}
+	}
+	return moved, nil
+}
+
+// listTree returns the objects under dir, oldest first, and the sorted directory markers.
+func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource, dirs []string, err error) {
+	store := objstore.NewRetry(w.store, objstore.RetryConfig{Budget: w.timeout})
+	dirs = []string{dir}
+	for req, more := (objstore.ListRequest{Prefix: dir}), true; more; more = req.Token != "" {
+		page, err := store.List(ctx, req)
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, info := range page.Objects {
+			switch {
+			case info.Key == dir || !strings.HasPrefix(info.Key, dir):
+			case slices.Contains(strings.Split(info.Key, "/"), ".."): // a proxy could resolve it
+				return nil, nil, invalid("move %q: key %q is not a valid path", dir, info.Key)
+			case strings.HasSuffix(info.Key, "/") && info.Size == 0:
+				dirs = append(dirs, info.Key)
+			default:
+				sources = append(sources, copySource{Info: info})
+			}
+		}
+		if req.Token = page.Next; len(sources)+len(dirs) > maxMovedObjects {
+			return nil, nil, invalid("move %q: more than %d objects", dir, maxMovedObjects)
+		}
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelParts)
+	for i := range sources {
+		group.Go(func() (err error) {
+			sources[i], err = w.statSource(ctx, sources[i].Key)
+			return err
+		})
+	}
+	err = group.Wait()
+	slices.Sort(dirs)
+	slices.SortFunc(sources, func(a, b copySource) int {
+		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.metadata[writeIDHeader], b.metadata[writeIDHeader]))
+	})
+	return sources, dirs, err
+}

@@ -1,0 +1,79 @@
+package s3_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+func newWriter(t *testing.T, f *fake) objstore.Writer {
+	s, err := s3.New(s3.Config{Endpoint: f.URL, Bucket: "data", Credentials: s3.Credentials{Source: s3.SourceAnonymous}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.Close)
+	return s.Writer(time.Minute, new(objstore.WriteStats))
+}
+
+func TestPutAfterLostResponse(t *testing.T) {
+	const header = "X-Amz-Meta-Shardwell-Write"
+	for idSuffix, want := range map[string]error{"": nil, "of another writer": objstore.ErrChanged} {
+		var id atomic.Value
+		f := serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
+			switch n {
+			case 1:
+				id.Store(r.Header.Get(header) + idSuffix)
+				panic(http.ErrAbortHandler)
+			case 2:
+				writeError(w, 412, "PreconditionFailed", "")
+			default:
+				w.Header().Set(header, id.Load().(string))
+				object(w, r, "v1", []byte("data"))
+			}
+		})
+		_, err := newWriter(t, f).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "")
+		if !errors.Is(err, want) {
+			t.Errorf("error = %v, want %v", err, want)
+		}
+	}
+}
+
+func TestMoveKeepsSourceIfCopyFailsAfterStatus200(t *testing.T) {
+	f := serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodDelete:
+			t.Error("deleted the source")
+		case r.Method == http.MethodHead:
+			object(w, r, "v1", []byte("data"))
+		case n == 2:
+			fmt.Fprint(w, "  ")
+		default:
+			writeError(w, 200, "AccessDenied", "")
+		}
+	})
+	if _, err := newWriter(t, f).Move(t.Context(), objstore.Info{Key: "a", ETag: "v1"}, "b", ""); !errors.Is(err, objstore.ErrPermission) {
+		t.Errorf("error = %v, want ErrPermission", err)
+	}
+}
+
+func TestAbortUploads(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, "<ListMultipartUploadsResult>")
+		for _, u := range [][]any{{"d/old", "1", 2020}, {"d/new", "2", 2022}, {"outside", "3", 2020}, {"d/no-id", "", 2020}} {
+			fmt.Fprintf(w, "<Upload><Key>%s</Key><UploadId>%s</UploadId><Initiated>%d-01-01T00:00:00Z</Initiated></Upload>", u...)
+		}
+		fmt.Fprint(w, "</ListMultipartUploadsResult>")
+	})
+	err := newWriter(t, f).AbortUploads(t.Context(), "d/", time.Date(2021, 1, 1, 0, 0, 0, 0, time.UTC))
+	if rs := f.requests(); err != nil || len(rs) != 2 || rs[1].Method != http.MethodDelete || rs[1].RequestURI != "/data/d/old?uploadId=1" {
+		t.Errorf("got %d requests and %v, want a listing and the abort of d/old", len(rs), err)
+	}
+}

@@ -1,0 +1,62 @@
+package objstore
+
+import (
+	"context"
+	"io"
+	"sync/atomic"
+	"time"
+)
+
+// TempPrefix starts the names of temporary objects that Shardwell creates at an origin.
+const TempPrefix = ".shardwell-upload-"
+
+// A Writer modifies one bucket. Its methods are safe for concurrent use.
+//
+// A method returns nil only after the change is durable and visible to all readers. After an
+// error, an object has either its old or its complete new content.
+//
+// The argument previous is the version tag that the destination must have, or "" if it must not
+// exist. If the destination differs, the error is [ErrChanged]. Directory names end in a slash.
+type Writer interface {
+	// Put stores content, which must not change during the call, and returns the new version.
+	Put(ctx context.Context, key string, content *io.SectionReader, previous string) (Info, error)
+	// Move renames an object. After an error, both names may exist.
+	Move(ctx context.Context, from Info, to, previous string) (Info, error)
+	// Delete deletes key if it has the given version, or any version if that is "". Deleting a
+	// missing key succeeds.
+	Delete(ctx context.Context, key, version string) error
+
+	// MakeDir makes dir exist even while it is empty. It succeeds if dir exists.
+	MakeDir(ctx context.Context, dir string) error
+	// RemoveDir undoes MakeDir. It never deletes the objects in dir.
+	RemoveDir(ctx context.Context, dir string) error
+	// MoveDir renames a directory to a missing or empty one. If it cannot do so atomically, the
+	// objects appear in the order in which they were written, and then disappear from the source
+	// in reverse order. One of the two directories is complete at all times.
+	MoveDir(ctx context.Context, from, to string) ([]Moved, error)
+
+	// AbortUploads frees the unfinished uploads under dir that started before the given time.
+	AbortUploads(ctx context.Context, dir string, before time.Time) error
+}
+
+// Moved describes an object before and after a rename.
+type Moved struct{ From, To Info }
+
+// WriteStats counts the activity of Writers.
+type WriteStats struct {
+	Bytes   atomic.Int64 // accepted by the origin, including parts of unfinished uploads
+	Retries atomic.Int64
+}
+
+// Repeat calls f until it succeeds, fails permanently, or has kept failing for budget. It backs off
+// like [Retry]. A zero budget means the default.
+func Repeat(ctx context.Context, budget time.Duration, f func() error) error {
+	err := f()
+	state := retryState{r: NewRetry(nil, RetryConfig{Budget: budget}), since: time.Now()}
+	for ; err != nil; err = f() {
+		if err = state.backOff(ctx, err); err != nil {
+			return err
+		}
+	}
+	return nil
+}
