@@ -1,4 +1,4 @@
-// Package fuse mounts a bucket prefix as a read-only file system.
+// Package fuse mounts a bucket prefix as a file system, which is read-only by default.
 //
 // An open file is always one version of one object. Node IDs, file handles and
 // directory offsets survive a restart of the serving process.
@@ -9,6 +9,7 @@
 //	namespace   lookups, listings and their freshness, built on tree, dirlog and tarindex
 //	prefetch    readahead within a file
 //	nextfile    prefetching of files that are about to be opened
+//	writable    the file system of a writable mount
 //	handover    state and descriptors that outlive the process
 package fuse
 
@@ -26,6 +27,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -55,6 +57,11 @@ type Config struct {
 	Metadata objstore.Metadata
 	Data     Data
 	Tars     namespace.Tars // if set, exposes the members of DIR/x.tar in DIR/.tar/x.tar
+
+	// Writable selects a writable mount, which requires Writes. It does not use Tars, Consistency,
+	// NextFiles or passthrough.
+	Writable bool
+	Writes   writable.Backend
 
 	// StateDir holds the directory log, about 100 bytes per name. It is created
 	// if necessary and must not be shared.

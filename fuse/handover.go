@@ -18,7 +18,7 @@ func (s *Session) Suspend(ctx context.Context) error {
 	default:
 		return fmt.Errorf("suspend %s: not running", s.cfg.URI)
 	}
-	s.fs.conn.Suspend()
+	s.conn.Suspend()
 	select {
 	case <-s.stopped:
 		return nil
@@ -29,10 +29,15 @@ func (s *Session) Suspend(ctx context.Context) error {
 
 // LogFile returns the directory log, or nil if it is entirely in Config.State.
 // The file remains owned by the session.
-func (s *Session) LogFile() *os.File { return s.store.File() }
+func (s *Session) LogFile() *os.File {
+	if s.cfg.Writable {
+		return nil
+	}
+	return s.store.File()
+}
 
 // Device returns a duplicate of the mount's /dev/fuse descriptor.
-func (s *Session) Device() (*os.File, error) { return s.fs.conn.Device() }
+func (s *Session) Device() (*os.File, error) { return s.conn.Device() }
 
 // DeviceNumber returns the mount's device as "major:minor".
 func (s *Session) DeviceNumber() string { return s.device }
@@ -57,7 +62,7 @@ func (s *Session) Adopt(dev *os.File, dir, device string) error {
 // and logFile. It modifies neither, so their server may still be running.
 func CheckResume(cfg Config, state *handover.Area, logFile *os.File) error {
 	cfg.setDefaults()
-	err := kernel.CheckResume(state, cfg.NoPassthrough)
+	err := kernel.CheckResume(state, cfg.NoPassthrough, cfg.Writable)
 	if err == nil && logFile != nil {
 		err = dirlog.Readable(logFile, cfg.logIdentity())
 	}

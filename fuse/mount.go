@@ -31,7 +31,10 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 		access += ",allow_other"
 	}
 	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,%s", os.Getuid(), os.Getgid(), access)
-	flags := uintptr(unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV)
+	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
+	if !c.Writable {
+		flags |= unix.MS_RDONLY
+	}
 	if c.Mounter == nil {
 		fd, err = handover.MountFUSE(dir, sourcePrefix+c.URI, options, flags)
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/fuse/writable"
 )
 
 // maxQueuedExpiries limits the Invalidate calls that await kernel notification.
@@ -26,8 +27,10 @@ const maxQueuedExpiries = 64
 type Session struct {
 	cfg       Config
 	stats     Stats
-	store     *dirlog.Store
-	fs        *fileSystem
+	conn      *kernel.Conn
+	store     *dirlog.Store // nil if writable
+	fs        *fileSystem   // nil if writable
+	writable  *writable.FS  // nil if read-only
 	ownsState bool
 
 	dir       atomic.Pointer[string]
@@ -63,11 +66,7 @@ func New(cfg Config) (*Session, error) {
 		stopped:  make(chan struct{}),
 	}
 	s.markReady = sync.OnceFunc(func() { close(s.ready) })
-	err := s.openState()
-	if err == nil {
-		s.fs, err = newFileSystem(&s.cfg, s.store, &s.stats, s.onInit)
-	}
-	if err != nil {
+	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	if request, _ := s.cfg.State.Init(); request != nil {
@@ -76,13 +75,16 @@ func New(cfg Config) (*Session, error) {
 	return s, nil
 }
 
-func (s *Session) openState() (err error) {
+func (s *Session) open() (err error) {
 	c := &s.cfg
 	if c.State == nil {
 		if c.State, err = handover.NewArea(nil); err != nil {
 			return err
 		}
 		s.ownsState = true
+	}
+	if c.Writable {
+		return s.openWritable()
 	}
 	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
 	spill := dirlog.Spill{GuardIO: c.GuardIO}
@@ -92,11 +94,26 @@ func (s *Session) openState() (err error) {
 	} else {
 		s.store, err = dirlog.Create(c.StateDir, c.logIdentity(), tree.DirPrefix(c.Prefix), time.Now(), spill, onLost)
 	}
+	if err != nil {
+		return err
+	}
+	if s.fs, err = newFileSystem(c, s.store, &s.stats, s.onInit); err == nil {
+		s.conn = s.fs.conn
+	}
 	return err
 }
 
-// Check verifies that the prefix exists; see [namespace.Namespace.CheckRoot].
-func (s *Session) Check(ctx context.Context) error { return s.fs.ns.CheckRoot(ctx, s.cfg.URI) }
+// Check verifies that the prefix is usable; see [namespace.Namespace.CheckRoot] and
+// [writable.FS.Check].
+func (s *Session) Check(ctx context.Context) error {
+	if !s.cfg.Writable {
+		return s.fs.ns.CheckRoot(ctx, s.cfg.URI)
+	}
+	if err := s.writable.Check(ctx); err != nil {
+		return fmt.Errorf("cannot write to %s: %w", s.cfg.URI, err)
+	}
+	return nil
+}
 
 // Mount mounts the file system on an existing directory. Accesses block until Run is called.
 func (s *Session) Mount(dir string) error {
@@ -113,7 +130,7 @@ func (s *Session) Mount(dir string) error {
 }
 
 func (s *Session) attach(fd int, dir, device string) {
-	s.fs.conn.Attach(fd)
+	s.conn.Attach(fd)
 	s.device = cmp.Or(connectionDevice(fd), device, deviceOf(dir))
 	s.ownsMount = true
 	s.dir.Store(&dir)
@@ -141,17 +158,23 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	defer close(s.stopped)
 	close(s.started)
-	conn := s.fs.conn
+	conn := s.conn
 	if s.adopted {
-		conn.SweepBacking(s.fs.handles.backingIDs(), s.store.File())
+		if !s.cfg.Writable {
+			conn.SweepBacking(s.fs.handles.backingIDs(), s.store.File())
+		}
 		if err := conn.Recover(); err != nil {
 			return errors.Join(fmt.Errorf("take over %s: %w", s.Dir(), err), s.disconnect())
 		}
 	}
 	taskCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
-	tasks.Go(func() { s.sendExpiries(taskCtx) })
-	tasks.Go(func() { s.fs.next.Run(taskCtx) })
+	if s.cfg.Writable {
+		tasks.Go(func() { s.writable.Run(taskCtx) })
+	} else {
+		tasks.Go(func() { s.sendExpiries(taskCtx) })
+		tasks.Go(func() { s.fs.next.Run(taskCtx) })
+	}
 	err := conn.Serve(ctx)
 	cancel()
 	suspended := conn.Suspended() && err == nil && ctx.Err() == nil
@@ -160,7 +183,7 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	conn.Wait()
 	tasks.Wait()
-	s.fs.stop()
+	s.closeFiles()
 	if suspended {
 		s.ownsMount = false
 		return nil
@@ -168,6 +191,14 @@ func (s *Session) Run(ctx context.Context) error {
 	err = errors.Join(err, s.disconnect())
 	s.setup.Wait()
 	return err
+}
+
+func (s *Session) closeFiles() {
+	if s.cfg.Writable {
+		s.writable.Close()
+	} else {
+		s.fs.stop()
+	}
 }
 
 // unmount unmounts the directory unless it now holds a different mount.
@@ -187,7 +218,7 @@ func (s *Session) disconnect() error {
 			s.cfg.Logger.Error("unmount failed", "directory", s.Dir(), "error", err)
 		}
 	}
-	return s.fs.conn.Close()
+	return s.conn.Close()
 }
 
 // Unmount calls [UnmountDir] on the mount. Run returns once the last open file is closed.
@@ -201,9 +232,9 @@ func (s *Session) Unmount(lazy bool) error {
 // Close releases the session. It must not be called while Run is running.
 func (s *Session) Close() error {
 	var errs []error
-	if s.fs != nil {
+	if s.conn != nil {
 		errs = append(errs, s.disconnect())
-		s.fs.stop()
+		s.closeFiles()
 	}
 	if s.store != nil {
 		errs = append(errs, s.store.Close())
@@ -218,6 +249,9 @@ func (s *Session) Close() error {
 // kernel. Open files and unchanged directories are not affected. A queued kernel
 // notification proceeds even if ctx is done.
 func (s *Session) Invalidate(ctx context.Context, prefix string) error {
+	if s.cfg.Writable {
+		return nil // nothing is cached
+	}
 	err := s.fs.ns.Invalidate(prefix)
 	select {
 	case <-s.ready:
@@ -266,15 +300,25 @@ func (s *Session) Dir() string {
 
 // Stats returns the session's live counters.
 func (s *Session) Stats() *Stats {
-	s.stats.Entries.Store(s.store.Records())
+	if !s.cfg.Writable {
+		s.stats.Entries.Store(s.store.Records())
+	}
 	return &s.stats
 }
 
 // Listed returns the number and total size of the existing files seen so far.
 func (s *Session) Listed() (files, bytes int64) {
+	if s.cfg.Writable {
+		return 0, 0
+	}
 	c := s.store.Counts()
 	return c.Files, c.Bytes
 }
 
 // SkippedKeys returns the first keys that could not be shown as paths.
-func (s *Session) SkippedKeys() []namespace.SkippedKey { return s.fs.ns.SkippedKeys() }
+func (s *Session) SkippedKeys() []namespace.SkippedKey {
+	if s.cfg.Writable {
+		return nil
+	}
+	return s.fs.ns.SkippedKeys()
+}

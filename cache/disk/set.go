@@ -81,6 +81,14 @@ func (s *Set) PolicyChanged() {
 	}
 }
 
+// Reclaim makes every directory check its free space now, and evict data if necessary. It does not
+// block.
+func (s *Set) Reclaim() {
+	for _, d := range s.dirs {
+		d.reclaimer.wake()
+	}
+}
+
 // DirFor returns the directory that stores an object, or nil for an empty set. It uses rendezvous
 // hashing, so adding or losing a directory moves only that directory's share.
 func (s *Set) DirFor(id chunk.ObjectID) *Dir {

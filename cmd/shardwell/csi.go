@@ -48,7 +48,7 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
 		Policy: csi.Policy{
-			Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity,
+			Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
 			NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
 			TokenAudience: cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
 		},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 
@@ -22,7 +23,8 @@ func newMount(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "mount URI DIR [flags]",
 		Short: "Mount a dataset",
-		Long: `Mount the objects under URI read-only on DIR. Users other than root need fusermount3.
+		Long: `Mount the objects under URI on DIR, read-only unless --writable is set. Users other than root
+need fusermount3.
 
 If a node is running, it serves the mount and the command returns. Otherwise the command starts a
 temporary node, which runs until its last mount is unmounted. That node stays in the foreground
@@ -119,8 +121,10 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 	if err != nil {
 		return err
 	}
+	options, given := m.cfg.MountAttributes(), m.cfg.Attributes()
+	maps.DeleteFunc(options, func(key, _ string) bool { return given[key] == "" })
 	reply, err := d.node.Mount(ctx, control.MountRequest{
-		URI: m.uri, Dir: m.dir, Options: m.cfg.MountAttributes(),
+		URI: m.uri, Dir: m.dir, Options: options,
 		Caller: control.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
 	})
 	if err == nil {

@@ -1,6 +1,7 @@
 package csi
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -39,13 +40,13 @@ const (
 var (
 	mountOptions = []string{
 		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetch", "prefetchShards",
-		"quota", "tarView", "uid", "verifyReads",
+		"quota", "tarView", "uid", "verifyReads", "writable",
 	}
 	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}
 )
 
 // impliedFlags are mount(8) flags that already describe every volume.
-var impliedFlags = []string{"ro", "nosuid", "nodev", "noatime", "relatime", "nodiratime"}
+var impliedFlags = []string{"nosuid", "nodev", "noatime", "relatime", "nodiratime"}
 
 // regionPattern keeps a region from changing the host name that it becomes part of.
 var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
@@ -124,7 +125,7 @@ func addMountOptions(options map[string]string, flags []string) error {
 			key := camel(name)
 			switch have, twice := options[key]; {
 			case name == "rw":
-				return invalidf("mount option %q: volumes are read-only", name)
+				return invalidf("mount option %q: volumes are read-only unless the attribute writable is true", name)
 			case twice && have != value:
 				return invalidf("mount option %q is given twice, as %q and %q", name, have, value)
 			}
@@ -198,6 +199,9 @@ func complete(options map[string]string, group string) (map[string]string, error
 		if have, given := options[id]; !given || have == "-1" {
 			options[id] = "0"
 		}
+	}
+	if options["writable"] == "true" { // like an emptyDir, usable by any user in the Pod
+		options["fileMode"], options["dirMode"] = cmp.Or(options["fileMode"], "0666"), cmp.Or(options["dirMode"], "0777")
 	}
 	options["allowOther"] = "true" // Pods do not run as the mounting user
 	if _, err := config.Default().WithAttributes(options); err != nil {

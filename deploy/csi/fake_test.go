@@ -76,7 +76,7 @@ func (f *fakeMachine) table() ([]fuse.MountEntry, error) {
 	return slices.Clone(f.mounts), nil
 }
 
-func (f *fakeMachine) attach(source, target string, _ bool) error {
+func (f *fakeMachine) attach(source, target string, _, _ bool) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	e, ok := topmost(f.mounts, source)

@@ -21,9 +21,9 @@ import (
 type host interface {
 	// table returns the mount table, oldest first.
 	table() ([]fuse.MountEntry, error)
-	// attach bind-mounts source read-only on top of target, creating the directory if needed. On
+	// attach bind-mounts source on top of target, creating the directory if needed. On
 	// failure it changes nothing.
-	attach(source, target string, noExec bool) error
+	attach(source, target string, noExec, writable bool) error
 	// detach unmounts all Shardwell mounts at target, even busy ones, and removes the directory. A
 	// missing target is not an error.
 	detach(target string) error
@@ -98,7 +98,7 @@ func (k *kernel) parent(target string) (fd int, base string, err error) {
 }
 
 // attach sets the mount flags before the mount becomes visible.
-func (k *kernel) attach(source, target string, noExec bool) (failed error) {
+func (k *kernel) attach(source, target string, noExec, writable bool) (failed error) {
 	parent, base, err := k.parent(target)
 	if err != nil {
 		return err
@@ -120,7 +120,10 @@ func (k *kernel) attach(source, target string, noExec bool) (failed error) {
 		return fmt.Errorf("clone mount %s: %w", source, err)
 	}
 	defer unix.Close(tree)
-	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV}
+	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV}
+	if !writable {
+		attr.Attr_set |= unix.MOUNT_ATTR_RDONLY
+	}
 	if noExec {
 		attr.Attr_set |= unix.MOUNT_ATTR_NOEXEC
 	}

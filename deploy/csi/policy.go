@@ -32,6 +32,8 @@ type Policy struct {
 	// NodeIdentity lists what volumes without credentials may read, as NAMESPACE=URI. A rule
 	// covers the directory URI and everything below it. Either side may be "*".
 	NodeIdentity []string
+	// NodeWrites is like NodeIdentity for writable volumes, to which NodeIdentity does not apply.
+	NodeWrites []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
@@ -52,10 +54,12 @@ func (p Policy) validate() error {
 				Where: "--auth-sources", Do: "use " + strings.Join(sources, ", ")}
 		}
 	}
-	for _, text := range p.NodeIdentity {
-		if _, err := parseRule(text); err != nil {
-			return &config.Error{What: fmt.Sprintf("invalid rule %q: %v", text, err),
-				Where: "--allow-node-identity", Do: "use the form team=s3://bucket/prefix/"}
+	for flag, rules := range map[string][]string{"--allow-node-identity": p.NodeIdentity, "--allow-node-writes": p.NodeWrites} {
+		for _, text := range rules {
+			if _, err := parseRule(text); err != nil {
+				return &config.Error{What: fmt.Sprintf("invalid rule %q: %v", text, err),
+					Where: flag, Do: "use the form team=s3://bucket/prefix/"}
+			}
 		}
 	}
 	for _, e := range p.AllowEndpoints {
@@ -86,10 +90,10 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 		return invalidf(`volume attribute "anonymous" must be true or false`)
 	case source == authDriver:
 		// Anonymous volumes need a rule too: a bucket may trust the node's network address.
-		err = p.checkNodeIdentity(spec.namespace, spec.uri)
+		err = p.checkNodeIdentity(spec.namespace, spec.uri, spec.options["writable"] == "true")
 		if manifest, ok := spec.options["snapshot"]; ok && err == nil {
 			if manifest, err = canonicalURI(manifest); err == nil {
-				err = p.checkNodeIdentity(spec.namespace, manifest)
+				err = p.checkNodeIdentity(spec.namespace, manifest, false)
 			}
 		}
 	case anonymous || !isS3(spec.uri):
@@ -126,7 +130,7 @@ func (p Policy) source(context, secrets map[string]string) (string, error) {
 	return source, nil
 }
 
-// A rule allows a namespace to read below a URI with the node's identity.
+// A rule allows a namespace to access a URI with the node's identity.
 type rule struct {
 	namespace string // or "*"
 	prefix    string // ends in a slash; empty matches every URI
@@ -148,17 +152,21 @@ func parseRule(text string) (rule, error) {
 	return rule{namespace: namespace, prefix: strings.TrimSuffix(uri, "/") + "/"}, err
 }
 
-func (p Policy) checkNodeIdentity(namespace, uri string) error {
-	for _, text := range p.NodeIdentity {
+func (p Policy) checkNodeIdentity(namespace, uri string, write bool) error {
+	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
+	if write {
+		rules, verb, setting = p.NodeWrites, "write to", "allowNodeWrites (--allow-node-writes)"
+	}
+	for _, text := range rules {
 		r, err := parseRule(text)
 		if err == nil && (r.namespace == "*" || r.namespace == namespace) &&
 			strings.HasPrefix(strings.TrimSuffix(uri, "/")+"/", r.prefix) {
 			return nil
 		}
 	}
-	return errorf(codes.PermissionDenied, "namespace %q may not read %s with the node's identity: "+
-		"give the volume its own credentials, or add %q to the chart value csi.config.allowNodeIdentity "+
-		"(--allow-node-identity)", namespace, uri, cmp.Or(namespace, "*")+"="+uri)
+	return errorf(codes.PermissionDenied, "namespace %q may not %s %s with the node's identity: "+
+		"give the volume its own credentials, or add %q to the chart value csi.config.%s",
+		namespace, verb, uri, cmp.Or(namespace, "*")+"="+uri, setting)
 }
 
 // checkEndpoint authorizes the endpoint option, if set, and makes it canonical.

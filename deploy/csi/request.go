@@ -1,10 +1,12 @@
 package csi
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -39,6 +41,9 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if spec.noExec = options["noexec"] == "true"; spec.noExec {
 		delete(options, "noexec") // applies to the bind mount
 	}
+	if err := resolveWritable(req, options); err != nil {
+		return spec, err
+	}
 	spec.exclusive = req.GetVolumeCapability().GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER
 	if spec.uri, err = uriOf(own); err != nil {
 		return spec, err
@@ -51,6 +56,26 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	}
 	spec.options, err = complete(options, mount.GetVolumeMountGroup())
 	return spec, err
+}
+
+// resolveWritable sets the option writable to "true" or removes it. A request for read-only access
+// takes precedence, so that Pods can use one PersistentVolume in both ways.
+func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]string) error {
+	writable, err := strconv.ParseBool(cmp.Or(options["writable"], "false"))
+	if err != nil {
+		return invalidf(`volume attribute "writable" must be true or false`)
+	}
+	mode := req.GetVolumeCapability().GetAccessMode().GetMode()
+	readOnly := req.GetReadonly() || mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY ||
+		mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
+	if options["ro"] == "true" {
+		readOnly = true
+		delete(options, "ro")
+	}
+	if delete(options, "writable"); writable && !readOnly {
+		options["writable"] = "true"
+	}
+	return nil
 }
 
 func checkVolumeID(id string) error {

@@ -295,7 +295,7 @@ func (v *volumes) bind(s *sharedMount, target string, noExec bool) error {
 	case mounted:
 		v.log.Info("csi: rebinding disconnected volume", "target", target, "uri", s.URI)
 	}
-	return v.host.attach(s.dir, target, noExec)
+	return v.host.attach(s.dir, target, noExec, s.Options["writable"] == "true")
 }
 
 // layers counts the mounts stacked on dir.

@@ -61,6 +61,7 @@ type Config struct {
 	OnInit  func() // called on the read loop after the reply to INIT
 
 	NoPassthrough bool
+	Writable      bool // accept large writes, and call FS.Forget, which must not block
 	Crashed       bool // the previous server crashed, as opposed to being killed
 	ExternalMount bool // another process, perhaps in another PID namespace, calls mount(2)
 }
@@ -96,7 +97,7 @@ type Conn struct {
 func New(cfg Config) (*Conn, error) {
 	c := &Conn{
 		cfg:        cfg,
-		proto:      newProtocol(cfg.FS, cfg.NoPassthrough, cfg.Logger),
+		proto:      newProtocol(cfg.FS, cfg.NoPassthrough, cfg.Writable, cfg.Logger),
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),

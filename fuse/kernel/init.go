@@ -23,7 +23,7 @@ const (
 	initOutFlags2   = replyHeaderBytes + 32
 )
 
-func newProtocol(fs gofuse.RawFileSystem, noPassthrough bool, log *slog.Logger) *gofuse.ProtocolServer {
+func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slog.Logger) *gofuse.ProtocolServer {
 	o := &gofuse.MountOptions{
 		Name:                     "shardwell",
 		MaxWrite:                 maxWriteBytes,
@@ -40,6 +40,11 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough bool, log *slog.Logger) 
 	}
 	if noPassthrough {
 		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH
+	}
+	if writable {
+		o.MaxWrite = largeWriteBytes
+		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
+		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH | gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }
@@ -86,12 +91,12 @@ func replayInit(proto *gofuse.ProtocolServer, request, reply []byte) error {
 }
 
 // CheckResume returns an error if New would reject the handshake saved in state.
-func CheckResume(state *handover.Area, noPassthrough bool) error {
+func CheckResume(state *handover.Area, noPassthrough, writable bool) error {
 	request, reply := state.Init()
 	if request == nil {
 		return nil
 	}
-	proto := newProtocol(gofuse.NewDefaultRawFileSystem(), noPassthrough, slog.New(slog.DiscardHandler))
+	proto := newProtocol(gofuse.NewDefaultRawFileSystem(), noPassthrough, writable, slog.New(slog.DiscardHandler))
 	return replayInit(proto, request, reply)
 }
 

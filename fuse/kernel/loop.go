@@ -17,9 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Message sizes in bytes. Requests are small because the mount is read-only.
+// Message sizes in bytes. Requests are small unless the mount is writable.
 const (
 	maxWriteBytes     = 4 << 10 // the kernel's minimum
+	largeWriteBytes   = 256 << 10
 	requestBytes      = 16 << 10
 	scratchReplyBytes = 1 << 10 // fixed-size replies are below 300 bytes
 )
@@ -58,7 +59,11 @@ func (f *inflight) remove(id uint64) {
 // Suspend is called, and then returns nil. It cancels the running handlers but
 // does not wait for them; see [Conn.Wait].
 func (c *Conn) Serve(ctx context.Context) error {
-	buf, err := c.cfg.Buffers.mapBytes(requestBytes)
+	size := requestBytes
+	if c.cfg.Writable {
+		size += largeWriteBytes
+	}
+	buf, err := c.cfg.Buffers.mapBytes(size)
 	if err != nil {
 		return fmt.Errorf("map request buffer: %w", err)
 	}
@@ -107,7 +112,10 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) bool {
 	h := headerOf(req)
 	switch h.Opcode {
 	case opForget, opBatchForget:
-		return true // node IDs live as long as the mount
+		if c.cfg.Writable { // otherwise node IDs live as long as the mount
+			c.proto.HandleRequest([][]byte{req}, nil)
+		}
+		return true
 	case opInterrupt:
 		if len(req) >= inHeaderBytes+8 {
 			c.cfg.Stats.Interrupts.Add(1)

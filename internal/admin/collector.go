@@ -21,7 +21,7 @@ type Metric struct {
 
 // Metrics returns the metrics that a node exports, in addition to those of the Go runtime.
 func Metrics() []Metric {
-	return slices.Concat(readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics, warmMetrics)
+	return slices.Concat(readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics, writeMetrics, warmMetrics)
 }
 
 func counter(name, help string, labels ...string) Metric {

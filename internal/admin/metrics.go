@@ -177,6 +177,25 @@ var mountMetrics = []Metric{
 		}),
 }
 
+var writeMetrics = []Metric{
+	counter("upload_bytes_total", "Bytes written to origins.").
+		from(func(s *scrape) { s.emit(s.Origins.WriteStats().Bytes.Load()) }),
+	counter("upload_retries_total", "Write requests to origins that were retried.").
+		from(func(s *scrape) { s.emit(s.Origins.WriteStats().Retries.Load()) }),
+	counter("uploads_total", "Finished file uploads: stored, conflict or failed.", "result").
+		from(func(s *scrape) {
+			s.emit(s.Staging.Stored.Load(), "stored")
+			s.emit(s.Staging.Conflicts.Load(), "conflict")
+			s.emit(s.Staging.Failed.Load(), "failed")
+		}),
+	gauge("uploads_in_progress", "Files being uploaded.").
+		from(func(s *scrape) { s.emit(s.Staging.Uploading.Load()) }),
+	gauge("staging_bytes", "Total size of the files being written.").
+		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
+	counter("discarded_files_total", "Files whose changes were dropped after an error, a killed writer or a restart.").
+		from(func(s *scrape) { s.emit(s.Staging.Discarded.Load()) }),
+}
+
 var warmMetrics = []Metric{
 	gauge("warmups", "Warm-up jobs that this node coordinates.").
 		from(func(s *scrape) { s.emit(s.Warm.RunningJobs.Load()) }),

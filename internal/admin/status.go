@@ -5,6 +5,7 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -36,6 +37,7 @@ type Sources struct {
 	Keys     *secret.Keyring // nil without a cluster secret
 	Tars     *tarindex.Cache
 	Mounts   *mount.Manager
+	Staging  *staging.Stats
 	Warm     *warm.Stats
 	Datasets *dataset.Registry
 	Usage    *dataset.Scanner

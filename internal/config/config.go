@@ -27,6 +27,7 @@ type Config struct {
 	CacheDirs    []CacheDir `name:"cache-dir" scope:"node" group:"Cache" arg:"DIR[=SIZE]" help:"cache directory and optional size limit; repeatable"`
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
 	MinFree      Bytes      `name:"min-free" scope:"node" help:"free space to leave on each cache file system"`
+	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default the first cache directory"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
@@ -78,6 +79,7 @@ type Config struct {
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache the dataset while idle: auto (the shard series being read), on or off"`
 	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
+	Writable       bool        `name:"writable" scope:"mount" help:"allow changes; close and fsync return when the origin has the file"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`
 	GID            int         `name:"gid" scope:"node,mount" arg:"GID" help:"group of the files; -1 means the mounting user's group"`
@@ -105,6 +107,7 @@ type Config struct {
 	AuthSources         []string `name:"auth-sources" scope:"csi" arg:"SOURCE" help:"credential sources that volumes may use: driver, secret, pod (default: all)"`
 	AllowEndpoints      []string `name:"allow-endpoint" scope:"csi" arg:"URL" help:"other endpoints that volumes and their Secrets may name, comma-separated"`
 	AllowNodeIdentity   []string `name:"allow-node-identity" scope:"csi" arg:"NAMESPACE=URI" help:"what volumes without credentials may read; either side may be *"`
+	AllowNodeWrites     []string `name:"allow-node-writes" scope:"csi" arg:"NAMESPACE=URI" help:"what writable volumes without credentials may read and modify"`
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
 }

@@ -237,6 +237,9 @@ func checkCredentials(c Config) *problem {
 }
 
 func checkMount(c Config) *problem {
+	if (c.FileMode|c.DirMode)&0o222 != 0 && !c.Writable {
+		return &problem{[]string{"file-mode", "dir-mode"}, "a mode has write bits, but the mount is read-only", "use a value like 0444 or 0555, or mount with --writable"}
+	}
 	const maxID = 1<<31 - 1
 	for _, i := range [...]struct {
 		name  string

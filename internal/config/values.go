@@ -179,14 +179,11 @@ func (c Consistency) MaxAge() (lookup, open time.Duration) {
 // Mode holds permission bits. Its text form is octal.
 type Mode uint32
 
-// UnmarshalText parses an octal mode. It rejects write bits, because mounts are read-only.
+// UnmarshalText parses an octal mode.
 func (m *Mode) UnmarshalText(text []byte) error {
 	v, err := strconv.ParseUint(strings.TrimPrefix(string(text), "0o"), 8, 32)
 	if err != nil || v > 0o777 {
 		return errors.New("is not a file mode; use octal, like 0444")
-	}
-	if v&0o222 != 0 {
-		return errors.New("has write bits, but mounts are read-only; use a value like 0444 or 0555")
 	}
 	*m = Mode(v)
 	return nil

@@ -49,6 +49,8 @@ type Mount struct {
 
 // newMount validates req and resolves its options. It acquires no resources.
 func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
+	// A temporary node has the options of its first mount, but write access is never a default.
+	node.Writable, node.FileMode, node.DirMode = false, node.FileMode&^0o222, node.DirMode&^0o222
 	opts, err := auth.Options(node, req.Options)
 	if err != nil {
 		return nil, err
@@ -57,6 +59,11 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 		return nil, &config.Error{
 			What: fmt.Sprintf("all mounts share the node's origin timeout of %v", node.OriginTimeout),
 			Do:   "set --origin-timeout on the node",
+		}
+	}
+	if opts.Writable {
+		if opts, err = withWritableDefaults(opts, req.Options); err != nil {
+			return nil, err
 		}
 	}
 	if opts.Snapshot != "" {
@@ -102,6 +109,22 @@ func withSnapshotDefaults(opts config.Config, requested map[string]string) (conf
 	return opts, nil
 }
 
+// withWritableDefaults disables the features that only read-only mounts have. It rejects a request
+// that asks for them.
+func withWritableDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
+	opts.Consistency = config.Consistency{Mode: config.ConsistencyOpen}
+	opts.Snapshot, opts.TarView, opts.BackgroundFill, opts.PrefetchShards = "", false, "off", 0
+	implied := opts.MountAttributes()
+	for _, key := range []string{"consistency", "snapshot", "tarView", "backgroundFill", "prefetchShards"} {
+		if given, ok := requested[key]; ok && given != implied[key] {
+			return opts, &config.Error{
+				What: fmt.Sprintf("a writable mount does not support %s=%s", key, given), Do: "remove the option",
+			}
+		}
+	}
+	return opts, nil
+}
+
 // Dataset returns the dataset that m exposes.
 func (m *Mount) Dataset() evict.Dataset {
 	return evict.Dataset{Origin: m.Bucket.Origin, Bucket: m.Bucket.Name, Prefix: m.Prefix}
@@ -126,6 +149,7 @@ func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 		GID:             uint32(o.GID),
 		FileMode:        fs.FileMode(o.FileMode),
 		DirMode:         fs.FileMode(o.DirMode),
+		Writable:        o.Writable,
 		AllowOther:      o.AllowOther,
 		NoPassthrough:   o.VerifyReads == "always",
 		Prefetch:        mode,

@@ -72,6 +72,9 @@ func openNetwork(n *Node) (_ *network, err error) {
 	}
 	c.peers, err = peer.New(peer.Config{
 		Replicas: func(r chunk.Request) []string {
+			if sources := n.seeder.Sources(r); sources != nil {
+				return sources
+			}
 			return n.policy.ReplicaHolders(r.Object, r.ID, n.geometry.ChunkOf(r.Span.First))
 		},
 		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,

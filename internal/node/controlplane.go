@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/rebalance"
+	"github.com/shardwell/shardwell/internal/seed"
 	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -33,6 +34,7 @@ type controlPlane struct {
 	manifests   *pinstore.Store
 	invalidator *dataset.Invalidator
 	budgets     *budget.Manager
+	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
 	warm        *warm.Service
 }
@@ -68,6 +70,7 @@ func (n *Node) openControlPlane() {
 	}
 	n.manifests = pinstore.New(manifests)
 	n.budgets = budget.NewManager(n.rpc, history.Current, int64(n.cfg.MaxOriginRate))
+	n.seeder = seed.New(n.rpc, &n.store, n.log)
 	n.rebalancer = rebalance.New(rebalance.Config{
 		Endpoint: n.rpc, Policy: &n.policy, Store: &n.store, Members: members,
 		BytesPerSecond: int64(n.cfg.RebalanceRate), Logger: n.log,

@@ -22,6 +22,9 @@ type mountBackend struct{ n *Node }
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
 	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
+	if m.Options.Writable {
+		c.Writes = writeBackend{n, m}
+	}
 	c.AuthTTL = m.Principal.AuthTTL
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)

@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -50,6 +51,7 @@ type Node struct {
 	geometry chunk.Geometry
 
 	disks        *disk.Set
+	staging      *staging.Area
 	arena        *mem.Arena
 	buffers      *kernel.Buffers // shared by all mounts
 	heapLimit    int64
@@ -120,6 +122,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 	if err := n.openOrigins(); err != nil {
 		return nil, err
 	}
+	n.staging = n.newStaging()
 	n.loadCapacity()
 	if n.cluster, err = openNetwork(n); err != nil {
 		return nil, err

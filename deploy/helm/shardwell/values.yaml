@@ -125,6 +125,8 @@ csi:
   config: {}
     # What volumes may read with the node's identity, as NAMESPACE=URI. Either side may be *.
     # allowNodeIdentity: ["training=s3://datasets/imagenet/", "*=s3://public-models/"]
+    # What writable volumes may read and modify with the node's identity.
+    # allowNodeWrites: ["training=s3://checkpoints/training/"]
     # Other endpoints that volumes and their Secrets may name.
     # allowEndpoint: ["https://minio.example.com", "https://*.storage.example.com"]
   resources:

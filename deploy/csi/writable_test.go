@@ -1,0 +1,58 @@
+package csi
+
+import (
+	"errors"
+	"os"
+	"syscall"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// SEMANTICS D7: A volume can write with the node's identity only if a write rule allows it. A read
+// rule is not sufficient.
+func TestNodeWriteRules(t *testing.T) {
+	policy := Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"team=s3://data/run", "other=*"}}
+	for uri, want := range map[string]codes.Code{
+		"s3://data/run/1": codes.OK, "s3://data": codes.PermissionDenied,
+		"s3://data/run2": codes.PermissionDenied, "file:///lustre": codes.PermissionDenied,
+	} {
+		for _, attributes := range []map[string]string{{"writable": "true"}, {"writable": "1"}, {"mountOptions": "writable"}} {
+			attributes["uri"] = uri
+			s, _ := fakeDriver(t, newFake(), policy)
+			req := inline("a", s.at("a"), attributes)
+			req.Readonly = false
+			if _, err := s.NodePublishVolume(t.Context(), req); status.Code(err) != want {
+				t.Errorf("%v: error = %v, want %v", attributes, err, want)
+			}
+		}
+	}
+}
+
+func TestWritableVolume(t *testing.T) {
+	m := newMachine(t, map[string]string{"a.txt": "hello"})
+	conn, _ := m.driver(func(c *Config) { c.Policy.NodeWrites = []string{"team=s3://data"} })
+	for _, tt := range []struct {
+		id, options string
+		readOnly    bool
+		want        error
+	}{
+		{"writable", "writable", false, nil},
+		{"default", "", false, syscall.EROFS},
+		{"option", "writable,ro", false, syscall.EROFS},
+		{"field", "writable", true, syscall.EROFS},
+	} {
+		target := m.target(tt.id, "data")
+		req := inline(tt.id, target, map[string]string{"bucketName": "data", "mountOptions": tt.options})
+		req.Readonly = tt.readOnly
+		publish(t, conn, req)
+		defer unpublish(t, conn, tt.id, target)
+		if err := os.WriteFile(target+"/a.txt", []byte(tt.id), 0o644); !errors.Is(err, tt.want) {
+			t.Errorf("%s: write error = %v, want %v", tt.id, err, tt.want)
+		}
+		if data, err := os.ReadFile(target + "/a.txt"); string(data) != "writable" {
+			t.Errorf("%s: read %q, %v", tt.id, data, err)
+		}
+	}
+}

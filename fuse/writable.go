@@ -1,0 +1,73 @@
+package fuse
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"syscall"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// openWritable sets s.writable and s.conn.
+func (s *Session) openWritable() (err error) {
+	c := &s.cfg
+	errs, group := newErrorLog(c.Logger), &prefetch.Group{Mode: c.Prefetch, Bytes: c.PrefetchBytes}
+	const ownerWrite fs.FileMode = 0o200
+	s.writable, err = writable.New(writable.Config{
+		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
+		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
+		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
+		Device:  s.DeviceNumber,
+		Context: func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Status: func(err error, op, key string) gofuse.Status {
+			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
+				return gofuse.Status(errno)
+			}
+			return errs.report(toErrno(err), err, op, key)
+		},
+		Open: func(info objstore.Info) (writable.Reader, error) {
+			file, err := c.Data.Open(c.Bucket.Object(info))
+			if err != nil {
+				return nil, err
+			}
+			return prefetchingReader{file, group.Open(info.Key, info.Size, file)}, nil
+		},
+	})
+	if err == nil {
+		s.conn, err = kernel.New(kernel.Config{
+			FS: s.writable, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
+			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("serve %s: %w", c.URI, err)
+	}
+	return nil
+}
+
+// A prefetchingReader implements [writable.Reader].
+type prefetchingReader struct {
+	file  File
+	reads *prefetch.Reader
+}
+
+func (r prefetchingReader) Read(ctx context.Context, off int64, n int, alloc func(int) ([]byte, error)) ([]byte, error) {
+	r.reads.Read(off, int64(n))
+	data, err := readFull(ctx, r.file, off, n, alloc)
+	if err == nil {
+		r.reads.Inspect(off, data)
+	}
+	return data, err
+}
+
+func (r prefetchingReader) Close() {
+	r.reads.Close()
+	r.file.Close()
+}

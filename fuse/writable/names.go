@@ -1,0 +1,216 @@
+package writable
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sort"
+	"strings"
+	"syscall"
+
+	"github.com/cespare/xxhash/v2"
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// childKey returns the key of a name in a directory. It requires f.paths.
+func (f *FS) childKey(parent uint64, name string) (string, error) {
+	s := f.nodes.state(f.nodes.get(parent))
+	dir := tree.DirPrefix(s.key)
+	switch {
+	case !s.isDir():
+		return "", syscall.ESTALE
+	case len(name) > tree.MaxNameBytes || len(dir)+len(name) >= maxKeyBytes:
+		return "", syscall.ENAMETOOLONG
+	case f.cfg.Rules.Check(dir, name) != tree.OK, strings.HasPrefix(name, objstore.TempPrefix),
+		slices.Contains(strings.Split(name, `\`), ".."): // some servers treat it as a separator
+		return "", syscall.EINVAL
+	}
+	return dir + name, nil
+}
+
+// withName calls do with the key of a name, which stays valid during the call.
+func (f *FS) withName(parent uint64, name, op string, do func(key string) error) gofuse.Status {
+	f.paths.RLock()
+	defer f.paths.RUnlock()
+	key, err := f.childKey(parent, name)
+	if err == nil {
+		err = do(key)
+	}
+	return f.cfg.Status(err, op, key)
+}
+
+// setEntry leaves the timeouts at zero, so the kernel repeats the lookup on every use.
+func (f *FS) setEntry(n *node, out *gofuse.EntryOut) {
+	s := f.nodes.state(n)
+	out.NodeId = s.ID
+	f.setAttr(s, &out.Attr)
+}
+
+// Lookup queries the origin, unless the file is being written through this mount.
+func (f *FS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
+	return f.withName(h.NodeId, name, "lookup", func(key string) error {
+		for {
+			var entry *tree.Entry
+			before := f.nodes.state(f.nodes.find(key))
+			if !before.local() {
+				if e, err := f.origin.stat(f.cfg.Context(h), key); err == nil {
+					entry = &e
+				} else if !before.isDir() { // an error would detach the mounts below a directory
+					return err
+				}
+			}
+			n, err := f.nodes.resolve(key, before, entry)
+			if err == nil {
+				f.setEntry(n, out)
+			}
+			if !errors.Is(err, errRaced) {
+				return err
+			}
+		}
+	})
+}
+
+// Forget drops kernel references to a node.
+func (f *FS) Forget(id, count uint64) { f.nodes.forget(id, count) }
+
+// Mkdir creates a directory. Concurrent calls on different nodes may all succeed.
+func (f *FS) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofuse.EntryOut) gofuse.Status {
+	return f.withName(in.NodeId, name, "mkdir", func(key string) error {
+		if err := f.origin.modify(func(w objstore.Writer) error { return w.MakeDir(f.ctx, key+"/") }); err != nil {
+			return err
+		}
+		n, err := f.nodes.create(key, tree.Dir)
+		if err == nil {
+			f.setEntry(n, out)
+		}
+		return err
+	})
+}
+
+// removeFrom makes a change that removes an entry from a directory. It first creates the
+// directory's marker, without which the directory would vanish with its last entry.
+func (f *FS) removeFrom(parent uint64, change func(objstore.Writer) error) error {
+	return f.origin.modify(func(w objstore.Writer) error {
+		n := f.nodes.get(parent)
+		if s := f.nodes.state(n); !s.Marked && f.cfg.Bucket.IsS3() {
+			if err := w.MakeDir(f.ctx, s.key+"/"); err != nil {
+				return err
+			}
+			f.nodes.update(n, func(s *state) { s.Marked = true })
+		}
+		return change(w)
+	})
+}
+
+// deleteObject deletes the stored object of s, if it has one.
+func (f *FS) deleteObject(parent uint64, s state) error {
+	if s.version == "" {
+		return nil
+	}
+	err := f.removeFrom(parent, func(w objstore.Writer) error { return w.Delete(f.ctx, s.key, s.version) })
+	if err == nil {
+		f.cfg.Backend.Removed(s.info())
+	}
+	return err
+}
+
+// Unlink deletes a file. It waits for a running upload, which would bring the file back.
+func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
+	return f.withName(h.NodeId, name, "unlink", func(key string) error {
+		n := f.nodes.find(key)
+		if n == nil {
+			return syscall.ENOENT
+		}
+		n.content.Lock()
+		defer n.content.Unlock()
+		err := f.deleteObject(h.NodeId, f.nodes.state(n))
+		if err == nil {
+			f.nodes.update(n, unlink)
+		}
+		return err
+	})
+}
+
+// Rmdir removes an empty directory.
+func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
+	return f.withName(h.NodeId, name, "rmdir", func(key string) error {
+		if entries, err := f.entries(f.ctx, key+"/"); err != nil || len(entries) > 0 {
+			return cmp.Or(err, error(syscall.ENOTEMPTY))
+		}
+		err := f.removeFrom(h.NodeId, func(w objstore.Writer) error { return w.RemoveDir(f.ctx, key+"/") })
+		if n := f.nodes.find(key); err == nil && n != nil {
+			f.nodes.update(n, unlink)
+		}
+		return err
+	})
+}
+
+// entries returns the contents of dir, including new files that are not stored yet.
+func (f *FS) entries(ctx context.Context, dir string) (map[string]tree.Kind, error) {
+	kinds := make(map[string]tree.Kind)
+	for _, n := range f.nodes.under(dir) {
+		s := f.nodes.state(n)
+		if name, ok := strings.CutPrefix(s.key, dir); ok && s.local() && !strings.Contains(name, "/") {
+			kinds[name] = tree.File
+		}
+	}
+	return kinds, f.origin.list(ctx, dir, kinds)
+}
+
+// OpenDir allocates a directory handle.
+func (f *FS) OpenDir(_ <-chan struct{}, _ *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
+	out.Fh = f.cfg.State.NextHandle()
+	return gofuse.OK
+}
+
+// ReleaseDir frees a directory handle.
+func (f *FS) ReleaseDir(in *gofuse.ReleaseIn) { f.listings.Delete(in.Fh) }
+
+// FsyncDir has nothing to do, because directory operations are synchronous.
+func (f *FS) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
+
+// WaitDir lists a directory for ReadDir. An entry's offset is a hash of its name, so offsets stay
+// valid if a restarted server has to list a changed directory.
+func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
+	if _, ok := f.listings.Load(in.Fh); ok && in.Offset != 0 {
+		return gofuse.OK
+	}
+	f.paths.RLock()
+	defer f.paths.RUnlock()
+	s := f.nodes.state(f.nodes.get(in.NodeId))
+	if !s.isDir() {
+		return stale
+	}
+	kinds, err := f.entries(ctx, tree.DirPrefix(s.key))
+	if err != nil {
+		return f.cfg.Status(err, "list", s.key)
+	}
+	kinds["."], kinds[".."] = tree.Dir, tree.Dir
+	list := make([]gofuse.DirEntry, 0, len(kinds))
+	for name, kind := range kinds {
+		e := gofuse.DirEntry{Name: name, Mode: syscall.S_IFREG, Off: xxhash.Sum64String(name)>>1 | 1}
+		if kind == tree.Dir {
+			e.Mode = syscall.S_IFDIR
+		}
+		list = append(list, e)
+	}
+	slices.SortFunc(list, func(a, b gofuse.DirEntry) int { return cmp.Compare(a.Off, b.Off) })
+	f.listings.Store(in.Fh, list)
+	return gofuse.OK
+}
+
+// ReadDir returns the entries after an offset.
+func (f *FS) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
+	value, _ := f.listings.Load(in.Fh)
+	list, _ := value.([]gofuse.DirEntry)
+	for _, e := range list[sort.Search(len(list), func(i int) bool { return list[i].Off > in.Offset }):] {
+		if !out.AddDirEntry(e) {
+			break
+		}
+	}
+	return gofuse.OK
+}

@@ -1,0 +1,100 @@
+package writable
+
+import (
+	"context"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// maxDirEntries bounds the memory of an open directory.
+const maxDirEntries = 1 << 20
+
+// An origin queries the current state of the bucket. Each response is newer than the call.
+type origin struct{ *Config }
+
+func (o origin) query() objstore.Query { return objstore.Query{Bucket: o.Bucket} }
+
+func (o origin) modify(change func(objstore.Writer) error) error {
+	w, err := o.Backend.Writer()
+	if err != nil {
+		return err
+	}
+	return change(w)
+}
+
+// pages calls visit for each page of a listing until it returns false.
+func (o origin) pages(ctx context.Context, prefix string, limit int, visit func(objstore.Page) bool) error {
+	for req := (objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: limit}); ; {
+		page, _, err := o.Metadata.List(ctx, o.query(), req)
+		if err != nil || !visit(page) || page.Next == "" {
+			return err
+		}
+		req.Token = page.Next
+	}
+}
+
+// firstPage returns a page that is empty only if the directory dir does not exist.
+func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page, err error) {
+	empty := func() bool { return len(first.Objects)+len(first.Prefixes) == 0 }
+	if o.Bucket.IsS3() {
+		err = o.pages(ctx, dir, 1, func(page objstore.Page) bool { first = page; return empty() })
+		return first, err
+	}
+	// In a file system, an empty directory appears only in the listing of its parent.
+	err = o.pages(ctx, strings.TrimSuffix(dir, "/"), 0, func(page objstore.Page) bool {
+		if dir == "" || slices.Contains(page.Prefixes, dir) {
+			first = objstore.Page{Prefixes: []string{dir}}
+		}
+		return empty()
+	})
+	return first, err
+}
+
+// stat returns the entry for key, whose Kind is zero if there is none.
+func (o origin) stat(ctx context.Context, key string) (tree.Entry, error) {
+	var r tree.Responses
+	var wg sync.WaitGroup
+	wg.Go(func() { r.Below, r.ListErr = o.firstPage(ctx, key+"/") })
+	r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
+	wg.Wait()
+	e, _, _, err := tree.Resolve(path.Base(key), r)
+	return e, err
+}
+
+// checkParent returns [objstore.ErrChanged] if another node has removed or renamed the directory
+// of key. Storing the object would bring the directory back.
+func (o origin) checkParent(ctx context.Context, key string) error {
+	dir, _ := path.Split(key)
+	if dir == o.Prefix {
+		return nil
+	}
+	page, err := o.firstPage(ctx, dir)
+	if err == nil && len(page.Objects)+len(page.Prefixes) == 0 {
+		return objstore.ErrChanged
+	}
+	return err
+}
+
+// list adds the entries of dir to kinds.
+func (o origin) list(ctx context.Context, dir string, kinds map[string]tree.Kind) error {
+	lister := tree.NewLister(dir, o.Rules)
+	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
+		entries, _ := lister.Add(page)
+		for _, e := range entries {
+			if kinds[e.Name] != tree.Dir && !strings.HasPrefix(e.Name, objstore.TempPrefix) {
+				kinds[e.Name] = e.Kind
+			}
+		}
+		return len(kinds) <= maxDirEntries
+	})
+	if len(kinds) > maxDirEntries {
+		return syscall.EOVERFLOW
+	}
+	return err
+}

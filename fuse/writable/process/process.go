@@ -1,0 +1,90 @@
+// Package process inspects the callers of a FUSE file system through /proc.
+//
+// The kernel sends the same FLUSH request when a program closes a finished file, when it closes a
+// duplicate descriptor, and when it is killed. This package tells those cases apart.
+package process
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// exitCodeField is the index of exit_code among the fields after the name; see proc_pid_stat(5).
+const exitCodeField = 52 - 3
+
+func procPath(id uint32, name string) string { return fmt.Sprintf("/proc/%d/%s", id, name) }
+
+// Gone reports whether err means that the thread does not exist.
+func Gone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) }
+
+// statusField returns a field of proc_pid_status(5), or "" if it is absent.
+func statusField(thread uint32, name string) (string, error) {
+	data, err := os.ReadFile(procPath(thread, "status"))
+	_, rest, _ := strings.Cut(string(data), "\n"+name+":\t")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value, err
+}
+
+// ID returns the process ID of a thread.
+func ID(thread uint32) (uint32, error) {
+	text, err := statusField(thread, "Tgid")
+	if err != nil {
+		return 0, err
+	}
+	id, err := strconv.ParseUint(text, 10, 32)
+	return uint32(id), err
+}
+
+// CheckAccess returns an error unless this process may inspect a running thread. Without that
+// permission, the kernel reports every exit code as zero.
+func CheckAccess(thread uint32) error {
+	_, err := os.Readlink(procPath(thread, "exe"))
+	return err
+}
+
+// Exit reports whether a thread is exiting, and whether a signal caused that.
+func Exit(thread uint32) (exiting, killed bool, err error) {
+	// An exiting thread releases its memory before its files. The stat file is read only then,
+	// because reading it blocks while the thread closes descriptors in execve.
+	if size, err := statusField(thread, "VmSize"); size != "" || err != nil {
+		return false, false, err
+	}
+	data, err := os.ReadFile(procPath(thread, "stat"))
+	if err != nil {
+		return false, false, err
+	}
+	fields := strings.Fields(string(data[strings.LastIndexByte(string(data), ')')+1:]))
+	if len(fields) <= exitCodeField {
+		return false, false, fmt.Errorf("thread %d has no exit code", thread)
+	}
+	code, err := strconv.ParseUint(fields[exitCodeField], 10, 32)
+	return true, unix.WaitStatus(code).Signaled(), err
+}
+
+// WriteDescriptors counts a thread's writable descriptors of the file with the given "major:minor"
+// device and inode number. It causes no FUSE request.
+func WriteDescriptors(thread uint32, device string, inode uint64) (count int, err error) {
+	dir, err := os.Open(procPath(thread, "fd"))
+	if err != nil {
+		return 0, err
+	}
+	defer dir.Close()
+	names, err := dir.Readdirnames(0)
+	fd := int(dir.Fd())
+	for _, name := range names {
+		var link unix.Stat_t // its permissions reflect the access mode
+		var file unix.Statx_t
+		if unix.Fstatat(fd, name, &link, unix.AT_SYMLINK_NOFOLLOW) == nil && link.Mode&unix.S_IWUSR != 0 &&
+			unix.Statx(fd, name, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &file) == nil &&
+			file.Ino == inode && fmt.Sprintf("%d:%d", file.Dev_major, file.Dev_minor) == device {
+			count++
+		}
+	}
+	return count, err
+}

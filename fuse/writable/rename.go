@@ -1,0 +1,128 @@
+package writable
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"syscall"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// Rename renames a file or directory and returns when the origin has the new name.
+func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName string) gofuse.Status {
+	if in.Flags&^unix.RENAME_NOREPLACE != 0 {
+		return gofuse.EINVAL
+	}
+	lock := f.paths.RLocker()
+	from, _ := f.childKey(in.NodeId, oldName) // repeated under the lock
+	isDir := f.nodes.state(f.nodes.find(from)).isDir()
+	if isDir {
+		lock = &f.paths
+	}
+	lock.Lock()
+	defer lock.Unlock()
+	from, fromErr := f.childKey(in.NodeId, oldName)
+	to, toErr := f.childKey(in.Newdir, newName)
+	src, dst := f.nodes.find(from), f.nodes.find(to)
+	err := cmp.Or(fromErr, toErr)
+	switch {
+	case err != nil || from == to:
+	case src == nil || f.nodes.state(src).isDir() != isDir:
+		err = syscall.ESTALE
+	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
+		err = syscall.EEXIST
+	case isDir:
+		err = f.renameDir(in.NodeId, src, from+"/", to+"/")
+	default:
+		err = f.renameFile(&in.InHeader, src, dst, to)
+	}
+	return f.storeStatus(err, "rename", from)
+}
+
+// lockAll locks the content of the non-nil nodes.
+func (f *FS) lockAll(nodes ...*node) (unlock func()) {
+	nodes = slices.DeleteFunc(nodes, func(n *node) bool { return n == nil })
+	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(f.nodes.state(a).ID, f.nodes.state(b).ID) })
+	for _, n := range nodes {
+		n.content.Lock()
+	}
+	return func() {
+		for _, n := range nodes {
+			n.content.Unlock()
+		}
+	}
+}
+
+// renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
+// stored under the new name at once, because its writer may ignore the result of close.
+func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err error) {
+	defer f.lockAll(src, dst)()
+	file, old, target := file{src, f}, f.nodes.state(src), f.nodes.state(dst).info()
+	target.Key = to
+	writer, lost := f.nodes.lost.Peek(old.key)
+	switch caller, _ := process.ID(h.Pid); {
+	case old.Failed || lost && writer == caller && !old.Dirty:
+		return errDiscarded // the object lacks data that the caller wrote
+	case old.Dirty:
+		err = file.storeAs(target)
+	default:
+		err = f.removeFrom(h.NodeId, func(w objstore.Writer) error {
+			info, err := w.Move(f.ctx, old.info(), to, target.ETag)
+			if err == nil {
+				file.setStored(info, target)
+				f.cfg.Backend.Moved(f.ctx, objstore.Moved{From: old.info(), To: info})
+			}
+			return err
+		})
+	}
+	if err != nil {
+		return err
+	}
+	if dst != nil {
+		f.nodes.update(dst, unlink)
+	}
+	if old.Dirty {
+		return f.deleteObject(h.NodeId, old)
+	}
+	return nil
+}
+
+// renameDir moves a directory. Open files below it follow, and are stored when they are closed.
+func (f *FS) renameDir(parent uint64, dir *node, from, to string) error {
+	if entries, err := f.entries(f.ctx, to); err != nil || len(entries) > 0 {
+		return cmp.Or(err, error(syscall.ENOTEMPTY))
+	}
+	children := f.nodes.under(from)
+	defer f.lockAll(children...)()
+	var moves []objstore.Moved
+	err := f.removeFrom(parent, func(w objstore.Writer) (err error) {
+		moves, err = w.MoveDir(f.ctx, from, to)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	byKey := make(map[string]objstore.Moved, len(moves))
+	for _, m := range moves {
+		byKey[m.From.Key] = m
+	}
+	f.nodes.update(dir, func(s *state) { s.key = strings.TrimSuffix(to, "/") })
+	for _, n := range children {
+		n.closeReader()
+		f.nodes.update(n, func(s *state) {
+			if m := byKey[s.key]; m.From.ETag == s.version {
+				s.version = m.To.ETag
+			}
+			s.key = to + strings.TrimPrefix(s.key, from)
+		})
+	}
+	for _, m := range moves {
+		f.cfg.Backend.Moved(f.ctx, m)
+	}
+	return nil
+}

@@ -1,0 +1,307 @@
+package writable
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// slotBytes is the space for one saved node. It divides the page size, so a kill cannot interrupt
+// the write of a slot.
+const slotBytes = 2048
+
+// maxLost bounds table.lost. An entry matters only between a close and the rename that follows it.
+const maxLost = 4096
+
+// attrs is the fixed-size part of a node's state. Its layout is part of handover.LayoutVersion.
+type attrs struct {
+	ID         uint64 // 0 in a free slot
+	Lookups    uint64 // references held by the kernel
+	Size       int64  // including changes that are not stored
+	StoredSize int64
+	ModTime    int64  // in Unix nanoseconds
+	Mode       uint32 // type and permissions
+	Writer     uint32 // the process that last opened the file for writing
+
+	Attached bool // the key resolves to this node
+	Unlinked bool // removed through this mount, so changes are not stored
+	Writing  bool // open for writing
+	Written  bool // was ever modified, so the kernel's pages may be outdated
+	Dirty    bool // has changes that are not stored
+	Failed   bool // changes were discarded; the node is permanently unusable
+	Marked   bool // a directory that is known to exist even when empty
+}
+
+// A state is the part of a node that survives a restart.
+type state struct {
+	attrs
+	key     string // without a trailing slash
+	version string // of the stored object, or "" if there is none
+}
+
+func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
+
+// local reports whether this mount, and not the origin, has the current content.
+func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
+
+func (s state) info() objstore.Info {
+	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version}
+}
+
+func (s state) matches(e tree.Entry) bool {
+	if s.isDir() {
+		return e.Kind == tree.Dir
+	}
+	return e.Kind == tree.File && !s.Failed && s.version == e.ETag && s.StoredSize == e.Size
+}
+
+// A record is the saved form of a state. The key and the version follow it.
+type record struct {
+	Attrs                  attrs
+	KeyBytes, VersionBytes uint16
+}
+
+// A table holds the nodes that the kernel knows and mirrors them in the handover state.
+type table struct {
+	cfg *Config
+	// lost maps a key to the process whose changes to it were discarded. It outlasts the node.
+	lost *lru.Cache[string, uint32]
+
+	mu    sync.Mutex // never held during disk or network I/O
+	byID  map[uint64]*node
+	byKey map[string]*node // attached nodes
+	free  []int64          // offsets of free slots
+	end   int64            // offset after the last slot
+}
+
+func loadTable(cfg *Config) (*table, error) {
+	file, start := cfg.State.Spill()
+	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start}
+	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
+	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
+		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return nil, fmt.Errorf("read node table: %w", err)
+		}
+		var r record
+		size, err := binary.Decode(buf, binary.NativeEndian, &r)
+		if err != nil || r.KeyBytes > maxKeyBytes || r.VersionBytes > chunk.MaxETagBytes {
+			return nil, errors.New("node table is corrupt")
+		}
+		if r.Attrs.ID == 0 {
+			t.free = append(t.free, t.end)
+			continue
+		}
+		text := buf[size:]
+		s := state{r.Attrs, string(text[:r.KeyBytes]), string(text[r.KeyBytes:][:r.VersionBytes])}
+		if s.Writing = false; s.Dirty && !s.Failed { // the staging file ended with its process
+			s.Failed = true
+			cfg.Backend.Staging().Stats.Discarded.Add(1)
+			cfg.Logger.Warn("a restart discarded the changes to an open file", "key", s.key)
+		}
+		if s.Failed && s.Attached {
+			t.lost.Add(s.key, s.Writer)
+		}
+		t.index(&node{state: s, slot: t.end})
+	}
+	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
+		return t, nil
+	}
+	_, err := t.insert(state{key: strings.TrimSuffix(cfg.Prefix, "/"), attrs: attrs{
+		ID: gofuse.FUSE_ROOT_ID, Mode: syscall.S_IFDIR | uint32(cfg.DirMode), ModTime: time.Now().UnixNano(), Marked: true,
+	}})
+	return t, err
+}
+
+// index, save, set, insert and add require t.mu.
+
+func (t *table) index(n *node) {
+	t.byID[n.state.ID] = n
+	if n.state.Attached {
+		t.byKey[n.state.key] = n
+	}
+}
+
+func (t *table) save(slot int64, s state) error {
+	if len(s.key) > maxKeyBytes || len(s.version) > chunk.MaxETagBytes {
+		return syscall.ENAMETOOLONG
+	}
+	buf := make([]byte, slotBytes)
+	size, err := binary.Encode(buf, binary.NativeEndian, record{s.attrs, uint16(len(s.key)), uint16(len(s.version))})
+	if err == nil {
+		copy(buf[size:], s.key+s.version)
+		file, _ := t.cfg.State.Spill()
+		_, err = file.WriteAt(buf, slot)
+	}
+	return err
+}
+
+func (t *table) set(n *node, change func(*state)) {
+	old := n.state
+	change(&n.state)
+	if t.byID[old.ID] != n || n.state == old {
+		return
+	}
+	if t.byKey[old.key] == n {
+		delete(t.byKey, old.key)
+	}
+	if other := t.byKey[n.state.key]; other != nil && n.state.Attached {
+		t.set(other, detach)
+	}
+	t.index(n)
+	if err := t.save(n.slot, n.state); err != nil {
+		n.state.Failed = true // the next process would not know about further changes
+	}
+}
+
+func detach(s *state) { s.Attached = false }
+
+func unlink(s *state) { s.Attached, s.Unlinked = false, true }
+
+func (t *table) insert(s state) (*node, error) {
+	if len(t.free) == 0 {
+		t.free, t.end = append(t.free, t.end), t.end+slotBytes
+	}
+	last := len(t.free) - 1
+	n := &node{state: s, slot: t.free[last], checked: time.Now()}
+	if err := t.save(n.slot, s); err != nil {
+		return nil, err
+	}
+	t.free = t.free[:last]
+	t.index(n)
+	return n, nil
+}
+
+// add binds key to a new node with one kernel reference.
+func (t *table) add(key string, e tree.Entry) (*node, error) {
+	s := state{key: key, version: e.ETag, attrs: attrs{
+		ID: gofuse.FUSE_ROOT_ID + t.cfg.State.NextHandle(), Lookups: 1, Attached: true,
+		Size: e.Size, StoredSize: e.Size, ModTime: e.ModTime.UnixNano(), Mode: syscall.S_IFREG | uint32(t.cfg.FileMode),
+	}}
+	if e.Kind == tree.Dir {
+		s.Mode, s.Marked = syscall.S_IFDIR|uint32(t.cfg.DirMode), !e.ModTime.IsZero()
+		s.ModTime = t.byID[gofuse.FUSE_ROOT_ID].state.ModTime
+	} else if e.ETag == "" {
+		s.Dirty = true // a new file
+	}
+	if old := t.byKey[key]; old != nil {
+		t.set(old, detach)
+	}
+	return t.insert(s)
+}
+
+// create adds a node for a new file or directory.
+func (t *table) create(key string, kind tree.Kind) (*node, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if old := t.byKey[key]; old != nil && old.state.local() {
+		return nil, syscall.EEXIST
+	}
+	return t.add(key, tree.Entry{Kind: kind, ModTime: time.Now()})
+}
+
+var errRaced = errors.New("name changed during the lookup")
+
+// resolve returns the node of key with a new kernel reference. before is the result of find, and e
+// is the origin's later response, or nil to keep the node.
+func (t *table) resolve(key string, before state, e *tree.Entry) (*node, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var now state
+	n := t.byKey[key]
+	if n != nil {
+		now = n.state
+	}
+	switch {
+	case now.local():
+	case now.ID != before.ID || now.version != before.version || now.Failed != before.Failed:
+		return nil, errRaced
+	case e == nil || n != nil && now.matches(*e):
+	case e.Kind != 0:
+		return t.add(key, *e)
+	default:
+		if n != nil {
+			t.set(n, detach)
+		}
+		return nil, syscall.ENOENT
+	}
+	n.checked = time.Now()
+	t.set(n, func(s *state) { s.Lookups++ })
+	return n, nil
+}
+
+func (t *table) forget(id, count uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n := t.byID[id]
+	if n == nil || id == gofuse.FUSE_ROOT_ID {
+		return
+	}
+	if t.set(n, func(s *state) { s.Lookups -= min(s.Lookups, count) }); n.state.Lookups == 0 {
+		t.set(n, detach)
+		delete(t.byID, id)
+		_ = t.save(n.slot, state{}) // a leftover record is harmless
+		t.free = append(t.free, n.slot)
+	}
+}
+
+func (t *table) update(n *node, change func(*state)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.set(n, change)
+}
+
+func (t *table) state(n *node) (s state) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if n != nil {
+		s = n.state
+	}
+	return s
+}
+
+// age returns the time since a lookup confirmed n.
+func (t *table) age(n *node) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(n.checked)
+}
+
+// get returns the node with the given ID, or nil.
+func (t *table) get(id uint64) *node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byID[id]
+}
+
+// find returns the node attached to key, or nil.
+func (t *table) find(key string) *node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byKey[key]
+}
+
+// under returns the attached nodes whose keys start with dir.
+func (t *table) under(dir string) (nodes []*node) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for key, n := range t.byKey {
+		if strings.HasPrefix(key, dir) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}

@@ -1,0 +1,143 @@
+// Package seed adds newly written objects to the cluster's cache.
+//
+// The writing node inserts each chunk into its own cache and asks the chunk's owner to fetch it
+// from there. Seeding never reads the origin, and a failure costs only a later cache miss.
+package seed
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// parallelChunks bounds the chunks of one object that are in progress.
+	parallelChunks = 16
+	// ownerBackoff is how long an owner is skipped after a timeout, so that it delays few writes.
+	ownerBackoff = time.Minute
+)
+
+var pullMethod = rpc.Method[pullRequest, bool]{Name: "seed.Pull", Timeout: 5 * time.Second}
+
+type pullRequest struct {
+	Object chunk.Object
+	Chunk  uint32
+	Source string // node ID
+}
+
+type chunkKey struct {
+	object chunk.ObjectID
+	index  uint32
+}
+
+// A Seeder sends and receives written chunks. It is safe for concurrent use.
+type Seeder struct {
+	endpoint *rpc.Endpoint
+	store    *dataset.Store
+	layout   dataset.Layout
+	log      *slog.Logger
+
+	sources sync.Map // node ID by chunkKey, during a pull
+	slow    sync.Map // set of node IDs
+}
+
+// New returns a seeder and registers its RPC method.
+func New(endpoint *rpc.Endpoint, store *dataset.Store, log *slog.Logger) *Seeder {
+	s := &Seeder{endpoint: endpoint, store: store, layout: store.Policy.Layout, log: log}
+	pullMethod.Handle(endpoint, s.servePull)
+	return s
+}
+
+// Sources returns the node that is offering the requested chunk to this one, if any.
+func (s *Seeder) Sources(req chunk.Request) []string {
+	if source, ok := s.sources.Load(chunkKey{req.ID, s.layout.ChunkOf(req.Span.First)}); ok {
+		return []string{source.(string)}
+	}
+	return nil
+}
+
+func (s *Seeder) servePull(ctx context.Context, req pullRequest) (bool, error) {
+	if err := s.layout.CheckChunks(req.Object, []uint32{req.Chunk}); err != nil {
+		return false, err
+	}
+	key := chunkKey{req.Object.ID(), req.Chunk}
+	s.sources.Store(key, req.Source)
+	defer s.sources.Delete(key)
+	err := s.store.Fetch(ctx, req.Object, req.Chunk, chunk.Bulk, chunk.NoIdentity)
+	return err == nil, err
+}
+
+func (s *Seeder) open(obj chunk.Object) (*cache.File, error) {
+	return s.store.Cache.OpenAs(obj, func() chunk.Identity { return chunk.NoIdentity })
+}
+
+// Seed caches content, which must be the bytes of obj, on this node and on the owners.
+func (s *Seeder) Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+	s.seed(ctx, obj, content, func(chunk.Span) bool { return true })
+}
+
+// Copy seeds to with the chunks that this node holds of from, which has the same content.
+func (s *Seeder) Copy(ctx context.Context, from, to chunk.Object) {
+	if f, err := s.open(from); err == nil {
+		defer f.Close()
+		s.seed(ctx, to, cachedContent{ctx, f}, f.Holds)
+	}
+}
+
+type cachedContent struct {
+	ctx  context.Context
+	file *cache.File
+}
+
+func (c cachedContent) ReadAt(p []byte, off int64) (int, error) { return c.file.ReadAt(c.ctx, p, off) }
+
+func (s *Seeder) seed(ctx context.Context, obj chunk.Object, content io.ReaderAt, available func(chunk.Span) bool) {
+	f, err := s.open(obj)
+	if err != nil {
+		return // the cache is closed
+	}
+	defer f.Close()
+	var group errgroup.Group
+	group.SetLimit(parallelChunks)
+	for index := range s.layout.Chunks(obj.Size) {
+		group.Go(func() error {
+			if ctx.Err() != nil || !available(s.layout.ChunkSpan(obj.Size, index)) {
+				return nil
+			}
+			if err := f.Insert(index, content); err != nil {
+				return err
+			}
+			return s.offer(ctx, obj, index)
+		})
+	}
+	if err := group.Wait(); err != nil {
+		s.log.Debug("a written object is not fully cached", "object", obj.URI(), "error", err)
+	}
+}
+
+func (s *Seeder) offer(ctx context.Context, obj chunk.Object, index uint32) error {
+	self := s.endpoint.Self()
+	owners := dataset.Holders(s.layout.Ring.Current(), s.layout.Key(obj, obj.ID(), index), 1, dataset.Alive)
+	if len(owners) == 0 || owners[0] == self {
+		return nil
+	}
+	if _, slow := s.slow.Load(owners[0]); slow {
+		return nil
+	}
+	start := time.Now()
+	_, err := pullMethod.Call(ctx, s.endpoint, owners[0], pullRequest{obj, index, self})
+	if err != nil && time.Since(start) >= pullMethod.Timeout {
+		s.slow.Store(owners[0], nil)
+		time.AfterFunc(ownerBackoff, func() { s.slow.Delete(owners[0]) })
+	}
+	return err
+}
