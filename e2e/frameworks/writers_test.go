@@ -1,0 +1,79 @@
+//go:build frameworks
+
+package frameworks
+
+import (
+	"bufio"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+)
+
+// mountWritable starts a cluster and mounts one prefix for writing on every node.
+func mountWritable(t *testing.T, nodes int) (c *cluster.Cluster, dirs []string) {
+	c, err := cluster.Start(cluster.Options{Nodes: nodes})
+	if c != nil {
+		t.Cleanup(func() {
+			if t.Failed() {
+				t.Log(c.Logs(10))
+			}
+			must(t, c.Close())
+		})
+	}
+	must(t, err)
+	must(t, c.Origin.MakeBucket(t.Context(), "data"))
+	for _, n := range c.Nodes {
+		dir, err := n.Mount("s3://data/run", "--writable")
+		must(t, err)
+		dirs = append(dirs, dir)
+	}
+	return c, dirs
+}
+
+func python(t *testing.T, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), env("bin/python"), args...)
+	cmd.Env = append(os.Environ(), "OMP_NUM_THREADS=1", "GLOO_SOCKET_IFNAME=lo")
+	return cmd
+}
+
+func TestWriters(t *testing.T) {
+	for name, nodes := range map[string]int{"arrays": 2, "trainer": 2, "distributed": 4, "lightning": 2, "orbax": 2, "tensorboard": 2} {
+		t.Run(name, func(t *testing.T) {
+			_, dirs := mountWritable(t, nodes)
+			if out, err := python(t, append([]string{"writers.py", name}, dirs...)...).CombinedOutput(); err != nil {
+				t.Errorf("%v\n%s", err, out)
+			}
+		})
+	}
+}
+
+// The example in the guide is killed with its node, resumes on another, and reaches the same
+// weights as an uninterrupted run.
+func TestResumeAfterNodeLoss(t *testing.T) {
+	guide, err := os.ReadFile("../../docs/guides/checkpoints.md")
+	must(t, err)
+	_, program, _ := strings.Cut(string(guide), "```python\n")
+	program, _, _ = strings.Cut(program, "```")
+	want, err := python(t, "-c", program, t.TempDir()).Output()
+	must(t, err)
+
+	c, dirs := mountWritable(t, 2)
+	first := python(t, "-c", program, dirs[0])
+	progress, err := first.StdoutPipe()
+	must(t, err)
+	must(t, first.Start())
+	_, err = bufio.NewReader(progress).ReadString('\n')
+	must(t, err)
+	must(t, first.Process.Kill())
+	must(t, c.Nodes[0].Kill())
+	_ = first.Wait() // killed
+
+	got, err := python(t, "-c", program, dirs[1]).Output()
+	must(t, err)
+	if len(got) == 0 || len(got) == len(want) || !strings.HasSuffix(string(want), string(got)) {
+		t.Errorf("the resumed run printed\n%s\nwant a proper suffix of\n%s", got, want)
+	}
+}
