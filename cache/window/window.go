@@ -117,7 +117,8 @@ func (w *Window) adjust(elapsed float64) {
 	case interval <= headroom*w.interval:
 		w.interval, w.peak = min(w.interval, interval), max(w.peak, rate)
 		w.chunks = max(w.chunks, growth*streams)
-	default:
+	case w.open > MinChunks:
+		// With fewer streams, a slow round is latency jitter or a load that no window would reduce.
 		w.peak = max(w.peak, rate)
 		w.chunks = headroom * w.peak * w.interval
 	}

@@ -104,11 +104,40 @@ func TestWindowBounds(t *testing.T) {
 		want     int64
 	}{{100, false, MinChunks}, {100, true, minPeerChunks}, {2, true, 2}} {
 		w, now := New(chunkBytes, tt.max), time.Unix(0, 0)
-		s := w.Open(now)
-		w.Observe(&s, now.Add(time.Second), blockBytes, tt.fromPeer)
-		w.Observe(&s, now.Add(3*time.Second), blockBytes, tt.fromPeer)
+		// The link carries one block per second, however many streams share it.
+		for _, n := range []int{1, initialChunks} {
+			now = observeRound(w, now, n, time.Duration(n)*time.Second, tt.fromPeer)
+		}
 		if got := w.Bytes() / chunkBytes; got != tt.want {
 			t.Errorf("%+v: got %d chunks", tt, got)
 		}
+	}
+}
+
+// observeRound runs n concurrent requests of one block that each take d, and returns their end.
+func observeRound(w *Window, now time.Time, n int, d time.Duration, fromPeer bool) time.Time {
+	streams := make([]Stream, n)
+	for i := range streams {
+		streams[i] = w.Open(now)
+	}
+	for i := range streams {
+		w.Observe(&streams[i], now.Add(d), blockBytes, fromPeer)
+	}
+	for range streams {
+		w.Close()
+	}
+	return now.Add(d)
+}
+
+// Header reads and page faults between two large transfers must not close the window.
+func TestWindowSurvivesSmallReads(t *testing.T) {
+	s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+	s.transfer(path{12.5e9, 20e6, 50 * time.Millisecond}, 1<<30)
+	before := s.Bytes()
+	for _, ms := range []time.Duration{50, 45, 100, 60, 90} {
+		s.now = observeRound(s.Window, s.now, 1, ms*time.Millisecond, false)
+	}
+	if got := s.Bytes(); got < before {
+		t.Errorf("window shrank from %d to %d chunks", before/chunkBytes, got/chunkBytes)
 	}
 }
