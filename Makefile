@@ -17,6 +17,7 @@ PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
 # Tests use -count=1 because the test cache cannot see mounts or child processes.
+UNIT := go test -ldflags=-s -vet=off -count=1
 E2E_GO := SHARDWELL_BIN=$(CURDIR)/bin/shardwell go
 FRAMEWORKS := $(E2E_GO) -C e2e test -tags frameworks -count=1 -timeout 30m ./frameworks
 BENCH := $(E2E_GO) -C e2e run ./bench -rounds 3 $(BENCH_FLAGS) -run
@@ -70,9 +71,11 @@ check: ## Run the linters
 
 test: unit e2e ## Run the package and end-to-end tests (needs root)
 
-# Many packages mostly wait for timers and the kernel, so run more of them than a small machine has cores.
+# The cluster tests in internal/node mostly wait for timers, so several run at once. They run apart
+# from CPU-bound tests, whose load would trigger hedged requests and change the origin counts.
 unit: ## Run the package tests
-	go test -p 4 -count=1 -timeout 10m ./...
+	$(UNIT) -p 3 $$(go list ./... | grep -v /internal/node$$)
+	$(UNIT) -parallel 6 ./internal/node
 
 e2e-setup: build
 	./e2e/setup

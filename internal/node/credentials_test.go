@@ -28,6 +28,7 @@ func onlyList(op objstore.Op, _ string) bool { return op == objstore.OpList }
 // SEMANTICS T5: A mount with the node's credentials never returns data that only a tenant may read.
 // This does not depend on other nodes or on their settings.
 func TestNodeCannotReadTenantData(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	public, private := map[string][]byte{"all/x": randomBytes(900<<10, 1)}, map[string][]byte{"alice/x": randomBytes(900<<10, 2)}
 	files := maps.Clone(public)
@@ -68,6 +69,7 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 // authorization is older than `--auth-ttl`. Open files can still read cached data; uncached reads
 // return EACCES.
 func TestRevokedPermission(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"small": randomBytes(100<<10, 1), "large": randomBytes(5<<20, 2)}
 	w := newTenantsFor(t, files, 2, func(_ int, cfg *config.Config) {
@@ -122,6 +124,7 @@ func TestRevokedPermission(t *testing.T) {
 
 // If an owner cannot use a presigned URL, the tenant's node reads the origin itself.
 func TestUnusablePresignedURLs(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := testFiles()
 	for name, c := range map[string]struct {
@@ -161,6 +164,7 @@ func TestUnusablePresignedURLs(t *testing.T) {
 
 // Repeating a mount request replaces its credentials, including for open files.
 func TestCredentialsAreReplaced(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"x": randomBytes(5<<20, 1), "y": randomBytes(10<<10, 2)}
 	w := newTenants(t, files, 1, nil)
@@ -238,6 +242,7 @@ func token(subject string, serial int, genuine bool) string {
 
 // All tokens of a service account map to one identity on every node.
 func TestWebIdentities(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"alice/x": randomBytes(700<<10, 1)}
 	w := newTenants(t, files, 2, nil)
@@ -291,6 +296,7 @@ func TestWebIdentities(t *testing.T) {
 
 // The credential options of a mount replace those of the node.
 func TestMountCredentialOptions(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"public/x": randomBytes(100<<10, 1), "node/x": randomBytes(100<<10, 2), "alice/x": randomBytes(100<<10, 3)}
 	paths := map[string]string{}

@@ -17,6 +17,7 @@ import (
 
 // List permission reveals neither the members of a cached archive nor how much of it is cached.
 func TestListPermissionLeaksNothing(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	data, names, bodies := shard(t, 40, 3000)
 	w := newTenants(t, map[string][]byte{"d/x.tar": data}, 2, func(_ int, cfg *config.Config) {
@@ -84,6 +85,7 @@ func givePlan(t *testing.T, dir string, names ...string) {
 
 // Indexing an archive for a tenant must not use the node's credentials, on any node or endpoint.
 func TestTarIndexUsesTenantCredentials(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	data, names, _ := shard(t, 5, 3000)
 	files := make(map[string][]byte)

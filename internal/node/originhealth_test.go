@@ -60,6 +60,7 @@ func everyNodeReads(t *testing.T, dirs []string, files map[string][]byte) {
 }
 
 func TestOriginUnreachableFromOneNode(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	for _, count := range []int{2, 3} {
 		files := testFiles()
@@ -91,6 +92,7 @@ func TestOriginUnreachableFromOneNode(t *testing.T) {
 }
 
 func TestOriginUnreachableFromTenantsOwner(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := testFiles()
 	proxies, change := withProxies(t, 3)
@@ -116,6 +118,7 @@ func TestOriginUnreachableFromTenantsOwner(t *testing.T) {
 }
 
 func TestOriginRecoveryCausesNoStampede(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := testFiles()
 	o := newOrigin(t, files)

@@ -109,6 +109,7 @@ func namesIn(dir string) (found []string, err error) {
 // SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if
 // another identity has cached them.
 func TestTenantIsolation(t *testing.T) {
+	t.Parallel()
 	needMounts(t)
 	files := map[string][]byte{"alice/large": randomBytes(6<<20+777, 5), "bob/x": randomBytes(300<<10, 7)}
 	for i := range 6 {
