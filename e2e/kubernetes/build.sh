@@ -1,46 +1,25 @@
 #!/usr/bin/env bash
-# Builds Kubernetes, etcd, Helm and the test images into build/, and unpacks the container runtime
-# there. Existing results are reused. The first run takes about ten minutes on two cores and needs
-# 3.5 GB.
+# Downloads Kubernetes, etcd and Helm from conda-forge and the container runtime from Debian into
+# build/, and builds the test images there. Existing results are reused.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 build=$PWD/build
-mkdir -p "$build/bin" "$build/debs" "$build/img"
+mkdir -p "$build/debs" "$build/img"
 
 say() { echo "e2e/kubernetes/build.sh: $*" >&2; }
 
-# Clients check the version, which is set at link time.
-build_components() {
-	local kube v ld c
-	kube=$(go -C components list -m -f '{{.Version}}' k8s.io/kubernetes)
-	v=k8s.io/component-base/version
-	ld="-s -w -X $v.gitVersion=$kube -X $v.gitMajor=1 -X $v.gitMinor=$(echo "$kube" | cut -d. -f2) -X $v.gitTreeState=clean"
-	for c in kube-apiserver kubelet kube-controller-manager kube-scheduler kubectl; do
-		build_one "$c" "$kube" "k8s.io/kubernetes/cmd/$c" "$ld"
-	done
-	build_one etcd "$(go -C components list -m -f '{{.Version}}' go.etcd.io/etcd/server/v3)" go.etcd.io/etcd/server/v3 '-s -w'
-}
-
-# build_one NAME VERSION PACKAGE LDFLAGS
-build_one() {
-	[ -x "$build/bin/$1-$2" ] && return
-	local from=$SECONDS
-	say "compiling $1 $2"
-	CGO_ENABLED=0 GOFLAGS=-mod=readonly go -C components build -trimpath -ldflags "$4" -o "$build/bin/.new" "$3"
-	mv "$build/bin/.new" "$build/bin/$1-$2"
-	ln -sf "$1-$2" "$build/bin/$1"
-	say "$1 took $((SECONDS - from)) s"
-}
-
-# build_module NAME MODULE PACKAGE builds a command from a required module.
-build_module() {
-	local version
-	version=$(go list -m -f '{{.Version}}' "$2")
-	[ -x "$build/bin/$1-$version" ] && return
-	say "compiling $1 $version"
-	CGO_ENABLED=0 GOFLAGS=-mod=readonly go build -trimpath -ldflags '-s -w' -o "$build/bin/.new" "$3"
-	mv "$build/bin/.new" "$build/bin/$1-$version"
-	ln -sf "$1-$version" "$build/bin/$1"
+install_kubernetes() {
+	local packages=(kubernetes-{server,node,client}=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0)
+	local stamp=$build/conda/.packages
+	[ -e "$stamp" ] && [ "$(cat "$stamp")" = "${packages[*]}" ] && return
+	if ! command -v micromamba > /dev/null; then
+		say "micromamba is not in PATH: install it to download Kubernetes"
+		exit 1
+	fi
+	say "fetching ${packages[*]}"
+	rm -rf "$build/conda"
+	micromamba create -q -y -p "$build/conda" -c conda-forge "${packages[@]}"
+	echo "${packages[*]}" > "$stamp"
 }
 
 unpack_debian() {
@@ -69,12 +48,7 @@ make_images() {
 	touch "$build/img/.done-1"
 }
 
-build_helm() {
-	build_module helm helm.sh/helm/v4 helm.sh/helm/v4/cmd/helm
-}
-
 unpack_debian
-build_components
-build_helm
+install_kubernetes
 make_images
 say "ready: $build"

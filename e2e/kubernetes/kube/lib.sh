@@ -3,7 +3,7 @@
 #   KUBE_DIR/run    PIDs, logs and the readiness marker
 here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 build=$here/../build
-export PATH=$build/bin:$build/debs/x/usr/bin:$build/debs/x/usr/sbin:$PATH
+export PATH=$build/conda/bin:$build/debs/x/usr/bin:$build/debs/x/usr/sbin:$PATH
 export KUBECONFIG=$KUBE_DIR/state/kubeconfig/admin
 export KUBECACHEDIR=$KUBE_DIR/state/kubecache
 export HELM_CACHE_HOME=$KUBE_DIR/state/helm HELM_CONFIG_HOME=$KUBE_DIR/state/helm HELM_DATA_HOME=$KUBE_DIR/state/helm
