@@ -31,7 +31,7 @@ func newKubernetes(s streams) *cobra.Command {
 // labelsOptions holds the flags of "shardwell kubernetes labels".
 type labelsOptions struct {
 	node, in, out, account string
-	place                  kube.Place
+	topology               kube.Topology
 	wait                   time.Duration
 }
 
@@ -48,8 +48,8 @@ API request fails, the file is copied unchanged. The Helm chart runs this in an 
 	f.StringVar(&o.node, "node-id", "", "Kubernetes node `NAME`")
 	f.StringVar(&o.in, "in", "", "configuration `FILE` to read")
 	f.StringVar(&o.out, "out", "", "configuration `FILE` to write")
-	f.StringVar(&o.place.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that holds the zone; empty for none")
-	f.StringVar(&o.place.RackLabel, "rack-label", "", "`LABEL` that holds the rack")
+	f.StringVar(&o.topology.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that holds the zone; empty for none")
+	f.StringVar(&o.topology.RackLabel, "rack-label", "", "`LABEL` that holds the rack")
 	f.DurationVar(&o.wait, "wait", 30*time.Second, "`DURATION` to wait for the API server")
 	f.StringVar(&o.account, "service-account", "", "service account `DIR` (default: the standard mount)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -71,5 +71,5 @@ func runLabels(cmd *cobra.Command, s streams, o labelsOptions) error {
 	if err != nil {
 		return err
 	}
-	return o.place.Config(cmd.Context(), client, o.node, o.in, o.out, o.wait, slog.New(slog.NewTextHandler(s.err, nil)))
+	return o.topology.WriteConfig(cmd.Context(), client, o.node, o.in, o.out, o.wait, slog.New(slog.NewTextHandler(s.err, nil)))
 }

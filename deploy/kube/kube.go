@@ -1,11 +1,8 @@
-// Package kube asks the API server of Kubernetes the few things that Shardwell wants
-// of it: the labels of its own node, and to take the start-up taint away once Pods
-// of the node can have volumes.
+// Package kube is a minimal Kubernetes API client that reads a node's topology labels and removes
+// its startup taint.
 //
-// It promises to need no more rights than get and patch of nodes and get of
-// csinodes, to read the token anew for each call, as it is rotated, to bound what
-// it reads, and to change nothing but the one taint. It is no client for anything
-// else, and caches nothing. Whether the node can mount is left to its caller. It is a part.
+// Reading labels requires permission to get nodes. Removing the taint also requires permission to
+// patch nodes and get csinodes.
 package kube
 
 import (
@@ -27,27 +24,27 @@ import (
 	"time"
 )
 
-// Limits of a call to the API server.
+// Limits for one API request.
 const (
-	callTimeout   = 10 * time.Second
-	maxReplyBytes = 8 << 20 // a Node lists the images it has: a megabyte or two
-	maxTokenBytes = 64 << 10
+	callTimeout      = 10 * time.Second
+	maxResponseBytes = 8 << 20 // a Node's image list can take several megabytes
+	maxTokenBytes    = 64 << 10
 )
 
-// ErrNotInCluster says that this process runs in no Pod that may ask the API server.
+// ErrNotInCluster indicates that the in-cluster configuration is missing or invalid.
 var ErrNotInCluster = errors.New("not in a Pod with a service account")
 
-// Client asks the API server in the name of the Pod it runs in. Methods are safe for
-// concurrent use and return within 10 s.
+// A Client calls the API server as the Pod's service account. It is safe for concurrent use. Each
+// request times out after 10 seconds.
 type Client struct {
 	server string // URL without a path
-	dir    string // that has the token and the certificate
+	dir    string // contains token and ca.crt
 	http   *http.Client
 }
 
-// InCluster returns a client with what Kubernetes gives a Pod: the variables
-// KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT, and the service account's files in dir, "" for
-// where they usually are. The error is [ErrNotInCluster] where these are missing.
+// InCluster returns a client configured by KUBERNETES_SERVICE_HOST, KUBERNETES_SERVICE_PORT and the
+// service account files in dir. An empty dir selects the standard mount. Errors wrap
+// [ErrNotInCluster].
 func InCluster(dir string) (*Client, error) {
 	if dir == "" {
 		dir = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -72,23 +69,24 @@ func InCluster(dir string) (*Client, error) {
 	}, nil
 }
 
-// StatusError is an answer of the API server that is no success.
+// A StatusError is an unsuccessful API response.
 type StatusError struct {
-	Code    int    // of HTTP
-	Message string // of the API server
+	Code    int // HTTP status code
+	Message string
 }
 
 func (e *StatusError) Error() string { return fmt.Sprintf("%s (HTTP %d)", e.Message, e.Code) }
 
-// Final reports whether asking again is of no use: the Pod may not, or there is no such thing.
-func Final(err error) bool {
+// isPermanent reports whether err is a response that should not be retried.
+func isPermanent(err error) bool {
 	var s *StatusError
 	return errors.As(err, &s) && (s.Code == http.StatusUnauthorized || s.Code == http.StatusForbidden || s.Code == http.StatusNotFound)
 }
 
-// call asks for a path and decodes the answer into out.
+// call sends a request and decodes the response into out. It reads the token each time because the
+// kubelet rotates it.
 func (c *Client) call(ctx context.Context, method, path, contentType string, body []byte, out any) error {
-	token, err := readBounded(filepath.Join(c.dir, "token"))
+	token, err := readToken(filepath.Join(c.dir, "token"))
 	if err != nil {
 		return err
 	}
@@ -107,7 +105,7 @@ func (c *Client) call(ctx context.Context, method, path, contentType string, bod
 		return err
 	}
 	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxReplyBytes+1))
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
 	if err != nil {
 		return err
 	}
@@ -118,13 +116,13 @@ func (c *Client) call(ctx context.Context, method, path, contentType string, bod
 		}
 		return &StatusError{resp.StatusCode, status.Message}
 	}
-	if len(text) > maxReplyBytes {
-		return fmt.Errorf("the answer has more than %d bytes", maxReplyBytes)
+	if len(text) > maxResponseBytes {
+		return fmt.Errorf("response exceeds %d bytes", maxResponseBytes)
 	}
 	return json.Unmarshal(text, out)
 }
 
-func readBounded(name string) ([]byte, error) {
+func readToken(name string) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {
 		return nil, err
@@ -133,29 +131,29 @@ func readBounded(name string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(f, maxTokenBytes))
 }
 
-// node is what is read of a Node.
+// node is a subset of the Node resource.
 type node struct {
 	Metadata struct {
 		Labels map[string]string `json:"labels"`
 	} `json:"metadata"`
 	Spec struct {
-		// Taints are kept as they came, so that those of others go back unchanged.
+		// Taints remain encoded so that a patch preserves unknown fields.
 		Taints []json.RawMessage `json:"taints"`
 	} `json:"spec"`
 }
 
 func nodePath(name string) string { return "/api/v1/nodes/" + url.PathEscape(name) }
 
-// Labels returns the labels of a node.
+// Labels returns the labels of the named node.
 func (c *Client) Labels(ctx context.Context, name string) (map[string]string, error) {
 	var n node
 	if err := c.call(ctx, http.MethodGet, nodePath(name), "", nil, &n); err != nil {
-		return nil, fmt.Errorf("labels of node %s: %w", name, err)
+		return nil, fmt.Errorf("get labels of node %s: %w", name, err)
 	}
 	return n.Metadata.Labels, nil
 }
 
-// Registered reports whether the kubelet of a node knows a CSI driver.
+// Registered reports whether a CSI driver is registered with the named node's kubelet.
 func (c *Client) Registered(ctx context.Context, name, driver string) (bool, error) {
 	var n struct {
 		Spec struct {
@@ -165,26 +163,26 @@ func (c *Client) Registered(ctx context.Context, name, driver string) (bool, err
 	err := c.call(ctx, http.MethodGet, "/apis/storage.k8s.io/v1/csinodes/"+url.PathEscape(name), "", nil, &n)
 	var status *StatusError
 	if errors.As(err, &status) && status.Code == http.StatusNotFound {
-		return false, nil // the kubelet makes it with its first driver
+		return false, nil // the kubelet has not created the CSINode yet
 	}
 	if err != nil {
-		return false, fmt.Errorf("drivers of node %s: %w", name, err)
+		return false, fmt.Errorf("get CSI drivers of node %s: %w", name, err)
 	}
 	return slices.ContainsFunc(n.Spec.Drivers, func(d struct{ Name string }) bool { return d.Name == driver }), nil
 }
 
-// Lift takes all taints with a key off a node and reports whether there were any.
-// Taints that somebody else changes at that moment are an error; try again then.
-func (c *Client) Lift(ctx context.Context, name, key string) (lifted bool, err error) {
+// RemoveTaint removes all taints with the given key from a node and reports whether there were any.
+// It returns a retryable error if the taints change concurrently.
+func (c *Client) RemoveTaint(ctx context.Context, name, key string) (removed bool, err error) {
 	var n node
 	if err := c.call(ctx, http.MethodGet, nodePath(name), "", nil, &n); err != nil {
-		return false, fmt.Errorf("taints of node %s: %w", name, err)
+		return false, fmt.Errorf("read taints of node %s: %w", name, err)
 	}
 	kept := []json.RawMessage{}
 	for _, raw := range n.Spec.Taints {
 		var t struct{ Key string }
 		if err := json.Unmarshal(raw, &t); err != nil {
-			return false, fmt.Errorf("taints of node %s: %w", name, err)
+			return false, fmt.Errorf("read taints of node %s: %w", name, err)
 		}
 		if t.Key != key {
 			kept = append(kept, raw)
@@ -198,13 +196,13 @@ func (c *Client) Lift(ctx context.Context, name, key string) (lifted bool, err e
 		Path  string            `json:"path"`
 		Value []json.RawMessage `json:"value"`
 	}
-	// The test makes the server refuse when the list is no longer the one that was read.
+	// The test operation (RFC 6902, section 4.6) detects concurrent changes.
 	patch, err := json.Marshal([]step{{"test", "/spec/taints", n.Spec.Taints}, {"replace", "/spec/taints", kept}})
 	if err != nil {
 		return false, err
 	}
 	if err := c.call(ctx, http.MethodPatch, nodePath(name), "application/json-patch+json", patch, &n); err != nil {
-		return false, fmt.Errorf("take taint %s off node %s: %w", key, name, err)
+		return false, fmt.Errorf("remove taint %s from node %s: %w", key, name, err)
 	}
 	return true, nil
 }

@@ -19,32 +19,32 @@ import (
 	"time"
 )
 
-// api is an API server of one node, without a network.
-type api struct {
-	mu      sync.Mutex
-	labels  map[string]string
-	taints  []map[string]string
-	drivers []string
-	status  int                     // of every answer, when it is not 0
-	before  func(r *http.Request)   // runs before each answer
-	asked   []string                // methods and paths
-	tokens  []string                // that came with the requests
-	fail    func(*http.Request) int // status of an answer, 0 to go on
+// fakeAPI is an in-memory API server with one node.
+type fakeAPI struct {
+	mu       sync.Mutex
+	labels   map[string]string
+	taints   []map[string]string
+	drivers  []string
+	status   int                     // if nonzero, the status of every response
+	before   func(r *http.Request)   // called before each response
+	requests []string                // methods and paths
+	tokens   []string                // Authorization headers
+	fail     func(*http.Request) int // returns an error status, or 0
 }
 
-func (a *api) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a *fakeAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	a.ServeHTTP(w, r)
 	return w.Result(), nil
 }
 
-func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.before != nil {
 		a.before(r)
 	}
-	a.asked = append(a.asked, r.Method+" "+r.URL.Path)
+	a.requests = append(a.requests, r.Method+" "+r.URL.Path)
 	a.tokens = append(a.tokens, r.Header.Get("Authorization"))
 	status := a.status
 	if a.fail != nil && status == 0 {
@@ -71,8 +71,8 @@ func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// patch applies what Lift sends: a test of the list, then its replacement.
-func (a *api) patch(w http.ResponseWriter, r *http.Request) {
+// patch applies the test and replace operations that RemoveTaint sends.
+func (a *fakeAPI) patch(w http.ResponseWriter, r *http.Request) {
 	var steps []struct {
 		Op, Path string
 		Value    []map[string]string
@@ -94,7 +94,7 @@ func (a *api) patch(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write([]byte("{}"))
 }
 
-func (a *api) client(t *testing.T) *Client {
+func (a *fakeAPI) client(t *testing.T) *Client {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "token"), []byte("token-1\n"), 0o600); err != nil {
@@ -107,46 +107,43 @@ func taint(key, value string) map[string]string {
 	return map[string]string{"effect": "NoSchedule", "key": key, "value": value}
 }
 
-var silent = slog.New(slog.DiscardHandler)
+var discardLog = slog.New(slog.DiscardHandler)
 
-// TestLiftTakesOneKey keeps the taints of others as they are.
-func TestLiftTakesOneKey(t *testing.T) {
-	a := &api{taints: []map[string]string{taint("a", "1"), taint(StartupTaint, ""), taint("b", "2"), taint(StartupTaint, "x")}}
+func TestRemoveTaintPreservesOthers(t *testing.T) {
+	a := &fakeAPI{taints: []map[string]string{taint("a", "1"), taint(StartupTaint, ""), taint("b", "2"), taint(StartupTaint, "x")}}
 	c := a.client(t)
-	lifted, err := c.Lift(t.Context(), "n1", StartupTaint)
-	if err != nil || !lifted {
-		t.Fatal(lifted, err)
+	removed, err := c.RemoveTaint(t.Context(), "n1", StartupTaint)
+	if err != nil || !removed {
+		t.Fatal(removed, err)
 	}
 	if len(a.taints) != 2 || a.taints[0]["key"] != "a" || a.taints[1]["value"] != "2" {
-		t.Errorf("taints are %v", a.taints)
+		t.Errorf("unexpected taints %v", a.taints)
 	}
-	if lifted, err := c.Lift(t.Context(), "n1", StartupTaint); err != nil || lifted {
-		t.Error("lifted what was not there", err)
+	if removed, err := c.RemoveTaint(t.Context(), "n1", StartupTaint); err != nil || removed {
+		t.Error("second RemoveTaint: want false and no error, got error", err)
 	}
-	if n := len(a.asked); n != 3 || a.asked[2] != "GET /api/v1/nodes/n1" {
-		t.Errorf("asked %v", a.asked)
+	if n := len(a.requests); n != 3 || a.requests[2] != "GET /api/v1/nodes/n1" {
+		t.Errorf("requests = %v", a.requests)
 	}
 }
 
-// TestLiftLosesARace fails when somebody changes the taints in between, and takes nothing of theirs.
-func TestLiftLosesARace(t *testing.T) {
-	a := &api{taints: []map[string]string{taint(StartupTaint, "")}}
+func TestRemoveTaintConflict(t *testing.T) {
+	a := &fakeAPI{taints: []map[string]string{taint(StartupTaint, "")}}
 	a.before = func(r *http.Request) {
 		if r.Method == http.MethodPatch {
 			a.taints = append(a.taints, taint("late", ""))
 		}
 	}
-	if _, err := a.client(t).Lift(t.Context(), "n1", StartupTaint); err == nil || Final(err) {
-		t.Error("error is", err)
+	if _, err := a.client(t).RemoveTaint(t.Context(), "n1", StartupTaint); err == nil || isPermanent(err) {
+		t.Error("unexpected error:", err)
 	}
 	if len(a.taints) != 2 {
-		t.Errorf("taints are %v", a.taints)
+		t.Errorf("unexpected taints %v", a.taints)
 	}
 }
 
-// TestTokenIsReadAnew follows the rotation of the token.
-func TestTokenIsReadAnew(t *testing.T) {
-	a := &api{}
+func TestTokenRotation(t *testing.T) {
+	a := &fakeAPI{}
 	c := a.client(t)
 	for _, token := range []string{"token-1", "token-2"} {
 		if err := os.WriteFile(filepath.Join(c.dir, "token"), []byte(token), 0o600); err != nil {
@@ -161,21 +158,21 @@ func TestTokenIsReadAnew(t *testing.T) {
 	}
 }
 
-// TestUntaintWaits takes the taint away only when the daemon can mount and the kubelet knows the driver.
+// The taint remains until the daemon is ready and the driver is registered.
 func TestUntaintWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := &api{taints: []map[string]string{taint(StartupTaint, "")}}
-		began := time.Now()
+		a := &fakeAPI{taints: []map[string]string{taint(StartupTaint, "")}}
+		start := time.Now()
 		ready := func(context.Context) error {
-			if time.Since(began) < 10*time.Second {
+			if time.Since(start) < 10*time.Second {
 				return errors.New("not yet")
 			}
 			return nil
 		}
 		a.before = func(*http.Request) {
-			switch since := time.Since(began); {
+			switch since := time.Since(start); {
 			case since < 10*time.Second:
-				t.Errorf("asked the API server after %v", since)
+				t.Errorf("unexpected API request after %v", since)
 			case since > 200*time.Second:
 				a.drivers = []string{"other", "d"}
 			case since > 100*time.Second:
@@ -183,52 +180,51 @@ func TestUntaintWaits(t *testing.T) {
 			}
 		}
 		a.fail = func(*http.Request) int {
-			if time.Since(began) < 30*time.Second {
+			if time.Since(start) < 30*time.Second {
 				return http.StatusInternalServerError
 			}
 			return 0
 		}
-		if err := Untaint(t.Context(), a.client(t), "n1", "d", ready, silent); err != nil {
+		if err := Untaint(t.Context(), a.client(t), "n1", "d", ready, discardLog); err != nil {
 			t.Fatal(err)
 		}
-		if since := time.Since(began); since < 200*time.Second || len(a.taints) != 0 {
-			t.Errorf("taints are %v after %v", a.taints, since)
+		if since := time.Since(start); since < 200*time.Second || len(a.taints) != 0 {
+			t.Errorf("unexpected taints %v after %v", a.taints, since)
 		}
 	})
 }
 
-// TestUntaintEnds returns when its context ends, and when it may not.
-func TestUntaintEnds(t *testing.T) {
+// Untaint returns on cancellation and on permanent errors.
+func TestUntaintStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		why := errors.New("stopped")
+		cause := errors.New("stopped")
 		ctx, cancel := context.WithCancelCause(t.Context())
-		time.AfterFunc(time.Hour, func() { cancel(why) })
+		time.AfterFunc(time.Hour, func() { cancel(cause) })
 		never := func(context.Context) error { return errors.New("never ready") }
-		if err := Untaint(ctx, (&api{}).client(t), "n1", "d", never, silent); !errors.Is(err, why) {
-			t.Error("error is", err)
+		if err := Untaint(ctx, (&fakeAPI{}).client(t), "n1", "d", never, discardLog); !errors.Is(err, cause) {
+			t.Error("unexpected error:", err)
 		}
 		at := time.Now()
-		forbidden := &api{status: http.StatusForbidden}
+		forbidden := &fakeAPI{status: http.StatusForbidden}
 		ready := func(context.Context) error { return nil }
-		if err := Untaint(t.Context(), forbidden.client(t), "n1", "d", ready, silent); err != nil || time.Since(at) > 0 {
-			t.Error("refused for good:", err, time.Since(at))
+		if err := Untaint(t.Context(), forbidden.client(t), "n1", "d", ready, discardLog); err != nil || time.Since(at) > 0 {
+			t.Error("want an immediate nil result when forbidden, got", err, time.Since(at))
 		}
 	})
 }
 
-// TestConfigGetsItsPlace adds what the labels say to what the file has.
-func TestConfigGetsItsPlace(t *testing.T) {
+func TestWriteConfig(t *testing.T) {
 	labels := map[string]string{"zone": "eu-1a", "rack": "true", "other": "x"}
 	for _, c := range []struct {
 		name, in, want string
-		place          Place
-		api            *api
+		topology       Topology
+		api            *fakeAPI
 	}{
-		{"both", "memory: 8Gi", "memory: 8Gi\nzone: eu-1a\nrack: \"true\"\n", Place{"zone", "rack"}, &api{labels: labels}},
-		{"one is not wanted", "memory: 8Gi\n", "memory: 8Gi\nzone: eu-1a\n", Place{"zone", ""}, &api{labels: labels}},
-		{"a label is not there", "", "rack: \"true\"\n", Place{"region", "rack"}, &api{labels: labels}},
-		{"may not", "memory: 8Gi\n", "memory: 8Gi\n", Place{"zone", "rack"}, &api{status: http.StatusForbidden}},
-		{"does not answer", "a: b\n", "a: b\n", Place{"zone", "rack"}, &api{status: http.StatusServiceUnavailable}},
+		{"both", "memory: 8Gi", "memory: 8Gi\nzone: eu-1a\nrack: \"true\"\n", Topology{"zone", "rack"}, &fakeAPI{labels: labels}},
+		{"zone only", "memory: 8Gi\n", "memory: 8Gi\nzone: eu-1a\n", Topology{"zone", ""}, &fakeAPI{labels: labels}},
+		{"missing label", "", "rack: \"true\"\n", Topology{"region", "rack"}, &fakeAPI{labels: labels}},
+		{"forbidden", "memory: 8Gi\n", "memory: 8Gi\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusForbidden}},
+		{"unavailable", "a: b\n", "a: b\n", Topology{"zone", "rack"}, &fakeAPI{status: http.StatusServiceUnavailable}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -238,7 +234,7 @@ func TestConfigGetsItsPlace(t *testing.T) {
 					t.Fatal(err)
 				}
 				at := time.Now()
-				if err := c.place.Config(t.Context(), c.api.client(t), "n1", in, out, 30*time.Second, silent); err != nil {
+				if err := c.topology.WriteConfig(t.Context(), c.api.client(t), "n1", in, out, 30*time.Second, discardLog); err != nil {
 					t.Fatal(err)
 				}
 				if got, err := os.ReadFile(out); err != nil || string(got) != c.want {
@@ -248,34 +244,32 @@ func TestConfigGetsItsPlace(t *testing.T) {
 					t.Errorf("waited %v", waited)
 				}
 				if left, _ := filepath.Glob(filepath.Join(dir, ".*")); len(left) > 0 {
-					t.Errorf("left %v", left)
+					t.Errorf("temporary files remain: %v", left)
 				}
 			})
 		})
 	}
 }
 
-// TestConfigRefuses names what is wrong.
-func TestConfigRefuses(t *testing.T) {
+func TestWriteConfigErrors(t *testing.T) {
 	dir := t.TempDir()
 	in := filepath.Join(dir, "in")
 	if err := os.WriteFile(in, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	long := &api{labels: map[string]string{"zone": strings.Repeat("z", 64)}}
-	err := Place{ZoneLabel: "zone"}.Config(t.Context(), long.client(t), "n1", in, filepath.Join(dir, "out"), time.Second, silent)
+	long := &fakeAPI{labels: map[string]string{"zone": strings.Repeat("z", 64)}}
+	err := Topology{ZoneLabel: "zone"}.WriteConfig(t.Context(), long.client(t), "n1", in, filepath.Join(dir, "out"), time.Second, discardLog)
 	if err == nil || !strings.Contains(err.Error(), "label zone of node n1 is longer") {
-		t.Error("error is", err)
+		t.Error("unexpected error:", err)
 	}
-	err = Place{}.Config(t.Context(), long.client(t), "n1", filepath.Join(dir, "none"), filepath.Join(dir, "out"), time.Second, silent)
+	err = Topology{}.WriteConfig(t.Context(), long.client(t), "n1", filepath.Join(dir, "none"), filepath.Join(dir, "out"), time.Second, discardLog)
 	if !errors.Is(err, os.ErrNotExist) {
-		t.Error("error is", err)
+		t.Error("unexpected error:", err)
 	}
 }
 
-// TestInCluster talks TLS to a server whose certificate it was given, and says where it cannot.
 func TestInCluster(t *testing.T) {
-	a := &api{labels: map[string]string{"a": "b"}}
+	a := &fakeAPI{labels: map[string]string{"a": "b"}}
 	server := httptest.NewTLSServer(a)
 	defer server.Close()
 	host, port, _ := strings.Cut(server.Listener.Addr().String(), ":")
@@ -300,7 +294,7 @@ func TestInCluster(t *testing.T) {
 	}
 }
 
-// writeCA writes the certificate of a test server.
+// writeCA writes the server's certificate in PEM format.
 func writeCA(t *testing.T, to string, server *httptest.Server) {
 	t.Helper()
 	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})

@@ -15,68 +15,66 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// maxConfigBytes bounds a configuration file.
 const maxConfigBytes = 1 << 20
 
-// Place says which labels of a node are its zone and its rack; "" for none.
-type Place struct {
+// Topology names the node labels that hold the zone and rack. Empty names are ignored.
+type Topology struct {
 	ZoneLabel, RackLabel string
 }
 
-// maxPlaceBytes is what a zone or rack may have as an option.
-const maxPlaceBytes = 63
+// maxLabelBytes is the maximum length of a zone or rack.
+const maxLabelBytes = 63
 
-// Config copies a configuration file and adds zone and rack from the labels of a
-// node, for those that it has. While the API server does not answer it tries again until wait is
-// over; then, and when it refuses, the file is copied as it is and a line says so: copies that cross
-// zones are better than a node that does not start.
-func (p Place) Config(ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger) error {
+// WriteConfig copies the configuration file in (at most 1 MiB) to out and appends the zone and rack
+// from the named node's labels. It retries transient API errors for up to wait. If the labels are
+// unavailable, it logs a warning and omits them, so that the daemon can still start.
+func (t Topology) WriteConfig(ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger) error {
 	text, err := readConfig(in)
 	if err != nil {
 		return err
 	}
-	labels, err := p.labels(ctx, c, name, wait)
+	labels, err := t.labels(ctx, c, name, wait)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	if err != nil {
-		log.Warn("kube: goes on without zone and rack", "node", name, "err", err)
+		log.Warn("kube: continuing without zone and rack", "node", name, "err", err)
 	}
 	if len(text) > 0 && !bytes.HasSuffix(text, []byte("\n")) {
 		text = append(text, '\n')
 	}
-	for _, l := range [...]struct{ option, label string }{{"zone", p.ZoneLabel}, {"rack", p.RackLabel}} {
+	for _, l := range [...]struct{ option, label string }{{"zone", t.ZoneLabel}, {"rack", t.RackLabel}} {
 		value := labels[l.label]
 		if l.label == "" || value == "" {
 			continue
 		}
-		if len(value) > maxPlaceBytes {
-			return fmt.Errorf("label %s of node %s is longer than %d bytes", l.label, name, maxPlaceBytes)
+		if len(value) > maxLabelBytes {
+			return fmt.Errorf("label %s of node %s is longer than %d bytes", l.label, name, maxLabelBytes)
 		}
 		line, err := yaml.Marshal(map[string]string{l.option: value})
 		if err != nil {
 			return err
 		}
 		text = append(text, line...)
-		log.Info("kube: read from a label", l.option, value, "label", l.label)
+		log.Info("kube: read topology label", l.option, value, "label", l.label)
 	}
-	return writeWhole(out, text)
+	return writeAtomic(out, text)
 }
 
-// labels asks until there is an answer, a refusal, or wait is over.
-func (p Place) labels(ctx context.Context, c *Client, name string, wait time.Duration) (map[string]string, error) {
+// labels fetches a node's labels, retrying transient errors for up to wait.
+func (Topology) labels(ctx context.Context, c *Client, name string, wait time.Duration) (map[string]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	var last error
 	for {
 		labels, err := c.Labels(ctx, name)
-		if err == nil || Final(err) {
+		if err == nil || isPermanent(err) {
 			return labels, err
 		}
 		if last == nil || !errors.Is(err, context.DeadlineExceeded) {
-			last = err // the end of the wait says less than what was wrong before
+			last = err // prefer an earlier error to the timeout
 		}
-		t := time.NewTimer(firstPause)
+		t := time.NewTimer(minBackoff)
 		select {
 		case <-ctx.Done():
 			t.Stop()
@@ -99,8 +97,8 @@ func readConfig(name string) ([]byte, error) {
 	return text, err
 }
 
-// writeWhole makes a file that is there as a whole or not at all.
-func writeWhole(name string, text []byte) error {
+// writeAtomic atomically replaces name with a read-only file.
+func writeAtomic(name string, text []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(name), "."+strings.TrimPrefix(filepath.Base(name), ".")+"-")
 	if err != nil {
 		return err
