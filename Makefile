@@ -3,7 +3,8 @@
 export CGO_ENABLED = 0
 export GOFLAGS = -mod=readonly -trimpath
 
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo 0.1.0-dev)
+# The binaries and the image have the version that the chart installs.
+VERSION := $(shell sed -n 's/^appVersion: //p' deploy/helm/shardwell/Chart.yaml)
 LDFLAGS := -s -w -X github.com/shardwell/shardwell/internal/node.Version=$(VERSION) -X main.Version=$(VERSION)
 BUILD := go build -ldflags '$(LDFLAGS)'
 PREFIX ?= /usr
@@ -110,7 +111,7 @@ e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (
 	./e2e/frameworks/setup
 	$(FRAMEWORKS) -v
 
-e2e-kubernetes: image ## Test in a one-node Kubernetes; PODS_FLAGS="-run NAME" selects tests
+e2e-kubernetes: image ## Test in a one-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
 	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
 	./e2e/setup
 	./e2e/kubernetes/build.sh

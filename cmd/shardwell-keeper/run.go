@@ -13,7 +13,7 @@ import (
 )
 
 // Version is set by the linker.
-var Version = "0.1.0-dev"
+var Version = "0.1.0"
 
 type options struct {
 	socket           string

@@ -150,6 +150,13 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       # Lets the daemon identify reading processes.
       hostPID: true
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: DoesNotExist
       tolerations:
         - operator: Exists
       securityContext:
@@ -386,6 +393,13 @@ spec:
       terminationGracePeriodSeconds: 10
       # The keeper opens no ports. This lets it start before the Pod network is ready.
       hostNetwork: true
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: DoesNotExist
       tolerations:
         - operator: Exists
       securityContext:
@@ -398,7 +412,7 @@ spec:
           command: [/usr/bin/shardwell-keeper]
           args:
             - --socket=/run/shardwell/keeper.sock
-            - --reconnect-timeout=60s
+            - --reconnect-timeout=15m
           resources:
             limits:
               memory: 64Mi

@@ -2,8 +2,6 @@ module github.com/shardwell/shardwell/e2e/kubernetes
 
 go 1.26.0
 
-tool helm.sh/helm/v4/cmd/helm
-
 require (
 	github.com/google/go-containerregistry v0.22.1
 	github.com/moby/buildkit v0.28.1

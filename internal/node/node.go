@@ -40,7 +40,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.1.0-dev"
+var Version = "0.1.0"
 
 // A Node is one member of a cluster.
 type Node struct {

@@ -46,8 +46,8 @@ topology:
 # Keys for traffic between nodes. See docs/guides/peer-security.md.
 keyring:
   # Secret whose key "secret" holds the cluster secret (at least 32 characters). By default the
-  # chart generates one and keeps it on uninstall. Required with `helm template` and Argo CD, which
-  # would generate a new secret each time.
+  # chart generates one and keeps it on uninstall. `helm template` and Argo CD do not generate
+  # one: create the Secret yourself.
   existingSecret: ""
   # Secret with tls.crt, tls.key and ca.crt, such as one from cert-manager. By default, TLS
   # certificates are derived from the cluster secret.
@@ -82,11 +82,12 @@ keeper:
   # DaemonSet: mounts survive replacement of the daemon's Pod. Sidecar: they survive only container
   # restarts. None: they fail when the daemon exits.
   mode: DaemonSet
-  # Pins the keeper's image. Upgrades do not replace keeper Pods, so `helm upgrade --wait` in Helm 4
-  # times out unless this matches the running version.
+  # The keeper's image tag. By default, an installation uses the daemon's image and an upgrade
+  # keeps the image that is running.
   tag: ""
-  # Time to wait for the daemon before its mounts are aborted.
-  reconnectTimeout: 60s
+  # Time to wait for the daemon before its mounts are aborted. Reads block meanwhile. The default
+  # covers a slow image pull during an upgrade.
+  reconnectTimeout: 15m
   resources:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}
@@ -146,8 +147,15 @@ updateStrategy:
 terminationGracePeriodSeconds: 45
 
 nodeSelector: {}
-affinity: {}
-# Run on every node, including tainted GPU nodes.
+# Keeps the privileged Pods off control-plane nodes. Set it to null if those nodes run workloads, as
+# in a single-node cluster.
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - {key: node-role.kubernetes.io/control-plane, operator: DoesNotExist}
+# GPU nodes usually have taints.
 tolerations:
   - operator: Exists
 podAnnotations: {}

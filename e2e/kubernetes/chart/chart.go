@@ -145,7 +145,7 @@ metadata:
 // Plain returns the manifest for installation without Helm. It uses default values and omits the
 // cluster secret.
 func Plain(dir string) ([]byte, error) {
-	r, err := Render(Options{Dir: dir, Values: map[string]any{"keyring": map[string]any{"existingSecret": "shardwell-keyring"}}})
+	r, err := Render(Options{Dir: dir})
 	if err != nil {
 		return nil, err
 	}

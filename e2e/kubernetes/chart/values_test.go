@@ -34,7 +34,7 @@ var others = map[string]string{
 	"csi.resources": "{limits: {memory: 8Gi}}", "keeper.resources": "{limits: {memory: 8Gi}}", "keeper.reconnectTimeout": "2m", "keeper.tag": "v8",
 	"serviceAccount.name": "a", "serviceAccount.annotations": "{a: b}", "priorityClassName": "p",
 	"updateStrategy": "{rollingUpdate: {maxUnavailable: 10%}}", "terminationGracePeriodSeconds": "60",
-	"nodeSelector": "{a: b}", "affinity": "{nodeAffinity: {}}", "tolerations": "[{key: gpu, operator: Exists}]",
+	"nodeSelector": "{a: b}", "affinity": "null", "tolerations": "[{key: gpu, operator: Exists}]",
 	"podAnnotations": "{a: b}", "podLabels": "{a: b}", "extraEnv": "[{name: A, value: b}]",
 	"serviceMonitor.interval": "10s", "serviceMonitor.labels": "{a: b}", "nameOverride": "other", "fullnameOverride": "other",
 }
@@ -78,13 +78,11 @@ func nest(path, value string) string {
 	return strings.Join(parts, ": {") + ": " + value + strings.Repeat("}", len(parts)-1)
 }
 
-// text returns the rendered output without the random Secret.
+// text returns the rendered output.
 func text(r chart.Rendered) string {
 	var all strings.Builder
 	for _, m := range r.Manifests {
-		if m.Kind != "Secret" {
-			all.WriteString(m.Text)
-		}
+		all.WriteString(m.Text)
 	}
 	return all.String()
 }
@@ -150,8 +148,6 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 		switch m.Kind {
 		case "DaemonSet":
 			into = new(appsv1.DaemonSet)
-		case "Secret":
-			into = new(corev1.Secret)
 		case "ConfigMap":
 			into = new(corev1.ConfigMap)
 		case "Service":

@@ -148,7 +148,7 @@ func TestMissingDaemon(t *testing.T) {
 	f := put(t, "daemon", 2, 1<<20)
 	restore := sync.OnceFunc(func() { upgrade(t) })
 	t.Cleanup(restore)
-	if err := helm("upgrade", "--set", "config.consistency=sometimes"); err != nil {
+	if err := helm("upgrade", "--wait=hookOnly", "--set", "config.consistency=sometimes"); err != nil {
 		fail(t, "%v", err)
 	}
 	eventually(t, "the daemon logs the invalid option", func() bool {

@@ -212,15 +212,9 @@ stringData:
 	return helm("install")
 }
 
-// helm installs, upgrades or uninstalls the release. Upgrades use legacy waiting, because Helm 4
-// would wait for the keeper Pods to be replaced.
+// helm installs, upgrades or uninstalls the release.
 func helm(verb string, more ...string) error {
-	args := []string{"helm", verb, "shardwell", "--namespace", system, "--timeout", "5m"}
-	if verb == "upgrade" {
-		args = append(args, "--wait=legacy")
-	} else {
-		args = append(args, "--wait")
-	}
+	args := []string{"helm", verb, "shardwell", "--namespace", system, "--timeout", "5m", "--wait"}
 	if verb != "uninstall" {
 		file := filepath.Join(w.cage.Dir, "values.yaml")
 		if err := os.WriteFile(file, []byte(values()), 0o600); err != nil {

@@ -40,7 +40,7 @@ func TestChartIsAccepted(t *testing.T) {
 			config: {maxOriginRate: 2Gi}, csi: {config: {maxVolumes: 10}}, updateStrategy: {type: OnDelete, rollingUpdate: null},
 			serviceAccount: {name: other, annotations: {a: b}}, imagePullSecrets: [{name: p}], nodeSelector: {a: b}, podLabels: {c: d}, keeper: {mode: Sidecar}}`,
 		"least": `{registrar: {enabled: false}, livenessProbe: {enabled: false}, startupTaint: {enabled: false}, topology: {zoneLabel: ""},
-			keyring: {existingSecret: mine}, csiDriver: {tokenRequests: []}, keeper: {mode: None}}`,
+			keyring: {existingSecret: mine}, csiDriver: {tokenRequests: []}, keeper: {mode: None}, affinity: null}`,
 	} {
 		var values map[string]any
 		if err := yaml.Unmarshal([]byte(text), &values); err != nil {

@@ -115,3 +115,15 @@ func TestRemoval(t *testing.T) {
 		t.Errorf("the origin sent %d bytes again", got)
 	}
 }
+
+func TestAvoidsControlPlane(t *testing.T) {
+	const label = "node-role.kubernetes.io/control-plane"
+	kubectl(t, "label", "node", "node-1", label+"=")
+	t.Cleanup(func() {
+		kubectl(t, "label", "node", "node-1", label+"-")
+		rollOut(t)
+	})
+	eventually(t, "the Pods leave the control-plane node", func() bool {
+		return kubectl(t, "-n", system, "get", "pods", "-o", "name") == ""
+	})
+}

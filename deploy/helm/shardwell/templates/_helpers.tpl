@@ -33,9 +33,20 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 {{- end }}
 
+{{/*
+The keeper's image. Upgrades do not replace keeper Pods, so "helm upgrade --wait" would time out if
+their template changed. Keep the installed image if it works and is from the same repository.
+*/}}
 {{- define "shardwell.keeperImage" -}}
+{{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-keeper" (include "shardwell.fullname" .)) -}}
+{{- $running := "" -}}
+{{- if and (eq .Values.keeper.mode "DaemonSet") (dig "status" "numberReady" 0 $installed) -}}
+{{- $running = (first $installed.spec.template.spec.containers).image -}}
+{{- end -}}
 {{- if .Values.keeper.tag -}}
 {{ .Values.image.repository }}:{{ .Values.keeper.tag }}
+{{- else if regexMatch (printf "^%s[:@]" (regexQuoteMeta .Values.image.repository)) $running -}}
+{{ $running }}
 {{- else -}}
 {{ include "shardwell.image" . }}
 {{- end }}

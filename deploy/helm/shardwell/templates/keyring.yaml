@@ -1,4 +1,8 @@
-{{- if not .Values.keyring.existingSecret }}
+{{- /*
+Without access to the cluster, lookup finds nothing and each render would generate a different
+secret. Omit the Secret in that case.
+*/}}
+{{- if and (not .Values.keyring.existingSecret) (lookup "v1" "Namespace" "" "kube-system") }}
 {{- $name := include "shardwell.keyring" . }}
 {{- $existing := lookup "v1" "Secret" .Release.Namespace $name }}
 apiVersion: v1
