@@ -34,7 +34,7 @@ func endAll(t *testing.T, readers []reader) {
 // status is a subset of `shardwell status --json`.
 type status struct {
 	Version, Keeper string
-	TakingOver      int
+	Resuming        int
 	Members         []struct{ Name, Address, Zone, Rack, State string }
 	Mounts          []struct{ URI, Dir, Identity string }
 }
@@ -145,7 +145,7 @@ func TestSidecarKeeper(t *testing.T) {
 	readers := twoReaders(t, "sidecar")
 	for _, name := range []string{"node", "keeper", "node"} {
 		killContainer(t, name)
-		waitStatus(t, "the keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" && s.TakingOver == 0 })
+		waitStatus(t, "the keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" && s.Resuming == 0 })
 		readAll(t, readers)
 	}
 	endAll(t, readers)

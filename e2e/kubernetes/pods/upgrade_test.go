@@ -55,7 +55,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 	keeper := podsOf(t, "keeper", "metadata.uid")
 	for _, tag := range []string{next, this, next, this} {
 		upgrade(t, "--set-string", "image.tag="+tag)
-		waitStatus(t, "version "+tag+" serves", func(s status) bool { return s.Version == tag && s.TakingOver == 0 })
+		waitStatus(t, "version "+tag+" serves", func(s status) bool { return s.Version == tag && s.Resuming == 0 })
 		readAll(t, readers)
 	}
 	if got := podsOf(t, "keeper", "metadata.uid"); got != keeper {
@@ -70,7 +70,7 @@ func TestPodNetwork(t *testing.T) {
 	t.Cleanup(func() { upgrade(t) })
 	upgrade(t, "--set", "hostNetwork=false")
 	waitStatus(t, "the node has a Pod network address", func(s status) bool {
-		return len(s.Members) == 1 && strings.HasPrefix(s.Members[0].Address, "10.244.") && s.TakingOver == 0
+		return len(s.Members) == 1 && strings.HasPrefix(s.Members[0].Address, "10.244.") && s.Resuming == 0
 	})
 	readAll(t, readers)
 	f := put(t, "from-pod-network", 3, 4<<20)
