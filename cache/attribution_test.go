@@ -15,11 +15,11 @@ func TestAttributionCountsBlockOnce(t *testing.T) {
 		a.add(5, 6, n, FromPeer)
 		for off := 0; off < n; off += step {
 			if got := a.take(5, min(step, n-off), off+step >= n, FromDisk); got != FromPeer {
-				t.Fatalf("steps of %d: at %d: from %v", step, off, got)
+				t.Fatalf("read size %d, offset %d: unexpected source %v", step, off, got)
 			}
 		}
 		if got := a.take(5, 1, false, FromDisk); got != FromDisk {
-			t.Errorf("steps of %d: again: from %v", step, got)
+			t.Errorf("read size %d, second pass: unexpected source %v", step, got)
 		}
 	}
 
@@ -51,10 +51,10 @@ func TestAttributionEndsAtLastByte(t *testing.T) {
 	a.add(0, 1, 100, FromPeer)
 	a.add(0, 1, 100, FromOrigin) // evicted and fetched again
 	if got := a.take(0, 10, true, FromDisk); got != FromOrigin {
-		t.Errorf("the last bytes: from %v", got)
+		t.Errorf("final bytes: unexpected source %v", got)
 	}
 	if got := a.take(0, 10, false, FromDisk); got != FromDisk {
-		t.Errorf("others, after the last: from %v", got)
+		t.Errorf("earlier bytes read afterwards: unexpected source %v", got)
 	}
 }
 
@@ -82,7 +82,7 @@ func TestAttributionFreesEmptyGroups(t *testing.T) {
 		}
 	}
 	if got := a.take(blocks-1, 7, true, FromDisk); got != FromOrigin {
-		t.Errorf("the one that was not read: from %v", got)
+		t.Errorf("unread block: unexpected source %v", got)
 	}
 }
 

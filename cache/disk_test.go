@@ -113,7 +113,7 @@ func TestRealDisk(t *testing.T) {
 		defer f.Close()
 		backing, ok := f.Backing()
 		if !ok || f.CachedBytes() != obj.Size {
-			t.Fatalf("after all was read: backing %v, %d bytes cached", ok, f.CachedBytes())
+			t.Fatalf("after a full read: backing %v, %d bytes cached", ok, f.CachedBytes())
 		}
 		if got, err := io.ReadAll(io.NewSectionReader(backing, 0, obj.Size)); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("the backing file has wrong data: %v", err)

@@ -79,13 +79,13 @@ func (t *fakeTier) Find(id chunk.ObjectID) (*fakeFile, error) {
 }
 
 type fakeFile struct {
-	t      *fakeTier
-	size   int64
-	refs   int
-	reads  int
-	writes int
-	spent  int // calls of ReleaseSpent
-	blocks map[uint32]chunk.Block
+	t        *fakeTier
+	size     int64
+	refs     int
+	reads    int
+	writes   int
+	consumed int // calls of ReleaseConsumed
+	blocks   map[uint32]chunk.Block
 }
 
 func (f *fakeFile) Has(b uint32) bool {
@@ -175,9 +175,9 @@ func (f *fakeFile) Suspect(i uint32) {
 
 func (f *fakeFile) Backing() (*os.File, bool) { return nil, false }
 
-func (f *fakeFile) ReleaseSpent() {
+func (f *fakeFile) ReleaseConsumed() {
 	f.t.mu.Lock()
-	f.spent++
+	f.consumed++
 	f.t.mu.Unlock()
 	f.Release()
 }
@@ -267,7 +267,7 @@ func (r *fixture) shutdown(t *testing.T) {
 		t.Errorf("%d blocks are still held on disk", n)
 	}
 	if n := r.tier.openFiles(); n != 0 {
-		t.Errorf("%d references to tier files are left", n)
+		t.Errorf("leaked %d references to tier files", n)
 	}
 	if n := r.Stats().OpenObjects.Load(); n != 0 {
 		t.Errorf("%d objects are still open", n)

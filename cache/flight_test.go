@@ -332,7 +332,7 @@ func TestFetchIsNotCancelledByItsOwnLastBlock(t *testing.T) {
 			c.Origin = fetcherFunc(func(ctx context.Context, req chunk.Request, d chunk.Deliver) error {
 				err := slowFetcher(data, time.Second)(ctx, req, d)
 				if ctx.Err() != nil {
-					t.Error("cancelled by its last block")
+					t.Error("fetch was canceled on delivery of its last block")
 				}
 				return err
 			})

@@ -108,7 +108,7 @@ func (o *object) release() {
 	switch {
 	case !last || o.disk == nil:
 	case o.consumed.Load():
-		o.disk.file.ReleaseSpent()
+		o.disk.file.ReleaseConsumed()
 	default:
 		o.disk.file.Release()
 	}

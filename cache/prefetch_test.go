@@ -173,8 +173,8 @@ func TestConsumedObjects(t *testing.T) {
 			}
 			f.Close()
 			synctest.Wait()
-			if got := r.tier.files[obj.ID()].spent; got != c.want {
-				t.Errorf("%s: spent %d times, want %d", name, got, c.want)
+			if got := r.tier.files[obj.ID()].consumed; got != c.want {
+				t.Errorf("%s: consumed %d times, want %d", name, got, c.want)
 			}
 		}
 	})
@@ -191,8 +191,8 @@ func TestUnreadFileDoesNotResetConsumed(t *testing.T) {
 	f.Close()
 	ahead.Close()
 	r.Close()
-	if got := r.tier.files[obj.ID()].spent; got != 1 {
-		t.Errorf("spent %d times, want once", got)
+	if got := r.tier.files[obj.ID()].consumed; got != 1 {
+		t.Errorf("consumed %d times, want once", got)
 	}
 }
 
@@ -235,7 +235,7 @@ func TestPrefetchLaterNeedsTheDisk(t *testing.T) {
 		later.PrefetchLater(0, next.Size)
 		synctest.Wait()
 		if got := keysOf(r.origin.Gets()); slices.Contains(got, "next") || later.Wanted() {
-			t.Errorf("fetched %v, and more is wanted: %v", got, later.Wanted())
+			t.Errorf("fetched %v, pending prefetch: %v", got, later.Wanted())
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestReadAtEdges(t *testing.T) {
 
 	p := make([]byte, 200)
 	if n, err := f.ReadAt(t.Context(), p, obj.Size-50); n != 50 || err != io.EOF {
-		t.Errorf("over the end: got %d, %v; want 50, EOF", n, err)
+		t.Errorf("read past the end: got %d, %v; want 50, EOF", n, err)
 	}
 	if !bytes.Equal(p[:50], data[len(data)-50:]) {
 		t.Error("over the end: wrong data")

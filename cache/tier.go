@@ -45,9 +45,9 @@ type TierFile interface {
 	Backing() (*os.File, bool)
 	// Release ends the caller's use of the file.
 	Release()
-	// ReleaseSpent is like Release for an object that was read completely and is unlikely to be
+	// ReleaseConsumed is like Release for an object that was read completely and is unlikely to be
 	// read again in this epoch.
-	ReleaseSpent()
+	ReleaseConsumed()
 }
 
 // TierOf converts t to a [Tier].

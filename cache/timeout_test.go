@@ -111,7 +111,7 @@ func TestTimeoutIsCachedBriefly(t *testing.T) {
 	})
 }
 
-func TestEachBlockIsProgress(t *testing.T) {
+func TestEachBlockResetsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var data []byte
 		r := newFixture(t, 8, func(c *Config) {

@@ -77,7 +77,7 @@ func TestGetInAllNodes(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	wantOrigin(t, c.Origin, 2*size, "three nodes get the same")
+	wantOrigin(t, c.Origin, 2*size, "three nodes download one object")
 }
 
 // SEMANTICS K8: Broadcast works with full caches: the origin sends one copy of an object that no

@@ -18,7 +18,7 @@ func TestReplicasAreRepairedDuringAnOutage(t *testing.T) {
 	uri := "s3://" + bucket + "/d/"
 	_, err := c.Nodes[0].Run("warm", "--replicas", "2", "--pin", uri)
 	must(t, err)
-	must(t, c.Origin.Vanish())
+	must(t, c.Origin.Stop())
 	must(t, c.Nodes[0].Kill())
 	var dir string
 	for _, n := range c.Nodes[1:] {

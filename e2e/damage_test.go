@@ -33,7 +33,7 @@ func TestFlippedByteIsFetchedAgain(t *testing.T) {
 	m, err := n.Metrics()
 	must(t, err)
 	if m.Sum("shardwell_corrupt_blocks_total") < 1 {
-		t.Error("shardwell_corrupt_blocks_total has not moved")
+		t.Error("shardwell_corrupt_blocks_total did not increase")
 	}
 	s, err := n.Status()
 	must(t, err)
@@ -57,14 +57,14 @@ func TestVerifyFindsCorruptPassthroughFile(t *testing.T) {
 	s, err := n.Status()
 	must(t, err)
 	if s.Bytes.PassthroughOpens == 0 {
-		t.Fatal("the open of a complete file was not a passthrough one")
+		t.Fatal("opening a fully cached file did not use passthrough")
 	}
 
 	damaged := cacheFile(t, n, mib<<20)
 	flip(t, damaged, 10<<20+12345)
 	dropCaches(t)
 	if err := fioVerify(t, path, mib); err == nil {
-		t.Error("fio has not found the damage in a passthrough file; is it read by the kernel?")
+		t.Error("fio did not detect the corruption; passthrough may be inactive")
 	}
 	must(t, n.Stop())
 	r, err := n.Verify()
@@ -73,7 +73,7 @@ func TestVerifyFindsCorruptPassthroughFile(t *testing.T) {
 		t.Errorf("shardwell verify exited with %d and said %q; want a failure that names %s", r.Code, r.Stdout+r.Stderr, id)
 	}
 	if r, err := n.Verify("--repair"); r.Code != 1 || !strings.Contains(r.Stdout+r.Stderr, id) {
-		t.Errorf("shardwell verify --repair: %v, %q; want code 1, for there was damage", err, r.Stdout+r.Stderr)
+		t.Errorf("shardwell verify --repair: %v, %q; want exit code 1", err, r.Stdout+r.Stderr)
 	}
 	if r, err := n.Verify(); err != nil {
 		t.Errorf("shardwell verify after --repair: %v, %q", err, r.Stdout+r.Stderr)

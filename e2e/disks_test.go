@@ -79,12 +79,12 @@ func TestHungDisk(t *testing.T) {
 	other := mountOn(t, n, "s3://"+bucket+"/e")
 	read(other, "e/", "")
 	must(t, n.Umount(other))
-	eventually(t, limit, "the disk is found to be down", func() (bool, string) {
+	eventually(t, limit, "disk is marked down", func() (bool, string) {
 		s, err := n.Status()
 		return err == nil && s.Disks[0].State == "down", fmt.Sprint(s.Disks, err)
 	})
 	if _, hung := disk.Counts(); hung == 0 {
-		t.Error("no call of the disk has hung")
+		t.Error("no disk operation timed out")
 	}
 	must(t, disk.Set(faulty.None, 0))
 	eventually(t, limit, "the disk is used again", func() (bool, string) {
@@ -100,7 +100,7 @@ func TestHungDisk(t *testing.T) {
 	s, err := n.Status()
 	must(t, err)
 	if len(s.Disks) != 1 || s.Disks[0].State != "down" {
-		t.Errorf("started beside a disk that hangs: %+v", s.Disks)
+		t.Errorf("status after starting with a hung disk: %+v", s.Disks)
 	}
 	stopWithHungDisk(t, n)
 	must(t, disk.Set(faulty.None, 0))
@@ -169,7 +169,7 @@ func TestFullDisk(t *testing.T) {
 	dir := mountOn(t, n, "s3://"+bucket+"/d")
 	c.Origin.Reset()
 	must(t, readAll(map[int]string{0: dir}, "d/", objects))
-	wantOriginAtMost(t, c.Origin, sizeOf(objects)/2, "an epoch on a disk that others have filled")
+	wantOriginAtMost(t, c.Origin, sizeOf(objects)/2, "epoch on a disk filled by another process")
 	more := put(t, c, "e/", 8, 4<<20)
 	must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/e")}, "e/", more))
 }
@@ -208,7 +208,7 @@ func TestCgroupMemoryLimit(t *testing.T) {
 	}
 	_, peak, err := n.Proc.Memory()
 	must(t, err)
-	t.Logf("most resident memory %d MiB; the origin sent %.2f copies in two epochs", peak>>20, float64(c.Origin.Requests().Bytes())/float64(sizeOf(objects)))
+	t.Logf("peak RSS %d MiB; the origin sent %.2f copies in two epochs", peak>>20, float64(c.Origin.Requests().Bytes())/float64(sizeOf(objects)))
 	if kills := group.Kills(); kills > 0 || !n.Running() {
 		t.Errorf("%d processes were killed, the node runs: %t", kills, n.Running())
 	}

@@ -57,7 +57,7 @@ func TestDrainFailures(t *testing.T) {
 	eventually(t, 60*time.Second, "migration starts", func() (bool, string) {
 		m, err := leaver.Metrics()
 		must(t, err)
-		return m.Sum("shardwell_peer_sent_bytes_total") > before+size/2, "it has sent nothing"
+		return m.Sum("shardwell_peer_sent_bytes_total") > before+size/2, "no data was sent"
 	})
 	must(t, leaver.Kill())
 	if err := <-drained; err == nil {
@@ -84,11 +84,11 @@ func TestDrainFailures(t *testing.T) {
 	must(t, disk.Set(faulty.EIO, 1))
 	r, err = bad.Run("drain")
 	if r.Code != 3 {
-		t.Errorf("drain of a disk that fails: %d, %v, %q", r.Code, err, r.Stderr)
+		t.Errorf("drain of a failing disk: %d, %v, %q", r.Code, err, r.Stderr)
 	}
 	if code, err := bad.Proc.Wait(60 * time.Second); err != nil || code != 0 {
 		t.Errorf("the node with the bad disk exited with %d, %v", code, err)
 	}
 	must(t, disk.Set(faulty.None, 0))
-	epoch("after a drain of a disk that fails", sizeOf(objects), first)
+	epoch("after draining a failing disk", sizeOf(objects), first)
 }

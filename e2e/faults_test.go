@@ -91,15 +91,15 @@ func TestOriginBodyStalls(t *testing.T) {
 	if err := readAll(mount(t, c, "s3://"+bucket+"/d"), "d/", objects); err != nil {
 		t.Error(err)
 	}
-	t.Logf("a stalled body was overcome after %v", time.Since(begin))
+	t.Logf("recovered from a stalled body after %v", time.Since(begin))
 	wantOriginAtMost(t, c.Origin, sizeOf(objects)+2<<20, "one stalled body")
 }
 
 // SEMANTICS B6: An origin response with the wrong length, range or version is never cached or
 // returned.
 func TestInvalidOriginResponses(t *testing.T) {
-	for _, lie := range []origin.Lie{origin.LieShort, origin.LieLong, origin.LieRange, origin.LieWhole, origin.LieBadRange} {
-		t.Run(string(lie), func(t *testing.T) {
+	for _, violation := range []origin.Violation{origin.ViolationShort, origin.ViolationLong, origin.ViolationRange, origin.ViolationWhole, origin.ViolationBadRange} {
+		t.Run(string(violation), func(t *testing.T) {
 			m := origin.NewMemory()
 			objects := make(map[string]dataset.Random)
 			for i := range 4 {
@@ -109,7 +109,7 @@ func TestInvalidOriginResponses(t *testing.T) {
 			}
 			c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: m}})
 			c.Origin.SetFault(origin.Sometimes(seed, 0.33, []origin.Op{origin.OpGet},
-				func(*rand.Rand) *origin.Fault { return &origin.Fault{Lie: lie} }))
+				func(*rand.Rand) *origin.Fault { return &origin.Fault{Violation: violation} }))
 			dirs := mount(t, c, "s3://"+bucket+"/d")
 			for _, round := range []string{"cold", "warm"} {
 				if err := readAll(dirs, "d/", objects); err != nil {
@@ -134,16 +134,16 @@ func TestOriginOutageAndRecovery(t *testing.T) {
 	}
 	must(t, readAll(dirs, "d/", objects))
 
-	must(t, c.Origin.Vanish())
+	must(t, c.Origin.Stop())
 	if err := readAll(dirs, "d/", objects); err != nil {
-		t.Errorf("cached files while the origin is gone: %v", err)
+		t.Errorf("cached read during an origin outage: %v", err)
 	}
 	begin := time.Now()
 	_, err := os.ReadFile(filepath.Join(dirs[c.Nodes[0]], "0007"))
 	waited := time.Since(begin)
-	t.Logf("a file that is not cached, while the origin is gone: %v after %v", err, waited)
+	t.Logf("uncached read during an origin outage: %v after %v", err, waited)
 	if !errors.Is(err, syscall.EIO) || waited < 2*time.Second || waited > 8*time.Second {
-		t.Errorf("a file that is not cached, while the origin is gone: %v after %v; want EIO after some 5 s", err, waited)
+		t.Errorf("uncached read during an origin outage: %v after %v; want EIO after about 5 s", err, waited)
 	}
 	must(t, c.Origin.Resume())
 	eventually(t, 30*time.Second, "the cold file can be read after the origin came back", func() (bool, string) {
@@ -208,7 +208,7 @@ func TestBlockedReadsDoNotBlockCachedReads(t *testing.T) {
 	for name, d := range map[string][]time.Duration{"stat": stats, "open and local read": reads} {
 		slices.Sort(d)
 		p90, most := d[len(d)*9/10], d[len(d)-1]
-		t.Logf("%s beside %d stuck reads: median %v, p90 %v, most %v", name, stuck, d[len(d)/2], p90, most)
+		t.Logf("%s with %d blocked reads: median %v, p90 %v, max %v", name, stuck, d[len(d)/2], p90, most)
 		if p90 > limit {
 			t.Errorf("%s beside %d stuck reads: p90 %v, want at most %v", name, stuck, p90, limit)
 		}

@@ -36,7 +36,7 @@ func finish(t *testing.T, s *load.Scenario) {
 	r, err := s.Stop()
 	must(t, err)
 	if r.Failed > 0 || r.Ops < int64(10*len(s.Kills)) {
-		t.Errorf("of %d calls over %d restarts %d failed: errors %q, wrong bytes %q", r.Ops, len(s.Kills), r.Failed, r.Errors, r.Wrong)
+		t.Errorf("%d calls, %d restarts, %d failures: errors %q, wrong bytes %q", r.Ops, len(s.Kills), r.Failed, r.Errors, r.Wrong)
 	}
 	t.Logf("%d calls over %d restarts", r.Ops, len(s.Kills))
 }

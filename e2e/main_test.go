@@ -142,7 +142,7 @@ func readAll[K comparable](dirs map[K]string, prefix string, objects map[string]
 	}
 	wg.Wait()
 	if len(problems) > 0 {
-		return fmt.Errorf("%d of %d reads went wrong: %s", len(problems), len(keys)*len(dirs),
+		return fmt.Errorf("%d of %d reads failed: %s", len(problems), len(keys)*len(dirs),
 			strings.Join(problems[:min(5, len(problems))], "; "))
 	}
 	return nil

@@ -46,13 +46,13 @@ func TestEveryByteLeavesTheOriginOnce(t *testing.T) {
 	wantOrigin(t, c.Origin, 0, "second epoch")
 }
 
-// checkBytes compares the origin bytes that the nodes count with what the origin counted.
+// checkBytes compares the nodes' origin byte counters with the origin's own count.
 func checkBytes(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	sum, err := c.Bytes()
 	must(t, err)
 	if got := c.Origin.Requests().WithoutHedges().Bytes(); sum.FetchedFromOrigin != got {
-		t.Errorf("nodes say they took %d bytes from the origin, the origin counted %d", sum.FetchedFromOrigin, got)
+		t.Errorf("nodes report %d origin bytes, origin reports %d", sum.FetchedFromOrigin, got)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestPeerKilledInTheMiddle(t *testing.T) {
 	if err := readAll(dirs, "d/", objects); err != nil {
 		t.Errorf("second epoch without the killed peer: %v", err)
 	}
-	wantOrigin(t, c.Origin, 0, "second epoch of those that read everything")
+	wantOrigin(t, c.Origin, 0, "second epoch on nodes with a full copy")
 }
 
 // After SIGKILL at a random time, every cached block is valid.
@@ -158,8 +158,8 @@ func TestMembersJoinAndLeaveDuringEpochs(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
-	t.Logf("%d epochs beside the changes", epochs)
-	wantOriginAtMost(t, c.Origin, most, "and 3 again: nothing was only on those that left")
+	t.Logf("%d epochs during membership changes", epochs)
+	wantOriginAtMost(t, c.Origin, most, "after shrinking back to 3 nodes")
 }
 
 // The epoch after a rolling restart reads no data from the origin.
@@ -187,7 +187,7 @@ func TestNonOwnerNode(t *testing.T) {
 	must(t, c.WaitMembers(3))
 	c.Origin.Reset()
 	must(t, readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/d")}, "d/", objects))
-	wantOrigin(t, c.Origin, 0, "a reader that owns nothing, of data that two others hold")
+	wantOrigin(t, c.Origin, 0, "non-owner reading data cached on two peers")
 	s, err := n.Status()
 	must(t, err)
 	for _, m := range s.Members {
@@ -204,8 +204,8 @@ func TestNonOwnerNode(t *testing.T) {
 func TestIncompatibleNodesAreRejected(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	objects := put(t, c, "d/", 2, 9<<20)
-	stranger := filepath.Join(t.TempDir(), "secret")
-	must(t, os.WriteFile(stranger, []byte(strings.Repeat("0123456789abcdef", 4)+"\n"), 0o600))
+	wrongSecret := filepath.Join(t.TempDir(), "secret")
+	must(t, os.WriteFile(wrongSecret, []byte(strings.Repeat("0123456789abcdef", 4)+"\n"), 0o600))
 	for _, incompatible := range []struct {
 		name  string
 		flags []string
@@ -213,7 +213,7 @@ func TestIncompatibleNodesAreRejected(t *testing.T) {
 	}{
 		{"other chunk size", []string{"--chunk-size", "4Mi"}, "chunk"},
 		{"other block size", []string{"--block-size", "512Ki"}, "block"},
-		{"other secret", []string{"--secret-file", stranger}, ""},
+		{"other secret", []string{"--secret-file", wrongSecret}, ""},
 	} {
 		n, err := c.AddNode(incompatible.flags...)
 		if err != nil && n == nil {

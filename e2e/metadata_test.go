@@ -29,7 +29,7 @@ func TestCachedMetadataSurvivesRestart(t *testing.T) {
 	n, uri := c.Nodes[0], "s3://"+bucket+"/d/"
 	objects := put(t, c, "d/", 4, 300_000)
 	_, err := n.Run("warm", uri)
-	must(t, errors.Join(err, c.Origin.Vanish(), n.Stop(), n.Start()))
+	must(t, errors.Join(err, c.Origin.Stop(), n.Stop(), n.Start()))
 	must(t, readAll(mount(t, c, uri), "d/", objects))
 	dest := t.TempDir()
 	_, err = n.Run("ls", uri)

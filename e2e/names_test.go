@@ -34,17 +34,17 @@ var badKeys = []string{
 // oddKeys may be shown or skipped, but lookups and listings must agree.
 var oddKeys = []string{"invalid-\xff\xfe", "dir\xc3/file", "over\xed\xa0\x80long"}
 
-// zoo returns a store with all test keys under "zoo/". Each object contains its key.
-func zoo() *origin.Memory {
+// unusualKeyStore returns a store of test keys under "odd/". Each object contains its key.
+func unusualKeyStore() *origin.Memory {
 	m := origin.NewMemory()
 	for _, k := range slices.Concat(goodKeys, badKeys, oddKeys) {
-		m.Put("zoo/"+k, []byte("bytes of "+k))
+		m.Put("odd/"+k, []byte("bytes of "+k))
 	}
-	m.Put("zoo/marked/", nil) // directory marker
-	m.Put("zoo/marked/file", []byte("bytes of marked/file"))
-	m.Put("zoo/empty-marked/", nil)
-	m.Put("zoo/blue", []byte("bytes of blue"))
-	m.Put("zoo/blue/x", []byte("bytes of blue/x"))
+	m.Put("odd/marked/", nil) // directory marker
+	m.Put("odd/marked/file", []byte("bytes of marked/file"))
+	m.Put("odd/empty-marked/", nil)
+	m.Put("odd/blue", []byte("bytes of blue"))
+	m.Put("odd/blue/x", []byte("bytes of blue/x"))
 	return m
 }
 
@@ -54,7 +54,7 @@ func walk(t *testing.T, dir string) map[string]string {
 	found := make(map[string]string)
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
-			t.Errorf("listed, but cannot be looked at: %v", err)
+			t.Errorf("stat of a listed file: %v", err)
 			return nil
 		}
 		if d.IsDir() {
@@ -73,9 +73,9 @@ func walk(t *testing.T, dir string) map[string]string {
 }
 
 func TestUnusualKeys(t *testing.T) {
-	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: zoo()}})
-	listed := mountOn(t, c.Nodes[0], "s3://"+bucket+"/zoo") // listed before any lookup
-	looked := mountOn(t, c.Nodes[1], "s3://"+bucket+"/zoo") // looked up before any listing
+	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: unusualKeyStore()}})
+	listed := mountOn(t, c.Nodes[0], "s3://"+bucket+"/odd") // listed before any lookup
+	looked := mountOn(t, c.Nodes[1], "s3://"+bucket+"/odd") // looked up before any listing
 	lookedUp := make(map[string]string)
 	for _, k := range slices.Concat(goodKeys, badKeys, oddKeys, []string{"marked/file", "blue", "blue/x"}) {
 		// Not filepath.Join, which would clean the name.
@@ -117,7 +117,7 @@ func TestUnusualKeys(t *testing.T) {
 		t.Errorf("\"blue\" visible: %v, \"blue/x\" visible: %v; want exactly one", blue, under)
 	}
 	if info, err := os.Stat(filepath.Join(listed, "empty-marked")); err != nil || !info.IsDir() {
-		t.Errorf("a directory marker is no directory: %v", err)
+		t.Errorf("directory marker is not a directory: %v", err)
 	}
 	for _, again := range []string{listed, looked} {
 		if second := walk(t, again); !maps.Equal(found, second) {
@@ -134,7 +134,7 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 	must(t, err)
 	named := make(map[string]string)
 	for _, k := range s.SkippedKeys {
-		named[strings.TrimPrefix(k.Key, "zoo/")] = k.Reason
+		named[strings.TrimPrefix(k.Key, "odd/")] = k.Reason
 	}
 	for _, k := range slices.Concat(badKeys, oddKeys) {
 		_, seen := found[k]
@@ -145,7 +145,7 @@ func namedInStatus(t *testing.T, n *cluster.Node, found map[string]string) {
 			skipped = skipped || strings.HasSuffix(name, "/") && strings.HasPrefix(spelled, name)
 		}
 		if seen == skipped {
-			t.Errorf("key %q: visible %v, skipped in status %v (%s); want one of both; status names %q",
+			t.Errorf("key %q: visible %v, skipped %v (%s); want exactly one; status lists %q",
 				k, seen, skipped, reason, slices.Sorted(maps.Keys(named)))
 		}
 	}

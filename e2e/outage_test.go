@@ -23,7 +23,7 @@ func TestOutageLongerThanTTL(t *testing.T) {
 			func(c *cluster.Cluster) error { return c.Origin.Gateway().Signal(syscall.SIGCONT) },
 		},
 		"refuses": {
-			func(c *cluster.Cluster) error { return c.Origin.Vanish() },
+			func(c *cluster.Cluster) error { return c.Origin.Stop() },
 			func(c *cluster.Cluster) error { return c.Origin.Resume() },
 		},
 	} {
@@ -76,7 +76,7 @@ func readNames(t *testing.T, dirs map[*cluster.Node]string, objects map[string]d
 			t.Errorf("node %s lists %d names, %v; want %d", n.Name, len(entries), err, len(objects))
 		}
 		if _, err := os.Stat(filepath.Join(dir, "d", "0000.idx")); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("node %s: a name that is not there: %v", n.Name, err)
+			t.Errorf("node %s: lookup of a missing name: %v", n.Name, err)
 		}
 	}
 	if err := readAll(dirs, "", objects); err != nil {

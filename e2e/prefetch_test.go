@@ -98,7 +98,7 @@ func TestPlansOfDataLoaderWorkers(t *testing.T) {
 	for _, w := range got.Workers {
 		all += w.Samples
 		if w.Next != 1 {
-			t.Errorf("worker %d: %.2f of its next shard was here", w.Worker, w.Next)
+			t.Errorf("worker %d: only %.2f of its next shard was cached", w.Worker, w.Next)
 		}
 		if want := fmt.Sprintf("1.%d: ", w.Worker); !strings.Contains(w.Plans, want) {
 			t.Errorf("worker %d: no plan %q in %q", w.Worker, want, w.Plans)
@@ -191,7 +191,7 @@ func TestNextShardPrefetchStopsAtLastShard(t *testing.T) {
 		return r.Op == origin.OpHead && r.Status == 404 && strings.HasPrefix(r.Key, "g/s-")
 	})
 	if len(absent) > 1 {
-		t.Errorf("the origin was asked for what is not there: %v, %q", absent, head(absent.Twice(), 5))
+		t.Errorf("requested nonexistent objects from the origin: %v, %q", absent, head(absent.Twice(), 5))
 	}
 	wantOrigin(t, c.Origin, sizeOf(objects), "numbered files")
 }
@@ -209,7 +209,7 @@ func TestBackgroundFill(t *testing.T) {
 	})
 	dir := mountOn(t, c.Nodes[1], "s3://"+bucket+"/fill")
 	must(t, readAll(map[string]string{"": dir}, "fill/", objects))
-	wantOrigin(t, c.Origin, sizeOf(objects), "a filled dataset, and its first reader")
+	wantOrigin(t, c.Origin, sizeOf(objects), "first read after background fill")
 }
 
 // SIGINT interrupts a blocked read, and closing the last handle cancels the file's prefetch.

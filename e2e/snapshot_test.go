@@ -166,7 +166,7 @@ func TestWarmSnapshot(t *testing.T) {
 	}
 	_, err := c.Nodes[0].Run("refresh", bucketURI) // only the pin still has the manifest's version
 	must(t, err)
-	must(t, c.Origin.Vanish())
+	must(t, c.Origin.Stop())
 	must(t, c.Nodes[0].Kill())
 	must(t, readAll(map[int]string{0: mountOn(t, c.Nodes[2], bucketURI+"d", "--snapshot", snapshotV1)}, "d/", objects))
 }

@@ -124,9 +124,9 @@ func TestMountErrors(t *testing.T) {
 		{"prefix that matches nothing", []string{"mount", "s3://" + bucket + "/nothing-here/", dir}, "nothing"},
 		{"mount point missing", []string{"mount", "s3://" + bucket + "/d", filepath.Join(dir, "missing")}, "missing"},
 		{"mount point is a file", []string{"mount", "s3://" + bucket + "/d", file}, "directory"},
-		{"already ours, another dataset", []string{"mount", "s3://" + bucket + "/", mounted}, "already"},
+		{"already mounted with another dataset", []string{"mount", "s3://" + bucket + "/", mounted}, "already"},
 		{"no URI", []string{"mount", bucket + "/d", dir}, "s3://"},
-		{"umount of no mount", []string{"umount", dir}, "not"},
+		{"umount of an unmounted path", []string{"umount", dir}, "not"},
 	} {
 		r, err := n.Run(wrong.args...)
 		lines := strings.Split(strings.TrimSpace(r.Stderr), "\n")
@@ -143,7 +143,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/d")
 	r, err := c.Nodes[0].Run("mount", "s3://"+bucket+"/d", dir)
 	if err != nil || !strings.Contains(r.Stdout+r.Stderr, "already") {
-		t.Errorf("second mount of the same: %v, %q; want success that says so", err, r.Stdout+r.Stderr)
+		t.Errorf("repeated mount: %v, %q; want success and a notice", err, r.Stdout+r.Stderr)
 	}
 	must(t, c.Nodes[0].Umount(dir))
 }
@@ -161,7 +161,7 @@ func TestNoSecretInAnyLog(t *testing.T) {
 			"the cluster's secret": strings.TrimSpace(string(secret)), "the secret key": c.Origin.SecretKey, "a signature": "X-Amz-Signature=",
 		} {
 			if strings.Contains(log, value) {
-				t.Errorf("node %s: the log holds %s", n.Name, name)
+				t.Errorf("node %s: log contains %s", n.Name, name)
 			}
 		}
 	}

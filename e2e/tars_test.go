@@ -55,7 +55,7 @@ func sparseShard(t *testing.T) []byte {
 	data, err := os.ReadFile(filepath.Join(dir, "x.tar"))
 	must(t, err)
 	if len(data) > 1<<20 {
-		t.Fatalf("the file with holes was packed whole: %d bytes", len(data))
+		t.Fatalf("sparse file was archived in full: %d bytes", len(data))
 	}
 	return data
 }
@@ -242,7 +242,7 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 		scans += m[`shardwell_tar_indexes_total{source="scanned"}`] + m[`shardwell_tar_indexes_total{source="streamed"}`]
 	}
 	if scans != 1 {
-		t.Errorf("the index was made %.0f times", scans)
+		t.Errorf("index was built %.0f times", scans)
 	}
 	for _, dir := range dirs { // the archive itself is still readable
 		wantFiles(t, dir, map[string][]byte{"d/x.tar": data})

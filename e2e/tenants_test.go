@@ -82,7 +82,7 @@ func TestTenants(t *testing.T) {
 		t.Errorf("the origin sent %d bytes, want %d", got, want)
 	}
 	if !clients[n3.Host.IP] {
-		t.Errorf("the third node, which has no credentials, fetched nothing: %v did", clients)
+		t.Errorf("node without credentials fetched nothing; fetches: %v", clients)
 	}
 	for _, n := range c.Nodes {
 		bobs := mountOn(t, n, "s3://"+bucket+"/alice", flags["bob"]...)

@@ -42,7 +42,7 @@ func TestToolsAgreeWithTheSource(t *testing.T) {
 		"rsync": `rsync -r --checksum --dry-run --delete --itemize-changes $MNT/ $SRC/; rsync -r --checksum --dry-run --delete --itemize-changes $SRC/ $MNT/`,
 	} {
 		if out, err := shell(t, src, mnt, script); err != nil || out != "" {
-			t.Errorf("%s: %v, output %q; want agreement and silence", name, err, tail(out, 2000))
+			t.Errorf("%s: %v, output %q; want success and no output", name, err, tail(out, 2000))
 		}
 	}
 	out, err := shell(t, src, mnt, `cd $MNT && find . -type f -print0 | du --files0-from=- -cb | tail -1 | cut -f1; du -sk $MNT | cut -f1`)

@@ -105,7 +105,7 @@ func TestOriginThatIgnoresIfMatch(t *testing.T) {
 	old, fresh := dataset.Random{Seed: seed, Size: size}, dataset.Random{Seed: seed + 1, Size: size}
 	m.PutReader("d/k", old, size, "11111111111111111111111111111111")
 	c := start(t, cluster.Options{Nodes: 2, Origin: origin.Options{Store: m}})
-	c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Lie: origin.LieNoMatch} })
+	c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Violation: origin.ViolationNoMatch} })
 	dir := mount(t, c, "s3://"+bucket+"/d", "--consistency", "open", "--prefetch", "random")[c.Nodes[0]]
 	f, err := os.Open(filepath.Join(dir, "k"))
 	must(t, err)
@@ -190,7 +190,7 @@ func TestDeniedAndMissingObjects(t *testing.T) {
 	})
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/d")
 	if _, err := os.ReadFile(filepath.Join(dir, "there")); err != nil {
-		t.Errorf("object beside the denied one: %v", err)
+		t.Errorf("sibling of the denied object: %v", err)
 	}
 	if _, err := os.ReadFile(filepath.Join(dir, "denied")); !errors.Is(err, fs.ErrPermission) {
 		t.Errorf("denied object: %v, want EACCES", err)

@@ -167,7 +167,7 @@ func TestWarmUpReportsForbiddenObjects(t *testing.T) {
 	}
 	c.Origin.SetFault(nil)
 	if r, err := c.Nodes[1].Run("warm", "s3://"+bucket+"/d/"); err != nil || r.Stdout != "" {
-		t.Errorf("again, with all allowed: %v, %s", err, r.Stdout)
+		t.Errorf("retry with full permissions: %v, %s", err, r.Stdout)
 	}
 }
 

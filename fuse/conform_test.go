@@ -71,7 +71,7 @@ var awkward = map[string]string{
 //
 // SEMANTICS N3: Lookups agree with a listing of the same age: every listed name can be opened and
 // no other name can, except `.tar` (M2).
-func TestAwkwardKeys(t *testing.T) {
+func TestUnusualKeys(t *testing.T) {
 	o := newOrigin()
 	o.pageSize = 3 // puts "red" and "red/" on different pages
 	for key := range awkward {
@@ -133,7 +133,7 @@ func TestAwkwardKeys(t *testing.T) {
 			}
 			for _, key := range left {
 				if skipped[key] == "" {
-					t.Errorf("%q is not named among the skipped: %q", key, skipped)
+					t.Errorf("%q is missing from the skipped keys %q", key, skipped)
 				}
 			}
 			if n := m.Stats().Skipped.Load(); n != int64(len(skipped)) {
@@ -381,7 +381,7 @@ func TestOptions(t *testing.T) {
 		t.Errorf("statfs: %+v, %v", st, err)
 	}
 	if out, err := exec.Command("su", "-s", "/bin/sh", "nobody", "-c", "cat "+m.path("d/f")).CombinedOutput(); err == nil {
-		t.Errorf("nobody reads a file of mode 0640: %q", out)
+		t.Errorf("user nobody read a file with mode 0640: %q", out)
 	}
 }
 

@@ -185,7 +185,7 @@ func TestHandOverOfWaitingCallers(t *testing.T) {
 }
 
 // A session with incompatible options cannot resume a mount.
-func TestHandOverOtherOptions(t *testing.T) {
+func TestHandoverWithDifferentOptions(t *testing.T) {
 	o := newOrigin()
 	o.put("f", []byte("x"))
 	m := mount(t, o, nil)

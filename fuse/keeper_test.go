@@ -302,7 +302,7 @@ func (m *keptMount) use() *reader {
 const keptKills = 25
 
 // Readers see no errors or wrong data while servers are killed repeatedly.
-func TestKilledServersAreNotNoticed(t *testing.T) {
+func TestServerCrashIsTransparent(t *testing.T) {
 	m := keep(t, nil)
 	m.serve()
 	r := m.use()

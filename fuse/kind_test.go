@@ -11,7 +11,7 @@ import (
 )
 
 // File formats are detected by content, regardless of the name.
-func TestFilesAreKnownByTheirContent(t *testing.T) {
+func TestFormatDetectedFromContent(t *testing.T) {
 	const size = 64 << 20
 	o := newOrigin()
 	var b bytes.Buffer

@@ -131,7 +131,7 @@ func BenchmarkLoopFigures(b *testing.B) {
 		line, err := json.Marshal(map[string]any{
 			"measure": "loop_vs_server", "value": sorted[pairs/2], "samples": ratios,
 			"evidence": map[string]any{"interval": []float64{sorted[3], sorted[pairs-4]}, "loopMiBps": rates[0], "serverMiBps": rates[1]},
-			"detail":   "throughput of buffered sequential reads of 64 MiB from memory, the read loop over go-fuse's Server, 15 pairs in turns; reach 0.95",
+			"detail":   "throughput of buffered sequential reads of 64 MiB from memory, relative to go-fuse's Server, 15 alternating pairs; target 0.95",
 		})
 		if err != nil {
 			b.Fatal(err)

@@ -132,7 +132,7 @@ func TestLongPlans(t *testing.T) {
 }
 
 // Reading files at a constant stride triggers prefetching; only opening them does not.
-func TestNextOfASequenceIsFetched(t *testing.T) {
+func TestNextFileInSequenceIsPrefetched(t *testing.T) {
 	o := shards(40)
 	m := mount(t, o, func(c *Config) { c.NextFiles = 3 })
 	for i := 2; i < 40; i += 4 {

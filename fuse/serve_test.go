@@ -311,7 +311,7 @@ func TestKilledWhileAccessingOwnMount(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		abort(dir)
 		<-exited
-		t.Error("the process does not end")
+		t.Error("process did not exit")
 	}
 	if _, err := os.Open(filepath.Join(dir, "f")); !errors.Is(err, syscall.ENOTCONN) {
 		t.Errorf("afterwards: %v", err)

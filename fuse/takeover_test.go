@@ -55,7 +55,7 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	case err := <-result:
 		t.Fatalf("the read did not wait: %v", err)
 	case <-ready:
-		t.Fatal("two servers at a time")
+		t.Fatal("two servers are attached concurrently")
 	case <-time.After(200 * time.Millisecond): // gives the failures above time to occur
 	}
 	_, _ = first.Process.Kill(), first.Wait()
@@ -66,7 +66,7 @@ func TestWaitingReadOutlivesItsServer(t *testing.T) {
 	}
 	ino := st.Ino
 	if err := unix.Stat(m.path("many/0001"), &st); err != nil || st.Ino != ino {
-		t.Errorf("a name has another id: %d, %d, %v", st.Ino, ino, err)
+		t.Errorf("node ID changed: %d, %d, %v", st.Ino, ino, err)
 	}
 }
 

@@ -230,14 +230,14 @@ func TestTarViewFollowsVersions(t *testing.T) {
 		t.Errorf("after the change: %q", got)
 	}
 	if _, err := readAll(m.path(".tar/x.tar/gone")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a member that is gone: %v", err)
+		t.Errorf("deleted member: %v", err)
 	}
 	if _, err := unix.Pread(fd, make([]byte, 1), 0); err != syscall.ESTALE {
 		t.Errorf("an open member of the old version: %v", err)
 	}
 	o.delete("x.tar")
 	if _, err := readAll(m.path(".tar/x.tar/one")); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a member of a tar that is gone: %v", err)
+		t.Errorf("member of a deleted tar: %v", err)
 	}
 }
 
@@ -260,7 +260,7 @@ func TestTarViewRefuses(t *testing.T) {
 		}
 	}
 	if got := contentOf(t, m.path("hidden.tar")); got != string(gz) {
-		t.Error("the object is not readable as it is")
+		t.Error("cannot read the tar as a plain file")
 	}
 }
 

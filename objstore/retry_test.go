@@ -33,7 +33,7 @@ func readAll(ctx context.Context, s objstore.Store, info objstore.Info, off, n i
 	return data, errors.Join(err, body.Close())
 }
 
-func TestRetryResumesWhereTheBodyBroke(t *testing.T) {
+func TestRetryResumesAtFailedOffset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, f, info, data := object(1000)
 		f.Next(objstore.OpGet,

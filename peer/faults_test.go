@@ -180,15 +180,15 @@ func TestOnePortOnLoopback(t *testing.T) {
 	if err := p.Fetch(ctx, req, func(chunk.Block) error { n++; return nil }); err != nil || n != 8 {
 		t.Errorf("%d blocks, %v", n, err)
 	}
-	stranger, err := New(Config{Self: "n1", Geometry: small, Ring: c.rings["n1"], Members: c.members, Transfer: client})
+	outsider, err := New(Config{Self: "n1", Geometry: small, Ring: c.rings["n1"], Members: c.members, Transfer: client})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := ping(ctx, stranger, m); !errors.Is(err, transfer.ErrUnreachable) {
+	if err := ping(ctx, outsider, m); !errors.Is(err, transfer.ErrUnreachable) {
 		t.Errorf("a call without TLS: %v", err)
 	}
 	p.Close()
-	stranger.Close()
+	outsider.Close()
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)

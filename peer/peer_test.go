@@ -110,7 +110,7 @@ func TestBreakerProbes(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := c.nodes["n0"].peers.cfg.Transfer.Stats().SentBlocks.Load(); n != 8 {
-			t.Errorf("the member that came back sent %d blocks", n)
+			t.Errorf("recovered member sent %d blocks", n)
 		}
 	})
 }
@@ -156,7 +156,7 @@ func TestOriginErrorsAreFinal(t *testing.T) {
 				t.Errorf("%v", err)
 			}
 			if n := c.nodes["n1"].peers.cfg.Transfer.Stats().RequestsServed.Load(); n != 0 {
-				t.Errorf("the successor was asked too")
+				t.Errorf("successor also received a request")
 			}
 		})
 	}
@@ -373,7 +373,7 @@ func TestMisdirectedCallIsRejected(t *testing.T) {
 	})
 }
 
-func TestReadersThatOwnNothing(t *testing.T) {
+func TestNonOwnerReaders(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		for _, r := range c.rings {
 			r.owners = []string{"n0"}

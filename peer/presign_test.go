@@ -67,7 +67,7 @@ func TestPresignedURLReachesOwner(t *testing.T) {
 		var got []string
 		for _, a := range c.origin.accesses {
 			if a.Identity != "alice" {
-				t.Errorf("asked on behalf of %q", a.Identity)
+				t.Errorf("request used identity %q", a.Identity)
 			}
 			got = append(got, a.Presigned.Secret())
 		}
@@ -93,7 +93,7 @@ func TestPresignedURLReachesOwner(t *testing.T) {
 				t.Fatal(err)
 			}
 			if last := c.origin.accesses[len(c.origin.accesses)-1]; last != q.Access {
-				t.Errorf("%q: asked on behalf of %q with %q", who, last.Identity, last.Presigned.Secret())
+				t.Errorf("%q: request used identity %q with %q", who, last.Identity, last.Presigned.Secret())
 			}
 		}
 		s.err = errors.New("no keys")

@@ -39,7 +39,7 @@ func (n *node) keeps(obj chunk.Object) string {
 	return string(n.kept[obj])
 }
 
-func TestTarIndexIsGivenToTheOwner(t *testing.T) {
+func TestTarIndexIsPublishedToOwner(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		give := func(from, index string) error {
 			return c.nodes[from].peers.GiveTarIndex(t.Context(), c.object, []byte(index))
@@ -104,7 +104,7 @@ func TestTarIndexOwnerFailure(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		c.nodes["n0"].tar = func(context.Context, chunk.Object) ([]byte, error) { return nil, cannot }
 		if _, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); !errors.As(err, new(*transfer.RemoteError)) {
-			t.Errorf("the owner has none: %v", err)
+			t.Errorf("index missing on the owner: %v", err)
 		}
 		c.nodes["n0"].tar = func(context.Context, chunk.Object) ([]byte, error) { return make([]byte, MaxTarIndexBytes+1), nil }
 		if b, err := c.nodes["n2"].peers.TarIndex(t.Context(), c.object); err == nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// prefixes is the number of folders below objects/, by the first byte of the id.
+// prefixes is the number of subdirectories of objects/, one for each first byte of an ID.
 const prefixes = 256
 
 // usage is allocated space, in bytes.
@@ -33,12 +33,12 @@ type accounting struct {
 	budget     int64 // 0 is unlimited
 	relayBytes int64 // 0 uses [RelayBytes]
 	floor      int64
-	inodes     int64 // floor
+	inodes     int64 // minimum free inodes
 	block      int64 // bytes
 
 	mu          sync.Mutex
 	byPrefix    [prefixes]usage
-	sum         usage // of byPrefix
+	sum         usage // total of byPrefix
 	counted     bool  // byPrefix is accurate
 	initialUsed int64 // file system usage at startup; used until counted
 	grown       int64 // growth since startup
@@ -258,7 +258,7 @@ func (l *accounting) usage() (used, budget int64) {
 	return l.used(), l.capacity()
 }
 
-// slack is how far before a limit eviction begins.
+// slack returns the headroom below a limit at which eviction starts.
 func (l *accounting) slack() int64 {
 	room := l.capacity()
 	return min(max(room/slackShare, minSlackBlocks*l.block), room/8, maxSlackBytes)
@@ -274,7 +274,7 @@ type demand struct {
 
 func (d demand) any() bool { return d.copies > 0 || d.owned > 0 || d.bytes > 0 || d.files > 0 }
 
-// wants reports whether victims of a kind help.
+// wants reports whether evicting the given kind of victim would relieve the shortage.
 func (d demand) wants(kind int) bool {
 	if kind == ofCopies {
 		return d.copies > 0 || d.bytes > 0 || d.files > 0

@@ -30,7 +30,7 @@ func TestBackingOfWrongLength(t *testing.T) {
 		f.Release()
 		again := c.acquire(t, d)
 		if again.PresentBlocks() != 0 {
-			t.Errorf("%d blocks of what was unlinked are present", again.PresentBlocks())
+			t.Errorf("unlinked object still has %d blocks", again.PresentBlocks())
 		}
 		again.Release()
 		if err := d.Close(); err != nil {

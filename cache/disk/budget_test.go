@@ -39,7 +39,7 @@ func start(t testing.TB, d *Dir) (stop func()) {
 // space and inodes.
 //
 // Concurrent writers store twice the budget while the test samples disk usage.
-func TestBudgetHolds(t *testing.T) {
+func TestUsageStaysWithinBudget(t *testing.T) {
 	const budget = 64 * chunk.MinBlockBytes
 	cfg := testConfig(t.TempDir())
 	cfg.BudgetBytes = budget
@@ -153,8 +153,8 @@ func next(d *Dir) (evict.Candidate, bool) {
 	return evict.Candidate{}, false
 }
 
-// TestEvictUsedSince spares an object that was used after it was chosen.
-func TestEvictUsedSince(t *testing.T) {
+// An object that is used after its selection must not be evicted.
+func TestEvictionSkipsRecentlyUsed(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	c := newContent("k", 1000)
 	c.store(t, d)
@@ -168,7 +168,7 @@ func TestEvictUsedSince(t *testing.T) {
 	}
 	f.Release()
 	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
-		t.Fatalf("evicted although used since: %d, %v", freed, err)
+		t.Fatalf("evicted an object that was used after selection: %d, %v", freed, err)
 	}
 	if freed, err := d.reclaimer.evict(victim(c.id)); freed <= 0 || err != nil {
 		t.Fatalf("not evicted: %d, %v", freed, err)
@@ -222,7 +222,7 @@ func TestFloors(t *testing.T) {
 }
 
 // The cache shrinks when other processes fill the file system.
-func TestFloorEvicts(t *testing.T) {
+func TestLowFreeSpaceTriggersEviction(t *testing.T) {
 	const block = chunk.MinBlockBytes
 	var mu sync.Mutex
 	others := int64(0)
@@ -260,7 +260,7 @@ func TestFloorEvicts(t *testing.T) {
 }
 
 // The budget holds before and during the recount after an unclean stop.
-func TestUncleanCount(t *testing.T) {
+func TestRecountAfterUncleanShutdown(t *testing.T) {
 	path := t.TempDir()
 	d := openDir(t, testConfig(path))
 	for i := range 50 {
@@ -284,7 +284,7 @@ func TestUncleanCount(t *testing.T) {
 	f := c.acquire(t, d)
 	defer f.Release()
 	if err := f.Put(c.block(small, 0)); !errors.Is(err, ErrNotAdmitted) {
-		t.Errorf("put before the count: %v", err)
+		t.Errorf("Put before the usage scan: %v", err)
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -311,7 +311,7 @@ func TestUncleanCount(t *testing.T) {
 	}
 	checkAccounting(t, d)
 	if err := f.Put(c.block(small, 0)); err != nil {
-		t.Errorf("put after the count: %v", err)
+		t.Errorf("Put after the usage scan: %v", err)
 	}
 }
 
@@ -430,13 +430,13 @@ func TestWalkPastBadObjects(t *testing.T) {
 	for i := range 10 {
 		newContent(fmt.Sprint(i), 1000).store(t, d)
 	}
-	bad = d.store.path(folder(newContent("3", 1000).id))
-	d.space = accounting{fs: d.fs, path: d.cfg.Path, block: testBlock, walking: -1, initialUsed: 1 << 30} // an unclean stop
+	bad = d.store.path(subdir(newContent("3", 1000).id))
+	d.space = accounting{fs: d.fs, path: d.cfg.Path, block: testBlock, walking: -1, initialUsed: 1 << 30} // as after an unclean shutdown
 	if !d.reclaimer.count(context.Background()) || !d.space.exact() {
-		t.Error("one folder that cannot be read keeps the others from being counted")
+		t.Error("an unreadable subdirectory aborted the usage scan")
 	}
 	if got, least := d.space.sum.used, onDisk(t, d); got < least {
-		t.Errorf("a folder that cannot be read counts too little: %d bytes of %d", got, least)
+		t.Errorf("usage with an unreadable subdirectory = %d bytes, want %d", got, least)
 	}
 	if _, ok := next(d); !ok || len(d.reclaimer.victims[ofOwned].list) < 8 {
 		t.Errorf("%d victims", len(d.reclaimer.victims[ofOwned].list))
@@ -450,7 +450,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 		t.Errorf("%d bytes scrubbed, %v", d.stats.ScrubbedBytes.Load(), err)
 	}
 	if d.State() == Down {
-		t.Error("one folder takes the disk down")
+		t.Error("one unreadable subdirectory marked the disk down")
 	}
 	bad = ""
 	if !d.reclaimer.count(context.Background()) {
@@ -460,7 +460,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 }
 
 // Counting backs off when the disk is unreadable.
-func TestCountOnADeadDisk(t *testing.T) {
+func TestRecountOnFailedDisk(t *testing.T) {
 	dead := false
 	cfg := testConfig(t.TempDir())
 	cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, name string) error {
@@ -470,13 +470,13 @@ func TestCountOnADeadDisk(t *testing.T) {
 		return nil
 	}}
 	d := openDir(t, cfg)
-	for i := range 300 { // in most folders
+	for i := range 300 { // enough to populate most subdirectories
 		newContent(fmt.Sprint(i), 100).store(t, d)
 	}
 	d.space.counted, dead = false, true
 	for range 3 {
 		if d.reclaimer.count(t.Context()) || d.space.exact() {
-			t.Fatal("counted what cannot be read")
+			t.Fatal("usage scan succeeded on an unreadable disk")
 		}
 	}
 	if n := d.stats.Walks.Load(); n != 1 {

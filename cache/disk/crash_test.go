@@ -124,7 +124,7 @@ func (f *recordFile) Stat() (FileStat, error) {
 	return st, err
 }
 
-// cloned is a directory as a crash could have left it.
+// cloned is a copy of a cache directory in a possible post-crash state.
 type cloned struct {
 	names map[string]int
 	dirs  map[string]bool
@@ -186,7 +186,7 @@ func (c *cloned) write(t *testing.T, root string) *cloneFS {
 	return &cloneFS{OS{}, root, maps.Clone(c.names)}
 }
 
-// cloneFS gives the files of a clone the inodes that they had.
+// cloneFS reports the original inode numbers for the files of a clone.
 type cloneFS struct {
 	FS
 	root  string
@@ -228,7 +228,7 @@ func record(t *testing.T, objects []content) []op {
 	return r.ops
 }
 
-// split cuts writes at page borders, as a crash can.
+// split divides writes at page boundaries to simulate torn writes.
 func split(ops []op) (pages []op) {
 	for _, o := range ops {
 		for o.kind == "write" && o.off/pageBytes != (o.off+int64(len(o.data))-1)/pageBytes {
@@ -274,7 +274,7 @@ func survive(t *testing.T, c *cloned, objects []content, sameBoot bool) {
 	afterFault(t, root, objects)
 }
 
-// TestKillAtEveryStep stops after every change, and in the midst of every write.
+// TestKillAtEveryStep simulates a crash after every operation and during every write.
 func TestKillAtEveryStep(t *testing.T) {
 	objects := threeContents()
 	ops := record(t, objects)
@@ -319,7 +319,7 @@ func TestWalkAfterKill(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	whole, half := newContent("whole", 100), newContent("half", 100)
 	whole.store(t, d)
-	if err := os.MkdirAll(d.store.path(folder(half.id)), 0o700); err != nil {
+	if err := os.MkdirAll(d.store.path(subdir(half.id)), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{d.store.dataPath(half.id), d.store.metaPath(half.id) + tempSuffix} {
@@ -330,7 +330,7 @@ func TestWalkAfterKill(t *testing.T) {
 	if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := filepath.Glob(d.store.path(folder(half.id), half.id.String()+"*")); len(left) > 0 {
+	if left, _ := filepath.Glob(d.store.path(subdir(half.id), half.id.String()+"*")); len(left) > 0 {
 		t.Errorf("still there: %v", left)
 	}
 	checkAccounting(t, d)

@@ -16,7 +16,7 @@ import (
 
 const damagedBlocks = 6
 
-// metaLayout returns where the parts of c's sidecar are.
+// metaLayout returns the section offsets of c's sidecar.
 func metaLayout(c content) layout {
 	return layoutOf(len(c.obj.AppendBinary(nil)), small.Blocks(c.obj.Size))
 }
@@ -30,7 +30,7 @@ func TestDamage(t *testing.T) {
 		name   string
 		damage func(t *testing.T, data, meta, twinData, twinMeta string)
 		want   Loss
-		count  int64 // how often the reason is counted for c
+		count  int64 // expected loss count for c
 	}{
 		{"a flipped bit in data", func(t *testing.T, data, _, _, _ string) {
 			flipByte(t, data, 2*chunk.MinBlockBytes+5)
@@ -88,7 +88,7 @@ func TestDamage(t *testing.T) {
 			f := c.acquire(t, d)
 			defer f.Release()
 			if tt.name == "swapped data" && f.Trusted() {
-				t.Error("another data file is trusted")
+				t.Error("a replaced data file is trusted")
 			}
 			p := make([]byte, small.BlockBytes)
 			for b := range f.Blocks() {
@@ -114,7 +114,7 @@ func TestDamage(t *testing.T) {
 			if names, _ := filepath.Glob(d.store.path(quarantineName, "*")); len(names) == 0 && tt.want != LossNoData {
 				t.Error("nothing was quarantined")
 			}
-			// The clean mark still includes the damaged data.
+			// The clean marker still includes the damaged data.
 			if err := d.reclaimer.walk(context.Background(), nil); err != nil {
 				t.Fatal(err)
 			}
@@ -140,8 +140,8 @@ func swap(t *testing.T, a, b string) {
 	}
 }
 
-// TestFalsePresence sets presence bits of blocks that were never stored.
-func TestFalsePresence(t *testing.T) {
+// TestSpuriousPresenceBits sets presence bits of blocks that were never stored.
+func TestSpuriousPresenceBits(t *testing.T) {
 	c := newContent("key", damagedBlocks*chunk.MinBlockBytes)
 	l := metaLayout(c)
 	path := t.TempDir()
@@ -163,7 +163,7 @@ func TestFalsePresence(t *testing.T) {
 	d = openDir(t, testConfig(path))
 	f = c.acquire(t, d)
 	if f.Complete() || f.Has(damagedBlocks-1) {
-		t.Error("a bit without a checksum makes a block present")
+		t.Error("block without a checksum is reported present")
 	}
 	f.Release()
 	if err := d.Close(); err != nil {
@@ -188,8 +188,8 @@ func TestFalsePresence(t *testing.T) {
 	}
 }
 
-// TestOtherBoot checks blocks before first use after a boot, and trusts again after.
-func TestOtherBoot(t *testing.T) {
+// After a reboot, each block is verified on first use. A fully verified file is trusted again.
+func TestVerificationAfterReboot(t *testing.T) {
 	path := t.TempDir()
 	c := newContent("key", damagedBlocks*chunk.MinBlockBytes)
 	d := openDir(t, testConfig(path))
@@ -208,14 +208,14 @@ func TestOtherBoot(t *testing.T) {
 		t.Error("trusted across a boot")
 	}
 	if _, ok := f.Ref(0); ok {
-		t.Error("a damaged block was lent")
+		t.Error("got a reference to a corrupt block")
 	}
 	if f.Has(0) {
-		t.Error("the damaged block is still there")
+		t.Error("corrupt block was not removed")
 	}
 	piece, ok := f.Ref(1)
 	if !ok || piece.CRC != c.block(small, 1).CRC || piece.Offset != small.BlockBytes || piece.Len != int(small.BlockBytes) {
-		t.Errorf("lent %+v, %v", piece, ok)
+		t.Errorf("block reference = %+v, %v", piece, ok)
 	}
 	c.putAll(t, f)
 	if f.Trusted() {
@@ -229,11 +229,11 @@ func TestOtherBoot(t *testing.T) {
 	d = openDir(t, cfg)
 	f = c.acquire(t, d)
 	if f.Trusted() {
-		t.Error("trusted although not all was checked")
+		t.Error("partly verified file is trusted")
 	}
 	c.check(t, f)
 	if _, ok := f.Backing(); !ok {
-		t.Error("not trusted although all was checked")
+		t.Error("fully verified file is not trusted")
 	}
 	f.Release()
 	if err := d.Close(); err != nil {
@@ -243,7 +243,7 @@ func TestOtherBoot(t *testing.T) {
 	f = c.acquire(t, d)
 	defer f.Release()
 	if _, ok := f.Backing(); !ok {
-		t.Error("the stamp was not renewed")
+		t.Error("boot stamp was not updated")
 	}
 }
 
@@ -264,7 +264,7 @@ func TestDamageWithPassthrough(t *testing.T) {
 	}
 	var b [1]byte
 	if _, err := backing.ReadAt(b[:], 7); err != nil || b[0] == c.data[7] {
-		t.Fatalf("the damage is not seen through the backing file: %v", err)
+		t.Fatalf("backing file does not contain the injected corruption: %v", err)
 	}
 	f.Release()
 	rep, err := VerifyDir(context.Background(), cfg.Path, VerifyOptions{})
@@ -283,7 +283,7 @@ func TestDamageWithPassthrough(t *testing.T) {
 		t.Error("a file was eligible for passthrough although every read is to be checked")
 	}
 	if _, err := f.ReadAt(b[:], 7); !errors.Is(err, chunk.ErrCorrupt) {
-		t.Errorf("read of the damage: %v", err)
+		t.Errorf("read of the corrupt block: %v", err)
 	}
 }
 
@@ -349,6 +349,6 @@ func TestVerifyRepair(t *testing.T) {
 		t.Fatalf("after the repair: %+v, %v", rep, err)
 	}
 	if _, err := VerifyDir(context.Background(), t.TempDir(), VerifyOptions{}); err == nil {
-		t.Error("an empty directory passes")
+		t.Error("VerifyDir accepted an empty directory")
 	}
 }

@@ -113,9 +113,9 @@ const (
 // Errors returned by this package. Test for them with errors.Is.
 var (
 	// ErrNotAdmitted means a block was not stored. A *[RejectError] gives the reason.
-	ErrNotAdmitted = errors.New("not admitted to the disk")
+	ErrNotAdmitted = errors.New("not admitted to the disk cache")
 	// ErrNotPresent means a requested block is not cached.
-	ErrNotPresent = errors.New("not on the disk")
+	ErrNotPresent = errors.New("not in the disk cache")
 	// ErrTooManyOpen means [Config.MaxOpen] objects are in use.
 	ErrTooManyOpen = errors.New("too many cached objects in use")
 	// ErrDown means the disk is disabled after repeated failures.
@@ -161,7 +161,7 @@ func Open(cfg Config) (*Dir, error) {
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
 	if cfg.BudgetBytes < 0 || cfg.FloorBytes < 0 || cfg.FloorInodes < 0 || cfg.RelayBytes < 0 {
-		return nil, fmt.Errorf("cache directory %s: budget and floors must not be negative", cfg.Path)
+		return nil, fmt.Errorf("cache directory %s: size and free-space limits must not be negative", cfg.Path)
 	}
 	if cfg.FS == nil {
 		cfg.FS = OS{}
@@ -318,7 +318,7 @@ func (d *Dir) Close() error {
 		f.closeFiles()
 	}
 	if err := d.markClean(inUse == 0); err != nil { // the next start recounts
-		d.log.Warn("write clean mark", "error", err)
+		d.log.Warn("write clean-shutdown marker", "error", err)
 	}
 	d.release()
 	if inUse > 0 {

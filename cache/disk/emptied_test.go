@@ -59,7 +59,7 @@ func TestFullStaysFull(t *testing.T) {
 }
 
 // Caching and accounting recover after the directory is emptied externally.
-func TestEmptiedInUse(t *testing.T) {
+func TestDirectoryEmptiedWhileInUse(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.BudgetBytes = 64 * chunk.MinBlockBytes
 	d := openDir(t, cfg)

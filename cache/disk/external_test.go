@@ -12,7 +12,7 @@ func TestReserveExternal(t *testing.T) {
 	d := openDir(t, cfg)
 	before, _ := d.Usage()
 	if !d.ReserveExternal(cfg.BudgetBytes / 2) {
-		t.Fatal("half of the budget is not admitted")
+		t.Fatal("rejected a request for half the budget")
 	}
 	if used, _ := d.Usage(); used != before+cfg.BudgetBytes/2 {
 		t.Errorf("%d bytes used, want %d", used, before+cfg.BudgetBytes/2)

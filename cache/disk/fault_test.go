@@ -22,7 +22,7 @@ type faultFS struct {
 	calls int
 	fail  func(call int, op, name string) error
 	hang  func(call int, op string) // optional; called without the lock
-	space func() (Space, error)     // nil: the real one
+	space func() (Space, error)     // nil means the real file system
 }
 
 func (f *faultFS) check(op, name string) error {
@@ -218,7 +218,7 @@ func readAndCompare(t *testing.T, f *File, c content) (failed error) {
 		if err != nil {
 			failed = err
 			if f.Has(b) {
-				t.Errorf("block %d is present after: %v", b, err)
+				t.Errorf("block %d is present after a failed Put: %v", b, err)
 			}
 			continue
 		}
@@ -275,7 +275,7 @@ func TestEveryCallFails(t *testing.T) {
 	}
 }
 
-// afterFault opens the directory on a disk that works again.
+// afterFault reopens the directory after the fault has cleared.
 func afterFault(t *testing.T, path string, objects []content) {
 	t.Helper()
 	d, err := Open(testConfig(path))

@@ -25,8 +25,8 @@ type File struct {
 	refs       int
 	prev, next *File // links in fileTable.idle
 
-	lastUse atomic.Int64 // Unix nanoseconds
-	spent   atomic.Bool  // lastUse was backdated and overrides the sidecar's mtime
+	lastUse  atomic.Int64 // Unix nanoseconds
+	consumed atomic.Bool  // lastUse was backdated and overrides the sidecar's mtime
 
 	mu     sync.Mutex
 	loaded bool        // the disk has been checked for this object
@@ -50,11 +50,11 @@ type blockFile struct {
 	f          *File // nil in the result of storage.peek
 	data, meta FSFile
 	readOnly   bool   // opened while the disk was read-only
-	inode      uint64 // of data
+	inode      uint64 // inode of the data file
 	l          layout
-	blocks     uint32 // of the object
+	blocks     uint32 // total blocks in the object
 	bits       []atomic.Uint64
-	present    atomic.Uint32 // how many bits are set
+	present    atomic.Uint32 // number of cached blocks
 
 	// verified marks blocks written or verified since boot. It is nil if the stamp covers all
 	// blocks. unverified counts the other present blocks.
@@ -191,14 +191,14 @@ func (f *File) Release() { f.release(time.Now().UnixNano()) }
 // order.
 const spentAgo = 20 * 365 * 24 * time.Hour
 
-// ReleaseSpent is Release for a reader that has consumed the whole object. If the file holds only
+// ReleaseConsumed is Release for a reader that has consumed the whole object. If the file holds only
 // copies, it is evicted before copies that are still unread.
-func (f *File) ReleaseSpent() {
+func (f *File) ReleaseConsumed() {
 	if b := f.stored.Load(); b == nil || !b.onlyCopies() {
 		f.Release()
 		return
 	}
-	f.spent.Store(true)
+	f.consumed.Store(true)
 	f.lastUse.Store(time.Now().Add(-spentAgo).UnixNano())
 	f.release(f.lastUse.Load())
 }
@@ -213,7 +213,7 @@ func (b *blockFile) onlyCopies() bool {
 func (f *File) release(used int64) {
 	if used > f.lastUse.Load() {
 		f.lastUse.Store(used)
-		f.spent.Store(false)
+		f.consumed.Store(false)
 	}
 	d, b := f.d, f.stored.Load()
 	reopen := b != nil && b.readOnly && !d.health.readOnly.Load()

@@ -34,11 +34,11 @@ func FuzzSmallFiles(f *testing.F) {
 	f.Fuzz(func(t *testing.T, mark, layout, name string) {
 		if used, ok := parseClean(mark); ok {
 			if again, ok := parseClean(formatClean(used)); !ok || again != used {
-				t.Fatal("the clean mark does not round-trip")
+				t.Fatal("the clean marker does not round-trip")
 			}
 		}
 		if g, err := parseLayout(layout); err == nil && g.Validate() != nil {
-			t.Fatal("a layout that is not valid")
+			t.Fatal("accepted an invalid layout")
 		}
 		if id, kind, ok := parseName(name); ok && id.String()+kind != name {
 			t.Fatal("a name that does not round-trip")

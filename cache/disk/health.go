@@ -15,7 +15,7 @@ import (
 // State is a disk's health.
 type State uint8
 
-// The states of a disk.
+// Disk health states.
 const (
 	Normal   State = iota
 	Unstable       // occasional failures
@@ -61,7 +61,7 @@ func (h *health) fail() (down bool) {
 	return down
 }
 
-// age halves the points as time passes. Callers hold mu.
+// age applies exponential decay to the error score. The caller must hold mu.
 func (h *health) age(now time.Time) {
 	for ; h.points > 0 && now.Sub(h.at) >= pointsHalfLife; h.at = h.at.Add(pointsHalfLife) {
 		if h.points /= 2; h.points < 0.5 {
@@ -76,7 +76,7 @@ func (h *health) age(now time.Time) {
 	}
 }
 
-// State returns the state now. Only a probe ends Down.
+// State returns the current state. A disk stays Down until a probe succeeds.
 func (h *health) State() State {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -32,12 +32,12 @@ func TestHealth(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		if h.State() == Down {
-			t.Error("a slow trickle of failures takes the disk down")
+			t.Error("infrequent failures marked the disk down")
 		}
 		for range 30 {
 			h.fail()
 		}
-		expect("after many at once", Down)
+		expect("after a burst of failures", Down)
 		time.Sleep(time.Hour)
 		expect("an hour later, without a probe", Down)
 		h.revive()
@@ -47,7 +47,7 @@ func TestHealth(t *testing.T) {
 	})
 }
 
-func TestDiskGoesDownAndComesBack(t *testing.T) {
+func TestDiskFailureAndRecovery(t *testing.T) {
 	var broken atomic.Bool
 	cfg := testConfig(t.TempDir())
 	cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, _ string) error {
@@ -62,7 +62,7 @@ func TestDiskGoesDownAndComesBack(t *testing.T) {
 	broken.Store(true)
 	for i := 0; d.State() != Down; i++ {
 		if i > 100 {
-			t.Fatal("the disk never goes down")
+			t.Fatal("disk was never marked down")
 		}
 		c := newContent(fmt.Sprint(i), 1000)
 		f, err := d.Acquire(c.obj, c.id, true)
@@ -79,7 +79,7 @@ func TestDiskGoesDownAndComesBack(t *testing.T) {
 	}
 	d.probe()
 	if d.State() != Down {
-		t.Error("a probe that failed revives the disk")
+		t.Error("disk recovered after a failed probe")
 	}
 	broken.Store(false)
 	d.probe()

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// mapFile maps a file for the time of the test, as a process does that reads by passthrough.
+// mapFile maps a file until the test ends, like a passthrough reader.
 func mapFile(t *testing.T, file *os.File, size int) []byte {
 	t.Helper()
 	conn, err := file.SyscallConn()
@@ -29,7 +29,7 @@ func mapFile(t *testing.T, file *os.File, size int) []byte {
 	return mapped
 }
 
-// sendfile has the kernel send n bytes of a file from off on, and returns them.
+// sendfile returns n bytes of a file at offset off, read with sendfile(2).
 func sendfile(t *testing.T, file *os.File, off int64, n int) []byte {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -77,7 +77,7 @@ func crowd(t *testing.T, d *Dir, prefix string) {
 
 // Eviction does not disturb passthrough, mmap, sendfile or daemon reads, even if a mapping outlives
 // the File.
-func TestHeldOverEviction(t *testing.T) {
+func TestReferencedObjectSurvivesEviction(t *testing.T) {
 	for _, name := range []string{"a/copyheld", "a/mixheld", "a/ownheld"} {
 		t.Run(name, func(t *testing.T) {
 			p := &testPolicy{classes: map[string]evict.Class{"a": evict.Recent, "z": evict.Pinned}}
@@ -94,7 +94,7 @@ func TestHeldOverEviction(t *testing.T) {
 			mapped := mapFile(t, backing, len(c.data))
 			piece, ok := f.Ref(9)
 			if !ok {
-				t.Fatal("not lent")
+				t.Fatal("no block reference")
 			}
 			half := piece.Len / 2
 			sent := sendfile(t, piece.File, piece.Offset, half)
@@ -118,7 +118,7 @@ func TestHeldOverEviction(t *testing.T) {
 			crowd(t, d, "a/copymore")
 			if f, err := d.Find(c.id); err == nil {
 				if f.Complete() {
-					t.Error("an object out of use was not evicted")
+					t.Error("unreferenced object was not evicted")
 				}
 				f.Release()
 			}
@@ -138,12 +138,12 @@ func TestUnlinkedInUse(t *testing.T) {
 	f := c.acquire(t, d)
 	c.putAll(t, f)
 	used, _ := d.Usage()
-	f.stored.Load().discard(errors.New("its sidecar takes no note of damage"))
+	f.stored.Load().discard(errors.New("corruption was not recorded in the sidecar"))
 	if onDisk(t, d) != 0 {
-		t.Error("still on the disk")
+		t.Error("object is still on disk")
 	}
 	if now, _ := d.Usage(); now != used {
-		t.Errorf("%d bytes are counted, %d are taken", now, used)
+		t.Errorf("accounted %d bytes, actual usage is %d", now, used)
 	}
 	other := c.acquire(t, d)
 	c.check(t, other)
@@ -160,6 +160,6 @@ func TestUnlinkedInUse(t *testing.T) {
 	again := c.acquire(t, d)
 	defer again.Release()
 	if again.PresentBlocks() != 0 {
-		t.Error("what was unlinked came back")
+		t.Error("unlinked object reappeared")
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// killEnv makes the test binary a writer of the directory that it names.
+// killEnv names a cache directory. If it is set, the test binary writes there until killed.
 const killEnv = "SHARDWELL_TEST_KILL_DIR"
 
 func TestMain(m *testing.M) {
@@ -81,7 +81,7 @@ func TestKill(t *testing.T) {
 		sc := bufio.NewScanner(out)
 		for range lines {
 			if !sc.Scan() {
-				t.Fatalf("round %d: the writer ended by itself: %v", round, sc.Err())
+				t.Fatalf("round %d: writer exited before the kill: %v", round, sc.Err())
 			}
 		}
 		if err := cmd.Process.Kill(); err != nil {
@@ -99,7 +99,7 @@ func afterKill(t *testing.T, dir string, objects []content) {
 		t.Fatal(err)
 	}
 	if d.space.exact() {
-		t.Error("a killed process left a clean mark")
+		t.Error("killed process left a clean-shutdown marker")
 	}
 	present := uint32(0)
 	for _, c := range objects {

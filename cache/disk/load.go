@@ -31,8 +31,8 @@ func modeOf(owned bool) fs.FileMode {
 	return modeCopy
 }
 
-// folder returns the folder of an object's files, relative to the directory.
-func folder(id chunk.ObjectID) string { return objectsName + "/" + id.String()[:2] }
+// subdir returns the path of an object's subdirectory, relative to the cache directory.
+func subdir(id chunk.ObjectID) string { return objectsName + "/" + id.String()[:2] }
 
 // load opens the object's files on first use and updates the access time. If obj is nil, the files
 // must exist.
@@ -144,7 +144,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	data, err := d.openFile(d.store.dataPath(f.id), d.access)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return lost(LossNoData, "sidecar without data")
+		return lost(LossNoData, "sidecar has no data file")
 	case isNoFile(err):
 		return &lossError{LossNoData, err}
 	case err != nil:
@@ -182,8 +182,8 @@ func newBlockFile(data, meta FSFile, inode uint64, l layout, blocks uint32) *blo
 		bits: make([]atomic.Uint64, bitmapBytes(blocks)/8)}
 }
 
-// readBits loads the presence bits. A block counts as present only if it has a
-// checksum other than 0 as well, so that a flipped bit alone does not make it so.
+// readBits loads the presence bits. A block also needs a nonzero checksum to count as present,
+// which guards against a flipped bit.
 func (b *blockFile) readBits() error {
 	raw := make([]byte, bitmapBytes(b.blocks))
 	if _, err := b.meta.ReadAt(raw, b.l.bits); err != nil {
@@ -305,7 +305,7 @@ func (d *Dir) accountedUsage(id chunk.ObjectID) usage {
 	data, _ := d.fs.Stat(d.store.dataPath(id))
 	u, err := d.usageFromDisk(id, meta, data)
 	if err != nil {
-		d.log.Debug("count a damaged object", "object", id, "error", err)
+		d.log.Debug("account for damaged object", "object", id, "error", err)
 	}
 	return u
 }

@@ -27,7 +27,7 @@ const (
 	metaSuffix     = ".meta"
 	tempSuffix     = ".tmp"
 
-	maxSmallFileBytes = 32 << 10 // fits the clean mark, the largest text file
+	maxSmallFileBytes = 32 << 10 // fits the clean marker, the largest text file
 )
 
 // prepare locks the directory and reads or creates its metadata files.
@@ -121,7 +121,7 @@ func explain(what string, err error) error {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT):
 		return fmt.Errorf("no space: free some, or use another directory: %w", err)
 	case errors.Is(err, unix.ENOENT):
-		return messageError{"does not exist and neither does its parent: make it first", err}
+		return messageError{"parent directory does not exist: create it first", err}
 	case errors.Is(err, unix.ENOTDIR):
 		return messageError{"not a directory", err}
 	}
@@ -142,7 +142,7 @@ type messageError struct {
 func (e messageError) Error() string { return e.text }
 func (e messageError) Unwrap() error { return e.error }
 
-// layoutFormat is the text of the file layout: layout version, chunk and block size.
+// layoutFormat is the format of the layout file: version, chunk size and block size.
 const layoutFormat = "shardwell cache, layout %d, chunk %d, block %d"
 
 func layoutText(g chunk.Geometry) string {
@@ -152,7 +152,7 @@ func layoutText(g chunk.Geometry) string {
 func parseLayout(text string) (g chunk.Geometry, err error) {
 	var version int
 	if _, err := fmt.Sscanf(text, layoutFormat, &version, &g.ChunkBytes, &g.BlockBytes); err != nil || version != LayoutVersion {
-		return g, fmt.Errorf("layout is %q, which this version does not know", text)
+		return g, fmt.Errorf("unsupported cache layout %q", text)
 	}
 	return g, g.Validate()
 }
@@ -176,7 +176,7 @@ func (d *Dir) readNodeID() error {
 	return explain("write node-id", d.store.writeSmall(nodeIDName, d.nodeID))
 }
 
-// initAccounting loads usage from the clean mark, if there is one, and removes the mark.
+// initAccounting loads usage from the clean marker, if there is one, and removes the mark.
 func (d *Dir) initAccounting(fresh bool) error {
 	l := &d.space
 	*l = accounting{fs: d.fs, path: d.cfg.Path, budget: d.cfg.BudgetBytes, relayBytes: d.cfg.RelayBytes, floor: d.cfg.FloorBytes,
@@ -190,7 +190,7 @@ func (d *Dir) initAccounting(fresh bool) error {
 		return nil // Run will recount
 	}
 	if err := d.fs.Remove(d.store.path(cleanName)); err != nil && d.State() != ReadOnly {
-		return explain("remove clean mark", err)
+		return explain("remove clean-shutdown marker", err)
 	}
 	if used, ok := parseClean(text); ok {
 		l.byPrefix, l.counted = used, true
@@ -230,7 +230,7 @@ func formatClean(used [prefixes]usage) string {
 	return b.String()
 }
 
-// markClean writes the clean mark if the accounting is accurate.
+// markClean writes the clean marker if the accounting is accurate.
 func (d *Dir) markClean(quiet bool) error {
 	d.space.mu.Lock()
 	used, counted := d.space.byPrefix, d.space.counted

@@ -49,10 +49,10 @@ func TestOpenErrors(t *testing.T) {
 		{"read-only", failing("open", syscall.EROFS), "read-only file system"},
 		{"no space", failing("write", syscall.ENOSPC), "no space"},
 		{"quota", failing("mkdir", syscall.EDQUOT), "no space"},
-		{"no parent", func(cfg *Config) { cfg.Path = filepath.Join(cfg.Path, "a", "b") }, "neither does its parent"},
+		{"no parent", func(cfg *Config) { cfg.Path = filepath.Join(cfg.Path, "a", "b") }, "parent directory does not exist"},
 		{"a file", func(cfg *Config) { cfg.Path = file }, "not a directory"},
-		{"other geometry", func(cfg *Config) { cfg.Path, cfg.Geometry = other, chunk.DefaultGeometry() }, "made for other sizes"},
-		{"another version", func(cfg *Config) { cfg.Path = newer }, `layout is "shardwell cache, layout 9`},
+		{"other geometry", func(cfg *Config) { cfg.Path, cfg.Geometry = other, chunk.DefaultGeometry() }, "chunk or block size mismatch"},
+		{"another version", func(cfg *Config) { cfg.Path = newer }, "unsupported cache layout"},
 		{"bad geometry", func(cfg *Config) { cfg.Geometry.BlockBytes = 5 }, "block size 5"},
 		{"negative budget", func(cfg *Config) { cfg.BudgetBytes = -1 }, "must not be negative"},
 	}
@@ -94,7 +94,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 		t.Errorf("node id %q", d.NodeID())
 	}
 	if d.space.exact() {
-		t.Error("an empty clean mark counts")
+		t.Error("accepted an empty clean-shutdown marker")
 	}
 	f := c.acquire(t, d)
 	defer f.Release()
@@ -108,14 +108,14 @@ func TestCleanMark(t *testing.T) {
 	}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {
-		t.Errorf("the mark takes %d bytes", len(text))
+		t.Errorf("clean-shutdown marker has unexpected size %d", len(text))
 	}
 	if got, ok := parseClean(text); !ok || got != used {
 		t.Error("the mark does not round-trip")
 	}
 	for n := range text {
 		if _, ok := parseClean(text[:n]); ok {
-			t.Fatalf("a mark cut to %d bytes counts", n)
+			t.Fatalf("accepted a clean-shutdown marker truncated to %d bytes", n)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func TestManyObjects(t *testing.T) {
 }
 
 // EMFILE closes idle objects.
-func TestDescriptorsRunOut(t *testing.T) {
+func TestDescriptorExhaustion(t *testing.T) {
 	limited := false
 	cfg := testConfig(t.TempDir())
 	var d *Dir
@@ -210,7 +210,7 @@ func TestEmptyObject(t *testing.T) {
 	f := newContent("k", 0).acquire(t, d)
 	defer f.Release()
 	if !f.Complete() || f.CachedBytes() != 0 || len(f.Missing(nil, chunk.Span{})) != 0 {
-		t.Error("an empty object lacks something")
+		t.Error("empty object is incomplete")
 	}
 }
 
@@ -239,20 +239,20 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-func TestZeroSumIsNotStored(t *testing.T) {
+func TestZeroChecksumIsNotStored(t *testing.T) {
 	d := openDir(t, testConfig(t.TempDir()))
 	f := newContent("k", 4).acquire(t, d)
 	defer f.Release()
 	data := []byte{0xab, 0x9b, 0xe0, 0x9b} // the four bytes whose CRC32C is 0
 	if chunk.Checksum(data) != 0 {
-		t.Fatal("not the right bytes")
+		t.Fatal("data mismatch")
 	}
 	if err := f.Put(chunk.Block{Data: data}); !errors.Is(err, ErrNotAdmitted) || f.Has(0) {
 		t.Errorf("put: %v, present %v", err, f.Has(0))
 	}
 }
 
-// TestOpenDoesNotScan counts the system calls of a start: they do not grow with the cache.
+// The number of system calls in Open must not depend on the cache size.
 func TestOpenDoesNotScan(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		path := t.TempDir()

@@ -50,7 +50,7 @@ func TestOverflow(t *testing.T) {
 	d = openDir(t, cfg)
 	f = c.acquire(t, d)
 	if g, n := overflowOf(f); g != overflow || n != present {
-		t.Errorf("after a restart %d overflow of %d blocks, were %d of %d", g, n, overflow, present)
+		t.Errorf("after a restart: %d of %d blocks are overflow, want %d of %d", g, n, overflow, present)
 	}
 	f.Release()
 	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
@@ -142,7 +142,7 @@ func TestOverflowInCompleteFile(t *testing.T) {
 		}
 		d.reclaimer.victims = [kinds]victims{}
 		if again, ok := next(d); ok && again.ID == c.id {
-			t.Errorf("it is chosen again: %+v", again)
+			t.Errorf("object was selected again: %+v", again)
 		}
 		checkAccounting(t, d)
 		f = c.acquire(t, d)

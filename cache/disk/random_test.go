@@ -117,7 +117,7 @@ func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged 
 		t.Errorf("read of %v: %v", span, err)
 	}
 	if len(damaged) > 0 {
-		return // passthrough does not see damage of this boot
+		return // passthrough does not detect corruption since the last boot
 	}
 	if backing, ok := f.Backing(); ok {
 		got, err := io.ReadAll(io.NewSectionReader(backing, 0, int64(len(c.data))+1))
@@ -161,7 +161,7 @@ func TestConcurrentOperations(t *testing.T) {
 					f.Suspect(b)
 				case 3:
 					if piece, ok := f.Ref(b); ok && piece.CRC != c.block(small, b).CRC {
-						t.Error("lent with another checksum")
+						t.Error("block reference has the wrong checksum")
 					}
 				default:
 					p := make([]byte, rng.IntN(len(c.data))+1)

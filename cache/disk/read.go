@@ -156,7 +156,7 @@ func (b *blockFile) readBlock(p []byte, block uint32) error {
 	return b.drop(p, block, err)
 }
 
-// tryBlock reads a block and its checksum and compares.
+// tryBlock reads a block and verifies its checksum.
 func (b *blockFile) tryBlock(p []byte, block uint32) error {
 	sums := sumsPool.Get().(*[4 * maxRunBlocks]byte)
 	defer sumsPool.Put(sums)
@@ -268,7 +268,7 @@ func (b *blockFile) discard(cause error) {
 }
 
 // errUnlinkPending means a damaged object has not been unlinked yet.
-var errUnlinkPending = errors.New("damaged, and not unlinked yet")
+var errUnlinkPending = errors.New("object is damaged and awaiting removal")
 
 // Lend returns a block's location for sendfile, or false if it is absent. It verifies the block if
 // that has not happened since boot. The block stays allocated until [File.Return].
@@ -276,7 +276,7 @@ func (f *File) Ref(block uint32) (_ chunk.BlockRef, ok bool) {
 	if !f.window.ref(block) {
 		return chunk.BlockRef{}, false
 	}
-	p, ok := f.lend(block)
+	p, ok := f.blockRef(block)
 	if !ok {
 		f.Unref(block)
 	}
@@ -298,7 +298,7 @@ func (f *File) Hold(block uint32) bool {
 // Return releases a block after a successful Lend or Hold.
 func (f *File) Unref(block uint32) { f.window.release(block) }
 
-func (f *File) lend(block uint32) (_ chunk.BlockRef, ok bool) {
+func (f *File) blockRef(block uint32) (_ chunk.BlockRef, ok bool) {
 	b := f.stored.Load()
 	if !b.has(block) || (!b.isVerified(block) && b.verify(block) != nil) {
 		return chunk.BlockRef{}, false
@@ -310,7 +310,7 @@ func (f *File) lend(block uint32) (_ chunk.BlockRef, ok bool) {
 	}
 	crc := binary.LittleEndian.Uint32(sums[:4])
 	if crc == 0 || !b.has(block) {
-		return chunk.BlockRef{}, false // dropped meanwhile
+		return chunk.BlockRef{}, false // removed concurrently
 	}
 	return chunk.BlockRef{
 		Index:  block,
@@ -324,11 +324,11 @@ func (f *File) lend(block uint32) (_ chunk.BlockRef, ok bool) {
 // Suspect checks a block now and drops it if it is damaged.
 func (f *File) Suspect(block uint32) {
 	if b := f.stored.Load(); b.has(block) {
-		_ = b.verify(block) // has dropped, counted and logged what is damaged
+		_ = b.verify(block) // verify drops, counts and logs a corrupt block
 	}
 }
 
-// verify reads a block for its checksum only.
+// verify checks a block's checksum and discards the data.
 func (b *blockFile) verify(block uint32) error {
 	f := b.f
 	buf, err := f.d.scratch.Get(context.Background())

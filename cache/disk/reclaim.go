@@ -232,7 +232,7 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	return used, nil
 }
 
-// maxDrops bounds the objects that wait to be dropped; more are left to eviction.
+// maxDrops limits the queue of objects to remove. Normal eviction handles any excess.
 const maxDrops = 64 << 10
 
 // Drop schedules an object for removal once it is unreferenced.
@@ -266,7 +266,7 @@ func (r *reclaimer) dropUnused(ctx context.Context) {
 		}
 		freed, err := r.evict(evict.Candidate{ID: id, Class: evict.Stale, LastUse: math.MaxInt64})
 		if err != nil {
-			r.d.log.Warn("drop an object", "object", id, "error", err)
+			r.d.log.Warn("remove cached object", "object", id, "error", err)
 		}
 		r.mu.Lock()
 		if freed >= 0 || err != nil || !r.d.files.inUse(id) {
@@ -312,7 +312,7 @@ func (r *reclaimer) count(ctx context.Context) bool {
 		r.countAfter = time.Now().Add(max(countBackoff, walkBackoffFactor*time.Since(start)))
 		return false
 	}
-	r.d.log.Info("counted cached bytes after an unclean stop", "took", time.Since(start))
+	r.d.log.Info("recounted cached bytes after an unclean shutdown", "took", time.Since(start))
 	return true
 }
 

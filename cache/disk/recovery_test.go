@@ -91,11 +91,11 @@ func TestDamageOnReadOnlyDisk(t *testing.T) {
 	}
 	f.Release()
 	if now, _ := d.Usage(); now != used {
-		t.Errorf("%d bytes are counted, %d are taken", now, used)
+		t.Errorf("accounted %d bytes, actual usage is %d", now, used)
 	}
 	for range 2 {
 		if _, err := d.Acquire(c.obj, c.id, true); !errors.Is(err, errUnlinkPending) {
-			t.Errorf("acquired what could not be unlinked: %v", err)
+			t.Errorf("acquired an object whose removal failed: %v", err)
 		}
 		d.reclaimer.work(t.Context())
 	}
@@ -125,7 +125,7 @@ func TestDirectProbeUsesMonotonicTime(t *testing.T) {
 		}
 	}
 	if since := time.Duration(d.probedAt.Load()); since > time.Since(d.opened) {
-		t.Errorf("checked %v after a beginning %v ago", since, time.Since(d.opened))
+		t.Errorf("scrubbed %v when the last pass started %v ago", since, time.Since(d.opened))
 	}
 }
 
@@ -197,7 +197,7 @@ func TestFaultyDisks(t *testing.T) {
 	cfg.CallTimeout = 20 * time.Millisecond
 	cfg.FS = &faultFS{FS: OS{}, hang: func(int, string) { <-free }}
 	if _, err := Open(cfg); !errors.Is(err, ErrFaulty) || !errors.Is(err, ErrHung) {
-		t.Errorf("a disk that does not answer: %v", err)
+		t.Errorf("unresponsive disk: %v", err)
 	}
 }
 
@@ -221,11 +221,11 @@ func TestEachSkipsUnreadable(t *testing.T) {
 	}
 	flipByte(t, d.store.metaPath(newContent("a", 1000).id), 5)
 	if seen, err := each(); err != nil || seen != 2 {
-		t.Errorf("one is damaged: %d seen, %v", seen, err)
+		t.Errorf("with one corrupt object: visited %d, %v", seen, err)
 	}
 	bad = d.store.metaPath(newContent("b", 1000).id)
 	if seen, err := each(); !errors.Is(err, syscall.EIO) || seen != 1 {
-		t.Errorf("one cannot be read: %d seen, %v", seen, err)
+		t.Errorf("with one unreadable object: visited %d, %v", seen, err)
 	}
 	bad = ""
 }

@@ -103,7 +103,7 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 }
 
 // Protected data is not evicted, and copies can still use the relay reserve.
-func TestProtectedStays(t *testing.T) {
+func TestProtectedDataIsNotEvicted(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	owned, limit := d.Capacity()
 	if limit != 112*testBlock || owned > limit || owned < limit-3*testBlock {
@@ -133,20 +133,20 @@ func TestProtectedStays(t *testing.T) {
 		t.Error("the first copy:", err)
 	}
 	if n := fill(t, d, "a/ownlate"); n != 0 {
-		t.Errorf("%d objects admitted beside protected ones", n)
+		t.Errorf("admitted %d objects to a disk full of protected data", n)
 	}
 	p.set("a", evict.Idle) // unmounted
 	d.PolicyChanged()
 	_ = fill(t, d, "b/own")
 	d.reclaimer.reclaim(context.Background())
 	if n := fill(t, d, "b/ownmore"); n == 0 {
-		t.Error("nothing of another dataset admitted after the first was unmounted")
+		t.Error("second dataset was not admitted after the first was unmounted")
 	}
 	checkAccounting(t, d)
 }
 
 // Pinned data displaces protected data, but not the reverse.
-func TestPinsOutrank(t *testing.T) {
+func TestPinnedDataTakesPriority(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	p.set("p", evict.Pinned)
 	total := 0
@@ -190,7 +190,7 @@ func TestWindow(t *testing.T) {
 		}
 		if b == 2 {
 			if _, ok := f.Ref(b); !ok {
-				t.Fatal("not lent")
+				t.Fatal("no block reference")
 			}
 			held = b
 		}
@@ -217,7 +217,7 @@ func TestWindow(t *testing.T) {
 }
 
 // Sliding skips referenced blocks.
-func TestHeldBlocksOfAWindow(t *testing.T) {
+func TestRelayWindowKeepsReferencedBlocks(t *testing.T) {
 	d, _ := protectedDir(t, 256, 64)
 	c := newContent("a/copy", 200*testBlock)
 	f := c.acquire(t, d)
@@ -244,7 +244,7 @@ func TestHeldBlocksOfAWindow(t *testing.T) {
 }
 
 // Reads of a sliding window return correct data or a miss.
-func TestReadersOfAWindow(t *testing.T) {
+func TestRelayWindowReaders(t *testing.T) {
 	d, _ := protectedDir(t, 64, 16)
 	c := newContent("a/copy", 100*testBlock)
 	f := c.acquire(t, d)
@@ -331,7 +331,7 @@ func TestMixed(t *testing.T) {
 	}
 }
 
-// The clean mark and a walk both restore the count of copies.
+// The clean marker and a walk both restore the count of copies.
 func TestCopiesAfterRestart(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
@@ -384,7 +384,7 @@ func TestRelayBytes(t *testing.T) {
 	for room := int64(0); room < 1000*gib; room += gib / 4 {
 		owned := room - RelayBytes(room)
 		if owned < last || owned < room*7/8 {
-			t.Fatalf("%d MiB keep %d of what is owned, %d less kept %d", room>>20, owned, gib/4, last)
+			t.Fatalf("%d MiB retained %d owned, but %d less retained %d", room>>20, owned, gib/4, last)
 		}
 		last = owned
 	}

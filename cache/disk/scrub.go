@@ -119,7 +119,7 @@ func (s *scrubber) lastUse(id chunk.ObjectID) int64 {
 	return used
 }
 
-// block checks one present block.
+// block verifies one cached block.
 func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFile, block uint32) error {
 	buf, err := s.d.scratch.Get(ctx)
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFi
 	return nil
 }
 
-// compare reads a block and its checksum.
+// compare checks a block against its stored checksum.
 func (s *scrubber) compare(b *blockFile, direct FSFile, buf []byte, length int, block uint32) error {
 	aligned := (length + directAlign - 1) / directAlign * directAlign
 	n, err := direct.ReadAt(buf[:aligned], int64(block)*s.d.cfg.Geometry.BlockBytes)

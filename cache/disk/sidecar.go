@@ -83,8 +83,8 @@ func headerSum(fixed, identity []byte) uint32 {
 // Sidecar parse errors. Each maps to a [Loss].
 var (
 	errSidecar  = errors.New("sidecar is damaged")
-	errVersion  = errors.New("sidecar has another layout version")
-	errGeometry = errors.New("sidecar has another chunk or block size")
+	errVersion  = errors.New("sidecar layout version mismatch")
+	errGeometry = errors.New("sidecar chunk or block size mismatch")
 )
 
 // parseHeader is the inverse of appendHeader. It ignores trailing bytes.

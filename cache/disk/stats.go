@@ -11,7 +11,7 @@ import (
 // Reject is the reason a block was not stored.
 type Reject uint8
 
-// The reasons of a [RejectError].
+// Reasons for a [RejectError].
 const (
 	RejectBudget   Reject = iota // the byte budget is used up
 	RejectFloor                  // the file system's free space would go under the floor
@@ -34,13 +34,13 @@ func (r Reject) String() string {
 // Loss is the reason cached data was discarded.
 type Loss uint8
 
-// The kinds of loss.
+// Reasons for losing cached data.
 const (
 	LossChecksum  Loss = iota // a block does not match its CRC
 	LossReadError             // a block, or its CRC, could not be read
 	LossSidecar               // a malformed sidecar
-	LossVersion               // a sidecar of another layout
-	LossGeometry              // a sidecar of another chunk or block size
+	LossVersion               // the sidecar has a different layout version
+	LossGeometry              // the sidecar has a different chunk or block size
 	LossIdentity              // a sidecar that belongs to another object
 	LossTruncated             // a file of the wrong length
 	LossNoData                // a sidecar without its data
@@ -73,7 +73,7 @@ type Stats struct {
 	TooManyOpen    atomic.Int64 // opens rejected by MaxOpen
 }
 
-// RejectError is why a block was not stored. It matches [ErrNotAdmitted].
+// A RejectError reports why a block was not stored. It matches [ErrNotAdmitted].
 type RejectError struct {
 	Reason Reject
 	Err    error // the failed system call, or nil

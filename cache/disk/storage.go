@@ -28,17 +28,17 @@ type storage struct {
 	quarantined atomic.Int32 // number of files in quarantine/
 }
 
-// path returns a name in the directory.
+// path returns the full path of a file in the cache directory.
 func (s *storage) path(name ...string) string {
 	return filepath.Join(append([]string{s.root}, name...)...)
 }
 
 func (s *storage) dataPath(id chunk.ObjectID) string {
-	return s.path(folder(id), id.String()+dataSuffix)
+	return s.path(subdir(id), id.String()+dataSuffix)
 }
 
 func (s *storage) metaPath(id chunk.ObjectID) string {
-	return s.path(folder(id), id.String()+metaSuffix)
+	return s.path(subdir(id), id.String()+metaSuffix)
 }
 
 // createFile creates an empty file and, if needed, its parent. An existing file is unlinked rather
@@ -200,7 +200,7 @@ func (s *storage) eachPrefix(ctx context.Context, visit func(p int) error) (firs
 	return first
 }
 
-// eachName calls visit for every name in a prefix's folder.
+// eachName calls visit for every file name in a prefix's subdirectory.
 func (s *storage) eachName(ctx context.Context, p int, visit func(dir FSFile, name string) error) error {
 	dir, err := s.fs.OpenFile(s.path(objectsName, fmt.Sprintf("%02x", p)), os.O_RDONLY|unix.O_DIRECTORY, 0)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
@@ -241,7 +241,7 @@ func (s *storage) readFile(name string, maxBytes int64) ([]byte, error) {
 		return nil, err
 	}
 	if st.Size > maxBytes {
-		return nil, fmt.Errorf("read %s: %d bytes, at most %d", name, st.Size, maxBytes)
+		return nil, fmt.Errorf("read %s: size %d exceeds the limit of %d bytes", name, st.Size, maxBytes)
 	}
 	buf := make([]byte, st.Size)
 	n, err := f.ReadAt(buf, 0)
@@ -312,7 +312,7 @@ func (s *storage) checkLayout() error {
 		if _, err := parseLayout(got); err != nil {
 			return fmt.Errorf("%w: empty the directory, or use another", err)
 		}
-		return fmt.Errorf("made for other sizes (%q, this node uses %q): empty it, or use another directory", got, want)
+		return fmt.Errorf("chunk or block size mismatch (found %q, this node uses %q): empty the directory, or use another", got, want)
 	}
 	return nil
 }

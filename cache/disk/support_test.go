@@ -12,7 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// flipByte inverts one byte of a file, if it has it.
+// flipByte inverts one byte of a file. It does nothing if the byte does not exist.
 func flipByte(t testing.TB, name string, off int64) {
 	t.Helper()
 	f, err := os.OpenFile(name, os.O_RDWR, 0)

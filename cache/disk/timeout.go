@@ -242,7 +242,7 @@ func (g *timeoutFS) buffer() ([]byte, error) {
 	return buf, nil
 }
 
-// each calls do for parts of p that fit a buffer.
+// each calls do for each buffer-sized part of p.
 func (f timeoutFile) each(p []byte, off int64, do func(part []byte, off int64) (int, error)) (int, error) {
 	done := 0
 	for {

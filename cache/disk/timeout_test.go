@@ -50,7 +50,7 @@ func TestHangingDisk(t *testing.T) {
 			p := make([]byte, len(c.data))
 			for range 10 {
 				if _, err := f.ReadAt(p, 0); err == nil {
-					t.Error("read from a disk that hangs")
+					t.Error("read from a hung disk succeeded")
 				}
 				if err := g.Put(fresh.block(small, 0)); !errors.Is(err, ErrNotAdmitted) {
 					t.Errorf("put: %v", err)
@@ -70,7 +70,7 @@ func TestHangingDisk(t *testing.T) {
 		_, _ = f.ReadAt(p[:10], 5)
 	}
 	if took := time.Since(began); took > time.Second {
-		t.Errorf("200 reads of a disk that is known to hang took %v", took)
+		t.Errorf("200 reads after the hang was detected took %v", took)
 	}
 	if d.State() != Down {
 		t.Errorf("the disk is %v", d.State())
@@ -80,21 +80,21 @@ func TestHangingDisk(t *testing.T) {
 	}
 	other, err := d.fs.OpenFile(d.store.path(lockName), 0, 0)
 	if err == nil {
-		t.Error("opened on a disk that hangs")
+		t.Error("open on a hung disk succeeded")
 		other.Close()
 	}
 	var closed atomic.Bool
 	if err := (timeoutFile{d.timeouts, &closeRecorder{closed: &closed}}).Close(); !errors.Is(err, ErrHung) {
 		t.Errorf("close: %v", err)
 	}
-	eventually(t, "a file is closed though nothing is tried", closed.Load)
+	eventually(t, "file to be closed while the disk is hung", closed.Load)
 	if !f.Complete() {
 		t.Error("blocks of a disk that hangs were reported as damaged")
 	}
 
 	hanging.Store(false)
 	close(free)
-	eventually(t, "all calls come back", func() bool { return d.timeouts.hung.Load() == 0 && d.timeouts.buffers.InUse() == 0 })
+	eventually(t, "all calls to return", func() bool { return d.timeouts.hung.Load() == 0 && d.timeouts.buffers.InUse() == 0 })
 	eventually(t, "a probe succeeds", func() bool { d.probe(); return d.State() != Down })
 	if _, err := f.ReadAt(p, 0); err != nil || !bytes.Equal(p, c.data) {
 		t.Errorf("read afterwards: %v", err)
@@ -139,7 +139,7 @@ func TestEveryCallHangs(t *testing.T) {
 				}}
 				hangingWorkload(t, cfg, objects)
 				close(free)
-				eventually(t, "all calls come back", func() bool { return hung.Load() == 0 })
+				eventually(t, "all calls to return", func() bool { return hung.Load() == 0 })
 				if t.Failed() {
 					t.Fatalf("call %d", k)
 				}

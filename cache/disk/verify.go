@@ -19,10 +19,10 @@ import (
 // maxDamage bounds the findings that a [Report] lists; it counts all of them.
 const maxDamage = 1000
 
-// WholeObject is the Block of a [Damage] that concerns all of an object.
+// WholeObject is the value of Damage.Block when the entire object is affected.
 const WholeObject = math.MaxUint32
 
-// VerifyOptions of [VerifyDir].
+// VerifyOptions configures [VerifyDir].
 type VerifyOptions struct {
 	// Repair drops damaged data and marks the rest verified. The directory must not be in use.
 	Repair bool
@@ -30,31 +30,31 @@ type VerifyOptions struct {
 	Progress func(Progress)
 }
 
-// Progress of [VerifyDir].
+// Progress counts the work that [VerifyDir] has done.
 type Progress struct {
 	Objects    int64
 	Bytes      int64 // checked so far
 	TotalBytes int64 // allocated size at the start
 }
 
-// Report is what [VerifyDir] found.
+// A Report is the result of [VerifyDir].
 type Report struct {
 	Objects int64
 	Blocks  int64 // blocks verified
 	Bytes   int64
-	Damaged int64    // findings
+	Damaged int64    // number of corrupt blocks and objects
 	Damage  []Damage // the first 1000 of them
 }
 
-// Damage is one finding.
+// A Damage describes one corrupt block or object.
 type Damage struct {
-	ID     chunk.ObjectID // zero for a folder that cannot be read
+	ID     chunk.ObjectID // zero for an unreadable subdirectory
 	Object string         // URI, or "" if unknown
 	Block  uint32         // or WholeObject
 	File   string         // path
 	Offset int64          // of the block in File
 	Reason Loss
-	Err    error // more about the reason, or nil
+	Err    error // underlying error, or nil
 }
 
 func (d Damage) String() string {
@@ -62,7 +62,7 @@ func (d Damage) String() string {
 	switch {
 	case name != "":
 	case d.ID == chunk.ObjectID{}:
-		name = "folder of objects"
+		name = "object subdirectory"
 	default:
 		name = "object " + d.ID.String()
 	}
@@ -113,15 +113,15 @@ func VerifyDir(ctx context.Context, path string, opts VerifyOptions) (Report, er
 		v.total += used
 		return nil
 	})
-	if err := v.d.store.eachPrefix(ctx, func(p int) error { return v.folder(ctx, p) }); err != nil {
+	if err := v.d.store.eachPrefix(ctx, func(p int) error { return v.subdir(ctx, p) }); err != nil {
 		return fail(err)
 	}
 	return v.rep, nil
 }
 
-// folder verifies one subdirectory, reporting it as damage if unreadable. It fails only if ctx is
+// subdirectory verifies one subdirectory, reporting it as damage if unreadable. It fails only if ctx is
 // done.
-func (v *verifier) folder(ctx context.Context, p int) error {
+func (v *verifier) subdir(ctx context.Context, p int) error {
 	err := v.d.store.eachName(ctx, p, func(_ FSFile, name string) error {
 		if id, kind, ok := parseName(name); ok && kind == metaSuffix {
 			return v.object(ctx, id)
@@ -149,7 +149,7 @@ func layoutIn(fsys FS, path string) (g chunk.Geometry, err error) {
 	s := &storage{fs: fsys, root: path}
 	text, err := s.readSmall(layoutName)
 	if errors.Is(err, fs.ErrNotExist) {
-		return g, errors.New("no cache directory: it has no file named layout")
+		return g, errors.New("not a cache directory: the layout file is missing")
 	}
 	if err != nil {
 		return g, err
@@ -161,7 +161,7 @@ func layoutIn(fsys FS, path string) (g chunk.Geometry, err error) {
 func (v *verifier) object(ctx context.Context, id chunk.ObjectID) error {
 	f, err := v.open(id)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // evicted meanwhile
+		return nil // evicted concurrently
 	}
 	v.rep.Objects++
 	if err != nil {
@@ -213,7 +213,7 @@ func (v *verifier) open(id chunk.ObjectID) (*File, error) {
 	return nil, err
 }
 
-// whole records damage to all of an object.
+// whole records that an entire object is corrupt.
 func (v *verifier) whole(id chunk.ObjectID, err error) {
 	dmg := Damage{ID: id, Block: WholeObject, File: v.d.store.metaPath(id), Reason: LossReadError, Err: err}
 	var l *lossError
@@ -230,7 +230,7 @@ func (v *verifier) record(dmg Damage) {
 	}
 }
 
-// block checks one present block.
+// block verifies one cached block.
 func (v *verifier) block(f *File, b *blockFile, block uint32) {
 	p := v.buf[:v.d.cfg.Geometry.BlockLen(f.obj.Size, block)]
 	v.rep.Blocks++

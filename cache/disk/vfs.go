@@ -50,9 +50,9 @@ type FileStat struct {
 	ModTime int64       // Unix nanoseconds
 }
 
-// Space is the state of a file system.
+// Space describes the capacity and free space of a file system.
 type Space struct {
-	TotalBytes, FreeBytes int64 // free: for processes without privileges
+	TotalBytes, FreeBytes int64 // FreeBytes excludes space reserved for root
 	UsedBytes             int64
 	Inodes, FreeInodes    int64 // Inodes is 0 where the file system does not count them
 }

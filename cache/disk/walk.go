@@ -35,10 +35,10 @@ func (r *reclaimer) walk(ctx context.Context, sel *selections) error {
 		r.d.noteFailure()
 	}
 	if len(unread) > prefixes/2 {
-		return fmt.Errorf("%d folders cannot be read: %w", len(unread), err)
+		return fmt.Errorf("cannot read %d subdirectories: %w", len(unread), err)
 	}
 	if err != nil {
-		r.d.log.Warn("some folders of the cache cannot be read", "folders", len(unread), "error", err)
+		r.d.log.Warn("cannot read some cache subdirectories", "subdirectories", len(unread), "error", err)
 	}
 	r.d.space.allCounted(unread)
 	return nil
@@ -64,7 +64,7 @@ func (r *reclaimer) walkPrefix(ctx context.Context, p int, sel *selections) erro
 		return nil
 	})
 	if err != nil {
-		seen = nil // keep the old figure
+		seen = nil // keep the previous count
 	}
 	r.d.space.endCount(seen)
 	return err
@@ -113,7 +113,7 @@ func (r *reclaimer) measure(m *measured) error {
 		f := r.d.files.open[m.ID]
 		if f != nil {
 			m.InUse = f.refs > 0
-			if used := f.lastUse.Load(); f.spent.Load() || used > m.LastUse {
+			if used := f.lastUse.Load(); f.consumed.Load() || used > m.LastUse {
 				m.LastUse = used
 			}
 		}

@@ -17,7 +17,7 @@ func compare(a, b Candidate) int {
 	return 0
 }
 
-// TestAgainstSorting compares random streams with sorting them whole.
+// TestAgainstSorting compares Selection with a full sort on random input.
 func TestAgainstSorting(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)

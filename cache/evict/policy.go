@@ -41,7 +41,7 @@ func Displaces(incoming, resident Class) bool {
 // Policy is a dataset's cache policy.
 type Policy uint8
 
-// The policies.
+// Eviction policies.
 const (
 	Epoch Policy = iota // keep cached data while the dataset is in use
 	LRU                 // evict the least recently used data
@@ -71,12 +71,12 @@ func (d Dataset) Covers(o chunk.Object) bool {
 	return strings.HasPrefix(o.Key, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// Contains reports whether all of another dataset is in this one.
+// Contains reports whether o is a subset of d.
 func (d Dataset) Contains(o Dataset) bool {
 	return strings.HasPrefix(o.Prefix, d.Prefix) && o.Bucket == d.Bucket && o.Origin == d.Origin
 }
 
-// IsDir reports whether the prefix is a directory: "", or with a slash at its end.
+// IsDir reports whether the prefix is empty or ends in a slash.
 func (d Dataset) IsDir() bool { return d.Prefix == "" || strings.HasSuffix(d.Prefix, "/") }
 
 // Use describes how a dataset is used. Times are Unix nanoseconds.
@@ -89,7 +89,7 @@ type Use struct {
 	PinBytes    int64 // capacity reserved by the pin
 }
 
-// Active reports whether the dataset is mounted or pinned at a time.
+// Active reports whether the dataset is mounted or pinned at time now.
 func (u Use) Active(now int64) bool { return u.UsedUntil > now || u.PinnedUntil > now }
 
 // A Table is an immutable snapshot of dataset uses.

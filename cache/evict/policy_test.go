@@ -84,27 +84,27 @@ func TestPin(t *testing.T) {
 		t.Error(err)
 	}
 	if _, _, err := table.Pin(map[Dataset]int64{a: 100}, 100, 50, 10); err != nil {
-		t.Error("a pin in place of itself:", err)
+		t.Error("renewing a pin:", err)
 	}
 	if _, _, err := table.Pin(map[Dataset]int64{b: 100}, 100, 90, 50); err != nil {
-		t.Error("after the first has expired:", err)
+		t.Error("pinning after the first pin expired:", err)
 	}
 	table, _, err = table.Pin(map[Dataset]int64{a: 60}, 100, 0, 10)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if class, _ := table.Classify(object("b", "a/1"), 10); class != Idle {
-		t.Errorf("after the pin was taken back: %v", class)
+		t.Errorf("after unpinning: %v", class)
 	}
 	table, _, _ = table.Pin(map[Dataset]int64{part: 60}, 100, 50, 10)
 	if _, _, err := table.Pin(map[Dataset]int64{a: 70}, 100, 40, 10); err == nil {
-		t.Error("a pin replaces one that ends later")
+		t.Error("pin replaced one with a later expiry")
 	}
 	if _, _, err := table.Pin(map[Dataset]int64{dataset("b", "a"): 50}, 100, 50, 10); err == nil {
 		t.Error("a pin replaces a larger one")
 	}
 	if _, replaced, err := table.Pin(map[Dataset]int64{a: 100}, 100, 50, 10); err != nil || !slices.Equal(replaced, []Dataset{part}) {
-		t.Errorf("a pin in place of one of its parts: %v, %v", replaced, err)
+		t.Errorf("pinning a superset of an existing pin: %v, %v", replaced, err)
 	}
 }
 

@@ -79,7 +79,7 @@ func (l *lru) access(item int) bool {
 	return false
 }
 
-// sieve: a queue with a bit each and a hand that goes from the oldest to the newest (Zhang et al., NSDI 2024).
+// sieve implements SIEVE (Zhang et al., NSDI 2024).
 type sieve struct {
 	capacity int
 	order    *list.List // newest in front
@@ -117,11 +117,11 @@ func (s *sieve) access(item int) bool {
 	return false
 }
 
-// s3fifo: a small queue of a tenth, a main one, and a queue of ghosts (Yang et al., SOSP 2023).
+// s3fifo implements S3-FIFO (Yang et al., SOSP 2023) with a small queue of 10%.
 type s3fifo struct {
 	capacity           int
 	small, main, ghost []int
-	where              map[int]byte // 's', 'm'
+	where              map[int]byte // 's' for the small queue, 'm' for the main queue
 	freq               map[int]int
 	ghosts             map[int]bool
 }
@@ -214,7 +214,7 @@ func (t *tinyLFU) access(item int) bool {
 	return false
 }
 
-// The simulation.
+// Simulation parameters.
 const (
 	simItems  = 1500
 	simEpochs = 40
@@ -261,7 +261,7 @@ func TestEpochPolicyIsOptimal(t *testing.T) {
 			for name, c := range simulations(capacity) {
 				ratio, best := simulate(c, fixed)
 				if best > share+1e-9 {
-					t.Errorf("%s at %.2f, fixed %v: %.4f of an epoch are hits", name, share, fixed, best)
+					t.Errorf("%s at %.2f, fixed order %v: hit ratio %.4f", name, share, fixed, best)
 				}
 				if name == "epoch" && math.Abs(ratio-share) > 1e-9 {
 					t.Errorf("ours at %.2f, fixed %v: %.4f", share, fixed, ratio)
@@ -271,11 +271,11 @@ func TestEpochPolicyIsOptimal(t *testing.T) {
 	}
 	want, _ := simulate(newLRU(100), false)
 	if got, _ := simulate(newProduction(100, LRU), false); got != want {
-		t.Errorf("policy lru: %.4f, the textbook's %.4f", got, want)
+		t.Errorf("lru hit ratio = %.4f, reference LRU has %.4f", got, want)
 	}
 }
 
-// BenchmarkFigures prints sim_policy as one JSON object a line.
+// BenchmarkFigures prints the sim_policy measure as JSON lines.
 func BenchmarkFigures(b *testing.B) {
 	for b.Loop() {
 		var ours []float64
@@ -295,7 +295,7 @@ func BenchmarkFigures(b *testing.B) {
 			}
 		}
 		line, err := json.Marshal(map[string]any{"measure": "sim_policy", "value": ours[0], "samples": ours, "evidence": others,
-			"detail": fmt.Sprintf("hits of our policy over capacity/dataset, for 0.25, 0.50 and 0.75, shuffled and in fixed order; evidence: hit ratios beside LRU, SIEVE, S3-FIFO and TinyLFU; %d items, %d epochs, the first left out; reach 1 ± 0.01", simItems, simEpochs)})
+			"detail": fmt.Sprintf("hit ratio divided by capacity/dataset (0.25, 0.50, 0.75), shuffled and in fixed order; evidence compares LRU, SIEVE, S3-FIFO and TinyLFU; %d items, %d epochs, first excluded; target 1 ± 0.01", simItems, simEpochs)})
 		if err != nil {
 			b.Fatal(err)
 		}

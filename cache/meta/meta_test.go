@@ -406,7 +406,7 @@ func TestRandomOperations(t *testing.T) {
 					t.Fatal(err)
 				}
 				if age > max+time.Millisecond {
-					t.Errorf("age %v of at most %v", age, max)
+					t.Errorf("age %v exceeds %v", age, max)
 				}
 				if fetched := time.Now().Add(-age); info.ETag != etags[k] && fetched.After(changed[k]) {
 					t.Errorf("response from %v misses the overwrite at %v", fetched, changed[k])

@@ -18,7 +18,7 @@ var allowed = []string{
 	"sync", "sync/atomic", "syscall", "time", "unsafe", "golang.org/x/sys/unix",
 }
 
-func TestImportsAreFew(t *testing.T) {
+func TestMinimalImports(t *testing.T) {
 	const module = "github.com/shardwell/shardwell/"
 	seen := map[string]bool{}
 	var visit func(dir string)

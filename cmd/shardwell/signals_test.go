@@ -185,10 +185,10 @@ func storm(t *testing.T, endpoint string, line int) bool {
 	err = cmd.Wait()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && !exit.Exited() {
-		t.Errorf("from line %d on: %v; its log:\n%s", line, err, log)
+		t.Errorf("signal at log line %d: %v; log:\n%s", line, err, log)
 	}
 	if e, ok := fuse.FindMount(mnt); ok {
-		t.Errorf("from line %d on: left %v; its log:\n%s", line, e, log)
+		t.Errorf("signal at log line %d: left %v behind; log:\n%s", line, e, log)
 	}
 	return !mounted
 }

@@ -64,7 +64,7 @@ func TestLostWarmUpIsRestarted(t *testing.T) {
 			for _, earlier := range []bool{true, false} {
 				f := &flakyWarmer{loses: tt.loses, earlier: earlier}
 				if _, err := f.warmUp(t.Context()); (err == nil) != tt.ok || f.starts != tt.starts {
-					t.Errorf("lost %d times, an earlier one is known: %v: %v after %d starts", tt.loses, earlier, err, f.starts)
+					t.Errorf("%d disconnects, earlier job exists %v: got %v after %d starts", tt.loses, earlier, err, f.starts)
 				}
 			}
 		}

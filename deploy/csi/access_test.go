@@ -124,12 +124,12 @@ func TestPodIdentity(t *testing.T) {
 	s.mustPublish(t, second)
 	s.mustPublish(t, req)
 	if c, _ := f.last(); c.WebIdentityToken != "token-3" || s.daemonMounts(t) != 1 {
-		t.Errorf("with a second Pod the daemon has another token than the last one, or %d mounts", s.daemonMounts(t))
+		t.Errorf("second Pod: want the latest token and a shared mount, got %d mounts", s.daemonMounts(t))
 	}
 	s.mustUnpublish(t, "c", s.at("c")) // invalidates its token
 	s.mustPublish(t, req)
 	if c, _ := f.last(); c.WebIdentityToken != "token-2" {
-		t.Error("the token of a Pod that is gone is still in use")
+		t.Error("a deleted Pod's token is still in use")
 	}
 	account := inline("b", s.at("b"), attributes)
 	account.VolumeContext["csi.storage.k8s.io/serviceAccount.name"] = "other"

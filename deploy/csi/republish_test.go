@@ -71,7 +71,7 @@ func TestOrphanedCredentialsAreReplaced(t *testing.T) {
 	s.mustUnpublish(t, "a", s.at("a"))
 	s.mustPublish(t, withKeys("b", s.at("b"), "key-1", "secret-1"))
 	if c, _ := f.last(); c.AccessKey != "key-9" {
-		t.Errorf("the daemon has %q, though a volume with newer keys is there", c.AccessKey)
+		t.Errorf("daemon uses %q, want the newest volume's keys", c.AccessKey)
 	}
 	s.mustUnpublish(t, "c", s.at("c"))
 	for range 2 { // the second round follows a driver restart and a daemon crash
@@ -148,7 +148,7 @@ func TestUnpublishOnAReadOnlyDisk(t *testing.T) {
 	}
 	for _, gone := range []string{"pods/a/other", "pods/b/mount"} {
 		if err := k.detach(filepath.Join(k.root, gone)); err != nil {
-			t.Errorf("%s, which is not there: %v", gone, err)
+			t.Errorf("missing path %s: %v", gone, err)
 		}
 	}
 	if err := k.detach(filepath.Join(k.root, "pods/a/mount")); !errors.Is(err, unix.EROFS) {

@@ -169,9 +169,9 @@ func (x *broadcaster) slow(owns bool) error {
 		copies = append(copies, float64(k.Origin)/float64(x.size))
 		say("slow link of node %d, the owner: %v: fast nodes %.3f, slow node %.3f of their bounds", slow+1, owns, fast[len(fast)-1], own[len(own)-1])
 	}
-	of, what := "slow_link", "one of 8 links at a quarter, not the owner's"
+	of, what := "slow_link", "one of 8 links at 25 percent rate (non-owner)"
 	if owns {
-		of, what = "slow_owner", "the owner's link, of 8, at a quarter"
+		of, what = "slow_owner", "one of 8 links at 25 percent rate (owner)"
 	}
 	b.emit("broadcast_"+of+"_fast_nodes", fast, results, "%s: (S/B)/T of the others; target 0.7 unless the owner is slow", what)
 	b.emit("broadcast_"+of+"_slow_node", own, nil, "its own bound / its T in the same runs; target 0.90")

@@ -118,7 +118,7 @@ func (r *faultRun) phase(n *cluster.Node, disk *faulty.Disk, mode string, every 
 		return seen, err
 	}
 	if well.Disks[0].State != "normal" || well.Bytes.Disk+well.Bytes.PassthroughOpens == 0 {
-		return seen, fmt.Errorf("before: the disk is %s and gave %d bytes and %d files", well.Disks[0].State, well.Bytes.Disk, well.Bytes.PassthroughOpens)
+		return seen, fmt.Errorf("before the fault: disk is %s and served %d bytes and %d files", well.Disks[0].State, well.Bytes.Disk, well.Bytes.PassthroughOpens)
 	}
 	r.reads.Store(0)
 	r.failed.Store(0)
@@ -140,12 +140,12 @@ func (r *faultRun) phase(n *cluster.Node, disk *faulty.Disk, mode string, every 
 		DiskBefore: well.Bytes.Disk, DiskDuring: ill.Bytes.Disk - well.Bytes.Disk, OriginDuring: ill.Bytes.Origin - well.Bytes.Origin,
 		Passthrough: ill.Bytes.PassthroughOpens, StateAfter: ill.Disks[0].State, LongestMS: r.longest.Load() / 1e6}
 	if seen.FailedDiskCalls <= 0 {
-		return seen, fmt.Errorf("no call of the disk failed: %+v", seen)
+		return seen, fmt.Errorf("no disk operation failed: %+v", seen)
 	}
 	if err := until(func() error { // wait for the disk to recover
 		s, err := n.Status()
 		if err == nil && s.Disks[0].State == "down" {
-			err = errors.New("the disk is down still")
+			err = errors.New("disk is still down")
 		}
 		return err
 	}); err != nil {

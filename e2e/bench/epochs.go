@@ -137,13 +137,13 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 		seen := served.Origin + served.Peer + served.Disk + served.Memory + passed
 		switch {
 		case float64(served.Memory) > epochMaxMemoryShare*all:
-			return fmt.Errorf("%d bytes of %.0f came from memory: this is no measure of the disks", served.Memory, all)
+			return fmt.Errorf("invalid disk measurement: %d of %.0f bytes came from memory", served.Memory, all)
 		case math.Abs(float64(seen)-all) > epochMaxUnaccounted*all:
-			return fmt.Errorf("%d bytes of %.0f are accounted for: something else served the rest", seen, all)
+			return fmt.Errorf("only %d of %.0f bytes have a known source", seen, all)
 		}
 		for i, used := range r.mostUsed() {
 			if used > sizes[i] {
-				return fmt.Errorf("a cache directory took %d bytes of %d", used, sizes[i])
+				return fmt.Errorf("cache directory used %d of %d bytes", used, sizes[i])
 			}
 		}
 		return nil

@@ -61,7 +61,7 @@ func (b *bench) openfiles() error {
 			peaks = append(peaks, float64(peak)/(1<<20))
 			evidence = append(evidence, map[string]any{"rssPeak": peak, "bytesRead": read, "originBytes": c.Origin.Requests().Bytes(), "oomKills": group.Kills()})
 			if group.Kills() > 0 {
-				return fmt.Errorf("the node was killed for its memory")
+				return fmt.Errorf("node was OOM-killed")
 			}
 			return nil
 		})

@@ -120,7 +120,7 @@ func closeQuietly(c *cluster.Cluster, fd int) error {
 	defer time.Sleep(20 * originOneWay) // let responses in transit arrive
 	return until(func() error {
 		if n := c.Origin.Open(); n > 0 {
-			return fmt.Errorf("%d requests are under way", n)
+			return fmt.Errorf("%d requests are in flight", n)
 		}
 		return nil
 	})

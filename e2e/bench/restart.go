@@ -188,7 +188,7 @@ func (b *bench) verify() error {
 			fromDevice = append(fromDevice, device)
 			for what, got := range device {
 				if got < total*9/10 {
-					return fmt.Errorf("%s took %d bytes of %d from the device: the page cache gave the rest", what, got, total)
+					return fmt.Errorf("%s read only %d of %d bytes from the device; the rest came from the page cache", what, got, total)
 				}
 			}
 		}

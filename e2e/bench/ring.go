@@ -11,13 +11,13 @@ import (
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
-// ringTime bounds the benchmarks of the ring.
+// ringTime is the timeout for the ring benchmarks.
 const ringTime = 10 * time.Minute
 
 // benchLine is a line of `go test -bench -benchmem`.
 var benchLine = regexp.MustCompile(`(?m)^Benchmark(Lookup/1000|Rebuild/fresh/1000)\S*\s+(\d+)\s+([\d.]+) ns/op\s+\d+ B/op\s+(\d+) allocs/op`)
 
-// ring measures a lookup and the building of a table by the package's own benchmarks.
+// ring runs the lookup and table construction benchmarks of package ring.
 func (b *bench) ring() error {
 	tools, err := cluster.Prepare()
 	if err != nil {

@@ -102,7 +102,7 @@ func (b *bench) tars() error {
 		}
 		b.emit("member_read_bytes", ratio, map[string]any{
 			"originBytes": read, "blockBytes": needed, "members": len(t.members), "tarBytes": t.size, "originBytesOfTheFirstReadWithIndex": streamed,
-		}, "%d random members of a tar of %d MiB, its index known, its bytes not: origin bytes / bytes of the blocks they lie in; target at most 1.1", readMembers, t.size>>20)
+		}, "%d random members of a tar of %d MiB, index cached, data uncached: origin bytes / bytes of their blocks; target at most 1.1", readMembers, t.size>>20)
 		return nil
 	})
 }

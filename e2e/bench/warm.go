@@ -184,5 +184,5 @@ func (b *bench) warmEmit(paths []*accessPath, opens int64) {
 	b.emit("warm_seq_buffered_vs_native", ratios(buffered.seq, native.seq), seq, "the same without passthrough (verify-reads always); no target")
 	b.emit("warm_rand4k_vs_native", ratios(mount.rand, native.rand), rnd, "4 KiB random reads, 8 threads, %s; target 0.88", what)
 	b.emit("warm_rand4k_vs_bare_passthrough", ratios(mount.rand, bare.rand), rnd, "the same / bare passthrough; no target")
-	b.emit("passthrough_opens", []float64{float64(opens)}, seq, "how much the counter rose; must be at least the opens of the mount")
+	b.emit("passthrough_opens", []float64{float64(opens)}, seq, "counter increase; must be at least the number of opens")
 }

@@ -158,7 +158,7 @@ func (p *Process) Wait(d time.Duration) (int, error) {
 	case <-p.done:
 		return p.cmd.ProcessState.ExitCode(), nil
 	case <-t.C:
-		return -1, fmt.Errorf("cage: process %d (%s) has not ended within %v", p.Pid(), p.cmd.Path, d)
+		return -1, fmt.Errorf("cage: process %d (%s) did not exit within %v", p.Pid(), p.cmd.Path, d)
 	}
 }
 

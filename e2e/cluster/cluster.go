@@ -131,7 +131,7 @@ func (c *Cluster) WaitMembers(n int) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("cluster: not all see %d members after %v: %s", n, membersWait, message)
+			return fmt.Errorf("cluster: membership did not converge to %d after %v: %s", n, membersWait, message)
 		}
 		time.Sleep(pollEvery)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/dataset"
 )
 
-func TestRandomIsTheSameFromEverywhere(t *testing.T) {
+func TestRandomIsConsistentAcrossOffsets(t *testing.T) {
 	r := dataset.Random{Seed: 7, Size: 300_001}
 	whole := r.Bytes()
 	for _, at := range [][2]int64{{0, 1}, {65535, 2}, {65536, 65536}, {131000, 150000}, {300_000, 1}} {

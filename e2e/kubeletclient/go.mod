@@ -119,7 +119,7 @@ require (
 
 replace github.com/shardwell/shardwell/e2e => ../
 
-// As the kubelet is built: a later version lacks what its client uses.
+// Match the version that the kubelet uses. Later versions remove APIs that its client needs.
 replace github.com/container-storage-interface/spec => github.com/container-storage-interface/spec v1.9.0
 
 replace (

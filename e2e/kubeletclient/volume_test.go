@@ -34,7 +34,7 @@ func TestInlineVolume(t *testing.T) {
 	p, group := pod("a"), int64(2000)
 	m := k.mounter(inline(options, ""), p)
 	if !k.plugin.RequiresRemount(inline(options, "")) {
-		t.Error("the kubelet would not publish again")
+		t.Error("kubelet does not require republishing")
 	}
 	must(t, m.SetUp(volume.MounterArgs{FsGroup: &group}))
 	checkRead(t, m)

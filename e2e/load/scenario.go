@@ -192,7 +192,7 @@ func (s *Scenario) served(m Restart) error {
 	m.Served = time.Now()
 	s.Kills = append(s.Kills, m)
 	if !s.Node.Running() {
-		return fmt.Errorf("the daemon has ended:\n%s", s.C.Logs(10))
+		return fmt.Errorf("daemon exited:\n%s", s.C.Logs(10))
 	}
 	return nil
 }

@@ -18,28 +18,28 @@ type Op string
 
 // Request types.
 const (
-	OpGet   Op = "GET"  // of an object's bytes
-	OpHead  Op = "HEAD" // of an object
+	OpGet   Op = "GET"  // GetObject
+	OpHead  Op = "HEAD" // HeadObject
 	OpList  Op = "LIST" // one page
 	OpOther Op = "OTHER"
 )
 
-// Request is one request as the origin saw it.
+// A Request records one request to the origin.
 type Request struct {
 	Op      Op
 	Bucket  string
-	Key     string // of LIST: the prefix
-	Offset  int64  // of GET with a range
-	Length  int64  // of GET with a range, else -1
+	Key     string // object key, or the prefix for LIST
+	Offset  int64  // start of a GET's range
+	Length  int64  // length of a GET's range, or -1
 	IfMatch string
-	Token   string // of LIST: the continuation token
-	Client  string // address of the other end, without port
+	Token   string // continuation token for LIST
+	Client  string // client IP address
 	Hedge   bool   // the client marked it as the repetition of a late request
 	At      time.Time
 
 	// Filled in when the request ends.
 	Status int
-	Bytes  int64 // of the body, as sent
+	Bytes  int64 // body bytes sent
 	Fault  bool  // whether a fault was injected
 }
 
@@ -53,7 +53,7 @@ type Counter struct {
 	mu      sync.Mutex
 	records []Request            // guarded by mu
 	fault   func(Request) *Fault // guarded by mu
-	open    int                  // requests under way; guarded by mu
+	open    int                  // requests in flight; guarded by mu
 	peak    int
 	profile Profile
 	rng     *rand.Rand
@@ -118,7 +118,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if done := fault.before(body, r); done {
 			return
 		}
-		r = r.WithContext(withLie(r.Context(), fault.Lie))
+		r = r.WithContext(withLie(r.Context(), fault.Violation))
 	}
 	if rate > 0 {
 		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), rate: rate, due: time.Now()}
@@ -126,7 +126,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.Next.ServeHTTP(body, r)
 }
 
-// describe reads a path-style request.
+// describe parses a path-style request.
 func describe(r *http.Request) Request {
 	req := Request{Op: OpOther, Length: -1, IfMatch: strings.Trim(r.Header.Get("If-Match"), `"`), At: time.Now()}
 	req.Client, _, _ = strings.Cut(r.RemoteAddr, ":")
@@ -150,7 +150,7 @@ func describe(r *http.Request) Request {
 	return req
 }
 
-// parseRange reads "bytes=FIRST-LAST", the only form that counts here.
+// parseRange parses "bytes=FIRST-LAST". Other forms are not supported.
 func parseRange(s string) (first, last int64, ok bool) {
 	s, ok = strings.CutPrefix(s, "bytes=")
 	a, b, found := strings.Cut(s, "-")
@@ -184,7 +184,7 @@ func (w *countingWriter) Write(p []byte) (int, error) {
 		if err != nil {
 			return n, err
 		}
-		w.fault.at(w) // does not return when it cuts
+		w.fault.at(w) // does not return if the fault aborts the response
 		more, err := w.Write(p[n:])
 		return n + more, err
 	}

@@ -27,39 +27,41 @@ type Fault struct {
 
 	// CutAfter, if not 0, closes the connection after that many body bytes.
 	CutAfter int64
-	// Reset makes the cut a TCP reset.
+	// Reset aborts the connection with a TCP reset.
 	Reset bool
 	// StallAfter, if not 0, pauses after that many body bytes until Release is closed or the client
 	// disconnects.
 	StallAfter int64
 	Release    <-chan struct{}
 
-	// Lie makes [Memory] send an incorrect response.
-	Lie Lie
+	// Violation makes [Memory] send an incorrect response.
+	Violation Violation
 
 	mu      sync.Mutex
 	stalled bool
 }
 
-// A Lie is a protocol violation by a broken store or proxy.
-type Lie string
+// A Violation is a protocol violation by a broken store or proxy.
+type Violation string
 
 // Violations that [Memory] supports.
 const (
-	LieShort    Lie = "short"     // fewer bytes than the range, with a length that says so
-	LieLong     Lie = "long"      // more bytes than asked for
-	LieRange    Lie = "range"     // another range of the object
-	LieWhole    Lie = "whole"     // 200 and the whole object
-	LieNoMatch  Lie = "nomatch"   // ignores If-Match
-	LieBadRange Lie = "bad range" // a Content-Range that does not fit the bytes asked for
+	ViolationShort    Violation = "short"     // a truncated body with a matching Content-Length
+	ViolationLong     Violation = "long"      // more bytes than requested
+	ViolationRange    Violation = "range"     // another range of the object
+	ViolationWhole    Violation = "whole"     // 200 and the whole object
+	ViolationNoMatch  Violation = "nomatch"   // ignores If-Match
+	ViolationBadRange Violation = "bad range" // a Content-Range that does not match the request
 )
 
 type lieKey struct{}
 
-func withLie(ctx context.Context, l Lie) context.Context { return context.WithValue(ctx, lieKey{}, l) }
+func withLie(ctx context.Context, l Violation) context.Context {
+	return context.WithValue(ctx, lieKey{}, l)
+}
 
-func lieOf(ctx context.Context) Lie {
-	l, _ := ctx.Value(lieKey{}).(Lie)
+func lieOf(ctx context.Context) Violation {
+	l, _ := ctx.Value(lieKey{}).(Violation)
 	return l
 }
 

@@ -53,8 +53,8 @@ func (f *forward) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(resp.ContentLength))
 	}
 	w.WriteHeader(resp.StatusCode)
-	// net/http sniffs the head of a body before it lets ReadFrom pass; what the
-	// reader has buffered serves as that head.
+	// net/http needs the first bytes of the body for content sniffing before it uses ReadFrom, so
+	// write the buffered bytes first.
 	err = f.body(w, r, resp, up)
 	if err != nil {
 		panic(http.ErrAbortHandler)

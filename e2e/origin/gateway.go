@@ -17,12 +17,12 @@ import (
 	"github.com/shardwell/shardwell/e2e/cage"
 )
 
-// gatewayStart bounds the wait for versitygw to answer.
+// gatewayStart is the startup timeout for versitygw.
 const gatewayStart = 30 * time.Second
 
 func (o *Origin) storeAddr() string { return fmt.Sprintf("127.0.0.1:%d", storePort) }
 
-// startGateway runs versitygw over a directory and waits until it answers.
+// startGateway runs versitygw on a directory and waits until it is ready.
 func (o *Origin) startGateway() error {
 	for _, sub := range []string{"posix", "versions", "empty"} {
 		if err := os.MkdirAll(filepath.Join(o.dir, sub), 0o755); err != nil {
@@ -57,7 +57,7 @@ func (o *Origin) startGateway() error {
 			}
 		}
 		if time.Now().After(deadline) || !p.Running() {
-			return fmt.Errorf("origin: versitygw does not answer (%v):\n%s", err, p.Output())
+			return fmt.Errorf("origin: versitygw is not responding (%v):\n%s", err, p.Output())
 		}
 		time.Sleep(20 * time.Millisecond)
 	}

@@ -84,12 +84,12 @@ func (m *Memory) object(w http.ResponseWriter, r *http.Request, key string) {
 	m.mu.RLock()
 	o := m.objects[key]
 	m.mu.RUnlock()
-	lie := lieOf(r.Context())
+	violation := lieOf(r.Context())
 	if o == nil {
 		writeError(w, r, http.StatusNotFound, "NoSuchKey")
 		return
 	}
-	if match := strings.Trim(r.Header.Get("If-Match"), `"`); match != "" && match != o.etag && lie != LieNoMatch {
+	if match := strings.Trim(r.Header.Get("If-Match"), `"`); match != "" && match != o.etag && violation != ViolationNoMatch {
 		writeError(w, r, http.StatusPreconditionFailed, "PreconditionFailed")
 		return
 	}
@@ -99,23 +99,23 @@ func (m *Memory) object(w http.ResponseWriter, r *http.Request, key string) {
 	h.Set("Accept-Ranges", "bytes")
 	h.Set("Content-Type", "application/octet-stream")
 	off, n, status := int64(0), o.size, http.StatusOK
-	if first, last, ok := parseRange(r.Header.Get("Range")); ok && lie != LieWhole {
+	if first, last, ok := parseRange(r.Header.Get("Range")); ok && violation != ViolationWhole {
 		if first >= o.size {
 			writeError(w, r, http.StatusRequestedRangeNotSatisfiable, "InvalidRange")
 			return
 		}
 		off, n, status = first, min(last, o.size-1)-first+1, http.StatusPartialContent
 		said := off
-		switch lie {
-		case LieShort:
+		switch violation {
+		case ViolationShort:
 			n = max(1, n/2)
-		case LieLong:
+		case ViolationLong:
 			n += 1000
-		case LieRange:
+		case ViolationRange:
 			off = (off + 1) % o.size
 			said = off
 			n = min(n, o.size-off)
-		case LieBadRange:
+		case ViolationBadRange:
 			said++
 		}
 		h.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", said, said+n-1, o.size))
@@ -152,7 +152,7 @@ type listed struct {
 	StorageClass string
 }
 
-// maxPage is how many entries S3 puts on a page.
+// maxPage is the maximum number of entries in an S3 listing page.
 const maxPage = 1000
 
 func (m *Memory) list(w http.ResponseWriter, q url.Values) {

@@ -21,15 +21,15 @@ import (
 const (
 	storePort = 7070 // versitygw, on loopback
 	innerPort = 7071 // the Counter, when behind a delay proxy
-	port      = 9000 // what clients see
+	port      = 9000 // client-facing port
 )
 
-// Region is the region that the store claims to be in.
+// Region is the region that the store reports.
 const Region = "us-east-1"
 
-// Options of an origin.
+// Options configures an [Origin].
 type Options struct {
-	Name   string        // of its host; "" means "origin"
+	Name   string        // host name; "" means "origin"
 	Store  http.Handler  // nil runs versitygw
 	Bin    string        // versitygw's binary, when Store is nil
 	OneWay time.Duration // added to each direction; half of a round trip
@@ -54,7 +54,7 @@ type Origin struct {
 	stop func() error // closes the listeners; nil while stopped; guarded by mu
 }
 
-// Start runs an origin in a new host of the cage. It is ended by Close, or with the cage.
+// Start runs an origin on a new host in the cage. Closing the origin or the cage stops it.
 func Start(c *cage.Cage, opts Options) (*Origin, error) {
 	if opts.Name == "" {
 		opts.Name = "origin"
@@ -89,7 +89,7 @@ func random(n int) string {
 // Endpoint is the URL that clients use.
 func (o *Origin) Endpoint() string { return fmt.Sprintf("http://%s:%d", o.Host.IP, port) }
 
-// Gateway is the process of versitygw, nil for another store.
+// Gateway returns the versitygw process, or nil if another store is in use.
 func (o *Origin) Gateway() *cage.Process { return o.gateway }
 
 // Resume starts accepting connections.
@@ -134,8 +134,8 @@ func (o *Origin) Resume() error {
 	return nil
 }
 
-// Vanish makes the origin refuse connections and cuts those that are open, until Resume.
-func (o *Origin) Vanish() error {
+// Stop closes all connections and refuses new ones until Resume is called.
+func (o *Origin) Stop() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.stop == nil {
@@ -146,9 +146,9 @@ func (o *Origin) Vanish() error {
 	return err
 }
 
-// Close ends the origin.
+// Close shuts down the origin.
 func (o *Origin) Close() error {
-	err := o.Vanish()
+	err := o.Stop()
 	if o.forward != nil {
 		o.forward.close()
 	}

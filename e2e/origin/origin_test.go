@@ -63,7 +63,7 @@ func start(t *testing.T, opts origin.Options) (*origin.Origin, *minio.Core) {
 	return o, core
 }
 
-// get reads a range under a version.
+// get reads a range of the given object version.
 func get(core *minio.Core, key, etag string, off, n int64) ([]byte, error) {
 	var opts minio.GetObjectOptions
 	if err := opts.SetRange(off, off+n-1); err != nil {
@@ -112,7 +112,7 @@ func TestGatewayIsCountedExactly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(o.Requests()) != 0 {
-		t.Errorf("the test's own writing was counted: %v", o.Requests())
+		t.Errorf("setup writes were counted: %v", o.Requests())
 	}
 	info, err := core.StatObject(ctx, "data", "dir/a ü+b.tar", minio.StatObjectOptions{})
 	if err != nil || info.ETag != etag || info.Size != int64(len(data)) {
@@ -182,25 +182,25 @@ func TestFaults(t *testing.T) {
 	if got, err := read(); err != nil || !bytes.Equal(got, data[100:1100]) || time.Since(begin) < 100*time.Millisecond {
 		t.Errorf("stall of 100 ms: %d bytes after %v, %v", len(got), time.Since(begin), err)
 	}
-	for lie, want := range map[origin.Lie]string{
-		origin.LieShort: "500", origin.LieLong: "2000", origin.LieRange: "other", origin.LieWhole: "1048576",
+	for violation, want := range map[origin.Violation]string{
+		origin.ViolationShort: "500", origin.ViolationLong: "2000", origin.ViolationRange: "other", origin.ViolationWhole: "1048576",
 	} {
-		one(&origin.Fault{Lie: lie})
+		one(&origin.Fault{Violation: violation})
 		got, err := read()
 		is := fmt.Sprint(len(got))
 		if len(got) == 1000 && !bytes.Equal(got, data[100:1100]) {
 			is = "other"
 		}
 		if err != nil || is != want {
-			t.Errorf("lie %q: client got %s bytes, %v; want %s", lie, is, err, want)
+			t.Errorf("malformed response %q: client got %s bytes, %v; want %s", violation, is, err, want)
 		}
 	}
 	o.SetFault(nil)
-	if err := o.Vanish(); err != nil {
+	if err := o.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := read(); err == nil {
-		t.Error("read from an origin that is gone succeeded")
+		t.Error("read from a stopped origin succeeded")
 	}
 	if err := o.Resume(); err != nil {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestMemoryLists(t *testing.T) {
 		want[key] = true
 	}
 	for i := range 10 {
-		m.Put(fmt.Sprintf("p/00100/%d", i), nil) // below a name that is an object as well
+		m.Put(fmt.Sprintf("p/00100/%d", i), nil) // the prefix is also an object key
 	}
 	m.Put("q", nil)
 	m.Put("\xff odd \x01\n", nil)

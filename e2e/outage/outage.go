@@ -44,7 +44,7 @@ func Run(c *cluster.Cluster, bucket string) (map[string][]error, error) {
 		name    string
 		prepare func() error
 	}{
-		{"existing mount", c.Origin.Vanish},
+		{"existing mount", c.Origin.Stop},
 		{"new mount", mount},
 		{"all nodes restarted", func() error { return errors.Join(restart(c), mount()) }},
 		{"one node killed", func() error {

@@ -11,7 +11,7 @@ from PIL import Image
 
 
 def check(sample):
-    """Runs in the worker: the digest of each part, and the picture as the model would get it."""
+    """Returns the digest of each part and the decoded image. Runs in the worker."""
     sums = {ext: hashlib.sha256(data).hexdigest() for ext, data in sample.items() if not ext.startswith("__")}
     image = Image.open(io.BytesIO(sample["jpg"]))
     image.load()

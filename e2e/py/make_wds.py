@@ -1,6 +1,6 @@
 """Writes a WebDataset of real photographs: make_wds.py OUT PICTURES SEED SAMPLES SHARDS.
 
-Each sample is a crop of a photograph, scaled and encoded as JPEG anew, with a
+Each sample is a crop of a photograph, scaled and re-encoded as JPEG, with a
 class and a description. OUT/manifest.json gets the SHA-256 of every member by its name.
 """
 import glob, hashlib, io, json, os, random, sys, tarfile

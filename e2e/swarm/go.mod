@@ -2,7 +2,7 @@ module github.com/shardwell/shardwell/e2e/swarm
 
 go 1.26.0
 
-// Module proxies do not all have it, and no member speaks it.
+// Stub out µTP: the benchmark does not use it, and some module proxies lack the module.
 replace github.com/anacrolix/go-utp => ./noutp
 
 require (

@@ -75,7 +75,7 @@ func TestVersions(t *testing.T) {
 		t.Errorf("gone: %d, %v", k, ok)
 	}
 	if err := d.Remove("never", now, d.Generation()); err != nil || d.Len() != 3 {
-		t.Errorf("removal of the unknown: %v, %d records", err, d.Len())
+		t.Errorf("removing an unknown entry: %v, %d records", err, d.Len())
 	}
 	if k, changed := put(t, d, one, now.Add(4*time.Second)); !changed || d.Current(i) != k {
 		t.Errorf("back again: %d, %v", k, changed)
@@ -218,7 +218,7 @@ func compare(t *testing.T, s *Store, models map[uint64]*modelDir) {
 				t.Fatalf("newest of %q: %d, want %d", want.Name, c, model.newest[want.Name])
 			}
 			if owner, index := s.Owner(d.NodeID(uint32(i))); owner != d || index != uint32(i) {
-				t.Fatalf("node id %x leads elsewhere", d.NodeID(uint32(i)))
+				t.Fatalf("node ID %x resolves to the wrong record", d.NodeID(uint32(i)))
 			}
 		}
 	}

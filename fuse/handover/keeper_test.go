@@ -142,7 +142,7 @@ func TestSessionHandover(t *testing.T) {
 	<-first.Yield()
 	select {
 	case <-waiting:
-		t.Fatal("two servers at a time")
+		t.Fatal("two servers are attached concurrently")
 	default:
 	}
 	first.Close()

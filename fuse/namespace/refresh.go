@@ -92,9 +92,9 @@ func (r *refresher) refreshAge(d *directory) time.Duration {
 	return max(ttl/2, ttl*7/8-2*d.usage.duration)
 }
 
-// buy starts a listing if d can pay for it and keep reserve more. It returns the
+// startWithinBudget starts a listing if d has credit for it plus reserve more. It returns the
 // listing in progress, if any. d.mu must be held.
-func (r *refresher) buy(d *directory, reserve int) *listing {
+func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
 	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) || r.src.outage.active() {
 		return d.listing
 	}
@@ -139,7 +139,7 @@ func (r *refresher) refresh(ctx context.Context, d *directory) bool {
 	var l *listing
 	d.mu.Lock()
 	if d.listed.Equal(listed) {
-		l = r.buy(d, 1)
+		l = r.startWithinBudget(d, 1)
 	}
 	d.mu.Unlock()
 	if l != nil {
@@ -162,7 +162,7 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 		d.earn() // use counts known names
 	}
 	if l = d.listing; remaining(d.listed, r.src.maxAge.page) < 0 {
-		l = r.buy(d, 0)
+		l = r.startWithinBudget(d, 0)
 	}
 	d.mu.Unlock()
 	if l == nil {

@@ -134,7 +134,7 @@ func TestWrongPredictionsAreBounded(t *testing.T) {
 }
 
 // Plans are evicted in LRU order to bound memory.
-func TestPlansAreBoundedTogether(t *testing.T) {
+func TestPlansShareMemoryLimit(t *testing.T) {
 	x := New(Config{Files: 1})
 	long := make([]string, 1000)
 	for i := range long {

@@ -41,23 +41,23 @@ func (s span) end() int64 { return s.off + s.n }
 
 // A detector finds sequential streams in the reads of one open file.
 type detector struct {
-	size     int64
-	kind     kind
-	sniffed  bool  // kind was checked against the content
-	consumed bool  // see Progress.Consumed
-	cautious bool  // never assume that the whole file will be read
-	seeked   bool  // the reads are not one pass from offset 0
-	sawStart bool  // offset 0 was read
-	total    int64 // bytes read
-	clock    uint32
-	streams  [maxStreams]stream
-	runs     [maxRuns]int64 // ring of finished run lengths
-	ended    int            // number of finished runs
+	size        int64
+	kind        kind
+	sniffed     bool  // kind was checked against the content
+	consumed    bool  // see Progress.Consumed
+	partialOnly bool  // never assume that the whole file will be read
+	seeked      bool  // the reads are not one pass from offset 0
+	sawStart    bool  // offset 0 was read
+	total       int64 // bytes read
+	clock       uint32
+	streams     [maxStreams]stream
+	runs        [maxRuns]int64 // ring of finished run lengths
+	ended       int            // number of finished runs
 }
 
 type stream struct {
 	next      int64 // where the furthest read of the stream ended
-	run       int64 // bytes read in a row
+	run       int64 // consecutive bytes read
 	requested int64 // value of next at the last request, or -1
 	ahead     int64 // end of that range
 	used      uint32
@@ -138,7 +138,7 @@ func (d *detector) window(s *stream) (bytes int64, whole bool) {
 	// means another descriptor read the header.
 	fromStart := s.next-s.run <= skipBytes && (d.sawStart || !d.kind.jumps())
 	switch {
-	case d.cautious:
+	case d.partialOnly:
 	case established && (fromStart || d.kind.inOrder()):
 		return startGrowth * s.run, true
 	case d.kind.inOrder():
@@ -150,7 +150,7 @@ func (d *detector) window(s *stream) (bytes int64, whole bool) {
 // grown returns the window of an ordinary stream.
 func (d *detector) grown(s *stream) int64 {
 	switch {
-	case d.cautious:
+	case d.partialOnly:
 		return s.run / speculationShare
 	case d.kind.jumps() && s.run < stepBytes:
 		return max(firstBytes/4, s.run)
@@ -220,8 +220,8 @@ func (d *detector) typical() (bytes int64, steady bool) {
 	return middle, sorted[0] >= middle/2
 }
 
-// continuedBy reports whether a read belongs to s. A stream of one read is
-// continued only close to its end: two random reads are rarely that close.
+// continuedBy reports whether a read belongs to s. If s has only one read, the new read must start
+// near its end, which is unlikely for random reads.
 func (s *stream) continuedBy(off, n int64) bool {
 	ahead, behind := int64(skipBytes), int64(skipBytes)
 	if s.reads < 2 {

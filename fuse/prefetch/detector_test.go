@@ -19,7 +19,7 @@ func total(d *detector, limit int64, reads [][2]int64) (requested int64) {
 		if got.n == 0 {
 			continue
 		}
-		for _, h := range have { // ranges of one stream grow to the right
+		for _, h := range have { // a stream's ranges only extend forward
 			if got.off < h.off+h.n && got.off >= h.off {
 				cut := min(got.n, h.off+h.n-got.off)
 				got.off, got.n = got.off+cut, got.n-cut
@@ -48,7 +48,7 @@ func TestPatterns(t *testing.T) {
 		return reads
 	}
 	shuffled := sequence(0, 128*kib, 128*kib, 800)
-	for i := 0; i+3 < len(shuffled); i += 4 { // the kernel's readahead overtakes itself
+	for i := 0; i+3 < len(shuffled); i += 4 { // kernel readahead requests arrive out of order
 		shuffled[i], shuffled[i+2] = shuffled[i+2], shuffled[i]
 		shuffled[i+1], shuffled[i+3] = shuffled[i+3], shuffled[i+1]
 	}
@@ -81,7 +81,7 @@ func TestPatterns(t *testing.T) {
 	}
 }
 
-// A random reader that begins to read in sequence is recognised when it has read a MiB in a row.
+// A random reader is reclassified as sequential after 1 MiB of consecutive reads.
 func TestSwitch(t *testing.T) {
 	d := newDetector("x", 1<<41)
 	r := rand.New(rand.NewPCG(3, 4))
@@ -113,7 +113,7 @@ func TestWholeChunks(t *testing.T) {
 			continue
 		}
 		if end%chunk != 0 || got.off > end {
-			t.Fatalf("asked from %d on after an end at %d", got.off, end)
+			t.Fatalf("prefetch starts at %d, but the previous range ended at %d", got.off, end)
 		}
 		end = got.off + got.n
 		asks++
@@ -150,7 +150,7 @@ func TestFillsLink(t *testing.T) {
 	var (
 		d       = newDetector("x", size)
 		ready   = make(map[int64]time.Duration) // chunk → when its request reaches the link
-		done    = make(map[int64]int64)         // chunk → bytes here
+		done    = make(map[int64]int64)         // chunk → bytes received
 		order   []int64
 		off     int64
 		elapsed time.Duration
@@ -185,7 +185,7 @@ func TestFillsLink(t *testing.T) {
 	}
 	ideal := time.Duration(float64(size)/rate*float64(time.Second)) + roundTrip
 	if share := float64(ideal) / float64(elapsed); share < 0.97 {
-		t.Errorf("took %v, the link needs %v: %.3f", elapsed, ideal, share)
+		t.Errorf("took %v, link minimum is %v, ratio %.3f", elapsed, ideal, share)
 	}
 }
 

@@ -32,7 +32,7 @@ func TestPlanRoundTrip(t *testing.T) {
 			t.Fatalf("after %d: %v, rest %q", opened, ok, rest)
 		}
 		same(t, &p, q)
-		for _, name := range []string{all[0], all[999], all[500], "none"} { // and goes on alike
+		for _, name := range []string{all[0], all[999], all[500], "none"} { // both plans must advance identically
 			p.Opened(name)
 			q.Opened(name)
 			same(t, &p, q)

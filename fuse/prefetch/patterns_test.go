@@ -16,7 +16,7 @@ const block = 256 * kib
 // outcome is the result of a simulation.
 type outcome struct {
 	touched, fetched int64 // distinct blocks
-	waits            int   // times that a reader had to ask for a block itself
+	waits            int   // reads that prefetch did not cover
 	ranges           int   // requested ahead
 }
 
@@ -53,7 +53,7 @@ func simulate(d *detector, content map[int64][]byte, reads [][2]int64) (o outcom
 	return o
 }
 
-// places returns count reads of n bytes in steps, each beginning somewhere in a file.
+// places returns count reads of n bytes at random offsets, each split into steps.
 func places(seed uint64, size, n, step int64, count int) (reads [][2]int64) {
 	r := rand.New(rand.NewPCG(seed, 5))
 	for range count {
@@ -65,7 +65,7 @@ func places(seed uint64, size, n, step int64, count int) (reads [][2]int64) {
 	return reads
 }
 
-// interleave has several readers take turns on one descriptor.
+// interleave merges several readers round-robin, as on a shared descriptor.
 func interleave(readers ...[][2]int64) (all [][2]int64) {
 	for i := 0; ; i++ {
 		before := len(all)
@@ -92,7 +92,7 @@ func TestReaders(t *testing.T) {
 		amplification float64
 		waits         int
 	}{
-		// The first read is waited for, and nothing after it.
+		// Only the first read waits.
 		"webdataset":                  {"a.tar", shard, head(tarHead), sequence(0, 10*kib, 10*kib, shard/10/kib), 1, 1},
 		"webdataset, unnamed":         {"a", shard, head(tarHead), sequence(0, 64*kib, 64*kib, shard/64/kib), 1, 1},
 		"sequential, unknown":         {"a", shard, nil, sequence(0, 128*kib, 128*kib, shard/128/kib), 1, 2},
@@ -102,12 +102,12 @@ func TestReaders(t *testing.T) {
 		"random 4 KiB":                {"a.bin", large, nil, places(1, large, 4*kib, 4*kib, 3000), 1.01, 3000},
 		"random 4 KiB, a tar":         {"a.tar", large, nil, places(2, large, 4*kib, 4*kib, 3000), 1.01, 3000},
 		"random 1 MiB, in odd pieces": {"a.bin", large, nil, places(3, large, mib+4*kib, mib, 2000), 1.1, 4000},
-		// wids: a sample of 300 KiB anywhere, in the kernel's steps.
+		// wids reads 300 KiB samples at random offsets, split into kernel-sized requests.
 		"samples by index": {"a.tar", large, nil, places(4, large, 300*kib, 64*kib, 2000), 1.15, 2100},
 		// Columns of 8 MiB anywhere: requested as a whole when a few were seen.
 		"columns":       {"a.parquet", large, nil, places(5, large, 8*mib, mib, 500), 1.1, 600},
 		"eight threads": {"a.bin", large, nil, interleave(threads(8, large)...), 1.1, 8 * 400},
-		// A descriptor that is shared by readers of sections.
+		// Several readers share a descriptor, and each reads its own section.
 		"sections": {"a.bin", 8 * shard, nil, interleave(sections(8, shard)...), 1, 8 * 2},
 	}
 	for name, c := range tests {
@@ -121,7 +121,7 @@ func TestReaders(t *testing.T) {
 	}
 }
 
-// threads read a MiB each, anywhere.
+// threads simulates threads that each read 1 MiB at a random offset.
 func threads(n int, size int64) (all [][][2]int64) {
 	for i := range n {
 		all = append(all, places(uint64(100+i), size, mib, mib, 400))
@@ -129,7 +129,7 @@ func threads(n int, size int64) (all [][][2]int64) {
 	return all
 }
 
-// sections are read in order, side by side.
+// sections simulates concurrent sequential readers of separate sections.
 func sections(n int, bytes int64) (all [][][2]int64) {
 	for i := range int64(n) {
 		all = append(all, sequence(i*bytes, 128*kib, 128*kib, bytes/128/kib))
@@ -156,7 +156,7 @@ func TestHeadersAndFooters(t *testing.T) {
 	parquet := append(binary.LittleEndian.AppendUint32(make([]byte, 64<<10-8), 3<<20), []byte("PAR1")...)
 	arrow := append(binary.LittleEndian.AppendUint32(make([]byte, 64<<10-10), 3<<20), []byte("ARROW1")...)
 	directory := make([]byte, 64<<10)
-	end := directory[len(directory)-22-7:] // a comment of 7 bytes behind it
+	end := directory[len(directory)-22-7:] // followed by a 7-byte comment
 	copy(end, "PK\x05\x06")
 	binary.LittleEndian.PutUint32(end[12:], 3<<20)
 	tests := map[string]struct {
@@ -219,23 +219,23 @@ func TestKinds(t *testing.T) {
 		head []byte
 		want kind
 	}{
-		"tar":                          {"noname", tarOf(t), kindTar},
-		"no tar by its sum":            {"x", damaged, kindUnknown},
-		"named as something else":      {"x.parquet", tarOf(t), kindTar},
-		"an empty tar keeps its name":  {"x.tar", make([]byte, 1024), kindUnknown},
-		"record":                       {"x", record, kindRecords},
-		"record's name":                {"train.tfrecord-00001-of-00128", nil, kindRecords},
-		"zip":                          {"x", zipped.Bytes(), kindZip},
-		"parquet":                      {"x", []byte("PAR1 and so on"), kindParquet},
-		"hdf5":                         {"x", []byte("\x89HDF\r\n\x1a\n"), kindHDF5},
-		"safetensors":                  {"x", append(binary.LittleEndian.AppendUint64(nil, 100), '{'), kindSafetensors},
-		"a length beyond the file":     {"x", append(binary.LittleEndian.AppendUint64(nil, 1<<40), '{'), kindUnknown},
-		"zstandard":                    {"x", []byte("\x28\xb5\x2f\xfd...."), kindCompressed},
-		"a name in capitals":           {"X.TAR", nil, kindTar},
-		"text":                         {"x", []byte("hello"), kindUnknown},
-		"text that is named parquet":   {"x.parquet", []byte("hello"), kindParquet},
-		"text that is named as a tar":  {"x.tar", bytes.Repeat([]byte("hello"), 200), kindUnknown},
-		"a checkpoint by its old name": {"x.ckpt", nil, kindZip},
+		"tar":                             {"noname", tarOf(t), kindTar},
+		"invalid tar checksum":            {"x", damaged, kindUnknown},
+		"misleading extension":            {"x.parquet", tarOf(t), kindTar},
+		"empty tar detected by extension": {"x.tar", make([]byte, 1024), kindUnknown},
+		"record":                          {"x", record, kindRecords},
+		"record's name":                   {"train.tfrecord-00001-of-00128", nil, kindRecords},
+		"zip":                             {"x", zipped.Bytes(), kindZip},
+		"parquet":                         {"x", []byte("PAR1 and so on"), kindParquet},
+		"hdf5":                            {"x", []byte("\x89HDF\r\n\x1a\n"), kindHDF5},
+		"safetensors":                     {"x", append(binary.LittleEndian.AppendUint64(nil, 100), '{'), kindSafetensors},
+		"a length beyond the file":        {"x", append(binary.LittleEndian.AppendUint64(nil, 1<<40), '{'), kindUnknown},
+		"zstandard":                       {"x", []byte("\x28\xb5\x2f\xfd...."), kindCompressed},
+		"a name in capitals":              {"X.TAR", nil, kindTar},
+		"text":                            {"x", []byte("hello"), kindUnknown},
+		"text with a parquet extension":   {"x.parquet", []byte("hello"), kindParquet},
+		"text with a tar extension":       {"x.tar", bytes.Repeat([]byte("hello"), 200), kindUnknown},
+		"legacy checkpoint extension":     {"x.ckpt", nil, kindZip},
 	}
 	for name, c := range tests {
 		t.Run(name, func(t *testing.T) {

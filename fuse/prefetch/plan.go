@@ -44,7 +44,7 @@ func (p *Plan) Add(names ...string) bool {
 // nameOverhead estimates the bookkeeping bytes per name.
 const nameOverhead = 128
 
-// MemoryBytes returns about how much memory the plan takes.
+// MemoryBytes returns the approximate memory use of the plan.
 func (p *Plan) MemoryBytes() int { return p.bytes + nameOverhead*len(p.names) }
 
 // Len returns how many names there are, and how many of them were opened.

@@ -82,11 +82,11 @@ func TestPlan(t *testing.T) {
 	want("s0", "s1", "s2")
 	for _, name := range []string{"s1", "s0", "other", "s3"} { // two workers
 		if p.Opened(name) == (name == "other") {
-			t.Errorf("%q is in the plan, or is not", name)
+			t.Errorf("wrong plan membership for %q", name)
 		}
 	}
 	want("s2", "s4", "s5")
-	p.Opened("s15") // what was left out far behind is not waited for
+	p.Opened("s15") // names skipped long ago are dropped
 	want("s10", "s11", "s12")
 	for _, name := range all {
 		if !slices.Contains([]string{"s0", "s1", "s3", "s15"}, name) {
@@ -110,11 +110,11 @@ func TestPlanIsBounded(t *testing.T) {
 		}
 	}
 	if p.Add("one more") {
-		t.Error("takes more than its bytes")
+		t.Error("plan exceeds its byte limit")
 	}
 	p = Plan{}
 	if !p.Add(make([]string, MaxPlanNames)...) || p.Add("x") {
-		t.Error("takes more or less than its names")
+		t.Error("plan does not enforce its exact name limit")
 	}
 }
 
@@ -134,7 +134,7 @@ func TestPlanOfManyWorkers(t *testing.T) {
 	}
 	for slices.Min(at) < shards {
 		w := r.IntN(workers)
-		if at[w] >= shards || at[w] > slices.Min(at)+workers { // batches are taken from them in turns
+		if at[w] >= shards || at[w] > slices.Min(at)+workers { // the loader takes batches round-robin
 			continue
 		}
 		if !slices.Contains(p.Next(ahead), all[at[w]]) {
@@ -144,7 +144,7 @@ func TestPlanOfManyWorkers(t *testing.T) {
 		at[w] += workers
 	}
 	if missed > 0 {
-		t.Errorf("%d of %d were not known before they were opened", missed, shards)
+		t.Errorf("%d of %d opens were not predicted", missed, shards)
 	}
 }
 
@@ -161,14 +161,14 @@ func TestPlanOfSeveralEpochs(t *testing.T) {
 	p.Add(all...)
 	for epoch := range 3 {
 		for i, name := range all {
-			if i == 40 || i == 99 { // which nobody reads
+			if i == 40 || i == 99 { // never read
 				continue
 			}
 			if i > 0 && !slices.Contains(p.Next(6), name) {
 				t.Errorf("epoch %d: %s is not among the next %q", epoch, name, p.Next(6))
 			}
 			p.Opened(name)
-			p.Opened(name) // for its index, say
+			p.Opened(name) // for example, to read its index
 		}
 	}
 	// A worker begins the next epoch while another still has its last shards to read.

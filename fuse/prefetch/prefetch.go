@@ -100,7 +100,7 @@ type Progress struct {
 // close the Reader before the file.
 func (g *Group) Open(name string, size int64, file File) *Reader {
 	r := &Reader{group: g, file: file, detector: newDetector(name, size)}
-	r.detector.cautious = g.Mode == Partial
+	r.detector.partialOnly = g.Mode == Partial
 	return r
 }
 
@@ -179,7 +179,7 @@ func (r *Reader) submit(s span) {
 func (r *Reader) needsLayout() bool {
 	d := &r.detector
 	return (d.kind == kindSafetensors || d.kind == kindParquet) && d.size >= minLayoutFile &&
-		r.group.Mode != Whole && (d.cautious || d.seeked)
+		r.group.Mode != Whole && (d.partialOnly || d.seeked)
 }
 
 // startLoad parses the layout in the background, so that no read waits for it. It must read the

@@ -230,7 +230,7 @@ func (l *Cache) get(ctx context.Context, obj chunk.Object, key flightKey, open o
 	return nil, ctx.Err()
 }
 
-// start begins a flight; mu is held.
+// start begins loading an index. The caller must hold mu.
 func (l *Cache) start(f *flight, key flightKey, obj chunk.Object, open opener) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	f.cancel = cancel
@@ -278,7 +278,7 @@ func (l *Cache) find(ctx context.Context, obj chunk.Object, key flightKey, open 
 	return l.scan(ctx, obj, key.id, open)
 }
 
-// scan reads the headers of a tar, from where the last scan of it stopped.
+// scan reads the headers of a tar, resuming any earlier partial scan.
 func (l *Cache) scan(ctx context.Context, obj chunk.Object, id chunk.ObjectID, open opener) (*Index, error) {
 	room := max(minScanBytes, min(obj.Size/scanShare, MaxIndexBytes))
 	if err := l.scans.Acquire(ctx, room); err != nil {

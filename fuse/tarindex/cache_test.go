@@ -137,7 +137,7 @@ func settle(t *testing.T, l *Cache, ok func() bool) {
 	t.Helper()
 	for !ok() {
 		if t.Context().Err() != nil {
-			t.Fatal("the test's time is over")
+			t.Fatal("test timed out")
 		}
 		runtime.Gosched()
 	}
@@ -158,7 +158,7 @@ func wantIndex(t *testing.T, l *Cache, f *fakeTar) {
 		t.Fatal(err)
 	}
 	if want := encode(scan(t, f.b), chunk.ObjectID{}); !bytes.Equal(encode(x, chunk.ObjectID{}), want) {
-		t.Error("the index is not that of the tar")
+		t.Error("index does not match the tar")
 	}
 }
 
@@ -180,17 +180,17 @@ func TestScanReadsHeadersOnly(t *testing.T) {
 	}
 }
 
-// The index survives a restart; a damaged one is made again.
+// An index survives a restart. A corrupt index is rebuilt.
 func TestIndexSurvivesARestart(t *testing.T) {
 	f := newFakeTar(samples(t, 20, 5000))
 	dir := filepath.Join(t.TempDir(), "tars")
-	var booked int64
+	var reserved int64
 	var mu sync.Mutex
 	keep := func(c *Config) {
 		c.Dir, c.Reserve = dir, func(n int64) bool {
 			mu.Lock()
 			defer mu.Unlock()
-			booked += n
+			reserved += n
 			return true
 		}
 	}
@@ -199,8 +199,8 @@ func TestIndexSurvivesARestart(t *testing.T) {
 	t.Run("made", func(t *testing.T) {
 		l := startCache(t, f, keep)
 		wantIndex(t, l, f)
-		if l.stats.Scanned.Load() != 1 || booked != fileUnit {
-			t.Errorf("%d scans, %d bytes booked", l.stats.Scanned.Load(), booked)
+		if l.stats.Scanned.Load() != 1 || reserved != fileUnit {
+			t.Errorf("%d scans, %d bytes reserved", l.stats.Scanned.Load(), reserved)
 		}
 		var err error
 		if whole, err = os.ReadFile(file); err != nil {
@@ -229,7 +229,7 @@ func TestIndexSurvivesARestart(t *testing.T) {
 				t.Errorf("%d damaged, %d scans", l.stats.Damaged.Load(), l.stats.Scanned.Load())
 			}
 			if now, err := os.ReadFile(file); err != nil || !bytes.Equal(now, whole) {
-				t.Errorf("the file was not mended: %v", err)
+				t.Errorf("index file was not repaired: %v", err)
 			}
 		})
 	}
@@ -254,29 +254,29 @@ func TestStoreIsBounded(t *testing.T) {
 	again := newStore(Config{Dir: dir, DirBytes: 3 * fileUnit, DiskTimeout: DefaultDiskTimeout, Logger: discard}, new(Stats))
 	again.loadDir()
 	if files, _ := os.ReadDir(dir); len(files) > 3 || again.sum != int64(len(files))*fileUnit {
-		t.Errorf("%d files after the limit fell, %d bytes", len(files), again.sum)
+		t.Errorf("after lowering the limit: %d files, %d bytes", len(files), again.sum)
 	}
 	full := newStore(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: DefaultDiskTimeout, Logger: discard, Reserve: func(int64) bool { return false }}, new(Stats))
 	full.save(chunk.ObjectID{1}, make([]byte, 100))
 	if files, _ := os.ReadDir(full.dir); len(files) != 0 {
-		t.Errorf("%d files where there is no room", len(files))
+		t.Errorf("stored %d files on a full disk", len(files))
 	}
 }
 
 // Only the first operation on a hung disk waits.
-func TestDiskThatHangs(t *testing.T) {
+func TestHungDisk(t *testing.T) {
 	s := newStore(Config{Dir: t.TempDir(), DirBytes: 1 << 20, DiskTimeout: 1, Logger: discard}, new(Stats))
 	release, back := make(chan struct{}), make(chan struct{})
 	if s.withTimeout(func() error { defer close(back); <-release; return nil }) {
 		t.Fatal("a hung operation reported success")
 	}
-	if s.load(chunk.ObjectID{1}, 1) != nil || s.withTimeout(func() error { t.Error("tried while it hangs"); return nil }) {
+	if s.load(chunk.ObjectID{1}, 1) != nil || s.withTimeout(func() error { t.Error("operation ran on a hung disk"); return nil }) {
 		t.Error("the disk is not marked as hung")
 	}
 	close(release)
 	<-back
 	s.timeout = DefaultDiskTimeout
-	for !s.withTimeout(func() error { return nil }) { // until it is noticed
+	for !s.withTimeout(func() error { return nil }) { // until the store detects the recovery
 	}
 }
 
@@ -348,7 +348,7 @@ func TestPublishToOwner(t *testing.T) {
 			wantIndex(t, keeper, f)
 		}
 		if n := keeper.stats.Received.Load(); (n == 1) != c.given || keeper.stats.Scanned.Load() != 0 || keeper.Lacks(f.object()) == c.given {
-			t.Errorf("%s: %d given, %d scans, lacks it: %v", c.name, n, keeper.stats.Scanned.Load(), keeper.Lacks(f.object()))
+			t.Errorf("%s: %d published, %d scans, index missing: %v", c.name, n, keeper.stats.Scanned.Load(), keeper.Lacks(f.object()))
 		}
 	}
 	l := startCache(t, f, nil)

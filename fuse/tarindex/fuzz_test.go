@@ -72,10 +72,10 @@ func FuzzPlainHeader(f *testing.F) {
 	f.Add(makeTar(f, tar.Header{Name: "a", Size: 3})[:512], true)
 	f.Add(makeTar(f, tar.Header{Name: strings.Repeat("p", 120) + "/n", Size: 3, Format: tar.FormatUSTAR})[:512], true)
 	f.Add(makeTar(f, tar.Header{Name: "g", Size: 3, Format: tar.FormatGNU})[:512], true)
-	f.Fuzz(func(t *testing.T, b []byte, mend bool) {
+	f.Fuzz(func(t *testing.T, b []byte, fixChecksum bool) {
 		block := make([]byte, 2*blockBytes)
 		copy(block[:blockBytes], b)
-		if mend {
+		if fixChecksum {
 			sum(block)
 		}
 		got, ok := plainHeader((*[blockBytes]byte)(block), 0)
@@ -93,8 +93,8 @@ func FuzzPlainHeader(f *testing.F) {
 func FuzzDecode(f *testing.F) {
 	x := scan(f, makeTar(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600}, tar.Header{Name: "../x"}))
 	f.Add(encode(x, chunk.ObjectID{}), true)
-	f.Fuzz(func(t *testing.T, b []byte, mend bool) {
-		if mend && len(b) > 4 {
+	f.Fuzz(func(t *testing.T, b []byte, fixChecksum bool) {
+		if fixChecksum && len(b) > 4 {
 			c := chunk.Checksum(b[:len(b)-4])
 			b = slices.Clone(b)
 			b[len(b)-4], b[len(b)-3], b[len(b)-2], b[len(b)-1] = byte(c), byte(c>>8), byte(c>>16), byte(c>>24)

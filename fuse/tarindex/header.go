@@ -54,7 +54,7 @@ func plainHeader(b *[blockBytes]byte, at int64) (h header, ok bool) {
 		if string(b[508:]) == "tar\x00" { // star format, which has a shorter prefix
 			return h, false
 		}
-	case "ustar  \x00": // GNU: other fields where the prefix is
+	case "ustar  \x00": // GNU stores other fields in place of the prefix
 		if !zero(b[atPrefix:]) {
 			return h, false
 		}
@@ -239,7 +239,7 @@ func sparseEnd(r io.ReaderAt, at, read, size int64, h *header) (end int64, err, 
 	}
 }
 
-// number reads a size in octal digits, or in base 256 as GNU writes large ones.
+// number parses a size in octal or in GNU base-256 encoding.
 func number(f []byte) (int64, bool) {
 	if f[0]&0x80 == 0 {
 		v, err := strconv.ParseInt(string(bytes.Trim(f, " \x00")), 8, 64)

@@ -17,7 +17,7 @@ func longNames(t *testing.T, n int, size int64) []byte {
 	return makeTar(t, hs...)
 }
 
-// idle reports whether nothing waits for Run.
+// idle reports whether Run has no pending work.
 func (g *partialSet) idle() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -36,13 +36,13 @@ func TestIndexFromStreamedBlocks(t *testing.T) {
 		order func([]int64)
 		held  bool // blocks remain cached
 	}{
-		{"in order, and nothing is kept", func([]int64) {}, false},
-		{"blocks overtake each other, and nothing is kept", func(b []int64) {
+		{"in order, uncached", func([]int64) {}, false},
+		{"reordered blocks, uncached", func(b []int64) {
 			for i := 0; i+4 <= len(b); i += 4 {
 				slices.Reverse(b[i : i+4])
 			}
 		}, false},
-		{"chunks overtake each other", func(b []int64) {
+		{"reordered chunks", func(b []int64) {
 			for i := 0; i+8 <= len(b); i += 8 {
 				slices.Reverse(b[i : i+8])
 			}
@@ -72,7 +72,7 @@ func TestIndexFromStreamedBlocks(t *testing.T) {
 				f.arrive(l, b)
 			}
 			if n := l.stats.Streamed.Load(); n != 1 {
-				t.Errorf("the index was made %d times", n)
+				t.Errorf("index was built %d times", n)
 			}
 		})
 	}

@@ -36,7 +36,7 @@ func (l *Cache) Keep(obj chunk.Object, encoded []byte) error {
 	x, err := decode(encoded, id, obj.Size)
 	if err != nil {
 		l.stats.Damaged.Add(1)
-		return fmt.Errorf("keep the index of %s: %w", obj.URI(), err)
+		return fmt.Errorf("store the index of %s: %w", obj.URI(), err)
 	}
 	l.stats.Received.Add(1)
 	l.addToMemory(id, x)

@@ -193,7 +193,7 @@ func CompressedName(name string) (how string, ok bool) {
 	return "", false
 }
 
-// TarName reports whether a name is that of a tar.
+// TarName reports whether name has a tar file extension.
 func TarName(name string) bool { return strings.HasSuffix(name, ".tar") && name != ".tar" }
 
 // Scan indexes a tar of size bytes, calling read for aligned blocks of blockBytes. It fails only if
@@ -210,7 +210,7 @@ func Scan(size, blockBytes int64, read func(p []byte, off int64) error) (*Index,
 type scanReader struct {
 	size int64
 	buf  []byte
-	at   int64 // of the block in buf; -1: none
+	at   int64 // offset of the block in buf, or -1
 	read func(p []byte, off int64) error
 
 	src   Source // receives prefetch hints; may be nil

@@ -52,7 +52,7 @@ func scan(t testing.TB, b []byte) *Index {
 	return s.Index()
 }
 
-// paths lists what an index shows, in order; directories end with a slash.
+// paths returns the paths in an index, in order. Directories end with a slash.
 func paths(x *Index) (all []string) {
 	for path, e := range x.All() {
 		if e.Dir {
@@ -241,12 +241,12 @@ func sparseTar(t *testing.T, options ...string) []byte {
 		t.Fatal(err)
 	}
 	if len(b) > 4<<20 {
-		skip(t, "the file system of this machine has no holes")
+		skip(t, "file system does not support sparse files")
 	}
 	return b
 }
 
-func TestSparseMembersAreLeftOut(t *testing.T) {
+func TestSparseMembersAreSkipped(t *testing.T) {
 	for _, options := range [][]string{{"--format=gnu"}, {"--format=posix", "--sparse-version=0.0"},
 		{"--format=posix", "--sparse-version=0.1"}, {"--format=posix", "--sparse-version=1.0"}} {
 		b := sparseTar(t, options...)
@@ -335,7 +335,7 @@ func TestLargeRecords(t *testing.T) {
 	b := makeTar(t, tar.Header{Name: "a", Size: 1}, record(1<<20-4096), tar.Header{Name: "z", Size: 1})
 	wantPaths(t, scan(t, b), "a", "large", "z")
 	b = makeTar(t, tar.Header{Name: "a", Size: 1}, record(1<<19))
-	i := bytes.Index(b, []byte("xxxx")) // make it larger than its writer would
+	i := bytes.Index(b, []byte("xxxx")) // exceed the size that archive/tar would write
 	long := slices.Concat(b[:i], bytes.Repeat([]byte("x"), 1<<20), b[i:])
 	copy(long[1024+atSize:], fmt.Sprintf("%011o\x00", 2<<20))
 	sum(long[1024:])
@@ -455,14 +455,14 @@ func TestScanResumes(t *testing.T) {
 		}
 	}
 	if got := encode(s.Index(), chunk.ObjectID{}); !bytes.Equal(got, want) {
-		t.Error("the index of pieces differs from that of the whole")
+		t.Error("incremental scan differs from full scan")
 	}
 	if stops == 0 || len(p.here) == (len(b)+p.size-1)/p.size {
-		t.Errorf("%d stops, %d pieces: all were read", stops, len(p.here))
+		t.Errorf("%d stops, %d pieces: scan skipped nothing", stops, len(p.here))
 	}
 }
 
-// skip ends a test that this machine cannot run; on CI it fails.
+// skip skips the test, or fails it in CI.
 func skip(t *testing.T, why string) {
 	t.Helper()
 	if os.Getenv("CI") == "true" {

@@ -59,8 +59,8 @@ type Index struct {
 type node struct {
 	off, size int64
 	mtime     int64  // seconds since 1970, 0 = unknown
-	parent    uint32 // node
-	name      uint32 // where it begins in names
+	parent    uint32 // index in nodes
+	name      uint32 // offset in names
 	seq       uint32 // archive position
 	first     uint32 // index in order of the first child
 	count     uint32 // number of children
@@ -102,7 +102,7 @@ func (x *Index) Damage() string { return x.damage }
 // Omitted returns the number of omitted members and the first [MaxListedOmissions] of them.
 func (x *Index) Omitted() (count int64, first []Omission) { return x.omitted.count, x.omitted.named }
 
-// Files returns how many files the index shows.
+// Files returns the number of files in the index.
 func (x *Index) Files() int { return x.files }
 
 // Bytes estimates the index's memory use.

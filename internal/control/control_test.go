@@ -158,7 +158,7 @@ func TestListStreams(t *testing.T) {
 	}
 	enough := errors.New("enough")
 	if err := c.List(t.Context(), ListRequest{}, func(Entry) error { return enough }); !errors.Is(err, enough) {
-		t.Errorf("an error of yield: got %v", err)
+		t.Errorf("callback error: got %v", err)
 	}
 }
 

@@ -51,7 +51,7 @@ func (f *fakeWarmer) ApplyWarm(_ context.Context, req WarmRequest, action warm.A
 	return report(warm.Event{Summary: &warm.Summary{Objects: 7}})
 }
 
-func TestWarmUpsCrossTheSocket(t *testing.T) {
+func TestWarmUpRoundTrip(t *testing.T) {
 	node := &fakeWarmer{}
 	c := serve(t, node)
 	list := bytes.Repeat([]byte("0123456789abcdef"), 3*listPartBytes/16+1)
@@ -96,12 +96,12 @@ func TestWarmUpsCrossTheSocket(t *testing.T) {
 		"apply":  c.ApplyWarm(t.Context(), req, warm.Plan, func(warm.Event) error { return nil }),
 	} {
 		if !errors.Is(err, objstore.ErrPermission) {
-			t.Errorf("%s: %v has lost its class", op, err)
+			t.Errorf("%s: wrong error class for %v", op, err)
 		}
 	}
 }
 
-func TestWarmUpsOfANodeWithout(t *testing.T) {
+func TestWarmUpUnsupported(t *testing.T) {
 	c := serve(t, &fakeNode{})
 	if _, _, err := c.StartWarm(t.Context(), WarmRequest{}); !errors.Is(err, ErrUsage) {
 		t.Errorf("%v", err)

@@ -159,7 +159,7 @@ func TestRollingRestartUnderReaders(t *testing.T) {
 		cfg.Join = []string{reader.cluster.Group.Addr().String()}
 		again := start(t, cfg)
 		if again.id != nodes[i].id {
-			t.Errorf("node %d came back as %s, was %s", i, again.id, nodes[i].id)
+			t.Errorf("node %d restarted with ID %s, want %s", i, again.id, nodes[i].id)
 		}
 		nodes[i] = again
 		awaitMembers(t, nodes...)
@@ -305,7 +305,7 @@ func TestEndpointThatOnlyOneNodeReads(t *testing.T) {
 
 // SEMANTICS C4: A node with a different chunk size, block size or incompatible protocol version
 // cannot join. Both sides log the reason.
-func TestOtherSizesAreRefusedOnBothSides(t *testing.T) {
+func TestGeometryMismatchIsRejected(t *testing.T) {
 	a := start(t, testConfig(t, "http://127.0.0.1:1"))
 	cfg := testConfig(t, "http://127.0.0.1:1")
 	cfg.ChunkSize = 4 << 20

@@ -49,7 +49,7 @@ func TestListPermissionLeaksNothing(t *testing.T) {
 		}
 		var st unix.Stat_t
 		if err := unix.Stat(filepath.Join(carols, "d/.tar/x.tar", names[0]), &st); !errors.Is(err, syscall.EACCES) {
-			t.Errorf("carol looks at a member: %v, %d bytes", err, st.Size)
+			t.Errorf("stat of a member as carol: %v, %d bytes", err, st.Size)
 		}
 		if err := unix.Stat(filepath.Join(carols, "d/.tar/x.tar/none"), &st); !errors.Is(err, syscall.EACCES) {
 			t.Errorf("carol looks for a member that is not there: %v, want EACCES", err)
@@ -67,7 +67,7 @@ func TestListPermissionLeaksNothing(t *testing.T) {
 		}
 	}
 	if got := w.nodes[0].cache.Stats().AccessRetries.Load(); got != 0 {
-		t.Errorf("%d fetches began with carol's rights", got)
+		t.Errorf("%d fetches used carol's credentials", got)
 	}
 }
 

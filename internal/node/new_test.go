@@ -48,7 +48,7 @@ func TestStartErrors(t *testing.T) {
 		{"cache in use", func(c *config.Config) { c.CacheDirs = other.cfg.CacheDirs }, []string{"cache directory " + other.cfg.CacheDirs[0].Path, "in use by another process", fmt.Sprint("pid ", os.Getpid())}},
 		{"second cache in use", func(c *config.Config) { c.CacheDirs = append(c.CacheDirs, other.cfg.CacheDirs[0]) }, []string{"in use by another process"}},
 		{"cache under a file", func(c *config.Config) { c.CacheDirs[0].Path = filepath.Join(file, "cache") }, []string{"not a directory"}},
-		{"cache without a parent", func(c *config.Config) { c.CacheDirs[0].Path = filepath.Join(file+"-none", "cache") }, []string{"neither does its parent: make it first"}},
+		{"cache without a parent", func(c *config.Config) { c.CacheDirs[0].Path = filepath.Join(file+"-none", "cache") }, []string{"parent directory does not exist: create it first"}},
 		{"no such secret", func(c *config.Config) { c.SecretFile = file + "-none" }, []string{file + "-none", "no such file"}},
 		{"short secret", func(c *config.Config) { c.SecretFile = file }, []string{file, "32"}},
 		{"a name to advertise", func(c *config.Config) { c.Advertise = "nowhere.invalid" }, []string{`"nowhere.invalid" is not an IP address`}},

@@ -150,7 +150,7 @@ func TestIDs(t *testing.T) {
 	a := Spec{Sources: []string{"s3://b/x", "s3://b/y"}, Nodes: []string{"n1", "n2"}, Pin: time.Hour}
 	b := Spec{Sources: []string{"s3://b/y", "s3://b/x", "s3://b/x"}, Nodes: []string{"n2", "n1"}, Force: true, Parallel: 3}
 	if a.ID() != b.ID() || !validID(a.ID()) {
-		t.Errorf("%s and %s are two jobs", a.ID(), b.ID())
+		t.Errorf("%s and %s have different job IDs", a.ID(), b.ID())
 	}
 	for _, other := range []Spec{{Sources: a.Sources}, {Sources: a.Sources, Nodes: a.Nodes, EveryNode: true}, {Sources: a.Sources[:1], Nodes: a.Nodes},
 		{Sources: a.Sources, Nodes: a.Nodes, ListSum: "1"}} {

@@ -83,7 +83,7 @@ func TestSpansTile(t *testing.T) {
 			t.Fatalf("chunks end at block %d of %d, %d bytes of %d", next, g.Blocks(size), total, size)
 		}
 		if s := g.ChunkSpan(size, g.Chunks(size)); s.Count != 0 {
-			t.Fatalf("a chunk behind the end is %v", s)
+			t.Fatalf("chunk past the end = %v", s)
 		}
 		off := rapid.Int64Range(-1, size+1).Draw(t, "off")
 		n := rapid.Int64Range(0, size+1).Draw(t, "n")
@@ -107,7 +107,7 @@ func TestObjectIdentity(t *testing.T) {
 		{o.Origin, o.Bucket, o.Key, o.ETag, 6},
 	} {
 		if other, ok := ids[v.ID()]; ok {
-			t.Errorf("%+v and %+v have one identity", v, other)
+			t.Errorf("%+v and %+v have the same ID", v, other)
 		}
 		ids[v.ID()] = v
 		back, err := ParseObject(v.AppendBinary(nil))

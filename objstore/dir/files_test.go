@@ -192,7 +192,7 @@ func TestLargeDirectory(t *testing.T) {
 	page, err := s.List(t.Context(), objstore.ListRequest{Prefix: "many/", Limit: 1})
 	must(t, err)
 	if page.Objects[0].Key != want[1] {
-		t.Errorf("the first page shows %q, which is gone", page.Objects[0].Key)
+		t.Errorf("first page contains deleted key %q", page.Objects[0].Key)
 	}
 	page, err = s.List(t.Context(), objstore.ListRequest{Prefix: "many/ffff", Delimiter: "/"})
 	must(t, err)

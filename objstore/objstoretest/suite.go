@@ -102,7 +102,7 @@ func testGet(t *testing.T, tg Target) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(got, data[r[0]:r[0]+r[1]]) {
-			t.Errorf("range [%d, +%d): %d bytes, not those of the object", r[0], r[1], len(got))
+			t.Errorf("range [%d, +%d): got %d bytes that differ from the object", r[0], r[1], len(got))
 		}
 	}
 	// A body may be closed early.
@@ -167,7 +167,7 @@ func testGetWhileChanged(t *testing.T, tg Target) {
 	tg.put(t, "k", two)
 	rest, err := io.ReadAll(body)
 	if bytes.IndexByte(rest, 2) >= 0 {
-		t.Error("bytes of two versions in one body")
+		t.Error("response body mixes two versions")
 	}
 	if err == nil && len(rest) != len(one)-1000 {
 		t.Errorf("%d bytes and no error", len(rest))
@@ -184,7 +184,7 @@ func testGetInvalid(t *testing.T, tg Target) {
 		}
 	}
 	if _, err := tg.Store.Get(t.Context(), "", "x", 0, 1); err == nil {
-		t.Error("the empty key can be read")
+		t.Error("reading the empty key succeeded")
 	}
 }
 

@@ -76,7 +76,7 @@ func TestKeysAreRefreshedBeforeTheyExpire(t *testing.T) {
 		i.fail = nil
 		time.Sleep(retryInterval)
 		if _, err := c.get(t.Context()); err != nil {
-			t.Errorf("the source is back: %v", err)
+			t.Errorf("after the credential source recovered: %v", err)
 		}
 	})
 }

@@ -170,7 +170,7 @@ func TestGetRequestHeaders(t *testing.T) {
 			t.Errorf("headers %v", h)
 		}
 		if h.Get("Cookie") != "" {
-			t.Error("a cookie of the server is sent back")
+			t.Error("client returned a server cookie")
 		}
 		if h.Get("Accept-Encoding") == "gzip" {
 			t.Error("the request accepts a compressed body")
@@ -285,7 +285,7 @@ func TestCertificates(t *testing.T) {
 	}
 	plain := strings.Replace(f.URL, "https://", "http://", 1)
 	if _, err := newStore(t, s3.Config{Endpoint: plain}).Head(t.Context(), "key"); err == nil {
-		t.Error("http to a TLS port works")
+		t.Error("HTTP request to a TLS port succeeded")
 	}
 	h := serve(t, func(int, http.ResponseWriter, *http.Request) {})
 	tls := strings.Replace(h.URL, "http://", "https://", 1)

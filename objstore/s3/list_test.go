@@ -135,7 +135,7 @@ var quirks = []struct {
 		want: []string{"a\x01b", "c\x02d", "e\x03f", "g\r\nh", "A"},
 	},
 	{
-		name: "says url but encodes nothing",
+		name: "declares URL encoding but does not encode",
 		respond: func(_ int, w http.ResponseWriter, _ *http.Request) {
 			page(w, "<EncodingType>url</EncodingType><IsTruncated>false</IsTruncated>"+entry("100% sure")+entry("é+x")+entry("50%"))
 		},

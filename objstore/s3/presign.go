@@ -52,7 +52,7 @@ func (s *Store) presign(ctx context.Context, method, key string, params url.Valu
 		}
 	}
 	if ttl < time.Second || ttl > maxPresignTTL {
-		return "", wrap(invalid("must last between 1 s and %v, not %v", maxPresignTTL, ttl))
+		return "", wrap(invalid("expiry must be between 1 s and %v, got %v", maxPresignTTL, ttl))
 	}
 	id, err := s.creds.get(ctx)
 	if err != nil {

@@ -220,7 +220,7 @@ func TestHeadErrorReason(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	if n := len(missing.requests()); n != 1 {
-		t.Errorf("%d requests for a key that is not there", n)
+		t.Errorf("%d requests for a missing key", n)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestRetryAfter(t *testing.T) {
 	}
 }
 
-func TestClockSkewIsNamed(t *testing.T) {
+func TestClockSkewIsReported(t *testing.T) {
 	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Date", time.Now().Add(-3*time.Hour).UTC().Format(http.TimeFormat))
 		w.WriteHeader(403) // without a body, as for a HEAD

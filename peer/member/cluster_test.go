@@ -129,12 +129,12 @@ func (n *node) crash() {
 	<-n.done
 }
 
-// restart stops member i gracefully, calls meanwhile, and starts the member at addr.
-func (c *cluster) restart(i int, addr netip.AddrPort, meanwhile func()) {
+// restart stops member i gracefully, calls whileDown, and starts the member at addr.
+func (c *cluster) restart(i int, addr netip.AddrPort, whileDown func()) {
 	old := c.nodes[i]
 	old.stop()
 	<-old.done
-	meanwhile()
+	whileDown()
 	cfg := old.cfg
 	cfg.Join = []string{c.nodes[(i+1)%len(c.nodes)].addr.String()}
 	c.nodes[i] = c.start(cfg, addr)

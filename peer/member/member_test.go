@@ -133,7 +133,7 @@ func TestPartitionHeals(t *testing.T) {
 			}
 			return true
 		})
-		t.Logf("one ring %s after the network healed", took)
+		t.Logf("ring converged %s after the partition healed", took)
 		c.agree(10)
 	})
 }
@@ -158,7 +158,7 @@ func TestLongPartitionHealsThroughSeeds(t *testing.T) {
 			t.Fatalf("the smaller half knows %d members, want 2", members)
 		}
 		c.net.Partition(nil)
-		t.Logf("one ring %s after the network healed", c.eventually(time.Minute, "partition heals", c.allKnow(6)))
+		t.Logf("ring converged %s after the partition healed", c.eventually(time.Minute, "partition heals", c.allKnow(6)))
 	})
 }
 
@@ -175,7 +175,7 @@ func TestFlapDamping(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 		if s := c.nodes[0].state("id-004"); s != "restarting" {
-			t.Errorf("after ten restarts in %s it counts as %q", time.Since(start), s)
+			t.Errorf("state after ten restarts in %s = %q", time.Since(start), s)
 		}
 		_, calls, now, _ := c.nodes[0].seen()
 		if now != tables {
@@ -250,7 +250,7 @@ func TestIncompatibleMembersAreRejected(t *testing.T) {
 					t.Errorf("no line about the incompatible node in:\n%s", c.log.String())
 				}
 				if !c.logHas("member rejected", "member=host-id-000", name) {
-					t.Errorf("no line about the others in:\n%s", c.log.String())
+					t.Errorf("log does not mention the other members:\n%s", c.log.String())
 				}
 				if r := c.nodes[0].Rejections(); len(r) != 1 || r[0].Addr != odd.addr || r[0].Name != "host-odd" {
 					t.Errorf("refused: %v", r)

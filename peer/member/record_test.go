@@ -140,7 +140,7 @@ func FuzzParseAbsent(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		list, err := parseAbsent(b)
 		if err == nil && len(list) > len(b)/recordFixedBytes {
-			t.Errorf("%d members out of %d bytes", len(list), len(b))
+			t.Errorf("decoded %d members from %d bytes", len(list), len(b))
 		}
 	})
 }

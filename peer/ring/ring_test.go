@@ -227,10 +227,10 @@ func TestMembershipChangeMovesFewPartitions(t *testing.T) {
 		with := mustBuild(t, nil, members)
 		without := mustBuild(t, with, slices.Delete(slices.Clone(members), n/2, n/2+1))
 		own, others := movement(with, without, id)
-		t.Logf("%d members: %.4f is the member's, %.4f moves between others",
+		t.Logf("%d members: %.4f moved from the leaving member, %.4f between others",
 			n+1, float64(own)/Partitions, float64(others)/Partitions)
 		if limit := Partitions / (n + 1) / 2; others > limit {
-			t.Errorf("%d members: %d partitions move between others, at most %d", n+1, others, limit)
+			t.Errorf("%d members: %d partitions moved between others, want at most %d", n+1, others, limit)
 		}
 	}
 }
@@ -308,7 +308,7 @@ func TestLargeCluster(t *testing.T) {
 		most = max(most, table.OwnedShare(m.ID))
 	}
 	if most*Partitions > 21 {
-		t.Errorf("a member owns %.0f partitions, the mean is 16.4", most*Partitions)
+		t.Errorf("fullest member owns %.0f partitions, want at most 21", most*Partitions)
 	}
 	mustBuild(t, nil, []Member{{ID: "a", Weight: MaxWeight}, {ID: "b"}})
 }

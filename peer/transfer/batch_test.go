@@ -76,7 +76,7 @@ func TestLongReadBatchesWakeups(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := near.Read(make([]byte, want)); n != 1 || err != nil {
-		t.Fatalf("read %d bytes, %v; want the one that is there", n, err)
+		t.Fatalf("read %d bytes, %v; want the one buffered byte", n, err)
 	}
 	for n := some; n < want; n += some {
 		if err := sendSlowly(far, some, some); err != nil {
@@ -90,7 +90,7 @@ func TestLongReadBatchesWakeups(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !readable(t, near) {
-		t.Errorf("not woken though all %d bytes are here", want)
+		t.Errorf("reader did not wake after all %d bytes arrived", want)
 	}
 }
 

@@ -99,7 +99,7 @@ func TestIdleConnectionsClose(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r.stats.ConnectionsInUse.Load() != 1 {
-			t.Error("the connection is not kept")
+			t.Error("connection was not pooled")
 		}
 		_ = wait(t.Context(), 91*time.Second)
 		if n := r.stats.ConnectionsInUse.Load(); n != 0 {

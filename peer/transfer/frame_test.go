@@ -80,11 +80,11 @@ func TestFrames(t *testing.T) {
 		want   error
 	}{
 		{"in any order", good, 4, nil},
-		{"a bit of the bytes", flip(FrameHeaderBytes + 5), 0, chunk.ErrCorrupt},
-		{"a bit of the checksum", flip(8), 0, chunk.ErrCorrupt},
-		{"a bit of the length", flip(4), 0, ErrMalformed},
-		{"a bit of the number", flip(0), 3, ErrMalformed}, // turns block 2 into block 3
-		{"a bit of the reserved field", flip(12), 0, ErrMalformed},
+		{"bit flip in the payload", flip(FrameHeaderBytes + 5), 0, chunk.ErrCorrupt},
+		{"bit flip in the checksum", flip(8), 0, chunk.ErrCorrupt},
+		{"bit flip in the length", flip(4), 0, ErrMalformed},
+		{"bit flip in the block number", flip(0), 3, ErrMalformed}, // turns block 2 into block 3
+		{"bit flip in the reserved field", flip(12), 0, ErrMalformed},
 		{"twice", frames(data, 0, 0, 1, 2), 1, ErrMalformed},
 		{"of another chunk", frames(someBytes(1, 600<<10), 8), 0, ErrMalformed},
 		{"heartbeats between", append(append(heartbeats(5), blocks(data, 0, 1, 2)...), append(heartbeats(heartbeatFrames-5), blocks(data, 3)...)...), 4, nil},
@@ -101,7 +101,7 @@ func TestFrames(t *testing.T) {
 			if !errors.Is(err, c.want) {
 				t.Fatalf("error %v, want %v", err, c.want)
 			}
-			if len(got) != c.blocks && c.name != "a bit of the number" {
+			if len(got) != c.blocks && c.name != "bit flip in the block number" {
 				t.Errorf("%d blocks, want %d", len(got), c.blocks)
 			}
 			for _, b := range got {

@@ -97,11 +97,11 @@ func TestClassRoundTrip(t *testing.T) {
 	for _, c := range classes {
 		name, status := ClassOf(fmt.Errorf("head x: %w", c.err))
 		if back := ErrorOfClass(name); back != c.err || status < 400 {
-			t.Errorf("%v travels as %q and %d and arrives as %v", c.err, name, status, back)
+			t.Errorf("%v encodes as %q and %d and decodes as %v", c.err, name, status, back)
 		}
 	}
 	if name, _ := ClassOf(errors.New("x")); ErrorOfClass(name) != ErrRemote {
-		t.Errorf("an error without a class arrives as %v", ErrorOfClass(name))
+		t.Errorf("unclassified error decodes as %v", ErrorOfClass(name))
 	}
 }
 

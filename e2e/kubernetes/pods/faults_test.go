@@ -164,7 +164,7 @@ func TestMissingDaemon(t *testing.T) {
 // An origin outage produces an event. The Pod starts once the origin recovers.
 func TestOriginOutage(t *testing.T) {
 	f := put(t, "away", 2, 1<<20)
-	if err := w.origin.Vanish(); err != nil {
+	if err := w.origin.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = w.origin.Resume() })

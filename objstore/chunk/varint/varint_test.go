@@ -37,7 +37,7 @@ func TestDecoder(t *testing.T) {
 	}
 }
 
-func TestDecoderRefuses(t *testing.T) {
+func TestDecoderRejectsInvalidInput(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		b    []byte
@@ -47,12 +47,12 @@ func TestDecoderRefuses(t *testing.T) {
 		{"no number", nil, func(d *Decoder) { d.Number() }},
 		{"number cut off", []byte{0x80}, func(d *Decoder) { d.Number() }},
 		{"number of 65 bits", bytes.Repeat([]byte{0xff}, 11), func(d *Decoder) { d.Number() }},
-		{"signed number cut off", []byte{0x80}, func(d *Decoder) { d.Signed() }},
-		{"more bytes than there are", []byte{1}, func(d *Decoder) { d.Bytes(2) }},
+		{"truncated signed number", []byte{0x80}, func(d *Decoder) { d.Signed() }},
+		{"length exceeds input", []byte{1}, func(d *Decoder) { d.Bytes(2) }},
 		{"text beyond its limit", []byte{2, 'x', 'y'}, func(d *Decoder) { d.Text(1) }},
 		{"text cut off", []byte{2, 'x'}, func(d *Decoder) { d.Text(9) }},
 		{"number beyond its limit", []byte{2}, func(d *Decoder) { d.AtMost(1) }},
-		{"more things than bytes", Append(nil, math.MaxUint64), func(d *Decoder) { d.Count() }},
+		{"count exceeds input", Append(nil, math.MaxUint64), func(d *Decoder) { d.Count() }},
 		{"refused", []byte{1, 2}, func(d *Decoder) { d.Fail() }},
 	} {
 		d := NewDecoder(c.b)
@@ -60,7 +60,7 @@ func TestDecoderRefuses(t *testing.T) {
 			t.Errorf("%s: bad: %v, whole: %v, %d bytes left", c.name, d.Bad(), d.Whole(), d.Left())
 		}
 		if d.Byte() != 0 || d.Number() != 0 || d.Signed() != 0 || d.Count() != 0 || len(d.Text(9)) != 0 {
-			t.Errorf("%s: values after the first that was missing", c.name)
+			t.Errorf("%s: decoded values after an error", c.name)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func FuzzDecoder(f *testing.F) {
 			}
 		}
 		if !bytes.Equal(b, whole) {
-			t.Fatal("the decoder changed its bytes")
+			t.Fatal("decoder modified its input")
 		}
 	})
 }

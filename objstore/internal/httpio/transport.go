@@ -89,7 +89,7 @@ func certPool(file string) (*x509.CertPool, error) {
 		pool = x509.NewCertPool()
 	}
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, invalid("CA file %q: holds no PEM certificate", file)
+		return nil, invalid("CA file %q: no PEM certificate found", file)
 	}
 	return pool, nil
 }
@@ -117,7 +117,7 @@ func ClassifyError(err error) error {
 	)
 	switch {
 	case errors.As(err, &unknown), errors.As(err, &hostname), errors.As(err, &cert):
-		return invalid("certificate of the endpoint: %w", err)
+		return invalid("verify endpoint certificate: %w", err)
 	case errors.As(err, &record) && string(record.RecordHeader[:]) == "HTTP/":
 		return invalid("the endpoint speaks http, not https: %w", err)
 	case errors.As(err, &dns) && dns.IsNotFound:

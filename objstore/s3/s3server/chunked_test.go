@@ -19,7 +19,7 @@ func FuzzChunks(f *testing.F) {
 			t.Errorf("%d bytes of %d", len(got), len(s))
 		}
 		if err == nil && !strings.Contains(s, "0") {
-			t.Error("no end, and no error")
+			t.Error("decoder returned neither EOF nor an error")
 		}
 	})
 }

@@ -206,7 +206,7 @@ func TestVersionsAreFiles(t *testing.T) {
 		t.Error(err)
 	}
 	if files, err := os.ReadDir(dir); err != nil || len(files) != 0 {
-		t.Errorf("%d files for no object, %v", len(files), err)
+		t.Errorf("%d files remain after deletion, %v", len(files), err)
 	}
 	cancel()
 	if err := <-done; err != nil {

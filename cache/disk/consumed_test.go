@@ -8,7 +8,7 @@ import (
 )
 
 // Consumed copies are evicted before older unread ones, unless they are owned or used again.
-func TestSpentCopiesGoFirst(t *testing.T) {
+func TestConsumedCopiesAreEvictedFirst(t *testing.T) {
 	for _, closed := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
 		cfg.Policy = &testPolicy{classes: map[string]evict.Class{}}
@@ -19,7 +19,7 @@ func TestSpentCopiesGoFirst(t *testing.T) {
 			c.store(t, d)
 			f := c.acquire(t, d)
 			if c.id != unread.id {
-				f.ReleaseSpent()
+				f.ReleaseConsumed()
 				continue
 			}
 			f.lastUse.Store(old)
@@ -44,7 +44,7 @@ func TestSpentCopiesGoFirst(t *testing.T) {
 			t.Errorf("closed %v: evict: %d, %v", closed, freed, err)
 		}
 		if own := ownVictims(t, d); len(own) != 1 || time.Since(time.Unix(0, own[0].LastUse)) > time.Minute {
-			t.Errorf("closed %v: what is owned counts as used at %+v", closed, own)
+			t.Errorf("closed %v: unexpected last use of owned object: %+v", closed, own)
 		}
 	}
 }
