@@ -65,14 +65,6 @@ func (f *File) CancelPrefetch(off, n int64) {
 	o.releaseUnread(span.First, span.End())
 }
 
-// Wanted reports whether any prefetch range is waiting to be fetched.
-func (f *File) Wanted() bool {
-	s := f.obj.c.sched
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return !f.wanted.empty() && !f.obj.suspended.Load()
-}
-
 // EnsureCached fetches the missing blocks of a chunk and returns when [File.Holds] is true for it.
 // The priority is [chunk.Bulk] or [chunk.Idle]. The scheduler paces concurrent calls, so callers
 // should make many. The error wraps [ErrNoSpace], [ErrClosed], the cause of ctx or a fetch error.

@@ -294,3 +294,11 @@ func TestPrefetchIntoMemoryFetchesOnce(t *testing.T) {
 		}
 	}
 }
+
+// Wanted reports whether any prefetch range is waiting to be fetched.
+func (f *File) Wanted() bool {
+	s := f.obj.c.sched
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !f.wanted.empty() && !f.obj.suspended.Load()
+}

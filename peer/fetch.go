@@ -346,7 +346,7 @@ func isLocal(ctx context.Context, err error) bool {
 	return ctx.Err() != nil || errors.As(err, new(*transfer.DeliverError))
 }
 
-// ends reports whether another member would fail in the same way.
+// isFinal reports whether another member would fail in the same way.
 func isFinal(ctx context.Context, err error) bool {
 	if isLocal(ctx, err) {
 		return true

@@ -39,7 +39,7 @@ func TestAlignedReadAllocatesNothing(t *testing.T) {
 		}
 	}
 	if got := testing.AllocsPerRun(100, func() { f.Ref(3) }); got >= 1 {
-		t.Errorf("Lend allocates %v times", got)
+		t.Errorf("Ref allocates %v times", got)
 	}
 }
 

@@ -209,11 +209,11 @@ func (d *Dir) release() {
 		d.lock.Close()
 	}
 	if err := d.scratch.Close(); err != nil {
-		d.log.Error("close cache directory", "error", err)
+		d.log.Error("cannot close cache directory", "error", err)
 	}
 	if d.timeouts != nil {
 		if err := d.timeouts.close(); err != nil {
-			d.log.Warn("close cache directory", "error", err)
+			d.log.Warn("cannot close cache directory", "error", err)
 		}
 	}
 }
@@ -233,9 +233,6 @@ func (d *Dir) Path() string { return d.cfg.Path }
 
 // NodeID returns the random ring identity stored in the directory, as 16 lower-case hex digits.
 func (d *Dir) NodeID() string { return d.nodeID }
-
-// Geometry returns the directory's chunk and block sizes.
-func (d *Dir) Geometry() chunk.Geometry { return d.cfg.Geometry }
 
 // Stats returns the live counters.
 func (d *Dir) Stats() *Stats { return &d.stats }
@@ -318,7 +315,7 @@ func (d *Dir) Close() error {
 		f.closeFiles()
 	}
 	if err := d.markClean(inUse == 0); err != nil { // the next start recounts
-		d.log.Warn("write clean-shutdown marker", "error", err)
+		d.log.Warn("cannot write clean-shutdown marker", "error", err)
 	}
 	d.release()
 	if inUse > 0 {

@@ -151,16 +151,6 @@ func (f *File) CachedBytes() int64 {
 	return max(0, bytes)
 }
 
-// Complete reports whether every block is on the disk.
-func (f *File) Complete() bool { return f.PresentBlocks() == f.Blocks() }
-
-// Trusted reports whether every present block was written or checked in this
-// boot of the kernel. It says nothing about absent blocks.
-func (f *File) Trusted() bool {
-	b := f.stored.Load()
-	return b != nil && b.unverified.Load() == 0
-}
-
 // Backing returns the data file for passthrough if the object is complete and trusted and the disk
 // is healthy. Passthrough reads cannot fall back to another source. The file is valid until
 // Release, and the caller must not close it.

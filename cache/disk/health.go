@@ -148,7 +148,7 @@ func (d *Dir) probe() {
 			d.health.revive()
 		}
 	default:
-		d.log.Debug("probe cache disk", "error", err)
+		d.log.Debug("cannot probe cache disk", "error", err)
 	}
 }
 

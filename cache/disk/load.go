@@ -108,7 +108,7 @@ func (f *File) readFiles() error {
 		return err
 	}
 	f.d.stats.Lost[l.loss].Add(1)
-	f.d.log.Warn("drop damaged object from cache", "object", f.id, "reason", l.loss, "error", err)
+	f.d.log.Warn("dropping damaged object from cache", "object", f.id, "reason", l.loss, "error", err)
 	return f.d.removeFiles(f.id, true)
 }
 
@@ -305,7 +305,7 @@ func (d *Dir) accountedUsage(id chunk.ObjectID) usage {
 	data, _ := d.fs.Stat(d.store.dataPath(id))
 	u, err := d.usageFromDisk(id, meta, data)
 	if err != nil {
-		d.log.Debug("account for damaged object", "object", id, "error", err)
+		d.log.Debug("cannot account for damaged object", "object", id, "error", err)
 	}
 	return u
 }

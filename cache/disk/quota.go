@@ -50,7 +50,7 @@ func (r *reclaimer) enforceQuotas(ctx context.Context) {
 	for ds, want := range full {
 		n, err := r.enforceQuota(ctx, ds, want)
 		if freed += n; err != nil && !errors.Is(err, errInUse) && ctx.Err() == nil {
-			r.d.log.Error("find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
+			r.d.log.Error("cannot find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
 		}
 		if errors.Is(err, errInUse) { // retry in the next round
 			r.mu.Lock()
@@ -85,7 +85,7 @@ func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int
 		return 0, err
 	}
 	if err != nil { // continue with a partial list
-		r.d.log.Debug("find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
+		r.d.log.Debug("cannot find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
 	}
 	want = max(want, taken/quotaSlackShare)
 	victims := sel.Victims()

@@ -203,7 +203,7 @@ func (b *blockFile) drop(p []byte, block uint32, cause error) error {
 	}
 	f.d.stats.Lost[loss].Add(1)
 	off := int64(block) * f.d.cfg.Geometry.BlockBytes
-	f.d.log.Warn("drop damaged block from cache", "object", f.obj.URI(), "id", f.id, "block", block,
+	f.d.log.Warn("dropping damaged block from cache", "object", f.obj.URI(), "id", f.id, "block", block,
 		"offset", off, "reason", loss, "error", what)
 	if err := b.clear(block); err != nil {
 		b.discard(err)
@@ -252,7 +252,7 @@ func (b *blockFile) discard(cause error) {
 	if f.discarded.Swap(true) {
 		return
 	}
-	f.d.log.Warn("unlink object from cache", "object", f.id, "error", cause)
+	f.d.log.Warn("cannot record damage; removing the object from the cache", "object", f.id, "error", cause)
 	for _, name := range [...]string{f.d.store.metaPath(f.id), f.d.store.dataPath(f.id)} {
 		if err := f.d.fs.Remove(name); err != nil && !errors.Is(err, unix.ENOENT) {
 			f.d.failed("unlink object from cache", f.id, err)
@@ -270,8 +270,8 @@ func (b *blockFile) discard(cause error) {
 // errUnlinkPending means a damaged object has not been unlinked yet.
 var errUnlinkPending = errors.New("object is damaged and awaiting removal")
 
-// Lend returns a block's location for sendfile, or false if it is absent. It verifies the block if
-// that has not happened since boot. The block stays allocated until [File.Return].
+// Ref returns a block's location for sendfile, or false if it is absent. It verifies the block if
+// that has not happened since boot. The block stays allocated until [File.Unref].
 func (f *File) Ref(block uint32) (_ chunk.BlockRef, ok bool) {
 	if !f.window.ref(block) {
 		return chunk.BlockRef{}, false
@@ -283,7 +283,7 @@ func (f *File) Ref(block uint32) (_ chunk.BlockRef, ok bool) {
 	return p, ok
 }
 
-// Hold keeps a block allocated until [File.Return]. It returns false if the block is absent.
+// Hold keeps a block allocated until [File.Unref]. It returns false if the block is absent.
 func (f *File) Hold(block uint32) bool {
 	if !f.window.ref(block) {
 		return false
@@ -295,7 +295,7 @@ func (f *File) Hold(block uint32) bool {
 	return true
 }
 
-// Return releases a block after a successful Lend or Hold.
+// Unref releases a block after a successful Ref or Hold.
 func (f *File) Unref(block uint32) { f.window.release(block) }
 
 func (f *File) blockRef(block uint32) (_ chunk.BlockRef, ok bool) {

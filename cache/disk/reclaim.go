@@ -185,7 +185,7 @@ func (r *reclaimer) findVictims(ctx context.Context, kind int, incoming evict.Cl
 	}
 	r.walkedFor = incoming
 	if err := r.walk(ctx, &sel); err != nil && ctx.Err() == nil {
-		r.d.log.Error("find eviction candidates", "error", err)
+		r.d.log.Error("cannot find eviction candidates", "error", err)
 	}
 	for i := range sel {
 		r.victims[i].list = sel[i].Victims()
@@ -266,7 +266,7 @@ func (r *reclaimer) dropUnused(ctx context.Context) {
 		}
 		freed, err := r.evict(evict.Candidate{ID: id, Class: evict.Stale, LastUse: math.MaxInt64})
 		if err != nil {
-			r.d.log.Warn("remove cached object", "object", id, "error", err)
+			r.d.log.Warn("cannot remove cached object", "object", id, "error", err)
 		}
 		r.mu.Lock()
 		if freed >= 0 || err != nil || !r.d.files.inUse(id) {
@@ -307,7 +307,7 @@ func (r *reclaimer) count(ctx context.Context) bool {
 	}
 	if err := r.walk(ctx, nil); err != nil {
 		if ctx.Err() == nil {
-			r.d.log.Error("count cached bytes", "error", err)
+			r.d.log.Error("cannot count cached bytes", "error", err)
 		}
 		r.countAfter = time.Now().Add(max(countBackoff, walkBackoffFactor*time.Since(start)))
 		return false
@@ -348,7 +348,7 @@ func (r *reclaimer) retryUnlinks() {
 		err := r.d.removeFiles(id, false)
 		f.unclaim()
 		if err != nil {
-			r.d.log.Debug("unlink damaged object from cache", "object", id, "error", err)
+			r.d.log.Debug("cannot unlink damaged object from cache", "object", id, "error", err)
 			continue
 		}
 		r.mu.Lock()

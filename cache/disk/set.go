@@ -166,7 +166,7 @@ func (s *Set) Close() {
 	_ = os.RemoveAll(s.fallback) // best effort: it is under os.TempDir
 	for _, d := range s.dirs {
 		if err := d.Close(); err != nil {
-			d.log.Warn("close cache directory", "error", err)
+			d.log.Warn("cannot close cache directory", "error", err)
 		}
 	}
 	s.dirs, s.fallback = nil, ""
@@ -215,6 +215,6 @@ func (s *Set) removeTempDirs() {
 		return
 	}
 	if err := s.RemoveTempDir(filepath.Join(s.dirs[0].Path(), sessionsName)); err != nil {
-		s.dirs[0].log.Warn("remove old mount state", "error", err)
+		s.dirs[0].log.Warn("cannot remove old mount state", "error", err)
 	}
 }

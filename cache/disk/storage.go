@@ -292,7 +292,7 @@ func (s *storage) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
 		out.Close()
 	}
 	if err != nil {
-		s.log.Debug("quarantine damaged block", "name", name, "error", err)
+		s.log.Debug("cannot quarantine damaged block", "name", name, "error", err)
 	}
 }
 

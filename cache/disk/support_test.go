@@ -91,3 +91,13 @@ func memoryDir(t testing.TB) string {
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
+
+// Trusted reports whether every present block was written or checked in this
+// boot of the kernel. It says nothing about absent blocks.
+func (f *File) Trusted() bool {
+	b := f.stored.Load()
+	return b != nil && b.unverified.Load() == 0
+}
+
+// Complete reports whether every block is on the disk.
+func (f *File) Complete() bool { return f.PresentBlocks() == f.Blocks() }

@@ -119,7 +119,7 @@ func VerifyDir(ctx context.Context, path string, opts VerifyOptions) (Report, er
 	return v.rep, nil
 }
 
-// subdirectory verifies one subdirectory, reporting it as damage if unreadable. It fails only if ctx is
+// subdir verifies one subdirectory, reporting it as damage if unreadable. It fails only if ctx is
 // done.
 func (v *verifier) subdir(ctx context.Context, p int) error {
 	err := v.d.store.eachName(ctx, p, func(_ FSFile, name string) error {

@@ -54,11 +54,11 @@ func (r *reclaimer) walkPrefix(ctx context.Context, p int, sel *selections) erro
 			return nil // ignore unrelated files
 		case kind == metaSuffix:
 			if err := r.visit(id, seen, sel); err != nil {
-				r.d.log.Warn("count cached object", "object", id, "error", err)
+				r.d.log.Warn("cannot account for cached object", "object", id, "error", err)
 			}
 		default:
 			if err := r.sweep(dir, id); err != nil {
-				r.d.log.Warn("remove partly created object", "object", id, "error", err)
+				r.d.log.Warn("cannot remove partly created object", "object", id, "error", err)
 			}
 		}
 		return nil

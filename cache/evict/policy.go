@@ -144,16 +144,6 @@ func (t *Table) Classify(o chunk.Object, now int64) (Class, int64) {
 	return class, rank
 }
 
-// Quota returns the use with the smallest quota that covers o, if any.
-func (t *Table) Quota(o chunk.Object) (u Use, ok bool) {
-	for _, x := range t.Uses() {
-		if x.QuotaBytes > 0 && x.Covers(o) && (!ok || x.QuotaBytes < u.QuotaBytes) {
-			u, ok = x, true
-		}
-	}
-	return u, ok
-}
-
 // A PinError reports that a pin exceeds the remaining capacity.
 type PinError struct {
 	NeedBytes, FreeBytes int64

@@ -108,18 +108,6 @@ func TestPin(t *testing.T) {
 	}
 }
 
-func TestQuota(t *testing.T) {
-	table := NewTable([]Use{{Dataset: dataset("b", ""), QuotaBytes: 100}, {Dataset: dataset("b", "a/"), QuotaBytes: 10}, {Dataset: dataset("b", "a/b/")}})
-	for key, want := range map[string]int64{"x": 100, "a/x": 10, "a/b/x": 10} {
-		if u, ok := table.Quota(object("b", key)); !ok || u.QuotaBytes != want {
-			t.Errorf("%s: %d, %v", key, u.QuotaBytes, ok)
-		}
-	}
-	if _, ok := table.Quota(object("c", "x")); ok {
-		t.Error("a quota without one")
-	}
-}
-
 func TestPolicyNames(t *testing.T) {
 	for _, p := range []Policy{Epoch, LRU, None} {
 		if got, err := ParsePolicy(p.String()); err != nil || got != p {

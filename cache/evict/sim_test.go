@@ -244,7 +244,7 @@ func simulate(c simulated, fixed bool) (ratio, best float64) {
 	return float64(hits) / simItems / (simEpochs - 1), best
 }
 
-// policies to compare, by name.
+// simulations holds the policies to compare, by name.
 func simulations(capacity int) map[string]simulated {
 	return map[string]simulated{
 		"epoch": newProduction(capacity, Epoch), "lru": newLRU(capacity), "sieve": newSieve(capacity),

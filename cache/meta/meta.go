@@ -36,7 +36,7 @@ const denialTTL = 5 * time.Second
 // Config configures a [Cache]. Only Origins is required.
 type Config struct {
 	Origins objstore.Origins
-	// Peers forwards a request to its owner. It returns [chunk.ErrNotHeld] if this node should
+	// Peers forwards a request to its owner. It returns [chunk.ErrNotCached] if this node should
 	// query the origin.
 	Peers objstore.Metadata
 
@@ -56,24 +56,12 @@ type Config struct {
 	Logger      *slog.Logger
 }
 
-// Stats holds the counters of a [Cache].
-type Stats struct {
-	Hits        atomic.Int64 // served from memory
-	Shared      atomic.Int64 // joined another caller's fetch
-	PeerQueries atomic.Int64 // sent to peers
-	Heads       atomic.Int64 // sent to the origin
-	Lists       atomic.Int64 // sent to the origin
-	Errors      atomic.Int64 // failed fetches
-	Invalidated atomic.Int64 // responses affected by Invalidate
-}
-
 // ErrClosed is returned by a closed Cache.
 var ErrClosed = errors.New("metadata cache is closed")
 
 // A Cache implements [objstore.Metadata]. It is safe for concurrent use.
 type Cache struct {
 	cfg      Config
-	stats    Stats
 	store    store
 	dirty    atomic.Bool // the store changed since the last save
 	fallback *fallback
@@ -127,9 +115,6 @@ func (c *Cache) Close() {
 	c.origin.close()
 	c.store.close()
 }
-
-// Stats returns the live counters.
-func (c *Cache) Stats() *Stats { return &c.stats }
 
 // Head implements [objstore.Metadata].
 func (c *Cache) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
@@ -185,7 +170,7 @@ func (c *Cache) get(ctx context.Context, q objstore.Query, r request) (*response
 	resp := c.store.get(r)
 	switch {
 	case q.MaxAge > 0 && resp.satisfies(notBefore, start) && c.stale.since(resp).IsZero():
-		c.stats.Hits.Add(1)
+		// Cache hit.
 	case q.AllowStale:
 		resp, err = c.fetchOrFallBack(ctx, r, fetch)
 	default:
@@ -215,9 +200,6 @@ func (c *Cache) wait(parent context.Context, fl *flights, name string, notBefore
 	end, _ := ctx.Deadline()
 	for {
 		resp, shared, err := fl.do(ctx, name, notBefore, fn)
-		if shared {
-			c.stats.Shared.Add(1)
-		}
 		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minRetryTime || !sleep(ctx, firstPause) {
 			return resp, err
 		}
@@ -238,7 +220,6 @@ func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
 	dropped := c.store.invalidate(func(resp *response) bool { return f.covers(resp.request) })
 	c.fallback.reset()
 	c.dirty.Store(true)
-	c.stats.Invalidated.Add(int64(dropped))
 	return dropped
 }
 
@@ -316,7 +297,6 @@ func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, q objstor
 			}
 		}
 		if objstore.IsPermanent(err) && !isContextError(err) {
-			c.stats.Errors.Add(1)
 			return nil, err
 		}
 		if ctx.Err() == nil {
@@ -324,7 +304,6 @@ func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, q objstor
 		}
 		end, _ := ctx.Deadline()
 		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime || !sleep(ctx, pause) {
-			c.stats.Errors.Add(1)
 			return nil, s.timeoutError()
 		}
 	}
@@ -347,7 +326,6 @@ func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, q objstore.
 		q.MaxAge = 0
 	}
 	q.AllowStale = false
-	c.stats.PeerQueries.Add(1)
 	var age time.Duration
 	var err error
 	resp := &response{request: r}
@@ -395,19 +373,16 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*r
 	switch {
 	case err != nil:
 	case r.list:
-		c.stats.Lists.Add(1)
 		var page objstore.Page
 		page, err = store.List(ctx, r.req)
 		resp.page = encodePage(page)
 	default:
-		c.stats.Heads.Add(1)
 		resp.info, err = store.Head(ctx, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
 		}
 	}
 	if err != nil {
-		c.stats.Errors.Add(1)
 		c.cfg.Logger.Warn("metadata request failed", "op", r.op(), "bucket", r.bucket.Name, "name", r.name, "error", err)
 		if !errors.Is(err, objstore.ErrPermission) {
 			return nil, err

@@ -37,7 +37,7 @@ func (r *spaceTracker) reserve(f *os.File, size int64) error {
 }
 
 // release cancels the reservation of n bytes.
-func (r *spaceTracker) submit(n int64) {
+func (r *spaceTracker) release(n int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.reserved -= n
@@ -71,12 +71,12 @@ func (i *download) write(p []byte) error {
 	n, err := i.Write(p)
 	i.copied += int64(n)
 	i.g.bytes.Add(int64(n))
-	i.g.space.submit(int64(n))
+	i.g.space.release(int64(n))
 	return err
 }
 
 // end releases the unused part of the reservation.
 func (i *download) end() {
-	i.g.space.submit(i.size - i.copied)
+	i.g.space.release(i.size - i.copied)
 	i.size, i.copied = 0, 0
 }

@@ -30,8 +30,7 @@ type Buffers struct {
 	large sizeClass
 	small sizeClass
 
-	unlocked atomic.Int64 // failed mlock calls
-	closed   atomic.Bool
+	closed atomic.Bool
 }
 
 // A sizeClass is a free list of equally sized buffers.
@@ -83,9 +82,6 @@ func (b *Buffers) Close() error {
 	b.small.free = nil
 	return nil
 }
-
-// Unlocked returns the number of mappings that could not be locked in memory.
-func (b *Buffers) Unlocked() int64 { return b.unlocked.Load() }
 
 // get returns a buffer for an n-byte payload, blocking while the pool is exhausted.
 func (b *Buffers) get(ctx context.Context, n int) (*replyBuffer, error) {
@@ -194,9 +190,7 @@ func (b *Buffers) mapBytes(n int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Mlock(m); err != nil {
-		b.unlocked.Add(1)
-	}
+	_ = unix.Mlock(m) // best effort: RLIMIT_MEMLOCK may be too low
 	return m, nil
 }
 

@@ -1,8 +1,7 @@
 // Package cluster derives data placement from gossip membership.
 //
 // A [View] subscribes to a [member.Group]. On each membership change it rebuilds the ring and the
-// directory of reachable peers, then notifies its watchers. Readers of the ring and the directory
-// never block.
+// directory of reachable peers. Readers of the ring and the directory never block.
 package cluster
 
 import (
@@ -23,9 +22,6 @@ type View struct {
 	log    *slog.Logger
 	joined chan struct{}
 	last   []member.Member // accessed only by update, which the group calls serially
-
-	mu       sync.Mutex
-	watchers []chan struct{}
 }
 
 // New opens the gossip port and returns a view that contains only the local node. It sets
@@ -53,17 +49,6 @@ func New(cfg member.Config) (*View, error) {
 // the node appears to own everything, so a read would fetch data that peers already hold.
 func (v *View) Joined() <-chan struct{} { return v.joined }
 
-// Watch returns a channel that receives a value immediately and after each ring change. Changes
-// that occur while a value is pending are coalesced.
-func (v *View) Watch() <-chan struct{} {
-	ch := make(chan struct{}, 1)
-	ch <- struct{}{}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.watchers = append(v.watchers, ch)
-	return ch
-}
-
 func (v *View) update(members []member.Member) {
 	if slices.Equal(members, v.last) {
 		return
@@ -75,12 +60,4 @@ func (v *View) update(members []member.Member) {
 		return
 	}
 	v.log.Info("ring changed", "members", len(members))
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for _, ch := range v.watchers {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
-	}
 }

@@ -4,7 +4,7 @@
 // 	protoc        v3.21.12
 // source: tars.proto
 
-// The call by which members share what they know of tars. It is signed like those of peer.proto.
+// Exchange of tar indexes between cluster members.
 
 package peerpb
 
@@ -25,7 +25,7 @@ const (
 
 type TarIndexRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Object        []byte                 `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"` // identity, as in sidecars
+	Object        []byte                 `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"` // chunk.Object.AppendBinary
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -69,7 +69,7 @@ func (x *TarIndexRequest) GetObject() []byte {
 
 type TarIndexReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Part          []byte                 `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"` // of the encoded index, in order
+	Part          []byte                 `protobuf:"bytes,1,opt,name=part,proto3" json:"part,omitempty"` // the next part of the encoded index
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -113,8 +113,8 @@ func (x *TarIndexReply) GetPart() []byte {
 
 type KeepTarIndexRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Object        []byte                 `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"` // identity, as in sidecars
-	Index         []byte                 `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`   // encoded; empty: the caller asks whether it is lacking
+	Object        []byte                 `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"` // chunk.Object.AppendBinary
+	Index         []byte                 `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`   // encoded; empty to ask whether the owner needs it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -4,7 +4,7 @@
 // - protoc             v3.21.12
 // source: tars.proto
 
-// The call by which members share what they know of tars. It is signed like those of peer.proto.
+// Exchange of tar indexes between cluster members.
 
 package peerpb
 
@@ -29,9 +29,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type TarsClient interface {
-	// TarIndex has the owner of a tar tell where its members lie. Empty parts are signs of life.
+	// TarIndex streams an index from the archive's owner. Empty parts are heartbeats.
 	TarIndex(ctx context.Context, in *TarIndexRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TarIndexReply], error)
-	// KeepTarIndex gives the owner of a tar an index that the caller has made.
+	// KeepTarIndex sends the archive's owner an index that the caller has built.
 	KeepTarIndex(ctx context.Context, in *KeepTarIndexRequest, opts ...grpc.CallOption) (*KeepTarIndexReply, error)
 }
 
@@ -76,9 +76,9 @@ func (c *tarsClient) KeepTarIndex(ctx context.Context, in *KeepTarIndexRequest, 
 // All implementations must embed UnimplementedTarsServer
 // for forward compatibility.
 type TarsServer interface {
-	// TarIndex has the owner of a tar tell where its members lie. Empty parts are signs of life.
+	// TarIndex streams an index from the archive's owner. Empty parts are heartbeats.
 	TarIndex(*TarIndexRequest, grpc.ServerStreamingServer[TarIndexReply]) error
-	// KeepTarIndex gives the owner of a tar an index that the caller has made.
+	// KeepTarIndex sends the archive's owner an index that the caller has built.
 	KeepTarIndex(context.Context, *KeepTarIndexRequest) (*KeepTarIndexReply, error)
 	mustEmbedUnimplementedTarsServer()
 }

@@ -15,10 +15,6 @@ type Key uint64
 // Partition returns the partition that contains k.
 func (k Key) Partition() int { return int(k >> partitionShift) }
 
-// DefaultPlaceWholeBytes is the default size above which an object is striped across owners. It
-// exceeds the size of a typical dataset shard.
-const DefaultStripeThreshold = 1 << 30
-
 // KeyOf returns the key of a chunk of an object of size bytes. Objects of up to stripeThreshold
 // bytes have one key, so that their owner holds a complete file.
 func KeyOf(id chunk.ObjectID, size, stripeThreshold int64, index uint32) Key {

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 )
@@ -61,12 +60,4 @@ func RPCServerOptions(self string) []grpc.ServerOption {
 			MaxConnectionAge: maxConnectionAge, Time: 10 * time.Second, Timeout: 5 * time.Second,
 		}),
 	}
-}
-
-// CallerOf returns the node ID of the member that made an RPC, or "" outside an RPC handler.
-func CallerOf(ctx context.Context) string {
-	if from := metadata.ValueFromIncomingContext(ctx, metaFrom); len(from) == 1 {
-		return from[0]
-	}
-	return ""
 }

@@ -3,11 +3,10 @@ package s3server
 import (
 	"io"
 	"net/http"
-	"sync"
 	"sync/atomic"
 )
 
-// Counter is an HTTP handler that counts S3 requests, body bytes and ranges.
+// Counter is an HTTP handler that counts S3 requests and body bytes.
 type Counter struct {
 	Gets  atomic.Int64 // object GETs
 	Heads atomic.Int64 // object HEADs
@@ -17,28 +16,12 @@ type Counter struct {
 	// Refused counts responses with a status of 400 or above.
 	Refused atomic.Int64
 
-	next   http.Handler
-	mu     sync.Mutex
-	ranges map[string]int64
+	next http.Handler
 }
 
 // NewCounter wraps a server that uses path-style addressing.
 func NewCounter(next http.Handler) *Counter {
-	return &Counter{next: next, ranges: make(map[string]int64)}
-}
-
-// maxRanges bounds the distinct ranges recorded.
-const maxRanges = 1 << 20
-
-// Ranges returns the number of GETs per range, with keys such as "/bucket/key bytes=0-99".
-func (c *Counter) Ranges() map[string]int64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	ranges := make(map[string]int64, len(c.ranges))
-	for k, n := range c.ranges {
-		ranges[k] = n
-	}
-	return ranges
+	return &Counter{next: next}
 }
 
 // Reset zeroes all counts.
@@ -46,9 +29,6 @@ func (c *Counter) Reset() {
 	for _, n := range []*atomic.Int64{&c.Gets, &c.Heads, &c.Lists, &c.Other, &c.Bytes, &c.Refused} {
 		n.Store(0)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	clear(c.ranges)
 }
 
 func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -58,7 +38,6 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.Method == http.MethodGet && object:
 		c.Gets.Add(1)
 		cw.bytes = &c.Bytes
-		c.note(r.URL.Path + " " + r.Header.Get("Range"))
 	case r.Method == http.MethodHead && object:
 		c.Heads.Add(1)
 	case r.Method == http.MethodGet:
@@ -69,14 +48,6 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.next.ServeHTTP(cw, r)
 	if cw.status >= 400 {
 		c.Refused.Add(1)
-	}
-}
-
-func (c *Counter) note(what string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, ok := c.ranges[what]; ok || len(c.ranges) < maxRanges {
-		c.ranges[what]++
 	}
 }
 

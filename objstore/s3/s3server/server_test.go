@@ -118,11 +118,8 @@ func TestCounter(t *testing.T) {
 	if want := "5 1 2 1 1 233472"; got != want {
 		t.Errorf("counted %s, want %s", got, want)
 	}
-	if r := c.Ranges(); r["/data/k bytes=0-65535"] != 3 || r["/data/k bytes=65536-102399"] != 1 {
-		t.Errorf("%v", r)
-	}
 	c.Reset()
-	if c.Gets.Load() != 0 || c.Bytes.Load() != 0 || len(c.Ranges()) != 0 {
+	if c.Gets.Load() != 0 || c.Bytes.Load() != 0 {
 		t.Error("not reset")
 	}
 }
