@@ -223,7 +223,7 @@ func TestStalledBodiesHoldNoBuffers(t *testing.T) {
 			wg.Go(func() {
 				err := slow.Fetch(t.Context(), peerRequest(obj, ""), func(chunk.Block) error { return nil })
 				if !errors.Is(err, io.ErrUnexpectedEOF) {
-					t.Errorf("got %v, want an unexpected end", err)
+					t.Errorf("got %v, want unexpected EOF", err)
 				}
 			})
 		}

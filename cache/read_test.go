@@ -249,7 +249,7 @@ func TestReadLate(t *testing.T) {
 
 				no := errors.New("no buffer")
 				if _, err := f.ReadLate(t.Context(), 0, 10, func() ([]byte, error) { return nil, no }); !errors.Is(err, no) {
-					t.Errorf("take failed: got %v", err)
+					t.Errorf("callback error: got %v", err)
 				}
 			})
 		})

@@ -71,7 +71,7 @@ func TestTruncatedOriginResponses(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	// Each broken response loses a partial block and the contents of the socket buffers.
-	wantOriginAtMost(t, c.Origin, sizeOf(objects)+int64(broken)*(1<<20), fmt.Sprintf("%d bodies broken off", broken))
+	wantOriginAtMost(t, c.Origin, sizeOf(objects)+int64(broken)*(1<<20), fmt.Sprintf("%d truncated bodies", broken))
 }
 
 // A stalled response is canceled and retried within the origin timeout.

@@ -196,6 +196,6 @@ func TestLargeDirectoryIsListedOnce(t *testing.T) {
 		must(t, f.Close())
 	}
 	if rs := c.Origin.Requests(); len(rs) != 0 {
-		t.Errorf("stat and open of 1000 listed names asked the origin: %v, want nothing", rs)
+		t.Errorf("stat and open of 1000 listed names sent origin requests %v, want none", rs)
 	}
 }

@@ -54,7 +54,7 @@ func TestOutageLongerThanTTL(t *testing.T) {
 			began := time.Now()
 			_, err := os.Stat(dir)
 			if took := time.Since(began); !errors.Is(err, syscall.EIO) || took > budget+2*time.Second {
-				t.Errorf("a name that is not known: %v after %v, want EIO after %v", err, took, budget)
+				t.Errorf("uncached name: %v after %v, want EIO after %v", err, took, budget)
 			}
 
 			must(t, way.start(c))

@@ -218,17 +218,17 @@ func TestInvalidPlans(t *testing.T) {
 		err  error
 		want error
 	}{
-		"no word":              {raw(dir, PlanIoctl, "a\nb\n"), syscall.EINVAL},
-		"nothing":              {raw(dir, PlanIoctl, ""), syscall.EINVAL},
-		"label of two lines":   {Plan{Label: "a\nb"}.Submit(dir), syscall.EINVAL},
-		"label of terminals":   {raw(dir, PlanIoctl, "new \x1b[31m\n"), syscall.EINVAL},
-		"long label":           {raw(dir, PlanIoctl, "new "+strings.Repeat("x", 65)), syscall.EINVAL},
-		"name of two lines":    {Plan{Names: []string{"a\nb"}}.Submit(dir), syscall.EINVAL},
-		"name that is too big": {Plan{Names: []string{strings.Repeat("x", PlanBytes)}}.Submit(dir), syscall.EINVAL},
-		"too many names":       {Plan{Names: make([]string, MaxPlanNames+1)}.Submit(dir), syscall.ENOSPC},
-		"a file":               {raw(file, PlanIoctl, "new \n"), syscall.ENOTDIR},
-		"another request":      {raw(dir, PlanIoctl+1, "new \n"), syscall.ENOTTY},
-		"taken":                {raw(dir, PlanIoctl, "new \ns\n"), nil},
+		"no word":                       {raw(dir, PlanIoctl, "a\nb\n"), syscall.EINVAL},
+		"nothing":                       {raw(dir, PlanIoctl, ""), syscall.EINVAL},
+		"label of two lines":            {Plan{Label: "a\nb"}.Submit(dir), syscall.EINVAL},
+		"label with control characters": {raw(dir, PlanIoctl, "new \x1b[31m\n"), syscall.EINVAL},
+		"long label":                    {raw(dir, PlanIoctl, "new "+strings.Repeat("x", 65)), syscall.EINVAL},
+		"name of two lines":             {Plan{Names: []string{"a\nb"}}.Submit(dir), syscall.EINVAL},
+		"name that is too big":          {Plan{Names: []string{strings.Repeat("x", PlanBytes)}}.Submit(dir), syscall.EINVAL},
+		"too many names":                {Plan{Names: make([]string, MaxPlanNames+1)}.Submit(dir), syscall.ENOSPC},
+		"a file":                        {raw(file, PlanIoctl, "new \n"), syscall.ENOTDIR},
+		"another request":               {raw(dir, PlanIoctl+1, "new \n"), syscall.ENOTTY},
+		"taken":                         {raw(dir, PlanIoctl, "new \ns\n"), nil},
 	} {
 		if !errors.Is(c.err, c.want) {
 			t.Errorf("%s: %v, want %v", what, c.err, c.want)

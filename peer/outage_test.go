@@ -60,11 +60,11 @@ func TestOwnerCannotReachOrigin(t *testing.T) {
 			by, err := c.heads(t.Context(), c.ids()...)
 			for i, who := range by {
 				if who != acts {
-					t.Errorf("of %d cut off, %s is answered by %q, want %s", unreachable, c.ids()[i], who, acts)
+					t.Errorf("with %d cut off, %s was served by %q, want %s", unreachable, c.ids()[i], who, acts)
 				}
 			}
 			if err != nil {
-				t.Errorf("of %d cut off: %v", unreachable, err)
+				t.Errorf("with %d cut off: %v", unreachable, err)
 			}
 			c.readAll(c.ids()...) // now cached
 			c.wantCopies(1, 33)

@@ -164,7 +164,7 @@ func TestEvictionSkipsRecentlyUsed(t *testing.T) {
 	}
 	f := c.acquire(t, d)
 	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
-		t.Fatalf("evicted in use: %d, %v", freed, err)
+		t.Fatalf("evicted an object in use: %d, %v", freed, err)
 	}
 	f.Release()
 	if freed, err := d.reclaimer.evict(chosen); freed >= 0 || err != nil {
@@ -454,7 +454,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 	}
 	bad = ""
 	if !d.reclaimer.count(context.Background()) {
-		t.Error("not counted afterwards")
+		t.Error("usage was not recounted")
 	}
 	checkAccounting(t, d)
 }
@@ -484,7 +484,7 @@ func TestRecountOnFailedDisk(t *testing.T) {
 	}
 	dead, d.reclaimer.countAfter = false, time.Time{}
 	if !d.reclaimer.count(t.Context()) {
-		t.Error("not counted afterwards")
+		t.Error("usage was not recounted")
 	}
 	checkAccounting(t, d)
 }

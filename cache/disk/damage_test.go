@@ -205,7 +205,7 @@ func TestVerificationAfterReboot(t *testing.T) {
 	d = openDir(t, cfg)
 	f := c.acquire(t, d)
 	if _, ok := f.Backing(); ok || f.Trusted() || !f.Complete() {
-		t.Error("trusted across a boot")
+		t.Error("file is still trusted after a reboot")
 	}
 	if _, ok := f.Ref(0); ok {
 		t.Error("got a reference to a corrupt block")
@@ -337,7 +337,7 @@ func TestVerifyRepair(t *testing.T) {
 		}
 	}
 	if _, err := VerifyDir(context.Background(), path, VerifyOptions{Repair: true}); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("repair beside a node: %v", err)
+		t.Errorf("repair while a node is running: %v", err)
 	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)

@@ -150,7 +150,7 @@ func TestLookUpCreatesNothing(t *testing.T) {
 	c.acquire(t, d).Release()
 	names, _ := filepath.Glob(d.store.path(objectsName, "*"))
 	if len(names) != 0 {
-		t.Fatalf("look-ups made %v", names)
+		t.Fatalf("lookups created %v", names)
 	}
 	c.store(t, d)
 	f, err := d.Find(c.id)

@@ -40,11 +40,11 @@ func TestQuotaRotates(t *testing.T) {
 		}
 	}
 	if have != "0 2 3 4 5 6 7 8 9 10 " || p.taken > p.quota {
-		t.Errorf("objects %sare there, %d bytes", have, p.taken)
+		t.Errorf("cached objects: %s(%d bytes)", have, p.taken)
 	}
 	for i := range 3 {
 		if f, err := d.Find(newContent(fmt.Sprint("i/own", i), 2*testBlock).id); err != nil {
-			t.Error("of another dataset:", err)
+			t.Error("Put in another dataset:", err)
 		} else {
 			f.Release()
 		}

@@ -47,7 +47,7 @@ func TestUnexpectedFileTypes(t *testing.T) {
 				f := c.acquire(t, d)
 				defer f.Release()
 				if f.PresentBlocks() > 0 {
-					t.Error("something is present")
+					t.Error("unexpected cached blocks")
 				}
 				c.putAll(t, f)
 				c.check(t, f)
@@ -105,7 +105,7 @@ func TestDamageOnReadOnlyDisk(t *testing.T) {
 	f = c.acquire(t, d)
 	defer f.Release()
 	if f.PresentBlocks() != 0 {
-		t.Error("damage came back")
+		t.Error("corrupt block reappeared")
 	}
 	c.putAll(t, f)
 	c.check(t, f)

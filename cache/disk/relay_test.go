@@ -122,7 +122,7 @@ func TestProtectedDataIsNotEvicted(t *testing.T) {
 		}
 	}
 	if got, _ := d.Capacity(); got < owned {
-		t.Errorf("%d bytes owned, were %d", got, owned)
+		t.Errorf("%d bytes owned, previously %d", got, owned)
 	}
 	if f, err := d.Find(newContent("a/copy59", 2*testBlock).id); err != nil {
 		t.Error("the last copy:", err)
@@ -238,7 +238,7 @@ func TestRelayWindowKeepsReferencedBlocks(t *testing.T) {
 		f.Unref(b)
 	}
 	if !f.Slides() {
-		t.Error("nothing has slid")
+		t.Error("relay window did not advance")
 	}
 	checkAccounting(t, d)
 }
@@ -348,7 +348,7 @@ func TestCopiesAfterRestart(t *testing.T) {
 	}
 	d = openDir(t, cfg)
 	if d.space.sum != want {
-		t.Errorf("by the mark %+v, want %+v", d.space.sum, want)
+		t.Errorf("usage from the clean-shutdown marker = %+v, want %+v", d.space.sum, want)
 	}
 	if err := d.reclaimer.walk(t.Context(), nil); err != nil {
 		t.Fatal(err)

@@ -115,6 +115,6 @@ func TestPolicyNames(t *testing.T) {
 		}
 	}
 	if _, err := ParsePolicy("mru"); err == nil {
-		t.Error("mru is a policy")
+		t.Error("ParsePolicy accepted mru")
 	}
 }

@@ -264,7 +264,7 @@ func TestEpochPolicyIsOptimal(t *testing.T) {
 					t.Errorf("%s at %.2f, fixed order %v: hit ratio %.4f", name, share, fixed, best)
 				}
 				if name == "epoch" && math.Abs(ratio-share) > 1e-9 {
-					t.Errorf("ours at %.2f, fixed %v: %.4f", share, fixed, ratio)
+					t.Errorf("epoch policy at %.2f, fixed order %v: hit ratio %.4f", share, fixed, ratio)
 				}
 			}
 		}

@@ -30,7 +30,7 @@ func TestSignals(t *testing.T) {
 		code int
 	}{
 		"one SIGTERM":                      {[]sent{{syscall.SIGTERM, 0}}, shutdownTimeout, exitFailed},
-		"SIGTERM again and again":          {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGTERM, 0}, {syscall.SIGTERM, 5 * time.Second}}, shutdownTimeout, exitFailed},
+		"repeated SIGTERM":                 {[]sent{{syscall.SIGTERM, 0}, {syscall.SIGTERM, 0}, {syscall.SIGTERM, 5 * time.Second}}, shutdownTimeout, exitFailed},
 		"one SIGINT":                       {[]sent{{syscall.SIGINT, 0}}, shutdownTimeout, exitFailed},
 		"SIGINT twice at once":             {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, interruptDebounce / 2}}, shutdownTimeout, exitFailed},
 		"second SIGINT after the debounce": {[]sent{{syscall.SIGINT, 0}, {syscall.SIGINT, interruptDebounce}}, interruptDebounce, exitInterrupted},

@@ -152,6 +152,6 @@ func TestUnpublishOnAReadOnlyDisk(t *testing.T) {
 		}
 	}
 	if err := k.detach(filepath.Join(k.root, "pods/a/mount")); !errors.Is(err, unix.EROFS) {
-		t.Errorf("a directory that stays: %v, want %v", err, unix.EROFS)
+		t.Errorf("unremovable directory: got %v, want %v", err, unix.EROFS)
 	}
 }

@@ -126,7 +126,7 @@ func TestParallelGetFillsTheLink(t *testing.T) {
 		best = max(best, rate(size, d))
 	}
 	if best < 45 || best > 60 {
-		t.Errorf("the fastest GET over a link of 500 Mbit/s gave %.1f MiB/s, want some 55", best)
+		t.Errorf("fastest GET on a 500 Mbit/s link = %.1f MiB/s, want about 55", best)
 	}
 	if got := o.Requests().Bytes(); got != 3*size {
 		t.Errorf("the origin counted %d bytes, want %d", got, 3*size)

@@ -21,7 +21,7 @@ func TestRandomIsConsistentAcrossOffsets(t *testing.T) {
 		}
 	}
 	if n, err := r.ReadAt(make([]byte, 10), 299_995); n != 6 || err != io.EOF {
-		t.Errorf("behind the end: %d, %v", n, err)
+		t.Errorf("read past the end: %d, %v", n, err)
 	}
 }
 

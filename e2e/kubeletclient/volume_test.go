@@ -43,7 +43,7 @@ func TestInlineVolume(t *testing.T) {
 		t.Errorf("a.txt has owner %d:%d, mode %o, %v", st.Uid, st.Gid, st.Mode, err)
 	}
 	if err := os.WriteFile(filepath.Join(m.GetPath(), "b.txt"), nil, 0o600); !errors.Is(err, syscall.EROFS) {
-		t.Errorf("a file is written: %v, want EROFS", err)
+		t.Errorf("write: got %v, want EROFS", err)
 	}
 	c.Origin.Reset()
 	var all sync.WaitGroup

@@ -118,7 +118,7 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if done := fault.before(body, r); done {
 			return
 		}
-		r = r.WithContext(withLie(r.Context(), fault.Violation))
+		r = r.WithContext(withViolation(r.Context(), fault.Violation))
 	}
 	if rate > 0 {
 		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), rate: rate, due: time.Now()}

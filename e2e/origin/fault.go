@@ -54,14 +54,14 @@ const (
 	ViolationBadRange Violation = "bad range" // a Content-Range that does not match the request
 )
 
-type lieKey struct{}
+type violationKey struct{}
 
-func withLie(ctx context.Context, l Violation) context.Context {
-	return context.WithValue(ctx, lieKey{}, l)
+func withViolation(ctx context.Context, l Violation) context.Context {
+	return context.WithValue(ctx, violationKey{}, l)
 }
 
-func lieOf(ctx context.Context) Violation {
-	l, _ := ctx.Value(lieKey{}).(Violation)
+func violationOf(ctx context.Context) Violation {
+	l, _ := ctx.Value(violationKey{}).(Violation)
 	return l
 }
 

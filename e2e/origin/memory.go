@@ -84,7 +84,7 @@ func (m *Memory) object(w http.ResponseWriter, r *http.Request, key string) {
 	m.mu.RLock()
 	o := m.objects[key]
 	m.mu.RUnlock()
-	violation := lieOf(r.Context())
+	violation := violationOf(r.Context())
 	if o == nil {
 		writeError(w, r, http.StatusNotFound, "NoSuchKey")
 		return

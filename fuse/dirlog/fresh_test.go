@@ -63,7 +63,7 @@ func TestFreshnessSurvivesRestart(t *testing.T) {
 	root = s.Root()
 	for name, known := range map[string]bool{"a": false, "ab": false, "b": true, "doubtful": false, "gone": true} {
 		if at := verified(root, name); at.IsZero() == known || at.After(now.Add(-300*24*time.Hour)) {
-			t.Errorf("%s was verified at %v, want known %v and long ago", name, at, known)
+			t.Errorf("%s was verified at %v, want known = %v and an expired time", name, at, known)
 		}
 	}
 	if at := root.Listed(); !at.IsZero() {

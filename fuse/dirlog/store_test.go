@@ -48,7 +48,7 @@ func TestVersions(t *testing.T) {
 		t.Fatalf("first: %d, %v, id %x", i, changed, d.NodeID(i))
 	}
 	if j, changed := put(t, d, one, now.Add(time.Second)); j != i || changed {
-		t.Errorf("the same again: %d, %v", j, changed)
+		t.Errorf("repeated insert: %d, %v", j, changed)
 	}
 	if at := d.Verified(i); at.After(now.Add(time.Second)) || at.Before(now.Add(time.Second-tick)) {
 		t.Errorf("verified %v after the start", at.Sub(now))

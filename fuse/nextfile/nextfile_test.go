@@ -56,7 +56,7 @@ func FuzzRestorePlans(f *testing.F) {
 		}
 		y.Restore(x.appendPlans(nil))
 		if x.Describe(0) != y.Describe(0) || len(x.plans) != len(y.plans) {
-			t.Fatalf("%q comes back as %q", x.Describe(0), y.Describe(0))
+			t.Fatalf("round trip of %q = %q", x.Describe(0), y.Describe(0))
 		}
 	})
 }

@@ -119,7 +119,7 @@ func TestWholeChunks(t *testing.T) {
 		asks++
 	}
 	if end != size || asks > int(size/chunk) {
-		t.Errorf("asked up to %d in %d steps, want %d in at most %d", end, asks, size, size/chunk)
+		t.Errorf("prefetched up to %d in %d steps, want %d in at most %d", end, asks, size, size/chunk)
 	}
 }
 

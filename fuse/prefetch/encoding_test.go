@@ -64,7 +64,7 @@ func FuzzParsePlanCode(f *testing.F) {
 		written := p.AppendBinary(nil)
 		q, rest, ok := ParsePlan(written)
 		if !ok || len(rest) > 0 || !bytes.Equal(q.AppendBinary(nil), written) {
-			t.Fatalf("%x comes back as %x", written, q.AppendBinary(nil))
+			t.Fatalf("round trip of %x = %x", written, q.AppendBinary(nil))
 		}
 		for _, name := range p.Next(3) {
 			if !p.Opened(name) {

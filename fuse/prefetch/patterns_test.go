@@ -222,7 +222,7 @@ func TestKinds(t *testing.T) {
 		"tar":                             {"noname", tarOf(t), kindTar},
 		"invalid tar checksum":            {"x", damaged, kindUnknown},
 		"misleading extension":            {"x.parquet", tarOf(t), kindTar},
-		"empty tar detected by extension": {"x.tar", make([]byte, 1024), kindUnknown},
+		"zero blocks with .tar extension": {"x.tar", make([]byte, 1024), kindUnknown},
 		"record":                          {"x", record, kindRecords},
 		"record's name":                   {"train.tfrecord-00001-of-00128", nil, kindRecords},
 		"zip":                             {"x", zipped.Bytes(), kindZip},

@@ -299,7 +299,7 @@ func TestFetchFromOwner(t *testing.T) {
 		})
 		wantIndex(t, l, f)
 		if got := l.stats.Fetched.Load(); got != c.asked || l.stats.Scanned.Load() != 1-c.asked {
-			t.Errorf("%s: %d from others, %d scans", c.name, got, l.stats.Scanned.Load())
+			t.Errorf("%s: %d from peers, %d scans", c.name, got, l.stats.Scanned.Load())
 		}
 		b, err := l.Encoded(t.Context(), f.object())
 		if err != nil || !bytes.Equal(b, encode(scan(t, f.b), f.object().ID())) {

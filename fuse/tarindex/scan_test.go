@@ -207,7 +207,7 @@ func TestOmittedMembers(t *testing.T) {
 		"hardout: " + reasonNoTarget, "dev: " + reasonSpecial, "fifo: " + reasonSpecial, "file: " + reasonIsDir, "d/e: " + reasonIsDir,
 		strings.Repeat("n", 255) + ": " + reasonLong, ".: " + reasonNoName}
 	if got := reasons(x); !slices.Equal(got, want) {
-		t.Errorf("left out: got %q, want %q", got, want)
+		t.Errorf("omitted: got %q, want %q", got, want)
 	}
 }
 
@@ -285,7 +285,7 @@ func TestRefusals(t *testing.T) {
 		}
 		again, err := decode(encode(x, chunk.ObjectID{1}), chunk.ObjectID{1}, int64(len(c.b)))
 		if err != nil || again.Err().Error() != x.Err().Error() {
-			t.Errorf("%s: came back as %v, %v", c.name, again, err)
+			t.Errorf("%s: round trip = %v, %v", c.name, again, err)
 		}
 	}
 	if x := scan(t, make([]byte, 10240)); x.Err() != nil || x.Files() != 0 {

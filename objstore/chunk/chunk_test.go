@@ -57,7 +57,7 @@ func TestGeometryEdges(t *testing.T) {
 			t.Errorf("BlockLen(%d, last) = %d, want %d", c.size, got, c.lastLen)
 		}
 		if got := g.BlockLen(c.size, c.blocks); got != 0 {
-			t.Errorf("BlockLen(%d, behind the end) = %d", c.size, got)
+			t.Errorf("BlockLen(%d, past the end) = %d", c.size, got)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestObjectIdentity(t *testing.T) {
 		ids[v.ID()] = v
 		back, err := ParseObject(v.AppendBinary(nil))
 		if err != nil || back != v {
-			t.Errorf("%+v came back as %+v, %v", v, back, err)
+			t.Errorf("round trip of %+v = %+v, %v", v, back, err)
 		}
 	}
 	id, err := ParseObjectID(o.ID().String())

@@ -301,6 +301,6 @@ func TestBucketsShareAClient(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	if _, err := s.Bucket("no/bucket"); err == nil {
-		t.Error("a bucket with a slash")
+		t.Error("accepted a bucket name with a slash")
 	}
 }

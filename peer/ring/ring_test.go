@@ -103,7 +103,7 @@ func TestNoMemberOwnsMoreThanTheBound(t *testing.T) {
 				most = (LoadBound*Partitions*float64(m.Weight)/float64(total) + 1) / Partitions
 			}
 			if share > most {
-				rt.Fatalf("%s owns %.4f, at most %.4f", m.ID, share, most)
+				rt.Fatalf("%s owns %.4f, want at most %.4f", m.ID, share, most)
 			}
 		}
 		if want := min(1, float64(total)); math.Abs(sum-want) > 1e-9 {

@@ -98,7 +98,7 @@ func TestFormattingHidesKeys(t *testing.T) {
 	}
 	for _, k := range slices.Concat(s.gossip, s.identity, s.authority) {
 		if strings.Contains(out, hex.EncodeToString(k)) || strings.Contains(out, fmt.Sprint(k)) {
-			t.Errorf("a key is in %q", out)
+			t.Errorf("output contains a key: %q", out)
 		}
 	}
 	if strings.Contains(out, one) {

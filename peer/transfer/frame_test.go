@@ -90,9 +90,9 @@ func TestFrames(t *testing.T) {
 		{"heartbeats between", append(append(heartbeats(5), blocks(data, 0, 1, 2)...), append(heartbeats(heartbeatFrames-5), blocks(data, 3)...)...), 4, nil},
 		{"extra heartbeat", append(heartbeats(1), good...), 0, ErrMalformed},
 		{"missing heartbeat", good[FrameHeaderBytes:], 4, ErrMalformed},
-		{"cut in a header", good[:FrameHeaderBytes-1], 0, io.ErrUnexpectedEOF},
-		{"cut in a block", good[:len(good)-1], 3, io.ErrUnexpectedEOF},
-		{"cut between blocks", frames(data, 0, 1), 2, io.ErrUnexpectedEOF},
+		{"truncated header", good[:FrameHeaderBytes-1], 0, io.ErrUnexpectedEOF},
+		{"truncated block", good[:len(good)-1], 3, io.ErrUnexpectedEOF},
+		{"truncated between blocks", frames(data, 0, 1), 2, io.ErrUnexpectedEOF},
 		{"nothing", nil, 0, io.ErrUnexpectedEOF},
 		{"trailing data", append(bytes.Clone(good), 0), 4, ErrMalformed},
 	} {
