@@ -320,4 +320,4 @@ func (f *diskFile) Backing() (*os.File, bool)               { return nil, false 
 func (f *diskFile) Unref(uint32)                            {}
 func (f *diskFile) Suspect(uint32)                          {}
 func (f *diskFile) Release()                                {}
-func (f *diskFile) ReleaseConsumed()                           {}
+func (f *diskFile) ReleaseConsumed()                        {}
