@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -46,23 +45,9 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 		cfg.MetricsBind = "off"
 	}
 	if !slices.ContainsFunc([]string{"join", "bind", "peer-bind", "secret-file", "insecure"}, isSet) {
-		if err := isolate(&cfg); err != nil {
-			return nil, fmt.Errorf("create a secret: %w", err)
-		}
+		cfg.Bind, cfg.PeerBind = "127.0.0.1:0", "127.0.0.1:0" // other users may run nodes too
 	}
 	return startDaemon(ctx, s, cfg, nil, newLogger(s, cfg))
-}
-
-// isolate gives a node free ports and a random secret, so that it neither conflicts with other
-// users' nodes nor lets them read its cache. The secret stays in memory until the process exits.
-func isolate(cfg *config.Config) error {
-	fd, err := unix.MemfdCreate("secret", unix.MFD_CLOEXEC)
-	if err != nil {
-		return err
-	}
-	cfg.Bind, cfg.PeerBind, cfg.SecretFile = "127.0.0.1:0", "127.0.0.1:0", fmt.Sprintf("/proc/self/fd/%d", fd)
-	_, err = unix.Write(fd, []byte(rand.Text()+rand.Text()))
-	return errors.Join(err, unix.Fchmod(fd, 0o600))
 }
 
 // cacheHome returns the parent of this user's default cache directories.
