@@ -23,7 +23,7 @@ a comparison and cleans up. It needs access to /dev/fuse, and either root or fus
 	o := demo.Options{Progress: s.err, Result: s.out}
 	cmd.Flags().IntVar(&o.Nodes, "nodes", 3, fmt.Sprintf("run `N` nodes, at most %d", demo.MaxNodes))
 	cmd.Flags().BoolVar(&o.Keep, "keep", false, "keep the cluster running until Ctrl-C")
-	check := cmd.Flags().Bool("check", false, "fail if the origin sends any data twice")
+	check := cmd.Flags().Bool("check", false, "fail if the nodes do not share or retain the data")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) (err error) {
 		if o.Nodes < 1 || o.Nodes > demo.MaxNodes {
 			return usagef("--nodes %d: must be 1 to %d", o.Nodes, demo.MaxNodes)

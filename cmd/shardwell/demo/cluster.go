@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	startTimeout = 20 * time.Second // for all nodes to join and mount
-	stopTimeout  = 10 * time.Second // between SIGTERM and SIGKILL
-	pollInterval = 50 * time.Millisecond
-	maxLogBytes  = 800 // log tail included in an error
+	startTimeout  = 2 * time.Minute // for all nodes to join and mount, even on a loaded machine
+	stopTimeout   = time.Minute     // between SIGTERM and SIGKILL
+	readerTimeout = 2 * time.Second // for canceled readers to return
+	pollInterval  = 50 * time.Millisecond
+	maxLogBytes   = 800 // log tail included in an error
 )
 
 // A cluster is the set of node processes.

@@ -19,10 +19,6 @@ const (
 	linkBurstBytes     = 1 << 20
 )
 
-// directStreams is the number of files that each node downloads at once without the cache. It is
-// enough to saturate the link, so that the baseline is not limited by latency.
-const directStreams = 4
-
 // simulateLink delays each response of next and limits the total rate of all responses.
 func simulateLink(next http.Handler) http.Handler {
 	limiter := rate.NewLimiter(linkBytesPerSecond, linkBurstBytes)
@@ -51,12 +47,9 @@ func (w limitedWriter) Write(p []byte) (int, error) {
 func (d *demo) readDirect(ctx context.Context, files func(node int) []sourceFile) (time.Duration, error) {
 	start := time.Now()
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(d.Nodes * directStreams)
-	for node := range d.Nodes {
-		for _, f := range files(node) {
-			group.Go(func() error { return download(ctx, d.origin.URL()+"/"+bucketName+"/"+f.key) })
-		}
-	}
+	d.startReaders(group, files, func(_ *member, f sourceFile) error {
+		return download(ctx, d.origin.URL()+"/"+bucketName+"/"+f.key)
+	})
 	err := group.Wait()
 	return time.Since(start), err
 }

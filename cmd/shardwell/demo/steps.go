@@ -89,20 +89,34 @@ func (d *demo) step(ctx context.Context, name string, files func(node int) []sou
 	return s, nil
 }
 
+// readersPerNode is the number of files that each node reads at once, with and without the cache. It
+// is enough to saturate the link, so that the baseline is not limited by latency.
+const readersPerNode = 4
+
+// startReaders divides each node's files among its readers, as a data loader does among workers.
+func (d *demo) startReaders(group *errgroup.Group, files func(node int) []sourceFile, read func(*member, sourceFile) error) {
+	for node, m := range d.nodes.all {
+		list := files(node)
+		for reader := range readersPerNode {
+			group.Go(func() error {
+				for i := reader; i < len(list); i += readersPerNode {
+					if err := read(m, list[i]); err != nil {
+						return fmt.Errorf("%s: %w", m.name, err)
+					}
+				}
+				return nil
+			})
+		}
+	}
+}
+
 // readAll reads through all mounts concurrently. After an error or cancellation, it stops the nodes
 // if a reader remains blocked.
 func (d *demo) readAll(ctx context.Context, files func(node int) []sourceFile) error {
 	group, ctx := errgroup.WithContext(ctx)
-	for i, m := range d.nodes.all {
-		group.Go(func() error {
-			for _, f := range files(i) {
-				if err := compare(ctx, filepath.Join(m.mount, f.key), f.data); err != nil {
-					return fmt.Errorf("%s: %w", m.name, err)
-				}
-			}
-			return nil
-		})
-	}
+	d.startReaders(group, files, func(m *member, f sourceFile) error {
+		return compare(ctx, filepath.Join(m.mount, f.key), f.data)
+	})
 	done := make(chan error, 1)
 	go func() { done <- group.Wait() }()
 	select {
@@ -113,7 +127,7 @@ func (d *demo) readAll(ctx context.Context, files func(node int) []sourceFile) e
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(stopTimeout / 5):
+	case <-time.After(readerTimeout):
 		_ = d.nodes.stop()
 		return errors.Join(context.Cause(ctx), <-done)
 	}

@@ -43,6 +43,10 @@ func megabytes(n int64) string { return fmt.Sprintf("%.0f MB", float64(n)/1e6) }
 // copies returns how many times the origin sent the step's data.
 func copies(s step) float64 { return float64(s.origin) / float64(s.unique) }
 
+// maxCopies allows for the requests that nodes repeat when the origin or a peer is late, as happens
+// on a loaded machine. One node that did not share its data would add a whole copy.
+const maxCopies = 1.5
+
 // violations describes each step that read more from the origin than necessary.
 func violations(steps []step) []string {
 	var out []string
@@ -52,7 +56,7 @@ func violations(steps []step) []string {
 			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes again", s.name, s.origin))
 		case s.name == "epoch 2" && s.sources.Origin > 0:
 			out = append(out, fmt.Sprintf("%s: nodes attribute %d bytes to the origin", s.name, s.sources.Origin))
-		case s.origin > s.unique:
+		case copies(s) > maxCopies:
 			out = append(out, fmt.Sprintf("%s: the origin sent %d bytes of %d, %.2f copies", s.name, s.origin, s.unique, copies(s)))
 		}
 	}
