@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 
@@ -91,6 +92,16 @@ func (d *Dir) takeLock() error {
 		return nil
 	}
 	return explain("write lock", err)
+}
+
+// InUse reports whether a process has the cache directory at path open. It creates nothing.
+func InUse(path string) bool {
+	f, err := os.Open(filepath.Join(path, lockName))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB), unix.EWOULDBLOCK)
 }
 
 func flock(f FSFile, how int) error {

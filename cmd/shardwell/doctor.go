@@ -47,6 +47,7 @@ with --config or a node flag such as --cache-dir, the command checks that config
 		if err != nil {
 			return err
 		}
+		d.Findings = append(doctor.StaleMounts(cmd.Context()), d.Findings...)
 		if *asJSON {
 			err = json.NewEncoder(s.out).Encode(d)
 		} else {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -83,8 +84,16 @@ func formatRate(bytesPerSecond float64) string { return fmt.Sprintf("%.1f MB/s",
 
 func (n Node) benchmarks(t target) []check {
 	checks := []check{{"origin benchmark", t.bench}, {"peer benchmark", n.benchPeers}}
+	var devices sync.Map // device number to the directory measured on it
 	for _, dir := range n.Config.CacheDirs {
 		checks = append(checks, check{"benchmark of " + dir.Path, func(ctx context.Context, r *report) {
+			var st unix.Stat_t
+			if unix.Stat(dirOrParent(dir.Path), &st) == nil {
+				if other, ok := devices.LoadOrStore(st.Dev, dir.Path); ok {
+					r.skip("disk-speed", "%s is on the same file system as %s", dir.Path, other)
+					return
+				}
+			}
 			read, write, err := benchDisk(ctx, dirOrParent(dir.Path), int64(n.Config.MinFree))
 			r.measured("disk-speed", read, err, fmt.Sprintf("reading %s, %s writing", dir.Path, formatRate(write)))
 		}})
@@ -133,7 +142,7 @@ func (n Node) benchPeers(ctx context.Context, r *report) {
 			return nil
 		})
 	})
-	detail := fmt.Sprintf("from %d of the peers", len(peers))
+	detail := fmt.Sprintf("from %d of the peers (control protocol; block transfers may be faster)", len(peers))
 	if limit := float64(n.Config.MaxUpload); limit > 0 && limit < rate {
 		rate, detail = limit, "allowed by --max-upload, of "+formatRate(rate)+" "+detail
 	}
@@ -184,7 +193,7 @@ func benchDisk(ctx context.Context, dir string, minFree int64) (read, write floa
 	return read, write, err
 }
 
-// addBottleneck names the slowest tier among the measurements in r. The rates of cache directories
+// addBottleneck names the slowest tier among the measurements in r. The rates of file systems
 // add up, because objects are spread across them.
 func (r *report) addBottleneck() {
 	type tier struct {

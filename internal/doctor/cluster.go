@@ -1,11 +1,9 @@
 package doctor
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -43,6 +41,8 @@ func ServeProbes(e *rpc.Endpoint) {
 	})
 }
 
+const startKeeper = "start shardwell-keeper on the socket in --keeper-socket"
+
 // checkStatus reports the problems that the node has observed itself.
 func checkStatus(r *report, st control.Status) {
 	if st.Seeds.Alone() {
@@ -65,8 +65,7 @@ func checkStatus(r *report, st control.Status) {
 	}
 	switch st.Keeper {
 	case "absent":
-		r.warn("keeper", "the keeper is unreachable, so mounts will not survive a restart").
-			fix("start shardwell-keeper on the socket in --keeper-socket")
+		r.warn("keeper", "the keeper is unreachable, so mounts will not survive a restart").fix(startKeeper)
 	case "":
 		r.skip("keeper", "not configured: mounts end when the node exits")
 	default:
@@ -121,54 +120,4 @@ func (n Node) checkPeers(ctx context.Context, r *report) {
 	if len(skewed) > 0 {
 		r.fail("clock", "differs from %d of %d probed peers, including %s", len(skewed), len(peers), skewed[0]).fix(syncClock)
 	}
-}
-
-// checkPorts verifies that a node could listen on its addresses.
-func (n Node) checkPorts(_ context.Context, r *report) {
-	for _, port := range []struct{ flag, addr string }{
-		{"--bind", n.Config.Bind}, {"--peer-bind", n.Config.PeerBind}, {"--metrics-bind", n.Config.MetricsBind},
-	} {
-		if cmp.Or(port.addr, "off") == "off" {
-			continue
-		}
-		if l, err := net.Listen("tcp", port.addr); err != nil {
-			r.fail("ports", "%v", err).fix("change " + port.flag + "; to check a running node, set --control-socket and use its user")
-		} else {
-			_ = l.Close()
-		}
-	}
-}
-
-// checkSeeds verifies that at least one seed accepts connections.
-func (n Node) checkSeeds(ctx context.Context, r *report) {
-	seeds := n.Config.Join[:min(len(n.Config.Join), maxProbedPeers)]
-	if len(seeds) == 0 {
-		return
-	}
-	_, defaultPort := splitSeed(n.Config.Bind, "")
-	errs := make([]error, len(seeds))
-	var wg sync.WaitGroup
-	for i, seed := range seeds {
-		wg.Go(func() {
-			dialer := net.Dialer{Timeout: probeTimeout}
-			conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(splitSeed(seed, defaultPort)))
-			if errs[i] = err; err == nil {
-				_ = conn.Close()
-			}
-		})
-	}
-	wg.Wait()
-	if i := slices.Index(errs, nil); i >= 0 {
-		r.ok("seeds", "%s accepts connections", seeds[i])
-	} else {
-		r.fail("seeds", "no seed is reachable: %v", errs[0]).fix("check --join and firewalls, unless this is the first node")
-	}
-}
-
-// splitSeed splits HOST or HOST:PORT.
-func splitSeed(addr, defaultPort string) (host, port string) {
-	if host, port, err := net.SplitHostPort(addr); err == nil {
-		return host, port
-	}
-	return addr, defaultPort
 }

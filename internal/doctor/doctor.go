@@ -48,15 +48,22 @@ func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest
 	log := slog.New(slog.DiscardHandler)
 	cfg, err := auth.WithAWSSettings(cfg)
 	if err != nil {
-		return control.Diagnosis{}, err
+		return cannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
 	}
 	pool, err := origin.New(auth.PoolConfig(cfg, log))
 	if err != nil {
-		return control.Diagnosis{}, err
+		return cannotStart("origin", err, "correct that setting"), nil
 	}
 	defer pool.Close()
 	n := Node{Config: cfg, Origins: pool, Auth: auth.New(cfg, pool, log)}
-	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"seeds", n.checkSeeds})
+	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles}, check{"seeds", n.checkSeeds})
+}
+
+// cannotStart returns the diagnosis for an error that prevents the other checks.
+func cannotStart(name string, err error, remedy string) control.Diagnosis {
+	var r report
+	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")
+	return control.Diagnosis{Findings: r}
 }
 
 func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...check) (control.Diagnosis, error) {
@@ -79,6 +86,12 @@ func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...
 	return d, ctx.Err()
 }
 
+// StaleMounts reports the mounts whose node has exited. It is separate from [Diagnose] because the
+// node may run in another mount namespace than the user.
+func StaleMounts(ctx context.Context) []control.Finding {
+	return runChecks(ctx, check{"mounts", checkMounts})
+}
+
 // LogWarnings logs the problems with this machine and cfg. It sends no network requests.
 func LogWarnings(ctx context.Context, cfg config.Config, log *slog.Logger) {
 	for _, f := range runChecks(ctx, localChecks(cfg)...) {
@@ -95,6 +108,9 @@ func localChecks(cfg config.Config) []check {
 	}
 	for _, dir := range cfg.CacheDirs {
 		checks = append(checks, check{"cache-dir " + dir.Path, func(_ context.Context, r *report) { checkCacheDir(r, dir, cfg) }})
+	}
+	for _, dir := range cfg.OriginDirs {
+		checks = append(checks, check{"origin-dir " + dir, func(_ context.Context, r *report) { checkOriginDir(r, dir) }})
 	}
 	return checks
 }

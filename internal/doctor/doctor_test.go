@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore/hf/hftest"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -150,4 +152,38 @@ func TestBottleneck(t *testing.T) {
 		r.addBottleneck()
 		expect(t, r, want)
 	}
+}
+
+func TestHubFaults(t *testing.T) {
+	hub := hftest.New(t, hftest.Config{Repo: "org/model", Token: "HIDDEN"})
+	hub.Commit(map[string][]byte{"weights": []byte("data")})
+	t.Setenv("HF_ENDPOINT", hub.URL)
+	t.Setenv("HF_TOKEN_PATH", os.DevNull)
+	for _, tt := range []struct{ token, revision, want string }{
+		{"HIDDEN", "main", `identity: access token.*\nok list.*\nok read`},
+		{"HIDDEN", "missing", "fail list: .*check the repository name"},
+		{"wrong", "main", "fail list: .*start the node with an HF_TOKEN"},
+		{"", "main", `identity: anonymous.*\nfail list: .*start the node with an HF_TOKEN`},
+	} {
+		t.Setenv("HF_TOKEN", tt.token)
+		d, err := Preflight(t.Context(), config.Default(), control.DoctorRequest{URI: "hf://org/model@" + tt.revision})
+		if err != nil {
+			t.Fatal(err)
+		}
+		expect(t, d.Findings, tt.want)
+		if strings.Contains(fmt.Sprint(d), "HIDDEN") {
+			t.Errorf("diagnosis contains the token: %v", d)
+		}
+	}
+}
+
+func TestFileSystemIsMeasuredOnce(t *testing.T) {
+	cfg := config.Default()
+	cfg.CacheDirs = []config.CacheDir{{Path: t.TempDir()}, {Path: t.TempDir()}}
+	cfg.MinFree = math.MaxInt64 // leaves no room for a scratch file
+	var r report
+	for _, b := range (Node{Config: cfg}).benchmarks(target{}) {
+		b.run(t.Context(), &r)
+	}
+	expect(t, r, `warn disk-speed: cannot measure.*\nskip disk-speed: .*same file system`)
 }

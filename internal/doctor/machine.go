@@ -126,6 +126,19 @@ func (m machine) checkFUSE(r *report) {
 	}
 }
 
+func checkMounts(_ context.Context, r *report) {
+	mounts, err := fuse.Mounts()
+	if err != nil {
+		r.skip("mounts", "%v", err)
+	}
+	for _, m := range mounts {
+		if m.Ours() && !fuse.Connected(m.Dir) {
+			r.warn("mounts", "%s is unreadable because its node has exited", m.Dir).
+				fix("mount it again, or remove it with shardwell umount")
+		}
+	}
+}
+
 func checkClock(_ context.Context, r *report) {
 	switch state, err := unix.Adjtimex(new(unix.Timex)); {
 	case err != nil:
@@ -196,7 +209,7 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 	const name = "cache-dir"
 	path := dirOrParent(dir.Path) + "/" // the slash rejects regular files
 	var st unix.Statfs_t
-	if err := cmp.Or(unix.Statfs(path, &st), unix.Access(path, unix.W_OK)); err != nil {
+	if err := cmp.Or(unix.Statfs(path, &st), unix.Access(path, unix.R_OK|unix.W_OK|unix.X_OK)); err != nil {
 		r.fail(name, "cannot write to %s: %v", dir.Path, err).
 			fix("create the directory on a writable disk, owned by the node's user, or change --cache-dir")
 		return
@@ -216,6 +229,12 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 			fix("check that the intended disk is mounted, or lower the limit")
 	default:
 		r.ok(name, "%s is writable, with %s free", dir.Path, size(free))
+	}
+}
+
+func checkOriginDir(r *report, dir string) {
+	if err := unix.Access(dir, unix.R_OK); err != nil {
+		r.fail("origin-dir", "cannot read %s: %v", dir, err).fix("check that it is mounted and readable by the node's user")
 	}
 }
 

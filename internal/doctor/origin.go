@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/s3"
 )
 
@@ -32,8 +33,12 @@ func (n Node) newTarget(req control.DoctorRequest) (t target, err error) {
 	return t, err
 }
 
+func (t target) isHub() bool { return t.uri != nil && strings.HasPrefix(t.uri.String(), "hf:") }
+
 func (t target) check(ctx context.Context, r *report) {
-	if (t.uri == nil || strings.HasPrefix(t.uri.String(), "s3:")) && !t.checkIdentity(ctx, r) {
+	if t.isHub() {
+		checkHubIdentity(r, hf.ConfigFromEnv())
+	} else if (t.uri == nil || t.uri.Dir == "") && !t.checkIdentity(ctx, r) {
 		return
 	}
 	if t.uri == nil {
@@ -77,6 +82,14 @@ func (t target) checkIdentity(ctx context.Context, r *report) bool {
 		r.ok("identity", "access key ...%s from %s at %s", id[max(0, len(id)-4):], source, endpoint)
 	}
 	return err == nil
+}
+
+func checkHubIdentity(r *report, cfg hf.Config) {
+	identity := "anonymous"
+	if cfg.Token != "" {
+		identity = "access token"
+	}
+	r.ok("identity", "%s at %s", identity, cmp.Or(cfg.Endpoint, "the Hugging Face Hub"))
 }
 
 var errNoObjects = errors.New("found no objects with data")
@@ -136,6 +149,8 @@ func (t target) remedy(err error, permission string) string {
 		return "check the prefix with shardwell ls"
 	case t.uri != nil && t.uri.Dir != "":
 		return "check that the directory is mounted, readable by the node's user, and in --origin-dir"
+	case t.isHub():
+		return hubRemedy(err)
 	case errors.Is(err, objstore.ErrClockSkew):
 		return syncClock
 	case errors.Is(err, objstore.ErrCredentials):
@@ -148,4 +163,16 @@ func (t target) remedy(err error, permission string) string {
 		return "lower --max-origin-requests or try again later"
 	}
 	return "check --endpoint, --proxy and --ca-file, and that the origin is up"
+}
+
+func hubRemedy(err error) string {
+	switch {
+	case errors.Is(err, objstore.ErrCredentials), errors.Is(err, objstore.ErrPermission):
+		return "start the node with an HF_TOKEN that can read the repository"
+	case errors.Is(err, objstore.ErrNoBucket):
+		return "check the repository name and the revision"
+	case errors.Is(err, objstore.ErrThrottled):
+		return "set HF_TOKEN for a higher rate limit, or try again later"
+	}
+	return "check HF_ENDPOINT, --proxy and --ca-file, and that the Hub is reachable"
 }

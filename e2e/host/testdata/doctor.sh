@@ -23,6 +23,15 @@ expect 1 'FAIL +cache-dir .*read-only' shardwell doctor --cache-dir readonly/c
 expect 1 'FAIL +cache-dir .*nothing can be cached' shardwell doctor --cache-dir full/c
 expect 1 'FAIL +cache-dir .*no such file' shardwell doctor --cache-dir unmounted/c
 expect 0 'WARN +cache-dir .*tmpfs' shardwell doctor --cache-dir ram/c
+as_user mkdir -m 600 unsearchable
+expect 1 'FAIL +cache-dir .*permission denied' as_user shardwell doctor --cache-dir unsearchable
+
+# Other files.
+expect 1 'FAIL +socket .*read-only' shardwell doctor --control-socket /tmp/readonly/run/socket
+expect 1 'FAIL +console' shardwell doctor --console-bind 0.0.0.0:7949 --console-password-file /dev/null
+expect 1 'FAIL +origin-dir .*no such file' shardwell doctor --origin-dir /unmounted
+expect 0 'WARN +keeper' shardwell doctor --keeper-socket /run/no-keeper
+expect 1 '"check":"origin","result":"fail".*PEM' shardwell doctor --ca-file /etc/passwd --json
 
 # The origin. The tests of package doctor cover S3 permissions and clock skew.
 expect 1 'FAIL +identity' env AWS_EC2_METADATA_DISABLED=true shardwell doctor s3://data/ --anonymous=false
@@ -42,6 +51,8 @@ node 1 --max-origin-rate 4Mi --pprof-bind 127.0.0.1:6060
 node 2 --join 127.0.0.1:7001 --max-origin-rate 4Mi
 await reports n1 'ok +peers'
 expect 1 'FAIL +ports .*in use' shardwell doctor --bind 127.0.0.1:7001
+expect 1 'FAIL +ports .*6060.*in use' shardwell doctor --console-bind 127.0.0.1:6060
+expect 1 'FAIL +cache-dir .*in use' shardwell doctor --cache-dir cache1
 shardwell doctor --control-socket /run/n1 --bench file:///tmp/origin | tee out
 for check in origin-speed peer-speed disk-speed bottleneck; do grep -Eq "^ok +$check " out; done
 node 3 --join 127.0.0.1:7001 --secret-file other-secret --keeper-socket /run/no-keeper --cache-dir ram/c

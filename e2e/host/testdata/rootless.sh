@@ -34,6 +34,7 @@ for m in m1 m2 m3; do as_user cmp $m/file origin/a,b/file; done
 kill -KILL "$(pid m?.out)"
 flock -w 60 $log true
 await as_user sh -c '! stat -f m2'
+expect 0 'WARN +mounts +/tmp/m2 ' as_user shardwell doctor --anonymous
 expect 0 'stale mount' as_user shardwell umount m2
 as_user shardwell umount m3
 as_user shardwell mount $uri m1 --background 2>m1.out
