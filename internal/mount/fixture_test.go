@@ -25,6 +25,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -65,7 +66,7 @@ func start(t *testing.T, cfg config.Config, keeper *Keeper) *fixture {
 		t.Skip("requires root and /dev/fuse")
 	}
 	f := &fixture{t: t, buffers: kernel.NewBuffers(32 << 20), drained: make(chan struct{})}
-	pool, err := origin.New(origin.Config{Dirs: cfg.OriginDirs, Timeout: time.Minute})
+	pool, err := origin.New(origin.Config{Dirs: cfg.OriginDirs, Hub: hf.Config{Endpoint: os.Getenv("HF_ENDPOINT")}, Timeout: time.Minute})
 	must(t, err)
 	arena, err := mem.New(int(cfg.BlockSize), 64<<20)
 	must(t, err)

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
 // startKeeper runs a keeper on cfg.KeeperSocket until stop is called or the test ends.
@@ -97,6 +98,31 @@ func TestMountsSurviveRestart(t *testing.T) {
 	if isMounted(dir) {
 		t.Error("a drained node left its mount")
 	}
+}
+
+func TestHubMountKeepsCommitAcrossRestarts(t *testing.T) {
+	hub := hftest.New(t, hftest.Config{Repo: "org/model"})
+	t.Setenv("HF_ENDPOINT", hub.URL)
+	hub.Commit(map[string][]byte{"a": []byte("old"), "b": []byte("old"), "c": []byte("old")})
+	cfg := keeperConfig(t)
+	startKeeper(t, cfg)
+	f, dir := takeOver(t, cfg), mountpoint(t)
+	req := control.MountRequest{URI: "hf://org/model", Dir: dir}
+	_, err := f.Mount(t.Context(), req)
+	must(t, err)
+	opened := open(t, dir+"/a")
+	hub.Commit(map[string][]byte{"a": []byte("new"), "b": []byte("new")})
+
+	for _, name := range []string{"/b", "/c"} {
+		f.stop()
+		f = takeOver(t, cfg)
+		wantFile(t, dir+name, "old")
+		_, err = f.Mount(t.Context(), req) // rewrites the mount's record
+		must(t, err)
+	}
+	opened.want("old")
+	opened.close()
+	close(f.drained)
 }
 
 func TestAcquireWithoutKeeper(t *testing.T) {
