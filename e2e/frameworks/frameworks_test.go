@@ -110,6 +110,17 @@ func TestFromPretrained(t *testing.T) {
 	}
 }
 
+func TestLoadingGuide(t *testing.T) {
+	local := t.TempDir()
+	run(t, "generate_examples", local)
+	for _, name := range []string{"config.json", "model.safetensors"} {
+		path, err := filepath.Abs(env("gpt2/" + name))
+		must(t, err)
+		must(t, os.Symlink(path, filepath.Join(local, name)))
+	}
+	start(t, local).read(t, "auto", "examples")
+}
+
 func TestWorkloads(t *testing.T) {
 	local := t.TempDir()
 	run(t, "generate", local)

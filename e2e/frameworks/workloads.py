@@ -4,9 +4,11 @@ Each workload prints one JSON object: a checksum of what it read, the bytes it
 needed, and the seconds it took, excluding imports. "generate" writes the inputs.
 """
 
+import contextlib
 import io
 import json
 import os
+import re
 import sys
 import tarfile
 import time
@@ -153,6 +155,28 @@ def hf_dataset(root):
     result = Result()
     doubled = datasets.load_from_disk(f"{root}/hf").map(lambda row: {"x": 2 * row["x"]}, keep_in_memory=True)
     result.add(doubled[:]["x"])
+    return result
+
+
+def generate_examples(root):
+    import datasets
+
+    dataset = datasets.Dataset.from_dict({"text": [f"sample {i}" for i in range(1000)]})
+    dataset.save_to_disk(f"{root}/saved")
+    dataset.to_parquet(f"{root}/train.parquet", batch_size=100)
+    return Result()
+
+
+def examples(root):
+    """Run the guide's examples, with root in place of each mount, and checksum their output."""
+    result = Result()
+    with open("../../docs/guides/loading-data.md") as guide:
+        snippets = re.findall(r"```python\n(.*?)```", guide.read(), re.S)
+    for snippet in snippets:
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            exec(re.sub(r'"/(model|data)', '"' + root, snippet), {})
+        assert output.getvalue(), f"no output from:\n{snippet}"
+        result.add(output.getvalue())
     return result
 
 
