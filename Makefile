@@ -29,19 +29,24 @@ GO_BENCH := go test -run='^$$' -benchtime=1x -timeout 60m
 
 ##@ Build
 
-build: ## Build the binaries in bin/
+build: bin/LICENSES ## Build the binaries in bin/
 	$(BUILD) -o bin/ ./cmd/shardwell ./cmd/shardwell-keeper
+
+bin/LICENSES: go.mod NOTICE deploy/collect-licenses
+	@mkdir -p bin && deploy/collect-licenses >$@.tmp && mv $@.tmp $@
 
 install: ## Install the built binaries and the mount(8) helper
 	install -D -t $(DESTDIR)$(PREFIX)/bin bin/shardwell bin/shardwell-keeper
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/doc/shardwell bin/LICENSES
 	mkdir -p $(DESTDIR)/sbin
 	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell
 
-image: ## Build an OCI image archive in bin/, without Docker
+image: bin/LICENSES ## Build an OCI image archive in bin/, without Docker
 	mkdir -p bin/image
 	$(BUILD) -o bin/image/ ./cmd/...
 	go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
 		-arch $$(go env GOARCH) -entrypoint /usr/bin/shardwell \
+		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
 		$$(ls bin/image | sed 's|.*|$(CURDIR)/bin/image/&=/usr/bin/&|')
 
 demo: build ## Run a three-node cluster on this machine

@@ -10,6 +10,7 @@ ARG TARGETARCH
 # Keep these flags in sync with the Makefile.
 RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -o /out/ \
 	-ldflags "-s -w -X github.com/shardwell/shardwell/internal/node.Version=$VERSION -X main.Version=$VERSION" ./cmd/...
+RUN deploy/collect-licenses >/LICENSES
 
 # Provides CA certificates and a non-root user, without a shell.
 FROM gcr.io/distroless/static-debian12:nonroot
@@ -18,6 +19,7 @@ LABEL org.opencontainers.image.title=shardwell \
 	org.opencontainers.image.version=$VERSION \
 	org.opencontainers.image.licenses=Apache-2.0
 COPY --from=build /out/ /usr/bin/
+COPY --from=build /LICENSES /usr/share/doc/shardwell/
 # The DaemonSet overrides this with root.
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/shardwell"]

@@ -78,9 +78,14 @@ func TestDockerfileIsTheSameImage(t *testing.T) {
 	if e := only[*instructions.EntrypointCommand](t, last); e.PrependShell || !slices.Equal(e.CmdLine, []string{"/usr/bin/shardwell"}) {
 		t.Errorf("entrypoint is %q, in a shell: %v", e.CmdLine, e.PrependShell)
 	}
-	c := only[*instructions.CopyCommand](t, last)
-	if c.From != stages[0].Name || !slices.Equal(c.SourcePaths, []string{"/out/"}) || c.DestPath != "/usr/bin/" {
-		t.Errorf("it copies %q of %q to %s", c.SourcePaths, c.From, c.DestPath)
+	var copies []string
+	for _, c := range last.Commands {
+		if c, ok := c.(*instructions.CopyCommand); ok {
+			copies = append(copies, fmt.Sprintf("%s %s %s", c.From, c.SourcePaths, c.DestPath))
+		}
+	}
+	if want := []string{"build [/out/] /usr/bin/", "build [/LICENSES] /usr/share/doc/shardwell/"}; !slices.Equal(copies, want) {
+		t.Errorf("copies are %q, want %q", copies, want)
 	}
 	got := map[string]string{}
 	for _, l := range only[*instructions.LabelCommand](t, last).Labels {
