@@ -6,11 +6,16 @@ import (
 	"errors"
 	"image/jpeg"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
 func TestDatasetIsAWebDatasetOfPictures(t *testing.T) {
@@ -93,5 +98,24 @@ func TestCleanEnviron(t *testing.T) {
 	got := cleanEnviron([]string{"PATH=/bin", "SHARDWELL_BIND=x", "AWS_PROFILE=y", "http_proxy=z", "HTTP_PROXY=z", "HOME=/"})
 	if want := "PATH=/bin HOME=/"; strings.Join(got, " ") != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// A download that was counted late would be charged to the next step.
+func TestDownloadIsCountedBeforeItsHandlerReturns(t *testing.T) {
+	const size = 1 << 20
+	stalled, resume := io.Pipe()
+	counter := s3server.NewCounter(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+		_, _ = io.CopyN(w, io.MultiReader(bytes.NewReader(make([]byte, size)), stalled), size+1)
+	}))
+	server := httptest.NewServer(simulateLink(counter))
+	defer server.Close()
+	defer resume.Close()
+	if err := download(t.Context(), server.URL+"/bucket/key"); err != nil {
+		t.Fatal(err)
+	}
+	if got := counter.Bytes.Load(); got != size {
+		t.Errorf("counted %d bytes, want %d", got, size)
 	}
 }

@@ -84,13 +84,18 @@ func (w *countWriter) count(n int64) {
 	}
 }
 
+// Write counts p before sending it, so that the count includes everything a client has received.
 func (w *countWriter) Write(p []byte) (int, error) {
+	w.count(int64(len(p)))
 	n, err := w.ResponseWriter.Write(p)
-	w.count(int64(n))
+	w.count(int64(n - len(p)))
 	return n, err
 }
 
 func (w *countWriter) ReadFrom(r io.Reader) (int64, error) {
+	if _, ok := w.ResponseWriter.(io.ReaderFrom); !ok {
+		return io.Copy(struct{ io.Writer }{w}, r)
+	}
 	n, err := io.Copy(w.ResponseWriter, r)
 	w.count(n)
 	return n, err
