@@ -94,6 +94,14 @@ type Inventory struct {
 	Mounts    []MountedDataset
 	Usage     dataset.Usage
 	Transfers []Transfer
+	Uploads   Uploads
+}
+
+// Uploads summarizes the files written through a node's mounts.
+type Uploads struct {
+	InProgress     int64
+	StagedBytes    int64 // size of the files being written or uploaded
+	Stored, Failed int64 // since the node started; Failed includes conflicts
 }
 
 // A MountedDataset is the dataset of one mount.
@@ -106,6 +114,10 @@ type MountedDataset struct {
 func (s *Sources) Inventory(ctx context.Context) (Inventory, error) {
 	usage, err := s.Usage.Usage(ctx)
 	inv := Inventory{Version: s.Version, Disks: s.disks(), Usage: usage, Transfers: Transfers(s.Cache)}
+	inv.Uploads = Uploads{
+		InProgress: s.Staging.Uploading.Load(), StagedBytes: s.Staging.Bytes.Load(),
+		Stored: s.Staging.Stored.Load(), Failed: s.Staging.Failed.Load() + s.Staging.Conflicts.Load(),
+	}
 	for _, m := range s.Mounts.All() {
 		_, bytes := m.Session.Listed()
 		inv.Mounts = append(inv.Mounts, MountedDataset{m.Dataset(), bytes})

@@ -38,6 +38,7 @@ type report struct {
 	Disks     []control.Disk
 	Mounts    []admin.MountedDataset
 	Transfers []admin.Transfer
+	Uploads   admin.Uploads
 	Cached    []evict.Dataset // largest top-level directories
 	Usage     dataset.Usage   // one entry per requested dataset
 	History   []rates         // newest first, so that merging needs no synchronized clocks
@@ -97,7 +98,10 @@ func (a *Agent) Run(ctx context.Context) error {
 
 func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (report, error) {
 	inv, err := a.source.Inventory(ctx)
-	r := report{Version: inv.Version, Disks: inv.Disks, Mounts: inv.Mounts, Transfers: inv.Transfers, Cached: largestDirs(inv.Usage)}
+	r := report{
+		Version: inv.Version, Disks: inv.Disks, Mounts: inv.Mounts, Transfers: inv.Transfers,
+		Uploads: inv.Uploads, Cached: largestDirs(inv.Usage),
+	}
 	for _, ds := range first(datasets, maxRows) {
 		local, owned := inv.Usage.Under(ds)
 		r.Usage = append(r.Usage, dataset.DirUsage{LocalBytes: local, OwnedBytes: owned})

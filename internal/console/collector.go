@@ -91,6 +91,8 @@ type snapshot struct {
 	TotalDatasets     int
 	Jobs              []warm.Job // running jobs first
 	Restores          []control.Broadcast
+	Writers           []nodeRow // nodes that have written files, largest backlog first
+	StagedBytes       int64
 }
 
 type nodeRow struct {
@@ -127,6 +129,7 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 		reports, _ = reportMethod.Gather(ctx, c.cfg.Endpoint, slices.Collect(maps.Keys(reports)), keys)
 	}
 	s.addNodes(reports)
+	s.addWriters()
 	s.Jobs, _ = c.cfg.Jobs(ctx) // fails only at shutdown
 	slices.SortStableFunc(s.Jobs, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
 	s.Chart, s.Time = renderChart(s.History[:]), time.Now()
@@ -212,6 +215,18 @@ func (s *snapshot) addNodes(reports map[string]report) {
 	slices.SortStableFunc(s.Restores, func(a, b control.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
 	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {
 		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
+	})
+}
+
+func (s *snapshot) addWriters() {
+	for _, n := range s.Nodes {
+		if n.Uploads != (admin.Uploads{}) {
+			s.Writers = append(s.Writers, n)
+			s.StagedBytes += n.Uploads.StagedBytes
+		}
+	}
+	slices.SortStableFunc(s.Writers, func(a, b nodeRow) int {
+		return cmp.Or(cmp.Compare(b.Uploads.StagedBytes, a.Uploads.StagedBytes), cmp.Compare(b.Uploads.Failed, a.Uploads.Failed))
 	})
 }
 

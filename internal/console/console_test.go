@@ -56,6 +56,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			inv.Usage = dataset.Usage{{Dir: ds, LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}}
 			inv.Mounts = []admin.MountedDataset{{Dataset: ds, ListedBytes: int64(sc.nodes) << 31}}
 			inv.Transfers = []admin.Transfer{{URI: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
+			inv.Uploads = admin.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
 			jobs = []warm.Job{{Spec: warm.Spec{Sources: []string{"s3://warm/" + sc.name}}, State: warm.Running, Started: time.Now().UnixNano()}}
 		}
 		switch {
@@ -85,7 +86,7 @@ var states = map[string]struct {
 	scenario
 	want []string
 }{
-	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No recent warm-ups", "<svg"}},
+	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No recent warm-ups", "No files have been written", "<svg"}},
 	"degraded": {scenario{5, "train", true}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "4.0 GiB of 10 GiB"}},
 	"hostile": {
 		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true},
@@ -126,6 +127,14 @@ func TestPages(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestUploadsShowLargestBacklogs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := scenario{nodes: 12, name: "train"}.start(t)
+		checkPage(t, get(Handler(c, ""), ""), "66 MiB staged in total; 5 of 12 nodes",
+			`<td>2</td><td>11 MiB</td><td>7</td><td class="bad">1</td>`)
+	})
 }
 
 func TestSelection(t *testing.T) {

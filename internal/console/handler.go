@@ -23,7 +23,7 @@ import (
 const (
 	// minPasswordBytes makes guessing impractical without a limit on attempts.
 	minPasswordBytes = 16
-	// maxActivityRows limits the tables of warm-ups and restores.
+	// maxActivityRows limits the tables of warm-ups, restores and uploads.
 	maxActivityRows = 5
 	// The chart uses style attributes. Scripts and all other resources must come from the node.
 	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'"
