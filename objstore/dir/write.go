@@ -124,7 +124,9 @@ func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader,
 			return err
 		}
 		defer func() { _ = unix.Unlinkat(temp.dir, temp.name, 0) }() // already gone on success
-		err = w.fill(ctx, f, content)
+		if err = copyPermissions(f, dst); err == nil {
+			err = w.fill(ctx, f, content)
+		}
 		stat, statErr := f.Stat()
 		if err := errors.Join(err, statErr, f.Close()); err != nil {
 			return err
@@ -133,6 +135,22 @@ func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader,
 		return w.replace(temp, dst, key, previous)
 	})
 	return info, err
+}
+
+// copyPermissions gives f the permissions and, if possible, the owner of the file that it will
+// replace, so that a private file does not become readable by others.
+func copyPermissions(f *os.File, old location) error {
+	var st unix.Stat_t
+	if err := unix.Fstatat(old.dir, old.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return ignoreMissing(err)
+	}
+	if err := f.Chmod(fs.FileMode(st.Mode).Perm()); err != nil {
+		return err
+	}
+	if f.Chown(int(st.Uid), int(st.Gid)) != nil { // requires privileges
+		_ = f.Chown(-1, int(st.Gid))
+	}
+	return nil
 }
 
 func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader) error {
@@ -156,6 +174,11 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 // Move implements [objstore.Writer].
 func (w *Writer) Move(_ context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
 	err := w.at(from.Key, func(src location) error {
+		if previous == "" {
+			// The move is a link and an unlink, which would delete a version stored in between.
+			// It takes no lock on the destination, so this cannot deadlock.
+			src.lock()
+		}
 		if err := w.checkVersion(from.Key, from.ETag); err != nil {
 			return err
 		}

@@ -46,3 +46,51 @@ func TestFailedPutChangesNothing(t *testing.T) {
 		}
 	}
 }
+
+func newWriter(t *testing.T) (w *dir.Writer, root string) {
+	root = t.TempDir()
+	s, err := dir.New(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	return s.Writer(new(objstore.WriteStats)), root
+}
+
+func section(text string) *io.SectionReader {
+	return io.NewSectionReader(strings.NewReader(text), 0, int64(len(text)))
+}
+
+func TestPutKeepsPermissions(t *testing.T) {
+	w, root := newWriter(t)
+	old, err := w.Put(t.Context(), "f", section("old"), "")
+	if err = errors.Join(err, os.Chmod(root+"/f", 0o700|os.ModeSetuid)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := w.Put(t.Context(), "f", section("new"), old.ETag); err != nil {
+		t.Fatal(err)
+	}
+	if info, err := os.Stat(root + "/f"); err != nil || info.Mode() != 0o700 {
+		t.Errorf("stat = %+v, %v, want mode 0700", info, err)
+	}
+}
+
+// Both calls require the old version, so exactly one may succeed.
+func TestMoveExcludesPut(t *testing.T) {
+	for range 30 {
+		w, _ := newWriter(t)
+		old, err := w.Put(t.Context(), "a", section("old"), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		moved := make(chan error)
+		go func() {
+			_, err := w.Move(t.Context(), old, "b", "")
+			moved <- err
+		}()
+		_, putErr := w.Put(t.Context(), "a", section("new"), old.ETag)
+		if moveErr := <-moved; (putErr == nil) == (moveErr == nil) {
+			t.Fatalf("Put = %v, Move = %v, want one error", putErr, moveErr)
+		}
+	}
+}

@@ -164,10 +164,19 @@ func (w *Writer) write(ctx context.Context, u upload) (objstore.Info, error) {
 	return objstore.Info{Key: u.key, Size: u.size, ETag: etag, ModTime: time.Now()}, nil
 }
 
-// Delete implements [objstore.Writer]. Servers without conditional deletes ignore version.
+// Delete implements [objstore.Writer]. Some servers ignore If-Match on DELETE, so it also checks
+// the version with a HEAD. Such a server can still lose a write between the two requests.
 func (w *Writer) Delete(ctx context.Context, key, version string) error {
 	q := query{method: http.MethodDelete, key: key}
 	if version != "" {
+		switch head, err := w.call(ctx, query{method: http.MethodHead, key: key}); {
+		case errors.Is(err, objstore.ErrNotExist):
+			return nil
+		case err != nil:
+			return err
+		case quotedETag(cleanETag(head.ETag)) != quotedETag(version):
+			return fmt.Errorf("delete %q: %w", key, objstore.ErrChanged)
+		}
 		q.header = map[string]string{"If-Match": quotedETag(version)}
 	}
 	_, err := w.call(ctx, q)

@@ -77,3 +77,22 @@ func TestAbortUploads(t *testing.T) {
 		t.Errorf("got %d requests and %v, want a listing and the abort of d/old", len(rs), err)
 	}
 }
+
+// The server ignores If-Match on DELETE, and another node replaces the source during the copy.
+func TestMoveKeepsReplacedSource(t *testing.T) {
+	f := serve(t, func(n int, w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodDelete:
+			t.Error("deleted the new version of the source")
+		case r.Method == http.MethodPut:
+			fmt.Fprint(w, "<CopyObjectResult><ETag>v1</ETag></CopyObjectResult>")
+		case n > 1 && r.URL.Path == "/data/a":
+			object(w, r, "v2", []byte("next"))
+		default:
+			object(w, r, "v1", []byte("data"))
+		}
+	})
+	if _, err := newWriter(t, f).Move(t.Context(), objstore.Info{Key: "a", ETag: "v1"}, "b", ""); !errors.Is(err, objstore.ErrChanged) {
+		t.Errorf("error = %v, want ErrChanged", err)
+	}
+}
