@@ -148,6 +148,7 @@ func TestWritable(t *testing.T) {
 		"close-to-open": testCloseToOpen, "killed": testKilledWriter, "conflicts": testWriteConflicts,
 		"failed-upload": testFailedUpload, "races": testUploadRaces, "rename-dir": testRenameDirectory,
 		"cached": testWrittenDataIsCached, "attributes": testWritableAttributes, "concurrent": testConcurrentWriters,
+		"inherited": testInheritedDescriptor,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
 			dirs := mount(w.T, c, "file://"+shared+"/run", "--writable")
@@ -214,6 +215,19 @@ os.write(os.open("f", os.O_WRONLY), b"%d"); os._exit(0)'`,
 		w.ok(w.shell(fmt.Sprintf(script, i)))
 		w.want("f", fmt.Sprint(i))
 	}
+}
+
+// A forked worker rewrites a file while it still holds a descriptor that its parent has closed.
+func testInheritedDescriptor(w writeTest) {
+	w.ok(w.shell(`exec python3 -c 'import os
+inherited = os.open("f", os.O_WRONLY|os.O_CREAT)
+closed, notify = os.pipe()
+if os.fork() == 0:
+    os.read(closed, 1)
+    with open("f", "w") as f: f.write("saved")
+    os.kill(os.getpid(), 9)
+os.close(inherited); os.write(notify, b"x"); os.wait()'`))
+	w.want("f", "saved")
 }
 
 // SEMANTICS D4: Two writers never mix their data. On one mount the second open returns EBUSY; across

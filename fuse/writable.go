@@ -18,7 +18,8 @@ import (
 // openWritable sets s.writable and s.conn.
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
-	errs, group := newErrorLog(c.Logger), &prefetch.Group{Mode: c.Prefetch, Bytes: c.PrefetchBytes}
+	errs := newErrorLog(c.Logger)
+	group := &prefetch.Group{Mode: c.Prefetch, Bytes: c.PrefetchBytes, Layouts: c.Budgets.layouts.NewAccount()}
 	const ownerWrite fs.FileMode = 0o200
 	s.writable, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},

@@ -19,6 +19,10 @@ const (
 	// such as those of /proc/self/fd, exceed it.
 	lookupValidity = time.Second
 
+	// maxOpenFiles bounds the readers and staging descriptors that one mount makes the node hold.
+	// Concurrent opens can exceed it by the number of requests in flight.
+	maxOpenFiles = 4096
+
 	stale = gofuse.Status(syscall.ESTALE)
 )
 
@@ -35,6 +39,9 @@ func (f *FS) withFile(id uint64, op string, do func(file) error) gofuse.Status {
 
 // Create adds a file that only this mount sees until it is stored.
 func (f *FS) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *gofuse.CreateOut) gofuse.Status {
+	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
+		return gofuse.Status(syscall.ENFILE)
+	}
 	return f.withName(in.NodeId, name, "create", func(key string) error {
 		n, err := f.nodes.create(key, tree.File)
 		if err != nil {
@@ -54,6 +61,9 @@ func (f *FS) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *go
 
 // Open opens a file. ESTALE makes the kernel repeat the lookup.
 func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
+	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
+		return gofuse.Status(syscall.ENFILE)
+	}
 	n := f.nodes.get(in.NodeId)
 	s := f.nodes.state(n)
 	if n == nil || s.Failed {
@@ -83,14 +93,19 @@ func (f file) openWrite(thread uint32, truncate bool, out *gofuse.OpenOut) error
 	// Direct I/O attributes each write to its process and rules out shared mappings, which could
 	// modify the file after it is closed.
 	out.Fh, out.OpenFlags = f.fs.cfg.State.NextHandle()<<1|writeHandle, gofuse.FOPEN_DIRECT_IO
-	err := f.join(out.Fh, thread)
+	if err := f.join(out.Fh, thread); err != nil {
+		return err
+	}
+	err := f.countSurplus(out.Fh, thread)
 	if err == nil && truncate {
 		err = f.truncate(0)
 	}
-	if err == nil {
-		f.addHandle(out.Fh)
+	if err != nil {
+		f.leave(out.Fh) // the kernel does not release the handle of a failed open
+		return err
 	}
-	return err
+	f.addHandle(out.Fh)
+	return nil
 }
 
 // ReadData reads from the staging file, if there is one, and otherwise from the stored object.

@@ -168,7 +168,7 @@ func (f *FS) OpenDir(_ <-chan struct{}, _ *gofuse.OpenIn, out *gofuse.OpenOut) g
 }
 
 // ReleaseDir frees a directory handle.
-func (f *FS) ReleaseDir(in *gofuse.ReleaseIn) { f.listings.Delete(in.Fh) }
+func (f *FS) ReleaseDir(in *gofuse.ReleaseIn) { f.listings.remove(in.Fh) }
 
 // FsyncDir has nothing to do, because directory operations are synchronous.
 func (f *FS) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
@@ -176,7 +176,7 @@ func (f *FS) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return g
 // WaitDir lists a directory for ReadDir. An entry's offset is a hash of its name, so offsets stay
 // valid if a restarted server has to list a changed directory.
 func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
-	if _, ok := f.listings.Load(in.Fh); ok && in.Offset != 0 {
+	if f.listings.get(in.Fh) != nil && in.Offset != 0 {
 		return gofuse.OK
 	}
 	f.paths.RLock()
@@ -199,14 +199,12 @@ func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 		list = append(list, e)
 	}
 	slices.SortFunc(list, func(a, b gofuse.DirEntry) int { return cmp.Compare(a.Off, b.Off) })
-	f.listings.Store(in.Fh, list)
-	return gofuse.OK
+	return f.listings.put(in.Fh, list)
 }
 
 // ReadDir returns the entries after an offset.
 func (f *FS) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
-	value, _ := f.listings.Load(in.Fh)
-	list, _ := value.([]gofuse.DirEntry)
+	list := f.listings.get(in.Fh)
 	for _, e := range list[sort.Search(len(list), func(i int) bool { return list[i].Off > in.Offset }):] {
 		if !out.AddDirEntry(e) {
 			break

@@ -88,7 +88,7 @@ type FS struct {
 	nodes  *table
 	// paths is held exclusively to rename a directory, and shared to use a key at the origin.
 	paths    sync.RWMutex
-	listings sync.Map // []gofuse.DirEntry by directory handle
+	listings listings
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context

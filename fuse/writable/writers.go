@@ -20,6 +20,7 @@ var errKilled = errors.New("the writing process was killed")
 type writers struct {
 	handles   map[uint64]bool // write handles that have not had their final close
 	processes map[uint32]bool // those that opened or wrote to one of them
+	surplus   map[uint64]int  // by handle; see countSurplus
 	thread    uint32          // the latest caller, whose process is known
 }
 
@@ -37,6 +38,7 @@ func (f file) join(handle uint64, thread uint32) error {
 	}
 	if len(w.handles) == 0 {
 		w.handles, w.processes = make(map[uint64]bool), make(map[uint32]bool)
+		w.surplus = make(map[uint64]int)
 		f.update(func(s *state) { s.Writing, s.Writer = true, id })
 	} else if !w.handles[handle] && !w.processes[id] {
 		return syscall.EBUSY
@@ -45,8 +47,22 @@ func (f file) join(handle uint64, thread uint32) error {
 	return nil
 }
 
+// countSurplus records how many descriptors the writers hold, beyond one per handle, while a thread
+// is opening a handle. They may be inherited or predate a restart. /proc does not show the handle
+// of a descriptor, so flush would otherwise mistake them for duplicates and store nothing.
+func (f file) countSurplus(handle uint64, thread uint32) error {
+	id, err := process.ID(thread)
+	if err != nil {
+		return err
+	}
+	open, err := f.openDescriptors(id, thread)
+	f.writers.surplus[handle] = max(0, open-(len(f.writers.handles)-1))
+	return err
+}
+
 // leave ends the use of a write handle. Changes that outlast all writers were never acknowledged.
 func (f file) leave(handle uint64) {
+	delete(f.writers.surplus, handle)
 	if delete(f.writers.handles, handle); len(f.writers.handles) > 0 {
 		return
 	}
@@ -75,7 +91,7 @@ func (f file) flush(handle uint64, thread uint32) error {
 	if err == nil {
 		open, err = f.openDescriptors(id, thread)
 	}
-	if err == nil && open >= len(f.writers.handles) {
+	if err == nil && open >= len(f.writers.handles)+f.writers.surplus[handle] {
 		return nil // a duplicate remains, in addition to one descriptor per other handle
 	}
 	defer f.leave(handle)

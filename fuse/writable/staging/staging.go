@@ -71,6 +71,8 @@ type File struct {
 	area *Area
 	file *os.File
 	size int64
+
+	syncErr error // kept, because the kernel reports a failed writeback only once
 }
 
 // Create returns an empty file.
@@ -119,7 +121,10 @@ func (f *File) Upload(store func(*io.SectionReader) error) error {
 	stats.Uploading.Add(1)
 	defer stats.Uploading.Add(-1)
 	// After a failed writeback, reads can return wrong data. Only a sync reports that failure.
-	err := f.file.Sync()
+	if f.syncErr == nil {
+		f.syncErr = f.file.Sync()
+	}
+	err := f.syncErr
 	if err == nil {
 		err = store(io.NewSectionReader(f.file, 0, f.size))
 	}

@@ -1,0 +1,37 @@
+package writable
+
+import (
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+)
+
+func TestListingLimit(t *testing.T) {
+	var l listings
+	list := make([]gofuse.DirEntry, 1024)
+	limit := uint64(maxListedEntries / len(list))
+	for i := range 2 * limit { // the second pass rewinds each directory
+		if status := l.put(i%limit, list); !status.Ok() {
+			t.Fatalf("listing %d: %v", i, status)
+		}
+	}
+	if status := l.put(limit, list); status != gofuse.Status(syscall.ENFILE) {
+		t.Errorf("over the limit: %v, want ENFILE", status)
+	}
+	l.remove(0)
+	if status := l.put(limit, list); !status.Ok() {
+		t.Errorf("after a close: %v", status)
+	}
+}
+
+func TestOpenFileLimit(t *testing.T) {
+	f := &FS{cfg: Config{OpenFiles: new(atomic.Int64)}}
+	f.cfg.OpenFiles.Store(maxOpenFiles)
+	open := f.Open(nil, new(gofuse.OpenIn), new(gofuse.OpenOut))
+	create := f.Create(nil, new(gofuse.CreateIn), "f", new(gofuse.CreateOut))
+	if want := gofuse.Status(syscall.ENFILE); open != want || create != want {
+		t.Errorf("open = %v, create = %v, want ENFILE", open, create)
+	}
+}
