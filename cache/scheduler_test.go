@@ -36,15 +36,15 @@ func TestReaderPromotesQueuedPrefetch(t *testing.T) {
 				f := cl.nodes[node].open(t, obj)
 				defer f.Close()
 				gate := owner.origin.Hold(objstore.OpGet)
-				for i := range int64(4) {
+				for i := range int64(3) {
 					f.Prefetch(i*chunkBytes, chunkBytes)
 					synctest.Wait()
 				}
-				go wantRead(t, f, data, 3*chunkBytes, 1)
+				go wantRead(t, f, data, 2*chunkBytes, 1)
 				synctest.Wait()
 				gate.Open()
 				synctest.Wait()
-				if got, want := owner.requestedChunks(), []int64{0, 3, 1, 2}; !slices.Equal(got, want) {
+				if got, want := owner.requestedChunks(), []int64{0, 2, 1}; !slices.Equal(got, want) {
 					t.Errorf("requested chunks %v, want %v", got, want)
 				}
 			})

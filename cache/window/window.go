@@ -16,8 +16,8 @@ import "time"
 const MinChunks = 3
 
 const (
-	// initialChunks reaches 32 streams after one round and costs a slow link only a few seconds
-	// of reordering.
+	// initialChunks is the window after the first round. It reaches 32 streams after one more and
+	// costs a slow link only a few seconds of reordering.
 	initialChunks = 8
 	// minPeerChunks is the smallest window while data comes from peers. Each chunk of a broadcast
 	// has its own relay, so a window of few chunks would use few of the cluster's uplinks.
@@ -71,6 +71,10 @@ func New(chunkBytes int64, maxChunks int) *Window {
 
 // Bytes returns the current limit.
 func (w *Window) Bytes() int64 {
+	if w.peak == 0 {
+		// The first round measures the interval of an unsaturated path, so it needs few streams.
+		return int64(min(MinChunks, w.maxChunks) * w.chunkBytes)
+	}
 	return int64(min(max(w.chunks, MinChunks), w.maxChunks) * w.chunkBytes)
 }
 

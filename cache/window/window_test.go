@@ -141,3 +141,11 @@ func TestWindowSurvivesSmallReads(t *testing.T) {
 		t.Errorf("window shrank from %d to %d chunks", before/chunkBytes, got/chunkBytes)
 	}
 }
+
+// A transfer that starts without a small first read must still detect a slow link.
+func TestWindowStartsOnSlowLink(t *testing.T) {
+	s := simulation{New(chunkBytes, 1024), time.Unix(0, 0)}
+	if _, streams := s.transfer(path{6.25e6, 80e6, 30 * time.Millisecond}, 32*chunkBytes); streams > 2*initialChunks {
+		t.Errorf("%d streams, want at most %d", streams, 2*initialChunks)
+	}
+}

@@ -124,7 +124,9 @@ func (d *detector) window(s *stream) (bytes int64, whole bool) {
 		}
 		return d.grown(s), s.run >= streamBytes
 	}
-	if s.reads == 1 {
+	established := s.run >= streamBytes
+	// One read is not a stream, unless it is a large one from the start of the file.
+	if s.reads == 1 && (!established || s.next != s.run) {
 		switch {
 		case d.size <= firstBytes:
 			return d.size - s.next, false // in one request
@@ -133,7 +135,6 @@ func (d *detector) window(s *stream) (bytes int64, whole bool) {
 		}
 		return 0, false
 	}
-	established := s.run >= streamBytes
 	// The start of a file may already be in the page cache. For a format that is read selectively, that
 	// means another descriptor read the header.
 	fromStart := s.next-s.run <= skipBytes && (d.sawStart || !d.kind.jumps())

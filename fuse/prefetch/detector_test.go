@@ -61,6 +61,8 @@ func TestPatterns(t *testing.T) {
 		min, max int64
 	}{
 		"one read":           {sequence(0, 128*kib, 0, 1), 0, 0},
+		"one large read":     {sequence(0, mib, 0, 1), 56 * mib, 64 * mib},
+		"one read elsewhere": {sequence(mib, mib, 0, 1), 0, 0},
 		"sequential":         {sequence(0, mib, mib, 100), 155 * mib, 164 * mib},
 		"10 KiB steps":       {sequence(512, 10*kib, 10*kib, 10000), 97*mib + 55*mib, 98*mib + 64*mib},
 		"small skips":        {sequence(0, 100*kib, 120*kib, 1000), 110 * mib, 200 * mib},
