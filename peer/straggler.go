@@ -130,9 +130,13 @@ func (m *monitor) run(ctx context.Context) error {
 }
 
 // knownSlow reports whether to abandon a late block request to a member that has proved slow as a
-// relay. Leaving an owner costs a second origin request, so it requires a working origin and the
-// same minimum wait as leaving an unresponsive member.
+// relay. Leaving an owner costs a second origin request, so it requires a working origin, a longer
+// wait, and that most of the response is still missing.
 func (m *monitor) knownSlow() bool {
+	isOwner := m.src.upstream == ""
+	if isOwner && (time.Since(m.start) < slowOwnerWait || 2*uint32(m.steps.Load()) >= m.req.Span.Count) {
+		return false
+	}
 	return m.req.Span.Count > 0 && m.p.slowRelays.contains(m.src.ID) &&
 		time.Since(m.start) >= probeTimeout && !m.p.originDegraded(m.req.Object.Origin)
 }
@@ -173,6 +177,8 @@ func (m *monitor) relayIsSlow(ctx context.Context) bool {
 }
 
 const (
+	// slowOwnerWait outlasts a brief shortage of CPU, which also makes a member appear slow.
+	slowOwnerWait = 3 * time.Second
 	// slowRelayTTL is how long a slow relay is bypassed before it is tried again.
 	slowRelayTTL = 30 * time.Second
 	// maxSlowRelays is a quarter of a full relay group. If more relays appear slow, this node or the
