@@ -134,13 +134,19 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 // member has a cached copy.
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
 	origin, originUnreachable := f.req.Object.Origin, false
+	// A member that chose this node as an owner cannot serve the blocks. One that chose it as a
+	// relay may be the successor that all other members use.
+	var delegator string
+	if f.req.Level < levelRoot {
+		delegator = f.req.From
+	}
 	for _, id := range f.owners {
 		if id == f.p.cfg.Self && !f.p.originUnreachable(origin) {
 			break
 		}
 		// An owner sends requests to its successor only when it cannot reach the origin.
-		originUnreachable = originUnreachable || id == f.req.From
-		if id == f.p.cfg.Self || id == f.req.From || f.req.Level <= chunk.LevelOwner {
+		originUnreachable = originUnreachable || id == delegator
+		if id == f.p.cfg.Self || id == delegator || f.req.Level <= chunk.LevelOwner {
 			continue
 		}
 		m, ok := f.p.acquire(id)

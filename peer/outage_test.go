@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // fakeHealth is a settable OriginHealth.
@@ -152,4 +153,16 @@ func TestFailoverHasNoCycle(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A relay must use the same successor as all other members, even if that is its own reader.
+func TestRelayFailsOverToItsReader(t *testing.T) {
+	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
+		c.nodes["n0"].health.set(true, true)
+		req := chunk.Request{Object: c.object, ID: c.object.ID(), Span: small.ChunkSpan(c.object.Size, 0),
+			From: "n1", Level: levelRoot}
+		if err := c.nodes["n2"].peers.Fetch(t.Context(), req, func(chunk.Block) error { return nil }); err != nil {
+			t.Errorf("Fetch = %v, want the blocks from n1", err)
+		}
+	})
 }
