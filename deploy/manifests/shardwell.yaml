@@ -51,7 +51,7 @@ metadata:
 data:
   node.yaml: |
     # config
-    shareWithTenants: true
+    shareWithTenants: false
   csi.yaml: |
     # csi.config
 ---

@@ -31,10 +31,10 @@ origin:
 
 # Additional options for `shardwell node`. See docs/reference/configuration.md.
 config:
-  # Volumes with their own credentials can use data that `shardwell warm` loaded. The cost is one
-  # HEAD per file and minute for volumes with the node's identity, which then also cannot open
-  # files during an origin outage. Set it to false if no volume has its own credentials.
-  shareWithTenants: true
+  # If true, volumes with their own credentials can use data that `shardwell warm` loaded. Volumes
+  # with the node's identity then send one HEAD per file and minute, and cannot open files during
+  # an origin outage, even pinned ones. See docs/guides/credentials.md.
+  shareWithTenants: false
   # maxOriginRate: 2Gi
   # consistency: ttl=60s
 
