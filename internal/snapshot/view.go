@@ -30,9 +30,12 @@ import (
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
-// maxIndexes bounds the parsed manifests that a node holds, however many views exist. An evicted
-// one is parsed again from the block cache.
-const maxIndexes = 16
+// Limits on the parsed manifests that a node retains, however many views exist. An evicted one is
+// parsed again from the block cache.
+const (
+	maxIndexes    = 16
+	maxIndexBytes = 64 << 20 // in total; enough for the largest valid manifest
+)
 
 // A Service opens snapshots on a node. It reads S3 manifests through the block cache, so the origin
 // sends one copy for the whole cluster. It is safe for concurrent use.
@@ -48,12 +51,27 @@ func NewService(c *cache.Cache, live objstore.Metadata) *Service {
 	return &Service{cache: c, live: live, indexes: indexes}
 }
 
+// retain caches r and evicts the least recently used manifests beyond the limits.
+func (s *Service) retain(id chunk.ObjectID, r *manifest.Reader) {
+	s.indexes.Add(id, r)
+	total := 0
+	for _, key := range slices.Backward(s.indexes.Keys()) {
+		if r, ok := s.indexes.Peek(key); ok {
+			total += r.IndexBytes()
+		}
+		if total > maxIndexBytes {
+			s.indexes.Remove(key)
+		}
+	}
+}
+
 // A View is a snapshot as one principal sees it. It is safe for concurrent use.
 type View struct {
 	service   *Service
 	options   config.Config
 	principal *auth.Principal
 	resolved  atomic.Pointer[resolution]
+	loading   chan struct{} // held during a load, so that concurrent lookups share one index
 }
 
 // A resolution is the manifest version that a View is bound to.
@@ -65,7 +83,7 @@ type resolution struct {
 // View returns a view of options.Snapshot. It performs no I/O: the view binds to the manifest on
 // first use and never switches to another. p must stay open while the view is used.
 func (s *Service) View(options config.Config, p *auth.Principal) *View {
-	return &View{service: s, options: options, principal: p}
+	return &View{service: s, options: options, principal: p, loading: make(chan struct{}, 1)}
 }
 
 // Check verifies that the snapshot is readable and covers some keys that start with prefix. It
@@ -187,10 +205,19 @@ func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, e
 	id := res.object.ID()
 	r, ok := v.service.indexes.Get(id)
 	if !ok {
+		select {
+		case v.loading <- struct{}{}:
+			defer func() { <-v.loading }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		r, ok = v.service.indexes.Get(id)
+	}
+	if !ok {
 		if r, err = manifest.Open(ctx, source, res.object.Size); err != nil {
 			return nil, err
 		}
-		v.service.indexes.Add(id, r)
+		v.service.retain(id, r)
 	}
 	return r.WithSource(source), checkID(r, res.ref)
 }

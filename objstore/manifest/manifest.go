@@ -34,6 +34,10 @@ const (
 	maxBlockBytes = 2 * blockBytes
 	// maxIndexBytes bounds the memory of an open manifest. It allows about 100 million objects.
 	maxIndexBytes = 16 << 20
+	// maxHeaderBytes and maxBlockEntries bound the expansion of a crafted manifest in memory, where
+	// an empty prefix or entry takes up to ten times its encoded size.
+	maxHeaderBytes  = 1 << 20
+	maxBlockEntries = 1024
 )
 
 // Header describes a manifest. All of its objects are in one bucket.
@@ -80,7 +84,7 @@ func parseBlock(b []byte, after, last string) ([]objstore.Info, bool) {
 		}
 		seconds := int64(d.AtMost(math.MaxUint64))
 		e.ModTime = time.Unix(seconds, int64(d.AtMost(uint64(time.Second)-1))).UTC()
-		if e.Key <= after { // includes a decoding error, after which keys are empty
+		if e.Key <= after || len(entries) == maxBlockEntries { // keys are empty after a decoding error
 			return nil, false
 		}
 		entries, after = append(entries, e), e.Key

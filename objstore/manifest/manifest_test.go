@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
 func entry(key string) objstore.Info {
@@ -190,4 +191,25 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("accepted a block that does not end at its index key: %v", entries)
 		}
 	})
+}
+
+func TestExpansionIsBounded(t *testing.T) {
+	header := `{"prefixes":[""` + strings.Repeat(`,""`, maxHeaderBytes/3) + `]}`
+	if _, err := openBytes(appendFooter(varint.AppendText(nil, header))); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("oversized header: %v, want ErrCorrupt", err)
+	}
+	keys := numbered(maxBlockEntries + 1)
+	var block []byte
+	written := encode(t, func(yield func(objstore.Info, error) bool) {
+		for _, key := range keys {
+			block = appendEntry(block, objstore.Info{Key: key})
+			yield(objstore.Info{Key: key}, nil)
+		}
+	})
+	if _, ok := parseBlock(block, "", keys[maxBlockEntries]); ok {
+		t.Errorf("a block of %d entries was accepted", len(keys))
+	}
+	if err := verify(written); err != nil {
+		t.Errorf("Write did not split the entries into valid blocks: %v", err)
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"io"
 	"sort"
 	"strings"
+	"unsafe"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	"github.com/klauspost/compress/zstd"
@@ -47,9 +48,10 @@ type Reader struct {
 	// block, so the ID identifies the whole manifest.
 	ID string
 
-	source Source
-	blocks []blockRef
-	cache  *lru.Cache[int, []objstore.Info]
+	source       Source
+	encodedBytes int // of the index
+	blocks       []blockRef
+	cache        *lru.Cache[int, []objstore.Info]
 }
 
 // Open reads and verifies the index of a manifest that is size bytes long.
@@ -81,11 +83,17 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{ID: hex.EncodeToString(sum[:]), source: source, cache: cache}
+	r := &Reader{ID: hex.EncodeToString(sum[:]), source: source, encodedBytes: len(index), cache: cache}
 	if !r.parseIndex(index, start) {
 		return nil, corruptf("the index is malformed or does not match the file size")
 	}
 	return r, nil
+}
+
+// IndexBytes estimates the memory that the header and the index take.
+func (r *Reader) IndexBytes() int {
+	n := cap(r.blocks)*int(unsafe.Sizeof(blockRef{})) + cap(r.Header.Prefixes)*int(unsafe.Sizeof(""))
+	return n + r.encodedBytes // which bounds the size of all strings
 }
 
 // WithSource returns a reader that shares the index and the cached blocks of r but loads other
@@ -99,7 +107,7 @@ func (r *Reader) WithSource(source Source) *Reader {
 // parseIndex decodes an index whose blocks must cover exactly dataBytes.
 func (r *Reader) parseIndex(index []byte, dataBytes int64) bool {
 	d := varint.NewDecoder(index)
-	if json.Unmarshal(d.Text(maxIndexBytes), &r.Header) != nil {
+	if json.Unmarshal(d.Text(maxHeaderBytes), &r.Header) != nil {
 		return false
 	}
 	var offset int64

@@ -48,6 +48,7 @@ type writer struct {
 	header  Header
 	lastKey string
 	block   []byte // entries of the current block, uncompressed
+	count   int    // entries in block
 	refs    []byte // encoded index entries of the finished blocks
 }
 
@@ -62,7 +63,7 @@ func (w *writer) add(e objstore.Info) error {
 	w.block, w.lastKey = appendEntry(w.block, e), e.Key
 	w.header.Objects++
 	w.header.Bytes += e.Size
-	if len(w.block) < blockBytes {
+	if w.count++; len(w.block) < blockBytes && w.count < maxBlockEntries {
 		return nil
 	}
 	return w.flushBlock()
@@ -77,7 +78,7 @@ func (w *writer) flushBlock() error {
 	w.refs = varint.AppendText(w.refs, w.lastKey)
 	w.refs = binary.AppendUvarint(w.refs, uint64(len(compressed)))
 	w.refs = varint.AppendText(w.refs, string(sum[:]))
-	w.block = w.block[:0]
+	w.block, w.count = w.block[:0], 0
 	_, err := w.out.Write(compressed)
 	return err
 }
@@ -89,6 +90,9 @@ func (w *writer) finish() error {
 	header, err := json.Marshal(w.header)
 	if err != nil {
 		return err
+	}
+	if len(header) > maxHeaderBytes {
+		return fmt.Errorf("manifest: %d prefixes exceed %d MiB: use fewer", len(w.header.Prefixes), maxHeaderBytes>>20)
 	}
 	index := append(varint.AppendText(nil, string(header)), w.refs...)
 	if len(index) > maxIndexBytes {
