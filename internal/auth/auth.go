@@ -116,7 +116,7 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds contr
 	}
 	if errors.Is(err, origin.ErrConflict) {
 		return nil, &config.Error{What: err.Error(),
-			Do: "use the same region, addressing, proxy, requester-pays and CA file options"}
+			Do: "use the same addressing, proxy, requester-pays and CA file options"}
 	}
 	if err != nil {
 		return nil, err
@@ -146,6 +146,9 @@ func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b ob
 	switch {
 	case b.IsHub() && S3Config(cfg) != S3Config(a.node):
 		what, do = "endpoint and credential options do not apply to hf://", "set HF_ENDPOINT and HF_TOKEN on the node"
+	case b.IsS3() && S3Config(cfg).Partition() != a.partition(b):
+		// Otherwise a bucket of the same name in another partition would share b's cache entries.
+		what, do = fmt.Sprintf("region %q is outside the AWS partition of the endpoint", cfg.Region), "set a matching endpoint and region"
 	case !creds.Given():
 		return nil
 	case !b.IsS3():
@@ -170,6 +173,14 @@ func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b ob
 func (a *Authorizer) isNodeEndpoint(b objstore.Bucket) bool {
 	endpoint, err := S3Config(a.node).Origin()
 	return err == nil && endpoint == objstore.Endpoint(b.Origin)
+}
+
+// partition returns the AWS partition that the cached data of b comes from.
+func (a *Authorizer) partition(b objstore.Bucket) string {
+	if a.isNodeEndpoint(b) {
+		return S3Config(a.node).Partition()
+	}
+	return s3.Config{Endpoint: objstore.Endpoint(b.Origin)}.Partition()
 }
 
 // verifyToken checks that STS accepts the token. Its claims must not be trusted before that.

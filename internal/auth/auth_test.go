@@ -153,3 +153,39 @@ func TestAuthorizeVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeIdentityInSeveralRegions(t *testing.T) {
+	f := newFixture(t)
+	for _, endpoint := range []string{f.node.Endpoint, "http://other"} {
+		for _, region := range []string{"eu-west-1", "us-west-2"} {
+			if p := f.principal(t, map[string]string{"endpoint": endpoint, "region": region}, control.Credentials{}); !p.IsNode() {
+				t.Errorf("%s in %s: identity %q, want the node's", endpoint, region, p.Identity())
+			}
+		}
+	}
+}
+
+func TestRegionCannotChangePartition(t *testing.T) {
+	f := newFixture(t)
+	const china = "https://s3.cn-north-1.amazonaws.com.cn"
+	for _, tt := range []struct {
+		nodeRegion, endpoint, region string
+		allowed                      bool
+	}{
+		{"", "", "eu-west-1", true},
+		{"cn-north-1", "", "cn-northwest-1", true},
+		{"", china, "cn-north-1", true},
+		{"", "https://oss.example", "cn-beijing", true},
+		{"", "", "cn-north-1", false},
+		{"us-gov-west-1", "", "us-east-1", false},
+		{"", china, "us-east-1", false},
+	} {
+		f.node.Endpoint, f.node.Region = "", tt.nodeRegion
+		cfg := f.node
+		cfg.Endpoint, cfg.Region = tt.endpoint, tt.region
+		b, _, _ := Locate(cfg, config.URI{Bucket: "data"})
+		if _, err := f.Authenticate(t.Context(), cfg, keys("alice"), b); (err == nil) != tt.allowed {
+			t.Errorf("%+v: error = %v", tt, err)
+		}
+	}
+}

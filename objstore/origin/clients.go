@@ -54,6 +54,9 @@ func (c *client) close() {
 // Register lets id make requests to the endpoint of cfg with the credentials of cfg, at least
 // until release is called. Registering an identity again replaces its web identity token. The
 // error is [ErrConflict] if id is in use at that endpoint with other connection options.
+//
+// Regions do not conflict for the node's identity, which reads buckets in many regions. Its client
+// starts with the region that was registered first and detects that of each bucket.
 func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err error) {
 	endpoint, err := cfg.Origin()
 	if err != nil {
@@ -65,6 +68,9 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := p.clients[key]
+	if c != nil && c.refs > 0 && id == chunk.NodeIdentity {
+		cfg.Region = c.cfg.Region
+	}
 	switch {
 	case c != nil && c.cfg.SameConnection(cfg):
 		c.cfg.Credentials.Token.Replace(cfg.Credentials.Token)

@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"net/url"
@@ -99,6 +100,26 @@ func awsHost(region string) string {
 		host += ".cn"
 	}
 	return host
+}
+
+// Partition returns the AWS partition that requests go to: "aws", "aws-cn" or "aws-us-gov". Each
+// partition has its own bucket names. It returns "" if the region does not select the host.
+func (cfg Config) Partition() string {
+	region := cfg.Region
+	if cfg.Endpoint != "" {
+		base, err := parseEndpoint(cfg.Endpoint)
+		if err != nil || !isPlainAWS(base.Hostname()) {
+			return ""
+		}
+		region = cmp.Or(region, s3utils.GetRegionFromURL(*base))
+	}
+	switch {
+	case strings.HasPrefix(region, "cn-"):
+		return "aws-cn"
+	case strings.HasPrefix(region, "us-gov-"):
+		return "aws-us-gov"
+	}
+	return "aws"
 }
 
 // newCore returns a minio-go client for r.
