@@ -70,6 +70,10 @@ func checkOptions(options map[string]string, uri string) error {
 			return invalidf("option %q is empty or contains a control character", key)
 		}
 	}
+	// BUCKET.HOST is not on the allow-list, and a tenant may own that name as a Service or Ingress.
+	if options["addressing"] == "virtual" {
+		return invalidf(`a volume cannot force virtual-hosted addressing: use "auto", or set the chart value config.addressing`)
+	}
 	if snapshot, ok := options["snapshot"]; ok && !isS3(snapshot) { // a path would name a file on the node
 		return invalidf("option \"snapshot\" must have the form s3://BUCKET/KEY")
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"path"
 	"regexp"
 	"slices"
 	"strconv"
@@ -90,10 +91,14 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 		return invalidf(`volume attribute "anonymous" must be true or false`)
 	case source == authDriver:
 		// Anonymous volumes need a rule too: a bucket may trust the node's network address.
-		err = p.checkNodeIdentity(spec.namespace, spec.uri, spec.options["writable"] == "true")
+		var prefix string
+		prefix, err = p.checkNodeIdentity(spec.namespace, spec.uri, spec.options["writable"] == "true")
+		if dir, ok := strings.CutPrefix(prefix, "file://"); ok {
+			spec.access.dir = path.Clean(dir)
+		}
 		if manifest, ok := spec.options["snapshot"]; ok && err == nil {
 			if manifest, err = canonicalURI(manifest); err == nil {
-				err = p.checkNodeIdentity(spec.namespace, manifest, false)
+				_, err = p.checkNodeIdentity(spec.namespace, manifest, false)
 			}
 		}
 	case anonymous || !isS3(spec.uri):
@@ -152,19 +157,24 @@ func parseRule(text string) (rule, error) {
 	return rule{namespace: namespace, prefix: strings.TrimSuffix(uri, "/") + "/"}, err
 }
 
-func (p Policy) checkNodeIdentity(namespace, uri string, write bool) error {
+// checkNodeIdentity returns the prefix of the broadest rule that lets namespace access uri.
+func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, error) {
 	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
 	if write {
 		rules, verb, setting = p.NodeWrites, "write to", "allowNodeWrites (--allow-node-writes)"
 	}
+	var prefixes []string
 	for _, text := range rules {
 		r, err := parseRule(text)
 		if err == nil && (r.namespace == "*" || r.namespace == namespace) &&
 			strings.HasPrefix(strings.TrimSuffix(uri, "/")+"/", r.prefix) {
-			return nil
+			prefixes = append(prefixes, r.prefix)
 		}
 	}
-	return errorf(codes.PermissionDenied, "namespace %q may not %s %s with the node's identity: "+
+	if len(prefixes) > 0 {
+		return slices.Min(prefixes), nil
+	}
+	return "", errorf(codes.PermissionDenied, "namespace %q may not %s %s with the node's identity: "+
 		"give the volume its own credentials, or add %q to the chart value csi.config.%s",
 		namespace, verb, uri, cmp.Or(namespace, "*")+"="+uri, setting)
 }

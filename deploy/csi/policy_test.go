@@ -5,9 +5,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/control"
 )
 
 // SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed
@@ -144,6 +147,38 @@ func TestNoExecAppliesPerVolume(t *testing.T) {
 		var st unix.Statfs_t
 		if err := unix.Statfs(target, &st); err != nil || (st.Flags&unix.ST_NOEXEC != 0) != (flag == "noexec") {
 			t.Errorf("%s: flags = %#x, %v", flag, st.Flags, err)
+		}
+	}
+}
+
+func TestMountRequestNamesTenant(t *testing.T) {
+	rules := []string{"team=file:///fs/team/a", "team=file:///fs/team", "admin=file:///fs", "admin=*"}
+	for namespace, dir := range map[string]string{"team": "/fs/team", "admin": ""} {
+		f := newFake()
+		s, _ := fakeDriver(t, f, Policy{NodeIdentity: rules})
+		s.mustPublish(t, inline("a", s.at("a"), map[string]string{"uri": "file:///fs/team/a", kubeNamespace: namespace}))
+		if got, want := f.requests[0].Tenant, (control.Tenant{Name: "namespace/" + namespace, Dir: dir}); got != want {
+			t.Errorf("tenant = %+v, want %+v", got, want)
+		}
+	}
+}
+
+func TestDaemonEnforcesRuleDirectory(t *testing.T) {
+	m := newMachine(t, map[string]string{"a.txt": "hello"})
+	conn, _ := m.driver(func(cfg *Config) { cfg.Policy.NodeIdentity = []string{"team=file:///fs/team"} })
+	req := inline("a", m.target("a", "data"), map[string]string{"uri": "file:///fs/team"})
+	_, err := csi.NewNodeClient(conn).NodePublishVolume(t.Context(), req)
+	if want := "add /fs/team to the chart value origin.dirs"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("error = %v, want %s", err, want)
+	}
+}
+
+func TestVolumeCannotSelectSubdomainOfEndpoint(t *testing.T) {
+	for style, allowed := range map[string]bool{"auto": true, "path": true, "virtual": false, "Virtual": false, " virtual": false} {
+		req := withKeys("a", "/a", "key", "secret")
+		req.VolumeContext["addressing"] = style
+		if _, err := parsePublish(req, "/a", Policy{}); (err == nil) != allowed {
+			t.Errorf("addressing %q: error = %v", style, err)
 		}
 	}
 }

@@ -26,6 +26,8 @@ type record struct {
 	Source    string               `json:"source"`   // authenticationSource
 	Identity  string               `json:"identity"` // digest of the current credentials
 	Volumes   map[string]published `json:"volumes"`  // indexed by keyOf
+
+	AllowedDir string `json:"allowedDir,omitempty"` // see control.Tenant.Dir
 }
 
 // published describes a volume that is bound to a mount.

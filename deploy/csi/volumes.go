@@ -43,6 +43,7 @@ type access struct {
 	source      string // authenticationSource
 	identity    string // digest of the credentials; "" for the node's identity
 	credentials control.Credentials
+	dir         string // directory of the rule that allows a file:// volume, if any
 	ca          string // PEM contents of the caFile option, if set
 }
 
@@ -160,7 +161,7 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		match = v.newShared(record{
 			Name: hex.EncodeToString(name[:]), URI: spec.uri, Options: spec.options,
 			Namespace: spec.namespace, Source: spec.access.source, Identity: spec.access.identity,
-			Volumes: make(map[string]published),
+			AllowedDir: spec.access.dir, Volumes: make(map[string]published),
 		})
 	}
 	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
@@ -178,7 +179,7 @@ func (v *volumes) newShared(r record) *sharedMount {
 // matches reports whether a new volume may share s.
 func (s *sharedMount) matches(spec volumeSpec) bool {
 	return s.URI == spec.uri && s.Namespace == spec.namespace && s.Source == spec.access.source &&
-		s.Identity == spec.access.identity && maps.Equal(s.Options, spec.options)
+		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir && maps.Equal(s.Options, spec.options)
 }
 
 // checkRenewal rejects a republish whose Secret changes more than the keys. The mount keeps its
@@ -225,7 +226,10 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	if err := os.MkdirAll(s.dir, 0o750); err != nil {
 		return fmt.Errorf("mount directory %s: %w", s.dir, unwrapPath(err))
 	}
-	_, err := v.daemon.Mount(ctx, control.MountRequest{URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials})
+	_, err := v.daemon.Mount(ctx, control.MountRequest{
+		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
+		Tenant: control.Tenant{Name: "namespace/" + s.Namespace, Dir: s.AllowedDir},
+	})
 	return err
 }
 

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -118,6 +119,27 @@ func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, 
 	}
 	return b, "", fmt.Errorf("%w: %s is not in an origin directory: start the node with --origin-dir %s",
 		objstore.ErrInvalid, u, u.Dir)
+}
+
+// Confine restricts cfg to the origin directories that contain u and lie within limit. Symbolic
+// links can reach all of an origin directory, so a key prefix alone does not confine a reader who
+// can create them. An empty limit has no effect.
+func Confine(cfg config.Config, u config.URI, limit string) (config.Config, error) {
+	if limit == "" {
+		return cfg, nil
+	}
+	cfg.OriginDirs = slices.DeleteFunc(slices.Clone(cfg.OriginDirs), func(root string) bool {
+		_, allowed := relative(limit, path.Clean(root))
+		_, contains := relative(root, u.Dir)
+		return !allowed || !contains
+	})
+	if len(cfg.OriginDirs) == 0 {
+		return cfg, &config.Error{
+			What: fmt.Sprintf("%s is not an origin directory, so symbolic links could leave it", limit),
+			Do:   fmt.Sprintf("add %s to the chart value origin.dirs (--origin-dir)", limit),
+		}
+	}
+	return cfg, nil
 }
 
 // relative returns name relative to root, and whether name is root or lies below it.

@@ -70,7 +70,10 @@ func (c *Client) Close() error { return c.conn.Close() }
 
 // Mount calls [Node.Mount].
 func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
-	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials)})
+	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
+		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials),
+		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir,
+	})
 	if err != nil {
 		return MountReply{}, fromWire(err)
 	}

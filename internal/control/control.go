@@ -56,6 +56,16 @@ type MountRequest struct {
 	Caller  Caller            // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials Credentials
+	// Tenant is set if the caller acts for an untrusted party.
+	Tenant Tenant
+}
+
+// A Tenant is the party for which the CSI driver requests a mount.
+type Tenant struct {
+	// Name identifies the tenant in limits, whichever credentials it uses.
+	Name string `json:"name,omitempty"`
+	// Dir, if set, is the directory that a file:// mount must not leave, even by a symbolic link.
+	Dir string `json:"dir,omitempty"`
 }
 
 // Credentials holds a caller's origin credentials: either keys or a web identity token. Formatting

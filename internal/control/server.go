@@ -99,7 +99,11 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	if err := checkDir(in.GetDir()); err != nil {
 		return nil, toWire(err)
 	}
-	reply, err := h.server.node.Mount(ctx, MountRequest{URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller, Credentials: credentialsFromWire(in.GetCredentials())})
+	reply, err := h.server.node.Mount(ctx, MountRequest{
+		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
+		Credentials: credentialsFromWire(in.GetCredentials()),
+		Tenant:      Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir()},
+	})
 	if err != nil {
 		return nil, toWire(err)
 	}

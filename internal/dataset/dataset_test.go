@@ -76,10 +76,10 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 	})
 }
 
-// SEMANTICS K9: A mount's quota and cache policy never reduce what is cached for another mount,
+// SEMANTICS K9: A tenant's quota and cache policy never reduce what is cached for another mount,
 // `get`, a warm-up or a pin.
 func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
-	for _, attack := range []dataset.Claim{{QuotaBytes: 1}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
+	for _, attack := range []dataset.Claim{{QuotaBytes: 1, Tenant: "x"}, {QuotaBytes: 1, Policy: evict.LRU, Tenant: "x"}, {Policy: evict.None, Tenant: "x"}} {
 		withCluster(t, 1, func(t *testing.T, c *cluster) {
 			policy, registry := c.Nodes[0].Policy, c.Nodes[0].Policy.Registry
 			attack.Dataset = prefix("")
@@ -104,6 +104,46 @@ func TestRestrictiveClaimDoesNotAffectOthers(t *testing.T) {
 			}
 		})
 	}
+}
+
+// SEMANTICS K10: The quota and cache policy of an administrator's mount override those of tenants
+// for the same cached data. Every Kubernetes volume is a tenant.
+func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
+	for _, attack := range []dataset.Claim{{}, {QuotaBytes: 1 << 40}, {Policy: evict.LRU}} {
+		withCluster(t, 2, func(t *testing.T, c *cluster) {
+			policy := c.Nodes[0].Policy
+			policy.Registry.Claim(t.Context(),
+				dataset.Claim{Dataset: prefix("quota/"), QuotaBytes: 1},
+				dataset.Claim{Dataset: prefix("lru/"), Policy: evict.LRU},
+				dataset.Claim{Dataset: prefix("none/"), Policy: evict.None})
+			admits := func() bool { return policy.Admits(object("quota/x"), object("quota/x").ID(), 10) }
+			verify := func() {
+				time.Sleep(dataset.ReleaseDelay)
+				expectClass(t, c.Nodes, "lru/x", evict.Recent)
+				expectClass(t, c.Nodes, "none/x", evict.NoStore)
+				if admits() {
+					t.Errorf("%+v lifted the quota", attack)
+				}
+			}
+			attack.Dataset, attack.Tenant = prefix(""), "x"
+			release := c.Nodes[1].Policy.Registry.Claim(t.Context(), attack)
+			verify()
+			release()
+			verify() // an expired claim stays in the table
+			if policy.Registry.Exempt(t.Context(), object("quota/x")); !admits() {
+				t.Error("the quota applies to an exempt object")
+			}
+		})
+	}
+}
+
+func TestExemptKeepsTenantDataProtected(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		registry := c.Nodes[0].Policy.Registry
+		registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("a/"), QuotaBytes: 100, Tenant: "x"})
+		registry.Exempt(t.Context(), object("a/x"))
+		expectClass(t, c.Nodes, "a/y", evict.Protected)
+	})
 }
 
 func TestTenantsCannotFillTheClaimTable(t *testing.T) {

@@ -83,7 +83,7 @@ func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
-	return rules.table.Classify(obj, time.Now().UnixNano())
+	return rules.tableFor(obj).Classify(obj, time.Now().UnixNano())
 }
 
 // Admits implements [disk.Policy]. A node's share of a quota equals its share of the ring.
@@ -112,7 +112,7 @@ func (p *Policy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
 	if !ok {
 		return evict.Dataset{}, false
 	}
-	class, _ := rules.table.Classify(obj, now)
+	class, _ := rules.tableFor(obj).Classify(obj, now)
 	return u.Dataset, class == evict.Recent
 }
 

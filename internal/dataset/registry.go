@@ -38,14 +38,15 @@ const (
 )
 
 // A Claim states that a dataset is in use and how it should be cached. Identical claims from many
-// nodes count as one. Where claims and pins overlap, the most permissive applies, so a claim never
-// reduces what is cached for another reader.
+// nodes count as one. The administrator's claims and pins override those of tenants. Otherwise the
+// most permissive of overlapping claims applies, so a tenant cannot reduce what is cached for another.
 type Claim struct {
 	Dataset    evict.Dataset
 	Policy     evict.Policy
 	QuotaBytes int64 // for the whole cluster; zero means no quota
 
-	// Tenant is the identity whose limit the claim counts against, or empty for the nodes' own.
+	// Tenant is the namespace or identity whose limit the claim counts against. It is empty for the
+	// administrator.
 	Tenant string
 
 	// Snapshot keeps overwritten versions in the dataset from being freed.
@@ -152,11 +153,17 @@ func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) 
 // called. It is for readers that have no claim, and does nothing if obj is unrestricted.
 func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()) {
 	restricts := func(u evict.Use) bool { return (u.QuotaBytes > 0 || u.Policy == evict.None) && u.Covers(obj) }
-	if !slices.ContainsFunc(r.rules.Load().table.Uses(), restricts) {
+	rules := r.rules.Load()
+	table := rules.tableFor(obj)
+	if !slices.ContainsFunc(table.Uses(), restricts) {
 		return func() {}
 	}
 	dir, _ := path.Split(obj.Key) // one claim serves the download of a directory
-	return r.Claim(ctx, Claim{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU})
+	claim := Claim{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU}
+	if table != rules.admin {
+		claim.Tenant = "(get)" // an administrator's claim would replace the tenants' policies with LRU
+	}
+	return r.Claim(ctx, claim)
 }
 
 // Releasing reports whether a released claim is still in effect. It ends within [ReleaseDelay].

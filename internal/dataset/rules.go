@@ -14,6 +14,7 @@ import (
 // rules is an immutable view of the registry, read without locks on the data path.
 type rules struct {
 	table        *evict.Table    // claims and pins
+	admin        *evict.Table    // the active entries of table that no tenant supplied
 	quotas       []evict.Use     // the claims that have a quota
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin
@@ -24,7 +25,7 @@ type rules struct {
 
 func (r *Registry) buildRules(now time.Time) *rules {
 	next := &rules{validUntil: now.Add(time.Minute)}
-	uses := next.addClaims(append(r.nodeClaims.Leases(), r.tenantClaims.Leases()...), now)
+	uses := next.addClaims(r.nodeClaims.Leases(), now)
 	for _, e := range r.pins.Entries() {
 		if e.Live(now) {
 			next.expireBy(e.Expires)
@@ -41,7 +42,8 @@ func (r *Registry) buildRules(now time.Time) *rules {
 		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}
-	next.table = evict.NewTable(uses)
+	next.table = evict.NewTable(slices.Concat(uses, next.addClaims(r.tenantClaims.Leases(), now)))
+	next.admin = evict.NewTable(slices.DeleteFunc(uses, func(u evict.Use) bool { return !u.Active(now.UnixNano()) }))
 	for _, e := range r.replications.Entries() {
 		if e.Live(now) {
 			next.expireBy(e.Expires)
@@ -93,7 +95,17 @@ func (r *rules) expireBy(t time.Time) {
 }
 
 func (r *rules) equal(other *rules) bool {
-	return slices.Equal(r.table.Uses(), other.table.Uses()) && slices.Equal(r.replications, other.replications)
+	return slices.Equal(r.table.Uses(), other.table.Uses()) && slices.Equal(r.admin.Uses(), other.admin.Uses()) &&
+		slices.Equal(r.replications, other.replications)
+}
+
+// tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
+// administrator has neither claimed nor pinned.
+func (r *rules) tableFor(obj chunk.Object) *evict.Table {
+	if slices.ContainsFunc(r.admin.Uses(), func(u evict.Use) bool { return u.Covers(obj) }) {
+		return r.admin
+	}
+	return r.table
 }
 
 // inSnapshot reports whether a snapshot may need obj even after it is overwritten.
@@ -107,7 +119,7 @@ func (r *rules) quota(obj chunk.Object, now int64) (largest evict.Use, ok bool) 
 	if !slices.ContainsFunc(r.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
 		return evict.Use{}, false
 	}
-	for _, u := range r.table.Uses() {
+	for _, u := range r.tableFor(obj).Uses() {
 		switch {
 		case !u.Active(now) || !u.Covers(obj) || u.Policy == evict.None:
 		case u.QuotaBytes == 0:

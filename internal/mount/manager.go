@@ -174,6 +174,9 @@ func (mgr *Manager) create(ctx context.Context, m *Mount, req control.MountReque
 
 // attach acquires m's resources and creates the kernel mount.
 func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountRequest) (err error) {
+	if err := m.checkQuota(mgr.cfg.Node.Quota); err != nil {
+		return err
+	}
 	removeStale(m.Dir)
 	if err := fuse.CheckMountPoint(m.Dir); err != nil {
 		return err

@@ -205,3 +205,40 @@ func TestMountOverEmptyBindMount(t *testing.T) {
 	must(t, f.Release(t.Context(), dir))
 	must(t, unix.Access(dir+"/lost+found", unix.F_OK))
 }
+
+func TestTenantCannotRaiseNodeQuota(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.Quota = 1 << 30
+	f := start(t, cfg, nil)
+	req := control.MountRequest{URI: f.uri("train"), Dir: t.TempDir(), Tenant: control.Tenant{Name: "team"}}
+	for _, quota := range []string{"0", "2Gi"} {
+		req.Options = options{"quota": quota}
+		_, err := f.Mount(t.Context(), req)
+		wantError(t, err, "config.quota")
+	}
+	req.Options = options{"quota": "1Gi"}
+	_, err := f.Mount(t.Context(), req)
+	must(t, err)
+	must(t, f.Unmount(t.Context(), req.Dir))
+}
+
+func TestTenantIsConfinedAcrossRestart(t *testing.T) {
+	cfg := testConfig(t)
+	cfg.OriginDirs = []string{"/fs", "/fs/team2", "/fs/team/other"}
+	req := control.MountRequest{URI: "file:///fs/team/train", Dir: "/mnt", Tenant: control.Tenant{Name: "team", Dir: "/fs/team"}}
+	_, err := newMount(cfg, req)
+	wantError(t, err, "add /fs/team to the chart value origin.dirs")
+
+	cfg.OriginDirs = append(cfg.OriginDirs, "/fs/team")
+	m, err := newMount(cfg, req)
+	must(t, err)
+	data, err := encodeRecord(m, req)
+	must(t, err)
+	resumed, _, err := decodeRecord(cfg, data)
+	must(t, err)
+	for _, m := range []*Mount{m, resumed} {
+		if m.Bucket.Origin != "file:///fs/team" || m.Tenant != "team" {
+			t.Errorf("origin = %q, tenant = %q, want file:///fs/team and team", m.Bucket.Origin, m.Tenant)
+		}
+	}
+}

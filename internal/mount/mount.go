@@ -30,6 +30,7 @@ type Mount struct {
 	Bucket    objstore.Bucket
 	Prefix    string        // empty, or ends in a slash
 	Options   config.Config // the node's configuration with the request's options applied
+	Tenant    string        // see [control.Tenant.Name]
 	Principal *auth.Principal
 	Session   *fuse.Session
 
@@ -84,7 +85,10 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	if !filepath.IsAbs(req.Dir) || filepath.Clean(req.Dir) != req.Dir {
 		return nil, &config.Error{What: fmt.Sprintf("mountpoint %q is not a clean absolute path", req.Dir)}
 	}
-	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, done: make(chan struct{})}
+	if opts, err = auth.Confine(opts, uri, req.Tenant.Dir); err != nil {
+		return nil, err
+	}
+	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name, done: make(chan struct{})}
 	if m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri); err != nil {
 		return nil, err
 	}
@@ -123,6 +127,15 @@ func withWritableDefaults(opts config.Config, requested map[string]string) (conf
 		}
 	}
 	return opts, nil
+}
+
+// checkQuota refuses a tenant's quota that exceeds the one that the administrator set on the node.
+func (m *Mount) checkQuota(limit config.Bytes) error {
+	if quota := m.Options.Quota; m.Tenant != "" && limit > 0 && (quota == 0 || quota > limit) {
+		return &config.Error{What: fmt.Sprintf("a volume cannot raise the node's quota of %v", limit),
+			Do: "lower or remove its quota, or raise the chart value config.quota"}
+	}
+	return nil
 }
 
 // Dataset returns the dataset that m exposes.

@@ -39,6 +39,7 @@ type record struct {
 	Snapshot    string              `json:"snapshot,omitempty"` // includes the ID
 	Caller      control.Caller      `json:"caller"`
 	Credentials control.Credentials `json:"credentials"`
+	Tenant      control.Tenant      `json:"tenant,omitzero"`
 }
 
 // encodeRecord includes defaulted options, because the next process may have different defaults.
@@ -48,6 +49,7 @@ func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	return json.Marshal(record{
 		Version: recordVersion, Node: m.Options.ControlSocket, Bucket: m.Bucket.Name, Snapshot: m.snapshot,
 		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
+		Tenant: req.Tenant,
 	})
 }
 
@@ -62,7 +64,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Cred
 	case r.Node != node.ControlSocket:
 		return nil, creds, fmt.Errorf("it belongs to the node at %s; each node needs its own keeper", r.Node)
 	}
-	m, err = newMount(node, control.MountRequest{URI: r.URI, Dir: r.Dir, Options: r.Options, Caller: r.Caller})
+	m, err = newMount(node, control.MountRequest{URI: r.URI, Dir: r.Dir, Options: r.Options, Caller: r.Caller, Tenant: r.Tenant})
 	if err != nil {
 		return nil, creds, err
 	}

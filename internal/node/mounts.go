@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -40,11 +41,12 @@ func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
 
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
 	policy, _ := evict.ParsePolicy(m.Options.CachePolicy) // validated with the options
-	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota), Snapshot: m.Options.Snapshot != ""}
+	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota),
+		Tenant: m.Tenant, Snapshot: m.Options.Snapshot != ""}
 	stopFill := func() {}
 	switch {
 	case !m.Principal.IsNode(): // no background fill, which reads with the node's identity
-		claim.Tenant = string(m.Principal.Identity())
+		claim.Tenant = cmp.Or(m.Tenant, string(m.Principal.Identity()))
 	case policy == evict.None:
 	case m.Options.BackgroundFill == config.FillOn:
 		stopFill = b.n.warm.Fill(m.Dataset())

@@ -27,6 +27,8 @@ type MountRequest struct {
 	Dir           string                 `protobuf:"bytes,2,opt,name=dir,proto3" json:"dir,omitempty"`                                                                                   // absolute path
 	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                   // optional; overrides the options
+	Tenant        string                 `protobuf:"bytes,5,opt,name=tenant,proto3" json:"tenant,omitempty"`                                                                             // empty for the administrator
+	TenantDir     string                 `protobuf:"bytes,6,opt,name=tenant_dir,json=tenantDir,proto3" json:"tenant_dir,omitempty"`                                                      // confines a file:// mount
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -87,6 +89,20 @@ func (x *MountRequest) GetCredentials() *Credentials {
 		return x.Credentials
 	}
 	return nil
+}
+
+func (x *MountRequest) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *MountRequest) GetTenantDir() string {
+	if x != nil {
+		return x.TenantDir
+	}
+	return ""
 }
 
 // Credentials holds a caller's origin credentials. Every field except
@@ -1326,12 +1342,15 @@ var File_control_proto protoreflect.FileDescriptor
 
 const file_control_proto_rawDesc = "" +
 	"\n" +
-	"\rcontrol.proto\x12\x14shardwell.control.v1\"\xfe\x01\n" +
+	"\rcontrol.proto\x12\x14shardwell.control.v1\"\xb5\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
 	"\aoptions\x18\x03 \x03(\v2/.shardwell.control.v1.MountRequest.OptionsEntryR\aoptions\x12C\n" +
-	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x1a:\n" +
+	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12\x16\n" +
+	"\x06tenant\x18\x05 \x01(\tR\x06tenant\x12\x1d\n" +
+	"\n" +
+	"tenant_dir\x18\x06 \x01(\tR\ttenantDir\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x01\n" +
