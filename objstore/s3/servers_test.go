@@ -72,6 +72,7 @@ func TestServers(t *testing.T) {
 				testVersions(t, target, server.versioned)
 			})
 			t.Run("Presigned", func(t *testing.T) { testPresigned(t, newTarget(t)) })
+			t.Run("Traversal", func(t *testing.T) { testTraversal(t, newTarget(t)) })
 			t.Run("Errors", func(t *testing.T) {
 				wrongKey, noBucket := cfg, cfg
 				wrongKey.Credentials.SecretKey, noBucket.Bucket = "wrong", "missing"
@@ -218,5 +219,18 @@ func testVersions(t *testing.T, target objstoretest.Target, versioned bool) {
 	}
 	for _, info := range infos {
 		wantContent(t, s, info, info.Key)
+	}
+}
+
+// testTraversal checks that no file name in a mount of team/ resolves to a key outside it.
+func testTraversal(t *testing.T, target objstoretest.Target) {
+	check(t, errors.Join(target.Put("team/x", []byte("x")), target.Put("private/x", []byte("secret"))))
+	for _, dir := range []string{`team/..\private`, `team/x\..\..\private`, "team/..%2Fprivate", "team/%2E%2E/private"} {
+		if info, err := target.Store.Head(t.Context(), dir+"/x"); err == nil {
+			t.Errorf("Head = %+v, want an error", info)
+		}
+		if page, _ := target.Store.List(t.Context(), objstore.ListRequest{Prefix: dir + "/", Delimiter: "/"}); len(page.Objects) > 0 {
+			t.Errorf("List(%q) = %+v, want no objects", dir, page.Objects)
+		}
 	}
 }
