@@ -139,7 +139,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when the configuration changes.
-        checksum/config: 7b7feead907a6e9aee0edd1e9c9a3c5426ac7f1523d4a2725722fffaee35915e
+        checksum/config: 0acf03cfe471886843b4eef01594c49cc32c790968cc947393ca86c289560119
     spec:
       serviceAccountName: shardwell
       automountServiceAccountToken: false
