@@ -81,7 +81,7 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 	return fixture{&Service{
 		Config: cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
 		Exempt:           func(context.Context, chunk.Object) func() { return func() {} },
-		InvalidatePeers:  func(context.Context, objstore.Bucket, string) (int, error) { return 0, nil },
+		InvalidatePeers:  func(context.Context, objstore.Bucket, string) (int, []string, error) { return 0, nil, nil },
 		InvalidateMounts: func(context.Context, objstore.Bucket, string) error { return nil },
 	}, guard}
 }
