@@ -275,3 +275,29 @@ func TestNullVersion(t *testing.T) {
 		}
 	}
 }
+
+func TestBackslashTraversalIsNotSent(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { object(w, r, "v", []byte("secret")) })
+	s := newStore(t, s3.Config{Endpoint: f.URL, Bucket: "data", Credentials: s3.Credentials{AccessKey: "a", SecretKey: "s"}})
+	ctx, writer := t.Context(), s.Writer(time.Second, new(objstore.WriteStats))
+	for _, key := range []string{`team/..\x`, `team/a\..\..\x`, `team/\../x`, `..\bucket\x`, `team/\..`} {
+		errs := make(map[string]error)
+		_, errs["Head"] = s.Head(ctx, key)
+		_, errs["Get"] = s.Get(ctx, key, "v", 0, 1)
+		_, errs["List"] = s.List(ctx, objstore.ListRequest{Prefix: key + "/"})
+		_, errs["Presign"] = s.Presign(ctx, key, "v", time.Minute)
+		errs["Delete"] = writer.Delete(ctx, key, "")
+		errs["MakeDir"] = writer.MakeDir(ctx, key+"/")
+		_, errs["Put"] = writer.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+		for op, err := range errs {
+			if !errors.Is(err, objstore.ErrInvalid) {
+				t.Errorf("%s(%q): %v, want ErrInvalid", op, key, err)
+			}
+		}
+	}
+	if n := len(f.requests()); n != 0 {
+		t.Errorf("the server received %d requests, want 0", n)
+	}
+	_, err := s.Head(ctx, `team/a..\b`)
+	check(t, err)
+}

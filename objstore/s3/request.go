@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -139,6 +140,9 @@ func checkKey(key string) error {
 		return invalid("the key has %d bytes, more than %d", len(key), chunk.MaxKeyBytes)
 	case !utf8.ValidString(key):
 		return invalid("the key is not UTF-8")
+	case strings.Contains(key, `\`) && strings.Contains("/"+strings.ReplaceAll(key, `\`, "/")+"/", "/../"):
+		// SeaweedFS resolves such a key as a path, so the file name ..\x would leave a mount's prefix.
+		return invalid(`the key has both a backslash and the path element ".."`)
 	}
 	return nil
 }
