@@ -127,7 +127,7 @@ func cmdFreePort(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-const readyTimeout = 2 * time.Minute // the demo starts slowly on a loaded machine
+const readyTimeout = 2 * time.Minute // nodes start slowly on a loaded machine
 
 func cmdReady(ts *testscript.TestScript, neg bool, args []string) {
 	socket := ts.Getenv("SHARDWELL_CONTROL_SOCKET")

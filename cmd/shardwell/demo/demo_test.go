@@ -94,6 +94,15 @@ func TestViolations(t *testing.T) {
 	}
 }
 
+func TestSlowPeerIsReportedButPasses(t *testing.T) {
+	steps := []step{{name: "checkpoint", unique: 7, origin: 14, slowPeer: true}}
+	var out strings.Builder
+	printResults(&out, steps, 3)
+	if got := violations(steps); len(got) != 0 || !strings.Contains(out.String(), "checkpoint: a node was too slow") {
+		t.Errorf("violations %q, output:\n%s", got, &out)
+	}
+}
+
 func TestCleanEnviron(t *testing.T) {
 	got := cleanEnviron([]string{"PATH=/bin", "SHARDWELL_BIND=x", "AWS_PROFILE=y", "http_proxy=z", "HTTP_PROXY=z", "HOME=/"})
 	if want := "PATH=/bin HOME=/"; strings.Join(got, " ") != want {
@@ -112,7 +121,7 @@ func TestDownloadIsCountedBeforeItsHandlerReturns(t *testing.T) {
 	server := httptest.NewServer(simulateLink(counter))
 	defer server.Close()
 	defer resume.Close()
-	if err := download(t.Context(), server.URL+"/bucket/key"); err != nil {
+	if err := download(t.Context(), server.URL+"/bucket/key", io.Discard); err != nil {
 		t.Fatal(err)
 	}
 	if got := counter.Bytes.Load(); got != size {

@@ -48,13 +48,13 @@ func (d *demo) readDirect(ctx context.Context, files func(node int) []sourceFile
 	start := time.Now()
 	group, ctx := errgroup.WithContext(ctx)
 	d.startReaders(group, files, func(_ *member, f sourceFile) error {
-		return download(ctx, d.origin.URL()+"/"+bucketName+"/"+f.key)
+		return download(ctx, d.origin.URL()+"/"+bucketName+"/"+f.key, io.Discard)
 	})
 	err := group.Wait()
 	return time.Since(start), err
 }
 
-func download(ctx context.Context, url string) error {
+func download(ctx context.Context, url string, w io.Writer) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
@@ -67,6 +67,6 @@ func download(ctx context.Context, url string) error {
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("GET %s: %s", url, resp.Status)
 	}
-	_, err = io.Copy(io.Discard, resp.Body)
+	_, err = io.Copy(w, resp.Body)
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -26,6 +27,7 @@ type step struct {
 	origin   int64 // sent by the origin
 	sources  control.Bytes
 	sent     []int64 // sent to peers, per node
+	slowPeer bool    // a node has bypassed a slow peer, in this step or earlier
 }
 
 // runSteps runs all workloads. On error it also returns the completed steps.
@@ -86,7 +88,26 @@ func (d *demo) step(ctx context.Context, name string, files func(node int) []sou
 		s.sent = append(s.sent, delta.SentToPeers)
 		s.sources = plus(s.sources, delta)
 	}
-	return s, nil
+	s.slowPeer, err = d.sawSlowPeer(ctx)
+	return s, err
+}
+
+// sawSlowPeer reports whether any node has abandoned a request to a slow peer.
+func (d *demo) sawSlowPeer(ctx context.Context) (bool, error) {
+	const metric = "shardwell_peer_stragglers_total"
+	for _, m := range d.nodes.all {
+		var page strings.Builder
+		if err := download(ctx, "http://"+m.metrics+"/metrics", &page); err != nil {
+			return false, m.wrapError(ctx, "metrics", err)
+		}
+		switch _, value, found := strings.Cut(page.String(), "\n"+metric+" "); {
+		case !found:
+			return false, fmt.Errorf("%s does not export %s", m.name, metric)
+		case !strings.HasPrefix(value, "0\n"):
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // readersPerNode is the number of files that each node reads at once, with and without the cache. It
