@@ -1,7 +1,7 @@
 // Command plot charts broadcast time against cluster size from the output of bench.
 //
 //	go -C e2e run ./bench -run '^broadcast(2|4|8|12|Swarm.*)$' >lines
-//	go -C e2e run ./plot -svg ../docs/broadcast.svg <lines
+//	go -C e2e run ./plot -svg broadcast.svg <lines
 //
 // It also prints the values as a table. Times are multiples of S/B, the object size divided by the
 // link rate.
