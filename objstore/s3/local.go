@@ -34,12 +34,34 @@ func IsLocalAddr(a netip.Addr) bool {
 	return false
 }
 
+// nonPublic lists the ranges that clusters use internally besides those of [netip.Addr.IsPrivate].
+var nonPublic = []netip.Prefix{
+	netip.MustParsePrefix("0.0.0.0/8"),      // RFC 1122
+	netip.MustParsePrefix("100.64.0.0/10"),  // RFC 6598
+	netip.MustParsePrefix("192.0.0.0/24"),   // RFC 6890
+	netip.MustParsePrefix("198.18.0.0/15"),  // RFC 2544
+	netip.MustParsePrefix("240.0.0.0/4"),    // RFC 1112
+	netip.MustParsePrefix("64:ff9b:1::/48"), // RFC 8215
+	netip.MustParsePrefix("fec0::/10"),      // RFC 3879
+}
+
+// isPrivateAddr reports whether a is in a range reserved for internal networks.
+func isPrivateAddr(a netip.Addr) bool {
+	a = a.WithZone("").Unmap()
+	within := func(p netip.Prefix) bool { return p.Contains(a) }
+	if slices.ContainsFunc(nat64, within) {
+		return isPrivateAddr(netip.AddrFrom4([4]byte(a.AsSlice()[12:])))
+	}
+	return a.IsPrivate() || slices.ContainsFunc(nonPublic, within)
+}
+
 // refuseLocal is a net.Dialer Control function. It checks the resolved address, which defeats DNS
 // rebinding.
 func refuseLocal(_, address string, _ syscall.RawConn) error {
 	at, err := netip.ParseAddrPort(address)
-	if err != nil || IsLocalAddr(at.Addr()) {
-		return fmt.Errorf("%s is an address of this machine or its link, which is not allowed for this endpoint: %w", address, objstore.ErrInvalid)
+	if err != nil || IsLocalAddr(at.Addr()) || isPrivateAddr(at.Addr()) {
+		return fmt.Errorf("%s is an address of this machine or a private network, which "+
+			"wildcard endpoints and --refuse-local do not allow: %w", address, objstore.ErrInvalid)
 	}
 	return nil
 }
