@@ -154,6 +154,18 @@ func TestAuthorizeVersion(t *testing.T) {
 	}
 }
 
+func TestAuthorizeVersionRejectsFalseSize(t *testing.T) {
+	f := newFixture(t)
+	f.SetUser("alice", objstoretest.User{Secret: "s"})
+	p := f.principal(t, nil, keys("alice"))
+	for size, want := range map[int64]error{3: objstore.ErrChanged, 4: nil, 5: objstore.ErrChanged} {
+		info := objstore.Info{Key: "k", Size: size, ETag: "new"}
+		if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, want) {
+			t.Errorf("size %d: error = %v, want %v", size, err, want)
+		}
+	}
+}
+
 func TestNodeIdentityInSeveralRegions(t *testing.T) {
 	f := newFixture(t)
 	for _, endpoint := range []string{f.node.Endpoint, "http://other"} {

@@ -3,6 +3,7 @@ package auth
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 
@@ -21,7 +22,7 @@ type versionKey struct {
 //
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
-// no longer has the version.
+// no longer has the version, or if the version is current and has another size.
 func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.Metadata, info objstore.Info) (time.Duration, error) {
 	ttl := p.AuthTTL()
 	if ttl == 0 || info.Size == 0 {
@@ -35,6 +36,9 @@ func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.Metadata, i
 	current, age, err := m.Head(ctx, objstore.Query{Bucket: p.bucket, Access: access, MaxAge: ttl}, info.Key)
 	switch {
 	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
+		if current.Size != info.Size { // each size would be cached as a separate object
+			return 0, fmt.Errorf("%q has %d bytes, not %d: %w", info.Key, current.Size, info.Size, objstore.ErrChanged)
+		}
 		return age, nil
 	case err != nil && !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrPermission):
 		return 0, err

@@ -2,7 +2,10 @@ package snapshot
 
 import (
 	"bytes"
+	"context"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -27,4 +30,26 @@ func TestLargeIndexesAreEvicted(t *testing.T) {
 	if oldest || !newest {
 		t.Errorf("retained oldest = %t, newest = %t; want only the newest", oldest, newest)
 	}
+}
+
+func TestConcurrentLoadsAreBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, proceed := NewService(nil, nil), make(chan struct{})
+		var started atomic.Int64
+		source := func(context.Context, []byte, int64) error {
+			started.Add(1)
+			<-proceed
+			return objstore.ErrUnavailable
+		}
+		for range 2 * maxLoads {
+			go func() { _, _ = s.load(t.Context(), source, 1<<20) }()
+		}
+		if synctest.Wait(); started.Load() != maxLoads {
+			t.Errorf("%d loads are running, want %d", started.Load(), maxLoads)
+		}
+		close(proceed)
+		if synctest.Wait(); started.Load() != 2*maxLoads {
+			t.Errorf("%d loads ran, want %d", started.Load(), 2*maxLoads)
+		}
+	})
 }

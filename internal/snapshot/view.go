@@ -37,18 +37,33 @@ const (
 	maxIndexBytes = 64 << 20 // in total; enough for the largest valid manifest
 )
 
+// maxLoads bounds the indexes that a node loads at once. Each takes up to 16 MiB encoded.
+const maxLoads = 8
+
 // A Service opens snapshots on a node. It reads S3 manifests through the block cache, so the origin
 // sends one copy for the whole cluster. It is safe for concurrent use.
 type Service struct {
 	cache   *cache.Cache
 	live    objstore.Metadata
 	indexes *lru.Cache[chunk.ObjectID, *manifest.Reader]
+	loads   chan struct{} // semaphore of maxLoads
 }
 
 // NewService returns a service that uses live to locate manifests and to authorize reads.
 func NewService(c *cache.Cache, live objstore.Metadata) *Service {
 	indexes, _ := lru.New[chunk.ObjectID, *manifest.Reader](maxIndexes) // the size is positive
-	return &Service{cache: c, live: live, indexes: indexes}
+	return &Service{cache: c, live: live, indexes: indexes, loads: make(chan struct{}, maxLoads)}
+}
+
+// load is like [manifest.Open] but waits while maxLoads calls are running.
+func (s *Service) load(ctx context.Context, source manifest.Source, size int64) (*manifest.Reader, error) {
+	select {
+	case s.loads <- struct{}{}:
+		defer func() { <-s.loads }()
+		return manifest.Open(ctx, source, size)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 // retain caches r and evicts the least recently used manifests beyond the limits.
@@ -214,7 +229,7 @@ func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, e
 		r, ok = v.service.indexes.Get(id)
 	}
 	if !ok {
-		if r, err = manifest.Open(ctx, source, res.object.Size); err != nil {
+		if r, err = v.service.load(ctx, source, res.object.Size); err != nil {
 			return nil, err
 		}
 		v.service.retain(id, r)
