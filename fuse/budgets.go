@@ -11,18 +11,22 @@ const handleBytes = 2 << 10
 // Budgets bounds the memory that applications can make a node allocate across all of its mounts.
 // With the zero value, only the per-mount limits apply.
 type Budgets struct {
-	handles *budget.Pool
-	layouts *budget.Pool
-	plans   *nextfile.Budget
+	handles  *budget.Pool // open files, and the open directories of writable mounts
+	requests *budget.Pool // requests in progress, including the data of writes
+	hints    *budget.Pool // missing names and predicted sequences
+	layouts  *budget.Pool
+	plans    *nextfile.Budget
 }
 
 // NewBudgets returns budgets for a node with a memory limit of the given number of bytes. Open
 // files get the largest part, because exhausting it fails an open, while exhausting the others only
-// reduces prefetching.
+// reduces performance.
 func NewBudgets(memory int64) Budgets {
 	return Budgets{
-		handles: budget.NewPool(memory / 4),
-		layouts: budget.NewPool(memory / 16),
-		plans:   nextfile.NewBudget(int(memory / 16)),
+		handles:  budget.NewPool(memory / 4),
+		requests: budget.NewPool(memory / 8),
+		hints:    budget.NewPool(memory / 16),
+		layouts:  budget.NewPool(memory / 16),
+		plans:    nextfile.NewBudget(int(memory / 16)),
 	}
 }

@@ -64,6 +64,7 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, onInit func()
 	f.conn, err = kernel.New(kernel.Config{
 		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
+		Requests: cfg.Budgets.requests.NewAccount(),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
@@ -71,11 +72,11 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, onInit func()
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: store, Tars: cfg.Tars,
 		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
-		Stats: &stats.Stats, Logger: cfg.Logger,
+		Missing: cfg.Budgets.hints.NewAccount(), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
 	f.next = nextfile.New(nextfile.Config{
-		Budget: cfg.Budgets.plans,
-		Files:  cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
+		Budget: cfg.Budgets.plans, Sequences: cfg.Budgets.hints.NewAccount(),
+		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
 		Resolve: f.ns.Resolve, Save: cfg.State.SavePlans, Started: &stats.NextFiles, Logger: cfg.Logger,
 		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
 	})

@@ -25,8 +25,9 @@ func (s *Session) openWritable() (err error) {
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
-		Device:  s.DeviceNumber,
-		Context: func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Listings: c.Budgets.handles.NewAccount(),
+		Device:   s.DeviceNumber,
+		Context:  func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
 				return gofuse.Status(errno)
@@ -45,6 +46,7 @@ func (s *Session) openWritable() (err error) {
 		s.conn, err = kernel.New(kernel.Config{
 			FS: s.writable, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
+			Requests: c.Budgets.requests.NewAccount(),
 		})
 	}
 	if err != nil {

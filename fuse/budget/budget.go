@@ -43,9 +43,23 @@ func (a *Account) Add(n int64) bool {
 	if a == nil {
 		return true
 	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	return a.add(n)
+}
+
+// Set is like Add but replaces the usage with n bytes.
+func (a *Account) Set(n int64) bool {
+	if a == nil {
+		return true
+	}
+	a.pool.mu.Lock()
+	defer a.pool.mu.Unlock()
+	return a.add(n - a.used)
+}
+
+func (a *Account) add(n int64) bool {
 	p := a.pool
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	a.used += n
 	p.used += n
 	return a.used <= max(p.limit-p.used, p.limit/guaranteeDivisor)

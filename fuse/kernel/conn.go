@@ -19,6 +19,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 )
 
@@ -51,7 +52,7 @@ type FileSystem interface {
 	WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status
 }
 
-// Config configures a Conn. All pointers and functions are required.
+// Config configures a Conn. All pointers and functions except Requests are required.
 type Config struct {
 	FS      FileSystem
 	State   *handover.Area // survives this process
@@ -59,6 +60,8 @@ type Config struct {
 	Stats   *RequestStats
 	Logger  *slog.Logger
 	OnInit  func() // called on the read loop after the reply to INIT
+
+	Requests *budget.Account // memory for requests in progress
 
 	NoPassthrough bool
 	Writable      bool // accept large writes, and call FS.Forget, which must not block
@@ -88,6 +91,7 @@ type Conn struct {
 
 	inflight   inflight
 	slots      chan struct{} // semaphore of MaxInFlightRequests
+	finished   chan struct{} // signals that a slot was released
 	quarantine chan struct{} // semaphore of one; see isolate
 	handlers   sync.WaitGroup
 }
@@ -101,6 +105,7 @@ func New(cfg Config) (*Conn, error) {
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),
+		finished:   make(chan struct{}, 1),
 		quarantine: make(chan struct{}, 1),
 	}
 	c.penalizeIsolated()

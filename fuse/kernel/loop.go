@@ -170,12 +170,43 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	return true
 }
 
-// startHandler serves req in a new goroutine. It blocks while MaxInFlightRequests
-// are running and returns false if ctx is done first.
-func (c *Conn) startHandler(ctx context.Context, req []byte, suspect bool) bool {
+// handlerBytes approximates the stack and context of a request's goroutine.
+const handlerBytes = 8 << 10
+
+// acquire reserves a slot and n bytes for a request, or returns false if ctx is done first. One
+// request may always run, so a mount never waits for other mounts. Only the read loop may call it.
+func (c *Conn) acquire(ctx context.Context, n int64) bool {
 	select {
 	case c.slots <- struct{}{}:
 	case <-ctx.Done():
+		return false
+	}
+	for ok := c.cfg.Requests.Add(n); !ok && len(c.slots) > 1; ok = c.cfg.Requests.Add(0) {
+		select {
+		case <-c.finished:
+		case <-ctx.Done():
+			c.release(n)
+			return false
+		}
+	}
+	return true
+}
+
+// release undoes acquire.
+func (c *Conn) release(n int64) {
+	c.cfg.Requests.Add(-n)
+	<-c.slots
+	select {
+	case c.finished <- struct{}{}:
+	default:
+	}
+}
+
+// startHandler serves req in a new goroutine. It blocks while MaxInFlightRequests are running or
+// the memory budget is exhausted, and returns false if ctx is done first.
+func (c *Conn) startHandler(ctx context.Context, req []byte, suspect bool) bool {
+	cost := int64(handlerBytes + len(req))
+	if !c.acquire(ctx, cost) {
 		return false
 	}
 	r := &request{bytes: slices.Clone(req), start: time.Now()}
@@ -187,7 +218,7 @@ func (c *Conn) startHandler(ctx context.Context, req []byte, suspect bool) bool 
 		c.cfg.Stats.observe(h.Opcode, r.start, c.serve(r, suspect))
 		r.cancel()
 		c.inflight.remove(RequestID(h))
-		<-c.slots
+		c.release(cost)
 		c.cfg.Stats.InFlight.Add(-1)
 	})
 	return true

@@ -17,6 +17,7 @@ import (
 const (
 	maxS3KeyBytes = 1024
 	maxMissing    = 32 << 10 // cached negative lookups
+	missingBytes  = 512      // memory of one, with the longest name
 )
 
 // A resolver looks up and revalidates single names.
@@ -147,6 +148,9 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 		return result{}, err
 	}
 	r.missing.Add(missingKey{d, gen, name}, at)
+	for n := r.missing.Len(); !r.src.Missing.Set(int64(n)*missingBytes) && n > 0; n = r.missing.Len() {
+		r.missing.RemoveOldest()
+	}
 	if dir, ok := findDir(d, name); ok { // Remove ignored an outdated response
 		return r.src.result(dir), nil
 	}

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -30,7 +31,7 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Tars and AuthTTL may be nil.
+// Config configures a Namespace. Only Tars, AuthTTL and Missing may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -41,7 +42,8 @@ type Config struct {
 	// AuthTTL, if it returns a positive duration, requires each open to be
 	// authorized by a HEAD of at most that age.
 	AuthTTL func() time.Duration
-	Timeout time.Duration // for all metadata requests of one call
+	Timeout time.Duration   // for all metadata requests of one call
+	Missing *budget.Account // memory for cached missing names
 	Stats   *Stats
 	Logger  *slog.Logger
 }
@@ -102,7 +104,10 @@ func New(cfg Config) *Namespace {
 }
 
 // Close cancels background requests and waits for them.
-func (ns *Namespace) Close() { ns.src.tasks.stop() }
+func (ns *Namespace) Close() {
+	ns.src.tasks.stop()
+	ns.src.Missing.Set(0)
+}
 
 // A ref identifies a record in the directory log.
 type ref struct {

@@ -18,6 +18,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -286,4 +287,21 @@ func TestUnsortedListingKeepsDirectoryID(t *testing.T) {
 			f.Errorf("directory ID changed from %d to %d", id, got)
 		}
 	})
+}
+
+func TestMissingNamesShareNodeBudget(t *testing.T) {
+	pool := budget.NewPool(4 * missingBytes)
+	for range 2 { // closing the first namespace returns its share
+		run(t, ModeImmutable, nil, func(f fixture) {
+			f.ns.src.Missing = pool.NewAccount()
+			for _, name := range numbered("missing-%d", 5) {
+				if _, err := f.ns.resolver.discover(f.Context(), f.ns.src.Store.Known(RootID), name, testTTL); err != nil {
+					f.Fatal(err)
+				}
+			}
+			if got := f.ns.resolver.missing.Len(); got != 2 {
+				f.Errorf("cached %d missing names, want 2", got)
+			}
+		})
+	}
 }

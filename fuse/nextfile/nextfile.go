@@ -20,6 +20,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/objstore"
@@ -59,10 +60,11 @@ type LaterPrefetcher interface {
 
 // Config configures a Prefetcher.
 type Config struct {
-	Files      int           // upcoming files per reader; negative disables prefetching
-	Bytes      int64         // total for all readers
-	Budget     *Budget       // shared with other mounts; nil for a private one
-	MissingTTL time.Duration // how long Resolve caches missing names
+	Files      int             // upcoming files per reader; negative disables prefetching
+	Bytes      int64           // total for all readers
+	Budget     *Budget         // shared with other mounts; nil for a private one
+	Sequences  *budget.Account // memory for predicted sequences; nil for no limit
+	MissingTTL time.Duration   // how long Resolve caches missing names
 
 	Resolve func(ctx context.Context, path string, effort namespace.Effort) (chunk.Object, error)
 	Open    func(chunk.Object) (File, error)
@@ -155,6 +157,7 @@ func New(cfg Config) *Prefetcher {
 // Run prefetches files and saves plans until ctx is done.
 func (x *Prefetcher) Run(ctx context.Context) {
 	defer x.cfg.Budget.release(x)
+	defer x.cfg.Sequences.Set(0)
 	var wg sync.WaitGroup
 	wg.Go(func() { x.saveLoop(ctx) })
 	x.run(ctx)
@@ -246,8 +249,9 @@ func (x *Prefetcher) record(o event, now time.Time) {
 	key := sequenceKey{processOf(o.thread), patternOf(o.path)}
 	w := x.sequences[key]
 	if w == nil {
-		if len(x.sequences) >= maxSequences {
+		if len(x.sequences) >= maxSequences || !x.chargeSequences(len(x.sequences)+1) {
 			clear(x.sequences) // three reads reestablish a sequence
+			x.chargeSequences(1)
 		}
 		w = &sequence{}
 		x.sequences[key] = w
@@ -261,6 +265,13 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		return
 	}
 	w.next, w.unmatched = next, 0
+}
+
+// chargeSequences records the memory of n sequences and reports whether it is within the budget. A
+// sequence holds its pattern, its last path and the upcoming paths.
+func (x *Prefetcher) chargeSequences(n int) bool {
+	const pathBytes = 1 << 10 // the longest S3 key
+	return x.cfg.Sequences.Set(int64(n) * int64(2+x.cfg.Files) * pathBytes)
 }
 
 // patternOf replaces each run of digits in name with "#".
@@ -291,6 +302,7 @@ func processOf(thread uint32) string {
 
 func (x *Prefetcher) expire(now time.Time) {
 	maps.DeleteFunc(x.sequences, func(_ sequenceKey, w *sequence) bool { return now.Sub(w.used) > idleTimeout })
+	x.chargeSequences(len(x.sequences))
 	maps.DeleteFunc(x.missing, func(_ uint64, until time.Time) bool { return !now.Before(until) })
 	maps.DeleteFunc(x.misses, func(_ string, m misses) bool { return !now.Before(m.until) })
 }

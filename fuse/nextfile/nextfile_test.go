@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/objstore"
@@ -208,5 +209,20 @@ func TestPlansOfMissingFilesTerminate(t *testing.T) {
 	}
 	if ctx.Err() != nil {
 		t.Error("still looking after 30 s")
+	}
+}
+
+func TestSequencesShareNodeBudget(t *testing.T) {
+	pool, now := budget.NewPool(32<<10), time.Now()
+	for range 2 { // expiry returns the share of the first mount
+		x, peak := New(Config{Files: 2, Sequences: pool.NewAccount()}), 0
+		for i := range 20 {
+			x.record(event{strings.Repeat("a", i+1), 1}, now)
+			peak = max(peak, len(x.sequences))
+		}
+		if peak != 4 {
+			t.Errorf("tracked up to %d sequences, want 4", peak)
+		}
+		x.expire(now.Add(2 * idleTimeout))
 	}
 }

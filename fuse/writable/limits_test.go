@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/budget"
 )
 
 func TestListingLimit(t *testing.T) {
@@ -33,5 +35,18 @@ func TestOpenFileLimit(t *testing.T) {
 	create := f.Create(nil, new(gofuse.CreateIn), "f", new(gofuse.CreateOut))
 	if want := gofuse.Status(syscall.ENFILE); open != want || create != want {
 		t.Errorf("open = %v, create = %v, want ENFILE", open, create)
+	}
+}
+
+func TestListingsShareNodeBudget(t *testing.T) {
+	list := []gofuse.DirEntry{{Name: "name"}}
+	pool := budget.NewPool(2 * listingBytes(list))
+	a, b := listings{memory: pool.NewAccount()}, listings{memory: pool.NewAccount()}
+	if first, second := a.put(1, list), b.put(1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
+		t.Errorf("first mount: %v, second mount: %v; want OK and ENFILE", first, second)
+	}
+	a.remove(1)
+	if status := b.put(1, list); !status.Ok() {
+		t.Errorf("after a close: %v", status)
 	}
 }

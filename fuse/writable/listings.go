@@ -3,8 +3,11 @@ package writable
 import (
 	"sync"
 	"syscall"
+	"unsafe"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/budget"
 )
 
 // maxListedEntries bounds the memory of all open directories of a mount.
@@ -15,6 +18,14 @@ type listings struct {
 	mu       sync.Mutex
 	byHandle map[uint64][]gofuse.DirEntry
 	entries  int
+	memory   *budget.Account
+}
+
+func listingBytes(list []gofuse.DirEntry) (n int64) {
+	for _, e := range list {
+		n += int64(unsafe.Sizeof(e)) + int64(len(e.Name))
+	}
+	return n
 }
 
 func (l *listings) get(handle uint64) []gofuse.DirEntry {
@@ -23,12 +34,15 @@ func (l *listings) get(handle uint64) []gofuse.DirEntry {
 	return l.byHandle[handle]
 }
 
-// put sets the entries of a handle. It returns ENFILE if the total would exceed maxListedEntries.
+// put sets the entries of a handle. It returns ENFILE if the total would exceed maxListedEntries
+// or the memory budget.
 func (l *listings) put(handle uint64, list []gofuse.DirEntry) gofuse.Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	total := l.entries - len(l.byHandle[handle]) + len(list)
-	if total > maxListedEntries {
+	growth := listingBytes(list) - listingBytes(l.byHandle[handle])
+	if !l.memory.Add(growth) || total > maxListedEntries {
+		l.memory.Add(-growth)
 		return gofuse.Status(syscall.ENFILE)
 	}
 	if l.byHandle == nil {
@@ -42,5 +56,6 @@ func (l *listings) remove(handle uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries -= len(l.byHandle[handle])
+	l.memory.Add(-listingBytes(l.byHandle[handle]))
 	delete(l.byHandle, handle)
 }

@@ -108,7 +108,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) (err error) {
 
 func (f file) stage(size int64) (err error) {
 	defer f.closeReader()
-	if f.staged, err = f.fs.cfg.Backend.Staging().Create(); err != nil {
+	if f.staged, err = f.fs.cfg.Backend.Staging().Create(&f.fs.stagedBytes); err != nil {
 		return err
 	}
 	buf := make([]byte, min(size, copyStepBytes))

@@ -24,6 +24,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
@@ -75,6 +76,7 @@ type Config struct {
 	Context   func(*gofuse.InHeader) context.Context // of a request
 	Device    func() string                          // "major:minor" of the mount
 	OpenFiles *atomic.Int64
+	Listings  *budget.Account // memory for open directories
 	// Status converts and logs the result of a request.
 	Status func(err error, op, key string) gofuse.Status
 	Logger *slog.Logger
@@ -87,8 +89,9 @@ type FS struct {
 	origin origin
 	nodes  *table
 	// paths is held exclusively to rename a directory, and shared to use a key at the origin.
-	paths    sync.RWMutex
-	listings listings
+	paths       sync.RWMutex
+	listings    listings
+	stagedBytes atomic.Int64
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context
@@ -99,6 +102,7 @@ type FS struct {
 func New(cfg Config) (*FS, error) {
 	f := &FS{unsupported: unsupported{gofuse.NewDefaultRawFileSystem()}, cfg: cfg}
 	f.origin = origin{&f.cfg}
+	f.listings.memory = cfg.Listings
 	var err error
 	if f.nodes, err = loadTable(&f.cfg); err != nil {
 		return nil, err
@@ -110,7 +114,7 @@ func New(cfg Config) (*FS, error) {
 // Check creates the root directory and verifies that the mount can stage, list, write and delete
 // objects, and that the origin enforces conditional writes.
 func (f *FS) Check(ctx context.Context) error {
-	file, err := f.cfg.Backend.Staging().Create()
+	file, err := f.cfg.Backend.Staging().Create(&f.stagedBytes)
 	if err != nil {
 		return err
 	}
@@ -167,6 +171,7 @@ func (f *FS) Run(ctx context.Context) {
 // Close closes all files without changing Config.State. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
+	f.listings.memory.Set(0)
 	for _, n := range f.nodes.byID {
 		n.closeStaged()
 		n.closeReader()

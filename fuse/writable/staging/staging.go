@@ -36,6 +36,7 @@ type Stats struct {
 type Area struct {
 	Dir     string
 	MinFree int64  // bytes to leave free on the file system
+	Quota   int64  // limit in bytes on the total size of one mount's files, or 0 for none
 	Reclaim func() // asks other users of the file system to free space
 	Stats   Stats
 }
@@ -68,15 +69,16 @@ func (a *Area) awaitSpace(ctx context.Context, n int64) error {
 
 // A File is a staging file. Only ReadAt may be called concurrently.
 type File struct {
-	area *Area
-	file *os.File
-	size int64
+	area  *Area
+	usage *atomic.Int64
+	file  *os.File
+	size  int64
 
 	syncErr error // kept, because the kernel reports a failed writeback only once
 }
 
-// Create returns an empty file.
-func (a *Area) Create() (*File, error) {
+// Create returns an empty file. Its size is added to usage, which the files of a mount share.
+func (a *Area) Create(usage *atomic.Int64) (*File, error) {
 	if a.Dir == "" {
 		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
 	}
@@ -84,15 +86,22 @@ func (a *Area) Create() (*File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create staging file: %w", err)
 	}
-	return &File{area: a, file: f}, nil
+	return &File{area: a, usage: usage, file: f}, nil
 }
 
 // Size returns the size in bytes.
 func (f *File) Size() int64 { return f.size }
 
-func (f *File) resize(size int64) {
-	f.area.Stats.Bytes.Add(size - f.size)
+// resize records a new size, or returns EDQUOT if the growth would exceed the quota.
+func (f *File) resize(size int64) error {
+	growth, quota := size-f.size, f.area.Quota
+	if used := f.usage.Add(growth); growth > 0 && quota > 0 && used > quota {
+		f.usage.Add(-growth)
+		return fmt.Errorf("the files being written exceed --staging-quota (%d bytes): %w", quota, unix.EDQUOT)
+	}
+	f.area.Stats.Bytes.Add(growth)
 	f.size = size
+	return nil
 }
 
 // ReadAt implements [io.ReaderAt].
@@ -104,14 +113,18 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 	if err := f.area.awaitSpace(ctx, int64(len(p))); err != nil {
 		return err
 	}
-	f.resize(max(f.size, off+int64(len(p))))
+	if err := f.resize(max(f.size, off+int64(len(p)))); err != nil {
+		return err
+	}
 	_, err := f.file.WriteAt(p, off)
 	return err
 }
 
 // Truncate sets the size. After an error the content is undefined.
 func (f *File) Truncate(size int64) error {
-	f.resize(size)
+	if err := f.resize(size); err != nil {
+		return err
+	}
 	return f.file.Truncate(size)
 }
 
@@ -141,6 +154,6 @@ func (f *File) Upload(store func(*io.SectionReader) error) error {
 
 // Close deletes the file.
 func (f *File) Close() {
-	f.resize(0)
+	_ = f.resize(0)    // shrinking cannot fail
 	_ = f.file.Close() // the content is no longer needed
 }
