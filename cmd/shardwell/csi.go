@@ -49,6 +49,7 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
 		Policy: csi.Policy{
 			Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
+			Writable: cfg.AllowWritable, CustomCA: cfg.AllowCustomCA,
 			NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
 			TokenAudience: cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
 		},

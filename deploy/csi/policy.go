@@ -25,8 +25,8 @@ const (
 
 var sources = []string{authDriver, authSecret, authPod}
 
-// Policy is the administrator's restriction on volumes. The zero value allows only volumes that
-// have their own credentials and use the daemon's endpoint.
+// Policy is the administrator's restriction on volumes. The zero value allows only read-only
+// volumes that have their own credentials and use the daemon's endpoint.
 type Policy struct {
 	// Sources lists the allowed values of authenticationSource. Empty allows all of them.
 	Sources []string
@@ -35,6 +35,12 @@ type Policy struct {
 	NodeIdentity []string
 	// NodeWrites is like NodeIdentity for writable volumes, to which NodeIdentity does not apply.
 	NodeWrites []string
+	// Writable lists the namespaces, or "*", whose volumes may write with their own credentials.
+	// Writable volumes use the node's staging disk.
+	Writable []string
+	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. With its own CA, a
+	// tenant that intercepts traffic can impersonate an endpoint whose cached data others share.
+	CustomCA []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
 	// AllowEndpoints lists other endpoints that volumes may use, as SCHEME://HOST[:PORT]. A host
@@ -60,6 +66,14 @@ func (p Policy) validate() error {
 			if _, err := parseRule(text); err != nil {
 				return &config.Error{What: fmt.Sprintf("invalid rule %q: %v", text, err),
 					Where: flag, Do: "use the form team=s3://bucket/prefix/"}
+			}
+		}
+	}
+	for flag, namespaces := range map[string][]string{"--allow-writable": p.Writable, "--allow-custom-ca": p.CustomCA} {
+		for _, namespace := range namespaces {
+			if !namespacePattern.MatchString(namespace) {
+				return &config.Error{What: fmt.Sprintf("invalid namespace %q", namespace),
+					Where: flag, Do: "use the name of a namespace, or *"}
 			}
 		}
 	}
@@ -112,7 +126,22 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 		return err
 	}
 	spec.access.source = source
-	return p.checkEndpoint(spec.options, source == authDriver && !anonymous)
+	return cmp.Or(p.checkEndpoint(spec.options, source == authDriver && !anonymous), p.checkNamespace(spec))
+}
+
+// checkNamespace authorizes the features that can affect other tenants.
+func (p Policy) checkNamespace(spec *volumeSpec) error {
+	listed := func(list []string) bool { return slices.Contains(list, "*") || slices.Contains(list, spec.namespace) }
+	switch {
+	case spec.options["writable"] == "true" && spec.access.source != authDriver && !listed(p.Writable):
+		return errorf(codes.PermissionDenied, "namespace %q may not use writable volumes: "+
+			"add it to the chart value csi.config.allowWritable (--allow-writable)", spec.namespace)
+	case spec.access.ca != "" && !listed(p.CustomCA):
+		return errorf(codes.PermissionDenied, "namespace %q may not supply %s: move the certificate to "+
+			"the chart's origin.caConfigMap, or add the namespace to the chart value "+
+			"csi.config.allowCustomCa (--allow-custom-ca)", spec.namespace, secretCA)
+	}
+	return nil
 }
 
 // source returns the volume's credential source.

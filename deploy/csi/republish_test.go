@@ -101,7 +101,7 @@ func TestCertificatesAreShared(t *testing.T) {
 		}
 		return nil
 	}
-	s, _ := fakeDriver(t, f, Policy{AllowEndpoints: []string{"https://minio.example.com"}})
+	s, _ := fakeDriver(t, f, Policy{AllowEndpoints: []string{"https://minio.example.com"}, CustomCA: []string{"*"}})
 	s.driver.cfg.Policy.caDir = filepath.Join(s.driver.volumes.dir, "ca")
 	var all sync.WaitGroup
 	for i := range 8 {

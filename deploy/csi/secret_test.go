@@ -100,7 +100,7 @@ func TestEndpointAndCertificateOfSecret(t *testing.T) {
 	front := httptest.NewTLSServer(guard)
 	t.Cleanup(front.Close)
 	ca := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: front.Certificate().Raw}))
-	conn, _ := m.driver(func(c *Config) { c.Policy.AllowEndpoints = []string{front.URL} })
+	conn, _ := m.driver(func(c *Config) { c.Policy.AllowEndpoints, c.Policy.CustomCA = []string{front.URL}, []string{"team"} })
 	request := func() *csi.NodePublishVolumeRequest {
 		req := withKeys("a", m.target("a", "data"), "key", "secret")
 		req.Secrets["endpoint"], req.Secrets["region"], req.Secrets["ca.crt"] = front.URL, "us-east-1", ca

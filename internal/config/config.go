@@ -28,6 +28,7 @@ type Config struct {
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
 	MinFree      Bytes      `name:"min-free" scope:"node" help:"free space to leave on each cache file system"`
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default the first cache directory"`
+	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"total size of the files being written per mount (default: no limit)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
@@ -58,7 +59,7 @@ type Config struct {
 	Addressing        string   `name:"addressing" scope:"node,origin" arg:"STYLE" help:"bucket addressing: auto, path or virtual"`
 	CAFile            string   `name:"ca-file" scope:"node,origin" arg:"FILE" help:"additional PEM certificates to trust for the endpoint"`
 	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint (default: from HTTPS_PROXY and HTTP_PROXY)"`
-	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to loopback or link-local addresses"`
+	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to private, loopback or link-local addresses"`
 	TrustETags        bool     `name:"trust-etags" scope:"node" help:"identify object versions by ETag alone, ignoring Last-Modified"`
 	TenantEndpoints   []string `name:"tenant-endpoint" scope:"node" arg:"URL" help:"further endpoints at which to fetch for tenants of other nodes"`
 	OriginDirs        []string `name:"origin-dir" scope:"node" arg:"DIR" help:"shared directory that file:// URIs may read; repeatable"`
@@ -108,6 +109,8 @@ type Config struct {
 	AllowEndpoints      []string `name:"allow-endpoint" scope:"csi" arg:"URL" help:"other endpoints that volumes and their Secrets may name, comma-separated"`
 	AllowNodeIdentity   []string `name:"allow-node-identity" scope:"csi" arg:"NAMESPACE=URI" help:"what volumes without credentials may read; either side may be *"`
 	AllowNodeWrites     []string `name:"allow-node-writes" scope:"csi" arg:"NAMESPACE=URI" help:"what writable volumes without credentials may read and modify"`
+	AllowWritable       []string `name:"allow-writable" scope:"csi" arg:"NAMESPACE" help:"namespaces whose volumes may write with their own credentials, or *"`
+	AllowCustomCA       []string `name:"allow-custom-ca" scope:"csi" arg:"NAMESPACE" help:"namespaces whose Secrets may contain ca.crt, or *"`
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
 }

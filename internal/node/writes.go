@@ -12,7 +12,10 @@ import (
 // newStaging requires the disks. Staging may use half of the space that the cache leaves free,
 // which makes the cache evict data as files grow.
 func (n *Node) newStaging() *staging.Area {
-	area := &staging.Area{Dir: n.cfg.StagingDir, MinFree: int64(n.cfg.MinFree) / 2, Reclaim: n.disks.Reclaim}
+	area := &staging.Area{
+		Dir: n.cfg.StagingDir, Quota: int64(n.cfg.StagingQuota),
+		MinFree: int64(n.cfg.MinFree) / 2, Reclaim: n.disks.Reclaim,
+	}
 	if dirs := n.disks.Dirs(); area.Dir == "" && len(dirs) > 0 {
 		area.Dir = dirs[0].Path()
 	}

@@ -128,6 +128,10 @@ csi:
     # allowNodeIdentity: ["training=s3://datasets/imagenet/", "*=s3://public-models/"]
     # What writable volumes may read and modify with the node's identity.
     # allowNodeWrites: ["training=s3://checkpoints/training/"]
+    # Namespaces whose volumes may write with their own credentials. See also config.stagingQuota.
+    # allowWritable: [training]
+    # Namespaces whose Secrets may contain ca.crt. Prefer origin.caConfigMap.
+    # allowCustomCa: [training]
     # Other endpoints that volumes and their Secrets may name.
     # allowEndpoint: ["https://minio.example.com", "https://*.storage.example.com"]
   resources:
