@@ -47,12 +47,7 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 		Endpoint: endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
 		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
-		Policy: csi.Policy{
-			Sources: cfg.AuthSources, NodeIdentity: cfg.AllowNodeIdentity, NodeWrites: cfg.AllowNodeWrites,
-			Writable: cfg.AllowWritable, CustomCA: cfg.AllowCustomCA,
-			NodeEndpoint: cfg.Endpoint, AllowEndpoints: cfg.AllowEndpoints,
-			TokenAudience: cfg.TokenAudience, STSEndpoint: cfg.STSEndpoint,
-		},
+		Policy: csi.PolicyFrom(cfg.Config),
 		Logger: log,
 	})
 	if err != nil {

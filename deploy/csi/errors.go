@@ -53,8 +53,8 @@ var codeOf = [...]struct {
 	{context.DeadlineExceeded, codes.DeadlineExceeded, ""},
 }
 
-// toStatus converts err to a gRPC status error.
-func toStatus(err error) error {
+// ToStatus converts err to a gRPC status error.
+func ToStatus(err error) error {
 	var r *codedError
 	var usage *config.Error
 	switch {
@@ -77,10 +77,10 @@ func toStatus(err error) error {
 	return status.Error(codes.Internal, err.Error())
 }
 
-// transient is like toStatus but returns only codes that the kubelet retries. A final code for a
+// transient is like ToStatus but returns only codes that the kubelet retries. A final code for a
 // published volume would make the kubelet treat a working mount as gone.
 func transient(err error) error {
-	err = toStatus(err)
+	err = ToStatus(err)
 	switch status.Code(err) {
 	case codes.OK, codes.Canceled, codes.DeadlineExceeded, codes.Unavailable, codes.Aborted, codes.ResourceExhausted:
 		return err

@@ -26,10 +26,10 @@ func TestNamespaceAllowLists(t *testing.T) {
 		{[]string{"other", "team"}, codes.OK},
 		{[]string{"*"}, codes.OK},
 	} {
-		if _, err := parsePublish(writable, "/a", Policy{Writable: tt.list}); status.Code(toStatus(err)) != tt.want {
+		if _, err := parsePublish(writable, "/a", Policy{Writable: tt.list}); status.Code(ToStatus(err)) != tt.want {
 			t.Errorf("Writable = %q: error = %v, want %v", tt.list, err, tt.want)
 		}
-		if _, err := parsePublish(withCA, "/a", Policy{NodeEndpoint: server.URL, CustomCA: tt.list}); status.Code(toStatus(err)) != tt.want {
+		if _, err := parsePublish(withCA, "/a", Policy{NodeEndpoint: server.URL, CustomCA: tt.list}); status.Code(ToStatus(err)) != tt.want {
 			t.Errorf("CustomCA = %q: error = %v, want %v", tt.list, err, tt.want)
 		}
 	}

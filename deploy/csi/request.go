@@ -28,6 +28,19 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if err := checkCapability(req.GetVolumeCapability()); err != nil {
 		return spec, err
 	}
+	if spec, err = parseAttributes(req); err != nil {
+		return spec, err
+	}
+	spec.target = target
+	if err := policy.admit(&spec, req.GetVolumeContext(), req.GetSecrets()); err != nil {
+		return spec, err
+	}
+	spec.options, err = complete(spec.options, req.GetVolumeCapability().GetMount().GetVolumeMountGroup())
+	return spec, err
+}
+
+// parseAttributes returns the dataset and options that req asks for. It does not authorize them.
+func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err error) {
 	own, options, err := split(req.GetVolumeContext())
 	if err != nil {
 		return spec, err
@@ -36,7 +49,7 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if err := addMountOptions(options, append([]string{own[attrMountOptions]}, mount.GetMountFlags()...)); err != nil {
 		return spec, err
 	}
-	spec = volumeSpec{volumeID: req.GetVolumeId(), target: target, fingerprint: fingerprint(req),
+	spec = volumeSpec{volumeID: req.GetVolumeId(), fingerprint: fingerprint(req),
 		namespace: req.GetVolumeContext()[kubeNamespace], options: options}
 	if spec.noExec = options["noexec"] == "true"; spec.noExec {
 		delete(options, "noexec") // applies to the bind mount
@@ -48,14 +61,7 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if spec.uri, err = uriOf(own); err != nil {
 		return spec, err
 	}
-	if err := checkOptions(options, spec.uri); err != nil {
-		return spec, err
-	}
-	if err := policy.admit(&spec, req.GetVolumeContext(), req.GetSecrets()); err != nil {
-		return spec, err
-	}
-	spec.options, err = complete(options, mount.GetVolumeMountGroup())
-	return spec, err
+	return spec, checkOptions(options, spec.uri)
 }
 
 // resolveWritable sets the option writable to "true" or removes it. A request for read-only access

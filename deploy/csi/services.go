@@ -67,18 +67,18 @@ func (s *nodeService) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilit
 
 func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	target, err := s.driver.target(req.GetTargetPath())
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	spec, err := parsePublish(req, target, s.driver.cfg.Policy)
 	switch {
 	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil: // the Secret or the policy changed
 		return nil, transient(err)
 	case err != nil:
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	if err := s.driver.volumes.publish(ctx, spec); err != nil {
 		return nil, err
@@ -88,11 +88,11 @@ func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublis
 
 func (s *nodeService) NodeUnpublishVolume(ctx context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	target, err := s.driver.target(req.GetTargetPath())
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	if err := s.driver.volumes.unpublish(ctx, req.GetVolumeId(), target); err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (s *nodeService) NodeUnpublishVolume(ctx context.Context, req *csi.NodeUnpu
 // trigger disk space alerts.
 func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	if req.GetVolumePath() == "" {
 		return nil, status.Error(codes.InvalidArgument, "volume_path is missing")
@@ -133,7 +133,7 @@ func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVo
 // NodeGetVolumeHealth reports a dead mount or an unreachable daemon.
 func (s *nodeService) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
-		return nil, toStatus(err)
+		return nil, ToStatus(err)
 	}
 	v := s.driver.volumes
 	shared := v.findID(req.GetVolumeId())

@@ -89,12 +89,12 @@ type sharedMount struct {
 func (v *volumes) publish(ctx context.Context, spec volumeSpec) error {
 	ctx, end, err := v.operations.begin(ctx, spec.key(), false)
 	if err != nil {
-		return toStatus(err)
+		return ToStatus(err)
 	}
 	defer end()
 	s, existing, err := v.join(spec)
 	if err != nil {
-		return toStatus(err)
+		return ToStatus(err)
 	}
 	err = v.mountAndBind(ctx, s, spec)
 	switch {
@@ -109,7 +109,7 @@ func (v *volumes) publish(ctx context.Context, spec volumeSpec) error {
 		return transient(err)
 	}
 	v.leave(context.WithoutCancel(ctx), s, spec.key())
-	return toStatus(err)
+	return ToStatus(err)
 }
 
 // markBound makes a volume eligible for repair.
@@ -228,7 +228,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	}
 	_, err := v.daemon.Mount(ctx, control.MountRequest{
 		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
-		Tenant: control.Tenant{Name: "namespace/" + s.Namespace, Dir: s.AllowedDir},
+		Tenant: control.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir},
 	})
 	return err
 }
@@ -329,11 +329,11 @@ func (v *volumes) unpublish(ctx context.Context, volumeID, target string) error 
 	defer cancel()
 	_, end, err := v.operations.begin(wait, key, true)
 	if err != nil {
-		return toStatus(errorf(codes.Aborted, "volume %s is still being published: try again", volumeID))
+		return ToStatus(errorf(codes.Aborted, "volume %s is still being published: try again", volumeID))
 	}
 	defer end()
 	if err := v.host.detach(target); err != nil {
-		return toStatus(err)
+		return ToStatus(err)
 	}
 	if s := v.find(key); s != nil {
 		v.leave(context.WithoutCancel(ctx), s, key)
