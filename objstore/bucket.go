@@ -74,18 +74,42 @@ type Query struct {
 	// AllowStale permits a response older than MaxAge while the origin is unreachable. It must
 	// not be set if the response serves as authorization.
 	AllowStale bool
-	// Access identifies the requester. Responses are shared only within one identity.
-	Access chunk.Access
 	// Hops counts the nodes that have forwarded the query.
 	Hops int
 }
 
-// Metadata serves object metadata from a cache, a peer or the origin. It returns the same error
-// classes as [Store]. Callers must not modify a response.
+// Metadata serves object metadata to one requester. It returns the same error classes as [Store].
+// Callers must not modify a response.
 type Metadata interface {
 	// Head returns the current version of key and the age of the response. An [ErrNotExist]
 	// response also has an age.
 	Head(ctx context.Context, q Query, key string) (Info, time.Duration, error)
 	// List returns one page of a listing and its age.
 	List(ctx context.Context, q Query, req ListRequest) (Page, time.Duration, error)
+}
+
+// A MetadataSource is like [Metadata] but serves all requesters, from a cache, a peer or the origin.
+// It shares responses only within one identity.
+type MetadataSource interface {
+	Head(ctx context.Context, a chunk.Access, q Query, key string) (Info, time.Duration, error)
+	List(ctx context.Context, a chunk.Access, q Query, req ListRequest) (Page, time.Duration, error)
+}
+
+// MetadataAs binds source to a requester. It calls identity for each request, because credentials
+// can be rotated.
+func MetadataAs(source MetadataSource, identity func() chunk.Identity) Metadata {
+	return boundMetadata{source, identity}
+}
+
+type boundMetadata struct {
+	source   MetadataSource
+	identity func() chunk.Identity
+}
+
+func (m boundMetadata) Head(ctx context.Context, q Query, key string) (Info, time.Duration, error) {
+	return m.source.Head(ctx, chunk.Access{Identity: m.identity()}, q, key)
+}
+
+func (m boundMetadata) List(ctx context.Context, q Query, req ListRequest) (Page, time.Duration, error) {
+	return m.source.List(ctx, chunk.Access{Identity: m.identity()}, q, req)
 }

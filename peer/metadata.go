@@ -15,11 +15,11 @@ import (
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
-// Head implements [objstore.Metadata] by querying the owner of the key. It returns
+// Head implements [objstore.MetadataSource] by querying the owner of the key. It returns
 // [chunk.ErrNotCached] if this node should query the origin itself.
-func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (p *Peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	var reply *peerpb.HeadReply
-	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
+	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
 	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
@@ -38,9 +38,9 @@ func (p *Peers) Head(ctx context.Context, q objstore.Query, key string) (objstor
 
 // List is like Head for one page. Each page has its own owner, so a large directory spreads over
 // the cluster.
-func (p *Peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (p *Peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	var reply *peerpb.ListPageReply
-	as := p.presign(ctx, q.Bucket, q.Access, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
+	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
 	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{

@@ -26,15 +26,15 @@ type metadataService struct {
 }
 
 // parseQuery validates the fields that all metadata requests share.
-func parseQuery(b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string) (objstore.Query, error) {
+func parseQuery(b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string) (chunk.Access, objstore.Query, error) {
 	access := chunk.Access{Identity: chunk.Identity(identity), Presigned: chunk.NewPresignedURL(presigned)}
 	if !access.Identity.Valid() || len(presigned) > chunk.MaxPresignedURLBytes || presigned != "" && identity == "" {
-		return objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
+		return access, objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
 	}
 	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes || len(b.GetName()) > chunk.MaxBucketBytes {
-		return objstore.Query{}, errMalformed
+		return access, objstore.Query{}, errMalformed
 	}
-	return objstore.Query{Bucket: bucketIn(b), Access: access, MaxAge: time.Duration(maxAge), Hops: int(hops)}, nil
+	return access, objstore.Query{Bucket: bucketIn(b), MaxAge: time.Duration(maxAge), Hops: int(hops)}, nil
 }
 
 // originUnreachable reports whether the requester should try another member.
@@ -74,7 +74,7 @@ func withResponseMargin(ctx context.Context) (context.Context, context.CancelFun
 
 func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*peerpb.HeadReply, error) {
 	s.cfg.Stats.CallsServed.Add(1)
-	q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
+	access, q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
 	if err != nil || len(r.Key) > chunk.MaxKeyBytes {
 		return nil, errMalformed
 	}
@@ -84,7 +84,7 @@ func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*pee
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
-	info, age, err := s.cfg.Metadata.Head(originCtx, q, string(r.Key))
+	info, age, err := s.cfg.Metadata.Head(originCtx, access, q, string(r.Key))
 	f, err := encodeFailure(ctx, err)
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*pee
 
 func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageRequest) (*peerpb.ListPageReply, error) {
 	s.cfg.Stats.CallsServed.Add(1)
-	q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
+	access, q, err := parseQuery(r.Bucket, r.MaxAgeNanos, r.Hops, r.Identity, r.PresignedUrl)
 	if err != nil || len(r.Prefix) > chunk.MaxKeyBytes || r.Limit > 1<<20 {
 		return nil, errMalformed
 	}
@@ -107,7 +107,7 @@ func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageReques
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
-	page, age, err := s.cfg.Metadata.List(originCtx, q, objstore.ListRequest{
+	page, age, err := s.cfg.Metadata.List(originCtx, access, q, objstore.ListRequest{
 		Prefix: string(r.Prefix), Delimiter: r.Delimiter, Token: string(r.Token), Limit: int(r.Limit)})
 	f, err := encodeFailure(ctx, err)
 	if err != nil {

@@ -284,12 +284,12 @@ func (n *node) Suspect(_ chunk.ObjectID, block uint32) {
 }
 
 // Head falls back to the origin and reports this node's ID as the ETag.
-func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	info, age, err := n.peers.Head(ctx, q, key)
+func (n *node) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	info, age, err := n.peers.Head(ctx, a, q, key)
 	if !errors.Is(err, chunk.ErrNotCached) {
 		return info, age, err
 	}
-	n.origin.record(q.Access)
+	n.origin.record(a)
 	if n.origin.hang != nil {
 		return info, 0, n.origin.hang(ctx)
 	}
@@ -302,12 +302,12 @@ func (n *node) Head(ctx context.Context, q objstore.Query, key string) (objstore
 	return objstore.Info{Key: key, Size: 7, ETag: n.id}, time.Second, nil
 }
 
-func (n *node) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	page, age, err := n.peers.List(ctx, q, req)
+func (n *node) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	page, age, err := n.peers.List(ctx, a, q, req)
 	if !errors.Is(err, chunk.ErrNotCached) {
 		return page, age, err
 	}
-	n.origin.record(q.Access)
+	n.origin.record(a)
 	if n.origin.hang != nil {
 		return page, 0, n.origin.hang(ctx)
 	}
@@ -469,3 +469,5 @@ func (c *cluster) wantCopies(most, total int) {
 }
 
 var _ net.Listener = (*pipeListener)(nil)
+
+var asNode = chunk.Access{Identity: chunk.NodeIdentity}

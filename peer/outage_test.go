@@ -40,8 +40,8 @@ func (w *fakeHealth) Degraded(string) bool {
 func (c *cluster) heads(ctx context.Context, ids ...string) (by []string, err error) {
 	q := objstore.Query{Bucket: objstore.Bucket{Origin: c.object.Origin, Name: "b"}, MaxAge: time.Minute}
 	for _, id := range ids {
-		info, _, e := c.nodes[id].Head(ctx, q, "a/b")
-		_, _, listErr := c.nodes[id].List(ctx, q, objstore.ListRequest{Prefix: "a/"})
+		info, _, e := c.nodes[id].Head(ctx, asNode, q, "a/b")
+		_, _, listErr := c.nodes[id].List(ctx, asNode, q, objstore.ListRequest{Prefix: "a/"})
 		by, err = append(by, info.ETag), errors.Join(err, e, listErr)
 	}
 	return by, err

@@ -296,25 +296,25 @@ func TestMetadata(t *testing.T) {
 	inCluster(t, 3, 64<<10, func(t *testing.T, c *cluster) {
 		q := objstore.Query{Bucket: objstore.Bucket{Origin: "o", Name: "b"}, MaxAge: time.Minute}
 		for _, id := range c.ids() {
-			info, age, err := c.nodes[id].Head(t.Context(), q, "a/b\xff")
+			info, age, err := c.nodes[id].Head(t.Context(), asNode, q, "a/b\xff")
 			if err != nil || info != (objstore.Info{Key: "a/b\xff", Size: 7, ETag: "n0"}) || age != time.Second {
 				t.Errorf("%s: %+v, %v, %v", id, info, age, err)
 			}
-			page, age, err := c.nodes[id].List(t.Context(), q, objstore.ListRequest{Prefix: "a/", Delimiter: "/", Token: "\xfd"})
+			page, age, err := c.nodes[id].List(t.Context(), asNode, q, objstore.ListRequest{Prefix: "a/", Delimiter: "/", Token: "\xfd"})
 			if err != nil || age != 2*time.Second || page.Next != "\xfe\xfd" || page.Prefixes[0] != "a/d/" ||
 				page.Objects[0].Key != "a/\xff" || page.Objects[0].ETag != "n0" || !page.Objects[0].ModTime.Equal(time.Unix(5, 6)) {
 				t.Errorf("%s: %+v, %v, %v", id, page, age, err)
 			}
 		}
 		c.origin.err = errors.Join(errors.New("head \xff"), objstore.ErrNotExist)
-		if _, age, err := c.nodes["n1"].Head(t.Context(), q, "a/b"); !errors.Is(err, objstore.ErrNotExist) || age != time.Second {
+		if _, age, err := c.nodes["n1"].Head(t.Context(), asNode, q, "a/b"); !errors.Is(err, objstore.ErrNotExist) || age != time.Second {
 			t.Errorf("%v, %v", age, err)
 		}
 		c.origin.err = nil
 		c.net.kill("n0:1")
 		within(t, 5*time.Second, func() {
 			for _, id := range []string{"n1", "n2"} {
-				if info, _, err := c.nodes[id].Head(t.Context(), q, "a/b"); err != nil || info.ETag != "n1" {
+				if info, _, err := c.nodes[id].Head(t.Context(), asNode, q, "a/b"); err != nil || info.ETag != "n1" {
 					t.Errorf("%s without n0: %+v, %v", id, info, err)
 				}
 			}
@@ -331,9 +331,9 @@ func TestMetadataOriginTimeout(t *testing.T) {
 		}
 		q := objstore.Query{Bucket: objstore.Bucket{Origin: "o", Name: "b"}, MaxAge: time.Minute}
 		ask := map[string]func(context.Context) error{
-			"head": func(ctx context.Context) error { _, _, err := c.nodes["n2"].Head(ctx, q, "a/b"); return err },
+			"head": func(ctx context.Context) error { _, _, err := c.nodes["n2"].Head(ctx, asNode, q, "a/b"); return err },
 			"list": func(ctx context.Context) error {
-				_, _, err := c.nodes["n2"].List(ctx, q, objstore.ListRequest{Prefix: "a/"})
+				_, _, err := c.nodes["n2"].List(ctx, asNode, q, objstore.ListRequest{Prefix: "a/"})
 				return err
 			},
 		}

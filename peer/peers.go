@@ -13,7 +13,7 @@ import (
 )
 
 // Peers is the client for the rest of the cluster. It implements chunk.Fetcher and
-// objstore.Metadata, and returns chunk.ErrNotCached when this node should use the origin. It is
+// objstore.MetadataSource, and returns chunk.ErrNotCached when this node should use the origin. It is
 // safe for concurrent use.
 type Peers struct {
 	cfg        Config

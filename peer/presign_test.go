@@ -54,11 +54,12 @@ func TestPresignedURLReachesOwner(t *testing.T) {
 		c.nodes["n2"].peers.cfg.Presigner = func(_ context.Context, b objstore.Bucket, who chunk.Identity) (objstore.Presigner, bool) {
 			return s, b.Name == c.object.Bucket && who == "alice"
 		}
-		q := objstore.Query{Bucket: objstore.Bucket{Origin: c.object.Origin, Name: c.object.Bucket}, MaxAge: time.Minute, Access: chunk.Access{Identity: "alice"}}
-		if _, _, err := c.nodes["n2"].Head(t.Context(), q, "a/b"); err != nil {
+		q := objstore.Query{Bucket: objstore.Bucket{Origin: c.object.Origin, Name: c.object.Bucket}, MaxAge: time.Minute}
+		access := chunk.Access{Identity: "alice"}
+		if _, _, err := c.nodes["n2"].Head(t.Context(), access, q, "a/b"); err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := c.nodes["n2"].List(t.Context(), q, objstore.ListRequest{Prefix: "a/"}); err != nil {
+		if _, _, err := c.nodes["n2"].List(t.Context(), access, q, objstore.ListRequest{Prefix: "a/"}); err != nil {
 			t.Fatal(err)
 		}
 		if err := c.nodes["n2"].readAs(t.Context(), "alice"); err != nil {
@@ -81,24 +82,24 @@ func TestPresignedURLReachesOwner(t *testing.T) {
 		}
 		// An intermediate node forwards the URL unchanged.
 		c.rings["n1"].owners, c.rings["n2"].owners = []string{"n0"}, []string{"n1"}
-		if _, _, err := c.nodes["n2"].Head(t.Context(), q, "a/c"); err != nil {
+		if _, _, err := c.nodes["n2"].Head(t.Context(), access, q, "a/c"); err != nil {
 			t.Fatal(err)
 		}
 		if last := c.origin.accesses[len(c.origin.accesses)-1]; last.Presigned.Secret() != "signed head a/c for 5m0s, number 4" {
 			t.Errorf("through another: %q", last.Presigned.Secret())
 		}
 		for _, who := range []chunk.Identity{"", chunk.Anonymous, "bob"} {
-			q.Access = chunk.Access{Identity: who}
-			if _, _, err := c.nodes["n2"].Head(t.Context(), q, "a/d"); err != nil {
+			access = chunk.Access{Identity: who}
+			if _, _, err := c.nodes["n2"].Head(t.Context(), access, q, "a/d"); err != nil {
 				t.Fatal(err)
 			}
-			if last := c.origin.accesses[len(c.origin.accesses)-1]; last != q.Access {
+			if last := c.origin.accesses[len(c.origin.accesses)-1]; last != access {
 				t.Errorf("%q: request used identity %q with %q", who, last.Identity, last.Presigned.Secret())
 			}
 		}
 		s.err = errors.New("no keys")
-		q.Access = chunk.Access{Identity: "alice"}
-		if _, _, err := c.nodes["n2"].Head(t.Context(), q, "a/e"); err != nil || s.count != 5 {
+		access = chunk.Access{Identity: "alice"}
+		if _, _, err := c.nodes["n2"].Head(t.Context(), access, q, "a/e"); err != nil || s.count != 5 {
 			t.Errorf("without a signature: %v, %d signed", err, s.count)
 		}
 		if strings.Contains(c.logs.String(), "signed ") {

@@ -25,7 +25,7 @@ type ServerConfig struct {
 	Self         string // this node's ID
 	Geometry     chunk.Geometry
 	Blocks       transfer.BlockStore
-	Metadata     objstore.Metadata
+	Metadata     objstore.MetadataSource
 	Members      Members
 	Stats        *Stats          // shared with Peers
 	Transfer     *transfer.Stats // shared with the transfer client

@@ -15,9 +15,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-var allowStale = objstore.Query{
-	Bucket: bucket, MaxAge: time.Minute, AllowStale: true, Access: chunk.Access{Identity: chunk.NodeIdentity},
-}
+var allowStale = objstore.Query{Bucket: bucket, MaxAge: time.Minute, AllowStale: true}
 
 // stopOrigin blocks all metadata requests until the returned function is called.
 func stopOrigin(origin *objstoretest.Mem) (resume func()) {
@@ -27,7 +25,7 @@ func stopOrigin(origin *objstoretest.Mem) (resume func()) {
 
 func wantHead(t *testing.T, c *Cache, q objstore.Query, key string, want error) {
 	t.Helper()
-	if info, _, err := c.Head(t.Context(), q, key); !errors.Is(err, want) || err == nil && info.Key != key {
+	if info, _, err := c.Head(t.Context(), asNode, q, key); !errors.Is(err, want) || err == nil && info.Key != key {
 		t.Errorf("Head(%q) = %v, %v; want error %v", key, info, err, want)
 	}
 }
@@ -37,7 +35,7 @@ func wantList(t *testing.T, c *Cache, prefix, delimiter string, want int) {
 	t.Helper()
 	got := 0
 	for req := (objstore.ListRequest{Prefix: prefix, Delimiter: delimiter}); ; {
-		page, _, err := c.List(t.Context(), allowStale, req)
+		page, _, err := c.List(t.Context(), asNode, allowStale, req)
 		if got += len(page.Objects) + len(page.Prefixes); err != nil {
 			got = -1
 		}
@@ -85,7 +83,7 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 		wantHead(t, c, allowStale, "a/b/0000", objstore.ErrNotExist) // newer than the manifest
 		wantHead(t, c, allowStale, "a/b/none", objstore.ErrNotExist)
 		wantList(t, c, "a/b/", "/", 2500)
-		page, age, err := c.List(t.Context(), allowStale, objstore.ListRequest{Prefix: "a/", Limit: 1})
+		page, age, err := c.List(t.Context(), asNode, allowStale, objstore.ListRequest{Prefix: "a/", Limit: 1})
 		if len(page.Objects) != 1 || age < 2*time.Hour {
 			t.Errorf("probe of a parent directory = %v, %v, %v", page, age, err)
 		}
@@ -95,10 +93,10 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 
 		wantHead(t, c, allowStale, "a/other", objstore.ErrUnavailable)
 		wantList(t, c, "a/", "/", -1) // must not be silently incomplete
-		strict, tenant := allowStale, allowStale
-		strict.AllowStale, tenant.Access.Identity = false, "tenant"
+		strict := allowStale
+		strict.AllowStale = false
 		wantHead(t, c, strict, "a/b/0001", objstore.ErrUnavailable)
-		if _, _, err := c.Head(t.Context(), tenant, "a/b/0001"); err == nil {
+		if _, _, err := c.Head(t.Context(), chunk.Access{Identity: "tenant"}, allowStale, "a/b/0001"); err == nil {
 			t.Error("a tenant read the node's manifest")
 		}
 

@@ -44,12 +44,12 @@ func TestIdentitiesAreIsolated(t *testing.T) {
 		info := origin.Put("d/k", []byte("abc"))
 		check := func(identity chunk.Identity, grant string) (head, list error) {
 			q := maxAge(time.Minute)
-			q.Access = chunk.Access{Identity: identity, Presigned: chunk.NewPresignedURL(grant)}
-			got, _, head := c.Head(t.Context(), q, "d/k")
+			access := chunk.Access{Identity: identity, Presigned: chunk.NewPresignedURL(grant)}
+			got, _, head := c.Head(t.Context(), access, q, "d/k")
 			if head == nil && got != info {
 				t.Errorf("%q got %v", identity, got)
 			}
-			_, _, list = c.List(t.Context(), q, objstore.ListRequest{Prefix: "d/"})
+			_, _, list = c.List(t.Context(), access, q, objstore.ListRequest{Prefix: "d/"})
 			return head, list
 		}
 		gate := origin.Hold(objstore.OpHead)
@@ -118,13 +118,13 @@ func TestDenialIsCachedBriefly(t *testing.T) {
 		check := func(identity chunk.Identity, age time.Duration, want error) {
 			t.Helper()
 			q := maxAge(age)
-			q.Access = chunk.Access{Identity: identity, Presigned: chunk.NewPresignedURL("g")}
+			access := chunk.Access{Identity: identity, Presigned: chunk.NewPresignedURL("g")}
 			for _, c := range nodes {
 				time.Sleep(time.Millisecond) // age the previous response
-				if got, _, err := c.Head(t.Context(), q, "d/k"); !errors.Is(err, want) || err == nil && got != info {
+				if got, _, err := c.Head(t.Context(), access, q, "d/k"); !errors.Is(err, want) || err == nil && got != info {
 					t.Errorf("%s, head: %v, %v, want %v", identity, got, err, want)
 				}
-				if _, _, err := c.List(t.Context(), q, objstore.ListRequest{Prefix: "d/"}); !errors.Is(err, want) {
+				if _, _, err := c.List(t.Context(), access, q, objstore.ListRequest{Prefix: "d/"}); !errors.Is(err, want) {
 					t.Errorf("%s, list: %v, want %v", identity, err, want)
 				}
 			}
@@ -176,9 +176,9 @@ func TestDenialKeepsPreviousResult(t *testing.T) {
 		check := func(key string) {
 			time.Sleep(time.Millisecond)
 			q := maxAge(0)
-			q.Access.Identity = "alice"
-			_, _, _ = c.Head(t.Context(), q, key)
-			_, _, _ = c.List(t.Context(), q, objstore.ListRequest{Prefix: key})
+			access := chunk.Access{Identity: "alice"}
+			_, _, _ = c.Head(t.Context(), access, q, key)
+			_, _, _ = c.List(t.Context(), access, q, objstore.ListRequest{Prefix: key})
 		}
 		first := origin.Put("k", []byte("abc"))
 		check("k")

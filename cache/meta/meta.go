@@ -38,7 +38,7 @@ type Config struct {
 	Origins objstore.Origins
 	// Peers forwards a request to its owner. It returns [chunk.ErrNotCached] if this node should
 	// query the origin.
-	Peers objstore.Metadata
+	Peers objstore.MetadataSource
 
 	// Replaced receives the versions that a new origin response shows to be overwritten or deleted,
 	// if the previous response is still in memory. It must not block.
@@ -59,7 +59,7 @@ type Config struct {
 // ErrClosed is returned by a closed Cache.
 var ErrClosed = errors.New("metadata cache is closed")
 
-// A Cache implements [objstore.Metadata]. It is safe for concurrent use.
+// A Cache implements [objstore.MetadataSource]. It is safe for concurrent use.
 type Cache struct {
 	cfg      Config
 	store    store
@@ -75,7 +75,7 @@ type Cache struct {
 	invalidations []invalidation // those that a running fetch may predate, oldest first
 }
 
-var _ objstore.Metadata = (*Cache)(nil)
+var _ objstore.MetadataSource = (*Cache)(nil)
 
 // New returns a Cache. The caller must close it.
 func New(cfg Config) (*Cache, error) {
@@ -116,9 +116,9 @@ func (c *Cache) Close() {
 	c.store.close()
 }
 
-// Head implements [objstore.Metadata].
-func (c *Cache) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	resp, age, err := c.get(ctx, q, request{bucket: q.Bucket, identity: q.Access.Identity, name: key})
+// Head implements [objstore.MetadataSource].
+func (c *Cache) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	resp, age, err := c.get(ctx, a, q, request{bucket: q.Bucket, identity: a.Identity, name: key})
 	switch {
 	case err != nil:
 		return objstore.Info{}, age, err
@@ -130,9 +130,9 @@ func (c *Cache) Head(ctx context.Context, q objstore.Query, key string) (objstor
 	return resp.info, age, nil
 }
 
-// List implements [objstore.Metadata].
-func (c *Cache) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	resp, age, err := c.get(ctx, q, request{bucket: q.Bucket, identity: q.Access.Identity, name: req.Prefix, list: true, req: req})
+// List implements [objstore.MetadataSource].
+func (c *Cache) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	resp, age, err := c.get(ctx, a, q, request{bucket: q.Bucket, identity: a.Identity, name: req.Prefix, list: true, req: req})
 	switch {
 	case err != nil:
 		return objstore.Page{}, age, err
@@ -147,14 +147,14 @@ func (c *Cache) List(ctx context.Context, q objstore.Query, req objstore.ListReq
 }
 
 // get returns a response and its age.
-func (c *Cache) get(ctx context.Context, q objstore.Query, r request) (*response, time.Duration, error) {
+func (c *Cache) get(ctx context.Context, a chunk.Access, q objstore.Query, r request) (*response, time.Duration, error) {
 	start := time.Now()
 	notBefore := start.Add(-max(0, q.MaxAge))
 	if t := c.invalidatedAt(r); t.After(notBefore) {
 		notBefore = t
 	}
 	fetch := func(ctx context.Context) (*response, error) {
-		resp, err := c.fetch(ctx, q, r, notBefore)
+		resp, err := c.fetch(ctx, a, q, r, notBefore)
 		if err != nil {
 			return nil, err
 		}
@@ -162,7 +162,7 @@ func (c *Cache) get(ctx context.Context, q objstore.Query, r request) (*response
 			c.outages.end(r)
 		}
 		if at := c.stale.since(resp); !at.IsZero() { // the owner may not know yet
-			return c.fetch(ctx, q, r, at.Add(1))
+			return c.fetch(ctx, a, q, r, at.Add(1))
 		}
 		return resp, nil
 	}
@@ -183,13 +183,13 @@ func (c *Cache) get(ctx context.Context, q objstore.Query, r request) (*response
 }
 
 // fetch returns a response fetched at notBefore or later.
-func (c *Cache) fetch(ctx context.Context, q objstore.Query, r request, notBefore time.Time) (*response, error) {
+func (c *Cache) fetch(ctx context.Context, a chunk.Access, q objstore.Query, r request, notBefore time.Time) (*response, error) {
 	key := r.key()
 	if c.cfg.Peers == nil {
-		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, q.Access))
+		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, a))
 	}
 	return c.wait(ctx, c.cluster, fmt.Sprintf("%d %s", q.Hops, key), notBefore, func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
-		return c.fetchCluster(ctx, notBefore, q, r, s)
+		return c.fetchCluster(ctx, notBefore, a, q, r, s)
 	})
 }
 
@@ -279,16 +279,16 @@ func (c *Cache) put(resp *response) {
 
 // fetchCluster queries the owner, or the origin if this node is the owner. It retries transient
 // errors until ctx is done.
-func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, q objstore.Query, r request, s *progress) (*response, error) {
+func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request, s *progress) (*response, error) {
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
-		resp, err := c.fetchPeers(ctx, notBefore, q, r)
+		resp, err := c.fetchPeers(ctx, notBefore, a, q, r)
 		switch {
 		case err == nil:
 			c.put(resp)
 			return resp, nil
 		case errors.Is(err, chunk.ErrNotCached):
 			s.atOrigin.Store(true)
-			resp, _, err = c.origin.do(ctx, r.key(), notBefore, c.fromOrigin(r, q.Access))
+			resp, _, err = c.origin.do(ctx, r.key(), notBefore, c.fromOrigin(r, a))
 			if err == nil || errors.Is(err, ErrClosed) {
 				return resp, err
 			}
@@ -320,7 +320,7 @@ func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, q objstore.Query, r request) (*response, error) {
+func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request) (*response, error) {
 	start := time.Now()
 	if q.MaxAge = start.Sub(notBefore); q.MaxAge < time.Millisecond {
 		q.MaxAge = 0
@@ -331,10 +331,10 @@ func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, q objstore.
 	resp := &response{request: r}
 	if r.list {
 		var page objstore.Page
-		page, age, err = c.cfg.Peers.List(ctx, q, r.req)
+		page, age, err = c.cfg.Peers.List(ctx, a, q, r.req)
 		resp.page = encodePage(page)
 	} else {
-		resp.info, age, err = c.cfg.Peers.Head(ctx, q, r.name)
+		resp.info, age, err = c.cfg.Peers.Head(ctx, a, q, r.name)
 		if errors.Is(err, objstore.ErrNotExist) {
 			resp.missing, err = true, nil
 		}

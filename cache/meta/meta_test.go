@@ -28,6 +28,8 @@ func (o oneStore) Open(context.Context, objstore.Bucket, chunk.Access) (objstore
 
 var bucket = objstore.Bucket{Origin: "https://s3.example.com", Name: "b"}
 
+var asNode = chunk.Access{Identity: chunk.NodeIdentity}
+
 func maxAge(d time.Duration) objstore.Query { return objstore.Query{Bucket: bucket, MaxAge: d} }
 
 func newCache(t *testing.T, change func(*Config)) (*Cache, *objstoretest.Mem) {
@@ -58,7 +60,7 @@ func TestResponseAge(t *testing.T) {
 		info := origin.Put("k", []byte("abc"))
 		check := func(max time.Duration, wantAge time.Duration, requests int64) {
 			t.Helper()
-			got, age, err := c.Head(t.Context(), maxAge(max), "k")
+			got, age, err := c.Head(t.Context(), asNode, maxAge(max), "k")
 			if err != nil || got != info || age != wantAge {
 				t.Errorf("head: got %v, age %v, %v; want age %v", got, age, err, wantAge)
 			}
@@ -74,7 +76,7 @@ func TestResponseAge(t *testing.T) {
 		check(1<<62, 0, 3)
 
 		for range 2 {
-			_, age, err := c.Head(t.Context(), maxAge(time.Minute), "none")
+			_, age, err := c.Head(t.Context(), asNode, maxAge(time.Minute), "none")
 			if !errors.Is(err, objstore.ErrNotExist) || age > time.Minute {
 				t.Errorf("missing key: got %v, age %v", err, age)
 			}
@@ -94,10 +96,10 @@ func TestManyCallersShareOneQuery(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 100 {
 			wg.Go(func() {
-				if _, _, err := c.Head(t.Context(), maxAge(time.Minute), "d/k"); err != nil {
+				if _, _, err := c.Head(t.Context(), asNode, maxAge(time.Minute), "d/k"); err != nil {
 					t.Error(err)
 				}
-				p, _, err := c.List(t.Context(), maxAge(time.Minute), objstore.ListRequest{Prefix: "d/", Delimiter: "/"})
+				p, _, err := c.List(t.Context(), asNode, maxAge(time.Minute), objstore.ListRequest{Prefix: "d/", Delimiter: "/"})
 				if err != nil || len(p.Objects) != 1 {
 					t.Error(p, err)
 				}
@@ -123,7 +125,7 @@ func TestFreshCallersShareTheNextQuery(t *testing.T) {
 		var wg sync.WaitGroup
 		check := func(max time.Duration, etag string) {
 			wg.Go(func() {
-				got, _, err := c.Head(t.Context(), maxAge(max), "k")
+				got, _, err := c.Head(t.Context(), asNode, maxAge(max), "k")
 				if err != nil || etag != "" && got.ETag != etag {
 					t.Errorf("got %v, %v", got, err)
 				}
@@ -153,7 +155,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 		origin.Hold(objstore.OpHead)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, _, err := c.Head(ctx, maxAge(0), "k")
+		_, _, err := c.Head(ctx, asNode, maxAge(0), "k")
 		if !errors.Is(err, objstore.ErrUnavailable) {
 			t.Errorf("got %v", err)
 		}
@@ -163,7 +165,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 		}
 		done := make(chan error)
 		go func() {
-			_, _, err := c.Head(t.Context(), maxAge(0), "k")
+			_, _, err := c.Head(t.Context(), asNode, maxAge(0), "k")
 			done <- err
 		}()
 		time.Sleep(DefaultTimeout + time.Second)
@@ -171,7 +173,7 @@ func TestQueryEndsWithItsLastCaller(t *testing.T) {
 			t.Errorf("after the timeout: got %v", err)
 		}
 		go func() {
-			_, _, err := c.Head(t.Context(), maxAge(0), "k")
+			_, _, err := c.Head(t.Context(), asNode, maxAge(0), "k")
 			done <- err
 		}()
 		synctest.Wait()
@@ -191,12 +193,12 @@ func TestInvalidate(t *testing.T) {
 		}
 		check := func() {
 			for _, k := range []string{"a/x", "a/y", "b/x"} {
-				if _, _, err := c.Head(t.Context(), maxAge(time.Hour), k); err != nil {
+				if _, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), k); err != nil {
 					t.Error(err)
 				}
 			}
 			for _, p := range []string{"", "a/", "b/"} {
-				if _, _, err := c.List(t.Context(), maxAge(time.Hour), objstore.ListRequest{Prefix: p}); err != nil {
+				if _, _, err := c.List(t.Context(), asNode, maxAge(time.Hour), objstore.ListRequest{Prefix: p}); err != nil {
 					t.Error(err)
 				}
 			}
@@ -222,14 +224,14 @@ func TestInvalidate(t *testing.T) {
 		gate := origin.Hold(objstore.OpHead)
 		done := make(chan bool)
 		go func() {
-			c.Head(t.Context(), maxAge(0), "a/x")
+			c.Head(t.Context(), asNode, maxAge(0), "a/x")
 			done <- true
 		}()
 		synctest.Wait()
 		c.Invalidate(bucket, "a/")
 		origin.ResetCounts()
 		go func() {
-			c.Head(t.Context(), maxAge(time.Hour), "a/x")
+			c.Head(t.Context(), asNode, maxAge(time.Hour), "a/x")
 			done <- true
 		}()
 		synctest.Wait()
@@ -262,7 +264,7 @@ func (p peers) to(q objstore.Query) (*Cache, objstore.Query, error) {
 	return p.nodes[p.owner[p.self]], q, nil
 }
 
-func (p peers) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (p peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	c, q, err := p.to(q)
 	if err != nil {
 		return objstore.Info{}, 0, err
@@ -272,15 +274,15 @@ func (p peers) Head(ctx context.Context, q objstore.Query, key string) (objstore
 		ctx, cancel = context.WithDeadline(ctx, end.Add(-time.Until(end)/10))
 		defer cancel()
 	}
-	return c.Head(ctx, q, key)
+	return c.Head(ctx, a, q, key)
 }
 
-func (p peers) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (p peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	c, q, err := p.to(q)
 	if err != nil {
 		return objstore.Page{}, 0, err
 	}
-	return c.List(ctx, q, req)
+	return c.List(ctx, a, q, req)
 }
 
 // SEMANTICS O2: The cluster sends each LIST page request and each HEAD request to the origin once
@@ -306,13 +308,13 @@ func TestClusterFetchesOnce(t *testing.T) {
 				for _, c := range nodes {
 					for range 10 {
 						wg.Go(func() {
-							if _, _, err := c.Head(t.Context(), maxAge(time.Minute), "k"); err != nil {
+							if _, _, err := c.Head(t.Context(), asNode, maxAge(time.Minute), "k"); err != nil {
 								t.Error(err)
 							}
-							if _, _, err := c.Head(t.Context(), maxAge(time.Minute), "none"); !errors.Is(err, objstore.ErrNotExist) {
+							if _, _, err := c.Head(t.Context(), asNode, maxAge(time.Minute), "none"); !errors.Is(err, objstore.ErrNotExist) {
 								t.Error(err)
 							}
-							if _, _, err := c.List(t.Context(), maxAge(time.Minute), objstore.ListRequest{}); err != nil {
+							if _, _, err := c.List(t.Context(), asNode, maxAge(time.Minute), objstore.ListRequest{}); err != nil {
 								t.Error(err)
 							}
 						})
@@ -336,12 +338,12 @@ func TestClusterFetchesOnce(t *testing.T) {
 }
 
 type brokenPeers struct {
-	objstore.Metadata
+	objstore.MetadataSource
 	fails int
 	err   error
 }
 
-func (b *brokenPeers) Head(context.Context, objstore.Query, string) (objstore.Info, time.Duration, error) {
+func (b *brokenPeers) Head(context.Context, chunk.Access, objstore.Query, string) (objstore.Info, time.Duration, error) {
 	if b.fails--; b.fails >= 0 {
 		return objstore.Info{}, 0, b.err
 	}
@@ -354,16 +356,16 @@ func TestTransientPeerErrorsAreRetried(t *testing.T) {
 		c, origin := newCache(t, func(c *Config) { c.Peers = p })
 		defer c.Close()
 		origin.Put("k", []byte("abc"))
-		if _, _, err := c.Head(t.Context(), maxAge(0), "k"); err != nil {
+		if _, _, err := c.Head(t.Context(), asNode, maxAge(0), "k"); err != nil {
 			t.Error(err)
 		}
 		p.fails, p.err = 1, objstore.ErrPermission
-		if _, _, err := c.Head(t.Context(), maxAge(0), "k"); !errors.Is(err, objstore.ErrPermission) {
+		if _, _, err := c.Head(t.Context(), asNode, maxAge(0), "k"); !errors.Is(err, objstore.ErrPermission) {
 			t.Errorf("got %v", err)
 		}
 		p.fails = 1e9
 		p.err = errors.New("broken pipe")
-		if _, _, err := c.Head(t.Context(), maxAge(0), "k"); !errors.Is(err, p.err) {
+		if _, _, err := c.Head(t.Context(), asNode, maxAge(0), "k"); !errors.Is(err, p.err) {
 			t.Errorf("after the timeout: got %v", err)
 		}
 	})
@@ -401,7 +403,7 @@ func TestRandomOperations(t *testing.T) {
 			default:
 				time.Sleep(time.Millisecond)
 				max := time.Duration(rng.IntN(30)) * time.Second
-				info, age, err := c.Head(t.Context(), maxAge(max), k)
+				info, age, err := c.Head(t.Context(), asNode, maxAge(max), k)
 				if err != nil && !errors.Is(err, objstore.ErrNotExist) {
 					t.Fatal(err)
 				}

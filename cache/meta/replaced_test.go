@@ -22,8 +22,8 @@ func TestReplacedAfterInvalidate(t *testing.T) {
 	origin.Put("a/k", []byte("1"))
 	check := func(want int64) {
 		t.Helper()
-		info, _, err := c.Head(t.Context(), maxAge(time.Hour), "a/k")
-		page, _, errList := c.List(t.Context(), maxAge(time.Hour), objstore.ListRequest{Prefix: "a/"})
+		info, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "a/k")
+		page, _, errList := c.List(t.Context(), asNode, maxAge(time.Hour), objstore.ListRequest{Prefix: "a/"})
 		if err != nil || errList != nil || info.Size != want || page.Objects[0].Size != want {
 			t.Fatalf("%+v %v, %+v %v: want %d bytes", info, err, page, errList, want)
 		}

@@ -23,9 +23,9 @@ func TestMarkStaleRefetchesOnce(t *testing.T) {
 		}
 		check := func(c *Cache, want objstore.Info) {
 			t.Helper()
-			got, _, err := c.Head(t.Context(), maxAge(time.Hour), "d/k")
-			page, _, errList := c.List(t.Context(), maxAge(time.Hour), objstore.ListRequest{Prefix: "d/"})
-			_, _, errOther := c.List(t.Context(), maxAge(time.Hour), objstore.ListRequest{Prefix: "e/"})
+			got, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "d/k")
+			page, _, errList := c.List(t.Context(), asNode, maxAge(time.Hour), objstore.ListRequest{Prefix: "d/"})
+			_, _, errOther := c.List(t.Context(), asNode, maxAge(time.Hour), objstore.ListRequest{Prefix: "e/"})
 			if err != nil || errList != nil || errOther != nil || got != want || len(page.Objects) != 1 || page.Objects[0] != want {
 				t.Errorf("%v, %v; %v, %v; %v: want %v", got, err, page, errList, errOther, want)
 			}
@@ -57,7 +57,7 @@ func TestMarkStaleIsRateLimited(t *testing.T) {
 		defer c.Close()
 		info := origin.Put("k", []byte("x"))
 		for range 120 {
-			if got, _, err := c.Head(t.Context(), maxAge(time.Hour), "k"); err != nil || got != info {
+			if got, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "k"); err != nil || got != info {
 				t.Error(got, err)
 			}
 			c.MarkStale(bucket, "k", info.ETag, func() {})

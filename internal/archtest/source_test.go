@@ -57,7 +57,7 @@ func module(t *testing.T) []sourceFile {
 		if err != nil {
 			return err
 		}
-		syntax, err := parser.ParseFile(positions, path, text, parser.ImportsOnly)
+		syntax, err := parser.ParseFile(positions, path, text, parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}

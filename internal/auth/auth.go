@@ -40,7 +40,7 @@ const (
 // An Authorizer creates principals. It is safe for concurrent use.
 type Authorizer struct {
 	// Metadata resolves Hub revisions. By default it is uncached. Set it before the first call.
-	Metadata objstore.Metadata
+	Metadata objstore.MetadataSource
 
 	node     config.Config
 	pool     *origin.Pool
@@ -88,9 +88,10 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 // It returns other buckets unchanged.
 func (a *Authorizer) Pin(ctx context.Context, cfg config.Config, b objstore.Bucket) (pinned objstore.Bucket, err error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
-	q := objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: maxAge, AllowStale: maxAge > 0}
+	q := objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0}
+	metadata := objstore.MetadataAs(a.Metadata, func() chunk.Identity { return chunk.NodeIdentity })
 	err = a.pool.FailFast(ctx, b, chunk.NodeIdentity, "", func(ctx context.Context) (err error) {
-		pinned, err = hf.Pin(ctx, a.Metadata, q)
+		pinned, err = hf.Pin(ctx, metadata, q)
 		return err
 	})
 	return pinned, err

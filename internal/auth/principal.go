@@ -123,19 +123,6 @@ func (p *Principal) Close() {
 }
 
 // Metadata returns a view of m that makes every request as p.
-func (p *Principal) Metadata(m objstore.Metadata) objstore.Metadata { return metadataView{m, p} }
-
-type metadataView struct {
-	metadata  objstore.Metadata
-	principal *Principal
-}
-
-func (v metadataView) Head(ctx context.Context, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
-	q.Access = v.principal.Access()
-	return v.metadata.Head(ctx, q, key)
-}
-
-func (v metadataView) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	q.Access = v.principal.Access()
-	return v.metadata.List(ctx, q, req)
+func (p *Principal) Metadata(m objstore.MetadataSource) objstore.Metadata {
+	return objstore.MetadataAs(m, p.Identity)
 }

@@ -23,7 +23,7 @@ type versionKey struct {
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
 // no longer has the version, or if the version is current and has another size.
-func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.Metadata, info objstore.Info) (time.Duration, error) {
+func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSource, info objstore.Info) (time.Duration, error) {
 	ttl := p.AuthTTL()
 	if ttl == 0 || info.Size == 0 {
 		return 0, nil
@@ -33,7 +33,7 @@ func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.Metadata, i
 	if at, ok := p.auth.versions.Get(key); ok && time.Since(at) < ttl {
 		return time.Since(at), nil
 	}
-	current, age, err := m.Head(ctx, objstore.Query{Bucket: p.bucket, Access: access, MaxAge: ttl}, info.Key)
+	current, age, err := m.Head(ctx, access, objstore.Query{Bucket: p.bucket, MaxAge: ttl}, info.Key)
 	switch {
 	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
 		if current.Size != info.Size { // each size would be cached as a separate object

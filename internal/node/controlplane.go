@@ -80,7 +80,8 @@ func (n *Node) openControlPlane() {
 			return n.objects.Snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
 		},
 		Endpoint: n.rpc, Overlay: overlay, Members: members, Policy: &n.policy, Store: &n.store,
-		Metadata: n.metadata, SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
+		Metadata:     objstore.MetadataAs(n.metadata, func() chunk.Identity { return chunk.NodeIdentity }),
+		SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
 		Locate: func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
 	})
 }

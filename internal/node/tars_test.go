@@ -195,7 +195,7 @@ func TestTarIndexOfALargeTarIsShared(t *testing.T) {
 	var lacking []string
 	for i := range count {
 		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: fmt.Sprintf("%d.tar", i)}
-		info, _, err := nodes[0].metadata.Head(t.Context(), objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Hour}, obj.Key)
+		info, _, err := nodes[0].metadata.Head(t.Context(), chunk.Access{Identity: chunk.NodeIdentity}, objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, MaxAge: time.Hour}, obj.Key)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -44,13 +44,13 @@ const maxLoads = 8
 // sends one copy for the whole cluster. It is safe for concurrent use.
 type Service struct {
 	cache   *cache.Cache
-	live    objstore.Metadata
+	live    objstore.MetadataSource
 	indexes *lru.Cache[chunk.ObjectID, *manifest.Reader]
 	loads   chan struct{} // semaphore of maxLoads
 }
 
 // NewService returns a service that uses live to locate manifests and to authorize reads.
-func NewService(c *cache.Cache, live objstore.Metadata) *Service {
+func NewService(c *cache.Cache, live objstore.MetadataSource) *Service {
 	indexes, _ := lru.New[chunk.ObjectID, *manifest.Reader](maxIndexes) // the size is positive
 	return &Service{cache: c, live: live, indexes: indexes, loads: make(chan struct{}, maxLoads)}
 }
@@ -206,9 +206,8 @@ func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 		}
 	}
 	// One HEAD per second serves all nodes of a job, and a new snapshot is usable almost at once.
-	q := objstore.Query{Bucket: b, Access: v.principal.Access(), MaxAge: time.Second,
-		AllowStale: v.principal.AuthTTL() == 0}
-	info, _, err := v.service.live.Head(ctx, q, u.Prefix)
+	q := objstore.Query{Bucket: b, MaxAge: time.Second, AllowStale: v.principal.AuthTTL() == 0}
+	info, _, err := v.service.live.Head(ctx, v.principal.Access(), q, u.Prefix)
 	return b.Object(info), err
 }
 

@@ -20,7 +20,6 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/warm/pattern"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
@@ -152,7 +151,7 @@ func (r *resolver) locate(base, name string) (objstore.Bucket, string, error) {
 }
 
 func (r *resolver) query(b objstore.Bucket) objstore.Query {
-	return objstore.Query{Bucket: b, Access: chunk.Access{Identity: chunk.NodeIdentity}, MaxAge: time.Since(r.notBefore)}
+	return objstore.Query{Bucket: b, MaxAge: time.Since(r.notBefore)}
 }
 
 // scan adds the listed objects that match. It stops early if more returns false after a page.

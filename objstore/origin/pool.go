@@ -252,21 +252,21 @@ func (s versionStore) List(ctx context.Context, req objstore.ListRequest) (objst
 	return s.lister.ListVersions(ctx, req)
 }
 
-// Metadata returns an [objstore.Metadata] that sends every request to the origin.
-func (p *Pool) Metadata() objstore.Metadata { return uncached{p} }
+// Metadata returns an [objstore.MetadataSource] that sends every request to the origin.
+func (p *Pool) Metadata() objstore.MetadataSource { return uncached{p} }
 
 type uncached struct{ pool *Pool }
 
-func (u uncached) Head(ctx context.Context, q objstore.Query, key string) (info objstore.Info, _ time.Duration, err error) {
-	store, err := u.pool.Open(ctx, q.Bucket, q.Access)
+func (u uncached) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (info objstore.Info, _ time.Duration, err error) {
+	store, err := u.pool.Open(ctx, q.Bucket, a)
 	if err == nil {
 		info, err = store.Head(ctx, key)
 	}
 	return info, 0, err
 }
 
-func (u uncached) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (page objstore.Page, _ time.Duration, err error) {
-	store, err := u.pool.Open(ctx, q.Bucket, q.Access)
+func (u uncached) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (page objstore.Page, _ time.Duration, err error) {
+	store, err := u.pool.Open(ctx, q.Bucket, a)
 	if err == nil {
 		page, err = store.List(ctx, req)
 	}
