@@ -15,6 +15,7 @@ LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
+CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
 S3_SERVERS := $(CURDIR)/.cache/s3-servers
 
 # Tests use -count=1 because the test cache cannot see mounts or child processes.
@@ -58,9 +59,10 @@ docs: ## Regenerate docs/reference from the code
 manifests: ## Regenerate deploy/manifests from the chart
 	go -C e2e/kubernetes run ./manifests
 
-generate: ## Regenerate the protobuf code (needs protoc)
+generate: ## Regenerate the protobuf code and the CRD (needs protoc)
 	GOBIN=$(CURDIR)/.cache/bin go install $(PROTOC_GEN_GO)
 	GOBIN=$(CURDIR)/.cache/bin go install $(PROTOC_GEN_GO_GRPC)
+	GOBIN=$(CURDIR)/.cache/bin go install $(CONTROLLER_GEN)
 	PATH=$(CURDIR)/.cache/bin:$$PATH go generate ./...
 
 clean: ## Remove the binaries and downloaded test dependencies

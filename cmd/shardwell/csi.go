@@ -37,7 +37,7 @@ local node and publishes them to Pods. Volumes remain mounted when the driver re
 }
 
 func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string, untaint bool) error {
-	log := newLogger(s, cfg.Config)
+	log := cfg.Logger(s.err)
 	id := cfg.NodeID
 	if id == "" {
 		id = csi.Hostname()

@@ -128,7 +128,7 @@ func (m *mounter) inForeground(ctx context.Context, ready *os.File) error {
 		Caller: control.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
 	})
 	if err == nil {
-		doctor.LogWarnings(ctx, d.cfg, newLogger(m.s, d.cfg))
+		doctor.LogWarnings(ctx, d.cfg, d.cfg.Logger(m.s.err))
 		m.report(reply)
 		if ready != nil {
 			_, _ = ready.Write([]byte{1}) // fails only if the parent was killed

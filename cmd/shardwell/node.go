@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -47,7 +46,7 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	if len(cfg.CacheDirs) == 0 {
 		return usagef("no cache directory: set --cache-dir DIR[=SIZE] on a local disk")
 	}
-	log := newLogger(s, cfg.Config)
+	log := cfg.Logger(s.err)
 	for _, name := range cfg.Ignored {
 		log.Warn("ignoring unknown environment variable", "name", name)
 	}
@@ -77,17 +76,4 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	checks.Go(func() { doctor.LogWarnings(ctx, cfg.Config, log) })
 	handover.RunWatchdog(d.stopped)
 	return d.err
-}
-
-// newLogger returns a logger that writes to standard error.
-func newLogger(s streams, cfg config.Config) *slog.Logger {
-	var level slog.Level
-	if err := level.UnmarshalText([]byte(cfg.LogLevel)); err != nil {
-		panic(fmt.Sprintf("log level %q was validated: %v", cfg.LogLevel, err))
-	}
-	o := &slog.HandlerOptions{Level: level}
-	if cfg.LogFormat == "json" {
-		return slog.New(slog.NewJSONHandler(s.err, o))
-	}
-	return slog.New(slog.NewTextHandler(s.err, o))
 }

@@ -47,7 +47,7 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	if !slices.ContainsFunc([]string{"join", "bind", "peer-bind", "secret-file", "insecure"}, isSet) {
 		cfg.Bind, cfg.PeerBind = "127.0.0.1:0", "127.0.0.1:0" // other users may run nodes too
 	}
-	return startDaemon(ctx, s, cfg, nil, newLogger(s, cfg))
+	return startDaemon(ctx, s, cfg, nil, cfg.Logger(s.err))
 }
 
 // cacheHome returns the parent of this user's default cache directories.

@@ -1,10 +1,15 @@
 package csi
 
 import (
+	"cmp"
+	"encoding/json"
+	"maps"
+
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/remote"
 )
 
 // ErrPodIdentity reports that a volume uses a Pod's service account, whose token only the node
@@ -21,38 +26,44 @@ func PolicyFrom(cfg config.Config) Policy {
 	}
 }
 
-// An Admission is the access to an origin that a [Policy] grants to a namespace.
-type Admission struct {
-	control.MountRequest        // without Dir
-	CA                   string // PEM certificates from the Secret, if any
-}
-
 // Admit applies the checks of NodePublishVolume to a volume in namespace that has the given
 // attributes and Secret data. It performs no I/O. [ToStatus] gives the gRPC code of its errors.
-func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (Admission, error) {
+func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (remote.Access, error) {
 	if namespace == "*" || !namespacePattern.MatchString(namespace) {
-		return Admission{}, invalidf("invalid namespace %q", namespace)
+		return remote.Access{}, invalidf("invalid namespace %q", namespace)
 	}
-	spec, err := parseAttributes(&csi.NodePublishVolumeRequest{VolumeContext: attributes})
+	spec, err := parseAttributes(&csi.NodePublishVolumeRequest{VolumeContext: attributes, Secrets: secrets})
 	if err != nil {
-		return Admission{}, err
+		return remote.Access{}, err
 	}
-	if source, _ := p.source(attributes, secrets); source == authPod {
-		return Admission{}, ErrPodIdentity
+	if source, _ := p.source(attributes, secrets); source == authPod && secrets[kubeTokens] == "" {
+		return remote.Access{}, ErrPodIdentity
 	}
 	spec.namespace = namespace
 	if err := p.admit(&spec, attributes, secrets); err != nil {
-		return Admission{}, err
+		return remote.Access{}, err
 	}
 	delete(spec.options, "caFile") // exists only for mounts
 	options, err := complete(spec.options, "")
 	if err != nil {
-		return Admission{}, err
+		return remote.Access{}, err
 	}
-	return Admission{CA: spec.access.ca, MountRequest: control.MountRequest{
-		URI: spec.uri, Options: options, Credentials: spec.access.credentials,
+	return remote.Access{
+		URI: spec.uri, Options: options, Credentials: spec.access.credentials, CA: spec.access.ca,
 		Tenant: control.Tenant{Name: tenantName(namespace), Dir: spec.access.dir},
-	}}, nil
+	}, nil
 }
+
+// AdmitToken is like [Policy.Admit] with the token of a service account in place of a Secret. The
+// token must be issued for [Policy.Audience].
+func (p Policy) AdmitToken(namespace string, attributes map[string]string, account, token string) (remote.Access, error) {
+	attributes = maps.Clone(attributes)
+	attributes[kubeNamespace], attributes[kubeServiceAcct] = namespace, account
+	tokens, _ := json.Marshal(map[string]map[string]string{p.Audience(): {"token": token}}) // cannot fail
+	return p.Admit(namespace, attributes, map[string]string{kubeTokens: string(tokens)})
+}
+
+// Audience returns the preferred audience of service account tokens.
+func (p Policy) Audience() string { return cmp.Or(p.TokenAudience, defaultAudience) }
 
 func tenantName(namespace string) string { return "namespace/" + namespace }

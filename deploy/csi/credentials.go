@@ -104,7 +104,7 @@ func (p Policy) selectToken(tokens string) (string, error) {
 	if len(tokens) > maxSecretBytes || json.Unmarshal([]byte(tokens), &all) != nil {
 		return "", invalidf("malformed service account tokens") // the JSON error could quote a token
 	}
-	audience := cmp.Or(p.TokenAudience, defaultAudience)
+	audience := p.Audience()
 	if p.TokenAudience == "" && len(all) == 1 {
 		for only := range all {
 			audience = only

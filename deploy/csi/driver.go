@@ -88,7 +88,7 @@ func New(cfg Config) (*Driver, error) {
 	if cfg.RegistrationPath == "" {
 		cfg.RegistrationPath = socket
 	}
-	if err := cfg.Policy.validate(); err != nil {
+	if err := cfg.Policy.Validate(); err != nil {
 		return nil, err
 	}
 	host, err := newKernel(cfg.KubeletDir)

@@ -34,7 +34,7 @@ func TestNamespaceAllowLists(t *testing.T) {
 		}
 	}
 	for _, p := range []Policy{{Writable: []string{"team=*"}}, {CustomCA: []string{""}}} {
-		if p.validate() == nil {
+		if p.Validate() == nil {
 			t.Errorf("%+v is valid, want an error", p)
 		}
 	}

@@ -54,7 +54,8 @@ type Policy struct {
 	caDir string // holds the CA bundles from Secrets
 }
 
-func (p Policy) validate() error {
+// Validate reports an invalid setting as a *[config.Error].
+func (p Policy) Validate() error {
 	for _, source := range p.Sources {
 		if !slices.Contains(sources, source) {
 			return &config.Error{What: fmt.Sprintf("unknown credential source %q", source),

@@ -60,12 +60,12 @@ func TestNodeIdentityIsDeniedByDefault(t *testing.T) {
 
 func TestInvalidPolicy(t *testing.T) {
 	for _, text := range []string{"", "team", "team=", "=*", "team-*=*", "s3://data", "team=data", "team=s3://data/*"} {
-		if (Policy{NodeIdentity: []string{text}}).validate() == nil {
+		if (Policy{NodeIdentity: []string{text}}).Validate() == nil {
 			t.Errorf("rule %q was accepted", text)
 		}
 	}
 	for _, text := range []string{"", "*", "https://*", "https://a.*.com", "s3.example.com", "https://example.com/bucket"} {
-		if (Policy{AllowEndpoints: []string{text}}).validate() == nil {
+		if (Policy{AllowEndpoints: []string{text}}).Validate() == nil {
 			t.Errorf("endpoint %q was accepted", text)
 		}
 	}

@@ -30,6 +30,16 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
+  name: shardwell-controller
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
   name: shardwell
   namespace: shardwell
   labels:
@@ -55,6 +65,394 @@ data:
   csi.yaml: |
     # csi.config
 ---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+  name: datasets.shardwell.io
+spec:
+  group: shardwell.io
+  names:
+    kind: Dataset
+    listKind: DatasetList
+    plural: datasets
+    singular: dataset
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.size
+      name: Size
+      type: string
+    - jsonPath: .status.cachedPercent
+      name: Cached%
+      type: integer
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    - jsonPath: .status.objects
+      name: Objects
+      priority: 1
+      type: integer
+    - jsonPath: .status.nodes
+      name: Nodes
+      priority: 1
+      type: integer
+    - jsonPath: .spec.source.uri
+      name: Source
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: A Dataset is a directory in an object store that Shardwell loads
+          into its cache and keeps there.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: DatasetSpec describes what to cache and where.
+            properties:
+              credentials:
+                description: |-
+                  Credentials give access to the source. Without them, the Dataset uses the nodes' identity,
+                  which the administrator must allow for this namespace.
+                properties:
+                  roleArn:
+                    description: RoleARN is the role that the service account assumes.
+                    maxLength: 2048
+                    type: string
+                  secretName:
+                    description: |-
+                      SecretName is a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the Secret of a
+                      COSI BucketAccess.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                  serviceAccountName:
+                    description: |-
+                      ServiceAccountName is a service account whose token STS exchanges for keys. A Role in the
+                      namespace must allow the controller to create its tokens.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: set exactly one of secretName and serviceAccountName
+                  rule: has(self.secretName) != has(self.serviceAccountName)
+                - message: roleArn requires serviceAccountName
+                  rule: '!has(self.roleArn) || has(self.serviceAccountName)'
+              source:
+                default: {}
+                description: Source locates the objects. It cannot be changed, because
+                  volumes refer to it.
+                properties:
+                  endpoint:
+                    description: Endpoint is the URL of the S3 service. It defaults
+                      to the Secret's, and then to the nodes'.
+                    maxLength: 300
+                    pattern: ^https?://([A-Za-z0-9_.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]+)?/?$
+                    type: string
+                  prefix:
+                    description: Prefix is a directory in the bucket that a COSI Secret
+                      names. It defaults to the whole bucket.
+                    maxLength: 1024
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must not contain control characters or the segments
+                        . and ..
+                      rule: '!self.matches(''(^|/)[.][.]?(/|$)|[[:cntrl:]]'')'
+                  region:
+                    description: Region is the S3 region. It defaults to the Secret's,
+                      and then to the nodes'.
+                    pattern: ^[A-Za-z0-9_-]{1,64}$
+                    type: string
+                  requesterPays:
+                    description: RequesterPays accepts the charges of a Requester
+                      Pays bucket.
+                    type: boolean
+                  uri:
+                    description: URI is s3://BUCKET/PREFIX, hf://OWNER/REPOSITORY
+                      or file:///DIR. It is not a pattern.
+                    maxLength: 1024
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must have the form s3://BUCKET/PREFIX, hf://OWNER/REPOSITORY
+                        or file:///DIR
+                      rule: self.matches('^(s3://[A-Za-z0-9][A-Za-z0-9._-]*(/.*)?|hf://[^/]+/.+|file:///.*)$')
+                    - message: must not contain control characters or the segments
+                        . and ..
+                      rule: '!self.matches(''(^|/)[.][.]?(/|$)|[[:cntrl:]]'')'
+                type: object
+                x-kubernetes-validations:
+                - message: 'source is immutable: create another Dataset'
+                  rule: self == oldSelf
+                - message: set only one of uri and prefix
+                  rule: '!has(self.uri) || !has(self.prefix)'
+                - message: endpoint, region and requesterPays apply only to s3://
+                    sources
+                  rule: '!has(self.uri) || self.uri.startsWith(''s3://'') || !(has(self.endpoint)
+                    || has(self.region) || has(self.requesterPays))'
+              warm:
+                default: {}
+                description: Warm selects the placement and retention of the cached
+                  data.
+                properties:
+                  everyNode:
+                    description: EveryNode stores a full copy on each node.
+                    type: boolean
+                  nodeSelector:
+                    description: NodeSelector restricts everyNode to the nodes with
+                      matching labels.
+                    properties:
+                      matchExpressions:
+                        description: MatchExpressions lists requirements that a node
+                          must meet.
+                        items:
+                          description: A Requirement is a condition on one label.
+                          properties:
+                            key:
+                              pattern: ^([a-z0-9.-]{1,253}/)?[A-Za-z0-9_.-]{1,63}$
+                              type: string
+                            operator:
+                              description: A label selector operator is the set of
+                                operators that can be used in a selector requirement.
+                              enum:
+                              - In
+                              - NotIn
+                              - Exists
+                              - DoesNotExist
+                              type: string
+                            values:
+                              items:
+                                description: A LabelValue is the value of a node label.
+                                maxLength: 63
+                                pattern: ^([A-Za-z0-9]([A-Za-z0-9_.-]*[A-Za-z0-9])?)?$
+                                type: string
+                              maxItems: 256
+                              minItems: 1
+                              type: array
+                          required:
+                          - key
+                          - operator
+                          type: object
+                          x-kubernetes-validations:
+                          - message: In and NotIn require values, and the other operators
+                              allow none
+                            rule: 'self.operator in [''In'', ''NotIn''] ? has(self.values)
+                              : !has(self.values)'
+                        maxItems: 16
+                        type: array
+                      matchLabels:
+                        additionalProperties:
+                          description: A LabelValue is the value of a node label.
+                          maxLength: 63
+                          pattern: ^([A-Za-z0-9]([A-Za-z0-9_.-]*[A-Za-z0-9])?)?$
+                          type: string
+                        description: MatchLabels lists labels that a node must have.
+                        maxProperties: 16
+                        type: object
+                        x-kubernetes-validations:
+                        - message: keys must be label names
+                          rule: self.all(k, k.matches('^([a-z0-9.-]+/)?[A-Za-z0-9_.-]{1,63}$'))
+                    type: object
+                  pin:
+                    description: Pin gives the data the highest cache priority. Otherwise
+                      it has that of a mounted volume.
+                    type: boolean
+                  refreshInterval:
+                    default: 1h
+                    description: |-
+                      RefreshInterval is the time between listings of the source, from 10s to 24h. Each listing
+                      starts loading the new and changed objects.
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be between 10s and 24h
+                      rule: duration(self) >= duration('10s') && duration(self) <=
+                        duration('24h')
+                  replicas:
+                    description: Replicas is the number of copies, which are spread
+                      over all nodes. The default is 1.
+                    format: int32
+                    maximum: 5
+                    minimum: 1
+                    type: integer
+                type: object
+                x-kubernetes-validations:
+                - message: set only one of replicas and everyNode
+                  rule: '!has(self.replicas) || !has(self.everyNode) || !self.everyNode'
+                - message: nodeSelector requires everyNode
+                  rule: '!has(self.nodeSelector) || has(self.everyNode) && self.everyNode'
+            type: object
+            x-kubernetes-validations:
+            - message: source.uri is required unless credentials.secretName names
+                a COSI Secret
+              rule: has(self.source.uri) || has(self.credentials) && has(self.credentials.secretName)
+            - message: credentials apply only to s3:// sources
+              rule: '!has(self.credentials) || !has(self.source.uri) || self.source.uri.startsWith(''s3://'')'
+          status:
+            description: DatasetStatus is the result of the latest verification.
+            properties:
+              bytes:
+                description: Bytes is the size of one copy.
+                format: int64
+                type: integer
+              cachedPercent:
+                description: CachedPercent is the cached share of all requested copies,
+                  rounded down.
+                format: int32
+                type: integer
+              conditions:
+                description: Conditions has the types Ready and Refreshed.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              nodeLabel:
+                description: NodeLabel is the key of the label on the nodes that hold
+                  a full copy. It requires everyNode.
+                type: string
+              nodes:
+                description: Nodes is the number of nodes that hold some of the data.
+                format: int32
+                type: integer
+              objects:
+                description: Objects is the number of objects in the latest listing.
+                format: int64
+                type: integer
+              observedGeneration:
+                description: ObservedGeneration is the generation of the spec that
+                  the status describes.
+                format: int64
+                type: integer
+              size:
+                description: Size is the size of one copy, rounded for display.
+                type: string
+              zones:
+                description: Zones lists the zones that hold some of the data.
+                items:
+                  description: A Zone describes the cached data in one topology zone.
+                  properties:
+                    name:
+                      type: string
+                    percent:
+                      description: Percent is the zone's share of all requested copies,
+                        rounded down.
+                      format: int32
+                      type: integer
+                  required:
+                  - name
+                  - percent
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - message: the name must have at most 63 characters, because it is part of
+            a node label
+          rule: size(self.metadata.name) <= 63
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: shardwell-controller
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
+  - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
+  - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [patch]}
+  - {apiGroups: [""], resources: [secrets], verbs: [get]}
+---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -68,6 +466,48 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
+  # Resolve volumes that name a Dataset.
+  - apiGroups: [shardwell.io]
+    resources: [datasets]
+    verbs: [get]
+---
+# Extends the standard role view, and through it edit and admin.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: shardwell-view
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+    rbac.authorization.k8s.io/aggregate-to-view: "true"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
+---
+# Extends the standard roles edit and admin. Only the controller may write the status.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: shardwell-edit
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [create, update, patch, delete, deletecollection]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: shardwell-controller
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: shardwell-controller}
+subjects:
+  - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -85,6 +525,33 @@ subjects:
   - kind: ServiceAccount
     name: shardwell
     namespace: shardwell
+---
+# Leader election.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: shardwell-controller
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: shardwell-controller
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-controller}
+subjects:
+  - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
 ---
 # Seed addresses. Unready Pods are included because nodes join before they become ready.
 apiVersion: v1
@@ -300,6 +767,9 @@ spec:
             - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run/shardwell}
             - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
+            - name: api-token
+              mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              readOnly: true
         - name: registrar
           image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
           args:
@@ -431,6 +901,86 @@ spec:
       volumes:
         - name: run
           hostPath: {path: /run/shardwell, type: DirectoryOrCreate}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shardwell-controller
+  namespace: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/component: controller
+spec:
+  replicas: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: shardwell
+      app.kubernetes.io/instance: shardwell
+      app.kubernetes.io/component: controller
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: shardwell
+        app.kubernetes.io/instance: shardwell
+        app.kubernetes.io/component: controller
+      annotations:
+        kubectl.kubernetes.io/default-container: controller
+        checksum/config: 0acf03cfe471886843b4eef01594c49cc32c790968cc947393ca86c289560119
+    spec:
+      serviceAccountName: shardwell-controller
+      enableServiceLinks: false
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
+      containers:
+        - name: controller
+          image: ghcr.io/shardwell/shardwell:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [/usr/bin/shardwell-controller]
+          args:
+            - --config=/etc/shardwell/config/csi.yaml
+            - --nodes=shardwell-seeds.shardwell.svc:7947
+            - --secret-file=/etc/shardwell/keyring/secret
+            - --namespace=shardwell
+            - --lease=shardwell-controller
+            - --verify-interval=1m
+            - --label-nodes=true
+            - --namespace-limit=*=100Gi
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          ports:
+            - {name: health, containerPort: 7949, protocol: TCP}
+            - {name: metrics, containerPort: 7950, protocol: TCP}
+          livenessProbe:
+            httpGet: {path: /healthz, port: health}
+            periodSeconds: 20
+            timeoutSeconds: 10
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 50m
+              memory: 128Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
+            - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+      volumes:
+        - name: config
+          configMap: {name: shardwell}
+        - name: keyring
+          secret: {secretName: shardwell-keyring, defaultMode: 0440}
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver

@@ -29,6 +29,8 @@ var confined = map[string][]string{
 	"github.com/johannesboyne/gofakes3": {"objstore/s3/s3server"},
 	"github.com/minio/minio-go":         {"objstore/s3", "objstore/objstoretest"},
 	"github.com/spf13/cobra":            {"cmd"},
+	"k8s.io/api/":                       {"deploy"},
+	"sigs.k8s.io/controller-runtime":    {"deploy", "cmd/shardwell-controller"},
 	"google.golang.org/grpc":            {"peer", "internal", "deploy"},
 }
 

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"strings"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -76,10 +77,7 @@ func toWire(err error) error {
 	if err == nil {
 		return nil
 	}
-	var usage *config.Error
-	if errors.As(err, &usage) {
-		err = &classifiedError{text: err.Error(), class: ErrUsage}
-	}
+	err = withUsageClass(err)
 	if i := classOf(err); i >= 0 {
 		c := classes[i]
 		st, detailErr := status.New(c.code, err.Error()).WithDetails(&controlpb.Failure{Class: c.name})
@@ -119,6 +117,40 @@ func fromWire(err error) error {
 		return errors.New("the node's version does not support this command")
 	}
 	return errors.New(st.Message())
+}
+
+// MarshalError encodes the message and sentinel of err for another transport. It returns nil for nil.
+func MarshalError(err error) []byte {
+	if err == nil {
+		return nil
+	}
+	var class string
+	if i := classOf(withUsageClass(err)); i >= 0 {
+		class = classes[i].name
+	}
+	return []byte(class + ":" + err.Error())
+}
+
+// UnmarshalError is the inverse of [MarshalError].
+func UnmarshalError(data []byte) error {
+	if len(data) == 0 {
+		return nil
+	}
+	class, text, _ := strings.Cut(string(data), ":")
+	for _, c := range classes {
+		if c.name == class {
+			return &classifiedError{text: text, class: c.err}
+		}
+	}
+	return errors.New(text)
+}
+
+// withUsageClass makes a configuration error match [ErrUsage].
+func withUsageClass(err error) error {
+	if errors.As(err, new(*config.Error)) {
+		return &classifiedError{text: err.Error(), class: ErrUsage}
+	}
+	return err
 }
 
 // A classifiedError has its own message and matches a sentinel.

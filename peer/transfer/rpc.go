@@ -19,6 +19,9 @@ const (
 	metaFrom = "shardwell-from"
 )
 
+// AnyMember replaces the server's ID in calls from a client that is not a member.
+const AnyMember = "*"
+
 // RPCDialOptions returns the gRPC options for a connection from node self to the Port of node to.
 func RPCDialOptions(security Security, dial DialFunc, self, to string) []grpc.DialOption {
 	return []grpc.DialOption{
@@ -43,7 +46,7 @@ func RPCServerOptions(self string) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 			to, from := info.Header.Get(metaTo), info.Header.Get(metaFrom)
-			if len(to) != 1 || to[0] != self {
+			if len(to) != 1 || to[0] != self && to[0] != AnyMember {
 				return ctx, status.Errorf(codes.Unauthenticated, "%v: %s", ErrMisdirected, self)
 			}
 			if len(from) != 1 || !validMemberID(from[0]) {

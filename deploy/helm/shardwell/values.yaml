@@ -77,6 +77,29 @@ csiDriver:
     - audience: sts.amazonaws.com
       expirationSeconds: 3600
 
+# The controller manages Dataset resources. See docs/guides/datasets.md.
+controller:
+  enabled: true
+  # Additional replicas are standbys.
+  replicas: 1
+  # Cache space for all copies of a namespace's Datasets. "*" applies to each unlisted namespace.
+  namespaceLimits:
+    "*": 100Gi
+  # Time between checks that a Dataset is still cached, from 1s to 30m.
+  verifyInterval: 1m
+  # Labels the nodes that hold a full copy of a Dataset. This grants permission to patch Nodes. From
+  # Kubernetes 1.30, an admission policy restricts that permission to these labels.
+  labelNodes: true
+  # Lets the controller get any Secret by name. If false, each namespace must grant access itself.
+  readSecrets: true
+  # Set this if Pods cannot reach the nodes' peer port. It uses host ports 7949 and 7950.
+  hostNetwork: false
+  nodeSelector: {}
+  tolerations: []
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
 # The keeper holds mounts open while the daemon restarts.
 keeper:
   # DaemonSet: mounts survive replacement of the daemon's Pod. Sidecar: they survive only container
@@ -164,7 +187,7 @@ tolerations:
   - operator: Exists
 podAnnotations: {}
 podLabels: {}
-# Additional environment variables for the daemon and the driver.
+# Additional environment variables for the daemon, the driver and the controller.
 extraEnv: []
 
 # Requires the Prometheus Operator.

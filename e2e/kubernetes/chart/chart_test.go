@@ -1,6 +1,7 @@
 package chart_test
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -57,6 +58,7 @@ startupTaint: {enabled: false}
 csiDriver: {tokenRequests: []}
 keyring: {existingSecret: mine}
 keeper: {mode: None}
+controller: {enabled: false}
 tolerations: []
 `
 
@@ -89,19 +91,22 @@ func kinds(r chart.Rendered) []string {
 }
 
 func TestObjects(t *testing.T) {
+	const controller = "Deployment/shardwell-controller ServiceAccount/shardwell-controller " +
+		"ClusterRole/shardwell-controller ClusterRoleBinding/shardwell-controller Role/shardwell-controller " +
+		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit "
 	for _, c := range []struct {
 		name, values, want string
 	}{
-		{"by default", "", "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell ClusterRole/shardwell " +
+		{"by default", "", controller + "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell ClusterRole/shardwell " +
 			"ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell DaemonSet/shardwell-keeper CSIDriver/csi.shardwell.io"},
-		{"everything", everything, "ResourceQuota/shardwell NetworkPolicy/shardwell ServiceAccount/other ConfigMap/shardwell " +
+		{"everything", everything, controller + "ResourceQuota/shardwell NetworkPolicy/shardwell ServiceAccount/other ConfigMap/shardwell " +
 			"ClusterRole/shardwell ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io ServiceMonitor/shardwell"},
 		{"another priority", least + "priorityClassName: mine", "ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
 		{"the least", least, "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := kinds(render(t, c.values))
-			want := strings.Fields(c.want)
+			want := append(strings.Fields(c.want), "CustomResourceDefinition/datasets.shardwell.io")
 			slices.Sort(got)
 			slices.Sort(want)
 			if !slices.Equal(got, want) {
@@ -119,7 +124,7 @@ func TestNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range r.Manifests {
-			if m.Kind == "CSIDriver" {
+			if m.Kind == "CSIDriver" || m.Kind == "CustomResourceDefinition" {
 				continue
 			}
 			if !strings.HasPrefix(m.Metadata.Name, want) || len(m.Metadata.Name) > 63 {
@@ -315,7 +320,7 @@ func build(t *testing.T, name string) string {
 		t.Fatal(err)
 	}
 	bin := filepath.Join(t.TempDir(), name)
-	cmd := exec.Command("go", "build", "-o", bin, "./cmd/"+name)
+	cmd := exec.Command("go", "build", "-ldflags=-s", "-o", bin, "./cmd/"+name)
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
@@ -347,17 +352,15 @@ func flags(t *testing.T, bin string, command ...string) []string {
 
 // Every container argument must be a flag of its command.
 func TestArgumentsAreFlags(t *testing.T) {
-	bin, keeper := binary(t), build(t, "shardwell-keeper")
+	bin := binary(t)
+	others := map[string]string{"keeper": build(t, "shardwell-keeper"), "controller": build(t, "shardwell-controller")}
 	seen := 0
 	for _, values := range []string{"", everything, least} {
 		for _, c := range containers(t, render(t, values)) {
 			if !ours.MatchString(c.Image) {
 				continue
 			}
-			bin := bin
-			if c.Name == "keeper" {
-				bin = keeper
-			}
+			bin := cmp.Or(others[c.Name], bin)
 			words := 0
 			for words < len(c.Args) && !strings.HasPrefix(c.Args[words], "-") {
 				words++
@@ -429,9 +432,12 @@ func TestNotes(t *testing.T) {
 	}
 }
 
-func TestDefaultRBACOnlyReadsNodes(t *testing.T) {
+func TestNodeRoleIsReadOnly(t *testing.T) {
 	var granted []string
 	for _, m := range render(t, "").Manifests {
+		if m.Metadata.Name != "shardwell" {
+			continue
+		}
 		var role struct {
 			Rules []struct{ Verbs, Resources []string }
 		}
@@ -442,7 +448,7 @@ func TestDefaultRBACOnlyReadsNodes(t *testing.T) {
 			granted = slices.Concat(granted, rule.Verbs, rule.Resources)
 		}
 	}
-	if got := strings.Join(granted, " "); got != "get nodes" {
-		t.Errorf("default permissions = %q, want %q", got, "get nodes")
+	if got := strings.Join(granted, " "); got != "get nodes get datasets" {
+		t.Errorf("default permissions = %q, want %q", got, "get nodes get datasets")
 	}
 }

@@ -159,7 +159,7 @@ seccompProfile: {type: RuntimeDefault}
     - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
     - {name: run, mountPath: {{ .Values.runDir }}}
     - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
-    {{- if .Values.startupTaint.enabled }}
+    {{- if or .Values.startupTaint.enabled .Values.controller.enabled }}
     {{- include "shardwell.tokenMount" . | nindent 4 }}
     {{- end }}
 {{- end }}

@@ -60,6 +60,10 @@ their template changed. Keep the installed image if it works and is from the sam
 {{ default (printf "%s-keyring" (include "shardwell.fullname" .)) .Values.keyring.existingSecret }}
 {{- end }}
 
+{{- define "shardwell.controller" -}}
+{{ include "shardwell.fullname" . }}-controller
+{{- end }}
+
 {{- define "shardwell.seeds" -}}
 {{ include "shardwell.fullname" . }}-seeds
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $labels := include "shardwell.readsLabels" . }}
-{{- $token := or $labels .Values.startupTaint.enabled }}
+{{- $token := or $labels .Values.startupTaint.enabled .Values.controller.enabled }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -19,6 +19,12 @@ spec:
         - {port: {{ .Values.ports.gossip }}, protocol: TCP}
         - {port: {{ .Values.ports.gossip }}, protocol: UDP}
         - {port: {{ .Values.ports.peer }}, protocol: TCP}
+    - from:
+        - podSelector:
+            matchLabels: {{- include "shardwell.selector" . | nindent 14 }}
+              app.kubernetes.io/component: controller
+      ports:
+        - {port: {{ .Values.ports.peer }}, protocol: TCP}
     - ports:
         - {port: {{ .Values.ports.metrics }}, protocol: TCP}
         {{- if .Values.livenessProbe.enabled }}

@@ -1,5 +1,5 @@
 {{- $labels := include "shardwell.readsLabels" . }}
-{{- if or $labels .Values.startupTaint.enabled }}
+{{- if or $labels .Values.startupTaint.enabled .Values.controller.enabled }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -10,6 +10,12 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
+  {{- if .Values.controller.enabled }}
+  # Resolve volumes that name a Dataset.
+  - apiGroups: [shardwell.io]
+    resources: [datasets]
+    verbs: [get]
+  {{- end }}
   {{- if .Values.startupTaint.enabled }}
   # Remove the startup taint once the driver has registered.
   - apiGroups: [""]

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"time"
+
+	"github.com/go-logr/logr"
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+	"k8s.io/klog/v2"
+	clientconfig "sigs.k8s.io/controller-runtime/pkg/client/config"
+	"sigs.k8s.io/controller-runtime/pkg/healthz"
+	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+
+	"github.com/shardwell/shardwell/deploy/controller"
+	"github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/peer/secret"
+)
+
+type options struct {
+	configFile                string
+	nodes, secretFile, tlsDir string
+	namespace, lease          string
+	healthBind, metricsBind   string
+	datasets                  controller.Config
+}
+
+func newCommand() *cobra.Command {
+	o := options{datasets: controller.Config{Limits: controller.Limits{}}}
+	cmd := &cobra.Command{
+		Use:   "shardwell-controller --nodes HOST:PORT --secret-file FILE",
+		Short: "Manage Shardwell's Kubernetes resources, using $KUBECONFIG or the Pod's service account",
+		Args:  cobra.NoArgs, Version: Version, SilenceUsage: true, SilenceErrors: true,
+		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), o) },
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.configFile, "config", "", "the CSI driver's configuration `FILE`, for its tenant policy and log options")
+	f.StringVar(&o.nodes, "nodes", "", "`HOST:PORT` that resolves to the nodes' peer ports")
+	f.StringVar(&o.secretFile, "secret-file", "", "`FILE` with the cluster secret")
+	f.StringVar(&o.tlsDir, "peer-tls-dir", "", "`DIR` with tls.crt, tls.key and ca.crt, if the nodes use one")
+	f.StringVar(&o.namespace, "namespace", "shardwell", "`NAMESPACE` of the leader election Lease")
+	f.StringVar(&o.lease, "lease", "shardwell-controller", "`NAME` of the leader election Lease")
+	f.StringVar(&o.healthBind, "health-bind", ":7949", "`ADDRESS` for /healthz and /readyz, or 0 for none")
+	f.StringVar(&o.metricsBind, "metrics-bind", ":7950", "`ADDRESS` for /metrics, or 0 for none")
+	f.Var(o.datasets.Limits, "namespace-limit", "cache space for a namespace's Datasets; * sets the default, which is otherwise 0 (repeatable)")
+	f.DurationVar(&o.datasets.VerifyInterval, "verify-interval", time.Minute, "time between checks that a Dataset is still cached")
+	f.BoolVar(&o.datasets.LabelNodes, "label-nodes", false, "label the nodes that hold a full copy of a Dataset")
+	_ = cmd.MarkFlagRequired("nodes") // fails only for an unknown flag
+	_ = cmd.MarkFlagRequired("secret-file")
+	return cmd
+}
+
+// run serves until ctx is done or the process loses its leadership.
+func run(ctx context.Context, o options) error {
+	if o.datasets.VerifyInterval < time.Second || o.datasets.VerifyInterval > controller.MaxVerifyInterval {
+		return fmt.Errorf("--verify-interval must be between 1s and %v", controller.MaxVerifyInterval)
+	}
+	cfg, err := config.Load(config.Inputs{File: o.configFile, Environ: os.Environ()})
+	if err != nil {
+		return err
+	}
+	log := cfg.Logger(os.Stderr)
+	policy := csi.PolicyFrom(cfg.Config)
+	if err := policy.Validate(); err != nil {
+		return err
+	}
+	keys, err := secret.Open(o.secretFile, o.tlsDir)
+	if err != nil {
+		return fmt.Errorf("--secret-file or --peer-tls-dir: %w", err)
+	}
+	nodes, err := remote.NewClient(o.nodes, keys.TLS())
+	if err != nil {
+		return fmt.Errorf("--nodes: %w", err)
+	}
+	defer nodes.Close()
+	mgr, err := newManager(o, log)
+	if err != nil {
+		return err
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return keys.Run(ctx, log, func([][]byte) error { return nil }) })
+	group.Go(func() error { return mgr.Start(ctx) })
+	return group.Wait()
+}
+
+func newManager(o options, log *slog.Logger) (manager.Manager, error) {
+	ctrllog.SetLogger(logr.FromSlogHandler(log.Handler()))
+	klog.SetSlogLogger(log)
+	api, err := clientconfig.GetConfig()
+	if err != nil {
+		return nil, fmt.Errorf("find the API server: %w: run in a Pod or set KUBECONFIG", err)
+	}
+	opts := controller.ManagerOptions()
+	opts.LeaderElection, opts.LeaderElectionReleaseOnCancel = true, true
+	opts.LeaderElectionNamespace, opts.LeaderElectionID = o.namespace, o.lease
+	opts.HealthProbeBindAddress, opts.Metrics.BindAddress = o.healthBind, o.metricsBind
+	mgr, err := manager.New(api, opts)
+	if err != nil {
+		return nil, err
+	}
+	if err := mgr.AddHealthzCheck("ping", healthz.Ping); err != nil {
+		return nil, err
+	}
+	return mgr, mgr.AddReadyzCheck("ping", healthz.Ping)
+}

@@ -1,0 +1,81 @@
+// Package controller reconciles Dataset resources.
+//
+// The controller checks each Dataset against the same [csi.Policy] as a volume, passes it to the
+// nodes and copies their status to the resource. The nodes list, load and verify the data, so the
+// controller can restart at any time. See docs/design/controller.md.
+package controller
+
+import (
+	"errors"
+	"strings"
+	"time"
+
+	authenticationv1 "k8s.io/api/authentication/v1"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
+	"k8s.io/apimachinery/pkg/util/validation"
+	"sigs.k8s.io/controller-runtime/pkg/cache"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+
+	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
+	"github.com/shardwell/shardwell/deploy/csi"
+)
+
+// MaxVerifyInterval keeps the nodes from discarding the state of a Dataset between two requests.
+const MaxVerifyInterval = 30 * time.Minute
+
+// Config holds the administrator's settings for Datasets.
+type Config struct {
+	Policy         csi.Policy
+	Limits         Limits
+	VerifyInterval time.Duration // positive and at most MaxVerifyInterval
+	LabelNodes     bool          // requires permission to patch Nodes
+}
+
+// Limits maps a namespace, or "*" for all others, to the bytes that all copies of its Datasets may
+// occupy. A non-nil Limits is a flag value.
+type Limits map[string]int64
+
+// Set adds a limit of the form NAMESPACE=QUANTITY.
+func (l Limits) Set(text string) error {
+	namespace, size, _ := strings.Cut(text, "=")
+	quantity, err := resource.ParseQuantity(size)
+	if err != nil || quantity.Sign() < 0 || namespace != "*" && len(validation.IsDNS1123Label(namespace)) > 0 {
+		return errors.New("use the form team=2Ti or *=100Gi")
+	}
+	l[namespace] = quantity.Value()
+	return nil
+}
+
+// String returns the flag's default value, which is empty.
+func (Limits) String() string { return "" }
+
+// Type returns the flag's syntax.
+func (Limits) Type() string { return "NAMESPACE=SIZE" }
+
+// ManagerOptions returns the scheme and cache settings that the controller needs. The manager's
+// client reads Secrets directly, so it needs no permission to list them.
+func ManagerOptions() manager.Options {
+	scheme := runtime.NewScheme()
+	utilruntime.Must(errors.Join(corev1.AddToScheme(scheme), authenticationv1.AddToScheme(scheme)))
+	v1alpha1.AddToScheme(scheme)
+	return manager.Options{
+		Scheme: scheme,
+		Cache:  cache.Options{DefaultTransform: trimMetadata},
+		Client: client.Options{Cache: &client.CacheOptions{DisableFor: []client.Object{&corev1.Secret{}}}},
+	}
+}
+
+// trimMetadata drops the largest metadata fields from cached objects. The controller reads neither,
+// and writes only patches and status.
+func trimMetadata(obj any) (any, error) {
+	if o, ok := obj.(metav1.Object); ok {
+		o.SetManagedFields(nil)
+		o.SetAnnotations(nil)
+	}
+	return obj, nil
+}

@@ -1,0 +1,21 @@
+{{- if .Values.controller.enabled }}
+# Extends the standard role view, and through it edit and admin.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "shardwell.fullname" . }}-view
+  labels: {{- include "shardwell.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-view: "true"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
+---
+# Extends the standard roles edit and admin. Only the controller may write the status.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ include "shardwell.fullname" . }}-edit
+  labels: {{- include "shardwell.labels" . | nindent 4 }}
+    rbac.authorization.k8s.io/aggregate-to-edit: "true"
+rules:
+  - {apiGroups: [shardwell.io], resources: [datasets], verbs: [create, update, patch, delete, deletecollection]}
+{{- end }}

@@ -1,0 +1,17 @@
+package config
+
+import (
+	"io"
+	"log/slog"
+)
+
+// Logger returns a logger that writes to w with the level and format of c, which must be valid.
+func (c Config) Logger(w io.Writer) *slog.Logger {
+	var level slog.Level
+	_ = level.UnmarshalText([]byte(c.LogLevel)) // Validate checks it
+	options := &slog.HandlerOptions{Level: level}
+	if c.LogFormat == "json" {
+		return slog.New(slog.NewJSONHandler(w, options))
+	}
+	return slog.New(slog.NewTextHandler(w, options))
+}
