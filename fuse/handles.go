@@ -82,7 +82,7 @@ type handleTable struct {
 func newHandleTable(cfg *Config, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
 	return &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
-		prefetch:  prefetch.Group{Mode: cfg.Prefetch, Bytes: cfg.PrefetchBytes, Layouts: cfg.Budgets.layouts.NewAccount()},
+		prefetch:  prefetch.Group{Bytes: cfg.PrefetchBytes, Layouts: cfg.Budgets.layouts.NewAccount()},
 		memory:    cfg.Budgets.handles.NewAccount(),
 		byFH:      make(map[uint64]*handle),
 		byRequest: make(map[openKey]*handle),

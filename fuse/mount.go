@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
 // sourcePrefix identifies Shardwell mounts in the source column of the mount table.
@@ -204,10 +205,18 @@ func connectionDevice(dev int) string {
 	return ""
 }
 
+// SetPrefetch sets the kernel readahead, and the prefetch mode of the files that are opened later.
+func (s *Session) SetPrefetch(mode prefetch.Mode) {
+	s.prefetch.SetMode(mode)
+	if s.Dir() != "" {
+		s.raiseReadAhead()
+	}
+}
+
 // raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB. It requires root.
 func (s *Session) raiseReadAhead() {
 	path := "/sys/class/bdi/" + s.device + "/read_ahead_kb"
-	if err := os.WriteFile(path, strconv.AppendInt(nil, s.cfg.Prefetch.KernelReadahead()>>10, 10), 0); err != nil && os.Geteuid() == 0 {
+	if err := os.WriteFile(path, strconv.AppendInt(nil, s.prefetch.Mode().KernelReadahead()>>10, 10), 0); err != nil && os.Geteuid() == 0 {
 		s.cfg.Logger.Warn("cannot raise kernel readahead", "directory", s.Dir(), "error", err)
 	}
 }

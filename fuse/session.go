@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 )
@@ -31,6 +32,7 @@ type Session struct {
 	store     *dirlog.Store // nil if writable
 	fs        *fileSystem   // nil if writable
 	writable  *writable.FS  // nil if read-only
+	prefetch  *prefetch.Group
 	ownsState bool
 
 	dir       atomic.Pointer[string]
@@ -69,6 +71,7 @@ func New(cfg Config) (*Session, error) {
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	s.prefetch.SetMode(cfg.Prefetch)
 	if request, _ := s.cfg.State.Init(); request != nil {
 		s.markReady()
 	}
@@ -98,7 +101,7 @@ func (s *Session) open() (err error) {
 		return err
 	}
 	if s.fs, err = newFileSystem(c, s.store, &s.stats, s.onInit); err == nil {
-		s.conn = s.fs.conn
+		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
 	}
 	return err
 }

@@ -19,7 +19,7 @@ import (
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
 	errs := newErrorLog(c.Logger)
-	group := &prefetch.Group{Mode: c.Prefetch, Bytes: c.PrefetchBytes, Layouts: c.Budgets.layouts.NewAccount()}
+	s.prefetch = &prefetch.Group{Bytes: c.PrefetchBytes, Layouts: c.Budgets.layouts.NewAccount()}
 	const ownerWrite fs.FileMode = 0o200
 	s.writable, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
@@ -39,7 +39,7 @@ func (s *Session) openWritable() (err error) {
 			if err != nil {
 				return nil, err
 			}
-			return prefetchingReader{file, group.Open(info.Key, info.Size, file)}, nil
+			return prefetchingReader{file, s.prefetch.Open(info.Key, info.Size, file)}, nil
 		},
 	})
 	if err == nil {

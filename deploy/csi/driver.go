@@ -29,6 +29,9 @@ import (
 // DriverName is the name of the CSIDriver object.
 const DriverName = "csi.shardwell.io"
 
+// VolumeIDPrefix starts the IDs of dynamically provisioned volumes.
+const VolumeIDPrefix = "shardwell-volume-"
+
 // Driver defaults and limits.
 const (
 	DefaultKubeletDir          = "/var/lib/kubelet"

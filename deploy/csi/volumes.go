@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,6 +50,15 @@ type access struct {
 
 // key identifies a volume at one target. A PersistentVolume has a target for each Pod.
 func (spec volumeSpec) key() string { return keyOf(spec.volumeID, spec.target) }
+
+// provisionedID returns the volume's ID if the controller created it. Such a volume can be modified,
+// so it shares no mount with other volumes.
+func (spec volumeSpec) provisionedID() string {
+	if strings.HasPrefix(spec.volumeID, VolumeIDPrefix) {
+		return spec.volumeID
+	}
+	return ""
+}
 
 func keyOf(volumeID, target string) string { return volumeID + "\x00" + target }
 
@@ -161,7 +171,7 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		match = v.newShared(record{
 			Name: hex.EncodeToString(name[:]), URI: spec.uri, Options: spec.options,
 			Namespace: spec.namespace, Source: spec.access.source, Identity: spec.access.identity,
-			AllowedDir: spec.access.dir, Volumes: make(map[string]published),
+			AllowedDir: spec.access.dir, Provisioned: spec.provisionedID(), Volumes: make(map[string]published),
 		})
 	}
 	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
@@ -179,7 +189,8 @@ func (v *volumes) newShared(r record) *sharedMount {
 // matches reports whether a new volume may share s.
 func (s *sharedMount) matches(spec volumeSpec) bool {
 	return s.URI == spec.uri && s.Namespace == spec.namespace && s.Source == spec.access.source &&
-		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir && maps.Equal(s.Options, spec.options)
+		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir && s.Provisioned == spec.provisionedID() &&
+		maps.Equal(s.Options, spec.options)
 }
 
 // checkRenewal rejects a republish whose Secret changes more than the keys. The mount keeps its
@@ -228,7 +239,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	}
 	_, err := v.daemon.Mount(ctx, control.MountRequest{
 		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
-		Tenant: control.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir},
+		Tenant: control.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
 	})
 	return err
 }

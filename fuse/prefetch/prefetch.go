@@ -61,12 +61,18 @@ type File interface {
 
 // A Group holds the settings and limits shared by the readers of one mount.
 type Group struct {
-	Mode    Mode
 	Bytes   int64           // total lookahead, divided among sequential readers
 	Layouts *budget.Account // memory for parsed layouts
 
+	mode    atomic.Uint32
 	streams atomic.Int64
 }
+
+// Mode returns the mode of new readers, initially Auto.
+func (g *Group) Mode() Mode { return Mode(g.mode.Load()) }
+
+// SetMode sets the mode of the readers that are opened later.
+func (g *Group) SetMode(m Mode) { g.mode.Store(uint32(m)) }
 
 // window returns one reader's share of the lookahead.
 func (g *Group) window() int64 {
@@ -76,6 +82,7 @@ func (g *Group) window() int64 {
 // A Reader prefetches for one open file. It is safe for concurrent use.
 type Reader struct {
 	group *Group
+	mode  Mode
 	file  File
 
 	mu        sync.Mutex
@@ -99,8 +106,8 @@ type Progress struct {
 // Open returns a Reader for a file of size bytes. The name suggests its format. The caller must
 // close the Reader before the file.
 func (g *Group) Open(name string, size int64, file File) *Reader {
-	r := &Reader{group: g, file: file, detector: newDetector(name, size)}
-	r.detector.partialOnly = g.Mode == Partial
+	r := &Reader{group: g, mode: g.Mode(), file: file, detector: newDetector(name, size)}
+	r.detector.partialOnly = r.mode == Partial
 	return r
 }
 
@@ -109,7 +116,7 @@ func (g *Group) Open(name string, size int64, file File) *Reader {
 func (r *Reader) Read(off, n int64) Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	d, mode := &r.detector, r.group.Mode
+	d, mode := &r.detector, r.mode
 	if r.closed || mode == Random || r.group.Bytes <= 0 {
 		return Progress{}
 	}
@@ -150,7 +157,7 @@ func (r *Reader) Read(off, n int64) Progress {
 func (r *Reader) Inspect(off int64, data []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.closed && r.group.Mode != Random {
+	if !r.closed && r.mode != Random {
 		r.submit(r.detector.inspect(off, data, r.group.window()))
 	}
 }
@@ -179,7 +186,7 @@ func (r *Reader) submit(s span) {
 func (r *Reader) needsLayout() bool {
 	d := &r.detector
 	return (d.kind == kindSafetensors || d.kind == kindParquet) && d.size >= minLayoutFile &&
-		r.group.Mode != Whole && (d.partialOnly || d.seeked)
+		r.mode != Whole && (d.partialOnly || d.seeked)
 }
 
 // startLoad parses the layout in the background, so that no read waits for it. It must read the
@@ -203,7 +210,7 @@ func (r *Reader) startLoad() {
 		})
 		var p *predictor
 		if r.reserve(int64(len(extents))*extentBytes) && len(extents) > 0 {
-			p = newPredictor(extents, kind == kindParquet, r.group.Mode == Auto, r.submit)
+			p = newPredictor(extents, kind == kindParquet, r.mode == Auto, r.submit)
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -49,7 +49,8 @@ func (f *fakeFile) Prefetch(off, n int64) {
 func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n: n} }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
-	g := &Group{Mode: mode, Bytes: 2 << 30, Layouts: budget.NewPool(256 << 20).NewAccount()}
+	g := &Group{Bytes: 2 << 30, Layouts: budget.NewPool(256 << 20).NewAccount()}
+	g.SetMode(mode)
 	f.fetched, f.needed, f.reader = map[int64]bool{}, map[int64]bool{}, g.Open(name, f.size, f)
 	t.Cleanup(func() {
 		if f.reader.Close(); !g.Layouts.Add(128<<20) || g.streams.Load() != 0 {

@@ -72,7 +72,7 @@ func (s *Sources) Status() control.Status {
 		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
 	for _, m := range s.Mounts.All() {
-		entry := control.Mount{URI: m.URI, Dir: m.Dir}
+		entry := control.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
 		if !m.Principal.IsNode() {
 			entry.Identity = string(m.Principal.Identity())
 		}

@@ -72,7 +72,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
 		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials),
-		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir,
+		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume,
 	})
 	if err != nil {
 		return MountReply{}, fromWire(err)

@@ -66,6 +66,16 @@ type Tenant struct {
 	Name string `json:"name,omitempty"`
 	// Dir, if set, is the directory that a file:// mount must not leave, even by a symbolic link.
 	Dir string `json:"dir,omitempty"`
+	// Volume, if set, is the ID of the provisioned volume whose [Tuning] applies to the mount.
+	Volume string `json:"volume,omitempty"`
+}
+
+// Tuning holds the mount options that can change while a volume is mounted. A zero field leaves
+// the option unchanged.
+type Tuning struct {
+	CachePolicy string `json:"cachePolicy,omitempty"`
+	QuotaBytes  int64  `json:"quotaBytes,omitempty"`
+	Prefetch    string `json:"prefetch,omitempty"`
 }
 
 // Credentials holds a caller's origin credentials: either keys or a web identity token. Formatting

@@ -102,7 +102,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	reply, err := h.server.node.Mount(ctx, MountRequest{
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
 		Credentials: credentialsFromWire(in.GetCredentials()),
-		Tenant:      Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir()},
+		Tenant:      Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
 	})
 	if err != nil {
 		return nil, toWire(err)

@@ -65,6 +65,7 @@ type Mount struct {
 	Dir string `json:"dir"`
 	// Identity is an opaque identifier of the mount's credentials. It is empty for the node's own.
 	Identity string `json:"identity,omitempty"`
+	Tuning
 }
 
 // A Dataset describes the listed part of a mounted URI.

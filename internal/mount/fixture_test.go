@@ -54,6 +54,7 @@ type fixture struct {
 	meta        *meta.Cache
 	buffers     *kernel.Buffers
 	claims      atomic.Int64
+	tunings     sync.Map // control.Tuning by volume
 	beforeCheck func() error
 	drained     chan struct{}
 	stop        func()
@@ -121,6 +122,12 @@ func (f *fixture) Check(ctx context.Context, m *Mount) error {
 func (f *fixture) Claim(context.Context, *Mount) func() {
 	f.claims.Add(1)
 	return func() { f.claims.Add(-1) }
+}
+
+func (f *fixture) Tuning(volume string) control.Tuning {
+	value, _ := f.tunings.Load(volume)
+	t, _ := value.(control.Tuning)
+	return t
 }
 
 func (f *fixture) uri(prefix string) string {

@@ -39,8 +39,10 @@ type Backend interface {
 	// Check verifies that m's session can list its dataset. It runs before the kernel mount.
 	Check(ctx context.Context, m *Mount) error
 	// Claim marks m's dataset as in use until release is called. It runs after Check, so that a
-	// refused mount leaves no state in the cluster.
+	// refused mount leaves no state in the cluster, and again when [Mount.Tuning] changes.
 	Claim(ctx context.Context, m *Mount) (release func())
+	// Tuning returns the modified settings of a volume; see [control.Tenant.Volume].
+	Tuning(volume string) control.Tuning
 }
 
 // Config holds the dependencies of a [Manager].
@@ -209,7 +211,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := mgr.cfg.Backend.Check(ctx, m); err != nil {
 		return err
 	}
-	m.unclaim = mgr.cfg.Backend.Claim(ctx, m)
+	mgr.tune(ctx, m)
 	return m.Session.Mount(m.Dir)
 }
 
@@ -219,8 +221,8 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 		c.State, c.Mounter = m.state, keeperMounter{mgr.cfg.Keeper, m}
 	}
 	c.OnSequentialRead = func(key string) {
-		if m.OnSequentialRead != nil {
-			m.OnSequentialRead(key)
+		if observe := m.OnSequentialRead.Load(); observe != nil {
+			(*observe)(key)
 		}
 	}
 	mgr.cfg.Backend.Configure(m, &c)
@@ -237,6 +239,7 @@ func (mgr *Manager) serve(m *Mount) {
 	ctx, cancel := context.WithCancel(mgr.ctx)
 	m.cancel = cancel
 	mgr.table.started(m)
+	mgr.tune(ctx, m) // Retune skipped m until now
 	mgr.wg.Go(func() {
 		defer close(m.done)
 		defer cancel()
@@ -256,10 +259,7 @@ func (mgr *Manager) serve(m *Mount) {
 
 // cleanUp releases the resources that m has acquired so far.
 func (mgr *Manager) cleanUp(m *Mount) (err error) {
-	// A restarting node keeps its claims so that peers do not evict the dataset in the meantime.
-	if m.unclaim != nil && !mgr.stopping.Load() {
-		m.unclaim()
-	}
+	mgr.endClaim(m)
 	if m.Session != nil {
 		err = m.Session.Close()
 	}

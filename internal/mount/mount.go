@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -35,7 +36,7 @@ type Mount struct {
 	Session   *fuse.Session
 
 	// OnSequentialRead, if [Backend.Claim] sets it, is called as in [fuse.Config].
-	OnSequentialRead func(key string)
+	OnSequentialRead atomic.Pointer[func(key string)]
 
 	rawPrefix    string         // Prefix as written in the URI
 	snapshot     string         // Options.Snapshot with the ID that it had at mount time
@@ -43,9 +44,24 @@ type Mount struct {
 	state        *handover.Area // shared with the keeper; nil without one
 	registration atomic.Pointer[registration]
 	handedOver   atomic.Bool
-	unclaim      func()
 	cancel       func() // ends the session
 	done         chan struct{}
+
+	volume  string // see [control.Tenant.Volume]
+	tuning  atomic.Pointer[control.Tuning]
+	claimMu sync.Mutex
+	unclaim func() // guarded by claimMu
+	ended   bool   // guarded by claimMu
+}
+
+// Validate reports whether a node accepts the URI and options of req. It ignores req.Dir.
+func Validate(node config.Config, req control.MountRequest) error {
+	req.Dir = "/"
+	m, err := newMount(node, req)
+	if err != nil {
+		return err
+	}
+	return m.checkQuota(node.Quota)
 }
 
 // newMount validates req and resolves its options. It acquires no resources.
@@ -88,7 +104,8 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	if opts, err = auth.Confine(opts, uri, req.Tenant.Dir); err != nil {
 		return nil, err
 	}
-	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name, done: make(chan struct{})}
+	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name,
+		volume: req.Tenant.Volume, done: make(chan struct{})}
 	if m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri); err != nil {
 		return nil, err
 	}

@@ -185,7 +185,6 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
-	m.unclaim = mgr.cfg.Backend.Claim(ctx, m)
 	c := mgr.sessionConfig(m)
 	c.Resume, c.LogFile, c.Crashed = true, dup(s.Listings), mgr.cfg.Keeper.crashed
 	c.GuardIO = mgr.cfg.Disks.WithTimeout

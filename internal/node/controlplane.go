@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/rebalance"
 	"github.com/shardwell/shardwell/internal/seed"
+	"github.com/shardwell/shardwell/internal/volume"
 	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -34,6 +35,7 @@ type controlPlane struct {
 	manifests   *pinstore.Store
 	invalidator *dataset.Invalidator
 	budgets     *budget.Manager
+	tunings     *volume.Tunings
 	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
 	warm        *warm.Service
@@ -59,6 +61,7 @@ func (n *Node) openControlPlane() {
 		n.disks.PolicyChanged()
 		n.cache.PolicyChanged()
 	}})
+	n.tunings = volume.NewTunings(overlay, n.disks, n.log)
 	n.usage = dataset.NewScanner(&n.store)
 	n.invalidator = dataset.NewInvalidator(n.rpc, overlay, members, func(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
 		return n.objects.Invalidate(ctx, b, prefix)
@@ -94,6 +97,7 @@ func (n *Node) runControlPlane(ctx context.Context) error {
 	} {
 		group.Go(func() error { return run(ctx) })
 	}
+	group.Go(func() error { return n.tunings.Run(ctx, n.mounts.Retune) })
 	select {
 	case <-n.cluster.Joined(): // until then, the ring assigns everything to this node
 		group.Go(func() error { return n.warm.Run(ctx) })

@@ -39,9 +39,11 @@ func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
 	return b.n.origins.FailFast(ctx, m.Bucket, m.Principal.Identity(), m.Prefix, m.Session.Check)
 }
 
+func (b mountBackend) Tuning(volume string) control.Tuning { return b.n.tunings.Get(volume) }
+
 func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()) {
-	policy, _ := evict.ParsePolicy(m.Options.CachePolicy) // validated with the options
-	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: int64(m.Options.Quota),
+	policy, _ := evict.ParsePolicy(m.Tuning().CachePolicy) // validated with the options
+	claim := dataset.Claim{Dataset: m.Dataset(), Policy: policy, QuotaBytes: m.Tuning().QuotaBytes,
 		Tenant: m.Tenant, Snapshot: m.Options.Snapshot != ""}
 	stopFill := func() {}
 	switch {
@@ -52,7 +54,8 @@ func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()
 		stopFill = b.n.warm.Fill(m.Dataset())
 	case m.Options.BackgroundFill == config.FillAuto:
 		filler := b.n.warm.NewSeriesFiller(m.Bucket)
-		m.OnSequentialRead, stopFill = filler.Observe, filler.Close
+		m.OnSequentialRead.Store(new(filler.Observe))
+		stopFill = filler.Close
 	}
 	unclaim := b.n.policy.Registry.Claim(ctx, claim)
 	return func() {

@@ -29,6 +29,7 @@ type MountRequest struct {
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`                                                                   // optional; overrides the options
 	Tenant        string                 `protobuf:"bytes,5,opt,name=tenant,proto3" json:"tenant,omitempty"`                                                                             // empty for the administrator
 	TenantDir     string                 `protobuf:"bytes,6,opt,name=tenant_dir,json=tenantDir,proto3" json:"tenant_dir,omitempty"`                                                      // confines a file:// mount
+	TenantVolume  string                 `protobuf:"bytes,7,opt,name=tenant_volume,json=tenantVolume,proto3" json:"tenant_volume,omitempty"`                                             // ID of a provisioned volume
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -101,6 +102,13 @@ func (x *MountRequest) GetTenant() string {
 func (x *MountRequest) GetTenantDir() string {
 	if x != nil {
 		return x.TenantDir
+	}
+	return ""
+}
+
+func (x *MountRequest) GetTenantVolume() string {
+	if x != nil {
+		return x.TenantVolume
 	}
 	return ""
 }
@@ -1342,7 +1350,7 @@ var File_control_proto protoreflect.FileDescriptor
 
 const file_control_proto_rawDesc = "" +
 	"\n" +
-	"\rcontrol.proto\x12\x14shardwell.control.v1\"\xb5\x02\n" +
+	"\rcontrol.proto\x12\x14shardwell.control.v1\"\xda\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1350,7 +1358,8 @@ const file_control_proto_rawDesc = "" +
 	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12\x16\n" +
 	"\x06tenant\x18\x05 \x01(\tR\x06tenant\x12\x1d\n" +
 	"\n" +
-	"tenant_dir\x18\x06 \x01(\tR\ttenantDir\x1a:\n" +
+	"tenant_dir\x18\x06 \x01(\tR\ttenantDir\x12#\n" +
+	"\rtenant_volume\x18\a \x01(\tR\ftenantVolume\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xdc\x01\n" +

@@ -1,0 +1,61 @@
+package mount
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/internal/control"
+)
+
+// Tuning returns the settings that are in effect. They take precedence over m.Options.
+func (m *Mount) Tuning() control.Tuning {
+	if t := m.tuning.Load(); t != nil {
+		return *t
+	}
+	return m.withDefaults(control.Tuning{})
+}
+
+func (m *Mount) withDefaults(t control.Tuning) control.Tuning {
+	return control.Tuning{
+		CachePolicy: cmp.Or(t.CachePolicy, m.Options.CachePolicy),
+		QuotaBytes:  cmp.Or(t.QuotaBytes, int64(m.Options.Quota)),
+		Prefetch:    cmp.Or(t.Prefetch, m.Options.Prefetch),
+	}
+}
+
+// Retune applies the current results of [Backend.Tuning] to all mounts.
+func (mgr *Manager) Retune(ctx context.Context) {
+	for _, m := range mgr.table.running() {
+		mgr.tune(ctx, m)
+	}
+}
+
+// tune claims m's dataset and sets its prefetch mode, unless it has already done so with the
+// current settings. m must have a session.
+func (mgr *Manager) tune(ctx context.Context, m *Mount) {
+	m.claimMu.Lock()
+	defer m.claimMu.Unlock()
+	t := m.withDefaults(mgr.cfg.Backend.Tuning(m.volume))
+	if m.ended || m.unclaim != nil && t == m.Tuning() {
+		return
+	}
+	m.tuning.Store(&t)
+	mode, _ := prefetch.ParseMode(t.Prefetch) // validated with the options
+	m.Session.SetPrefetch(mode)
+	m.OnSequentialRead.Store(nil)
+	if m.unclaim != nil {
+		defer m.unclaim() // after the new claim, so that the dataset stays in use
+	}
+	m.unclaim = mgr.cfg.Backend.Claim(ctx, m)
+}
+
+// endClaim releases m's claim and prevents new ones. A restarting node keeps its claims so that
+// peers do not evict the dataset in the meantime.
+func (mgr *Manager) endClaim(m *Mount) {
+	m.claimMu.Lock()
+	defer m.claimMu.Unlock()
+	if m.ended = true; m.unclaim != nil && !mgr.stopping.Load() {
+		m.unclaim()
+	}
+}
