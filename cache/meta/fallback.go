@@ -37,8 +37,9 @@ type fallback struct {
 
 // A listingIndex is a cached listing converted to a manifest.
 type listingIndex struct {
-	first  *response // the first page at the time of conversion
-	reader *manifest.Reader
+	first   *response        // the first page at the time of conversion
+	reader  *manifest.Reader // nil if the listing was incomplete
+	missing request          // the page at which an incomplete listing ended
 }
 
 func newFallback(s *store, cfg Config) *fallback {
@@ -143,30 +144,35 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if x, ok := f.indexes.Get(r); ok && x.first == first {
+	if x, ok := f.indexes.Get(r); ok && x.first == first && (x.reader != nil || f.store.get(x.missing) == nil) {
 		return x.reader
 	}
 	var buf bytes.Buffer
 	header := manifest.Header{Origin: r.bucket.Origin, Bucket: r.bucket.Name, Prefixes: []string{r.name}, Created: first.fetched}
-	if manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(r), "")) != nil {
+	next := r
+	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&next), "")); err != nil {
+		if errors.Is(err, errIncomplete) {
+			f.indexes.Add(r, listingIndex{first: first, missing: next})
+		}
 		return nil
 	}
 	m, err := manifest.Open(ctx, manifest.FromReaderAt(bytes.NewReader(buf.Bytes())), int64(buf.Len()))
 	if err != nil {
 		return nil
 	}
-	f.indexes.Add(r, listingIndex{first, m})
+	f.indexes.Add(r, listingIndex{first: first, reader: m})
 	return m
 }
 
 var errIncomplete = errors.New("listing is not completely cached")
 
-// entries returns the objects of a cached listing, with a marker for each subdirectory.
-func (f *fallback) entries(r request) manifest.Entries {
+// entries returns the objects of a cached listing, with a marker for each subdirectory. It advances
+// r from page to page.
+func (f *fallback) entries(r *request) manifest.Entries {
 	return func(yield func(objstore.Info, error) bool) {
 		for seen := make(map[string]bool); !seen[r.req.Token]; {
 			seen[r.req.Token] = true
-			resp := f.store.get(r)
+			resp := f.store.get(*r)
 			if resp == nil || resp.denied != nil {
 				break
 			}

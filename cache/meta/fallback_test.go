@@ -170,3 +170,26 @@ func FuzzDecodeResponses(f *testing.F) {
 		}
 	})
 }
+
+// Every overdue lookup consults the cached listings, so an incomplete one must be cheap to reject.
+func TestIncompleteListingIsDecodedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, func(*Config) {})
+		defer c.Close()
+		const objects = 1500
+		for i := range objects {
+			origin.Put(fmt.Sprint("dir/", i), nil)
+		}
+		if _, _, err := c.List(t.Context(), asNode, allowStale, objstore.ListRequest{Prefix: "dir/"}); err != nil {
+			t.Fatal(err)
+		}
+		lookup := request{bucket: bucket, identity: asNode.Identity, name: "dir/7"}
+		if n := testing.AllocsPerRun(5, func() { c.fallback.find(t.Context(), lookup) }); n > objects/10 {
+			t.Errorf("a repeated lookup makes %v allocations, so it decodes the first page again", n)
+		}
+		wantList(t, c, "dir/", "", objects)
+		if c.fallback.find(t.Context(), lookup) == nil {
+			t.Error("the listing is not used after it was completed")
+		}
+	})
+}
