@@ -104,13 +104,17 @@ type Client struct {
 func NewClient(cfg ClientConfig) *Client {
 	cfg.setDefaults()
 	dial := cfg.Security.dialBlocks(cfg.Dial)
+	connect := func(ctx context.Context, addr string) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+		defer cancel()
+		return dial(ctx, addr)
+	}
+	var queue dialQueue
 	return &Client{
 		cfg: cfg,
 		transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-				ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
-				defer cancel()
-				return dial(ctx, addr)
+				return queue.dial(ctx, addr, connect)
 			},
 			DisableCompression:     true,
 			MaxIdleConns:           maxIdleConnections,
@@ -258,7 +262,12 @@ func (c *Client) roundTrip(w *watchdog, to Target, method, target string, h http
 		w.activity(w.silence)
 		return nil
 	}}
-	r, err := http.NewRequestWithContext(httptrace.WithClientTrace(w.ctx, trace), method, "http://"+to.Addr+target, nil)
+	done := make(chan struct{})
+	defer close(done)
+	ctx := context.WithValue(w.ctx, dialRequestKey{}, dialRequest{
+		done: done, stall: w.silence / 3, onProgress: func() { w.timer.Reset(w.silence) },
+	})
+	r, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), method, "http://"+to.Addr+target, nil)
 	if err != nil {
 		return nil, err
 	}
