@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
+	"github.com/shardwell/shardwell/e2e/origin"
 )
 
 // broadcastQueueMS is the queue length of each link, long enough that concurrent flows do not
@@ -56,6 +57,9 @@ func (b *bench) broadcastLink() cage.Link {
 // broadcastIn runs f on a new cluster of n nodes.
 func (b *bench) broadcastIn(n int, opts cluster.Options, f func(*broadcaster) error) error {
 	opts.Nodes, opts.OriginLink, opts.NodeLink = n, b.broadcastLink(), b.broadcastLink()
+	if b.streamMBps > 0 {
+		opts.OriginLink = cage.Link{}
+	}
 	opts.Flags = append(opts.Flags, b.flags...)
 	return with(opts, func(c *cluster.Cluster) error {
 		x, err := b.newBroadcaster(c)
@@ -144,6 +148,10 @@ func (x *broadcaster) run(readers []int, during fault) (k broadcastResult, err e
 	}
 	if k.Goodput, err = x.plainGet(key); err != nil {
 		return k, err
+	}
+	if x.b.streamMBps > 0 {
+		x.c.Origin.SetProfile(cloudProfile(x.b.streamMBps))
+		defer x.c.Origin.SetProfile(origin.Profile{})
 	}
 	paths, err := x.mounts(key)
 	if err != nil {

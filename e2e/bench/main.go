@@ -24,16 +24,18 @@ const bucket = "bench"
 
 // bench holds the parameters of a run.
 type bench struct {
-	rounds int
-	mib    int64 // size of the large file
-	out    *json.Encoder
+	rounds  int
+	mib     int64 // size of the large file
+	out     *json.Encoder
+	results []result // of the current group
 
 	restoreCases string // see defaultRestoreCases
 
-	broadcastMiB    int64 // size of the broadcast object
-	mbit            int   // link rate for broadcasts
-	trace           bool  // print link utilization during broadcasts
-	kills, upgrades int   // number of restarts in the handover benchmark
+	broadcastMiB    int64   // size of the broadcast object
+	mbit            int     // link rate for broadcasts
+	streamMBps      float64 // origin rate per response for broadcasts; 0 shapes its link instead
+	trace           bool    // print link utilization during broadcasts
+	kills, upgrades int     // number of restarts in the handover benchmark
 
 	flags []string // extra node flags for broadcasts
 }
@@ -123,6 +125,8 @@ func main() {
 	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
 	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
+	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")
+	previous := flag.String("previous", "", "absolute `path` of another build of shardwell to compare with")
 	flag.Parse()
 	b.flags = strings.Fields(*nodeFlags)
 	want, err := regexp.Compile(*run)
@@ -137,7 +141,7 @@ func main() {
 		}
 		begin := time.Now()
 		say("group %s …", g.name)
-		if err := g.run(b); err != nil {
+		if err := runGroup(b, g.name, g.run, *previous); err != nil {
 			say("group %s: %v", g.name, err)
 			failed = true
 		}
@@ -148,17 +152,25 @@ func main() {
 	}
 }
 
+// runGroup runs one group and, unless previous is empty, compares it with that build.
+func runGroup(b *bench, name string, run func(*bench) error, previous string) error {
+	b.results = nil
+	if err := run(b); err != nil || previous == "" {
+		return err
+	}
+	ratios, err := compareBuilds(previous, name, b.results)
+	for _, r := range ratios {
+		b.emit(r.Measure, r.Samples, r.Evidence, "%s", r.Detail)
+	}
+	return err
+}
+
 func say(format string, args ...any) { fmt.Fprintf(os.Stderr, "bench: "+format+"\n", args...) }
 
 // emit prints a measure.
 func (b *bench) emit(measure string, samples []float64, evidence any, detail string, args ...any) {
-	line := struct {
-		Measure  string    `json:"measure"`
-		Value    float64   `json:"value"`
-		Samples  []float64 `json:"samples"`
-		Evidence any       `json:"evidence"`
-		Detail   string    `json:"detail"`
-	}{measure, median(samples), samples, evidence, fmt.Sprintf(detail, args...)}
+	line := result{measure, median(samples), samples, evidence, fmt.Sprintf(detail, args...)}
+	b.results = append(b.results, line)
 	if err := b.out.Encode(line); err != nil {
 		say("%s: %v", measure, err)
 	}
