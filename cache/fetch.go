@@ -189,7 +189,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.disk.writeBehind(pg) // before publishing, so that a flush after a read includes it
 	}
 	f.publish(b, pg, from)
-	c.sched.blockArrived(f, len(b.Data), from)
+	c.sched.blockArrived(f, len(b.Data), b.Route)
 }
 
 // publish attaches a block to its pin and notifies its waiters. If pg, the block's page, is not

@@ -262,11 +262,11 @@ func (s *scheduler) fetchStarted(f *fetch) {
 	}
 }
 
-func (s *scheduler) blockArrived(f *fetch, n int, from Source) {
+func (s *scheduler) blockArrived(f *fetch, n int, route chunk.Route) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l := f.obj.lane
-	l.window.Observe(&f.stream, time.Now(), n, from == FromPeer)
+	l.window.Observe(&f.stream, time.Now(), n, route)
 	charge := min(f.charge, s.chargeFor(f.charge-int64(n)))
 	l.inFlight -= f.charge - charge
 	f.charge = charge

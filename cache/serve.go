@@ -46,7 +46,10 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		}
 		progress := false
 		for b := range ready.all() {
-			from, ok, err := o.sendBlock(b, send)
+			from, ok, err := o.sendBlock(b, func(ref chunk.BlockRef) error {
+				ref.Hit = !awaited.has(b)
+				return send(ref)
+			})
 			if err != nil {
 				return err
 			}

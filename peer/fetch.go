@@ -299,6 +299,9 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 	}
 	err = f.p.cfg.Transfer.Fetch(ctx, src.target(), req, func(b chunk.Block) error {
 		m.step()
+		if src.upstream != "" {
+			b.Route = chunk.RouteRelay
+		}
 		if err := f.deliver(b); err != nil {
 			return err
 		}

@@ -9,7 +9,11 @@
 // The package does no I/O and reads no clock.
 package window
 
-import "time"
+import (
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
 
 // MinChunks is the smallest window. It keeps a slow link busy while a new request waits for its
 // first byte.
@@ -19,9 +23,9 @@ const (
 	// initialChunks is the window after the first round. It reaches 32 streams after one more and
 	// costs a slow link only a few seconds of reordering.
 	initialChunks = 8
-	// minPeerChunks is the smallest window while data comes from peers. Each chunk of a broadcast
+	// minRelayChunks is the smallest window while data comes from relays. Each chunk of a broadcast
 	// has its own relay, so a window of few chunks would use few of the cluster's uplinks.
-	minPeerChunks = 16
+	minRelayChunks = 16
 	// growth multiplies the window after a round without saturation.
 	growth = 4
 	// headroom is both the slowdown of a stream that indicates saturation and the multiple of the
@@ -31,8 +35,12 @@ const (
 	minRound = 40 * time.Millisecond
 	// minDelay is a lower bound on the delay in the bandwidth-delay product. It exceeds the time
 	// of a chunk from S3, so that fast responses from warm peers cannot close the window on the
-	// cold chunks between them.
+	// cold chunks between them. It does not apply while all data comes from the caches of peers: a
+	// small window then delivers blocks nearly in order, so they are read while still in memory.
 	minDelay = 400 * time.Millisecond
+	// routeTTL is how long a route affects the window after its latest block. It spans many
+	// origin round trips.
+	routeTTL = 5 * time.Second
 )
 
 // A Window is a limit on bytes in flight. It is not safe for concurrent use.
@@ -45,6 +53,9 @@ type Window struct {
 	interval float64 // seconds between the blocks of a stream on an unsaturated path
 	peak     float64 // highest throughput since interval was reset, in blocks per second
 	round    round
+
+	lastBlock   time.Time
+	lastByRoute [chunk.RouteRelay + 1]time.Time
 }
 
 // A round collects about one block from every open stream.
@@ -54,7 +65,6 @@ type round struct {
 	streams   int // that delivered a block
 	blocks    int
 	bytes     int
-	peers     bool          // some blocks came from peers
 	intervals time.Duration // sum over blocks
 }
 
@@ -71,11 +81,20 @@ func New(chunkBytes int64, maxChunks int) *Window {
 
 // Bytes returns the current limit.
 func (w *Window) Bytes() int64 {
-	if w.peak == 0 {
+	chunks := max(w.chunks, MinChunks)
+	switch {
+	case w.peak == 0:
 		// The first round measures the interval of an unsaturated path, so it needs few streams.
-		return int64(min(MinChunks, w.maxChunks) * w.chunkBytes)
+		chunks = MinChunks
+	case w.uses(chunk.RouteRelay):
+		chunks = max(chunks, minRelayChunks)
 	}
-	return int64(min(max(w.chunks, MinChunks), w.maxChunks) * w.chunkBytes)
+	return int64(min(chunks, w.maxChunks) * w.chunkBytes)
+}
+
+// uses reports whether a recent block took the given route.
+func (w *Window) uses(route chunk.Route) bool {
+	return w.lastBlock.Sub(w.lastByRoute[route]) < routeTTL
 }
 
 // Open records the start of a request. The caller must call Close when the request ends.
@@ -89,10 +108,10 @@ func (w *Window) Open(now time.Time) Stream {
 // Close records the end of a request.
 func (w *Window) Close() { w.open-- }
 
-// Observe records that a block of n bytes arrived on s, from a peer or from the origin.
-func (w *Window) Observe(s *Stream, now time.Time, n int, fromPeer bool) {
+// Observe records that a block of n bytes arrived on s.
+func (w *Window) Observe(s *Stream, now time.Time, n int, route chunk.Route) {
 	r := &w.round
-	r.peers = r.peers || fromPeer
+	w.lastBlock, w.lastByRoute[route] = now, now
 	if s.round != r.id {
 		r.streams++
 	}
@@ -126,8 +145,9 @@ func (w *Window) adjust(elapsed float64) {
 		w.peak = max(w.peak, rate)
 		w.chunks = headroom * w.peak * w.interval
 	}
-	w.chunks = max(w.chunks, float64(r.bytes)/elapsed*minDelay.Seconds()/w.chunkBytes)
-	if r.peers {
-		w.chunks = max(w.chunks, minPeerChunks)
+	delay := minRound
+	if w.uses(chunk.RouteOrigin) || w.uses(chunk.RouteRelay) {
+		delay = minDelay
 	}
+	w.chunks = max(w.chunks, float64(r.bytes)/elapsed*delay.Seconds()/w.chunkBytes)
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const chunkBytes, blockBytes = 8 << 20, 256 << 10
@@ -12,6 +14,14 @@ const chunkBytes, blockBytes = 8 << 20, 256 << 10
 type path struct {
 	link, stream float64
 	latency      time.Duration
+}
+
+// route treats a path without noticeable latency as a warm peer.
+func (p path) route() chunk.Route {
+	if p.latency <= time.Millisecond {
+		return chunk.RoutePeerCache
+	}
+	return chunk.RouteOrigin
 }
 
 // A simulation drives a Window in steps of one millisecond.
@@ -50,7 +60,7 @@ func (s *simulation) transfer(p path, total int) (time.Duration, int) {
 				r.partial += min(p.stream, p.link/flowing) / 1000
 			}
 			for ; r.partial >= blockBytes && r.left > 0; r.partial -= blockBytes {
-				s.Observe(&r.Stream, s.now, blockBytes, false)
+				s.Observe(&r.Stream, s.now, blockBytes, p.route())
 				if r.left -= blockBytes; r.left == 0 {
 					s.Close()
 				}
@@ -80,6 +90,8 @@ func TestWindowFillsPath(t *testing.T) {
 		{"slow streams, small object", nil, path{12.5e9, 4e6, 50 * ms}, 32, 0.9, 32},
 		{"slow streams, large object", nil, path{12.5e9, 4e6, 50 * ms}, 256, 0.75, 256},
 		{"very slow streams", nil, path{12.5e9, 0.4e6, 50 * ms}, 256, 0.75, 256},
+		{"warm peer", nil, warm, 256, 0.98, 12},
+		{"warm peers at 100 Gbit/s", nil, path{12.5e9, 1e9, ms}, 4096, 0.95, 128},
 		{"cold after warm", &warm, path{1e9, 4e6, 50 * ms}, 256, 0.7, 256},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -99,14 +111,17 @@ func TestWindowFillsPath(t *testing.T) {
 
 func TestWindowBounds(t *testing.T) {
 	for _, tt := range []struct {
-		max      int
-		fromPeer bool
-		want     int64
-	}{{100, false, MinChunks}, {100, true, minPeerChunks}, {2, true, 2}} {
+		max   int
+		route chunk.Route
+		want  int64
+	}{
+		{100, chunk.RouteOrigin, MinChunks}, {100, chunk.RoutePeerCache, MinChunks},
+		{100, chunk.RouteRelay, minRelayChunks}, {2, chunk.RouteRelay, 2},
+	} {
 		w, now := New(chunkBytes, tt.max), time.Unix(0, 0)
 		// The link carries one block per second, however many streams share it.
 		for _, n := range []int{1, initialChunks} {
-			now = observeRound(w, now, n, time.Duration(n)*time.Second, tt.fromPeer)
+			now = observeRound(w, now, n, time.Duration(n)*time.Second, tt.route)
 		}
 		if got := w.Bytes() / chunkBytes; got != tt.want {
 			t.Errorf("%+v: got %d chunks", tt, got)
@@ -115,13 +130,13 @@ func TestWindowBounds(t *testing.T) {
 }
 
 // observeRound runs n concurrent requests of one block that each take d, and returns their end.
-func observeRound(w *Window, now time.Time, n int, d time.Duration, fromPeer bool) time.Time {
+func observeRound(w *Window, now time.Time, n int, d time.Duration, route chunk.Route) time.Time {
 	streams := make([]Stream, n)
 	for i := range streams {
 		streams[i] = w.Open(now)
 	}
 	for i := range streams {
-		w.Observe(&streams[i], now.Add(d), blockBytes, fromPeer)
+		w.Observe(&streams[i], now.Add(d), blockBytes, route)
 	}
 	for range streams {
 		w.Close()
@@ -135,7 +150,7 @@ func TestWindowSurvivesSmallReads(t *testing.T) {
 	s.transfer(path{12.5e9, 20e6, 50 * time.Millisecond}, 1<<30)
 	before := s.Bytes()
 	for _, ms := range []time.Duration{50, 45, 100, 60, 90} {
-		s.now = observeRound(s.Window, s.now, 1, ms*time.Millisecond, false)
+		s.now = observeRound(s.Window, s.now, 1, ms*time.Millisecond, chunk.RouteOrigin)
 	}
 	if got := s.Bytes(); got < before {
 		t.Errorf("window shrank from %d to %d chunks", before/chunkBytes, got/chunkBytes)

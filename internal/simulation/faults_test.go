@@ -127,9 +127,3 @@ func (w *network) partition(as, bs []*host, blocked bool) {
 		h.changed[outward].Signal()
 	}
 }
-
-func (h *host) setRates(out, in float64) {
-	h.w.mu.Lock()
-	defer h.w.mu.Unlock()
-	h.rate = [2]float64{outward: out, inward: in}
-}

@@ -331,3 +331,9 @@ func (w *network) stream(from, to *host, data []byte) io.ReadCloser {
 	})
 	return b
 }
+
+func (h *host) setRates(out, in float64) {
+	h.w.mu.Lock()
+	defer h.w.mu.Unlock()
+	h.rate = [2]float64{outward: out, inward: in}
+}

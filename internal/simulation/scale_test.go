@@ -181,9 +181,9 @@ func (m *flowModel) setRates(n *flowNode) (originStreams int) {
 func (m *flowModel) advance(node int) {
 	n := &m.nodes[node]
 	for i := len(n.flows) - 1; i >= 0; i-- {
-		f, scale := &n.flows[i], n.downlink.scale
+		f, scale, route := &n.flows[i], n.downlink.scale, chunk.RouteOrigin
 		if f.source >= 0 {
-			scale = min(scale, m.uplinks[f.source].scale)
+			scale, route = min(scale, m.uplinks[f.source].scale), chunk.RouteRelay
 		}
 		// A scaled flow approaches a block boundary without reaching it, so round up slightly.
 		const epsilon = 0.05
@@ -191,7 +191,7 @@ func (m *flowModel) advance(node int) {
 		f.received += f.rate * scale
 		after := int(f.received + epsilon)
 		for range after - before {
-			n.window.Observe(&f.stream, m.now, chunk.DefaultBlockBytes, f.source >= 0)
+			n.window.Observe(&f.stream, m.now, chunk.DefaultBlockBytes, route)
 		}
 		if f.charged {
 			n.inFlight -= after - before

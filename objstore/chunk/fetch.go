@@ -11,7 +11,19 @@ type Block struct {
 	Index uint32 // block number within the object
 	CRC   uint32 // CRC-32C of Data, computed by the node that read the origin
 	Data  []byte
+	Route Route
 }
+
+// A Route describes how a block reached this node. It determines how much data must be in flight to
+// keep the link busy.
+type Route uint8
+
+// The routes.
+const (
+	RouteOrigin    Route = iota // from the origin, directly or through the owner
+	RoutePeerCache              // from a peer that already had the block
+	RouteRelay                  // through the relay tree
+)
 
 // A Request asks for blocks of one object.
 type Request struct {

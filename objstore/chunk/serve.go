@@ -13,6 +13,7 @@ type BlockRef struct {
 	File   *os.File // nil if the block is in Data
 	Offset int64    // position of the block in File
 	Data   []byte
+	Hit    bool // the server had the block when the request arrived
 }
 
 // A BlockServer provides blocks to peers.

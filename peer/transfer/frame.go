@@ -20,6 +20,7 @@ type FrameHeader struct {
 	Block  uint32 // index within the object
 	Length uint32 // payload bytes
 	CRC    uint32 // CRC32C of the payload
+	Hit    bool   // see chunk.BlockRef
 }
 
 // Append appends the wire encoding of h to b.
@@ -27,7 +28,11 @@ func (h FrameHeader) Append(b []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, h.Block)
 	b = binary.LittleEndian.AppendUint32(b, h.Length)
 	b = binary.LittleEndian.AppendUint32(b, h.CRC)
-	return binary.LittleEndian.AppendUint32(b, 0)
+	var hit uint32
+	if h.Hit {
+		hit = 1
+	}
+	return binary.LittleEndian.AppendUint32(b, hit)
 }
 
 // ParseFrameHeader decodes the output of [FrameHeader.Append].
@@ -35,13 +40,15 @@ func ParseFrameHeader(b []byte) (FrameHeader, error) {
 	if len(b) != FrameHeaderBytes {
 		return FrameHeader{}, fmt.Errorf("%w: frame header of %d bytes", ErrMalformed, len(b))
 	}
-	if binary.LittleEndian.Uint32(b[12:]) != 0 {
-		return FrameHeader{}, fmt.Errorf("%w: reserved field of a frame is not zero", ErrMalformed)
+	hit := binary.LittleEndian.Uint32(b[12:])
+	if hit > 1 {
+		return FrameHeader{}, fmt.Errorf("%w: reserved bits of a frame are not zero", ErrMalformed)
 	}
 	return FrameHeader{
 		Block:  binary.LittleEndian.Uint32(b[0:]),
 		Length: binary.LittleEndian.Uint32(b[4:]),
 		CRC:    binary.LittleEndian.Uint32(b[8:]),
+		Hit:    hit == 1,
 	}, nil
 }
 
@@ -148,7 +155,11 @@ func (f *frameReader) block(h FrameHeader, buf []byte) (chunk.Block, error) {
 	if chunk.Checksum(data) != h.CRC {
 		return chunk.Block{}, &CorruptError{Block: h.Block}
 	}
-	return chunk.Block{Index: h.Block, CRC: h.CRC, Data: data}, nil
+	b := chunk.Block{Index: h.Block, CRC: h.CRC, Data: data}
+	if h.Hit {
+		b.Route = chunk.RoutePeerCache
+	}
+	return b, nil
 }
 
 // header returns the next header that is not a heartbeat.

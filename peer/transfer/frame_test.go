@@ -84,7 +84,7 @@ func TestFrames(t *testing.T) {
 		{"bit flip in the checksum", flip(8), 0, chunk.ErrCorrupt},
 		{"bit flip in the length", flip(4), 0, ErrMalformed},
 		{"bit flip in the block number", flip(0), 3, ErrMalformed}, // turns block 2 into block 3
-		{"bit flip in the reserved field", flip(12), 0, ErrMalformed},
+		{"bit flip in the reserved field", flip(13), 0, ErrMalformed},
 		{"twice", frames(data, 0, 0, 1, 2), 1, ErrMalformed},
 		{"of another chunk", frames(someBytes(1, 600<<10), 8), 0, ErrMalformed},
 		{"heartbeats between", append(append(heartbeats(5), blocks(data, 0, 1, 2)...), append(heartbeats(heartbeatFrames-5), blocks(data, 3)...)...), 4, nil},
