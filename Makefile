@@ -118,12 +118,13 @@ e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (
 	./e2e/frameworks/setup
 	$(FRAMEWORKS) -v
 
-e2e-kubernetes: image ## Test in a one-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
-	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
-	./e2e/setup
+e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
 	./e2e/kubernetes/build.sh
-	SHARDWELL_IMAGE=$(ARCHIVE) SHARDWELL_IMAGE_NEXT=$(CURDIR)/bin/shardwell-image-next.tar \
-		go -C e2e/kubernetes test -v -count=1 -timeout 90m $(PODS_FLAGS) ./pods
+	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
+	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)
+
+soak-kubernetes: ## Repeat the Kubernetes restarts and upgrades many times, and start 100 Pods
+	$(MAKE) e2e-kubernetes PODS_FLAGS="-soak -run 'IsReplaced|DaemonIsKilled|Upgrade|ManyPods|PodReady'"
 
 e2e-kubeletclient: e2e-setup ## Test the CSI driver with the kubelet's client code
 	$(E2E_GO) -C e2e/kubeletclient test -count=1 -timeout 15m ./...

@@ -694,9 +694,9 @@ spec:
           # Opening a large cache can take minutes.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 5
-            failureThreshold: 120
+            failureThreshold: 600
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 20

@@ -1,54 +1,55 @@
 #!/usr/bin/env bash
-# Downloads Kubernetes, etcd and Helm from conda-forge and the container runtime from Debian into
-# build/, and builds the test images there. Existing results are reused.
+# Downloads and builds the components of the test cluster in .cache/kubernetes. Each step runs again
+# only when its definition or its input changes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
-build=$PWD/build
-mkdir -p "$build/debs" "$build/img"
+mkdir -p ../../.cache/kubernetes/{bin,debs,images,manifests}
+out=$(realpath ../../.cache/kubernetes)
+export CGO_ENABLED=0 GOFLAGS="-mod=readonly -trimpath"
 
-say() { echo "e2e/kubernetes/build.sh: $*" >&2; }
+# step FUNCTION [INPUT_FILE...]
+step() {
+	local sum
+	sum=$(declare -f "$1" | cat - "${@:2}" | sha256sum)
+	[ "$(cat "$out/.$1" 2> /dev/null)" = "$sum" ] && return
+	echo "e2e/kubernetes/build.sh: $1" >&2
+	"$1"
+	echo "$sum" > "$out/.$1"
+}
 
-install_kubernetes() {
-	local packages=(kubernetes-{server,node,client}=1.34.3 etcd=3.4.16 kubernetes-helm=4.2.0)
-	local stamp=$build/conda/.packages
-	[ -e "$stamp" ] && [ "$(cat "$stamp")" = "${packages[*]}" ] && return
+download_kubernetes() {
 	if ! command -v micromamba > /dev/null; then
-		say "micromamba is not in PATH: install it to download Kubernetes"
+		echo "micromamba is not in PATH: install it to download Kubernetes" >&2
 		exit 1
 	fi
-	say "fetching ${packages[*]}"
-	rm -rf "$build/conda"
-	micromamba create -q -y -p "$build/conda" -c conda-forge "${packages[@]}"
-	echo "${packages[*]}" > "$stamp"
+	rm -rf "$out/conda"
+	micromamba create -q -y -p "$out/conda" -c conda-forge kubernetes-{server,node,client}=1.34.3 \
+		etcd=3.4.16 kubernetes-helm=4.2.0 coredns=1.8.4
 }
 
-unpack_debian() {
-	[ -e "$build/debs/.done-1" ] && return
-	say "fetching containerd, runc, the CNI plugins and busybox"
-	timeout 300 apt-get -qq update
-	(cd "$build/debs" && timeout 600 apt-get -qq download containerd runc busybox-static containernetworking-plugins)
-	local d
-	for d in "$build"/debs/*.deb; do dpkg -x "$d" "$build/debs/x"; done
-	touch "$build/debs/.done-1"
+download_runtime() {
+	apt-get -qq update
+	apt-get -qq install -y --no-install-recommends nftables skopeo > /dev/null
+	# Unpack these instead of installing them, so that no service starts on the host.
+	(cd "$out/debs" && apt-get -qq download containerd runc busybox-static containernetworking-plugins)
+	for deb in "$out"/debs/*.deb; do dpkg -x "$deb" "$out/debs/root"; done
 }
 
-# Builds the helper images, so that the tests need no registry.
-make_images() {
-	local out=$build/img root=$build/img/root a links=()
-	[ -e "$build/img/.done-1" ] && return
-	say "making the images pause and busybox"
-	mkdir -p "$root"
-	CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$root/pause" ./images/pause
-	go run ./image -o "$out/pause.tar" -name registry.k8s.io/pause:3.10 -entrypoint /pause -ca '' "$root/pause=/pause"
-	cp "$build/debs/x/bin/busybox" "$root/busybox"
-	for a in $("$root/busybox" --list); do
-		[ "$a" = busybox ] || links+=(-link "/bin/$a=busybox")
-	done
-	go run ./image -o "$out/busybox.tar" -name docker.io/library/busybox:1 -entrypoint /bin/sh -ca '' "${links[@]}" "$root/busybox=/bin/busybox"
-	touch "$build/img/.done-1"
+# image NAME:TAG BINARY PATH [FLAG...] builds an image whose entry point is BINARY at PATH.
+image() {
+	go run ./image -o "$out/images/$(basename "${1%:*}").tar" -name "$1" -entrypoint "$3" -ca '' \
+		"${@:4}" "$2=$3"
 }
 
-unpack_debian
-install_kubernetes
-make_images
-say "ready: $build"
+build_base_images() {
+	local busybox=$out/debs/root/bin/busybox links=()
+	go build -ldflags '-s -w' -o "$out/bin/" ./images/pause
+	image registry.k8s.io/pause:3.10 "$out/bin/pause" /pause
+	image registry.k8s.io/kubectl:v1.34.3 "$out/conda/bin/kubectl" /bin/kubectl
+	for name in $("$busybox" --list | grep -vx busybox); do links+=(-link "/bin/$name=busybox"); done
+	image docker.io/library/busybox:1 "$busybox" /bin/busybox "${links[@]}"
+}
+
+step download_kubernetes
+step download_runtime
+step build_base_images

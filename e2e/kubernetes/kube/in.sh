@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
-# Runs a command or a lib.sh function in the node's namespaces and cgroups.
-#   usage: KUBE_DIR=DIR NODE_IP=ADDRESS in.sh COMMAND...
+# Runs a command or a lib.sh function in the namespaces of a node.
+#   usage: in.sh NODE_DIRECTORY COMMAND...
+export KUBE_DIR=$1
+shift
 . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
-while read -r own; do echo $$ > "$own/cgroup.procs"; done < "$KUBE_DIR/run/cgroups"
-holder=$(cat "$KUBE_DIR/run/holder.pid")
+parent=$(< "$KUBE_DIR/run/unshare.pid")
+read -r init < "/proc/$parent/task/$parent/children"
 if [ "$(type -t "$1")" = function ]; then
-	exec nsenter -t "$holder" -m -n -p -C --wd=/ -- bash -c ". '$here/lib.sh'; $*"
+	while read -r cgroup; do echo $$ > "$cgroup/cgroup.procs"; done < "$KUBE_DIR/run/cgroups"
+	exec nsenter -t "$init" -m -n -p -C --wd=/ -- bash -c ". '$here/lib.sh'; $*"
 fi
-exec nsenter -t "$holder" -m -n -p -C --wd=/ -- "$@"
+exec nsenter -t "$init" -m -n -p --wd=/ -- "$@"

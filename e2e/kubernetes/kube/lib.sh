@@ -1,13 +1,16 @@
-# Shared by the node's scripts. KUBE_DIR is the node's directory and NODE_IP its address.
-#   KUBE_DIR/state  persists across restarts
-#   KUBE_DIR/run    PIDs, logs and the readiness marker
+# Shared by the scripts of a node. The directory of the node contains:
+#   env    the variables NODE_IP, NODE_LABELS, POD_CIDR, CONTROL_IP and REGISTRY
+#   state  files that persist across restarts
+#   run    PIDs, logs and the readiness marker
+. "$KUBE_DIR/env"
 here=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
-build=$here/../build
-export PATH=$build/conda/bin:$build/debs/x/usr/bin:$build/debs/x/usr/sbin:$PATH
-export KUBECONFIG=$KUBE_DIR/state/kubeconfig/admin
+build=$(realpath "$here/../../../.cache/kubernetes")
+node_name=${KUBE_DIR##*/}
+control_dir=${KUBE_DIR%/*}/control
+export PATH=$build/conda/bin:$build/debs/root/usr/bin:$build/debs/root/usr/sbin:$PATH
+export KUBECONFIG=$control_dir/state/kubeconfig/admin
 export KUBECACHEDIR=$KUBE_DIR/state/kubecache
 export HELM_CACHE_HOME=$KUBE_DIR/state/helm HELM_CONFIG_HOME=$KUBE_DIR/state/helm HELM_DATA_HOME=$KUBE_DIR/state/helm
-node_name=node-1
 
 # start NAME COMMAND... runs COMMAND in the background and writes its PID within the node to
 # run/NAME.pid.
@@ -18,20 +21,23 @@ start() {
 	echo $! > "$KUBE_DIR/run/$name.pid"
 }
 
-wait_for() { # SECONDS COMMAND...
-	local end=$((SECONDS + $1))
-	shift
+# wait_for COMMAND... retries COMMAND for up to five minutes.
+wait_for() {
+	local end=$((SECONDS + 300))
 	until "$@" > /dev/null 2>&1; do
 		[ $SECONDS -lt $end ] || { echo "timed out waiting for: $*" >&2; return 1; }
-		sleep 0.1
+		sleep 0.5
 	done
 }
+
+api_ready() { curl -fsk --noproxy '*' "https://$CONTROL_IP:6443/readyz"; }
 
 start_etcd() {
 	# Tests kill only processes, so fsync is unnecessary.
 	start etcd etcd --name node --data-dir "$KUBE_DIR/state/etcd" --unsafe-no-fsync \
 		--listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
 		--listen-peer-urls http://127.0.0.1:2380
+	wait_for curl -fs http://127.0.0.1:2379/health
 }
 
 start_kube-apiserver() {
@@ -45,13 +51,15 @@ start_kube-apiserver() {
 		--service-account-issuer=https://kubernetes.default.svc \
 		--service-account-key-file="$KUBE_DIR/state/pki/sa.pub" \
 		--service-account-signing-key-file="$KUBE_DIR/state/pki/sa.key" \
-		--kubelet-preferred-address-types=InternalIP
+		--kubelet-preferred-address-types=InternalIP --enable-aggregator-routing
+	wait_for api_ready
 }
 
 start_kube-controller-manager() {
 	# The controllers need their own credentials to remove a new node's taints.
 	start kube-controller-manager kube-controller-manager --kubeconfig="$KUBE_DIR/state/kubeconfig/kcm" \
 		--leader-elect=false --use-service-account-credentials=true --root-ca-file="$KUBE_DIR/state/pki/apiserver.crt" \
+		--kube-api-qps=200 --kube-api-burst=400 --pvclaimbinder-sync-period=2s \
 		--service-account-private-key-file="$KUBE_DIR/state/pki/sa.key"
 }
 
@@ -61,12 +69,12 @@ start_kube-scheduler() {
 
 start_containerd() {
 	start containerd containerd --config "$KUBE_DIR/state/containerd.toml"
+	wait_for ctr -n k8s.io version
 }
 
-# The kubelet exits if containerd is not ready.
 start_kubelet() {
-	wait_for 60 ctr -n k8s.io version
-	start kubelet kubelet --kubeconfig="$KUBE_DIR/state/kubeconfig/kubelet" --config="$KUBE_DIR/state/kubelet.yaml" \
-		--hostname-override=$node_name --node-ip="$NODE_IP" \
-		--node-labels=topology.kubernetes.io/zone=zone-a,example.com/rack=rack-1
+	start kubelet kubelet --kubeconfig="$control_dir/state/kubeconfig/$node_name" \
+		--config="$KUBE_DIR/state/kubelet.yaml" --hostname-override="$node_name" \
+		--node-ip="$NODE_IP" --node-labels="$NODE_LABELS"
+	wait_for curl -fs http://127.0.0.1:10248/healthz
 }

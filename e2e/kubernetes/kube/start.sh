@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the node in new mount, PID and cgroup namespaces and the caller's network namespace.
-#   usage: KUBE_DIR=DIR NODE_IP=ADDRESS start.sh
+#   usage: KUBE_DIR=DIR start.sh
 set -euo pipefail
 . "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
 rm -rf "$KUBE_DIR/run"
@@ -15,7 +15,7 @@ while IFS=: read -r _ names path; do
 	name=*) dir=/sys/fs/cgroup/${names#name=}$path ;;
 	*) dir=/sys/fs/cgroup/$names$path ;;
 	esac
-	own=${dir%/}/$(basename "$(dirname "$KUBE_DIR")")-kube
+	own=${dir%/}/$(basename "$(dirname "$KUBE_DIR")")-$node_name
 	mkdir -p "$own"
 	if [ "$names" = cpuset ]; then
 		cat "$dir/cpuset.cpus" > "$own/cpuset.cpus"
@@ -25,4 +25,4 @@ while IFS=: read -r _ names path; do
 	echo $$ > "$own/cgroup.procs"
 done <<< "$own_cgroups"
 echo $$ > "$KUBE_DIR/run/unshare.pid"
-exec unshare --mount --pid --cgroup --fork --kill-child --mount-proc bash "$here/node.sh"
+exec unshare --mount --pid --cgroup --fork --kill-child --mount-proc bash "$here/init.sh"

@@ -12,6 +12,9 @@ const readyRounds = 5
 
 // TestPodReady reports how much an inline volume delays Pod readiness.
 func TestPodReady(t *testing.T) {
+	if !*soak {
+		t.Skip("this measurement runs with -soak")
+	}
 	f := put(t, "ready", 1, 1<<20)
 	runPods(t, pod{name: "ready-first", script: f.check("/data"), volume: inline("ready")})
 	seconds := map[string][]float64{}

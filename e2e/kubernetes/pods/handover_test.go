@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-)
 
-const replacements = 20
+	"github.com/shardwell/shardwell/e2e/kubernetes/kube"
+)
 
 // twoReaders starts one reader that uses passthrough and one that reads through the daemon.
 func twoReaders(t *testing.T, name string) []reader {
@@ -39,68 +39,73 @@ type status struct {
 	Mounts          []struct{ URI, Dir, Identity string }
 }
 
-// getStatus returns the daemon's status. It can fail during a rollout.
-func getStatus() (s status, err error) {
-	text, err := run("", "kubectl", "-n", system, "exec", "daemonset/shardwell", "-c", "node", "--", "shardwell", "status", "--json")
+// getStatus returns the status of a node's daemon. It can fail during a rollout.
+func getStatus(n *kube.Node) (s status, err error) {
+	text, err := runOn(n, "", env.tools.Shardwell, "status", "--json", "--control-socket=/run/shardwell/control.sock")
 	if err != nil {
 		return s, err
 	}
 	return s, json.Unmarshal([]byte(text), &s)
 }
 
-// waitStatus waits until the status satisfies a condition.
-func waitStatus(t *testing.T, what string, is func(s status) bool) status {
+// waitStatus waits until the status of a node satisfies a condition.
+func waitStatus(t *testing.T, n *kube.Node, what string, condition func(s status) bool) (s status) {
 	t.Helper()
-	var last status
-	eventually(t, what, func() bool {
-		s, err := getStatus()
-		last = s
-		return err == nil && is(s)
-	})
-	return last
+	var err error
+	if !poll(func() bool { s, err = getStatus(n); return err == nil && condition(s) }) {
+		fail(t, "timed out waiting until %s; status of %s: %+v, %v", what, n.Name, s, err)
+	}
+	return s
 }
 
-// podsOf returns a JSONPath field of a component's Pods.
-func podsOf(t *testing.T, component, field string) string {
-	t.Helper()
-	return kubectl(t, "-n", system, "get", "pods", "-l", "app.kubernetes.io/component="+component, "-o", "jsonpath={.items[*]."+field+"}")
+// componentPods returns the URI of a component's Pods on a node.
+func componentPods(component string, n *kube.Node) string {
+	return core(system, "pods?labelSelector=app.kubernetes.io/component="+component+"&fieldSelector=spec.nodeName="+n.Name)
 }
 
-// rollOut waits until the daemon's Pod is up to date and ready.
+// podsOf returns a JSONPath field of a component's Pods on env.node.
+func podsOf(t *testing.T, component, path string) string {
+	t.Helper()
+	return field(t, componentPods(component, env.node), "{.items[*]."+path+"}")
+}
+
+// rollOut waits until both daemons are up to date, ready and in one cluster.
 func rollOut(t *testing.T) {
 	t.Helper()
 	kubectl(t, "-n", system, "rollout", "status", "daemonset/shardwell", "--timeout="+waitTimeout.String())
-	eventually(t, "the daemon's Pod is ready", func() bool { // the rollout status can be stale
-		return podsOf(t, "node", `status.conditions[?(@.type=="Ready")].status`) == "True"
-	})
+	for _, n := range env.kube.Workers { // the rollout status can be stale
+		waitField(t, componentPods("node", n), "{range .items[*]}"+readyStatus+"{end}", "True")
+		waitStatus(t, n, "both members are alive", func(s status) bool {
+			return len(s.Members) == 2 && s.Members[0].State == "alive" && s.Members[1].State == "alive"
+		})
+	}
 }
 
-// replaceDriver deletes the daemon's Pod and waits for its replacement.
+// replaceDriver deletes the daemon's Pod on env.node and waits for its replacement.
 func replaceDriver(t *testing.T) {
 	t.Helper()
-	kubectl(t, "-n", system, "delete", "pods", "-l", "app.kubernetes.io/component=node", "--timeout=2m")
+	kubectl(t, "-n", system, "delete", "pod", podsOf(t, "node", "metadata.name"), "--timeout=2m")
 	rollOut(t)
 }
 
-// killContainer kills a container in the daemon's Pod and waits for it to restart.
-func killContainer(t *testing.T, name string) {
+// killContainer sends SIGKILL to a container of a component on n and waits for it to restart.
+func killContainer(t *testing.T, n *kube.Node, component, name string) {
 	t.Helper()
 	id := func() string {
-		one := fmt.Sprintf("[?(@.name==%q)].containerID}", name)
-		return strings.TrimPrefix(kubectl(t, "-n", system, "get", "pods", "-l", "app.kubernetes.io/component=node", "-o",
-			"jsonpath={.items[*].status.initContainerStatuses"+one+"{.items[*].status.containerStatuses"+one), "containerd://")
+		filter := fmt.Sprintf("[?(@.name==%q)].containerID}", name)
+		return strings.TrimPrefix(field(t, componentPods(component, n),
+			"{.items[*].status.initContainerStatuses"+filter+"{.items[*].status.containerStatuses"+filter), "containerd://")
 	}
 	before := id()
-	if _, err := run("", "ctr", "-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", before); err != nil {
-		fail(t, "container %s: %v", name, err)
-	}
-	eventually(t, "another container "+name+" is there", func() bool { now := id(); return now != before && now != "" })
+	_, err := runOn(n, "", "ctr", "-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", before)
+	must(t, err)
+	eventually(t, "container "+name+" restarts", func() bool { now := id(); return now != before && now != "" })
 }
 
 // Readers see no errors while the daemon's Pod is repeatedly replaced.
 func TestDriverIsReplaced(t *testing.T) {
 	readers := twoReaders(t, "replaced")
-	for range replacements {
+	for range repetitions(2, 20) {
 		replaceDriver(t)
 		readAll(t, readers)
 	}
@@ -109,8 +114,8 @@ func TestDriverIsReplaced(t *testing.T) {
 
 func TestDaemonIsKilled(t *testing.T) {
 	readers := twoReaders(t, "killed")
-	for range 3 { // the kubelet's restart backoff grows each time
-		killContainer(t, "node")
+	for range repetitions(3, 10) {
+		killContainer(t, env.node, "node", "node")
 		readAll(t, readers)
 	}
 	endAll(t, readers)
@@ -119,14 +124,14 @@ func TestDaemonIsKilled(t *testing.T) {
 // Readers survive replacement of the keeper followed by replacement of the daemon.
 func TestKeeperIsReplaced(t *testing.T) {
 	readers := twoReaders(t, "keeper")
-	for range 3 {
+	for range repetitions(1, 3) {
 		before := podsOf(t, "keeper", "metadata.uid")
-		kubectl(t, "-n", system, "delete", "pods", "-l", "app.kubernetes.io/component=keeper", "--timeout=2m")
+		kubectl(t, "-n", system, "delete", "pod", podsOf(t, "keeper", "metadata.name"), "--timeout=2m")
 		eventually(t, "there is another keeper", func() bool {
 			now := podsOf(t, "keeper", "metadata.uid")
 			return now != "" && now != before
 		})
-		waitStatus(t, "the next keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" })
+		waitStatus(t, env.node, "the next keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" })
 		readAll(t, readers)
 		replaceDriver(t)
 		readAll(t, readers)
@@ -139,13 +144,11 @@ func TestKeeperIsReplaced(t *testing.T) {
 func TestSidecarKeeper(t *testing.T) {
 	upgrade(t, "--set", "keeper.mode=Sidecar")
 	t.Cleanup(func() { upgrade(t) })
-	if got := podsOf(t, "keeper", "metadata.name"); got != "" {
-		t.Errorf("there is a keeper in a Pod of its own, too: %s", got)
-	}
+	waitField(t, componentPods("keeper", env.node), itemNames, "")
 	readers := twoReaders(t, "sidecar")
 	for _, name := range []string{"node", "keeper", "node"} {
-		killContainer(t, name)
-		waitStatus(t, "the keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" && s.Resuming == 0 })
+		killContainer(t, env.node, "node", name)
+		waitStatus(t, env.node, "the keeper holds the mounts", func(s status) bool { return s.Keeper == "connected" && s.Resuming == 0 })
 		readAll(t, readers)
 	}
 	endAll(t, readers)
@@ -153,9 +156,8 @@ func TestSidecarKeeper(t *testing.T) {
 	f := put(t, "sidecar-pod", 2, 1<<20)
 	retrying := keepReadingAs(t, pod{
 		name: "sidecar-retrying", volume: inline("sidecar-pod"),
-		script: "cat > /tmp/check <<'CHECK'\n" + f.check("/data") + "CHECK\n" + "until [ -e /tmp/end ]; do sh /tmp/check 2>/dev/null || echo broken; sleep 0.2; done",
+		script: "cat > /tmp/check <<'CHECK'\n" + f.check("/data") + "CHECK\n" + "while :; do sh /tmp/check 2>/dev/null || echo broken; sleep 0.2; done",
 	}, f)
 	replaceDriver(t)
-	retrying.readMore(t)
 	retrying.end(t)
 }

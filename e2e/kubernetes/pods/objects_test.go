@@ -27,9 +27,10 @@ spec:
 
 // helm lint and the API server must accept the chart and the plain manifest.
 func TestChartIsAccepted(t *testing.T) {
+	t.Parallel()
 	apply(t, monitors)
 	kubectl(t, "wait", "--for=condition=Established", "crd/servicemonitors.monitoring.coreos.com", "--timeout=60s")
-	dir := filepath.Join(w.root, "deploy", "helm", "shardwell")
+	dir := filepath.Join(env.tools.Root, "deploy", "helm", "shardwell")
 	if _, err := run("", "helm", "lint", "--strict", dir); err != nil {
 		t.Error(err)
 	}
@@ -76,11 +77,11 @@ func accepted(t *testing.T, what, objects string) {
 
 // TestExamples validates every example and runs those that need no GPU.
 func TestExamples(t *testing.T) {
+	t.Parallel()
 	const size, n = 1 << 20, 3
 	put(t, "examples", n, size)
-	apply(t, fmt.Sprintf("apiVersion: v1\nkind: Secret\nmetadata: {name: origin, namespace: default}\nstringData:\n  credentials: |\n"+
-		"    [default]\n    aws_access_key_id = %s\n    aws_secret_access_key = %s\n", w.origin.AccessKey, w.origin.SecretKey))
-	paths, err := filepath.Glob(filepath.Join(w.root, "deploy", "examples", "*.yaml"))
+	apply(t, fmt.Sprintf("apiVersion: v1\nkind: Secret\nmetadata: {name: origin, namespace: default}\nstringData: {credentials: %q}", credentialsFile()))
+	paths, err := filepath.Glob(filepath.Join(env.tools.Root, "deploy", "examples", "*.yaml"))
 	if err != nil || len(paths) == 0 {
 		t.Fatal("no examples", err)
 	}
@@ -88,6 +89,7 @@ func TestExamples(t *testing.T) {
 	for _, path := range paths {
 		name := strings.TrimSuffix(filepath.Base(path), ".yaml")
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			text, err := os.ReadFile(path)
 			if err != nil {
 				t.Fatal(err)
@@ -97,10 +99,10 @@ func TestExamples(t *testing.T) {
 				return
 			}
 			apply(t, strings.NewReplacer(
-				"ghcr.io/shardwell/shardwell:0.1.0", w.image,
-				"bucketName: datasets", "bucketName: "+bucket, "prefix: imagenet", "prefix: examples",
-				"s3://datasets/imagenet", "s3://"+bucket+"/examples", "https://s3.example.com", w.origin.Endpoint(),
-				"AKIAEXAMPLE", w.origin.AccessKey, "replace-me", w.origin.SecretKey,
+				"ghcr.io/shardwell/shardwell", repository(),
+				"prefix: imagenet", "prefix: "+unique("examples"), "datasets/imagenet", "datasets/"+unique("examples"),
+				"https://s3.example.com", env.origin.Endpoint(),
+				"AKIAEXAMPLE", env.origin.AccessKey, "replace-me", env.origin.SecretKey,
 			).Replace(string(text)))
 			if name == "warm" {
 				kubectl(t, "wait", "--for=condition=Complete", "job/warm", "--timeout="+waitTimeout.String())
@@ -117,6 +119,7 @@ func TestExamples(t *testing.T) {
 
 // The test cluster requires a quota for critical Pods, so installing the chart tests its quota.
 func TestCriticalPods(t *testing.T) {
+	t.Parallel()
 	p := pod{name: "critical", ns: "default", script: "true"}
 	critical := strings.Replace(p.yaml(), "restartPolicy: Never", "restartPolicy: Never\n  priorityClassName: system-node-critical", 1)
 	_, err := run(critical, "kubectl", "apply", "--dry-run=server", "-f", "-")

@@ -26,35 +26,51 @@ func withSecret(prefix, name string) string {
 }
 
 func TestSecretOfAVolume(t *testing.T) {
+	t.Parallel()
 	f := put(t, "secret", 2, 1<<20)
-	apply(t, secret("mine", w.origin.AccessKey, w.origin.SecretKey))
+	apply(t, secret("mine", env.origin.AccessKey, env.origin.SecretKey))
 	runPods(t, pod{name: "with-secret", script: f.check("/data"), volume: withSecret("secret", "mine")})
 }
 
 // Invalid keys produce an event. The Pod starts once they are fixed.
 func TestWrongSecret(t *testing.T) {
+	t.Parallel()
 	f := put(t, "wrong-secret", 2, 1<<20)
-	apply(t, secret("wrong", w.origin.AccessKey, "not-the-key"))
-	p := begin(t, pod{name: "wrong-secret", script: f.check("/data"), volume: withSecret("wrong-secret", "wrong")})
-	p.waitEvent(t, "FailedMount", "no valid credentials")
-	if text := kubectl(t, "-n", system, "logs", "daemonset/shardwell", "--all-containers") + events(t, p.name); strings.Contains(text, "not-the-key") {
+	apply(t, secret("wrong", env.origin.AccessKey, "not-the-key"))
+	p := create(t, pod{name: "wrong-secret", script: f.check("/data"), volume: withSecret("wrong-secret", "wrong")})
+	waitEvent(t, p.uri(), "FailedMount", "no valid credentials")
+	if text := systemLogs(t) + events(t, p.uri()); strings.Contains(text, "not-the-key") {
 		t.Error("a secret is in a log or an event")
 	}
-	apply(t, secret("wrong", w.origin.AccessKey, w.origin.SecretKey))
-	waitEnd(t, p.pod)
+	apply(t, secret("wrong", env.origin.AccessKey, env.origin.SecretKey))
+	waitEnd(t, p)
 }
 
 // A missing Secret produces an event. The Pod starts once it exists.
 func TestMissingSecret(t *testing.T) {
+	t.Parallel()
 	f := put(t, "no-secret", 2, 1<<20)
-	p := begin(t, pod{name: "no-secret", script: f.check("/data"), volume: withSecret("no-secret", "missing")})
-	p.waitEvent(t, "FailedMount", "missing")
-	apply(t, secret("missing", w.origin.AccessKey, w.origin.SecretKey))
-	waitEnd(t, p.pod)
+	p := create(t, pod{name: "no-secret", script: f.check("/data"), volume: withSecret("no-secret", "missing")})
+	waitEvent(t, p.uri(), "FailedMount", "missing")
+	apply(t, secret("missing", env.origin.AccessKey, env.origin.SecretKey))
+	waitEnd(t, p)
 }
 
-// allow sets the accounts that may read the private bucket.
-func allow(t *testing.T, accounts ...string) {
+// systemLogs returns the logs of all Shardwell containers.
+func systemLogs(t *testing.T) string {
+	t.Helper()
+	return kubectl(t, "-n", system, "logs", "-l", "app.kubernetes.io/name=shardwell", "--all-containers", "--tail=-1")
+}
+
+// privateBucket creates a bucket that no node identity rule covers.
+func privateBucket(t *testing.T, name string) string {
+	t.Helper()
+	must(t, makeBucket(t.Context(), unique(name)))
+	return unique(name)
+}
+
+// allow sets the accounts that may read a private bucket.
+func allow(t *testing.T, private string, accounts ...string) {
 	t.Helper()
 	var statements []string
 	for _, a := range accounts {
@@ -62,15 +78,15 @@ func allow(t *testing.T, accounts ...string) {
 			statements = append(statements, fmt.Sprintf(`{"Effect":"Allow","Principal":{"AWS":[%q]},"Action":[%q],"Resource":["arn:aws:s3:::%s"]}`, a, action, on))
 		}
 	}
-	err := w.origin.SetPolicy(t.Context(), private, `{"Version":"2012-10-17","Statement":[`+strings.Join(statements, ",")+`]}`)
+	err := env.origin.SetPolicy(t.Context(), private, `{"Version":"2012-10-17","Statement":[`+strings.Join(statements, ",")+`]}`)
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// inPrivate points a volume at the private bucket.
-func inPrivate(volume string) string {
-	return strings.Replace(volume, "bucketName: "+bucket, "bucketName: "+private, 1)
+// inBucket points a volume at another bucket.
+func inBucket(name, volume string) string {
+	return strings.Replace(volume, "bucketName: "+bucket, "bucketName: "+name, 1)
 }
 
 // mountOf returns the mountinfo lines of a Pod's CSI volumes.
@@ -88,7 +104,7 @@ func mountOf(t *testing.T, uid string) string {
 // identityOf returns the identity of the mount for a private prefix, or "".
 func identityOf(s status, prefix string) string {
 	for _, m := range s.Mounts {
-		if strings.TrimSuffix(m.URI, "/") == "s3://"+private+"/"+prefix {
+		if strings.HasSuffix(strings.TrimSuffix(m.URI, "/"), "/"+unique(prefix)) {
 			return m.Identity
 		}
 	}
@@ -97,49 +113,50 @@ func identityOf(s status, prefix string) string {
 
 // A Pod keeps reading through the same mount while its keys are replaced and the old ones revoked.
 func TestRotatedSecret(t *testing.T) {
+	t.Parallel()
 	const prefix = "rotated"
+	private := privateBucket(t, prefix)
 	f := putIn(t, private, prefix, 3, 1<<20)
-	allow(t, "first", "second")
+	allow(t, private, "first", "second")
 	apply(t, secret("rotated", "first", accounts["first"]))
-	r := keepReadingAs(t, pod{name: "rotated", volume: inPrivate(withSecret(prefix, "rotated"))}, f)
+	r := keepReadingAs(t, pod{name: "rotated", volume: inBucket(private, withSecret(prefix, "rotated"))}, f)
 	before, mounted := "", mountOf(t, r.uid(t))
-	waitStatus(t, "the volume reads with its keys", func(s status) bool { before = identityOf(s, prefix); return before != "" })
+	waitStatus(t, env.node, "the volume reads with its keys", func(s status) bool { before = identityOf(s, prefix); return before != "" })
 	apply(t, secret("rotated", "second", accounts["second"]))
 	at := time.Now()
-	waitStatus(t, "the new keys are taken over", func(s status) bool {
+	waitStatus(t, env.node, "the new keys are taken over", func(s status) bool {
 		now := identityOf(s, prefix)
 		return now != "" && now != before
 	})
 	t.Logf("new keys were in use %.1f s after the Secret had changed; the kubelet looks each 10 s here", time.Since(at).Seconds())
-	allow(t, "second")
-	w.origin.Reset()
+	allow(t, private, "second")
+	revoked := len(requests(prefix))
 	eventually(t, "origin requests use the new keys", func() bool {
-		requests := w.origin.Requests().Where(func(q origin.Request) bool {
-			return q.Bucket == private && strings.HasPrefix(q.Key, prefix+"/") && q.Status == 200
-		})
-		return len(requests) > 3
+		return len(requests(prefix)[revoked:].Where(func(q origin.Request) bool { return q.Status == 200 })) > 3
 	})
 	r.readMore(t)
 	if now := mountOf(t, r.uid(t)); now != mounted || now == "" {
 		t.Errorf("the mount was replaced:\n%s\nit was\n%s", now, mounted)
 	}
 	r.end(t)
-	if refused := w.origin.Requests().Where(func(q origin.Request) bool { return q.Bucket == private && q.Status == 403 }); len(refused) > 0 {
+	if refused := env.origin.Requests().Where(func(q origin.Request) bool { return q.Bucket == private && q.Status == 403 }); len(refused) > 0 {
 		t.Errorf("the origin refused: %s", refused)
 	}
 }
 
 // Revoked keys cannot read cached data.
 func TestRevokedSecret(t *testing.T) {
+	t.Parallel()
 	const prefix = "revoked"
+	private := privateBucket(t, prefix)
 	f := putIn(t, private, prefix, 2, 1<<20)
-	allow(t, "first")
+	allow(t, private, "first")
 	apply(t, secret("revoked", "first", accounts["first"]))
-	p := pod{name: "revoked", volume: inPrivate(withSecret(prefix, "revoked")),
+	p := pod{name: "revoked", volume: inBucket(private, withSecret(prefix, "revoked")),
 		script: "while (cat /data/part-0000.bin >/dev/null); do sleep 0.2; done; cat /data/part-0000.bin 2>&1 | grep -q 'Permission denied'"}
 	runPods(t, pod{name: "revoked-first", volume: p.volume, script: f.check("/data")})
-	waitReady(t, begin(t, p).pod)
-	allow(t, "second")
+	waitReady(t, create(t, p))
+	allow(t, private, "second")
 	waitEnd(t, p)
 }
 
@@ -147,18 +164,19 @@ func TestRevokedSecret(t *testing.T) {
 // service accounts are denied.
 func TestPodIdentity(t *testing.T) {
 	const prefix = "identity"
+	private := privateBucket(t, prefix)
 	f := putIn(t, private, prefix, 3, 1<<20)
-	allow(t, "trainer")
+	allow(t, private, "trainer")
 	s := startSTS(t, "system:serviceaccount:"+users+":trainer", "trainer")
 	for _, name := range []string{"trainer", "other"} {
 		apply(t, fmt.Sprintf("apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: %s, namespace: %s}", name, users))
 	}
-	volume := inPrivate(inline(prefix, "authenticationSource: pod", "roleArn: 'arn:aws:iam::1:role/reader'"))
+	volume := inBucket(private, inline(prefix, "authenticationSource: pod", "roleArn: 'arn:aws:iam::1:role/reader'"))
 	r := keepReadingAs(t, pod{name: "trainer", account: "trainer", volume: volume}, f)
 	mounted := mountOf(t, r.uid(t))
 	eventually(t, "keys are renewed before they expire", func() bool { return s.exchanges() > 2 })
 	r.readMore(t)
-	restart(t, func() {}, kube.Kubelet) // clears the kubelet's token cache
+	restart(t, env.node, func() {}, kube.Kubelet) // clears the kubelet's token cache
 	eventually(t, "another token is used", func() bool { return len(s.tokens()) > 1 })
 	r.readMore(t)
 	if now := mountOf(t, r.uid(t)); now != mounted || now == "" {
@@ -166,9 +184,9 @@ func TestPodIdentity(t *testing.T) {
 	}
 	r.end(t)
 
-	other := begin(t, pod{name: "not-trainer", account: "other", volume: volume, script: "true"})
-	other.waitEvent(t, "FailedMount", "credentials")
-	logs := kubectl(t, "-n", system, "logs", "daemonset/shardwell", "--all-containers") + events(t, other.name)
+	other := create(t, pod{name: "not-trainer", account: "other", volume: volume, script: "true"})
+	waitEvent(t, other.uri(), "FailedMount", "credentials")
+	logs := systemLogs(t) + events(t, other.uri())
 	for _, token := range s.tokens() {
 		if strings.Contains(logs, token) {
 			t.Error("a token is in a log or an event")
@@ -178,7 +196,8 @@ func TestPodIdentity(t *testing.T) {
 
 // A Pod cannot use the node's identity outside its rules, even if it claims another namespace.
 func TestNodeIdentityIsRestricted(t *testing.T) {
-	volume := inPrivate(inline("x", "csi.storage.k8s.io/pod.namespace: default"))
-	p := begin(t, pod{name: "no-rule", script: "true", volume: volume})
-	p.waitEvent(t, "FailedMount", "users=s3://private/x/", "csi.config.allowNodeIdentity")
+	t.Parallel()
+	volume := inBucket("private", inline("x", "csi.storage.k8s.io/pod.namespace: default"))
+	p := create(t, pod{name: "no-rule", script: "true", volume: volume})
+	waitEvent(t, p.uri(), "FailedMount", "users=s3://private/"+unique("x")+"/", "csi.config.allowNodeIdentity")
 }

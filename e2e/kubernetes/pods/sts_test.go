@@ -32,7 +32,7 @@ type sts struct {
 
 func startSTS(t *testing.T, account, user string) *sts {
 	t.Helper()
-	ln, err := w.origin.Host.Listen(fmt.Sprintf("%s:%d", w.origin.Host.IP, stsPort))
+	ln, err := env.origin.Host.Listen(fmt.Sprintf("%s:%d", env.origin.Host.IP, stsPort))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func review(ctx context.Context, token string) (who string, err error) {
 	if err != nil {
 		return "", err
 	}
-	text, err := w.node.Run(ctx, strings.NewReader(string(request)), "kubectl", "create", "-o", "json", "-f", "-")
+	text, err := env.kube.Control.Run(ctx, strings.NewReader(string(request)), "kubectl", "create", "-o", "json", "-f", "-")
 	if err != nil {
 		return "", err
 	}

@@ -1,65 +1,44 @@
 package pods_test
 
 import (
-	"os"
-	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
-
-	"github.com/shardwell/shardwell/e2e/origin"
 )
 
 // upgrade upgrades the release with additional Helm arguments and waits for the rollout.
 func upgrade(t *testing.T, more ...string) {
 	t.Helper()
-	if err := helm("upgrade", more...); err != nil {
-		fail(t, "%v", err)
-	}
+	must(t, helmUpgrade(more...))
 	rollOut(t)
 }
 
-func TestUpgradeKeepsTheSecret(t *testing.T) {
-	secret := func() string {
-		return kubectl(t, "-n", system, "get", "secret", "shardwell-keyring", "-o", "jsonpath={.data.secret}")
-	}
-	before, pods := secret(), podsOf(t, "node", "metadata.uid")
-	upgrade(t, "--set", "podAnnotations.generation=two")
-	if secret() != before || before == "" {
-		t.Error("the secret changed")
-	}
-	if podsOf(t, "node", "metadata.uid") == pods {
-		t.Error("no Pod was replaced")
-	}
+func clusterSecret(t *testing.T) string {
+	t.Helper()
+	return field(t, core(system, "secrets/shardwell-keyring"), "{.data.secret}")
 }
 
-// Upgrades and rollbacks do not disturb readers or replace the keeper.
+// Rolling upgrades and rollbacks do not disturb readers, replace the keeper or change the secret.
 func TestUpgradeUnderLoad(t *testing.T) {
-	archive := os.Getenv("SHARDWELL_IMAGE_NEXT")
-	if archive == "" {
-		t.Fatal("SHARDWELL_IMAGE_NEXT is not set: use `make e2e-kubernetes`")
-	}
-	name, err := nameOf(archive)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if archive, err = filepath.Abs(archive); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := run("", "ctr", "-n", "k8s.io", "images", "import", archive); err != nil {
-		t.Fatal(err)
-	}
+	current := waitStatus(t, env.node, "the daemon responds", func(status) bool { return true }).Version
+	next := current + "-next"
+	must(t, shell("skopeo copy oci-archive:bin/shardwell-image-next.tar docker://"+repository()+":"+next))
 	t.Cleanup(func() { upgrade(t) })
-	_, this, _ := strings.Cut(w.image, ":")
-	_, next, _ := strings.Cut(name, ":")
 	readers := twoReaders(t, "upgrade")
-	keeper := podsOf(t, "keeper", "metadata.uid")
-	for _, tag := range []string{next, this, next, this} {
-		upgrade(t, "--set-string", "image.tag="+tag)
-		waitStatus(t, "version "+tag+" serves", func(s status) bool { return s.Version == tag && s.Resuming == 0 })
+	keeper, secret := podsOf(t, "keeper", "metadata.uid"), clusterSecret(t)
+	for _, tag := range slices.Repeat([]string{next, current}, repetitions(1, 2)) {
+		upgrade(t, "--set-string", "image.tag="+tag, "--set", "updateStrategy.rollingUpdate.maxUnavailable=1")
+		for _, n := range env.kube.Workers {
+			waitStatus(t, n, "version "+tag+" runs", func(s status) bool { return s.Version == tag && s.Resuming == 0 })
+		}
 		readAll(t, readers)
 	}
-	if got := podsOf(t, "keeper", "metadata.uid"); got != keeper {
+	if podsOf(t, "keeper", "metadata.uid") != keeper {
 		t.Error("the keeper was replaced")
+	}
+	if clusterSecret(t) != secret || secret == "" {
+		t.Error("the secret changed")
 	}
 	endAll(t, readers)
 }
@@ -67,63 +46,38 @@ func TestUpgradeUnderLoad(t *testing.T) {
 // Toggling hostNetwork does not disturb readers.
 func TestPodNetwork(t *testing.T) {
 	readers := twoReaders(t, "network")
-	t.Cleanup(func() { upgrade(t) })
+	restore := sync.OnceFunc(func() { upgrade(t) })
+	t.Cleanup(restore)
 	upgrade(t, "--set", "hostNetwork=false")
-	waitStatus(t, "the node has a Pod network address", func(s status) bool {
-		return len(s.Members) == 1 && strings.HasPrefix(s.Members[0].Address, "10.244.") && s.Resuming == 0
+	waitStatus(t, env.node, "the nodes have Pod network addresses", func(s status) bool {
+		return len(s.Members) == 2 && s.Resuming == 0 &&
+			strings.HasPrefix(s.Members[0].Address, "10.244.") && strings.HasPrefix(s.Members[1].Address, "10.244.")
 	})
 	readAll(t, readers)
 	f := put(t, "from-pod-network", 3, 4<<20)
-	runPods(t, pod{name: "pod-network", script: f.check("/data"), volume: inline("from-pod-network")})
-	upgrade(t)
-	readAll(t, readers)
+	runPods(t, onEachNode(pod{name: "pod-network", script: f.check("/data"), volume: inline("from-pod-network")})...)
+	wantOriginBytes(t, "from-pod-network", 3*4<<20)
+	restore()
 	endAll(t, readers)
 }
 
 // Reinstalling while a volume is mounted keeps the cache and the secret, and cleans up the volume.
 func TestRemoval(t *testing.T) {
 	f := put(t, "removal", 3, 2<<20)
-	secret := func() string {
-		return kubectl(t, "-n", system, "get", "secret", "shardwell-keyring", "-o", "jsonpath={.data.secret}")
-	}
-	before := secret()
-	stays := begin(t, pod{name: "removal-stays", script: f.check("/data") + "cd /; exec sleep 3600", volume: inline("removal")})
-	waitReady(t, stays.pod)
-	eventually(t, "the Pod has read", func() bool { return (reader{stays}).rounds(t) == 1 })
+	before := clusterSecret(t)
+	stays := create(t, pod{name: "removal-stays", script: f.check("/data") + "cd /; exec sleep 3600", volume: inline("removal")})
+	waitReady(t, stays)
+	eventually(t, "the Pod has read", func() bool { return (reader{stays}).rounds() == 1 })
 	uid := stays.uid(t)
-	if err := helm("uninstall"); err != nil {
-		fail(t, "%v", err)
-	}
-	eventually(t, "the driver is unregistered", func() bool {
-		return kubectl(t, "get", "csinode", "node-1", "-o", "jsonpath={.spec.drivers[*].name}") == ""
-	})
-	if got := kubectl(t, "-n", system, "get", "all,configmaps,serviceaccounts", "-l", "app.kubernetes.io/name=shardwell", "-o", "name"); got != "" {
-		t.Errorf("left in the namespace:\n%s", got)
-	}
+	reinstall := sync.OnceFunc(func() { upgrade(t) })
+	t.Cleanup(reinstall)
+	must(t, helmUninstall())
 	kubectl(t, "-n", users, "delete", "pod", stays.name, "--wait=false")
-	if err := helm("install"); err != nil {
-		fail(t, "%v", err)
-	}
-	rollOut(t)
+	reinstall()
 	waitUnmounted(t, uid)
-	if secret() != before {
+	if clusterSecret(t) != before {
 		t.Error("the secret changed")
 	}
-	w.origin.Reset()
 	runPods(t, pod{name: "removal-again", script: f.check("/data"), volume: inline("removal")})
-	if got := w.origin.Requests().Of(origin.OpGet).Bytes(); got != 0 {
-		t.Errorf("the origin sent %d bytes again", got)
-	}
-}
-
-func TestAvoidsControlPlane(t *testing.T) {
-	const label = "node-role.kubernetes.io/control-plane"
-	kubectl(t, "label", "node", "node-1", label+"=")
-	t.Cleanup(func() {
-		kubectl(t, "label", "node", "node-1", label+"-")
-		rollOut(t)
-	})
-	eventually(t, "the Pods leave the control-plane node", func() bool {
-		return kubectl(t, "-n", system, "get", "pods", "-o", "name") == ""
-	})
+	wantOriginBytes(t, "removal", 3*2<<20)
 }

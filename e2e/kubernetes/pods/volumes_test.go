@@ -14,26 +14,26 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-// After installation, the node is ready, has its topology labels, and has no startup taint.
+// The daemons find each other through DNS, read their topology labels and remove the startup taint.
 func TestInstalled(t *testing.T) {
-	eventually(t, "the start-up taint is removed", func() bool {
-		return !strings.Contains(kubectl(t, "get", "node", "node-1", "-o", "jsonpath={.spec.taints}"), "shardwell.io/not-ready")
-	})
-	s := waitStatus(t, "the keeper is there", func(s status) bool { return s.Keeper == "connected" })
-	if m := s.Members; len(m) != 1 || m[0].Name != "node-1" || m[0].Zone != "zone-a" || m[0].Rack != "rack-1" || m[0].State != "alive" {
-		t.Errorf("members are %+v", m)
-	}
-	if d := kubectl(t, "get", "csinode", "node-1", "-o", "jsonpath={.spec.drivers[*].name}"); d != "csi.shardwell.io" {
-		t.Errorf("drivers of the node are %q", d)
-	}
-	seeds := kubectl(t, "-n", system, "get", "endpointslices", "-l", "kubernetes.io/service-name=shardwell-seeds", "-o", "jsonpath={.items[*].endpoints[*].addresses[*]}")
-	if seeds != w.node.Host.IP {
-		t.Errorf("seeds are %q", seeds)
+	t.Parallel()
+	rollOut(t)
+	for _, n := range env.kube.Workers {
+		waitField(t, "/api/v1/nodes/"+n.Name, "{.spec.taints}", "")
+		waitField(t, csiNodes+"/"+n.Name, "{.spec.drivers[*].name}", "csi.shardwell.io")
+		s := waitStatus(t, n, "the keeper is connected", func(s status) bool { return s.Keeper == "connected" })
+		for i, m := range s.Members {
+			want := env.kube.Workers[i]
+			if m.Name != want.Name || m.Zone != want.Zone || m.Rack != want.Rack || !strings.HasPrefix(m.Address, want.Host.IP+":") {
+				t.Errorf("%s reports member %+v, want %+v", n.Name, m, want)
+			}
+		}
 	}
 }
 
 // TestPermissions checks the service account with startupTaint enabled.
 func TestPermissions(t *testing.T) {
+	t.Parallel()
 	for request, want := range map[string]string{
 		"get nodes": "yes", "patch nodes": "yes", "get csinodes.storage.k8s.io": "yes",
 		"list nodes": "no", "update nodes": "no", "delete nodes": "no", "get pods": "no", "list pods": "no", "get secrets": "no", "create pods": "no",
@@ -57,6 +57,7 @@ func TestPermissions(t *testing.T) {
 
 // The kubelet reports PersistentVolumes in its metrics and inline volumes in its summary.
 func TestStatistics(t *testing.T) {
+	t.Parallel()
 	const n, size = 3, 1 << 20
 	f := put(t, "statistics", n, size)
 	apply(t, staticVolume("statistics"))
@@ -65,7 +66,7 @@ func TestStatistics(t *testing.T) {
 		{name: "statistics-static", script: reads, volume: "{name: data, persistentVolumeClaim: {claimName: statistics, readOnly: true}}"},
 		{name: "statistics-inline", script: reads, volume: inline("statistics")},
 	} {
-		waitReady(t, begin(t, p).pod)
+		waitReady(t, create(t, p))
 	}
 	for _, name := range []string{"capacity", "used"} {
 		line := fmt.Sprintf(`kubelet_volume_stats_%s_bytes{namespace=%q,persistentvolumeclaim="statistics"} %.6e`, name, users, float64(n*size))
@@ -101,57 +102,63 @@ func TestStatistics(t *testing.T) {
 
 // A restricted Pod reads a WebDataset correctly, and the origin sends each byte once.
 func TestWholeDataset(t *testing.T) {
-	dir := filepath.Join(w.cage.Dir, "wds")
-	sizes, err := dataset.WebDataset(w.tools.Python, w.tools.Scripts, w.tools.Pictures, dir, 5, 400, 8)
+	t.Parallel()
+	dir := filepath.Join(env.cage.Dir, unique("wds"))
+	sizes, err := dataset.WebDataset(env.tools.Python, env.tools.Scripts, env.tools.Pictures, dir, 5, 400, 8)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := w.origin.PutTree(t.Context(), bucket, "wds/", dir); err != nil {
+	if err := env.origin.PutTree(t.Context(), bucket, unique("wds")+"/", dir); err != nil {
 		t.Fatal(err)
 	}
 	f := files{}
-	var bytes int64
+	manifest, err := os.Stat(filepath.Join(dir, "manifest.json"))
+	must(t, err)
+	bytes := manifest.Size()
 	for name, size := range sizes {
 		f[name] = sumOf(t, filepath.Join(dir, name))
 		bytes += size
 	}
 	f["manifest.json"] = sumOf(t, filepath.Join(dir, "manifest.json"))
-	w.origin.Reset()
 	runPods(t, pod{name: "whole", script: f.check("/data"), volume: inline("wds")})
-	got := w.origin.Requests().Of(origin.OpGet).Where(func(r origin.Request) bool { return strings.HasSuffix(r.Key, ".tar") }).Bytes()
-	if got != bytes {
-		t.Errorf("the origin sent %d bytes of tars, want %d", got, bytes)
-	}
+	wantOriginBytes(t, "wds", bytes)
 
 	// Read it with the webdataset library from the host.
+	mounts, volumes := hostPaths("/usr", "/lib", "/lib64", "/etc", env.tools.Scripts, filepath.Dir(filepath.Dir(env.tools.Python)))
 	runPods(t, pod{
 		name: "webdataset", ns: "default", volume: inline("wds"), security: "runAsUser: 1000",
-		script: fmt.Sprintf("%s %s/epoch.py /data /data/manifest.json 2 2", w.tools.Python, w.tools.Scripts),
-		mounts: fmt.Sprintf(`{name: usr, mountPath: /usr, readOnly: true}, {name: lib, mountPath: /lib, readOnly: true}, {name: lib64, mountPath: /lib64, readOnly: true},
-			{name: etc, mountPath: /etc, readOnly: true}, {name: repo, mountPath: %s, readOnly: true}, {name: tmp, mountPath: /tmp}, {name: shm, mountPath: /dev/shm}`, w.root),
-		volumes: fmt.Sprintf(`{name: usr, hostPath: {path: /usr}}, {name: lib, hostPath: {path: /usr/lib}}, {name: lib64, hostPath: {path: /usr/lib64}},
-			{name: etc, hostPath: {path: /etc}}, {name: repo, hostPath: {path: %s}}, {name: tmp, emptyDir: {}}, {name: shm, emptyDir: {medium: Memory}}`, w.root),
+		script:  fmt.Sprintf("%s %s/epoch.py /data /data/manifest.json 2 2", env.tools.Python, env.tools.Scripts),
+		mounts:  mounts + "{name: tmp, mountPath: /tmp}, {name: shm, mountPath: /dev/shm}",
+		volumes: volumes + "{name: tmp, emptyDir: {}}, {name: shm, emptyDir: {medium: Memory}}",
 	})
-	w.origin.Reset()
 	runPods(t, pod{name: "again", script: f.check("/data"), volume: inline("wds")})
-	if n := w.origin.Requests().Of(origin.OpGet); len(n) > 0 {
-		t.Errorf("a second reader of the same dataset sent origin requests:\n%s", n)
+	wantOriginBytes(t, "wds", bytes)
+}
+
+// hostPaths returns the YAML list items that mount host directories at the same paths in a Pod.
+func hostPaths(dirs ...string) (mounts, volumes string) {
+	for i, dir := range dirs {
+		mounts += fmt.Sprintf("{name: host-%d, mountPath: %q, readOnly: true},", i, dir)
+		volumes += fmt.Sprintf("{name: host-%d, hostPath: {path: %q}},", i, dir)
 	}
+	return mounts, volumes
 }
 
 func TestTwoPodsShare(t *testing.T) {
+	t.Parallel()
 	f := put(t, "two", 6, 20<<20)
-	w.origin.Reset()
 	runPods(t,
 		pod{name: "two-a", script: f.check("/data"), volume: inline("two")},
 		pod{name: "two-b", script: f.check("/data"), volume: inline("two")},
 	)
-	if got, want := w.origin.Requests().Of(origin.OpGet).Bytes(), int64(6*20<<20); got != want {
-		t.Errorf("the origin sent %d bytes, want %d", got, want)
-	}
+	wantOriginBytes(t, "two", 6*20<<20)
 	heads := map[string]int{}
-	for _, r := range w.origin.Requests().Of(origin.OpHead) {
-		if heads[r.Key]++; heads[r.Key] > 1 {
+	for _, r := range requests("two").Of(origin.OpHead) {
+		limit := 1
+		if r.Status == 404 { // each reader's prefetcher probes for a next shard, and misses expire soon
+			limit = 2
+		}
+		if heads[r.Key]++; heads[r.Key] > limit {
 			t.Errorf("duplicate HEAD for %s", r.Key)
 		}
 	}
@@ -159,6 +166,7 @@ func TestTwoPodsShare(t *testing.T) {
 
 // TestVolumeForms covers subPath, fsGroup, mount options and several volumes in one Pod.
 func TestVolumeForms(t *testing.T) {
+	t.Parallel()
 	f := put(t, "forms/deep/er", 3, 1<<20)
 	owners := f.check("/data") + "stat -c '%u %g %a' /data/part-0000.bin /data"
 	out := runPods(t,
@@ -169,17 +177,17 @@ func TestVolumeForms(t *testing.T) {
 		pod{name: "several", script: f.check("/data") + f.check("/data2"), volume: inline("forms/deep/er"),
 			mounts: "{name: data2, mountPath: /data2}", volumes: strings.Replace(inline("forms/deep/er"), "name: data", "name: data2", 1)},
 	)
-	if got := out["fs-group"]; got != "all right\n0 2000 440\n0 2000 550\n" {
+	if got := out["fs-group"]; got != "verified\n0 2000 440\n0 2000 550\n" {
 		t.Errorf("owner, group and mode with fsGroup: %q", got)
 	}
-	if got := out["options"]; got != "all right\n1000 3000 400\n1000 3000 500\n" {
+	if got := out["options"]; got != "verified\n1000 3000 400\n1000 3000 500\n" {
 		t.Errorf("owner, group and mode with options: %q", got)
 	}
 }
 
 // staticVolume returns a PersistentVolume and its claim.
 func staticVolume(prefix string) string {
-	return strings.NewReplacer("NAMESPACE", users, "BUCKET", bucket, "NAME", prefix).Replace(`
+	return strings.NewReplacer("NAMESPACE", users, "BUCKET", bucket, "NAME", prefix, "PREFIX", unique(prefix)).Replace(`
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: NAME}
@@ -189,7 +197,7 @@ spec:
   storageClassName: ""
   claimRef: {namespace: NAMESPACE, name: NAME}
   mountOptions: [file-mode=0444]
-  csi: {driver: csi.shardwell.io, volumeHandle: NAME, readOnly: true, volumeAttributes: {bucketName: BUCKET, prefix: NAME}}
+  csi: {driver: csi.shardwell.io, volumeHandle: NAME, readOnly: true, volumeAttributes: {bucketName: BUCKET, prefix: PREFIX}}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -203,6 +211,7 @@ spec:
 }
 
 func TestStaticVolume(t *testing.T) {
+	t.Parallel()
 	f := put(t, "static", 3, 4<<20)
 	apply(t, staticVolume("static"))
 	volume := "{name: data, persistentVolumeClaim: {claimName: static, readOnly: true}}"

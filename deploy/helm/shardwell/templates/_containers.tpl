@@ -71,9 +71,9 @@ seccompProfile: {type: RuntimeDefault}
   # Opening a large cache can take minutes.
   startupProbe:
     httpGet: {path: /healthz, port: metrics}
-    periodSeconds: 5
+    periodSeconds: 1
     timeoutSeconds: 5
-    failureThreshold: 120
+    failureThreshold: 600
   livenessProbe:
     httpGet: {path: /healthz, port: metrics}
     periodSeconds: 20

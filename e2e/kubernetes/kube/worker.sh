@@ -1,17 +1,4 @@
-#!/usr/bin/env bash
-# PID 1 of the node. It sets up the namespaces, starts the components and reaps children. The kernel
-# kills all components when it exits.
-set -euo pipefail
-. "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/lib.sh"
-cd "$KUBE_DIR"
-t0=$(date +%s%N)
-stage() { printf '%6d ms  %s\n' $((($(date +%s%N) - t0) / 1000000)) "$1"; }
-
-### namespaces
-mount --make-rprivate /
-# Drop inherited FUSE mounts, which would otherwise stay open after the host unmounts them.
-mapfile -t foreign < <(awk '$3 ~ /^fuse(\.|blk|$)/ {print $2}' /proc/self/mounts)
-for m in "${foreign[@]}"; do umount -l "$(printf %b "$m")"; done
+# Configures and starts containerd, kube-proxy and the kubelet. init.sh sources this file.
 mapfile -t hierarchies < <(cut -d: -f2 /proc/self/cgroup)
 umount -R /sys
 mount -t sysfs -o nosuid,nodev,noexec sysfs /sys
@@ -53,47 +40,9 @@ done <<- 'SYSCTLS'
 	kernel.keys.root_maxkeys 1000000
 	kernel.keys.root_maxbytes 25000000
 SYSCTLS
-# The kubelet requires a default route.
-ip route show default | grep -q . || ip route add default dev eth0
 echo 1 > /proc/sys/net/ipv4/ip_forward
 
-### configuration
-mkdir -p state/{pki,kubeconfig,etcd,cni}
-chmod 700 state/etcd
-[ -e state/pki/sa.key ] || {
-	openssl genrsa -out state/pki/sa.key 2048 2> /dev/null
-	openssl rsa -in state/pki/sa.key -pubout -out state/pki/sa.pub 2> /dev/null
-}
-cat > state/pki/tokens.csv <<- CSV
-	admin-token,admin,1,system:masters
-	kubelet-token,system:node:$node_name,2,system:nodes
-	kcm-token,system:kube-controller-manager,3
-	scheduler-token,system:kube-scheduler,4
-CSV
-for u in admin kubelet kcm scheduler; do
-	cat > "state/kubeconfig/$u" <<- YAML
-		apiVersion: v1
-		kind: Config
-		clusters: [{name: c, cluster: {server: "https://$NODE_IP:6443", certificate-authority: $KUBE_DIR/state/pki/apiserver.crt}}]
-		users: [{name: u, user: {token: $u-token}}]
-		contexts: [{name: x, context: {cluster: c, user: u}}]
-		current-context: x
-	YAML
-done
-# Require a quota for critical Pods, as GKE does.
-cat > state/admission.yaml <<- YAML
-	apiVersion: apiserver.config.k8s.io/v1
-	kind: AdmissionConfiguration
-	plugins:
-	  - name: ResourceQuota
-	    configuration:
-	      apiVersion: apiserver.config.k8s.io/v1
-	      kind: ResourceQuotaConfiguration
-	      limitedResources:
-	        - resource: pods
-	          matchScopes:
-	            - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
-YAML
+mkdir -p state/cni
 cat > state/kubelet.yaml <<- YAML
 	apiVersion: kubelet.config.k8s.io/v1beta1
 	kind: KubeletConfiguration
@@ -104,13 +53,18 @@ cat > state/kubelet.yaml <<- YAML
 	containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 	failSwapOn: false
 	resolvConf: ""
+	clusterDNS: [$CONTROL_IP]
+	clusterDomain: cluster.local
 	makeIPTablesUtilChains: false
 	maxPods: 150
 	# Republish volumes more often than the default of one minute.
 	syncFrequency: 10s
+	# Restart killed containers without exponential backoff.
+	featureGates: {KubeletCrashLoopBackOffMax: true}
+	crashLoopBackOff: {maxContainerRestartPeriod: 2s}
 	volumeStatsAggPeriod: 5s
 	registerWithTaints: [{key: shardwell.io/not-ready, effect: NoSchedule}]
-	# Images cannot be pulled again, so disable their collection and disk eviction.
+	# Imported images cannot be pulled, so disable their collection and disk eviction.
 	imageGCHighThresholdPercent: 100
 	evictionHard: {memory.available: 50Mi, nodefs.available: 1%, imagefs.available: 1%}
 YAML
@@ -124,49 +78,30 @@ cat > state/containerd.toml <<- TOML
 	  # Without CAP_SYS_RESOURCE, as in many containers, a negative oom_score_adj cannot be set: runc would fail.
 	  restrict_oom_score_adj = true
 	  sandbox_image = "registry.k8s.io/pause:3.10"
+	  [plugins."io.containerd.grpc.v1.cri".registry.mirrors."$REGISTRY"]
+	    endpoint = ["http://$REGISTRY"]
 	  [plugins."io.containerd.grpc.v1.cri".cni]
-	    bin_dir = "$build/debs/x/usr/lib/cni"
+	    bin_dir = "$build/debs/root/usr/lib/cni"
 	    conf_dir = "$KUBE_DIR/state/cni"
 	  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 	    runtime_type = "io.containerd.runc.v2"
 	    [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-	      BinaryName = "$build/debs/x/usr/sbin/runc"
+	      BinaryName = "$build/debs/root/usr/sbin/runc"
 	      SystemdCgroup = false
 TOML
-cat > state/cni/10-pods.conflist <<- 'JSON'
+cat > state/cni/10-pods.conflist <<- JSON
 	{"cniVersion":"0.4.0","name":"pods","plugins":[{"type":"bridge","bridge":"cni0","isGateway":true,
-	 "ipam":{"type":"host-local","dataDir":"/run/cni-ipam","ranges":[[{"subnet":"10.244.0.0/24"}]],"routes":[{"dst":"0.0.0.0/0"}]}}]}
+	 "ipam":{"type":"host-local","dataDir":"/run/cni-ipam","ranges":[[{"subnet":"$POD_CIDR"}]],"routes":[{"dst":"0.0.0.0/0"}]}}]}
 JSON
 
-### components
-stage "namespaces and configuration"
 start_containerd
-start_etcd
-wait_for 60 curl -fs http://127.0.0.1:2379/health
-stage "etcd healthy"
-start_kube-apiserver
-wait_for 180 kubectl get --raw /readyz
-stage "kube-apiserver ready"
-start_kube-controller-manager
-start_kube-scheduler
-wait_for 60 ctr -n k8s.io version
-for image in "$build"/img/*.tar "$KUBE_DIR"/img/*.tar; do
-	[ -e "$image" ] || continue
-	[ -e "state/imported-$(basename "$image")" ] && continue
-	ctr -n k8s.io images import "$image" > /dev/null
-	touch "state/imported-$(basename "$image")"
-done
-stage "containerd up, images imported"
+if [ ! -e state/imported ]; then
+	for image in "$build"/images/*.tar; do ctr -n k8s.io images import "$image" > /dev/null; done
+	touch state/imported
+fi
+wait_for api_ready
+# A conntrack limit of 0 leaves the host-wide setting unchanged.
+start kube-proxy kube-proxy --kubeconfig="$control_dir/state/kubeconfig/proxy" --proxy-mode=nftables \
+	--hostname-override="$node_name" --conntrack-max-per-core=0
 start_kubelet
-wait_for 120 kubectl wait --for=condition=Ready node/$node_name --timeout=120s
-stage "node Ready"
-wait_for 60 kubectl get serviceaccount default
-stage "default service account there"
-touch run/ready
-
-# Reap children until terminated.
-trap 'exit 0' TERM
-while :; do
-	sleep 3600 &
-	wait $! || true
-done
+wait_for kubectl wait --for=condition=Ready "node/$node_name"
