@@ -112,7 +112,7 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 		}
 		entries = append(entries, e)
 	}
-	_, absorbed, err := r.rules.Load().table.Pin(sizes, capacityBytes, now.Add(ttl).UnixNano(), now.UnixNano())
+	_, absorbed, err := r.rules.Load().admin.Pin(sizes, capacityBytes, now.Add(ttl).UnixNano(), now.UnixNano())
 	for _, ds := range absorbed {
 		// A pin is replaced only by one that can serve the same versions during an outage.
 		old := r.pins.Get(pinKey{Dataset: ds})

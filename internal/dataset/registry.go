@@ -72,12 +72,14 @@ type Registry struct {
 	tenantClaims *gossip.Set[Claim]
 	pins         *gossip.Map[pinKey, pinValue]
 	replications *gossip.Map[Replication, struct{}]
+	reservations *gossip.Map[string, Reservation]
 
 	rules   atomic.Pointer[rules]
 	unsaved atomic.Bool
 
-	// Lock order: pinMu, then refreshMu or saveMu.
+	// Lock order: pinMu or reserveMu, then refreshMu or saveMu.
 	pinMu     sync.Mutex // makes a capacity check and its pin atomic
+	reserveMu sync.Mutex // makes a limit check and its reservation atomic
 	refreshMu sync.Mutex
 	saveMu    sync.Mutex
 }
@@ -91,6 +93,8 @@ func NewRegistry(cfg Config) *Registry {
 		Name: "pins", MaxEntries: maxPins, OnChange: func([]pinEntry) { r.commit() }})
 	r.replications = gossip.NewMap(cfg.Overlay, gossip.Config[Replication, struct{}]{
 		Name: "replications", MaxEntries: maxReplications, OnChange: func([]replicationEntry) { r.commit() }})
+	r.reservations = gossip.NewMap(cfg.Overlay, gossip.Config[string, Reservation]{
+		Name: "reservations", MaxEntries: maxSlots, OnChange: func([]reservationEntry) { r.refresh() }})
 	r.load()
 	r.rules.Store(r.buildRules(time.Now()))
 	return r
@@ -99,7 +103,7 @@ func NewRegistry(cfg Config) *Registry {
 // Run replicates, expires and saves the registry until ctx is done.
 func (r *Registry) Run(ctx context.Context) error {
 	var group errgroup.Group
-	for _, run := range []func(context.Context) error{r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run} {
+	for _, run := range []func(context.Context) error{r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run} {
 		group.Go(func() error { return run(ctx) })
 	}
 	ticker := time.NewTicker(time.Second)

@@ -19,6 +19,7 @@ type rules struct {
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin
 	replications []Replication
+	reservations []Reservation
 	releasing    bool      // some claim is in its release grace period
 	validUntil   time.Time // the first expiry
 }
@@ -42,7 +43,7 @@ func (r *Registry) buildRules(now time.Time) *rules {
 		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}
-	next.table = evict.NewTable(slices.Concat(uses, next.addClaims(r.tenantClaims.Leases(), now)))
+	next.table = evict.NewTable(slices.Concat(uses, next.addClaims(r.tenantClaims.Leases(), now), next.addReservations(r.reservations.Entries(), now)))
 	next.admin = evict.NewTable(slices.DeleteFunc(uses, func(u evict.Use) bool { return !u.Active(now.UnixNano()) }))
 	for _, e := range r.replications.Entries() {
 		if e.Live(now) {

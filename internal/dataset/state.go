@@ -29,6 +29,7 @@ type savedState struct {
 	TenantClaims []gossip.Lease[Claim]
 	Pins         []pinEntry
 	Replications []replicationEntry
+	Reservations []reservationEntry
 }
 
 // save writes the registry if it has changed. A failure is not fatal: other members have replicas.
@@ -40,7 +41,7 @@ func (r *Registry) save() {
 	}
 	var buf bytes.Buffer
 	err := gob.NewEncoder(&buf).Encode(savedState{
-		time.Now(), r.nodeClaims.Leases(), r.tenantClaims.Leases(), r.pins.Entries(), r.replications.Entries()})
+		time.Now(), r.nodeClaims.Leases(), r.tenantClaims.Leases(), r.pins.Entries(), r.replications.Entries(), r.reservations.Entries()})
 	if err == nil {
 		err = r.cfg.State.WriteState(stateFile, buf.Bytes())
 	}
@@ -66,4 +67,5 @@ func (r *Registry) load() {
 	r.tenantClaims.Restore(state.TenantClaims, state.Saved)
 	r.pins.Restore(state.Pins)
 	r.replications.Restore(state.Replications)
+	r.reservations.Restore(state.Reservations)
 }

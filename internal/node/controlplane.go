@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/rebalance"
+	"github.com/shardwell/shardwell/internal/remote"
 	"github.com/shardwell/shardwell/internal/seed"
 	"github.com/shardwell/shardwell/internal/volume"
 	"github.com/shardwell/shardwell/internal/warm"
@@ -85,8 +86,11 @@ func (n *Node) openControlPlane() {
 		Endpoint: n.rpc, Overlay: overlay, Members: members, Policy: &n.policy, Store: &n.store,
 		Metadata:     objstore.MetadataAs(n.metadata, func() chunk.Identity { return chunk.NodeIdentity }),
 		SaveManifest: n.manifests.Save, MaxOriginRate: int64(n.cfg.MaxOriginRate), Logger: n.log,
-		Locate: func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
+		Locate:     func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
+		OpenSource: remote.SourceOpener{Node: n.cfg, Authorizer: n.auth, Metadata: n.metadata}.Open,
+		ListBytes:  n.heapLimit / listingShare,
 	})
+	remote.ServeTargets(n.rpc, n.warm)
 }
 
 // runControlPlane runs until ctx is done.

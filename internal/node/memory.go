@@ -17,6 +17,8 @@ const (
 	machineShare = 4
 	// replyShare limits the FUSE reply buffers to this fraction of the limit.
 	replyShare = 8
+	// listingShare limits the object lists of Datasets to this fraction of the heap.
+	listingShare = 4
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )

@@ -102,6 +102,9 @@ func (d *dispatcher) sendWithRetries(ctx context.Context, member string, groups 
 // send sends one batch and sets each group that gets a result to nil.
 func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) (originDown bool, err error) {
 	req := d.request
+	if req.Op == opFetch && d.plan.access != nil {
+		req.Access = d.plan.access()
+	}
 	for _, group := range groups {
 		item := batchItem{Object: d.plan.objects.at(int(group[0].object))}
 		for _, p := range group {

@@ -42,6 +42,7 @@ var (
 // A fetcher executes an opFetch or opFill batch.
 type fetcher struct {
 	*batch
+	identity chunk.Identity
 	parallel int64
 	limiter  *rate.Limiter
 
@@ -60,8 +61,8 @@ type itemFetch struct {
 	err     error // the first failure
 }
 
-func newFetcher(b *batch) *fetcher {
-	f := &fetcher{batch: b, parallel: int64(cmp.Or(b.Parallel, defaultParallel)), limiter: rate.NewLimiter(rate.Inf, 0)}
+func newFetcher(b *batch, identity chunk.Identity) *fetcher {
+	f := &fetcher{batch: b, identity: identity, parallel: int64(cmp.Or(b.Parallel, defaultParallel)), limiter: rate.NewLimiter(rate.Inf, 0)}
 	if limit := b.cfg.MaxOriginRate; limit > 0 {
 		share := limit / int64(max(1, b.layout.Ring.Current().Len()))
 		f.parallel = min(f.parallel, max(2, share*rateLimitedSeconds/b.layout.ChunkBytes))
@@ -143,13 +144,13 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 		priority = chunk.Idle
 	}
 	before := f.fetched.Load()
-	err := f.cfg.Store.Fetch(ctx, obj, index, priority, chunk.NodeIdentity)
+	err := f.cfg.Store.Fetch(ctx, obj, index, priority, f.identity)
 	for start, delay := time.Now(), spacePollInterval; errors.Is(err, cache.ErrNoSpace) && time.Since(start) < spaceTimeout; delay *= 2 {
 		if err := sleep(ctx, delay); err != nil {
 			return err
 		}
 		if f.cfg.Store.HasSpace(obj, f.layout.BlockBytes) {
-			err = f.cfg.Store.Fetch(ctx, obj, index, priority, chunk.NodeIdentity)
+			err = f.cfg.Store.Fetch(ctx, obj, index, priority, f.identity)
 		}
 	}
 	switch reason := reasonFor(err); {

@@ -3,6 +3,7 @@ package warm
 import (
 	"encoding/binary"
 	"iter"
+	"math"
 	"slices"
 	"time"
 
@@ -53,7 +54,7 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 	for _, s := range [...]string{o.Key[shared:], o.ETag} {
 		l.data = append(binary.AppendUvarint(l.data, uint64(len(s))), s...)
 	}
-	l.count, l.bytes, l.lastKey = l.count+1, l.bytes+o.Size, o.Key
+	l.count, l.bytes, l.lastKey = l.count+1, l.bytes+min(o.Size, math.MaxInt64-l.bytes), o.Key
 	return true
 }
 
@@ -61,6 +62,14 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 func (l *objectList) seal() { l.seen = nil }
 
 func (l *objectList) len() int { return l.count }
+
+// memoryBytes returns the size of the entries. l may be nil.
+func (l *objectList) memoryBytes() int64 {
+	if l == nil {
+		return 0
+	}
+	return int64(len(l.data))
+}
 
 func (l *objectList) at(i int) chunk.Object {
 	c := cursor{buckets: l.buckets, data: l.data[l.restarts[i/restartInterval]:]}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -53,6 +54,7 @@ type plan struct {
 	datasets []evict.Dataset // prefixes that cover the objects
 	listed   time.Time       // start of the resolution
 	names    nameTable       // as of the last assignment
+	access   func() []byte   // returns Target.Access; nil for the node's identity
 
 	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
 }
@@ -116,8 +118,12 @@ func objectDataset(obj chunk.Object) evict.Dataset {
 // selected returns the sorted IDs of the members that the spec applies to. It includes unavailable
 // members, because they return with their caches.
 func (p *plan) selected() (ids []string) {
+	named := make(map[string]bool, len(p.spec.Nodes))
+	for _, name := range p.spec.Nodes {
+		named[name] = true
+	}
 	for _, m := range p.cfg.Members() {
-		if !m.Draining && (len(p.spec.Nodes) == 0 || slices.Contains(p.spec.Nodes, m.ID) || slices.Contains(p.spec.Nodes, m.Name)) {
+		if !m.Draining && (len(named) == 0 || named[m.ID] || named[m.Name]) {
 			ids = append(ids, m.ID)
 		}
 	}
@@ -204,6 +210,17 @@ func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error
 		return cmp.Or(cmp.Compare(b.NeedBytes-b.AvailableBytes, a.NeedBytes-a.AvailableBytes), cmp.Compare(a.Node, b.Node))
 	})
 	return short, ctx.Err()
+}
+
+func shortfallError(short []Shortfall) error {
+	var nodes []string
+	for _, s := range short[:min(len(short), 3)] {
+		nodes = append(nodes, fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB", s.Node, float64(s.NeedBytes)/(1<<20), float64(s.AvailableBytes)/(1<<20)))
+	}
+	if more := len(short) - len(nodes); more > 0 {
+		nodes = append(nodes, fmt.Sprintf("and %d more", more))
+	}
+	return fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))
 }
 
 // pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.

@@ -103,14 +103,7 @@ func (r *jobRun) checkSpace(ctx context.Context, a assignment) error {
 	if err != nil || len(short) == 0 {
 		return err
 	}
-	var nodes []string
-	for _, s := range short[:min(len(short), 3)] {
-		nodes = append(nodes, fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB", s.Node, float64(s.NeedBytes)/(1<<20), float64(s.AvailableBytes)/(1<<20)))
-	}
-	if more := len(short) - len(nodes); more > 0 {
-		nodes = append(nodes, fmt.Sprintf("and %d more", more))
-	}
-	return fmt.Errorf("the data does not fit (%s): select less or use --force", strings.Join(nodes, "; "))
+	return fmt.Errorf("%w: select less or use --force", shortfallError(short))
 }
 
 // retain creates or extends the job's pins and replication rules. Manifests are attached only at

@@ -5,7 +5,8 @@
 // their shares and verifies the result. If the coordinator fails, the next member restarts the job,
 // and cached chunks are not fetched again. Background fill uses the same steps at idle priority.
 //
-// All origin requests use the nodes' own identity. See docs/design/control-plane.md.
+// Jobs and fills use the nodes' own identity; see docs/design/control-plane.md. A [Target] uses a
+// tenant's credentials and is verified repeatedly; see docs/design/controller.md.
 package warm
 
 import (
@@ -64,9 +65,12 @@ type Config struct {
 	Locate func(config.URI) (objstore.Bucket, string, error)
 	// OpenSnapshot opens the snapshot that Spec.Snapshot names.
 	OpenSnapshot func(ctx context.Context, location string) (*Snapshot, error)
+	// OpenSource authenticates Target.Access. The caller closes the result.
+	OpenSource func(ctx context.Context, access []byte) (*Source, error)
 	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 
+	ListBytes     int64 // memory for the listings of targets
 	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
 }
 
@@ -82,15 +86,16 @@ type Stats struct {
 // A Service is one node's part in warm-ups. It is safe for concurrent use. The caller must start
 // [Service.Run].
 type Service struct {
-	cfg    *Config
-	stats  Stats
-	jobs   *jobTable
-	filler *filler
+	cfg     *Config
+	stats   Stats
+	jobs    *jobTable
+	filler  *filler
+	targets *targetTable
 }
 
 // New returns a service and registers its RPC methods.
 func New(cfg Config) *Service {
-	s := &Service{cfg: &cfg, filler: newFiller(&cfg)}
+	s := &Service{cfg: &cfg, filler: newFiller(&cfg), targets: newTargetTable(&cfg)}
 	s.jobs = newJobTable(&cfg, &s.stats)
 	registerWorker(&cfg, &s.stats)
 	return s
@@ -99,10 +104,10 @@ func New(cfg Config) *Service {
 // Stats returns the node's counters.
 func (s *Service) Stats() *Stats { return &s.stats }
 
-// Run coordinates the jobs and fills that the ring assigns to this node until ctx is done.
+// Run coordinates the jobs, targets and fills that the ring assigns to this node until ctx is done.
 func (s *Service) Run(ctx context.Context) error {
 	var group errgroup.Group
-	for _, run := range []func(context.Context) error{s.jobs.run, s.filler.run, s.filler.wanted.Run} {
+	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run, s.filler.run, s.filler.wanted.Run} {
 		group.Go(func() error { return run(ctx) })
 	}
 	return group.Wait()

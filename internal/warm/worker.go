@@ -44,8 +44,9 @@ const (
 type batchRequest struct {
 	Op             operation
 	Items          []batchItem
-	Parallel       int   // concurrent chunks; zero means the default
-	BytesPerSecond int64 // zero means no limit
+	Parallel       int    // concurrent chunks; zero means the default
+	BytesPerSecond int64  // zero means no limit
+	Access         []byte // see Target; empty for the node's identity
 }
 
 type batchItem struct {
@@ -119,13 +120,30 @@ func (b *batch) serve(ctx context.Context, send func(batchProgress) error) error
 			b.record(cached, 0, result)
 		}
 	case opFetch, opFill:
-		newFetcher(b).run(ctx)
+		b.fetch(ctx)
 	case opEvict:
 		b.evict(ctx)
 	}
 	stop()
 	flush(ctx)
 	return context.Cause(ctx)
+}
+
+// fetch loads the items with the identity that the request names.
+func (b *batch) fetch(ctx context.Context) {
+	identity := chunk.NodeIdentity
+	if len(b.Access) > 0 {
+		src, err := b.cfg.OpenSource(ctx, b.Access)
+		if err != nil {
+			for i := range b.Items {
+				b.record(0, 0, itemResult{Item: i, Reason: reasonFor(err), Detail: detailFor(err)})
+			}
+			return
+		}
+		defer src.Close()
+		identity = src.Identity
+	}
+	newFetcher(b, identity).run(ctx)
 }
 
 func (b *batch) record(cached, fetched int64, results ...itemResult) {

@@ -1,0 +1,116 @@
+package dataset
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/peer/gossip"
+)
+
+// A reservation takes one slot, and another for each slotBytes of its member list. The whole table
+// then fits in one gossip message.
+const (
+	maxSlots          = 4096
+	maxSlotsPerTenant = maxSlots / 8
+	slotBytes         = 2048
+)
+
+// A Reservation retains and replicates a dataset for a tenant. It ranks like a tenant's [Claim].
+// Reservations are independent of each other and of the administrator's pins, even if they overlap.
+type Reservation struct {
+	Name   string // unique in the cluster
+	Tenant string
+	Replication
+	Pin    bool  // otherwise the data ranks as if it were mounted
+	Bytes  int64 // of all copies
+	Listed int64 // when Bytes was measured, in Unix nanoseconds
+}
+
+type reservationEntry = gossip.Entry[string, Reservation]
+
+func (r Reservation) slots() int { return 1 + len(r.Members)/slotBytes }
+
+// Reservations returns the active reservations, sorted by name. The caller must not modify them.
+func (r *Registry) Reservations() []Reservation { return r.rules.Load().reservations }
+
+// Reserve creates or replaces a reservation, which expires after ttl. Repeating an identical
+// reservation does not extend it.
+//
+// If the tenant's reservations would exceed limitBytes, or the table is full, Reserve removes the
+// previous reservation and returns an error. The check is atomic only among calls on one member.
+func (r *Registry) Reserve(ctx context.Context, res Reservation, ttl time.Duration, limitBytes int64) error {
+	defer r.reservations.Flush(ctx, pinFlushTimeout)
+	r.reserveMu.Lock()
+	defer r.reserveMu.Unlock()
+	if err := r.checkLimits(res, limitBytes); err != nil {
+		r.Unreserve(res.Name)
+		return err
+	}
+	now := time.Now()
+	if old := r.reservations.Get(res.Name); old.Live(now) && old.Value == res {
+		return nil
+	}
+	defer r.refresh()
+	return r.reservations.Set(reservationEntry{Key: res.Name, Value: res, Version: now.UnixNano(), TTL: ttl})
+}
+
+func (r *Registry) checkLimits(res Reservation, limitBytes int64) error {
+	free, slots, tenantSlots := limitBytes, res.slots(), res.slots()
+	for _, other := range r.Reservations() {
+		if other.Name == res.Name {
+			continue
+		}
+		if slots += other.slots(); other.Tenant == res.Tenant {
+			free, tenantSlots = max(0, free-other.Bytes), tenantSlots+other.slots()
+		}
+	}
+	size := func(n int64) string { return humanize.IBytes(uint64(n)) }
+	switch {
+	case res.Bytes > free:
+		return fmt.Errorf("all copies need %s, but %s has %s left of its limit of %s",
+			size(res.Bytes), res.Tenant, size(free), size(limitBytes))
+	case tenantSlots > maxSlotsPerTenant:
+		return fmt.Errorf("%s has reached its limit of %d datasets", res.Tenant, maxSlotsPerTenant)
+	case slots > maxSlots:
+		return fmt.Errorf("the cluster has reached its limit of %d datasets", maxSlots)
+	}
+	return nil
+}
+
+// Unreserve removes a reservation if this member knows it. The data stays cached until its space is
+// needed.
+func (r *Registry) Unreserve(name string) {
+	if now := time.Now(); r.reservations.Get(name).Live(now) {
+		_ = r.reservations.Set(reservationEntry{Key: name, Version: now.UnixNano()}) // the key exists
+		r.refresh()
+	}
+}
+
+// addReservations adds the live entries and their replication rules, and returns their table
+// entries. Those have no expiry time, so that a renewal does not make the cache reclassify its data.
+func (r *rules) addReservations(entries []reservationEntry, now time.Time) (uses []evict.Use) {
+	slices.SortFunc(entries, func(a, b reservationEntry) int { return strings.Compare(a.Key, b.Key) })
+	for _, e := range entries {
+		if !e.Live(now) {
+			continue
+		}
+		r.expireBy(e.Expires)
+		r.reservations = append(r.reservations, e.Value)
+		if e.Value.Replicas != 1 {
+			r.replications = append(r.replications, e.Value.Replication)
+		}
+		use := evict.Use{Dataset: e.Value.Dataset, Policy: evict.Epoch, UsedUntil: math.MaxInt64}
+		if e.Value.Pin {
+			use.PinnedUntil = math.MaxInt64
+		}
+		uses = append(uses, use)
+	}
+	return uses
+}

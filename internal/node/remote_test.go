@@ -1,0 +1,114 @@
+package node
+
+import (
+	"encoding/pem"
+	"errors"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/mtls"
+)
+
+func (r *running) remoteClient(t *testing.T, credentials *mtls.Credentials) *remote.Client {
+	t.Helper()
+	c, err := remote.NewClient(r.cluster.addr(), credentials)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	return c
+}
+
+// syncTarget polls a new target over the network until its first pass has ended.
+func (r *running) syncTarget(t *testing.T, name string, a remote.Access, want warm.Phase) (s warm.TargetStatus) {
+	t.Helper()
+	c := r.remoteClient(t, r.cluster.keys.TLS())
+	a.Tenant.Name = name
+	until(t, "the pass ends", func() bool {
+		s, _ = c.Sync(t.Context(), warm.Target{Name: name, RefreshInterval: time.Hour, LimitBytes: 1 << 30}, a)
+		return s.NextSync > 0
+	})
+	if s.Phase != want {
+		t.Fatalf("%s: status = %+v, want phase %s", name, s, want)
+	}
+	return s
+}
+
+func TestRemoteAPIRequiresClusterKeys(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	foreign, err := mtls.Derive(mtls.PeerName, [][]byte{make([]byte, 32)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for credentials, want := range map[*mtls.Credentials]error{
+		nil: control.ErrNoNode, mtls.New(foreign): control.ErrNoNode, n.cluster.keys.TLS(): nil,
+	} {
+		if _, err := n.remoteClient(t, credentials).Targets(t.Context()); !errors.Is(err, want) {
+			t.Errorf("Targets: error = %v, want %v", err, want)
+		}
+	}
+}
+
+func TestTargetUsesTenantCredentials(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	files := shards(6, 3<<20)
+	w := newTenants(t, files, 2, nil)
+	w.user("alice", mayRead(""))
+	w.user("lister", onlyList)
+	w.user("bob", mayRead("bob/"))
+	as := func(user string) remote.Access { return remote.Access{URI: "s3://data/", Credentials: keysOf(user)} }
+	w.nodes[0].syncTarget(t, "lister", as("lister"), warm.PhaseAccessDenied)
+	w.nodes[0].syncTarget(t, "alice", as("alice"), warm.PhaseCached)
+	if s := w.nodes[0].syncTarget(t, "bob", as("bob"), warm.PhaseAccessDenied); s.Bytes != 0 {
+		t.Errorf("a denied tenant learned the size %d", s.Bytes)
+	}
+	warmed := len(w.Requests())
+	for i, n := range w.nodes {
+		mustRead(t, w.mount(t, i, "alice", "s3://data/"), files)
+		if strings.Contains(n.log.String(), "secret of") {
+			t.Error("the log contains a secret key")
+		}
+	}
+	for i, r := range w.Requests() {
+		if r.User == "" || i >= warmed && r.Op == objstore.OpGet {
+			t.Errorf("unexpected origin request %+v", r)
+		}
+	}
+}
+
+func TestTargetWithCustomCA(t *testing.T) {
+	t.Parallel()
+	w := newTenants(t, shards(6, 1000), 2, func(_ int, cfg *config.Config) { cfg.ControlSocket = filepath.Join(t.TempDir(), "s") })
+	w.user("alice", mayRead(""))
+	server := httptest.NewTLSServer(w.Guard)
+	t.Cleanup(server.Close)
+	w.nodes[0].syncTarget(t, "alice", remote.Access{
+		URI: "s3://data/", Credentials: keysOf("alice"), Options: map[string]string{"endpoint": server.URL},
+		CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})),
+	}, warm.PhaseCached)
+}
+
+func TestTargetIsConfinedToItsDirectory(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	dir := filepath.Join(root, "team")
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "a"), []byte("a"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	cfg.OriginDirs = []string{root}
+	n := start(t, cfg)
+	n.syncTarget(t, "root", remote.Access{URI: "file://" + dir, Tenant: control.Tenant{Dir: root}}, warm.PhaseCached)
+	n.syncTarget(t, "team", remote.Access{URI: "file://" + dir, Tenant: control.Tenant{Dir: dir}}, warm.PhaseFailed)
+}

@@ -1,0 +1,124 @@
+package warm
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A Target is a directory that the cluster keeps cached for a tenant. Unlike a job, it is not
+// replicated: its client stores it and calls [Service.Sync] periodically.
+type Target struct {
+	Name   string // unique in the cluster
+	Tenant string
+
+	// Revision identifies the source, credentials and placement. A new value discards the status and
+	// restarts the work. Other changes apply from the next pass.
+	Revision string
+	// Access is the argument of Config.OpenSource. It contains credentials.
+	Access []byte
+
+	Replicas  int      // as in Spec
+	EveryNode bool     // as in Spec
+	Nodes     []string // restricts EveryNode; names that are not members are ignored
+	Pin       bool
+
+	RefreshInterval time.Duration // between listings; must be positive
+	LimitBytes      int64         // for all copies of all the tenant's targets
+}
+
+// A Source is an authenticated directory.
+type Source struct {
+	Bucket   objstore.Bucket
+	Prefix   string
+	Identity chunk.Identity
+	Metadata objstore.Metadata // makes its requests as Identity
+	Close    func()
+}
+
+// A Phase summarizes the status of a target.
+type Phase string
+
+// Phases of a target. Those from PhaseAccessDenied on are failures, which are retried.
+const (
+	PhasePending  Phase = "Pending" // the coordinator has no result yet
+	PhaseWarming  Phase = "Warming"
+	PhaseCached   Phase = "Cached"
+	PhaseDataLost Phase = "DataLost" // a verification failed after PhaseCached
+
+	PhaseAccessDenied      Phase = "AccessDenied"
+	PhaseNotFound          Phase = "SourceNotFound"
+	PhaseOriginUnavailable Phase = "OriginUnavailable"
+	PhaseLimitExceeded     Phase = "LimitExceeded"
+	PhaseNoSpace           Phase = "InsufficientSpace"
+	PhaseNoNodes           Phase = "InsufficientNodes"
+	PhaseFailed            Phase = "Failed"
+)
+
+// TargetStatus is the latest result for a target.
+type TargetStatus struct {
+	Phase     Phase
+	Error     string // set for failures
+	ListError string // why the latest listing failed, if it did
+
+	Objects, Bytes           int64            // of one copy
+	WantedBytes, CachedBytes int64            // of all copies
+	Nodes                    int              // members that hold some data
+	ZoneBytes                map[string]int64 // CachedBytes by zone
+	FullCopies               []string         // with EveryNode, the names of the nodes that hold everything
+
+	// NextSync is the time until a retry or listing is due. It is zero while a pass is running.
+	NextSync time.Duration
+}
+
+// Sync returns the status of a target. Unless a pass is running or not yet due, Sync first starts
+// one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
+func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
+	return syncMethod.Call(ctx, s.cfg.Endpoint, s.targets.coordinator(t.Name), t)
+}
+
+// Release stops the work on a target and removes its reservation. An unknown name is not an error.
+func (s *Service) Release(ctx context.Context, name string) error {
+	_, err := releaseMethod.Call(ctx, s.cfg.Endpoint, s.targets.coordinator(name), name)
+	return err
+}
+
+// Targets returns the names of the cluster's targets that have a reservation.
+func (s *Service) Targets() (names []string) {
+	for _, r := range s.cfg.Policy.Registry.Reservations() {
+		names = append(names, r.Name)
+	}
+	return names
+}
+
+// A phaseError is an error that determines the phase of its target.
+type phaseError struct {
+	phase Phase
+	error
+}
+
+func phaseFor(err error) Phase {
+	if e, ok := errors.AsType[phaseError](err); ok {
+		return e.phase
+	}
+	return reasonFor(err).phase()
+}
+
+func (r Reason) phase() Phase {
+	switch r {
+	case Forbidden:
+		return PhaseAccessDenied
+	case NotFound:
+		return PhaseNotFound
+	case Unavailable:
+		return PhaseOriginUnavailable
+	case NoSpace:
+		return PhaseNoSpace
+	case NodeLost:
+		return PhaseNoNodes
+	}
+	return PhaseFailed
+}

@@ -1,0 +1,303 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+const (
+	// reservationGrace is how long a reservation outlasts a missed refresh. It covers an overnight
+	// outage of the client or the origin.
+	reservationGrace = 12 * time.Hour
+
+	// The delay after a failed pass doubles between these bounds.
+	minRetryDelay = 5 * time.Second
+	maxRetryDelay = 5 * time.Minute
+
+	// restartWait is the longest that a repair waits for unavailable members, which usually return
+	// with their data. Without it, a rolling upgrade would download every target again.
+	restartWait = 5 * time.Minute
+
+	// verifyPause is the minimum ratio of idle time to verification time, which bounds the load that
+	// a large target causes.
+	verifyPause = 10
+)
+
+// targetProgress is the state that one pass leaves for the next.
+type targetProgress struct {
+	dir        evict.Dataset
+	objects    *objectList // nil without a usable listing
+	listed     time.Time   // when objects was complete
+	listDue    time.Time
+	lost       time.Time // start of PhaseDataLost
+	retryDelay time.Duration
+}
+
+// A pass lists a target if that is due, reserves its space, verifies it and loads what is missing.
+// It keeps no state for each missing copy, because the tenant controls their number.
+type pass struct {
+	*targetProgress
+	table  *targetTable
+	entry  *targetEntry
+	target Target
+	status TargetStatus
+
+	plan       *plan
+	verifyTime time.Duration // of the latest verification
+}
+
+// run sets p.status and returns the earliest and the preferred time for the next pass.
+func (p *pass) run(ctx context.Context) (notBefore, due time.Time) {
+	err := p.converge(ctx)
+	if err != nil {
+		p.status.Phase, p.status.Error = phaseFor(err), detailFor(err)
+		p.retryDelay = min(max(minRetryDelay, 2*p.retryDelay), maxRetryDelay)
+		p.listDue = time.Now().Add(p.retryDelay)
+		return p.listDue, p.listDue
+	}
+	p.status.Error, p.retryDelay = "", 0
+	if due = p.listDue; p.status.Phase == PhaseDataLost {
+		due = time.Now().Add(minRetryDelay)
+	}
+	return time.Now().Add(verifyPause * p.verifyTime), due
+}
+
+func (p *pass) converge(ctx context.Context) error {
+	wasLost := p.status.Phase == PhaseDataLost
+	postponed := wasLost && time.Since(p.lost) < restartWait &&
+		slices.ContainsFunc(p.table.cfg.Members(), func(m member.Member) bool { return m.State != member.Alive })
+	// A repair needs a new listing, because an overwrite also removes data from the cache.
+	listing := !time.Now().Before(p.listDue) || wasLost && !postponed || p.objects == nil
+	if listing {
+		if err := p.refresh(ctx); err != nil {
+			return err
+		}
+	}
+	if err := p.reserve(ctx); err != nil {
+		return err
+	}
+	todo, err := p.verify(ctx)
+	switch {
+	case err != nil, len(todo) == 0, postponed:
+		return err
+	case p.status.Phase == PhaseCached && !listing:
+		p.status.Phase, p.lost = PhaseDataLost, time.Now()
+		return nil // the client sees the loss before the repair starts
+	case p.status.Error == "":
+		p.status.Phase = PhaseWarming
+	}
+	p.publish()
+	return p.load(ctx, todo)
+}
+
+// publish makes p.status visible before the pass ends.
+func (p *pass) publish() {
+	p.table.mu.Lock()
+	defer p.table.mu.Unlock()
+	p.entry.status = p.status
+}
+
+// access returns the latest credentials, because a pass can outlast a token.
+func (p *pass) access() []byte {
+	p.table.mu.Lock()
+	defer p.table.mu.Unlock()
+	return p.entry.target.Access
+}
+
+// expiry returns the end of the reservation. Only a listing extends it, so that a tenant cannot
+// retain data that it no longer may list, or whose size is unknown.
+func (p *pass) expiry() time.Time { return p.listed.Add(p.target.RefreshInterval + reservationGrace) }
+
+// refresh replaces the listing. During an outage, it keeps the previous one.
+func (p *pass) refresh(ctx context.Context) error {
+	err := p.list(ctx)
+	if err == nil {
+		p.status.ListError, p.listDue = "", p.listed.Add(p.target.RefreshInterval)
+		return nil
+	}
+	if phase := phaseFor(err); phase != PhaseOriginUnavailable && phase != PhaseFailed && ctx.Err() == nil {
+		p.table.cfg.Policy.Registry.Unreserve(p.target.Name)
+	} else if p.objects != nil && time.Now().Before(p.expiry()) {
+		p.status.ListError, p.listDue = detailFor(err), time.Now().Add(min(p.target.RefreshInterval, maxRetryDelay))
+		return nil
+	}
+	p.objects, p.status = nil, TargetStatus{ListError: detailFor(err)}
+	return err
+}
+
+func (p *pass) list(ctx context.Context) error {
+	src, err := p.table.cfg.OpenSource(ctx, p.access())
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	var failure error
+	r := newResolver(p.table.cfg, func(m Missing) { failure = m.err() })
+	r.metadata = src.Metadata
+	proceed := func() bool {
+		if r.objects.len() == maxObjects || !p.table.chargeListing(p.entry, r.objects.memoryBytes()) {
+			failure = phaseError{PhaseLimitExceeded, errors.New("the listing exceeds the memory for datasets on its node")}
+		}
+		return failure == nil
+	}
+	dir := evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: src.Prefix}
+	err = r.scan(ctx, src.Bucket, objstore.ListRequest{Prefix: src.Prefix}, func(string) bool { return true }, proceed)
+	switch {
+	case !proceed():
+		return failure
+	case err != nil:
+		return fmt.Errorf("list %s: %w", dataset.URI(dir), err)
+	case r.objects.len() == 0:
+		return phaseError{PhaseNotFound, fmt.Errorf("no objects under %s", dataset.URI(dir))}
+	}
+	r.objects.seal()
+	p.dir, p.objects, p.listed = dir, &r.objects, time.Now()
+	p.status.Objects, p.status.Bytes = int64(r.objects.len()), r.objects.bytes
+	return nil
+}
+
+// reserve sets p.plan and charges its copies to the tenant.
+func (p *pass) reserve(ctx context.Context) error {
+	cfg, t := p.table.cfg, p.target
+	p.plan = &plan{
+		cfg: cfg, layout: cfg.Policy.Layout, objects: p.objects, datasets: []evict.Dataset{p.dir}, access: p.access,
+		spec: Spec{Replicas: t.Replicas, EveryNode: t.EveryNode, Nodes: t.Nodes},
+	}
+	copies := p.plan.spec.replicas()
+	rule := dataset.Replication{Dataset: p.dir, Replicas: copies}
+	if t.EveryNode {
+		selected := p.plan.selected()
+		if rule.Replicas, copies = 0, len(selected); copies == 0 {
+			cfg.Policy.Registry.Unreserve(t.Name)
+			return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
+		}
+		if len(t.Nodes) > 0 { // the chunks' owners keep a copy too
+			rule.Members, copies = strings.Join(selected, ","), min(copies+1, len(cfg.Members()))
+		}
+	}
+	res := dataset.Reservation{
+		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Listed: p.listed.UnixNano(),
+		Bytes: min(p.objects.bytes, math.MaxInt64/int64(copies)) * int64(copies),
+	}
+	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
+		reserveRequest{Reservation: res, TTL: time.Until(p.expiry()), LimitBytes: t.LimitBytes})
+	switch {
+	case err != nil && !slices.Contains(cfg.Policy.Registry.Reservations(), res):
+		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
+	case refusal != "":
+		return p.discard(PhaseLimitExceeded, refusal)
+	}
+	return nil
+}
+
+// discard frees the listing of a target that has no reservation, and returns the failure.
+func (p *pass) discard(phase Phase, message string) error {
+	p.objects, p.status = nil, TargetStatus{Objects: p.status.Objects, Bytes: p.status.Bytes}
+	return phaseError{phase, errors.New(message)}
+}
+
+// verify updates the status and returns the shares that are incomplete. If there are none, it sets
+// PhaseCached.
+func (p *pass) verify(ctx context.Context) (todo assignment, err error) {
+	start := time.Now()
+	all, err := p.plan.assign()
+	if err != nil {
+		return nil, phaseError{PhaseNoNodes, err}
+	}
+	todo, cached := make(assignment), make(map[string]int64)
+	d := dispatcher{plan: p.plan, request: batchRequest{Op: opCheck}}
+	d.onBytes = func(id string, n, _ int64) { cached[id] = min(cached[id]+n, all[id].bytes) }
+	d.onPart = func(o outcome) {
+		if o.reason != "" {
+			todo[o.member] = all[o.member]
+		}
+	}
+	if err := d.run(ctx, all); err != nil {
+		return nil, err
+	}
+	s := &p.status
+	s.WantedBytes, s.CachedBytes, s.Nodes, s.ZoneBytes, s.FullCopies = 0, 0, 0, make(map[string]int64), nil
+	for id, share := range all {
+		s.WantedBytes += share.bytes
+		s.CachedBytes += cached[id]
+	}
+	for _, m := range p.table.cfg.Members() {
+		if cached[m.ID] == 0 {
+			continue
+		}
+		if s.Nodes++; m.Zone != "" {
+			s.ZoneBytes[m.Zone] += cached[m.ID]
+		}
+		if _, incomplete := todo[m.ID]; p.target.EveryNode && !incomplete {
+			s.FullCopies = append(s.FullCopies, m.Name)
+		}
+	}
+	if p.verifyTime = time.Since(start); len(todo) == 0 {
+		s.Phase = PhaseCached
+	}
+	return todo, nil
+}
+
+// load fetches the incomplete shares until a verification succeeds.
+func (p *pass) load(ctx context.Context, todo assignment) error {
+	short, err := p.plan.shortfalls(ctx, todo)
+	if err != nil {
+		return err
+	}
+	if len(short) > 0 {
+		return phaseError{PhaseNoSpace, shortfallError(short)}
+	}
+	for round := range maxRounds {
+		// Members refuse a share until they know the reservation and the current ring.
+		if err := sleep(ctx, time.Duration(round)*roundDelay); err != nil {
+			return err
+		}
+		failure := p.fetch(ctx, todo)
+		if todo, err = p.verify(ctx); err != nil || len(todo) == 0 {
+			return err
+		}
+		if failure != nil {
+			return failure
+		}
+	}
+	return errors.New("the nodes did not retain the data: check their cache policy and space")
+}
+
+// fetch has the members load their shares, and returns the first failure.
+func (p *pass) fetch(ctx context.Context, todo assignment) (failure error) {
+	d := dispatcher{plan: p.plan, request: batchRequest{Op: opFetch}}
+	d.onBytes = func(_ string, _, fetched int64) {
+		if s := &p.status; fetched > 0 {
+			s.Phase, s.Error, s.CachedBytes = PhaseWarming, "", min(s.CachedBytes+fetched, s.WantedBytes)
+			p.publish()
+		}
+	}
+	d.onPart = func(o outcome) {
+		if failure == nil && o.reason != "" && o.reason != NotCached {
+			failure = p.plan.describe(o)[0].err()
+		}
+	}
+	if err := d.run(ctx, todo); err != nil {
+		return err
+	}
+	return failure
+}
+
+func (m Missing) err() error {
+	text := m.URI
+	if m.Node != "" {
+		text += " on node " + m.Node
+	}
+	return phaseError{m.Reason.phase(), fmt.Errorf("%s: %s", text, cmp.Or(m.Detail, string(m.Reason)))}
+}

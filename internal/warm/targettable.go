@@ -1,0 +1,201 @@
+package warm
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// syncWait lets a short pass return its result in the call that started it.
+	syncWait = 500 * time.Millisecond
+	// targetTimeout bounds a call between members, including a gossip flush.
+	targetTimeout = 10 * time.Second
+	// targetRetention is how long a coordinator keeps the listing and credentials of an idle target.
+	targetRetention = time.Hour
+)
+
+var (
+	syncMethod    = rpc.Method[Target, TargetStatus]{Name: "warm.SyncTarget", Timeout: targetTimeout}
+	releaseMethod = rpc.Method[string, struct{}]{Name: "warm.ReleaseTarget", Timeout: targetTimeout}
+	// reserveMethod returns the reason for a refusal, or "". One member serves all calls for a
+	// tenant, so that concurrent targets cannot exceed its limit.
+	reserveMethod = rpc.Method[reserveRequest, string]{Name: "warm.Reserve", Timeout: targetTimeout}
+)
+
+type reserveRequest struct {
+	Reservation dataset.Reservation
+	TTL         time.Duration
+	LimitBytes  int64
+}
+
+// A targetTable holds the targets that this member coordinates.
+type targetTable struct {
+	cfg    *Config
+	passes sync.WaitGroup
+
+	mu      sync.Mutex
+	ctx     context.Context // of run; nil until it starts
+	entries map[string]*targetEntry
+}
+
+// A targetEntry is one revision of a target. targetTable.mu guards its fields, except for progress.
+type targetEntry struct {
+	target     Target
+	status     TargetStatus
+	requested  time.Time          // of the latest Sync
+	notBefore  time.Time          // earliest start of the next pass
+	due        time.Time          // of the next retry or listing
+	unreported bool               // no Sync has returned the result of the latest pass
+	listBytes  int64              // memory of the listing
+	cancel     context.CancelFunc // set while a pass is running
+	done       chan struct{}      // closed when the latest pass has ended
+
+	progress targetProgress // owned by the running pass
+}
+
+func newTargetTable(cfg *Config) *targetTable {
+	t := &targetTable{cfg: cfg, entries: make(map[string]*targetEntry)}
+	syncMethod.Handle(cfg.Endpoint, t.sync)
+	releaseMethod.Handle(cfg.Endpoint, func(_ context.Context, name string) (struct{}, error) {
+		t.mu.Lock()
+		e := t.remove(name)
+		t.mu.Unlock()
+		if e != nil {
+			<-e.done
+		}
+		cfg.Policy.Registry.Unreserve(name)
+		return struct{}{}, nil
+	})
+	reserveMethod.Handle(cfg.Endpoint, func(ctx context.Context, req reserveRequest) (refusal string, _ error) {
+		if err := cfg.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL, req.LimitBytes); err != nil {
+			refusal = err.Error()
+		}
+		return refusal, nil
+	})
+	return t
+}
+
+// coordinator returns the member that is responsible for a target or tenant.
+func (t *targetTable) coordinator(name string) string {
+	if m := t.cfg.Policy.Layout.Ring.Current().Acting(ring.KeyOfName("target", name)); m != nil {
+		return m.ID
+	}
+	return t.cfg.Policy.Self
+}
+
+// run removes idle targets and those that have moved to another member, until ctx is done.
+func (t *targetTable) run(ctx context.Context) error {
+	defer t.passes.Wait()
+	for stopped := false; !stopped; _ = sleep(ctx, time.Second) {
+		t.mu.Lock()
+		t.ctx, stopped = ctx, ctx.Err() != nil // no pass starts after this is true
+		for name, e := range t.entries {
+			if t.coordinator(name) != t.cfg.Policy.Self || e.cancel == nil && time.Since(e.requested) > targetRetention {
+				t.remove(name)
+			}
+		}
+		t.mu.Unlock()
+	}
+	return nil
+}
+
+// remove cancels, removes and returns an entry, if it exists. The caller holds t.mu.
+func (t *targetTable) remove(name string) *targetEntry {
+	e := t.entries[name]
+	if e != nil && e.cancel != nil {
+		e.cancel()
+	}
+	delete(t.entries, name)
+	return e
+}
+
+func (t *targetTable) sync(ctx context.Context, target Target) (TargetStatus, error) {
+	// Without Access, the workers would use the node's identity.
+	if target.Name == "" || target.Tenant == "" || len(target.Access) == 0 || target.RefreshInterval <= 0 ||
+		target.Replicas > dataset.MaxReplicas || len(target.Nodes) > 0 && !target.EveryNode {
+		return TargetStatus{}, errors.New("malformed target")
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ctx == nil || t.ctx.Err() != nil {
+		return TargetStatus{}, errors.New("the node is starting or stopping")
+	}
+	e := t.update(target)
+	if e.cancel == nil && !e.unreported && !time.Now().Before(e.notBefore) {
+		done := t.start(e)
+		t.mu.Unlock()
+		select {
+		case <-done:
+		case <-time.After(syncWait):
+		case <-ctx.Done():
+		}
+		t.mu.Lock()
+	}
+	status := e.status
+	if e.unreported = false; e.cancel == nil {
+		status.NextSync = max(0, time.Until(e.due))
+	}
+	return status, nil
+}
+
+// update stores target and returns its entry. The caller holds t.mu.
+func (t *targetTable) update(target Target) *targetEntry {
+	e := t.entries[target.Name]
+	if e == nil || e.target.Revision != target.Revision {
+		t.remove(target.Name)
+		e = &targetEntry{status: TargetStatus{Phase: PhasePending}}
+		t.entries[target.Name] = e
+	}
+	if e.target.LimitBytes != target.LimitBytes || !slices.Equal(e.target.Nodes, target.Nodes) {
+		e.notBefore, e.unreported = time.Time{}, false
+	}
+	e.target, e.requested = target, time.Now()
+	return e
+}
+
+// start runs a pass and returns a channel that is closed when it ends. The caller holds t.mu.
+func (t *targetTable) start(e *targetEntry) <-chan struct{} {
+	ctx, cancel := context.WithCancel(t.ctx)
+	e.cancel, e.done = cancel, make(chan struct{})
+	p := &pass{table: t, entry: e, target: e.target, status: e.status, targetProgress: &e.progress}
+	t.passes.Go(func() {
+		defer cancel()
+		notBefore, due := p.run(ctx)
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if ctx.Err() == nil {
+			e.status, e.notBefore, e.due, e.unreported = p.status, notBefore, due, true
+		}
+		e.cancel, e.listBytes = nil, p.objects.memoryBytes()
+		close(e.done)
+	})
+	return e.done
+}
+
+// chargeListing accounts for a listing of n bytes and reports whether it fits in Config.ListBytes.
+// One tenant may use half of that.
+func (t *targetTable) chargeListing(e *targetEntry, n int64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if n <= e.listBytes {
+		return true
+	}
+	total, tenant := n-e.listBytes, n-e.listBytes
+	for _, other := range t.entries {
+		if total += other.listBytes; other.target.Tenant == e.target.Tenant {
+			tenant += other.listBytes
+		}
+	}
+	if total > t.cfg.ListBytes || tenant > t.cfg.ListBytes/2 {
+		return false
+	}
+	e.listBytes = n
+	return true
+}
