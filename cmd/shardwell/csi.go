@@ -43,22 +43,28 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, endpoint string
 		id = csi.Hostname()
 	}
 	daemon := csi.Socket(cfg.ControlSocket)
+	var datasets csi.Datasets
+	api, err := kube.InCluster()
+	switch {
+	case err == nil:
+		datasets = api
+	case untaint:
+		return usagef("%v: --startup-taint requires a Pod whose service account may get and patch nodes", err)
+	default:
+		log.Info("csi: volumes cannot name a Dataset", "reason", err)
+	}
 	d, err := csi.New(csi.Config{
 		Endpoint: endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
 		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
-		Policy: csi.PolicyFrom(cfg.Config),
-		Logger: log,
+		Policy:   csi.PolicyFrom(cfg.Config),
+		Datasets: datasets, Logger: log,
 	})
 	if err != nil {
 		return err
 	}
 	if !untaint {
 		return d.Run(ctx)
-	}
-	api, err := kube.InCluster("")
-	if err != nil {
-		return usagef("%v: --startup-taint requires a Pod whose service account may get and patch nodes", err)
 	}
 	group, run := errgroup.WithContext(ctx)
 	group.Go(func() error {

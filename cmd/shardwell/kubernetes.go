@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"log/slog"
 	"time"
 
@@ -30,9 +29,9 @@ func newKubernetes(s streams) *cobra.Command {
 
 // labelsOptions holds the flags of "shardwell kubernetes labels".
 type labelsOptions struct {
-	node, in, out, account string
-	topology               kube.Topology
-	wait                   time.Duration
+	node, in, out string
+	topology      kube.Topology
+	wait          time.Duration
 }
 
 func newLabels(s streams) *cobra.Command {
@@ -51,7 +50,6 @@ API request fails, the file is copied unchanged. The Helm chart runs this in an 
 	f.StringVar(&o.topology.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that holds the zone; empty for none")
 	f.StringVar(&o.topology.RackLabel, "rack-label", "", "`LABEL` that holds the rack")
 	f.DurationVar(&o.wait, "wait", 30*time.Second, "`DURATION` to wait for the API server")
-	f.StringVar(&o.account, "service-account", "", "service account `DIR` (default: the standard mount)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runLabels(cmd, s, o)
 	}
@@ -64,12 +62,9 @@ func runLabels(cmd *cobra.Command, s streams, o labelsOptions) error {
 			return usagef("--%s is missing: usage is `%s`", need.flag, cmd.UseLine())
 		}
 	}
-	client, err := kube.InCluster(o.account)
-	if errors.Is(err, kube.ErrNotInCluster) {
-		return usagef("%v: this command requires a Pod whose service account may get nodes", err)
-	}
+	client, err := kube.InCluster()
 	if err != nil {
-		return err
+		return usagef("%v: this command requires a Pod whose service account may get nodes", err)
 	}
 	return o.topology.WriteConfig(cmd.Context(), client, o.node, o.in, o.out, o.wait, slog.New(slog.NewTextHandler(s.err, nil)))
 }

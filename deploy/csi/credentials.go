@@ -43,6 +43,9 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 	for _, v := range secrets {
 		total += len(v)
 	}
+	if secrets, err = fromCOSI(secrets); err != nil {
+		return a, err
+	}
 	get := func(key string) string { return strings.TrimSpace(secrets[key]) }
 	c := control.Credentials{
 		AccessKey: get(secretAccessKey), SecretKey: get(secretSecretKey), SessionToken: get(secretSessionToken),
@@ -70,6 +73,10 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 			return a, invalidf("volume attribute %q conflicts with the volume's Secret: set only one", key)
 		}
 		options[key] = get(key)
+	}
+	// A Secret cannot force virtual-hosted addressing; see checkOptions.
+	if strings.EqualFold(get(cosiAddressing), "path") {
+		options["addressing"] = cmp.Or(options["addressing"], "path")
 	}
 	if ca != "" {
 		options["caFile"] = filepath.Join(p.caDir, digest(ca)+".pem")

@@ -47,7 +47,8 @@ type Config struct {
 	NodeID     string // Kubernetes node name
 	KubeletDir string // defaults to DefaultKubeletDir
 	Daemon     Daemon
-	Version    string // reported by GetPluginInfo
+	Datasets   Datasets // nil if volumes cannot name a Dataset
+	Version    string   // reported by GetPluginInfo
 
 	SelfRegister     bool   // register with the kubelet without a registrar sidecar
 	RegistrationPath string // socket path as the kubelet sees it; defaults to Endpoint

@@ -39,6 +39,8 @@ type published struct {
 	NoExec      bool   `json:"noExec,omitempty"`
 	Identity    string `json:"identity"` // digest of the volume's latest credentials
 
+	Dataset map[string]string `json:"dataset,omitzero"` // see volumeSpec
+
 	bound bool // false until the first publish completes
 }
 

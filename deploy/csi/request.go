@@ -58,6 +58,9 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 		return spec, err
 	}
 	spec.exclusive = req.GetVolumeCapability().GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER
+	if err := defaultBucket(own, req.GetSecrets()); err != nil {
+		return spec, err
+	}
 	if spec.uri, err = uriOf(own); err != nil {
 		return spec, err
 	}

@@ -73,7 +73,7 @@ func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublis
 	if err != nil {
 		return nil, ToStatus(err)
 	}
-	spec, err := parsePublish(req, target, s.driver.cfg.Policy)
+	spec, err := s.driver.resolvePublish(ctx, req, target)
 	switch {
 	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil: // the Secret or the policy changed
 		return nil, transient(err)

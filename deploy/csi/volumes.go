@@ -35,6 +35,7 @@ type volumeSpec struct {
 	noExec      bool
 	options     map[string]string // input to config.Config.WithAttributes
 	fingerprint string            // hash of the immutable fields
+	dataset     map[string]string // attributes from the Dataset, if the volume names one
 	exclusive   bool              // ReadWriteOncePod
 	access      access
 }
@@ -175,7 +176,7 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		})
 	}
 	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
-		Fingerprint: spec.fingerprint, Identity: spec.access.identity}
+		Fingerprint: spec.fingerprint, Identity: spec.access.identity, Dataset: spec.dataset}
 	return match, false, nil
 }
 
@@ -197,8 +198,8 @@ func (s *sharedMount) matches(spec volumeSpec) bool {
 // options, so the new credentials would be sent to an endpoint that they were not authorized for.
 func (s *sharedMount) checkRenewal(spec volumeSpec) error {
 	changed := func(key string) bool { return s.Options[key] != spec.options[key] }
-	if s.Source != spec.access.source || changed("endpoint") || changed("region") || changed("caFile") {
-		return errorf(codes.Unavailable, "the credential source, endpoint, region or ca.crt of a "+
+	if s.Source != spec.access.source || s.URI != spec.uri || changed("endpoint") || changed("region") || changed("caFile") {
+		return errorf(codes.Unavailable, "the credential source, bucket, endpoint, region or ca.crt of a "+
 			"mounted volume cannot change: restore the Secret or recreate the Pod")
 	}
 	return nil

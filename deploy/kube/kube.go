@@ -1,208 +1,129 @@
-// Package kube is a minimal Kubernetes API client that reads a node's topology labels and removes
-// its startup taint.
+// Package kube makes the Kubernetes API requests of a node: it reads topology labels and Datasets,
+// and removes the startup taint.
 //
-// Reading labels requires permission to get nodes. Removing the taint also requires permission to
-// patch nodes and get csinodes.
+// It uses client-go's dynamic client, because the typed clients would link every API group into
+// the daemon.
 package kube
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"net/http"
-	"net/url"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
+
+	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 )
 
-// Limits for one API request.
-const (
-	callTimeout      = 10 * time.Second
-	maxResponseBytes = 8 << 20 // a Node's image list can take several megabytes
-	maxTokenBytes    = 64 << 10
+const callTimeout = 10 * time.Second
+
+var (
+	nodes    = schema.GroupVersionResource{Version: "v1", Resource: "nodes"}
+	csiNodes = schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "csinodes"}
+	datasets = v1alpha1.GroupVersion.WithResource("datasets")
 )
 
 // ErrNotInCluster indicates that the in-cluster configuration is missing or invalid.
 var ErrNotInCluster = errors.New("not in a Pod with a service account")
 
-// A Client calls the API server as the Pod's service account. It is safe for concurrent use. Each
-// request times out after 10 seconds.
-type Client struct {
-	server string // URL without a path
-	dir    string // contains token and ca.crt
-	http   *http.Client
-}
+// A Client calls the API server. It is safe for concurrent use.
+type Client struct{ api *dynamic.DynamicClient }
 
-// InCluster returns a client configured by KUBERNETES_SERVICE_HOST, KUBERNETES_SERVICE_PORT and the
-// service account files in dir. An empty dir selects the standard mount. Errors wrap
-// [ErrNotInCluster].
-func InCluster(dir string) (*Client, error) {
-	if dir == "" {
-		dir = "/var/run/secrets/kubernetes.io/serviceaccount"
-	}
-	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
-	if host == "" || port == "" {
-		return nil, fmt.Errorf("%w: KUBERNETES_SERVICE_HOST is not set", ErrNotInCluster)
-	}
-	pem, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
+// InCluster returns a client that uses the Pod's service account. Each request times out after 10
+// seconds. Errors wrap [ErrNotInCluster].
+func InCluster() (*Client, error) {
+	cfg, err := rest.InClusterConfig()
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotInCluster, err)
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%w: no certificate in %s", ErrNotInCluster, filepath.Join(dir, "ca.crt"))
+	cfg.Timeout, cfg.QPS = callTimeout, -1 // the kubelet paces the requests
+	// A proxy in the daemon's environment is meant for the origin.
+	cfg.Proxy = http.ProxyURL(nil)
+	api, err := dynamic.NewForConfig(cfg)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrNotInCluster, err)
 	}
-	return &Client{
-		server: "https://" + net.JoinHostPort(host, port), dir: dir,
-		http: &http.Client{Timeout: callTimeout, Transport: &http.Transport{
-			TLSClientConfig: &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, MaxIdleConns: 1, IdleConnTimeout: time.Minute,
-		}},
-	}, nil
+	return &Client{api}, nil
 }
-
-// A StatusError is an unsuccessful API response.
-type StatusError struct {
-	Code    int // HTTP status code
-	Message string
-}
-
-func (e *StatusError) Error() string { return fmt.Sprintf("%s (HTTP %d)", e.Message, e.Code) }
 
 // isPermanent reports whether err is a response that should not be retried.
 func isPermanent(err error) bool {
-	var s *StatusError
-	return errors.As(err, &s) && (s.Code == http.StatusUnauthorized || s.Code == http.StatusForbidden || s.Code == http.StatusNotFound)
+	return apierrors.IsUnauthorized(err) || apierrors.IsForbidden(err) || apierrors.IsNotFound(err)
 }
 
-// call sends a request and decodes the response into out. It reads the token each time because the
-// kubelet rotates it.
-func (c *Client) call(ctx context.Context, method, path, contentType string, body []byte, out any) error {
-	token, err := readToken(filepath.Join(c.dir, "token"))
-	if err != nil {
-		return err
-	}
-	req, err := http.NewRequestWithContext(ctx, method, c.server+path, bytes.NewReader(body))
-	if err != nil {
-		return err
-	}
-	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
-	req.Header.Set("Accept", "application/json")
-	req.Header.Set("User-Agent", "shardwell")
-	if contentType != "" {
-		req.Header.Set("Content-Type", contentType)
-	}
-	resp, err := c.http.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes+1))
-	if err != nil {
-		return err
-	}
-	if resp.StatusCode/100 != 2 {
-		var status struct{ Message string }
-		if json.Unmarshal(text, &status) != nil || status.Message == "" {
-			status.Message = http.StatusText(resp.StatusCode)
-		}
-		return &StatusError{resp.StatusCode, status.Message}
-	}
-	if len(text) > maxResponseBytes {
-		return fmt.Errorf("response exceeds %d bytes", maxResponseBytes)
-	}
-	return json.Unmarshal(text, out)
-}
-
-func readToken(name string) ([]byte, error) {
-	f, err := os.Open(name)
+// Dataset returns the named Dataset.
+func (c *Client) Dataset(ctx context.Context, namespace, name string) (*v1alpha1.Dataset, error) {
+	obj, err := c.api.Resource(datasets).Namespace(namespace).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, maxTokenBytes))
+	ds := new(v1alpha1.Dataset)
+	return ds, runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, ds)
 }
-
-// node is a subset of the Node resource.
-type node struct {
-	Metadata struct {
-		Labels map[string]string `json:"labels"`
-	} `json:"metadata"`
-	Spec struct {
-		// Taints remain encoded so that a patch preserves unknown fields.
-		Taints []json.RawMessage `json:"taints"`
-	} `json:"spec"`
-}
-
-func nodePath(name string) string { return "/api/v1/nodes/" + url.PathEscape(name) }
 
 // Labels returns the labels of the named node.
 func (c *Client) Labels(ctx context.Context, name string) (map[string]string, error) {
-	var n node
-	if err := c.call(ctx, http.MethodGet, nodePath(name), "", nil, &n); err != nil {
+	node, err := c.api.Resource(nodes).Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
 		return nil, fmt.Errorf("get labels of node %s: %w", name, err)
 	}
-	return n.Metadata.Labels, nil
+	return node.GetLabels(), nil
 }
 
 // Registered reports whether a CSI driver is registered with the named node's kubelet.
 func (c *Client) Registered(ctx context.Context, name, driver string) (bool, error) {
-	var n struct {
-		Spec struct {
-			Drivers []struct{ Name string }
-		}
-	}
-	err := c.call(ctx, http.MethodGet, "/apis/storage.k8s.io/v1/csinodes/"+url.PathEscape(name), "", nil, &n)
-	var status *StatusError
-	if errors.As(err, &status) && status.Code == http.StatusNotFound {
+	node, err := c.api.Resource(csiNodes).Get(ctx, name, metav1.GetOptions{})
+	if apierrors.IsNotFound(err) {
 		return false, nil // the kubelet has not created the CSINode yet
 	}
 	if err != nil {
 		return false, fmt.Errorf("get CSI drivers of node %s: %w", name, err)
 	}
-	return slices.ContainsFunc(n.Spec.Drivers, func(d struct{ Name string }) bool { return d.Name == driver }), nil
+	drivers, _, _ := unstructured.NestedSlice(node.Object, "spec", "drivers") // an error means null
+	return slices.ContainsFunc(drivers, hasField("name", driver)), nil
 }
 
 // RemoveTaint removes all taints with the given key from a node and reports whether there were any.
 // It returns a retryable error if the taints change concurrently.
 func (c *Client) RemoveTaint(ctx context.Context, name, key string) (removed bool, err error) {
-	var n node
-	if err := c.call(ctx, http.MethodGet, nodePath(name), "", nil, &n); err != nil {
+	node, err := c.api.Resource(nodes).Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
 		return false, fmt.Errorf("read taints of node %s: %w", name, err)
 	}
-	kept := []json.RawMessage{}
-	for _, raw := range n.Spec.Taints {
-		var t struct{ Key string }
-		if err := json.Unmarshal(raw, &t); err != nil {
-			return false, fmt.Errorf("read taints of node %s: %w", name, err)
-		}
-		if t.Key != key {
-			kept = append(kept, raw)
-		}
-	}
-	if len(kept) == len(n.Spec.Taints) {
+	taints, _, _ := unstructured.NestedSlice(node.Object, "spec", "taints") // an error means null
+	kept := slices.DeleteFunc(slices.Clone(taints), hasField("key", key))
+	if len(kept) == len(taints) {
 		return false, nil
 	}
-	type step struct {
-		Op    string            `json:"op"`
-		Path  string            `json:"path"`
-		Value []json.RawMessage `json:"value"`
-	}
 	// The test operation (RFC 6902, section 4.6) detects concurrent changes.
-	patch, err := json.Marshal([]step{{"test", "/spec/taints", n.Spec.Taints}, {"replace", "/spec/taints", kept}})
+	patch, err := json.Marshal([]map[string]any{
+		{"op": "test", "path": "/spec/taints", "value": taints},
+		{"op": "replace", "path": "/spec/taints", "value": kept},
+	})
 	if err != nil {
 		return false, err
 	}
-	if err := c.call(ctx, http.MethodPatch, nodePath(name), "application/json-patch+json", patch, &n); err != nil {
+	if _, err := c.api.Resource(nodes).Patch(ctx, name, types.JSONPatchType, patch, metav1.PatchOptions{}); err != nil {
 		return false, fmt.Errorf("remove taint %s from node %s: %w", key, name, err)
 	}
 	return true, nil
+}
+
+// hasField returns a predicate for JSON objects whose named field has the given value.
+func hasField(name, value string) func(any) bool {
+	return func(item any) bool {
+		fields, _ := item.(map[string]any)
+		return fields[name] == value
+	}
 }

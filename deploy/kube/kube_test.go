@@ -3,7 +3,6 @@ package kube
 import (
 	"context"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
 	"io"
 	"log/slog"
@@ -11,12 +10,15 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/rest"
 )
 
 // fakeAPI is an in-memory API server with one node.
@@ -28,7 +30,6 @@ type fakeAPI struct {
 	status   int                     // if nonzero, the status of every response
 	before   func(r *http.Request)   // called before each response
 	requests []string                // methods and paths
-	tokens   []string                // Authorization headers
 	fail     func(*http.Request) int // returns an error status, or 0
 }
 
@@ -45,7 +46,7 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.before(r)
 	}
 	a.requests = append(a.requests, r.Method+" "+r.URL.Path)
-	a.tokens = append(a.tokens, r.Header.Get("Authorization"))
+	w.Header().Set("Content-Type", "application/json")
 	status := a.status
 	if a.fail != nil && status == 0 {
 		status = a.fail(r)
@@ -58,14 +59,16 @@ func (a *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.patch(w, r)
 	case r.URL.Path == "/api/v1/nodes/n1":
 		_ = json.NewEncoder(w).Encode(map[string]any{
-			"metadata": map[string]any{"labels": a.labels}, "spec": map[string]any{"taints": a.taints},
+			"kind": "Node", "metadata": map[string]any{"labels": a.labels}, "spec": map[string]any{"taints": a.taints},
 		})
 	case r.URL.Path == "/apis/storage.k8s.io/v1/csinodes/n1" && a.drivers != nil:
 		var list []map[string]string
 		for _, d := range a.drivers {
 			list = append(list, map[string]string{"name": d})
 		}
-		_ = json.NewEncoder(w).Encode(map[string]any{"spec": map[string]any{"drivers": list}})
+		_ = json.NewEncoder(w).Encode(map[string]any{"kind": "CSINode", "spec": map[string]any{"drivers": list}})
+	case r.URL.Path == "/apis/shardwell.io/v1alpha1/namespaces/team/datasets/images":
+		_, _ = io.WriteString(w, `{"kind": "Dataset", "spec": {"source": {"uri": "s3://data/"}, "warm": {"refreshInterval": "1h"}}}`)
 	default:
 		w.WriteHeader(http.StatusNotFound)
 	}
@@ -91,16 +94,12 @@ func (a *fakeAPI) patch(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	a.taints = steps[1].Value
-	_, _ = w.Write([]byte("{}"))
+	_, _ = w.Write([]byte(`{"kind": "Node"}`))
 }
 
 func (a *fakeAPI) client(t *testing.T) *Client {
 	t.Helper()
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "token"), []byte("token-1\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return &Client{server: "https://api", dir: dir, http: &http.Client{Transport: a, Timeout: callTimeout}}
+	return &Client{dynamic.NewForConfigOrDie(&rest.Config{Host: "http://api", Transport: a, QPS: -1})}
 }
 
 func taint(key, value string) map[string]string {
@@ -139,22 +138,6 @@ func TestRemoveTaintConflict(t *testing.T) {
 	}
 	if len(a.taints) != 2 {
 		t.Errorf("unexpected taints %v", a.taints)
-	}
-}
-
-func TestTokenRotation(t *testing.T) {
-	a := &fakeAPI{}
-	c := a.client(t)
-	for _, token := range []string{"token-1", "token-2"} {
-		if err := os.WriteFile(filepath.Join(c.dir, "token"), []byte(token), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := c.Labels(t.Context(), "n1"); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if !slices.Equal(a.tokens, []string{"Bearer token-1", "Bearer token-2"}) {
-		t.Errorf("tokens were %q", a.tokens)
 	}
 }
 
@@ -268,37 +251,12 @@ func TestWriteConfigErrors(t *testing.T) {
 	}
 }
 
-func TestInCluster(t *testing.T) {
-	a := &fakeAPI{labels: map[string]string{"a": "b"}}
-	server := httptest.NewTLSServer(a)
-	defer server.Close()
-	host, port, _ := strings.Cut(server.Listener.Addr().String(), ":")
-	t.Setenv("KUBERNETES_SERVICE_HOST", "")
-	t.Setenv("KUBERNETES_SERVICE_PORT", port)
-	dir := a.client(t).dir
-	if _, err := InCluster(dir); !errors.Is(err, ErrNotInCluster) {
-		t.Error("without a variable:", err)
+func TestDataset(t *testing.T) {
+	c := (&fakeAPI{}).client(t)
+	if ds, err := c.Dataset(t.Context(), "team", "images"); err != nil || ds.Spec.Source.URI != "s3://data/" {
+		t.Errorf("Dataset = %+v, %v", ds, err)
 	}
-	t.Setenv("KUBERNETES_SERVICE_HOST", host)
-	if _, err := InCluster(dir); !errors.Is(err, ErrNotInCluster) {
-		t.Error("without a certificate:", err)
-	}
-	writeCA(t, filepath.Join(dir, "ca.crt"), server)
-	c, err := InCluster(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.http.CloseIdleConnections()
-	if labels, err := c.Labels(t.Context(), "n1"); err != nil || labels["a"] != "b" {
-		t.Error(labels, err)
-	}
-}
-
-// writeCA writes the server's certificate in PEM format.
-func writeCA(t *testing.T, to string, server *httptest.Server) {
-	t.Helper()
-	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	if err := os.WriteFile(to, text, 0o600); err != nil {
-		t.Fatal(err)
+	if _, err := c.Dataset(t.Context(), "other", "images"); !apierrors.IsNotFound(err) {
+		t.Errorf("Dataset in another namespace: error = %v, want not found", err)
 	}
 }
