@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"os"
 	"time"
 
@@ -83,6 +84,10 @@ func run(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
+	o.datasets.Policy = policy
+	if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
+		return err
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return keys.Run(ctx, log, func([][]byte) error { return nil }) })
 	group.Go(func() error { return mgr.Start(ctx) })
@@ -96,6 +101,7 @@ func newManager(o options, log *slog.Logger) (manager.Manager, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the API server: %w: run in a Pod or set KUBECONFIG", err)
 	}
+	api.Proxy = http.ProxyURL(nil) // a proxy in the chart's extraEnv is meant for the origin
 	opts := controller.ManagerOptions()
 	opts.LeaderElection, opts.LeaderElectionReleaseOnCancel = true, true
 	opts.LeaderElectionNamespace, opts.LeaderElectionID = o.namespace, o.lease

@@ -1,0 +1,215 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/tools/events"
+	"sigs.k8s.io/controller-runtime/pkg/client/fake"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+
+	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
+	"github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/warm"
+)
+
+var testName = types.NamespacedName{Namespace: "team", Name: "images"}
+
+// A fixture is a reconciler with one Dataset. It also acts as the nodes.
+type fixture struct {
+	*reconciler
+	t        *testing.T
+	recorder *events.FakeRecorder
+	targets  map[string]warm.Target
+	access   remote.Access
+	status   warm.TargetStatus
+	err      error
+}
+
+func (f *fixture) Sync(_ context.Context, t warm.Target, a remote.Access) (warm.TargetStatus, error) {
+	f.targets[t.Name], f.access = t, a
+	return f.status, f.err
+}
+
+func (f *fixture) Release(_ context.Context, name string) error {
+	delete(f.targets, name)
+	return nil
+}
+
+func (f *fixture) Targets(context.Context) ([]string, error) {
+	return slices.Collect(maps.Keys(f.targets)), nil
+}
+
+func keys(namespace, name, id string) *corev1.Secret {
+	return &corev1.Secret{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name},
+		Data:       map[string][]byte{"AWS_ACCESS_KEY_ID": []byte(id), "AWS_SECRET_ACCESS_KEY": []byte("hidden")},
+	}
+}
+
+func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
+	ds := &v1alpha1.Dataset{ObjectMeta: metav1.ObjectMeta{Namespace: testName.Namespace, Name: testName.Name, Generation: 1}}
+	ds.Spec.Source.URI, ds.Spec.Credentials.SecretName = "s3://data/images", "keys"
+	if change != nil {
+		change(&ds.Spec)
+	}
+	f := &fixture{t: t, recorder: events.NewFakeRecorder(100), targets: make(map[string]warm.Target)}
+	f.status = warm.TargetStatus{Phase: warm.PhaseCached, Objects: 2, Bytes: 2048, WantedBytes: 4096, CachedBytes: 4096}
+	f.reconciler = &reconciler{
+		cluster: f, events: f.recorder,
+		cfg: Config{Limits: Limits{"*": 1, "team": 1 << 30}, VerifyInterval: time.Minute, LabelNodes: true,
+			Policy: csi.Policy{NodeIdentity: []string{"other=*", "team=s3://data/image"}}},
+		api: fake.NewClientBuilder().WithScheme(ManagerOptions().Scheme).WithStatusSubresource(ds).WithObjects(
+			ds, keys("team", "keys", "first"), keys("other", "theirs", "first"),
+			&corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Namespace: "team", Name: "reader"}},
+			&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "cpu"}},
+			&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "gpu", Labels: map[string]string{"pool": "gpu"}}},
+		).Build(),
+	}
+	return f
+}
+
+// reconcile checks that Ready becomes want, which has the form STATUS/REASON.
+func (f *fixture) reconcile(want string) *v1alpha1.Dataset {
+	f.t.Helper()
+	if result, err := f.Reconcile(f.t.Context(), reconcile.Request{NamespacedName: testName}); !errors.Is(err, f.err) || err == nil && result.IsZero() {
+		f.t.Fatalf("Reconcile = %v, %v; want a requeue and error %v", result, err, f.err)
+	}
+	var ds v1alpha1.Dataset
+	f.expect("Get", f.api.Get(f.t.Context(), testName, &ds), nil)
+	c := meta.FindStatusCondition(ds.Status.Conditions, v1alpha1.ConditionReady)
+	f.expect("Ready ("+c.Message+")", string(c.Status)+"/"+c.Reason, want)
+	return &ds
+}
+
+func (f *fixture) expect(what string, got, want any) {
+	f.t.Helper()
+	if fmt.Sprint(got) != fmt.Sprint(want) {
+		f.t.Errorf("%s = %v, want %v", what, got, want)
+	}
+}
+
+func onPool(pool v1alpha1.LabelValue) func(*v1alpha1.DatasetSpec) {
+	return func(s *v1alpha1.DatasetSpec) {
+		s.Warm.EveryNode = true
+		s.Warm.NodeSelector = &v1alpha1.NodeSelector{MatchLabels: map[string]v1alpha1.LabelValue{"pool": pool}}
+	}
+}
+
+func TestRejectedDatasetsAreReleased(t *testing.T) {
+	for reason, change := range map[string]func(*v1alpha1.DatasetSpec){
+		"NotAllowed":             func(s *v1alpha1.DatasetSpec) { s.Credentials.SecretName = "" },
+		"CredentialsUnavailable": func(s *v1alpha1.DatasetSpec) { s.Credentials.SecretName = "theirs" },
+		"InvalidConfiguration":   func(s *v1alpha1.DatasetSpec) { s.Source.Endpoint = "http://169.254.169.254" },
+		"InsufficientNodes":      onPool("none"),
+	} {
+		f := newFixture(t, change)
+		f.targets[testName.String()] = warm.Target{}
+		f.reconcile("False/" + reason)
+		f.expect(reason+": targets", len(f.targets), 0)
+		f.expect(reason+": URI sent to the nodes", f.access.URI, "")
+	}
+}
+
+func TestLimits(t *testing.T) {
+	f := newFixture(t, nil)
+	f.expect("Set", f.cfg.Limits.Set("team=2Ki"), nil)
+	f.reconcile("True/Cached")
+	f.expect("limit", f.targets[testName.String()].LimitBytes, 2048)
+	f.expect("Set", f.cfg.Limits.Set("team=0"), nil)
+	f.reconcile("False/LimitExceeded")
+	for _, text := range []string{"team", "=1Gi", "team=-1", "te*m=1", "team=lots"} {
+		f.expect(text+" is refused", f.cfg.Limits.Set(text) != nil, true)
+	}
+}
+
+func TestStatusIsWrittenOnlyOnChange(t *testing.T) {
+	f := newFixture(t, nil)
+	f.status.ZoneBytes = map[string]int64{"b": 3072, "a": 1024}
+	ds := f.reconcile("True/Cached")
+	f.expect("status", []any{ds.Status.Size, ds.Status.CachedPercent, ds.Status.Zones}, "[2.0KiB 100 [{a 25} {b 75}]]")
+	f.expect("version", f.reconcile("True/Cached").ResourceVersion, ds.ResourceVersion)
+	f.status.Phase, f.status.CachedBytes = warm.PhaseDataLost, 4095
+	f.expect("percent", f.reconcile("False/DataLost").Status.CachedPercent, 99)
+	f.status.Phase, f.status.Error = warm.PhaseAccessDenied, "denied (request 1)"
+	ds = f.reconcile("False/AccessDenied")
+	f.status.Error = "denied (request 2)"
+	f.expect("version after a retry", f.reconcile("False/AccessDenied").ResourceVersion, ds.ResourceVersion)
+
+	var recorded []string
+	for len(f.recorder.Events) > 0 {
+		recorded = append(recorded, strings.Fields(<-f.recorder.Events)[:2]...)
+	}
+	f.expect("events", recorded, "[Normal Cached Warning DataLost Warning AccessDenied]")
+}
+
+func TestReadyExpiresWithoutVerification(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, nil)
+		f.reconcile("True/Cached")
+		f.err = errors.New("no node")
+		f.reconcile("True/Cached")
+		time.Sleep(f.cfg.VerifyInterval)
+		f.reconcile("Unknown/VerificationFailed")
+		f.err = nil
+		ds := f.reconcile("True/Cached")
+
+		f.status.Phase = warm.PhasePending
+		f.reconcile("True/Cached")
+		ds.Generation++
+		f.expect("Update", f.api.Update(t.Context(), ds), nil)
+		f.reconcile("Unknown/Pending")
+	})
+}
+
+func TestNewKeysChangeTheRevision(t *testing.T) {
+	f := newFixture(t, nil)
+	f.reconcile("True/Cached")
+	before := f.targets[testName.String()].Revision
+	f.expect("Update", f.api.Update(t.Context(), keys("team", "keys", "second")), nil)
+	f.reconcile("True/Cached")
+	f.expect("access", []string{f.access.Tenant.Name, f.access.Credentials.AccessKey}, "[namespace/team second]")
+	f.expect("revision changed", f.targets[testName.String()].Revision != before, true)
+}
+
+func TestServiceAccountCredentials(t *testing.T) {
+	f := newFixture(t, func(s *v1alpha1.DatasetSpec) {
+		s.Credentials = v1alpha1.Credentials{ServiceAccountName: "reader", RoleARN: "role"}
+	})
+	f.reconcile("True/Cached")
+	f.expect("credentials", []any{f.access.Credentials, f.access.Credentials.RoleARN}, "[a web identity role]")
+	f.cfg.Policy.Sources = []string{"secret"}
+	f.reconcile("False/InvalidConfiguration")
+}
+
+func TestDeletedDatasetIsCleanedUp(t *testing.T) {
+	f := newFixture(t, onPool("gpu"))
+	f.status.FullCopies = []string{"gpu"}
+	ds := f.reconcile("True/Cached")
+	f.expect("selected nodes", f.targets[testName.String()].Nodes, "[gpu]")
+	labels := func() map[string]string {
+		var node corev1.Node
+		f.expect("Get", f.api.Get(t.Context(), types.NamespacedName{Name: "gpu"}, &node), nil)
+		return node.Labels
+	}
+	f.expect("labels", labels(), "map[pool:gpu team.dataset.shardwell.io/images:true]")
+	f.findOrphans(t.Context(), func(req reconcile.Request) { t.Errorf("%v is not an orphan", req) })
+
+	f.expect("Delete", f.api.Delete(t.Context(), ds), nil)
+	f.targets = map[string]warm.Target{"team/unlabeled": {}}
+	f.findOrphans(t.Context(), func(req reconcile.Request) { f.Reconcile(t.Context(), req) })
+	f.expect("labels after deletion", labels(), "map[pool:gpu]")
+	f.expect("targets after deletion", len(f.targets), 0)
+}
