@@ -11,6 +11,7 @@ import (
 	"github.com/go-logr/logr"
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
+	"k8s.io/client-go/rest"
 	"k8s.io/klog/v2"
 	clientconfig "sigs.k8s.io/controller-runtime/pkg/client/config"
 	"sigs.k8s.io/controller-runtime/pkg/healthz"
@@ -40,20 +41,22 @@ func newCommand() *cobra.Command {
 		Args:  cobra.NoArgs, Version: Version, SilenceUsage: true, SilenceErrors: true,
 		RunE: func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), o) },
 	}
-	f := cmd.Flags()
+	cmd.AddCommand(newCSICommand(&o))
+	f := cmd.PersistentFlags()
 	f.StringVar(&o.configFile, "config", "", "the CSI driver's configuration `FILE`, for its tenant policy and log options")
 	f.StringVar(&o.nodes, "nodes", "", "`HOST:PORT` that resolves to the nodes' peer ports")
 	f.StringVar(&o.secretFile, "secret-file", "", "`FILE` with the cluster secret")
 	f.StringVar(&o.tlsDir, "peer-tls-dir", "", "`DIR` with tls.crt, tls.key and ca.crt, if the nodes use one")
-	f.StringVar(&o.namespace, "namespace", "shardwell", "`NAMESPACE` of the leader election Lease")
+	f.StringVar(&o.namespace, "namespace", "shardwell", "`NAMESPACE` of the leader election Lease and the volume records")
+	f = cmd.Flags()
 	f.StringVar(&o.lease, "lease", "shardwell-controller", "`NAME` of the leader election Lease")
 	f.StringVar(&o.healthBind, "health-bind", ":7949", "`ADDRESS` for /healthz and /readyz, or 0 for none")
 	f.StringVar(&o.metricsBind, "metrics-bind", ":7950", "`ADDRESS` for /metrics, or 0 for none")
 	f.Var(o.datasets.Limits, "namespace-limit", "cache space for a namespace's Datasets; * sets the default, which is otherwise 0 (repeatable)")
 	f.DurationVar(&o.datasets.VerifyInterval, "verify-interval", time.Minute, "time between checks that a Dataset is still cached")
 	f.BoolVar(&o.datasets.LabelNodes, "label-nodes", false, "label the nodes that hold a full copy of a Dataset")
-	_ = cmd.MarkFlagRequired("nodes") // fails only for an unknown flag
-	_ = cmd.MarkFlagRequired("secret-file")
+	_ = cmd.MarkPersistentFlagRequired("nodes") // fails only for an unknown flag
+	_ = cmd.MarkPersistentFlagRequired("secret-file")
 	return cmd
 }
 
@@ -62,6 +65,21 @@ func run(ctx context.Context, o options) error {
 	if o.datasets.VerifyInterval < time.Second || o.datasets.VerifyInterval > controller.MaxVerifyInterval {
 		return fmt.Errorf("--verify-interval must be between 1s and %v", controller.MaxVerifyInterval)
 	}
+	return withNodes(ctx, o, func(ctx context.Context, nodes *remote.Client, policy csi.Policy, log *slog.Logger) error {
+		mgr, err := newManager(o, log)
+		if err != nil {
+			return err
+		}
+		o.datasets.Policy = policy
+		if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
+			return err
+		}
+		return mgr.Start(ctx)
+	})
+}
+
+// withNodes loads the tenant policy and calls serve with a client for the nodes.
+func withNodes(ctx context.Context, o options, serve func(context.Context, *remote.Client, csi.Policy, *slog.Logger) error) error {
 	cfg, err := config.Load(config.Inputs{File: o.configFile, Environ: os.Environ()})
 	if err != nil {
 		return err
@@ -80,21 +98,14 @@ func run(ctx context.Context, o options) error {
 		return fmt.Errorf("--nodes: %w", err)
 	}
 	defer nodes.Close()
-	mgr, err := newManager(o, log)
-	if err != nil {
-		return err
-	}
-	o.datasets.Policy = policy
-	if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
-		return err
-	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return keys.Run(ctx, log, func([][]byte) error { return nil }) })
-	group.Go(func() error { return mgr.Start(ctx) })
+	group.Go(func() error { return serve(ctx, nodes, policy, log) })
 	return group.Wait()
 }
 
-func newManager(o options, log *slog.Logger) (manager.Manager, error) {
+// apiConfig locates the API server and directs the client libraries' logs to log.
+func apiConfig(log *slog.Logger) (*rest.Config, error) {
 	ctrllog.SetLogger(logr.FromSlogHandler(log.Handler()))
 	klog.SetSlogLogger(log)
 	api, err := clientconfig.GetConfig()
@@ -102,6 +113,14 @@ func newManager(o options, log *slog.Logger) (manager.Manager, error) {
 		return nil, fmt.Errorf("find the API server: %w: run in a Pod or set KUBECONFIG", err)
 	}
 	api.Proxy = http.ProxyURL(nil) // a proxy in the chart's extraEnv is meant for the origin
+	return api, nil
+}
+
+func newManager(o options, log *slog.Logger) (manager.Manager, error) {
+	api, err := apiConfig(log)
+	if err != nil {
+		return nil, err
+	}
 	opts := controller.ManagerOptions()
 	opts.LeaderElection, opts.LeaderElectionReleaseOnCancel = true, true
 	opts.LeaderElectionNamespace, opts.LeaderElectionID = o.namespace, o.lease

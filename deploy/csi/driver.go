@@ -141,8 +141,13 @@ func (d *Driver) Run(ctx context.Context) error {
 
 // serve serves the CSI services on l until ctx ends.
 func (d *Driver) serve(ctx context.Context, l net.Listener) error {
-	g := grpc.NewServer(grpc.UnaryInterceptor(d.logged), grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WaitForHandlers(true))
-	csi.RegisterIdentityServer(g, &identityService{driver: d})
+	g := newServer(d.log, d.cfg.Version, func(ctx context.Context) bool {
+		_, err := d.cfg.Daemon.Version(ctx)
+		if err != nil {
+			d.log.Warn("csi: not ready: the daemon is unreachable", "error", err)
+		}
+		return err == nil
+	})
 	csi.RegisterNodeServer(g, &nodeService{driver: d})
 	return serveGRPC(ctx, g, l)
 }

@@ -37,13 +37,14 @@ var codeOf = [...]struct {
 	code  codes.Code
 	hint  string
 }{
-	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon on this node is unreachable; is its Pod running?"},
+	{control.ErrNoNode, codes.Unavailable, "the Shardwell daemon is unreachable; is its Pod running?"},
 	{control.ErrRefused, codes.FailedPrecondition, ""},
 	{control.ErrUsage, codes.InvalidArgument, ""},
 	{objstore.ErrNoBucket, codes.NotFound, "check bucketName and endpoint"},
 	{objstore.ErrNotExist, codes.NotFound, ""},
 	{objstore.ErrPermission, codes.PermissionDenied, "check authenticationSource and the permissions of the volume's credentials"},
 	{objstore.ErrCredentials, codes.Unauthenticated, "the volume has no valid credentials: check its Secret and authenticationSource"},
+	{objstore.ErrChanged, codes.Aborted, ""},
 	{objstore.ErrThrottled, codes.Unavailable, ""},
 	{objstore.ErrUnavailable, codes.Unavailable, ""},
 	{objstore.ErrClockSkew, codes.FailedPrecondition, ""},
@@ -57,9 +58,10 @@ var codeOf = [...]struct {
 func ToStatus(err error) error {
 	var r *codedError
 	var usage *config.Error
+	_, isStatus := err.(interface{ GRPCStatus() *status.Status })
 	switch {
-	case err == nil:
-		return nil
+	case err == nil, isStatus:
+		return err
 	case errors.As(err, &r):
 		return status.Error(r.code, r.text)
 	case errors.As(err, &usage):

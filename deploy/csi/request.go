@@ -25,7 +25,7 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return spec, err
 	}
-	if err := checkCapability(req.GetVolumeCapability()); err != nil {
+	if err := CheckCapability(req.GetVolumeCapability()); err != nil {
 		return spec, err
 	}
 	if spec, err = parseAttributes(req); err != nil {
@@ -97,9 +97,9 @@ func checkVolumeID(id string) error {
 	return nil
 }
 
-// checkCapability requires a file system volume. It accepts every access mode, because the kubelet
+// CheckCapability requires a file system volume. It accepts every access mode, because the kubelet
 // always requests inline volumes as writable.
-func checkCapability(c *csi.VolumeCapability) error {
+func CheckCapability(c *csi.VolumeCapability) error {
 	switch {
 	case c == nil:
 		return invalidf("volume_capability is missing")

@@ -2,43 +2,12 @@ package csi
 
 import (
 	"context"
-	"path"
 	"strings"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/wrapperspb"
 )
-
-// identityService implements the CSI Identity service.
-type identityService struct {
-	csi.UnimplementedIdentityServer
-	driver *Driver
-}
-
-func (s *identityService) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse, error) {
-	version := s.driver.cfg.Version
-	if version == "" {
-		version = "unknown"
-	}
-	return &csi.GetPluginInfoResponse{Name: DriverName, VendorVersion: version}, nil
-}
-
-func (s *identityService) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
-	return &csi.GetPluginCapabilitiesResponse{}, nil
-}
-
-// Probe reports the driver as ready if the daemon responds.
-func (s *identityService) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeResponse, error) {
-	_, err := s.driver.cfg.Daemon.Version(ctx)
-	if err != nil {
-		s.driver.log.Warn("csi: not ready: the daemon is unreachable", "error", err)
-	}
-	return &csi.ProbeResponse{Ready: wrapperspb.Bool(err == nil)}, nil
-}
 
 // nodeService implements the CSI Node service.
 type nodeService struct {
@@ -47,7 +16,8 @@ type nodeService struct {
 }
 
 func (s *nodeService) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
-	return &csi.NodeGetInfoResponse{NodeId: s.driver.cfg.NodeID, MaxVolumesPerNode: int64(s.driver.cfg.MaxVolumes)}, nil
+	return &csi.NodeGetInfoResponse{NodeId: s.driver.cfg.NodeID, MaxVolumesPerNode: int64(s.driver.cfg.MaxVolumes),
+		AccessibleTopology: Topology()}, nil
 }
 
 func (s *nodeService) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
@@ -168,23 +138,4 @@ func (d *Driver) target(path string) (string, error) {
 		err = invalidf("target_path %q is inside the driver's state directory", path)
 	}
 	return target, err
-}
-
-// logged logs each call. It never logs the request itself, which contains secrets.
-func (d *Driver) logged(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	began := time.Now()
-	reply, err := handler(ctx, req)
-	args := []any{"call", path.Base(info.FullMethod), "took", time.Since(began).Round(time.Millisecond)}
-	if v, ok := req.(interface{ GetVolumeId() string }); ok {
-		args = append(args, "volume", v.GetVolumeId())
-	}
-	if v, ok := req.(interface{ GetTargetPath() string }); ok {
-		args = append(args, "target", v.GetTargetPath())
-	}
-	if err != nil {
-		d.log.Error("csi: call failed", append(args, "code", status.Code(err).String(), "error", status.Convert(err).Message())...)
-	} else {
-		d.log.Debug("csi: call", args...)
-	}
-	return reply, withoutRequest(err)
 }

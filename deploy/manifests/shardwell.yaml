@@ -65,6 +65,33 @@ data:
   csi.yaml: |
     # csi.config
 ---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: shardwell
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+provisioner: csi.shardwell.io
+volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: true
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: shardwell-secret
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+provisioner: csi.shardwell.io
+volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: true
+parameters:
+  csi.storage.k8s.io/node-publish-secret-name: ${pvc.annotations['shardwell.io/secret']}
+  csi.storage.k8s.io/node-publish-secret-namespace: ${pvc.namespace}
+---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -452,6 +479,15 @@ rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [get]}
+  # The CSI sidecars.
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
+  - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -526,7 +562,7 @@ subjects:
     name: shardwell
     namespace: shardwell
 ---
-# Leader election.
+# Leader election, and the records of volumes and snapshots.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -538,6 +574,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get, list, create, update, delete]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -976,7 +1013,88 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
             - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+        - name: csi-controller
+          image: ghcr.io/shardwell/shardwell:0.1.0
+          imagePullPolicy: IfNotPresent
+          command: [/usr/bin/shardwell-controller]
+          args:
+            - csi
+            - --config=/etc/shardwell/config/csi.yaml
+            - --nodes=shardwell-seeds.shardwell.svc:7947
+            - --secret-file=/etc/shardwell/keyring/secret
+            - --namespace=shardwell
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
+            - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+            - {name: socket, mountPath: /csi}
+        - name: provisioner
+          image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --timeout=1h
+            - --extra-create-metadata
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        - name: resizer
+          image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+          args:
+            - --csi-address=/csi/csi.sock
+            - --leader-election
+            - --handle-volume-inuse-error=false
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 10m
+              memory: 32Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
       volumes:
+        - name: socket
+          emptyDir: {}
         - name: config
           configMap: {name: shardwell}
         - name: keyring

@@ -36,8 +36,9 @@ type Cluster struct {
 	Origin *origin.Origin
 	Nodes  []*Node // in start order, including stopped nodes
 
-	opts   Options
-	secret string // path of the secret file
+	SecretFile string // path of the cluster secret
+
+	opts Options
 }
 
 // Start creates the network, the origin and the nodes, and waits for membership to converge. The
@@ -61,10 +62,10 @@ func Start(opts Options) (*Cluster, error) {
 			return c, err
 		}
 	}
-	c.secret = filepath.Join(c.Cage.Dir, "secret")
+	c.SecretFile = filepath.Join(c.Cage.Dir, "secret")
 	random := make([]byte, 32)
 	_, _ = rand.Read(random) // never fails
-	if err := os.WriteFile(c.secret, []byte(hex.EncodeToString(random)+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(c.SecretFile, []byte(hex.EncodeToString(random)+"\n"), 0o600); err != nil {
 		return c, err
 	}
 	for range opts.Nodes {

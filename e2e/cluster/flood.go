@@ -13,7 +13,7 @@ import (
 // that announce large sizes, and then opens idle connections to each port. The connections stay
 // open until ctx ends or the node closes them.
 func (n *Node) Flood(ctx context.Context, idle int) error {
-	peer, gossip := fmt.Sprintf("%s:%d", n.Host.IP, peerPort), fmt.Sprintf("%s:%d", n.Host.IP, gossipPort)
+	peer, gossip := fmt.Sprintf("%s:%d", n.Host.IP, PeerPort), fmt.Sprintf("%s:%d", n.Host.IP, gossipPort)
 	metrics := fmt.Sprintf("127.0.0.1:%d", metricsPort)
 	// A TLS record that starts a 60 KiB ClientHello, and a memberlist stream with a 16 MiB message.
 	clientHello := append([]byte("\x16\x03\x01\x3f\x04\x01\x00\xf0\x00"), make([]byte, 0x3f00)...)

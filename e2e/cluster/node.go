@@ -18,7 +18,7 @@ import (
 // Ports that each node listens on in its network namespace.
 const (
 	gossipPort  = 7946
-	peerPort    = 7947
+	PeerPort    = 7947
 	metricsPort = 7948
 )
 
@@ -146,9 +146,9 @@ func (n *Node) Launch() error {
 	args := []string{
 		c.Tools.Shardwell, "node", "--name", n.Name, "--cache-dir", cacheDir,
 		"--bind", fmt.Sprintf("%s:%d", n.Host.IP, gossipPort),
-		"--peer-bind", fmt.Sprintf("%s:%d", n.Host.IP, peerPort),
+		"--peer-bind", fmt.Sprintf("%s:%d", n.Host.IP, PeerPort),
 		"--metrics-bind", fmt.Sprintf("127.0.0.1:%d", metricsPort),
-		"--secret-file", c.secret, "--control-socket", n.Socket,
+		"--secret-file", c.SecretFile, "--control-socket", n.Socket,
 		"--endpoint", c.Origin.Endpoint(), "--region", origin.Region, "--addressing", "path",
 		"--background-fill", "off", // keep origin counts deterministic
 	}

@@ -54,10 +54,9 @@ type Mount struct {
 	ended   bool   // guarded by claimMu
 }
 
-// Validate reports whether a node accepts the URI and options of req. It ignores req.Dir.
-func Validate(node config.Config, req control.MountRequest) error {
-	req.Dir = "/"
-	m, err := newMount(node, req)
+// Validate reports whether a node accepts the URI and options of a mount. It performs no requests.
+func Validate(node config.Config, uri string, options map[string]string, tenant control.Tenant) error {
+	m, err := newMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
 	if err != nil {
 		return err
 	}

@@ -63,6 +63,7 @@ func (n *Node) openControlPlane() {
 		n.cache.PolicyChanged()
 	}})
 	n.tunings = volume.NewTunings(overlay, n.disks, n.log)
+	(&volume.Service{Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Tunings: n.tunings}).Register(n.rpc)
 	n.usage = dataset.NewScanner(&n.store)
 	n.invalidator = dataset.NewInvalidator(n.rpc, overlay, members, func(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
 		return n.objects.Invalidate(ctx, b, prefix)

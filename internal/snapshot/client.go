@@ -16,17 +16,17 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
-	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // readBytes is the size of a Client's manifest reads. It amortizes S3's latency when a whole
 // manifest is scanned.
 const readBytes = 8 << 20
 
-// A Client manages snapshots with the credentials of its own process. It needs no node.
+// A Client manages snapshots directly at the origin.
 type Client struct {
-	cfg  config.Config
-	pool *origin.Pool
+	cfg       config.Config
+	pool      *origin.Pool
+	principal *auth.Principal // nil for the credentials of this process
 }
 
 // NewClient returns a client for the origins in cfg. The caller must close it.
@@ -39,39 +39,48 @@ func NewClient(cfg config.Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{cfg, pool}, nil
+	return &Client{cfg: cfg, pool: pool}, nil
+}
+
+// ClientFor returns a client that acts as p through a node's pool. The caller must not close it.
+func ClientFor(cfg config.Config, pool *origin.Pool, p *auth.Principal) *Client {
+	return &Client{cfg, pool, p}
+}
+
+func (c *Client) identity() chunk.Identity {
+	if c.principal == nil {
+		return chunk.NodeIdentity
+	}
+	return c.principal.Identity()
+}
+
+// locate is like [auth.Locate] in the scope of the client's identity.
+func (c *Client) locate(u config.URI) (b objstore.Bucket, prefix string, err error) {
+	b, prefix, err = auth.Locate(c.cfg, u)
+	if c.principal != nil && c.principal.Bucket().IsS3() && b.IsS3() {
+		b.Origin = c.principal.Bucket().Origin
+	}
+	return b, prefix, err
 }
 
 // Close closes idle connections.
 func (c *Client) Close() { c.pool.Close() }
 
 func (c *Client) store(ctx context.Context, u config.URI) (objstore.Store, error) {
-	b, _, err := auth.Locate(c.cfg, u)
+	b, _, err := c.locate(u)
 	if err != nil {
 		return nil, err
 	}
-	return c.pool.Open(ctx, b, chunk.Access{Identity: chunk.NodeIdentity})
-}
-
-// withS3 calls f with a client for the operations that objstore.Store lacks.
-func (c *Client) withS3(bucket string, f func(*s3.Store) error) error {
-	cfg := auth.S3Config(c.cfg)
-	cfg.Bucket = bucket
-	store, err := s3.New(cfg)
-	if err != nil {
-		return err
-	}
-	defer store.Close()
-	return f(store)
+	return c.pool.Open(ctx, b, chunk.Access{Identity: c.identity()})
 }
 
 // modify calls f with a writer for the bucket of u.
 func (c *Client) modify(u config.URI, f func(objstore.Writer) error) error {
-	b, _, err := auth.Locate(c.cfg, u)
+	b, _, err := c.locate(u)
 	if err != nil {
 		return err
 	}
-	w, err := c.pool.Writer(b, chunk.NodeIdentity)
+	w, err := c.pool.Writer(b, c.identity())
 	if err != nil {
 		return err
 	}
@@ -151,7 +160,7 @@ func (c *Client) List(ctx context.Context, dir config.URI) (refs []config.Snapsh
 	if err != nil {
 		return nil, err
 	}
-	for e, err := range paginate(ctx, store.List, objstore.ListRequest{Prefix: asDir(dir.Prefix), Delimiter: "/"}) {
+	for e, err := range Paginate(ctx, store.List, objstore.ListRequest{Prefix: asDir(dir.Prefix), Delimiter: "/"}) {
 		if err != nil {
 			return nil, err
 		}
@@ -181,10 +190,10 @@ func asDir(prefix string) string {
 	return strings.TrimSuffix(prefix, "/") + "/"
 }
 
-type listFunc func(context.Context, objstore.ListRequest) (objstore.Page, error)
+type listFunc = func(context.Context, objstore.ListRequest) (objstore.Page, error)
 
-// paginate returns the objects on all pages of a listing.
-func paginate(ctx context.Context, list listFunc, first objstore.ListRequest) manifest.Entries {
+// Paginate returns the objects on all pages of a listing.
+func Paginate(ctx context.Context, list listFunc, first objstore.ListRequest) manifest.Entries {
 	return func(yield func(objstore.Info, error) bool) {
 		for req, more := first, true; more; more = req.Token != "" {
 			page, err := list(ctx, req)

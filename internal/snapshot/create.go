@@ -9,12 +9,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
-	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 var (
@@ -46,26 +44,83 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	} else if errors.Is(err, objstore.ErrUnavailable) {
 		return Summary{}, err
 	}
-	s, err := c.newScanner(ctx, sources)
+	d, err := c.Record(ctx, sources, RecordOptions{})
 	if err != nil {
 		return Summary{}, err
 	}
-	f, err := os.CreateTemp("", "shardwell-snapshot-")
-	if err != nil {
+	defer d.Close()
+	if err := d.Verify(ctx); err != nil {
 		return Summary{}, err
 	}
-	defer f.Close()
-	if err := os.Remove(f.Name()); err != nil {
-		return Summary{}, err
+	return d.Summary, d.Store(ctx, dest)
+}
+
+// RecordOptions configures [Client.Record].
+type RecordOptions struct {
+	TempDir    string // defaults to [os.TempDir]
+	AllowEmpty bool   // by default, a source without objects is treated as a mistyped name
+}
+
+// A Draft is a manifest in a temporary file. It exposes the steps of [Client.Create], so that a
+// caller can interleave those of several snapshots.
+type Draft struct {
+	Summary
+	client  *Client
+	scanner *scanner
+	file    *os.File
+	size    int64
+	reader  *manifest.Reader
+}
+
+// Record lists sources once. The caller must close the draft.
+func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOptions) (_ *Draft, err error) {
+	d := &Draft{client: c}
+	if d.scanner, err = c.newScanner(ctx, sources); err != nil {
+		return nil, err
 	}
-	summary, content, err := s.record(ctx, f)
-	if err != nil {
-		return Summary{}, err
+	d.scanner.RecordOptions = opts
+	if d.file, err = os.CreateTemp(opts.TempDir, "shardwell-snapshot-"); err != nil {
+		return nil, err
 	}
+	if err := d.write(ctx); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	d.Summary = Summary{d.reader.Header, d.reader.ID, d.scanner.unversioned}
+	return d, nil
+}
+
+func (d *Draft) write(ctx context.Context) (err error) {
+	if err := os.Remove(d.file.Name()); err != nil {
+		return err
+	}
+	if err := manifest.Write(d.file, d.scanner.header, d.scanner.scan(ctx)); err != nil {
+		return err
+	}
+	if d.size, err = d.file.Seek(0, io.SeekCurrent); err != nil {
+		return err
+	}
+	d.reader, err = manifest.Open(ctx, manifest.FromReaderAt(d.file), d.size)
+	return err
+}
+
+// Verify lists the sources again and returns [ErrUnstable] if they differ from the draft.
+func (d *Draft) Verify(ctx context.Context) error {
+	for change, err := range manifest.Diff(d.reader.All(ctx), d.scanner.scan(ctx)) {
+		if err == nil {
+			err = fmt.Errorf("%w: %q was %s: stop the writers and try again", ErrUnstable, change.Key(), change.Kind())
+		}
+		return err
+	}
+	return nil
+}
+
+// Store writes the manifest to dest, or returns [ErrExists].
+func (d *Draft) Store(ctx context.Context, dest config.URI) (err error) {
+	content := io.NewSectionReader(d.file, 0, d.size)
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)
 	} else {
-		err = c.modify(dest, func(w objstore.Writer) error {
+		err = d.client.modify(dest, func(w objstore.Writer) error {
 			_, err := w.Put(ctx, dest.Prefix, content, "")
 			return err
 		})
@@ -73,11 +128,15 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	if errors.Is(err, os.ErrExist) || errors.Is(err, objstore.ErrChanged) {
 		err = fmt.Errorf("%s %w", dest, ErrExists)
 	}
-	return summary, err
+	return err
 }
+
+// Close frees the temporary file.
+func (d *Draft) Close() error { return d.file.Close() }
 
 // A scanner lists the sources of a snapshot.
 type scanner struct {
+	RecordOptions
 	header      manifest.Header
 	store       objstore.Store
 	list        listFunc
@@ -85,7 +144,7 @@ type scanner struct {
 }
 
 func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner, error) {
-	bucket, _, err := auth.Locate(c.cfg, sources[0])
+	bucket, _, err := c.locate(sources[0])
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +155,7 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
 	}}
 	for _, u := range sources {
-		b, prefix, err := auth.Locate(c.cfg, u)
+		b, prefix, err := c.locate(u)
 		if err != nil {
 			return nil, err
 		}
@@ -114,16 +173,11 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		return nil, err
 	}
 	s.list = func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-		return c.pool.ListVersions(ctx, bucket, chunk.NodeIdentity, req)
+		return c.pool.ListVersions(ctx, bucket, c.identity(), req)
 	}
 	_, err = s.list(ctx, objstore.ListRequest{Prefix: s.header.Prefixes[0], Limit: 1})
-	if err == nil {
-		err = c.withS3(bucket.Name, func(s *s3.Store) error {
-			if s.NeverVersioned(ctx) { // version IDs would only make readers need s3:GetObjectVersion
-				return errors.ErrUnsupported
-			}
-			return nil
-		})
+	if err == nil && c.pool.NeverVersioned(ctx, bucket, c.identity()) {
+		err = errors.ErrUnsupported // version IDs would only make readers need s3:GetObjectVersion
 	}
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, objstore.ErrPermission) {
 		s.list, err = s.store.List, nil
@@ -131,36 +185,13 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 	return s, err
 }
 
-// record writes a manifest to f and compares it with a second listing.
-func (s *scanner) record(ctx context.Context, f *os.File) (Summary, *io.SectionReader, error) {
-	if err := manifest.Write(f, s.header, s.scan(ctx)); err != nil {
-		return Summary{}, nil, err
-	}
-	size, err := f.Seek(0, io.SeekCurrent)
-	if err != nil {
-		return Summary{}, nil, err
-	}
-	r, err := manifest.Open(ctx, manifest.FromReaderAt(f), size)
-	if err != nil {
-		return Summary{}, nil, err
-	}
-	for change, err := range manifest.Diff(r.All(ctx), s.scan(ctx)) {
-		if err == nil {
-			err = fmt.Errorf("%w: %q was %s: stop the writers and try again", ErrUnstable, change.Key(), change.Kind())
-		}
-		return Summary{}, nil, err
-	}
-	return Summary{r.Header, r.ID, s.unversioned}, io.NewSectionReader(f, 0, size), nil
-}
-
-// scan returns the current objects in key order. An empty source is an error, because it is
-// usually a typo.
+// scan returns the current objects in key order.
 func (s *scanner) scan(ctx context.Context) manifest.Entries {
 	return manifest.Sort(ctx, func(yield func(objstore.Info, error) bool) {
 		s.unversioned = 0
 		for i, prefix := range s.header.Prefixes {
 			empty := true
-			for e, err := range paginate(ctx, s.list, objstore.ListRequest{Prefix: prefix}) {
+			for e, err := range Paginate(ctx, s.list, objstore.ListRequest{Prefix: prefix}) {
 				if err == nil && e.ETag == "" {
 					e, err = s.store.Head(ctx, e.Key)
 				}
@@ -171,12 +202,12 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 					return
 				}
 			}
-			if empty {
+			if empty && !s.AllowEmpty {
 				yield(objstore.Info{}, fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist))
 				return
 			}
 		}
-	}, "")
+	}, s.TempDir)
 }
 
 // createFile durably creates path, or fails with [os.ErrExist]: it writes and syncs a temporary

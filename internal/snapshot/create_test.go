@@ -30,7 +30,11 @@ func TestChangeDuringCreationIsDetected(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer f.Close()
-		if _, _, err := s.record(t.Context(), f); !errors.Is(err, ErrUnstable) || !strings.Contains(err.Error(), want) {
+		d := Draft{scanner: &s, file: f}
+		if err := d.write(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if err := d.Verify(t.Context()); !errors.Is(err, ErrUnstable) || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want ErrUnstable with %s", err, want)
 		}
 	}

@@ -242,6 +242,12 @@ func (p *Pool) ListVersions(ctx context.Context, b objstore.Bucket, id chunk.Ide
 	return p.wrap(versionStore{store, lister}, b).List(ctx, req)
 }
 
+// NeverVersioned calls [s3.Store.NeverVersioned] as id. It is false for other kinds of origin.
+func (p *Pool) NeverVersioned(ctx context.Context, b objstore.Bucket, id chunk.Identity) bool {
+	store, err := p.s3Store(b, id)
+	return err == nil && store.NeverVersioned(ctx)
+}
+
 // versionStore presents ListVersions as List, so that the store wrappers apply to it.
 type versionStore struct {
 	objstore.Store

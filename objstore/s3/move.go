@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -23,11 +25,19 @@ const (
 // A copySource is an object with the headers that a copy preserves.
 type copySource struct {
 	objstore.Info
+	path     string // value of copySourceHeader
 	metadata map[string]string
 }
 
-func (w *Writer) statSource(ctx context.Context, key string) (src copySource, err error) {
-	res, err := w.call(ctx, query{method: http.MethodHead, key: key})
+// statSource returns the given version of an object, or the current one if versionID is empty.
+func (w *Writer) statSource(ctx context.Context, key, versionID string) (src copySource, err error) {
+	q := query{method: http.MethodHead, key: key}
+	src.path = s3utils.EncodePath(w.store.cfg.Bucket + "/" + key)
+	if versionID != "" {
+		q.params = url.Values{"versionId": {versionID}}
+		src.path += "?" + q.params.Encode()
+	}
+	res, err := w.call(ctx, q)
 	if err != nil {
 		return src, err
 	}
@@ -44,7 +54,7 @@ func (w *Writer) statSource(ctx context.Context, key string) (src copySource, er
 func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) (objstore.Info, error) {
 	return w.write(ctx, upload{key: to, size: src.Size, previous: previous, metadata: src.metadata,
 		setContent: func(q *query, off, n int64) {
-			q.header[copySourceHeader] = s3utils.EncodePath(w.store.cfg.Bucket + "/" + src.Key)
+			q.header[copySourceHeader] = src.path
 			q.header[copySourceHeader+"-If-Match"] = quotedETag(src.ETag)
 			if n == src.Size {
 				q.header["X-Amz-Metadata-Directive"] = "REPLACE"
@@ -54,9 +64,29 @@ func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) 
 		}})
 }
 
+// Copy makes a server-side copy of an object version in a bucket of the same endpoint. The error is
+// [objstore.ErrChanged] if the source has other content or the key to already exists.
+func (w *Writer) Copy(ctx context.Context, bucket string, from objstore.Info, to string) (err error) {
+	source := w.store
+	if bucket != source.cfg.Bucket {
+		if source, err = w.store.Bucket(bucket); err != nil {
+			return err
+		}
+	}
+	src, err := source.Writer(w.timeout, w.stats).statSource(ctx, from.Key, chunk.ParseVersion(from.ETag).ID)
+	if err != nil {
+		return err
+	}
+	if quotedETag(src.ETag) != quotedETag(from.ETag) {
+		return fmt.Errorf("copy %q: %w", from.Key, objstore.ErrChanged)
+	}
+	_, err = w.copy(ctx, src, to, "")
+	return err
+}
+
 // Move implements [objstore.Writer] with a server-side copy and a delete.
 func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
-	src, err := w.statSource(ctx, from.Key)
+	src, err := w.statSource(ctx, from.Key, "")
 	if err != nil {
 		return objstore.Info{}, err
 	}
@@ -130,7 +160,7 @@ func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource
 	group.SetLimit(parallelParts)
 	for i := range sources {
 		group.Go(func() (err error) {
-			sources[i], err = w.statSource(ctx, sources[i].Key)
+			sources[i], err = w.statSource(ctx, sources[i].Key, "")
 			return err
 		})
 	}

@@ -99,6 +99,21 @@ controller:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}
+  # Creates the StorageClasses shardwell and shardwell-secret. See docs/guides/volumes.md.
+  storageClasses: true
+  provisioner:
+    image: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+  resizer:
+    image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  # Requires the snapshot CRDs and snapshot controller, which this chart does not install. Group
+  # snapshots work if their CRDs exist when the sidecar starts.
+  snapshotter:
+    enabled: false
+    image: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
+  # For the CSI controller and each of its sidecars. The provisioner caches all Nodes and claims.
+  csiResources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {memory: 1Gi}
 
 # The keeper holds mounts open while the daemon restarts.
 keeper:

@@ -44,6 +44,7 @@ podLabels: {c: d}
 extraEnv: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 networkPolicy: {enabled: true}
+controller: {snapshotter: {enabled: true}}
 hostNetwork: false
 keeper: {mode: Sidecar, reconnectTimeout: 2m, tag: v8}
 listen: "::"
@@ -93,7 +94,8 @@ func kinds(r chart.Rendered) []string {
 func TestObjects(t *testing.T) {
 	const controller = "Deployment/shardwell-controller ServiceAccount/shardwell-controller " +
 		"ClusterRole/shardwell-controller ClusterRoleBinding/shardwell-controller Role/shardwell-controller " +
-		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit "
+		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit " +
+		"StorageClass/shardwell StorageClass/shardwell-secret "
 	for _, c := range []struct {
 		name, values, want string
 	}{
@@ -130,7 +132,7 @@ func TestNames(t *testing.T) {
 			if !strings.HasPrefix(m.Metadata.Name, want) || len(m.Metadata.Name) > 63 {
 				t.Errorf("release %s: %s is called %s", release, m.Kind, m.Metadata.Name)
 			}
-			if m.Metadata.Namespace != "other" && m.Kind != "ClusterRole" && m.Kind != "ClusterRoleBinding" {
+			if m.Metadata.Namespace != "other" && m.Kind != "StorageClass" && m.Kind != "ClusterRole" && m.Kind != "ClusterRoleBinding" {
 				t.Errorf("release %s: %s is in namespace %q", release, m.Kind, m.Metadata.Namespace)
 			}
 		}
@@ -354,6 +356,7 @@ func flags(t *testing.T, bin string, command ...string) []string {
 func TestArgumentsAreFlags(t *testing.T) {
 	bin := binary(t)
 	others := map[string]string{"keeper": build(t, "shardwell-keeper"), "controller": build(t, "shardwell-controller")}
+	others["csi-controller"] = others["controller"]
 	seen := 0
 	for _, values := range []string{"", everything, least} {
 		for _, c := range containers(t, render(t, values)) {

@@ -37,6 +37,10 @@ var others = map[string]string{
 	"nodeSelector": "{a: b}", "affinity": "null", "tolerations": "[{key: gpu, operator: Exists}]",
 	"podAnnotations": "{a: b}", "podLabels": "{a: b}", "extraEnv": "[{name: A, value: b}]",
 	"serviceMonitor.interval": "10s", "serviceMonitor.labels": "{a: b}", "nameOverride": "other", "fullnameOverride": "other",
+	"controller.replicas": "2", "controller.namespaceLimits": "{a: 1Gi}", "controller.verifyInterval": "5s",
+	"controller.nodeSelector": "{a: b}", "controller.tolerations": "[{key: gpu, operator: Exists}]",
+	"controller.resources": "{limits: {memory: 8Gi}}", "controller.csiResources": "{limits: {memory: 8Gi}}",
+	"controller.provisioner.image": "p", "controller.resizer.image": "r", "controller.snapshotter.image": "s",
 }
 
 // schema is a subset of JSON Schema.
@@ -97,11 +101,15 @@ func TestEveryValueHasEffect(t *testing.T) {
 	if err := json.Unmarshal(raw, &top); err != nil {
 		t.Fatal(err)
 	}
+	const optional = "serviceMonitor: {enabled: true}\ncontroller: {snapshotter: {enabled: true}}\n"
+	bases := make(map[string]chart.Rendered)
+	for _, on := range []string{"", optional, optional + "networkPolicy: {enabled: true}\nhostNetwork: false"} {
+		bases[on] = render(t, on)
+	}
 	tried := 0
 	visit(t, top, "", func(path string, values ...string) {
 		counts := false
-		for _, on := range []string{"", "serviceMonitor: {enabled: true}", "serviceMonitor: {enabled: true}\nnetworkPolicy: {enabled: true}\nhostNetwork: false"} {
-			base := render(t, on)
+		for on, base := range bases {
 			for _, v := range values {
 				given := parse(t, on)
 				merge(&given, parse(t, nest(path, v)))
@@ -148,6 +156,16 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 		switch m.Kind {
 		case "DaemonSet":
 			into = new(appsv1.DaemonSet)
+		case "Deployment":
+			into = new(appsv1.Deployment)
+		case "Role":
+			into = new(rbacv1.Role)
+		case "RoleBinding":
+			into = new(rbacv1.RoleBinding)
+		case "StorageClass":
+			into = new(storagev1.StorageClass)
+		case "CustomResourceDefinition": // generated, and independent of the values
+			continue
 		case "ConfigMap":
 			into = new(corev1.ConfigMap)
 		case "Service":

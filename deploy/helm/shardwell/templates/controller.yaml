@@ -46,14 +46,7 @@ spec:
           image: {{ include "shardwell.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/bin/shardwell-controller]
-          args:
-            - --config=/etc/shardwell/config/csi.yaml
-            - --nodes={{ include "shardwell.seeds" . }}.{{ .Release.Namespace }}.svc:{{ .Values.ports.peer }}
-            - --secret-file=/etc/shardwell/keyring/secret
-            {{- if .Values.keyring.tlsSecret }}
-            - --peer-tls-dir=/etc/shardwell/tls
-            {{- end }}
-            - --namespace={{ .Release.Namespace }}
+          args: {{- include "shardwell.controllerArgs" . | nindent 12 }}
             - --lease={{ $name }}
             - --verify-interval={{ $c.verifyInterval }}
             - --label-nodes={{ $c.labelNodes }}
@@ -74,13 +67,11 @@ spec:
             timeoutSeconds: 5
           resources: {{- toYaml $c.resources | nindent 12 }}
           securityContext: {{- include "shardwell.confined" . | nindent 12 }}
-          volumeMounts:
-            - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
-            - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
-            {{- if .Values.keyring.tlsSecret }}
-            - {name: tls, mountPath: /etc/shardwell/tls, readOnly: true}
-            {{- end }}
+          volumeMounts: {{- include "shardwell.controllerMounts" . | nindent 12 }}
+        {{- include "shardwell.csiControllerContainers" . | nindent 8 }}
       volumes:
+        - name: socket
+          emptyDir: {}
         - name: config
           configMap: {name: {{ include "shardwell.fullname" . }}}
         - name: keyring

@@ -1,0 +1,147 @@
+package controller
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	driver "github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/volume"
+)
+
+// resyncInterval bounds the time for which volumes have their original settings after every node
+// was replaced, for example when a node pool scales up from zero.
+const resyncInterval = time.Minute
+
+// ControllerModifyVolume implements [csi.ControllerServer]. Absent parameters keep their values.
+func (s *Service) ControllerModifyVolume(ctx context.Context, req *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
+	return &csi.ControllerModifyVolumeResponse{}, s.update(ctx, req.GetVolumeId(), func(v *volumeRecord) error {
+		t, err := s.parseTuning(ctx, v.Tuning, req.GetMutableParameters())
+		if err != nil {
+			return err
+		}
+		return s.tune(ctx, v, t)
+	})
+}
+
+// ControllerExpandVolume implements [csi.ControllerServer]. It sets the quota to the new capacity.
+func (s *Service) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+	capacity, err := capacityOf(req.GetCapacityRange())
+	if capacity == 0 {
+		return nil, cmp.Or(err, invalidf("capacity_range is missing"))
+	}
+	err = s.update(ctx, req.GetVolumeId(), func(v *volumeRecord) error {
+		if capacity <= v.CapacityBytes {
+			capacity = v.CapacityBytes
+			return nil
+		}
+		if err := s.checkQuota(ctx, capacity, codes.OutOfRange); err != nil {
+			return err
+		}
+		t := v.Tuning
+		t.QuotaBytes, v.CapacityBytes = capacity, capacity
+		return s.tune(ctx, v, t)
+	})
+	return &csi.ControllerExpandVolumeResponse{CapacityBytes: capacity}, err
+}
+
+// update saves the changes that f makes to a volume, unless f fails.
+func (s *Service) update(ctx context.Context, id string, f func(*volumeRecord) error) error {
+	unlock, err := s.lock(id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	v, err := s.loadVolume(ctx, id)
+	if err == nil {
+		err = f(&v)
+	}
+	if err != nil {
+		return err
+	}
+	return s.save(ctx, id, v)
+}
+
+// tune sets the settings of v and sends them to the nodes. The version follows the clock, so that
+// it also exceeds that of an earlier update whose record was not saved.
+func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) error {
+	v.Tuning, v.Version = t, max(v.Version+1, time.Now().UnixNano())
+	_, err := volume.Tune.Call(ctx, s.Nodes, []volume.Update{{Volume: v.ID, Version: v.Version, Tuning: t}})
+	return err
+}
+
+// parseTuning applies the parameters of a VolumeAttributesClass to t.
+func (s *Service) parseTuning(ctx context.Context, t control.Tuning, parameters map[string]string) (control.Tuning, error) {
+	for key := range parameters {
+		if key != "cachePolicy" && key != "prefetch" && key != "quota" {
+			return t, invalidf("a VolumeAttributesClass cannot set %q: use cachePolicy, prefetch or quota", key)
+		}
+	}
+	parsed, err := config.Default().WithAttributes(parameters)
+	if err != nil {
+		return t, err
+	}
+	if _, ok := parameters["quota"]; ok && parsed.Quota == 0 {
+		return t, invalidf("the quota in a VolumeAttributesClass must be positive")
+	}
+	t.CachePolicy = cmp.Or(parameters["cachePolicy"], t.CachePolicy)
+	t.Prefetch = cmp.Or(parameters["prefetch"], t.Prefetch)
+	t.QuotaBytes = cmp.Or(int64(parsed.Quota), t.QuotaBytes)
+	return t, s.checkQuota(ctx, t.QuotaBytes, codes.InvalidArgument)
+}
+
+// checkQuota fails with the given code if quota exceeds the administrator's limit.
+func (s *Service) checkQuota(ctx context.Context, quota int64, code codes.Code) error {
+	limit, err := volume.MaxQuota.Call(ctx, s.Nodes, volume.None{})
+	if err == nil && limit > 0 && quota > limit {
+		err = status.Errorf(code, "a volume may cache at most %v: request less, or raise the chart value config.quota", config.Bytes(limit))
+	}
+	return err
+}
+
+// capacityOf chooses a capacity in r. Zero means that r has no bounds.
+func capacityOf(r *csi.CapacityRange) (int64, error) {
+	capacity := cmp.Or(r.GetRequiredBytes(), r.GetLimitBytes())
+	if capacity < 0 || !inRange(capacity, r) {
+		return 0, invalidf("capacity_range is negative or empty")
+	}
+	return capacity, nil
+}
+
+func inRange(capacity int64, r *csi.CapacityRange) bool {
+	return capacity >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || capacity <= r.GetLimitBytes())
+}
+
+// Run periodically resends the settings of modified volumes until ctx is done, and returns nil.
+func (s *Service) Run(ctx context.Context) error {
+	for {
+		if err := s.resync(ctx); err != nil && ctx.Err() == nil {
+			s.Logger.Warn("cannot send volume settings to the nodes; will retry", "error", err)
+		}
+		select {
+		case <-time.After(resyncInterval):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func (s *Service) resync(ctx context.Context) error {
+	volumes, err := loadAll[volumeRecord](ctx, s.Store, driver.VolumeIDPrefix)
+	var updates []volume.Update
+	for _, v := range volumes {
+		if v.Version != 0 {
+			updates = append(updates, volume.Update{Volume: v.ID, Version: v.Version, Tuning: v.Tuning})
+		}
+	}
+	if err == nil && len(updates) > 0 {
+		_, err = volume.Tune.Call(ctx, s.Nodes, updates)
+	}
+	return err
+}

@@ -1,0 +1,53 @@
+{{/* Arguments and mounts that both shardwell-controller containers need to reach the nodes. */}}
+{{- define "shardwell.controllerArgs" -}}
+- --config=/etc/shardwell/config/csi.yaml
+- --nodes={{ include "shardwell.seeds" . }}.{{ .Release.Namespace }}.svc:{{ .Values.ports.peer }}
+- --secret-file=/etc/shardwell/keyring/secret
+{{- if .Values.keyring.tlsSecret }}
+- --peer-tls-dir=/etc/shardwell/tls
+{{- end }}
+- --namespace={{ .Release.Namespace }}
+{{- end }}
+
+{{- define "shardwell.controllerMounts" -}}
+- {name: config, mountPath: /etc/shardwell/config, readOnly: true}
+- {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
+{{- if .Values.keyring.tlsSecret }}
+- {name: tls, mountPath: /etc/shardwell/tls, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{/* The CSI controller and its sidecars. A snapshot, restore or deletion may take an hour. */}}
+{{- define "shardwell.csiControllerContainers" -}}
+- name: csi-controller
+  image: {{ include "shardwell.image" . }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [/usr/bin/shardwell-controller]
+  args:
+    - csi
+    {{- include "shardwell.controllerArgs" . | nindent 4 }}
+  env: {{- include "shardwell.env" . | nindent 4 }}
+  resources: {{- toYaml .Values.controller.csiResources | nindent 4 }}
+  securityContext: {{- include "shardwell.confined" . | nindent 4 }}
+  volumeMounts: {{- include "shardwell.controllerMounts" . | nindent 4 }}
+    - {name: socket, mountPath: /csi}
+{{- $sidecars := dict
+  "provisioner" (list "--timeout=1h" "--extra-create-metadata")
+  "resizer" (list "--handle-volume-inuse-error=false") }}
+{{- if .Values.controller.snapshotter.enabled }}
+{{- $_ := set $sidecars "snapshotter" (list "--timeout=1h") }}
+{{- end }}
+{{- range $name, $args := $sidecars }}
+- name: {{ $name }}
+  image: {{ (get $.Values.controller $name).image }}
+  args:
+    - --csi-address=/csi/csi.sock
+    - --leader-election
+    {{- toYaml $args | nindent 4 }}
+  env: {{- include "shardwell.env" $ | nindent 4 }}
+  resources: {{- toYaml $.Values.controller.csiResources | nindent 4 }}
+  securityContext: {{- include "shardwell.confined" $ | nindent 4 }}
+  volumeMounts:
+    - {name: socket, mountPath: /csi}
+{{- end }}
+{{- end }}

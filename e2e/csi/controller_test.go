@@ -1,0 +1,260 @@
+package csi_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+func TestProvisioningRefusals(t *testing.T) {
+	f := startController(t, 1)
+	f.setSecret("admin", f.cluster.Origin.AccessKey, f.cluster.Origin.SecretKey, "")
+	f.setSecret("team", "outsider", "outsider-secret", "")
+	f.setSecret("prober", "a", "b", "http://169.254.169.254")
+	snapshot, err := f.snapshot("s", f.create(claim{name: "source", annotations: publicData}), snapshotClass)
+	must(t, err)
+	uri := func(u string) params { return params{"shardwell.io/uri": u} }
+	const own, denied, invalid = "${pvc.namespace}", codes.PermissionDenied, codes.InvalidArgument
+	for _, test := range []struct {
+		claim
+		code codes.Code
+		text string
+	}{
+		{claim{name: "outside-rule", annotations: uri("s3://data/private")}, denied, "allowNodeIdentity"},
+		{claim{name: "other-namespace", namespace: "rival", annotations: publicData}, denied, "allowNodeIdentity"},
+		{claim{name: "dot-segment", annotations: uri("s3://data/public/../private")}, invalid, "segment"},
+		{claim{name: "write-dataset", annotations: publicData, write: true}, denied, "allowNodeWrites"},
+		{claim{name: "write-class", namespace: "rival", class: scratchClass, write: true}, denied, "allowNodeWrites"},
+		{claim{name: "write-secret", namespace: "admin", class: scratchClass, secretNamespace: own, write: true}, denied, "allowWritable"},
+		{claim{name: "denied-keys", annotations: publicData, secretNamespace: own}, denied, "credentials"},
+		{claim{name: "endpoint", namespace: "prober", annotations: publicData, secretNamespace: own}, invalid, "allowEndpoint"},
+		{claim{name: "shared-secret", annotations: uri("s3://data/private"), secretNamespace: "admin"}, denied, "another namespace"},
+		{claim{name: "unused-secret", class: checkpointClass, annotations: params{"shardwell.io/secret": "keys"}}, invalid, "does not pass"},
+		{claim{name: "redirect-class", class: scratchClass, annotations: publicData, write: true}, invalid, "already selects"},
+		{claim{name: "read-class-root", class: checkpointClass}, invalid, "ReadWriteMany"},
+		{claim{name: "delete-dataset", class: params{"uri": "s3://data/public", "deleteObjects": "true"}}, invalid, "requires writable"},
+		{claim{name: "unknown-option", class: params{"credentialsFile": "/x"}, annotations: publicData}, invalid, "not supported"},
+		{claim{name: "no-source"}, invalid, "annotate"},
+		{claim{name: "typo", annotations: uri("s3://data/public/typo")}, codes.NotFound, "empty"},
+		{claim{name: "too-large", annotations: publicData, bytes: 2 << 40}, invalid, "config.quota"},
+		{claim{name: "pvc-earlier-uid", annotations: publicData}, codes.NotFound, "deleted"},
+		{claim{name: "restore-rival", namespace: "rival", snapshot: snapshot}, denied, "allowNodeIdentity"},
+		{claim{name: "restore-shared-secret", secretNamespace: "admin", snapshot: snapshot}, denied, "restores only"},
+		{claim{name: "restore-in-place", snapshot: snapshot, write: true}, invalid, "ReadOnlyMany"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			_, err := f.CreateVolume(t.Context(), f.request(test.claim))
+			wantError(t, err, test.code, test.text)
+		})
+	}
+	if n := len(f.api.list("/api/v1/namespaces/shardwell/configmaps")); n != 2 {
+		t.Errorf("found %d records, want those of one volume and its snapshot", n)
+	}
+}
+
+func TestSnapshotRestoreAndDeletion(t *testing.T) {
+	f := startController(t, 1)
+	v := f.create(claim{name: "v", class: scratchClass, write: true})
+	f.shell(v, "mkdir step; echo 1 >step/model; echo 1 >'la test'", "")
+	_, err := f.snapshot("s", v, nil)
+	wantError(t, err, codes.PermissionDenied, ".shardwell-snapshots/team")
+	id, err := f.snapshot("s", v, snapshotClass)
+	must(t, err)
+	f.shell(v, "echo 2 >step/model; rm 'la test'; echo 2 >new", "")
+
+	const list, recorded = "grep -r . | sort", "la test:1 step/model:1"
+	view := f.create(claim{name: "view", class: scratchClass, snapshot: id})
+	f.shell(view, list+"; ! touch x 2>/dev/null", recorded)
+	copied := f.create(claim{name: "v2", class: checkpointClass, snapshot: id, write: true})
+	f.shell(copied, list+"; echo 3 >step/model", recorded)
+	must(t, f.cluster.Origin.MakeBucket(t.Context(), "other"))
+	elsewhere := f.create(claim{name: "elsewhere", class: params{"bucketName": "other", "writable": "true"}, snapshot: id, write: true})
+	f.shell(elsewhere, list, recorded)
+
+	// The bucket "other" is not versioned, so it cannot restore an overwritten object.
+	lost, err := f.snapshot("lost", elsewhere, nil)
+	must(t, err)
+	f.shell(elsewhere, "echo 4 >step/model", "")
+	_, err = f.CreateVolume(t.Context(), f.request(claim{name: "lost", class: checkpointClass, snapshot: lost, write: true}))
+	wantError(t, err, codes.NotFound, "versioned bucket")
+
+	wantError(t, f.delete(v), codes.FailedPrecondition, "needs the volume's objects")
+	wantError(t, f.deleteSnapshot(id), codes.FailedPrecondition, "reads this snapshot")
+	must(t, f.delete(view))
+	must(t, f.deleteSnapshot(id))
+	f.wantFiles("snapshots/", 0)
+	f.shell(v, list, "new:2 step/model:2")
+	must(t, f.delete(v))
+	must(t, f.delete(copied))
+	f.wantFiles("volumes/team/v/", 0)
+	f.wantFiles("volumes/team/v2/", 2)
+}
+
+func TestGroupSnapshot(t *testing.T) {
+	f := startController(t, 1)
+	f.api.objects.Store("/apis/shardwell.io/v1alpha1/namespaces/team/datasets/d", object{
+		"apiVersion": "shardwell.io/v1alpha1", "kind": "Dataset", "spec": object{"source": object{"uri": "s3://data/public"}}})
+	data := f.create(claim{name: "data", annotations: params{"shardwell.io/dataset": "d"}})
+	state := f.create(claim{name: "state", class: checkpointClass, write: true})
+	prefixes := params{data.GetVolumeId(): "public/", state.GetVolumeId(): "volumes/team/state/"}
+	ids := slices.Sorted(slices.Values([]string{data.GetVolumeId(), state.GetVolumeId()}))
+	req := &csi.CreateVolumeGroupSnapshotRequest{Name: "g", SourceVolumeIds: ids, Parameters: snapshotClass}
+
+	// Change the first member when the listing of the second starts. Separate snapshots would succeed.
+	change := sync.OnceFunc(func() { put(t, f.cluster, prefixes[ids[0]]+"a", "changed") })
+	f.cluster.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Key == prefixes[ids[1]] {
+			change()
+		}
+		return nil
+	})
+	_, err := f.CreateVolumeGroupSnapshot(t.Context(), req)
+	wantError(t, err, codes.Aborted, "changed while")
+	f.wantFiles("snapshots/", 0)
+
+	for id, prefix := range prefixes {
+		put(t, f.cluster, prefix+"a", id)
+	}
+	created, err := f.CreateVolumeGroupSnapshot(t.Context(), req)
+	must(t, err)
+	for _, prefix := range prefixes {
+		put(t, f.cluster, prefix+"a", "later")
+	}
+	f.stop()
+	f.launch()
+	_, err = f.CreateVolumeGroupSnapshot(t.Context(), req) // a retry must not record the later data
+	must(t, err)
+	groupID := created.GetGroupSnapshot().GetGroupSnapshotId()
+	group, err := f.GetVolumeGroupSnapshot(t.Context(), &csi.GetVolumeGroupSnapshotRequest{GroupSnapshotId: groupID})
+	must(t, err)
+	for i, id := range ids {
+		member := group.GetGroupSnapshot().GetSnapshots()[i].GetSnapshotId()
+		restored := f.create(claim{name: fmt.Sprint("restored", i), snapshot: member})
+		f.shell(restored, "cat a", id)
+		must(t, f.delete(restored))
+		wantError(t, f.deleteSnapshot(member), codes.InvalidArgument, "group")
+	}
+	_, err = f.DeleteVolumeGroupSnapshot(t.Context(), &csi.DeleteVolumeGroupSnapshotRequest{GroupSnapshotId: groupID})
+	must(t, err)
+	f.wantFiles("snapshots/", 0)
+	must(t, f.delete(data))
+	f.wantFiles("public/", 1)
+}
+
+func TestSecretChangesAndHealth(t *testing.T) {
+	f := startController(t, 1)
+	o := f.cluster.Origin
+	wantHealth := func(v *csi.Volume, want string) {
+		t.Helper()
+		resp, err := f.ControllerGetVolumeHealth(t.Context(), &csi.ControllerGetVolumeHealthRequest{VolumeId: v.GetVolumeId()})
+		must(t, err)
+		got := ""
+		for _, e := range resp.GetVolumeHealth().GetHealthStatuses() {
+			got += e.GetStatus().String() + " " + e.GetReason()
+		}
+		if got != want {
+			t.Errorf("health = %v, want %q", resp, want)
+		}
+	}
+	f.setSecret("team", o.AccessKey, o.SecretKey, "")
+	v := f.create(claim{name: "v", class: scratchClass, secretNamespace: "${pvc.namespace}", write: true})
+	put(t, f.cluster, "volumes/team/v/a", "data")
+	wantHealth(v, "")
+	id, err := f.snapshot("s", v, nil)
+	must(t, err)
+
+	// The node's identity may modify this prefix, but it must never replace the Secret.
+	f.api.objects.Delete(secretPath("team"))
+	wantHealth(v, "INACCESSIBLE AccessDenied")
+	must(t, f.deleteSnapshot(id))
+	f.wantFiles(".shardwell-snapshots/team/", 1)
+	wantError(t, f.delete(v), codes.Internal, "Secret team/keys")
+	f.setSecret("team", "outsider", "outsider-secret", "")
+	wantHealth(v, "INACCESSIBLE AccessDenied")
+	wantError(t, f.delete(v), codes.PermissionDenied, "")
+	_, err = f.snapshot("denied", v, snapshotClass)
+	wantError(t, err, codes.PermissionDenied, "")
+	f.setSecret("team", o.AccessKey, o.SecretKey, "https://s3.example.com")
+	wantError(t, f.delete(v), codes.FailedPrecondition, "s3.example.com")
+	f.wantFiles("volumes/team/v/", 1)
+
+	data := f.create(claim{name: "data", annotations: publicData})
+	must(t, o.Delete(t.Context(), bucket, "public/a"))
+	wantHealth(data, "DATA_LOSS DataNotFound")
+	o.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Status: http.StatusServiceUnavailable} })
+	wantHealth(data, "DEGRADED OriginUnavailable")
+}
+
+func TestModifyLiveVolume(t *testing.T) {
+	f := startController(t, 2)
+	nodes := f.cluster.Nodes
+	wantMounts := func(want string) {
+		t.Helper()
+		eventually(t, time.Minute, "mounts have "+want, func() bool {
+			var status struct {
+				Mounts []struct {
+					Prefetch, CachePolicy string
+					QuotaBytes            int64
+				}
+			}
+			result, err := nodes[0].Run("status", "--json")
+			must(t, err)
+			must(t, json.Unmarshal([]byte(result.Stdout), &status))
+			var got []string
+			for _, m := range status.Mounts {
+				got = append(got, fmt.Sprintf("%s/%s/%dGi", m.Prefetch, m.CachePolicy, m.QuotaBytes>>30))
+			}
+			slices.Sort(got)
+			return strings.Join(got, " ") == want
+		})
+	}
+	restartNodes := func(wipe bool) {
+		for _, n := range nodes {
+			if must(t, n.Stop()); wipe {
+				must(t, n.Wipe())
+			}
+		}
+		for _, n := range nodes {
+			must(t, n.Start())
+		}
+	}
+	class := params{"uri": "s3://data/public", "cachePolicy": "none"}
+	v, twin := f.create(claim{name: "v", class: class}), f.create(claim{name: "twin", class: class})
+	expand := func(bytes int64) error {
+		_, err := f.ControllerExpandVolume(t.Context(), &csi.ControllerExpandVolumeRequest{
+			VolumeId: v.GetVolumeId(), CapacityRange: &csi.CapacityRange{RequiredBytes: bytes}})
+		return err
+	}
+	f.withMount(v, func(string) {
+		f.withMount(twin, func(string) {
+			_, err := f.ControllerModifyVolume(t.Context(), &csi.ControllerModifyVolumeRequest{
+				VolumeId: v.GetVolumeId(), MutableParameters: params{"cachePolicy": "lru", "prefetch": "random", "quota": "2Gi"}})
+			must(t, err)
+			wantMounts("auto/none/1Gi random/lru/2Gi")
+		})
+		must(t, expand(3<<30))
+		wantError(t, expand(2<<40), codes.OutOfRange, "config.quota")
+		wantMounts("random/lru/3Gi")
+		f.stop()
+		restartNodes(false)
+		wantMounts("random/lru/3Gi")
+	})
+	f.withMount(v, func(string) { wantMounts("random/lru/3Gi") })
+	restartNodes(true)
+	f.shell(v, "cat a", "first")
+	f.withMount(v, func(string) {
+		wantMounts("auto/none/1Gi")
+		f.launch()
+		wantMounts("random/lru/3Gi")
+	})
+}

@@ -1,0 +1,137 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// A Manifest locates the snapshot of a volume. The volume's credentials also write the manifest.
+type Manifest struct {
+	Volume      remote.Access
+	Bucket, Key string
+}
+
+func (m Manifest) uri() config.URI { return config.URI{Bucket: m.Bucket, Prefix: m.Key} }
+
+// A Copy is the request of [Restore]. Both sides have the same endpoint and credentials.
+type Copy struct {
+	From remote.Access // has the option snapshot
+	To   remote.Access // writable
+}
+
+// snapshot finishes the first listing of every volume before it starts any second listing. All
+// recorded versions were therefore current at the instant between the two passes.
+func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []string, err error) {
+	temp, err := s.Disks.TempDir()
+	if err != nil {
+		return nil, err
+	}
+	defer s.Disks.RemoveTempDir(temp) //nolint:errcheck // the directory is empty
+	dirs := make([]directory, len(members))
+	for i, m := range members {
+		if dirs[i], err = s.open(ctx, m.Volume); err != nil {
+			return nil, err
+		}
+		defer dirs[i].Principal.Close()
+		// A manifest from an interrupted attempt would not match those of the other members.
+		if err := dirs[i].deleteManifest(ctx, m); err != nil {
+			return nil, err
+		}
+	}
+	drafts := make([]*snapshot.Draft, len(members))
+	for i, d := range dirs {
+		source, _ := config.ParseURI(members[i].Volume.URI) // validated by open
+		drafts[i], err = d.snapshots.Record(ctx, []config.URI{source}, snapshot.RecordOptions{TempDir: temp, AllowEmpty: d.writer != nil})
+		if err != nil {
+			return nil, err
+		}
+		defer drafts[i].Close()
+	}
+	for _, draft := range drafts {
+		if err := draft.Verify(ctx); errors.Is(err, snapshot.ErrUnstable) {
+			return nil, fmt.Errorf("%w: %w", objstore.ErrChanged, err)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	for i, m := range members {
+		if err := drafts[i].Store(ctx, m.uri()); err != nil {
+			for j := range i {
+				_ = dirs[j].deleteManifest(ctx, members[j]) // the next attempt tries again
+			}
+			return nil, err
+		}
+		refs = append(refs, config.SnapshotRef{URI: m.uri(), ID: drafts[i].ID}.String())
+	}
+	return refs, nil
+}
+
+func (s *Service) deleteSnapshot(ctx context.Context, m Manifest) error {
+	d, err := s.open(ctx, m.Volume)
+	if err != nil {
+		return err
+	}
+	defer d.Principal.Close()
+	return d.deleteManifest(ctx, m)
+}
+
+func (d directory) deleteManifest(ctx context.Context, m Manifest) error {
+	err := d.snapshots.Delete(ctx, config.SnapshotRef{URI: m.uri()}, true)
+	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrNoBucket) {
+		return nil
+	}
+	return err
+}
+
+func (d directory) openSnapshot(ctx context.Context) (*manifest.Reader, error) {
+	ref, err := config.ParseSnapshot(d.Options.Snapshot)
+	if err != nil {
+		return nil, err
+	}
+	return d.snapshots.Open(ctx, ref)
+}
+
+func (s *Service) restore(ctx context.Context, req Copy) error {
+	from, err := s.open(ctx, req.From)
+	if err != nil {
+		return err
+	}
+	defer from.Principal.Close()
+	r, err := from.openSnapshot(ctx)
+	if err != nil {
+		return err
+	}
+	return s.modify(ctx, req.To, func(to directory) error {
+		w, ok := to.writer.(*s3.Writer)
+		if !ok || !from.Principal.Bucket().IsS3() {
+			return fmt.Errorf("%w: a snapshot of %s can be restored only as ReadOnlyMany", objstore.ErrInvalid, req.From.URI)
+		}
+		rename := func(key string) string { return to.Prefix + strings.TrimPrefix(key, from.Prefix) }
+		dirs, err := eachFile(ctx, r.All(ctx), from.Prefix, func(ctx context.Context, info objstore.Info) error {
+			if _, err := to.store.Head(ctx, rename(info.Key)); !errors.Is(err, objstore.ErrNotExist) {
+				return err
+			}
+			err := w.Copy(ctx, from.Principal.Bucket().Name, info, rename(info.Key))
+			if errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist) {
+				return fmt.Errorf("%w: the recorded version of %q is gone: snapshots of changing data "+
+					"need a versioned bucket", objstore.ErrNotExist, info.Key)
+			}
+			return err
+		})
+		for _, dir := range dirs {
+			if err == nil {
+				err = w.MakeDir(ctx, rename(dir))
+			}
+		}
+		return err
+	})
+}
