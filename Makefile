@@ -50,6 +50,10 @@ image: bin/LICENSES ## Build an OCI image archive in bin/, without Docker
 		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
 		$$(ls bin/image | sed 's|.*|$(CURDIR)/bin/image/&=/usr/bin/&|')
 
+RELEASE_FLAGS := --snapshot
+release: bin/LICENSES ## Build archives, checksums and SBOMs in dist/ (needs goreleaser and syft)
+	VERSION=$(VERSION) LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(RELEASE_FLAGS)
+
 demo: build ## Run a three-node cluster on this machine
 	bin/shardwell demo --check
 
@@ -66,7 +70,7 @@ generate: ## Regenerate the protobuf code and the CRD (needs protoc)
 	PATH=$(CURDIR)/.cache/bin:$$PATH go generate ./...
 
 clean: ## Remove the binaries and downloaded test dependencies
-	rm -rf bin .cache
+	rm -rf bin dist .cache
 
 help: ## List the targets
 	@awk -F':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z].*## / {printf "  %-19s%s\n", $$1, $$2}' Makefile
@@ -76,6 +80,11 @@ help: ## List the targets
 check: ## Run the linters
 	$(LINT) run
 	go -C e2e vet ./...
+
+check-release: ## Test the alert rules and lint the workflows (needs promtool and actionlint)
+	promtool check rules deploy/helm/shardwell/alerts.yaml
+	promtool test rules deploy/prometheus/alerts_test.yaml
+	actionlint
 
 test: unit e2e ## Run the package and end-to-end tests (needs root)
 

@@ -211,6 +211,11 @@ serviceMonitor:
   interval: 30s
   labels: {}
 
+# Installs alerts.yaml. Requires the Prometheus Operator.
+prometheusRule:
+  enabled: false
+  labels: {}
+
 # Restricts the gossip and peer ports to Shardwell's Pods. Has no effect with hostNetwork.
 networkPolicy:
   enabled: false

@@ -30,6 +30,7 @@ func TestVersionsMatch(t *testing.T) {
 	for file, want := range map[string]string{
 		"CHANGELOG.md":                     "## " + version + " ",
 		"cmd/shardwell-keeper/run.go":      `Version = "` + version + `"`,
+		"cmd/shardwell-controller/main.go": `Version = "` + version + `"`,
 		"internal/node/node.go":            `Version = "` + version + `"`,
 		"deploy/Dockerfile":                "ARG VERSION=" + version + "\n",
 		"deploy/helm/shardwell/Chart.yaml": "\nversion: " + version + "\n",

@@ -41,6 +41,7 @@ var others = map[string]string{
 	"controller.nodeSelector": "{a: b}", "controller.tolerations": "[{key: gpu, operator: Exists}]",
 	"controller.resources": "{limits: {memory: 8Gi}}", "controller.csiResources": "{limits: {memory: 8Gi}}",
 	"controller.provisioner.image": "p", "controller.resizer.image": "r", "controller.snapshotter.image": "s",
+	"prometheusRule.labels": "{a: b}",
 }
 
 // schema is a subset of JSON Schema.
@@ -101,7 +102,7 @@ func TestEveryValueHasEffect(t *testing.T) {
 	if err := json.Unmarshal(raw, &top); err != nil {
 		t.Fatal(err)
 	}
-	const optional = "serviceMonitor: {enabled: true}\ncontroller: {snapshotter: {enabled: true}}\n"
+	const optional = "prometheusRule: {enabled: true}\nserviceMonitor: {enabled: true}\ncontroller: {snapshotter: {enabled: true}}\n"
 	bases := make(map[string]chart.Rendered)
 	for _, on := range []string{"", optional, optional + "networkPolicy: {enabled: true}\nhostNetwork: false"} {
 		bases[on] = render(t, on)
@@ -182,6 +183,8 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 			into = new(networkingv1.NetworkPolicy)
 		case "CSIDriver":
 			into = new(storagev1.CSIDriver)
+		case "PrometheusRule":
+			into = new(monitoringv1.PrometheusRule)
 		case "ServiceMonitor":
 			into = new(monitoringv1.ServiceMonitor)
 		default:

@@ -1,0 +1,33 @@
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  # The tests need Debian's packages, /dev/fuse, network namespaces and a real file system in /tmp.
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: |
+          install -d -m 1777 "$RUNNER_TEMP/tmp"
+          docker run --rm --init --privileged --cgroupns=host \
+            -v "$PWD:/src:ro" -v "$RUNNER_TEMP/tmp:/tmp" golang:1.26-bookworm \
+            sh -c 'cp -r /src /tmp/src && /tmp/src/.ci/run'
+
+  package:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: ./.github/actions/release-tools
+      - run: make check-release vuln release

@@ -1,0 +1,64 @@
+# Prometheus alert rules. They assume one scrape job per cluster.
+groups:
+  - name: shardwell
+    rules:
+      - alert: ShardwellUploadBacklogOld
+        expr: shardwell_upload_backlog_age_seconds > 900
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
+      - alert: ShardwellUploadStuck
+        expr: shardwell_upload_stuck_volumes > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A volume cannot upload its saved files. The node's log has the cause.
+      - alert: ShardwellSavesDiscarded
+        expr: increase(shardwell_discarded_files_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Changes to a file were dropped after an error, a killed writer or a restart.
+      - alert: ShardwellNodeDown
+        expr: up == 0 and on (job, instance) last_over_time(shardwell_mounts[1d])
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The daemon is down, so reads on its node block or fail.
+      - alert: ShardwellMountsNotResumed
+        expr: shardwell_mounts_resuming > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Mounts are blocked after a daemon restart.
+      - alert: ShardwellKeeperDisconnected
+        expr: shardwell_keeper_connected == 0 and max_over_time(shardwell_keeper_connected[1d]) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The node lost its keeper, so a daemon restart would break its mounts.
+      - alert: ShardwellClusterSplit
+        expr: shardwell_ring_members < on (job) group_left count by (job) (shardwell_ring_members)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+      - alert: ShardwellDiskUnhealthy
+        expr: shardwell_disk_state{state="normal"} == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A cache directory is unstable, read-only or down.
+      - alert: ShardwellCorruptBlocks
+        expr: increase(shardwell_corrupt_blocks_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Blocks failed their checksums. Check the disks, memory and network.
+      - alert: ShardwellOriginErrors
+        expr: |
+          sum without (op, code) (rate(shardwell_origin_requests_total{code=~"transient|throttled|clock_skew"}[5m]))
+            / sum without (op, code) (rate(shardwell_origin_requests_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 10% of origin requests fail or are throttled.

@@ -1,0 +1,127 @@
+# Run with `make check-release`. Each alert must fire only for the instance "bad", and not early.
+rule_files: [../helm/shardwell/alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_upload_backlog_age_seconds{instance="bad"}', values: '0+60x30'}
+      - {series: 'shardwell_upload_backlog_age_seconds{instance="good"}', values: '0+60x14 0+60x14'}
+    alert_rule_test:
+      - {alertname: ShardwellUploadBacklogOld, eval_time: 15m}
+      - alertname: ShardwellUploadBacklogOld
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations:
+              summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_upload_stuck_volumes{instance="bad"}', values: '1x10'}
+      - {series: 'shardwell_upload_stuck_volumes{instance="good"}', values: '1 1 0x8'}
+    alert_rule_test:
+      - {alertname: ShardwellUploadStuck, eval_time: 4m}
+      - alertname: ShardwellUploadStuck
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations:
+              summary: A volume cannot upload its saved files. The node's log has the cause.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_discarded_files_total{instance="bad"}', values: '0x5 1x5'}
+      - {series: 'shardwell_discarded_files_total{instance="good"}', values: '3x5 0x5'}
+    alert_rule_test:
+      - {alertname: ShardwellSavesDiscarded, eval_time: 5m}
+      - alertname: ShardwellSavesDiscarded
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: Changes to a file were dropped after an error, a killed writer or a restart.
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="bad"}', values: '1 0x20'}
+      - {series: 'shardwell_mounts{instance="bad"}', values: '1 stale'}
+      - {series: 'up{instance="unrelated"}', values: '0x20'}
+    alert_rule_test:
+      - {alertname: ShardwellNodeDown, eval_time: 4m}
+      - alertname: ShardwellNodeDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations:
+              summary: The daemon is down, so reads on its node block or fail.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_mounts_resuming{instance="bad"}', values: '2x5'}
+      - {series: 'shardwell_mounts_resuming{instance="good"}', values: '2 0x4'}
+    alert_rule_test:
+      - {alertname: ShardwellMountsNotResumed, eval_time: 1m}
+      - alertname: ShardwellMountsNotResumed
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations:
+              summary: Mounts are blocked after a daemon restart.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_keeper_connected{instance="bad"}', values: '1 0x15'}
+      - {series: 'shardwell_keeper_connected{instance="good"}', values: '0x15'}
+    alert_rule_test:
+      - {alertname: ShardwellKeeperDisconnected, eval_time: 9m}
+      - alertname: ShardwellKeeperDisconnected
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: The node lost its keeper, so a daemon restart would break its mounts.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_ring_members{instance="bad"}', values: '1x20'}
+      - {series: 'shardwell_ring_members{instance="good"}', values: '2x20'}
+    alert_rule_test:
+      - {alertname: ShardwellClusterSplit, eval_time: 14m}
+      - alertname: ShardwellClusterSplit
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_disk_state{instance="bad",state="normal"}', values: '0x15'}
+      - {series: 'shardwell_disk_state{instance="good",state="normal"}', values: '1x15'}
+      - {series: 'shardwell_disk_state{instance="good",state="down"}', values: '0x15'}
+    alert_rule_test:
+      - {alertname: ShardwellDiskUnhealthy, eval_time: 9m}
+      - alertname: ShardwellDiskUnhealthy
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning, state: normal}
+            exp_annotations:
+              summary: A cache directory is unstable, read-only or down.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_corrupt_blocks_total{instance="bad"}', values: '0x5 1x5'}
+      - {series: 'shardwell_corrupt_blocks_total{instance="good"}', values: '4x10'}
+    alert_rule_test:
+      - {alertname: ShardwellCorruptBlocks, eval_time: 5m}
+      - alertname: ShardwellCorruptBlocks
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: Blocks failed their checksums. Check the disks, memory and network.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_origin_requests_total{instance="bad",code="throttled"}', values: '0+20x15'}
+      - {series: 'shardwell_origin_requests_total{instance="good",code="throttled"}', values: '0+5x15'}
+      - {series: 'shardwell_origin_requests_total{instance="bad",code="not_exist"}', values: '0+80x15'}
+      - {series: 'shardwell_origin_requests_total{instance="good",code="not_exist"}', values: '0+95x15'}
+    alert_rule_test:
+      - {alertname: ShardwellOriginErrors, eval_time: 9m}
+      - alertname: ShardwellOriginErrors
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: More than 10% of origin requests fail or are throttled.
