@@ -135,6 +135,13 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 soak-kubernetes: ## Repeat the Kubernetes restarts and upgrades many times, and start 100 Pods
 	$(MAKE) e2e-kubernetes PODS_FLAGS="-soak -run 'IsReplaced|DaemonIsKilled|Upgrade|ManyPods|PodReady'"
 
+e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin
+e2e-controller: ## Test Datasets against a real API server (needs micromamba)
+	$(BUILD) -o bin/ ./cmd/...
+	./e2e/kubernetes/build.sh download_kubernetes
+	PATH="$(CURDIR)/bin:$$KUBEBUILDER_ASSETS:$$PATH" \
+		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller
+
 e2e-kubeletclient: e2e-setup ## Test the CSI driver with the kubelet's client code
 	$(E2E_GO) -C e2e/kubeletclient test -count=1 -timeout 15m ./...
 

@@ -112,7 +112,9 @@ func apiConfig(log *slog.Logger) (*rest.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find the API server: %w: run in a Pod or set KUBECONFIG", err)
 	}
-	api.Proxy = http.ProxyURL(nil) // a proxy in the chart's extraEnv is meant for the origin
+	if api.Proxy == nil { // a proxy in the chart's extraEnv is meant for the origin
+		api.Proxy = http.ProxyURL(nil)
+	}
 	return api, nil
 }
 

@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Downloads and builds the components of the test cluster in .cache/kubernetes. Each step runs again
-# only when its definition or its input changes.
+# only when its definition or its input changes. An argument selects a single step.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 mkdir -p ../../.cache/kubernetes/{bin,debs,images,manifests}
 out=$(realpath ../../.cache/kubernetes)
 export CGO_ENABLED=0 GOFLAGS="-mod=readonly -trimpath"
 
+only=${1:-}
+
 # step FUNCTION [INPUT_FILE...]
 step() {
+	[ "${only:-$1}" = "$1" ] || return 0
 	local sum
 	sum=$(declare -f "$1" | cat - "${@:2}" | sha256sum)
 	[ "$(cat "$out/.$1" 2> /dev/null)" = "$sum" ] && return

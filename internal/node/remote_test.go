@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"encoding/pem"
 	"errors"
+	"fmt"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
@@ -55,6 +57,22 @@ func TestRemoteAPIRequiresClusterKeys(t *testing.T) {
 	} {
 		if _, err := n.remoteClient(t, credentials).Targets(t.Context()); !errors.Is(err, want) {
 			t.Errorf("Targets: error = %v, want %v", err, want)
+		}
+	}
+}
+
+func TestRemoteErrorsKeepTheirClass(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	c, method := n.remoteClient(t, n.cluster.keys.TLS()), remote.Method[int, int]{Name: "test.Fail", Timeout: time.Minute}
+	for sent, class := range map[error]error{
+		fmt.Errorf("a: %w", objstore.ErrPermission): objstore.ErrPermission,
+		&config.Error{What: "b"}:                    control.ErrUsage,
+		errors.New("permission: c"):                 nil,
+	} {
+		method.Handle(n.rpc, func(context.Context, int) (int, error) { return 0, sent })
+		if _, err := method.Call(t.Context(), c, 0); fmt.Sprint(err) != sent.Error() || control.Classify(err) != class {
+			t.Errorf("error = %v, want %v with class %v", err, sent, class)
 		}
 	}
 }

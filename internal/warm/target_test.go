@@ -243,3 +243,13 @@ func TestReservationIsSavedAndExpires(t *testing.T) {
 		expect(t, "class after the grace period", c.class(), evict.Idle)
 	})
 }
+
+func TestTargetLimitWithExtremeSizes(t *testing.T) {
+	for _, size := range []int64{1, 1 << 62} {
+		withCluster(t, 2, map[string]int64{"d/0": size, "d/1": size}, func(t *testing.T, c *testCluster) {
+			target := newTarget("a", "x")
+			target.Replicas, target.LimitBytes = 2, 4*minObjectBytes-1
+			c.syncUntil(target, PhaseLimitExceeded)
+		})
+	}
+}

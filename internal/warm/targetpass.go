@@ -21,6 +21,9 @@ const (
 	// outage of the client or the origin.
 	reservationGrace = 12 * time.Hour
 
+	// minObjectBytes is the least that a tenant is charged per object: one file system block.
+	minObjectBytes = 4096
+
 	// The delay after a failed pass doubles between these bounds.
 	minRetryDelay = 5 * time.Second
 	maxRetryDelay = 5 * time.Minute
@@ -186,9 +189,10 @@ func (p *pass) reserve(ctx context.Context) error {
 			rule.Members, copies = strings.Join(selected, ","), min(copies+1, len(cfg.Members()))
 		}
 	}
+	size := max(p.objects.bytes, int64(p.objects.len())*minObjectBytes)
 	res := dataset.Reservation{
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Listed: p.listed.UnixNano(),
-		Bytes: min(p.objects.bytes, math.MaxInt64/int64(copies)) * int64(copies),
+		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies),
 	}
 	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
 		reserveRequest{Reservation: res, TTL: time.Until(p.expiry()), LimitBytes: t.LimitBytes})
