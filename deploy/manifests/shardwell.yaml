@@ -1050,11 +1050,6 @@ spec:
             - --leader-election
             - --timeout=1h
             - --extra-create-metadata
-          env:
-            - name: NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-            - name: POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
           resources:
             limits:
               memory: 1Gi
@@ -1074,11 +1069,6 @@ spec:
             - --csi-address=/csi/csi.sock
             - --leader-election
             - --handle-volume-inuse-error=false
-          env:
-            - name: NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-            - name: POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
           resources:
             limits:
               memory: 1Gi

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -57,7 +58,7 @@ func TestProvisioningRefusals(t *testing.T) {
 			wantError(t, err, test.code, test.text)
 		})
 	}
-	if n := len(f.api.list("/api/v1/namespaces/shardwell/configmaps")); n != 2 {
+	if n := len(f.api.list(recordsPath)); n != 2 {
 		t.Errorf("found %d records, want those of one volume and its snapshot", n)
 	}
 }
@@ -88,6 +89,14 @@ func TestSnapshotRestoreAndDeletion(t *testing.T) {
 	_, err = f.CreateVolume(t.Context(), f.request(claim{name: "lost", class: checkpointClass, snapshot: lost, write: true}))
 	wantError(t, err, codes.NotFound, "versioned bucket")
 
+	// A retry with another snapshot must not keep the files of an earlier attempt.
+	f.shell(elsewhere, "rm 'la test'", "")
+	retaken, err := f.snapshot("retaken", elsewhere, nil)
+	must(t, err)
+	unsaved := f.create(claim{name: "retry", class: checkpointClass, snapshot: id, write: true})
+	f.api.objects.Delete(recordsPath + "/" + unsaved.GetVolumeId())
+	f.shell(f.create(claim{name: "retry", class: checkpointClass, snapshot: retaken, write: true}), list, "step/model:4")
+
 	wantError(t, f.delete(v), codes.FailedPrecondition, "needs the volume's objects")
 	wantError(t, f.deleteSnapshot(id), codes.FailedPrecondition, "reads this snapshot")
 	must(t, f.delete(view))
@@ -97,7 +106,7 @@ func TestSnapshotRestoreAndDeletion(t *testing.T) {
 	must(t, f.delete(v))
 	must(t, f.delete(copied))
 	f.wantFiles("volumes/team/v/", 0)
-	f.wantFiles("volumes/team/v2/", 2)
+	f.wantFiles("volumes/team/v2-", 2)
 }
 
 func TestGroupSnapshot(t *testing.T) {
@@ -195,29 +204,32 @@ func TestSecretChangesAndHealth(t *testing.T) {
 	wantHealth(data, "DEGRADED OriginUnavailable")
 }
 
+// wantMounts waits until the first node's mounts have the given sorted PREFETCH/POLICY/QUOTA.
+func (f *fixture) wantMounts(want string) {
+	t := f.t
+	t.Helper()
+	eventually(t, time.Minute, "mounts have "+want, func() bool {
+		var status struct {
+			Mounts []struct {
+				Prefetch, CachePolicy string
+				QuotaBytes            int64
+			}
+		}
+		result, err := f.cluster.Nodes[0].Run("status", "--json")
+		must(t, err)
+		must(t, json.Unmarshal([]byte(result.Stdout), &status))
+		var got []string
+		for _, m := range status.Mounts {
+			got = append(got, fmt.Sprintf("%s/%s/%dGi", m.Prefetch, m.CachePolicy, m.QuotaBytes>>30))
+		}
+		slices.Sort(got)
+		return strings.Join(got, " ") == want
+	})
+}
+
 func TestModifyLiveVolume(t *testing.T) {
 	f := startController(t, 2)
 	nodes := f.cluster.Nodes
-	wantMounts := func(want string) {
-		t.Helper()
-		eventually(t, time.Minute, "mounts have "+want, func() bool {
-			var status struct {
-				Mounts []struct {
-					Prefetch, CachePolicy string
-					QuotaBytes            int64
-				}
-			}
-			result, err := nodes[0].Run("status", "--json")
-			must(t, err)
-			must(t, json.Unmarshal([]byte(result.Stdout), &status))
-			var got []string
-			for _, m := range status.Mounts {
-				got = append(got, fmt.Sprintf("%s/%s/%dGi", m.Prefetch, m.CachePolicy, m.QuotaBytes>>30))
-			}
-			slices.Sort(got)
-			return strings.Join(got, " ") == want
-		})
-	}
 	restartNodes := func(wipe bool) {
 		for _, n := range nodes {
 			if must(t, n.Stop()); wipe {
@@ -240,21 +252,52 @@ func TestModifyLiveVolume(t *testing.T) {
 			_, err := f.ControllerModifyVolume(t.Context(), &csi.ControllerModifyVolumeRequest{
 				VolumeId: v.GetVolumeId(), MutableParameters: params{"cachePolicy": "lru", "prefetch": "random", "quota": "2Gi"}})
 			must(t, err)
-			wantMounts("auto/none/1Gi random/lru/2Gi")
+			f.wantMounts("auto/none/1Gi random/lru/2Gi")
 		})
 		must(t, expand(3<<30))
 		wantError(t, expand(2<<40), codes.OutOfRange, "config.quota")
-		wantMounts("random/lru/3Gi")
+		f.wantMounts("random/lru/3Gi")
 		f.stop()
 		restartNodes(false)
-		wantMounts("random/lru/3Gi")
+		f.wantMounts("random/lru/3Gi")
 	})
-	f.withMount(v, func(string) { wantMounts("random/lru/3Gi") })
+	f.withMount(v, func(string) { f.wantMounts("random/lru/3Gi") })
 	restartNodes(true)
 	f.shell(v, "cat a", "first")
 	f.withMount(v, func(string) {
-		wantMounts("auto/none/1Gi")
+		f.wantMounts("auto/none/1Gi")
 		f.launch()
-		wantMounts("random/lru/3Gi")
+		f.wantMounts("random/lru/3Gi")
+	})
+}
+
+func TestExpansionCachesMore(t *testing.T) {
+	const files, size = 16, 1 << 20
+	f := startController(t, 1)
+	for i := range 2 * files {
+		put(t, f.cluster, fmt.Sprint("public/", i), strings.Repeat("x", size))
+	}
+	v := f.create(claim{name: "v", annotations: publicData, class: params{"prefetchShards": "0"}, bytes: size})
+	diskBytes := func() float64 {
+		m, err := f.cluster.Nodes[0].Metrics()
+		must(t, err)
+		return m.Sum("shardwell_disk_used_bytes")
+	}
+	f.withMount(v, func(dir string) {
+		read := func(first int) {
+			for i := range files {
+				_, err := os.ReadFile(fmt.Sprint(dir, "/", first+i))
+				must(t, err)
+			}
+		}
+		if read(0); diskBytes() > files*size/4 {
+			t.Errorf("cached %.0f bytes with a quota of %d", diskBytes(), size)
+		}
+		_, err := f.ControllerExpandVolume(t.Context(), &csi.ControllerExpandVolumeRequest{
+			VolumeId: v.GetVolumeId(), CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 30}})
+		must(t, err)
+		f.wantMounts("auto/epoch/1Gi")
+		read(files)
+		eventually(t, time.Minute, "the cache exceeds the old quota", func() bool { return diskBytes() > files*size/2 })
 	})
 }

@@ -34,6 +34,8 @@ type (
 	object = map[string]any
 )
 
+const recordsPath = "/api/v1/namespaces/shardwell/configmaps"
+
 const controllerPolicy = `
 allowNodeIdentity: ["team=s3://data/public"]
 allowNodeWrites: ["team=s3://data/volumes/team", "team=s3://data/snapshots/team", "team=s3://other"]

@@ -88,7 +88,12 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 
 // plan combines the class, the claim and the data source. It changes nothing but p.
 func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeRequest) (err error) {
-	if err := p.setClass(req.GetParameters()); err != nil {
+	dir, snapshot := p.Name, req.GetVolumeContentSource().GetSnapshot()
+	if snapshot != nil {
+		// A pending claim outlives a VolumeSnapshot that is recreated. It must not resume the old copy.
+		dir += "-" + digest(snapshot.GetSnapshotId())[:8]
+	}
+	if err := p.setClass(req.GetParameters(), dir); err != nil {
 		return err
 	}
 	p.MountFlags = req.GetVolumeCapabilities()[0].GetMount().GetMountFlags()
@@ -108,7 +113,7 @@ func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeReques
 		return err
 	}
 	p.Secret = claim.Secret
-	writes, snapshot := wantsWrites(req.GetVolumeCapabilities()), req.GetVolumeContentSource().GetSnapshot()
+	writes := wantsWrites(req.GetVolumeCapabilities())
 	switch {
 	case claim.Source != nil && (p.hasLocation() || snapshot != nil):
 		return invalidf("the StorageClass or dataSource already selects the data: remove the claim's annotation")
@@ -137,8 +142,8 @@ func (p *plan) hasLocation() bool {
 // sharesSecret reports whether the volume has credentials that its namespace does not own.
 func (p *plan) sharesSecret() bool { return p.Secret != (Ref{}) && p.Secret.Namespace != p.Namespace }
 
-// setClass applies the parameters of a StorageClass.
-func (p *plan) setClass(parameters map[string]string) (err error) {
+// setClass applies the parameters of a StorageClass. If it creates directories, dir names this one.
+func (p *plan) setClass(parameters map[string]string, dir string) (err error) {
 	p.Namespace, p.Attributes = parameters[kubeClaimNamespace], make(map[string]string)
 	for key, value := range parameters {
 		switch {
@@ -167,7 +172,7 @@ func (p *plan) setClass(parameters map[string]string) (err error) {
 		if p.Attributes[key] == "" {
 			key = "prefix"
 		}
-		p.Attributes[key] = strings.TrimSuffix(p.Attributes[key], "/") + "/" + p.Namespace + "/" + p.Name + "/"
+		p.Attributes[key] = strings.TrimSuffix(p.Attributes[key], "/") + "/" + p.Namespace + "/" + dir + "/"
 	}
 	return nil
 }

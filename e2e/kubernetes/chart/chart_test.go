@@ -197,6 +197,7 @@ type container struct {
 	Name            string   `json:"name"`
 	Image           string   `json:"image"`
 	Args            []string `json:"args"`
+	Env             []any    `json:"env"`
 	SecurityContext struct {
 		Privileged             bool  `json:"privileged"`
 		ReadOnlyRootFilesystem bool  `json:"readOnlyRootFilesystem"`
@@ -453,5 +454,23 @@ func TestNodeRoleIsReadOnly(t *testing.T) {
 	}
 	if got := strings.Join(granted, " "); got != "get nodes get datasets" {
 		t.Errorf("default permissions = %q, want %q", got, "get nodes get datasets")
+	}
+}
+
+// The snapshotter does not work without CRDs that many clusters lack.
+func TestSidecars(t *testing.T) {
+	for values, want := range map[string]string{"": "provisioner resizer", everything: "provisioner resizer snapshotter"} {
+		var names []string
+		for _, c := range containers(t, render(t, values)) {
+			if !slices.Contains(c.Args, "--leader-election") {
+				continue
+			}
+			if names = append(names, c.Name); len(c.Env) > 0 {
+				t.Errorf("%s inherits the origin's proxy: %v", c.Name, c.Env)
+			}
+		}
+		if got := strings.Join(names, " "); got != want {
+			t.Errorf("sidecars = %q, want %q", got, want)
+		}
 	}
 }

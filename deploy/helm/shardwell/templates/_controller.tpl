@@ -37,6 +37,11 @@
 {{- if .Values.controller.snapshotter.enabled }}
 {{- $_ := set $sidecars "snapshotter" (list "--timeout=1h") }}
 {{- end }}
+{{- /* A proxy in extraEnv is meant for the origin, not the API server. */}}
+{{- $env := list }}
+{{- range .Values.extraEnv }}
+{{- if not (hasSuffix "_PROXY" (upper .name)) }}{{ $env = append $env . }}{{ end }}
+{{- end }}
 {{- range $name, $args := $sidecars }}
 - name: {{ $name }}
   image: {{ (get $.Values.controller $name).image }}
@@ -44,7 +49,9 @@
     - --csi-address=/csi/csi.sock
     - --leader-election
     {{- toYaml $args | nindent 4 }}
-  env: {{- include "shardwell.env" $ | nindent 4 }}
+  {{- with $env }}
+  env: {{- toYaml . | nindent 4 }}
+  {{- end }}
   resources: {{- toYaml $.Values.controller.csiResources | nindent 4 }}
   securityContext: {{- include "shardwell.confined" $ | nindent 4 }}
   volumeMounts:
