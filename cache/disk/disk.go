@@ -78,6 +78,9 @@ type Config struct {
 	// CallTimeout limits each file system call. A timeout counts as a disk failure. Zero disables
 	// it.
 	CallTimeout time.Duration
+	// Arena, if not nil, is the source of the blocks passed to Put. With a CallTimeout, writes
+	// retain its buffers instead of copying them. A hung write keeps its buffer until it ends.
+	Arena *mem.Arena
 
 	// ScrubRate is the rate, in bytes per second, at which [Set.Run] scrubs. Zero disables scrubbing.
 	ScrubRate int64
@@ -188,7 +191,7 @@ func Open(cfg Config) (*Dir, error) {
 		return nil, err
 	}
 	if cfg.CallTimeout > 0 {
-		if d.timeouts, err = newTimeoutFS(cfg.FS, cfg.CallTimeout, int(cfg.Geometry.BlockBytes), d.noteHang); err != nil {
+		if d.timeouts, err = newTimeoutFS(cfg.FS, cfg.CallTimeout, cfg.Arena, int(cfg.Geometry.BlockBytes), d.noteHang); err != nil {
 			d.release()
 			return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 		}

@@ -61,6 +61,10 @@ type blockFile struct {
 	verified   []atomic.Uint64
 	unverified atomic.Int64
 
+	// recentSums holds block<<32|checksum at index block%cachedSums. A block's contents never
+	// change, so an entry that matches the data is valid however old it is.
+	recentSums [cachedSums]atomic.Uint64
+
 	mu          sync.Mutex // guards the fields below and updates to bits and the stamp
 	complete    bool       // as recorded in the stamp
 	wasComplete bool       // the file may be mapped, so it must not be punched

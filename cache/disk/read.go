@@ -16,6 +16,9 @@ import (
 // maxRunBlocks is the maximum number of blocks in one read.
 const maxRunBlocks = runBytes / chunk.MinBlockBytes
 
+// cachedSums is the number of checksums that one sidecar read loads: a chunk of the default size.
+const cachedSums = 32
+
 // sumsPool holds buffers for the checksums of a run, so that reads do not allocate.
 var sumsPool = sync.Pool{New: func() any { return new([4 * maxRunBlocks]byte) }}
 
@@ -158,15 +161,23 @@ func (b *blockFile) readBlock(p []byte, block uint32) error {
 
 // tryBlock reads a block and verifies its checksum.
 func (b *blockFile) tryBlock(p []byte, block uint32) error {
-	sums := sumsPool.Get().(*[4 * maxRunBlocks]byte)
-	defer sumsPool.Put(sums)
 	if _, err := b.data.ReadAt(p, int64(block)*b.f.d.cfg.Geometry.BlockBytes); err != nil {
 		return err
 	}
-	if _, err := b.meta.ReadAt(sums[:4], b.l.sums+4*int64(block)); err != nil {
+	crc := chunk.Checksum(p)
+	if crc != 0 && b.recentSums[block%cachedSums].Load() == uint64(block)<<32|uint64(crc) {
+		return nil
+	}
+	sums := sumsPool.Get().(*[4 * maxRunBlocks]byte)
+	defer sumsPool.Put(sums)
+	n, err := b.meta.ReadAt(sums[:4*min(cachedSums, b.blocks-block)], b.l.sums+4*int64(block))
+	if n < 4 {
 		return err
 	}
-	if chunk.Checksum(p) != binary.LittleEndian.Uint32(sums[:4]) {
+	for i := range uint32(n / 4) {
+		b.recentSums[(block+i)%cachedSums].Store(uint64(block+i)<<32 | uint64(binary.LittleEndian.Uint32(sums[4*i:])))
+	}
+	if crc != binary.LittleEndian.Uint32(sums[:4]) {
 		return errChecksum
 	}
 	return nil
@@ -336,5 +347,6 @@ func (b *blockFile) verify(block uint32) error {
 		return err
 	}
 	defer f.d.scratch.Put(buf)
+	b.recentSums[block%cachedSums].Store(0) // check the sidecar too
 	return b.readBlock(buf[:f.d.cfg.Geometry.BlockLen(f.obj.Size, block)], block)
 }

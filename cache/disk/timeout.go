@@ -26,27 +26,30 @@ const (
 	hangPoints         = 6  // four hangs take a disk down
 	hungTimeoutDivisor = 10 // shortens the timeout while any call is hung
 	smallIOBytes       = 4096
+	retainDivisor      = 64 // a hung disk holds at most this fraction of the shared arena
 )
 
 // A timeoutFS adds a timeout to every call of an FS. Each call runs in its own goroutine with a
-// private buffer, so the caller can safely abandon it.
+// private or retained buffer, so the caller can safely abandon it.
 type timeoutFS struct {
-	fs      FS
-	timeout time.Duration
-	buffers *mem.Arena // maxCalls block buffers
-	onHang  func(op string)
-	slots   chan struct{}
-	hung    atomic.Int32 // abandoned calls still running
-	calls   sync.Pool    // of *timedCall
+	fs       FS
+	timeout  time.Duration
+	buffers  *mem.Arena   // maxCalls block buffers
+	shared   *mem.Arena   // see Config.Arena
+	retained atomic.Int32 // buffers of shared in use
+	onHang   func(op string)
+	slots    chan struct{}
+	hung     atomic.Int32 // abandoned calls still running
+	calls    sync.Pool    // of *timedCall
 }
 
 // newTimeoutFS wraps fsys. The caller must close the result.
-func newTimeoutFS(fsys FS, timeout time.Duration, blockBytes int, onHang func(op string)) (*timeoutFS, error) {
+func newTimeoutFS(fsys FS, timeout time.Duration, shared *mem.Arena, blockBytes int, onHang func(op string)) (*timeoutFS, error) {
 	buffers, err := mem.New(blockBytes, int64(maxCalls)*int64(blockBytes))
 	if err != nil {
 		return nil, err
 	}
-	return &timeoutFS{fs: fsys, timeout: timeout, buffers: buffers, onHang: onHang, slots: make(chan struct{}, maxCalls)}, nil
+	return &timeoutFS{fs: fsys, timeout: timeout, buffers: buffers, shared: shared, onHang: onHang, slots: make(chan struct{}, maxCalls)}, nil
 }
 
 // close frees the buffers unless a hung call may still use one.
@@ -190,24 +193,48 @@ type timeoutFile struct {
 	f FSFile
 }
 
-// transfer reads or writes up to one block through a private buffer.
-func (f timeoutFile) transfer(op string, p []byte, write bool, call func(buf []byte) (int, error)) (int, error) {
-	var buf []byte
-	release := noop
-	if len(p) <= smallIOBytes {
-		buf = make([]byte, len(p))
-	} else {
-		whole, err := f.g.buffer()
+// callBuffer returns a buffer of len(p) bytes that stays valid until release, even if the caller
+// abandons the call. For a write, it has the contents of p.
+func (g *timeoutFS) callBuffer(p []byte, write bool) (buf []byte, release func(), err error) {
+	switch {
+	case len(p) <= smallIOBytes:
+		buf, release = make([]byte, len(p)), noop
+	case write && g.retain(p):
+		return p, func() { g.shared.Put(p); g.retained.Add(-1) }, nil
+	default:
+		whole, err := g.buffer()
 		if err != nil {
-			return 0, fmt.Errorf("%s: %w", op, err)
+			return nil, nil, err
 		}
-		buf, release = whole[:len(p)], func() { f.g.buffers.Put(whole) }
+		buf, release = whole[:len(p)], func() { g.buffers.Put(whole) }
 	}
 	if write {
 		copy(buf, p)
 	}
+	return buf, release, nil
+}
+
+// retain adds a reference to p if it belongs to the shared arena and the limit allows it.
+func (g *timeoutFS) retain(p []byte) bool {
+	if g.shared == nil {
+		return false
+	}
+	if int(g.retained.Add(1)) <= g.shared.Buffers()/retainDivisor && g.shared.Retain(p) {
+		return true
+	}
+	g.retained.Add(-1)
+	return false
+}
+
+// transfer reads or writes up to one block. Reads always use a private buffer: even RWF_NOWAIT
+// starts readahead, which can block on a hung disk.
+func (f timeoutFile) transfer(op string, p []byte, write bool, call func(buf []byte) (int, error)) (int, error) {
+	buf, release, err := f.g.callBuffer(p, write)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", op, err)
+	}
 	n := new(int)
-	err := f.g.do(op, func() (err error) {
+	err = f.g.do(op, func() (err error) {
 		*n, err = call(buf)
 		return err
 	}, release)

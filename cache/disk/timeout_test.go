@@ -7,7 +7,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/cache/mem"
 )
 
 // eventually waits until cond is true.
@@ -197,4 +200,50 @@ func BenchmarkReadBlock(b *testing.B) {
 			}
 		})
 	}
+}
+
+// A stalledFile delays writes until resume is closed, and then reports their first byte.
+type stalledFile struct {
+	FSFile
+	resume  chan struct{}
+	written chan byte
+}
+
+func (f stalledFile) WriteAt(p []byte, _ int64) (int, error) {
+	<-f.resume
+	f.written <- p[0]
+	return len(p), nil
+}
+
+// An abandoned write stores its own data after the caller has released the buffer, and a hung disk
+// holds only its share of the arena.
+func TestAbandonedWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, share, writes = 64 << 10, 2, 3
+		arena, err := mem.New(size, share*retainDivisor*size)
+		g, err2 := newTimeoutFS(OS{}, time.Second, arena, size, nil)
+		if err := errors.Join(err, err2); err != nil {
+			t.Fatal(err)
+		}
+		file := stalledFile{resume: make(chan struct{}), written: make(chan byte, writes)}
+		for i := range writes {
+			buf := arena.TryGet()
+			buf[0] = 1 << i
+			if _, err := (timeoutFile{g, file}).WriteAt(buf, 0); !errors.Is(err, ErrHung) {
+				t.Errorf("WriteAt = %v, want ErrHung", err)
+			}
+			arena.Put(buf)
+		}
+		if n := arena.InUse(); n != share {
+			t.Errorf("hung writes hold %d buffers, want %d", n, share)
+		}
+		close(file.resume)
+		if got := <-file.written | <-file.written | <-file.written; got != 0b111 {
+			t.Errorf("union of the written bytes = %03b, want 111", got)
+		}
+		synctest.Wait()
+		if err := errors.Join(arena.Close(), g.close()); err != nil {
+			t.Error(err)
+		}
+	})
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -13,7 +14,7 @@ import (
 const floorInodes = 1024
 
 // openDisks opens the configured cache directories.
-func openDisks(cfg config.Config, policy disk.Policy, log *slog.Logger) (*disk.Set, error) {
+func openDisks(cfg config.Config, policy disk.Policy, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
 	verify := disk.VerifyAuto
 	if cfg.VerifyReads == "always" {
 		verify = disk.VerifyAlways
@@ -24,7 +25,7 @@ func openDisks(cfg config.Config, policy disk.Policy, log *slog.Logger) (*disk.S
 			Path: c.Path, Geometry: cfg.Geometry(), BudgetBytes: int64(c.Budget),
 			FloorBytes: int64(cfg.MinFree), FloorInodes: floorInodes, RelayBytes: int64(cfg.RelayReserve),
 			Policy: policy, CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
-			ScrubRate: int64(cfg.ScrubRate),
+			ScrubRate: int64(cfg.ScrubRate), Arena: arena,
 		})
 	}
 	return disk.OpenSet(dirs, log)

@@ -108,16 +108,16 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 			return nil, fmt.Errorf("get host name: %w: set --name", err)
 		}
 	}
-	if n.disks, err = openDisks(cfg, &n.policy, log); err != nil {
+	if err := n.allocateMemory(); err != nil {
+		return nil, err
+	}
+	if n.disks, err = openDisks(cfg, &n.policy, n.arena, log); err != nil {
 		return nil, err
 	}
 	if n.id = n.disks.NodeID(); n.id == "" {
 		var random [8]byte
 		_, _ = rand.Read(random[:]) // cannot fail
 		n.id = hex.EncodeToString(random[:])
-	}
-	if err := n.allocateMemory(); err != nil {
-		return nil, err
 	}
 	if err := n.openOrigins(); err != nil {
 		return nil, err
