@@ -48,6 +48,7 @@ type fakeOrigin struct {
 	heads, lists atomic.Int64
 	blocked      atomic.Int64 // requests received during an outage
 	opens        atomic.Int64
+	bytesRead    atomic.Int64
 	openFiles    atomic.Int64
 	stuck        chan struct{} // blocks reads of keys starting with "stuck" and HEADs of "stuck-name"
 	waiting      atomic.Int64
@@ -299,6 +300,7 @@ func (f *fakeFile) ReadAt(ctx context.Context, p []byte, off int64) (int, error)
 }
 
 func (f *fakeFile) ReadLate(ctx context.Context, off int64, want int, take func() ([]byte, error)) (int, error) {
+	f.o.bytesRead.Add(int64(want))
 	if strings.HasPrefix(f.obj.Key, "stuck") {
 		if err := f.o.waitStuck(ctx); err != nil {
 			return 0, err
@@ -337,7 +339,12 @@ func (f *fakeFile) Prefetch(off, n int64)       { f.o.prefetched.Store(f.obj.Key
 
 func (f *fakeFile) Backing() (*os.File, bool) { return f.back, f.back != nil }
 
-func (f *fakeFile) CachedBytes() int64 { return f.obj.Size / 2 }
+func (f *fakeFile) CachedBytes() int64 {
+	if strings.HasPrefix(f.obj.Key, "cached") {
+		return f.obj.Size
+	}
+	return f.obj.Size / 2
+}
 
 func (f *fakeFile) Close() {
 	f.o.openFiles.Add(-1)

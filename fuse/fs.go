@@ -31,14 +31,15 @@ const (
 // A fileSystem translates FUSE requests to calls on the namespace and the handle table.
 type fileSystem struct {
 	readOnly
-	cfg     *Config
-	stats   *Stats
-	errs    errorLog
-	store   *dirlog.Store
-	conn    *kernel.Conn
-	ns      *namespace.Namespace
-	handles *handleTable
-	next    *nextfile.Prefetcher
+	cfg       *Config
+	stats     *Stats
+	errs      errorLog
+	store     *dirlog.Store
+	conn      *kernel.Conn
+	ns        *namespace.Namespace
+	handles   *handleTable
+	next      *nextfile.Prefetcher
+	readahead *readahead
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -52,13 +53,14 @@ type lookupKey struct {
 }
 
 // newFileSystem assembles a file system and restores the handles and plans in cfg.State.
-func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, onInit func()) (_ *fileSystem, err error) {
+func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, ra *readahead, onInit func()) (_ *fileSystem, err error) {
 	f := &fileSystem{
-		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
-		cfg:      cfg,
-		stats:    stats,
-		errs:     newErrorLog(cfg.Logger),
-		store:    store,
+		readOnly:  readOnly{gofuse.NewDefaultRawFileSystem()},
+		cfg:       cfg,
+		stats:     stats,
+		errs:      newErrorLog(cfg.Logger),
+		store:     store,
+		readahead: ra,
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
 	f.conn, err = kernel.New(kernel.Config{
@@ -251,6 +253,13 @@ func (f *fileSystem) open(in *gofuse.OpenIn, ext namespace.Extent, out *gofuse.O
 		}
 	}
 	h.setReply(out)
+	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
+		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
+		f.readahead.set(mode.KernelReadahead(ext.Name, cached))
+		if !cached && mode.ExactReads(ext.Name) && f.conn.Features.DirectMmap.Load() {
+			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
+		}
+	}
 	return nil
 }
 

@@ -79,7 +79,7 @@ func serveOneFile(b *testing.B, data []byte) string {
 		}
 	})
 	path := "/sys/class/bdi/" + deviceOf(dir) + "/read_ahead_kb"
-	if err := os.WriteFile(path, fmt.Append(nil, prefetch.Auto.KernelReadahead()>>10), 0); err != nil {
+	if err := os.WriteFile(path, fmt.Append(nil, prefetch.Auto.KernelReadahead("f", false)>>10), 0); err != nil {
 		b.Fatal(err)
 	}
 	return filepath.Join(dir, "f")

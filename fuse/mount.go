@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -208,17 +207,7 @@ func connectionDevice(dev int) string {
 // SetPrefetch sets the kernel readahead, and the prefetch mode of the files that are opened later.
 func (s *Session) SetPrefetch(mode prefetch.Mode) {
 	s.prefetch.SetMode(mode)
-	if s.Dir() != "" {
-		s.raiseReadAhead()
-	}
-}
-
-// raiseReadAhead lifts the kernel's default FUSE readahead limit of 128 KiB. It requires root.
-func (s *Session) raiseReadAhead() {
-	path := "/sys/class/bdi/" + s.device + "/read_ahead_kb"
-	if err := os.WriteFile(path, strconv.AppendInt(nil, s.prefetch.Mode().KernelReadahead()>>10, 10), 0); err != nil && os.Geteuid() == 0 {
-		s.cfg.Logger.Warn("cannot raise kernel readahead", "directory", s.Dir(), "error", err)
-	}
+	s.readahead.set(mode.KernelReadahead("", false))
 }
 
 // statfsTimeout is how long Connected waits. A running server replies immediately.

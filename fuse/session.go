@@ -29,6 +29,7 @@ type Session struct {
 	cfg       Config
 	stats     Stats
 	conn      *kernel.Conn
+	readahead readahead
 	store     *dirlog.Store // nil if writable
 	fs        *fileSystem   // nil if writable
 	writable  *writable.FS  // nil if read-only
@@ -61,11 +62,12 @@ func New(cfg Config) (*Session, error) {
 	}
 	cfg.setDefaults()
 	s := &Session{
-		cfg:      cfg,
-		expiries: make(chan expiry, maxQueuedExpiries),
-		ready:    make(chan struct{}),
-		started:  make(chan struct{}),
-		stopped:  make(chan struct{}),
+		cfg:       cfg,
+		readahead: readahead{log: cfg.Logger},
+		expiries:  make(chan expiry, maxQueuedExpiries),
+		ready:     make(chan struct{}),
+		started:   make(chan struct{}),
+		stopped:   make(chan struct{}),
 	}
 	s.markReady = sync.OnceFunc(func() { close(s.ready) })
 	if err := s.open(); err != nil {
@@ -100,7 +102,7 @@ func (s *Session) open() (err error) {
 	if err != nil {
 		return err
 	}
-	if s.fs, err = newFileSystem(c, s.store, &s.stats, s.onInit); err == nil {
+	if s.fs, err = newFileSystem(c, s.store, &s.stats, &s.readahead, s.onInit); err == nil {
 		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
 	}
 	return err
@@ -135,12 +137,14 @@ func (s *Session) Mount(dir string) error {
 func (s *Session) attach(fd int, dir, device string) {
 	s.conn.Attach(fd)
 	s.device = cmp.Or(connectionDevice(fd), device, deviceOf(dir))
+	s.readahead.attach(s.device)
 	s.ownsMount = true
 	s.dir.Store(&dir)
 }
 
 func (s *Session) onInit() {
-	s.raiseReadAhead()
+	s.readahead.attach(s.device) // INIT resets the size
+	s.readahead.set(s.prefetch.Mode().KernelReadahead("", false))
 	s.setup.Go(func() {
 		defer s.markReady()
 		if s.cfg.Mounter != nil {

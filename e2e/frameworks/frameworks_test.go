@@ -127,18 +127,17 @@ func TestWorkloads(t *testing.T) {
 	for _, workload := range []string{"whole_model", "parquet_table", "hf_dataset"} {
 		t.Run(workload, func(t *testing.T) { start(t, local).read(t, "auto", workload) })
 	}
-	// Rank 0 reads the first quarter of the checkpoint file, which "auto" takes for a whole read.
 	const limit = 1.5
-	for workload, mode := range map[string]string{
-		"tensor_parallel": "auto", "pipeline_parallel": "auto", "parquet_column": "auto", "webdataset_epoch": "auto",
-		"distributed_checkpoint": "partial",
+	for workload, ranks := range map[string]int{
+		"tensor_parallel": 4, "pipeline_parallel": 4, "distributed_checkpoint": 4, "webdataset_epoch": 4,
+		"parquet_column": 4, "parquet_large_groups": 2,
 	} {
 		t.Run(workload, func(t *testing.T) {
 			r := start(t, local)
-			for rank := range 4 {
+			for rank := range ranks {
 				t.Run(fmt.Sprint(rank), func(t *testing.T) {
-					received, needed := r.read(t, mode, workload, fmt.Sprint(rank), "4")
-					report("partial_received_over_needed", received/needed, "%s, rank %d of 4, --prefetch %s", workload, rank, mode)
+					received, needed := r.read(t, "auto", workload, fmt.Sprint(rank), fmt.Sprint(ranks))
+					report("partial_received_over_needed", received/needed, "%s, rank %d of %d", workload, rank, ranks)
 					if received > limit*needed {
 						t.Errorf("received %.2f times the bytes needed, want at most %v", received/needed, limit)
 					}
@@ -149,7 +148,7 @@ func TestWorkloads(t *testing.T) {
 	t.Run("memmap", func(t *testing.T) {
 		r := start(t, local)
 		pread, _ := r.read(t, "auto", "random_pread")
-		for mode, limit := range map[string]float64{"auto": 2.2, "random": 1.15} {
+		for mode, limit := range map[string]float64{"auto": limit, "random": 1.15} {
 			mapped, _ := r.read(t, mode, "random_memmap")
 			report("memmap_over_pread_bytes", mapped/pread, "--prefetch %s", mode)
 			if mapped > limit*pread {

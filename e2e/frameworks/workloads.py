@@ -54,7 +54,8 @@ def generate(root):
     rng.integers(50_000, size=200_000_000, dtype=np.uint16).tofile(f"{root}/tokens.bin")
     datasets.Dataset.from_dict({"x": rng.random(1000)}).save_to_disk(f"{root}/hf")
     table = pa.table({f"c{i}": rng.random(2_000_000) for i in range(20)})
-    pq.write_table(table, f"{root}/table.parquet", row_group_size=250_000, compression="none", use_dictionary=False)
+    for name, rows in dict(table=250_000, large=700_000).items():
+        pq.write_table(table, f"{root}/{name}.parquet", row_group_size=rows, compression="none", use_dictionary=False)
     for shard in range(8):
         with tarfile.open(f"{root}/train-{shard}.tar", "w") as tar:
             for sample in range(32):
@@ -129,15 +130,19 @@ def distributed_checkpoint(root, rank, ranks):
     return result
 
 
-def parquet_column(root, rank, ranks):
+def parquet_column(root, rank, ranks, name="table"):
     import pyarrow.parquet as pq
 
     result = Result()
-    f = pq.ParquetFile(f"{root}/table.parquet")
+    f = pq.ParquetFile(f"{root}/{name}.parquet")
     for group in range(f.num_row_groups):
         result.add(f.read_row_group(group, columns=[f"c{rank * 20 // ranks}"])[0])
         time.sleep(0.3)  # processing time, during which a prefetcher could run ahead
     return result
+
+
+def parquet_large_groups(root, rank, ranks):
+    return parquet_column(root, rank, ranks, "large")
 
 
 def parquet_table(root):

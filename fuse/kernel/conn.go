@@ -74,6 +74,7 @@ type Features struct {
 	Passthrough atomic.Bool // Linux 6.9; cleared if the kernel denies its use
 	Resend      atomic.Bool // FUSE_NOTIFY_RESEND, Linux 6.9
 	ExpireOnly  atomic.Bool // FUSE_EXPIRE_ONLY, Linux 6.5
+	DirectMmap  atomic.Bool // shared mappings of direct I/O files, Linux 6.6
 }
 
 // A Conn is the server side of a FUSE connection.

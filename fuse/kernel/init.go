@@ -32,7 +32,7 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		IDMappedMount:            true,
 		Logger:                   slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// CAP_ASYNC_DIO is omitted because it makes direct reads uninterruptible.
-		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY,
+		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY | gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		PanicHandler: func(p any) gofuse.Status {
 			log.Error("FUSE handler panicked", "panic", fmt.Sprint(p))
 			return gofuse.EIO
@@ -44,7 +44,7 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 	if writable {
 		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
-		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH | gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO
+		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH | gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }
@@ -108,6 +108,7 @@ func (f *Features) set(request, reply []byte) {
 	accepted := uint64(binary.NativeEndian.Uint32(reply[initOutFlags2:])) << 32
 	f.Resend.Store(offered&gofuse.CAP_HAS_RESEND != 0)
 	f.ExpireOnly.Store(offered&gofuse.CAP_HAS_EXPIRE_ONLY != 0)
+	f.DirectMmap.Store(accepted&gofuse.CAP_DIRECT_IO_ALLOW_MMAP != 0)
 	f.Passthrough.Store(accepted&gofuse.CAP_PASSTHROUGH != 0)
 }
 

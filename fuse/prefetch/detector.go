@@ -13,6 +13,8 @@ const (
 	stepBytes = 8 << 20
 	// streamBytes is the run length that distinguishes streaming from reading a header.
 	streamBytes = 1 << 20
+	// probeBytes is the longest run that one buffered read and its kernel readahead produce.
+	probeBytes = 3 << 20
 	// startGrowth is the window, as a multiple of the bytes read, for a stream from the start of a
 	// file. Such readers nearly always finish, and an object store needs dozens of parallel
 	// requests.
@@ -43,12 +45,14 @@ func (s span) end() int64 { return s.off + s.n }
 type detector struct {
 	size        int64
 	kind        kind
-	sniffed     bool  // kind was checked against the content
-	consumed    bool  // see Progress.Consumed
-	partialOnly bool  // never assume that the whole file will be read
-	seeked      bool  // the reads are not one pass from offset 0
-	sawStart    bool  // offset 0 was read
-	total       int64 // bytes read
+	sniffed     bool     // kind was checked against the content
+	consumed    bool     // see Progress.Consumed
+	partialOnly bool     // never assume that the whole file will be read
+	seeked      bool     // the reads are not one pass from offset 0
+	sawStart    bool     // offset 0 was read
+	total       int64    // bytes read
+	selective   bool     // the format has an index, and the reader jumped into the middle of the file
+	covered     coverage // bytes read or requested, if the format has an index
 	clock       uint32
 	streams     [maxStreams]stream
 	runs        [maxRuns]int64 // ring of finished run lengths
@@ -60,6 +64,7 @@ type stream struct {
 	run       int64 // consecutive bytes read
 	requested int64 // value of next at the last request, or -1
 	ahead     int64 // end of that range
+	until     int64 // expected end of the run, or 0; see bound
 	used      uint32
 	reads     uint32 // reads that advanced the stream
 	past      bool   // already recorded in runs
@@ -79,22 +84,30 @@ func (d *detector) read(off, n, limit int64) span {
 	// Requests are handled concurrently, so allow for reordering.
 	d.sawStart = d.sawStart || off == 0
 	d.seeked = d.seeked || off > d.total+skipBytes || !d.sawStart && d.clock > 2
+	if d.kind.jumps() {
+		d.selective = d.selective || off > d.total+skipBytes && off < d.size-skipBytes
+		d.covered.add(off, off+n)
+	}
 	d.total += n
 	s := d.find(off, n)
 	s.used = d.clock
 	if off+n <= s.next && s.reads > 0 {
 		return span{} // reordered or repeated
 	}
+	d.bound(s)
 	s.reads++
 	s.run += min(n, off+n-s.next)
 	s.next = min(off+n, d.size)
-	d.consumed = d.consumed || s.run >= min(streamBytes, d.size)
+	d.consumed = d.consumed || !d.selective && s.run >= min(streamBytes, d.size)
 	return d.request(s, limit)
 }
 
 // request returns a stream's window if it has moved enough to resubmit.
 func (d *detector) request(s *stream, limit int64) span {
 	window, whole := d.window(s)
+	if d.selective && !d.kind.hasLayout() && s.reads > 1 && s.run >= streamBytes {
+		window, whole = d.selectiveWindow(s), false
+	}
 	if window = min(window, limit); window <= 0 || s.next >= d.size {
 		return span{}
 	}
@@ -110,7 +123,35 @@ func (d *detector) request(s *stream, limit int64) span {
 		return span{}
 	}
 	s.requested, s.ahead = s.next, end
+	if d.kind.jumps() {
+		d.covered.add(s.next, end)
+	}
 	return span{off: s.next, n: window, sequential: whole}
+}
+
+// bound sets s.until if the reader has just returned to s from a short run further on. A zip reader
+// does that to read the directory at the end of an archive.
+func (d *detector) bound(s *stream) {
+	if d.kind != kindZips || s.reads == 0 {
+		return
+	}
+	for _, t := range &d.streams {
+		if start := t.next - t.run; t.used == d.clock-1 && t.run <= probeBytes && start > s.next && start-s.next <= startGrowth*s.run {
+			s.until = start
+		}
+	}
+}
+
+// selectiveWindow returns the window of a reader that may stop anywhere. Beyond s.until, the bytes
+// requested but not read are limited to a share of the bytes read, over all streams.
+func (d *detector) selectiveWindow(s *stream) int64 {
+	expected := max(0, s.until-s.next)
+	if typical, steady := d.typical(); steady {
+		expected = max(expected, min(typical-s.run, d.size-s.next))
+	}
+	d.covered.add(s.next, s.next+expected)
+	unread := d.covered.bytes - d.total - expected
+	return d.covered.reach(s.next, max(0, d.total/speculationShare-unread))
 }
 
 // window returns a stream's readahead size and whether the stream is established.
@@ -139,7 +180,8 @@ func (d *detector) window(s *stream) (bytes int64, whole bool) {
 	// means another descriptor read the header.
 	fromStart := s.next-s.run <= skipBytes && (d.sawStart || !d.kind.jumps())
 	switch {
-	case d.partialOnly:
+	case d.partialOnly || d.selective:
+	case d.kind == kindZips && s.run <= probeBytes: // the reader may be about to seek
 	case established && (fromStart || d.kind.inOrder()):
 		return startGrowth * s.run, true
 	case d.kind.inOrder():

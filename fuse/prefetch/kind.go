@@ -16,10 +16,12 @@ const (
 	kindTar              // sequential
 	kindRecords          // TFRecord; sequential
 	kindCompressed       // sequential
+	kindArray            // raw numbers; often memory-mapped
 	kindSafetensors      // header, then tensors
 	kindParquet          // footer, then columns
 	kindArrow            // footer, then batches
 	kindZip              // directory, then members; includes npz and PyTorch checkpoints
+	kindZips             // concatenated zip archives: a PyTorch distributed checkpoint
 	kindHDF5             // random
 )
 
@@ -29,12 +31,15 @@ func (k kind) inOrder() bool { return k == kindTar || k == kindRecords || k == k
 // jumps reports whether the format has an index for random access.
 func (k kind) jumps() bool { return k >= kindSafetensors }
 
+// hasLayout reports whether loadLayout supports the format.
+func (k kind) hasLayout() bool { return k == kindSafetensors || k == kindParquet }
+
 var kindsByExtension = map[string]kind{
 	".tar": kindTar, ".tfrecord": kindRecords, ".tfrecords": kindRecords,
 	".gz": kindCompressed, ".tgz": kindCompressed, ".zst": kindCompressed, ".xz": kindCompressed, ".bz2": kindCompressed, ".lz4": kindCompressed,
 	".safetensors": kindSafetensors, ".parquet": kindParquet, ".arrow": kindArrow, ".feather": kindArrow,
-	".zip": kindZip, ".npz": kindZip, ".pt": kindZip, ".pth": kindZip, ".ckpt": kindZip,
-	".h5": kindHDF5, ".hdf5": kindHDF5,
+	".zip": kindZip, ".npz": kindZip, ".pt": kindZip, ".pth": kindZip, ".ckpt": kindZip, ".distcp": kindZips,
+	".h5": kindHDF5, ".hdf5": kindHDF5, ".npy": kindArray, ".bin": kindArray,
 }
 
 // kindOfName guesses the format from a file name.
@@ -78,7 +83,7 @@ func (d *detector) inspectHead(head []byte, limit int64) span {
 	}
 	d.sniffed = true
 	named := d.kind
-	if d.kind = sniff(head, d.size); d.kind == kindUnknown && !named.inOrder() {
+	if d.kind = sniff(head, d.size); d.kind == kindUnknown && !named.inOrder() || named == kindZips {
 		d.kind = named
 	}
 	if d.kind == kindSafetensors {

@@ -16,7 +16,7 @@ const (
 	// the four threads with which transformers opens tensors.
 	lazyProbes = 6
 	// faultBytes is how much the kernel reads on each side of a page fault in torch's mappings.
-	faultBytes = 256 << 10
+	faultBytes = selectiveReadahead
 	// headsShare limits the first pages of all tensors to 1/12 of the file; see requestHeads.
 	headsShare = 12
 	// maxLookahead limits the extents examined for each one that the reader reaches.
@@ -167,7 +167,10 @@ func (p *predictor) record(e *part, s span) {
 	if e.large() && lo > 0 && hi < e.n && !e.deep {
 		e.deep, p.deep = true, p.deep+1
 	}
-	if p.columnar && e.read >= overshootBytes {
+	if p.columnar {
+		if e.read < min(overshootBytes, e.n) {
+			return // possibly the end of a read of the adjacent column
+		}
 		lo, hi = 0, e.n
 	}
 	slot := func(off int64) int64 { return (off*patternSlots + e.n/2) / e.n }

@@ -39,12 +39,39 @@ func ParseMode(name string) (Mode, error) {
 	return 0, fmt.Errorf("%q is not one of %s", name, strings.Join(ModeNames, ", "))
 }
 
-// KernelReadahead returns the kernel readahead size, in bytes, that suits m. The kernel reads this
-// much around every page fault and up to four times as much past the end of a run. Those requests
-// look like any other, so they must be fetched.
-func (m Mode) KernelReadahead() int64 {
-	return [...]int64{Auto: 256 << 10, Whole: 1 << 20, Partial: 128 << 10, Random: 16 << 10}[m]
+// Kernel readahead sizes in bytes.
+const (
+	randomReadahead    = 16 << 10
+	partialReadahead   = 64 << 10
+	selectiveReadahead = 128 << 10 // the kernel's default
+	defaultReadahead   = 256 << 10 // one cache block
+	streamReadahead    = 1 << 20   // the largest FUSE request
+)
+
+// KernelReadahead returns the kernel readahead size, in bytes, for the named file. cached reports
+// whether the node holds all of the file.
+//
+// A larger size means fewer requests and less CPU per byte. However, the kernel reads this much
+// around every page fault and up to four times as much past the end of a run. Those requests look
+// like any other, so they must be fetched.
+func (m Mode) KernelReadahead(name string, cached bool) int64 {
+	switch k := kindOfName(name); {
+	case m == Random:
+		return randomReadahead
+	case m == Partial:
+		return partialReadahead
+	case m == Whole || cached || k.inOrder():
+		return streamReadahead
+	case k.hasLayout() || k == kindArray:
+		return selectiveReadahead
+	}
+	return defaultReadahead
 }
+
+// ExactReads reports whether reads of the named file should bypass the page cache until the node
+// holds the file. Parquet readers request exactly the column chunks that they need. Recent kernels
+// extend such large reads by up to 2 MiB, whatever the readahead size.
+func (m Mode) ExactReads(name string) bool { return m != Whole && kindOfName(name) == kindParquet }
 
 const (
 	minStreamBytes = 16 << 20 // window of a stream, however many share Group.Bytes
@@ -185,7 +212,7 @@ func (r *Reader) submit(s span) {
 // needsLayout reports whether the file has a known layout and is being read selectively.
 func (r *Reader) needsLayout() bool {
 	d := &r.detector
-	return (d.kind == kindSafetensors || d.kind == kindParquet) && d.size >= minLayoutFile &&
+	return d.kind.hasLayout() && d.size >= minLayoutFile &&
 		r.mode != Whole && (d.partialOnly || d.seeked)
 }
 

@@ -1,0 +1,105 @@
+package prefetch
+
+import (
+	"compress/gzip"
+	"encoding/json"
+	"math/rand/v2"
+	"os"
+	"testing"
+	"testing/synctest"
+)
+
+// A trace holds the FUSE READ requests that a real loader caused on one descriptor of a cold file.
+// The traces were recorded on Linux 7.3 in auto mode, from the workloads in e2e/frameworks and
+// variants with other shapes. They include kernel readahead, so a change to KernelReadahead needs
+// new ones: log the arguments of Reader.Read.
+type trace struct {
+	Name         string
+	Size, Needed int64
+	Head, Tail   []byte     // the file's metadata
+	Reads        [][2]int64 // offset and length
+}
+
+func loadTraces(t *testing.T) (traces map[string]trace) {
+	f, err := os.Open("testdata/traces.json.gz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	z, err := gzip.NewReader(f)
+	if err == nil {
+		err = json.NewDecoder(z).Decode(&traces)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return traces
+}
+
+func TestTraces(t *testing.T) {
+	traces := loadTraces(t)
+	for name, want := range map[string]struct {
+		received float64 // relative to the bytes that the loader needed
+		misses   int     // reads of blocks that were not prefetched
+	}{
+		"from_pretrained":             {1.1, 12},
+		"tensor parallel, 1 of 4":     {1.45, 45},
+		"pipeline, 2 of 4":            {1.3, 32},
+		"checkpoint, first quarter":   {1.35, 15},
+		"checkpoint, every 4th layer": {1.45, 20},
+		"checkpoint, whole":           {1.01, 15},
+		"parquet, 0.7 MB chunks":      {1.3, 8},
+		"parquet, 2 MB chunks":        {1.15, 10},
+		"parquet, 5.6 MB chunks":      {1.1, 10},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				tr := traces[name]
+				f := (&fakeFile{size: tr.Size, head: tr.Head, tail: tr.Tail}).open(t, Auto, tr.Name)
+				for _, r := range tr.Reads {
+					before := len(f.fetched)
+					if f.Prefetch(r[0], r[1]); len(f.fetched) > before {
+						f.misses++
+					}
+					f.reader.Read(r[0], r[1])
+					synctest.Wait()
+				}
+				received := float64(int64(len(f.fetched))*block) / float64(tr.Needed)
+				if len(tr.Reads) == 0 || received > want.received || f.misses > want.misses {
+					t.Errorf("received %.2f with %d misses in %d reads, want at most %+v", received, f.misses, len(tr.Reads), want)
+				}
+			})
+		})
+	}
+}
+
+func TestCoverage(t *testing.T) {
+	const size = 2 * maxCoverageSpans // too small to overflow
+	for seed := range uint64(100) {
+		r, model := rand.New(rand.NewPCG(seed, 0)), map[int64]bool{}
+		var c coverage
+		for range 20 {
+			off, n := r.Int64N(size), 1+r.Int64N(4)
+			want := int64(0)
+			for left := n; left > 0 || model[off+want]; want++ {
+				if !model[off+want] {
+					left--
+				}
+			}
+			got := c.reach(off, n)
+			for i := range n {
+				model[off+i] = true
+			}
+			if c.add(off, off+n); got != want || c.bytes != int64(len(model)) {
+				t.Fatalf("seed %d: reach %d and %d bytes, want %d and %d", seed, got, c.bytes, want, len(model))
+			}
+		}
+	}
+	var c coverage
+	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(1000) {
+		c.add(int64(2*i), int64(2*i+1))
+	}
+	if len(c.spans) != maxCoverageSpans || c.bytes != 1000 {
+		t.Errorf("%d spans and %d bytes, want %d and 1000", len(c.spans), c.bytes, maxCoverageSpans)
+	}
+}
