@@ -25,7 +25,8 @@ func (protectAll) Classify(chunk.Object, chunk.ObjectID) (evict.Class, int64) {
 }
 func (protectAll) Admits(chunk.Object, chunk.ObjectID, int64) bool  { return true }
 func (protectAll) Rotates(chunk.Object) (ds evict.Dataset, ok bool) { return ds, false }
-func (protectAll) Freed(evict.Dataset, int64)                       {}
+func (protectAll) MayEvict(evict.Dataset, chunk.Object) bool        { return false }
+func (protectAll) Freed(chunk.Object, int64)                        {}
 
 // An owner with a full disk keeps the blocks of a slow peer until they are sent, even if its relay
 // reserve is smaller than a chunk.

@@ -71,13 +71,13 @@ func (r *reclaimer) enforceQuotas(ctx context.Context) {
 func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int64) (done int64, _ error) {
 	sel, taken := evict.NewSelection(maxSpareVictims), int64(0)
 	err := r.d.Each(ctx, func(e Entry) error {
-		if !e.Owned || !ds.Covers(e.Object) {
+		if !e.Owned || !ds.Covers(e.Object) || !r.d.cfg.Policy.MayEvict(ds, e.Object) {
 			return nil
 		}
 		bytes := min(int64(e.Present)*r.d.cfg.Geometry.BlockBytes, e.Object.Size)
 		taken += bytes
 		if class, _ := r.d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
-			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)), Bytes: bytes})
+			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)), Bytes: bytes, Object: new(e.Object)})
 		}
 		return nil
 	})
@@ -93,11 +93,14 @@ func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int
 		if done >= want || ctx.Err() != nil {
 			break
 		}
+		if !r.d.cfg.Policy.MayEvict(ds, *victim.Object) { // earlier evictions can change the result
+			continue
+		}
 		switch freed, err := r.evict(victim); {
 		case err != nil:
 			r.d.log.Error("evict", "object", victim.ID, "error", err)
 		case freed >= 0:
-			r.d.cfg.Policy.Freed(ds, victim.Bytes)
+			r.d.cfg.Policy.Freed(*victim.Object, victim.Bytes)
 			done += victim.Bytes
 		}
 	}

@@ -69,3 +69,19 @@ func (c content) acquireAndPut(t *testing.T, d *Dir) error {
 	defer f.Release()
 	return f.Put(c.block(small, 0))
 }
+
+func TestQuotaSkipsRetainedObjects(t *testing.T) {
+	cfg := testConfig(t.TempDir())
+	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"r": evict.Recent}, quota: testBlock, retained: "r/own0"}
+	d, retained := openDir(t, cfg), newContent("r/own0", testBlock)
+	retained.store(t, d)
+	if newContent("r/own1", testBlock).acquireAndPut(t, d) == nil {
+		t.Fatal("Put beyond the quota succeeded")
+	}
+	d.reclaimer.enforceQuotas(t.Context())
+	f, err := d.Find(retained.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.Release()
+}

@@ -25,8 +25,10 @@ type Policy interface {
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
 	// Rotates returns the LRU dataset whose quota applies to obj, if any.
 	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
-	// Freed records that n bytes of that dataset were evicted.
-	Freed(ds evict.Dataset, n int64)
+	// MayEvict reports whether obj counts against the quota of ds and no other dataset needs it.
+	MayEvict(ds evict.Dataset, obj chunk.Object) bool
+	// Freed records that a quota evicted n bytes of obj.
+	Freed(obj chunk.Object, n int64)
 }
 
 // owns reports whether this node owns a block.

@@ -15,6 +15,8 @@ import (
 
 // testPolicy owns objects named "own…" and alternate chunks of objects named "mix…".
 type testPolicy struct {
+	retained string // key that quotas may not evict
+
 	mu      sync.Mutex
 	classes map[string]evict.Class // by directory; the default is Protected
 	quota   int64                  // bytes of all datasets; 0: none
@@ -52,7 +54,9 @@ func (p *testPolicy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
 	return evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir + "/"}, class == evict.Recent
 }
 
-func (p *testPolicy) Freed(_ evict.Dataset, n int64) {
+func (p *testPolicy) MayEvict(_ evict.Dataset, obj chunk.Object) bool { return obj.Key != p.retained }
+
+func (p *testPolicy) Freed(_ chunk.Object, n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.taken -= n

@@ -22,6 +22,7 @@ type Candidate struct {
 	LastUse int64 // Unix nanoseconds
 	Bytes   int64 // freed by eviction
 	InUse   bool
+	Object  *chunk.Object // for the caller's use; may be nil
 }
 
 // before reports whether a is evicted before b. The ID breaks ties.

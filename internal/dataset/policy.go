@@ -20,8 +20,8 @@ type Policy struct {
 	Registry *Registry
 	Stale    *StaleVersions
 
-	mu        sync.Mutex
-	quotaUsed map[evict.Dataset]int64 // owned bytes of datasets that have a quota
+	mu   sync.Mutex
+	used ledger // owned bytes of datasets that have a quota
 }
 
 var _ disk.Policy = (*Policy)(nil)
@@ -83,51 +83,9 @@ func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
-	return rules.tableFor(obj).Classify(obj, time.Now().UnixNano())
-}
-
-// Admits implements [disk.Policy]. A node's share of a quota equals its share of the ring.
-func (p *Policy) Admits(obj chunk.Object, _ chunk.ObjectID, n int64) bool {
-	u, ok := p.Registry.rules.Load().quota(obj, time.Now().UnixNano())
-	if !ok {
-		return true
+	class, rank := rules.tableFor(obj).Classify(obj, time.Now().UnixNano())
+	if class == evict.Protected && p.onlyLRU(obj, id) {
+		class = evict.Recent
 	}
-	limit := p.Layout.Ring.Current().OwnedShare(p.Self) * float64(u.QuotaBytes)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if float64(p.quotaUsed[u.Dataset]+n) > limit {
-		return false
-	}
-	if p.quotaUsed == nil {
-		p.quotaUsed = make(map[evict.Dataset]int64)
-	}
-	p.quotaUsed[u.Dataset] += n
-	return true
-}
-
-// Rotates implements [disk.Policy].
-func (p *Policy) Rotates(obj chunk.Object) (evict.Dataset, bool) {
-	rules, now := p.Registry.rules.Load(), time.Now().UnixNano()
-	u, ok := rules.quota(obj, now)
-	if !ok {
-		return evict.Dataset{}, false
-	}
-	class, _ := rules.tableFor(obj).Classify(obj, now)
-	return u.Dataset, class == evict.Recent
-}
-
-// Freed implements [disk.Policy].
-func (p *Policy) Freed(ds evict.Dataset, n int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if used, ok := p.quotaUsed[ds]; ok {
-		p.quotaUsed[ds] = max(0, used-n)
-	}
-}
-
-// setQuotaUsed replaces the running quota counts, which miss evictions, with the result of a scan.
-func (p *Policy) setQuotaUsed(used map[evict.Dataset]int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.quotaUsed = used
+	return class, rank
 }

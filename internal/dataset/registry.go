@@ -38,8 +38,8 @@ const (
 )
 
 // A Claim states that a dataset is in use and how it should be cached. Identical claims from many
-// nodes count as one. The administrator's claims and pins override those of tenants. Otherwise the
-// most permissive of overlapping claims applies, so a tenant cannot reduce what is cached for another.
+// nodes count as one. The administrator's claims and pins override those of tenants. Otherwise each
+// of several overlapping claims applies separately, so a tenant cannot reduce what is cached for another.
 type Claim struct {
 	Dataset    evict.Dataset
 	Policy     evict.Policy

@@ -114,24 +114,6 @@ func (r *rules) inSnapshot(obj chunk.Object) bool {
 	return slices.ContainsFunc(r.snapshots, func(ds evict.Dataset) bool { return ds.Covers(obj) })
 }
 
-// quota returns the claim whose quota applies to obj. That is the largest, and none if obj is
-// pinned or claimed without a quota.
-func (r *rules) quota(obj chunk.Object, now int64) (largest evict.Use, ok bool) {
-	if !slices.ContainsFunc(r.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
-		return evict.Use{}, false
-	}
-	for _, u := range r.tableFor(obj).Uses() {
-		switch {
-		case !u.Active(now) || !u.Covers(obj) || u.Policy == evict.None:
-		case u.QuotaBytes == 0:
-			return evict.Use{}, false
-		case u.QuotaBytes > largest.QuotaBytes:
-			largest = u
-		}
-	}
-	return largest, largest.QuotaBytes > 0
-}
-
 // Compare orders datasets by origin, bucket and prefix.
 func Compare(a, b evict.Dataset) int {
 	return cmp.Or(cmp.Compare(a.Origin, b.Origin), cmp.Compare(a.Bucket, b.Bucket), cmp.Compare(a.Prefix, b.Prefix))

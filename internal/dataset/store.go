@@ -217,14 +217,11 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 
 // scan measures the cache by directory and corrects the quota counts.
 func (s *Store) scan(ctx context.Context) Usage {
-	counter, quotaUsed := newUsageCounter(maxUsageDirs), make(map[evict.Dataset]int64)
-	rules, now := s.Policy.Registry.rules.Load(), time.Now().UnixNano()
+	counter, quotaUsed := newUsageCounter(maxUsageDirs), make(ledger)
 	_, err := s.walk(ctx, func(o storedObject) error {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
-		if u, ok := rules.quota(o.Object, now); ok {
-			quotaUsed[u.Dataset] += owned
-		}
+		quotaUsed.add(s.Policy.quotas(o.Object), o.id, owned)
 		return nil
 	})
 	if err == nil {

@@ -1,0 +1,186 @@
+package dataset
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Overlapping claims share one copy of the data, but each has its own account. Data is admitted if
+// any account has space for it, and a quota evicts only data that no other account has space for.
+
+// An account identifies the bytes that count against a quota.
+type account struct {
+	dataset evict.Dataset
+	policy  evict.Policy
+}
+
+// A quota is this node's share of a claim's quota.
+type quota struct {
+	account
+	limit int64 // bytes
+}
+
+// quotas returns the quotas that obj counts against, or nil if it is retained without limit.
+// A node's share of a quota equals its share of the ring.
+func (p *Policy) quotas(obj chunk.Object) (quotas []quota) {
+	rules, now := p.Registry.rules.Load(), time.Now().UnixNano()
+	if !slices.ContainsFunc(rules.quotas, func(u evict.Use) bool { return u.Covers(obj) }) {
+		return nil
+	}
+	share := p.Layout.Ring.Current().OwnedShare(p.Self)
+	for _, u := range rules.tableFor(obj).Uses() {
+		if !u.Active(now) || !u.Covers(obj) || u.Policy == evict.None {
+			continue
+		}
+		if u.QuotaBytes == 0 && u.Policy == evict.Epoch { // includes pins
+			return nil
+		}
+		q := quota{account{u.Dataset, u.Policy}, math.MaxInt64}
+		if limit := share * float64(u.QuotaBytes); u.QuotaBytes > 0 && limit < math.MaxInt64 {
+			q.limit = int64(limit)
+		}
+		if !slices.ContainsFunc(quotas, func(other quota) bool { return other.replaces(q) }) {
+			quotas = append(slices.DeleteFunc(quotas, q.replaces), q)
+		}
+	}
+	return quotas
+}
+
+// replaces reports whether q always retains at least as much of the common objects as other would.
+func (q quota) replaces(other quota) bool {
+	return q.policy == other.policy && q.limit >= other.limit &&
+		(q.limit == math.MaxInt64 || other.dataset.Contains(q.dataset))
+}
+
+func hasLRU(quotas []quota) bool {
+	return slices.ContainsFunc(quotas, func(q quota) bool { return q.policy == evict.LRU })
+}
+
+// A balance is the number of bytes in an account.
+type balance struct {
+	total int64
+	byID  [256]int64 // the part that has an LRU claim, by the first byte of the object ID
+}
+
+// A ledger holds the balances of the accounts that have data.
+type ledger map[account]*balance
+
+func (l ledger) free(q quota) int64 {
+	if b := l[q.account]; b != nil {
+		return q.limit - b.total
+	}
+	return q.limit
+}
+
+func (l ledger) fits(quotas []quota, policy evict.Policy, n int64) bool {
+	return slices.ContainsFunc(quotas, func(q quota) bool { return q.policy == policy && l.free(q) >= n })
+}
+
+// add counts n bytes of an object; n is negative for an eviction. Bytes that fit an epoch quota do
+// not count against LRU quotas, which could not evict them.
+func (l ledger) add(quotas []quota, id chunk.ObjectID, n int64) {
+	protected := n > 0 && l.fits(quotas, evict.Epoch, n)
+	for _, q := range quotas {
+		if protected && q.policy == evict.LRU {
+			continue
+		}
+		b := l[q.account]
+		if b == nil {
+			b = new(balance)
+			l[q.account] = b
+		}
+		b.total = max(0, b.total+n)
+		if hasLRU(quotas) {
+			b.byID[id[0]] = max(0, b.byID[id[0]]+n)
+		}
+	}
+}
+
+// protects reports whether an epoch quota covers the object. If other claims have cached more than
+// the quota, it covers the objects without an LRU claim and then those with the lowest IDs. That
+// needs no state per object.
+func (l ledger) protects(q quota, id chunk.ObjectID) bool {
+	var lower int64
+	if b := l[q.account]; b != nil && b.total > q.limit {
+		lower = b.total
+		for _, n := range b.byID[id[0]:] {
+			lower -= n
+		}
+	}
+	return q.policy == evict.Epoch && lower < q.limit
+}
+
+// onlyLRU reports whether obj has an LRU claim and is beyond the quotas of all its epoch claims.
+func (p *Policy) onlyLRU(obj chunk.Object, id chunk.ObjectID) bool {
+	quotas := p.quotas(obj)
+	if !hasLRU(quotas) {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !slices.ContainsFunc(quotas, func(q quota) bool { return p.used.protects(q, id) })
+}
+
+// Admits implements [disk.Policy].
+func (p *Policy) Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool {
+	quotas := p.quotas(obj)
+	if quotas == nil {
+		return true
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.used.fits(quotas, evict.Epoch, n) && !p.used.fits(quotas, evict.LRU, n) {
+		return false
+	}
+	if p.used == nil {
+		p.used = make(ledger)
+	}
+	p.used.add(quotas, id, n)
+	return true
+}
+
+// Rotates implements [disk.Policy]. It selects the largest LRU quota, because a smaller one would
+// evict data that is still recent for the others.
+func (p *Policy) Rotates(obj chunk.Object) (ds evict.Dataset, ok bool) {
+	quotas := p.quotas(obj)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var best quota
+	need := min(obj.Size, p.Layout.BlockBytes)
+	for _, q := range quotas {
+		if q.policy == evict.LRU && q.limit < math.MaxInt64 && q.limit >= best.limit {
+			best, ok = q, true
+		}
+	}
+	return best.dataset, ok && !p.used.fits(quotas, evict.Epoch, need)
+}
+
+// MayEvict implements [disk.Policy].
+func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
+	quotas := p.quotas(obj)
+	i := slices.IndexFunc(quotas, func(q quota) bool { return q.account == account{ds, evict.LRU} })
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return i >= 0 && !p.used.fits(slices.Delete(quotas, i, i+1), evict.LRU, min(obj.Size, p.Layout.BlockBytes))
+}
+
+// Freed implements [disk.Policy].
+func (p *Policy) Freed(obj chunk.Object, n int64) {
+	quotas, id := p.quotas(obj), obj.ID()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.used != nil {
+		p.used.add(quotas, id, -n)
+	}
+}
+
+// setQuotaUsed replaces the running balances, which miss evictions, with the result of a scan.
+func (p *Policy) setQuotaUsed(used ledger) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.used = used
+}
