@@ -8,13 +8,13 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Bucket names an S3 bucket, a Hub repository or a directory origin, in one of two cache scopes.
+// A Bucket names an S3 bucket, a Hub repository or a directory origin, in a cache scope.
 //
 // The private scope holds only data fetched with the node's identity, so that identity may read it
 // without a check. The shared scope holds data fetched by any identity, so every reader must be
 // authorized by the origin. The scope is part of Origin and therefore of every cache key.
 type Bucket struct {
-	Origin string // canonical endpoint URL, followed by "#shared" in the shared scope
+	Origin string // canonical endpoint URL, followed by "#shared" or "#shared-GROUP" in a shared scope
 	Name   string // "" for a directory origin
 }
 
@@ -27,18 +27,28 @@ func (b Bucket) IsS3() bool { return b.Name != "" && !b.IsHub() }
 const sharedSuffix = "#shared"
 
 // Shared returns b in the shared scope. Only S3 buckets have one.
-func (b Bucket) Shared() Bucket {
-	if b.IsS3() && !b.IsShared() {
-		b.Origin += sharedSuffix
+func (b Bucket) Shared() Bucket { return b.SharedWith("") }
+
+// SharedWith returns b in the shared scope of a group, whose data is separate from all other scopes.
+// The empty group selects the scope of [Bucket.Shared].
+func (b Bucket) SharedWith(group string) Bucket {
+	if b.IsS3() {
+		b.Origin = Endpoint(b.Origin) + strings.TrimSuffix(sharedSuffix+"-"+group, "-")
 	}
 	return b
 }
 
-// IsShared reports whether b is in the shared scope.
-func (b Bucket) IsShared() bool { return b.Name != "" && strings.HasSuffix(b.Origin, sharedSuffix) }
+// IsShared reports whether b is in a shared scope.
+func (b Bucket) IsShared() bool { return b.Name != "" && strings.Contains(b.Origin, sharedSuffix) }
 
 // Endpoint returns the URL in a [Bucket.Origin], without the scope.
-func Endpoint(origin string) string { return strings.TrimSuffix(origin, sharedSuffix) }
+func Endpoint(origin string) string {
+	if strings.HasPrefix(origin, "file:") { // a path may contain the suffix
+		return origin
+	}
+	endpoint, _, _ := strings.Cut(origin, sharedSuffix)
+	return endpoint
+}
 
 // Object returns the object version in b that info describes.
 func (b Bucket) Object(info Info) chunk.Object {

@@ -39,3 +39,11 @@ func TestNamespaceAllowLists(t *testing.T) {
 		}
 	}
 }
+
+func TestWildcardEndpointRequiresTLS(t *testing.T) {
+	for endpoint, valid := range map[string]bool{"HTTP://*.example.com": false, "https://*.example.com": true, "http://minio": true} {
+		if err := (Policy{AllowEndpoints: []string{endpoint}}).Validate(); (err == nil) != valid {
+			t.Errorf("%s: error = %v", endpoint, err)
+		}
+	}
+}

@@ -38,8 +38,8 @@ type Policy struct {
 	// Writable lists the namespaces, or "*", whose volumes may write with their own credentials.
 	// Writable volumes use the node's staging disk.
 	Writable []string
-	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. With its own CA, a
-	// tenant that intercepts traffic can impersonate an endpoint whose cached data others share.
+	// CustomCA lists the namespaces, or "*", whose Secrets may contain ca.crt. Each CA bundle has
+	// its own copy of the cached data, to which the administrator's mounts and pins do not apply.
 	CustomCA []string
 	// NodeEndpoint is the daemon's endpoint, if known. Any volume may name it.
 	NodeEndpoint string
@@ -81,6 +81,10 @@ func (p Policy) Validate() error {
 	for _, e := range p.AllowEndpoints {
 		if _, err := canonicalEndpoint(strings.Replace(e, "://*.", "://", 1)); err != nil {
 			return &config.Error{What: err.Error(), Where: "--allow-endpoint"}
+		}
+		if strings.HasPrefix(strings.ToLower(e), "http://*") { // wildcards match only public addresses
+			return &config.Error{What: e + " allows unauthenticated servers on public networks",
+				Where: "--allow-endpoint", Do: "use https, or list each host"}
 		}
 	}
 	u, err := url.Parse(p.STSEndpoint)

@@ -123,7 +123,7 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds contr
 		return nil, err
 	}
 	if !p.IsNode() {
-		p.bucket = b.Shared()
+		p.bucket = b.SharedWith(a.pool.Group(p.id, c))
 	}
 	return p, nil
 }

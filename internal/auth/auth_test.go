@@ -201,3 +201,25 @@ func TestRegionCannotChangePartition(t *testing.T) {
 		}
 	}
 }
+
+func TestCustomTrustHasItsOwnScope(t *testing.T) {
+	f := newFixture(t)
+	const endpoint = "https://other"
+	victim := f.principal(t, map[string]string{"endpoint": endpoint}, keys("alice")).Bucket()
+	seen := map[objstore.Bucket]bool{victim: true}
+	for _, option := range [][2]string{{"caFile", "/a.pem"}, {"caFile", "/b.pem"}, {"proxy", "http://proxy"}} {
+		options := map[string]string{"endpoint": endpoint, option[0]: option[1]}
+		p := f.principal(t, options, keys("mallory"))
+		b := p.Bucket()
+		if seen[b] || p.AuthTTL() == 0 || f.principal(t, options, keys("bob")).Bucket() != b {
+			t.Errorf("%v: bucket %v, AuthTTL %v; want one authorized scope per setting", option, b, p.AuthTTL())
+		}
+		seen[b] = true
+		if _, err := f.pool.Open(t.Context(), victim, p.Access()); !errors.Is(err, objstore.ErrCredentials) {
+			t.Errorf("%v: Open in the default scope: %v, want ErrCredentials", option, err)
+		}
+		if !slices.Contains(f.pool.WithGroups(victim), b) {
+			t.Errorf("%v: a refresh would miss %v", option, b)
+		}
+	}
+}

@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,6 +68,7 @@ type Manager struct {
 	ready    chan struct{} // closed after one attempt to resume each inherited mount
 	resuming atomic.Int64  // inherited mounts that are not served yet
 	stopping atomic.Bool
+	warnHTTP sync.Once
 
 	ctx    context.Context // parent of all sessions
 	cancel context.CancelFunc
@@ -187,6 +189,12 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
+	if m.Tenant != "" && strings.HasPrefix(m.Bucket.Origin, "http://") {
+		mgr.warnHTTP.Do(func() {
+			mgr.log.Warn("tenants use a plain HTTP endpoint; one that intercepts traffic can read and alter the data of others",
+				"endpoint", objstore.Endpoint(m.Bucket.Origin))
+		})
+	}
 	if m.Options.Snapshot != "" {
 		ref, err := mgr.cfg.Snapshots.View(m.Options, m.Principal).Check(ctx, m.Prefix)
 		if err != nil {

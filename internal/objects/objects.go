@@ -132,8 +132,12 @@ func (s *Service) Refresh(ctx context.Context, uri string) (result control.Refre
 }
 
 // Invalidate drops this node's metadata under prefix and returns the number of entries dropped.
-func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (int, error) {
-	return s.Metadata.Invalidate(b, prefix), s.InvalidateMounts(ctx, b, prefix)
+func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
+	for _, b := range s.Origins.WithGroups(b) {
+		dropped += s.Metadata.Invalidate(b, prefix)
+		err = errors.Join(err, s.InvalidateMounts(ctx, b, prefix))
+	}
+	return dropped, err
 }
 
 // invalidateTimeout bounds the wait for the kernel, because the process that holds the directory

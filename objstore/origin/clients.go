@@ -1,6 +1,8 @@
 package origin
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
@@ -40,6 +42,7 @@ type storeKey struct {
 // its fields.
 type client struct {
 	cfg       s3.Config
+	group     string    // of the only shared scope that it may fetch into
 	first     *s3.Store // shares its connections with the stores of other buckets; nil until used
 	refs      int
 	idleSince time.Time
@@ -81,7 +84,7 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 		if p.evictIdle(); len(p.clients) >= maxClients {
 			return nil, fmt.Errorf("limit of %d identities reached: remove unused mounts", maxClients)
 		}
-		c = &client{cfg: cfg}
+		c = &client{cfg: cfg, group: p.Group(id, cfg)}
 		p.clients[key] = c
 	}
 	c.refs++
@@ -139,6 +142,8 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 		return nil, notConfigured(endpoint)
 	case c == nil:
 		return nil, fmt.Errorf("open bucket %s: %w: %w", b.Name, objstore.ErrCredentials, errUnknownIdentity)
+	case b.IsShared() && b != b.SharedWith(c.group):
+		return nil, fmt.Errorf("open bucket %s: %w: its cache scope needs another CA file or proxy", b.Name, objstore.ErrCredentials)
 	}
 	key := storeKey{c, b.Name}
 	if store, ok := p.stores.Get(key); ok {
@@ -169,6 +174,32 @@ func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	for key := range p.clients {
 		if other := (objstore.Bucket{Origin: key.endpoint, Name: b.Name}); !slices.Contains(all, other) {
 			all = append(all, other, other.Shared())
+		}
+	}
+	return all
+}
+
+// Group returns the argument of [objstore.Bucket.SharedWith] for an identity that connects with cfg.
+// Whoever chooses the CA or the proxy can impersonate the endpoint, so tenants share cached data
+// only if they use the same ones.
+func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
+	if id == chunk.NodeIdentity || cfg.CAFile == p.cfg.S3.CAFile && cfg.Proxy == p.cfg.S3.Proxy {
+		return ""
+	}
+	sum := sha256.Sum256([]byte(cfg.CAFile + "\x00" + cfg.Proxy))
+	return hex.EncodeToString(sum[:16])
+}
+
+// WithGroups returns b and, if b is in the default shared scope, b in the scope of each group that
+// is registered for its endpoint.
+func (p *Pool) WithGroups(b objstore.Bucket) []objstore.Bucket {
+	all := []objstore.Bucket{b}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for key, c := range p.clients {
+		if c.group != "" && b == b.Shared() && key.endpoint == objstore.Endpoint(b.Origin) &&
+			!slices.Contains(all, b.SharedWith(c.group)) {
+			all = append(all, b.SharedWith(c.group))
 		}
 	}
 	return all
