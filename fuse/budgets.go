@@ -13,20 +13,31 @@ const handleBytes = 2 << 10
 type Budgets struct {
 	handles  *budget.Pool // open files, and the open directories of writable mounts
 	requests *budget.Pool // requests in progress, including the data of writes
-	hints    *budget.Pool // missing names and predicted sequences
+	names    *budget.Pool // known entries and visited directories of read-only mounts
+	listings *budget.Pool // their listings in progress
+	hints    *budget.Pool // missing names, skipped keys, scheduled refreshes and predicted sequences
 	layouts  *budget.Pool
 	plans    *nextfile.Budget
 }
 
 // NewBudgets returns budgets for a node with a memory limit of the given number of bytes. Open
-// files get the largest part, because exhausting it fails an open, while exhausting the others only
-// reduces performance.
+// files and names get the largest parts, because exhausting them fails a call, while exhausting the
+// others only reduces performance.
 func NewBudgets(memory int64) Budgets {
 	return Budgets{
 		handles:  budget.NewPool(memory / 4),
 		requests: budget.NewPool(memory / 8),
+		names:    budget.NewPool(memory / 2),
+		listings: budget.NewPool(memory / 8),
 		hints:    budget.NewPool(memory / 16),
 		layouts:  budget.NewPool(memory / 16),
 		plans:    nextfile.NewBudget(int(memory / 16)),
 	}
+}
+
+// WithUnlimitedNames returns b for a trusted mount. Names are freed only at unmount, so a limit on
+// them is also a limit on the size of the dataset.
+func (b Budgets) WithUnlimitedNames() Budgets {
+	b.names = nil
+	return b
 }

@@ -24,3 +24,13 @@ func TestOpenFilesShareNodeBudget(t *testing.T) {
 		}
 	}
 }
+
+func TestNamesShareNodeBudget(t *testing.T) {
+	limited := Budgets{names: NewBudgets(1).names}
+	for budgets, want := range map[Budgets]error{limited: unix.ENOMEM, limited.WithUnlimitedNames(): nil} {
+		m := mount(t, shards(1), func(c *Config) { c.Budgets = budgets })
+		if err := unix.Stat(m.path("sub/s-000.tar"), new(unix.Stat_t)); err != want {
+			t.Errorf("stat = %v, want %v", err, want)
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/time/rate"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -28,6 +29,8 @@ func toErrno(err error) syscall.Errno {
 		return syscall.EINTR
 	case errors.Is(err, syscall.ENFILE):
 		return syscall.ENFILE
+	case errors.Is(err, dirlog.ErrNoMemory):
+		return syscall.ENOMEM
 	case errors.Is(err, tarindex.ErrCompressed):
 		return syscall.EOPNOTSUPP
 	case errors.Is(err, tarindex.ErrNotTar):

@@ -102,6 +102,7 @@ func (s *Session) open() (err error) {
 	if err != nil {
 		return err
 	}
+	s.store.SetBudget(c.Budgets.names.NewAccount())
 	if s.fs, err = newFileSystem(c, s.store, &s.stats, &s.readahead, s.onInit); err == nil {
 		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
 	}

@@ -21,6 +21,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/budget"
 )
 
 // Layout of names.log. Integers are little-endian.
@@ -95,6 +97,7 @@ type Store struct {
 	dirs      map[uint32]*Dir // by serial
 	byNode    map[uint64]*Dir // by node ID
 	serial    uint32          // last serial assigned
+	memory    *budget.Account // nil is unlimited
 
 	onLost func(error) // called once if the log falls back to memory
 	lost   bool        // the log has fallen back to memory
@@ -196,6 +199,7 @@ func (s *Store) File() *os.File { return s.file }
 func (s *Store) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.memory.Set(0)
 	var errs []error
 	for _, m := range *s.segments.Load() {
 		errs = append(errs, unix.Munmap(m))
@@ -342,6 +346,9 @@ func (s *Store) appendLocked(r record) (int64, error) {
 	n := (headerBytes + len(r.name) + len(etag) + recordAlign - 1) &^ (recordAlign - 1)
 	if len(r.name) > 1<<16-1 || len(etag) > 1<<16-1 || n > segmentBytes {
 		return 0, fmt.Errorf("directory log: name of %d bytes is too long", len(r.name))
+	}
+	if err := s.charge(r, n); err != nil {
+		return 0, err
 	}
 	if room := segmentBytes - s.end%segmentBytes; int64(n) > room && room < segmentBytes {
 		if s.touch(s.end, min(room, headerBytes)) {

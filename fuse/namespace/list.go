@@ -16,6 +16,7 @@ import (
 // A lister runs directory listings and streams them to concurrent readers.
 type lister struct {
 	src           *source
+	limit         listingLimit
 	slots         chan struct{} // semaphore of maxBackgroundListings
 	invalidations atomic.Int64  // calls to Namespace.Invalidate
 
@@ -24,7 +25,10 @@ type lister struct {
 }
 
 func newLister(src *source) *lister {
-	return &lister{src: src, slots: make(chan struct{}, maxBackgroundListings), dirs: make(map[*dirlog.Dir]*directory)}
+	return &lister{
+		src: src, limit: listingLimit{memory: src.Listings},
+		slots: make(chan struct{}, maxBackgroundListings), dirs: make(map[*dirlog.Dir]*directory),
+	}
 }
 
 func (ls *lister) dir(log *dirlog.Dir) *directory {
@@ -56,7 +60,15 @@ func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bo
 // wait implements Namespace.WaitDir for a key prefix.
 func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 	d := ls.dir(log)
-	l := ls.ensureListing(d, pos)
+	l, retry := ls.ensureListing(d, pos)
+	for ; retry != nil; l, retry = ls.ensureListing(d, pos) {
+		select {
+		case <-retry:
+		case <-time.After(outageThreshold): // an outage may have made the previous listing usable
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 	if l == nil {
 		return nil
 	}
@@ -108,7 +120,8 @@ func (ls *lister) bypass(d *directory, l *listing, cause error) bool {
 
 // ensureListing returns the listing in progress, starting one if a reader at pos
 // needs it. It returns nil if the recorded entries suffice.
-func (ls *lister) ensureListing(d *directory, pos uint32) *listing {
+// If too many listings are in progress, the caller must wait for retry and call it again.
+func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	expired := d.listed.IsZero() || pos == 0 && remaining(d.listed, ls.src.maxAge.entry) < 0
@@ -118,20 +131,24 @@ func (ls *lister) ensureListing(d *directory, pos uint32) *listing {
 	}
 	switch l := d.listing; {
 	case l != nil && !l.background:
-		return l
+		return l, nil
 	case !expired:
-		return nil
+		return nil, nil
 	case ls.src.maxAge.serveStale && !d.listed.IsZero() && ls.src.outage.active():
 		ls.src.Stats.StaleResponses.Add(1)
-		return nil
+		return nil, nil
 	case l != nil:
 		l.background, l.window = false, max(l.window, maxListAhead)
-		return l
+		return l, nil
 	}
-	return ls.start(d, ls.src.maxAge.page)
+	if retry = ls.limit.tryAcquire(); retry != nil {
+		return nil, retry
+	}
+	return ls.start(d, ls.src.maxAge.page), nil
 }
 
-// start begins a listing with pages no older than maxAge. d.mu must be held.
+// start begins a listing with pages no older than maxAge. The caller must hold d.mu and have
+// acquired ls.limit.
 func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
 	l := newListing(d.log, ls.src.Rules)
@@ -139,6 +156,7 @@ func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 	allowStale := d.listed.IsZero() // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
 		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
+		ls.limit.release()
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if err != nil && d.listing == l {
@@ -178,7 +196,7 @@ func (ls *lister) needsListing(d *directory) bool {
 func (ls *lister) prefetch(d *directory) {
 	var l *listing
 	d.mu.Lock()
-	if ls.needsListing(d) {
+	if ls.needsListing(d) && ls.limit.tryAcquire() == nil {
 		l = ls.startBackground(d, ls.src.maxAge.page/2)
 	}
 	d.mu.Unlock()

@@ -31,7 +31,7 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Tars, AuthTTL and Missing may be nil.
+// Config configures a Namespace. Only Tars, AuthTTL and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -41,11 +41,13 @@ type Config struct {
 	Consistency Consistency
 	// AuthTTL, if it returns a positive duration, requires each open to be
 	// authorized by a HEAD of at most that age.
-	AuthTTL func() time.Duration
-	Timeout time.Duration   // for all metadata requests of one call
-	Missing *budget.Account // memory for cached missing names
-	Stats   *Stats
-	Logger  *slog.Logger
+	AuthTTL  func() time.Duration
+	Timeout  time.Duration   // for all metadata requests of one call
+	Missing  *budget.Account // memory for cached missing names
+	Hints    *budget.Account // memory for skipped keys and scheduled refreshes
+	Listings *budget.Account // memory for listings in progress
+	Stats    *Stats
+	Logger   *slog.Logger
 }
 
 // Stats holds the counters of a Namespace.
@@ -107,6 +109,7 @@ func New(cfg Config) *Namespace {
 func (ns *Namespace) Close() {
 	ns.src.tasks.stop()
 	ns.src.Missing.Set(0)
+	ns.src.Hints.Set(0)
 }
 
 // A ref identifies a record in the directory log.

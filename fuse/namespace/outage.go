@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -46,7 +47,7 @@ func newOutage(src *source) *outage {
 
 // IsTransient reports whether err means that the origin gave no definite response.
 func IsTransient(err error) bool {
-	return err != nil && !errors.Is(err, context.Canceled) &&
+	return err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, dirlog.ErrNoMemory) &&
 		(errors.Is(err, context.DeadlineExceeded) || !objstore.IsPermanent(err))
 }
 

@@ -98,6 +98,9 @@ func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
 	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) || r.src.outage.active() {
 		return d.listing
 	}
+	if r.lister.limit.tryAcquire() != nil {
+		return nil
+	}
 	d.usage.tokens -= d.cost()
 	// This maximum age excludes the pages being replaced, but admits those that
 	// another node's refresh has just fetched.
@@ -107,13 +110,14 @@ func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
 // schedule arranges for d to be listed before it expires. d.mu must be held.
 func (r *refresher) schedule(d *directory) {
 	if d.usage.scheduled || d.listed.IsZero() || d.usage.tokens < 2*d.cost() ||
-		r.src.maxAge.entry == Forever || r.scheduled.Load() >= maxScheduled {
+		r.src.maxAge.entry == Forever || r.scheduled.Load() >= maxScheduled || !reserve(r.src.Hints, refreshBytes) {
 		return
 	}
 	d.usage.scheduled = true
 	r.scheduled.Add(1)
 	r.src.tasks.Go(func() {
 		defer r.scheduled.Add(-1)
+		defer r.src.Hints.Add(-refreshBytes)
 		for r.refresh(r.src.tasks.ctx, d) {
 		}
 		d.mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
@@ -37,7 +38,7 @@ type skipSet struct {
 var skipSeed = maphash.MakeSeed()
 
 // add reports whether key is new.
-func (s *skipSet) add(key string, reason tree.Reason) bool {
+func (s *skipSet) add(key string, reason tree.Reason, memory *budget.Account) bool {
 	sum := maphash.String(skipSeed, key)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -47,10 +48,10 @@ func (s *skipSet) add(key string, reason tree.Reason) bool {
 	if s.seen == nil {
 		s.seen = make(map[uint64]bool)
 	}
-	if len(s.seen) < maxSkippedSeen {
+	if len(s.seen) < maxSkippedSeen && reserve(memory, skippedBytes) {
 		s.seen[sum] = true
 	}
-	if len(s.named) < maxSkippedNamed {
+	if len(s.named) < maxSkippedNamed && reserve(memory, skippedBytes+int64(len(key))) {
 		s.named = append(s.named, SkippedKey{Key: strings.Clone(key), Reason: reason.String()})
 	}
 	return true

@@ -120,7 +120,7 @@ func (s *source) subdir(r ref) (*dirlog.Dir, error) {
 }
 
 func (s *source) skip(key string, reason tree.Reason) {
-	if s.skipped.add(key, reason) {
+	if s.skipped.add(key, reason, s.Hints) {
 		s.Stats.Skipped.Add(1)
 	}
 }

@@ -31,6 +31,9 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
 	c.Buffers, c.Budgets = n.buffers, n.mountBudgets
+	if m.Tenant == "" {
+		c.Budgets = c.Budgets.WithUnlimitedNames()
+	}
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 }
