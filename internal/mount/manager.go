@@ -196,7 +196,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 		})
 	}
 	if m.Options.Snapshot != "" {
-		ref, err := mgr.cfg.Snapshots.View(m.Options, m.Principal).Check(ctx, m.Prefix)
+		ref, err := mgr.cfg.Snapshots.View(m.Options, m.Principal, m.Tenant).Check(ctx, m.Prefix)
 		if err != nil {
 			return err
 		}
@@ -237,7 +237,7 @@ func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 	if m.snapshot != "" {
 		options := m.Options
 		options.Snapshot = m.snapshot
-		c.Metadata = mgr.cfg.Snapshots.View(options, m.Principal)
+		c.Metadata = mgr.cfg.Snapshots.View(options, m.Principal, m.Tenant)
 	}
 	return c
 }

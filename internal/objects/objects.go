@@ -77,7 +77,7 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	maxAge, _ := cfg.Consistency.MaxAge()
 	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
 	if cfg.Snapshot != "" {
-		view := s.Snapshots.View(cfg, p)
+		view := s.Snapshots.View(cfg, p, "")
 		if _, err := view.Check(ctx, key); err != nil {
 			p.Close()
 			return nil, err

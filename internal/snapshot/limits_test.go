@@ -2,7 +2,7 @@ package snapshot
 
 import (
 	"bytes"
-	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -33,23 +33,38 @@ func TestLargeIndexesAreEvicted(t *testing.T) {
 }
 
 func TestConcurrentLoadsAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, proceed := NewService(nil, nil), make(chan struct{})
-		var started atomic.Int64
-		source := func(context.Context, []byte, int64) error {
-			started.Add(1)
-			<-proceed
-			return objstore.ErrUnavailable
-		}
-		for range 2 * maxLoads {
-			go func() { _, _ = s.load(t.Context(), source, 1<<20) }()
-		}
-		if synctest.Wait(); started.Load() != maxLoads {
-			t.Errorf("%d loads are running, want %d", started.Load(), maxLoads)
-		}
-		close(proceed)
-		if synctest.Wait(); started.Load() != 2*maxLoads {
-			t.Errorf("%d loads ran, want %d", started.Load(), 2*maxLoads)
-		}
-	})
+	for name, tt := range map[string]struct {
+		requester func(id string) requester
+		want      int64
+	}{
+		"unrelated":       {func(id string) requester { return requester{id, id} }, maxLoads},
+		"one tenant":      {func(id string) requester { return requester{"x", id} }, maxLoads / 2},
+		"one endpoint":    {func(id string) requester { return requester{id, "down"} }, maxLoads / 2},
+		"shared endpoint": {func(string) requester { return requester{"x", "shared"} }, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var loads loadLimiter
+			var started atomic.Int64
+			proceed := make(chan struct{})
+			for i := range 2 * maxLoads {
+				go func() {
+					r := tt.requester(fmt.Sprint(i))
+					_ = loads.acquire(t.Context(), r)
+					started.Add(1)
+					<-proceed
+					loads.release(r)
+				}()
+			}
+			if synctest.Wait(); started.Load() != tt.want {
+				t.Errorf("%s: %d loads are running, want %d", name, started.Load(), tt.want)
+			}
+			if tt.want < maxLoads && loads.tryAcquire(requester{"y", "shared"}) != nil {
+				t.Errorf("%s: another tenant has to wait", name)
+			}
+			close(proceed)
+			if synctest.Wait(); started.Load() != 2*maxLoads {
+				t.Errorf("%s: %d loads ran, want %d", name, started.Load(), 2*maxLoads)
+			}
+		})
+	}
 }

@@ -37,33 +37,19 @@ const (
 	maxIndexBytes = 64 << 20 // in total; enough for the largest valid manifest
 )
 
-// maxLoads bounds the indexes that a node loads at once. Each takes up to 16 MiB encoded.
-const maxLoads = 8
-
 // A Service opens snapshots on a node. It reads S3 manifests through the block cache, so the origin
 // sends one copy for the whole cluster. It is safe for concurrent use.
 type Service struct {
 	cache   *cache.Cache
 	live    objstore.MetadataSource
 	indexes *lru.Cache[chunk.ObjectID, *manifest.Reader]
-	loads   chan struct{} // semaphore of maxLoads
+	loads   loadLimiter
 }
 
 // NewService returns a service that uses live to locate manifests and to authorize reads.
 func NewService(c *cache.Cache, live objstore.MetadataSource) *Service {
 	indexes, _ := lru.New[chunk.ObjectID, *manifest.Reader](maxIndexes) // the size is positive
-	return &Service{cache: c, live: live, indexes: indexes, loads: make(chan struct{}, maxLoads)}
-}
-
-// load is like [manifest.Open] but waits while maxLoads calls are running.
-func (s *Service) load(ctx context.Context, source manifest.Source, size int64) (*manifest.Reader, error) {
-	select {
-	case s.loads <- struct{}{}:
-		defer func() { <-s.loads }()
-		return manifest.Open(ctx, source, size)
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
+	return &Service{cache: c, live: live, indexes: indexes}
 }
 
 // retain caches r and evicts the least recently used manifests beyond the limits.
@@ -85,6 +71,7 @@ type View struct {
 	service   *Service
 	options   config.Config
 	principal *auth.Principal
+	tenant    string
 	resolved  atomic.Pointer[resolution]
 	loading   chan struct{} // held during a load, so that concurrent lookups share one index
 }
@@ -96,9 +83,10 @@ type resolution struct {
 }
 
 // View returns a view of options.Snapshot. It performs no I/O: the view binds to the manifest on
-// first use and never switches to another. p must stay open while the view is used.
-func (s *Service) View(options config.Config, p *auth.Principal) *View {
-	return &View{service: s, options: options, principal: p, loading: make(chan struct{}, 1)}
+// first use and never switches to another. p must stay open while the view is used. Loads
+// count against the limit of tenant, which is empty for the administrator.
+func (s *Service) View(options config.Config, p *auth.Principal, tenant string) *View {
+	return &View{service: s, options: options, principal: p, tenant: tenant, loading: make(chan struct{}, 1)}
 }
 
 // Check verifies that the snapshot is readable and covers some keys that start with prefix. It
@@ -228,7 +216,12 @@ func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, e
 		r, ok = v.service.indexes.Get(id)
 	}
 	if !ok {
-		if r, err = v.service.load(ctx, source, res.object.Size); err != nil {
+		who := requester{v.tenant, objstore.Endpoint(res.object.Origin)}
+		if err := v.service.loads.acquire(ctx, who); err != nil {
+			return nil, err
+		}
+		defer v.service.loads.release(who)
+		if r, err = manifest.Open(ctx, source, res.object.Size); err != nil {
 			return nil, err
 		}
 		v.service.retain(id, r)

@@ -17,7 +17,7 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 		return nil, err
 	}
 	node.Snapshot = location
-	view, snap := s.View(node, nil), &warm.Snapshot{Close: func() {}} // a local file needs no principal
+	view, snap := s.View(node, nil, ""), &warm.Snapshot{Close: func() {}} // a local file needs no principal
 	if ref.URI.Dir == "" {
 		bucket, _, err := auth.Locate(node, ref.URI)
 		if err != nil {
