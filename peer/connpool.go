@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/peer/peerpb"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -83,6 +84,7 @@ func (c *connPool) to(m Member) (*memberConn, error) {
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
 	conn, err := grpc.NewClient("passthrough:///"+m.Addr, append(transfer.RPCDialOptions(c.cfg.Security, dial, c.cfg.Self, m.ID),
 		grpc.WithNoProxy(),
+		grpc.WithUnaryInterceptor(rpc.DeclareSize),
 		grpc.WithIdleTimeout(callIdleTimeout),
 		// Detect a member that fails without closing its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),

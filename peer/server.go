@@ -37,6 +37,8 @@ type ServerConfig struct {
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
+	// RPCBytes bounds the memory of RPC requests in progress; see [rpc.NewLimiter].
+	RPCBytes int64
 	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
 	Grace time.Duration
 }
@@ -114,7 +116,7 @@ func (s *Server) blocks() *http.Server {
 }
 
 func (s *Server) calls() *grpc.Server {
-	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self),
+	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
 	peerpb.RegisterPeerServer(g, &metadataService{cfg: s.cfg})

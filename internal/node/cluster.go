@@ -117,6 +117,7 @@ func (c *network) openServer(n *Node) (err error) {
 		OriginHealth: n.origins.Health(),
 		Tars:         n.tars,
 		Control:      n.rpc,
+		RPCBytes:     n.heapLimit / rpcShare,
 	})
 	return err
 }

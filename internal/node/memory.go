@@ -19,6 +19,8 @@ const (
 	replyShare = 8
 	// listingShare limits the object lists of Datasets to this fraction of the heap.
 	listingShare = 4
+	// rpcShare limits the peers' RPC requests to this fraction of the Go heap.
+	rpcShare = 2
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )

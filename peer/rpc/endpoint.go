@@ -66,7 +66,7 @@ func (e *Endpoint) invoke(ctx context.Context, member, method string, body []byt
 	if err != nil {
 		return err
 	}
-	stream, err := peerpb.NewControlClient(conn).Invoke(ctx, &peerpb.InvokeRequest{Method: method, Body: body})
+	stream, err := peerpb.NewControlClient(conn).Invoke(withSize(ctx, len(body)), &peerpb.InvokeRequest{Method: method, Body: body})
 	if err != nil {
 		return errors.New(status.Convert(err).Message())
 	}

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 )
@@ -42,7 +43,8 @@ func (rpcAddress) RequireTransportSecurity() bool { return false }
 
 // RPCServerOptions returns the gRPC options for the server on [Port.HTTP2] of node self. A call
 // that is addressed to another node fails with codes.Unauthenticated before its body is read.
-func RPCServerOptions(self string) []grpc.ServerOption {
+// Other calls proceed if admit, which must not block, returns nil.
+func RPCServerOptions(self string, admit func(context.Context, metadata.MD) error) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 			to, from := info.Header.Get(metaTo), info.Header.Get(metaFrom)
@@ -52,7 +54,7 @@ func RPCServerOptions(self string) []grpc.ServerOption {
 			if len(from) != 1 || !validMemberID(from[0]) {
 				return ctx, status.Error(codes.InvalidArgument, "missing or invalid caller ID")
 			}
-			return ctx, nil
+			return ctx, admit(ctx, info.Header)
 		}),
 		grpc.MaxConcurrentStreams(256),
 		grpc.MaxHeaderListSize(16 << 10),
