@@ -18,6 +18,9 @@ const (
 	// maxClients bounds the registered identities. It is twice the mount limit, so that every
 	// mount can rotate its credentials at the same time.
 	maxClients = 2048
+	// maxTransports bounds the connection pools that are kept for new identities. Only a custom CA
+	// file or proxy needs more than two.
+	maxTransports = 16
 	// clientLinger is how long an unused registration is kept, for fetches still in flight and
 	// for Pods that restart.
 	clientLinger = 10 * time.Minute
@@ -31,6 +34,11 @@ var errUnknownIdentity = errors.New("this node has no credentials for the reques
 type clientKey struct {
 	endpoint string
 	identity chunk.Identity
+}
+
+type transportKey struct {
+	group       string
+	refuseLocal bool
 }
 
 type storeKey struct {
@@ -120,7 +128,9 @@ func (p *Pool) remove(key clientKey) {
 	if c == nil {
 		return
 	}
-	c.close()
+	if key.identity == chunk.NodeIdentity { // other identities share their connections
+		c.close()
+	}
 	delete(p.clients, key)
 	for _, k := range p.stores.Keys() {
 		if k.client == c {
@@ -155,12 +165,26 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 		if c.first, err = s3.New(cfg); err != nil {
 			return nil, err
 		}
+		if id != chunk.NodeIdentity {
+			p.shareConnections(c)
+		}
 	}
 	if store, err = c.first.Bucket(b.Name); err != nil {
 		return nil, err
 	}
 	p.stores.Add(key, store)
 	return store, nil
+}
+
+// shareConnections gives c the connection pool of other tenants with the same options. An idle
+// connection takes over 128 KiB, so a pool per identity could exhaust memory. The caller holds p.mu.
+func (p *Pool) shareConnections(c *client) {
+	key := transportKey{c.group, c.cfg.RefuseLocal}
+	if other, ok := p.transports.Get(key); ok {
+		c.first.ShareConnections(other)
+	} else {
+		p.transports.Add(key, c.first)
+	}
 }
 
 // BucketsNamed returns the buckets with the name of b at all known endpoints, in both scopes.

@@ -66,11 +66,12 @@ type Pool struct {
 	health    *Health
 	hub       *hf.Client
 
-	mu      sync.Mutex
-	clients map[clientKey]*client
-	stores  *simplelru.LRU[storeKey, *s3.Store]
-	dirs    map[string]*dir.Store // by origin
-	closed  bool
+	mu         sync.Mutex
+	clients    map[clientKey]*client
+	stores     *simplelru.LRU[storeKey, *s3.Store]
+	transports *simplelru.LRU[transportKey, *s3.Store]
+	dirs       map[string]*dir.Store // by origin
+	closed     bool
 }
 
 // New returns a pool. It sends no requests. The caller must call [Pool.Close].
@@ -94,6 +95,7 @@ func New(cfg Config) (*Pool, error) {
 		return nil, err
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
+	p.transports, _ = simplelru.NewLRU(maxTransports, func(_ transportKey, s *s3.Store) { s.Close() })
 	p.health = &Health{log: cfg.Logger, hasPeers: cfg.HasPeers, probe: p.probe, states: make(map[string]*healthState)}
 	p.clients[clientKey{endpoint, chunk.NodeIdentity}] = &client{cfg: cfg.S3, refs: 1}
 	for _, url := range append(slices.Clone(cfg.TenantEndpoints), cfg.S3.Endpoint) {
@@ -219,6 +221,7 @@ func (p *Pool) Close() {
 	defer p.mu.Unlock()
 	p.closed = true
 	p.hub.Close()
+	p.transports.Purge()
 	for _, c := range p.clients {
 		c.close()
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -146,5 +148,33 @@ func TestHealth(t *testing.T) {
 				t.Errorf("%s: still recovering", name)
 			}
 		})
+	}
+}
+
+func TestTenantsShareConnections(t *testing.T) {
+	addresses := make(chan string, 20)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		addresses <- r.RemoteAddr
+		w.WriteHeader(http.StatusNotFound)
+	}))
+	defer server.Close()
+	p, err := New(Config{Timeout: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	for i, want := range []error{objstore.ErrNotExist, objstore.ErrNotExist, objstore.ErrInvalid} {
+		id := chunk.Identity(fmt.Sprint(i))
+		cfg := s3.Config{Endpoint: server.URL, RefuseLocal: i == 2, Credentials: s3.Credentials{AccessKey: string(id), SecretKey: "s"}}
+		if _, err := p.Register(id, cfg); err != nil {
+			t.Fatal(err)
+		}
+		q := objstore.Query{Bucket: objstore.Bucket{Origin: server.URL, Name: "data"}.Shared()}
+		if _, _, err := p.Metadata().Head(t.Context(), chunk.Access{Identity: id}, q, "key"); !errors.Is(err, want) {
+			t.Fatalf("identity %d: %v, want %v", i, err, want)
+		}
+	}
+	if first, second := <-addresses, <-addresses; first != second {
+		t.Errorf("requests came from %s and %s, want one connection", first, second)
 	}
 }

@@ -116,6 +116,10 @@ func (s *Store) Bucket(name string) (*Store, error) {
 	return o.start()
 }
 
+// ShareConnections makes s use the connections of other, which must have the same CAFile, Proxy,
+// RefuseLocal and StallTimeout. It must be called before s is used.
+func (s *Store) ShareConnections(other *Store) { s.recorder.base = other.recorder.base }
+
 // Close closes idle connections. Requests in flight continue.
 func (s *Store) Close() { s.recorder.base.CloseIdleConnections() }
 
