@@ -31,7 +31,7 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 		return err
 	}
 	off, n := f.Geometry.Bytes(o.Size, req.Span)
-	body, err := store.Get(ctx, o.Key, o.ETag, off, n)
+	body, err := store.Get(objstore.WithSize(ctx, o.Size), o.Key, o.ETag, off, n)
 	if err != nil {
 		return err
 	}

@@ -128,6 +128,8 @@ func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error
 			e.ModTime = a.Below.Objects[0].ModTime // directory marker
 		}
 		return e, true, a.HeadErr == nil, nil
+	case a.HeadErr == nil && errors.Is(a.ListErr, objstore.ErrNoBucket):
+		// The HEAD shows that the bucket exists, so this is how the server reports an empty listing.
 	case a.ListErr != nil && (a.HeadErr != nil || !errors.Is(a.ListErr, objstore.ErrPermission)):
 		// Files remain visible without list permission; other errors are fatal.
 		if a.HeadErr != nil && !missing {

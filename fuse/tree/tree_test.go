@@ -234,3 +234,9 @@ func TestOddOrigins(t *testing.T) {
 		t.Errorf("skipped %q, want %q", keys, want)
 	}
 }
+
+func TestExistingObjectOverridesMissingBucket(t *testing.T) {
+	if e, found, _, err := Resolve("a", Responses{ListErr: objstore.ErrNoBucket}); !found || e.Kind != File {
+		t.Errorf("Resolve = %+v, %v, %v; want a file", e, found, err)
+	}
+}

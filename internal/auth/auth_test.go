@@ -159,9 +159,11 @@ func TestAuthorizeVersionRejectsFalseSize(t *testing.T) {
 	f.SetUser("alice", objstoretest.User{Secret: "s"})
 	p := f.principal(t, nil, keys("alice"))
 	for size, want := range map[int64]error{3: objstore.ErrChanged, 4: nil, 5: objstore.ErrChanged} {
-		info := objstore.Info{Key: "k", Size: size, ETag: "new"}
-		if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, want) {
-			t.Errorf("size %d: error = %v, want %v", size, err, want)
+		for _, tag := range []string{"new", chunk.Version{ETag: "old", ID: "1"}.String()} {
+			info := objstore.Info{Key: "k", Size: size, ETag: tag}
+			if _, err := p.AuthorizeVersion(t.Context(), f.pool.Metadata(), info); !errors.Is(err, want) {
+				t.Errorf("%+v: error = %v, want %v", info, err, want)
+			}
 		}
 	}
 }

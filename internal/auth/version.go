@@ -22,7 +22,7 @@ type versionKey struct {
 //
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
-// no longer has the version, or if the version is current and has another size.
+// no longer has the version, or if the version has another size.
 func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSource, info objstore.Info) (time.Duration, error) {
 	ttl := p.AuthTTL()
 	if ttl == 0 || info.Size == 0 {
@@ -48,7 +48,7 @@ func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSou
 		return 0, err
 	}
 	start := time.Now()
-	body, err := store.Get(ctx, info.Key, info.ETag, 0, 1)
+	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
 	if err != nil {
 		return 0, err
 	}

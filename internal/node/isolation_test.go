@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // List permission reveals neither the members of a cached archive nor how much of it is cached.
@@ -104,6 +106,29 @@ func TestTarIndexUsesTenantCredentials(t *testing.T) {
 	for _, r := range w.Requests() {
 		if r.User != "alice" {
 			t.Errorf("request without the tenant's credentials: %+v", r)
+		}
+	}
+}
+
+// The node's identity reads manifest entries without authorizing them, so the fetch must fail.
+func TestFalseSizeIsNotCached(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	if err := os.WriteFile(filepath.Join(root, "key"), []byte("data"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	url := newOrigin(t, map[string][]byte{"key": []byte("data")}).URL()
+	n := startCluster(t, url, 1, func(_ int, cfg *config.Config) { cfg.OriginDirs = []string{root} })[0]
+	for _, b := range []objstore.Bucket{{Origin: url, Name: "data"}, {Origin: "file://" + root}} {
+		info, _, err := n.metadata.Head(t.Context(), chunk.Access{Identity: chunk.NodeIdentity}, objstore.Query{Bucket: b}, "key")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for size, want := range map[int64]error{3: objstore.ErrChanged, 4: nil} {
+			info.Size = size
+			if err := n.store.Fetch(t.Context(), b.Object(info), 0, chunk.Demand, chunk.NodeIdentity); !errors.Is(err, want) {
+				t.Errorf("%s, size %d: error = %v, want %v", b.Origin, size, err, want)
+			}
 		}
 	}
 }

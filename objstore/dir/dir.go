@@ -194,6 +194,9 @@ func (b *body) check() error {
 	if !info.Mode().IsRegular() || version(info) != b.etag {
 		return objstore.ErrChanged
 	}
+	if err := objstore.CheckSize(b.ctx, info.Size()); err != nil {
+		return err
+	}
 	if b.off > info.Size()-b.left {
 		return fmt.Errorf("range [%d, +%d) of %d bytes: %w", b.off, b.left, info.Size(), objstore.ErrInvalid)
 	}

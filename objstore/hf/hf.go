@@ -206,7 +206,8 @@ func (s *Store) get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	if err != nil {
 		return nil, err
 	}
-	if err := httpio.CheckRange(res.StatusCode, res.Header, off, n); err != nil {
+	err = cmp.Or(httpio.CheckRange(res.StatusCode, res.Header, off, n), objstore.CheckSize(ctx, httpio.ObjectSize(res.Header)))
+	if err != nil {
 		return nil, errors.Join(err, res.Body.Close())
 	}
 	return httpio.Exact(res.Body, n), nil

@@ -101,7 +101,7 @@ func TestDialectsThatWork(t *testing.T) {
 
 func TestOverwriteWithSameETag(t *testing.T) {
 	for etag, after := range map[string]time.Duration{
-		"": time.Second, `"00000000000000000000000000000000-1"`: time.Second, digest: 2 * time.Second,
+		"": time.Second, `"00000000000000000000000000000000-1"`: time.Second, digest: time.Second, digest[:30] + `abc"`: time.Minute,
 	} {
 		var overwritten atomic.Bool
 		f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
@@ -300,4 +300,83 @@ func TestBackslashTraversalIsNotSent(t *testing.T) {
 	}
 	_, err := s.Head(ctx, `team/a..\b`)
 	check(t, err)
+}
+
+func TestForgedVersionsAreRefused(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("If-Match")
+		serveContent(w, r, digest, modified, "data")
+	})
+	etag, at := strings.Trim(digest, `"`), modified.Unix()
+	plain := newStore(t, s3.Config{Endpoint: f.URL})
+	cloud := newStore(t, s3.Config{Endpoint: "http://storage.googleapis.com", Proxy: f.URL})
+	for i, c := range []struct {
+		store   *s3.Store
+		version chunk.Version
+		size    int64
+		want    error
+	}{
+		{plain, chunk.Version{ETag: etag, ModTime: at}, 4, nil},
+		{plain, chunk.Version{ETag: etag, ModTime: at}, 3, objstore.ErrChanged},
+		{plain, chunk.Version{ETag: etag, ModTime: at, ID: "1"}, 5, objstore.ErrChanged},
+		{plain, chunk.Version{ETag: etag, ModTime: at + 1}, 4, objstore.ErrChanged},
+		{plain, chunk.Version{ETag: strings.ToUpper(etag), ModTime: at}, 4, objstore.ErrChanged},
+		{plain, chunk.Version{ETag: "9E" + etag[2:], ModTime: at, ID: "1"}, 4, objstore.ErrChanged},
+		{cloud, chunk.Version{ETag: etag, ID: "1"}, 4, nil},
+		{cloud, chunk.Version{ETag: etag, ModTime: at, ID: "1"}, 4, objstore.ErrChanged},
+		{cloud, chunk.Version{ModTime: at}, 4, objstore.ErrChanged},
+	} {
+		body, err := c.store.Get(objstore.WithSize(t.Context(), c.size), "key", c.version.String(), 0, 1)
+		if !errors.Is(err, c.want) {
+			t.Errorf("case %d: error = %v, want %v", i, err, c.want)
+		}
+		if err == nil {
+			body.Close()
+		}
+	}
+}
+
+func TestListingDiffersFromHeaders(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("prefix") {
+			page(w, strings.Replace(entry("key"), "&quot;e-1&quot;", strings.ToUpper(digest), 1))
+		} else {
+			serveContent(w, r, digest, modified.Add(time.Second), "12345")
+		}
+	})
+	s := newStore(t, s3.Config{Endpoint: f.URL})
+	p, err := s.List(t.Context(), objstore.ListRequest{})
+	check(t, err)
+	wantContent(t, s, p.Objects[0], "12345")
+}
+
+func TestPlaceholderETagNeedsTime(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) { serveContent(w, r, `"0"`, time.Time{}, "new") })
+	tag := chunk.Version{ETag: "0", ModTime: modified.Unix()}.String()
+	if _, err := newStore(t, s3.Config{Endpoint: f.URL}).Get(t.Context(), "key", tag, 0, 1); !errors.Is(err, objstore.ErrInvalid) {
+		t.Errorf("Get = %v, want ErrInvalid", err)
+	}
+}
+
+func TestIncompleteListingResponses(t *testing.T) {
+	list := func(token string, status int, body string) (objstore.Page, error) {
+		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(status)
+			fmt.Fprint(w, body)
+		})
+		return newStore(t, s3.Config{Endpoint: f.URL}).List(t.Context(), objstore.ListRequest{Token: token})
+	}
+	p, err := list("", 200, "<ListBucketResult><NextContinuationToken>t</NextContinuationToken>"+
+		strings.Replace(entry("key"), "<Size>5</Size>", "", 1)+"</ListBucketResult>")
+	if err != nil || p.Next == "" || p.Objects[0].ETag != "" {
+		t.Errorf("without IsTruncated and Size: %+v, %v; want a next page and no version", p, err)
+	}
+	if _, err := list("", 200, ""); objstore.ClassOf(err) != objstore.ClassTransient {
+		t.Errorf("empty body: %v, want a transient error", err)
+	}
+	for code, token := range map[string]string{"NoSuchUser": "", "NoSuchKey": p.Next} {
+		if _, err := list(token, 404, "<Error><Code>"+code+"</Code></Error>"); objstore.ClassOf(err) != objstore.ClassInvalid {
+			t.Errorf("%s: %v, want ErrInvalid", code, err)
+		}
+	}
 }

@@ -224,14 +224,14 @@ func failure(op objstore.Op, x *exchange) error {
 	r := parseError(x)
 	class := r.class()
 	switch {
+	case class == objstore.ErrNotExist && r.code != "" && codeClasses[r.code] == nil:
+		class = objstore.ErrInvalid // a 404 for another reason, such as a missing encryption key
 	case class == objstore.ErrNotExist && op == objstore.OpList:
 		// An S3 server always sends a code here.
 		if r.code == "" {
 			return fmt.Errorf("%w: %w (%w)", objstore.ErrInvalid, errNotS3, r)
 		}
 		class = objstore.ErrNoBucket
-	case class == objstore.ErrNotExist && r.code != "" && codeClasses[r.code] == nil:
-		class = objstore.ErrInvalid // a 404 for another reason, such as a missing encryption key
 	case class == objstore.ErrNotExist && op == objstore.OpGet:
 		class = objstore.ErrChanged // the version existed when it was looked up
 	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:

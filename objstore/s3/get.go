@@ -40,11 +40,11 @@ func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.Read
 	}
 	x := s.do(ctx, q)
 	if x.status == http.StatusPreconditionFailed && q.header["If-Match"] != "" &&
-		!errors.Is(checkVersion(x.header, chunk.ParseVersion(tag)), objstore.ErrChanged) {
+		!isOtherVersion(s.checkVersion(x.header, chunk.ParseVersion(tag))) {
 		// If-Match never matches on servers with weak or unquoted ETags. It is safe to omit,
 		// because openRange checks the version of the response.
 		head := s.do(ctx, query{op: objstore.OpHead, method: http.MethodHead, key: key, params: q.params})
-		if !head.failed() && checkVersion(head.header, chunk.ParseVersion(tag)) == nil {
+		if err := s.checkVersion(head.header, chunk.ParseVersion(tag)); !head.failed() && (err == nil || errors.Is(err, errNearMatch)) {
 			s.skipIfMatch.Store(true)
 			return s.get(ctx, key, tag, off, n)
 		}
@@ -52,7 +52,13 @@ func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.Read
 	if x.failed() {
 		return nil, failure(objstore.OpGet, x)
 	}
-	return s.openRange(x, tag, off, n)
+	if errors.Is(s.checkVersion(x.header, chunk.ParseVersion(tag)), errNearMatch) {
+		if err := s.confirmVersion(ctx, key, tag); err != nil {
+			x.discard()
+			return nil, err
+		}
+	}
+	return s.openRange(ctx, x, tag, off, n)
 }
 
 // getQuery builds the request for a range of the version tag.
@@ -80,8 +86,9 @@ func getQuery(key, tag string, off, n int64) (query, error) {
 const rangeGrace = 3 * time.Second
 
 // openRange returns the body of a 2xx response if it is the requested range of the version tag.
-func (s *Store) openRange(x *exchange, tag string, off, n int64) (io.ReadCloser, error) {
-	err := cmp.Or(checkEncoding(x.header), checkVersion(x.header, chunk.ParseVersion(tag)), httpio.CheckRange(x.status, x.header, off, n))
+func (s *Store) openRange(ctx context.Context, x *exchange, tag string, off, n int64) (io.ReadCloser, error) {
+	err := cmp.Or(checkEncoding(x.header), s.checkVersion(x.header, chunk.ParseVersion(tag)),
+		httpio.CheckRange(x.status, x.header, off, n), objstore.CheckSize(ctx, httpio.ObjectSize(x.header)))
 	if err == nil {
 		if x.header.Get("Content-Range") != "" {
 			s.rangesWork.Store(true)

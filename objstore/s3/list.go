@@ -60,6 +60,8 @@ func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 		return s.readPage(x, req)
 	case x.err == nil && req.Token == "" && req.Prefix != "":
 		return objstore.Page{}, s.emptyOrError(ctx, x)
+	case x.err == nil && req.Token != "" && parseError(x).class() == objstore.ErrNotExist:
+		return objstore.Page{}, invalid("the server cannot continue the listing: %w", parseError(x))
 	}
 	return objstore.Page{}, failure(objstore.OpList, x)
 }
@@ -156,6 +158,9 @@ var errNoNextPage = errors.New("the listing is truncated but has no new continua
 
 // decodeListing decodes an XML document with the given root element into v.
 func decodeListing(data []byte, root string, v any) error {
+	if len(bytes.TrimSpace(data)) == 0 {
+		return errors.New("the listing response is empty") // transient
+	}
 	data = escapeControls(data)
 	switch got := rootElement(data); got {
 	case root:
@@ -209,14 +214,14 @@ func rejectsAPI(x *exchange) bool {
 // pageXML is a ListObjects or ListObjectsV2 response.
 type pageXML struct {
 	EncodingType          string
-	IsTruncated           bool
+	IsTruncated           *bool
 	NextContinuationToken string
 	NextMarker            string
 	Contents              []struct {
 		Key          string
 		LastModified string
 		ETag         string
-		Size         int64
+		Size         *int64
 	}
 	CommonPrefixes []struct{ Prefix string }
 }
@@ -245,9 +250,12 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 	for _, c := range in.Contents {
 		key := decodeName(c.Key, encoded)
 		last = max(last, key)
-		if fresh(key) && c.Size >= 0 && c.Size <= chunk.MaxObjectBytes {
+		if c.Size == nil || *c.Size < 0 { // without an ETag, callers get the size from a HEAD
+			c.Size, c.ETag = new(int64), ""
+		}
+		if fresh(key) && *c.Size <= chunk.MaxObjectBytes {
 			page.Objects = append(page.Objects, objstore.Info{
-				Key: key, Size: c.Size, ETag: cleanETag(c.ETag), ModTime: parseTime(c.LastModified),
+				Key: key, Size: *c.Size, ETag: cleanETag(c.ETag), ModTime: parseTime(c.LastModified),
 			})
 		}
 	}
@@ -264,7 +272,10 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 			page.Prefixes = append(page.Prefixes, prefix)
 		}
 	}
-	if !in.IsTruncated {
+	if in.IsTruncated == nil {
+		in.IsTruncated = new(in.NextContinuationToken != "" || in.NextMarker != "")
+	}
+	if !*in.IsTruncated {
 		return page, nil
 	}
 	page.Next = nextToken(&in, encoded, last)

@@ -113,7 +113,7 @@ func TestIgnoredRangeBecomesPermanent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(Store)
 		permanent := func() bool {
-			_, err := s.openRange(&exchange{status: 200, header: http.Header{"Etag": {"e"}}, body: http.NoBody}, "e", 1, 1)
+			_, err := s.openRange(t.Context(), &exchange{status: 200, header: http.Header{"Etag": {"e"}}, body: http.NoBody}, "e", 1, 1)
 			return objstore.IsPermanent(err)
 		}
 		if permanent() {

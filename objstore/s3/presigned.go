@@ -51,7 +51,11 @@ func (g presignedStore) get(ctx context.Context, key, etag string, off, n int64)
 	if err != nil {
 		return nil, err
 	}
-	return g.s.openRange(x, etag, off, n)
+	body, err := g.s.openRange(ctx, x, etag, off, n)
+	if errors.Is(err, errNearMatch) {
+		return nil, badURL("the version needs confirmation")
+	}
+	return body, err
 }
 
 // Head implements [objstore.Store].

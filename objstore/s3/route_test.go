@@ -147,7 +147,7 @@ func TestErrorClasses(t *testing.T) {
 		get    objstore.Class
 		list   objstore.Class
 	}{
-		{404, "KMS.NotFoundException", objstore.ClassInvalid, objstore.ClassNoBucket},
+		{404, "KMS.NotFoundException", objstore.ClassInvalid, objstore.ClassInvalid},
 		{404, "NoSuchKey", objstore.ClassChanged, objstore.ClassNoBucket},
 		{404, "NoSuchBucket", objstore.ClassNoBucket, objstore.ClassNoBucket},
 		{404, "", objstore.ClassChanged, objstore.ClassInvalid},

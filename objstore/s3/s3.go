@@ -69,6 +69,7 @@ const defaultRegion = "us-east-1"
 type Store struct {
 	cfg      Config
 	base     *url.URL // endpoint; nil for AWS
+	cloud    bool     // the endpoint is in trustedETagHosts
 	recorder *recorder
 	http     *http.Client
 	creds    *CredentialCache
@@ -79,6 +80,7 @@ type Store struct {
 	route          atomic.Pointer[route]
 	v1             atomic.Bool               // the server lacks ListObjectsV2
 	skipIfMatch    atomic.Bool               // the server fails If-Match even for the current ETag
+	inexact        atomic.Bool               // the server reports one version with slightly different validators
 	rangesWork     atomic.Bool               // the server has honored a Range header
 	rangeIgnoredAt atomic.Pointer[time.Time] // when it first ignored one
 }
@@ -102,13 +104,14 @@ func New(cfg Config) (*Store, error) {
 	s := &Store{cfg: cfg, base: base, recorder: &recorder{base: tr}, log: cfg.Logger}
 	s.http = &http.Client{Transport: s.recorder, CheckRedirect: noRedirect}
 	s.creds = NewCredentialCache(cfg)
-	s.cfg.TrustETags = cfg.TrustETags || base == nil || trustedETagHosts.MatchString(base.Hostname())
+	s.cloud = base == nil || trustedETagHosts.MatchString(base.Hostname())
+	s.cfg.TrustETags = cfg.TrustETags || s.cloud
 	return s.start()
 }
 
 // Bucket returns a store for another bucket that shares the connections and credentials of s.
 func (s *Store) Bucket(name string) (*Store, error) {
-	o := &Store{cfg: s.cfg, base: s.base, recorder: s.recorder, http: s.http, creds: s.creds, log: s.log}
+	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, recorder: s.recorder, http: s.http, creds: s.creds, log: s.log}
 	o.cfg.Bucket = name
 	if err := checkBucket(name); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -56,25 +57,57 @@ func withoutNullID(tag string) string {
 
 var errNoValidator = errors.New("the response lacks the ETag or Last-Modified header that identifies the object version")
 
+// errNearMatch marks a version mismatch that is normal on some servers: an ETag in the other case, or
+// a time that is rounded the other way. An overwrite or a forged version tag looks the same.
+var errNearMatch = fmt.Errorf("%w", objstore.ErrChanged)
+
+func isOtherVersion(err error) bool {
+	return errors.Is(err, objstore.ErrChanged) && !errors.Is(err, errNearMatch)
+}
+
 // checkVersion verifies that a response with header h is for the version want.
-func checkVersion(h http.Header, want chunk.Version) error {
+func (s *Store) checkVersion(h http.Header, want chunk.Version) error {
 	etag, modTime := cleanETag(h.Get("ETag")), parseTime(h.Get("Last-Modified"))
 	hasETag, hasTime := want.ETag != "" && etag != "", want.ModTime != 0 && !modTime.IsZero()
-	var tolerance time.Duration
-	if hasETag && looksLikeDigest(etag) {
-		tolerance = time.Second // some servers round differently in listings and headers
+	isDigest, wantTime := hasETag && looksLikeDigest(etag), time.Unix(want.ModTime, 0).UTC()
+	var offset time.Duration
+	if hasTime {
+		offset = modTime.Truncate(time.Second).Sub(wantTime).Abs()
 	}
-	wantTime := time.Unix(want.ModTime, 0).UTC()
 	switch {
-	case hasETag && !strings.EqualFold(etag, want.ETag): // OSS uses upper case
+	case hasETag && want.ETag != etag && want.ETag != strings.ToLower(etag) && want.ETag != strings.ToUpper(etag):
 		return fmt.Errorf("%w: ETag is %q, expected %q", objstore.ErrChanged, etag, want.ETag)
-	case hasTime && modTime.Truncate(time.Second).Sub(wantTime).Abs() > tolerance:
+	case offset > time.Second, offset > 0 && !isDigest:
 		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
 			objstore.ErrChanged, modTime, wantTime)
-	case !hasETag && !hasTime:
+	case !hasTime && (!hasETag || want.ModTime != 0 && !isDigest):
 		return errNoValidator
+	case want.ID != "" && want.ID != "null" && !s.cloud:
+		return nil // the ID fixes the content, and confirmVersion sees only the current version
+	case hasETag && want.ETag != etag, offset > 0, s.cloud && want.ModTime != 0:
+		if !s.inexact.Load() {
+			return fmt.Errorf("%w: version is %q, expected %q", errNearMatch, s.version(etag, modTime), want)
+		}
 	}
 	return nil
+}
+
+// confirmVersion sets s.inexact if a HEAD or a listing still reports tag after a GET returned a near
+// match. It returns only transient errors.
+func (s *Store) confirmVersion(ctx context.Context, key, tag string) error {
+	matches := func(info objstore.Info) bool { return info.Key == key && info.ETag == chunk.ContentTag(tag) }
+	var page objstore.Page
+	info, err := s.head(ctx, key)
+	if err == nil && !matches(info) {
+		page, err = s.list(ctx, objstore.ListRequest{Prefix: key, Delimiter: "/"})
+	}
+	if matches(info) || slices.ContainsFunc(page.Objects, matches) {
+		s.inexact.Store(true)
+	}
+	if objstore.IsPermanent(err) {
+		return ctx.Err()
+	}
+	return err
 }
 
 // looksLikeDigest reports whether etag could be a content hash rather than a placeholder.

@@ -38,6 +38,19 @@ func CheckRange(status int, h http.Header, off, n int64) error {
 	return nil
 }
 
+// ObjectSize returns the size of the whole object in a response that passed [CheckRange], or -1.
+func ObjectSize(h http.Header) int64 {
+	_, text, partial := strings.Cut(h.Get("Content-Range"), "/")
+	if !partial {
+		text = h.Get("Content-Length")
+	}
+	size, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return -1
+	}
+	return size
+}
+
 // parseContentRange parses "bytes 0-99/1000" or "bytes 0-99/*".
 func parseContentRange(v string) (first, last int64, err error) {
 	rest, ok := strings.CutPrefix(v, "bytes ")
