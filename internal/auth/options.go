@@ -53,14 +53,15 @@ func Options(node config.Config, options map[string]string) (config.Config, erro
 	cfg.Endpoint = cmp.Or(options["endpoint"], profile.Endpoint, cfg.Endpoint)
 	cfg.Region = cmp.Or(options["region"], profile.Region, cfg.Region)
 	cfg.CAFile = cmp.Or(options["caFile"], profile.CAFile, cfg.CAFile)
+	cfg.Addressing = cmp.Or(options["addressing"], profile.Addressing, cfg.Addressing)
 	return cfg, nil
 }
 
-// WithAWSSettings fills the unset endpoint, region and CA file of cfg from the AWS environment
+// WithAWSSettings fills the unset connection settings of cfg from the AWS environment
 // variables and the selected profile.
 func WithAWSSettings(cfg config.Config) (config.Config, error) {
 	c, err := S3Config(cfg).WithAWSSettings()
-	cfg.Endpoint, cfg.Region, cfg.CAFile = c.Endpoint, c.Region, c.CAFile
+	cfg.Endpoint, cfg.Region, cfg.CAFile, cfg.Addressing = c.Endpoint, c.Region, c.CAFile, c.Addressing
 	return cfg, err
 }
 

@@ -144,7 +144,7 @@ func TestWaitingForKeysEndsWithTheContext(t *testing.T) {
 // A timeout kills the helper's children too, and is a transient error.
 func TestHungCredentialProcess(t *testing.T) {
 	fifo, file := filepath.Join(t.TempDir(), "fifo"), filepath.Join(t.TempDir(), "credentials")
-	profile := "[default]\ncredential_process = sleep 1000 3>" + fifo + " | cat\n"
+	profile := "[default]\ncredential_process = sh -c 'sleep 1000 3>" + fifo + " | cat'\n"
 	if err := errors.Join(syscall.Mkfifo(fifo, 0o600), os.WriteFile(file, []byte(profile), 0o600)); err != nil {
 		t.Fatal(err)
 	}

@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
+	"gopkg.in/ini.v1"
 
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -30,7 +33,46 @@ func locateProfile(c Credentials) profileLocation {
 		// Do not merge the machine's own profile into the named file.
 		p.configFile = c.File
 	}
+	p.credentialsFile, p.configFile = expandHome(p.credentialsFile), expandHome(p.configFile)
 	return p
+}
+
+// expandHome expands a leading "~/", which systemd units and Pod specs leave in variables.
+func expandHome(name string) string {
+	if home, err := os.UserHomeDir(); err == nil && strings.HasPrefix(name, "~/") {
+		return home + name[1:]
+	}
+	return name
+}
+
+// rawSettings returns a profile's settings as written, with nested ones named like
+// "s3.addressing_style". The SDK omits those, removes quotes and ignores malformed sections.
+func (p profileLocation) rawSettings(name string) (map[string]string, error) {
+	settings := make(map[string]string)
+	for _, path := range []string{p.configFile, p.credentialsFile} {
+		text, _ := os.ReadFile(path) // either file may be missing
+		file, err := ini.LoadSources(ini.LoadOptions{
+			InsensitiveKeys: true, AllowNestedValues: true, PreserveSurroundedQuote: true,
+			IgnoreInlineComment: true, IgnoreContinuation: true, SkipUnrecognizableLines: true,
+		}, append(text, '\n'))
+		if err != nil {
+			return nil, fmt.Errorf("%s is not a valid INI file", path) // err could quote a secret
+		}
+		for _, section := range file.Sections() {
+			title, prefixed := strings.CutPrefix(strings.Join(strings.Fields(section.Name()), " "), "profile ")
+			if title != name || prefixed && path != p.configFile || !prefixed && path != p.credentialsFile && name != "default" {
+				continue
+			}
+			for _, key := range section.Keys() {
+				settings[key.Name()] = key.Value()
+				for _, line := range key.NestedValues() {
+					nested, value, _ := strings.Cut(line, "=")
+					settings[key.Name()+"."+strings.TrimSpace(nested)] = strings.TrimSpace(value)
+				}
+			}
+		}
+	}
+	return settings, nil
 }
 
 // load reads the profile. A missing profile is an error only if it was selected by name.
@@ -49,37 +91,75 @@ func (p profileLocation) load() (config.SharedConfig, error) {
 	return profile, fmt.Errorf("profile %q not found in %s or %s", missing.Profile, p.credentialsFile, p.configFile)
 }
 
-// ProfileSettings returns the Endpoint, Region and CAFile in the profile that c selects. Errors are
-// [objstore.ErrCredentials].
-func ProfileSettings(c Credentials) (Config, error) {
-	profile, err := locateProfile(c).load()
-	if err != nil {
-		return Config{}, fmt.Errorf("%w: %w", objstore.ErrCredentials, err)
+// serviceEndpoint returns the configured endpoint of an AWS service, or "".
+func serviceEndpoint(service string, env config.EnvConfig, profile config.SharedConfig) string {
+	if aws.ToBool(cmp.Or(env.IgnoreConfiguredEndpoints, profile.IgnoreConfiguredEndpoints)) {
+		return ""
 	}
-	settings := Config{Region: profile.Region, CAFile: profile.CustomCABundle}
-	if ignore := profile.IgnoreConfiguredEndpoints; ignore == nil || !*ignore {
-		service, _, _ := profile.GetServiceBaseEndpoint(context.Background(), "S3") // never fails
-		settings.Endpoint = cmp.Or(service, profile.BaseEndpoint)
-	}
-	return settings, nil
+	fromEnv, _, _ := env.GetServiceBaseEndpoint(context.Background(), service) // never fails
+	return cmp.Or(fromEnv, env.BaseEndpoint, profileEndpoint(service, profile))
 }
 
-// WithAWSSettings returns cfg with an empty Endpoint, Region or CAFile filled in as the AWS CLI
-// would: from the environment first, then from the profile.
+func profileEndpoint(service string, profile config.SharedConfig) string {
+	endpoint, _, _ := profile.GetServiceBaseEndpoint(context.Background(), service) // never fails
+	return cmp.Or(endpoint, profile.BaseEndpoint)
+}
+
+// loadSettings returns the profile that c selects, both as the SDK parses it and as written.
+func loadSettings(c Credentials) (config.SharedConfig, map[string]string, error) {
+	location := locateProfile(c)
+	raw, rawErr := location.rawSettings(cmp.Or(location.name, "default"))
+	profile, err := location.load()
+	if err = cmp.Or(rawErr, err); err != nil {
+		return profile, nil, fmt.Errorf("%w: %w", objstore.ErrCredentials, err)
+	}
+	return profile, raw, nil
+}
+
+// ProfileSettings returns the Endpoint, Region, CAFile and Addressing in the profile that c
+// selects. Errors are [objstore.ErrCredentials].
+func ProfileSettings(c Credentials) (Config, error) {
+	profile, raw, err := loadSettings(c)
+	settings := Config{Region: profile.Region, CAFile: profile.CustomCABundle, Addressing: raw["s3.addressing_style"]}
+	if !aws.ToBool(profile.IgnoreConfiguredEndpoints) {
+		settings.Endpoint = profileEndpoint("S3", profile)
+	}
+	settings.Endpoint = cmp.Or(settings.Endpoint, variantEndpoint(profile.Region, config.EnvConfig{}, profile))
+	return settings, err
+}
+
+// variantEndpoint returns the FIPS or dual-stack endpoint of a region, or "" if neither is enabled.
+func variantEndpoint(region string, env config.EnvConfig, profile config.SharedConfig) string {
+	variant := ""
+	if cmp.Or(env.UseFIPSEndpoint, profile.UseFIPSEndpoint) == aws.FIPSEndpointStateEnabled {
+		variant = "-fips"
+	}
+	if cmp.Or(env.UseDualStackEndpoint, profile.UseDualStackEndpoint) == aws.DualStackEndpointStateEnabled {
+		variant += ".dualstack"
+	}
+	if variant == "" {
+		return ""
+	}
+	return "https://s3" + variant + strings.TrimPrefix(awsHost(cmp.Or(region, defaultRegion)), "s3")
+}
+
+// WithAWSSettings returns cfg with an unset Endpoint, Region, CAFile or Addressing filled in as the
+// AWS CLI would: from the environment first, then from the profile.
 func (cfg Config) WithAWSSettings() (Config, error) {
 	env, err := config.NewEnvConfig()
 	if err != nil {
 		return cfg, invalid("AWS environment: %w", err)
 	}
-	profile, err := ProfileSettings(cfg.Credentials)
+	profile, raw, err := loadSettings(cfg.Credentials)
 	if err != nil {
 		return cfg, err
 	}
-	if ignore := env.IgnoreConfiguredEndpoints; ignore == nil || !*ignore {
-		service, _, _ := env.GetServiceBaseEndpoint(context.Background(), "S3") // never fails
-		cfg.Endpoint = cmp.Or(cfg.Endpoint, service, env.BaseEndpoint, profile.Endpoint)
+	region := cmp.Or(cfg.Region, env.Region, profile.Region)
+	cfg.Endpoint = cmp.Or(cfg.Endpoint, serviceEndpoint("S3", env, profile), variantEndpoint(region, env, profile))
+	cfg.CAFile = cmp.Or(cfg.CAFile, env.CustomCABundle, profile.CustomCABundle)
+	if cfg.Addressing == "" || cfg.Addressing == AddressAuto {
+		cfg.Addressing = cmp.Or(raw["s3.addressing_style"], cfg.Addressing)
 	}
-	cfg.CAFile = cmp.Or(cfg.CAFile, env.CustomCABundle, profile.CAFile)
 	if cfg.Endpoint != "" {
 		base, err := parseEndpoint(cfg.Endpoint)
 		if err != nil {
@@ -89,6 +169,6 @@ func (cfg Config) WithAWSSettings() (Config, error) {
 			return cfg, nil // the region in the host name takes precedence
 		}
 	}
-	cfg.Region = cmp.Or(cfg.Region, env.Region, profile.Region)
+	cfg.Region = region
 	return cfg, nil
 }

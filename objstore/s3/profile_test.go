@@ -7,7 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/s3"
@@ -40,8 +42,9 @@ func accessKey(t *testing.T, c s3.Credentials) (string, error) {
 
 func TestProfiles(t *testing.T) {
 	agent := startAgent(t)
-	t.Setenv("AWS_ENDPOINT_URL_STS", serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
-		if keyOf(r) != "BASE" || r.FormValue("RoleArn") != "arn:allowed" {
+	t.Setenv("PATH", "") // the container image has no shell
+	t.Setenv("AWS_ENDPOINT_URL", serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(keyOf(r), "BASE") || r.FormValue("RoleArn") != "arn:allowed" {
 			w.WriteHeader(403)
 			return
 		}
@@ -53,12 +56,16 @@ func TestProfiles(t *testing.T) {
 		{"role_arn = arn:allowed\nsource_profile = base", "ROLE", ""},
 		{"credential_process = " + tempFile(t, "helper", script), "HELPER", ""},
 		{`credential_process = "` + tempFile(t, "my helper", script) + `" "a b"`, "HELPERa b", ""},
+		{"credential_process = " + tempFile(t, "helper", script) + ` $a&"b #c"`, "HELPER$a&b #c", ""},
+		{"role_arn = arn:allowed\nsource_profile = q\n[profile q]\n" + `credential_process = "` + tempFile(t, "my helper", script) + `" "BASE"`, "ROLE", ""},
+		{"credential_process = /missing", "", "no such file"},
+		{"credential_process = /missing\n[profile q", "", "not a valid INI file"},
 		{"", "", `profile "p" not found`},
 		{"role_arn = arn:denied\nsource_profile = base", "", "403"},
 		{"role_arn = arn:allowed\nsource_profile = missing", "", "missing"},
 		{"role_arn = arn:allowed", "", "no credentials"},
-		{"credential_process = echo log in first >&2 && false", "", "log in first"},
-		{"credential_process = echo hunter2", "", "valid version 1"},
+		{"credential_process = /bin/sh -c 'echo log in first >&2 && false'", "", "log in first"},
+		{"credential_process = /bin/echo hunter2", "", "valid version 1"},
 		{"sso_start_url = https://sso.invalid\nsso_region = us-east-1\nsso_account_id = 1\nsso_role_name = r", "", "SSO"},
 	} {
 		text := "[profile base]\naws_access_key_id = BASE\naws_secret_access_key = s\n"
@@ -132,6 +139,66 @@ func TestAWSSettings(t *testing.T) {
 		flags := s3.Config{Endpoint: "http://flag", Region: "flag", CAFile: "/flag"}
 		if cfg, _ := flags.WithAWSSettings(); cfg != flags {
 			t.Errorf("%s overrides explicit settings: %+v", step.name, cfg)
+		}
+	}
+}
+
+func TestEnvironmentMatchesCLI(t *testing.T) {
+	startAgent(t)
+	t.Setenv("AWS_ENDPOINT_URL", sts(t, time.Hour, new(atomic.Value)).URL)
+	const keys = "aws_access_key_id = FILE\naws_secret_access_key = s\n"
+	t.Setenv("HOME", filepath.Dir(tempFile(t, "config", "[default]\n"+keys+"[profile p]\nrole_arn = arn:denied\nsource_profile = default\n")))
+	t.Setenv("AWS_ROLE_ARN", "arn:role")
+	for _, step := range []struct{ name, value, want string }{
+		{"AWS_CONFIG_FILE", "~/config", "FILE"},
+		{"AWS_WEB_IDENTITY_TOKEN_FILE", tempFile(t, "token", "the-token"), "STS1"},
+		{"AWS_PROFILE", "p", "AssumeRole,"},
+		{"AWS_ACCESS_KEY_ID", "ENV", "without AWS_SECRET_ACCESS_KEY"},
+		{"AWS_SECRET_ACCESS_KEY", "s", "ENV"},
+	} {
+		t.Setenv(step.name, step.value)
+		if got := fmt.Sprint(accessKey(t, s3.Credentials{})); !strings.Contains(got, step.want) {
+			t.Errorf("after setting %s: got %q, want %q", step.name, got, step.want)
+		}
+	}
+}
+
+func TestDeletedProfileDoesNotSelectAgent(t *testing.T) {
+	agent, file := startAgent(t), tempFile(t, "credentials", "")
+	writeKeys(t, file, "FILE")
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", file)
+	var current atomic.Value
+	current.Store("FILE")
+	s := newStore(t, s3.Config{Endpoint: accepting(t, &current).URL, Credentials: s3.Credentials{Source: s3.SourceAuto}})
+	_, err := get(t, s, 0, 1)
+	check(t, errors.Join(err, os.Remove(file)))
+	current.Store("MACHINE")
+	if _, err := get(t, s, 0, 1); !errors.Is(err, objstore.ErrCredentials) || len(agent.requests()) > 0 {
+		t.Errorf("Get = %v after %d agent requests, want ErrCredentials", err, len(agent.requests()))
+	}
+}
+
+func TestIdentityProviderOutageIsTransient(t *testing.T) {
+	f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "<ErrorResponse><Error><Code>IDPCommunicationError</Code></Error></ErrorResponse>", http.StatusBadRequest)
+	})
+	_, err := accessKey(t, s3.Credentials{Source: s3.SourceWebIdentity, Token: s3.NewToken("t"), STSEndpoint: f.URL})
+	if err == nil || objstore.IsPermanent(err) {
+		t.Errorf("error = %v, want a transient one", err)
+	}
+}
+
+func TestEndpointVariants(t *testing.T) {
+	for setting, want := range map[string]string{
+		"use_fips_endpoint = true":        "https://s3-fips.us-west-2.amazonaws.com",
+		"use_dualstack_endpoint = true":   "https://s3.dualstack.us-west-2.amazonaws.com",
+		"s3 =\n  addressing_style = path": "path",
+	} {
+		t.Setenv("AWS_CONFIG_FILE", tempFile(t, "config", "[default]\nregion = us-west-2\n"+setting))
+		node, err := s3.Config{}.WithAWSSettings()
+		mount, _ := s3.ProfileSettings(s3.Credentials{})
+		if err != nil || node.Endpoint+node.Addressing != want || mount.Endpoint+mount.Addressing != want {
+			t.Errorf("%q: got %+v and %+v, %v; want %q", setting, node, mount, err, want)
 		}
 	}
 }

@@ -10,19 +10,19 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
-	"os/exec"
 	"strings"
-	"syscall"
-	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/credentials"
 	"github.com/aws/aws-sdk-go-v2/credentials/ec2rolecreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
 	"github.com/aws/aws-sdk-go-v2/service/sts"
+	ststypes "github.com/aws/aws-sdk-go-v2/service/sts/types"
 	"github.com/aws/smithy-go/logging"
 	"golang.org/x/sys/unix"
 
@@ -35,7 +35,7 @@ import (
 type resolver struct {
 	cfg         Config
 	hadInstance bool // instance metadata has supplied keys before
-	hadOther    bool // another provider has
+	hadOther    bool // the environment or a profile has
 }
 
 // retrieve returns new keys. The error is [objstore.ErrCredentials] unless it is transient.
@@ -45,7 +45,8 @@ func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
 		return aws.Credentials{}, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
 	}
 	instance := aws.IsCredentialsProvider(provider, (*ec2rolecreds.Provider)(nil))
-	if instance && r.hadOther {
+	machine := instance || aws.IsCredentialsProvider(provider, (*endpointcreds.Provider)(nil))
+	if machine && r.hadOther {
 		return aws.Credentials{}, fmt.Errorf("%w: the profile no longer has credentials", objstore.ErrCredentials)
 	}
 	keys, err := provider.Retrieve(ctx)
@@ -53,7 +54,7 @@ func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
 	case err == nil && !keys.HasKeys():
 		return keys, fmt.Errorf("%w: the credential source returned empty keys", objstore.ErrCredentials)
 	case err == nil:
-		r.hadInstance, r.hadOther = instance, !instance
+		r.hadInstance, r.hadOther = instance, !machine
 		return keys, nil
 	case instance && !r.hadInstance && !isOverloaded(err):
 		// Instance metadata ends the chain, and most machines do not have it.
@@ -78,7 +79,8 @@ func isOverloaded(err error) bool {
 		return false
 	}
 	status := response.HTTPStatusCode()
-	return status == http.StatusTooManyRequests || status == http.StatusRequestTimeout || status >= 500 ||
+	return errors.As(err, new(*ststypes.IDPCommunicationErrorException)) || // sent with status 400
+		status == http.StatusTooManyRequests || status == http.StatusRequestTimeout || status >= 500 ||
 		retry.IsErrorThrottles(retry.DefaultThrottles).IsErrorThrottle(err).Bool()
 }
 
@@ -95,32 +97,80 @@ func (r *resolver) provider(ctx context.Context) (aws.CredentialsProvider, error
 		}
 		return stscreds.NewWebIdentityRoleProvider(sts.New(options), c.RoleARN, c.Token), nil
 	}
-	location := locateProfile(c)
+	return r.chain(ctx, client)
+}
+
+// chain returns the SDK's default provider, corrected where it differs from the AWS CLI.
+func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.CredentialsProvider, error) {
+	c, location := r.cfg.Credentials, locateProfile(r.cfg.Credentials)
+	env, envErr := config.NewEnvConfig()
 	profile, err := location.load()
-	if err != nil {
+	if err = cmp.Or(envErr, err); err != nil {
 		return nil, err
+	}
+	switch {
+	case c.Source == SourceFile: // an explicit profile takes precedence over the environment
+	case env.Credentials.HasKeys():
+		env.Credentials.SessionToken = cmp.Or(env.Credentials.SessionToken, os.Getenv("AWS_SECURITY_TOKEN"))
+		return credentials.StaticCredentialsProvider{Value: env.Credentials}, nil
+	case os.Getenv("AWS_ACCESS_KEY_ID") != "":
+		return nil, errors.New("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY")
 	}
 	if c.Source == SourceFile || profile.RoleARN != "" {
 		if err := requireCredentials(c, location, profile); err != nil {
 			return nil, err
 		}
 	}
+	source := &profile
+	for source.Source != nil {
+		source = source.Source
+	}
+	raw, err := location.rawSettings(cmp.Or(source.Profile, "default"))
+	if err != nil {
+		return nil, err
+	}
+	replaceProcess := func(p aws.CredentialsProvider) aws.CredentialsProvider {
+		if aws.IsCredentialsProvider(p, (*processcreds.Provider)(nil)) {
+			return processProvider(raw["credential_process"])
+		}
+		return p
+	}
 	cfg, err := config.LoadDefaultConfig(ctx, func(o *config.LoadOptions) error {
 		o.SharedCredentialsFiles, o.SharedConfigFiles = []string{location.credentialsFile}, []string{location.configFile}
-		if c.Source == SourceFile { // an explicit profile takes precedence over the environment
+		// A profile that assumes a role takes precedence over AWS_WEB_IDENTITY_TOKEN_FILE.
+		if c.Source == SourceFile || profile.Source != nil || profile.CredentialSource != "" {
 			o.SharedConfigProfile = profile.Profile
 		}
 		o.Region, o.DefaultRegion = r.cfg.Region, defaultRegion
 		o.HTTPClient, o.Logger = client, logging.Nop{}
 		o.Retryer = func() aws.Retryer { return aws.NopRetryer{} } // objstore.Retry does that
 		o.CredentialsCacheOptions = func(o *aws.CredentialsCacheOptions) { o.ExpiryWindow = 0 }
-		o.ProcessCredentialOptions = func(o *processcreds.Options) { o.Timeout = retrieveTimeout }
 		return nil
-	})
-	if err == nil && aws.IsCredentialsProvider(cfg.Credentials, (*processcreds.Provider)(nil)) {
-		return processProvider(restoreQuotes(profile.CredentialProcess, location)), nil
+	}, withSTSOptions(func(o *sts.Options) {
+		o.Credentials = replaceProcess(o.Credentials)
+		// The SDK creates these clients before it applies AWS_ENDPOINT_URL and endpoint_url.
+		if endpoint := serviceEndpoint("STS", env, profile); endpoint != "" {
+			o.BaseEndpoint = &endpoint
+		}
+	}))
+	return replaceProcess(cfg.Credentials), err
+}
+
+// withSTSOptions applies change to the STS clients of the SDK's credential providers.
+func withSTSOptions(change func(*sts.Options)) config.LoadOptionsFunc {
+	return func(o *config.LoadOptions) error {
+		o.AssumeRoleCredentialOptions = func(o *stscreds.AssumeRoleOptions) {
+			if client, ok := o.Client.(*sts.Client); ok {
+				o.Client = sts.New(client.Options(), change)
+			}
+		}
+		o.WebIdentityRoleCredentialOptions = func(o *stscreds.WebIdentityRoleOptions) {
+			if client, ok := o.Client.(*sts.Client); ok {
+				o.Client = sts.New(client.Options(), change)
+			}
+		}
+		return nil
 	}
-	return cfg.Credentials, err
 }
 
 // requireCredentials fails if the SDK would fall back from profile to the machine's identity.
@@ -154,52 +204,4 @@ func (r *resolver) httpClient() (*awshttp.BuildableClient, error) {
 			return base.Proxy(req)
 		}
 	}), nil
-}
-
-// restoreQuotes undoes the SDK's removal of a value's first and last quote, which breaks a command
-// such as "/my helper" "arg".
-func restoreQuotes(command string, location profileLocation) string {
-	for _, file := range []string{location.credentialsFile, location.configFile} {
-		text, _ := os.ReadFile(file) // either file may be missing
-		for _, quoted := range []string{`"` + command + `"`, `'` + command + `'`} {
-			if strings.Contains(string(text), quoted) {
-				return quoted
-			}
-		}
-	}
-	return command
-}
-
-// A processProvider is a credential_process command. Unlike the SDK's default, it kills the whole
-// process group on timeout, reports the command's stderr, and keeps its stdout out of errors.
-type processProvider string
-
-func (p processProvider) Retrieve(ctx context.Context) (aws.Credentials, error) {
-	var stderr prefixBuffer
-	build := processcreds.NewCommandBuilderFunc(func(ctx context.Context) (*exec.Cmd, error) {
-		cmd := exec.CommandContext(ctx, "sh", "-c", string(p))
-		cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
-		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-		return cmd, nil
-	})
-	keys, err := processcreds.NewProviderCommand(build).Retrieve(ctx)
-	var exit *exec.ExitError
-	switch {
-	case err == nil:
-		return keys, nil
-	case errors.As(err, &exit):
-		return keys, fmt.Errorf("credential_process: %w: %s", exit, httpio.Clip(string(stderr)))
-	case errors.Is(err, exec.ErrNotFound):
-		return keys, fmt.Errorf("credential_process: %w", err)
-	}
-	return keys, errors.New("credential_process did not print valid version 1 credentials")
-}
-
-// A prefixBuffer keeps the first httpio.MaxMessageBytes written to it.
-type prefixBuffer []byte
-
-func (b *prefixBuffer) Write(p []byte) (int, error) {
-	*b = append(*b, p[:min(len(p), httpio.MaxMessageBytes-len(*b))]...)
-	return len(p), nil
 }
