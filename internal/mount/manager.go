@@ -189,6 +189,10 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
+	if req.Options["backgroundFill"] == config.FillOn && (!m.Principal.IsNode() || m.Options.CachePolicy == "none") {
+		return &config.Error{What: "backgroundFill=on needs the node's credentials and a cache policy other than none",
+			Do: "remove the option"}
+	}
 	if m.Tenant != "" && strings.HasPrefix(m.Bucket.Origin, "http://") {
 		mgr.warnHTTP.Do(func() {
 			mgr.log.Warn("tenants use a plain HTTP endpoint; one that intercepts traffic can read and alter the data of others",

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -129,6 +130,19 @@ func TestFalseSizeIsNotCached(t *testing.T) {
 			if err := n.store.Fetch(t.Context(), b.Object(info), 0, chunk.Demand, chunk.NodeIdentity); !errors.Is(err, want) {
 				t.Errorf("%s, size %d: error = %v, want %v", b.Origin, size, err, want)
 			}
+		}
+	}
+}
+
+func TestIneffectiveBackgroundFillIsRefused(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	n := startCluster(t, newOrigin(t, map[string][]byte{"key": {0}}).URL(), 1, nil)[0]
+	for policy, creds := range map[string]control.Credentials{"epoch": keysOf("alice"), "none": {}} {
+		_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: creds,
+			Options: map[string]string{"backgroundFill": "on", "cachePolicy": policy}})
+		if err == nil || !strings.Contains(err.Error(), "backgroundFill") {
+			t.Errorf("policy %s: Mount = %v, want an error about backgroundFill", policy, err)
 		}
 	}
 }
