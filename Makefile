@@ -123,6 +123,9 @@ conformance: | $(S3_SERVERS) ## Test against MinIO, SeaweedFS, rclone and versit
 	PATH="$$PATH:$(S3_SERVERS)/bin:$(CURDIR)/.cache/bin" \
 		go test -count=1 -tags conformance -run TestServers -v ./objstore/s3
 
+exhaustion: ## Test that 2,400 refused CSI publishes leave no state (needs root)
+	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
+
 e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (needs micromamba)
 	./e2e/frameworks/setup
 	$(FRAMEWORKS) -v
