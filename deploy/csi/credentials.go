@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore/origin"
 )
 
 // Keys of a volume's Secret. Other keys are ignored, so a Secret can also serve other programs.
@@ -79,7 +80,7 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 		options["addressing"] = cmp.Or(options["addressing"], "path")
 	}
 	if ca != "" {
-		options["caFile"] = filepath.Join(p.caDir, digest(ca)+".pem")
+		options["caFile"] = filepath.Join(p.caDir, origin.CAFileName(ca))
 	}
 	return access{ca: ca, identity: digest(c.AccessKey, c.SecretKey, c.SessionToken), credentials: c}, nil
 }

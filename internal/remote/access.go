@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/objstore/origin"
 )
 
 // caRetention is how long an unused CA file is kept. It exceeds the duration of any request.
@@ -86,6 +86,6 @@ func saveCA(dir, pem string) (path string, err error) {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return "", err
 	}
-	path = filepath.Join(dir, fmt.Sprintf("%x.pem", sha256.Sum256([]byte(pem))))
+	path = filepath.Join(dir, origin.CAFileName(pem))
 	return path, os.Rename(f.Name(), path)
 }

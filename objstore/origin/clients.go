@@ -1,10 +1,12 @@
 package origin
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -203,6 +205,12 @@ func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	return all
 }
 
+// CAFileName returns a file name for a tenant's CA bundle. Files with this name select the same
+// cache scope in any directory.
+func CAFileName(pem string) string { return fmt.Sprintf("%x.pem", sha256.Sum256([]byte(pem))) }
+
+var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
+
 // Group returns the argument of [objstore.Bucket.SharedWith] for an identity that connects with cfg.
 // Whoever chooses the CA or the proxy can impersonate the endpoint, so tenants share cached data
 // only if they use the same ones.
@@ -210,7 +218,8 @@ func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	if id == chunk.NodeIdentity || cfg.CAFile == p.cfg.S3.CAFile && cfg.Proxy == p.cfg.S3.Proxy {
 		return ""
 	}
-	sum := sha256.Sum256([]byte(cfg.CAFile + "\x00" + cfg.Proxy))
+	ca := cmp.Or(caFileName.FindString(cfg.CAFile), cfg.CAFile)
+	sum := sha256.Sum256([]byte(ca + "\x00" + cfg.Proxy))
 	return hex.EncodeToString(sum[:16])
 }
 

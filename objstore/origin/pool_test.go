@@ -178,3 +178,10 @@ func TestTenantsShareConnections(t *testing.T) {
 		t.Errorf("requests came from %s and %s, want one connection", first, second)
 	}
 }
+
+func TestCopiesOfCAFileShareGroup(t *testing.T) {
+	group := func(dir, pem string) string { return new(Pool).Group("id", s3.Config{CAFile: dir + CAFileName(pem)}) }
+	if group("/a/", "x") != group("/b/", "x") || group("/a/", "x") == group("/a/", "y") {
+		t.Error("the group must depend on the bundle and not on its directory")
+	}
+}
