@@ -126,6 +126,10 @@ func (p *predictor) read(s span, limit int64) {
 			p.request(e) // it may have been wanted in part before the load looked lazy
 		}
 		p.probes = p.probes[:0]
+		// The first tensor starts in pages that were cached with the header, so its probe is invisible.
+		if first := p.from(p.orders[0][0].off + faultBytes); len(first) > 0 && first[0].n <= p.wanted/speculationShare {
+			p.want(first[0], limit)
+		}
 	}
 }
 

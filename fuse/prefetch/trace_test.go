@@ -42,7 +42,7 @@ func TestTraces(t *testing.T) {
 		received float64 // relative to the bytes that the loader needed
 		misses   int     // reads of blocks that were not prefetched
 	}{
-		"from_pretrained":             {1.1, 12},
+		"from_pretrained":             {1.1, 6},
 		"tensor parallel, 1 of 4":     {1.45, 45},
 		"pipeline, 2 of 4":            {1.3, 32},
 		"checkpoint, first quarter":   {1.35, 15},
