@@ -131,6 +131,7 @@ e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (
 	$(FRAMEWORKS) -v
 
 e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); PODS_FLAGS="-run NAME" selects tests
+	./e2e/frameworks/setup
 	./e2e/kubernetes/build.sh
 	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)

@@ -3,7 +3,7 @@
 # only when its definition or its input changes. An argument selects a single step.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
-mkdir -p ../../.cache/kubernetes/{bin,debs,images,manifests}
+mkdir -p ../../.cache/kubernetes/{bin,debs,images}
 out=$(realpath ../../.cache/kubernetes)
 export CGO_ENABLED=0 GOFLAGS="-mod=readonly -trimpath"
 
@@ -38,21 +38,51 @@ download_runtime() {
 	for deb in "$out"/debs/*.deb; do dpkg -x "$deb" "$out/debs/root"; done
 }
 
-# image NAME:TAG BINARY PATH [FLAG...] builds an image whose entry point is BINARY at PATH.
+# image NAME:TAG BINARY PATH [ARGUMENT...] builds an image whose entry point is BINARY at PATH.
 image() {
 	go run ./image -o "$out/images/$(basename "${1%:*}").tar" -name "$1" -entrypoint "$3" -ca '' \
 		"${@:4}" "$2=$3"
 }
 
 build_base_images() {
-	local busybox=$out/debs/root/bin/busybox links=()
+	local busybox=$out/debs/root/bin/busybox loader=/lib64/ld-linux-x86-64.so.2 links=()
 	go build -ldflags '-s -w' -o "$out/bin/" ./images/pause
 	image registry.k8s.io/pause:3.10 "$out/bin/pause" /pause
-	image registry.k8s.io/kubectl:v1.34.3 "$out/conda/bin/kubectl" /bin/kubectl
+	image registry.k8s.io/kubectl:v1.34.3 "$out/conda/bin/kubectl" /bin/kubectl "$loader=$loader"
 	for name in $("$busybox" --list | grep -vx busybox); do links+=(-link "/bin/$name=busybox"); done
 	image docker.io/library/busybox:1 "$busybox" /bin/busybox "${links[@]}"
 }
 
+# module FIELD PATH prints the Dir or Version of a module that tools/go.mod requires.
+module() { go -C tools list -m -f "{{.$1}}" "$2"; }
+
+# The images have their official names, so the chart must ask for the versions in tools/go.mod.
+build_controller_images() {
+	go -C tools build -ldflags '-s -w' -o "$out/bin/" tool
+	for tool in provisioner/v6:csi-provisioner resizer/v2:csi-resizer snapshotter/v8:{csi-snapshotter,snapshot-controller}; do
+		local name=${tool#*:} path=github.com/kubernetes-csi/external-${tool%:*}
+		image "registry.k8s.io/sig-storage/$name:$(module Version "$path")" "$out/bin/$name" "/$name"
+	done
+	image ghcr.io/kubeflow/training-v1/training-operator:test "$out/bin/training-operator.v1" /manager
+}
+
+# Renders the upstream manifests with the changes in addons.yaml.
+build_manifests() {
+	local dir=$out/manifests snapshotter=github.com/kubernetes-csi/external-snapshotter
+	rm -rf "$dir" && mkdir "$dir"
+	cp -r --no-preserve=mode "$(module Dir $snapshotter/client/v8)/config/crd" \
+		"$(module Dir $snapshotter/v8)/deploy/kubernetes/snapshot-controller" "$dir"
+	cp -r --no-preserve=mode "$(module Dir github.com/kubeflow/training-operator)/manifests" "$dir/kubeflow"
+	# Volcano's API module has no CRD files. Volcano generates them from it in the same way.
+	GOBIN=$out/bin go install sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
+	(cd tools && "$out/bin/controller-gen" crd:generateEmbeddedObjectMeta=true,maxDescLen=0 \
+		paths=volcano.sh/apis/pkg/apis/batch/v1alpha1 output:dir="$dir/volcano")
+	cp addons.yaml "$dir/kustomization.yaml"
+	"$out/conda/bin/kubectl" kustomize "$dir" > "$out/addons.yaml"
+}
+
 step download_kubernetes
 step download_runtime
-step build_base_images
+step build_base_images images/pause/*
+step build_controller_images tools/go.mod
+step build_manifests tools/go.mod addons.yaml

@@ -9,6 +9,8 @@ import (
 	"github.com/shardwell/shardwell/e2e/kubernetes/kube"
 )
 
+const controlSocket = "--control-socket=/run/shardwell/control.sock"
+
 // twoReaders starts one reader that uses passthrough and one that reads through the daemon.
 func twoReaders(t *testing.T, name string) []reader {
 	t.Helper()
@@ -36,12 +38,27 @@ type status struct {
 	Version, Keeper string
 	Resuming        int
 	Members         []struct{ Name, Address, Zone, Rack, State string }
-	Mounts          []struct{ URI, Dir, Identity string }
+	Mounts          []mountStatus
+}
+
+type mountStatus struct {
+	URI, Identity, CachePolicy, Prefetch string
+	QuotaBytes                           int64
+}
+
+// mount returns the mount of unique(prefix), or the zero value.
+func (s status) mount(prefix string) mountStatus {
+	for _, m := range s.Mounts {
+		if strings.HasSuffix(strings.TrimSuffix(m.URI, "/"), "/"+unique(prefix)) {
+			return m
+		}
+	}
+	return mountStatus{}
 }
 
 // getStatus returns the status of a node's daemon. It can fail during a rollout.
 func getStatus(n *kube.Node) (s status, err error) {
-	text, err := runOn(n, "", env.tools.Shardwell, "status", "--json", "--control-socket=/run/shardwell/control.sock")
+	text, err := runOn(n, "", env.tools.Shardwell, "status", "--json", controlSocket)
 	if err != nil {
 		return s, err
 	}
@@ -88,18 +105,28 @@ func replaceDriver(t *testing.T) {
 	rollOut(t)
 }
 
+func containerID(t *testing.T, n *kube.Node, component, name string) string {
+	t.Helper()
+	filter := fmt.Sprintf("[?(@.name==%q)].containerID}", name)
+	return strings.TrimPrefix(field(t, componentPods(component, n),
+		"{.items[*].status.initContainerStatuses"+filter+"{.items[*].status.containerStatuses"+filter), "containerd://")
+}
+
+func signalContainer(t *testing.T, n *kube.Node, id, signal string) {
+	t.Helper()
+	_, err := runOn(n, "", "ctr", "-n", "k8s.io", "tasks", "kill", "-s", signal, id)
+	must(t, err)
+}
+
 // killContainer sends SIGKILL to a container of a component on n and waits for it to restart.
 func killContainer(t *testing.T, n *kube.Node, component, name string) {
 	t.Helper()
-	id := func() string {
-		filter := fmt.Sprintf("[?(@.name==%q)].containerID}", name)
-		return strings.TrimPrefix(field(t, componentPods(component, n),
-			"{.items[*].status.initContainerStatuses"+filter+"{.items[*].status.containerStatuses"+filter), "containerd://")
-	}
-	before := id()
-	_, err := runOn(n, "", "ctr", "-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", before)
-	must(t, err)
-	eventually(t, "container "+name+" restarts", func() bool { now := id(); return now != before && now != "" })
+	before := containerID(t, n, component, name)
+	signalContainer(t, n, before, "SIGKILL")
+	eventually(t, "container "+name+" restarts", func() bool {
+		now := containerID(t, n, component, name)
+		return now != before && now != ""
+	})
 }
 
 // Readers see no errors while the daemon's Pod is repeatedly replaced.

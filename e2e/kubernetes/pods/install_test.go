@@ -16,12 +16,18 @@ func values() string {
 	return fmt.Sprintf(`
 origin: {endpoint: %q, region: %s}
 cache: [{path: /var/lib/shardwell/cache, size: 4Gi}]
-# A short authTtl makes revocation fast.
-config: {minFree: 64Mi, originTimeout: 20s, authTtl: 3s}
+# A short authTtl makes revocation fast. versitygw changes the times of noncurrent versions.
+config: {minFree: 64Mi, originTimeout: 20s, authTtl: 3s, trustEtags: true}
 csi:
   config:
     stsEndpoint: http://%s:%d
-    allowNodeIdentity: ["users=s3://datasets/", "default=*"]
+    allowNodeIdentity: ["*=s3://datasets/", "default=*"]
+    allowNodeWrites: ["*=s3://checkpoints/"]
+controller:
+  verifyInterval: 2s
+  namespaceLimits: {users: 128Mi}
+  snapshotter: {enabled: true}
+  nodeSelector: {kubernetes.io/hostname: node-2}
 startupTaint: {enabled: true}
 topology: {rackLabel: example.com/rack}
 resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 1Gi}}
@@ -73,9 +79,10 @@ func quickStart() (string, error) {
 	return strings.NewReplacer("registry.example.com", env.kube.Registry, "$HOME/.aws/", "").Replace(script.String()), nil
 }
 
-// install builds, pushes and installs Shardwell with the commands of the quick start.
+// install builds, pushes and installs Shardwell with the commands of the quick start. It also
+// installs the third-party controllers and creates the namespaces and classes of the tests.
 func install() error {
-	for name, text := range map[string]string{"test-values.yaml": values(), "credentials": credentialsFile()} {
+	for name, text := range map[string]string{"test-values.yaml": values(), "credentials": credentialsFile(), "classes.yaml": classes} {
 		if err := os.WriteFile(filepath.Join(env.cage.Dir, name), []byte(text), 0o600); err != nil {
 			return err
 		}
@@ -84,9 +91,12 @@ func install() error {
 	if err != nil {
 		return err
 	}
-	return shell(`kubectl create namespace users
+	return shell(`kubectl create -f "$root/.cache/kubernetes/addons.yaml"
+kubectl create namespace training
+kubectl create namespace users
 kubectl label namespace users pod-security.kubernetes.io/enforce=restricted
-` + script)
+kubectl -n users create rolebinding alice --clusterrole=edit --user=alice
+` + script + "kubectl create -f classes.yaml")
 }
 
 // helmUpgrade upgrades or reinstalls the release with additional arguments.
@@ -105,18 +115,26 @@ func helmUninstall() error {
 		func() (string, error) { return env.kube.Field(csiNodes, "{.items[*].spec.drivers[*].name}") },
 		func() (string, error) {
 			return run("", "kubectl", "get", "-A", "-o", "name", "-l", "app.kubernetes.io/name=shardwell",
-				"all,configmaps,serviceaccounts,quota,roles,rolebindings,clusterroles,clusterrolebindings,csidrivers,storageclasses")
+				"all,configmaps,serviceaccounts,quota,roles,rolebindings,clusterroles,clusterrolebindings,"+
+					"csidrivers,storageclasses,validatingadmissionpolicies,validatingadmissionpolicybindings")
 		},
 	)
 }
 
-// uninstall checks that the Pods and volumes of all tests were deleted, removes the release, and
-// checks that no mount remains.
+// uninstall checks that the objects and node labels of all tests were deleted, removes the release,
+// and checks that no mount remains.
 func uninstall() error {
 	err := waitEmpty(
 		func() (string, error) { return env.kube.Field(core(users, "pods"), itemNames) },
 		func() (string, error) { return env.kube.Field(core("default", "pods"), itemNames) },
-		func() (string, error) { return env.kube.Field("/api/v1/persistentvolumes", itemNames) },
+		func() (string, error) { return env.kube.Field(core(training, "pods"), itemNames) },
+		func() (string, error) {
+			return run("", "kubectl", "get", "-A", "-o", "name", "pv,datasets,volumesnapshotcontents,volumegroupsnapshotcontents")
+		},
+		func() (string, error) {
+			labels, err := env.kube.Field("/api/v1/nodes", "{.items[*].metadata.labels}")
+			return regexp.MustCompile(`[^"]*dataset\.shardwell\.io[^"]*`).FindString(labels), err
+		},
 	)
 	err = errors.Join(err, helmUninstall())
 	for _, n := range env.kube.Workers {

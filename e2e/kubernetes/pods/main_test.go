@@ -26,8 +26,11 @@ var (
 	soak = flag.Bool("soak", false, "repeat disruptions many times and measure Pod startup")
 )
 
-// bucket is readable with the node's identity. Each test uses its own prefix.
-const bucket = "datasets"
+// Buckets that volumes can use with the node's identity. Each test uses its own prefix.
+const (
+	bucket      = "datasets"
+	checkpoints = "checkpoints" // writable
+)
 
 // accounts maps unprivileged origin accounts to their secret keys.
 var accounts = map[string]string{
@@ -69,7 +72,7 @@ func runAll(m *testing.M) (code int, err error) {
 		code = m.Run()
 	}
 	if *keep {
-		err = errors.Join(err, rerun(m))
+		err = errors.Join(err, rerun(func() { code = max(code, m.Run()) }))
 	}
 	if err != nil {
 		return 1, err
@@ -89,7 +92,7 @@ func step(name string, f func() error) error {
 }
 
 // rerun runs the tests that match each pattern written to a FIFO. An empty pattern ends it.
-func rerun(m *testing.M) error {
+func rerun(runTests func()) error {
 	fifo := filepath.Join(env.cage.Dir, "rerun")
 	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
 		return err
@@ -109,7 +112,7 @@ func rerun(m *testing.M) error {
 			return err
 		}
 		env.run++
-		m.Run()
+		runTests()
 	}
 }
 
@@ -125,8 +128,10 @@ func start() (err error) {
 		return err
 	}
 	env.origin.SetFault(injectFault)
-	if err := makeBucket(context.Background(), bucket); err != nil {
-		return err
+	for _, name := range []string{bucket, checkpoints} {
+		if err := makeBucket(context.Background(), name); err != nil {
+			return err
+		}
 	}
 	env.kube, err = kube.Start(env.cage, env.tools.Root, env.origin.Host)
 	env.node = env.kube.Workers[0]
@@ -166,7 +171,7 @@ func saveDiagnostics() string {
 	}
 	defer f.Close()
 	for _, command := range []string{
-		"kubectl get pods,pvc -A -o wide",
+		"kubectl get pods,pvc,datasets,volumesnapshots -A -o wide",
 		"kubectl get events -A --sort-by=.lastTimestamp --field-selector type=Warning",
 		"kubectl -n " + system + " logs -l app.kubernetes.io/name=shardwell --all-containers --prefix --ignore-errors --tail=200",
 	} {

@@ -2,7 +2,6 @@ package pods_test
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -75,7 +74,7 @@ func accepted(t *testing.T, what, objects string) {
 	}
 }
 
-// TestExamples validates every example and runs those that need no GPU.
+// TestExamples validates every example and runs the self-contained ones.
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	const size, n = 1 << 20, 3
@@ -90,11 +89,8 @@ func TestExamples(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(path), ".yaml")
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			text, err := os.ReadFile(path)
-			if err != nil {
-				t.Fatal(err)
-			}
-			accepted(t, name, string(text))
+			text := readExample(t, name+".yaml")
+			accepted(t, name, text)
 			if !running[name] {
 				return
 			}
@@ -103,7 +99,7 @@ func TestExamples(t *testing.T) {
 				"prefix: imagenet", "prefix: "+unique("examples"), "datasets/imagenet", "datasets/"+unique("examples"),
 				"https://s3.example.com", env.origin.Endpoint(),
 				"AKIAEXAMPLE", env.origin.AccessKey, "replace-me", env.origin.SecretKey,
-			).Replace(string(text)))
+			).Replace(text))
 			if name == "warm" {
 				kubectl(t, "wait", "--for=condition=Complete", "job/warm", "--timeout="+waitTimeout.String())
 				return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -13,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/e2e/dataset"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -67,6 +70,35 @@ func (f files) check(dir string) string {
 	}
 	fmt.Fprintf(&b, "EOF\n[ $(find . -type f | wc -l) = %d ]\necho verified\n", len(f))
 	return b.String()
+}
+
+// objects reads the objects under a prefix directly from the origin.
+func objects(t *testing.T, bucket, prefix string) files {
+	t.Helper()
+	client, err := env.origin.Client()
+	must(t, err)
+	f := files{}
+	for info := range client.ListObjectsIter(t.Context(), bucket, minio.ListObjectsOptions{Prefix: prefix + "/", Recursive: true}) {
+		must(t, info.Err)
+		object, err := client.GetObject(t.Context(), bucket, info.Key, minio.GetObjectOptions{})
+		must(t, err)
+		sum := sha256.New()
+		_, err = io.Copy(sum, object)
+		must(t, errors.Join(err, object.Close()))
+		f[strings.TrimPrefix(info.Key, prefix+"/")] = hex.EncodeToString(sum.Sum(nil))
+	}
+	return f
+}
+
+func wantObjects(t *testing.T, bucket, prefix string, want files) {
+	t.Helper()
+	got := objects(t, bucket, prefix)
+	if len(want) > 0 {
+		delete(got, "") // the directory marker of a provisioned volume
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("s3://%s/%s contains %v, want %v", bucket, prefix, got, want)
+	}
 }
 
 // requests returns the completed origin requests under unique(prefix).

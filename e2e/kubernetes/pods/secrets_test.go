@@ -101,16 +101,6 @@ func mountOf(t *testing.T, uid string) string {
 	return strings.Join(own, "")
 }
 
-// identityOf returns the identity of the mount for a private prefix, or "".
-func identityOf(s status, prefix string) string {
-	for _, m := range s.Mounts {
-		if strings.HasSuffix(strings.TrimSuffix(m.URI, "/"), "/"+unique(prefix)) {
-			return m.Identity
-		}
-	}
-	return ""
-}
-
 // A Pod keeps reading through the same mount while its keys are replaced and the old ones revoked.
 func TestRotatedSecret(t *testing.T) {
 	t.Parallel()
@@ -121,11 +111,11 @@ func TestRotatedSecret(t *testing.T) {
 	apply(t, secret("rotated", "first", accounts["first"]))
 	r := keepReadingAs(t, pod{name: "rotated", volume: inBucket(private, withSecret(prefix, "rotated"))}, f)
 	before, mounted := "", mountOf(t, r.uid(t))
-	waitStatus(t, env.node, "the volume reads with its keys", func(s status) bool { before = identityOf(s, prefix); return before != "" })
+	waitStatus(t, env.node, "the volume reads with its keys", func(s status) bool { before = s.mount(prefix).Identity; return before != "" })
 	apply(t, secret("rotated", "second", accounts["second"]))
 	at := time.Now()
 	waitStatus(t, env.node, "the new keys are taken over", func(s status) bool {
-		now := identityOf(s, prefix)
+		now := s.mount(prefix).Identity
 		return now != "" && now != before
 	})
 	t.Logf("new keys were in use %.1f s after the Secret had changed; the kubelet looks each 10 s here", time.Since(at).Seconds())

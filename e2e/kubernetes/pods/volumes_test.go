@@ -154,12 +154,11 @@ func TestTwoPodsShare(t *testing.T) {
 	wantOriginBytes(t, "two", 6*20<<20)
 	heads := map[string]int{}
 	for _, r := range requests("two").Of(origin.OpHead) {
-		limit := 1
-		if r.Status == 404 { // each reader's prefetcher probes for a next shard, and misses expire soon
-			limit = 2
+		if r.Hedge {
+			continue
 		}
-		if heads[r.Key]++; heads[r.Key] > limit {
-			t.Errorf("duplicate HEAD for %s", r.Key)
+		if heads[r.Key]++; heads[r.Key] > 1 {
+			t.Errorf("duplicate HEAD: %+v", r)
 		}
 	}
 }
