@@ -253,3 +253,12 @@ func TestTargetLimitWithExtremeSizes(t *testing.T) {
 		})
 	}
 }
+
+func TestTargetIgnoresReplacedMember(t *testing.T) {
+	withCluster(t, 3, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
+		c.Update("n2", func(m *member.Member) { m.Name, m.State = "n1", member.Down })
+		target := newTarget("a", "x")
+		target.EveryNode = true
+		expect(t, "full copies", c.syncUntil(target, PhaseCached).FullCopies, "[n0 n1]")
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -61,7 +62,9 @@ type targetEntry struct {
 }
 
 func newTargetTable(cfg *Config) *targetTable {
-	t := &targetTable{cfg: cfg, entries: make(map[string]*targetEntry)}
+	own := *cfg
+	own.Members = func() []member.Member { return withoutReplaced(cfg.Members()) }
+	t := &targetTable{cfg: &own, entries: make(map[string]*targetEntry)}
 	syncMethod.Handle(cfg.Endpoint, t.sync)
 	releaseMethod.Handle(cfg.Endpoint, func(_ context.Context, name string) (struct{}, error) {
 		t.mu.Lock()
@@ -80,6 +83,16 @@ func newTargetTable(cfg *Config) *targetTable {
 		return refusal, nil
 	})
 	return t
+}
+
+// withoutReplaced omits each unavailable member whose name a live member has. Targets require unique
+// node names, so that node has lost its cache directory and rejoined with a new ID.
+func withoutReplaced(members []member.Member) []member.Member {
+	alive := make(map[string]bool, len(members))
+	for _, m := range members {
+		alive[m.Name] = alive[m.Name] || m.State == member.Alive
+	}
+	return slices.DeleteFunc(slices.Clone(members), func(m member.Member) bool { return m.State != member.Alive && alive[m.Name] })
 }
 
 // coordinator returns the member that is responsible for a target or tenant.
