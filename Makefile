@@ -162,6 +162,11 @@ bench-clients: e2e-setup ## A cold read against other S3 clients (needs micromam
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	$(BENCH) '^clients$$'
 
+bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 kills (needs micromamba)
+	./e2e/frameworks/setup && ./e2e/baselines/setup
+	go -C internal/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
+	$(BENCH) '^checkpoint'
+
 bench-broadcast: build ## Broadcasts on 50 Mbit/s links (over an hour)
 	./e2e/setup aria2 python3-libtorrent
 	$(BENCH) '^broadcast'

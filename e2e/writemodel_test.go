@@ -124,14 +124,15 @@ func testRandomOperations(w writeTest, stored func(name string) string) {
 		}
 		w.ok(errors.Join(model.close(), mounted.close()))
 		want := w.contents(model.root)
-		for name, content := range want {
-			if name[len(name)-1] != '/' && stored(name) != content {
-				w.Fatalf("round %d: %s differs at the origin after %q", round, name, history)
-			}
-		}
 		for _, root := range []string{w.a, w.b} {
 			if got := w.contents(root); !maps.Equal(got, want) {
 				w.Fatalf("round %d: %s has %.8q, want %.8q, after %q", round, root, got, want, history)
+			}
+		}
+		w.sync()
+		for name, content := range want {
+			if name[len(name)-1] != '/' && stored(name) != content {
+				w.Fatalf("round %d: %s differs at the origin after %q", round, name, history)
 			}
 		}
 	}

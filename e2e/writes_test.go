@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -35,16 +34,18 @@ type writeTest struct {
 	c      *cluster.Cluster
 	s3     *minio.Client
 	prefix string
-	a, b   string // mount points, with a trailing slash
+	flags  []string // of the mounts
+	a, b   string   // mount points, with a trailing slash
 }
 
-func newWriteTest(t *testing.T, c *cluster.Cluster) writeTest {
+func newWriteTest(t *testing.T, c *cluster.Cluster, flags ...string) writeTest {
+	flags = append(flags, "--writable")
 	client, err := c.Origin.Client()
 	must(t, err)
 	t.Cleanup(func() { c.Origin.SetFault(nil) })
-	prefix := path.Base(t.Name()) + "/"
-	on := func(n *cluster.Node) string { return mountOn(t, n, bucketURI+prefix, "--writable") + "/" }
-	return writeTest{t, c, client, prefix, on(c.Nodes[0]), on(c.Nodes[len(c.Nodes)-1])}
+	prefix := strings.ReplaceAll(t.Name(), "/", "-") + "/"
+	on := func(n *cluster.Node) string { return mountOn(t, n, bucketURI+prefix, flags...) + "/" }
+	return writeTest{t, c, client, prefix, flags, on(c.Nodes[0]), on(c.Nodes[len(c.Nodes)-1])}
 }
 
 func randomText(n int) string {
@@ -89,10 +90,28 @@ func (w writeTest) stored(name string) string {
 	return string(data)
 }
 
-// want checks a file in the bucket and in both mounts.
+// sync waits for the upload if the mounts have peer durability.
+func (w writeTest) sync() {
+	w.Helper()
+	if slices.Contains(w.flags, peerDurability) {
+		_, err := w.c.Nodes[0].Command("sync", w.b)
+		w.ok(err)
+	}
+}
+
+// want checks a file in both mounts and in the bucket.
 func (w writeTest) want(name, content string) {
 	w.Helper()
-	got := map[string]string{"bucket": w.stored(name), w.a: absent, w.b: absent}
+	w.wantMounted(name, content)
+	w.sync()
+	if data := w.stored(name); data != content {
+		w.Errorf("%s in the bucket = %.20q (%d bytes), want %.20q (%d bytes)", name, data, len(data), content, len(content))
+	}
+}
+
+func (w writeTest) wantMounted(name, content string) {
+	w.Helper()
+	got := map[string]string{w.a: absent, w.b: absent}
 	for _, dir := range []string{w.b, w.a} {
 		if data, err := os.ReadFile(dir + name); !os.IsNotExist(err) {
 			w.ok(err)
@@ -110,7 +129,7 @@ func (w writeTest) want(name, content string) {
 func (w writeTest) faultWrites(fault func(n int64, key string) *origin.Fault) {
 	var n atomic.Int64
 	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Op != origin.OpOther || r.Key == "" {
+		if r.Op != origin.OpOther || r.Key == "" || strings.HasSuffix(r.Key, journalName) {
 			return nil
 		}
 		return fault(n.Add(1), strings.TrimPrefix(r.Key, w.prefix))
@@ -151,16 +170,19 @@ func TestWritable(t *testing.T) {
 		"inherited": testInheritedDescriptor,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
-			dirs := mount(w.T, c, "file://"+shared+"/run", "--writable")
+			dirs := mount(w.T, c, "file://"+shared+"/"+w.prefix, w.flags...)
 			w.a, w.b = dirs[c.Nodes[0]]+"/", dirs[c.Nodes[1]]+"/"
 			testRandomOperations(w, func(name string) string {
-				data, err := os.ReadFile(shared + "/run/" + name)
+				data, err := os.ReadFile(shared + "/" + w.prefix + name)
 				w.ok(err)
 				return string(data)
 			})
 		},
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
+		if name != "failed-upload" && name != "races" { // with peer durability, close does not wait for the upload
+			t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
+		}
 	}
 	eventually(t, time.Minute, "staging files are freed", func() (bool, string) {
 		m, err := c.Nodes[0].Metrics()
@@ -298,6 +320,7 @@ func testRenameDirectory(w writeTest) {
 	w.save(w.b+"tmp/sub/a b+%", "shard")
 	w.save(w.a+"tmp/marker", "")
 	local, remote := w.create(w.a+"tmp/sub/local", "open"), w.create(w.b+"tmp/sub/remote", "open")
+	w.sync()
 	var mu sync.Mutex
 	var order []string
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
@@ -309,6 +332,7 @@ func testRenameDirectory(w writeTest) {
 		return nil
 	})
 	w.ok(os.Rename(w.a+"tmp", w.a+"1"))
+	w.sync()
 	mu.Lock()
 	if want := []string{"1/z", "1/sub/a b+%", "1/marker", "tmp/marker", "tmp/sub/a b+%", "tmp/z"}; !slices.Equal(order, want) {
 		w.Errorf("changed %q, want %q", order, want)
@@ -338,7 +362,7 @@ func testWrittenDataIsCached(w writeTest) {
 			w.Errorf("file %d differs: %v", i, err)
 		}
 	}
-	wantOrigin(w.T, w.c.Origin, 0, "restore")
+	w.wantNoDownloads()
 }
 
 func testWritableAttributes(w writeTest) {

@@ -12,6 +12,7 @@ const handleBytes = 2 << 10
 // With the zero value, only the per-mount limits apply.
 type Budgets struct {
 	handles  *budget.Pool // open files, and the open directories of writable mounts
+	inodes   *budget.Pool // of writable mounts
 	requests *budget.Pool // requests in progress, including the data of writes
 	names    *budget.Pool // known entries and visited directories of read-only mounts
 	listings *budget.Pool // their listings in progress
@@ -26,6 +27,7 @@ type Budgets struct {
 func NewBudgets(memory int64) Budgets {
 	return Budgets{
 		handles:  budget.NewPool(memory / 4),
+		inodes:   budget.NewPool(memory / 8),
 		requests: budget.NewPool(memory / 8),
 		names:    budget.NewPool(memory / 2),
 		listings: budget.NewPool(memory / 8),

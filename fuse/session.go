@@ -109,14 +109,11 @@ func (s *Session) open() (err error) {
 	return err
 }
 
-// Check verifies that the prefix is usable; see [namespace.Namespace.CheckRoot] and
-// [writable.FS.Check].
+// Check verifies that the prefix is usable; see [namespace.Namespace.CheckRoot].
+// For a writable mount, the caller uses [writable.Check] instead.
 func (s *Session) Check(ctx context.Context) error {
 	if !s.cfg.Writable {
 		return s.fs.ns.CheckRoot(ctx, s.cfg.URI)
-	}
-	if err := s.writable.Check(ctx); err != nil {
-		return fmt.Errorf("cannot write to %s: %w", s.cfg.URI, err)
 	}
 	return nil
 }

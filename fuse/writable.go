@@ -7,6 +7,7 @@ import (
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
@@ -25,21 +26,23 @@ func (s *Session) openWritable() (err error) {
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
-		Listings: c.Budgets.handles.NewAccount(),
-		Device:   s.DeviceNumber,
-		Context:  func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Memory:  c.Budgets.handles.NewAccount(),
+		Inodes:  c.Budgets.inodes.NewAccount(),
+		Prune:   s.dropUnusedEntries,
+		Device:  s.DeviceNumber,
+		Context: func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
 				return gofuse.Status(errno)
 			}
 			return errs.report(toErrno(err), err, op, key)
 		},
-		Open: func(info objstore.Info) (writable.Reader, error) {
+		Open: func(name string, info objstore.Info) (writable.Reader, error) {
 			file, err := c.Data.Open(c.Bucket.Object(info))
 			if err != nil {
 				return nil, err
 			}
-			return prefetchingReader{file, s.prefetch.Open(info.Key, info.Size, file)}, nil
+			return prefetchingReader{file, s.prefetch.Open(name, info.Size, file)}, nil
 		},
 	})
 	if err == nil {
@@ -53,6 +56,18 @@ func (s *Session) openWritable() (err error) {
 		return fmt.Errorf("serve %s: %w", c.URI, err)
 	}
 	return nil
+}
+
+// dropUnusedEntries reconfigures the file system without a change, which empties its dentry cache.
+// It requires CAP_SYS_ADMIN. Invalidating each entry would instead wait for directory locks, and a
+// daemon that is killed during that wait cannot exit.
+func (s *Session) dropUnusedEntries() error {
+	fd, err := unix.Fspick(unix.AT_FDCWD, s.Dir(), unix.FSPICK_CLOEXEC|unix.FSPICK_SYMLINK_NOFOLLOW)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	return unix.FsconfigReconfigure(fd)
 }
 
 // A prefetchingReader implements [writable.Reader].

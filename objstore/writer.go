@@ -20,6 +20,11 @@ const TempPrefix = ".shardwell-upload-"
 type Writer interface {
 	// Put stores content, which must not change during the call, and returns the new version.
 	Put(ctx context.Context, key string, content *io.SectionReader, previous string) (Info, error)
+	Namespace
+}
+
+// A Namespace has the methods of a [Writer] that transfer no content.
+type Namespace interface {
 	// Move renames an object. After an error, both names may exist.
 	Move(ctx context.Context, from Info, to, previous string) (Info, error)
 	// Delete deletes key if it has the given version, or any version if that is "". Deleting a

@@ -70,8 +70,10 @@ func (d *daemon) run(ctx context.Context, socket net.Listener) error {
 // idlePollInterval is how often a temporary node checks whether it is still in use.
 const idlePollInterval = time.Second
 
-// inUse reports whether the node has clients or mounts.
-func (d *daemon) inUse() bool { return d.server.Connections() > 0 || d.node.Mounts() > 0 }
+// inUse reports whether the node has clients, mounts or uploads.
+func (d *daemon) inUse() bool {
+	return d.server.Connections() > 0 || d.node.Mounts() > 0 || d.node.Uploading()
+}
 
 // awaitOthers keeps the node running for other commands that have connected to it.
 func (d *daemon) awaitOthers(s streams) {

@@ -16,8 +16,9 @@ func newDemo(s streams) *cobra.Command {
 		Use:   "demo [--nodes 3] [--check] [--keep]",
 		Short: "Run a demo cluster on this machine",
 		Long: `Start an S3 server and several nodes on this machine. Each node reads a dataset for two epochs and
-restores a checkpoint, first directly and then through Shardwell. The demo verifies the data, prints
-a comparison and cleans up. It needs access to /dev/fuse, and either root or fusermount3.`,
+restores a checkpoint, first directly and then through Shardwell. One node then saves a checkpoint
+and is killed, and the others restore it. The demo verifies the data, prints a comparison and cleans
+up. It needs access to /dev/fuse, and either root or fusermount3.`,
 		Args: exactArgs(),
 	}
 	o := demo.Options{Progress: s.err, Result: s.out}

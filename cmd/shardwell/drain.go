@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +15,7 @@ func newDrain(s streams) *cobra.Command {
 		Use:   "drain",
 		Short: "Migrate owned chunks and remove this node from the cluster",
 		Long: `Remove the local node from the ring, copy the chunks it owned to their new owners, and stop it.
+It first waits for the upload of the saved files that the node holds, and fails if that is stuck.
 The exit code is 3 if some chunks could not be migrated; they will be read from the origin again.`,
 		Args: exactArgs(),
 	}
@@ -28,9 +30,14 @@ The exit code is 3 if some chunks could not be migrated; they will be read from 
 			return err
 		}
 		defer client.Close()
+		var reported time.Time
 		var last control.DrainProgress
 		progress := newMeter(s.err, "migrated")
 		err = client.Drain(cmd.Context(), func(p control.DrainProgress) error {
+			if p.UploadBytes > 0 && time.Since(reported) >= progressInterval {
+				reported = time.Now()
+				fmt.Fprintf(s.err, "waiting for the upload of %s\n", size(p.UploadBytes))
+			}
 			last = p
 			progress.set(p.DoneBytes, max(p.DoneBytes, p.TotalBytes-p.FailedBytes))
 			return nil

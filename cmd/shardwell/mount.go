@@ -151,6 +151,9 @@ func (m *mounter) report(reply control.MountReply) {
 		verb = "already mounted"
 	}
 	fmt.Fprintf(m.s.err, "%s %s on %s\n", verb, reply.Source, m.dir)
+	if reply.Warning != "" {
+		fmt.Fprintln(m.s.err, "warning:", oneLine(reply.Warning))
+	}
 }
 
 // rejectNodeFlags returns an error if cfg has a flag that a running node cannot apply.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -74,6 +75,7 @@ func statusTables(out io.Writer, st control.Status) error {
 		fmt.Fprintf(w, "\nkeeper unreachable: mounts will not survive a restart\n")
 	}
 	datasetTable(w, st)
+	backlogTable(w, st)
 	b := st.Bytes
 	fmt.Fprintf(w, "\nBYTES READ\tORIGIN\tPEER\tDISK\tMEMORY\tPASSTHROUGH OPENS\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\t%d\n", size(b.Origin), size(b.Peer), size(b.Disk), size(b.Memory), b.PassthroughOpens)
@@ -134,6 +136,16 @@ func datasetTable(w io.Writer, st control.Status) {
 	}
 	for _, b := range st.Broadcasts {
 		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable(b.Object), b.NodesDone, b.NodesReceiving, size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
+	}
+}
+
+func backlogTable(w io.Writer, st control.Status) {
+	if len(st.Backlogs) > 0 {
+		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
+	}
+	for _, b := range st.Backlogs {
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes), size(b.LocalBytes),
+			time.Duration(b.AgeSeconds)*time.Second, dash(oneLine(b.Error)))
 	}
 }
 

@@ -39,8 +39,8 @@ const (
 // the node, redirects requests or consumes shared resources without a bound must not be added.
 var (
 	mountOptions = []string{
-		"backgroundFill", "cachePolicy", "consistency", "dirMode", "fileMode", "gid", "prefetch", "prefetchShards",
-		"quota", "tarView", "uid", "verifyReads", "writable",
+		"backgroundFill", "cachePolicy", "consistency", "dirMode", "durability", "fileMode", "gid", "prefetch",
+		"prefetchShards", "quota", "tarView", "uid", "verifyReads", "writable",
 	}
 	s3Options = []string{"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot"}
 )

@@ -83,6 +83,8 @@ func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]strin
 	}
 	if delete(options, "writable"); writable && !readOnly {
 		options["writable"] = "true"
+	} else if writable || readOnly || options["snapshot"] != "" {
+		delete(options, "durability")
 	}
 	return nil
 }

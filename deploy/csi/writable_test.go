@@ -56,3 +56,15 @@ func TestWritableVolume(t *testing.T) {
 		}
 	}
 }
+
+// Pods can use one PersistentVolume for writing and for reading.
+func TestDurabilityAttribute(t *testing.T) {
+	for readOnly, want := range map[bool]string{false: "peer", true: ""} {
+		req := inline("a", "/a", map[string]string{"uri": "s3://data/run", "writable": "true", "durability": "peer"})
+		req.Readonly = readOnly
+		spec, err := parsePublish(req, "/a", Policy{NodeIdentity: []string{"*=*"}, NodeWrites: []string{"*=*"}})
+		if err != nil || spec.options["durability"] != want {
+			t.Errorf("readOnly = %t: options = %v, %v; want the durability %q", readOnly, spec.options, err, want)
+		}
+	}
+}

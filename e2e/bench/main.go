@@ -37,6 +37,10 @@ type bench struct {
 	trace           bool    // print link utilization during broadcasts
 	kills, upgrades int     // number of restarts in the handover benchmark
 
+	checkpointMiB       int64 // size of a saved file
+	checkpointMbit      int   // rate of the links between nodes
+	checkpointKillCount int
+
 	flags []string // extra node flags for broadcasts
 }
 
@@ -63,6 +67,10 @@ var groups = []struct {
 	{"broadcastSwarm12", (*bench).broadcastSwarm12},
 	{"frozenMember", (*bench).frozenMember},
 	{"restore", (*bench).restore},
+	{"checkpointSave", (*bench).checkpointSave},
+	{"checkpointUnshaped", (*bench).checkpointUnshaped},
+	{"checkpointMemory", (*bench).checkpointMemory},
+	{"checkpointKills", (*bench).checkpointKills},
 	{"clients", (*bench).clients},
 	{"overload", (*bench).overload},
 	{"peerUnshaped", (*bench).peerUnshaped},
@@ -124,6 +132,9 @@ func main() {
 	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")
 	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
 	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
+	flag.Int64Var(&b.checkpointMiB, "checkpoint-mib", 128, "size of a saved file in MiB")
+	flag.IntVar(&b.checkpointMbit, "checkpoint-mbit", 1000, "rate of the peer links for saves in Mbit/s; the origin has a tenth")
+	flag.IntVar(&b.checkpointKillCount, "checkpoint-kills", 100, "number of daemon kills during saves")
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")
 	previous := flag.String("previous", "", "absolute `path` of another build of shardwell to compare with")

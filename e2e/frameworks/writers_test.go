@@ -13,7 +13,7 @@ import (
 )
 
 // mountWritable starts a cluster and mounts one prefix for writing on every node.
-func mountWritable(t *testing.T, nodes int) (c *cluster.Cluster, dirs []string) {
+func mountWritable(t *testing.T, nodes int, durability string) (c *cluster.Cluster, dirs []string) {
 	c, err := cluster.Start(cluster.Options{Nodes: nodes})
 	if c != nil {
 		t.Cleanup(func() {
@@ -26,7 +26,7 @@ func mountWritable(t *testing.T, nodes int) (c *cluster.Cluster, dirs []string) 
 	must(t, err)
 	must(t, c.Origin.MakeBucket(t.Context(), "data"))
 	for _, n := range c.Nodes {
-		dir, err := n.Mount("s3://data/run", "--writable")
+		dir, err := n.Mount("s3://data/run", "--writable", "--durability", durability)
 		must(t, err)
 		dirs = append(dirs, dir)
 	}
@@ -39,12 +39,27 @@ func python(t *testing.T, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func TestWriters(t *testing.T) {
+func inBothModes(t *testing.T, test func(t *testing.T, durability string)) {
+	for _, durability := range []string{"bucket", "peer"} {
+		t.Run(durability, func(t *testing.T) { test(t, durability) })
+	}
+}
+
+func TestWriters(t *testing.T) { inBothModes(t, testWriters) }
+
+func testWriters(t *testing.T, durability string) {
 	for name, nodes := range map[string]int{"arrays": 2, "trainer": 2, "distributed": 4, "lightning": 2, "orbax": 2, "tensorboard": 2} {
 		t.Run(name, func(t *testing.T) {
-			_, dirs := mountWritable(t, nodes)
+			c, dirs := mountWritable(t, nodes, durability)
 			if out, err := python(t, append([]string{"writers.py", name}, dirs...)...).CombinedOutput(); err != nil {
 				t.Errorf("%v\n%s", err, out)
+			}
+			_, err := c.Nodes[0].Command("sync", dirs[0])
+			must(t, err)
+			stored, err := c.Nodes[0].Mount("s3://data/run")
+			must(t, err)
+			if out, err := exec.Command("diff", "-r", "-x", ".shardwell-journal", dirs[0], stored).CombinedOutput(); err != nil {
+				t.Errorf("the bucket differs from the mount: %v\n%s", err, out)
 			}
 		})
 	}
@@ -52,7 +67,9 @@ func TestWriters(t *testing.T) {
 
 // The example in the guide is killed with its node, resumes on another, and reaches the same
 // weights as an uninterrupted run.
-func TestResumeAfterNodeLoss(t *testing.T) {
+func TestResumeAfterNodeLoss(t *testing.T) { inBothModes(t, testResumeAfterNodeLoss) }
+
+func testResumeAfterNodeLoss(t *testing.T, durability string) {
 	guide, err := os.ReadFile("../../docs/guides/checkpoints.md")
 	must(t, err)
 	_, program, _ := strings.Cut(string(guide), "```python\n")
@@ -60,7 +77,7 @@ func TestResumeAfterNodeLoss(t *testing.T) {
 	want, err := python(t, "-c", program, t.TempDir()).Output()
 	must(t, err)
 
-	c, dirs := mountWritable(t, 2)
+	c, dirs := mountWritable(t, 3, durability)
 	first := python(t, "-c", program, dirs[0])
 	progress, err := first.StdoutPipe()
 	must(t, err)

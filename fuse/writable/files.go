@@ -22,9 +22,13 @@ const (
 	// maxOpenFiles bounds the readers and staging descriptors that one mount makes the node hold.
 	// Concurrent opens can exceed it by the number of requests in flight.
 	maxOpenFiles = 4096
+	// handleBytes approximates the memory of an open file with its reader and replica state.
+	handleBytes = 4 << 10
 
 	stale = gofuse.Status(syscall.ESTALE)
 )
+
+func (f *FS) canOpen() bool { return f.cfg.OpenFiles.Load() < maxOpenFiles && f.cfg.Memory.Add(0) }
 
 // withFile calls do with the exclusively locked node.
 func (f *FS) withFile(id uint64, op string, do func(file) error) gofuse.Status {
@@ -39,7 +43,7 @@ func (f *FS) withFile(id uint64, op string, do func(file) error) gofuse.Status {
 
 // Create adds a file that only this mount sees until it is stored.
 func (f *FS) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *gofuse.CreateOut) gofuse.Status {
-	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
+	if !f.canOpen() {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	return f.withName(in.NodeId, name, "create", func(key string) error {
@@ -61,7 +65,7 @@ func (f *FS) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *go
 
 // Open opens a file. ESTALE makes the kernel repeat the lookup.
 func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
-	if f.cfg.OpenFiles.Load() >= maxOpenFiles {
+	if !f.canOpen() {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	n := f.nodes.get(in.NodeId)
@@ -72,7 +76,7 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 	if !s.local() && f.nodes.age(n) > lookupValidity {
 		if e, err := f.origin.stat(f.cfg.Context(&in.InHeader), s.key); err != nil {
 			return f.cfg.Status(err, "open", s.key)
-		} else if !s.matches(e) {
+		} else if !s.matches(e, &f.cfg) {
 			return stale
 		}
 	}
@@ -175,6 +179,7 @@ func (f *FS) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 		if file.handles[in.Fh] {
 			delete(file.handles, in.Fh)
 			f.cfg.OpenFiles.Add(-1)
+			f.cfg.Memory.Add(-handleBytes)
 		}
 		if len(file.handles) == 0 {
 			file.update(func(s *state) { s.Failed = s.Failed || s.Dirty }) // an unlinked file

@@ -50,3 +50,16 @@ func TestListingsShareNodeBudget(t *testing.T) {
 		t.Errorf("after a close: %v", status)
 	}
 }
+
+func TestOpenFilesShareNodeBudget(t *testing.T) {
+	f := &FS{cfg: Config{OpenFiles: new(atomic.Int64), Memory: budget.NewPool(4 * handleBytes).NewAccount()}}
+	for handle := range uint64(3) {
+		if !f.canOpen() {
+			t.Fatalf("open %d was refused", handle)
+		}
+		file{new(node), f}.addHandle(handle)
+	}
+	if f.canOpen() {
+		t.Error("a mount may use more than half of the budget")
+	}
+}

@@ -25,7 +25,7 @@ func (f *FS) childKey(parent uint64, name string) (string, error) {
 		return "", syscall.ESTALE
 	case len(name) > tree.MaxNameBytes || len(dir)+len(name) >= maxKeyBytes:
 		return "", syscall.ENAMETOOLONG
-	case f.cfg.Rules.Check(dir, name) != tree.OK, strings.HasPrefix(name, objstore.TempPrefix),
+	case f.cfg.Rules.Check(dir, name) != tree.OK, f.origin.isReserved(dir, name),
 		slices.Contains(strings.Split(name, `\`), ".."): // some servers treat it as a separator
 		return "", syscall.EINVAL
 	}
@@ -80,7 +80,7 @@ func (f *FS) Forget(id, count uint64) { f.nodes.forget(id, count) }
 // Mkdir creates a directory. Concurrent calls on different nodes may all succeed.
 func (f *FS) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofuse.EntryOut) gofuse.Status {
 	return f.withName(in.NodeId, name, "mkdir", func(key string) error {
-		if err := f.origin.modify(func(w objstore.Writer) error { return w.MakeDir(f.ctx, key+"/") }); err != nil {
+		if err := f.origin.modify(func(w objstore.Namespace) error { return w.MakeDir(f.ctx, key+"/") }); err != nil {
 			return err
 		}
 		n, err := f.nodes.create(key, tree.Dir)
@@ -93,8 +93,8 @@ func (f *FS) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofu
 
 // removeFrom makes a change that removes an entry from a directory. It first creates the
 // directory's marker, without which the directory would vanish with its last entry.
-func (f *FS) removeFrom(parent uint64, change func(objstore.Writer) error) error {
-	return f.origin.modify(func(w objstore.Writer) error {
+func (f *FS) removeFrom(parent uint64, change func(objstore.Namespace) error) error {
+	return f.origin.modify(func(w objstore.Namespace) error {
 		n := f.nodes.get(parent)
 		if s := f.nodes.state(n); !s.Marked && f.cfg.Bucket.IsS3() {
 			if err := w.MakeDir(f.ctx, s.key+"/"); err != nil {
@@ -111,7 +111,7 @@ func (f *FS) deleteObject(parent uint64, s state) error {
 	if s.version == "" {
 		return nil
 	}
-	err := f.removeFrom(parent, func(w objstore.Writer) error { return w.Delete(f.ctx, s.key, s.version) })
+	err := f.removeFrom(parent, func(w objstore.Namespace) error { return w.Delete(f.ctx, s.key, s.version) })
 	if err == nil {
 		f.cfg.Backend.Removed(s.info())
 	}
@@ -141,7 +141,7 @@ func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.St
 		if entries, err := f.entries(f.ctx, key+"/"); err != nil || len(entries) > 0 {
 			return cmp.Or(err, error(syscall.ENOTEMPTY))
 		}
-		err := f.removeFrom(h.NodeId, func(w objstore.Writer) error { return w.RemoveDir(f.ctx, key+"/") })
+		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })
 		if n := f.nodes.find(key); err == nil && n != nil {
 			f.nodes.update(n, unlink)
 		}

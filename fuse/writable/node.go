@@ -2,10 +2,8 @@ package writable
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"sync"
 	"syscall"
 	"time"
@@ -32,9 +30,10 @@ type node struct {
 	writers writers
 	failure error // of the first failed modification
 
-	readerMu sync.Mutex // guards the fields below while content is shared
-	reader   Reader
-	handles  map[uint64]bool // rebuilt from requests after a restart
+	readerMu sync.Mutex               // guards the fields below while content is shared
+	readers  map[objstore.Info]Reader // by source
+	source   objstore.Info            // the one that was opened last
+	handles  map[uint64]bool          // rebuilt from requests after a restart
 }
 
 func (n *node) closeStaged() {
@@ -45,10 +44,10 @@ func (n *node) closeStaged() {
 }
 
 func (n *node) closeReader() {
-	if n.reader != nil {
-		n.reader.Close()
-		n.reader = nil
+	for _, r := range n.readers {
+		r.Close()
 	}
+	n.readers = nil
 }
 
 // A file is a node whose content lock the caller holds.
@@ -70,19 +69,8 @@ func (f file) addHandle(handle uint64) {
 	if !f.handles[handle] {
 		f.handles[handle] = true
 		f.fs.cfg.OpenFiles.Add(1)
+		f.fs.cfg.Memory.Add(handleBytes) // canOpen has checked the budget
 	}
-}
-
-func (f file) readStored(ctx context.Context, off int64, n int, alloc func(int) ([]byte, error)) (_ []byte, err error) {
-	f.readerMu.Lock()
-	if f.reader == nil {
-		f.reader, err = f.fs.cfg.Open(f.current().info())
-	}
-	f.readerMu.Unlock()
-	if err != nil {
-		return nil, err
-	}
-	return f.reader.Read(ctx, off, n, alloc)
 }
 
 // modify applies a change to the staging file. If there is none, it first creates one with the
@@ -108,7 +96,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) (err error) {
 
 func (f file) stage(size int64) (err error) {
 	defer f.closeReader()
-	if f.staged, err = f.fs.cfg.Backend.Staging().Create(&f.fs.stagedBytes); err != nil {
+	if f.staged, err = f.fs.cfg.Backend.Create(); err != nil {
 		return err
 	}
 	buf := make([]byte, min(size, copyStepBytes))
@@ -128,7 +116,7 @@ func (f file) truncate(size uint64) error {
 	if size > maxFileBytes {
 		return f.discard(syscall.EFBIG)
 	}
-	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(int64(size)) })
+	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
 }
 
 // discard drops the changes that are not stored, makes the node unusable and returns cause. The
@@ -138,7 +126,7 @@ func (f file) discard(cause error) error {
 	if s := f.current(); !s.Failed {
 		f.update(func(s *state) { s.Failed = true })
 		f.fs.nodes.lost.Add(s.key, s.Writer)
-		f.fs.cfg.Backend.Staging().Stats.Discarded.Add(1)
+		f.fs.cfg.Backend.Stats().Discarded.Add(1)
 		f.fs.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
 	}
 	return cause
@@ -161,20 +149,17 @@ func (f file) commit() error {
 // node takes the key of target. It requires FS.paths.
 func (f file) storeAs(target objstore.Info) error {
 	ctx, backend := f.fs.ctx, f.fs.cfg.Backend
-	return f.staged.Upload(func(content *io.SectionReader) error {
+	return f.staged.Upload(func() error {
 		if target.ETag == "" {
 			if err := f.fs.origin.checkParent(ctx, target.Key); err != nil {
 				return fmt.Errorf("directory of %q: %w", target.Key, err)
 			}
 		}
-		return f.fs.origin.modify(func(w objstore.Writer) error {
-			info, err := w.Put(ctx, target.Key, content, target.ETag)
-			if err == nil {
-				f.setStored(info, target)
-				backend.Stored(ctx, info, content)
-			}
-			return err
-		})
+		info, err := backend.Store(ctx, f.staged, target.Key, target.ETag)
+		if err == nil {
+			f.setStored(info, target)
+		}
+		return err
 	})
 }
 

@@ -20,12 +20,17 @@ type origin struct{ *Config }
 
 func (o origin) query() objstore.Query { return objstore.Query{Bucket: o.Bucket} }
 
-func (o origin) modify(change func(objstore.Writer) error) error {
-	w, err := o.Backend.Writer()
+func (o origin) modify(change func(objstore.Namespace) error) error {
+	w, err := o.Backend.Names()
 	if err != nil {
 		return err
 	}
 	return change(w)
+}
+
+// isReserved reports whether Shardwell uses a name in dir for its own objects.
+func (o origin) isReserved(dir, name string) bool {
+	return strings.HasPrefix(name, objstore.TempPrefix) || dir == o.Prefix && strings.HasPrefix(name, objstore.JournalName)
 }
 
 // pages calls visit for each page of a listing until it returns false.
@@ -87,7 +92,7 @@ func (o origin) list(ctx context.Context, dir string, kinds map[string]tree.Kind
 	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
 		entries, _ := lister.Add(page)
 		for _, e := range entries {
-			if kinds[e.Name] != tree.Dir && !strings.HasPrefix(e.Name, objstore.TempPrefix) {
+			if kinds[e.Name] != tree.Dir && !o.isReserved(dir, e.Name) {
 				kinds[e.Name] = e.Kind
 			}
 		}

@@ -71,7 +71,7 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 	case old.Dirty:
 		err = file.storeAs(target)
 	default:
-		err = f.removeFrom(h.NodeId, func(w objstore.Writer) error {
+		err = f.removeFrom(h.NodeId, func(w objstore.Namespace) error {
 			info, err := w.Move(f.ctx, old.info(), to, target.ETag)
 			if err == nil {
 				file.setStored(info, target)
@@ -100,7 +100,7 @@ func (f *FS) renameDir(parent uint64, dir *node, from, to string) error {
 	children := f.nodes.under(from)
 	defer f.lockAll(children...)()
 	var moves []objstore.Moved
-	err := f.removeFrom(parent, func(w objstore.Writer) (err error) {
+	err := f.removeFrom(parent, func(w objstore.Namespace) (err error) {
 		moves, err = w.MoveDir(f.ctx, from, to)
 		return err
 	})
@@ -115,7 +115,7 @@ func (f *FS) renameDir(parent uint64, dir *node, from, to string) error {
 	for _, n := range children {
 		n.closeReader()
 		f.nodes.update(n, func(s *state) {
-			if m := byKey[s.key]; m.From.ETag == s.version {
+			if m := byKey[s.key]; f.cfg.sameVersion(m.From.ETag, s.version) {
 				s.version = m.To.ETag
 			}
 			s.key = to + strings.TrimPrefix(s.key, from)

@@ -60,11 +60,11 @@ func (s state) info() objstore.Info {
 	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version}
 }
 
-func (s state) matches(e tree.Entry) bool {
+func (s state) matches(e tree.Entry, cfg *Config) bool {
 	if s.isDir() {
 		return e.Kind == tree.Dir
 	}
-	return e.Kind == tree.File && !s.Failed && s.version == e.ETag && s.StoredSize == e.Size
+	return e.Kind == tree.File && !s.Failed && cfg.sameVersion(s.version, e.ETag) && s.StoredSize == e.Size
 }
 
 // A record is the saved form of a state. The key and the version follow it.
@@ -79,6 +79,8 @@ type table struct {
 	// lost maps a key to the process whose changes to it were discarded. It outlasts the node.
 	lost *lru.Cache[string, uint32]
 
+	crowded chan struct{} // signals FS.prune
+
 	mu    sync.Mutex // never held during disk or network I/O
 	byID  map[uint64]*node
 	byKey map[string]*node // attached nodes
@@ -88,7 +90,7 @@ type table struct {
 
 func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
-	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start}
+	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
 		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
@@ -109,7 +111,7 @@ func loadTable(cfg *Config) (*table, error) {
 		s := state{r.Attrs, string(text[:r.KeyBytes]), string(text[r.KeyBytes:][:r.VersionBytes])}
 		if s.Writing = false; s.Dirty && !s.Failed { // the staging file ended with its process
 			s.Failed = true
-			cfg.Backend.Staging().Stats.Discarded.Add(1)
+			cfg.Backend.Stats().Discarded.Add(1)
 			cfg.Logger.Warn("a restart discarded the changes to an open file", "key", s.key)
 		}
 		if s.Failed && s.Attached {
@@ -117,6 +119,7 @@ func loadTable(cfg *Config) (*table, error) {
 		}
 		t.index(&node{state: s, slot: t.end})
 	}
+	cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
 	}
@@ -187,6 +190,9 @@ func (t *table) insert(s state) (*node, error) {
 
 // add binds key to a new node with one kernel reference.
 func (t *table) add(key string, e tree.Entry) (*node, error) {
+	if !t.admit() {
+		return nil, syscall.ENFILE
+	}
 	s := state{key: key, version: e.ETag, attrs: attrs{
 		ID: gofuse.FUSE_ROOT_ID + t.cfg.State.NextHandle(), Lookups: 1, Attached: true,
 		Size: e.Size, StoredSize: e.Size, ModTime: e.ModTime.UnixNano(), Mode: syscall.S_IFREG | uint32(t.cfg.FileMode),
@@ -229,7 +235,7 @@ func (t *table) resolve(key string, before state, e *tree.Entry) (*node, error) 
 	case now.local():
 	case now.ID != before.ID || now.version != before.version || now.Failed != before.Failed:
 		return nil, errRaced
-	case e == nil || n != nil && now.matches(*e):
+	case e == nil || n != nil && now.matches(*e, t.cfg):
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:
@@ -253,6 +259,7 @@ func (t *table) forget(id, count uint64) {
 	if t.set(n, func(s *state) { s.Lookups -= min(s.Lookups, count) }); n.state.Lookups == 0 {
 		t.set(n, detach)
 		delete(t.byID, id)
+		t.cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
 		_ = t.save(n.slot, state{}) // a leftover record is harmless
 		t.free = append(t.free, n.slot)
 	}

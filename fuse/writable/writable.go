@@ -1,22 +1,17 @@
 // Package writable implements the file system of a writable mount.
 //
 // Changes to a file collect in a staging file. Closing, syncing or renaming the file stores it
-// with one conditional write and waits for the origin. Names are never cached. Together these give
-// durability, ordering and close-to-open consistency without coordination between nodes. See
-// docs/design/writes.md.
+// with one conditional write and waits for the [Backend]. Names are never cached. Together these
+// give durability, ordering and close-to-open consistency. See docs/design/writes.md.
 //
 // The lock order is FS.paths, node.content (by ascending node ID), then table.mu.
 package writable
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -39,16 +34,19 @@ const (
 	abandonedAge = 24 * time.Hour
 )
 
-// A Backend stores the changes of a mount. Its Writer defines the mount's durability: the file
-// system acknowledges a change when the Writer does.
+// A Backend stores the changes of a mount. It defines the mount's durability: the file system
+// acknowledges a change when the Backend does. See also [Deferred].
 type Backend interface {
-	// Writer returns a writer with the mount's current credentials.
-	Writer() (objstore.Writer, error)
-	// Staging returns the area for files that are being written.
-	Staging() *staging.Area
+	// Create returns an empty staging file.
+	Create() (*staging.File, error)
+	// Store is like [objstore.Writer.Put] for a file from Create, and also caches the content.
+	Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error)
+	// Names returns a namespace with the mount's current credentials.
+	Names() (objstore.Namespace, error)
+	// Stats returns the counters of the staging area.
+	Stats() *staging.Stats
 
-	// Stored, Moved and Removed update the cache after a change, on a best-effort basis.
-	Stored(ctx context.Context, info objstore.Info, content io.ReaderAt)
+	// Moved and Removed update the cache after a change, on a best-effort basis.
 	Moved(ctx context.Context, m objstore.Moved)
 	Removed(info objstore.Info)
 }
@@ -67,7 +65,7 @@ type Config struct {
 	Rules    tree.Rules
 	Metadata objstore.Metadata
 	Backend  Backend
-	Open     func(objstore.Info) (Reader, error)
+	Open     func(name string, source objstore.Info) (Reader, error)
 
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
@@ -76,7 +74,9 @@ type Config struct {
 	Context   func(*gofuse.InHeader) context.Context // of a request
 	Device    func() string                          // "major:minor" of the mount
 	OpenFiles *atomic.Int64
-	Listings  *budget.Account // memory for open directories
+	Memory    *budget.Account // for open files and directories
+	Inodes    *budget.Account // for the nodes that the kernel references
+	Prune     func() error    // makes the kernel forget unused nodes
 	// Status converts and logs the result of a request.
 	Status func(err error, op, key string) gofuse.Status
 	Logger *slog.Logger
@@ -89,9 +89,8 @@ type FS struct {
 	origin origin
 	nodes  *table
 	// paths is held exclusively to rename a directory, and shared to use a key at the origin.
-	paths       sync.RWMutex
-	listings    listings
-	stagedBytes atomic.Int64
+	paths    sync.RWMutex
+	listings listings
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context
@@ -102,7 +101,7 @@ type FS struct {
 func New(cfg Config) (*FS, error) {
 	f := &FS{unsupported: unsupported{gofuse.NewDefaultRawFileSystem()}, cfg: cfg}
 	f.origin = origin{&f.cfg}
-	f.listings.memory = cfg.Listings
+	f.listings.memory = cfg.Memory
 	var err error
 	if f.nodes, err = loadTable(&f.cfg); err != nil {
 		return nil, err
@@ -111,51 +110,14 @@ func New(cfg Config) (*FS, error) {
 	return f, nil
 }
 
-// Check creates the root directory and verifies that the mount can stage, list, write and delete
-// objects, and that the origin enforces conditional writes.
-func (f *FS) Check(ctx context.Context) error {
-	file, err := f.cfg.Backend.Staging().Create(&f.stagedBytes)
-	if err != nil {
-		return err
-	}
-	file.Close()
-	if _, err := f.origin.firstPage(ctx, f.cfg.Prefix); err != nil {
-		return err
-	}
-	return f.origin.modify(func(w objstore.Writer) error {
-		if root := f.cfg.Prefix; root != "" {
-			if e, _ := f.origin.stat(ctx, strings.TrimSuffix(root, "/")); e.Kind == tree.File {
-				return fmt.Errorf("%w: the URI names an object, not a directory", objstore.ErrInvalid)
-			}
-			if err := w.MakeDir(ctx, root); err != nil {
-				return err
-			}
-		}
-		return probe(ctx, w, f.cfg.Prefix+objstore.TempPrefix+rand.Text())
-	})
-}
-
-func probe(ctx context.Context, w objstore.Writer, key string) (err error) {
-	empty := io.NewSectionReader(strings.NewReader(""), 0, 0)
-	if _, err := w.Put(ctx, key, empty, ""); err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, w.Delete(ctx, key, "")) }()
-	for _, wrongVersion := range []string{"", strings.Repeat("0", 32)} {
-		if _, err := w.Put(ctx, key, empty, wrongVersion); err == nil {
-			return fmt.Errorf("%w: the origin ignores conditional writes, so conflicts would go undetected", objstore.ErrInvalid)
-		} else if !errors.Is(err, objstore.ErrChanged) {
-			return err
-		}
-	}
-	return nil
-}
-
-// Run removes abandoned uploads until ctx is done, and then cancels all modifications.
+// Run removes abandoned uploads and unused nodes until ctx is done, and then cancels all modifications.
 func (f *FS) Run(ctx context.Context) {
+	var pruner sync.WaitGroup
+	defer pruner.Wait()
 	defer f.cancel()
+	pruner.Go(func() { f.prune(ctx) })
 	for ctx.Err() == nil {
-		err := f.origin.modify(func(w objstore.Writer) error {
+		err := f.origin.modify(func(w objstore.Namespace) error {
 			return w.AbortUploads(ctx, f.cfg.Prefix, time.Now().Add(-abandonedAge))
 		})
 		if err != nil && ctx.Err() == nil {
@@ -171,7 +133,8 @@ func (f *FS) Run(ctx context.Context) {
 // Close closes all files without changing Config.State. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
-	f.listings.memory.Set(0)
+	f.cfg.Memory.Set(0)
+	f.cfg.Inodes.Set(0)
 	for _, n := range f.nodes.byID {
 		n.closeStaged()
 		n.closeReader()

@@ -190,10 +190,28 @@ var writeMetrics = []Metric{
 		}),
 	gauge("uploads_in_progress", "Files being uploaded.").
 		from(func(s *scrape) { s.emit(s.Staging.Uploading.Load()) }),
-	gauge("staging_bytes", "Total size of the files being written.").
+	gauge("staging_bytes", "Total size of the files being written or awaiting upload.").
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
+	gauge("upload_backlog_bytes", "Acknowledged data that this node holds until it is uploaded, including replicas.").
+		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
+	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, in this node's volumes.").
+		from(func(s *scrape) { s.emit(s.backlog().seconds) }),
+	gauge("upload_stuck_volumes", "Volumes whose upload keeps failing; shardwell status shows why.").
+		from(func(s *scrape) { s.emit(s.backlog().stuck) }),
+	counter("durability_fallbacks_total", "Files with peer durability that waited for the origin because no peer took a replica.").
+		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),
 	counter("discarded_files_total", "Files whose changes were dropped after an error, a killed writer or a restart.").
 		from(func(s *scrape) { s.emit(s.Staging.Discarded.Load()) }),
+}
+
+func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {
+	for _, b := range s.Writeback.Backlogs() {
+		total.bytes, total.seconds = total.bytes+b.LocalBytes, max(total.seconds, int64(b.AgeSeconds))
+		if b.Error != "" {
+			total.stuck++
+		}
+	}
+	return total
 }
 
 var warmMetrics = []Metric{

@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/writeback"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer"
@@ -27,21 +28,22 @@ const maxSkippedKeys = 100
 type Sources struct {
 	Name, ID, Version string
 
-	Geometry chunk.Geometry
-	Cache    *cache.Cache
-	Disks    *disk.Set
-	Origins  *origin.Pool
-	Cluster  *cluster.View
-	Peers    *peer.Stats
-	Transfer *transfer.Stats
-	Keys     *secret.Keyring // nil without a cluster secret
-	Tars     *tarindex.Cache
-	Mounts   *mount.Manager
-	Staging  *staging.Stats
-	Warm     *warm.Stats
-	Datasets *dataset.Registry
-	Usage    *dataset.Scanner
-	Endpoint *rpc.Endpoint
+	Geometry  chunk.Geometry
+	Cache     *cache.Cache
+	Disks     *disk.Set
+	Origins   *origin.Pool
+	Cluster   *cluster.View
+	Peers     *peer.Stats
+	Transfer  *transfer.Stats
+	Keys      *secret.Keyring // nil without a cluster secret
+	Tars      *tarindex.Cache
+	Mounts    *mount.Manager
+	Staging   *staging.Stats
+	Writeback *writeback.Service
+	Warm      *warm.Stats
+	Datasets  *dataset.Registry
+	Usage     *dataset.Scanner
+	Endpoint  *rpc.Endpoint
 }
 
 // Health returns the node's current health.
@@ -59,7 +61,7 @@ func (s *Sources) seeds() control.Seeds {
 func (s *Sources) Status() control.Status {
 	st := control.Status{
 		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
-		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(),
+		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Writeback.Backlogs(),
 	}
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {

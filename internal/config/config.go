@@ -28,7 +28,7 @@ type Config struct {
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
 	MinFree      Bytes      `name:"min-free" scope:"node" help:"free space to leave on each cache file system"`
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default the first cache directory"`
-	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"total size of the files being written per mount (default: no limit)"`
+	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: half of what is available)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
@@ -80,7 +80,8 @@ type Config struct {
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"shards to fetch ahead of each reader; 0 disables it"`
 	BackgroundFill string      `name:"background-fill" scope:"node,mount" arg:"MODE" help:"cache the dataset while idle: auto (the shard series being read), on or off"`
 	Snapshot       string      `name:"snapshot" scope:"mount,get" arg:"SNAPSHOT" help:"read the object versions in this snapshot: s3://BUCKET/KEY or /PATH"`
-	Writable       bool        `name:"writable" scope:"mount" help:"allow changes; close and fsync return when the origin has the file"`
+	Writable       bool        `name:"writable" scope:"mount" help:"allow changes"`
+	Durability     string      `name:"durability" scope:"mount" arg:"MODE" help:"what close and fsync wait for: bucket, or peer (a copy on another node)"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`
 	GID            int         `name:"gid" scope:"node,mount" arg:"GID" help:"group of the files; -1 means the mounting user's group"`
@@ -122,6 +123,12 @@ const (
 	FillOff  = "off"
 )
 
+// Valid values of [Config.Durability].
+const (
+	DurabilityBucket = "bucket"
+	DurabilityPeer   = "peer"
+)
+
 // Default returns the default configuration.
 func Default() Config {
 	return Config{
@@ -149,6 +156,7 @@ func Default() Config {
 		GID:                 -1,
 		FileMode:            0o444,
 		DirMode:             0o555,
+		Durability:          DurabilityBucket,
 		VerifyReads:         "auto",
 		CachePolicy:         "epoch",
 		Prefetch:            "auto",

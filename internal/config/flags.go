@@ -44,6 +44,7 @@ func Completions() map[string][]string {
 		"log-level":    logLevels,
 		"log-format":   logFormats,
 		"addressing":   addressings,
+		"durability":   {DurabilityBucket, DurabilityPeer},
 		"verify-reads": verifyReads,
 
 		"prefetch":        prefetch.ModeNames,

@@ -240,6 +240,12 @@ func checkMount(c Config) *problem {
 	if (c.FileMode|c.DirMode)&0o222 != 0 && !c.Writable {
 		return &problem{[]string{"file-mode", "dir-mode"}, "a mode has write bits, but the mount is read-only", "use a value like 0444 or 0555, or mount with --writable"}
 	}
+	if c.Durability != DurabilityBucket && c.Durability != DurabilityPeer {
+		return &problem{[]string{"durability"}, fmt.Sprintf("%q is not a durability mode", c.Durability), "use bucket or peer"}
+	}
+	if c.Durability == DurabilityPeer && !c.Writable {
+		return &problem{[]string{"durability"}, "a read-only mount has no durability mode", "mount with --writable"}
+	}
 	const maxID = 1<<31 - 1
 	for _, i := range [...]struct {
 		name  string

@@ -77,7 +77,7 @@ func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error
 	if err != nil {
 		return MountReply{}, fromWire(err)
 	}
-	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting()}, nil
+	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
 }
 
 // Umount calls [Node.Umount].
@@ -194,7 +194,8 @@ func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) er
 		if err != nil {
 			return fromWire(err)
 		}
-		if err := report(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(), FailedBytes: reply.GetFailedBytes()}); err != nil {
+		if err := report(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(),
+			FailedBytes: reply.GetFailedBytes(), UploadBytes: reply.GetUploadBytes()}); err != nil {
 			return err
 		}
 	}

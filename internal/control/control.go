@@ -46,6 +46,7 @@ type Node interface {
 type DrainProgress struct {
 	DoneBytes, TotalBytes int64
 	FailedBytes           int64 // not migrated; these will be read from the origin again
+	UploadBytes           int64 // written data that must reach the origin before the migration starts
 }
 
 // MountRequest holds the arguments of [Node.Mount].
@@ -112,6 +113,7 @@ func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String())
 type MountReply struct {
 	Source   string // the mounted URI
 	Existing bool   // the mount already existed
+	Warning  string // for the user, or ""
 }
 
 // Usage describes the part of a mounted dataset that has been listed, and how much of it this node

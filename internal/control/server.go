@@ -107,7 +107,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	if err != nil {
 		return nil, toWire(err)
 	}
-	return &controlpb.MountReply{Source: reply.Source, Existing: reply.Existing}, nil
+	return &controlpb.MountReply{Source: reply.Source, Existing: reply.Existing, Warning: reply.Warning}, nil
 }
 
 func (h *handlers) Umount(ctx context.Context, in *controlpb.UmountRequest) (*controlpb.UmountReply, error) {
@@ -218,7 +218,7 @@ func (h *handlers) Drain(_ *controlpb.DrainRequest, out grpc.ServerStreamingServ
 		return err
 	}
 	err := h.server.node.Drain(out.Context(), func(p DrainProgress) error {
-		return out.Send(&controlpb.DrainReply{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
+		return out.Send(&controlpb.DrainReply{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes, UploadBytes: p.UploadBytes})
 	})
 	return toWire(err)
 }

@@ -21,6 +21,7 @@ type Status struct {
 	Datasets   []Dataset   `json:"datasets"` // mounted on this node
 	Pins       []Pin       `json:"pins"`
 	Broadcasts []Broadcast `json:"broadcasts"`
+	Backlogs   []Backlog   `json:"backlogs"`
 	Bytes      Bytes       `json:"bytes"` // totals since start-up
 	Disks      []Disk      `json:"disks"`
 	// SkippedKeys holds up to 100 of the SkippedTotal keys that are not valid paths.
@@ -76,6 +77,17 @@ type Dataset struct {
 	CachedBytes int64      `json:"cachedBytes"` // cluster-wide
 	LocalBytes  int64      `json:"localBytes"`  // on this node
 	PinnedUntil *time.Time `json:"pinnedUntil"` // null if not pinned
+}
+
+// A Backlog describes the acknowledged changes to a volume that have not reached the origin.
+type Backlog struct {
+	URI        string  `json:"uri"`        // empty until the node has credentials for the volume
+	Dir        string  `json:"dir"`        // where this node stores the volume's data
+	Changes    int     `json:"changes"`    // on all nodes
+	Bytes      int64   `json:"bytes"`      // on all nodes
+	LocalBytes int64   `json:"localBytes"` // held by this node
+	AgeSeconds float64 `json:"ageSeconds"` // of the oldest change
+	Error      string  `json:"error"`      // why the upload is stuck, or empty
 }
 
 // A Pin protects the objects under a URI from eviction.
@@ -139,6 +151,7 @@ func (s Status) normalized() Status {
 	s.Mounts = orEmpty(s.Mounts)
 	s.Datasets = orEmpty(s.Datasets)
 	s.Unresponsive = orEmpty(s.Unresponsive)
+	s.Backlogs = orEmpty(s.Backlogs)
 	s.Pins = orEmpty(s.Pins)
 	s.Broadcasts = orEmpty(s.Broadcasts)
 	s.Disks = orEmpty(s.Disks)

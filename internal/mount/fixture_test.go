@@ -216,3 +216,5 @@ func eventually(t *testing.T, what string, cond func() bool) {
 		}
 	}
 }
+
+func (f *fixture) Prepare(context.Context, *Mount) error { return nil }

@@ -35,6 +35,8 @@ const suspendTimeout = 10 * time.Second
 
 // A Backend connects mounts to the cache.
 type Backend interface {
+	// Prepare verifies write access for a new mount, before it has a session.
+	Prepare(ctx context.Context, m *Mount) error
 	// Configure sets the data and metadata sources of m's session.
 	Configure(m *Mount, cfg *fuse.Config)
 	// Check verifies that m's session can list its dataset. It runs before the kernel mount.
@@ -56,6 +58,7 @@ type Config struct {
 	Keeper    *Keeper         // nil if mounts end with the process
 	Joined    <-chan struct{} // closed when the node has tried to join the cluster
 	Drained   <-chan struct{} // closed when the node leaves permanently; mounts are then not kept
+	Keys      func() [][]byte // for [Mount.Sealed]
 	Logger    *slog.Logger
 }
 
@@ -126,7 +129,7 @@ func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (contro
 		return control.MountReply{}, err
 	}
 	mgr.table.commit(m)
-	return control.MountReply{Source: m.URI}, nil
+	return control.MountReply{Source: m.URI, Warning: m.Warning}, nil
 }
 
 // renew handles a repeated request for an existing mount by replacing the mount's credentials.
@@ -152,6 +155,7 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.M
 		return conflict(" with a different credential source")
 	}
 	existing.Principal.Adopt(p)
+	existing.sealer.setCredentials(req.Credentials)
 	if err := mgr.saveRecord(existing, req); err != nil {
 		mgr.log.Warn("cannot save new credentials; a restart will use the previous ones", "dir", m.Dir, "error", err)
 	}
@@ -205,6 +209,10 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 			return err
 		}
 		m.snapshot = ref.String()
+	}
+	m.sealer.keys = mgr.cfg.Keys
+	if err := mgr.cfg.Backend.Prepare(ctx, m); err != nil {
+		return err
 	}
 	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
 		return err
@@ -274,6 +282,9 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	mgr.endClaim(m)
 	if m.Session != nil {
 		err = m.Session.Close()
+	}
+	if m.OnClose != nil {
+		m.OnClose()
 	}
 	if m.Principal != nil {
 		m.Principal.Close()

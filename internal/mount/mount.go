@@ -38,6 +38,13 @@ type Mount struct {
 	// OnSequentialRead, if [Backend.Claim] sets it, is called as in [fuse.Config].
 	OnSequentialRead atomic.Pointer[func(key string)]
 
+	// [Backend.Prepare] may set Epoch, which survives a restart, and Warning.
+	Epoch   string // of the volume's journal; "" without peer durability
+	Warning string // for the user
+	// OnClose, if [Backend.Configure] sets it, is called after the session has ended.
+	OnClose func()
+
+	sealer       sealer
 	rawPrefix    string         // Prefix as written in the URI
 	snapshot     string         // Options.Snapshot with the ID that it had at mount time
 	stateDir     string         // empty for a resumed mount
@@ -67,6 +74,7 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	// A temporary node has the options of its first mount, but write access is never a default.
 	node.Writable, node.FileMode, node.DirMode = false, node.FileMode&^0o222, node.DirMode&^0o222
+	node.Durability = config.DurabilityBucket
 	opts, err := auth.Options(node, req.Options)
 	if err != nil {
 		return nil, err
@@ -105,6 +113,7 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	}
 	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name,
 		volume: req.Tenant.Volume, done: make(chan struct{})}
+	m.sealer.request = req
 	if m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri); err != nil {
 		return nil, err
 	}

@@ -37,6 +37,7 @@ type record struct {
 	Dir         string              `json:"dir"`
 	Options     map[string]string   `json:"options"`
 	Snapshot    string              `json:"snapshot,omitempty"` // includes the ID
+	Epoch       string              `json:"epoch,omitempty"`
 	Caller      control.Caller      `json:"caller"`
 	Credentials control.Credentials `json:"credentials"`
 	Tenant      control.Tenant      `json:"tenant,omitzero"`
@@ -49,7 +50,7 @@ func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	return json.Marshal(record{
 		Version: recordVersion, Node: m.Options.ControlSocket, Bucket: m.Bucket.Name, Snapshot: m.snapshot,
 		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
-		Tenant: req.Tenant,
+		Tenant: req.Tenant, Epoch: m.Epoch,
 	})
 }
 
@@ -68,7 +69,8 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Cred
 	if err != nil {
 		return nil, creds, err
 	}
-	m.snapshot = r.Snapshot
+	m.snapshot, m.Epoch = r.Snapshot, r.Epoch
+	m.sealer.setCredentials(r.Credentials)
 	if m.Bucket.IsHub() {
 		m.Bucket.Name = r.Bucket
 	}
@@ -174,7 +176,7 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 	if err != nil {
 		return errors.Join(err, state.Close())
 	}
-	m.state = state
+	m.state, m.sealer.keys = state, mgr.cfg.Keys
 	m.registration.Store(&registration{mgr.cfg.Keeper.inheritedFrom, s.ID})
 	defer func() {
 		if err != nil {

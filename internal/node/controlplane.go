@@ -105,6 +105,7 @@ func (n *Node) runControlPlane(ctx context.Context) error {
 	group.Go(func() error { return n.tunings.Run(ctx, n.mounts.Retune) })
 	select {
 	case <-n.cluster.Joined(): // until then, the ring assigns everything to this node
+		n.writeback.Start()
 		group.Go(func() error { return n.warm.Run(ctx) })
 		group.Go(func() error { return n.manifests.Run(ctx) })
 		group.Go(func() error { return n.capacity.Run(ctx, n.cluster.Group.SetCapacity) })
@@ -137,7 +138,13 @@ func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) err
 		if err := n.cluster.Group.Drain(ctx); err != nil {
 			return err
 		}
-		return n.rebalancer.Drain(ctx, func(p rebalance.Progress) error { return report(control.DrainProgress(p)) })
+		err := n.writeback.Drain(ctx, func(remaining int64) error { return report(control.DrainProgress{UploadBytes: remaining}) })
+		if err != nil {
+			return err
+		}
+		return n.rebalancer.Drain(ctx, func(p rebalance.Progress) error {
+			return report(control.DrainProgress{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
+		})
 	})
 	if err == nil {
 		n.drainOnce.Do(func() { close(n.drained) })

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -21,6 +22,8 @@ const (
 	listingShare = 4
 	// rpcShare limits the peers' RPC requests to this fraction of the Go heap.
 	rpcShare = 2
+	// journalShare lets a node with 256 MiB hold one full journal.
+	journalShare = 4
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )
@@ -48,6 +51,7 @@ func (n *Node) allocateMemory() (err error) {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
 	n.mountBudgets = fuse.NewBudgets(limit)
+	n.journalMemory = budget.NewPool(limit / journalShare)
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil

@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
@@ -23,8 +24,11 @@ type mountBackend struct{ n *Node }
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
 	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
-	if m.Options.Writable {
-		c.Writes = writeBackend{n, m}
+	if direct := (bucketWrites{n, m}); m.Epoch != "" {
+		client := n.writeback.Open(accessOf(m), direct.tenant(), m.Epoch)
+		c.Writes, c.Metadata, m.OnClose = peerWrites{client, direct}, client, client.Close
+	} else if m.Options.Writable {
+		c.Writes = direct
 	}
 	c.AuthTTL = m.Principal.AuthTTL
 	if m.Options.TarView {
@@ -103,6 +107,11 @@ func (n *Node) Usage(ctx context.Context, dir string) (u control.Usage, err erro
 
 // Mounts returns the number of attached mounts.
 func (n *Node) Mounts() int { return len(n.mounts.All()) }
+
+// Uploading reports whether the node is uploading changes that have been acknowledged.
+func (n *Node) Uploading() bool {
+	return slices.ContainsFunc(n.writeback.Backlogs(), func(b control.Backlog) bool { return b.Error == "" })
+}
 
 // Detach calls [mount.Manager.Detach].
 func (n *Node) Detach() { n.mounts.Detach() }

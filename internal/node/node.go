@@ -23,6 +23,7 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
@@ -33,6 +34,7 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
@@ -50,21 +52,23 @@ type Node struct {
 	id       string // ring ID
 	geometry chunk.Geometry
 
-	disks        *disk.Set
-	staging      *staging.Area
-	arena        *mem.Arena
-	buffers      *kernel.Buffers // shared by all mounts
-	heapLimit    int64
-	mountBudgets fuse.Budgets
-	origins      *origin.Pool
-	auth         *auth.Authorizer
-	objects      *objects.Service
-	metadata     *meta.Cache
-	cache        *cache.Cache
-	tars         *tarindex.Cache
-	cluster      *network
-	mounts       *mount.Manager
-	admin        *admin.Sources
+	disks         *disk.Set
+	staging       *staging.Area
+	writeback     *writeback.Service
+	journalMemory *budget.Pool
+	arena         *mem.Arena
+	buffers       *kernel.Buffers // shared by all mounts
+	heapLimit     int64
+	mountBudgets  fuse.Budgets
+	origins       *origin.Pool
+	auth          *auth.Authorizer
+	objects       *objects.Service
+	metadata      *meta.Cache
+	cache         *cache.Cache
+	tars          *tarindex.Cache
+	cluster       *network
+	mounts        *mount.Manager
+	admin         *admin.Sources
 
 	controlPlane
 
@@ -131,7 +135,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, er
 		return nil, err
 	}
 	n.mounts = mount.NewManager(mount.Config{
-		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper,
+		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper, Keys: n.storageKeys,
 		Joined: n.cluster.Joined(), Drained: n.drained, Snapshots: n.objects.Snapshots, Logger: log,
 	})
 	if err := n.openAdmin(); err != nil {
@@ -159,7 +163,7 @@ func (n *Node) openCaches() (err error) {
 		Arena:             n.arena,
 		Memory:            &n.policy,
 		Peers:             n.cluster.peers,
-		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: n.origins, Arena: n.arena},
+		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: cacheOrigins{n}, Arena: n.arena},
 		Level:             n.cluster.peers.Level,
 		OwnsPart:          n.cluster.Ring.OwnsPartOf,
 		OriginUnreachable: n.origins.Health().Unreachable,
@@ -170,6 +174,7 @@ func (n *Node) openCaches() (err error) {
 		return err
 	}
 	n.openControlPlane()
+	n.writeback = n.newWriteback()
 	n.auth.Metadata = n.metadata
 	n.objects = n.newObjects()
 	return n.cluster.openServer(n)
@@ -262,6 +267,9 @@ func (n *Node) close() {
 	}
 	if n.rpc != nil {
 		n.rpc.Close()
+	}
+	if n.writeback != nil {
+		n.writeback.Close()
 	}
 	if n.cluster != nil {
 		n.cluster.Close()

@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/shardwell/shardwell/internal/config"
@@ -192,6 +193,9 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 		for i, prefix := range s.header.Prefixes {
 			empty := true
 			for e, err := range Paginate(ctx, s.list, objstore.ListRequest{Prefix: prefix}) {
+				if err == nil && strings.HasPrefix(filepath.Base(e.Key), objstore.JournalName) {
+					continue
+				}
 				if err == nil && e.ETag == "" {
 					e, err = s.store.Head(ctx, e.Key)
 				}

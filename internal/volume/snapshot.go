@@ -9,6 +9,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/remote"
 	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/internal/writeback/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/s3"
@@ -42,6 +43,9 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 			return nil, err
 		}
 		defer dirs[i].Principal.Close()
+		if err := s.awaitUploads(ctx, dirs[i]); err != nil {
+			return nil, err
+		}
 		// A manifest from an interrupted attempt would not match those of the other members.
 		if err := dirs[i].deleteManifest(ctx, m); err != nil {
 			return nil, err
@@ -73,6 +77,18 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 		refs = append(refs, config.SnapshotRef{URI: m.uri(), ID: drafts[i].ID}.String())
 	}
 	return refs, nil
+}
+
+// awaitUploads waits for the changes that mounts with peer durability have acknowledged.
+func (s *Service) awaitUploads(ctx context.Context, d directory) error {
+	if d.Principal.Bucket().IsHub() {
+		return nil
+	}
+	w, err := s.Origins.Writer(d.Principal.Bucket(), d.Principal.Identity())
+	if err != nil {
+		return err
+	}
+	return journal.Wait(ctx, w, d.Prefix)
 }
 
 func (s *Service) deleteSnapshot(ctx context.Context, m Manifest) error {
@@ -120,7 +136,7 @@ func (s *Service) restore(ctx context.Context, req Copy) error {
 			if _, err := to.store.Head(ctx, rename(info.Key)); !errors.Is(err, objstore.ErrNotExist) {
 				return err
 			}
-			err := w.Copy(ctx, from.Principal.Bucket().Name, info, rename(info.Key))
+			err := w.CopyFrom(ctx, from.Principal.Bucket().Name, info, rename(info.Key))
 			if errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist) {
 				return fmt.Errorf("%w: the recorded version of %q is gone: snapshots of changing data "+
 					"need a versioned bucket", objstore.ErrNotExist, info.Key)

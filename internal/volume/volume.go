@@ -21,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/remote"
 	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/internal/writeback/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -89,7 +90,7 @@ func withoutResponse[Req any](f func(context.Context, Req) error) func(context.C
 type directory struct {
 	remote.Directory
 	store     objstore.Store
-	writer    objstore.Writer // nil unless the volume is writable
+	writer    objstore.Publisher // nil unless the volume is writable
 	snapshots *snapshot.Client
 }
 
@@ -150,6 +151,9 @@ func (s *Service) makeDir(ctx context.Context, a remote.Access) error {
 
 func (s *Service) purge(ctx context.Context, a remote.Access) error {
 	err := s.modify(ctx, a, func(d directory) error {
+		if err := journal.Retire(ctx, d.writer, d.Prefix); err != nil {
+			return err
+		}
 		objects := snapshot.Paginate(ctx, d.store.List, objstore.ListRequest{Prefix: d.Prefix})
 		dirs, err := eachFile(ctx, objects, d.Prefix, func(ctx context.Context, info objstore.Info) error {
 			return d.writer.Delete(ctx, info.Key, "")

@@ -41,7 +41,17 @@ type location struct {
 }
 
 // at calls f with the location of key, and then syncs the parent directory.
-func (w *Writer) at(key string, f func(location) error) (err error) {
+func (w *Writer) at(key string, f func(location) error) error {
+	return w.locate(key, func(l location) error {
+		if err := f(l); err != nil {
+			return err
+		}
+		return unix.Fsync(l.dir)
+	})
+}
+
+// locate calls f with the location of key.
+func (w *Writer) locate(key string, f func(location) error) (err error) {
 	defer func() {
 		if class := classOf(err); class != nil && !errors.Is(err, class) {
 			err = fmt.Errorf("%w: %w", class, err)
@@ -69,11 +79,11 @@ func (w *Writer) at(key string, f func(location) error) (err error) {
 		_ = dir.Close()
 		dir = next
 	}
-	if err := f(location{int(dir.Fd()), path.Base(key)}); err != nil {
-		return err
-	}
-	return dir.Sync()
+	return f(location{int(dir.Fd()), path.Base(key)})
 }
+
+// remove deletes a temporary file if it still exists.
+func (l location) remove() { _ = unix.Unlinkat(l.dir, l.name, 0) }
 
 func (l location) open(flags int) (*os.File, error) {
 	fd, err := unix.Openat(l.dir, l.name, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o666)
@@ -119,22 +129,30 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (info objstore.Info, err error) {
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
-		f, err := temp.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
-		if err != nil {
+		defer temp.remove()
+		if err := w.create(ctx, temp, dst, content, nil); err != nil {
 			return err
 		}
-		defer func() { _ = unix.Unlinkat(temp.dir, temp.name, 0) }() // already gone on success
-		if err = copyPermissions(f, dst); err == nil {
-			err = w.fill(ctx, f, content)
-		}
-		stat, statErr := f.Stat()
-		if err := errors.Join(err, statErr, f.Close()); err != nil {
+		stat, err := w.store.root.Lstat(path.Join(path.Dir(key), temp.name))
+		if err != nil {
 			return err
 		}
 		info = infoOf(key, stat)
 		return w.replace(temp, dst, key, previous)
 	})
 	return info, err
+}
+
+// create writes and syncs the file temp, which will replace old. progress may be nil.
+func (w *Writer) create(ctx context.Context, temp, old location, content *io.SectionReader, progress func(int64)) error {
+	f, err := temp.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
+	if err != nil {
+		return err
+	}
+	if err = copyPermissions(f, old); err == nil {
+		err = w.fill(ctx, f, content, progress)
+	}
+	return errors.Join(err, f.Close())
 }
 
 // copyPermissions gives f the permissions and, if possible, the owner of the file that it will
@@ -153,7 +171,7 @@ func copyPermissions(f *os.File, old location) error {
 	return nil
 }
 
-func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader) error {
+func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader, progress func(int64)) error {
 	buf := make([]byte, min(copyStepBytes, content.Size()))
 	for off := int64(0); off < content.Size(); off += copyStepBytes {
 		p := buf[:min(copyStepBytes, content.Size()-off)]
@@ -163,7 +181,9 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 		if _, err := f.Write(p); err != nil {
 			return err
 		}
-		w.stats.Bytes.Add(int64(len(p)))
+		if w.stats.Bytes.Add(int64(len(p))); progress != nil {
+			progress(int64(len(p)))
+		}
 	}
 	// Inode numbers are reused and the kernel's timestamps are coarse, so two versions could
 	// otherwise get the same ETag.

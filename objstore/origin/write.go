@@ -10,7 +10,7 @@ import (
 )
 
 // Writer returns a writer that modifies b with the credentials of id, which this node must hold.
-func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Writer, error) {
+func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
 		return nil, err

@@ -64,9 +64,9 @@ func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) 
 		}})
 }
 
-// Copy makes a server-side copy of an object version in a bucket of the same endpoint. The error is
-// [objstore.ErrChanged] if the source has other content or the key to already exists.
-func (w *Writer) Copy(ctx context.Context, bucket string, from objstore.Info, to string) (err error) {
+// CopyFrom makes a server-side copy of an object version in a bucket of the same endpoint. The error
+// is [objstore.ErrChanged] if the source has other content or the key to already exists.
+func (w *Writer) CopyFrom(ctx context.Context, bucket string, from objstore.Info, to string) (err error) {
 	source := w.store
 	if bucket != source.cfg.Bucket {
 		if source, err = w.store.Bucket(bucket); err != nil {
@@ -84,16 +84,21 @@ func (w *Writer) Copy(ctx context.Context, bucket string, from objstore.Info, to
 	return err
 }
 
-// Move implements [objstore.Writer] with a server-side copy and a delete.
-func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+// Copy implements [objstore.Publisher] with a server-side copy.
+func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
 	src, err := w.statSource(ctx, from.Key, "")
 	if err != nil {
 		return objstore.Info{}, err
 	}
 	if quotedETag(src.ETag) != quotedETag(from.ETag) {
-		return objstore.Info{}, fmt.Errorf("move %q: %w", from.Key, objstore.ErrChanged)
+		return objstore.Info{}, fmt.Errorf("copy %q: %w", from.Key, objstore.ErrChanged)
 	}
-	info, err := w.copy(ctx, src, to, previous)
+	return w.copy(ctx, src, to, previous)
+}
+
+// Move implements [objstore.Writer] with a copy and a delete.
+func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	info, err := w.Copy(ctx, from, to, previous)
 	if err != nil {
 		return info, err
 	}

@@ -2,6 +2,7 @@ package s3
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/xml"
 	"errors"
@@ -33,6 +34,7 @@ type upload struct {
 	metadata      map[string]string // headers
 	// setContent makes q carry the bytes [off, off+n).
 	setContent func(q *query, off, n int64)
+	progress   func(n int64) // called for each part; may be nil
 }
 
 func (u upload) condition() map[string]string {
@@ -50,20 +52,29 @@ func (w *Writer) send(ctx context.Context, u upload) (result, error) {
 		u.setContent(&q, 0, u.size)
 		return w.call(ctx, q)
 	}
-	res, err := w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploads": {""}}, header: u.metadata})
+	m, err := w.sendParts(ctx, u)
 	if err != nil {
-		return res, err
+		return result{}, err
 	}
-	id := res.UploadID
-	if id == "" {
-		return res, errNotS3
-	}
-	if res, err = w.sendParts(ctx, u, id); err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-		defer cancel()
-		_ = w.abort(ctx, u.key, id) // AbortUploads tries again
+	res, err := w.complete(ctx, u, m)
+	if err != nil {
+		w.cleanUp(ctx, u.key, m.UploadID)
 	}
 	return res, err
+}
+
+// cleanUp aborts a failed upload, even if ctx is done.
+func (w *Writer) cleanUp(ctx context.Context, key, id string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	_ = w.abort(ctx, key, id) // AbortUploads tries again
+}
+
+// A multipart is an upload that has all its parts.
+type multipart struct {
+	UploadID, WriteID string
+	Size              int64
+	Parts             []completedPart
 }
 
 type completedPart struct {
@@ -71,8 +82,13 @@ type completedPart struct {
 	ETag       string
 }
 
-// sendParts uploads all parts and completes the upload.
-func (w *Writer) sendParts(ctx context.Context, u upload, id string) (result, error) {
+// sendParts starts a multipart upload and sends all parts.
+func (w *Writer) sendParts(ctx context.Context, u upload) (multipart, error) {
+	res, err := w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploads": {""}}, header: u.metadata})
+	id := res.UploadID
+	if err != nil || id == "" {
+		return multipart{}, cmp.Or(err, errNotS3)
+	}
 	partBytes := max(minPartBytes, (u.size+maxParts-1)/maxParts)
 	parts := make([]completedPart, (u.size+partBytes-1)/partBytes)
 	group, groupCtx := errgroup.WithContext(ctx)
@@ -88,20 +104,28 @@ func (w *Writer) sendParts(ctx context.Context, u upload, id string) (result, er
 			u.setContent(&q, off, min(partBytes, u.size-off))
 			res, err := w.call(groupCtx, q)
 			parts[i] = completedPart{i + 1, res.ETag}
+			if err == nil && u.progress != nil {
+				u.progress(min(partBytes, u.size-off))
+			}
 			return err
 		})
 	}
 	if err := group.Wait(); err != nil {
-		return result{}, err
+		w.cleanUp(ctx, u.key, id)
+		return multipart{}, err
 	}
+	return multipart{id, u.metadata[writeIDHeader], u.size, parts}, nil
+}
+
+func (w *Writer) complete(ctx context.Context, u upload, m multipart) (result, error) {
 	body, err := xml.Marshal(struct {
 		XMLName xml.Name `xml:"http://s3.amazonaws.com/doc/2006-03-01/ CompleteMultipartUpload"`
 		Part    []completedPart
-	}{Part: parts})
+	}{Part: m.Parts})
 	if err != nil {
 		return result{}, err
 	}
-	return w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploadId": {id}},
+	return w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploadId": {m.UploadID}},
 		header: u.condition(), body: io.NewSectionReader(bytes.NewReader(body), 0, int64(len(body)))})
 }
 

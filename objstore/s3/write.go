@@ -52,18 +52,22 @@ type result struct {
 	}
 }
 
-// call sends q with retries.
-func (w *Writer) call(ctx context.Context, q query) (res result, err error) {
+// call sends q with retries when one of the store's write slots is free.
+func (w *Writer) call(ctx context.Context, q query) (result, error) {
+	select {
+	case w.store.writeSlots <- struct{}{}:
+		defer func() { <-w.store.writeSlots }()
+		return w.callNow(ctx, q)
+	case <-ctx.Done():
+		return result{}, ctx.Err()
+	}
+}
+
+func (w *Writer) callNow(ctx context.Context, q query) (res result, err error) {
 	if q.key != "" || q.method != http.MethodGet {
 		if err := checkKey(q.key); err != nil {
 			return res, err
 		}
-	}
-	select {
-	case w.store.writeSlots <- struct{}{}:
-		defer func() { <-w.store.writeSlots }()
-	case <-ctx.Done():
-		return res, ctx.Err()
 	}
 	if q.body != nil {
 		hash := sha256.New()
@@ -143,9 +147,16 @@ func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader,
 
 // write performs an upload and returns the version that it created.
 func (w *Writer) write(ctx context.Context, u upload) (objstore.Info, error) {
-	id := fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text())
-	u.metadata[writeIDHeader] = id
+	u.metadata[writeIDHeader] = newWriteID()
 	res, err := w.send(ctx, u)
+	return w.confirm(ctx, u, res, err)
+}
+
+func newWriteID() string { return fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text()) }
+
+// confirm returns the version that u created, given the outcome of its last request.
+func (w *Writer) confirm(ctx context.Context, u upload, res result, err error) (objstore.Info, error) {
+	id := u.metadata[writeIDHeader]
 	if err != nil && !objstore.IsPermanent(err) {
 		return objstore.Info{}, err
 	}

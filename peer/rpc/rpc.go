@@ -148,14 +148,28 @@ func (m Method[Req, Resp]) Gather(ctx context.Context, e *Endpoint, members []st
 	return responses, failures
 }
 
+// A bulk message encodes itself, which saves the copies that gob makes of large fields.
+type (
+	bulkEncoder interface{ EncodeRPC() []byte }
+	bulkDecoder interface{ DecodeRPC(body []byte) error } // may retain body
+)
+
 func encode(v any) ([]byte, error) {
+	if m, ok := v.(bulkEncoder); ok {
+		return m.EncodeRPC(), nil
+	}
 	var buf bytes.Buffer
 	err := gob.NewEncoder(&buf).Encode(v)
 	return buf.Bytes(), err
 }
 
 func decode[T any](body []byte) (v T, err error) {
-	if err := gob.NewDecoder(bytes.NewReader(body)).Decode(&v); err != nil {
+	if m, ok := any(&v).(bulkDecoder); ok {
+		err = m.DecodeRPC(body)
+	} else {
+		err = gob.NewDecoder(bytes.NewReader(body)).Decode(&v)
+	}
+	if err != nil {
 		return v, fmt.Errorf("malformed message: %w", err)
 	}
 	return v, nil

@@ -41,6 +41,7 @@ const KeyBytes = 32
 const (
 	infoGossip    = "shardwell gossip key, version 1"
 	infoIdentity  = "shardwell request key, version 1"
+	infoStorage   = "shardwell storage key, version 1"
 	infoAuthority = "shardwell certificate authority, version 1"
 )
 
@@ -48,6 +49,7 @@ const (
 type Set struct {
 	gossip    [][]byte
 	identity  [][]byte
+	storage   [][]byte
 	authority [][]byte // Ed25519 seeds
 }
 
@@ -110,7 +112,7 @@ func derive(secrets [][]byte) (Set, error) {
 		for _, use := range []struct {
 			info string
 			keys *[][]byte
-		}{{infoGossip, &s.gossip}, {infoIdentity, &s.identity}, {infoAuthority, &s.authority}} {
+		}{{infoGossip, &s.gossip}, {infoIdentity, &s.identity}, {infoStorage, &s.storage}, {infoAuthority, &s.authority}} {
 			key, err := hkdf.Key(sha256.New, sec, nil, use.info, KeyBytes)
 			if err != nil {
 				return Set{}, fmt.Errorf("derive key: %w", err)
@@ -128,6 +130,10 @@ func (s Set) GossipKeys() [][]byte { return s.gossip }
 // IdentityKey returns the HMAC key that turns tenant credentials into opaque identity names. It is
 // derived from the first secret. The set must not be empty.
 func (s Set) IdentityKey() []byte { return s.identity[0] }
+
+// StorageKeys returns the keys that protect data on disks and origins, primary first. The caller
+// must not modify them.
+func (s Set) StorageKeys() [][]byte { return s.storage }
 
 // Fingerprints returns a short public identifier for each secret, comma-separated in file order.
 // Operators compare it across nodes to confirm a rotation step.

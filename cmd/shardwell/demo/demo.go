@@ -1,5 +1,6 @@
 // Package demo runs a Shardwell cluster and an S3 server on one machine. Every node reads a dataset
-// for two epochs and restores a checkpoint, both directly and through a mount.
+// for two epochs and restores a checkpoint, both directly and through a mount. One node then saves
+// a checkpoint and is killed, and the others restore it.
 //
 // The nodes are separate processes, controlled through their public interfaces. The demo verifies
 // every byte read from a mount, and removes its processes, mounts and files even if it is
@@ -74,6 +75,11 @@ func Run(ctx context.Context, o Options) (warnings []string, err error) {
 	}
 	printResults(o.Result, steps, o.Nodes)
 	warnings = violations(steps)
+	if o.Nodes > 1 {
+		if err := d.saveAndRestore(ctx); err != nil {
+			return warnings, fmt.Errorf("save and restore: %w", err)
+		}
+	}
 	if o.Keep {
 		d.printHints()
 		<-ctx.Done()

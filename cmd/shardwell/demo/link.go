@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -19,13 +20,25 @@ const (
 	linkBurstBytes     = 1 << 20
 )
 
-// simulateLink delays each response of next and limits the total rate of all responses.
+// simulateLink delays each response of next and limits the total rate of all bodies.
 func simulateLink(next http.Handler) http.Handler {
 	limiter := rate.NewLimiter(linkBytesPerSecond, linkBurstBytes)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(linkLatency)
+		r.Body = limitedReader{r.Body, r.Context(), limiter}
 		next.ServeHTTP(limitedWriter{w, r.Context(), limiter}, r)
 	})
+}
+
+type limitedReader struct {
+	io.ReadCloser
+	ctx     context.Context
+	limiter *rate.Limiter
+}
+
+func (r limitedReader) Read(p []byte) (int, error) {
+	n, err := r.ReadCloser.Read(p[:min(len(p), linkBurstBytes)])
+	return n, cmp.Or(r.limiter.WaitN(r.ctx, n), err)
 }
 
 type limitedWriter struct {

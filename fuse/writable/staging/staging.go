@@ -1,20 +1,20 @@
 // Package staging holds the content of files that are being written.
 //
 // Staging files have no name, so the cache cannot evict them and a crash leaves none behind.
+// [File.Keep] makes one permanent.
 package staging
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
+	"math"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
@@ -25,40 +25,91 @@ const (
 
 // Stats holds the counters of an [Area].
 type Stats struct {
-	Bytes     atomic.Int64 // total size of the open files
+	Bytes     atomic.Int64 // charged to all tenants
 	Uploading atomic.Int64 // calls of Upload in progress
 
 	Stored, Conflicts, Failed atomic.Int64 // finished uploads
 	Discarded                 atomic.Int64 // files whose changes were dropped; counted by the caller
 }
 
-// An Area is a directory for staging files. All mounts of a node share one.
+// An Area is a directory for staging files. All mounts of a node share one. Only Dir is required.
 type Area struct {
 	Dir     string
-	MinFree int64  // bytes to leave free on the file system
-	Quota   int64  // limit in bytes on the total size of one mount's files, or 0 for none
-	Reclaim func() // asks other users of the file system to free space
-	Stats   Stats
+	MinFree int64 // bytes to leave free on the file system
+	// Quota limits the bytes of each tenant. If it is 0, a tenant may use as much as remains free
+	// or reclaimable, which is at most half of the space, and the tenant "" has no limit.
+	Quota int64
+
+	Reclaim     func()       // asks other users of the file system to free space
+	Reclaimable func() int64 // bytes that Reclaim can free
+	// Draining reports whether background uploads are freeing the space of a tenant.
+	Draining func(tenant string) bool
+	// Fsync flushes a file or directory. The default is [os.File.Sync].
+	Fsync func(*os.File) error
+
+	Stats Stats
+
+	mu    sync.Mutex
+	usage map[string]int64 // bytes by tenant
 }
 
-func (a *Area) freeBytes() (int64, error) {
+// Charge adds n bytes, which may be negative, to the usage of a tenant and returns the new total.
+func (a *Area) Charge(tenant string, n int64) int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.usage == nil {
+		a.usage = make(map[string]int64)
+	}
+	a.Stats.Bytes.Add(n)
+	if a.usage[tenant] += n; a.usage[tenant] == 0 {
+		delete(a.usage, tenant)
+	}
+	return a.usage[tenant]
+}
+
+// tryReserve charges growth bytes to a tenant if its limit allows that and write bytes are free.
+func (a *Area) tryReserve(tenant string, growth, write int64) error {
 	var st unix.Statfs_t
-	err := unix.Statfs(a.Dir, &st)
-	return max(0, int64(st.Bavail)*st.Frsize-a.MinFree), err
+	if err := unix.Statfs(a.Dir, &st); err != nil {
+		return err
+	}
+	free, limit := max(0, int64(st.Bavail)*st.Frsize-a.MinFree), a.Quota
+	switch {
+	case free < write:
+		return fmt.Errorf("staging directory %s: %w", a.Dir, unix.ENOSPC)
+	case limit > 0:
+	case tenant == "":
+		limit = math.MaxInt64
+	case a.Reclaimable != nil:
+		limit = free + a.Reclaimable()
+	default:
+		limit = free
+	}
+	// A write into a hole does not change the usage, but it reduces the free space.
+	if a.Charge(tenant, growth) > limit && (growth > 0 || write > 0) {
+		a.Charge(tenant, -growth)
+		return fmt.Errorf("the tenant's staged files would exceed %d bytes (see --staging-quota): %w", limit, unix.EDQUOT)
+	}
+	return nil
 }
 
-// awaitSpace blocks until n bytes are free, or returns ENOSPC.
-func (a *Area) awaitSpace(ctx context.Context, n int64) error {
+// reserve is like tryReserve, but it waits while uploads or cache eviction can free space.
+func (a *Area) reserve(ctx context.Context, tenant string, growth, write int64) error {
 	for deadline := time.Now().Add(spaceWait); ; {
-		switch free, err := a.freeBytes(); {
-		case err != nil || free >= n:
+		draining := a.Draining != nil && a.Draining(tenant) // first, because it may end at any time
+		err := a.tryReserve(tenant, growth, write)
+		full := errors.Is(err, unix.ENOSPC)
+		switch {
+		case !full && !errors.Is(err, unix.EDQUOT):
 			return err
-		case a.Stats.Uploading.Load() > 0:
+		case draining || full && a.Stats.Uploading.Load() > 0:
 			deadline = time.Now().Add(spaceWait)
-		case time.Now().After(deadline):
-			return fmt.Errorf("staging directory %s: %w", a.Dir, unix.ENOSPC)
+		case !full || time.Now().After(deadline):
+			return err
 		}
-		a.Reclaim()
+		if full && a.Reclaim != nil {
+			a.Reclaim()
+		}
 		select {
 		case <-time.After(spacePoll):
 		case <-ctx.Done():
@@ -67,93 +118,18 @@ func (a *Area) awaitSpace(ctx context.Context, n int64) error {
 	}
 }
 
-// A File is a staging file. Only ReadAt may be called concurrently.
-type File struct {
-	area  *Area
-	usage *atomic.Int64
-	file  *os.File
-	size  int64
-
-	syncErr error // kept, because the kernel reports a failed writeback only once
+func (a *Area) fsync(f *os.File) error {
+	if a.Fsync != nil {
+		return a.Fsync(f)
+	}
+	return f.Sync()
 }
 
-// Create returns an empty file. Its size is added to usage, which the files of a mount share.
-func (a *Area) Create(usage *atomic.Int64) (*File, error) {
-	if a.Dir == "" {
-		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
-	}
-	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+// Sync flushes a named file or directory.
+func (a *Area) Sync(name string) error {
+	f, err := os.Open(name)
 	if err != nil {
-		return nil, fmt.Errorf("create staging file: %w", err)
-	}
-	return &File{area: a, usage: usage, file: f}, nil
-}
-
-// Size returns the size in bytes.
-func (f *File) Size() int64 { return f.size }
-
-// resize records a new size, or returns EDQUOT if the growth would exceed the quota.
-func (f *File) resize(size int64) error {
-	growth, quota := size-f.size, f.area.Quota
-	if used := f.usage.Add(growth); growth > 0 && quota > 0 && used > quota {
-		f.usage.Add(-growth)
-		return fmt.Errorf("the files being written exceed --staging-quota (%d bytes): %w", quota, unix.EDQUOT)
-	}
-	f.area.Stats.Bytes.Add(growth)
-	f.size = size
-	return nil
-}
-
-// ReadAt implements [io.ReaderAt].
-func (f *File) ReadAt(p []byte, off int64) (int, error) { return f.file.ReadAt(p, off) }
-
-// Write writes p at off. On a full disk it waits for running uploads before it returns ENOSPC.
-// After an error the content is undefined.
-func (f *File) Write(ctx context.Context, p []byte, off int64) error {
-	if err := f.area.awaitSpace(ctx, int64(len(p))); err != nil {
 		return err
 	}
-	if err := f.resize(max(f.size, off+int64(len(p)))); err != nil {
-		return err
-	}
-	_, err := f.file.WriteAt(p, off)
-	return err
-}
-
-// Truncate sets the size. After an error the content is undefined.
-func (f *File) Truncate(size int64) error {
-	if err := f.resize(size); err != nil {
-		return err
-	}
-	return f.file.Truncate(size)
-}
-
-// Upload passes the content to store and counts the result.
-func (f *File) Upload(store func(*io.SectionReader) error) error {
-	stats := &f.area.Stats
-	stats.Uploading.Add(1)
-	defer stats.Uploading.Add(-1)
-	// After a failed writeback, reads can return wrong data. Only a sync reports that failure.
-	if f.syncErr == nil {
-		f.syncErr = f.file.Sync()
-	}
-	err := f.syncErr
-	if err == nil {
-		err = store(io.NewSectionReader(f.file, 0, f.size))
-	}
-	switch {
-	case err == nil:
-		stats.Stored.Add(1)
-	case errors.Is(err, objstore.ErrChanged):
-		stats.Conflicts.Add(1)
-	default:
-		stats.Failed.Add(1)
-	}
-	return err
-}
-
-// Close deletes the file.
-func (f *File) Close() {
-	_ = f.resize(0)    // shrinking cannot fail
-	_ = f.file.Close() // the content is no longer needed
+	return errors.Join(a.fsync(f), f.Close())
 }

@@ -203,6 +203,7 @@ type MountReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Source        string                 `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`      // the mounted URI
 	Existing      bool                   `protobuf:"varint,2,opt,name=existing,proto3" json:"existing,omitempty"` // the mount already existed
+	Warning       string                 `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`    // for the user
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -249,6 +250,13 @@ func (x *MountReply) GetExisting() bool {
 		return x.Existing
 	}
 	return false
+}
+
+func (x *MountReply) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
 }
 
 type UmountRequest struct {
@@ -1187,6 +1195,7 @@ type DrainReply struct {
 	DoneBytes     int64                  `protobuf:"varint,1,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
 	TotalBytes    int64                  `protobuf:"varint,2,opt,name=total_bytes,json=totalBytes,proto3" json:"total_bytes,omitempty"`
 	FailedBytes   int64                  `protobuf:"varint,3,opt,name=failed_bytes,json=failedBytes,proto3" json:"failed_bytes,omitempty"` // not migrated
+	UploadBytes   int64                  `protobuf:"varint,4,opt,name=upload_bytes,json=uploadBytes,proto3" json:"upload_bytes,omitempty"` // written data that awaits upload
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1238,6 +1247,13 @@ func (x *DrainReply) GetTotalBytes() int64 {
 func (x *DrainReply) GetFailedBytes() int64 {
 	if x != nil {
 		return x.FailedBytes
+	}
+	return 0
+}
+
+func (x *DrainReply) GetUploadBytes() int64 {
+	if x != nil {
+		return x.UploadBytes
 	}
 	return 0
 }
@@ -1371,11 +1387,12 @@ const file_control_proto_rawDesc = "" +
 	"\rsession_token\x18\x03 \x01(\tR\fsessionToken\x12,\n" +
 	"\x12web_identity_token\x18\x04 \x01(\tR\x10webIdentityToken\x12\x19\n" +
 	"\brole_arn\x18\x05 \x01(\tR\aroleArn\x12!\n" +
-	"\fsts_endpoint\x18\x06 \x01(\tR\vstsEndpoint\"@\n" +
+	"\fsts_endpoint\x18\x06 \x01(\tR\vstsEndpoint\"Z\n" +
 	"\n" +
 	"MountReply\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1a\n" +
-	"\bexisting\x18\x02 \x01(\bR\bexisting\"!\n" +
+	"\bexisting\x18\x02 \x01(\bR\bexisting\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"!\n" +
 	"\rUmountRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\"\r\n" +
 	"\vUmountReply\"\"\n" +
@@ -1433,14 +1450,15 @@ const file_control_proto_rawDesc = "" +
 	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x1f\n" +
 	"\aFailure\x12\x14\n" +
 	"\x05class\x18\x01 \x01(\tR\x05class\"\x0e\n" +
-	"\fDrainRequest\"o\n" +
+	"\fDrainRequest\"\x92\x01\n" +
 	"\n" +
 	"DrainReply\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x01 \x01(\x03R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
 	"totalBytes\x12!\n" +
-	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\"\xbf\x01\n" +
+	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\x12!\n" +
+	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\"\xbf\x01\n" +
 	"\rDoctorRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12J\n" +
 	"\aoptions\x18\x02 \x03(\v20.shardwell.control.v1.DoctorRequest.OptionsEntryR\aoptions\x12\x14\n" +

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/internal/writeback"
+)
+
+// maxSyncPoll bounds the time between queries, each of which costs one origin request.
+const maxSyncPoll = time.Second
+
+func newSync(s streams) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "sync DIR",
+		Short: "Wait until saved files are in the bucket",
+		Long: `Wait until the origin has every change that any node made to the writable mount at DIR before this
+command. It needs only access to DIR, so it works in an unprivileged container. If the upload keeps
+failing for 30 seconds, the command prints the reason and fails; the nodes keep trying.
+
+If the cause cannot be repaired, --discard drops all changes that are not uploaded, including
+deletions. Every mount of the volume must then be mounted again.`,
+		Example: `  python train.py /ckpt && shardwell sync /ckpt`,
+		Args:    exactArgs("DIR"),
+	}
+	discard := cmd.Flags().Bool("discard", false, "permanently drop the changes of a stuck upload")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		first, err := uploadProgress(args[0], 0)
+		if err != nil {
+			return err
+		}
+		if *discard {
+			return discardUpload(s, args[0], first)
+		}
+		if err := awaitUpload(cmd.Context(), s, args[0], first); err != nil {
+			return err
+		}
+		fmt.Fprintf(s.err, "the origin has all changes to %s\n", args[0])
+		return nil
+	}
+	return cmd
+}
+
+func uploadProgress(dir string, end uint64) (p writable.Progress, err error) {
+	buf := make([]byte, 16<<10)
+	n, err := 0, error(unix.EINTR)
+	for errors.Is(err, unix.EINTR) {
+		n, err = unix.Getxattr(dir, fmt.Sprint(writable.ProgressXattr, ".", end), buf)
+	}
+	switch {
+	case errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP):
+		return p, usagef("%s is not a writable Shardwell mount", dir)
+	case errors.Is(err, unix.EIO):
+		return p, fmt.Errorf("%s: the journal is unreadable or its changes were discarded: see the node's log", dir)
+	case err != nil:
+		return p, fmt.Errorf("%s: %w", dir, err)
+	}
+	err = json.Unmarshal(buf[:n], &p)
+	return p, err
+}
+
+func awaitUpload(ctx context.Context, s streams, dir string, first writable.Progress) (err error) {
+	meter := newMeter(s.err, "uploaded")
+	defer meter.stop()
+	start := time.Now()
+	for p, healthy := first, start; err == nil; p, err = uploadProgress(dir, first.End) {
+		switch meter.set(max(0, first.Bytes-p.Bytes), first.Bytes); {
+		case p.Changes == 0:
+			return nil
+		case p.Error == "":
+			healthy = time.Now()
+		case time.Since(healthy) > writeback.StuckTimeout:
+			return fmt.Errorf("the upload of %s is stuck: %s", count(p.Changes, "change"), printable(p.Error))
+		}
+		select {
+		case <-time.After(min(10*time.Millisecond+time.Since(start)/50, maxSyncPoll)): // adds at most 2%
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return err
+}
+
+func discardUpload(s streams, dir string, p writable.Progress) error {
+	switch err := unix.Setxattr(dir, writable.DiscardXattr, []byte("1"), 0); {
+	case errors.Is(err, unix.EBUSY):
+		return errors.New("the upload is not stuck, so nothing was discarded")
+	case errors.Is(err, unix.ENOTSUP):
+		return usagef("--discard requires the root directory of the mount")
+	case err != nil:
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	fmt.Fprintf(s.err, "discarded %s; mount the volume again on every node\n", count(p.Changes, "change"))
+	return nil
+}

@@ -1,0 +1,193 @@
+package e2e_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+const (
+	peerDurability = "--durability=peer"
+	journalName    = ".shardwell-journal"
+)
+
+// wantNoDownloads checks that no file content was read from the origin since its last reset.
+func (w writeTest) wantNoDownloads() {
+	w.Helper()
+	for _, r := range w.c.Origin.Requests() {
+		if r.Op == origin.OpGet && !strings.HasSuffix(r.Key, journalName) {
+			w.Errorf("origin request: %+v", r)
+		}
+	}
+}
+
+// holdUploads blocks all changes to the bucket, except those to the journal, until resume is called.
+func (w writeTest) holdUploads() (resume func()) {
+	release := make(chan struct{})
+	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Hang: release} })
+	resume = sync.OnceFunc(func() { close(release) })
+	w.Cleanup(resume)
+	return resume
+}
+
+func (w writeTest) awaitMetric(n *cluster.Node, name string, want float64) {
+	w.Helper()
+	eventually(w.T, time.Minute, fmt.Sprint(name, " is ", want), func() (bool, string) {
+		m, err := n.Metrics()
+		return err == nil && m.Sum(name) == want, fmt.Sprint(m.Sum(name), err)
+	})
+}
+
+// SEMANTICS D11: `shardwell sync` succeeds only when the origin has every change that was
+// acknowledged before it started. `shardwell drain` waits for the data that its node holds.
+func TestSyncAndDrainWaitForUpload(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, CacheSize: "64Mi"})
+	w := newWriteTest(t, c, peerDurability, "--allow-other")
+	resume, content := w.holdUploads(), randomText(multipartBytes)
+	w.save(w.a+"f", content)
+	// Eviction must not touch data that awaits upload (Alluxio pull request 10206, JuiceFS issue 6161).
+	objects := put(t, c, "other/", 10, 8<<20)
+	w.ok(readAll(mount(t, c, bucketURI+"other"), "other/", objects))
+	c.Origin.Reset()
+	w.wantMounted("f", content)
+	w.wantNoDownloads()
+	w.awaitMetric(c.Nodes[1], "shardwell_upload_backlog_bytes", multipartBytes)
+
+	// An unprivileged user cannot reach the test's directories, so it inherits what it needs.
+	results := make(chan error)
+	go func() {
+		_, err := command(t, time.Minute, "sh", "-c",
+			`cd "$1" && exec setpriv --reuid 65534 --regid 65534 --clear-groups /proc/self/fd/3 sync . 3<"$0"`, c.Tools.Shardwell, w.b)
+		results <- err
+	}()
+	go func() {
+		r, err := c.Nodes[0].Run("drain")
+		if r.Code == 3 { // the other node's cache is full
+			err = nil
+		}
+		results <- err
+	}()
+	eventually(t, time.Minute, "the status shows the drain and the backlog", func() (bool, string) {
+		r, _ := c.Nodes[1].Run("status")
+		return strings.Contains(r.Stdout, "draining") && strings.Contains(r.Stdout, "UPLOADING"), r.Stdout
+	})
+	select {
+	case err := <-results:
+		t.Fatalf("a command returned %v before the upload", err)
+	default:
+	}
+	resume()
+	for range 2 {
+		if w.ok(<-results); w.stored("f") != content {
+			t.Error("a command returned before the bucket had the file")
+		}
+	}
+	w.awaitMetric(c.Nodes[1], "shardwell_staging_bytes", 0)
+}
+
+// The nodes have no credentials of their own, and all restart after the mounts are gone.
+func TestUploadOutlastsMountsAndDaemons(t *testing.T) {
+	const secret = "alice-secret-key-0123456789"
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--anonymous"}, Origin: origin.Options{Users: map[string]string{"alice": secret}}})
+	must(t, c.Origin.SetPolicy(t.Context(), bucket, policy(statement("alice", "s3:*", bucket), statement("alice", "s3:*", bucket+"/*"))))
+	flags := credentials(t, "alice", secret)
+	w := newWriteTest(t, c, append(slices.Clone(flags), peerDurability)...)
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key == "f" {
+			return &origin.Fault{Status: 503}
+		}
+		return nil
+	})
+	content := randomText(1 << 20)
+	w.save(w.a+"f", content)
+	w.wantMounted("f", content)
+	if _, err := c.Nodes[0].Mount(bucketURI+w.prefix, append(flags, "--writable")...); err == nil || !strings.Contains(err.Error(), "not uploaded yet") {
+		t.Errorf("a mount with bucket durability would not see the file, but returned %v", err)
+	}
+	w.ok(errors.Join(c.Nodes[0].Umount(w.a), c.Nodes[1].Umount(w.b), c.Nodes[0].Kill(), c.Nodes[1].Kill()))
+	c.Origin.SetFault(nil)
+	w.ok(errors.Join(c.Nodes[0].Start(), c.Nodes[1].Start()))
+	eventually(t, time.Minute, "the nodes upload and clean up", func() (bool, string) {
+		left, err := filepath.Glob(c.Cage.Dir + "/*/cache/pending/*")
+		return len(left) == 0 && w.stored("f") == content, fmt.Sprint(left, err)
+	})
+}
+
+func TestDiscardStuckUpload(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	w, n := newWriteTest(t, c, peerDurability), c.Nodes[0]
+	w.save(w.a+"old", "good")
+	w.sync()
+	if _, err := n.Command("sync", "--discard", w.a); err == nil {
+		t.Error("discarded an upload that is not stuck")
+	}
+	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
+	w.save(w.a+"new", "denied")
+	w.ok(os.Remove(w.a + "old"))
+	w.awaitMetric(n, "shardwell_upload_stuck_volumes", 1)
+	if r, err := n.Run("status"); !strings.Contains(r.Stdout, "access denied") {
+		t.Errorf("the status lacks the reason: %v\n%s", err, r.Stdout)
+	}
+	_, err := n.Command("sync", "--discard", w.b)
+	w.ok(errors.Join(err, n.Crash(), n.Start()))
+	c.Origin.SetFault(nil)
+	w.fails(os.Remove(w.a+"old"), syscall.EIO)
+	w = newWriteTest(t, c, peerDurability)
+	w.save(w.a+"next", "saved")
+	w.want("old", "good")
+	w.want("new", absent)
+}
+
+// SEMANTICS D10: If no peer accepts a replica, close and fsync wait until the origin has the data.
+func TestPeerDurabilityWithoutPeer(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}), peerDurability)
+	for _, content := range []string{"", "small", randomText(multipartBytes)} {
+		if w.save(w.a+"f", content); w.stored("f") != content {
+			t.Errorf("close returned before the bucket had %d bytes", len(content))
+		}
+	}
+	n := w.c.Nodes[0]
+	w.awaitMetric(n, "shardwell_durability_fallbacks_total", 2)
+	_, umountErr := n.Run("umount", w.a)
+	r, err := n.Run("mount", bucketURI+w.prefix, w.a, "--writable", peerDurability)
+	if !strings.Contains(r.Stderr, "warning: using bucket durability") {
+		t.Errorf("mount printed %q: %v, %v", r.Stderr, err, umountErr)
+	}
+}
+
+// A walk may visit any number of files, but inodes that are in use count against --memory.
+func TestWritableInodeBudget(t *testing.T) {
+	const files = 3000
+	shared := t.TempDir()
+	name := func(i int) string { return fmt.Sprintf("/%d/%d", i/64, i) }
+	for i := range files {
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(shared+name(i)), 0o755), os.WriteFile(shared+name(i), nil, 0o644)))
+	}
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-dir", shared, "--memory", "128Mi"}})
+	dir := mountOn(t, c.Nodes[0], "file://"+shared, "--writable")
+	for i := range files {
+		_, err := os.Stat(dir + name(i))
+		must(t, err)
+	}
+	for i := range files {
+		f, err := os.OpenFile(dir+name(i), unix.O_PATH, 0)
+		if errors.Is(err, syscall.ENFILE) {
+			return
+		}
+		must(t, err)
+		t.Cleanup(func() { f.Close() })
+	}
+	t.Error("the mount held all inodes")
+}

@@ -1,0 +1,138 @@
+package writable
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// Extended attributes through which an unprivileged process controls the upload.
+const (
+	// ProgressXattr is a [Progress] in JSON. With the suffix ".END", it covers only the changes
+	// before the End of an earlier result.
+	ProgressXattr = "user.shardwell.upload"
+	// DiscardXattr calls [Deferred.Discard] when it is set on the root directory.
+	DiscardXattr = "user.shardwell.discard"
+)
+
+// Progress describes the acknowledged changes of all nodes that have not reached the origin.
+type Progress struct {
+	End     uint64 `json:"end"` // position after the last change
+	Changes int    `json:"changes"`
+	Bytes   int64  `json:"bytes"`
+	Error   string `json:"error,omitempty"` // why the upload is stuck
+}
+
+// Deferred is implemented by a [Backend] that acknowledges changes before the origin has them.
+type Deferred interface {
+	// Resolve returns the current tag of a version, which changes when the origin stores it.
+	Resolve(version string) string
+	// Locate returns the objects that may have the content of a version now, best first.
+	Locate(context.Context, objstore.Info) ([]objstore.Info, error)
+	// Progress reports on the changes before the position end, or on all if end is 0.
+	Progress(ctx context.Context, end uint64) (Progress, error)
+	// Discard drops the changes of a stuck upload, or returns EBUSY.
+	Discard(context.Context) error
+}
+
+// immediate implements Deferred for the other backends.
+type immediate struct{}
+
+func (immediate) Resolve(version string) string                      { return version }
+func (immediate) Progress(context.Context, uint64) (Progress, error) { return Progress{}, nil }
+func (immediate) Discard(context.Context) error                      { return syscall.EBUSY }
+
+func (immediate) Locate(_ context.Context, info objstore.Info) ([]objstore.Info, error) {
+	return []objstore.Info{info}, nil
+}
+
+func (c *Config) deferred() Deferred {
+	if d, ok := c.Backend.(Deferred); ok {
+		return d
+	}
+	return immediate{}
+}
+
+func (c *Config) sameVersion(a, b string) bool {
+	d := c.deferred()
+	return a == b || d.Resolve(a) == b || d.Resolve(b) == a
+}
+
+// GetXAttr serves ProgressXattr.
+func (f *FS) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string, dest []byte) (uint32, gofuse.Status) {
+	text, ok := strings.CutPrefix(attr, ProgressXattr+".")
+	end, err := strconv.ParseUint(text, 10, 64)
+	if attr != ProgressXattr && (!ok || err != nil) {
+		return 0, gofuse.ENOTSUP
+	}
+	p, err := f.cfg.deferred().Progress(f.cfg.Context(h), end)
+	if err != nil {
+		return 0, f.cfg.Status(err, "sync", f.cfg.Prefix)
+	}
+	value, _ := json.Marshal(p) // cannot fail
+	if len(dest) < len(value) {
+		return uint32(len(value)), gofuse.ERANGE
+	}
+	return uint32(copy(dest, value)), gofuse.OK
+}
+
+// SetXAttr serves DiscardXattr. The kernel has checked that the caller may write the directory.
+func (f *FS) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr string, _ []byte) gofuse.Status {
+	if attr != DiscardXattr || in.NodeId != gofuse.FUSE_ROOT_ID {
+		return gofuse.ENOTSUP
+	}
+	return f.cfg.Status(f.cfg.deferred().Discard(f.ctx), "discard", f.cfg.Prefix)
+}
+
+// readStored reads the stored version, and follows it when an upload moves it.
+func (f file) readStored(ctx context.Context, off int64, n int, alloc func(int) ([]byte, error)) (data []byte, err error) {
+	buffer := sync.OnceValues(func() ([]byte, error) { return alloc(n) })
+	var failed []objstore.Info
+	for {
+		reader, source, openErr := f.openReader(ctx, failed)
+		if reader == nil {
+			return nil, cmp.Or(err, openErr, objstore.ErrChanged)
+		}
+		data, err = reader.Read(ctx, off, n, func(int) ([]byte, error) { return buffer() })
+		if failed = append(failed, source); err == nil || ctx.Err() != nil {
+			return data, err
+		}
+	}
+}
+
+// openReader returns a reader of a source that has not failed, or nil if there is none.
+func (f file) openReader(ctx context.Context, failed []objstore.Info) (Reader, objstore.Info, error) {
+	f.readerMu.Lock()
+	source, reader := f.source, f.readers[f.source]
+	f.readerMu.Unlock()
+	if reader != nil && !slices.Contains(failed, source) {
+		return reader, source, nil
+	}
+	info := f.current().info()
+	sources, err := f.fs.cfg.deferred().Locate(ctx, info)
+	i := slices.IndexFunc(sources, func(s objstore.Info) bool { return !slices.Contains(failed, s) })
+	if err != nil || i < 0 {
+		return nil, source, err
+	}
+	f.readerMu.Lock()
+	defer f.readerMu.Unlock()
+	if f.source = sources[i]; f.readers[f.source] == nil {
+		if reader, err = f.fs.cfg.Open(info.Key, f.source); err != nil {
+			return nil, source, err
+		}
+		if f.readers == nil {
+			f.readers = make(map[objstore.Info]Reader)
+		}
+		f.readers[f.source] = reader
+	}
+	return f.readers[f.source], f.source, nil
+}

@@ -1,0 +1,180 @@
+package staging
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// writebackBytes is how much a file accepts before it starts writing to the disk. The disk then
+// works while the application writes, and the final sync has at most twice this much left.
+const writebackBytes = 8 << 20
+
+// An Observer follows the changes to a [File].
+type Observer interface {
+	// Wrote is called after the bytes [off, off+n) were written.
+	Wrote(off, n int64)
+	// Truncated is called after the size was set.
+	Truncated(size int64)
+	// Close is called before the file is closed.
+	Close()
+}
+
+// A File is a staging file. Only ReadAt may be called concurrently with other methods, and not
+// with the first change or Keep that follows a Keep.
+type File struct {
+	Observer Observer // may be nil
+
+	area   *Area
+	tenant string
+	file   *os.File
+	size   int64
+	dirty  int64 // bytes written since the last writeback
+	frozen bool  // file may have a name, so changes require a copy
+
+	syncErr error // kept, because the kernel reports a failed writeback only once
+}
+
+// Create returns an empty file whose size is charged to tenant.
+func (a *Area) Create(tenant string) (*File, error) {
+	if a.Dir == "" {
+		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
+	}
+	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("create staging file: %w", err)
+	}
+	return &File{area: a, tenant: tenant, file: f}, nil
+}
+
+// Size returns the size in bytes.
+func (f *File) Size() int64 { return f.size }
+
+// prepare reserves space for a change that writes n bytes and results in the given size.
+func (f *File) prepare(ctx context.Context, size, n int64) error {
+	retained := min(f.size, size)
+	if f.frozen {
+		n += retained
+	}
+	if err := f.area.reserve(ctx, f.tenant, size-f.size, n); err != nil {
+		return err
+	}
+	if f.size = size; !f.frozen {
+		return nil
+	}
+	clone, err := f.area.Create(f.tenant)
+	if err != nil {
+		return err
+	}
+	old := f.file
+	defer old.Close()
+	f.file, f.frozen = clone.file, false
+	if _, err = old.Seek(0, io.SeekStart); err == nil {
+		_, err = io.CopyN(f.file, old, retained) // shares extents on XFS and Btrfs
+	}
+	f.syncErr = errors.Join(f.syncErr, err) // a partial copy must never be stored
+	return err
+}
+
+// ReadAt implements [io.ReaderAt] for ranges within the size.
+func (f *File) ReadAt(p []byte, off int64) (int, error) { return f.file.ReadAt(p, off) }
+
+// Write writes p at off. Without space, it waits for running uploads before it returns ENOSPC or
+// EDQUOT. After an error the content is undefined.
+func (f *File) Write(ctx context.Context, p []byte, off int64) error {
+	n := int64(len(p))
+	if err := f.prepare(ctx, max(f.size, off+n), n); err != nil {
+		return err
+	}
+	if _, err := f.file.WriteAt(p, off); err != nil {
+		return err
+	}
+	if f.Observer != nil {
+		f.Observer.Wrote(off, n)
+	}
+	if f.dirty += n; f.dirty >= writebackBytes && f.syncErr == nil {
+		f.dirty = 0
+		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
+	}
+	return f.syncErr
+}
+
+// Truncate sets the size. After an error the content is undefined.
+func (f *File) Truncate(ctx context.Context, size int64) error {
+	if err := f.prepare(ctx, size, 0); err != nil {
+		return err
+	}
+	if f.Observer != nil {
+		defer f.Observer.Truncated(size)
+	}
+	return f.file.Truncate(size)
+}
+
+func (f *File) sync() error {
+	if f.syncErr == nil {
+		f.syncErr = f.area.fsync(f.file)
+	}
+	return f.syncErr
+}
+
+// Content returns the content for an upload. It syncs the file, because reads can return wrong
+// data after a failed writeback, and only a sync reports that failure.
+func (f *File) Content() (*io.SectionReader, error) {
+	return io.NewSectionReader(f.file, 0, f.size), f.sync()
+}
+
+// Keep durably stores the content and a trailer under a new name in the area's file system. Later
+// changes to f do not affect it. The caller must charge the named file, or remove it after an error.
+// f stays charged as well, because it keeps the space after the name is removed.
+//
+// The system calls are pwrite, linkat, fsync of the file and fsync of its directory.
+func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
+	if f.frozen { // the kernel cannot link a file again after its last name was removed
+		if err := errors.Join(f.sync(), f.prepare(ctx, f.size, 0)); err != nil {
+			return err
+		}
+	}
+	f.frozen = true
+	if _, err := f.file.WriteAt(trailer, f.size); err != nil {
+		return err
+	}
+	source := fmt.Sprint("/proc/self/fd/", f.file.Fd())
+	if err := unix.Linkat(unix.AT_FDCWD, source, unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW); err != nil {
+		return fmt.Errorf("link %s: %w", name, err)
+	}
+	return errors.Join(f.sync(), f.area.Sync(filepath.Dir(name)))
+}
+
+// Upload calls store and counts the result.
+func (f *File) Upload(store func() error) error {
+	stats := &f.area.Stats
+	stats.Uploading.Add(1)
+	defer stats.Uploading.Add(-1)
+	err := store()
+	switch {
+	case err == nil:
+		stats.Stored.Add(1)
+	case errors.Is(err, objstore.ErrChanged):
+		stats.Conflicts.Add(1)
+	default:
+		stats.Failed.Add(1)
+	}
+	return err
+}
+
+// Close deletes the file, except for the names that Keep gave it.
+func (f *File) Close() {
+	if f.Observer != nil {
+		f.Observer.Close()
+	}
+	f.area.Charge(f.tenant, -f.size)
+	f.size = 0
+	_ = f.file.Close() // the content is synced or no longer needed
+}

@@ -1,0 +1,135 @@
+package journal
+
+import (
+	"bytes"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/varint"
+)
+
+const (
+	magic = "shardwell journal 1\n"
+	// maxBytes leaves about 380 bytes for the other fields of each operation in a full journal.
+	maxBytes = 16 << 20
+	// MaxKeyBytes is the limit of S3.
+	MaxKeyBytes = 1024
+	crcBytes    = 4
+)
+
+var errDamaged = errors.New("the journal is damaged or has an unknown format")
+
+func (op *Op) fields() ([]*string, []*int64) {
+	return []*string{&op.ID, &op.Key, &op.Node, &op.Previous, &op.Sum, &op.Blob.ID, &op.Blob.Holders[0],
+			&op.Blob.Holders[1], &op.From, &op.FromVersion, &op.Result},
+		[]*int64{&op.Time, &op.PreviousSize, &op.Size, (*int64)(&op.Expires)}
+}
+
+// Encode returns the content of the journal object: a header line, the fields as varints and
+// length-prefixed strings, an HMAC-SHA256 that is valid only if s is authentic, and a CRC-32C.
+func (s *State) Encode(cfg Config) []byte {
+	b := []byte(magic)
+	for _, text := range []string{s.Epoch, s.Leader, s.Error[:min(len(s.Error), MaxKeyBytes)]} {
+		b = varint.AppendText(b, text)
+	}
+	for _, n := range []uint64{s.Revision, s.Heartbeat, uint64(s.Clock), s.First, uint64(len(s.Ops)), uint64(s.Applied)} {
+		b = varint.Append(b, n)
+	}
+	for i := range s.Ops {
+		op := &s.Ops[i]
+		b = varint.Append(append(b, byte(op.Kind)), op.Batch)
+		texts, numbers := op.fields()
+		for _, text := range texts {
+			b = varint.AppendText(b, *text)
+		}
+		for _, n := range numbers {
+			b = varint.AppendSigned(b, *n)
+		}
+	}
+	if s.Authentic {
+		b = append(b, cfg.sign(cfg.keys()[0], b)...)
+	} else {
+		b = append(b, make([]byte, sha256.Size)...)
+	}
+	return binary.BigEndian.AppendUint32(b, chunk.Checksum(b))
+}
+
+// Decode is the inverse of [State.Encode].
+func Decode(data []byte, cfg Config) (*State, error) {
+	end := max(0, len(data)-crcBytes)
+	body, ok := bytes.CutPrefix(data[:end], []byte(magic))
+	if !ok || binary.BigEndian.Uint32(data[end:]) != chunk.Checksum(data[:end]) {
+		return nil, errDamaged
+	}
+	d := varint.NewDecoder(body)
+	text := func() string { return string(d.Text(MaxKeyBytes)) }
+	s := &State{Epoch: text(), Leader: text(), Error: text(), Revision: d.Number(), Heartbeat: d.Number(),
+		Clock: time.Duration(d.AtMost(math.MaxInt64)), First: d.AtMost(math.MaxInt64)}
+	s.Ops = make([]Op, d.AtMost(uint64(min(MaxOps, len(body)))))
+	s.Applied = int(d.AtMost(uint64(len(s.Ops))))
+	for i := range s.Ops {
+		op := &s.Ops[i]
+		op.Kind, op.Batch = Kind(d.Byte()), d.Number()
+		texts, numbers := op.fields()
+		for _, field := range texts {
+			*field = text()
+		}
+		for _, field := range numbers {
+			*field = d.Signed()
+		}
+		if err := op.Check(cfg.Prefix); err != nil {
+			return nil, fmt.Errorf("%w: %w", errDamaged, err)
+		}
+	}
+	signature := d.Bytes(sha256.Size)
+	if !d.Whole() {
+		return nil, errDamaged
+	}
+	s.Authentic = len(s.Ops) == 0 || slices.ContainsFunc(cfg.keys(), func(key []byte) bool {
+		return hmac.Equal(signature, cfg.sign(key, data[:end-sha256.Size]))
+	})
+	return s, nil
+}
+
+// keys returns at least one key. A cluster without a secret uses the empty one.
+func (c Config) keys() [][]byte {
+	if c.Keys == nil || len(c.Keys()) == 0 {
+		return [][]byte{nil}
+	}
+	return c.Keys()
+}
+
+func (c Config) sign(key, data []byte) []byte {
+	mac := hmac.New(sha256.New, key)
+	mac.Write(varint.AppendText(nil, c.Volume))
+	mac.Write(data)
+	return mac.Sum(nil)
+}
+
+// Check returns [objstore.ErrInvalid] unless op is well formed and affects only keys under prefix.
+func (op *Op) Check(prefix string) error {
+	isDir := op.Kind == MakeDir || op.Kind == RemoveDir
+	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") ||
+		uint64(op.Size) > chunk.MaxObjectBytes || uint64(op.PreviousSize) > chunk.MaxObjectBytes ||
+		!within(prefix, op.Name()) || (op.Kind == Copy || op.From != "") && !within(prefix, op.From) {
+		return fmt.Errorf("%w: operation on %.200q", objstore.ErrInvalid, op.Key)
+	}
+	return nil
+}
+
+func within(prefix, key string) bool {
+	rest, ok := strings.CutPrefix(key, prefix)
+	path := "/" + rest + "/"
+	return ok && len(key) < MaxKeyBytes && rest != objstore.JournalName &&
+		!strings.Contains(path, "//") && !strings.Contains(path, "/./") &&
+		!strings.Contains(strings.ReplaceAll(path, `\`, "/"), "/../")
+}

@@ -1,0 +1,240 @@
+// Package journal orders the changes to a volume that have not reached the origin yet.
+//
+// The journal is one object in the volume's root directory, and every update is a conditional
+// write. The origin therefore decides the order, even while the cluster is partitioned. Anyone who
+// can write the volume can forge its journal, so decoding confines all keys to the volume.
+package journal
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unsafe"
+)
+
+const (
+	// Window is the time, on a journal's clock, within which a change must be appended. Applied
+	// operations stay in the journal for as long, so that Append sees all duplicates and conflicts.
+	Window = 2 * time.Minute
+	// MaxOps allows three files each from 10,000 nodes.
+	MaxOps = 1 << 15
+	// maxKeyBytesTotal bounds the keys of all operations.
+	maxKeyBytesTotal = 4 << 20
+)
+
+// Errors of [State.Append].
+var (
+	ErrRaced     = errors.New("a concurrent change has the same name")
+	ErrFull      = errors.New("too many changes are waiting for upload")
+	ErrExpired   = errors.New("timed out adding a change to the journal")
+	ErrDiscarded = errors.New("the volume's pending changes were discarded: mount it again")
+)
+
+// A Kind is the type of an operation.
+type Kind uint8
+
+// The kinds of operations. A rename is a Copy and a Delete in one [Change].
+const (
+	Put Kind = iota
+	Copy
+	Delete
+	MakeDir
+	RemoveDir
+)
+
+// A Blob is file content that nodes hold until it is uploaded.
+type Blob struct {
+	ID      string    // random; "" if there is none
+	Holders [2]string // IDs of the writing node and its peer
+}
+
+// An Op is one request to the origin.
+type Op struct {
+	Kind Kind
+	ID   string // random
+	Key  string // ends in a slash for a directory
+	Node string // ID of the node that made the change
+	Time int64  // in Unix nanoseconds
+
+	Previous     string // version that is replaced or deleted, or "" if there is none
+	PreviousSize int64
+
+	Size int64
+	Sum  string // checksum of the content, if known
+	Blob Blob
+
+	From, FromVersion string // source of a Copy
+
+	// Batch is equal and non-zero for operations that were concurrent and so need no order.
+	Batch uint64
+
+	Result  string        // version at the origin once applied; "" if superseded
+	Expires time.Duration // when an applied operation leaves the journal
+}
+
+const pendingPrefix = "pending."
+
+// Version returns the version tag that the result of a Put or Copy has until it is applied.
+func (op *Op) Version() string { return pendingPrefix + op.ID + "." + op.Sum }
+
+// ParseVersion returns the fields of an [Op.Version]. ok is false for the tag of a stored object.
+func ParseVersion(tag string) (id, sum string, ok bool) {
+	if rest, ok := strings.CutPrefix(tag, pendingPrefix); ok {
+		return strings.Cut(rest, ".")
+	}
+	return "", "", false
+}
+
+// IsPending reports whether tag is an [Op.Version].
+func IsPending(tag string) bool { return strings.HasPrefix(tag, pendingPrefix) }
+
+// Name returns the key without a trailing slash.
+func (op *Op) Name() string { return strings.TrimSuffix(op.Key, "/") }
+
+// Removes reports whether the key does not exist after op.
+func (op *Op) Removes() bool { return op.Kind == Delete || op.Kind == RemoveDir }
+
+// A State is one version of a journal. Only the function passed to [Log.Update] may modify one.
+type State struct {
+	Epoch    string // changes when pending operations are discarded
+	Revision uint64 // counts updates
+	// Clock advances with each update, and never faster than real time. Deadlines refer to it, so
+	// they do not depend on the clocks of the nodes.
+	Clock time.Duration
+
+	Leader    string // ID of the node that applies operations, or ""
+	Heartbeat uint64 // the revision at which Leader last renewed its lease
+	Error     string // why the first pending operation failed
+
+	// Authentic reports that only members of this cluster have produced Ops. A journal that is not
+	// authentic is still applied, because a lost cluster secret must not lose data.
+	Authentic bool
+
+	First   uint64 // position of Ops[0] among all operations so far
+	Applied int    // length of the prefix of Ops that has reached the origin
+	Ops     []Op
+}
+
+// Pending returns the operations that may not have reached the origin, in order.
+func (s *State) Pending() []Op { return s.Ops[s.Applied:] }
+
+// Head returns the position of the first pending operation.
+func (s *State) Head() uint64 { return s.First + uint64(s.Applied) }
+
+// End returns the position of the next operation to be appended.
+func (s *State) End() uint64 { return s.First + uint64(len(s.Ops)) }
+
+// Since returns the retained operations from a position on.
+func (s *State) Since(position uint64) []Op {
+	return s.Ops[min(max(position, s.First), s.End())-s.First:]
+}
+
+// Last returns the last pending operation on key, or nil.
+func (s *State) Last(key string) *Op {
+	for i := len(s.Ops) - 1; i >= s.Applied; i-- {
+		if s.Ops[i].Key == key {
+			return &s.Ops[i]
+		}
+	}
+	return nil
+}
+
+// Find returns the retained operation with the given ID, or nil.
+func (s *State) Find(id string) *Op {
+	for i := range s.Ops {
+		if s.Ops[i].ID == id {
+			return &s.Ops[i]
+		}
+	}
+	return nil
+}
+
+// MemoryBytes estimates the size of s in memory.
+func (s *State) MemoryBytes() int64 {
+	n := len(s.Ops) * int(unsafe.Sizeof(Op{}))
+	for i := range s.Ops {
+		texts, _ := s.Ops[i].fields()
+		for _, text := range texts {
+			n += len(*text)
+		}
+	}
+	return int64(n)
+}
+
+// A Change is a list of operations that become visible together.
+type Change struct {
+	Ops       []Op
+	Epoch     string
+	Base      uint64        // End of the state from which Ops were derived
+	Deadline  time.Duration // at most Window after the Clock of that state
+	Authentic bool          // of that state
+}
+
+// Append adds c, or leaves s unchanged and returns an error. It ignores a duplicate.
+func (s *State) Append(c Change) error {
+	concurrent := s.Since(c.Base)
+	switch {
+	case c.Epoch != s.Epoch:
+		return ErrDiscarded
+	case len(c.Ops) == 0 || slices.ContainsFunc(concurrent, func(op Op) bool { return op.ID == c.Ops[0].ID }):
+		return nil
+	case s.Clock > c.Deadline:
+		return ErrExpired
+	case len(s.Ops)+len(c.Ops) > MaxOps || keyBytes(s.Ops)+keyBytes(c.Ops) > maxKeyBytesTotal:
+		return ErrFull
+	}
+	names := make(map[string]bool, len(c.Ops))
+	for _, op := range c.Ops {
+		names[op.Name()] = true
+	}
+	if slices.ContainsFunc(concurrent, func(op Op) bool { return names[op.Name()] }) {
+		return ErrRaced
+	}
+	s.Authentic = s.Authentic && c.Authentic
+	if s.Ops = append(s.Ops, c.Ops...); len(c.Ops) == 1 {
+		s.Ops[len(s.Ops)-1].Batch = s.Revision
+	}
+	return nil
+}
+
+func keyBytes(ops []Op) (n int) {
+	for i := range ops {
+		n += len(ops[i].Key) + len(ops[i].From)
+	}
+	return n
+}
+
+// Advance marks pending operations as applied, up to the first one without an entry in results,
+// which maps IDs to the versions at the origin.
+func (s *State) Advance(results map[string]string) {
+	for ; s.Applied < len(s.Ops); s.Applied++ {
+		op := &s.Ops[s.Applied]
+		result, ok := results[op.ID]
+		if !ok {
+			return
+		}
+		op.Result, op.Expires, s.Error = result, s.Clock+Window, ""
+	}
+}
+
+// Discard drops all pending operations and starts a new epoch.
+func (s *State) Discard(epoch string) { s.Epoch, s.Ops, s.Error = epoch, s.Ops[:s.Applied], "" }
+
+// compact replaces references to applied operations with their results and drops expired ones.
+func (s *State) compact() {
+	results := make(map[string]string, s.Applied)
+	for _, op := range s.Ops[:s.Applied] {
+		results[op.ID] = op.Result
+	}
+	for i := range s.Ops {
+		for _, tag := range []*string{&s.Ops[i].Previous, &s.Ops[i].FromVersion} {
+			if id, _, ok := ParseVersion(*tag); ok && results[id] != "" {
+				*tag = results[id]
+			}
+		}
+	}
+	for s.Applied > 0 && s.Ops[0].Expires < s.Clock {
+		s.Ops, s.First, s.Applied = s.Ops[1:], s.First+1, s.Applied-1
+	}
+}

@@ -1,0 +1,237 @@
+package writeback
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
+)
+
+const (
+	prefix     = "run/"
+	journalKey = prefix + objstore.JournalName
+)
+
+var (
+	testBucket  = objstore.Bucket{Origin: "https://s3.test", Name: "bucket"}
+	errInjected = errors.New("injected failure")
+)
+
+// A bucket models S3, including ETags that repeat when the content does.
+type bucket struct {
+	mem *objstoretest.Mem
+
+	mu       sync.Mutex
+	content  map[string]string
+	uploads  map[string]string // by token
+	history  []string          // keys of the changed files
+	swaps    int
+	onChange func()              // called under mu
+	tamper   func([]byte) []byte // changes each journal that is written
+	fault    func(op, key string, id chunk.Identity) error
+}
+
+func (b *bucket) locked(f func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	f()
+}
+
+func (b *bucket) version(key string) string {
+	info, _ := b.mem.Head(context.Background(), key)
+	return info.ETag
+}
+
+func (b *bucket) changed(key string) {
+	if !strings.HasSuffix(key, "/") && !strings.Contains(key, ".shardwell-") {
+		if b.history = append(b.history, key); b.onChange != nil {
+			b.onChange()
+		}
+	}
+}
+
+func (b *bucket) put(key, data, previous string) (objstore.Info, error) {
+	if b.version(key) != previous {
+		return objstore.Info{}, objstore.ErrChanged
+	}
+	b.content[key] = data
+	defer b.changed(key)
+	return b.mem.Put(key, []byte(data)), nil
+}
+
+func (b *bucket) remove(key string) {
+	delete(b.content, key)
+	b.mem.Delete(key)
+	b.changed(key)
+}
+
+// A connection is one process's access to the bucket.
+type connection struct {
+	objstore.Publisher // nil; for the methods that the tests do not reach
+	*bucket
+	p  *process
+	id chunk.Identity
+}
+
+func (p *process) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	return connection{nil, p.c.bucket, p, a.Identity}, nil
+}
+
+func (p *process) Writer(_ objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
+	return connection{nil, p.c.bucket, p, id}, nil
+}
+
+// request runs f at the origin. Once sent, a request takes effect even if its sender has died.
+func request[T any](ctx context.Context, c connection, op, key string, f func() (T, error)) (result T, err error) {
+	cluster, zero := c.p.c, result
+	if ctx.Err() != nil || c.p.dead.Load() || c.p.offline.Load() {
+		return zero, errors.Join(errInjected, sleep(ctx, time.Second, nil))
+	}
+	time.Sleep(cluster.latency())
+	c.locked(func() {
+		if c.fault != nil {
+			err = c.fault(op, key, c.id)
+		}
+		if err == nil {
+			result, err = f()
+		}
+	})
+	time.Sleep(cluster.latency() + max(0, time.Until(time.Unix(0, c.p.pausedUntil.Load()))))
+	switch lost := cluster.faulty.Load() && cluster.intN(100) == 0; {
+	case lost && op == "swap": // the retry fails its condition
+		return zero, objstore.ErrChanged
+	case lost && op == "write" || c.p.dead.Load():
+		return zero, errInjected
+	}
+	return result, err
+}
+
+func (c connection) Head(ctx context.Context, key string) (objstore.Info, error) {
+	return request(ctx, c, "read", key, func() (objstore.Info, error) { return c.mem.Head(ctx, key) })
+}
+
+func (c connection) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+	req.Limit = 3
+	return request(ctx, c, "read", req.Prefix, func() (objstore.Page, error) { return c.mem.List(ctx, req) })
+}
+
+func (c connection) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	return request(ctx, c, "read", key, func() (io.ReadCloser, error) { return c.mem.Get(ctx, key, etag, off, n) })
+}
+
+func (c connection) ListTree(ctx context.Context, dir string) (files []objstore.Info, dirs []string, err error) {
+	page, err := request(ctx, c, "read", dir, func() (objstore.Page, error) {
+		page, err := c.mem.List(ctx, objstore.ListRequest{Prefix: dir})
+		slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return slices.Index(c.history, a.Key) - slices.Index(c.history, b.Key) })
+		return page, err
+	})
+	for _, info := range page.Objects {
+		if strings.HasSuffix(info.Key, "/") {
+			dirs = append(dirs, info.Key)
+		} else {
+			files = append(files, info)
+		}
+	}
+	return files, dirs, err
+}
+
+func (c connection) Load(ctx context.Context, key, _ string, _ int64) (data []byte, version string, err error) {
+	version, err = request(ctx, c, "read", key, func() (string, error) {
+		info, err := c.mem.Head(ctx, key)
+		data = []byte(c.content[key])
+		return info.ETag, err
+	})
+	return data, version, err
+}
+
+func (c connection) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
+	return request(ctx, c, "swap", key, func() (string, error) {
+		if c.swaps++; c.tamper != nil && key == journalKey {
+			if changed := string(c.tamper(data)); changed != string(data) {
+				_, err := c.put(key, changed, previous)
+				return "outdated", err // makes the writer read it
+			}
+		}
+		info, err := c.put(key, string(data), previous)
+		return info.ETag, err
+	})
+}
+
+func (c connection) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (objstore.Info, error) {
+	data, err := readAll(content, content.Size())
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	return request(ctx, c, "write", key, func() (objstore.Info, error) { return c.put(key, data, previous) })
+}
+
+func (c connection) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	return request(ctx, c, "write", to, func() (objstore.Info, error) {
+		if c.version(from.Key) != from.ETag {
+			return from, objstore.ErrChanged
+		}
+		return c.put(to, c.content[from.Key], previous)
+	})
+}
+
+func (c connection) Delete(ctx context.Context, key, version string) error {
+	_, err := request(ctx, c, "write", key, func() (bool, error) {
+		if current := c.version(key); version != "" && current != "" && current != version {
+			return false, objstore.ErrChanged
+		}
+		c.remove(key)
+		return true, nil
+	})
+	return err
+}
+
+func (c connection) MakeDir(ctx context.Context, dir string) error {
+	_, err := request(ctx, c, "write", dir, func() (objstore.Info, error) { return c.put(dir, "", c.version(dir)) })
+	return err
+}
+
+func (c connection) RemoveDir(ctx context.Context, dir string) error { return c.Delete(ctx, dir, "") }
+
+func (c connection) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
+	_ = sleep(ctx, time.Duration(1+c.p.c.intN(4))*time.Second, nil)
+	data, err := readAll(u.Open(), u.Size)
+	if err != nil {
+		return "", err
+	}
+	return request(ctx, c, "prepare", u.Key, func() (string, error) {
+		token := rand.Text()
+		c.uploads[token] = data
+		return token, nil
+	})
+}
+
+func (c connection) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
+	return request(ctx, c, "write", key, func() (objstore.Info, error) {
+		data, ok := c.uploads[token]
+		if delete(c.uploads, token); !ok {
+			return objstore.Info{}, objstore.ErrChanged
+		}
+		return c.put(key, data, previous)
+	})
+}
+
+func (c connection) Abort(ctx context.Context, key, token string) error {
+	_, err := request(ctx, c, "abort", key, func() (bool, error) { delete(c.uploads, token); return true, nil })
+	return err
+}
+
+func (c connection) AbortUploads(context.Context, string, time.Time) error { return nil }
+
+func readAll(r io.ReaderAt, size int64) (string, error) {
+	data := make([]byte, size)
+	_, err := io.ReadFull(io.NewSectionReader(r, 0, size), data)
+	return string(data), err
+}

@@ -1,0 +1,170 @@
+package replica
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// PieceBytes is the unit of checksums and transfers.
+	PieceBytes = 256 << 10
+	sumBytes   = 8
+	// pieceTimeout is how long a peer may take to read or write one piece.
+	pieceTimeout = 10 * time.Second
+)
+
+var (
+	readMethod = rpc.Method[readRequest, piece]{Name: "replica.Read", Timeout: pieceTimeout}
+	buffers    = sync.Pool{New: func() any { return new([PieceBytes]byte) }}
+)
+
+type readRequest struct {
+	Volume, ID string
+	Index      int64
+}
+
+type piece struct {
+	Data []byte
+	Sum  uint64 // XXH64, computed by the writing node
+}
+
+func (p piece) appendTo(b []byte) []byte {
+	return append(binary.BigEndian.AppendUint64(b, p.Sum), p.Data...)
+}
+
+func (p piece) EncodeRPC() []byte { return p.appendTo(nil) }
+
+func (p *piece) DecodeRPC(body []byte) error {
+	if len(body) < sumBytes {
+		return io.ErrUnexpectedEOF
+	}
+	p.Sum, p.Data = binary.BigEndian.Uint64(body), body[sumBytes:]
+	return nil
+}
+
+func (p piece) valid() bool { return xxhash.Sum64(p.Data) == p.Sum }
+
+func pieceCount(size int64) int64      { return (size + PieceBytes - 1) / PieceBytes }
+func pieceLen(size, index int64) int64 { return min(PieceBytes, size-index*PieceBytes) }
+
+// encodeSums returns the trailer of a blob and the checksum of its whole content.
+func encodeSums(sums map[int64]uint64, size int64) (trailer []byte, sum string) {
+	for i := range pieceCount(size) {
+		trailer = binary.BigEndian.AppendUint64(trailer, sums[i])
+	}
+	return trailer, fmt.Sprintf("%.12x", sha256.Sum256(trailer))
+}
+
+// Sum returns the checksum that [Sender.Keep] would compute for the next size bytes of r.
+func Sum(r io.Reader, size int64) (string, error) {
+	sums, buf := make(map[int64]uint64), make([]byte, min(size, PieceBytes))
+	for i := range pieceCount(size) {
+		data := buf[:pieceLen(size, i)]
+		if _, err := io.ReadFull(r, data); err != nil {
+			return "", err
+		}
+		sums[i] = xxhash.Sum64(data)
+	}
+	_, sum := encodeSums(sums, size)
+	return sum, nil
+}
+
+func (s *Store) serveRead(_ context.Context, req readRequest) (piece, error) { return s.read(req, nil) }
+
+// read reads a local piece, into buf if that is large enough.
+func (s *Store) read(req readRequest, buf []byte) (piece, error) {
+	b, ok := s.Lookup(req.Volume, req.ID)
+	if !ok || req.Index < 0 || req.Index >= pieceCount(b.Size) {
+		return piece{}, errNotHeld
+	}
+	f, err := os.Open(s.path(req.Volume, b))
+	if err != nil {
+		return piece{}, err
+	}
+	defer f.Close()
+	n := pieceLen(b.Size, req.Index)
+	if int64(cap(buf)) < n {
+		buf = make([]byte, n)
+	}
+	var sum [sumBytes]byte
+	_, dataErr := f.ReadAt(buf[:n], req.Index*PieceBytes)
+	_, sumErr := f.ReadAt(sum[:], b.Size+req.Index*sumBytes)
+	return piece{buf[:n], binary.BigEndian.Uint64(sum[:])}, errors.Join(dataErr, sumErr)
+}
+
+// A reader reads a blob and caches one piece.
+type reader struct {
+	ctx   context.Context
+	store *Store
+	size  int64
+
+	lock    chan struct{} // guards the fields below, also during requests
+	holders [2]string     // the preferred one first
+	request readRequest
+	data    []byte // of request.Index, or empty
+}
+
+// Reader returns a reader for a blob of the given size. It verifies each piece, and reads a
+// damaged or unavailable one from the other holder. It is efficient for one sequential stream.
+func (s *Store) Reader(ctx context.Context, volume, id string, size int64, holders [2]string) io.ReaderAt {
+	if holders[1] == s.cfg.Endpoint.Self() || s.recentlyFailed(holders[0]) {
+		holders[0], holders[1] = holders[1], holders[0]
+	}
+	return &reader{ctx: ctx, store: s, size: size, lock: make(chan struct{}, 1), holders: holders,
+		request: readRequest{Volume: volume, ID: id}}
+}
+
+func (r *reader) ReadAt(p []byte, off int64) (n int, err error) {
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	for n < len(p) {
+		at := off + int64(n)
+		if at >= r.size {
+			return n, io.EOF
+		}
+		if index := at / PieceBytes; len(r.data) == 0 || index != r.request.Index {
+			if err := r.fetch(index); err != nil {
+				return n, err
+			}
+		}
+		n += copy(p[n:], r.data[at%PieceBytes:])
+	}
+	return n, nil
+}
+
+func (r *reader) fetch(index int64) error {
+	r.request.Index, r.data = index, r.data[:0]
+	var errs [2]error
+	for i := range errs {
+		var p piece
+		if endpoint := r.store.cfg.Endpoint; r.holders[0] == endpoint.Self() {
+			p, errs[i] = r.store.read(r.request, r.data)
+		} else {
+			p, errs[i] = readMethod.Call(r.ctx, endpoint, r.holders[0], r.request)
+		}
+		switch {
+		case errors.Is(errs[i], rpc.ErrNoResponse):
+			r.store.markFailed(r.holders[0])
+		case errs[i] != nil:
+		case !p.valid() || int64(len(p.Data)) != pieceLen(r.size, index):
+			errs[i] = fmt.Errorf("member %s: %w", r.holders[0], chunk.ErrCorrupt)
+		default:
+			r.data = p.Data
+			return nil
+		}
+		r.holders[0], r.holders[1] = r.holders[1], r.holders[0]
+	}
+	return fmt.Errorf("neither copy is readable: %w; %w", errs[0], errs[1])
+}

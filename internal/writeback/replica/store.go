@@ -1,0 +1,260 @@
+// Package replica keeps file content on two nodes until it is uploaded.
+//
+// A [Sender] copies a staging file to a peer while it is being written, and then turns both copies
+// into a blob: an immutable, synced file with a checksum for each piece. Blobs are stored by volume,
+// and a request for one volume cannot reach those of another. The caller decides when to remove one.
+//
+//	pending/VOLUME/spec                 the caller's description of the volume
+//	pending/VOLUME/ID.DEADLINE.TENANT   the content, followed by the checksums
+package replica
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const specName = "spec"
+
+var (
+	validID     = regexp.MustCompile(`^[A-Za-z0-9]{1,64}$`)
+	errNotHeld  = errors.New("no such staged file")
+	errDraining = errors.New("the node is draining or has no cache disk")
+)
+
+// A Blob describes content that this node holds.
+type Blob struct {
+	ID       string
+	Tenant   string
+	Deadline time.Duration // chosen by the writer
+	Size     int64         // of the content, in bytes
+}
+
+// Config configures a [Store]. All fields are required.
+type Config struct {
+	Area     *staging.Area
+	Endpoint *rpc.Endpoint
+	Members  func() []member.Member
+	// Accept is called before this node stores a replica, and release afterwards. It must ensure
+	// that the volume exists in the meantime; see [Store.SaveSpec].
+	Accept func(volume string, spec []byte) (release func(), err error)
+}
+
+// A Store holds the blobs of a node. It is safe for concurrent use.
+type Store struct {
+	cfg     Config
+	dir     string
+	drafts  drafts
+	sending chan struct{} // semaphore for outgoing pieces
+	specMu  sync.Mutex    // serializes SaveSpec and RemoveVolume
+
+	mu       sync.Mutex
+	blobs    map[string]map[string]Blob // by volume and ID
+	tenants  map[string]map[string]int  // number of blobs by tenant and volume
+	failedAt map[string]time.Time       // by peer
+	draining bool
+}
+
+// Open registers the store's RPC methods and returns it with the spec of each volume on disk.
+func Open(cfg Config) (*Store, map[string][]byte, error) {
+	s := &Store{cfg: cfg, dir: filepath.Join(cfg.Area.Dir, "pending"), blobs: make(map[string]map[string]Blob),
+		tenants: make(map[string]map[string]int), failedAt: make(map[string]time.Time), sending: make(chan struct{}, maxSending)}
+	s.drafts.byID = make(map[string]*draft)
+	writeMethod.Handle(cfg.Endpoint, s.serveWrite)
+	keepMethod.Handle(cfg.Endpoint, s.serveKeep)
+	dropMethod.Handle(cfg.Endpoint, s.serveDrop)
+	readMethod.Handle(cfg.Endpoint, s.serveRead)
+	volumes, err := os.ReadDir(s.dir)
+	if cfg.Area.Dir == "" || errors.Is(err, fs.ErrNotExist) {
+		return s, nil, nil
+	}
+	specs := make(map[string][]byte)
+	for _, v := range volumes {
+		err = errors.Join(err, s.load(v.Name()))
+		specs[v.Name()], _ = os.ReadFile(filepath.Join(s.dir, v.Name(), specName)) // a mount restores it
+	}
+	return s, specs, err
+}
+
+func (s *Store) load(volume string) error {
+	files, err := os.ReadDir(filepath.Join(s.dir, volume))
+	for _, f := range files {
+		fields := strings.SplitN(f.Name(), ".", 3)
+		if len(fields) < 3 {
+			continue
+		}
+		deadline, deadlineErr := strconv.ParseInt(fields[1], 10, 64)
+		tenant, tenantErr := url.PathUnescape(fields[2])
+		info, statErr := f.Info()
+		if bad := errors.Join(deadlineErr, tenantErr, statErr); bad != nil {
+			err = errors.Join(err, bad)
+			continue
+		}
+		trailer := (info.Size() + PieceBytes + sumBytes - 1) / (PieceBytes + sumBytes) * sumBytes
+		s.add(volume, Blob{fields[0], tenant, time.Duration(deadline), max(0, info.Size()-trailer)})
+	}
+	return err
+}
+
+func (s *Store) path(volume string, b Blob) string {
+	return filepath.Join(s.dir, volume, fmt.Sprintf("%s.%d.%s", b.ID, b.Deadline, url.PathEscape(b.Tenant)))
+}
+
+func (s *Store) add(volume string, b Blob) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.blobs[volume] == nil {
+		s.blobs[volume] = make(map[string]Blob)
+	}
+	if s.tenants[b.Tenant] == nil {
+		s.tenants[b.Tenant] = make(map[string]int)
+	}
+	s.blobs[volume][b.ID] = b
+	s.tenants[b.Tenant][volume]++
+	s.cfg.Area.Charge(b.Tenant, b.Size)
+}
+
+// keep durably turns f into a blob.
+func (s *Store) keep(ctx context.Context, volume string, b Blob, f *staging.File, sums []byte) error {
+	if !validID.MatchString(volume) || !validID.MatchString(b.ID) {
+		return errors.New("invalid volume or blob ID")
+	}
+	err := f.Keep(ctx, s.path(volume, b), sums)
+	if err != nil {
+		_ = os.Remove(s.path(volume, b)) // it may not exist
+		return err
+	}
+	if s.add(volume, b); s.isDraining() { // in this order, a drain cannot miss the blob
+		return errors.Join(errDraining, s.Remove(volume, b.ID))
+	}
+	return nil
+}
+
+// Lookup returns a blob that this node holds.
+func (s *Store) Lookup(volume, id string) (Blob, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b, ok := s.blobs[volume][id]
+	return b, ok
+}
+
+// Blobs returns the blobs of a volume.
+func (s *Store) Blobs(volume string) []Blob {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.blobs[volume]))
+}
+
+// Volumes returns the volumes in which a tenant has blobs.
+func (s *Store) Volumes(tenant string) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.tenants[tenant]))
+}
+
+// Remove deletes a blob if it exists.
+func (s *Store) Remove(volume, id string) error {
+	b, ok := s.Lookup(volume, id)
+	if !ok {
+		return nil
+	}
+	if err := os.Remove(s.path(volume, b)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, ok := s.blobs[volume][id]; !ok {
+		return nil
+	}
+	s.cfg.Area.Charge(b.Tenant, -b.Size)
+	if delete(s.blobs[volume], id); len(s.blobs[volume]) == 0 {
+		delete(s.blobs, volume)
+	}
+	counts := s.tenants[b.Tenant]
+	if counts[volume]--; counts[volume] == 0 {
+		if delete(counts, volume); len(counts) == 0 {
+			delete(s.tenants, b.Tenant)
+		}
+	}
+	return nil
+}
+
+// Dir returns the directory of a volume.
+func (s *Store) Dir(volume string) string { return filepath.Join(s.dir, volume) }
+
+// SaveSpec durably creates a volume or replaces its spec.
+func (s *Store) SaveSpec(volume string, spec []byte) error {
+	if !validID.MatchString(volume) {
+		return errors.New("invalid volume ID")
+	}
+	s.specMu.Lock()
+	defer s.specMu.Unlock()
+	area, name := s.cfg.Area, filepath.Join(s.Dir(volume), specName)
+	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, spec) {
+		return nil
+	}
+	err := os.MkdirAll(s.Dir(volume), 0o700)
+	if err == nil {
+		err = errors.Join(os.WriteFile(name+".new", spec, 0o600), area.Sync(name+".new"), area.Sync(s.dir), area.Sync(area.Dir))
+	}
+	if err == nil {
+		err = errors.Join(os.Rename(name+".new", name), area.Sync(s.Dir(volume)))
+	}
+	return err
+}
+
+// RemoveVolume deletes the directory of a volume if unused, which runs before any later SaveSpec,
+// returns true.
+func (s *Store) RemoveVolume(volume string, unused func() bool) (removed bool, err error) {
+	s.specMu.Lock()
+	defer s.specMu.Unlock()
+	if !unused() {
+		return false, nil
+	}
+	// Blobs that Open could not load remain, and make the last call fail.
+	_ = os.Remove(filepath.Join(s.Dir(volume), specName))
+	_ = os.Remove(filepath.Join(s.Dir(volume), specName+".new"))
+	if err = os.Remove(s.Dir(volume)); errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	return true, err
+}
+
+// Drain makes the store refuse new blobs.
+func (s *Store) Drain() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.draining = true
+}
+
+func (s *Store) isDraining() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.draining
+}
+
+// Close drops the replicas that are being received. The endpoint must be closed first.
+func (s *Store) Close() {
+	s.drafts.mu.Lock()
+	ids := slices.Collect(maps.Keys(s.drafts.byID))
+	s.drafts.mu.Unlock()
+	for _, id := range ids {
+		s.drafts.drop(id)
+	}
+}

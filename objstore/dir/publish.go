@@ -1,0 +1,177 @@
+package dir
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// File system types that package unix does not define; see statfs(2).
+const (
+	gpfsMagic   = 0x47504653
+	lustreMagic = 0x0bd00bd0
+	zfsMagic    = 0x2fc12fc1
+)
+
+// checkCoherent returns an error unless all machines that mount the file system of fd share its
+// record locks and see each rename at once. NFS, for example, caches names.
+func checkCoherent(fd int) error {
+	var st unix.Statfs_t
+	if err := unix.Fstatfs(fd, &st); err != nil {
+		return err
+	}
+	switch uint32(st.Type) {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC,
+		unix.OVERLAYFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gpfsMagic, zfsMagic:
+		return nil
+	case lustreMagic:
+		mounts, err := os.ReadFile("/proc/self/mounts")
+		if err == nil && !bytes.Contains(mounts, []byte("localflock")) && !bytes.Contains(mounts, []byte("noflock")) {
+			return nil
+		}
+	}
+	return fmt.Errorf("file system type %#x is not known to have cluster-wide locks: %w", st.Type, errors.ErrUnsupported)
+}
+
+// Load implements [objstore.Register].
+func (w *Writer) Load(_ context.Context, key, known string, limit int64) (data []byte, current string, err error) {
+	err = w.locate(key, func(l location) error {
+		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		stat, err := f.Stat()
+		if err != nil {
+			return err
+		}
+		if !stat.Mode().IsRegular() || stat.Size() > limit {
+			return fmt.Errorf("%w: not a file of at most %d bytes", objstore.ErrInvalid, limit)
+		}
+		if data, err = io.ReadAll(io.LimitReader(f, limit)); err != nil {
+			return err
+		}
+		if current = contentVersion(data); current == known {
+			data = nil
+			return nil
+		}
+		return unix.Fsync(l.dir) // a power cut must not undo a version that a caller has acted on
+	})
+	return data, current, err
+}
+
+// contentVersion identifies content even if inode numbers repeat and timestamps are coarse.
+func contentVersion(data []byte) string { return fmt.Sprintf("%.16x", sha256.Sum256(data)) }
+
+// Swap implements [objstore.Register] with a record lock on the file that it replaces. The error
+// wraps [errors.ErrUnsupported] if the lock might not exclude other machines.
+func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
+	return contentVersion(data), w.at(key, func(dst location) error {
+		if err := checkCoherent(dst.dir); err != nil {
+			return err
+		}
+		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
+		defer temp.remove()
+		if err := w.create(ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), nil); err != nil {
+			return err
+		}
+		if previous == "" {
+			return w.replace(temp, dst, key, "")
+		}
+		old, err := dst.lockVersion(previous)
+		if err != nil {
+			return err
+		}
+		defer old.Close()
+		return unix.Renameat(temp.dir, temp.name, dst.dir, dst.name)
+	})
+}
+
+// lockVersion locks the file at l until the result is closed. It returns [objstore.ErrChanged] if
+// the file does not have the given content version or is being replaced.
+func (l location) lockVersion(want string) (_ *os.File, err error) {
+	f, err := l.open(unix.O_RDWR | unix.O_NONBLOCK)
+	if err != nil {
+		return nil, err
+	}
+	var locked, named unix.Stat_t
+	hash := sha256.New()
+	err = errors.Join(unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}),
+		unix.Fstat(int(f.Fd()), &locked), unix.Fstatat(l.dir, l.name, &named, unix.AT_SYMLINK_NOFOLLOW))
+	if err == nil {
+		_, err = io.CopyN(hash, f, locked.Size)
+	}
+	if errors.Is(err, unix.EAGAIN) || err == nil && (locked.Ino != named.Ino || fmt.Sprintf("%.16x", hash.Sum(nil)) != want) {
+		err = objstore.ErrChanged
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// Prepare implements [objstore.Uploader]. The token is the key of a temporary file in the deepest
+// directory above the destination that exists, whose permissions protect the content.
+func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (token string, err error) {
+	for dir := u.Key; ; {
+		dir, _ = path.Split(strings.TrimSuffix(dir, "/"))
+		token = dir + objstore.TempPrefix + rand.Text()
+		err = w.at(token, func(temp location) error {
+			old := temp
+			if path.Dir(token) == path.Dir(u.Key) {
+				old.name = path.Base(u.Key)
+			}
+			err := w.create(ctx, temp, old, io.NewSectionReader(u.Open(), 0, u.Size), u.Progress)
+			if err != nil {
+				temp.remove()
+			}
+			return err
+		})
+		if !errors.Is(err, fs.ErrNotExist) || len(dir) <= len(u.TempDir) {
+			return token, err
+		}
+	}
+}
+
+// Complete implements [objstore.Uploader].
+func (w *Writer) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
+	info, err := w.store.Head(ctx, token)
+	if err != nil {
+		return info, err
+	}
+	return w.Move(ctx, info, key, previous)
+}
+
+// Abort implements [objstore.Uploader].
+func (w *Writer) Abort(ctx context.Context, _, token string) error { return w.Delete(ctx, token, "") }
+
+// Copy implements [objstore.Publisher] with a hard link.
+func (w *Writer) Copy(_ context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	err := w.locate(from.Key, func(src location) error {
+		return w.at(to, func(dst location) error {
+			temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
+			if err := unix.Linkat(src.dir, src.name, temp.dir, temp.name, 0); err != nil {
+				return err
+			}
+			defer temp.remove()
+			if err := w.checkVersion(from.Key, from.ETag); err != nil {
+				return err
+			}
+			return w.replace(temp, dst, to, previous)
+		})
+	})
+	from.Key = to
+	return from, err
+}

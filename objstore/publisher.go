@@ -1,0 +1,57 @@
+package objstore
+
+import (
+	"context"
+	"io"
+)
+
+// JournalName is the name of the object that orders the background uploads of a directory. Names
+// that start with it are reserved in that directory.
+const JournalName = ".shardwell-journal"
+
+// A Publisher is a [Writer] that also supports ordered background uploads.
+type Publisher interface {
+	Writer
+	Register
+	Uploader
+	// Copy is like Move but keeps the source.
+	Copy(ctx context.Context, from Info, to, previous string) (Info, error)
+}
+
+// A Register reads and atomically replaces small objects that many machines update. Its versions
+// are not interchangeable with [Info.ETag].
+type Register interface {
+	// Load returns the content and version of key. If the version is known, it returns no content.
+	// The error is [ErrInvalid] if the object has more than limit bytes.
+	Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error)
+	// Swap replaces the version previous, or creates key if that is "". It can return [ErrChanged]
+	// for a change that took effect, if the response was lost.
+	Swap(ctx context.Context, key string, data []byte, previous string) (version string, err error)
+}
+
+// An Uploader separates the transfer of an object from its publication.
+type Uploader interface {
+	// Prepare transfers content without making it visible. Any machine can use the token.
+	Prepare(ctx context.Context, u Upload) (token string, err error)
+	// Complete publishes a prepared upload, like [Writer.Put].
+	Complete(ctx context.Context, key, token, previous string) (Info, error)
+	// Abort frees a prepared upload. It has no effect on a completed one.
+	Abort(ctx context.Context, key, token string) error
+}
+
+// An Upload holds the arguments of [Uploader.Prepare].
+type Upload struct {
+	Key     string
+	Size    int64  // in bytes; positive
+	TempDir string // an existing directory above Key
+	// Open returns a reader of the content. Each concurrent stream uses its own.
+	Open func() io.ReaderAt
+	// Progress is called, possibly concurrently, after n more bytes have been transferred.
+	Progress func(n int64)
+}
+
+// A TreeLister is a [Writer] whose MoveDir is not atomic.
+type TreeLister interface {
+	// ListTree returns the objects under dir, oldest first, and its directory markers.
+	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
+}

@@ -1,0 +1,109 @@
+package s3
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/internal/httpio"
+)
+
+// Load implements [objstore.Register].
+func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error) {
+	if err := checkKey(key); err != nil {
+		return nil, "", err
+	}
+	q := query{op: objstore.OpGet, method: http.MethodGet, key: key}
+	if known != "" {
+		q.header = map[string]string{"If-None-Match": quotedETag(known)}
+	}
+	err = objstore.Repeat(ctx, w.timeout, func() (err error) {
+		x := w.store.do(ctx, q)
+		defer x.discard()
+		switch {
+		case x.status == http.StatusNotModified && known != "":
+			data, version = nil, known
+			return nil
+		case x.failed():
+			return httpio.Transient(ctx, failure(objstore.OpHead, x))
+		}
+		if version = cleanETag(x.header.Get("ETag")); version == "" {
+			return errNoValidator
+		}
+		if data, err = io.ReadAll(io.LimitReader(x.body, limit+1)); int64(len(data)) > limit {
+			return invalid("the object has more than %d bytes", limit)
+		}
+		return httpio.Transient(ctx, err)
+	})
+	if err != nil {
+		return nil, "", w.store.fail(objstore.OpGet, key, err)
+	}
+	return data, version, nil
+}
+
+// Swap implements [objstore.Register]. It does not queue behind uploads.
+func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
+	res, err := w.callNow(ctx, query{method: http.MethodPut, key: key, header: upload{previous: previous}.condition(),
+		body: io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))})
+	if errors.Is(err, objstore.ErrNotExist) { // If-Match on a deleted object
+		err = fmt.Errorf("write %q: %w", key, objstore.ErrChanged)
+	}
+	return cleanETag(res.ETag), err
+}
+
+// Prepare implements [objstore.Uploader] with a multipart upload.
+func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
+	m, err := w.sendParts(ctx, upload{
+		key: u.Key, size: u.Size, metadata: map[string]string{writeIDHeader: newWriteID()}, progress: u.Progress,
+		setContent: func(q *query, off, n int64) { q.body = io.NewSectionReader(u.Open(), off, n) },
+	})
+	if err != nil {
+		return "", err
+	}
+	token, err := json.Marshal(m)
+	return string(token), err
+}
+
+func parseToken(token string) (m multipart, err error) {
+	if json.Unmarshal([]byte(token), &m) != nil || m.UploadID == "" {
+		return m, invalid("malformed upload token")
+	}
+	return m, nil
+}
+
+// Complete implements [objstore.Uploader].
+func (w *Writer) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
+	m, err := parseToken(token)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	u := upload{key: key, size: m.Size, previous: previous, metadata: map[string]string{writeIDHeader: m.WriteID}}
+	res, err := w.complete(ctx, u, m)
+	return w.confirm(ctx, u, res, err)
+}
+
+// Abort implements [objstore.Uploader].
+func (w *Writer) Abort(ctx context.Context, key, token string) error {
+	m, err := parseToken(token)
+	if err == nil {
+		err = w.abort(ctx, key, m.UploadID)
+	}
+	if errors.Is(err, objstore.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// ListTree implements [objstore.TreeLister].
+func (w *Writer) ListTree(ctx context.Context, dir string) (objects []objstore.Info, dirs []string, err error) {
+	sources, dirs, err := w.listTree(ctx, dir)
+	for _, src := range sources {
+		objects = append(objects, src.Info)
+	}
+	return objects, dirs, err
+}
