@@ -39,6 +39,8 @@ func runSnapshot(t *testing.T, c *cluster.Cluster, args ...string) {
 func TestSnapshotMount(t *testing.T) {
 	for _, versioned := range []bool{true, false} {
 		t.Run(fmt.Sprint("versioned=", versioned), func(t *testing.T) {
+			// versitygw changes the Last-Modified time of a version when it is overwritten.
+			t.Setenv("SHARDWELL_TRUST_ETAGS", fmt.Sprint(versioned))
 			c := start(t, cluster.Options{Nodes: 2})
 			if versioned {
 				client, err := c.Origin.Client()

@@ -1,6 +1,7 @@
 package csi_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -158,6 +159,37 @@ func TestGroupSnapshot(t *testing.T) {
 	f.wantFiles("snapshots/", 0)
 	must(t, f.delete(data))
 	f.wantFiles("public/", 1)
+}
+
+func TestSnapshotWaitsForUploads(t *testing.T) {
+	f := startController(t, 3)
+	v := f.create(claim{name: "v", write: true,
+		class: params{"uri": "s3://data/volumes", "writable": "true", "deleteObjects": "true", "durability": "peer"}})
+	release := make(chan struct{})
+	f.cluster.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Op == origin.OpOther && strings.HasSuffix(r.Key, "/model") {
+			return &origin.Fault{Hang: release}
+		}
+		return nil
+	})
+	f.shell(v, "head -c 20000000 /dev/zero >model", "")
+	f.wantFiles("volumes/team/v/model", 0)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	defer cancel()
+	_, err := f.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{Name: "early", SourceVolumeId: v.GetVolumeId(), Parameters: snapshotClass})
+	if err == nil {
+		t.Error("a snapshot succeeded while an upload was blocked")
+	}
+	close(release)
+	id, err := f.snapshot("s", v, snapshotClass)
+	must(t, err)
+	view := f.create(claim{name: "view", snapshot: id})
+	f.shell(view, "ls -A; cat model | wc -c", "model 20000000")
+	must(t, f.delete(view))
+	must(t, f.deleteSnapshot(id))
+	must(t, f.delete(v))
+	f.wantFiles("volumes/", 0)
 }
 
 func TestSecretChangesAndHealth(t *testing.T) {

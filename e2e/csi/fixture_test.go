@@ -109,7 +109,8 @@ func startController(t *testing.T, nodes int) *fixture {
 	if out, err := buildController(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
-	c := start(t, cluster.Options{Nodes: nodes, Keeper: true, Flags: []string{"--quota", "1Ti"},
+	// versitygw changes the Last-Modified time of a version when it is overwritten.
+	c := start(t, cluster.Options{Nodes: nodes, Keeper: true, Flags: []string{"--quota", "1Ti", "--trust-etags"},
 		Origin: origin.Options{Users: params{"outsider": "outsider-secret"}}})
 	f := &fixture{t: t, cluster: c, driver: startDriver(t, c, "--allow-node-writes", "*=*"), socket: filepath.Join(c.Cage.Dir, "ctl.sock")}
 	var err error

@@ -52,3 +52,20 @@ func TestDashboardMetricsExist(t *testing.T) {
 		t.Errorf("only %d metrics were checked", seen)
 	}
 }
+
+// An alert on a misspelled or renamed metric would never fire.
+func TestAlertMetricsExist(t *testing.T) {
+	manual, err := os.ReadFile(filepath.Join(dir(t), "..", "..", "..", "docs", "reference", "metrics.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := metric.FindAllString(text(render(t, "prometheusRule: {enabled: true}")), -1)
+	if len(names) == 0 {
+		t.Error("the chart has no alerts")
+	}
+	for _, name := range names {
+		if !strings.Contains(string(manual), "`"+name+"`") {
+			t.Errorf("an alert queries undocumented metric %s", name)
+		}
+	}
+}
