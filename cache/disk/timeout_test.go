@@ -238,7 +238,11 @@ func TestAbandonedWrites(t *testing.T) {
 			t.Errorf("hung writes hold %d buffers, want %d", n, share)
 		}
 		close(file.resume)
-		if got := <-file.written | <-file.written | <-file.written; got != 0b111 {
+		var got byte
+		for range writes {
+			got |= <-file.written
+		}
+		if got != 0b111 {
 			t.Errorf("union of the written bytes = %03b, want 111", got)
 		}
 		synctest.Wait()
