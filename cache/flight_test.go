@@ -291,6 +291,13 @@ func TestOnlyIfCached(t *testing.T) {
 			t.Errorf("partly cached span: %d blocks, %v", len(got), err)
 		}
 		wg.Wait()
+
+		ctx, cancel := context.WithCancel(t.Context())
+		req := peerRequest(obj, "p")
+		req.OnlyIfCached, req.Span = true, chunk.Span{Count: 8}
+		if err := r.ServeBlocks(ctx, req, func(chunk.BlockRef) error { cancel(); return nil }); err == nil {
+			t.Error("a canceled, incomplete response reported success")
+		}
 	})
 }
 

@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -39,8 +40,8 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 	for {
 		ready, upstream, err := w.next(ctx)
 		if ready.empty() {
-			if req.OnlyIfCached && ctx.Err() == nil && (err != nil || w.skipped) {
-				return incomplete
+			if req.OnlyIfCached && (err != nil || w.skipped) {
+				return cmp.Or(ctx.Err(), incomplete)
 			}
 			return err
 		}
