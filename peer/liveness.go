@@ -84,7 +84,8 @@ func (l *liveness) unresponsiveMembers() (ids []string) {
 }
 
 // check pings a member. It returns false, and marks the member unresponsive, if nothing arrives from
-// it on any connection within timeout. Concurrent checks share one ping.
+// it on any connection within timeout, extended by this node's own delays. Concurrent checks share
+// one ping.
 func (l *liveness) check(ctx context.Context, id string, timeout time.Duration) bool {
 	m := l.member(id)
 	if m.idle() < hedge.MinDelay {
@@ -94,12 +95,11 @@ func (l *liveness) check(ctx context.Context, id string, timeout time.Duration) 
 		return false
 	}
 	done := l.startProbe(id)
-	select {
-	case <-done:
+	if !timesOut(ctx, done, timeout) {
 		return true
-	case <-ctx.Done():
+	}
+	if m.idle() < timeout || !timesOut(ctx, done, hedge.Factor*l.localDelay(ctx, id, timeout)) {
 		return true
-	case <-time.After(timeout):
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -107,6 +107,36 @@ func (l *liveness) check(ctx context.Context, id string, timeout time.Duration) 
 		return true
 	}
 	l.unresponsive[id] = true
+	return false
+}
+
+// localDelay returns the time, at most limit, of a ping to the most recently active member other than
+// suspect. It is long if this node's link or CPU is overloaded, which makes every peer seem silent.
+// See Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018.
+func (l *liveness) localDelay(ctx context.Context, suspect string, limit time.Duration) time.Duration {
+	var witness string
+	var latest int64
+	for _, id := range l.members.Keys() {
+		if m, ok := l.members.Peek(id); ok && id != suspect && m.last.Load() > latest && !l.isUnresponsive(id) {
+			witness, latest = id, m.last.Load()
+		}
+	}
+	if witness == "" {
+		return 0
+	}
+	start := time.Now()
+	timesOut(ctx, l.startProbe(witness), limit)
+	return time.Since(start)
+}
+
+// timesOut waits for done or ctx, and reports whether d passed first.
+func timesOut(ctx context.Context, done <-chan struct{}, d time.Duration) bool {
+	select {
+	case <-done:
+	case <-ctx.Done():
+	case <-time.After(d):
+		return true
+	}
 	return false
 }
 
