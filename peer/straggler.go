@@ -37,6 +37,7 @@ type monitor struct {
 	lastStep time.Time    // used only by the requesting goroutine
 	steps    atomic.Int32 // blocks or responses received
 
+	slow        bool               // the member has been bypassed as a relay during this request
 	baseline    *transfer.Progress // of the relay, when the request was first late
 	ownBaseline int64              // bytes that this node had received by then
 }
@@ -114,6 +115,9 @@ func (m *monitor) run(ctx context.Context) error {
 		case <-timer.C:
 		}
 		allowed, measured := m.latency.Delay(int(m.steps.Load()) + 1)
+		if m.slow = m.slow || m.p.slowRelays.contains(m.src.ID); m.slow {
+			allowed /= hedge.Factor // a member that has proved slow gets no tolerance
+		}
 		if wait := allowed - time.Since(m.start); wait > 0 {
 			timer.Reset(wait)
 			continue
@@ -137,7 +141,7 @@ func (m *monitor) knownSlow() bool {
 	if isOwner && (time.Since(m.start) < slowOwnerWait || 2*uint32(m.steps.Load()) >= m.req.Span.Count) {
 		return false
 	}
-	return m.req.Span.Count > 0 && m.p.slowRelays.contains(m.src.ID) &&
+	return m.req.Span.Count > 0 && m.slow &&
 		time.Since(m.start) >= probeTimeout && !m.p.originDegraded(m.req.Object.Origin)
 }
 

@@ -19,10 +19,9 @@ func TestSlowOwnerIsAbandonedLaterThanRelay(t *testing.T) {
 			{"", slowOwnerWait, 30, false},
 			{"", slowOwnerWait, 2, true},
 		} {
-			m := &monitor{p: new(Peers), start: time.Now().Add(-tt.elapsed)}
+			m := &monitor{p: new(Peers), slow: true, start: time.Now().Add(-tt.elapsed)}
 			m.src.ID, m.src.upstream, m.req.Span.Count = "slow", tt.upstream, 32
 			m.steps.Store(tt.blocks)
-			m.p.slowRelays.add("slow", 8)
 			if got := m.knownSlow(); got != tt.want {
 				t.Errorf("%+v: knownSlow = %v", tt, got)
 			}

@@ -24,8 +24,11 @@ const (
 	// costs a slow link only a few seconds of reordering.
 	initialChunks = 8
 	// minRelayChunks is the smallest window while data comes from relays. Each chunk of a broadcast
-	// has its own relay, so a window of few chunks would use few of the cluster's uplinks.
-	minRelayChunks = 16
+	// has its own relay, so it takes this many to use every uplink of a full group of nodes.
+	minRelayChunks = 32
+	// maxRelayInterval reduces minRelayChunks on a link that could not deliver a block to each
+	// stream in this time. It is shorter than the timeouts of peer requests.
+	maxRelayInterval = 2 * time.Second
 	// growth multiplies the window after a round without saturation.
 	growth = 4
 	// headroom is both the slowdown of a stream that indicates saturation and the multiple of the
@@ -87,7 +90,7 @@ func (w *Window) Bytes() int64 {
 		// The first round measures the interval of an unsaturated path, so it needs few streams.
 		chunks = MinChunks
 	case w.uses(chunk.RouteRelay):
-		chunks = max(chunks, minRelayChunks)
+		chunks = max(chunks, min(minRelayChunks, w.peak*maxRelayInterval.Seconds()))
 	}
 	return int64(min(chunks, w.maxChunks) * w.chunkBytes)
 }

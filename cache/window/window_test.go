@@ -113,15 +113,16 @@ func TestWindowBounds(t *testing.T) {
 	for _, tt := range []struct {
 		max   int
 		route chunk.Route
+		block time.Duration // time of one block on the link, however many streams share it
 		want  int64
 	}{
-		{100, chunk.RouteOrigin, MinChunks}, {100, chunk.RoutePeerCache, MinChunks},
-		{100, chunk.RouteRelay, minRelayChunks}, {2, chunk.RouteRelay, 2},
+		{100, chunk.RouteOrigin, time.Second, MinChunks}, {100, chunk.RoutePeerCache, time.Second, MinChunks},
+		{100, chunk.RouteRelay, time.Second / 20, minRelayChunks}, {2, chunk.RouteRelay, time.Second / 20, 2},
+		{100, chunk.RouteRelay, time.Second / 4, 8},
 	} {
 		w, now := New(chunkBytes, tt.max), time.Unix(0, 0)
-		// The link carries one block per second, however many streams share it.
 		for _, n := range []int{1, initialChunks} {
-			now = observeRound(w, now, n, time.Duration(n)*time.Second, tt.route)
+			now = observeRound(w, now, n, time.Duration(n)*tt.block, tt.route)
 		}
 		if got := w.Bytes() / chunkBytes; got != tt.want {
 			t.Errorf("%+v: got %d chunks", tt, got)

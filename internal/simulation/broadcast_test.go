@@ -43,12 +43,12 @@ func TestBroadcast(t *testing.T) {
 		slow    []link
 		want    float64 // for the other nodes
 	}{
-		{"plain", false, nil, 0.8},
-		{"slow link", false, []link{{0.25, 0.25}}, 0.55},
-		{"slow uplink", false, []link{{0.25, 1}}, 0.5},
-		{"two slow links", false, []link{{0.25, 0.25}, {0.125, 0.125}}, 0.35},
-		{"striped", true, nil, 0.6},
-		{"striped with slow link", true, []link{{0.25, 0.25}}, 0.4},
+		{"plain", false, nil, 0.88},
+		{"slow link", false, []link{{0.25, 0.25}}, 0.7},
+		{"slow uplink", false, []link{{0.25, 1}}, 0.65},
+		{"two slow links", false, []link{{0.25, 0.25}, {0.125, 0.125}}, 0.55},
+		{"striped", true, nil, 0.7},
+		{"striped with slow link", true, []link{{0.25, 0.25}}, 0.7},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			simulate(t, slowLinks, func(c *cluster) {
