@@ -49,7 +49,7 @@ func (r rig) download(t testing.TB, key, dir string) {
 // BenchmarkFromPretrained loads gpt2 and runs a forward pass, from a cold mount and after a download.
 func BenchmarkFromPretrained(b *testing.B) {
 	for _, mode := range []string{"auto", "whole"} {
-		for _, rate := range []int64{4, 20, 80} {
+		for _, rate := range []int64{1, 4, 10, 20, 80} {
 			b.Run(fmt.Sprintf("%s/%dMBps", mode, rate), func(b *testing.B) {
 				r, copied := start(b, env("gpt2")), b.TempDir()
 				r.Origin.SetProfile(origin.Profile{Rate: rate * 1e6, FirstByte: 30 * time.Millisecond})
