@@ -110,8 +110,10 @@ func (n *Node) prepareWrites(ctx context.Context, m *mount.Mount) error {
 	if m.Options.Durability == config.DurabilityPeer {
 		if m.Sealed() == nil {
 			err = fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)
-		} else if m.Epoch, err = n.writeback.Format(ctx, accessOf(m)); !n.writeback.HasPeer() {
-			m.Warning = "using bucket durability until this node and another one have cache disks and are in the cluster"
+		} else if err = n.writeback.Admit(accessOf(m), bucketWrites{n, m}.tenant()); err == nil {
+			if m.Epoch, err = n.writeback.Format(ctx, accessOf(m)); !n.writeback.HasPeer() {
+				m.Warning = "using bucket durability until this node and another one have cache disks and are in the cluster"
+			}
 		}
 		if !errors.Is(err, errors.ErrUnsupported) {
 			return err

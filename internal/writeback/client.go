@@ -51,7 +51,7 @@ func (s *Service) HasPeer() bool { return s.blobs.Peer() != "" }
 // Open returns a client whose files are charged to tenant. The epoch comes from [Service.Format],
 // possibly in an earlier process. The caller must close the client.
 func (s *Service) Open(a Access, tenant, epoch string) *Client {
-	v := s.acquire(volumeID(a.Bucket, a.Prefix))
+	v := s.acquire(volumeID(a.Bucket, a.Prefix), tenant)
 	c := &Client{volume: v, link: v.newLink(a), tenant: tenant, epoch: epoch, warnings: rate.Sometimes{Interval: time.Minute}}
 	v.modify(func() {
 		v.links.mounts, v.links.failures, v.links.spec = append([]*link{c.link}, v.links.mounts...), 0, a.Spec()

@@ -64,6 +64,19 @@ func (l *link) list(ctx context.Context, req objstore.ListRequest) (objstore.Pag
 	return store.List(ctx, req)
 }
 
+// authorize returns an error unless the origin lets l read a stored version.
+func (l *link) authorize(ctx context.Context, info objstore.Info) error {
+	store, err := l.store(ctx)
+	if err != nil || info.Size == 0 {
+		return err
+	}
+	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
+	if err != nil {
+		return err
+	}
+	return body.Close()
+}
+
 // sum reads a stored object and returns its checksum. Only recovery needs it.
 func (l *link) sum(ctx context.Context, info objstore.Info) (string, error) {
 	if info.Size == 0 {
@@ -184,7 +197,7 @@ func (s *Service) serveSpec(_ context.Context, req specRequest) (bool, error) {
 	if v := s.lookup(req.Volume); v == nil || v.problem() == "" {
 		return false, nil
 	}
-	release, err := s.accept(req.Volume, req.Spec)
+	release, err := s.accept(req.Volume, "", req.Spec)
 	if err == nil {
 		release()
 	}

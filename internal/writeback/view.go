@@ -37,6 +37,9 @@ func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (info o
 	if err == nil {
 		info, err = c.stat(ctx, s, key)
 	}
+	if err == nil && journal.IsPending(info.ETag) && c.link.Bucket.IsShared() {
+		_, err = c.link.head(ctx, key) // reading the journal does not imply permission for the key
+	}
 	if err == nil && info.ETag == "" {
 		err = fmt.Errorf("head %q: %w", key, objstore.ErrNotExist)
 	}
@@ -115,7 +118,26 @@ func (c *Client) expect(ctx context.Context, s *journal.State, key, version stri
 
 // Locate returns the objects from which the cache may be able to read a version, best first. If
 // they all fail, the version may have moved, and Locate may return others.
-func (c *Client) Locate(ctx context.Context, info objstore.Info) (sources []objstore.Info, err error) {
+func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
+	sources, err := c.locate(ctx, info)
+	if err != nil || !c.volume.forged.Load() {
+		return sources, err
+	}
+	// A forged journal can name any cached version under the prefix, so the origin must allow each.
+	sources = slices.DeleteFunc(sources, func(s objstore.Info) bool {
+		if s.Key != c.link.Prefix+objstore.JournalName { // not a blob
+			err = c.link.authorize(ctx, s)
+			return err != nil
+		}
+		return false
+	})
+	if len(sources) == 0 {
+		return nil, err
+	}
+	return sources, nil
+}
+
+func (c *Client) locate(ctx context.Context, info objstore.Info) (sources []objstore.Info, err error) {
 	s, _ := c.volume.current()
 	if journal.IsPending(c.Resolve(info.ETag)) {
 		if s, err = c.link.log.Read(ctx); err != nil {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -31,12 +32,15 @@ const (
 type volume struct {
 	service *Service
 	id      string
-	users   int // guarded by service.mu
+	users   int    // guarded by service.mu
+	tenant  string // that last mounted the volume or sent a replica; guarded by service.mu
 	memory  *budget.Account
 	uploads uploads
 	// versions maps the IDs of the pending versions that mounts have seen to their stored versions,
 	// or to "" until they are applied. It outlasts the journal's record of them.
 	versions *lru.Cache[string, string]
+	// forged is set once a journal was not authentic. It stays set, because versions outlasts it.
+	forged atomic.Bool
 
 	mu       sync.Mutex
 	state    *journal.State // the latest one seen; empty before the first read
@@ -86,6 +90,9 @@ func (v *volume) release() {
 }
 
 func (v *volume) observe(s *journal.State) error {
+	if !s.Authentic {
+		v.forged.Store(true)
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if s.Epoch == v.state.Epoch && s.Revision <= v.state.Revision {

@@ -36,6 +36,10 @@ import (
 // of leader.
 const StuckTimeout = 30 * time.Second
 
+// maxUnmountedVolumes bounds the volumes of one tenant that a node works on without a mount. Each
+// holds memory and one of the node's origin clients for as long as its upload fails.
+const maxUnmountedVolumes = 128
+
 var errUnknownVolume = errors.New("this node does not know the volume")
 
 // An Access names a volume and credentials for it.
@@ -115,7 +119,10 @@ func New(cfg Config) *Service {
 		blobs.Drain()
 	}
 	for id, spec := range specs {
-		v := s.acquire(id)
+		v := s.acquire(id, "")
+		for _, b := range blobs.Blobs(id) {
+			v.tenant = b.Tenant
+		}
 		v.links.spec = spec
 		v.release()
 	}
@@ -135,8 +142,9 @@ func (s *Service) Close() {
 	s.blobs.Close()
 }
 
-// acquire returns a volume that keeps running at least until it is released.
-func (s *Service) acquire(id string) *volume {
+// acquire returns a volume that keeps running at least until it is released. It counts against
+// tenant from then on, unless that is "".
+func (s *Service) acquire(id, tenant string) *volume {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v := s.volumes[id]
@@ -146,7 +154,32 @@ func (s *Service) acquire(id string) *volume {
 		s.tasks.Go(v.run)
 	}
 	v.users++
+	v.tenant = cmp.Or(tenant, v.tenant)
 	return v
+}
+
+// Admit returns an error that wraps [errors.ErrUnsupported] if a is new to this node and tenant has
+// left too many other volumes on it. The tenant "" has no limit.
+func (s *Service) Admit(a Access, tenant string) error {
+	return s.admit(volumeID(a.Bucket, a.Prefix), tenant)
+}
+
+func (s *Service) admit(id, tenant string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if tenant == "" || s.volumes[id] != nil {
+		return nil
+	}
+	unmounted := 0
+	for _, v := range s.volumes {
+		if v.tenant == tenant && v.users == 0 {
+			unmounted++
+		}
+	}
+	if unmounted >= maxUnmountedVolumes {
+		return fmt.Errorf("%w: %d other volumes of %s await upload on this node", errors.ErrUnsupported, unmounted, tenant)
+	}
+	return nil
 }
 
 func (s *Service) lookup(id string) *volume {
@@ -161,8 +194,11 @@ func (s *Service) all() []*volume {
 	return slices.Collect(maps.Values(s.volumes))
 }
 
-func (s *Service) accept(id string, spec []byte) (release func(), err error) {
-	v := s.acquire(id)
+func (s *Service) accept(id, tenant string, spec []byte) (release func(), err error) {
+	if err := s.admit(id, tenant); err != nil {
+		return nil, err
+	}
+	v := s.acquire(id, tenant)
 	if err := v.saveSpec(spec); err != nil {
 		v.release()
 		return nil, err

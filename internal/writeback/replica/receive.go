@@ -146,7 +146,7 @@ func (s *Store) serveKeep(ctx context.Context, req keepRequest) (bool, error) {
 		if err := d.file.Truncate(ctx, req.Blob.Size); err != nil {
 			return err
 		}
-		release, err := s.cfg.Accept(req.Volume, req.Spec)
+		release, err := s.cfg.Accept(req.Volume, req.Blob.Tenant, req.Spec)
 		if err != nil {
 			return err
 		}

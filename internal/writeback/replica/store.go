@@ -30,7 +30,12 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-const specName = "spec"
+const (
+	specName = "spec"
+	// maxTenantBlobs bounds the memory and inodes of a tenant's small files, which its quota in bytes
+	// does not. It allows two full journals.
+	maxTenantBlobs = 1 << 16
+)
 
 var (
 	validID     = regexp.MustCompile(`^[A-Za-z0-9]{1,64}$`)
@@ -53,7 +58,7 @@ type Config struct {
 	Members  func() []member.Member
 	// Accept is called before this node stores a replica, and release afterwards. It must ensure
 	// that the volume exists in the meantime; see [Store.SaveSpec].
-	Accept func(volume string, spec []byte) (release func(), err error)
+	Accept func(volume, tenant string, spec []byte) (release func(), err error)
 }
 
 // A Store holds the blobs of a node. It is safe for concurrent use.
@@ -130,10 +135,22 @@ func (s *Store) add(volume string, b Blob) {
 	s.cfg.Area.Charge(b.Tenant, b.Size)
 }
 
+func (s *Store) countBlobs(tenant string) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, count := range s.tenants[tenant] {
+		n += count
+	}
+	return n
+}
+
 // keep durably turns f into a blob.
 func (s *Store) keep(ctx context.Context, volume string, b Blob, f *staging.File, sums []byte) error {
 	if !validID.MatchString(volume) || !validID.MatchString(b.ID) {
 		return errors.New("invalid volume or blob ID")
+	}
+	if b.Tenant != "" && s.countBlobs(b.Tenant) >= maxTenantBlobs {
+		return fmt.Errorf("%d files of %s await upload on this node", maxTenantBlobs, b.Tenant)
 	}
 	err := f.Keep(ctx, s.path(volume, b), sums)
 	if err != nil {
