@@ -24,6 +24,8 @@ const (
 	rpcShare = 2
 	// journalShare lets a node with 256 MiB hold one full journal.
 	journalShare = 4
+	// journalLoadShare limits the journals that are being downloaded to this fraction of the heap.
+	journalLoadShare = 8
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )

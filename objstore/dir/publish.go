@@ -46,7 +46,7 @@ func checkCoherent(fd int) error {
 }
 
 // Load implements [objstore.Register].
-func (w *Writer) Load(_ context.Context, key, known string, limit int64) (data []byte, current string, err error) {
+func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data []byte, current string, err error) {
 	err = w.locate(key, func(l location) error {
 		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
 		if err != nil {
@@ -60,7 +60,7 @@ func (w *Writer) Load(_ context.Context, key, known string, limit int64) (data [
 		if !stat.Mode().IsRegular() || stat.Size() > limit {
 			return fmt.Errorf("%w: not a file of at most %d bytes", objstore.ErrInvalid, limit)
 		}
-		if data, err = io.ReadAll(io.LimitReader(f, limit)); err != nil {
+		if data, err = w.Loads.ReadAll(ctx, io.LimitReader(f, stat.Size()), stat.Size(), limit); err != nil {
 			return err
 		}
 		if current = contentVersion(data); current == known {

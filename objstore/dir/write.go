@@ -27,12 +27,14 @@ const copyStepBytes = 1 << 20
 // Creating a file is exclusive on every file system. Replacing or deleting one checks its version
 // under flock(2), which excludes other machines only if the file system has cluster-wide locks.
 type Writer struct {
+	Loads *objstore.LoadLimiter // may be set before the first call
+
 	store *Store
 	stats *objstore.WriteStats
 }
 
 // Writer returns a writer for the files of s.
-func (s *Store) Writer(stats *objstore.WriteStats) *Writer { return &Writer{s, stats} }
+func (s *Store) Writer(stats *objstore.WriteStats) *Writer { return &Writer{store: s, stats: stats} }
 
 // A location is a name in an open directory.
 type location struct {

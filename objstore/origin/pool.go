@@ -45,6 +45,8 @@ type Config struct {
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
 	MaxRequests int
+	// LoadBytes bounds the memory of concurrent calls of [objstore.Register.Load]. Zero means no limit.
+	LoadBytes int64
 	// Timeout is how long a request is retried without progress. It must be positive.
 	Timeout time.Duration
 	// Pace returns the byte rate limiter of an origin, or nil for no limit. It may be nil.
@@ -62,6 +64,7 @@ type Pool struct {
 	presigned objstore.Stats
 	writes    objstore.WriteStats
 	limit     *objstore.Limiter
+	loads     *objstore.LoadLimiter
 	hedger    *objstore.Hedger
 	health    *Health
 	hub       *hf.Client
@@ -87,6 +90,7 @@ func New(cfg Config) (*Pool, error) {
 	p := &Pool{
 		cfg:     cfg,
 		limit:   objstore.NewLimiter(cfg.MaxRequests),
+		loads:   objstore.NewLoadLimiter(cfg.LoadBytes),
 		hedger:  objstore.NewHedger(),
 		clients: make(map[clientKey]*client),
 		dirs:    make(map[string]*dir.Store),

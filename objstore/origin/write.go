@@ -17,9 +17,13 @@ func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher,
 	}
 	switch store := store.(type) {
 	case *s3.Store:
-		return store.Writer(p.cfg.Timeout, &p.writes), nil
+		w := store.Writer(p.cfg.Timeout, &p.writes)
+		w.Loads = p.loads
+		return w, nil
 	case *dir.Store:
-		return store.Writer(&p.writes), nil
+		w := store.Writer(&p.writes)
+		w.Loads = p.loads
+		return w, nil
 	}
 	return nil, fmt.Errorf("origin %s is read-only: %w", b.Origin, objstore.ErrInvalid)
 }

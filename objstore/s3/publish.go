@@ -35,9 +35,7 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 		if version = cleanETag(x.header.Get("ETag")); version == "" {
 			return errNoValidator
 		}
-		if data, err = io.ReadAll(io.LimitReader(x.body, limit+1)); int64(len(data)) > limit {
-			return invalid("the object has more than %d bytes", limit)
-		}
+		data, err = w.Loads.ReadAll(ctx, x.body, httpio.ObjectSize(x.header), limit)
 		return httpio.Transient(ctx, err)
 	})
 	if err != nil {

@@ -31,6 +31,8 @@ const (
 // A Writer implements [objstore.Writer] with conditional requests. It streams content, so its
 // memory use does not depend on the object size.
 type Writer struct {
+	Loads *objstore.LoadLimiter // may be set before the first call
+
 	store   *Store
 	timeout time.Duration
 	stats   *objstore.WriteStats
@@ -38,7 +40,7 @@ type Writer struct {
 
 // Writer returns a writer that retries each request for timeout, which must be positive.
 func (s *Store) Writer(timeout time.Duration, stats *objstore.WriteStats) *Writer {
-	return &Writer{s, timeout, stats}
+	return &Writer{store: s, timeout: timeout, stats: stats}
 }
 
 // A result holds the fields of all responses that a Writer uses.

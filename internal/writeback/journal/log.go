@@ -94,13 +94,15 @@ func (l *Log) Read(ctx context.Context) (*State, error) {
 		known := l.cached()
 		data, version, err := r.Load(ctx, key, known.version, maxBytes)
 		var s *State
-		switch {
+		switch latest := l.cached(); {
 		case errors.Is(err, objstore.ErrNotExist):
 			err = ErrMissing
 		case err != nil:
 			return nil, err
 		case version == known.version:
 			return known.state, nil
+		case version == latest.version: // concurrent reads share one decoded copy
+			return latest.state, nil
 		default:
 			if s, err = Decode(data, l.cfg); err == nil {
 				if err = l.cfg.Observe(s); err == nil {

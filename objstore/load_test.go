@@ -1,0 +1,37 @@
+package objstore_test
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+func TestLoadLimiter(t *testing.T) {
+	const limit = 1 << 20
+	for size, concurrent := range map[int64]int{100: 5, limit / 2: 2, -1: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			l, reading := objstore.NewLoadLimiter(limit), make(chan struct{}, 5)
+			for range cap(reading) {
+				r, w := io.Pipe()
+				defer w.Close()
+				go func() { _, _ = l.ReadAll(t.Context(), r, size, 2*limit) }()
+				go func() {
+					_, _ = w.Write([]byte{0})
+					reading <- struct{}{}
+				}()
+			}
+			if synctest.Wait(); len(reading) != concurrent {
+				t.Errorf("size %d: %d concurrent loads, want %d", size, len(reading), concurrent)
+			}
+		})
+	}
+	for _, size := range []int64{-1, 1, 4} {
+		if _, err := objstore.NewLoadLimiter(limit).ReadAll(t.Context(), strings.NewReader("data"), size, 3); !errors.Is(err, objstore.ErrInvalid) {
+			t.Errorf("declared size %d: error = %v, want ErrInvalid", size, err)
+		}
+	}
+}
