@@ -4,11 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -16,8 +17,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
-// caRetention is how long an unused CA file is kept. It exceeds the duration of any request.
-const caRetention = 24 * time.Hour
+// maxCAFiles bounds the saved CA files to 16 MiB. A request writes its file and reads it at once.
+const maxCAFiles = 256
 
 // An Access describes a directory and how a tenant reads it. The client must have checked it
 // against the administrator's policy.
@@ -67,16 +68,22 @@ func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.A
 	return d, err
 }
 
-// saveCA writes pem to a file in dir that is named after its contents, and removes unused files.
+// saveCA writes pem to a file in dir that is named after its contents, and removes the oldest
+// files beyond maxCAFiles.
 func saveCA(dir, pem string) (path string, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
+	var files []fs.FileInfo
 	entries, _ := os.ReadDir(dir) // the cleanup is best effort
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > caRetention {
-			_ = os.Remove(filepath.Join(dir, e.Name()))
+		if info, err := e.Info(); err == nil {
+			files = append(files, info)
 		}
+	}
+	slices.SortFunc(files, func(a, b fs.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
+	for _, info := range files[min(len(files), maxCAFiles-1):] {
+		_ = os.Remove(filepath.Join(dir, info.Name()))
 	}
 	f, err := os.CreateTemp(dir, "")
 	if err != nil {

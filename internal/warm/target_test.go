@@ -1,6 +1,7 @@
 package warm
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync"
@@ -198,6 +199,28 @@ func TestTargetListingsAreBounded(t *testing.T) {
 		c.syncUntil(newTarget("a", "2"), PhaseLimitExceeded)
 		c.syncUntil(newTarget("b", "1"), PhaseCached)
 		c.syncUntil(newTarget("c", "1"), PhaseLimitExceeded)
+	})
+}
+
+// Failing targets have no listing or reservation, but they stay in the table.
+func TestFailingTargetsAreBounded(t *testing.T) {
+	withCluster(t, 1, numbered("d/%d", 1), func(t *testing.T, c *testCluster) {
+		c.syncUntil(newTarget("modest", "first"), PhaseCached)
+		for tenant, test := range map[string]struct{ accessBytes, want int }{
+			"many": {1, maxTenantTargets}, "large": {testListBytes / 8, 4},
+		} {
+			admitted := 0
+			for i := range test.want + 10 {
+				target := newTarget(tenant, fmt.Sprint(i))
+				target.Access = bytes.Repeat([]byte("x"), test.accessBytes)
+				s, err := c.services[0].Sync(t.Context(), target)
+				if err != nil || s.Phase != PhaseLimitExceeded {
+					admitted++
+				}
+			}
+			expect(t, "targets of "+tenant, admitted, test.want)
+		}
+		c.syncUntil(newTarget("modest", "second"), PhaseCached)
 	})
 }
 

@@ -20,6 +20,9 @@ const (
 	targetTimeout = 10 * time.Second
 	// targetRetention is how long a coordinator keeps the listing and credentials of an idle target.
 	targetRetention = time.Hour
+	// maxTenantTargets bounds the passes and origin clients of one tenant on a coordinator. Targets that
+	// fail have no reservation, so the equal limit on reservations does not cover them.
+	maxTenantTargets = 512
 )
 
 var (
@@ -140,6 +143,10 @@ func (t *targetTable) sync(ctx context.Context, target Target) (TargetStatus, er
 	if t.ctx == nil || t.ctx.Err() != nil {
 		return TargetStatus{}, errors.New("the node is starting or stopping")
 	}
+	if !t.admits(target) {
+		return TargetStatus{Phase: PhaseLimitExceeded, NextSync: maxRetryDelay,
+			Error: target.Tenant + " has too many datasets, or their node has no memory for more"}, nil
+	}
 	e := t.update(target)
 	if e.cancel == nil && !e.unreported && !time.Now().Before(e.notBefore) {
 		done := t.start(e)
@@ -192,23 +199,47 @@ func (t *targetTable) start(e *targetEntry) <-chan struct{} {
 	return e.done
 }
 
-// chargeListing accounts for a listing of n bytes and reports whether it fits in Config.ListBytes.
-// One tenant may use half of that.
+// admits reports whether target fits in the table. The caller holds t.mu.
+func (t *targetTable) admits(target Target) bool {
+	if e := t.entries[target.Name]; e != nil {
+		growth := target.memoryBytes() - e.target.memoryBytes()
+		return growth <= 0 || t.fits(target.Tenant, growth)
+	}
+	count := 0
+	for _, e := range t.entries {
+		if e.target.Tenant == target.Tenant {
+			count++
+		}
+	}
+	return count < maxTenantTargets && t.fits(target.Tenant, target.memoryBytes())
+}
+
+// chargeListing accounts for a listing of n bytes and reports whether it fits.
 func (t *targetTable) chargeListing(e *targetEntry, n int64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n <= e.listBytes {
-		return true
-	}
-	total, tenant := n-e.listBytes, n-e.listBytes
-	for _, other := range t.entries {
-		if total += other.listBytes; other.target.Tenant == e.target.Tenant {
-			tenant += other.listBytes
-		}
-	}
-	if total > t.cfg.ListBytes || tenant > t.cfg.ListBytes/2 {
+	if n > e.listBytes && !t.fits(e.target.Tenant, n-e.listBytes) {
 		return false
 	}
-	e.listBytes = n
+	e.listBytes = max(e.listBytes, n)
 	return true
+}
+
+// fits reports whether n more bytes fit in Config.ListBytes. One tenant may use half of that. The
+// caller holds t.mu.
+func (t *targetTable) fits(tenant string, n int64) bool {
+	total, own := n, n
+	for _, e := range t.entries {
+		size := e.listBytes + e.target.memoryBytes()
+		if total += size; e.target.Tenant == tenant {
+			own += size
+		}
+	}
+	return total <= t.cfg.ListBytes && own <= t.cfg.ListBytes/2
+}
+
+// memoryBytes estimates the size of the fields that a tenant can make large.
+func (t Target) memoryBytes() int64 {
+	const nodeBytes = 64 // a string header and a typical node name
+	return int64(len(t.Access) + len(t.Nodes)*nodeBytes)
 }

@@ -70,7 +70,7 @@ type Config struct {
 	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 
-	ListBytes     int64 // memory for the listings of targets
+	ListBytes     int64 // memory for targets and their listings
 	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
 }
 
