@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -116,11 +117,6 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	case os.Getenv("AWS_ACCESS_KEY_ID") != "":
 		return nil, errors.New("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY")
 	}
-	if c.Source == SourceFile || profile.RoleARN != "" {
-		if err := requireCredentials(c, location, profile); err != nil {
-			return nil, err
-		}
-	}
 	source := &profile
 	for source.Source != nil {
 		source = source.Source
@@ -128,6 +124,11 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	raw, err := location.rawSettings(cmp.Or(source.Profile, "default"))
 	if err != nil {
 		return nil, err
+	}
+	if c.Source == SourceFile || profile.RoleARN != "" || env.WebIdentityTokenFilePath == "" && namesCredentials(raw) {
+		if err := requireCredentials(c, location, profile); err != nil {
+			return nil, err
+		}
 	}
 	replaceProcess := func(p aws.CredentialsProvider) aws.CredentialsProvider {
 		if aws.IsCredentialsProvider(p, (*processcreds.Provider)(nil)) {
@@ -171,6 +172,16 @@ func withSTSOptions(change func(*sts.Options)) config.LoadOptionsFunc {
 		}
 		return nil
 	}
+}
+
+// namesCredentials reports whether a profile has a setting that selects credentials. The SDK ignores
+// those with empty values, which a template leaves behind if a variable is not set.
+func namesCredentials(settings map[string]string) bool {
+	return slices.ContainsFunc([]string{"aws_access_key_id", "role_arn", "credential_process",
+		"web_identity_token_file", "sso_account_id", "sso_role_name"}, func(key string) bool {
+		_, ok := settings[key]
+		return ok
+	})
 }
 
 // requireCredentials fails if the SDK would fall back from profile to the machine's identity.
