@@ -477,7 +477,6 @@ rules:
   - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create, patch]}
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
-  - {apiGroups: [""], resources: [nodes], verbs: [patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [get]}
   # The CSI sidecars.
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
@@ -981,7 +980,7 @@ spec:
             - --namespace=shardwell
             - --lease=shardwell-controller
             - --verify-interval=1m
-            - --label-nodes=true
+            - --label-nodes=false
             - --namespace-limit=*=100Gi
           env:
             - name: NODE_NAME

@@ -89,7 +89,7 @@ controller:
   verifyInterval: 1m
   # Labels the nodes that hold a full copy of a Dataset. This grants permission to patch Nodes. From
   # Kubernetes 1.30, an admission policy restricts that permission to these labels.
-  labelNodes: true
+  labelNodes: false
   # Lets the controller get any Secret by name. If false, each namespace must grant access itself.
   readSecrets: true
   # Set this if Pods cannot reach the nodes' peer port. It uses host ports 7949 and 7950.

@@ -44,7 +44,7 @@ podLabels: {c: d}
 extraEnv: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 networkPolicy: {enabled: true}
-controller: {snapshotter: {enabled: true}}
+controller: {labelNodes: true, snapshotter: {enabled: true}}
 hostNetwork: false
 keeper: {mode: Sidecar, reconnectTimeout: 2m, tag: v8}
 listen: "::"
@@ -454,6 +454,24 @@ func TestNodeRoleIsReadOnly(t *testing.T) {
 	}
 	if got := strings.Join(granted, " "); got != "get nodes get datasets" {
 		t.Errorf("default permissions = %q, want %q", got, "get nodes get datasets")
+	}
+}
+
+func TestNoDefaultRoleModifiesNodes(t *testing.T) {
+	for _, m := range render(t, "").Manifests {
+		var role struct {
+			Rules []struct{ Verbs, Resources []string }
+		}
+		if err := yaml.Unmarshal([]byte(m.Text), &role); err != nil {
+			t.Fatal(err)
+		}
+		for _, rule := range role.Rules {
+			for _, verb := range rule.Verbs {
+				if slices.Contains(rule.Resources, "nodes") && !slices.Contains([]string{"get", "list", "watch"}, verb) {
+					t.Errorf("%s %s may %s Nodes", m.Kind, m.Metadata.Name, verb)
+				}
+			}
+		}
 	}
 }
 

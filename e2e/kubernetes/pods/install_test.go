@@ -25,6 +25,7 @@ csi:
     allowNodeWrites: ["*=s3://checkpoints/"]
 controller:
   verifyInterval: 2s
+  labelNodes: true
   namespaceLimits: {users: 128Mi}
   snapshotter: {enabled: true}
   nodeSelector: {kubernetes.io/hostname: node-2}
