@@ -14,7 +14,6 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/klog/v2"
 	clientconfig "sigs.k8s.io/controller-runtime/pkg/client/config"
-	"sigs.k8s.io/controller-runtime/pkg/healthz"
 	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 
@@ -74,7 +73,10 @@ func run(ctx context.Context, o options) error {
 		if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
 			return err
 		}
-		return mgr.Start(ctx)
+		group, ctx := errgroup.WithContext(ctx)
+		group.Go(func() error { return serveHTTP(ctx, o.healthBind, o.metricsBind) })
+		group.Go(func() error { return mgr.Start(ctx) })
+		return group.Wait()
 	})
 }
 
@@ -126,13 +128,6 @@ func newManager(o options, log *slog.Logger) (manager.Manager, error) {
 	opts := controller.ManagerOptions()
 	opts.LeaderElection, opts.LeaderElectionReleaseOnCancel = true, true
 	opts.LeaderElectionNamespace, opts.LeaderElectionID = o.namespace, o.lease
-	opts.HealthProbeBindAddress, opts.Metrics.BindAddress = o.healthBind, o.metricsBind
-	mgr, err := manager.New(api, opts)
-	if err != nil {
-		return nil, err
-	}
-	if err := mgr.AddHealthzCheck("ping", healthz.Ping); err != nil {
-		return nil, err
-	}
-	return mgr, mgr.AddReadyzCheck("ping", healthz.Ping)
+	opts.Metrics.BindAddress = noAddress // see serveHTTP
+	return manager.New(api, opts)
 }

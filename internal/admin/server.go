@@ -19,8 +19,8 @@ import (
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
-// maxConcurrentScrapes limits the CPU time that unauthenticated clients can consume.
-const maxConcurrentScrapes = 4
+// MaxConcurrentScrapes limits the CPU time that unauthenticated clients can consume.
+const MaxConcurrentScrapes = 4
 
 // maxConnections bounds the memory and descriptors that unauthenticated clients can hold.
 const maxConnections = 256
@@ -42,7 +42,7 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 	registry.MustRegister(metrics, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes}))
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		switch h := health(); {
