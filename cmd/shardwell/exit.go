@@ -75,7 +75,7 @@ var advice = [...]struct {
 }{
 	{objstore.ErrNoBucket, "check the bucket name, --endpoint and --region"},
 	{objstore.ErrPermission, "grant s3:ListBucket and s3:GetObject, or use other credentials"},
-	{objstore.ErrCredentials, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --credentials-file or --anonymous"},
+	{objstore.ErrCredentials, "see docs/guides/credentials.md"},
 	{objstore.ErrClockSkew, "synchronize the system clock"},
 	{objstore.ErrNotExist, "list the parent prefix with `shardwell ls`"},
 	{objstore.ErrThrottled, "try again later, or lower --max-origin-rate"},

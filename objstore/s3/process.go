@@ -1,6 +1,7 @@
 package s3
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +40,7 @@ func (p processProvider) Retrieve(ctx context.Context) (aws.Credentials, error) 
 	case err == nil:
 		return keys, nil
 	case errors.As(err, &exit):
-		return keys, fmt.Errorf("credential_process: %w: %s", exit, httpio.Clip(string(stderr)))
+		return keys, fmt.Errorf("credential_process: %w: %s", exit, cmp.Or(httpio.Clip(string(stderr)), "no error output"))
 	case errors.Is(err, exec.ErrNotFound), errors.As(err, new(*fs.PathError)):
 		return keys, fmt.Errorf("credential_process: %w", err)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -35,6 +36,11 @@ func locateProfile(c Credentials) profileLocation {
 	}
 	p.credentialsFile, p.configFile = expandHome(p.credentialsFile), expandHome(p.configFile)
 	return p
+}
+
+// files names the files of p in a message.
+func (p profileLocation) files() string {
+	return strings.Join(slices.Compact([]string{p.credentialsFile, p.configFile}), " or ")
 }
 
 // expandHome expands a leading "~/", which systemd units and Pod specs leave in variables.
@@ -88,7 +94,7 @@ func (p profileLocation) load() (config.SharedConfig, error) {
 	if p.name == "" && missing.Profile == "default" {
 		return profile, nil
 	}
-	return profile, fmt.Errorf("profile %q not found in %s or %s", missing.Profile, p.credentialsFile, p.configFile)
+	return profile, fmt.Errorf("profile %q not found in %s", missing.Profile, p.files())
 }
 
 // serviceEndpoint returns the configured endpoint of an AWS service, or "".

@@ -79,7 +79,7 @@ func TestProfiles(t *testing.T) {
 		{"role_arn = arn:allowed", "", "no credentials"},
 		{"credential_process = /bin/sh -c 'echo log in first >&2 && false'", "", "log in first"},
 		{"credential_process = /bin/echo hunter2", "", "valid version 1"},
-		{"sso_start_url = https://sso.invalid\nsso_region = us-east-1\nsso_account_id = 1\nsso_role_name = r", "", "SSO"},
+		{"sso_start_url = https://sso.invalid\nsso_region = us-east-1\nsso_account_id = 1\nsso_role_name = r", "", "aws sso login"},
 	} {
 		text := "[profile base]\naws_access_key_id = BASE\naws_secret_access_key = s\n"
 		if c.profile != "" {

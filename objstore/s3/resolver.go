@@ -21,6 +21,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/credentials/ec2rolecreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/ssocreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
 	"github.com/aws/aws-sdk-go-v2/service/sts"
 	ststypes "github.com/aws/aws-sdk-go-v2/service/sts/types"
@@ -59,13 +60,15 @@ func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
 		return keys, nil
 	case instance && !r.hadInstance && !isOverloaded(err):
 		// Instance metadata ends the chain, and most machines do not have it.
-		return keys, fmt.Errorf("%w: none found in AWS_ACCESS_KEY_ID, profiles, web identity, container or "+
-			"instance metadata; use --anonymous for a public bucket", objstore.ErrCredentials)
+		return keys, fmt.Errorf("%w: none found in the environment, profiles, container or instance metadata: "+
+			"set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --profile or --anonymous", objstore.ErrCredentials)
 	case ctx.Err() != nil:
 		return keys, fmt.Errorf("%w within %v", ErrCredentialsPending, retrieveTimeout)
 	case isOverloaded(err), errors.Is(err, context.DeadlineExceeded), errors.Is(err, io.ErrUnexpectedEOF),
 		errors.As(err, new(*url.Error)) && !objstore.IsPermanent(httpio.ClassifyError(err)):
 		return keys, fmt.Errorf("credential source unavailable: %s", oneLine(err))
+	case aws.IsCredentialsProvider(provider, (*ssocreds.Provider)(nil)):
+		return keys, fmt.Errorf("%w: no valid SSO session (run `aws sso login`): %s", objstore.ErrCredentials, oneLine(err))
 	}
 	return keys, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
 }
@@ -194,7 +197,7 @@ func requireCredentials(c Credentials, location profileLocation, profile config.
 	if !profile.Credentials.HasKeys() && cmp.Or(profile.SourceProfileName, profile.CredentialSource,
 		profile.CredentialProcess, profile.WebIdentityTokenFile, profile.SSOSessionName, profile.SSOStartURL,
 		profile.LoginSession) == "" {
-		return fmt.Errorf("profile %q in %s has no credentials", cmp.Or(location.name, "default"), location.credentialsFile)
+		return fmt.Errorf("profile %q has no credentials in %s", cmp.Or(location.name, "default"), location.files())
 	}
 	return nil
 }
