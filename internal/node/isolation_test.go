@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/writeback/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -71,6 +72,44 @@ func TestListPermissionLeaksNothing(t *testing.T) {
 	}
 	if got := w.nodes[0].cache.Stats().AccessRetries.Load(); got != 0 {
 		t.Errorf("%d fetches used carol's credentials", got)
+	}
+}
+
+// A tenant that may write a volume's journal can name any object under its prefix in it.
+func TestForgedJournalDoesNotReadCache(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	files := map[string][]byte{"secret": randomBytes(1000, 1)}
+	w := newTenants(t, files, 1, nil)
+	w.user("alice", nil)
+	w.user("mallory", func(_ objstore.Op, name string) bool { return name != "secret" })
+	if err := readAll(w.mount(t, 0, "alice", "s3://data/"), files); err != nil {
+		t.Fatal(err)
+	}
+	n, dir := w.nodes[0], mountpoint(t)
+	_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir, Credentials: keysOf("mallory"),
+		Options: map[string]string{"writable": "true", "durability": "peer"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, _ := n.mounts.Lookup(dir)
+	listing, _, listErr := m.Principal.Metadata(n.metadata).List(t.Context(), objstore.Query{Bucket: m.Bucket}, objstore.ListRequest{Prefix: "s"})
+	writer, err := n.origins.Writer(m.Bucket, m.Principal.Identity())
+	if err = errors.Join(listErr, err); err != nil {
+		t.Fatal(err)
+	}
+	secret := listing.Objects[0]
+	forged := journal.State{Epoch: m.Epoch, Revision: 100, Ops: []journal.Op{
+		{Kind: journal.Copy, ID: "forged", Key: "mine", From: secret.Key, FromVersion: secret.ETag, Size: secret.Size}}}
+	_, version, err := writer.Load(t.Context(), objstore.JournalName, "", 1<<20)
+	if err == nil {
+		_, err = writer.Swap(t.Context(), objstore.JournalName, forged.Encode(journal.Config{}), version)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := readAll(dir, map[string][]byte{"mine": files["secret"]}); !errors.Is(err, syscall.EACCES) {
+		t.Errorf("read the forged copy: %v, want EACCES", err)
 	}
 }
 
