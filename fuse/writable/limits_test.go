@@ -1,13 +1,19 @@
 package writable
 
 import (
+	"context"
+	"errors"
+	"fmt"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 func TestListingLimit(t *testing.T) {
@@ -48,6 +54,30 @@ func TestListingsShareNodeBudget(t *testing.T) {
 	a.remove(1)
 	if status := b.put(1, list); !status.Ok() {
 		t.Errorf("after a close: %v", status)
+	}
+}
+
+// endlessDir lists a directory of unlimited size.
+type endlessDir struct {
+	objstore.Metadata
+	pages int
+}
+
+func (d *endlessDir) List(context.Context, objstore.Query, objstore.ListRequest) (objstore.Page, time.Duration, error) {
+	d.pages++
+	name := fmt.Sprintf("%08d", d.pages)
+	return objstore.Page{Objects: []objstore.Info{{Key: name, ETag: "v1"}}, Next: name}, 0, nil
+}
+
+func TestListingInProgressUsesBudget(t *testing.T) {
+	const fitting = 100
+	dir, memory := new(endlessDir), budget.NewPool(2*fitting*entryBytes("00000001")).NewAccount()
+	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Kind))
+	if !errors.Is(err, syscall.ENFILE) || dir.pages > 2*fitting {
+		t.Errorf("error = %v after %d pages, want ENFILE after about %d", err, dir.pages, fitting)
+	}
+	if !memory.Add(fitting * entryBytes("00000001")) {
+		t.Error("the listing is still charged")
 	}
 }
 

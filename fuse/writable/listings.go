@@ -21,9 +21,11 @@ type listings struct {
 	memory   *budget.Account
 }
 
+func entryBytes(name string) int64 { return int64(unsafe.Sizeof(gofuse.DirEntry{})) + int64(len(name)) }
+
 func listingBytes(list []gofuse.DirEntry) (n int64) {
 	for _, e := range list {
-		n += int64(unsafe.Sizeof(e)) + int64(len(e.Name))
+		n += entryBytes(e.Name)
 	}
 	return n
 }

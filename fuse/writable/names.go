@@ -138,8 +138,8 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 // Rmdir removes an empty directory.
 func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
 	return f.withName(h.NodeId, name, "rmdir", func(key string) error {
-		if entries, err := f.entries(f.ctx, key+"/"); err != nil || len(entries) > 0 {
-			return cmp.Or(err, error(syscall.ENOTEMPTY))
+		if err := f.checkEmpty(key + "/"); err != nil {
+			return err
 		}
 		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })
 		if n := f.nodes.find(key); err == nil && n != nil {
@@ -159,6 +159,15 @@ func (f *FS) entries(ctx context.Context, dir string) (map[string]tree.Kind, err
 		}
 	}
 	return kinds, f.origin.list(ctx, dir, kinds)
+}
+
+// checkEmpty returns ENOTEMPTY if dir has entries, even if there are too many to list.
+func (f *FS) checkEmpty(dir string) error {
+	entries, err := f.entries(f.ctx, dir)
+	if len(entries) > 0 {
+		return syscall.ENOTEMPTY
+	}
+	return err
 }
 
 // OpenDir allocates a directory handle.
@@ -185,6 +194,7 @@ func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 	if !s.isDir() {
 		return stale
 	}
+	f.listings.remove(in.Fh) // a rewind must not need memory for two listings
 	kinds, err := f.entries(ctx, tree.DirPrefix(s.key))
 	if err != nil {
 		return f.cfg.Status(err, "list", s.key)

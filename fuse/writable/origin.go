@@ -86,18 +86,27 @@ func (o origin) checkParent(ctx context.Context, key string) error {
 	return err
 }
 
-// list adds the entries of dir to kinds.
+// list adds the entries of dir to kinds. It returns ENFILE if they exceed the memory budget, which
+// it charges until it returns.
 func (o origin) list(ctx context.Context, dir string, kinds map[string]tree.Kind) error {
 	lister := tree.NewLister(dir, o.Rules)
+	charged, fits := int64(0), true
+	defer func() { o.Memory.Add(-charged) }()
 	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
 		entries, _ := lister.Add(page)
 		for _, e := range entries {
+			size := entryBytes(e.Name)
+			charged += size
+			fits = o.Memory.Add(size)
 			if kinds[e.Name] != tree.Dir && !o.isReserved(dir, e.Name) {
 				kinds[e.Name] = e.Kind
 			}
 		}
-		return len(kinds) <= maxDirEntries
+		return fits && len(kinds) <= maxDirEntries
 	})
+	if !fits {
+		return syscall.ENFILE
+	}
 	if len(kinds) > maxDirEntries {
 		return syscall.EOVERFLOW
 	}

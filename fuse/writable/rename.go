@@ -94,8 +94,8 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 
 // renameDir moves a directory. Open files below it follow, and are stored when they are closed.
 func (f *FS) renameDir(parent uint64, dir *node, from, to string) error {
-	if entries, err := f.entries(f.ctx, to); err != nil || len(entries) > 0 {
-		return cmp.Or(err, error(syscall.ENOTEMPTY))
+	if err := f.checkEmpty(to); err != nil {
+		return err
 	}
 	children := f.nodes.under(from)
 	defer f.lockAll(children...)()
