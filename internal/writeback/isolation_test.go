@@ -3,9 +3,11 @@ package writeback
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/internal/writeback/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -48,6 +50,32 @@ func TestForgedJournalGrantsNoReads(t *testing.T) {
 	}
 }
 
+// Without a peer, the writer caches a file under the version that the journal reports. An empty
+// journal counts as authentic, so it must not hide that an earlier one was forged.
+func TestForgedResultIsNotCachedAfterSpill(t *testing.T) {
+	withCluster(t, 1, 1, func(c *cluster) {
+		writes := 0
+		c.setFault(func(op, _ string, _ chunk.Identity) error {
+			if op == "write" {
+				if writes++; writes > 1 { // only the temporary object is stored
+					return errInjected
+				}
+			}
+			return nil
+		})
+		done := make(chan error)
+		go func() { done <- c.mount(0).save("f", "poison") }()
+		time.Sleep(time.Second)
+		c.forge(prefix, func(s *journal.State) { s.Advance(map[string]string{s.Ops[0].ID: "version-that-others-read"}) })
+		time.Sleep(time.Second)
+		c.forge(prefix, func(s *journal.State) { s.First, s.Ops, s.Applied = s.End(), nil, 0 })
+		c.ok(<-done)
+		for obj := range c.seeded.Range {
+			c.Errorf("cached %+v", obj)
+		}
+	})
+}
+
 func TestPendingFileRequiresPermission(t *testing.T) {
 	withCluster(t, 3, 1, func(c *cluster) {
 		m := c.openRestricted()
@@ -56,6 +84,26 @@ func TestPendingFileRequiresPermission(t *testing.T) {
 		c.fails(err, objstore.ErrPermission)
 		if got, err := m.read("public"); got != "readme" {
 			c.Errorf("read public = %q, %v", got, err)
+		}
+	})
+}
+
+func TestJournalMemoryCoversAllMounts(t *testing.T) {
+	withCluster(t, 1, 1, func(c *cluster) {
+		p, a := c.proc(0), access("job", "other/")
+		p.cfg.Memory = budget.NewPool(64 << 10)
+		first, second := p.Service.Open(a, "tenant", p.format(a)), p.Service.Open(a, "tenant", "")
+		s1, err1 := first.link.log.Read(c.Context())
+		s2, err2 := second.link.log.Read(c.Context())
+		if c.ok(errors.Join(err1, err2)); s1 != s2 {
+			c.Error("each mount has its own copy of the journal")
+		}
+		c.forge(a.Prefix, func(s *journal.State) {
+			s.Revision--
+			s.Ops = slices.Repeat([]journal.Op{{Key: a.Prefix + "f"}}, 1000)
+		})
+		if _, err := first.link.log.Read(c.Context()); err == nil {
+			c.Error("a journal with the same revision bypassed the limit")
 		}
 	})
 }

@@ -28,7 +28,7 @@ type link struct {
 func (v *volume) newLink(a Access) *link {
 	l := &link{Access: a, origins: v.service.cfg.Origins}
 	l.log = journal.NewLog(journal.Config{
-		Prefix: a.Prefix, Volume: v.id, Keys: v.service.cfg.Keys, Observe: v.observe,
+		Prefix: a.Prefix, Volume: v.id, Keys: v.service.cfg.Keys, Cache: &v.cache, Observe: v.observe,
 		Open: func() (objstore.Register, error) { return l.writer() },
 	})
 	v.mu.Lock()

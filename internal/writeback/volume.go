@@ -35,6 +35,7 @@ type volume struct {
 	users   int    // guarded by service.mu
 	tenant  string // that last mounted the volume or sent a replica; guarded by service.mu
 	memory  *budget.Account
+	cache   journal.Cache // for all links, whose own copies would not be charged to memory
 	uploads uploads
 	// versions maps the IDs of the pending versions that mounts have seen to their stored versions,
 	// or to "" until they are applied. It outlasts the journal's record of them.
@@ -44,6 +45,7 @@ type volume struct {
 
 	mu       sync.Mutex
 	state    *journal.State // the latest one seen; empty before the first read
+	charged  int64          // to memory, in bytes
 	changed  chan struct{}  // closed and replaced when there may be new work
 	links    links
 	uri      string
@@ -95,12 +97,16 @@ func (v *volume) observe(s *journal.State) error {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if s.Epoch == v.state.Epoch && s.Revision <= v.state.Revision {
-		return nil
+	size, stale := s.MemoryBytes(), s.Epoch == v.state.Epoch && s.Revision <= v.state.Revision
+	if stale { // a forged state can reuse a revision and still enter v.cache
+		size = max(size, v.charged)
 	}
-	if size, old := s.MemoryBytes(), v.state.MemoryBytes(); !v.memory.Set(size) && size > old {
-		v.memory.Set(old)
+	if !v.memory.Set(size) && size > v.charged {
+		v.memory.Set(v.charged)
 		return errors.New("the journal exceeds the volume's share of --memory")
+	}
+	if v.charged = size; stale {
+		return nil
 	}
 	for _, op := range s.Ops[:s.Applied] {
 		if result, ok := v.versions.Peek(op.ID); ok && result != op.Result {

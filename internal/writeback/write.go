@@ -118,7 +118,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 		_ = w.Delete(ctx, temp.Key, "") // AbortUploads tries again
 	}
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
-		if info.ETag = c.Resolve(info.ETag); c.link.log.Cached().Authentic && !journal.IsPending(info.ETag) {
+		if info.ETag = c.Resolve(info.ETag); !c.volume.forged.Load() && !journal.IsPending(info.ETag) {
 			c.volume.service.cfg.Cache.Seed(ctx, c.link.Bucket.Object(info), content)
 		}
 	}

@@ -1,6 +1,7 @@
 package journal
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -35,9 +36,14 @@ type Log struct {
 	cfg     Config
 	writing chan struct{} // held during an update
 
+	mu    sync.Mutex
+	queue []*update
+}
+
+// A Cache holds the last state that any [Log] of one volume has seen. The zero value is empty.
+type Cache struct {
 	mu     sync.Mutex
 	latest snapshot
-	queue  []*update
 }
 
 type snapshot struct {
@@ -58,28 +64,34 @@ type Config struct {
 	Prefix string          // of the volume's keys
 	Volume string          // binds signatures to one volume
 	Keys   func() [][]byte // the first one signs, and all verify; may be nil
+	Cache  *Cache          // may be nil
 	Open   func() (objstore.Register, error)
 	// Observe is called with each new state, not necessarily in order. Its error fails the read.
 	Observe func(*State) error
 }
 
 // NewLog returns a log. It sends no requests.
-func NewLog(cfg Config) *Log { return &Log{cfg: cfg, writing: make(chan struct{}, 1)} }
+func NewLog(cfg Config) *Log {
+	cfg.Cache = cmp.Or(cfg.Cache, new(Cache))
+	return &Log{cfg: cfg, writing: make(chan struct{}, 1)}
+}
 
 // Cached returns the last state that l has seen, or nil.
 func (l *Log) Cached() *State { return l.cached().state }
 
 func (l *Log) cached() snapshot {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.latest
+	c := l.cfg.Cache
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.latest
 }
 
 func (l *Log) remember(s *State, version string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if old := l.latest.state; old == nil || s.Epoch != old.Epoch || s.Revision >= old.Revision {
-		l.latest = snapshot{s, version, time.Now()}
+	c := l.cfg.Cache
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if old := c.latest.state; old == nil || s.Epoch != old.Epoch || s.Revision >= old.Revision {
+		c.latest = snapshot{s, version, time.Now()}
 	}
 }
 
