@@ -28,7 +28,7 @@ type link struct {
 func (v *volume) newLink(a Access) *link {
 	l := &link{Access: a, origins: v.service.cfg.Origins}
 	l.log = journal.NewLog(journal.Config{
-		Prefix: a.Prefix, Volume: v.id, Keys: v.service.cfg.Keys, Observe: v.observe,
+		Prefix: a.Prefix, Volume: v.id, Keys: v.service.cfg.Keys, Cache: &v.cache, Observe: v.observe,
 		Open: func() (objstore.Register, error) { return l.writer() },
 	})
 	v.mu.Lock()
@@ -62,6 +62,19 @@ func (l *link) list(ctx context.Context, req objstore.ListRequest) (objstore.Pag
 		return objstore.Page{}, err
 	}
 	return store.List(ctx, req)
+}
+
+// authorize returns an error unless the origin lets l read a stored version.
+func (l *link) authorize(ctx context.Context, info objstore.Info) error {
+	store, err := l.store(ctx)
+	if err != nil || info.Size == 0 {
+		return err
+	}
+	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
+	if err != nil {
+		return err
+	}
+	return body.Close()
 }
 
 // sum reads a stored object and returns its checksum. Only recovery needs it.
@@ -184,7 +197,7 @@ func (s *Service) serveSpec(_ context.Context, req specRequest) (bool, error) {
 	if v := s.lookup(req.Volume); v == nil || v.problem() == "" {
 		return false, nil
 	}
-	release, err := s.accept(req.Volume, req.Spec)
+	release, err := s.accept(req.Volume, "", req.Spec)
 	if err == nil {
 		release()
 	}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -31,15 +32,20 @@ const (
 type volume struct {
 	service *Service
 	id      string
-	users   int // guarded by service.mu
+	users   int    // guarded by service.mu
+	tenant  string // that last mounted the volume or sent a replica; guarded by service.mu
 	memory  *budget.Account
+	cache   journal.Cache // for all links, whose own copies would not be charged to memory
 	uploads uploads
 	// versions maps the IDs of the pending versions that mounts have seen to their stored versions,
 	// or to "" until they are applied. It outlasts the journal's record of them.
 	versions *lru.Cache[string, string]
+	// forged is set once a journal was not authentic. It stays set, because versions outlasts it.
+	forged atomic.Bool
 
 	mu       sync.Mutex
 	state    *journal.State // the latest one seen; empty before the first read
+	charged  int64          // to memory, in bytes
 	changed  chan struct{}  // closed and replaced when there may be new work
 	links    links
 	uri      string
@@ -86,14 +92,21 @@ func (v *volume) release() {
 }
 
 func (v *volume) observe(s *journal.State) error {
+	if !s.Authentic {
+		v.forged.Store(true)
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if s.Epoch == v.state.Epoch && s.Revision <= v.state.Revision {
-		return nil
+	size, stale := s.MemoryBytes(), s.Epoch == v.state.Epoch && s.Revision <= v.state.Revision
+	if stale { // a forged state can reuse a revision and still enter v.cache
+		size = max(size, v.charged)
 	}
-	if size, old := s.MemoryBytes(), v.state.MemoryBytes(); !v.memory.Set(size) && size > old {
-		v.memory.Set(old)
+	if !v.memory.Set(size) && size > v.charged {
+		v.memory.Set(v.charged)
 		return errors.New("the journal exceeds the volume's share of --memory")
+	}
+	if v.charged = size; stale {
+		return nil
 	}
 	for _, op := range s.Ops[:s.Applied] {
 		if result, ok := v.versions.Peek(op.ID); ok && result != op.Result {

@@ -59,6 +59,19 @@ func TestProfiles(t *testing.T) {
 		{"credential_process = " + tempFile(t, "helper", script) + ` $a&"b #c"`, "HELPER$a&b #c", ""},
 		{"role_arn = arn:allowed\nsource_profile = q\n[profile q]\n" + `credential_process = "` + tempFile(t, "my helper", script) + `" "BASE"`, "ROLE", ""},
 		{"credential_process = /missing", "", "no such file"},
+		{"credential_process =", "", "no credentials"},
+		{"aws_access_key_id = A", "", "credentials"},
+		{"aws_secret_access_key = hunter2", "", "credentials"},
+		{"aws_access_key_id =\naws_secret_access_key =", "", "credentials"},
+		{"role_arn =\nsource_profile =", "", "no credentials"},
+		{"web_identity_token_file = /missing", "", "role_arn"},
+		{"role_arn = arn:allowed\nweb_identity_token_file = /missing", "", "/missing"},
+		{"role_arn = arn:allowed\ncredential_source = Environment", "", "credentials"},
+		{"role_arn = arn:allowed\nsource_profile = q\n[profile q]\nregion = x", "", "failed to load"},
+		{"role_arn = arn:allowed\nsource_profile = q\n[profile q]\nrole_arn = arn:allowed\nsource_profile = p", "", "failed to load"},
+		{"role_arn = arn:allowed\nsource_profile = p", "", "failed to load"},
+		{"sso_account_id = 1\nsso_role_name = r", "", "no credentials"},
+		{"sso_session = missing", "", "missing"},
 		{"credential_process = /missing\n[profile q", "", "not a valid INI file"},
 		{"", "", `profile "p" not found`},
 		{"role_arn = arn:denied\nsource_profile = base", "", "403"},
@@ -66,7 +79,7 @@ func TestProfiles(t *testing.T) {
 		{"role_arn = arn:allowed", "", "no credentials"},
 		{"credential_process = /bin/sh -c 'echo log in first >&2 && false'", "", "log in first"},
 		{"credential_process = /bin/echo hunter2", "", "valid version 1"},
-		{"sso_start_url = https://sso.invalid\nsso_region = us-east-1\nsso_account_id = 1\nsso_role_name = r", "", "SSO"},
+		{"sso_start_url = https://sso.invalid\nsso_region = us-east-1\nsso_account_id = 1\nsso_role_name = r", "", "aws sso login"},
 	} {
 		text := "[profile base]\naws_access_key_id = BASE\naws_secret_access_key = s\n"
 		if c.profile != "" {

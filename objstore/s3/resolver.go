@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -20,6 +21,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/credentials/ec2rolecreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/endpointcreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/processcreds"
+	"github.com/aws/aws-sdk-go-v2/credentials/ssocreds"
 	"github.com/aws/aws-sdk-go-v2/credentials/stscreds"
 	"github.com/aws/aws-sdk-go-v2/service/sts"
 	ststypes "github.com/aws/aws-sdk-go-v2/service/sts/types"
@@ -58,13 +60,15 @@ func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
 		return keys, nil
 	case instance && !r.hadInstance && !isOverloaded(err):
 		// Instance metadata ends the chain, and most machines do not have it.
-		return keys, fmt.Errorf("%w: none found in AWS_ACCESS_KEY_ID, profiles, web identity, container or "+
-			"instance metadata; use --anonymous for a public bucket", objstore.ErrCredentials)
+		return keys, fmt.Errorf("%w: none found in the environment, profiles, container or instance metadata: "+
+			"set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use --profile or --anonymous", objstore.ErrCredentials)
 	case ctx.Err() != nil:
 		return keys, fmt.Errorf("%w within %v", ErrCredentialsPending, retrieveTimeout)
 	case isOverloaded(err), errors.Is(err, context.DeadlineExceeded), errors.Is(err, io.ErrUnexpectedEOF),
 		errors.As(err, new(*url.Error)) && !objstore.IsPermanent(httpio.ClassifyError(err)):
 		return keys, fmt.Errorf("credential source unavailable: %s", oneLine(err))
+	case aws.IsCredentialsProvider(provider, (*ssocreds.Provider)(nil)):
+		return keys, fmt.Errorf("%w: no valid SSO session (run `aws sso login`): %s", objstore.ErrCredentials, oneLine(err))
 	}
 	return keys, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
 }
@@ -116,11 +120,6 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	case os.Getenv("AWS_ACCESS_KEY_ID") != "":
 		return nil, errors.New("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY")
 	}
-	if c.Source == SourceFile || profile.RoleARN != "" {
-		if err := requireCredentials(c, location, profile); err != nil {
-			return nil, err
-		}
-	}
 	source := &profile
 	for source.Source != nil {
 		source = source.Source
@@ -128,6 +127,11 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	raw, err := location.rawSettings(cmp.Or(source.Profile, "default"))
 	if err != nil {
 		return nil, err
+	}
+	if c.Source == SourceFile || profile.RoleARN != "" || env.WebIdentityTokenFilePath == "" && namesCredentials(raw) {
+		if err := requireCredentials(c, location, profile); err != nil {
+			return nil, err
+		}
 	}
 	replaceProcess := func(p aws.CredentialsProvider) aws.CredentialsProvider {
 		if aws.IsCredentialsProvider(p, (*processcreds.Provider)(nil)) {
@@ -173,6 +177,16 @@ func withSTSOptions(change func(*sts.Options)) config.LoadOptionsFunc {
 	}
 }
 
+// namesCredentials reports whether a profile has a setting that selects credentials. The SDK ignores
+// those with empty values, which a template leaves behind if a variable is not set.
+func namesCredentials(settings map[string]string) bool {
+	return slices.ContainsFunc([]string{"aws_access_key_id", "role_arn", "credential_process",
+		"web_identity_token_file", "sso_account_id", "sso_role_name"}, func(key string) bool {
+		_, ok := settings[key]
+		return ok
+	})
+}
+
 // requireCredentials fails if the SDK would fall back from profile to the machine's identity.
 func requireCredentials(c Credentials, location profileLocation, profile config.SharedConfig) error {
 	if c.File != "" {
@@ -183,7 +197,7 @@ func requireCredentials(c Credentials, location profileLocation, profile config.
 	if !profile.Credentials.HasKeys() && cmp.Or(profile.SourceProfileName, profile.CredentialSource,
 		profile.CredentialProcess, profile.WebIdentityTokenFile, profile.SSOSessionName, profile.SSOStartURL,
 		profile.LoginSession) == "" {
-		return fmt.Errorf("profile %q in %s has no credentials", cmp.Or(location.name, "default"), location.credentialsFile)
+		return fmt.Errorf("profile %q has no credentials in %s", cmp.Or(location.name, "default"), location.files())
 	}
 	return nil
 }
