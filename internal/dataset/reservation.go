@@ -28,9 +28,10 @@ type Reservation struct {
 	Name   string // unique in the cluster
 	Tenant string
 	Replication
-	Pin    bool  // otherwise the data ranks as if it were mounted
-	Bytes  int64 // of all copies
-	Listed int64 // when Bytes was measured, in Unix nanoseconds
+	Pin   bool  // otherwise the data ranks as if it were mounted
+	Bytes int64 // of all copies
+	// Period distinguishes a renewal from a repeated request; see [Registry.Reserve].
+	Period int64
 }
 
 type reservationEntry = gossip.Entry[string, Reservation]

@@ -1,6 +1,7 @@
 package warm
 
 import (
+	"bytes"
 	"encoding/binary"
 	"iter"
 	"math"
@@ -62,6 +63,11 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 func (l *objectList) seal() { l.seen = nil }
 
 func (l *objectList) len() int { return l.count }
+
+// equal reports whether both lists have the same entries in the same order. other may be nil.
+func (l *objectList) equal(other *objectList) bool {
+	return other != nil && slices.Equal(l.buckets, other.buckets) && bytes.Equal(l.data, other.data)
+}
 
 // memoryBytes returns the size of the entries. l may be nil.
 func (l *objectList) memoryBytes() int64 {

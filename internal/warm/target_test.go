@@ -96,16 +96,19 @@ func (c *testCluster) coordinatedBy(id string) Target {
 }
 
 func TestTargetWaitsForRestartingMember(t *testing.T) {
-	withCluster(t, 3, numbered("d/%d", 30), func(t *testing.T, c *testCluster) {
-		target := c.coordinatedBy("n0")
-		c.syncUntil(target, PhaseCached)
-		c.Update("n2", func(m *member.Member) { m.State = member.Restarting })
-		for range 60 {
-			c.syncUntil(target, PhaseDataLost)
-		}
-		expect(t, "origin bytes", c.OriginBytes.Load(), 30*mib)
-		c.syncUntil(target, PhaseCached) // the member does not return
-	})
+	for _, interval := range []time.Duration{time.Hour, time.Second} { // the second lists in every pass
+		withCluster(t, 3, numbered("d/%d", 30), func(t *testing.T, c *testCluster) {
+			target := c.coordinatedBy("n0")
+			target.RefreshInterval = interval
+			c.syncUntil(target, PhaseCached)
+			c.Update("n2", func(m *member.Member) { m.State = member.Restarting })
+			for range 60 {
+				c.syncUntil(target, PhaseDataLost)
+			}
+			expect(t, "origin bytes", c.OriginBytes.Load(), 30*mib)
+			c.syncUntil(target, PhaseCached) // the member does not return
+		})
+	}
 }
 
 func TestTargetSurvivesItsCoordinator(t *testing.T) {
@@ -264,6 +267,21 @@ func TestReservationIsSavedAndExpires(t *testing.T) {
 		expect(t, "class after a restart", c.class(), evict.Pinned)
 		time.Sleep(time.Minute)
 		expect(t, "class after the grace period", c.class(), evict.Idle)
+	})
+}
+
+func TestFrequentListingsRenewRarely(t *testing.T) {
+	withCluster(t, 2, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
+		target := newTarget("a", "x")
+		target.RefreshInterval = time.Minute
+		seen := make(map[dataset.Reservation]bool)
+		for range 90 {
+			c.syncUntil(target, PhaseCached)
+			time.Sleep(target.RefreshInterval)
+			seen[c.Nodes[1].Policy.Registry.Reservations()[0]] = true
+		}
+		expect(t, "listings", c.lists.Load(), 90)
+		expect(t, "versions of the reservation", len(seen), 2)
 	})
 }
 

@@ -20,6 +20,9 @@ const (
 	// reservationGrace is how long a reservation outlasts a missed refresh. It covers an overnight
 	// outage of the client or the origin.
 	reservationGrace = 12 * time.Hour
+	// renewalPeriod bounds how often listings renew an unchanged reservation, because every member
+	// receives and saves a renewal. It can shorten reservationGrace by as much.
+	renewalPeriod = time.Hour
 
 	// minObjectBytes is the least that a tenant is charged per object: one file system block.
 	minObjectBytes = 4096
@@ -81,11 +84,12 @@ func (p *pass) converge(ctx context.Context) error {
 	postponed := wasLost && time.Since(p.lost) < restartWait &&
 		slices.ContainsFunc(p.table.cfg.Members(), func(m member.Member) bool { return m.State != member.Alive })
 	// A repair needs a new listing, because an overwrite also removes data from the cache.
-	listing := !time.Now().Before(p.listDue) || wasLost && !postponed || p.objects == nil
-	if listing {
+	changed := false
+	if previous := p.objects; previous == nil || !time.Now().Before(p.listDue) || wasLost && !postponed {
 		if err := p.refresh(ctx); err != nil {
 			return err
 		}
+		changed = !p.objects.equal(previous)
 	}
 	if err := p.reserve(ctx); err != nil {
 		return err
@@ -94,7 +98,7 @@ func (p *pass) converge(ctx context.Context) error {
 	switch {
 	case err != nil, len(todo) == 0, postponed:
 		return err
-	case p.status.Phase == PhaseCached && !listing:
+	case p.status.Phase == PhaseCached && !changed:
 		p.status.Phase, p.lost = PhaseDataLost, time.Now()
 		return nil // the client sees the loss before the repair starts
 	case p.status.Error == "":
@@ -191,7 +195,7 @@ func (p *pass) reserve(ctx context.Context) error {
 	}
 	size := max(p.objects.bytes, int64(p.objects.len())*minObjectBytes)
 	res := dataset.Reservation{
-		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Listed: p.listed.UnixNano(),
+		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
 		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies),
 	}
 	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
