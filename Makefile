@@ -45,7 +45,7 @@ install: ## Install the built binaries and the mount(8) helper
 image: bin/LICENSES ## Build an OCI image archive in bin/, without Docker
 	mkdir -p bin/image
 	$(BUILD) -o bin/image/ ./cmd/...
-	go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
+	GOARCH= go -C e2e/kubernetes run ./image -o $(ARCHIVE) -name $(IMAGE):$(VERSION) -version $(VERSION) \
 		-arch $$(go env GOARCH) -entrypoint /usr/bin/shardwell \
 		$(CURDIR)/bin/LICENSES=/usr/share/doc/shardwell/LICENSES \
 		$$(ls bin/image | sed 's|.*|$(CURDIR)/bin/image/&=/usr/bin/&|')

@@ -56,7 +56,7 @@ func newCluster(t testing.TB) *cluster {
 	c.startAPIServer()
 	c.start("admin", "kube-controller-manager", "--kubeconfig="+c.path("admin"),
 		"--controllers=clusterrole-aggregation", "--leader-elect=false", "--secure-port=0")
-	c.mustRun("admin", "", "helm install shardwell ../../deploy/helm/shardwell -n shardwell --create-namespace")
+	c.mustRun("admin", "", "helm install shardwell ../../deploy/helm/shardwell -n shardwell --create-namespace --set controller.labelNodes=true")
 	c.mustRun("admin", "", "kubectl create namespace team")
 	c.mustRun("admin", "", "kubectl -n team create rolebinding alice --clusterrole=edit --user=alice")
 	c.eventually("alice", "kubectl -n team get datasets", "No resources")

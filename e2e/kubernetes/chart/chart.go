@@ -4,6 +4,7 @@ package chart
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -28,6 +29,7 @@ type Options struct {
 	Values    map[string]any // overrides for values.yaml
 	Upgrade   bool           // render an upgrade instead of an installation
 	APIs      []string       // additional API versions, such as monitoring.coreos.com/v1
+	Version   string         // of Kubernetes; defaults to 1.30.0, which supports every object in the chart
 }
 
 // Rendered is the output of a chart.
@@ -83,7 +85,12 @@ func Render(o Options) (Rendered, error) {
 	if rel.Namespace == "" {
 		rel.Namespace = "shardwell"
 	}
+	version, err := common.ParseKubeVersion(cmp.Or(o.Version, "1.30.0"))
+	if err != nil {
+		return Rendered{}, fmt.Errorf("chart: %w", err)
+	}
 	caps := *common.DefaultCapabilities
+	caps.KubeVersion = *version
 	caps.APIVersions = append(append(common.VersionSet{}, caps.APIVersions...), o.APIs...)
 	values, err := util.ToRenderValues(c, o.Values, rel, &caps)
 	if err != nil {

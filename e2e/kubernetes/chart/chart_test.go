@@ -102,7 +102,8 @@ func TestObjects(t *testing.T) {
 		{"by default", "", controller + "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell ClusterRole/shardwell " +
 			"ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell DaemonSet/shardwell-keeper CSIDriver/csi.shardwell.io"},
 		{"everything", everything, controller + "ResourceQuota/shardwell NetworkPolicy/shardwell ServiceAccount/other ConfigMap/shardwell " +
-			"ClusterRole/shardwell ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io ServiceMonitor/shardwell"},
+			"ClusterRole/shardwell ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io ServiceMonitor/shardwell " +
+			"ValidatingAdmissionPolicy/shardwell-controller ValidatingAdmissionPolicyBinding/shardwell-controller"},
 		{"another priority", least + "priorityClassName: mine", "ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
 		{"the least", least, "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
 	} {
@@ -132,7 +133,8 @@ func TestNames(t *testing.T) {
 			if !strings.HasPrefix(m.Metadata.Name, want) || len(m.Metadata.Name) > 63 {
 				t.Errorf("release %s: %s is called %s", release, m.Kind, m.Metadata.Name)
 			}
-			if m.Metadata.Namespace != "other" && m.Kind != "StorageClass" && m.Kind != "ClusterRole" && m.Kind != "ClusterRoleBinding" {
+			clusterScoped := regexp.MustCompile("^(StorageClass|ClusterRole|ValidatingAdmissionPolicy)").MatchString(m.Kind)
+			if m.Metadata.Namespace != "other" && !clusterScoped {
 				t.Errorf("release %s: %s is in namespace %q", release, m.Kind, m.Metadata.Namespace)
 			}
 		}

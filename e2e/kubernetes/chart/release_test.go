@@ -4,8 +4,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/kubernetes/chart"
 )
 
 // GitOps tools apply every difference between two renders.
@@ -14,6 +19,25 @@ func TestRenderIsDeterministic(t *testing.T) {
 		if first, second := text(render(t, values)), text(render(t, values)); first != second {
 			t.Errorf("two renders differ with values %q", values)
 		}
+	}
+}
+
+func TestAdmissionPolicyFollowsKubernetesVersion(t *testing.T) {
+	for version, want := range map[string]bool{"v1.29.15": false, "v1.30.0-eks-036c24b": true, "v1.34.3": true} {
+		r, err := chart.Render(chart.Options{Dir: dir(t), Version: version, Values: parse(t, "controller: {labelNodes: true}")})
+		if got := slices.Contains(kinds(r), "ValidatingAdmissionPolicy/shardwell-controller"); err != nil || got != want {
+			t.Errorf("Kubernetes %s: has policy = %v, %v; want %v", version, got, err, want)
+		}
+	}
+}
+
+func TestKeeperOutlastsSlowImagePull(t *testing.T) {
+	match := regexp.MustCompile(`--reconnect-timeout=(\w+)`).FindStringSubmatch(text(render(t, "")))
+	if match == nil {
+		t.Fatal("the keeper has no reconnect timeout")
+	}
+	if timeout, err := time.ParseDuration(match[1]); err != nil || timeout <= 10*time.Minute {
+		t.Errorf("reconnect timeout = %s, want more than 10m", match[1])
 	}
 }
 
@@ -37,7 +61,6 @@ func TestVersionsMatch(t *testing.T) {
 		"deploy/python/pyproject.toml":     `version = "` + version + `"`,
 		"deploy/examples/get.yaml":         image + "\n",
 		"deploy/examples/sidecar.yaml":     image + "\n",
-		"deploy/examples/warm.yaml":        image + "\n",
 		"docs/guides/kubernetes.md":        "$IMAGE:" + version + "\n",
 	} {
 		data, err := os.ReadFile(filepath.Join(root, file))

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
@@ -183,6 +184,10 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 			into = new(networkingv1.NetworkPolicy)
 		case "CSIDriver":
 			into = new(storagev1.CSIDriver)
+		case "ValidatingAdmissionPolicy":
+			into = new(admissionv1.ValidatingAdmissionPolicy)
+		case "ValidatingAdmissionPolicyBinding":
+			into = new(admissionv1.ValidatingAdmissionPolicyBinding)
 		case "PrometheusRule":
 			into = new(monitoringv1.PrometheusRule)
 		case "ServiceMonitor":

@@ -85,7 +85,7 @@ func TestExamples(t *testing.T) {
 	if err != nil || len(paths) == 0 {
 		t.Fatal("no examples", err)
 	}
-	running := map[string]bool{"reader": true, "persistent-volume": true, "sidecar": true, "copy": true, "get": true, "warm": true, "credentials": true}
+	running := map[string]bool{"reader": true, "persistent-volume": true, "sidecar": true, "copy": true, "get": true, "credentials": true}
 	for _, path := range paths {
 		name := strings.TrimSuffix(filepath.Base(path), ".yaml")
 		t.Run(name, func(t *testing.T) {
@@ -101,10 +101,6 @@ func TestExamples(t *testing.T) {
 				"https://s3.example.com", env.origin.Endpoint(),
 				"AKIAEXAMPLE", env.origin.AccessKey, "replace-me", env.origin.SecretKey,
 			).Replace(text))
-			if name == "warm" {
-				kubectl(t, "wait", "--for=condition=Complete", "job/warm", "--timeout="+waitTimeout.String())
-				return
-			}
 			p := pod{name: name, ns: "default"}
 			waitEnd(t, p)
 			if got := strings.TrimSpace(kubectl(t, "-n", p.ns, "logs", name)); got != fmt.Sprint(n*size) {

@@ -1,4 +1,5 @@
-{{- if and .Values.controller.enabled .Values.controller.labelNodes (.Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy") }}
+{{- /* Check the version, because helm template does not know which kinds the cluster serves. */}}
+{{- if and .Values.controller.enabled .Values.controller.labelNodes (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
 {{- $name := include "shardwell.controller" . }}
 # RBAC cannot restrict a patch to certain labels.
 apiVersion: admissionregistration.k8s.io/v1
