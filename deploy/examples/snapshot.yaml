@@ -1,4 +1,5 @@
-# Snapshots of the claims in claim.yaml. They need the chart value controller.snapshotter.enabled.
+# Snapshots of the claims in claim.yaml. They need versioned buckets and the chart value
+# controller.snapshotter.enabled.
 # An administrator creates the two classes. The location reuses the rule from classes.yaml.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass

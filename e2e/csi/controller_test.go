@@ -46,6 +46,13 @@ func TestProvisioningRefusals(t *testing.T) {
 		{claim{name: "read-class-root", class: checkpointClass}, invalid, "ReadWriteMany"},
 		{claim{name: "delete-dataset", class: params{"uri": "s3://data/public", "deleteObjects": "true"}}, invalid, "requires writable"},
 		{claim{name: "unknown-option", class: params{"credentialsFile": "/x"}, annotations: publicData}, invalid, "not supported"},
+		{claim{name: "class-quota", class: params{"quota": "1Gi"}, annotations: publicData}, invalid, "storage request"},
+		{claim{name: "class-boolean", class: params{"uri": "s3://data/volumes", "writable": "yes"}}, invalid, "true or false"},
+		{claim{name: "class-without-uri", class: params{"writable": "true"}, annotations: publicData}, invalid, "requires uri"},
+		{claim{name: "class-read-only", class: params{"writable": "false"}, annotations: publicData, write: true}, invalid, "StorageClass sets false"},
+		{claim{name: "pod-deletes", write: true, class: params{"uri": "s3://data/volumes", "writable": "true",
+			"deleteObjects": "true", "authenticationSource": "pod"}}, invalid, "only to a Pod's mount"},
+		{claim{name: "two-sources", annotations: params{"shardwell.io/uri": "s3://data", "shardwell.io/dataset": "d"}}, invalid, "only one"},
 		{claim{name: "no-source"}, invalid, "annotate"},
 		{claim{name: "typo", annotations: uri("s3://data/public/typo")}, codes.NotFound, "empty"},
 		{claim{name: "too-large", annotations: publicData, bytes: 2 << 40}, invalid, "config.quota"},
@@ -64,14 +71,100 @@ func TestProvisioningRefusals(t *testing.T) {
 	}
 }
 
+func TestSnapshotRefusals(t *testing.T) {
+	f := startController(t, 1)
+	v := f.create(claim{name: "v", annotations: publicData})
+	for text, class := range map[string]params{
+		"unknown snapshot class parameter": {"locaton": "s3://data/snapshots"},
+		"true or false":                    {"allowUnversioned": "yes"},
+		"contains a slash":                 {"csi.storage.k8s.io/volumesnapshot/name": "../rival/a"},
+		"s3://BUCKET/PREFIX":               {"location": "file:///tmp"},
+	} {
+		_, err := f.snapshot("refused", v, class)
+		wantError(t, err, codes.InvalidArgument, text)
+	}
+	id, err := f.snapshot("s", v, snapshotClass)
+	must(t, err)
+	for text, c := range map[string]claim{
+		"already a read-only snapshot": {name: "view", snapshot: id},
+		"only to a Pod's mount":        {name: "pod", annotations: publicData, class: params{"authenticationSource": "pod"}},
+	} {
+		_, err := f.snapshot("refused", f.create(c), snapshotClass)
+		wantError(t, err, codes.InvalidArgument, text)
+	}
+	f.wantFiles("snapshots/", 1)
+}
+
+// Each operation works at the origin before it changes its record. A retry completes it.
+func TestRetryAfterRecordFailure(t *testing.T) {
+	f := startController(t, 1)
+	retry := func(operation func() error) {
+		t.Helper()
+		f.api.failWrites.Store(true)
+		wantError(t, operation(), codes.Unavailable, "record")
+		f.api.failWrites.Store(false)
+		must(t, operation())
+		must(t, operation())
+	}
+	create := func(c claim) (v *csi.Volume) {
+		retry(func() error {
+			resp, err := f.CreateVolume(t.Context(), f.request(c))
+			v = resp.GetVolume()
+			return err
+		})
+		return v
+	}
+	v := create(claim{name: "v", class: scratchClass, write: true})
+	var id string
+	attempt := 0
+	retry(func() (err error) {
+		attempt++
+		put(t, f.cluster, "volumes/team/v/a", fmt.Sprint(attempt))
+		id, err = f.snapshot("s", v, snapshotClass)
+		return err
+	})
+	copied := create(claim{name: "copy", class: scratchClass, snapshot: id, write: true})
+	f.shell(copied, "cat a", "2")
+	retry(func() error { return f.expand(v, 2<<30) })
+	f.withMount(v, func(string) { f.wantMounts("auto/epoch/2Gi") })
+	retry(func() error { return f.deleteSnapshot(id) })
+	retry(func() error { return f.delete(v) })
+	retry(func() error { return f.delete(copied) })
+	f.wantFiles("snapshots/", 0)
+	f.wantFiles("volumes/", 0)
+	if records := f.api.list(recordsPath); len(records) > 0 {
+		t.Errorf("records remain: %s", records)
+	}
+}
+
+// A volume cannot be changed while its objects are being deleted, which would bring its record back.
+func TestConcurrentOperationsAreAborted(t *testing.T) {
+	f := startController(t, 1)
+	v := f.create(claim{name: "v", class: scratchClass, write: true})
+	started, release, deleted := make(chan struct{}), make(chan struct{}), make(chan error)
+	start := sync.OnceFunc(func() { close(started) })
+	f.cluster.Origin.SetFault(func(origin.Request) *origin.Fault {
+		start()
+		return &origin.Fault{Hang: release}
+	})
+	go func() { deleted <- f.delete(v) }()
+	<-started
+	wantError(t, f.expand(v, 2<<30), codes.Aborted, "in progress")
+	wantError(t, f.delete(v), codes.Aborted, "in progress")
+	close(release)
+	must(t, <-deleted)
+	wantError(t, f.expand(v, 2<<30), codes.NotFound, "does not exist")
+}
+
 func TestSnapshotRestoreAndDeletion(t *testing.T) {
 	f := startController(t, 1)
 	v := f.create(claim{name: "v", class: scratchClass, write: true})
 	f.shell(v, "mkdir step; echo 1 >step/model; echo 1 >'la test'", "")
 	_, err := f.snapshot("s", v, nil)
 	wantError(t, err, codes.PermissionDenied, ".shardwell-snapshots/team")
-	id, err := f.snapshot("s", v, snapshotClass)
+	id, err := f.snapshot("s", v, params{"location": snapshotClass["location"], "csi.storage.k8s.io/volumesnapshot/name": "monday"})
 	must(t, err)
+	f.wantFiles("snapshots/team/monday."+id, 1)
 	f.shell(v, "echo 2 >step/model; rm 'la test'; echo 2 >new", "")
 
 	const list, recorded = "grep -r . | sort", "la test:1 step/model:1"
@@ -84,7 +177,10 @@ func TestSnapshotRestoreAndDeletion(t *testing.T) {
 	f.shell(elsewhere, list, recorded)
 
 	// The bucket "other" is not versioned, so it cannot restore an overwritten object.
-	lost, err := f.snapshot("lost", elsewhere, nil)
+	_, err = f.snapshot("lost", elsewhere, nil)
+	wantError(t, err, codes.InvalidArgument, "allowUnversioned")
+	unversioned := params{"allowUnversioned": "true"}
+	lost, err := f.snapshot("lost", elsewhere, unversioned)
 	must(t, err)
 	f.shell(elsewhere, "echo 4 >step/model", "")
 	_, err = f.CreateVolume(t.Context(), f.request(claim{name: "lost", class: checkpointClass, snapshot: lost, write: true}))
@@ -92,7 +188,7 @@ func TestSnapshotRestoreAndDeletion(t *testing.T) {
 
 	// A retry with another snapshot must not keep the files of an earlier attempt.
 	f.shell(elsewhere, "rm 'la test'", "")
-	retaken, err := f.snapshot("retaken", elsewhere, nil)
+	retaken, err := f.snapshot("retaken", elsewhere, unversioned)
 	must(t, err)
 	unsaved := f.create(claim{name: "retry", class: checkpointClass, snapshot: id, write: true})
 	f.api.objects.Delete(recordsPath + "/" + unsaved.GetVolumeId())
@@ -110,10 +206,21 @@ func TestSnapshotRestoreAndDeletion(t *testing.T) {
 	f.wantFiles("volumes/team/v2-", 2)
 }
 
+// A claim's Secret takes the place of the credentials of its Dataset.
+func TestClaimOfDatasetWithSecret(t *testing.T) {
+	f := startController(t, 1)
+	f.setDataset("d", "s3://data/private") // the node's identity may not read it
+	c := claim{name: "data", annotations: params{"shardwell.io/dataset": "d"}}
+	_, err := f.CreateVolume(t.Context(), f.request(c))
+	wantError(t, err, codes.PermissionDenied, "allowNodeIdentity")
+	f.setSecret("team", f.cluster.Origin.AccessKey, f.cluster.Origin.SecretKey, "")
+	c.secretNamespace = "${pvc.namespace}"
+	f.create(c)
+}
+
 func TestGroupSnapshot(t *testing.T) {
 	f := startController(t, 1)
-	f.api.objects.Store("/apis/shardwell.io/v1alpha1/namespaces/team/datasets/d", object{
-		"apiVersion": "shardwell.io/v1alpha1", "kind": "Dataset", "spec": object{"source": object{"uri": "s3://data/public"}}})
+	f.setDataset("d", "s3://data/public")
 	data := f.create(claim{name: "data", annotations: params{"shardwell.io/dataset": "d"}})
 	state := f.create(claim{name: "state", class: checkpointClass, write: true})
 	prefixes := params{data.GetVolumeId(): "public/", state.GetVolumeId(): "volumes/team/state/"}
@@ -274,11 +381,6 @@ func TestModifyLiveVolume(t *testing.T) {
 	}
 	class := params{"uri": "s3://data/public", "cachePolicy": "none"}
 	v, twin := f.create(claim{name: "v", class: class}), f.create(claim{name: "twin", class: class})
-	expand := func(bytes int64) error {
-		_, err := f.ControllerExpandVolume(t.Context(), &csi.ControllerExpandVolumeRequest{
-			VolumeId: v.GetVolumeId(), CapacityRange: &csi.CapacityRange{RequiredBytes: bytes}})
-		return err
-	}
 	f.withMount(v, func(string) {
 		f.withMount(twin, func(string) {
 			_, err := f.ControllerModifyVolume(t.Context(), &csi.ControllerModifyVolumeRequest{
@@ -286,8 +388,8 @@ func TestModifyLiveVolume(t *testing.T) {
 			must(t, err)
 			f.wantMounts("auto/none/1Gi random/lru/2Gi")
 		})
-		must(t, expand(3<<30))
-		wantError(t, expand(2<<40), codes.OutOfRange, "config.quota")
+		must(t, f.expand(v, 3<<30))
+		wantError(t, f.expand(v, 2<<40), codes.OutOfRange, "config.quota")
 		f.wantMounts("random/lru/3Gi")
 		f.stop()
 		restartNodes(false)
@@ -325,9 +427,7 @@ func TestExpansionCachesMore(t *testing.T) {
 		if read(0); diskBytes() > files*size/4 {
 			t.Errorf("cached %.0f bytes with a quota of %d", diskBytes(), size)
 		}
-		_, err := f.ControllerExpandVolume(t.Context(), &csi.ControllerExpandVolumeRequest{
-			VolumeId: v.GetVolumeId(), CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 30}})
-		must(t, err)
+		must(t, f.expand(v, 1<<30))
 		f.wantMounts("auto/epoch/1Gi")
 		read(files)
 		eventually(t, time.Minute, "the cache exceeds the old quota", func() bool { return diskBytes() > files*size/2 })

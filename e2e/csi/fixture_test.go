@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,7 +52,10 @@ var (
 )
 
 // An apiServer stores Kubernetes objects by URL path. The tests in e2e/kubernetes use a real one.
-type apiServer struct{ objects sync.Map }
+type apiServer struct {
+	objects    sync.Map
+	failWrites atomic.Bool
+}
 
 func (a *apiServer) list(dir string) (items []any) {
 	for key, value := range a.objects.Range {
@@ -67,6 +71,8 @@ func (a *apiServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	resp, exists := a.objects.Load(r.URL.Path)
 	switch {
+	case r.Method != http.MethodGet && a.failWrites.Load():
+		w.WriteHeader(http.StatusInternalServerError)
 	case r.Method == http.MethodPost:
 		var named struct{ Metadata struct{ Name string } }
 		json.Unmarshal(body, &named)
@@ -206,6 +212,11 @@ func (f *fixture) setSecret(namespace, accessKey, secretKey, endpoint string) {
 		"AWS_ACCESS_KEY_ID": []byte(accessKey), "AWS_SECRET_ACCESS_KEY": []byte(secretKey), "endpoint": []byte(endpoint)}})
 }
 
+func (f *fixture) setDataset(name, uri string) {
+	f.api.objects.Store("/apis/shardwell.io/v1alpha1/namespaces/team/datasets/"+name, object{
+		"apiVersion": "shardwell.io/v1alpha1", "kind": "Dataset", "spec": object{"source": object{"uri": uri}}})
+}
+
 func (f *fixture) create(c claim) *csi.Volume {
 	f.t.Helper()
 	resp, err := f.CreateVolume(f.t.Context(), f.request(c))
@@ -215,6 +226,12 @@ func (f *fixture) create(c claim) *csi.Volume {
 
 func (f *fixture) delete(v *csi.Volume) error {
 	_, err := f.DeleteVolume(f.t.Context(), &csi.DeleteVolumeRequest{VolumeId: v.GetVolumeId()})
+	return err
+}
+
+func (f *fixture) expand(v *csi.Volume, bytes int64) error {
+	_, err := f.ControllerExpandVolume(f.t.Context(), &csi.ControllerExpandVolumeRequest{
+		VolumeId: v.GetVolumeId(), CapacityRange: &csi.CapacityRange{RequiredBytes: bytes}})
 	return err
 }
 

@@ -102,6 +102,19 @@ func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.
 	return r, nil
 }
 
+// Version returns the version tag of the object at u, or "" if there is none.
+func (c *Client) Version(ctx context.Context, u config.URI) (string, error) {
+	store, err := c.store(ctx, u)
+	if err != nil {
+		return "", err
+	}
+	info, err := store.Head(ctx, u.Prefix)
+	if errors.Is(err, objstore.ErrNotExist) {
+		return "", nil
+	}
+	return info.ETag, err
+}
+
 func (c *Client) source(ctx context.Context, u config.URI) (manifest.Source, int64, error) {
 	if u.Dir != "" {
 		obj, err := statFile(u.Dir)

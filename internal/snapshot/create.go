@@ -21,6 +21,8 @@ var (
 	ErrExists = errors.New("already exists: snapshots are immutable, so choose another name")
 	// ErrUnstable reports that the dataset changed while it was being listed.
 	ErrUnstable = errors.New("the dataset changed while it was being listed")
+	// ErrUnversioned reports that the listing of the sources has no version IDs.
+	ErrUnversioned = errors.New("versioning is off or the credentials lack s3:ListBucketVersions")
 
 	errHub = &config.Error{What: "a Hugging Face repository needs no snapshot", Do: "use hf://OWNER/NAME@COMMIT"}
 )
@@ -53,13 +55,14 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 	if err := d.Verify(ctx); err != nil {
 		return Summary{}, err
 	}
-	return d.Summary, d.Store(ctx, dest)
+	return d.Summary, d.Store(ctx, dest, "")
 }
 
 // RecordOptions configures [Client.Record].
 type RecordOptions struct {
-	TempDir    string // defaults to [os.TempDir]
-	AllowEmpty bool   // by default, a source without objects is treated as a mistyped name
+	TempDir         string // defaults to [os.TempDir]
+	AllowEmpty      bool   // by default, a source without objects is treated as a mistyped name
+	RequireVersions bool   // fail with [ErrUnversioned] instead of recording only ETags
 }
 
 // A Draft is a manifest in a temporary file. It exposes the steps of [Client.Create], so that a
@@ -76,10 +79,9 @@ type Draft struct {
 // Record lists sources once. The caller must close the draft.
 func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOptions) (_ *Draft, err error) {
 	d := &Draft{client: c}
-	if d.scanner, err = c.newScanner(ctx, sources); err != nil {
+	if d.scanner, err = c.newScanner(ctx, sources, opts); err != nil {
 		return nil, err
 	}
-	d.scanner.RecordOptions = opts
 	if d.file, err = os.CreateTemp(opts.TempDir, "shardwell-snapshot-"); err != nil {
 		return nil, err
 	}
@@ -115,14 +117,15 @@ func (d *Draft) Verify(ctx context.Context) error {
 	return nil
 }
 
-// Store writes the manifest to dest, or returns [ErrExists].
-func (d *Draft) Store(ctx context.Context, dest config.URI) (err error) {
+// Store writes the manifest to dest, or returns [ErrExists]. In a bucket, it replaces the object
+// whose [Client.Version] is previous.
+func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
 	content := io.NewSectionReader(d.file, 0, d.size)
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)
 	} else {
 		err = d.client.modify(dest, func(w objstore.Writer) error {
-			_, err := w.Put(ctx, dest.Prefix, content, "")
+			_, err := w.Put(ctx, dest.Prefix, content, previous)
 			return err
 		})
 	}
@@ -144,7 +147,7 @@ type scanner struct {
 	unversioned int64 // in the latest scan
 }
 
-func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner, error) {
+func (c *Client) newScanner(ctx context.Context, sources []config.URI, opts RecordOptions) (*scanner, error) {
 	bucket, _, err := c.locate(sources[0])
 	if err != nil {
 		return nil, err
@@ -152,7 +155,7 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 	if bucket.IsHub() {
 		return nil, errHub
 	}
-	s := &scanner{header: manifest.Header{
+	s := &scanner{RecordOptions: opts, header: manifest.Header{
 		Origin: objstore.Endpoint(bucket.Origin), Bucket: bucket.Name, Created: time.Now().UTC(),
 	}}
 	for _, u := range sources {
@@ -181,6 +184,9 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI) (*scanner
 		err = errors.ErrUnsupported // version IDs would only make readers need s3:GetObjectVersion
 	}
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, objstore.ErrPermission) {
+		if opts.RequireVersions {
+			return nil, fmt.Errorf("%s: %w", sources[0], ErrUnversioned)
+		}
 		s.list, err = s.store.List, nil
 	}
 	return s, err

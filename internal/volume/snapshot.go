@@ -19,6 +19,8 @@ import (
 type Manifest struct {
 	Volume      remote.Access
 	Bucket, Key string
+	// AllowUnversioned permits a snapshot that loses an object when it is overwritten or deleted.
+	AllowUnversioned bool
 }
 
 func (m Manifest) uri() config.URI { return config.URI{Bucket: m.Bucket, Prefix: m.Key} }
@@ -37,7 +39,7 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 		return nil, err
 	}
 	defer s.Disks.RemoveTempDir(temp) //nolint:errcheck // the directory is empty
-	dirs := make([]directory, len(members))
+	dirs, previous := make([]directory, len(members)), make([]string, len(members))
 	for i, m := range members {
 		if dirs[i], err = s.open(ctx, m.Volume); err != nil {
 			return nil, err
@@ -46,16 +48,21 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 		if err := s.awaitUploads(ctx, dirs[i]); err != nil {
 			return nil, err
 		}
-		// A manifest from an interrupted attempt would not match those of the other members.
-		if err := dirs[i].deleteManifest(ctx, m); err != nil {
+		// Replace the manifest of an interrupted attempt, which would not match those of the other
+		// members. Reading its version first keeps a delayed attempt from replacing a later one.
+		if previous[i], err = dirs[i].snapshots.Version(ctx, m.uri()); err != nil {
 			return nil, err
 		}
 	}
 	drafts := make([]*snapshot.Draft, len(members))
 	for i, d := range dirs {
 		source, _ := config.ParseURI(members[i].Volume.URI) // validated by open
-		drafts[i], err = d.snapshots.Record(ctx, []config.URI{source}, snapshot.RecordOptions{TempDir: temp, AllowEmpty: d.writer != nil})
-		if err != nil {
+		drafts[i], err = d.snapshots.Record(ctx, []config.URI{source}, snapshot.RecordOptions{
+			TempDir: temp, AllowEmpty: d.writer != nil, RequireVersions: !members[i].AllowUnversioned})
+		if errors.Is(err, snapshot.ErrUnversioned) {
+			return nil, fmt.Errorf(`%w: %w, so the snapshot would lose every object that is overwritten or deleted: `+
+				`to accept that, set the snapshot class parameter allowUnversioned: "true"`, objstore.ErrInvalid, err)
+		} else if err != nil {
 			return nil, err
 		}
 		defer drafts[i].Close()
@@ -68,10 +75,7 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 		}
 	}
 	for i, m := range members {
-		if err := drafts[i].Store(ctx, m.uri()); err != nil {
-			for j := range i {
-				_ = dirs[j].deleteManifest(ctx, members[j]) // the next attempt tries again
-			}
+		if err := drafts[i].Store(ctx, m.uri(), previous[i]); err != nil {
 			return nil, err
 		}
 		refs = append(refs, config.SnapshotRef{URI: m.uri(), ID: drafts[i].ID}.String())
@@ -97,11 +101,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, m Manifest) error {
 		return err
 	}
 	defer d.Principal.Close()
-	return d.deleteManifest(ctx, m)
-}
-
-func (d directory) deleteManifest(ctx context.Context, m Manifest) error {
-	err := d.snapshots.Delete(ctx, config.SnapshotRef{URI: m.uri()}, true)
+	err = d.snapshots.Delete(ctx, config.SnapshotRef{URI: m.uri()}, true)
 	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrNoBucket) {
 		return nil
 	}

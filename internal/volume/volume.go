@@ -162,7 +162,7 @@ func (s *Service) purge(ctx context.Context, a remote.Access) error {
 			return err
 		}
 		for _, dir := range slices.Backward(dirs) { // some servers remove only empty directories
-			if err := d.writer.RemoveDir(ctx, dir); err != nil {
+			if err := d.removeDir(ctx, dir); err != nil {
 				return err
 			}
 		}
@@ -171,6 +171,18 @@ func (s *Service) purge(ctx context.Context, a remote.Access) error {
 	})
 	if errors.Is(err, objstore.ErrNoBucket) {
 		return nil
+	}
+	return err
+}
+
+// removeDir deletes a directory marker. It succeeds if the marker is already gone, which versitygw
+// reports as an error while the directory contains old versions.
+func (d directory) removeDir(ctx context.Context, dir string) error {
+	err := d.writer.RemoveDir(ctx, dir)
+	if err != nil {
+		if _, headErr := d.store.Head(ctx, dir); errors.Is(headErr, objstore.ErrNotExist) {
+			return nil
+		}
 	}
 	return err
 }

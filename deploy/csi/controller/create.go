@@ -24,6 +24,8 @@ const (
 	kubePrefix         = "csi.storage.k8s.io/"
 	kubeClaimName      = kubePrefix + "pvc/name"
 	kubeClaimNamespace = kubePrefix + "pvc/namespace"
+	kubeSnapshotName   = kubePrefix + "volumesnapshot/name"
+	kubeGroupName      = kubePrefix + "volumegroupsnapshot/name"
 )
 
 // A plan describes a volume to create.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,6 +22,35 @@ import (
 
 // defaultSnapshotDir holds manifests in the volume's bucket if the class has no location.
 const defaultSnapshotDir = ".shardwell-snapshots"
+
+// snapshotOptions holds the parameters of a request to create snapshots.
+type snapshotOptions struct {
+	location         string
+	allowUnversioned bool
+	objectName       string // of the VolumeSnapshot or VolumeGroupSnapshot, if known
+}
+
+func parseSnapshotOptions(parameters map[string]string) (o snapshotOptions, err error) {
+	for key, value := range parameters {
+		switch key {
+		case "location":
+			o.location = value
+		case "allowUnversioned":
+			if o.allowUnversioned, err = strconv.ParseBool(value); err != nil {
+				return o, invalidf("snapshot class parameter %q must be true or false", key)
+			}
+		case kubeSnapshotName, kubeGroupName:
+			if o.objectName = value; strings.Contains(value, "/") {
+				return o, invalidf("parameter %q contains a slash", key)
+			}
+		default:
+			if !strings.HasPrefix(key, kubePrefix) {
+				return o, invalidf("unknown snapshot class parameter %q: use location or allowUnversioned", key)
+			}
+		}
+	}
+	return o, nil
+}
 
 // CreateSnapshot implements [csi.ControllerServer].
 func (s *Service) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
@@ -94,10 +124,9 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 	if r.Name == "" {
 		return r, invalidf("the name is missing")
 	}
-	for key := range parameters {
-		if key != "location" && !strings.HasPrefix(key, kubePrefix) {
-			return r, invalidf("unknown snapshot class parameter %q: the only parameter is location", key)
-		}
+	opts, err := parseSnapshotOptions(parameters)
+	if err != nil {
+		return r, err
 	}
 	r.ID, volumeIDs = snapshotIDPrefix+digest(r.Name), slices.Compact(slices.Sorted(slices.Values(volumeIDs)))
 	unlock, err := s.lock(r.ID)
@@ -117,13 +146,14 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 		if err != nil {
 			return r, err
 		}
-		uri, err := manifestURI(v.source, parameters["location"], r.memberID(i))
+		uri, err := opts.manifestURI(v.source, r.memberID(i))
 		if err != nil {
 			return r, err
 		}
 		if manifests[i], err = s.authorizeManifest(ctx, v.source, uri); err != nil {
 			return r, err
 		}
+		manifests[i].AllowUnversioned = opts.allowUnversioned
 		r.Members = append(r.Members, member{source: v.source, VolumeID: id})
 	}
 	refs, err := volume.Snapshot.Call(ctx, s.Nodes, manifests)
@@ -137,11 +167,16 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 	return r, s.save(ctx, r.ID, r)
 }
 
-// manifestURI returns LOCATION/NAMESPACE/ID.
-func manifestURI(src source, location, id string) (config.URI, error) {
+// manifestURI returns LOCATION/NAMESPACE/NAME.ID. The name identifies the manifest to a tenant, who
+// cannot read the ID from the cluster-scoped VolumeSnapshotContent.
+func (o snapshotOptions) manifestURI(src source, id string) (config.URI, error) {
 	if src.URI == "" {
 		return config.URI{}, driver.ErrPodIdentity
 	}
+	if o.objectName != "" {
+		id = o.objectName + "." + id
+	}
+	location := o.location
 	if rest, ok := strings.CutPrefix(src.URI, "s3://"); ok && location == "" {
 		bucket, _, _ := strings.Cut(rest, "/")
 		location = "s3://" + bucket + "/" + defaultSnapshotDir

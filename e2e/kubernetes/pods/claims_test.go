@@ -130,6 +130,9 @@ metadata: {name: before, namespace: users}
 spec: {volumeSnapshotClassName: test, source: {persistentVolumeClaimName: source}}
 `, asUser)
 	waitField(t, snapshots+"/before", "{.status.readyToUse}", "true")
+	if manifests := objects(t, checkpoints, "snapshots/users"); !strings.Contains(fmt.Sprint(manifests), "before.shardwell-snapshot-") {
+		t.Errorf("no manifest has the name of the VolumeSnapshot: %v", manifests)
+	}
 
 	changed := put(t, "source", n+1, size+1)
 	must(t, env.origin.Delete(t.Context(), bucket, unique("source")+"/part-0000.bin"))

@@ -62,6 +62,10 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 		if claim.Source = d.Spec.VolumeAttributes(); secret == "" {
 			secret = string(d.Spec.Credentials.SecretName)
 		}
+		if claim.Secret != (controller.Ref{}) { // like an inline volume, a claim may use other credentials
+			delete(claim.Source, "authenticationSource")
+			delete(claim.Source, "roleArn")
+		}
 	}
 	if secret != "" && claim.Secret != (controller.Ref{Namespace: ref.Namespace, Name: secret}) {
 		return claim, status.Errorf(codes.InvalidArgument, "the StorageClass does not pass Secret %q to the volume: "+

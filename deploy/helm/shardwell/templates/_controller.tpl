@@ -35,7 +35,7 @@
   "provisioner" (list "--timeout=1h" "--extra-create-metadata")
   "resizer" (list "--handle-volume-inuse-error=false") }}
 {{- if .Values.controller.snapshotter.enabled }}
-{{- $_ := set $sidecars "snapshotter" (list "--timeout=1h") }}
+{{- $_ := set $sidecars "snapshotter" (list "--timeout=1h" "--extra-create-metadata") }}
 {{- end }}
 {{- /* A proxy in extraEnv is meant for the origin, not the API server. */}}
 {{- $env := list }}
