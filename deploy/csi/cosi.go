@@ -68,5 +68,8 @@ func defaultBucket(own, secrets map[string]string) error {
 	}
 	plain, err := fromCOSI(secrets)
 	own[attrBucket] = strings.TrimSpace(plain[cosiBucket])
+	if err == nil && own[attrBucket] == "" && hasSecret(secrets) {
+		return invalidf("the bucket is missing: set %s, or use the Secret of a COSI BucketAccess", attrURI)
+	}
 	return err
 }

@@ -45,6 +45,7 @@ func TestInvalidCOSISecrets(t *testing.T) {
 	for _, tt := range []struct{ key, value, want string }{
 		{"COSI_S3_ENDPOINT", "http://169.254.169.254", "is not allowed"},
 		{"COSI_S3_BUCKET_ID", "a/../b", "not a bucket name"},
+		{"COSI_S3_BUCKET_ID", "", "set uri"},
 		{"COSI_S3_REGION", "evil.com/", "may contain only"},
 		{"COSI_S3_ACCESS_KEY_ID", "", "no S3 keys"},
 		{"COSI_CERTIFICATE_AUTHORITY", "text", "no PEM certificate"},

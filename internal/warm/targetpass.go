@@ -164,7 +164,7 @@ func (p *pass) list(ctx context.Context) error {
 	case !proceed():
 		return failure
 	case err != nil:
-		return fmt.Errorf("list %s: %w", dataset.URI(dir), err)
+		return err
 	case r.objects.len() == 0:
 		return phaseError{PhaseNotFound, fmt.Errorf("no objects under %s", dataset.URI(dir))}
 	}
