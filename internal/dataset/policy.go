@@ -20,8 +20,9 @@ type Policy struct {
 	Registry *Registry
 	Stale    *StaleVersions
 
-	mu   sync.Mutex
-	used ledger // owned bytes of datasets that have a quota
+	mu     sync.Mutex
+	used   ledger   // owned bytes of datasets that have a quota
+	pinned pinUsage // as of the latest scan; replaced, never modified
 }
 
 var _ disk.Policy = (*Policy)(nil)
@@ -83,7 +84,11 @@ func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
-	class, rank := rules.tableFor(obj).Classify(obj, time.Now().UnixNano())
+	table := rules.tableFor(obj)
+	class, rank := table.Classify(obj, time.Now().UnixNano())
+	if class == evict.Pinned && table != rules.admin && !p.pinnedWithinLimit(rules, obj) {
+		class = evict.Protected
+	}
 	if class == evict.Protected && p.onlyLRU(obj, id) {
 		class = evict.Recent
 	}

@@ -178,9 +178,9 @@ func (p *Policy) Freed(obj chunk.Object, n int64) {
 	}
 }
 
-// setQuotaUsed replaces the running balances, which miss evictions, with the result of a scan.
-func (p *Policy) setQuotaUsed(used ledger) {
+// setUsage replaces the running balances, which miss evictions, with the result of a scan.
+func (p *Policy) setUsage(used ledger, pinned pinUsage) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.used = used
+	p.used, p.pinned = used, pinned
 }

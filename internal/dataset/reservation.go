@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/gossip"
 )
 
@@ -30,6 +31,8 @@ type Reservation struct {
 	Replication
 	Pin   bool  // otherwise the data ranks as if it were mounted
 	Bytes int64 // of all copies
+	// LimitBytes bounds the sum of Bytes over the tenant's reservations.
+	LimitBytes int64
 	// Period distinguishes a renewal from a repeated request; see [Registry.Reserve].
 	Period int64
 }
@@ -44,13 +47,13 @@ func (r *Registry) Reservations() []Reservation { return r.rules.Load().reservat
 // Reserve creates or replaces a reservation, which expires after ttl. Repeating an identical
 // reservation does not extend it.
 //
-// If the tenant's reservations would exceed limitBytes, or the table is full, Reserve removes the
-// previous reservation and returns an error. The check is atomic only among calls on one member.
-func (r *Registry) Reserve(ctx context.Context, res Reservation, ttl time.Duration, limitBytes int64) error {
+// If the tenant's reservations would exceed res.LimitBytes, or the table is full, Reserve removes
+// the previous reservation and returns an error. The check is atomic only among calls on one member.
+func (r *Registry) Reserve(ctx context.Context, res Reservation, ttl time.Duration) error {
 	defer r.reservations.Flush(ctx, pinFlushTimeout)
 	r.reserveMu.Lock()
 	defer r.reserveMu.Unlock()
-	if err := r.checkLimits(res, limitBytes); err != nil {
+	if err := r.checkLimits(res); err != nil {
 		r.Unreserve(res.Name)
 		return err
 	}
@@ -62,8 +65,8 @@ func (r *Registry) Reserve(ctx context.Context, res Reservation, ttl time.Durati
 	return r.reservations.Set(reservationEntry{Key: res.Name, Value: res, Version: now.UnixNano(), TTL: ttl})
 }
 
-func (r *Registry) checkLimits(res Reservation, limitBytes int64) error {
-	free, slots, tenantSlots := limitBytes, res.slots(), res.slots()
+func (r *Registry) checkLimits(res Reservation) error {
+	free, slots, tenantSlots := res.LimitBytes, res.slots(), res.slots()
 	for _, other := range r.Reservations() {
 		if other.Name == res.Name {
 			continue
@@ -76,7 +79,7 @@ func (r *Registry) checkLimits(res Reservation, limitBytes int64) error {
 	switch {
 	case res.Bytes > free:
 		return fmt.Errorf("all copies need %s, but %s has %s left of its limit of %s",
-			size(res.Bytes), res.Tenant, size(free), size(limitBytes))
+			size(res.Bytes), res.Tenant, size(free), size(res.LimitBytes))
 	case tenantSlots > maxSlotsPerTenant:
 		return fmt.Errorf("%s has reached its limit of %d datasets", res.Tenant, maxSlotsPerTenant)
 	case slots > maxSlots:
@@ -114,4 +117,31 @@ func (r *rules) addReservations(entries []reservationEntry, now time.Time) (uses
 		uses = append(uses, use)
 	}
 	return uses
+}
+
+// pinUsage holds the bytes that each tenant's reservations pin on this node.
+//
+// A reservation covers a prefix but is measured only when it is listed, so a tenant could add objects
+// afterwards and read them. A node therefore ignores the pins of a tenant that has more than its
+// whole limit on that node alone.
+type pinUsage map[string]int64
+
+// pinningTenants returns the distinct tenants that have pinned obj.
+func (r *rules) pinningTenants(obj chunk.Object) (tenants []string) {
+	for _, res := range r.reservations {
+		if res.Pin && res.Dataset.Covers(obj) && !slices.Contains(tenants, res.Tenant) {
+			tenants = append(tenants, res.Tenant)
+		}
+	}
+	return tenants
+}
+
+// pinnedWithinLimit reports whether a tenant that is within its limit has pinned obj.
+func (p *Policy) pinnedWithinLimit(rules *rules, obj chunk.Object) bool {
+	p.mu.Lock()
+	used := p.pinned
+	p.mu.Unlock()
+	return slices.ContainsFunc(rules.reservations, func(res Reservation) bool {
+		return res.Pin && res.Dataset.Covers(obj) && used[res.Tenant] <= res.LimitBytes
+	})
 }

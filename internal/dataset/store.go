@@ -136,9 +136,7 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) int64 {
 		scanned += o.diskBytes
 		class, _ := s.Policy.Classify(o.Object, o.id)
 		if class >= evict.Protected && !slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(o.Object) }) {
-			protected += s.bytesWhere(o, func(index uint32) bool {
-				return s.Policy.Owns(o.Object, o.id, index*s.Policy.Layout.BlocksPerChunk())
-			})
+			protected += s.retainedBytes(o)
 		}
 		return nil
 	})
@@ -182,6 +180,13 @@ func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unrea
 	})
 }
 
+// retainedBytes returns the stored bytes of o that this node owns, including replicas.
+func (s *Store) retainedBytes(o storedObject) int64 {
+	return s.bytesWhere(o, func(index uint32) bool {
+		return s.Policy.Owns(o.Object, o.id, index*s.Policy.Layout.BlocksPerChunk())
+	})
+}
+
 // bytesWhere returns the stored bytes of o in the chunks that match a placement predicate.
 func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total int64) {
 	layout := s.Policy.Layout
@@ -215,17 +220,20 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 	return total
 }
 
-// scan measures the cache by directory and corrects the quota counts.
+// scan measures the cache by directory and corrects the counts for quotas and limits.
 func (s *Store) scan(ctx context.Context) Usage {
-	counter, quotaUsed := newUsageCounter(maxUsageDirs), make(ledger)
+	counter, quotaUsed, pinned := newUsageCounter(maxUsageDirs), make(ledger), make(pinUsage)
 	_, err := s.walk(ctx, func(o storedObject) error {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
 		quotaUsed.add(s.Policy.quotas(o.Object), o.id, owned)
+		for _, tenant := range s.Policy.Registry.rules.Load().pinningTenants(o.Object) {
+			pinned[tenant] += s.retainedBytes(o)
+		}
 		return nil
 	})
 	if err == nil {
-		s.Policy.setQuotaUsed(quotaUsed)
+		s.Policy.setUsage(quotaUsed, pinned)
 	}
 	return counter.usage()
 }

@@ -22,7 +22,7 @@ const (
 
 	// scanWait is how long a request waits for a scan before it gets the previous result.
 	scanWait = 3 * time.Second
-	// quotaScanInterval is the period of scans while any dataset has a quota.
+	// quotaScanInterval is the period of scans while any dataset has a quota or a tenant's pin.
 	quotaScanInterval = time.Minute
 )
 
@@ -63,8 +63,11 @@ type Scanner struct {
 
 // NewScanner returns a scanner for store.
 func NewScanner(store *Store) *Scanner {
-	return &Scanner{scan: store.scan, wake: make(chan struct{}, 1),
-		hasQuota: func() bool { return len(store.Policy.Registry.rules.Load().quotas) > 0 }}
+	hasQuota := func() bool {
+		rules := store.Policy.Registry.rules.Load()
+		return len(rules.quotas) > 0 || slices.ContainsFunc(rules.reservations, func(r Reservation) bool { return r.Pin })
+	}
+	return &Scanner{scan: store.scan, hasQuota: hasQuota, wake: make(chan struct{}, 1)}
 }
 
 // Usage returns a recent measurement, or the previous one if a scan takes more than three seconds.

@@ -8,15 +8,18 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/remote"
 	"github.com/shardwell/shardwell/internal/warm"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
@@ -103,6 +106,42 @@ func TestTargetUsesTenantCredentials(t *testing.T) {
 			t.Errorf("unexpected origin request %+v", r)
 		}
 	}
+}
+
+func TestTargetThatOutgrowsItsLimitLosesItsPin(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	w := newTenants(t, shards(2, 1<<20), 1, nil)
+	w.user("alice", mayRead(""))
+	n := w.nodes[0]
+	c := n.remoteClient(t, n.cluster.keys.TLS())
+	target := warm.Target{Name: "a", Tenant: "alice", Pin: true, RefreshInterval: time.Hour, LimitBytes: 3 << 20}
+	access := remote.Access{URI: "s3://data/", Credentials: keysOf("alice")}
+	access.Tenant.Name = "alice"
+	until(t, "the target is cached", func() bool {
+		s, _ := c.Sync(t.Context(), target, access)
+		return s.Phase == warm.PhaseCached
+	})
+	classes := func() (classes []evict.Class) {
+		if _, err := n.usage.Usage(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := n.store.Walk(t.Context(), func(obj chunk.Object) error {
+			class, _ := n.policy.Classify(obj, obj.ID())
+			classes = append(classes, class)
+			return nil
+		}); err != nil {
+			t.Fatal(err)
+		}
+		return slices.Compact(classes)
+	}
+	if got := classes(); !slices.Equal(got, []evict.Class{evict.Pinned}) {
+		t.Fatalf("within the limit, the classes are %v", got)
+	}
+	added := map[string][]byte{"added": randomBytes(2<<20, 1)}
+	put(t, w.origin, "new/added", added["added"])
+	mustRead(t, w.mount(t, 0, "alice", "s3://data/new/"), added)
+	until(t, "the data ranks as mounted", func() bool { return slices.Equal(classes(), []evict.Class{evict.Protected}) })
 }
 
 func TestTargetWithCustomCA(t *testing.T) {

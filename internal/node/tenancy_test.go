@@ -17,13 +17,15 @@ import (
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
+	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
 // tenants is a cluster without permissions of its own, in front of an origin with access control.
 type tenants struct {
 	*objstoretest.Guard
-	url   string
-	nodes []*running
+	origin *s3server.Server // behind the guard
+	url    string
+	nodes  []*running
 }
 
 // mayRead allows all requests under prefix.
@@ -44,10 +46,11 @@ func newTenants(t *testing.T, files map[string][]byte, count int, change func(in
 
 func newTenantsFor(t *testing.T, files map[string][]byte, count int, change func(int, *config.Config)) *tenants {
 	t.Helper()
-	g := objstoretest.NewGuard("data", proxyTo(t, newOrigin(t, files)))
+	origin := newOrigin(t, files)
+	g := objstoretest.NewGuard("data", proxyTo(t, origin))
 	front := httptest.NewServer(g)
 	t.Cleanup(front.Close)
-	w := &tenants{Guard: g, url: front.URL}
+	w := &tenants{Guard: g, origin: origin, url: front.URL}
 	w.nodes = startCluster(t, front.URL, count, change)
 	return w
 }

@@ -255,7 +255,7 @@ func TestReservationIsSavedAndExpires(t *testing.T) {
 	withCluster(t, 1, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		n := c.Nodes[0]
 		reserveMethod.Handle(n.Endpoint, func(ctx context.Context, req reserveRequest) (string, error) {
-			return "", n.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL/60, req.LimitBytes) // an hour lasts a minute
+			return "", n.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL/60) // an hour lasts a minute
 		})
 		target := newTarget("a", "x")
 		target.Pin = true

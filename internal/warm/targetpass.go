@@ -196,10 +196,10 @@ func (p *pass) reserve(ctx context.Context) error {
 	size := max(p.objects.bytes, int64(p.objects.len())*minObjectBytes)
 	res := dataset.Reservation{
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
-		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies),
+		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies), LimitBytes: t.LimitBytes,
 	}
 	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
-		reserveRequest{Reservation: res, TTL: time.Until(p.expiry()), LimitBytes: t.LimitBytes})
+		reserveRequest{Reservation: res, TTL: time.Until(p.expiry())})
 	switch {
 	case err != nil && !slices.Contains(cfg.Policy.Registry.Reservations(), res):
 		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}

@@ -36,7 +36,6 @@ var (
 type reserveRequest struct {
 	Reservation dataset.Reservation
 	TTL         time.Duration
-	LimitBytes  int64
 }
 
 // A targetTable holds the targets that this member coordinates.
@@ -80,7 +79,7 @@ func newTargetTable(cfg *Config) *targetTable {
 		return struct{}{}, nil
 	})
 	reserveMethod.Handle(cfg.Endpoint, func(ctx context.Context, req reserveRequest) (refusal string, _ error) {
-		if err := cfg.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL, req.LimitBytes); err != nil {
+		if err := cfg.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL); err != nil {
 			refusal = err.Error()
 		}
 		return refusal, nil
