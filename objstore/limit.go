@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +18,7 @@ import (
 // 100 Gbit/s takes up to 300 S3 streams, and prefetching may use three quarters of the limit.
 const DefaultMaxRequests = 400
 
-// A bucket may start a request while it has fewer than this many times the endpoint's free slots.
+// A bucket may start a request while it has fewer than this many times the free slots.
 // One bucket thus gets at most 7/8 of the slots, or 3/4 for requests that no reader waits for.
 const (
 	demandShare     = 7
@@ -33,77 +34,94 @@ type Pace interface {
 	WaitN(ctx context.Context, n int) error
 }
 
-// A Limiter bounds the concurrent requests to each endpoint. No bucket can take all of an
-// endpoint's slots, and a bucket without requests can always start one, so stalled buckets do not
-// block others. Queued requests start in the order of their [Ticket] priority.
+// A Limiter bounds the concurrent requests to each endpoint and to all of them together. No bucket
+// can take all of the free slots, and a bucket without requests can always start one, so stalled
+// buckets do not block others. Queued requests start in the order of their [Ticket] priority.
 type Limiter struct {
-	slots int
+	perEndpoint, total int
 
 	mu        sync.Mutex
-	endpoints map[string]*endpointSlots // only those with requests
+	active    int
+	endpoints map[string]int             // active requests; no zero entries
+	buckets   map[bucketKey]*bucketSlots // only those with requests
 }
 
-type endpointSlots struct {
-	active  int
-	buckets map[string]*bucketSlots // only those with requests
-}
+type bucketKey struct{ endpoint, name string }
 
 type bucketSlots struct {
+	bucketKey
 	active   int
 	queues   [chunk.Idle + 1]list.List // of chan struct{}, by priority
 	lastData atomic.Int64              // Unix nanoseconds
 }
 
-// NewLimiter returns a Limiter with maxRequests slots per endpoint. Zero means
-// [DefaultMaxRequests].
-func NewLimiter(maxRequests int) *Limiter {
-	return &Limiter{slots: cmp.Or(maxRequests, DefaultMaxRequests), endpoints: make(map[string]*endpointSlots)}
+// NewLimiter returns a Limiter with perEndpoint slots for each endpoint, or [DefaultMaxRequests] if
+// that is zero. If total is not zero, it bounds the sum over all endpoints.
+func NewLimiter(perEndpoint, total int) *Limiter {
+	return &Limiter{
+		perEndpoint: cmp.Or(perEndpoint, DefaultMaxRequests), total: cmp.Or(total, math.MaxInt),
+		endpoints: make(map[string]int), buckets: make(map[bucketKey]*bucketSlots),
+	}
 }
 
 // Wrap returns store with the limits of bucket applied. A GET holds its slot until its body is
 // closed. If pace is not nil, it limits the rate at which bodies are read.
 func (l *Limiter) Wrap(store Store, bucket Bucket, pace Pace) Store {
-	return &limitedStore{limiter: l, store: store, endpoint: Endpoint(bucket.Origin), bucket: bucket.Name, pace: pace}
+	return &limitedStore{limiter: l, store: store, bucket: bucketKey{Endpoint(bucket.Origin), bucket.Name}, pace: pace}
 }
 
-// dispatch starts the queued requests that fit, the least busy bucket first within a priority, and
-// deletes unused state. The caller holds l.mu.
-func (l *Limiter) dispatch(endpoint string) {
-	e := l.endpoints[endpoint]
+// dispatch starts the queued requests that fit, the least busy bucket first within a priority. The
+// caller holds l.mu.
+func (l *Limiter) dispatch() {
 	for priority, share := chunk.Demand, demandShare; priority <= chunk.Idle; {
 		var next *bucketSlots
-		for _, b := range e.buckets {
-			if b.queues[priority].Len() > 0 && (next == nil || b.active < next.active) {
+		for _, b := range l.buckets {
+			if b.queues[priority].Len() > 0 && (next == nil || b.active < next.active) && l.fits(b, share) {
 				next = b
 			}
 		}
-		if next == nil || next.active > 0 && next.active >= share*(l.slots-e.active) {
+		if next == nil {
 			priority, share = priority+1, backgroundShare
 			continue
 		}
 		queue := &next.queues[priority]
 		close(queue.Remove(queue.Front()).(chan struct{}))
 		next.active++
-		e.active++
+		l.endpoints[next.endpoint]++
+		l.active++
 	}
-	for name, b := range e.buckets {
-		if b.active == 0 {
-			delete(e.buckets, name)
-		}
+}
+
+// fits reports whether b may start another request. The caller holds l.mu.
+func (l *Limiter) fits(b *bucketSlots, share int) bool {
+	free := min(l.perEndpoint-l.endpoints[b.endpoint], l.total-l.active)
+	return b.active == 0 || b.active < share*free
+}
+
+// release frees a slot of b and deletes unused state.
+func (l *Limiter) release(b *bucketSlots) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b.active--
+	l.endpoints[b.endpoint]--
+	l.active--
+	l.dispatch()
+	if b.active == 0 {
+		delete(l.buckets, b.bucketKey)
 	}
-	if e.active == 0 {
-		delete(l.endpoints, endpoint)
+	if l.endpoints[b.endpoint] == 0 {
+		delete(l.endpoints, b.endpoint)
 	}
 }
 
 type limitedStore struct {
-	limiter          *Limiter
-	store            Store
-	endpoint, bucket string
-	pace             Pace
+	limiter *Limiter
+	store   Store
+	bucket  bucketKey
+	pace    Pace
 }
 
-// acquire waits for a slot. Unless it fails, the caller must call release.
+// acquire waits for a slot. Unless it fails, the caller must call [Limiter.release].
 func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 	t, ok := ctx.Value(ticketKey{}).(*Ticket)
 	if !ok {
@@ -112,7 +130,11 @@ func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 	l := s.limiter
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := s.slots()
+	b := l.buckets[s.bucket]
+	if b == nil {
+		b = &bucketSlots{bucketKey: s.bucket}
+		l.buckets[s.bucket] = b
+	}
 	if t.progress.CompareAndSwap(nil, &b.lastData) {
 		defer func() {
 			frozen := new(atomic.Int64)
@@ -124,7 +146,7 @@ func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 	for promoted := t.promoted; ; promoted = nil {
 		queue := &b.queues[min(t.Priority(), chunk.Idle)]
 		entry := queue.PushBack(granted)
-		l.dispatch(s.endpoint)
+		l.dispatch()
 		l.mu.Unlock()
 		select {
 		case <-granted:
@@ -143,28 +165,6 @@ func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 	}
 }
 
-// slots returns the state of s's bucket, creating it if necessary. The caller holds Limiter.mu.
-func (s *limitedStore) slots() *bucketSlots {
-	e := s.limiter.endpoints[s.endpoint]
-	if e == nil {
-		e = &endpointSlots{buckets: make(map[string]*bucketSlots)}
-		s.limiter.endpoints[s.endpoint] = e
-	}
-	if e.buckets[s.bucket] == nil {
-		e.buckets[s.bucket] = new(bucketSlots)
-	}
-	return e.buckets[s.bucket]
-}
-
-func (s *limitedStore) release() {
-	l := s.limiter
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	s.slots().active--
-	l.endpoints[s.endpoint].active--
-	l.dispatch(s.endpoint)
-}
-
 func (s *limitedStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
 	b, err := s.acquire(ctx)
 	if err != nil {
@@ -172,25 +172,28 @@ func (s *limitedStore) Get(ctx context.Context, key, etag string, off, n int64) 
 	}
 	body, err := s.store.Get(ctx, key, etag, off, n)
 	if err != nil {
-		s.release()
+		s.limiter.release(b)
 		return nil, err
 	}
-	return &limitedBody{ctx: ctx, body: body, pace: s.pace, bucket: b, release: sync.OnceFunc(s.release)}, nil
+	release := sync.OnceFunc(func() { s.limiter.release(b) })
+	return &limitedBody{ctx: ctx, body: body, pace: s.pace, bucket: b, release: release}, nil
 }
 
 func (s *limitedStore) Head(ctx context.Context, key string) (Info, error) {
-	if _, err := s.acquire(ctx); err != nil {
+	b, err := s.acquire(ctx)
+	if err != nil {
 		return Info{}, fmt.Errorf("head %q: %w", key, err)
 	}
-	defer s.release()
+	defer s.limiter.release(b)
 	return s.store.Head(ctx, key)
 }
 
 func (s *limitedStore) List(ctx context.Context, req ListRequest) (Page, error) {
-	if _, err := s.acquire(ctx); err != nil {
+	b, err := s.acquire(ctx)
+	if err != nil {
 		return Page{}, fmt.Errorf("list %q: %w", req.Prefix, err)
 	}
-	defer s.release()
+	defer s.limiter.release(b)
 	return s.store.List(ctx, req)
 }
 

@@ -19,7 +19,7 @@ import (
 // buckets.
 func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := objstore.NewLimiter(64)
+		l := objstore.NewLimiter(64, 145)
 		for _, tt := range []struct {
 			origin, bucket string
 			priority       chunk.Priority
@@ -31,6 +31,7 @@ func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 			{"x", "c", chunk.Demand, 1},
 			{"x", "d", chunk.Demand, 1},
 			{"y", "a", chunk.Demand, 56},
+			{"z", "a", chunk.Demand, 21}, // 7/8 of the 24 slots left of the total
 		} {
 			m, _, _, _ := object(1)
 			defer m.Hold(objstore.OpHead).Open()
@@ -49,7 +50,7 @@ func TestLimiterIsolatesStalledBuckets(t *testing.T) {
 func TestLimiterOrdersByPriority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, info, _ := object(100)
-		s := objstore.NewLimiter(1).Wrap(m, objstore.Bucket{}, nil)
+		s := objstore.NewLimiter(1, 0).Wrap(m, objstore.Bucket{}, nil)
 		body, err := s.Get(t.Context(), "k", info.ETag, 99, 1)
 		if err != nil {
 			t.Fatal(err)
@@ -83,7 +84,7 @@ func TestLimiterOrdersByPriority(t *testing.T) {
 func TestLimiterPacesBodies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, info, _ := object(1 << 20)
-		s := objstore.NewLimiter(0).Wrap(m, objstore.Bucket{}, rate.NewLimiter(1<<20, 256<<10))
+		s := objstore.NewLimiter(0, 0).Wrap(m, objstore.Bucket{}, rate.NewLimiter(1<<20, 256<<10))
 		start := time.Now()
 		var wg sync.WaitGroup
 		for range 4 {

@@ -18,7 +18,7 @@ func (n *Node) openOrigins() (err error) {
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
 	// Stalled responses hold one buffer each and must not take those of other buckets.
-	cfg.MaxRequests = min(cfg.MaxRequests, n.arena.Buffers()/2)
+	cfg.MaxTotalRequests = n.arena.Buffers() / 2
 	if n.cfg.MaxOriginRate > 0 {
 		cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.Origin(endpoint) }
 	}

@@ -45,6 +45,8 @@ type Config struct {
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
 	MaxRequests int
+	// MaxTotalRequests bounds requests to all endpoints together. Zero means no limit.
+	MaxTotalRequests int
 	// Timeout is how long a request is retried without progress. It must be positive.
 	Timeout time.Duration
 	// Pace returns the byte rate limiter of an origin, or nil for no limit. It may be nil.
@@ -86,7 +88,7 @@ func New(cfg Config) (*Pool, error) {
 	}
 	p := &Pool{
 		cfg:     cfg,
-		limit:   objstore.NewLimiter(cfg.MaxRequests),
+		limit:   objstore.NewLimiter(cfg.MaxRequests, cfg.MaxTotalRequests),
 		hedger:  objstore.NewHedger(),
 		clients: make(map[clientKey]*client),
 		dirs:    make(map[string]*dir.Store),
@@ -153,14 +155,17 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 	return objstore.NewCount(store.WithPresignedURL(a.Presigned), &p.presigned), nil
 }
 
-// wrap adds metrics, health tracking, hedging, limits and retries to store.
+// wrap adds metrics, health tracking, hedging, retries and limits to store.
+//
+// A request keeps its slot between attempts. The reader of a broken body holds a receive buffer, so
+// if it queued for a slot again, it could deadlock with slot holders that wait for a buffer.
 func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	var pace objstore.Pace
 	if p.cfg.Pace != nil {
 		pace = p.cfg.Pace(objstore.Endpoint(b.Origin))
 	}
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
-	return objstore.NewRetry(p.limit.Wrap(p.hedger.Wrap(store, b), b, pace), objstore.RetryConfig{
+	store = objstore.NewRetry(p.hedger.Wrap(store, b), objstore.RetryConfig{
 		Budget: p.cfg.Timeout,
 		GiveUp: func(error) bool { return p.health.Unreachable(b.Origin) },
 		OnRetry: func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
@@ -168,6 +173,7 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 				"key", key, "attempt", attempt, "wait", wait, "error", err)
 		},
 	})
+	return p.limit.Wrap(store, b, pace)
 }
 
 func (p *Pool) dirStore(origin string) (objstore.Store, error) {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -184,4 +186,36 @@ func TestCopiesOfCAFileShareGroup(t *testing.T) {
 	if group("/a/", "x") != group("/b/", "x") || group("/a/", "x") == group("/a/", "y") {
 		t.Error("the group must depend on the bundle and not on its directory")
 	}
+}
+
+// The reader of a broken body holds a receive buffer, so it must not wait for a slot again.
+func TestBrokenBodyKeepsItsSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}, MaxRequests: 1})
+		store := p.wrap(oneByteStore{}, objstore.Bucket{Origin: "http://own", Name: "data"})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		body, err := store.Get(ctx, "first", "e", 0, 3)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer body.Close()
+		go func() {
+			if second, err := store.Get(ctx, "second", "e", 0, 1); err == nil {
+				<-ctx.Done() // as if waiting for the first reader's buffer
+				second.Close()
+			}
+		}()
+		synctest.Wait()
+		if _, err := io.ReadAll(body); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A oneByteStore truncates every response after one byte.
+type oneByteStore struct{ objstore.Store }
+
+func (oneByteStore) Get(context.Context, string, string, int64, int64) (io.ReadCloser, error) {
+	return io.NopCloser(strings.NewReader("x")), nil
 }
