@@ -1,8 +1,10 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +21,9 @@ const (
 	probeTimeout = time.Second
 	// confirmTimeout replaces probeTimeout when another member has already waited that long.
 	confirmTimeout = 50 * time.Millisecond
+	// maxWitnesses is the number of members that localDelay pings. With only one, a second failed
+	// member would look like overload on this node.
+	maxWitnesses = 3
 )
 
 // liveness detects members that neither respond nor refuse connections, such as stopped processes.
@@ -110,22 +115,36 @@ func (l *liveness) check(ctx context.Context, id string, timeout time.Duration) 
 	return false
 }
 
-// localDelay returns the time, at most limit, of a ping to the most recently active member other than
-// suspect. It is long if this node's link or CPU is overloaded, which makes every peer seem silent.
-// See Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018.
+// localDelay pings the most recently active members other than suspect and returns the time until
+// the first response, at most limit. It is long if this node's link or CPU is overloaded, which makes
+// every peer seem silent. See Dadgar et al., "Lifeguard: Local Health Awareness for More Accurate
+// Failure Detection", 2018.
 func (l *liveness) localDelay(ctx context.Context, suspect string, limit time.Duration) time.Duration {
-	var witness string
-	var latest int64
+	type witness struct {
+		id   string
+		last int64
+	}
+	var witnesses []witness
 	for _, id := range l.members.Keys() {
-		if m, ok := l.members.Peek(id); ok && id != suspect && m.last.Load() > latest && !l.isUnresponsive(id) {
-			witness, latest = id, m.last.Load()
+		if m, ok := l.members.Peek(id); ok && id != suspect && m.last.Load() > 0 && !l.isUnresponsive(id) {
+			witnesses = append(witnesses, witness{id, m.last.Load()})
 		}
 	}
-	if witness == "" {
+	if len(witnesses) == 0 {
 		return 0
 	}
+	slices.SortFunc(witnesses, func(a, b witness) int { return cmp.Compare(b.last, a.last) })
 	start := time.Now()
-	timesOut(ctx, l.startProbe(witness), limit)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, w := range witnesses[:min(len(witnesses), maxWitnesses)] {
+		wg.Go(func() {
+			timesOut(ctx, l.startProbe(w.id), limit)
+			cancel()
+		})
+	}
+	wg.Wait()
 	return time.Since(start)
 }
 
