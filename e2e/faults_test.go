@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -217,5 +219,56 @@ func TestBlockedReadsDoNotBlockCachedReads(t *testing.T) {
 		if err := <-results; err != nil {
 			t.Errorf("after the origin answered: %v", err)
 		}
+	}
+}
+
+// SEMANTICS O9: Buckets whose responses break within a block do not take all receive buffers.
+func TestFailingBucketsDoNotBlockOthers(t *testing.T) {
+	const failingBuckets, files = 3, 40
+	m := origin.NewMemory()
+	data := dataset.Random{Seed: seed, Size: 16 << 20} // fills the memory tier
+	contents := data.Bytes()
+	for i := range files {
+		m.PutReader(fmt.Sprint(i), bytes.NewReader(contents), data.Size, "v1")
+	}
+	c := start(t, cluster.Options{Nodes: 1, Origin: origin.Options{Store: m},
+		Flags: []string{"--memory", "64Mi", "--origin-timeout", "10m"}})
+	var refused atomic.Int64
+	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		switch {
+		case r.Bucket == bucket || r.Op != origin.OpGet:
+			return nil
+		case r.Offset%(256<<10) == 0:
+			return &origin.Fault{CutAfter: 5000}
+		}
+		refused.Add(1)
+		return &origin.Fault{Status: http.StatusServiceUnavailable}
+	})
+	n := c.Nodes[0]
+	healthy := mountOn(t, n, "s3://"+bucket)
+	must(t, dataset.CompareFile(filepath.Join(healthy, "0"), data))
+
+	var readers sync.WaitGroup
+	defer readers.Wait()
+	defer func() { must(t, n.Kill()) }() // ends the blocked reads
+	var dirs []string
+	for i := range failingBuckets {
+		dirs = append(dirs, mountOn(t, n, fmt.Sprint("s3://failing", i)))
+	}
+	for i := range files {
+		for _, dir := range dirs {
+			readers.Go(func() { _ = readByte(filepath.Join(dir, fmt.Sprint(i)), 0) })
+		}
+	}
+	eventually(t, time.Minute, "retries of the broken responses", func() (bool, string) {
+		return refused.Load() >= 60, fmt.Sprint(refused.Load(), " retries")
+	})
+	done := make(chan error, 1)
+	readers.Go(func() { done <- dataset.CompareFile(filepath.Join(healthy, "1"), data) })
+	select {
+	case err := <-done:
+		must(t, err)
+	case <-time.After(time.Minute):
+		t.Error("a read of the healthy bucket is blocked")
 	}
 }

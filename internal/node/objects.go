@@ -17,8 +17,9 @@ func (n *Node) openOrigins() (err error) {
 		return err
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
-	// Stalled responses hold one buffer each and must not take those of other buckets.
-	cfg.MaxTotalRequests = n.arena.Buffers() / 2
+	// Stalled responses hold one buffer each, and the memory tier holds up to half. That leaves an
+	// eighth for peers and for buckets that start a request above the limit.
+	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
 	if n.cfg.MaxOriginRate > 0 {
 		cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.Origin(endpoint) }
 	}
