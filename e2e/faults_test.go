@@ -222,7 +222,7 @@ func TestBlockedReadsDoNotBlockCachedReads(t *testing.T) {
 	}
 }
 
-// SEMANTICS O9: Buckets whose responses break within a block do not take all receive buffers.
+// Buckets whose responses break within a block do not take all receive buffers.
 func TestFailingBucketsDoNotBlockOthers(t *testing.T) {
 	const failingBuckets, files = 3, 40
 	m := origin.NewMemory()
