@@ -54,4 +54,7 @@ type Upload struct {
 type TreeLister interface {
 	// ListTree returns the objects under dir, oldest first, and its directory markers.
 	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
+	// At returns a publisher that marks the objects it writes with a position. ListTree and MoveDir
+	// order marked objects by position, because an object's time can be that of its Prepare.
+	At(position uint64) Publisher
 }

@@ -21,64 +21,11 @@ import (
 const (
 	// parallelTasks bounds the leader's requests, and the small files in its memory.
 	parallelTasks = 32
-	// appendDelay is how long the upload of a growing file waits for further appends.
-	appendDelay = 2 * time.Second
-	// maxCoalescedBytes is the size up to which an append is coalesced. It covers a TensorBoard
-	// file with 400,000 scalars.
-	maxCoalescedBytes = 16 << 20
 	// progressInterval is how often the leader records a run of quick operations.
 	progressInterval = time.Second
 )
 
 var errConflict = errors.New("another writer has changed the object: move or delete it in the bucket")
-
-// A task is one operation, or consecutive versions of one file of which only the last is stored.
-// No other change lies between them, so skipping the others keeps the order.
-type task []journal.Op
-
-func (t task) last() *journal.Op { return &t[len(t)-1] }
-
-// isAppend reports whether op makes a log file longer.
-func isAppend(op *journal.Op) bool {
-	return op.Kind == journal.Put && op.Previous != "" && op.Size > op.PreviousSize && op.Size <= maxCoalescedBytes
-}
-
-// plan returns the tasks to run before the next update of the journal. The tasks of a group may run
-// concurrently. If there are none, wait is the time until there will be.
-//
-// No two tasks involve the same name. After a crash, the next leader can therefore tell from each
-// object alone whether its task has run.
-func plan(pending []journal.Op, now time.Time) (groups [][]task, wait time.Duration) {
-	names := make(map[string]bool)
-	var batch uint64
-	for len(pending) > 0 {
-		first, n := &pending[0], 1
-		for n < len(pending) && first.Kind == journal.Put && pending[n].Key == first.Key && isAppend(&pending[n]) {
-			n++
-		}
-		t, age := task(pending[:n]), now.Sub(time.Unix(0, first.Time))
-		if pending = pending[n:]; len(pending) == 0 && isAppend(t.last()) && age >= 0 && age < appendDelay {
-			return groups, appendDelay - age
-		}
-		switch {
-		case names[first.Name()] || names[first.From]:
-			return groups, 0
-		case batch != 0 && t.last().Batch == batch:
-			groups[len(groups)-1] = append(groups[len(groups)-1], t)
-		case len(groups) > 0 && isLarge(t.last()): // record the progress before a long wait
-			return groups, 0
-		default:
-			groups = append(groups, []task{t})
-		}
-		if batch = first.Batch; n > 1 {
-			batch = 0
-		}
-		if names[first.Name()] = true; first.From != "" {
-			names[first.From] = true
-		}
-	}
-	return groups, 0
-}
 
 // applyGroups runs at least the first group and adds the outcomes to results.
 func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[string]string) error {
@@ -102,7 +49,7 @@ func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				for _, op := range t {
+				for _, op := range t.ops {
 					results[op.ID] = ""
 				}
 				results[t.last().ID] = version
@@ -144,7 +91,7 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 	default:
 		current, done, err := ld.inspect(ctx, t)
 		if err == nil && !done {
-			current, err = ld.write(ctx, w, op, current.ETag)
+			current, err = ld.write(ctx, at(w, t.end), op, current.ETag)
 		}
 		return current.ETag, err
 	}
@@ -168,10 +115,10 @@ func isEmpty(page objstore.Page, dir string) bool {
 func (ld *leader) inspect(ctx context.Context, t task) (current objstore.Info, done bool, err error) {
 	op := t.last()
 	current, err = ld.link.head(ctx, op.Key)
-	if err != nil || current.ETag == "" || sameVersion(current.ETag, t[0].Previous) {
+	if err != nil || current.ETag == "" || sameVersion(current.ETag, t.first().Previous) {
 		return current, false, err
 	}
-	if !slices.ContainsFunc(t, func(op journal.Op) bool { return op.Size == current.Size }) {
+	if !slices.ContainsFunc(t.ops, func(op *journal.Op) bool { return op.Size == current.Size }) {
 		return current, false, errConflict
 	}
 	want := op.Sum
@@ -181,7 +128,7 @@ func (ld *leader) inspect(ctx context.Context, t task) (current objstore.Info, d
 		}
 	}
 	sum, err := ld.link.sum(ctx, current)
-	if err == nil && sum != want && !slices.ContainsFunc(t, func(op journal.Op) bool { return op.Sum == sum }) {
+	if err == nil && sum != want && !slices.ContainsFunc(t.ops, func(op *journal.Op) bool { return op.Sum == sum }) {
 		err = errConflict
 	}
 	return current, sum == want, err

@@ -122,10 +122,12 @@ func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {
 type builder func(*journal.State) ([]journal.Op, error)
 
 // change commits the operations of build. Without a peer it also waits for them.
-func (c *Client) change(ctx context.Context, build builder) error {
-	s, err := c.link.log.Read(ctx)
-	if err == nil {
-		err = c.commit(ctx, s, build)
+func (c *Client) change(ctx context.Context, build builder) (err error) {
+	for again := true; again; again = errors.Is(err, errNoRoom) {
+		var s *journal.State
+		if s, err = c.link.log.Read(ctx); err == nil {
+			err = c.commit(ctx, s, build)
+		}
 	}
 	if err == nil && !c.volume.service.HasPeer() {
 		_ = c.await(ctx) // the change is durable regardless
@@ -143,6 +145,10 @@ func (c *Client) await(ctx context.Context) error {
 	}
 	return c.link.log.Await(ctx, s)
 }
+
+// errNoRoom reports that the journal stayed full until the deadline of a change, although the upload
+// is working. The caller should start again with a new deadline.
+var errNoRoom = errors.New("the journal is full")
 
 // commit adds the operations of build to the journal before its clock passes s.Clock+Window. If
 // another change to the same names comes first, it calls build again. An error from build implies
@@ -205,25 +211,45 @@ func (s *Service) appender(change journal.Change) func(*journal.State) error {
 	}
 }
 
+// append adds a change to the journal, of which s is a recent state.
 func (c *Client) append(ctx context.Context, s *journal.State, change journal.Change) (err error) {
-	service, forward := c.volume.service, true
+	service := c.volume.service
+	var asked uint64 // the heartbeat of the leader that failed to append the change
 	for attempt := 0; err == nil; attempt++ {
-		if forward && s.Leader != service.self && service.isAlive(s.Leader) {
-			forward = false
+		if s.Heartbeat != asked && s.Leader != service.self && service.isAlive(s.Leader) {
 			if ok, _ := appendMethod.Call(ctx, service.cfg.Endpoint, s.Leader, appendRequest{c.volume.id, c.link.Identity(), change}); ok {
 				c.volume.modify(func() { c.volume.outdated = true })
 				return nil
 			}
-		} else if _, err = c.link.log.Update(ctx, service.appender(change)); errors.Is(err, journal.ErrFull) {
-			if s.Error != "" || s.Clock+2*journal.MaxTick > change.Deadline {
-				return fmt.Errorf("%w: %w", err, syscall.ENOSPC)
+			asked = s.Heartbeat
+			if s, err = c.link.reread(ctx, attempt); err != nil {
+				break
 			}
-			_ = sleep(ctx, s.PollInterval(), nil)
-			_, _ = c.link.log.Update(ctx, func(*journal.State) error { return nil }) // expires applied operations
-		} else if !errors.Is(err, journal.ErrContended) {
-			return err
 		}
-		s, err = c.link.reread(ctx, attempt)
+		switch _, err = c.link.log.Update(ctx, service.appender(change)); {
+		case errors.Is(err, journal.ErrContended):
+			s, err = c.link.reread(ctx, attempt)
+		case !errors.Is(err, journal.ErrFull):
+			return err
+		case s.Error != "":
+			return fmt.Errorf("%w: %w", err, syscall.ENOSPC)
+		case s.Clock+2*journal.MaxTick > change.Deadline:
+			return errNoRoom
+		default:
+			s, err = c.awaitUpdate(ctx, s, attempt)
+		}
 	}
 	return err
+}
+
+// awaitUpdate returns a later state than s. If no other node updates the journal, it does so itself,
+// which advances the clock and thereby removes applied operations.
+func (c *Client) awaitUpdate(ctx context.Context, s *journal.State, attempt int) (*journal.State, error) {
+	_ = sleep(ctx, s.PollInterval(), nil)
+	latest, err := c.link.reread(ctx, attempt)
+	if err != nil || latest.Revision != s.Revision {
+		return latest, err
+	}
+	_, _ = c.link.log.Update(ctx, func(*journal.State) error { return nil }) // a concurrent update serves too
+	return c.link.log.Read(ctx)
 }

@@ -102,7 +102,7 @@ func withCluster(t *testing.T, nodes int, seed uint64, f func(*cluster)) {
 	defer os.RemoveAll(root)
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{T: t, net: rpctest.New(nodes), rng: rand.New(rand.NewPCG(seed, 0)), procs: make([]*process, nodes),
-			bucket: &bucket{mem: objstoretest.NewMem(), content: map[string]string{}, uploads: map[string]string{}}}
+			bucket: &bucket{mem: objstoretest.NewMem(), content: map[string]string{}, uploads: map[string]string{}, position: map[string]uint64{}}}
 		defer c.net.Close()
 		for i, n := range c.net.Nodes {
 			n.Stop()

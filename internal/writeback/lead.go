@@ -178,7 +178,7 @@ func (ld *leader) applyAll(ctx context.Context) error {
 		if s.Leader != ld.service.self || s.Epoch != ld.epoch {
 			return errNotLeader
 		}
-		groups, wait := plan(s.Pending(), time.Now())
+		groups, wait := plan(s, time.Now())
 		if len(s.Pending()) == 0 {
 			if wait = lingerTime - time.Since(active); wait <= 0 {
 				return ld.renew(ctx, resign)

@@ -39,6 +39,14 @@ func (v *volume) newLink(a Access) *link {
 
 func (l *link) writer() (objstore.Publisher, error) { return l.origins.Writer(l.Bucket, l.Identity()) }
 
+// at returns a writer for the operation at a position in the journal.
+func at(w objstore.Publisher, position uint64) objstore.Publisher {
+	if lister, ok := w.(objstore.TreeLister); ok {
+		return lister.At(position)
+	}
+	return w
+}
+
 func (l *link) store(ctx context.Context) (objstore.Store, error) {
 	return l.origins.Open(ctx, l.Bucket, chunk.Access{Identity: l.Identity()})
 }

@@ -1,6 +1,7 @@
 package writeback
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -32,6 +33,7 @@ type bucket struct {
 	mu       sync.Mutex
 	content  map[string]string
 	uploads  map[string]string // by token
+	position map[string]uint64 // of the last write, by key
 	history  []string          // keys of the changed files
 	swaps    int
 	onChange func()              // called under mu
@@ -79,14 +81,15 @@ type connection struct {
 	*bucket
 	p  *process
 	id chunk.Identity
+	at uint64
 }
 
 func (p *process) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
-	return connection{nil, p.c.bucket, p, a.Identity}, nil
+	return connection{nil, p.c.bucket, p, a.Identity, 0}, nil
 }
 
 func (p *process) Writer(_ objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
-	return connection{nil, p.c.bucket, p, id}, nil
+	return connection{nil, p.c.bucket, p, id, 0}, nil
 }
 
 // request runs f at the origin. Once sent, a request takes effect even if its sender has died.
@@ -127,10 +130,12 @@ func (c connection) Get(ctx context.Context, key, etag string, off, n int64) (io
 	return request(ctx, c, "read", key, func() (io.ReadCloser, error) { return c.mem.Get(ctx, key, etag, off, n) })
 }
 
+func (c connection) At(position uint64) objstore.Publisher { c.at = position; return c }
+
 func (c connection) ListTree(ctx context.Context, dir string) (files []objstore.Info, dirs []string, err error) {
 	page, err := request(ctx, c, "read", dir, func() (objstore.Page, error) {
 		page, err := c.mem.List(ctx, objstore.ListRequest{Prefix: dir})
-		slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return slices.Index(c.history, a.Key) - slices.Index(c.history, b.Key) })
+		slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return cmp.Compare(c.position[a.Key], c.position[b.Key]) })
 		return page, err
 	})
 	for _, info := range page.Objects {
@@ -170,7 +175,10 @@ func (c connection) Put(ctx context.Context, key string, content *io.SectionRead
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	return request(ctx, c, "write", key, func() (objstore.Info, error) { return c.put(key, data, previous) })
+	return request(ctx, c, "write", key, func() (objstore.Info, error) {
+		c.position[key] = c.at
+		return c.put(key, data, previous)
+	})
 }
 
 func (c connection) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
@@ -178,6 +186,7 @@ func (c connection) Copy(ctx context.Context, from objstore.Info, to, previous s
 		if c.version(from.Key) != from.ETag {
 			return from, objstore.ErrChanged
 		}
+		c.position[to] = c.at
 		return c.put(to, c.content[from.Key], previous)
 	})
 }
@@ -208,7 +217,7 @@ func (c connection) Prepare(ctx context.Context, u objstore.Upload) (string, err
 	}
 	return request(ctx, c, "prepare", u.Key, func() (string, error) {
 		token := rand.Text()
-		c.uploads[token] = data
+		c.uploads[token], c.position[u.Key] = data, c.at
 		return token, nil
 	})
 }

@@ -40,7 +40,73 @@ type job struct {
 	modelMu sync.Mutex
 	allowed map[string][]string // by name
 	newest  string              // the greatest value of "latest" in the bucket
+	acked   int                 // number of acknowledged changes in unique
+	unique  []*uniqueChange
 	*outcome
+}
+
+// A uniqueChange creates or deletes a name that is never used again.
+type uniqueChange struct {
+	name       string
+	exists     bool
+	start, end int // values of job.acked; end is 0 unless the change was acknowledged
+	requires   *uniqueChange
+	visible    bool // in the bucket, now or earlier
+}
+
+// checkOrder checks that no change has overtaken one that was acknowledged before it started.
+func (j *job) checkOrder() {
+	for _, c := range j.unique {
+		if c.visible || c.requires != nil && !c.requires.visible || (j.bucket.file(c.name) != absent) != c.exists {
+			continue
+		}
+		c.visible = true
+		for _, earlier := range j.unique {
+			if !earlier.visible && earlier.end > 0 && earlier.end <= c.start {
+				j.broken = append(j.broken, fmt.Sprintf("%+v overtook %+v", *c, *earlier))
+			}
+		}
+	}
+}
+
+// ordered calls change, which has the given effects, and records when it started and ended.
+func (j *job) ordered(change func() error, effects ...*uniqueChange) bool {
+	j.modelMu.Lock()
+	for _, c := range effects {
+		c.start, j.unique = j.acked, append(j.unique, c)
+	}
+	j.modelMu.Unlock()
+	if change() != nil {
+		return false
+	}
+	j.modelMu.Lock()
+	defer j.modelMu.Unlock()
+	j.acked++
+	for _, c := range effects {
+		c.end = j.acked
+	}
+	return true
+}
+
+// churn appends to a log and creates, renames and deletes files while the checkpoints are saved.
+func (j *job) churn(worker int) {
+	log := ""
+	for i := range 4 {
+		time.Sleep(time.Duration(j.intN(1<<(6+j.intN(8)))) * time.Millisecond)
+		from, to, content := fmt.Sprint("w", worker, "-", i), fmt.Sprint("w", worker, "+", i), shard("w", j.intN(4))
+		created, renamed := &uniqueChange{name: from, exists: true}, &uniqueChange{name: to, exists: true}
+		rename := func() error {
+			return j.do(map[string]string{from: absent, to: content}, func(m mount) error { return m.rename(from, to) })
+		}
+		for range 2 {
+			log += from
+			_ = j.save(fmt.Sprint("log", worker), log)
+		}
+		if j.ordered(func() error { return j.save(from, content) }, created) &&
+			j.ordered(rename, renamed, &uniqueChange{name: from, requires: created}) && i%2 == 0 {
+			j.ordered(func() error { return j.save(to, absent) }, &uniqueChange{name: to, requires: renamed})
+		}
+	}
 }
 
 // shard returns the content of a rank's file. Rank 0 needs a multipart upload.
@@ -56,6 +122,7 @@ func (j *job) checkBucket() {
 	j.modelMu.Lock()
 	defer j.modelMu.Unlock()
 	j.bucketChanges++
+	j.checkOrder()
 	content := j.bucket.content
 	latest := content[prefix+"latest"]
 	if latest < j.newest {
@@ -223,7 +290,12 @@ func simulate(t *testing.T, seed uint64, out *outcome, sabotage func(*cluster)) 
 		sabotage(c)
 		c.faulty.Store(true)
 		done := make(chan struct{})
-		go func() { j.train(); close(done) }()
+		var workers sync.WaitGroup
+		workers.Go(j.train)
+		for worker := range seed % 4 {
+			workers.Go(func() { j.churn(int(worker)) })
+		}
+		go func() { workers.Wait(); close(done) }()
 		for running := true; running; j.injectFault() {
 			select {
 			case <-done:
@@ -260,8 +332,8 @@ func (b *bucket) file(name string) string {
 // the loss of one node.
 //
 // SEMANTICS D9: With peer durability, a change reaches the origin only after every change to the
-// volume that was acknowledged before it started, on any node. Of consecutive appends to one file,
-// only the last may be stored.
+// volume that was acknowledged before it started, on any node. The exception is an append that
+// another append to the same file supersedes: appends to other files may overtake it.
 func TestFaultSchedules(t *testing.T) {
 	var out outcome
 	for seed := *firstSeed; seed < *firstSeed+*schedules; seed++ {
@@ -288,7 +360,7 @@ func TestSimulationDetectsBrokenOrder(t *testing.T) {
 				c.bucket.tamper = func(data []byte) []byte {
 					s, _ := journal.Decode(data, journal.Config{})
 					for i := range s.Ops {
-						s.Ops[i].Batch = 1
+						s.Ops[i].After = 0
 					}
 					return s.Encode(journal.Config{})
 				}

@@ -60,9 +60,10 @@ func (v *volume) remainingBytes(ops []journal.Op) (n int64) {
 	v.uploads.mu.Lock()
 	defer v.uploads.mu.Unlock()
 	for i := range ops {
-		if ops[i].Kind == journal.Put {
-			n += ops[i].Size
+		if ops[i].Kind != journal.Put || ops[i].Done {
+			continue
 		}
+		n += ops[i].Size
 		if u := v.uploads.byID[ops[i].ID]; u != nil {
 			n -= u.sent.Load()
 		}
@@ -80,7 +81,10 @@ func (v *volume) runUploads(ctx context.Context) {
 		pending, wanted := s.Pending(), make(map[string]bool)
 		for i := range pending {
 			op := pending[i]
-			if t.byID[op.ID] == nil && isLarge(&op) && !isAppend(&op) && t.running.Load() < parallelUploads && v.isPrimary(&op) {
+			if op.Done {
+				continue
+			}
+			if t.byID[op.ID] == nil && isLarge(&op) && !op.IsAppend && t.running.Load() < parallelUploads && v.isPrimary(&op) {
 				t.byID[op.ID] = &upload{done: make(chan struct{})}
 			}
 			u := t.byID[op.ID]
@@ -91,7 +95,7 @@ func (v *volume) runUploads(ctx context.Context) {
 				uploadCtx, cancel := context.WithCancel(ctx)
 				u.cancel = cancel
 				t.running.Add(1)
-				tasks.Go(func() { v.upload(uploadCtx, &op, u) })
+				tasks.Go(func() { v.upload(uploadCtx, &op, s.Head()+uint64(i), u) })
 			}
 		}
 		for id := range t.byID {
@@ -112,15 +116,15 @@ func (t *uploads) remove(id string) {
 	delete(t.byID, id)
 }
 
-// upload prepares op and keeps the result at the origin until ctx is done.
-func (v *volume) upload(ctx context.Context, op *journal.Op, u *upload) {
+// upload prepares op, which has the given position, and keeps the result at the origin until ctx is done.
+func (v *volume) upload(ctx context.Context, op *journal.Op, position uint64, u *upload) {
 	var w objstore.Publisher
 	l, err := v.connect(ctx)
 	if err == nil {
 		w, err = l.writer()
 	}
 	if err == nil {
-		u.token, err = w.Prepare(ctx, objstore.Upload{
+		u.token, err = at(w, position).Prepare(ctx, objstore.Upload{
 			Key: op.Key, Size: op.Size, TempDir: l.Prefix,
 			Open: func() io.ReaderAt { return v.content(ctx, op) }, Progress: func(n int64) { u.sent.Add(n) },
 		})

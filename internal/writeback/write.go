@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math"
 	"slices"
@@ -25,6 +26,9 @@ const (
 	spillPrefix = objstore.JournalName + "-"
 	// maxMovedObjects keeps a directory rename within the journal's limits at any key length.
 	maxMovedObjects = 1024
+	// maxAppendBytes is the file size up to which appends are recognized. It covers a TensorBoard
+	// file with 400,000 scalars.
+	maxAppendBytes = 16 << 20
 )
 
 // Create returns a staging file that is copied to a peer while it is written.
@@ -45,6 +49,7 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		op, err := c.replace(ctx, s, journal.Put, key, previous)
 		if op.Size, op.Sum = f.Size(), kept.Sum; kept.ID != "" {
 			op.Blob = journal.Blob{ID: kept.ID, Holders: [2]string{op.Node, kept.Peer}}
+			op.IsAppend = extends(s, &op, f)
 		}
 		info = c.track(&op)
 		return []journal.Op{op}, err
@@ -58,7 +63,7 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 	if err := c.volume.saveSpec(c.link.Spec()); err != nil {
 		return info, err
 	}
-	for range replicaAttempts {
+	for failures := 0; failures < replicaAttempts; {
 		var s *journal.State
 		var readErr error
 		kept, err = sender.Keep(ctx, c.link.Spec(), func() (time.Duration, error) {
@@ -69,8 +74,10 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		})
 		if readErr != nil || ctx.Err() != nil {
 			return info, cmp.Or(readErr, ctx.Err())
-		} else if err == nil {
-			if err = c.commit(ctx, s, build); errors.Is(err, errStale) {
+		} else if err != nil {
+			failures++
+		} else if err = c.commit(ctx, s, build); !errors.Is(err, errNoRoom) {
+			if errors.Is(err, errStale) {
 				sender.Drop(kept)
 			}
 			return info, err
@@ -81,6 +88,22 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		c.volume.service.cfg.Logger.Warn("falling back to bucket durability", "key", key, "cause", err)
 	})
 	return c.spill(ctx, f, key, previous)
+}
+
+// extends reports whether content, which op stores, is the previous version with more bytes at its
+// end. It recognizes only versions that are recent enough to be in the journal.
+func extends(s *journal.State, op *journal.Op, content io.ReaderAt) bool {
+	// Filling an empty file, which a program may have created as a placeholder, is not an append.
+	if op.PreviousSize == 0 || op.Size <= op.PreviousSize || op.Size > maxAppendBytes {
+		return false
+	}
+	for _, old := range slices.Backward(s.Ops) {
+		if old.Key == op.Key {
+			sum, err := replica.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
+			return err == nil && sum == old.Sum && old.Size == op.PreviousSize
+		}
+	}
+	return false
 }
 
 // track returns the result of op and makes the volume remember what becomes of it.
@@ -277,6 +300,9 @@ func (c *Client) moveTree(ctx context.Context, s *journal.State, from, to string
 	}
 	for _, dir := range slices.Backward(dirs) {
 		ops = append(ops, c.newOp(journal.RemoveDir, objstore.Info{Key: dir}))
+	}
+	for i := range ops {
+		ops[i].After = math.MaxUint64 // one at a time, because any file may be a marker
 	}
 	return ops, moved, nil
 }

@@ -92,7 +92,8 @@ func TestScenarios(t *testing.T) {
 		"back-pressure": testBackPressure, "expired-credentials": testExpiredCredentials, "orphans": testOrphans,
 		"forged-journal": testForgedJournal, "forged-result": testForgedResult, "missing-journal": testMissingJournal,
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
-		"lost-upload": testLostUpload, "job-ends": testJobEnds,
+		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
+		"overwrites": testOverwrites,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -188,6 +189,40 @@ func testAppends(c *cluster, m mount) {
 			c.Errorf("%d appends caused %d uploads", appends, n)
 		}
 	})
+}
+
+// A file that grows by being rewritten is not a log, so its versions keep their place in the order.
+func testOverwrites(c *cluster, m mount) {
+	c.block()
+	var order []string
+	for i := 1; i <= 3; i++ {
+		content := strings.Repeat(fmt.Sprint(i), i)
+		c.ok(errors.Join(m.save("state", content), m.save("latest", content)))
+		order = append(order, prefix+"state", prefix+"latest")
+	}
+	c.want()
+	c.wantHistory(order...)
+}
+
+func (c *cluster) wantHistory(keys ...string) {
+	c.Helper()
+	c.bucket.mu.Lock()
+	defer c.bucket.mu.Unlock()
+	if !slices.Equal(c.bucket.history, keys) {
+		c.Errorf("changed %q, want %q", c.bucket.history, keys)
+	}
+}
+
+// A rename keeps the order of files that the journal no longer lists.
+func testOldDirectory(c *cluster, m mount) {
+	c.ok(errors.Join(m.save("d/z", "first"), m.save("d/y", "second"), m.save("d/marker", large)))
+	c.want()
+	c.forge(prefix, func(s *journal.State) { s.First, s.Applied, s.Ops = s.End(), 0, nil })
+	c.bucket.locked(func() { c.bucket.history = nil })
+	_, err := m.MoveDir(m.ctx, prefix+"d/", prefix+"e/")
+	c.ok(err)
+	c.want()
+	c.wantHistory("run/e/z", "run/e/y", "run/e/marker", "run/d/marker", "run/d/y", "run/d/z")
 }
 
 // Without space, a write waits for the upload. It never stores a short file (gcsfuse issue 77).

@@ -171,8 +171,22 @@ func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource
 	}
 	err = group.Wait()
 	slices.Sort(dirs)
+	sortByAge(sources)
+	return sources, dirs, err
+}
+
+// sortByAge sorts objects by time, and then exchanges those that have a position to follow it. The
+// Last-Modified of a multipart upload is its start, which can precede the writes that it waited for.
+func sortByAge(sources []copySource) {
 	slices.SortFunc(sources, func(a, b copySource) int {
 		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.metadata[writeIDHeader], b.metadata[writeIDHeader]))
 	})
-	return sources, dirs, err
+	position := func(src copySource) string { return src.metadata[positionHeader] }
+	marked := slices.DeleteFunc(slices.Clone(sources), func(src copySource) bool { return position(src) == "" })
+	slices.SortStableFunc(marked, func(a, b copySource) int { return cmp.Compare(position(a), position(b)) })
+	for i := range sources {
+		if position(sources[i]) != "" {
+			sources[i], marked = marked[0], marked[1:]
+		}
+	}
 }

@@ -59,7 +59,7 @@ func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous str
 // Prepare implements [objstore.Uploader] with a multipart upload.
 func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
 	m, err := w.sendParts(ctx, upload{
-		key: u.Key, size: u.Size, metadata: map[string]string{writeIDHeader: newWriteID()}, progress: u.Progress,
+		key: u.Key, size: u.Size, metadata: w.mark(map[string]string{}), progress: u.Progress,
 		setContent: func(q *query, off, n int64) { q.body = io.NewSectionReader(u.Open(), off, n) },
 	})
 	if err != nil {
@@ -106,4 +106,11 @@ func (w *Writer) ListTree(ctx context.Context, dir string) (objects []objstore.I
 		objects = append(objects, src.Info)
 	}
 	return objects, dirs, err
+}
+
+// At implements [objstore.TreeLister].
+func (w *Writer) At(position uint64) objstore.Publisher {
+	marking := *w
+	marking.position = fmt.Sprintf("%016x", position)
+	return &marking
 }

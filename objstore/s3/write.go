@@ -22,6 +22,8 @@ const (
 	// writeIDHeader holds a unique ID that starts with the time of the write. It identifies a write
 	// whose response was lost, and orders objects with the same Last-Modified.
 	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
+	// positionHeader holds the argument of [Writer.At] in 16 hexadecimal digits.
+	positionHeader = "X-Amz-Meta-Shardwell-Position"
 	// maxWriteRequests bounds the concurrent write requests of a Store.
 	maxWriteRequests = 128
 	// maxResultBytes fits a page of 1000 multipart uploads with the longest keys.
@@ -31,14 +33,15 @@ const (
 // A Writer implements [objstore.Writer] with conditional requests. It streams content, so its
 // memory use does not depend on the object size.
 type Writer struct {
-	store   *Store
-	timeout time.Duration
-	stats   *objstore.WriteStats
+	store    *Store
+	timeout  time.Duration
+	stats    *objstore.WriteStats
+	position string // value of positionHeader, or ""
 }
 
 // Writer returns a writer that retries each request for timeout, which must be positive.
 func (s *Store) Writer(timeout time.Duration, stats *objstore.WriteStats) *Writer {
-	return &Writer{s, timeout, stats}
+	return &Writer{store: s, timeout: timeout, stats: stats}
 }
 
 // A result holds the fields of all responses that a Writer uses.
@@ -147,12 +150,19 @@ func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader,
 
 // write performs an upload and returns the version that it created.
 func (w *Writer) write(ctx context.Context, u upload) (objstore.Info, error) {
-	u.metadata[writeIDHeader] = newWriteID()
+	w.mark(u.metadata)
 	res, err := w.send(ctx, u)
 	return w.confirm(ctx, u, res, err)
 }
 
-func newWriteID() string { return fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text()) }
+// mark adds the headers that identify a new write to metadata, and returns metadata.
+func (w *Writer) mark(metadata map[string]string) map[string]string {
+	metadata[writeIDHeader] = fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text())
+	if delete(metadata, positionHeader); w.position != "" {
+		metadata[positionHeader] = w.position
+	}
+	return metadata
+}
 
 // confirm returns the version that u created, given the outcome of its last request.
 func (w *Writer) confirm(ctx context.Context, u upload, res result, err error) (objstore.Info, error) {

@@ -5,7 +5,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"path"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -94,5 +97,45 @@ func TestMoveKeepsReplacedSource(t *testing.T) {
 	})
 	if _, err := newWriter(t, f).Move(t.Context(), objstore.Info{Key: "a", ETag: "v1"}, "b", ""); !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("error = %v, want ErrChanged", err)
+	}
+}
+
+// S3 dates a multipart upload by its start, so a large marker can look older than its data.
+func TestListTreeFollowsPositions(t *testing.T) {
+	const header = "X-Amz-Meta-Shardwell-Position"
+	byAge := []string{"marker", "unmarked", "data"}
+	var positions sync.Map
+	f := serve(t, func(_ int, w http.ResponseWriter, r *http.Request) {
+		switch name := path.Base(r.URL.Path); r.Method {
+		case http.MethodGet:
+			fmt.Fprint(w, "<ListBucketResult>")
+			for _, name := range slices.Sorted(slices.Values(byAge)) {
+				fmt.Fprintf(w, "<Contents><Key>d/%s</Key><ETag>v1</ETag><Size>1</Size></Contents>", name)
+			}
+			fmt.Fprint(w, "</ListBucketResult>")
+		case http.MethodHead:
+			position, _ := positions.Load(name)
+			w.Header().Set(header, position.(string))
+			w.Header().Set("Content-Length", "1")
+			w.Header().Set("ETag", `"v1"`)
+			w.Header().Set("Last-Modified", time.Unix(1e9+int64(slices.Index(byAge, name)), 0).UTC().Format(http.TimeFormat))
+		default:
+			positions.LoadOrStore(name, r.Header.Get(header)) // the first request sets the metadata
+			w.Header().Set("ETag", `"v1"`)
+			fmt.Fprint(w, "<Result><UploadId>1</UploadId></Result>")
+		}
+	})
+	w, content := newWriter(t, f), io.NewSectionReader(strings.NewReader("x"), 0, 1)
+	lister := w.(objstore.TreeLister)
+	_, markerErr := lister.At(16).Prepare(t.Context(), objstore.Upload{Key: "d/marker", Size: 1, Open: func() io.ReaderAt { return content }})
+	_, unmarkedErr := w.Put(t.Context(), "d/unmarked", content, "")
+	_, dataErr := lister.At(9).Put(t.Context(), "d/data", content, "")
+	objects, _, err := lister.ListTree(t.Context(), "d/")
+	var keys []string
+	for _, info := range objects {
+		keys = append(keys, info.Key)
+	}
+	if want := []string{"d/data", "d/unmarked", "d/marker"}; !slices.Equal(keys, want) {
+		t.Errorf("listed %q, want %q: %v", keys, want, errors.Join(markerErr, unmarkedErr, dataErr, err))
 	}
 }

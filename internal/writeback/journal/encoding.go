@@ -18,12 +18,15 @@ import (
 )
 
 const (
-	magic = "shardwell journal 1\n"
+	magic = "shardwell journal 2\n"
 	// maxBytes leaves about 380 bytes for the other fields of each operation in a full journal.
 	maxBytes = 16 << 20
 	// MaxKeyBytes is the limit of S3.
 	MaxKeyBytes = 1024
 	crcBytes    = 4
+	// The flags of an operation share a byte with its Kind.
+	doneFlag   = 0x80
+	appendFlag = 0x40
 )
 
 var errDamaged = errors.New("the journal is damaged or has an unknown format")
@@ -46,7 +49,14 @@ func (s *State) Encode(cfg Config) []byte {
 	}
 	for i := range s.Ops {
 		op := &s.Ops[i]
-		b = varint.Append(append(b, byte(op.Kind)), op.Batch)
+		kind := byte(op.Kind)
+		if op.Done {
+			kind |= doneFlag
+		}
+		if op.IsAppend {
+			kind |= appendFlag
+		}
+		b = varint.Append(append(b, kind), op.After)
 		texts, numbers := op.fields()
 		for _, text := range texts {
 			b = varint.AppendText(b, *text)
@@ -78,7 +88,9 @@ func Decode(data []byte, cfg Config) (*State, error) {
 	s.Applied = int(d.AtMost(uint64(len(s.Ops))))
 	for i := range s.Ops {
 		op := &s.Ops[i]
-		op.Kind, op.Batch = Kind(d.Byte()), d.Number()
+		kind := d.Byte()
+		op.Kind, op.Done, op.IsAppend = Kind(kind&^(doneFlag|appendFlag)), kind&doneFlag != 0, kind&appendFlag != 0
+		op.After = d.Number()
 		texts, numbers := op.fields()
 		for _, field := range texts {
 			*field = text()
@@ -91,7 +103,7 @@ func Decode(data []byte, cfg Config) (*State, error) {
 		}
 	}
 	signature := d.Bytes(sha256.Size)
-	if !d.Whole() {
+	if !d.Whole() || len(s.Pending()) > 0 && s.Pending()[0].Done {
 		return nil, errDamaged
 	}
 	s.Authentic = len(s.Ops) == 0 || slices.ContainsFunc(cfg.keys(), func(key []byte) bool {
@@ -118,7 +130,7 @@ func (c Config) sign(key, data []byte) []byte {
 // Check returns [objstore.ErrInvalid] unless op is well formed and affects only keys under prefix.
 func (op *Op) Check(prefix string) error {
 	isDir := op.Kind == MakeDir || op.Kind == RemoveDir
-	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") ||
+	if op.Kind > RemoveDir || isDir != strings.HasSuffix(op.Key, "/") || op.IsAppend && op.Kind != Put ||
 		uint64(op.Size) > chunk.MaxObjectBytes || uint64(op.PreviousSize) > chunk.MaxObjectBytes ||
 		!within(prefix, op.Name()) || (op.Kind == Copy || op.From != "") && !within(prefix, op.From) {
 		return fmt.Errorf("%w: operation on %.200q", objstore.ErrInvalid, op.Key)

@@ -64,12 +64,17 @@ type Op struct {
 	Sum  string // checksum of the content, if known
 	Blob Blob
 
+	IsAppend bool // a Put of a small file whose content starts with that of Previous
+
 	From, FromVersion string // source of a Copy
 
-	// Batch is equal and non-zero for operations that were concurrent and so need no order.
-	Batch uint64
+	// After is a position in the journal. The operation must follow all operations before it, and
+	// later ones only if they involve the same name. [State.Append] limits it to the range from
+	// Change.Base to the operation's own position.
+	After uint64
 
-	Result  string        // version at the origin once applied; "" if superseded
+	Done    bool          // has reached the origin; it is applied once all earlier ones have too
+	Result  string        // version at the origin if Done; "" if superseded
 	Expires time.Duration // when an applied operation leaves the journal
 }
 
@@ -192,8 +197,9 @@ func (s *State) Append(c Change) error {
 		return ErrRaced
 	}
 	s.Authentic = s.Authentic && c.Authentic
-	if s.Ops = append(s.Ops, c.Ops...); len(c.Ops) == 1 {
-		s.Ops[len(s.Ops)-1].Batch = s.Revision
+	for _, op := range c.Ops {
+		op.After = min(max(op.After, c.Base), s.End())
+		s.Ops = append(s.Ops, op)
 	}
 	return nil
 }
@@ -205,27 +211,31 @@ func keyBytes(ops []Op) (n int) {
 	return n
 }
 
-// Advance marks pending operations as applied, up to the first one without an entry in results,
-// which maps IDs to the versions at the origin.
+// Advance marks the pending operations in results, which maps IDs to versions at the origin, as
+// done. It then marks operations as applied, up to the first one that is not done.
 func (s *State) Advance(results map[string]string) {
-	for ; s.Applied < len(s.Ops); s.Applied++ {
-		op := &s.Ops[s.Applied]
-		result, ok := results[op.ID]
-		if !ok {
-			return
+	for i := s.Applied; i < len(s.Ops); i++ {
+		op := &s.Ops[i]
+		if result, ok := results[op.ID]; ok {
+			op.Done, op.Result = true, result
 		}
-		op.Result, op.Expires, s.Error = result, s.Clock+Window, ""
+		if op.Done && i == s.Applied {
+			op.Expires, s.Applied, s.Error = s.Clock+Window, i+1, ""
+		}
 	}
 }
 
 // Discard drops all pending operations and starts a new epoch.
 func (s *State) Discard(epoch string) { s.Epoch, s.Ops, s.Error = epoch, s.Ops[:s.Applied], "" }
 
-// compact replaces references to applied operations with their results and drops expired ones.
+// compact replaces references to operations that are done with their results, and drops the
+// expired ones.
 func (s *State) compact() {
 	results := make(map[string]string, s.Applied)
-	for _, op := range s.Ops[:s.Applied] {
-		results[op.ID] = op.Result
+	for i := range s.Ops {
+		if op := &s.Ops[i]; op.Done {
+			results[op.ID] = op.Result
+		}
 	}
 	for i := range s.Ops {
 		for _, tag := range []*string{&s.Ops[i].Previous, &s.Ops[i].FromVersion} {
