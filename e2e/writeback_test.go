@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -190,4 +192,113 @@ func TestWritableInodeBudget(t *testing.T) {
 		t.Cleanup(func() { f.Close() })
 	}
 	t.Error("the mount held all inodes")
+}
+
+// The writer has room for 22 MiB and its peer for 6 MiB.
+func TestPeerDurabilityFullDisks(t *testing.T) {
+	var dirs []string
+	for _, size := range []string{"size=23m", "size=7m"} {
+		dir := t.TempDir()
+		must(t, unix.Mount("none", dir, "tmpfs", 0, size))
+		t.Cleanup(func() { must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
+		dirs = append(dirs, dir)
+	}
+	c := start(t, cluster.Options{Flags: []string{"--min-free", "2Mi"}})
+	for _, dir := range dirs {
+		_, err := c.AddNode("--staging-dir", dir)
+		must(t, err)
+	}
+	must(t, c.WaitMembers(len(dirs)))
+	w, content := newWriteTest(t, c, peerDurability), randomText(4<<20)
+
+	// Each file waits until the peer has freed the previous one.
+	for i := range 8 {
+		w.save(fmt.Sprint(w.a, i), content)
+	}
+	w.want("7", content)
+	w.save(w.a+"f", content+content)
+	if w.stored("f") != content+content {
+		t.Error("close returned before the bucket had a file that the peer cannot hold")
+	}
+
+	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
+	w.save(w.a+"pending", content)
+	f := w.create(w.a+"f", "")
+	_, err := f.WriteString(strings.Repeat(content, 5))
+	w.fails(err, syscall.ENOSPC)
+	w.fails(f.Close(), syscall.EIO)
+	c.Origin.SetFault(nil)
+	w.want("pending", content)
+	w.want("f", content+content)
+}
+
+// The writer, which is also the leader, freezes with a request in flight and resumes after another
+// node has taken over and the job has moved on.
+func TestFrozenLeader(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 3})
+	w, content := newWriteTest(t, c, peerDurability), randomText(multipartBytes)
+	reached, release := make(chan struct{}), make(chan struct{})
+	var held atomic.Bool
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key != "latest" || held.Swap(true) {
+			return nil
+		}
+		close(reached)
+		return &origin.Fault{Hang: release}
+	})
+	w.save(w.a+"latest", "0")
+	w.save(w.a+"1.tmp", content)
+	w.ok(os.Rename(w.a+"1.tmp", w.a+"1"))
+	w.save(w.a+"latest", "1")
+	<-reached
+	w.ok(c.Nodes[0].Proc.Signal(syscall.SIGSTOP))
+	resume := sync.OnceFunc(func() { close(release); w.ok(c.Nodes[0].Proc.Signal(syscall.SIGCONT)) })
+	defer resume()
+
+	w.ok(os.Rename(w.b+"1", w.b+"2"))
+	w.save(w.b+"latest", "2")
+	w.sync()
+	if w.stored("2") != content {
+		t.Error("the bucket lacks the file of the frozen node")
+	}
+	resume()
+	w.save(w.a+"next", "saved")
+	for name, content := range map[string]string{"next": "saved", "latest": "2", "2": content, "1": absent, "1.tmp": absent} {
+		w.want(name, content)
+	}
+	for _, n := range c.Nodes {
+		w.awaitMetric(n, "shardwell_staging_bytes", 0)
+	}
+}
+
+// Open files follow a directory rename and outlast an upgrade while nothing is uploaded.
+func TestUpgradeWithPendingChanges(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	w := newWriteTest(t, c, peerDurability)
+	resume := w.holdUploads()
+	// The descriptors belong to a child; see TestWritableRestart.
+	writer := exec.CommandContext(t.Context(), "python3", "-c", `import os, sys
+os.chdir(sys.argv[1]); os.mkdir("tmp")
+with open("tmp/data", "wb") as f: f.write(b"x" * 3000000)
+reader, log = os.open("tmp/data", os.O_RDONLY), os.open("tmp/log", os.O_WRONLY|os.O_CREAT)
+os.write(log, b"before"); os.fsync(log); os.rename("tmp", "1")
+print(flush=True); sys.stdin.read()
+os.write(log, b" after"); os.close(log)
+assert os.read(reader, 4000000) == b"x" * 3000000 and os.listdir() == ["1"]`, w.a)
+	writer.Stderr = t.Output()
+	proceed, inErr := writer.StdinPipe()
+	ready, outErr := writer.StdoutPipe()
+	w.ok(errors.Join(inErr, outErr, writer.Start()))
+	_, err := ready.Read(make([]byte, 1))
+	w.ok(err)
+	for _, n := range c.Nodes {
+		w.ok(n.Proc.Signal(syscall.SIGTERM))
+		_, err := n.Proc.Wait(time.Minute)
+		w.ok(errors.Join(err, n.Start(), c.WaitMembers(len(c.Nodes))))
+	}
+	w.ok(errors.Join(proceed.Close(), writer.Wait()))
+	resume()
+	w.want("1/log", "before after")
+	w.want("1/data", strings.Repeat("x", 3000000))
+	w.want("tmp/data", absent)
 }

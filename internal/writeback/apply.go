@@ -25,7 +25,10 @@ const (
 	progressInterval = time.Second
 )
 
-var errConflict = errors.New("another writer has changed the object: move or delete it in the bucket")
+var (
+	errConflict      = errors.New("another writer has changed the object: move or delete it in the bucket")
+	errSourceChanged = errors.New("another writer has changed the source of the rename: restore it in the bucket")
+)
 
 // applyGroups runs at least the first group and adds the outcomes to results.
 func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[string]string) error {
@@ -92,6 +95,11 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 		current, done, err := ld.inspect(ctx, t)
 		if err == nil && !done {
 			current, err = ld.write(ctx, at(w, t.end), op, current.ETag)
+		}
+		if err != nil && op.Kind == journal.Copy {
+			if src, headErr := ld.link.head(ctx, op.From); headErr == nil && !sameVersion(src.ETag, op.FromVersion) {
+				err = fmt.Errorf("%s: %w", op.From, errSourceChanged)
+			}
 		}
 		return current.ETag, err
 	}

@@ -93,7 +93,7 @@ func TestScenarios(t *testing.T) {
 		"forged-journal": testForgedJournal, "forged-result": testForgedResult, "missing-journal": testMissingJournal,
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
 		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
-		"overwrites": testOverwrites,
+		"overwrites": testOverwrites, "new-node-id": testNewNodeID, "missing-source": testMissingSource,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -126,6 +126,16 @@ func testHoldersReturn(c *cluster, m mount) {
 	c.wantNow("old", "good")
 	c.start(1, false)
 	c.want("new", large, "old", absent)
+}
+
+// A node that keeps its staging directory but loses its cache disk returns with another ID.
+func testNewNodeID(c *cluster, m mount) {
+	c.block()
+	c.ok(errors.Join(m.save("large", large), m.save("small", "data")))
+	c.kill(0, 1, 2)
+	c.disks[2] = c.disks[0]
+	c.start(2, false)
+	c.want("large", large, "small", "data")
 }
 
 // An upload must not undo a deletion (Alluxio issue 14476, rclone issue 6809) or a rename (rclone
@@ -176,6 +186,18 @@ func testOutsideWriter(c *cluster, m mount) {
 	c.wantNow("f", foreign)
 	c.bucket.locked(func() { c.bucket.remove(prefix + "f") })
 	c.want("f", large)
+}
+
+func testMissingSource(c *cluster, m mount) {
+	c.ok(m.save("a", "data"))
+	c.want()
+	c.block()
+	c.ok(m.rename("a", "b"))
+	c.bucket.locked(func() { c.bucket.remove(prefix + "a") })
+	c.setFault(nil)
+	c.wantStuck(0, "run/a: another writer has changed the source")
+	c.bucket.locked(func() { _, _ = c.bucket.put(prefix+"a", "data", "") })
+	c.want("a", absent, "b", "data")
 }
 
 func testAppends(c *cluster, m mount) {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -111,7 +112,7 @@ type reader struct {
 	size  int64
 
 	lock    chan struct{} // guards the fields below, also during requests
-	holders [2]string     // the preferred one first
+	holders []string      // the preferred one first
 	request readRequest
 	data    []byte // of request.Index, or empty
 }
@@ -119,10 +120,16 @@ type reader struct {
 // Reader returns a reader for a blob of the given size. It verifies each piece, and reads a
 // damaged or unavailable one from the other holder. It is efficient for one sequential stream.
 func (s *Store) Reader(ctx context.Context, volume, id string, size int64, holders [2]string) io.ReaderAt {
-	if holders[1] == s.cfg.Endpoint.Self() || s.recentlyFailed(holders[0]) {
-		holders[0], holders[1] = holders[1], holders[0]
+	order := holders[:]
+	if s.recentlyFailed(order[0]) {
+		slices.Reverse(order)
 	}
-	return &reader{ctx: ctx, store: s, size: size, lock: make(chan struct{}, 1), holders: holders,
+	// This node may hold the blob under an earlier ID, if it has lost its cache disk.
+	if _, held := s.Lookup(volume, id); held {
+		self := s.cfg.Endpoint.Self()
+		order = append([]string{self}, slices.DeleteFunc(order, func(id string) bool { return id == self })...)
+	}
+	return &reader{ctx: ctx, store: s, size: size, lock: make(chan struct{}, 1), holders: order,
 		request: readRequest{Volume: volume, ID: id}}
 }
 
@@ -146,7 +153,7 @@ func (r *reader) ReadAt(p []byte, off int64) (n int, err error) {
 
 func (r *reader) fetch(index int64) error {
 	r.request.Index, r.data = index, r.data[:0]
-	var errs [2]error
+	errs := make([]error, len(r.holders))
 	for i := range errs {
 		var p piece
 		if endpoint := r.store.cfg.Endpoint; r.holders[0] == endpoint.Self() {
@@ -164,7 +171,7 @@ func (r *reader) fetch(index int64) error {
 			r.data = p.Data
 			return nil
 		}
-		r.holders[0], r.holders[1] = r.holders[1], r.holders[0]
+		r.holders = append(r.holders[1:], r.holders[0])
 	}
-	return fmt.Errorf("neither copy is readable: %w; %w", errs[0], errs[1])
+	return fmt.Errorf("neither copy is readable: %w; %w", errs[0], errs[len(errs)-1])
 }
