@@ -119,7 +119,11 @@ func (u *upstream) roundTrip(r *http.Request) (*http.Response, error) {
 	if err := w.Flush(); err != nil {
 		return nil, err
 	}
-	return http.ReadResponse(u.r, r)
+	for { // net/http has already answered "Expect: 100-continue" for the client
+		if resp, err := http.ReadResponse(u.r, r); err != nil || resp.StatusCode != http.StatusContinue {
+			return resp, err
+		}
+	}
 }
 
 func (f *forward) get(ctx context.Context) (up *upstream, fresh bool, err error) {
