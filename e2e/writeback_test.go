@@ -291,7 +291,7 @@ assert os.read(reader, 4000000) == b"x" * 3000000 and os.listdir() == ["1"]`, w.
 	w.ok(errors.Join(inErr, outErr, writer.Start()))
 	_, err := ready.Read(make([]byte, 1))
 	w.ok(err)
-	for _, n := range c.Nodes {
+	for _, n := range slices.Backward(c.Nodes) { // the writer last, so that it knows its peer
 		w.ok(n.Proc.Signal(syscall.SIGTERM))
 		_, err := n.Proc.Wait(time.Minute)
 		w.ok(errors.Join(err, n.Start(), c.WaitMembers(len(c.Nodes))))
