@@ -167,7 +167,7 @@ func (c *Client) commit(ctx context.Context, s *journal.State, build builder) er
 		}
 		if err == nil && len(ops) > 0 {
 			_ = c.volume.saveSpec(c.link.Spec()) // without it, a restart leaves the work to other nodes
-			err = c.append(ctx, s, journal.Change{Ops: ops, Epoch: c.epoch, Base: s.End(), Deadline: deadline, Authentic: s.Authentic})
+			err = c.append(ctx, journal.Change{Ops: ops, Epoch: c.epoch, Base: s.End(), Deadline: deadline, Authentic: s.Authentic})
 		}
 		if !errors.Is(err, journal.ErrRaced) {
 			return err
@@ -211,9 +211,9 @@ func (s *Service) appender(change journal.Change) func(*journal.State) error {
 	}
 }
 
-// append adds a change to the journal, of which s is a recent state.
-func (c *Client) append(ctx context.Context, s *journal.State, change journal.Change) (err error) {
-	service := c.volume.service
+// append adds a change to the journal, which the link must have read.
+func (c *Client) append(ctx context.Context, change journal.Change) (err error) {
+	service, s := c.volume.service, c.link.log.Cached()
 	var asked uint64 // the heartbeat of the leader that failed to append the change
 	for attempt := 0; err == nil; attempt++ {
 		if s.Heartbeat != asked && s.Leader != service.self && service.isAlive(s.Leader) {

@@ -31,6 +31,8 @@ const (
 	maxAppendBytes = 16 << 20
 )
 
+var errNoReplica = errors.New("cannot make a replica")
+
 // Create returns a staging file that is copied to a peer while it is written.
 func (c *Client) Create() (*staging.File, error) {
 	s := c.volume.service
@@ -44,42 +46,22 @@ func (c *Client) Create() (*staging.File, error) {
 // Store is like [objstore.Writer.Put] for a file from Create. It returns when two nodes have the
 // content or, failing that, when the origin has it.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
-	var kept replica.Kept
-	build := func(s *journal.State) ([]journal.Op, error) {
-		op, err := c.replace(ctx, s, journal.Put, key, previous)
-		if op.Size, op.Sum = f.Size(), kept.Sum; kept.ID != "" {
-			op.Blob = journal.Blob{ID: kept.ID, Holders: [2]string{op.Node, kept.Peer}}
-			op.IsAppend = extends(s, &op, f)
-		}
-		info = c.track(&op)
-		return []journal.Op{op}, err
-	}
 	if f.Size() == 0 {
-		kept.Sum, _ = replica.Sum(nil, 0) // reads nothing
-		err = c.change(ctx, build)
+		err = c.change(ctx, func(s *journal.State) ([]journal.Op, error) {
+			op, err := c.replace(ctx, s, journal.Put, key, previous)
+			op.Sum, _ = replica.Sum(nil, 0) // reads nothing
+			info = c.track(&op)
+			return []journal.Op{op}, err
+		})
 		return info, err
 	}
-	sender := f.Observer.(*replica.Sender)
 	if err := c.volume.saveSpec(c.link.Spec()); err != nil {
 		return info, err
 	}
 	for failures := 0; failures < replicaAttempts; {
-		var s *journal.State
-		var readErr error
-		kept, err = sender.Keep(ctx, c.link.Spec(), func() (time.Duration, error) {
-			if s, readErr = c.link.log.Read(ctx); readErr != nil {
-				return 0, readErr
-			}
-			return s.Clock + journal.Window, nil
-		})
-		if readErr != nil || ctx.Err() != nil {
-			return info, cmp.Or(readErr, ctx.Err())
-		} else if err != nil {
+		if info, err = c.replicate(ctx, f, key, previous); errors.Is(err, errNoReplica) {
 			failures++
-		} else if err = c.commit(ctx, s, build); !errors.Is(err, errNoRoom) {
-			if errors.Is(err, errStale) {
-				sender.Drop(kept)
-			}
+		} else if !errors.Is(err, errNoRoom) {
 			return info, err
 		}
 	}
@@ -88,6 +70,50 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 		c.volume.service.cfg.Logger.Warn("falling back to bucket durability", "key", key, "cause", err)
 	})
 	return c.spill(ctx, f, key, previous)
+}
+
+// replicate makes one attempt to keep f on two nodes and add it to the journal.
+func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
+	// The sender is still busy with a large file, so requests to the origin cost no time here.
+	start := time.Now()
+	checked, err := c.link.log.Read(ctx)
+	if err != nil {
+		return info, err
+	} else if checked.Epoch != c.epoch {
+		return info, journal.ErrDiscarded
+	}
+	op, err := c.replace(ctx, checked, journal.Put, key, previous)
+	if err != nil {
+		return info, err
+	}
+
+	sender, base := f.Observer.(*replica.Sender), checked
+	var readErr error
+	kept, err := sender.Keep(ctx, c.link.Spec(), func() (time.Duration, error) {
+		if time.Since(start) > journal.MaxTick { // leave most of the window for the append
+			if base, readErr = c.link.log.Read(ctx); readErr != nil {
+				return 0, readErr
+			}
+		}
+		return base.Clock + journal.Window, nil
+	})
+	if err != nil {
+		return info, cmp.Or(readErr, ctx.Err(), fmt.Errorf("%w: %w", errNoReplica, err))
+	}
+
+	err = c.commit(ctx, base, func(s *journal.State) (_ []journal.Op, err error) {
+		if s != checked {
+			op, err = c.replace(ctx, s, journal.Put, key, previous)
+		}
+		op.Size, op.Sum, op.Blob = f.Size(), kept.Sum, journal.Blob{ID: kept.ID, Holders: [2]string{op.Node, kept.Peer}}
+		op.IsAppend = extends(s, &op, f)
+		info = c.track(&op)
+		return []journal.Op{op}, err
+	})
+	if errors.Is(err, errStale) {
+		sender.Drop(kept)
+	}
+	return info, err
 }
 
 // extends reports whether content, which op stores, is the previous version with more bytes at its

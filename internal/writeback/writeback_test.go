@@ -93,7 +93,8 @@ func TestScenarios(t *testing.T) {
 		"forged-journal": testForgedJournal, "forged-result": testForgedResult, "missing-journal": testMissingJournal,
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
 		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
-		"overwrites": testOverwrites, "new-node-id": testNewNodeID, "missing-source": testMissingSource,
+		"overwrites": testOverwrites, "slow-save": testSlowSave,
+		"new-node-id": testNewNodeID, "missing-source": testMissingSource,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -443,6 +444,22 @@ func testConflict(c *cluster, _ mount) {
 		c.Fatalf("%d writers succeeded", len(winners))
 	}
 	c.want("f", <-winners)
+}
+
+// A save may take longer than the journal's window, while other nodes advance its clock.
+func testSlowSave(c *cluster, m mount) {
+	end := time.Now().Add(2 * journal.Window)
+	c.proc(0).pausedUntil.Store(end.UnixNano())
+	var group errgroup.Group
+	group.Go(func() error {
+		_, err := m.overwrite(objstore.Info{Key: prefix + "slow"}, large)
+		return err
+	})
+	for ; time.Now().Before(end); time.Sleep(journal.MaxTick) {
+		c.ok(c.mount(2).save("tick", "tick"))
+	}
+	c.ok(group.Wait())
+	c.want("slow", large)
 }
 
 // A lifecycle rule removes a prepared upload.
