@@ -229,8 +229,13 @@ func (c *cluster) Seed(_ context.Context, obj chunk.Object, content io.ReaderAt)
 	}
 }
 
-func (c *cluster) Copy(context.Context, chunk.Object, chunk.Object) {}
-func (c *cluster) Drop(chunk.Object)                                {}
+func (c *cluster) Copy(ctx context.Context, from, to chunk.Object) {
+	if data, ok := c.seeded.Load(from); ok && sleep(ctx, 5*time.Second, nil) == nil {
+		c.seeded.Store(to, data)
+	}
+}
+
+func (c *cluster) Drop(chunk.Object) {}
 
 // settle waits until no running node has a backlog, and reports whether that happened.
 func (c *cluster) settle() bool {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/writeback/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 // runSettle moves the content of applied operations to the cache and frees unused blobs.
@@ -44,6 +45,30 @@ func (v *volume) runSettle(ctx context.Context) {
 		}
 		_ = sleep(ctx, journal.MaxTick, changed)
 	}
+}
+
+// settledMethod returns the position up to which a node has updated the cache for a volume. It
+// affects only speed, so its timeout is short.
+var settledMethod = rpc.Method[string, uint64]{Name: "writeback.Settled", Timeout: time.Second}
+
+func (s *Service) serveSettled(_ context.Context, id string) (uint64, error) {
+	v := s.lookup(id)
+	if v == nil {
+		return 0, errUnknownVolume
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.settled, nil
+}
+
+// hasSettled reports whether node has updated the cache for the operation at a position. It returns
+// fallback if the node does not say.
+func (v *volume) hasSettled(ctx context.Context, node string, position uint64, fallback bool) bool {
+	settled, err := settledMethod.Call(ctx, v.service.cfg.Endpoint, node, v.id)
+	if err != nil {
+		return fallback
+	}
+	return settled > position
 }
 
 // lastUses returns the index in s.Ops of the last operation that refers to each blob.

@@ -122,27 +122,31 @@ func (c *Client) Locate(ctx context.Context, info objstore.Info) (sources []objs
 			return nil, err
 		}
 	}
-	for _, op := range slices.Backward(s.Ops) {
+	var uncached []objstore.Info // results of renames that the cache still knows by their old names
+	for i, op := range slices.Backward(s.Ops) {
 		if op.Key != info.Key || op.Version() != info.ETag && op.Result != info.ETag {
 			continue
 		}
-		// The writer keeps an uploaded blob until the cache has the object.
-		_, held := c.volume.service.blobs.Lookup(c.volume.id, op.Blob.ID)
-		if op.Blob.ID != "" && (op.Result == "" || held || op.Blob.Holders[0] != c.volume.service.self) {
+		// The holders keep an uploaded blob until the cache has the object.
+		position := s.First + uint64(i)
+		if op.Blob.ID != "" && (op.Result == "" || !c.volume.hasSettled(ctx, op.Blob.Holders[0], position, false)) {
 			sources = append(sources, blobInfo(c.link.Prefix, &op))
 		}
-		switch {
-		case op.Result != "":
-			return append(sources, objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size}), nil
-		case op.Kind != journal.Copy:
-			return sources, nil
+		switch result := (objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size}); {
+		case op.Result == "" && op.Kind != journal.Copy:
+			return append(sources, uncached...), nil
+		case op.Result == "":
+		case op.Kind == journal.Copy && !c.volume.hasSettled(ctx, op.Node, position, true):
+			uncached = append(uncached, result)
+		default:
+			return slices.Concat(sources, []objstore.Info{result}, uncached), nil
 		}
 		info = source(&op)
 	}
 	if info.ETag = c.Resolve(info.ETag); journal.IsPending(info.ETag) {
 		info, err = c.expect(ctx, s, info.Key, info.ETag)
 	}
-	return append(sources, info), err
+	return slices.Concat(sources, []objstore.Info{info}, uncached), err
 }
 
 const blobTagPrefix = "blob,"

@@ -122,6 +122,7 @@ func New(cfg Config) *Service {
 	appendMethod.Handle(cfg.Endpoint, s.serveAppend)
 	uploadMethod.Handle(cfg.Endpoint, s.serveUpload)
 	specMethod.Handle(cfg.Endpoint, s.serveSpec)
+	settledMethod.Handle(cfg.Endpoint, s.serveSettled)
 	return s
 }
 

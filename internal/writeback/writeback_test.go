@@ -94,7 +94,7 @@ func TestScenarios(t *testing.T) {
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
 		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
 		"overwrites": testOverwrites, "slow-save": testSlowSave,
-		"new-node-id": testNewNodeID, "missing-source": testMissingSource,
+		"new-node-id": testNewNodeID, "missing-source": testMissingSource, "read-after-rename": testReadAfterRename,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -155,6 +155,22 @@ func testDeleteAndRename(c *cluster, m mount) {
 	info, err := m.lookup("c")
 	if cached, _ := c.seeded.Load(testBucket.Object(info)); cached != large {
 		c.Errorf("the renamed file is not cached: %v", err)
+	}
+}
+
+// A renamed file must be readable from the cache while the cache learns its new name.
+func testReadAfterRename(c *cluster, m mount) {
+	c.ok(m.save("a", large))
+	c.want()
+	c.ok(m.rename("a", "b"))
+	reader := c.mount(2)
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		info, lookupErr := reader.lookup("b")
+		sources, err := reader.Locate(reader.ctx, info)
+		c.ok(errors.Join(lookupErr, err))
+		if cached, _ := c.seeded.Load(testBucket.Object(sources[0])); cached != large {
+			c.Fatalf("the first of %+v is not cached", sources)
+		}
 	}
 }
 
