@@ -102,7 +102,7 @@ func withCluster(t *testing.T, nodes int, seed uint64, f func(*cluster)) {
 	defer os.RemoveAll(root)
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{T: t, net: rpctest.New(nodes), rng: rand.New(rand.NewPCG(seed, 0)), procs: make([]*process, nodes),
-			bucket: &bucket{mem: objstoretest.NewMem(), content: map[string]string{}, uploads: map[string]string{}}}
+			bucket: &bucket{mem: objstoretest.NewMem(), content: map[string]string{}, uploads: map[string]string{}, position: map[string]uint64{}}}
 		defer c.net.Close()
 		for i, n := range c.net.Nodes {
 			n.Stop()
@@ -229,8 +229,13 @@ func (c *cluster) Seed(_ context.Context, obj chunk.Object, content io.ReaderAt)
 	}
 }
 
-func (c *cluster) Copy(context.Context, chunk.Object, chunk.Object) {}
-func (c *cluster) Drop(chunk.Object)                                {}
+func (c *cluster) Copy(ctx context.Context, from, to chunk.Object) {
+	if data, ok := c.seeded.Load(from); ok && sleep(ctx, 5*time.Second, nil) == nil {
+		c.seeded.Store(to, data)
+	}
+}
+
+func (c *cluster) Drop(chunk.Object) {}
 
 // settle waits until no running node has a backlog, and reports whether that happened.
 func (c *cluster) settle() bool {

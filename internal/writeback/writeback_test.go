@@ -92,7 +92,9 @@ func TestScenarios(t *testing.T) {
 		"back-pressure": testBackPressure, "expired-credentials": testExpiredCredentials, "orphans": testOrphans,
 		"forged-journal": testForgedJournal, "forged-result": testForgedResult, "missing-journal": testMissingJournal,
 		"forgotten-version": testForgottenVersion, "random-writes": testRandomWrites, "conflict": testConflict,
-		"lost-upload": testLostUpload, "job-ends": testJobEnds,
+		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
+		"overwrites": testOverwrites, "slow-save": testSlowSave,
+		"new-node-id": testNewNodeID, "missing-source": testMissingSource, "read-after-rename": testReadAfterRename,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -127,6 +129,16 @@ func testHoldersReturn(c *cluster, m mount) {
 	c.want("new", large, "old", absent)
 }
 
+// A node that keeps its staging directory but loses its cache disk returns with another ID.
+func testNewNodeID(c *cluster, m mount) {
+	c.block()
+	c.ok(errors.Join(m.save("large", large), m.save("small", "data")))
+	c.kill(0, 1, 2)
+	c.disks[2] = c.disks[0]
+	c.start(2, false)
+	c.want("large", large, "small", "data")
+}
+
 // An upload must not undo a deletion (Alluxio issue 14476, rclone issue 6809) or a rename (rclone
 // issue 4293, GeeseFS issue 98). An empty file exists after its close (Mountpoint issue 1226).
 func testDeleteAndRename(c *cluster, m mount) {
@@ -143,6 +155,22 @@ func testDeleteAndRename(c *cluster, m mount) {
 	info, err := m.lookup("c")
 	if cached, _ := c.seeded.Load(testBucket.Object(info)); cached != large {
 		c.Errorf("the renamed file is not cached: %v", err)
+	}
+}
+
+// A renamed file must be readable from the cache while the cache learns its new name.
+func testReadAfterRename(c *cluster, m mount) {
+	c.ok(m.save("a", large))
+	c.want()
+	c.ok(m.rename("a", "b"))
+	reader := c.mount(2)
+	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		info, lookupErr := reader.lookup("b")
+		sources, err := reader.Locate(reader.ctx, info)
+		c.ok(errors.Join(lookupErr, err))
+		if cached, _ := c.seeded.Load(testBucket.Object(sources[0])); cached != large {
+			c.Fatalf("the first of %+v is not cached", sources)
+		}
 	}
 }
 
@@ -177,6 +205,18 @@ func testOutsideWriter(c *cluster, m mount) {
 	c.want("f", large)
 }
 
+func testMissingSource(c *cluster, m mount) {
+	c.ok(m.save("a", "data"))
+	c.want()
+	c.block()
+	c.ok(m.rename("a", "b"))
+	c.bucket.locked(func() { c.bucket.remove(prefix + "a") })
+	c.setFault(nil)
+	c.wantStuck(0, "run/a: another writer has changed the source")
+	c.bucket.locked(func() { _, _ = c.bucket.put(prefix+"a", "data", "") })
+	c.want("a", absent, "b", "data")
+}
+
 func testAppends(c *cluster, m mount) {
 	const appends = 100
 	for i := range appends {
@@ -188,6 +228,40 @@ func testAppends(c *cluster, m mount) {
 			c.Errorf("%d appends caused %d uploads", appends, n)
 		}
 	})
+}
+
+// A file that grows by being rewritten is not a log, so its versions keep their place in the order.
+func testOverwrites(c *cluster, m mount) {
+	c.block()
+	var order []string
+	for i := 1; i <= 3; i++ {
+		content := strings.Repeat(fmt.Sprint(i), i)
+		c.ok(errors.Join(m.save("state", content), m.save("latest", content)))
+		order = append(order, prefix+"state", prefix+"latest")
+	}
+	c.want()
+	c.wantHistory(order...)
+}
+
+func (c *cluster) wantHistory(keys ...string) {
+	c.Helper()
+	c.bucket.mu.Lock()
+	defer c.bucket.mu.Unlock()
+	if !slices.Equal(c.bucket.history, keys) {
+		c.Errorf("changed %q, want %q", c.bucket.history, keys)
+	}
+}
+
+// A rename keeps the order of files that the journal no longer lists.
+func testOldDirectory(c *cluster, m mount) {
+	c.ok(errors.Join(m.save("d/z", "first"), m.save("d/y", "second"), m.save("d/marker", large)))
+	c.want()
+	c.forge(prefix, func(s *journal.State) { s.First, s.Applied, s.Ops = s.End(), 0, nil })
+	c.bucket.locked(func() { c.bucket.history = nil })
+	_, err := m.MoveDir(m.ctx, prefix+"d/", prefix+"e/")
+	c.ok(err)
+	c.want()
+	c.wantHistory("run/e/z", "run/e/y", "run/e/marker", "run/d/marker", "run/d/y", "run/d/z")
 }
 
 // Without space, a write waits for the upload. It never stores a short file (gcsfuse issue 77).
@@ -386,6 +460,22 @@ func testConflict(c *cluster, _ mount) {
 		c.Fatalf("%d writers succeeded", len(winners))
 	}
 	c.want("f", <-winners)
+}
+
+// A save may take longer than the journal's window, while other nodes advance its clock.
+func testSlowSave(c *cluster, m mount) {
+	end := time.Now().Add(2 * journal.Window)
+	c.proc(0).pausedUntil.Store(end.UnixNano())
+	var group errgroup.Group
+	group.Go(func() error {
+		_, err := m.overwrite(objstore.Info{Key: prefix + "slow"}, large)
+		return err
+	})
+	for ; time.Now().Before(end); time.Sleep(journal.MaxTick) {
+		c.ok(c.mount(2).save("tick", "tick"))
+	}
+	c.ok(group.Wait())
+	c.want("slow", large)
 }
 
 // A lifecycle rule removes a prepared upload.
