@@ -167,7 +167,7 @@ func TestWritable(t *testing.T) {
 		"close-to-open": testCloseToOpen, "killed": testKilledWriter, "conflicts": testWriteConflicts,
 		"failed-upload": testFailedUpload, "races": testUploadRaces, "rename-dir": testRenameDirectory,
 		"cached": testWrittenDataIsCached, "attributes": testWritableAttributes, "concurrent": testConcurrentWriters,
-		"inherited": testInheritedDescriptor,
+		"inherited": testInheritedDescriptor, "read-only": testReadOnlyMountOfNewPrefix,
 		"random-s3": func(w writeTest) { testRandomOperations(w, w.stored) },
 		"random-dir": func(w writeTest) {
 			dirs := mount(w.T, c, "file://"+shared+"/"+w.prefix, w.flags...)
@@ -237,6 +237,11 @@ os.write(os.open("f", os.O_WRONLY), b"%d"); os._exit(0)'`,
 		w.ok(w.shell(fmt.Sprintf(script, i)))
 		w.want("f", fmt.Sprint(i))
 	}
+}
+
+// The first writable mount lists its prefix before it creates it, and a node caches that listing.
+func testReadOnlyMountOfNewPrefix(w writeTest) {
+	mount(w.T, w.c, bucketURI+w.prefix)
 }
 
 // A forked worker rewrites a file while it still holds a descriptor that its parent has closed.

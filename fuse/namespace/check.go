@@ -2,9 +2,11 @@ package namespace
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -12,9 +14,17 @@ import (
 // CheckRoot verifies that the root exists; uri names it in errors. The error wraps
 // [objstore.ErrNotExist] if it does not, and [objstore.ErrInvalid] if it is an object.
 func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
+	err := ns.checkRoot(ctx, uri, ns.src.maxAge.entry)
+	if _, ok := errors.AsType[rootError](err); ok { // cached metadata may predate the root
+		return ns.checkRoot(ctx, uri, 0)
+	}
+	return err
+}
+
+func (ns *Namespace) checkRoot(ctx context.Context, uri string, maxAge time.Duration) error {
 	s := ns.src
 	prefix := s.Store.Root().Prefix
-	page, _, err := s.firstPage(ctx, objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: 1}, s.maxAge.entry)
+	page, _, err := s.firstPage(ctx, objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: 1}, maxAge)
 	switch {
 	case err != nil && strings.Contains(err.Error(), strings.TrimSuffix(uri, "/")):
 		return err
@@ -24,7 +34,7 @@ func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
 		return nil
 	}
 	key := strings.TrimSuffix(prefix, "/")
-	if _, _, err := s.head(ctx, key, s.maxAge.entry); err == nil {
+	if _, _, err := s.head(ctx, key, maxAge); err == nil {
 		return rootError{uri + " names an object, not a directory: mount its parent", objstore.ErrInvalid}
 	}
 	if s.Bucket.Name != "" {
@@ -32,7 +42,7 @@ func (ns *Namespace) CheckRoot(ctx context.Context, uri string) error {
 	}
 	// A file system origin can have empty directories, which only their parent lists.
 	for req := (objstore.ListRequest{Prefix: key, Delimiter: "/"}); ; req.Token = page.Next {
-		page, _, err = s.list(ctx, req, s.maxAge.entry, true)
+		page, _, err = s.list(ctx, req, maxAge, true)
 		switch {
 		case err != nil:
 			return fmt.Errorf("%s: %w", uri, err)
