@@ -12,7 +12,7 @@ import (
 
 const (
 	// maxDirtyBytes bounds the write-behind queues of a node. The page cache absorbs longer
-	// bursts. Beyond the bound, fetches write their own blocks and so slow down to the disk.
+	// bursts. Beyond the bound, fetches wait for their writes and so slow down to the disk.
 	maxDirtyBytes = 64 << 20
 	// hotBytes is how far ahead of its reader a written block stays in memory, which saves
 	// reading and verifying it again.
@@ -103,13 +103,15 @@ func (d *diskFile) write(run ...chunk.Block) {
 	}
 }
 
-// writeBehind writes p in the background, or at once if the queues are full. It takes over the
-// caller's reference to p.
-func (d *diskFile) writeBehind(p *page) {
+// writeBehind writes p in the background and takes over the caller's reference to it. If it reports
+// that the queues are full, the caller must flush before it adds more.
+//
+// A file has one writer. The kernel serializes buffered writes to a file, so more would only spin.
+func (d *diskFile) writeBehind(p *page) (full bool) {
 	c := d.obj.c
-	limit := min(maxDirtyBytes/c.cfg.Geometry.BlockBytes, int64(c.pages.max/4))
+	full = c.dirty.Add(1) > min(maxDirtyBytes/c.cfg.Geometry.BlockBytes, int64(c.pages.max/4))
 	d.mu.Lock()
-	async := c.dirty.Add(1) <= limit && (d.written < d.queued || d.obj.spawn(d.drain))
+	async := d.written < d.queued || d.obj.spawn(d.drain)
 	if async {
 		d.queue = append(d.queue, p)
 		d.queued++
@@ -118,6 +120,7 @@ func (d *diskFile) writeBehind(p *page) {
 	if !async {
 		d.writePages([]*page{p})
 	}
+	return full
 }
 
 // drain writes queued pages until there are none.

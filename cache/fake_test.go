@@ -42,6 +42,7 @@ type fakeTier struct {
 	unreadable func(block uint32) (bad bool) // fail reads of matching blocks
 	writable   chan struct{}                 // if not nil, writes block until it is closed
 	writeDelay time.Duration
+	writers    atomic.Int64 // calls of PutRun that are waiting for writeDelay
 	holds      atomic.Int64
 	noAcquire  bool
 	owned      map[chunk.ObjectID]bool // argument of the latest Acquire
@@ -146,7 +147,9 @@ func (f *fakeFile) Unref(uint32) { f.t.holds.Add(-1) }
 func (f *fakeFile) Window() int64 { return 1 << 40 }
 
 func (f *fakeFile) PutRun(run []chunk.Block) error {
+	f.t.writers.Add(1)
 	time.Sleep(f.t.writeDelay)
+	f.t.writers.Add(-1)
 	if f.t.writable != nil {
 		<-f.t.writable
 	}

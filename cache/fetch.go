@@ -186,7 +186,10 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	}
 	if pg != nil && o.disk != nil {
 		c.pages.ref(pg)
-		o.disk.writeBehind(pg) // before publishing, so that a flush after a read includes it
+		// Queue the write before publishing, so that a flush after a read includes it.
+		if full := o.disk.writeBehind(pg); full {
+			defer o.disk.flush()
+		}
 	}
 	f.publish(b, pg, from)
 	c.sched.blockArrived(f, len(b.Data), b.Route)

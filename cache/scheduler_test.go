@@ -213,6 +213,23 @@ func TestBlockedDiskDelaysNeitherReadersNorPeers(t *testing.T) {
 	})
 }
 
+func TestSlowDiskPacesFetchesWithOneWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newFixture(t, 256, nil) // 32 blocks may wait for the disk
+		defer r.shutdown(t)
+		r.tier.writeDelay = time.Second
+		obj, data := r.put("k", 16*chunkBytes)
+		f := r.open(t, obj)
+		defer f.Close()
+		f.Prefetch(0, obj.Size)
+		synctest.Wait()
+		if writers, dirty := r.tier.writers.Load(), r.dirty.Load(); writers != 1 || dirty > 32+r.Stats().Fetching.Load() {
+			t.Errorf("%d writers and %d unwritten blocks, want one writer and 32 blocks plus one per fetch", writers, dirty)
+		}
+		wantRead(t, f, data, 0, len(data))
+	})
+}
+
 func TestFrozenPeerDoesNotDelayReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newFixture(t, 4, func(c *Config) { c.Disk = nil })
