@@ -147,7 +147,8 @@ func (b *bench) overload() error {
 
 // smallFileRate returns the files per second that a new cluster reads.
 func smallFileRate(threads int) (perSecond float64, err error) {
-	const nodes, files, size = 2, 4096, 100_000
+	// Each thread reads several files, so that starting threads and connections does not dominate.
+	const nodes, files, size = 2, 16384, 100_000
 	m := origin.NewMemory()
 	keys := make(chan string, files)
 	for i := range uint32(files) {
