@@ -120,8 +120,11 @@ func (p *Port) accept(ctx context.Context) (net.Conn, error) {
 func (p *Port) admit(ctx context.Context, socket net.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
+	disarm := context.AfterFunc(ctx, func() { socket.Close() })
 	c, protocol, err := p.handshake(socket)
+	if !disarm() { // from here on, a shutdown must let the connection finish its response
+		return ctx.Err()
+	}
 	if err != nil {
 		return err
 	}
