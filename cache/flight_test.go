@@ -350,5 +350,6 @@ func TestFetchIsNotCancelledByItsOwnLastBlock(t *testing.T) {
 		f := r.open(t, obj)
 		defer f.Close()
 		wantRead(t, f, data, 0, len(data))
+		synctest.Wait() // the shutdown would cancel the fetch too
 	})
 }
