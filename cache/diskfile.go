@@ -106,7 +106,8 @@ func (d *diskFile) write(run ...chunk.Block) {
 // writeBehind writes p in the background and takes over the caller's reference to it. If it reports
 // that the queues are full, the caller must flush before it adds more.
 //
-// A file has one writer. The kernel serializes buffered writes to a file, so more would only spin.
+// One goroutine drains a file's queue. The kernel serializes buffered writes to a file, so more
+// would only spin on the inode lock.
 func (d *diskFile) writeBehind(p *page) (full bool) {
 	c := d.obj.c
 	full = c.dirty.Add(1) > min(maxDirtyBytes/c.cfg.Geometry.BlockBytes, int64(c.pages.max/4))

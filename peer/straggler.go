@@ -116,7 +116,7 @@ func (m *monitor) run(ctx context.Context) error {
 		}
 		allowed, measured := m.latency.Delay(int(m.steps.Load()) + 1)
 		if m.slow = m.slow || m.p.slowRelays.contains(m.src.ID); m.slow {
-			allowed /= hedge.Factor // a member that has proved slow gets no tolerance
+			allowed /= hedge.Factor // late as soon as it exceeds the median
 		}
 		if wait := allowed - time.Since(m.start); wait > 0 {
 			timer.Reset(wait)

@@ -51,9 +51,9 @@ func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
 // A Scanner measures the local cache on demand. It is safe for concurrent use. The caller must
 // start [Scanner.Run].
 type Scanner struct {
-	scan     func(context.Context) Usage
-	hasQuota func() bool
-	wake     chan struct{}
+	scan       func(context.Context) Usage
+	needsScans func() bool
+	wake       chan struct{}
 
 	mu      sync.Mutex
 	usage   Usage
@@ -63,11 +63,11 @@ type Scanner struct {
 
 // NewScanner returns a scanner for store.
 func NewScanner(store *Store) *Scanner {
-	hasQuota := func() bool {
+	needsScans := func() bool {
 		rules := store.Policy.Registry.rules.Load()
 		return len(rules.quotas) > 0 || slices.ContainsFunc(rules.reservations, func(r Reservation) bool { return r.Pin })
 	}
-	return &Scanner{scan: store.scan, hasQuota: hasQuota, wake: make(chan struct{}, 1)}
+	return &Scanner{scan: store.scan, needsScans: needsScans, wake: make(chan struct{}, 1)}
 }
 
 // Usage returns a recent measurement, or the previous one if a scan takes more than three seconds.
@@ -106,7 +106,7 @@ func (s *Scanner) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-ticker.C:
-			if s.hasQuota() {
+			if s.needsScans() {
 				s.request()
 			}
 		case <-s.wake:

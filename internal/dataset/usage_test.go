@@ -44,7 +44,7 @@ func TestTruncateDir(t *testing.T) {
 func TestSlowScansAreSharedAndSpaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		scans := 0
-		s := &Scanner{wake: make(chan struct{}, 1), hasQuota: func() bool { return false }, scan: func(context.Context) Usage {
+		s := &Scanner{wake: make(chan struct{}, 1), needsScans: func() bool { return false }, scan: func(context.Context) Usage {
 			time.Sleep(scanWait + time.Second)
 			scans++
 			return make(Usage, scans)

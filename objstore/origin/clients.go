@@ -212,8 +212,8 @@ func CAFileName(pem string) string { return fmt.Sprintf("%x.pem", sha256.Sum256(
 var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
 
 // Group returns the argument of [objstore.Bucket.SharedWith] for an identity that connects with cfg.
-// Whoever chooses the CA or the proxy can impersonate the endpoint, so tenants share cached data
-// only if they use the same ones.
+// A tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached
+// data only if they use the same ones.
 func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
 	if id == chunk.NodeIdentity || cfg.CAFile == p.cfg.S3.CAFile && cfg.Proxy == p.cfg.S3.Proxy {
 		return ""
