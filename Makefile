@@ -113,7 +113,7 @@ simulate: ## Run broadcasts with slow links and random faults in virtual time
 	go test -tags simulation -count=1 ./internal/simulation
 
 test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
-	go test -count=1 -tags browser -run TestBrowser ./internal/console
+	go test -count=1 -tags browser -run TestBrowser ./internal/observe/console
 
 $(S3_SERVERS):
 	micromamba create -y -p $@ -c conda-forge minio-server seaweedfs rclone
@@ -164,7 +164,7 @@ bench-clients: e2e-setup ## A cold read against other S3 clients (needs micromam
 
 bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 kills (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
-	go -C internal/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
+	go -C internal/write/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
 	$(BENCH) '^checkpoint'
 
 bench-broadcast: build ## Broadcasts on 50 Mbit/s links (over an hour)

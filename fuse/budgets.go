@@ -2,7 +2,7 @@ package fuse
 
 import (
 	"github.com/shardwell/shardwell/fuse/budget"
-	"github.com/shardwell/shardwell/fuse/nextfile"
+	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 )
 
 // handleBytes approximates the memory of an open file, including its state in the cache.

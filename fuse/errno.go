@@ -9,8 +9,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/time/rate"
 
-	"github.com/shardwell/shardwell/fuse/dirlog"
-	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/objstore"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/namespace"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 )
 
 // maxSmallFileBytes is the size up to which the kernel's page cache is faster than

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/shardwell/shardwell/fuse/dirlog"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 )
 
 // Suspend makes Run return without unmounting. Users of the mount block until

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/nextfile"
+	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 )
 
 // shards returns an origin with n numbered files.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/namespace"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 )
 
 // The kernel repeats a failed revalidation, but the caller waits for only one timeout.

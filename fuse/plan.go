@@ -10,8 +10,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/nextfile"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 )
 
 // Applications submit prefetch plans with an ioctl on any directory of the mount. Unlike setxattr,

@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/deploy/csi/controller"
 	"github.com/shardwell/shardwell/deploy/csi/controller/kubeapi"
-	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/api/remote"
 )
 
 // newCSICommand returns a command that runs without leader election, which the sidecars perform.

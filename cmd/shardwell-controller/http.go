@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"sigs.k8s.io/controller-runtime/pkg/metrics"
 
-	"github.com/shardwell/shardwell/internal/admin"
+	"github.com/shardwell/shardwell/internal/observe/admin"
 )
 
 // noAddress disables a listener.

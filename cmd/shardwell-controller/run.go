@@ -19,8 +19,8 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/controller"
 	"github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/api/remote"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/remote"
 	"github.com/shardwell/shardwell/peer/secret"
 )
 

@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/doctor"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
 
 func newDoctor(s streams) *cobra.Command {

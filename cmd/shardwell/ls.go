@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/objects"
 )
 

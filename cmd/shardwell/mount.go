@@ -11,10 +11,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/doctor"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
 
 var mountScopes = []config.Scope{config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient}

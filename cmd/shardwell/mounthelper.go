@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // Exit codes of mount(8).

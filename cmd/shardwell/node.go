@@ -9,9 +9,9 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/doctor"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
 
 func newNode(s streams) *cobra.Command {

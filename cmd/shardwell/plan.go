@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/warm/pattern"
+	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 )
 
 // maxPlanLineBytes limits the line length in a shard list.

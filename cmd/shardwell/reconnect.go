@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // A reconnectingSource retries requests while the node restarts. A retried List skips entries that

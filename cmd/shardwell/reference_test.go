@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/shardwell/shardwell/internal/admin"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/admin"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/reference")

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/writable"
-	"github.com/shardwell/shardwell/internal/writeback"
+	"github.com/shardwell/shardwell/internal/write/writeback"
 )
 
 // maxSyncPoll bounds the time between queries, each of which costs one origin request.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 	"github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/api/remote"
 )
 
 // admit loads the credentials of ds from its own namespace and applies the policy for volumes.

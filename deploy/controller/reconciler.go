@@ -24,8 +24,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
-	"github.com/shardwell/shardwell/internal/remote"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 const (

@@ -21,8 +21,8 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 	"github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/remote"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 var testName = types.NamespacedName{Namespace: "team", Name: "images"}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // Daemon is the part of the node's control API that the driver uses. Implementations must be safe

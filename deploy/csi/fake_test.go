@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // A fakeMachine implements Daemon and host in memory.

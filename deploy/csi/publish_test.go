@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // SEMANTICS V1: A Pod's volume is read-only by default. Republishing it interrupts no reader and

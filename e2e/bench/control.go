@@ -9,13 +9,13 @@ import (
 )
 
 // controlRPCs measures how the control-plane cost of a mount grows with the cluster. The simulation
-// needs virtual time, so it runs as a test of internal/warm.
+// needs virtual time, so it runs as a test of internal/dataset/warm.
 func (b *bench) controlRPCs() error {
 	tools, err := cluster.Prepare()
 	if err != nil {
 		return err
 	}
-	cmd := exec.Command("go", "test", "-count=1", "-v", "-run", "^TestMountStormCostPerNode$", "./internal/warm",
+	cmd := exec.Command("go", "test", "-count=1", "-v", "-run", "^TestMountStormCostPerNode$", "./internal/dataset/warm",
 		"-small-cluster=50", "-large-cluster=1250")
 	cmd.Dir = tools.Root
 	out, err := cmd.CombinedOutput()

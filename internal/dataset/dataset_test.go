@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
@@ -65,7 +65,7 @@ func TestClaimLastsWhileAnyNodeHoldsIt(t *testing.T) {
 		c.Nodes[9].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("crashed/")})
 		c.Kill(c.Nodes[9].Node)
 		first()
-		for range gossip.LeaseTTL/time.Second + 5 {
+		for range replicated.LeaseTTL/time.Second + 5 {
 			time.Sleep(time.Second)
 			expectClass(t, c.Nodes[:9], "a/x", evict.Protected)
 		}
@@ -214,7 +214,7 @@ func TestStateSurvivesRestart(t *testing.T) {
 		state := c.Nodes[0].State
 		restart := func() {
 			c.Nodes[0].Stop()
-			time.Sleep(2 * gossip.LeaseTTL)
+			time.Sleep(2 * replicated.LeaseTTL)
 			c.Nodes[0] = c.NewNode(c.Start("n0"), state)
 		}
 		c.Nodes[0].Policy.Registry.Claim(t.Context(), dataset.Claim{Dataset: prefix("mounted/")})

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/peer/gossip"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -28,7 +28,7 @@ type invalidation struct {
 }
 
 // A deferredEntry lists the members that missed the latest invalidation of a prefix.
-type deferredEntry = gossip.Entry[invalidation, []string]
+type deferredEntry = replicated.Entry[invalidation, []string]
 
 // An InvalidateFunc drops cached metadata under a prefix and returns the number of entries dropped.
 type InvalidateFunc func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
@@ -39,15 +39,15 @@ type Invalidator struct {
 	members  func() []member.Member
 	local    InvalidateFunc
 	log      *slog.Logger
-	deferred *gossip.Map[invalidation, []string]
+	deferred *replicated.Map[invalidation, []string]
 	wake     chan struct{}
 }
 
 // NewInvalidator returns an invalidator that passes requests from other members to local.
-func NewInvalidator(endpoint *rpc.Endpoint, overlay *gossip.Overlay, members func() []member.Member, local InvalidateFunc, log *slog.Logger) *Invalidator {
+func NewInvalidator(endpoint *rpc.Endpoint, overlay *replicated.Overlay, members func() []member.Member, local InvalidateFunc, log *slog.Logger) *Invalidator {
 	v := &Invalidator{endpoint: endpoint, members: members, local: local, log: log, wake: make(chan struct{}, 1)}
 	invalidateMethod.Handle(endpoint, func(ctx context.Context, req invalidation) (int, error) { return local(ctx, req.Bucket, req.Prefix) })
-	v.deferred = gossip.NewMap(overlay, gossip.Config[invalidation, []string]{Name: "invalidations", MaxEntries: maxDeferred,
+	v.deferred = replicated.NewMap(overlay, replicated.Config[invalidation, []string]{Name: "invalidations", MaxEntries: maxDeferred,
 		OnChange: func([]deferredEntry) {
 			select {
 			case v.wake <- struct{}{}:

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 // A Pin gives a dataset the highest retention priority. A dataset has a separate pin for the live
@@ -47,8 +47,8 @@ type Replication struct {
 }
 
 type (
-	pinEntry         = gossip.Entry[pinKey, pinValue]
-	replicationEntry = gossip.Entry[Replication, struct{}]
+	pinEntry         = replicated.Entry[pinKey, pinValue]
+	replicationEntry = replicated.Entry[Replication, struct{}]
 )
 
 // Pins returns the active pins, sorted by dataset and expiry. The caller must not modify them.

@@ -21,7 +21,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 // Limits apply to the whole cluster. The cache scans these tables to classify an object.
@@ -58,7 +58,7 @@ type Claim struct {
 
 // Config configures a [Registry]. All fields are required.
 type Config struct {
-	Overlay  *gossip.Overlay
+	Overlay  *replicated.Overlay
 	State    StateStore
 	OnChange func() // called when the retention of some object may have changed
 	Logger   *slog.Logger
@@ -68,11 +68,11 @@ type Config struct {
 // for concurrent use. The caller must start [Registry.Run].
 type Registry struct {
 	cfg          Config
-	nodeClaims   *gossip.Set[Claim]
-	tenantClaims *gossip.Set[Claim]
-	pins         *gossip.Map[pinKey, pinValue]
-	replications *gossip.Map[Replication, struct{}]
-	reservations *gossip.Map[string, Reservation]
+	nodeClaims   *replicated.Set[Claim]
+	tenantClaims *replicated.Set[Claim]
+	pins         *replicated.Map[pinKey, pinValue]
+	replications *replicated.Map[Replication, struct{}]
+	reservations *replicated.Map[string, Reservation]
 
 	rules   atomic.Pointer[rules]
 	unsaved atomic.Bool
@@ -87,13 +87,13 @@ type Registry struct {
 // NewRegistry returns a registry with the state that the previous process saved.
 func NewRegistry(cfg Config) *Registry {
 	r := &Registry{cfg: cfg}
-	r.nodeClaims = gossip.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
-	r.tenantClaims = gossip.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
-	r.pins = gossip.NewMap(cfg.Overlay, gossip.Config[pinKey, pinValue]{
+	r.nodeClaims = replicated.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
+	r.tenantClaims = replicated.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
+	r.pins = replicated.NewMap(cfg.Overlay, replicated.Config[pinKey, pinValue]{
 		Name: "pins", MaxEntries: maxPins, OnChange: func([]pinEntry) { r.commit() }})
-	r.replications = gossip.NewMap(cfg.Overlay, gossip.Config[Replication, struct{}]{
+	r.replications = replicated.NewMap(cfg.Overlay, replicated.Config[Replication, struct{}]{
 		Name: "replications", MaxEntries: maxReplications, OnChange: func([]replicationEntry) { r.commit() }})
-	r.reservations = gossip.NewMap(cfg.Overlay, gossip.Config[string, Reservation]{
+	r.reservations = replicated.NewMap(cfg.Overlay, replicated.Config[string, Reservation]{
 		Name: "reservations", MaxEntries: maxSlots, OnChange: func([]reservationEntry) { r.refresh() }})
 	r.load()
 	r.rules.Store(r.buildRules(time.Now()))
@@ -127,7 +127,7 @@ func (r *Registry) Run(ctx context.Context) error {
 func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) {
 	var held []Claim
 	for _, c := range claims {
-		err := gossip.ErrFull
+		err := replicated.ErrFull
 		if r.withinTenantLimit(c) {
 			err = r.setFor(c).Hold(c)
 			held = append(held, c)
@@ -143,7 +143,7 @@ func (r *Registry) Claim(ctx context.Context, claims ...Claim) (release func()) 
 	}
 	return sync.OnceFunc(func() {
 		for _, c := range held {
-			grace := gossip.ReleaseGrace
+			grace := replicated.ReleaseGrace
 			if c.Job != "" {
 				grace = 0
 			}
@@ -174,9 +174,9 @@ func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()
 func (r *Registry) Releasing() bool { return r.rules.Load().releasing }
 
 // ReleaseDelay bounds the time for which a released claim stays in effect.
-const ReleaseDelay = gossip.ReleaseGrace + 2*time.Second
+const ReleaseDelay = replicated.ReleaseGrace + 2*time.Second
 
-func (r *Registry) setFor(c Claim) *gossip.Set[Claim] {
+func (r *Registry) setFor(c Claim) *replicated.Set[Claim] {
 	if c.Tenant == "" {
 		return r.nodeClaims
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 // A reservation takes one slot, and another for each slotBytes of its member list. The whole table
@@ -37,7 +37,7 @@ type Reservation struct {
 	Period int64
 }
 
-type reservationEntry = gossip.Entry[string, Reservation]
+type reservationEntry = replicated.Entry[string, Reservation]
 
 func (r Reservation) slots() int { return 1 + len(r.Members)/slotBytes }
 

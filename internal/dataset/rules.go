@@ -8,7 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 // rules is an immutable view of the registry, read without locks on the data path.
@@ -59,7 +59,7 @@ func (r *Registry) buildRules(now time.Time) *rules {
 
 // addClaims converts leases to sorted table entries. An expired lease records when its dataset was
 // last used, which orders the eviction of idle datasets.
-func (r *rules) addClaims(leases []gossip.Lease[Claim], now time.Time) (uses []evict.Use) {
+func (r *rules) addClaims(leases []replicated.Lease[Claim], now time.Time) (uses []evict.Use) {
 	lastUsed := make(map[evict.Dataset]int64)
 	for _, l := range leases {
 		c := l.Key
@@ -71,7 +71,7 @@ func (r *rules) addClaims(leases []gossip.Lease[Claim], now time.Time) (uses []e
 			r.snapshots = append(r.snapshots, c.Dataset)
 		}
 		r.expireBy(l.Expires)
-		r.releasing = r.releasing || l.TTL < gossip.LeaseTTL
+		r.releasing = r.releasing || l.TTL < replicated.LeaseTTL
 		uses = append(uses, evict.Use{Dataset: c.Dataset, Policy: c.Policy, QuotaBytes: c.QuotaBytes, UsedUntil: math.MaxInt64})
 	}
 	for ds, last := range lastUsed {

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 const (
@@ -16,12 +16,12 @@ const (
 	staleTTL = 10 * time.Minute
 )
 
-type staleEntry = gossip.Entry[chunk.ObjectID, chunk.Object]
+type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 
 // StaleVersions tracks overwritten object versions across the cluster. They are evicted first, and
 // are dropped once no local mount can still resolve them. The caller must start Run.
 type StaleVersions struct {
-	versions *gossip.Map[chunk.ObjectID, chunk.Object]
+	versions *replicated.Map[chunk.ObjectID, chunk.Object]
 	delay    func() time.Duration
 	drop     func(chunk.Object)
 
@@ -31,9 +31,9 @@ type StaleVersions struct {
 
 // NewStaleVersions returns an empty table. The delay function returns the longest metadata TTL of
 // the local mounts, and drop removes a version from the local cache.
-func NewStaleVersions(overlay *gossip.Overlay, delay func() time.Duration, drop func(chunk.Object)) *StaleVersions {
+func NewStaleVersions(overlay *replicated.Overlay, delay func() time.Duration, drop func(chunk.Object)) *StaleVersions {
 	s := &StaleVersions{delay: delay, drop: drop, dropAt: make(map[chunk.ObjectID]time.Time)}
-	s.versions = gossip.NewMap(overlay, gossip.Config[chunk.ObjectID, chunk.Object]{
+	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
 		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
 	return s
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 )
 
 const (
@@ -25,8 +25,8 @@ type StateStore interface {
 // savedState is gob-encoded because prefixes need not be UTF-8.
 type savedState struct {
 	Saved        time.Time
-	NodeClaims   []gossip.Lease[Claim]
-	TenantClaims []gossip.Lease[Claim]
+	NodeClaims   []replicated.Lease[Claim]
+	TenantClaims []replicated.Lease[Claim]
 	Pins         []pinEntry
 	Replications []replicationEntry
 	Reservations []reservationEntry

@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // A sealedRequest is a mount request that may be stored on disk and sent to other nodes.

@@ -5,7 +5,7 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // Tuning returns the settings that are in effect. They take precedence over m.Options.

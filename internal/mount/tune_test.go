@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 func TestRetune(t *testing.T) {

@@ -8,11 +8,11 @@ import (
 	"net/http"
 	"syscall"
 
-	"github.com/shardwell/shardwell/internal/admin"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/console"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/doctor"
+	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/observe/console"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
 
 // An endpoint is an HTTP listener for operators.

@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 func TestBroadcastsAreCountedFromAnEviction(t *testing.T) {

@@ -9,20 +9,20 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/volume"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
-	"github.com/shardwell/shardwell/internal/rebalance"
-	"github.com/shardwell/shardwell/internal/remote"
-	"github.com/shardwell/shardwell/internal/seed"
-	"github.com/shardwell/shardwell/internal/volume"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/rebalance"
+	"github.com/shardwell/shardwell/internal/dataset/seed"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/budget"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/ratelimit"
+	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -35,7 +35,7 @@ type controlPlane struct {
 	usage       *dataset.Scanner
 	manifests   *pinstore.Store
 	invalidator *dataset.Invalidator
-	budgets     *budget.Manager
+	rateLimits  *ratelimit.Manager
 	tunings     *volume.Tunings
 	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
@@ -52,7 +52,7 @@ func (n *Node) loadCapacity() {
 func (n *Node) openControlPlane() {
 	history, members := n.cluster.Ring.History(), n.cluster.Group.Members
 	n.rpc = rpc.NewEndpoint(n.id, n.cluster.peers.Conn)
-	overlay := gossip.NewOverlay(n.rpc, history.Current)
+	overlay := replicated.NewOverlay(n.rpc, history.Current)
 
 	n.store.Cache = n.cache
 	n.policy.Self = n.id
@@ -74,7 +74,7 @@ func (n *Node) openControlPlane() {
 		manifests.Dir = filepath.Join(dirs[0].Path(), "pins")
 	}
 	n.manifests = pinstore.New(manifests)
-	n.budgets = budget.NewManager(n.rpc, history.Current, int64(n.cfg.MaxOriginRate))
+	n.rateLimits = ratelimit.NewManager(n.rpc, history.Current, int64(n.cfg.MaxOriginRate))
 	n.seeder = seed.New(n.rpc, &n.store, n.log)
 	n.rebalancer = rebalance.New(rebalance.Config{
 		Endpoint: n.rpc, Policy: &n.policy, Store: &n.store, Members: members,
@@ -98,7 +98,7 @@ func (n *Node) openControlPlane() {
 func (n *Node) runControlPlane(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, run := range []func(context.Context) error{
-		n.policy.Registry.Run, n.policy.Stale.Run, n.usage.Run, n.invalidator.Run, n.budgets.Run, n.rebalancer.Run,
+		n.policy.Registry.Run, n.policy.Stale.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run,
 	} {
 		group.Go(func() error { return run(ctx) })
 	}

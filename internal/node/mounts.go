@@ -7,8 +7,8 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/objstore"
 )
 

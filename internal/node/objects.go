@@ -3,8 +3,8 @@ package node
 import (
 	"context"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore"

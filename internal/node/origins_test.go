@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 

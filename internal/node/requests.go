@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // ErrStopping indicates that the node is shutting down. It matches [control.ErrNoNode].

@@ -8,10 +8,10 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/dataset"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 

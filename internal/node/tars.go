@@ -4,7 +4,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )

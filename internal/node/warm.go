@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 var _ control.Warmer = (*Node)(nil)

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 // These tests use real caches. Package warm tests the job logic and its failure cases.

@@ -9,10 +9,10 @@ import (
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/mount"
-	"github.com/shardwell/shardwell/internal/seed"
-	"github.com/shardwell/shardwell/internal/writeback"
-	"github.com/shardwell/shardwell/internal/writeback/journal"
+	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )

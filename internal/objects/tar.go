@@ -6,8 +6,8 @@ import (
 	"io"
 
 	"github.com/shardwell/shardwell/cache"
-	"github.com/shardwell/shardwell/fuse/namespace"
-	"github.com/shardwell/shardwell/fuse/tarindex"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"

@@ -3,10 +3,10 @@ package snapshot
 import (
 	"context"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
 // OpenForWarm opens the snapshot at location with the node's options and identity. The caller must

@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 const (

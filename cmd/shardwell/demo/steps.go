@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/api/control"
 )
 
 // A step holds the measurements of one workload. Sizes are in bytes.

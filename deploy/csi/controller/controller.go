@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/api/remote"
 )
 
 // ErrNotFound reports that a record or a Secret does not exist.

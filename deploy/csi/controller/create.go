@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/remote"
-	"github.com/shardwell/shardwell/internal/volume"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/volume"
 )
 
 // Parameters that the sidecars add with --extra-create-metadata.

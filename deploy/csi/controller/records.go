@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/remote"
 )
 
 // An ID is a prefix followed by the digest of the requested name.

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
+	"github.com/shardwell/shardwell/internal/api/volume"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/volume"
 )
 
 // defaultSnapshotDir holds manifests in the volume's bucket if the class has no location.

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/control"
-	"github.com/shardwell/shardwell/internal/volume"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/volume"
 )
 
 // DeleteVolume implements [csi.ControllerServer]. It deletes objects only in a directory that

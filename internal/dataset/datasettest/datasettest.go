@@ -16,7 +16,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/peer/gossip"
+	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -41,7 +41,7 @@ type Cluster struct {
 // rebalance packages.
 type Node struct {
 	*rpctest.Node
-	Overlay  *gossip.Overlay
+	Overlay  *replicated.Overlay
 	Policy   *dataset.Policy
 	State    *State
 	Capacity atomic.Int64 // bytes
@@ -64,7 +64,7 @@ func New(size int) *Cluster {
 
 // NewNode starts a registry on a member, with an empty cache.
 func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
-	n := &Node{Node: member, State: state, Overlay: gossip.NewOverlay(member.Endpoint, c.History.Current), cluster: c, chunks: make(map[chunk.Object][]uint32)}
+	n := &Node{Node: member, State: state, Overlay: replicated.NewOverlay(member.Endpoint, c.History.Current), cluster: c, chunks: make(map[chunk.Object][]uint32)}
 	n.Capacity.Store(1 << 40)
 	n.Policy = &dataset.Policy{
 		Self: n.ID, Layout: c.Layout,

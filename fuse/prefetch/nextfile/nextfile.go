@@ -1,0 +1,437 @@
+// Package nextfile prefetches files before they are opened. It follows plans that
+// applications submit, and extrapolates the numbered names that a process reads.
+package nextfile
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Resource limits per mount.
+const (
+	maxPlans         = 1024             // ranks times workers; evicted in LRU order
+	maxPlansBytes    = 64 << 20         // memory of all plans
+	maxLabelBytes    = 64               // length of a plan label
+	maxDescribeBytes = 32 << 10         // fits an extended attribute
+	maxSequences     = 4096             // processes times name patterns
+	maxNextFiles     = 512              // open files, at two descriptors each
+	idleTimeout      = 10 * time.Minute // idle time after which a reader is ignored
+	maxEvents        = 1024             // queued events; further ones are dropped
+	expiryInterval   = 30 * time.Second // interval between expiry scans
+	minMissingTTL    = time.Minute      // minimum time before a missing file is retried
+	maxMissing       = 4096             // remembered missing files
+	// maxMisses is the number of wrong predictions per name pattern after which predictions use
+	// cached metadata only. Predictions overshoot at the end of a series.
+	maxMisses = 4
+)
+
+// A File is an open object that can be prefetched. Closing it cancels the prefetch.
+type File interface {
+	Prefetch(off, n int64)
+	CachedBytes() int64
+	Close()
+}
+
+// LaterPrefetcher is implemented by a File that supports low-priority prefetching.
+type LaterPrefetcher interface {
+	// PrefetchLater is like Prefetch but yields to files that are being read.
+	PrefetchLater(off, n int64)
+}
+
+// Config configures a Prefetcher.
+type Config struct {
+	Files      int             // upcoming files per reader; negative disables prefetching
+	Bytes      int64           // total for all readers
+	Budget     *Budget         // shared with other mounts; nil for a private one
+	Sequences  *budget.Account // memory for predicted sequences; nil for no limit
+	MissingTTL time.Duration   // how long Resolve caches missing names
+
+	Resolve func(ctx context.Context, path string, effort namespace.Effort) (chunk.Object, error)
+	Open    func(chunk.Object) (File, error)
+	Save    func(plans []byte) error // persists plans for Restore
+	Started *atomic.Int64            // counts prefetched files
+	Logger  *slog.Logger
+}
+
+// A Prefetcher prefetches the upcoming files of one mount. Paths are relative to
+// the mount's root. Its methods are safe for concurrent use.
+type Prefetcher struct {
+	cfg       Config
+	events    chan event
+	submitted chan struct{} // signals a new plan
+	unsaved   chan struct{} // signals that plans need saving
+	planned   atomic.Bool   // a plan exists
+	fetching  atomic.Int64  // held files that are open
+
+	mu    sync.Mutex
+	plans map[planKey]*activePlan // guarded by mu
+
+	// The remaining fields belong to the run goroutine.
+	sequences map[sequenceKey]*sequence
+	held      map[string]*heldFile // by path
+	missing   map[uint64]time.Time // retry time by hash of the path, which can be long
+	misses    map[string]misses    // by name pattern
+}
+
+// An event reports that a file was opened or is being read sequentially.
+type event struct {
+	path   string
+	thread uint32 // reading thread, or 0 for an open
+}
+
+// An activePlan is a plan and the time of its last use.
+type activePlan struct {
+	*prefetch.Plan
+	used time.Time
+}
+
+type sequenceKey struct {
+	process string
+	pattern string // see patternOf
+}
+
+// A sequence tracks the files that one process reads.
+type sequence struct {
+	prefetch.Sequence
+	next      []string
+	unmatched int // reads since the last prediction
+	used      time.Time
+}
+
+// misses counts the wrong predictions for a name pattern.
+type misses struct {
+	count int
+	until time.Time
+}
+
+// A candidate is a file to prefetch.
+type candidate struct {
+	path      string
+	predicted bool // predicted rather than planned
+}
+
+// A heldFile keeps a prefetch alive. Its file is nil if the object was already cached.
+type heldFile struct {
+	file  File
+	bytes int64 // bytes requested
+}
+
+// New returns a Prefetcher. The caller must start Run.
+func New(cfg Config) *Prefetcher {
+	if cfg.Budget == nil {
+		cfg.Budget = NewBudget(maxPlansBytes)
+	}
+	return &Prefetcher{
+		cfg:       cfg,
+		events:    make(chan event, maxEvents),
+		submitted: make(chan struct{}, 1),
+		unsaved:   make(chan struct{}, 1),
+		plans:     make(map[planKey]*activePlan),
+		sequences: make(map[sequenceKey]*sequence),
+		held:      make(map[string]*heldFile),
+		missing:   make(map[uint64]time.Time),
+		misses:    make(map[string]misses),
+	}
+}
+
+// Run prefetches files and saves plans until ctx is done.
+func (x *Prefetcher) Run(ctx context.Context) {
+	defer x.cfg.Budget.release(x)
+	defer x.cfg.Sequences.Set(0)
+	var wg sync.WaitGroup
+	wg.Go(func() { x.saveLoop(ctx) })
+	x.run(ctx)
+	wg.Wait()
+}
+
+// Opened reports that a file was opened. It does not block.
+func (x *Prefetcher) Opened(path string) { x.send(event{path: path}) }
+
+// Active reports whether there are plans or running prefetches. If not, the caller
+// may omit calls to Opened.
+func (x *Prefetcher) Active() bool { return x.planned.Load() || x.fetching.Load() > 0 }
+
+// Reading reports that a thread is reading a file sequentially. It does not block.
+func (x *Prefetcher) Reading(path string, thread uint32) { x.send(event{path, thread}) }
+
+func (x *Prefetcher) send(e event) {
+	if x.cfg.Files < 0 {
+		return
+	}
+	select {
+	case x.events <- e:
+	default:
+	}
+}
+
+// ValidLabel reports whether label has at most 64 bytes of printable UTF-8.
+func ValidLabel(label string) bool {
+	return len(label) <= maxLabelBytes && utf8.ValidString(label) &&
+		!strings.ContainsFunc(label, func(r rune) bool { return r < ' ' || r == 0x7f })
+}
+
+// wake makes run reconsider the plans. x.mu must be held.
+func (x *Prefetcher) wake() {
+	x.planned.Store(len(x.plans) > 0)
+	select {
+	case x.submitted <- struct{}{}:
+	default:
+	}
+}
+
+// run processes events and starts prefetches until ctx is done.
+func (x *Prefetcher) run(ctx context.Context) {
+	tick := time.NewTicker(expiryInterval)
+	defer tick.Stop()
+	defer func() {
+		for name := range x.held {
+			x.release(name)
+		}
+	}()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case o := <-x.events:
+			x.record(o, time.Now())
+		case <-x.submitted:
+		case <-tick.C:
+			x.expire(time.Now())
+		}
+		for range len(x.events) { // batch queued events
+			x.record(<-x.events, time.Now())
+		}
+		x.reconcile(ctx, time.Now())
+	}
+}
+
+// record applies an event. Opens advance plans. Only reads advance sequences, so that a program
+// that merely inspects files triggers no prefetching.
+func (x *Prefetcher) record(o event, now time.Time) {
+	if o.thread == 0 {
+		x.mu.Lock()
+		for _, p := range x.plans {
+			if p.Opened(o.path) {
+				p.used = now
+				x.changed()
+			}
+		}
+		x.mu.Unlock()
+		for _, w := range x.sequences {
+			if i := slices.Index(w.next, o.path); i >= 0 {
+				w.next = slices.Delete(w.next, i, i+1)
+			}
+		}
+		x.release(o.path)
+		return
+	}
+	x.release(o.path) // Opened may have been omitted
+	key := sequenceKey{processOf(o.thread), patternOf(o.path)}
+	w := x.sequences[key]
+	if w == nil {
+		if len(x.sequences) >= maxSequences || !x.chargeSequences(len(x.sequences)+1) {
+			clear(x.sequences) // three reads reestablish a sequence
+			x.chargeSequences(1)
+		}
+		w = &sequence{}
+		x.sequences[key] = w
+	}
+	w.used = now
+	next := w.Opened(o.path, x.cfg.Files)
+	if w.unmatched++; next == nil && w.unmatched <= x.cfg.Files {
+		// Threads may read slightly out of order. Keep running prefetches to avoid fetching them
+		// twice.
+		w.next = slices.DeleteFunc(w.next, func(name string) bool { return x.held[name] == nil })
+		return
+	}
+	w.next, w.unmatched = next, 0
+}
+
+// chargeSequences records the memory of n sequences and reports whether it is within the budget. A
+// sequence holds its pattern, its last path and the upcoming paths.
+func (x *Prefetcher) chargeSequences(n int) bool {
+	const pathBytes = 1 << 10 // the longest S3 key
+	return x.cfg.Sequences.Set(int64(n) * int64(2+x.cfg.Files) * pathBytes)
+}
+
+// patternOf replaces each run of digits in name with "#".
+func patternOf(name string) string {
+	b := make([]byte, 0, len(name))
+	for i := range len(name) {
+		switch c := name[i]; {
+		case c < '0' || c > '9':
+			b = append(b, c)
+		case len(b) == 0 || b[len(b)-1] != '#':
+			b = append(b, '#')
+		}
+	}
+	return string(b)
+}
+
+// processOf returns the process ID of a thread, so that a thread pool counts as one reader.
+func processOf(thread uint32) string {
+	id := strconv.FormatUint(uint64(thread), 10)
+	status, err := os.ReadFile("/proc/" + id + "/status")
+	if err != nil {
+		return id // exited, or in another PID namespace
+	}
+	_, rest, _ := bytes.Cut(status, []byte("\nTgid:"))
+	line, _, _ := bytes.Cut(rest, []byte("\n"))
+	return cmp.Or(string(bytes.TrimSpace(line)), id)
+}
+
+func (x *Prefetcher) expire(now time.Time) {
+	maps.DeleteFunc(x.sequences, func(_ sequenceKey, w *sequence) bool { return now.Sub(w.used) > idleTimeout })
+	x.chargeSequences(len(x.sequences))
+	maps.DeleteFunc(x.missing, func(_ uint64, until time.Time) bool { return !now.Before(until) })
+	maps.DeleteFunc(x.misses, func(_ string, m misses) bool { return !now.Before(m.until) })
+}
+
+// reconcile starts the prefetches that are wanted and cancels the others.
+func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
+	wanted := x.wanted(now)
+	for name := range x.held {
+		if !slices.ContainsFunc(wanted, func(w candidate) bool { return w.path == name }) {
+			x.release(name)
+		}
+	}
+	room := x.cfg.Bytes
+	for _, h := range x.held {
+		room -= h.bytes
+	}
+	misses := 0 // bounds the work per call
+	for i := 0; i < len(wanted) && misses < maxNextFiles && room > 0 && len(x.held) < maxNextFiles && ctx.Err() == nil; i++ {
+		w := wanted[i]
+		if x.held[w.path] != nil {
+			continue
+		}
+		h, err := x.fetch(ctx, w, room, now)
+		if err != nil {
+			x.miss(w, err, now)
+			if misses++; w.predicted {
+				wanted, i = x.wanted(now), -1 // a miss ends its sequence
+			}
+			continue
+		}
+		x.held[w.path] = h
+		room -= h.bytes
+	}
+}
+
+// miss records that a candidate could not be fetched.
+func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
+	if len(x.missing) >= maxMissing {
+		if x.expire(now); len(x.missing) >= maxMissing {
+			clear(x.missing)
+		}
+	}
+	until := now.Add(max(minMissingTTL, min(x.cfg.MissingTTL, idleTimeout)))
+	x.missing[xxhash.Sum64String(w.path)] = until
+	if !w.predicted || !errors.Is(err, objstore.ErrNotExist) {
+		return
+	}
+	pattern := patternOf(w.path)
+	m := x.misses[pattern]
+	if !now.Before(m.until) {
+		m = misses{until: until}
+	}
+	if m.count++; len(x.misses) < maxMissing {
+		x.misses[pattern] = m
+	}
+}
+
+// wanted interleaves the upcoming files of all readers, omitting missing files.
+func (x *Prefetcher) wanted(now time.Time) (all []candidate) {
+	type list struct {
+		paths     []string
+		predicted bool
+	}
+	var lists []list
+	isMissing := func(name string) bool { return now.Before(x.missing[xxhash.Sum64String(name)]) }
+	x.mu.Lock()
+	for _, key := range slices.SortedFunc(maps.Keys(x.plans), planKey.compare) {
+		if p := x.plans[key]; now.Sub(p.used) <= idleTimeout {
+			lists = append(lists, list{paths: slices.DeleteFunc(p.Next(x.cfg.Files), isMissing)})
+		}
+	}
+	x.mu.Unlock()
+	for _, w := range x.sequences {
+		if now.Sub(w.used) <= idleTimeout {
+			existing := w.next
+			if i := slices.IndexFunc(existing, isMissing); i >= 0 {
+				existing = existing[:i] // end of the series
+			}
+			lists = append(lists, list{existing, true})
+		}
+	}
+	seen := make(map[string]bool)
+	for i := range x.cfg.Files {
+		for _, l := range lists {
+			if i < len(l.paths) && !seen[l.paths[i]] && len(all) < maxNextFiles {
+				seen[l.paths[i]] = true
+				all = append(all, candidate{l.paths[i], l.predicted})
+			}
+		}
+	}
+	return all
+}
+
+// fetch starts prefetching at most room bytes of a candidate.
+func (x *Prefetcher) fetch(ctx context.Context, w candidate, room int64, now time.Time) (*heldFile, error) {
+	effort := namespace.QueryAlways
+	if w.predicted {
+		effort = namespace.QueryIfUnlisted
+		if m := x.misses[patternOf(w.path)]; m.count >= maxMisses && now.Before(m.until) {
+			effort = namespace.QueryNever
+		}
+	}
+	obj, err := x.cfg.Resolve(ctx, w.path, effort)
+	if err != nil {
+		return nil, err
+	}
+	file, err := x.cfg.Open(obj)
+	if err != nil {
+		return nil, err
+	}
+	if file.CachedBytes() >= obj.Size {
+		file.Close()
+		return &heldFile{}, nil
+	}
+	h := &heldFile{file: file, bytes: min(obj.Size, room)}
+	x.fetching.Add(1)
+	x.cfg.Started.Add(1)
+	if later, ok := file.(LaterPrefetcher); ok {
+		later.PrefetchLater(0, h.bytes)
+	} else {
+		file.Prefetch(0, h.bytes)
+	}
+	return h, nil
+}
+
+func (x *Prefetcher) release(name string) {
+	if h := x.held[name]; h != nil && h.file != nil {
+		h.file.Close()
+		x.fetching.Add(-1)
+	}
+	delete(x.held, name)
+}

@@ -1,0 +1,253 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+)
+
+const (
+	// pageNames is the page size of S3.
+	pageNames = 1000
+	// maxListAhead is how many names a listing may run ahead of its readers, so
+	// that peeking at a huge directory does not list all of it.
+	maxListAhead = 32 << 10
+	// listIdleTimeout ends a listing that has been paused for this long.
+	listIdleTimeout = 10 * time.Second
+)
+
+var errListingIdle = errors.New("listing has no readers")
+
+// A directory holds the listing state that all readers of a directory share.
+type directory struct {
+	log *dirlog.Dir
+
+	mu      sync.Mutex
+	listed  time.Time // time of the last complete listing, or zero
+	listing *listing  // in progress, or nil
+	usage   usage
+}
+
+// A listing is one pass over the pages of a directory. It is guarded by directory.mu.
+type listing struct {
+	pages  *tree.Lister
+	gen    dirlog.Generation // at the start
+	known  uint32            // records at the start
+	oldest time.Time         // time of the oldest page
+	seen   bitset            // records that a page confirmed
+	count  int               // names so far
+	// overDirs holds files that have the name of a known directory, by the
+	// directory's index. An unsorted origin may still list the directory, so
+	// they are recorded only after the last page.
+	overDirs map[uint32]tree.Entry
+
+	started    time.Time
+	cancel     context.CancelFunc
+	done       chan struct{}
+	background bool          // no reader needs the listing yet
+	superseded bool          // ended early because its pages predate an invalidation
+	window     int           // names to list beyond readPos
+	readPos    uint32        // furthest position read
+	waiters    int           // readers blocked on the next page
+	bypassed   bool          // readers use the previous listing instead of waiting
+	progress   chan struct{} // closed and replaced after each page; closed at the end
+	demand     chan struct{} // signals an increase of readPos or waiters
+	err        error
+}
+
+func newListing(d *dirlog.Dir, rules tree.Rules) *listing {
+	return &listing{
+		pages:    tree.NewLister(d.Prefix, rules),
+		gen:      d.Generation(),
+		known:    d.Len(),
+		oldest:   time.Now(),
+		started:  time.Now(),
+		cancel:   func() {},
+		done:     make(chan struct{}),
+		window:   maxListAhead,
+		overDirs: make(map[uint32]tree.Entry),
+		progress: make(chan struct{}),
+		demand:   make(chan struct{}, 1),
+	}
+}
+
+// blocking reports whether readers must wait for l, which may be nil.
+func (l *listing) blocking() bool { return l != nil && !l.bypassed && !l.background }
+
+func (l *listing) paused() bool { return l.waiters == 0 && l.count > int(l.readPos)+l.window }
+
+// finish ends l unless it has already ended. d.mu must be held.
+func (d *directory) finish(l *listing, err error) {
+	if d.listing != l {
+		return
+	}
+	l.err, d.listing = err, nil
+	l.cancel()
+	close(l.progress)
+	close(l.done)
+}
+
+func (l *listing) broadcast() {
+	close(l.progress)
+	l.progress = make(chan struct{})
+}
+
+func (l *listing) advance(pos uint32) {
+	l.readPos = max(l.readPos, pos)
+	select {
+	case l.demand <- struct{}{}:
+	default:
+	}
+}
+
+func (d *directory) listedAt() time.Time {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.listed
+}
+
+func (d *directory) invalidate(namePrefix string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.listed = time.Time{}
+	if d.listing != nil {
+		d.listing.bypassed = false
+	}
+	return d.log.Invalidate(namePrefix)
+}
+
+type visibility int
+
+const (
+	visible   visibility = iota
+	hidden               // deleted, or shown at another position
+	undecided            // the listing has not reached the name
+)
+
+// classify returns the newest record of the name at pos and whether to show it
+// there. d.mu must be held.
+func (d *directory) classify(pos uint32) (uint32, visibility) {
+	if d.log.View(pos, false).Replaces {
+		return pos, hidden
+	}
+	current := d.log.Current(pos)
+	v := d.log.View(current, false)
+	switch l := d.listing; {
+	case !l.blocking():
+		if v.Deleted {
+			return current, hidden
+		}
+		return current, visible
+	case l.seen.has(current) && !v.Deleted:
+		return current, visible
+	case l.overDirs[current].Kind == tree.File:
+	case l.pages.Passed(string(v.Name), tree.File) && l.pages.Passed(string(v.Name), tree.Dir):
+		return current, hidden
+	}
+	return current, undecided
+}
+
+// subscribe skips hidden entries at *pos. It returns nil if the reader can
+// proceed. Otherwise the reader must wait on the channel and call unsubscribe.
+func (d *directory) subscribe(l *listing, pos *uint32) <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	v := hidden
+	for ; *pos < d.log.Len(); *pos++ {
+		if _, v = d.classify(*pos); v != hidden {
+			break
+		}
+	}
+	l.advance(*pos)
+	if v == visible && l.err == nil || l.bypassed {
+		return nil
+	}
+	l.waiters++
+	return l.progress
+}
+
+func (d *directory) unsubscribe(l *listing) (done bool, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l.waiters--
+	return d.listing != l, l.err
+}
+
+// throttle blocks while l is too far ahead of its readers.
+func (d *directory) throttle(ctx context.Context, l *listing) error {
+	idle := time.After(listIdleTimeout)
+	for {
+		d.mu.Lock()
+		ahead := l.paused()
+		d.mu.Unlock()
+		if !ahead {
+			return ctx.Err()
+		}
+		select {
+		case <-l.demand:
+		case <-idle:
+			return errListingIdle
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// keepETag handles a file listed without an ETag, which a later HEAD supplies. It
+// reports whether the current record appears unchanged and stays. d.mu must be held.
+func (d *directory) keepETag(l *listing, e tree.Entry) bool {
+	index, ok := d.log.Find(e.Name)
+	if !ok {
+		return false
+	}
+	v := d.log.View(index, false)
+	sameTime := e.ModTime.IsZero() || time.Unix(0, v.ModTime).Unix() == e.ModTime.Unix() // HEAD has seconds only
+	if v.Kind != tree.File || v.NoETag || v.Size != e.Size || !sameTime {
+		return false
+	}
+	l.seen.set(index)
+	return true
+}
+
+// complete finishes a listing by deleting the names that it did not contain,
+// unless they were verified more recently. d.mu must be held.
+func (d *directory) complete(l *listing) error {
+	for i, e := range l.overDirs {
+		if l.seen.has(i) {
+			continue
+		}
+		index, _, err := d.log.Put(e, l.oldest, l.gen)
+		if err != nil {
+			return err
+		}
+		l.seen.set(index)
+	}
+	for i := range l.known {
+		if l.seen.has(i) || d.log.Current(i) != i || !d.log.Verified(i).Before(l.oldest) {
+			continue
+		}
+		if err := d.log.Remove(string(d.log.View(i, false).Name), l.oldest, l.gen); err != nil {
+			return err
+		}
+	}
+	if l.gen != d.log.Generation() {
+		return nil
+	}
+	d.listed, d.usage.duration = l.oldest, time.Since(l.started)
+	return d.log.SetListed(l.oldest)
+}
+
+type bitset []uint64
+
+func (b *bitset) has(i uint32) bool { return int(i/64) < len(*b) && (*b)[i/64]&(1<<(i%64)) != 0 }
+
+func (b *bitset) set(i uint32) {
+	for int(i/64) >= len(*b) {
+		*b = append(*b, 0)
+	}
+	(*b)[i/64] |= 1 << (i % 64)
+}

@@ -1,0 +1,286 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// A lister runs directory listings and streams them to concurrent readers.
+type lister struct {
+	src           *source
+	limit         listingLimit
+	slots         chan struct{} // semaphore of maxBackgroundListings
+	invalidations atomic.Int64  // calls to Namespace.Invalidate
+
+	mu   sync.Mutex
+	dirs map[*dirlog.Dir]*directory
+}
+
+func newLister(src *source) *lister {
+	return &lister{
+		src: src, limit: listingLimit{memory: src.Listings},
+		slots: make(chan struct{}, maxBackgroundListings), dirs: make(map[*dirlog.Dir]*directory),
+	}
+}
+
+func (ls *lister) dir(log *dirlog.Dir) *directory {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	d := ls.dirs[log]
+	if d == nil {
+		d = &directory{log: log, listed: log.Listed()}
+		ls.dirs[log] = d
+	}
+	return d
+}
+
+// scan emits the visible entries from pos on until emit returns false. It returns
+// the position reached and whether it stopped for lack of further pages.
+func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bool) (_ uint32, pending bool) {
+	d := ls.dir(log)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for ; pos < log.Len(); pos++ {
+		current, v := d.classify(pos)
+		if v == undecided || v == visible && !emit(ls.src.result(ref{log, current}), pos) {
+			return pos, v == undecided
+		}
+	}
+	return pos, d.listing.blocking()
+}
+
+// wait implements Namespace.WaitDir for a key prefix.
+func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
+	d := ls.dir(log)
+	l, retry := ls.ensureListing(d, pos)
+	for ; retry != nil; l, retry = ls.ensureListing(d, pos) {
+		select {
+		case <-retry:
+		case <-time.After(outageThreshold): // an outage may have made the previous listing usable
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if l == nil {
+		return nil
+	}
+	for {
+		progress := d.subscribe(l, &pos)
+		if progress == nil {
+			return nil
+		}
+		var down <-chan struct{}
+		if ls.src.maxAge.serveStale && !d.listedAt().IsZero() {
+			down = ls.src.outage.started()
+		}
+		select {
+		case <-progress:
+		case <-time.After(outageThreshold):
+			ls.bypass(d, l, errSlowOrigin)
+		case <-down:
+			ls.bypass(d, l, errSlowOrigin)
+		case <-ctx.Done():
+		}
+		done, err := d.unsubscribe(l)
+		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l, err) {
+			return nil
+		}
+		if err = errors.Join(ctx.Err(), err); err != nil || done && !l.superseded {
+			return err
+		}
+		if done {
+			return ls.wait(ctx, log, pos)
+		}
+	}
+}
+
+// bypass declares an outage and switches the readers of l to the previous
+// listing. It returns false if there is none that they may use.
+func (ls *lister) bypass(d *directory, l *listing, cause error) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !ls.src.maxAge.serveStale || d.listed.IsZero() {
+		return false
+	}
+	ls.src.outage.begin(cause)
+	if d.listing == l && !l.bypassed {
+		l.bypassed = true
+		l.broadcast()
+	}
+	return true
+}
+
+// ensureListing returns the listing in progress, starting one if a reader at pos
+// needs it. It returns nil if the recorded entries suffice.
+// If too many listings are in progress, the caller must wait for retry and call it again.
+func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-chan struct{}) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	expired := d.listed.IsZero() || pos == 0 && remaining(d.listed, ls.src.maxAge.entry) < 0
+	if l := d.listing; l != nil && pos == 0 && l.gen != d.log.Generation() {
+		l.superseded = true
+		d.finish(l, nil)
+	}
+	switch l := d.listing; {
+	case l != nil && !l.background:
+		return l, nil
+	case !expired:
+		return nil, nil
+	case ls.src.maxAge.serveStale && !d.listed.IsZero() && ls.src.outage.active():
+		ls.src.Stats.StaleResponses.Add(1)
+		return nil, nil
+	case l != nil:
+		l.background, l.window = false, max(l.window, maxListAhead)
+		return l, nil
+	}
+	if retry = ls.limit.tryAcquire(); retry != nil {
+		return nil, retry
+	}
+	return ls.start(d, ls.src.maxAge.page), nil
+}
+
+// start begins a listing with pages no older than maxAge. The caller must hold d.mu and have
+// acquired ls.limit.
+func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
+	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
+	l := newListing(d.log, ls.src.Rules)
+	l.cancel, d.listing, d.usage.names = cancel, l, nil
+	allowStale := d.listed.IsZero() // otherwise the previous listing is the fallback
+	ls.src.tasks.Go(func() {
+		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
+		ls.limit.release()
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if err != nil && d.listing == l {
+			d.usage.retryAt = time.Now().Add(ls.src.maxAge.page)
+		}
+		d.finish(l, err)
+	})
+	return l
+}
+
+// startBackground begins a listing that readers ignore until they need it. Without
+// demand, it pauses two pages beyond the known size. d.mu must be held.
+func (ls *lister) startBackground(d *directory, maxAge time.Duration) *listing {
+	l := ls.start(d, maxAge)
+	l.background, l.window = true, int(l.known)+2*pageNames
+	return l
+}
+
+// acquire reserves one of maxBackgroundListings. It returns false if ctx is done.
+func (ls *lister) acquire(ctx context.Context) bool {
+	select {
+	case ls.slots <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (ls *lister) release() { <-ls.slots }
+
+// needsListing reports whether d is neither fresh nor being listed. d.mu must be held.
+func (ls *lister) needsListing(d *directory) bool {
+	return d.listing == nil && remaining(d.listed, ls.src.maxAge.entry) < 0
+}
+
+// prefetch lists d in the background, if necessary, and waits for the listing to end.
+func (ls *lister) prefetch(d *directory) {
+	var l *listing
+	d.mu.Lock()
+	if ls.needsListing(d) && ls.limit.tryAcquire() == nil {
+		l = ls.startBackground(d, ls.src.maxAge.page/2)
+	}
+	d.mu.Unlock()
+	if l != nil {
+		<-l.done
+	}
+}
+
+// install records page as the complete listing of a directory, if it needs one. It
+// returns false on failure or if there has been an invalidation since epoch.
+func (ls *lister) install(log *dirlog.Dir, page objstore.Page, at time.Time, epoch int64) bool {
+	d := ls.dir(log)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if ls.invalidations.Load() != epoch {
+		return false
+	}
+	return !ls.needsListing(d) || ls.record(d, newListing(log, ls.src.Rules), page, at, log.Generation()) == nil
+}
+
+func (ls *lister) run(ctx context.Context, d *directory, l *listing, maxAge time.Duration, allowStale bool) error {
+	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
+	for {
+		gen := d.log.Generation()
+		page, at, err := ls.src.list(ctx, req, maxAge, allowStale)
+		if err != nil {
+			return fmt.Errorf("list %q: %w", req.Prefix, err)
+		}
+		if err := ls.addPage(d, l, page, at, gen); err != nil || page.Next == "" {
+			return err
+		}
+		req.Token = page.Next
+		if err := d.throttle(ctx, l); err != nil {
+			return err
+		}
+	}
+}
+
+func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.listing != l {
+		return context.Canceled
+	}
+	return ls.record(d, l, page, at, gen)
+}
+
+// record stores a page and wakes the readers of l. d.mu must be held.
+func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
+	if len(page.Objects)+len(page.Prefixes) > 0 {
+		d.log.ConfirmPath(at)
+	}
+	l.oldest = earlier(l.oldest, at)
+	entries, skipped := l.pages.Add(page)
+	l.count += len(entries)
+	for _, k := range skipped {
+		ls.src.skip(k.Key, k.Reason)
+	}
+	for _, e := range entries {
+		if e.Kind == tree.File && (e.ETag == "" && d.keepETag(l, e) || ls.deferToDir(d, l, e)) {
+			continue
+		}
+		index, _, err := d.log.Put(e, at, gen)
+		if err != nil {
+			return err
+		}
+		l.seen.set(index)
+	}
+	l.bypassed = false
+	l.broadcast()
+	if page.Next == "" {
+		return d.complete(l)
+	}
+	return nil
+}
+
+// deferToDir reports whether file has the name of a known directory, in which
+// case it must not be recorded yet. d.mu must be held.
+func (ls *lister) deferToDir(d *directory, l *listing, file tree.Entry) bool {
+	dir, ok := findDir(d.log, file.Name)
+	if ok && l.seen.has(dir.index) {
+		ls.src.skip(d.log.Prefix+file.Name, tree.Shadowed)
+	} else if ok {
+		l.overDirs[dir.index] = file
+	}
+	return ok
+}

@@ -1,0 +1,231 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	maxS3KeyBytes = 1024
+	maxMissing    = 32 << 10 // cached negative lookups
+	missingBytes  = 512      // memory of one, with the longest name
+)
+
+// A resolver looks up and revalidates single names.
+type resolver struct {
+	src       *source
+	lister    *lister
+	refresher *refresher
+	missing   *lru.Cache[missingKey, time.Time] // when a name without a record was found missing
+}
+
+// A missingKey includes the generation so that invalidation makes it unreachable.
+type missingKey struct {
+	dir  *dirlog.Dir
+	gen  dirlog.Generation
+	name string
+}
+
+func newResolver(src *source, l *lister) *resolver {
+	missing, _ := lru.New[missingKey, time.Time](maxMissing) // fails only for a size below 1
+	return &resolver{src: src, lister: l, refresher: &refresher{src: src, lister: l}, missing: missing}
+}
+
+// findDir returns the newest record of name if that is a directory.
+func findDir(d *dirlog.Dir, name string) (ref, bool) {
+	index, ok := d.Find(name)
+	return ref{d, index}, ok && d.View(index, false).Kind == tree.Dir
+}
+
+// last returns the most recent result for name, which may have expired. It
+// returns false if there is none or it has been invalidated.
+func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
+	if r.src.Rules.Check(d.Prefix, name) != tree.OK {
+		return result{ttl: Forever}, true
+	}
+	// Read the listing time first: a listing that completes after Find may add the name.
+	verified := r.lister.dir(d).listedAt()
+	index, ok := d.Find(name)
+	if !ok {
+		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
+			verified = at
+		}
+		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+	}
+	verified = d.Verified(index)
+	v := d.View(index, false)
+	if v.Deleted {
+		return result{ttl: remaining(verified, r.src.maxAge.missing)}, !verified.IsZero()
+	}
+	return r.src.result(ref{d, index}), !v.NoETag && !verified.IsZero()
+}
+
+// result returns an existing record with its remaining lifetime.
+func (s *source) result(r ref) result {
+	maxAge := s.maxAge.entry
+	if r.view().Kind == tree.File {
+		maxAge = s.maxAge.file
+	}
+	return result{r, remaining(r.dir.Verified(r.index), maxAge)}
+}
+
+// cached returns the result for name if no origin request is needed.
+func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
+	res, ok := r.last(d, name)
+	if !ok || res.ttl >= 0 {
+		return res, ok
+	}
+	if !r.src.maxAge.serveStale || !r.src.outage.active() {
+		return result{}, false
+	}
+	r.src.Stats.StaleResponses.Add(1)
+	return result{res.ref, staleTTL}, true
+}
+
+// lookup returns the cached result for name, revalidating it if necessary.
+func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (result, error) {
+	r.refresher.use(d, name)
+	revalidate := func(ctx context.Context) (res result, err error) {
+		if r.refresher.await(ctx, d, name, func() (ok bool) {
+			res, ok = r.cached(d, name)
+			return ok
+		}) {
+			return res, nil
+		}
+		return r.fetch(ctx, d, name, min(r.src.maxAge.file, r.src.maxAge.page))
+	}
+	last, ok := r.last(d, name)
+	switch {
+	case ok && last.ttl >= 0:
+		return last, nil
+	case !ok || !r.src.maxAge.serveStale:
+		return revalidate(ctx)
+	}
+	return r.src.outage.withFallback(ctx, result{last.ref, staleTTL}, revalidate)
+}
+
+// fetch queries and records name. A known file usually needs only a HEAD.
+func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	if index, ok := d.Find(name); ok && d.View(index, false).Kind == tree.File {
+		gen := d.Generation()
+		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
+		switch {
+		case err == nil:
+			return r.record(d, tree.FileEntry(name, info), at, gen)
+		case !errors.Is(err, objstore.ErrNotExist):
+			return result{}, err
+		}
+	}
+	return r.discover(ctx, d, name, min(maxAge, r.src.maxAge.missing))
+}
+
+// discover determines whether name is a file, a directory or missing.
+func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
+	key, gen := d.Prefix+name, d.Generation()
+	_, wasDir := findDir(d, name)
+	resp, at := r.probe(ctx, key, maxAge, wasDir)
+	e, ok, shadowed, err := tree.Resolve(name, resp)
+	// A key that the origin rejects for its length does not exist.
+	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > maxS3KeyBytes; err != nil && !tooLong {
+		return result{}, err
+	}
+	if shadowed {
+		r.src.skip(key, tree.Shadowed)
+	}
+	if ok {
+		return r.record(d, e, at, gen)
+	}
+	if err := d.Remove(name, at, gen); err != nil {
+		return result{}, err
+	}
+	r.missing.Add(missingKey{d, gen, name}, at)
+	for n := r.missing.Len(); !r.src.Missing.Set(int64(n)*missingBytes) && n > 0; n = r.missing.Len() {
+		r.missing.RemoveOldest()
+	}
+	if dir, ok := findDir(d, name); ok { // Remove ignored an outdated response
+		return r.src.result(dir), nil
+	}
+	return result{ttl: remaining(at, r.src.maxAge.missing)}, nil
+}
+
+// probe sends a HEAD for key and a LIST for the keys below it, in parallel. For an
+// expected directory it sends the HEAD only if the LIST finds nothing.
+//
+// During an outage only one of the two may be cached, so one success then suffices.
+func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, expectDir bool) (tree.Responses, time.Time) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var (
+		resp           tree.Responses
+		headAt, listAt time.Time
+		wg             sync.WaitGroup
+	)
+	head := func() {
+		if resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge); resp.HeadErr == nil {
+			r.src.outage.cancelIfDown(ctx, cancel)
+		}
+	}
+	if !expectDir {
+		wg.Go(head)
+	}
+	resp.Below, listAt, resp.ListErr = r.src.firstPage(ctx, objstore.ListRequest{Prefix: key + "/", Limit: 1}, maxAge)
+	isDir := resp.ListErr == nil && len(resp.Below.Objects)+len(resp.Below.Prefixes) > 0
+	switch {
+	case expectDir && (isDir || resp.ListErr != nil):
+		resp.HeadErr = objstore.ErrNotExist
+		return resp, listAt
+	case expectDir:
+		head()
+	case isDir:
+		r.src.outage.cancelIfDown(ctx, cancel)
+	}
+	wg.Wait()
+	if resp.HeadErr == nil && resp.ListErr != nil && errors.Is(context.Cause(ctx), errSlowOrigin) {
+		resp.ListErr, listAt = nil, r.src.Store.LongAgo()
+	}
+	return resp, earlier(headAt, listAt)
+}
+
+func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
+	index, _, err := d.Put(e, at, gen)
+	if err != nil || d.View(index, false).Deleted { // a newer response reported a deletion
+		return result{}, err
+	}
+	return r.src.result(ref{d, index}), nil
+}
+
+// checkOpen implements Namespace.CheckOpen for an object.
+func (r *resolver) checkOpen(ctx context.Context, file ref) error {
+	if file.dir.Current(file.index) != file.index {
+		return ErrStale
+	}
+	name := string(file.view().Name)
+	var (
+		current result
+		err     error
+	)
+	if ttl := r.src.authTTL(); ttl > 0 {
+		// Neither a listing nor an expired entry shows that the object is readable.
+		current, err = r.fetch(ctx, file.dir, name, min(r.src.maxAge.file, ttl))
+	} else {
+		current, err = r.lookup(ctx, file.dir, name)
+	}
+	switch {
+	case err != nil:
+		return err
+	case current.missing():
+		return fmt.Errorf("open %q: %w", name, objstore.ErrNotExist)
+	case current.ref != file:
+		return ErrStale
+	}
+	return nil
+}

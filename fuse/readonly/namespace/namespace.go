@@ -1,0 +1,453 @@
+// Package namespace presents a bucket prefix as a tree of nodes with stable IDs.
+//
+// A file node is one version of one object, so its attributes never change. A
+// directory keeps its ID for as long as it exists. The package records entries in
+// a [dirlog.Store], revalidates them according to a [Consistency] policy, and
+// serves expired entries during origin outages. It does not depend on FUSE.
+package namespace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// RootID is the node ID of the root directory.
+const RootID = dirlog.RootID
+
+// ErrStale means that a node is no longer what its name refers to. The caller
+// should repeat the lookup.
+var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
+
+// Config configures a Namespace. Only Tars, AuthTTL and the accounts may be nil.
+type Config struct {
+	Bucket      objstore.Bucket
+	Rules       tree.Rules
+	Metadata    objstore.Metadata
+	Store       *dirlog.Store
+	Tars        Tars // enables the tar view
+	Consistency Consistency
+	// AuthTTL, if it returns a positive duration, requires each open to be
+	// authorized by a HEAD of at most that age.
+	AuthTTL  func() time.Duration
+	Timeout  time.Duration   // for all metadata requests of one call
+	Missing  *budget.Account // memory for cached missing names
+	Hints    *budget.Account // memory for skipped keys and scheduled refreshes
+	Listings *budget.Account // memory for listings in progress
+	Stats    *Stats
+	Logger   *slog.Logger
+}
+
+// Stats holds the counters of a Namespace.
+type Stats struct {
+	Skipped        atomic.Int64 // keys that are not valid paths
+	ListPages      atomic.Int64 // calls to Metadata.List
+	Heads          atomic.Int64 // calls to Metadata.Head
+	Outages        atomic.Int64 // origin outages detected
+	StaleResponses atomic.Int64 // calls served from expired entries during outages
+}
+
+// A Node is a file or directory.
+type Node struct {
+	ID      uint64
+	Kind    tree.Kind
+	Size    int64 // in bytes; 0 for directories
+	ModTime time.Time
+}
+
+// An Entry is the result of a lookup. Its ID is 0 if the name does not exist.
+type Entry struct {
+	Node
+	TTL time.Duration // how long the caller may cache the result, from 0 to Forever
+}
+
+// A DirEntry is an entry of a listing.
+type DirEntry struct {
+	Entry
+	Name string
+	Next uint32 // position after this entry; remains valid across restarts
+}
+
+// An Extent locates the content of a file.
+type Extent struct {
+	Object    chunk.Object
+	Off, Size int64
+	Name      string // the key, or the path of a tar member
+	Member    bool   // the file is a member of the archive Object
+}
+
+// A Namespace is the directory tree of one mount. It is safe for concurrent use.
+type Namespace struct {
+	src      *source
+	lister   *lister
+	resolver *resolver
+	tars     *tarView
+	walker   *walker
+}
+
+// New returns a Namespace. The caller must close it before closing cfg.Store.
+func New(cfg Config) *Namespace {
+	src := newSource(cfg)
+	l := newLister(src)
+	r := newResolver(src, l)
+	return &Namespace{src: src, lister: l, resolver: r, tars: newTarView(src, r, l), walker: newWalker(src, l)}
+}
+
+// Close cancels background requests and waits for them.
+func (ns *Namespace) Close() {
+	ns.src.tasks.stop()
+	ns.src.Missing.Set(0)
+	ns.src.Hints.Set(0)
+}
+
+// A ref identifies a record in the directory log.
+type ref struct {
+	dir   *dirlog.Dir
+	index uint32
+}
+
+func (r ref) view() dirlog.View { return r.dir.View(r.index, false) }
+
+// A result is the internal form of an Entry. Its dir is nil if the name does not exist.
+type result struct {
+	ref
+	ttl time.Duration // negative if expired
+}
+
+func (r result) missing() bool { return r.dir == nil }
+
+func (ns *Namespace) ref(id uint64) (ref, error) {
+	d, index := ns.src.Store.Owner(id)
+	if d == nil || d.View(index, false).Deleted {
+		return ref{}, ErrStale
+	}
+	return ref{d, index}, nil
+}
+
+func (ns *Namespace) dir(id uint64) (*dirlog.Dir, error) {
+	if d := ns.src.Store.Known(id); d != nil {
+		return d, nil
+	}
+	r, err := ns.ref(id)
+	if err != nil {
+		return nil, err
+	}
+	return ns.src.subdir(r)
+}
+
+func (ns *Namespace) entry(r result) Entry {
+	e := Entry{TTL: min(max(r.ttl, 0), Forever)}
+	if r.missing() {
+		return e
+	}
+	v := r.view()
+	e.Node = Node{ID: r.dir.NodeID(r.index), Kind: v.Kind, ModTime: time.Unix(0, v.ModTime)}
+	if v.Kind == tree.File {
+		e.Size = v.Size
+	}
+	if v.ModTime == 0 {
+		e.ModTime = ns.src.Store.Created()
+	}
+	return e
+}
+
+// Stat returns the attributes of a node. It does not block.
+func (ns *Namespace) Stat(id uint64) (Node, error) {
+	if id == RootID {
+		return Node{ID: id, Kind: tree.Dir, ModTime: ns.src.Store.Created()}, nil
+	}
+	r, err := ns.ref(id)
+	return ns.entry(result{ref: r}).Node, err
+}
+
+// Parent returns the ID of a node's directory. The root is its own parent.
+func (ns *Namespace) Parent(id uint64) uint64 {
+	r, err := ns.ref(id)
+	if err != nil {
+		return RootID
+	}
+	if d, err := ns.dir(id); err == nil && d.Virtual {
+		if loc, err := ns.tars.locate(d); err == nil && !loc.inArchive() {
+			return loc.keys.ID
+		}
+	}
+	return r.dir.ID
+}
+
+// DirKey returns the key prefix of a directory, or the key of the archive that contains it.
+func (ns *Namespace) DirKey(id uint64) (string, error) {
+	d, err := ns.dir(id)
+	if err != nil {
+		return "", err
+	}
+	if !d.Virtual {
+		return d.Prefix, nil
+	}
+	loc, err := ns.tars.locate(d)
+	if err != nil || loc.inArchive() {
+		return loc.archive.Key, err
+	}
+	return loc.keys.Prefix, nil
+}
+
+// TryLookup is like Lookup but returns false instead of blocking.
+func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
+	d := ns.src.Store.Known(parent)
+	if d == nil || ns.tars.handles(d, name) {
+		return Entry{}, false
+	}
+	r, ok := ns.resolver.cached(d, name)
+	if ok {
+		ns.resolver.refresher.use(d, name)
+	}
+	return ns.entry(r), ok
+}
+
+// Lookup resolves name in a directory.
+//
+// A known directory remains visible until the origin confirms its deletion,
+// because the kernel detaches all mounts below a directory whose lookup fails.
+// Operations on its contents report origin errors instead.
+func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (Entry, error) {
+	d, err := ns.dir(parent)
+	if err != nil {
+		return Entry{}, err
+	}
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	lookup, knownDir := ns.resolver.lookup, findDir
+	if ns.tars.handles(d, name) {
+		lookup, knownDir = ns.tars.lookup, ns.tars.knownDir
+	}
+	last, ok := knownDir(d, name)
+	if !ok {
+		r, err := lookup(ctx, d, name)
+		return ns.entry(r), err
+	}
+	// The fallback keeps each component of a path from using up a whole timeout.
+	r, err := ns.src.outage.withFallback(ctx, result{ref: last}, func(ctx context.Context) (result, error) {
+		return lookup(ctx, d, name)
+	})
+	switch {
+	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket), errors.Is(err, ErrStale):
+		return Entry{}, err
+	case err != nil:
+		r = result{ref: last}
+	}
+	return ns.entry(r), nil
+}
+
+// WaitDir blocks until ReadDir can return the entry at pos or the end of the
+// directory. At position 0 it revalidates an expired listing.
+func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
+	d, err := ns.dir(id)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	if d.Virtual {
+		return ns.tars.wait(ctx, d, pos)
+	}
+	if pos == 0 {
+		ns.walker.visit(d)
+	}
+	return ns.lister.wait(ctx, d, pos)
+}
+
+// ReadDir calls yield for the available entries from pos on until it returns
+// false. It yields nothing only at the end of the directory. The caller must call
+// WaitDir first, and yield must not use the Namespace.
+func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield func(DirEntry) bool) error {
+	d, err := ns.dir(id)
+	if err != nil {
+		return err
+	}
+	yielded := false
+	emit := func(r result, pos uint32) bool {
+		yielded = true
+		return yield(DirEntry{Entry: ns.entry(r), Name: string(r.view().Name), Next: pos + 1})
+	}
+	for {
+		var pending bool
+		if d.Virtual {
+			pos, pending, err = ns.tars.scan(ctx, d, pos, emit)
+		} else {
+			pos, pending = ns.lister.scan(d, pos, emit)
+		}
+		if err != nil || yielded || !pending {
+			return err
+		}
+		if err := ns.WaitDir(ctx, id, pos); err != nil {
+			return err
+		}
+	}
+}
+
+// Extent returns the content of a file without checking freshness or authorization.
+func (ns *Namespace) Extent(id uint64) (Extent, error) {
+	r, err := ns.ref(id)
+	switch {
+	case err != nil:
+		return Extent{}, err
+	case r.view().Kind != tree.File:
+		return Extent{}, syscall.EISDIR
+	case r.dir.Virtual:
+		return ns.tars.extent(r)
+	}
+	obj := ns.src.object(r.dir.Prefix, r.dir.View(r.index, true))
+	return Extent{Object: obj, Size: obj.Size, Name: obj.Key}, nil
+}
+
+// CheckOpen verifies that a file is fresh enough to open and that the mount is
+// authorized to read it. It returns ErrStale if the file has been replaced.
+func (ns *Namespace) CheckOpen(ctx context.Context, id uint64) error {
+	r, err := ns.ref(id)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	if !r.dir.Virtual {
+		return ns.resolver.checkOpen(ctx, r)
+	}
+	loc, err := ns.tars.locate(r.dir)
+	if err != nil {
+		return err
+	}
+	return ns.tars.checkOpen(ctx, loc)
+}
+
+// TryOpen reports whether CheckOpen would succeed without blocking.
+func (ns *Namespace) TryOpen(id uint64) bool {
+	r, err := ns.ref(id)
+	if err != nil || ns.src.authTTL() > 0 {
+		return false
+	}
+	if r.dir.Virtual {
+		loc, err := ns.tars.locate(r.dir)
+		if err != nil {
+			return false
+		}
+		archive, ok := loc.current()
+		return ok && ns.TryOpen(archive.dir.NodeID(archive.index))
+	}
+	e, ok := ns.TryLookup(r.dir.ID, string(r.view().Name))
+	return ok && e.ID == id
+}
+
+// Authorize is like CheckOpen but does nothing unless Config.AuthTTL applies.
+func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
+	if ns.src.authTTL() == 0 {
+		return nil
+	}
+	return ns.CheckOpen(ctx, id)
+}
+
+// An Effort limits the origin requests that Resolve makes for unknown names.
+type Effort uint8
+
+// Effort levels.
+const (
+	QueryAlways     Effort = iota
+	QueryIfUnlisted        // trust a complete listing of any age
+	QueryNever
+)
+
+// Resolve returns the object at a clean path relative to the root, or
+// [objstore.ErrNotExist] if the path does not name a file.
+func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (chunk.Object, error) {
+	ctx, cancel := ns.src.withTimeout(ctx)
+	defer cancel()
+	node := Node{ID: RootID, Kind: tree.Dir}
+	for name := range strings.SplitSeq(path, "/") {
+		if node.Kind != tree.Dir {
+			return chunk.Object{}, objstore.ErrNotExist
+		}
+		d, err := ns.dir(node.ID)
+		if err != nil {
+			return chunk.Object{}, err
+		}
+		listed := !d.Listed().IsZero()
+		if _, ok := d.Find(name); !ok && (effort == QueryNever || effort == QueryIfUnlisted && listed) {
+			return chunk.Object{}, objstore.ErrNotExist
+		}
+		r, err := ns.resolver.lookup(ctx, d, name)
+		if err != nil {
+			return chunk.Object{}, err
+		}
+		node = ns.entry(r).Node
+	}
+	if node.Kind != tree.File {
+		return chunk.Object{}, objstore.ErrNotExist
+	}
+	ext, err := ns.Extent(node.ID)
+	return ext.Object, err
+}
+
+// Invalidate expires the entries under a key prefix and the directories leading
+// to it. Entries that turn out to be unchanged keep their IDs.
+func (ns *Namespace) Invalidate(prefix string) error {
+	ns.lister.invalidations.Add(1)
+	var errs []error
+	for d := range ns.src.Store.Dirs {
+		if match, ok := namePrefix(d, prefix); ok {
+			errs = append(errs, ns.lister.dir(d).invalidate(match))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// A Link is a name in a directory.
+type Link struct {
+	Parent uint64
+	Name   string
+	Kind   tree.Kind // neither File nor Dir if deleted
+}
+
+// Links returns the names that Invalidate(prefix) affects.
+func (ns *Namespace) Links(prefix string) iter.Seq[Link] {
+	return func(yield func(Link) bool) {
+		for d := range ns.src.Store.Dirs {
+			match, ok := namePrefix(d, prefix)
+			if ok && (!yieldLinks(d, match, yield) || !ns.tars.yieldLinks(d, match, yield)) {
+				return
+			}
+		}
+	}
+}
+
+func yieldLinks(d *dirlog.Dir, match string, yield func(Link) bool) bool {
+	for i := range d.Len() {
+		v := d.View(i, false)
+		if strings.HasPrefix(string(v.Name)+"/", match) && d.Current(i) == i && !yield(Link{d.ID, string(v.Name), v.Kind}) {
+			return false
+		}
+	}
+	return true
+}
+
+// namePrefix converts a key prefix to the argument of d.Invalidate. It returns
+// false if the prefix does not affect d.
+func namePrefix(d *dirlog.Dir, prefix string) (string, bool) {
+	rest, ok := strings.CutPrefix(prefix, d.Prefix)
+	if !ok {
+		return "", strings.HasPrefix(d.Prefix, prefix)
+	}
+	if i := strings.IndexByte(rest, '/'); i >= 0 {
+		rest = rest[:i+1]
+	}
+	return rest, true
+}

@@ -1,0 +1,191 @@
+package namespace
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+)
+
+// A directory in use is revalidated by listing it, ahead of expiry, instead of
+// with one HEAD per file. A token bucket keeps this cheaper than the HEADs: each
+// distinct name that is used earns a token, and a listing costs tokens in
+// proportion to its size.
+const (
+	// namesPerToken prices a page of 1,000 names at eight HEADs, about as S3 does.
+	namesPerToken = 125
+	// firstListingTokens is the extra cost of a directory of unknown size.
+	firstListingTokens = 16
+	// maxSavedListings is the bucket's capacity. The last listing is reserved for
+	// a reader, so an idle directory is refreshed at most three times.
+	maxSavedListings = 4
+	// minRefreshTTL disables refreshing where a listing would expire before it is useful.
+	minRefreshTTL = time.Second
+	// maxListingWait is the age of a listing after which lookups stop waiting for it.
+	maxListingWait = time.Second
+	// maxScheduled limits the directories that have a refresh scheduled.
+	maxScheduled = 8 << 10
+	// maxBackgroundListings limits concurrent listings that no reader waits for.
+	maxBackgroundListings = 32
+)
+
+// usage is the token bucket of a directory. It is guarded by directory.mu.
+type usage struct {
+	tokens    int
+	names     bitset // records used since the last listing began
+	scheduled bool
+	duration  time.Duration // of the last listing
+	retryAt   time.Time     // set after a failed listing
+}
+
+// cost returns the price of listing d in tokens. d.mu must be held.
+func (d *directory) cost() int {
+	cost := 1 + int(d.log.Len())/namesPerToken
+	if d.listed.IsZero() {
+		cost += firstListingTokens
+	}
+	return cost
+}
+
+// A refresher decides when to list the directories that are in use.
+type refresher struct {
+	src       *source
+	lister    *lister
+	scheduled atomic.Int64
+}
+
+func (r *refresher) enabled() bool {
+	return r.src.maxAge.file >= minRefreshTTL && r.src.maxAge.page >= minRefreshTTL
+}
+
+// use records a lookup or open of name and schedules a refresh if one is paid for.
+func (r *refresher) use(log *dirlog.Dir, name string) {
+	if !r.enabled() {
+		return
+	}
+	d := r.lister.dir(log)
+	index, known := log.Find(name)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !known || d.usage.names.has(index) {
+		return
+	}
+	d.usage.names.set(index)
+	d.earn()
+	r.schedule(d)
+}
+
+// earn adds a token and lets a running listing proceed by its worth. d.mu must be held.
+func (d *directory) earn() {
+	d.usage.tokens = min(d.usage.tokens+1, maxSavedListings*d.cost())
+	if l := d.listing; l != nil {
+		l.window += namesPerToken
+		l.advance(0)
+	}
+}
+
+// refreshAge returns the age at which to refresh a listing so that the new one
+// completes in time. d.mu must be held.
+func (r *refresher) refreshAge(d *directory) time.Duration {
+	ttl := r.src.maxAge.page
+	return max(ttl/2, ttl*7/8-2*d.usage.duration)
+}
+
+// startWithinBudget starts a listing if d has credit for it plus reserve more. It returns the
+// listing in progress, if any. d.mu must be held.
+func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
+	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) || r.src.outage.active() {
+		return d.listing
+	}
+	if r.lister.limit.tryAcquire() != nil {
+		return nil
+	}
+	d.usage.tokens -= d.cost()
+	// This maximum age excludes the pages being replaced, but admits those that
+	// another node's refresh has just fetched.
+	return r.lister.startBackground(d, r.refreshAge(d)/2)
+}
+
+// schedule arranges for d to be listed before it expires. d.mu must be held.
+func (r *refresher) schedule(d *directory) {
+	if d.usage.scheduled || d.listed.IsZero() || d.usage.tokens < 2*d.cost() ||
+		r.src.maxAge.entry == Forever || r.scheduled.Load() >= maxScheduled || !reserve(r.src.Hints, refreshBytes) {
+		return
+	}
+	d.usage.scheduled = true
+	r.scheduled.Add(1)
+	r.src.tasks.Go(func() {
+		defer r.scheduled.Add(-1)
+		defer r.src.Hints.Add(-refreshBytes)
+		for r.refresh(r.src.tasks.ctx, d) {
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.usage.scheduled = false
+	})
+}
+
+// refresh waits until d is due and lists it. It returns false to end the schedule.
+func (r *refresher) refresh(ctx context.Context, d *directory) bool {
+	d.mu.Lock()
+	listed, age := d.listed, r.refreshAge(d)
+	d.mu.Unlock()
+	select {
+	case <-time.After(remaining(listed, age)):
+	case <-ctx.Done():
+		return false
+	}
+	if !r.lister.acquire(ctx) {
+		return false
+	}
+	defer r.lister.release()
+	var l *listing
+	d.mu.Lock()
+	if d.listed.Equal(listed) {
+		l = r.startWithinBudget(d, 1)
+	}
+	d.mu.Unlock()
+	if l != nil {
+		<-l.done
+	}
+	return d.listedAt().After(listed)
+}
+
+// await is called instead of a HEAD. If a listing is running or paid for, await
+// waits briefly for it and reports whether resolved became true.
+func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, resolved func() bool) bool {
+	if !r.enabled() {
+		return false
+	}
+	d := r.lister.dir(log)
+	_, known := log.Find(name)
+	var l *listing
+	d.mu.Lock()
+	if !known {
+		d.earn() // use counts known names
+	}
+	if l = d.listing; remaining(d.listed, r.src.maxAge.page) < 0 {
+		l = r.startWithinBudget(d, 0)
+	}
+	d.mu.Unlock()
+	if l == nil {
+		return false
+	}
+	timeout := time.After(remaining(l.started, maxListingWait))
+	for {
+		d.mu.Lock()
+		progress, running := l.progress, d.listing == l && !l.paused()
+		d.mu.Unlock()
+		if ok := resolved(); ok || !running {
+			return ok
+		}
+		select {
+		case <-progress:
+		case <-timeout:
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+}

@@ -1,0 +1,150 @@
+package namespace
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+const (
+	// timeoutGrace lets Metadata time out first, since its error names the cause.
+	timeoutGrace = 500 * time.Millisecond
+	// maxEmptyPages limits consecutive empty pages, which S3 returns where keys were deleted.
+	maxEmptyPages = 1000
+)
+
+// A source gives the parts of a Namespace access to the bucket.
+type source struct {
+	Config
+	maxAge  policy
+	tasks   tasks
+	outage  *outage
+	skipped skipSet
+}
+
+func newSource(cfg Config) *source {
+	s := &source{Config: cfg, maxAge: cfg.Consistency.policy()}
+	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
+	s.outage = newOutage(s)
+	return s
+}
+
+func (s *source) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, s.Timeout+timeoutGrace)
+}
+
+// authTTL returns the maximum age of an authorization, or 0 if none is required.
+func (s *source) authTTL() time.Duration {
+	if s.AuthTTL == nil {
+		return 0
+	}
+	return max(0, s.AuthTTL())
+}
+
+// query builds a metadata query. A mount that needs authorization never accepts stale responses.
+func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
+	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && s.maxAge.serveStale && s.authTTL() == 0}
+}
+
+// head returns an object's metadata and the time at which it was current.
+func (s *source) head(ctx context.Context, key string, maxAge time.Duration) (objstore.Info, time.Time, error) {
+	s.Stats.Heads.Add(1)
+	start, q := time.Now(), s.query(maxAge, true)
+	info, age, err := s.Metadata.Head(ctx, q, key)
+	return info, s.responseTime(q, start, age), err
+}
+
+// list returns a page and the time at which it was current.
+func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time.Duration, allowStale bool) (objstore.Page, time.Time, error) {
+	s.Stats.ListPages.Add(1)
+	start, q := time.Now(), s.query(maxAge, allowStale)
+	page, age, err := s.Metadata.List(ctx, q, req)
+	return page, s.responseTime(q, start, age), err
+}
+
+// responseTime converts the age of a response to a time. A stale response signals
+// an outage and gets a time that has expired in every mode.
+func (s *source) responseTime(q objstore.Query, start time.Time, age time.Duration) time.Time {
+	at := time.Now().Add(-age)
+	switch {
+	case q.MaxAge == 0 && at.Before(start):
+		return start // ages are rounded up in transit
+	case q.AllowStale && start.Sub(at) > q.MaxAge:
+		s.outage.begin(errSlowOrigin)
+		return s.Store.LongAgo()
+	}
+	return at
+}
+
+// firstPage is like list but skips empty pages.
+func (s *source) firstPage(ctx context.Context, req objstore.ListRequest, maxAge time.Duration) (objstore.Page, time.Time, error) {
+	oldest := time.Now()
+	for range maxEmptyPages {
+		page, at, err := s.list(ctx, req, maxAge, true)
+		oldest = earlier(oldest, at)
+		if err != nil || len(page.Objects)+len(page.Prefixes) > 0 || page.Next == "" {
+			return page, oldest, err
+		}
+		req.Token = page.Next
+	}
+	return objstore.Page{}, oldest, fmt.Errorf("list %q: %d consecutive empty pages", req.Prefix, maxEmptyPages)
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+// object returns the object version of a record in the directory prefix.
+func (s *source) object(prefix string, v dirlog.View) chunk.Object {
+	return chunk.Object{Origin: s.Bucket.Origin, Bucket: s.Bucket.Name, Key: prefix + string(v.Name), ETag: v.ETag, Size: v.Size}
+}
+
+// subdir returns the directory that r names.
+func (s *source) subdir(r ref) (*dirlog.Dir, error) {
+	v := r.view()
+	if v.Kind != tree.Dir {
+		return nil, syscall.ENOTDIR
+	}
+	return s.Store.DirOf(r.dir.NodeID(r.index), tree.Join(r.dir.Prefix, string(v.Name), tree.Dir))
+}
+
+func (s *source) skip(key string, reason tree.Reason) {
+	if s.skipped.add(key, reason, s.Hints) {
+		s.Stats.Skipped.Add(1)
+	}
+}
+
+// tasks tracks goroutines that outlive the call that started them.
+type tasks struct {
+	sync.WaitGroup
+	ctx    context.Context
+	cancel context.CancelFunc
+}
+
+func (t *tasks) stop() {
+	t.cancel()
+	t.Wait()
+}
+
+// catchFault runs f and converts a panic, such as a fault on an unreadable page
+// of the directory log, to an error.
+func catchFault(f func() error) (err error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+		}
+	}()
+	return f()
+}

@@ -1,0 +1,211 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"syscall"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+)
+
+// ErrNoNode indicates that no node is listening on the socket, or that it is stopping.
+var ErrNoNode = errors.New("no node is running")
+
+const (
+	maxReplyBytes = 64 << 20 // fits the status of a large cluster
+	dialTimeout   = 5 * time.Second
+)
+
+// A Client calls a [Node] through its control socket. It is safe for concurrent use.
+type Client struct {
+	conn *grpc.ClientConn
+	rpc  controlpb.ControlClient
+	warm controlpb.WarmClient
+}
+
+// Dial connects to socket. If no node is listening, the error matches [ErrNoNode].
+func Dial(ctx context.Context, socket string) (*Client, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	var d net.Dialer
+	probe, err := d.DialContext(ctx, "unix", socket)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
+		return nil, &classifiedError{text: fmt.Sprintf("no node is running: cannot connect to %s", socket), class: ErrNoNode}
+	case errors.Is(err, fs.ErrPermission):
+		return nil, fmt.Errorf("control socket %s: permission denied: run as root or as the node's user", socket)
+	case err != nil:
+		return nil, fmt.Errorf("control socket %s: %w", socket, unwrapPath(err))
+	}
+	_ = probe.Close()
+	conn, err := grpc.NewClient("passthrough:///control",
+		grpc.WithTransportCredentials(insecure.NewCredentials()), // the server uses SO_PEERCRED
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			var d net.Dialer
+			return d.DialContext(ctx, "unix", socket)
+		}),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxReplyBytes)),
+		// Reconnect within a second of a node restart.
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: dialTimeout}),
+	)
+	if err != nil {
+		return nil, fmt.Errorf("control socket %s: %w", socket, err)
+	}
+	conn.Connect() // a temporary node stays up while it has connections
+	return &Client{conn: conn, rpc: controlpb.NewControlClient(conn), warm: controlpb.NewWarmClient(conn)}, nil
+}
+
+// Close closes the connection. Pending calls fail.
+func (c *Client) Close() error { return c.conn.Close() }
+
+// Mount calls [Node.Mount].
+func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
+	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
+		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials),
+		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume,
+	})
+	if err != nil {
+		return MountReply{}, fromWire(err)
+	}
+	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
+}
+
+// Umount calls [Node.Umount].
+func (c *Client) Umount(ctx context.Context, dir string) error {
+	_, err := c.rpc.Umount(ctx, &controlpb.UmountRequest{Dir: dir})
+	return fromWire(err)
+}
+
+// Release calls [Node.Release].
+func (c *Client) Release(ctx context.Context, dir string) error {
+	_, err := c.rpc.Release(ctx, &controlpb.ReleaseRequest{Dir: dir})
+	return fromWire(err)
+}
+
+// Usage calls [Node.Usage].
+func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
+	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})
+	if err != nil {
+		return Usage{}, fromWire(err)
+	}
+	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
+}
+
+// Status calls [Node.Status].
+func (c *Client) Status(ctx context.Context) (Status, error) {
+	var st Status
+	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
+	if err != nil {
+		return st, fromWire(err)
+	}
+	if err := json.Unmarshal(reply.GetJson(), &st); err != nil {
+		return st, fmt.Errorf("decode status: %w", err)
+	}
+	return st.normalized(), nil
+}
+
+// Refresh calls [Node.Refresh].
+func (c *Client) Refresh(ctx context.Context, uri string) (RefreshResult, error) {
+	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri})
+	if err != nil {
+		return RefreshResult{}, fromWire(err)
+	}
+	return RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
+}
+
+// List calls [Node.List].
+func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{Uri: req.URI, Options: req.Options, Credentials: credentialsToWire(req.Credentials), Members: req.Members})
+	if err != nil {
+		return fromWire(err)
+	}
+	for {
+		reply, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fromWire(err)
+		}
+		for _, w := range reply.GetEntries() {
+			if err := yield(entryFromWire(w)); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// Read calls [Node.Read].
+func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: credentialsToWire(req.Credentials)})
+	if err != nil {
+		return fromWire(err)
+	}
+	var size, got int64
+	for first := true; ; first = false {
+		reply, err := stream.Recv()
+		switch {
+		case errors.Is(err, io.EOF) && (first || got != size):
+			return fmt.Errorf("read %s: received %d of %d bytes", req.URI, got, size)
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return fromWire(err)
+		case first:
+			size = reply.GetSize()
+			err = begin(Entry{Name: req.Name, Size: size, ETag: reply.GetEtag()})
+		default:
+			got += int64(len(reply.GetData()))
+			err = write(reply.GetData())
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Drain calls [Node.Drain].
+func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := c.rpc.Drain(ctx, &controlpb.DrainRequest{})
+	if err != nil {
+		return fromWire(err)
+	}
+	for {
+		reply, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fromWire(err)
+		}
+		if err := report(DrainProgress{DoneBytes: reply.GetDoneBytes(), TotalBytes: reply.GetTotalBytes(),
+			FailedBytes: reply.GetFailedBytes(), UploadBytes: reply.GetUploadBytes()}); err != nil {
+			return err
+		}
+	}
+}
+
+// Version returns the node's version and process ID.
+func (c *Client) Version(ctx context.Context) (Version, error) {
+	reply, err := c.rpc.Version(ctx, &controlpb.VersionRequest{})
+	if err != nil {
+		return Version{}, fromWire(err)
+	}
+	return Version{Version: reply.GetVersion(), PID: int(reply.GetPid())}, nil
+}

@@ -1,0 +1,63 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+)
+
+// DoctorRequest holds the arguments of [Node.Doctor].
+type DoctorRequest struct {
+	URI     string            // location whose access to check; optional
+	Options map[string]string // see config.Config.WithAttributes
+	Bench   bool              // also measure throughput
+}
+
+// A Diagnosis is the output of "shardwell doctor --json".
+type Diagnosis struct {
+	Node     string    `json:"node"` // empty if no running node was checked
+	Findings []Finding `json:"findings"`
+}
+
+// A Finding is the outcome of one check. Check and Result are stable; the texts are not.
+type Finding struct {
+	Check          string  `json:"check"`
+	Result         Result  `json:"result"`
+	Detail         string  `json:"detail"`
+	Remedy         string  `json:"remedy,omitempty"`         // always set for Warn and Fail
+	BytesPerSecond float64 `json:"bytesPerSecond,omitempty"` // set by measurements
+}
+
+// A Result classifies a [Finding].
+type Result string
+
+// Results of a check.
+const (
+	OK   Result = "ok"
+	Skip Result = "skip" // not applicable
+	Warn Result = "warn" // works, but slowly or with a risk
+	Fail Result = "fail" // does not work
+)
+
+// Doctor calls [Node.Doctor].
+func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (d Diagnosis, err error) {
+	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{Uri: req.URI, Options: req.Options, Bench: req.Bench})
+	if err != nil {
+		return d, fromWire(err)
+	}
+	err = json.Unmarshal(reply.GetJson(), &d)
+	return d, err
+}
+
+func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*controlpb.DoctorReply, error) {
+	if _, err := h.admit(ctx, OpDoctor, in.GetUri()); err != nil {
+		return nil, err
+	}
+	d, err := h.server.node.Doctor(ctx, DoctorRequest{URI: in.GetUri(), Options: in.GetOptions(), Bench: in.GetBench()})
+	if err != nil {
+		return nil, toWire(err)
+	}
+	doc, err := json.Marshal(d)
+	return &controlpb.DoctorReply{Json: doc}, toWire(err)
+}

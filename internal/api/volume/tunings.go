@@ -1,0 +1,126 @@
+package volume
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/peer/replicated"
+)
+
+const (
+	maxTunings    = 16384 // modified volumes in the cluster
+	stateFile     = "volumes"
+	maxStateBytes = maxTunings << 10
+	// tuningTTL is effectively unlimited, because settings must outlast any controller outage.
+	tuningTTL = 100 * 365 * 24 * time.Hour
+	// flushTimeout gives the neighbors time to write a change to disk.
+	flushTimeout = 2 * time.Second
+)
+
+// An Update replaces the settings of a volume, unless they have the same or a higher Version. A
+// zero Tuning removes them.
+type Update struct {
+	Volume  string
+	Version int64
+	Tuning  control.Tuning
+}
+
+type tuningEntry = replicated.Entry[string, control.Tuning]
+
+// Tunings is a node's durable replica of the settings of all modified volumes. It is safe for
+// concurrent use.
+type Tunings struct {
+	entries *replicated.Map[string, control.Tuning]
+	state   dataset.StateStore
+	log     *slog.Logger
+	changed chan struct{}
+
+	updateMu sync.Mutex // makes a version check and its update atomic
+	saveMu   sync.Mutex
+}
+
+// NewTunings returns the settings that the previous process saved. The caller must start Run.
+func NewTunings(overlay *replicated.Overlay, state dataset.StateStore, log *slog.Logger) *Tunings {
+	t := &Tunings{state: state, log: log, changed: make(chan struct{}, 1)}
+	t.entries = replicated.NewMap(overlay, replicated.Config[string, control.Tuning]{
+		Name: "volumes", MaxEntries: maxTunings, OnChange: func([]tuningEntry) { t.commit() }})
+	var saved []tuningEntry
+	data, err := state.ReadState(stateFile, maxStateBytes)
+	if err == nil {
+		err = json.Unmarshal(data, &saved)
+	}
+	if err == nil {
+		t.entries.Restore(saved)
+	} else if !errors.Is(err, disk.ErrNoDisk) && !errors.Is(err, fs.ErrNotExist) {
+		log.Warn("ignoring unreadable volume settings", "file", stateFile, "error", err)
+	}
+	return t
+}
+
+// Get returns the settings of a volume. They are zero if it was never modified.
+func (t *Tunings) Get(volume string) control.Tuning { return t.entries.Get(volume).Value }
+
+// Update stores updates on this node. They reach the other members asynchronously.
+func (t *Tunings) Update(ctx context.Context, updates []Update) error {
+	t.updateMu.Lock()
+	defer t.updateMu.Unlock()
+	var newer []tuningEntry
+	for _, u := range updates {
+		e := tuningEntry{Key: u.Volume, Value: u.Tuning, Version: u.Version}
+		if u.Tuning != (control.Tuning{}) {
+			e.TTL = tuningTTL
+		}
+		if u.Version > t.entries.Get(u.Volume).Version {
+			newer = append(newer, e)
+		}
+	}
+	if len(newer) == 0 {
+		return nil
+	}
+	if err := t.entries.Set(newer...); err != nil {
+		return fmt.Errorf("%w: at most %d volumes can be modified: delete unused claims", err, maxTunings)
+	}
+	t.commit()
+	t.entries.Flush(ctx, flushTimeout)
+	return nil
+}
+
+// commit saves the settings and wakes Run. A failure is not fatal: other members have replicas.
+func (t *Tunings) commit() {
+	t.saveMu.Lock()
+	defer t.saveMu.Unlock()
+	data, err := json.Marshal(t.entries.Entries())
+	if err == nil {
+		err = t.state.WriteState(stateFile, data)
+	}
+	if err != nil {
+		t.log.Warn("cannot save volume settings", "error", err)
+	}
+	select {
+	case t.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Run replicates the settings and calls apply after they change, until ctx is done.
+func (t *Tunings) Run(ctx context.Context, apply func(context.Context)) error {
+	done := make(chan error)
+	go func() { done <- t.entries.Run(ctx) }()
+	for {
+		select {
+		case <-t.changed:
+			apply(ctx)
+		case err := <-done:
+			return err
+		}
+	}
+}

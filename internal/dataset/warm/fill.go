@@ -1,0 +1,121 @@
+package warm
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+const (
+	// fillDelay gives readers a head start and keeps short-lived mounts from causing a fill.
+	fillDelay = 20 * time.Second
+	// A complete pass is repeated to pick up new objects, and an incomplete one sooner.
+	fillInterval      = time.Hour
+	fillRetryInterval = 5 * time.Minute
+
+	maxFills      = 1024 // in the cluster
+	maxFillPasses = 2    // concurrent per coordinator; each keeps an object list in memory
+	fillParallel  = 4    // chunks per member
+)
+
+// A filler coordinates the background fills that the ring assigns to this member.
+type filler struct {
+	cfg    *Config
+	wanted *replicated.Set[series]
+	slots  chan struct{}
+}
+
+func newFiller(cfg *Config) *filler {
+	return &filler{cfg: cfg, wanted: replicated.NewSet[series](cfg.Overlay, "fills", maxFills, func() {}), slots: make(chan struct{}, maxFillPasses)}
+}
+
+// Fill has the owners load all of ds into free space at idle priority, until stop is called.
+func (s *Service) Fill(ds evict.Dataset) (stop func()) { return s.filler.request(series{Dataset: ds}) }
+
+func (f *filler) request(s series) (stop func()) {
+	if err := f.wanted.Hold(s); err != nil {
+		f.cfg.Logger.Warn("background fill postponed", "dataset", dataset.URI(s.Dataset), "error", err)
+	}
+	return sync.OnceFunc(func() { f.wanted.Release(s, replicated.ReleaseGrace) })
+}
+
+func (f *filler) run(ctx context.Context) error {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	running := make(map[series]context.CancelFunc)
+	for sleep(ctx, time.Second) == nil {
+		assigned := make(map[series]bool)
+		for _, lease := range f.wanted.Leases() {
+			s := lease.Key
+			if assigned[s] = lease.Live(time.Now()) && f.coordinates(s); assigned[s] && running[s] == nil {
+				ctx, cancel := context.WithCancel(ctx)
+				running[s] = cancel
+				tasks.Go(func() { f.maintain(ctx, s) })
+			}
+		}
+		for s, cancel := range running {
+			if !assigned[s] {
+				cancel()
+				delete(running, s)
+			}
+		}
+	}
+	return nil
+}
+
+func (f *filler) coordinates(s series) bool {
+	m := f.cfg.Policy.Layout.Ring.Current().Acting(ring.KeyOfName("fill", s.Dataset.Bucket, s.Dataset.Prefix, s.Suffix))
+	return m != nil && m.ID == f.cfg.Policy.Self
+}
+
+// maintain repeats passes over s until ctx is done. A ring change brings the next pass forward.
+func (f *filler) maintain(ctx context.Context, s series) {
+	var due time.Time
+	var placement uint64
+	for delay := fillDelay; sleep(ctx, delay) == nil; delay = fillRetryInterval {
+		current := f.cfg.Policy.Layout.Ring.Current().Fingerprint()
+		if current == placement && time.Now().Before(due) {
+			continue
+		}
+		complete, err := f.pass(ctx, s)
+		if complete {
+			placement, due = current, time.Now().Add(fillInterval)
+		} else if ctx.Err() == nil {
+			f.cfg.Logger.Debug("background fill incomplete", "dataset", dataset.URI(s.Dataset), "error", err)
+		}
+	}
+}
+
+// pass lists s once and sends each owner its share. It reports whether an early retry is needless.
+func (f *filler) pass(ctx context.Context, s series) (complete bool, err error) {
+	select {
+	case f.slots <- struct{}{}:
+		defer func() { <-f.slots }()
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+	r := newResolver(f.cfg, func(Missing) {})
+	r.notBefore = time.Now().Add(-fillInterval / 2)
+	if _, err := r.addMatching(ctx, objstore.Bucket{Origin: s.Dataset.Origin, Name: s.Dataset.Bucket}, s.listRequest(), s.matches); err != nil {
+		return false, err
+	}
+	r.objects.seal()
+	p := &plan{cfg: f.cfg, layout: f.cfg.Policy.Layout, objects: &r.objects}
+	a, err := p.assign()
+	if err != nil {
+		return false, err
+	}
+	complete = true
+	d := dispatcher{plan: p, request: batchRequest{Op: opFill, Parallel: fillParallel}, onBytes: func(string, int64, int64) {}}
+	d.onPart = func(o outcome) {
+		complete = complete && (o.reason == "" || o.reason == NoSpace || o.reason.permanent())
+	}
+	err = d.run(ctx, a)
+	return complete && err == nil, err
+}

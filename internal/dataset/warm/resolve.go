@@ -1,0 +1,342 @@
+package warm
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/manifest"
+)
+
+// One LIST page describes up to 1,000 objects, so the resolver prefers listings to HEAD requests
+// for as long as they find at least one wanted key per page.
+const (
+	lookupConcurrency = 16
+	maxHeadsPerDir    = 4  // above this, list the directory
+	maxSeparateDirs   = 16 // above this, try one recursive listing first
+	maxWastedPages    = 8
+	maxFailedLookups  = 64               // each has cost a full origin timeout
+	maxDirProbes      = pattern.MaxGlobs // missing keys that are retried as directories
+)
+
+// A resolver expands sources into object versions.
+type resolver struct {
+	cfg       *Config
+	notBefore time.Time                           // cached metadata must be at least this recent
+	keys      map[objstore.Bucket][]string        // exact keys, resolved last and in bulk
+	commits   map[objstore.Bucket]objstore.Bucket // pinned Hub revisions
+	metadata  objstore.Metadata
+	snapshot  *Snapshot // nil for the live bucket
+
+	failedLookups, dirProbes atomic.Int64
+
+	mu        sync.Mutex
+	onMissing func(Missing)
+	missing   int
+	objects   objectList
+	dirs      []evict.Dataset // directories that were selected as a whole
+}
+
+func newResolver(cfg *Config, onMissing func(Missing)) *resolver {
+	return &resolver{cfg: cfg, metadata: cfg.Metadata, notBefore: time.Now(), keys: make(map[objstore.Bucket][]string),
+		commits: make(map[objstore.Bucket]objstore.Bucket), onMissing: onMissing}
+}
+
+// resolve adds the objects of the sources and of a compressed list. It reports individual keys
+// that it cannot resolve to onMissing, and fails if the origin as a whole is not working.
+func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) error {
+	for _, text := range sources {
+		src, err := pattern.ParseSource(text)
+		if err != nil {
+			return &config.Error{What: err.Error()}
+		}
+		if err := r.addSource(ctx, src); err != nil {
+			return err
+		}
+	}
+	if len(list) > 0 {
+		lines, err := gzip.NewReader(bytes.NewReader(list))
+		if err != nil {
+			return fmt.Errorf("read list: %w", err)
+		}
+		err = pattern.ReadList(lines, func(src pattern.Source) error { return r.addSource(ctx, src) })
+		if errors.As(err, new(*pattern.UsageError)) {
+			return &config.Error{What: err.Error(), Where: "-f"}
+		} else if err != nil {
+			return err
+		}
+	}
+	for bucket, keys := range r.keys {
+		slices.Sort(keys)
+		if err := r.addKeys(ctx, bucket, slices.Compact(keys)); err != nil {
+			return err
+		}
+		delete(r.keys, bucket)
+	}
+	if r.objects.seal(); r.objects.len()+r.missing == 0 {
+		return &config.Error{What: "the list is empty", Where: "-f"}
+	}
+	return nil
+}
+
+func (r *resolver) addSource(ctx context.Context, src pattern.Source) error {
+	for target := range src.Targets() {
+		bucket, key, err := r.locate(src.Base(), target.Name+target.Glob)
+		if err == nil && bucket.IsHub() {
+			bucket, err = r.commitOf(ctx, bucket)
+		}
+		if err == nil && r.snapshot != nil {
+			err = r.snapshot.checkBucket(bucket)
+		}
+		if err != nil {
+			return err
+		}
+		found := true
+		switch {
+		case target.Glob != "":
+			match, prefix := pattern.Matcher(key)
+			found, err = r.addMatching(ctx, bucket, objstore.ListRequest{Prefix: prefix}, match)
+		case key == "" || strings.HasSuffix(key, "/"):
+			found, err = r.addDir(ctx, bucket, key)
+		case len(r.keys[bucket]) >= maxObjects:
+			return errTooManyObjects
+		default:
+			r.keys[bucket] = append(r.keys[bucket], key)
+		}
+		if err == nil && !found {
+			r.report(bucket, key, NotFound, "no objects match")
+		} else if err := r.handleError(ctx, bucket, key, err); err != nil {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// commitOf resolves the revision of a Hub repository, once for all sources.
+func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objstore.Bucket, err error) {
+	if pinned, ok := r.commits[b]; ok {
+		return pinned, nil
+	}
+	if pinned, err = hf.Pin(ctx, r.cfg.Metadata, r.query(b)); err == nil {
+		r.commits[b] = pinned
+	}
+	return pinned, err
+}
+
+func (r *resolver) locate(base, name string) (objstore.Bucket, string, error) {
+	if scheme, bucket, _ := strings.Cut(base, "://"); scheme != "file" {
+		return r.cfg.Locate(config.URI{Bucket: strings.TrimSuffix(bucket, "/"), Prefix: name})
+	}
+	bucket, key, err := r.cfg.Locate(config.URI{Dir: "/" + strings.TrimSuffix(name, "/")})
+	if key != "" && strings.HasSuffix(name, "/") {
+		key += "/"
+	}
+	return bucket, key, err
+}
+
+func (r *resolver) query(b objstore.Bucket) objstore.Query {
+	return objstore.Query{Bucket: b, MaxAge: time.Since(r.notBefore)}
+}
+
+// scan adds the listed objects that match. It stops early if more returns false after a page.
+func (r *resolver) scan(ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool, more func() bool) error {
+	for {
+		page, _, err := r.metadata.List(ctx, r.query(b), req)
+		if err != nil {
+			return err
+		}
+		for _, info := range page.Objects {
+			if !strings.HasSuffix(info.Key, "/") && match(info.Key) {
+				if err := r.add(ctx, b, info); err != nil {
+					return err
+				}
+			}
+		}
+		if page.Next == "" || !more() {
+			return nil
+		}
+		req.Token = page.Next
+	}
+}
+
+func (r *resolver) addMatching(ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool) (found bool, err error) {
+	err = r.scan(ctx, b, req, func(key string) bool {
+		ok := match(key)
+		found = found || ok
+		return ok
+	}, func() bool { return true })
+	return found, err
+}
+
+func (r *resolver) addDir(ctx context.Context, b objstore.Bucket, prefix string) (found bool, err error) {
+	if found, err = r.addMatching(ctx, b, objstore.ListRequest{Prefix: prefix}, func(string) bool { return true }); found && err == nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.dirs = append(r.dirs, evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix})
+	}
+	return found, err
+}
+
+var errTooManyObjects = fmt.Errorf("more than %d objects; split the warm-up", maxObjects)
+
+func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Info) (err error) {
+	if key := info.Key; info.ETag == "" { // some servers omit the version from listings
+		if info, _, err = r.metadata.Head(ctx, r.query(b), key); err != nil {
+			return r.handleError(ctx, b, key, err)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.objects.len() >= maxObjects {
+		return errTooManyObjects
+	}
+	r.objects.add(b.Object(info), info.ModTime)
+	return nil
+}
+
+// addKeys resolves sorted keys with listings where those are cheaper, and the rest one by one.
+func (r *resolver) addKeys(ctx context.Context, b objstore.Bucket, keys []string) (err error) {
+	dirs := groupByDir(keys)
+	if len(dirs) > maxSeparateDirs {
+		if keys, err = r.addByListing(ctx, b, "", keys); err != nil {
+			return err
+		}
+		dirs = groupByDir(keys)
+	}
+	err = forEach(ctx, len(dirs), func(ctx context.Context, i int) (err error) {
+		if len(dirs[i]) > maxHeadsPerDir {
+			dirs[i], err = r.addByListing(ctx, b, "/", dirs[i])
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	keys = slices.Concat(dirs...)
+	return forEach(ctx, len(keys), func(ctx context.Context, i int) error { return r.addKey(ctx, b, keys[i]) })
+}
+
+func groupByDir(keys []string) [][]string {
+	dirs := make(map[string][]string)
+	for _, key := range keys {
+		dir, _ := path.Split(key)
+		dirs[dir] = append(dirs[dir], key)
+	}
+	return slices.Collect(maps.Values(dirs))
+}
+
+func forEach(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(lookupConcurrency)
+	for i := 0; i < n && groupCtx.Err() == nil; i++ {
+		group.Go(func() error { return f(groupCtx, i) })
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// addByListing looks for sorted keys in one listing and returns those that need their own lookup.
+func (r *resolver) addByListing(ctx context.Context, b objstore.Bucket, delimiter string, keys []string) (rest []string, err error) {
+	// The common prefix may end inside a character, which servers reject.
+	prefix := commonPrefix(keys[0], keys[len(keys)-1])
+	prefix = commonPrefix(prefix, strings.ToValidUTF8(prefix, "\x00"))
+	found := make([]bool, len(keys))
+	hits, pages, complete := 0, 0, true
+	err = r.scan(ctx, b, objstore.ListRequest{Prefix: prefix, Delimiter: delimiter}, func(key string) bool {
+		i, ok := slices.BinarySearch(keys, key)
+		if ok {
+			found[i] = true
+			hits++
+		}
+		return ok
+	}, func() bool {
+		pages++
+		complete = pages <= hits+maxWastedPages
+		return complete && hits < len(keys)
+	})
+	if errors.Is(err, errTooManyObjects) || err != nil && !objstore.IsPermanent(err) && !r.originWorks(ctx, b) {
+		return nil, fmt.Errorf("list %s: %w", keyURI(b, prefix), err)
+	}
+	for i, key := range keys {
+		if !found[i] || err != nil {
+			rest = append(rest, key)
+		}
+	}
+	if err != nil || !complete || len(rest) <= maxDirProbes {
+		return rest, nil
+	}
+	for _, key := range rest {
+		r.report(b, key, NotFound, "")
+	}
+	return nil, nil
+}
+
+// addKey adds the object or directory with the given name.
+func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string) error {
+	info, _, err := r.metadata.Head(ctx, r.query(b), key)
+	if err == nil {
+		return r.add(ctx, b, info)
+	}
+	// A policy that allows only "team/*" denies a HEAD request for "team".
+	if (errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission)) && r.dirProbes.Add(1) <= maxDirProbes {
+		if found, listErr := r.addDir(ctx, b, key+"/"); found || listErr != nil {
+			err = listErr
+		}
+	}
+	return r.handleError(ctx, b, key, err)
+}
+
+// handleError reports a lookup error as a missing key if it concerns only that key, and returns it
+// otherwise.
+func (r *resolver) handleError(ctx context.Context, b objstore.Bucket, key string, err error) error {
+	switch reason := reasonFor(err); {
+	case err == nil || ctx.Err() != nil:
+		return ctx.Err()
+	case errors.Is(err, errTooManyObjects), errors.Is(err, manifest.ErrCorrupt):
+		return err
+	case errors.Is(err, objstore.ErrNoBucket):
+		return fmt.Errorf("%s: %w", keyURI(b, ""), objstore.ErrNoBucket)
+	case reason == Forbidden || reason == NotFound:
+		r.report(b, key, reason, "")
+	case (objstore.IsPermanent(err) || r.failedLookups.Add(1) <= maxFailedLookups) && r.originWorks(ctx, b):
+		r.report(b, key, Other, detailFor(err))
+	default:
+		return fmt.Errorf("look up %s: %w", keyURI(b, key), err)
+	}
+	return nil
+}
+
+// originWorks reports whether the origin responds to a fresh, well-formed request.
+func (r *resolver) originWorks(ctx context.Context, b objstore.Bucket) bool {
+	q := r.query(b)
+	q.MaxAge = 0
+	_, _, err := r.metadata.List(ctx, q, objstore.ListRequest{Limit: 1})
+	return err == nil || errors.Is(err, objstore.ErrPermission)
+}
+
+func (r *resolver) report(b objstore.Bucket, key string, reason Reason, detail string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.missing++
+	r.onMissing(Missing{URI: keyURI(b, key), Reason: reason, Detail: detail})
+}
+
+func keyURI(b objstore.Bucket, key string) string { return b.Object(objstore.Info{Key: key}).URI() }

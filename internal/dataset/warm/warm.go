@@ -1,0 +1,241 @@
+// Package warm loads datasets into the cluster's caches before they are read.
+//
+// A warm-up is a job. Three members store its record, and the first of them coordinates it: it
+// resolves the sources once, assigns each chunk to the members that should store it, has them fetch
+// their shares and verifies the result. If the coordinator fails, the next member restarts the job,
+// and cached chunks are not fetched again. Background fill uses the same steps at idle priority.
+//
+// Jobs and fills use the nodes' own identity; see docs/design/control-plane.md. A [Target] uses a
+// tenant's credentials and is verified repeatedly; see docs/design/controller.md.
+package warm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// progressInterval is the period of progress reports at every level.
+	progressInterval = 500 * time.Millisecond
+	// followTimeout is how long Follow tolerates that no replica has the job. It exceeds the time
+	// that the membership takes to detect a failure.
+	followTimeout = time.Minute
+)
+
+// Store is the local cache. [dataset.Store] implements and documents it.
+type Store interface {
+	Available(ctx context.Context, datasets []evict.Dataset) int64
+	HasSpace(obj chunk.Object, n int64) bool
+	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
+	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error
+	Evict(obj chunk.Object) (int64, error)
+}
+
+// Config configures a [Service]. All fields but MaxOriginRate are required.
+type Config struct {
+	Endpoint *rpc.Endpoint
+	Overlay  *replicated.Overlay
+	Members  func() []member.Member
+	Policy   *dataset.Policy
+	Store    Store
+	Metadata objstore.Metadata
+	Logger   *slog.Logger
+
+	// Locate returns the bucket and key that a URI refers to.
+	Locate func(config.URI) (objstore.Bucket, string, error)
+	// OpenSnapshot opens the snapshot that Spec.Snapshot names.
+	OpenSnapshot func(ctx context.Context, location string) (*Snapshot, error)
+	// OpenSource authenticates Target.Access. The caller closes the result.
+	OpenSource func(ctx context.Context, access []byte) (*Source, error)
+	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
+	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
+
+	ListBytes     int64 // memory for targets and their listings
+	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
+}
+
+// Stats counts the work of one node.
+type Stats struct {
+	CachedBytes  atomic.Int64 // requested by warm-ups and already present
+	FetchedBytes atomic.Int64 // fetched for warm-ups
+	MissingBytes atomic.Int64 // requested by warm-ups and not obtained
+	FilledBytes  atomic.Int64 // fetched by background fill
+	RunningJobs  atomic.Int64 // jobs that this node coordinates
+}
+
+// A Service is one node's part in warm-ups. It is safe for concurrent use. The caller must start
+// [Service.Run].
+type Service struct {
+	cfg     *Config
+	stats   Stats
+	jobs    *jobTable
+	filler  *filler
+	targets *targetTable
+}
+
+// New returns a service and registers its RPC methods.
+func New(cfg Config) *Service {
+	s := &Service{cfg: &cfg, filler: newFiller(&cfg), targets: newTargetTable(&cfg)}
+	s.jobs = newJobTable(&cfg, &s.stats)
+	registerWorker(&cfg, &s.stats)
+	return s
+}
+
+// Stats returns the node's counters.
+func (s *Service) Stats() *Stats { return &s.stats }
+
+// Run coordinates the jobs, targets and fills that the ring assigns to this node until ctx is done.
+func (s *Service) Run(ctx context.Context) error {
+	var group errgroup.Group
+	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run, s.filler.run, s.filler.wanted.Run} {
+		group.Go(func() error { return run(ctx) })
+	}
+	return group.Wait()
+}
+
+// Start submits a warm-up and returns its job. If an identical one is running, Start joins it.
+func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, joined bool, err error) {
+	if err := spec.Validate(list); err != nil {
+		return job, false, err
+	}
+	if _, err := newPlan(s.cfg, spec); err != nil {
+		return job, false, err
+	}
+	if spec.Snapshot != "" { // bind the job to this snapshot's ID
+		snap, err := s.cfg.OpenSnapshot(ctx, spec.Snapshot)
+		if err != nil {
+			return job, false, err
+		}
+		spec.Snapshot = snap.Ref
+		snap.Close()
+	}
+	job = Job{ID: spec.ID(), Spec: spec, Started: time.Now().UnixNano(), State: Running}
+	defer s.jobs.lists.share(spec.ListSum, list)()
+	for _, id := range s.jobs.replicas(job.ID) {
+		var resp putResponse
+		if resp, err = putMethod.Call(ctx, s.cfg.Endpoint, id, putRequest{Job: job, From: s.cfg.Policy.Self, Submit: true}); err == nil {
+			return resp.Job, resp.Joined, nil
+		}
+	}
+	return job, false, fmt.Errorf("no member accepted the warm-up: %w", err)
+}
+
+// Follow calls report with the job whenever it changes, until the job ends or report fails.
+func (s *Service) Follow(ctx context.Context, id string, report func(Job) error) error {
+	var last Job
+	lastSeen := time.Now()
+	// Poll quickly at first, so that short jobs return promptly.
+	for delay := progressInterval / 16; ; delay = min(2*delay, progressInterval) {
+		job, err := s.lookup(ctx, id)
+		if err == nil {
+			lastSeen = time.Now()
+		} else if errors.Is(err, errUnknownJob) && last.ID == "" || time.Since(lastSeen) > followTimeout {
+			return err
+		}
+		if err == nil && compareJobs(job, last) > 0 {
+			last = job
+			if err := report(job); err != nil || job.State.Ended() {
+				return err
+			}
+		}
+		if err := sleep(ctx, delay); err != nil {
+			return err
+		}
+	}
+}
+
+// Jobs returns the cluster's jobs, newest first, without Missing and per-node progress. It omits a
+// job only if none of its replicas responds.
+func (s *Service) Jobs(ctx context.Context) ([]Job, error) {
+	var ids []string
+	for _, m := range s.cfg.Members() {
+		if m.State == member.Alive {
+			ids = append(ids, m.ID)
+		}
+	}
+	responses, failures := listJobsMethod.Gather(ctx, s.cfg.Endpoint, ids, struct{}{})
+	if len(failures) >= jobReplicas {
+		s.cfg.Logger.Warn("list of warm-ups may be incomplete", "unresponsive_members", len(failures))
+	}
+	merged := make(map[string]Job)
+	for _, jobs := range responses {
+		for _, job := range jobs {
+			merged[job.ID] = mergeJobs(job, merged[job.ID])
+		}
+	}
+	return slices.SortedFunc(maps.Values(merged), func(a, b Job) int { return cmp.Compare(b.Started, a.Started) }), ctx.Err()
+}
+
+// Cancel stops a job and leaves its data cached. It does nothing if the job has ended.
+func (s *Service) Cancel(ctx context.Context, id string) error {
+	job, err := s.lookup(ctx, id)
+	if err != nil || job.State.Ended() {
+		return err
+	}
+	job.State, job.Ended = Canceled, time.Now().UnixNano()
+	replicas := s.jobs.replicas(id)
+	if stored, failures := putMethod.Gather(ctx, s.cfg.Endpoint, replicas, putRequest{Job: job}); len(stored) == 0 {
+		return fmt.Errorf("cancel warm-up %s: %w", id, failures[replicas[0]])
+	}
+	return nil
+}
+
+var errUnknownJob = errors.New("no such job; see `shardwell warm --list`")
+
+// lookup returns the job from the first replica that has it.
+func (s *Service) lookup(ctx context.Context, id string) (Job, error) {
+	failure := errUnknownJob
+	for _, replica := range append(s.jobs.replicas(id), s.cfg.Policy.Self) {
+		job, err := getMethod.Call(ctx, s.cfg.Endpoint, replica, id)
+		if err != nil {
+			failure = err
+		} else if job.ID != "" {
+			return job, nil
+		}
+	}
+	return Job{}, fmt.Errorf("warm-up %q: %w", id, failure)
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// every calls f periodically until stop is called or ctx is done. Stop waits for f to return.
+func every(ctx context.Context, interval time.Duration, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for sleep(ctx, interval) == nil {
+			f(ctx)
+		}
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}

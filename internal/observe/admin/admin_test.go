@@ -1,0 +1,94 @@
+package admin
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+)
+
+func get(h http.Handler, path string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	return w
+}
+
+func TestHandler(t *testing.T) {
+	for _, tt := range []struct {
+		health Health
+		path   string
+		code   int
+		body   string
+	}{
+		{Health{Resuming: 2}, "/healthz", 200, "ok"},
+		{Health{}, "/readyz", 503, "starting"},
+		{Health{Ready: true, Resuming: 2}, "/readyz", 503, "resuming 2 mounts"},
+		{Health{Ready: true, Seeds: control.Seeds{Configured: 3}}, "/readyz", 200, "none of 3 seeds"},
+		{Health{Ready: true}, "/readyz", 200, "ready\n"},
+		{Health{}, "/metrics", 200, "go_goroutines"},
+		{Health{}, "/debug/pprof/heap", 404, ""},
+	} {
+		w := get(Handler(prometheus.NewRegistry(), func() Health { return tt.health }), tt.path)
+		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.body) {
+			t.Errorf("GET %s with %+v = %d %q, want %d %q", tt.path, tt.health, w.Code, w.Body, tt.code, tt.body)
+		}
+	}
+}
+
+func TestPprofHandler(t *testing.T) {
+	for path, want := range map[string]int{"/debug/pprof/heap": 200, "/debug/pprof/cmdline": 404} {
+		if got := get(PprofHandler(), path).Code; got != want {
+			t.Errorf("GET %s = %d, want %d", path, got, want)
+		}
+	}
+}
+
+func TestDashboardUsesExistingMetrics(t *testing.T) {
+	dashboard, err := os.ReadFile("../../../deploy/grafana/shardwell.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := regexp.MustCompile(`(shardwell_\w+?)(_bucket|_sum|_count)?\b`).FindAllStringSubmatch(string(dashboard), -1)
+	if len(names) == 0 {
+		t.Fatal("dashboard uses no metrics")
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(Metrics(), func(m Metric) bool { return m.Name == name[1] }) {
+			t.Errorf("dashboard uses unknown metric %s", name[0])
+		}
+	}
+}
+
+func TestBroadcasts(t *testing.T) {
+	got := Broadcasts([][]Transfer{{
+		{ID: "1", URI: "s3://b/a", Size: 100, Cached: 100, Received: 100, FromOrigin: 100, Sent: 100, Duration: 10 * time.Second, Rate: 1},
+		{ID: "one node", Size: 100, Cached: 50, Received: 50, FromOrigin: 50},
+	}, {
+		{ID: "1", URI: "s3://b/a", Size: 100, Cached: 40, Received: 40, Sent: 20, Duration: 10 * time.Second, Rate: 2},
+		{ID: "idle", Size: 100, Cached: 100, Received: 100, Sent: 100, Idle: time.Minute},
+	}, {
+		{ID: "1", URI: "s3://b/a", Size: 100},
+		{ID: "idle", Size: 100, Cached: 100, Received: 100, Idle: time.Minute},
+	}})
+	want := []control.Broadcast{{
+		Object: "s3://b/a", NodesDone: 1, NodesReceiving: 1, BytesPerSecond: 3, OriginCopies: 1, MaxOverMeanSent: 100.0 * 2 / 120,
+	}}
+	if !slices.Equal(got, want) {
+		t.Errorf("Broadcasts = %+v, want %+v", got, want)
+	}
+}
+
+func TestFinishedBroadcastReportsAverageRate(t *testing.T) {
+	done := Transfer{ID: "1", Size: 100, Cached: 100, Received: 100, Sent: 50, Duration: 10 * time.Second, Rate: 1}
+	if got := Broadcasts([][]Transfer{{done}, {done}}); len(got) != 1 || got[0].BytesPerSecond != 20 {
+		t.Errorf("Broadcasts = %+v, want one at 20 B/s", got)
+	}
+}

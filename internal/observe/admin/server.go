@@ -1,0 +1,86 @@
+// Package admin reports the state of a node to operators: Prometheus metrics, health checks and
+// the status document. It only reads the components in [Sources].
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/peer/connlimit"
+)
+
+// MaxConcurrentScrapes limits the CPU time that unauthenticated clients can consume.
+const MaxConcurrentScrapes = 4
+
+// maxConnections bounds the memory and descriptors that unauthenticated clients can hold.
+const maxConnections = 256
+
+// Health is the input of the health checks.
+type Health struct {
+	Ready    bool // the node accepts mount requests
+	Resuming int  // inherited mounts that are not served yet
+	Seeds    control.Seeds
+}
+
+// Handler returns a handler for these endpoints:
+//
+//	GET /metrics   Prometheus metrics
+//	GET /healthz   liveness: always 200
+//	GET /readyz    readiness: 503 until the node has tried its seeds and resumed its mounts
+func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(metrics, collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes}))
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		switch h := health(); {
+		case h.Resuming > 0:
+			http.Error(w, fmt.Sprintf("resuming %d mounts", h.Resuming), http.StatusServiceUnavailable)
+		case !h.Ready:
+			http.Error(w, "starting", http.StatusServiceUnavailable)
+		case h.Seeds.Alone(): // still ready, because the first node of a cluster reaches no seed
+			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or a different secret)\n", h.Seeds.Configured)
+		default:
+			fmt.Fprintln(w, "ready")
+		}
+	})
+	return mux
+}
+
+// PprofHandler returns a handler that serves Go runtime profiles under /debug/pprof/. It omits the
+// command line, which may contain a proxy password.
+func PprofHandler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /debug/pprof/", pprof.Index)
+	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
+	return mux
+}
+
+// Serve serves h on l until ctx is done, and then closes l and returns nil.
+func Serve(ctx context.Context, l net.Listener, h http.Handler) error {
+	server := &http.Server{
+		Handler:           h,
+		ReadHeaderTimeout: 5 * time.Second,
+		WriteTimeout:      30 * time.Second, // pprof extends this by the profile's duration
+		IdleTimeout:       time.Minute,
+		MaxHeaderBytes:    16 << 10,
+	}
+	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	if err := server.Serve(connlimit.Listener(l, maxConnections)); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,126 @@
+package admin
+
+import (
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/origin"
+	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/cluster"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/secret"
+	"github.com/shardwell/shardwell/peer/transfer"
+)
+
+// maxSkippedKeys limits the examples of unrepresentable keys in a status document.
+const maxSkippedKeys = 100
+
+// Sources holds the components of a node that this package reports on. All fields are required.
+type Sources struct {
+	Name, ID, Version string
+
+	Geometry  chunk.Geometry
+	Cache     *cache.Cache
+	Disks     *disk.Set
+	Origins   *origin.Pool
+	Cluster   *cluster.View
+	Peers     *peer.Stats
+	Transfer  *transfer.Stats
+	Keys      *secret.Keyring // nil without a cluster secret
+	Tars      *tarindex.Cache
+	Mounts    *mount.Manager
+	Staging   *staging.Stats
+	Writeback *writeback.Service
+	Warm      *warm.Stats
+	Datasets  *dataset.Registry
+	Usage     *dataset.Scanner
+	Endpoint  *rpc.Endpoint
+}
+
+// Health returns the node's current health.
+func (s *Sources) Health() Health {
+	return Health{Ready: s.Mounts.Ready(), Resuming: s.Mounts.Resuming(), Seeds: s.seeds()}
+}
+
+func (s *Sources) seeds() control.Seeds {
+	seeds := s.Cluster.Group.Seeds()
+	return control.Seeds{Configured: seeds.Asked, Reachable: seeds.Answered}
+}
+
+// Status returns the parts of the status document that need no requests to other nodes. It leaves
+// Datasets, Pins and Broadcasts empty.
+func (s *Sources) Status() control.Status {
+	st := control.Status{
+		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
+		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Writeback.Backlogs(),
+	}
+	table := s.Cluster.Ring.History().Current()
+	for _, m := range s.Cluster.Group.Members() {
+		st.Members = append(st.Members, control.Member{
+			ID: m.ID, Name: m.Name, Address: m.PeerAddr.String(), Zone: m.Zone, Rack: m.Rack,
+			State: memberState(m), OwnedShare: table.OwnedShare(m.ID),
+		})
+	}
+	for _, r := range s.Cluster.Group.Rejections() {
+		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
+	}
+	for _, m := range s.Mounts.All() {
+		entry := control.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
+		if !m.Principal.IsNode() {
+			entry.Identity = string(m.Principal.Identity())
+		}
+		st.Mounts = append(st.Mounts, entry)
+		st.SkippedTotal += m.Session.Stats().Skipped.Load()
+		for _, k := range m.Session.SkippedKeys() {
+			if len(st.SkippedKeys) < maxSkippedKeys {
+				st.SkippedKeys = append(st.SkippedKeys, control.SkippedKey{Key: k.Key, Reason: k.Reason})
+			}
+		}
+	}
+	return st
+}
+
+func memberState(m member.Member) string {
+	switch {
+	case m.Draining:
+		return "draining"
+	case m.State == member.Down:
+		return "dead"
+	}
+	return m.State.String()
+}
+
+func (s *Sources) disks() (list []control.Disk) {
+	for _, d := range s.Disks.Dirs() {
+		used, budget := d.Usage()
+		list = append(list, control.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
+	}
+	for _, path := range s.Disks.Faulty() {
+		list = append(list, control.Disk{Path: path, State: disk.Down.String()})
+	}
+	return list
+}
+
+// Bytes returns the traffic counters.
+func (s *Sources) Bytes() control.Bytes {
+	c := s.Cache.Stats()
+	return control.Bytes{
+		Origin:            c.ReadBytes[cache.FromOrigin].Load(),
+		Peer:              c.ReadBytes[cache.FromPeer].Load(),
+		Disk:              c.ReadBytes[cache.FromDisk].Load(),
+		Memory:            c.ReadBytes[cache.FromMemory].Load(),
+		PassthroughOpens:  s.Mounts.Stats().Passthrough[fuse.PassthroughUsed],
+		SentToPeers:       s.Transfer.SentBytes.Load(),
+		FetchedFromOrigin: c.FetchedBytes[cache.FromOrigin].Load(),
+		FetchedFromPeers:  c.FetchedBytes[cache.FromPeer].Load(),
+	}
+}

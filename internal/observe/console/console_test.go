@@ -1,0 +1,195 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+// A fakeSource has a fixed inventory and fetches 1 MiB/s from the origin and 2 MiB/s from peers.
+type fakeSource struct {
+	inventory admin.Inventory
+	start     time.Time
+}
+
+func (f fakeSource) Inventory(context.Context) (admin.Inventory, error) { return f.inventory, nil }
+
+func (f fakeSource) Bytes() control.Bytes {
+	n := int64(time.Since(f.start).Seconds() * (1 << 20))
+	return control.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}
+}
+
+// A scenario describes a cluster. Node i caches i+1 GiB of the dataset, and owns 1 GiB of that.
+type scenario struct {
+	nodes    int
+	name     string // appears in every name; empty for a cluster without data
+	degraded bool   // n1 is frozen, n2 is restarting and n3 has a failed disk
+}
+
+// start runs the cluster until the test ends and returns the collector of its first node.
+func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
+	cluster := rpctest.New(sc.nodes)
+	t.Cleanup(cluster.Close)
+	status := control.Status{Node: "n0"}
+	ds := evict.Dataset{Origin: "https://s3", Bucket: "data", Prefix: sc.name + "/"}
+	var jobs []warm.Job
+	for i, n := range cluster.Nodes {
+		m := control.Member{ID: n.ID, Name: fmt.Sprintf("n%04d-%s", i, sc.name), Rack: sc.name, State: "alive", OwnedShare: 1 / float64(sc.nodes)}
+		inv := admin.Inventory{Version: "v1", Disks: []control.Disk{{Path: "/" + sc.name, State: "normal", BudgetBytes: 2 << 40}}}
+		if sc.name != "" {
+			inv.Disks[0].UsedBytes = int64(i+1) << 30
+			inv.Usage = dataset.Usage{{Dir: ds, LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}}
+			inv.Mounts = []admin.MountedDataset{{Dataset: ds, ListedBytes: int64(sc.nodes) << 31}}
+			inv.Transfers = []admin.Transfer{{URI: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
+			inv.Uploads = admin.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
+			jobs = []warm.Job{{Spec: warm.Spec{Sources: []string{"s3://warm/" + sc.name}}, State: warm.Running, Started: time.Now().UnixNano()}}
+		}
+		switch {
+		case !sc.degraded:
+		case i == 1:
+			n.Frozen.Store(true)
+		case i == 2:
+			m.State = "restarting"
+		case i == 3:
+			inv.Disks[0].State = "down"
+		}
+		status.Members = append(status.Members, m)
+		n.Go(NewAgent(n.Endpoint, fakeSource{inv, time.Now()}).Run)
+	}
+	c := NewCollector(Config{
+		Endpoint: cluster.Nodes[0].Endpoint,
+		Status:   func() control.Status { return status },
+		Pins:     func() []dataset.Pin { return nil },
+		Jobs:     func(context.Context) ([]warm.Job, error) { return jobs, nil },
+	})
+	cluster.Nodes[0].Go(c.Run)
+	return c, cluster
+}
+
+// states lists the pages that both TestPages and the browser test check.
+var states = map[string]struct {
+	scenario
+	want []string
+}{
+	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No recent warm-ups", "No files have been written", "<svg"}},
+	"degraded": {scenario{5, "train", true}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "4.0 GiB of 10 GiB"}},
+	"hostile": {
+		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true},
+		[]string{`&lt;img src=x onerror=alert(1)&gt;\u202e\xff数据`},
+	},
+	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train"}},
+}
+
+func get(h http.Handler, query string) string {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/"+query, nil))
+	return w.Body.String()
+}
+
+func checkPage(t *testing.T, html string, want ...string) {
+	t.Helper()
+	for _, text := range want {
+		if !strings.Contains(html, text) {
+			t.Errorf("page lacks %q; it starts with %.200q", text, html)
+		}
+	}
+	if strings.Contains(html, "<img") {
+		t.Error("a name was not escaped")
+	}
+	if rows := strings.Count(html, `class="node"`); rows > maxRows {
+		t.Errorf("page has %d node rows, want at most %d", rows, maxRows)
+	}
+}
+
+func TestPages(t *testing.T) {
+	for name, tt := range states {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, _ := tt.start(t)
+				html := get(Handler(c, ""), "")
+				checkPage(t, html, tt.want...)
+				t.Logf("%d bytes", len(html))
+			})
+		})
+	}
+}
+
+func TestUploadsShowLargestBacklogs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := scenario{nodes: 12, name: "train"}.start(t)
+		checkPage(t, get(Handler(c, ""), ""), "66 MiB staged in total; 5 of 12 nodes",
+			`<td>2</td><td>11 MiB</td><td>7</td><td class="bad">1</td>`)
+	})
+}
+
+func TestSelection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := scenario{nodes: 60, name: "train"}.start(t)
+		h := Handler(c, "")
+		checkPage(t, get(h, "?q=N005"), ">10 matching", "n0059")
+		checkPage(t, get(h, "?q=<img&page=-4"), ">0 matching")
+		checkPage(t, get(h, "?page=99"), "page 2 of 2", "n0059")
+		link := regexp.MustCompile(`\?dataset=\w+`).FindString(get(h, ""))
+		checkPage(t, get(h, link), "n0059", "<td>60 GiB</td>")
+	})
+}
+
+func TestViewersShareOnePoll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, cluster := scenario{nodes: 3, name: "train"}.start(t)
+		h, calls := Handler(c, ""), &cluster.Nodes[1].Received
+		get(h, "")
+		calls.Store(0)
+		time.Sleep(time.Hour)
+		if n := calls.Load(); n != 0 {
+			t.Errorf("%d calls without viewers, want 0", n)
+		}
+		var viewers sync.WaitGroup
+		for range 100 {
+			viewers.Go(func() { checkPage(t, get(h, ""), "<dd>3.0 MiB/s", "<dd>6.0 MiB/s") })
+		}
+		viewers.Wait()
+		if n := calls.Load(); n != 1 {
+			t.Errorf("%d calls for 100 viewers, want 1", n)
+		}
+	})
+}
+
+func TestAccess(t *testing.T) {
+	c, _ := scenario{nodes: 1}.start(t)
+	for _, tt := range []struct {
+		password, method, host, given string
+		want                          int
+	}{
+		{"", "GET", "[::1]:80", "", 200},
+		{"", "GET", "localhost.example.com", "", 403},
+		{"", "POST", "localhost", "", 405},
+		{"secret", "GET", "localhost", "", 401},
+		{"secret", "GET", "example.com", "wrong", 401},
+		{"secret", "GET", "example.com", "secret", 200},
+	} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(tt.method, "http://"+tt.host+"/", nil)
+		r.SetBasicAuth("", tt.given)
+		if Handler(c, tt.password).ServeHTTP(w, r); w.Code != tt.want {
+			t.Errorf("%+v: status %d", tt, w.Code)
+		}
+	}
+	if _, err := ReadPassword(os.DevNull); err == nil {
+		t.Error("ReadPassword accepted an empty file")
+	}
+}

@@ -1,0 +1,171 @@
+// Package doctor diagnoses a node's machine, configuration, peers and origin access.
+//
+// The checks run inside the node if one is running, because its limits, credentials and network
+// may differ from those of the operator's shell. Without a node, they predict what would happen
+// if one were started with the same configuration.
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/origin"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// checkTimeout limits each check. It exceeds the time that origin.Pool.FailFast needs to find out
+// why an origin does not respond.
+const checkTimeout = 30 * time.Second
+
+// A Node gives the checks access to a running node.
+type Node struct {
+	Config   config.Config
+	Status   control.Status
+	Endpoint *rpc.Endpoint
+	Auth     *auth.Authorizer
+	Origins  *origin.Pool
+}
+
+// Diagnose checks a running node. It returns an error only for an invalid request or if ctx is done.
+func Diagnose(ctx context.Context, n Node, req control.DoctorRequest) (control.Diagnosis, error) {
+	return n.diagnose(ctx, req,
+		check{"node", func(_ context.Context, r *report) { checkStatus(r, n.Status) }},
+		check{"peers", n.checkPeers})
+}
+
+// Preflight is like [Diagnose] for a node that is not running.
+func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest) (control.Diagnosis, error) {
+	if u, err := config.ParseURI(req.URI); err == nil && u.Dir != "" {
+		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node
+	}
+	log := slog.New(slog.DiscardHandler)
+	cfg, err := auth.WithAWSSettings(cfg)
+	if err != nil {
+		return cannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
+	}
+	pool, err := origin.New(auth.PoolConfig(cfg, log))
+	if err != nil {
+		return cannotStart("origin", err, "correct that setting"), nil
+	}
+	defer pool.Close()
+	n := Node{Config: cfg, Origins: pool, Auth: auth.New(cfg, pool, log)}
+	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles}, check{"seeds", n.checkSeeds})
+}
+
+// cannotStart returns the diagnosis for an error that prevents the other checks.
+func cannotStart(name string, err error, remedy string) control.Diagnosis {
+	var r report
+	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")
+	return control.Diagnosis{Findings: r}
+}
+
+func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...check) (control.Diagnosis, error) {
+	d := control.Diagnosis{Node: n.Status.Node}
+	target, err := n.newTarget(req)
+	if err != nil {
+		return d, err
+	}
+	checks := append(localChecks(n.Config), check{"clock", checkClock})
+	checks = append(append(checks, extra...), check{"origin", target.check})
+	d.Findings = runChecks(ctx, checks...)
+	if req.Bench {
+		var results report
+		for _, b := range n.benchmarks(target) {
+			results = append(results, runChecks(ctx, b)...) // one at a time, so that they do not compete
+		}
+		results.addBottleneck()
+		d.Findings = append(d.Findings, results...)
+	}
+	return d, ctx.Err()
+}
+
+// StaleMounts reports the mounts whose node has exited. It is separate from [Diagnose] because the
+// node may run in another mount namespace than the user.
+func StaleMounts(ctx context.Context) []control.Finding {
+	return runChecks(ctx, check{"mounts", checkMounts})
+}
+
+// LogWarnings logs the problems with this machine and cfg. It sends no network requests.
+func LogWarnings(ctx context.Context, cfg config.Config, log *slog.Logger) {
+	for _, f := range runChecks(ctx, localChecks(cfg)...) {
+		if (f.Result == control.Warn || f.Result == control.Fail) && ctx.Err() == nil {
+			log.Warn(f.Detail, "check", f.Check, "remedy", f.Remedy)
+		}
+	}
+}
+
+func localChecks(cfg config.Config) []check {
+	checks := []check{
+		{"machine", func(_ context.Context, r *report) { inspectMachine().check(r, cfg) }},
+		{"config", func(_ context.Context, r *report) { checkConfig(r, cfg) }},
+	}
+	for _, dir := range cfg.CacheDirs {
+		checks = append(checks, check{"cache-dir " + dir.Path, func(_ context.Context, r *report) { checkCacheDir(r, dir, cfg) }})
+	}
+	for _, dir := range cfg.OriginDirs {
+		checks = append(checks, check{"origin-dir " + dir, func(_ context.Context, r *report) { checkOriginDir(r, dir) }})
+	}
+	return checks
+}
+
+// A check adds findings to a report. Its name appears only if it times out.
+type check struct {
+	name string
+	run  func(context.Context, *report)
+}
+
+// runChecks runs checks concurrently and returns their findings in order. It abandons a check that
+// times out, because a system call on a failed disk cannot be canceled.
+func runChecks(ctx context.Context, checks ...check) report {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	reports := make([]report, len(checks))
+	var wg sync.WaitGroup
+	for i, c := range checks {
+		done := make(chan report, 1)
+		go func() {
+			var r report
+			c.run(ctx, &r)
+			done <- r
+		}()
+		wg.Go(func() {
+			select {
+			case reports[i] = <-done:
+			case <-ctx.Done():
+				reports[i].fail("timeout", "%s did not finish within %v", c.name, checkTimeout).
+					fix("look for a hung disk or network file system in dmesg, and for dropped packets")
+			}
+		})
+	}
+	wg.Wait()
+	return slices.Concat(reports...)
+}
+
+// A report accumulates findings.
+type report []control.Finding
+
+func (r *report) add(result control.Result, name, format string, args ...any) *report {
+	*r = append(*r, control.Finding{Check: name, Result: result, Detail: fmt.Sprintf(format, args...)})
+	return r
+}
+
+func (r *report) ok(name, format string, args ...any)   { r.add(control.OK, name, format, args...) }
+func (r *report) skip(name, format string, args ...any) { r.add(control.Skip, name, format, args...) }
+
+func (r *report) warn(name, format string, args ...any) *report {
+	return r.add(control.Warn, name, format, args...)
+}
+
+func (r *report) fail(name, format string, args ...any) *report {
+	return r.add(control.Fail, name, format, args...)
+}
+
+// fix sets the remedy of the most recent finding.
+func (r *report) fix(remedy string) { (*r)[len(*r)-1].Remedy = remedy }

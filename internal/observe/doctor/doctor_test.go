@@ -1,0 +1,189 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/hf/hftest"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+// expect checks that a finding, formatted as "result check: detail: remedy", matches pattern.
+func expect(t *testing.T, r report, pattern string) {
+	t.Helper()
+	var text strings.Builder
+	for _, f := range r {
+		fmt.Fprintf(&text, "%s %s: %s: %s\n", f.Result, f.Check, f.Detail, f.Remedy)
+		if (f.Result == control.Warn || f.Result == control.Fail) && f.Remedy == "" {
+			t.Errorf("finding has no remedy: %+v", f)
+		}
+	}
+	if !regexp.MustCompile(pattern).MatchString(text.String()) {
+		t.Errorf("findings do not match %q:\n%s", pattern, &text)
+	}
+}
+
+func TestMachine(t *testing.T) {
+	for pattern, change := range map[string]func(*machine){
+		`^(ok .*\n)+$`:            func(*machine) {},
+		"ok kernel: Linux 6.10":   func(m *machine) { m.release = "6.10.1" },
+		"ok kernel: Linux 7.0":    func(m *machine) { m.release = "7.0" },
+		"warn kernel: Linux 6.8":  func(m *machine) { m.release = "6.8.0-45-generic" },
+		"warn kernel: Linux 5.15": func(m *machine) { m.release = "5.15.0" },
+		"warn passthrough":        func(m *machine) { m.userNamespace = true },
+		"warn memory":             func(m *machine) { m.memoryBytes = 100 << 20 },
+	} {
+		m := machine{release: "6.9.0", root: true, sysAdmin: true, openFiles: 65536, memoryBytes: 8 << 30}
+		change(&m)
+		var r report
+		m.check(&r, config.Default())
+		expect(t, r, pattern)
+	}
+}
+
+func TestOriginFaults(t *testing.T) {
+	t.Setenv("AWS_ACCESS_KEY_ID", "HIDDEN1234")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "HIDDEN")
+	const object = `<Contents><Key>p/k</Key><Size>1</Size><ETag>"e"</ETag></Contents>`
+	for _, tt := range []struct {
+		status              int
+		code, listing, want string
+	}{
+		{403, "AccessDenied", "", "fail list: .*s3:ListBucket"},
+		{403, "AccessDenied", object, `ok list.*\nfail read: .*s3:GetObject`},
+		{403, "InvalidAccessKeyId", "", "fail list: .*valid AWS credentials"},
+		{403, "RequestTimeTooSkewed", "", "fail list: .*NTP"},
+		{404, "NoSuchBucket", "", "fail list: .*bucket name"},
+		{404, "NoSuchKey", " ", "fail list: found no objects"},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if tt.listing != "" && r.URL.Query().Has("prefix") {
+				fmt.Fprintf(w, "<ListBucketResult>%s</ListBucketResult>", tt.listing)
+				return
+			}
+			w.WriteHeader(tt.status)
+			fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", tt.code)
+		}))
+		defer server.Close()
+		cfg := config.Default()
+		cfg.Endpoint, cfg.Region = server.URL, "us-east-1"
+		d, err := Preflight(t.Context(), cfg, control.DoctorRequest{URI: "s3://data/p"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		expect(t, d.Findings, `ok identity: access key \.\.\.1234.*\n`+tt.want)
+		if strings.Contains(fmt.Sprint(d), "HIDDEN") {
+			t.Errorf("diagnosis contains credentials: %v", d)
+		}
+	}
+}
+
+func TestPeerFaults(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := rpctest.New(3)
+		defer c.Close()
+		n := Node{Endpoint: c.Nodes[0].Endpoint, Status: control.Status{ID: "n0"}}
+		for _, peer := range c.Nodes {
+			ServeProbes(peer.Endpoint)
+			n.Status.Members = append(n.Status.Members, control.Member{ID: peer.ID, Name: peer.ID, State: "alive"})
+		}
+		peers := check{"peers", n.checkPeers}
+		expect(t, runChecks(t.Context(), peers), `^ok peers: 2 of 2.*\n$`)
+		c.Nodes[1].Frozen.Store(true)
+		for _, skew := range []time.Duration{time.Minute, -time.Minute} {
+			timeMethod.Handle(c.Nodes[2].Endpoint, func(context.Context, struct{}) (time.Time, error) {
+				return time.Now().Add(skew), nil
+			})
+			expect(t, runChecks(t.Context(), peers), `fail peers: 1 of 2.* n1 .*\nfail clock: .*n2 by 1m`)
+		}
+	})
+}
+
+func TestFailedDisk(t *testing.T) {
+	var r report
+	checkStatus(&r, control.Status{Disks: []control.Disk{{Path: "/a", State: "normal"}, {Path: "/b", State: "down"}}})
+	expect(t, r, "^fail disk: /b is down")
+}
+
+func TestHungCheckTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		expect(t, runChecks(t.Context(),
+			check{"hung", func(context.Context, *report) { <-t.Context().Done() }},
+			check{"other", func(_ context.Context, r *report) { r.ok("other", "done") }},
+		), `fail timeout: hung.*\nok other`)
+	})
+}
+
+func TestMeasure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		got, err := measure(t.Context(), 4, func(_ context.Context, _ int64, c *counter) error {
+			time.Sleep(30 * time.Millisecond)
+			c.Add(3000)
+			return nil
+		})
+		if err != nil || math.Round(got) != 400_000 {
+			t.Errorf("measure = %v, %v; want 400000", got, err)
+		}
+	})
+}
+
+func TestBottleneck(t *testing.T) {
+	for want, rates := range map[string][4]float64{
+		"bottleneck: origin at 1.0":       {1, 5, 2, 2},
+		"bottleneck: peer network at 3.0": {9, 3, 2, 2},
+		"bottleneck: cache disk at 4.0":   {9, 0, 2, 2},
+		"skip bottleneck":                 {0, 0, 2, 2},
+	} {
+		var r report
+		for i, name := range []string{"origin-speed", "peer-speed", "disk-speed", "disk-speed"} {
+			r.measured(name, rates[i]*1e6, nil, "")
+		}
+		r.addBottleneck()
+		expect(t, r, want)
+	}
+}
+
+func TestHubFaults(t *testing.T) {
+	hub := hftest.New(t, hftest.Config{Repo: "org/model", Token: "HIDDEN"})
+	hub.Commit(map[string][]byte{"weights": []byte("data")})
+	t.Setenv("HF_ENDPOINT", hub.URL)
+	t.Setenv("HF_TOKEN_PATH", os.DevNull)
+	for _, tt := range []struct{ token, revision, want string }{
+		{"HIDDEN", "main", `identity: access token.*\nok list.*\nok read`},
+		{"HIDDEN", "missing", "fail list: .*check the repository name"},
+		{"wrong", "main", "fail list: .*start the node with an HF_TOKEN"},
+		{"", "main", `identity: anonymous.*\nfail list: .*start the node with an HF_TOKEN`},
+	} {
+		t.Setenv("HF_TOKEN", tt.token)
+		d, err := Preflight(t.Context(), config.Default(), control.DoctorRequest{URI: "hf://org/model@" + tt.revision})
+		if err != nil {
+			t.Fatal(err)
+		}
+		expect(t, d.Findings, tt.want)
+		if strings.Contains(fmt.Sprint(d), "HIDDEN") {
+			t.Errorf("diagnosis contains the token: %v", d)
+		}
+	}
+}
+
+func TestFileSystemIsMeasuredOnce(t *testing.T) {
+	cfg := config.Default()
+	cfg.CacheDirs = []config.CacheDir{{Path: t.TempDir()}, {Path: t.TempDir()}}
+	cfg.MinFree = math.MaxInt64 // leaves no room for a scratch file
+	var r report
+	for _, b := range (Node{Config: cfg}).benchmarks(target{}) {
+		b.run(t.Context(), &r)
+	}
+	expect(t, r, `warn disk-speed: cannot measure.*\nskip disk-speed: .*same file system`)
+}

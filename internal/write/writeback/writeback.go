@@ -1,0 +1,278 @@
+// Package writeback implements peer durability: a change is acknowledged when its content is on
+// two nodes and its place in the order is in the origin, and the upload follows.
+//
+// A volume is a mounted prefix. Package journal orders its changes, and package replica holds their
+// content. A [Client] presents the origin with the journal laid over it. The nodes upload large
+// files in parallel but invisibly, and one leader makes the changes visible in journal order. See
+// docs/design/writeback.md.
+package writeback
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/replica"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// StuckTimeout is how long commands wait for a failing upload. It covers one retry and one change
+// of leader.
+const StuckTimeout = 30 * time.Second
+
+// maxUnmountedVolumes bounds the volumes of one tenant that a node works on without a mount. Each
+// holds memory and one of the node's origin clients for as long as its upload fails.
+const maxUnmountedVolumes = 128
+
+var errUnknownVolume = errors.New("this node does not know the volume")
+
+// An Access names a volume and credentials for it.
+type Access struct {
+	Bucket   objstore.Bucket
+	Prefix   string // empty, or ends in a slash
+	Identity func() chunk.Identity
+	// Spec returns the argument for [Config.Connect]. It is stored on disk and sent to peers.
+	Spec func() []byte
+}
+
+// volumeID is the same for all credentials. It differs for a tenant with its own CA bundle, who
+// could impersonate the endpoint and present any journal.
+func volumeID(b objstore.Bucket, prefix string) string {
+	if !b.IsShared() {
+		b = b.Shared()
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", b.Origin, b.Name, prefix)))
+}
+
+// Origins opens buckets for reading and writing.
+type Origins interface {
+	objstore.Origins
+	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
+}
+
+// A Cache follows the changes to the origin on a best-effort basis.
+type Cache interface {
+	Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt)
+	Copy(ctx context.Context, from, to chunk.Object)
+	Drop(chunk.Object)
+}
+
+// Config configures a [Service]. All fields except Memory and Ephemeral are required.
+type Config struct {
+	Area     *staging.Area
+	Endpoint *rpc.Endpoint
+	Members  func() []member.Member
+	Origins  Origins
+	Cache    Cache
+	// Connect restores the Access of a mount that has ended or is on another node.
+	Connect func(ctx context.Context, spec []byte) (a Access, release func(), err error)
+	Keys    func() [][]byte // for signing journals; the first is used and all are accepted
+	Memory  *budget.Pool    // for journals
+	// Ephemeral means that the node gets a new ID when it restarts, so it must not hold data.
+	Ephemeral bool
+	Logger    *slog.Logger
+}
+
+// A Service uploads the volumes that a node mounts or holds data of. It is safe for concurrent use.
+type Service struct {
+	// Fallbacks counts the files that were stored at the origin for lack of a peer.
+	Fallbacks atomic.Int64
+
+	cfg     Config
+	self    string
+	blobs   *replica.Store
+	ctx     context.Context // of background work
+	cancel  context.CancelFunc
+	started chan struct{} // closed by Start
+	tasks   sync.WaitGroup
+
+	mu      sync.Mutex // taken before volume.mu
+	volumes map[string]*volume
+}
+
+// New registers the service's RPC methods and loads the data that a previous process left. The
+// caller must call Start and Close.
+func New(cfg Config) *Service {
+	s := &Service{cfg: cfg, self: cfg.Endpoint.Self(), started: make(chan struct{}), volumes: make(map[string]*volume)}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	blobs, specs, err := replica.Open(replica.Config{Area: cfg.Area, Endpoint: cfg.Endpoint, Members: cfg.Members, Accept: s.accept})
+	if s.blobs = blobs; err != nil {
+		cfg.Logger.Error("cannot load some files that await upload; their other copies will be used", "error", err)
+	}
+	if cfg.Ephemeral {
+		blobs.Drain()
+	}
+	for id, spec := range specs {
+		v := s.acquire(id, "")
+		for _, b := range blobs.Blobs(id) {
+			v.tenant = b.Tenant
+		}
+		v.links.spec = spec
+		v.release()
+	}
+	appendMethod.Handle(cfg.Endpoint, s.serveAppend)
+	uploadMethod.Handle(cfg.Endpoint, s.serveUpload)
+	specMethod.Handle(cfg.Endpoint, s.serveSpec)
+	settledMethod.Handle(cfg.Endpoint, s.serveSettled)
+	return s
+}
+
+// Start starts uploading.
+func (s *Service) Start() { close(s.started) }
+
+// Close stops all uploads. The next process resumes them. No request may be running.
+func (s *Service) Close() {
+	s.cancel()
+	s.tasks.Wait()
+	s.blobs.Close()
+}
+
+// acquire returns a volume that keeps running at least until it is released. It counts against
+// tenant from then on, unless that is "".
+func (s *Service) acquire(id, tenant string) *volume {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := s.volumes[id]
+	if v == nil {
+		v = newVolume(s, id)
+		s.volumes[id] = v
+		s.tasks.Go(v.run)
+	}
+	v.users++
+	v.tenant = cmp.Or(tenant, v.tenant)
+	return v
+}
+
+// Admit returns an error that wraps [errors.ErrUnsupported] if a is new to this node and tenant has
+// left too many other volumes on it. The tenant "" has no limit.
+func (s *Service) Admit(a Access, tenant string) error {
+	return s.admit(volumeID(a.Bucket, a.Prefix), tenant)
+}
+
+func (s *Service) admit(id, tenant string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if tenant == "" || s.volumes[id] != nil {
+		return nil
+	}
+	unmounted := 0
+	for _, v := range s.volumes {
+		if v.tenant == tenant && v.users == 0 {
+			unmounted++
+		}
+	}
+	if unmounted >= maxUnmountedVolumes {
+		return fmt.Errorf("%w: %d other volumes of %s await upload on this node", errors.ErrUnsupported, unmounted, tenant)
+	}
+	return nil
+}
+
+func (s *Service) lookup(id string) *volume {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.volumes[id]
+}
+
+func (s *Service) all() []*volume {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.volumes))
+}
+
+func (s *Service) accept(id, tenant string, spec []byte) (release func(), err error) {
+	if err := s.admit(id, tenant); err != nil {
+		return nil, err
+	}
+	v := s.acquire(id, tenant)
+	if err := v.saveSpec(spec); err != nil {
+		v.release()
+		return nil, err
+	}
+	return v.release, nil
+}
+
+func (s *Service) isAlive(id string) bool {
+	return slices.ContainsFunc(s.cfg.Members(), func(m member.Member) bool { return m.ID == id && m.State == member.Alive })
+}
+
+// Draining implements [staging.Area.Draining].
+func (s *Service) Draining(tenant string) bool {
+	return slices.ContainsFunc(s.blobs.Volumes(tenant), func(id string) bool {
+		v := s.lookup(id)
+		return v != nil && v.problem() == ""
+	})
+}
+
+// Backlogs returns the volumes that have pending changes or data on this node.
+func (s *Service) Backlogs() (list []control.Backlog) {
+	for _, v := range s.all() {
+		if b := v.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
+			list = append(list, b)
+		}
+	}
+	slices.SortFunc(list, func(a, b control.Backlog) int { return cmp.Compare(a.URI, b.URI) })
+	return list
+}
+
+// Drain makes the node refuse further data and waits until it holds none and the changes that it
+// knows of are applied. It reports the remaining bytes periodically. The error is
+// [journal.ErrStuck] if the upload of data on this node has failed for [StuckTimeout].
+func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
+	s.blobs.Drain()
+	ends := make(map[*volume]uint64)
+	for _, v := range s.all() {
+		state, _ := v.current()
+		ends[v] = state.End()
+	}
+	for healthy := time.Now(); ; {
+		var remaining int64
+		var stuck error
+		waiting := false
+		for _, v := range s.all() {
+			state, _ := v.current()
+			b := v.backlog()
+			remaining += b.LocalBytes
+			waiting = waiting || b.Error == "" && state.Head() < min(ends[v], state.End())
+			if b.Error != "" && b.LocalBytes > 0 {
+				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.URI, b.Dir), journal.ErrStuck, b.Error)
+			}
+		}
+		if stuck == nil {
+			healthy = time.Now()
+		} else if time.Since(healthy) > StuckTimeout {
+			return stuck
+		}
+		if remaining == 0 && !waiting {
+			return nil
+		}
+		if err := errors.Join(report(remaining), sleep(ctx, time.Second/4, nil)); err != nil {
+			return err
+		}
+	}
+}
+
+// sleep waits for d or until wake, which may be nil, is closed.
+func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
+	select {
+	case <-time.After(d):
+	case <-wake:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}

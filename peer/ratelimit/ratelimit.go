@@ -1,0 +1,175 @@
+// Package ratelimit enforces a cluster-wide limit on the bytes per second read from each origin.
+//
+// The ring assigns each origin a coordinator, which leases max-min fair shares of the rate for one
+// second at a time. Unexpired leases never sum to more than the rate. A member that cannot reach
+// the coordinator waits for all leases to expire and then uses an equal share. A new coordinator
+// grants no more than an equal share until earlier leases have expired.
+package ratelimit
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+const (
+	// maxLedgers bounds the origins that one member coordinates at a time.
+	maxLedgers = 1024
+	// idleTimeout is how long an unused limiter is kept.
+	idleTimeout = time.Minute
+)
+
+var leaseMethod = rpc.Method[leaseRequest, grant]{Name: "budget.Lease", Timeout: requestTimeout}
+
+type leaseRequest struct {
+	Origin, Member string
+	Rate, Demand   float64 // bytes per second: the cluster's limit and the member's demand
+}
+
+// A Manager limits this node's origin traffic and coordinates the origins that the ring assigns
+// to it. It is safe for concurrent use. The caller must start [Manager.Run].
+type Manager struct {
+	rate     float64
+	endpoint *rpc.Endpoint
+	table    func() *ring.Table
+	wake     chan struct{} // asks Run to start new limiters
+
+	mu       sync.Mutex
+	limiters map[string]*activeLimiter // by origin
+	ledgers  map[string]*ledger        // by origin
+}
+
+type activeLimiter struct {
+	*limiter
+	waiters  int
+	lastUsed time.Time
+	stop     context.CancelFunc // nil until Run starts the limiter
+}
+
+// NewManager returns a manager for a cluster-wide rate in bytes per second. Zero means no limit.
+func NewManager(endpoint *rpc.Endpoint, table func() *ring.Table, rate int64) *Manager {
+	m := &Manager{
+		rate: float64(rate), endpoint: endpoint, table: table, wake: make(chan struct{}, 1),
+		limiters: make(map[string]*activeLimiter), ledgers: make(map[string]*ledger),
+	}
+	leaseMethod.Handle(endpoint, m.serveLease)
+	return m
+}
+
+// An Origin is the budget of one origin.
+type Origin struct {
+	manager *Manager
+	name    string
+}
+
+// Origin returns the budget of the named origin.
+func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
+
+// WaitN blocks until n bytes may be read from the origin or ctx is done.
+func (o Origin) WaitN(ctx context.Context, n int) error {
+	m := o.manager
+	if m.rate <= 0 {
+		return nil
+	}
+	l := m.acquire(o.name)
+	err := l.WaitN(ctx, n)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l.waiters--
+	l.lastUsed = time.Now()
+	return err
+}
+
+func (m *Manager) acquire(origin string) *activeLimiter {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.limiters[origin]
+	if l == nil {
+		l = &activeLimiter{limiter: newLimiter(limiterConfig{
+			BytesPerSecond: m.rate,
+			members:        func() int { return m.table().Len() },
+			request:        func(ctx context.Context, demand float64) (grant, error) { return m.request(ctx, origin, demand) },
+		})}
+		m.limiters[origin] = l
+		select {
+		case m.wake <- struct{}{}:
+		default:
+		}
+	}
+	l.waiters++
+	return l
+}
+
+// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done.
+func (m *Manager) Run(ctx context.Context) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	ticker := time.NewTicker(leaseTTL / 4)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-m.wake:
+		case <-ticker.C:
+		case <-ctx.Done():
+			return nil
+		}
+		m.mu.Lock()
+		maps.DeleteFunc(m.ledgers, func(origin string, l *ledger) bool {
+			return m.coordinator(origin) != m.endpoint.Self() || time.Since(l.lastRequest) > demandTTL
+		})
+		for origin, l := range m.limiters {
+			if l.stop == nil {
+				ctx, stop := context.WithCancel(ctx)
+				l.stop = stop
+				running.Go(func() { _ = l.run(ctx) })
+			} else if l.waiters == 0 && time.Since(l.lastUsed) > idleTimeout {
+				l.stop()
+				delete(m.limiters, origin)
+			}
+		}
+		m.mu.Unlock()
+	}
+}
+
+func (m *Manager) coordinator(origin string) string {
+	if owner := m.table().Acting(ring.KeyOfName("budget", origin)); owner != nil {
+		return owner.ID
+	}
+	return m.endpoint.Self()
+}
+
+func (m *Manager) request(ctx context.Context, origin string, demand float64) (grant, error) {
+	g, err := leaseMethod.Call(ctx, m.endpoint, m.coordinator(origin), leaseRequest{origin, m.endpoint.Self(), m.rate, demand})
+	if err == nil && (!inRange(g.BytesPerSecond, m.rate) || g.TTL <= 0 || g.TTL > leaseTTL) {
+		err = errors.New("malformed lease")
+	}
+	return g, err
+}
+
+func (m *Manager) serveLease(_ context.Context, req leaseRequest) (grant, error) {
+	if !inRange(req.Rate, math.MaxInt64) || !inRange(req.Demand, math.MaxInt64) ||
+		len(req.Origin) > chunk.MaxOriginBytes || len(req.Member) > ring.MaxIDBytes {
+		return grant{}, errors.New("malformed lease request")
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := m.ledgers[req.Origin]
+	if m.coordinator(req.Origin) != m.endpoint.Self() || l == nil && len(m.ledgers) >= maxLedgers {
+		return grant{TTL: shortTTL}, nil // the member retries shortly
+	}
+	if l == nil {
+		l = new(ledger)
+		m.ledgers[req.Origin] = l
+	}
+	return l.request(time.Now(), req.Rate, req.Member, req.Demand, m.table().Len()), nil
+}
+
+// inRange reports whether 0 <= rate <= limit. It is false for NaN.
+func inRange(rate, limit float64) bool { return rate >= 0 && rate <= limit }

@@ -1,0 +1,168 @@
+// Package replicated replicates small maps to every cluster member without all-to-all calls.
+//
+// A member forwards each change to at most six neighbors, which forward it if it is new to them.
+// Failed deliveries are retried, and new neighbors exchange their whole state. Connected members
+// therefore converge, an idle cluster sends nothing, and the cost per member does not depend on
+// the size of the cluster.
+//
+// The maps are eventually consistent. Do not base authorization on them.
+package replicated
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// ErrFull reports that a map has reached Config.MaxEntries unexpired entries.
+var ErrFull = errors.New("table is full")
+
+// An Entry is one key of a [Map]. Of two entries for a key, the one with the higher Version wins,
+// then the one with the longer TTL. Writers of different values must use different versions.
+type Entry[K comparable, V any] struct {
+	Key     K
+	Value   V
+	Version int64
+	TTL     time.Duration // lifetime that the writer requested; zero deletes the key
+	Expires time.Time     // on the local clock; set by the map
+}
+
+// Live reports whether the entry is unexpired at the given time.
+func (e Entry[K, V]) Live(now time.Time) bool { return e.Expires.After(now) }
+
+func (e Entry[K, V]) compare(other Entry[K, V]) int {
+	return cmp.Or(cmp.Compare(e.Version, other.Version), cmp.Compare(e.TTL, other.TTL))
+}
+
+// Config configures a [Map]. Name and MaxEntries must be the same on all members.
+type Config[K comparable, V any] struct {
+	Name string
+
+	// MaxEntries bounds the map. Expired entries remain as tombstones until their space is needed,
+	// so that a member returning from a partition cannot revive a deleted key.
+	MaxEntries int
+
+	// OnChange, if set, is called with entries received from other members after they are stored.
+	// Calls may be concurrent and may use the map.
+	OnChange func([]Entry[K, V])
+}
+
+// A Map is a replicated last-writer-wins map with expiring entries. K and V must be encodable with
+// encoding/gob. A Map is safe for concurrent use; it sends updates while [Map.Run] runs.
+type Map[K comparable, V any] struct {
+	cfg     Config[K, V]
+	overlay *Overlay
+	push    rpc.Method[update[K, V], struct{}]
+	wake    chan struct{} // asks Run to start sends
+
+	mu        sync.Mutex
+	entries   map[K]Entry[K, V]
+	links     map[string]*link[K] // by neighbor
+	delivered chan struct{}       // closed and replaced when a send ends
+}
+
+// NewMap returns an empty map and registers its RPC method.
+func NewMap[K comparable, V any](overlay *Overlay, cfg Config[K, V]) *Map[K, V] {
+	m := &Map[K, V]{
+		cfg: cfg, overlay: overlay,
+		push:    rpc.Method[update[K, V], struct{}]{Name: "gossip." + cfg.Name, Timeout: pushTimeout},
+		entries: make(map[K]Entry[K, V]), links: make(map[string]*link[K]),
+		wake: make(chan struct{}, 1), delivered: make(chan struct{}),
+	}
+	m.push.Handle(overlay.endpoint, m.receive)
+	return m
+}
+
+// Get returns the entry for key, which may be expired, or the zero Entry.
+func (m *Map[K, V]) Get(key K) Entry[K, V] {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.entries[key]
+}
+
+// Entries returns all entries, including expired ones, in no particular order.
+func (m *Map[K, V]) Entries() []Entry[K, V] {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Values(m.entries))
+}
+
+// Set stores entries and queues them for the other members. It stores all of them, or none and
+// returns [ErrFull].
+//
+// Set raises each Version above that of the entry it replaces. Leave it zero if many members write
+// the same value: their writes then have equal versions and spread as one. Otherwise use the time.
+func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	if !m.reserve(entries, now) {
+		return ErrFull
+	}
+	for _, e := range entries {
+		e.Version, e.Expires = max(e.Version, m.entries[e.Key].Version+1), now.Add(e.TTL)
+		m.store(e)
+	}
+	m.signal()
+	return nil
+}
+
+// Restore loads entries that an earlier process saved from [Map.Entries]. Call it before Run.
+func (m *Map[K, V]) Restore(entries []Entry[K, V]) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, e := range entries[:min(len(entries), m.cfg.MaxEntries)] {
+		m.store(e)
+	}
+}
+
+// store saves e and queues it for every neighbor. The caller holds m.mu.
+func (m *Map[K, V]) store(e Entry[K, V]) {
+	m.entries[e.Key] = e
+	for _, l := range m.links {
+		l.pending[e.Key] = struct{}{}
+	}
+}
+
+// reserve drops the oldest tombstones if the new keys among entries need their space, and reports
+// whether all keys fit. The caller holds m.mu.
+func (m *Map[K, V]) reserve(entries []Entry[K, V], now time.Time) bool {
+	excess := len(m.entries) - m.cfg.MaxEntries
+	written := make(map[K]bool, len(entries))
+	for _, e := range entries {
+		if _, ok := m.entries[e.Key]; !ok && !written[e.Key] {
+			excess++
+		}
+		written[e.Key] = true
+	}
+	if excess <= 0 {
+		return true
+	}
+	var expired []Entry[K, V]
+	for _, e := range m.entries {
+		if !e.Live(now) && !written[e.Key] {
+			expired = append(expired, e)
+		}
+	}
+	slices.SortFunc(expired, func(a, b Entry[K, V]) int { return a.Expires.Compare(b.Expires) })
+	// Dropping an extra eighth amortizes the scan.
+	for _, e := range expired[:min(len(expired), excess+m.cfg.MaxEntries/8)] {
+		delete(m.entries, e.Key)
+		for _, l := range m.links {
+			delete(l.pending, e.Key)
+		}
+	}
+	return excess <= len(expired)
+}
+
+func (m *Map[K, V]) signal() {
+	select {
+	case m.wake <- struct{}{}:
+	default:
+	}
+}

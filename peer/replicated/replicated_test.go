@@ -1,0 +1,165 @@
+package replicated
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+type (
+	testMap   = Map[int, int]
+	testEntry = Entry[int, int]
+)
+
+const testLimit = 16
+
+func startMap(c *rpctest.Cluster, n *rpctest.Node) *testMap {
+	m := NewMap(NewOverlay(n.Endpoint, c.History.Current), Config[int, int]{Name: "test", MaxEntries: testLimit})
+	n.Go(m.Run)
+	return m
+}
+
+func withMaps(t *testing.T, size int, test func(*testing.T, *rpctest.Cluster, []*testMap)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := rpctest.New(size)
+		defer c.Close()
+		var all []*testMap
+		for _, n := range c.Nodes {
+			all = append(all, startMap(c, n))
+		}
+		time.Sleep(5 * time.Second)
+		test(t, c, all)
+	})
+}
+
+func set(t *testing.T, m *testMap, entries ...testEntry) {
+	t.Helper()
+	if err := m.Set(entries...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func callsDuring(c *rpctest.Cluster, action func()) (most int64) {
+	for _, n := range c.Nodes {
+		n.Sent.Store(0)
+	}
+	action()
+	time.Sleep(time.Minute)
+	for _, n := range c.Nodes {
+		most = max(most, n.Sent.Load())
+	}
+	return most
+}
+
+func TestConvergesAfterRandomFaults(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	r := rand.New(rand.NewPCG(seed, 0))
+	withMaps(t, 20, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		want := make(map[int]testEntry)
+		for i := range 60 {
+			c.Nodes[r.IntN(len(all))].Frozen.Store(r.IntN(2) == 0)
+			e := testEntry{Key: r.IntN(8), Value: i, Version: time.Now().UnixNano(), TTL: time.Duration(r.IntN(2)) * time.Hour}
+			set(t, all[r.IntN(len(all))], e)
+			want[e.Key] = e
+			time.Sleep(time.Duration(1+r.IntN(300)) * time.Millisecond)
+		}
+		for _, n := range c.Nodes {
+			n.Frozen.Store(false)
+		}
+		time.Sleep(time.Minute)
+		// This restart is too fast for the membership to notice.
+		c.Nodes[0].Stop()
+		all[0] = startMap(c, c.Start("n0"))
+		time.Sleep(time.Minute)
+		for i, m := range all {
+			for key, w := range want {
+				if got := m.Get(key); got.Value != w.Value || got.Live(time.Now()) != (w.TTL > 0) {
+					t.Errorf("n%d has %+v, want %+v", i, got, w)
+				}
+			}
+		}
+		if calls := callsDuring(c, func() {}); calls != 0 {
+			t.Errorf("an idle node made %d calls", calls)
+		}
+	})
+}
+
+func TestCostPerNodeIsConstant(t *testing.T) {
+	withMaps(t, 60, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		if calls := callsDuring(c, func() { set(t, all[0], testEntry{TTL: time.Hour}) }); calls > 2*cycles {
+			t.Errorf("one write cost a node %d calls", calls)
+		}
+		if calls := callsDuring(c, func() { c.Kill(c.Nodes[7]) }); calls > 2*cycles {
+			t.Errorf("one failure cost a node %d calls", calls)
+		}
+	})
+}
+
+func TestNeighborsAreSymmetric(t *testing.T) {
+	var members []ring.Member
+	for i := range 100 {
+		members = append(members, ring.Member{ID: fmt.Sprint(i)})
+	}
+	for _, m := range members {
+		for _, other := range selectNeighbors(m.ID, members) {
+			if !slices.Contains(selectNeighbors(other, members), m.ID) {
+				t.Errorf("%s links to %s, but not the reverse", m.ID, other)
+			}
+		}
+	}
+}
+
+func TestFlushWaitsOnceForFrozenNeighbor(t *testing.T) {
+	withMaps(t, 3, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		c.Nodes[2].Frozen.Store(true)
+		for key, want := range []time.Duration{time.Second, 0} {
+			start := time.Now()
+			set(t, all[0], testEntry{Key: key, TTL: time.Hour})
+			all[0].Flush(t.Context(), time.Second)
+			if time.Since(start) != want || !all[1].Get(key).Live(time.Now()) {
+				t.Errorf("flush %d took %v, want %v; neighbor has %+v", key, time.Since(start), want, all[1].Get(key))
+			}
+		}
+	})
+}
+
+func TestOnlyTombstonesAreDisplaced(t *testing.T) {
+	withMaps(t, 3, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		for key := range 3 * testLimit {
+			set(t, all[key%3], testEntry{Key: -1 - key})
+		}
+		for key := range testLimit {
+			set(t, all[0], testEntry{Key: key, Value: 1, TTL: time.Hour})
+		}
+		if err := all[0].Set(testEntry{Key: 0, Value: 2, TTL: time.Hour}, testEntry{Key: 99, TTL: time.Hour}); !errors.Is(err, ErrFull) {
+			t.Errorf("Set on a full map = %v, want ErrFull", err)
+		}
+		time.Sleep(time.Minute)
+		for i, m := range all {
+			if got := m.Entries(); len(got) != testLimit || slices.ContainsFunc(got, func(e testEntry) bool { return e.Value != 1 }) {
+				t.Errorf("n%d has %+v", i, got)
+			}
+		}
+		if calls := callsDuring(c, func() {}); calls != 0 {
+			t.Errorf("full maps made %d calls while idle", calls)
+		}
+	})
+}
+
+func TestExpiryIgnoresClockSkew(t *testing.T) {
+	withMaps(t, 1, func(t *testing.T, _ *rpctest.Cluster, all []*testMap) {
+		remote := time.Now().Add(-24 * time.Hour)
+		all[0].merge(update[int, int]{Sent: remote, Entries: []testEntry{{Version: 1, TTL: time.Hour, Expires: remote.Add(time.Minute)}}})
+		if got := time.Until(all[0].Get(0).Expires); got != time.Minute {
+			t.Errorf("entry expires in %v, want 1m", got)
+		}
+	})
+}

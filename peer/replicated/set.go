@@ -1,0 +1,108 @@
+package replicated
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// LeaseTTL is how long a key stays in a [Set] after all its holders have crashed.
+	LeaseTTL = 10 * time.Minute
+	// ReleaseGrace is enough time for a release to reach all members and for another holder's
+	// renewal to follow it.
+	ReleaseGrace = 3 * time.Second
+)
+
+// A Lease is an element of a [Set].
+type Lease[K comparable] = Entry[K, struct{}]
+
+// A Set is a replicated set that contains each key for as long as some member holds it.
+//
+// A key has one lease, however many members hold it, and any holder renews a lease that is half
+// used. Releasing a key shortens the lease, which prompts the remaining holders to renew it.
+// Holding a key that is already leased sends nothing.
+type Set[K comparable] struct {
+	leases *Map[K, struct{}]
+
+	mu   sync.Mutex
+	held map[K]int // local reference counts
+}
+
+// NewSet returns an empty set of at most maxKeys keys. It calls onChange after it receives updates.
+func NewSet[K comparable](overlay *Overlay, name string, maxKeys int, onChange func()) *Set[K] {
+	s := &Set[K]{held: make(map[K]int)}
+	s.leases = NewMap(overlay, Config[K, struct{}]{Name: name, MaxEntries: maxKeys, OnChange: func([]Lease[K]) {
+		s.renewAll()
+		onChange()
+	}})
+	return s
+}
+
+// Hold adds key until the matching Release. If it returns [ErrFull], the key is still held and
+// joins the set when there is space.
+func (s *Set[K]) Hold(key K) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.held[key]++
+	return s.renew(key)
+}
+
+// Release undoes one Hold. Unless another member holds key, it leaves the set after grace, which
+// should be [ReleaseGrace], or zero for a key that has a single holder.
+func (s *Set[K]) Release(key K, grace time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held[key]--; s.held[key] <= 0 {
+		delete(s.held, key)
+		_ = s.leases.Set(Lease[K]{Key: key, TTL: grace}) // fails only if key is not in the set
+	}
+}
+
+// Leases returns all leases, including expired ones.
+func (s *Set[K]) Leases() []Lease[K] { return s.leases.Entries() }
+
+// Restore loads leases that an earlier process saved at the given time. Keys that were held then
+// stay in the set for half of LeaseTTL, so that their holders can restart too.
+func (s *Set[K]) Restore(leases []Lease[K], saved time.Time) {
+	for i, l := range leases {
+		if l.Live(saved) && l.TTL == LeaseTTL {
+			leases[i].Expires = time.Now().Add(LeaseTTL / 2)
+		}
+	}
+	s.leases.Restore(leases)
+}
+
+// Flush is like [Map.Flush].
+func (s *Set[K]) Flush(ctx context.Context, timeout time.Duration) { s.leases.Flush(ctx, timeout) }
+
+// Run renews leases and sends updates until ctx is done.
+func (s *Set[K]) Run(ctx context.Context) error {
+	done := make(chan error)
+	go func() { done <- s.leases.Run(ctx) }()
+	ticker := time.NewTicker(LeaseTTL / 20)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+			s.renewAll()
+		case err := <-done:
+			return err
+		}
+	}
+}
+
+func (s *Set[K]) renewAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for key := range s.held {
+		_ = s.renew(key) // Hold has reported a full set
+	}
+}
+
+func (s *Set[K]) renew(key K) error {
+	if time.Until(s.leases.Get(key).Expires) > LeaseTTL/2 {
+		return nil
+	}
+	return s.leases.Set(Lease[K]{Key: key, TTL: LeaseTTL})
+}
