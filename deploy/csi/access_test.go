@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -72,7 +73,7 @@ func TestRotatedSecret(t *testing.T) {
 	}
 
 	s.mustPublish(t, withKeys("a", a, "key-9", "secret-9"))
-	if c, _ := f.last(); c != (control.Credentials{AccessKey: "key-9", SecretKey: "secret-9"}) {
+	if c, _ := f.last(); c != (auth.Credentials{AccessKey: "key-9", SecretKey: "secret-9"}) {
 		t.Errorf("after the Secret changed the daemon has %#v", c.AccessKey)
 	}
 	s.mustPublish(t, withKeys("b", b, "key-1", "secret-1")) // this Pod still has the old Secret
@@ -107,7 +108,7 @@ func TestPodIdentity(t *testing.T) {
 		"csi.storage.k8s.io/serviceAccount.tokens": tokens("sts.amazonaws.com", "token-1")}
 	req := inline("a", s.at("a"), attributes)
 	s.mustPublish(t, req)
-	want := control.Credentials{WebIdentityToken: "token-1", RoleARN: "arn:role", STSEndpoint: "https://sts.example.com"}
+	want := auth.Credentials{WebIdentityToken: "token-1", RoleARN: "arn:role", STSEndpoint: "https://sts.example.com"}
 	if c, _ := f.last(); c != want {
 		t.Errorf("the daemon has %v with role %q", c, c.RoleARN)
 	}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -50,7 +50,7 @@ func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (
 	}
 	return remote.Access{
 		URI: spec.uri, Options: options, Credentials: spec.access.credentials, CA: spec.access.ca,
-		Tenant: control.Tenant{Name: tenantName(namespace), Dir: spec.access.dir},
+		Tenant: auth.Tenant{Name: tenantName(namespace), Dir: spec.access.dir},
 	}, nil
 }
 

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -48,7 +48,7 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 		return a, err
 	}
 	get := func(key string) string { return strings.TrimSpace(secrets[key]) }
-	c := control.Credentials{
+	c := auth.Credentials{
 		AccessKey: get(secretAccessKey), SecretKey: get(secretSecretKey), SessionToken: get(secretSessionToken),
 	}
 	ca := secrets[secretCA]
@@ -100,7 +100,7 @@ func (p Policy) fromPod(role string, context, secrets map[string]string) (a acce
 	}
 	return access{
 		identity:    digest(account, role, p.STSEndpoint),
-		credentials: control.Credentials{WebIdentityToken: token, RoleARN: role, STSEndpoint: p.STSEndpoint},
+		credentials: auth.Credentials{WebIdentityToken: token, RoleARN: role, STSEndpoint: p.STSEndpoint},
 	}, nil
 }
 

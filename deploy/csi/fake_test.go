@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // A fakeMachine implements Daemon and host in memory.
@@ -123,11 +124,11 @@ func (f *fakeMachine) set(change func()) {
 }
 
 // last returns the credentials of the latest Mount call and the number of calls.
-func (f *fakeMachine) last() (control.Credentials, int) {
+func (f *fakeMachine) last() (auth.Credentials, int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.requests) == 0 {
-		return control.Credentials{}, 0
+		return auth.Credentials{}, 0
 	}
 	return f.requests[len(f.requests)-1].Credentials, len(f.requests)
 }

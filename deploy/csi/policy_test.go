@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // SEMANTICS V5: A volume without its own credentials is refused unless the administrator has allowed
@@ -157,7 +157,7 @@ func TestMountRequestNamesTenant(t *testing.T) {
 		f := newFake()
 		s, _ := fakeDriver(t, f, Policy{NodeIdentity: rules})
 		s.mustPublish(t, inline("a", s.at("a"), map[string]string{"uri": "file:///fs/team/a", kubeNamespace: namespace}))
-		if got, want := f.requests[0].Tenant, (control.Tenant{Name: "namespace/" + namespace, Dir: dir}); got != want {
+		if got, want := f.requests[0].Tenant, (auth.Tenant{Name: "namespace/" + namespace, Dir: dir}); got != want {
 			t.Errorf("tenant = %+v, want %+v", got, want)
 		}
 	}

@@ -27,8 +27,8 @@ type record struct {
 	Identity  string               `json:"identity"` // digest of the current credentials
 	Volumes   map[string]published `json:"volumes"`  // indexed by keyOf
 
-	AllowedDir  string `json:"allowedDir,omitempty"`  // see control.Tenant.Dir
-	Provisioned string `json:"provisioned,omitempty"` // see control.Tenant.Volume
+	AllowedDir  string `json:"allowedDir,omitempty"`  // see auth.Tenant.Dir
+	Provisioned string `json:"provisioned,omitempty"` // see auth.Tenant.Volume
 }
 
 // published describes a volume that is bound to a mount.

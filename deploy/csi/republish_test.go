@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // Republishing must fail with a retryable code, or the kubelet would abandon a working mount.
@@ -76,7 +77,7 @@ func TestOrphanedCredentialsAreReplaced(t *testing.T) {
 	s.mustUnpublish(t, "c", s.at("c"))
 	for range 2 { // the second round follows a driver restart and a daemon crash
 		s.mustPublish(t, withKeys("b", s.at("b"), "key-1", "secret-1"))
-		if c, _ := f.last(); c != (control.Credentials{AccessKey: "key-1", SecretKey: "secret-1"}) {
+		if c, _ := f.last(); c != (auth.Credentials{AccessKey: "key-1", SecretKey: "secret-1"}) {
 			t.Errorf("the daemon has %q, which no volume uses", c.AccessKey)
 		}
 		v, err := openVolumes(s.driver.volumes.volumesConfig)

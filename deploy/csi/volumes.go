@@ -19,6 +19,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 const (
@@ -44,7 +45,7 @@ type volumeSpec struct {
 type access struct {
 	source      string // authenticationSource
 	identity    string // digest of the credentials; "" for the node's identity
-	credentials control.Credentials
+	credentials auth.Credentials
 	dir         string // directory of the rule that allows a file:// volume, if any
 	ca          string // PEM contents of the caFile option, if set
 }
@@ -90,7 +91,7 @@ type sharedMount struct {
 	lock chan struct{} // serializes daemon calls
 	// credentials and known are guarded by lock. After a driver restart, the credentials are
 	// unknown until the kubelet republishes a volume.
-	credentials control.Credentials
+	credentials auth.Credentials
 	known       bool
 	supplier    string            // volume that supplied credentials, or ""; guarded by mu
 	last        map[string]string // latest credentials digest by volume; guarded by mu
@@ -240,7 +241,7 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 	}
 	_, err := v.daemon.Mount(ctx, control.MountRequest{
 		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
-		Tenant: control.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
+		Tenant: auth.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
 	})
 	return err
 }

@@ -15,7 +15,6 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -68,7 +67,7 @@ func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
 // and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
 // The principal's bucket is pinned; see [Authorizer.Pin]. The caller must close the principal.
-func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds control.Credentials, b objstore.Bucket) (*Principal, error) {
+func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket) (*Principal, error) {
 	if err := a.validate(cfg, creds, b); err != nil {
 		return nil, err
 	}
@@ -99,7 +98,7 @@ func (a *Authorizer) Pin(ctx context.Context, cfg config.Config, b objstore.Buck
 
 // Restore is like Authenticate for a mount inherited from the previous process, which already
 // verified creds. A web identity token may have expired since, so it is not verified again.
-func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds control.Credentials, b objstore.Bucket) (p *Principal, err error) {
+func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket) (p *Principal, err error) {
 	p = &Principal{auth: a, bucket: b, id: chunk.NodeIdentity, release: func() {}}
 	c := S3Config(cfg)
 	switch {
@@ -141,7 +140,7 @@ func (a *Authorizer) credentialCache(c s3.Config) *s3.CredentialCache {
 }
 
 // validate refuses incomplete or ambiguous credentials.
-func (a *Authorizer) validate(cfg config.Config, creds control.Credentials, b objstore.Bucket) error {
+func (a *Authorizer) validate(cfg config.Config, creds Credentials, b objstore.Bucket) error {
 	hasToken := creds.WebIdentityToken != ""
 	var what, do string
 	switch {
@@ -185,7 +184,7 @@ func (a *Authorizer) partition(b objstore.Bucket) string {
 }
 
 // verifyToken checks that STS accepts the token. Its claims must not be trusted before that.
-func (a *Authorizer) verifyToken(ctx context.Context, cfg config.Config, creds control.Credentials) error {
+func (a *Authorizer) verifyToken(ctx context.Context, cfg config.Config, creds Credentials) error {
 	key := a.digest("verified", creds.STSEndpoint, creds.RoleARN, creds.WebIdentityToken)
 	if at, ok := a.verified.Get(key); ok && time.Since(at) < verifiedTokenTTL {
 		return nil
@@ -199,7 +198,7 @@ func (a *Authorizer) verifyToken(ctx context.Context, cfg config.Config, creds c
 	return nil
 }
 
-func s3Credentials(c control.Credentials) s3.Credentials {
+func s3Credentials(c Credentials) s3.Credentials {
 	if c.WebIdentityToken != "" {
 		return s3.Credentials{Source: s3.SourceWebIdentity, Token: s3.NewToken(c.WebIdentityToken),
 			RoleARN: c.RoleARN, STSEndpoint: c.STSEndpoint}

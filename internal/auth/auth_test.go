@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -44,7 +43,7 @@ func newFixture(t *testing.T) fixture {
 	return fixture{New(cfg, pool, slog.New(slog.DiscardHandler)), guard}
 }
 
-func (f fixture) principal(t *testing.T, options map[string]string, creds control.Credentials) *Principal {
+func (f fixture) principal(t *testing.T, options map[string]string, creds Credentials) *Principal {
 	t.Helper()
 	cfg, err := Options(f.node, options)
 	if err != nil {
@@ -59,19 +58,19 @@ func (f fixture) principal(t *testing.T, options map[string]string, creds contro
 	return p
 }
 
-func keys(user string) control.Credentials {
-	return control.Credentials{AccessKey: user, SecretKey: "s"}
+func keys(user string) Credentials {
+	return Credentials{AccessKey: user, SecretKey: "s"}
 }
 
 func TestIdentitiesAreDistinct(t *testing.T) {
 	f := newFixture(t)
 	tenants := []*Principal{
 		f.principal(t, nil, keys("alice")),
-		f.principal(t, nil, control.Credentials{AccessKey: "alice", SecretKey: "guess"}),
-		f.principal(t, nil, control.Credentials{AccessKey: "alic", SecretKey: "es"}),
+		f.principal(t, nil, Credentials{AccessKey: "alice", SecretKey: "guess"}),
+		f.principal(t, nil, Credentials{AccessKey: "alic", SecretKey: "es"}),
 		f.principal(t, map[string]string{"region": "other"}, keys("alice")),
-		f.principal(t, map[string]string{"anonymous": "true", "region": "other"}, control.Credentials{}),
-		f.principal(t, map[string]string{"anonymous": "true"}, control.Credentials{}),
+		f.principal(t, map[string]string{"anonymous": "true", "region": "other"}, Credentials{}),
+		f.principal(t, map[string]string{"anonymous": "true"}, Credentials{}),
 	}
 	if f.principal(t, nil, keys("alice")).Identity() != tenants[0].Identity() {
 		t.Error("equal credentials have different identities")
@@ -84,7 +83,7 @@ func TestIdentitiesAreDistinct(t *testing.T) {
 		}
 		seen[p.Identity()] = true
 	}
-	if p := f.principal(t, nil, control.Credentials{}); !p.IsNode() || p.AuthTTL() != 0 || p.Bucket().IsShared() {
+	if p := f.principal(t, nil, Credentials{}); !p.IsNode() || p.AuthTTL() != 0 || p.Bucket().IsShared() {
 		t.Error("tenants changed the node's principal")
 	}
 }
@@ -108,7 +107,7 @@ func TestRequestProfile(t *testing.T) {
 		}
 	}
 	write("alice")
-	p := f.principal(t, map[string]string{"credentialsFile": file}, control.Credentials{})
+	p := f.principal(t, map[string]string{"credentialsFile": file}, Credentials{})
 	if got := objstore.Endpoint(p.Bucket().Origin); got != "http://profile" {
 		t.Errorf("endpoint = %q, want that of the profile", got)
 	}
@@ -172,7 +171,7 @@ func TestNodeIdentityInSeveralRegions(t *testing.T) {
 	f := newFixture(t)
 	for _, endpoint := range []string{f.node.Endpoint, "http://other"} {
 		for _, region := range []string{"eu-west-1", "us-west-2"} {
-			if p := f.principal(t, map[string]string{"endpoint": endpoint, "region": region}, control.Credentials{}); !p.IsNode() {
+			if p := f.principal(t, map[string]string{"endpoint": endpoint, "region": region}, Credentials{}); !p.IsNode() {
 				t.Errorf("%s in %s: identity %q, want the node's", endpoint, region, p.Identity())
 			}
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
@@ -138,7 +139,7 @@ func TestAcquireWithoutKeeper(t *testing.T) {
 func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 	cfg := keeperConfig(t)
 	startKeeper(t, cfg)
-	req := control.MountRequest{URI: "s3://data/x", Dir: "/data", Credentials: control.Credentials{AccessKey: "a", SecretKey: "b"}}
+	req := control.MountRequest{URI: "s3://data/x", Dir: "/data", Credentials: auth.Credentials{AccessKey: "a", SecretKey: "b"}}
 	m, err := newMount(cfg, req)
 	must(t, err)
 	data, err := encodeRecord(m, req)

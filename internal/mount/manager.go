@@ -44,7 +44,7 @@ type Backend interface {
 	// Claim marks m's dataset as in use until release is called. It runs after Check, so that a
 	// refused mount leaves no state in the cluster, and again when [Mount.Tuning] changes.
 	Claim(ctx context.Context, m *Mount) (release func())
-	// Tuning returns the modified settings of a volume; see [control.Tenant.Volume].
+	// Tuning returns the modified settings of a volume; see [auth.Tenant.Volume].
 	Tuning(volume string) control.Tuning
 }
 

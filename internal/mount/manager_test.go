@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 func TestInvalidRequests(t *testing.T) {
@@ -210,7 +211,7 @@ func TestTenantCannotRaiseNodeQuota(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.Quota = 1 << 30
 	f := start(t, cfg, nil)
-	req := control.MountRequest{URI: f.uri("train"), Dir: t.TempDir(), Tenant: control.Tenant{Name: "team"}}
+	req := control.MountRequest{URI: f.uri("train"), Dir: t.TempDir(), Tenant: auth.Tenant{Name: "team"}}
 	for _, quota := range []string{"0", "2Gi"} {
 		req.Options = options{"quota": quota}
 		_, err := f.Mount(t.Context(), req)
@@ -225,7 +226,7 @@ func TestTenantCannotRaiseNodeQuota(t *testing.T) {
 func TestTenantIsConfinedAcrossRestart(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.OriginDirs = []string{"/fs", "/fs/team2", "/fs/team/other"}
-	req := control.MountRequest{URI: "file:///fs/team/train", Dir: "/mnt", Tenant: control.Tenant{Name: "team", Dir: "/fs/team"}}
+	req := control.MountRequest{URI: "file:///fs/team/train", Dir: "/mnt", Tenant: auth.Tenant{Name: "team", Dir: "/fs/team"}}
 	_, err := newMount(cfg, req)
 	wantError(t, err, "add /fs/team to the chart value origin.dirs")
 

@@ -31,7 +31,7 @@ type Mount struct {
 	Bucket    objstore.Bucket
 	Prefix    string        // empty, or ends in a slash
 	Options   config.Config // the node's configuration with the request's options applied
-	Tenant    string        // see [control.Tenant.Name]
+	Tenant    string        // see [auth.Tenant.Name]
 	Principal *auth.Principal
 	Session   *fuse.Session
 
@@ -54,7 +54,7 @@ type Mount struct {
 	cancel       func() // ends the session
 	done         chan struct{}
 
-	volume  string // see [control.Tenant.Volume]
+	volume  string // see [auth.Tenant.Volume]
 	tuning  atomic.Pointer[control.Tuning]
 	claimMu sync.Mutex
 	unclaim func() // guarded by claimMu
@@ -62,7 +62,7 @@ type Mount struct {
 }
 
 // Validate reports whether a node accepts the URI and options of a mount. It performs no requests.
-func Validate(node config.Config, uri string, options map[string]string, tenant control.Tenant) error {
+func Validate(node config.Config, uri string, options map[string]string, tenant auth.Tenant) error {
 	m, err := newMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -30,17 +31,17 @@ const (
 // A record holds what the next process needs to repeat a mount request. It contains credentials,
 // so it lives in shared memory and is never written to disk.
 type record struct {
-	Version     int                 `json:"version"`
-	Node        string              `json:"node"` // control socket of the owning node
-	URI         string              `json:"uri"`
-	Bucket      string              `json:"bucket"` // includes the pinned commit of a Hub repository
-	Dir         string              `json:"dir"`
-	Options     map[string]string   `json:"options"`
-	Snapshot    string              `json:"snapshot,omitempty"` // includes the ID
-	Epoch       string              `json:"epoch,omitempty"`
-	Caller      control.Caller      `json:"caller"`
-	Credentials control.Credentials `json:"credentials"`
-	Tenant      control.Tenant      `json:"tenant,omitzero"`
+	Version     int               `json:"version"`
+	Node        string            `json:"node"` // control socket of the owning node
+	URI         string            `json:"uri"`
+	Bucket      string            `json:"bucket"` // includes the pinned commit of a Hub repository
+	Dir         string            `json:"dir"`
+	Options     map[string]string `json:"options"`
+	Snapshot    string            `json:"snapshot,omitempty"` // includes the ID
+	Epoch       string            `json:"epoch,omitempty"`
+	Caller      control.Caller    `json:"caller"`
+	Credentials auth.Credentials  `json:"credentials"`
+	Tenant      auth.Tenant       `json:"tenant,omitzero"`
 }
 
 // encodeRecord includes defaulted options, because the next process may have different defaults.
@@ -55,7 +56,7 @@ func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 }
 
 // decodeRecord returns the mount that data describes. It rejects the records of other nodes.
-func decodeRecord(node config.Config, data []byte) (m *Mount, creds control.Credentials, err error) {
+func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credentials, err error) {
 	var r record
 	switch err := json.Unmarshal(data, &r); {
 	case err != nil:

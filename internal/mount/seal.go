@@ -13,13 +13,14 @@ import (
 	"sync"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // A sealedRequest is a mount request that may be stored on disk and sent to other nodes.
 type sealedRequest struct {
 	URI     string            `json:"uri"`
 	Options map[string]string `json:"options"`
-	Tenant  control.Tenant    `json:"tenant,omitzero"`
+	Tenant  auth.Tenant       `json:"tenant,omitzero"`
 	// Credentials is encrypted with AES-256-GCM, which also authenticates the other fields.
 	Credentials []byte `json:"credentials,omitempty"`
 }
@@ -33,7 +34,7 @@ type sealer struct {
 	sealed  []byte
 }
 
-func (s *sealer) setCredentials(c control.Credentials) {
+func (s *sealer) setCredentials(c auth.Credentials) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if c != s.request.Credentials {

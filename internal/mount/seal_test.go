@@ -4,19 +4,19 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 func TestSealedCredentials(t *testing.T) {
 	var m Mount
 	var keys [][]byte
 	m.sealer.request.URI, m.sealer.keys = "s3://bucket/run", func() [][]byte { return keys }
-	if m.sealer.setCredentials(control.Credentials{SecretKey: "first"}); m.Sealed() != nil {
+	if m.sealer.setCredentials(auth.Credentials{SecretKey: "first"}); m.Sealed() != nil {
 		t.Error("sealed credentials without a key")
 	}
 	keys = [][]byte{[]byte("old")}
 	m.Sealed()
-	want := control.Credentials{AccessKey: "access", SecretKey: "renewed"}
+	want := auth.Credentials{AccessKey: "access", SecretKey: "renewed"}
 	m.sealer.setCredentials(want)
 	sealed := m.Sealed()
 	keys = [][]byte{[]byte("new"), []byte("old")}

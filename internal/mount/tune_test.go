@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 func TestRetune(t *testing.T) {
@@ -12,7 +13,7 @@ func TestRetune(t *testing.T) {
 	mountVolume := func(id string) *Mount {
 		dir := mountpoint(t)
 		_, err := f.Mount(t.Context(), control.MountRequest{URI: f.uri(""), Dir: dir,
-			Options: options{"quota": "1Mi", "cachePolicy": "lru", "prefetch": "whole"}, Tenant: control.Tenant{Volume: id}})
+			Options: options{"quota": "1Mi", "cachePolicy": "lru", "prefetch": "whole"}, Tenant: auth.Tenant{Volume: id}})
 		must(t, err)
 		m, err := f.Lookup(dir)
 		must(t, err)

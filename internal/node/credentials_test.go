@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
@@ -190,17 +191,17 @@ func TestCredentialsAreReplaced(t *testing.T) {
 	if err := readAll(dir, files); err != nil {
 		t.Error(err)
 	}
-	req.Credentials = control.Credentials{}
+	req.Credentials = auth.Credentials{}
 	_, err = w.nodes[0].Mount(t.Context(), req)
 	wantErrorLine(t, err, "different credential source")
 	for _, c := range []struct {
-		given   control.Credentials
+		given   auth.Credentials
 		options map[string]string
 		want    string
 	}{
-		{control.Credentials{AccessKey: "a"}, nil, "needs a secret key"},
-		{control.Credentials{AccessKey: "a", SecretKey: "b", WebIdentityToken: "c"}, nil, "both keys and"},
-		{control.Credentials{RoleARN: "r"}, nil, "no web identity token"},
+		{auth.Credentials{AccessKey: "a"}, nil, "needs a secret key"},
+		{auth.Credentials{AccessKey: "a", SecretKey: "b", WebIdentityToken: "c"}, nil, "both keys and"},
+		{auth.Credentials{RoleARN: "r"}, nil, "no web identity token"},
 		{keysOf("two"), map[string]string{"anonymous": "false", "profile": "p"}, "its options name others"},
 	} {
 		_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: c.given, Options: c.options})
@@ -250,8 +251,8 @@ func TestWebIdentities(t *testing.T) {
 	exchange := new(sts)
 	front := httptest.NewServer(exchange)
 	t.Cleanup(front.Close)
-	given := func(serial int, genuine bool) control.Credentials {
-		return control.Credentials{WebIdentityToken: token("alice", serial, genuine), RoleARN: "arn:role", STSEndpoint: front.URL}
+	given := func(serial int, genuine bool) auth.Credentials {
+		return auth.Credentials{WebIdentityToken: token("alice", serial, genuine), RoleARN: "arn:role", STSEndpoint: front.URL}
 	}
 	var dirs []string
 	for i, n := range w.nodes {

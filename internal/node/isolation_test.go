@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
@@ -177,7 +178,7 @@ func TestIneffectiveBackgroundFillIsRefused(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	n := startCluster(t, newOrigin(t, map[string][]byte{"key": {0}}).URL(), 1, nil)[0]
-	for policy, creds := range map[string]control.Credentials{"epoch": keysOf("alice"), "none": {}} {
+	for policy, creds := range map[string]auth.Credentials{"epoch": keysOf("alice"), "none": {}} {
 		_, err := n.Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: mountpoint(t), Credentials: creds,
 			Options: map[string]string{"backgroundFill": "on", "cachePolicy": policy}})
 		if err == nil || !strings.Contains(err.Error(), "backgroundFill") {

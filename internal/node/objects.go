@@ -22,7 +22,7 @@ func (n *Node) openOrigins() (err error) {
 	// eighth for peers and for buckets that start a request above the limit.
 	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
 	if n.cfg.MaxOriginRate > 0 {
-		cfg.Pace = func(endpoint string) objstore.Pace { return n.budgets.Origin(endpoint) }
+		cfg.Pace = func(endpoint string) objstore.Pace { return n.rateLimits.Origin(endpoint) }
 	}
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
 	if n.origins, err = origin.New(cfg); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/objstore"
@@ -166,6 +167,6 @@ func TestTargetIsConfinedToItsDirectory(t *testing.T) {
 	cfg := testConfig(t, newOrigin(t, nil).URL())
 	cfg.OriginDirs = []string{root}
 	n := start(t, cfg)
-	n.syncTarget(t, "root", remote.Access{URI: "file://" + dir, Tenant: control.Tenant{Dir: root}}, warm.PhaseCached)
-	n.syncTarget(t, "team", remote.Access{URI: "file://" + dir, Tenant: control.Tenant{Dir: dir}}, warm.PhaseFailed)
+	n.syncTarget(t, "root", remote.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: root}}, warm.PhaseCached)
+	n.syncTarget(t, "team", remote.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: dir}}, warm.PhaseFailed)
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
@@ -56,8 +57,8 @@ func newTenantsFor(t *testing.T, files map[string][]byte, count int, change func
 }
 
 // keysOf returns the credentials of a user.
-func keysOf(user string) control.Credentials {
-	return control.Credentials{AccessKey: user, SecretKey: "secret of " + user}
+func keysOf(user string) auth.Credentials {
+	return auth.Credentials{AccessKey: user, SecretKey: "secret of " + user}
 }
 
 // user creates or updates a user at the origin.

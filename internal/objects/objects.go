@@ -57,7 +57,7 @@ type request struct {
 }
 
 // authenticate resolves a request. The caller must close its principal.
-func (s *Service) authenticate(ctx context.Context, uri string, options map[string]string, creds control.Credentials) (*request, error) {
+func (s *Service) authenticate(ctx context.Context, uri string, options map[string]string, creds auth.Credentials) (*request, error) {
 	cfg, err := auth.Options(s.Config, options)
 	if err != nil {
 		return nil, err

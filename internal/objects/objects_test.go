@@ -86,12 +86,12 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 	}, guard}
 }
 
-func keys(user string) control.Credentials {
-	return control.Credentials{AccessKey: user, SecretKey: "s"}
+func keys(user string) auth.Credentials {
+	return auth.Credentials{AccessKey: user, SecretKey: "s"}
 }
 
 // expectRead checks that a read returns content, or fails with want and reveals nothing.
-func (f fixture) expectRead(t *testing.T, creds control.Credentials, want error) {
+func (f fixture) expectRead(t *testing.T, creds auth.Credentials, want error) {
 	t.Helper()
 	var size int64
 	var data []byte
@@ -111,8 +111,8 @@ func TestCachedObjectRequiresAuthorization(t *testing.T) {
 	f := newFixture(t, time.Hour)
 	f.expectRead(t, keys("alice"), nil)
 	f.expectRead(t, keys("carol"), objstore.ErrPermission)
-	f.expectRead(t, control.Credentials{}, objstore.ErrPermission)
-	f.expectRead(t, control.Credentials{AccessKey: "alice", SecretKey: "guess"}, objstore.ErrCredentials)
+	f.expectRead(t, auth.Credentials{}, objstore.ErrPermission)
+	f.expectRead(t, auth.Credentials{AccessKey: "alice", SecretKey: "guess"}, objstore.ErrCredentials)
 	req := control.ListRequest{URI: "s3://data/x.tar", Members: true, Credentials: keys("carol")}
 	if err := f.List(t.Context(), req, func(control.Entry) error { return nil }); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("list archive members: %v, want ErrPermission", err)

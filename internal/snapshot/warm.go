@@ -3,7 +3,6 @@ package snapshot
 import (
 	"context"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -23,7 +22,7 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 		if err != nil {
 			return nil, err
 		}
-		if view.principal, err = authorizer.Authenticate(ctx, node, control.Credentials{}, bucket); err != nil {
+		if view.principal, err = authorizer.Authenticate(ctx, node, auth.Credentials{}, bucket); err != nil {
 			return nil, err
 		}
 		snap.Close = view.principal.Close

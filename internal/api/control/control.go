@@ -8,10 +8,9 @@ package control
 
 import (
 	"context"
-	"fmt"
-	"io"
-	"log/slog"
 	"time"
+
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // Node is the API that the socket exposes. Methods are safe for concurrent use and return promptly
@@ -56,19 +55,9 @@ type MountRequest struct {
 	Options map[string]string // see config.Config.WithAttributes
 	Caller  Caller            // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
-	Credentials Credentials
+	Credentials auth.Credentials
 	// Tenant is set if the caller acts for an untrusted party.
-	Tenant Tenant
-}
-
-// A Tenant is the party for which the CSI driver requests a mount.
-type Tenant struct {
-	// Name identifies the tenant in limits, whichever credentials it uses.
-	Name string `json:"name,omitempty"`
-	// Dir, if set, is the directory that a file:// mount must not leave, even by a symbolic link.
-	Dir string `json:"dir,omitempty"`
-	// Volume, if set, is the ID of the provisioned volume whose [Tuning] applies to the mount.
-	Volume string `json:"volume,omitempty"`
+	Tenant auth.Tenant
 }
 
 // Tuning holds the mount options that can change while a volume is mounted. A zero field leaves
@@ -78,36 +67,6 @@ type Tuning struct {
 	QuotaBytes  int64  `json:"quotaBytes,omitempty"`
 	Prefetch    string `json:"prefetch,omitempty"`
 }
-
-// Credentials holds a caller's origin credentials: either keys or a web identity token. Formatting
-// and logging never reveal them.
-type Credentials struct {
-	AccessKey, SecretKey, SessionToken string
-
-	WebIdentityToken string // for example, a Kubernetes service account token
-	RoleARN          string // role to assume with the token
-	STSEndpoint      string // defaults to the regional AWS endpoint
-}
-
-// Given reports whether any field is set.
-func (c Credentials) Given() bool { return c != Credentials{} }
-
-// String returns only the kind of credentials.
-func (c Credentials) String() string {
-	switch {
-	case c.WebIdentityToken != "":
-		return "a web identity"
-	case c.Given():
-		return "keys"
-	}
-	return "none"
-}
-
-// Format implements [fmt.Formatter] so that no verb prints a secret.
-func (c Credentials) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, c.String()) }
-
-// LogValue implements [slog.LogValuer].
-func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
 // MountReply is the result of [Node.Mount].
 type MountReply struct {
@@ -130,7 +89,7 @@ type ListRequest struct {
 	Options map[string]string // see config.Config.WithAttributes
 	Caller  Caller            // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
-	Credentials Credentials
+	Credentials auth.Credentials
 	Members     bool // if URI is a tar archive, list its members
 }
 
@@ -141,7 +100,7 @@ type ReadRequest struct {
 	Options map[string]string // see config.Config.WithAttributes
 	Caller  Caller            // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
-	Credentials Credentials
+	Credentials auth.Credentials
 }
 
 // An Entry is an object, a common prefix or a tar member.

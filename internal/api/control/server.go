@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 const (
@@ -102,7 +103,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	reply, err := h.server.node.Mount(ctx, MountRequest{
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
 		Credentials: credentialsFromWire(in.GetCredentials()),
-		Tenant:      Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
+		Tenant:      auth.Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
 	})
 	if err != nil {
 		return nil, toWire(err)
@@ -238,7 +239,7 @@ func checkDir(dir string) error {
 	return nil
 }
 
-func credentialsToWire(c Credentials) *controlpb.Credentials {
+func credentialsToWire(c auth.Credentials) *controlpb.Credentials {
 	if !c.Given() {
 		return nil
 	}
@@ -246,8 +247,8 @@ func credentialsToWire(c Credentials) *controlpb.Credentials {
 		WebIdentityToken: c.WebIdentityToken, RoleArn: c.RoleARN, StsEndpoint: c.STSEndpoint}
 }
 
-func credentialsFromWire(w *controlpb.Credentials) Credentials {
-	return Credentials{AccessKey: w.GetAccessKey(), SecretKey: w.GetSecretKey(), SessionToken: w.GetSessionToken(),
+func credentialsFromWire(w *controlpb.Credentials) auth.Credentials {
+	return auth.Credentials{AccessKey: w.GetAccessKey(), SecretKey: w.GetSecretKey(), SessionToken: w.GetSessionToken(),
 		WebIdentityToken: w.GetWebIdentityToken(), RoleARN: w.GetRoleArn(), STSEndpoint: w.GetStsEndpoint()}
 }
 

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -24,9 +23,9 @@ const maxCAFiles = 256
 // against the administrator's policy.
 type Access struct {
 	URI         string
-	Options     map[string]string   // see config.Config.WithAttributes
-	Credentials control.Credentials // zero for the node's identity
-	Tenant      control.Tenant
+	Options     map[string]string // see config.Config.WithAttributes
+	Credentials auth.Credentials  // zero for the node's identity
+	Tenant      auth.Tenant
 	CA          string // PEM certificates; replaces the option caFile
 }
 

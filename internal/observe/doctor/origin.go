@@ -101,7 +101,7 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 	if err != nil {
 		return err
 	}
-	p, err := t.node.Auth.Authenticate(ctx, t.options, control.Credentials{}, bucket)
+	p, err := t.node.Auth.Authenticate(ctx, t.options, auth.Credentials{}, bucket)
 	if err != nil {
 		return err
 	}

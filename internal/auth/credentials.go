@@ -1,0 +1,47 @@
+package auth
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+)
+
+// A Tenant is the party for which the CSI driver requests a mount.
+type Tenant struct {
+	// Name identifies the tenant in limits, whichever credentials it uses.
+	Name string `json:"name,omitempty"`
+	// Dir, if set, is the directory that a file:// mount must not leave, even by a symbolic link.
+	Dir string `json:"dir,omitempty"`
+	// Volume, if set, is the ID of the provisioned volume whose tuning applies to the mount.
+	Volume string `json:"volume,omitempty"`
+}
+
+// Credentials holds a caller's origin credentials: either keys or a web identity token. Formatting
+// and logging never reveal them.
+type Credentials struct {
+	AccessKey, SecretKey, SessionToken string
+
+	WebIdentityToken string // for example, a Kubernetes service account token
+	RoleARN          string // role to assume with the token
+	STSEndpoint      string // defaults to the regional AWS endpoint
+}
+
+// Given reports whether any field is set.
+func (c Credentials) Given() bool { return c != Credentials{} }
+
+// String returns only the kind of credentials.
+func (c Credentials) String() string {
+	switch {
+	case c.WebIdentityToken != "":
+		return "a web identity"
+	case c.Given():
+		return "keys"
+	}
+	return "none"
+}
+
+// Format implements [fmt.Formatter] so that no verb prints a secret.
+func (c Credentials) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, c.String()) }
+
+// LogValue implements [slog.LogValuer].
+func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String()) }
