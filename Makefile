@@ -185,7 +185,7 @@ bench-cache: e2e-setup ## Hit ratios, disk faults and restarts
 	$(BENCH) '^(epochs|diskfaults|restart|verify|openfiles)$$'
 
 bench-prefetch: e2e-setup ## WebDataset epochs, random reads and warm-ups
-	$(BENCH) '^(firstSample|wdsEpochs|randomReads|preadParallel|tars|warmup)$$'
+	$(BENCH) '^(firstSample|wdsEpochs|randomReads|preadParallel|warmup)$$'
 
 bench-handover: e2e-setup ## 1,000 daemon kills and 50 upgrades under load
 	$(GO_BENCH) ./fuse/... -bench=LoopFigures | grep '^{'

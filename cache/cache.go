@@ -60,9 +60,6 @@ type Config struct {
 	// OwnsPart reports whether this node owns any chunk of an object. The default is true.
 	OwnsPart func(chunk.Object, chunk.ObjectID) bool
 
-	// OnBlock is called for each fetched block. It must not retain the block's data.
-	OnBlock func(chunk.Object, chunk.ObjectID, chunk.Block)
-
 	// OnChanged is called when a fetch finds that a version no longer exists at the origin,
 	// before any waiter receives the error.
 	OnChanged func(chunk.Object)

@@ -181,9 +181,6 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 		o.disk.write(b)
 		o.movePinToDisk(b.Index)
 	}
-	if c.cfg.OnBlock != nil {
-		c.cfg.OnBlock(o.Object, o.id, b)
-	}
 	if pg != nil && o.disk != nil {
 		c.pages.ref(pg)
 		// Queue the write before publishing, so that a flush after a read includes it.

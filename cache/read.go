@@ -208,23 +208,3 @@ func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
 	}
 	return true
 }
-
-// ReadCached fills p from offset off if the node holds all of those bytes, and reports whether it
-// does. It fetches nothing and is not counted in [Stats].
-func (f *File) ReadCached(p []byte, off int64) bool {
-	o, g := f.obj, f.obj.c.cfg.Geometry
-	if off < 0 || off+int64(len(p)) > o.Size {
-		return false
-	}
-	span := g.SpanOf(o.Size, off, int64(len(p)))
-	for b := span.First; b < span.End(); b++ {
-		part, skip := o.intersect(p, off, b)
-		if pg := o.c.pages.get(pageKey{o.id, b}); pg != nil {
-			copy(part, pg.Data[skip:])
-			o.c.pages.unref(pg)
-		} else if !o.disk.has(b) || !o.disk.read(part, int64(b)*g.BlockBytes+skip, b) {
-			return false
-		}
-	}
-	return true
-}

@@ -113,8 +113,8 @@ func wantFiles(t *testing.T, dir string, files map[string][]byte) {
 	}
 }
 
-// The tar view shows members in archive order, fetches only their blocks, shares one index across
-// nodes and rejects unsupported archives.
+// The tar view shows members in archive order, fetches only their blocks and rejects
+// unsupported archives.
 func TestTarView(t *testing.T) {
 	data, names, members := shardOf(t, 40)
 	sparse, plain := sparseShard(t), bytes.Repeat([]byte("text "), 1000)
@@ -235,14 +235,12 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 	if twice := c.Origin.Requests().Twice(); len(twice) > 0 {
 		t.Errorf("from the origin twice: %q", head(twice, 5))
 	}
-	scans := 0.0
-	for _, n := range c.Nodes {
+	for i, n := range c.Nodes {
 		m, err := n.Metrics()
 		must(t, err)
-		scans += m[`shardwell_tar_indexes_total{source="scanned"}`] + m[`shardwell_tar_indexes_total{source="streamed"}`]
-	}
-	if scans != 1 {
-		t.Errorf("index was built %.0f times", scans)
+		if built := m["shardwell_tar_indexes_total"]; built != 1 {
+			t.Errorf("node %d built %.0f indexes, want 1", i, built)
+		}
 	}
 	for _, dir := range dirs { // the archive itself is still readable
 		wantFiles(t, dir, map[string][]byte{"d/x.tar": data})

@@ -35,11 +35,13 @@ func (f *fakeTars) Index(_ context.Context, obj chunk.Object) (*tarindex.Index, 
 	f.o.mu.Lock()
 	data := f.o.objects[obj.Key].data
 	f.o.mu.Unlock()
-	s := tarindex.NewScanner(obj.Size)
-	if err := s.Scan(bytes.NewReader(data)); err != nil {
+	x, err := tarindex.Scan(obj.Size, 4096, func(p []byte, off int64) error {
+		_, err := bytes.NewReader(data).ReadAt(p, off)
+		return err
+	})
+	if err != nil {
 		return nil, err
 	}
-	x := s.Index()
 	if err := x.Err(); err != nil {
 		return nil, fmt.Errorf("index %s: %w", obj.URI(), err)
 	}

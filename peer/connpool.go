@@ -36,7 +36,6 @@ type memberConn struct {
 	addr   string
 	conn   *grpc.ClientConn
 	client peerpb.PeerClient
-	tars   peerpb.TarsClient
 }
 
 func newConnPool(cfg Config) *connPool {
@@ -94,7 +93,7 @@ func (c *connPool) to(m Member) (*memberConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.conns[m.ID] = &memberConn{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn), tars: peerpb.NewTarsClient(conn)}
+	c.conns[m.ID] = &memberConn{addr: m.Addr, conn: conn, client: peerpb.NewPeerClient(conn)}
 	return c.conns[m.ID], nil
 }
 

@@ -92,10 +92,8 @@ type node struct {
 	end         func()
 	promotions  atomic.Int32
 	running     sync.WaitGroup
-	tar         func(context.Context, chunk.Object) ([]byte, error)
 
 	mu       sync.Mutex
-	kept     map[chunk.Object][]byte // tar indexes received
 	have     map[uint32][]byte
 	arrived  chan struct{}      // closed and replaced when a block arrives
 	flights  map[uint32]*flight // by chunk
@@ -377,7 +375,6 @@ func (c *cluster) start(id string) *node {
 	n.peers = peers
 	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Metadata: n, Members: c.members, Stats: peers.Stats(),
 		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health,
-		Tars: n,
 	})
 	if err != nil {
 		c.t.Fatal(err)

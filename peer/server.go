@@ -32,8 +32,7 @@ type ServerConfig struct {
 	Security     transfer.Security
 	Peers        *Peers // receives reports of unresponsive members; may be nil
 	OriginHealth OriginHealth
-	Logger       *slog.Logger // nil disables logging
-	Tars         Tars
+	Logger       *slog.Logger          // nil disables logging
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
@@ -123,7 +122,6 @@ func (s *Server) calls() *grpc.Server {
 	if s.cfg.Control != nil {
 		s.cfg.Control.Register(g)
 	}
-	peerpb.RegisterTarsServer(g, &tarServer{cfg: s.cfg})
 	return g
 }
 

@@ -42,7 +42,7 @@ type accounting struct {
 	counted     bool  // byPrefix is accurate
 	initialUsed int64 // file system usage at startup; used until counted
 	grown       int64 // growth since startup
-	orphaned    int64 // bytes a walk cannot see: unlinked open files and external reservations
+	orphaned    int64 // bytes a walk cannot see: unlinked open files
 	reserved    usage // admitted and not yet written
 
 	statfs      Space

@@ -1,19 +1,5 @@
 package disk
 
-// ReserveExternal charges the budget for n bytes that the caller stores in the directory itself. A
-// negative n releases them. It returns false, and charges nothing, if they do not fit.
-func (d *Dir) ReserveExternal(n int64) bool {
-	l := &d.space
-	if n > 0 {
-		if _, err := l.reserve(n, 1, true); err != nil {
-			return false
-		}
-		defer l.unreserve(n, true)
-	}
-	l.orphan(n)
-	return true
-}
-
 // WithTimeout runs a file system call under [Config.CallTimeout] and returns [ErrHung] if the disk
 // is unresponsive. A call that times out keeps running, and late runs when it returns, so neither
 // may touch memory that the caller reuses.

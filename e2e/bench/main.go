@@ -105,7 +105,6 @@ var groups = []struct {
 	{"handoverTimeout", (*bench).reconnectTimeout},
 	{"pods", (*bench).pods},
 	{"metadataSnapshot", (*bench).snapshotMount},
-	{"tars", (*bench).tars},
 }
 
 func main() {

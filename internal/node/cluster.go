@@ -115,7 +115,6 @@ func (c *network) openServer(n *Node) (err error) {
 		Limits:       transfer.ServerConfig{MaxSentBytesPerSecond: int64(n.cfg.MaxUpload)},
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),
-		Tars:         n.tars,
 		Control:      n.rpc,
 		RPCBytes:     n.heapLimit / rpcShare,
 	})

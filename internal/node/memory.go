@@ -26,6 +26,8 @@ const (
 	journalShare = 4
 	// journalLoadShare limits the journals that are being downloaded to this fraction of the heap.
 	journalLoadShare = 8
+	// tarShare limits cached tar indexes, and those being built, each to this fraction of the heap.
+	tarShare = 8
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )

@@ -154,9 +154,10 @@ func (n *Node) openCaches() (err error) {
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)
 	}
-	n.tars = n.newTars()
+	n.tars = tarindex.NewCache(tarindex.Config{
+		BlockBytes: n.geometry.BlockBytes, MemoryBytes: n.heapLimit / tarShare, Logger: n.log,
+	})
 	n.cache, err = cache.New(cache.Config{
-		OnBlock:           n.observeTarBlock,
 		OnChanged:         func(obj chunk.Object) { n.objects.Overwritten(obj) },
 		Geometry:          n.geometry,
 		Disk:              diskTier(n.disks),
@@ -210,7 +211,6 @@ func (n *Node) Run(ctx context.Context) error {
 	})
 	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
 	for name, f := range map[string]func(context.Context) error{
-		"tar indexes":    n.tars.Run,
 		"metadata cache": n.metadata.Run,
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
@@ -273,9 +273,6 @@ func (n *Node) close() {
 	}
 	if n.cluster != nil {
 		n.cluster.Close()
-	}
-	if n.tars != nil {
-		n.tars.Close()
 	}
 	if n.cache != nil {
 		n.cache.Close()

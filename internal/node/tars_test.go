@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -20,7 +19,6 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // shard returns a tar archive with random members.
@@ -77,8 +75,8 @@ func membersIn(t *testing.T, dir string) (names []string) {
 
 func withTarView(_ int, cfg *config.Config) { cfg.TarView = true }
 
-// SEMANTICS M4: Reading a member fetches only the blocks that contain it. The cluster indexes each
-// archive once, from its headers or during a sequential read, and the index survives restarts.
+// SEMANTICS M4: Reading a member fetches only the blocks that contain it. A node indexes an archive
+// from its headers when its members are first used, and never because the archive itself is read.
 func TestTarMemberReadsFetchOnlyTheirBlocks(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -113,12 +111,10 @@ func TestTarMemberReadsFetchOnlyTheirBlocks(t *testing.T) {
 	if got := o.Counter.Bytes.Load(); got != bytesOf() {
 		t.Errorf("the index cost %d bytes, the blocks with headers are %d of %d", got, bytesOf(), len(data))
 	}
-	var scans int64
-	for _, n := range nodes {
-		scans += n.tars.Stats().Scanned.Load()
-	}
-	if scans != 1 {
-		t.Errorf("the tar was scanned %d times", scans)
+	for i, n := range nodes {
+		if built := n.tars.Built(); built != 1 {
+			t.Errorf("node %d built %d indexes, want 1", i, built)
+		}
 	}
 	for i, name := range []string{names[3], names[17], names[4], names[29], names[17]} {
 		files := map[string][]byte{path.Join("d/.tar/x.tar", name): bodies[name]}
@@ -130,102 +126,27 @@ func TestTarMemberReadsFetchOnlyTheirBlocks(t *testing.T) {
 			t.Errorf("member %s: the origin sent %d bytes by now, its blocks are %d", name, got, bytesOf())
 		}
 	}
-	before := o.Counter.Bytes.Load()
-	for i, n := range nodes { // each node persists the index
-		if err := n.stop(); err != nil {
-			t.Fatal(err)
-		}
-		cfg := n.cfg
-		cfg.Join = nil
-		again := start(t, cfg)
-		dir := again.mountOn(t, "s3://data/")
-		if got := membersIn(t, filepath.Join(dir, "d/.tar/x.tar")); !slices.Equal(got, names) {
-			t.Errorf("after a restart: %q", got)
-		}
-		if s := again.tars.Stats(); s.Loaded.Load() != 1 || s.Scanned.Load() != 0 {
-			t.Errorf("node %d: %d loaded, %d scanned", i, s.Loaded.Load(), s.Scanned.Load())
-		}
-	}
-	if got := o.Counter.Bytes.Load(); got != before {
-		t.Errorf("after the restart the origin sent %d bytes", got-before)
-	}
 }
 
-// A sequential read builds the index without extra origin reads, even without a disk cache.
-func TestSequentialReadBuildsTarIndex(t *testing.T) {
+// The tar view is enabled, but reading an archive as a file does not index it.
+func TestSequentialReadBuildsNoTarIndex(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
-	for _, policy := range []string{"epoch", "none"} {
-		data, names, _ := shard(t, 400, 9000)
-		o := newOrigin(t, map[string][]byte{"x.tar": data})
-		n := startCluster(t, o.URL(), 1, func(_ int, cfg *config.Config) { cfg.TarView, cfg.CachePolicy = true, policy })[0]
-		dir := n.mountOn(t, "s3://data/")
-		if err := readAll(dir, map[string][]byte{"x.tar": data}); err != nil {
-			t.Fatal(err)
-		}
-		until(t, "the index is there", func() bool { return n.tars.Stats().Streamed.Load() == 1 })
-		if got := membersIn(t, filepath.Join(dir, ".tar/x.tar")); !slices.Equal(got, names) {
-			t.Errorf("%s: %d members, want %d", policy, len(got), len(names))
-		}
-		if got := o.Counter.Bytes.Load(); got != int64(len(data)) || n.tars.Stats().Scanned.Load() != 0 {
-			t.Errorf("%s: the origin sent %d bytes of %d, %d scans", policy, got, len(data), n.tars.Stats().Scanned.Load())
-		}
-	}
-}
-
-// The reader of a striped archive publishes its index to the owner of the first chunk.
-func TestTarIndexOfALargeTarIsShared(t *testing.T) {
-	t.Parallel()
-	needMounts(t)
-	data, names, bodies := shard(t, 40, 300<<10)
-	const count = 4
-	files := map[string][]byte{}
-	for i := range count {
-		files[fmt.Sprintf("%d.tar", i)] = data
-	}
-	o := newOrigin(t, files)
-	nodes := startCluster(t, o.URL(), 3, withTarView)
-	var dirs []string
-	for _, n := range nodes {
-		dirs = append(dirs, n.mountOn(t, "s3://data/"))
-	}
-	if err := readAll(dirs[0], files); err != nil {
+	data, names, _ := shard(t, 400, 9000)
+	o := newOrigin(t, map[string][]byte{"x.tar": data})
+	n := startCluster(t, o.URL(), 1, withTarView)[0]
+	dir := n.mountOn(t, "s3://data/")
+	if err := readAll(dir, map[string][]byte{"x.tar": data}); err != nil {
 		t.Fatal(err)
 	}
-	var lacking []string
-	for i := range count {
-		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: fmt.Sprintf("%d.tar", i)}
-		info, _, err := nodes[0].metadata.Head(t.Context(), chunk.Access{Identity: chunk.NodeIdentity}, objstore.Query{Bucket: objstore.Bucket{Origin: obj.Origin, Name: obj.Bucket}, MaxAge: time.Hour}, obj.Key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		obj.ETag, obj.Size = info.ETag, info.Size
-		for _, n := range nodes {
-			if n.policy.Owns(obj, obj.ID(), 0) {
-				until(t, "the owner has the index", func() bool { return !n.tars.Lacks(obj) })
-			} else if n != nodes[0] {
-				lacking = append(lacking, obj.Key)
-			}
-		}
+	if built := n.tars.Built(); built != 0 {
+		t.Errorf("%d indexes were built", built)
 	}
-	before := o.Counter.Bytes.Load()
-	for i, dir := range dirs {
-		for key := range files {
-			if got := membersIn(t, filepath.Join(dir, ".tar", key)); !slices.Equal(got, names) {
-				t.Errorf("node %d: %s: %q", i, key, got)
-			}
-			member := names[(i*7+len(key))%len(names)]
-			if err := readAll(dir, map[string][]byte{path.Join(".tar", key, member): bodies[member]}); err != nil {
-				t.Error(err)
-			}
-		}
+	if got := membersIn(t, filepath.Join(dir, ".tar/x.tar")); !slices.Equal(got, names) {
+		t.Errorf("%d members, want %d", len(got), len(names))
 	}
-	var asked, scanned int64
-	for _, n := range nodes {
-		asked, scanned = asked+n.tars.Stats().Fetched.Load(), scanned+n.tars.Stats().Scanned.Load()
-	}
-	if asked != int64(len(lacking)) || scanned != 0 || o.Counter.Bytes.Load() != before || before != count*int64(len(data)) {
-		t.Errorf("%d index fetches, want %d, %d scans; the origin sent %d bytes, then %d more", asked, len(lacking), scanned, before, o.Counter.Bytes.Load()-before)
+	if got := o.Counter.Bytes.Load(); got != int64(len(data)) || n.tars.Built() != 1 {
+		t.Errorf("the origin sent %d bytes of %d, and %d indexes were built", got, len(data), n.tars.Built())
 	}
 }
 
@@ -234,55 +155,27 @@ func TestTarIndexOfATenantIsShared(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	data, names, bodies := shard(t, 12, 300<<10)
-	w := newTenants(t, map[string][]byte{"a/x.tar": data}, 3, withTarView)
+	w := newTenants(t, map[string][]byte{"a/x.tar": data}, 1, withTarView)
 	w.user("alice", mayRead("a/"))
 	w.user("bob", mayRead("a/"))
 	w.user("mallory", onlyList)
-	scans := func() (made, given int64) {
-		for _, n := range w.nodes {
-			s := n.tars.Stats()
-			made, given = made+s.Scanned.Load()+s.Streamed.Load(), given+s.Received.Load()
-		}
-		return made, given
-	}
-	for i, user := range []string{"alice", "bob", "alice"} {
-		dir := w.mount(t, i, user, "s3://data/a")
+	var dir string
+	for _, user := range []string{"alice", "bob"} {
+		dir = w.mount(t, 0, user, "s3://data/a")
 		if got := membersIn(t, filepath.Join(dir, ".tar/x.tar")); !slices.Equal(got, names) {
-			t.Errorf("%s on node %d: %q", user, i, got)
+			t.Errorf("%s: %q", user, got)
 		}
-		if i > 0 {
-			continue
-		}
-		until(t, "the owner has the index", func() bool {
-			made, given := scans()
-			return made == 1 && (given == 1 || w.nodes[0].tars.Stats().Scanned.Load() == 1 && w.ownsTar(t, 0, "a/x.tar"))
-		})
 	}
-	if made, given := scans(); made != 1 || given > 1 {
-		t.Errorf("the index was built %d times and published %d times", made, given)
+	if built := w.nodes[0].tars.Built(); built != 1 {
+		t.Errorf("the index was built %d times", built)
 	}
-	dir := w.mount(t, 1, "bob", "s3://data/a")
 	if err := readAll(dir, map[string][]byte{path.Join(".tar/x.tar", names[3]): bodies[names[3]]}); err != nil {
 		t.Error(err)
 	}
-	dir = w.mount(t, 2, "mallory", "s3://data/a")
+	dir = w.mount(t, 0, "mallory", "s3://data/a")
 	if got, err := namesIn(filepath.Join(dir, ".tar/x.tar")); err == nil {
 		t.Errorf("unauthorized tenant listed %q", got)
 	}
-}
-
-// ownsTar reports whether a node owns the first chunk of an archive.
-func (w *tenants) ownsTar(t *testing.T, node int, key string) bool {
-	t.Helper()
-	var obj chunk.Object
-	for _, m := range w.nodes[node].mounts.All() {
-		info, _, err := m.Principal.Metadata(w.nodes[node].metadata).Head(t.Context(), objstore.Query{Bucket: m.Bucket, MaxAge: time.Hour}, key)
-		if err != nil {
-			t.Fatal(err)
-		}
-		obj = m.Bucket.Object(info)
-	}
-	return w.nodes[node].policy.Owns(obj, obj.ID(), 0)
 }
 
 // members lists an archive like "shardwell ls".

@@ -25,26 +25,14 @@ type cachedTars struct {
 }
 
 func (t cachedTars) Index(ctx context.Context, obj chunk.Object) (*tarindex.Index, error) {
-	return t.indexes.IndexAs(ctx, obj, string(t.principal.Identity()), func(obj chunk.Object) (tarindex.Source, error) {
-		return openTar(t.cache, obj, t.principal.Identity)
+	open := func() (*cache.File, error) { return t.cache.OpenAs(obj, t.principal.Identity) }
+	return t.indexes.Index(ctx, obj, t.principal.Identity(), func() (tarindex.Source, error) {
+		f, err := open()
+		if err != nil {
+			return nil, err
+		}
+		return &tarSource{File: f, reopen: open}, nil
 	})
-}
-
-// OpenTar opens an archive to build its index in the background or for a peer. In the shared scope
-// a tenant may have caused the work, so only cached data is read. If that fails, the requesting
-// node builds the index with the tenant's credentials.
-func OpenTar(c *cache.Cache, obj chunk.Object) (tarindex.Source, error) {
-	id := objstore.BackgroundIdentity(obj)
-	return openTar(c, obj, func() chunk.Identity { return id })
-}
-
-func openTar(c *cache.Cache, obj chunk.Object, identity func() chunk.Identity) (tarindex.Source, error) {
-	open := func() (*cache.File, error) { return c.OpenAs(obj, identity) }
-	f, err := open()
-	if err != nil {
-		return nil, err
-	}
-	return &tarSource{File: f, reopen: open}, nil
 }
 
 // A tarSource reopens its file after each seek. That resets readahead, so a scan does not fetch

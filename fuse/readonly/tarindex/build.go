@@ -51,7 +51,9 @@ func (b *builder) omit(name, reason string) {
 	l := &b.x.omitted
 	l.count++
 	if len(l.named) < MaxListedOmissions {
-		l.named = append(l.named, Omission{Name: printable(name), Reason: reason})
+		name = printable(name)
+		l.named = append(l.named, Omission{Name: name, Reason: reason})
+		l.nameBytes += int64(len(name))
 	}
 }
 
@@ -68,43 +70,25 @@ func printable(name string) string {
 
 // clean returns name as a relative path, or the reason it is invalid. The root is "".
 func clean(name string) (path, reason string) {
-	if plain(name) {
-		return name, ""
-	}
 	if strings.IndexByte(name, 0) >= 0 {
 		return "", reasonNul
 	}
-	parts := strings.Split(name, "/")
-	kept := parts[:0]
-	for _, p := range parts {
+	var b strings.Builder
+	for part := range strings.SplitSeq(name, "/") {
 		switch {
-		case p == "" || p == ".":
-		case p == "..":
+		case part == "" || part == ".":
+			continue
+		case part == "..":
 			return "", reasonParent
-		case len(p) > maxPartBytes:
+		case b.Len() > 0:
+			b.WriteByte('/')
+		}
+		b.WriteString(part)
+		if len(part) > maxPartBytes || b.Len() > maxPathBytes {
 			return "", reasonLong
-		default:
-			kept = append(kept, p)
 		}
 	}
-	path = strings.Join(kept, "/")
-	if len(path) > maxPathBytes {
-		return "", reasonLong
-	}
-	return path, ""
-}
-
-// plain reports, without allocating, whether name is already clean.
-func plain(name string) bool {
-	if name == "" || len(name) > maxPartBytes || name[0] == '/' || name[0] == '.' || name[len(name)-1] == '/' {
-		return false
-	}
-	for i := range len(name) {
-		if c := name[i]; c == 0 || c == '/' && (name[i+1] == '.' || name[i+1] == '/') {
-			return false
-		}
-	}
-	return true
+	return b.String(), ""
 }
 
 // add inserts a member.

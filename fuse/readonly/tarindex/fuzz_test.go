@@ -6,12 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // referenceMembers lists a tar's regular files using archive/tar.
@@ -56,58 +53,6 @@ func FuzzScan(f *testing.F) {
 				t.Fatalf("%q: %q, archive/tar says %q", path, b[e.Off:e.Off+e.Size], data)
 			}
 		}
-		packed := encode(x, chunk.ObjectID{7})
-		again, err := decode(packed, chunk.ObjectID{7}, int64(len(b)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !bytes.Equal(encode(again, chunk.ObjectID{7}), packed) {
-			t.Fatal("the index does not round-trip")
-		}
-	})
-}
-
-// The fast path must agree with archive/tar whenever it accepts a header.
-func FuzzPlainHeader(f *testing.F) {
-	f.Add(makeTar(f, tar.Header{Name: "a", Size: 3})[:512], true)
-	f.Add(makeTar(f, tar.Header{Name: strings.Repeat("p", 120) + "/n", Size: 3, Format: tar.FormatUSTAR})[:512], true)
-	f.Add(makeTar(f, tar.Header{Name: "g", Size: 3, Format: tar.FormatGNU})[:512], true)
-	f.Fuzz(func(t *testing.T, b []byte, fixChecksum bool) {
-		block := make([]byte, 2*blockBytes)
-		copy(block[:blockBytes], b)
-		if fixChecksum {
-			sum(block)
-		}
-		got, ok := plainHeader((*[blockBytes]byte)(block), 0)
-		if !ok {
-			return
-		}
-		want, err, failed := readHeader(bytes.NewReader(block), 0, 1<<40)
-		if err != nil || failed != nil || got.name != want.name || got.size != want.size || got.data != want.data || got.next != want.next ||
-			got.mtime != want.mtime || got.kind != want.kind {
-			t.Fatalf("got %+v, archive/tar says %+v, %v, %v", got, want, err, failed)
-		}
-	})
-}
-
-func FuzzDecode(f *testing.F) {
-	x := scan(f, makeTar(f, tar.Header{Name: "a", Size: 3}, tar.Header{Name: "b/c", Size: 600}, tar.Header{Name: "../x"}))
-	f.Add(encode(x, chunk.ObjectID{}), true)
-	f.Fuzz(func(t *testing.T, b []byte, fixChecksum bool) {
-		if fixChecksum && len(b) > 4 {
-			c := chunk.Checksum(b[:len(b)-4])
-			b = slices.Clone(b)
-			b[len(b)-4], b[len(b)-3], b[len(b)-2], b[len(b)-1] = byte(c), byte(c>>8), byte(c>>16), byte(c>>24)
-		}
-		x, err := decode(b, chunk.ObjectID{}, 1<<20)
-		if err != nil {
-			return
-		}
-		for path, e := range x.All() {
-			if e.Off < 0 || e.Size < 0 || e.Off+e.Size > 1<<20 || path == "" {
-				t.Fatalf("%q lies at %d+%d", path, e.Off, e.Size)
-			}
-		}
 	})
 }
 
@@ -119,10 +64,7 @@ func BenchmarkScan(b *testing.B) {
 	data := makeTar(b, hs...)
 	b.ReportAllocs()
 	for b.Loop() {
-		s := NewScanner(int64(len(data)))
-		if err := s.Scan(bytes.NewReader(data)); err != nil {
-			b.Fatal(err)
-		}
+		scan(b, data)
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*len(hs)), "ns/member")
 }

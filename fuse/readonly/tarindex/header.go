@@ -3,7 +3,6 @@ package tarindex
 import (
 	"archive/tar"
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -40,85 +39,25 @@ func (h *header) sparse() bool {
 
 // Offsets in a header block (POSIX.1-1988, ustar).
 const (
-	atMode, atUID, atGID, atSize, atTime, atSum = 100, 108, 116, 124, 136, 148
-	atKind, atMagic, atMajor, atPrefix          = 156, 257, 329, 345
+	atSize = 124
+	atTime = 136
+	atSum  = 148
+	atKind = 156
 )
 
-// plainHeader is a fast path for ordinary regular files. If it returns false, use readHeader.
-func plainHeader(b *[blockBytes]byte, at int64) (h header, ok bool) {
-	if b[atKind] != tar.TypeReg {
-		return h, false
-	}
-	switch string(b[atMagic : atMagic+8]) {
-	case "ustar\x0000":
-		if string(b[508:]) == "tar\x00" { // star format, which has a shorter prefix
-			return h, false
-		}
-	case "ustar  \x00": // GNU stores other fields in place of the prefix
-		if !zero(b[atPrefix:]) {
-			return h, false
-		}
-	default:
-		return h, false
-	}
-	if want, ok := octal(b[atSum : atSum+8]); !ok || want != checksum(b) {
-		return h, false
-	}
-	for _, f := range [...][]byte{b[atMode:atUID], b[atUID:atGID], b[atGID:atSize], b[atMajor : atMajor+8], b[atMajor+8 : atPrefix]} {
-		if _, ok := octal(f); !ok && !zero(f) {
-			return h, false
-		}
-	}
-	size, ok1 := octal(b[atSize:atTime])
-	mtime, ok2 := octal(b[atTime:atSum])
-	if !ok1 || !ok2 {
-		return h, false
-	}
-	name := text(b[:atMode])
-	if name == "" {
-		return h, false
-	}
-	if b[atPrefix] != 0 {
-		name = text(b[atPrefix:500]) + "/" + name
-	}
-	h = header{name: name, kind: tar.TypeReg, data: at + blockBytes, size: size, mtime: mtime}
-	h.next = roundUp(h.data + size)
-	return h, true
-}
+// headerExpansion bounds the memory that archive/tar uses per byte of headers. The worst case is a
+// map of very short PAX records.
+const headerExpansion = 10
 
 // checksum sums a header block, treating the checksum field as spaces.
 func checksum(b *[blockBytes]byte) (sum int64) {
-	for i := 0; i < blockBytes; i += 8 { // by words, because this loop dominates scanning
-		w := binary.LittleEndian.Uint64(b[i:])
-		w = w&0x00ff00ff00ff00ff + w>>8&0x00ff00ff00ff00ff
-		sum += int64(w * 0x0001000100010001 >> 48)
-	}
-	for _, c := range b[atSum : atSum+8] {
-		sum += ' ' - int64(c)
+	for i, c := range b {
+		if i >= atSum && i < atKind {
+			c = ' '
+		}
+		sum += int64(c)
 	}
 	return sum
-}
-
-// octal reads digits that end with one NUL or space, or two for a checksum.
-func octal(f []byte) (v int64, ok bool) {
-	n := 0
-	for n < len(f) && f[n] >= '0' && f[n] <= '7' {
-		v = v<<3 | int64(f[n]-'0')
-		n++
-	}
-	for _, c := range f[n:] {
-		if c != 0 && c != ' ' {
-			return 0, false
-		}
-	}
-	return v, n > 0 && n < len(f)
-}
-
-func text(f []byte) string {
-	if i := bytes.IndexByte(f, 0); i >= 0 {
-		f = f[:i]
-	}
-	return string(f)
 }
 
 func zero(b []byte) bool {
@@ -134,10 +73,11 @@ func roundUp(n int64) int64 { return (n + blockBytes - 1) &^ (blockBytes - 1) }
 
 // headerReader reads the headers of one member, in order.
 type headerReader struct {
-	r       io.ReaderAt
-	at, end int64
-	failed  error // error from r
-	short   bool  // reached end
+	r              io.ReaderAt
+	reserve        func(bytes int64) error // receives the memory needed to parse what has been read
+	start, at, end int64
+	failed         error // error from r or reserve
+	short          bool  // reached end
 }
 
 func (h *headerReader) Read(p []byte) (int, error) {
@@ -146,6 +86,10 @@ func (h *headerReader) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	p = p[:min(int64(len(p)), h.end-h.at)]
+	h.failed = h.reserve(headerExpansion * (h.at - h.start + int64(len(p))))
+	if h.failed != nil {
+		return 0, h.failed
+	}
 	n, err := h.r.ReadAt(p, h.at)
 	h.at += int64(n)
 	if n == len(p) {
@@ -161,10 +105,10 @@ func (h *headerReader) Read(p []byte) (int, error) {
 // errHeader means a header is malformed.
 var errHeader = errors.New("invalid member header")
 
-// readHeader parses the member at offset at. It returns format errors in err and I/O errors in
-// failed.
-func readHeader(r io.ReaderAt, at, size int64) (h header, err, failed error) {
-	in := &headerReader{r: r, at: at, end: min(size, at+maxHeaderBytes)}
+// readHeader parses the member at offset at. It returns format errors in err, and the errors of r
+// and reserve in failed.
+func readHeader(r io.ReaderAt, at, size int64, reserve func(bytes int64) error) (h header, err, failed error) {
+	in := &headerReader{r: r, reserve: reserve, start: at, at: at, end: min(size, at+maxHeaderBytes)}
 	got, err := tar.NewReader(in).Next()
 	switch {
 	case in.failed != nil:

@@ -8,9 +8,16 @@ import (
 	"strings"
 )
 
-// A Scanner builds an index from a tar's headers. It is not safe for concurrent use.
-type Scanner struct {
+// A scan of small members reads every block, so it prefetches like a sequential read.
+const (
+	denseBlocks   = 4 // consecutive blocks that start prefetching
+	prefetchBytes = 16 << 20
+)
+
+// A scanner builds an index from a tar's headers.
+type scanner struct {
 	size    int64
+	reserve func(bytes int64) error
 	next    int64 // offset of the next member's headers
 	headers int
 	done    bool
@@ -18,34 +25,25 @@ type Scanner struct {
 	block   [blockBytes]byte
 }
 
-// NewScanner returns a Scanner of a tar of size bytes.
-func NewScanner(size int64) *Scanner { return &Scanner{size: size, b: newBuilder()} }
-
-// Next returns the offset of the next header.
-func (s *Scanner) Next() int64 { return s.next }
-
-// Done reports whether the scan is complete.
-func (s *Scanner) Done() bool { return s.done }
-
-// Bytes estimates the scanner's memory use.
-func (s *Scanner) Bytes() int64 { return s.b.x.Bytes() }
-
-// Scan reads headers until the end of the tar. If r fails, Scan returns its error and can be called
-// again to resume. Format errors are recorded in the index instead.
-func (s *Scanner) Scan(r io.ReaderAt) error {
+// scanHeaders indexes a tar of size bytes. As it grows, it passes its total memory use to
+// reserve. It fails only if r or reserve does; format errors are recorded in the index.
+func scanHeaders(r io.ReaderAt, size int64, reserve func(bytes int64) error) (*Index, error) {
+	s := &scanner{size: size, reserve: reserve, b: newBuilder()}
 	for !s.done {
 		if err := s.member(r); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return s.b.finish(), nil
 }
 
-// Index returns the result of a completed scan. The Scanner must not be reused.
-func (s *Scanner) Index() *Index { return s.b.finish() }
+func unlimited(int64) error { return nil }
+
+// reserveHeaders reserves the index so far and n bytes for the next member's headers.
+func (s *scanner) reserveHeaders(n int64) error { return s.reserve(s.b.x.Bytes() + n) }
 
 // member reads the headers of one member.
-func (s *Scanner) member(r io.ReaderAt) error {
+func (s *scanner) member(r io.ReaderAt) error {
 	switch left := s.size - s.next; {
 	case left == 0 && s.next > 0:
 		s.done = true // no end-of-archive marker
@@ -65,31 +63,26 @@ func (s *Scanner) member(r io.ReaderAt) error {
 		s.damaged("") // too short to be a tar
 		return nil
 	}
-	h, ok := plainHeader(&s.block, s.next)
-	if !ok {
-		if zero(s.block[:]) {
-			s.done = true
-			return nil
-		}
-		var err, failed error
-		h, err, failed = readHeader(r, s.next, s.size)
-		switch {
-		case failed != nil:
-			return failed
-		case errors.Is(err, io.ErrUnexpectedEOF):
-			s.damaged("the tar ends in the middle of a header")
-			return nil
-		case err != nil:
-			s.damaged(fmt.Sprintf("at byte %d: %v", s.next, err))
-			return nil
-		}
+	if zero(s.block[:]) {
+		s.done = true
+		return nil
 	}
-	s.take(&h)
-	return nil
+	h, err, failed := readHeader(r, s.next, s.size, s.reserveHeaders)
+	switch {
+	case failed != nil:
+		return failed
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		s.damaged("the tar ends in the middle of a header")
+	case err != nil:
+		s.damaged(fmt.Sprintf("at byte %d: %v", s.next, err))
+	default:
+		s.take(&h)
+	}
+	return s.reserveHeaders(0)
 }
 
 // damaged ends the scan at a format error.
-func (s *Scanner) damaged(why string) {
+func (s *scanner) damaged(why string) {
 	s.done = true
 	if s.headers > 0 {
 		s.b.x.damage = why
@@ -105,12 +98,12 @@ func (s *Scanner) damaged(why string) {
 }
 
 // take processes a header and advances past its member.
-func (s *Scanner) take(h *header) {
+func (s *scanner) take(h *header) {
 	s.headers++
 	if h.kind == tar.TypeXGlobalHeader {
 		for k := range h.pax {
 			if k == "path" || k == "linkpath" || k == "size" || strings.HasPrefix(k, "GNU.sparse.") {
-				s.damaged(fmt.Sprintf("at byte %d: unsupported global PAX record %q", s.next, k))
+				s.damaged(fmt.Sprintf("at byte %d: unsupported global PAX record %.100q", s.next, k))
 				return
 			}
 		}
@@ -135,7 +128,7 @@ func (s *Scanner) take(h *header) {
 	s.next = h.next
 }
 
-func (s *Scanner) show(h *header) {
+func (s *scanner) show(h *header) {
 	b := s.b
 	path, reason := clean(h.name)
 	switch {
@@ -199,26 +192,26 @@ func TarName(name string) bool { return strings.HasSuffix(name, ".tar") && name 
 // Scan indexes a tar of size bytes, calling read for aligned blocks of blockBytes. It fails only if
 // read does.
 func Scan(size, blockBytes int64, read func(p []byte, off int64) error) (*Index, error) {
-	s := NewScanner(size)
-	if err := s.Scan(&scanReader{size: size, buf: make([]byte, blockBytes), at: -1, read: read}); err != nil {
-		return nil, err
-	}
-	return s.Index(), nil
+	return scanHeaders(newBlockReader(size, blockBytes, read), size, unlimited)
 }
 
-// A scanReader reads whole blocks and caches the last one.
-type scanReader struct {
+// A blockReader reads whole blocks and caches the last one.
+type blockReader struct {
 	size int64
 	buf  []byte
 	at   int64 // offset of the block in buf, or -1
 	read func(p []byte, off int64) error
 
-	src   Source // receives prefetch hints; may be nil
-	run   int    // consecutive blocks read
-	ahead int64  // end of the prefetched range
+	prefetch func(off, n int64) // may be nil
+	run      int                // consecutive blocks read
+	ahead    int64              // end of the prefetched range
 }
 
-func (r *scanReader) ReadAt(p []byte, off int64) (int, error) {
+func newBlockReader(size, blockBytes int64, read func(p []byte, off int64) error) *blockReader {
+	return &blockReader{size: size, buf: make([]byte, blockBytes), at: -1, read: read}
+}
+
+func (r *blockReader) ReadAt(p []byte, off int64) (int, error) {
 	done := 0
 	for done < len(p) {
 		at := (off + int64(done)) / int64(len(r.buf)) * int64(len(r.buf))
@@ -237,16 +230,16 @@ func (r *scanReader) ReadAt(p []byte, off int64) (int, error) {
 }
 
 // next reads another block.
-func (r *scanReader) next(at, n int64) error {
+func (r *blockReader) next(at, n int64) error {
 	if at == r.at+int64(len(r.buf)) {
 		r.run++
 	} else {
 		r.run, r.ahead = 0, 0
 	}
-	if r.src != nil && r.run >= denseBlocks && at+prefetchBytes/2 > r.ahead {
+	if r.prefetch != nil && r.run >= denseBlocks && at+prefetchBytes/2 > r.ahead {
 		from := max(at+n, r.ahead)
 		r.ahead = at + prefetchBytes
-		r.src.Prefetch(from, r.ahead-from)
+		r.prefetch(from, r.ahead-from)
 	}
 	r.at = -1
 	if err := r.read(r.buf[:n], at); err != nil {

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -45,11 +46,16 @@ func body(name string, n int64) []byte {
 
 func scan(t testing.TB, b []byte) *Index {
 	t.Helper()
-	s := NewScanner(int64(len(b)))
-	if err := s.Scan(bytes.NewReader(b)); err != nil {
+	return scanReaderAt(t, bytes.NewReader(b), int64(len(b)))
+}
+
+func scanReaderAt(t testing.TB, r io.ReaderAt, size int64) *Index {
+	t.Helper()
+	x, err := scanHeaders(r, size, unlimited)
+	if err != nil {
 		t.Fatal(err)
 	}
-	return s.Index()
+	return x
 }
 
 // paths returns the paths in an index, in order. Directories end with a slash.
@@ -283,10 +289,6 @@ func TestRefusals(t *testing.T) {
 		if err := x.Err(); !errors.Is(err, c.want) || !strings.HasPrefix(err.Error(), c.text) {
 			t.Errorf("%s: got %v, want %v", c.name, err, c.want)
 		}
-		again, err := decode(encode(x, chunk.ObjectID{1}), chunk.ObjectID{1}, int64(len(c.b)))
-		if err != nil || again.Err().Error() != x.Err().Error() {
-			t.Errorf("%s: round trip = %v, %v", c.name, again, err)
-		}
 	}
 	if x := scan(t, make([]byte, 10240)); x.Err() != nil || x.Files() != 0 {
 		t.Errorf("an empty tar: %v", x.Err())
@@ -379,15 +381,12 @@ func TestMaliciousTarsTakeBoundedMemory(t *testing.T) {
 		sum(b)
 		return b
 	}}
-	s := NewScanner(chunk.MaxObjectBytes)
-	if err := s.Scan(many); err != nil {
-		t.Fatal(err)
-	}
-	if x := s.Index(); !errors.Is(x.Err(), ErrTooLarge) || x.Bytes() > 1<<20 {
+	if x := scanReaderAt(t, many, chunk.MaxObjectBytes); !errors.Is(x.Err(), ErrTooLarge) || x.Bytes() > 1<<20 {
 		t.Errorf("millions of members: %v, %d bytes", x.Err(), x.Bytes())
 	}
-	if limit := MaxIndexBytes/nodeBytes + 10; many.reads > limit {
-		t.Errorf("%d headers were read, want at most %d", many.reads, limit)
+	headers := int64(many.reads / 2) // each is read twice
+	if limit := MaxIndexBytes / (nodeBytes + 90); headers > limit {
+		t.Errorf("%d headers were read, want at most %d", headers, limit)
 	}
 
 	chain := slices.Clone(makeTar(t, tar.Header{Name: strings.Repeat("l", 300), Size: 0, Format: tar.FormatGNU})[:blockBytes])
@@ -397,68 +396,9 @@ func TestMaliciousTarsTakeBoundedMemory(t *testing.T) {
 		t.Fatalf("kind %q", chain[atKind])
 	}
 	long := &endless{block: func(int64) []byte { return chain }}
-	s = NewScanner(chunk.MaxObjectBytes)
-	if err := s.Scan(long); err != nil {
-		t.Fatal(err)
-	}
-	if x := s.Index(); !errors.Is(x.Err(), ErrUnreadable) || long.reads > 2*maxHeaderBytes/blockBytes {
+	x := scanReaderAt(t, long, chunk.MaxObjectBytes)
+	if !errors.Is(x.Err(), ErrUnreadable) || long.reads > 2*maxHeaderBytes/blockBytes {
 		t.Errorf("endless headers: %v after %d reads", x.Err(), long.reads)
-	}
-}
-
-// errElsewhere reports unavailable bytes.
-var errElsewhere = errors.New("elsewhere")
-
-// pieces is a partly available tar.
-type pieces struct {
-	b    []byte
-	size int
-	here map[int]bool
-}
-
-func (p pieces) ReadAt(b []byte, off int64) (int, error) {
-	for i := int(off) / p.size; i <= (int(off)+len(b)-1)/p.size; i++ {
-		if !p.here[i] {
-			return 0, errElsewhere
-		}
-	}
-	return copy(b, p.b[off:]), nil
-}
-
-// The index does not depend on how the input is split.
-func TestScanResumes(t *testing.T) {
-	hs := []tar.Header{{Name: strings.Repeat("long/", 300), Typeflag: tar.TypeDir, Format: tar.FormatPAX}}
-	for i := range 200 {
-		hs = append(hs, tar.Header{Name: fmt.Sprintf("%d/%s", i, strings.Repeat("x", i)), Size: int64(i * i), Format: tar.FormatPAX,
-			ModTime: time.Unix(1700000000, int64(i%2))})
-	}
-	b := makeTar(t, hs...)
-	want := encode(scan(t, b), chunk.ObjectID{})
-	p := pieces{b: b, size: 1024, here: map[int]bool{}}
-	s := NewScanner(int64(len(b)))
-	stops := 0
-	for !s.Done() {
-		err := s.Scan(p)
-		if err == nil {
-			break
-		}
-		if err != errElsewhere {
-			t.Fatal(err)
-		}
-		stops++
-		// The next headers may take several pieces.
-		for i := int(s.Next()) / p.size; ; i++ {
-			if !p.here[i] {
-				p.here[i] = true
-				break
-			}
-		}
-	}
-	if got := encode(s.Index(), chunk.ObjectID{}); !bytes.Equal(got, want) {
-		t.Error("incremental scan differs from full scan")
-	}
-	if stops == 0 || len(p.here) == (len(b)+p.size-1)/p.size {
-		t.Errorf("%d stops, %d pieces: scan skipped nothing", stops, len(p.here))
 	}
 }
 

@@ -1,9 +1,8 @@
 // Package tarindex locates the members of tar archives so that they can be read in place.
 //
-// A [Scanner] builds an [Index] from headers alone and can resume as more bytes arrive. A [Cache]
-// keeps indexes in memory and on disk, builds them from shards that pass through the node, and
-// shares them with peers. An object version always yields the same index. Entries never point
-// outside the archive, and a damaged stored index is rebuilt.
+// [Scan] builds an [Index] from the headers alone. A [Cache] does so on demand, within a memory
+// limit, and keeps recent indexes. An object version always yields the same index, so a lost index
+// is simply rebuilt. Entries never point outside the archive.
 //
 // An index contains regular files and hard links to earlier files. "/a" and "./a" both become "a",
 // and the last of several members with one name wins. These members are omitted and reported:
@@ -18,6 +17,7 @@ import (
 	"fmt"
 	"iter"
 	"time"
+	"unsafe"
 )
 
 // Limits of an index.
@@ -68,7 +68,12 @@ type node struct {
 	dir       bool
 }
 
-const nodeBytes = 56 + 4 + 8 // a node plus its slots in order and table
+const (
+	nodeBytes = int64(unsafe.Sizeof(node{}))
+	slotBytes = 4 // an element of Index.order or table.slots
+	// baseBytes covers an Index, its list of omissions without their names, and its cache entry.
+	baseBytes = 8 << 10
+)
 
 // Node is an entry of an index. The root is 0.
 type Node uint32
@@ -89,8 +94,9 @@ type Omission struct {
 }
 
 type omissions struct {
-	count int64
-	named []Omission
+	count     int64
+	named     []Omission
+	nameBytes int64 // total length of the names in named
 }
 
 // Err returns the reason the tar could not be indexed, or nil.
@@ -105,9 +111,11 @@ func (x *Index) Omitted() (count int64, first []Omission) { return x.omitted.cou
 // Files returns the number of files in the index.
 func (x *Index) Files() int { return x.files }
 
-// Bytes estimates the index's memory use.
+// Bytes returns the index's memory use, including spare capacity.
 func (x *Index) Bytes() int64 {
-	return int64(len(x.nodes))*nodeBytes + int64(len(x.names)) + 4<<10
+	nodes := int64(cap(x.nodes)) * nodeBytes
+	slots := int64(len(x.nodes)+len(x.table.slots)) * slotBytes
+	return baseBytes + nodes + slots + int64(cap(x.names)) + x.omitted.nameBytes
 }
 
 // Child finds an entry of a directory by its name.
@@ -203,7 +211,6 @@ const (
 	refusedCompressed
 	refusedTooLarge
 	refusedUnreadable
-	refusals
 )
 
 func (r refusal) err() error {

@@ -165,16 +165,8 @@ var mountMetrics = []Metric{
 		}),
 	counter("prefetched_shards_total", "Files whose prefetch started before they were opened.").
 		from(func(s *scrape) { s.emit(s.fuse.NextFiles) }),
-	counter("tar_indexes_total", "Tar indexes, by how this node obtained them.", "source").
-		from(func(s *scrape) {
-			t := s.Tars.Stats()
-			s.emit(t.Streamed.Load(), "streamed")
-			s.emit(t.Scanned.Load(), "scanned")
-			s.emit(t.Fetched.Load(), "fetched")
-			s.emit(t.Received.Load(), "received")
-			s.emit(t.Loaded.Load(), "loaded")
-			s.emit(t.Damaged.Load(), "damaged")
-		}),
+	counter("tar_indexes_total", "Tar indexes built, including those rebuilt after eviction.").
+		from(func(s *scrape) { s.emit(s.Tars.Built()) }),
 }
 
 var writeMetrics = []Metric{
