@@ -116,9 +116,13 @@ func (s *Server) blocks() *http.Server {
 }
 
 func (s *Server) calls() *grpc.Server {
-	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
+	options := append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
-		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
+		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))
+	if s.cfg.Control != nil {
+		options = append(options, s.cfg.Control.ServerOption())
+	}
+	g := grpc.NewServer(options...)
 	peerpb.RegisterPeerServer(g, &metadataService{cfg: s.cfg})
 	if s.cfg.Control != nil {
 		s.cfg.Control.Register(g)

@@ -1,16 +1,24 @@
+// Package rpc carries the gRPC services that cluster members offer each other.
+//
+// A package defines its service in a .proto file, registers it on the node's [Endpoint] and calls
+// it with the generated client:
+//
+//	seedpb.RegisterSeedServer(endpoint, service)
+//	resp, err := seedpb.NewSeedClient(endpoint.Conn(member)).Pull(ctx, req, rpc.Timeout(time.Second))
+//
+// Calls share the authenticated connections of the peer port. Calls to the local member skip the
+// network, so callers treat all members alike. A method takes one request and returns one response
+// or a stream of them. Handlers must validate their requests and return when their context is done.
 package rpc
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"sync"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"github.com/shardwell/shardwell/peer/peerpb"
 )
 
 var errClosed = errors.New("node is shutting down")
@@ -18,8 +26,6 @@ var errClosed = errors.New("node is shutting down")
 // A ConnFunc returns the connection to a member, or an error if the member is not available. It
 // must not block.
 type ConnFunc func(member string) (grpc.ClientConnInterface, error)
-
-type handler func(ctx context.Context, body []byte, send func([]byte) error) error
 
 // An Endpoint sends and serves the calls of one member. It is safe for concurrent use.
 type Endpoint struct {
@@ -30,12 +36,14 @@ type Endpoint struct {
 
 	mu       sync.Mutex
 	handlers map[string]handler
-	running  sync.WaitGroup // incremented under mu, and only before Close
+	methods  map[string]func(grpc.ServerStream) error // by full name, "/package.Service/Method"
+	running  sync.WaitGroup                           // incremented under mu, and only before Close
 }
 
 // NewEndpoint returns the endpoint of the member with ID self.
 func NewEndpoint(self string, conn ConnFunc) *Endpoint {
-	e := &Endpoint{self: self, conn: conn, handlers: make(map[string]handler)}
+	e := &Endpoint{self: self, conn: conn, methods: make(map[string]func(grpc.ServerStream) error)}
+	e.handlers = make(map[string]handler)
 	e.closed, e.cancel = context.WithCancel(context.Background())
 	return e
 }
@@ -43,9 +51,39 @@ func NewEndpoint(self string, conn ConnFunc) *Endpoint {
 // Self returns the ID of the local member.
 func (e *Endpoint) Self() string { return e.self }
 
-// Register serves the endpoint's methods on s, which must authenticate its clients.
-func (e *Endpoint) Register(s grpc.ServiceRegistrar) {
-	peerpb.RegisterControlServer(s, service{endpoint: e})
+// RegisterService implements [grpc.ServiceRegistrar]. It may be called while the endpoint is
+// serving, and replaces an earlier registration of the service.
+func (e *Endpoint) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	prefix := "/" + desc.ServiceName + "/"
+	for _, method := range desc.Methods {
+		e.methods[prefix+method.MethodName] = func(stream grpc.ServerStream) error {
+			resp, err := method.Handler(impl, stream.Context(), stream.RecvMsg, nil)
+			if err != nil {
+				return err
+			}
+			return stream.SendMsg(resp)
+		}
+	}
+	for _, method := range desc.Streams {
+		e.methods[prefix+method.StreamName] = func(stream grpc.ServerStream) error {
+			return method.Handler(impl, stream)
+		}
+	}
+}
+
+// ServerOption makes a gRPC server pass the services that it does not know to the endpoint. The
+// server must authenticate its clients.
+func (e *Endpoint) ServerOption() grpc.ServerOption {
+	return grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		// The early header lets the caller tell a slow handler from an unresponsive member.
+		if err := stream.SendHeader(nil); err != nil {
+			return err
+		}
+		method, _ := grpc.MethodFromServerStream(stream)
+		return e.dispatch(method, stream)
+	})
 }
 
 // Close cancels running handlers, waits for them to return and rejects further requests.
@@ -56,65 +94,31 @@ func (e *Endpoint) Close() {
 	e.running.Wait()
 }
 
-// invoke sends one request. It calls accepted when the member has received it.
-func (e *Endpoint) invoke(ctx context.Context, member, method string, body []byte, accepted func(), receive func([]byte) error) error {
-	if member == e.self {
-		accepted()
-		return e.serve(ctx, method, body, receive)
-	}
-	conn, err := e.conn(member)
-	if err != nil {
-		return err
-	}
-	stream, err := peerpb.NewControlClient(conn).Invoke(withSize(ctx, len(body)), &peerpb.InvokeRequest{Method: method, Body: body})
-	if err != nil {
-		return errors.New(status.Convert(err).Message())
-	}
-	_, _ = stream.Header() // Recv reports any error
-	accepted()
-	for {
-		resp, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return errors.New(status.Convert(err).Message())
-		}
-		if err := receive(resp.GetBody()); err != nil {
-			return err
-		}
-	}
-}
-
-func (e *Endpoint) serve(ctx context.Context, method string, body []byte, send func([]byte) error) error {
+// dispatch runs the handler of a method and returns its error as a gRPC status.
+func (e *Endpoint) dispatch(method string, stream grpc.ServerStream) error {
 	e.mu.Lock()
 	if e.closed.Err() != nil {
 		e.mu.Unlock()
-		return errClosed
+		return status.Error(codes.Unavailable, errClosed.Error())
 	}
-	handle := e.handlers[method]
+	handle := e.methods[method]
 	e.running.Add(1)
 	e.mu.Unlock()
 	defer e.running.Done()
 	if handle == nil {
-		return fmt.Errorf("unknown method %.64q", method)
+		return status.Errorf(codes.Unimplemented, "unknown method %.128q", method)
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
+	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
-	defer context.AfterFunc(e.closed, func() { cancel(errClosed) })()
-	return handle(ctx, body, send)
+	stop := context.AfterFunc(e.closed, func() { cancel(errClosed) })
+	defer stop()
+	return handle(handlerStream{ServerStream: stream, ctx: ctx})
 }
 
-type service struct {
-	peerpb.UnimplementedControlServer
-	endpoint *Endpoint
+// A handlerStream is a stream whose context also ends when the endpoint closes.
+type handlerStream struct {
+	grpc.ServerStream
+	ctx context.Context
 }
 
-func (s service) Invoke(req *peerpb.InvokeRequest, out grpc.ServerStreamingServer[peerpb.InvokeResponse]) error {
-	if err := out.SendHeader(nil); err != nil {
-		return err
-	}
-	return s.endpoint.serve(out.Context(), req.GetMethod(), req.GetBody(), func(body []byte) error {
-		return out.Send(&peerpb.InvokeResponse{Body: body})
-	})
-}
+func (s handlerStream) Context() context.Context { return s.ctx }

@@ -1,11 +1,3 @@
-// Package rpc provides typed control-plane calls between cluster members.
-//
-// A package declares a [Method] next to its request and response types and registers a handler on
-// the node's [Endpoint]. Calls share the authenticated gRPC connections of the peer port. Calls to
-// the local member skip the network, so callers treat all members alike.
-//
-// Messages use encoding/gob, which preserves object keys that are not UTF-8 and ignores unknown
-// fields. Renaming a field changes the protocol. Handlers must validate their requests.
 package rpc
 
 import (
@@ -15,22 +7,16 @@ import (
 	"encoding/gob"
 	"errors"
 	"fmt"
+	"io"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/peer/peerpb"
 )
-
-const (
-	// gatherConcurrency bounds the connection handshakes that one Gather starts at a time.
-	gatherConcurrency = 64
-
-	// defaultAckTimeout covers a TLS handshake with a retransmitted SYN.
-	defaultAckTimeout = 2 * time.Second
-)
-
-// ErrNoResponse reports that a member did not respond in time.
-var ErrNoResponse = errors.New("no response")
 
 // A Method is a remote procedure with request type Req and response type Resp.
 type Method[Req, Resp any] struct {
@@ -173,4 +159,74 @@ func decode[T any](body []byte) (v T, err error) {
 		return v, fmt.Errorf("malformed message: %w", err)
 	}
 	return v, nil
+}
+
+type handler func(ctx context.Context, body []byte, send func([]byte) error) error
+
+// Register serves the endpoint's methods on s, which must authenticate its clients.
+func (e *Endpoint) Register(s grpc.ServiceRegistrar) {
+	peerpb.RegisterControlServer(s, service{endpoint: e})
+}
+
+// invoke sends one request. It calls accepted when the member has received it.
+func (e *Endpoint) invoke(ctx context.Context, member, method string, body []byte, accepted func(), receive func([]byte) error) error {
+	if member == e.self {
+		accepted()
+		return e.serve(ctx, method, body, receive)
+	}
+	conn, err := e.conn(member)
+	if err != nil {
+		return err
+	}
+	stream, err := peerpb.NewControlClient(conn).Invoke(withSize(ctx, len(body)), &peerpb.InvokeRequest{Method: method, Body: body})
+	if err != nil {
+		return errors.New(status.Convert(err).Message())
+	}
+	_, _ = stream.Header() // Recv reports any error
+	accepted()
+	for {
+		resp, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return errors.New(status.Convert(err).Message())
+		}
+		if err := receive(resp.GetBody()); err != nil {
+			return err
+		}
+	}
+}
+
+func (e *Endpoint) serve(ctx context.Context, method string, body []byte, send func([]byte) error) error {
+	e.mu.Lock()
+	if e.closed.Err() != nil {
+		e.mu.Unlock()
+		return errClosed
+	}
+	handle := e.handlers[method]
+	e.running.Add(1)
+	e.mu.Unlock()
+	defer e.running.Done()
+	if handle == nil {
+		return fmt.Errorf("unknown method %.64q", method)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(e.closed, func() { cancel(errClosed) })()
+	return handle(ctx, body, send)
+}
+
+type service struct {
+	peerpb.UnimplementedControlServer
+	endpoint *Endpoint
+}
+
+func (s service) Invoke(req *peerpb.InvokeRequest, out grpc.ServerStreamingServer[peerpb.InvokeResponse]) error {
+	if err := out.SendHeader(nil); err != nil {
+		return err
+	}
+	return s.endpoint.serve(out.Context(), req.GetMethod(), req.GetBody(), func(body []byte) error {
+		return out.Send(&peerpb.InvokeResponse{Body: body})
+	})
 }
