@@ -182,7 +182,7 @@ bench-read: e2e-setup ## Warm, peer and cold reads
 
 bench-cache: e2e-setup ## Hit ratios, disk faults and restarts
 	$(GO_BENCH) ./cache/evict -bench=Figures | grep '^{'
-	$(BENCH) '^(epochs|diskfaults|restart|verify|openfiles)$$'
+	$(BENCH) '^(epochs|diskfaults|restart|openfiles)$$'
 
 bench-prefetch: e2e-setup ## WebDataset epochs, random reads and warm-ups
 	$(BENCH) '^(firstSample|wdsEpochs|randomReads|preadParallel|warmup)$$'

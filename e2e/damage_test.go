@@ -1,10 +1,12 @@
 package e2e_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
@@ -42,9 +44,8 @@ func TestFlippedByteIsFetchedAgain(t *testing.T) {
 	}
 }
 
-// Passthrough reads are not verified. fio detects the corruption, and `shardwell verify` reports
-// the file.
-func TestVerifyFindsCorruptPassthroughFile(t *testing.T) {
+// Passthrough reads are not verified, so fio sees the corruption until the scrubber drops the block.
+func TestScrubberRepairsCorruptPassthroughFile(t *testing.T) {
 	const mib = 32
 	c := start(t, cluster.Options{Nodes: 1})
 	fioFile(t, c, "fio/file", mib)
@@ -67,21 +68,14 @@ func TestVerifyFindsCorruptPassthroughFile(t *testing.T) {
 		t.Error("fio did not detect the corruption; passthrough may be inactive")
 	}
 	must(t, n.Stop())
-	r, err := n.Verify()
-	id := strings.TrimSuffix(filepath.Base(damaged), ".data")
-	if err == nil || r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, id) {
-		t.Errorf("shardwell verify exited with %d and said %q; want a failure that names %s", r.Code, r.Stdout+r.Stderr, id)
-	}
-	if r, err := n.Verify("--repair"); r.Code != 1 || !strings.Contains(r.Stdout+r.Stderr, id) {
-		t.Errorf("shardwell verify --repair: %v, %q; want exit code 1", err, r.Stdout+r.Stderr)
-	}
-	if r, err := n.Verify(); err != nil {
-		t.Errorf("shardwell verify after --repair: %v, %q", err, r.Stdout+r.Stderr)
-	}
-	must(t, n.Start())
+	must(t, n.Start()) // starts a round of scrubbing
+	eventually(t, time.Minute, "the scrubber finds the block", func() (bool, string) {
+		m, err := n.Metrics()
+		return err == nil && m.Sum("shardwell_corrupt_blocks_total") > 0, fmt.Sprint(err)
+	})
 	dir = mountOn(t, n, "s3://"+bucket+"/fio")
 	if err := fioVerify(t, filepath.Join(dir, "file"), mib); err != nil {
-		t.Errorf("after verify --repair: %v", err)
+		t.Errorf("after scrubbing: %v", err)
 	}
 }
 

@@ -103,9 +103,10 @@ func TestCrashDuringCacheWrites(t *testing.T) {
 	if err := readAll(map[int]string{0: mountOn(t, n, "s3://"+bucket+"/d")}, "d/", objects); err != nil {
 		t.Errorf("after 5 kills: %v", err)
 	}
-	must(t, n.Stop())
-	if r, err := n.Verify(); err != nil {
-		t.Errorf("verify after 5 kills: %v, %s%s", err, r.Stdout, r.Stderr)
+	m, err := n.Metrics()
+	must(t, err)
+	if corrupt := m.Sum("shardwell_corrupt_blocks_total"); corrupt > 0 {
+		t.Errorf("%.0f corrupt blocks after 5 kills", corrupt)
 	}
 }
 

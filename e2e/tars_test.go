@@ -248,50 +248,32 @@ func membersAreFiles(t *testing.T, c *cluster.Cluster, dirs map[*cluster.Node]st
 	wantOriginAtMost(t, c.Origin, int64(len(data)), "and the whole tar")
 }
 
-// Prefetch plans and open tar members survive a restart and a crash of the daemon.
-func TestPlansAndMembersSurviveTheDaemon(t *testing.T) {
+// Open tar members and their inode numbers survive a restart and a crash of the daemon, although the
+// index does not.
+func TestMembersSurviveTheDaemon(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true, Flags: []string{"--tar-view"}})
-	objects := put(t, c, "p/s-", 6, 3<<20)
 	data, names, members := shardOf(t, 8)
 	_, err := c.Origin.PutBytes(t.Context(), bucket, "p/x.tar", data)
 	must(t, err)
 	n := c.Nodes[0]
-	dir := mountOn(t, n, "s3://"+bucket+"/p", "--prefetch-shards", "1")
-	_, err = n.Command("plan", dir, "--rank", "3", "s-0004", "s-0001", "s-0005")
-	must(t, err)
-	must(t, dataset.CompareFile(filepath.Join(dir, "s-0004"), objects["p/s-0004"]))
-	member, err := os.Open(filepath.Join(dir, ".tar/x.tar", names[2]))
-	must(t, err)
-	defer member.Close()
-	plans := func(want string) {
-		t.Helper()
-		eventually(t, pythonWait, "the plan is "+want, func() (bool, string) {
-			r, err := n.Command("plan", dir)
-			return err == nil && r.Stdout == want, r.Stdout + r.Stderr
-		})
-	}
-	plans("3: 1 of 3 opened, next s-0001\n")
-	arrived := func(name string) {
-		t.Helper()
-		eventually(t, pythonWait, name+" is fetched before it is opened", func() (bool, string) {
-			share := cachedShare(t, filepath.Join(dir, name))
-			return share == "1.0000", share
-		})
-	}
-	arrived("s-0001")
-	must(t, n.Stop())
-	must(t, n.Start())
-	plans("3: 1 of 3 opened, next s-0001\n")
-	if got, err := io.ReadAll(member); err != nil || !bytes.Equal(got, members[names[2]]) {
-		t.Errorf("an open member: %d bytes, want %d, %v", len(got), len(members[names[2]]), err)
-	}
-	must(t, dataset.CompareFile(filepath.Join(dir, "s-0001"), objects["p/s-0001"]))
-	arrived("s-0005")
-	plans("3: 2 of 3 opened, next s-0005\n")
-	must(t, n.Crash()) // a crash may lose the latest position, but not the plan
-	must(t, n.Start())
-	r, err := n.Command("plan", dir)
-	if must(t, err); !strings.HasPrefix(r.Stdout, "3: ") || !strings.Contains(r.Stdout, " of 3 opened") {
-		t.Errorf("after a kill: %q", r.Stdout)
+	dir := filepath.Join(mountOn(t, n, "s3://"+bucket+"/p"), ".tar/x.tar")
+	for i, stop := range []func() error{n.Stop, n.Crash} {
+		member, err := os.Open(filepath.Join(dir, names[i]))
+		must(t, err)
+		defer member.Close()
+		before, err := member.Stat()
+		must(t, err)
+		must(t, stop())
+		must(t, n.Start())
+		if got, err := io.ReadAll(member); err != nil || !bytes.Equal(got, members[names[i]]) {
+			t.Errorf("an open member: %d bytes, want %d, %v", len(got), len(members[names[i]]), err)
+		}
+		dropCaches(t)
+		unseen := names[len(names)-1-i]
+		wantFiles(t, dir, map[string][]byte{unseen: members[unseen]})
+		after, err := os.Stat(member.Name())
+		if err != nil || !os.SameFile(before, after) {
+			t.Errorf("%s is another file after the restart: %v", names[i], err)
+		}
 	}
 }

@@ -80,10 +80,9 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, ra *readahead
 	f.next = nextfile.New(nextfile.Config{
 		Budget: cfg.Budgets.plans, Sequences: cfg.Budgets.hints.NewAccount(),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: f.ns.Resolve, Save: cfg.State.SavePlans, Started: &stats.NextFiles, Logger: cfg.Logger,
+		Resolve: f.ns.Resolve, Started: &stats.NextFiles,
 		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
 	})
-	f.next.Restore(cfg.State.Plans())
 	f.handles = newHandleTable(cfg, f.conn, stats, f.errs)
 	f.handles.restore(f.ns.Extent)
 	return f, nil

@@ -152,33 +152,6 @@ func TestNextFileInSequenceIsPrefetched(t *testing.T) {
 	}
 }
 
-// Plans keep their progress across a handover.
-func TestPlansAreHandedOver(t *testing.T) {
-	o := shards(10)
-	m := mount(t, o, func(c *Config) { c.NextFiles = 2 })
-	dir := m.openDir(t, "sub")
-	if err := (Plan{Label: "a", Names: []string{"s-000.tar", "s-002.tar", "s-004.tar", "s-006.tar", "s-008.tar"}}).Submit(dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := (Plan{Label: "b", Names: []string{"s-001.tar"}}).Submit(dir); err != nil {
-		t.Fatal(err)
-	}
-	waitPrefetched(t, o, "000 001 002")
-	m.openFile(t, "sub/s-000.tar")
-	m.openFile(t, "sub/s-002.tar")
-	waitPrefetched(t, o, "000 001 002 004 006")
-	o.prefetched.Clear()
-	next := m.successor(t)
-	waitPrefetched(t, o, "001 004 006")
-	buf := make([]byte, 1000)
-	n, err := unix.Getxattr(next.dir, xattrPlan, buf)
-	if want := "a: 2 of 5 opened, next sub/s-004.tar\nb: 0 of 1 opened, next sub/s-001.tar\n"; err != nil || string(buf[:n]) != want {
-		t.Errorf("plan: %q, %v, want %q", buf[:max(0, n)], err, want)
-	}
-	next.openFile(t, "sub/s-004.tar")
-	waitPrefetched(t, o, "001 004 006 008")
-}
-
 func TestNextFilesAreBoundedInBytes(t *testing.T) {
 	o := newOrigin()
 	for i := range 10 {

@@ -77,10 +77,6 @@ func TestDamage(t *testing.T) {
 			}
 			tt.damage(t, dataPath, metaPath, twinData, twinMeta)
 
-			rep, err := VerifyDir(context.Background(), path, VerifyOptions{})
-			if err != nil || rep.Damaged == 0 || !strings.Contains(rep.Damage[0].String(), path) {
-				t.Errorf("verify says %+v, %v", rep, err)
-			}
 			var logged bytes.Buffer
 			cfg := testConfig(path)
 			cfg.Logger = slog.New(slog.NewTextHandler(&logged, nil))
@@ -249,7 +245,7 @@ func TestVerificationAfterReboot(t *testing.T) {
 
 // SEMANTICS B5: A file that is fully cached when it is opened uses FUSE passthrough, if the kernel
 // supports it and no open handle reads the file through the daemon. Passthrough reads are not
-// checksummed: `shardwell verify` detects later disk corruption, and `--verify-reads always`
+// checksummed: the background scrubber detects later disk corruption, and `--verify-reads always`
 // disables passthrough.
 func TestDamageWithPassthrough(t *testing.T) {
 	cfg := testConfig(t.TempDir())
@@ -267,10 +263,6 @@ func TestDamageWithPassthrough(t *testing.T) {
 		t.Fatalf("backing file does not contain the injected corruption: %v", err)
 	}
 	f.Release()
-	rep, err := VerifyDir(context.Background(), cfg.Path, VerifyOptions{})
-	if err != nil || rep.Damaged != 1 || rep.Damage[0].Block != 0 || rep.Damage[0].Object != c.obj.URI() {
-		t.Fatalf("verify says %+v, %v", rep, err)
-	}
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -307,48 +299,5 @@ func TestSuspect(t *testing.T) {
 	}
 	if _, ok := f.Backing(); ok {
 		t.Error("a file that lacks a block is eligible for passthrough")
-	}
-}
-
-// VerifyDir reports damage alongside a running node, and repairs it offline.
-func TestVerifyRepair(t *testing.T) {
-	path := t.TempDir()
-	a, b := newContent("a", 3*chunk.MinBlockBytes), newContent("b", 100)
-	d := openDir(t, testConfig(path))
-	a.store(t, d)
-	b.store(t, d)
-	flipByte(t, d.store.dataPath(a.id), 2*chunk.MinBlockBytes+1)
-	truncate(t, d.store.dataPath(b.id), 5)
-
-	var last Progress
-	rep, err := VerifyDir(context.Background(), path, VerifyOptions{Progress: func(p Progress) { last = p }})
-	if err != nil || rep.Damaged != 2 || rep.Objects != 2 || rep.Blocks != 3 {
-		t.Fatalf("%+v, %v", rep, err)
-	}
-	if last.Objects == 0 || last.Bytes == 0 || last.TotalBytes < last.Bytes {
-		t.Errorf("last progress %+v", last)
-	}
-	for _, dmg := range rep.Damage {
-		if dmg.ID == a.id && (dmg.Block != 2 || dmg.Offset != 2*chunk.MinBlockBytes || dmg.Object != a.obj.URI() || dmg.File != d.store.dataPath(a.id)) {
-			t.Errorf("%+v", dmg)
-		}
-		if dmg.ID == b.id && (dmg.Block != WholeObject || dmg.Reason != LossTruncated) {
-			t.Errorf("%+v", dmg)
-		}
-	}
-	if _, err := VerifyDir(context.Background(), path, VerifyOptions{Repair: true}); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("repair while a node is running: %v", err)
-	}
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if rep, err = VerifyDir(context.Background(), path, VerifyOptions{Repair: true}); err != nil || rep.Damaged != 2 {
-		t.Fatalf("%+v, %v", rep, err)
-	}
-	if rep, err = VerifyDir(context.Background(), path, VerifyOptions{}); err != nil || rep.Damaged != 0 || rep.Blocks != 2 {
-		t.Fatalf("after the repair: %+v, %v", rep, err)
-	}
-	if _, err := VerifyDir(context.Background(), t.TempDir(), VerifyOptions{}); err == nil {
-		t.Error("VerifyDir accepted an empty directory")
 	}
 }

@@ -16,7 +16,7 @@
 // first use, and the stamp is renewed once all have passed.
 //
 // Passthrough reads bypass checksums. The stamp has its own checksummed "complete" flag, so a
-// flipped presence bit cannot expose a hole. [Dir.Scrub] and [VerifyDir] detect later corruption.
+// flipped presence bit cannot expose a hole. [Dir.Scrub] detects later corruption.
 //
 // # Open files
 //
@@ -31,7 +31,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -141,7 +140,6 @@ type Dir struct {
 	boot     [16]byte
 	nodeID   string
 	lock     FSFile
-	access   int // O_RDWR or O_RDONLY
 	scratch  *mem.Arena
 	timeouts *timeoutFS // nil without a CallTimeout
 	space    accounting
@@ -181,7 +179,6 @@ func Open(cfg Config) (*Dir, error) {
 		log:    cfg.Logger.With("cacheDir", cfg.Path),
 		boot:   bootID(cfg.BootID),
 		opened: time.Now(),
-		access: os.O_RDWR,
 		files:  fileTable{open: make(map[chunk.ObjectID]*File)},
 	}
 	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1)}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"math/bits"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -89,7 +90,7 @@ func lost(loss Loss, format string, args ...any) error {
 // readFiles opens the object's files, if any, and removes them if they are damaged. f.mu must be
 // held.
 func (f *File) readFiles() error {
-	meta, err := f.d.openFile(f.d.store.metaPath(f.id), f.d.access)
+	meta, err := f.d.openFile(f.d.store.metaPath(f.id), os.O_RDWR)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ENOTDIR):
 		return nil
@@ -141,7 +142,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	case st.Size != l.end:
 		return lost(LossTruncated, "sidecar has %d bytes, want %d", st.Size, l.end)
 	}
-	data, err := d.openFile(d.store.dataPath(f.id), d.access)
+	data, err := d.openFile(d.store.dataPath(f.id), os.O_RDWR)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return lost(LossNoData, "sidecar has no data file")

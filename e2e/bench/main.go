@@ -95,7 +95,6 @@ var groups = []struct {
 	{"epochs", (*bench).epochs},
 	{"diskfaults", (*bench).diskFaults},
 	{"restart", (*bench).restart},
-	{"verify", (*bench).verify},
 	{"openfiles", (*bench).openfiles},
 	{"firstSample", (*bench).firstSample},
 	{"wdsEpochs", (*bench).wdsEpochs},

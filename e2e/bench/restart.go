@@ -4,14 +4,9 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
-	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
@@ -131,105 +126,3 @@ const (
 	verifyObjectBytes = 32 << 20
 	verifyReadBytes   = 256 << 10 // baseline read size, equal to the block size
 )
-
-// verify compares `shardwell verify` with reading the same files, both with a cold page cache.
-func (b *bench) verify() error {
-	return with(cluster.Options{Nodes: 1, Flags: []string{"--scrub-rate", "0"}}, func(c *cluster.Cluster) error {
-		n := c.Nodes[0]
-		for i := range verifyObjects {
-			data := dataset.Random{Seed: seed + uint64(i), Size: verifyObjectBytes}
-			if err := put(c, fmt.Sprintf("v/%03d", i), data.Reader(), verifyObjectBytes); err != nil {
-				return err
-			}
-		}
-		mnt, err := n.Mount("s3://" + bucket + "/v")
-		if err != nil {
-			return err
-		}
-		if _, err := atOnce(4, func(w int) error {
-			for i := w; i < verifyObjects; i += 4 {
-				if _, err := readFile(filepath.Join(mnt, fmt.Sprintf("%03d", i)), verifyObjectBytes); err != nil {
-					return err
-				}
-			}
-			return nil
-		}); err != nil {
-			return err
-		}
-		if err := n.Stop(); err != nil {
-			return err
-		}
-		const total = verifyObjects * verifyObjectBytes
-		if err := exec.Command("sync", "-f", n.CacheDir).Run(); err != nil { // clean pages can be dropped
-			return err
-		}
-		var verified, read []float64
-		var fromDevice []map[string]int64
-		for round := range b.rounds {
-			device := make(map[string]int64)
-			for _, half := range [2]int{round % 2, 1 - round%2} {
-				began, before := time.Now(), blocksRead(syscall.RUSAGE_SELF)
-				if half == 0 {
-					d, err := readDataFiles(n.CacheDir, total)
-					if err != nil {
-						return err
-					}
-					read = append(read, rate(total, d)/1024)
-					device["read"] = blocksRead(syscall.RUSAGE_SELF) - before
-					continue
-				}
-				cmd := exec.Command(c.Tools.Shardwell, "verify", n.CacheDir)
-				if out, err := cmd.CombinedOutput(); err != nil {
-					return fmt.Errorf("verify: %w: %s", err, out)
-				}
-				verified = append(verified, rate(total, time.Since(began))/1024)
-				device["verify"] = cmd.ProcessState.SysUsage().(*syscall.Rusage).Inblock * 512
-			}
-			fromDevice = append(fromDevice, device)
-			for what, got := range device {
-				if got < total*9/10 {
-					return fmt.Errorf("%s read only %d of %d bytes from the device; the rest came from the page cache", what, got, total)
-				}
-			}
-		}
-		b.emit("verify_gib_s", verified, map[string]any{"verifyGiBps": verified, "readGiBps": read, "ratio": ratios(verified, read), "ratioMedian": median(ratios(verified, read)), "bytesFromDevice": fromDevice},
-			"shardwell verify of %d MiB in %d objects, start of the process included, beside reading the same data files in blocks of %d KiB, in turns, both past the page cache (bytes from the device are counted); target 0.7 of it", total>>20, verifyObjects, verifyReadBytes>>10)
-		return nil
-	})
-}
-
-// blocksRead returns the bytes read from block devices, according to getrusage(who).
-func blocksRead(who int) int64 {
-	var u syscall.Rusage
-	_ = syscall.Getrusage(who, &u) // fails for a bad pointer only
-	return u.Inblock * 512
-}
-
-// readDataFiles evicts a cache directory's data files from the page cache and times reading them.
-func readDataFiles(dir string, want int64) (time.Duration, error) {
-	names, err := filepath.Glob(filepath.Join(dir, "objects", "*", "*.data"))
-	if err != nil {
-		return 0, err
-	}
-	began := time.Now()
-	var sum int64
-	buf := make([]byte, verifyReadBytes)
-	for _, name := range names {
-		f, err := os.Open(name)
-		if err != nil {
-			return 0, err
-		}
-		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-		n, err := io.CopyBuffer(struct{ io.Writer }{io.Discard}, struct{ io.Reader }{f}, buf)
-		_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-		f.Close()
-		if err != nil {
-			return 0, err
-		}
-		sum += n
-	}
-	if sum != want {
-		return 0, fmt.Errorf("%d bytes in data files, want %d", sum, want)
-	}
-	return time.Since(began), nil
-}

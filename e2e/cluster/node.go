@@ -233,11 +233,6 @@ func (n *Node) RunWithin(limit time.Duration, args ...string) (Result, error) {
 	return n.run(limit, append(slices.Clone(args), "--control-socket", n.Socket))
 }
 
-// Verify runs `shardwell verify` on the node's cache directory.
-func (n *Node) Verify(flags ...string) (Result, error) {
-	return n.run(commandWait, append([]string{"verify", n.CacheDir}, flags...))
-}
-
 // Command runs `shardwell ARGS` without a control socket.
 func (n *Node) Command(args ...string) (Result, error) { return n.run(commandWait, args) }
 

@@ -19,11 +19,9 @@ const LayoutVersion = 1
 // Limits of an Area.
 const (
 	MaxRecordBytes = 64 << 10
-	MaxPlansBytes  = 4 << 20 // encoded prefetch plans
-	// MaxHandles is the maximum number of open files per mount. Plans occupy the remaining slots.
-	MaxHandles   = handleSlots - 2*MaxPlansBytes/handleBytes
-	maxInitBytes = 2 << 10 // size of an INIT request or reply
-	maxResent    = 4 << 10 // resent requests that have no reply yet
+	MaxHandles     = 1 << 20 // open files per mount
+	maxInitBytes   = 2 << 10 // size of an INIT request or reply
+	maxResent      = 4 << 10 // resent requests that have no reply yet
 )
 
 // The layout of an Area. Integers use native byte order. Each update writes its data first and then
@@ -40,7 +38,6 @@ const (
 	offHandles     = 32 // u32 high-water mark of handle slots
 	offLastBacking = 36 // uint32
 	offIsolated    = 40 // u64 ID of the request being retried in isolation
-	offPlans       = 48 // like offRecord
 
 	initOffset    = 4 << 10 // request and reply, maxInitBytes each
 	recordOffset  = initOffset + 2*maxInitBytes
@@ -48,9 +45,7 @@ const (
 	resentBytes   = 16 // request ID u64 (0 if free), attempts u32, crash score u32
 	handlesOffset = resentOffset + maxResent*resentBytes
 	handleBytes   = 32 // fh, node, request ID u64; backing ID, flags u32 (0 if free)
-	handleSlots   = 1 << 20
-	plansOffset   = handlesOffset + MaxHandles*handleBytes // two buffers of MaxPlansBytes
-	areaBytes     = handlesOffset + handleSlots*handleBytes
+	areaBytes     = handlesOffset + MaxHandles*handleBytes
 )
 
 // ErrVersion indicates that an Area has a different LayoutVersion.
@@ -167,7 +162,7 @@ func (a *Area) check() error {
 		return err
 	}
 	if st.Size() < areaBytes || binary.NativeEndian.Uint32(head[offRecord:])&^secondRecord > MaxRecordBytes ||
-		binary.NativeEndian.Uint32(head[offPlans:])&^secondRecord > MaxPlansBytes || binary.NativeEndian.Uint32(head[offHandles:]) > MaxHandles {
+		binary.NativeEndian.Uint32(head[offHandles:]) > MaxHandles {
 		return errors.New("corrupt header")
 	}
 	return nil
@@ -231,40 +226,6 @@ func recordAt(word uint32) (at, n int) {
 	at, n = recordOffset, int(word&^secondRecord)
 	if word&secondRecord != 0 {
 		at += MaxRecordBytes
-	}
-	return at, n
-}
-
-// Plans returns a copy of the saved prefetch plans.
-func (a *Area) Plans() []byte {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	at, n := plansAt(a.load32(offPlans))
-	return append([]byte(nil), a.mem[at:at+n]...)
-}
-
-// SavePlans atomically replaces the saved prefetch plans, of at most MaxPlansBytes.
-func (a *Area) SavePlans(plans []byte) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if len(plans) > MaxPlansBytes {
-		return fmt.Errorf("mount state: plans have %d bytes, limit is %d", len(plans), MaxPlansBytes)
-	}
-	next := uint32(len(plans)) | ^a.load32(offPlans)&secondRecord // the inactive buffer
-	at, _ := plansAt(next)
-	copy(a.mem[at:], plans)
-	a.store32(offPlans, next)
-	// Free the previous version, so that evicted plans do not keep using memory.
-	old, _ := plansAt(next ^ secondRecord)
-	_ = unix.Fallocate(int(a.file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(old), MaxPlansBytes)
-	return nil
-}
-
-// plansAt decodes the offset and length of the plans.
-func plansAt(word uint32) (at, n int) {
-	at, n = plansOffset, int(word&^secondRecord)
-	if word&secondRecord != 0 {
-		at += MaxPlansBytes
 	}
 	return at, n
 }

@@ -135,7 +135,6 @@ func TestOpenAreaErrors(t *testing.T) {
 		"magic":   func(a *Area) { a.store64(offMagic, 1) },
 		"handles": func(a *Area) { a.store32(offHandles, MaxHandles+1) },
 		"record":  func(a *Area) { a.store32(offRecord, MaxRecordBytes+1) },
-		"plans":   func(a *Area) { a.store32(offPlans, MaxPlansBytes+1) },
 	} {
 		a := newArea(t, "r")
 		change(a)
@@ -157,42 +156,6 @@ func TestOpenAreaErrors(t *testing.T) {
 	}
 	if err := unix.Ftruncate(int(newArea(t, "").file.Fd()), 4096); !errors.Is(err, unix.EPERM) {
 		t.Errorf("Ftruncate = %v, want EPERM", err)
-	}
-}
-
-func TestAreaKeepsPlans(t *testing.T) {
-	a := newArea(t, "r")
-	if p := a.Plans(); len(p) != 0 {
-		t.Errorf("plans of a new area: %q", p)
-	}
-	for i := range 5 {
-		want := bytes.Repeat([]byte{byte('a' + i)}, MaxPlansBytes-i)
-		if err := a.SavePlans(want); err != nil {
-			t.Fatal(err)
-		}
-		a = reopen(t, a)
-		if got := a.Plans(); !bytes.Equal(got, want) {
-			t.Errorf("got %d bytes, want %d", len(got), len(want))
-		}
-		next, _ := plansAt(^a.load32(offPlans) & secondRecord)
-		copy(a.mem[next:], "half of what comes next") // simulate a crash during SavePlans
-		if got := a.Plans(); !bytes.Equal(got, want) {
-			t.Error("Plans returned a partial write")
-		}
-	}
-	for range 2 { // both buffers
-		if err := a.SavePlans(nil); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if bytes.Count(a.mem[plansOffset:], []byte{0}) != 2*MaxPlansBytes {
-		t.Error("replaced plans were not freed")
-	}
-	if err := a.SavePlans(make([]byte, MaxPlansBytes+1)); err == nil {
-		t.Error("SavePlans accepted oversized plans")
-	}
-	if len(handlesOf(a)) != 0 || handleAt(MaxHandles) != plansOffset || plansOffset+2*MaxPlansBytes != areaBytes {
-		t.Errorf("plans at %d, handles end at %d, the area at %d", plansOffset, handleAt(MaxHandles), areaBytes)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -215,77 +214,5 @@ func TestKeeperRejectsMalformedMessages(t *testing.T) {
 	claim(t, c)
 	if _, _, err := c.Mount("/nowhere/at/all", "shardwell#x", "rootmode=40000,user_id=0,group_id=0", 0, newArea(t, "").file, nil); err == nil {
 		t.Error("Mount succeeded on a missing directory")
-	}
-}
-
-func TestManager(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "notify")
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-	if err == nil {
-		err = unix.Bind(fd, &unix.SockaddrUnix{Name: socket})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	manager := packetConn{fileOf(fd, "manager")}
-	defer manager.f.Close()
-	var received []string
-	notified, once := make(chan struct{}), sync.Once{}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		for {
-			b, oob := make([]byte, 1024), make([]byte, unix.CmsgSpace(4))
-			var n, oobn int
-			raw, _ := manager.f.SyscallConn()
-			var recvErr error
-			err := raw.Read(func(fd uintptr) bool {
-				n, oobn, _, _, recvErr = unix.Recvmsg(int(fd), b, oob, 0)
-				return recvErr != unix.EAGAIN
-			})
-			if err != nil || recvErr != nil {
-				return
-			}
-			files, _ := filesOf(oob[:oobn])
-			if string(b[:n]) == "WATCHDOG=1" { // sent repeatedly
-				once.Do(func() { close(notified) })
-				continue
-			}
-			received = append(received, fmt.Sprintf("%s %d", strings.ReplaceAll(string(b[:n]), "\n", " "), len(files)))
-			for _, fd := range files {
-				_ = unix.Close(fd)
-			}
-			if strings.HasPrefix(received[len(received)-1], "STOPPING") {
-				return
-			}
-		}
-	}()
-	t.Setenv("NOTIFY_SOCKET", socket)
-	m, kept, err := OpenManager()
-	if err != nil || len(kept) != 0 {
-		t.Fatalf("%v, %v", kept, err)
-	}
-	id, err := m.Deposit(session(t, "a", true))
-	if err == nil {
-		err = errors.Join(m.Drop(id), m.Serving(id))
-	}
-	t.Setenv("WATCHDOG_USEC", "20000")
-	stop := make(chan struct{})
-	var watchdog sync.WaitGroup
-	watchdog.Go(func() { RunWatchdog(stop) })
-	<-notified
-	close(stop)
-	watchdog.Wait()
-	t.Setenv("WATCHDOG_PID", "1") // the watchdog belongs to another process
-	RunWatchdog(stop)
-	err = errors.Join(err, Notify("STOPPING=1"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	<-done
-	want := []string{"FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-dev 1", "FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-area 1", "FDSTORE=1 FDPOLL=0 FDNAME=shardwell-1-names 1",
-		"BARRIER=1 1", "FDSTOREREMOVE=1 FDNAME=shardwell-1-dev 0", "FDSTOREREMOVE=1 FDNAME=shardwell-1-area 0", "FDSTOREREMOVE=1 FDNAME=shardwell-1-names 0", "STOPPING=1 0"}
-	if !slices.Equal(received, want) {
-		t.Errorf("received\n%q, want\n%q", received, want)
 	}
 }

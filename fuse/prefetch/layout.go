@@ -177,3 +177,31 @@ func (t *thrift) integer() int64 {
 	t.b, t.ok = t.b[max(n, 0):], t.ok && n > 0
 	return v
 }
+
+// reader decodes from b. Any error clears ok.
+type reader struct {
+	b  []byte
+	ok bool
+}
+
+// number reads a uvarint no greater than most.
+func (r *reader) number(most int) int {
+	n, size := binary.Uvarint(r.b)
+	if size <= 0 || n > uint64(most) {
+		r.b, r.ok = nil, false
+		return 0
+	}
+	r.b = r.b[size:]
+	return int(n)
+}
+
+// bytes reads n bytes.
+func (r *reader) bytes(n int) []byte {
+	if n > len(r.b) {
+		r.b, r.ok = nil, false
+		return nil
+	}
+	taken := r.b[:n]
+	r.b = r.b[n:]
+	return taken
+}

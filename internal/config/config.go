@@ -92,7 +92,7 @@ type Config struct {
 	VerifyReads    string      `name:"verify-reads" scope:"node,mount" arg:"MODE" help:"checksum verification: auto, or always (disables passthrough)"`
 
 	ControlSocket       string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`
-	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket, or systemd; keeps mounts across restarts"`
+	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket; keeps mounts across restarts"`
 	MetricsBind         string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
 	ConsoleBind         string `name:"console-bind" scope:"node" arg:"IP:PORT" help:"address of the web console (default: off)"`
 	ConsolePasswordFile string `name:"console-password-file" scope:"node" arg:"FILE" help:"password for the console; required except on loopback"`

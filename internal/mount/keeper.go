@@ -32,31 +32,23 @@ const (
 	TakeOverCheck TakeOver = "check" // only verify that the mounts can be resumed
 )
 
-// An fdStore holds the file descriptors of sessions while no process serves them.
-type fdStore interface {
-	Deposit(s handover.Session) (id uint64, err error)
-	Serving(id uint64) error
-	Drop(id uint64) error
-}
-
-// A registration identifies a mount within one connection to a store.
+// A registration identifies a mount within one connection to the keeper.
 type registration struct {
-	store fdStore
-	id    uint64
+	client *handover.Client
+	id     uint64
 }
 
-// A Keeper is a node's exclusive connection to shardwell-keeper or to systemd's file descriptor
-// store. A nil *Keeper is valid and holds no mounts.
+// A Keeper is a node's exclusive connection to shardwell-keeper. A nil *Keeper is valid and
+// holds no mounts.
 type Keeper struct {
 	socket string
 	name   string // identifies this process in the keeper's log
 	log    *slog.Logger
 
-	systemd *handover.Manager
-	client  atomic.Pointer[handover.Client] // nil with systemd and while disconnected
+	client atomic.Pointer[handover.Client] // nil while disconnected
 
 	inherited     []handover.Session // mounts of the previous process
-	inheritedFrom fdStore
+	inheritedFrom *handover.Client
 	crashed       bool // the previous process crashed
 }
 
@@ -67,21 +59,16 @@ type Keeper struct {
 // Acquire returns nil if no keeper is configured or mode is [TakeOverCheck]. An unreachable keeper
 // is not an error in the other modes: [Manager.WatchKeeper] connects to it later.
 func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version string, log *slog.Logger) (*Keeper, error) {
-	k := &Keeper{socket: cfg.KeeperSocket, name: fmt.Sprintf("shardwell %s (pid %d)", version, os.Getpid()), log: log}
-	var err error
-	switch cfg.KeeperSocket {
-	case "":
+	if cfg.KeeperSocket == "" {
 		return nil, nil
-	case "systemd":
-		k.systemd, k.inherited, err = handover.OpenManager()
-	default:
-		err = k.claim(ctx, cfg, mode)
 	}
+	k := &Keeper{socket: cfg.KeeperSocket, name: fmt.Sprintf("shardwell %s (pid %d)", version, os.Getpid()), log: log}
+	err := k.claim(ctx, cfg, mode)
 	if err != nil || mode == TakeOverCheck {
 		k.Close()
 		return nil, err
 	}
-	k.inheritedFrom = k.store()
+	k.inheritedFrom = k.connection()
 	if k.crashed, err = rotateCrashLog(cfg.ControlSocket+".crash", log); err != nil {
 		log.Warn("crash detection disabled", "error", err)
 	}
@@ -152,23 +139,17 @@ func closeSessions(sessions []handover.Session) {
 	}
 }
 
-// store returns the connected store, or nil.
-func (k *Keeper) store() fdStore {
+// connection returns the current connection to the keeper, or nil.
+func (k *Keeper) connection() *handover.Client {
 	if k == nil {
 		return nil
 	}
-	if k.systemd != nil {
-		return k.systemd
-	}
-	if client := k.client.Load(); client != nil {
-		return client
-	}
-	return nil
+	return k.client.Load()
 }
 
-// registrationOf returns m's registration with the connected store, or nil.
+// registrationOf returns m's registration with the connected keeper, or nil.
 func (k *Keeper) registrationOf(m *Mount) *registration {
-	if r := m.registration.Load(); r != nil && r.store == k.store() {
+	if r := m.registration.Load(); r != nil && r.client == k.connection() {
 		return r
 	}
 	return nil
@@ -176,38 +157,38 @@ func (k *Keeper) registrationOf(m *Mount) *registration {
 
 func (k *Keeper) holds(m *Mount) bool { return k.registrationOf(m) != nil }
 
-// register deposits m with the connected store if necessary and reports that m is being served.
+// register deposits m with the connected keeper if necessary and reports that m is being served.
 func (k *Keeper) register(m *Mount) {
-	store := k.store()
-	if store == nil {
+	client := k.connection()
+	if client == nil {
 		return
 	}
 	var err error
 	r := k.registrationOf(m)
 	if r == nil {
-		r, err = deposit(store, m)
+		r, err = deposit(client, m)
 	}
 	if err == nil {
-		err = r.store.Serving(r.id)
+		err = r.client.Serving(r.id)
 	}
 	if err != nil {
 		k.log.Warn("cannot register mount with the keeper; it may not survive a restart", "dir", m.Dir, "error", err)
 	}
 }
 
-func deposit(store fdStore, m *Mount) (*registration, error) {
+func deposit(client *handover.Client, m *Mount) (*registration, error) {
 	dev, err := m.Session.Device()
 	if err != nil {
 		return nil, err
 	}
 	defer dev.Close()
-	id, err := store.Deposit(handover.Session{
+	id, err := client.Deposit(handover.Session{
 		Dir: m.Dir, Device: m.Session.DeviceNumber(), Dev: dev, Area: m.state.File(), Listings: m.Session.LogFile(),
 	})
 	if err != nil {
 		return nil, err
 	}
-	r := &registration{store, id}
+	r := &registration{client, id}
 	m.registration.Store(r)
 	return r, nil
 }
@@ -215,7 +196,7 @@ func deposit(store fdStore, m *Mount) (*registration, error) {
 func (k *Keeper) unregister(m *Mount) {
 	if r := k.registrationOf(m); r != nil {
 		m.registration.Store(nil)
-		if err := r.store.Drop(r.id); err != nil {
+		if err := r.client.Drop(r.id); err != nil {
 			k.log.Warn("cannot unregister mount from the keeper", "dir", m.Dir, "error", err)
 		}
 	}
@@ -226,7 +207,7 @@ func (mgr *Manager) KeeperState() string {
 	switch k := mgr.cfg.Keeper; {
 	case k == nil:
 		return ""
-	case k.store() == nil:
+	case k.connection() == nil:
 		return "absent"
 	}
 	return "connected"
@@ -236,7 +217,7 @@ func (mgr *Manager) KeeperState() string {
 // It calls yield when another process requests a takeover.
 func (mgr *Manager) WatchKeeper(ctx context.Context, yield func()) {
 	k := mgr.cfg.Keeper
-	if k == nil || k.systemd != nil {
+	if k == nil {
 		return
 	}
 	for ctx.Err() == nil {

@@ -51,10 +51,10 @@ func takeOver(t *testing.T, cfg config.Config) *fixture {
 }
 
 // awaitReconnect waits until f's mount is registered over a connection other than old.
-func (f *fixture) awaitReconnect(old fdStore) {
+func (f *fixture) awaitReconnect(old *handover.Client) {
 	eventually(f.t, "the mount is registered again", func() bool {
 		r := f.cfg.Keeper.registrationOf(f.All()[0])
-		return r != nil && r.store != old
+		return r != nil && r.client != old
 	})
 }
 
@@ -85,7 +85,7 @@ func TestMountsSurviveRestart(t *testing.T) {
 		t.Errorf("KeeperState, Resuming = %q, %d; want connected, 0", state, n)
 	}
 
-	old := second.cfg.Keeper.store()
+	old := second.cfg.Keeper.connection()
 	stopKeeper()
 	startKeeper(t, cfg)
 	second.awaitReconnect(old)
@@ -131,7 +131,7 @@ func TestAcquireWithoutKeeper(t *testing.T) {
 	if _, err := Acquire(t.Context(), cfg, TakeOverCheck, "test", discard); !errors.Is(err, handover.ErrNoKeeper) {
 		t.Errorf("check = %v, want ErrNoKeeper", err)
 	}
-	if k, err := Acquire(t.Context(), cfg, TakeOverWait, "test", discard); err != nil || k == nil || k.store() != nil {
+	if k, err := Acquire(t.Context(), cfg, TakeOverWait, "test", discard); err != nil || k == nil || k.connection() != nil {
 		t.Errorf("Acquire = %+v, %v; want a disconnected keeper", k, err)
 	}
 }

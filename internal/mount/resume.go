@@ -150,7 +150,7 @@ func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, att
 		}
 		if s.Ended() || time.Now().After(deadline) {
 			mgr.log.Error("cannot resume mount; abandoning it", "dir", s.Dir, "error", err)
-			if k := mgr.cfg.Keeper; k.store() == k.inheritedFrom {
+			if k := mgr.cfg.Keeper; k.connection() == k.inheritedFrom {
 				_ = k.inheritedFrom.Drop(s.ID) // on failure the keeper's own timeout applies
 			}
 			break

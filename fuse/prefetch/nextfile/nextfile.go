@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -68,9 +67,7 @@ type Config struct {
 
 	Resolve func(ctx context.Context, path string, effort namespace.Effort) (chunk.Object, error)
 	Open    func(chunk.Object) (File, error)
-	Save    func(plans []byte) error // persists plans for Restore
-	Started *atomic.Int64            // counts prefetched files
-	Logger  *slog.Logger
+	Started *atomic.Int64 // counts prefetched files
 }
 
 // A Prefetcher prefetches the upcoming files of one mount. Paths are relative to
@@ -79,7 +76,6 @@ type Prefetcher struct {
 	cfg       Config
 	events    chan event
 	submitted chan struct{} // signals a new plan
-	unsaved   chan struct{} // signals that plans need saving
 	planned   atomic.Bool   // a plan exists
 	fetching  atomic.Int64  // held files that are open
 
@@ -145,23 +141,12 @@ func New(cfg Config) *Prefetcher {
 		cfg:       cfg,
 		events:    make(chan event, maxEvents),
 		submitted: make(chan struct{}, 1),
-		unsaved:   make(chan struct{}, 1),
 		plans:     make(map[planKey]*activePlan),
 		sequences: make(map[sequenceKey]*sequence),
 		held:      make(map[string]*heldFile),
 		missing:   make(map[uint64]time.Time),
 		misses:    make(map[string]misses),
 	}
-}
-
-// Run prefetches files and saves plans until ctx is done.
-func (x *Prefetcher) Run(ctx context.Context) {
-	defer x.cfg.Budget.release(x)
-	defer x.cfg.Sequences.Set(0)
-	var wg sync.WaitGroup
-	wg.Go(func() { x.saveLoop(ctx) })
-	x.run(ctx)
-	wg.Wait()
 }
 
 // Opened reports that a file was opened. It does not block.
@@ -199,8 +184,10 @@ func (x *Prefetcher) wake() {
 	}
 }
 
-// run processes events and starts prefetches until ctx is done.
-func (x *Prefetcher) run(ctx context.Context) {
+// Run processes events and starts prefetches until ctx is done.
+func (x *Prefetcher) Run(ctx context.Context) {
+	defer x.cfg.Budget.release(x)
+	defer x.cfg.Sequences.Set(0)
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
 	defer func() {
@@ -233,7 +220,6 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		for _, p := range x.plans {
 			if p.Opened(o.path) {
 				p.used = now
-				x.changed()
 			}
 		}
 		x.mu.Unlock()

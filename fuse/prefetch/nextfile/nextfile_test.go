@@ -3,14 +3,12 @@ package nextfile
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/budget"
-	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -38,50 +36,6 @@ func newPrefetcher(shards, files int) (*Prefetcher, map[string]int) {
 	}
 	open := func(chunk.Object) (File, error) { return nopFile{}, nil }
 	return New(Config{Files: files, Bytes: 1 << 30, Resolve: resolve, Open: open, Started: new(atomic.Int64)}), absent
-}
-
-// Restore accepts arbitrary input within its limits.
-func FuzzRestorePlans(f *testing.F) {
-	x := New(Config{Files: 1})
-	for _, label := range []string{"", "0.1"} {
-		if err := x.Submit(0, label, false, "d/", []string{"a", "b"}); err != nil {
-			f.Fatal(err)
-		}
-	}
-	f.Add(x.appendPlans(nil))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		x, y := New(Config{Files: 1}), New(Config{Files: 1})
-		x.Restore(b)
-		if len(x.plans) > maxPlans {
-			t.Fatalf("%d plans", len(x.plans))
-		}
-		y.Restore(x.appendPlans(nil))
-		if x.Describe(0) != y.Describe(0) || len(x.plans) != len(y.plans) {
-			t.Fatalf("round trip of %q = %q", x.Describe(0), y.Describe(0))
-		}
-	})
-}
-
-// If the plans do not fit the handover state, the most recently used are saved.
-func TestSavedPlansAreBounded(t *testing.T) {
-	x, y := New(Config{Files: 1}), New(Config{Files: 1})
-	r := rand.NewChaCha8([32]byte{1})
-	for i := range 5 {
-		names := make([]string, 1000)
-		for j := range names { // defeats prefix compression
-			name := make([]byte, 750)
-			_, _ = r.Read(name)
-			names[j] = fmt.Sprintf("%d-%d-%x", j, i, name)
-		}
-		if err := x.Submit(0, fmt.Sprint(i), false, "", names); err != nil {
-			t.Fatal(err)
-		}
-	}
-	saved := x.appendPlans(nil)
-	y.Restore(saved)
-	if len(saved) > handover.MaxPlansBytes || len(y.plans) != 2 || y.plans[planKey{0, "4"}] == nil || y.plans[planKey{0, "3"}] == nil {
-		t.Errorf("%d bytes, %q", len(saved), y.Describe(0))
-	}
 }
 
 // Predictions past the end of a series cause few origin requests.

@@ -113,7 +113,6 @@ func (x *Prefetcher) trim(limit int) int {
 		}))
 	}
 	x.wake()
-	x.changed()
 	return x.planBytes()
 }
 

@@ -17,16 +17,15 @@ func TestPlanStaysInsideDirectory(t *testing.T) {
 }
 
 func TestUsersHaveSeparatePlans(t *testing.T) {
-	x, restored := New(Config{Files: 1}), New(Config{Files: 1})
+	x := New(Config{Files: 1})
 	for uid, names := range [][]string{1: {"a"}, 2: {"b"}, 3: nil} {
 		if err := x.Submit(uint32(uid), "rank", false, "", names); err != nil {
 			t.Fatal(err)
 		}
 	}
-	restored.Restore(x.appendPlans(nil))
 	const a, b = "rank: 0 of 1 opened, next a\n", "rank: 0 of 1 opened, next b\n"
 	for uid, want := range []string{a + b, a, b, ""} {
-		if got := restored.Describe(uint32(uid)); got != want {
+		if got := x.Describe(uint32(uid)); got != want {
 			t.Errorf("Describe(%d) = %q, want %q", uid, got, want)
 		}
 	}

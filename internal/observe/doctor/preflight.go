@@ -57,7 +57,7 @@ func (n Node) checkFiles(_ context.Context, r *report) {
 	if err := canCreate(n.Config.ControlSocket); err != nil {
 		r.fail("socket", "cannot create %s: %v", n.Config.ControlSocket, err).fix("set --control-socket to a writable location")
 	}
-	if path := n.Config.KeeperSocket; path != "" && path != "systemd" {
+	if path := n.Config.KeeperSocket; path != "" {
 		if err := unix.Access(path, unix.W_OK); err != nil {
 			r.warn("keeper", "cannot use %s: %v", path, err).fix(startKeeper)
 		}
