@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
 const (
@@ -171,7 +173,7 @@ func (c *call) await(timeout time.Duration, step func() error) error {
 	case c.ctx.Err() != nil:
 		err = context.Cause(c.ctx)
 	default:
-		err = errors.New(status.Convert(err).Message())
+		err = rpcerr.Decode(err)
 	}
 	return fmt.Errorf("member %s: %w", c.member, err)
 }

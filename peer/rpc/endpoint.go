@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
 var errClosed = errors.New("node is shutting down")
@@ -112,7 +114,7 @@ func (e *Endpoint) dispatch(method string, stream grpc.ServerStream) error {
 	defer cancel(nil)
 	stop := context.AfterFunc(e.closed, func() { cancel(errClosed) })
 	defer stop()
-	return handle(handlerStream{ServerStream: stream, ctx: ctx})
+	return rpcerr.Encode(handle(handlerStream{ServerStream: stream, ctx: ctx}))
 }
 
 // A handlerStream is a stream whose context also ends when the endpoint closes.

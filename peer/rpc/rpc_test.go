@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
@@ -25,7 +27,7 @@ type testService struct {
 func (testService) Check(ctx context.Context, req *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 	switch {
 	case req.Service == "fail":
-		return nil, errors.New("handler failed")
+		return nil, fmt.Errorf("handler failed: %w", objstore.ErrNotExist)
 	case req.Service == "slow":
 		time.Sleep(5 * time.Second)
 	case strings.HasPrefix(req.Service, "hang"):
@@ -72,6 +74,9 @@ func TestLocalAndRemoteCallsBehaveAlike(t *testing.T) {
 			conn := nodes[0].Endpoint.Conn(to)
 			if err := check(t.Context(), conn, ""); err != nil {
 				t.Errorf("%s: %v", to, err)
+			}
+			if err := check(t.Context(), conn, "fail"); !errors.Is(err, objstore.ErrNotExist) {
+				t.Errorf("%s: error %v has lost its class", to, err)
 			}
 			empty := &healthpb.HealthCheckRequest{}
 			for want, err := range map[string]error{
