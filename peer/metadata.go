@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/peerpb"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -20,15 +21,15 @@ import (
 func (p *Peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
 	var reply *peerpb.HeadReply
 	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
-	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
 			Bucket: bucketOut(q.Bucket), Key: []byte(key), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
 			Identity: string(as.Identity), PresignedUrl: as.Presigned.Secret(),
 		})
-		return reply.GetFailure(), err
+		return err
 	})
-	age := time.Duration(max(0, reply.GetAgeNanos()))
+	age := ageOf(reply.GetAgeNanos(), err)
 	if err != nil {
 		return objstore.Info{}, age, err
 	}
@@ -41,16 +42,16 @@ func (p *Peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key 
 func (p *Peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	var reply *peerpb.ListPageReply
 	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
-	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
 			Bucket: bucketOut(q.Bucket), Prefix: []byte(req.Prefix), Delimiter: req.Delimiter, Token: []byte(req.Token),
 			Limit: uint32(req.Limit), MaxAgeNanos: int64(q.MaxAge), Hops: uint32(q.Hops + 1),
 			Identity: string(as.Identity), PresignedUrl: as.Presigned.Secret(),
 		})
-		return reply.GetFailure(), err
+		return err
 	})
-	age := time.Duration(max(0, reply.GetAgeNanos()))
+	age := ageOf(reply.GetAgeNanos(), err)
 	if err != nil {
 		return objstore.Page{}, age, err
 	}
@@ -63,8 +64,8 @@ func metadataKey(b objstore.Bucket, name string) string {
 	return b.Origin + "\x00" + b.Name + "\x00" + name
 }
 
-// A call performs one RPC. A Failure comes from the origin, an error from the peer.
-type call func(context.Context, peerpb.PeerClient) (*peerpb.Failure, error)
+// A call performs one RPC.
+type call func(context.Context, peerpb.PeerClient) error
 
 // callOwner tries the owner of name and then its successors.
 func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do call) error {
@@ -104,19 +105,38 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 	return chunk.ErrNotCached
 }
 
-// call performs an RPC and converts a Failure to an error.
-func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do call) error {
-	return p.connect(parent, m, timeout, func(ctx context.Context, c *memberConn) error {
-		failure, err := do(ctx, c.client)
-		if err == nil && failure != nil {
-			return &transfer.RemoteError{Peer: m.ID, Class: transfer.ErrorOfClass(failure.GetClass()), Message: failure.GetMessage()}
-		}
-		return err
-	})
+// An originError is an error that a peer received from the origin, possibly some time ago.
+type originError struct {
+	*transfer.RemoteError
+	age time.Duration
 }
 
-// connect calls do with a connection to m and translates gRPC errors.
-func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration, do func(context.Context, *memberConn) error) error {
+func (e originError) Unwrap() error { return e.RemoteError }
+
+// newOriginError converts the decoded error of a member's handler.
+func newOriginError(member string, err error) originError {
+	class, _ := transfer.ClassOf(err)
+	remote := &transfer.RemoteError{Peer: member, Class: transfer.ErrorOfClass(class), Message: err.Error()}
+	for _, detail := range rpcerr.Details(err) {
+		age, ok := detail.(*peerpb.ErrorAge)
+		if ok {
+			return originError{RemoteError: remote, age: time.Duration(age.GetAgeNanos())}
+		}
+	}
+	return originError{RemoteError: remote}
+}
+
+// ageOf returns the age of a peer's answer, which is either a response or an error.
+func ageOf(responseNanos int64, err error) time.Duration {
+	var origin originError
+	if errors.As(err, &origin) {
+		return max(0, origin.age)
+	}
+	return time.Duration(max(0, responseNanos))
+}
+
+// call performs an RPC on m and translates its error.
+func (p *Peers) call(parent context.Context, m Member, timeout time.Duration, do call) error {
 	ctx, cancel := context.WithTimeout(parent, timeout)
 	defer cancel()
 	c, err := p.calls.to(m)
@@ -124,13 +144,14 @@ func (p *Peers) connect(parent context.Context, m Member, timeout time.Duration,
 		return fmt.Errorf("call peer %s: %w: %w", m.ID, transfer.ErrUnreachable, err)
 	}
 	p.stats.CallsMade.Add(1)
-	err = do(ctx, c)
-	var remote *transfer.RemoteError
+	err = rpcerr.Decode(do(ctx, c.client))
 	switch {
 	case parent.Err() != nil:
 		return fmt.Errorf("call peer %s: %w", m.ID, context.Cause(parent))
-	case err == nil || errors.As(err, &remote):
-		return err
+	case err == nil:
+		return nil
+	case rpcerr.FromHandler(err):
+		return newOriginError(m.ID, err)
 	}
 	switch status.Code(err) {
 	case codes.Unauthenticated:

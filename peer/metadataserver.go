@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -11,11 +10,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/peerpb"
-	"github.com/shardwell/shardwell/peer/transfer"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
-
-// maxFailureBytes bounds the error text that is sent to a peer.
-const maxFailureBytes = 512
 
 var errMalformed = status.Error(codes.InvalidArgument, "malformed message")
 
@@ -42,22 +38,13 @@ func (s *metadataService) originUnreachable(q objstore.Query) bool {
 	return s.cfg.OriginHealth != nil && s.cfg.OriginHealth.Unreachable(q.Bucket.Origin)
 }
 
-// encodeFailure converts an origin error to response data. If the requester has given up, it
-// returns an RPC error instead.
-func encodeFailure(ctx context.Context, err error) (*peerpb.Failure, error) {
-	if err == nil {
-		return nil, nil
-	}
+// encodeOriginError returns the status for an origin error of the given age. If the requester has
+// given up, the error says nothing about the origin.
+func encodeOriginError(ctx context.Context, err error, age time.Duration) error {
 	if ctx.Err() != nil {
-		return nil, status.FromContextError(ctx.Err()).Err()
+		return status.FromContextError(ctx.Err()).Err()
 	}
-	class, _ := transfer.ClassOf(err)
-	return &peerpb.Failure{Class: class, Message: validText(err.Error())}, nil
-}
-
-// validText truncates text and makes it valid UTF-8, as protobuf requires.
-func validText(text string) string {
-	return strings.ToValidUTF8(text[:min(len(text), maxFailureBytes)], "?")
+	return rpcerr.Encode(err, &peerpb.ErrorAge{AgeNanos: int64(age)})
 }
 
 // maxResponseMargin is the part of a request's deadline that is reserved for the response.
@@ -79,18 +66,13 @@ func (s *metadataService) Head(ctx context.Context, r *peerpb.HeadRequest) (*pee
 		return nil, errMalformed
 	}
 	if s.originUnreachable(q) {
-		f, err := encodeFailure(ctx, chunk.ErrOriginUnreachable)
-		return &peerpb.HeadReply{Failure: f}, err
+		return nil, encodeOriginError(ctx, chunk.ErrOriginUnreachable, 0)
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
 	info, age, err := s.cfg.Metadata.Head(originCtx, access, q, string(r.Key))
-	f, err := encodeFailure(ctx, err)
 	if err != nil {
-		return nil, err
-	}
-	if f != nil {
-		return &peerpb.HeadReply{AgeNanos: int64(age), Failure: f}, nil
+		return nil, encodeOriginError(ctx, err, age)
 	}
 	return &peerpb.HeadReply{Info: infoOut(info), AgeNanos: int64(age)}, nil
 }
@@ -102,19 +84,14 @@ func (s *metadataService) ListPage(ctx context.Context, r *peerpb.ListPageReques
 		return nil, errMalformed
 	}
 	if s.originUnreachable(q) {
-		f, err := encodeFailure(ctx, chunk.ErrOriginUnreachable)
-		return &peerpb.ListPageReply{Failure: f}, err
+		return nil, encodeOriginError(ctx, chunk.ErrOriginUnreachable, 0)
 	}
 	originCtx, cancel := withResponseMargin(ctx)
 	defer cancel()
 	page, age, err := s.cfg.Metadata.List(originCtx, access, q, objstore.ListRequest{
 		Prefix: string(r.Prefix), Delimiter: r.Delimiter, Token: string(r.Token), Limit: int(r.Limit)})
-	f, err := encodeFailure(ctx, err)
 	if err != nil {
-		return nil, err
-	}
-	if f != nil {
-		return &peerpb.ListPageReply{AgeNanos: int64(age), Failure: f}, nil
+		return nil, encodeOriginError(ctx, err, age)
 	}
 	reply := pageOut(page)
 	reply.AgeNanos = int64(age)

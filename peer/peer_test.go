@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/peerpb"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -356,9 +357,12 @@ func TestMetadataOriginTimeout(t *testing.T) {
 
 // ping makes one RPC to m and ignores the origin's result.
 func ping(ctx context.Context, p *Peers, m Member) error {
-	return p.call(ctx, m, p.cfg.CallTimeout, func(ctx context.Context, c peerpb.PeerClient) (*peerpb.Failure, error) {
+	return p.call(ctx, m, p.cfg.CallTimeout, func(ctx context.Context, c peerpb.PeerClient) error {
 		_, err := c.Head(ctx, &peerpb.HeadRequest{Key: []byte("k"), Hops: 1, Identity: string(chunk.NodeIdentity)})
-		return nil, err
+		if rpcerr.FromHandler(rpcerr.Decode(err)) {
+			return nil
+		}
+		return err
 	})
 }
 

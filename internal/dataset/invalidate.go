@@ -8,6 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
+	"github.com/shardwell/shardwell/internal/dataset/datasetpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/replicated"
@@ -18,17 +23,12 @@ const (
 	// deferredTTL is how long an invalidation waits for a member that missed it.
 	deferredTTL = time.Hour
 	maxDeferred = 1024
+	// invalidateTimeout lets a member also remove the listings that it keeps on disk.
+	invalidateTimeout = 20 * time.Second
 )
 
-var invalidateMethod = rpc.Method[invalidation, int]{Name: "dataset.Invalidate", Timeout: 20 * time.Second}
-
-type invalidation struct {
-	Bucket objstore.Bucket
-	Prefix string
-}
-
 // A deferredEntry lists the members that missed the latest invalidation of a prefix.
-type deferredEntry = replicated.Entry[invalidation, []string]
+type deferredEntry = replicated.Entry[evict.Dataset, []string]
 
 // An InvalidateFunc drops cached metadata under a prefix and returns the number of entries dropped.
 type InvalidateFunc func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
@@ -39,15 +39,16 @@ type Invalidator struct {
 	members  func() []member.Member
 	local    InvalidateFunc
 	log      *slog.Logger
-	deferred *replicated.Map[invalidation, []string]
+	deferred *replicated.Map[evict.Dataset, []string]
 	wake     chan struct{}
 }
 
 // NewInvalidator returns an invalidator that passes requests from other members to local.
 func NewInvalidator(endpoint *rpc.Endpoint, overlay *replicated.Overlay, members func() []member.Member, local InvalidateFunc, log *slog.Logger) *Invalidator {
 	v := &Invalidator{endpoint: endpoint, members: members, local: local, log: log, wake: make(chan struct{}, 1)}
-	invalidateMethod.Handle(endpoint, func(ctx context.Context, req invalidation) (int, error) { return local(ctx, req.Bucket, req.Prefix) })
-	v.deferred = replicated.NewMap(overlay, replicated.Config[invalidation, []string]{Name: "invalidations", MaxEntries: maxDeferred,
+	datasetpb.RegisterMetadataServer(endpoint, metadataServer{invalidate: local})
+	v.deferred = replicated.NewMap(overlay, replicated.Config[evict.Dataset, []string]{
+		Name: "invalidations", Codec: deferredCodec, MaxEntries: maxDeferred,
 		OnChange: func([]deferredEntry) {
 			select {
 			case v.wake <- struct{}{}:
@@ -55,6 +56,19 @@ func NewInvalidator(endpoint *rpc.Endpoint, overlay *replicated.Overlay, members
 			}
 		}})
 	return v
+}
+
+type metadataServer struct {
+	datasetpb.UnimplementedMetadataServer
+	invalidate InvalidateFunc
+}
+
+func (s metadataServer) Invalidate(
+	ctx context.Context, req *datasetpb.InvalidateRequest,
+) (*datasetpb.InvalidateResponse, error) {
+	ds := evictpb.DecodeDataset(req.GetDataset())
+	dropped, err := s.invalidate(ctx, objstore.Bucket{Origin: ds.Origin, Name: ds.Bucket}, ds.Prefix)
+	return &datasetpb.InvalidateResponse{DroppedEntries: int64(dropped)}, err
 }
 
 // InvalidatePeers drops the metadata under prefix on all other members. It returns the number of
@@ -68,17 +82,23 @@ func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, pr
 			others = append(others, m.ID)
 		}
 	}
-	req := invalidation{b, prefix}
-	counts, failures := invalidateMethod.Gather(ctx, v.endpoint, others, req)
+	ds := evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix}
+	req := &datasetpb.InvalidateRequest{Dataset: evictpb.EncodeDataset(ds)}
+	counts, failures := rpc.Gather(v.endpoint, others, func(conn grpc.ClientConnInterface) (int64, error) {
+		resp, err := datasetpb.NewMetadataClient(conn).Invalidate(ctx, req, rpc.Timeout(invalidateTimeout))
+		return resp.GetDroppedEntries(), err
+	})
 	for _, m := range members {
-		if total += counts[m.ID]; failures[m.ID] != nil {
+		total += int(counts[m.ID])
+		if failures[m.ID] != nil {
 			missed, deferred = append(missed, m.ID), append(deferred, m.Name)
 		}
 	}
 	if len(missed) == 0 {
 		return total, nil, nil
 	}
-	if err := v.deferred.Set(deferredEntry{Key: req, Value: missed, Version: time.Now().UnixNano(), TTL: deferredTTL}); err != nil {
+	entry := deferredEntry{Key: ds, Value: missed, Version: time.Now().UnixNano(), TTL: deferredTTL}
+	if err := v.deferred.Set(entry); err != nil {
 		return total, nil, fmt.Errorf("%w, and too many refreshes are deferred", failures[missed[0]])
 	}
 	v.log.Warn("refresh deferred for unreachable members", "bucket", b.Name, "prefix", prefix, "members", len(missed), "error", failures[missed[0]])
@@ -90,19 +110,20 @@ func (v *Invalidator) Run(ctx context.Context) error {
 	var replication sync.WaitGroup
 	defer replication.Wait()
 	replication.Go(func() { _ = v.deferred.Run(ctx) })
-	var applied map[invalidation]int64 // versions
+	var applied map[evict.Dataset]int64 // versions
 	for {
 		select {
 		case <-v.wake:
 		case <-ctx.Done():
 			return nil
 		}
-		current := make(map[invalidation]int64)
+		current := make(map[evict.Dataset]int64)
 		for _, e := range v.deferred.Entries() {
 			current[e.Key] = e.Version
 			if e.Live(time.Now()) && applied[e.Key] != e.Version && slices.Contains(e.Value, v.endpoint.Self()) {
-				if _, err := v.local(ctx, e.Key.Bucket, e.Key.Prefix); err != nil {
-					v.log.Warn("deferred refresh failed", "bucket", e.Key.Bucket.Name, "prefix", e.Key.Prefix, "error", err)
+				bucket := objstore.Bucket{Origin: e.Key.Origin, Name: e.Key.Bucket}
+				if _, err := v.local(ctx, bucket, e.Key.Prefix); err != nil {
+					v.log.Warn("deferred refresh failed", "bucket", bucket.Name, "prefix", e.Key.Prefix, "error", err)
 				}
 			}
 		}

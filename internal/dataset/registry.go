@@ -87,14 +87,20 @@ type Registry struct {
 // NewRegistry returns a registry with the state that the previous process saved.
 func NewRegistry(cfg Config) *Registry {
 	r := &Registry{cfg: cfg}
-	r.nodeClaims = replicated.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
-	r.tenantClaims = replicated.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
+	r.nodeClaims = replicated.NewSet(cfg.Overlay, "claims", claimCodec, maxClaims, r.refresh)
+	r.tenantClaims = replicated.NewSet(cfg.Overlay, "tenantClaims", claimCodec, maxClaims, r.refresh)
 	r.pins = replicated.NewMap(cfg.Overlay, replicated.Config[pinKey, pinValue]{
-		Name: "pins", MaxEntries: maxPins, OnChange: func([]pinEntry) { r.commit() }})
+		Name: "pins", Codec: pinCodec, MaxEntries: maxPins,
+		OnChange: func([]pinEntry) { r.commit() },
+	})
 	r.replications = replicated.NewMap(cfg.Overlay, replicated.Config[Replication, struct{}]{
-		Name: "replications", MaxEntries: maxReplications, OnChange: func([]replicationEntry) { r.commit() }})
+		Name: "replications", Codec: replicationCodec, MaxEntries: maxReplications,
+		OnChange: func([]replicationEntry) { r.commit() },
+	})
 	r.reservations = replicated.NewMap(cfg.Overlay, replicated.Config[string, Reservation]{
-		Name: "reservations", MaxEntries: maxSlots, OnChange: func([]reservationEntry) { r.refresh() }})
+		Name: "reservations", Codec: reservationCodec, MaxEntries: maxSlots,
+		OnChange: func([]reservationEntry) { r.refresh() },
+	})
 	r.load()
 	r.rules.Store(r.buildRules(time.Now()))
 	return r

@@ -34,7 +34,7 @@ type StaleVersions struct {
 func NewStaleVersions(overlay *replicated.Overlay, delay func() time.Duration, drop func(chunk.Object)) *StaleVersions {
 	s := &StaleVersions{delay: delay, drop: drop, dropAt: make(map[chunk.ObjectID]time.Time)}
 	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
-		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
+		Name: "staleVersions", Codec: staleCodec, MaxEntries: maxStaleVersions, OnChange: s.schedule})
 	return s
 }
 

@@ -1,14 +1,13 @@
 package dataset
 
 import (
-	"bytes"
-	"encoding/gob"
 	"errors"
 	"io/fs"
-	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/internal/dataset/datasetpb"
 )
 
 const (
@@ -22,16 +21,6 @@ type StateStore interface {
 	WriteState(name string, data []byte) error
 }
 
-// savedState is gob-encoded because prefixes need not be UTF-8.
-type savedState struct {
-	Saved        time.Time
-	NodeClaims   []replicated.Lease[Claim]
-	TenantClaims []replicated.Lease[Claim]
-	Pins         []pinEntry
-	Replications []replicationEntry
-	Reservations []reservationEntry
-}
-
 // save writes the registry if it has changed. A failure is not fatal: other members have replicas.
 func (r *Registry) save() {
 	r.saveMu.Lock()
@@ -39,11 +28,15 @@ func (r *Registry) save() {
 	if !r.unsaved.Swap(false) {
 		return
 	}
-	var buf bytes.Buffer
-	err := gob.NewEncoder(&buf).Encode(savedState{
-		time.Now(), r.nodeClaims.Leases(), r.tenantClaims.Leases(), r.pins.Entries(), r.replications.Entries(), r.reservations.Entries()})
+	data, err := proto.Marshal(&datasetpb.State{
+		NodeClaims:   r.nodeClaims.Save(),
+		TenantClaims: r.tenantClaims.Save(),
+		Pins:         r.pins.Save(),
+		Replications: r.replications.Save(),
+		Reservations: r.reservations.Save(),
+	})
 	if err == nil {
-		err = r.cfg.State.WriteState(stateFile, buf.Bytes())
+		err = r.cfg.State.WriteState(stateFile, data)
 	}
 	if err != nil {
 		r.cfg.Logger.Warn("cannot save dataset state", "error", err)
@@ -55,17 +48,24 @@ func (r *Registry) load() {
 	if errors.Is(err, disk.ErrNoDisk) || errors.Is(err, fs.ErrNotExist) {
 		return
 	}
-	var state savedState
 	if err == nil {
-		err = gob.NewDecoder(bytes.NewReader(data)).Decode(&state)
+		err = r.restore(data)
 	}
 	if err != nil {
 		r.cfg.Logger.Warn("ignoring unreadable dataset state", "file", stateFile, "error", err)
-		return
 	}
-	r.nodeClaims.Restore(state.NodeClaims, state.Saved)
-	r.tenantClaims.Restore(state.TenantClaims, state.Saved)
-	r.pins.Restore(state.Pins)
-	r.replications.Restore(state.Replications)
-	r.reservations.Restore(state.Reservations)
+}
+
+func (r *Registry) restore(data []byte) error {
+	var state datasetpb.State
+	if err := proto.Unmarshal(data, &state); err != nil {
+		return err
+	}
+	return errors.Join(
+		r.nodeClaims.Restore(state.NodeClaims),
+		r.tenantClaims.Restore(state.TenantClaims),
+		r.pins.Restore(state.Pins),
+		r.replications.Restore(state.Replications),
+		r.reservations.Restore(state.Reservations),
+	)
 }

@@ -5,17 +5,18 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/peer/member/memberpb"
 )
 
 // memberlist tells a joining node only about live members. Members therefore add the absent ones to
 // each state exchange, so that a node that joins during another's restart builds the same ring.
 
-// Format version and limits of the absent member list.
+// Limits of the absent member list.
 const (
-	absentLayout   = 1
 	maxAbsent      = 1000
-	maxAbsentBytes = maxAbsent * (2 + MaxRecordBytes + nameMaxBytes + 32)
+	maxAbsentBytes = maxAbsent * (MaxRecordBytes + nameMaxBytes + 128) // the rest is the address and framing
 )
 
 var errAbsent = errors.New("malformed list of absent members")
@@ -30,24 +31,28 @@ type absentMember struct {
 func (v *view) absent(now time.Time) []byte {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	b := []byte{absentLayout}
-	n := 0
+	var list []absentMember
 	for _, e := range v.entries {
 		left := v.grace - now.Sub(e.downSince)
-		if len(e.live) > 0 || left <= 0 || n == maxAbsent {
+		if len(e.live) > 0 || left <= 0 || len(list) == maxAbsent {
 			continue
 		}
-		n++
-		b = appendAbsent(b, absentMember{process: e.holder, left: left})
+		list = append(list, absentMember{process: e.holder, left: left})
 	}
-	return b
+	return encodeAbsent(list)
 }
 
-func appendAbsent(b []byte, a absentMember) []byte {
-	b = varint.Append(b, uint64(a.left.Milliseconds()))
-	for _, part := range [][]byte{[]byte(a.name), []byte(a.addr.String()), a.rec.AppendBinary(nil)} {
-		b = varint.AppendText(b, part)
+func encodeAbsent(list []absentMember) []byte {
+	var state memberpb.State
+	for _, a := range list {
+		state.Absent = append(state.Absent, &memberpb.AbsentMember{
+			Name:            []byte(a.name),
+			Address:         a.addr.String(),
+			Record:          a.rec.encode(),
+			GraceLeftMillis: uint64(a.left.Milliseconds()),
+		})
 	}
+	b, _ := proto.Marshal(&state) // addresses are valid UTF-8
 	return b
 }
 
@@ -56,26 +61,24 @@ const maxLeftMs = uint64(365 * 24 * time.Hour / time.Millisecond)
 
 // parseAbsent decodes the output of view.absent.
 func parseAbsent(b []byte) ([]absentMember, error) {
-	if len(b) < 1 || b[0] != absentLayout || len(b) > maxAbsentBytes {
+	var state memberpb.State
+	if len(b) > maxAbsentBytes || proto.Unmarshal(b, &state) != nil || len(state.Absent) > maxAbsent {
 		return nil, errAbsent
 	}
-	d := varint.NewDecoder(b[1:])
 	var list []absentMember
-	for d.Left() > 0 {
-		ms := d.AtMost(maxLeftMs)
-		name, at, record := d.Text(nameMaxBytes), d.Text(64), d.Text(MaxRecordBytes)
-		if d.Bad() || len(list) == maxAbsent {
+	for _, m := range state.Absent {
+		addr, err := netip.ParseAddrPort(m.Address)
+		if err != nil || len(m.Name) > nameMaxBytes || m.GraceLeftMillis > maxLeftMs {
 			return nil, errAbsent
 		}
-		addr, err := netip.ParseAddrPort(string(at))
-		if err != nil {
-			return nil, errAbsent
-		}
-		rec, err := ParseRecord(record)
+		rec, err := decodeRecord(m.Record)
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, absentMember{process{name: string(name), addr: addr, rec: rec}, time.Duration(ms) * time.Millisecond})
+		list = append(list, absentMember{
+			process: process{name: string(m.Name), addr: addr, rec: rec},
+			left:    time.Duration(m.GraceLeftMillis) * time.Millisecond,
+		})
 	}
 	return list, nil
 }

@@ -1,13 +1,15 @@
 package member
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/hashicorp/memberlist"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/member/memberpb"
 )
 
 // MaxRecordBytes is memberlist's limit for node metadata.
@@ -18,17 +20,6 @@ const (
 	MaxIDBytes   = 64
 	MaxZoneBytes = 100
 	MaxRackBytes = 100
-)
-
-// recordLayout is the format version. Decoders ignore trailing bytes, so fields can be appended
-// without changing it.
-const recordLayout = 1
-
-// Encoded record flags.
-const (
-	flagNoOwner = 1 << iota
-	flagRestarting
-	flagLeaving
 )
 
 // A Record is the metadata that a member gossips about itself.
@@ -52,88 +43,73 @@ type Record struct {
 	CapacityBytes int64 // space for owned data; 0 if unknown
 }
 
-// recordFixedBytes is the encoded size of the fields before the strings.
-const recordFixedBytes = 4 + 2 + 2 + 4 + 4 + 8 + 8
-
-// AppendBinary appends the little-endian encoding of r to b. The fields are: format version,
-// minimum and maximum protocol, flags (u8 each); peer port, weight (u16); chunk size, block size
-// (u32); stripe threshold, start (u64); ID, zone, rack (u8 length and bytes); capacity (u64). The
-// result fits in [MaxRecordBytes] if the strings are within their limits.
+// AppendBinary appends r to b as a memberpb.Record. The encoding fits in [MaxRecordBytes] if the
+// strings are within their limits.
 func (r Record) AppendBinary(b []byte) []byte {
-	var flags byte
-	if r.NoOwner {
-		flags |= flagNoOwner
+	b, _ = proto.MarshalOptions{}.MarshalAppend(b, r.encode()) // only string fields can fail
+	return b
+}
+
+func (r Record) encode() *memberpb.Record {
+	return &memberpb.Record{
+		ProtocolMin:          uint32(r.ProtocolMin),
+		ProtocolMax:          uint32(r.ProtocolMax),
+		Id:                   []byte(r.ID),
+		Zone:                 []byte(r.Zone),
+		Rack:                 []byte(r.Rack),
+		PeerPort:             uint32(r.PeerPort),
+		Weight:               uint32(r.Weight),
+		CapacityBytes:        r.CapacityBytes,
+		StartUnixNanos:       r.Start,
+		NoOwner:              r.NoOwner,
+		Restarting:           r.Restarting,
+		Leaving:              r.Leaving,
+		ChunkBytes:           uint32(r.Geometry.ChunkBytes),
+		BlockBytes:           uint32(r.Geometry.BlockBytes),
+		StripeThresholdBytes: uint64(r.StripeThreshold),
 	}
-	if r.Restarting {
-		flags |= flagRestarting
-	}
-	if r.Leaving {
-		flags |= flagLeaving
-	}
-	b = append(b, recordLayout, r.ProtocolMin, r.ProtocolMax, flags)
-	b = binary.LittleEndian.AppendUint16(b, r.PeerPort)
-	b = binary.LittleEndian.AppendUint16(b, r.Weight)
-	b = binary.LittleEndian.AppendUint32(b, uint32(r.Geometry.ChunkBytes))
-	b = binary.LittleEndian.AppendUint32(b, uint32(r.Geometry.BlockBytes))
-	b = binary.LittleEndian.AppendUint64(b, uint64(r.StripeThreshold))
-	b = binary.LittleEndian.AppendUint64(b, r.Start)
-	for _, s := range [...]string{r.ID, r.Zone, r.Rack} {
-		b = append(b, byte(len(s)))
-		b = append(b, s...)
-	}
-	return binary.LittleEndian.AppendUint64(b, uint64(r.CapacityBytes))
 }
 
 var errRecord = errors.New("malformed member record")
 
-// ParseRecord decodes the output of [Record.AppendBinary].
+// ParseRecord decodes the output of [Record.AppendBinary]. It ignores unknown fields, and returns an
+// error if b is empty, malformed or has a field out of range.
 func ParseRecord(b []byte) (Record, error) {
-	var r Record
-	if len(b) < 1 {
-		return r, errors.New("missing member record: not a Shardwell node")
+	if len(b) == 0 {
+		return Record{}, errors.New("missing member record: not a Shardwell node")
 	}
-	if b[0] != recordLayout {
-		return r, fmt.Errorf("member record has layout %d, want %d", b[0], recordLayout)
-	}
-	if len(b) > MaxRecordBytes || len(b) < recordFixedBytes {
-		return r, errRecord
-	}
-	r.ProtocolMin, r.ProtocolMax = b[1], b[2]
-	r.NoOwner = b[3]&flagNoOwner != 0
-	r.Restarting = b[3]&flagRestarting != 0
-	r.Leaving = b[3]&flagLeaving != 0
-	r.PeerPort = binary.LittleEndian.Uint16(b[4:])
-	r.Weight = binary.LittleEndian.Uint16(b[6:])
-	r.Geometry.ChunkBytes = int64(binary.LittleEndian.Uint32(b[8:]))
-	r.Geometry.BlockBytes = int64(binary.LittleEndian.Uint32(b[12:]))
-	whole := binary.LittleEndian.Uint64(b[16:])
-	r.Start = binary.LittleEndian.Uint64(b[24:])
-	if whole > chunk.MaxObjectBytes {
+	var m memberpb.Record
+	if len(b) > MaxRecordBytes || proto.Unmarshal(b, &m) != nil {
 		return Record{}, errRecord
 	}
-	r.StripeThreshold = int64(whole)
-	b = b[recordFixedBytes:]
-	for _, f := range [...]struct {
-		to  *string
-		max int
-	}{{&r.ID, MaxIDBytes}, {&r.Zone, MaxZoneBytes}, {&r.Rack, MaxRackBytes}} {
-		if len(b) < 1 || int(b[0]) > f.max || len(b) < 1+int(b[0]) {
-			return Record{}, errRecord
-		}
-		*f.to = string(b[1 : 1+int(b[0])])
-		b = b[1+int(b[0]):]
-	}
+	return decodeRecord(&m)
+}
+
+func decodeRecord(m *memberpb.Record) (Record, error) {
 	switch {
-	case len(b) == 0: // capacity is optional
-	case len(b) < 8:
-		return Record{}, errRecord
-	default:
-		r.CapacityBytes = int64(binary.LittleEndian.Uint64(b))
-	}
-	if r.CapacityBytes < 0 || r.ID == "" || r.Weight == 0 || r.Weight > MaxWeight || r.ProtocolMin > r.ProtocolMax {
+	case m == nil,
+		len(m.Id) == 0 || len(m.Id) > MaxIDBytes || len(m.Zone) > MaxZoneBytes || len(m.Rack) > MaxRackBytes,
+		m.ProtocolMin > m.ProtocolMax || m.ProtocolMax > math.MaxUint8 || m.PeerPort > math.MaxUint16,
+		m.Weight == 0 || m.Weight > MaxWeight,
+		m.CapacityBytes < 0 || m.StripeThresholdBytes > chunk.MaxObjectBytes:
 		return Record{}, errRecord
 	}
-	return r, nil
+	return Record{
+		ProtocolMin:     uint8(m.ProtocolMin),
+		ProtocolMax:     uint8(m.ProtocolMax),
+		ID:              string(m.Id),
+		Zone:            string(m.Zone),
+		Rack:            string(m.Rack),
+		PeerPort:        uint16(m.PeerPort),
+		Weight:          uint16(m.Weight),
+		CapacityBytes:   m.CapacityBytes,
+		Start:           m.StartUnixNanos,
+		NoOwner:         m.NoOwner,
+		Restarting:      m.Restarting,
+		Leaving:         m.Leaving,
+		Geometry:        chunk.Geometry{ChunkBytes: int64(m.ChunkBytes), BlockBytes: int64(m.BlockBytes)},
+		StripeThreshold: int64(m.StripeThresholdBytes),
+	}, nil
 }
 
 // mismatch describes why r is incompatible with the local record, or returns "".

@@ -3,13 +3,14 @@ package member
 import (
 	"bytes"
 	"net/netip"
-	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/member/memberpb"
 	"github.com/shardwell/shardwell/peer/ring"
 )
 
@@ -47,22 +48,11 @@ func TestRecordRoundTrip(t *testing.T) {
 		if err != nil || got != r {
 			rt.Fatalf("%+v, %v; want %+v", got, err, r)
 		}
-		// Unknown trailing fields are ignored.
-		if more, err := ParseRecord(append(b, 1, 2, 3)); err != nil || more != r {
+		// Unknown fields are ignored.
+		if more, err := ParseRecord(append(b, 0xf8, 0x07, 1)); err != nil || more != r {
 			rt.Fatalf("with more fields: %+v, %v", more, err)
 		}
 	})
-}
-
-// The encoding is part of the protocol.
-func TestRecordEncodingIsStable(t *testing.T) {
-	r := Record{ProtocolMin: 1, ProtocolMax: 2, NoOwner: true, Leaving: true, PeerPort: 0x1234, Weight: 3,
-		Geometry: chunk.DefaultGeometry(), StripeThreshold: 1 << 30, Start: 5, ID: "i", Zone: "zo", Rack: "rac", CapacityBytes: 7}
-	want := []byte("\x01\x01\x02\x05\x34\x12\x03\x00\x00\x00\x80\x00\x00\x00\x04\x00" +
-		"\x00\x00\x00\x40\x00\x00\x00\x00\x05\x00\x00\x00\x00\x00\x00\x00\x01i\x02zo\x03rac\x07\x00\x00\x00\x00\x00\x00\x00")
-	if got := r.AppendBinary(nil); !bytes.Equal(got, want) {
-		t.Errorf("%q, want %q", got, want)
-	}
 }
 
 func TestWeightsAndIDsFitTheRing(t *testing.T) {
@@ -73,30 +63,29 @@ func TestWeightsAndIDsFitTheRing(t *testing.T) {
 
 func TestParseRecordErrors(t *testing.T) {
 	good := Record{Weight: 1, ID: "node", Zone: "z", Rack: "r"}.AppendBinary(nil)
-	for n := range len(good) {
-		if n == len(good)-8 {
-			continue // capacity is optional
-		}
-		if _, err := ParseRecord(good[:n]); err == nil {
-			t.Errorf("a record cut to %d bytes was accepted", n)
+	for _, cut := range []int{0, 1, len(good) - 2, len(good) - 1} {
+		if _, err := ParseRecord(good[:cut]); err == nil {
+			t.Errorf("a record cut to %d bytes was accepted", cut)
 		}
 	}
-	other := bytes.Clone(good)
-	other[0] = 9
-	if _, err := ParseRecord(other); err == nil || !strings.Contains(err.Error(), "layout 9") {
-		t.Errorf("another layout: %v", err)
+	for _, field := range []*memberpb.Record{
+		{Id: make([]byte, MaxIDBytes+1)},
+		{Zone: make([]byte, MaxZoneBytes+1)},
+		{Rack: make([]byte, MaxRackBytes+1)},
+		{ProtocolMin: 1},
+		{ProtocolMax: 1 << 8},
+		{PeerPort: 1 << 16},
+		{Weight: MaxWeight + 1},
+		{CapacityBytes: -1},
+		{StripeThresholdBytes: chunk.MaxObjectBytes + 1},
+	} {
+		b, _ := proto.MarshalOptions{}.MarshalAppend(bytes.Clone(good), field) // the last value of a field counts
+		if _, err := ParseRecord(b); err == nil {
+			t.Errorf("a record with %v was accepted", field)
+		}
 	}
 	if _, err := ParseRecord(append(good, make([]byte, MaxRecordBytes)...)); err == nil {
 		t.Error("a record that is too long was accepted")
-	}
-}
-
-func TestRecordCapacityIsOptional(t *testing.T) {
-	want := Record{Weight: 1, ID: "node", Zone: "z", Rack: "r", CapacityBytes: 5}
-	b := want.AppendBinary(nil)
-	want.CapacityBytes = 0
-	if got, err := ParseRecord(b[:len(b)-8]); err != nil || got != want {
-		t.Errorf("%+v, %v", got, err)
 	}
 }
 
@@ -125,7 +114,7 @@ func TestAbsentRoundTrip(t *testing.T) {
 			},
 			left: time.Duration(rapid.IntRange(0, 1e6).Draw(rt, "left")) * time.Millisecond,
 		}
-		b := appendAbsent(appendAbsent([]byte{absentLayout}, want), want)
+		b := encodeAbsent([]absentMember{want, want})
 		got, err := parseAbsent(b)
 		if err != nil || len(got) != 2 || got[0] != want || got[1] != want {
 			rt.Fatalf("%+v, %v; want twice %+v", got, err, want)
@@ -135,11 +124,11 @@ func TestAbsentRoundTrip(t *testing.T) {
 
 func FuzzParseAbsent(f *testing.F) {
 	a := absentMember{process{name: "n", addr: netip.MustParseAddrPort("[fd00::1]:7946"), rec: Record{Weight: 1, ID: "x"}}, time.Minute}
-	f.Add(appendAbsent([]byte{absentLayout}, a))
-	f.Add([]byte{absentLayout})
+	f.Add(encodeAbsent([]absentMember{a}))
+	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		list, err := parseAbsent(b)
-		if err == nil && len(list) > len(b)/recordFixedBytes {
+		if err == nil && len(list) > min(maxAbsent, len(b)/len("0.0.0.0:0")) {
 			t.Errorf("decoded %d members from %d bytes", len(list), len(b))
 		}
 	})

@@ -144,30 +144,28 @@ func (x *Info) GetModTimeUnixNano() int64 {
 	return 0
 }
 
-// Failure is an origin error. It is part of the response because "not found" is cached and has
-// an age.
-type Failure struct {
+// ErrorAge is a detail of an origin error, because "not found" is cached and has an age.
+type ErrorAge struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Class         string                 `protobuf:"bytes,1,opt,name=class,proto3" json:"class,omitempty"` // as in the Shardwell-Error header of chunk transfers
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	AgeNanos      int64                  `protobuf:"varint,1,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Failure) Reset() {
-	*x = Failure{}
+func (x *ErrorAge) Reset() {
+	*x = ErrorAge{}
 	mi := &file_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Failure) String() string {
+func (x *ErrorAge) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Failure) ProtoMessage() {}
+func (*ErrorAge) ProtoMessage() {}
 
-func (x *Failure) ProtoReflect() protoreflect.Message {
+func (x *ErrorAge) ProtoReflect() protoreflect.Message {
 	mi := &file_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -179,23 +177,16 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Failure.ProtoReflect.Descriptor instead.
-func (*Failure) Descriptor() ([]byte, []int) {
+// Deprecated: Use ErrorAge.ProtoReflect.Descriptor instead.
+func (*ErrorAge) Descriptor() ([]byte, []int) {
 	return file_peer_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *Failure) GetClass() string {
+func (x *ErrorAge) GetAgeNanos() int64 {
 	if x != nil {
-		return x.Class
+		return x.AgeNanos
 	}
-	return ""
-}
-
-func (x *Failure) GetMessage() string {
-	if x != nil {
-		return x.Message
-	}
-	return ""
+	return 0
 }
 
 type HeadRequest struct {
@@ -286,7 +277,6 @@ type HeadReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Info          *Info                  `protobuf:"bytes,1,opt,name=info,proto3" json:"info,omitempty"`
 	AgeNanos      int64                  `protobuf:"varint,2,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	Failure       *Failure               `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -333,13 +323,6 @@ func (x *HeadReply) GetAgeNanos() int64 {
 		return x.AgeNanos
 	}
 	return 0
-}
-
-func (x *HeadReply) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
 }
 
 type ListPageRequest struct {
@@ -456,7 +439,6 @@ type ListPageReply struct {
 	Prefixes      [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
 	Next          []byte                 `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
 	AgeNanos      int64                  `protobuf:"varint,4,opt,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
-	Failure       *Failure               `protobuf:"bytes,5,opt,name=failure,proto3" json:"failure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -519,13 +501,6 @@ func (x *ListPageReply) GetAgeNanos() int64 {
 	return 0
 }
 
-func (x *ListPageReply) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
 var File_peer_proto protoreflect.FileDescriptor
 
 const file_peer_proto_rawDesc = "" +
@@ -539,21 +514,19 @@ const file_peer_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
 	"\x04etag\x18\x03 \x01(\fR\x04etag\x12+\n" +
-	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\"9\n" +
-	"\aFailure\x12\x14\n" +
-	"\x05class\x18\x01 \x01(\tR\x05class\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xcb\x01\n" +
+	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\"'\n" +
+	"\bErrorAge\x12\x1b\n" +
+	"\tage_nanos\x18\x01 \x01(\x03R\bageNanos\"\xcb\x01\n" +
 	"\vHeadRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\"\n" +
 	"\rmax_age_nanos\x18\x03 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\x04 \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\x05 \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\x06 \x01(\tR\bidentity\"\x8b\x01\n" +
+	"\bidentity\x18\x06 \x01(\tR\bidentity\"U\n" +
 	"\tHeadReply\x12+\n" +
 	"\x04info\x18\x01 \x01(\v2\x17.shardwell.peer.v1.InfoR\x04info\x12\x1b\n" +
-	"\tage_nanos\x18\x02 \x01(\x03R\bageNanos\x124\n" +
-	"\afailure\x18\x03 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure\"\x9f\x02\n" +
+	"\tage_nanos\x18\x02 \x01(\x03R\bageNanos\"\x9f\x02\n" +
 	"\x0fListPageRequest\x121\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x19.shardwell.peer.v1.BucketR\x06bucket\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1c\n" +
@@ -563,13 +536,12 @@ const file_peer_proto_rawDesc = "" +
 	"\rmax_age_nanos\x18\x06 \x01(\x03R\vmaxAgeNanos\x12\x12\n" +
 	"\x04hops\x18\a \x01(\rR\x04hops\x12#\n" +
 	"\rpresigned_url\x18\b \x01(\tR\fpresignedUrl\x12\x1a\n" +
-	"\bidentity\x18\t \x01(\tR\bidentity\"\xc5\x01\n" +
+	"\bidentity\x18\t \x01(\tR\bidentity\"\x8f\x01\n" +
 	"\rListPageReply\x121\n" +
 	"\aobjects\x18\x01 \x03(\v2\x17.shardwell.peer.v1.InfoR\aobjects\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\fR\x04next\x12\x1b\n" +
-	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos\x124\n" +
-	"\afailure\x18\x05 \x01(\v2\x1a.shardwell.peer.v1.FailureR\afailure2\x9e\x01\n" +
+	"\tage_nanos\x18\x04 \x01(\x03R\bageNanos2\x9e\x01\n" +
 	"\x04Peer\x12D\n" +
 	"\x04Head\x12\x1e.shardwell.peer.v1.HeadRequest\x1a\x1c.shardwell.peer.v1.HeadReply\x12P\n" +
 	"\bListPage\x12\".shardwell.peer.v1.ListPageRequest\x1a .shardwell.peer.v1.ListPageReplyB,Z*github.com/shardwell/shardwell/peer/peerpbb\x06proto3"
@@ -590,7 +562,7 @@ var file_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_peer_proto_goTypes = []any{
 	(*Bucket)(nil),          // 0: shardwell.peer.v1.Bucket
 	(*Info)(nil),            // 1: shardwell.peer.v1.Info
-	(*Failure)(nil),         // 2: shardwell.peer.v1.Failure
+	(*ErrorAge)(nil),        // 2: shardwell.peer.v1.ErrorAge
 	(*HeadRequest)(nil),     // 3: shardwell.peer.v1.HeadRequest
 	(*HeadReply)(nil),       // 4: shardwell.peer.v1.HeadReply
 	(*ListPageRequest)(nil), // 5: shardwell.peer.v1.ListPageRequest
@@ -599,19 +571,17 @@ var file_peer_proto_goTypes = []any{
 var file_peer_proto_depIdxs = []int32{
 	0, // 0: shardwell.peer.v1.HeadRequest.bucket:type_name -> shardwell.peer.v1.Bucket
 	1, // 1: shardwell.peer.v1.HeadReply.info:type_name -> shardwell.peer.v1.Info
-	2, // 2: shardwell.peer.v1.HeadReply.failure:type_name -> shardwell.peer.v1.Failure
-	0, // 3: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
-	1, // 4: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
-	2, // 5: shardwell.peer.v1.ListPageReply.failure:type_name -> shardwell.peer.v1.Failure
-	3, // 6: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
-	5, // 7: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
-	4, // 8: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
-	6, // 9: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
-	8, // [8:10] is the sub-list for method output_type
-	6, // [6:8] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	0, // 2: shardwell.peer.v1.ListPageRequest.bucket:type_name -> shardwell.peer.v1.Bucket
+	1, // 3: shardwell.peer.v1.ListPageReply.objects:type_name -> shardwell.peer.v1.Info
+	3, // 4: shardwell.peer.v1.Peer.Head:input_type -> shardwell.peer.v1.HeadRequest
+	5, // 5: shardwell.peer.v1.Peer.ListPage:input_type -> shardwell.peer.v1.ListPageRequest
+	4, // 6: shardwell.peer.v1.Peer.Head:output_type -> shardwell.peer.v1.HeadReply
+	6, // 7: shardwell.peer.v1.Peer.ListPage:output_type -> shardwell.peer.v1.ListPageReply
+	6, // [6:8] is the sub-list for method output_type
+	4, // [4:6] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_peer_proto_init() }

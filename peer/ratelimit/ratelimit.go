@@ -14,7 +14,10 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/ratelimit/ratelimitpb"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -25,13 +28,6 @@ const (
 	// idleTimeout is how long an unused limiter is kept.
 	idleTimeout = time.Minute
 )
-
-var leaseMethod = rpc.Method[leaseRequest, grant]{Name: "budget.Lease", Timeout: requestTimeout}
-
-type leaseRequest struct {
-	Origin, Member string
-	Rate, Demand   float64 // bytes per second: the cluster's limit and the member's demand
-}
 
 // A Manager limits this node's origin traffic and coordinates the origins that the ring assigns
 // to it. It is safe for concurrent use. The caller must start [Manager.Run].
@@ -59,7 +55,7 @@ func NewManager(endpoint *rpc.Endpoint, table func() *ring.Table, rate int64) *M
 		rate: float64(rate), endpoint: endpoint, table: table, wake: make(chan struct{}, 1),
 		limiters: make(map[string]*activeLimiter), ledgers: make(map[string]*ledger),
 	}
-	leaseMethod.Handle(endpoint, m.serveLease)
+	ratelimitpb.RegisterCoordinatorServer(endpoint, server{manager: m})
 	return m
 }
 
@@ -146,29 +142,51 @@ func (m *Manager) coordinator(origin string) string {
 }
 
 func (m *Manager) request(ctx context.Context, origin string, demand float64) (grant, error) {
-	g, err := leaseMethod.Call(ctx, m.endpoint, m.coordinator(origin), leaseRequest{origin, m.endpoint.Self(), m.rate, demand})
-	if err == nil && (!inRange(g.BytesPerSecond, m.rate) || g.TTL <= 0 || g.TTL > leaseTTL) {
-		err = errors.New("malformed lease")
+	req := &ratelimitpb.LeaseRequest{
+		Origin:               []byte(origin),
+		Member:               m.endpoint.Self(),
+		LimitBytesPerSecond:  m.rate,
+		DemandBytesPerSecond: demand,
 	}
-	return g, err
+	client := ratelimitpb.NewCoordinatorClient(m.endpoint.Conn(m.coordinator(origin)))
+	resp, err := client.Lease(ctx, req, rpc.Timeout(requestTimeout))
+	if err != nil {
+		return grant{}, err
+	}
+	g := grant{BytesPerSecond: resp.GetBytesPerSecond(), TTL: resp.GetTtl().AsDuration()}
+	if !inRange(g.BytesPerSecond, m.rate) || g.TTL <= 0 || g.TTL > leaseTTL {
+		return grant{}, errors.New("malformed lease")
+	}
+	return g, nil
 }
 
-func (m *Manager) serveLease(_ context.Context, req leaseRequest) (grant, error) {
-	if !inRange(req.Rate, math.MaxInt64) || !inRange(req.Demand, math.MaxInt64) ||
+type server struct {
+	ratelimitpb.UnimplementedCoordinatorServer
+	manager *Manager
+}
+
+func (s server) Lease(_ context.Context, req *ratelimitpb.LeaseRequest) (*ratelimitpb.LeaseResponse, error) {
+	if !inRange(req.LimitBytesPerSecond, math.MaxInt64) || !inRange(req.DemandBytesPerSecond, math.MaxInt64) ||
 		len(req.Origin) > chunk.MaxOriginBytes || len(req.Member) > ring.MaxIDBytes {
-		return grant{}, errors.New("malformed lease request")
+		return nil, errors.New("malformed lease request")
 	}
+	g := s.manager.lease(string(req.Origin), req.Member, req.LimitBytesPerSecond, req.DemandBytesPerSecond)
+	return &ratelimitpb.LeaseResponse{BytesPerSecond: g.BytesPerSecond, Ttl: durationpb.New(g.TTL)}, nil
+}
+
+// lease grants a member its share of an origin. The limit and the demand are in bytes per second.
+func (m *Manager) lease(origin, member string, limit, demand float64) grant {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	l := m.ledgers[req.Origin]
-	if m.coordinator(req.Origin) != m.endpoint.Self() || l == nil && len(m.ledgers) >= maxLedgers {
-		return grant{TTL: shortTTL}, nil // the member retries shortly
+	l := m.ledgers[origin]
+	if m.coordinator(origin) != m.endpoint.Self() || l == nil && len(m.ledgers) >= maxLedgers {
+		return grant{TTL: shortTTL} // the member retries shortly
 	}
 	if l == nil {
 		l = new(ledger)
-		m.ledgers[req.Origin] = l
+		m.ledgers[origin] = l
 	}
-	return l.request(time.Now(), req.Rate, req.Member, req.Demand, m.table().Len()), nil
+	return l.request(time.Now(), limit, member, demand, m.table().Len())
 }
 
 // inRange reports whether 0 <= rate <= limit. It is false for NaN.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -15,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ratelimit/ratelimitpb"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -145,7 +145,7 @@ func TestSingleReaderGetsWholeRate(t *testing.T) {
 func TestReturningCoordinatorSettlesAgain(t *testing.T) {
 	withCluster(t, 4, func(t *testing.T, c *testCluster) {
 		lease := func(node int) float64 {
-			g, _ := c.managers[node].serveLease(t.Context(), leaseRequest{"o", "m", testRate, testRate})
+			g := c.managers[node].lease("o", "m", testRate, testRate)
 			return g.BytesPerSecond / testRate
 		}
 		expectSettling := func(phase string) {
@@ -192,8 +192,13 @@ func TestCanceledWaiterReleasesLimiter(t *testing.T) {
 }
 
 func TestMalformedLeaseRequest(t *testing.T) {
-	for i, req := range []leaseRequest{{Rate: math.NaN()}, {Rate: -1}, {Demand: math.Inf(1)}, {Origin: strings.Repeat("x", 1<<16)}} {
-		if _, err := new(Manager).serveLease(t.Context(), req); err == nil {
+	for i, req := range []*ratelimitpb.LeaseRequest{
+		{LimitBytesPerSecond: math.NaN()},
+		{LimitBytesPerSecond: -1},
+		{DemandBytesPerSecond: math.Inf(1)},
+		{Origin: make([]byte, 1<<16)},
+	} {
+		if _, err := new(server).Lease(t.Context(), req); err == nil {
 			t.Errorf("request %d was accepted", i)
 		}
 	}

@@ -6,6 +6,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -106,7 +109,13 @@ func (m *Map[K, V]) keys() map[K]struct{} {
 // send delivers one update and keeps the link busy until the next may follow.
 func (m *Map[K, V]) send(ctx context.Context, neighbor string, l *link[K]) {
 	u := m.nextUpdate(l)
-	_, err := m.push.Call(ctx, m.overlay.endpoint, neighbor, u)
+	req := &replicatedpb.PushRequest{
+		Map:     m.cfg.Name,
+		From:    u.From,
+		Resync:  u.Resync,
+		Entries: encodeEntries(u.Entries, u.Sent),
+	}
+	_, err := replicatedpb.NewMapsClient(m.overlay.endpoint.Conn(neighbor)).Push(ctx, req, rpc.Timeout(pushTimeout))
 
 	delay := pushInterval
 	m.mu.Lock()
@@ -151,13 +160,18 @@ func (m *Map[K, V]) nextUpdate(l *link[K]) update[K, V] {
 	return u
 }
 
-func (m *Map[K, V]) receive(_ context.Context, u update[K, V]) (struct{}, error) {
-	changed := m.merge(u)
+func (m *Map[K, V]) receive(req *replicatedpb.PushRequest) error {
+	entries, err := m.decodeEntries(req.GetEntries())
+	if err != nil {
+		return err
+	}
+	sent := req.GetEntries().GetTime().AsTime()
+	changed := m.merge(update[K, V]{From: req.GetFrom(), Resync: req.GetResync(), Sent: sent, Entries: entries})
 	m.signal()
 	if len(changed) > 0 && m.cfg.OnChange != nil {
 		m.cfg.OnChange(changed)
 	}
-	return struct{}{}, nil
+	return nil
 }
 
 // merge stores and returns the entries of u that are newer than the local ones.

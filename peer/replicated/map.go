@@ -11,12 +11,15 @@ package replicated
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/shardwell/shardwell/peer/rpc"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
 // ErrFull reports that a map has reached Config.MaxEntries unexpired entries.
@@ -30,6 +33,10 @@ type Entry[K comparable, V any] struct {
 	Version int64
 	TTL     time.Duration // lifetime that the writer requested; zero deletes the key
 	Expires time.Time     // on the local clock; set by the map
+
+	// item is Key and Value as their writer encoded them. Members forward and save it unchanged, so
+	// that fields of a newer version survive the passage through an older one.
+	item *anypb.Any
 }
 
 // Live reports whether the entry is unexpired at the given time.
@@ -39,9 +46,10 @@ func (e Entry[K, V]) compare(other Entry[K, V]) int {
 	return cmp.Or(cmp.Compare(e.Version, other.Version), cmp.Compare(e.TTL, other.TTL))
 }
 
-// Config configures a [Map]. Name and MaxEntries must be the same on all members.
+// Config configures a [Map]. Name, Codec and MaxEntries must be the same on all members.
 type Config[K comparable, V any] struct {
-	Name string
+	Name  string
+	Codec Codec[K, V]
 
 	// MaxEntries bounds the map. Expired entries remain as tombstones until their space is needed,
 	// so that a member returning from a partition cannot revive a deleted key.
@@ -52,12 +60,11 @@ type Config[K comparable, V any] struct {
 	OnChange func([]Entry[K, V])
 }
 
-// A Map is a replicated last-writer-wins map with expiring entries. K and V must be encodable with
-// encoding/gob. A Map is safe for concurrent use; it sends updates while [Map.Run] runs.
+// A Map is a replicated last-writer-wins map with expiring entries. It is safe for concurrent use,
+// and sends updates while [Map.Run] runs.
 type Map[K comparable, V any] struct {
 	cfg     Config[K, V]
 	overlay *Overlay
-	push    rpc.Method[update[K, V], struct{}]
 	wake    chan struct{} // asks Run to start sends
 
 	mu        sync.Mutex
@@ -66,15 +73,14 @@ type Map[K comparable, V any] struct {
 	delivered chan struct{}       // closed and replaced when a send ends
 }
 
-// NewMap returns an empty map and registers its RPC method.
+// NewMap returns an empty map and registers it with the overlay.
 func NewMap[K comparable, V any](overlay *Overlay, cfg Config[K, V]) *Map[K, V] {
 	m := &Map[K, V]{
 		cfg: cfg, overlay: overlay,
-		push:    rpc.Method[update[K, V], struct{}]{Name: "gossip." + cfg.Name, Timeout: pushTimeout},
 		entries: make(map[K]Entry[K, V]), links: make(map[string]*link[K]),
 		wake: make(chan struct{}, 1), delivered: make(chan struct{}),
 	}
-	m.push.Handle(overlay.endpoint, m.receive)
+	overlay.register(cfg.Name, m.receive)
 	return m
 }
 
@@ -93,11 +99,19 @@ func (m *Map[K, V]) Entries() []Entry[K, V] {
 }
 
 // Set stores entries and queues them for the other members. It stores all of them, or none and
-// returns [ErrFull].
+// returns [ErrFull] or the error of encoding one.
 //
 // Set raises each Version above that of the entry it replaces. Leave it zero if many members write
 // the same value: their writes then have equal versions and spread as one. Otherwise use the time.
 func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
+	entries = slices.Clone(entries)
+	for i, e := range entries {
+		item, err := m.cfg.Codec.encode(e.Key, e.Value)
+		if err != nil {
+			return fmt.Errorf("encode an entry of map %s: %w", m.cfg.Name, err)
+		}
+		entries[i].item = item
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
@@ -112,8 +126,21 @@ func (m *Map[K, V]) Set(entries ...Entry[K, V]) error {
 	return nil
 }
 
-// Restore loads entries that an earlier process saved from [Map.Entries]. Call it before Run.
-func (m *Map[K, V]) Restore(entries []Entry[K, V]) {
+// Save returns all entries for a later [Map.Restore].
+func (m *Map[K, V]) Save() *replicatedpb.Entries { return encodeEntries(m.Entries(), time.Now()) }
+
+// Restore loads the entries that an earlier process saved. Call it before Run. If an entry is
+// malformed, it loads none and returns an error.
+func (m *Map[K, V]) Restore(saved *replicatedpb.Entries) error {
+	entries, err := m.decodeEntries(saved)
+	if err != nil {
+		return err
+	}
+	m.restore(entries)
+	return nil
+}
+
+func (m *Map[K, V]) restore(entries []Entry[K, V]) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries[:min(len(entries), m.cfg.MaxEntries)] {

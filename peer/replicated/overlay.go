@@ -1,10 +1,13 @@
 package replicated
 
 import (
+	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"sync"
 
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -24,11 +27,39 @@ type Overlay struct {
 	mu        sync.Mutex
 	cachedFor *ring.Table
 	cached    []string
+	receivers map[string]receiver // by map name
 }
 
-// NewOverlay returns the overlay over the live members of the current table.
+// A receiver merges an update into one map.
+type receiver func(*replicatedpb.PushRequest) error
+
+// NewOverlay returns the overlay over the live members of the current table, and registers the
+// service for all its maps. An endpoint has one overlay.
 func NewOverlay(endpoint *rpc.Endpoint, table func() *ring.Table) *Overlay {
-	return &Overlay{endpoint: endpoint, table: table}
+	o := &Overlay{endpoint: endpoint, table: table, receivers: make(map[string]receiver)}
+	replicatedpb.RegisterMapsServer(endpoint, server{overlay: o})
+	return o
+}
+
+func (o *Overlay) register(name string, receive receiver) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.receivers[name] = receive
+}
+
+type server struct {
+	replicatedpb.UnimplementedMapsServer
+	overlay *Overlay
+}
+
+func (s server) Push(_ context.Context, req *replicatedpb.PushRequest) (*replicatedpb.PushResponse, error) {
+	s.overlay.mu.Lock()
+	receive := s.overlay.receivers[req.GetMap()]
+	s.overlay.mu.Unlock()
+	if receive == nil {
+		return nil, fmt.Errorf("unknown map %.64q", req.GetMap())
+	}
+	return &replicatedpb.PushResponse{}, receive(req)
 }
 
 func (o *Overlay) neighbors() []string {

@@ -9,6 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
@@ -20,8 +25,17 @@ type (
 
 const testLimit = 16
 
+// testCodec borrows a message that has two numbers.
+var testCodec = NewCodec(
+	func(key, value int) *durationpb.Duration {
+		return &durationpb.Duration{Seconds: int64(key), Nanos: int32(value)}
+	},
+	func(m *durationpb.Duration) (int, int) { return int(m.Seconds), int(m.Nanos) },
+)
+
 func startMap(c *rpctest.Cluster, n *rpctest.Node) *testMap {
-	m := NewMap(NewOverlay(n.Endpoint, c.History.Current), Config[int, int]{Name: "test", MaxEntries: testLimit})
+	cfg := Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit}
+	m := NewMap(NewOverlay(n.Endpoint, c.History.Current), cfg)
 	n.Go(m.Run)
 	return m
 }
@@ -160,6 +174,34 @@ func TestExpiryIgnoresClockSkew(t *testing.T) {
 		all[0].merge(update[int, int]{Sent: remote, Entries: []testEntry{{Version: 1, TTL: time.Hour, Expires: remote.Add(time.Minute)}}})
 		if got := time.Until(all[0].Get(0).Expires); got != time.Minute {
 			t.Errorf("entry expires in %v, want 1m", got)
+		}
+	})
+}
+
+func TestOlderMemberKeepsFieldsThatItDoesNotKnow(t *testing.T) {
+	withMaps(t, 2, func(t *testing.T, _ *rpctest.Cluster, all []*testMap) {
+		older := all[1]
+		older.cfg.Codec = NewCodec(
+			func(key, _ int) *durationpb.Duration { return &durationpb.Duration{Seconds: int64(key)} },
+			func(m *durationpb.Duration) (int, int) { return int(m.Seconds), 0 },
+		)
+		set(t, all[0], testEntry{Key: 1, Value: 7, TTL: time.Hour})
+		time.Sleep(time.Second)
+		entries, err := all[0].decodeEntries(older.Save())
+		if err != nil || len(entries) != 1 || entries[0].Value != 7 {
+			t.Errorf("the older member passes on %+v, %v", entries, err)
+		}
+	})
+}
+
+func TestItemOfAnotherTypeIsRejected(t *testing.T) {
+	withMaps(t, 1, func(t *testing.T, _ *rpctest.Cluster, all []*testMap) {
+		item, err := anypb.New(timestamppb.Now()) // has the same fields as the expected type
+		if err != nil {
+			t.Fatal(err)
+		}
+		if all[0].Restore(&replicatedpb.Entries{Entries: []*replicatedpb.Entry{{Item: item}}}) == nil {
+			t.Errorf("restored %+v", all[0].Entries())
 		}
 	})
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
 const (
@@ -30,12 +32,19 @@ type Set[K comparable] struct {
 }
 
 // NewSet returns an empty set of at most maxKeys keys. It calls onChange after it receives updates.
-func NewSet[K comparable](overlay *Overlay, name string, maxKeys int, onChange func()) *Set[K] {
+func NewSet[K comparable](
+	overlay *Overlay, name string, codec Codec[K, struct{}], maxKeys int, onChange func(),
+) *Set[K] {
 	s := &Set[K]{held: make(map[K]int)}
-	s.leases = NewMap(overlay, Config[K, struct{}]{Name: name, MaxEntries: maxKeys, OnChange: func([]Lease[K]) {
-		s.renewAll()
-		onChange()
-	}})
+	s.leases = NewMap(overlay, Config[K, struct{}]{
+		Name:       name,
+		Codec:      codec,
+		MaxEntries: maxKeys,
+		OnChange: func([]Lease[K]) {
+			s.renewAll()
+			onChange()
+		},
+	})
 	return s
 }
 
@@ -62,15 +71,23 @@ func (s *Set[K]) Release(key K, grace time.Duration) {
 // Leases returns all leases, including expired ones.
 func (s *Set[K]) Leases() []Lease[K] { return s.leases.Entries() }
 
-// Restore loads leases that an earlier process saved at the given time. Keys that were held then
-// stay in the set for half of LeaseTTL, so that their holders can restart too.
-func (s *Set[K]) Restore(leases []Lease[K], saved time.Time) {
+// Save returns all leases for a later [Set.Restore].
+func (s *Set[K]) Save() *replicatedpb.Entries { return s.leases.Save() }
+
+// Restore is like [Map.Restore]. Keys that were held when the leases were saved stay in the set for
+// half of LeaseTTL, so that their holders can restart too.
+func (s *Set[K]) Restore(saved *replicatedpb.Entries) error {
+	leases, err := s.leases.decodeEntries(saved)
+	if err != nil {
+		return err
+	}
 	for i, l := range leases {
-		if l.Live(saved) && l.TTL == LeaseTTL {
+		if l.Live(saved.GetTime().AsTime()) && l.TTL == LeaseTTL {
 			leases[i].Expires = time.Now().Add(LeaseTTL / 2)
 		}
 	}
-	s.leases.Restore(leases)
+	s.leases.restore(leases)
+	return nil
 }
 
 // Flush is like [Map.Flush].

@@ -2,7 +2,6 @@ package volume
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,10 +9,14 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/volume/tuningpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
 const (
@@ -52,18 +55,41 @@ type Tunings struct {
 func NewTunings(overlay *replicated.Overlay, state dataset.StateStore, log *slog.Logger) *Tunings {
 	t := &Tunings{state: state, log: log, changed: make(chan struct{}, 1)}
 	t.entries = replicated.NewMap(overlay, replicated.Config[string, control.Tuning]{
-		Name: "volumes", MaxEntries: maxTunings, OnChange: func([]tuningEntry) { t.commit() }})
-	var saved []tuningEntry
-	data, err := state.ReadState(stateFile, maxStateBytes)
-	if err == nil {
-		err = json.Unmarshal(data, &saved)
-	}
-	if err == nil {
-		t.entries.Restore(saved)
-	} else if !errors.Is(err, disk.ErrNoDisk) && !errors.Is(err, fs.ErrNotExist) {
+		Name:       "volumes",
+		Codec:      replicated.NewCodec(encodeTuningItem, decodeTuningItem),
+		MaxEntries: maxTunings,
+		OnChange:   func([]tuningEntry) { t.commit() },
+	})
+	err := t.load()
+	if err != nil && !errors.Is(err, disk.ErrNoDisk) && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("ignoring unreadable volume settings", "file", stateFile, "error", err)
 	}
 	return t
+}
+
+func (t *Tunings) load() error {
+	data, err := t.state.ReadState(stateFile, maxStateBytes)
+	if err != nil {
+		return err
+	}
+	var saved replicatedpb.Entries
+	if err := proto.Unmarshal(data, &saved); err != nil {
+		return err
+	}
+	return t.entries.Restore(&saved)
+}
+
+func encodeTuningItem(volume string, t control.Tuning) *tuningpb.VolumeTuning {
+	return &tuningpb.VolumeTuning{
+		Volume:      volume,
+		CachePolicy: t.CachePolicy,
+		QuotaBytes:  t.QuotaBytes,
+		Prefetch:    t.Prefetch,
+	}
+}
+
+func decodeTuningItem(m *tuningpb.VolumeTuning) (string, control.Tuning) {
+	return m.Volume, control.Tuning{CachePolicy: m.CachePolicy, QuotaBytes: m.QuotaBytes, Prefetch: m.Prefetch}
 }
 
 // Get returns the settings of a volume. They are zero if it was never modified.
@@ -98,7 +124,7 @@ func (t *Tunings) Update(ctx context.Context, updates []Update) error {
 func (t *Tunings) commit() {
 	t.saveMu.Lock()
 	defer t.saveMu.Unlock()
-	data, err := json.Marshal(t.entries.Entries())
+	data, err := proto.Marshal(t.entries.Save())
 	if err == nil {
 		err = t.state.WriteState(stateFile, data)
 	}

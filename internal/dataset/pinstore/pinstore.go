@@ -21,7 +21,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pinstore/pinstorepb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -31,25 +34,12 @@ import (
 const (
 	maxReadBytes     = 1 << 20 // per request
 	maxManifestBytes = 4 << 30 // exceeds the manifest of the largest warm-up
+
+	readTimeout = 2 * time.Second // before another holder is tried
+	copyTimeout = 5 * time.Minute // for a manifest of the maximum size
 )
 
 type ref = dataset.ManifestRef
-
-var (
-	readMethod = rpc.Method[readRequest, []byte]{Name: "pinstore.Read", Timeout: 2 * time.Second}
-	// copyMethod asks a holder to download a manifest. The response is false if it has no disk.
-	copyMethod = rpc.Method[copyRequest, bool]{Name: "pinstore.Copy", Timeout: 5 * time.Minute}
-)
-
-type readRequest struct {
-	Ref            ref
-	Offset, Length int64
-}
-
-type copyRequest struct {
-	Ref  ref
-	From string // a member that has the manifest
-}
 
 // Config configures a [Store].
 type Config struct {
@@ -76,11 +66,10 @@ type Store struct {
 	readers  map[ref]*manifest.Reader
 }
 
-// New returns a store and registers its RPC methods.
+// New returns a store and registers its RPC service.
 func New(cfg Config) *Store {
 	s := &Store{cfg: cfg, dir: directory{cfg.Dir, cfg.GuardIO}, outgoing: make(map[ref][]byte), readers: make(map[ref]*manifest.Reader)}
-	readMethod.Handle(cfg.Endpoint, s.serveRead)
-	copyMethod.Handle(cfg.Endpoint, s.serveCopy)
+	pinstorepb.RegisterManifestsServer(cfg.Endpoint, server{store: s})
 	return s
 }
 
@@ -168,35 +157,56 @@ func (s *Store) source(r ref, first string) manifest.Source {
 }
 
 func (s *Store) readFrom(ctx context.Context, member string, r ref, p []byte, off int64) error {
+	client := pinstorepb.NewManifestsClient(s.cfg.Endpoint.Conn(member))
 	for part := range slices.Chunk(p, maxReadBytes) {
-		data, err := readMethod.Call(ctx, s.cfg.Endpoint, member, readRequest{r, off, int64(len(part))})
+		req := &pinstorepb.ReadRequest{Manifest: dataset.EncodeManifestRef(r), Offset: off, Length: int64(len(part))}
+		resp, err := client.Read(ctx, req, rpc.Timeout(readTimeout))
 		if err != nil {
 			return err
 		}
-		if len(data) != len(part) {
+		if len(resp.Data) != len(part) {
 			return fmt.Errorf("member %s: short read", member)
 		}
-		off += int64(copy(part, data))
+		off += int64(copy(part, resp.Data))
 	}
 	return nil
 }
 
-func (s *Store) serveRead(_ context.Context, req readRequest) ([]byte, error) {
-	if req.Offset < 0 || req.Length < 0 || req.Length > maxReadBytes || req.Offset > req.Ref.Size-req.Length {
+type server struct {
+	pinstorepb.UnimplementedManifestsServer
+	store *Store
+}
+
+func (s server) Read(_ context.Context, req *pinstorepb.ReadRequest) (*pinstorepb.ReadResponse, error) {
+	data, err := s.store.readLocal(dataset.DecodeManifestRef(req.Manifest), req.Offset, req.Length)
+	return &pinstorepb.ReadResponse{Data: data}, err
+}
+
+func (s server) Copy(ctx context.Context, req *pinstorepb.CopyRequest) (*pinstorepb.CopyResponse, error) {
+	stored, err := s.store.download(ctx, dataset.DecodeManifestRef(req.Manifest), req.From)
+	return &pinstorepb.CopyResponse{Stored: stored}, err
+}
+
+func (s *Store) readLocal(r ref, offset, length int64) ([]byte, error) {
+	if offset < 0 || length < 0 || length > maxReadBytes || offset > r.Size-length {
 		return nil, errors.New("read out of range")
 	}
 	s.mu.Lock()
-	data, ok := s.outgoing[req.Ref]
+	data, ok := s.outgoing[r]
 	s.mu.Unlock()
 	if ok {
-		return data[req.Offset : req.Offset+req.Length], nil
+		return data[offset : offset+length], nil
 	}
-	return s.dir.read(req.Ref, req.Offset, req.Length)
+	return s.dir.read(r, offset, length)
 }
 
 // distribute has the holders download a manifest. It returns the number of copies and one failure.
 func (s *Store) distribute(ctx context.Context, r ref, holders []string) (copies int, err error) {
-	stored, failures := copyMethod.Gather(ctx, s.cfg.Endpoint, holders, copyRequest{r, s.cfg.Endpoint.Self()})
+	req := &pinstorepb.CopyRequest{Manifest: dataset.EncodeManifestRef(r), From: s.cfg.Endpoint.Self()}
+	stored, failures := rpc.Gather(s.cfg.Endpoint, holders, func(conn grpc.ClientConnInterface) (bool, error) {
+		resp, err := pinstorepb.NewManifestsClient(conn).Copy(ctx, req, rpc.Timeout(copyTimeout))
+		return resp.GetStored(), err
+	})
 	for _, id := range holders {
 		if err = cmp.Or(err, failures[id]); stored[id] {
 			copies++
@@ -205,8 +215,9 @@ func (s *Store) distribute(ctx context.Context, r ref, holders []string) (copies
 	return copies, err
 }
 
-func (s *Store) serveCopy(ctx context.Context, req copyRequest) (bool, error) {
-	if req.Ref.Size <= 0 || req.Ref.Size > maxManifestBytes {
+// download stores a copy of a manifest. It returns false if this member has no disk.
+func (s *Store) download(ctx context.Context, r ref, from string) (bool, error) {
+	if r.Size <= 0 || r.Size > maxManifestBytes {
 		return false, errors.New("manifest size out of range")
 	}
 	if s.cfg.Dir == "" {
@@ -214,8 +225,8 @@ func (s *Store) serveCopy(ctx context.Context, req copyRequest) (bool, error) {
 	}
 	s.copyMu.Lock()
 	defer s.copyMu.Unlock()
-	if s.dir.has(req.Ref) {
+	if s.dir.has(r) {
 		return true, nil
 	}
-	return true, s.dir.write(ctx, req.Ref, s.source(req.Ref, req.From))
+	return true, s.dir.write(ctx, r, s.source(r, from))
 }

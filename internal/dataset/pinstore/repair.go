@@ -55,7 +55,7 @@ func (s *Store) repair(ctx context.Context, r ref, state copyState) copyState {
 	var err error
 	switch self, holders, stored := s.cfg.Endpoint.Self(), s.holders(r), s.dir.has(r); {
 	case !stored && slices.Contains(holders, self):
-		_, err = s.serveCopy(ctx, copyRequest{r, self})
+		_, err = s.download(ctx, r, self)
 	case stored && !slices.Equal(holders, state.holders):
 		if _, err = s.distribute(ctx, r, holders); err == nil {
 			state.holders = holders

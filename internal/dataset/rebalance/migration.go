@@ -6,9 +6,12 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/rebalance/rebalancepb"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -109,7 +112,7 @@ func (m *migration) targets(key ring.Key, replicas int) []string {
 // transfer asks target to pull chunks, then waits as long as the rate limit requires.
 func (m *migration) transfer(ctx context.Context, target string, obj chunk.Object, chunks []uint32) error {
 	start := time.Now()
-	resp := m.pull(ctx, target, pullRequest{obj, chunks, m.draining})
+	resp := m.pull(ctx, target, obj, chunks)
 	m.moved += resp.FetchedBytes
 	m.incomplete = m.incomplete || resp.Retry
 	m.progress.DoneBytes += resp.StoredBytes
@@ -125,18 +128,25 @@ func (m *migration) transfer(ctx context.Context, target string, obj chunk.Objec
 	return ctx.Err()
 }
 
+// pullTimeout covers a request that waits for the rate limit and the origin.
+const pullTimeout = 2 * time.Minute
+
 // pull sends one request, and skips target for the rest of the scan if it fails. A drain has no
 // later scan, so it retries until target has had time to learn the new ring.
-func (m *migration) pull(ctx context.Context, target string, req pullRequest) pullResponse {
+func (m *migration) pull(
+	ctx context.Context, target string, obj chunk.Object, chunks []uint32,
+) *rebalancepb.PullResponse {
+	client := rebalancepb.NewRebalanceClient(m.cfg.Endpoint.Conn(target))
+	req := &rebalancepb.PullRequest{Object: chunkpb.EncodeObject(obj), Chunks: chunks, Draining: m.draining}
 	for start := time.Now(); !m.skipped[target]; {
-		resp, err := pullMethod.Call(ctx, m.cfg.Endpoint, target, req)
+		resp, err := client.Pull(ctx, req, rpc.Timeout(pullTimeout))
 		if err == nil {
 			return resp
 		}
 		if !m.draining || time.Since(start) > drainTimeout || sleep(ctx, pollInterval) != nil {
-			m.cfg.Logger.Debug("rebalance request failed", "object", req.Object.URI(), "error", err)
+			m.cfg.Logger.Debug("rebalance request failed", "object", obj.URI(), "error", err)
 			m.skipped[target] = true
 		}
 	}
-	return pullResponse{Retry: true}
+	return &rebalancepb.PullResponse{Retry: true}
 }

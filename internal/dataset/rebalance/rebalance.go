@@ -19,8 +19,10 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/rebalance/rebalancepb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -68,13 +70,13 @@ type Rebalancer struct {
 	inbound *rate.Limiter
 }
 
-// New returns a rebalancer and registers its RPC method.
+// New returns a rebalancer and registers its RPC service.
 func New(cfg Config) *Rebalancer {
 	r := &Rebalancer{cfg: cfg, layout: cfg.Policy.Layout, inbound: rate.NewLimiter(rate.Inf, 0)}
 	if cfg.BytesPerSecond > 0 {
 		r.inbound = rate.NewLimiter(rate.Limit(cfg.BytesPerSecond), int(r.layout.ChunkBytes))
 	}
-	pullMethod.Handle(cfg.Endpoint, r.servePull)
+	rebalancepb.RegisterRebalanceServer(cfg.Endpoint, server{Rebalancer: r})
 	return r
 }
 
@@ -137,33 +139,25 @@ func (r *Rebalancer) Drain(ctx context.Context, report func(Progress) error) err
 	return report(m.progress)
 }
 
-// pullMethod asks a member to fetch chunks that it is responsible for.
-var pullMethod = rpc.Method[pullRequest, pullResponse]{Name: "rebalance.Pull", Timeout: 2 * time.Minute}
-
-type pullRequest struct {
-	Object   chunk.Object
-	Chunks   []uint32
-	Draining bool // skip the rate limit
-}
-
-type pullResponse struct {
-	StoredBytes  int64 // of the requested chunks, including those that were already present
-	FetchedBytes int64
-	Retry        bool // a fetch failed and may succeed later
+type server struct {
+	rebalancepb.UnimplementedRebalanceServer
+	*Rebalancer
 }
 
 var errNotResponsible = errors.New("chunk belongs to another member")
 
-func (r *Rebalancer) servePull(ctx context.Context, req pullRequest) (resp pullResponse, err error) {
-	obj, id := req.Object, req.Object.ID()
+func (r server) Pull(ctx context.Context, req *rebalancepb.PullRequest) (*rebalancepb.PullResponse, error) {
+	obj := chunkpb.DecodeObject(req.Object)
+	id := obj.ID()
 	if err := r.layout.CheckChunks(obj, req.Chunks); err != nil {
-		return resp, err
+		return nil, err
 	}
 	if slices.ContainsFunc(req.Chunks, func(index uint32) bool { return !r.cfg.Policy.Owns(obj, id, index*r.layout.BlocksPerChunk()) }) {
-		return resp, errNotResponsible
+		return nil, errNotResponsible
 	}
 	missing, _ := r.cfg.Store.Missing(obj, req.Chunks) // a failed disk also fails the fetch
-	resp.StoredBytes = r.layout.SizeOf(obj, req.Chunks...) - r.layout.SizeOf(obj, missing...)
+	present := r.layout.SizeOf(obj, req.Chunks...) - r.layout.SizeOf(obj, missing...)
+	resp := &rebalancepb.PullResponse{StoredBytes: present}
 	class, _ := r.cfg.Policy.Classify(obj, id)
 	for _, index := range missing {
 		size := r.layout.SizeOf(obj, index)
@@ -173,7 +167,7 @@ func (r *Rebalancer) servePull(ctx context.Context, req pullRequest) (resp pullR
 		}
 		if !req.Draining {
 			if err := r.inbound.WaitN(ctx, int(size)); err != nil {
-				return resp, err
+				return nil, err
 			}
 		}
 		if err := r.cfg.Store.Fetch(ctx, obj, index, chunk.Bulk, objstore.BackgroundIdentity(obj)); err != nil {

@@ -15,7 +15,9 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/seed/seedpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -24,15 +26,9 @@ const (
 	parallelChunks = 16
 	// ownerBackoff is how long an owner is skipped after a timeout, so that it delays few writes.
 	ownerBackoff = time.Minute
+	// pullTimeout bounds the delay that one chunk adds to a write.
+	pullTimeout = 5 * time.Second
 )
-
-var pullMethod = rpc.Method[pullRequest, bool]{Name: "seed.Pull", Timeout: 5 * time.Second}
-
-type pullRequest struct {
-	Object chunk.Object
-	Chunk  uint32
-	Source string // node ID
-}
 
 type chunkKey struct {
 	object chunk.ObjectID
@@ -50,10 +46,10 @@ type Seeder struct {
 	slow    sync.Map // set of node IDs
 }
 
-// New returns a seeder and registers its RPC method.
+// New returns a seeder and registers its RPC service.
 func New(endpoint *rpc.Endpoint, store *dataset.Store, log *slog.Logger) *Seeder {
 	s := &Seeder{endpoint: endpoint, store: store, layout: store.Policy.Layout, log: log}
-	pullMethod.Handle(endpoint, s.servePull)
+	seedpb.RegisterSeedServer(endpoint, server{Seeder: s})
 	return s
 }
 
@@ -65,15 +61,20 @@ func (s *Seeder) Sources(req chunk.Request) []string {
 	return nil
 }
 
-func (s *Seeder) servePull(ctx context.Context, req pullRequest) (bool, error) {
-	if err := s.layout.CheckChunks(req.Object, []uint32{req.Chunk}); err != nil {
-		return false, err
+type server struct {
+	seedpb.UnimplementedSeedServer
+	*Seeder
+}
+
+func (s server) Pull(ctx context.Context, req *seedpb.PullRequest) (*seedpb.PullResponse, error) {
+	obj := chunkpb.DecodeObject(req.Object)
+	if err := s.layout.CheckChunks(obj, []uint32{req.Chunk}); err != nil {
+		return nil, err
 	}
-	key := chunkKey{req.Object.ID(), req.Chunk}
+	key := chunkKey{obj.ID(), req.Chunk}
 	s.sources.Store(key, req.Source)
 	defer s.sources.Delete(key)
-	err := s.store.Fetch(ctx, req.Object, req.Chunk, chunk.Bulk, chunk.NoIdentity)
-	return err == nil, err
+	return &seedpb.PullResponse{}, s.store.Fetch(ctx, obj, req.Chunk, chunk.Bulk, chunk.NoIdentity)
 }
 
 func (s *Seeder) open(obj chunk.Object) (*cache.File, error) {
@@ -134,8 +135,9 @@ func (s *Seeder) offer(ctx context.Context, obj chunk.Object, index uint32) erro
 		return nil
 	}
 	start := time.Now()
-	_, err := pullMethod.Call(ctx, s.endpoint, owners[0], pullRequest{obj, index, self})
-	if err != nil && time.Since(start) >= pullMethod.Timeout {
+	req := &seedpb.PullRequest{Object: chunkpb.EncodeObject(obj), Chunk: index, Source: self}
+	_, err := seedpb.NewSeedClient(s.endpoint.Conn(owners[0])).Pull(ctx, req, rpc.Timeout(pullTimeout))
+	if err != nil && time.Since(start) >= pullTimeout {
 		s.slow.Store(owners[0], nil)
 		time.AfterFunc(ownerBackoff, func() { s.slow.Delete(owners[0]) })
 	}

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/fillpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -32,7 +34,20 @@ type filler struct {
 }
 
 func newFiller(cfg *Config) *filler {
-	return &filler{cfg: cfg, wanted: replicated.NewSet[series](cfg.Overlay, "fills", maxFills, func() {}), slots: make(chan struct{}, maxFillPasses)}
+	codec := replicated.NewKeyCodec(encodeSeries, decodeSeries)
+	return &filler{
+		cfg:    cfg,
+		wanted: replicated.NewSet(cfg.Overlay, "fills", codec, maxFills, func() {}),
+		slots:  make(chan struct{}, maxFillPasses),
+	}
+}
+
+func encodeSeries(s series) *fillpb.Series {
+	return &fillpb.Series{Dataset: evictpb.EncodeDataset(s.Dataset), Numbered: s.Numbered, Suffix: []byte(s.Suffix)}
+}
+
+func decodeSeries(m *fillpb.Series) series {
+	return series{Dataset: evictpb.DecodeDataset(m.Dataset), Numbered: m.Numbered, Suffix: string(m.Suffix)}
 }
 
 // Fill has the owners load all of ds into free space at idle priority, until stop is called.

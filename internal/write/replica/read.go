@@ -14,6 +14,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -24,38 +25,19 @@ const (
 	sumBytes   = 8
 	// pieceTimeout is how long a peer may take to read or write one piece.
 	pieceTimeout = 10 * time.Second
+	// keepTimeout allows for three syncs.
+	keepTimeout = 3 * pieceTimeout
+	// dropTimeout is short because a holder also removes unused data by itself.
+	dropTimeout = time.Second
 )
 
-var (
-	readMethod = rpc.Method[readRequest, piece]{Name: "replica.Read", Timeout: pieceTimeout}
-	buffers    = sync.Pool{New: func() any { return new([PieceBytes]byte) }}
-)
+var buffers = sync.Pool{New: func() any { return new([PieceBytes]byte) }}
 
-type readRequest struct {
-	Volume, ID string
-	Index      int64
+func isIntact(p *replicapb.Piece) bool { return xxhash.Sum64(p.GetData()) == p.GetSum() }
+
+func (s *Store) client(member string) replicapb.ReplicasClient {
+	return replicapb.NewReplicasClient(s.cfg.Endpoint.Conn(member))
 }
-
-type piece struct {
-	Data []byte
-	Sum  uint64 // XXH64, computed by the writing node
-}
-
-func (p piece) appendTo(b []byte) []byte {
-	return append(binary.BigEndian.AppendUint64(b, p.Sum), p.Data...)
-}
-
-func (p piece) EncodeRPC() []byte { return p.appendTo(nil) }
-
-func (p *piece) DecodeRPC(body []byte) error {
-	if len(body) < sumBytes {
-		return io.ErrUnexpectedEOF
-	}
-	p.Sum, p.Data = binary.BigEndian.Uint64(body), body[sumBytes:]
-	return nil
-}
-
-func (p piece) valid() bool { return xxhash.Sum64(p.Data) == p.Sum }
 
 func pieceCount(size int64) int64      { return (size + PieceBytes - 1) / PieceBytes }
 func pieceLen(size, index int64) int64 { return min(PieceBytes, size-index*PieceBytes) }
@@ -82,17 +64,15 @@ func Sum(r io.Reader, size int64) (string, error) {
 	return sum, nil
 }
 
-func (s *Store) serveRead(_ context.Context, req readRequest) (piece, error) { return s.read(req, nil) }
-
 // read reads a local piece, into buf if that is large enough.
-func (s *Store) read(req readRequest, buf []byte) (piece, error) {
-	b, ok := s.Lookup(req.Volume, req.ID)
+func (s *Store) read(req *replicapb.ReadRequest, buf []byte) (*replicapb.Piece, error) {
+	b, ok := s.Lookup(req.Volume, req.Id)
 	if !ok || req.Index < 0 || req.Index >= pieceCount(b.Size) {
-		return piece{}, errNotHeld
+		return nil, errNotHeld
 	}
 	f, err := os.Open(s.path(req.Volume, b))
 	if err != nil {
-		return piece{}, err
+		return nil, err
 	}
 	defer f.Close()
 	n := pieceLen(b.Size, req.Index)
@@ -102,7 +82,7 @@ func (s *Store) read(req readRequest, buf []byte) (piece, error) {
 	var sum [sumBytes]byte
 	_, dataErr := f.ReadAt(buf[:n], req.Index*PieceBytes)
 	_, sumErr := f.ReadAt(sum[:], b.Size+req.Index*sumBytes)
-	return piece{buf[:n], binary.BigEndian.Uint64(sum[:])}, errors.Join(dataErr, sumErr)
+	return &replicapb.Piece{Data: buf[:n], Sum: binary.BigEndian.Uint64(sum[:])}, errors.Join(dataErr, sumErr)
 }
 
 // A reader reads a blob and caches one piece.
@@ -113,7 +93,7 @@ type reader struct {
 
 	lock    chan struct{} // guards the fields below, also during requests
 	holders []string      // the preferred one first
-	request readRequest
+	request *replicapb.ReadRequest
 	data    []byte // of request.Index, or empty
 }
 
@@ -130,7 +110,7 @@ func (s *Store) Reader(ctx context.Context, volume, id string, size int64, holde
 		order = append([]string{self}, slices.DeleteFunc(order, func(id string) bool { return id == self })...)
 	}
 	return &reader{ctx: ctx, store: s, size: size, lock: make(chan struct{}, 1), holders: order,
-		request: readRequest{Volume: volume, ID: id}}
+		request: &replicapb.ReadRequest{Volume: volume, Id: id}}
 }
 
 func (r *reader) ReadAt(p []byte, off int64) (n int, err error) {
@@ -155,17 +135,17 @@ func (r *reader) fetch(index int64) error {
 	r.request.Index, r.data = index, r.data[:0]
 	errs := make([]error, len(r.holders))
 	for i := range errs {
-		var p piece
-		if endpoint := r.store.cfg.Endpoint; r.holders[0] == endpoint.Self() {
+		var p *replicapb.Piece
+		if r.holders[0] == r.store.cfg.Endpoint.Self() {
 			p, errs[i] = r.store.read(r.request, r.data)
 		} else {
-			p, errs[i] = readMethod.Call(r.ctx, endpoint, r.holders[0], r.request)
+			p, errs[i] = r.store.client(r.holders[0]).Read(r.ctx, r.request, rpc.Timeout(pieceTimeout))
 		}
 		switch {
 		case errors.Is(errs[i], rpc.ErrNoResponse):
 			r.store.markFailed(r.holders[0])
 		case errs[i] != nil:
-		case !p.valid() || int64(len(p.Data)) != pieceLen(r.size, index):
+		case !isIntact(p) || int64(len(p.Data)) != pieceLen(r.size, index):
 			errs[i] = fmt.Errorf("member %s: %w", r.holders[0], chunk.ErrCorrupt)
 		default:
 			r.data = p.Data

@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/chunk/varint"
-	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -20,37 +19,6 @@ const (
 	// maxTenantDrafts bounds the descriptors that one tenant makes a peer hold.
 	maxTenantDrafts = 1024
 )
-
-var (
-	writeMethod = rpc.Method[writeRequest, bool]{Name: "replica.Write", Timeout: pieceTimeout}
-	keepMethod  = rpc.Method[keepRequest, bool]{Name: "replica.Keep", Timeout: 3 * pieceTimeout} // three syncs
-	dropMethod  = rpc.Method[dropRequest, bool]{Name: "replica.Drop", Timeout: time.Second}
-)
-
-type writeRequest struct {
-	ID, Tenant string
-	Index      int64
-	Piece      piece
-}
-
-func (r writeRequest) EncodeRPC() []byte {
-	return r.Piece.appendTo(varint.AppendSigned(varint.AppendText(varint.AppendText(nil, r.ID), r.Tenant), r.Index))
-}
-
-func (r *writeRequest) DecodeRPC(body []byte) error {
-	d := varint.NewDecoder(body)
-	r.ID, r.Tenant, r.Index = string(d.Text(unix.NAME_MAX)), string(d.Text(unix.NAME_MAX)), d.Signed()
-	return r.Piece.DecodeRPC(d.Bytes(uint64(d.Left()))) // nothing is left after a failure
-}
-
-type keepRequest struct {
-	Volume string
-	Spec   []byte
-	Blob   Blob
-	Sum    string
-}
-
-type dropRequest struct{ Volume, ID string }
 
 // A draft is a replica that is being received.
 type draft struct {
@@ -123,39 +91,53 @@ func (s *Store) withDraft(id, tenant string, f func(*draft) error) error {
 	return err
 }
 
-func (s *Store) serveWrite(ctx context.Context, req writeRequest) (bool, error) {
+// A server serves the requests of writers and readers on other nodes.
+type server struct {
+	replicapb.UnimplementedReplicasServer
+	*Store
+}
+
+func (s server) Write(ctx context.Context, req *replicapb.WriteRequest) (*replicapb.WriteResponse, error) {
+	data := req.Piece.GetData()
 	switch {
 	case s.isDraining():
-		return false, errDraining
-	case uint64(req.Index) > chunk.MaxObjectBytes/PieceBytes || len(req.Piece.Data) > PieceBytes || !req.Piece.valid():
-		return false, chunk.ErrCorrupt
+		return nil, errDraining
+	case len(req.Id) > unix.NAME_MAX || len(req.Tenant) > unix.NAME_MAX:
+		return nil, errors.New("the blob ID or the tenant is too long")
+	case uint64(req.Index) > chunk.MaxObjectBytes/PieceBytes || len(data) > PieceBytes || !isIntact(req.Piece):
+		return nil, chunk.ErrCorrupt
 	}
-	return true, s.withDraft(req.ID, req.Tenant, func(d *draft) error {
-		d.sums[req.Index] = req.Piece.Sum
-		return d.file.Write(ctx, req.Piece.Data, req.Index*PieceBytes)
+	return &replicapb.WriteResponse{}, s.withDraft(req.Id, string(req.Tenant), func(d *draft) error {
+		d.sums[req.Index] = req.Piece.GetSum()
+		return d.file.Write(ctx, data, req.Index*PieceBytes)
 	})
 }
 
-func (s *Store) serveKeep(ctx context.Context, req keepRequest) (bool, error) {
-	defer s.drafts.drop(req.Blob.ID)
-	return true, s.withDraft(req.Blob.ID, req.Blob.Tenant, func(d *draft) error {
-		trailer, sum := encodeSums(d.sums, min(req.Blob.Size, d.file.Size()))
+func (s server) Keep(ctx context.Context, req *replicapb.KeepRequest) (*replicapb.KeepResponse, error) {
+	b := Blob{ID: req.Id, Tenant: string(req.Tenant), Deadline: req.Deadline.AsDuration(), Size: req.SizeBytes}
+	defer s.drafts.drop(b.ID)
+	return &replicapb.KeepResponse{}, s.withDraft(b.ID, b.Tenant, func(d *draft) error {
+		trailer, sum := encodeSums(d.sums, min(b.Size, d.file.Size()))
 		if sum != req.Sum {
 			return errors.New("the replica is incomplete")
 		}
-		if err := d.file.Truncate(ctx, req.Blob.Size); err != nil {
+		if err := d.file.Truncate(ctx, b.Size); err != nil {
 			return err
 		}
-		release, err := s.cfg.Accept(req.Volume, req.Blob.Tenant, req.Spec)
+		release, err := s.cfg.Accept(req.Volume, b.Tenant, req.Spec)
 		if err != nil {
 			return err
 		}
 		defer release()
-		return s.keep(ctx, req.Volume, req.Blob, d.file, trailer)
+		return s.keep(ctx, req.Volume, b, d.file, trailer)
 	})
 }
 
-func (s *Store) serveDrop(_ context.Context, req dropRequest) (bool, error) {
-	s.drafts.drop(req.ID)
-	return true, s.Remove(req.Volume, req.ID)
+func (s server) Drop(_ context.Context, req *replicapb.DropRequest) (*replicapb.DropResponse, error) {
+	s.drafts.drop(req.Id)
+	return &replicapb.DropResponse{}, s.Remove(req.Volume, req.Id)
+}
+
+func (s server) Read(_ context.Context, req *replicapb.ReadRequest) (*replicapb.Piece, error) {
+	return s.read(req, nil)
 }

@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -181,8 +184,9 @@ func (s *Sender) send(t *transfer, index, n int64) (uint64, error) {
 	if _, err := s.file.ReadAt(buf[:n], index*PieceBytes); err != nil {
 		return 0, err
 	}
-	p := piece{buf[:n], xxhash.Sum64(buf[:n])}
-	_, err := writeMethod.Call(t.ctx, s.store.cfg.Endpoint, t.peer, writeRequest{t.id, s.tenant, index, p})
+	p := &replicapb.Piece{Data: buf[:n], Sum: xxhash.Sum64(buf[:n])}
+	req := &replicapb.WriteRequest{Id: t.id, Tenant: []byte(s.tenant), Index: index, Piece: p}
+	_, err := s.store.client(t.peer).Write(t.ctx, req, rpc.Timeout(pieceTimeout))
 	return p.Sum, err
 }
 
@@ -214,7 +218,16 @@ func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Du
 	trailer, sum := encodeSums(t.sums, b.Size)
 	local := make(chan error)
 	go func() { local <- s.store.keep(ctx, s.volume, b, s.file, trailer) }()
-	_, err = keepMethod.Call(ctx, s.store.cfg.Endpoint, t.peer, keepRequest{s.volume, spec, b, sum})
+	req := &replicapb.KeepRequest{
+		Volume:    s.volume,
+		Spec:      spec,
+		Id:        b.ID,
+		Tenant:    []byte(b.Tenant),
+		Deadline:  durationpb.New(b.Deadline),
+		SizeBytes: b.Size,
+		Sum:       sum,
+	}
+	_, err = s.store.client(t.peer).Keep(ctx, req, rpc.Timeout(keepTimeout))
 	return Kept{b.ID, t.peer, sum}, cmp.Or(<-local, err)
 }
 
@@ -236,7 +249,8 @@ func (s *Sender) flush(ctx context.Context, t *transfer) error {
 // Drop deletes both copies of a blob that was never used, on a best-effort basis.
 func (s *Sender) Drop(k Kept) {
 	_ = s.store.Remove(s.volume, k.ID)
-	_, _ = dropMethod.Call(context.Background(), s.store.cfg.Endpoint, k.Peer, dropRequest{s.volume, k.ID})
+	req := &replicapb.DropRequest{Volume: s.volume, Id: k.ID}
+	_, _ = s.store.client(k.Peer).Drop(context.Background(), req, rpc.Timeout(dropTimeout))
 }
 
 // Close cancels the transfer in progress.

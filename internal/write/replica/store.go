@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -81,10 +82,7 @@ func Open(cfg Config) (*Store, map[string][]byte, error) {
 	s := &Store{cfg: cfg, dir: filepath.Join(cfg.Area.Dir, "pending"), blobs: make(map[string]map[string]Blob),
 		tenants: make(map[string]map[string]int), failedAt: make(map[string]time.Time), sending: make(chan struct{}, maxSending)}
 	s.drafts.byID = make(map[string]*draft)
-	writeMethod.Handle(cfg.Endpoint, s.serveWrite)
-	keepMethod.Handle(cfg.Endpoint, s.serveKeep)
-	dropMethod.Handle(cfg.Endpoint, s.serveDrop)
-	readMethod.Handle(cfg.Endpoint, s.serveRead)
+	replicapb.RegisterReplicasServer(cfg.Endpoint, server{Store: s})
 	volumes, err := os.ReadDir(s.dir)
 	if cfg.Area.Dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return s, nil, nil

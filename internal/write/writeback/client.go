@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -178,27 +179,32 @@ func (c *Client) commit(ctx context.Context, s *journal.State, build builder) er
 	}
 }
 
-// appendMethod sends a change to the leader, which combines the changes of many nodes in one write.
-// It affects only speed: after any failure, the caller updates the journal itself.
-var appendMethod = rpc.Method[appendRequest, bool]{Name: "writeback.Append", Timeout: 5 * time.Second}
-
-type appendRequest struct {
-	Volume   string
-	Identity chunk.Identity
-	Change   journal.Change
-}
-
-func (s *Service) serveAppend(ctx context.Context, req appendRequest) (bool, error) {
+func (s server) Append(ctx context.Context, req *writebackpb.AppendRequest) (*writebackpb.AppendResponse, error) {
 	v := s.lookup(req.Volume)
 	if v == nil {
-		return false, errUnknownVolume
+		return nil, errUnknownVolume
 	}
-	l := v.linkOf(req.Identity)
+	l := v.linkOf(chunk.Identity(req.Identity))
 	if l == nil {
-		return false, objstore.ErrCredentials
+		return nil, objstore.ErrCredentials
 	}
-	_, err := l.update(ctx, s.appender(req.Change))
-	return err == nil, err
+	change, err := decodeChange(req.Change)
+	if err != nil {
+		return nil, err
+	}
+	_, err = l.update(ctx, s.appender(change))
+	return &writebackpb.AppendResponse{}, err
+}
+
+// appendThrough asks the leader to append a change, and reports whether it did.
+func (c *Client) appendThrough(ctx context.Context, leader string, change journal.Change) bool {
+	req := &writebackpb.AppendRequest{
+		Volume:   c.volume.id,
+		Identity: string(c.link.Identity()),
+		Change:   encodeChange(change),
+	}
+	_, err := c.volume.service.peer(leader).Append(ctx, req, rpc.Timeout(appendTimeout))
+	return err == nil
 }
 
 func (s *Service) appender(change journal.Change) func(*journal.State) error {
@@ -217,7 +223,7 @@ func (c *Client) append(ctx context.Context, change journal.Change) (err error) 
 	var asked uint64 // the heartbeat of the leader that failed to append the change
 	for attempt := 0; err == nil; attempt++ {
 		if s.Heartbeat != asked && s.Leader != service.self && service.isAlive(s.Leader) {
-			if ok, _ := appendMethod.Call(ctx, service.cfg.Endpoint, s.Leader, appendRequest{c.volume.id, c.link.Identity(), change}); ok {
+			if c.appendThrough(ctx, s.Leader, change) {
 				c.volume.modify(func() { c.volume.outdated = true })
 				return nil
 			}

@@ -11,8 +11,11 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
+	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -183,13 +186,6 @@ func (v *volume) linkOf(id chunk.Identity) *link {
 	return nil
 }
 
-var specMethod = rpc.Method[specRequest, bool]{Name: "writeback.Spec", Timeout: 5 * time.Second}
-
-type specRequest struct {
-	Volume string
-	Spec   []byte
-}
-
 // shareSpec offers working credentials to the holders of pending data, whose own may have expired.
 func (v *volume) shareSpec(ctx context.Context, l *link, s *journal.State) {
 	holders := make(map[string]bool)
@@ -198,16 +194,22 @@ func (v *volume) shareSpec(ctx context.Context, l *link, s *journal.State) {
 			holders[op.Blob.Holders[0]], holders[op.Blob.Holders[1]] = true, true
 		}
 	}
-	specMethod.Gather(ctx, v.service.cfg.Endpoint, slices.Collect(maps.Keys(holders)), specRequest{v.id, l.Spec()})
+	req := &writebackpb.OfferSpecRequest{Volume: v.id, Spec: l.Spec()}
+	offer := func(conn grpc.ClientConnInterface) (*writebackpb.OfferSpecResponse, error) {
+		return writebackpb.NewWriteBackClient(conn).OfferSpec(ctx, req)
+	}
+	rpc.Gather(v.service.cfg.Endpoint, slices.Collect(maps.Keys(holders)), offer)
 }
 
-func (s *Service) serveSpec(_ context.Context, req specRequest) (bool, error) {
+func (s server) OfferSpec(
+	_ context.Context, req *writebackpb.OfferSpecRequest,
+) (*writebackpb.OfferSpecResponse, error) {
 	if v := s.lookup(req.Volume); v == nil || v.problem() == "" {
-		return false, nil
+		return &writebackpb.OfferSpecResponse{}, nil
 	}
 	release, err := s.accept(req.Volume, "", req.Spec)
 	if err == nil {
 		release()
 	}
-	return err == nil, err
+	return &writebackpb.OfferSpecResponse{}, err
 }

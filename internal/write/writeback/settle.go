@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -47,28 +48,25 @@ func (v *volume) runSettle(ctx context.Context) {
 	}
 }
 
-// settledMethod returns the position up to which a node has updated the cache for a volume. It
-// affects only speed, so its timeout is short.
-var settledMethod = rpc.Method[string, uint64]{Name: "writeback.Settled", Timeout: time.Second}
-
-func (s *Service) serveSettled(_ context.Context, id string) (uint64, error) {
-	v := s.lookup(id)
+func (s server) Settled(_ context.Context, req *writebackpb.SettledRequest) (*writebackpb.SettledResponse, error) {
+	v := s.lookup(req.Volume)
 	if v == nil {
-		return 0, errUnknownVolume
+		return nil, errUnknownVolume
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.settled, nil
+	return &writebackpb.SettledResponse{Position: v.settled}, nil
 }
 
 // hasSettled reports whether node has updated the cache for the operation at a position. It returns
 // fallback if the node does not say.
 func (v *volume) hasSettled(ctx context.Context, node string, position uint64, fallback bool) bool {
-	settled, err := settledMethod.Call(ctx, v.service.cfg.Endpoint, node, v.id)
+	req := &writebackpb.SettledRequest{Volume: v.id}
+	settled, err := v.service.peer(node).Settled(ctx, req, rpc.Timeout(settledTimeout))
 	if err != nil {
 		return fallback
 	}
-	return settled > position
+	return settled.Position > position
 }
 
 // lastUses returns the index in s.Ops of the last operation that refers to each blob.

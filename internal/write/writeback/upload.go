@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
+	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -23,14 +24,6 @@ const (
 	// abortTimeout bounds the removal of an unused upload. Mounts remove what remains after a day.
 	abortTimeout = 5 * time.Second
 )
-
-// uploadMethod asks a node for the token of an upload. The response is "" until it has one.
-var uploadMethod = rpc.Method[uploadRequest, string]{Name: "writeback.Upload", Timeout: 5 * uploadWait}
-
-type uploadRequest struct {
-	Volume, ID string
-	Rejected   string // a token that the origin no longer accepts
-}
 
 // isLarge reports whether op is uploaded by a holder, as opposed to in one request by the leader.
 func isLarge(op *journal.Op) bool { return op.Kind == journal.Put && op.Size > replica.PieceBytes }
@@ -142,29 +135,36 @@ func (v *volume) upload(ctx context.Context, op *journal.Op, position uint64, u 
 	_ = w.Abort(ctx, op.Key, u.token) // the leader may have used another node's upload
 }
 
-func (s *Service) serveUpload(ctx context.Context, req uploadRequest) (string, error) {
+func (s server) Upload(ctx context.Context, req *writebackpb.UploadRequest) (*writebackpb.UploadResponse, error) {
 	v := s.lookup(req.Volume)
 	if v == nil {
-		return "", errUnknownVolume
+		return nil, errUnknownVolume
 	}
-	if state, _ := v.current(); state.Find(req.ID) == nil {
+	token, err := v.awaitUpload(ctx, string(req.OpId), string(req.RejectedToken))
+	return &writebackpb.UploadResponse{Token: []byte(token)}, err
+}
+
+// awaitUpload starts the upload of an operation if necessary. It returns the upload's token, or ""
+// if there is none after uploadWait. It discards an upload whose token the origin has rejected.
+func (v *volume) awaitUpload(ctx context.Context, id, rejected string) (string, error) {
+	if state, _ := v.current(); state.Find(id) == nil {
 		if err := v.poll(ctx); err != nil {
 			return "", err
 		}
 	}
 	t := &v.uploads
 	t.mu.Lock()
-	u := t.byID[req.ID]
+	u := t.byID[id]
 	if u == nil {
 		u = &upload{done: make(chan struct{})}
-		t.byID[req.ID] = u
+		t.byID[id] = u
 		v.wake()
 	}
 	t.mu.Unlock()
 	err := sleep(ctx, uploadWait, u.done)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.byID[req.ID] != u {
+	if t.byID[id] != u {
 		return "", errors.New("the upload is not pending")
 	}
 	select {
@@ -172,8 +172,8 @@ func (s *Service) serveUpload(ctx context.Context, req uploadRequest) (string, e
 	default:
 		return "", err
 	}
-	if u.err != nil || u.token == req.Rejected {
-		t.remove(req.ID)
+	if u.err != nil || u.token == rejected {
+		t.remove(id)
 		return "", u.err
 	}
 	return u.token, nil
@@ -181,9 +181,12 @@ func (s *Service) serveUpload(ctx context.Context, req uploadRequest) (string, e
 
 // token waits until a node has uploaded op. If no holder can, this node reads the content from them.
 func (v *volume) token(ctx context.Context, op *journal.Op, rejected string) (token string, err error) {
+	req := &writebackpb.UploadRequest{Volume: v.id, OpId: []byte(op.ID), RejectedToken: []byte(rejected)}
 	for _, node := range append(op.Blob.Holders[:2:2], v.service.self) {
 		for err = nil; token == "" && err == nil; {
-			token, err = uploadMethod.Call(ctx, v.service.cfg.Endpoint, node, uploadRequest{v.id, op.ID, rejected})
+			var resp *writebackpb.UploadResponse
+			resp, err = v.service.peer(node).Upload(ctx, req, rpc.Timeout(uploadTimeout))
+			token = string(resp.GetToken())
 		}
 		if err == nil || ctx.Err() != nil {
 			break

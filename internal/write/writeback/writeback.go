@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
+	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
@@ -126,10 +127,7 @@ func New(cfg Config) *Service {
 		v.links.spec = spec
 		v.release()
 	}
-	appendMethod.Handle(cfg.Endpoint, s.serveAppend)
-	uploadMethod.Handle(cfg.Endpoint, s.serveUpload)
-	specMethod.Handle(cfg.Endpoint, s.serveSpec)
-	settledMethod.Handle(cfg.Endpoint, s.serveSettled)
+	writebackpb.RegisterWriteBackServer(cfg.Endpoint, server{Service: s})
 	return s
 }
 
