@@ -39,7 +39,7 @@ var (
 )
 
 // Config configures a [Cache]. Geometry, Arena and Origin are required. Its functions must not
-// block, except OnChanged.
+// block.
 type Config struct {
 	Geometry chunk.Geometry
 	Arena    *mem.Arena   // each buffer must hold a block
@@ -62,10 +62,6 @@ type Config struct {
 
 	// OnBlock is called for each fetched block. It must not retain the block's data.
 	OnBlock func(chunk.Object, chunk.ObjectID, chunk.Block)
-
-	// OnChanged is called when a fetch finds that a version no longer exists at the origin,
-	// before any waiter receives the error.
-	OnChanged func(chunk.Object)
 
 	// ProgressTimeout is the maximum time a read waits for its next block, including retries.
 	ProgressTimeout time.Duration
@@ -98,6 +94,8 @@ type Cache struct {
 	traffic trafficTable
 	stats   Stats
 
+	onChanged func(chunk.Object) // see SetOnChanged; may be nil
+
 	reserved     [numSpaces]atomic.Int64 // pinned blocks, by the space they are charged to
 	dirty        atomic.Int64            // blocks queued for writing
 	diskRejected atomic.Bool             // the latest write of any object failed
@@ -113,6 +111,10 @@ type Cache struct {
 }
 
 var _ chunk.BlockServer = (*Cache)(nil)
+
+// SetOnChanged sets a function to call when a fetch finds that a version no longer exists at the
+// origin, before any waiter receives the error. The function may block. Call it before the first read.
+func (c *Cache) SetOnChanged(f func(chunk.Object)) { c.onChanged = f }
 
 // New returns a Cache. The caller must close it.
 func New(cfg Config) (*Cache, error) {

@@ -110,8 +110,8 @@ func (f *fetch) run() {
 	case objstore.IsPermanent(err):
 		c.stats.Failures.Add(1)
 		c.cfg.Logger.Warn("fetch failed", "op", "fetch", "object", o.URI(), "blocks", f.req.Span.String(), "error", err)
-		if c.cfg.OnChanged != nil && errors.Is(err, objstore.ErrChanged) {
-			c.cfg.OnChanged(f.req.Object)
+		if c.onChanged != nil && errors.Is(err, objstore.ErrChanged) {
+			c.onChanged(f.req.Object)
 		}
 	default:
 		f.backOff(err)

@@ -198,8 +198,8 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 // fetch for them. It returns miss if blocks remain.
 func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 	var ids []string
-	if f.p.cfg.Replicas != nil {
-		ids = f.p.cfg.Replicas(f.req)
+	if f.p.holders != nil {
+		ids = f.p.holders(f.req)
 	}
 	attempts := len(ids) + maxEarlierOwners
 	key := f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span)

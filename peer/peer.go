@@ -95,10 +95,6 @@ type Config struct {
 	// OriginHealth may be nil, in which case all origins count as reachable.
 	OriginHealth OriginHealth
 
-	// Replicas, if not nil, returns members that keep a replica of the requested chunk. They are
-	// tried before the origin.
-	Replicas func(chunk.Request) []string
-
 	Breaker BreakerConfig
 	// Rand, if not nil, is the source of jitter.
 	Rand *rand.Rand

@@ -23,6 +23,7 @@ type Peers struct {
 	routes     *objectRoutes
 	liveness   *liveness
 	slowRelays slowRelays
+	holders    func(chunk.Request) []string // see SetHolders; may be nil
 
 	blockLatency, metadataLatency hedge.Estimator
 
@@ -141,3 +142,7 @@ func (p *Peers) report(ctx context.Context, id string, err error) {
 		p.breakers.failed(id, time.Now(), true)
 	}
 }
+
+// SetHolders sets a function that returns the members other than the owner that may have the requested
+// chunk, such as those that keep a replica. They are tried before the origin. Call it before the first fetch.
+func (p *Peers) SetHolders(holders func(chunk.Request) []string) { p.holders = holders }

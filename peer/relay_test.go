@@ -178,7 +178,7 @@ func TestReplicaIsTriedBeforeOrigin(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		c.readAll("n2")
 		c.net.kill("n0:1")
-		c.nodes["n1"].peers.cfg.Replicas = func(chunk.Request) []string { return []string{"n0", "n2"} }
+		c.nodes["n1"].peers.holders = func(chunk.Request) []string { return []string{"n0", "n2"} }
 		c.readAll("n1")
 		c.wantCopies(1, 8)
 	})

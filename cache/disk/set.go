@@ -74,6 +74,13 @@ func (s *Set) NodeID() string {
 	return s.dirs[0].NodeID()
 }
 
+// SetPolicy replaces [Config.Policy] in every directory. Call it before Run and before any object is opened.
+func (s *Set) SetPolicy(p Policy) {
+	for _, d := range s.dirs {
+		d.cfg.Policy = p
+	}
+}
+
 // PolicyChanged calls [Dir.PolicyChanged] on every directory.
 func (s *Set) PolicyChanged() {
 	for _, d := range s.dirs {

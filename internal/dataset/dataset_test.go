@@ -254,11 +254,10 @@ func TestStaleVersionsAreDroppedAfterLocalTTL(t *testing.T) {
 		var dropped [3]atomic.Int64 // minutes, plus one
 		for i, ttl := range []time.Duration{0, time.Minute, time.Hour} {
 			n := c.Nodes[i]
-			n.Policy.Stale = dataset.NewStaleVersions(n.Overlay, func() time.Duration { return ttl },
-				func(chunk.Object) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) })
-		}
-		for _, n := range c.Nodes {
-			n.Go(n.Policy.Stale.Run)
+			drop := func(chunk.Object) { dropped[i].Add(1 + int64(time.Since(start)/time.Minute)) }
+			n.Go(func(ctx context.Context) error {
+				return n.Policy.Stale.Run(ctx, func() time.Duration { return ttl }, drop)
+			})
 		}
 		c.Nodes[0].Policy.Stale.Add([]chunk.Object{object("k")})
 		time.Sleep(time.Second)

@@ -58,10 +58,9 @@ type Claim struct {
 
 // Config configures a [Registry]. All fields are required.
 type Config struct {
-	Overlay  *replicated.Overlay
-	State    StateStore
-	OnChange func() // called when the retention of some object may have changed
-	Logger   *slog.Logger
+	Overlay *replicated.Overlay
+	State   StateStore
+	Logger  *slog.Logger
 }
 
 // A Registry is a node's replica of the cluster's claims, pins and replication rules. It is safe
@@ -74,8 +73,9 @@ type Registry struct {
 	replications *replicated.Map[Replication, struct{}]
 	reservations *replicated.Map[string, Reservation]
 
-	rules   atomic.Pointer[rules]
-	unsaved atomic.Bool
+	rules    atomic.Pointer[rules]
+	unsaved  atomic.Bool
+	onChange func()
 
 	// Lock order: pinMu or reserveMu, then refreshMu or saveMu.
 	pinMu     sync.Mutex // makes a capacity check and its pin atomic
@@ -86,7 +86,7 @@ type Registry struct {
 
 // NewRegistry returns a registry with the state that the previous process saved.
 func NewRegistry(cfg Config) *Registry {
-	r := &Registry{cfg: cfg}
+	r := &Registry{cfg: cfg, onChange: func() {}}
 	r.nodeClaims = replicated.NewSet[Claim](cfg.Overlay, "claims", maxClaims, r.refresh)
 	r.tenantClaims = replicated.NewSet[Claim](cfg.Overlay, "tenantClaims", maxClaims, r.refresh)
 	r.pins = replicated.NewMap(cfg.Overlay, replicated.Config[pinKey, pinValue]{
@@ -99,6 +99,10 @@ func NewRegistry(cfg Config) *Registry {
 	r.rules.Store(r.buildRules(time.Now()))
 	return r
 }
+
+// SetOnChange sets a function to call when the retention of some object may have changed. Call it
+// before the registry is used.
+func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 
 // Run replicates, expires and saves the registry until ctx is done.
 func (r *Registry) Run(ctx context.Context) error {
@@ -204,7 +208,7 @@ func (r *Registry) refresh() {
 	previous := r.rules.Swap(next)
 	r.unsaved.Store(true)
 	if !next.equal(previous) {
-		r.cfg.OnChange()
+		r.onChange()
 	}
 }
 

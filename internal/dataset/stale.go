@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/replicated"
 )
@@ -22,17 +23,14 @@ type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 // are dropped once no local mount can still resolve them. The caller must start Run.
 type StaleVersions struct {
 	versions *replicated.Map[chunk.ObjectID, chunk.Object]
-	delay    func() time.Duration
-	drop     func(chunk.Object)
 
-	mu     sync.Mutex
-	dropAt map[chunk.ObjectID]time.Time
+	mu       sync.Mutex
+	markedAt map[chunk.ObjectID]time.Time // versions that are not dropped yet
 }
 
-// NewStaleVersions returns an empty table. The delay function returns the longest metadata TTL of
-// the local mounts, and drop removes a version from the local cache.
-func NewStaleVersions(overlay *replicated.Overlay, delay func() time.Duration, drop func(chunk.Object)) *StaleVersions {
-	s := &StaleVersions{delay: delay, drop: drop, dropAt: make(map[chunk.ObjectID]time.Time)}
+// NewStaleVersions returns an empty table.
+func NewStaleVersions(overlay *replicated.Overlay) *StaleVersions {
+	s := &StaleVersions{markedAt: make(map[chunk.ObjectID]time.Time)}
 	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
 		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
 	return s
@@ -50,21 +48,31 @@ func (s *StaleVersions) Add(objects []chunk.Object) {
 	s.schedule(entries)
 }
 
+// Replaced calls Add for versions of objects in b.
+func (s *StaleVersions) Replaced(b objstore.Bucket, old []objstore.Info) {
+	versions := make([]chunk.Object, len(old))
+	for i, info := range old {
+		versions[i] = b.Object(info)
+	}
+	s.Add(versions)
+}
+
 func (s *StaleVersions) contains(id chunk.ObjectID) bool { return s.versions.Get(id).Live(time.Now()) }
 
 func (s *StaleVersions) schedule(entries []staleEntry) {
-	now, delay := time.Now(), min(s.delay(), staleTTL)
+	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range entries {
-		if e.Live(now) && len(s.dropAt) < maxStaleVersions {
-			s.dropAt[e.Key] = now.Add(delay)
+		if e.Live(now) && len(s.markedAt) < maxStaleVersions {
+			s.markedAt[e.Key] = now
 		}
 	}
 }
 
-// Run replicates the table and drops versions until ctx is done.
-func (s *StaleVersions) Run(ctx context.Context) error {
+// Run replicates the table and drops versions until ctx is done. The delay function returns the longest
+// metadata TTL of the local mounts, and drop removes a version from the local cache.
+func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) error {
 	done := make(chan error)
 	go func() { done <- s.versions.Run(ctx) }()
 	ticker := time.NewTicker(time.Second)
@@ -72,9 +80,10 @@ func (s *StaleVersions) Run(ctx context.Context) error {
 	for {
 		select {
 		case now := <-ticker.C:
-			for _, id := range s.takeDue(now) {
+			cutoff := now.Add(-min(delay(), staleTTL))
+			for _, id := range s.takeMarkedBy(cutoff) {
 				if e := s.versions.Get(id); e.Key == id {
-					s.drop(e.Value)
+					drop(e.Value)
 				}
 			}
 		case err := <-done:
@@ -83,13 +92,13 @@ func (s *StaleVersions) Run(ctx context.Context) error {
 	}
 }
 
-func (s *StaleVersions) takeDue(now time.Time) (ids []chunk.ObjectID) {
+func (s *StaleVersions) takeMarkedBy(cutoff time.Time) (ids []chunk.ObjectID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for id, at := range s.dropAt {
-		if !at.After(now) {
+	for id, at := range s.markedAt {
+		if !at.After(cutoff) {
 			ids = append(ids, id)
-			delete(s.dropAt, id)
+			delete(s.markedAt, id)
 		}
 	}
 	return ids

@@ -31,11 +31,14 @@ type Store struct {
 func (s *Store) diskless() bool { return len(s.Disks.Dirs()) == 0 }
 
 // Capacity returns the number of bytes of owned data that the node can store.
-func (s *Store) Capacity() (total int64) {
-	if s.diskless() {
-		return s.MemoryBytes
+func (s *Store) Capacity() int64 { return Capacity(s.Disks, s.MemoryBytes) }
+
+// Capacity returns the number of bytes of owned data that fit on disks, or memoryBytes if there are none.
+func Capacity(disks *disk.Set, memoryBytes int64) (total int64) {
+	if len(disks.Dirs()) == 0 {
+		return memoryBytes
 	}
-	for _, d := range s.Disks.Dirs() {
+	for _, d := range disks.Dirs() {
 		if d.State() != disk.Down {
 			_, limit := d.Capacity()
 			total += max(0, limit)

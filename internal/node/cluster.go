@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer"
 	"github.com/shardwell/shardwell/peer/cluster"
 	"github.com/shardwell/shardwell/peer/member"
@@ -34,7 +33,7 @@ type network struct {
 
 }
 
-// openNetwork opens the peer and gossip ports. The caller must then call openServer.
+// openNetwork opens the peer and gossip ports. The caller must then call openClient and openServer.
 func openNetwork(n *Node) (_ *network, err error) {
 	cfg := n.cfg
 	c := &network{log: n.log}
@@ -54,7 +53,6 @@ func openNetwork(n *Node) (_ *network, err error) {
 	}
 	if c.keys != nil {
 		c.security = transfer.Security{TLS: c.keys.TLS(), PlaintextBlocks: cfg.PeerPlaintextData}
-		n.auth.SetSecret(c.keys.Keys().IdentityKey())
 	}
 	if c.listen, err = listen("peer port", cfg.PeerBind, "choose another --peer-bind"); err != nil {
 		return nil, err
@@ -70,20 +68,27 @@ func openNetwork(n *Node) (_ *network, err error) {
 		}
 		return nil, err
 	}
+	return c, nil
+}
+
+// openClient creates the peer client. It requires the origins.
+func (c *network) openClient(n *Node) (err error) {
 	c.peers, err = peer.New(peer.Config{
-		Replicas: func(r chunk.Request) []string {
-			if sources := n.seeder.Sources(r); sources != nil {
-				return sources
-			}
-			return n.policy.ReplicaHolders(r.Object, r.ID, n.geometry.ChunkOf(r.Span.First))
-		},
 		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
 		Transfer: transfer.NewClient(transfer.ClientConfig{
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
 		Security: c.security, Presigner: n.origins.Presigner, OriginHealth: n.origins.Health(), Logger: n.log,
 	})
-	return c, err
+	return err
+}
+
+// storageKeys returns the keys for data that outlasts a process, or nil with --insecure.
+func (c *network) storageKeys() [][]byte {
+	if c.keys == nil {
+		return nil
+	}
+	return c.keys.Keys().StorageKeys()
 }
 
 // memberConfig returns the gossip settings of n.

@@ -14,7 +14,7 @@ import (
 const floorInodes = 1024
 
 // openDisks opens the configured cache directories.
-func openDisks(cfg config.Config, policy disk.Policy, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
+func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
 	verify := disk.VerifyAuto
 	if cfg.VerifyReads == "always" {
 		verify = disk.VerifyAlways
@@ -24,7 +24,7 @@ func openDisks(cfg config.Config, policy disk.Policy, arena *mem.Arena, log *slo
 		dirs = append(dirs, disk.Config{
 			Path: c.Path, Geometry: cfg.Geometry(), BudgetBytes: int64(c.Budget),
 			FloorBytes: int64(cfg.MinFree), FloorInodes: floorInodes, RelayBytes: int64(cfg.RelayReserve),
-			Policy: policy, CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
+			CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
 			ScrubRate: int64(cfg.ScrubRate), Arena: arena,
 		})
 	}

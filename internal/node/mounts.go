@@ -24,12 +24,7 @@ type mountBackend struct{ n *Node }
 func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
 	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
-	if direct := (bucketWrites{n, m}); m.Epoch != "" {
-		client := n.writeback.Open(accessOf(m), direct.tenant(), m.Epoch)
-		c.Writes, c.Metadata, m.OnClose = peerWrites{client, direct}, client, client.Close
-	} else if m.Options.Writable {
-		c.Writes = direct
-	}
+	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
@@ -40,6 +35,10 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	}
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
+}
+
+func (b mountBackend) Prepare(ctx context.Context, m *mount.Mount) error {
+	return b.n.writes.Prepare(ctx, m)
 }
 
 func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {

@@ -7,14 +7,10 @@ package node
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -34,10 +30,10 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
+	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/writeback"
-	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -55,6 +51,7 @@ type Node struct {
 	disks         *disk.Set
 	staging       *staging.Area
 	writeback     *writeback.Service
+	writes        *write.Service
 	journalMemory *budget.Pool
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
@@ -63,6 +60,7 @@ type Node struct {
 	origins       *origin.Pool
 	auth          *auth.Authorizer
 	objects       *objects.Service
+	snapshots     *snapshot.Service
 	metadata      *meta.Cache
 	cache         *cache.Cache
 	tars          *tarindex.Cache
@@ -85,100 +83,6 @@ type Node struct {
 }
 
 var _ control.Node = (*Node)(nil)
-
-// New creates a node and opens its cache directories and ports. The caller must call Run or Close.
-//
-// If keeper is not nil, the node resumes its mounts and leaves its own to it at exit. The caller
-// closes keeper after the node.
-func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (_ *Node, err error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, err
-	}
-	if cfg, err = auth.WithAWSSettings(cfg); err != nil {
-		return nil, err
-	}
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
-	n := &Node{cfg: cfg, log: log, geometry: cfg.Geometry(), requests: newRequests(), drained: make(chan struct{})}
-	n.httpRequests = newRequests()
-	defer func() {
-		if err != nil {
-			n.Close()
-		}
-	}()
-	if n.name = cfg.Name; n.name == "" {
-		if n.name, err = os.Hostname(); err != nil {
-			return nil, fmt.Errorf("get host name: %w: set --name", err)
-		}
-	}
-	if err := n.allocateMemory(); err != nil {
-		return nil, err
-	}
-	if n.disks, err = openDisks(cfg, &n.policy, n.arena, log); err != nil {
-		return nil, err
-	}
-	if n.id = n.disks.NodeID(); n.id == "" {
-		var random [8]byte
-		_, _ = rand.Read(random[:]) // cannot fail
-		n.id = hex.EncodeToString(random[:])
-	}
-	if err := n.openOrigins(); err != nil {
-		return nil, err
-	}
-	n.staging = n.newStaging()
-	n.loadCapacity()
-	if n.cluster, err = openNetwork(n); err != nil {
-		return nil, err
-	}
-	if err := n.openCaches(); err != nil {
-		return nil, err
-	}
-	n.mounts = mount.NewManager(mount.Config{
-		Node: cfg, Auth: n.auth, Backend: mountBackend{n}, Disks: n.disks, Keeper: keeper, Keys: n.storageKeys,
-		Joined: n.cluster.Joined(), Drained: n.drained, Snapshots: n.objects.Snapshots, Logger: log,
-	})
-	if err := n.openAdmin(); err != nil {
-		return nil, err
-	}
-	return n, nil
-}
-
-// openCaches creates the metadata and data caches and the services that use them.
-func (n *Node) openCaches() (err error) {
-	n.metadata, err = meta.New(meta.Config{
-		Pinned: func(ctx context.Context, b objstore.Bucket) []*manifest.Reader { return n.manifests.Readers(ctx, b) },
-		Peers:  n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
-		Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
-	})
-	if err != nil {
-		return fmt.Errorf("metadata cache: %w", err)
-	}
-	n.tars = n.newTars()
-	n.cache, err = cache.New(cache.Config{
-		OnBlock:           n.observeTarBlock,
-		OnChanged:         func(obj chunk.Object) { n.objects.Overwritten(obj) },
-		Geometry:          n.geometry,
-		Disk:              diskTier(n.disks),
-		Arena:             n.arena,
-		Memory:            &n.policy,
-		Peers:             n.cluster.peers,
-		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: cacheOrigins{n}, Arena: n.arena},
-		Level:             n.cluster.peers.Level,
-		OwnsPart:          n.cluster.Ring.OwnsPartOf,
-		OriginUnreachable: n.origins.Health().Unreachable,
-		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
-		Logger:            n.log,
-	})
-	if err != nil {
-		return err
-	}
-	n.openControlPlane()
-	n.writeback = n.newWriteback()
-	n.auth.Metadata = n.metadata
-	n.objects = n.newObjects()
-	return n.cluster.openServer(n)
-}
 
 // Run serves until ctx is done, the node is drained or taken over, or a component fails. It returns
 // that component's error, if any, and closes the node.

@@ -40,9 +40,6 @@ type Service struct {
 
 	// Exempt keeps the quotas of mounts from applying to an object until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
-	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
-	// of entries dropped and the names of the nodes that did not respond.
-	InvalidatePeers func(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.
 	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
 }
@@ -104,9 +101,16 @@ func (r *request) authorize(ctx context.Context, key string) (objstore.Info, err
 	return info, err
 }
 
+// Peers reaches the other nodes for [Service.Refresh].
+type Peers interface {
+	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
+	// of entries dropped and the names of the nodes that did not respond.
+	InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
+}
+
 // Refresh drops the cached metadata under uri on every node and returns the number of entries
 // dropped. Nodes that do not respond drop their entries when they reconnect.
-func (s *Service) Refresh(ctx context.Context, uri string) (result control.RefreshResult, err error) {
+func (s *Service) Refresh(ctx context.Context, peers Peers, uri string) (result control.RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {
 		return result, err
@@ -117,7 +121,7 @@ func (s *Service) Refresh(ctx context.Context, uri string) (result control.Refre
 	}
 	var errs []error
 	for _, b := range s.Origins.BucketsNamed(bucket) { // a URI does not name the endpoint
-		remote, deferred, remoteErr := s.InvalidatePeers(ctx, b, prefix)
+		remote, deferred, remoteErr := peers.InvalidatePeers(ctx, b, prefix)
 		local, localErr := s.Invalidate(ctx, b, prefix)
 		result.Invalidated += remote + local
 		result.Deferred = append(result.Deferred, deferred...)

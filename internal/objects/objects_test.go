@@ -81,9 +81,14 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 	return fixture{&Service{
 		Config: cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
 		Exempt:           func(context.Context, chunk.Object) func() { return func() {} },
-		InvalidatePeers:  func(context.Context, objstore.Bucket, string) (int, []string, error) { return 0, nil, nil },
 		InvalidateMounts: func(context.Context, objstore.Bucket, string) error { return nil },
 	}, guard}
+}
+
+type noPeers struct{}
+
+func (noPeers) InvalidatePeers(context.Context, objstore.Bucket, string) (int, []string, error) {
+	return 0, nil, nil
 }
 
 func keys(user string) auth.Credentials {
@@ -130,7 +135,7 @@ func TestRefreshDropsAuthorizations(t *testing.T) {
 	f := newFixture(t, time.Hour)
 	f.expectRead(t, keys("alice"), nil)
 	f.origin.SetUser("alice", objstoretest.User{Secret: "s", Allow: onlyList})
-	_, err := f.Refresh(t.Context(), "s3://data/")
+	_, err := f.Refresh(t.Context(), noPeers{}, "s3://data/")
 	must(t, err)
 	f.expectRead(t, keys("alice"), objstore.ErrPermission)
 }

@@ -51,8 +51,6 @@ type Config struct {
 	MaxTotalRequests int
 	// Timeout is how long a request is retried without progress. It must be positive.
 	Timeout time.Duration
-	// Pace returns the byte rate limiter of an origin, or nil for no limit. It may be nil.
-	Pace func(origin string) objstore.Pace
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
 	// Logger may be nil.
@@ -70,6 +68,7 @@ type Pool struct {
 	hedger    *objstore.Hedger
 	health    *Health
 	hub       *hf.Client
+	pace      func(endpoint string) objstore.Pace // nil for no limit
 
 	mu         sync.Mutex
 	clients    map[clientKey]*client
@@ -119,6 +118,9 @@ func New(cfg Config) (*Pool, error) {
 	return p, nil
 }
 
+// SetPace sets the source of each endpoint's byte rate limiter. Call it before the first request.
+func (p *Pool) SetPace(pace func(endpoint string) objstore.Pace) { p.pace = pace }
+
 // Stats returns the counters for all origin requests.
 func (p *Pool) Stats() *objstore.Stats { return &p.stats }
 
@@ -165,8 +167,8 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 // if it queued for a slot again, it could deadlock with slot holders that wait for a buffer.
 func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	var pace objstore.Pace
-	if p.cfg.Pace != nil {
-		pace = p.cfg.Pace(objstore.Endpoint(b.Origin))
+	if p.pace != nil {
+		pace = p.pace(objstore.Endpoint(b.Origin))
 	}
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
 	store = objstore.NewRetry(p.hedger.Wrap(store, b), objstore.RetryConfig{

@@ -68,8 +68,8 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 	n.Capacity.Store(1 << 40)
 	n.Policy = &dataset.Policy{
 		Self: n.ID, Layout: c.Layout,
-		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.Overlay, State: state, OnChange: func() {}, Logger: slog.New(slog.DiscardHandler)}),
-		Stale:    dataset.NewStaleVersions(n.Overlay, func() time.Duration { return 0 }, func(chunk.Object) {}),
+		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
+		Stale:    dataset.NewStaleVersions(n.Overlay),
 	}
 	n.Go(n.Policy.Registry.Run)
 	return n

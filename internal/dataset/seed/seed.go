@@ -57,12 +57,14 @@ func New(endpoint *rpc.Endpoint, store *dataset.Store, log *slog.Logger) *Seeder
 	return s
 }
 
-// Sources returns the node that is offering the requested chunk to this one, if any.
-func (s *Seeder) Sources(req chunk.Request) []string {
-	if source, ok := s.sources.Load(chunkKey{req.ID, s.layout.ChunkOf(req.Span.First)}); ok {
+// Holders returns the nodes other than the owner that may have the requested chunk: the one that is
+// offering it to this node, or else those that keep a replica.
+func (s *Seeder) Holders(req chunk.Request) []string {
+	index := s.layout.ChunkOf(req.Span.First)
+	if source, ok := s.sources.Load(chunkKey{req.ID, index}); ok {
 		return []string{source.(string)}
 	}
-	return nil
+	return s.store.Policy.ReplicaHolders(req.Object, req.ID, index)
 }
 
 func (s *Seeder) servePull(ctx context.Context, req pullRequest) (bool, error) {
@@ -92,6 +94,9 @@ func (s *Seeder) Copy(ctx context.Context, from, to chunk.Object) {
 		s.seed(ctx, to, cachedContent{ctx, f}, f.Holds)
 	}
 }
+
+// Drop frees obj, which has been overwritten or deleted, on all members.
+func (s *Seeder) Drop(obj chunk.Object) { s.store.Policy.Stale.Add([]chunk.Object{obj}) }
 
 type cachedContent struct {
 	ctx  context.Context

@@ -147,7 +147,7 @@ func access(id chunk.Identity, prefix string) Access {
 
 func (c *cluster) start(i int, mount bool) *process {
 	p := &process{c: c, node: c.net.Start(c.net.Nodes[i].ID)}
-	area := &staging.Area{Dir: c.disks[i].dir, Draining: func(tenant string) bool { return p.Draining(tenant) }}
+	area := &staging.Area{Dir: c.disks[i].dir}
 	area.Fsync = func(f *os.File) error {
 		if p.dead.Load() {
 			return errInjected
@@ -155,14 +155,16 @@ func (c *cluster) start(i int, mount bool) *process {
 		return c.disks[i].sync(f)
 	}
 	p.Service = New(Config{
-		Area: area, Endpoint: p.node.Endpoint, Members: c.net.Members, Origins: p, Cache: c, Logger: slog.New(slog.DiscardHandler),
+		Area: area, Endpoint: p.node.Endpoint, Members: c.net.Members, Origins: p, Logger: slog.New(slog.DiscardHandler),
 		Keys: func() [][]byte { return [][]byte{[]byte("secret")} },
 		Connect: func(_ context.Context, spec []byte) (Access, func(), error) {
 			id, prefix, _ := strings.Cut(string(spec), " ")
 			return access(chunk.Identity(id), prefix), func() {}, nil
 		},
 	})
-	if p.Start(); c.epoch == "" {
+	p.SetCache(c)
+	p.Start()
+	if c.epoch == "" {
 		c.epoch = p.format(access("job", prefix))
 	}
 	if mount {
@@ -307,7 +309,7 @@ func (m mount) read(name string) (string, error) {
 	for range 3 {
 		sources, _ := m.Locate(m.ctx, info)
 		for _, s := range sources {
-			if body, err := m.volume.service.WithBlobs(store, testBucket).Get(m.ctx, s.Key, s.ETag, 0, s.Size); err == nil {
+			if body, err := (blobStore{store, m.volume.service, testBucket}).Get(m.ctx, s.Key, s.ETag, 0, s.Size); err == nil {
 				data := make([]byte, s.Size)
 				if _, err := io.ReadFull(body, data); err == nil {
 					return string(data), nil

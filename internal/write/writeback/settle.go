@@ -109,7 +109,7 @@ func (v *volume) isPrimary(op *journal.Op) bool {
 
 // updateCache processes the applied operations from a position on.
 func (v *volume) updateCache(ctx context.Context, l *link, s *journal.State, position uint64) {
-	cache, last := v.service.cfg.Cache, lastUses(s)
+	cache, last := v.service.cache, lastUses(s)
 	for i := len(s.Ops) - len(s.Since(position)); i < s.Applied && ctx.Err() == nil; i++ {
 		op := &s.Ops[i]
 		own, result := op.Node == v.service.self, l.Bucket.Object(objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // infoOf returns the object that exists after op. Its ETag is empty if there is none.
@@ -181,9 +182,22 @@ func blobInfo(prefix string, op *journal.Op) objstore.Info {
 		ETag: fmt.Sprintf("%s%d,%s,%s,%s", blobTagPrefix, op.Size, b.ID, b.Holders[0], b.Holders[1])}
 }
 
-// WithBlobs extends store, which reads b, with the objects that [Client.Locate] returns.
-func (s *Service) WithBlobs(store objstore.Store, b objstore.Bucket) objstore.Store {
-	return blobStore{store, s, b}
+// WithBlobs extends origins with the objects that [Client.Locate] returns.
+func (s *Service) WithBlobs(origins objstore.Origins) objstore.Origins {
+	return blobOrigins{origins, s}
+}
+
+type blobOrigins struct {
+	origins objstore.Origins
+	service *Service
+}
+
+func (o blobOrigins) Open(ctx context.Context, b objstore.Bucket, a chunk.Access) (objstore.Store, error) {
+	store, err := o.origins.Open(ctx, b, a)
+	if err != nil {
+		return nil, err
+	}
+	return blobStore{store, o.service, b}, nil
 }
 
 type blobStore struct {

@@ -168,7 +168,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	}
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
 		if info.ETag = c.Resolve(info.ETag); !c.volume.forged.Load() && !journal.IsPending(info.ETag) {
-			c.volume.service.cfg.Cache.Seed(ctx, c.link.Bucket.Object(info), content)
+			c.volume.service.cache.Seed(ctx, c.link.Bucket.Object(info), content)
 		}
 	}
 	return info, err

@@ -13,7 +13,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"slices"
@@ -24,6 +23,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/objstore"
@@ -66,20 +66,12 @@ type Origins interface {
 	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
 }
 
-// A Cache follows the changes to the origin on a best-effort basis.
-type Cache interface {
-	Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt)
-	Copy(ctx context.Context, from, to chunk.Object)
-	Drop(chunk.Object)
-}
-
 // Config configures a [Service]. All fields except Memory and Ephemeral are required.
 type Config struct {
 	Area     *staging.Area
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	Origins  Origins
-	Cache    Cache
 	// Connect restores the Access of a mount that has ended or is on another node.
 	Connect func(ctx context.Context, spec []byte) (a Access, release func(), err error)
 	Keys    func() [][]byte // for signing journals; the first is used and all are accepted
@@ -96,6 +88,7 @@ type Service struct {
 
 	cfg     Config
 	self    string
+	cache   direct.Cache
 	blobs   *replica.Store
 	ctx     context.Context // of background work
 	cancel  context.CancelFunc
@@ -107,10 +100,11 @@ type Service struct {
 }
 
 // New registers the service's RPC methods and loads the data that a previous process left. The
-// caller must call Start and Close.
+// caller must call SetCache, Start and Close.
 func New(cfg Config) *Service {
 	s := &Service{cfg: cfg, self: cfg.Endpoint.Self(), started: make(chan struct{}), volumes: make(map[string]*volume)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	cfg.Area.Draining = s.draining
 	blobs, specs, err := replica.Open(replica.Config{Area: cfg.Area, Endpoint: cfg.Endpoint, Members: cfg.Members, Accept: s.accept})
 	if s.blobs = blobs; err != nil {
 		cfg.Logger.Error("cannot load some files that await upload; their other copies will be used", "error", err)
@@ -132,6 +126,10 @@ func New(cfg Config) *Service {
 	settledMethod.Handle(cfg.Endpoint, s.serveSettled)
 	return s
 }
+
+// SetCache sets the cache that follows the uploads. Call it before any other method except
+// [Service.WithBlobs], through which that cache reads.
+func (s *Service) SetCache(c direct.Cache) { s.cache = c }
 
 // Start starts uploading.
 func (s *Service) Start() { close(s.started) }
@@ -211,8 +209,8 @@ func (s *Service) isAlive(id string) bool {
 	return slices.ContainsFunc(s.cfg.Members(), func(m member.Member) bool { return m.ID == id && m.State == member.Alive })
 }
 
-// Draining implements [staging.Area.Draining].
-func (s *Service) Draining(tenant string) bool {
+// draining implements [staging.Area.Draining].
+func (s *Service) draining(tenant string) bool {
 	return slices.ContainsFunc(s.blobs.Volumes(tenant), func(id string) bool {
 		v := s.lookup(id)
 		return v != nil && v.problem() == ""

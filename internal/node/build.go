@@ -1,0 +1,348 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/shardwell/shardwell/cache"
+	"github.com/shardwell/shardwell/cache/meta"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pinstore"
+	"github.com/shardwell/shardwell/internal/dataset/rebalance"
+	"github.com/shardwell/shardwell/internal/dataset/seed"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/snapshot"
+	"github.com/shardwell/shardwell/internal/write"
+	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/origin"
+	"github.com/shardwell/shardwell/peer/ratelimit"
+	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// New creates a node and opens its cache directories and ports. The caller must call Run or Close.
+// It fails if cfg is invalid or a directory or port cannot be opened.
+//
+// If keeper is not nil, the node resumes its mounts and leaves its own to it at exit. The caller
+// closes keeper after the node.
+func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (*Node, error) {
+	if err := cfg.Validate(); err != nil {
+		return nil, err
+	}
+	cfg, err := auth.WithAWSSettings(cfg)
+	if err != nil {
+		return nil, err
+	}
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	n := &Node{
+		cfg:          cfg,
+		log:          log,
+		geometry:     cfg.Geometry(),
+		requests:     newRequests(),
+		httpRequests: newRequests(),
+		drained:      make(chan struct{}),
+	}
+	if err := n.build(keeper); err != nil {
+		n.Close()
+		return nil, err
+	}
+	return n, nil
+}
+
+// build creates the components. Each step uses only the components of earlier steps. Where an earlier
+// component must call a later one, connect registers it.
+func (n *Node) build(keeper *mount.Keeper) error {
+	steps := []func() error{
+		n.allocateMemory,
+		n.buildDisks,
+		n.buildMembership,
+		n.buildOrigins,
+		n.buildRetention,
+		n.buildMetadata,
+		n.buildWriteback,
+		n.buildCache,
+		n.buildLoaders,
+		func() error { return n.buildMounts(keeper) },
+		n.buildServers,
+		n.openAdmin,
+	}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	n.connect()
+	return nil
+}
+
+// connect makes the calls from earlier to later components possible. Nothing runs yet.
+func (n *Node) connect() {
+	n.disks.SetPolicy(n.policy)
+	if n.cfg.MaxOriginRate > 0 {
+		n.origins.SetPace(func(endpoint string) objstore.Pace { return n.rateLimits.Origin(endpoint) })
+	}
+	n.cluster.peers.SetHolders(n.seeder.Holders)
+	n.policy.Registry.SetOnChange(func() {
+		n.disks.PolicyChanged()
+		n.cache.PolicyChanged()
+	})
+	n.writeback.SetCache(n.seeder)
+	n.cache.SetOnChanged(n.objects.Overwritten)
+}
+
+// buildDisks opens the cache directories, which also store the node's ID.
+func (n *Node) buildDisks() (err error) {
+	n.disks, err = openDisks(n.cfg, n.arena, n.log)
+	if err != nil {
+		return err
+	}
+	n.id = n.disks.NodeID()
+	if n.id == "" {
+		var random [8]byte
+		_, _ = rand.Read(random[:]) // cannot fail
+		n.id = hex.EncodeToString(random[:])
+	}
+	return nil
+}
+
+// ownedMemoryBytes returns the capacity for owned data on a node without disks.
+func (n *Node) ownedMemoryBytes() int64 {
+	return int64(cache.OwnedCapacity(n.arena)) * n.geometry.BlockBytes
+}
+
+func (n *Node) buildMembership() (err error) {
+	n.name = n.cfg.Name
+	if n.name == "" {
+		n.name, err = os.Hostname()
+		if err != nil {
+			return fmt.Errorf("get host name: %w: set --name", err)
+		}
+	}
+	capacity := func() int64 { return dataset.Capacity(n.disks, n.ownedMemoryBytes()) }
+	n.capacity = rebalance.LoadCapacity(n.disks, capacity, n.log)
+	n.cluster, err = openNetwork(n)
+	return err
+}
+
+// buildOrigins creates the clients for origins and for peers.
+func (n *Node) buildOrigins() (err error) {
+	if err := auth.CheckFiles(n.cfg, n.log); err != nil {
+		return err
+	}
+	cfg := auth.PoolConfig(n.cfg, n.log)
+	cfg.LoadBytes = n.heapLimit / journalLoadShare
+	// Stalled responses hold one buffer each, and the memory tier holds up to half. That leaves an
+	// eighth for peers and for buckets that start a request above the limit.
+	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
+	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
+	n.origins, err = origin.New(cfg)
+	if err != nil {
+		return err
+	}
+	if err := n.cluster.openClient(n); err != nil {
+		return err
+	}
+	n.rpc = rpc.NewEndpoint(n.id, n.cluster.peers.Conn)
+	n.rateLimits = ratelimit.NewManager(n.rpc, n.cluster.Ring.History().Current, int64(n.cfg.MaxOriginRate))
+	return nil
+}
+
+// buildRetention creates the replicated rules that decide which data the cache keeps.
+func (n *Node) buildRetention() error {
+	history := n.cluster.Ring.History()
+	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
+	n.policy = &dataset.Policy{
+		Self:     n.id,
+		Layout:   dataset.Layout{Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history},
+		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.overlay, State: n.disks, Logger: n.log}),
+		Stale:    dataset.NewStaleVersions(n.overlay),
+	}
+	n.tunings = volume.NewTunings(n.overlay, n.disks, n.log)
+	manifests := pinstore.Config{
+		Endpoint: n.rpc,
+		Table:    history.Current,
+		Pins:     n.policy.Registry.Pins,
+		GuardIO:  n.disks.WithTimeout,
+		Logger:   n.log,
+	}
+	if dirs := n.disks.Dirs(); len(dirs) > 0 {
+		manifests.Dir = filepath.Join(dirs[0].Path(), "pins")
+	}
+	n.manifests = pinstore.New(manifests)
+	return nil
+}
+
+// buildMetadata creates the metadata cache and the authorizer.
+func (n *Node) buildMetadata() (err error) {
+	n.metadata, err = meta.New(meta.Config{
+		Pinned:     n.manifests.Readers,
+		Peers:      n.cluster.peers,
+		Origins:    n.origins,
+		Replaced:   n.policy.Stale.Replaced,
+		State:      n.disks,
+		StateBytes: metadataStateBytes(n.disks),
+		Timeout:    time.Duration(n.cfg.OriginTimeout),
+		Logger:     n.log,
+	})
+	if err != nil {
+		return fmt.Errorf("metadata cache: %w", err)
+	}
+	n.auth = auth.New(n.cfg, n.origins, n.log)
+	n.auth.Metadata = n.metadata
+	if n.cluster.keys != nil {
+		n.auth.SetSecret(n.cluster.keys.Keys().IdentityKey())
+	}
+	return nil
+}
+
+// buildWriteback creates the staging area and the background uploader. Staging may use half of the
+// space that the cache leaves free, which makes the cache evict data as files grow.
+func (n *Node) buildWriteback() error {
+	n.staging = &staging.Area{
+		Dir:     n.cfg.StagingDir,
+		Quota:   int64(n.cfg.StagingQuota),
+		MinFree: int64(n.cfg.MinFree) / 2,
+		Reclaim: n.disks.Reclaim,
+	}
+	if dirs := n.disks.Dirs(); n.staging.Dir == "" && len(dirs) > 0 {
+		n.staging.Dir = dirs[0].Path()
+		n.staging.Reclaimable = func() int64 {
+			used, _ := dirs[0].Usage()
+			return used
+		}
+	}
+	n.writeback = writeback.New(writeback.Config{
+		Area:      n.staging,
+		Endpoint:  n.rpc,
+		Members:   n.cluster.Group.Members,
+		Origins:   n.origins,
+		Connect:   write.Connector(mount.Unsealer{Node: n.cfg, Auth: n.auth, Keys: n.cluster.storageKeys}),
+		Keys:      n.cluster.storageKeys,
+		Memory:    n.journalMemory,
+		Ephemeral: n.disks.NodeID() == "",
+		Logger:    n.log,
+	})
+	return nil
+}
+
+func (n *Node) buildCache() (err error) {
+	origins := n.writeback.WithBlobs(n.origins)
+	n.cache, err = cache.New(cache.Config{
+		Geometry:          n.geometry,
+		Disk:              diskTier(n.disks),
+		Arena:             n.arena,
+		Memory:            n.policy,
+		Peers:             n.cluster.peers,
+		Origin:            &cache.OriginFetcher{Geometry: n.geometry, Origins: origins, Arena: n.arena},
+		Level:             n.cluster.peers.Level,
+		OwnsPart:          n.cluster.Ring.OwnsPartOf,
+		OriginUnreachable: n.origins.Health().Unreachable,
+		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
+		Logger:            n.log,
+	})
+	if err != nil {
+		return err
+	}
+	n.store = &dataset.Store{Cache: n.cache, Disks: n.disks, Policy: n.policy, MemoryBytes: n.ownedMemoryBytes()}
+	n.usage = dataset.NewScanner(n.store)
+	n.snapshots = snapshot.NewService(n.cache, n.metadata)
+	n.tars = n.newTars()
+	return nil
+}
+
+// buildLoaders creates the services that bring data into the cache without a reader.
+func (n *Node) buildLoaders() error {
+	n.seeder = seed.New(n.rpc, n.store, n.log)
+	n.rebalancer = rebalance.New(rebalance.Config{
+		Endpoint:       n.rpc,
+		Policy:         n.policy,
+		Store:          n.store,
+		Members:        n.cluster.Group.Members,
+		BytesPerSecond: int64(n.cfg.RebalanceRate),
+		Logger:         n.log,
+	})
+	n.warm = warm.New(warm.Config{
+		Endpoint:      n.rpc,
+		Overlay:       n.overlay,
+		Members:       n.cluster.Group.Members,
+		Policy:        n.policy,
+		Store:         n.store,
+		Metadata:      objstore.MetadataAs(n.metadata, func() chunk.Identity { return chunk.NodeIdentity }),
+		SaveManifest:  n.manifests.Save,
+		MaxOriginRate: int64(n.cfg.MaxOriginRate),
+		ListBytes:     n.heapLimit / listingShare,
+		Logger:        n.log,
+		Locate:        func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
+		OpenSource:    remote.SourceOpener{Node: n.cfg, Authorizer: n.auth, Metadata: n.metadata}.Open,
+		OpenSnapshot: func(ctx context.Context, location string) (*warm.Snapshot, error) {
+			return n.snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
+		},
+	})
+	return nil
+}
+
+// buildMounts creates the services that applications read and write through.
+func (n *Node) buildMounts(keeper *mount.Keeper) error {
+	n.writes = &write.Service{
+		Node:      n.cfg,
+		Area:      n.staging,
+		Origins:   n.origins,
+		Metadata:  n.metadata,
+		Cache:     n.seeder,
+		Writeback: n.writeback,
+		Logger:    n.log,
+	}
+	n.mounts = mount.NewManager(mount.Config{
+		Node:      n.cfg,
+		Auth:      n.auth,
+		Backend:   mountBackend{n},
+		Disks:     n.disks,
+		Keeper:    keeper,
+		Keys:      n.cluster.storageKeys,
+		Joined:    n.cluster.Joined(),
+		Drained:   n.drained,
+		Snapshots: n.snapshots,
+		Logger:    n.log,
+	})
+	n.objects = &objects.Service{
+		Config:    n.cfg,
+		Auth:      n.auth,
+		Origins:   n.origins,
+		Metadata:  n.metadata,
+		Cache:     n.cache,
+		Exempt:    n.policy.Registry.Exempt,
+		Snapshots: n.snapshots,
+		Tars:      n.tars,
+		Logger:    n.log,
+		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
+			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, b, prefix) })
+		},
+	}
+	n.invalidator = dataset.NewInvalidator(n.rpc, n.overlay, n.cluster.Group.Members, n.objects.Invalidate, n.log)
+	return nil
+}
+
+// buildServers creates the services that peers and the Kubernetes controller call.
+func (n *Node) buildServers() error {
+	volumes := &volume.Service{Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Tunings: n.tunings}
+	volumes.Register(n.rpc)
+	remote.ServeTargets(n.rpc, n.warm)
+	return n.cluster.openServer(n)
+}

@@ -1,0 +1,76 @@
+// Package direct implements bucket durability: a change is acknowledged when the origin has stored it.
+//
+// For example, close on a new checkpoint file returns after its upload has completed. The content
+// then enters the cluster's cache, so that a restore does not download it again. Package writeback
+// implements the alternative, peer durability.
+package direct
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// Origins opens buckets for writing.
+type Origins interface {
+	Writer(objstore.Bucket, chunk.Identity) (objstore.Publisher, error)
+}
+
+// A Cache follows the changes to the origin on a best-effort basis.
+type Cache interface {
+	Seed(ctx context.Context, obj chunk.Object, content io.ReaderAt)
+	Copy(ctx context.Context, from, to chunk.Object)
+	Drop(chunk.Object)
+}
+
+// A Backend stores the changes of one mount. All fields except Tenant are required and must not change
+// after the first call. It is safe for concurrent use.
+type Backend struct {
+	Bucket   objstore.Bucket
+	Identity func() chunk.Identity // the mount's current credentials
+	Tenant   string                // to which staging files are charged
+	Area     *staging.Area
+	Origins  Origins
+	Cache    Cache
+}
+
+var _ writable.Backend = (*Backend)(nil)
+
+// Names implements [writable.Backend].
+func (b *Backend) Names() (objstore.Namespace, error) {
+	return b.Origins.Writer(b.Bucket, b.Identity())
+}
+
+// Stats implements [writable.Backend].
+func (b *Backend) Stats() *staging.Stats { return &b.Area.Stats }
+
+// Create implements [writable.Backend].
+func (b *Backend) Create() (*staging.File, error) { return b.Area.Create(b.Tenant) }
+
+// Store implements [writable.Backend].
+func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
+	content, contentErr := f.Content()
+	writer, writerErr := b.Origins.Writer(b.Bucket, b.Identity())
+	if err := errors.Join(contentErr, writerErr); err != nil {
+		return objstore.Info{}, err
+	}
+	info, err := writer.Put(ctx, key, content, previous)
+	if err == nil {
+		b.Cache.Seed(ctx, b.Bucket.Object(info), content)
+	}
+	return info, err
+}
+
+// Moved implements [writable.Backend].
+func (b *Backend) Moved(ctx context.Context, m objstore.Moved) {
+	b.Cache.Copy(ctx, b.Bucket.Object(m.From), b.Bucket.Object(m.To))
+	b.Removed(m.From)
+}
+
+// Removed implements [writable.Backend].
+func (b *Backend) Removed(info objstore.Info) { b.Cache.Drop(b.Bucket.Object(info)) }

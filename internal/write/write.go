@@ -1,0 +1,168 @@
+// Package write selects how a writable mount stores its changes.
+//
+// A mount has one of two kinds of durability. With bucket durability (package direct), close waits
+// for the origin. With peer durability (package writeback), it waits for a second node (package
+// replica) and for an entry in an ordered log at the origin (package journal). A mount that asks for
+// peer durability gets bucket durability, with a warning, where that is impossible.
+package write
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/write/direct"
+	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/origin"
+)
+
+// A Service connects writable mounts to their storage. All fields are required and must not change
+// after the first call. It is safe for concurrent use.
+type Service struct {
+	Node      config.Config
+	Area      *staging.Area
+	Origins   *origin.Pool
+	Metadata  objstore.MetadataSource
+	Cache     direct.Cache
+	Writeback *writeback.Service
+	Logger    *slog.Logger
+}
+
+// Prepare checks write access and selects the durability of a new mount. It does nothing for a
+// read-only mount. It fails if the origin refuses writes, or if a mount with bucket durability would
+// hide changes that await upload.
+func (s *Service) Prepare(ctx context.Context, m *mount.Mount) error {
+	if !m.Options.Writable {
+		return nil
+	}
+	if err := s.prepare(ctx, m); err != nil {
+		return fmt.Errorf("cannot write to %s: %w", m.URI, err)
+	}
+	if m.Warning != "" {
+		s.Logger.Warn(m.Warning, "mount", m.URI)
+	}
+	return nil
+}
+
+func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
+	writer, err := s.Origins.Writer(m.Bucket, m.Principal.Identity())
+	if err != nil {
+		return err
+	}
+	cfg := writable.Config{
+		Bucket:   m.Bucket,
+		Prefix:   m.Prefix,
+		Metadata: m.Principal.Metadata(s.Metadata),
+		Backend:  s.direct(m),
+	}
+	check := func(ctx context.Context) error { return writable.Check(ctx, cfg, writer) }
+	if err := s.Origins.FailFast(ctx, m.Bucket, m.Principal.Identity(), m.Prefix, check); err != nil {
+		return err
+	}
+	if m.Options.Durability == config.DurabilityPeer {
+		err := s.preparePeer(ctx, m)
+		if !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+		m.Warning = fmt.Sprint("using bucket durability: ", err)
+	}
+	state, err := journal.Peek(ctx, writer, m.Prefix)
+	if err != nil {
+		return err
+	}
+	if pending := len(state.Pending()); pending > 0 {
+		return fmt.Errorf("%d changes with peer durability are not uploaded yet: wait, or mount with --durability peer",
+			pending)
+	}
+	return nil
+}
+
+// preparePeer returns an error that matches [errors.ErrUnsupported] if m cannot have peer durability.
+func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
+	if err := m.CheckSealable(s.Node); err != nil {
+		return err
+	}
+	if err := s.Writeback.Admit(accessOf(m), tenantOf(m)); err != nil {
+		return err
+	}
+	m.Epoch, err = s.Writeback.Format(ctx, accessOf(m))
+	if !s.Writeback.HasPeer() {
+		m.Warning = "using bucket durability until this node and another one have cache disks and are in the cluster"
+	}
+	return err
+}
+
+// Configure sets the write backend of m's session, according to the choice of [Service.Prepare].
+func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
+	switch {
+	case m.Epoch != "":
+		client := s.Writeback.Open(accessOf(m), tenantOf(m), m.Epoch)
+		c.Writes = peerBackend{client, s.direct(m)}
+		c.Metadata = client
+		m.OnClose = client.Close
+	case m.Options.Writable:
+		c.Writes = s.direct(m)
+	}
+}
+
+func (s *Service) direct(m *mount.Mount) *direct.Backend {
+	return &direct.Backend{
+		Bucket:   m.Bucket,
+		Identity: m.Principal.Identity,
+		Tenant:   tenantOf(m),
+		Area:     s.Area,
+		Origins:  s.Origins,
+		Cache:    s.Cache,
+	}
+}
+
+// Connector returns the function for [writeback.Config.Connect].
+func Connector(u mount.Unsealer) func(context.Context, []byte) (writeback.Access, func(), error) {
+	return func(ctx context.Context, sealed []byte) (writeback.Access, func(), error) {
+		m, err := u.Unseal(ctx, sealed)
+		if err != nil {
+			return writeback.Access{}, nil, err
+		}
+		return accessOf(m), m.Principal.Close, nil
+	}
+}
+
+func accessOf(m *mount.Mount) writeback.Access {
+	return writeback.Access{Bucket: m.Bucket, Prefix: m.Prefix, Identity: m.Principal.Identity, Spec: m.Sealed}
+}
+
+// tenantOf returns the party to which the files of m are charged.
+func tenantOf(m *mount.Mount) string {
+	if m.Principal.IsNode() {
+		return m.Tenant
+	}
+	return cmp.Or(m.Tenant, string(m.Principal.Identity()))
+}
+
+// peerBackend implements [writable.Backend] and [writable.Deferred]. The writeback service updates
+// the cache when a change reaches the origin.
+type peerBackend struct {
+	*writeback.Client
+	direct *direct.Backend
+}
+
+var _ writable.Deferred = peerBackend{}
+
+func (p peerBackend) Names() (objstore.Namespace, error) { return p.Client, nil }
+func (p peerBackend) Stats() *staging.Stats              { return p.direct.Stats() }
+func (p peerBackend) Removed(objstore.Info)              {}
+
+func (p peerBackend) Moved(ctx context.Context, m objstore.Moved) {
+	if !journal.IsPending(m.To.ETag) {
+		p.direct.Moved(ctx, m)
+	}
+}
