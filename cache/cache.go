@@ -96,7 +96,7 @@ type Cache struct {
 
 	onChanged func(chunk.Object) // see SetOnChanged; may be nil
 
-	reserved     [numSpaces]atomic.Int64 // pinned blocks, by the space they are charged to
+	reserved     [numSpaces]atomic.Int64 // referenced blocks, by the space they are charged to
 	dirty        atomic.Int64            // blocks queued for writing
 	diskRejected atomic.Bool             // the latest write of any object failed
 	diskDown     atomic.Bool             // the latest Tier.Acquire failed

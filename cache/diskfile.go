@@ -151,7 +151,7 @@ func (d *diskFile) writePages(pages []*page) {
 		}
 		d.write(run...)
 		for _, p := range pages[i+1-len(run) : i+1] {
-			if o.movePinToDisk(p.Index) && !o.hot(p.Index) {
+			if o.moveRefToDisk(p.Index) && !o.hot(p.Index) {
 				o.c.pages.drop(p.key)
 			}
 			o.c.pages.unref(p)

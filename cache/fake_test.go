@@ -284,7 +284,7 @@ func (r *fixture) shutdown(t *testing.T) {
 		}
 	}
 	if disk, memory := r.reserved[diskSpace].Load(), r.reserved[memorySpace].Load(); disk != 0 || memory != 0 {
-		t.Errorf("%d blocks are still pinned on disk and %d in memory", disk, memory)
+		t.Errorf("%d blocks are still referenced on disk and %d in memory", disk, memory)
 	}
 	if err := r.arena.Close(); err != nil {
 		t.Error(err)

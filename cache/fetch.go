@@ -179,7 +179,7 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {
 		o.disk.write(b)
-		o.movePinToDisk(b.Index)
+		o.moveRefToDisk(b.Index)
 	}
 	if c.cfg.OnBlock != nil {
 		c.cfg.OnBlock(o.Object, o.id, b)
@@ -195,18 +195,18 @@ func (f *fetch) deliver(b chunk.Block, from Source) {
 	c.sched.blockArrived(f, len(b.Data), b.Route)
 }
 
-// publish attaches a block to its pin and notifies its waiters. If pg, the block's page, is not
+// publish attaches a block to its reference and notifies its waiters. If pg, the block's page, is not
 // nil, publish releases the caller's reference to it.
 func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	o, fl := f.obj, f.flight
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if p := o.pins[b.Index]; p != nil && (!p.onDisk || !o.disk.has(b.Index)) {
+	if p := o.refs[b.Index]; p != nil && (!p.onDisk || !o.disk.has(b.Index)) {
 		if pg == nil && p.peers > 0 {
 			pg = o.c.pages.addRelay(o, b)
 		}
-		o.setPinnedPage(p, pg)
-		o.trimPin(b.Index, p)
+		o.setReferencedPage(p, pg)
+		o.trimRef(b.Index, p)
 	}
 	if pg != nil {
 		o.c.pages.unref(pg)

@@ -60,25 +60,25 @@ type waiter struct {
 	flight *flight
 	req    chunk.Request // template for the fetches that the waiter starts
 	remote bool          // the waiter is a peer
-	pins   bool          // pin blocks until the waiter has used them
+	refs   bool          // reference blocks until the waiter has used them
 	buf    []byte        // if not nil, arriving blocks are copied here and never become ready
 	off    int64         // offset of buf in the object
 	notify chan struct{}
 
 	// Guarded by object.mu.
-	missing  blockSet
-	ready    blockSet // arrived, and not yet returned by next
-	pinned   blockSet
-	skipped  bool      // an OnlyIfCached waiter gave up on some blocks
-	source   Source    // of the latest block
-	progress time.Time // start of the current progress timeout
-	err      error
+	missing    blockSet
+	ready      blockSet // arrived, and not yet returned by next
+	referenced blockSet
+	skipped    bool      // an OnlyIfCached waiter gave up on some blocks
+	source     Source    // of the latest block
+	progress   time.Time // start of the current progress timeout
+	err        error
 }
 
 // addWaiter registers w for the missing blocks. The caller must close it.
 func (o *object) addWaiter(w *waiter, missing blockSet) *waiter {
 	w.obj, w.notify, w.progress = o, make(chan struct{}, 1), time.Now()
-	w.missing, w.ready.base, w.pinned.base = missing, missing.base, missing.base
+	w.missing, w.ready.base, w.referenced.base = missing, missing.base, missing.base
 	w.source = FromMemory
 	if limit := o.c.cfg.ProgressTimeout; w.req.ProgressTimeout <= 0 || w.req.ProgressTimeout > limit {
 		w.req.ProgressTimeout = limit
@@ -93,8 +93,8 @@ func (o *object) addWaiter(w *waiter, missing blockSet) *waiter {
 func (w *waiter) close() {
 	o, fl := w.obj, w.flight
 	o.mu.Lock()
-	for b := range w.pinned.all() {
-		w.unpin(b)
+	for b := range w.referenced.all() {
+		w.unref(b)
 	}
 	fl.waiters = slices.DeleteFunc(fl.waiters, func(v *waiter) bool { return v == w })
 	for _, f := range fl.fetches {
@@ -104,7 +104,7 @@ func (w *waiter) close() {
 	}
 	o.pruneFlight(w.missing.base)
 	o.mu.Unlock()
-	if w.pins {
+	if w.refs {
 		o.c.sched.poll()
 	}
 }
@@ -169,7 +169,7 @@ func (w *waiter) request() {
 		case w.req.OnlyIfCached:
 			w.skipped = true
 		default:
-			w.unpin(b) // its fetch may have failed
+			w.unref(b) // its fetch may have failed
 			continue
 		}
 		w.missing.remove(b)
@@ -195,60 +195,60 @@ func (w *waiter) allowance() uint32 {
 	switch c := w.obj.c; {
 	case !w.remote || w.obj.fitsOnDisk():
 		return maxChunkBlocks
-	case !w.pinned.empty():
+	case !w.referenced.empty():
 		return 0
 	default:
 		return uint32(max(1, (c.freeMemory()+int64(c.pages.maxRelay))/2))
 	}
 }
 
-// join passes w's priority to f and pins the blocks that w needs from it.
+// join passes w's priority to f and references the blocks that w needs from it.
 func (w *waiter) join(f *fetch) {
 	if w.req.Priority == chunk.Demand {
 		f.ticket.Promote()
 	}
-	if !w.pins {
+	if !w.refs {
 		return
 	}
 	s := memorySpace
 	if w.obj.fitsOnDisk() {
 		s = diskSpace
 	}
-	unpinned := w.missing
-	unpinned.subtract(&w.pinned)
-	for b := range unpinned.all() {
+	unreferenced := w.missing
+	unreferenced.subtract(&w.referenced)
+	for b := range unreferenced.all() {
 		if f.pending.has(b) {
-			w.pinned.add(b)
-			*w.counter(w.obj.pin(b, s))++
+			w.referenced.add(b)
+			*w.counter(w.obj.ref(b, s))++
 		}
 	}
 }
 
-func (w *waiter) counter(p *pin) *int {
+func (w *waiter) counter(p *blockRef) *int {
 	if w.remote {
 		return &p.peers
 	}
 	return &p.readers
 }
 
-func (w *waiter) unpin(block uint32) {
-	if w.pinned.has(block) {
-		w.pinned.remove(block)
-		p := w.obj.pins[block]
+func (w *waiter) unref(block uint32) {
+	if w.referenced.has(block) {
+		w.referenced.remove(block)
+		p := w.obj.refs[block]
 		*w.counter(p)--
 		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
 			w.obj.c.pages.drop(pageKey{w.obj.id, block})
 		}
-		w.obj.trimPin(block, p)
+		w.obj.trimRef(block, p)
 	}
 }
 
-// finish unpins a block that next returned. If the block was evicted before it could be used, it
+// finish releases a block that next returned. If the block was evicted before it could be used, it
 // becomes missing again.
 func (w *waiter) finish(block uint32, used bool) {
 	w.obj.mu.Lock()
 	defer w.obj.mu.Unlock()
-	w.unpin(block)
+	w.unref(block)
 	if used {
 		w.progress = time.Now()
 	} else {

@@ -27,14 +27,14 @@ type object struct {
 	suspended   atomic.Bool  // prefetching is paused because the readers became inactive
 	position    atomic.Int64 // block at which the latest read is or ended; -1 before the first
 	lastActive  atomic.Int64 // Unix nanoseconds of the latest read, prefetch request or block
-	unread      atomic.Int64 // pins with unread set; written under mu
+	unread      atomic.Int64 // references with unread set; written under mu
 	attribution attribution
 
 	mu       sync.Mutex
-	flights  map[uint32]*flight // by first block of the chunk
-	pins     map[uint32]*pin    // by block
-	expiry   *time.Timer        // runs expireUnread; nil if not armed
-	timeouts map[uint32]timeout // recent read timeouts, by first block of the chunk
+	flights  map[uint32]*flight   // by first block of the chunk
+	refs     map[uint32]*blockRef // by block
+	expiry   *time.Timer          // runs expireUnread; nil if not armed
+	timeouts map[uint32]timeout   // recent read timeouts, by first block of the chunk
 }
 
 // acquire returns a reference to the state of obj. The caller must release it.
@@ -46,7 +46,7 @@ func (c *Cache) acquire(obj chunk.Object, id chunk.ObjectID) (*object, error) {
 	}
 	o := c.objects[id]
 	if o == nil {
-		o = &object{Object: obj, id: id, c: c, flights: make(map[uint32]*flight), pins: make(map[uint32]*pin)}
+		o = &object{Object: obj, id: id, c: c, flights: make(map[uint32]*flight), refs: make(map[uint32]*blockRef)}
 		c.objects[id] = o
 		c.stats.OpenObjects.Add(1)
 	}

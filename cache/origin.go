@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// An OriginFetcher is a [chunk.Fetcher] that sends one ranged GET per request, pinned to the
+// An OriginFetcher is a [chunk.Fetcher] that sends one ranged GET per request, bound to the
 // object's version. It computes the checksum that accompanies each block through the cluster.
 type OriginFetcher struct {
 	Geometry chunk.Geometry

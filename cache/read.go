@@ -73,7 +73,7 @@ func (f *File) read(ctx context.Context, off int64, n int, p []byte, take func()
 
 // startRead copies the cached blocks of span to buf, which holds the object's bytes from off, and
 // requests the others. It returns one waiter for each incomplete chunk. If buf is nil, nothing is
-// copied and the waiters pin their blocks instead.
+// copied and the waiters reference their blocks instead.
 func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*waiter) {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	for part, rest := splitChunk(g, span); part.Count > 0; part, rest = splitChunk(g, rest) {
@@ -86,7 +86,7 @@ func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*wai
 		if missing.empty() {
 			continue
 		}
-		w := o.addWaiter(&waiter{req: f.request(chunk.Demand), buf: buf, off: off, pins: buf == nil}, missing)
+		w := o.addWaiter(&waiter{req: f.request(chunk.Demand), buf: buf, off: off, refs: buf == nil}, missing)
 		waiters = append(waiters, w)
 		if !o.c.sched.expedite(f, part) {
 			o.releaseUnread(0, span.First) // reclaim what the reader skipped

@@ -177,7 +177,7 @@ func (s *scheduler) pick(l *lane) (best *File, span chunk.Span) {
 	return best, span
 }
 
-// start removes span from the wanted ranges of f, and pins and fetches its missing blocks.
+// start removes span from the wanted ranges of f, and references and fetches its missing blocks.
 func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	f.wanted.remove(span)
 	o, req := f.obj, f.request(priority)
@@ -186,7 +186,7 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	defer o.mu.Unlock()
 	missing := o.missing(span)
 	for b := range missing.all() {
-		o.pinUnread(b, space)
+		o.refUnread(b, space)
 	}
 	need := o.flight(missing.base).uncovered(missing, localLevel)
 	for _, run := range need.runs() {

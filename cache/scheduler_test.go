@@ -87,8 +87,8 @@ func TestInactiveReaderReleasesSpaceAndResumes(t *testing.T) {
 		defer f.Close()
 		f.Prefetch(0, obj.Size)
 		time.Sleep(10 * unreadTTL)
-		if got, pinned := r.origin.Bytes(), r.reserved[memorySpace].Load(); got != 16*block || pinned != 0 {
-			t.Errorf("fetched %d blocks, %d pinned; want half of the memory tier, unpinned", got/block, pinned)
+		if got, referenced := r.origin.Bytes(), r.reserved[memorySpace].Load(); got != 16*block || referenced != 0 {
+			t.Errorf("fetched %d blocks, %d referenced; want half of the memory tier, unreferenced", got/block, referenced)
 		}
 		for off := 0; off < len(data); off += block {
 			wantRead(t, f, data, off, block)

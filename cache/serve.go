@@ -35,7 +35,7 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		req.OnlyIfCached, incomplete = true, chunk.ErrOriginUnreachable
 	}
 	awaited := o.missing(req.Span)
-	w := o.addWaiter(&waiter{req: req, remote: true, pins: true}, newBlockSet(o.c.cfg.Geometry, req.Span))
+	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, newBlockSet(o.c.cfg.Geometry, req.Span))
 	defer w.close()
 	for {
 		ready, upstream, err := w.next(ctx)

@@ -165,7 +165,7 @@ func TestTakeoverWithoutResend(t *testing.T) {
 		failed <- err
 	}()
 	until(t, "the read waits", func() bool { return o.waiting.Load() > 0 })
-	until(t, "one request is journaled", func() bool { return len(area.Pending()) == 1 })
+	until(t, "one request is recorded", func() bool { return len(area.Pending()) == 1 })
 	m.suspend(t)
 	next := resume(t, m.Session, nil)
 	next.fs.conn.Features.Resend.Store(false)

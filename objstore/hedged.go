@@ -30,7 +30,7 @@ type Hedger struct {
 
 type bucketLatency struct {
 	get, head, list, body hedge.Estimator
-	budget                hedge.Budget
+	throttle              hedge.Throttle
 }
 
 // NewHedger returns a Hedger without latency samples.
@@ -64,9 +64,9 @@ func IsHedge(ctx context.Context) bool { return ctx.Value(hedgeKey{}) != nil }
 // race calls request, and calls it again concurrently if it is late. It returns the result of the
 // duplicate if that succeeds first, and of the original otherwise. Discard receives an unused
 // result. The caller must call cancel when it has finished with the result.
-func race[T any](ctx context.Context, latency *hedge.Estimator, budget *hedge.Budget,
+func race[T any](ctx context.Context, latency *hedge.Estimator, throttle *hedge.Throttle,
 	request func(context.Context) (T, error), discard func(T)) (_ T, cancel context.CancelFunc, _ error) {
-	budget.Earn()
+	throttle.Earn()
 	firstCtx, cancelFirst := context.WithCancel(ctx)
 	secondCtx, cancelSecond := context.WithCancel(ctx)
 	duplicate := make(chan T, 1)
@@ -74,7 +74,7 @@ func race[T any](ctx context.Context, latency *hedge.Estimator, budget *hedge.Bu
 	delay, known := latency.Delay(1)
 	timer := time.AfterFunc(max(delay, minOriginHedge), func() {
 		defer close(duplicate)
-		if known && budget.Spend() {
+		if known && throttle.Spend() {
 			if v, err := request(asHedge(secondCtx)); err == nil {
 				duplicate <- v
 				if !decided.Swap(true) {
@@ -105,14 +105,14 @@ func race[T any](ctx context.Context, latency *hedge.Estimator, budget *hedge.Bu
 
 func (s *hedgedStore) Head(ctx context.Context, key string) (Info, error) {
 	request := func(ctx context.Context) (Info, error) { return s.store.Head(ctx, key) }
-	info, cancel, err := race(ctx, &s.head, &s.budget, request, func(Info) {})
+	info, cancel, err := race(ctx, &s.head, &s.throttle, request, func(Info) {})
 	cancel()
 	return info, err
 }
 
 func (s *hedgedStore) List(ctx context.Context, req ListRequest) (Page, error) {
 	request := func(ctx context.Context) (Page, error) { return s.store.List(ctx, req) }
-	page, cancel, err := race(ctx, &s.list, &s.budget, request, func(Page) {})
+	page, cancel, err := race(ctx, &s.list, &s.throttle, request, func(Page) {})
 	cancel()
 	return page, err
 }
@@ -144,7 +144,7 @@ func (b *hedgedBody) open(ctx context.Context) error {
 	request := func(ctx context.Context) (io.ReadCloser, error) {
 		return s.store.Get(ctx, b.key, b.etag, b.off, b.end-b.off)
 	}
-	body, cancel, err := race(ctx, &s.get, &s.budget, request, func(r io.ReadCloser) { _ = r.Close() })
+	body, cancel, err := race(ctx, &s.get, &s.throttle, request, func(r io.ReadCloser) { _ = r.Close() })
 	if err != nil {
 		cancel()
 		return err
@@ -173,7 +173,7 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 	s, cancel, start := b.store, b.cancel, time.Now()
 	if delay, known := s.body.Delay(1); known {
 		timer := time.AfterFunc(max(delay, minOriginHedge)-b.stepTime, func() {
-			if !b.late.Load() && s.budget.Spend() {
+			if !b.late.Load() && s.throttle.Spend() {
 				b.late.Store(true)
 				cancel()
 			}

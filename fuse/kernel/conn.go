@@ -227,7 +227,7 @@ func (c *Conn) reply(b []byte) syscall.Errno {
 	default:
 		c.cfg.Logger.Error("kernel rejected a FUSE reply", "bytes", len(b), "error", err)
 	}
-	if unique := binary.NativeEndian.Uint64(b[8:]); c.journaled(unique) {
+	if unique := binary.NativeEndian.Uint64(b[8:]); c.isRecorded(unique) {
 		c.cfg.State.Complete(unique &^ uniqueResent)
 	}
 	return errnoOf(b)

@@ -128,7 +128,7 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) bool {
 		_ = c.replyStatus(h.Unique, 0)
 		return true
 	}
-	suspect, rejected := c.journal(h)
+	suspect, rejected := c.record(h)
 	return rejected || !suspect && c.serveInline(req) || c.startHandler(ctx, req, suspect)
 }
 

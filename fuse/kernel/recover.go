@@ -60,15 +60,15 @@ func (c *Conn) checkInitQueued() error {
 	return nil
 }
 
-// journaled reports whether a request is recorded in the handover state.
-func (c *Conn) journaled(unique uint64) bool {
+// isRecorded reports whether a request is recorded in the handover state.
+func (c *Conn) isRecorded(unique uint64) bool {
 	return unique&uniqueResent != 0 || !c.Features.Resend.Load()
 }
 
-// journal records a request if necessary. It reports whether the request must be
+// record adds a request to the handover state if necessary. It reports whether the request must be
 // isolated, or has been rejected for crashing too many servers.
-func (c *Conn) journal(h *gofuse.InHeader) (suspect, rejected bool) {
-	if !c.journaled(h.Unique) {
+func (c *Conn) record(h *gofuse.InHeader) (suspect, rejected bool) {
+	if !c.isRecorded(h.Unique) {
 		return false, false
 	}
 	attempts, penalty := c.cfg.State.RecordAttempt(RequestID(h))

@@ -66,7 +66,7 @@ func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
 // and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
-// The principal's bucket is pinned; see [Authorizer.Pin]. The caller must close the principal.
+// The principal's bucket names a commit; see [Authorizer.Resolve]. The caller must close the principal.
 func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket) (*Principal, error) {
 	if err := a.validate(cfg, creds, b); err != nil {
 		return nil, err
@@ -76,24 +76,24 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 			return nil, fmt.Errorf("exchange the web identity token: %w", err)
 		}
 	}
-	b, err := a.Pin(ctx, cfg, b)
+	b, err := a.Resolve(ctx, cfg, b)
 	if err != nil {
 		return nil, err
 	}
 	return a.Restore(ctx, cfg, creds, b)
 }
 
-// Pin resolves the revision of a Hub bucket to a commit, as recently as cfg.Consistency requires.
+// Resolve replaces the revision of a Hub bucket by its commit, as recently as cfg.Consistency requires.
 // It returns other buckets unchanged.
-func (a *Authorizer) Pin(ctx context.Context, cfg config.Config, b objstore.Bucket) (pinned objstore.Bucket, err error) {
+func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.Bucket) (resolved objstore.Bucket, err error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
 	q := objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0}
 	metadata := objstore.MetadataAs(a.Metadata, func() chunk.Identity { return chunk.NodeIdentity })
 	err = a.pool.FailFast(ctx, b, chunk.NodeIdentity, "", func(ctx context.Context) (err error) {
-		pinned, err = hf.Pin(ctx, metadata, q)
+		resolved, err = hf.Resolve(ctx, metadata, q)
 		return err
 	})
-	return pinned, err
+	return resolved, err
 }
 
 // Restore is like Authenticate for a mount inherited from the previous process, which already

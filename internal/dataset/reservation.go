@@ -16,7 +16,7 @@ import (
 )
 
 // A reservation takes one slot, and another for each slotBytes of its member list. The whole table
-// then fits in one gossip message.
+// then fits in one replication message.
 const (
 	maxSlots          = 4096
 	maxSlotsPerTenant = maxSlots / 8

@@ -34,7 +34,7 @@ type record struct {
 	Version     int               `json:"version"`
 	Node        string            `json:"node"` // control socket of the owning node
 	URI         string            `json:"uri"`
-	Bucket      string            `json:"bucket"` // includes the pinned commit of a Hub repository
+	Bucket      string            `json:"bucket"` // includes the commit of a Hub repository
 	Dir         string            `json:"dir"`
 	Options     map[string]string `json:"options"`
 	Snapshot    string            `json:"snapshot,omitempty"` // includes the ID

@@ -63,7 +63,7 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		return err
 	}
 	defer pool.Close()
-	if bucket, err = auth.New(cfg, pool, nil).Pin(ctx, cfg, bucket); err != nil {
+	if bucket, err = auth.New(cfg, pool, nil).Resolve(ctx, cfg, bucket); err != nil {
 		return err
 	}
 	store, err := pool.Open(ctx, bucket, chunk.Access{Identity: chunk.NodeIdentity})

@@ -1,7 +1,7 @@
 // Package hedge decides when a request is a straggler that should be sent again.
 //
 // A request is late when it has taken [Factor] times the median of recent comparable requests.
-// A [Budget] limits the additional load. The approach follows Dean and Barroso, "The Tail at
+// A [Throttle] limits the additional load. The approach follows Dean and Barroso, "The Tail at
 // Scale" (CACM, 2013). The package does no I/O and reads no clock.
 package hedge
 
@@ -58,27 +58,27 @@ const (
 	burstHedges      = 2
 )
 
-// A Budget allows one hedge per 20 requests, in bursts of at most two. The zero value is a full
-// budget, and its methods are safe for concurrent use.
-type Budget struct {
+// A Throttle allows one hedge per 20 requests, in bursts of at most two. The zero value allows a full
+// burst, and its methods are safe for concurrent use.
+type Throttle struct {
 	mu   sync.Mutex
-	debt int // requests needed to refill the budget
+	debt int // requests needed to restore the full burst
 }
 
 // Earn records one ordinary request.
-func (b *Budget) Earn() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.debt = max(0, b.debt-1)
+func (t *Throttle) Earn() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.debt = max(0, t.debt-1)
 }
 
 // Spend reports whether a hedge is allowed and, if so, charges for it.
-func (b *Budget) Spend() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.debt > (burstHedges-1)*requestsPerHedge {
+func (t *Throttle) Spend() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.debt > (burstHedges-1)*requestsPerHedge {
 		return false
 	}
-	b.debt += requestsPerHedge
+	t.debt += requestsPerHedge
 	return true
 }

@@ -25,8 +25,8 @@ func TestDelayFollowsMedian(t *testing.T) {
 	}
 }
 
-func TestBudgetLimitsHedges(t *testing.T) {
-	var b Budget
+func TestThrottleLimitsHedges(t *testing.T) {
+	var b Throttle
 	hedges := 0
 	for range 1000 {
 		b.Earn()

@@ -2,7 +2,7 @@
 //
 // A bucket is one revision of a repository, named "OWNER/NAME@REVISION" for a model and
 // "datasets/OWNER/NAME@REVISION" for a dataset. Files can be read only at a full commit hash, which
-// never changes; [Pin] resolves a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git
+// never changes; [Resolve] maps a branch or tag to one. A file's ETag is its LFS SHA-256, or its Git
 // blob ID if it is not stored in LFS.
 //
 // The protocol is described at https://huggingface.co/docs/hub/api.
@@ -111,9 +111,9 @@ func AtCommit(bucket, commit string) string {
 	return repo + "@" + commit
 }
 
-// Pin returns q.Bucket with its revision resolved to a commit, after checking that the repository
+// Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
 // is readable. It returns the buckets of other origins unchanged.
-func Pin(ctx context.Context, m objstore.Metadata, q objstore.Query) (objstore.Bucket, error) {
+func Resolve(ctx context.Context, m objstore.Metadata, q objstore.Query) (objstore.Bucket, error) {
 	b := q.Bucket
 	if !b.IsHub() {
 		return b, nil

@@ -57,7 +57,7 @@ func TestConformance(t *testing.T) {
 func TestDownloadURLIsReusedUntilItExpires(t *testing.T) {
 	hub, data := hftest.New(t, hftest.Config{Repo: "org/model"}), objstoretest.Bytes(1, 5000)
 	s := newStore(t, Config{Endpoint: hub.URL}, AtCommit("org/model", hub.Commit(map[string][]byte{"f": data})))
-	hub.Commit(map[string][]byte{"f": nil}) // the pinned commit is unaffected
+	hub.Commit(map[string][]byte{"f": nil}) // the resolved commit is unaffected
 	info, err := s.Head(t.Context(), "f")
 	if err != nil {
 		t.Fatal(err)

@@ -63,13 +63,13 @@ func NewManager(endpoint *rpc.Endpoint, table func() *ring.Table, rate int64) *M
 	return m
 }
 
-// An Origin is the budget of one origin.
+// An Origin is the rate limiter of one origin.
 type Origin struct {
 	manager *Manager
 	name    string
 }
 
-// Origin returns the budget of the named origin.
+// Origin returns the rate limiter of the named origin.
 func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
 
 // WaitN blocks until n bytes may be read from the origin or ctx is done.
@@ -139,7 +139,7 @@ func (m *Manager) Run(ctx context.Context) error {
 }
 
 func (m *Manager) coordinator(origin string) string {
-	if owner := m.table().Acting(ring.KeyOfName("budget", origin)); owner != nil {
+	if owner := m.table().Acting(ring.KeyOfName("rate limit", origin)); owner != nil {
 		return owner.ID
 	}
 	return m.endpoint.Self()

@@ -133,7 +133,7 @@ func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objs
 	if pinned, ok := r.commits[b]; ok {
 		return pinned, nil
 	}
-	if pinned, err = hf.Pin(ctx, r.cfg.Metadata, r.query(b)); err == nil {
+	if pinned, err = hf.Resolve(ctx, r.cfg.Metadata, r.query(b)); err == nil {
 		r.commits[b] = pinned
 	}
 	return pinned, err

@@ -16,7 +16,7 @@ import (
 const (
 	// syncWait lets a short pass return its result in the call that started it.
 	syncWait = 500 * time.Millisecond
-	// targetTimeout bounds a call between members, including a gossip flush.
+	// targetTimeout bounds a call between members, including a flush of replicated state.
 	targetTimeout = 10 * time.Second
 	// targetRetention is how long a coordinator keeps the listing and credentials of an idle target.
 	targetRetention = time.Hour

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A space is the budget that a pin is charged to.
+// A space is the storage that a reference is charged to.
 type space uint8
 
 const (
@@ -15,15 +15,15 @@ const (
 )
 
 const (
-	// unreadTTL is how long prefetched blocks stay pinned after their object was last active.
+	// unreadTTL is how long prefetched blocks stay referenced after their object was last active.
 	unreadTTL = 30 * time.Second
-	// pinsPerBuffer bounds the heap used by pins on disk to a few percent of the arena.
-	pinsPerBuffer = 64
+	// refsPerBuffer bounds the heap used by references on disk to a few percent of the arena.
+	refsPerBuffer = 64
 )
 
-// A pin protects a block from eviction between its arrival and its use. A pin is created before the
+// A blockRef protects a block from eviction between its arrival and its use. A reference is created before the
 // block arrives, so it also reserves space. Its fields are guarded by object.mu.
-type pin struct {
+type blockRef struct {
 	space   space
 	unread  bool // prefetched and not yet read
 	readers int  // local waiters
@@ -33,22 +33,22 @@ type pin struct {
 	onDisk bool  // held in the cache file
 }
 
-// pin returns the pin of a block, charging a new one to s. The caller holds o.mu.
-func (o *object) pin(block uint32, s space) *pin {
-	p := o.pins[block]
+// ref returns the reference of a block, charging a new one to s. The caller holds o.mu.
+func (o *object) ref(block uint32, s space) *blockRef {
+	p := o.refs[block]
 	if p == nil {
-		p = &pin{space: s}
-		o.pins[block] = p
+		p = &blockRef{space: s}
+		o.refs[block] = p
 		o.c.reserved[s].Add(1)
 	}
 	return p
 }
 
-// trimPin releases what the remaining users of p do not need. The caller holds o.mu.
-func (o *object) trimPin(block uint32, p *pin) {
+// trimRef releases what the remaining users of p do not need. The caller holds o.mu.
+func (o *object) trimRef(block uint32, p *blockRef) {
 	unused := !p.unread && p.readers == 0 && p.peers == 0
 	if unused || p.peers == 0 && p.page != nil && p.page.relay {
-		o.setPinnedPage(p, nil)
+		o.setReferencedPage(p, nil)
 	}
 	if !unused {
 		return
@@ -56,12 +56,12 @@ func (o *object) trimPin(block uint32, p *pin) {
 	if p.onDisk {
 		o.disk.file.Unref(block)
 	}
-	delete(o.pins, block)
+	delete(o.refs, block)
 	o.c.reserved[p.space].Add(-1)
 }
 
-// setPinnedPage makes p reference pg, which may be nil. The caller holds o.mu.
-func (o *object) setPinnedPage(p *pin, pg *page) {
+// setReferencedPage makes p reference pg, which may be nil. The caller holds o.mu.
+func (o *object) setReferencedPage(p *blockRef, pg *page) {
 	if pg != nil {
 		o.c.pages.ref(pg)
 	}
@@ -71,12 +71,12 @@ func (o *object) setPinnedPage(p *pin, pg *page) {
 	p.page = pg
 }
 
-// movePinToDisk makes the block's pin, if any, hold the copy on disk instead of the one in memory.
+// moveRefToDisk makes the block's reference, if any, hold the copy on disk instead of the one in memory.
 // It reports whether the copy in memory is now redundant.
-func (o *object) movePinToDisk(block uint32) bool {
+func (o *object) moveRefToDisk(block uint32) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	p, stored := o.pins[block], o.disk.has(block)
+	p, stored := o.refs[block], o.disk.has(block)
 	switch {
 	case p == nil:
 		return stored
@@ -89,17 +89,17 @@ func (o *object) movePinToDisk(block uint32) bool {
 		return false
 	}
 	if p.onDisk = p.onDisk || o.disk.file.Hold(block); p.onDisk {
-		o.setPinnedPage(p, nil)
+		o.setReferencedPage(p, nil)
 	}
 	return p.onDisk && p.peers == 0
 }
 
-// fitsOnDisk reports whether another chunk of o can be pinned on disk.
+// fitsOnDisk reports whether another chunk of o can be referenced on disk.
 func (o *object) fitsOnDisk() bool {
 	return o.disk.admits() && o.disk.capacity.Load()-o.c.reserved[diskSpace].Load() >= int64(o.c.cfg.Geometry.BlocksPerChunk())
 }
 
-// freeMemory returns how many more blocks can be pinned in memory. It may be negative.
+// freeMemory returns how many more blocks can be referenced in memory. It may be negative.
 func (c *Cache) freeMemory() int64 {
 	return int64(c.pages.max-c.pages.maxOwned) - c.reserved[memorySpace].Load()
 }
@@ -114,7 +114,7 @@ func (o *object) prefetchSpace(speculative bool) (blocks int64, s space) {
 	c := o.c
 	var capacity [numSpaces]int64
 	if o.disk.admits() {
-		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*pinsPerBuffer)
+		capacity[diskSpace] = min(o.disk.capacity.Load(), int64(c.cfg.Arena.Buffers())*refsPerBuffer)
 	}
 	if speculative {
 		capacity[diskSpace] /= 2
@@ -128,9 +128,9 @@ func (o *object) prefetchSpace(speculative bool) (blocks int64, s space) {
 	return max(0, (2*free(s)-o.unread.Load())/3), s
 }
 
-// pinUnread pins a block until it is read. The caller holds o.mu.
-func (o *object) pinUnread(block uint32, s space) {
-	if p := o.pin(block, s); !p.unread {
+// refUnread references a block until it is read. The caller holds o.mu.
+func (o *object) refUnread(block uint32, s space) {
+	if p := o.ref(block, s); !p.unread {
 		p.unread = true
 		o.unread.Add(1)
 	}
@@ -139,27 +139,27 @@ func (o *object) pinUnread(block uint32, s space) {
 	}
 }
 
-// clearUnread undoes pinUnread. The caller holds o.mu.
+// clearUnread undoes refUnread. The caller holds o.mu.
 func (o *object) clearUnread(block uint32) {
-	if p := o.pins[block]; p != nil && p.unread {
+	if p := o.refs[block]; p != nil && p.unread {
 		p.unread = false
 		o.unread.Add(-1)
-		o.trimPin(block, p)
+		o.trimRef(block, p)
 	}
 }
 
-// releaseUnread undoes pinUnread for the blocks [first, end) and lets the scheduler use the space.
+// releaseUnread undoes refUnread for the blocks [first, end) and lets the scheduler use the space.
 func (o *object) releaseUnread(first, end uint32) {
 	if o.unread.Load() == 0 {
 		return
 	}
 	o.mu.Lock()
-	if int64(end-first) <= int64(len(o.pins)) {
+	if int64(end-first) <= int64(len(o.refs)) {
 		for b := first; b < end; b++ {
 			o.clearUnread(b)
 		}
 	} else {
-		for b := range o.pins {
+		for b := range o.refs {
 			if first <= b && b < end {
 				o.clearUnread(b)
 			}
@@ -172,7 +172,7 @@ func (o *object) releaseUnread(first, end uint32) {
 	o.c.sched.poll()
 }
 
-// expireUnread unpins the blocks that the reader skipped, or all blocks if it has stopped.
+// expireUnread releases the blocks that the reader skipped, or all blocks if it has stopped.
 func (o *object) expireUnread() {
 	end := uint32(max(0, o.position.Load()))
 	if o.inactive() {
