@@ -38,7 +38,7 @@ type fetch struct {
 
 	// Guarded by object.mu.
 	level    chunk.Level // never increases
-	pending  blockSet
+	pending  chunk.BlockSet
 	progress time.Time // start of the fetch, or arrival of its latest block
 	watchdog *time.Timer
 }
@@ -51,16 +51,16 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 	req.ID, req.Span = o.id, span
 	req.Level = max(chunk.LevelOwner, min(c.cfg.Level(req), req.Level-1))
 	req.Promoted = f.ticket.Promoted()
-	f.req, f.level, f.pending = req, req.Level, newBlockSet(c.cfg.Geometry, span)
+	f.req, f.level, f.pending = req, req.Level, chunk.NewBlockSet(c.cfg.Geometry, span)
 	f.ctx, f.cancel = context.WithCancel(objstore.WithTicket(c.ctx, f.ticket))
-	f.flight = o.flight(f.pending.base)
+	f.flight = o.flight(f.pending.Base())
 	if !o.spawn(f.run) {
 		f.cancel()
 		return nil
 	}
 	for _, other := range f.flight.fetches {
 		rest := other.pending
-		if rest.subtract(&f.pending); rest.empty() && !other.pending.empty() && f.level < other.level {
+		if rest.Subtract(&f.pending); rest.Empty() && !other.pending.Empty() && f.level < other.level {
 			other.cancel() // its waiters can use f, so the blocks need not arrive twice
 		}
 	}
@@ -142,7 +142,7 @@ func (f *fetch) switchToOrigin() []chunk.Span {
 	defer f.obj.mu.Unlock()
 	f.pending = f.flight.uncovered(f.pending, chunk.LevelOwner)
 	f.level = chunk.LevelOrigin
-	return f.pending.runs()
+	return f.pending.Runs()
 }
 
 // receive fetches span from one upstream.
@@ -150,22 +150,22 @@ func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) er
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	req := f.req
 	req.Span, req.Priority = span, f.ticket.Priority()
-	expected := newBlockSet(g, span)
+	expected := chunk.NewBlockSet(g, span)
 	err := upstream.Fetch(f.ctx, req, func(b chunk.Block) error {
 		if !span.Contains(b.Index) || len(b.Data) != g.BlockLen(o.Size, b.Index) {
 			return fmt.Errorf("unexpected block %d of %d bytes", b.Index, len(b.Data))
 		}
-		if expected.has(b.Index) {
-			expected.remove(b.Index)
+		if expected.Has(b.Index) {
+			expected.Remove(b.Index)
 			f.deliver(b, from)
 		}
 		return f.ctx.Err()
 	})
 	switch {
-	case err == nil && expected.empty():
+	case err == nil && expected.Empty():
 		return nil
 	case err == nil:
-		err = fmt.Errorf("response lacks %d blocks", expected.count())
+		err = fmt.Errorf("response lacks %d blocks", expected.Count())
 	case objstore.ClassOf(err) == objstore.ClassCanceled:
 		err = errors.New(err.Error()) // an upstream timeout must not look like an interrupted read
 	}
@@ -216,26 +216,26 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 		if w.waitsFor(f) {
 			w.progress = f.progress
 		}
-		if !w.missing.has(b.Index) {
+		if !w.missing.Has(b.Index) {
 			continue
 		}
-		w.missing.remove(b.Index)
+		w.missing.Remove(b.Index)
 		w.source = from
 		if w.buf != nil {
 			o.copyOut(w.buf, w.off, b, FromMemory)
 		} else {
-			w.ready.add(b.Index)
+			w.ready.Add(b.Index)
 		}
-		if w.remote || w.missing.empty() {
+		if w.remote || w.missing.Empty() {
 			w.wake()
 		}
 	}
 	for _, other := range fl.fetches {
-		if !other.pending.has(b.Index) {
+		if !other.pending.Has(b.Index) {
 			continue
 		}
 		// Canceling f itself would close a connection that is about to become reusable.
-		if other.pending.remove(b.Index); other != f && other.pending.empty() {
+		if other.pending.Remove(b.Index); other != f && other.pending.Empty() {
 			other.cancel()
 		}
 	}
@@ -272,7 +272,7 @@ func (f *fetch) finish(err error) []chunk.Span {
 	defer o.mu.Unlock()
 	fl.fetches = slices.DeleteFunc(fl.fetches, func(g *fetch) bool { return g == f })
 	for _, w := range fl.waiters {
-		if lost := fl.uncovered(w.missing, w.req.Level); err != nil && lost.intersects(&f.pending) {
+		if lost := fl.uncovered(w.missing, w.req.Level); err != nil && lost.Intersects(&f.pending) {
 			if appliesTo(err, f.req, w.req) {
 				w.err = err
 			} else {
@@ -282,14 +282,14 @@ func (f *fetch) finish(err error) []chunk.Span {
 		w.wake()
 	}
 	lost := fl.uncovered(f.pending, localLevel)
-	for b := range lost.all() {
+	for b := range lost.All() {
 		o.clearUnread(b)
 	}
 	f.cancel()
 	f.watchdog.Stop()
-	o.pruneFlight(f.pending.base)
+	o.pruneFlight(f.pending.Base())
 	o.c.stats.Fetching.Add(-1)
-	return lost.runs()
+	return lost.Runs()
 }
 
 // appliesTo reports whether other would fail with the same permanent error as failed.

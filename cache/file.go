@@ -71,12 +71,12 @@ func (f *File) CancelPrefetch(off, n int64) {
 func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Priority) error {
 	o, c := f.obj, f.obj.c
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
-	if missing := o.missing(span); !missing.empty() {
-		err := c.sched.withPermit(ctx, o.lane, priority, int64(missing.count())*c.cfg.Geometry.BlockBytes, func() error {
+	if missing := o.missing(span); !missing.Empty() {
+		err := c.sched.withPermit(ctx, o.lane, priority, int64(missing.Count())*c.cfg.Geometry.BlockBytes, func() error {
 			w := o.addWaiter(&waiter{req: f.request(priority)}, missing)
 			defer w.close()
 			for {
-				if ready, _, err := w.next(ctx); ready.empty() {
+				if ready, _, err := w.next(ctx); ready.Empty() {
 					return err
 				}
 			}
@@ -167,7 +167,7 @@ func (o *object) cancelPrefetches() {
 	defer o.mu.Unlock()
 	for _, fl := range o.flights {
 		for _, f := range fl.fetches {
-			if f.file != nil && f.pending.count() > int(o.c.cfg.Geometry.BlocksPerChunk()/8) {
+			if f.file != nil && f.pending.Count() > int(o.c.cfg.Geometry.BlocksPerChunk()/8) {
 				f.watchdog.Reset(0)
 			}
 		}

@@ -44,10 +44,10 @@ func (o *object) pruneFlight(base uint32) {
 }
 
 // uncovered returns the blocks of set that no fetch below level will deliver.
-func (fl *flight) uncovered(set blockSet, level chunk.Level) blockSet {
+func (fl *flight) uncovered(set chunk.BlockSet, level chunk.Level) chunk.BlockSet {
 	for _, f := range fl.fetches {
 		if f.serves(level) {
-			set.subtract(&f.pending)
+			set.Subtract(&f.pending)
 		}
 	}
 	return set
@@ -66,9 +66,9 @@ type waiter struct {
 	notify chan struct{}
 
 	// Guarded by object.mu.
-	missing    blockSet
-	ready      blockSet // arrived, and not yet returned by next
-	referenced blockSet
+	missing    chunk.BlockSet
+	ready      chunk.BlockSet // arrived, and not yet returned by next
+	referenced chunk.BlockSet
 	skipped    bool      // an OnlyIfCached waiter gave up on some blocks
 	source     Source    // of the latest block
 	progress   time.Time // start of the current progress timeout
@@ -76,16 +76,18 @@ type waiter struct {
 }
 
 // addWaiter registers w for the missing blocks. The caller must close it.
-func (o *object) addWaiter(w *waiter, missing blockSet) *waiter {
+func (o *object) addWaiter(w *waiter, missing chunk.BlockSet) *waiter {
 	w.obj, w.notify, w.progress = o, make(chan struct{}, 1), time.Now()
-	w.missing, w.ready.base, w.referenced.base = missing, missing.base, missing.base
+	w.missing = missing
+	w.ready = missing.Cleared()
+	w.referenced = missing.Cleared()
 	w.source = FromMemory
 	if limit := o.c.cfg.ProgressTimeout; w.req.ProgressTimeout <= 0 || w.req.ProgressTimeout > limit {
 		w.req.ProgressTimeout = limit
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	w.flight = o.flight(missing.base)
+	w.flight = o.flight(missing.Base())
 	w.flight.waiters = append(w.flight.waiters, w)
 	return w
 }
@@ -93,7 +95,7 @@ func (o *object) addWaiter(w *waiter, missing blockSet) *waiter {
 func (w *waiter) close() {
 	o, fl := w.obj, w.flight
 	o.mu.Lock()
-	for b := range w.referenced.all() {
+	for b := range w.referenced.All() {
 		w.unref(b)
 	}
 	fl.waiters = slices.DeleteFunc(fl.waiters, func(v *waiter) bool { return v == w })
@@ -102,7 +104,7 @@ func (w *waiter) close() {
 			f.watchdog.Reset(linger)
 		}
 	}
-	o.pruneFlight(w.missing.base)
+	o.pruneFlight(w.missing.Base())
 	o.mu.Unlock()
 	if w.refs {
 		o.c.sched.poll()
@@ -118,12 +120,12 @@ func (w *waiter) wake() {
 
 // waitsFor reports whether w depends on f. The caller holds object.mu.
 func (w *waiter) waitsFor(f *fetch) bool {
-	return f.serves(w.req.Level) && w.missing.intersects(&f.pending)
+	return f.serves(w.req.Level) && w.missing.Intersects(&f.pending)
 }
 
 // next waits for blocks and returns those that have arrived since the previous call, with their
 // source. It returns an empty set when no block is missing.
-func (w *waiter) next(ctx context.Context) (blockSet, Source, error) {
+func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 	o := w.obj
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -132,8 +134,8 @@ func (w *waiter) next(ctx context.Context) (blockSet, Source, error) {
 			w.err = ctx.Err()
 		}
 		w.request()
-		if ready := w.ready; !ready.empty() || w.missing.empty() {
-			w.ready = blockSet{base: ready.base}
+		if ready := w.ready; !ready.Empty() || w.missing.Empty() {
+			w.ready = ready.Cleared()
 			return ready, w.source, nil
 		}
 		left := w.timeLeft()
@@ -141,7 +143,7 @@ func (w *waiter) next(ctx context.Context) (blockSet, Source, error) {
 			w.err = w.timeoutError()
 		}
 		if w.err != nil {
-			return blockSet{}, 0, w.err
+			return chunk.BlockSet{}, 0, w.err
 		}
 		o.mu.Unlock()
 		timer := time.NewTimer(left)
@@ -162,21 +164,21 @@ func (w *waiter) request() {
 	}
 	o := w.obj
 	need := w.flight.uncovered(w.missing, w.req.Level)
-	for b := range need.all() {
+	for b := range need.All() {
 		switch {
 		case o.has(b):
-			w.ready.add(b)
+			w.ready.Add(b)
 		case w.req.OnlyIfCached:
 			w.skipped = true
 		default:
 			w.unref(b) // its fetch may have failed
 			continue
 		}
-		w.missing.remove(b)
-		need.remove(b)
+		w.missing.Remove(b)
+		need.Remove(b)
 	}
 	allowed := w.allowance()
-	for _, run := range need.runs() {
+	for _, run := range need.Runs() {
 		if run.Count = min(run.Count, allowed); run.Count > 0 && o.startFetch(w.req, run, nil) == nil {
 			w.err = ErrClosed
 		}
@@ -194,8 +196,8 @@ func (w *waiter) request() {
 func (w *waiter) allowance() uint32 {
 	switch c := w.obj.c; {
 	case !w.remote || w.obj.fitsOnDisk():
-		return maxChunkBlocks
-	case !w.referenced.empty():
+		return chunk.MaxChunkBlocks
+	case !w.referenced.Empty():
 		return 0
 	default:
 		return uint32(max(1, (c.freeMemory()+int64(c.pages.maxRelay))/2))
@@ -215,10 +217,10 @@ func (w *waiter) join(f *fetch) {
 		s = diskSpace
 	}
 	unreferenced := w.missing
-	unreferenced.subtract(&w.referenced)
-	for b := range unreferenced.all() {
-		if f.pending.has(b) {
-			w.referenced.add(b)
+	unreferenced.Subtract(&w.referenced)
+	for b := range unreferenced.All() {
+		if f.pending.Has(b) {
+			w.referenced.Add(b)
 			*w.counter(w.obj.ref(b, s))++
 		}
 	}
@@ -232,8 +234,8 @@ func (w *waiter) counter(p *blockRef) *int {
 }
 
 func (w *waiter) unref(block uint32) {
-	if w.referenced.has(block) {
-		w.referenced.remove(block)
+	if w.referenced.Has(block) {
+		w.referenced.Remove(block)
 		p := w.obj.refs[block]
 		*w.counter(p)--
 		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
@@ -252,7 +254,7 @@ func (w *waiter) finish(block uint32, used bool) {
 	if used {
 		w.progress = time.Now()
 	} else {
-		w.missing.add(block)
+		w.missing.Add(block)
 	}
 }
 

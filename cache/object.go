@@ -121,11 +121,11 @@ func (o *object) has(block uint32) bool {
 }
 
 // missing returns the blocks of span, which lies within one chunk, that the node does not have.
-func (o *object) missing(span chunk.Span) blockSet {
-	set := newBlockSet(o.c.cfg.Geometry, span)
+func (o *object) missing(span chunk.Span) chunk.BlockSet {
+	set := chunk.NewBlockSet(o.c.cfg.Geometry, span)
 	for b := span.First; b < span.End(); b++ {
 		if o.has(b) {
-			set.remove(b)
+			set.Remove(b)
 		}
 	}
 	return set

@@ -77,13 +77,13 @@ func (f *File) read(ctx context.Context, off int64, n int, p []byte, take func()
 func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*waiter) {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	for part, rest := splitChunk(g, span); part.Count > 0; part, rest = splitChunk(g, rest) {
-		missing := newBlockSet(g, part)
+		missing := chunk.NewBlockSet(g, part)
 		for b := part.First; b < part.End(); b++ {
 			if buf == nil && o.has(b) || buf != nil && o.readBlock(buf, off, b) {
-				missing.remove(b)
+				missing.Remove(b)
 			}
 		}
-		if missing.empty() {
+		if missing.Empty() {
 			continue
 		}
 		w := o.addWaiter(&waiter{req: f.request(chunk.Demand), buf: buf, off: off, refs: buf == nil}, missing)
@@ -92,7 +92,7 @@ func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*wai
 			o.releaseUnread(0, span.First) // reclaim what the reader skipped
 		}
 		o.mu.Lock()
-		if t := o.timeouts[missing.base]; time.Since(t.at) < timeoutTTL {
+		if t := o.timeouts[missing.Base()]; time.Since(t.at) < timeoutTTL {
 			w.err = t.err
 		}
 		w.request()
@@ -108,14 +108,14 @@ func (o *object) await(ctx context.Context, waiters []*waiter) error {
 		ready, _, err := w.next(ctx)
 		switch {
 		case errors.Is(err, errNoProgress):
-			o.recordTimeout(w.missing.base, err)
+			o.recordTimeout(w.missing.Base(), err)
 			return err
 		case err != nil:
 			return err
-		case ready.empty():
+		case ready.Empty():
 			waiters = waiters[1:]
 		case w.buf != nil:
-			for b := range ready.all() {
+			for b := range ready.All() {
 				w.finish(b, o.readBlock(w.buf, w.off, b))
 			}
 		}

@@ -185,17 +185,17 @@ func (s *scheduler) start(f *File, span chunk.Span, priority chunk.Priority) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	missing := o.missing(span)
-	for b := range missing.all() {
+	for b := range missing.All() {
 		o.refUnread(b, space)
 	}
-	need := o.flight(missing.base).uncovered(missing, localLevel)
-	for _, run := range need.runs() {
+	need := o.flight(missing.Base()).uncovered(missing, localLevel)
+	for _, run := range need.Runs() {
 		if started := o.startFetch(req, run, f); started != nil {
 			started.charge = s.chargeFor(int64(run.Count) * s.geometry.BlockBytes)
 			o.lane.inFlight += started.charge
 		}
 	}
-	o.pruneFlight(missing.base)
+	o.pruneFlight(missing.Base())
 }
 
 // grant grants the first queued permit if it may run, and reports whether it did.

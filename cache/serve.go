@@ -35,26 +35,26 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		req.OnlyIfCached, incomplete = true, chunk.ErrOriginUnreachable
 	}
 	awaited := o.missing(req.Span)
-	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, newBlockSet(o.c.cfg.Geometry, req.Span))
+	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, chunk.NewBlockSet(o.c.cfg.Geometry, req.Span))
 	defer w.close()
 	for {
 		ready, upstream, err := w.next(ctx)
-		if ready.empty() {
+		if ready.Empty() {
 			if req.OnlyIfCached && (err != nil || w.skipped) {
 				return cmp.Or(ctx.Err(), incomplete)
 			}
 			return err
 		}
 		progress := false
-		for b := range ready.all() {
+		for b := range ready.All() {
 			from, ok, err := o.sendBlock(b, func(ref chunk.BlockRef) error {
-				ref.Hit = !awaited.has(b)
+				ref.Hit = !awaited.Has(b)
 				return send(ref)
 			})
 			if err != nil {
 				return err
 			}
-			if awaited.has(b) {
+			if awaited.Has(b) {
 				from = upstream
 			}
 			if w.finish(b, ok); ok {

@@ -34,7 +34,7 @@ type File struct {
 	owned  atomic.Bool // argument to Acquire; used if there is no [Policy]
 
 	window       relayWindow
-	keptOverflow blockSet // overflow blocks retained at close; guarded by mu
+	keptOverflow overflowSet // overflow blocks retained at close; guarded by mu
 
 	obj    chunk.Object              // immutable after load
 	stored atomic.Pointer[blockFile] // nil if the object has no files
@@ -69,7 +69,7 @@ type blockFile struct {
 	complete    bool       // as recorded in the stamp
 	wasComplete bool       // the file may be mapped, so it must not be punched
 	copies      uint32     // present blocks that are unowned or overflow
-	overflow    blockSet
+	overflow    overflowSet
 	use         usage // last reported to accounting
 	unlinked    bool  // set by discard
 	mode        fs.FileMode

@@ -21,7 +21,7 @@ const (
 	modeCopy     fs.FileMode = 0o600
 	modeOwned    fs.FileMode = 0o700
 	modeMixed    fs.FileMode = 0o710
-	modeOverflow fs.FileMode = 0o601 // all owned blocks are overflow; see [blockSet]
+	modeOverflow fs.FileMode = 0o601 // all owned blocks are overflow; see [overflowSet]
 )
 
 func modeOf(owned bool) fs.FileMode {

@@ -5,20 +5,20 @@ import (
 	"math/bits"
 )
 
-// A blockSet records an object's overflow blocks: those this node owns but stores in the relay
+// An overflowSet records an object's overflow blocks: those this node owns but stores in the relay
 // reserve because its own space is full. Without them, the owner would fetch a chunk from the
 // origin once per requester. They are accounted and evicted as copies until space frees up.
-type blockSet struct {
+type overflowSet struct {
 	set   []uint64 // bitmap; nil if empty
 	count uint32
 }
 
-func (g *blockSet) has(block uint32) bool {
+func (g *overflowSet) has(block uint32) bool {
 	return g.set != nil && g.set[block/64]&(1<<(block%64)) != 0
 }
 
 // add inserts a block that is not in the set. blocks is the object's block count.
-func (g *blockSet) add(block, blocks uint32) {
+func (g *overflowSet) add(block, blocks uint32) {
 	if g.set == nil {
 		g.set = make([]uint64, (blocks+63)/64)
 	}
@@ -27,7 +27,7 @@ func (g *blockSet) add(block, blocks uint32) {
 }
 
 // remove deletes a block and reports whether it was in the set.
-func (g *blockSet) remove(block uint32) bool {
+func (g *overflowSet) remove(block uint32) bool {
 	if !g.has(block) {
 		return false
 	}
@@ -37,7 +37,7 @@ func (g *blockSet) remove(block uint32) bool {
 }
 
 // list returns the blocks.
-func (g *blockSet) list() (blocks []uint32) {
+func (g *overflowSet) list() (blocks []uint32) {
 	for i, word := range g.set {
 		for ; word != 0; word &= word - 1 {
 			blocks = append(blocks, uint32(i*64+bits.TrailingZeros64(word)))
@@ -72,7 +72,7 @@ func (b *blockFile) promoteOverflow() {
 	if p := f.d.cfg.Policy; p != nil && !p.Admits(f.obj, f.id, n) {
 		return
 	}
-	b.overflow = blockSet{}
+	b.overflow = overflowSet{}
 }
 
 // dropOverflow runs at close. A sidecar cannot record a mix of overflow and regular blocks, so the
@@ -84,7 +84,7 @@ func (b *blockFile) dropOverflow() {
 	mixed := n > 0 && b.copies < b.present.Load()
 	list := b.overflow.list()
 	if mixed && whole {
-		b.f.keptOverflow, b.overflow, b.copies = b.overflow, blockSet{}, b.copies-n
+		b.f.keptOverflow, b.overflow, b.copies = b.overflow, overflowSet{}, b.copies-n
 	}
 	b.mu.Unlock()
 	if mixed && !whole {

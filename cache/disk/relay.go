@@ -328,7 +328,7 @@ func (f *File) evictCopies() (keeps bool, err error) {
 	}
 	keptOverflow := f.keptOverflow
 	if !f.d.space.overOwnedLimit() {
-		keptOverflow = blockSet{}
+		keptOverflow = overflowSet{}
 	}
 	var copies, owned []uint32
 	for i := range b.bits {

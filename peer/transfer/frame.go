@@ -67,44 +67,18 @@ func bodyBytes(g chunk.Geometry, size int64, s chunk.Span) int64 {
 	return n + (int64(s.Count)+heartbeatFrames)*FrameHeaderBytes
 }
 
-// maxSpanBlocks is the number of blocks in the largest chunk.
-const maxSpanBlocks = chunk.MaxChunkBytes / chunk.MinBlockBytes
-
-// A blockSet is a subset of a span.
-type blockSet struct {
-	span chunk.Span
-	bits [maxSpanBlocks / 64]uint64
-	n    uint32
-}
-
-// add adds a block. It returns false for a duplicate or a block outside the span.
-func (s *blockSet) add(block uint32) bool {
-	if !s.span.Contains(block) {
-		return false
-	}
-	i := block - s.span.First
-	word, bit := i/64, uint64(1)<<(i%64)
-	if int(word) >= len(s.bits) || s.bits[word]&bit != 0 {
-		return false
-	}
-	s.bits[word] |= bit
-	s.n++
-	return true
-}
-
-func (s *blockSet) full() bool { return s.n == s.span.Count }
-
 // A frameReader decodes and validates a response body.
 type frameReader struct {
 	r          io.Reader
 	geometry   chunk.Geometry
 	size       int64 // object size
-	got        blockSet
+	span       chunk.Span
+	missing    chunk.BlockSet
 	heartbeats int // count so far
 }
 
 func newFrameReader(r io.Reader, g chunk.Geometry, size int64, span chunk.Span) *frameReader {
-	return &frameReader{r: r, geometry: g, size: size, got: blockSet{span: span}}
+	return &frameReader{r: r, geometry: g, size: size, span: span, missing: chunk.NewBlockSet(g, span)}
 }
 
 // A CorruptError reports a block that failed its checksum.
@@ -118,17 +92,17 @@ func (e *CorruptError) Unwrap() error { return chunk.ErrCorrupt }
 // head reads and validates the next block's header. It returns io.EOF after the last block and
 // io.ErrUnexpectedEOF if the body ends early.
 func (f *frameReader) head() (FrameHeader, error) {
-	if f.got.full() {
+	if f.missing.Empty() {
 		return FrameHeader{}, f.end()
 	}
 	h, err := f.header()
 	if err != nil {
 		return FrameHeader{}, err
 	}
-	if want := f.geometry.BlockLen(f.size, h.Block); !f.got.span.Contains(h.Block) || int(h.Length) != want {
-		return FrameHeader{}, fmt.Errorf("%w: block %d of %d bytes for %v", ErrMalformed, h.Block, h.Length, f.got.span)
+	if want := f.geometry.BlockLen(f.size, h.Block); !f.span.Contains(h.Block) || int(h.Length) != want {
+		return FrameHeader{}, fmt.Errorf("%w: block %d of %d bytes for %v", ErrMalformed, h.Block, h.Length, f.span)
 	}
-	if !f.got.add(h.Block) {
+	if !f.missing.Remove(h.Block) {
 		return FrameHeader{}, fmt.Errorf("%w: duplicate block %d", ErrMalformed, h.Block)
 	}
 	return h, nil

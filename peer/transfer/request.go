@@ -219,7 +219,7 @@ func parseTarget(target string) (prefix string, id chunk.ObjectID, span chunk.Sp
 	from, to, _ := strings.Cut(blocks, "-")
 	first, firstOK := parseNumber(from, maxBlocks-1)
 	last, lastOK := parseNumber(to, maxBlocks-1)
-	if !firstOK || !lastOK || last < first || last-first >= maxSpanBlocks {
+	if !firstOK || !lastOK || last < first || last-first >= chunk.MaxChunkBlocks {
 		return "", id, span, invalid("block range %q", blocks)
 	}
 	return prefix, id, chunk.Span{First: first, Count: last - first + 1}, nil

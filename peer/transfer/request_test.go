@@ -110,7 +110,7 @@ func FuzzTarget(f *testing.F) {
 	f.Add(blocksPath + strings.Repeat("a", 32) + "/0-0")
 	f.Fuzz(func(t *testing.T, path string) {
 		if prefix, id, span, err := parseTarget(path); err == nil {
-			if span.Count == 0 || span.Count > maxSpanBlocks || span.End() < span.First {
+			if span.Count == 0 || span.Count > chunk.MaxChunkBlocks || span.End() < span.First {
 				t.Fatalf("%q is %v", path, span)
 			}
 			back := Request{Request: chunk.Request{ID: id, Span: span}}.target(prefix)

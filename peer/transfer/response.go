@@ -24,7 +24,8 @@ type response struct {
 	// sem guards w and the fields below against the heartbeat timer. It is a channel because it is
 	// held across network writes.
 	sem        chan struct{}
-	sent       blockSet    // blocks sent
+	span       chunk.Span
+	unsent     chunk.BlockSet
 	heartbeats int         // heartbeat frames not yet sent
 	begun      bool        // the final status has been written
 	wrote      time.Time   // time of the last write
@@ -117,8 +118,8 @@ func (r *response) send(p chunk.BlockRef) error {
 	r.lock()
 	defer r.unlock()
 	g := r.server.cfg.Geometry
-	if p.Len != g.BlockLen(r.size, p.Index) || (p.File == nil && len(p.Data) != p.Len) || !r.sent.add(p.Index) {
-		return fmt.Errorf("cache returned block %d of %d bytes for %v", p.Index, p.Len, r.sent.span)
+	if p.Len != g.BlockLen(r.size, p.Index) || (p.File == nil && len(p.Data) != p.Len) || !r.unsent.Remove(p.Index) {
+		return fmt.Errorf("cache returned block %d of %d bytes for %v", p.Index, p.Len, r.span)
 	}
 	if !r.begun {
 		r.begun = true
@@ -126,7 +127,7 @@ func (r *response) send(p chunk.BlockRef) error {
 	}
 	r.setDeadline()
 	head := r.head[:0]
-	if r.sent.full() {
+	if r.unsent.Empty() {
 		for ; r.heartbeats > 0; r.heartbeats-- {
 			head = heartbeat.Append(head)
 		}
@@ -168,7 +169,7 @@ func (r *response) sendData(head, data []byte) error {
 	if _, err := r.w.Write(data); err != nil {
 		return err
 	}
-	if r.sent.full() {
+	if r.unsent.Empty() {
 		return nil // net/http flushes when the handler returns
 	}
 	return r.rc.Flush()

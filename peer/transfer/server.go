@@ -140,8 +140,8 @@ func (s *Server) dispatch(resp *response, r *http.Request) error {
 func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
 	err := s.sendBlocks(ctx, resp, req)
 	begun := resp.stopHeartbeats()
-	if err == nil && !resp.sent.full() {
-		err = fmt.Errorf("cache returned %d of %d blocks", resp.sent.n, req.Span.Count)
+	if err == nil && !resp.unsent.Empty() {
+		err = fmt.Errorf("cache returned %d of %d blocks", int(req.Span.Count)-resp.unsent.Count(), req.Span.Count)
 	}
 	if err == nil {
 		s.cfg.Stats.RequestsServed.Add(1)
@@ -181,7 +181,10 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 		s.cfg.Stats.RequestsBusy.Add(1)
 		return ErrBusy
 	}
-	resp.target, resp.size, resp.sent = req.target(blocksPath), req.Object.Size, blockSet{span: req.Span}
+	resp.target = req.target(blocksPath)
+	resp.size = req.Object.Size
+	resp.span = req.Span
+	resp.unsent = chunk.NewBlockSet(s.cfg.Geometry, req.Span)
 	resp.length = bodyBytes(s.cfg.Geometry, req.Object.Size, req.Span)
 	if req.Acknowledge {
 		resp.begin(http.StatusProcessing, nil)
