@@ -32,8 +32,7 @@ type ServerConfig struct {
 	Security     transfer.Security
 	Peers        *Peers // receives reports of unresponsive members; may be nil
 	OriginHealth OriginHealth
-	Logger       *slog.Logger // nil disables logging
-	Tars         Tars
+	Logger       *slog.Logger          // nil disables logging
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
@@ -116,14 +115,17 @@ func (s *Server) blocks() *http.Server {
 }
 
 func (s *Server) calls() *grpc.Server {
-	g := grpc.NewServer(append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
+	options := append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
-		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))...)
+		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))
+	if s.cfg.Control != nil {
+		options = append(options, s.cfg.Control.ServerOption())
+	}
+	g := grpc.NewServer(options...)
 	peerpb.RegisterPeerServer(g, &metadataService{cfg: s.cfg})
 	if s.cfg.Control != nil {
 		s.cfg.Control.Register(g)
 	}
-	peerpb.RegisterTarsServer(g, &tarServer{cfg: s.cfg})
 	return g
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
+	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/remote"
 	"github.com/shardwell/shardwell/internal/api/volume"
@@ -263,7 +264,9 @@ func (n *Node) buildCache() (err error) {
 	n.store = &dataset.Store{Cache: n.cache, Disks: n.disks, Policy: n.policy, MemoryBytes: n.ownedMemoryBytes()}
 	n.usage = dataset.NewScanner(n.store)
 	n.snapshots = snapshot.NewService(n.cache, n.metadata)
-	n.tars = n.newTars()
+	n.tars = tarindex.NewCache(tarindex.Config{
+		BlockBytes: n.geometry.BlockBytes, MemoryBytes: n.heapLimit / tarShare, Logger: n.log,
+	})
 	return nil
 }
 

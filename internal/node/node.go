@@ -114,7 +114,6 @@ func (n *Node) Run(ctx context.Context) error {
 	})
 	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
 	for name, f := range map[string]func(context.Context) error{
-		"tar indexes":    n.tars.Run,
 		"metadata cache": n.metadata.Run,
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
@@ -177,9 +176,6 @@ func (n *Node) close() {
 	}
 	if n.cluster != nil {
 		n.cluster.Close()
-	}
-	if n.tars != nil {
-		n.tars.Close()
 	}
 	if n.cache != nil {
 		n.cache.Close()
