@@ -17,14 +17,17 @@ import (
 func TestOutageLongerThanTTL(t *testing.T) {
 	for name, way := range map[string]struct {
 		stop, start func(*cluster.Cluster) error
+		detection   time.Duration
 	}{
 		"hangs": {
 			func(c *cluster.Cluster) error { return c.Origin.Gateway().Signal(syscall.SIGSTOP) },
 			func(c *cluster.Cluster) error { return c.Origin.Gateway().Signal(syscall.SIGCONT) },
+			9 * time.Second, // includes the probe's timeout
 		},
 		"refuses": {
 			func(c *cluster.Cluster) error { return c.Origin.Stop() },
 			func(c *cluster.Cluster) error { return c.Origin.Resume() },
+			2 * time.Second,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -40,8 +43,8 @@ func TestOutageLongerThanTTL(t *testing.T) {
 			time.Sleep(ttl + time.Second)
 			must(t, way.stop(c))
 
-			// Each node takes 2 s to detect the outage, once its refreshed entries have expired.
-			detection := time.Duration(len(dirs)) * 2 * time.Second
+			// Each node detects the outage separately, once its refreshed entries have expired.
+			detection := time.Duration(len(dirs)) * way.detection
 			for end := time.Now().Add(3 * budget); time.Now().Before(end); time.Sleep(ttl / 2) {
 				began := time.Now()
 				readNames(t, dirs, objects)

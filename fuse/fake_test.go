@@ -152,6 +152,12 @@ func (o *fakeOrigin) startOutage() (endOutage func()) {
 	})
 }
 
+func (o *fakeOrigin) isDown(context.Context) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.outage != nil
+}
+
 // refuse makes all metadata requests fail with err.
 func (o *fakeOrigin) refuse(err error) {
 	o.mu.Lock()
@@ -387,7 +393,7 @@ func mount(t testing.TB, origin *fakeOrigin, change func(*Config)) *testMount {
 	needFUSE(t)
 	buffers := kernel.NewBuffers(8 << 20)
 	cfg := Config{Bucket: fakeBucket, Metadata: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
-		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
+		OriginDown: origin.isDown, Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
 	if change != nil {
 		change(&cfg)
 	}

@@ -73,7 +73,7 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, ra *readahead
 	}
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: store, Tars: cfg.Tars,
-		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
+		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout, OriginDown: cfg.OriginDown,
 		Missing: cfg.Budgets.hints.NewAccount(), Hints: cfg.Budgets.hints.NewAccount(),
 		Listings: cfg.Budgets.listings.NewAccount(), Stats: &stats.Stats, Logger: cfg.Logger,
 	})

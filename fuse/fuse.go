@@ -84,6 +84,8 @@ type Config struct {
 	AuthTTL func() time.Duration
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
+	// OriginDown tells an outage from a slow origin. If it is nil, only a failed request starts an outage.
+	OriginDown objstore.OutageProbe
 
 	UID, GID          uint32
 	FileMode, DirMode fs.FileMode // default 0444 and 0555

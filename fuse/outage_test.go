@@ -32,8 +32,9 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS O5: With `ttl` or `immutable`, a mount detects an outage when revalidation takes more
-// than 2 s. Until the origin recovers, the mount serves lookups, opens and complete listings from
+// SEMANTICS O5: With `ttl` or `immutable`, a mount detects an outage when revalidation fails, or
+// when it takes more than 2 s and a probe finds the origin down (O11).
+// Until the origin recovers, the mount serves lookups, opens and complete listings from
 // expired metadata, including missing names. Requests for uncached or refreshed metadata, and all
 // requests in `open` mode, wait for the origin timeout (E1).
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {

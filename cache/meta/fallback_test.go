@@ -107,6 +107,25 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 	})
 }
 
+func TestSlowOriginIsWaitedFor(t *testing.T) {
+	for _, delay := range []time.Duration{outageThreshold + time.Millisecond, 15 * time.Second, DefaultTimeout - time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			c, origin := newCache(t, func(c *Config) {
+				c.Down = func(context.Context, objstore.Bucket, chunk.Identity) bool { return false }
+			})
+			defer c.Close()
+			origin.Put("d/a", nil)
+			wantList(t, c, "d/", "/", 1)
+			origin.Put("d/b", nil)
+			time.Sleep(time.Hour)
+			time.AfterFunc(delay, stopOrigin(origin))
+			wantHead(t, c, allowStale, "d/b", nil)
+			time.AfterFunc(delay, stopOrigin(origin))
+			wantList(t, c, "d/", "/", 2)
+		})
+	}
+}
+
 type memState map[string][]byte
 
 func (m memState) ReadState(name string, _ int64) ([]byte, error) { return m[name], nil }

@@ -40,6 +40,10 @@ type Config struct {
 	// query the origin.
 	Peers objstore.MetadataSource
 
+	// Down is the [objstore.OutageProbe] of a bucket. If it is nil, expired responses are served
+	// only after a fetch has failed.
+	Down func(context.Context, objstore.Bucket, chunk.Identity) bool
+
 	// Replaced receives the versions that a new origin response shows to be overwritten or deleted,
 	// if the previous response is still in memory. It must not block.
 	Replaced func(b objstore.Bucket, old []objstore.Info)

@@ -36,6 +36,7 @@ func newCache(t *testing.T, change func(*Config)) (*Cache, *objstoretest.Mem) {
 	t.Helper()
 	origin := objstoretest.NewMem()
 	cfg := Config{Origins: oneStore{origin}}
+	cfg.Down = func(context.Context, objstore.Bucket, chunk.Identity) bool { return true } // if a fetch is overdue
 	if change != nil {
 		change(&cfg)
 	}

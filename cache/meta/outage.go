@@ -6,16 +6,15 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// outageThreshold is how long a caller that allows stale metadata waits for a fetch.
-const outageThreshold = 2 * time.Second
+// outageThreshold is how long a caller that allows stale metadata waits before Config.Down is consulted.
+const outageThreshold = objstore.OverdueAfter
 
-// outages holds the buckets that have an overdue fetch, the probe. While the probe
+// outages holds the buckets that were found down during a fetch, the probe. While the probe
 // is pending, other callers fall back without waiting.
 type outages struct{ probes sync.Map }
 
@@ -41,7 +40,7 @@ func (o *outages) begin(probe context.Context, r request) bool {
 
 func (o *outages) end(r request) { o.probes.Delete(outageKey{r.bucket, r.identity}) }
 
-// fetchOrFallBack returns the result of fetch. If that is overdue or fails with a
+// fetchOrFallBack returns the result of fetch. If the origin is down or fetch fails with a
 // transient error, it returns the newest older response, if any.
 func (c *Cache) fetchOrFallBack(ctx context.Context, r request, fetch func(context.Context) (*response, error)) (*response, error) {
 	findOld := func() *response {
@@ -68,7 +67,11 @@ func (c *Cache) fetchOrFallBack(ctx context.Context, r request, fetch func(conte
 		defer close(done)
 		resp, err = fetch(fetchCtx)
 	}()
-	overdue := time.After(outageThreshold)
+	isDown := objstore.OutageProbe(func(ctx context.Context) bool {
+		return c.cfg.Down != nil && c.cfg.Down(ctx, r.bucket, r.identity)
+	})
+	down, stop := isDown.Watch(ctx)
+	defer stop()
 	for {
 		select {
 		case <-done:
@@ -78,7 +81,8 @@ func (c *Cache) fetchOrFallBack(ctx context.Context, r request, fetch func(conte
 				}
 			}
 			return resp, err
-		case <-overdue:
+		case <-down:
+			down = nil
 			if old := findOld(); old != nil {
 				if !c.outages.begin(fetchCtx, r) {
 					cancel()

@@ -77,18 +77,7 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		if progress == nil {
 			return nil
 		}
-		var down <-chan struct{}
-		if ls.src.maxAge.serveStale && !d.listedAt().IsZero() {
-			down = ls.src.outage.started()
-		}
-		select {
-		case <-progress:
-		case <-time.After(outageThreshold):
-			ls.bypass(d, l, errSlowOrigin)
-		case <-down:
-			ls.bypass(d, l, errSlowOrigin)
-		case <-ctx.Done():
-		}
+		ls.awaitProgress(ctx, d, l, progress)
 		done, err := d.unsubscribe(l)
 		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l, err) {
 			return nil
@@ -99,6 +88,28 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		if done {
 			return ls.wait(ctx, log, pos)
 		}
+	}
+}
+
+// awaitProgress waits for progress. If the origin is down, it bypasses l instead.
+func (ls *lister) awaitProgress(ctx context.Context, d *directory, l *listing, progress <-chan struct{}) {
+	var (
+		started <-chan struct{}
+		isDown  objstore.OutageProbe
+	)
+	if ls.src.maxAge.serveStale && !d.listedAt().IsZero() {
+		started = ls.src.outage.started()
+		isDown = ls.src.OriginDown
+	}
+	down, stop := isDown.Watch(ctx)
+	defer stop()
+	select {
+	case <-progress:
+	case <-down:
+		ls.bypass(d, l, errOriginDown)
+	case <-started:
+		ls.bypass(d, l, errOriginDown)
+	case <-ctx.Done():
 	}
 }
 

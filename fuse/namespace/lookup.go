@@ -189,7 +189,7 @@ func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, 
 		r.src.outage.cancelIfDown(ctx, cancel)
 	}
 	wg.Wait()
-	if resp.HeadErr == nil && resp.ListErr != nil && errors.Is(context.Cause(ctx), errSlowOrigin) {
+	if resp.HeadErr == nil && resp.ListErr != nil && errors.Is(context.Cause(ctx), errOriginDown) {
 		resp.ListErr, listAt = nil, r.src.Store.LongAgo()
 	}
 	return resp, earlier(headAt, listAt)

@@ -31,7 +31,7 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Tars, AuthTTL and the accounts may be nil.
+// Config configures a Namespace. Only Tars, OriginDown, AuthTTL and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -39,6 +39,8 @@ type Config struct {
 	Store       *dirlog.Store
 	Tars        Tars // enables the tar view
 	Consistency Consistency
+	// OriginDown tells an outage from a slow origin. If it is nil, only a failed request starts an outage.
+	OriginDown objstore.OutageProbe
 	// AuthTTL, if it returns a positive duration, requires each open to be
 	// authorized by a HEAD of at most that age.
 	AuthTTL  func() time.Duration

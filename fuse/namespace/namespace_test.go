@@ -133,6 +133,7 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 			Bucket:   objstore.Bucket{Name: "bucket"},
 			Metadata: o, Store: store, Consistency: Consistency{mode, testTTL}, Timeout: testTimeout,
 			Stats: new(Stats), Logger: slog.New(slog.DiscardHandler),
+			OriginDown: func(context.Context) bool { return o.faults.Load().latency == down.latency },
 		})
 		defer ns.Close()
 		test(fixture{t, ns, o})

@@ -3,7 +3,6 @@ package namespace
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -13,8 +12,8 @@ import (
 )
 
 const (
-	// outageThreshold is how long a revalidation may take before the origin counts as down.
-	outageThreshold = 2 * time.Second
+	// outageThreshold is how long a revalidation may take before Config.OriginDown is consulted.
+	outageThreshold = objstore.OverdueAfter
 	// staleTTL is how long callers may cache an expired entry during an outage.
 	staleTTL = time.Second
 	// probeInterval is the minimum pause between probes. Jitter can double it.
@@ -24,11 +23,11 @@ const (
 	// fallbackGrace is ample for Metadata to find a stale response.
 	fallbackGrace = 20 * time.Millisecond
 	// maxDetached limits revalidations that continue after their caller fell
-	// back. They keep entries fresh when the origin is merely slow.
+	// back. They refresh their entries if the outage is brief.
 	maxDetached = 64
 )
 
-var errSlowOrigin = fmt.Errorf("no response within %v", outageThreshold)
+var errOriginDown = errors.New("the origin is down")
 
 // An outage tracks whether the origin is reachable. It acts as a circuit breaker
 // for revalidation: only the first callers wait for a failed origin.
@@ -119,13 +118,15 @@ func (o *outage) withFallback(ctx context.Context, stale result, revalidate func
 			return err
 		})
 	})
-	cause := errSlowOrigin
+	down, stop := o.src.OriginDown.Watch(ctx)
+	defer stop()
+	cause := errOriginDown
 	select {
 	case cause = <-done:
 		if !IsTransient(cause) {
 			return fresh, cause
 		}
-	case <-time.After(outageThreshold):
+	case <-down:
 	case <-o.started():
 	case <-ctx.Done():
 		cancel()
@@ -142,20 +143,22 @@ func (o *outage) withFallback(ctx context.Context, stale result, revalidate func
 	return stale, nil
 }
 
-// cancelIfDown cancels an optional request with errSlowOrigin if the origin is, or
+// cancelIfDown cancels an optional request with errOriginDown if the origin is, or
 // turns out to be, down and the mount accepts stale metadata.
 func (o *outage) cancelIfDown(ctx context.Context, cancel context.CancelCauseFunc) {
 	if !o.src.query(0, true).AllowStale {
 		return
 	}
 	o.src.tasks.Go(func() {
+		down, stop := o.src.OriginDown.Watch(ctx)
+		defer stop()
 		select {
 		case <-ctx.Done():
 			return
 		case <-o.started():
-		case <-time.After(outageThreshold):
-			o.begin(errSlowOrigin)
+		case <-down:
+			o.begin(errOriginDown)
 		}
-		time.AfterFunc(fallbackGrace, func() { cancel(errSlowOrigin) })
+		time.AfterFunc(fallbackGrace, func() { cancel(errOriginDown) })
 	})
 }

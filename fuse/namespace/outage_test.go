@@ -152,3 +152,25 @@ func TestStaleResponseDoesNotAuthorize(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowOriginIsNotAnOutage(t *testing.T) {
+	for _, latency := range []time.Duration{outageThreshold + time.Millisecond, testTimeout / 4} {
+		run(t, ModeTTL, []string{"d/a", "e/a"}, func(f fixture) {
+			d := f.lookup(RootID, "d").ID
+			e := f.lookup(RootID, "e").ID
+			f.wantList(d, "a")
+			f.wantList(e, "a")
+			time.Sleep(5 * testTTL)
+			f.origin.Put("d/b", nil)
+			f.origin.Put("e/b", nil)
+			f.origin.Delete("e/a")
+			f.origin.set(faults{latency: latency})
+			f.wantList(d, "a", "b")
+			f.wantExists(e, "b", true)
+			f.wantExists(e, "a", false)
+			if n := f.ns.src.Stats.Outages.Load(); n != 0 {
+				f.Errorf("Outages = %d at a latency of %v, want 0", n, latency)
+			}
+		})
+	}
+}

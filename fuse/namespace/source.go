@@ -78,7 +78,7 @@ func (s *source) responseTime(q objstore.Query, start time.Time, age time.Durati
 	case q.MaxAge == 0 && at.Before(start):
 		return start // ages are rounded up in transit
 	case q.AllowStale && start.Sub(at) > q.MaxAge:
-		s.outage.begin(errSlowOrigin)
+		s.outage.begin(errOriginDown)
 		return s.Store.LongAgo()
 	}
 	return at

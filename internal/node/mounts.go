@@ -31,6 +31,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 		c.Writes = direct
 	}
 	c.AuthTTL = m.Principal.AuthTTL
+	c.OriginDown = func(ctx context.Context) bool { return n.origins.Down(ctx, m.Bucket, m.Principal.Identity()) }
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}

@@ -149,7 +149,7 @@ func (n *Node) openCaches() (err error) {
 	n.metadata, err = meta.New(meta.Config{
 		Pinned: func(ctx context.Context, b objstore.Bucket) []*manifest.Reader { return n.manifests.Readers(ctx, b) },
 		Peers:  n.cluster.peers, Origins: n.origins, Replaced: n.replaced, State: n.disks, StateBytes: metadataStateBytes(n.disks),
-		Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
+		Down: n.origins.Down, Timeout: time.Duration(n.cfg.OriginTimeout), Logger: n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)

@@ -70,6 +70,7 @@ type Pool struct {
 	hedger    *objstore.Hedger
 	health    *Health
 	hub       *hf.Client
+	verdicts  sync.Map // *verdict by verdictKey
 
 	mu         sync.Mutex
 	clients    map[clientKey]*client

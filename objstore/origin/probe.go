@@ -23,34 +23,62 @@ const (
 var ErrUnreachable = errors.New("cannot reach the origin")
 
 // FailFast runs op, a metadata request about prefix, for a user who is waiting at a prompt. Reads
-// retry a failing origin for Config.Timeout. FailFast instead cancels op after a few seconds, lists
-// prefix directly as id to find the cause, and runs op once more if the origin responds.
+// retry a failing origin for Config.Timeout. If op takes more than a few seconds, FailFast lists
+// prefix directly as id. It cancels op if that reveals a failure, and waits if the origin is only slow.
 func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, id chunk.Identity, prefix string, op func(context.Context) error) error {
-	first, cancel := context.WithTimeout(ctx, min(interactiveTimeout, p.cfg.Timeout))
+	opCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := op(first); err == nil || ctx.Err() != nil || conclusive(first, err) {
+	diagnosis := make(chan error, 1)
+	timer := time.AfterFunc(interactiveTimeout, func() {
+		cause := p.diagnose(opCtx, b, id, prefix)
+		diagnosis <- cause
+		if cause != nil {
+			cancel()
+		}
+	})
+	err := op(opCtx)
+	if err == nil || ctx.Err() != nil || conclusive(opCtx, err) {
+		cancel()
+		if !timer.Stop() {
+			<-diagnosis
+		}
 		return err
 	}
-	second, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
+	if timer.Stop() {
+		diagnosis <- p.diagnose(opCtx, b, id, prefix)
+	}
+	if cause := <-diagnosis; cause != nil {
+		return cause
+	}
+	return fmt.Errorf("%w: %s responds to this node, but the request failed: check the logs of all nodes: %v",
+		objstore.ErrUnavailable, objstore.Endpoint(b.Origin), err)
+}
+
+// diagnose returns the reason why prefix cannot be listed, or nil if the origin works or is only slow.
+func (p *Pool) diagnose(ctx context.Context, b objstore.Bucket, id chunk.Identity, prefix string) error {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
 		return err
 	}
-	switch err := p.probeStore(second, store, prefix); {
-	case err == nil, errors.Is(err, objstore.ErrPermission): // op may not need list permission
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	serving := make(chan bool, 1)
+	go func() { serving <- p.isServing(probeCtx, store) }()
+	err = p.probeStore(probeCtx, store, prefix)
+	timedOut := probeCtx.Err() != nil
+	cancel()
+	isServing := <-serving
+	switch {
+	case err == nil, errors.Is(err, objstore.ErrPermission): // the request may not need list permission
+		return nil
 	case errors.Is(err, s3.ErrCredentialsPending):
 		return fmt.Errorf("%w: %w", objstore.ErrUnavailable, s3.ErrCredentialsPending)
-	case second.Err() != nil && ctx.Err() == nil:
-		return fmt.Errorf("%w: no response from %s within %v", ErrUnreachable, objstore.Endpoint(b.Origin), probeTimeout)
-	default:
+	case !timedOut || ctx.Err() != nil:
 		return err
+	case isServing:
+		return nil
 	}
-	if err := op(second); err == nil || ctx.Err() != nil || conclusive(second, err) {
-		return err
-	}
-	return fmt.Errorf("%w: %s responds to this node, but the request timed out: check the logs of all nodes",
-		objstore.ErrUnavailable, objstore.Endpoint(b.Origin))
+	return fmt.Errorf("%w: no response from %s within %v", ErrUnreachable, objstore.Endpoint(b.Origin), probeTimeout)
 }
 
 // conclusive reports whether err names a cause other than a timeout.

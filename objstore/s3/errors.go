@@ -45,6 +45,12 @@ func (r *ResponseError) Error() string {
 	return b.String()
 }
 
+// Unavailable reports whether r is a server error other than a request to slow down.
+func (r *ResponseError) Unavailable() bool {
+	slowDown := codeClasses[r.code] == objstore.ErrThrottled && r.code != "ServiceUnavailable"
+	return r.status >= http.StatusInternalServerError && !slowDown
+}
+
 // errorXML is the body of an error response. Any field may be missing.
 type errorXML struct {
 	XMLName   xml.Name `xml:"Error"`
