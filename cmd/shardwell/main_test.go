@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
@@ -27,6 +28,7 @@ func TestMain(m *testing.M) {
 // those of testscript:
 //
 //	origin PREFIX=FILE...   an S3 server with the bucket "data"; sets $ENDPOINT
+//	keeper SOCKET           a keeper
 //	free-port NAME          sets $NAME to a free address on loopback
 //	ready SOCKET            waits until a node is listening
 //	mounted PATTERN         waits for a mount on a matching directory
@@ -41,6 +43,7 @@ func TestScripts(t *testing.T) {
 		Condition:           condition,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"origin":    cmdOrigin,
+			"keeper":    cmdKeeper,
 			"free-port": cmdFreePort,
 			"ready":     cmdReady,
 			"mounted":   cmdMounted,
@@ -99,8 +102,8 @@ func cmdCode(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 func cmdOrigin(ts *testscript.TestScript, neg bool, args []string) {
-	dir := ts.MkAbs("origin-files")
-	ts.Check(os.MkdirAll(dir, 0o700))
+	dir, err := os.MkdirTemp(ts.MkAbs("."), "origin-files")
+	ts.Check(err)
 	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}})
 	ts.Check(err)
 	for _, a := range args {
@@ -116,6 +119,19 @@ func cmdOrigin(ts *testscript.TestScript, neg bool, args []string) {
 		<-done
 	})
 	ts.Setenv("ENDPOINT", s.URL())
+}
+
+func cmdKeeper(ts *testscript.TestScript, neg bool, args []string) {
+	l, err := handover.Listen(args[0])
+	ts.Check(err)
+	k := &handover.Keeper{ReconnectTimeout: time.Minute, ServeTimeout: time.Minute, Logf: func(string, ...any) {}}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- k.Run(ctx, l) }()
+	ts.Defer(func() {
+		cancel()
+		<-done
+	})
 }
 
 func cmdFreePort(ts *testscript.TestScript, neg bool, args []string) {

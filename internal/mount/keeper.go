@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -20,6 +21,8 @@ const (
 	// heartbeatInterval lets the keeper detect a hung node well within its reconnect timeout.
 	heartbeatInterval = 15 * time.Second
 	maxCrashLogBytes  = 4 << 10
+	// idleClaimTimeout is ample for the keeper to grant a claim when no other process holds one.
+	idleClaimTimeout = 2 * time.Second
 )
 
 // A TakeOver selects what [Acquire] does while another process serves the keeper's mounts.
@@ -62,7 +65,7 @@ type Keeper struct {
 
 // Acquire connects to cfg's keeper and blocks until no other process serves its mounts. It first
 // verifies that this build can resume every mount, so an incompatible upgrade fails while the old
-// process is still serving.
+// process is still serving. If no process is serving, Acquire fails only if no mount can be resumed.
 //
 // Acquire returns nil if no keeper is configured or mode is [TakeOverCheck]. An unreachable keeper
 // is not an error in the other modes: [Manager.WatchKeeper] connects to it later.
@@ -103,12 +106,31 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 	if err != nil {
 		return err
 	}
+	// Mounts inherit the node's endpoint, so the check needs the settings that the node will have.
+	cfg, err = auth.WithAWSSettings(cfg)
+	if err != nil {
+		return err
+	}
+	var problems []error
 	for i := range sessions {
 		if err := checkResumable(cfg, &sessions[i], k.log); err != nil {
-			return fmt.Errorf("cannot resume the mount on %s: %w: unmount it or run a compatible version", sessions[i].Dir, err)
+			problems = append(problems, fmt.Errorf("cannot resume the mount on %s: %w: %s",
+				sessions[i].Dir, err, "unmount it, or run a compatible version with the same origin settings"))
 		}
 	}
-	if mode == TakeOverCheck {
+	switch {
+	case len(problems) > 0 && (mode == TakeOverCheck || len(problems) == len(sessions)):
+		return problems[0]
+	case len(problems) > 0:
+		// Take the other mounts only if no process serves them. Manager.Resume reports the bad ones.
+		ctx, cancel := context.WithTimeout(ctx, idleClaimTimeout)
+		defer cancel()
+		k.inherited, err = client.Claim(ctx, false)
+		if err != nil {
+			return problems[0]
+		}
+		return nil
+	case mode == TakeOverCheck:
 		return nil
 	}
 	if len(sessions) > 0 {

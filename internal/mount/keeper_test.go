@@ -253,3 +253,25 @@ func TestReconnectToSameKeeper(t *testing.T) {
 	wantFile(t, dir+"/a", "train/a")
 	must(t, second.Unmount(t.Context(), dir))
 }
+
+func TestUnresumableMountDoesNotStopOthers(t *testing.T) {
+	cfg := keeperConfig(t)
+	startKeeper(t, cfg)
+	first := takeOver(t, cfg)
+	bad := first.mountNew("test")
+	must(t, first.All()[0].state.SetRecord([]byte("nonsense")))
+	good := first.mountNew("train")
+	if _, err := Acquire(t.Context(), cfg, TakeOverNow, "test", discard); !errors.Is(err, handover.ErrVersion) {
+		t.Errorf("Acquire while another process serves = %v, want ErrVersion", err)
+	}
+	if isClosed(first.cfg.Keeper.client.Load().Yield()) {
+		t.Error("the serving process was asked to exit")
+	}
+	first.stop()
+
+	second := takeOver(t, cfg)
+	wantFile(t, good+"/a", "train/a")
+	must(t, unix.Unmount(bad, unix.MNT_FORCE|unix.MNT_DETACH))
+	eventually(t, "the bad mount is dropped", func() bool { return second.Resuming() == 0 })
+	must(t, second.Unmount(t.Context(), good))
+}
