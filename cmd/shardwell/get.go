@@ -70,7 +70,11 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 		if err := rejectNodeFlags(cfg); err != nil {
 			return err
 		}
-		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: cfg.Attributes()}).all(ctx, uri, dir)
+		options, err := requestOptions(cfg, uri)
+		if err != nil {
+			return err
+		}
+		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: options}).all(ctx, uri, dir)
 	case !errors.Is(err, control.ErrNoNode):
 		return err
 	}

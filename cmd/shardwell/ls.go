@@ -45,6 +45,10 @@ local node's metadata cache, or the origin if no node is running.`,
 }
 
 func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJSON bool) error {
+	options, err := requestOptions(cfg, uri)
+	if err != nil {
+		return err
+	}
 	list, closeList, err := lister(ctx, cfg)
 	if err != nil {
 		return err
@@ -56,7 +60,7 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 		print = jsonEntries()
 	}
 	count := 0
-	err = list(ctx, control.ListRequest{URI: uri, Options: cfg.Attributes(), Members: true}, func(e control.Entry) error {
+	err = list(ctx, control.ListRequest{URI: uri, Options: options, Members: true}, func(e control.Entry) error {
 		if e.SkipReason != "" && !asJSON {
 			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.SkipReason)
 			return err

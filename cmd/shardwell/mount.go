@@ -7,14 +7,17 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 	"github.com/shardwell/shardwell/internal/doctor"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 var mountScopes = []config.Scope{config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient}
@@ -105,7 +108,11 @@ func (m *mounter) throughNode(ctx context.Context) error {
 	if err := rejectNodeFlags(m.cfg); err != nil && !m.dedicated {
 		return err
 	}
-	reply, err := client.Mount(ctx, control.MountRequest{URI: m.uri, Dir: m.dir, Options: m.cfg.Attributes()})
+	options, err := requestOptions(m.cfg, m.uri)
+	if err != nil {
+		return err
+	}
+	reply, err := client.Mount(ctx, control.MountRequest{URI: m.uri, Dir: m.dir, Options: options})
 	if err == nil {
 		m.report(reply)
 	}
@@ -164,6 +171,21 @@ func rejectNodeFlags(cfg config.Resolved) error {
 		}
 	}
 	return nil
+}
+
+// requestOptions returns the options to send to a running node with a request for uris. For S3 they
+// include the endpoint in this process's AWS settings, since the node would otherwise use its own.
+func requestOptions(cfg config.Resolved, uris ...string) (map[string]string, error) {
+	options := cfg.Attributes()
+	isS3 := func(uri string) bool { return strings.HasPrefix(uri, "s3://") }
+	if options["endpoint"] != "" || !slices.ContainsFunc(uris, isS3) {
+		return options, nil
+	}
+	endpoint, err := s3.ConfiguredEndpoint(auth.S3Config(cfg.Config).Credentials)
+	if endpoint != "" {
+		options["endpoint"] = endpoint
+	}
+	return options, err
 }
 
 // completeURI completes a URI scheme in the first argument and a directory in the others.

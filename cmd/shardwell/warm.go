@@ -75,7 +75,14 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
 			return err
 		}
-		o.options = cfg.Attributes()
+		uris := slices.Clone(args)
+		if len(o.lists) > 0 {
+			uris = append(uris, "s3://") // a list may name S3 objects
+		}
+		o.options, err = requestOptions(cfg, uris...)
+		if err != nil {
+			return err
+		}
 		client, err := control.Dial(cmd.Context(), cfg.ControlSocket)
 		if err != nil {
 			return err
