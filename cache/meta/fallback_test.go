@@ -108,7 +108,8 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 }
 
 func TestSlowOriginIsWaitedFor(t *testing.T) {
-	for _, delay := range []time.Duration{outageThreshold + time.Millisecond, 15 * time.Second, DefaultTimeout - time.Second} {
+	delays := []time.Duration{outageThreshold + time.Millisecond, 15 * time.Second, DefaultTimeout - time.Second}
+	for _, delay := range delays {
 		synctest.Test(t, func(t *testing.T) {
 			c, origin := newCache(t, func(c *Config) {
 				c.Down = func(context.Context, objstore.Bucket, chunk.Identity) bool { return false }
