@@ -144,7 +144,8 @@ func TestSnapshotGrantsNoAccess(t *testing.T) {
 // be mounted and read during an origin outage.
 func TestWarmSnapshot(t *testing.T) {
 	const size, snapshotV2 = 300_001, bucketURI + "snapshots/v2"
-	c := start(t, cluster.Options{Nodes: 3})
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--origin-dir", shared}})
 	objects := put(t, c, "d/", 8, size)
 	warm := func(snapshot string, wantObjects int64) {
 		t.Helper()
@@ -162,7 +163,7 @@ func TestWarmSnapshot(t *testing.T) {
 		must(t, err)
 	}
 	warm(snapshotV2, 2)
-	warm(filepath.Join(t.TempDir(), "local"), 0)
+	warm(filepath.Join(shared, "local"), 0)
 	if r, _ := c.Nodes[0].Run("warm", "s3://other/d", "--snapshot", snapshotV1, "--check"); r.Code != 2 {
 		t.Errorf("another bucket: exit code %d, want 2", r.Code)
 	}

@@ -18,9 +18,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
 
-// sourcePrefix identifies Shardwell mounts in the source column of the mount table.
-const sourcePrefix = "shardwell#"
-
 // openDevice mounts the file system on dir and returns its /dev/fuse descriptor.
 func (c *Config) openDevice(dir string) (fd int, err error) {
 	if err := CheckMountPoint(dir); err != nil {
@@ -35,16 +32,17 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 	if !c.Writable {
 		flags |= unix.MS_RDONLY
 	}
+	source := mountSource(c.URI)
 	if c.Mounter == nil {
-		fd, err = handover.MountFUSE(dir, sourcePrefix+c.URI, options, flags)
+		fd, err = handover.MountFUSE(dir, source, options, flags)
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {
-			if fd, err = mountUnprivileged(dir, sourcePrefix+c.URI, access, flags); err != nil {
+			if fd, err = mountUnprivileged(dir, source, access, flags); err != nil {
 				err = fmt.Errorf("mount %s: %w", dir, err)
 			}
 		}
 		return fd, err
 	}
-	dev, err := c.Mounter.Mount(dir, sourcePrefix+c.URI, options, flags)
+	dev, err := c.Mounter.Mount(dir, source, options, flags)
 	if err != nil {
 		return -1, err
 	}
@@ -109,12 +107,6 @@ type MountEntry struct {
 	Type   string
 	Source string
 }
-
-// Ours reports whether m is a Shardwell mount.
-func (m MountEntry) Ours() bool { return strings.HasPrefix(m.Source, sourcePrefix) }
-
-// URI returns the dataset URI of a Shardwell mount.
-func (m MountEntry) URI() string { return strings.TrimPrefix(m.Source, sourcePrefix) }
 
 // FindMount returns the topmost mount on dir. It does not access the mount, which may be
 // unresponsive.

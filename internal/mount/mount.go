@@ -61,13 +61,22 @@ type Mount struct {
 	ended   bool   // guarded by claimMu
 }
 
-// Validate reports whether a node accepts the URI and options of a mount. It performs no requests.
+// Validate reports whether a node accepts the URI and options of a mount, which were received over the
+// network. It performs no requests.
 func Validate(node config.Config, uri string, options map[string]string, tenant control.Tenant) error {
-	m, err := newMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
+	m, err := newRemoteMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
 	if err != nil {
 		return err
 	}
 	return m.checkQuota(node.Quota)
+}
+
+// newRemoteMount is like newMount for a request that may have come from the network.
+func newRemoteMount(node config.Config, req control.MountRequest) (*Mount, error) {
+	if err := auth.CheckRemoteOptions(node, req.Options); err != nil {
+		return nil, err
+	}
+	return newMount(node, req)
 }
 
 // newMount validates req and resolves its options. It acquires no resources.
@@ -212,7 +221,7 @@ func consistency(c config.Consistency) namespace.Consistency {
 func (m *Mount) isAttached() bool {
 	entries, err := fuse.Mounts()
 	return err != nil || slices.ContainsFunc(entries, func(e fuse.MountEntry) bool {
-		return e.Dir == m.Dir && e.Ours() && e.URI() == m.URI && e.Device == m.Session.DeviceNumber()
+		return e.Dir == m.Dir && e.HasURI(m.URI) && e.Device == m.Session.DeviceNumber()
 	})
 }
 

@@ -12,6 +12,8 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/control"
 )
 
@@ -67,6 +69,20 @@ func (m *Mount) Sealed() []byte {
 	return s.sealed
 }
 
+// CheckSealable returns an error that matches [errors.ErrUnsupported] if a node with the configuration
+// node could not restore m from [Mount.Sealed].
+func (m *Mount) CheckSealable(node config.Config) error {
+	if m.Sealed() == nil {
+		return fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)
+	}
+	m.sealer.mu.Lock()
+	defer m.sealer.mu.Unlock()
+	if auth.CheckRemoteOptions(node, m.sealer.request.Options) != nil {
+		return fmt.Errorf("peers cannot use a mount's own credentials file, profile or CA: %w", errors.ErrUnsupported)
+	}
+	return nil
+}
+
 func unseal(data []byte, keys [][]byte) (req control.MountRequest, err error) {
 	var r sealedRequest
 	if err := json.Unmarshal(data, &r); err != nil {
@@ -88,13 +104,13 @@ func unseal(data []byte, keys [][]byte) (req control.MountRequest, err error) {
 }
 
 // Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The
-// caller must close its Principal.
+// caller must close its Principal. data may come from a peer, so it must pass [auth.CheckRemoteOptions].
 func (mgr *Manager) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	req, err := unseal(data, mgr.cfg.Keys())
 	if err != nil {
 		return nil, err
 	}
-	m, err := newMount(mgr.cfg.Node, req)
+	m, err := newRemoteMount(mgr.cfg.Node, req)
 	if err != nil {
 		return nil, err
 	}

@@ -108,9 +108,11 @@ func (n *Node) prepareWrites(ctx context.Context, m *mount.Mount) error {
 		return err
 	}
 	if m.Options.Durability == config.DurabilityPeer {
-		if m.Sealed() == nil {
-			err = fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)
-		} else if err = n.writeback.Admit(accessOf(m), bucketWrites{n, m}.tenant()); err == nil {
+		err = m.CheckSealable(n.cfg)
+		if err == nil {
+			err = n.writeback.Admit(accessOf(m), bucketWrites{n, m}.tenant())
+		}
+		if err == nil {
 			if m.Epoch, err = n.writeback.Format(ctx, accessOf(m)); !n.writeback.HasPeer() {
 				m.Warning = "using bucket durability until this node and another one have cache disks and are in the cluster"
 			}

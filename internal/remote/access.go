@@ -2,6 +2,8 @@ package remote
 
 import (
 	"context"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -24,7 +26,7 @@ const maxCAFiles = 256
 // against the administrator's policy.
 type Access struct {
 	URI         string
-	Options     map[string]string   // see config.Config.WithAttributes
+	Options     map[string]string   // must pass auth.CheckRemoteOptions
 	Credentials control.Credentials // zero for the node's identity
 	Tenant      control.Tenant
 	CA          string // PEM certificates; replaces the option caFile
@@ -40,6 +42,9 @@ type Directory struct {
 // Open authenticates a with the same checks as a mount. node is the node's configuration. The
 // caller must close the directory's Principal.
 func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.Authorizer) (d Directory, err error) {
+	if err := auth.CheckRemoteOptions(node, a.Options); err != nil {
+		return d, err
+	}
 	uri, err := config.ParseURI(a.URI)
 	if err != nil {
 		return d, err
@@ -68,9 +73,41 @@ func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.A
 	return d, err
 }
 
-// saveCA writes pem to a file in dir that is named after its contents, and removes the oldest
-// files beyond maxCAFiles.
-func saveCA(dir, pem string) (path string, err error) {
+// certificatesIn returns the valid certificates of a PEM bundle, encoded anew. It drops all other
+// content, so that a sender cannot have the node store a file of another format.
+func certificatesIn(bundle string) ([]byte, error) {
+	var certificates []byte
+	rest := []byte(bundle)
+	for {
+		var block *pem.Block
+		block, rest = pem.Decode(rest)
+		if block == nil {
+			break
+		}
+		if block.Type != "CERTIFICATE" || len(block.Headers) > 0 {
+			continue
+		}
+		certificate, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			continue // as in x509.CertPool.AppendCertsFromPEM, which reads the CA of a mount
+		}
+		encoded := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})
+		certificates = append(certificates, encoded...)
+	}
+	if len(certificates) == 0 {
+		return nil, &config.Error{What: "the CA contains no certificate", Do: "use PEM certificates"}
+	}
+	return certificates, nil
+}
+
+// saveCA writes the certificates of bundle to a file in dir, and removes the oldest files beyond
+// maxCAFiles. The file is named after the original bundle, which selects the same cache scope as a
+// mount with that bundle.
+func saveCA(dir, bundle string) (path string, err error) {
+	certificates, err := certificatesIn(bundle)
+	if err != nil {
+		return "", err
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
@@ -89,10 +126,10 @@ func saveCA(dir, pem string) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	_, err = f.WriteString(pem)
+	_, err = f.Write(certificates)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return "", err
 	}
-	path = filepath.Join(dir, origin.CAFileName(pem))
+	path = filepath.Join(dir, origin.CAFileName(bundle))
 	return path, os.Rename(f.Name(), path)
 }

@@ -1,0 +1,92 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/control"
+	"github.com/shardwell/shardwell/internal/remote"
+	"github.com/shardwell/shardwell/internal/volume"
+	"github.com/shardwell/shardwell/internal/warm"
+)
+
+func writeTempFile(t *testing.T, content string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestPeersCannotSelectLocalFiles(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	client := n.remoteClient(t, n.cluster.keys.TLS())
+	marker := filepath.Join(t.TempDir(), "ran")
+	file := writeTempFile(t, "[default]\ncredential_process = touch "+marker+"\n")
+	for key, value := range map[string]string{
+		"credentialsFile": file, "caFile": file, "snapshot": file, "profile": "other",
+	} {
+		access := remote.Access{URI: "s3://data/", Options: map[string]string{key: value}}
+		sealed, _ := json.Marshal(map[string]any{"uri": access.URI, "options": access.Options})
+		errs := make(map[string]error)
+		_, errs["Check"] = volume.Check.Call(t.Context(), client, access)
+		_, errs["MakeDir"] = volume.MakeDir.Call(t.Context(), client, access)
+		_, errs["Unseal"] = n.mounts.Unseal(t.Context(), sealed)
+		for name, err := range errs {
+			if !strings.Contains(fmt.Sprint(err), "over the network") {
+				t.Errorf("%s with %s: %v, want a refusal", name, key, err)
+			}
+		}
+		n.syncTarget(t, key, access, warm.PhaseFailed)
+	}
+	if _, err := os.Stat(marker); err == nil {
+		t.Error("the credential process ran")
+	}
+}
+
+func TestWarmSnapshotFileMustBeInOriginDir(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	inside := writeTempFile(t, "not a manifest")
+	outside := writeTempFile(t, "not a manifest")
+	link := inside + ".link"
+	if err := os.Symlink(outside, link); err != nil {
+		t.Fatal(err)
+	}
+	cfg := n.cfg
+	cfg.OriginDirs = []string{filepath.Dir(inside)}
+	for path, refused := range map[string]bool{inside: false, outside: true, link: true} {
+		_, err := n.objects.Snapshots.OpenForWarm(t.Context(), n.auth, cfg, path)
+		if strings.Contains(fmt.Sprint(err), "not a file in an origin directory") != refused {
+			t.Errorf("%s: %v, want refused = %t", path, err, refused)
+		}
+	}
+}
+
+// No other node could upload the files of such a mount.
+func TestOwnCredentialsFileUsesBucketDurability(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	w := newTenants(t, nil, 1, nil)
+	w.user("alice", nil)
+	keys := keysOf("alice")
+	file := writeTempFile(t, fmt.Sprintf("[default]\naws_access_key_id = %s\naws_secret_access_key = %s\n",
+		keys.AccessKey, keys.SecretKey))
+	dir := mountpoint(t)
+	_, err := w.nodes[0].Mount(t.Context(), control.MountRequest{URI: "s3://data/", Dir: dir,
+		Options: map[string]string{"writable": "true", "durability": config.DurabilityPeer, "credentialsFile": file}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, _ := w.nodes[0].mounts.Lookup(dir)
+	if m.Epoch != "" || !strings.Contains(m.Warning, "own credentials file") {
+		t.Errorf("epoch %q, warning %q; want bucket durability", m.Epoch, m.Warning)
+	}
+}
