@@ -35,10 +35,10 @@ type blockRef struct {
 
 // ref returns the reference of a block, charging a new one to s. The caller holds o.mu.
 func (o *object) ref(block uint32, s space) *blockRef {
-	p := o.refs[block]
+	p := o.blockRefs[block]
 	if p == nil {
 		p = &blockRef{space: s}
-		o.refs[block] = p
+		o.blockRefs[block] = p
 		o.c.reserved[s].Add(1)
 	}
 	return p
@@ -56,7 +56,7 @@ func (o *object) trimRef(block uint32, p *blockRef) {
 	if p.onDisk {
 		o.disk.file.Unref(block)
 	}
-	delete(o.refs, block)
+	delete(o.blockRefs, block)
 	o.c.reserved[p.space].Add(-1)
 }
 
@@ -76,7 +76,7 @@ func (o *object) setReferencedPage(p *blockRef, pg *page) {
 func (o *object) moveRefToDisk(block uint32) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	p, stored := o.refs[block], o.disk.has(block)
+	p, stored := o.blockRefs[block], o.disk.has(block)
 	switch {
 	case p == nil:
 		return stored
@@ -141,7 +141,7 @@ func (o *object) refUnread(block uint32, s space) {
 
 // clearUnread undoes refUnread. The caller holds o.mu.
 func (o *object) clearUnread(block uint32) {
-	if p := o.refs[block]; p != nil && p.unread {
+	if p := o.blockRefs[block]; p != nil && p.unread {
 		p.unread = false
 		o.unread.Add(-1)
 		o.trimRef(block, p)
@@ -154,12 +154,12 @@ func (o *object) releaseUnread(first, end uint32) {
 		return
 	}
 	o.mu.Lock()
-	if int64(end-first) <= int64(len(o.refs)) {
+	if int64(end-first) <= int64(len(o.blockRefs)) {
 		for b := first; b < end; b++ {
 			o.clearUnread(b)
 		}
 	} else {
-		for b := range o.refs {
+		for b := range o.blockRefs {
 			if first <= b && b < end {
 				o.clearUnread(b)
 			}

@@ -198,7 +198,7 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	o, fl := f.obj, f.flight
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if p := o.refs[b.Index]; p != nil && (!p.onDisk || !o.disk.has(b.Index)) {
+	if p := o.blockRefs[b.Index]; p != nil && (!p.onDisk || !o.disk.has(b.Index)) {
 		if pg == nil && p.peers > 0 {
 			pg = o.c.pages.addRelay(o, b)
 		}

@@ -236,7 +236,7 @@ func (w *waiter) counter(p *blockRef) *int {
 func (w *waiter) unref(block uint32) {
 	if w.referenced.Has(block) {
 		w.referenced.Remove(block)
-		p := w.obj.refs[block]
+		p := w.obj.blockRefs[block]
 		*w.counter(p)--
 		if w.remote && p.peers == 0 && p.onDisk && !w.obj.hot(block) && w.obj.disk.has(block) {
 			w.obj.c.pages.drop(pageKey{w.obj.id, block})

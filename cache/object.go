@@ -30,11 +30,11 @@ type object struct {
 	unread      atomic.Int64 // references with unread set; written under mu
 	attribution attribution
 
-	mu       sync.Mutex
-	flights  map[uint32]*flight   // by first block of the chunk
-	refs     map[uint32]*blockRef // by block
-	expiry   *time.Timer          // runs expireUnread; nil if not armed
-	timeouts map[uint32]timeout   // recent read timeouts, by first block of the chunk
+	mu        sync.Mutex
+	flights   map[uint32]*flight   // by first block of the chunk
+	blockRefs map[uint32]*blockRef // by block
+	expiry    *time.Timer          // runs expireUnread; nil if not armed
+	timeouts  map[uint32]timeout   // recent read timeouts, by first block of the chunk
 }
 
 // acquire returns a reference to the state of obj. The caller must release it.
@@ -46,7 +46,7 @@ func (c *Cache) acquire(obj chunk.Object, id chunk.ObjectID) (*object, error) {
 	}
 	o := c.objects[id]
 	if o == nil {
-		o = &object{Object: obj, id: id, c: c, flights: make(map[uint32]*flight), refs: make(map[uint32]*blockRef)}
+		o = &object{Object: obj, id: id, c: c, flights: make(map[uint32]*flight), blockRefs: make(map[uint32]*blockRef)}
 		c.objects[id] = o
 		c.stats.OpenObjects.Add(1)
 	}

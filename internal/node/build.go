@@ -196,6 +196,7 @@ func (n *Node) buildMetadata() (err error) {
 		Pinned:     n.manifests.Readers,
 		Peers:      n.cluster.peers,
 		Origins:    n.origins,
+		Down:       n.origins.Down,
 		Replaced:   n.policy.Stale.Replaced,
 		State:      n.disks,
 		StateBytes: metadataStateBytes(n.disks),

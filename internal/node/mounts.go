@@ -26,6 +26,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
 	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
+	c.OriginDown = func(ctx context.Context) bool { return n.origins.Down(ctx, m.Bucket, m.Principal.Identity()) }
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}

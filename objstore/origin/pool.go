@@ -69,6 +69,7 @@ type Pool struct {
 	health    *Health
 	hub       *hf.Client
 	pace      func(endpoint string) objstore.Pace // nil for no limit
+	verdicts  sync.Map                            // *verdict by verdictKey
 
 	mu         sync.Mutex
 	clients    map[clientKey]*client
