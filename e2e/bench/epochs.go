@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -76,6 +77,7 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 	for _, part := range caches {
 		size := int64(part * float64(cacheBytes))
 		sizes, opts.CacheSizes = append(sizes, size), append(opts.CacheSizes, fmt.Sprint(size))
+		opts.Weights = append(opts.Weights, int(part/slices.Min(caches)))
 	}
 	return with(opts, func(c *cluster.Cluster) error {
 		objects := int(float64(epochNodes*cacheBytes/objectBytes) / capacity)

@@ -23,6 +23,7 @@ type Options struct {
 	OriginLink, NodeLink cage.Link
 	CacheSize            string   // size of each cache directory, such as "4Gi"; "" for the default
 	CacheSizes           []string // overrides CacheSize by node index
+	Weights              []int    // by node index; the default weight if missing
 	Flags                []string // extra flags for every node
 	Env                  []string // extra environment variables for every node
 	Keeper               bool     // run a keeper with each node

@@ -152,6 +152,9 @@ func (n *Node) Launch() error {
 		"--endpoint", c.Origin.Endpoint(), "--region", origin.Region, "--addressing", "path",
 		"--background-fill", "off", // keep origin counts deterministic
 	}
+	if n.index < len(c.opts.Weights) {
+		args = append(args, "--weight", fmt.Sprint(c.opts.Weights[n.index]))
+	}
 	var seeds []string
 	for _, other := range c.Nodes[:min(2, len(c.Nodes))] {
 		seeds = append(seeds, fmt.Sprintf("%s:%d", other.Host.IP, gossipPort))

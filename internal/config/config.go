@@ -46,7 +46,7 @@ type Config struct {
 
 	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; transfers prefer peers in the same zone"`
 	Rack            string   `name:"rack" scope:"node" arg:"NAME" help:"rack; transfers prefer peers in the same rack"`
-	Weight          int      `name:"weight" scope:"node" help:"multiplier for this node's capacity-based share of the data, 1 to 64"`
+	Weight          int      `name:"weight" scope:"node" help:"this node's relative share of the data, 1 to 16"`
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
 	ChunkSize       Bytes    `name:"chunk-size" scope:"node" help:"unit of ownership; must match on all nodes"`
 	BlockSize       Bytes    `name:"block-size" scope:"node" help:"unit of caching and checksums, a power of two; must match on all nodes"`

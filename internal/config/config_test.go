@@ -250,7 +250,7 @@ func TestFlagHelp(t *testing.T) {
 	fs := pflag.NewFlagSet("test", pflag.ContinueOnError)
 	Bind(fs, ScopeNode)
 	usage := fs.FlagUsages()
-	for _, want := range []string{"--weight N", "1 to 64 (default 1)", "--cache-dir DIR[=SIZE]", "--insecure  "} {
+	for _, want := range []string{"--weight N", "1 to 16 (default 1)", "--cache-dir DIR[=SIZE]", "--insecure  "} {
 		if !strings.Contains(usage, want) {
 			t.Errorf("help lacks %q:\n%s", want, usage)
 		}

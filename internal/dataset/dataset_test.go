@@ -299,6 +299,21 @@ func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 	})
 }
 
+func TestHoldersOutlastScaleDown(t *testing.T) {
+	members := []ring.Member{{ID: "a"}, {ID: "b"}}
+	for i := range 200 {
+		members = append(members, ring.Member{ID: fmt.Sprint(i), State: ring.Restarting})
+	}
+	table, err := ring.Build(nil, members)
+	check(t, err)
+	for i := range 200 {
+		holders := dataset.Holders(table, ring.KeyOfName(fmt.Sprint(i)), 2, dataset.Alive)
+		if len(holders) != 2 {
+			t.Fatalf("holders = %v, want both live members", holders)
+		}
+	}
+}
+
 func TestHoldersSpanRacksAndAreStable(t *testing.T) {
 	for _, racks := range []int{1, 2, 5} {
 		var members []ring.Member

@@ -69,8 +69,8 @@ func Alive(m *ring.Member) bool { return m.State == ring.Alive }
 func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) bool) []string {
 	var buf [MaxReplicas]*ring.Member
 	var chosen, spare []*ring.Member
-	for probe := 0; probe < replicaProbes && len(chosen) < n; probe++ {
-		for _, m := range t.Owners(key+ring.Key(probe)*probeStride, buf[:0]) {
+	consider := func(members []*ring.Member) {
+		for _, m := range members {
 			sameRack := func(o *ring.Member) bool { return o.Zone == m.Zone && o.Rack == m.Rack }
 			switch {
 			case !eligible(m) || slices.Contains(chosen, m) || slices.Contains(spare, m):
@@ -80,6 +80,12 @@ func Holders(t *ring.Table, key ring.Key, n int, eligible func(*ring.Member) boo
 				chosen = append(chosen, m)
 			}
 		}
+	}
+	for probe := 0; probe < replicaProbes && len(chosen) < n; probe++ {
+		consider(t.Owners(key+ring.Key(probe)*probeStride, buf[:0]))
+	}
+	if len(chosen)+len(spare) < n { // most members may be absent
+		consider(t.Candidates(key, buf[:0]))
 	}
 	chosen = append(chosen, spare...)
 	ids := make([]string, min(n, len(chosen)))

@@ -47,9 +47,8 @@ func (p *Placement) History() *ring.History { return p.history }
 // never have existed, which costs one cache miss on a peer.
 func (p *Placement) update(all []member.Member) error {
 	list := make([]ring.Member, 0, len(all))
-	least := minCapacity(all)
 	for _, m := range all {
-		r := ring.Member{ID: m.ID, Zone: m.Zone, Rack: m.Rack, Weight: weightOf(m, least), NoOwner: m.NoOwner || m.Draining}
+		r := ring.Member{ID: m.ID, Zone: m.Zone, Rack: m.Rack, Weight: m.Weight, NoOwner: m.NoOwner || m.Draining}
 		if m.State != member.Alive {
 			r.State = ring.Restarting
 		}
@@ -77,30 +76,6 @@ func (p *Placement) update(all []member.Member) error {
 	return nil
 }
 
-// capacityUnit is the granularity of capacities, in bytes. It lets a weight of 64 and a capacity of
-// 4 PiB fit in a ring weight.
-const capacityUnit = 16 << 10
-
-// weightOf returns the product of a member's configured weight and its capacity. defaultCapacity
-// applies if the member advertises none.
-func weightOf(m member.Member, defaultCapacity int64) int64 {
-	capacity := m.CapacityBytes
-	if capacity == 0 {
-		capacity = defaultCapacity
-	}
-	return max(1, min(int64(m.Weight)*min(max(1, capacity/capacityUnit), ring.MaxWeight/member.MaxWeight), ring.MaxWeight))
-}
-
-// minCapacity returns the smallest capacity that an owner advertises, or 0 if none does.
-func minCapacity(all []member.Member) (least int64) {
-	for _, m := range all {
-		if c := m.CapacityBytes; c > 0 && !m.NoOwner && !m.Draining && (least == 0 || c < least) {
-			least = c
-		}
-	}
-	return least
-}
-
 // EarlierOwners implements [peer.Ring]. Shortly after a membership change it includes the
 // successors, which may have cached data while the owner was unavailable.
 func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
@@ -121,7 +96,8 @@ func (p *Placement) EarlierOwners(key peer.Key, buf []string) []string {
 // one. On average it examines at most as many chunks as there are members.
 func (p *Placement) OwnsPartOf(obj chunk.Object, id chunk.ObjectID) bool {
 	t := p.history.Current()
-	if t.OwnedShare(p.self) == 0 {
+	self := t.Member(p.self)
+	if self == nil || self.NoOwner {
 		return false
 	}
 	chunks := p.geometry.Chunks(obj.Size)

@@ -139,30 +139,43 @@ func TestOwnsPartOf(t *testing.T) {
 	}
 }
 
-// A member's share is proportional to its weight times its capacity.
-func TestPlacementWeighsCapacities(t *testing.T) {
+// A member's share follows its weight. Its capacity, which can change at any time, has no effect.
+func TestPlacementFollowsWeights(t *testing.T) {
 	all := []member.Member{
-		{ID: "a", Weight: 1, CapacityBytes: 1 << 40},
-		{ID: "b", Weight: 1, CapacityBytes: 3 << 40},
-		{ID: "c", Weight: 2, CapacityBytes: 1 << 40},
-		{ID: "old", Weight: 1},
-		{ID: "reader", Weight: 1, CapacityBytes: 1 << 20, NoOwner: true},
-		{ID: "huge", Weight: member.MaxWeight, CapacityBytes: math.MaxInt64},
+		{ID: "a", Weight: 4},
+		{ID: "b", Weight: member.MaxWeight},
+		{ID: "c", Weight: 8},
+		{ID: "reader", Weight: 1, NoOwner: true},
 	}
-	table := tableOf(t, all[:5])
-	for id, want := range map[string]float64{"a": 1. / 7, "b": 3. / 7, "c": 2. / 7, "old": 1. / 7, "reader": 0} {
-		if got := table.OwnedShare(id); math.Abs(got-want) > 0.01 {
+	table := tableOf(t, all)
+	for id, want := range map[string]float64{"a": 1. / 7, "b": 4. / 7, "c": 2. / 7, "reader": 0} {
+		if got := table.OwnedShare(id); math.Abs(got-want) > 0.2*want {
 			t.Errorf("%s owns %.3f, want about %.3f", id, got, want)
 		}
 	}
-	if got := weightOf(all[5], 1); got != ring.MaxWeight {
-		t.Errorf("the largest weight is %d", got)
+	all[0].CapacityBytes = 1 << 40
+	if tableOf(t, all).Fingerprint() != table.Fingerprint() {
+		t.Error("a capacity changed the placement")
 	}
-	for i := range all {
-		all[i].CapacityBytes = 0
+}
+
+// After a scale-down, all remaining nodes must still agree on one node that reads the origin.
+func TestOwnersOutlastScaleDown(t *testing.T) {
+	var all []member.Member
+	for i := range 48 {
+		all = append(all, nodes(i)...)
+		if i >= 2 {
+			all[i].State = member.Restarting
+		}
 	}
-	if got := tableOf(t, all[:2]).OwnedShare("a"); math.Abs(got-0.5) > 0.01 {
-		t.Errorf("without capacities, one of two nodes owns %.3f", got)
+	p := newPlacement("node-0", chunk.DefaultGeometry(), 1<<30, 0)
+	if err := p.update(all); err != nil {
+		t.Fatal(err)
+	}
+	for _, k := range keys() {
+		if owners := p.Owners(uint64(k), nil); len(owners) != 2 {
+			t.Fatalf("Owners = %v, want both live members", owners)
+		}
 	}
 }
 

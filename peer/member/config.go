@@ -23,7 +23,7 @@ const (
 )
 
 // MaxWeight is the largest member weight.
-const MaxWeight = 64
+const MaxWeight = 16
 
 // MaxJoinNames is the maximum length of Config.Join.
 const MaxJoinNames = 64

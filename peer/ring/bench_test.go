@@ -3,6 +3,7 @@ package ring
 import (
 	"fmt"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -40,34 +41,58 @@ func BenchmarkLookup(b *testing.B) {
 	}
 }
 
-// BenchmarkPlacement prints the worst balance, movement and build time over several removals,
-// one JSON line per measure. A join is the same pair of tables in the opposite order.
-func BenchmarkPlacement(b *testing.B) {
-	for _, n := range []int{3, 8, 32, 200, 1250, 10000} {
-		for _, classes := range []int{1, 4} {
-			members, total := someMembers(n), 0.0
-			for i := range members {
-				members[i].Weight = int64(1 + i%classes)
-				total += float64(members[i].Weight)
-			}
-			table := mustBuild(b, nil, members)
-			var fullest, moved, seconds float64
-			for _, m := range members {
-				fullest = max(fullest, table.OwnedShare(m.ID)*total/float64(m.Weight))
-			}
-			for i, m := range members[:min(n, 4)] {
-				start := time.Now()
-				without := mustBuild(b, table, slices.Delete(slices.Clone(members), i, i+1))
-				seconds = max(seconds, time.Since(start).Seconds())
-				own, others := movement(table, without, m.ID)
-				moved = max(moved, float64(own+others)/Partitions*total/float64(m.Weight))
-			}
-			const line = `{"measure":%q,"nodes":%d,"maxWeight":%d,"value":%.3f}` + "\n"
-			fmt.Printf(line, "ring_fullest_over_share", n, classes, fullest)
-			fmt.Printf(line, "ring_moved_over_minimum", n, classes, moved)
-			fmt.Printf(line, "ring_change_s", n, classes, seconds)
-		}
+// cpuTime returns the processor time that this process has used.
+func cpuTime(b *testing.B) time.Duration {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		b.Fatal(err)
 	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// BenchmarkPlacement reports the balance and the processor time of a first table, and the mean movement
+// and processor time of a membership change.
+func BenchmarkPlacement(b *testing.B) {
+	for _, c := range []struct{ nodes, maxWeight int }{
+		{8, 1}, {200, 1}, {1250, 1}, {10_000, 1}, {8, 4}, {200, 4}, {1250, 4},
+	} {
+		b.Run(fmt.Sprintf("nodes=%d/maxWeight=%d", c.nodes, c.maxWeight), func(b *testing.B) {
+			members, total := weighted(c.nodes, c.maxWeight)
+			start := cpuTime(b)
+			table := mustBuild(b, nil, members)
+			b.ReportMetric((cpuTime(b) - start).Seconds(), "startup-cpu-s")
+			b.ReportMetric(fullest(table, total), "fullest/share")
+			b.ReportMetric(emptiest(table, total), "emptiest/share")
+
+			const leaves = 8
+			var moved float64
+			var spent time.Duration
+			for i, m := range members[:leaves] {
+				start = cpuTime(b)
+				without := mustBuild(b, table, slices.Delete(slices.Clone(members), i, i+1))
+				mustBuild(b, without, members)
+				spent += cpuTime(b) - start
+				moved += movedOverMinimum(table, without, m, total)
+			}
+			b.ReportMetric(moved/leaves, "moved/minimum")
+			b.ReportMetric(spent.Seconds()/(2*leaves), "change-cpu-s")
+
+			start = cpuTime(b)
+			for part := range Partitions {
+				table.all.compute(part)
+			}
+			b.ReportMetric(float64(cpuTime(b)-start)/Partitions, "first-lookup-cpu-ns")
+		})
+	}
+}
+
+// emptiest returns the smallest ratio of a member's partitions to its weighted share.
+func emptiest(table *Table, totalWeight int) float64 {
+	ratio := 1.0
+	for _, m := range table.Members() {
+		ratio = min(ratio, table.OwnedShare(m.ID)*float64(totalWeight)/float64(m.Weight))
+	}
+	return ratio
 }
 
 func BenchmarkRebuild(b *testing.B) {

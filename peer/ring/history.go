@@ -78,7 +78,8 @@ func (h *History) Push(t *Table, unseen ...*Table) {
 }
 
 // EarlierOwners appends the distinct past owners of k to buf, most recent first. It omits the
-// current owner and members that have left.
+// current owner. It replaces an owner that has left by the first live successor, which served k
+// while that owner was absent.
 func (h *History) EarlierOwners(k Key, buf []*Member) []*Member {
 	e := h.now.Load()
 	present := e.table.Owner(k)
@@ -87,7 +88,10 @@ func (h *History) EarlierOwners(k Key, buf []*Member) []*Member {
 next:
 	for i := range e.earlier {
 		old := &e.earlier[i]
-		m := old.now[old.place.row(part)[0]]
+		m := old.now[old.place.owner[part]]
+		if m == nil && present != nil {
+			m = e.table.standIn(k)
+		}
 		if m == nil || m == present {
 			continue
 		}

@@ -33,6 +33,10 @@ func TestEarlierOwnersMatchModel(t *testing.T) {
 			var want []*Member
 			for _, old := range past {
 				m := now.Member(old.Owner(k).ID)
+				if m == nil && now.Owner(k) != nil {
+					ranked := slices.DeleteFunc(rankedByScore(now, part), func(m *Member) bool { return m.State != Alive })
+					m = append(ranked, nil)[0]
+				}
 				if m != nil && m != now.Owner(k) && !slices.Contains(want, m) {
 					want = append(want, m)
 				}

@@ -8,8 +8,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// A Key is a uniformly distributed position on the ring. Its derivation is part of the peer
-// protocol.
+// A Key is a uniformly distributed hash. Its derivation is part of the peer protocol.
 type Key uint64
 
 // Partition returns the partition that contains k.

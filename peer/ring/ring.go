@@ -4,10 +4,10 @@
 // members, so nodes with the same view agree on every owner. Lookups neither block nor allocate.
 // The package does no I/O; membership is left to peer/member.
 //
-// Keys fall into [Partitions]. Each member has virtual members in proportion to its weight, and
-// github.com/buraksezer/consistent assigns partitions to them. The successors of a partition are
-// the next distinct members on the ring, so the member that substitutes for a failed owner
-// normally becomes the new owner. See docs/design/placement.md.
+// Keys fall into [Partitions], which github.com/buraksezer/consistent assigns to members with bounded
+// loads. The library has no weights, so a member joins it once for each unit of its weight. Successors
+// come from rendezvous hashing, because the library sorts all members for each such lookup. See
+// docs/design/placement.md.
 package ring
 
 import (
@@ -18,23 +18,25 @@ import (
 )
 
 const (
-	// Partitions is the number of partitions of the key space. A table uses 10 bytes for each.
-	Partitions = 1 << 16
+	// Partitions is the number of partitions of the key space.
+	Partitions = 1 << partitionBits
 
 	// MaxMembers limits the number of owners, which are indexed by uint16.
 	MaxMembers = 50_000
 
-	// MaxWeight limits a member's weight so that the total fits in an int64.
-	MaxWeight = 1 << 44
+	// MaxWeight limits a member's weight. It is small because the time to build the first table is
+	// quadratic in the sum of all weights.
+	MaxWeight = 16
 
 	// MaxIDBytes limits the length of a member ID.
 	MaxIDBytes = 64
 
-	// LoadBound limits a member's partitions to this multiple of its weighted share, rounded up. A
+	// LoadBound limits the partitions per unit of weight to this multiple of the average, rounded up.
+	// With that rounding, no member exceeds 1.35 times its share up to a total weight of 10,000. A
 	// tighter bound moves more partitions on a membership change.
-	LoadBound = 1.25
+	LoadBound = 1.2
 
-	// Successors is the number of fallback members for each partition.
+	// Successors is the number of fallback members for each partition. Their indexes fill a uint64.
 	Successors = 4
 )
 
@@ -60,7 +62,7 @@ type Member struct {
 	ID      string // 1 to MaxIDBytes bytes
 	Zone    string // empty if unknown
 	Rack    string // empty if unknown
-	Weight  int64  // relative capacity, at most MaxWeight; 0 means 1
+	Weight  int    // relative share of the partitions, at most MaxWeight; 0 means 1
 	NoOwner bool   // the member owns no partitions
 	State   State
 }
@@ -68,15 +70,18 @@ type Member struct {
 // A Table is the immutable placement for one set of members. Callers must not modify the members it
 // returns.
 type Table struct {
-	place   *placement
-	owners  []Member // sorted by ID and indexed by place
-	readers []Member // NoOwner members, sorted by ID
-	byID    map[string]*Member
+	assigner *assigner
+	place    *placement
+	all      *ranking // of all owners
+	alive    *ranking // of the owners that are Alive
+	owners   []Member // sorted by ID and indexed by place
+	readers  []Member // NoOwner members, sorted by ID
+	byID     map[string]*Member
 }
 
-// Build returns the table for members. It reuses the placement of prev, which may be nil, if owners
-// and weights are unchanged. It returns an error if an ID is empty, too long or duplicated, or if a
-// weight is out of range.
+// Build returns the table for members. prev, which may be nil, does not affect the result, but makes
+// Build much faster if few owners or weights differ from the previous call. It returns an error if an
+// ID is empty, too long or duplicated, or if a weight or the number of owners is out of range.
 func Build(prev *Table, members []Member) (*Table, error) {
 	sorted := slices.Clone(members)
 	slices.SortFunc(sorted, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
@@ -108,21 +113,20 @@ func Build(prev *Table, members []Member) (*Table, error) {
 			t.byID[list[i].ID] = &list[i]
 		}
 	}
-	var old *placement
-	if prev != nil {
-		old = prev.place
+	if prev == nil {
+		prev = &Table{assigner: new(assigner)}
 	}
-	t.place = place(old, t.owners)
+	t.assigner = prev.assigner
+	t.place = t.assigner.place(prev.place, t.owners)
+	t.all = prev.all
+	if t.place != prev.place {
+		t.all = newRanking(t.place, t.owners, func(Member) bool { return true })
+	}
+	t.alive = t.all
+	if slices.ContainsFunc(t.owners, func(m Member) bool { return m.State != Alive }) {
+		t.alive = newRanking(t.place, t.owners, func(m Member) bool { return m.State == Alive })
+	}
 	return t, nil
-}
-
-// Owners appends the owner of k and up to [Successors] successors to buf, in failover order. The
-// list includes [Restarting] members and is empty if the table has no owners.
-func (t *Table) Owners(k Key, buf []*Member) []*Member {
-	for _, m := range t.place.row(k.Partition()) {
-		buf = append(buf, &t.owners[m])
-	}
-	return buf
 }
 
 // Owner returns the owner of k regardless of its state, or nil if the table has no owners.
@@ -130,17 +134,55 @@ func (t *Table) Owner(k Key) *Member {
 	if len(t.owners) == 0 {
 		return nil
 	}
-	return &t.owners[t.place.row(k.Partition())[0]]
+	return &t.owners[t.place.owner[k.Partition()]]
 }
 
-// Acting returns the first [Alive] member among the owner and successors of k, or nil.
-func (t *Table) Acting(k Key) *Member {
-	for _, i := range t.place.row(k.Partition()) {
-		if m := &t.owners[i]; m.State == Alive {
-			return m
-		}
+// Owners appends the owner of k and up to [Successors] successors to buf, in failover order. The list
+// includes [Restarting] members, so a restart does not change it. It is empty if the table has no owners.
+func (t *Table) Owners(k Key, buf []*Member) []*Member {
+	owner := t.Owner(k)
+	if owner == nil {
+		return buf
 	}
-	return nil
+	return t.appendRow(append(buf, owner), t.all.successors(k.Partition()))
+}
+
+// Candidates is like [Table.Owners] for members that are [Alive]. Further members replace successors
+// that are not, so the list is empty only if no owner is alive.
+func (t *Table) Candidates(k Key, buf []*Member) []*Member {
+	owner := t.Owner(k)
+	if owner == nil {
+		return buf
+	}
+	if owner.State == Alive {
+		buf = append(buf, owner)
+	}
+	return t.appendRow(buf, t.alive.successors(k.Partition()))
+}
+
+func (t *Table) appendRow(buf []*Member, r row) []*Member {
+	for ; r != 0; r = r.rest() {
+		buf = append(buf, &t.owners[r.first()])
+	}
+	return buf
+}
+
+// Acting returns the first of the [Table.Candidates] of k, or nil if no owner is alive.
+func (t *Table) Acting(k Key) *Member {
+	owner := t.Owner(k)
+	if owner == nil || owner.State == Alive {
+		return owner
+	}
+	return t.standIn(k)
+}
+
+// standIn returns the first live successor of k, or nil. The table must have owners.
+func (t *Table) standIn(k Key) *Member {
+	r := t.alive.successors(k.Partition())
+	if r == 0 {
+		return nil
+	}
+	return &t.owners[r.first()]
 }
 
 // Member returns the member with the given ID, or nil.

@@ -1,13 +1,16 @@
 package ring
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cespare/xxhash/v2"
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -28,7 +31,7 @@ func anyMembers(t *rapid.T, label string, most int) []Member {
 	for i, id := range ids {
 		members[i] = Member{
 			ID:      id,
-			Weight:  rapid.SampledFrom([]int64{0, 1, 1, 1, 2, 5, 1 << 30}).Draw(t, "weight"),
+			Weight:  rapid.SampledFrom([]int{0, 1, 1, 1, 2, 5, MaxWeight}).Draw(t, "weight"),
 			NoOwner: rapid.IntRange(0, 9).Draw(t, "reader") == 0,
 			State:   State(rapid.IntRange(0, 1).Draw(t, "state")),
 		}
@@ -49,11 +52,11 @@ func ids(list []*Member) string {
 
 // difference describes the first difference between two tables, or returns "".
 func difference(a, b *Table) string {
-	if !slices.Equal(a.place.ids, b.place.ids) || a.place.width != b.place.width {
+	if !slices.Equal(a.place.ids, b.place.ids) {
 		return "the owning members differ"
 	}
-	for part := range Partitions {
-		if !slices.Equal(a.place.row(part), b.place.row(part)) {
+	for part := range a.place.owner {
+		if a.place.owner[part] != b.place.owner[part] || a.all.successors(part) != b.all.successors(part) {
 			return fmt.Sprintf("partition %d: %s against %s", part, ids(a.Owners(keyIn(part), nil)), ids(b.Owners(keyIn(part), nil)))
 		}
 	}
@@ -91,7 +94,7 @@ func TestNoMemberOwnsMoreThanTheBound(t *testing.T) {
 		if err != nil {
 			rt.Fatal(err)
 		}
-		total, sum := int64(0), 0.0
+		total, sum := 0, 0.0
 		for _, m := range table.owners {
 			total += m.Weight
 		}
@@ -100,7 +103,7 @@ func TestNoMemberOwnsMoreThanTheBound(t *testing.T) {
 			sum += share
 			most := 0.0
 			if !m.NoOwner {
-				most = (LoadBound*Partitions*float64(m.Weight)/float64(total) + 1) / Partitions
+				most = 1.35 * float64(m.Weight) / float64(total)
 			}
 			if share > most {
 				rt.Fatalf("%s owns %.4f, want at most %.4f", m.ID, share, most)
@@ -136,69 +139,62 @@ func TestOwnersAreDistinctAndCompleteForSmallClusters(t *testing.T) {
 	}
 }
 
+// weighted returns n members with weights from 1 to most, and the sum of the weights.
+func weighted(n, most int) (members []Member, total int) {
+	members = someMembers(n)
+	for i := range members {
+		members[i].Weight = 1 + i%most
+		total += members[i].Weight
+	}
+	return members, total
+}
+
+// fullest returns the largest ratio of a member's partitions to its weighted share.
+func fullest(table *Table, totalWeight int) (ratio float64) {
+	for _, m := range table.Members() {
+		ratio = max(ratio, table.OwnedShare(m.ID)*float64(totalWeight)/float64(m.Weight))
+	}
+	return ratio
+}
+
 func TestWeightsAreShares(t *testing.T) {
-	members := someMembers(20)
-	for i := range members {
-		members[i].Weight = 1 + int64(i)%4
-	}
+	const perWeight = 25
+	members, total := weighted(4*perWeight, 4)
 	table := mustBuild(t, nil, members)
-	for _, m := range members {
-		if got, want := table.OwnedShare(m.ID), float64(m.Weight)/50; math.Abs(got/want-1) > 0.2 {
-			t.Errorf("%s of weight %d owns %.4f, want about %.4f", m.ID, m.Weight, got, want)
+	owned := make(map[int]float64)
+	substituted := make(map[int]float64)
+	for part := range Partitions {
+		list := table.Owners(keyIn(part), nil)
+		owned[list[0].Weight] += 1.0 / Partitions
+		substituted[list[1].Weight] += 1.0 / Partitions
+	}
+	for weight := 1; weight <= 4; weight++ {
+		want := float64(weight*perWeight) / float64(total)
+		if math.Abs(owned[weight]/want-1) > 0.15 || math.Abs(substituted[weight]/want-1) > 0.15 {
+			t.Errorf("members of weight %d own %.3f and are first successors of %.3f, want about %.3f",
+				weight, owned[weight], substituted[weight], want)
 		}
 	}
 }
 
-func TestWeightsAreRatios(t *testing.T) {
-	members := []Member{{ID: "a", Weight: 1}, {ID: "b", Weight: 3}, {ID: "c", Weight: 12}}
-	table := mustBuild(t, nil, members)
-	for i := range members {
-		if got, want := table.OwnedShare(members[i].ID), float64(members[i].Weight)/16; math.Abs(got/want-1) > 0.2 {
-			t.Errorf("%s owns %.4f, want about %.4f", members[i].ID, got, want)
-		}
-		members[i].Weight <<= 38
-	}
-	if d := difference(table, mustBuild(t, nil, members)); d != "" {
-		t.Error("scaling all weights changed the table:", d)
-	}
-	members = someMembers(20)
-	table = mustBuild(t, nil, members)
-	for i := range members {
-		members[i].Weight = 4
-	}
-	members[7].Weight = 3
-	smaller := mustBuild(t, table, members)
-	own, others := movement(table, smaller, members[7].ID)
-	if share := Partitions / 20 / 4; own < share*3/4 || own+others > share*9/4 {
-		t.Errorf("weight reduced by a quarter: member lost %d partitions (want about %d); %d moved between others", own, share, others)
-	}
-}
-
-// The cluster hit ratio must match total capacity divided by dataset size.
+// If weights are proportional to capacities, a dataset of three quarters of the total capacity fits.
+// The hit ratio of a larger one is close to the capacity divided by its size.
 func TestCapacitiesAddUp(t *testing.T) {
-	const objects = 40_000
-	for _, capacities := range [][]int64{{1, 1, 1}, {1, 2, 4}, {1, 10}, {3, 5, 8, 13, 21, 34}} {
-		members, total := make([]Member, len(capacities)), int64(0)
+	for _, capacities := range [][]int{{1, 1, 1}, {1, 2, 4}, {1, 10}, {1, 2, 3, 5, 8, 13}} {
+		members := someMembers(len(capacities))
+		total := 0
 		for i, c := range capacities {
-			members[i] = Member{ID: fmt.Sprintf("node-%05d", i), Weight: c}
+			members[i].Weight = c
 			total += c
 		}
 		table := mustBuild(t, nil, members)
-		for _, part := range []float64{0.25, 0.5, 0.75, 1} { // capacity / dataset size
-			room := make(map[string]float64)
-			for i, c := range capacities {
-				room[members[i].ID] = part * objects * float64(c) / float64(total)
+		for ratio, want := range map[float64]float64{0.25: 0.24, 0.5: 0.47, 0.75: 0.70, 1: 0.85, 4.0 / 3: 1} {
+			hits := 0.0
+			for _, m := range members {
+				hits += min(table.OwnedShare(m.ID), ratio*float64(m.Weight)/float64(total))
 			}
-			hits := 0
-			for i := range objects {
-				id := chunk.Object{Key: fmt.Sprint(i)}.ID()
-				if owner := table.Owner(KeyOfObject(id)).ID; room[owner] >= 1 {
-					room[owner]--
-					hits++
-				}
-			}
-			if got := float64(hits) / objects; math.Abs(got-part) > 0.03 {
-				t.Errorf("capacities %v for %.2f of a dataset: hit ratio %.3f", capacities, part, got)
+			if hits < want {
+				t.Errorf("capacities %v for %.2f of a dataset: hit ratio %.3f, want %.2f", capacities, ratio, hits, want)
 			}
 		}
 	}
@@ -220,43 +216,134 @@ func movement(a, b *Table, id string) (own, others int) {
 	return own, others
 }
 
+// movedOverMinimum returns the partitions that differ between two tables, divided by the weighted
+// share of m, which only the first contains. A join and a leave are the same pair of tables.
+func movedOverMinimum(with, without *Table, m Member, totalWeight int) float64 {
+	own, others := movement(with, without, m.ID)
+	return float64(own+others) / Partitions * float64(totalWeight) / float64(m.Weight)
+}
+
 func TestMembershipChangeMovesFewPartitions(t *testing.T) {
-	for _, n := range []int{2, 3, 10, 100, 1250} {
-		members := someMembers(n + 1)
-		id := members[n/2].ID
+	for _, c := range []struct{ nodes, maxWeight int }{{4, 1}, {11, 1}, {100, 1}, {1250, 1}, {4, 4}, {11, 4}, {200, 4}} {
+		members, total := weighted(c.nodes, c.maxWeight)
 		with := mustBuild(t, nil, members)
-		without := mustBuild(t, with, slices.Delete(slices.Clone(members), n/2, n/2+1))
-		own, others := movement(with, without, id)
-		t.Logf("%d members: %.4f moved from the leaving member, %.4f between others",
-			n+1, float64(own)/Partitions, float64(others)/Partitions)
-		if limit := Partitions / (n + 1) / 2; others > limit {
-			t.Errorf("%d members: %d partitions moved between others, want at most %d", n+1, others, limit)
+		const changes = 4 // one for each weight
+		mean := 0.0
+		for i, m := range members[:changes] {
+			without := mustBuild(t, with, slices.Delete(slices.Clone(members), i, i+1))
+			mean += movedOverMinimum(with, without, m, total) / changes
+			if got := fullest(without, total-m.Weight); got > 1.35 {
+				t.Errorf("%+v: the fullest member has %.2f times its share", c, got)
+			}
+			rejoined := mustBuild(t, without, members)
+			if !slices.Equal(rejoined.place.owner, with.place.owner) {
+				t.Errorf("%+v: %s left and joined, and the owners differ", c, m.ID)
+			}
+		}
+		if mean > 2 {
+			t.Errorf("%+v: a change moves %.2f times the minimum, want at most 2", c, mean)
 		}
 	}
 }
 
-func TestSuccessorBecomesOwner(t *testing.T) {
+// A table that was reached by any sequence of joins, leaves and weight changes equals a new one.
+func TestTableIsIndependentOfHistory(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		members, _ := weighted(60, 3) // enough for every change to update the library's ring
+		tables := []*Table{mustBuild(t, nil, members)}
+		library := tables[0].assigner.ring
+		for step := range 5 {
+			i := rapid.IntRange(0, len(members)-1).Draw(rt, "member")
+			weight := rapid.IntRange(1, 3).Draw(rt, "weight")
+			switch rapid.SampledFrom([]string{"join", "leave", "weigh"}).Draw(rt, "change") {
+			case "join":
+				members = append(members, Member{ID: fmt.Sprintf("node-%05d-%d", i, step), Weight: weight})
+			case "leave":
+				members = slices.Delete(members, i, i+1)
+			case "weigh":
+				members[i].Weight = weight
+			}
+			prev := tables[rapid.IntRange(0, step).Draw(rt, "previous table")]
+			tables = append(tables, mustBuild(t, prev, members))
+		}
+		last := tables[len(tables)-1]
+		shuffled := rapid.Permutation(members).Draw(rt, "order")
+		if d := difference(last, mustBuild(t, nil, shuffled)); d != "" {
+			rt.Fatal(d)
+		}
+		if last.assigner.ring != library {
+			rt.Fatal("a small change built a new ring")
+		}
+	})
+}
+
+// rankedByScore returns all members except the owner by their best score for a partition.
+func rankedByScore(table *Table, part int) []*Member {
+	scores := make(map[*Member]uint64)
+	for i := range table.owners {
+		m := &table.owners[i]
+		for _, v := range virtualMembers(*m) {
+			scores[m] = max(scores[m], mix(xxhash.Sum64String(v.name)^mix(uint64(part))))
+		}
+	}
+	delete(scores, table.Owner(keyIn(part)))
+	return slices.SortedFunc(maps.Keys(scores), func(a, b *Member) int { return cmp.Compare(scores[b], scores[a]) })
+}
+
+// Candidates continue down the ranking, however many members are absent.
+func TestSuccessorsMatchModel(t *testing.T) {
+	isAbsent := func(m *Member) bool { return m.State != Alive }
+	rapid.Check(t, func(rt *rapid.T) {
+		members, _ := weighted(rapid.IntRange(1, 48).Draw(rt, "members"), 4)
+		members = rapid.Permutation(members).Draw(rt, "order")
+		table := mustBuild(t, nil, members)
+		for alive := len(members); alive >= 0; alive-- {
+			for i := alive; i < len(members); i++ {
+				members[i].State = Restarting
+			}
+			table = mustBuild(t, table, members)
+			for part := alive; part < Partitions; part += 2003 {
+				k := keyIn(part)
+				owner := []*Member{table.Owner(k)}
+				ranked := rankedByScore(table, part)
+				want := slices.Concat(owner, ranked[:min(len(ranked), Successors)])
+				if got := table.Owners(k, nil); !slices.Equal(got, want) {
+					rt.Fatalf("partition %d: owners %s, want %s", part, ids(got), ids(want))
+				}
+				ranked = slices.DeleteFunc(ranked, isAbsent)
+				want = slices.DeleteFunc(slices.Concat(owner, ranked[:min(len(ranked), Successors)]), isAbsent)
+				got := table.Candidates(k, nil)
+				if !slices.Equal(got, want) || len(got) < min(alive, Successors) {
+					rt.Fatalf("partition %d, %d alive: candidates %s, want %s", part, alive, ids(got), ids(want))
+				}
+				if first := append(got, nil)[0]; table.Acting(k) != first {
+					rt.Fatalf("partition %d: %v acts, want %v", part, table.Acting(k), first)
+				}
+			}
+		}
+	})
+}
+
+// The data that a successor cached for an absent owner is found after that owner has been removed.
+func TestStandInBecomesOwnerOrEarlierOwner(t *testing.T) {
 	for _, n := range []int{3, 10, 100, 300} {
 		members := someMembers(n)
 		lost := members[n/2].ID
-		away := slices.Clone(members)
-		away[n/2].State = Restarting
-		before := mustBuild(t, nil, away)
-		after := mustBuild(t, before, slices.Delete(slices.Clone(members), n/2, n/2+1))
-		owned, same := 0, 0
+		members[n/2].State = Restarting
+		before := mustBuild(t, nil, members)
+		after := mustBuild(t, before, slices.Delete(members, n/2, n/2+1))
+		h := NewHistory(0)
+		h.Push(before)
+		h.Push(after)
 		for part := range Partitions {
 			k := keyIn(part)
 			if before.Owner(k).ID != lost {
 				continue
 			}
-			owned++
-			if before.Acting(k).ID == after.Owner(k).ID {
-				same++
+			standIn := after.Member(before.Acting(k).ID)
+			if after.Owner(k) != standIn && !slices.Contains(h.EarlierOwners(k, nil), standIn) {
+				t.Fatalf("%d members, partition %d: %s is forgotten", n, part, standIn.ID)
 			}
-		}
-		t.Logf("%d members: %d of %d partitions go to the first successor", n, same, owned)
-		if float64(same) < 0.85*float64(owned) {
-			t.Errorf("%d members: only %d of %d partitions go to the first successor", n, same, owned)
 		}
 	}
 }
@@ -301,16 +388,14 @@ func TestInvalidMembers(t *testing.T) {
 	}
 }
 
-func TestLargeCluster(t *testing.T) {
-	table := mustBuild(t, nil, someMembers(4_000))
-	most := 0.0
-	for _, m := range table.Members() {
-		most = max(most, table.OwnedShare(m.ID))
+// The library rounds the bound up to whole partitions, which matters most in large clusters.
+func TestLoadBoundHoldsUpToTenThousandMembers(t *testing.T) {
+	for total := 1; total <= 10_000; total++ {
+		average := Partitions / float64(total)
+		if got := math.Ceil(average*LoadBound) / average; got > 1.35 {
+			t.Fatalf("a total weight of %d allows %.3f times the share", total, got)
+		}
 	}
-	if most*Partitions > 21 {
-		t.Errorf("fullest member owns %.0f partitions, want at most 21", most*Partitions)
-	}
-	mustBuild(t, nil, []Member{{ID: "a", Weight: MaxWeight}, {ID: "b"}})
 }
 
 // Placement is part of the protocol. Changing these values requires a new protocol version.
@@ -318,9 +403,9 @@ func TestGoldenPlacement(t *testing.T) {
 	table := mustBuild(t, nil, someMembers(12))
 	id := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "k", ETag: "e", Size: 1}.ID()
 	for name, want := range map[Key]string{
-		KeyOfObject(id):                         "f95afe5e67147463 node-00008 node-00000 node-00006 node-00011 node-00009",
-		KeyOfChunk(id, 7):                       "35f82dfd9bc4fa58 node-00009 node-00006 node-00007 node-00011 node-00004",
-		KeyOfName("list", "https://x", "b", ""): "b7a4512acf92df3c node-00010 node-00000 node-00003 node-00009 node-00005",
+		KeyOfObject(id):                         "f95afe5e67147463 node-00009 node-00002 node-00003 node-00000 node-00007",
+		KeyOfChunk(id, 7):                       "35f82dfd9bc4fa58 node-00006 node-00002 node-00004 node-00011 node-00010",
+		KeyOfName("list", "https://x", "b", ""): "b7a4512acf92df3c node-00011 node-00008 node-00003 node-00009 node-00010",
 	} {
 		if got := fmt.Sprintf("%016x %s", uint64(name), ids(table.Owners(name, nil))); got != want {
 			t.Errorf("%q, want %q", got, want)
@@ -352,6 +437,7 @@ func TestLookupsDoNotAllocate(t *testing.T) {
 		id[0]++
 		k := KeyOf(id, 1<<40, 1<<30, 5)
 		buf = h.Current().Owners(k, buf[:0])
+		buf = h.Current().Candidates(k, buf[:0])
 		buf = h.EarlierOwners(k, buf[:0])
 		h.Current().Acting(KeyOfName("head", "a", "b", "c"))
 	}); n != 0 {

@@ -13,10 +13,10 @@ import (
 const (
 	capacityInterval = 30 * time.Second
 	// A measurement must differ by more than 1/capacityTolerance for capacitySettleTime to be
-	// advertised, because every change moves data.
+	// advertised, because every change is sent to all members.
 	capacityTolerance  = 8
 	capacitySettleTime = 10 * time.Minute
-	// capacityBits is the precision of the advertised value, so that equal machines get equal shares.
+	// capacityBits is the precision of the advertised value, so that equal machines advertise equal values.
 	capacityBits = 5
 
 	capacityFile         = "capacity"

@@ -3,7 +3,7 @@
 // After the ring changes, each node scans its cache and asks new owners and replica holders to pull
 // the chunks that they lack. The same scan repairs lost replicas and drains a node that is leaving.
 // Receivers fetch through the normal read path, which tries earlier owners and replicas before the
-// origin. The package also advertises the node's capacity, which sets its share of the ring.
+// origin. The package also advertises the node's capacity, against which pins are admitted.
 package rebalance
 
 import (
