@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
 // A sealedRequest is a mount request that may be stored on disk and sent to other nodes.
@@ -49,7 +50,7 @@ func newAEAD(secret []byte) cipher.AEAD {
 	return aead
 }
 
-// Sealed returns the request for m with its current credentials encrypted, for [Manager.Unseal] on
+// Sealed returns the request for m with its current credentials encrypted, for [Unsealer.Unseal] on
 // any node. It returns nil if m has its own credentials and the node has no cluster secret.
 func (m *Mount) Sealed() []byte {
 	s := &m.sealer
@@ -66,6 +67,20 @@ func (m *Mount) Sealed() []byte {
 		s.sealed, _ = json.Marshal(r)
 	}
 	return s.sealed
+}
+
+// CheckSealable returns an error that matches [errors.ErrUnsupported] if a node with the configuration
+// node could not restore m from [Mount.Sealed].
+func (m *Mount) CheckSealable(node config.Config) error {
+	if m.Sealed() == nil {
+		return fmt.Errorf("a node without a cluster secret cannot store credentials: %w", errors.ErrUnsupported)
+	}
+	m.sealer.mu.Lock()
+	defer m.sealer.mu.Unlock()
+	if auth.CheckRemoteOptions(node, m.sealer.request.Options) != nil {
+		return fmt.Errorf("peers cannot use a mount's own credentials file, profile or CA: %w", errors.ErrUnsupported)
+	}
+	return nil
 }
 
 func unseal(data []byte, keys [][]byte) (req control.MountRequest, err error) {
@@ -88,18 +103,25 @@ func unseal(data []byte, keys [][]byte) (req control.MountRequest, err error) {
 	return req, errors.New("the cluster secret has changed: mount " + r.URI + " again")
 }
 
+// An Unsealer restores mounts from their sealed form. All fields are required.
+type Unsealer struct {
+	Node config.Config
+	Auth *auth.Authorizer
+	Keys func() [][]byte
+}
+
 // Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The
-// caller must close its Principal.
-func (mgr *Manager) Unseal(ctx context.Context, data []byte) (*Mount, error) {
-	req, err := unseal(data, mgr.cfg.Keys())
+// caller must close its Principal. data may come from a peer, so it must pass [auth.CheckRemoteOptions].
+func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
+	req, err := unseal(data, u.Keys())
 	if err != nil {
 		return nil, err
 	}
-	m, err := newMount(mgr.cfg.Node, req)
+	m, err := newRemoteMount(u.Node, req)
 	if err != nil {
 		return nil, err
 	}
-	if m.Principal, err = mgr.cfg.Auth.Restore(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
+	if m.Principal, err = u.Auth.Restore(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
 		return nil, err
 	}
 	m.Bucket = m.Principal.Bucket()
