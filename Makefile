@@ -54,8 +54,8 @@ RELEASE_FLAGS := --snapshot
 release: bin/LICENSES ## Build archives, checksums and SBOMs in dist/ (needs goreleaser and syft)
 	VERSION=$(VERSION) LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(RELEASE_FLAGS)
 
-demo: build ## Run a three-node cluster on this machine
-	bin/shardwell demo --check
+demo: build ## Run a three-node cluster on this machine; DEMO_FLAGS=--keep leaves it running
+	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
 docs: ## Regenerate docs/reference from the code
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
@@ -80,6 +80,7 @@ help: ## List the targets
 check: ## Run the linters
 	$(LINT) run
 	go -C e2e vet ./...
+	go -C e2e/demo vet .
 
 check-release: ## Test the alert rules and lint the workflows (needs promtool and actionlint)
 	promtool check rules deploy/helm/shardwell/alerts.yaml
@@ -93,6 +94,7 @@ test: unit e2e ## Run the package and end-to-end tests (needs root)
 unit: ## Run the package tests
 	$(UNIT) -p 3 $$(go list ./... | grep -v /internal/node$$)
 	$(UNIT) -parallel 6 ./internal/node
+	cd e2e/demo && $(UNIT) .
 
 e2e-setup: build
 	./e2e/setup

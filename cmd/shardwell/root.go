@@ -49,8 +49,7 @@ func newRoot(s streams) *cobra.Command {
 		Short: "A distributed dataset cache for GPU clusters",
 		Long: `Shardwell pools the local disks of a cluster into one cache for an object store and exposes the
 objects as files.`,
-		Example: `  shardwell demo
-  shardwell mount s3://BUCKET/PREFIX DIR`,
+		Example:                    `  shardwell mount s3://BUCKET/PREFIX DIR`,
 		SilenceErrors:              true,
 		SilenceUsage:               true,
 		SuggestionsMinimumDistance: 2,
@@ -82,7 +81,7 @@ objects as files.`,
 	root.SetUsageFunc(printUsage)
 	addGroup(root, "Read and write data", newMount(s), newUmount(s), newLs(s), newGet(s), newPlan(s), newSync(s))
 	addGroup(root, "Manage the cache", newWarm(s), newSnapshot(s), newRefresh(s), newDrain(s))
-	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s), newDemo(s))
+	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s))
 	addGroup(root, "Inspect", newStatus(s), newDoctor(s), newConfig(s))
 	addGroup(root, "Other", newVersion(s), newCompletion(s))
 	return root

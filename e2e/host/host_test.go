@@ -24,8 +24,12 @@ func TestScripts(t *testing.T) {
 		t.Run(filepath.Base(script), func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
+			dir := t.TempDir()
+			if filepath.Base(script) == "demo.sh" {
+				buildDemo(t, dir)
+			}
 			cmd := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child",
-				"bash", "testdata/sandbox", script, t.TempDir())
+				"bash", "testdata/sandbox", script, dir)
 			cmd.Env = []string{"SHARDWELL_BIN=" + os.Getenv("SHARDWELL_BIN"), "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}
 			out, err := cmd.CombinedOutput()
 			t.Logf("%s", out)
@@ -33,5 +37,15 @@ func TestScripts(t *testing.T) {
 				t.Error(err)
 			}
 		})
+	}
+}
+
+// buildDemo builds the demo as dir/demo.
+func buildDemo(t *testing.T, dir string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", "-C", "../demo", "build", "-o", filepath.Join(dir, "demo"), ".")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("build the demo: %v\n%s", err, out)
 	}
 }

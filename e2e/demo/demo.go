@@ -1,11 +1,4 @@
-// Package demo runs a Shardwell cluster and an S3 server on one machine. Every node reads a dataset
-// for two epochs and restores a checkpoint, both directly and through a mount. One node then saves
-// a checkpoint and is killed, and the others restore it.
-//
-// The nodes are separate processes, controlled through their public interfaces. The demo verifies
-// every byte read from a mount, and removes its processes, mounts and files even if it is
-// interrupted.
-package demo
+package main
 
 import (
 	"context"
@@ -19,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/s3/s3server"
 )
 
-// Options configures [Run].
-type Options struct {
+// options configures run.
+type options struct {
 	Nodes      int
 	Keep       bool      // keep the cluster running until ctx is done
 	Progress   io.Writer // receives progress messages
@@ -29,8 +22,8 @@ type Options struct {
 }
 
 const (
-	// MaxNodes is the largest valid Options.Nodes.
-	MaxNodes = 9
+	// maxNodes is the largest valid options.Nodes.
+	maxNodes = 9
 
 	bucketName     = "datasets" // the documentation's examples use this name
 	shardName      = "imagenet/train-%06d.tar"
@@ -40,15 +33,12 @@ const (
 	seed           = 1         // makes the data reproducible
 )
 
-// ErrDiffers indicates that a mount returned incorrect data.
-var ErrDiffers = errors.New("bytes differ from the source")
+// errDiffers indicates that a mount returned incorrect data.
+var errDiffers = errors.New("bytes differ from the source")
 
-// Run runs the demo. It returns an error if a step fails or data differs, and a warning for each
+// run runs the demo. It returns an error if a step fails or data differs, and a warning for each
 // step that read more from the origin than necessary.
-func Run(ctx context.Context, o Options) (warnings []string, err error) {
-	if o.Nodes < 1 || o.Nodes > MaxNodes {
-		return nil, fmt.Errorf("%d nodes: must be 1 to %d", o.Nodes, MaxNodes)
-	}
+func run(ctx context.Context, o options) (warnings []string, err error) {
 	if err := checkMounts(); err != nil {
 		return nil, err
 	}
@@ -56,7 +46,7 @@ func Run(ctx context.Context, o Options) (warnings []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &demo{Options: o, dir: dir}
+	d := &demo{options: o, dir: dir}
 	defer func() {
 		cleanErr := d.clean()
 		if err == nil {
@@ -105,7 +95,7 @@ func nodes(n int) string {
 
 // A demo holds the state of one run.
 type demo struct {
-	Options
+	options
 	dir     string // temporary directory for all files
 	source  *dataset
 	origin  *s3server.Server
@@ -126,9 +116,9 @@ func (d *demo) prepare(ctx context.Context) (err error) {
 	if err := d.startOrigin(); err != nil {
 		return fmt.Errorf("start the S3 server: %w", err)
 	}
-	d.logf("serving %s at %s; starting %s", megabytes(d.source.bytes()), d.origin.URL(), nodes(d.Options.Nodes))
+	d.logf("serving %s at %s; starting %s", megabytes(d.source.bytes()), d.origin.URL(), nodes(d.options.Nodes))
 	d.nodes = newCluster(d.Executable, d.dir, d.origin.URL())
-	if err := d.nodes.start(ctx, d.Options.Nodes); err != nil {
+	if err := d.nodes.start(ctx, d.options.Nodes); err != nil {
 		return err
 	}
 	d.logf("mounted on %s; ready after %.1f s", d.nodes.all[0].mount, time.Since(started).Seconds())

@@ -1,4 +1,4 @@
-package demo
+package main
 
 import (
 	"context"
@@ -64,7 +64,7 @@ func (d *demo) saveAndRestore(ctx context.Context) error {
 	if err := download(ctx, d.origin.URL()+"/"+bucketName+"/run/"+name, hash); err != nil {
 		return err
 	} else if [sha256.Size]byte(hash.Sum(nil)) != sha256.Sum256(data) {
-		return fmt.Errorf("%s in the bucket: %w", name, ErrDiffers)
+		return fmt.Errorf("%s in the bucket: %w", name, errDiffers)
 	}
 	fmt.Fprintf(d.Result, "The bucket had the checkpoint %.0f s after the kill.\n", took.Seconds())
 	return nil

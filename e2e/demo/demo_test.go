@@ -1,4 +1,4 @@
-package demo
+package main
 
 import (
 	"archive/tar"
@@ -71,7 +71,7 @@ func TestCompare(t *testing.T) {
 		switch {
 		case c.error == "" && err != nil:
 			t.Errorf("%s: %v", c.name, err)
-		case c.error != "" && (!errors.Is(err, ErrDiffers) || !strings.Contains(err.Error(), c.error)):
+		case c.error != "" && (!errors.Is(err, errDiffers) || !strings.Contains(err.Error(), c.error)):
 			t.Errorf("%s: got %v, want %q", c.name, err, c.error)
 		}
 	}

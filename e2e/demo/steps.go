@@ -1,4 +1,4 @@
-package demo
+package main
 
 import (
 	"bytes"
@@ -53,7 +53,7 @@ func (d *demo) runSteps(ctx context.Context) ([]step, error) {
 
 // rotated returns all shards, starting at a different one on each node.
 func (d *demo) rotated(node int) []sourceFile {
-	first := node * shardCount / d.Options.Nodes
+	first := node * shardCount / d.options.Nodes
 	return append(append([]sourceFile{}, d.source.shards[first:]...), d.source.shards[:first]...)
 }
 
@@ -170,7 +170,7 @@ func compare(ctx context.Context, path string, want []byte) error {
 		return err
 	}
 	if st.Size() != int64(len(want)) {
-		return fmt.Errorf("%s: %d bytes long instead of %d: %w", path, st.Size(), len(want), ErrDiffers)
+		return fmt.Errorf("%s: %d bytes long instead of %d: %w", path, st.Size(), len(want), errDiffers)
 	}
 	buf := make([]byte, readBytes)
 	for off := 0; ; {
@@ -179,12 +179,12 @@ func compare(ctx context.Context, path string, want []byte) error {
 		}
 		n, err := f.Read(buf)
 		if off+n > len(want) || !bytes.Equal(buf[:n], want[off:off+n]) {
-			return fmt.Errorf("%s: at byte %d: %w", path, off+firstDifference(buf[:n], want[off:]), ErrDiffers)
+			return fmt.Errorf("%s: at byte %d: %w", path, off+firstDifference(buf[:n], want[off:]), errDiffers)
 		}
 		off += n
 		if errors.Is(err, io.EOF) {
 			if off != len(want) {
-				return fmt.Errorf("%s: ends at byte %d of %d: %w", path, off, len(want), ErrDiffers)
+				return fmt.Errorf("%s: ends at byte %d of %d: %w", path, off, len(want), errDiffers)
 			}
 			return nil
 		}

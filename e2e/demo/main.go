@@ -1,0 +1,61 @@
+// Command demo runs a Shardwell cluster and an S3 server on one machine. Every node reads a dataset
+// for two epochs and restores a checkpoint, both directly and through a mount. One node then saves
+// a checkpoint and is killed, and the others restore it. Run it with `make demo`. It needs access to
+// /dev/fuse, and either root or fusermount3.
+//
+// The nodes are separate processes, controlled through their public interfaces. The demo verifies
+// every byte read from a mount, and removes its processes, mounts and files even if it is
+// interrupted.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+)
+
+func main() {
+	o := options{Progress: os.Stderr, Result: os.Stdout}
+	flag.StringVar(&o.Executable, "shardwell", "shardwell", "`path` of the shardwell binary")
+	flag.IntVar(&o.Nodes, "nodes", 3, fmt.Sprintf("run `N` nodes, at most %d", maxNodes))
+	flag.BoolVar(&o.Keep, "keep", false, "keep the cluster running until Ctrl-C")
+	check := flag.Bool("check", false, "fail if the nodes do not share or retain the data")
+	flag.Parse()
+	if flag.NArg() > 0 {
+		exit(2, fmt.Errorf("unexpected argument %q: see --help", flag.Arg(0)))
+	}
+	if o.Nodes < 1 || o.Nodes > maxNodes {
+		exit(2, fmt.Errorf("--nodes %d: must be 1 to %d", o.Nodes, maxNodes))
+	}
+	path, err := exec.LookPath(o.Executable)
+	if err != nil {
+		exit(2, fmt.Errorf("%w: run `make demo`, or set --shardwell", err))
+	}
+	o.Executable = path
+
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	warnings, err := run(ctx, o)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		exit(1, errors.New("interrupted"))
+	case err != nil:
+		exit(1, err)
+	case *check && len(warnings) > 0:
+		exit(1, errors.New(strings.Join(warnings, "; ")))
+	}
+	for _, warning := range warnings {
+		fmt.Fprintln(os.Stderr, warning)
+	}
+}
+
+func exit(code int, err error) {
+	fmt.Fprintln(os.Stderr, "demo:", err)
+	os.Exit(code)
+}
