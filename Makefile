@@ -169,8 +169,7 @@ bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 k
 	go -C internal/write/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
 	$(BENCH) '^checkpoint'
 
-bench-broadcast: build ## Broadcasts on 50 Mbit/s links (over an hour)
-	./e2e/setup aria2 python3-libtorrent
+bench-broadcast: e2e-setup ## Broadcasts to eight nodes on 50 Mbit/s links
 	$(BENCH) '^broadcast'
 
 bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N -gb N"
@@ -178,23 +177,6 @@ bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N 
 
 bench-metadata: e2e-setup ## Small files, revalidation, walks, outages and snapshots
 	$(BENCH) '^metadata'
-
-bench-read: e2e-setup ## Warm, peer and cold reads
-	$(BENCH) '^(ring|warm|peer|cold|unshaped|once|names|million|readers)$$'
-
-bench-cache: e2e-setup ## Hit ratios, disk faults and restarts
-	$(GO_BENCH) ./cache/evict -bench=Figures | grep '^{'
-	$(BENCH) '^(epochs|diskfaults|restart|openfiles)$$'
-
-bench-prefetch: e2e-setup ## WebDataset epochs, random reads and warm-ups
-	$(BENCH) '^(firstSample|wdsEpochs|randomReads|preadParallel|warmup)$$'
-
-bench-handover: e2e-setup ## 1,000 daemon kills and 50 upgrades under load
-	$(GO_BENCH) ./fuse/... -bench=LoopFigures | grep '^{'
-	$(BENCH) '^handover'
-
-bench-pods: e2e-setup ## CSI publish latency and csi-sanity
-	$(BENCH) '^pods$$'
 
 bench-security: e2e-setup ## The CPU cost of TLS, and memory under attack
 	$(BENCH) '^security'

@@ -2,8 +2,6 @@ package evict
 
 import (
 	"container/list"
-	"encoding/json"
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"testing"
@@ -275,30 +273,3 @@ func TestEpochPolicyIsOptimal(t *testing.T) {
 	}
 }
 
-// BenchmarkFigures prints the sim_policy measure as JSON lines.
-func BenchmarkFigures(b *testing.B) {
-	for b.Loop() {
-		var ours []float64
-		others := make(map[string]map[string]float64)
-		for _, share := range []float64{0.25, 0.5, 0.75} {
-			for _, fixed := range []bool{false, true} {
-				row := make(map[string]float64)
-				for name, c := range simulations(int(share * simItems)) {
-					row[name], _ = simulate(c, fixed)
-				}
-				order := "shuffled"
-				if fixed {
-					order = "fixed"
-				}
-				others[fmt.Sprintf("%.2f %s", share, order)] = row
-				ours = append(ours, row["epoch"]/share)
-			}
-		}
-		line, err := json.Marshal(map[string]any{"measure": "sim_policy", "value": ours[0], "samples": ours, "evidence": others,
-			"detail": fmt.Sprintf("hit ratio divided by capacity/dataset (0.25, 0.50, 0.75), shuffled and in fixed order; evidence compares LRU, SIEVE, S3-FIFO and TinyLFU; %d items, %d epochs, first excluded; target 1 ± 0.01", simItems, simEpochs)})
-		if err != nil {
-			b.Fatal(err)
-		}
-		fmt.Printf("\n%s\n", line)
-	}
-}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/signal"
 	"syscall"
 	"time"
 
@@ -13,32 +12,6 @@ import (
 
 	"github.com/shardwell/shardwell/e2e/cage"
 )
-
-// bareCommand is the first argument of the child process that serves the baseline FUSE file system.
-const bareCommand = "bare-passthrough"
-
-// serveBare mounts root on dir with go-fuse's loopback file system and passthrough, until SIGTERM.
-func serveBare(root, dir string) error {
-	node, err := fs.NewLoopbackRoot(root)
-	if err != nil {
-		return err
-	}
-	server, err := fs.Mount(dir, node, &fs.Options{MountOptions: fuse.MountOptions{
-		DirectMountStrict: true, FsName: "bare", MaxStackDepth: 1,
-	}})
-	if err != nil {
-		return fmt.Errorf("bare passthrough: %w", err)
-	}
-	stop := make(chan os.Signal, 1)
-	signal.Notify(stop, syscall.SIGTERM, syscall.SIGINT)
-	<-stop
-	return server.Unmount()
-}
-
-// startBare runs serveBare in a child process and waits for the mount.
-func startBare(h *cage.Host, root, dir string) (*cage.Process, error) {
-	return startServer(h, dir, bareCommand, root, dir)
-}
 
 // startServer runs this program with args and waits until it has mounted dir.
 func startServer(h *cage.Host, dir string, args ...string) (*cage.Process, error) {
@@ -55,10 +28,10 @@ func startServer(h *cage.Host, dir string, args ...string) (*cage.Process, error
 	}
 	if err := until(func() error {
 		if !p.Running() {
-			return fmt.Errorf("bare passthrough ended: %s", p.Output())
+			return fmt.Errorf("bare FUSE server ended: %s", p.Output())
 		}
 		if !cage.Mounted(dir) {
-			return fmt.Errorf("bare passthrough is not mounted: %s", p.Output())
+			return fmt.Errorf("bare FUSE server is not mounted: %s", p.Output())
 		}
 		return nil
 	}); err != nil {

@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
@@ -13,16 +11,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-func TestMain(m *testing.M) {
-	if len(os.Args) == 4 && os.Args[1] == bareCommand {
-		if err := serveBare(os.Args[2], os.Args[3]); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
-	os.Exit(m.Run())
-}
+// A bandwidth-limited origin: 500 Mbit/s with a 30 ms round trip.
+var originLink = cage.Link{RateMbit: 500}
+
+const originOneWay = 15 * time.Millisecond
 
 func newHost(t *testing.T, name string) (*cage.Cage, *cage.Host) {
 	t.Helper()
@@ -40,54 +32,6 @@ func newHost(t *testing.T, name string) (*cage.Cage, *cage.Host) {
 		t.Fatal(err)
 	}
 	return c, h
-}
-
-// The baseline for warm reads really uses passthrough.
-func TestBarePassthroughIsAsFastAsTheFile(t *testing.T) {
-	const size = 64 << 20
-	c, h := newHost(t, "a")
-	root := filepath.Join(c.Dir, "root")
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		t.Fatal(err)
-	}
-	want := dataset.Random{Seed: 1, Size: size}
-	if err := os.WriteFile(filepath.Join(root, "f"), want.Bytes(), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	p, err := startBare(h, root, filepath.Join(c.Dir, "bare"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	through := filepath.Join(c.Dir, "bare", "f")
-	if err := dataset.CompareFile(through, want); err != nil {
-		t.Fatal(err)
-	}
-	before, err := p.CPU()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for range 4 {
-		bare, err := readFile(through, size)
-		if err != nil {
-			t.Fatal(err)
-		}
-		native, err := readFile(filepath.Join(root, "f"), size)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ops, err := randomRead(through, size, 1000, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Logf("bare %.0f MiB/s, native %.0f MiB/s, %.0f random reads/s", rate(size, bare), rate(size, native), ops)
-	}
-	after, err := p.CPU()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if spent := after - before; spent.Milliseconds() > 50 {
-		t.Errorf("the file system's process used %v of CPU time; passthrough uses next to none", spent)
-	}
 }
 
 // The baseline for cold reads saturates the link.

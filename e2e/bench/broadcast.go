@@ -261,8 +261,9 @@ func (s *broadcastSeries) add(k broadcastResult, size int64) {
 	s.over = append(s.over, maxOver(k.Sent))
 }
 
-// broadcastN measures a broadcast to n nodes without faults.
-func (b *bench) broadcastN(n int) error {
+// broadcast8 measures a broadcast to n nodes without faults.
+func (b *bench) broadcast8() error {
+	const n = 8
 	return b.broadcastIn(n, cluster.Options{}, func(x *broadcaster) error {
 		var s broadcastSeries
 		for range b.rounds {
@@ -279,11 +280,6 @@ func (b *bench) broadcastN(n int) error {
 		return nil
 	})
 }
-
-func (b *bench) broadcast8() error  { return b.broadcastN(8) }
-func (b *bench) broadcast2() error  { return b.broadcastN(2) }
-func (b *bench) broadcast4() error  { return b.broadcastN(4) }
-func (b *bench) broadcast12() error { return b.broadcastN(12) }
 
 // trace prints the utilization of every link once a second, if enabled.
 func (x *broadcaster) trace() (stop func()) {
@@ -325,4 +321,16 @@ func (x *broadcaster) killed(node int) bool {
 	case <-time.After(5 * time.Second):
 		return false
 	}
+}
+
+func maxOver(values []int64) float64 {
+	var most, sum int64
+	for _, v := range values {
+		most = max(most, v)
+		sum += v
+	}
+	if sum == 0 {
+		return 0
+	}
+	return float64(most) * float64(len(values)) / float64(sum)
 }

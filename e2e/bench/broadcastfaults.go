@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -51,49 +50,6 @@ func (b *bench) broadcastKill() error {
 	return nil
 }
 
-// broadcastLate starts the last of eight readers when the others are halfway through.
-func (b *bench) broadcastLate() error {
-	return b.broadcastIn(8, cluster.Options{}, func(x *broadcaster) error {
-		var eff, bytes, others []float64
-		var results []broadcastResult
-		for range b.rounds {
-			var late time.Duration
-			var before, after int64
-			k, err := x.run(nodes(7), func(progress func(int) int64) (err error) {
-				if err := waitForBytes(progress, 0, x.size/2); err != nil {
-					return err
-				}
-				n := x.c.Nodes[7]
-				s, err := n.Status()
-				if err != nil {
-					return err
-				}
-				before = s.Bytes.FetchedFromOrigin
-				if late, err = readFile(filepath.Join(x.lateDir, "ckpt"), x.size); err != nil {
-					return err
-				}
-				if s, err = n.Status(); err != nil {
-					return err
-				}
-				after = s.Bytes.FetchedFromOrigin
-				return nil
-			})
-			if err != nil {
-				return err
-			}
-			results = append(results, k)
-			eff = append(eff, float64(x.size)/k.Goodput/late.Seconds())
-			// Attribute everything beyond one copy to the late reader.
-			bytes = append(bytes, float64(k.Origin-x.size))
-			others = append(others, k.efficiency(x.size))
-			say("late joiner: %.1f s, fetched %d bytes from the origin as an owner", late.Seconds(), after-before)
-		}
-		b.emit("broadcast_late_joiner_efficiency", eff, map[string]any{"results": results, "efficiencyOfOthers": others}, "one of 8 begins when the others are halfway: (S/B)/its T; target 0.85")
-		b.emit("broadcast_late_joiner_origin_bytes", bytes, nil, "origin bytes beyond one copy in the same runs; target 0")
-		return nil
-	})
-}
-
 // owner returns the index of the node that owns an unstriped object.
 func (x *broadcaster) owner(key string) (int, error) {
 	r, err := x.c.Nodes[0].Run("warm", "--dry-run", "--json", "s3://"+bucket+"/"+key)
@@ -124,17 +80,11 @@ func (x *broadcaster) owner(key string) (int, error) {
 
 // broadcastSlow slows a different non-owner in each round.
 func (b *bench) broadcastSlow() error {
-	return b.broadcastIn(8, cluster.Options{}, func(x *broadcaster) error { return x.slow(false) })
-}
-
-func (b *bench) broadcastSlowOwner() error {
-	return b.broadcastIn(8, cluster.Options{}, func(x *broadcaster) error {
-		return x.slow(true)
-	})
+	return b.broadcastIn(8, cluster.Options{}, (*broadcaster).slow)
 }
 
 // slow measures broadcasts with one link at a quarter of the rate.
-func (x *broadcaster) slow(owns bool) error {
+func (x *broadcaster) slow() error {
 	b, slow := x.b, 0
 	x.before = func(key string) error {
 		if err := x.c.Nodes[slow].Host.Shape(b.broadcastLink()); err != nil {
@@ -144,9 +94,7 @@ func (x *broadcaster) slow(owns bool) error {
 		if err != nil {
 			return err
 		}
-		if slow = owner; !owns {
-			slow = (owner + 1 + x.serial%(len(x.c.Nodes)-1)) % len(x.c.Nodes)
-		}
+		slow = (owner + 1 + x.serial%(len(x.c.Nodes)-1)) % len(x.c.Nodes)
 		return x.c.Nodes[slow].Host.Shape(cage.Link{RateMbit: b.mbit / 4, QueueMS: broadcastQueueMS})
 	}
 	var fast, own, copies []float64
@@ -167,56 +115,11 @@ func (x *broadcaster) slow(owns bool) error {
 		fast = append(fast, bound/last.Seconds())
 		own = append(own, bound*float64(b.mbit)/float64(b.mbit/4)/k.Each[slow].Seconds())
 		copies = append(copies, float64(k.Origin)/float64(x.size))
-		say("slow link of node %d, the owner: %v: fast nodes %.3f, slow node %.3f of their bounds", slow+1, owns, fast[len(fast)-1], own[len(own)-1])
+		say("slow link of node %d: fast nodes %.3f, slow node %.3f of their bounds", slow+1, fast[len(fast)-1], own[len(own)-1])
 	}
-	of, what := "slow_link", "one of 8 links at 25 percent rate (non-owner)"
-	if owns {
-		of, what = "slow_owner", "one of 8 links at 25 percent rate (owner)"
-	}
-	b.emit("broadcast_"+of+"_fast_nodes", fast, results, "%s: (S/B)/T of the others; target 0.7 unless the owner is slow", what)
-	b.emit("broadcast_"+of+"_slow_node", own, nil, "its own bound / its T in the same runs; target 0.90")
-	b.emit("broadcast_"+of+"_origin_copies", copies, nil, "origin bytes / S in the same runs")
+	b.emit("broadcast_slow_link_fast_nodes", fast, results,
+		"one of 8 links at 25 percent rate (non-owner): (S/B)/T of the others; target 0.7")
+	b.emit("broadcast_slow_link_slow_node", own, nil, "its own bound / its T in the same runs; target 0.90")
+	b.emit("broadcast_slow_link_origin_copies", copies, nil, "origin bytes / S in the same runs")
 	return nil
-}
-
-// broadcastRacks measures two racks of four nodes, joined by a link at half the rate.
-func (b *bench) broadcastRacks() error {
-	return b.broadcastIn(0, cluster.Options{}, func(x *broadcaster) error {
-		for i := range 8 {
-			if i == 4 {
-				if err := x.c.Cage.Rack(cage.Link{RateMbit: b.mbit / 2, QueueMS: broadcastQueueMS}); err != nil {
-					return err
-				}
-			}
-			if _, err := x.c.AddNode("--rack", fmt.Sprintf("rack%d", i/4)); err != nil {
-				return err
-			}
-		}
-		if err := x.c.WaitMembers(8); err != nil {
-			return err
-		}
-		var worst, copies []float64
-		var results []broadcastResult
-		for range b.rounds {
-			in, out, err := x.c.Cage.RackBytes()
-			if err != nil {
-				return err
-			}
-			k, err := x.run(nodes(8), nil)
-			if err != nil {
-				return err
-			}
-			in2, out2, err := x.c.Cage.RackBytes()
-			if err != nil {
-				return err
-			}
-			results = append(results, k)
-			worst = append(worst, float64(max(in2-in, out2-out))/float64(x.size))
-			copies = append(copies, float64(k.Origin)/float64(x.size))
-			say("racks: %.3f and %.3f copies crossed", float64(in2-in)/float64(x.size), float64(out2-out)/float64(x.size))
-		}
-		b.emit("broadcast_cross_rack_copies", worst, results, "bytes over the link between two racks / S, in the busier direction; target at most 1.2")
-		b.emit("broadcast_racks_origin_copies", copies, nil, "origin bytes / S in the same runs")
-		return nil
-	})
 }

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -23,11 +22,9 @@ import (
 // Parameters of the hit ratio benchmark. Objects are large enough to make sidecars negligible and
 // numerous enough to balance the owners.
 const (
-	epochNodes       = 3
-	epochCacheBytes  = 64 << 20 // mean per node
-	epochObjectBytes = 1 << 20
-	epochRounds      = 3 // after the first
-	epochReaders     = 4 // per node
+	epochNodes   = 3
+	epochRounds  = 3 // after the first
+	epochReaders = 4 // per node
 
 	// The default memory tier would hold the whole dataset and hide the disk policy. The benchmark
 	// shrinks it, and fails if more than this fraction of the reads comes from memory.
@@ -36,48 +33,20 @@ const (
 	epochMaxUnaccounted = 0.01
 )
 
-// Cache sizes of the nodes, as multiples of epochCacheBytes.
-var (
-	equalCaches   = []float64{1, 1, 1}
-	unequalCaches = []float64{0.5, 1, 1.5}
-)
-
-// epochs measures the hit ratio for a dataset larger than the cluster's cache, counted at the
-// origin.
-func (b *bench) epochs() error {
-	for _, e := range []struct {
-		measure  string
-		capacity float64 // as a fraction of the dataset
-		fixed    bool
-		caches   []float64
-	}{
-		{"epoch_hit_ratio_half", 0.5, false, equalCaches},
-		{"epoch_hit_ratio_quarter", 0.25, false, equalCaches},
-		{"epoch_hit_ratio_three_quarters", 0.75, false, equalCaches},
-		{"epoch_hit_ratio_fixed_order", 0.5, true, equalCaches},
-		{"epoch_hit_ratio_unequal_half", 0.5, false, unequalCaches},
-		{"epoch_hit_ratio_unequal_three_quarters", 0.75, false, unequalCaches},
-	} {
-		if err := b.epoch(e.measure, e.capacity, e.fixed, e.caches, epochCacheBytes, epochObjectBytes); err != nil {
-			return fmt.Errorf("%s: %w", e.measure, err)
-		}
-	}
-	return nil
-}
-
-// shardEpochs is like epochs for shards that exceed both the relay reserve and the memory tier, so
-// that prefetched data can be evicted before it is read.
+// shardEpochs measures the hit ratio for a dataset of twice the cluster's cache, counted at the
+// origin. The shards exceed both the relay reserve and the memory tier, so that prefetched data can
+// be evicted before it is read.
 func (b *bench) shardEpochs() error {
-	return b.epoch("epoch_hit_ratio_half_shards", 0.5, false, equalCaches, 256<<20, 16<<20)
-}
-
-func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []float64, cacheBytes, objectBytes int64) error {
+	const (
+		capacity    = 0.5       // as a fraction of the dataset
+		cacheBytes  = 256 << 20 // per node
+		objectBytes = 16 << 20
+	)
 	opts := cluster.Options{Nodes: epochNodes, Flags: []string{"--memory", epochMemory}}
 	var sizes []int64
-	for _, part := range caches {
-		size := int64(part * float64(cacheBytes))
-		sizes, opts.CacheSizes = append(sizes, size), append(opts.CacheSizes, fmt.Sprint(size))
-		opts.Weights = append(opts.Weights, int(part/slices.Min(caches)))
+	for range epochNodes {
+		sizes = append(sizes, cacheBytes)
+		opts.CacheSizes = append(opts.CacheSizes, fmt.Sprint(cacheBytes))
 	}
 	return with(opts, func(c *cluster.Cluster) error {
 		objects := int(float64(epochNodes*cacheBytes/objectBytes) / capacity)
@@ -98,13 +67,10 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 		}
 		stop := r.watch()
 		defer stop()
-		order := rand.New(rand.NewPCG(seed, 1)).Perm(objects)
 		var hits []float64
 		var origin, again, held []int64
 		for round := range 1 + epochRounds {
-			if !fixed {
-				order = rand.New(rand.NewPCG(seed, uint64(round))).Perm(objects)
-			}
+			order := rand.New(rand.NewPCG(seed, uint64(round))).Perm(objects)
 			c.Origin.Reset()
 			if err := r.read(order); err != nil {
 				return err
@@ -132,8 +98,8 @@ func (b *bench) epoch(measure string, capacity float64, fixed bool, caches []flo
 			"originBytes": origin, "ofThemSentBefore": again, "heldAfter": held, "datasetBytes": r.total, "cacheBytes": epochNodes * cacheBytes,
 			"mostUsedBytes": r.mostUsed(), "budgetBytes": sizes, "looks": r.looks.Load(),
 		}
-		b.emit(measure, hits, evidence, "hits of epochs 2 to %d, counted at the origin: %d objects of %d KiB, %d nodes of %d MiB on the average, %v of it each (capacity %.2f of the dataset), each object read once an epoch; target %.2f ± 0.02, blocks used never over the budget",
-			1+epochRounds, objects, objectBytes>>10, epochNodes, cacheBytes>>20, caches, capacity, capacity)
+		b.emit("epoch_hit_ratio_half_shards", hits, evidence, "hits of epochs 2 to %d, counted at the origin: %d objects of %d KiB, %d nodes of %d MiB (capacity %.2f of the dataset), each object read once an epoch; target %.2f ± 0.02, blocks used never over the budget",
+			1+epochRounds, objects, objectBytes>>10, epochNodes, cacheBytes>>20, capacity, capacity)
 		all := float64(r.total * (1 + epochRounds))
 		passed := served.PassthroughOpens * objectBytes // nodes do not count passthrough reads
 		seen := served.Origin + served.Peer + served.Disk + served.Memory + passed

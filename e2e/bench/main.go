@@ -14,9 +14,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/shardwell/shardwell/e2e/faulty"
-	"github.com/shardwell/shardwell/e2e/load"
 )
 
 // bucket holds all benchmark data.
@@ -31,11 +28,10 @@ type bench struct {
 
 	restoreCases string // see defaultRestoreCases
 
-	broadcastMiB    int64   // size of the broadcast object
-	mbit            int     // link rate for broadcasts
-	streamMBps      float64 // origin rate per response for broadcasts; 0 shapes its link instead
-	trace           bool    // print link utilization during broadcasts
-	kills, upgrades int     // number of restarts in the handover benchmark
+	broadcastMiB int64   // size of the broadcast object
+	mbit         int     // link rate for broadcasts
+	streamMBps   float64 // origin rate per response for broadcasts; 0 shapes its link instead
+	trace        bool    // print link utilization during broadcasts
 
 	checkpointMiB       int64 // size of a saved file
 	checkpointMbit      int   // rate of the links between nodes
@@ -50,21 +46,10 @@ var groups = []struct {
 	run  func(*bench) error
 }{
 	{"broadcast8", (*bench).broadcast8},
-	{"broadcast2", (*bench).broadcast2},
-	{"broadcast4", (*bench).broadcast4},
-	{"broadcast12", (*bench).broadcast12},
 	{"broadcastKill", (*bench).broadcastKill},
-	{"broadcastLate", (*bench).broadcastLate},
 	{"broadcastSlow", (*bench).broadcastSlow},
-	{"broadcastSlowOwner", (*bench).broadcastSlowOwner},
-	{"broadcastRacks", (*bench).broadcastRacks},
-	{"broadcastFull", (*bench).broadcastFull},
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
-	{"broadcastSwarm", (*bench).broadcastSwarm},
-	{"broadcastSwarm2", (*bench).broadcastSwarm2},
-	{"broadcastSwarm4", (*bench).broadcastSwarm4},
-	{"broadcastSwarm12", (*bench).broadcastSwarm12},
 	{"frozenMember", (*bench).frozenMember},
 	{"restore", (*bench).restore},
 	{"checkpointSave", (*bench).checkpointSave},
@@ -75,47 +60,15 @@ var groups = []struct {
 	{"overload", (*bench).overload},
 	{"peerUnshaped", (*bench).peerUnshaped},
 	{"shardEpochs", (*bench).shardEpochs},
-	{"ring", (*bench).ring},
 	{"metadataControl", (*bench).controlRPCs},
-	{"warm", (*bench).warm},
-	{"peer", (*bench).peer},
-	{"cold", (*bench).cold},
-	{"unshaped", (*bench).unshaped},
-	{"once", (*bench).once},
-	{"names", (*bench).names},
 	{"metadataSmall", (*bench).smallFiles},
 	{"metadataTTL", (*bench).epochAfterTTL},
 	{"metadataWalk", (*bench).walk},
 	{"metadataOutage", (*bench).outage},
-	{"warmup", (*bench).warmup},
-	{"warmMillion", (*bench).warmMillion},
-	{"warmTiny", (*bench).warmTiny},
-	{"million", (*bench).million},
-	{"readers", (*bench).readers},
-	{"epochs", (*bench).epochs},
-	{"diskfaults", (*bench).diskFaults},
-	{"restart", (*bench).restart},
-	{"openfiles", (*bench).openfiles},
-	{"firstSample", (*bench).firstSample},
-	{"wdsEpochs", (*bench).wdsEpochs},
-	{"randomReads", (*bench).randomReads},
-	{"preadParallel", (*bench).preadParallel},
-	{"handoverKills", (*bench).handover},
-	{"handoverTimeout", (*bench).reconnectTimeout},
-	{"pods", (*bench).pods},
 	{"metadataSnapshot", (*bench).snapshotMount},
 }
 
 func main() {
-	load.Main() // does not return in a workload process
-	faulty.Main()
-	if len(os.Args) == 4 && os.Args[1] == bareCommand {
-		if err := serveBare(os.Args[2], os.Args[3]); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		return
-	}
 	if len(os.Args) == 3 && os.Args[1] == cachedCommand {
 		fmt.Fprintln(os.Stderr, serveCached(os.Args[2]))
 		return
@@ -125,8 +78,6 @@ func main() {
 	flag.IntVar(&b.rounds, "rounds", 5, "rounds of each measure")
 	flag.Int64Var(&b.mib, "mib", 2048, "size of the large file in MiB")
 	flag.StringVar(&b.restoreCases, "restore-cases", defaultRestoreCases, "comma-separated `MBPS:MIB:NODES` for the restore group")
-	flag.IntVar(&b.kills, "kills", 1000, "number of daemon kills in the handover benchmark")
-	flag.IntVar(&b.upgrades, "upgrades", 50, "number of upgrades in the handover benchmark")
 	flag.Int64Var(&b.broadcastMiB, "broadcast-mib", 256, "size of the broadcast object in MiB")
 	flag.BoolVar(&b.trace, "broadcast-trace", false, "print link utilization every second")
 	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")

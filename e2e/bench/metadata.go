@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/dataset"
 	"github.com/shardwell/shardwell/e2e/origin"
 	"github.com/shardwell/shardwell/e2e/outage"
 )
@@ -207,4 +208,17 @@ func (b *bench) outage() error {
 		b.emit("outage_read_errors", []float64{float64(total)}, counts, "failed reads after warm --pin --replicas 2; target 0")
 		return nil
 	})
+}
+
+// pageNames is the number of keys per LIST page.
+const pageNames = 1000
+
+// manyNames returns a store with n tiny objects under prefix.
+func manyNames(prefix string, n int) *origin.Memory {
+	m := origin.NewMemory()
+	for i := range n {
+		m.PutReader(fmt.Sprintf("%s/shard-%08d.tar", prefix, i),
+			dataset.Tiled{Tile: tile(), Shift: int64(i), Size: 100_000}, 100_000, fmt.Sprintf("%032x", i))
+	}
+	return m
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -60,40 +59,6 @@ func readFile(path string, size int64) (time.Duration, error) {
 		return 0, fmt.Errorf("read %s: %d bytes, want %d", path, sum, size)
 	}
 	return time.Since(begin), nil
-}
-
-// randomRead performs count random 4 KiB reads in each of 8 threads and returns reads per second.
-func randomRead(path string, size int64, count int, seed uint64) (float64, error) {
-	const threads = 8
-	const length = 4096
-	var wg sync.WaitGroup
-	errs := make([]error, threads)
-	begin := time.Now()
-	for i := range threads {
-		wg.Go(func() {
-			fd, err := open(path)
-			if err != nil {
-				errs[i] = err
-				return
-			}
-			defer syscall.Close(fd)
-			rng := rand.New(rand.NewPCG(seed, uint64(i)))
-			buf := make([]byte, length)
-			for range count {
-				off := rng.Int64N(size/length) * length
-				n, err := syscall.Pread(fd, buf, off)
-				for errors.Is(err, syscall.EINTR) {
-					n, err = syscall.Pread(fd, buf, off)
-				}
-				if n != length || err != nil {
-					errs[i] = fmt.Errorf("read %s at %d: %d bytes, %w", path, off, n, err)
-					return
-				}
-			}
-		})
-	}
-	wg.Wait()
-	return float64(threads*count) / time.Since(begin).Seconds(), errors.Join(errs...)
 }
 
 // atOnce calls f(0) through f(n-1) concurrently and returns the elapsed time.
@@ -154,27 +119,5 @@ func parallelGet(c *http.Client, url string, size int64, connections int, part i
 	})
 }
 
-// readTimed is like readFile and also returns the time to the first MiB.
-func readTimed(path string, size int64) (whole, first time.Duration, err error) {
-	begin := time.Now()
-	fd, err := open(path)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer syscall.Close(fd)
-	buf := make([]byte, readBytes)
-	for sum := int64(0); sum < size; {
-		n, err := syscall.Read(fd, buf)
-		if errors.Is(err, syscall.EINTR) {
-			continue
-		}
-		if err != nil || n == 0 {
-			return 0, 0, fmt.Errorf("read %s at %d of %d: %d bytes, %w", path, sum, size, n, err)
-		}
-		if first == 0 {
-			first = time.Since(begin)
-		}
-		sum += int64(n)
-	}
-	return time.Since(begin), first, nil
-}
+// getPartBytes is the range of the parallel GET; S3's guidance is 8 to 16 MiB.
+const getPartBytes = 8 << 20

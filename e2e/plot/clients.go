@@ -67,7 +67,7 @@ func readBars(in io.Reader) (bars []bar, _ error) {
 
 // drawBars renders sorted bars as SVG, on a linear scale that starts at zero.
 func drawBars(bars []bar) []byte {
-	const header, row, labels, longest = 60, 32, 180, 390 // pixels
+	const width, header, row, labels, longest = 640, 60, 32, 180, 390 // pixels
 	var b bytes.Buffer
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %[1]d %[2]d" width="%[1]d" height="%[2]d" font-family="sans-serif" font-size="13">
 <rect width="%[1]d" height="%[2]d" fill="white"/>
