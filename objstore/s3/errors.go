@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -45,20 +47,11 @@ func (r *ResponseError) Error() string {
 	return b.String()
 }
 
-// errorXML is the body of an error response. Any field may be missing.
-type errorXML struct {
-	XMLName   xml.Name `xml:"Error"`
-	Code      string
-	Message   string
-	RequestID string `xml:"RequestId"`
-	Region    string
-}
-
 // parseError parses an error response. Some servers repeat the code in a header, which is the only
 // source for a HEAD.
 func parseError(x *exchange) *ResponseError {
 	r := &ResponseError{status: x.status}
-	var e errorXML
+	var e minio.ErrorResponse
 	if err := xml.Unmarshal(bytes.TrimSpace(x.errorBody), &e); err == nil {
 		r.code, r.message, r.request, r.region = e.Code, e.Message, e.RequestID, e.Region
 	}
@@ -260,10 +253,11 @@ func embeddedError(op objstore.Op, x *exchange) error {
 	if x.status != http.StatusOK || x.header.Get("Content-Range") != "" {
 		return nil
 	}
-	x.errorBody, _ = io.ReadAll(io.LimitReader(x.body, maxErrorBytes)) // a partial body is still useful
-	if rootElement(x.errorBody) != "Error" {
+	data, _ := io.ReadAll(io.LimitReader(x.body, maxErrorBytes)) // a partial body is still useful
+	if rootElement(data) != "Error" {
 		return nil
 	}
+	x.errorBody = data
 	return failure(op, x)
 }
 

@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"strings"
 	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -31,20 +31,20 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 }
 
 func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.ReadCloser, error) {
-	q, err := getQuery(key, tag, off, n)
+	conditional := !s.skipIfMatch.Load()
+	opts, err := getOptions(key, tag, off, n, conditional)
 	if err != nil {
 		return nil, err
 	}
-	if s.skipIfMatch.Load() {
-		delete(q.header, "If-Match")
-	}
-	x := s.do(ctx, q)
-	if x.status == http.StatusPreconditionFailed && q.header["If-Match"] != "" &&
-		!isOtherVersion(s.checkVersion(x.header, chunk.ParseVersion(tag))) {
+	want := chunk.ParseVersion(tag)
+	x := s.getObject(ctx, key, opts)
+	if x.status == http.StatusPreconditionFailed && conditional && want.ETag != "" &&
+		!isOtherVersion(s.checkVersion(parseObject(x.header), want)) {
 		// If-Match never matches on servers with weak or unquoted ETags. It is safe to omit,
 		// because openRange checks the version of the response.
-		head := s.do(ctx, query{op: objstore.OpHead, method: http.MethodHead, key: key, params: q.params})
-		if err := s.checkVersion(head.header, chunk.ParseVersion(tag)); !head.failed() && (err == nil || errors.Is(err, errNearMatch)) {
+		head := s.statObject(ctx, key, want.ID)
+		err := s.checkVersion(head.object, want)
+		if !head.failed() && (err == nil || errors.Is(err, errNearMatch)) {
 			s.skipIfMatch.Store(true)
 			return s.get(ctx, key, tag, off, n)
 		}
@@ -52,7 +52,7 @@ func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.Read
 	if x.failed() {
 		return nil, failure(objstore.OpGet, x)
 	}
-	if errors.Is(s.checkVersion(x.header, chunk.ParseVersion(tag)), errNearMatch) {
+	if errors.Is(s.checkVersion(x.object, want), errNearMatch) {
 		if err := s.confirmVersion(ctx, key, tag); err != nil {
 			x.discard()
 			return nil, err
@@ -61,24 +61,25 @@ func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.Read
 	return s.openRange(ctx, x, tag, off, n)
 }
 
-// getQuery builds the request for a range of the version tag.
-func getQuery(key, tag string, off, n int64) (query, error) {
-	if err := checkKey(key); err != nil {
-		return query{}, err
-	}
+// getOptions returns the options of a GET for a range of the version tag. If conditional is false,
+// they omit If-Match.
+func getOptions(key, tag string, off, n int64, conditional bool) (minio.GetObjectOptions, error) {
 	v := chunk.ParseVersion(tag)
+	opts := minio.GetObjectOptions{VersionID: v.ID}
+	if err := checkKey(key); err != nil {
+		return opts, err
+	}
 	if off < 0 || n <= 0 || chunk.ContentTag(tag) == "" || v.String() != tag || cleanETag(v.ETag) != v.ETag {
-		return query{}, invalid("range [%d, +%d) of version %q", off, n, tag)
+		return opts, invalid("range [%d, +%d) of version %q", off, n, tag)
 	}
-	q := query{op: objstore.OpGet, method: http.MethodGet, key: key,
-		header: map[string]string{"Range": fmt.Sprintf("bytes=%d-%d", off, off+n-1)}}
-	if v.ETag != "" {
-		q.header["If-Match"] = `"` + v.ETag + `"`
+	err := opts.SetRange(off, off+n-1)
+	if err == nil && conditional && v.ETag != "" {
+		err = opts.SetMatchETag(v.ETag)
 	}
-	if v.ID != "" {
-		q.params = url.Values{"versionId": {v.ID}}
+	if err != nil {
+		return opts, invalid("%w", err)
 	}
-	return q, nil
+	return opts, nil
 }
 
 // rangeGrace is how long a server may ignore every Range header before that is a permanent error.
@@ -87,7 +88,7 @@ const rangeGrace = 3 * time.Second
 
 // openRange returns the body of a 2xx response if it is the requested range of the version tag.
 func (s *Store) openRange(ctx context.Context, x *exchange, tag string, off, n int64) (io.ReadCloser, error) {
-	err := cmp.Or(checkEncoding(x.header), s.checkVersion(x.header, chunk.ParseVersion(tag)),
+	err := cmp.Or(checkEncoding(x.header), s.checkVersion(x.object, chunk.ParseVersion(tag)),
 		httpio.CheckRange(x.status, x.header, off, n), objstore.CheckSize(ctx, httpio.ObjectSize(x.header)))
 	if err == nil {
 		if x.header.Get("Content-Range") != "" {

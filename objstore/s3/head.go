@@ -5,8 +5,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"strconv"
-	"strings"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -26,29 +26,32 @@ func (s *Store) head(ctx context.Context, key string) (objstore.Info, error) {
 	if err := checkKey(key); err != nil {
 		return objstore.Info{}, err
 	}
-	x := s.do(ctx, query{op: objstore.OpHead, method: http.MethodHead, key: key})
+	x := s.statObject(ctx, key, "")
 	if !x.failed() {
-		if info, err := s.parseInfo(key, x.header); err == nil {
+		if info, err := s.parseInfo(key, x); err == nil {
 			return info, nil
 		}
 	} else if !inconclusive(x) {
 		return objstore.Info{}, failure(objstore.OpHead, x)
 	}
 	// A GET of the first byte yields either the metadata or an error body with the reason.
-	q := query{op: objstore.OpGet, method: http.MethodGet, key: key, header: map[string]string{"Range": "bytes=0-0"}}
-	if x = s.do(ctx, q); x.status == http.StatusRequestedRangeNotSatisfiable { // an empty object
-		q.header = nil
-		x = s.do(ctx, q)
+	var firstByte minio.GetObjectOptions
+	firstByte.Set("Range", "bytes=0-0")
+	x = s.getObject(ctx, key, firstByte)
+	if x.status == http.StatusRequestedRangeNotSatisfiable { // an empty object
+		x = s.getObject(ctx, key, minio.GetObjectOptions{})
 	}
 	if x.failed() {
 		return objstore.Info{}, failure(objstore.OpHead, x)
 	}
 	defer x.discard()
-	if contentRange := x.header.Get("Content-Range"); contentRange != "" || x.status == http.StatusPartialContent {
-		_, size, _ := strings.Cut(contentRange, "/")
-		x.header.Set("Content-Length", size)
+	switch {
+	case x.header.Get("Content-Range") != "":
+		x.object.Size = httpio.ObjectSize(x.header)
+	case x.status == http.StatusPartialContent:
+		x.object.Size = -1
 	}
-	info, err := s.parseInfo(key, x.header)
+	info, err := s.parseInfo(key, x)
 	if err != nil {
 		return info, cmp.Or(embeddedError(objstore.OpHead, x), err)
 	}
@@ -64,18 +67,18 @@ func inconclusive(x *exchange) bool {
 	return r.class() == objstore.ErrInvalid || r.code == "" && x.status == http.StatusForbidden
 }
 
-// parseInfo returns the metadata in the headers of a response for a whole object.
-func (s *Store) parseInfo(key string, h http.Header) (objstore.Info, error) {
-	if err := checkEncoding(h); err != nil {
+// parseInfo validates and returns the metadata in a successful response for a whole object.
+func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
+	if err := checkEncoding(x.header); err != nil {
 		return objstore.Info{}, err
 	}
-	size, err := strconv.ParseInt(h.Get("Content-Length"), 10, 64)
-	if err != nil || size < 0 || size > chunk.MaxObjectBytes {
-		return objstore.Info{}, fmt.Errorf("invalid object size %q in the response", httpio.Clip(h.Get("Content-Length")))
+	object := x.object
+	if object.Size < 0 || object.Size > chunk.MaxObjectBytes {
+		return objstore.Info{}, fmt.Errorf("missing or invalid object size (%d) in the response", object.Size)
 	}
-	info := objstore.Info{Key: key, Size: size, ModTime: parseTime(h.Get("Last-Modified"))}
-	if info.ETag = s.version(cleanETag(h.Get("ETag")), info.ModTime).String(); info.ETag == "" {
+	tag := s.version(cleanETag(object.ETag), object.LastModified).String()
+	if tag == "" {
 		return objstore.Info{}, invalid("%w", errNoValidator)
 	}
-	return info, nil
+	return objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -48,9 +49,9 @@ func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 	if err != nil {
 		return objstore.Page{}, err
 	}
-	x := s.do(ctx, listQuery(req, v1))
+	x := s.sendListing(ctx, listParams(req, v1))
 	if x.failed() && !v1 && req.Token == "" && rejectsAPI(x) {
-		if y := s.do(ctx, listQuery(req, true)); !y.failed() || y.status == http.StatusNotFound {
+		if y := s.sendListing(ctx, listParams(req, true)); !y.failed() || y.status == http.StatusNotFound {
 			s.v1.Store(true)
 			x = y
 		}
@@ -172,8 +173,16 @@ func decodeListing(data []byte, root string, v any) error {
 	}
 }
 
-// listQuery builds the request for one page.
-func listQuery(req objstore.ListRequest, v1 bool) query {
+// sendListing requests one page of a listing.
+func (s *Store) sendListing(ctx context.Context, params url.Values) *exchange {
+	return s.do(ctx, func(r *route, id aws.Credentials) *exchange {
+		req := newRequest(ctx, http.MethodGet, r.url(s.cfg.Bucket, "", params))
+		return s.send(s.sign(req, r, id))
+	})
+}
+
+// listParams returns the query for one page.
+func listParams(req objstore.ListRequest, v1 bool) url.Values {
 	req.Token, _ = splitToken(req.Token)
 	limit := req.Limit
 	if limit <= 0 || limit > maxPageEntries {
@@ -196,7 +205,7 @@ func listQuery(req objstore.ListRequest, v1 bool) query {
 	case req.Token != "":
 		params.Set("marker", req.Token[len(tokenV1):])
 	}
-	return query{op: objstore.OpList, method: http.MethodGet, params: params}
+	return params
 }
 
 // rejectsAPI reports whether an error response may mean that the server lacks the requested API.

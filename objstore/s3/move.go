@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"golang.org/x/sync/errgroup"
 
@@ -25,43 +26,64 @@ const (
 // A copySource is an object with the headers that a copy preserves.
 type copySource struct {
 	objstore.Info
-	path     string // value of copySourceHeader
-	metadata map[string]string
+	bucket    string
+	versionID string // escaped for a query, which minio-go does not do; "" means the current version
+	metadata  map[string]string
 }
 
 // statSource returns the given version of an object, or the current one if versionID is empty.
-func (w *Writer) statSource(ctx context.Context, key, versionID string) (src copySource, err error) {
-	q := query{method: http.MethodHead, key: key}
-	src.path = s3utils.EncodePath(w.store.cfg.Bucket + "/" + key)
-	if versionID != "" {
-		q.params = url.Values{"versionId": {versionID}}
-		src.path += "?" + q.params.Encode()
-	}
-	res, err := w.call(ctx, q)
+func (w *Writer) statSource(ctx context.Context, key, versionID string) (copySource, error) {
+	head, err := w.stat(ctx, key, versionID)
 	if err != nil {
-		return src, err
+		return copySource{}, err
 	}
-	src.metadata = make(map[string]string)
-	for name := range res.header {
+	src := copySource{bucket: w.store.cfg.Bucket, versionID: url.QueryEscape(versionID), metadata: map[string]string{}}
+	for name := range head.header {
 		if name == "Content-Type" || name == "Content-Encoding" || strings.HasPrefix(name, "X-Amz-Meta-") {
-			src.metadata[name] = res.header.Get(name)
+			src.metadata[name] = head.header.Get(name)
 		}
 	}
-	src.Info, err = w.store.parseInfo(key, res.header)
+	src.Info, err = w.store.parseInfo(key, head)
 	return src, err
 }
 
+func (src copySource) sendWhole(ctx context.Context, w *Writer, u upload) (string, error) {
+	header := map[string]string{
+		copySourceHeader + "-If-Match": quotedETag(src.ETag),
+		"X-Amz-Metadata-Directive":     "REPLACE",
+	}
+	for name, values := range u.options().Header() { // CopyObject ignores these options
+		header[name] = values[0]
+	}
+	from := minio.CopySrcOptions{VersionID: src.versionID}
+	bucket := w.store.cfg.Bucket
+	var result minio.ObjectInfo
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		result, err = core.CopyObject(ctx, src.bucket, src.Key, bucket, key, header, from, minio.PutObjectOptions{})
+		return err
+	}
+	_, err := w.call(ctx, call{method: http.MethodPut, key: u.key, invoke: invoke})
+	return result.ETag, err
+}
+
+func (src copySource) sendPart(ctx context.Context, w *Writer, p part) (string, error) {
+	header := map[string]string{copySourceHeader + "-If-Match": quotedETag(src.ETag)}
+	if src.versionID != "" { // CopyObjectPart has no option for it
+		header[copySourceHeader] = s3utils.EncodePath(src.bucket+"/"+src.Key) + "?versionId=" + src.versionID
+	}
+	bucket := w.store.cfg.Bucket
+	var result minio.CompletePart
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		result, err = core.CopyObjectPart(ctx, src.bucket, src.Key, bucket, key,
+			p.uploadID, p.number, p.off, p.size, header)
+		return err
+	}
+	_, err := w.call(ctx, call{method: http.MethodPut, key: p.key, invoke: invoke})
+	return result.ETag, err
+}
+
 func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) (objstore.Info, error) {
-	return w.write(ctx, upload{key: to, size: src.Size, previous: previous, metadata: src.metadata,
-		setContent: func(q *query, off, n int64) {
-			q.header[copySourceHeader] = src.path
-			q.header[copySourceHeader+"-If-Match"] = quotedETag(src.ETag)
-			if n == src.Size {
-				q.header["X-Amz-Metadata-Directive"] = "REPLACE"
-			} else {
-				q.header[copySourceHeader+"-Range"] = fmt.Sprintf("bytes=%d-%d", off, off+n-1)
-			}
-		}})
+	return w.write(ctx, upload{key: to, size: src.Size, previous: previous, metadata: src.metadata, source: src})
 }
 
 // CopyFrom makes a server-side copy of an object version in a bucket of the same endpoint. The error

@@ -113,7 +113,9 @@ func TestIgnoredRangeBecomesPermanent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := new(Store)
 		permanent := func() bool {
-			_, err := s.openRange(t.Context(), &exchange{status: 200, header: http.Header{"Etag": {"e"}}, body: http.NoBody}, "e", 1, 1)
+			header := http.Header{"Etag": {"e"}}
+			x := &exchange{status: 200, header: header, object: parseObject(header), body: http.NoBody}
+			_, err := s.openRange(t.Context(), x, "e", 1, 1)
 			return objstore.IsPermanent(err)
 		}
 		if permanent() {

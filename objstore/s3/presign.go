@@ -18,15 +18,21 @@ const maxPresignTTL = 7 * 24 * time.Hour
 
 // Presign implements [objstore.Presigner].
 func (s *Store) Presign(ctx context.Context, key, etag string, ttl time.Duration) (string, error) {
-	q, err := getQuery(key, withoutNullID(etag), 0, 1)
+	opts, err := getOptions(key, withoutNullID(etag), 0, 1, !s.skipIfMatch.Load())
 	if err != nil {
 		return "", s.fail(objstore.OpGet, key, err)
 	}
-	header := make(http.Header)
-	if match := q.header["If-Match"]; match != "" && !s.skipIfMatch.Load() {
-		header.Set("If-Match", match)
+	header := opts.Header()
+	header.Del("Range") // the holder chooses it
+	return s.presign(ctx, http.MethodGet, key, versionParams(opts.VersionID), header, ttl)
+}
+
+// versionParams returns the query that selects a version, or nil if id is empty.
+func versionParams(id string) url.Values {
+	if id == "" {
+		return nil
 	}
-	return s.presign(ctx, http.MethodGet, key, q.params, header, ttl)
+	return url.Values{"versionId": {id}}
 }
 
 // PresignHead implements [objstore.Presigner].
@@ -40,7 +46,7 @@ func (s *Store) PresignList(ctx context.Context, req objstore.ListRequest, ttl t
 	if err != nil {
 		return "", fmt.Errorf("presign a listing of s3://%s/%s: %w", s.cfg.Bucket, req.Prefix, err)
 	}
-	return s.presign(ctx, http.MethodGet, "", listQuery(req, v1).params, make(http.Header), ttl)
+	return s.presign(ctx, http.MethodGet, "", listParams(req, v1), make(http.Header), ttl)
 }
 
 // presign signs one request. An empty key addresses the bucket.
@@ -65,8 +71,8 @@ func (s *Store) presign(ctx context.Context, method, key string, params url.Valu
 		header.Set(payerHeader, "requester")
 	}
 	r := s.route.Load()
-	req := &http.Request{Method: method, Header: header, URL: r.url(s.cfg.Bucket, key, params)}
-	req.Host = req.URL.Host
+	req := newRequest(ctx, method, r.url(s.cfg.Bucket, key, params))
+	req.Header = header
 	req = signer.PreSignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region, int64(ttl/time.Second))
 	req.URL.RawQuery = strings.ReplaceAll(req.URL.RawQuery, "+", "%20") // match the signed form
 	return req.URL.String(), nil

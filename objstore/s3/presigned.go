@@ -14,7 +14,6 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
 // A presignedStore makes the one request that a presigned URL allows. It signs nothing.
@@ -24,6 +23,15 @@ type presignedStore struct {
 }
 
 var _ objstore.Store = presignedStore{}
+
+// A query is the request that a presigned URL must allow.
+type query struct {
+	op     objstore.Op
+	method string
+	key    string // "" addresses the bucket
+	params url.Values
+	header http.Header
+}
 
 // WithPresignedURL returns a store that sends g over the connections of s. The URL must match the
 // endpoint, bucket and key of the request. Failures that the signer could avoid by sending the
@@ -43,14 +51,17 @@ func (g presignedStore) Get(ctx context.Context, key, etag string, off, n int64)
 }
 
 func (g presignedStore) get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	q, err := getQuery(key, etag, off, n)
+	opts, err := getOptions(key, etag, off, n, true)
 	if err != nil {
 		return nil, err
 	}
-	x, err := g.do(ctx, q)
+	x, err := g.do(ctx, query{
+		op: objstore.OpGet, method: http.MethodGet, key: key, params: versionParams(opts.VersionID), header: opts.Header(),
+	})
 	if err != nil {
 		return nil, err
 	}
+	x.object = parseObject(x.header)
 	body, err := g.s.openRange(ctx, x, etag, off, n)
 	if errors.Is(err, errNearMatch) {
 		return nil, badURL("the version needs confirmation")
@@ -75,7 +86,9 @@ func (g presignedStore) head(ctx context.Context, key string) (objstore.Info, er
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	info, err := g.s.parseInfo(key, x.header)
+	x.discard()
+	x.object = parseObject(x.header)
+	info, err := g.s.parseInfo(key, x)
 	if err != nil {
 		return info, badURL("%s", err.Error())
 	}
@@ -96,11 +109,11 @@ func (g presignedStore) list(ctx context.Context, req objstore.ListRequest) (obj
 	if err != nil {
 		return objstore.Page{}, err
 	}
-	q := listQuery(req, v1)
-	if q.params.Get("list-type") != g.param("list-type") && req.Token == "" { // the signer chose the other API version
-		q = listQuery(req, !v1)
+	params := listParams(req, v1)
+	if params.Get("list-type") != g.param("list-type") && req.Token == "" { // the signer chose the other API version
+		params = listParams(req, !v1)
 	}
-	x, err := g.do(ctx, q)
+	x, err := g.do(ctx, query{op: objstore.OpList, method: http.MethodGet, params: params})
 	if err != nil {
 		return objstore.Page{}, err
 	}
@@ -121,35 +134,15 @@ func (g presignedStore) do(ctx context.Context, q query) (*exchange, error) {
 	if err != nil {
 		return nil, err
 	}
-	x := new(exchange)
-	req, err := http.NewRequestWithContext(withExchange(ctx, x), q.method, u.Scheme+"://"+u.Host, nil)
-	if err != nil {
-		return nil, badURL("malformed")
-	}
-	req.URL, req.Host = u, u.Host
-	for k, v := range q.header {
-		req.Header.Set(k, v)
-	}
+	req := newRequest(ctx, q.method, u)
+	maps.Copy(req.Header, q.header)
 	if strings.Contains(params.Get("X-Amz-SignedHeaders"), strings.ToLower(payerHeader)) {
 		req.Header.Set(payerHeader, "requester")
 	}
 	if !strings.Contains(params.Get("X-Amz-SignedHeaders"), "if-match") {
 		req.Header.Del("If-Match")
 	}
-	req.Header.Set("User-Agent", httpio.UserAgent)
-	res, err := g.s.http.Do(req)
-	switch {
-	case err != nil && x.err == nil:
-		x.err = err
-		if wrapped := (*url.Error)(nil); errors.As(err, &wrapped) {
-			x.err = wrapped.Err // drop the URL
-		}
-	case err == nil && q.method == http.MethodHead:
-		_ = res.Body.Close() // empty
-	}
-	if x.err != nil {
-		x.err = httpio.Transient(ctx, x.err)
-	}
+	x := g.s.send(req)
 	if x.failed() {
 		return nil, presignedFailure(q.op, x, params)
 	}

@@ -9,6 +9,8 @@ import (
 	"io"
 	"net/http"
 
+	"github.com/minio/minio-go/v7"
+
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -18,12 +20,12 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 	if err := checkKey(key); err != nil {
 		return nil, "", err
 	}
-	q := query{op: objstore.OpGet, method: http.MethodGet, key: key}
+	var opts minio.GetObjectOptions
 	if known != "" {
-		q.header = map[string]string{"If-None-Match": quotedETag(known)}
+		opts.Set("If-None-Match", quotedETag(known))
 	}
 	err = objstore.Repeat(ctx, w.timeout, func() (err error) {
-		x := w.store.do(ctx, q)
+		x := w.store.getObject(ctx, key, opts)
 		defer x.discard()
 		switch {
 		case x.status == http.StatusNotModified && known != "":
@@ -32,10 +34,11 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 		case x.failed():
 			return httpio.Transient(ctx, failure(objstore.OpHead, x))
 		}
-		if version = cleanETag(x.header.Get("ETag")); version == "" {
+		version = cleanETag(x.object.ETag)
+		if version == "" {
 			return errNoValidator
 		}
-		data, err = w.Loads.ReadAll(ctx, x.body, httpio.ObjectSize(x.header), limit)
+		data, err = w.Loads.ReadAll(ctx, x.body, x.object.Size, limit)
 		return httpio.Transient(ctx, err)
 	})
 	if err != nil {
@@ -46,19 +49,19 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 
 // Swap implements [objstore.Register]. It does not queue behind uploads.
 func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
-	res, err := w.callNow(ctx, query{method: http.MethodPut, key: key, header: upload{previous: previous}.condition(),
-		body: io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))})
+	content := io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))
+	etag, err := w.putObject(ctx, key, content, replacing(previous))
 	if errors.Is(err, objstore.ErrNotExist) { // If-Match on a deleted object
 		err = fmt.Errorf("write %q: %w", key, objstore.ErrChanged)
 	}
-	return cleanETag(res.ETag), err
+	return cleanETag(etag), err
 }
 
 // Prepare implements [objstore.Uploader] with a multipart upload.
 func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
 	m, err := w.sendParts(ctx, upload{
 		key: u.Key, size: u.Size, metadata: w.mark(map[string]string{}), progress: u.Progress,
-		setContent: func(q *query, off, n int64) { q.body = io.NewSectionReader(u.Open(), off, n) },
+		source: localSource{open: u.Open},
 	})
 	if err != nil {
 		return "", err
@@ -81,8 +84,8 @@ func (w *Writer) Complete(ctx context.Context, key, token, previous string) (obj
 		return objstore.Info{}, err
 	}
 	u := upload{key: key, size: m.Size, previous: previous, metadata: map[string]string{writeIDHeader: m.WriteID}}
-	res, err := w.complete(ctx, u, m)
-	return w.confirm(ctx, u, res, err)
+	etag, err := w.complete(ctx, u, m)
+	return w.confirm(ctx, u, etag, err)
 }
 
 // Abort implements [objstore.Uploader].

@@ -3,33 +3,16 @@ package s3
 import (
 	"cmp"
 	"context"
-	"io"
 	"net/http"
-	"net/url"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/s3utils"
 	"github.com/minio/minio-go/v7/pkg/signer"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
-	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
-
-// A query is a request without its route and signature.
-type query struct {
-	op     objstore.Op
-	method string
-	key    string // "" addresses the bucket
-	params url.Values
-	header map[string]string
-
-	body       *io.SectionReader // may be nil
-	bodySHA256 string            // hexadecimal
-}
 
 // payerHeader accepts requester-pays charges.
 const payerHeader = "X-Amz-Request-Payer"
@@ -38,93 +21,34 @@ const payerHeader = "X-Amz-Request-Payer"
 // credentials.
 const maxRounds = 4
 
-// do sends q. It sends it again only if the response shows how to correct the request.
-func (s *Store) do(ctx context.Context, q query) *exchange {
-	if s.cfg.RequesterPays {
-		header := map[string]string{payerHeader: "requester"}
-		for k, v := range q.header {
-			header[k] = v
-		}
-		q.header = header
-	}
+// do runs attempt. It runs it again only if the response shows how to correct the request.
+func (s *Store) do(ctx context.Context, attempt func(*route, aws.Credentials) *exchange) *exchange {
 	for round := 1; ; round++ {
 		r := s.route.Load()
 		used, err := s.creds.get(ctx)
 		if err != nil {
 			return &exchange{err: err}
 		}
-		x := s.send(ctx, r, q, used)
+		x := attempt(r, used)
 		if !x.failed() || round == maxRounds || ctx.Err() != nil || !s.adapt(ctx, r, x, used) {
 			return x
 		}
 	}
 }
 
-// send makes one attempt.
-func (s *Store) send(ctx context.Context, r *route, q query, id aws.Credentials) *exchange {
-	isRead := q.method == http.MethodGet || q.method == http.MethodHead
-	if !isRead || r.core == nil || q.key == "" || s3utils.CheckValidObjectName(q.key) != nil {
-		return s.direct(ctx, r, q, id)
+// sign adds the requester-pays header to req and replaces its signature. A request with a body must
+// already have the hash of that body.
+func (s *Store) sign(req *http.Request, r *route, id aws.Credentials) *http.Request {
+	if s.cfg.RequesterPays {
+		req.Header.Set(payerHeader, "requester")
 	}
-	x := new(exchange)
-	opts := minio.GetObjectOptions{VersionID: q.params.Get("versionId")}
-	for k, v := range q.header {
-		opts.Set(k, v)
+	req.Header.Del("Authorization")
+	req.Header.Del("X-Amz-Security-Token")
+	if !id.HasKeys() {
+		return req
 	}
-	var err error
-	if q.method == http.MethodHead {
-		_, err = r.core.StatObject(withExchange(ctx, x), s.cfg.Bucket, q.key, opts)
-	} else {
-		_, _, _, err = r.core.GetObject(withExchange(ctx, x), s.cfg.Bucket, q.key, opts)
-	}
-	switch {
-	case err == nil || x.status > 299:
-	case x.status != 0 && x.err == nil:
-		// minio-go rejected a header of a successful response, such as an unusual date format.
-		x.discard()
-		return s.direct(ctx, r, q, id)
-	case x.err == nil:
-		x.err = err // minio-go sent no request
-	}
-	if x.err != nil {
-		x.err = httpio.Transient(ctx, x.err)
-	}
-	return x
-}
-
-// direct makes one attempt that uses minio-go only for signing.
-func (s *Store) direct(ctx context.Context, r *route, q query, id aws.Credentials) *exchange {
-	x := new(exchange)
-	req, err := http.NewRequestWithContext(withExchange(ctx, x), q.method, r.scheme+"://"+r.host, nil)
-	if err != nil {
-		return &exchange{err: invalid("%w", err)}
-	}
-	req.URL = r.url(s.cfg.Bucket, q.key, q.params)
-	req.Host = req.URL.Host
-	if q.body != nil && q.body.Size() > 0 {
-		req.ContentLength = q.body.Size()
-		req.Body = io.NopCloser(io.NewSectionReader(q.body, 0, req.ContentLength))
-	}
-	for k, v := range q.header {
-		req.Header.Set(k, v)
-	}
-	req.Header.Set("User-Agent", httpio.UserAgent)
-	if id.HasKeys() {
-		req.Header.Set("X-Amz-Content-Sha256", cmp.Or(q.bodySHA256, emptySHA256))
-		req = signer.SignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region)
-	}
-	res, err := s.http.Do(req)
-	if err != nil {
-		if x.err == nil {
-			x.err = err
-		}
-		x.err = httpio.Transient(ctx, x.err)
-		return x
-	}
-	if q.method == http.MethodHead {
-		_ = res.Body.Close() // empty
-	}
-	return x
+	req.Header.Set("X-Amz-Content-Sha256", cmp.Or(req.Header.Get("X-Amz-Content-Sha256"), emptySHA256))
+	return signer.SignV4(*req, id.AccessKeyID, id.SecretAccessKey, id.SessionToken, r.region)
 }
 
 // emptySHA256 is the SHA-256 of an empty body.

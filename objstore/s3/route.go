@@ -2,12 +2,9 @@ package s3
 
 import (
 	"cmp"
-	"context"
-	"net/http"
 	"net/url"
 	"regexp"
 	"strings"
-	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -16,7 +13,7 @@ import (
 
 // A route says how to address the bucket. It is immutable.
 type route struct {
-	core    *minio.Core // nil if minio-go would choose another host
+	core    *minio.Core
 	scheme  string
 	host    string // without the bucket
 	region  string
@@ -76,20 +73,11 @@ func (s *Store) newRoute(region string, virtual bool) (*route, error) {
 	} else {
 		r.scheme, r.host = s.base.Scheme, s.base.Host
 	}
-	core, err := s.newCore(r, credentials.New(minioProvider{s.creds}))
+	core, err := s.newCore(r)
 	if err != nil {
 		return nil, invalid("endpoint %q: %v", r.host, err)
 	}
-	// minio-go maps unknown AWS regions to us-east-1. A dummy presigned URL reveals which host it
-	// would use.
-	probe, err := s.newCore(r, credentials.NewStaticV4("probe", "probe", ""))
-	if err != nil {
-		return nil, invalid("endpoint %q: %v", r.host, err)
-	}
-	where, err := probe.Presign(context.Background(), http.MethodGet, s.cfg.Bucket, "k", time.Minute, nil)
-	if ours := r.url(s.cfg.Bucket, "k", nil); err == nil && where.Host == ours.Host && where.Path == ours.Path {
-		r.core = core
-	}
+	r.core = core
 	return r, nil
 }
 
@@ -123,18 +111,18 @@ func (cfg Config) Partition() string {
 }
 
 // newCore returns a minio-go client for r.
-func (s *Store) newCore(r *route, creds *credentials.Credentials) (*minio.Core, error) {
+func (s *Store) newCore(r *route) (*minio.Core, error) {
 	lookup := minio.BucketLookupPath
 	if r.virtual {
 		lookup = minio.BucketLookupDNS
 	}
 	core, err := minio.NewCore(r.host, &minio.Options{
-		Creds:        creds,
+		Creds:        credentials.New(minioProvider{s.creds}),
 		Secure:       r.scheme == "https",
-		Transport:    s.recorder,
-		Region:       r.region,
+		Transport:    callTransport{},
+		Region:       r.region, // prevents a GetBucketLocation request
 		BucketLookup: lookup,
-		MaxRetries:   1,
+		MaxRetries:   1, // counts the first attempt
 	})
 	if err != nil {
 		return nil, err

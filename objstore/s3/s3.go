@@ -5,9 +5,25 @@
 // [objstore.Retry] handles transient failures. Credentials and settings are resolved by the AWS
 // SDK.
 //
-// GET and HEAD use minio-go over a transport that records the raw response, because minio-go
-// discards Retry-After and the types of transport errors. Listings use only its signer, because its
-// listing calls cannot be canceled.
+// [minio.Core] makes and parses GET, HEAD, PUT, copy, delete and multipart requests. This package
+// has its own code where minio-go cannot meet a guarantee. Each test named here shows the limit in
+// minio-go alone, and fails when a new release removes it.
+//
+//   - Listings are made and parsed here. minio-go cannot cancel the request for a page
+//     (TestMinioCannotCancelListing). It takes an error or a cut listing for a complete one, and
+//     rejects the pages of some servers (TestMinioMisreadsListings). It lists versions only as a
+//     whole, without a token to resume from (TestMinioDoesNotPageVersions).
+//   - Errors are classified from the raw response. minio-go invents error codes and drops Retry-After
+//     (TestMinioLosesErrorDetails), and sleeps before it returns (TestMinioSleepsAfterLastAttempt).
+//   - Responses are checked before minio-go parses them. It reads without a limit
+//     (TestMinioReadsWithoutLimit), takes a failed copy for a success (TestMinioAcceptsFailedCopy),
+//     and rejects harmless headers and statuses (TestMinioRejectsUsableResponses).
+//   - A request is amended and signed again if minio-go cannot express it: a new AWS region or a
+//     dual-stack host, an unusual key, a conditional delete, or a write to a requester-pays bucket
+//     (TestMinioCannotExpressRequests).
+//
+// minio-go has no method that sends a URL presigned by another node. Such requests are also made
+// here, and the URLs are built with its signer so that they have the same host and query.
 package s3
 
 import (
@@ -67,13 +83,12 @@ const defaultRegion = "us-east-1"
 
 // A Store reads one S3 bucket. It is safe for concurrent use.
 type Store struct {
-	cfg      Config
-	base     *url.URL // endpoint; nil for AWS
-	cloud    bool     // the endpoint is in trustedETagHosts
-	recorder *recorder
-	http     *http.Client
-	creds    *CredentialCache
-	log      *slog.Logger
+	cfg       Config
+	base      *url.URL // endpoint; nil for AWS
+	cloud     bool     // the endpoint is in trustedETagHosts
+	transport *http.Transport
+	creds     *CredentialCache
+	log       *slog.Logger
 
 	writeSlots chan struct{} // semaphore of maxWriteRequests
 
@@ -101,8 +116,7 @@ func New(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{cfg: cfg, base: base, recorder: &recorder{base: tr}, log: cfg.Logger}
-	s.http = &http.Client{Transport: s.recorder, CheckRedirect: noRedirect}
+	s := &Store{cfg: cfg, base: base, transport: tr, log: cfg.Logger}
 	s.creds = NewCredentialCache(cfg)
 	s.cloud = base == nil || trustedETagHosts.MatchString(base.Hostname())
 	s.cfg.TrustETags = cfg.TrustETags || s.cloud
@@ -111,7 +125,7 @@ func New(cfg Config) (*Store, error) {
 
 // Bucket returns a store for another bucket that shares the connections and credentials of s.
 func (s *Store) Bucket(name string) (*Store, error) {
-	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, recorder: s.recorder, http: s.http, creds: s.creds, log: s.log}
+	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, transport: s.transport, creds: s.creds, log: s.log}
 	o.cfg.Bucket = name
 	if err := checkBucket(name); err != nil {
 		return nil, err
@@ -121,10 +135,10 @@ func (s *Store) Bucket(name string) (*Store, error) {
 
 // ShareConnections makes s use the connections of other, which must have the same CAFile, Proxy,
 // RefuseLocal and StallTimeout. It must be called before s is used.
-func (s *Store) ShareConnections(other *Store) { s.recorder.base = other.recorder.base }
+func (s *Store) ShareConnections(other *Store) { s.transport = other.transport }
 
 // Close closes idle connections. Requests in flight continue.
-func (s *Store) Close() { s.recorder.base.CloseIdleConnections() }
+func (s *Store) Close() { s.transport.CloseIdleConnections() }
 
 // Origin returns the canonical endpoint URL: lower case, without a default port or trailing slash.
 func (cfg Config) Origin() (string, error) {
@@ -204,8 +218,6 @@ func checkBucket(name string) error {
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", objstore.ErrInvalid, fmt.Errorf(format, args...))
 }
-
-func noRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
 // SameConnection reports whether cfg and other have the same options, ignoring the endpoint,
 // bucket, credentials and logger.

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net"
 	"net/http"
@@ -37,6 +38,15 @@ var paginationDefects = map[string]func(objstore.ListRequest) bool{
 		return partial != "" && r.Limit > 0 && r.Limit < 20
 	},
 	"rclone": func(r objstore.ListRequest) bool { return r.Delimiter != "" && r.Limit > 0 && r.Limit < 20 },
+}
+
+// A writeDefect lists the write features that a server lacks.
+type writeDefect struct{ conditions, partCopies, uploadTimes bool }
+
+// writeDefects holds the server defects described in docs/reference/s3-compatibility.md.
+var writeDefects = map[string]writeDefect{
+	"SeaweedFS": {partCopies: true, uploadTimes: true},
+	"rclone":    {conditions: true, partCopies: true},
 }
 
 // TestServers runs the conformance suite against real servers, whose programs must be in PATH.
@@ -72,6 +82,7 @@ func TestServers(t *testing.T) {
 				testVersions(t, target, server.versioned)
 			})
 			t.Run("Presigned", func(t *testing.T) { testPresigned(t, newTarget(t)) })
+			t.Run("Writes", func(t *testing.T) { testWrites(t, newTarget(t), writeDefects[server.name]) })
 			t.Run("Traversal", func(t *testing.T) { testTraversal(t, newTarget(t)) })
 			t.Run("Errors", func(t *testing.T) {
 				wrongKey, noBucket := cfg, cfg
@@ -192,6 +203,58 @@ func testPresigned(t *testing.T, target objstoretest.Target) {
 	info, err := s.WithPresignedURL(chunk.NewPresignedURL(signed)).Head(t.Context(), "a b+ü")
 	check(t, err)
 	wantContent(t, s, info, "data")
+}
+
+// testWrites writes, moves and deletes objects.
+func testWrites(t *testing.T, target objstoretest.Target, lacks writeDefect) {
+	ctx := t.Context()
+	s := target.Store.(*s3.Store)
+	stats := new(objstore.WriteStats)
+	w := s.Writer(time.Minute, stats)
+	for _, size := range []int{100, twoParts} {
+		data := objstoretest.Bytes(1, size)
+		key := fmt.Sprint("a b+ü/", size)
+		info, err := w.Put(ctx, key, section(data), "")
+		check(t, err)
+		info, err = w.Put(ctx, key, section(data), info.ETag)
+		check(t, err)
+		if !lacks.partCopies || size < twoParts {
+			info, err = w.Move(ctx, info, key+" moved", "")
+			check(t, err)
+		}
+		wantContent(t, s, info, string(data))
+		check(t, w.Delete(ctx, info.Key, info.ETag))
+		if _, err := s.Head(ctx, info.Key); !errors.Is(err, objstore.ErrNotExist) {
+			t.Errorf("Head after Delete: %v, want ErrNotExist", err)
+		}
+	}
+	open := func() io.ReaderAt { return strings.NewReader("x") }
+	token, err := w.Prepare(ctx, objstore.Upload{Key: "d/a b+c", Size: 1, Open: open})
+	check(t, err)
+	if !lacks.uploadTimes {
+		check(t, w.AbortUploads(ctx, "d/a b+c", time.Now().Add(time.Hour)))
+		if _, err := w.Complete(ctx, "d/a b+c", token, ""); err == nil {
+			t.Error("completed an aborted upload")
+		}
+	}
+	if n := stats.Retries.Load(); n != 0 {
+		t.Errorf("%d requests were retried", n)
+	}
+	if !lacks.conditions {
+		testWriteConditions(t, target, w) // last, because a rejected write may cost a connection and a retry
+	}
+}
+
+func testWriteConditions(t *testing.T, target objstoretest.Target, w *s3.Writer) {
+	check(t, target.Put("existing", []byte("data")))
+	for _, size := range []int{100, twoParts} {
+		for _, stale := range []string{"", "other"} {
+			_, err := w.Put(t.Context(), "existing", section(make([]byte, size)), stale)
+			if !errors.Is(err, objstore.ErrChanged) {
+				t.Errorf("Put of %d bytes over version %q: %v, want ErrChanged", size, stale, err)
+			}
+		}
+	}
 }
 
 // testVersions reads listed versions after their keys were overwritten or deleted.

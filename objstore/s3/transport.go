@@ -1,11 +1,13 @@
 package s3
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
@@ -26,13 +28,16 @@ const maxErrorBytes = 64 << 10
 type exchange struct {
 	status    int // 0 without a response
 	header    http.Header
-	body      io.ReadCloser // of a 2xx response
-	errorBody []byte        // of any other response
-	err       error         // why there is no response
+	body      io.ReadCloser    // of a 2xx response
+	object    minio.ObjectInfo // of a successful GET or HEAD of an object
+	errorBody []byte           // of an error response
+	err       error            // why there is no usable response
 }
 
-// failed reports whether x lacks a 2xx response.
-func (x *exchange) failed() bool { return x.err != nil || x.status < 200 || x.status > 299 }
+// failed reports whether x lacks a successful response.
+func (x *exchange) failed() bool {
+	return x.err != nil || x.status < 200 || x.status > 299 || x.errorBody != nil
+}
 
 // discard closes the response body.
 func (x *exchange) discard() {
@@ -41,48 +46,43 @@ func (x *exchange) discard() {
 	}
 }
 
-type exchangeKey struct{}
-
-// withExchange returns a context that makes the recorder fill in x.
-func withExchange(ctx context.Context, x *exchange) context.Context {
-	return context.WithValue(ctx, exchangeKey{}, x)
-}
-
-// A recorder is a transport that saves each response in the request's exchange. It also enforces
-// the stall timeout and drops cookies, which minio-go would otherwise send back.
-type recorder struct {
-	base *http.Transport
-}
-
-func (t *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
-	x, _ := req.Context().Value(exchangeKey{}).(*exchange)
-	if x == nil {
-		x = new(exchange)
-	}
+// roundTrip sends req once and follows no redirect. The body of the exchange has a stall timeout.
+func (s *Store) roundTrip(req *http.Request) *exchange {
 	if objstore.IsHedge(req.Context()) {
 		// The user agent appears in access logs and is not signed.
 		req = req.Clone(req.Context())
 		req.Header.Set("User-Agent", req.UserAgent()+" (hedge)")
 	}
-	res, err := httpio.RoundTrip(t.base, req)
+	res, err := httpio.RoundTrip(s.transport, req)
 	if err != nil {
-		x.err = err
-		return nil, err
+		return &exchange{err: err}
 	}
-	res.Header.Del("Set-Cookie")
-	body := res.Body
-	x.status, x.header = res.StatusCode, res.Header
+	x := &exchange{status: res.StatusCode, header: res.Header}
 	if !x.failed() {
-		x.body = body
-		return res, nil
+		x.body = res.Body
+		return x
 	}
-	errorBody, err := io.ReadAll(io.LimitReader(body, maxErrorBytes))
-	_ = body.Close() // a partial error body is still useful
-	if err != nil && len(errorBody) == 0 {
+	x.errorBody, err = io.ReadAll(io.LimitReader(res.Body, maxErrorBytes))
+	_ = res.Body.Close() // a partial error body is still useful
+	if err != nil && len(x.errorBody) == 0 {
 		x.err = fmt.Errorf("status %d: %w", res.StatusCode, err)
-		return nil, x.err
 	}
-	x.errorBody = errorBody
-	res.Body = io.NopCloser(bytes.NewReader(errorBody))
-	return res, nil
+	return x
+}
+
+// send makes a request that minio-go cannot make: a listing or a presigned request. No error
+// contains the URL.
+func (s *Store) send(req *http.Request) *exchange {
+	req.Header.Set("User-Agent", httpio.UserAgent)
+	x := s.roundTrip(req)
+	if x.err != nil {
+		x.err = httpio.Transient(req.Context(), x.err)
+	}
+	return x
+}
+
+// newRequest returns a request without a body. Unlike [http.NewRequest], it does not parse u again.
+func newRequest(ctx context.Context, method string, u *url.URL) *http.Request {
+	req := &http.Request{Method: method, URL: u, Host: u.Host, Header: make(http.Header)}
+	return req.WithContext(ctx)
 }

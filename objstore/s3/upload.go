@@ -1,19 +1,15 @@
 package s3
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/xml"
 	"errors"
 	"io"
-	"maps"
 	"net/http"
-	"net/url"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -32,35 +28,82 @@ type upload struct {
 	key, previous string
 	size          int64
 	metadata      map[string]string // headers
-	// setContent makes q carry the bytes [off, off+n).
-	setContent func(q *query, off, n int64)
-	progress   func(n int64) // called for each part; may be nil
+	source        source
+	progress      func(n int64) // called for each part; may be nil
 }
 
-func (u upload) condition() map[string]string {
-	if u.previous == "" {
-		return map[string]string{"If-None-Match": "*"}
+// options returns the condition and metadata of u for a single request.
+func (u upload) options() minio.PutObjectOptions {
+	opts := replacing(u.previous)
+	opts.UserMetadata = u.metadata
+	return opts
+}
+
+// A part is the range [off, off+size) of a multipart upload.
+type part struct {
+	key, uploadID string
+	number        int // from 1
+	off, size     int64
+}
+
+// A source supplies the content of an upload. Each method makes one request, with retries, and returns
+// the ETag of what it created.
+type source interface {
+	sendWhole(ctx context.Context, w *Writer, u upload) (etag string, err error)
+	sendPart(ctx context.Context, w *Writer, p part) (etag string, err error)
+}
+
+// A localSource is content that this node sends.
+type localSource struct {
+	open func() io.ReaderAt // called once for each part
+}
+
+func (src localSource) sendWhole(ctx context.Context, w *Writer, u upload) (string, error) {
+	if err := w.acquire(ctx); err != nil {
+		return "", err
 	}
-	return map[string]string{"If-Match": quotedETag(u.previous)}
+	defer w.release()
+	return w.putObject(ctx, u.key, io.NewSectionReader(src.open(), 0, u.size), u.options())
 }
 
-// send creates the object with one request or a multipart upload.
-func (w *Writer) send(ctx context.Context, u upload) (result, error) {
+func (src localSource) sendPart(ctx context.Context, w *Writer, p part) (string, error) {
+	if err := w.acquire(ctx); err != nil {
+		return "", err
+	}
+	defer w.release()
+	content := io.NewSectionReader(src.open(), p.off, p.size)
+	sum, err := hashContent(p.key, content)
+	if err != nil {
+		return "", err
+	}
+	opts := minio.PutObjectPartOptions{Sha256Hex: sum, DisableContentSha256: true} // as in putObject
+	bucket := w.store.cfg.Bucket
+	var result minio.ObjectPart
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		result, err = core.PutObjectPart(ctx, bucket, key, p.uploadID, p.number, fromStart(content), p.size, opts)
+		return err
+	}
+	if _, err := w.callNow(ctx, call{method: http.MethodPut, key: p.key, invoke: invoke}); err != nil {
+		return "", err
+	}
+	w.stats.Bytes.Add(p.size)
+	return result.ETag, nil
+}
+
+// send creates the object with one request or a multipart upload, and returns its ETag.
+func (w *Writer) send(ctx context.Context, u upload) (string, error) {
 	if u.size <= minPartBytes {
-		q := query{method: http.MethodPut, key: u.key, header: u.condition()}
-		maps.Copy(q.header, u.metadata)
-		u.setContent(&q, 0, u.size)
-		return w.call(ctx, q)
+		return u.source.sendWhole(ctx, w, u)
 	}
 	m, err := w.sendParts(ctx, u)
 	if err != nil {
-		return result{}, err
+		return "", err
 	}
-	res, err := w.complete(ctx, u, m)
+	etag, err := w.complete(ctx, u, m)
 	if err != nil {
 		w.cleanUp(ctx, u.key, m.UploadID)
 	}
-	return res, err
+	return etag, err
 }
 
 // cleanUp aborts a failed upload, even if ctx is done.
@@ -77,6 +120,7 @@ type multipart struct {
 	Parts             []completedPart
 }
 
+// A completedPart omits the checksums of [minio.CompletePart], which would inflate upload tokens.
 type completedPart struct {
 	PartNumber int
 	ETag       string
@@ -84,8 +128,13 @@ type completedPart struct {
 
 // sendParts starts a multipart upload and sends all parts.
 func (w *Writer) sendParts(ctx context.Context, u upload) (multipart, error) {
-	res, err := w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploads": {""}}, header: u.metadata})
-	id := res.UploadID
+	opts := minio.PutObjectOptions{UserMetadata: u.metadata}
+	var id string
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		id, err = core.NewMultipartUpload(ctx, w.store.cfg.Bucket, key, opts)
+		return err
+	}
+	_, err := w.call(ctx, call{method: http.MethodPost, key: u.key, invoke: invoke})
 	if err != nil || id == "" {
 		return multipart{}, cmp.Or(err, errNotS3)
 	}
@@ -98,14 +147,12 @@ func (w *Writer) sendParts(ctx context.Context, u upload) (multipart, error) {
 			if err := groupCtx.Err(); err != nil {
 				return err
 			}
-			q := query{method: http.MethodPut, key: u.key, header: map[string]string{},
-				params: url.Values{"uploadId": {id}, "partNumber": {strconv.Itoa(i + 1)}}}
 			off := int64(i) * partBytes
-			u.setContent(&q, off, min(partBytes, u.size-off))
-			res, err := w.call(groupCtx, q)
-			parts[i] = completedPart{i + 1, res.ETag}
+			p := part{key: u.key, uploadID: id, number: i + 1, off: off, size: min(partBytes, u.size-off)}
+			etag, err := u.source.sendPart(groupCtx, w, p)
+			parts[i] = completedPart{p.number, etag}
 			if err == nil && u.progress != nil {
-				u.progress(min(partBytes, u.size-off))
+				u.progress(p.size)
 			}
 			return err
 		})
@@ -117,29 +164,45 @@ func (w *Writer) sendParts(ctx context.Context, u upload) (multipart, error) {
 	return multipart{id, u.metadata[writeIDHeader], u.size, parts}, nil
 }
 
-func (w *Writer) complete(ctx context.Context, u upload, m multipart) (result, error) {
-	body, err := xml.Marshal(struct {
-		XMLName xml.Name `xml:"http://s3.amazonaws.com/doc/2006-03-01/ CompleteMultipartUpload"`
-		Part    []completedPart
-	}{Part: m.Parts})
-	if err != nil {
-		return result{}, err
+// complete creates the object from the parts of m and returns its ETag.
+func (w *Writer) complete(ctx context.Context, u upload, m multipart) (string, error) {
+	parts := make([]minio.CompletePart, len(m.Parts))
+	for i, p := range m.Parts {
+		parts[i] = minio.CompletePart{PartNumber: p.PartNumber, ETag: p.ETag}
 	}
-	return w.call(ctx, query{method: http.MethodPost, key: u.key, params: url.Values{"uploadId": {m.UploadID}},
-		header: u.condition(), body: io.NewSectionReader(bytes.NewReader(body), 0, int64(len(body)))})
+	opts := replacing(u.previous)
+	var result minio.UploadInfo
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		result, err = core.CompleteMultipartUpload(ctx, w.store.cfg.Bucket, key, m.UploadID, parts, opts)
+		return err
+	}
+	_, err := w.call(ctx, call{method: http.MethodPost, key: u.key, invoke: invoke})
+	return result.ETag, err
 }
 
 func (w *Writer) abort(ctx context.Context, key, id string) error {
-	_, err := w.call(ctx, query{method: http.MethodDelete, key: key, params: url.Values{"uploadId": {id}}})
+	invoke := func(ctx context.Context, core *minio.Core, key string) error {
+		return core.AbortMultipartUpload(ctx, w.store.cfg.Bucket, key, id)
+	}
+	_, err := w.call(ctx, call{method: http.MethodDelete, key: key, invoke: invoke})
 	return err
 }
 
 // AbortUploads implements [objstore.Writer]. Each call examines the first 1000 uploads.
 func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time) error {
-	res, err := w.call(ctx, query{method: http.MethodGet, params: url.Values{"uploads": {""}, "prefix": {dir}}})
-	for _, u := range res.Upload {
+	var result minio.ListMultipartUploadsResult
+	invoke := func(ctx context.Context, core *minio.Core, _ string) (err error) {
+		result, err = core.ListMultipartUploads(ctx, w.store.cfg.Bucket, dir, "", "", "", maxPageEntries)
+		return err
+	}
+	_, err := w.call(ctx, call{method: http.MethodGet, invoke: invoke})
+	if err != nil {
+		return err
+	}
+	for _, u := range result.Uploads {
+		isOld := !u.Initiated.IsZero() && u.Initiated.Before(before)
 		// Without an upload ID, the request would delete the object.
-		if t := parseTime(u.Initiated); !t.IsZero() && t.Before(before) && u.UploadID != "" && strings.HasPrefix(u.Key, dir) {
+		if isOld && u.UploadID != "" && strings.HasPrefix(u.Key, dir) {
 			err = errors.Join(err, w.abort(ctx, u.Key, u.UploadID))
 		}
 	}

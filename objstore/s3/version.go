@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -65,9 +66,10 @@ func isOtherVersion(err error) bool {
 	return errors.Is(err, objstore.ErrChanged) && !errors.Is(err, errNearMatch)
 }
 
-// checkVersion verifies that a response with header h is for the version want.
-func (s *Store) checkVersion(h http.Header, want chunk.Version) error {
-	etag, modTime := cleanETag(h.Get("ETag")), parseTime(h.Get("Last-Modified"))
+// checkVersion verifies that the object in a response has the version want.
+func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error {
+	etag := cleanETag(object.ETag)
+	modTime := object.LastModified.UTC()
 	hasETag, hasTime := want.ETag != "" && etag != "", want.ModTime != 0 && !modTime.IsZero()
 	isDigest, wantTime := hasETag && looksLikeDigest(etag), time.Unix(want.ModTime, 0).UTC()
 	var offset time.Duration
@@ -143,14 +145,14 @@ func (s *Store) listVersions(ctx context.Context, req objstore.ListRequest) (obj
 	if err != nil || req.Delimiter != "" || req.Token != "" && !markers.Has("key-marker") {
 		return objstore.Page{}, invalid("page token %q or delimiter %q", req.Token, req.Delimiter)
 	}
-	q := listQuery(objstore.ListRequest{Prefix: req.Prefix, Limit: req.Limit}, true)
-	q.params.Set("versions", "")
+	params := listParams(objstore.ListRequest{Prefix: req.Prefix, Limit: req.Limit}, true)
+	params.Set("versions", "")
 	for _, name := range []string{"key-marker", "version-id-marker"} {
 		if marker := markers.Get(name); marker != "" {
-			q.params.Set(name, marker)
+			params.Set(name, marker)
 		}
 	}
-	x := s.do(ctx, q)
+	x := s.sendListing(ctx, params)
 	switch {
 	case x.failed() && req.Token == "" && rejectsAPI(x):
 		return objstore.Page{}, invalid("%w: %w", errors.ErrUnsupported, parseError(x))

@@ -2,21 +2,19 @@ package s3
 
 import (
 	"context"
-	"encoding/xml"
-	"io"
 	"net/http"
-	"net/url"
+
+	"github.com/minio/minio-go/v7"
 )
 
 // NeverVersioned reports whether GetBucketVersioning confirms that versioning has never been
 // enabled. It returns false if the request fails.
 func (s *Store) NeverVersioned(ctx context.Context) bool {
-	x := s.do(ctx, query{method: http.MethodGet, params: url.Values{"versioning": {""}}})
-	defer x.discard()
-	var config struct {
-		XMLName xml.Name `xml:"VersioningConfiguration"`
-		Status  string
+	var config minio.BucketVersioningConfiguration
+	invoke := func(ctx context.Context, core *minio.Core, _ string) (err error) {
+		config, err = core.GetBucketVersioning(ctx, s.cfg.Bucket)
+		return err
 	}
-	return !x.failed() && xml.NewDecoder(io.LimitReader(x.body, maxErrorBytes)).Decode(&config) == nil &&
-		config.Status == ""
+	x := s.call(ctx, call{method: http.MethodGet, invoke: invoke, timeout: s.cfg.StallTimeout})
+	return !x.failed() && config.Status == ""
 }

@@ -6,12 +6,14 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -26,8 +28,6 @@ const (
 	positionHeader = "X-Amz-Meta-Shardwell-Position"
 	// maxWriteRequests bounds the concurrent write requests of a Store.
 	maxWriteRequests = 128
-	// maxResultBytes fits a page of 1000 multipart uploads with the longest keys.
-	maxResultBytes = 4 << 20
 )
 
 // A Writer implements [objstore.Writer] with conditional requests. It streams content, so its
@@ -46,139 +46,151 @@ func (s *Store) Writer(timeout time.Duration, stats *objstore.WriteStats) *Write
 	return &Writer{store: s, timeout: timeout, stats: stats}
 }
 
-// A result holds the fields of all responses that a Writer uses.
-type result struct {
-	header   http.Header
-	ETag     string
-	UploadID string `xml:"UploadId"`
-	Upload   []struct {
-		Key, Initiated string
-		UploadID       string `xml:"UploadId"`
-	}
-}
-
-// call sends q with retries when one of the store's write slots is free.
-func (w *Writer) call(ctx context.Context, q query) (result, error) {
+// acquire waits for one of the store's write slots.
+func (w *Writer) acquire(ctx context.Context) error {
 	select {
 	case w.store.writeSlots <- struct{}{}:
-		defer func() { <-w.store.writeSlots }()
-		return w.callNow(ctx, q)
+		return nil
 	case <-ctx.Done():
-		return result{}, ctx.Err()
+		return ctx.Err()
 	}
 }
 
-func (w *Writer) callNow(ctx context.Context, q query) (res result, err error) {
-	if q.key != "" || q.method != http.MethodGet {
-		if err := checkKey(q.key); err != nil {
-			return res, err
+func (w *Writer) release() { <-w.store.writeSlots }
+
+// call makes c with retries when a write slot is free.
+func (w *Writer) call(ctx context.Context, c call) (*exchange, error) {
+	if err := w.acquire(ctx); err != nil {
+		return nil, err
+	}
+	defer w.release()
+	return w.callNow(ctx, c)
+}
+
+// callNow makes c with retries.
+func (w *Writer) callNow(ctx context.Context, c call) (*exchange, error) {
+	if c.key != "" || c.method != http.MethodGet {
+		if err := checkKey(c.key); err != nil {
+			return nil, err
 		}
 	}
-	if q.body != nil {
-		hash := sha256.New()
-		if _, err := io.CopyN(hash, io.NewSectionReader(q.body, 0, q.body.Size()), q.body.Size()); err != nil {
-			return res, fmt.Errorf("read content of %q: %w", q.key, err)
-		}
-		q.bodySHA256 = hex.EncodeToString(hash.Sum(nil))
-	}
-	attempts := 0
-	err = objstore.Repeat(ctx, w.timeout, func() (err error) {
-		if attempts++; attempts > 1 {
+	c.timeout = w.timeout
+	var x *exchange
+	err := objstore.Repeat(ctx, w.timeout, func() error {
+		if x != nil {
 			w.stats.Retries.Add(1)
 		}
-		res, err = w.attempt(ctx, q)
-		return httpio.Transient(ctx, err)
+		x = w.store.call(ctx, c)
+		if x.failed() {
+			return httpio.Transient(ctx, failure(objstore.OpHead, x)) // as for HEAD, statuses have their usual meaning
+		}
+		return nil
 	})
 	if err != nil {
-		return res, fmt.Errorf("%s s3://%s/%s: %w", q.method, w.store.cfg.Bucket, q.key, err)
+		return nil, fmt.Errorf("%s s3://%s/%s: %w", c.method, w.store.cfg.Bucket, c.key, err)
 	}
-	if q.method == http.MethodPut && q.body != nil {
-		w.stats.Bytes.Add(q.body.Size())
-	}
-	return res, nil
+	return x, nil
 }
 
-func (w *Writer) attempt(ctx context.Context, q query) (res result, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	// The transport has no timeout for a server that stops reading the request.
-	stall := time.AfterFunc(w.timeout, cancel)
-	if q.body != nil {
-		q.body = io.NewSectionReader(watchedReader{q.body, stall, w.timeout}, 0, q.body.Size())
+// stat sends a HEAD with retries. An empty versionID means the current version.
+func (w *Writer) stat(ctx context.Context, key, versionID string) (*exchange, error) {
+	var object minio.ObjectInfo
+	x, err := w.call(ctx, w.store.statCall(key, versionID, &object))
+	if err != nil {
+		return nil, err
 	}
-	x := w.store.do(ctx, q)
-	stall.Stop()
-	defer x.discard()
-	if x.failed() {
-		return res, failure(objstore.OpHead, x) // as for HEAD, statuses have their usual meaning
-	}
-	res = result{header: x.header, ETag: x.header.Get("ETag")}
-	if q.method == http.MethodHead {
-		return res, nil
-	}
-	data, err := io.ReadAll(io.LimitReader(x.body, maxResultBytes))
-	switch root := rootElement(data); {
-	case err != nil:
-	case root == "Error": // copies and completions can fail after status 200
-		x.errorBody = data
-		err = failure(objstore.OpHead, x)
-	case root != "":
-		err = xml.Unmarshal(data, &res)
-	case q.method == http.MethodPost || q.header[copySourceHeader] != "":
-		err = errors.New("the response has no result")
-	}
-	return res, err
+	x.object = object
+	return x, nil
 }
 
-// A watchedReader postpones a timer on each read.
-type watchedReader struct {
-	io.ReaderAt
-	timer   *time.Timer
-	timeout time.Duration
+// putObject creates an object with one request and returns its ETag. It does not wait for a write slot.
+func (w *Writer) putObject(
+	ctx context.Context, key string, content *io.SectionReader, opts minio.PutObjectOptions,
+) (string, error) {
+	sum, err := hashContent(key, content)
+	if err != nil {
+		return "", err
+	}
+	opts.DisableContentSha256 = true // sign sum instead of using the aws-chunked encoding
+	var result minio.UploadInfo
+	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
+		result, err = core.PutObject(ctx, w.store.cfg.Bucket, key, fromStart(content), content.Size(), "", sum, opts)
+		return err
+	}
+	if _, err := w.callNow(ctx, call{method: http.MethodPut, key: key, invoke: invoke}); err != nil {
+		return "", err
+	}
+	w.stats.Bytes.Add(content.Size())
+	return result.ETag, nil
 }
 
-func (r watchedReader) ReadAt(p []byte, off int64) (int, error) {
-	r.timer.Reset(r.timeout)
-	return r.ReaderAt.ReadAt(p, off)
+// hashContent returns the SHA-256 of content in hexadecimal.
+func hashContent(key string, content *io.SectionReader) (string, error) {
+	hash := sha256.New()
+	if _, err := io.CopyN(hash, fromStart(content), content.Size()); err != nil {
+		return "", fmt.Errorf("read content of %q: %w", key, err)
+	}
+	return hex.EncodeToString(hash.Sum(nil)), nil
+}
+
+// fromStart returns a new reader of content. The transport may still be using that of an earlier attempt.
+func fromStart(content *io.SectionReader) io.Reader {
+	return io.NewSectionReader(content, 0, content.Size())
 }
 
 func quotedETag(version string) string { return `"` + chunk.ParseVersion(version).ETag + `"` }
 
+// replacing returns options that make a write fail unless the object has the version previous, or does
+// not exist if previous is empty.
+func replacing(previous string) minio.PutObjectOptions {
+	var opts minio.PutObjectOptions
+	if previous == "" {
+		opts.SetMatchETagExcept("*")
+	} else {
+		opts.SetMatchETag(chunk.ParseVersion(previous).ETag)
+	}
+	return opts
+}
+
 // Put implements [objstore.Writer].
-func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (objstore.Info, error) {
-	return w.write(ctx, upload{key: key, size: content.Size(), previous: previous, metadata: map[string]string{},
-		setContent: func(q *query, off, n int64) { q.body = io.NewSectionReader(content, off, n) }})
+func (w *Writer) Put(
+	ctx context.Context, key string, content *io.SectionReader, previous string,
+) (objstore.Info, error) {
+	source := localSource{open: func() io.ReaderAt { return content }}
+	u := upload{key: key, size: content.Size(), previous: previous, metadata: map[string]string{}, source: source}
+	return w.write(ctx, u)
 }
 
 // write performs an upload and returns the version that it created.
 func (w *Writer) write(ctx context.Context, u upload) (objstore.Info, error) {
 	w.mark(u.metadata)
-	res, err := w.send(ctx, u)
-	return w.confirm(ctx, u, res, err)
+	etag, err := w.send(ctx, u)
+	return w.confirm(ctx, u, etag, err)
 }
 
 // mark adds the headers that identify a new write to metadata, and returns metadata.
 func (w *Writer) mark(metadata map[string]string) map[string]string {
 	metadata[writeIDHeader] = fmt.Sprintf("%016x-%s", time.Now().UnixNano(), rand.Text())
-	if delete(metadata, positionHeader); w.position != "" {
+	delete(metadata, positionHeader)
+	if w.position != "" {
 		metadata[positionHeader] = w.position
 	}
 	return metadata
 }
 
 // confirm returns the version that u created, given the outcome of its last request.
-func (w *Writer) confirm(ctx context.Context, u upload, res result, err error) (objstore.Info, error) {
+func (w *Writer) confirm(ctx context.Context, u upload, etag string, err error) (objstore.Info, error) {
 	id := u.metadata[writeIDHeader]
 	if err != nil && !objstore.IsPermanent(err) {
 		return objstore.Info{}, err
 	}
 	// The version tag may include Last-Modified, which only a HEAD returns. The HEAD also detects
 	// a retry that was rejected because an earlier attempt had succeeded.
-	etag := cleanETag(res.ETag)
-	head, headErr := w.call(ctx, query{method: http.MethodHead, key: u.key})
+	etag = cleanETag(etag)
+	head, headErr := w.stat(ctx, u.key, "")
 	switch {
-	case headErr == nil && head.header.Get(writeIDHeader) == id && (err != nil || cleanETag(head.ETag) == etag):
-		return w.store.parseInfo(u.key, head.header)
+	case headErr == nil && head.header.Get(writeIDHeader) == id && (err != nil || cleanETag(head.object.ETag) == etag):
+		return w.store.parseInfo(u.key, head)
 	case errors.Is(err, objstore.ErrNotExist): // If-Match on a deleted object
 		return objstore.Info{}, fmt.Errorf("write %q: %w", u.key, objstore.ErrChanged)
 	case err != nil || etag == "":
@@ -190,19 +202,23 @@ func (w *Writer) confirm(ctx context.Context, u upload, res result, err error) (
 // Delete implements [objstore.Writer]. Some servers ignore If-Match on DELETE, so it also checks
 // the version with a HEAD. Such a server can still lose a write between the two requests.
 func (w *Writer) Delete(ctx context.Context, key, version string) error {
-	q := query{method: http.MethodDelete, key: key}
+	invoke := func(ctx context.Context, core *minio.Core, key string) error {
+		return core.RemoveObject(ctx, w.store.cfg.Bucket, key, minio.RemoveObjectOptions{})
+	}
+	remove := call{method: http.MethodDelete, key: key, invoke: invoke}
 	if version != "" {
-		switch head, err := w.call(ctx, query{method: http.MethodHead, key: key}); {
+		head, err := w.stat(ctx, key, "")
+		switch {
 		case errors.Is(err, objstore.ErrNotExist):
 			return nil
 		case err != nil:
 			return err
-		case quotedETag(cleanETag(head.ETag)) != quotedETag(version):
+		case quotedETag(cleanETag(head.object.ETag)) != quotedETag(version):
 			return fmt.Errorf("delete %q: %w", key, objstore.ErrChanged)
 		}
-		q.header = map[string]string{"If-Match": quotedETag(version)}
+		remove.ifMatch = quotedETag(version)
 	}
-	_, err := w.call(ctx, q)
+	_, err := w.call(ctx, remove)
 	if r, ok := errors.AsType[*ResponseError](err); ok && version != "" && r.status == http.StatusNotImplemented {
 		return w.Delete(ctx, key, "")
 	}
@@ -214,7 +230,11 @@ func (w *Writer) Delete(ctx context.Context, key, version string) error {
 
 // MakeDir implements [objstore.Writer] with an empty marker object.
 func (w *Writer) MakeDir(ctx context.Context, dir string) error {
-	_, err := w.call(ctx, query{method: http.MethodPut, key: dir})
+	if err := w.acquire(ctx); err != nil {
+		return err
+	}
+	defer w.release()
+	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), minio.PutObjectOptions{})
 	return err
 }
 
