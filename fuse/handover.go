@@ -10,6 +10,14 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
+// Drain waits until a writable mount has stored all changes; see [writable.FS.Drain].
+func (s *Session) Drain(ctx context.Context) error {
+	if !s.cfg.Writable {
+		return nil
+	}
+	return s.writable.Drain(ctx)
+}
+
 // Suspend makes Run return without unmounting. Users of the mount block until
 // another Session calls Adopt, provided that a duplicate of the device stays open.
 func (s *Session) Suspend(ctx context.Context) error {

@@ -30,6 +30,10 @@ type Progress struct {
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
+	// Failures counts the files that this mount could not store, and Failed is the path of the first,
+	// relative to the mount.
+	Failures int    `json:"failures,omitempty"`
+	Failed   string `json:"failed,omitempty"`
 }
 
 // Deferred is implemented by a [Backend] that acknowledges changes before the origin has them.
@@ -77,6 +81,11 @@ func (f *FS) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string, dest [
 	p, err := f.cfg.deferred().Progress(f.cfg.Context(h), end)
 	if err != nil {
 		return 0, f.cfg.Status(err, "sync", f.cfg.Prefix)
+	}
+	failures := f.nodes.outstanding()
+	if len(failures) > 0 {
+		p.Failures = len(failures)
+		p.Failed = strings.TrimPrefix(failures[0].key, f.cfg.Prefix)
 	}
 	value, _ := json.Marshal(p) // cannot fail
 	if len(dest) < len(value) {

@@ -76,7 +76,7 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 	if !s.local() && f.nodes.age(n) > lookupValidity {
 		if e, err := f.origin.stat(f.cfg.Context(&in.InHeader), s.key); err != nil {
 			return f.cfg.Status(err, "open", s.key)
-		} else if !s.matches(e, &f.cfg) {
+		} else if !s.matches(e.Entry, &f.cfg) {
 			return stale
 		}
 	}
@@ -102,7 +102,7 @@ func (f file) openWrite(thread uint32, truncate bool, out *gofuse.OpenOut) error
 	}
 	err := f.countSurplus(out.Fh, thread)
 	if err == nil && truncate {
-		err = f.truncate(0)
+		err = f.truncate(thread, 0)
 	}
 	if err != nil {
 		f.leave(out.Fh) // the kernel does not release the handle of a failed open
@@ -149,6 +149,13 @@ func (f *FS) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32, 
 		if in.Offset+uint64(len(data)) > maxFileBytes {
 			return file.discard(syscall.EFBIG)
 		}
+		if err := file.beginChange(in.Pid, in.Offset); err != nil {
+			if file.current().Dirty { // the earlier writes are incomplete without this one
+				return file.discard(err)
+			}
+			file.update(func(s *state) { s.Failed = true }) // likewise the later writes
+			return err
+		}
 		return file.modify(maxFileBytes, func(s *staging.File) error { return s.Write(f.ctx, data, int64(in.Offset)) })
 	})
 }
@@ -158,6 +165,8 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if in.Fh&writeHandle == 0 {
 		return gofuse.OK
 	}
+	f.storing.Add(1)
+	defer f.storing.Add(-1)
 	f.paths.RLock()
 	defer f.paths.RUnlock()
 	return f.withFile(in.NodeId, "close", func(file file) error { return file.flush(in.Fh, in.Pid) })
@@ -165,6 +174,8 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 
 // Fsync stores the file.
 func (f *FS) Fsync(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
+	f.storing.Add(1)
+	defer f.storing.Add(-1)
 	f.paths.RLock()
 	defer f.paths.RUnlock()
 	return f.withFile(in.NodeId, "fsync", file.commit)
@@ -201,7 +212,7 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	if err := f.join(handle, in.Pid); err != nil {
 		return err
 	}
-	err := f.truncate(in.Size)
+	err := f.truncate(in.Pid, in.Size)
 	if !isOpen {
 		defer f.leave(handle)
 		if err == nil && len(f.writers.handles) == 1 { // no close will follow

@@ -54,16 +54,16 @@ func (f *FS) setEntry(n *node, out *gofuse.EntryOut) {
 func (f *FS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
 	return f.withName(h.NodeId, name, "lookup", func(key string) error {
 		for {
-			var entry *tree.Entry
+			var found *entry
 			before := f.nodes.state(f.nodes.find(key))
 			if !before.local() {
-				if e, err := f.origin.stat(f.cfg.Context(h), key); err == nil {
-					entry = &e
+				if e, err := f.statWithTime(f.cfg.Context(h), key, before); err == nil {
+					found = &e
 				} else if !before.isDir() { // an error would detach the mounts below a directory
 					return err
 				}
 			}
-			n, err := f.nodes.resolve(key, before, entry)
+			n, err := f.nodes.resolve(key, before, found)
 			if err == nil {
 				f.setEntry(n, out)
 			}
@@ -72,6 +72,20 @@ func (f *FS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gof
 			}
 		}
 	})
+}
+
+// statWithTime is origin.stat, and also searches for the time of a directory. On S3, where that
+// costs round trips, it does so only for a directory without a node.
+func (f *FS) statWithTime(ctx context.Context, key string, known state) (entry, error) {
+	e, err := f.origin.stat(ctx, key)
+	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() || known.isDir() && f.cfg.Bucket.IsS3() {
+		return e, err
+	}
+	e.ModTime, err = f.origin.firstFileTime(ctx, key+"/")
+	if errors.Is(err, objstore.ErrPermission) { // a subdirectory does not hide its parent
+		return e, nil
+	}
+	return e, err
 }
 
 // Forget drops kernel references to a node.
@@ -127,7 +141,13 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 		}
 		n.content.Lock()
 		defer n.content.Unlock()
-		err := f.deleteObject(h.NodeId, f.nodes.state(n))
+		s := f.nodes.state(n)
+		if s.version != "" {
+			if err := f.checkDelete(h.Pid); err != nil {
+				return err
+			}
+		}
+		err := f.deleteObject(h.NodeId, s)
 		if err == nil {
 			f.nodes.update(n, unlink)
 		}
@@ -139,6 +159,9 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
 	return f.withName(h.NodeId, name, "rmdir", func(key string) error {
 		if err := f.checkEmpty(key + "/"); err != nil {
+			return err
+		}
+		if err := f.checkDelete(h.Pid); err != nil {
 			return err
 		}
 		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })

@@ -29,6 +29,8 @@ type node struct {
 	staged  *staging.File // the current content, or nil if that is the stored object
 	writers writers
 	failure error // of the first failed modification
+	// overwrites is set if the changes replace stored bytes, as opposed to appending to them.
+	overwrites bool
 
 	readerMu sync.Mutex               // guards the fields below while content is shared
 	readers  map[objstore.Info]Reader // by source
@@ -112,9 +114,23 @@ func (f file) stage(size int64) (err error) {
 	return nil
 }
 
-func (f file) truncate(size uint64) error {
+// beginChange returns an error if a failure forbids a thread to change the file from an offset on.
+func (f file) beginChange(thread uint32, offset uint64) error {
+	s := f.current()
+	if f.overwrites || s.Unlinked || offset >= uint64(s.StoredSize) {
+		return nil
+	}
+	err := f.fs.checkOverwrite(thread, s.key)
+	f.overwrites = err == nil
+	return err
+}
+
+func (f file) truncate(thread uint32, size uint64) error {
 	if size > maxFileBytes {
 		return f.discard(syscall.EFBIG)
+	}
+	if err := f.beginChange(thread, size); err != nil {
+		return err
 	}
 	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
 }
@@ -124,6 +140,9 @@ func (f file) truncate(size uint64) error {
 func (f file) discard(cause error) error {
 	f.closeStaged()
 	if s := f.current(); !s.Failed {
+		if !s.Unlinked && isFailure(cause) {
+			f.fs.nodes.addFailure(s) // first, so that a crash cannot leave a failed node without it
+		}
 		f.update(func(s *state) { s.Failed = true })
 		f.fs.nodes.lost.Add(s.key, s.Writer)
 		f.fs.cfg.Backend.Stats().Discarded.Add(1)
@@ -138,6 +157,11 @@ func (f file) commit() error {
 	case s.Failed:
 		return errDiscarded
 	case s.Dirty && !s.Unlinked:
+		if f.overwrites { // the failure may be newer than the change
+			if err := f.fs.checkKey(s.key); err != nil {
+				return f.discard(err)
+			}
+		}
 		if err := f.storeAs(s.info()); err != nil {
 			return f.discard(err)
 		}
@@ -158,6 +182,7 @@ func (f file) storeAs(target objstore.Info) error {
 		info, err := backend.Store(ctx, f.staged, target.Key, target.ETag)
 		if err == nil {
 			f.setStored(info, target)
+			f.fs.clearSuperseded(f.current().Program, info.Size)
 		}
 		return err
 	})
@@ -170,7 +195,9 @@ func (f file) setStored(info, replaced objstore.Info) {
 		s.key, s.version, s.StoredSize = info.Key, info.ETag, info.Size
 		s.Attached, s.Dirty = true, false
 	})
+	f.overwrites = false
 	f.fs.nodes.lost.Remove(info.Key)
+	f.fs.clearKey(info.Key)
 	if replaced.ETag != "" && replaced.ETag != info.ETag {
 		f.fs.cfg.Backend.Removed(replaced)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
@@ -14,6 +15,9 @@ import (
 
 // maxDirEntries bounds the memory of an open directory.
 const maxDirEntries = 1 << 20
+
+// maxTimeDepth bounds the listings that one lookup spends on the time of a directory.
+const maxTimeDepth = 8
 
 // An origin queries the current state of the bucket. Each response is newer than the call.
 type origin struct{ *Config }
@@ -61,15 +65,58 @@ func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page,
 	return first, err
 }
 
-// stat returns the entry for key, whose Kind is zero if there is none.
-func (o origin) stat(ctx context.Context, key string) (tree.Entry, error) {
+// An entry is the result of a lookup at the origin. The ModTime of a directory is that of its marker
+// or, without one, of its first file.
+type entry struct {
+	tree.Entry
+	marked bool // the directory has a marker
+}
+
+// refreshDir updates a directory's node, which outlives a removal and re-creation on another mount.
+func (e entry) refreshDir(s *state) {
+	if e.Kind != tree.Dir || e.ModTime.IsZero() || e.ModTime.UnixNano() == s.OriginTime {
+		return
+	}
+	s.OriginTime = e.ModTime.UnixNano()
+	s.ModTime = s.OriginTime
+	s.Marked = s.Marked || e.marked
+}
+
+// stat returns the entry for key, whose Kind is zero if there is none. The ModTime of a directory is
+// zero if it takes further requests; see firstFileTime.
+func (o origin) stat(ctx context.Context, key string) (entry, error) {
 	var r tree.Responses
 	var wg sync.WaitGroup
 	wg.Go(func() { r.Below, r.ListErr = o.firstPage(ctx, key+"/") })
 	r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
 	wg.Wait()
-	e, _, _, err := tree.Resolve(path.Base(key), r)
+	resolved, _, _, err := tree.Resolve(path.Base(key), r)
+	e := entry{Entry: resolved}
+	if e.Kind == tree.Dir && len(r.Below.Objects) > 0 {
+		e.ModTime = r.Below.Objects[0].ModTime
+		e.marked = r.Below.Objects[0].Key == key+"/"
+	}
 	return e, err
+}
+
+// firstFileTime returns the time of the first file or marker below dir. It is zero if there is none
+// within maxTimeDepth levels.
+func (o origin) firstFileTime(ctx context.Context, dir string) (time.Time, error) {
+	for range maxTimeDepth {
+		var first objstore.Page
+		err := o.pages(ctx, dir, 1, func(page objstore.Page) bool {
+			first = page
+			return len(page.Objects)+len(page.Prefixes) == 0
+		})
+		switch {
+		case len(first.Objects) > 0:
+			return first.Objects[0].ModTime, nil
+		case len(first.Prefixes) == 0:
+			return time.Time{}, err
+		}
+		dir = first.Prefixes[0]
+	}
+	return time.Time{}, nil
 }
 
 // checkParent returns [objstore.ErrChanged] if another node has removed or renamed the directory

@@ -18,6 +18,8 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	if in.Flags&^unix.RENAME_NOREPLACE != 0 {
 		return gofuse.EINVAL
 	}
+	f.storing.Add(1)
+	defer f.storing.Add(-1)
 	lock := f.paths.RLocker()
 	from, _ := f.childKey(in.NodeId, oldName) // repeated under the lock
 	isDir := f.nodes.state(f.nodes.find(from)).isDir()
@@ -37,7 +39,7 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		err = syscall.EEXIST
 	case isDir:
-		err = f.renameDir(in.NodeId, src, from+"/", to+"/")
+		err = f.renameDir(&in.InHeader, src, from+"/", to+"/")
 	default:
 		err = f.renameFile(&in.InHeader, src, dst, to)
 	}
@@ -64,6 +66,16 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 	defer f.lockAll(src, dst)()
 	file, old, target := file{src, f}, f.nodes.state(src), f.nodes.state(dst).info()
 	target.Key = to
+	if target.ETag != "" {
+		if err := f.checkOverwrite(h.Pid, to); err != nil {
+			return err
+		}
+	}
+	if old.Dirty && file.overwrites { // the stored content of the source is deleted
+		if err := f.checkOverwrite(h.Pid, old.key); err != nil {
+			return err
+		}
+	}
 	writer, lost := f.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
 	case old.Failed || lost && writer == caller && !old.Dirty:
@@ -93,14 +105,17 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 }
 
 // renameDir moves a directory. Open files below it follow, and are stored when they are closed.
-func (f *FS) renameDir(parent uint64, dir *node, from, to string) error {
+func (f *FS) renameDir(h *gofuse.InHeader, dir *node, from, to string) error {
 	if err := f.checkEmpty(to); err != nil {
 		return err
 	}
 	children := f.nodes.under(from)
 	defer f.lockAll(children...)()
+	if err := f.checkComplete(h.Pid, from); err != nil {
+		return err
+	}
 	var moves []objstore.Moved
-	err := f.removeFrom(parent, func(w objstore.Namespace) (err error) {
+	err := f.removeFrom(h.NodeId, func(w objstore.Namespace) (err error) {
 		moves, err = w.MoveDir(f.ctx, from, to)
 		return err
 	})

@@ -14,6 +14,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -27,7 +28,7 @@ const maxLost = 4096
 
 // attrs is the fixed-size part of a node's state. Its layout is part of handover.LayoutVersion.
 type attrs struct {
-	ID         uint64 // 0 in a free slot
+	ID         uint64 // 0 in a free slot, and in the slot of a failure
 	Lookups    uint64 // references held by the kernel
 	Size       int64  // including changes that are not stored
 	StoredSize int64
@@ -44,9 +45,20 @@ type attrs struct {
 	Marked   bool // a directory that is known to exist even when empty
 }
 
+// An extension is the part of a state that is saved at the end of its slot. Daemons that do not
+// know it leave zeros there, so they can exchange a mount with this one.
+type extension struct {
+	Program    process.Program // of attrs.Writer
+	FailedAt   time.Duration   // since boot; set only in the slot of a failure
+	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
+}
+
+var extensionOffset = slotBytes - binary.Size(extension{})
+
 // A state is the part of a node that survives a restart.
 type state struct {
 	attrs
+	extension
 	key     string // without a trailing slash
 	version string // of the stored object, or "" if there is none
 }
@@ -55,6 +67,9 @@ func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 
 // local reports whether this mount, and not the origin, has the current content.
 func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
+
+// unsaved reports whether the node has changes that are yet to be stored.
+func (s state) unsaved() bool { return s.Dirty && !s.Failed && !s.Unlinked }
 
 func (s state) info() objstore.Info {
 	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version}
@@ -81,44 +96,39 @@ type table struct {
 
 	crowded chan struct{} // signals FS.prune
 
-	mu    sync.Mutex // never held during disk or network I/O
-	byID  map[uint64]*node
-	byKey map[string]*node // attached nodes
-	free  []int64          // offsets of free slots
-	end   int64            // offset after the last slot
+	mu       sync.Mutex // never held during disk or network I/O
+	byID     map[uint64]*node
+	byKey    map[string]*node   // attached nodes
+	failures map[string]failure // by key
+	free     []int64            // offsets of free slots
+	end      int64              // offset after the last slot
 }
 
 func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
 	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
+	t.failures = make(map[string]failure)
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
 		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
 			return nil, fmt.Errorf("read node table: %w", err)
 		}
-		var r record
-		size, err := binary.Decode(buf, binary.NativeEndian, &r)
-		if err != nil || r.KeyBytes > maxKeyBytes || r.VersionBytes > chunk.MaxETagBytes {
-			return nil, errors.New("node table is corrupt")
-		}
-		if r.Attrs.ID == 0 {
+		s, err := decodeSlot(buf)
+		switch {
+		case err != nil:
+			return nil, err
+		case s.ID != 0:
+			s.Writing = false
+			t.index(&node{state: s, slot: t.end})
+		case s.key != "":
+			t.indexFailure(t.end, s)
+		default:
 			t.free = append(t.free, t.end)
-			continue
 		}
-		text := buf[size:]
-		s := state{r.Attrs, string(text[:r.KeyBytes]), string(text[r.KeyBytes:][:r.VersionBytes])}
-		if s.Writing = false; s.Dirty && !s.Failed { // the staging file ended with its process
-			s.Failed = true
-			cfg.Backend.Stats().Discarded.Add(1)
-			cfg.Logger.Warn("a restart discarded the changes to an open file", "key", s.key)
-		}
-		if s.Failed && s.Attached {
-			t.lost.Add(s.key, s.Writer)
-		}
-		t.index(&node{state: s, slot: t.end})
 	}
+	t.discardDirty()
 	cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
@@ -129,7 +139,36 @@ func loadTable(cfg *Config) (*table, error) {
 	return t, err
 }
 
-// index, save, set, insert and add require t.mu.
+func decodeSlot(buf []byte) (state, error) {
+	var r record
+	size, err := binary.Decode(buf, binary.NativeEndian, &r)
+	if err != nil || r.KeyBytes > maxKeyBytes || r.VersionBytes > chunk.MaxETagBytes {
+		return state{}, errors.New("node table is corrupt")
+	}
+	text := buf[size:]
+	s := state{attrs: r.Attrs, key: string(text[:r.KeyBytes]), version: string(text[r.KeyBytes:][:r.VersionBytes])}
+	_, err = binary.Decode(buf[extensionOffset:], binary.NativeEndian, &s.extension)
+	return s, err
+}
+
+// discardDirty fails the loaded nodes whose staging files ended with the previous process.
+func (t *table) discardDirty() {
+	for _, n := range t.byID {
+		if n.state.unsaved() {
+			t.addFailure(n.state)
+		}
+		if n.state.Dirty && !n.state.Failed {
+			t.update(n, func(s *state) { s.Failed = true })
+			t.cfg.Backend.Stats().Discarded.Add(1)
+			t.cfg.Logger.Warn("a restart discarded the changes to an open file", "key", n.state.key)
+		}
+		if n.state.Failed && n.state.Attached {
+			t.lost.Add(n.state.key, n.state.Writer)
+		}
+	}
+}
+
+// index, save, set, allocate, insert and add require t.mu.
 
 func (t *table) index(n *node) {
 	t.byID[n.state.ID] = n
@@ -146,6 +185,9 @@ func (t *table) save(slot int64, s state) error {
 	size, err := binary.Encode(buf, binary.NativeEndian, record{s.attrs, uint16(len(s.key)), uint16(len(s.version))})
 	if err == nil {
 		copy(buf[size:], s.key+s.version)
+		_, err = binary.Encode(buf[extensionOffset:], binary.NativeEndian, s.extension)
+	}
+	if err == nil {
 		file, _ := t.cfg.State.Spill()
 		_, err = file.WriteAt(buf, slot)
 	}
@@ -174,22 +216,30 @@ func detach(s *state) { s.Attached = false }
 
 func unlink(s *state) { s.Attached, s.Unlinked = false, true }
 
-func (t *table) insert(s state) (*node, error) {
+// allocate returns the offset of an unused slot.
+func (t *table) allocate() int64 {
 	if len(t.free) == 0 {
-		t.free, t.end = append(t.free, t.end), t.end+slotBytes
+		t.end += slotBytes
+		return t.end - slotBytes
 	}
 	last := len(t.free) - 1
-	n := &node{state: s, slot: t.free[last], checked: time.Now()}
+	slot := t.free[last]
+	t.free = t.free[:last]
+	return slot
+}
+
+func (t *table) insert(s state) (*node, error) {
+	n := &node{state: s, slot: t.allocate(), checked: time.Now()}
 	if err := t.save(n.slot, s); err != nil {
+		t.free = append(t.free, n.slot)
 		return nil, err
 	}
-	t.free = t.free[:last]
 	t.index(n)
 	return n, nil
 }
 
 // add binds key to a new node with one kernel reference.
-func (t *table) add(key string, e tree.Entry) (*node, error) {
+func (t *table) add(key string, e entry) (*node, error) {
 	if !t.admit() {
 		return nil, syscall.ENFILE
 	}
@@ -198,14 +248,18 @@ func (t *table) add(key string, e tree.Entry) (*node, error) {
 		Size: e.Size, StoredSize: e.Size, ModTime: e.ModTime.UnixNano(), Mode: syscall.S_IFREG | uint32(t.cfg.FileMode),
 	}}
 	if e.Kind == tree.Dir {
-		s.Mode, s.Marked = syscall.S_IFDIR|uint32(t.cfg.DirMode), !e.ModTime.IsZero()
-		s.ModTime = t.byID[gofuse.FUSE_ROOT_ID].state.ModTime
+		s.Mode = syscall.S_IFDIR | uint32(t.cfg.DirMode)
+		s.Marked = e.marked
+		if e.ModTime.IsZero() {
+			s.ModTime = t.byID[gofuse.FUSE_ROOT_ID].state.ModTime
+		}
 	} else if e.ETag == "" {
 		s.Dirty = true // a new file
 	}
 	if old := t.byKey[key]; old != nil {
 		t.set(old, detach)
 	}
+	s.OriginTime = s.ModTime
 	return t.insert(s)
 }
 
@@ -216,14 +270,14 @@ func (t *table) create(key string, kind tree.Kind) (*node, error) {
 	if old := t.byKey[key]; old != nil && old.state.local() {
 		return nil, syscall.EEXIST
 	}
-	return t.add(key, tree.Entry{Kind: kind, ModTime: time.Now()})
+	return t.add(key, entry{Entry: tree.Entry{Kind: kind, ModTime: time.Now()}, marked: true})
 }
 
 var errRaced = errors.New("name changed during the lookup")
 
 // resolve returns the node of key with a new kernel reference. before is the result of find, and e
 // is the origin's later response, or nil to keep the node.
-func (t *table) resolve(key string, before state, e *tree.Entry) (*node, error) {
+func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var now state
@@ -235,7 +289,9 @@ func (t *table) resolve(key string, before state, e *tree.Entry) (*node, error) 
 	case now.local():
 	case now.ID != before.ID || now.version != before.version || now.Failed != before.Failed:
 		return nil, errRaced
-	case e == nil || n != nil && now.matches(*e, t.cfg):
+	case e == nil:
+	case n != nil && now.matches(e.Entry, t.cfg):
+		t.set(n, e.refreshDir)
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:

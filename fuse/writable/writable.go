@@ -91,6 +91,7 @@ type FS struct {
 	// paths is held exclusively to rename a directory, and shared to use a key at the origin.
 	paths    sync.RWMutex
 	listings listings
+	storing  atomic.Int64 // running closes, fsyncs and renames
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
 	ctx    context.Context

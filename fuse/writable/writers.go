@@ -14,7 +14,10 @@ import (
 // inspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
 const inspectTimeout = 10 * time.Second
 
-var errKilled = errors.New("the writing process was killed")
+var (
+	errKilled    = errors.New("the writing process was killed")
+	errNotClosed = errors.New("the writer did not close the file")
+)
 
 // writers tracks who is writing a file: one process, and those that inherit its descriptors.
 type writers struct {
@@ -39,7 +42,12 @@ func (f file) join(handle uint64, thread uint32) error {
 	if len(w.handles) == 0 {
 		w.handles, w.processes = make(map[uint64]bool), make(map[uint32]bool)
 		w.surplus = make(map[uint64]int)
-		f.update(func(s *state) { s.Writing, s.Writer = true, id })
+		program := programOf(thread)
+		f.update(func(s *state) {
+			s.Writing = true
+			s.Writer = id
+			s.Program = program
+		})
 	} else if !w.handles[handle] && !w.processes[id] {
 		return syscall.EBUSY
 	}
@@ -69,7 +77,7 @@ func (f file) leave(handle uint64) {
 	f.update(func(s *state) { s.Writing = false })
 	if s := f.current(); !s.Unlinked {
 		if f.closeStaged(); s.Dirty {
-			_ = f.discard(errors.New("the writer did not close the file"))
+			_ = f.discard(errNotClosed)
 		}
 	}
 }

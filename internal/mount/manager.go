@@ -33,6 +33,10 @@ import (
 // suspendTimeout limits the wait for a session's in-flight requests during a handover.
 const suspendTimeout = 10 * time.Second
 
+// drainTimeout limits the wait for unsaved files at shutdown. It leaves the node time to leave the
+// cluster within the 30 s after which the process exits by force.
+const drainTimeout = 20 * time.Second
+
 // A Backend connects mounts to the cache.
 type Backend interface {
 	// Prepare verifies write access for a new mount, before it has a session.
@@ -331,19 +335,30 @@ func (mgr *Manager) survivesExit(m *Mount) bool {
 	return mgr.cfg.Keeper.holds(m) && !isClosed(mgr.cfg.Drained)
 }
 
-// Stop ends the mounts that the keeper does not hold. The others serve reads until Close.
+// Stop ends the mounts that the keeper does not hold, and hands it the writable ones, whose saves
+// need the cluster. It first waits up to drainTimeout for those saves. The others serve reads until Close.
 // Resume and all requests must have returned, and no new request may start.
 func (mgr *Manager) Stop() {
 	mgr.stopping.Store(true)
-	var stopped []*Mount
+	var wg sync.WaitGroup
 	for _, m := range mgr.table.running() {
-		if !mgr.survivesExit(m) {
-			m.cancel()
-			stopped = append(stopped, m)
-		}
+		wg.Go(func() { mgr.stop(m) })
 	}
-	for _, m := range stopped {
+	wg.Wait()
+}
+
+func (mgr *Manager) stop(m *Mount) {
+	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+	if err := m.Session.Drain(ctx); err != nil {
+		mgr.log.Error("stopping a mount with unsaved changes", "dir", m.Dir, "error", err)
+	}
+	switch {
+	case !mgr.survivesExit(m):
+		m.cancel()
 		<-m.done
+	case m.Options.Writable:
+		mgr.handOver(m)
 	}
 }
 
@@ -352,7 +367,7 @@ func (mgr *Manager) Stop() {
 func (mgr *Manager) Close() {
 	var wg sync.WaitGroup
 	for _, m := range mgr.table.running() {
-		if mgr.survivesExit(m) {
+		if mgr.survivesExit(m) && !m.handedOver.Load() {
 			wg.Go(func() { mgr.handOver(m) })
 		}
 	}

@@ -55,11 +55,10 @@ func Exit(thread uint32) (exiting, killed bool, err error) {
 	if size, err := statusField(thread, "VmSize"); size != "" || err != nil {
 		return false, false, err
 	}
-	data, err := os.ReadFile(procPath(thread, "stat"))
+	fields, err := statFields(thread)
 	if err != nil {
 		return false, false, err
 	}
-	fields := strings.Fields(string(data[strings.LastIndexByte(string(data), ')')+1:]))
 	if len(fields) <= exitCodeField {
 		return false, false, fmt.Errorf("thread %d has no exit code", thread)
 	}

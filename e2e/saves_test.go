@@ -1,0 +1,221 @@
+package e2e_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+// saveLoop is one round of a checkpoint loop that ignores the result of close. It reads the name of
+// the checkpoint from the environment, so that every round has the same command line.
+const saveLoop = `exec python3 -c 'import ctypes, glob, os
+def save(name, data):
+    fd = os.open(name, os.O_WRONLY|os.O_CREAT|os.O_TRUNC)
+    os.write(fd, data.encode())
+    ctypes.CDLL(None).close(fd)
+step = os.environ["STEP"]
+save(step, step * 1000)
+save("latest", step)
+for old in set(glob.glob("step-*")) - {step}: os.unlink(old)'`
+
+func (w writeTest) saveStep(name string) error {
+	return w.shell("export STEP=" + name + "; " + saveLoop)
+}
+
+// wantOnlyStep checks that the bucket has the given checkpoint and not the other one.
+func (w writeTest) wantOnlyStep(name, other string) {
+	w.Helper()
+	w.want("latest", name)
+	w.want(name, strings.Repeat(name, 1000))
+	w.want(other, absent)
+}
+
+// saveStalled starts saveStep and returns during its upload, which continues after release is closed.
+func (w writeTest) saveStalled(name string, release <-chan struct{}) <-chan error {
+	reached := make(chan struct{}, 1)
+	w.faultWrites(func(n int64, _ string) *origin.Fault {
+		if n != 1 {
+			return nil
+		}
+		reached <- struct{}{}
+		return &origin.Fault{Hang: release}
+	})
+	result := make(chan error, 1)
+	go func() { result <- w.saveStep(name) }()
+	select {
+	case <-reached:
+	case err := <-result:
+		w.Fatalf("the writer exited early: %v", err)
+	}
+	return result
+}
+
+// refuse makes the origin deny the uploads of one file.
+func (w writeTest) refuse(name string) {
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key != name {
+			return nil
+		}
+		return &origin.Fault{Status: 403}
+	})
+}
+
+// wantFailure checks that sync reports the given file, or succeeds if name is empty.
+func (w writeTest) wantFailure(name string) {
+	w.Helper()
+	out, err := w.c.Nodes[0].Command("sync", w.a)
+	if (err == nil) != (name == "") || !strings.Contains(fmt.Sprint(out, err), name) {
+		w.Errorf("sync = %v, %v; want the failure %q", out, err, name)
+	}
+}
+
+// SEMANTICS D12: A daemon that is told to stop first waits up to 20 s for files with changes to be
+// closed and stored.
+func TestSaveCompletesDuringShutdown(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
+	n := w.c.Nodes[0]
+	w.ok(w.saveStep("step-1"))
+	release := make(chan struct{})
+	result := w.saveStalled("step-2", release)
+	w.ok(n.Proc.Signal(syscall.SIGTERM))
+	time.AfterFunc(2*time.Second, func() { close(release) }) // longer than an idle daemon takes to exit
+	_, err := n.Proc.Wait(time.Minute)
+	w.ok(err)
+	w.ok(n.Start())
+	w.ok(<-result)
+	w.wantOnlyStep("step-2", "step-1")
+	w.wantFailure("")
+}
+
+// SEMANTICS D13: After a mount has failed to store a file, deletions and overwrites on that mount
+// return EIO and `shardwell sync` fails with the file's name, until the name is stored or the job is
+// restarted. Killed writers and lost conflicts do not count.
+func TestFailedStoreProtectsData(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
+	for name, test := range map[string]func(writeTest){
+		"operations": testOperationsAfterFailure, "restarted-job": testJobRestartAfterFailure,
+		"killed-daemon": testFailureByKilledDaemon, "not-failures": testDiscardsThatAreNotFailures,
+	} {
+		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
+	}
+}
+
+func testOperationsAfterFailure(w writeTest) {
+	w.ok(w.shell("mkdir tmp empty; for f in old latest early log tmp/a; do printf good >$f; done"))
+	early := w.create(w.a+"early", "opened before the failure")
+	w.refuse("tmp/b")
+	w.fails(w.create(w.a+"tmp/b", "lost").Close(), syscall.EIO)
+	w.c.Origin.SetFault(nil)
+	w.wantFailure("tmp/b")
+	w.fails(early.Close(), syscall.EIO)
+	w.ok(w.shell("printf unrelated >new; printf more >>log"))
+	for _, script := range []string{
+		"rm old", "rmdir empty", "printf bad >latest", "printf bad 1<>latest", "truncate -s 1 latest",
+		"mv new latest", "mv tmp final",
+	} {
+		if w.shell(script) == nil {
+			w.Errorf("%s succeeded", script)
+		}
+	}
+	for _, name := range []string{"old", "latest", "early"} {
+		w.want(name, "good")
+	}
+	w.want("log", "goodmore")
+	w.save(w.a+"tmp/b", "saved")
+	w.wantFailure("early")
+	w.save(w.a+"early", "saved")
+	w.wantFailure("")
+	w.ok(w.shell("rm old && mv new latest && mv tmp final"))
+}
+
+func testJobRestartAfterFailure(w writeTest) {
+	fail := func(name string) {
+		w.refuse(name)
+		if w.saveStep(name) == nil {
+			w.Errorf("the job succeeded without %s", name)
+		}
+		w.wantFailure(name)
+	}
+	w.ok(w.saveStep("step-1"))
+	fail("step-2")
+	if w.shell("echo done >marker; rm step-1") == nil {
+		w.Error("a later command of the job deleted the checkpoint")
+	}
+	w.wantOnlyStep("step-1", "step-2")
+
+	w.ok(w.saveStep("s")) // the same command line, although the file is much smaller
+	w.wantFailure("")
+
+	fail("step-3")
+	w.ok(w.shell("export STEP=step-4; " + saveLoop + " --resume"))
+	w.wantOnlyStep("step-4", "step-3")
+	w.wantFailure("")
+}
+
+func testFailureByKilledDaemon(w writeTest) {
+	restart := func() {
+		w.ok(w.c.Nodes[0].Crash())
+		w.ok(w.c.Nodes[0].Start())
+	}
+	w.ok(w.saveStep("step-1"))
+	result := w.saveStalled("step-2", w.Context().Done())
+	restart()
+	if <-result == nil {
+		w.Error("the job succeeded")
+	}
+	w.wantOnlyStep("step-1", "step-2")
+	restart()
+	w.wantFailure("step-2")
+	w.ok(w.saveStep("step-2"))
+	restart()
+	w.wantFailure("")
+	w.wantOnlyStep("step-2", "step-1")
+}
+
+func testDiscardsThatAreNotFailures(w writeTest) {
+	if w.shell("exec 3>killed; echo partial >&3; kill -KILL $$") == nil {
+		w.Error("the writer was not killed")
+	}
+	loser := w.create(w.a+"f", "loser")
+	w.save(w.b+"f", "winner")
+	w.fails(loser.Close(), syscall.ESTALE)
+	w.wantFailure("")
+	w.ok(os.Remove(w.a + "f"))
+}
+
+// SEMANTICS D14: On every writable mount, a directory's modification time is that of its marker
+// object, which mkdir and rename write. Without a marker it is that of the first file below it.
+func TestDirectoryTimes(t *testing.T) {
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
+	w := newWriteTest(t, c)
+	peer := mount(t, c, bucketURI+"peer/", "--writable", peerDurability)
+	local := mount(t, c, "file://"+shared, "--writable")
+	pairs := [][2]string{
+		{w.a, w.b}, {peer[c.Nodes[0]], peer[c.Nodes[1]]}, {local[c.Nodes[0]], local[c.Nodes[1]]},
+	}
+	order := rand.New(rand.NewPCG(seed, 0)).Perm(3)
+	order = append(order, order[0]) // the oldest directory is created again
+	for _, i := range order {
+		time.Sleep(1100 * time.Millisecond) // S3 has times in seconds
+		for _, pair := range pairs {
+			w.ok(w.shell(fmt.Sprintf("cd %s; rm -rf c%[2]d; mkdir c%[2]d; echo >c%[2]d/f", pair[0], i)))
+			_, err := os.Stat(fmt.Sprint(pair[1], "/c", i))
+			w.ok(err)
+		}
+		put(t, c, fmt.Sprint(w.prefix, "unmarked/c", i, "/nested/"), 1, 1)
+	}
+	want := fmt.Sprintf("c%d c%d c%d", order[3], order[2], order[1])
+	for _, pair := range append(pairs, [2]string{w.a + "unmarked", w.b + "unmarked"}) {
+		for _, dir := range pair {
+			w.ok(w.shell(fmt.Sprintf(`cd %s; got=$(echo $(ls -td c*)); echo $got; [ "$got" = %q ]`, dir, want)))
+		}
+	}
+}

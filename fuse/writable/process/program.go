@@ -1,0 +1,104 @@
+package process
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sys/unix"
+)
+
+// Indexes among the fields after the name; see proc_pid_stat(5).
+const (
+	stateField     = 3 - 3
+	parentField    = 4 - 3
+	startTimeField = 22 - 3
+)
+
+// tick is the unit of times in /proc (USER_HZ).
+const tick = 10 * time.Millisecond
+
+// A Program is one run of a command: a process and the children that it forked without exec.
+// The zero value is an unknown program, which is not running.
+type Program struct {
+	ID      uint32        // of the first process
+	Started time.Duration // since boot, rounded down to 10 ms
+	Command uint64        // hash of the command line
+}
+
+// Uptime returns the time since boot, with the clock and precision of [Program.Started].
+func Uptime() time.Duration {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // fails only for an invalid clock
+	return time.Duration(now.Nano()).Truncate(tick)
+}
+
+// ProgramOf returns the program of a thread. It can block while a process of the program is in execve.
+func ProgramOf(thread uint32) (Program, error) {
+	id, err := ID(thread)
+	if err != nil {
+		return Program{}, err
+	}
+	command, err := commandHash(thread)
+	if err != nil {
+		return Program{}, err
+	}
+	for {
+		stat, err := readStat(id)
+		if err != nil {
+			return Program{}, err
+		}
+		parentCommand, err := commandHash(stat.parent)
+		if err != nil || parentCommand != command {
+			return Program{ID: id, Started: stat.started, Command: command}, nil
+		}
+		id = stat.parent
+	}
+}
+
+// Exited reports whether the first process of p is known to have ended. It can block like [ProgramOf].
+func (p Program) Exited() bool {
+	stat, err := readStat(p.ID)
+	if err != nil {
+		return Gone(err)
+	}
+	return stat.zombie || stat.started != p.Started
+}
+
+func commandHash(thread uint32) (uint64, error) {
+	data, err := os.ReadFile(procPath(thread, "cmdline"))
+	return xxhash.Sum64(data), err
+}
+
+// statFields returns the fields of proc_pid_stat(5) that follow the name.
+func statFields(thread uint32) ([]string, error) {
+	data, err := os.ReadFile(procPath(thread, "stat"))
+	text := string(data)
+	return strings.Fields(text[strings.LastIndexByte(text, ')')+1:]), err
+}
+
+type processStat struct {
+	zombie  bool
+	parent  uint32
+	started time.Duration
+}
+
+func readStat(id uint32) (processStat, error) {
+	fields, err := statFields(id)
+	if err != nil {
+		return processStat{}, err
+	}
+	if len(fields) <= startTimeField {
+		return processStat{}, fmt.Errorf("process %d has no start time", id)
+	}
+	parent, err := strconv.ParseUint(fields[parentField], 10, 32)
+	if err != nil {
+		return processStat{}, err
+	}
+	ticks, err := strconv.ParseInt(fields[startTimeField], 10, 64)
+	zombie := fields[stateField] == "Z"
+	return processStat{zombie: zombie, parent: uint32(parent), started: time.Duration(ticks) * tick}, err
+}
