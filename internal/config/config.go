@@ -46,7 +46,7 @@ type Config struct {
 
 	Zone            string   `name:"zone" scope:"node" group:"Placement" arg:"NAME" help:"availability zone; transfers prefer peers in the same zone"`
 	Rack            string   `name:"rack" scope:"node" arg:"NAME" help:"rack; transfers prefer peers in the same rack"`
-	Weight          int      `name:"weight" scope:"node" help:"multiplier for this node's capacity-based share of the data, 1 to 64"`
+	Weight          int      `name:"weight" scope:"node" help:"this node's relative share of the data, 1 to 16"`
 	NoOwner         bool     `name:"no-owner" scope:"node" help:"read through the cluster without owning any data"`
 	ChunkSize       Bytes    `name:"chunk-size" scope:"node" help:"unit of ownership; must match on all nodes"`
 	BlockSize       Bytes    `name:"block-size" scope:"node" help:"unit of caching and checksums, a power of two; must match on all nodes"`
@@ -92,7 +92,7 @@ type Config struct {
 	VerifyReads    string      `name:"verify-reads" scope:"node,mount" arg:"MODE" help:"checksum verification: auto, or always (disables passthrough)"`
 
 	ControlSocket       string `name:"control-socket" scope:"node,client,csi" group:"Daemon" arg:"PATH" help:"Unix socket of the node's control API"`
-	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket, or systemd; keeps mounts across restarts"`
+	KeeperSocket        string `name:"keeper-socket" scope:"node" arg:"PATH" help:"shardwell-keeper socket; keeps mounts across restarts"`
 	MetricsBind         string `name:"metrics-bind" scope:"node" arg:"IP:PORT" help:"address for metrics and health checks, or off"`
 	ConsoleBind         string `name:"console-bind" scope:"node" arg:"IP:PORT" help:"address of the web console (default: off)"`
 	ConsolePasswordFile string `name:"console-password-file" scope:"node" arg:"FILE" help:"password for the console; required except on loopback"`
