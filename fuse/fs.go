@@ -73,17 +73,16 @@ func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, ra *readahead
 	}
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: store, Tars: cfg.Tars,
-		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
+		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout, OriginDown: cfg.OriginDown,
 		Missing: cfg.Budgets.hints.NewAccount(), Hints: cfg.Budgets.hints.NewAccount(),
 		Listings: cfg.Budgets.listings.NewAccount(), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
 	f.next = nextfile.New(nextfile.Config{
 		Budget: cfg.Budgets.plans, Sequences: cfg.Budgets.hints.NewAccount(),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: f.ns.Resolve, Save: cfg.State.SavePlans, Started: &stats.NextFiles, Logger: cfg.Logger,
+		Resolve: f.ns.Resolve, Started: &stats.NextFiles,
 		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
 	})
-	f.next.Restore(cfg.State.Plans())
 	f.handles = newHandleTable(cfg, f.conn, stats, f.errs)
 	f.handles.restore(f.ns.Extent)
 	return f, nil

@@ -51,10 +51,10 @@ func takeOver(t *testing.T, cfg config.Config) *fixture {
 }
 
 // awaitReconnect waits until f's mount is registered over a connection other than old.
-func (f *fixture) awaitReconnect(old fdStore) {
+func (f *fixture) awaitReconnect(old *handover.Client) {
 	eventually(f.t, "the mount is registered again", func() bool {
 		r := f.cfg.Keeper.registrationOf(f.All()[0])
-		return r != nil && r.store != old
+		return r != nil && r.client != old
 	})
 }
 
@@ -85,7 +85,7 @@ func TestMountsSurviveRestart(t *testing.T) {
 		t.Errorf("KeeperState, Resuming = %q, %d; want connected, 0", state, n)
 	}
 
-	old := second.cfg.Keeper.store()
+	old := second.cfg.Keeper.connection()
 	stopKeeper()
 	startKeeper(t, cfg)
 	second.awaitReconnect(old)
@@ -131,7 +131,7 @@ func TestAcquireWithoutKeeper(t *testing.T) {
 	if _, err := Acquire(t.Context(), cfg, TakeOverCheck, "test", discard); !errors.Is(err, handover.ErrNoKeeper) {
 		t.Errorf("check = %v, want ErrNoKeeper", err)
 	}
-	if k, err := Acquire(t.Context(), cfg, TakeOverWait, "test", discard); err != nil || k == nil || k.store() != nil {
+	if k, err := Acquire(t.Context(), cfg, TakeOverWait, "test", discard); err != nil || k == nil || k.connection() != nil {
 		t.Errorf("Acquire = %+v, %v; want a disconnected keeper", k, err)
 	}
 }
@@ -253,4 +253,26 @@ func TestReconnectToSameKeeper(t *testing.T) {
 	}
 	wantFile(t, dir+"/a", "train/a")
 	must(t, second.Unmount(t.Context(), dir))
+}
+
+func TestUnresumableMountDoesNotStopOthers(t *testing.T) {
+	cfg := keeperConfig(t)
+	startKeeper(t, cfg)
+	first := takeOver(t, cfg)
+	bad := first.mountNew("test")
+	must(t, first.All()[0].state.SetRecord([]byte("nonsense")))
+	good := first.mountNew("train")
+	if _, err := Acquire(t.Context(), cfg, TakeOverNow, "test", discard); !errors.Is(err, handover.ErrVersion) {
+		t.Errorf("Acquire while another process serves = %v, want ErrVersion", err)
+	}
+	if isClosed(first.cfg.Keeper.client.Load().Yield()) {
+		t.Error("the serving process was asked to exit")
+	}
+	first.stop()
+
+	second := takeOver(t, cfg)
+	wantFile(t, good+"/a", "train/a")
+	must(t, unix.Unmount(bad, unix.MNT_FORCE|unix.MNT_DETACH))
+	eventually(t, "the bad mount is dropped", func() bool { return second.Resuming() == 0 })
+	must(t, second.Unmount(t.Context(), good))
 }

@@ -34,7 +34,7 @@ type record struct {
 	Version     int               `json:"version"`
 	Node        string            `json:"node"` // control socket of the owning node
 	URI         string            `json:"uri"`
-	Bucket      string            `json:"bucket"` // includes the pinned commit of a Hub repository
+	Bucket      string            `json:"bucket"` // includes the commit of a Hub repository
 	Dir         string            `json:"dir"`
 	Options     map[string]string `json:"options"`
 	Snapshot    string            `json:"snapshot,omitempty"` // includes the ID
@@ -150,7 +150,7 @@ func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, att
 		}
 		if s.Ended() || time.Now().After(deadline) {
 			mgr.log.Error("cannot resume mount; abandoning it", "dir", s.Dir, "error", err)
-			if k := mgr.cfg.Keeper; k.store() == k.inheritedFrom {
+			if k := mgr.cfg.Keeper; k.connection() == k.inheritedFrom {
 				_ = k.inheritedFrom.Drop(s.ID) // on failure the keeper's own timeout applies
 			}
 			break

@@ -47,6 +47,12 @@ func (r *ResponseError) Error() string {
 	return b.String()
 }
 
+// Unavailable reports whether r is a server error other than a request to slow down.
+func (r *ResponseError) Unavailable() bool {
+	slowDown := codeClasses[r.code] == objstore.ErrThrottled && r.code != "ServiceUnavailable"
+	return r.status >= http.StatusInternalServerError && !slowDown
+}
+
 // parseError parses an error response. Some servers repeat the code in a header, which is the only
 // source for a HEAD.
 func parseError(x *exchange) *ResponseError {
