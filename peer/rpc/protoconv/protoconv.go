@@ -1,0 +1,56 @@
+// Package protoconv converts between Go values and the fields of protobuf messages.
+package protoconv
+
+import (
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+)
+
+// Slice converts each element of a list. It returns nil for an empty list.
+func Slice[From, To any](list []From, convert func(From) To) []To {
+	if len(list) == 0 {
+		return nil
+	}
+	converted := make([]To, len(list))
+	for i, v := range list {
+		converted[i] = convert(v)
+	}
+	return converted
+}
+
+// Bytes converts strings that need not be UTF-8, such as object keys, for a repeated bytes field.
+func Bytes(list []string) [][]byte {
+	return Slice(list, func(s string) []byte { return []byte(s) })
+}
+
+// Strings is the inverse of [Bytes].
+func Strings(list [][]byte) []string {
+	return Slice(list, func(b []byte) string { return string(b) })
+}
+
+// Text prepares text that is only displayed for a string field, which must be UTF-8. It replaces
+// each invalid byte with U+FFFD, as encoding/json does.
+func Text(s string) string {
+	if utf8.ValidString(s) {
+		return s
+	}
+	return string([]rune(s))
+}
+
+// EncodeTime returns the message for t, or nil for the zero time.
+func EncodeTime(t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(t)
+}
+
+// DecodeTime is the inverse of [EncodeTime]. The result is in the local time zone.
+func DecodeTime(m *timestamppb.Timestamp) time.Time {
+	if m == nil {
+		return time.Time{}
+	}
+	return m.AsTime().Local()
+}
