@@ -103,9 +103,9 @@ func explain(err error) string {
 	if strings.Contains(text, "hf://") { // Hub errors include their remedy
 		return text
 	}
-	class := control.Classify(err)
+	err = control.Classify(err)
 	for _, a := range advice {
-		if (errors.Is(err, a.class) || class == a.class) && !strings.Contains(text, a.do) {
+		if errors.Is(err, a.class) && !strings.Contains(text, a.do) {
 			return text + ": " + a.do
 		}
 	}

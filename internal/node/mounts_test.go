@@ -81,7 +81,7 @@ func TestMountOriginErrors(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := n.Mount(t.Context(), control.MountRequest{URI: c.uri, Dir: c.dir, Options: c.options})
 			wantErrorLine(t, err, c.want...)
-			if got := control.Classify(err); got != c.class && c.class != nil {
+			if got := control.Classify(err); !errors.Is(got, c.class) && c.class != nil {
 				t.Errorf("%v: class %v, want %v", err, got, c.class)
 			}
 			if got := n.Mounts(); got != 0 {

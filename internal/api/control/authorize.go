@@ -1,6 +1,10 @@
 package control
 
-import "errors"
+import (
+	"google.golang.org/grpc/codes"
+
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
+)
 
 // An Operation is a kind of request, for authorization and logging.
 type Operation string
@@ -21,7 +25,7 @@ const (
 )
 
 // ErrRefused indicates that the caller is not authorized.
-var ErrRefused = errors.New("refused")
+var ErrRefused = rpcerr.NewClass("REFUSED", codes.PermissionDenied, "refused")
 
 // Authorize reports whether caller may perform op on a node that runs as user self. Root and self
 // may do anything. Other users may only read the version and status, even with their own
@@ -43,5 +47,5 @@ func Authorize(caller Caller, self uint32, op Operation) error {
 // A refusal is an error message that matches [ErrRefused].
 type refusal string
 
-func (r refusal) Error() string        { return string(r) }
-func (r refusal) Is(target error) bool { return target == ErrRefused }
+func (r refusal) Error() string { return string(r) }
+func (r refusal) Unwrap() error { return ErrRefused }

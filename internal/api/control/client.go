@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,13 +12,15 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
 // ErrNoNode indicates that no node is listening on the socket, or that it is stopping.
-var ErrNoNode = errors.New("no node is running")
+var ErrNoNode = rpcerr.NewClass("NO_NODE", codes.Unavailable, "no node is running")
 
 const (
 	maxReplyBytes = 64 << 20 // fits the status of a large cluster
@@ -71,7 +72,7 @@ func (c *Client) Close() error { return c.conn.Close() }
 // Mount calls [Node.Mount].
 func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
-		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: credentialsToWire(req.Credentials),
+		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
 		Tenant: req.Tenant.Name, TenantDir: req.Tenant.Dir, TenantVolume: req.Tenant.Volume,
 	})
 	if err != nil {
@@ -103,15 +104,11 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 
 // Status calls [Node.Status].
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	var st Status
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
 	if err != nil {
-		return st, fromWire(err)
+		return Status{}, fromWire(err)
 	}
-	if err := json.Unmarshal(reply.GetJson(), &st); err != nil {
-		return st, fmt.Errorf("decode status: %w", err)
-	}
-	return st.normalized(), nil
+	return decodeStatus(reply.GetStatus()).normalized(), nil
 }
 
 // Refresh calls [Node.Refresh].
@@ -127,7 +124,7 @@ func (c *Client) Refresh(ctx context.Context, uri string) (RefreshResult, error)
 func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{Uri: req.URI, Options: req.Options, Credentials: credentialsToWire(req.Credentials), Members: req.Members})
+	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials), Members: req.Members})
 	if err != nil {
 		return fromWire(err)
 	}
@@ -151,7 +148,7 @@ func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) er
 func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: credentialsToWire(req.Credentials)})
+	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: EncodeCredentials(req.Credentials)})
 	if err != nil {
 		return fromWire(err)
 	}

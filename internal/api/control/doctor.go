@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"encoding/json"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 )
@@ -41,13 +40,9 @@ const (
 )
 
 // Doctor calls [Node.Doctor].
-func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (d Diagnosis, err error) {
+func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{Uri: req.URI, Options: req.Options, Bench: req.Bench})
-	if err != nil {
-		return d, fromWire(err)
-	}
-	err = json.Unmarshal(reply.GetJson(), &d)
-	return d, err
+	return decodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
 }
 
 func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*controlpb.DoctorReply, error) {
@@ -58,6 +53,5 @@ func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*co
 	if err != nil {
 		return nil, toWire(err)
 	}
-	doc, err := json.Marshal(d)
-	return &controlpb.DoctorReply{Json: doc}, toWire(err)
+	return &controlpb.DoctorReply{Diagnosis: encodeDiagnosis(d)}, nil
 }

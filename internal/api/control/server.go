@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
@@ -102,7 +101,7 @@ func (h *handlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*cont
 	}
 	reply, err := h.server.node.Mount(ctx, MountRequest{
 		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: caller,
-		Credentials: credentialsFromWire(in.GetCredentials()),
+		Credentials: DecodeCredentials(in.GetCredentials()),
 		Tenant:      auth.Tenant{Name: in.GetTenant(), Dir: in.GetTenantDir(), Volume: in.GetTenantVolume()},
 	})
 	if err != nil {
@@ -156,11 +155,7 @@ func (h *handlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*con
 	if err != nil {
 		return nil, toWire(err)
 	}
-	doc, err := json.Marshal(st.normalized())
-	if err != nil {
-		return nil, toWire(fmt.Errorf("encode status: %w", err))
-	}
-	return &controlpb.StatusReply{Json: doc}, nil
+	return &controlpb.StatusReply{Status: encodeStatus(st)}, nil
 }
 
 func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*controlpb.RefreshReply, error) {
@@ -188,7 +183,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		batch = make([]*controlpb.Entry, 0, maxReplyEntries) // gRPC may still reference the old slice
 		return err
 	}
-	req := ListRequest{URI: in.GetUri(), Options: in.GetOptions(), Caller: caller, Credentials: credentialsFromWire(in.GetCredentials()), Members: in.GetMembers()}
+	req := ListRequest{URI: in.GetUri(), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials()), Members: in.GetMembers()}
 	err = h.server.node.List(out.Context(), req, func(e Entry) error {
 		batch = append(batch, entryToWire(e))
 		if len(batch) < maxReplyEntries {
@@ -207,7 +202,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	if err != nil {
 		return err
 	}
-	req := ReadRequest{URI: in.GetUri(), Name: string(in.GetName()), Options: in.GetOptions(), Caller: caller, Credentials: credentialsFromWire(in.GetCredentials())}
+	req := ReadRequest{URI: in.GetUri(), Name: string(in.GetName()), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials())}
 	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
 		func(e Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },
@@ -239,7 +234,8 @@ func checkDir(dir string) error {
 	return nil
 }
 
-func credentialsToWire(c auth.Credentials) *controlpb.Credentials {
+// EncodeCredentials returns the message for c, or nil if c is zero.
+func EncodeCredentials(c auth.Credentials) *controlpb.Credentials {
 	if !c.Given() {
 		return nil
 	}
@@ -247,7 +243,8 @@ func credentialsToWire(c auth.Credentials) *controlpb.Credentials {
 		WebIdentityToken: c.WebIdentityToken, RoleArn: c.RoleARN, StsEndpoint: c.STSEndpoint}
 }
 
-func credentialsFromWire(w *controlpb.Credentials) auth.Credentials {
+// DecodeCredentials is the inverse of [EncodeCredentials].
+func DecodeCredentials(w *controlpb.Credentials) auth.Credentials {
 	return auth.Credentials{AccessKey: w.GetAccessKey(), SecretKey: w.GetSecretKey(), SessionToken: w.GetSessionToken(),
 		WebIdentityToken: w.GetWebIdentityToken(), RoleARN: w.GetRoleArn(), STSEndpoint: w.GetStsEndpoint()}
 }

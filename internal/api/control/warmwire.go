@@ -2,15 +2,16 @@ package control
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -40,12 +41,6 @@ func (h *warmHandlers) warmer(ctx context.Context, object string) (Warmer, Calle
 	return w, caller, nil
 }
 
-// specDocument is the JSON form of a request, without its list.
-type specDocument struct {
-	warm.Spec
-	Options map[string]string `json:"options,omitempty"`
-}
-
 type receiver interface {
 	Recv() (*controlpb.WarmRequest, error)
 }
@@ -64,11 +59,8 @@ func receiveRequest(in receiver) (req WarmRequest, action warm.Action, err error
 		}
 		if first {
 			action = warm.Action(part.GetAction())
-			var doc specDocument
-			if err := json.Unmarshal(part.GetSpec(), &doc); err != nil {
-				return req, action, &classifiedError{text: fmt.Sprintf("request: %v", err), class: ErrUsage}
-			}
-			req.Spec, req.Options = doc.Spec, doc.Options
+			req.Spec = warm.DecodeSpec(part.GetSpec())
+			req.Options = part.GetOptions()
 		}
 		if len(req.List)+len(part.GetList()) > warm.MaxListBytes {
 			return req, action, &classifiedError{text: fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes), class: ErrUsage}
@@ -91,11 +83,7 @@ func (h *warmHandlers) Start(in grpc.ClientStreamingServer[controlpb.WarmRequest
 	if err != nil {
 		return toWire(err)
 	}
-	doc, err := json.Marshal(job)
-	if err != nil {
-		return toWire(err)
-	}
-	return in.SendAndClose(&controlpb.WarmJob{Record: doc, Joined: joined})
+	return in.SendAndClose(&controlpb.WarmJob{Job: warm.EncodeJob(job), Joined: joined})
 }
 
 func (h *warmHandlers) Follow(in *controlpb.WarmID, out grpc.ServerStreamingServer[controlpb.WarmJob]) error {
@@ -104,11 +92,7 @@ func (h *warmHandlers) Follow(in *controlpb.WarmID, out grpc.ServerStreamingServ
 		return err
 	}
 	return toWire(w.FollowWarm(out.Context(), in.GetId(), func(job warm.Job) error {
-		doc, err := json.Marshal(job)
-		if err != nil {
-			return err
-		}
-		return out.Send(&controlpb.WarmJob{Record: doc})
+		return out.Send(&controlpb.WarmJob{Job: warm.EncodeJob(job)})
 	}))
 }
 
@@ -121,15 +105,7 @@ func (h *warmHandlers) Jobs(ctx context.Context, _ *controlpb.WarmJobsRequest) (
 	if err != nil {
 		return nil, toWire(err)
 	}
-	reply := &controlpb.WarmJobs{}
-	for _, job := range jobs {
-		doc, err := json.Marshal(job)
-		if err != nil {
-			return nil, toWire(err)
-		}
-		reply.Records = append(reply.Records, doc)
-	}
-	return reply, nil
+	return &controlpb.WarmJobs{Jobs: protoconv.Slice(jobs, warm.EncodeJob)}, nil
 }
 
 func (h *warmHandlers) Cancel(ctx context.Context, in *controlpb.WarmID) (*controlpb.WarmCanceled, error) {
@@ -153,22 +129,21 @@ func (h *warmHandlers) Apply(io grpc.BidiStreamingServer[controlpb.WarmRequest, 
 		return toWire(err)
 	}
 	req.Caller = caller
-	var pending [][]byte
+	var pending []*controlpb.WarmEvent
 	bytes := 0
 	flush := func() error {
 		if len(pending) == 0 {
 			return nil
 		}
 		err := io.Send(&controlpb.WarmEvents{Events: pending})
-		pending, bytes = nil, 0
+		pending = nil
+		bytes = 0
 		return err
 	}
 	err = w.ApplyWarm(io.Context(), req, action, func(f warm.Event) error {
-		doc, err := json.Marshal(f)
-		if err != nil {
-			return err
-		}
-		pending, bytes = append(pending, doc), bytes+len(doc)
+		event := encodeEvent(f)
+		pending = append(pending, event)
+		bytes += proto.Size(event)
 		if len(pending) < maxEvents && bytes < maxFoundPending {
 			return nil
 		}
@@ -180,22 +155,38 @@ func (h *warmHandlers) Apply(io grpc.BidiStreamingServer[controlpb.WarmRequest, 
 	return toWire(err)
 }
 
+func encodeEvent(e warm.Event) *controlpb.WarmEvent {
+	if e.Missing != nil {
+		return &controlpb.WarmEvent{Event: &controlpb.WarmEvent_Missing{Missing: warm.EncodeMissing(*e.Missing)}}
+	}
+	return &controlpb.WarmEvent{Event: &controlpb.WarmEvent_Summary{Summary: warm.EncodeSummary(*e.Summary)}}
+}
+
+// decodeEvent returns the zero event for a kind that this version does not know.
+func decodeEvent(m *controlpb.WarmEvent) warm.Event {
+	switch event := m.GetEvent().(type) {
+	case *controlpb.WarmEvent_Missing:
+		missing := warm.DecodeMissing(event.Missing)
+		return warm.Event{Missing: &missing}
+	case *controlpb.WarmEvent_Summary:
+		summary := warm.DecodeSummary(event.Summary)
+		return warm.Event{Summary: &summary}
+	}
+	return warm.Event{}
+}
+
 type sender interface {
 	Send(*controlpb.WarmRequest) error
 }
 
 // sendRequest streams a request. If Send fails, the response carries the cause.
-func sendRequest(out sender, req WarmRequest, action warm.Action) error {
-	spec, err := json.Marshal(specDocument{req.Spec, req.Options})
-	if err != nil {
-		return err
-	}
-	part := &controlpb.WarmRequest{Spec: spec, Action: string(action)}
+func sendRequest(out sender, req WarmRequest, action warm.Action) {
+	part := &controlpb.WarmRequest{Spec: warm.EncodeSpec(req.Spec), Options: req.Options, Action: string(action)}
 	for list := req.List; ; {
 		n := min(len(list), listPartBytes)
 		part.List, list = list[:n], list[n:]
 		if err := out.Send(part); err != nil || len(list) == 0 {
-			return nil
+			return
 		}
 		part = &controlpb.WarmRequest{}
 	}
@@ -209,14 +200,12 @@ func (c *Client) StartWarm(ctx context.Context, req WarmRequest) (job warm.Job, 
 	if err != nil {
 		return job, false, fromWire(err)
 	}
-	if err := sendRequest(stream, req, ""); err != nil {
-		return job, false, err
-	}
+	sendRequest(stream, req, "")
 	reply, err := stream.CloseAndRecv()
 	if err != nil {
 		return job, false, fromWire(err)
 	}
-	return job, reply.GetJoined(), json.Unmarshal(reply.GetRecord(), &job)
+	return warm.DecodeJob(reply.GetJob()), reply.GetJoined(), nil
 }
 
 // FollowWarm implements [Warmer].
@@ -235,11 +224,7 @@ func (c *Client) FollowWarm(ctx context.Context, id string, report func(warm.Job
 		if err != nil {
 			return fromWire(err)
 		}
-		var job warm.Job
-		if err := json.Unmarshal(reply.GetRecord(), &job); err != nil {
-			return fmt.Errorf("decode a job: %w", err)
-		}
-		if err := report(job); err != nil {
+		if err := report(warm.DecodeJob(reply.GetJob())); err != nil {
 			return err
 		}
 	}
@@ -251,13 +236,7 @@ func (c *Client) WarmJobs(ctx context.Context) ([]warm.Job, error) {
 	if err != nil {
 		return nil, fromWire(err)
 	}
-	jobs := make([]warm.Job, len(reply.GetRecords()))
-	for i, doc := range reply.GetRecords() {
-		if err := json.Unmarshal(doc, &jobs[i]); err != nil {
-			return nil, fmt.Errorf("decode a job: %w", err)
-		}
-	}
-	return jobs, nil
+	return append([]warm.Job{}, protoconv.Slice(reply.GetJobs(), warm.DecodeJob)...), nil // never null in JSON
 }
 
 // CancelWarm implements [Warmer].
@@ -274,9 +253,7 @@ func (c *Client) ApplyWarm(ctx context.Context, req WarmRequest, action warm.Act
 	if err != nil {
 		return fromWire(err)
 	}
-	if err := sendRequest(stream, req, action); err != nil {
-		return err
-	}
+	sendRequest(stream, req, action)
 	if err := stream.CloseSend(); err != nil {
 		return fromWire(err)
 	}
@@ -288,12 +265,8 @@ func (c *Client) ApplyWarm(ctx context.Context, req WarmRequest, action warm.Act
 		if err != nil {
 			return fromWire(err)
 		}
-		for _, doc := range reply.GetEvents() {
-			var f warm.Event
-			if err := json.Unmarshal(doc, &f); err != nil {
-				return fmt.Errorf("decode an event: %w", err)
-			}
-			if err := report(f); err != nil {
+		for _, event := range reply.GetEvents() {
+			if err := report(decodeEvent(event)); err != nil {
 				return err
 			}
 		}

@@ -115,7 +115,7 @@ func (d *dispatcher) send(ctx context.Context, member string, groups [][]part) (
 		req.Items = append(req.Items, item)
 	}
 	var unavailable, fetched bool
-	err = batchMethod.Stream(ctx, d.plan.cfg.Endpoint, member, req, func(progress batchProgress) error {
+	err = callBatch(ctx, d.plan.cfg.Endpoint.Conn(member), req, func(progress batchProgress) error {
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		fetched = fetched || progress.FetchedBytes > 0

@@ -2,7 +2,6 @@ package warm
 
 import (
 	"cmp"
-	"encoding/json"
 )
 
 // State is the state of a job.
@@ -90,12 +89,6 @@ type Missing struct {
 	Detail string  `json:"detail,omitempty"`
 }
 
-// GobEncode uses JSON because gob would turn a pointer to chunk 0 into nil.
-func (m Missing) GobEncode() ([]byte, error) { return json.Marshal(m) }
-
-// GobDecode is the inverse of GobEncode.
-func (m *Missing) GobDecode(data []byte) error { return json.Unmarshal(data, m) }
-
 func compareMissing(a, b Missing) int {
 	index := func(m Missing) int64 {
 		if m.Chunk == nil {
@@ -110,7 +103,7 @@ func compareMissing(a, b Missing) int {
 const maxMissingBytes = 6 << 20
 
 func (j *Job) addMissing(m Missing) {
-	const overhead = 96 // field names, reason and chunk index
+	const overhead = 96 // field tags, reason and chunk index
 	if j.Counts == nil {
 		j.Counts = make(map[Reason]int64)
 	}

@@ -3,15 +3,14 @@ package warm
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/ring"
-	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -25,23 +24,6 @@ const (
 	syncInterval = time.Second
 	staleAfter   = 6 * syncInterval
 )
-
-var (
-	putMethod      = rpc.Method[putRequest, putResponse]{Name: "warm.PutJob", Timeout: jobTimeout}
-	getMethod      = rpc.Method[string, Job]{Name: "warm.GetJob", Timeout: jobTimeout}
-	listJobsMethod = rpc.Method[struct{}, []Job]{Name: "warm.ListJobs", Timeout: jobTimeout}
-)
-
-type putRequest struct {
-	Job    Job
-	From   string // member from which to download the job's list
-	Submit bool   // a user's request, as opposed to replication
-}
-
-type putResponse struct {
-	Job    Job // the merged record
-	Joined bool
-}
 
 // A jobTable stores this member's job replicas and runs the jobs that it coordinates.
 type jobTable struct {
@@ -65,9 +47,7 @@ type jobEntry struct {
 
 func newJobTable(cfg *Config, stats *Stats) *jobTable {
 	t := &jobTable{cfg: cfg, stats: stats, lists: newListStore(cfg.Endpoint), wake: make(chan struct{}, 1), entries: make(map[string]*jobEntry)}
-	putMethod.HandleStream(cfg.Endpoint, t.servePut)
-	getMethod.Handle(cfg.Endpoint, func(_ context.Context, id string) (Job, error) { return t.get(id), nil })
-	listJobsMethod.Handle(cfg.Endpoint, t.serveList)
+	warmpb.RegisterJobsServer(cfg.Endpoint, jobServer{table: t})
 	return t
 }
 
@@ -88,65 +68,45 @@ func (t *jobTable) get(id string) Job {
 	return Job{}
 }
 
-func (t *jobTable) serveList(context.Context, struct{}) (jobs []Job, _ error) {
+// summaries returns all records without their large fields.
+func (t *jobTable) summaries() (jobs []Job) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, e := range t.entries {
 		job := e.job
-		job.Missing, job.Progress.Nodes = nil, nil
+		job.Missing = nil
+		job.Progress.Nodes = nil
 		jobs = append(jobs, job)
 	}
-	return jobs, nil
+	return jobs
 }
 
-// servePut stores a job together with its list. Responses before the last are heartbeats.
-func (t *jobTable) servePut(ctx context.Context, req putRequest, send func(putResponse) error) (err error) {
-	if !validID(req.Job.ID) {
-		return errors.New("malformed job ID")
-	}
-	var list []byte
-	if spec := req.Job.Spec; req.Job.State == Running {
-		if list, err = t.lists.load(ctx, req.From, spec, func() error { return send(putResponse{}) }); err != nil {
-			return err
-		}
-		if t.get(req.Job.ID).State != Running {
-			if err := spec.Validate(list); err != nil {
-				return err
-			}
-		}
-	}
-	resp, err := t.put(req, list)
-	if err != nil {
-		return err
-	}
-	return send(resp)
-}
-
-func (t *jobTable) put(req putRequest, list []byte) (resp putResponse, err error) {
+// put merges job with the stored record. submit distinguishes a user's request from replication.
+func (t *jobTable) put(job Job, list []byte, submit bool) (merged Job, joined bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e := t.entries[req.Job.ID]
+	e := t.entries[job.ID]
 	if e == nil {
 		if len(t.entries) >= maxJobs {
-			return resp, fmt.Errorf("the limit of %d jobs is reached", maxJobs)
+			return Job{}, false, fmt.Errorf("the limit of %d jobs is reached", maxJobs)
 		}
 		e = &jobEntry{}
-		t.entries[req.Job.ID] = e
+		t.entries[job.ID] = e
 	}
-	resp.Job = mergeJobs(req.Job, e.job)
-	if req.Submit {
-		resp.Job, resp.Joined = joinJob(e.job, req.Job)
+	merged = mergeJobs(job, e.job)
+	if submit {
+		merged, joined = joinJob(e.job, job)
 		e.unsynced = true
 		select {
 		case t.wake <- struct{}{}:
 		default:
 		}
 	}
-	if resp.Job.State == Running && e.releaseList == nil {
-		e.releaseList = t.lists.share(resp.Job.Spec.ListSum, list)
+	if merged.State == Running && e.releaseList == nil {
+		e.releaseList = t.lists.share(merged.Spec.ListSum, list)
 	}
-	e.set(resp.Job)
-	return resp, nil
+	e.set(merged)
+	return merged, joined, nil
 }
 
 // set replaces the record, and stops the local run if that run has ended or been superseded.
@@ -241,14 +201,14 @@ func (t *jobTable) coordinate(ctx context.Context, e *jobEntry, job Job) {
 func (t *jobTable) sync(ctx context.Context, e *jobEntry, job Job) {
 	self, replicas := t.cfg.Policy.Self, t.replicas(job.ID)
 	others := slices.DeleteFunc(slices.Clone(replicas), func(id string) bool { return id == self })
-	responses, failures := putMethod.Gather(ctx, t.cfg.Endpoint, others, putRequest{Job: job, From: self})
+	responses, failures := replicateJob(ctx, t.cfg.Endpoint, others, job)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e.syncing, e.unsynced = false, e.unsynced || len(failures) > 0
-	for id, resp := range responses {
-		// A later run must arrive through servePut, which also obtains its list.
-		if resp.Job.State.Ended() || e.job.State == Running {
-			e.set(mergeJobs(e.job, resp.Job))
+	for id, merged := range responses {
+		// A later run must arrive through jobServer.Put, which also obtains its list.
+		if merged.State.Ended() || e.job.State == Running {
+			e.set(mergeJobs(e.job, merged))
 		}
 		if id == replicas[0] && e.cancel != nil {
 			e.cancel()

@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -15,10 +15,7 @@ const (
 	listMessageBytes   = 1 << 20
 )
 
-// readListMethod streams the list with the given checksum.
-var readListMethod = rpc.Method[string, []byte]{Name: "warm.ReadList", Timeout: jobTimeout}
-
-// A listStore keeps the compressed lists of running jobs and serves them to other members.
+// A listStore keeps the compressed lists of running jobs.
 type listStore struct {
 	endpoint *rpc.Endpoint
 
@@ -33,16 +30,7 @@ type sharedList struct {
 }
 
 func newListStore(endpoint *rpc.Endpoint) *listStore {
-	s := &listStore{endpoint: endpoint, lists: make(map[string]sharedList)}
-	readListMethod.HandleStream(endpoint, func(_ context.Context, sum string, send func([]byte) error) error {
-		for data := range slices.Chunk(s.get(sum), listMessageBytes) {
-			if err := send(data); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	return s
+	return &listStore{endpoint: endpoint, lists: make(map[string]sharedList)}
 }
 
 func (s *listStore) get(sum string) []byte {
@@ -81,8 +69,16 @@ func (s *listStore) load(ctx context.Context, from string, spec Spec, progress f
 	if s.reserve(spec.ListBytes) > maxStoredListBytes {
 		return nil, fmt.Errorf("the lists of running jobs exceed %d MiB; wait for a job to end", maxStoredListBytes>>20)
 	}
-	err = readListMethod.Stream(ctx, s.endpoint, from, spec.ListSum, func(data []byte) error {
-		if list = append(list, data...); int64(len(list)) > spec.ListBytes {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	req := &warmpb.ReadListRequest{Sum: spec.ListSum}
+	stream, err := warmpb.NewJobsClient(s.endpoint.Conn(from)).ReadList(ctx, req, rpc.Timeout(jobTimeout))
+	if err != nil {
+		return nil, err
+	}
+	err = rpc.ForEach(stream, func(resp *warmpb.ReadListResponse) error {
+		list = append(list, resp.GetData()...)
+		if int64(len(list)) > spec.ListBytes {
 			return errors.New("list is longer than announced")
 		}
 		return progress()

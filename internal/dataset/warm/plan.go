@@ -10,13 +10,19 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -194,9 +200,14 @@ type Shortfall struct {
 // respond; the final verification reports their shares.
 func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error) {
 	short := []Shortfall{}
+	req := &warmpb.AvailableRequest{Datasets: protoconv.Slice(p.datasets, evictpb.EncodeDataset)}
+	askAvailable := func(conn grpc.ClientConnInterface) (int64, error) {
+		resp, err := warmpb.NewWorkerClient(conn).Available(ctx, req, rpc.Timeout(availableTimeout))
+		return resp.GetBytes(), err
+	}
 	// A dataset that was just unmounted is protected for a few more seconds.
 	for retry := p.cfg.Policy.Registry.Releasing(); ; retry, short = false, short[:0] {
-		available, _ := availableMethod.Gather(ctx, p.cfg.Endpoint, slices.Collect(maps.Keys(a)), p.datasets)
+		available, _ := rpc.Gather(p.cfg.Endpoint, slices.Collect(maps.Keys(a)), askAvailable)
 		for id, bytes := range available {
 			if a[id].bytes > bytes {
 				short = append(short, Shortfall{p.names.of(id), a[id].bytes, bytes})

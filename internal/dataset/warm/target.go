@@ -5,8 +5,10 @@ import (
 	"errors"
 	"time"
 
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 // A Target is a directory that the cluster keeps cached for a tenant. Unlike a job, it is not
@@ -77,12 +79,13 @@ type TargetStatus struct {
 // Sync returns the status of a target. Unless a pass is running or not yet due, Sync first starts
 // one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
 func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
-	return syncMethod.Call(ctx, s.cfg.Endpoint, s.targets.coordinator(t.Name), t)
+	resp, err := s.targets.client(t.Name).Sync(ctx, EncodeTarget(t), rpc.Timeout(targetTimeout))
+	return DecodeTargetStatus(resp), err
 }
 
 // Release stops the work on a target and removes its reservation. An unknown name is not an error.
 func (s *Service) Release(ctx context.Context, name string) error {
-	_, err := releaseMethod.Call(ctx, s.cfg.Endpoint, s.targets.coordinator(name), name)
+	_, err := s.targets.client(name).Release(ctx, &warmpb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return err
 }
 

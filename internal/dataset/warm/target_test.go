@@ -8,8 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
@@ -251,12 +254,18 @@ func TestTargetPinsAreIndependent(t *testing.T) {
 	})
 }
 
+// shortReservations makes an hour of a reservation last a minute.
+type shortReservations struct{ targetServer }
+
+func (s shortReservations) Reserve(ctx context.Context, req *warmpb.ReserveRequest) (*warmpb.ReserveResponse, error) {
+	req.Ttl = durationpb.New(req.GetTtl().AsDuration() / 60)
+	return s.targetServer.Reserve(ctx, req)
+}
+
 func TestReservationIsSavedAndExpires(t *testing.T) {
 	withCluster(t, 1, numbered("d/%d", 4), func(t *testing.T, c *testCluster) {
 		n := c.Nodes[0]
-		reserveMethod.Handle(n.Endpoint, func(ctx context.Context, req reserveRequest) (string, error) {
-			return "", n.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL/60) // an hour lasts a minute
-		})
+		warmpb.RegisterTargetsServer(n.Endpoint, shortReservations{targetServer{table: c.services[0].targets}})
 		target := newTarget("a", "x")
 		target.Pin = true
 		c.syncUntil(target, PhaseCached)

@@ -10,10 +10,14 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -198,13 +202,13 @@ func (p *pass) reserve(ctx context.Context) error {
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
 		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies), LimitBytes: t.LimitBytes,
 	}
-	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
-		reserveRequest{Reservation: res, TTL: time.Until(p.expiry())})
+	req := &warmpb.ReserveRequest{Reservation: encodeReservation(res), Ttl: durationpb.New(time.Until(p.expiry()))}
+	resp, err := p.table.client(t.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
 	switch {
 	case err != nil && !slices.Contains(cfg.Policy.Registry.Reservations(), res):
 		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
-	case refusal != "":
-		return p.discard(PhaseLimitExceeded, refusal)
+	case resp.GetRefusal() != "":
+		return p.discard(PhaseLimitExceeded, resp.GetRefusal())
 	}
 	return nil
 }

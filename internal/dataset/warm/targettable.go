@@ -8,9 +8,10 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
-	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -24,19 +25,6 @@ const (
 	// fail have no reservation, so the equal limit on reservations does not cover them.
 	maxTenantTargets = 512
 )
-
-var (
-	syncMethod    = rpc.Method[Target, TargetStatus]{Name: "warm.SyncTarget", Timeout: targetTimeout}
-	releaseMethod = rpc.Method[string, struct{}]{Name: "warm.ReleaseTarget", Timeout: targetTimeout}
-	// reserveMethod returns the reason for a refusal, or "". One member serves all calls for a
-	// tenant, so that concurrent targets cannot exceed its limit.
-	reserveMethod = rpc.Method[reserveRequest, string]{Name: "warm.Reserve", Timeout: targetTimeout}
-)
-
-type reserveRequest struct {
-	Reservation dataset.Reservation
-	TTL         time.Duration
-}
 
 // A targetTable holds the targets that this member coordinates.
 type targetTable struct {
@@ -67,24 +55,44 @@ func newTargetTable(cfg *Config) *targetTable {
 	own := *cfg
 	own.Members = func() []member.Member { return withoutReplaced(cfg.Members()) }
 	t := &targetTable{cfg: &own, entries: make(map[string]*targetEntry)}
-	syncMethod.Handle(cfg.Endpoint, t.sync)
-	releaseMethod.Handle(cfg.Endpoint, func(_ context.Context, name string) (struct{}, error) {
-		t.mu.Lock()
-		e := t.remove(name)
-		t.mu.Unlock()
-		if e != nil {
-			<-e.done
-		}
-		cfg.Policy.Registry.Unreserve(name)
-		return struct{}{}, nil
-	})
-	reserveMethod.Handle(cfg.Endpoint, func(ctx context.Context, req reserveRequest) (refusal string, _ error) {
-		if err := cfg.Policy.Registry.Reserve(ctx, req.Reservation, req.TTL); err != nil {
-			refusal = err.Error()
-		}
-		return refusal, nil
-	})
+	warmpb.RegisterTargetsServer(cfg.Endpoint, targetServer{table: t})
 	return t
+}
+
+// targetServer implements the Targets service.
+type targetServer struct {
+	warmpb.UnimplementedTargetsServer
+	table *targetTable
+}
+
+func (s targetServer) Sync(ctx context.Context, req *warmpb.Target) (*warmpb.TargetStatus, error) {
+	status, err := s.table.sync(ctx, DecodeTarget(req))
+	return EncodeTargetStatus(status), err
+}
+
+func (s targetServer) Release(_ context.Context, req *warmpb.ReleaseRequest) (*warmpb.ReleaseResponse, error) {
+	s.table.mu.Lock()
+	e := s.table.remove(req.GetName())
+	s.table.mu.Unlock()
+	if e != nil {
+		<-e.done
+	}
+	s.table.cfg.Policy.Registry.Unreserve(req.GetName())
+	return &warmpb.ReleaseResponse{}, nil
+}
+
+func (s targetServer) Reserve(ctx context.Context, req *warmpb.ReserveRequest) (*warmpb.ReserveResponse, error) {
+	reservation := decodeReservation(req.GetReservation())
+	resp := &warmpb.ReserveResponse{}
+	if err := s.table.cfg.Policy.Registry.Reserve(ctx, reservation, req.GetTtl().AsDuration()); err != nil {
+		resp.Refusal = protoconv.Text(err.Error())
+	}
+	return resp, nil
+}
+
+// client returns a client for the coordinator of a target or tenant.
+func (t *targetTable) client(name string) warmpb.TargetsClient {
+	return warmpb.NewTargetsClient(t.cfg.Endpoint.Conn(t.coordinator(name)))
 }
 
 // withoutReplaced omits each unavailable member whose name a live member has. Targets require unique

@@ -22,16 +22,19 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -93,11 +96,11 @@ type Service struct {
 	targets *targetTable
 }
 
-// New returns a service and registers its RPC methods.
+// New returns a service and registers its gRPC services.
 func New(cfg Config) *Service {
 	s := &Service{cfg: &cfg, filler: newFiller(&cfg), targets: newTargetTable(&cfg)}
 	s.jobs = newJobTable(&cfg, &s.stats)
-	registerWorker(&cfg, &s.stats)
+	warmpb.RegisterWorkerServer(cfg.Endpoint, workerServer{cfg: &cfg, stats: &s.stats})
 	return s
 }
 
@@ -131,10 +134,12 @@ func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, j
 	}
 	job = Job{ID: spec.ID(), Spec: spec, Started: time.Now().UnixNano(), State: Running}
 	defer s.jobs.lists.share(spec.ListSum, list)()
+	req := &warmpb.PutRequest{Job: EncodeJob(job), From: s.cfg.Policy.Self, Submit: true}
 	for _, id := range s.jobs.replicas(job.ID) {
-		var resp putResponse
-		if resp, err = putMethod.Call(ctx, s.cfg.Endpoint, id, putRequest{Job: job, From: s.cfg.Policy.Self, Submit: true}); err == nil {
-			return resp.Job, resp.Joined, nil
+		var resp *warmpb.PutResponse
+		resp, err = callPut(ctx, s.cfg.Endpoint.Conn(id), req)
+		if err == nil {
+			return DecodeJob(resp.GetJob()), resp.GetJoined(), nil
 		}
 	}
 	return job, false, fmt.Errorf("no member accepted the warm-up: %w", err)
@@ -173,7 +178,10 @@ func (s *Service) Jobs(ctx context.Context) ([]Job, error) {
 			ids = append(ids, m.ID)
 		}
 	}
-	responses, failures := listJobsMethod.Gather(ctx, s.cfg.Endpoint, ids, struct{}{})
+	responses, failures := rpc.Gather(s.cfg.Endpoint, ids, func(conn grpc.ClientConnInterface) ([]Job, error) {
+		resp, err := warmpb.NewJobsClient(conn).List(ctx, &warmpb.ListRequest{}, rpc.Timeout(jobTimeout))
+		return protoconv.Slice(resp.GetJobs(), DecodeJob), err
+	})
 	if len(failures) >= jobReplicas {
 		s.cfg.Logger.Warn("list of warm-ups may be incomplete", "unresponsive_members", len(failures))
 	}
@@ -194,7 +202,8 @@ func (s *Service) Cancel(ctx context.Context, id string) error {
 	}
 	job.State, job.Ended = Canceled, time.Now().UnixNano()
 	replicas := s.jobs.replicas(id)
-	if stored, failures := putMethod.Gather(ctx, s.cfg.Endpoint, replicas, putRequest{Job: job}); len(stored) == 0 {
+	stored, failures := replicateJob(ctx, s.cfg.Endpoint, replicas, job)
+	if len(stored) == 0 {
 		return fmt.Errorf("cancel warm-up %s: %w", id, failures[replicas[0]])
 	}
 	return nil
@@ -206,11 +215,12 @@ var errUnknownJob = errors.New("no such job; see `shardwell warm --list`")
 func (s *Service) lookup(ctx context.Context, id string) (Job, error) {
 	failure := errUnknownJob
 	for _, replica := range append(s.jobs.replicas(id), s.cfg.Policy.Self) {
-		job, err := getMethod.Call(ctx, s.cfg.Endpoint, replica, id)
+		client := warmpb.NewJobsClient(s.cfg.Endpoint.Conn(replica))
+		resp, err := client.Get(ctx, &warmpb.GetRequest{Id: id}, rpc.Timeout(jobTimeout))
 		if err != nil {
 			failure = err
-		} else if job.ID != "" {
-			return job, nil
+		} else if resp.GetJob() != nil {
+			return DecodeJob(resp.GetJob()), nil
 		}
 	}
 	return Job{}, fmt.Errorf("warm-up %q: %w", id, failure)

@@ -1,6 +1,7 @@
 package warm
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
@@ -44,17 +46,19 @@ func TestInvalidSpecs(t *testing.T) {
 
 func TestMalformedRequests(t *testing.T) {
 	withCluster(t, 2, nil, func(t *testing.T, c *testCluster) {
+		conn := c.Nodes[0].Endpoint.Conn("n1")
 		for i, req := range []batchRequest{
-			{Op: 9}, {Parallel: -1}, {BytesPerSecond: -1}, {Items: make([]batchItem, maxBatchObjects+1)},
+			{Op: 9}, {Op: -1}, {Parallel: -1}, {BytesPerSecond: -1}, {Items: make([]batchItem, maxBatchObjects+1)},
 			{Items: []batchItem{{Object: object("b", "k", -1)}}}, {Items: []batchItem{{object("b", "k", mib), []uint32{1}}}},
 		} {
-			if _, err := batchMethod.Call(t.Context(), c.Nodes[0].Endpoint, "n1", req); err == nil {
+			req.Op = cmp.Or(req.Op, opCheck)
+			if err := callBatch(t.Context(), conn, req, func(batchProgress) error { return nil }); err == nil {
 				t.Errorf("batch %d was accepted", i)
 			}
 		}
 		for _, size := range []int64{-1, 0, 5, MaxListBytes + 1} {
 			job := Job{ID: Spec{}.ID(), State: Running, Spec: Spec{ListBytes: size}}
-			if _, err := putMethod.Call(t.Context(), c.Nodes[0].Endpoint, "n1", putRequest{Job: job, From: "n0"}); err == nil {
+			if _, err := callPut(t.Context(), conn, &warmpb.PutRequest{Job: EncodeJob(job), From: "n0"}); err == nil {
 				t.Errorf("a job without its %d-byte list was accepted", size)
 			}
 		}

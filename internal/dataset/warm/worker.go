@@ -8,12 +8,16 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/cache"
-	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -23,26 +27,22 @@ const (
 	// evictTimeout is how long an eviction waits for readers to close their files.
 	evictTimeout      = 10 * time.Second
 	evictPollInterval = 20 * time.Millisecond
-)
 
-var (
-	// batchMethod applies an operation to objects. The member responds every progressInterval.
-	batchMethod = rpc.Method[batchRequest, batchProgress]{Name: "warm.Batch", Timeout: 15 * time.Second}
-	// availableMethod calls Store.Available.
-	availableMethod = rpc.Method[[]evict.Dataset, int64]{Name: "warm.Available", Timeout: 20 * time.Second}
+	// batchTimeout bounds the wait for each response of a batch, which is due every progressInterval.
+	batchTimeout = 15 * time.Second
+	// availableTimeout bounds a call of Store.Available.
+	availableTimeout = 20 * time.Second
 )
-
-type operation uint8
 
 const (
-	opCheck operation = iota
-	opFetch
-	opFill // fetch at idle priority, into free space only
-	opEvict
+	opCheck = warmpb.Operation_OPERATION_CHECK
+	opFetch = warmpb.Operation_OPERATION_FETCH
+	opFill  = warmpb.Operation_OPERATION_FILL
+	opEvict = warmpb.Operation_OPERATION_EVICT
 )
 
 type batchRequest struct {
-	Op             operation
+	Op             warmpb.Operation
 	Items          []batchItem
 	Parallel       int    // concurrent chunks; zero means the default
 	BytesPerSecond int64  // zero means no limit
@@ -68,14 +68,34 @@ type itemResult struct {
 	Missing []uint32 // chunks; empty means that Reason applies to all
 }
 
-func registerWorker(cfg *Config, stats *Stats) {
-	availableMethod.Handle(cfg.Endpoint, func(ctx context.Context, datasets []evict.Dataset) (int64, error) {
-		return cfg.Store.Available(ctx, datasets), ctx.Err()
-	})
-	batchMethod.HandleStream(cfg.Endpoint, func(ctx context.Context, req batchRequest, send func(batchProgress) error) error {
-		b := &batch{batchRequest: req, cfg: cfg, layout: cfg.Policy.Layout, stats: stats}
-		return b.serve(ctx, send)
-	})
+// workerServer implements the Worker service.
+type workerServer struct {
+	warmpb.UnimplementedWorkerServer
+	cfg   *Config
+	stats *Stats
+}
+
+func (s workerServer) Available(ctx context.Context, req *warmpb.AvailableRequest) (*warmpb.AvailableResponse, error) {
+	datasets := protoconv.Slice(req.GetDatasets(), evictpb.DecodeDataset)
+	return &warmpb.AvailableResponse{Bytes: s.cfg.Store.Available(ctx, datasets)}, ctx.Err()
+}
+
+func (s workerServer) Batch(req *warmpb.BatchRequest, out warmpb.Worker_BatchServer) error {
+	b := &batch{batchRequest: decodeBatchRequest(req), cfg: s.cfg, layout: s.cfg.Policy.Layout, stats: s.stats}
+	return b.serve(out.Context(), func(p batchProgress) error { return out.Send(encodeBatchProgress(p)) })
+}
+
+// callBatch has a member execute req, and passes its responses to receive.
+func callBatch(
+	ctx context.Context, conn grpc.ClientConnInterface, req batchRequest, receive func(batchProgress) error,
+) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, err := warmpb.NewWorkerClient(conn).Batch(ctx, encodeBatchRequest(req), rpc.Timeout(batchTimeout))
+	if err != nil {
+		return err
+	}
+	return rpc.ForEach(stream, func(p *warmpb.BatchProgress) error { return receive(decodeBatchProgress(p)) })
 }
 
 // A batch is a batchRequest that this member is executing.
@@ -90,7 +110,8 @@ type batch struct {
 }
 
 func (b *batch) serve(ctx context.Context, send func(batchProgress) error) error {
-	if b.Op > opEvict || len(b.Items) > maxBatchObjects || b.Parallel < 0 || b.Parallel > maxParallel || b.BytesPerSecond < 0 {
+	if b.Op < opCheck || b.Op > opEvict || len(b.Items) > maxBatchObjects ||
+		b.Parallel < 0 || b.Parallel > maxParallel || b.BytesPerSecond < 0 {
 		return errors.New("malformed batch")
 	}
 	for _, item := range b.Items {

@@ -5,36 +5,43 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/observe/admin/adminpb"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-// reportMethod returns a member's contribution to the cluster totals of the given datasets. The
-// timeout exceeds the wait in [dataset.Scanner.Usage]. Status skips slow members early, because it
-// names them.
-var reportMethod = rpc.Method[[]evict.Dataset, memberReport]{Name: "admin.Report", Timeout: 5 * time.Second, AckTimeout: time.Second / 2}
+const (
+	// reportTimeout exceeds the wait in [dataset.Scanner.Usage].
+	reportTimeout = 5 * time.Second
+	// reportAckTimeout is short because the status names the members that it skips.
+	reportAckTimeout = time.Second / 2
+)
 
-type memberReport struct {
-	Usage     dataset.Usage // one entry per requested dataset
-	Transfers []Transfer
+// ServeReports registers the service that [Sources.ClusterStatus] calls on each member.
+func (s *Sources) ServeReports() { adminpb.RegisterAdminServer(s.Endpoint, reportServer{sources: s}) }
+
+type reportServer struct {
+	adminpb.UnimplementedAdminServer
+	sources *Sources
 }
 
-// ServeReports registers the method that [Sources.ClusterStatus] calls on each member.
-func (s *Sources) ServeReports() {
-	reportMethod.Handle(s.Endpoint, func(ctx context.Context, datasets []evict.Dataset) (memberReport, error) {
-		report := memberReport{Transfers: Transfers(s.Cache)}
-		if len(datasets) == 0 {
-			return report, nil
-		}
-		usage, err := s.Usage.Usage(ctx)
-		for _, ds := range datasets {
-			local, owned := usage.Under(ds)
-			report.Usage = append(report.Usage, dataset.DirUsage{LocalBytes: local, OwnedBytes: owned})
-		}
-		return report, err
-	})
+func (s reportServer) Report(ctx context.Context, req *adminpb.ReportRequest) (*adminpb.ReportResponse, error) {
+	resp := &adminpb.ReportResponse{Transfers: protoconv.Slice(Transfers(s.sources.Cache), EncodeTransfer)}
+	if len(req.GetDatasets()) == 0 {
+		return resp, nil
+	}
+	usage, err := s.sources.Usage.Usage(ctx)
+	for _, ds := range req.GetDatasets() {
+		local, owned := usage.Under(evictpb.DecodeDataset(ds))
+		resp.Usage = append(resp.Usage, &adminpb.Usage{LocalBytes: local, OwnedBytes: owned})
+	}
+	return resp, err
 }
 
 // ClusterStatus extends [Sources.Status] with pins and with totals from all members. It makes one
@@ -49,7 +56,10 @@ func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 	for _, m := range st.Members {
 		ids = append(ids, m.ID)
 	}
-	reports, _ := reportMethod.Gather(ctx, s.Endpoint, ids, datasets)
+	req := &adminpb.ReportRequest{Datasets: protoconv.Slice(datasets, evictpb.EncodeDataset)}
+	reports, _ := rpc.Gather(s.Endpoint, ids, func(conn grpc.ClientConnInterface) (*adminpb.ReportResponse, error) {
+		return adminpb.NewAdminClient(conn).Report(ctx, req, rpc.Timeout(reportTimeout), rpc.AckTimeout(reportAckTimeout))
+	})
 	var transfers [][]Transfer
 	for _, m := range st.Members {
 		report, ok := reports[m.ID]
@@ -57,7 +67,7 @@ func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 			st.Unresponsive = append(st.Unresponsive, m.Name)
 			continue
 		}
-		transfers = append(transfers, report.Transfers)
+		transfers = append(transfers, protoconv.Slice(report.Transfers, DecodeTransfer))
 		for i, u := range report.Usage {
 			st.Datasets[i].CachedBytes += u.OwnedBytes
 			if m.ID == s.ID {

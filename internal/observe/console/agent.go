@@ -15,10 +15,13 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -27,11 +30,9 @@ const (
 	historySamples = 61
 	// maxCachedDirs limits how many unmounted directories a node proposes as datasets.
 	maxCachedDirs = 8
+	// reportTimeout exceeds the wait in [dataset.Scanner.Usage].
+	reportTimeout = 5 * time.Second
 )
-
-// reportMethod returns a node's state and its usage of the given datasets. The timeout exceeds the
-// wait in [dataset.Scanner.Usage].
-var reportMethod = rpc.Method[[]evict.Dataset, report]{Name: "console.Report", Timeout: 5 * time.Second}
 
 type report struct {
 	Version   string
@@ -40,9 +41,12 @@ type report struct {
 	Transfers []admin.Transfer
 	Uploads   admin.Uploads
 	Cached    []evict.Dataset // largest top-level directories
-	Usage     dataset.Usage   // one entry per requested dataset
+	Usage     []usage         // one entry per requested dataset
 	History   []rates         // newest first, so that merging needs no synchronized clocks
 }
+
+// usage is the part of a dataset that one node caches, as in [dataset.DirUsage].
+type usage struct{ LocalBytes, OwnedBytes int64 }
 
 // rates holds bytes per second by source.
 type rates struct{ Origin, Peers, Local int64 }
@@ -70,8 +74,18 @@ type Agent struct {
 // NewAgent returns an agent that serves reports on e. The caller must start [Agent.Run].
 func NewAgent(e *rpc.Endpoint, source Source) *Agent {
 	a := &Agent{source: source}
-	reportMethod.Handle(e, a.report)
+	consolepb.RegisterAgentServer(e, agentServer{agent: a})
 	return a
+}
+
+type agentServer struct {
+	consolepb.UnimplementedAgentServer
+	agent *Agent
+}
+
+func (s agentServer) GetReport(ctx context.Context, req *consolepb.ReportRequest) (*consolepb.Report, error) {
+	r, err := s.agent.report(ctx, protoconv.Slice(req.GetDatasets(), evictpb.DecodeDataset))
+	return encodeReport(r), err
 }
 
 // Run samples the throughput until ctx is done.
@@ -104,7 +118,7 @@ func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (report, e
 	}
 	for _, ds := range first(datasets, maxRows) {
 		local, owned := inv.Usage.Under(ds)
-		r.Usage = append(r.Usage, dataset.DirUsage{LocalBytes: local, OwnedBytes: owned})
+		r.Usage = append(r.Usage, usage{LocalBytes: local, OwnedBytes: owned})
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

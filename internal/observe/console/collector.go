@@ -10,13 +10,18 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -117,7 +122,7 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	for _, m := range s.Self.Members {
 		ids = append(ids, m.ID)
 	}
-	reports, _ := reportMethod.Gather(ctx, c.cfg.Endpoint, ids, c.datasets)
+	reports := c.gather(ctx, ids)
 	all := findDatasets(reports, c.cfg.Pins())
 	s.Datasets, s.TotalDatasets = first(all, maxRows), len(all)
 	var keys []evict.Dataset
@@ -126,7 +131,7 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	}
 	if !slices.Equal(keys, c.datasets) { // the reports hold the usage of other datasets
 		c.datasets = keys
-		reports, _ = reportMethod.Gather(ctx, c.cfg.Endpoint, slices.Collect(maps.Keys(reports)), keys)
+		reports = c.gather(ctx, slices.Collect(maps.Keys(reports)))
 	}
 	s.addNodes(reports)
 	s.addWriters()
@@ -134,6 +139,16 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	slices.SortStableFunc(s.Jobs, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
 	s.Chart, s.Time = renderChart(s.History[:]), time.Now()
 	return s
+}
+
+// gather returns the reports of the members that respond, with their usage of c.datasets.
+func (c *Collector) gather(ctx context.Context, members []string) map[string]report {
+	req := &consolepb.ReportRequest{Datasets: protoconv.Slice(c.datasets, evictpb.EncodeDataset)}
+	reports, _ := rpc.Gather(c.cfg.Endpoint, members, func(conn grpc.ClientConnInterface) (report, error) {
+		resp, err := consolepb.NewAgentClient(conn).GetReport(ctx, req, rpc.Timeout(reportTimeout))
+		return decodeReport(resp), err
+	})
+	return reports
 }
 
 // findDatasets returns the pinned, mounted and cached datasets, those in use first.
@@ -177,7 +192,7 @@ func (s *snapshot) addNodes(reports map[string]report) {
 		r, ok := reports[m.ID]
 		n := nodeRow{Member: m, report: r}
 		if !ok || len(r.Usage) != len(s.Datasets) {
-			n.report, n.Problem = report{Usage: make(dataset.Usage, len(s.Datasets))}, "not responding"
+			n.report, n.Problem = report{Usage: make([]usage, len(s.Datasets))}, "not responding"
 			s.Silent++
 		}
 		for _, d := range n.Disks {

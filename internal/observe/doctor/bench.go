@@ -17,7 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -137,8 +139,13 @@ func (n Node) benchPeers(ctx context.Context, r *report) {
 		return
 	}
 	rate, err := measure(ctx, benchStreams, func(ctx context.Context, i int64, c *counter) error {
-		return payloadMethod.Stream(ctx, n.Endpoint, peers[int(i)%len(peers)].ID, struct{}{}, func(p []byte) error {
-			c.Add(int64(len(p)))
+		client := doctorpb.NewProbeClient(n.Endpoint.Conn(peers[int(i)%len(peers)].ID))
+		stream, err := client.Payload(ctx, &doctorpb.PayloadRequest{}, rpc.Timeout(probeTimeout))
+		if err != nil {
+			return err
+		}
+		return rpc.ForEach(stream, func(resp *doctorpb.PayloadResponse) error {
+			c.Add(int64(len(resp.GetData())))
 			return nil
 		})
 	})

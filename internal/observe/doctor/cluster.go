@@ -8,8 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -20,25 +23,30 @@ const (
 	// maxClockOffset is far above the error of NTP and far below the lifetime of leases and pins.
 	maxClockOffset = 5 * time.Second
 	payloadBytes   = 256 << 10
-	// payloadMessages is the number of messages per call of payloadMethod.
+	// payloadMessages is the number of messages per Payload call.
 	payloadMessages = 64
 )
 
-var (
-	timeMethod    = rpc.Method[struct{}, time.Time]{Name: "doctor.Time", Timeout: probeTimeout}
-	payloadMethod = rpc.Method[struct{}, []byte]{Name: "doctor.Payload", Timeout: probeTimeout}
-)
+// ServeProbes registers the service that [Diagnose] calls on other members.
+func ServeProbes(e *rpc.Endpoint) { doctorpb.RegisterProbeServer(e, probeServer{now: time.Now}) }
 
-// ServeProbes registers the methods that [Diagnose] calls on other members.
-func ServeProbes(e *rpc.Endpoint) {
-	timeMethod.Handle(e, func(context.Context, struct{}) (time.Time, error) { return time.Now(), nil })
-	payloadMethod.HandleStream(e, func(_ context.Context, _ struct{}, send func([]byte) error) (err error) {
-		payload := make([]byte, payloadBytes)
-		for i := 0; i < payloadMessages && err == nil; i++ {
-			err = send(payload)
+type probeServer struct {
+	doctorpb.UnimplementedProbeServer
+	now func() time.Time
+}
+
+func (s probeServer) Time(context.Context, *doctorpb.TimeRequest) (*doctorpb.TimeResponse, error) {
+	return &doctorpb.TimeResponse{Now: timestamppb.New(s.now())}, nil
+}
+
+func (probeServer) Payload(_ *doctorpb.PayloadRequest, out doctorpb.Probe_PayloadServer) error {
+	resp := &doctorpb.PayloadResponse{Data: make([]byte, payloadBytes)}
+	for range payloadMessages {
+		if err := out.Send(resp); err != nil {
+			return err
 		}
-		return err
-	})
+	}
+	return nil
 }
 
 const startKeeper = "start shardwell-keeper on the socket in --keeper-socket"
@@ -99,7 +107,9 @@ func (n Node) checkPeers(ctx context.Context, r *report) {
 	for _, m := range peers {
 		wg.Go(func() {
 			start := time.Now()
-			remote, err := timeMethod.Call(ctx, n.Endpoint, m.ID, struct{}{})
+			client := doctorpb.NewProbeClient(n.Endpoint.Conn(m.ID))
+			resp, err := client.Time(ctx, &doctorpb.TimeRequest{}, rpc.Timeout(probeTimeout))
+			remote := resp.GetNow().AsTime()
 			offset := max(start.Sub(remote), time.Until(remote)) // a lower bound, whatever the latency
 			mu.Lock()
 			defer mu.Unlock()

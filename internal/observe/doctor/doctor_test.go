@@ -15,6 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
@@ -102,9 +103,8 @@ func TestPeerFaults(t *testing.T) {
 		expect(t, runChecks(t.Context(), peers), `^ok peers: 2 of 2.*\n$`)
 		c.Nodes[1].Frozen.Store(true)
 		for _, skew := range []time.Duration{time.Minute, -time.Minute} {
-			timeMethod.Handle(c.Nodes[2].Endpoint, func(context.Context, struct{}) (time.Time, error) {
-				return time.Now().Add(skew), nil
-			})
+			now := func() time.Time { return time.Now().Add(skew) }
+			doctorpb.RegisterProbeServer(c.Nodes[2].Endpoint, probeServer{now: now})
 			expect(t, runChecks(t.Context(), peers), `fail peers: 1 of 2.* n1 .*\nfail clock: .*n2 by 1m`)
 		}
 	})

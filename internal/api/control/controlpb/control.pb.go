@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: control.proto
+// source: internal/api/control/controlpb/control.proto
 
 package controlpb
 
@@ -36,7 +36,7 @@ type MountRequest struct {
 
 func (x *MountRequest) Reset() {
 	*x = MountRequest{}
-	mi := &file_control_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -48,7 +48,7 @@ func (x *MountRequest) String() string {
 func (*MountRequest) ProtoMessage() {}
 
 func (x *MountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -61,7 +61,7 @@ func (x *MountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountRequest.ProtoReflect.Descriptor instead.
 func (*MountRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{0}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *MountRequest) GetUri() string {
@@ -129,7 +129,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_control_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -141,7 +141,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -154,7 +154,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{1}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Credentials) GetAccessKey() string {
@@ -210,7 +210,7 @@ type MountReply struct {
 
 func (x *MountReply) Reset() {
 	*x = MountReply{}
-	mi := &file_control_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -222,7 +222,7 @@ func (x *MountReply) String() string {
 func (*MountReply) ProtoMessage() {}
 
 func (x *MountReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -235,7 +235,7 @@ func (x *MountReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountReply.ProtoReflect.Descriptor instead.
 func (*MountReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{2}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *MountReply) GetSource() string {
@@ -268,7 +268,7 @@ type UmountRequest struct {
 
 func (x *UmountRequest) Reset() {
 	*x = UmountRequest{}
-	mi := &file_control_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -280,7 +280,7 @@ func (x *UmountRequest) String() string {
 func (*UmountRequest) ProtoMessage() {}
 
 func (x *UmountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -293,7 +293,7 @@ func (x *UmountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UmountRequest.ProtoReflect.Descriptor instead.
 func (*UmountRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{3}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *UmountRequest) GetDir() string {
@@ -311,7 +311,7 @@ type UmountReply struct {
 
 func (x *UmountReply) Reset() {
 	*x = UmountReply{}
-	mi := &file_control_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -323,7 +323,7 @@ func (x *UmountReply) String() string {
 func (*UmountReply) ProtoMessage() {}
 
 func (x *UmountReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -336,7 +336,7 @@ func (x *UmountReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UmountReply.ProtoReflect.Descriptor instead.
 func (*UmountReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{4}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{4}
 }
 
 type ReleaseRequest struct {
@@ -348,7 +348,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_control_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +360,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +373,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{5}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ReleaseRequest) GetDir() string {
@@ -391,7 +391,7 @@ type ReleaseReply struct {
 
 func (x *ReleaseReply) Reset() {
 	*x = ReleaseReply{}
-	mi := &file_control_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -403,7 +403,7 @@ func (x *ReleaseReply) String() string {
 func (*ReleaseReply) ProtoMessage() {}
 
 func (x *ReleaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -416,7 +416,7 @@ func (x *ReleaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseReply.ProtoReflect.Descriptor instead.
 func (*ReleaseReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{6}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{6}
 }
 
 type UsageRequest struct {
@@ -428,7 +428,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -440,7 +440,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -453,7 +453,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{7}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UsageRequest) GetDir() string {
@@ -475,7 +475,7 @@ type UsageReply struct {
 
 func (x *UsageReply) Reset() {
 	*x = UsageReply{}
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -487,7 +487,7 @@ func (x *UsageReply) String() string {
 func (*UsageReply) ProtoMessage() {}
 
 func (x *UsageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -500,7 +500,7 @@ func (x *UsageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageReply.ProtoReflect.Descriptor instead.
 func (*UsageReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{8}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *UsageReply) GetObjects() int64 {
@@ -532,7 +532,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -544,7 +544,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -557,19 +557,19 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{9}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{9}
 }
 
 type StatusReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // control.Status
+	Status        *Status                `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusReply) Reset() {
 	*x = StatusReply{}
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -581,7 +581,7 @@ func (x *StatusReply) String() string {
 func (*StatusReply) ProtoMessage() {}
 
 func (x *StatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -594,12 +594,12 @@ func (x *StatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusReply.ProtoReflect.Descriptor instead.
 func (*StatusReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{10}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *StatusReply) GetJson() []byte {
+func (x *StatusReply) GetStatus() *Status {
 	if x != nil {
-		return x.Json
+		return x.Status
 	}
 	return nil
 }
@@ -613,7 +613,7 @@ type RefreshRequest struct {
 
 func (x *RefreshRequest) Reset() {
 	*x = RefreshRequest{}
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -625,7 +625,7 @@ func (x *RefreshRequest) String() string {
 func (*RefreshRequest) ProtoMessage() {}
 
 func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -638,7 +638,7 @@ func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshRequest.ProtoReflect.Descriptor instead.
 func (*RefreshRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{11}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RefreshRequest) GetUri() string {
@@ -658,7 +658,7 @@ type RefreshReply struct {
 
 func (x *RefreshReply) Reset() {
 	*x = RefreshReply{}
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -670,7 +670,7 @@ func (x *RefreshReply) String() string {
 func (*RefreshReply) ProtoMessage() {}
 
 func (x *RefreshReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -683,7 +683,7 @@ func (x *RefreshReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshReply.ProtoReflect.Descriptor instead.
 func (*RefreshReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{12}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RefreshReply) GetInvalidated() int64 {
@@ -712,7 +712,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +724,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +737,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{13}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListRequest) GetUri() string {
@@ -778,7 +778,7 @@ type ListReply struct {
 
 func (x *ListReply) Reset() {
 	*x = ListReply{}
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +790,7 @@ func (x *ListReply) String() string {
 func (*ListReply) ProtoMessage() {}
 
 func (x *ListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +803,7 @@ func (x *ListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReply.ProtoReflect.Descriptor instead.
 func (*ListReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{14}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListReply) GetEntries() []*Entry {
@@ -826,7 +826,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -838,7 +838,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -851,7 +851,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{15}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Entry) GetName() []byte {
@@ -901,7 +901,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +913,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +926,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{16}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReadRequest) GetUri() string {
@@ -970,7 +970,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +982,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +995,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{17}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReadReply) GetSize() int64 {
@@ -1027,7 +1027,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1039,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1052,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{18}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 type VersionReply struct {
@@ -1065,7 +1065,7 @@ type VersionReply struct {
 
 func (x *VersionReply) Reset() {
 	*x = VersionReply{}
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1077,7 @@ func (x *VersionReply) String() string {
 func (*VersionReply) ProtoMessage() {}
 
 func (x *VersionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1090,7 @@ func (x *VersionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionReply.ProtoReflect.Descriptor instead.
 func (*VersionReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{19}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VersionReply) GetVersion() string {
@@ -1107,52 +1107,6 @@ func (x *VersionReply) GetPid() int64 {
 	return 0
 }
 
-// Failure is a status detail that carries the error class for the client's
-// errors.Is. The text for the user is the status message.
-type Failure struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Class         string                 `protobuf:"bytes,1,opt,name=class,proto3" json:"class,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Failure) Reset() {
-	*x = Failure{}
-	mi := &file_control_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Failure) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Failure) ProtoMessage() {}
-
-func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Failure.ProtoReflect.Descriptor instead.
-func (*Failure) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *Failure) GetClass() string {
-	if x != nil {
-		return x.Class
-	}
-	return ""
-}
-
 type DrainRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1161,7 +1115,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1173,7 +1127,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1186,7 +1140,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{21}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 // DrainReply reports the progress of the migration.
@@ -1202,7 +1156,7 @@ type DrainReply struct {
 
 func (x *DrainReply) Reset() {
 	*x = DrainReply{}
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1214,7 +1168,7 @@ func (x *DrainReply) String() string {
 func (*DrainReply) ProtoMessage() {}
 
 func (x *DrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1227,7 +1181,7 @@ func (x *DrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainReply.ProtoReflect.Descriptor instead.
 func (*DrainReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{22}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DrainReply) GetDoneBytes() int64 {
@@ -1269,7 +1223,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1235,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1248,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{23}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DoctorRequest) GetUri() string {
@@ -1320,14 +1274,14 @@ func (x *DoctorRequest) GetBench() bool {
 
 type DoctorReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"` // control.Diagnosis
+	Diagnosis     *Diagnosis             `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DoctorReply) Reset() {
 	*x = DoctorReply{}
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1339,7 +1293,7 @@ func (x *DoctorReply) String() string {
 func (*DoctorReply) ProtoMessage() {}
 
 func (x *DoctorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1352,21 +1306,21 @@ func (x *DoctorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorReply.ProtoReflect.Descriptor instead.
 func (*DoctorReply) Descriptor() ([]byte, []int) {
-	return file_control_proto_rawDescGZIP(), []int{24}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
-func (x *DoctorReply) GetJson() []byte {
+func (x *DoctorReply) GetDiagnosis() *Diagnosis {
 	if x != nil {
-		return x.Json
+		return x.Diagnosis
 	}
 	return nil
 }
 
-var File_control_proto protoreflect.FileDescriptor
+var File_internal_api_control_controlpb_control_proto protoreflect.FileDescriptor
 
-const file_control_proto_rawDesc = "" +
+const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	"\rcontrol.proto\x12\x14shardwell.control.v1\"\xda\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a+internal/api/control/controlpb/status.proto\"\xda\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1407,9 +1361,9 @@ const file_control_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vlocal_bytes\x18\x03 \x01(\x03R\n" +
 	"localBytes\"\x0f\n" +
-	"\rStatusRequest\"!\n" +
-	"\vStatusReply\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json\"\"\n" +
+	"\rStatusRequest\"C\n" +
+	"\vStatusReply\x124\n" +
+	"\x06status\x18\x01 \x01(\v2\x1c.shardwell.control.v1.StatusR\x06status\"\"\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\"L\n" +
 	"\fRefreshReply\x12 \n" +
@@ -1447,9 +1401,7 @@ const file_control_proto_rawDesc = "" +
 	"\x0eVersionRequest\":\n" +
 	"\fVersionReply\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x10\n" +
-	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x1f\n" +
-	"\aFailure\x12\x14\n" +
-	"\x05class\x18\x01 \x01(\tR\x05class\"\x0e\n" +
+	"\x03pid\x18\x02 \x01(\x03R\x03pid\"\x0e\n" +
 	"\fDrainRequest\"\x92\x01\n" +
 	"\n" +
 	"DrainReply\x12\x1d\n" +
@@ -1465,9 +1417,9 @@ const file_control_proto_rawDesc = "" +
 	"\x05bench\x18\x03 \x01(\bR\x05bench\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"!\n" +
-	"\vDoctorReply\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json2\x89\a\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
+	"\vDoctorReply\x12=\n" +
+	"\tdiagnosis\x18\x01 \x01(\v2\x1f.shardwell.control.v1.DiagnosisR\tdiagnosis2\x89\a\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
@@ -1479,22 +1431,22 @@ const file_control_proto_rawDesc = "" +
 	"\x04Read\x12!.shardwell.control.v1.ReadRequest\x1a\x1f.shardwell.control.v1.ReadReply0\x01\x12S\n" +
 	"\aVersion\x12$.shardwell.control.v1.VersionRequest\x1a\".shardwell.control.v1.VersionReply\x12O\n" +
 	"\x05Drain\x12\".shardwell.control.v1.DrainRequest\x1a .shardwell.control.v1.DrainReply0\x01\x12P\n" +
-	"\x06Doctor\x12#.shardwell.control.v1.DoctorRequest\x1a!.shardwell.control.v1.DoctorReplyB;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
+	"\x06Doctor\x12#.shardwell.control.v1.DoctorRequest\x1a!.shardwell.control.v1.DoctorReplyB?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
 
 var (
-	file_control_proto_rawDescOnce sync.Once
-	file_control_proto_rawDescData []byte
+	file_internal_api_control_controlpb_control_proto_rawDescOnce sync.Once
+	file_internal_api_control_controlpb_control_proto_rawDescData []byte
 )
 
-func file_control_proto_rawDescGZIP() []byte {
-	file_control_proto_rawDescOnce.Do(func() {
-		file_control_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)))
+func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
+	file_internal_api_control_controlpb_control_proto_rawDescOnce.Do(func() {
+		file_internal_api_control_controlpb_control_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)))
 	})
-	return file_control_proto_rawDescData
+	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_control_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
-var file_control_proto_goTypes = []any{
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_internal_api_control_controlpb_control_proto_goTypes = []any{
 	(*MountRequest)(nil),   // 0: shardwell.control.v1.MountRequest
 	(*Credentials)(nil),    // 1: shardwell.control.v1.Credentials
 	(*MountReply)(nil),     // 2: shardwell.control.v1.MountReply
@@ -1515,74 +1467,78 @@ var file_control_proto_goTypes = []any{
 	(*ReadReply)(nil),      // 17: shardwell.control.v1.ReadReply
 	(*VersionRequest)(nil), // 18: shardwell.control.v1.VersionRequest
 	(*VersionReply)(nil),   // 19: shardwell.control.v1.VersionReply
-	(*Failure)(nil),        // 20: shardwell.control.v1.Failure
-	(*DrainRequest)(nil),   // 21: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),     // 22: shardwell.control.v1.DrainReply
-	(*DoctorRequest)(nil),  // 23: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),    // 24: shardwell.control.v1.DoctorReply
-	nil,                    // 25: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                    // 26: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                    // 27: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                    // 28: shardwell.control.v1.DoctorRequest.OptionsEntry
+	(*DrainRequest)(nil),   // 20: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),     // 21: shardwell.control.v1.DrainReply
+	(*DoctorRequest)(nil),  // 22: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),    // 23: shardwell.control.v1.DoctorReply
+	nil,                    // 24: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                    // 25: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                    // 26: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                    // 27: shardwell.control.v1.DoctorRequest.OptionsEntry
+	(*Status)(nil),         // 28: shardwell.control.v1.Status
+	(*Diagnosis)(nil),      // 29: shardwell.control.v1.Diagnosis
 }
-var file_control_proto_depIdxs = []int32{
-	25, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
+	24, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	26, // 2: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
-	1,  // 3: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	15, // 4: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	27, // 5: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
-	1,  // 6: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	28, // 7: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	0,  // 8: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 9: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 10: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 11: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 12: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	11, // 13: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	13, // 14: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	16, // 15: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	18, // 16: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	21, // 17: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	23, // 18: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	2,  // 19: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 20: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 21: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 22: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 23: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	12, // 24: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	14, // 25: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	17, // 26: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	19, // 27: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	22, // 28: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	24, // 29: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	19, // [19:30] is the sub-list for method output_type
-	8,  // [8:19] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	28, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.control.v1.Status
+	25, // 3: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	1,  // 4: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	15, // 5: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
+	26, // 6: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	1,  // 7: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	27, // 8: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	29, // 9: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.control.v1.Diagnosis
+	0,  // 10: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 11: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 12: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 13: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 14: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	11, // 15: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	13, // 16: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	16, // 17: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	18, // 18: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	20, // 19: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	22, // 20: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	2,  // 21: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 22: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 23: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 24: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 25: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	12, // 26: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	14, // 27: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	17, // 28: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	19, // 29: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	21, // 30: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	23, // 31: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	21, // [21:32] is the sub-list for method output_type
+	10, // [10:21] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
-func init() { file_control_proto_init() }
-func file_control_proto_init() {
-	if File_control_proto != nil {
+func init() { file_internal_api_control_controlpb_control_proto_init() }
+func file_internal_api_control_controlpb_control_proto_init() {
+	if File_internal_api_control_controlpb_control_proto != nil {
 		return
 	}
+	file_internal_api_control_controlpb_status_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_control_proto_rawDesc), len(file_control_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_control_proto_goTypes,
-		DependencyIndexes: file_control_proto_depIdxs,
-		MessageInfos:      file_control_proto_msgTypes,
+		GoTypes:           file_internal_api_control_controlpb_control_proto_goTypes,
+		DependencyIndexes: file_internal_api_control_controlpb_control_proto_depIdxs,
+		MessageInfos:      file_internal_api_control_controlpb_control_proto_msgTypes,
 	}.Build()
-	File_control_proto = out.File
-	file_control_proto_goTypes = nil
-	file_control_proto_depIdxs = nil
+	File_internal_api_control_controlpb_control_proto = out.File
+	file_internal_api_control_controlpb_control_proto_goTypes = nil
+	file_internal_api_control_controlpb_control_proto_depIdxs = nil
 }

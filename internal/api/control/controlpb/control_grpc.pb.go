@@ -2,7 +2,7 @@
 // versions:
 // - protoc-gen-go-grpc v1.6.2
 // - protoc             v3.21.12
-// source: control.proto
+// source: internal/api/control/controlpb/control.proto
 
 package controlpb
 
@@ -513,5 +513,5 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 			ServerStreams: true,
 		},
 	},
-	Metadata: "control.proto",
+	Metadata: "internal/api/control/controlpb/control.proto",
 }

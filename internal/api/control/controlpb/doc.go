@@ -1,4 +1,6 @@
-// Package controlpb contains the generated protobuf and gRPC code for package control.
+// Package controlpb contains the generated code for the services of package control.
 package controlpb
 
-//go:generate protoc --go_out=. --go_opt=paths=source_relative --go-grpc_out=. --go-grpc_opt=paths=source_relative control.proto warm.proto
+//go:generate protoc -I ../../../.. --go_out=../../../.. --go_opt=paths=source_relative --go-grpc_out=../../../.. --go-grpc_opt=paths=source_relative internal/api/control/controlpb/control.proto
+//go:generate protoc -I ../../../.. --go_out=../../../.. --go_opt=paths=source_relative --go-grpc_out=../../../.. --go-grpc_opt=paths=source_relative internal/api/control/controlpb/status.proto
+//go:generate protoc -I ../../../.. --go_out=../../../.. --go_opt=paths=source_relative --go-grpc_out=../../../.. --go-grpc_opt=paths=source_relative internal/api/control/controlpb/warm.proto

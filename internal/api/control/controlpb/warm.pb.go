@@ -2,11 +2,12 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: warm.proto
+// source: internal/api/control/controlpb/warm.proto
 
 package controlpb
 
 import (
+	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -23,16 +24,17 @@ const (
 
 type WarmRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Spec          []byte                 `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
-	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"` // for Apply: plan, check, unpin or evict
-	List          []byte                 `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"`     // a part of the compressed list of names
+	Spec          *warmpb.Spec           `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
+	Action        string                 `protobuf:"bytes,2,opt,name=action,proto3" json:"action,omitempty"`                                                                             // for Apply: plan, check, unpin or evict
+	List          []byte                 `protobuf:"bytes,3,opt,name=list,proto3" json:"list,omitempty"`                                                                                 // a part of the compressed list of names
+	Options       map[string]string      `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // those that the caller has set, by YAML key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WarmRequest) Reset() {
 	*x = WarmRequest{}
-	mi := &file_warm_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +46,7 @@ func (x *WarmRequest) String() string {
 func (*WarmRequest) ProtoMessage() {}
 
 func (x *WarmRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,10 +59,10 @@ func (x *WarmRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmRequest.ProtoReflect.Descriptor instead.
 func (*WarmRequest) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{0}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *WarmRequest) GetSpec() []byte {
+func (x *WarmRequest) GetSpec() *warmpb.Spec {
 	if x != nil {
 		return x.Spec
 	}
@@ -81,9 +83,16 @@ func (x *WarmRequest) GetList() []byte {
 	return nil
 }
 
+func (x *WarmRequest) GetOptions() map[string]string {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
 type WarmJob struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Record        []byte                 `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	Job           *warmpb.Job            `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
 	Joined        bool                   `protobuf:"varint,2,opt,name=joined,proto3" json:"joined,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -91,7 +100,7 @@ type WarmJob struct {
 
 func (x *WarmJob) Reset() {
 	*x = WarmJob{}
-	mi := &file_warm_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -103,7 +112,7 @@ func (x *WarmJob) String() string {
 func (*WarmJob) ProtoMessage() {}
 
 func (x *WarmJob) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -116,12 +125,12 @@ func (x *WarmJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJob.ProtoReflect.Descriptor instead.
 func (*WarmJob) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{1}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *WarmJob) GetRecord() []byte {
+func (x *WarmJob) GetJob() *warmpb.Job {
 	if x != nil {
-		return x.Record
+		return x.Job
 	}
 	return nil
 }
@@ -142,7 +151,7 @@ type WarmID struct {
 
 func (x *WarmID) Reset() {
 	*x = WarmID{}
-	mi := &file_warm_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -154,7 +163,7 @@ func (x *WarmID) String() string {
 func (*WarmID) ProtoMessage() {}
 
 func (x *WarmID) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -167,7 +176,7 @@ func (x *WarmID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmID.ProtoReflect.Descriptor instead.
 func (*WarmID) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{2}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *WarmID) GetId() string {
@@ -185,7 +194,7 @@ type WarmJobsRequest struct {
 
 func (x *WarmJobsRequest) Reset() {
 	*x = WarmJobsRequest{}
-	mi := &file_warm_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -197,7 +206,7 @@ func (x *WarmJobsRequest) String() string {
 func (*WarmJobsRequest) ProtoMessage() {}
 
 func (x *WarmJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -210,19 +219,19 @@ func (x *WarmJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJobsRequest.ProtoReflect.Descriptor instead.
 func (*WarmJobsRequest) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{3}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{3}
 }
 
 type WarmJobs struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Records       [][]byte               `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	Jobs          []*warmpb.Job          `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WarmJobs) Reset() {
 	*x = WarmJobs{}
-	mi := &file_warm_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -234,7 +243,7 @@ func (x *WarmJobs) String() string {
 func (*WarmJobs) ProtoMessage() {}
 
 func (x *WarmJobs) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -247,12 +256,12 @@ func (x *WarmJobs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJobs.ProtoReflect.Descriptor instead.
 func (*WarmJobs) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{4}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *WarmJobs) GetRecords() [][]byte {
+func (x *WarmJobs) GetJobs() []*warmpb.Job {
 	if x != nil {
-		return x.Records
+		return x.Jobs
 	}
 	return nil
 }
@@ -265,7 +274,7 @@ type WarmCanceled struct {
 
 func (x *WarmCanceled) Reset() {
 	*x = WarmCanceled{}
-	mi := &file_warm_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -277,7 +286,7 @@ func (x *WarmCanceled) String() string {
 func (*WarmCanceled) ProtoMessage() {}
 
 func (x *WarmCanceled) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -290,19 +299,19 @@ func (x *WarmCanceled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCanceled.ProtoReflect.Descriptor instead.
 func (*WarmCanceled) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{5}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{5}
 }
 
 type WarmEvents struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Events        [][]byte               `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	Events        []*WarmEvent           `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WarmEvents) Reset() {
 	*x = WarmEvents{}
-	mi := &file_warm_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -314,7 +323,7 @@ func (x *WarmEvents) String() string {
 func (*WarmEvents) ProtoMessage() {}
 
 func (x *WarmEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_warm_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -327,59 +336,149 @@ func (x *WarmEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmEvents.ProtoReflect.Descriptor instead.
 func (*WarmEvents) Descriptor() ([]byte, []int) {
-	return file_warm_proto_rawDescGZIP(), []int{6}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *WarmEvents) GetEvents() [][]byte {
+func (x *WarmEvents) GetEvents() []*WarmEvent {
 	if x != nil {
 		return x.Events
 	}
 	return nil
 }
 
-var File_warm_proto protoreflect.FileDescriptor
+// A WarmEvent is one result of an action. The last one has the summary.
+type WarmEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Event:
+	//
+	//	*WarmEvent_Missing
+	//	*WarmEvent_Summary
+	Event         isWarmEvent_Event `protobuf_oneof:"event"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
 
-const file_warm_proto_rawDesc = "" +
+func (x *WarmEvent) Reset() {
+	*x = WarmEvent{}
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WarmEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WarmEvent) ProtoMessage() {}
+
+func (x *WarmEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WarmEvent.ProtoReflect.Descriptor instead.
+func (*WarmEvent) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *WarmEvent) GetEvent() isWarmEvent_Event {
+	if x != nil {
+		return x.Event
+	}
+	return nil
+}
+
+func (x *WarmEvent) GetMissing() *warmpb.Missing {
+	if x != nil {
+		if x, ok := x.Event.(*WarmEvent_Missing); ok {
+			return x.Missing
+		}
+	}
+	return nil
+}
+
+func (x *WarmEvent) GetSummary() *warmpb.Summary {
+	if x != nil {
+		if x, ok := x.Event.(*WarmEvent_Summary); ok {
+			return x.Summary
+		}
+	}
+	return nil
+}
+
+type isWarmEvent_Event interface {
+	isWarmEvent_Event()
+}
+
+type WarmEvent_Missing struct {
+	Missing *warmpb.Missing `protobuf:"bytes,1,opt,name=missing,proto3,oneof"`
+}
+
+type WarmEvent_Summary struct {
+	Summary *warmpb.Summary `protobuf:"bytes,2,opt,name=summary,proto3,oneof"`
+}
+
+func (*WarmEvent_Missing) isWarmEvent_Event() {}
+
+func (*WarmEvent_Summary) isWarmEvent_Event() {}
+
+var File_internal_api_control_controlpb_warm_proto protoreflect.FileDescriptor
+
+const file_internal_api_control_controlpb_warm_proto_rawDesc = "" +
 	"\n" +
-	"\n" +
-	"warm.proto\x12\x14shardwell.control.v1\"M\n" +
-	"\vWarmRequest\x12\x12\n" +
-	"\x04spec\x18\x01 \x01(\fR\x04spec\x12\x16\n" +
+	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"\xec\x01\n" +
+	"\vWarmRequest\x12+\n" +
+	"\x04spec\x18\x01 \x01(\v2\x17.shardwell.warm.v1.SpecR\x04spec\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x12\n" +
-	"\x04list\x18\x03 \x01(\fR\x04list\"9\n" +
-	"\aWarmJob\x12\x16\n" +
-	"\x06record\x18\x01 \x01(\fR\x06record\x12\x16\n" +
+	"\x04list\x18\x03 \x01(\fR\x04list\x12H\n" +
+	"\aoptions\x18\x04 \x03(\v2..shardwell.control.v1.WarmRequest.OptionsEntryR\aoptions\x1a:\n" +
+	"\fOptionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"K\n" +
+	"\aWarmJob\x12(\n" +
+	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\x12\x16\n" +
 	"\x06joined\x18\x02 \x01(\bR\x06joined\"\x18\n" +
 	"\x06WarmID\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x11\n" +
-	"\x0fWarmJobsRequest\"$\n" +
-	"\bWarmJobs\x12\x18\n" +
-	"\arecords\x18\x01 \x03(\fR\arecords\"\x0e\n" +
-	"\fWarmCanceled\"$\n" +
+	"\x0fWarmJobsRequest\"6\n" +
+	"\bWarmJobs\x12*\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x16.shardwell.warm.v1.JobR\x04jobs\"\x0e\n" +
+	"\fWarmCanceled\"E\n" +
 	"\n" +
-	"WarmEvents\x12\x16\n" +
-	"\x06events\x18\x01 \x03(\fR\x06events2\x89\x03\n" +
+	"WarmEvents\x127\n" +
+	"\x06events\x18\x01 \x03(\v2\x1f.shardwell.control.v1.WarmEventR\x06events\"\x84\x01\n" +
+	"\tWarmEvent\x126\n" +
+	"\amissing\x18\x01 \x01(\v2\x1a.shardwell.warm.v1.MissingH\x00R\amissing\x126\n" +
+	"\asummary\x18\x02 \x01(\v2\x1a.shardwell.warm.v1.SummaryH\x00R\asummaryB\a\n" +
+	"\x05event2\x89\x03\n" +
 	"\x04Warm\x12K\n" +
 	"\x05Start\x12!.shardwell.control.v1.WarmRequest\x1a\x1d.shardwell.control.v1.WarmJob(\x01\x12G\n" +
 	"\x06Follow\x12\x1c.shardwell.control.v1.WarmID\x1a\x1d.shardwell.control.v1.WarmJob0\x01\x12M\n" +
 	"\x04Jobs\x12%.shardwell.control.v1.WarmJobsRequest\x1a\x1e.shardwell.control.v1.WarmJobs\x12J\n" +
 	"\x06Cancel\x12\x1c.shardwell.control.v1.WarmID\x1a\".shardwell.control.v1.WarmCanceled\x12P\n" +
-	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01B;Z9github.com/shardwell/shardwell/internal/control/controlpbb\x06proto3"
+	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01B?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
 
 var (
-	file_warm_proto_rawDescOnce sync.Once
-	file_warm_proto_rawDescData []byte
+	file_internal_api_control_controlpb_warm_proto_rawDescOnce sync.Once
+	file_internal_api_control_controlpb_warm_proto_rawDescData []byte
 )
 
-func file_warm_proto_rawDescGZIP() []byte {
-	file_warm_proto_rawDescOnce.Do(func() {
-		file_warm_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_warm_proto_rawDesc), len(file_warm_proto_rawDesc)))
+func file_internal_api_control_controlpb_warm_proto_rawDescGZIP() []byte {
+	file_internal_api_control_controlpb_warm_proto_rawDescOnce.Do(func() {
+		file_internal_api_control_controlpb_warm_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_warm_proto_rawDesc), len(file_internal_api_control_controlpb_warm_proto_rawDesc)))
 	})
-	return file_warm_proto_rawDescData
+	return file_internal_api_control_controlpb_warm_proto_rawDescData
 }
 
-var file_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
-var file_warm_proto_goTypes = []any{
+var file_internal_api_control_controlpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_api_control_controlpb_warm_proto_goTypes = []any{
 	(*WarmRequest)(nil),     // 0: shardwell.control.v1.WarmRequest
 	(*WarmJob)(nil),         // 1: shardwell.control.v1.WarmJob
 	(*WarmID)(nil),          // 2: shardwell.control.v1.WarmID
@@ -387,45 +486,62 @@ var file_warm_proto_goTypes = []any{
 	(*WarmJobs)(nil),        // 4: shardwell.control.v1.WarmJobs
 	(*WarmCanceled)(nil),    // 5: shardwell.control.v1.WarmCanceled
 	(*WarmEvents)(nil),      // 6: shardwell.control.v1.WarmEvents
+	(*WarmEvent)(nil),       // 7: shardwell.control.v1.WarmEvent
+	nil,                     // 8: shardwell.control.v1.WarmRequest.OptionsEntry
+	(*warmpb.Spec)(nil),     // 9: shardwell.warm.v1.Spec
+	(*warmpb.Job)(nil),      // 10: shardwell.warm.v1.Job
+	(*warmpb.Missing)(nil),  // 11: shardwell.warm.v1.Missing
+	(*warmpb.Summary)(nil),  // 12: shardwell.warm.v1.Summary
 }
-var file_warm_proto_depIdxs = []int32{
-	0, // 0: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
-	2, // 1: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
-	3, // 2: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
-	2, // 3: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
-	0, // 4: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
-	1, // 5: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
-	1, // 6: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
-	4, // 7: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
-	5, // 8: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
-	6, // 9: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
-	5, // [5:10] is the sub-list for method output_type
-	0, // [0:5] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+var file_internal_api_control_controlpb_warm_proto_depIdxs = []int32{
+	9,  // 0: shardwell.control.v1.WarmRequest.spec:type_name -> shardwell.warm.v1.Spec
+	8,  // 1: shardwell.control.v1.WarmRequest.options:type_name -> shardwell.control.v1.WarmRequest.OptionsEntry
+	10, // 2: shardwell.control.v1.WarmJob.job:type_name -> shardwell.warm.v1.Job
+	10, // 3: shardwell.control.v1.WarmJobs.jobs:type_name -> shardwell.warm.v1.Job
+	7,  // 4: shardwell.control.v1.WarmEvents.events:type_name -> shardwell.control.v1.WarmEvent
+	11, // 5: shardwell.control.v1.WarmEvent.missing:type_name -> shardwell.warm.v1.Missing
+	12, // 6: shardwell.control.v1.WarmEvent.summary:type_name -> shardwell.warm.v1.Summary
+	0,  // 7: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
+	2,  // 8: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
+	3,  // 9: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
+	2,  // 10: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
+	0,  // 11: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
+	1,  // 12: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
+	1,  // 13: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
+	4,  // 14: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
+	5,  // 15: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
+	6,  // 16: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
+	12, // [12:17] is the sub-list for method output_type
+	7,  // [7:12] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
-func init() { file_warm_proto_init() }
-func file_warm_proto_init() {
-	if File_warm_proto != nil {
+func init() { file_internal_api_control_controlpb_warm_proto_init() }
+func file_internal_api_control_controlpb_warm_proto_init() {
+	if File_internal_api_control_controlpb_warm_proto != nil {
 		return
+	}
+	file_internal_api_control_controlpb_warm_proto_msgTypes[7].OneofWrappers = []any{
+		(*WarmEvent_Missing)(nil),
+		(*WarmEvent_Summary)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_warm_proto_rawDesc), len(file_warm_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_warm_proto_rawDesc), len(file_internal_api_control_controlpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
-		GoTypes:           file_warm_proto_goTypes,
-		DependencyIndexes: file_warm_proto_depIdxs,
-		MessageInfos:      file_warm_proto_msgTypes,
+		GoTypes:           file_internal_api_control_controlpb_warm_proto_goTypes,
+		DependencyIndexes: file_internal_api_control_controlpb_warm_proto_depIdxs,
+		MessageInfos:      file_internal_api_control_controlpb_warm_proto_msgTypes,
 	}.Build()
-	File_warm_proto = out.File
-	file_warm_proto_goTypes = nil
-	file_warm_proto_depIdxs = nil
+	File_internal_api_control_controlpb_warm_proto = out.File
+	file_internal_api_control_controlpb_warm_proto_goTypes = nil
+	file_internal_api_control_controlpb_warm_proto_depIdxs = nil
 }

@@ -2,7 +2,7 @@
 // versions:
 // - protoc-gen-go-grpc v1.6.2
 // - protoc             v3.21.12
-// source: warm.proto
+// source: internal/api/control/controlpb/warm.proto
 
 package controlpb
 
@@ -30,7 +30,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Warm manages warm-ups. Specs, records and events are the JSON forms of internal/warm types.
+// Warm manages warm-ups.
 type WarmClient interface {
 	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
 	Start(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[WarmRequest, WarmJob], error)
@@ -118,7 +118,7 @@ type Warm_ApplyClient = grpc.BidiStreamingClient[WarmRequest, WarmEvents]
 // All implementations must embed UnimplementedWarmServer
 // for forward compatibility.
 //
-// Warm manages warm-ups. Specs, records and events are the JSON forms of internal/warm types.
+// Warm manages warm-ups.
 type WarmServer interface {
 	// Start begins or joins a job. The first message has the spec, and later ones carry the list.
 	Start(grpc.ClientStreamingServer[WarmRequest, WarmJob]) error
@@ -268,5 +268,5 @@ var Warm_ServiceDesc = grpc.ServiceDesc{
 			ClientStreams: true,
 		},
 	},
-	Metadata: "warm.proto",
+	Metadata: "internal/api/control/controlpb/warm.proto",
 }

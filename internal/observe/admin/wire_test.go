@@ -1,0 +1,11 @@
+package admin
+
+import (
+	"testing"
+
+	"github.com/shardwell/shardwell/peer/rpc/rpctest"
+)
+
+func TestConvertersKeepEveryField(t *testing.T) {
+	rpctest.CheckRoundTrip(t, EncodeTransfer, DecodeTransfer)
+}
