@@ -10,7 +10,7 @@ import (
 	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/deploy/csi/controller"
 	"github.com/shardwell/shardwell/deploy/csi/controller/kubeapi"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 )
 
 // newCSICommand returns a command that runs without leader election, which the sidecars perform.
@@ -22,7 +22,7 @@ func newCSICommand(o *options) *cobra.Command {
 	}
 	endpoint := cmd.Flags().String("endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which to serve")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return withNodes(cmd.Context(), *o, func(ctx context.Context, nodes *remote.Client, policy csi.Policy, log *slog.Logger) error {
+		return withNodes(cmd.Context(), *o, func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
 			cfg, err := apiConfig(log)
 			if err != nil {
 				return err

@@ -19,7 +19,7 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/controller"
 	"github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/peer/secret"
 )
@@ -64,7 +64,7 @@ func run(ctx context.Context, o options) error {
 	if o.datasets.VerifyInterval < time.Second || o.datasets.VerifyInterval > controller.MaxVerifyInterval {
 		return fmt.Errorf("--verify-interval must be between 1s and %v", controller.MaxVerifyInterval)
 	}
-	return withNodes(ctx, o, func(ctx context.Context, nodes *remote.Client, policy csi.Policy, log *slog.Logger) error {
+	return withNodes(ctx, o, func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
 		mgr, err := newManager(o, log)
 		if err != nil {
 			return err
@@ -81,7 +81,7 @@ func run(ctx context.Context, o options) error {
 }
 
 // withNodes loads the tenant policy and calls serve with a client for the nodes.
-func withNodes(ctx context.Context, o options, serve func(context.Context, *remote.Client, csi.Policy, *slog.Logger) error) error {
+func withNodes(ctx context.Context, o options, serve func(context.Context, *kubernetes.Client, csi.Policy, *slog.Logger) error) error {
 	cfg, err := config.Load(config.Inputs{File: o.configFile, Environ: os.Environ()})
 	if err != nil {
 		return err
@@ -95,7 +95,7 @@ func withNodes(ctx context.Context, o options, serve func(context.Context, *remo
 	if err != nil {
 		return fmt.Errorf("--secret-file or --peer-tls-dir: %w", err)
 	}
-	nodes, err := remote.NewClient(o.nodes, keys.TLS())
+	nodes, err := kubernetes.NewClient(o.nodes, keys.TLS())
 	if err != nil {
 		return fmt.Errorf("--nodes: %w", err)
 	}

@@ -17,11 +17,11 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 	"github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 )
 
 // admit loads the credentials of ds from its own namespace and applies the policy for volumes.
-func (r *reconciler) admit(ctx context.Context, ds *v1alpha1.Dataset, cached *token) (access remote.Access, err error) {
+func (r *reconciler) admit(ctx context.Context, ds *v1alpha1.Dataset, cached *token) (access kubernetes.Access, err error) {
 	attributes := ds.Spec.VolumeAttributes()
 	if account := string(ds.Spec.Credentials.ServiceAccountName); account != "" {
 		if err := r.renewToken(ctx, ds, cached); err != nil {
@@ -99,7 +99,7 @@ func (r *reconciler) renewToken(ctx context.Context, ds *v1alpha1.Dataset, t *to
 }
 
 // fingerprint identifies the source and credentials in a. A renewed token does not change it.
-func fingerprint(a remote.Access) string {
+func fingerprint(a kubernetes.Access) string {
 	a.Credentials.WebIdentityToken = ""
 	text, _ := json.Marshal(a) // cannot fail
 	return fmt.Sprintf("%x", sha256.Sum256(text))

@@ -24,7 +24,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
@@ -37,9 +37,9 @@ const (
 	jitter = 0.1
 )
 
-// Cluster is the part of the nodes' API that the controller uses. [remote.Client] implements it.
+// Cluster is the part of the nodes' API that the controller uses. [kubernetes.Client] implements it.
 type Cluster interface {
-	Sync(context.Context, warm.Target, remote.Access) (warm.TargetStatus, error)
+	Sync(context.Context, warm.Target, kubernetes.Access) (warm.TargetStatus, error)
 	Release(ctx context.Context, name string) error
 	Targets(context.Context) ([]string, error)
 }

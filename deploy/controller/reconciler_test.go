@@ -21,7 +21,7 @@ import (
 
 	"github.com/shardwell/shardwell/deploy/api/v1alpha1"
 	"github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 )
 
@@ -33,12 +33,12 @@ type fixture struct {
 	t        *testing.T
 	recorder *events.FakeRecorder
 	targets  map[string]warm.Target
-	access   remote.Access
+	access   kubernetes.Access
 	status   warm.TargetStatus
 	err      error
 }
 
-func (f *fixture) Sync(_ context.Context, t warm.Target, a remote.Access) (warm.TargetStatus, error) {
+func (f *fixture) Sync(_ context.Context, t warm.Target, a kubernetes.Access) (warm.TargetStatus, error) {
 	f.targets[t.Name], f.access = t, a
 	return f.status, f.err
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -28,27 +28,27 @@ func PolicyFrom(cfg config.Config) Policy {
 
 // Admit applies the checks of NodePublishVolume to a volume in namespace that has the given
 // attributes and Secret data. It performs no I/O. [ToStatus] gives the gRPC code of its errors.
-func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (remote.Access, error) {
+func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (kubernetes.Access, error) {
 	if namespace == "*" || !namespacePattern.MatchString(namespace) {
-		return remote.Access{}, invalidf("invalid namespace %q", namespace)
+		return kubernetes.Access{}, invalidf("invalid namespace %q", namespace)
 	}
 	spec, err := parseAttributes(&csi.NodePublishVolumeRequest{VolumeContext: attributes, Secrets: secrets})
 	if err != nil {
-		return remote.Access{}, err
+		return kubernetes.Access{}, err
 	}
 	if source, _ := p.source(attributes, secrets); source == authPod && secrets[kubeTokens] == "" {
-		return remote.Access{}, ErrPodIdentity
+		return kubernetes.Access{}, ErrPodIdentity
 	}
 	spec.namespace = namespace
 	if err := p.admit(&spec, attributes, secrets); err != nil {
-		return remote.Access{}, err
+		return kubernetes.Access{}, err
 	}
 	delete(spec.options, "caFile") // exists only for mounts
 	options, err := complete(spec.options, "")
 	if err != nil {
-		return remote.Access{}, err
+		return kubernetes.Access{}, err
 	}
-	return remote.Access{
+	return kubernetes.Access{
 		URI: spec.uri, Options: options, Credentials: spec.access.credentials, CA: spec.access.ca,
 		Tenant: auth.Tenant{Name: tenantName(namespace), Dir: spec.access.dir},
 	}, nil
@@ -56,7 +56,7 @@ func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (
 
 // AdmitToken is like [Policy.Admit] with the token of a service account in place of a Secret. The
 // token must be issued for [Policy.Audience].
-func (p Policy) AdmitToken(namespace string, attributes map[string]string, account, token string) (remote.Access, error) {
+func (p Policy) AdmitToken(namespace string, attributes map[string]string, account, token string) (kubernetes.Access, error) {
 	attributes = maps.Clone(attributes)
 	attributes[kubeNamespace], attributes[kubeServiceAcct] = namespace, account
 	tokens, _ := json.Marshal(map[string]map[string]string{p.Audience(): {"token": token}}) // cannot fail

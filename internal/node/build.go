@@ -14,8 +14,7 @@ import (
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/internal/api/remote"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
@@ -175,7 +174,7 @@ func (n *Node) buildRetention() error {
 		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.overlay, State: n.disks, Logger: n.log}),
 		Stale:    dataset.NewStaleVersions(n.overlay),
 	}
-	n.tunings = volume.NewTunings(n.overlay, n.disks, n.log)
+	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{
 		Endpoint: n.rpc,
 		Table:    history.Current,
@@ -294,7 +293,7 @@ func (n *Node) buildLoaders() error {
 		ListBytes:     n.heapLimit / listingShare,
 		Logger:        n.log,
 		Locate:        func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
-		OpenSource:    remote.SourceOpener{Node: n.cfg, Authorizer: n.auth, Metadata: n.metadata}.Open,
+		OpenSource:    kubernetes.SourceOpener{Node: n.cfg, Authorizer: n.auth, Metadata: n.metadata}.Open,
 		OpenSnapshot: func(ctx context.Context, location string) (*warm.Snapshot, error) {
 			return n.snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
 		},
@@ -345,8 +344,10 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 
 // buildServers creates the services that peers and the Kubernetes controller call.
 func (n *Node) buildServers() error {
-	volumes := &volume.Service{Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Tunings: n.tunings}
+	volumes := &kubernetes.VolumeService{
+		Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Tunings: n.tunings,
+	}
 	volumes.Register(n.rpc)
-	remote.ServeTargets(n.rpc, n.warm)
+	kubernetes.ServeTargets(n.rpc, n.warm)
 	return n.cluster.openServer(n)
 }

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
@@ -30,7 +30,7 @@ type controlPlane struct {
 	manifests   *pinstore.Store
 	invalidator *dataset.Invalidator
 	rateLimits  *ratelimit.Manager
-	tunings     *volume.Tunings
+	tunings     *kubernetes.Tunings
 	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
 	warm        *warm.Service

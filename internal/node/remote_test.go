@@ -15,7 +15,8 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -24,9 +25,9 @@ import (
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
-func (r *running) remoteClient(t *testing.T, credentials *mtls.Credentials) *remote.Client {
+func (r *running) remoteClient(t *testing.T, credentials *mtls.Credentials) *kubernetes.Client {
 	t.Helper()
-	c, err := remote.NewClient(r.cluster.addr(), credentials)
+	c, err := kubernetes.NewClient(r.cluster.addr(), credentials)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +36,7 @@ func (r *running) remoteClient(t *testing.T, credentials *mtls.Credentials) *rem
 }
 
 // syncTarget polls a new target over the network until its first pass has ended.
-func (r *running) syncTarget(t *testing.T, name string, a remote.Access, want warm.Phase) (s warm.TargetStatus) {
+func (r *running) syncTarget(t *testing.T, name string, a kubernetes.Access, want warm.Phase) (s warm.TargetStatus) {
 	t.Helper()
 	c := r.remoteClient(t, r.cluster.keys.TLS())
 	a.Tenant.Name = name
@@ -65,17 +66,29 @@ func TestRemoteAPIRequiresClusterKeys(t *testing.T) {
 	}
 }
 
+type failingVolumes struct {
+	kubernetespb.UnimplementedVolumesServer
+	err error
+}
+
+func (s failingVolumes) MaxQuota(context.Context, *kubernetespb.Empty) (*kubernetespb.MaxQuotaResponse, error) {
+	return nil, s.err
+}
+
 func TestRemoteErrorsKeepTheirClass(t *testing.T) {
 	t.Parallel()
 	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
-	c, method := n.remoteClient(t, n.cluster.keys.TLS()), remote.Method[int, int]{Name: "test.Fail", Timeout: time.Minute}
+	c := n.remoteClient(t, n.cluster.keys.TLS())
 	for sent, class := range map[error]error{
 		fmt.Errorf("a: %w", objstore.ErrPermission): objstore.ErrPermission,
 		&config.Error{What: "b"}:                    control.ErrUsage,
 		errors.New("permission: c"):                 nil,
 	} {
-		method.Handle(n.rpc, func(context.Context, int) (int, error) { return 0, sent })
-		if _, err := method.Call(t.Context(), c, 0); fmt.Sprint(err) != sent.Error() || control.Classify(err) != class {
+		kubernetespb.RegisterVolumesServer(n.rpc, failingVolumes{err: control.Classify(sent)})
+		_, err := c.MaxQuota(t.Context())
+		if fmt.Sprint(err) != sent.Error() || errors.Is(err, control.ErrNoNode) ||
+			errors.Is(err, objstore.ErrPermission) != errors.Is(class, objstore.ErrPermission) ||
+			errors.Is(err, control.ErrUsage) != errors.Is(class, control.ErrUsage) {
 			t.Errorf("error = %v, want %v with class %v", err, sent, class)
 		}
 	}
@@ -89,7 +102,9 @@ func TestTargetUsesTenantCredentials(t *testing.T) {
 	w.user("alice", mayRead(""))
 	w.user("lister", onlyList)
 	w.user("bob", mayRead("bob/"))
-	as := func(user string) remote.Access { return remote.Access{URI: "s3://data/", Credentials: keysOf(user)} }
+	as := func(user string) kubernetes.Access {
+		return kubernetes.Access{URI: "s3://data/", Credentials: keysOf(user)}
+	}
 	w.nodes[0].syncTarget(t, "lister", as("lister"), warm.PhaseAccessDenied)
 	w.nodes[0].syncTarget(t, "alice", as("alice"), warm.PhaseCached)
 	if s := w.nodes[0].syncTarget(t, "bob", as("bob"), warm.PhaseAccessDenied); s.Bytes != 0 {
@@ -117,7 +132,7 @@ func TestTargetThatOutgrowsItsLimitLosesItsPin(t *testing.T) {
 	n := w.nodes[0]
 	c := n.remoteClient(t, n.cluster.keys.TLS())
 	target := warm.Target{Name: "a", Tenant: "alice", Pin: true, RefreshInterval: time.Hour, LimitBytes: 3 << 20}
-	access := remote.Access{URI: "s3://data/", Credentials: keysOf("alice")}
+	access := kubernetes.Access{URI: "s3://data/", Credentials: keysOf("alice")}
 	access.Tenant.Name = "alice"
 	until(t, "the target is cached", func() bool {
 		s, _ := c.Sync(t.Context(), target, access)
@@ -151,7 +166,7 @@ func TestTargetWithCustomCA(t *testing.T) {
 	w.user("alice", mayRead(""))
 	server := httptest.NewTLSServer(w.Guard)
 	t.Cleanup(server.Close)
-	w.nodes[0].syncTarget(t, "alice", remote.Access{
+	w.nodes[0].syncTarget(t, "alice", kubernetes.Access{
 		URI: "s3://data/", Credentials: keysOf("alice"), Options: map[string]string{"endpoint": server.URL},
 		CA: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})),
 	}, warm.PhaseCached)
@@ -167,6 +182,6 @@ func TestTargetIsConfinedToItsDirectory(t *testing.T) {
 	cfg := testConfig(t, newOrigin(t, nil).URL())
 	cfg.OriginDirs = []string{root}
 	n := start(t, cfg)
-	n.syncTarget(t, "root", remote.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: root}}, warm.PhaseCached)
-	n.syncTarget(t, "team", remote.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: dir}}, warm.PhaseFailed)
+	n.syncTarget(t, "root", kubernetes.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: root}}, warm.PhaseCached)
+	n.syncTarget(t, "team", kubernetes.Access{URI: "file://" + dir, Tenant: auth.Tenant{Dir: dir}}, warm.PhaseFailed)
 }

@@ -9,8 +9,7 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/remote"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -34,18 +33,22 @@ func TestPeersCannotSelectLocalFiles(t *testing.T) {
 	for key, value := range map[string]string{
 		"credentialsFile": file, "caFile": file, "snapshot": file, "profile": "other",
 	} {
-		access := remote.Access{URI: "s3://data/", Options: map[string]string{key: value}}
+		access := kubernetes.Access{URI: "s3://data/", Options: map[string]string{key: value}}
 		sealed, _ := json.Marshal(map[string]any{"uri": access.URI, "options": access.Options})
 		errs := make(map[string]error)
-		_, errs["Check"] = volume.Check.Call(t.Context(), client, access)
-		_, errs["MakeDir"] = volume.MakeDir.Call(t.Context(), client, access)
+		errs["Check"] = client.Check(t.Context(), access)
+		errs["MakeDir"] = client.MakeDir(t.Context(), access)
 		_, errs["Unseal"] = mount.Unsealer{Node: n.cfg, Auth: n.auth, Keys: n.cluster.storageKeys}.Unseal(t.Context(), sealed)
+		if key == "snapshot" { // the only one that the message can carry
+			n.syncTarget(t, key, access, warm.PhaseFailed)
+		} else {
+			_, errs["Sync"] = client.Sync(t.Context(), warm.Target{Name: key}, access)
+		}
 		for name, err := range errs {
 			if !strings.Contains(fmt.Sprint(err), "over the network") {
 				t.Errorf("%s with %s: %v, want a refusal", name, key, err)
 			}
 		}
-		n.syncTarget(t, key, access, warm.PhaseFailed)
 	}
 	if _, err := os.Stat(marker); err == nil {
 		t.Error("the credential process ran")

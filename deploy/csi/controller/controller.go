@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 )
 
 // ErrNotFound reports that a record or a Secret does not exist.
@@ -62,7 +62,7 @@ type Service struct {
 	csi.UnimplementedGroupControllerServer
 
 	Policy  driver.Policy
-	Nodes   *remote.Client
+	Nodes   *kubernetes.Client
 	Store   Store
 	Tenants Tenants
 	Logger  *slog.Logger

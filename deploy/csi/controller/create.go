@@ -15,8 +15,7 @@ import (
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/remote"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 )
 
 // Parameters that the sidecars add with --extra-create-metadata.
@@ -227,17 +226,17 @@ func (s *Service) provision(ctx context.Context, p *plan) error {
 		return err
 	}
 	p.URI, p.Endpoint = access.URI, access.Options["endpoint"]
-	if _, err := volume.Check.Call(ctx, s.Nodes, access); err != nil {
+	if err := s.Nodes.Check(ctx, access); err != nil {
 		return err
 	}
 	switch {
 	case p.copyFrom != nil:
-		var from remote.Access
+		var from kubernetes.Access
 		if from, err = s.authorize(ctx, *p.copyFrom); err == nil {
-			_, err = volume.Restore.Call(ctx, s.Nodes, volume.Copy{From: from, To: access})
+			err = s.Nodes.Restore(ctx, from, access)
 		}
 	case p.newDir:
-		_, err = volume.MakeDir.Call(ctx, s.Nodes, access)
+		err = s.Nodes.MakeDir(ctx, access)
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -72,7 +72,7 @@ func (s *Service) update(ctx context.Context, id string, f func(*volumeRecord) e
 // it also exceeds that of an earlier update whose record was not saved.
 func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) error {
 	v.Tuning, v.Version = t, max(v.Version+1, time.Now().UnixNano())
-	_, err := volume.Tune.Call(ctx, s.Nodes, []volume.Update{{Volume: v.ID, Version: v.Version, Tuning: t}})
+	err := s.Nodes.Tune(ctx, []kubernetes.Update{{Volume: v.ID, Version: v.Version, Tuning: t}})
 	return err
 }
 
@@ -98,7 +98,7 @@ func (s *Service) parseTuning(ctx context.Context, t control.Tuning, parameters 
 
 // checkQuota fails with the given code if quota exceeds the administrator's limit.
 func (s *Service) checkQuota(ctx context.Context, quota int64, code codes.Code) error {
-	limit, err := volume.MaxQuota.Call(ctx, s.Nodes, volume.None{})
+	limit, err := s.Nodes.MaxQuota(ctx)
 	if err == nil && limit > 0 && quota > limit {
 		err = status.Errorf(code, "a volume may cache at most %v: request less, or raise the chart value config.quota", config.Bytes(limit))
 	}
@@ -134,14 +134,14 @@ func (s *Service) Run(ctx context.Context) error {
 
 func (s *Service) resync(ctx context.Context) error {
 	volumes, err := loadAll[volumeRecord](ctx, s.Store, driver.VolumeIDPrefix)
-	var updates []volume.Update
+	var updates []kubernetes.Update
 	for _, v := range volumes {
 		if v.Version != 0 {
-			updates = append(updates, volume.Update{Volume: v.ID, Version: v.Version, Tuning: v.Tuning})
+			updates = append(updates, kubernetes.Update{Volume: v.ID, Version: v.Version, Tuning: v.Tuning})
 		}
 	}
 	if err == nil && len(updates) > 0 {
-		_, err = volume.Tune.Call(ctx, s.Nodes, updates)
+		err = s.Nodes.Tune(ctx, updates)
 	}
 	return err
 }

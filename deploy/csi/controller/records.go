@@ -15,7 +15,7 @@ import (
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 )
 
 // An ID is a prefix followed by the digest of the requested name.
@@ -74,7 +74,7 @@ func (src source) at(uri string) source {
 }
 
 // authorize applies the current policy to src and its current Secret.
-func (s *Service) authorize(ctx context.Context, src source) (a remote.Access, err error) {
+func (s *Service) authorize(ctx context.Context, src source) (a kubernetes.Access, err error) {
 	var secret map[string]string
 	attributes := maps.Clone(src.Attributes)
 	attributes["mountOptions"] += "," + strings.Join(src.MountFlags, ",")
@@ -87,7 +87,7 @@ func (s *Service) authorize(ctx context.Context, src source) (a remote.Access, e
 		return a, err
 	}
 	if src.URI != "" && (a.URI != src.URI || a.Options["endpoint"] != src.Endpoint) {
-		return remote.Access{}, preconditionf("the data is in %s at endpoint %q, but the Secret and class select %s at %q",
+		return kubernetes.Access{}, preconditionf("the data is in %s at endpoint %q, but the Secret and class select %s at %q",
 			src.URI, src.Endpoint, a.URI, a.Options["endpoint"])
 	}
 	return a, nil

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
-	"github.com/shardwell/shardwell/internal/api/volume"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -140,7 +140,7 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 		}
 		return existing, err
 	}
-	manifests := make([]volume.Manifest, len(volumeIDs))
+	manifests := make([]kubernetes.Manifest, len(volumeIDs))
 	for i, id := range volumeIDs {
 		v, err := s.loadVolume(ctx, id)
 		if err != nil {
@@ -156,7 +156,7 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 		manifests[i].AllowUnversioned = opts.allowUnversioned
 		r.Members = append(r.Members, member{source: v.source, VolumeID: id})
 	}
-	refs, err := volume.Snapshot.Call(ctx, s.Nodes, manifests)
+	refs, err := s.Nodes.Snapshot(ctx, manifests)
 	if err != nil {
 		return r, err
 	}
@@ -190,7 +190,7 @@ func (o snapshotOptions) manifestURI(src source, id string) (config.URI, error) 
 }
 
 // authorizeManifest checks that the namespace of src may read it and write a manifest to uri.
-func (s *Service) authorizeManifest(ctx context.Context, src source, uri config.URI) (m volume.Manifest, err error) {
+func (s *Service) authorizeManifest(ctx context.Context, src source, uri config.URI) (m kubernetes.Manifest, err error) {
 	m.Bucket, m.Key = uri.Bucket, uri.Prefix
 	if m.Volume, err = s.authorize(ctx, src); err != nil {
 		return m, err
@@ -226,7 +226,7 @@ func (s *Service) deleteSnapshots(ctx context.Context, r snapshotRecord) error {
 			continue
 		}
 		if err == nil {
-			_, err = volume.DeleteSnapshot.Call(ctx, s.Nodes, manifest)
+			err = s.Nodes.DeleteSnapshot(ctx, manifest)
 		}
 		if err != nil {
 			return err

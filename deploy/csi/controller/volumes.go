@@ -11,7 +11,6 @@ import (
 
 	driver "github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/volume"
 )
 
 // DeleteVolume implements [csi.ControllerServer]. It deletes objects only in a directory that
@@ -50,7 +49,7 @@ func (s *Service) purge(ctx context.Context, v volumeRecord) error {
 	}
 	access, err := s.authorize(ctx, v.source)
 	if err == nil {
-		_, err = volume.Purge.Call(ctx, s.Nodes, access)
+		err = s.Nodes.Purge(ctx, access)
 	}
 	return err
 }
@@ -102,7 +101,7 @@ func (s *Service) ControllerGetVolumeHealth(ctx context.Context, req *csi.Contro
 	}
 	access, err := s.authorize(ctx, v.source)
 	if err == nil {
-		_, err = volume.Check.Call(ctx, s.Nodes, access)
+		err = s.Nodes.Check(ctx, access)
 	}
 	resp := &csi.ControllerGetVolumeHealthResponse{VolumeHealth: &csi.VolumeHealth{VolumeId: v.ID}}
 	cause := status.Convert(driver.ToStatus(err))

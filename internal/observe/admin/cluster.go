@@ -58,7 +58,8 @@ func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 	}
 	req := &adminpb.ReportRequest{Datasets: protoconv.Slice(datasets, evictpb.EncodeDataset)}
 	reports, _ := rpc.Gather(s.Endpoint, ids, func(conn grpc.ClientConnInterface) (*adminpb.ReportResponse, error) {
-		return adminpb.NewAdminClient(conn).Report(ctx, req, rpc.Timeout(reportTimeout), rpc.AckTimeout(reportAckTimeout))
+		client := adminpb.NewAdminClient(conn)
+		return client.Report(ctx, req, rpc.Timeout(reportTimeout), rpc.AckTimeout(reportAckTimeout))
 	})
 	var transfers [][]Transfer
 	for _, m := range st.Members {

@@ -1,9 +1,4 @@
-// Package volume implements the node side of dynamically provisioned Kubernetes volumes.
-//
-// The CSI controller has no connection to any origin. It sends each operation to one node, whose
-// [Service] performs it with the tenant's access. [Tunings] replicates the settings of modified
-// volumes, so that mounts do not depend on the controller. See docs/design/volumes.md.
-package volume
+package kubernetes
 
 import (
 	"context"
@@ -16,7 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache/disk"
-	"github.com/shardwell/shardwell/internal/api/remote"
+	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -28,41 +23,11 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-const (
-	shortTimeout = time.Minute
-	// longTimeout allows two listings of about 15 million objects at 100 ms per page.
-	longTimeout = time.Hour
-	// parallelObjects is the number of objects that one call copies or deletes at a time.
-	parallelObjects = 32
-)
+// parallelObjects is the number of objects that one call copies or deletes at a time.
+const parallelObjects = 32
 
-// None is an empty request or response.
-type None = struct{}
-
-// Methods that the controller calls. All are idempotent.
-var (
-	// Check verifies that a volume can be mounted. A read-only volume without objects fails with
-	// [objstore.ErrNotExist].
-	Check = remote.Method[remote.Access, None]{Name: "volume.Check", Timeout: shortTimeout}
-	// MakeDir creates the directory of a writable volume.
-	MakeDir = remote.Method[remote.Access, None]{Name: "volume.MakeDir", Timeout: shortTimeout}
-	// Purge deletes the directory of a writable volume and all objects in it.
-	Purge = remote.Method[remote.Access, None]{Name: "volume.Purge", Timeout: longTimeout}
-	// Snapshot records several volumes together and returns a LOCATION@ID for each. It replaces
-	// existing manifests. It fails with [objstore.ErrChanged] if any volume changes meanwhile.
-	Snapshot = remote.Method[[]Manifest, []string]{Name: "volume.Snapshot", Timeout: longTimeout}
-	// DeleteSnapshot deletes a manifest.
-	DeleteSnapshot = remote.Method[Manifest, None]{Name: "volume.DeleteSnapshot", Timeout: shortTimeout}
-	// Restore copies the objects of a snapshot, except those that the destination already has.
-	Restore = remote.Method[Copy, None]{Name: "volume.Restore", Timeout: longTimeout}
-	// Tune calls [Tunings.Update].
-	Tune = remote.Method[[]Update, None]{Name: "volume.Tune", Timeout: shortTimeout}
-	// MaxQuota returns the largest quota that a volume may have, in bytes, or zero for no limit.
-	MaxQuota = remote.Method[None, int64]{Name: "volume.MaxQuota", Timeout: shortTimeout}
-)
-
-// A Service performs the controller's requests. All fields are required.
-type Service struct {
+// A VolumeService performs the CSI controller's requests. All fields are required.
+type VolumeService struct {
 	Node    config.Config
 	Auth    *auth.Authorizer
 	Origins *origin.Pool
@@ -70,31 +35,20 @@ type Service struct {
 	Tunings *Tunings
 }
 
-// Register serves the package's methods on e.
-func (s *Service) Register(e *rpc.Endpoint) {
-	Check.Handle(e, withoutResponse(s.check))
-	MakeDir.Handle(e, withoutResponse(s.makeDir))
-	Purge.Handle(e, withoutResponse(s.purge))
-	Snapshot.Handle(e, s.snapshot)
-	DeleteSnapshot.Handle(e, withoutResponse(s.deleteSnapshot))
-	Restore.Handle(e, withoutResponse(s.restore))
-	Tune.Handle(e, withoutResponse(s.Tunings.Update))
-	MaxQuota.Handle(e, func(context.Context, None) (int64, error) { return int64(s.Node.Quota), nil })
-}
-
-func withoutResponse[Req any](f func(context.Context, Req) error) func(context.Context, Req) (None, error) {
-	return func(ctx context.Context, req Req) (None, error) { return None{}, f(ctx, req) }
+// Register serves the volume operations of [Client] on e.
+func (s *VolumeService) Register(e *rpc.Endpoint) {
+	kubernetespb.RegisterVolumesServer(e, volumeServer{service: s})
 }
 
 // A directory is an open volume. Its user must close the Principal.
 type directory struct {
-	remote.Directory
+	Directory
 	store     objstore.Store
 	writer    objstore.Publisher // nil unless the volume is writable
 	snapshots *snapshot.Client
 }
 
-func (s *Service) open(ctx context.Context, a remote.Access) (d directory, err error) {
+func (s *VolumeService) open(ctx context.Context, a Access) (d directory, err error) {
 	if d.Directory, err = a.Open(ctx, s.Node, s.Auth); err != nil {
 		return d, err
 	}
@@ -111,7 +65,7 @@ func (s *Service) open(ctx context.Context, a remote.Access) (d directory, err e
 
 // modify calls f with a writable volume. It refuses the root of a bucket, which is never a
 // provisioned directory.
-func (s *Service) modify(ctx context.Context, a remote.Access, f func(directory) error) error {
+func (s *VolumeService) modify(ctx context.Context, a Access, f func(directory) error) error {
 	d, err := s.open(ctx, a)
 	if err != nil {
 		return err
@@ -123,7 +77,7 @@ func (s *Service) modify(ctx context.Context, a remote.Access, f func(directory)
 	return f(d)
 }
 
-func (s *Service) check(ctx context.Context, a remote.Access) error {
+func (s *VolumeService) check(ctx context.Context, a Access) error {
 	if err := mount.Validate(s.Node, a.URI, a.Options, a.Tenant); err != nil {
 		return err
 	}
@@ -145,11 +99,11 @@ func (s *Service) check(ctx context.Context, a remote.Access) error {
 	})
 }
 
-func (s *Service) makeDir(ctx context.Context, a remote.Access) error {
+func (s *VolumeService) makeDir(ctx context.Context, a Access) error {
 	return s.modify(ctx, a, func(d directory) error { return d.writer.MakeDir(ctx, d.Prefix) })
 }
 
-func (s *Service) purge(ctx context.Context, a remote.Access) error {
+func (s *VolumeService) purge(ctx context.Context, a Access) error {
 	err := s.modify(ctx, a, func(d directory) error {
 		if err := journal.Retire(ctx, d.writer, d.Prefix); err != nil {
 			return err

@@ -1,4 +1,4 @@
-package remote
+package kubernetes
 
 import (
 	"crypto/ed25519"

@@ -1,12 +1,8 @@
-// Package remote implements the network API between the Kubernetes controller and the nodes.
-//
-// Calls use package rpc on the peer port. A client authenticates with the cluster's keys and is
-// trusted like a member, but it does not join the cluster. Any node accepts any call and forwards
-// it if another member is responsible.
-package remote
+package kubernetes
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -17,8 +13,10 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
 	"github.com/shardwell/shardwell/peer/mtls"
 	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
 
@@ -33,9 +31,14 @@ const (
 
 // A Client keeps a connection to one node and switches to another if it fails. It is safe for
 // concurrent use.
+//
+// A node's error keeps its message and sentinels, as on the control socket. An option that nodes do
+// not accept from the network is a [config.Error]. Any other failure matches [control.ErrNoNode],
+// and the node may have performed the call.
 type Client struct {
 	conn     *grpc.ClientConn
-	endpoint *rpc.Endpoint
+	datasets kubernetespb.DatasetsClient
+	volumes  kubernetespb.VolumesClient
 }
 
 // NewClient returns a client for the peer ports at address, a HOST:PORT whose host may resolve to
@@ -55,7 +58,12 @@ func NewClient(address string, credentials *mtls.Credentials) (*Client, error) {
 		return nil, err
 	}
 	connect := func(string) (grpc.ClientConnInterface, error) { return conn, nil }
-	return &Client{conn: conn, endpoint: rpc.NewEndpoint(clientID, connect)}, nil
+	node := rpc.NewEndpoint(clientID, connect).Conn(transfer.AnyMember)
+	return &Client{
+		conn:     conn,
+		datasets: kubernetespb.NewDatasetsClient(node),
+		volumes:  kubernetespb.NewVolumesClient(node),
+	}, nil
 }
 
 // Close closes the connection, which fails the calls in progress.
@@ -75,35 +83,13 @@ func dialAny(ctx context.Context, address string) (conn net.Conn, err error) {
 	return conn, err
 }
 
-// A Method is a procedure of the API. Req and Resp must be encodable with encoding/gob.
-type Method[Req, Resp any] struct {
-	Name    string        // unique among all methods of package rpc
-	Timeout time.Duration // of one call; must be positive
-}
-
-type result[Resp any] struct {
-	Response Resp
-	Error    []byte // see control.MarshalError
-}
-
-func (m Method[Req, Resp]) wire() rpc.Method[Req, result[Resp]] {
-	return rpc.Method[Req, result[Resp]]{Name: m.Name, Timeout: m.Timeout}
-}
-
-// Handle registers the method's handler on a node.
-func (m Method[Req, Resp]) Handle(e *rpc.Endpoint, handle func(context.Context, Req) (Resp, error)) {
-	m.wire().Handle(e, func(ctx context.Context, req Req) (result[Resp], error) {
-		resp, err := handle(ctx, req)
-		return result[Resp]{resp, control.MarshalError(err)}, nil
-	})
-}
-
-// Call invokes the method on some node. A handler's error keeps its message and sentinel, as on the
-// control socket. Any other failure matches [control.ErrNoNode], and the handler may have run.
-func (m Method[Req, Resp]) Call(ctx context.Context, c *Client, req Req) (Resp, error) {
-	r, err := m.wire().Call(ctx, c.endpoint, transfer.AnyMember, req)
-	if err != nil {
-		return r.Response, fmt.Errorf("%w: %w", control.ErrNoNode, err)
+// callError makes a failure to reach a node match [control.ErrNoNode].
+func callError(err error) error {
+	if err == nil {
+		return nil
 	}
-	return r.Response, control.UnmarshalError(r.Error)
+	if rpcerr.FromHandler(err) {
+		return errors.Unwrap(err) // the rest names the member, which the client does not know
+	}
+	return fmt.Errorf("%w: %w", control.ErrNoNode, err)
 }

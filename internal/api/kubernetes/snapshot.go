@@ -1,4 +1,4 @@
-package volume
+package kubernetes
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shardwell/shardwell/internal/api/remote"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write/journal"
@@ -17,7 +16,7 @@ import (
 
 // A Manifest locates the snapshot of a volume. The volume's credentials also write the manifest.
 type Manifest struct {
-	Volume      remote.Access
+	Volume      Access
 	Bucket, Key string
 	// AllowUnversioned permits a snapshot that loses an object when it is overwritten or deleted.
 	AllowUnversioned bool
@@ -25,15 +24,9 @@ type Manifest struct {
 
 func (m Manifest) uri() config.URI { return config.URI{Bucket: m.Bucket, Prefix: m.Key} }
 
-// A Copy is the request of [Restore]. Both sides have the same endpoint and credentials.
-type Copy struct {
-	From remote.Access // has the option snapshot
-	To   remote.Access // writable
-}
-
 // snapshot finishes the first listing of every volume before it starts any second listing. All
 // recorded versions were therefore current at the instant between the two passes.
-func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []string, err error) {
+func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs []string, err error) {
 	temp, err := s.Disks.TempDir()
 	if err != nil {
 		return nil, err
@@ -84,7 +77,7 @@ func (s *Service) snapshot(ctx context.Context, members []Manifest) (refs []stri
 }
 
 // awaitUploads waits for the changes that mounts with peer durability have acknowledged.
-func (s *Service) awaitUploads(ctx context.Context, d directory) error {
+func (s *VolumeService) awaitUploads(ctx context.Context, d directory) error {
 	if d.Principal.Bucket().IsHub() {
 		return nil
 	}
@@ -95,7 +88,7 @@ func (s *Service) awaitUploads(ctx context.Context, d directory) error {
 	return journal.Wait(ctx, w, d.Prefix)
 }
 
-func (s *Service) deleteSnapshot(ctx context.Context, m Manifest) error {
+func (s *VolumeService) deleteSnapshot(ctx context.Context, m Manifest) error {
 	d, err := s.open(ctx, m.Volume)
 	if err != nil {
 		return err
@@ -116,8 +109,8 @@ func (d directory) openSnapshot(ctx context.Context) (*manifest.Reader, error) {
 	return d.snapshots.Open(ctx, ref)
 }
 
-func (s *Service) restore(ctx context.Context, req Copy) error {
-	from, err := s.open(ctx, req.From)
+func (s *VolumeService) restore(ctx context.Context, source, destination Access) error {
+	from, err := s.open(ctx, source)
 	if err != nil {
 		return err
 	}
@@ -126,10 +119,11 @@ func (s *Service) restore(ctx context.Context, req Copy) error {
 	if err != nil {
 		return err
 	}
-	return s.modify(ctx, req.To, func(to directory) error {
+	return s.modify(ctx, destination, func(to directory) error {
 		w, ok := to.writer.(*s3.Writer)
 		if !ok || !from.Principal.Bucket().IsS3() {
-			return fmt.Errorf("%w: a snapshot of %s can be restored only as ReadOnlyMany", objstore.ErrInvalid, req.From.URI)
+			return fmt.Errorf("%w: a snapshot of %s can be restored only as ReadOnlyMany",
+				objstore.ErrInvalid, source.URI)
 		}
 		rename := func(key string) string { return to.Prefix + strings.TrimPrefix(key, from.Prefix) }
 		dirs, err := eachFile(ctx, r.All(ctx), from.Prefix, func(ctx context.Context, info objstore.Info) error {

@@ -1,0 +1,12 @@
+// Package kubernetes implements the network API between the Kubernetes controllers and the nodes.
+//
+// A [Client] calls gRPC services on the peer port. It authenticates with the cluster's keys and is
+// trusted like a member, but it does not join the cluster. Any node accepts any call and forwards
+// it if another member is responsible.
+//
+// The Dataset controller keeps directories cached with [Client.Sync]; see docs/design/controller.md.
+//
+// The CSI controller has no connection to any origin. It sends each volume operation to one node,
+// whose [VolumeService] performs it with the tenant's access. [Tunings] replicates the settings of
+// modified volumes, so that mounts do not depend on the controller. See docs/design/volumes.md.
+package kubernetes

@@ -1,0 +1,98 @@
+package kubernetes
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/kubernetes/kubernetespb"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/rpc"
+)
+
+// targetTimeout exceeds the timeout with which a node forwards the call.
+const targetTimeout = 15 * time.Second
+
+// Sync calls [warm.Service.Sync] for a target whose Access and Tenant it takes from a.
+func (c *Client) Sync(ctx context.Context, t warm.Target, a Access) (warm.TargetStatus, error) {
+	access, err := encodeAccess(a)
+	if err != nil {
+		return warm.TargetStatus{}, err
+	}
+	req := &kubernetespb.SyncRequest{Target: warm.EncodeTarget(t), Access: access}
+	resp, err := c.datasets.Sync(ctx, req, rpc.Timeout(targetTimeout))
+	return warm.DecodeTargetStatus(resp), callError(err)
+}
+
+// Release calls [warm.Service.Release].
+func (c *Client) Release(ctx context.Context, name string) error {
+	_, err := c.datasets.Release(ctx, &kubernetespb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
+	return callError(err)
+}
+
+// Targets calls [warm.Service.Targets].
+func (c *Client) Targets(ctx context.Context) ([]string, error) {
+	resp, err := c.datasets.Targets(ctx, &kubernetespb.Empty{}, rpc.Timeout(targetTimeout))
+	return resp.GetNames(), callError(err)
+}
+
+// ServeTargets registers the node's side of Sync, Release and Targets.
+func ServeTargets(e *rpc.Endpoint, s *warm.Service) {
+	kubernetespb.RegisterDatasetsServer(e, datasetServer{warm: s})
+}
+
+type datasetServer struct {
+	kubernetespb.UnimplementedDatasetsServer
+	warm *warm.Service
+}
+
+func (s datasetServer) Sync(ctx context.Context, req *kubernetespb.SyncRequest) (*warmpb.TargetStatus, error) {
+	access, err := proto.Marshal(req.GetAccess())
+	if err != nil {
+		return nil, err
+	}
+	target := warm.DecodeTarget(req.GetTarget())
+	target.Access = access
+	target.Tenant = req.GetAccess().GetTenant().GetName()
+	status, err := s.warm.Sync(ctx, target)
+	return warm.EncodeTargetStatus(status), control.Classify(err)
+}
+
+func (s datasetServer) Release(ctx context.Context, req *kubernetespb.ReleaseRequest) (*kubernetespb.Empty, error) {
+	return emptyResponse(s.warm.Release(ctx, req.GetName()))
+}
+
+func (s datasetServer) Targets(context.Context, *kubernetespb.Empty) (*kubernetespb.TargetsResponse, error) {
+	return &kubernetespb.TargetsResponse{Names: s.warm.Targets()}, nil
+}
+
+// A SourceOpener authenticates the targets of [Client.Sync] on a node.
+type SourceOpener struct {
+	Node       config.Config
+	Authorizer *auth.Authorizer
+	Metadata   objstore.MetadataSource
+}
+
+// Open implements the OpenSource function of [warm.Config].
+func (o SourceOpener) Open(ctx context.Context, access []byte) (*warm.Source, error) {
+	var m kubernetespb.Access
+	if err := proto.Unmarshal(access, &m); err != nil {
+		return nil, fmt.Errorf("malformed access: %w", err)
+	}
+	dir, err := decodeAccess(&m).Open(ctx, o.Node, o.Authorizer)
+	if err != nil {
+		return nil, err
+	}
+	p := dir.Principal
+	return &warm.Source{
+		Bucket: p.Bucket(), Prefix: dir.Prefix, Identity: p.Identity(),
+		Metadata: p.Metadata(o.Metadata), Close: p.Close,
+	}, nil
+}
