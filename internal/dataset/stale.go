@@ -32,7 +32,7 @@ type StaleVersions struct {
 func NewStaleVersions(overlay *replicated.Overlay) *StaleVersions {
 	s := &StaleVersions{markedAt: make(map[chunk.ObjectID]time.Time)}
 	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
-		Name: "staleVersions", MaxEntries: maxStaleVersions, OnChange: s.schedule})
+		Name: "staleVersions", Codec: staleCodec, MaxEntries: maxStaleVersions, OnChange: s.schedule})
 	return s
 }
 
