@@ -123,9 +123,6 @@ func (s *Server) calls() *grpc.Server {
 	}
 	g := grpc.NewServer(options...)
 	peerpb.RegisterPeerServer(g, &metadataService{cfg: s.cfg})
-	if s.cfg.Control != nil {
-		s.cfg.Control.Register(g)
-	}
 	return g
 }
 

@@ -14,7 +14,7 @@ var (
 	claimCodec       = replicated.NewKeyCodec(encodeClaim, decodeClaim)
 	pinCodec         = replicated.NewCodec(encodePin, decodePin)
 	replicationCodec = replicated.NewKeyCodec(encodeReplication, decodeReplication)
-	reservationCodec = replicated.NewCodec(encodeReservation, decodeReservation)
+	reservationCodec = replicated.NewCodec(EncodeReservation, DecodeReservation)
 	deferredCodec    = replicated.NewCodec(encodeDeferred, decodeDeferred)
 	staleCodec       = replicated.NewCodec(encodeStale, decodeStale)
 )
@@ -99,7 +99,8 @@ func decodeReplication(m *datasetpb.Replication) Replication {
 	}
 }
 
-func encodeReservation(name string, r Reservation) *datasetpb.Reservation {
+// EncodeReservation returns the message for the reservation with the given name.
+func EncodeReservation(name string, r Reservation) *datasetpb.Reservation {
 	return &datasetpb.Reservation{
 		Name:          []byte(name),
 		Tenant:        []byte(r.Tenant),
@@ -111,7 +112,8 @@ func encodeReservation(name string, r Reservation) *datasetpb.Reservation {
 	}
 }
 
-func decodeReservation(m *datasetpb.Reservation) (string, Reservation) {
+// DecodeReservation is the inverse of [EncodeReservation]. It does not validate m.
+func DecodeReservation(m *datasetpb.Reservation) (string, Reservation) {
 	r := Reservation{
 		Name:        string(m.GetName()),
 		Tenant:      string(m.GetTenant()),

@@ -25,7 +25,7 @@ func TestCodecsKeepEveryField(t *testing.T) {
 			t.Errorf("pin = %+v, %+v", gotKey, got)
 		}
 		res := rapid.Make[Reservation]().Draw(t, "reservation")
-		if name, got := decodeReservation(transmit(t, encodeReservation(res.Name, res))); name != res.Name || got != res {
+		if name, got := DecodeReservation(transmit(t, EncodeReservation(res.Name, res))); name != res.Name || got != res {
 			t.Errorf("reservation = %q, %+v", name, got)
 		}
 		obj := rapid.Make[chunk.Object]().Draw(t, "object")

@@ -36,16 +36,14 @@ type Endpoint struct {
 	closed context.Context
 	cancel context.CancelFunc
 
-	mu       sync.Mutex
-	handlers map[string]handler
-	methods  map[string]func(grpc.ServerStream) error // by full name, "/package.Service/Method"
-	running  sync.WaitGroup                           // incremented under mu, and only before Close
+	mu      sync.Mutex
+	methods map[string]func(grpc.ServerStream) error // by full name, "/package.Service/Method"
+	running sync.WaitGroup                           // incremented under mu, and only before Close
 }
 
 // NewEndpoint returns the endpoint of the member with ID self.
 func NewEndpoint(self string, conn ConnFunc) *Endpoint {
 	e := &Endpoint{self: self, conn: conn, methods: make(map[string]func(grpc.ServerStream) error)}
-	e.handlers = make(map[string]handler)
 	e.closed, e.cancel = context.WithCancel(context.Background())
 	return e
 }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
-	"github.com/shardwell/shardwell/internal/api/volume/tuningpb"
+	"github.com/shardwell/shardwell/internal/api/kubernetes/tuningpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"

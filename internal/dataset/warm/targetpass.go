@@ -202,7 +202,10 @@ func (p *pass) reserve(ctx context.Context) error {
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
 		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies), LimitBytes: t.LimitBytes,
 	}
-	req := &warmpb.ReserveRequest{Reservation: encodeReservation(res), Ttl: durationpb.New(time.Until(p.expiry()))}
+	req := &warmpb.ReserveRequest{
+		Reservation: dataset.EncodeReservation(res.Name, res),
+		Ttl:         durationpb.New(time.Until(p.expiry())),
+	}
 	resp, err := p.table.client(t.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
 	switch {
 	case err != nil && !slices.Contains(cfg.Policy.Registry.Reservations(), res):

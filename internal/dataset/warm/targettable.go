@@ -82,7 +82,7 @@ func (s targetServer) Release(_ context.Context, req *warmpb.ReleaseRequest) (*w
 }
 
 func (s targetServer) Reserve(ctx context.Context, req *warmpb.ReserveRequest) (*warmpb.ReserveResponse, error) {
-	reservation := decodeReservation(req.GetReservation())
+	_, reservation := dataset.DecodeReservation(req.GetReservation())
 	resp := &warmpb.ReserveResponse{}
 	if err := s.table.cfg.Policy.Registry.Reserve(ctx, reservation, req.GetTtl().AsDuration()); err != nil {
 		resp.Refusal = protoconv.Text(err.Error())

@@ -3,10 +3,8 @@ package warm
 import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/shardwell/shardwell/cache/evict/evictpb"
-	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
-	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
@@ -306,35 +304,15 @@ func decodeBatchRequest(m *warmpb.BatchRequest) batchRequest {
 
 func encodeBatchItem(v batchItem) *warmpb.BatchItem {
 	return &warmpb.BatchItem{
-		Object: encodeObject(v.Object),
+		Object: chunkpb.EncodeObject(v.Object),
 		Chunks: v.Chunks,
 	}
 }
 
 func decodeBatchItem(m *warmpb.BatchItem) batchItem {
 	return batchItem{
-		Object: decodeObject(m.GetObject()),
+		Object: chunkpb.DecodeObject(m.GetObject()),
 		Chunks: m.GetChunks(),
-	}
-}
-
-func encodeObject(v chunk.Object) *warmpb.Object {
-	return &warmpb.Object{
-		Origin: []byte(v.Origin),
-		Bucket: []byte(v.Bucket),
-		Key:    []byte(v.Key),
-		Etag:   []byte(v.ETag),
-		Size:   v.Size,
-	}
-}
-
-func decodeObject(m *warmpb.Object) chunk.Object {
-	return chunk.Object{
-		Origin: string(m.GetOrigin()),
-		Bucket: string(m.GetBucket()),
-		Key:    string(m.GetKey()),
-		ETag:   string(m.GetEtag()),
-		Size:   m.GetSize(),
 	}
 }
 
@@ -369,46 +347,6 @@ func decodeItemResult(m *warmpb.ItemResult) itemResult {
 		Reason:  Reason(m.GetReason()),
 		Detail:  m.GetDetail(),
 		Missing: m.GetMissing(),
-	}
-}
-
-func encodeReservation(v dataset.Reservation) *warmpb.Reservation {
-	return &warmpb.Reservation{
-		Name:        v.Name,
-		Tenant:      v.Tenant,
-		Replication: encodeReplication(v.Replication),
-		Pin:         v.Pin,
-		Bytes:       v.Bytes,
-		LimitBytes:  v.LimitBytes,
-		Period:      v.Period,
-	}
-}
-
-func decodeReservation(m *warmpb.Reservation) dataset.Reservation {
-	return dataset.Reservation{
-		Name:        m.GetName(),
-		Tenant:      m.GetTenant(),
-		Replication: decodeReplication(m.GetReplication()),
-		Pin:         m.GetPin(),
-		Bytes:       m.GetBytes(),
-		LimitBytes:  m.GetLimitBytes(),
-		Period:      m.GetPeriod(),
-	}
-}
-
-func encodeReplication(v dataset.Replication) *warmpb.Replication {
-	return &warmpb.Replication{
-		Dataset:  evictpb.EncodeDataset(v.Dataset),
-		Replicas: int64(v.Replicas),
-		Members:  v.Members,
-	}
-}
-
-func decodeReplication(m *warmpb.Replication) dataset.Replication {
-	return dataset.Replication{
-		Dataset:  evictpb.DecodeDataset(m.GetDataset()),
-		Replicas: int(m.GetReplicas()),
-		Members:  m.GetMembers(),
 	}
 }
 

@@ -17,7 +17,6 @@ func TestConvertersKeepEveryField(t *testing.T) {
 	rpctest.CheckRoundTrip(t, EncodeTargetStatus, DecodeTargetStatus)
 	rpctest.CheckRoundTrip(t, encodeBatchRequest, decodeBatchRequest)
 	rpctest.CheckRoundTrip(t, encodeBatchProgress, decodeBatchProgress)
-	rpctest.CheckRoundTrip(t, encodeReservation, decodeReservation)
 }
 
 func TestBinaryKeysAndChunkZeroSurvive(t *testing.T) {

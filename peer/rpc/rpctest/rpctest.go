@@ -78,7 +78,6 @@ func (c *Cluster) Start(id string) *Node {
 	listener := bufconn.Listen(bufferBytes)
 	n.server = grpc.NewServer(grpc.StreamInterceptor(n.intercept), grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.ReadBufferSize(bufferBytes), grpc.WriteBufferSize(bufferBytes), n.Endpoint.ServerOption())
-	n.Endpoint.Register(n.server)
 	n.tasks.Go(func() { _ = n.server.Serve(listener) })
 	n.conn = must(grpc.NewClient("passthrough:///"+id, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithReadBufferSize(bufferBytes), grpc.WithWriteBufferSize(bufferBytes),

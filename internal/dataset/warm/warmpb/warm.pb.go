@@ -8,6 +8,8 @@ package warmpb
 
 import (
 	evictpb "github.com/shardwell/shardwell/cache/evict/evictpb"
+	datasetpb "github.com/shardwell/shardwell/internal/dataset/datasetpb"
+	chunkpb "github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -616,7 +618,7 @@ func (*ReleaseResponse) Descriptor() ([]byte, []int) {
 
 type ReserveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Reservation   *Reservation           `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
+	Reservation   *datasetpb.Reservation `protobuf:"bytes,1,opt,name=reservation,proto3" json:"reservation,omitempty"`
 	Ttl           *durationpb.Duration   `protobuf:"bytes,2,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -652,7 +654,7 @@ func (*ReserveRequest) Descriptor() ([]byte, []int) {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{12}
 }
 
-func (x *ReserveRequest) GetReservation() *Reservation {
+func (x *ReserveRequest) GetReservation() *datasetpb.Reservation {
 	if x != nil {
 		return x.Reservation
 	}
@@ -1785,7 +1787,7 @@ func (x *BatchRequest) GetAccess() []byte {
 
 type BatchItem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Object        *Object                `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"`
+	Object        *chunkpb.Object        `protobuf:"bytes,1,opt,name=object,proto3" json:"object,omitempty"`
 	Chunks        []uint32               `protobuf:"varint,2,rep,packed,name=chunks,proto3" json:"chunks,omitempty"` // empty means all
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1821,7 +1823,7 @@ func (*BatchItem) Descriptor() ([]byte, []int) {
 	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *BatchItem) GetObject() *Object {
+func (x *BatchItem) GetObject() *chunkpb.Object {
 	if x != nil {
 		return x.Object
 	}
@@ -1833,83 +1835,6 @@ func (x *BatchItem) GetChunks() []uint32 {
 		return x.Chunks
 	}
 	return nil
-}
-
-// An Object is one version of an object.
-type Object struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Origin        []byte                 `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
-	Bucket        []byte                 `protobuf:"bytes,2,opt,name=bucket,proto3" json:"bucket,omitempty"`
-	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Etag          []byte                 `protobuf:"bytes,4,opt,name=etag,proto3" json:"etag,omitempty"`
-	Size          int64                  `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Object) Reset() {
-	*x = Object{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Object) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Object) ProtoMessage() {}
-
-func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Object.ProtoReflect.Descriptor instead.
-func (*Object) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *Object) GetOrigin() []byte {
-	if x != nil {
-		return x.Origin
-	}
-	return nil
-}
-
-func (x *Object) GetBucket() []byte {
-	if x != nil {
-		return x.Bucket
-	}
-	return nil
-}
-
-func (x *Object) GetKey() []byte {
-	if x != nil {
-		return x.Key
-	}
-	return nil
-}
-
-func (x *Object) GetEtag() []byte {
-	if x != nil {
-		return x.Etag
-	}
-	return nil
-}
-
-func (x *Object) GetSize() int64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
 }
 
 // BatchProgress covers the time since the previous response.
@@ -1924,7 +1849,7 @@ type BatchProgress struct {
 
 func (x *BatchProgress) Reset() {
 	*x = BatchProgress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +1861,7 @@ func (x *BatchProgress) String() string {
 func (*BatchProgress) ProtoMessage() {}
 
 func (x *BatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +1874,7 @@ func (x *BatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchProgress.ProtoReflect.Descriptor instead.
 func (*BatchProgress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{27}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BatchProgress) GetResults() []*ItemResult {
@@ -1985,7 +1910,7 @@ type ItemResult struct {
 
 func (x *ItemResult) Reset() {
 	*x = ItemResult{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[28]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1997,7 +1922,7 @@ func (x *ItemResult) String() string {
 func (*ItemResult) ProtoMessage() {}
 
 func (x *ItemResult) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[28]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2010,7 +1935,7 @@ func (x *ItemResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemResult.ProtoReflect.Descriptor instead.
 func (*ItemResult) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{28}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ItemResult) GetItem() int64 {
@@ -2041,163 +1966,11 @@ func (x *ItemResult) GetMissing() []uint32 {
 	return nil
 }
 
-type Reservation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Tenant        string                 `protobuf:"bytes,2,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Replication   *Replication           `protobuf:"bytes,3,opt,name=replication,proto3" json:"replication,omitempty"`
-	Pin           bool                   `protobuf:"varint,4,opt,name=pin,proto3" json:"pin,omitempty"`
-	Bytes         int64                  `protobuf:"varint,5,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	LimitBytes    int64                  `protobuf:"varint,6,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
-	Period        int64                  `protobuf:"varint,7,opt,name=period,proto3" json:"period,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Reservation) Reset() {
-	*x = Reservation{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Reservation) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Reservation) ProtoMessage() {}
-
-func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
-func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *Reservation) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *Reservation) GetTenant() string {
-	if x != nil {
-		return x.Tenant
-	}
-	return ""
-}
-
-func (x *Reservation) GetReplication() *Replication {
-	if x != nil {
-		return x.Replication
-	}
-	return nil
-}
-
-func (x *Reservation) GetPin() bool {
-	if x != nil {
-		return x.Pin
-	}
-	return false
-}
-
-func (x *Reservation) GetBytes() int64 {
-	if x != nil {
-		return x.Bytes
-	}
-	return 0
-}
-
-func (x *Reservation) GetLimitBytes() int64 {
-	if x != nil {
-		return x.LimitBytes
-	}
-	return 0
-}
-
-func (x *Reservation) GetPeriod() int64 {
-	if x != nil {
-		return x.Period
-	}
-	return 0
-}
-
-type Replication struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
-	Replicas      int64                  `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Members       string                 `protobuf:"bytes,3,opt,name=members,proto3" json:"members,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Replication) Reset() {
-	*x = Replication{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Replication) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Replication) ProtoMessage() {}
-
-func (x *Replication) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Replication.ProtoReflect.Descriptor instead.
-func (*Replication) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *Replication) GetDataset() *evictpb.Dataset {
-	if x != nil {
-		return x.Dataset
-	}
-	return nil
-}
-
-func (x *Replication) GetReplicas() int64 {
-	if x != nil {
-		return x.Replicas
-	}
-	return 0
-}
-
-func (x *Replication) GetMembers() string {
-	if x != nil {
-		return x.Members
-	}
-	return ""
-}
-
 var File_internal_dataset_warm_warmpb_warm_proto protoreflect.FileDescriptor
 
 const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\n" +
-	"'internal/dataset/warm/warmpb/warm.proto\x12\x11shardwell.warm.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\"K\n" +
+	"'internal/dataset/warm/warmpb/warm.proto\x12\x11shardwell.warm.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a(internal/dataset/datasetpb/dataset.proto\x1a\"objstore/chunk/chunkpb/chunk.proto\"K\n" +
 	"\x10AvailableRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\")\n" +
 	"\x11AvailableResponse\x12\x14\n" +
@@ -2224,9 +1997,9 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x04data\x18\x01 \x01(\fR\x04data\"$\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x11\n" +
-	"\x0fReleaseResponse\"\x7f\n" +
-	"\x0eReserveRequest\x12@\n" +
-	"\vreservation\x18\x01 \x01(\v2\x1e.shardwell.warm.v1.ReservationR\vreservation\x12+\n" +
+	"\x0fReleaseResponse\"\x82\x01\n" +
+	"\x0eReserveRequest\x12C\n" +
+	"\vreservation\x18\x01 \x01(\v2!.shardwell.dataset.v1.ReservationR\vreservation\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"+\n" +
 	"\x0fReserveResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\"\xc7\x02\n" +
@@ -2351,16 +2124,10 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05items\x18\x02 \x03(\v2\x1c.shardwell.warm.v1.BatchItemR\x05items\x12\x1a\n" +
 	"\bparallel\x18\x03 \x01(\x03R\bparallel\x12(\n" +
 	"\x10bytes_per_second\x18\x04 \x01(\x03R\x0ebytesPerSecond\x12\x16\n" +
-	"\x06access\x18\x05 \x01(\fR\x06access\"V\n" +
-	"\tBatchItem\x121\n" +
-	"\x06object\x18\x01 \x01(\v2\x19.shardwell.warm.v1.ObjectR\x06object\x12\x16\n" +
-	"\x06chunks\x18\x02 \x03(\rR\x06chunks\"r\n" +
-	"\x06Object\x12\x16\n" +
-	"\x06origin\x18\x01 \x01(\fR\x06origin\x12\x16\n" +
-	"\x06bucket\x18\x02 \x01(\fR\x06bucket\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\x12\x12\n" +
-	"\x04etag\x18\x04 \x01(\fR\x04etag\x12\x12\n" +
-	"\x04size\x18\x05 \x01(\x03R\x04size\"\x90\x01\n" +
+	"\x06access\x18\x05 \x01(\fR\x06access\"W\n" +
+	"\tBatchItem\x122\n" +
+	"\x06object\x18\x01 \x01(\v2\x1a.shardwell.chunk.v1.ObjectR\x06object\x12\x16\n" +
+	"\x06chunks\x18\x02 \x03(\rR\x06chunks\"\x90\x01\n" +
 	"\rBatchProgress\x127\n" +
 	"\aresults\x18\x01 \x03(\v2\x1d.shardwell.warm.v1.ItemResultR\aresults\x12!\n" +
 	"\fcached_bytes\x18\x02 \x01(\x03R\vcachedBytes\x12#\n" +
@@ -2370,20 +2137,7 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\x03R\x04item\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
-	"\amissing\x18\x04 \x03(\rR\amissing\"\xdc\x01\n" +
-	"\vReservation\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12@\n" +
-	"\vreplication\x18\x03 \x01(\v2\x1e.shardwell.warm.v1.ReplicationR\vreplication\x12\x10\n" +
-	"\x03pin\x18\x04 \x01(\bR\x03pin\x12\x14\n" +
-	"\x05bytes\x18\x05 \x01(\x03R\x05bytes\x12\x1f\n" +
-	"\vlimit_bytes\x18\x06 \x01(\x03R\n" +
-	"limitBytes\x12\x16\n" +
-	"\x06period\x18\a \x01(\x03R\x06period\"z\n" +
-	"\vReplication\x125\n" +
-	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
-	"\breplicas\x18\x02 \x01(\x03R\breplicas\x12\x18\n" +
-	"\amembers\x18\x03 \x01(\tR\amembers*y\n" +
+	"\amissing\x18\x04 \x03(\rR\amissing*y\n" +
 	"\tOperation\x12\x19\n" +
 	"\x15OPERATION_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fOPERATION_CHECK\x10\x01\x12\x13\n" +
@@ -2416,95 +2170,92 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 }
 
 var file_internal_dataset_warm_warmpb_warm_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
-	(Operation)(0),              // 0: shardwell.warm.v1.Operation
-	(*AvailableRequest)(nil),    // 1: shardwell.warm.v1.AvailableRequest
-	(*AvailableResponse)(nil),   // 2: shardwell.warm.v1.AvailableResponse
-	(*PutRequest)(nil),          // 3: shardwell.warm.v1.PutRequest
-	(*PutResponse)(nil),         // 4: shardwell.warm.v1.PutResponse
-	(*GetRequest)(nil),          // 5: shardwell.warm.v1.GetRequest
-	(*GetResponse)(nil),         // 6: shardwell.warm.v1.GetResponse
-	(*ListRequest)(nil),         // 7: shardwell.warm.v1.ListRequest
-	(*ListResponse)(nil),        // 8: shardwell.warm.v1.ListResponse
-	(*ReadListRequest)(nil),     // 9: shardwell.warm.v1.ReadListRequest
-	(*ReadListResponse)(nil),    // 10: shardwell.warm.v1.ReadListResponse
-	(*ReleaseRequest)(nil),      // 11: shardwell.warm.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),     // 12: shardwell.warm.v1.ReleaseResponse
-	(*ReserveRequest)(nil),      // 13: shardwell.warm.v1.ReserveRequest
-	(*ReserveResponse)(nil),     // 14: shardwell.warm.v1.ReserveResponse
-	(*Spec)(nil),                // 15: shardwell.warm.v1.Spec
-	(*Job)(nil),                 // 16: shardwell.warm.v1.Job
-	(*Progress)(nil),            // 17: shardwell.warm.v1.Progress
-	(*NodeProgress)(nil),        // 18: shardwell.warm.v1.NodeProgress
-	(*Missing)(nil),             // 19: shardwell.warm.v1.Missing
-	(*Summary)(nil),             // 20: shardwell.warm.v1.Summary
-	(*NodeSummary)(nil),         // 21: shardwell.warm.v1.NodeSummary
-	(*Shortfall)(nil),           // 22: shardwell.warm.v1.Shortfall
-	(*Target)(nil),              // 23: shardwell.warm.v1.Target
-	(*TargetStatus)(nil),        // 24: shardwell.warm.v1.TargetStatus
-	(*BatchRequest)(nil),        // 25: shardwell.warm.v1.BatchRequest
-	(*BatchItem)(nil),           // 26: shardwell.warm.v1.BatchItem
-	(*Object)(nil),              // 27: shardwell.warm.v1.Object
-	(*BatchProgress)(nil),       // 28: shardwell.warm.v1.BatchProgress
-	(*ItemResult)(nil),          // 29: shardwell.warm.v1.ItemResult
-	(*Reservation)(nil),         // 30: shardwell.warm.v1.Reservation
-	(*Replication)(nil),         // 31: shardwell.warm.v1.Replication
-	nil,                         // 32: shardwell.warm.v1.Job.CountsEntry
-	nil,                         // 33: shardwell.warm.v1.Summary.CountsEntry
-	nil,                         // 34: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	(*evictpb.Dataset)(nil),     // 35: shardwell.evict.v1.Dataset
-	(*durationpb.Duration)(nil), // 36: google.protobuf.Duration
+	(Operation)(0),                // 0: shardwell.warm.v1.Operation
+	(*AvailableRequest)(nil),      // 1: shardwell.warm.v1.AvailableRequest
+	(*AvailableResponse)(nil),     // 2: shardwell.warm.v1.AvailableResponse
+	(*PutRequest)(nil),            // 3: shardwell.warm.v1.PutRequest
+	(*PutResponse)(nil),           // 4: shardwell.warm.v1.PutResponse
+	(*GetRequest)(nil),            // 5: shardwell.warm.v1.GetRequest
+	(*GetResponse)(nil),           // 6: shardwell.warm.v1.GetResponse
+	(*ListRequest)(nil),           // 7: shardwell.warm.v1.ListRequest
+	(*ListResponse)(nil),          // 8: shardwell.warm.v1.ListResponse
+	(*ReadListRequest)(nil),       // 9: shardwell.warm.v1.ReadListRequest
+	(*ReadListResponse)(nil),      // 10: shardwell.warm.v1.ReadListResponse
+	(*ReleaseRequest)(nil),        // 11: shardwell.warm.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 12: shardwell.warm.v1.ReleaseResponse
+	(*ReserveRequest)(nil),        // 13: shardwell.warm.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 14: shardwell.warm.v1.ReserveResponse
+	(*Spec)(nil),                  // 15: shardwell.warm.v1.Spec
+	(*Job)(nil),                   // 16: shardwell.warm.v1.Job
+	(*Progress)(nil),              // 17: shardwell.warm.v1.Progress
+	(*NodeProgress)(nil),          // 18: shardwell.warm.v1.NodeProgress
+	(*Missing)(nil),               // 19: shardwell.warm.v1.Missing
+	(*Summary)(nil),               // 20: shardwell.warm.v1.Summary
+	(*NodeSummary)(nil),           // 21: shardwell.warm.v1.NodeSummary
+	(*Shortfall)(nil),             // 22: shardwell.warm.v1.Shortfall
+	(*Target)(nil),                // 23: shardwell.warm.v1.Target
+	(*TargetStatus)(nil),          // 24: shardwell.warm.v1.TargetStatus
+	(*BatchRequest)(nil),          // 25: shardwell.warm.v1.BatchRequest
+	(*BatchItem)(nil),             // 26: shardwell.warm.v1.BatchItem
+	(*BatchProgress)(nil),         // 27: shardwell.warm.v1.BatchProgress
+	(*ItemResult)(nil),            // 28: shardwell.warm.v1.ItemResult
+	nil,                           // 29: shardwell.warm.v1.Job.CountsEntry
+	nil,                           // 30: shardwell.warm.v1.Summary.CountsEntry
+	nil,                           // 31: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
+	(*evictpb.Dataset)(nil),       // 32: shardwell.evict.v1.Dataset
+	(*datasetpb.Reservation)(nil), // 33: shardwell.dataset.v1.Reservation
+	(*durationpb.Duration)(nil),   // 34: google.protobuf.Duration
+	(*chunkpb.Object)(nil),        // 35: shardwell.chunk.v1.Object
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
-	35, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	32, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
 	16, // 1: shardwell.warm.v1.PutRequest.job:type_name -> shardwell.warm.v1.Job
 	16, // 2: shardwell.warm.v1.PutResponse.job:type_name -> shardwell.warm.v1.Job
 	16, // 3: shardwell.warm.v1.GetResponse.job:type_name -> shardwell.warm.v1.Job
 	16, // 4: shardwell.warm.v1.ListResponse.jobs:type_name -> shardwell.warm.v1.Job
-	30, // 5: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.warm.v1.Reservation
-	36, // 6: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
-	36, // 7: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
+	33, // 5: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Reservation
+	34, // 6: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
+	34, // 7: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
 	15, // 8: shardwell.warm.v1.Job.spec:type_name -> shardwell.warm.v1.Spec
 	17, // 9: shardwell.warm.v1.Job.progress:type_name -> shardwell.warm.v1.Progress
-	32, // 10: shardwell.warm.v1.Job.counts:type_name -> shardwell.warm.v1.Job.CountsEntry
+	29, // 10: shardwell.warm.v1.Job.counts:type_name -> shardwell.warm.v1.Job.CountsEntry
 	19, // 11: shardwell.warm.v1.Job.missing:type_name -> shardwell.warm.v1.Missing
 	18, // 12: shardwell.warm.v1.Progress.nodes:type_name -> shardwell.warm.v1.NodeProgress
-	33, // 13: shardwell.warm.v1.Summary.counts:type_name -> shardwell.warm.v1.Summary.CountsEntry
+	30, // 13: shardwell.warm.v1.Summary.counts:type_name -> shardwell.warm.v1.Summary.CountsEntry
 	21, // 14: shardwell.warm.v1.Summary.nodes:type_name -> shardwell.warm.v1.NodeSummary
 	22, // 15: shardwell.warm.v1.Summary.shortfalls:type_name -> shardwell.warm.v1.Shortfall
-	36, // 16: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
-	34, // 17: shardwell.warm.v1.TargetStatus.zone_bytes:type_name -> shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	36, // 18: shardwell.warm.v1.TargetStatus.next_sync:type_name -> google.protobuf.Duration
+	34, // 16: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
+	31, // 17: shardwell.warm.v1.TargetStatus.zone_bytes:type_name -> shardwell.warm.v1.TargetStatus.ZoneBytesEntry
+	34, // 18: shardwell.warm.v1.TargetStatus.next_sync:type_name -> google.protobuf.Duration
 	0,  // 19: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
 	26, // 20: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
-	27, // 21: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.warm.v1.Object
-	29, // 22: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
-	31, // 23: shardwell.warm.v1.Reservation.replication:type_name -> shardwell.warm.v1.Replication
-	35, // 24: shardwell.warm.v1.Replication.dataset:type_name -> shardwell.evict.v1.Dataset
-	25, // 25: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
-	1,  // 26: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
-	3,  // 27: shardwell.warm.v1.Jobs.Put:input_type -> shardwell.warm.v1.PutRequest
-	5,  // 28: shardwell.warm.v1.Jobs.Get:input_type -> shardwell.warm.v1.GetRequest
-	7,  // 29: shardwell.warm.v1.Jobs.List:input_type -> shardwell.warm.v1.ListRequest
-	9,  // 30: shardwell.warm.v1.Jobs.ReadList:input_type -> shardwell.warm.v1.ReadListRequest
-	23, // 31: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
-	11, // 32: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
-	13, // 33: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
-	28, // 34: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
-	2,  // 35: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
-	4,  // 36: shardwell.warm.v1.Jobs.Put:output_type -> shardwell.warm.v1.PutResponse
-	6,  // 37: shardwell.warm.v1.Jobs.Get:output_type -> shardwell.warm.v1.GetResponse
-	8,  // 38: shardwell.warm.v1.Jobs.List:output_type -> shardwell.warm.v1.ListResponse
-	10, // 39: shardwell.warm.v1.Jobs.ReadList:output_type -> shardwell.warm.v1.ReadListResponse
-	24, // 40: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.TargetStatus
-	12, // 41: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
-	14, // 42: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
-	34, // [34:43] is the sub-list for method output_type
-	25, // [25:34] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	35, // 21: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
+	28, // 22: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
+	25, // 23: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
+	1,  // 24: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
+	3,  // 25: shardwell.warm.v1.Jobs.Put:input_type -> shardwell.warm.v1.PutRequest
+	5,  // 26: shardwell.warm.v1.Jobs.Get:input_type -> shardwell.warm.v1.GetRequest
+	7,  // 27: shardwell.warm.v1.Jobs.List:input_type -> shardwell.warm.v1.ListRequest
+	9,  // 28: shardwell.warm.v1.Jobs.ReadList:input_type -> shardwell.warm.v1.ReadListRequest
+	23, // 29: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
+	11, // 30: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
+	13, // 31: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
+	27, // 32: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
+	2,  // 33: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
+	4,  // 34: shardwell.warm.v1.Jobs.Put:output_type -> shardwell.warm.v1.PutResponse
+	6,  // 35: shardwell.warm.v1.Jobs.Get:output_type -> shardwell.warm.v1.GetResponse
+	8,  // 36: shardwell.warm.v1.Jobs.List:output_type -> shardwell.warm.v1.ListResponse
+	10, // 37: shardwell.warm.v1.Jobs.ReadList:output_type -> shardwell.warm.v1.ReadListResponse
+	24, // 38: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.TargetStatus
+	12, // 39: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
+	14, // 40: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
+	32, // [32:41] is the sub-list for method output_type
+	23, // [23:32] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_warm_warmpb_warm_proto_init() }
@@ -2519,7 +2270,7 @@ func file_internal_dataset_warm_warmpb_warm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_warm_warmpb_warm_proto_rawDesc), len(file_internal_dataset_warm_warmpb_warm_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   34,
+			NumMessages:   31,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -2,7 +2,7 @@
 // versions:
 // 	protoc-gen-go v1.36.12
 // 	protoc        v3.21.12
-// source: internal/api/volume/tuningpb/tuning.proto
+// source: internal/api/kubernetes/tuningpb/tuning.proto
 
 package tuningpb
 
@@ -34,7 +34,7 @@ type VolumeTuning struct {
 
 func (x *VolumeTuning) Reset() {
 	*x = VolumeTuning{}
-	mi := &file_internal_api_volume_tuningpb_tuning_proto_msgTypes[0]
+	mi := &file_internal_api_kubernetes_tuningpb_tuning_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -46,7 +46,7 @@ func (x *VolumeTuning) String() string {
 func (*VolumeTuning) ProtoMessage() {}
 
 func (x *VolumeTuning) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_volume_tuningpb_tuning_proto_msgTypes[0]
+	mi := &file_internal_api_kubernetes_tuningpb_tuning_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -59,7 +59,7 @@ func (x *VolumeTuning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeTuning.ProtoReflect.Descriptor instead.
 func (*VolumeTuning) Descriptor() ([]byte, []int) {
-	return file_internal_api_volume_tuningpb_tuning_proto_rawDescGZIP(), []int{0}
+	return file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *VolumeTuning) GetVolume() string {
@@ -90,35 +90,35 @@ func (x *VolumeTuning) GetPrefetch() string {
 	return ""
 }
 
-var File_internal_api_volume_tuningpb_tuning_proto protoreflect.FileDescriptor
+var File_internal_api_kubernetes_tuningpb_tuning_proto protoreflect.FileDescriptor
 
-const file_internal_api_volume_tuningpb_tuning_proto_rawDesc = "" +
+const file_internal_api_kubernetes_tuningpb_tuning_proto_rawDesc = "" +
 	"\n" +
-	")internal/api/volume/tuningpb/tuning.proto\x12\x13shardwell.tuning.v1\"\x86\x01\n" +
+	"-internal/api/kubernetes/tuningpb/tuning.proto\x12\x13shardwell.tuning.v1\"\x86\x01\n" +
 	"\fVolumeTuning\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12!\n" +
 	"\fcache_policy\x18\x02 \x01(\tR\vcachePolicy\x12\x1f\n" +
 	"\vquota_bytes\x18\x03 \x01(\x03R\n" +
 	"quotaBytes\x12\x1a\n" +
-	"\bprefetch\x18\x04 \x01(\tR\bprefetchB=Z;github.com/shardwell/shardwell/internal/api/volume/tuningpbb\x06proto3"
+	"\bprefetch\x18\x04 \x01(\tR\bprefetchBAZ?github.com/shardwell/shardwell/internal/api/kubernetes/tuningpbb\x06proto3"
 
 var (
-	file_internal_api_volume_tuningpb_tuning_proto_rawDescOnce sync.Once
-	file_internal_api_volume_tuningpb_tuning_proto_rawDescData []byte
+	file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescOnce sync.Once
+	file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescData []byte
 )
 
-func file_internal_api_volume_tuningpb_tuning_proto_rawDescGZIP() []byte {
-	file_internal_api_volume_tuningpb_tuning_proto_rawDescOnce.Do(func() {
-		file_internal_api_volume_tuningpb_tuning_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_api_volume_tuningpb_tuning_proto_rawDesc), len(file_internal_api_volume_tuningpb_tuning_proto_rawDesc)))
+func file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescGZIP() []byte {
+	file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescOnce.Do(func() {
+		file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_internal_api_kubernetes_tuningpb_tuning_proto_rawDesc), len(file_internal_api_kubernetes_tuningpb_tuning_proto_rawDesc)))
 	})
-	return file_internal_api_volume_tuningpb_tuning_proto_rawDescData
+	return file_internal_api_kubernetes_tuningpb_tuning_proto_rawDescData
 }
 
-var file_internal_api_volume_tuningpb_tuning_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
-var file_internal_api_volume_tuningpb_tuning_proto_goTypes = []any{
+var file_internal_api_kubernetes_tuningpb_tuning_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_internal_api_kubernetes_tuningpb_tuning_proto_goTypes = []any{
 	(*VolumeTuning)(nil), // 0: shardwell.tuning.v1.VolumeTuning
 }
-var file_internal_api_volume_tuningpb_tuning_proto_depIdxs = []int32{
+var file_internal_api_kubernetes_tuningpb_tuning_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for method output_type
 	0, // [0:0] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
@@ -126,26 +126,26 @@ var file_internal_api_volume_tuningpb_tuning_proto_depIdxs = []int32{
 	0, // [0:0] is the sub-list for field type_name
 }
 
-func init() { file_internal_api_volume_tuningpb_tuning_proto_init() }
-func file_internal_api_volume_tuningpb_tuning_proto_init() {
-	if File_internal_api_volume_tuningpb_tuning_proto != nil {
+func init() { file_internal_api_kubernetes_tuningpb_tuning_proto_init() }
+func file_internal_api_kubernetes_tuningpb_tuning_proto_init() {
+	if File_internal_api_kubernetes_tuningpb_tuning_proto != nil {
 		return
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_volume_tuningpb_tuning_proto_rawDesc), len(file_internal_api_volume_tuningpb_tuning_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_kubernetes_tuningpb_tuning_proto_rawDesc), len(file_internal_api_kubernetes_tuningpb_tuning_proto_rawDesc)),
 			NumEnums:      0,
 			NumMessages:   1,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
-		GoTypes:           file_internal_api_volume_tuningpb_tuning_proto_goTypes,
-		DependencyIndexes: file_internal_api_volume_tuningpb_tuning_proto_depIdxs,
-		MessageInfos:      file_internal_api_volume_tuningpb_tuning_proto_msgTypes,
+		GoTypes:           file_internal_api_kubernetes_tuningpb_tuning_proto_goTypes,
+		DependencyIndexes: file_internal_api_kubernetes_tuningpb_tuning_proto_depIdxs,
+		MessageInfos:      file_internal_api_kubernetes_tuningpb_tuning_proto_msgTypes,
 	}.Build()
-	File_internal_api_volume_tuningpb_tuning_proto = out.File
-	file_internal_api_volume_tuningpb_tuning_proto_goTypes = nil
-	file_internal_api_volume_tuningpb_tuning_proto_depIdxs = nil
+	File_internal_api_kubernetes_tuningpb_tuning_proto = out.File
+	file_internal_api_kubernetes_tuningpb_tuning_proto_goTypes = nil
+	file_internal_api_kubernetes_tuningpb_tuning_proto_depIdxs = nil
 }
