@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -247,7 +247,7 @@ func (f *fetch) backOff(err error) {
 	o.mu.Lock()
 	delay := maxBackoff
 	if f.awaited() {
-		delay = min(minBackoff<<min(fl.failures, 16), maxBackoff)
+		delay = backoff.Exponential(minBackoff, maxBackoff, fl.failures)
 	}
 	fl.failures++
 	fl.lastErr = err
@@ -258,7 +258,7 @@ func (f *fetch) backOff(err error) {
 		}
 	}
 	o.mu.Unlock()
-	sleep(f.ctx, delay/2+rand.N(delay/2))
+	_ = backoff.Sleep(f.ctx, backoff.Jitter(delay))
 }
 
 // finish removes f from its flight and returns the blocks that it did not deliver. A permanent
@@ -300,12 +300,4 @@ func appliesTo(err error, failed, other chunk.Request) bool {
 		return failed.Access == other.Access
 	}
 	return true
-}
-
-// sleep returns after d or when ctx is done.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }

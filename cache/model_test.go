@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -42,7 +43,7 @@ func (f *flakyFetcher) Fetch(ctx context.Context, req chunk.Request, d chunk.Del
 	return f.Fetcher.Fetch(ctx, req, func(b chunk.Block) error {
 		if n++; n > after {
 			if f.intN(3) == 0 {
-				sleep(ctx, time.Second)
+				_ = backoff.Sleep(ctx, time.Second)
 			}
 			return errBroken
 		}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -163,7 +164,7 @@ type delayedStore struct {
 }
 
 func (s delayedStore) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	if sleep(ctx, s.delay); ctx.Err() != nil {
+	if backoff.Sleep(ctx, s.delay) != nil {
 		return nil, ctx.Err()
 	}
 	return s.Store.Get(ctx, key, etag, off, n)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -63,7 +64,7 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 			}
 		}
 		if !progress {
-			sleep(ctx, minBackoff) // let other transfers free memory
+			_ = backoff.Sleep(ctx, minBackoff) // let other transfers free memory
 		}
 	}
 }

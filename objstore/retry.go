@@ -7,13 +7,15 @@ import (
 	"io"
 	"math/rand/v2"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // RetryConfig configures a [Retry].
 type RetryConfig struct {
-	// Budget is how long a request may fail without progress before its error is returned.
+	// Timeout is how long a request may fail without progress before its error is returned.
 	// Receiving any body byte is progress.
-	Budget time.Duration
+	Timeout time.Duration
 	// The backoff after n failures is uniform in [0, min(MinWait·2^(n-1), MaxWait)].
 	MinWait, MaxWait time.Duration
 	// OnRetry, if not nil, is called on the request's goroutine before each backoff.
@@ -25,10 +27,10 @@ type RetryConfig struct {
 
 // DefaultRetryConfig returns the default durations.
 func DefaultRetryConfig() RetryConfig {
-	return RetryConfig{Budget: 60 * time.Second, MinWait: 100 * time.Millisecond, MaxWait: 5 * time.Second}
+	return RetryConfig{Timeout: 60 * time.Second, MinWait: 100 * time.Millisecond, MaxWait: 5 * time.Second}
 }
 
-// maxRetryAfter caps Retry-After so that one wrong header cannot use up the budget.
+// maxRetryAfter caps Retry-After so that one wrong header cannot use up the timeout.
 const maxRetryAfter = 30 * time.Second
 
 // Retry is a [Store] that repeats requests after transient errors (see [IsPermanent]). It resumes a
@@ -41,8 +43,8 @@ type Retry struct {
 // NewRetry wraps store. Zero durations in cfg mean the defaults.
 func NewRetry(store Store, cfg RetryConfig) *Retry {
 	def := DefaultRetryConfig()
-	if cfg.Budget <= 0 {
-		cfg.Budget = def.Budget
+	if cfg.Timeout <= 0 {
+		cfg.Timeout = def.Timeout
 	}
 	if cfg.MinWait <= 0 {
 		cfg.MinWait = def.MinWait
@@ -69,36 +71,29 @@ func (t *retryState) backOff(ctx context.Context, err error) error {
 	}
 	t.n++
 	wait := t.wait(err)
-	left := t.r.cfg.Budget - time.Since(t.since)
+	left := t.r.cfg.Timeout - time.Since(t.since)
 	if wait >= left {
 		return fmt.Errorf("failed after %d attempts in %v: %w", t.n, time.Since(t.since).Round(time.Millisecond), err)
 	}
 	if t.r.cfg.OnRetry != nil {
 		t.r.cfg.OnRetry(t.op, t.key, t.n, wait, err)
 	}
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
+	if backoff.Sleep(ctx, wait) != nil {
 		return fmt.Errorf("%w (last error: %w)", ctx.Err(), err)
 	}
+	return nil
 }
 
 // wait returns the backoff after err. It adds up to 50% of jitter to a Retry-After.
 func (t *retryState) wait(err error) time.Duration {
-	top := t.r.cfg.MaxWait
-	if shift := t.n - 1; shift < 16 {
-		top = min(top, t.r.cfg.MinWait<<shift)
-	}
+	top := backoff.Exponential(t.r.cfg.MinWait, t.r.cfg.MaxWait, t.n-1)
 	var th *ThrottledError
 	if errors.As(err, &th) && th.After > 0 {
 		after := min(th.After, maxRetryAfter)
 		return after + rand.N(after/2+1)
 	}
 	if errors.Is(err, ErrThrottled) {
-		return top/2 + rand.N(top/2+1)
+		return backoff.Jitter(top)
 	}
 	return rand.N(top + 1)
 }

@@ -53,11 +53,11 @@ type WriteStats struct {
 	Retries atomic.Int64
 }
 
-// Repeat calls f until it succeeds, fails permanently, or has kept failing for budget. It backs off
-// like [Retry]. A zero budget means the default.
-func Repeat(ctx context.Context, budget time.Duration, f func() error) error {
+// Repeat calls f until it succeeds, fails permanently, or has kept failing for timeout. It backs off
+// like [Retry]. A zero timeout means the default.
+func Repeat(ctx context.Context, timeout time.Duration, f func() error) error {
 	err := f()
-	state := retryState{r: NewRetry(nil, RetryConfig{Budget: budget}), since: time.Now()}
+	state := retryState{r: NewRetry(nil, RetryConfig{Timeout: timeout}), since: time.Now()}
 	for ; err != nil; err = f() {
 		if err = state.backOff(ctx, err); err != nil {
 			return err

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // BreakerConfig configures the per-member circuit breakers.
@@ -159,11 +161,7 @@ func (b *breakers) count(m *breaker, now time.Time, severe bool) {
 	if !severe && !wasProbe && m.failures < b.cfg.Threshold {
 		return
 	}
-	backoff := b.cfg.MaxBackoff
-	if m.trips < 30 {
-		backoff = min(backoff, b.cfg.MinBackoff<<m.trips)
-	}
-	half := backoff / 2
+	half := backoff.Exponential(b.cfg.MinBackoff, b.cfg.MaxBackoff, m.trips) / 2
 	m.until = now.Add(half + time.Duration(b.rand.Int64N(int64(half)+1)))
 	m.trips++
 	m.open = true

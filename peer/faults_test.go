@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
@@ -30,7 +31,7 @@ func (c *cluster) replaceServer(id string, blocks transfer.BlockStore, bounds tr
 func TestBusyOwnerIsRetried(t *testing.T) {
 	inCluster(t, 2, 512<<10, func(t *testing.T, c *cluster) {
 		n0 := c.nodes["n0"]
-		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 100*time.Millisecond) }
+		c.origin.delay = func(ctx context.Context) error { return backoff.Sleep(ctx, 100*time.Millisecond) }
 		stop := c.replaceServer("n0", n0, transfer.ServerConfig{MaxStreams: 1})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -54,7 +55,7 @@ func TestBusyOwnerIsRetried(t *testing.T) {
 func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 	for _, victim := range []string{"n0", "n1"} {
 		inCluster(t, 8, 1<<20, func(t *testing.T, c *cluster) {
-			c.origin.delay = func(ctx context.Context) error { return pause(ctx, 20*time.Millisecond) }
+			c.origin.delay = func(ctx context.Context) error { return backoff.Sleep(ctx, 20*time.Millisecond) }
 			kill := sync.OnceFunc(func() {
 				c.net.kill(victim + ":1")
 				c.nodes[victim].peers.Close()
@@ -77,7 +78,7 @@ func TestKillInTheMiddleOfABroadcast(t *testing.T) {
 // SEMANTICS C1: Reads do not fail when another node crashes, restarts or joins.
 func TestMembershipChurn(t *testing.T) {
 	inCluster(t, 6, 8<<20, func(t *testing.T, c *cluster) {
-		c.origin.delay = func(ctx context.Context) error { return pause(ctx, 20*time.Millisecond) }
+		c.origin.delay = func(ctx context.Context) error { return backoff.Sleep(ctx, 20*time.Millisecond) }
 		owners := func(ids ...string) {
 			for _, r := range c.rings {
 				r.mu.Lock()
@@ -90,7 +91,7 @@ func TestMembershipChurn(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { c.readAll("n2", "n3", "n4") })
 		after := func(d time.Duration, f func()) {
-			if err := pause(t.Context(), d); err != nil {
+			if err := backoff.Sleep(t.Context(), d); err != nil {
 				t.Fatal(err)
 			}
 			f()
@@ -122,7 +123,7 @@ func TestStreamsEndWithinGrace(t *testing.T) {
 			if index == 0 {
 				close(begun)
 			}
-			return pause(ctx, 200*time.Millisecond)
+			return backoff.Sleep(ctx, 200*time.Millisecond)
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() { c.readAll("n1") })
@@ -138,7 +139,7 @@ func TestStreamsEndWithinGrace(t *testing.T) {
 			if index == 0 {
 				close(begun)
 			}
-			return pause(ctx, time.Hour)
+			return backoff.Sleep(ctx, time.Hour)
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() { c.readAll("n1") })

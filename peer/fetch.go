@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
@@ -258,7 +259,7 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 			}
 		case errors.Is(err, transfer.ErrBusy) && busy < maxBusyRetries:
 			f.acknowledged()
-			if err := pause(ctx, f.p.jitter(busyDelay<<busy)); err != nil {
+			if err := backoff.Sleep(ctx, f.p.jitter(busyDelay<<busy)); err != nil {
 				return err
 			}
 			busy++

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 func TestOverloadedNodeWaitsLongerForPeers(t *testing.T) {
@@ -22,7 +24,7 @@ func TestOverloadedNodeWaitsLongerForPeers(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			pings := map[string]time.Duration{"suspect": tt.suspect, "latest": tt.latest, "other": tt.other}
-			l := newLiveness(func(ctx context.Context, id string) error { return pause(ctx, pings[id]) })
+			l := newLiveness(func(ctx context.Context, id string) error { return backoff.Sleep(ctx, pings[id]) })
 			defer l.close()
 			l.member("other").markActive()
 			time.Sleep(time.Millisecond)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -139,7 +140,7 @@ func TestFailoverHasNoCycle(t *testing.T) {
 					if asked.Add(1) > 1 {
 						return nil
 					}
-					return errors.Join(pause(ctx, 300*time.Millisecond), errors.New("transient failure"))
+					return errors.Join(backoff.Sleep(ctx, 300*time.Millisecond), errors.New("transient failure"))
 				}
 				within(t, time.Second, func() {
 					var wg sync.WaitGroup

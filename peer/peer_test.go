@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/peerpb"
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
@@ -239,7 +240,7 @@ func TestStalledOwnerFailover(t *testing.T) {
 	inCluster(t, 3, 512<<10, func(t *testing.T, c *cluster) {
 		c.nodes["n0"].beforeSend = func(ctx context.Context, index uint32) error {
 			if index >= 2 {
-				return pause(ctx, time.Hour)
+				return backoff.Sleep(ctx, time.Hour)
 			}
 			return nil
 		}
@@ -258,7 +259,7 @@ func TestProgressTimeoutSpansMembers(t *testing.T) {
 	}
 	inCluster(t, 4, 512<<10, func(t *testing.T, c *cluster) {
 		for _, id := range []string{"n0", "n1", "n2"} {
-			c.nodes[id].beforeSend = func(ctx context.Context, _ uint32) error { return pause(ctx, time.Hour) }
+			c.nodes[id].beforeSend = func(ctx context.Context, _ uint32) error { return backoff.Sleep(ctx, time.Hour) }
 		}
 		within(t, 6*time.Second, func() {
 			if err := fetch(c, 5*time.Second); !errors.Is(err, transfer.ErrNoProgress) {
@@ -276,7 +277,7 @@ func TestProgressTimeoutSpansMembers(t *testing.T) {
 				begun = true
 				return nil
 			}
-			if err := pause(ctx, 30*time.Second); err != nil {
+			if err := backoff.Sleep(ctx, 30*time.Second); err != nil {
 				return err
 			}
 			return objstore.ErrUnavailable

@@ -75,18 +75,6 @@ func (p *Peers) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(p.rand.Int64N(int64(d/2)+1))
 }
 
-// pause sleeps for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // An outcome is the effect of a request on a member's circuit breaker.
 type outcome int
 

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -17,7 +18,7 @@ func (c *cluster) request(index uint32) chunk.Request {
 }
 
 func (c *cluster) setOriginDelay(d time.Duration) {
-	c.origin.delay = func(ctx context.Context) error { return pause(ctx, d) }
+	c.origin.delay = func(ctx context.Context) error { return backoff.Sleep(ctx, d) }
 }
 
 // rootRelay returns the outermost relay of a chunk.
@@ -87,7 +88,7 @@ func TestRelayIsReplaced(t *testing.T) {
 				if block == 10 && fault == "killed" {
 					c.net.kill(relay + ":1")
 				} else if block == 10 && fault == "stalled" {
-					return pause(ctx, time.Minute)
+					return backoff.Sleep(ctx, time.Minute)
 				}
 				return nil
 			}
@@ -105,9 +106,9 @@ func TestSlowOriginIsNotBlamedOnPeers(t *testing.T) {
 	inCluster(t, 6, 1<<20, func(t *testing.T, c *cluster) {
 		c.origin.delay = func(ctx context.Context) error {
 			if _, total := c.origin.copies(); total >= 8 {
-				return pause(ctx, 3*time.Second)
+				return backoff.Sleep(ctx, 3*time.Second)
 			}
-			return pause(ctx, time.Millisecond)
+			return backoff.Sleep(ctx, time.Millisecond)
 		}
 		c.readAll(c.ids()...)
 		c.wantCopies(1, 16)

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -37,24 +38,9 @@ func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) error {
 		} else {
 			d.stats.ScrubRounds.Add(1)
 		}
-		if !sleep(ctx, scrubInterval-time.Since(began)) {
+		if backoff.Sleep(ctx, scrubInterval-time.Since(began)) != nil {
 			return nil
 		}
-	}
-}
-
-// sleep waits for t. It returns false if ctx is done first.
-func sleep(ctx context.Context, t time.Duration) bool {
-	if t <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(t)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 
@@ -175,7 +161,7 @@ func (s *scrubber) throttle(ctx context.Context) bool {
 	if now := time.Now(); s.due.Before(now.Add(-scrubCheckInterval)) {
 		s.due = now // do not burst to catch up
 	}
-	if !sleep(ctx, time.Until(s.due)) {
+	if backoff.Sleep(ctx, time.Until(s.due)) != nil {
 		return false
 	}
 	for {
@@ -189,7 +175,7 @@ func (s *scrubber) throttle(ctx context.Context) bool {
 			return ctx.Err() == nil
 		}
 		s.d.stats.ScrubPauses.Add(1)
-		if !sleep(ctx, scrubCheckInterval) {
+		if backoff.Sleep(ctx, scrubCheckInterval) != nil {
 			return false
 		}
 	}

@@ -175,15 +175,3 @@ func (f *flights) leave(fl *flight) {
 	running.cancel()
 	delete(f.m, running.name)
 }
-
-// sleep waits for pause and returns false if ctx is done first.
-func sleep(ctx context.Context, pause time.Duration) bool {
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
@@ -106,7 +107,7 @@ func New(cfg Config) (*Cache, error) {
 
 // Run saves the cache periodically, and a last time when ctx is done.
 func (c *Cache) Run(ctx context.Context) error {
-	for sleep(ctx, saveInterval) {
+	for backoff.Sleep(ctx, saveInterval) == nil {
 		c.save()
 	}
 	c.save()
@@ -204,7 +205,7 @@ func (c *Cache) wait(parent context.Context, fl *flights, name string, notBefore
 	end, _ := ctx.Deadline()
 	for {
 		resp, shared, err := fl.do(ctx, name, notBefore, fn)
-		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minRetryTime || !sleep(ctx, firstPause) {
+		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minRetryTime || backoff.Sleep(ctx, firstPause) != nil {
 			return resp, err
 		}
 	}
@@ -307,7 +308,7 @@ func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, a chunk.A
 			s.last.Store(&err)
 		}
 		end, _ := ctx.Deadline()
-		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime || !sleep(ctx, pause) {
+		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime || backoff.Sleep(ctx, pause) != nil {
 			return nil, s.timeoutError()
 		}
 	}

@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // StartupTaint is the key of the taint that keeps Pods off a node until its driver is ready.
@@ -22,7 +23,7 @@ const (
 // it logs a warning and returns nil, because the driver can still serve volumes.
 func Untaint(ctx context.Context, c *Client, name, driver string, ready func(context.Context) error, log *slog.Logger) error {
 	lastLogged := ""
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+	for failures := 0; ; failures++ {
 		removed, err := untaint(ctx, c, name, driver, ready)
 		switch {
 		case ctx.Err() != nil:
@@ -39,12 +40,9 @@ func Untaint(ctx context.Context, c *Client, name, driver string, ready func(con
 			lastLogged = err.Error()
 			log.Info("kube: waiting to remove startup taint", "node", name, "err", err)
 		}
-		t := time.NewTimer(backoff/2 + rand.N(backoff)) // jitter spreads the load of nodes that start together
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		delay := backoff.Jitter(backoff.Exponential(minBackoff, maxBackoff, failures))
+		if backoff.Sleep(ctx, delay) != nil {
 			return context.Cause(ctx)
-		case <-t.C:
 		}
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // Keeper limits and defaults.
@@ -103,7 +105,7 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 			return nil
 		case isExhausted(err):
 			k.Logf("accept: %v; retrying", err)
-			wait(ctx, acceptRetryDelay)
+			_ = backoff.Sleep(ctx, acceptRetryDelay)
 			continue
 		case err != nil:
 			return fmt.Errorf("accept: %w", err)
@@ -122,15 +124,6 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 // isExhausted reports whether err is a temporary resource shortage.
 func isExhausted(err error) bool {
 	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENOBUFS)
-}
-
-func wait(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // accept returns the next connection, or nil, nil if it was aborted or is unauthorized.

@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -246,7 +247,7 @@ func (mgr *Manager) WatchKeeper(ctx context.Context, yield func()) {
 		if client := k.client.Load(); client != nil {
 			k.monitor(ctx, client, &mgr.table, yield)
 		} else if !k.reconnect(ctx, &mgr.table) {
-			sleep(ctx, reconnectInterval)
+			_ = backoff.Sleep(ctx, reconnectInterval)
 		}
 	}
 }

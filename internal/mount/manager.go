@@ -408,13 +408,3 @@ func isClosed(ch <-chan struct{}) bool {
 		return false
 	}
 }
-
-// sleep waits for d and reports whether it elapsed before ctx was done.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}

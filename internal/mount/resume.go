@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -160,7 +161,7 @@ func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, att
 			mgr.log.Error("cannot resume mount; retrying", "dir", s.Dir, "error", err)
 		}
 		attempted()
-		if !sleep(ctx, resumeRetryInterval) {
+		if backoff.Sleep(ctx, resumeRetryInterval) != nil {
 			return
 		}
 	}

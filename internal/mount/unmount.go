@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -52,7 +53,7 @@ func (mgr *Manager) Release(ctx context.Context, dir string) error {
 	dir = fuse.Canonical(dir)
 	m, ok := mgr.table.lookup(dir)
 	for ; ok && m == nil; m, ok = mgr.table.lookup(dir) {
-		if !sleep(ctx, releasePoll) {
+		if backoff.Sleep(ctx, releasePoll) != nil {
 			return context.Cause(ctx)
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // A network simulates TCP in virtual time. Connections share each direction of a link round-robin
@@ -165,7 +167,7 @@ func (h *host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	to := h.w.hosts[addr]
 	for to != nil && h.w.blocked[[2]*host{h, to}] {
 		h.w.mu.Unlock()
-		if err := sleep(ctx, 100*time.Millisecond); err != nil {
+		if err := backoff.Sleep(ctx, 100*time.Millisecond); err != nil {
 			return nil, err
 		}
 		h.w.mu.Lock()
@@ -177,15 +179,6 @@ func (h *host) dial(ctx context.Context, addr string) (net.Conn, error) {
 	a, b := h.w.connect(h, to)
 	to.listener.queue <- b
 	return a, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 type listener struct {

@@ -173,8 +173,8 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	}
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
 	store = objstore.NewRetry(p.hedger.Wrap(store, b), objstore.RetryConfig{
-		Budget: p.cfg.Timeout,
-		GiveUp: func(error) bool { return p.health.Unreachable(b.Origin) },
+		Timeout: p.cfg.Timeout,
+		GiveUp:  func(error) bool { return p.health.Unreachable(b.Origin) },
 		OnRetry: func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
 			p.cfg.Logger.Warn("origin request failed, retrying", "op", op, "bucket", b.Name,
 				"key", key, "attempt", attempt, "wait", wait, "error", err)

@@ -161,7 +161,7 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore
 
 // listTree returns the objects under dir, oldest first, and the sorted directory markers.
 func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource, dirs []string, err error) {
-	store := objstore.NewRetry(w.store, objstore.RetryConfig{Budget: w.timeout})
+	store := objstore.NewRetry(w.store, objstore.RetryConfig{Timeout: w.timeout})
 	dirs = []string{dir}
 	for req, more := (objstore.ListRequest{Prefix: dir}), true; more; more = req.Token != "" {
 		page, err := store.List(ctx, req)

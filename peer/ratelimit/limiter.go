@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -162,14 +164,14 @@ func (l *limiter) run(ctx context.Context) error {
 		case err == nil:
 			unreachable = false
 		default:
-			if !unreachable && !sleep(ctx, leaseTTL) { // let the other members' leases expire first
+			if !unreachable && backoff.Sleep(ctx, leaseTTL) != nil { // let the other members' leases expire first
 				return nil
 			}
 			unreachable, requested = true, time.Now()
 			lease = grant{l.cfg.BytesPerSecond / float64(max(1, l.cfg.members())), fallbackTTL}
 		}
 		l.setLease(requested, time.Now(), lease)
-		if !sleep(ctx, time.Until(l.expiry())-lease.TTL/renewDivisor) {
+		if backoff.Sleep(ctx, time.Until(l.expiry())-lease.TTL/renewDivisor) != nil {
 			return nil
 		}
 	}
@@ -179,16 +181,4 @@ func (l *limiter) request(ctx context.Context, want float64) (grant, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return l.cfg.request(ctx, want)
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(max(0, d))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

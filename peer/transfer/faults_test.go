@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -101,7 +102,7 @@ func TestIdleConnectionsClose(t *testing.T) {
 		if r.stats.ConnectionsInUse.Load() != 1 {
 			t.Error("connection was not pooled")
 		}
-		_ = wait(t.Context(), 91*time.Second)
+		_ = backoff.Sleep(t.Context(), 91*time.Second)
 		if n := r.stats.ConnectionsInUse.Load(); n != 0 {
 			t.Errorf("%d connections after the idle time", n)
 		}

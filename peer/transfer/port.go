@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/connlimit"
 )
 
@@ -103,15 +104,13 @@ func (p *Port) Run(ctx context.Context) error {
 
 // accept returns the next connection. It retries temporary errors such as EMFILE.
 func (p *Port) accept(ctx context.Context) (net.Conn, error) {
-	for delay := 5 * time.Millisecond; ; delay = min(2*delay, time.Second) {
+	for failures := 0; ; failures++ {
 		c, err := p.listener.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) {
 			return c, err
 		}
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		if err := backoff.Sleep(ctx, backoff.Exponential(5*time.Millisecond, time.Second, failures)); err != nil {
+			return nil, err
 		}
 	}
 }

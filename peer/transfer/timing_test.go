@@ -8,17 +8,9 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
-
-func wait(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
 
 // within fails the test unless f takes between low and high.
 func within(t *testing.T, low, high time.Duration, f func()) {
@@ -34,7 +26,7 @@ func TestHeartbeatsBeforeFirstBlock(t *testing.T) {
 	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 0 {
-				return wait(ctx, 18*time.Second) // origin latency
+				return backoff.Sleep(ctx, 18*time.Second) // origin latency
 			}
 			return nil
 		}
@@ -44,7 +36,7 @@ func TestHeartbeatsBeforeFirstBlock(t *testing.T) {
 			}
 		})
 		// An expired write deadline must not affect the next request.
-		_ = wait(t.Context(), 60*time.Second)
+		_ = backoff.Sleep(t.Context(), 60*time.Second)
 		r.before = nil
 		if _, err := r.fetch(t, r.request(0)); err != nil {
 			t.Error(err)
@@ -54,7 +46,7 @@ func TestHeartbeatsBeforeFirstBlock(t *testing.T) {
 
 func TestMaxWait(t *testing.T) {
 	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
-		r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Hour) }
+		r.before = func(ctx context.Context, _ int) error { return backoff.Sleep(ctx, time.Hour) }
 		within(t, 19*time.Second, 21*time.Second, func() {
 			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrNoProgress) {
 				t.Errorf("%v", err)
@@ -79,7 +71,7 @@ func TestProgressTimeout(t *testing.T) {
 				req := r.request(0)
 				c.change(&req)
 				r.before = func(ctx context.Context, _ int) error {
-					if err := wait(ctx, c.serverTimeout); err != nil {
+					if err := backoff.Sleep(ctx, c.serverTimeout); err != nil {
 						return err
 					}
 					return objstore.ErrUnavailable
@@ -92,7 +84,7 @@ func TestProgressTimeout(t *testing.T) {
 				if got := r.requests[0].ProgressTimeout; got != c.serverTimeout {
 					t.Errorf("server timeout is %v, want %v", got, c.serverTimeout)
 				}
-				r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Hour) }
+				r.before = func(ctx context.Context, _ int) error { return backoff.Sleep(ctx, time.Hour) }
 				within(t, c.serverTimeout+responseGrace, c.serverTimeout+responseGrace, func() {
 					if _, err := r.fetch(t, req); !errors.Is(err, ErrNoProgress) {
 						t.Errorf("%v", err)
@@ -106,7 +98,7 @@ func TestProgressTimeout(t *testing.T) {
 func TestErrorAfterHeartbeats(t *testing.T) {
 	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, _ int) error {
-			if err := wait(ctx, 5*time.Second); err != nil {
+			if err := backoff.Sleep(ctx, 5*time.Second); err != nil {
 				return err
 			}
 			return chunk.ErrNotCached
@@ -119,7 +111,7 @@ func TestErrorAfterHeartbeats(t *testing.T) {
 
 func TestSilentPeer(t *testing.T) {
 	inBubble(t, 200<<10, func(s *ServerConfig, _ *ClientConfig) { s.HeartbeatInterval = time.Hour }, func(t *testing.T, r *fixture) {
-		r.before = func(ctx context.Context, _ int) error { return wait(ctx, time.Minute) }
+		r.before = func(ctx context.Context, _ int) error { return backoff.Sleep(ctx, time.Minute) }
 		within(t, 3*time.Second, 4*time.Second, func() {
 			if _, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrUnresponsive) {
 				t.Errorf("%v", err)
@@ -135,9 +127,9 @@ func TestStalledStream(t *testing.T) {
 			case 0:
 				return nil
 			case 3:
-				return wait(ctx, time.Minute)
+				return backoff.Sleep(ctx, time.Minute)
 			}
-			return wait(ctx, 4*time.Second) // below StallTimeout
+			return backoff.Sleep(ctx, 4*time.Second) // below StallTimeout
 		}
 		within(t, 13*time.Second, 14*time.Second, func() {
 			if order, err := r.fetch(t, r.request(0)); !errors.Is(err, ErrUnresponsive) || len(order) != 3 {
@@ -151,7 +143,7 @@ func TestHeartbeatsBetweenBlocks(t *testing.T) {
 	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 2 || sent == 4 {
-				return wait(ctx, 18*time.Second) // uses up the heartbeat frames
+				return backoff.Sleep(ctx, 18*time.Second) // uses up the heartbeat frames
 			}
 			return nil
 		}
@@ -164,7 +156,7 @@ func TestHeartbeatsBetweenBlocks(t *testing.T) {
 	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		r.before = func(ctx context.Context, sent int) error {
 			if sent == 2 {
-				return wait(ctx, time.Hour)
+				return backoff.Sleep(ctx, time.Hour)
 			}
 			return nil
 		}
@@ -181,7 +173,7 @@ func TestSlowReceiver(t *testing.T) {
 	inBubble(t, 512<<10, nil, func(t *testing.T, r *fixture) {
 		n := 0
 		deliver := func(d time.Duration) chunk.Deliver {
-			return func(chunk.Block) error { n++; return wait(t.Context(), d) }
+			return func(chunk.Block) error { n++; return backoff.Sleep(t.Context(), d) }
 		}
 		if err := r.client.Fetch(t.Context(), r.to, r.request(0), deliver(15*time.Second)); err != nil || n != 8 {
 			t.Errorf("%d blocks, %v", n, err)
@@ -200,7 +192,7 @@ func TestClientCancellation(t *testing.T) {
 	inBubble(t, 200<<10, nil, func(t *testing.T, r *fixture) {
 		ended := make(chan error, 1)
 		r.before = func(ctx context.Context, _ int) error {
-			err := wait(ctx, time.Hour)
+			err := backoff.Sleep(ctx, time.Hour)
 			ended <- err
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -51,7 +52,7 @@ func (c *Capacity) Bytes() int64 { return c.bytes }
 
 // Run passes lasting changes to advertise until ctx is done.
 func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int64) error) error {
-	for sleep(ctx, capacityInterval) == nil {
+	for backoff.Sleep(ctx, capacityInterval) == nil {
 		switch measured := roundCapacity(c.measure()); {
 		case max(measured-c.bytes, c.bytes-measured) <= c.bytes/capacityTolerance:
 			c.divergedSince = time.Time{}

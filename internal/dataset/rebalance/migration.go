@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance/rebalancepb"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/member"
@@ -123,7 +124,7 @@ func (m *migration) transfer(ctx context.Context, target string, obj chunk.Objec
 		return m.report(m.progress)
 	case !m.draining && m.cfg.BytesPerSecond > 0:
 		seconds := float64(resp.FetchedBytes) / float64(m.cfg.BytesPerSecond)
-		return sleep(ctx, time.Duration(seconds*float64(time.Second))-time.Since(start))
+		return backoff.Sleep(ctx, time.Duration(seconds*float64(time.Second))-time.Since(start))
 	}
 	return ctx.Err()
 }
@@ -143,7 +144,7 @@ func (m *migration) pull(
 		if err == nil {
 			return resp
 		}
-		if !m.draining || time.Since(start) > drainTimeout || sleep(ctx, pollInterval) != nil {
+		if !m.draining || time.Since(start) > drainTimeout || backoff.Sleep(ctx, pollInterval) != nil {
 			m.cfg.Logger.Debug("rebalance request failed", "object", obj.URI(), "error", err)
 			m.skipped[target] = true
 		}

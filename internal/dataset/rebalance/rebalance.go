@@ -21,6 +21,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/rebalance/rebalancepb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/member"
@@ -85,7 +86,7 @@ func (r *Rebalancer) Run(ctx context.Context) error {
 	table, lastScan := r.layout.Ring.Current(), time.Now()
 	retryDelay := settleTime
 	var due time.Time // zero if no scan is scheduled
-	for sleep(ctx, time.Second) == nil {
+	for backoff.Sleep(ctx, time.Second) == nil {
 		current, replicated := r.layout.Ring.Current(), r.cfg.Policy.HasReplicas()
 		// A member that only changes state keeps its chunks, which matters only to replicas.
 		needed := current.Fingerprint() != table.Fingerprint() ||
@@ -123,7 +124,7 @@ func (r *Rebalancer) Drain(ctx context.Context, report func(Progress) error) err
 		if time.Since(start) > drainTimeout {
 			return fmt.Errorf("drain: the ring still includes this node after %v", drainTimeout)
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -178,12 +179,4 @@ func (r server) Pull(ctx context.Context, req *rebalancepb.PullRequest) (*rebala
 		resp.FetchedBytes += size
 	}
 	return resp, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -93,7 +94,7 @@ func (d *dispatcher) sendWithRetries(ctx context.Context, member string, groups 
 		case err == nil:
 			err = errors.New("incomplete response")
 		}
-		if attempt == batchAttempts || sleep(ctx, batchRetryDelay) != nil {
+		if attempt == batchAttempts || backoff.Sleep(ctx, batchRetryDelay) != nil {
 			return groups, outcome{reason: NodeLost, detail: detailFor(err)}
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -146,7 +147,7 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	before := f.fetched.Load()
 	err := f.cfg.Store.Fetch(ctx, obj, index, priority, f.identity)
 	for start, delay := time.Now(), spacePollInterval; errors.Is(err, cache.ErrNoSpace) && time.Since(start) < spaceTimeout; delay *= 2 {
-		if err := sleep(ctx, delay); err != nil {
+		if err := backoff.Sleep(ctx, delay); err != nil {
 			return err
 		}
 		if f.cfg.Store.HasSpace(obj, f.layout.BlockBytes) {

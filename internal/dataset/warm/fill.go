@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/fillpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
 )
@@ -64,7 +65,7 @@ func (f *filler) run(ctx context.Context) error {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	running := make(map[series]context.CancelFunc)
-	for sleep(ctx, time.Second) == nil {
+	for backoff.Sleep(ctx, time.Second) == nil {
 		assigned := make(map[series]bool)
 		for _, lease := range f.wanted.Leases() {
 			s := lease.Key
@@ -93,7 +94,7 @@ func (f *filler) coordinates(s series) bool {
 func (f *filler) maintain(ctx context.Context, s series) {
 	var due time.Time
 	var placement uint64
-	for delay := fillDelay; sleep(ctx, delay) == nil; delay = fillRetryInterval {
+	for delay := fillDelay; backoff.Sleep(ctx, delay) == nil; delay = fillRetryInterval {
 		current := f.cfg.Policy.Layout.Ring.Current().Fingerprint()
 		if current == placement && time.Now().Before(due) {
 			continue

@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
@@ -213,7 +214,7 @@ func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error
 				short = append(short, Shortfall{p.names.of(id), a[id].bytes, bytes})
 			}
 		}
-		if len(short) == 0 || !retry || sleep(ctx, dataset.ReleaseDelay) != nil {
+		if len(short) == 0 || !retry || backoff.Sleep(ctx, dataset.ReleaseDelay) != nil {
 			break
 		}
 	}

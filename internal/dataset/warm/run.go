@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -187,7 +188,7 @@ func (r *jobRun) rounds(ctx context.Context, todo assignment) ([]outcome, error)
 		if len(todo) == 0 || round == maxRounds {
 			return missing, nil
 		}
-		if err := sleep(ctx, delay); err != nil {
+		if err := backoff.Sleep(ctx, delay); err != nil {
 			return nil, err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -275,7 +276,7 @@ func (p *pass) load(ctx context.Context, todo assignment) error {
 	}
 	for round := range maxRounds {
 		// Members refuse a share until they know the reservation and the current ring.
-		if err := sleep(ctx, time.Duration(round)*roundDelay); err != nil {
+		if err := backoff.Sleep(ctx, time.Duration(round)*roundDelay); err != nil {
 			return err
 		}
 		failure := p.fetch(ctx, todo)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -116,7 +117,7 @@ func (t *targetTable) coordinator(name string) string {
 // run removes idle targets and those that have moved to another member, until ctx is done.
 func (t *targetTable) run(ctx context.Context) error {
 	defer t.passes.Wait()
-	for stopped := false; !stopped; _ = sleep(ctx, time.Second) {
+	for stopped := false; !stopped; _ = backoff.Sleep(ctx, time.Second) {
 		t.mu.Lock()
 		t.ctx, stopped = ctx, ctx.Err() != nil // no pass starts after this is true
 		for name, e := range t.entries {

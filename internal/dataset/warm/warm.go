@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
@@ -163,7 +164,7 @@ func (s *Service) Follow(ctx context.Context, id string, report func(Job) error)
 				return err
 			}
 		}
-		if err := sleep(ctx, delay); err != nil {
+		if err := backoff.Sleep(ctx, delay); err != nil {
 			return err
 		}
 	}
@@ -226,21 +227,13 @@ func (s *Service) lookup(ctx context.Context, id string) (Job, error) {
 	return Job{}, fmt.Errorf("warm-up %q: %w", id, failure)
 }
 
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
-}
-
 // every calls f periodically until stop is called or ctx is done. Stop waits for f to return.
 func every(ctx context.Context, interval time.Duration, f func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for sleep(ctx, interval) == nil {
+		for backoff.Sleep(ctx, interval) == nil {
 			f(ctx)
 		}
 	}()

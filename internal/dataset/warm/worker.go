@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -199,7 +200,7 @@ func (b *batch) evict(ctx context.Context) {
 		b.record(n, 0)
 		pending = append(pending, i)
 	}
-	for start := time.Now(); len(pending) > 0 && sleep(ctx, evictPollInterval) == nil; {
+	for start := time.Now(); len(pending) > 0 && backoff.Sleep(ctx, evictPollInterval) == nil; {
 		pending = slices.DeleteFunc(pending, func(i int) bool {
 			switch n, err := b.cfg.Store.Evict(b.Items[i].Object); {
 			case err != nil:

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -251,7 +252,7 @@ func (c *Client) append(ctx context.Context, change journal.Change) (err error) 
 // awaitUpdate returns a later state than s. If no other node updates the journal, it does so itself,
 // which advances the clock and thereby removes applied operations.
 func (c *Client) awaitUpdate(ctx context.Context, s *journal.State, attempt int) (*journal.State, error) {
-	_ = sleep(ctx, s.PollInterval(), nil)
+	_ = backoff.Sleep(ctx, s.PollInterval())
 	latest, err := c.link.reread(ctx, attempt)
 	if err != nil || latest.Revision != s.Revision {
 		return latest, err

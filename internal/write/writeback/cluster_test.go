@@ -20,6 +20,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/peer/member"
@@ -232,7 +233,7 @@ func (c *cluster) Seed(_ context.Context, obj chunk.Object, content io.ReaderAt)
 }
 
 func (c *cluster) Copy(ctx context.Context, from, to chunk.Object) {
-	if data, ok := c.seeded.Load(from); ok && sleep(ctx, 5*time.Second, nil) == nil {
+	if data, ok := c.seeded.Load(from); ok && backoff.Sleep(ctx, 5*time.Second) == nil {
 		c.seeded.Store(to, data)
 	}
 }

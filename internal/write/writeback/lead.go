@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -38,10 +39,10 @@ func (v *volume) campaign(ctx context.Context) {
 		switch {
 		case s.Leader == v.service.self:
 		case len(s.Pending()) == 0:
-			_ = sleep(ctx, idlePoll, changed)
+			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 			continue
 		case s.Leader != "" && time.Now().Before(takeover):
-			_ = sleep(ctx, time.Until(takeover), changed)
+			_ = backoff.SleepOrWake(ctx, time.Until(takeover), changed)
 			continue
 		}
 		l, err := v.connect(ctx)
@@ -56,13 +57,13 @@ func (v *volume) campaign(ctx context.Context) {
 		}
 		delay := time.Second
 		if !errors.Is(err, errNotLeader) {
-			delay = min(delay<<min(failures, 8), maxRetryDelay)
+			delay = backoff.Exponential(delay, maxRetryDelay, failures)
 			if failures++; failures > quietFailures {
 				v.report(ctx, l, err)
 			}
 			v.modify(func() { v.links.failures++ })
 		}
-		_ = sleep(ctx, delay, nil)
+		_ = backoff.Sleep(ctx, delay)
 	}
 }
 
@@ -123,7 +124,7 @@ func (v *volume) lead(ctx context.Context, l *link, seen *journal.State) error {
 	ld.timer = time.AfterFunc(time.Until(ld.expires), cancel)
 	defer ld.timer.Stop()
 	tasks.Go(func() {
-		for sleep(lease, renewInterval, nil) == nil {
+		for backoff.Sleep(lease, renewInterval) == nil {
 			if errors.Is(ld.renew(lease, func(*journal.State) {}), errNotLeader) {
 				cancel()
 			}
@@ -185,7 +186,7 @@ func (ld *leader) applyAll(ctx context.Context) error {
 			}
 		}
 		if len(groups) == 0 {
-			_ = sleep(ctx, wait, changed)
+			_ = backoff.SleepOrWake(ctx, wait, changed)
 			continue
 		}
 		results := make(map[string]string)

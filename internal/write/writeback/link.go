@@ -17,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -123,7 +124,7 @@ func (l *link) update(ctx context.Context, change func(*journal.State) error) (*
 
 // reread reads the journal after a random delay that doubles with each attempt, up to 1 s.
 func (l *link) reread(ctx context.Context, attempt int) (*journal.State, error) {
-	if err := sleep(ctx, rand.N(4*time.Millisecond<<min(attempt, 8)), nil); err != nil {
+	if err := backoff.Sleep(ctx, rand.N(backoff.Exponential(4*time.Millisecond, time.Second, attempt))); err != nil {
 		return nil, err
 	}
 	return l.log.Read(ctx)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
@@ -96,7 +97,7 @@ func (p *process) Writer(_ objstore.Bucket, id chunk.Identity) (objstore.Publish
 func request[T any](ctx context.Context, c connection, op, key string, f func() (T, error)) (result T, err error) {
 	cluster, zero := c.p.c, result
 	if ctx.Err() != nil || c.p.dead.Load() || c.p.offline.Load() {
-		return zero, errors.Join(errInjected, sleep(ctx, time.Second, nil))
+		return zero, errors.Join(errInjected, backoff.Sleep(ctx, time.Second))
 	}
 	time.Sleep(cluster.latency())
 	c.locked(func() {
@@ -210,7 +211,7 @@ func (c connection) MakeDir(ctx context.Context, dir string) error {
 func (c connection) RemoveDir(ctx context.Context, dir string) error { return c.Delete(ctx, dir, "") }
 
 func (c connection) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
-	_ = sleep(ctx, time.Duration(1+c.p.c.intN(4))*time.Second, nil)
+	_ = backoff.Sleep(ctx, time.Duration(1+c.p.c.intN(4))*time.Second)
 	data, err := readAll(u.Open(), u.Size)
 	if err != nil {
 		return "", err

@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -24,7 +25,7 @@ func (v *volume) runSettle(ctx context.Context) {
 			last, lastAt = s, time.Now()
 		}
 		if s.Epoch == "" {
-			_ = sleep(ctx, idlePoll, changed)
+			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 			continue
 		}
 		l, err := v.connect(ctx)
@@ -44,7 +45,7 @@ func (v *volume) runSettle(ctx context.Context) {
 			lastAt = time.Now()
 			_, _ = l.update(ctx, func(*journal.State) error { return nil }) // advances the clock
 		}
-		_ = sleep(ctx, journal.MaxTick, changed)
+		_ = backoff.SleepOrWake(ctx, journal.MaxTick, changed)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
@@ -97,7 +98,7 @@ func (v *volume) runUploads(ctx context.Context) {
 			}
 		}
 		t.mu.Unlock()
-		_ = sleep(ctx, idlePoll, changed)
+		_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 	}
 }
 
@@ -161,7 +162,7 @@ func (v *volume) awaitUpload(ctx context.Context, id, rejected string) (string, 
 		v.wake()
 	}
 	t.mu.Unlock()
-	err := sleep(ctx, uploadWait, u.done)
+	err := backoff.SleepOrWake(ctx, uploadWait, u.done)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byID[id] != u {

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -204,9 +205,9 @@ func (v *volume) follow(ctx context.Context) {
 			interval = idlePoll
 		}
 		if !known && !holds {
-			_ = sleep(ctx, interval, changed)
+			_ = backoff.SleepOrWake(ctx, interval, changed)
 		} else if wait := time.Until(polled.Add(interval)); wait > 0 {
-			_ = sleep(ctx, wait, changed)
+			_ = backoff.SleepOrWake(ctx, wait, changed)
 		} else {
 			err, polled = v.poll(ctx), time.Now()
 		}

@@ -28,6 +28,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -257,18 +258,8 @@ func (s *Service) Drain(ctx context.Context, report func(remaining int64) error)
 		if remaining == 0 && !waiting {
 			return nil
 		}
-		if err := errors.Join(report(remaining), sleep(ctx, time.Second/4, nil)); err != nil {
+		if err := errors.Join(report(remaining), backoff.Sleep(ctx, time.Second/4)); err != nil {
 			return err
 		}
 	}
-}
-
-// sleep waits for d or until wake, which may be nil, is closed.
-func sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
-	select {
-	case <-time.After(d):
-	case <-wake:
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }
