@@ -10,10 +10,15 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
@@ -198,13 +203,16 @@ func (p *pass) reserve(ctx context.Context) error {
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
 		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies), LimitBytes: t.LimitBytes,
 	}
-	refusal, err := reserveMethod.Call(ctx, cfg.Endpoint, p.table.coordinator(t.Tenant),
-		reserveRequest{Reservation: res, TTL: time.Until(p.expiry())})
+	req := &warmpb.ReserveRequest{
+		Reservation: dataset.EncodeReservation(res.Name, res),
+		Ttl:         durationpb.New(time.Until(p.expiry())),
+	}
+	resp, err := p.table.client(t.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
 	switch {
 	case err != nil && !slices.Contains(cfg.Policy.Registry.Reservations(), res):
 		return phaseError{PhaseNoNodes, fmt.Errorf("reserve space: %w", err)}
-	case refusal != "":
-		return p.discard(PhaseLimitExceeded, refusal)
+	case resp.GetRefusal() != "":
+		return p.discard(PhaseLimitExceeded, resp.GetRefusal())
 	}
 	return nil
 }
@@ -268,7 +276,7 @@ func (p *pass) load(ctx context.Context, todo assignment) error {
 	}
 	for round := range maxRounds {
 		// Members refuse a share until they know the reservation and the current ring.
-		if err := sleep(ctx, time.Duration(round)*roundDelay); err != nil {
+		if err := backoff.Sleep(ctx, time.Duration(round)*roundDelay); err != nil {
 			return err
 		}
 		failure := p.fetch(ctx, todo)
