@@ -229,7 +229,7 @@ func TestFailingBucketsDoNotBlockOthers(t *testing.T) {
 	data := dataset.Random{Seed: seed, Size: 16 << 20} // fills the memory tier
 	contents := data.Bytes()
 	for i := range files {
-		m.PutReader(fmt.Sprint(i), bytes.NewReader(contents), data.Size, "v1")
+		m.PutReader(fmt.Sprint(i), bytes.NewReader(contents), data.Size, "01")
 	}
 	c := start(t, cluster.Options{Nodes: 1, Origin: origin.Options{Store: m},
 		Flags: []string{"--memory", "64Mi", "--origin-timeout", "10m"}})

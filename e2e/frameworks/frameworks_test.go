@@ -48,7 +48,7 @@ func start(t testing.TB, local string) rig {
 		t.Cleanup(func() { f.Close() })
 		info, err := f.Stat()
 		must(t, err)
-		store.PutReader(key, f, info.Size(), "v1")
+		store.PutReader(key, f, info.Size(), "01")
 		return nil
 	}))
 	c, err := cluster.Start(cluster.Options{Nodes: 1, Origin: origin.Options{Store: store}})

@@ -114,16 +114,17 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if sleep(r.Context(), latency) != nil {
 		return
 	}
+	next := c.Next
 	if fault != nil {
 		if done := fault.before(body, r); done {
 			return
 		}
-		r = r.WithContext(withViolation(r.Context(), fault.Violation))
+		next = fault.Violation.wrap(next)
 	}
 	if rate > 0 {
 		body.ResponseWriter = &pacedWriter{ResponseWriter: w, ctx: r.Context(), rate: rate, due: time.Now()}
 	}
-	c.Next.ServeHTTP(body, r)
+	next.ServeHTTP(body, r)
 }
 
 // describe parses a path-style request.
@@ -165,11 +166,18 @@ type countingWriter struct {
 	http.ResponseWriter
 	request *http.Request
 	fault   *Fault
+	begun   bool // WriteHeader was called
 	status  int
 	sent    int64
 }
 
+// WriteHeader ignores a status that comes too late for the client, such as the store's report that
+// it could not finish the body.
 func (w *countingWriter) WriteHeader(status int) {
+	if w.begun || w.sent > 0 {
+		return
+	}
+	w.begun = true
 	w.status = status
 	w.ResponseWriter.WriteHeader(status)
 }

@@ -1,7 +1,6 @@
 package origin
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -34,35 +33,11 @@ type Fault struct {
 	StallAfter int64
 	Release    <-chan struct{}
 
-	// Violation makes [Memory] send an incorrect response.
+	// Violation makes the response incorrect. It may change signed headers, so use it with [Memory].
 	Violation Violation
 
 	mu      sync.Mutex
 	stalled bool
-}
-
-// A Violation is a protocol violation by a broken store or proxy.
-type Violation string
-
-// Violations that [Memory] supports.
-const (
-	ViolationShort    Violation = "short"     // a truncated body with a matching Content-Length
-	ViolationLong     Violation = "long"      // more bytes than requested
-	ViolationRange    Violation = "range"     // another range of the object
-	ViolationWhole    Violation = "whole"     // 200 and the whole object
-	ViolationNoMatch  Violation = "nomatch"   // ignores If-Match
-	ViolationBadRange Violation = "bad range" // a Content-Range that does not match the request
-)
-
-type violationKey struct{}
-
-func withViolation(ctx context.Context, l Violation) context.Context {
-	return context.WithValue(ctx, violationKey{}, l)
-}
-
-func violationOf(ctx context.Context) Violation {
-	l, _ := ctx.Value(violationKey{}).(Violation)
-	return l
 }
 
 // before applies the faults that precede the body and reports whether the request is finished.

@@ -1,11 +1,9 @@
 package s3server
 
 import (
-	"bytes"
 	"crypto/md5"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -19,9 +17,9 @@ import (
 	"github.com/johannesboyne/gofakes3"
 )
 
-// backend stores each object version in its own immutable file.
+// backend stores each uploaded object version in its own immutable file.
 type backend struct {
-	dir string
+	dir string // "" refuses uploads
 
 	mu      sync.Mutex
 	serial  int64
@@ -37,21 +35,15 @@ type bucket struct {
 
 // An object is an immutable version.
 type object struct {
-	path string
+	path string // the file with the content, if data is nil
+	data io.ReaderAt
 	size int64
-	hash []byte // MD5 of the content
+	hash []byte // the ETag; for a file, the MD5 of the content
 	time time.Time
 	meta map[string]string
 }
 
 var _ gofakes3.Backend = (*backend)(nil)
-
-func newBackend(dir string) (*backend, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("s3 server: %w", err)
-	}
-	return &backend{dir: dir, buckets: make(map[string]*bucket)}, nil
-}
 
 // find looks up an object. The caller holds b.mu.
 func (b *backend) find(bucketName, key string) (*object, error) {
@@ -66,12 +58,11 @@ func (b *backend) find(bucketName, key string) (*object, error) {
 	return o, nil
 }
 
-func (b *backend) putBytes(bucketName, key string, data []byte) (string, error) {
-	return b.put(bucketName, key, nil, bytes.NewReader(data), nil)
-}
-
 // put stores a new version and returns its ETag.
 func (b *backend) put(bucketName, key string, meta map[string]string, input io.Reader, cond *gofakes3.PutConditions) (etag string, err error) {
+	if b.dir == "" {
+		return "", gofakes3.ErrMethodNotAllowed
+	}
 	b.mu.Lock()
 	b.serial++
 	path := filepath.Join(b.dir, "object-"+strconv.FormatInt(b.serial, 10))
@@ -80,11 +71,20 @@ func (b *backend) put(bucketName, key string, meta map[string]string, input io.R
 	if err != nil {
 		return "", err
 	}
+	if err := b.insert(bucketName, key, o, cond); err != nil {
+		_ = o.remove() // report the cause instead
+		return "", err
+	}
+	return hex.EncodeToString(o.hash), nil
+}
+
+// insert makes o the current version of key if cond, which may be nil, holds.
+func (b *backend) insert(bucketName, key string, o *object, cond *gofakes3.PutConditions) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bk, ok := b.buckets[bucketName]
 	if !ok {
-		return "", errors.Join(gofakes3.BucketNotFound(bucketName), os.Remove(path))
+		return gofakes3.BucketNotFound(bucketName)
 	}
 	old := bk.objects[key]
 	if cond != nil {
@@ -93,17 +93,39 @@ func (b *backend) put(bucketName, key string, meta map[string]string, input io.R
 			info.Hash = old.hash
 		}
 		if err := gofakes3.CheckPutConditions(cond, info); err != nil {
-			_ = os.Remove(path) // report the failed condition instead
-			return "", err
+			return err
 		}
 	}
 	bk.objects[key] = o
 	if old == nil {
 		bk.keys = nil
 	} else {
-		_ = os.Remove(old.path) // a failure only leaks disk space
+		_ = old.remove() // a failure only leaks disk space
 	}
-	return hex.EncodeToString(o.hash), nil
+	return nil
+}
+
+// remove deletes the file of o, if it has one.
+func (o *object) remove() error {
+	if o.data != nil {
+		return nil
+	}
+	return os.Remove(o.path)
+}
+
+// open returns n bytes of o from offset off.
+func (o *object) open(off, n int64) (io.ReadCloser, error) {
+	if o.data != nil {
+		return io.NopCloser(io.NewSectionReader(o.data, off, n)), nil
+	}
+	f, err := os.Open(o.path)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := f.Seek(off, io.SeekStart); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return &contents{LimitedReader: io.LimitedReader{R: f, N: n}, file: f}, nil
 }
 
 func writeObject(path string, meta map[string]string, input io.Reader) (*object, error) {
@@ -124,6 +146,9 @@ func (o *object) describe(key string) *gofakes3.Object {
 	meta := maps.Clone(o.meta)
 	if meta == nil {
 		meta = make(map[string]string)
+	}
+	if meta["Content-Type"] == "" {
+		meta["Content-Type"] = "application/octet-stream"
 	}
 	meta["Last-Modified"] = o.time.Format(http.TimeFormat)
 	return &gofakes3.Object{Name: key, Metadata: meta, Size: o.size, Hash: o.hash, Contents: http.NoBody}
@@ -150,20 +175,17 @@ func (b *backend) GetObject(bucketName, key string, want *gofakes3.ObjectRangeRe
 	if err != nil {
 		return nil, err
 	}
-	f, err := os.Open(o.path)
-	if err != nil {
-		return nil, err
-	}
 	off, n := int64(0), o.size
 	if rng != nil {
 		off, n = rng.Start, rng.Length
 	}
-	if _, err := f.Seek(off, io.SeekStart); err != nil {
-		return nil, errors.Join(err, f.Close())
+	body, err := o.open(off, n)
+	if err != nil {
+		return nil, err
 	}
 	result := o.describe(key)
 	result.Range = rng
-	result.Contents = &contents{LimitedReader: io.LimitedReader{R: f, N: n}, file: f}
+	result.Contents = body
 	return result, nil
 }
 
@@ -192,7 +214,7 @@ func (b *backend) DeleteObject(bucketName, key string) (gofakes3.ObjectDeleteRes
 	if o, ok := bk.objects[key]; ok {
 		delete(bk.objects, key)
 		bk.keys = nil
-		return gofakes3.ObjectDeleteResult{}, os.Remove(o.path)
+		return gofakes3.ObjectDeleteResult{}, o.remove()
 	}
 	return gofakes3.ObjectDeleteResult{}, nil
 }

@@ -16,7 +16,9 @@ func ifMatch(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		next.ServeHTTP(&ifMatchWriter{ResponseWriter: w, want: strings.Trim(want, `"`)}, r)
+		checked := &ifMatchWriter{ResponseWriter: w, want: strings.Trim(want, `"`)}
+		next.ServeHTTP(checked, r)
+		checked.WriteHeader(http.StatusOK) // checks a response without a body, such as that to HEAD
 	})
 }
 

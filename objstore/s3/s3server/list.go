@@ -2,6 +2,7 @@ package s3server
 
 import (
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -78,10 +79,8 @@ func (bk *bucket) list(pre, delim, marker string, limit int) *gofakes3.ObjectLis
 
 // skip returns the first index from i whose key lacks prefix.
 func skip(keys []string, i int, prefix string) int {
-	for i < len(keys) && strings.HasPrefix(keys[i], prefix) {
-		i++
-	}
-	return i
+	rest := keys[i:]
+	return i + sort.Search(len(rest), func(j int) bool { return !strings.HasPrefix(rest[j], prefix) })
 }
 
 func (b *backend) ListBuckets() ([]gofakes3.BucketInfo, error) {

@@ -1,4 +1,4 @@
-// Package s3server is a file-backed S3 server for the demo and tests, built on gofakes3.
+// Package s3server is an S3 server for the demo and tests, built on gofakes3.
 //
 // It supports If-Match, paginates like S3, uses sendfile and counts requests. It does not check
 // signatures, and its objects do not survive a restart.
@@ -10,10 +10,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"time"
-
-	"github.com/johannesboyne/gofakes3"
 )
 
 // Config configures a [Server].
@@ -25,24 +22,19 @@ type Config struct {
 	Wrap func(http.Handler) http.Handler
 }
 
-// A Server serves the S3 API.
+// A Server serves a [Store] on a TCP port.
 type Server struct {
+	*Store
 	Counter *Counter
-	backend *backend
 	lis     net.Listener
 	http    *http.Server
 }
 
 // New opens the listener. The caller must call [Server.Run].
 func New(cfg Config) (*Server, error) {
-	b, err := newBackend(cfg.Dir)
+	store, err := NewStore(cfg.Dir, cfg.Buckets...)
 	if err != nil {
 		return nil, err
-	}
-	for _, name := range cfg.Buckets {
-		if err := b.CreateBucket(name); err != nil {
-			return nil, fmt.Errorf("bucket %q: %w", name, err)
-		}
 	}
 	addr := cfg.Addr
 	if addr == "" {
@@ -52,8 +44,8 @@ func New(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("s3 server: %w", err)
 	}
-	s := &Server{backend: b, lis: lis}
-	s.Counter = NewCounter(unchunk(ifMatch(gofakes3.New(b).Server())))
+	s := &Server{Store: store, lis: lis}
+	s.Counter = NewCounter(store)
 	s.http = &http.Server{Handler: s.Counter, ReadHeaderTimeout: 10 * time.Second}
 	if cfg.Wrap != nil {
 		s.http.Handler = cfg.Wrap(s.http.Handler)
@@ -75,25 +67,4 @@ func (s *Server) Run(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("s3 server: %w", err)
-}
-
-// Put copies the file at path to key, bypassing HTTP and the counter. It returns the ETag.
-func (s *Server) Put(bucket, key, path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	return s.backend.put(bucket, key, nil, f, nil)
-}
-
-// PutBytes is like Put for data in memory.
-func (s *Server) PutBytes(bucket, key string, data []byte) (string, error) {
-	return s.backend.putBytes(bucket, key, data)
-}
-
-// Delete removes key, bypassing HTTP and the counter.
-func (s *Server) Delete(bucket, key string) error {
-	_, err := s.backend.DeleteObject(bucket, key)
-	return err
 }
