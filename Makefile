@@ -69,6 +69,9 @@ generate: ## Regenerate the protobuf code and the CRD (needs protoc)
 	GOBIN=$(CURDIR)/.cache/bin go install $(CONTROLLER_GEN)
 	PATH=$(CURDIR)/.cache/bin:$$PATH go generate ./...
 
+schema-baseline: ## Record additions to the protobuf schemas
+	go test -count=1 -run TestSchemasOnlyGrow ./internal/archtest -update-schema
+
 clean: ## Remove the binaries and downloaded test dependencies
 	rm -rf bin dist .cache
 
@@ -125,6 +128,17 @@ conformance: | $(S3_SERVERS) ## Test against MinIO, SeaweedFS, rclone and versit
 
 exhaustion: ## Test that 2,400 refused CSI publishes leave no state (needs root)
 	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
+
+UPGRADE_FROM = $(shell cat e2e/testdata/upgrade-from)
+EARLIER = $(CURDIR)/bin/earlier
+
+e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (needs root and the git history)
+	rm -rf $(EARLIER) && mkdir -p $(EARLIER)/src
+	git archive -o $(EARLIER)/src.tar $(UPGRADE_FROM)
+	tar -xf $(EARLIER)/src.tar -C $(EARLIER)/src
+	go -C $(EARLIER)/src build -buildvcs=false -ldflags=-s -o $(EARLIER)/ ./cmd/shardwell
+	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
+	SHARDWELL_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
 e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (needs micromamba)
 	./e2e/frameworks/setup

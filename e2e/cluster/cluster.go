@@ -25,6 +25,7 @@ type Options struct {
 	CacheSizes           []string // overrides CacheSize by node index
 	Flags                []string // extra flags for every node
 	Env                  []string // extra environment variables for every node
+	Binary               string   // the nodes' initial program; "" for Tools.Shardwell
 	Keeper               bool     // run a keeper with each node
 	Cgroup               string   // cgroup directory for the nodes; "" to inherit
 }

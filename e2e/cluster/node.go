@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -28,6 +29,7 @@ type Node struct {
 	Host     *cage.Host
 	CacheDir string
 	Socket   string
+	Binary   string        // the program for the next start; "" for Tools.Shardwell
 	Proc     *cage.Process // the most recently started process
 	Keeper   *cage.Process // nil unless Options.Keeper is set
 
@@ -55,6 +57,7 @@ func (c *Cluster) AddNode(flags ...string) (*Node, error) {
 	n := &Node{
 		Name: name, Host: h, cluster: c, index: len(c.Nodes), flags: flags,
 		CacheDir: filepath.Join(dir, "cache"), Socket: filepath.Join(dir, "control.sock"),
+		Binary: c.opts.Binary,
 	}
 	if err := os.MkdirAll(n.CacheDir, 0o755); err != nil {
 		return nil, err
@@ -144,7 +147,7 @@ func (n *Node) Launch() error {
 		cacheDir += "=" + size
 	}
 	args := []string{
-		c.Tools.Shardwell, "node", "--name", n.Name, "--cache-dir", cacheDir,
+		cmp.Or(n.Binary, c.Tools.Shardwell), "node", "--name", n.Name, "--cache-dir", cacheDir,
 		"--bind", fmt.Sprintf("%s:%d", n.Host.IP, gossipPort),
 		"--peer-bind", fmt.Sprintf("%s:%d", n.Host.IP, PeerPort),
 		"--metrics-bind", fmt.Sprintf("127.0.0.1:%d", metricsPort),

@@ -1,0 +1,81 @@
+//go:build upgrade
+
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+)
+
+// A cluster of the commit in testdata/upgrade-from is upgraded one node at a time. In every mix of
+// versions, the mounts and the pin survive, peers serve the data, and each node can save files.
+func TestRollingUpgrade(t *testing.T) {
+	earlier := os.Getenv("SHARDWELL_EARLIER_BIN")
+	if earlier == "" {
+		t.Fatal("SHARDWELL_EARLIER_BIN is not set; run make e2e-upgrade")
+	}
+	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlier})
+	const steps = 3
+	var checks []func()
+	for step := range steps {
+		// Each step reads a new dataset, which the readers must fetch from their peers.
+		prefix := fmt.Sprintf("d%d/", step)
+		objects := put(t, c, prefix, 12, 300<<10)
+		_, err := c.Nodes[0].Run("warm", "--pin", bucketURI+prefix)
+		must(t, err)
+		dirs := mount(t, c, bucketURI+prefix)
+		checks = append(checks, func() {
+			c.Origin.Reset()
+			must(t, readAll(dirs, prefix, objects))
+			wantOrigin(t, c.Origin, 0, "reading "+prefix)
+		})
+	}
+	outputs := mount(t, c, bucketURI+"out", "--writable", peerDurability)
+
+	for step, upgraded := range c.Nodes {
+		must(t, upgraded.Stop())
+		upgraded.Binary = c.Tools.Shardwell
+		must(t, upgraded.Start())
+		must(t, c.WaitMembers(len(c.Nodes)))
+		checks[step]()
+		for _, n := range c.Nodes {
+			saveAndReadEverywhere(t, n, outputs, fmt.Sprintf("%s-%d", n.Name, step))
+			// The job's coordinator and workers have different versions, and the pin must reach all.
+			prefix := fmt.Sprintf("new-%s-%d/", n.Name, step)
+			put(t, c, prefix, 6, 1000)
+			_, err := n.Run("warm", "--pin", bucketURI+prefix)
+			must(t, err)
+		}
+		wantPins(t, c, steps+(step+1)*len(c.Nodes))
+	}
+}
+
+// saveAndReadEverywhere saves a file through one node, reads it through all, and awaits its upload.
+func saveAndReadEverywhere(t *testing.T, writer *cluster.Node, dirs map[*cluster.Node]string, name string) {
+	t.Helper()
+	content := randomText(600 << 10) // several pieces, so that a holder uploads it
+	must(t, os.WriteFile(dirs[writer]+"/"+name, []byte(content), 0o644))
+	for n, dir := range dirs {
+		got, err := os.ReadFile(dir + "/" + name)
+		if err != nil || string(got) != content {
+			t.Errorf("%s read %d bytes of %s: %v", n.Name, len(got), name, err)
+		}
+	}
+	_, err := writer.Command("sync", dirs[writer])
+	must(t, err)
+}
+
+// wantPins waits until every node reports the given number of pinned datasets.
+func wantPins(t *testing.T, c *cluster.Cluster, want int) {
+	t.Helper()
+	for _, n := range c.Nodes {
+		waitFor(t, fmt.Sprintf("%s knows %d pins", n.Name, want), func() bool {
+			status, err := n.Status()
+			must(t, err)
+			return len(status.Pins) == want
+		})
+	}
+}
