@@ -6,17 +6,18 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
 )
 
@@ -158,6 +159,12 @@ func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 	defer dev.Close()
 	defer w.Close()
 	valid := string(data)
+	changed := func(change func(*mountpb.Record)) string {
+		var r mountpb.Record
+		must(t, proto.Unmarshal(data, &r))
+		change(&r)
+		return string(marshal(&r))
+	}
 	for _, tt := range []struct {
 		record      string
 		layoutDelta byte
@@ -165,10 +172,10 @@ func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 	}{
 		{valid, 0, ""},
 		{valid, 1, handover.ErrVersion.Error()},
-		{`{"version":2}`, 0, "version 2, want 1"},
+		{changed(func(r *mountpb.Record) { r.Version = 2 }), 0, "version 2, want 1"},
 		{`nonsense`, 0, "malformed"},
-		{strings.Replace(valid, cfg.ControlSocket, "/run/other.sock", 1), 0, "belongs to the node at /run/other.sock"},
-		{strings.Replace(valid, `"uid"`, `"color"`, 1), 0, `unknown option "color"`},
+		{changed(func(r *mountpb.Record) { r.Node = []byte("/other.sock") }), 0, "belongs to the node at /other.sock"},
+		{changed(func(r *mountpb.Record) { r.Request.Options["color"] = []byte("1") }), 0, `unknown option "color"`},
 	} {
 		state, err := handover.NewArea([]byte(tt.record))
 		must(t, err)

@@ -2,7 +2,6 @@ package mount
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -12,12 +11,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
 )
 
 const (
@@ -28,54 +29,52 @@ const (
 	recordVersion       = 1
 )
 
-// A record holds what the next process needs to repeat a mount request. It contains credentials,
-// so it lives in shared memory and is never written to disk.
-type record struct {
-	Version     int               `json:"version"`
-	Node        string            `json:"node"` // control socket of the owning node
-	URI         string            `json:"uri"`
-	Bucket      string            `json:"bucket"` // includes the commit of a Hub repository
-	Dir         string            `json:"dir"`
-	Options     map[string]string `json:"options"`
-	Snapshot    string            `json:"snapshot,omitempty"` // includes the ID
-	Epoch       string            `json:"epoch,omitempty"`
-	Caller      control.Caller    `json:"caller"`
-	Credentials auth.Credentials  `json:"credentials"`
-	Tenant      auth.Tenant       `json:"tenant,omitzero"`
-}
-
 // encodeRecord includes defaulted options, because the next process may have different defaults.
 func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	options := m.Options.MountAttributes()
 	maps.Copy(options, req.Options)
-	return json.Marshal(record{
-		Version: recordVersion, Node: m.Options.ControlSocket, Bucket: m.Bucket.Name, Snapshot: m.snapshot,
-		URI: req.URI, Dir: m.Dir, Options: options, Caller: req.Caller, Credentials: req.Credentials,
-		Tenant: req.Tenant, Epoch: m.Epoch,
+	req.Options = options
+	return proto.Marshal(&mountpb.Record{
+		Version:     recordVersion,
+		Node:        []byte(m.Options.ControlSocket),
+		Request:     encodeRequest(req),
+		Credentials: encodeCredentials(req.Credentials),
+		Dir:         []byte(m.Dir),
+		Bucket:      []byte(m.Bucket.Name),
+		Snapshot:    []byte(m.snapshot),
+		Epoch:       []byte(m.Epoch),
+		CallerUid:   req.Caller.UID,
+		CallerGid:   req.Caller.GID,
+		CallerPid:   req.Caller.PID,
 	})
 }
 
 // decodeRecord returns the mount that data describes. It rejects the records of other nodes.
 func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credentials, err error) {
-	var r record
-	switch err := json.Unmarshal(data, &r); {
+	var r mountpb.Record
+	switch err := proto.Unmarshal(data, &r); {
 	case err != nil:
 		return nil, creds, fmt.Errorf("malformed mount record: %w", handover.ErrVersion)
 	case r.Version != recordVersion:
 		return nil, creds, fmt.Errorf("mount record version %d, want %d: %w", r.Version, recordVersion, handover.ErrVersion)
-	case r.Node != node.ControlSocket:
+	case string(r.Node) != node.ControlSocket:
 		return nil, creds, fmt.Errorf("it belongs to the node at %s; each node needs its own keeper", r.Node)
 	}
-	m, err = newMount(node, control.MountRequest{URI: r.URI, Dir: r.Dir, Options: r.Options, Caller: r.Caller, Tenant: r.Tenant})
+	req := decodeRequest(r.Request)
+	req.Dir = string(r.Dir)
+	req.Caller = control.Caller{UID: r.CallerUid, GID: r.CallerGid, PID: r.CallerPid}
+	m, err = newMount(node, req)
 	if err != nil {
 		return nil, creds, err
 	}
-	m.snapshot, m.Epoch = r.Snapshot, r.Epoch
-	m.sealer.setCredentials(r.Credentials)
+	m.snapshot = string(r.Snapshot)
+	m.Epoch = string(r.Epoch)
+	creds = decodeCredentials(r.Credentials)
+	m.sealer.setCredentials(creds)
 	if m.Bucket.IsHub() {
-		m.Bucket.Name = r.Bucket
+		m.Bucket.Name = string(r.Bucket)
 	}
-	return m, r.Credentials, nil
+	return m, creds, nil
 }
 
 // saveRecord creates or replaces m's record if the node has a keeper.

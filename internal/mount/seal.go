@@ -7,24 +7,17 @@ import (
 	"crypto/cipher"
 	"crypto/hkdf"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
 )
-
-// A sealedRequest is a mount request that may be stored on disk and sent to other nodes.
-type sealedRequest struct {
-	URI     string            `json:"uri"`
-	Options map[string]string `json:"options"`
-	Tenant  auth.Tenant       `json:"tenant,omitzero"`
-	// Credentials is encrypted with AES-256-GCM, which also authenticates the other fields.
-	Credentials []byte `json:"credentials,omitempty"`
-}
 
 // A sealer caches the sealed form of the latest request for a mount.
 type sealer struct {
@@ -56,15 +49,14 @@ func (m *Mount) Sealed() []byte {
 	s := &m.sealer
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r := sealedRequest{URI: s.request.URI, Options: s.request.Options, Tenant: s.request.Tenant}
-	public, _ := json.Marshal(r) // strings cannot fail
+	public := marshal(encodeRequest(s.request))
 	switch keys := s.keys(); {
 	case !s.request.Credentials.Given():
-		return public
+		return marshal(&mountpb.SealedRequest{Request: public})
 	case len(keys) > 0 && (s.sealed == nil || !bytes.Equal(s.key, keys[0])):
-		credentials, _ := json.Marshal(s.request.Credentials)
-		r.Credentials, s.key = newAEAD(keys[0]).Seal(nil, nil, credentials, public), keys[0]
-		s.sealed, _ = json.Marshal(r)
+		encrypted := newAEAD(keys[0]).Seal(nil, nil, marshal(encodeCredentials(s.request.Credentials)), public)
+		s.key = keys[0]
+		s.sealed = marshal(&mountpb.SealedRequest{Request: public, Credentials: encrypted})
 	}
 	return s.sealed
 }
@@ -83,24 +75,32 @@ func (m *Mount) CheckSealable(node config.Config) error {
 	return nil
 }
 
-func unseal(data []byte, keys [][]byte) (req control.MountRequest, err error) {
-	var r sealedRequest
-	if err := json.Unmarshal(data, &r); err != nil {
-		return req, fmt.Errorf("malformed mount request: %w", err)
+func unseal(data []byte, keys [][]byte) (control.MountRequest, error) {
+	var sealed mountpb.SealedRequest
+	var public mountpb.Request
+	err := proto.Unmarshal(data, &sealed)
+	if err == nil {
+		err = proto.Unmarshal(sealed.Request, &public)
 	}
-	req = control.MountRequest{URI: r.URI, Dir: "/", Options: r.Options, Tenant: r.Tenant}
-	encrypted := r.Credentials
-	if r.Credentials = nil; encrypted == nil {
+	if err != nil {
+		return control.MountRequest{}, fmt.Errorf("malformed mount request: %w", err)
+	}
+	req := decodeRequest(&public)
+	req.Dir = "/"
+	if len(sealed.Credentials) == 0 {
 		return req, nil
 	}
-	public, _ := json.Marshal(r)
 	for _, key := range keys {
-		if credentials, err := newAEAD(key).Open(nil, nil, encrypted, public); err == nil {
-			err = json.Unmarshal(credentials, &req.Credentials)
-			return req, err
+		plain, err := newAEAD(key).Open(nil, nil, sealed.Credentials, sealed.Request)
+		if err != nil {
+			continue
 		}
+		var credentials mountpb.Credentials
+		err = proto.Unmarshal(plain, &credentials)
+		req.Credentials = decodeCredentials(&credentials)
+		return req, err
 	}
-	return req, errors.New("the cluster secret has changed: mount " + r.URI + " again")
+	return req, errors.New("the cluster secret has changed: mount " + req.URI + " again")
 }
 
 // An Unsealer restores mounts from their sealed form. All fields are required.

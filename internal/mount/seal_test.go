@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"github.com/shardwell/shardwell/internal/auth"
 )
 
@@ -21,15 +23,31 @@ func TestSealedCredentials(t *testing.T) {
 	sealed := m.Sealed()
 	keys = [][]byte{[]byte("new"), []byte("old")}
 	if req, err := unseal(sealed, keys); err != nil || req.Credentials != want || bytes.Contains(sealed, []byte(want.SecretKey)) {
-		t.Errorf("unseal(%s) = %+v, %v", sealed, req, err)
+		t.Errorf("unseal(%q) = %+v, %v", sealed, req, err)
 	}
 	if _, err := unseal(sealed, keys[:1]); err == nil {
 		t.Error("unsealed with another key")
 	}
-	if _, err := unseal(bytes.Replace(sealed, []byte("/run"), []byte("/other"), 1), keys); err == nil {
+	if _, err := unseal(bytes.Replace(sealed, []byte("/run"), []byte("/out"), 1), keys); err == nil {
 		t.Error("unsealed the credentials for another URI")
 	}
 	if _, err := unseal(m.Sealed(), keys[:1]); err != nil {
 		t.Errorf("after a rotation: %v", err)
 	}
+}
+
+// rapid.Make fills every field, so this test fails if the encoding omits a new one.
+func TestTenantAndCredentialsKeepEveryField(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var m Mount
+		m.sealer.keys = func() [][]byte { return [][]byte{[]byte("key")} }
+		m.sealer.request.URI = "s3://bucket/\xff"
+		m.sealer.request.Tenant = rapid.Make[auth.Tenant]().Draw(t, "tenant")
+		m.sealer.request.Credentials = rapid.Make[auth.Credentials]().Draw(t, "credentials")
+		want := m.sealer.request
+		got, err := unseal(m.Sealed(), m.sealer.keys())
+		if err != nil || got.URI != want.URI || got.Tenant != want.Tenant || got.Credentials != want.Credentials {
+			t.Errorf("unseal = %+v, %v", got, err)
+		}
+	})
 }

@@ -1,12 +1,13 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/remote"
@@ -14,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
 )
 
 func writeTempFile(t *testing.T, content string) string {
@@ -35,7 +37,12 @@ func TestPeersCannotSelectLocalFiles(t *testing.T) {
 		"credentialsFile": file, "caFile": file, "snapshot": file, "profile": "other",
 	} {
 		access := remote.Access{URI: "s3://data/", Options: map[string]string{key: value}}
-		sealed, _ := json.Marshal(map[string]any{"uri": access.URI, "options": access.Options})
+		request := &mountpb.Request{Uri: []byte(access.URI), Options: make(map[string][]byte)}
+		for name, value := range access.Options {
+			request.Options[name] = []byte(value)
+		}
+		public, _ := proto.Marshal(request)
+		sealed, _ := proto.Marshal(&mountpb.SealedRequest{Request: public})
 		errs := make(map[string]error)
 		_, errs["Check"] = volume.Check.Call(t.Context(), client, access)
 		_, errs["MakeDir"] = volume.MakeDir.Call(t.Context(), client, access)

@@ -1,0 +1,69 @@
+package mount
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
+)
+
+// encodeRequest encodes the URI, the options and the tenant of req.
+func encodeRequest(req control.MountRequest) *mountpb.Request {
+	m := &mountpb.Request{
+		Uri:          []byte(req.URI),
+		Options:      make(map[string][]byte),
+		TenantName:   []byte(req.Tenant.Name),
+		TenantDir:    []byte(req.Tenant.Dir),
+		TenantVolume: []byte(req.Tenant.Volume),
+	}
+	for name, value := range req.Options {
+		m.Options[name] = []byte(value)
+	}
+	return m
+}
+
+func decodeRequest(m *mountpb.Request) control.MountRequest {
+	req := control.MountRequest{
+		URI:     string(m.GetUri()),
+		Options: make(map[string]string),
+		Tenant: auth.Tenant{
+			Name:   string(m.GetTenantName()),
+			Dir:    string(m.GetTenantDir()),
+			Volume: string(m.GetTenantVolume()),
+		},
+	}
+	for name, value := range m.GetOptions() {
+		req.Options[name] = string(value)
+	}
+	return req
+}
+
+func encodeCredentials(c auth.Credentials) *mountpb.Credentials {
+	return &mountpb.Credentials{
+		AccessKey:        []byte(c.AccessKey),
+		SecretKey:        []byte(c.SecretKey),
+		SessionToken:     []byte(c.SessionToken),
+		WebIdentityToken: []byte(c.WebIdentityToken),
+		RoleArn:          []byte(c.RoleARN),
+		StsEndpoint:      []byte(c.STSEndpoint),
+	}
+}
+
+func decodeCredentials(m *mountpb.Credentials) auth.Credentials {
+	return auth.Credentials{
+		AccessKey:        string(m.GetAccessKey()),
+		SecretKey:        string(m.GetSecretKey()),
+		SessionToken:     string(m.GetSessionToken()),
+		WebIdentityToken: string(m.GetWebIdentityToken()),
+		RoleARN:          string(m.GetRoleArn()),
+		STSEndpoint:      string(m.GetStsEndpoint()),
+	}
+}
+
+// marshal returns equal bytes for equal messages. It cannot fail, because the only string fields are
+// the names of options, which have been validated.
+func marshal(m proto.Message) []byte {
+	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	return data
+}
