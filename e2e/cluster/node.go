@@ -155,6 +155,9 @@ func (n *Node) Launch() error {
 		"--endpoint", c.Origin.Endpoint(), "--region", origin.Region, "--addressing", "path",
 		"--background-fill", "off", // keep origin counts deterministic
 	}
+	if n.index < len(c.opts.Weights) {
+		args = append(args, "--weight", fmt.Sprint(c.opts.Weights[n.index]))
+	}
 	var seeds []string
 	for _, other := range c.Nodes[:min(2, len(c.Nodes))] {
 		seeds = append(seeds, fmt.Sprintf("%s:%d", other.Host.IP, gossipPort))
@@ -234,11 +237,6 @@ func (n *Node) Run(args ...string) (Result, error) { return n.RunWithin(commandW
 // RunWithin is like Run with an explicit timeout.
 func (n *Node) RunWithin(limit time.Duration, args ...string) (Result, error) {
 	return n.run(limit, append(slices.Clone(args), "--control-socket", n.Socket))
-}
-
-// Verify runs `shardwell verify` on the node's cache directory.
-func (n *Node) Verify(flags ...string) (Result, error) {
-	return n.run(commandWait, append([]string{"verify", n.CacheDir}, flags...))
 }
 
 // Command runs `shardwell ARGS` without a control socket.
