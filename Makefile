@@ -138,7 +138,7 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	tar -xf $(EARLIER)/src.tar -C $(EARLIER)/src
 	go -C $(EARLIER)/src build -buildvcs=false -ldflags=-s -o $(EARLIER)/ ./cmd/shardwell
 	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
-	SHARDWELL_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
+	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
 e2e-frameworks: e2e-setup ## Test with current torch, transformers and pyarrow (needs micromamba)
 	./e2e/frameworks/setup

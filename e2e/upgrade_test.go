@@ -13,24 +13,25 @@ import (
 // A cluster of the commit in testdata/upgrade-from is upgraded one node at a time. In every mix of
 // versions, the mounts and the pin survive, peers serve the data, and each node can save files.
 func TestRollingUpgrade(t *testing.T) {
-	earlier := os.Getenv("SHARDWELL_EARLIER_BIN")
+	earlier := os.Getenv("E2E_EARLIER_BIN")
 	if earlier == "" {
-		t.Fatal("SHARDWELL_EARLIER_BIN is not set; run make e2e-upgrade")
+		t.Fatal("E2E_EARLIER_BIN is not set; run make e2e-upgrade")
 	}
 	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlier})
 	const steps = 3
 	var checks []func()
 	for step := range steps {
-		// Each step reads a new dataset, which the readers must fetch from their peers.
+		// Each step reads a new dataset, which the readers must fetch from their peers. It has two
+		// replicas because the others route around a restarted node until they rebuild their rings.
 		prefix := fmt.Sprintf("d%d/", step)
 		objects := put(t, c, prefix, 12, 300<<10)
-		_, err := c.Nodes[0].Run("warm", "--pin", bucketURI+prefix)
+		_, err := c.Nodes[0].Run("warm", "--pin", "--replicas", "2", bucketURI+prefix)
 		must(t, err)
 		dirs := mount(t, c, bucketURI+prefix)
 		checks = append(checks, func() {
 			c.Origin.Reset()
 			must(t, readAll(dirs, prefix, objects))
-			wantOrigin(t, c.Origin, 0, "reading "+prefix)
+			writeTest{T: t, c: c}.wantNoDownloads()
 		})
 	}
 	outputs := mount(t, c, bucketURI+"out", "--writable", peerDurability)
