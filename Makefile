@@ -54,8 +54,8 @@ RELEASE_FLAGS := --snapshot
 release: bin/LICENSES ## Build archives, checksums and SBOMs in dist/ (needs goreleaser and syft)
 	VERSION=$(VERSION) LDFLAGS='$(LDFLAGS)' goreleaser release --clean $(RELEASE_FLAGS)
 
-demo: build ## Run a three-node cluster on this machine
-	bin/shardwell demo --check
+demo: build ## Run a three-node cluster on this machine; DEMO_FLAGS=--keep leaves it running
+	go -C e2e/demo run . --shardwell $(CURDIR)/bin/shardwell --check $(DEMO_FLAGS)
 
 docs: ## Regenerate docs/reference from the code
 	go test -count=1 -run TestReferenceDocs ./cmd/shardwell -update
@@ -83,6 +83,7 @@ help: ## List the targets
 check: ## Run the linters
 	$(LINT) run
 	go -C e2e vet ./...
+	go -C e2e/demo vet .
 
 check-release: ## Test the alert rules and lint the workflows (needs promtool and actionlint)
 	promtool check rules deploy/helm/shardwell/alerts.yaml
@@ -96,6 +97,7 @@ test: unit e2e ## Run the package and end-to-end tests (needs root)
 unit: ## Run the package tests
 	$(UNIT) -p 3 $$(go list ./... | grep -v /internal/node$$)
 	$(UNIT) -parallel 6 ./internal/node
+	cd e2e/demo && $(UNIT) .
 
 e2e-setup: build
 	./e2e/setup
@@ -181,8 +183,7 @@ bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 k
 	go -C internal/write/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
 	$(BENCH) '^checkpoint'
 
-bench-broadcast: build ## Broadcasts on 50 Mbit/s links (over an hour)
-	./e2e/setup aria2 python3-libtorrent
+bench-broadcast: e2e-setup ## Broadcasts to eight nodes on 50 Mbit/s links
 	$(BENCH) '^broadcast'
 
 bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N -gb N"
@@ -190,23 +191,6 @@ bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N 
 
 bench-metadata: e2e-setup ## Small files, revalidation, walks, outages and snapshots
 	$(BENCH) '^metadata'
-
-bench-read: e2e-setup ## Warm, peer and cold reads
-	$(BENCH) '^(ring|warm|peer|cold|unshaped|once|names|million|readers)$$'
-
-bench-cache: e2e-setup ## Hit ratios, disk faults and restarts
-	$(GO_BENCH) ./cache/evict -bench=Figures | grep '^{'
-	$(BENCH) '^(epochs|diskfaults|restart|openfiles)$$'
-
-bench-prefetch: e2e-setup ## WebDataset epochs, random reads and warm-ups
-	$(BENCH) '^(firstSample|wdsEpochs|randomReads|preadParallel|warmup)$$'
-
-bench-handover: e2e-setup ## 1,000 daemon kills and 50 upgrades under load
-	$(GO_BENCH) ./fuse/... -bench=LoopFigures | grep '^{'
-	$(BENCH) '^handover'
-
-bench-pods: e2e-setup ## CSI publish latency and csi-sanity
-	$(BENCH) '^pods$$'
 
 bench-security: e2e-setup ## The CPU cost of TLS, and memory under attack
 	$(BENCH) '^security'

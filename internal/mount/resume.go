@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount/mountpb"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
@@ -159,7 +160,7 @@ func (mgr *Manager) resumeWithRetry(ctx context.Context, s handover.Session, att
 			mgr.log.Error("cannot resume mount; retrying", "dir", s.Dir, "error", err)
 		}
 		attempted()
-		if !sleep(ctx, resumeRetryInterval) {
+		if backoff.Sleep(ctx, resumeRetryInterval) != nil {
 			return
 		}
 	}
