@@ -26,6 +26,7 @@ type Options struct {
 	Weights              []int    // by node index; the default weight if missing
 	Flags                []string // extra flags for every node
 	Env                  []string // extra environment variables for every node
+	Binary               string   // the nodes' initial program; "" for Tools.Shardwell
 	Keeper               bool     // run a keeper with each node
 	Cgroup               string   // cgroup directory for the nodes; "" to inherit
 }

@@ -1,18 +1,20 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/mount/mountpb"
 )
 
 func writeTempFile(t *testing.T, content string) string {
@@ -34,7 +36,12 @@ func TestPeersCannotSelectLocalFiles(t *testing.T) {
 		"credentialsFile": file, "caFile": file, "snapshot": file, "profile": "other",
 	} {
 		access := kubernetes.Access{URI: "s3://data/", Options: map[string]string{key: value}}
-		sealed, _ := json.Marshal(map[string]any{"uri": access.URI, "options": access.Options})
+		request := &mountpb.Request{Uri: []byte(access.URI), Options: make(map[string][]byte)}
+		for name, value := range access.Options {
+			request.Options[name] = []byte(value)
+		}
+		public, _ := proto.Marshal(request)
+		sealed, _ := proto.Marshal(&mountpb.SealedRequest{Request: public})
 		errs := make(map[string]error)
 		errs["Check"] = client.Check(t.Context(), access)
 		errs["MakeDir"] = client.MakeDir(t.Context(), access)
