@@ -167,8 +167,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	}
 	f.storing.Add(1)
 	defer f.storing.Add(-1)
-	f.paths.RLock()
-	defer f.paths.RUnlock()
+	defer f.lockNode(in.NodeId)()
 	return f.withFile(in.NodeId, "close", func(file file) error { return file.flush(in.Fh, in.Pid) })
 }
 
@@ -176,8 +175,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 func (f *FS) Fsync(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
 	f.storing.Add(1)
 	defer f.storing.Add(-1)
-	f.paths.RLock()
-	defer f.paths.RUnlock()
+	defer f.lockNode(in.NodeId)()
 	return f.withFile(in.NodeId, "fsync", file.commit)
 }
 
@@ -229,8 +227,7 @@ func (f *FS) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOu
 	if setUID && uid != f.cfg.Owner.Uid || setGID && gid != f.cfg.Owner.Gid {
 		return gofuse.EPERM
 	}
-	f.paths.RLock()
-	defer f.paths.RUnlock()
+	defer f.lockNode(in.NodeId)()
 	return f.withFile(in.NodeId, "setattr", func(file file) error {
 		if _, ok := in.GetSize(); ok {
 			if err := file.resize(in); err != nil {

@@ -34,8 +34,7 @@ func (f *FS) childKey(parent uint64, name string) (string, error) {
 
 // withName calls do with the key of a name, which stays valid during the call.
 func (f *FS) withName(parent uint64, name, op string, do func(key string) error) gofuse.Status {
-	f.paths.RLock()
-	defer f.paths.RUnlock()
+	defer f.paths.lockKeys(func() []string { return []string{f.keyOf(parent, name)} })()
 	key, err := f.childKey(parent, name)
 	if err == nil {
 		err = do(key)
@@ -211,8 +210,7 @@ func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 	if f.listings.get(in.Fh) != nil && in.Offset != 0 {
 		return gofuse.OK
 	}
-	f.paths.RLock()
-	defer f.paths.RUnlock()
+	defer f.lockNode(in.NodeId)()
 	s := f.nodes.state(f.nodes.get(in.NodeId))
 	if !s.isDir() {
 		return stale

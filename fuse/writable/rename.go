@@ -20,14 +20,13 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	}
 	f.storing.Add(1)
 	defer f.storing.Add(-1)
-	lock := f.paths.RLocker()
-	from, _ := f.childKey(in.NodeId, oldName) // repeated under the lock
-	isDir := f.nodes.state(f.nodes.find(from)).isDir()
+	keys := func() []string { return []string{f.keyOf(in.NodeId, oldName), f.keyOf(in.Newdir, newName)} }
+	lock := f.paths.lockKeys
+	isDir := f.nodes.state(f.nodes.find(f.keyOf(in.NodeId, oldName))).isDir() // checked again under the lock
 	if isDir {
-		lock = &f.paths
+		lock = f.paths.lockTrees
 	}
-	lock.Lock()
-	defer lock.Unlock()
+	defer lock(keys)()
 	from, fromErr := f.childKey(in.NodeId, oldName)
 	to, toErr := f.childKey(in.Newdir, newName)
 	src, dst := f.nodes.find(from), f.nodes.find(to)

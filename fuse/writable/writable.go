@@ -88,8 +88,8 @@ type FS struct {
 	cfg    Config
 	origin origin
 	nodes  *table
-	// paths is held exclusively to rename a directory, and shared to use a key at the origin.
-	paths    sync.RWMutex
+	// paths is held to use a key at the origin.
+	paths    pathLocks
 	listings listings
 	storing  atomic.Int64 // running closes, fsyncs and renames
 
