@@ -28,6 +28,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/ratelimit"
@@ -54,6 +55,7 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (*Node, erro
 	n := &Node{
 		cfg:          cfg,
 		log:          log,
+		budget:       budget.New(),
 		geometry:     cfg.Geometry(),
 		requests:     newRequests(),
 		httpRequests: newRequests(),

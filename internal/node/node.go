@@ -19,7 +19,7 @@ import (
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/fuse/budget"
+	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
@@ -33,6 +33,7 @@ import (
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
@@ -48,11 +49,12 @@ type Node struct {
 	id       string // ring ID
 	geometry chunk.Geometry
 
+	budget        *budget.Budget // the root of all resource accounts
 	disks         *disk.Set
 	staging       *staging.Area
 	writeback     *writeback.Service
 	writes        *write.Service
-	journalMemory *budget.Pool
+	journalMemory *oldbudget.Pool
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
 	heapLimit     int64

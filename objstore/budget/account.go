@@ -1,0 +1,247 @@
+package budget
+
+import (
+	"context"
+	"time"
+)
+
+// reliefTime is how long after a refusal accounts are asked to make room for the refused charge.
+// It outlasts the pause between the retries of a caller.
+const reliefTime = time.Second
+
+// An Account is one user's charge for one resource. Amounts must not be negative.
+type Account struct {
+	group *Group
+	pool  *pool
+	cache bool
+
+	used    int64
+	minimum int64 // the group is charged max(used, minimum)
+	crowded chan struct{}
+}
+
+// Charge adds n to the account if it fits, and reports whether it did. It never blocks.
+func (a *Account) Charge(n int64) bool {
+	if a == nil {
+		return true
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	return a.resize(a.used+n, a.minimum)
+}
+
+// Release undoes a charge of n.
+func (a *Account) Release(n int64) {
+	if a == nil {
+		return
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	a.apply(max(0, a.used-n), a.minimum)
+}
+
+// Set changes the account's usage to n if that fits, and reports whether it did. Shrinking always
+// succeeds.
+func (a *Account) Set(n int64) bool {
+	if a == nil {
+		return true
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	return a.resize(n, a.minimum)
+}
+
+// Force adds n even if it does not fit. It is for what exists already and cannot be refused, such
+// as the open files that a previous process left.
+func (a *Account) Force(n int64) {
+	if a == nil {
+		return
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	a.apply(a.used+n, a.minimum)
+	a.signalIfCrowded()
+}
+
+// Prepay charges n in advance if it fits, and reports whether it did. From then on, usage up to n
+// is never refused.
+func (a *Account) Prepay(n int64) bool {
+	if a == nil {
+		return true
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	return a.resize(a.used, n)
+}
+
+// Wait is like Charge but blocks until n fits. It returns [ErrExhausted] if n exceeds the largest
+// possible share or the group is closed, and otherwise nil or the error of ctx.
+func (a *Account) Wait(ctx context.Context, n int64) error {
+	if a == nil {
+		return nil
+	}
+	for {
+		released, err := a.chargeOrSubscribe(n)
+		if released == nil {
+			return err
+		}
+		select {
+		case <-released:
+		case <-time.After(reliefTime / 2): // renews the request for room
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// chargeOrSubscribe returns a channel if the caller should try again once it is closed.
+func (a *Account) chargeOrSubscribe(n int64) (<-chan struct{}, error) {
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	if a.resize(a.used+n, a.minimum) {
+		return nil, nil
+	}
+	if a.group.closed || n > max(a.minimum, a.pool.largest(a.group.tenant)) {
+		return nil, ErrExhausted
+	}
+	if a.pool.released == nil {
+		a.pool.released = make(chan struct{})
+	}
+	return a.pool.released, nil
+}
+
+// Used returns the sum of the account's charges.
+func (a *Account) Used() int64 {
+	if a == nil {
+		return 0
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	return a.used
+}
+
+// Crowded returns a channel that receives a value when the owner should release what it can, for
+// as long as [Account.ShouldShrink] is true. Every call returns the same channel.
+func (a *Account) Crowded() <-chan struct{} {
+	if a == nil {
+		return nil
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	if a.crowded == nil {
+		a.crowded = make(chan struct{}, 1)
+		if !a.group.closed {
+			a.pool.watchers[a] = true
+		}
+	}
+	return a.crowded
+}
+
+// ShouldShrink reports whether others need what the account holds: its tenant is near the end of
+// its share or has just been refused, or it is a cache that is in the way.
+func (a *Account) ShouldShrink() bool {
+	if a == nil {
+		return false
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	return a.shouldShrink()
+}
+
+func (a *Account) shouldShrink() bool {
+	p := a.pool
+	t := a.group.tenant
+	if a.used == 0 || a.group.closed {
+		return false
+	}
+	if a.cache {
+		return p.cachesCrowded() || p.refused.pending() && !p.fitsFirm(p.refused.tenant, p.refused.amount)
+	}
+	own := t.refused[p.resource]
+	return p.crowded(t) || own.pending() && !p.withinShare(t, own.amount)
+}
+
+// A refusal is a firm charge that failed.
+type refusal struct {
+	tenant *tenant
+	amount int64
+	at     time.Time
+}
+
+func (r refusal) pending() bool { return r.tenant != nil && time.Since(r.at) < reliefTime }
+
+func (a *Account) signal() {
+	select {
+	case a.crowded <- struct{}{}:
+	default:
+	}
+}
+
+// resize is like apply but refuses growth that does not fit.
+func (a *Account) resize(used, minimum int64) bool {
+	growth := max(used, minimum) - max(a.used, a.minimum)
+	if growth <= 0 {
+		a.apply(used, minimum)
+		return true
+	}
+	if !a.fits(growth) {
+		a.requestRoom(growth)
+		return false
+	}
+	a.apply(used, minimum)
+	a.signalIfCrowded()
+	return true
+}
+
+func (a *Account) fits(n int64) bool {
+	p := a.pool
+	if a.group.closed || n > p.limit-p.total.firm-p.total.cached {
+		return false
+	}
+	if a.cache {
+		return p.fitsCached(a.group.tenant, n)
+	}
+	return p.fitsFirm(a.group.tenant, n)
+}
+
+// requestRoom asks accounts to shrink after a charge of n has failed. A charge beyond the tenant's
+// share does not disturb the caches of others, and one that can never fit disturbs nobody.
+func (a *Account) requestRoom(n int64) {
+	p := a.pool
+	t := a.group.tenant
+	if a.cache || a.group.closed || n > p.largest(t) {
+		return
+	}
+	r := refusal{tenant: t, amount: n, at: time.Now()}
+	if p.withinShare(t, n) {
+		p.refused = r
+	} else {
+		t.refused[p.resource] = r
+	}
+	p.signalCrowded()
+}
+
+func (a *Account) signalIfCrowded() {
+	p := a.pool
+	if p.shared > 0 && time.Since(p.signaled) >= signalInterval {
+		p.signalCrowded()
+	}
+}
+
+// apply changes the account without any check.
+func (a *Account) apply(used, minimum int64) {
+	growth := max(used, minimum) - max(a.used, a.minimum)
+	a.used = used
+	a.minimum = minimum
+	if a.group.closed {
+		return
+	}
+	if a.cache {
+		a.pool.add(a.group, usage{cached: growth})
+	} else {
+		a.pool.add(a.group, usage{firm: growth})
+	}
+	if growth <= 0 { // a release within the minimum also makes room
+		a.pool.wakeWaiters()
+	}
+}

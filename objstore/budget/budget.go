@@ -1,0 +1,192 @@
+// Package budget divides a node's memory, disk space, inodes and descriptors among tenants who do
+// not trust each other.
+//
+// A [Budget] is the node. Each mount or service opens a [Group] in the name of a tenant, and each
+// user of a resource within it has an [Account]. A user charges its account before it allocates and
+// releases the charge afterwards. Each resource's limit has three parts:
+//
+//	| reserve 1/16 | guarantees 1/8 | shared 13/16 |
+//
+// Only [System] can use the reserve. Each tenant is assigned a guarantee when its first group
+// opens, which no other tenant can use. Beyond that, tenants compete for the shared part, of which
+// one tenant can take at most half. Caches use shared space that nobody else needs, and give way.
+//
+// The sum of all charges never exceeds the limit, unless the limit is lowered or [Account.Force]
+// records something that already exists. All types are safe for concurrent use. Nil values are
+// valid and have no limit. See docs/design/budget.md.
+package budget
+
+import (
+	"errors"
+	"math"
+	"sync"
+)
+
+// A Resource is something that a node has a limited amount of.
+type Resource int
+
+// The resources.
+const (
+	Memory      Resource = iota // bytes
+	DiskBytes                   // bytes as allocated by the file system
+	Inodes                      // files and directories on the cache disks
+	Descriptors                 // open file descriptors
+	resourceCount
+)
+
+// Trusted tenants may use all of the shared part. No Kubernetes namespace has either name.
+const (
+	// Admin is the node's administrator.
+	Admin = ""
+	// System is the node itself, when it serves peers or frees resources. It owns the reserve.
+	System = "(system)"
+)
+
+// Unlimited is the initial limit of each resource. It leaves room for sums that do not overflow.
+const Unlimited = math.MaxInt64 / 4
+
+// ErrExhausted means that a tenant has used up its share of a resource.
+var ErrExhausted = errors.New("the tenant's share of the node's resources is used up")
+
+// A Budget holds the limits and the usage of one node.
+type Budget struct {
+	mu         sync.Mutex // guards the Budget and all of its groups and accounts
+	pools      [resourceCount]pool
+	tenants    map[string]*tenant
+	unassigned float64 // fraction of each limit that remains for guarantees
+}
+
+// A tenant exists while it has groups.
+type tenant struct {
+	name      string
+	groups    int
+	guarantee float64 // fraction of each limit
+	usage     [resourceCount]usage
+	refused   [resourceCount]refusal // the last charge beyond its share
+}
+
+// usage is the sum of the charges of some accounts.
+type usage struct {
+	firm   int64
+	cached int64
+}
+
+// New returns a Budget in which each resource is [Unlimited].
+func New() *Budget {
+	b := &Budget{tenants: make(map[string]*tenant), unassigned: guaranteesFraction}
+	for r := range b.pools {
+		b.pools[r] = pool{resource: Resource(r), limit: Unlimited, watchers: make(map[*Account]bool)}
+	}
+	return b
+}
+
+// SetLimit changes the limit of a resource. If usage exceeds the new limit, charges fail and
+// accounts are told to shrink until it no longer does.
+func (b *Budget) SetLimit(r Resource, limit int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p := &b.pools[r]
+	p.limit = min(max(limit, 0), Unlimited)
+	p.shared = 0
+	for _, t := range b.tenants {
+		p.shared += p.beyondGuarantee(t, 0)
+	}
+	p.signalCrowded()
+	p.wakeWaiters()
+}
+
+// Usage returns the sum of all charges for a resource, and its limit.
+func (b *Budget) Usage(r Resource) (used, limit int64) {
+	if b == nil {
+		return 0, Unlimited
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p := &b.pools[r]
+	return p.total.firm + p.total.cached, p.limit
+}
+
+// A Group holds the accounts of one mount or service. All groups of a tenant draw on one share.
+type Group struct {
+	budget *Budget
+	tenant *tenant
+	usage  [resourceCount]usage
+	closed bool
+}
+
+// Open returns a new group of the named tenant. The caller must close it.
+func (b *Budget) Open(name string) *Group {
+	if b == nil {
+		return nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	t := b.tenants[name]
+	if t == nil {
+		t = &tenant{name: name, guarantee: reserveFraction}
+		if name != System {
+			t.guarantee = b.unassigned / guaranteeDivisor
+			b.unassigned -= t.guarantee
+		}
+		b.tenants[name] = t
+	}
+	t.groups++
+	return &Group{budget: b, tenant: t}
+}
+
+// Budget returns the budget that g belongs to.
+func (g *Group) Budget() *Budget {
+	if g == nil {
+		return nil
+	}
+	return g.budget
+}
+
+// Account returns a new, empty account for something that cannot be given up at any time.
+func (g *Group) Account(r Resource) *Account {
+	if g == nil {
+		return nil
+	}
+	return &Account{group: g, pool: &g.budget.pools[r]}
+}
+
+// Cache returns a new, empty account for something whose loss only costs time. Its charges do not
+// reduce any tenant's share. An owner that keeps them for long must watch [Account.Crowded].
+func (g *Group) Cache(r Resource) *Account {
+	if g == nil {
+		return nil
+	}
+	return &Account{group: g, pool: &g.budget.pools[r], cache: true}
+}
+
+// Close releases the charges of all accounts of g. Later charges fail. Close may be called repeatedly.
+func (g *Group) Close() {
+	if g == nil {
+		return
+	}
+	b := g.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if g.closed {
+		return
+	}
+	g.closed = true
+	for r := range b.pools {
+		p := &b.pools[r]
+		p.add(g, usage{firm: -g.usage[r].firm, cached: -g.usage[r].cached})
+		p.wakeWaiters()
+		for a := range p.watchers {
+			if a.group == g {
+				delete(p.watchers, a)
+			}
+		}
+	}
+	g.tenant.groups--
+	if g.tenant.groups > 0 {
+		return
+	}
+	delete(b.tenants, g.tenant.name)
+	if g.tenant.name != System {
+		b.unassigned += g.tenant.guarantee
+	}
+}

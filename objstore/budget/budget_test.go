@@ -1,0 +1,188 @@
+package budget
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+)
+
+func limited(limit int64) *Budget {
+	b := New()
+	b.SetLimit(Memory, limit)
+	return b
+}
+
+// fill charges as much as possible and returns the amount.
+func fill(a *Account) (sum int64) {
+	for step := int64(1 << 40); step > 0; step /= 2 {
+		if a.Charge(step) {
+			sum += step
+		}
+	}
+	return sum
+}
+
+// A modelAccount is an account with the usage that the test expects of it.
+type modelAccount struct {
+	*Account
+	group         *Group
+	used, prepaid int64
+}
+
+func (m *modelAccount) step(t *testing.T, rng *rand.Rand, n int64) {
+	switch rng.IntN(6) {
+	case 0:
+		n = min(n, m.used)
+		m.Release(n)
+		m.used -= n
+	case 1:
+		if m.Set(n) {
+			m.used = n
+		} else if n <= max(m.used, m.prepaid) {
+			t.Fatalf("Set(%d) failed with %d used and %d prepaid", n, m.used, m.prepaid)
+		}
+	case 2:
+		if m.Prepay(n) {
+			m.prepaid = n
+		}
+	case 3:
+		m.used += fill(m.Account)
+	default:
+		if m.Charge(n) {
+			m.used += n
+		}
+	}
+}
+
+// Whatever other tenants do, the sum stays within the limit, and an early tenant and the system can
+// charge what they were promised.
+func TestRandomChargesKeepLimitAndGuarantees(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	for range 100 {
+		limit := 1000 + rng.Int64N(1<<(10+rng.IntN(28)))
+		b := limited(limit)
+		promised := map[*Account]int64{
+			b.Open("bystander").Account(Memory): limit / 128,
+			b.Open(System).Account(Memory):      limit / 16,
+		}
+		tenants := 1 + rng.IntN(200)
+		var accounts []*modelAccount
+		for range 500 {
+			switch i := rng.IntN(len(accounts) + 1); {
+			case i == len(accounts) || rng.IntN(4) == 0:
+				g := b.Open([]string{fmt.Sprint(rng.IntN(tenants)), Admin}[rng.IntN(20)/19])
+				a := []*Account{g.Account(Memory), g.Cache(Memory)}[rng.IntN(2)]
+				accounts = append(accounts, &modelAccount{Account: a, group: g})
+			case rng.IntN(10) == 0:
+				accounts[i].group.Close()
+				accounts[i].Release(accounts[i].used) // a late release has no effect
+				accounts = slices.Delete(accounts, i, i+1)
+			default:
+				accounts[i].step(t, rng, rng.Int64N(1+limit>>rng.IntN(12)))
+			}
+			checkSum(t, b, accounts, promised)
+		}
+		for _, m := range accounts {
+			m.group.Close()
+		}
+		checkSum(t, b, nil, promised)
+		if len(b.tenants) != 2 || b.pools[Memory].shared != 0 {
+			t.Fatalf("%d tenants and %d shared bytes remain", len(b.tenants), b.pools[Memory].shared)
+		}
+	}
+}
+
+func checkSum(t *testing.T, b *Budget, accounts []*modelAccount, promised map[*Account]int64) {
+	t.Helper()
+	var want int64
+	for _, m := range accounts {
+		want += max(m.used, m.prepaid)
+	}
+	for a, n := range promised {
+		if !a.Charge(n) {
+			t.Fatalf("%q cannot charge the promised %d", a.group.tenant.name, n)
+		}
+		want += n
+		defer a.Release(n)
+	}
+	if used, limit := b.Usage(Memory); used != want || used > limit {
+		t.Fatalf("usage is %d of %d, want %d", used, limit, want)
+	}
+}
+
+func TestShareDoesNotDependOnMounts(t *testing.T) {
+	const limit = 1 << 30
+	var shares []int64
+	for _, mounts := range []int{1, 11, 250} {
+		b := limited(limit)
+		fill(b.Open("cacher").Cache(Memory))
+		for range mounts {
+			fill(b.Open("greedy").Account(Memory))
+		}
+		shares = append(shares, fill(b.Open("late").Account(Memory)))
+	}
+	if shares[0] < limit/8 || slices.Min(shares) != slices.Max(shares) {
+		t.Errorf("a late tenant got %v, want equal shares of at least an eighth", shares)
+	}
+}
+
+func TestLateTenantsGetAShare(t *testing.T) {
+	const limit = 1 << 30
+	b := limited(limit)
+	for i := int64(1); i <= 1000; i++ {
+		if got := fill(b.Open(fmt.Sprint(i)).Account(Memory)); got < limit/(3*i*i) {
+			t.Fatalf("greedy tenant %d got %d, want at least %d", i, got, limit/(3*i*i))
+		}
+	}
+}
+
+func TestCachesGiveWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := limited(1600)
+		cache := b.Open(Admin).Cache(Memory)
+		crowded := cache.Crowded()
+		if got := fill(cache); got != 650 || cache.ShouldShrink() {
+			t.Fatalf("the cache got %d, want 650 without pressure", got)
+		}
+		go func() {
+			<-crowded
+			for cache.ShouldShrink() {
+				cache.Release(1)
+			}
+		}()
+		if err := b.Open(Admin).Account(Memory).Wait(t.Context(), 1200); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if cache.Used() == 0 {
+			t.Error("the cache gave up more than was needed")
+		}
+	})
+}
+
+func TestOnlyCrowdedTenantsShrink(t *testing.T) {
+	b := limited(1 << 20)
+	modest := b.Open("modest").Account(Memory)
+	idle := b.Open("greedy").Account(Memory)
+	for _, a := range []*Account{modest, idle} {
+		a.Crowded()
+		a.Charge(20 << 10)
+	}
+	fill(b.Open("greedy").Account(Memory))
+	if len(idle.Crowded()) != 1 || len(modest.Crowded()) != 0 {
+		t.Errorf("signals: %d to the greedy tenant and %d to the other, want 1 and 0",
+			len(idle.Crowded()), len(modest.Crowded()))
+	}
+}
+
+func TestWaitRefusesWhatCanNeverFit(t *testing.T) {
+	a := limited(1000).Open("tenant").Account(Memory)
+	if err := a.Wait(t.Context(), 600); !errors.Is(err, ErrExhausted) {
+		t.Errorf("Wait = %v, want ErrExhausted", err)
+	}
+}
