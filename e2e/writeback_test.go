@@ -138,7 +138,7 @@ func TestDiscardStuckUpload(t *testing.T) {
 	w.faultWrites(func(int64, string) *origin.Fault { return &origin.Fault{Status: 403} })
 	w.save(w.a+"new", "denied")
 	w.ok(os.Remove(w.a + "old"))
-	w.awaitMetric(n, "shardwell_upload_stuck_volumes", 1)
+	w.awaitMetric(n, "shardwell_upload_stuck_prefixes", 1)
 	if r, err := n.Run("status"); !strings.Contains(r.Stdout, "access denied") {
 		t.Errorf("the status lacks the reason: %v\n%s", err, r.Stdout)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/writeback"
 )
 
-// maxSyncPoll bounds the time between queries, each of which costs one origin request.
+// maxSyncPoll bounds the time between queries, each of which can cost an origin request.
 const maxSyncPoll = time.Second
 
 func newSync(s streams) *cobra.Command {
@@ -26,19 +26,21 @@ command. It needs only access to DIR, so it works in an unprivileged container. 
 failing for 30 seconds, the command prints the reason and fails; the nodes keep trying.
 It also fails, and names the file, if this mount could not store a file that a program wrote.
 
-If the cause cannot be repaired, --discard drops all changes that are not uploaded, including
-deletions. Every mount of the volume must then be mounted again.`,
+If the cause cannot be repaired, --discard drops the failing changes and all pending deletions, so
+the bucket keeps its last good checkpoint. Intact new files are still uploaded. Those that would
+overwrite a file, or mark a damaged checkpoint as complete, go to lost+found. Every mount of the
+prefix must then be mounted again.`,
 		Example: `  python train.py /ckpt && shardwell sync /ckpt`,
 		Args:    exactArgs("DIR"),
 	}
-	discard := cmd.Flags().Bool("discard", false, "permanently drop the changes of a stuck upload")
+	discard := cmd.Flags().Bool("discard", false, "permanently drop the failing changes of a stuck upload")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		first, err := uploadProgress(args[0], 0)
 		if err != nil {
 			return err
 		}
 		if *discard {
-			return discardUpload(s, args[0], first)
+			return discardUpload(s, args[0])
 		}
 		if err := awaitUpload(cmd.Context(), s, args[0], first); err != nil {
 			return err
@@ -59,11 +61,14 @@ func uploadProgress(dir string, end uint64) (p writable.Progress, err error) {
 	case errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP):
 		return p, usagef("%s is not a writable Shardwell mount", dir)
 	case errors.Is(err, unix.EIO):
-		return p, fmt.Errorf("%s: the journal is unreadable or its changes were discarded: see the node's log", dir)
+		return p, fmt.Errorf("%s: cannot read the journal: see the node's log", dir)
 	case err != nil:
 		return p, fmt.Errorf("%s: %w", dir, err)
 	}
 	err = json.Unmarshal(buf[:n], &p)
+	if err == nil && p.Fatal != "" {
+		err = fmt.Errorf("%s: %s", dir, printable(p.Fatal))
+	}
 	return p, err
 }
 
@@ -92,7 +97,7 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	return err
 }
 
-func discardUpload(s streams, dir string, p writable.Progress) error {
+func discardUpload(s streams, dir string) error {
 	switch err := unix.Setxattr(dir, writable.DiscardXattr, []byte("1"), 0); {
 	case errors.Is(err, unix.EBUSY):
 		return errors.New("the upload is not stuck, so nothing was discarded")
@@ -101,6 +106,7 @@ func discardUpload(s streams, dir string, p writable.Progress) error {
 	case err != nil:
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	fmt.Fprintf(s.err, "discarded %s; mount the volume again on every node\n", count(p.Changes, "change"))
+	fmt.Fprintf(s.err, "discarded the failing changes, which the node's log names; mount %s again on every node, "+
+		"run `shardwell sync` and look for lost+found\n", dir)
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -43,6 +44,9 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	if err == nil {
 		defer client.Close()
 		err = client.Umount(ctx, dir)
+		if err == nil {
+			defer warnOfBacklog(ctx, s, client, m.URI())
+		}
 	} else if !errors.Is(err, control.ErrNoNode) {
 		return err
 	}
@@ -60,4 +64,15 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		fmt.Fprintf(s.err, "unmounted %s from %s\n", m.URI(), dir)
 	}
 	return err
+}
+
+// warnOfBacklog tells the user if changes to uri have not reached the origin.
+func warnOfBacklog(ctx context.Context, s streams, client *control.Client, uri string) {
+	status, _ := client.Status(ctx) // the unmount has succeeded regardless
+	for _, b := range status.Backlogs {
+		if b.URI == strings.TrimSuffix(uri, "/") && b.Changes > 0 {
+			fmt.Fprintf(s.err, "warning: the upload of %s continues in the background; "+
+				"keep the nodes running until `shardwell status` shows no backlog\n", count(b.Changes, "change"))
+		}
+	}
 }

@@ -15,8 +15,8 @@ tests:
               summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
   - interval: 1m
     input_series:
-      - {series: 'shardwell_upload_stuck_volumes{instance="bad"}', values: '1x10'}
-      - {series: 'shardwell_upload_stuck_volumes{instance="good"}', values: '1 1 0x8'}
+      - {series: 'shardwell_upload_stuck_prefixes{instance="bad"}', values: '1x10'}
+      - {series: 'shardwell_upload_stuck_prefixes{instance="good"}', values: '1 1 0x8'}
     alert_rule_test:
       - {alertname: ShardwellUploadStuck, eval_time: 4m}
       - alertname: ShardwellUploadStuck

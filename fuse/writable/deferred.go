@@ -30,6 +30,8 @@ type Progress struct {
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
+	// Fatal says why the mount cannot store or follow changes any more, and what to do. Changes is then 1.
+	Fatal string `json:"fatal,omitempty"`
 	// Failures counts the files that this mount could not store, and Failed is the path of the first,
 	// relative to the mount.
 	Failures int    `json:"failures,omitempty"`
@@ -44,7 +46,7 @@ type Deferred interface {
 	Locate(context.Context, objstore.Info) ([]objstore.Info, error)
 	// Progress reports on the changes before the position end, or on all if end is 0.
 	Progress(ctx context.Context, end uint64) (Progress, error)
-	// Discard drops the changes of a stuck upload, or returns EBUSY.
+	// Discard drops the failing changes of a stuck upload, or returns EBUSY.
 	Discard(context.Context) error
 }
 

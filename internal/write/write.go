@@ -80,8 +80,8 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 		return err
 	}
 	if pending := len(state.Pending()); pending > 0 {
-		return fmt.Errorf("%d changes with peer durability are not uploaded yet: wait, or mount with --durability peer",
-			pending)
+		return fmt.Errorf("%d changes with peer durability are not uploaded yet: wait, or mount with --durability peer; "+
+			"if this is a copy of a running job, copy it again after `shardwell sync`", pending)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	switch {
 	case m.Epoch != "":
-		client := s.Writeback.Open(accessOf(m), tenantOf(m), m.Epoch)
+		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Epoch)
 		c.Writes = peerBackend{client, s.direct(m)}
 		c.Metadata = client
 		m.OnClose = client.Close

@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: Saved files have not reached the bucket for 15 minutes. Check the origin and do not remove nodes.
       - alert: ShardwellUploadStuck
-        expr: shardwell_upload_stuck_volumes > 0
+        expr: shardwell_upload_stuck_prefixes > 0
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -186,9 +186,9 @@ var writeMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
 	gauge("upload_backlog_bytes", "Acknowledged data that this node holds until it is uploaded, including replicas.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
-	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, in this node's volumes.").
+	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, under the prefixes of this node.").
 		from(func(s *scrape) { s.emit(s.backlog().seconds) }),
-	gauge("upload_stuck_volumes", "Volumes whose upload keeps failing; shardwell status shows why.").
+	gauge("upload_stuck_prefixes", "Mounted prefixes whose upload keeps failing; shardwell status shows why.").
 		from(func(s *scrape) { s.emit(s.backlog().stuck) }),
 	counter("durability_fallbacks_total", "Files with peer durability that waited for the origin because no peer took a replica.").
 		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),

@@ -18,7 +18,10 @@ import (
 )
 
 const (
-	magic = "shardwell journal 2\n"
+	magic = "shardwell journal 3\n"
+	// oldMagic starts a journal without the field Health. The programs that wrote it do not wait for
+	// read leases, so they must not be able to read the current format.
+	oldMagic = "shardwell journal 2\n"
 	// maxBytes leaves about 380 bytes for the other fields of each operation in a full journal.
 	maxBytes = 16 << 20
 	// MaxKeyBytes is the limit of S3.
@@ -29,7 +32,17 @@ const (
 	appendFlag = 0x40
 )
 
-var errDamaged = errors.New("the journal is damaged or has an unknown format")
+// ErrUnusable matches the errors for a journal that only an administrator can repair.
+var ErrUnusable = errors.New("cannot use the journal")
+
+var (
+	// ErrMissing reports that a prefix has no journal.
+	ErrMissing = fmt.Errorf("%w: it does not exist: check the latest checkpoint, then mount again", ErrUnusable)
+	errDamaged = fmt.Errorf("%w: it is damaged or from a newer version: upgrade this node, or delete the object, "+
+		"which gives up the changes that are not uploaded, and mount again", ErrUnusable)
+	errForeign = fmt.Errorf("%w: it was copied from another prefix before the upload had finished: "+
+		"run `shardwell sync` there and copy again, or delete the object to use the incomplete copy", ErrUnusable)
+)
 
 func (op *Op) fields() ([]*string, []*int64) {
 	return []*string{&op.ID, &op.Key, &op.Node, &op.Previous, &op.Sum, &op.Blob.ID, &op.Blob.Holders[0],
@@ -47,6 +60,7 @@ func (s *State) Encode(cfg Config) []byte {
 	for _, n := range []uint64{s.Revision, s.Heartbeat, uint64(s.Clock), s.First, uint64(len(s.Ops)), uint64(s.Applied)} {
 		b = varint.Append(b, n)
 	}
+	b = append(b, byte(s.Health))
 	for i := range s.Ops {
 		op := &s.Ops[i]
 		kind := byte(op.Kind)
@@ -73,10 +87,15 @@ func (s *State) Encode(cfg Config) []byte {
 	return binary.BigEndian.AppendUint32(b, chunk.Checksum(b))
 }
 
-// Decode is the inverse of [State.Encode].
+// Decode is the inverse of [State.Encode]. The journal of another prefix, which comes with a copy of
+// that prefix, counts as empty if all its operations are applied. Errors match [ErrUnusable].
 func Decode(data []byte, cfg Config) (*State, error) {
 	end := max(0, len(data)-crcBytes)
 	body, ok := bytes.CutPrefix(data[:end], []byte(magic))
+	isOld := !ok
+	if isOld {
+		body, ok = bytes.CutPrefix(data[:end], []byte(oldMagic))
+	}
 	if !ok || binary.BigEndian.Uint32(data[end:]) != chunk.Checksum(data[:end]) {
 		return nil, errDamaged
 	}
@@ -86,30 +105,41 @@ func Decode(data []byte, cfg Config) (*State, error) {
 		Clock: time.Duration(d.AtMost(math.MaxInt64)), First: d.AtMost(math.MaxInt64)}
 	s.Ops = make([]Op, d.AtMost(uint64(min(MaxOps, len(body)))))
 	s.Applied = int(d.AtMost(uint64(len(s.Ops))))
+	if !isOld {
+		s.Health = Health(d.AtMost(uint64(Stuck)))
+	}
 	for i := range s.Ops {
-		op := &s.Ops[i]
-		kind := d.Byte()
-		op.Kind, op.Done, op.IsAppend = Kind(kind&^(doneFlag|appendFlag)), kind&doneFlag != 0, kind&appendFlag != 0
-		op.After = d.Number()
-		texts, numbers := op.fields()
-		for _, field := range texts {
-			*field = text()
-		}
-		for _, field := range numbers {
-			*field = d.Signed()
-		}
-		if err := op.Check(cfg.Prefix); err != nil {
-			return nil, fmt.Errorf("%w: %w", errDamaged, err)
-		}
+		s.Ops[i].decode(&d)
 	}
 	signature := d.Bytes(sha256.Size)
 	if !d.Whole() || len(s.Pending()) > 0 && s.Pending()[0].Done {
 		return nil, errDamaged
 	}
+	if slices.ContainsFunc(s.Ops, func(op Op) bool { return op.Check(cfg.Prefix) != nil }) {
+		if len(s.Pending()) > 0 {
+			return nil, errForeign
+		}
+		s = &State{Epoch: s.Epoch, Revision: s.Revision, Clock: s.Clock, First: s.End(), Ops: []Op{}}
+	}
 	s.Authentic = len(s.Ops) == 0 || slices.ContainsFunc(cfg.keys(), func(key []byte) bool {
 		return hmac.Equal(signature, cfg.sign(key, data[:end-sha256.Size]))
 	})
 	return s, nil
+}
+
+func (op *Op) decode(d *varint.Decoder) {
+	kind := d.Byte()
+	op.Kind = Kind(kind &^ (doneFlag | appendFlag))
+	op.Done = kind&doneFlag != 0
+	op.IsAppend = kind&appendFlag != 0
+	op.After = d.Number()
+	texts, numbers := op.fields()
+	for _, field := range texts {
+		*field = string(d.Text(MaxKeyBytes))
+	}
+	for _, field := range numbers {
+		*field = d.Signed()
+	}
 }
 
 // keys returns at least one key. A cluster without a secret uses the empty one.
@@ -122,7 +152,7 @@ func (c Config) keys() [][]byte {
 
 func (c Config) sign(key, data []byte) []byte {
 	mac := hmac.New(sha256.New, key)
-	mac.Write(varint.AppendText(nil, c.Volume))
+	mac.Write(varint.AppendText(nil, c.PrefixID))
 	mac.Write(data)
 	return mac.Sum(nil)
 }

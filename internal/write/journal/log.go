@@ -3,7 +3,6 @@ package journal
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,45 +10,66 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const (
 	// MaxTick is the most that one update advances the clock. Without the limit, the first update
 	// of an idle journal would expire the changes that are in progress.
 	MaxTick = 10 * time.Second
+	// ReadLease is how long a node may answer from memory after it started to read or write a state
+	// that names it as the leader, or names none. It trades the journal requests of busy readers
+	// against the pause of the first change to an idle journal.
+	ReadLease = 500 * time.Millisecond
+	// leaseWait is how long a writer waits for the read leases of other nodes, whose clocks may be slower.
+	leaseWait = ReadLease + ReadLease/10
 	// loadAttempts covers servers that return a torn or missing object while it is being replaced.
 	loadAttempts = 4
 )
 
-var (
-	// ErrMissing reports that a volume has no journal.
-	ErrMissing = errors.New("the journal does not exist: mount the volume again")
-	// ErrContended reports that the journal changed during an update. If a response was lost, the
-	// update may have taken effect.
-	ErrContended = errors.New("the journal was updated concurrently")
-	// ErrStuck reports that the first pending operation is failing.
-	ErrStuck = errors.New("the upload is stuck")
-)
+// ErrContended reports that the journal changed during an update. If a response was lost, the
+// update may have taken effect.
+var ErrContended = errors.New("the journal was updated concurrently")
 
-// A Log reads and updates the journal of one volume. It is safe for concurrent use.
-type Log struct {
-	cfg     Config
-	writing chan struct{} // held during an update
-
-	mu    sync.Mutex
-	queue []*update
+// Config identifies a journal.
+type Config struct {
+	Prefix   string          // of all keys
+	PrefixID string          // binds signatures to one bucket and prefix
+	Node     string          // ID of this node
+	Keys     func() [][]byte // the first one signs, and all verify; may be nil
+	Cache    *Cache          // may be nil
+	Open     func() (objstore.Register, error)
+	// Observe is called with each new state, not necessarily in order. Its error fails the read.
+	Observe func(*State) error
 }
 
-// A Cache holds the last state that any [Log] of one volume has seen. The zero value is empty.
+// A Log reads and updates one journal with one set of credentials. It is safe for concurrent use.
+type Log struct {
+	cfg     Config
+	reading chan struct{} // held during a load
+	writing chan struct{} // held during an update
+
+	mu       sync.Mutex
+	queue    []*update
+	leaseEnd time.Time
+	loads    uint64 // number of loads that have started
+	finished uint64 // number of the last load that has finished
+	loadErr  error  // of that load
+}
+
+// A Cache holds the last state that any [Log] of one journal has seen. The zero value is empty.
 type Cache struct {
 	mu     sync.Mutex
 	latest snapshot
+	newest Status // also from the views of other nodes
 }
 
 type snapshot struct {
-	state   *State
-	version string
-	since   time.Time // when this node first saw the version
+	state     *State
+	version   string
+	seen      time.Time // when this node first saw the version
+	visibleAt time.Time // when all read leases on earlier states have ended
+	index     func() *index
 }
 
 type update struct {
@@ -59,91 +79,180 @@ type update struct {
 	err    error
 }
 
-// Config identifies a journal.
-type Config struct {
-	Prefix string          // of the volume's keys
-	Volume string          // binds signatures to one volume
-	Keys   func() [][]byte // the first one signs, and all verify; may be nil
-	Cache  *Cache          // may be nil
-	Open   func() (objstore.Register, error)
-	// Observe is called with each new state, not necessarily in order. Its error fails the read.
-	Observe func(*State) error
-}
-
 // NewLog returns a log. It sends no requests.
 func NewLog(cfg Config) *Log {
 	cfg.Cache = cmp.Or(cfg.Cache, new(Cache))
-	return &Log{cfg: cfg, writing: make(chan struct{}, 1)}
+	return &Log{cfg: cfg, reading: make(chan struct{}, 1), writing: make(chan struct{}, 1)}
+}
+
+// Note records a status that another node has reported, so that a later read can tell if the journal
+// was replaced with a backup.
+func (c *Cache) Note(s Status) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.Supersedes(c.newest) {
+		c.newest = s
+	}
+}
+
+func (c *Cache) get() (latest snapshot, newest Status) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.latest, c.newest
+}
+
+func (c *Cache) put(s *State, version string, visibleAt time.Time) {
+	c.Note(s.Status())
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.latest.state
+	if old == nil || s.Epoch != old.Epoch || s.Revision >= old.Revision {
+		c.latest = snapshot{s, version, time.Now(), visibleAt, sync.OnceValue(func() *index { return newIndex(s) })}
+	}
 }
 
 // Cached returns the last state that l has seen, or nil.
 func (l *Log) Cached() *State { return l.cached().state }
 
 func (l *Log) cached() snapshot {
-	c := l.cfg.Cache
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.latest
+	latest, _ := l.cfg.Cache.get()
+	return latest
 }
 
-func (l *Log) remember(s *State, version string) {
-	c := l.cfg.Cache
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if old := c.latest.state; old == nil || s.Epoch != old.Epoch || s.Revision >= old.Revision {
-		c.latest = snapshot{s, version, time.Now()}
-	}
-}
-
-// Read returns a state that includes every update that finished before the call.
+// Read returns a state that includes every update that finished before the call. Concurrent calls
+// share requests to the origin.
 func (l *Log) Read(ctx context.Context) (*State, error) {
+	if err := l.refresh(ctx, func() bool { return false }); err != nil {
+		return nil, err
+	}
+	return l.Cached(), nil
+}
+
+// View answers q from a state that includes every change that was acknowledged before the call. It
+// sends no request during a read lease.
+func (l *Log) View(ctx context.Context, q Query) (*View, error) {
+	called := time.Now()
+	leased := func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.leaseEnd.After(called)
+	}
+	if err := l.refresh(ctx, leased); err != nil {
+		return nil, err
+	}
+	latest := l.cached()
+	v := latest.index().view(q)
+	v.Delay = max(0, time.Until(latest.visibleAt))
+	return v, nil
+}
+
+// AwaitVisible waits until the views of all nodes include the updates that l has made. A change must
+// not be acknowledged earlier. A leader waits only after it has seen an update by another node.
+func (l *Log) AwaitVisible(ctx context.Context) error {
+	return backoff.Sleep(ctx, time.Until(l.cached().visibleAt))
+}
+
+// refresh returns the outcome of a load that starts after the call, or nil as soon as leased is true.
+func (l *Log) refresh(ctx context.Context, leased func() bool) error {
+	if leased() {
+		return nil
+	}
+	l.mu.Lock()
+	earlier := l.loads
+	l.mu.Unlock()
+	select {
+	case l.reading <- struct{}{}:
+		defer func() { <-l.reading }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if leased() {
+		return nil
+	}
+	l.mu.Lock()
+	if l.finished > earlier {
+		defer l.mu.Unlock()
+		return l.loadErr
+	}
+	l.loads++
+	l.mu.Unlock()
+
+	err := l.load(ctx)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ctx.Err() == nil { // the other callers have their own contexts
+		l.finished = l.loads
+		l.loadErr = err
+	}
+	if errors.Is(err, ErrUnusable) {
+		l.leaseEnd = time.Time{}
+	}
+	return err
+}
+
+// load brings the cache up to date.
+func (l *Log) load(ctx context.Context) (err error) {
+	for range loadAttempts {
+		err = l.loadOnce(ctx)
+		if !errors.Is(err, ErrUnusable) && !errors.Is(err, ErrContended) {
+			return err
+		}
+	}
+	return fmt.Errorf("%s: %w", l.key(), err)
+}
+
+func (l *Log) key() string { return l.cfg.Prefix + objstore.JournalName }
+
+func (l *Log) loadOnce(ctx context.Context) error {
 	r, err := l.cfg.Open()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	key := l.cfg.Prefix + objstore.JournalName
-	for attempt := 1; ; attempt++ {
-		known := l.cached()
-		data, version, err := r.Load(ctx, key, known.version, maxBytes)
-		var s *State
-		switch latest := l.cached(); {
-		case errors.Is(err, objstore.ErrNotExist):
-			err = ErrMissing
-		case err != nil:
-			return nil, err
-		case version == known.version:
-			return known.state, nil
-		case version == latest.version: // concurrent reads share one decoded copy
-			return latest.state, nil
-		default:
-			if s, err = Decode(data, l.cfg); err == nil {
-				if err = l.cfg.Observe(s); err == nil {
-					l.remember(s, version)
-				}
-				return s, err
-			}
+	start := time.Now()
+	known, newest := l.cfg.Cache.get()
+	data, version, err := r.Load(ctx, l.key(), known.version, maxBytes)
+	if errors.Is(err, objstore.ErrNotExist) {
+		return ErrMissing
+	} else if err != nil {
+		return err
+	}
+	s := known.state
+	latest := l.cached()
+	isNew := version != known.version && version != latest.version
+	if isNew {
+		s, err = Decode(data, l.cfg)
+	} else if version == latest.version {
+		s = latest.state
+	}
+	if err != nil {
+		return err
+	}
+	if s.Epoch == newest.Epoch && s.Revision < newest.Revision {
+		return l.swap(ctx, afterRestore(s, known.state, newest), version, time.Time{})
+	}
+	if isNew {
+		if err := l.cfg.Observe(s); err != nil {
+			return err
 		}
-		if attempt == loadAttempts {
-			return nil, fmt.Errorf("read %s: %w", key, err)
-		}
+		l.cfg.Cache.put(s, version, time.Now().Add(leaseWait))
+	}
+	l.extendLease(s, start)
+	return nil
+}
+
+// extendLease records that s was the current state at some time after start.
+func (l *Log) extendLease(s *State, start time.Time) {
+	end := start.Add(ReadLease)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if (s.Leader == "" || s.Leader == l.cfg.Node) && end.After(l.leaseEnd) {
+		l.leaseEnd = end
 	}
 }
 
-// Create returns the state of the volume at prefix, whose journal it creates if necessary.
-func Create(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
-	l := unsignedLog(r, prefix)
-	if s, err := l.Read(ctx); !errors.Is(err, ErrMissing) {
-		return s, err
-	}
-	// The clock starts at the current time, so that the deadlines of a deleted journal expire.
-	s := &State{Epoch: rand.Text(), Clock: time.Duration(time.Now().UnixNano())}
-	if err := l.swap(ctx, s, ""); err != nil && !errors.Is(err, ErrContended) {
-		return nil, err
-	}
-	return l.Read(ctx)
-}
-
-func (l *Log) swap(ctx context.Context, s *State, previous string) error {
+// swap replaces the version previous with s. visibleAt is zero if other nodes may hold read leases on
+// that version.
+func (l *Log) swap(ctx context.Context, s *State, previous string, visibleAt time.Time) error {
 	r, err := l.cfg.Open()
 	if err != nil {
 		return err
@@ -152,14 +261,20 @@ func (l *Log) swap(ctx context.Context, s *State, previous string) error {
 	if len(data) > maxBytes {
 		return ErrFull
 	}
-	version, err := r.Swap(ctx, l.cfg.Prefix+objstore.JournalName, data, previous)
+	start := time.Now()
+	version, err := r.Swap(ctx, l.key(), data, previous)
 	if errors.Is(err, objstore.ErrChanged) {
 		return ErrContended
-	} else if err == nil {
-		_ = l.cfg.Observe(s) // the update is durable regardless
-		l.remember(s, version)
+	} else if err != nil {
+		return err
 	}
-	return err
+	if visibleAt.IsZero() {
+		visibleAt = time.Now().Add(leaseWait)
+	}
+	l.cfg.Cache.put(s, version, visibleAt)
+	l.extendLease(s, start)
+	_ = l.cfg.Observe(s) // the update is durable regardless
+	return nil
 }
 
 // Update applies change to the last state that l has seen, and stores and returns the result.
@@ -184,100 +299,44 @@ func (l *Log) Update(ctx context.Context, change func(*State) error) (*State, er
 }
 
 func (l *Log) write(ctx context.Context, batch []*update) {
-	var next State
-	err := ErrContended
-	if base := l.cached(); base.state != nil {
-		next = *base.state
-		next.Ops = slices.Clone(next.Ops)
-		next.Revision++
-		next.Clock += min(time.Since(base.since), MaxTick)
-		changed := false
-		for _, u := range batch {
-			u.err = u.change(&next)
-			changed = changed || u.err == nil
-		}
-		if err = nil; changed {
-			next.compact()
-			next.Authentic = next.Authentic || len(next.Ops) == 0
-			err = l.swap(ctx, &next, base.version)
-		}
-	}
+	next, err := l.writeNext(ctx, batch)
 	if err != nil && ctx.Err() != nil {
 		err = ErrContended // the other callers have their own contexts
 	}
 	for _, u := range batch {
-		if u.state = &next; err != nil {
+		u.state = next
+		if err != nil {
 			u.err = err
 		}
 		close(u.done)
 	}
 }
 
-// PollInterval returns the time between reads for a node that follows s. It grows with the
-// journal, which in turn grows with the number of nodes that read it.
-func (s *State) PollInterval() time.Duration {
-	return min(250*time.Millisecond+time.Duration(len(s.Ops))*time.Millisecond, MaxTick)
-}
-
-// Await waits until all operations of target are applied. It returns [ErrStuck] with the cause if
-// one is failing, and [ErrDiscarded] if they were discarded.
-func (l *Log) Await(ctx context.Context, target *State) (err error) {
-	for s, delay := target, 10*time.Millisecond; err == nil; s, err = l.Read(ctx) {
-		switch {
-		case s.Epoch != target.Epoch:
-			return ErrDiscarded
-		case s.Head() >= target.End():
-			return nil
-		case s.Error != "":
-			return fmt.Errorf("%w: %s", ErrStuck, s.Error)
-		}
-		select {
-		case <-time.After(delay):
-			delay = min(2*delay, s.PollInterval())
-		case <-ctx.Done():
-			return ctx.Err()
+func (l *Log) writeNext(ctx context.Context, batch []*update) (*State, error) {
+	base := l.cached()
+	if base.state == nil || len(batch) == 0 {
+		return nil, ErrContended
+	}
+	next := *base.state
+	next.Ops = slices.Clone(next.Ops)
+	next.Revision++
+	next.Clock += min(time.Since(base.seen), MaxTick)
+	accepted := 0
+	for _, u := range batch {
+		u.err = u.change(&next)
+		if u.err == nil {
+			accepted++
 		}
 	}
-	return err
-}
-
-func unsignedLog(r objstore.Register, prefix string) *Log {
-	return NewLog(Config{Prefix: prefix,
-		Open: func() (objstore.Register, error) { return r, nil }, Observe: func(*State) error { return nil }})
-}
-
-// Peek returns the state of the volume at prefix, which is empty if it has no journal.
-func Peek(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
-	s, err := unsignedLog(r, prefix).Read(ctx)
-	if errors.Is(err, ErrMissing) {
-		return new(State), nil
+	if accepted == 0 {
+		return base.state, nil
 	}
-	return s, err
-}
-
-// Wait waits until the origin has every change to the volume at prefix that was acknowledged
-// before the call. It needs only read access, and returns the errors of [Log.Await].
-func Wait(ctx context.Context, r objstore.Register, prefix string) error {
-	s, err := Peek(ctx, r, prefix)
-	if err != nil {
-		return err
+	next.conflicts = nil
+	next.compact()
+	next.Authentic = next.Authentic || len(next.Ops) == 0
+	var visibleAt time.Time
+	if base.state.Leader == l.cfg.Node {
+		visibleAt = base.visibleAt
 	}
-	return unsignedLog(r, prefix).Await(ctx, s)
-}
-
-// Retire is like [Wait] for a volume that is about to be deleted. It also gives the nodes time to
-// read the final state, without which they would keep their copies.
-func Retire(ctx context.Context, r objstore.Register, prefix string) error {
-	s, err := Peek(ctx, r, prefix)
-	if err == nil {
-		err = unsignedLog(r, prefix).Await(ctx, s)
-	}
-	if err != nil || len(s.Ops) == 0 {
-		return err
-	}
-	select {
-	case <-time.After(time.Second + s.PollInterval()):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
+	return &next, l.swap(ctx, &next, base.version, visibleAt)
 }

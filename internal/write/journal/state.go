@@ -1,8 +1,10 @@
-// Package journal orders the changes to a volume that have not reached the origin yet.
+// Package journal orders the changes to a prefix that have not reached the origin yet.
 //
-// The journal is one object in the volume's root directory, and every update is a conditional
-// write. The origin therefore decides the order, even while the cluster is partitioned. Anyone who
-// can write the volume can forge its journal, so decoding confines all keys to the volume.
+// The journal is one object directly under the mounted prefix, and every update is a conditional
+// write. The origin therefore decides the order, even while the cluster is partitioned. Normally only
+// the leader reads the whole [State]; other nodes ask it for a [View] of the operations that concern
+// them. Anyone who can write the prefix can forge its journal, so decoding confines all keys to the
+// prefix. See docs/design/writeback.md.
 package journal
 
 import (
@@ -28,7 +30,10 @@ var (
 	ErrRaced     = errors.New("a concurrent change has the same name")
 	ErrFull      = errors.New("too many changes are waiting for upload")
 	ErrExpired   = errors.New("timed out adding a change to the journal")
-	ErrDiscarded = errors.New("the volume's pending changes were discarded: mount it again")
+	ErrDiscarded = errors.New("the journal was discarded, deleted or restored from a backup since this mount " +
+		"started: check the latest checkpoint, then mount again")
+	// ErrStuck reports that the first pending operation keeps failing.
+	ErrStuck = errors.New("the upload is stuck")
 )
 
 // A Kind is the type of an operation.
@@ -100,6 +105,16 @@ func (op *Op) Name() string { return strings.TrimSuffix(op.Key, "/") }
 // Removes reports whether the key does not exist after op.
 func (op *Op) Removes() bool { return op.Kind == Delete || op.Kind == RemoveDir }
 
+// Health describes the progress of the first pending operation.
+type Health uint8
+
+// The leader moves a journal from Healthy to Failing to Stuck. Any progress makes it Healthy again.
+const (
+	Healthy Health = iota
+	Failing        // new changes are still accepted
+	Stuck          // new changes are refused, because they would never be uploaded
+)
+
 // A State is one version of a journal. Only the function passed to [Log.Update] may modify one.
 type State struct {
 	Epoch    string // changes when pending operations are discarded
@@ -110,7 +125,8 @@ type State struct {
 
 	Leader    string // ID of the node that applies operations, or ""
 	Heartbeat uint64 // the revision at which Leader last renewed its lease
-	Error     string // why the first pending operation failed
+	Health    Health
+	Error     string // why the first pending operation failed, unless Healthy
 
 	// Authentic reports that only members of this cluster have produced Ops. A journal that is not
 	// authentic is still applied, because a lost cluster secret must not lose data.
@@ -119,6 +135,8 @@ type State struct {
 	First   uint64 // position of Ops[0] among all operations so far
 	Applied int    // length of the prefix of Ops that has reached the origin
 	Ops     []Op
+
+	conflicts *conflicts // speeds up the calls of Append within one update; otherwise nil
 }
 
 // Pending returns the operations that may not have reached the origin, in order.
@@ -135,29 +153,9 @@ func (s *State) Since(position uint64) []Op {
 	return s.Ops[min(max(position, s.First), s.End())-s.First:]
 }
 
-// Last returns the last pending operation on key, or nil.
-func (s *State) Last(key string) *Op {
-	for i := len(s.Ops) - 1; i >= s.Applied; i-- {
-		if s.Ops[i].Key == key {
-			return &s.Ops[i]
-		}
-	}
-	return nil
-}
-
-// Find returns the retained operation with the given ID, or nil.
-func (s *State) Find(id string) *Op {
-	for i := range s.Ops {
-		if s.Ops[i].ID == id {
-			return &s.Ops[i]
-		}
-	}
-	return nil
-}
-
-// MemoryBytes estimates the size of s in memory.
+// MemoryBytes estimates the size of s and its index in memory.
 func (s *State) MemoryBytes() int64 {
-	n := len(s.Ops) * int(unsafe.Sizeof(Op{}))
+	n := len(s.Ops) * (int(unsafe.Sizeof(Op{})) + indexBytesPerOp)
 	for i := range s.Ops {
 		texts, _ := s.Ops[i].fields()
 		for _, text := range texts {
@@ -171,34 +169,50 @@ func (s *State) MemoryBytes() int64 {
 type Change struct {
 	Ops       []Op
 	Epoch     string
-	Base      uint64        // End of the state from which Ops were derived
-	Deadline  time.Duration // at most Window after the Clock of that state
-	Authentic bool          // of that state
+	Base      uint64        // End of the view from which Ops were derived
+	Deadline  time.Duration // at most Window after the Clock of that view
+	Authentic bool          // of that view
+}
+
+// conflicts lets Append take constant time for each operation.
+type conflicts struct {
+	ids      map[string]bool
+	ends     map[string]uint64 // by name, the position after its last operation
+	keyBytes int
+}
+
+func (c *conflicts) add(op *Op, position uint64) {
+	c.ids[op.ID] = true
+	c.ends[op.Name()] = position + 1
+	c.keyBytes += len(op.Key) + len(op.From)
 }
 
 // Append adds c, or leaves s unchanged and returns an error. It ignores a duplicate.
 func (s *State) Append(c Change) error {
-	concurrent := s.Since(c.Base)
+	if s.conflicts == nil {
+		s.conflicts = &conflicts{ids: make(map[string]bool, len(s.Ops)), ends: make(map[string]uint64, len(s.Ops))}
+		for i := range s.Ops {
+			s.conflicts.add(&s.Ops[i], s.First+uint64(i))
+		}
+	}
 	switch {
 	case c.Epoch != s.Epoch:
 		return ErrDiscarded
-	case len(c.Ops) == 0 || slices.ContainsFunc(concurrent, func(op Op) bool { return op.ID == c.Ops[0].ID }):
+	case len(c.Ops) == 0 || s.conflicts.ids[c.Ops[0].ID]:
 		return nil
 	case s.Clock > c.Deadline:
 		return ErrExpired
-	case len(s.Ops)+len(c.Ops) > MaxOps || keyBytes(s.Ops)+keyBytes(c.Ops) > maxKeyBytesTotal:
+	case len(s.Ops)+len(c.Ops) > MaxOps || s.conflicts.keyBytes+keyBytes(c.Ops) > maxKeyBytesTotal:
 		return ErrFull
-	}
-	names := make(map[string]bool, len(c.Ops))
-	for _, op := range c.Ops {
-		names[op.Name()] = true
-	}
-	if slices.ContainsFunc(concurrent, func(op Op) bool { return names[op.Name()] }) {
+	case s.Health == Stuck:
+		return ErrStuck
+	case slices.ContainsFunc(c.Ops, func(op Op) bool { return s.conflicts.ends[op.Name()] > c.Base }):
 		return ErrRaced
 	}
 	s.Authentic = s.Authentic && c.Authentic
 	for _, op := range c.Ops {
 		op.After = min(max(op.After, c.Base), s.End())
+		s.conflicts.add(&op, s.End())
 		s.Ops = append(s.Ops, op)
 	}
 	return nil
@@ -216,17 +230,19 @@ func keyBytes(ops []Op) (n int) {
 func (s *State) Advance(results map[string]string) {
 	for i := s.Applied; i < len(s.Ops); i++ {
 		op := &s.Ops[i]
-		if result, ok := results[op.ID]; ok {
-			op.Done, op.Result = true, result
+		result, ok := results[op.ID]
+		if ok {
+			op.Done = true
+			op.Result = result
 		}
 		if op.Done && i == s.Applied {
-			op.Expires, s.Applied, s.Error = s.Clock+Window, i+1, ""
+			op.Expires = s.Clock + Window
+			s.Applied++
+			s.Health = Healthy
+			s.Error = ""
 		}
 	}
 }
-
-// Discard drops all pending operations and starts a new epoch.
-func (s *State) Discard(epoch string) { s.Epoch, s.Ops, s.Error = epoch, s.Ops[:s.Applied], "" }
 
 // compact replaces references to operations that are done with their results, and drops the
 // expired ones.
@@ -245,6 +261,8 @@ func (s *State) compact() {
 		}
 	}
 	for s.Applied > 0 && s.Ops[0].Expires < s.Clock {
-		s.Ops, s.First, s.Applied = s.Ops[1:], s.First+1, s.Applied-1
+		s.Ops = s.Ops[1:]
+		s.First++
+		s.Applied--
 	}
 }

@@ -66,11 +66,11 @@ func Sum(r io.Reader, size int64) (string, error) {
 
 // read reads a local piece, into buf if that is large enough.
 func (s *Store) read(req *replicapb.ReadRequest, buf []byte) (*replicapb.Piece, error) {
-	b, ok := s.Lookup(req.Volume, req.Id)
+	b, ok := s.Lookup(req.PrefixId, req.Id)
 	if !ok || req.Index < 0 || req.Index >= pieceCount(b.Size) {
 		return nil, errNotHeld
 	}
-	f, err := os.Open(s.path(req.Volume, b))
+	f, err := os.Open(s.path(req.PrefixId, b))
 	if err != nil {
 		return nil, err
 	}
@@ -99,18 +99,18 @@ type reader struct {
 
 // Reader returns a reader for a blob of the given size. It verifies each piece, and reads a
 // damaged or unavailable one from the other holder. It is efficient for one sequential stream.
-func (s *Store) Reader(ctx context.Context, volume, id string, size int64, holders [2]string) io.ReaderAt {
+func (s *Store) Reader(ctx context.Context, prefixID, id string, size int64, holders [2]string) io.ReaderAt {
 	order := holders[:]
 	if s.recentlyFailed(order[0]) {
 		slices.Reverse(order)
 	}
 	// This node may hold the blob under an earlier ID, if it has lost its cache disk.
-	if _, held := s.Lookup(volume, id); held {
+	if _, held := s.Lookup(prefixID, id); held {
 		self := s.cfg.Endpoint.Self()
 		order = append([]string{self}, slices.DeleteFunc(order, func(id string) bool { return id == self })...)
 	}
 	return &reader{ctx: ctx, store: s, size: size, lock: make(chan struct{}, 1), holders: order,
-		request: &replicapb.ReadRequest{Volume: volume, Id: id}}
+		request: &replicapb.ReadRequest{PrefixId: prefixID, Id: id}}
 }
 
 func (r *reader) ReadAt(p []byte, off int64) (n int, err error) {

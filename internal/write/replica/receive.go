@@ -124,18 +124,18 @@ func (s server) Keep(ctx context.Context, req *replicapb.KeepRequest) (*replicap
 		if err := d.file.Truncate(ctx, b.Size); err != nil {
 			return err
 		}
-		release, err := s.cfg.Accept(req.Volume, b.Tenant, req.Spec)
+		release, err := s.cfg.Accept(req.PrefixId, b.Tenant, req.Spec)
 		if err != nil {
 			return err
 		}
 		defer release()
-		return s.keep(ctx, req.Volume, b, d.file, trailer)
+		return s.keep(ctx, req.PrefixId, b, d.file, trailer)
 	})
 }
 
 func (s server) Drop(_ context.Context, req *replicapb.DropRequest) (*replicapb.DropResponse, error) {
 	s.drafts.drop(req.Id)
-	return &replicapb.DropResponse{}, s.Remove(req.Volume, req.Id)
+	return &replicapb.DropResponse{}, s.Remove(req.PrefixId, req.Id)
 }
 
 func (s server) Read(_ context.Context, req *replicapb.ReadRequest) (*replicapb.Piece, error) {

@@ -80,15 +80,15 @@ func (s *Store) Peer() (peer string) {
 // A Sender copies a staging file to a peer. It implements [staging.Observer], and like the file it
 // is not safe for concurrent use.
 type Sender struct {
-	store          *Store
-	volume, tenant string
-	file           *staging.File
-	current        *transfer // nil before the first piece and after Keep
+	store            *Store
+	prefixID, tenant string
+	file             *staging.File
+	current          *transfer // nil before the first piece and after Keep
 }
 
 // NewSender returns a sender for f.
-func (s *Store) NewSender(f *staging.File, volume, tenant string) *Sender {
-	return &Sender{store: s, volume: volume, tenant: tenant, file: f}
+func (s *Store) NewSender(f *staging.File, prefixID, tenant string) *Sender {
+	return &Sender{store: s, prefixID: prefixID, tenant: tenant, file: f}
 }
 
 // A transfer is one attempt to copy the file. Each piece is sent at most once while the file is
@@ -196,7 +196,7 @@ type Kept struct {
 }
 
 // Keep stores the file as a blob on this node and on a peer, and returns when both are synced. The
-// volume must exist on this node. Keep calls deadline once the peer has all data. After an error,
+// prefix must exist on this node. Keep calls deadline once the peer has all data. After an error,
 // the next call starts again and prefers another peer.
 func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Duration, error)) (k Kept, err error) {
 	t := s.transfer()
@@ -217,9 +217,9 @@ func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Du
 	}
 	trailer, sum := encodeSums(t.sums, b.Size)
 	local := make(chan error)
-	go func() { local <- s.store.keep(ctx, s.volume, b, s.file, trailer) }()
+	go func() { local <- s.store.keep(ctx, s.prefixID, b, s.file, trailer) }()
 	req := &replicapb.KeepRequest{
-		Volume:    s.volume,
+		PrefixId:  s.prefixID,
 		Spec:      spec,
 		Id:        b.ID,
 		Tenant:    []byte(b.Tenant),
@@ -248,8 +248,8 @@ func (s *Sender) flush(ctx context.Context, t *transfer) error {
 
 // Drop deletes both copies of a blob that was never used, on a best-effort basis.
 func (s *Sender) Drop(k Kept) {
-	_ = s.store.Remove(s.volume, k.ID)
-	req := &replicapb.DropRequest{Volume: s.volume, Id: k.ID}
+	_ = s.store.Remove(s.prefixID, k.ID)
+	req := &replicapb.DropRequest{PrefixId: s.prefixID, Id: k.ID}
 	_, _ = s.store.client(k.Peer).Drop(context.Background(), req, rpc.Timeout(dropTimeout))
 }
 

@@ -1,11 +1,11 @@
 // Package replica keeps file content on two nodes until it is uploaded.
 //
 // A [Sender] copies a staging file to a peer while it is being written, and then turns both copies
-// into a blob: an immutable, synced file with a checksum for each piece. Blobs are stored by volume,
-// and a request for one volume cannot reach those of another. The caller decides when to remove one.
+// into a blob: an immutable, synced file with a checksum for each piece. Blobs are stored by prefix,
+// and a request for one prefix cannot reach those of another. The caller decides when to remove one.
 //
-//	pending/VOLUME/spec                 the caller's description of the volume
-//	pending/VOLUME/ID.DEADLINE.TENANT   the content, followed by the checksums
+//	pending/PREFIX_ID/spec                 the caller's description of the prefix
+//	pending/PREFIX_ID/ID.DEADLINE.TENANT   the content, followed by the checksums
 package replica
 
 import (
@@ -58,8 +58,8 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Members  func() []member.Member
 	// Accept is called before this node stores a replica, and release afterwards. It must ensure
-	// that the volume exists in the meantime; see [Store.SaveSpec].
-	Accept func(volume, tenant string, spec []byte) (release func(), err error)
+	// that the prefix exists in the meantime; see [Store.SaveSpec].
+	Accept func(prefixID, tenant string, spec []byte) (release func(), err error)
 }
 
 // A Store holds the blobs of a node. It is safe for concurrent use.
@@ -68,35 +68,35 @@ type Store struct {
 	dir     string
 	drafts  drafts
 	sending chan struct{} // semaphore for outgoing pieces
-	specMu  sync.Mutex    // serializes SaveSpec and RemoveVolume
+	specMu  sync.Mutex    // serializes SaveSpec and RemovePrefix
 
 	mu       sync.Mutex
-	blobs    map[string]map[string]Blob // by volume and ID
-	tenants  map[string]map[string]int  // number of blobs by tenant and volume
+	blobs    map[string]map[string]Blob // by prefix and ID
+	tenants  map[string]map[string]int  // number of blobs by tenant and prefix
 	failedAt map[string]time.Time       // by peer
 	draining bool
 }
 
-// Open registers the store's RPC methods and returns it with the spec of each volume on disk.
+// Open registers the store's RPC methods and returns it with the spec of each prefix on disk.
 func Open(cfg Config) (*Store, map[string][]byte, error) {
 	s := &Store{cfg: cfg, dir: filepath.Join(cfg.Area.Dir, "pending"), blobs: make(map[string]map[string]Blob),
 		tenants: make(map[string]map[string]int), failedAt: make(map[string]time.Time), sending: make(chan struct{}, maxSending)}
 	s.drafts.byID = make(map[string]*draft)
 	replicapb.RegisterReplicasServer(cfg.Endpoint, server{Store: s})
-	volumes, err := os.ReadDir(s.dir)
+	entries, err := os.ReadDir(s.dir)
 	if cfg.Area.Dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return s, nil, nil
 	}
 	specs := make(map[string][]byte)
-	for _, v := range volumes {
+	for _, v := range entries {
 		err = errors.Join(err, s.load(v.Name()))
 		specs[v.Name()], _ = os.ReadFile(filepath.Join(s.dir, v.Name(), specName)) // a mount restores it
 	}
 	return s, specs, err
 }
 
-func (s *Store) load(volume string) error {
-	files, err := os.ReadDir(filepath.Join(s.dir, volume))
+func (s *Store) load(prefixID string) error {
+	files, err := os.ReadDir(filepath.Join(s.dir, prefixID))
 	for _, f := range files {
 		fields := strings.SplitN(f.Name(), ".", 3)
 		if len(fields) < 3 {
@@ -110,26 +110,26 @@ func (s *Store) load(volume string) error {
 			continue
 		}
 		trailer := (info.Size() + PieceBytes + sumBytes - 1) / (PieceBytes + sumBytes) * sumBytes
-		s.add(volume, Blob{fields[0], tenant, time.Duration(deadline), max(0, info.Size()-trailer)})
+		s.add(prefixID, Blob{fields[0], tenant, time.Duration(deadline), max(0, info.Size()-trailer)})
 	}
 	return err
 }
 
-func (s *Store) path(volume string, b Blob) string {
-	return filepath.Join(s.dir, volume, fmt.Sprintf("%s.%d.%s", b.ID, b.Deadline, url.PathEscape(b.Tenant)))
+func (s *Store) path(prefixID string, b Blob) string {
+	return filepath.Join(s.dir, prefixID, fmt.Sprintf("%s.%d.%s", b.ID, b.Deadline, url.PathEscape(b.Tenant)))
 }
 
-func (s *Store) add(volume string, b Blob) {
+func (s *Store) add(prefixID string, b Blob) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.blobs[volume] == nil {
-		s.blobs[volume] = make(map[string]Blob)
+	if s.blobs[prefixID] == nil {
+		s.blobs[prefixID] = make(map[string]Blob)
 	}
 	if s.tenants[b.Tenant] == nil {
 		s.tenants[b.Tenant] = make(map[string]int)
 	}
-	s.blobs[volume][b.ID] = b
-	s.tenants[b.Tenant][volume]++
+	s.blobs[prefixID][b.ID] = b
+	s.tenants[b.Tenant][prefixID]++
 	s.cfg.Area.Charge(b.Tenant, b.Size)
 }
 
@@ -143,109 +143,109 @@ func (s *Store) countBlobs(tenant string) (n int) {
 }
 
 // keep durably turns f into a blob.
-func (s *Store) keep(ctx context.Context, volume string, b Blob, f *staging.File, sums []byte) error {
-	if !validID.MatchString(volume) || !validID.MatchString(b.ID) {
-		return errors.New("invalid volume or blob ID")
+func (s *Store) keep(ctx context.Context, prefixID string, b Blob, f *staging.File, sums []byte) error {
+	if !validID.MatchString(prefixID) || !validID.MatchString(b.ID) {
+		return errors.New("invalid prefix or blob ID")
 	}
 	if b.Tenant != "" && s.countBlobs(b.Tenant) >= maxTenantBlobs {
 		return fmt.Errorf("%d files of %s await upload on this node", maxTenantBlobs, b.Tenant)
 	}
-	err := f.Keep(ctx, s.path(volume, b), sums)
+	err := f.Keep(ctx, s.path(prefixID, b), sums)
 	if err != nil {
-		_ = os.Remove(s.path(volume, b)) // it may not exist
+		_ = os.Remove(s.path(prefixID, b)) // it may not exist
 		return err
 	}
-	if s.add(volume, b); s.isDraining() { // in this order, a drain cannot miss the blob
-		return errors.Join(errDraining, s.Remove(volume, b.ID))
+	if s.add(prefixID, b); s.isDraining() { // in this order, a drain cannot miss the blob
+		return errors.Join(errDraining, s.Remove(prefixID, b.ID))
 	}
 	return nil
 }
 
 // Lookup returns a blob that this node holds.
-func (s *Store) Lookup(volume, id string) (Blob, bool) {
+func (s *Store) Lookup(prefixID, id string) (Blob, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b, ok := s.blobs[volume][id]
+	b, ok := s.blobs[prefixID][id]
 	return b, ok
 }
 
-// Blobs returns the blobs of a volume.
-func (s *Store) Blobs(volume string) []Blob {
+// Blobs returns the blobs of a prefix.
+func (s *Store) Blobs(prefixID string) []Blob {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.blobs[volume]))
+	return slices.Collect(maps.Values(s.blobs[prefixID]))
 }
 
-// Volumes returns the volumes in which a tenant has blobs.
-func (s *Store) Volumes(tenant string) []string {
+// PrefixIDs returns the prefixes in which a tenant has blobs.
+func (s *Store) PrefixIDs(tenant string) []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Keys(s.tenants[tenant]))
 }
 
 // Remove deletes a blob if it exists.
-func (s *Store) Remove(volume, id string) error {
-	b, ok := s.Lookup(volume, id)
+func (s *Store) Remove(prefixID, id string) error {
+	b, ok := s.Lookup(prefixID, id)
 	if !ok {
 		return nil
 	}
-	if err := os.Remove(s.path(volume, b)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(s.path(prefixID, b)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, ok := s.blobs[volume][id]; !ok {
+	if _, ok := s.blobs[prefixID][id]; !ok {
 		return nil
 	}
 	s.cfg.Area.Charge(b.Tenant, -b.Size)
-	if delete(s.blobs[volume], id); len(s.blobs[volume]) == 0 {
-		delete(s.blobs, volume)
+	if delete(s.blobs[prefixID], id); len(s.blobs[prefixID]) == 0 {
+		delete(s.blobs, prefixID)
 	}
 	counts := s.tenants[b.Tenant]
-	if counts[volume]--; counts[volume] == 0 {
-		if delete(counts, volume); len(counts) == 0 {
+	if counts[prefixID]--; counts[prefixID] == 0 {
+		if delete(counts, prefixID); len(counts) == 0 {
 			delete(s.tenants, b.Tenant)
 		}
 	}
 	return nil
 }
 
-// Dir returns the directory of a volume.
-func (s *Store) Dir(volume string) string { return filepath.Join(s.dir, volume) }
+// Dir returns the directory of a prefix.
+func (s *Store) Dir(prefixID string) string { return filepath.Join(s.dir, prefixID) }
 
-// SaveSpec durably creates a volume or replaces its spec.
-func (s *Store) SaveSpec(volume string, spec []byte) error {
-	if !validID.MatchString(volume) {
-		return errors.New("invalid volume ID")
+// SaveSpec durably creates a prefix or replaces its spec.
+func (s *Store) SaveSpec(prefixID string, spec []byte) error {
+	if !validID.MatchString(prefixID) {
+		return errors.New("invalid prefix ID")
 	}
 	s.specMu.Lock()
 	defer s.specMu.Unlock()
-	area, name := s.cfg.Area, filepath.Join(s.Dir(volume), specName)
+	area, name := s.cfg.Area, filepath.Join(s.Dir(prefixID), specName)
 	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, spec) {
 		return nil
 	}
-	err := os.MkdirAll(s.Dir(volume), 0o700)
+	err := os.MkdirAll(s.Dir(prefixID), 0o700)
 	if err == nil {
 		err = errors.Join(os.WriteFile(name+".new", spec, 0o600), area.Sync(name+".new"), area.Sync(s.dir), area.Sync(area.Dir))
 	}
 	if err == nil {
-		err = errors.Join(os.Rename(name+".new", name), area.Sync(s.Dir(volume)))
+		err = errors.Join(os.Rename(name+".new", name), area.Sync(s.Dir(prefixID)))
 	}
 	return err
 }
 
-// RemoveVolume deletes the directory of a volume if unused, which runs before any later SaveSpec,
+// RemovePrefix deletes the directory of a prefix if unused, which runs before any later SaveSpec,
 // returns true.
-func (s *Store) RemoveVolume(volume string, unused func() bool) (removed bool, err error) {
+func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool, err error) {
 	s.specMu.Lock()
 	defer s.specMu.Unlock()
 	if !unused() {
 		return false, nil
 	}
 	// Blobs that Open could not load remain, and make the last call fail.
-	_ = os.Remove(filepath.Join(s.Dir(volume), specName))
-	_ = os.Remove(filepath.Join(s.Dir(volume), specName+".new"))
-	if err = os.Remove(s.Dir(volume)); errors.Is(err, fs.ErrNotExist) {
+	_ = os.Remove(filepath.Join(s.Dir(prefixID), specName))
+	_ = os.Remove(filepath.Join(s.Dir(prefixID), specName+".new"))
+	if err = os.Remove(s.Dir(prefixID)); errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	return true, err

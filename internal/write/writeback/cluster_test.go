@@ -34,12 +34,34 @@ type cluster struct {
 	bucket *bucket
 	disks  []*disk
 	epoch  string
-	faulty atomic.Bool // the origin delays requests and loses responses
-	seeded sync.Map    // content by chunk.Object
+	faulty atomic.Bool            // the origin delays requests and loses responses
+	limits atomic.Pointer[limits] // if set, it replaces the random latency
+	seeded sync.Map               // content by chunk.Object
+
+	log logBuffer
 
 	mu    sync.Mutex
 	rng   *rand.Rand
 	procs []*process
+}
+
+// A logBuffer collects the logs of all nodes.
+type logBuffer struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+func (b *logBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.text = append(b.text, p...)
+	return len(p), nil
+}
+
+func (b *logBuffer) contains(text string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return strings.Contains(string(b.text), text)
 }
 
 // A process is one run of a node's daemon.
@@ -94,7 +116,7 @@ func (d *disk) revert(dir string) error {
 	return err
 }
 
-// withCluster runs f with a volume that all nodes have mounted.
+// withCluster runs f with a prefix that all nodes have mounted.
 func withCluster(t *testing.T, nodes int, seed uint64, f func(*cluster)) {
 	root, err := os.MkdirTemp("/dev/shm", "writeback") // tmpfs does not reuse inode numbers
 	if err != nil {
@@ -130,6 +152,9 @@ func (c *cluster) intN(n int) int {
 }
 
 func (c *cluster) latency() time.Duration {
+	if c.limits.Load() != nil {
+		return roundTrip / 2
+	}
 	if c.faulty.Load() && c.intN(100) == 0 {
 		return time.Duration(c.intN(4000)) * time.Millisecond
 	}
@@ -156,7 +181,7 @@ func (c *cluster) start(i int, mount bool) *process {
 		return c.disks[i].sync(f)
 	}
 	p.Service = New(Config{
-		Area: area, Endpoint: p.node.Endpoint, Members: c.net.Members, Origins: p, Logger: slog.New(slog.DiscardHandler),
+		Area: area, Endpoint: p.node.Endpoint, Members: c.net.Members, Origins: p, Logger: slog.New(slog.NewTextHandler(&c.log, nil)),
 		Keys: func() [][]byte { return [][]byte{[]byte("secret")} },
 		Connect: func(_ context.Context, spec []byte) (Access, func(), error) {
 			id, prefix, _ := strings.Cut(string(spec), " ")
@@ -169,13 +194,34 @@ func (c *cluster) start(i int, mount bool) *process {
 		c.epoch = p.format(access("job", prefix))
 	}
 	if mount {
-		p.client = p.Service.Open(access("job", prefix), "tenant", c.epoch)
+		p.client = p.open(access("job", prefix), "tenant", c.epoch)
 	}
-	c.net.Update(p.node.ID, func(m *member.Member) { m.State = member.Alive })
+	if !p.isAlive(p.node.ID) {
+		c.net.Update(p.node.ID, func(m *member.Member) { m.State = member.Alive })
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.procs[i] = p
 	return p
+}
+
+func (p *process) open(a Access, tenant, epoch string) *Client {
+	return p.Service.Open(a, originMetadata{connection{bucket: p.c.bucket, p: p, id: a.Identity()}}, tenant, epoch)
+}
+
+// originMetadata sends each lookup to the origin.
+type originMetadata struct{ connection }
+
+func (m originMetadata) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	info, err := m.connection.Head(ctx, key)
+	return info, 0, err
+}
+
+func (m originMetadata) List(
+	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
+	page, err := m.connection.List(ctx, req)
+	return page, 0, err
 }
 
 func (p *process) format(a Access) string {
@@ -251,7 +297,7 @@ func (c *cluster) settle() bool {
 	return false
 }
 
-// A mount uses a client as the file system does. Names are relative to the volume.
+// A mount uses a client as the file system does. Names are relative to the prefix.
 type mount struct {
 	*Client
 	ctx context.Context
@@ -310,7 +356,7 @@ func (m mount) read(name string) (string, error) {
 	for range 3 {
 		sources, _ := m.Locate(m.ctx, info)
 		for _, s := range sources {
-			if body, err := (blobStore{store, m.volume.service, testBucket}).Get(m.ctx, s.Key, s.ETag, 0, s.Size); err == nil {
+			if body, err := (blobStore{store, m.worker.service, testBucket}).Get(m.ctx, s.Key, s.ETag, 0, s.Size); err == nil {
 				data := make([]byte, s.Size)
 				if _, err := io.ReadFull(body, data); err == nil {
 					return string(data), nil

@@ -13,7 +13,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// openRestricted mounts the volume on node 2 with credentials that may not read the file "secret".
+// openRestricted mounts the prefix on node 2 with credentials that may not read the file "secret".
 // Uploads fail, so that pending operations stay in the journal.
 func (c *cluster) openRestricted() mount {
 	c.setFault(func(op, key string, id chunk.Identity) error {
@@ -24,7 +24,7 @@ func (c *cluster) openRestricted() mount {
 	})
 	a := access("restricted", prefix)
 	a.Bucket = a.Bucket.Shared()
-	return mount{c.proc(2).Service.Open(a, "restricted", c.epoch), c.Context()}
+	return mount{c.proc(2).open(a, "restricted", c.epoch), c.Context()}
 }
 
 // The cache serves whatever Locate returns, without asking the origin.
@@ -92,7 +92,7 @@ func TestJournalMemoryCoversAllMounts(t *testing.T) {
 	withCluster(t, 1, 1, func(c *cluster) {
 		p, a := c.proc(0), access("job", "other/")
 		p.cfg.Memory = budget.NewPool(64 << 10)
-		first, second := p.Service.Open(a, "tenant", p.format(a)), p.Service.Open(a, "tenant", "")
+		first, second := p.open(a, "tenant", p.format(a)), p.open(a, "tenant", "")
 		s1, err1 := first.link.log.Read(c.Context())
 		s2, err2 := second.link.log.Read(c.Context())
 		if c.ok(errors.Join(err1, err2)); s1 != s2 {
@@ -108,25 +108,25 @@ func TestJournalMemoryCoversAllMounts(t *testing.T) {
 	})
 }
 
-// A tenant can leave volumes behind by making their uploads fail.
-func TestUnmountedVolumesAreBounded(t *testing.T) {
+// A tenant can leave prefixes behind by making their uploads fail.
+func TestUnmountedPrefixesAreBounded(t *testing.T) {
 	withCluster(t, 2, 1, func(c *cluster) {
 		c.block()
 		p := c.proc(0)
-		volume := func(i int) Access { return access("job", fmt.Sprint(i, "/")) }
-		for i := range maxUnmountedVolumes {
-			c.ok(p.Admit(volume(i), "greedy"))
-			m := mount{p.Service.Open(volume(i), "greedy", p.format(volume(i))), c.Context()}
+		nth := func(i int) Access { return access("job", fmt.Sprint(i, "/")) }
+		for i := range maxUnmountedPrefixes {
+			c.ok(p.Admit(nth(i), "greedy"))
+			m := mount{p.open(nth(i), "greedy", p.format(nth(i))), c.Context()}
 			c.ok(m.save("f", "x"))
 			m.Close()
 		}
-		extra := volume(maxUnmountedVolumes)
+		extra := nth(maxUnmountedPrefixes)
 		c.fails(p.Admit(extra, "greedy"), errors.ErrUnsupported)
-		c.ok(errors.Join(p.Admit(volume(0), "greedy"), p.Admit(extra, "modest")))
+		c.ok(errors.Join(p.Admit(nth(0), "greedy"), p.Admit(extra, "modest")))
 
-		m := mount{p.Service.Open(extra, "greedy", p.format(extra)), c.Context()}
-		if _ = m.save("f", "x"); c.proc(1).lookup(m.volume.id) != nil {
-			c.Error("the peer accepted another volume")
+		m := mount{p.open(extra, "greedy", p.format(extra)), c.Context()}
+		if _ = m.save("f", "x"); c.proc(1).lookup(m.worker.id) != nil {
+			c.Error("the peer accepted another prefix")
 		}
 		c.kill(1)
 		c.fails(c.start(1, false).Admit(extra, "greedy"), errors.ErrUnsupported)

@@ -21,73 +21,163 @@ const (
 	maxRetryDelay = 20 * time.Second
 	// quietFailures is the number of consecutive failures that are retried without a report.
 	quietFailures = 2
-	// lingerTime keeps an idle leader for the next file of a checkpoint.
+	// lingerTime keeps the lease for the next file of a checkpoint.
 	lingerTime = time.Second
+	// restInterval is how often a leader without pending operations advances the journal's clock. It
+	// is less than journal.MaxTick, after which other nodes would do so.
+	restInterval = 8 * time.Second
+	// stuckAfter is how long an operation may fail before new changes are refused. It lets a job run
+	// through the restart of both holders of a file.
+	stuckAfter = time.Minute
 )
 
 var errNotLeader = errors.New("the lease has ended")
 
-// campaign leads the volume whenever it has pending operations and no other working leader.
-func (v *volume) campaign(ctx context.Context) {
-	var heartbeat, failedAt uint64
-	failures, takeover := 0, time.Now().Add(takeoverTime)
+// A role is what a node does about the leadership of a journal.
+type role int
+
+const (
+	roleBystander role = iota // nothing needs a leader
+	roleFollower              // another node has renewed its lease recently
+	roleCandidate             // the leader is missing or silent
+	roleLeader                // this node applies the pending operations
+	roleResting               // this node answers queries until the applied operations have expired
+)
+
+// roleIn returns this node's role in s, whose heartbeat has not changed for the time silence.
+func (pw *prefixWorker) roleIn(s journal.Status, silence time.Duration) role {
+	switch {
+	case s.Leader == pw.service.self && s.Pending() > 0:
+		return roleLeader
+	case s.Leader == pw.service.self:
+		return roleResting
+	case s.Pending() == 0 && (s.Leader == "" || !pw.isMounted()):
+		return roleBystander
+	case s.Leader != "" && silence < takeoverTime:
+		return roleFollower
+	}
+	return roleCandidate
+}
+
+func (pw *prefixWorker) isMounted() bool {
+	pw.mu.Lock()
+	defer pw.mu.Unlock()
+	return len(pw.links.mounts) > 0
+}
+
+// campaign leads whenever the journal needs a leader and has no other that works.
+func (pw *prefixWorker) campaign(ctx context.Context) {
+	var heartbeat uint64
+	var failures failureCount
+	renewed := time.Now()
 	for ctx.Err() == nil {
-		s, changed := v.current()
+		s, changed := pw.current()
 		if s.Heartbeat != heartbeat {
-			heartbeat, takeover = s.Heartbeat, time.Now().Add(takeoverTime+rand.N(time.Second))
+			heartbeat = s.Heartbeat
+			renewed = time.Now()
 		}
-		switch {
-		case s.Leader == v.service.self:
-		case len(s.Pending()) == 0:
+		silence := time.Since(renewed)
+		var err error
+		switch pw.roleIn(s, silence) {
+		case roleBystander:
 			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
-			continue
-		case s.Leader != "" && time.Now().Before(takeover):
-			_ = backoff.SleepOrWake(ctx, time.Until(takeover), changed)
-			continue
-		}
-		l, err := v.connect(ctx)
-		if err == nil {
-			err = v.lead(ctx, l, s)
-		}
-		if err == nil || ctx.Err() != nil {
-			continue
-		}
-		if s, _ = v.current(); s.Head() != failedAt {
-			failures, failedAt = 0, s.Head()
-		}
-		delay := time.Second
-		if !errors.Is(err, errNotLeader) {
-			delay = backoff.Exponential(delay, maxRetryDelay, failures)
-			if failures++; failures > quietFailures {
-				v.report(ctx, l, err)
+		case roleFollower: // the random part keeps the followers from taking over at once
+			_ = backoff.SleepOrWake(ctx, takeoverTime-silence+rand.N(time.Second), changed)
+		case roleCandidate, roleLeader:
+			err = pw.lead(ctx, s)
+		case roleResting:
+			if silence < restInterval && pw.servesQueries(s) {
+				_ = backoff.SleepOrWake(ctx, restInterval-silence, changed)
+			} else {
+				err = pw.rest(ctx)
 			}
-			v.modify(func() { v.links.failures++ })
 		}
-		_ = backoff.Sleep(ctx, delay)
+		if err != nil && ctx.Err() == nil {
+			_ = backoff.Sleep(ctx, pw.noteFailure(ctx, &failures, err))
+		}
 	}
 }
 
-// report publishes why the first pending operation fails. l may be nil.
-func (v *volume) report(ctx context.Context, l *link, cause error) {
-	v.service.cfg.Logger.Error("the upload of a volume is stuck", "volume", v.backlog().URI, "error", cause)
-	if l != nil {
-		_, err := l.update(ctx, func(s *journal.State) error {
-			if s.Leader != v.service.self || len(s.Pending()) == 0 {
+// servesQueries reports whether a resting leader should stay. While the journal has operations, each
+// reader would otherwise download them all.
+func (pw *prefixWorker) servesQueries(s journal.Status) bool {
+	return s.End > s.First && pw.isMounted()
+}
+
+// rest renews the leadership of an idle journal, or gives it up.
+func (pw *prefixWorker) rest(ctx context.Context) error {
+	l, err := pw.connect(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := l.log.Read(ctx); err != nil {
+		return err
+	}
+	_, err = l.update(ctx, func(s *journal.State) error {
+		if s.Leader != pw.service.self {
+			return errNotLeader
+		}
+		s.Heartbeat = s.Revision
+		if len(s.Pending()) == 0 && !pw.servesQueries(s.Status()) {
+			s.Leader = ""
+		}
+		return nil
+	})
+	return err
+}
+
+// A failureCount counts the consecutive failures of the operation at one position.
+type failureCount struct {
+	position uint64
+	count    int
+}
+
+// noteFailure handles a failed attempt to lead, and returns the delay before the next one.
+func (pw *prefixWorker) noteFailure(ctx context.Context, failures *failureCount, err error) time.Duration {
+	if errors.Is(err, errNotLeader) {
+		return time.Second
+	}
+	s, _ := pw.current()
+	if s.Head != failures.position {
+		*failures = failureCount{position: s.Head}
+	}
+	failures.count++
+	if s.Pending() > 0 && (failures.count > quietFailures || s.Health != journal.Healthy) {
+		pw.report(ctx, err)
+	}
+	pw.modify(func() { pw.links.failures++ })
+	return backoff.Exponential(time.Second, maxRetryDelay, failures.count-1)
+}
+
+// report publishes why the first pending operation fails.
+func (pw *prefixWorker) report(ctx context.Context, cause error) {
+	pw.mu.Lock()
+	health := journal.Failing
+	if !pw.failingSince.IsZero() && time.Since(pw.failingSince) >= stuckAfter {
+		health = journal.Stuck
+	}
+	pw.service.cfg.Logger.Error("the upload is stuck", "prefix", pw.uri, "error", cause)
+	pw.mu.Unlock()
+	l, err := pw.connect(ctx)
+	if err == nil {
+		_, err = l.update(ctx, func(s *journal.State) error {
+			if s.Leader != pw.service.self || len(s.Pending()) == 0 {
 				return errNotLeader
 			}
+			s.Health = max(s.Health, health)
 			s.Error = cause.Error()
 			return nil
 		})
-		if err == nil {
-			cause = nil
-		}
 	}
-	v.modify(func() { v.leadErr = cause })
+	if err == nil {
+		cause = nil
+	}
+	pw.modify(func() { pw.leadErr = cause })
 }
 
-// A leader applies the operations of a volume during one lease.
+// A leader applies the operations of a prefix during one lease.
 type leader struct {
-	*volume
+	*prefixWorker
 	link  *link
 	epoch string
 
@@ -98,16 +188,28 @@ type leader struct {
 
 // lead takes the lease unless it has been renewed since seen, and applies operations until none
 // are left or one fails.
-func (v *volume) lead(ctx context.Context, l *link, seen *journal.State) error {
+func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
+	self := pw.service.self
+	l, err := pw.connect(ctx)
+	if err != nil {
+		return err
+	}
+	if l.usesLeader(seen) { // it may only have been a while since this node asked
+		v, err := l.view(ctx, journal.Query{})
+		if err != nil || v.Heartbeat > seen.Heartbeat {
+			return err
+		}
+	}
 	if _, err := l.log.Read(ctx); err != nil {
 		return err
 	}
-	start, self := time.Now(), v.service.self
+	start := time.Now()
 	s, err := l.update(ctx, func(s *journal.State) error {
 		if s.Leader != self && s.Heartbeat != seen.Heartbeat {
 			return errNotLeader
 		}
-		s.Leader, s.Heartbeat = self, s.Revision
+		s.Leader = self
+		s.Heartbeat = s.Revision
 		return nil
 	})
 	if err != nil {
@@ -116,11 +218,11 @@ func (v *volume) lead(ctx context.Context, l *link, seen *journal.State) error {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	if seen.Leader != self || len(s.Pending()) > 0 && time.Since(time.Unix(0, s.Pending()[0].Time)) > takeoverTime {
-		tasks.Go(func() { v.shareSpec(ctx, l, s) })
+		tasks.Go(func() { pw.shareSpec(ctx, l, s) })
 	}
 	lease, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ld := &leader{volume: v, link: l, epoch: s.Epoch, expires: start.Add(leaseTime)}
+	ld := &leader{prefixWorker: pw, link: l, epoch: s.Epoch, expires: start.Add(leaseTime)}
 	ld.timer = time.AfterFunc(time.Until(ld.expires), cancel)
 	defer ld.timer.Stop()
 	tasks.Go(func() {
@@ -130,7 +232,8 @@ func (v *volume) lead(ctx context.Context, l *link, seen *journal.State) error {
 			}
 		}
 	})
-	if err = ld.applyAll(lease); err != nil && lease.Err() != nil {
+	err = ld.applyAll(lease)
+	if err != nil && lease.Err() != nil {
 		return errNotLeader
 	}
 	return err
@@ -166,13 +269,15 @@ func (ld *leader) checkLease() error {
 	return nil
 }
 
+// applyAll returns when no operation has been pending for lingerTime, or when one fails.
 func (ld *leader) applyAll(ctx context.Context) error {
 	for active := time.Now(); ctx.Err() == nil; {
-		_, changed := ld.current()
+		status, changed := ld.current()
 		s := ld.link.log.Cached()
-		if latest, _ := ld.current(); latest != s { // another link has made an update
+		if status.Epoch != s.Epoch || status.Revision > s.Revision {
 			var err error
-			if s, err = ld.link.log.Read(ctx); err != nil {
+			s, err = ld.link.log.Read(ctx)
+			if err != nil {
 				return err
 			}
 		}
@@ -181,8 +286,9 @@ func (ld *leader) applyAll(ctx context.Context) error {
 		}
 		groups, wait := plan(s, time.Now())
 		if len(s.Pending()) == 0 {
-			if wait = lingerTime - time.Since(active); wait <= 0 {
-				return ld.renew(ctx, resign)
+			wait = lingerTime - time.Since(active)
+			if wait <= 0 {
+				return nil
 			}
 		}
 		if len(groups) == 0 {
@@ -194,15 +300,10 @@ func (ld *leader) applyAll(ctx context.Context) error {
 		if len(results) > 0 {
 			err = errors.Join(err, ld.renew(ctx, func(s *journal.State) { s.Advance(results) }))
 		}
-		if active = time.Now(); err != nil {
+		if err != nil {
 			return err
 		}
+		active = time.Now()
 	}
 	return ctx.Err()
-}
-
-func resign(s *journal.State) {
-	if len(s.Pending()) == 0 {
-		s.Leader = ""
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,22 +23,30 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-// A link reaches a volume with one set of credentials.
+// A link reaches a prefix with one set of credentials.
 type link struct {
 	Access
+	worker  *prefixWorker
 	origins Origins
 	log     *journal.Log
+	// failedHeartbeat is the [journal.Status.Heartbeat] at which the leader last failed a request.
+	failedHeartbeat atomic.Uint64
 }
 
-func (v *volume) newLink(a Access) *link {
-	l := &link{Access: a, origins: v.service.cfg.Origins}
+func (pw *prefixWorker) newLink(a Access) *link {
+	l := &link{Access: a, worker: pw, origins: pw.service.cfg.Origins}
 	l.log = journal.NewLog(journal.Config{
-		Prefix: a.Prefix, Volume: v.id, Keys: v.service.cfg.Keys, Cache: &v.cache, Observe: v.observe,
-		Open: func() (objstore.Register, error) { return l.writer() },
+		Prefix:   a.Prefix,
+		PrefixID: pw.id,
+		Node:     pw.service.self,
+		Keys:     pw.service.cfg.Keys,
+		Cache:    &pw.cache,
+		Observe:  pw.observeState,
+		Open:     func() (objstore.Register, error) { return l.writer() },
 	})
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.uri = strings.TrimSuffix(a.Bucket.Object(objstore.Info{Key: a.Prefix}).URI(), "/")
+	pw.mu.Lock()
+	defer pw.mu.Unlock()
+	pw.uri = strings.TrimSuffix(a.Bucket.Object(objstore.Info{Key: a.Prefix}).URI(), "/")
 	return l
 }
 
@@ -122,15 +131,20 @@ func (l *link) update(ctx context.Context, change func(*journal.State) error) (*
 	}
 }
 
-// reread reads the journal after a random delay that doubles with each attempt, up to 1 s.
+// retryDelay returns a random delay whose limit doubles with each attempt, up to 1 s.
+func retryDelay(attempt int) time.Duration {
+	return rand.N(backoff.Exponential(4*time.Millisecond, time.Second, attempt))
+}
+
+// reread reads the journal after a [retryDelay].
 func (l *link) reread(ctx context.Context, attempt int) (*journal.State, error) {
-	if err := backoff.Sleep(ctx, rand.N(backoff.Exponential(4*time.Millisecond, time.Second, attempt))); err != nil {
+	if err := backoff.Sleep(ctx, retryDelay(attempt)); err != nil {
 		return nil, err
 	}
 	return l.log.Read(ctx)
 }
 
-// links holds the credentials that a node has for a volume.
+// links holds the credentials that a node has for a prefix.
 type links struct {
 	mounts   []*link
 	spec     []byte // from the latest mount or peer that wrote
@@ -139,46 +153,54 @@ type links struct {
 	failures int    // selects the credentials for background work
 }
 
-func (v *volume) saveSpec(spec []byte) error {
-	v.mu.Lock()
-	v.links.spec = spec
-	v.mu.Unlock()
-	return v.service.blobs.SaveSpec(v.id, spec)
+// reachLeader reports whether a poll is likely to be answered from memory.
+func (ls *links) reachLeader(s journal.Status) bool {
+	failed := func(l *link) bool { return l != nil && l.failedHeartbeat.Load() == s.Heartbeat }
+	return s.Leader != "" && !failed(ls.restored) && !slices.ContainsFunc(ls.mounts, failed)
+}
+
+func (pw *prefixWorker) saveSpec(spec []byte) error {
+	pw.mu.Lock()
+	pw.links.spec = spec
+	pw.mu.Unlock()
+	return pw.service.blobs.SaveSpec(pw.id, spec)
 }
 
 // connect returns the link for background work. After each failure it tries other credentials.
-func (v *volume) connect(ctx context.Context) (*link, error) {
-	v.mu.Lock()
-	ls := v.links
-	v.mu.Unlock()
-	if i := ls.failures % (len(ls.mounts) + 1); i < len(ls.mounts) {
+func (pw *prefixWorker) connect(ctx context.Context) (*link, error) {
+	pw.mu.Lock()
+	ls := pw.links
+	pw.mu.Unlock()
+	i := ls.failures % (len(ls.mounts) + 1)
+	if i < len(ls.mounts) {
 		return ls.mounts[i], nil
 	}
 	if ls.restored != nil && bytes.Equal(ls.restored.Spec(), ls.spec) {
 		return ls.restored, nil
 	}
-	a, release, err := v.service.cfg.Connect(ctx, ls.spec)
-	if err == nil && volumeID(a.Bucket, a.Prefix) != v.id {
+	a, release, err := pw.service.cfg.Connect(ctx, ls.spec)
+	if err == nil && prefixID(a.Bucket, a.Prefix) != pw.id {
 		release()
 		err = errors.New("this node's configuration selects another origin")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("no credentials for the volume: %w", err)
+		return nil, fmt.Errorf("no credentials for the prefix: %w", err)
 	}
 	a.Spec = func() []byte { return ls.spec }
-	l := v.newLink(a)
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.links.release()
-	v.links.restored, v.links.release = l, release
+	l := pw.newLink(a)
+	pw.mu.Lock()
+	defer pw.mu.Unlock()
+	pw.links.release()
+	pw.links.restored = l
+	pw.links.release = release
 	return l, nil
 }
 
 // linkOf returns a link with the given identity, or nil.
-func (v *volume) linkOf(id chunk.Identity) *link {
-	v.mu.Lock()
-	candidates := append(slices.Clone(v.links.mounts), v.links.restored)
-	v.mu.Unlock()
+func (pw *prefixWorker) linkOf(id chunk.Identity) *link {
+	pw.mu.Lock()
+	candidates := append(slices.Clone(pw.links.mounts), pw.links.restored)
+	pw.mu.Unlock()
 	for _, l := range candidates {
 		if l != nil && l.Identity() == id {
 			return l
@@ -188,27 +210,29 @@ func (v *volume) linkOf(id chunk.Identity) *link {
 }
 
 // shareSpec offers working credentials to the holders of pending data, whose own may have expired.
-func (v *volume) shareSpec(ctx context.Context, l *link, s *journal.State) {
+func (pw *prefixWorker) shareSpec(ctx context.Context, l *link, s *journal.State) {
 	holders := make(map[string]bool)
 	for _, op := range s.Pending() {
 		if op.Blob.ID != "" && s.Authentic {
-			holders[op.Blob.Holders[0]], holders[op.Blob.Holders[1]] = true, true
+			holders[op.Blob.Holders[0]] = true
+			holders[op.Blob.Holders[1]] = true
 		}
 	}
-	req := &writebackpb.OfferSpecRequest{Volume: v.id, Spec: l.Spec()}
+	req := &writebackpb.OfferSpecRequest{PrefixId: pw.id, Spec: l.Spec()}
 	offer := func(conn grpc.ClientConnInterface) (*writebackpb.OfferSpecResponse, error) {
 		return writebackpb.NewWriteBackClient(conn).OfferSpec(ctx, req)
 	}
-	rpc.Gather(v.service.cfg.Endpoint, slices.Collect(maps.Keys(holders)), offer)
+	rpc.Gather(pw.service.cfg.Endpoint, slices.Collect(maps.Keys(holders)), offer)
 }
 
 func (s server) OfferSpec(
 	_ context.Context, req *writebackpb.OfferSpecRequest,
 ) (*writebackpb.OfferSpecResponse, error) {
-	if v := s.lookup(req.Volume); v == nil || v.problem() == "" {
+	pw := s.lookup(req.PrefixId)
+	if pw == nil || pw.problem() == "" {
 		return &writebackpb.OfferSpecResponse{}, nil
 	}
-	release, err := s.accept(req.Volume, "", req.Spec)
+	release, err := s.accept(req.PrefixId, "", req.Spec)
 	if err == nil {
 		release()
 	}

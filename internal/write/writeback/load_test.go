@@ -67,7 +67,7 @@ func TestBatchingResumesAfterLeaderPause(t *testing.T) {
 		c.setFault(nil)
 		leader := c.proc(0).node
 		leader.Frozen.Store(true)
-		time.AfterFunc(appendTimeout+time.Second/2, func() { leader.Frozen.Store(false) })
+		time.AfterFunc(leaderAckTimeout+time.Second/2, func() { leader.Frozen.Store(false) })
 		start := time.Now()
 		c.ranks(199, 1, func(m mount, rank string) error { return m.save(rank, "") })
 		if c.Logf("pause %v", time.Since(start)); time.Since(start) > 12*time.Second {
@@ -86,6 +86,7 @@ func (c *cluster) fillJournal(applied bool) {
 			s.Applied = len(s.Ops)
 		}
 	})
+	time.Sleep(journal.ReadLease) // as any writer of the journal must
 }
 
 func TestFullJournal(t *testing.T) {

@@ -99,6 +99,7 @@ func request[T any](ctx context.Context, c connection, op, key string, f func() 
 	if ctx.Err() != nil || c.p.dead.Load() || c.p.offline.Load() {
 		return zero, errors.Join(errInjected, backoff.Sleep(ctx, time.Second))
 	}
+	cluster.limits.Load().admit(op)
 	time.Sleep(cluster.latency())
 	c.locked(func() {
 		if c.fault != nil {
@@ -123,7 +124,9 @@ func (c connection) Head(ctx context.Context, key string) (objstore.Info, error)
 }
 
 func (c connection) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-	req.Limit = 3
+	if c.p.c.limits.Load() == nil {
+		req.Limit = 3
+	}
 	return request(ctx, c, "read", req.Prefix, func() (objstore.Page, error) { return c.mem.List(ctx, req) })
 }
 
@@ -149,16 +152,20 @@ func (c connection) ListTree(ctx context.Context, dir string) (files []objstore.
 	return files, dirs, err
 }
 
-func (c connection) Load(ctx context.Context, key, _ string, _ int64) (data []byte, version string, err error) {
+func (c connection) Load(ctx context.Context, key, known string, _ int64) (data []byte, version string, err error) {
 	version, err = request(ctx, c, "read", key, func() (string, error) {
 		info, err := c.mem.Head(ctx, key)
-		data = []byte(c.content[key])
+		if info.ETag != known {
+			data = []byte(c.content[key])
+		}
 		return info.ETag, err
 	})
+	c.p.c.limits.Load().transferJournal(len(data), 0)
 	return data, version, err
 }
 
 func (c connection) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
+	c.p.c.limits.Load().transferJournal(0, len(data))
 	return request(ctx, c, "swap", key, func() (string, error) {
 		if c.swaps++; c.tamper != nil && key == journalKey {
 			if changed := string(c.tamper(data)); changed != string(data) {

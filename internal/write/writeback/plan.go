@@ -29,11 +29,14 @@ func tasksOf(s *journal.State) (tasks []task, open int) {
 		if op.Done {
 			continue
 		}
-		if i, ok := appends[op.Key]; ok && op.IsAppend {
-			tasks[i].ops, tasks[i].end = append(tasks[i].ops, op), position
+		i, isOpen := appends[op.Key]
+		if isOpen && op.IsAppend {
+			tasks[i].ops = append(tasks[i].ops, op)
+			tasks[i].end = position
 			continue
 		}
-		if tasks = append(tasks, task{[]*journal.Op{op}, position, position}); op.IsAppend {
+		tasks = append(tasks, task{[]*journal.Op{op}, position, position})
+		if op.IsAppend {
 			appends[op.Key] = len(tasks) - 1
 		} else {
 			clear(appends)
@@ -53,30 +56,64 @@ func plan(s *journal.State, now time.Time) (groups [][]task, wait time.Duration)
 	tasks, open := tasksOf(s)
 	if open < len(tasks) {
 		oldest := slices.MinFunc(tasks[open:], func(a, b task) int { return cmp.Compare(a.start, b.start) })
-		if age := now.Sub(time.Unix(0, oldest.first().Time)); age >= 0 && age < appendDelay {
-			tasks, wait = tasks[:open], appendDelay-age
+		age := now.Sub(time.Unix(0, oldest.first().Time))
+		if age >= 0 && age < appendDelay {
+			tasks = tasks[:open]
+			wait = appendDelay - age
 		}
 	}
-	names := make(map[string]bool)
-	var start, end uint64 // the least of each among the tasks of the last group
-	postponed := false    // a task of the last group has to wait for the next plan
+	p := planner{names: make(map[string]bool)}
 	for _, t := range tasks {
-		op := t.last()
-		// Only an append may overtake the earlier operations of a task.
-		if len(groups) == 0 || op.After > end || op.After > start && !op.IsAppend {
-			if postponed || len(groups) > 0 && isLarge(op) { // record the progress before a long wait
-				break
-			}
-			groups, start, end = append(groups, nil), t.start, t.end
-		}
-		if start = min(start, t.start); names[op.Name()] || names[op.From] {
-			postponed = true
-		} else {
-			groups[len(groups)-1] = append(groups[len(groups)-1], t)
-		}
-		if names[op.Name()] = true; op.From != "" {
-			names[op.From] = true
+		if !p.add(t) {
+			break
 		}
 	}
-	return groups, wait
+	return p.groups, wait
+}
+
+// A groupState describes the last group of a plan.
+type groupState int
+
+const (
+	noGroup         groupState = iota
+	groupComplete              // it has every task that was offered
+	groupIncomplete            // a task has to wait for the next plan, and so do all later groups
+)
+
+// A planner divides tasks into groups.
+type planner struct {
+	groups     [][]task
+	state      groupState
+	start, end uint64          // the least of each among the tasks of the last group
+	names      map[string]bool // of all tasks so far
+}
+
+// add offers the next task. It reports whether the plan can take more.
+func (p *planner) add(t task) bool {
+	op := t.last()
+	// Only an append may overtake the earlier operations of a task.
+	follows := op.After > p.end || op.After > p.start && !op.IsAppend
+	switch {
+	case p.state == groupIncomplete && follows:
+		return false
+	case p.state == groupComplete && follows && isLarge(op): // record the progress before a long wait
+		return false
+	case p.state == noGroup || follows:
+		p.groups = append(p.groups, nil)
+		p.state = groupComplete
+		p.start = t.start
+		p.end = t.end
+	}
+	p.start = min(p.start, t.start)
+	if p.names[op.Name()] || p.names[op.From] {
+		p.state = groupIncomplete
+	} else {
+		last := len(p.groups) - 1
+		p.groups[last] = append(p.groups[last], t)
+	}
+	p.names[op.Name()] = true
+	if op.From != "" {
+		p.names[op.From] = true
+	}
+	return true
 }

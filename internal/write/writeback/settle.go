@@ -15,108 +15,120 @@ import (
 )
 
 // runSettle moves the content of applied operations to the cache and frees unused blobs.
-func (v *volume) runSettle(ctx context.Context) {
-	var position uint64
-	var last *journal.State
-	var lastAt time.Time
+func (pw *prefixWorker) runSettle(ctx context.Context) {
+	var position, revision uint64
+	revisedAt := time.Now()
 	for ctx.Err() == nil {
-		s, changed := v.current()
-		if s != last {
-			last, lastAt = s, time.Now()
-		}
-		if s.Epoch == "" {
+		own, changed := pw.currentShare()
+		if own.Epoch == "" {
 			_ = backoff.SleepOrWake(ctx, idlePoll, changed)
 			continue
 		}
-		l, err := v.connect(ctx)
+		if own.Revision != revision {
+			revision = own.Revision
+			revisedAt = time.Now()
+		}
+		l, err := pw.connect(ctx)
 		// A forged journal could assign any content to a version that others read.
-		if err == nil && s.Authentic {
-			v.updateCache(ctx, l, s, position)
+		if err == nil && own.Authentic {
+			pw.updateCache(ctx, l, own.View, position)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		removed, orphans := v.collect(s)
-		if removed || position != s.Head() {
-			position = s.Head()
-			v.modify(func() { v.settled = position })
+		removed, orphans := pw.collect(own)
+		if removed || position != own.Head {
+			position = own.Head
+			pw.modify(func() { pw.settled = position })
 		}
-		if orphans && err == nil && time.Since(lastAt) >= journal.MaxTick {
-			lastAt = time.Now()
-			_, _ = l.update(ctx, func(*journal.State) error { return nil }) // advances the clock
+		status, _ := pw.current()
+		if orphans && err == nil && status.Revision == revision && time.Since(revisedAt) >= journal.MaxTick {
+			revisedAt = time.Now()
+			_ = l.tick(ctx) // polls report the errors
 		}
 		_ = backoff.SleepOrWake(ctx, journal.MaxTick, changed)
 	}
 }
 
 func (s server) Settled(_ context.Context, req *writebackpb.SettledRequest) (*writebackpb.SettledResponse, error) {
-	v := s.lookup(req.Volume)
-	if v == nil {
-		return nil, errUnknownVolume
+	pw := s.lookup(req.PrefixId)
+	if pw == nil {
+		return nil, errUnknownPrefix
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return &writebackpb.SettledResponse{Position: v.settled}, nil
+	pw.mu.Lock()
+	defer pw.mu.Unlock()
+	return &writebackpb.SettledResponse{Position: pw.settled}, nil
 }
 
 // hasSettled reports whether node has updated the cache for the operation at a position. It returns
 // fallback if the node does not say.
-func (v *volume) hasSettled(ctx context.Context, node string, position uint64, fallback bool) bool {
-	req := &writebackpb.SettledRequest{Volume: v.id}
-	settled, err := v.service.peer(node).Settled(ctx, req, rpc.Timeout(settledTimeout))
+func (pw *prefixWorker) hasSettled(ctx context.Context, node string, position uint64, fallback bool) bool {
+	req := &writebackpb.SettledRequest{PrefixId: pw.id}
+	settled, err := pw.service.peer(node).Settled(ctx, req, rpc.Timeout(settledTimeout))
 	if err != nil {
 		return fallback
 	}
 	return settled.Position > position
 }
 
-// lastUses returns the index in s.Ops of the last operation that refers to each blob.
-func lastUses(s *journal.State) map[string]int {
-	last := make(map[string]int)
-	for i := range s.Ops {
-		last[s.Ops[i].Blob.ID] = i
+// lastUses returns the position of the last operation in v that refers to each blob.
+func lastUses(v *journal.View) map[string]uint64 {
+	last := make(map[string]uint64)
+	for i := range v.Entries {
+		last[v.Entries[i].Blob.ID] = v.Entries[i].Position
 	}
 	return last
 }
 
 // collect removes the blobs that no operation needs now or can need later. That is permanent, so
-// s may be outdated. It reports whether blobs remain that s does not mention.
-func (v *volume) collect(s *journal.State) (removed, orphans bool) {
-	last := lastUses(s)
+// own may be outdated. It reports whether blobs remain that the journal does not mention.
+func (pw *prefixWorker) collect(own *share) (removed, orphans bool) {
+	last := lastUses(own.View)
 	var errs []error
-	for _, b := range v.service.blobs.Blobs(v.id) {
-		switch i, used := last[b.ID]; {
-		case used && i < s.Applied, !used && s.Clock > b.Deadline:
-			err := v.service.blobs.Remove(v.id, b.ID)
-			errs, removed = append(errs, err), removed || err == nil
+	for _, b := range own.blobs {
+		position, used := last[b.ID]
+		_, held := pw.service.blobs.Lookup(pw.id, b.ID)
+		switch {
+		case !held:
+		case used && position < own.Head, !used && own.Clock > b.Deadline:
+			err := pw.service.blobs.Remove(pw.id, b.ID)
+			errs = append(errs, err)
+			removed = removed || err == nil
 		case !used:
 			orphans = true
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		v.service.cfg.Logger.Warn("cannot remove uploaded files", "error", err)
+		pw.service.cfg.Logger.Warn("cannot remove uploaded files", "error", err)
 	}
 	return removed, orphans
 }
 
 // isPrimary reports whether this node is the first live holder of the blob of op.
-func (v *volume) isPrimary(op *journal.Op) bool {
-	s, writer := v.service, op.Blob.Holders[0]
-	_, held := s.blobs.Lookup(v.id, op.Blob.ID)
+func (pw *prefixWorker) isPrimary(op *journal.Op) bool {
+	s := pw.service
+	writer := op.Blob.Holders[0]
+	_, held := s.blobs.Lookup(pw.id, op.Blob.ID)
 	return held && (writer == s.self || !s.isAlive(writer))
 }
 
 // updateCache processes the applied operations from a position on.
-func (v *volume) updateCache(ctx context.Context, l *link, s *journal.State, position uint64) {
-	cache, last := v.service.cache, lastUses(s)
-	for i := len(s.Ops) - len(s.Since(position)); i < s.Applied && ctx.Err() == nil; i++ {
-		op := &s.Ops[i]
-		own, result := op.Node == v.service.self, l.Bucket.Object(objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size})
-		final := last[op.Blob.ID] == i && v.isPrimary(op)
+func (pw *prefixWorker) updateCache(ctx context.Context, l *link, v *journal.View, position uint64) {
+	cache := pw.service.cache
+	last := lastUses(v)
+	for i := 0; i < len(v.Entries) && ctx.Err() == nil; i++ {
+		e := &v.Entries[i]
+		if e.Position < position || e.Position >= v.Head {
+			continue
+		}
+		op := &e.Op
+		own := op.Node == pw.service.self
+		result := l.Bucket.Object(objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size})
+		final := last[op.Blob.ID] == e.Position && pw.isPrimary(op)
 		switch {
 		case op.Result == "":
 		case final:
-			cache.Seed(ctx, result, &sharedReader{open: func() io.ReaderAt { return v.content(ctx, op) }})
+			cache.Seed(ctx, result, &sharedReader{open: func() io.ReaderAt { return pw.content(ctx, op) }})
 		case own && op.Kind == journal.Copy:
 			cache.Copy(ctx, l.Bucket.Object(objstore.Info{Key: op.From, ETag: op.FromVersion, Size: op.Size}), result)
 		}

@@ -332,7 +332,7 @@ func (b *bucket) file(name string) string {
 // the loss of one node.
 //
 // SEMANTICS D9: With peer durability, a change reaches the origin only after every change to the
-// volume that was acknowledged before it started, on any node. The exception is an append that
+// prefix that was acknowledged before it started, on any node. The exception is an append that
 // another append to the same file supersedes: appends to other files may overtake it.
 func TestFaultSchedules(t *testing.T) {
 	var out outcome

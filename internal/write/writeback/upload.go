@@ -26,11 +26,15 @@ const (
 	abortTimeout = 5 * time.Second
 )
 
+var errNotPending = errors.New("the upload is not pending")
+
 // isLarge reports whether op is uploaded by a holder, as opposed to in one request by the leader.
 func isLarge(op *journal.Op) bool { return op.Kind == journal.Put && op.Size > replica.PieceBytes }
 
 // An upload is a file that this node transfers to the origin without making it visible.
 type upload struct {
+	entry  journal.Entry
+	epoch  string
 	cancel context.CancelFunc // nil until the upload starts; guarded by uploads.mu
 	sent   atomic.Int64       // bytes
 	done   chan struct{}
@@ -45,56 +49,37 @@ type uploads struct {
 	byID map[string]*upload
 }
 
-func (v *volume) content(ctx context.Context, op *journal.Op) io.ReaderAt {
-	return v.service.blobs.Reader(ctx, v.id, op.Blob.ID, op.Size, op.Blob.Holders)
+func (pw *prefixWorker) content(ctx context.Context, op *journal.Op) io.ReaderAt {
+	return pw.service.blobs.Reader(ctx, pw.id, op.Blob.ID, op.Size, op.Blob.Holders)
 }
 
-// remainingBytes returns the size of ops, less what this node has uploaded of them.
-func (v *volume) remainingBytes(ops []journal.Op) (n int64) {
-	v.uploads.mu.Lock()
-	defer v.uploads.mu.Unlock()
-	for i := range ops {
-		if ops[i].Kind != journal.Put || ops[i].Done {
-			continue
-		}
-		n += ops[i].Size
-		if u := v.uploads.byID[ops[i].ID]; u != nil {
-			n -= u.sent.Load()
+// sentBytes returns how much this node has uploaded of the operations from position start up to end.
+func (t *uploads) sentBytes(start, end uint64) (n int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, u := range t.byID {
+		if start <= u.entry.Position && u.entry.Position < end {
+			n += u.sent.Load()
 		}
 	}
 	return n
 }
 
 // runUploads starts this node's uploads, oldest first, and those that the leader asks for.
-func (v *volume) runUploads(ctx context.Context) {
+func (pw *prefixWorker) runUploads(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	for t := &v.uploads; ctx.Err() == nil; {
+	t := &pw.uploads
+	for ctx.Err() == nil {
 		t.mu.Lock()
-		s, changed := v.current()
-		pending, wanted := s.Pending(), make(map[string]bool)
-		for i := range pending {
-			op := pending[i]
-			if op.Done {
-				continue
-			}
-			if t.byID[op.ID] == nil && isLarge(&op) && !op.IsAppend && t.running.Load() < parallelUploads && v.isPrimary(&op) {
-				t.byID[op.ID] = &upload{done: make(chan struct{})}
-			}
-			u := t.byID[op.ID]
-			if u == nil {
-				continue
-			}
-			if wanted[op.ID] = true; u.cancel == nil {
+		own, changed := pw.currentShare()
+		pw.planUploads(own)
+		for _, u := range t.byID {
+			if u.cancel == nil {
 				uploadCtx, cancel := context.WithCancel(ctx)
 				u.cancel = cancel
 				t.running.Add(1)
-				tasks.Go(func() { v.upload(uploadCtx, &op, s.Head()+uint64(i), u) })
-			}
-		}
-		for id := range t.byID {
-			if !wanted[id] {
-				t.remove(id)
+				tasks.Go(func() { pw.upload(uploadCtx, u) })
 			}
 		}
 		t.mu.Unlock()
@@ -102,31 +87,55 @@ func (v *volume) runUploads(ctx context.Context) {
 	}
 }
 
+// planUploads adds the uploads that should start and removes those that are no longer needed. It
+// requires pw.uploads.mu.
+func (pw *prefixWorker) planUploads(own *share) {
+	t := &pw.uploads
+	status, _ := pw.current()
+	for id, u := range t.byID {
+		if u.epoch != status.Epoch || u.entry.Position < status.Head {
+			t.remove(id)
+		}
+	}
+	slots := parallelUploads - t.running.Load()
+	for i := 0; i < len(own.Entries) && slots > 0 && own.Epoch == status.Epoch; i++ {
+		e := &own.Entries[i]
+		isDue := e.Position >= status.Head && !e.Done && isLarge(&e.Op) && !e.IsAppend
+		if isDue && t.byID[e.ID] == nil && pw.isPrimary(&e.Op) {
+			t.byID[e.ID] = &upload{entry: *e, epoch: own.Epoch, done: make(chan struct{})}
+			slots--
+		}
+	}
+}
+
 // remove requires t.mu.
 func (t *uploads) remove(id string) {
-	if cancel := t.byID[id].cancel; cancel != nil {
+	cancel := t.byID[id].cancel
+	if cancel != nil {
 		cancel()
 	}
 	delete(t.byID, id)
 }
 
-// upload prepares op, which has the given position, and keeps the result at the origin until ctx is done.
-func (v *volume) upload(ctx context.Context, op *journal.Op, position uint64, u *upload) {
+// upload prepares u and keeps the result at the origin until ctx is done.
+func (pw *prefixWorker) upload(ctx context.Context, u *upload) {
+	op := &u.entry.Op
 	var w objstore.Publisher
-	l, err := v.connect(ctx)
+	l, err := pw.connect(ctx)
 	if err == nil {
 		w, err = l.writer()
 	}
 	if err == nil {
-		u.token, err = at(w, position).Prepare(ctx, objstore.Upload{
+		u.token, err = at(w, u.entry.Position).Prepare(ctx, objstore.Upload{
 			Key: op.Key, Size: op.Size, TempDir: l.Prefix,
-			Open: func() io.ReaderAt { return v.content(ctx, op) }, Progress: func(n int64) { u.sent.Add(n) },
+			Open: func() io.ReaderAt { return pw.content(ctx, op) }, Progress: func(n int64) { u.sent.Add(n) },
 		})
 	}
 	u.err = err
 	close(u.done)
-	v.uploads.running.Add(-1)
-	if v.wake(); err != nil {
+	pw.uploads.running.Add(-1)
+	pw.wake()
+	if err != nil {
 		u.sent.Store(0)
 		return
 	}
@@ -137,36 +146,27 @@ func (v *volume) upload(ctx context.Context, op *journal.Op, position uint64, u 
 }
 
 func (s server) Upload(ctx context.Context, req *writebackpb.UploadRequest) (*writebackpb.UploadResponse, error) {
-	v := s.lookup(req.Volume)
-	if v == nil {
-		return nil, errUnknownVolume
+	pw := s.lookup(req.PrefixId)
+	if pw == nil {
+		return nil, errUnknownPrefix
 	}
-	token, err := v.awaitUpload(ctx, string(req.OpId), string(req.RejectedToken))
+	token, err := pw.awaitUpload(ctx, string(req.OpId), string(req.RejectedToken))
 	return &writebackpb.UploadResponse{Token: []byte(token)}, err
 }
 
 // awaitUpload starts the upload of an operation if necessary. It returns the upload's token, or ""
 // if there is none after uploadWait. It discards an upload whose token the origin has rejected.
-func (v *volume) awaitUpload(ctx context.Context, id, rejected string) (string, error) {
-	if state, _ := v.current(); state.Find(id) == nil {
-		if err := v.poll(ctx); err != nil {
-			return "", err
-		}
+func (pw *prefixWorker) awaitUpload(ctx context.Context, id, rejected string) (string, error) {
+	u, err := pw.startUpload(ctx, id)
+	if err != nil {
+		return "", err
 	}
-	t := &v.uploads
-	t.mu.Lock()
-	u := t.byID[id]
-	if u == nil {
-		u = &upload{done: make(chan struct{})}
-		t.byID[id] = u
-		v.wake()
-	}
-	t.mu.Unlock()
-	err := backoff.SleepOrWake(ctx, uploadWait, u.done)
+	err = backoff.SleepOrWake(ctx, uploadWait, u.done)
+	t := &pw.uploads
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byID[id] != u {
-		return "", errors.New("the upload is not pending")
+		return "", errNotPending
 	}
 	select {
 	case <-u.done:
@@ -180,13 +180,47 @@ func (v *volume) awaitUpload(ctx context.Context, id, rejected string) (string, 
 	return u.token, nil
 }
 
+// startUpload returns the upload of an operation, which it adds if necessary.
+func (pw *prefixWorker) startUpload(ctx context.Context, id string) (*upload, error) {
+	t := &pw.uploads
+	t.mu.Lock()
+	u := t.byID[id]
+	t.mu.Unlock()
+	if u != nil {
+		return u, nil
+	}
+	l, err := pw.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	q := journal.Query{IDs: []string{id}}
+	v, err := l.view(ctx, q)
+	if err == nil && v.Find(id) == nil { // the leader applies an operation before it is acknowledged
+		v, err = l.freshView(ctx, q)
+	}
+	if err != nil {
+		return nil, err
+	}
+	e := v.Find(id)
+	if e == nil {
+		return nil, errNotPending
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byID[id] == nil {
+		t.byID[id] = &upload{entry: *e, epoch: v.Epoch, done: make(chan struct{})}
+		pw.wake()
+	}
+	return t.byID[id], nil
+}
+
 // token waits until a node has uploaded op. If no holder can, this node reads the content from them.
-func (v *volume) token(ctx context.Context, op *journal.Op, rejected string) (token string, err error) {
-	req := &writebackpb.UploadRequest{Volume: v.id, OpId: []byte(op.ID), RejectedToken: []byte(rejected)}
-	for _, node := range append(op.Blob.Holders[:2:2], v.service.self) {
+func (pw *prefixWorker) token(ctx context.Context, op *journal.Op, rejected string) (token string, err error) {
+	req := &writebackpb.UploadRequest{PrefixId: pw.id, OpId: []byte(op.ID), RejectedToken: []byte(rejected)}
+	for _, node := range append(op.Blob.Holders[:2:2], pw.service.self) {
 		for err = nil; token == "" && err == nil; {
 			var resp *writebackpb.UploadResponse
-			resp, err = v.service.peer(node).Upload(ctx, req, rpc.Timeout(uploadTimeout))
+			resp, err = pw.service.peer(node).Upload(ctx, req, rpc.Timeout(uploadTimeout))
 			token = string(resp.GetToken())
 		}
 		if err == nil || ctx.Err() != nil {

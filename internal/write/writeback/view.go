@@ -3,6 +3,7 @@ package writeback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -23,68 +24,127 @@ func infoOf(op *journal.Op) objstore.Info {
 	return objstore.Info{Key: op.Key, Size: op.Size, ETag: op.Version(), ModTime: time.Unix(0, op.Time)}
 }
 
-// stat returns the version of key in s or, if s has none, at the origin. The journal must be read
+// about returns the query that [Client.stat] and [Client.expect] need for the given versions.
+func (c *Client) about(versions ...objstore.Info) journal.Query {
+	var q journal.Query
+	for _, info := range versions {
+		q.Keys = append(q.Keys, info.Key)
+		id, _, isPending := journal.ParseVersion(c.Resolve(info.ETag))
+		if isPending {
+			q.IDs = append(q.IDs, id)
+		}
+	}
+	return q
+}
+
+// viewToRead returns a view for a lookup. It is empty if the journal is unusable, because programs
+// take a failed lookup to mean that their checkpoint does not exist.
+func (c *Client) viewToRead(ctx context.Context, q journal.Query) (*journal.View, error) {
+	v, err := c.link.view(ctx, q)
+	if err == nil && v.Epoch != c.epoch { // it may come from a lease that is older than the mount
+		v, err = c.link.freshView(ctx, q)
+	}
+	if errors.Is(err, journal.ErrUnusable) {
+		c.warnings.Do(func() { c.worker.service.cfg.Logger.Error("showing only uploaded files", "error", err) })
+		return new(journal.View), nil
+	}
+	return v, err
+}
+
+// stat returns the version of key in v or, if v has none, at the origin. The journal must be read
 // first, because an operation leaves it only after it has reached the origin.
-func (c *Client) stat(ctx context.Context, s *journal.State, key string) (objstore.Info, error) {
-	if op := s.Last(key); op != nil {
+func (c *Client) stat(ctx context.Context, v *journal.View, key string) (objstore.Info, error) {
+	op := v.LastPending(key)
+	if op != nil {
 		return infoOf(op), nil
 	}
 	return c.link.head(ctx, key)
 }
 
 // Head implements [objstore.Metadata].
-func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (info objstore.Info, _ time.Duration, err error) {
-	s, err := c.link.log.Read(ctx)
-	if err == nil {
-		info, err = c.stat(ctx, s, key)
+func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+	v, err := c.viewToRead(ctx, journal.Query{Keys: []string{key}})
+	if err != nil {
+		return objstore.Info{}, 0, err
 	}
-	if err == nil && journal.IsPending(info.ETag) && c.link.Bucket.IsShared() {
-		_, err = c.link.head(ctx, key) // reading the journal does not imply permission for the key
+	fresh := objstore.Query{Bucket: c.link.Bucket}
+	op := v.LastPending(key)
+	if op == nil {
+		return c.metadata.Head(ctx, fresh, key)
 	}
-	if err == nil && info.ETag == "" {
-		err = fmt.Errorf("head %q: %w", key, objstore.ErrNotExist)
+	if op.Removes() {
+		return objstore.Info{}, 0, fmt.Errorf("head %q: %w", key, objstore.ErrNotExist)
 	}
-	info.ETag = c.Resolve(info.ETag) // also makes the volume follow the version
-	return info, 0, err
-}
-
-// pendingUnder returns the last pending operation for each key with the given prefix.
-func pendingUnder(s *journal.State, prefix string) map[string]*journal.Op {
-	ops, pending := make(map[string]*journal.Op), s.Pending()
-	for i := range pending {
-		if strings.HasPrefix(pending[i].Key, prefix) {
-			ops[pending[i].Key] = &pending[i]
+	if c.link.Bucket.IsShared() { // reading the journal does not imply permission for the key
+		_, _, err := c.metadata.Head(ctx, fresh, key)
+		if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+			return objstore.Info{}, 0, err
 		}
 	}
-	return ops
+	info := infoOf(op)
+	info.ETag = c.Resolve(info.ETag) // also makes the worker follow the version
+	return info, 0, nil
 }
 
-// List implements [objstore.Metadata] for the delimiter "/". The first page includes all pending
-// entries, so it can exceed the limit, and an entry can appear twice.
-func (c *Client) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	s, err := c.link.log.Read(ctx)
+// restartToken continues a listing whose first page had only some of the pending entries.
+const restartToken = "\x00restart"
+
+// List implements [objstore.Metadata] for the delimiter "/". One page includes all pending entries,
+// so it can exceed the limit, and an entry can appear twice. A request with a limit gets a few of them
+// first, so that a test for the existence of a large directory stays cheap.
+func (c *Client) List(
+	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
+	q := journal.Query{Dir: req.Prefix, Scope: journal.AllEntries}
+	if req.Token == "" && req.Limit > 0 {
+		q.Scope = journal.FirstEntries
+	}
+	v, err := c.viewToRead(ctx, q)
 	if err != nil {
 		return objstore.Page{}, 0, err
 	}
-	page, err := c.list(ctx, s, req)
-	return page, 0, err
-}
-
-func (c *Client) list(ctx context.Context, s *journal.State, req objstore.ListRequest) (objstore.Page, error) {
-	ops := pendingUnder(s, req.Prefix)
-	if req.Token != "" && len(ops) > 0 {
+	if req.Token != "" && len(v.Entries) > 0 {
 		req.Limit = 0 // skip deleted entries quickly
 	}
-	page, err := c.link.list(ctx, req)
-	if err != nil {
-		return page, err
+	if req.Token == restartToken {
+		req.Token = ""
 	}
-	removed := func(key string) bool { return ops[key] != nil && ops[key].Removes() }
-	page.Prefixes = slices.DeleteFunc(page.Prefixes, removed)
-	page.Objects = slices.DeleteFunc(page.Objects, func(info objstore.Info) bool { return removed(info.Key) })
+	stored, _, err := c.metadata.List(ctx, objstore.Query{Bucket: c.link.Bucket}, req)
+	if err != nil {
+		return objstore.Page{}, 0, err
+	}
+	return overlayPage(v, req, stored), 0, nil
+}
+
+// overlayPage applies v to the origin's response to req.
+func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page) objstore.Page {
+	ops := v.PendingUnder(req.Prefix)
+	isFirst := req.Token == ""
+	page := objstore.Page{Next: stored.Next}
+	if v.LastKey != "" {
+		page.Next = restartToken
+	}
+	mayExist := func(key string) bool {
+		return (v.LastKey == "" || key <= v.LastKey) && (ops[key] == nil || !ops[key].Removes())
+	}
+	for _, dir := range stored.Prefixes {
+		if mayExist(dir) {
+			page.Prefixes = append(page.Prefixes, dir)
+		}
+	}
+	for _, info := range stored.Objects {
+		switch {
+		case !mayExist(info.Key):
+		case ops[info.Key] == nil:
+			page.Objects = append(page.Objects, info)
+		case !isFirst:
+			page.Objects = append(page.Objects, infoOf(ops[info.Key]))
+		}
+	}
 	for key, op := range ops {
-		switch name, _, nested := strings.Cut(key[len(req.Prefix):], "/"); {
-		case op.Removes() || req.Token != "":
+		name, _, nested := strings.Cut(key[len(req.Prefix):], "/")
+		switch {
+		case op.Removes() || !isFirst:
 		case nested:
 			page.Prefixes = append(page.Prefixes, req.Prefix+name+"/")
 		default:
@@ -92,25 +152,27 @@ func (c *Client) list(ctx context.Context, s *journal.State, req objstore.ListRe
 		}
 	}
 	slices.SortFunc(page.Objects, func(a, b objstore.Info) int { return strings.Compare(a.Key, b.Key) })
-	return page, nil
+	return page
 }
 
 // Resolve returns the tag that a version has now. It changes once, when the version is uploaded.
-func (c *Client) Resolve(version string) string { return c.volume.resolve(version) }
+func (c *Client) Resolve(version string) string { return c.worker.resolve(version) }
 
 // errStale is an [objstore.ErrChanged] that implies that a change has not entered the journal.
 var errStale = fmt.Errorf("%w", objstore.ErrChanged)
 
-// expect returns the current object at key, or errStale if that is not the version.
-func (c *Client) expect(ctx context.Context, s *journal.State, key, version string) (objstore.Info, error) {
-	current, err := c.stat(ctx, s, key)
+// expect returns the current object at key, or errStale if that is not the version. v must
+// answer [Client.about] for that version.
+func (c *Client) expect(ctx context.Context, v *journal.View, key, version string) (objstore.Info, error) {
+	current, err := c.stat(ctx, v, key)
 	if err != nil || version == current.ETag || sameVersion(c.Resolve(version), c.Resolve(current.ETag)) {
 		return current, err
 	}
 	// After a restart, this node may not know what became of a version. Its content tells.
 	id, want, _ := journal.ParseVersion(c.Resolve(version))
-	if want != "" && s.Find(id) == nil && current.ETag != "" && !journal.IsPending(current.ETag) {
-		if sum, err := c.link.sum(ctx, current); err != nil || sum == want {
+	if want != "" && v.Find(id) == nil && current.ETag != "" && !journal.IsPending(current.ETag) {
+		sum, err := c.link.sum(ctx, current)
+		if err != nil || sum == want {
 			return current, err
 		}
 	}
@@ -121,7 +183,7 @@ func (c *Client) expect(ctx context.Context, s *journal.State, key, version stri
 // they all fail, the version may have moved, and Locate may return others.
 func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
 	sources, err := c.locate(ctx, info)
-	if err != nil || !c.volume.forged.Load() {
+	if err != nil || !c.worker.forged.Load() {
 		return sources, err
 	}
 	// A forged journal can name any cached version under the prefix, so the origin must allow each.
@@ -138,36 +200,53 @@ func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Inf
 	return sources, nil
 }
 
+// history returns the operations that may have produced a version.
+func (c *Client) history(ctx context.Context, info objstore.Info) (*journal.View, error) {
+	q := c.about(info)
+	q.History = info.Key
+	if len(q.IDs) > 0 {
+		return c.viewToRead(ctx, q)
+	}
+	// For a stored version, the journal only tells whether a faster source exists.
+	s, _ := c.worker.current()
+	if s.First == s.End {
+		return new(journal.View), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, settledTimeout)
+	defer cancel()
+	v, _ := c.link.view(ctx, q)
+	return cmp.Or(v, new(journal.View)), nil
+}
+
 func (c *Client) locate(ctx context.Context, info objstore.Info) (sources []objstore.Info, err error) {
-	s, _ := c.volume.current()
-	if journal.IsPending(c.Resolve(info.ETag)) {
-		if s, err = c.link.log.Read(ctx); err != nil {
-			return nil, err
-		}
+	v, err := c.history(ctx, info)
+	if err != nil {
+		return nil, err
 	}
 	var uncached []objstore.Info // results of renames that the cache still knows by their old names
-	for i, op := range slices.Backward(s.Ops) {
+	for _, op := range slices.Backward(v.Entries) {
 		if op.Key != info.Key || op.Version() != info.ETag && op.Result != info.ETag {
 			continue
 		}
 		// The holders keep an uploaded blob until the cache has the object.
-		position := s.First + uint64(i)
-		if op.Blob.ID != "" && (op.Result == "" || !c.volume.hasSettled(ctx, op.Blob.Holders[0], position, false)) {
-			sources = append(sources, blobInfo(c.link.Prefix, &op))
+		if op.Blob.ID != "" && (op.Result == "" || !c.worker.hasSettled(ctx, op.Blob.Holders[0], op.Position, false)) {
+			sources = append(sources, blobInfo(c.link.Prefix, &op.Op))
 		}
-		switch result := (objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size}); {
+		result := objstore.Info{Key: op.Key, ETag: op.Result, Size: op.Size}
+		switch {
 		case op.Result == "" && op.Kind != journal.Copy:
 			return append(sources, uncached...), nil
 		case op.Result == "":
-		case op.Kind == journal.Copy && !c.volume.hasSettled(ctx, op.Node, position, true):
+		case op.Kind == journal.Copy && !c.worker.hasSettled(ctx, op.Node, op.Position, true):
 			uncached = append(uncached, result)
 		default:
 			return slices.Concat(sources, []objstore.Info{result}, uncached), nil
 		}
-		info = source(&op)
+		info = source(&op.Op)
 	}
-	if info.ETag = c.Resolve(info.ETag); journal.IsPending(info.ETag) {
-		info, err = c.expect(ctx, s, info.Key, info.ETag)
+	info.ETag = c.Resolve(info.ETag)
+	if journal.IsPending(info.ETag) {
+		info, err = c.expect(ctx, v, info.Key, info.ETag)
 	}
 	return slices.Concat(sources, []objstore.Info{info}, uncached), err
 }
@@ -217,7 +296,7 @@ func (s blobStore) Get(ctx context.Context, key, etag string, off, n int64) (io.
 	if err != nil || len(fields) != 4 {
 		return nil, fmt.Errorf("get %q: %w", key, objstore.ErrInvalid)
 	}
-	content := s.service.blobs.Reader(ctx, volumeID(s.bucket, prefix), fields[1], size, [2]string(fields[2:]))
+	content := s.service.blobs.Reader(ctx, prefixID(s.bucket, prefix), fields[1], size, [2]string(fields[2:]))
 	return io.NopCloser(blobBody{ctx, io.NewSectionReader(content, off, n)}), nil
 }
 

@@ -35,10 +35,10 @@ var errNoReplica = errors.New("cannot make a replica")
 
 // Create returns a staging file that is copied to a peer while it is written.
 func (c *Client) Create() (*staging.File, error) {
-	s := c.volume.service
+	s := c.worker.service
 	f, err := s.cfg.Area.Create(c.tenant)
 	if err == nil {
-		f.Observer = s.blobs.NewSender(f, c.volume.id, c.tenant)
+		f.Observer = s.blobs.NewSender(f, c.worker.id, c.tenant)
 	}
 	return f, err
 }
@@ -47,27 +47,29 @@ func (c *Client) Create() (*staging.File, error) {
 // content or, failing that, when the origin has it.
 func (c *Client) Store(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	if f.Size() == 0 {
-		err = c.change(ctx, func(s *journal.State) ([]journal.Op, error) {
-			op, err := c.replace(ctx, s, journal.Put, key, previous)
+		q := c.about(objstore.Info{Key: key, ETag: previous})
+		err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
+			op, err := c.replace(ctx, v, journal.Put, key, previous)
 			op.Sum, _ = replica.Sum(nil, 0) // reads nothing
 			info = c.track(&op)
 			return []journal.Op{op}, err
 		})
 		return info, err
 	}
-	if err := c.volume.saveSpec(c.link.Spec()); err != nil {
+	if err := c.worker.saveSpec(c.link.Spec()); err != nil {
 		return info, err
 	}
 	for failures := 0; failures < replicaAttempts; {
-		if info, err = c.replicate(ctx, f, key, previous); errors.Is(err, errNoReplica) {
+		info, err = c.replicate(ctx, f, key, previous)
+		if errors.Is(err, errNoReplica) {
 			failures++
 		} else if !errors.Is(err, errNoRoom) {
 			return info, err
 		}
 	}
-	c.volume.service.Fallbacks.Add(1)
+	c.worker.service.Fallbacks.Add(1)
 	c.warnings.Do(func() {
-		c.volume.service.cfg.Logger.Warn("falling back to bucket durability", "key", key, "cause", err)
+		c.worker.service.cfg.Logger.Warn("falling back to bucket durability", "key", key, "cause", err)
 	})
 	return c.spill(ctx, f, key, previous)
 }
@@ -76,22 +78,23 @@ func (c *Client) Store(ctx context.Context, f *staging.File, key, previous strin
 func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous string) (info objstore.Info, err error) {
 	// The sender is still busy with a large file, so requests to the origin cost no time here.
 	start := time.Now()
-	checked, err := c.link.log.Read(ctx)
+	q := c.about(objstore.Info{Key: key, ETag: previous})
+	checked, err := c.viewToChange(ctx, q)
 	if err != nil {
 		return info, err
-	} else if checked.Epoch != c.epoch {
-		return info, journal.ErrDiscarded
 	}
 	op, err := c.replace(ctx, checked, journal.Put, key, previous)
 	if err != nil {
 		return info, err
 	}
 
-	sender, base := f.Observer.(*replica.Sender), checked
+	sender := f.Observer.(*replica.Sender)
+	base := checked
 	var readErr error
 	kept, err := sender.Keep(ctx, c.link.Spec(), func() (time.Duration, error) {
 		if time.Since(start) > journal.MaxTick { // leave most of the window for the append
-			if base, readErr = c.link.log.Read(ctx); readErr != nil {
+			base, readErr = c.viewToChange(ctx, q)
+			if readErr != nil {
 				return 0, readErr
 			}
 		}
@@ -101,12 +104,14 @@ func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous s
 		return info, cmp.Or(readErr, ctx.Err(), fmt.Errorf("%w: %w", errNoReplica, err))
 	}
 
-	err = c.commit(ctx, base, func(s *journal.State) (_ []journal.Op, err error) {
-		if s != checked {
-			op, err = c.replace(ctx, s, journal.Put, key, previous)
+	err = c.commit(ctx, q, base, func(v *journal.View) (_ []journal.Op, err error) {
+		if v != checked {
+			op, err = c.replace(ctx, v, journal.Put, key, previous)
 		}
-		op.Size, op.Sum, op.Blob = f.Size(), kept.Sum, journal.Blob{ID: kept.ID, Holders: [2]string{op.Node, kept.Peer}}
-		op.IsAppend = extends(s, &op, f)
+		op.Size = f.Size()
+		op.Sum = kept.Sum
+		op.Blob = journal.Blob{ID: kept.ID, Holders: [2]string{op.Node, kept.Peer}}
+		op.IsAppend = extends(v, &op, f)
 		info = c.track(&op)
 		return []journal.Op{op}, err
 	})
@@ -118,32 +123,32 @@ func (c *Client) replicate(ctx context.Context, f *staging.File, key, previous s
 
 // extends reports whether content, which op stores, is the previous version with more bytes at its
 // end. It recognizes only versions that are recent enough to be in the journal.
-func extends(s *journal.State, op *journal.Op, content io.ReaderAt) bool {
+func extends(v *journal.View, op *journal.Op, content io.ReaderAt) bool {
 	// Filling an empty file, which a program may have created as a placeholder, is not an append.
 	if op.PreviousSize == 0 || op.Size <= op.PreviousSize || op.Size > maxAppendBytes {
 		return false
 	}
-	for _, old := range slices.Backward(s.Ops) {
-		if old.Key == op.Key {
-			sum, err := replica.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
-			return err == nil && sum == old.Sum && old.Size == op.PreviousSize
-		}
+	old := v.Last(op.Key)
+	if old == nil || old.Size != op.PreviousSize {
+		return false
 	}
-	return false
+	sum, err := replica.Sum(io.NewSectionReader(content, 0, old.Size), old.Size)
+	return err == nil && sum == old.Sum
 }
 
-// track returns the result of op and makes the volume remember what becomes of it.
+// track returns the result of op and makes the worker remember what becomes of it.
 func (c *Client) track(op *journal.Op) objstore.Info {
-	c.volume.versions.ContainsOrAdd(op.ID, "")
+	c.worker.versions.ContainsOrAdd(op.ID, "")
 	return infoOf(op)
 }
 
 // replace returns an operation that overwrites the given version of key.
-func (c *Client) replace(ctx context.Context, s *journal.State, kind journal.Kind, key, previous string) (journal.Op, error) {
-	old, err := c.expect(ctx, s, key, previous)
+func (c *Client) replace(ctx context.Context, v *journal.View, kind journal.Kind, key, previous string) (journal.Op, error) {
+	old, err := c.expect(ctx, v, key, previous)
 	if err == nil && old.ETag == "" && !c.link.Bucket.IsS3() { // a directory would block the upload
 		var page objstore.Page
-		if page, err = c.list(ctx, s, objstore.ListRequest{Prefix: key, Delimiter: "/"}); slices.Contains(page.Prefixes, key+"/") {
+		page, _, err = c.List(ctx, objstore.Query{}, objstore.ListRequest{Prefix: key, Delimiter: "/"})
+		if slices.Contains(page.Prefixes, key+"/") {
 			err = errStale
 		}
 	}
@@ -155,7 +160,7 @@ func (c *Client) replace(ctx context.Context, s *journal.State, kind journal.Kin
 func (c *Client) spill(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	content, syncErr := f.Content()
 	w, err := c.link.writer()
-	if err = errors.Join(syncErr, err); err != nil {
+	if err := errors.Join(syncErr, err); err != nil {
 		return objstore.Info{}, err
 	}
 	temp, err := w.Put(ctx, c.link.Prefix+spillPrefix+rand.Text(), content, "")
@@ -167,8 +172,9 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 		_ = w.Delete(ctx, temp.Key, "") // AbortUploads tries again
 	}
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
-		if info.ETag = c.Resolve(info.ETag); !c.volume.forged.Load() && !journal.IsPending(info.ETag) {
-			c.volume.service.cache.Seed(ctx, c.link.Bucket.Object(info), content)
+		info.ETag = c.Resolve(info.ETag)
+		if !c.worker.forged.Load() && !journal.IsPending(info.ETag) {
+			c.worker.service.cache.Seed(ctx, c.link.Bucket.Object(info), content)
 		}
 	}
 	return info, err
@@ -176,20 +182,25 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 
 // copyFrom sets the source of op to src, which is the result of the operation pending, if any.
 func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
-	if op.From, op.FromVersion, op.Size = src.Key, src.ETag, src.Size; pending != nil {
-		op.Sum, op.Blob = pending.Sum, pending.Blob
+	op.From = src.Key
+	op.FromVersion = src.ETag
+	op.Size = src.Size
+	if pending != nil {
+		op.Sum = pending.Sum
+		op.Blob = pending.Blob
 	}
 }
 
 // Move is like [objstore.Namespace.Move].
 func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous string) (info objstore.Info, err error) {
-	err = c.change(ctx, func(s *journal.State) ([]journal.Op, error) {
-		src, err := c.expect(ctx, s, from.Key, from.ETag)
+	q := c.about(from, objstore.Info{Key: to, ETag: previous})
+	err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
+		src, err := c.expect(ctx, v, from.Key, from.ETag)
 		if err != nil || src.ETag == "" {
 			return nil, cmp.Or(err, errStale)
 		}
-		op, err := c.replace(ctx, s, journal.Copy, to, previous)
-		copyFrom(&op, src, s.Last(src.Key))
+		op, err := c.replace(ctx, v, journal.Copy, to, previous)
+		copyFrom(&op, src, v.LastPending(src.Key))
 		info = c.track(&op)
 		return []journal.Op{op, c.newOp(journal.Delete, src)}, err
 	})
@@ -198,8 +209,9 @@ func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous stri
 
 // Delete is like [objstore.Namespace.Delete], but requires a version.
 func (c *Client) Delete(ctx context.Context, key, version string) error {
-	return c.change(ctx, func(s *journal.State) ([]journal.Op, error) {
-		old, err := c.expect(ctx, s, key, version)
+	q := c.about(objstore.Info{Key: key, ETag: version})
+	return c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
+		old, err := c.expect(ctx, v, key, version)
 		if old.ETag == "" && (err == nil || errors.Is(err, errStale)) {
 			return nil, nil
 		}
@@ -210,19 +222,17 @@ func (c *Client) Delete(ctx context.Context, key, version string) error {
 // MakeDir is like [objstore.Namespace.MakeDir].
 func (c *Client) MakeDir(ctx context.Context, dir string) error {
 	start := uint64(math.MaxUint64)
-	return c.change(ctx, func(s *journal.State) ([]journal.Op, error) {
+	q := journal.Query{Keys: []string{dir, strings.TrimSuffix(dir, "/")}}
+	return c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
 		// All ranks create the same directory at once, and one operation serves them all.
-		start = min(start, s.Head())
-		for _, op := range slices.Backward(s.Since(start)) {
-			if op.Key == dir && op.Kind == journal.MakeDir {
-				return nil, nil
-			} else if op.Key == dir {
-				break
-			}
+		start = min(start, v.Head)
+		last := v.Last(dir)
+		if last != nil && last.Kind == journal.MakeDir && last.Position >= start {
+			return nil, nil
 		}
 		var err error
 		if !c.link.Bucket.IsS3() { // a file would block the upload
-			_, err = c.expect(ctx, s, strings.TrimSuffix(dir, "/"), "")
+			_, err = c.expect(ctx, v, strings.TrimSuffix(dir, "/"), "")
 		}
 		return []journal.Op{c.newOp(journal.MakeDir, objstore.Info{Key: dir})}, err
 	})
@@ -230,12 +240,14 @@ func (c *Client) MakeDir(ctx context.Context, dir string) error {
 
 // RemoveDir is like [objstore.Namespace.RemoveDir].
 func (c *Client) RemoveDir(ctx context.Context, dir string) error {
-	return c.change(ctx, func(*journal.State) ([]journal.Op, error) {
+	return c.change(ctx, journal.Query{}, func(*journal.View) ([]journal.Op, error) {
 		return []journal.Op{c.newOp(journal.RemoveDir, objstore.Info{Key: dir})}, nil
 	})
 }
 
-var errTooLarge = errors.New("the directory is too large for the journal")
+// errRenameAtOrigin reports that a directory is too large for the journal, or that an interrupted
+// rename at the origin has to be finished there.
+var errRenameAtOrigin = errors.New("the journal cannot rename the directory")
 
 // MoveDir is like [objstore.Namespace.MoveDir]. If the origin renames atomically, or the directory is
 // large, MoveDir waits for the pending changes and then renames it at the origin.
@@ -244,21 +256,24 @@ func (c *Client) MoveDir(ctx context.Context, from, to string) (moved []objstore
 	if err != nil {
 		return nil, err
 	}
-	if lister, ok := w.(objstore.TreeLister); ok {
-		err = c.change(ctx, func(s *journal.State) (ops []journal.Op, err error) {
+	lister, ok := w.(objstore.TreeLister)
+	if ok {
+		q := journal.Query{Dir: from, Scope: journal.WholeTree}
+		err = c.change(ctx, q, func(v *journal.View) (ops []journal.Op, err error) {
 			files, dirs, err := lister.ListTree(ctx, from)
 			if errors.Is(err, objstore.ErrNotExist) { // the leader has deleted a listed object
 				return nil, journal.ErrRaced
 			} else if err != nil {
 				return nil, err
 			}
-			if files, dirs = overlayTree(s, from, files, dirs); len(files)+len(dirs) > maxMovedObjects {
-				return nil, errTooLarge
+			files, dirs = overlayTree(v, from, files, dirs)
+			if len(files)+len(dirs) > maxMovedObjects {
+				return nil, errRenameAtOrigin
 			}
-			ops, moved, err = c.moveTree(ctx, s, from, to, files, dirs)
+			ops, moved, err = c.moveTree(ctx, v, from, to, files, dirs)
 			return ops, err
 		})
-		if !errors.Is(err, errTooLarge) {
+		if !errors.Is(err, errRenameAtOrigin) {
 			return moved, err
 		}
 	}
@@ -268,10 +283,10 @@ func (c *Client) MoveDir(ctx context.Context, from, to string) (moved []objstore
 	return w.MoveDir(ctx, from, to)
 }
 
-// overlayTree applies s to the stored contents of dir. It returns the files in the order in which
+// overlayTree applies v to the stored contents of dir. It returns the files in the order in which
 // they were written, and all directories with parents first.
-func overlayTree(s *journal.State, dir string, files []objstore.Info, markers []string) ([]objstore.Info, []string) {
-	ops := pendingUnder(s, dir)
+func overlayTree(v *journal.View, dir string, files []objstore.Info, markers []string) ([]objstore.Info, []string) {
+	ops := v.PendingUnder(dir)
 	files = slices.DeleteFunc(files, func(f objstore.Info) bool { return ops[f.Key] != nil })
 	keys := append(slices.DeleteFunc(markers, func(key string) bool { return ops[key] != nil }), dir)
 	for key, op := range ops {
@@ -282,8 +297,8 @@ func overlayTree(s *journal.State, dir string, files []objstore.Info, markers []
 		}
 	}
 	order := make(map[string]int)
-	for i := range s.Ops {
-		order[s.Ops[i].Key] = i + 1
+	for i := range v.Entries {
+		order[v.Entries[i].Key] = i + 1
 	}
 	slices.SortStableFunc(files, func(a, b objstore.Info) int { return cmp.Compare(order[a.Key], order[b.Key]) })
 	for _, f := range files {
@@ -300,23 +315,28 @@ func overlayTree(s *journal.State, dir string, files []objstore.Info, markers []
 	return files, slices.Sorted(maps.Keys(dirs))
 }
 
-func (c *Client) moveTree(ctx context.Context, s *journal.State, from, to string, files []objstore.Info, dirs []string) (
+func (c *Client) moveTree(ctx context.Context, v *journal.View, from, to string, files []objstore.Info, dirs []string) (
 	ops []journal.Op, moved []objstore.Moved, err error) {
-	for req, more := (objstore.ListRequest{Prefix: to, Delimiter: "/"}), true; more; more = req.Token != "" {
-		page, err := c.list(ctx, s, req)
+	for req := (objstore.ListRequest{Prefix: to, Delimiter: "/"}); ; {
+		page, _, err := c.List(ctx, objstore.Query{}, req)
 		if err != nil {
 			return nil, nil, err
 		}
-		if req.Token = page.Next; !isEmpty(page, to) {
-			return nil, nil, fmt.Errorf("directory %q: %w", to, errStale)
+		if !isEmpty(page, to) {
+			return nil, nil, errRenameAtOrigin
 		}
+		if page.Next == "" {
+			break
+		}
+		req.Token = page.Next
 	}
 	renamed := func(key string) objstore.Info { return objstore.Info{Key: to + key[len(from):]} }
-	pending := pendingUnder(s, from)
+	pending := v.PendingUnder(from)
 	for _, f := range files {
 		op := c.newOp(journal.Copy, renamed(f.Key))
 		copyFrom(&op, f, pending[f.Key])
-		ops, moved = append(ops, op), append(moved, objstore.Moved{From: f, To: c.track(&op)})
+		ops = append(ops, op)
+		moved = append(moved, objstore.Moved{From: f, To: c.track(&op)})
 	}
 	for _, dir := range dirs {
 		ops = append(ops, c.newOp(journal.MakeDir, renamed(dir)))
@@ -339,15 +359,27 @@ func (c *Client) AbortUploads(ctx context.Context, dir string, before time.Time)
 	if err != nil {
 		return err
 	}
+	return errors.Join(c.deleteSpills(ctx, w, before), w.AbortUploads(ctx, dir, before))
+}
+
+// deleteSpills deletes the objects that [Client.spill] stored before a time and that no rename needs.
+func (c *Client) deleteSpills(ctx context.Context, w objstore.Publisher, before time.Time) error {
+	spills := c.link.Prefix + spillPrefix
+	page, err := c.link.list(ctx, objstore.ListRequest{Prefix: spills, Delimiter: "/"})
+	unused := slices.DeleteFunc(page.Objects, func(info objstore.Info) bool {
+		return !strings.HasPrefix(info.Key, spills) || info.ModTime.IsZero() || !info.ModTime.Before(before)
+	})
+	if err != nil || len(unused) == 0 {
+		return err
+	}
 	s, err := c.link.log.Read(ctx)
 	if err != nil {
 		return err
 	}
-	page, err := c.link.list(ctx, objstore.ListRequest{Prefix: c.link.Prefix + spillPrefix, Delimiter: "/"})
-	for _, info := range page.Objects {
-		if strings.HasPrefix(info.Key, c.link.Prefix+spillPrefix) && !info.ModTime.IsZero() && info.ModTime.Before(before) && s.Last(info.Key) == nil {
+	for _, info := range unused {
+		if !slices.ContainsFunc(s.Pending(), func(op journal.Op) bool { return op.From == info.Key }) {
 			err = errors.Join(err, w.Delete(ctx, info.Key, ""))
 		}
 	}
-	return errors.Join(err, w.AbortUploads(ctx, dir, before))
+	return err
 }

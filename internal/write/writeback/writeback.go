@@ -1,7 +1,7 @@
 // Package writeback implements peer durability: a change is acknowledged when its content is on
 // two nodes and its place in the order is in the origin, and the upload follows.
 //
-// A volume is a mounted prefix. Package journal orders its changes, and package replica holds their
+// Package journal orders the changes under a mounted prefix, and package replica holds their
 // content. A [Client] presents the origin with the journal laid over it. The nodes upload large
 // files in parallel but invisibly, and one leader makes the changes visible in journal order. See
 // docs/design/writeback.md.
@@ -38,13 +38,13 @@ import (
 // of leader.
 const StuckTimeout = 30 * time.Second
 
-// maxUnmountedVolumes bounds the volumes of one tenant that a node works on without a mount. Each
+// maxUnmountedPrefixes bounds the prefixes of one tenant that a node works on without a mount. Each
 // holds memory and one of the node's origin clients for as long as its upload fails.
-const maxUnmountedVolumes = 128
+const maxUnmountedPrefixes = 128
 
-var errUnknownVolume = errors.New("this node does not know the volume")
+var errUnknownPrefix = errors.New("this node does not know the prefix")
 
-// An Access names a volume and credentials for it.
+// An Access names a prefix and credentials for it.
 type Access struct {
 	Bucket   objstore.Bucket
 	Prefix   string // empty, or ends in a slash
@@ -53,9 +53,9 @@ type Access struct {
 	Spec func() []byte
 }
 
-// volumeID is the same for all credentials. It differs for a tenant with its own CA bundle, who
+// prefixID is the same for all credentials. It differs for a tenant with its own CA bundle, who
 // could impersonate the endpoint and present any journal.
-func volumeID(b objstore.Bucket, prefix string) string {
+func prefixID(b objstore.Bucket, prefix string) string {
 	if !b.IsShared() {
 		b = b.Shared()
 	}
@@ -83,7 +83,7 @@ type Config struct {
 	Logger    *slog.Logger
 }
 
-// A Service uploads the volumes that a node mounts or holds data of. It is safe for concurrent use.
+// A Service uploads the prefixes that a node mounts or holds data of. It is safe for concurrent use.
 type Service struct {
 	// Fallbacks counts the files that were stored at the origin for lack of a peer.
 	Fallbacks atomic.Int64
@@ -97,30 +97,31 @@ type Service struct {
 	started chan struct{} // closed by Start
 	tasks   sync.WaitGroup
 
-	mu      sync.Mutex // taken before volume.mu
-	volumes map[string]*volume
+	mu      sync.Mutex // taken before prefixWorker.mu
+	workers map[string]*prefixWorker
 }
 
 // New registers the service's RPC methods and loads the data that a previous process left. The
 // caller must call SetCache, Start and Close.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, self: cfg.Endpoint.Self(), started: make(chan struct{}), volumes: make(map[string]*volume)}
+	s := &Service{cfg: cfg, self: cfg.Endpoint.Self(), started: make(chan struct{}), workers: make(map[string]*prefixWorker)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	cfg.Area.Draining = s.draining
 	blobs, specs, err := replica.Open(replica.Config{Area: cfg.Area, Endpoint: cfg.Endpoint, Members: cfg.Members, Accept: s.accept})
-	if s.blobs = blobs; err != nil {
+	s.blobs = blobs
+	if err != nil {
 		cfg.Logger.Error("cannot load some files that await upload; their other copies will be used", "error", err)
 	}
 	if cfg.Ephemeral {
 		blobs.Drain()
 	}
 	for id, spec := range specs {
-		v := s.acquire(id, "")
+		pw := s.acquire(id, "")
 		for _, b := range blobs.Blobs(id) {
-			v.tenant = b.Tenant
+			pw.tenant = b.Tenant
 		}
-		v.links.spec = spec
-		v.release()
+		pw.links.spec = spec
+		pw.release()
 	}
 	writebackpb.RegisterWriteBackServer(cfg.Endpoint, server{Service: s})
 	return s
@@ -135,73 +136,76 @@ func (s *Service) Start() { close(s.started) }
 
 // Close stops all uploads. The next process resumes them. No request may be running.
 func (s *Service) Close() {
+	for _, pw := range s.all() {
+		pw.warnOfBacklog("the node stops")
+	}
 	s.cancel()
 	s.tasks.Wait()
 	s.blobs.Close()
 }
 
-// acquire returns a volume that keeps running at least until it is released. It counts against
+// acquire returns a worker that keeps running at least until it is released. It counts against
 // tenant from then on, unless that is "".
-func (s *Service) acquire(id, tenant string) *volume {
+func (s *Service) acquire(id, tenant string) *prefixWorker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	v := s.volumes[id]
-	if v == nil {
-		v = newVolume(s, id)
-		s.volumes[id] = v
-		s.tasks.Go(v.run)
+	pw := s.workers[id]
+	if pw == nil {
+		pw = newPrefixWorker(s, id)
+		s.workers[id] = pw
+		s.tasks.Go(pw.run)
 	}
-	v.users++
-	v.tenant = cmp.Or(tenant, v.tenant)
-	return v
+	pw.users++
+	pw.tenant = cmp.Or(tenant, pw.tenant)
+	return pw
 }
 
 // Admit returns an error that wraps [errors.ErrUnsupported] if a is new to this node and tenant has
-// left too many other volumes on it. The tenant "" has no limit.
+// left too many other prefixes on it. The tenant "" has no limit.
 func (s *Service) Admit(a Access, tenant string) error {
-	return s.admit(volumeID(a.Bucket, a.Prefix), tenant)
+	return s.admit(prefixID(a.Bucket, a.Prefix), tenant)
 }
 
 func (s *Service) admit(id, tenant string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if tenant == "" || s.volumes[id] != nil {
+	if tenant == "" || s.workers[id] != nil {
 		return nil
 	}
 	unmounted := 0
-	for _, v := range s.volumes {
-		if v.tenant == tenant && v.users == 0 {
+	for _, pw := range s.workers {
+		if pw.tenant == tenant && pw.users == 0 {
 			unmounted++
 		}
 	}
-	if unmounted >= maxUnmountedVolumes {
-		return fmt.Errorf("%w: %d other volumes of %s await upload on this node", errors.ErrUnsupported, unmounted, tenant)
+	if unmounted >= maxUnmountedPrefixes {
+		return fmt.Errorf("%w: %d other prefixes of %s await upload on this node", errors.ErrUnsupported, unmounted, tenant)
 	}
 	return nil
 }
 
-func (s *Service) lookup(id string) *volume {
+func (s *Service) lookup(id string) *prefixWorker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.volumes[id]
+	return s.workers[id]
 }
 
-func (s *Service) all() []*volume {
+func (s *Service) all() []*prefixWorker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.volumes))
+	return slices.Collect(maps.Values(s.workers))
 }
 
 func (s *Service) accept(id, tenant string, spec []byte) (release func(), err error) {
 	if err := s.admit(id, tenant); err != nil {
 		return nil, err
 	}
-	v := s.acquire(id, tenant)
-	if err := v.saveSpec(spec); err != nil {
-		v.release()
+	pw := s.acquire(id, tenant)
+	if err := pw.saveSpec(spec); err != nil {
+		pw.release()
 		return nil, err
 	}
-	return v.release, nil
+	return pw.release, nil
 }
 
 func (s *Service) isAlive(id string) bool {
@@ -210,16 +214,16 @@ func (s *Service) isAlive(id string) bool {
 
 // draining implements [staging.Area.Draining].
 func (s *Service) draining(tenant string) bool {
-	return slices.ContainsFunc(s.blobs.Volumes(tenant), func(id string) bool {
-		v := s.lookup(id)
-		return v != nil && v.problem() == ""
+	return slices.ContainsFunc(s.blobs.PrefixIDs(tenant), func(id string) bool {
+		pw := s.lookup(id)
+		return pw != nil && pw.problem() == ""
 	})
 }
 
-// Backlogs returns the volumes that have pending changes or data on this node.
+// Backlogs returns the prefixes that have pending changes or data on this node.
 func (s *Service) Backlogs() (list []control.Backlog) {
-	for _, v := range s.all() {
-		if b := v.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
+	for _, pw := range s.all() {
+		if b := pw.backlog(); b.Changes > 0 || b.LocalBytes > 0 {
 			list = append(list, b)
 		}
 	}
@@ -232,20 +236,20 @@ func (s *Service) Backlogs() (list []control.Backlog) {
 // [journal.ErrStuck] if the upload of data on this node has failed for [StuckTimeout].
 func (s *Service) Drain(ctx context.Context, report func(remaining int64) error) error {
 	s.blobs.Drain()
-	ends := make(map[*volume]uint64)
-	for _, v := range s.all() {
-		state, _ := v.current()
-		ends[v] = state.End()
+	ends := make(map[*prefixWorker]uint64)
+	for _, pw := range s.all() {
+		status, _ := pw.current()
+		ends[pw] = status.End
 	}
 	for healthy := time.Now(); ; {
 		var remaining int64
 		var stuck error
 		waiting := false
-		for _, v := range s.all() {
-			state, _ := v.current()
-			b := v.backlog()
+		for _, pw := range s.all() {
+			status, _ := pw.current()
+			b := pw.backlog()
 			remaining += b.LocalBytes
-			waiting = waiting || b.Error == "" && state.Head() < min(ends[v], state.End())
+			waiting = waiting || b.Error == "" && status.Head < min(ends[pw], status.End)
 			if b.Error != "" && b.LocalBytes > 0 {
 				stuck = fmt.Errorf("%s: %w: %s", cmp.Or(b.URI, b.Dir), journal.ErrStuck, b.Error)
 			}

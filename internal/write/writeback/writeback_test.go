@@ -275,7 +275,7 @@ func testBackPressure(c *cluster, m mount) {
 	c.ok(m.save("d", large))
 	c.fails(m.save("a", strings.ToUpper(large)), syscall.EDQUOT)
 	c.fails(c.mount(1).save("e", large), syscall.EDQUOT) // replicas count too
-	other := mount{c.proc(0).Service.Open(access("other", "other/"), "other", c.proc(0).format(access("other", "other/"))), m.ctx}
+	other := mount{c.proc(0).open(access("other", "other/"), "other", c.proc(0).format(access("other", "other/"))), m.ctx}
 	c.ok(other.save("f", large))
 	c.want("a", large, "d", large)
 }
@@ -305,7 +305,7 @@ func testExpiredCredentials(c *cluster, m mount) {
 		return nil
 	})
 	c.wantStuck(0, "no usable credentials")
-	c.proc(2).Service.Open(access("renewed", prefix), "tenant", c.epoch)
+	c.proc(2).open(access("renewed", prefix), "tenant", c.epoch)
 	if !c.settle() {
 		c.Error("a new mount did not free the holders")
 	}
@@ -347,7 +347,7 @@ func (c *cluster) forge(prefix string, change func(*journal.State)) {
 
 func testForgedJournal(c *cluster, m mount) {
 	a := access("attacker", "evil/")
-	attacker := mount{c.proc(0).Service.Open(a, "attacker", c.proc(0).format(a)), m.ctx}
+	attacker := mount{c.proc(0).open(a, "attacker", c.proc(0).format(a)), m.ctx}
 	c.setFault(func(op, key string, _ chunk.Identity) error {
 		if op == "write" && key == prefix+"secret" {
 			return errInjected
@@ -517,8 +517,8 @@ func TestManyRanks(t *testing.T) {
 	})
 }
 
-func TestVolumeID(t *testing.T) {
-	node, tenant, customCA := volumeID(testBucket, prefix), volumeID(testBucket.Shared(), prefix), volumeID(testBucket.SharedWith("ca"), prefix)
+func TestPrefixID(t *testing.T) {
+	node, tenant, customCA := prefixID(testBucket, prefix), prefixID(testBucket.Shared(), prefix), prefixID(testBucket.SharedWith("ca"), prefix)
 	if node != tenant || customCA == tenant {
 		t.Errorf("node %s, tenant %s, custom CA %s; want only the last to differ", node, tenant, customCA)
 	}

@@ -7,12 +7,13 @@
 package replicapb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -180,7 +181,7 @@ func (*WriteResponse) Descriptor() ([]byte, []int) {
 
 type KeepRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"` // lets the holder upload without the writer
 	Id            string                 `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
 	Tenant        []byte                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
@@ -221,9 +222,9 @@ func (*KeepRequest) Descriptor() ([]byte, []int) {
 	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *KeepRequest) GetVolume() string {
+func (x *KeepRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -308,7 +309,7 @@ func (*KeepResponse) Descriptor() ([]byte, []int) {
 
 type DropRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -344,9 +345,9 @@ func (*DropRequest) Descriptor() ([]byte, []int) {
 	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *DropRequest) GetVolume() string {
+func (x *DropRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -396,7 +397,7 @@ func (*DropResponse) Descriptor() ([]byte, []int) {
 
 type ReadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Index         int64                  `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -433,9 +434,9 @@ func (*ReadRequest) Descriptor() ([]byte, []int) {
 	return file_internal_write_replica_replicapb_replica_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *ReadRequest) GetVolume() string {
+func (x *ReadRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -467,9 +468,9 @@ const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
 	"\x06tenant\x18\x02 \x01(\fR\x06tenant\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x03R\x05index\x121\n" +
 	"\x05piece\x18\x04 \x01(\v2\x1b.shardwell.replica.v1.PieceR\x05piece\"\x0f\n" +
-	"\rWriteResponse\"\xc9\x01\n" +
-	"\vKeepRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
+	"\rWriteResponse\"\xce\x01\n" +
+	"\vKeepRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\x12\x16\n" +
 	"\x06tenant\x18\x04 \x01(\fR\x06tenant\x125\n" +
@@ -477,13 +478,13 @@ const file_internal_write_replica_replicapb_replica_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\x06 \x01(\x03R\tsizeBytes\x12\x10\n" +
 	"\x03sum\x18\a \x01(\tR\x03sum\"\x0e\n" +
-	"\fKeepResponse\"5\n" +
-	"\vDropRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
+	"\fKeepResponse\":\n" +
+	"\vDropRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"\x0e\n" +
-	"\fDropResponse\"K\n" +
-	"\vReadRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x0e\n" +
+	"\fDropResponse\"P\n" +
+	"\vReadRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x03R\x05index2\xc2\x02\n" +
 	"\bReplicas\x12P\n" +

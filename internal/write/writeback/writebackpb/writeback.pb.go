@@ -7,12 +7,13 @@
 package writebackpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -21,6 +22,162 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+type AppendResponse_Outcome int32
+
+const (
+	AppendResponse_OUTCOME_APPENDED AppendResponse_Outcome = 0
+	AppendResponse_OUTCOME_RACED    AppendResponse_Outcome = 1
+	AppendResponse_OUTCOME_FULL     AppendResponse_Outcome = 2
+	AppendResponse_OUTCOME_EXPIRED  AppendResponse_Outcome = 3
+	AppendResponse_OUTCOME_STUCK    AppendResponse_Outcome = 4
+)
+
+// Enum value maps for AppendResponse_Outcome.
+var (
+	AppendResponse_Outcome_name = map[int32]string{
+		0: "OUTCOME_APPENDED",
+		1: "OUTCOME_RACED",
+		2: "OUTCOME_FULL",
+		3: "OUTCOME_EXPIRED",
+		4: "OUTCOME_STUCK",
+	}
+	AppendResponse_Outcome_value = map[string]int32{
+		"OUTCOME_APPENDED": 0,
+		"OUTCOME_RACED":    1,
+		"OUTCOME_FULL":     2,
+		"OUTCOME_EXPIRED":  3,
+		"OUTCOME_STUCK":    4,
+	}
+)
+
+func (x AppendResponse_Outcome) Enum() *AppendResponse_Outcome {
+	p := new(AppendResponse_Outcome)
+	*p = x
+	return p
+}
+
+func (x AppendResponse_Outcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AppendResponse_Outcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[0].Descriptor()
+}
+
+func (AppendResponse_Outcome) Type() protoreflect.EnumType {
+	return &file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[0]
+}
+
+func (x AppendResponse_Outcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AppendResponse_Outcome.Descriptor instead.
+func (AppendResponse_Outcome) EnumDescriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{1, 0}
+}
+
+type ViewRequest_Scope int32
+
+const (
+	ViewRequest_SCOPE_NO_ENTRIES    ViewRequest_Scope = 0
+	ViewRequest_SCOPE_ALL_ENTRIES   ViewRequest_Scope = 1
+	ViewRequest_SCOPE_FIRST_ENTRIES ViewRequest_Scope = 2
+	ViewRequest_SCOPE_WHOLE_TREE    ViewRequest_Scope = 3
+)
+
+// Enum value maps for ViewRequest_Scope.
+var (
+	ViewRequest_Scope_name = map[int32]string{
+		0: "SCOPE_NO_ENTRIES",
+		1: "SCOPE_ALL_ENTRIES",
+		2: "SCOPE_FIRST_ENTRIES",
+		3: "SCOPE_WHOLE_TREE",
+	}
+	ViewRequest_Scope_value = map[string]int32{
+		"SCOPE_NO_ENTRIES":    0,
+		"SCOPE_ALL_ENTRIES":   1,
+		"SCOPE_FIRST_ENTRIES": 2,
+		"SCOPE_WHOLE_TREE":    3,
+	}
+)
+
+func (x ViewRequest_Scope) Enum() *ViewRequest_Scope {
+	p := new(ViewRequest_Scope)
+	*p = x
+	return p
+}
+
+func (x ViewRequest_Scope) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ViewRequest_Scope) Descriptor() protoreflect.EnumDescriptor {
+	return file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[1].Descriptor()
+}
+
+func (ViewRequest_Scope) Type() protoreflect.EnumType {
+	return &file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[1]
+}
+
+func (x ViewRequest_Scope) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ViewRequest_Scope.Descriptor instead.
+func (ViewRequest_Scope) EnumDescriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{2, 0}
+}
+
+type Status_Health int32
+
+const (
+	Status_HEALTH_HEALTHY Status_Health = 0
+	Status_HEALTH_FAILING Status_Health = 1
+	Status_HEALTH_STUCK   Status_Health = 2
+)
+
+// Enum value maps for Status_Health.
+var (
+	Status_Health_name = map[int32]string{
+		0: "HEALTH_HEALTHY",
+		1: "HEALTH_FAILING",
+		2: "HEALTH_STUCK",
+	}
+	Status_Health_value = map[string]int32{
+		"HEALTH_HEALTHY": 0,
+		"HEALTH_FAILING": 1,
+		"HEALTH_STUCK":   2,
+	}
+)
+
+func (x Status_Health) Enum() *Status_Health {
+	p := new(Status_Health)
+	*p = x
+	return p
+}
+
+func (x Status_Health) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Status_Health) Descriptor() protoreflect.EnumDescriptor {
+	return file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[2].Descriptor()
+}
+
+func (Status_Health) Type() protoreflect.EnumType {
+	return &file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[2]
+}
+
+func (x Status_Health) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Status_Health.Descriptor instead.
+func (Status_Health) EnumDescriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{4, 0}
+}
 
 type Op_Kind int32
 
@@ -61,11 +218,11 @@ func (x Op_Kind) String() string {
 }
 
 func (Op_Kind) Descriptor() protoreflect.EnumDescriptor {
-	return file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[0].Descriptor()
+	return file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[3].Descriptor()
 }
 
 func (Op_Kind) Type() protoreflect.EnumType {
-	return &file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[0]
+	return &file_internal_write_writeback_writebackpb_writeback_proto_enumTypes[3]
 }
 
 func (x Op_Kind) Number() protoreflect.EnumNumber {
@@ -74,12 +231,12 @@ func (x Op_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Op_Kind.Descriptor instead.
 func (Op_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{3, 0}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{6, 0}
 }
 
 type AppendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	Identity      string                 `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	Change        *Change                `protobuf:"bytes,3,opt,name=change,proto3" json:"change,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -116,9 +273,9 @@ func (*AppendRequest) Descriptor() ([]byte, []int) {
 	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *AppendRequest) GetVolume() string {
+func (x *AppendRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -139,6 +296,8 @@ func (x *AppendRequest) GetChange() *Change {
 
 type AppendResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcome       AppendResponse_Outcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=shardwell.writeback.v1.AppendResponse_Outcome" json:"outcome,omitempty"`
+	Status        *Status                `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -173,6 +332,361 @@ func (*AppendResponse) Descriptor() ([]byte, []int) {
 	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{1}
 }
 
+func (x *AppendResponse) GetOutcome() AppendResponse_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return AppendResponse_OUTCOME_APPENDED
+}
+
+func (x *AppendResponse) GetStatus() *Status {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+// ViewRequest, ViewResponse and Status mirror Query, View and Status of package journal.
+type ViewRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
+	Identity      string                 `protobuf:"bytes,2,opt,name=identity,proto3" json:"identity,omitempty"`
+	Keys          [][]byte               `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
+	Ids           [][]byte               `protobuf:"bytes,4,rep,name=ids,proto3" json:"ids,omitempty"`
+	Blobs         [][]byte               `protobuf:"bytes,5,rep,name=blobs,proto3" json:"blobs,omitempty"`
+	History       []byte                 `protobuf:"bytes,6,opt,name=history,proto3" json:"history,omitempty"`
+	Dir           []byte                 `protobuf:"bytes,7,opt,name=dir,proto3" json:"dir,omitempty"`
+	Scope         ViewRequest_Scope      `protobuf:"varint,8,opt,name=scope,proto3,enum=shardwell.writeback.v1.ViewRequest_Scope" json:"scope,omitempty"`
+	Node          []byte                 `protobuf:"bytes,9,opt,name=node,proto3" json:"node,omitempty"`
+	Since         uint64                 `protobuf:"varint,10,opt,name=since,proto3" json:"since,omitempty"`
+	Before        uint64                 `protobuf:"varint,11,opt,name=before,proto3" json:"before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewRequest) Reset() {
+	*x = ViewRequest{}
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewRequest) ProtoMessage() {}
+
+func (x *ViewRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewRequest.ProtoReflect.Descriptor instead.
+func (*ViewRequest) Descriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ViewRequest) GetPrefixId() string {
+	if x != nil {
+		return x.PrefixId
+	}
+	return ""
+}
+
+func (x *ViewRequest) GetIdentity() string {
+	if x != nil {
+		return x.Identity
+	}
+	return ""
+}
+
+func (x *ViewRequest) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetIds() [][]byte {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetBlobs() [][]byte {
+	if x != nil {
+		return x.Blobs
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetHistory() []byte {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetDir() []byte {
+	if x != nil {
+		return x.Dir
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetScope() ViewRequest_Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return ViewRequest_SCOPE_NO_ENTRIES
+}
+
+func (x *ViewRequest) GetNode() []byte {
+	if x != nil {
+		return x.Node
+	}
+	return nil
+}
+
+func (x *ViewRequest) GetSince() uint64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *ViewRequest) GetBefore() uint64 {
+	if x != nil {
+		return x.Before
+	}
+	return 0
+}
+
+type ViewResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *Status                `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	Entries       []*ViewResponse_Entry  `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
+	BytesBefore   int64                  `protobuf:"varint,3,opt,name=bytes_before,json=bytesBefore,proto3" json:"bytes_before,omitempty"`
+	LastKey       []byte                 `protobuf:"bytes,4,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
+	Delay         *durationpb.Duration   `protobuf:"bytes,5,opt,name=delay,proto3" json:"delay,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewResponse) Reset() {
+	*x = ViewResponse{}
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewResponse) ProtoMessage() {}
+
+func (x *ViewResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewResponse.ProtoReflect.Descriptor instead.
+func (*ViewResponse) Descriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ViewResponse) GetStatus() *Status {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *ViewResponse) GetEntries() []*ViewResponse_Entry {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *ViewResponse) GetBytesBefore() int64 {
+	if x != nil {
+		return x.BytesBefore
+	}
+	return 0
+}
+
+func (x *ViewResponse) GetLastKey() []byte {
+	if x != nil {
+		return x.LastKey
+	}
+	return nil
+}
+
+func (x *ViewResponse) GetDelay() *durationpb.Duration {
+	if x != nil {
+		return x.Delay
+	}
+	return nil
+}
+
+type Status struct {
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Epoch               []byte                 `protobuf:"bytes,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Revision            uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Clock               *durationpb.Duration   `protobuf:"bytes,3,opt,name=clock,proto3" json:"clock,omitempty"`
+	Leader              []byte                 `protobuf:"bytes,4,opt,name=leader,proto3" json:"leader,omitempty"`
+	Heartbeat           uint64                 `protobuf:"varint,5,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"`
+	Health              Status_Health          `protobuf:"varint,6,opt,name=health,proto3,enum=shardwell.writeback.v1.Status_Health" json:"health,omitempty"`
+	Error               []byte                 `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	Authentic           bool                   `protobuf:"varint,8,opt,name=authentic,proto3" json:"authentic,omitempty"`
+	First               uint64                 `protobuf:"varint,9,opt,name=first,proto3" json:"first,omitempty"`
+	Head                uint64                 `protobuf:"varint,10,opt,name=head,proto3" json:"head,omitempty"`
+	End                 uint64                 `protobuf:"varint,11,opt,name=end,proto3" json:"end,omitempty"`
+	PendingBytes        int64                  `protobuf:"varint,12,opt,name=pending_bytes,json=pendingBytes,proto3" json:"pending_bytes,omitempty"`
+	OldestTimeUnixNanos int64                  `protobuf:"varint,13,opt,name=oldest_time_unix_nanos,json=oldestTimeUnixNanos,proto3" json:"oldest_time_unix_nanos,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *Status) Reset() {
+	*x = Status{}
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Status) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Status) ProtoMessage() {}
+
+func (x *Status) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Status.ProtoReflect.Descriptor instead.
+func (*Status) Descriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Status) GetEpoch() []byte {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *Status) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Status) GetClock() *durationpb.Duration {
+	if x != nil {
+		return x.Clock
+	}
+	return nil
+}
+
+func (x *Status) GetLeader() []byte {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
+func (x *Status) GetHeartbeat() uint64 {
+	if x != nil {
+		return x.Heartbeat
+	}
+	return 0
+}
+
+func (x *Status) GetHealth() Status_Health {
+	if x != nil {
+		return x.Health
+	}
+	return Status_HEALTH_HEALTHY
+}
+
+func (x *Status) GetError() []byte {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *Status) GetAuthentic() bool {
+	if x != nil {
+		return x.Authentic
+	}
+	return false
+}
+
+func (x *Status) GetFirst() uint64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *Status) GetHead() uint64 {
+	if x != nil {
+		return x.Head
+	}
+	return 0
+}
+
+func (x *Status) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *Status) GetPendingBytes() int64 {
+	if x != nil {
+		return x.PendingBytes
+	}
+	return 0
+}
+
+func (x *Status) GetOldestTimeUnixNanos() int64 {
+	if x != nil {
+		return x.OldestTimeUnixNanos
+	}
+	return 0
+}
+
 // Change and Op mirror the types of package journal, which describes their fields.
 type Change struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -187,7 +701,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[2]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -199,7 +713,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[2]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -212,7 +726,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{2}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Change) GetOps() []*Op {
@@ -277,7 +791,7 @@ type Op struct {
 
 func (x *Op) Reset() {
 	*x = Op{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[3]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -289,7 +803,7 @@ func (x *Op) String() string {
 func (*Op) ProtoMessage() {}
 
 func (x *Op) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[3]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -302,7 +816,7 @@ func (x *Op) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Op.ProtoReflect.Descriptor instead.
 func (*Op) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{3}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Op) GetKind() Op_Kind {
@@ -440,7 +954,7 @@ func (x *Op) GetExpires() *durationpb.Duration {
 
 type UploadRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	OpId          []byte                 `protobuf:"bytes,2,opt,name=op_id,json=opId,proto3" json:"op_id,omitempty"`
 	RejectedToken []byte                 `protobuf:"bytes,3,opt,name=rejected_token,json=rejectedToken,proto3" json:"rejected_token,omitempty"` // a token that the origin no longer accepts
 	unknownFields protoimpl.UnknownFields
@@ -449,7 +963,7 @@ type UploadRequest struct {
 
 func (x *UploadRequest) Reset() {
 	*x = UploadRequest{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[4]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +975,7 @@ func (x *UploadRequest) String() string {
 func (*UploadRequest) ProtoMessage() {}
 
 func (x *UploadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[4]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,12 +988,12 @@ func (x *UploadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadRequest.ProtoReflect.Descriptor instead.
 func (*UploadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{4}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *UploadRequest) GetVolume() string {
+func (x *UploadRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -507,7 +1021,7 @@ type UploadResponse struct {
 
 func (x *UploadResponse) Reset() {
 	*x = UploadResponse{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[5]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +1033,7 @@ func (x *UploadResponse) String() string {
 func (*UploadResponse) ProtoMessage() {}
 
 func (x *UploadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[5]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,7 +1046,7 @@ func (x *UploadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UploadResponse.ProtoReflect.Descriptor instead.
 func (*UploadResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{5}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *UploadResponse) GetToken() []byte {
@@ -544,7 +1058,7 @@ func (x *UploadResponse) GetToken() []byte {
 
 type OfferSpecRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	Spec          []byte                 `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -552,7 +1066,7 @@ type OfferSpecRequest struct {
 
 func (x *OfferSpecRequest) Reset() {
 	*x = OfferSpecRequest{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[6]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +1078,7 @@ func (x *OfferSpecRequest) String() string {
 func (*OfferSpecRequest) ProtoMessage() {}
 
 func (x *OfferSpecRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[6]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,12 +1091,12 @@ func (x *OfferSpecRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferSpecRequest.ProtoReflect.Descriptor instead.
 func (*OfferSpecRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{6}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *OfferSpecRequest) GetVolume() string {
+func (x *OfferSpecRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -602,7 +1116,7 @@ type OfferSpecResponse struct {
 
 func (x *OfferSpecResponse) Reset() {
 	*x = OfferSpecResponse{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[7]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -614,7 +1128,7 @@ func (x *OfferSpecResponse) String() string {
 func (*OfferSpecResponse) ProtoMessage() {}
 
 func (x *OfferSpecResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[7]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -627,19 +1141,19 @@ func (x *OfferSpecResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferSpecResponse.ProtoReflect.Descriptor instead.
 func (*OfferSpecResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{7}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{10}
 }
 
 type SettledRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	PrefixId      string                 `protobuf:"bytes,1,opt,name=prefix_id,json=prefixId,proto3" json:"prefix_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SettledRequest) Reset() {
 	*x = SettledRequest{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[8]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +1165,7 @@ func (x *SettledRequest) String() string {
 func (*SettledRequest) ProtoMessage() {}
 
 func (x *SettledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[8]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,12 +1178,12 @@ func (x *SettledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledRequest.ProtoReflect.Descriptor instead.
 func (*SettledRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{8}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{11}
 }
 
-func (x *SettledRequest) GetVolume() string {
+func (x *SettledRequest) GetPrefixId() string {
 	if x != nil {
-		return x.Volume
+		return x.PrefixId
 	}
 	return ""
 }
@@ -683,7 +1197,7 @@ type SettledResponse struct {
 
 func (x *SettledResponse) Reset() {
 	*x = SettledResponse{}
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[9]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +1209,7 @@ func (x *SettledResponse) String() string {
 func (*SettledResponse) ProtoMessage() {}
 
 func (x *SettledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[9]
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,10 +1222,62 @@ func (x *SettledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledResponse.ProtoReflect.Descriptor instead.
 func (*SettledResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{9}
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SettledResponse) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+type ViewResponse_Entry struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Op            *Op                    `protobuf:"bytes,1,opt,name=op,proto3" json:"op,omitempty"`
+	Position      uint64                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ViewResponse_Entry) Reset() {
+	*x = ViewResponse_Entry{}
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ViewResponse_Entry) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ViewResponse_Entry) ProtoMessage() {}
+
+func (x *ViewResponse_Entry) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_writeback_writebackpb_writeback_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ViewResponse_Entry.ProtoReflect.Descriptor instead.
+func (*ViewResponse_Entry) Descriptor() ([]byte, []int) {
+	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP(), []int{3, 0}
+}
+
+func (x *ViewResponse_Entry) GetOp() *Op {
+	if x != nil {
+		return x.Op
+	}
+	return nil
+}
+
+func (x *ViewResponse_Entry) GetPosition() uint64 {
 	if x != nil {
 		return x.Position
 	}
@@ -722,12 +1288,66 @@ var File_internal_write_writeback_writebackpb_writeback_proto protoreflect.FileD
 
 const file_internal_write_writeback_writebackpb_writeback_proto_rawDesc = "" +
 	"\n" +
-	"4internal/write/writeback/writebackpb/writeback.proto\x12\x16shardwell.writeback.v1\x1a\x1egoogle/protobuf/duration.proto\"{\n" +
-	"\rAppendRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
+	"4internal/write/writeback/writebackpb/writeback.proto\x12\x16shardwell.writeback.v1\x1a\x1egoogle/protobuf/duration.proto\"\x80\x01\n" +
+	"\rAppendRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\tR\bidentity\x126\n" +
-	"\x06change\x18\x03 \x01(\v2\x1e.shardwell.writeback.v1.ChangeR\x06change\"\x10\n" +
-	"\x0eAppendResponse\"\xb5\x01\n" +
+	"\x06change\x18\x03 \x01(\v2\x1e.shardwell.writeback.v1.ChangeR\x06change\"\x80\x02\n" +
+	"\x0eAppendResponse\x12H\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2..shardwell.writeback.v1.AppendResponse.OutcomeR\aoutcome\x126\n" +
+	"\x06status\x18\x02 \x01(\v2\x1e.shardwell.writeback.v1.StatusR\x06status\"l\n" +
+	"\aOutcome\x12\x14\n" +
+	"\x10OUTCOME_APPENDED\x10\x00\x12\x11\n" +
+	"\rOUTCOME_RACED\x10\x01\x12\x10\n" +
+	"\fOUTCOME_FULL\x10\x02\x12\x13\n" +
+	"\x0fOUTCOME_EXPIRED\x10\x03\x12\x11\n" +
+	"\rOUTCOME_STUCK\x10\x04\"\x96\x03\n" +
+	"\vViewRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x1a\n" +
+	"\bidentity\x18\x02 \x01(\tR\bidentity\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\fR\x04keys\x12\x10\n" +
+	"\x03ids\x18\x04 \x03(\fR\x03ids\x12\x14\n" +
+	"\x05blobs\x18\x05 \x03(\fR\x05blobs\x12\x18\n" +
+	"\ahistory\x18\x06 \x01(\fR\ahistory\x12\x10\n" +
+	"\x03dir\x18\a \x01(\fR\x03dir\x12?\n" +
+	"\x05scope\x18\b \x01(\x0e2).shardwell.writeback.v1.ViewRequest.ScopeR\x05scope\x12\x12\n" +
+	"\x04node\x18\t \x01(\fR\x04node\x12\x14\n" +
+	"\x05since\x18\n" +
+	" \x01(\x04R\x05since\x12\x16\n" +
+	"\x06before\x18\v \x01(\x04R\x06before\"c\n" +
+	"\x05Scope\x12\x14\n" +
+	"\x10SCOPE_NO_ENTRIES\x10\x00\x12\x15\n" +
+	"\x11SCOPE_ALL_ENTRIES\x10\x01\x12\x17\n" +
+	"\x13SCOPE_FIRST_ENTRIES\x10\x02\x12\x14\n" +
+	"\x10SCOPE_WHOLE_TREE\x10\x03\"\xcc\x02\n" +
+	"\fViewResponse\x126\n" +
+	"\x06status\x18\x01 \x01(\v2\x1e.shardwell.writeback.v1.StatusR\x06status\x12D\n" +
+	"\aentries\x18\x02 \x03(\v2*.shardwell.writeback.v1.ViewResponse.EntryR\aentries\x12!\n" +
+	"\fbytes_before\x18\x03 \x01(\x03R\vbytesBefore\x12\x19\n" +
+	"\blast_key\x18\x04 \x01(\fR\alastKey\x12/\n" +
+	"\x05delay\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x1aO\n" +
+	"\x05Entry\x12*\n" +
+	"\x02op\x18\x01 \x01(\v2\x1a.shardwell.writeback.v1.OpR\x02op\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\x04R\bposition\"\xee\x03\n" +
+	"\x06Status\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\fR\x05epoch\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12/\n" +
+	"\x05clock\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05clock\x12\x16\n" +
+	"\x06leader\x18\x04 \x01(\fR\x06leader\x12\x1c\n" +
+	"\theartbeat\x18\x05 \x01(\x04R\theartbeat\x12=\n" +
+	"\x06health\x18\x06 \x01(\x0e2%.shardwell.writeback.v1.Status.HealthR\x06health\x12\x14\n" +
+	"\x05error\x18\a \x01(\fR\x05error\x12\x1c\n" +
+	"\tauthentic\x18\b \x01(\bR\tauthentic\x12\x14\n" +
+	"\x05first\x18\t \x01(\x04R\x05first\x12\x12\n" +
+	"\x04head\x18\n" +
+	" \x01(\x04R\x04head\x12\x10\n" +
+	"\x03end\x18\v \x01(\x04R\x03end\x12#\n" +
+	"\rpending_bytes\x18\f \x01(\x03R\fpendingBytes\x123\n" +
+	"\x16oldest_time_unix_nanos\x18\r \x01(\x03R\x13oldestTimeUnixNanos\"B\n" +
+	"\x06Health\x12\x12\n" +
+	"\x0eHEALTH_HEALTHY\x10\x00\x12\x12\n" +
+	"\x0eHEALTH_FAILING\x10\x01\x12\x10\n" +
+	"\fHEALTH_STUCK\x10\x02\"\xb5\x01\n" +
 	"\x06Change\x12,\n" +
 	"\x03ops\x18\x01 \x03(\v2\x1a.shardwell.writeback.v1.OpR\x03ops\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\fR\x05epoch\x12\x12\n" +
@@ -762,26 +1382,27 @@ const file_internal_write_writeback_writebackpb_writeback_proto_rawDesc = "" +
 	"\tKIND_COPY\x10\x01\x12\x0f\n" +
 	"\vKIND_DELETE\x10\x02\x12\x11\n" +
 	"\rKIND_MAKE_DIR\x10\x03\x12\x13\n" +
-	"\x0fKIND_REMOVE_DIR\x10\x04\"c\n" +
-	"\rUploadRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x13\n" +
+	"\x0fKIND_REMOVE_DIR\x10\x04\"h\n" +
+	"\rUploadRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x13\n" +
 	"\x05op_id\x18\x02 \x01(\fR\x04opId\x12%\n" +
 	"\x0erejected_token\x18\x03 \x01(\fR\rrejectedToken\"&\n" +
 	"\x0eUploadResponse\x12\x14\n" +
-	"\x05token\x18\x01 \x01(\fR\x05token\">\n" +
-	"\x10OfferSpecRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
+	"\x05token\x18\x01 \x01(\fR\x05token\"C\n" +
+	"\x10OfferSpecRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\x12\x12\n" +
 	"\x04spec\x18\x02 \x01(\fR\x04spec\"\x13\n" +
-	"\x11OfferSpecResponse\"(\n" +
-	"\x0eSettledRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"-\n" +
+	"\x11OfferSpecResponse\"-\n" +
+	"\x0eSettledRequest\x12\x1b\n" +
+	"\tprefix_id\x18\x01 \x01(\tR\bprefixId\"-\n" +
 	"\x0fSettledResponse\x12\x1a\n" +
-	"\bposition\x18\x01 \x01(\x04R\bposition2\xfb\x02\n" +
+	"\bposition\x18\x01 \x01(\x04R\bposition2\xce\x03\n" +
 	"\tWriteBack\x12W\n" +
 	"\x06Append\x12%.shardwell.writeback.v1.AppendRequest\x1a&.shardwell.writeback.v1.AppendResponse\x12W\n" +
 	"\x06Upload\x12%.shardwell.writeback.v1.UploadRequest\x1a&.shardwell.writeback.v1.UploadResponse\x12`\n" +
 	"\tOfferSpec\x12(.shardwell.writeback.v1.OfferSpecRequest\x1a).shardwell.writeback.v1.OfferSpecResponse\x12Z\n" +
-	"\aSettled\x12&.shardwell.writeback.v1.SettledRequest\x1a'.shardwell.writeback.v1.SettledResponseBEZCgithub.com/shardwell/shardwell/internal/write/writeback/writebackpbb\x06proto3"
+	"\aSettled\x12&.shardwell.writeback.v1.SettledRequest\x1a'.shardwell.writeback.v1.SettledResponse\x12Q\n" +
+	"\x04View\x12#.shardwell.writeback.v1.ViewRequest\x1a$.shardwell.writeback.v1.ViewResponseBEZCgithub.com/shardwell/shardwell/internal/write/writeback/writebackpbb\x06proto3"
 
 var (
 	file_internal_write_writeback_writebackpb_writeback_proto_rawDescOnce sync.Once
@@ -795,41 +1416,59 @@ func file_internal_write_writeback_writebackpb_writeback_proto_rawDescGZIP() []b
 	return file_internal_write_writeback_writebackpb_writeback_proto_rawDescData
 }
 
-var file_internal_write_writeback_writebackpb_writeback_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_write_writeback_writebackpb_writeback_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_internal_write_writeback_writebackpb_writeback_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_internal_write_writeback_writebackpb_writeback_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_internal_write_writeback_writebackpb_writeback_proto_goTypes = []any{
-	(Op_Kind)(0),                // 0: shardwell.writeback.v1.Op.Kind
-	(*AppendRequest)(nil),       // 1: shardwell.writeback.v1.AppendRequest
-	(*AppendResponse)(nil),      // 2: shardwell.writeback.v1.AppendResponse
-	(*Change)(nil),              // 3: shardwell.writeback.v1.Change
-	(*Op)(nil),                  // 4: shardwell.writeback.v1.Op
-	(*UploadRequest)(nil),       // 5: shardwell.writeback.v1.UploadRequest
-	(*UploadResponse)(nil),      // 6: shardwell.writeback.v1.UploadResponse
-	(*OfferSpecRequest)(nil),    // 7: shardwell.writeback.v1.OfferSpecRequest
-	(*OfferSpecResponse)(nil),   // 8: shardwell.writeback.v1.OfferSpecResponse
-	(*SettledRequest)(nil),      // 9: shardwell.writeback.v1.SettledRequest
-	(*SettledResponse)(nil),     // 10: shardwell.writeback.v1.SettledResponse
-	(*durationpb.Duration)(nil), // 11: google.protobuf.Duration
+	(AppendResponse_Outcome)(0), // 0: shardwell.writeback.v1.AppendResponse.Outcome
+	(ViewRequest_Scope)(0),      // 1: shardwell.writeback.v1.ViewRequest.Scope
+	(Status_Health)(0),          // 2: shardwell.writeback.v1.Status.Health
+	(Op_Kind)(0),                // 3: shardwell.writeback.v1.Op.Kind
+	(*AppendRequest)(nil),       // 4: shardwell.writeback.v1.AppendRequest
+	(*AppendResponse)(nil),      // 5: shardwell.writeback.v1.AppendResponse
+	(*ViewRequest)(nil),         // 6: shardwell.writeback.v1.ViewRequest
+	(*ViewResponse)(nil),        // 7: shardwell.writeback.v1.ViewResponse
+	(*Status)(nil),              // 8: shardwell.writeback.v1.Status
+	(*Change)(nil),              // 9: shardwell.writeback.v1.Change
+	(*Op)(nil),                  // 10: shardwell.writeback.v1.Op
+	(*UploadRequest)(nil),       // 11: shardwell.writeback.v1.UploadRequest
+	(*UploadResponse)(nil),      // 12: shardwell.writeback.v1.UploadResponse
+	(*OfferSpecRequest)(nil),    // 13: shardwell.writeback.v1.OfferSpecRequest
+	(*OfferSpecResponse)(nil),   // 14: shardwell.writeback.v1.OfferSpecResponse
+	(*SettledRequest)(nil),      // 15: shardwell.writeback.v1.SettledRequest
+	(*SettledResponse)(nil),     // 16: shardwell.writeback.v1.SettledResponse
+	(*ViewResponse_Entry)(nil),  // 17: shardwell.writeback.v1.ViewResponse.Entry
+	(*durationpb.Duration)(nil), // 18: google.protobuf.Duration
 }
 var file_internal_write_writeback_writebackpb_writeback_proto_depIdxs = []int32{
-	3,  // 0: shardwell.writeback.v1.AppendRequest.change:type_name -> shardwell.writeback.v1.Change
-	4,  // 1: shardwell.writeback.v1.Change.ops:type_name -> shardwell.writeback.v1.Op
-	11, // 2: shardwell.writeback.v1.Change.deadline:type_name -> google.protobuf.Duration
-	0,  // 3: shardwell.writeback.v1.Op.kind:type_name -> shardwell.writeback.v1.Op.Kind
-	11, // 4: shardwell.writeback.v1.Op.expires:type_name -> google.protobuf.Duration
-	1,  // 5: shardwell.writeback.v1.WriteBack.Append:input_type -> shardwell.writeback.v1.AppendRequest
-	5,  // 6: shardwell.writeback.v1.WriteBack.Upload:input_type -> shardwell.writeback.v1.UploadRequest
-	7,  // 7: shardwell.writeback.v1.WriteBack.OfferSpec:input_type -> shardwell.writeback.v1.OfferSpecRequest
-	9,  // 8: shardwell.writeback.v1.WriteBack.Settled:input_type -> shardwell.writeback.v1.SettledRequest
-	2,  // 9: shardwell.writeback.v1.WriteBack.Append:output_type -> shardwell.writeback.v1.AppendResponse
-	6,  // 10: shardwell.writeback.v1.WriteBack.Upload:output_type -> shardwell.writeback.v1.UploadResponse
-	8,  // 11: shardwell.writeback.v1.WriteBack.OfferSpec:output_type -> shardwell.writeback.v1.OfferSpecResponse
-	10, // 12: shardwell.writeback.v1.WriteBack.Settled:output_type -> shardwell.writeback.v1.SettledResponse
-	9,  // [9:13] is the sub-list for method output_type
-	5,  // [5:9] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	9,  // 0: shardwell.writeback.v1.AppendRequest.change:type_name -> shardwell.writeback.v1.Change
+	0,  // 1: shardwell.writeback.v1.AppendResponse.outcome:type_name -> shardwell.writeback.v1.AppendResponse.Outcome
+	8,  // 2: shardwell.writeback.v1.AppendResponse.status:type_name -> shardwell.writeback.v1.Status
+	1,  // 3: shardwell.writeback.v1.ViewRequest.scope:type_name -> shardwell.writeback.v1.ViewRequest.Scope
+	8,  // 4: shardwell.writeback.v1.ViewResponse.status:type_name -> shardwell.writeback.v1.Status
+	17, // 5: shardwell.writeback.v1.ViewResponse.entries:type_name -> shardwell.writeback.v1.ViewResponse.Entry
+	18, // 6: shardwell.writeback.v1.ViewResponse.delay:type_name -> google.protobuf.Duration
+	18, // 7: shardwell.writeback.v1.Status.clock:type_name -> google.protobuf.Duration
+	2,  // 8: shardwell.writeback.v1.Status.health:type_name -> shardwell.writeback.v1.Status.Health
+	10, // 9: shardwell.writeback.v1.Change.ops:type_name -> shardwell.writeback.v1.Op
+	18, // 10: shardwell.writeback.v1.Change.deadline:type_name -> google.protobuf.Duration
+	3,  // 11: shardwell.writeback.v1.Op.kind:type_name -> shardwell.writeback.v1.Op.Kind
+	18, // 12: shardwell.writeback.v1.Op.expires:type_name -> google.protobuf.Duration
+	10, // 13: shardwell.writeback.v1.ViewResponse.Entry.op:type_name -> shardwell.writeback.v1.Op
+	4,  // 14: shardwell.writeback.v1.WriteBack.Append:input_type -> shardwell.writeback.v1.AppendRequest
+	11, // 15: shardwell.writeback.v1.WriteBack.Upload:input_type -> shardwell.writeback.v1.UploadRequest
+	13, // 16: shardwell.writeback.v1.WriteBack.OfferSpec:input_type -> shardwell.writeback.v1.OfferSpecRequest
+	15, // 17: shardwell.writeback.v1.WriteBack.Settled:input_type -> shardwell.writeback.v1.SettledRequest
+	6,  // 18: shardwell.writeback.v1.WriteBack.View:input_type -> shardwell.writeback.v1.ViewRequest
+	5,  // 19: shardwell.writeback.v1.WriteBack.Append:output_type -> shardwell.writeback.v1.AppendResponse
+	12, // 20: shardwell.writeback.v1.WriteBack.Upload:output_type -> shardwell.writeback.v1.UploadResponse
+	14, // 21: shardwell.writeback.v1.WriteBack.OfferSpec:output_type -> shardwell.writeback.v1.OfferSpecResponse
+	16, // 22: shardwell.writeback.v1.WriteBack.Settled:output_type -> shardwell.writeback.v1.SettledResponse
+	7,  // 23: shardwell.writeback.v1.WriteBack.View:output_type -> shardwell.writeback.v1.ViewResponse
+	19, // [19:24] is the sub-list for method output_type
+	14, // [14:19] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_internal_write_writeback_writebackpb_writeback_proto_init() }
@@ -842,8 +1481,8 @@ func file_internal_write_writeback_writebackpb_writeback_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_writeback_writebackpb_writeback_proto_rawDesc), len(file_internal_write_writeback_writebackpb_writeback_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   10,
+			NumEnums:      4,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

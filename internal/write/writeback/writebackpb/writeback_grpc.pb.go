@@ -8,6 +8,7 @@ package writebackpb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -23,6 +24,7 @@ const (
 	WriteBack_Upload_FullMethodName    = "/shardwell.writeback.v1.WriteBack/Upload"
 	WriteBack_OfferSpec_FullMethodName = "/shardwell.writeback.v1.WriteBack/OfferSpec"
 	WriteBack_Settled_FullMethodName   = "/shardwell.writeback.v1.WriteBack/Settled"
+	WriteBack_View_FullMethodName      = "/shardwell.writeback.v1.WriteBack/View"
 )
 
 // WriteBackClient is the client API for WriteBack service.
@@ -37,6 +39,8 @@ type WriteBackClient interface {
 	OfferSpec(ctx context.Context, in *OfferSpecRequest, opts ...grpc.CallOption) (*OfferSpecResponse, error)
 	// Settled returns the journal position up to which a node has updated the cache.
 	Settled(ctx context.Context, in *SettledRequest, opts ...grpc.CallOption) (*SettledResponse, error)
+	// View asks the leader for the part of the journal that concerns the caller.
+	View(ctx context.Context, in *ViewRequest, opts ...grpc.CallOption) (*ViewResponse, error)
 }
 
 type writeBackClient struct {
@@ -87,6 +91,16 @@ func (c *writeBackClient) Settled(ctx context.Context, in *SettledRequest, opts 
 	return out, nil
 }
 
+func (c *writeBackClient) View(ctx context.Context, in *ViewRequest, opts ...grpc.CallOption) (*ViewResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ViewResponse)
+	err := c.cc.Invoke(ctx, WriteBack_View_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // WriteBackServer is the server API for WriteBack service.
 // All implementations must embed UnimplementedWriteBackServer
 // for forward compatibility.
@@ -99,6 +113,8 @@ type WriteBackServer interface {
 	OfferSpec(context.Context, *OfferSpecRequest) (*OfferSpecResponse, error)
 	// Settled returns the journal position up to which a node has updated the cache.
 	Settled(context.Context, *SettledRequest) (*SettledResponse, error)
+	// View asks the leader for the part of the journal that concerns the caller.
+	View(context.Context, *ViewRequest) (*ViewResponse, error)
 	mustEmbedUnimplementedWriteBackServer()
 }
 
@@ -120,6 +136,9 @@ func (UnimplementedWriteBackServer) OfferSpec(context.Context, *OfferSpecRequest
 }
 func (UnimplementedWriteBackServer) Settled(context.Context, *SettledRequest) (*SettledResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Settled not implemented")
+}
+func (UnimplementedWriteBackServer) View(context.Context, *ViewRequest) (*ViewResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method View not implemented")
 }
 func (UnimplementedWriteBackServer) mustEmbedUnimplementedWriteBackServer() {}
 func (UnimplementedWriteBackServer) testEmbeddedByValue()                   {}
@@ -214,6 +233,24 @@ func _WriteBack_Settled_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _WriteBack_View_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ViewRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WriteBackServer).View(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: WriteBack_View_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WriteBackServer).View(ctx, req.(*ViewRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // WriteBack_ServiceDesc is the grpc.ServiceDesc for WriteBack service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -236,6 +273,10 @@ var WriteBack_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Settled",
 			Handler:    _WriteBack_Settled_Handler,
+		},
+		{
+			MethodName: "View",
+			Handler:    _WriteBack_View_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

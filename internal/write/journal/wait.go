@@ -1,0 +1,101 @@
+package journal
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
+)
+
+// unsignedLog returns a log for a caller that neither leads nor appends.
+func unsignedLog(r objstore.Register, prefix string) *Log {
+	return NewLog(Config{
+		Prefix:  prefix,
+		Open:    func() (objstore.Register, error) { return r, nil },
+		Observe: func(*State) error { return nil },
+	})
+}
+
+// Create returns the state of the journal of prefix, which it creates if necessary.
+func Create(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
+	l := unsignedLog(r, prefix)
+	s, err := l.Read(ctx)
+	if !errors.Is(err, ErrMissing) {
+		return s, err
+	}
+	// The clock starts at the current time, so that the deadlines of a deleted journal expire.
+	s = &State{Epoch: rand.Text(), Clock: time.Duration(time.Now().UnixNano())}
+	err = l.swap(ctx, s, "", time.Time{})
+	if err != nil && !errors.Is(err, ErrContended) {
+		return nil, err
+	}
+	return l.Read(ctx)
+}
+
+// Peek returns the state of the journal of prefix, which is empty if there is none.
+func Peek(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
+	s, err := unsignedLog(r, prefix).Read(ctx)
+	if errors.Is(err, ErrMissing) {
+		return new(State), nil
+	}
+	return s, err
+}
+
+// Await calls poll until all operations of target are applied. It returns [ErrStuck] with the cause
+// if one is failing, and [ErrDiscarded] if they were discarded.
+func Await(ctx context.Context, target Status, poll func() (Status, error)) error {
+	s := target
+	for attempt := 0; ; attempt++ {
+		switch {
+		case s.Epoch != target.Epoch:
+			return ErrDiscarded
+		case s.Head >= target.End:
+			return nil
+		case s.Error != "":
+			return fmt.Errorf("%w: %s", ErrStuck, s.Error)
+		}
+		err := backoff.Sleep(ctx, backoff.Exponential(10*time.Millisecond, s.PollInterval(), attempt))
+		if err == nil {
+			s, err = poll()
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Wait waits until the origin has every change under prefix that was acknowledged before the call.
+// It needs only read access, and returns the errors of [Await].
+func Wait(ctx context.Context, r objstore.Register, prefix string) error {
+	_, err := wait(ctx, r, prefix)
+	return err
+}
+
+func wait(ctx context.Context, r objstore.Register, prefix string) (target Status, err error) {
+	s, err := Peek(ctx, r, prefix)
+	if err != nil {
+		return Status{}, err
+	}
+	l := unsignedLog(r, prefix)
+	return s.Status(), Await(ctx, s.Status(), func() (Status, error) {
+		latest, err := l.Read(ctx)
+		if err != nil {
+			return Status{}, err
+		}
+		return latest.Status(), nil
+	})
+}
+
+// Retire is like [Wait] for a prefix that is about to be deleted. It also gives the nodes time to
+// read the final state, without which they would keep their copies.
+func Retire(ctx context.Context, r objstore.Register, prefix string) error {
+	s, err := wait(ctx, r, prefix)
+	if err != nil || s.End == s.First {
+		return err
+	}
+	return backoff.Sleep(ctx, time.Second+s.PollInterval())
+}

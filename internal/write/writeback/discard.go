@@ -1,0 +1,73 @@
+package writeback
+
+import (
+	"context"
+	"crypto/rand"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/internal/write/journal"
+)
+
+// Discard gives up the failing changes of a stuck upload; see [journal.State.Discard] for the others.
+// Existing clients then fail, so that a job cannot delete a checkpoint because it has saved a newer
+// one. The error is EBUSY if the upload is not failing.
+func (c *Client) Discard(ctx context.Context) error {
+	stuck, err := c.link.log.Read(ctx)
+	if err != nil {
+		return err
+	}
+	if stuck.Error == "" || len(stuck.Pending()) == 0 {
+		return syscall.EBUSY
+	}
+	lost := c.worker.unreadable(ctx, stuck.Pending())
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	lost[stuck.Pending()[0].ID] = true
+	epoch := rand.Text()
+	_, err = c.link.update(ctx, func(s *journal.State) error {
+		switch {
+		case s.Epoch == epoch:
+		case s.Epoch != stuck.Epoch || s.Head() != stuck.Head():
+			return syscall.EBUSY
+		default:
+			s.Discard(epoch, c.link.Prefix, lost)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, op := range stuck.Pending() {
+		if lost[op.ID] {
+			c.worker.service.cfg.Logger.Warn("discarded a change that cannot be uploaded", "key", op.Key)
+		}
+	}
+	return c.link.log.AwaitVisible(ctx)
+}
+
+// unreadable returns the IDs of the operations whose content no holder serves. It reads only the start
+// of each file, so damage further on stops the upload again.
+func (pw *prefixWorker) unreadable(ctx context.Context, ops []journal.Op) map[string]bool {
+	ids := make(map[string]bool)
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(parallelTasks)
+	for _, op := range ops {
+		if op.Kind != journal.Put || op.Done || op.Size == 0 {
+			continue
+		}
+		group.Go(func() error {
+			_, err := pw.content(ctx, &op).ReadAt(make([]byte, 1), 0)
+			mu.Lock()
+			defer mu.Unlock()
+			ids[op.ID] = err != nil
+			return nil
+		})
+	}
+	_ = group.Wait() // the errors are in ids
+	return ids
+}
