@@ -94,9 +94,9 @@ func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w.wantFailure("")
 }
 
-// SEMANTICS D13: After a mount has failed to store a file, deletions and overwrites on that mount
-// return EIO and `shardwell sync` fails with the file's name, until the name is stored or the job is
-// restarted. Killed writers and lost conflicts do not count.
+// SEMANTICS D13: After a mount has failed to store a file, deletions and overwrites under its prefix
+// return EIO on every node, and `shardwell sync` fails with the file's name, until the name is stored
+// or the job is restarted. Killed writers and lost conflicts do not count.
 func TestFailedStoreProtectsData(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
 	for name, test := range map[string]func(writeTest){

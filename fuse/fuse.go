@@ -58,10 +58,11 @@ type Config struct {
 	Data     Data
 	Tars     namespace.Tars // if set, exposes the members of DIR/x.tar in DIR/.tar/x.tar
 
-	// Writable selects a writable mount, which requires Writes. It does not use Tars, Consistency,
-	// NextFiles or passthrough.
+	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Tars or
+	// Consistency.
 	Writable bool
 	Writes   writable.Backend
+	Cluster  writable.Cluster
 
 	// StateDir holds the directory log, about 100 bytes per name. It is created
 	// if necessary and must not be shared.

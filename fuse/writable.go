@@ -24,7 +24,8 @@ func (s *Session) openWritable() (err error) {
 	const ownerWrite fs.FileMode = 0o200
 	s.writable, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
-		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
+		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster,
+		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
 		Memory:  c.Budgets.handles.NewAccount(),
 		Inodes:  c.Budgets.inodes.NewAccount(),

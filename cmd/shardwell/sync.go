@@ -24,7 +24,7 @@ func newSync(s streams) *cobra.Command {
 		Long: `Wait until the origin has every change that any node made to the writable mount at DIR before this
 command. It needs only access to DIR, so it works in an unprivileged container. If the upload keeps
 failing for 30 seconds, the command prints the reason and fails; the nodes keep trying.
-It also fails, and names the file, if this mount could not store a file that a program wrote.
+It also fails, and names the file, if any node could not store a file that a program wrote.
 
 If the cause cannot be repaired, --discard drops all changes that are not uploaded, including
 deletions. Every mount of the volume must then be mounted again.`,

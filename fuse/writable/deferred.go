@@ -30,7 +30,7 @@ type Progress struct {
 	Changes int    `json:"changes"`
 	Bytes   int64  `json:"bytes"`
 	Error   string `json:"error,omitempty"` // why the upload is stuck
-	// Failures counts the files that this mount could not store, and Failed is the path of the first,
+	// Failures counts the files that any node could not store, and Failed is the path of the first,
 	// relative to the mount.
 	Failures int    `json:"failures,omitempty"`
 	Failed   string `json:"failed,omitempty"`
@@ -82,10 +82,10 @@ func (f *FS) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string, dest [
 	if err != nil {
 		return 0, f.cfg.Status(err, "sync", f.cfg.Prefix)
 	}
-	failures := f.nodes.outstanding()
-	if len(failures) > 0 {
-		p.Failures = len(failures)
-		p.Failed = strings.TrimPrefix(failures[0].key, f.cfg.Prefix)
+	failures := f.cfg.Cluster.Under(f.ctx, f.cfg.Prefix, h.Pid)
+	p.Failures = failures.Count
+	if len(failures.First) > len(f.cfg.Prefix) { // not a summary of many failures
+		p.Failed = failures.First[len(f.cfg.Prefix):]
 	}
 	value, _ := json.Marshal(p) // cannot fail
 	if len(dest) < len(value) {

@@ -142,7 +142,7 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 		defer n.content.Unlock()
 		s := f.nodes.state(n)
 		if s.version != "" {
-			if err := f.checkDelete(h.Pid); err != nil {
+			if err := f.checkDelete(h.Pid, key); err != nil {
 				return err
 			}
 		}
@@ -160,7 +160,7 @@ func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.St
 		if err := f.checkEmpty(key + "/"); err != nil {
 			return err
 		}
-		if err := f.checkDelete(h.Pid); err != nil {
+		if err := f.checkDelete(h.Pid, key); err != nil {
 			return err
 		}
 		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })

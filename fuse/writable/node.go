@@ -182,7 +182,6 @@ func (f file) storeAs(target objstore.Info) error {
 		info, err := backend.Store(ctx, f.staged, target.Key, target.ETag)
 		if err == nil {
 			f.setStored(info, target)
-			f.fs.clearSuperseded(f.current().Program, info.Size)
 		}
 		return err
 	})
@@ -197,7 +196,7 @@ func (f file) setStored(info, replaced objstore.Info) {
 	})
 	f.overwrites = false
 	f.fs.nodes.lost.Remove(info.Key)
-	f.fs.clearKey(info.Key)
+	f.fs.noteStored(f.current())
 	if replaced.ETag != "" && replaced.ETag != info.ETag {
 		f.fs.cfg.Backend.Removed(replaced)
 	}

@@ -28,7 +28,7 @@ const maxLost = 4096
 
 // attrs is the fixed-size part of a node's state. Its layout is part of handover.LayoutVersion.
 type attrs struct {
-	ID         uint64 // 0 in a free slot, and in the slot of a failure
+	ID         uint64 // 0 in a free slot
 	Lookups    uint64 // references held by the kernel
 	Size       int64  // including changes that are not stored
 	StoredSize int64
@@ -49,7 +49,6 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one.
 type extension struct {
 	Program    process.Program // of attrs.Writer
-	FailedAt   time.Duration   // since boot; set only in the slot of a failure
 	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
 }
 
@@ -96,19 +95,17 @@ type table struct {
 
 	crowded chan struct{} // signals FS.prune
 
-	mu       sync.Mutex // never held during disk or network I/O
-	byID     map[uint64]*node
-	byKey    map[string]*node   // attached nodes
-	failures map[string]failure // by key
-	free     []int64            // offsets of free slots
-	end      int64              // offset after the last slot
+	mu    sync.Mutex // never held during disk or network I/O
+	byID  map[uint64]*node
+	byKey map[string]*node // attached nodes
+	free  []int64          // offsets of free slots
+	end   int64            // offset after the last slot
 }
 
 func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
 	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
-	t.failures = make(map[string]failure)
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
 		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
 			break
@@ -122,8 +119,6 @@ func loadTable(cfg *Config) (*table, error) {
 		case s.ID != 0:
 			s.Writing = false
 			t.index(&node{state: s, slot: t.end})
-		case s.key != "":
-			t.indexFailure(t.end, s)
 		default:
 			t.free = append(t.free, t.end)
 		}

@@ -65,6 +65,7 @@ type Config struct {
 	Rules    tree.Rules
 	Metadata objstore.Metadata
 	Backend  Backend
+	Cluster  Cluster
 	Open     func(name string, source objstore.Info) (Reader, error)
 
 	Owner             gofuse.Owner

@@ -11,8 +11,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/writable/process"
 )
 
-// inspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
-const inspectTimeout = 10 * time.Second
+const inspectTimeout = process.InspectTimeout
 
 var (
 	errKilled    = errors.New("the writing process was killed")

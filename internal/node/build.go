@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
+	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/budget"
@@ -305,7 +306,15 @@ func (n *Node) buildLoaders() error {
 
 // buildMounts creates the services that applications read and write through.
 func (n *Node) buildMounts(keeper *mount.Keeper) error {
+	n.notices = notice.New(notice.Config{
+		Endpoint: n.rpc,
+		Overlay:  n.overlay,
+		Table:    n.cluster.Ring.History().Current,
+		State:    n.disks,
+		Logger:   n.log,
+	})
 	n.writes = &write.Service{
+		Notices:   n.notices,
 		Node:      n.cfg,
 		Area:      n.staging,
 		Origins:   n.origins,

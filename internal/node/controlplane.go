@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/rebalance"
 	"github.com/shardwell/shardwell/internal/dataset/seed"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/peer/ratelimit"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -31,6 +32,7 @@ type controlPlane struct {
 	invalidator *dataset.Invalidator
 	rateLimits  *ratelimit.Manager
 	tunings     *kubernetes.Tunings
+	notices     *notice.Service
 	seeder      *seed.Seeder
 	rebalancer  *rebalance.Rebalancer
 	warm        *warm.Service
@@ -40,7 +42,7 @@ type controlPlane struct {
 func (n *Node) runControlPlane(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, run := range []func(context.Context) error{
-		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run,
+		n.policy.Registry.Run, n.usage.Run, n.invalidator.Run, n.rateLimits.Run, n.rebalancer.Run, n.notices.Run,
 	} {
 		group.Go(func() error { return run(ctx) })
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/write/direct"
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -34,6 +35,7 @@ type Service struct {
 	Metadata  objstore.MetadataSource
 	Cache     direct.Cache
 	Writeback *writeback.Service
+	Notices   *notice.Service
 	Logger    *slog.Logger
 }
 
@@ -103,6 +105,9 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
 
 // Configure sets the write backend of m's session, according to the choice of [Service.Prepare].
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
+	if m.Options.Writable {
+		c.Cluster = s.Notices.Mount(m.Bucket, m.Prefix, m.Tenant, tenantOf(m))
+	}
 	switch {
 	case m.Epoch != "":
 		client := s.Writeback.Open(accessOf(m), tenantOf(m), m.Epoch)

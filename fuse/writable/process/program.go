@@ -15,25 +15,32 @@ import (
 const (
 	stateField     = 3 - 3
 	parentField    = 4 - 3
+	sessionField   = 6 - 3
 	startTimeField = 22 - 3
 )
 
-// tick is the unit of times in /proc (USER_HZ).
-const tick = 10 * time.Millisecond
+// Tick is the unit of times in /proc (USER_HZ).
+const Tick = 10 * time.Millisecond
+
+// InspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
+const InspectTimeout = 10 * time.Second
+
+// maxAncestors bounds the work for a deeply nested process.
+const maxAncestors = 12
 
 // A Program is one run of a command: a process and the children that it forked without exec.
 // The zero value is an unknown program, which is not running.
 type Program struct {
 	ID      uint32        // of the first process
 	Started time.Duration // since boot, rounded down to 10 ms
-	Command uint64        // hash of the command line
+	Command uint64        // hash of the command line, or 0 if that is unknown
 }
 
-// Uptime returns the time since boot, with the clock and precision of [Program.Started].
+// Uptime returns the time since boot, with the clock of [Program.Started].
 func Uptime() time.Duration {
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // fails only for an invalid clock
-	return time.Duration(now.Nano()).Truncate(tick)
+	return time.Duration(now.Nano())
 }
 
 // ProgramOf returns the program of a thread. It can block while a process of the program is in execve.
@@ -59,6 +66,41 @@ func ProgramOf(thread uint32) (Program, error) {
 	}
 }
 
+// Ancestors returns the process of a thread, its parent, and so on, as long as they are in the
+// same session. That excludes launchers such as sshd. It can block like [ProgramOf].
+func Ancestors(thread uint32) []Program {
+	id, err := ID(thread)
+	if err != nil {
+		return nil
+	}
+	var ancestors []Program
+	session := ""
+	for range maxAncestors {
+		stat, err := readStat(id)
+		if err != nil || session != "" && stat.session != session {
+			break
+		}
+		session = stat.session
+		command, _ := commandHash(id) // an exiting process has none
+		ancestors = append(ancestors, Program{ID: id, Started: stat.started, Command: command})
+		id = stat.parent
+	}
+	return ancestors
+}
+
+// Within returns the result of inspect, or the zero value after InspectTimeout.
+func Within[T any](inspect func() T) T {
+	done := make(chan T, 1)
+	go func() { done <- inspect() }()
+	select {
+	case result := <-done:
+		return result
+	case <-time.After(InspectTimeout):
+		var zero T
+		return zero
+	}
+}
+
 // Exited reports whether the first process of p is known to have ended. It can block like [ProgramOf].
 func (p Program) Exited() bool {
 	stat, err := readStat(p.ID)
@@ -70,6 +112,9 @@ func (p Program) Exited() bool {
 
 func commandHash(thread uint32) (uint64, error) {
 	data, err := os.ReadFile(procPath(thread, "cmdline"))
+	if len(data) == 0 {
+		return 0, err
+	}
 	return xxhash.Sum64(data), err
 }
 
@@ -83,6 +128,7 @@ func statFields(thread uint32) ([]string, error) {
 type processStat struct {
 	zombie  bool
 	parent  uint32
+	session string
 	started time.Duration
 }
 
@@ -100,5 +146,6 @@ func readStat(id uint32) (processStat, error) {
 	}
 	ticks, err := strconv.ParseInt(fields[startTimeField], 10, 64)
 	zombie := fields[stateField] == "Z"
-	return processStat{zombie: zombie, parent: uint32(parent), started: time.Duration(ticks) * tick}, err
+	started := time.Duration(ticks) * Tick
+	return processStat{zombie: zombie, parent: uint32(parent), session: fields[sessionField], started: started}, err
 }
