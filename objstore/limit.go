@@ -34,6 +34,36 @@ type Pace interface {
 	WaitN(ctx context.Context, n int) error
 }
 
+// Paced returns a reader of r that charges what it reads to pace.
+func Paced(ctx context.Context, r io.Reader, pace Pace) io.Reader { return pacedReader{ctx, r, pace} }
+
+type pacedReader struct {
+	ctx  context.Context
+	r    io.Reader
+	pace Pace
+}
+
+func (r pacedReader) Read(p []byte) (int, error) {
+	n, err := r.r.Read(p[:min(len(p), paceBytes)])
+	if n == 0 {
+		return 0, err
+	}
+	if err := WaitFor(r.ctx, r.pace, int64(n)); err != nil {
+		return 0, err
+	}
+	return n, err
+}
+
+// WaitFor charges any number of bytes to pace, which may be nil.
+func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
+	for ; pace != nil && bytes > 0; bytes -= paceBytes {
+		if err := pace.WaitN(ctx, int(min(bytes, paceBytes))); err != nil {
+			return fmt.Errorf("wait for the origin rate limit: %w", err)
+		}
+	}
+	return nil
+}
+
 // A Limiter bounds the concurrent requests to each endpoint and to all of them together. No bucket
 // can take all of the free slots, and a bucket without requests can always start one, so stalled
 // buckets do not block others. Queued requests start in the order of their [Ticket] priority.
@@ -68,6 +98,17 @@ func NewLimiter(perEndpoint, total int) *Limiter {
 // closed. If pace is not nil, it limits the rate at which bodies are read.
 func (l *Limiter) Wrap(store Store, bucket Bucket, pace Pace) Store {
 	return &limitedStore{limiter: l, store: store, bucket: bucketKey{Endpoint(bucket.Origin), bucket.Name}, pace: pace}
+}
+
+// Do calls request while it holds a slot of bucket. It returns the error of request or of ctx.
+func (l *Limiter) Do(ctx context.Context, bucket Bucket, request func() error) error {
+	s := limitedStore{limiter: l, bucket: bucketKey{Endpoint(bucket.Origin), bucket.Name}}
+	b, err := s.acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer l.release(b)
+	return request()
 }
 
 // dispatch starts the queued requests that fit, the least busy bucket first within a priority. The

@@ -9,9 +9,12 @@ const (
 	OpHead
 	OpList
 	NumOps
+
+	// OpWrite is any request of a [Writer]. [WriteStats] counts those.
+	OpWrite = NumOps + 1
 )
 
-// String returns the metric label of o: "get", "head" or "list".
+// String returns the metric label of o: "get", "head", "list" or "write".
 func (o Op) String() string {
 	switch o {
 	case OpGet:
@@ -20,6 +23,8 @@ func (o Op) String() string {
 		return "head"
 	case OpList:
 		return "list"
+	case OpWrite:
+		return "write"
 	}
 	return "unknown"
 }

@@ -35,9 +35,9 @@ type Namespace interface {
 	MakeDir(ctx context.Context, dir string) error
 	// RemoveDir undoes MakeDir. It never deletes the objects in dir.
 	RemoveDir(ctx context.Context, dir string) error
-	// MoveDir renames a directory to a missing or empty one. If it cannot do so atomically, the
-	// objects appear in the order in which they were written, and then disappear from the source
-	// in reverse order. One of the two directories is complete at all times.
+	// MoveDir renames a directory to a missing or empty one. If it cannot do so atomically,
+	// likely completion markers appear last and then disappear from the source first. One of the two
+	// directories is complete at all times, and repeating an interrupted call completes the move.
 	MoveDir(ctx context.Context, from, to string) ([]Moved, error)
 
 	// AbortUploads frees the unfinished uploads under dir that started before the given time.
@@ -53,13 +53,26 @@ type WriteStats struct {
 	Retries atomic.Int64
 }
 
+// A Gate applies a node's limits, retries and health tracking to the requests of a [Writer].
+type Gate interface {
+	// Do calls attempt, which sends one request about key, when the limits allow. It repeats the call
+	// after transient errors, like [Retry]. A [Ticket] in ctx sets the priority.
+	Do(ctx context.Context, key string, attempt func() error) error
+	Pace
+}
+
 // Repeat calls f until it succeeds, fails permanently, or has kept failing for timeout. It backs off
 // like [Retry]. A zero timeout means the default.
 func Repeat(ctx context.Context, timeout time.Duration, f func() error) error {
+	return RetryConfig{Timeout: timeout}.Repeat(ctx, "", f)
+}
+
+// Repeat is like the function [Repeat] for a request of a [Writer] about key.
+func (cfg RetryConfig) Repeat(ctx context.Context, key string, f func() error) error {
 	err := f()
-	state := retryState{r: NewRetry(nil, RetryConfig{Timeout: timeout}), since: time.Now()}
+	state := NewRetry(nil, cfg).newState(OpWrite, key) // an upload may take longer than the timeout
 	for ; err != nil; err = f() {
-		if err = state.backOff(ctx, err); err != nil {
+		if err := state.backOff(ctx, err); err != nil {
 			return err
 		}
 	}

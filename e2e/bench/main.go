@@ -36,6 +36,7 @@ type bench struct {
 	checkpointMiB       int64 // size of a saved file
 	checkpointMbit      int   // rate of the links between nodes
 	checkpointKillCount int
+	checkpointFiles     int // in a directory that is renamed and deleted
 
 	flags []string // extra node flags for broadcasts
 }
@@ -55,6 +56,7 @@ var groups = []struct {
 	{"checkpointSave", (*bench).checkpointSave},
 	{"checkpointUnshaped", (*bench).checkpointUnshaped},
 	{"checkpointMemory", (*bench).checkpointMemory},
+	{"checkpointNames", (*bench).checkpointNames},
 	{"checkpointKills", (*bench).checkpointKills},
 	{"clients", (*bench).clients},
 	{"overload", (*bench).overload},
@@ -83,6 +85,7 @@ func main() {
 	flag.IntVar(&b.mbit, "broadcast-mbit", 50, "rate of each link of a broadcast in Mbit/s")
 	flag.Int64Var(&b.checkpointMiB, "checkpoint-mib", 128, "size of a saved file in MiB")
 	flag.IntVar(&b.checkpointMbit, "checkpoint-mbit", 1000, "rate of the peer links for saves in Mbit/s; the origin has a tenth")
+	flag.IntVar(&b.checkpointFiles, "checkpoint-files", 10000, "files in the directory that is renamed and deleted")
 	flag.IntVar(&b.checkpointKillCount, "checkpoint-kills", 100, "number of daemon kills during saves")
 	nodeFlags := flag.String("broadcast-flags", "", "flags for the nodes of a broadcast")
 	flag.Float64Var(&b.streamMBps, "broadcast-stream", 0, "broadcast from an S3-like origin with this many MB/s per response, instead of one shaped link")

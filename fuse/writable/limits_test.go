@@ -18,18 +18,18 @@ import (
 
 func TestListingLimit(t *testing.T) {
 	var l listings
-	list := make([]gofuse.DirEntry, 1024)
+	list := make([]listed, 1024)
 	limit := uint64(maxListedEntries / len(list))
 	for i := range 2 * limit { // the second pass rewinds each directory
-		if status := l.put(i%limit, list); !status.Ok() {
+		if status := l.put(1, i%limit, list); !status.Ok() {
 			t.Fatalf("listing %d: %v", i, status)
 		}
 	}
-	if status := l.put(limit, list); status != gofuse.Status(syscall.ENFILE) {
+	if status := l.put(1, limit, list); status != gofuse.Status(syscall.ENFILE) {
 		t.Errorf("over the limit: %v, want ENFILE", status)
 	}
-	l.remove(0)
-	if status := l.put(limit, list); !status.Ok() {
+	l.remove(1, 0)
+	if status := l.put(1, limit, list); !status.Ok() {
 		t.Errorf("after a close: %v", status)
 	}
 }
@@ -45,14 +45,14 @@ func TestOpenFileLimit(t *testing.T) {
 }
 
 func TestListingsShareNodeBudget(t *testing.T) {
-	list := []gofuse.DirEntry{{Name: "name"}}
+	list := []listed{{Entry: tree.Entry{Name: "name"}}}
 	pool := budget.NewPool(2 * listingBytes(list))
 	a, b := listings{memory: pool.NewAccount()}, listings{memory: pool.NewAccount()}
-	if first, second := a.put(1, list), b.put(1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
+	if first, second := a.put(1, 1, list), b.put(1, 1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
 		t.Errorf("first mount: %v, second mount: %v; want OK and ENFILE", first, second)
 	}
-	a.remove(1)
-	if status := b.put(1, list); !status.Ok() {
+	a.remove(1, 1)
+	if status := b.put(1, 1, list); !status.Ok() {
 		t.Errorf("after a close: %v", status)
 	}
 }
@@ -71,12 +71,12 @@ func (d *endlessDir) List(context.Context, objstore.Query, objstore.ListRequest)
 
 func TestListingInProgressUsesBudget(t *testing.T) {
 	const fitting = 100
-	dir, memory := new(endlessDir), budget.NewPool(2*fitting*entryBytes("00000001")).NewAccount()
-	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Kind))
+	dir, memory := new(endlessDir), budget.NewPool(2*fitting*entryBytes(tree.Entry{Name: "00000001", ETag: "v1"})).NewAccount()
+	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Entry))
 	if !errors.Is(err, syscall.ENFILE) || dir.pages > 2*fitting {
 		t.Errorf("error = %v after %d pages, want ENFILE after about %d", err, dir.pages, fitting)
 	}
-	if !memory.Add(fitting * entryBytes("00000001")) {
+	if !memory.Add(fitting * entryBytes(tree.Entry{Name: "00000001", ETag: "v1"})) {
 		t.Error("the listing is still charged")
 	}
 }

@@ -1,13 +1,16 @@
 package writable
 
 import (
+	"sort"
 	"sync"
 	"syscall"
 	"unsafe"
 
+	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/fuse/tree"
 )
 
 // maxListedEntries bounds the memory of all open directories of a mount.
@@ -16,21 +19,33 @@ const maxListedEntries = 2 * maxDirEntries
 // listings holds the entries of open directories. It is safe for concurrent use.
 type listings struct {
 	mu       sync.Mutex
-	byHandle map[uint64][]gofuse.DirEntry
+	byHandle map[uint64][]listed
+	byDir    map[uint64]uint64 // the handle that listed a node last
 	entries  int
 	memory   *budget.Account
 }
 
-func entryBytes(name string) int64 { return int64(unsafe.Sizeof(gofuse.DirEntry{})) + int64(len(name)) }
+// A listed is an entry of an open directory. A listing is sorted by offset.
+type listed struct {
+	tree.Entry
+	offset uint64
+	taken  bool // guarded by listings.mu
+}
 
-func listingBytes(list []gofuse.DirEntry) (n int64) {
+func offsetOf(name string) uint64 { return xxhash.Sum64String(name)>>1 | 1 }
+
+func entryBytes(e tree.Entry) int64 {
+	return int64(unsafe.Sizeof(listed{})) + int64(len(e.Name)+len(e.ETag))
+}
+
+func listingBytes(list []listed) (n int64) {
 	for _, e := range list {
-		n += entryBytes(e.Name)
+		n += entryBytes(e.Entry)
 	}
 	return n
 }
 
-func (l *listings) get(handle uint64) []gofuse.DirEntry {
+func (l *listings) get(handle uint64) []listed {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.byHandle[handle]
@@ -38,7 +53,7 @@ func (l *listings) get(handle uint64) []gofuse.DirEntry {
 
 // put sets the entries of a handle. It returns ENFILE if the total would exceed maxListedEntries
 // or the memory budget.
-func (l *listings) put(handle uint64, list []gofuse.DirEntry) gofuse.Status {
+func (l *listings) put(dir, handle uint64, list []listed) gofuse.Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	total := l.entries - len(l.byHandle[handle]) + len(list)
@@ -48,16 +63,45 @@ func (l *listings) put(handle uint64, list []gofuse.DirEntry) gofuse.Status {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	if l.byHandle == nil {
-		l.byHandle = make(map[uint64][]gofuse.DirEntry)
+		l.byHandle = make(map[uint64][]listed)
+		l.byDir = make(map[uint64]uint64)
 	}
+	l.byDir[dir] = handle
 	l.byHandle[handle], l.entries = list, total
 	return gofuse.OK
 }
 
-func (l *listings) remove(handle uint64) {
+func (l *listings) remove(dir, handle uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries -= len(l.byHandle[handle])
 	l.memory.Add(-listingBytes(l.byHandle[handle]))
 	delete(l.byHandle, handle)
+	if l.byDir[dir] == handle {
+		delete(l.byDir, dir)
+	}
+}
+
+func (l *listings) isOpen(dir uint64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, ok := l.byDir[dir]
+	return ok
+}
+
+// take returns the entry of a stored file in the latest open listing of dir, at most once.
+func (l *listings) take(dir uint64, name string) (tree.Entry, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	handle, ok := l.byDir[dir]
+	if !ok {
+		return tree.Entry{}, false
+	}
+	list, offset := l.byHandle[handle], offsetOf(name)
+	i := sort.Search(len(list), func(i int) bool { return list[i].offset >= offset })
+	if i == len(list) || list[i].Name != name || list[i].Kind != tree.File || list[i].ETag == "" || list[i].taken {
+		return tree.Entry{}, false
+	}
+	list[i].taken = true
+	return list[i].Entry, true
 }

@@ -3,13 +3,11 @@ package writable
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"sort"
 	"strings"
 	"syscall"
 
-	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -49,44 +47,6 @@ func (f *FS) setEntry(n *node, out *gofuse.EntryOut) {
 	f.setAttr(s, &out.Attr)
 }
 
-// Lookup queries the origin, unless the file is being written through this mount.
-func (f *FS) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, out *gofuse.EntryOut) gofuse.Status {
-	return f.withName(h.NodeId, name, "lookup", func(key string) error {
-		for {
-			var found *entry
-			before := f.nodes.state(f.nodes.find(key))
-			if !before.local() {
-				if e, err := f.statWithTime(f.cfg.Context(h), key, before); err == nil {
-					found = &e
-				} else if !before.isDir() { // an error would detach the mounts below a directory
-					return err
-				}
-			}
-			n, err := f.nodes.resolve(key, before, found)
-			if err == nil {
-				f.setEntry(n, out)
-			}
-			if !errors.Is(err, errRaced) {
-				return err
-			}
-		}
-	})
-}
-
-// statWithTime is origin.stat, and also searches for the time of a directory. On S3, where that
-// costs round trips, it does so only for a directory without a node.
-func (f *FS) statWithTime(ctx context.Context, key string, known state) (entry, error) {
-	e, err := f.origin.stat(ctx, key)
-	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() || known.isDir() && f.cfg.Bucket.IsS3() {
-		return e, err
-	}
-	e.ModTime, err = f.origin.firstFileTime(ctx, key+"/")
-	if errors.Is(err, objstore.ErrPermission) { // a subdirectory does not hide its parent
-		return e, nil
-	}
-	return e, err
-}
-
 // Forget drops kernel references to a node.
 func (f *FS) Forget(id, count uint64) { f.nodes.forget(id, count) }
 
@@ -119,16 +79,26 @@ func (f *FS) removeFrom(parent uint64, change func(objstore.Namespace) error) er
 	})
 }
 
-// deleteObject deletes the stored object of s, if it has one.
-func (f *FS) deleteObject(parent uint64, s state) error {
+// deleteObject deletes the stored object of s, if it has one. See [objstore.Namespace.Delete] for version.
+func (f *FS) deleteObject(parent uint64, s state, version string) error {
 	if s.version == "" {
 		return nil
 	}
-	err := f.removeFrom(parent, func(w objstore.Namespace) error { return w.Delete(f.ctx, s.key, s.version) })
+	err := f.removeFrom(parent, func(w objstore.Namespace) error { return w.Delete(f.ctx, s.key, version) })
 	if err == nil {
 		f.cfg.Backend.Removed(s.info())
 	}
 	return err
+}
+
+// unlinkCondition returns the version that an unlink must find. Unlink removes a name whatever its
+// content, so it omits the condition where that costs a round trip.
+func (f *FS) unlinkCondition(s state) string {
+	_, isDeferred := f.cfg.Backend.(Deferred)
+	if f.cfg.Bucket.IsS3() && !isDeferred {
+		return ""
+	}
+	return s.version
 }
 
 // Unlink deletes a file. It waits for a running upload, which would bring the file back.
@@ -146,7 +116,8 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 				return err
 			}
 		}
-		err := f.deleteObject(h.NodeId, s)
+		f.listings.take(h.NodeId, name)
+		err := f.deleteObject(h.NodeId, s, f.unlinkCondition(s))
 		if err == nil {
 			f.nodes.update(n, unlink)
 		}
@@ -164,6 +135,7 @@ func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.St
 			return err
 		}
 		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })
+		f.cfg.Cluster.Advance(f.ctx)
 		if n := f.nodes.find(key); err == nil && n != nil {
 			f.nodes.update(n, unlink)
 		}
@@ -172,15 +144,15 @@ func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.St
 }
 
 // entries returns the contents of dir, including new files that are not stored yet.
-func (f *FS) entries(ctx context.Context, dir string) (map[string]tree.Kind, error) {
-	kinds := make(map[string]tree.Kind)
+func (f *FS) entries(ctx context.Context, dir string) (map[string]tree.Entry, error) {
+	entries := make(map[string]tree.Entry)
 	for _, n := range f.nodes.under(dir) {
 		s := f.nodes.state(n)
 		if name, ok := strings.CutPrefix(s.key, dir); ok && s.local() && !strings.Contains(name, "/") {
-			kinds[name] = tree.File
+			entries[name] = tree.Entry{Kind: tree.File}
 		}
 	}
-	return kinds, f.origin.list(ctx, dir, kinds)
+	return entries, f.origin.list(ctx, dir, entries)
 }
 
 // checkEmpty returns ENOTEMPTY if dir has entries, even if there are too many to list.
@@ -199,7 +171,7 @@ func (f *FS) OpenDir(_ <-chan struct{}, _ *gofuse.OpenIn, out *gofuse.OpenOut) g
 }
 
 // ReleaseDir frees a directory handle.
-func (f *FS) ReleaseDir(in *gofuse.ReleaseIn) { f.listings.remove(in.Fh) }
+func (f *FS) ReleaseDir(in *gofuse.ReleaseIn) { f.listings.remove(in.NodeId, in.Fh) }
 
 // FsyncDir has nothing to do, because directory operations are synchronous.
 func (f *FS) FsyncDir(<-chan struct{}, *gofuse.FsyncIn) gofuse.Status { return gofuse.OK }
@@ -215,28 +187,30 @@ func (f *FS) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
 	if !s.isDir() {
 		return stale
 	}
-	f.listings.remove(in.Fh) // a rewind must not need memory for two listings
-	kinds, err := f.entries(ctx, tree.DirPrefix(s.key))
+	f.listings.remove(in.NodeId, in.Fh) // a rewind must not need memory for two listings
+	entries, err := f.entries(ctx, tree.DirPrefix(s.key))
 	if err != nil {
 		return f.cfg.Status(err, "list", s.key)
 	}
-	kinds["."], kinds[".."] = tree.Dir, tree.Dir
-	list := make([]gofuse.DirEntry, 0, len(kinds))
-	for name, kind := range kinds {
-		e := gofuse.DirEntry{Name: name, Mode: syscall.S_IFREG, Off: xxhash.Sum64String(name)>>1 | 1}
-		if kind == tree.Dir {
-			e.Mode = syscall.S_IFDIR
-		}
-		list = append(list, e)
+	entries["."] = tree.Entry{Kind: tree.Dir}
+	entries[".."] = tree.Entry{Kind: tree.Dir}
+	list := make([]listed, 0, len(entries))
+	for name, e := range entries {
+		e.Name = name
+		list = append(list, listed{Entry: e, offset: offsetOf(name)})
 	}
-	slices.SortFunc(list, func(a, b gofuse.DirEntry) int { return cmp.Compare(a.Off, b.Off) })
-	return f.listings.put(in.Fh, list)
+	slices.SortFunc(list, func(a, b listed) int { return cmp.Compare(a.offset, b.offset) })
+	return f.listings.put(in.NodeId, in.Fh, list)
 }
 
 // ReadDir returns the entries after an offset.
 func (f *FS) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
 	list := f.listings.get(in.Fh)
-	for _, e := range list[sort.Search(len(list), func(i int) bool { return list[i].Off > in.Offset }):] {
+	for i := sort.Search(len(list), func(i int) bool { return list[i].offset > in.Offset }); i < len(list); i++ {
+		e := gofuse.DirEntry{Name: list[i].Name, Mode: syscall.S_IFREG, Off: list[i].offset}
+		if list[i].Kind == tree.Dir {
+			e.Mode = syscall.S_IFDIR
+		}
 		if !out.AddDirEntry(e) {
 			break
 		}

@@ -21,9 +21,10 @@ var errDiscarded = errors.New("earlier changes to the file were discarded")
 // that changes elsewhere gets a new node.
 type node struct {
 	// Guarded by table.mu.
-	state   state
-	slot    int64
-	checked time.Time
+	state     state
+	slot      int64
+	checked   time.Time
+	confirmed confirmation // of a directory
 
 	content sync.RWMutex  // shared for reads; guards the fields below
 	staged  *staging.File // the current content, or nil if that is the stored object

@@ -2,6 +2,7 @@ package writable
 
 import (
 	"context"
+	"errors"
 	"path"
 	"slices"
 	"strings"
@@ -90,6 +91,33 @@ func (o origin) stat(ctx context.Context, key string) (entry, error) {
 	wg.Go(func() { r.Below, r.ListErr = o.firstPage(ctx, key+"/") })
 	r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
 	wg.Wait()
+	return resolveEntry(key, r)
+}
+
+// restat is like stat, but needs only one request if the name is still of the same kind as known. It
+// misses a directory that another client of the bucket has created with the name of a known file.
+func (o origin) restat(ctx context.Context, key string, known state) (entry, error) {
+	var r tree.Responses
+	switch {
+	case known.ID == 0:
+		return o.stat(ctx, key)
+	case known.isDir():
+		r.Below, r.ListErr = o.firstPage(ctx, key+"/")
+		if r.ListErr == nil && len(r.Below.Objects)+len(r.Below.Prefixes) == 0 {
+			r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
+		} else {
+			r.HeadErr = objstore.ErrNotExist
+		}
+	default:
+		r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
+		if errors.Is(r.HeadErr, objstore.ErrNotExist) || errors.Is(r.HeadErr, objstore.ErrPermission) {
+			r.Below, r.ListErr = o.firstPage(ctx, key+"/")
+		}
+	}
+	return resolveEntry(key, r)
+}
+
+func resolveEntry(key string, r tree.Responses) (entry, error) {
 	resolved, _, _, err := tree.Resolve(path.Base(key), r)
 	e := entry{Entry: resolved}
 	if e.Kind == tree.Dir && len(r.Below.Objects) > 0 {
@@ -133,28 +161,28 @@ func (o origin) checkParent(ctx context.Context, key string) error {
 	return err
 }
 
-// list adds the entries of dir to kinds. It returns ENFILE if they exceed the memory budget, which
+// list adds the entries of dir to byName. It returns ENFILE if they exceed the memory budget, which
 // it charges until it returns.
-func (o origin) list(ctx context.Context, dir string, kinds map[string]tree.Kind) error {
+func (o origin) list(ctx context.Context, dir string, byName map[string]tree.Entry) error {
 	lister := tree.NewLister(dir, o.Rules)
 	charged, fits := int64(0), true
 	defer func() { o.Memory.Add(-charged) }()
 	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
 		entries, _ := lister.Add(page)
 		for _, e := range entries {
-			size := entryBytes(e.Name)
+			size := entryBytes(e)
 			charged += size
 			fits = o.Memory.Add(size)
-			if kinds[e.Name] != tree.Dir && !o.isReserved(dir, e.Name) {
-				kinds[e.Name] = e.Kind
+			if byName[e.Name].Kind != tree.Dir && !o.isReserved(dir, e.Name) {
+				byName[e.Name] = e
 			}
 		}
-		return fits && len(kinds) <= maxDirEntries
+		return fits && len(byName) <= maxDirEntries
 	})
 	if !fits {
 		return syscall.ENFILE
 	}
-	if len(kinds) > maxDirEntries {
+	if len(byName) > maxDirEntries {
 		return syscall.EOVERFLOW
 	}
 	return err

@@ -3,12 +3,12 @@ package writable
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -31,16 +31,25 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	to, toErr := f.childKey(in.Newdir, newName)
 	src, dst := f.nodes.find(from), f.nodes.find(to)
 	err := cmp.Or(fromErr, toErr)
+	request := kernel.RequestID(&in.InHeader)
+	f.listings.take(in.NodeId, oldName)
+	f.listings.take(in.Newdir, newName)
 	switch {
 	case err != nil || from == to:
+	case f.nodes.state(dst).Rename.Request == request: // resent after a restart
+	case f.nodes.state(src).Rename.Request == request:
+		err = errRenameFailed
 	case src == nil || f.nodes.state(src).isDir() != isDir:
 		err = syscall.ESTALE
 	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		err = syscall.EEXIST
 	case isDir:
-		err = f.renameDir(&in.InHeader, src, from+"/", to+"/")
+		err = f.renameDir(in, src, newName, to)
 	default:
 		err = f.renameFile(&in.InHeader, src, dst, to)
+		if err == nil {
+			f.nodes.update(src, func(s *state) { s.Rename.Request = request })
+		}
 	}
 	return f.storeStatus(err, "rename", from)
 }
@@ -98,45 +107,7 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 		f.nodes.update(dst, unlink)
 	}
 	if old.Dirty {
-		return f.deleteObject(h.NodeId, old)
-	}
-	return nil
-}
-
-// renameDir moves a directory. Open files below it follow, and are stored when they are closed.
-func (f *FS) renameDir(h *gofuse.InHeader, dir *node, from, to string) error {
-	if err := f.checkEmpty(to); err != nil {
-		return err
-	}
-	children := f.nodes.under(from)
-	defer f.lockAll(children...)()
-	if err := f.checkComplete(h.Pid, from); err != nil {
-		return err
-	}
-	var moves []objstore.Moved
-	err := f.removeFrom(h.NodeId, func(w objstore.Namespace) (err error) {
-		moves, err = w.MoveDir(f.ctx, from, to)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	byKey := make(map[string]objstore.Moved, len(moves))
-	for _, m := range moves {
-		byKey[m.From.Key] = m
-	}
-	f.nodes.update(dir, func(s *state) { s.key = strings.TrimSuffix(to, "/") })
-	for _, n := range children {
-		n.closeReader()
-		f.nodes.update(n, func(s *state) {
-			if m := byKey[s.key]; f.cfg.sameVersion(m.From.ETag, s.version) {
-				s.version = m.To.ETag
-			}
-			s.key = to + strings.TrimPrefix(s.key, from)
-		})
-	}
-	for _, m := range moves {
-		f.cfg.Backend.Moved(f.ctx, m)
+		return f.deleteObject(h.NodeId, old, old.version)
 	}
 	return nil
 }

@@ -48,6 +48,7 @@ type attrs struct {
 // An extension is the part of a state that is saved at the end of its slot. Daemons that do not
 // know it leave zeros there, so they can exchange a mount with this one.
 type extension struct {
+	Rename     renameIntent
 	Program    process.Program // of attrs.Writer
 	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
 }

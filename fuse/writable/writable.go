@@ -1,7 +1,8 @@
 // Package writable implements the file system of a writable mount.
 //
 // Changes to a file collect in a staging file. Closing, syncing or renaming the file stores it
-// with one conditional write and waits for the [Backend]. Names are never cached. Together these
+// with one conditional write and waits for the [Backend]. Lookups reflect the changes of all nodes.
+// Together these
 // give durability, ordering and close-to-open consistency. See docs/design/writes.md.
 //
 // The lock order is FS.paths, node.content (by ascending node ID), then table.mu.
@@ -92,6 +93,7 @@ type FS struct {
 	// paths is held to use a key at the origin.
 	paths    pathLocks
 	listings listings
+	renames  []func()     // complete the renames of the previous daemon
 	storing  atomic.Int64 // running closes, fsyncs and renames
 
 	// ctx governs modifications. Signals do not cancel them, because programs do not repeat close.
@@ -109,15 +111,19 @@ func New(cfg Config) (*FS, error) {
 		return nil, err
 	}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
+	f.renames = f.lockUnfinishedRenames()
 	return f, nil
 }
 
 // Run removes abandoned uploads and unused nodes until ctx is done, and then cancels all modifications.
 func (f *FS) Run(ctx context.Context) {
-	var pruner sync.WaitGroup
-	defer pruner.Wait()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
 	defer f.cancel()
-	pruner.Go(func() { f.prune(ctx) })
+	tasks.Go(func() { f.prune(ctx) })
+	for _, resume := range f.renames {
+		tasks.Go(resume)
+	}
 	for ctx.Err() == nil {
 		err := f.origin.modify(func(w objstore.Namespace) error {
 			return w.AbortUploads(ctx, f.cfg.Prefix, time.Now().Add(-abandonedAge))

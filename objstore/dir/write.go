@@ -28,6 +28,7 @@ const copyStepBytes = 1 << 20
 // under flock(2), which excludes other machines only if the file system has cluster-wide locks.
 type Writer struct {
 	Loads *objstore.LoadLimiter // may be set before the first call
+	Pace  objstore.Pace         // likewise; limits the rate of content
 
 	store *Store
 	stats *objstore.WriteStats
@@ -179,6 +180,9 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 		p := buf[:min(copyStepBytes, content.Size()-off)]
 		if n, err := content.ReadAt(p, off); n < len(p) || ctx.Err() != nil {
 			return cmp.Or(ctx.Err(), err)
+		}
+		if err := objstore.WaitFor(ctx, w.Pace, int64(len(p))); err != nil {
+			return err
 		}
 		if _, err := f.Write(p); err != nil {
 			return err

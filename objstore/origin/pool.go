@@ -175,12 +175,17 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	store = objstore.NewRetry(p.hedger.Wrap(store, b), objstore.RetryConfig{
 		Timeout: p.cfg.Timeout,
 		GiveUp:  func(error) bool { return p.health.Unreachable(b.Origin) },
-		OnRetry: func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
-			p.cfg.Logger.Warn("origin request failed, retrying", "op", op, "bucket", b.Name,
-				"key", key, "attempt", attempt, "wait", wait, "error", err)
-		},
+		OnRetry: p.retryLogger(b),
 	})
 	return p.limit.Wrap(store, b, pace)
+}
+
+// retryLogger returns a function for [objstore.RetryConfig.OnRetry].
+func (p *Pool) retryLogger(b objstore.Bucket) func(objstore.Op, string, int, time.Duration, error) {
+	return func(op objstore.Op, key string, attempt int, wait time.Duration, err error) {
+		p.cfg.Logger.Warn("origin request failed, retrying", "op", op, "bucket", b.Name,
+			"key", key, "attempt", attempt, "wait", wait, "error", err)
+	}
 }
 
 func (p *Pool) dirStore(origin string) (objstore.Store, error) {

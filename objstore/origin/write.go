@@ -1,7 +1,9 @@
 package origin
 
 import (
+	"context"
 	"fmt"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -10,6 +12,7 @@ import (
 )
 
 // Writer returns a writer that modifies b with the credentials of id, which this node must hold.
+// It shares the rate limit of reads and, on S3, their request limits and health tracking.
 func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
@@ -18,10 +21,12 @@ func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher,
 	switch store := store.(type) {
 	case *s3.Store:
 		w := store.Writer(p.cfg.Timeout, &p.writes)
+		w.Gate = p.gate(b)
 		w.Loads = p.loads
 		return w, nil
 	case *dir.Store:
 		w := store.Writer(&p.writes)
+		w.Pace = p.gate(b)
 		w.Loads = p.loads
 		return w, nil
 	}
@@ -30,3 +35,39 @@ func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher,
 
 // WriteStats returns the counters of all writers.
 func (p *Pool) WriteStats() *objstore.WriteStats { return &p.writes }
+
+// A gate implements [objstore.Gate] for one bucket.
+type gate struct {
+	pool   *Pool
+	bucket objstore.Bucket
+	pace   objstore.Pace // nil for no limit
+}
+
+func (p *Pool) gate(b objstore.Bucket) gate {
+	g := gate{pool: p, bucket: b}
+	if p.pace != nil {
+		g.pace = p.pace(objstore.Endpoint(b.Origin))
+	}
+	return g
+}
+
+// Do is like the stack of Pool.wrap. It does not hedge, and it keeps retrying an unreachable origin
+// because no peer can write in this node's place.
+func (g gate) Do(ctx context.Context, key string, attempt func() error) error {
+	p := g.pool
+	observed := func() error {
+		start := time.Now()
+		err := attempt()
+		p.health.observe(ctx, g.bucket, start, err)
+		return err
+	}
+	retry := objstore.RetryConfig{Timeout: p.cfg.Timeout, OnRetry: p.retryLogger(g.bucket)}
+	return p.limit.Do(ctx, g.bucket, func() error { return retry.Repeat(ctx, key, observed) })
+}
+
+func (g gate) WaitN(ctx context.Context, n int) error {
+	if g.pace == nil {
+		return nil
+	}
+	return g.pace.WaitN(ctx, n)
+}

@@ -136,7 +136,7 @@ func (s *Store) fetchResult(req *http.Request, timeout time.Duration) *exchange 
 	return x
 }
 
-// A watchedBody postpones a timer on each read.
+// A watchedBody restarts a timer after each read. A read may itself wait for the rate limit.
 type watchedBody struct {
 	io.ReadCloser
 	timer   *time.Timer
@@ -144,7 +144,8 @@ type watchedBody struct {
 }
 
 func (b watchedBody) Read(p []byte) (int, error) {
-	b.timer.Reset(b.timeout)
+	b.timer.Stop()
+	defer b.timer.Reset(b.timeout)
 	return b.ReadCloser.Read(p)
 }
 

@@ -3,6 +3,7 @@ package s3
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -21,6 +22,12 @@ const (
 	copySourceHeader = "X-Amz-Copy-Source"
 	// maxMovedObjects bounds the memory and duration of MoveDir.
 	maxMovedObjects = 100_000
+	// parallelMoves reaches 2,000 requests per second at 65 ms, within the rate of one S3 partition.
+	parallelMoves = 128
+	// maxMarkerBytes and orderedMarkers describe the files that may mark a checkpoint as complete:
+	// small ones that were written last.
+	maxMarkerBytes = 64 << 10
+	orderedMarkers = 8
 )
 
 // A copySource is an object with the headers that a copy preserves.
@@ -95,7 +102,9 @@ func (w *Writer) CopyFrom(ctx context.Context, bucket string, from objstore.Info
 			return err
 		}
 	}
-	src, err := source.Writer(w.timeout, w.stats).statSource(ctx, from.Key, chunk.ParseVersion(from.ETag).ID)
+	reader := *w
+	reader.store = source
+	src, err := reader.statSource(ctx, from.Key, chunk.ParseVersion(from.ETag).ID)
 	if err != nil {
 		return err
 	}
@@ -128,43 +137,122 @@ func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous stri
 }
 
 // MoveDir implements [objstore.Writer]. A failed call leaves its copies in place: deleting them
-// could lose data if another node is making the same move.
-func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
+// could lose data if another node is making the same move. The result omits the objects that an
+// earlier call has already deleted.
+func (w *Writer) MoveDir(ctx context.Context, from, to string) ([]objstore.Moved, error) {
 	sources, dirs, err := w.listTree(ctx, from)
 	if err != nil {
 		return nil, err
 	}
-	for _, src := range sources {
-		info, err := w.copy(ctx, src, to+strings.TrimPrefix(src.Key, from), "")
+	moved := make([]objstore.Moved, len(sources))
+	stages := copyStages(sources)
+	for _, stage := range stages {
+		err := forEach(ctx, stage, func(ctx context.Context, i int) (err error) {
+			moved[i].From = sources[i].Info
+			moved[i].To, err = w.copyOnce(ctx, sources[i], to+strings.TrimPrefix(sources[i].Key, from))
+			return err
+		})
 		if err != nil {
 			return nil, err
 		}
-		moved = append(moved, objstore.Moved{From: src.Info, To: info})
 	}
-	for _, dir := range dirs {
-		if err := w.MakeDir(ctx, to+strings.TrimPrefix(dir, from)); err != nil {
+	err = forEach(ctx, dirs, func(ctx context.Context, dir string) error {
+		return w.MakeDir(ctx, to+strings.TrimPrefix(dir, from))
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, stage := range slices.Backward(stages) {
+		err := forEach(ctx, stage, func(ctx context.Context, i int) error {
+			return w.Delete(ctx, sources[i].Key, sources[i].ETag)
+		})
+		if err != nil {
 			return nil, err
 		}
 	}
-	for _, src := range slices.Backward(sources) {
-		if err := w.Delete(ctx, src.Key, src.ETag); err != nil {
-			return nil, err
-		}
-	}
-	for _, dir := range slices.Backward(dirs) {
-		if err := w.RemoveDir(ctx, dir); err != nil {
+	for _, level := range slices.Backward(byDepth(dirs)) {
+		if err := forEach(ctx, level, w.RemoveDir); err != nil {
 			return nil, err
 		}
 	}
 	return moved, nil
 }
 
+// forEach calls do concurrently for the items, and stops at the first error.
+func forEach[T any](ctx context.Context, items []T, do func(context.Context, T) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelMoves)
+	for _, item := range items {
+		group.Go(func() error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return do(ctx, item)
+		})
+	}
+	return group.Wait()
+}
+
+// byDepth groups directories by their depth, parents first. Servers that store a file tree refuse
+// to delete the marker of a directory that has entries.
+func byDepth(dirs []string) (levels [][]string) {
+	for _, dir := range dirs {
+		depth := strings.Count(dir, "/")
+		for len(levels) <= depth {
+			levels = append(levels, nil)
+		}
+		levels[depth] = append(levels[depth], dir)
+	}
+	return levels
+}
+
+// copyStages divides the indexes of sources, which are oldest first, into groups that are copied one
+// after the other: the large files, the small files, and then each likely marker in the order of
+// writing. The newest file is a likely marker at any size.
+func copyStages(sources []copySource) [][]int {
+	var large, small []int
+	for i, src := range sources {
+		if src.Size > maxMarkerBytes && i < len(sources)-1 {
+			large = append(large, i)
+		} else {
+			small = append(small, i)
+		}
+	}
+	unordered := max(0, len(small)-orderedMarkers)
+	stages := [][]int{large, small[:unordered]}
+	for _, i := range small[unordered:] {
+		stages = append(stages, []int{i})
+	}
+	return stages
+}
+
+// copyOnce copies src to a new key, or accepts the copy that an earlier call has made. It derives the
+// write ID from the source, so a repeated copy looks like a retry after a lost response.
+func (w *Writer) copyOnce(ctx context.Context, src copySource, to string) (objstore.Info, error) {
+	sourceID := src.metadata[writeIDHeader]
+	written, _, _ := strings.Cut(sourceID, "-") // keeps the order for the next rename
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", src.Key, src.ETag, sourceID))
+	u := upload{key: to, size: src.Size, metadata: w.mark(src.metadata), source: src}
+	u.metadata[writeIDHeader] = fmt.Sprintf("%.16s-%x", written, sum[:16])
+	if src.Size > minPartBytes { // the condition would be checked only after the last part
+		head, err := w.stat(ctx, to, "")
+		if err == nil && head.header.Get(writeIDHeader) == u.metadata[writeIDHeader] {
+			return w.store.parseInfo(to, head)
+		}
+	}
+	etag, err := w.send(ctx, u)
+	return w.confirm(ctx, u, etag, err)
+}
+
 // listTree returns the objects under dir, oldest first, and the sorted directory markers.
 func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource, dirs []string, err error) {
-	store := objstore.NewRetry(w.store, objstore.RetryConfig{Timeout: w.timeout})
 	dirs = []string{dir}
 	for req, more := (objstore.ListRequest{Prefix: dir}), true; more; more = req.Token != "" {
-		page, err := store.List(ctx, req)
+		var page objstore.Page
+		err := w.Gate.Do(ctx, dir, func() (err error) {
+			page, err = w.store.List(ctx, req)
+			return err
+		})
 		if err != nil {
 			return nil, nil, err
 		}
@@ -184,7 +272,7 @@ func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource
 		}
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(parallelParts)
+	group.SetLimit(parallelMoves)
 	for i := range sources {
 		group.Go(func() (err error) {
 			sources[i], err = w.statSource(ctx, sources[i].Key, "")

@@ -24,7 +24,7 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 	if known != "" {
 		opts.Set("If-None-Match", quotedETag(known))
 	}
-	err = objstore.Repeat(ctx, w.timeout, func() (err error) {
+	err = w.Gate.Do(ctx, key, func() (err error) {
 		x := w.store.getObject(ctx, key, opts)
 		defer x.discard()
 		switch {
@@ -38,7 +38,7 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 		if version == "" {
 			return errNoValidator
 		}
-		data, err = w.Loads.ReadAll(ctx, x.body, x.object.Size, limit)
+		data, err = w.Loads.ReadAll(ctx, objstore.Paced(ctx, x.body, w.Gate), x.object.Size, limit)
 		return httpio.Transient(ctx, err)
 	})
 	if err != nil {

@@ -31,7 +31,6 @@ func (s *Store) start() (*Store, error) {
 		return nil, err
 	}
 	s.route.Store(r)
-	s.writeSlots = make(chan struct{}, maxWriteRequests)
 	return s, nil
 }
 

@@ -90,8 +90,6 @@ type Store struct {
 	creds     *CredentialCache
 	log       *slog.Logger
 
-	writeSlots chan struct{} // semaphore of maxWriteRequests
-
 	route          atomic.Pointer[route]
 	v1             atomic.Bool               // the server lacks ListObjectsV2
 	skipIfMatch    atomic.Bool               // the server fails If-Match even for the current ETag

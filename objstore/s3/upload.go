@@ -11,6 +11,9 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -59,18 +62,10 @@ type localSource struct {
 }
 
 func (src localSource) sendWhole(ctx context.Context, w *Writer, u upload) (string, error) {
-	if err := w.acquire(ctx); err != nil {
-		return "", err
-	}
-	defer w.release()
 	return w.putObject(ctx, u.key, io.NewSectionReader(src.open(), 0, u.size), u.options())
 }
 
 func (src localSource) sendPart(ctx context.Context, w *Writer, p part) (string, error) {
-	if err := w.acquire(ctx); err != nil {
-		return "", err
-	}
-	defer w.release()
 	content := io.NewSectionReader(src.open(), p.off, p.size)
 	sum, err := hashContent(p.key, content)
 	if err != nil {
@@ -80,20 +75,27 @@ func (src localSource) sendPart(ctx context.Context, w *Writer, p part) (string,
 	bucket := w.store.cfg.Bucket
 	var result minio.ObjectPart
 	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
-		result, err = core.PutObjectPart(ctx, bucket, key, p.uploadID, p.number, fromStart(content), p.size, opts)
+		body := objstore.Paced(ctx, fromStart(content), w.Gate)
+		result, err = core.PutObjectPart(ctx, bucket, key, p.uploadID, p.number, body, p.size, opts)
 		return err
 	}
-	if _, err := w.callNow(ctx, call{method: http.MethodPut, key: p.key, invoke: invoke}); err != nil {
+	if _, err := w.call(ctx, call{method: http.MethodPut, key: p.key, invoke: invoke}); err != nil {
 		return "", err
 	}
 	w.stats.Bytes.Add(p.size)
 	return result.ETag, nil
 }
 
+// asTransfer lowers the priority of the requests that move content, so that they leave slots for
+// lookups, journal updates and blocked readers.
+func asTransfer(ctx context.Context) context.Context {
+	return objstore.WithTicket(ctx, objstore.NewTicket(chunk.Readahead))
+}
+
 // send creates the object with one request or a multipart upload, and returns its ETag.
 func (w *Writer) send(ctx context.Context, u upload) (string, error) {
 	if u.size <= minPartBytes {
-		return u.source.sendWhole(ctx, w, u)
+		return u.source.sendWhole(asTransfer(ctx), w, u)
 	}
 	m, err := w.sendParts(ctx, u)
 	if err != nil {
@@ -140,7 +142,7 @@ func (w *Writer) sendParts(ctx context.Context, u upload) (multipart, error) {
 	}
 	partBytes := max(minPartBytes, (u.size+maxParts-1)/maxParts)
 	parts := make([]completedPart, (u.size+partBytes-1)/partBytes)
-	group, groupCtx := errgroup.WithContext(ctx)
+	group, groupCtx := errgroup.WithContext(asTransfer(ctx))
 	group.SetLimit(parallelParts)
 	for i := range parts {
 		group.Go(func() error {

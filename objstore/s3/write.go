@@ -26,14 +26,14 @@ const (
 	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
 	// positionHeader holds the argument of [Writer.At] in 16 hexadecimal digits.
 	positionHeader = "X-Amz-Meta-Shardwell-Position"
-	// maxWriteRequests bounds the concurrent write requests of a Store.
-	maxWriteRequests = 128
 )
 
 // A Writer implements [objstore.Writer] with conditional requests. It streams content, so its
 // memory use does not depend on the object size.
 type Writer struct {
-	Loads *objstore.LoadLimiter // may be set before the first call
+	// These fields may be set before the first call. The default Gate only retries.
+	Loads *objstore.LoadLimiter
+	Gate  objstore.Gate
 
 	store    *Store
 	timeout  time.Duration
@@ -43,32 +43,20 @@ type Writer struct {
 
 // Writer returns a writer that retries each request for timeout, which must be positive.
 func (s *Store) Writer(timeout time.Duration, stats *objstore.WriteStats) *Writer {
-	return &Writer{store: s, timeout: timeout, stats: stats}
+	return &Writer{Gate: retryGate{timeout}, store: s, timeout: timeout, stats: stats}
 }
 
-// acquire waits for one of the store's write slots.
-func (w *Writer) acquire(ctx context.Context) error {
-	select {
-	case w.store.writeSlots <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+// A retryGate is a gate without limits.
+type retryGate struct{ timeout time.Duration }
+
+func (g retryGate) Do(ctx context.Context, _ string, attempt func() error) error {
+	return objstore.Repeat(ctx, g.timeout, attempt)
 }
 
-func (w *Writer) release() { <-w.store.writeSlots }
+func (retryGate) WaitN(context.Context, int) error { return nil }
 
-// call makes c with retries when a write slot is free.
+// call makes c through the gate.
 func (w *Writer) call(ctx context.Context, c call) (*exchange, error) {
-	if err := w.acquire(ctx); err != nil {
-		return nil, err
-	}
-	defer w.release()
-	return w.callNow(ctx, c)
-}
-
-// callNow makes c with retries.
-func (w *Writer) callNow(ctx context.Context, c call) (*exchange, error) {
 	if c.key != "" || c.method != http.MethodGet {
 		if err := checkKey(c.key); err != nil {
 			return nil, err
@@ -76,7 +64,7 @@ func (w *Writer) callNow(ctx context.Context, c call) (*exchange, error) {
 	}
 	c.timeout = w.timeout
 	var x *exchange
-	err := objstore.Repeat(ctx, w.timeout, func() error {
+	err := w.Gate.Do(ctx, c.key, func() error {
 		if x != nil {
 			w.stats.Retries.Add(1)
 		}
@@ -103,7 +91,7 @@ func (w *Writer) stat(ctx context.Context, key, versionID string) (*exchange, er
 	return x, nil
 }
 
-// putObject creates an object with one request and returns its ETag. It does not wait for a write slot.
+// putObject creates an object with one request and returns its ETag.
 func (w *Writer) putObject(
 	ctx context.Context, key string, content *io.SectionReader, opts minio.PutObjectOptions,
 ) (string, error) {
@@ -114,10 +102,11 @@ func (w *Writer) putObject(
 	opts.DisableContentSha256 = true // sign sum instead of using the aws-chunked encoding
 	var result minio.UploadInfo
 	invoke := func(ctx context.Context, core *minio.Core, key string) (err error) {
-		result, err = core.PutObject(ctx, w.store.cfg.Bucket, key, fromStart(content), content.Size(), "", sum, opts)
+		body := objstore.Paced(ctx, fromStart(content), w.Gate)
+		result, err = core.PutObject(ctx, w.store.cfg.Bucket, key, body, content.Size(), "", sum, opts)
 		return err
 	}
-	if _, err := w.callNow(ctx, call{method: http.MethodPut, key: key, invoke: invoke}); err != nil {
+	if _, err := w.call(ctx, call{method: http.MethodPut, key: key, invoke: invoke}); err != nil {
 		return "", err
 	}
 	w.stats.Bytes.Add(content.Size())
@@ -230,10 +219,6 @@ func (w *Writer) Delete(ctx context.Context, key, version string) error {
 
 // MakeDir implements [objstore.Writer] with an empty marker object.
 func (w *Writer) MakeDir(ctx context.Context, dir string) error {
-	if err := w.acquire(ctx); err != nil {
-		return err
-	}
-	defer w.release()
 	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), minio.PutObjectOptions{})
 	return err
 }

@@ -9,8 +9,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -86,4 +88,24 @@ func WriteDescriptors(thread uint32, device string, inode uint64) (count int, er
 		}
 	}
 	return count, err
+}
+
+// IsUnlinking reports whether a thread is known to be waiting in unlink or unlinkat.
+func IsUnlinking(thread uint32) bool {
+	const (
+		sysUnlinkAMD64 = 87 // newer architectures have only unlinkat
+		// A thread that has just sent its request may not be asleep yet.
+		attempts = 20
+		pause    = 100 * time.Microsecond
+	)
+	for range attempts {
+		data, _ := os.ReadFile(procPath(thread, "syscall")) // an error gives no number
+		text, _, _ := strings.Cut(strings.TrimSpace(string(data)), " ")
+		if text != "running" {
+			number, err := strconv.Atoi(text)
+			return err == nil && (number == unix.SYS_UNLINKAT || runtime.GOARCH == "amd64" && number == sysUnlinkAMD64)
+		}
+		time.Sleep(pause)
+	}
+	return false
 }

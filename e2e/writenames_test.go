@@ -1,0 +1,128 @@
+package e2e_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+func (w writeTest) saveMany(dir string, count int) {
+	w.Helper()
+	w.ok(os.MkdirAll(w.a+dir, 0o755))
+	for i := range count {
+		w.save(fmt.Sprint(w.a, dir, "/", i), fmt.Sprint("content ", i))
+	}
+	w.sync()
+}
+
+// SEMANTICS D20: If the daemon is killed or restarted under a keeper during a directory rename, the
+// next daemon completes the rename.
+func TestDirectoryRenameSurvivesKill(t *testing.T) {
+	const files = 12
+	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
+	w := newWriteTest(t, c)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	w.saveMany("0/sub", files)
+	w.save(w.a+"other", "unrelated")
+	reader, err := os.Open(w.a + "0/sub/3")
+	w.ok(err)
+	defer reader.Close()
+	// The kill falls among the copies, among the deletions, and at the last marker.
+	for i, nth := range []int64{2 + rng.Int64N(files-1), files + 4 + rng.Int64N(files-1), 2*files + 4} {
+		from, to := fmt.Sprint(i), fmt.Sprint(i+1)
+		reached := make(chan struct{})
+		w.faultWrites(func(n int64, _ string) *origin.Fault {
+			if n != nth {
+				return nil
+			}
+			close(reached)
+			return &origin.Fault{Hang: t.Context().Done()}
+		})
+		result := make(chan error, 1)
+		go func() { result <- w.shell(fmt.Sprintf("mv %s %s", from, to)) }()
+		select {
+		case <-reached:
+		case err := <-result:
+			t.Fatalf("mv returned %v before write request %d", err, nth)
+		}
+		w.wantMounted("other", "unrelated")
+		w.ok(c.Nodes[0].Crash())
+		w.ok(c.Nodes[0].Start())
+		w.ok(<-result)
+		for f := range files {
+			w.want(fmt.Sprint(to, "/sub/", f), fmt.Sprint("content ", f))
+		}
+		w.ok(w.shell(fmt.Sprintf(`[ "$(echo * %[1]s/*)" = "%[1]s other %[1]s/sub" ]`, to)))
+	}
+	data := make([]byte, len("content 3"))
+	_, err = reader.ReadAt(data, 0)
+	if string(data) != "content 3" {
+		t.Errorf("an open file reads %q, %v", data, err)
+	}
+}
+
+func TestWritableRoundTrips(t *testing.T) {
+	const files, dir = 40, "a/b/c/d/e"
+	c := start(t, cluster.Options{Nodes: 2})
+	w := newWriteTest(t, c)
+	w.saveMany(dir, files)
+	count := func(what string, run func()) {
+		c.Origin.Reset()
+		run()
+		if requests := c.Origin.Requests(); len(requests) >= 2*files {
+			t.Errorf("%s of %d files: %v", what, files, requests)
+		}
+	}
+	count("opens", func() {
+		for i := range files {
+			_, err := os.ReadFile(fmt.Sprint(w.a, dir, "/", i))
+			w.ok(err)
+		}
+	})
+	count("removal", func() { w.ok(w.shell("rm -rf " + w.b + dir)) })
+	_, err := os.Stat(w.a + dir)
+	w.fails(err, syscall.ENOENT)
+
+	// An open listing answers only for unlink, and only once.
+	w.saveMany("listed", 2)
+	listing, err := os.Open(w.b + "listed")
+	w.ok(err)
+	defer listing.Close()
+	_, err = listing.Readdirnames(0)
+	w.ok(err)
+	w.ok(os.Remove(w.a + "listed/0"))
+	w.wantMounted("listed/0", absent)
+	w.ok(syscall.Unlink(w.b + "listed/1"))
+	w.fails(syscall.Unlink(w.b+"listed/1"), syscall.ENOENT)
+}
+
+func TestDirectoryRenameCopiesMarkersLast(t *testing.T) {
+	const files = 30
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}))
+	w.saveMany("tmp", files)
+	w.save(w.a+"tmp/-done", "")
+	var mu sync.Mutex
+	var order []string
+	together := make(chan struct{})
+	w.faultWrites(func(n int64, key string) *origin.Fault {
+		mu.Lock()
+		defer mu.Unlock()
+		order = append(order, key)
+		if n == files/2 {
+			close(together)
+		}
+		return &origin.Fault{Hang: together} // sequential copies would never get here
+	})
+	w.ok(w.shell("mv tmp final"))
+	mu.Lock()
+	defer mu.Unlock()
+	if order[files] != "final/-done" || order[files+2] != "tmp/-done" {
+		t.Errorf("changes: %q", order)
+	}
+}
