@@ -1,36 +1,107 @@
 package fuse
 
 import (
+	"errors"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
-func TestOpenFilesShareNodeBudget(t *testing.T) {
-	budgets := NewBudgets(4 * 64 * handleBytes)
-	for _, want := range []int{32, 16} {
-		m := mount(t, shards(1), func(c *Config) { c.Budgets = budgets })
-		for opened := 0; ; opened++ {
-			fd, err := unix.Open(m.path("sub/s-000.tar"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+func limited(r budget.Resource, limit int64) *budget.Budget {
+	b := budget.New()
+	b.SetLimit(r, limit)
+	return b
+}
+
+func asTenant(b *budget.Budget, tenant string) func(*Config) {
+	return func(c *Config) {
+		c.Budget = b
+		c.Tenant = tenant
+	}
+}
+
+// holdFiles opens a file until ENFILE and returns how often it succeeded.
+func holdFiles(t *testing.T, m *testMount) int {
+	for opened := 0; ; opened++ {
+		fd, err := unix.Open(m.path("sub/s-000.tar"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err == unix.ENFILE {
+			return opened
+		}
+		if err != nil {
+			t.Fatalf("open with %d files open: %v", opened, err)
+		}
+		t.Cleanup(func() { unix.Close(fd) })
+	}
+}
+
+func TestMountsOfATenantHaveOneShare(t *testing.T) {
+	const limit = 8 << 20
+	b := limited(budget.Memory, limit)
+	var greedy []*testMount
+	for range 11 {
+		m := mount(t, shards(1), asTenant(b, "greedy"))
+		if err := unix.Stat(m.path("sub/s-000.tar"), new(unix.Stat_t)); err != nil {
+			t.Fatal(err)
+		}
+		greedy = append(greedy, m)
+	}
+	done := make(chan int)
+	for _, m := range greedy {
+		go func() { done <- holdFiles(t, m) }()
+	}
+	held := 0
+	for range greedy {
+		held += <-done
+	}
+	other := holdFiles(t, mount(t, shards(1), asTenant(b, "other")))
+	if held*handleBytes > limit/2 || other*handleBytes < limit/8 {
+		t.Errorf("the greedy tenant holds %d files and the other %d", held, other)
+	}
+	if used, _ := b.Usage(budget.Memory); used > limit {
+		t.Errorf("%d of %d bytes are charged", used, limit)
+	}
+}
+
+func TestMountsAreCharged(t *testing.T) {
+	limits := map[budget.Resource]int64{budget.Memory: 2 << 20, budget.Descriptors: 64, budget.Inodes: 32}
+	for r, limit := range limits {
+		b := limited(r, limit)
+		origin := shards(1)
+		cfg := Config{Metadata: origin, Data: origin, Buffers: kernel.NewBuffers(0), Budget: b, Tenant: "t"}
+		var sessions []*Session
+		var err error
+		for err == nil && len(sessions) < 20 {
+			cfg.StateDir = t.TempDir()
+			var s *Session
+			s, err = New(cfg)
 			if err == nil {
-				defer unix.Close(fd)
+				sessions = append(sessions, s)
 			}
-			if err == unix.ENFILE && opened == want {
-				break
-			}
-			if err != nil || opened == want {
-				t.Fatalf("open with %d files open = %v, want ENFILE at %d", opened, err, want)
-			}
+		}
+		if !errors.Is(err, budget.ErrExhausted) || len(sessions) < 4 {
+			t.Errorf("resource %d: %v after %d mounts", r, err, len(sessions))
+		}
+		for _, s := range sessions {
+			_ = s.Close()
+		}
+		if used, _ := b.Usage(r); used != 0 {
+			t.Errorf("resource %d: %d still charged", r, used)
 		}
 	}
 }
 
-func TestNamesShareNodeBudget(t *testing.T) {
-	limited := Budgets{names: NewBudgets(1).names}
-	for budgets, want := range map[Budgets]error{limited: unix.ENOMEM, limited.WithUnlimitedNames(): nil} {
-		m := mount(t, shards(1), func(c *Config) { c.Budgets = budgets })
-		if err := unix.Stat(m.path("sub/s-000.tar"), new(unix.Stat_t)); err != want {
-			t.Errorf("stat = %v, want %v", err, want)
-		}
+func TestNamesAreCharged(t *testing.T) {
+	b := limited(budget.Memory, 1<<20)
+	m := mount(t, shards(1), asTenant(b, "t"))
+	b.SetLimit(budget.Memory, 1)
+	if err := unix.Stat(m.path("sub/s-000.tar"), new(unix.Stat_t)); err != unix.ENOMEM {
+		t.Errorf("stat without memory = %v, want ENOMEM", err)
+	}
+	b.SetLimit(budget.Memory, 1<<20)
+	if err := unix.Stat(m.path("sub/s-000.tar"), new(unix.Stat_t)); err != nil {
+		t.Error(err)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/time/rate"
 
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // toErrno maps an error to the number that the kernel receives.
@@ -29,7 +29,7 @@ func toErrno(err error) syscall.Errno {
 		return syscall.EINTR
 	case errors.Is(err, syscall.ENFILE):
 		return syscall.ENFILE
-	case errors.Is(err, dirlog.ErrNoMemory):
+	case errors.Is(err, budget.ErrExhausted):
 		return syscall.ENOMEM
 	case errors.Is(err, tarindex.ErrCompressed):
 		return syscall.EOPNOTSUPP

@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -53,37 +54,39 @@ type lookupKey struct {
 }
 
 // newFileSystem assembles a file system and restores the handles and plans in cfg.State.
-func newFileSystem(cfg *Config, store *dirlog.Store, stats *Stats, ra *readahead, onInit func()) (_ *fileSystem, err error) {
+func newFileSystem(s *Session) (_ *fileSystem, err error) {
+	cfg := &s.cfg
+	stats := &s.stats
 	f := &fileSystem{
 		readOnly:  readOnly{gofuse.NewDefaultRawFileSystem()},
 		cfg:       cfg,
 		stats:     stats,
 		errs:      newErrorLog(cfg.Logger),
-		store:     store,
-		readahead: ra,
+		store:     s.store,
+		readahead: &s.readahead,
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
 	f.conn, err = kernel.New(kernel.Config{
-		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: onInit,
+		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
-		Requests: cfg.Budgets.requests.NewAccount(),
+		Requests: s.requests,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
 	}
 	f.ns = namespace.New(namespace.Config{
-		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: store, Tars: cfg.Tars,
+		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: s.store, Tars: cfg.Tars,
 		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout, OriginDown: cfg.OriginDown,
-		Missing: cfg.Budgets.hints.NewAccount(), Hints: cfg.Budgets.hints.NewAccount(),
-		Listings: cfg.Budgets.listings.NewAccount(), Stats: &stats.Stats, Logger: cfg.Logger,
+		Missing: s.accounts.Cache(budget.Memory), Hints: s.accounts.Cache(budget.Memory),
+		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
 	f.next = nextfile.New(nextfile.Config{
-		Budget: cfg.Budgets.plans, Sequences: cfg.Budgets.hints.NewAccount(),
+		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
 		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
 		Resolve: f.ns.Resolve, Started: &stats.NextFiles,
 		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
 	})
-	f.handles = newHandleTable(cfg, f.conn, stats, f.errs)
+	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
 	f.handles.restore(f.ns.Extent)
 	return f, nil
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -98,7 +99,8 @@ type Config struct {
 
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
-	Budgets Budgets // shared by all mounts
+	Budget  *budget.Budget // of the node; nil for no limits
+	Tenant  string         // whose share of Budget the mount uses
 	Logger  *slog.Logger
 
 	// OnSequentialRead, if set, is called with the object key when a file is found to be read

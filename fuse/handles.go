@@ -7,11 +7,11 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxSmallFileBytes is the size up to which the kernel's page cache is faster than
@@ -79,11 +79,11 @@ type handleTable struct {
 	inodes    map[uint64]inode
 }
 
-func newHandleTable(cfg *Config, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
+func newHandleTable(cfg *Config, g *budget.Group, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
 	return &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
-		prefetch:  prefetch.Group{Bytes: cfg.PrefetchBytes, Layouts: cfg.Budgets.layouts.NewAccount()},
-		memory:    cfg.Budgets.handles.NewAccount(),
+		prefetch:  prefetch.Group{Bytes: cfg.PrefetchBytes, Layouts: g.Deferrable(budget.Memory)},
+		memory:    g.Account(budget.Memory),
 		byFH:      make(map[uint64]*handle),
 		byRequest: make(map[openKey]*handle),
 		inodes:    make(map[uint64]inode),
@@ -138,8 +138,12 @@ func (t *handleTable) tryOpen(in *gofuse.InHeader, ext namespace.Extent) *handle
 	if t.inodes[in.NodeId].backing != 0 || t.byRequest[openKey{kernel.RequestID(in), in.NodeId}] != nil {
 		return nil
 	}
+	if !t.memory.Charge(handleBytes) {
+		return nil
+	}
 	h := t.newHandle(in, ext)
-	if !t.insert(h) || t.state.Put(h.Handle) != nil { // the blocking path reports the error
+	t.insert(h)
+	if t.state.Put(h.Handle) != nil { // the blocking path reports the error
 		t.remove(h.FH)
 		t.stats.OpenFiles.Add(-1)
 		return nil
@@ -169,8 +173,12 @@ func (t *handleTable) tryRelease(fh uint64) bool {
 
 // open creates a handle for an OPEN request.
 func (t *handleTable) open(in *gofuse.InHeader, ext namespace.Extent) (*handle, error) {
+	if !t.memory.Charge(handleBytes) {
+		return nil, fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
+	}
 	h := t.newHandle(in, ext)
 	if err := t.load(h); err != nil {
+		t.memory.Release(handleBytes)
 		return nil, err
 	}
 	if err := t.add(h); err != nil {
@@ -184,9 +192,7 @@ func (t *handleTable) add(h *handle) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.stats.Passthrough[t.chooseBacking(h)].Add(1)
-	if !t.insert(h) {
-		return fmt.Errorf("%d open files exceed the mount's share of --memory: %w", len(t.byFH), syscall.ENFILE)
-	}
+	t.insert(h)
 	return t.state.Put(h.Handle)
 }
 
@@ -221,8 +227,8 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	return PassthroughUsed
 }
 
-// insert indexes h and reports whether the mount is within its budget. t.mu must be held.
-func (t *handleTable) insert(h *handle) bool {
+// insert indexes h, whose memory the caller has charged. t.mu must be held.
+func (t *handleTable) insert(h *handle) {
 	ino := t.inodes[h.NodeID]
 	if ino.handles == 0 && h.Backing != 0 {
 		t.stats.OpenBacking.Add(1)
@@ -230,7 +236,6 @@ func (t *handleTable) insert(h *handle) bool {
 	t.inodes[h.NodeID] = inode{ino.handles + 1, h.Backing}
 	t.byFH[h.FH], t.byRequest[openKey{h.Unique, h.NodeID}] = h, h
 	t.stats.OpenFiles.Add(1)
-	return t.memory.Add(handleBytes)
 }
 
 // release closes a handle. It ignores unknown handles, since RELEASE may be resent.
@@ -252,7 +257,7 @@ func (t *handleTable) remove(fh uint64) *handle {
 		return nil
 	}
 	delete(t.byFH, fh)
-	t.memory.Add(-handleBytes)
+	t.memory.Release(handleBytes)
 	delete(t.byRequest, openKey{h.Unique, h.NodeID})
 	ino := t.inodes[h.NodeID]
 	if ino.handles--; ino.handles > 0 {
@@ -289,6 +294,7 @@ func (t *handleTable) restore(extent func(id uint64) (namespace.Extent, error)) 
 		if err != nil {
 			t.errs.warn("cannot reopen file after restart", "object", ext.Name, "error", err)
 		}
+		t.memory.Force(handleBytes)
 		t.insert(h)
 	}
 }
@@ -311,6 +317,6 @@ func (t *handleTable) closeAll() {
 	for _, h := range t.byFH {
 		h.close()
 	}
-	t.memory.Add(-handleBytes * int64(len(t.byFH)))
+	t.memory.Release(handleBytes * int64(len(t.byFH)))
 	clear(t.byFH)
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxQueuedExpiries limits the Invalidate calls that await kernel notification.
@@ -35,6 +36,8 @@ type Session struct {
 	writable  *writable.FS  // nil if read-only
 	prefetch  *prefetch.Group
 	ownsState bool
+	accounts  *budget.Group
+	requests  *budget.Account // memory for requests in progress
 
 	dir       atomic.Pointer[string]
 	device    string // "major:minor"; set before dir
@@ -82,6 +85,9 @@ func New(cfg Config) (*Session, error) {
 
 func (s *Session) open() (err error) {
 	c := &s.cfg
+	if err := s.admit(); err != nil {
+		return err
+	}
 	if c.State == nil {
 		if c.State, err = handover.NewArea(nil); err != nil {
 			return err
@@ -102,8 +108,9 @@ func (s *Session) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.store.SetBudget(c.Budgets.names.NewAccount())
-	if s.fs, err = newFileSystem(c, s.store, &s.stats, &s.readahead, s.onInit); err == nil {
+	s.store.SetBudget(s.accounts.Account(budget.Memory))
+	s.fs, err = newFileSystem(s)
+	if err == nil {
 		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
 	}
 	return err
@@ -247,6 +254,7 @@ func (s *Session) Close() error {
 	if s.ownsState {
 		errs = append(errs, s.cfg.State.Close())
 	}
+	s.accounts.Close()
 	return errors.Join(errs...)
 }
 

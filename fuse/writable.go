@@ -14,23 +14,25 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // openWritable sets s.writable and s.conn.
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
 	errs := newErrorLog(c.Logger)
-	s.prefetch = &prefetch.Group{Bytes: c.PrefetchBytes, Layouts: c.Budgets.layouts.NewAccount()}
+	s.prefetch = &prefetch.Group{Bytes: c.PrefetchBytes, Layouts: s.accounts.Deferrable(budget.Memory)}
 	const ownerWrite fs.FileMode = 0o200
 	s.writable, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
-		Memory:  c.Budgets.handles.NewAccount(),
-		Inodes:  c.Budgets.inodes.NewAccount(),
-		Prune:   s.dropUnusedEntries,
-		Device:  s.DeviceNumber,
-		Context: func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Memory:      s.accounts.Account(budget.Memory),
+		Descriptors: s.accounts.Account(budget.Descriptors),
+		Inodes:      s.accounts.Account(budget.Memory),
+		Prune:       s.dropUnusedEntries,
+		Device:      s.DeviceNumber,
+		Context:     func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
 				return gofuse.Status(errno)
@@ -49,7 +51,7 @@ func (s *Session) openWritable() (err error) {
 		s.conn, err = kernel.New(kernel.Config{
 			FS: s.writable, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
-			Requests: c.Budgets.requests.NewAccount(),
+			Requests: s.requests,
 		})
 	}
 	if err != nil {

@@ -16,11 +16,14 @@ const (
 	smallReplyBytes  = 4 << 10
 	slabBytes        = 256 << 10 // allocation unit for small buffers
 
-	// DefaultBufferBytes is a suitable size for [NewBuffers]. It can be small because a read holds
+	// MaxBufferBytes is the largest useful size for [NewBuffers]. Most of it is only for temporary
+	// buffers, which keep stalled reads from blocking others.
+	MaxBufferBytes = 192 << 20
+	// retainedBytes limits the large buffers that stay mapped. It can be small because a read holds
 	// a buffer only while it copies data.
-	DefaultBufferBytes = 32 << 20
-	// overflowBytes limits the temporary buffers that keep stalled reads from blocking others.
-	overflowBytes = 128 << 20
+	retainedBytes = 32 << 20
+	// smallDivisor gives the small buffers this fraction of a pool.
+	smallDivisor = 8
 )
 
 // Buffers is a pool of reply buffers that connections can share. Buffers are populated and, within
@@ -51,13 +54,15 @@ type replyBuffer struct {
 	mapping []byte // mapping to release, or nil if another buffer owns it
 }
 
-// NewBuffers returns a pool that retains total bytes, but at least four full replies. Memory is
-// mapped on demand.
+// NewBuffers returns a pool that maps at most total bytes, on demand. It has room for at least four
+// full replies.
 func NewBuffers(total int64) *Buffers {
-	n := int(max(4, total/MaxReplyBytes))
+	slabs := max(1, total/smallDivisor/slabBytes)
+	large := int(max(4, (total-slabs*slabBytes)/MaxReplyBytes))
+	retained := min(large, retainedBytes/MaxReplyBytes)
 	return &Buffers{
-		large: sizeClass{limit: n, overflow: overflowBytes / MaxReplyBytes, freed: make(chan struct{}, 1)},
-		small: sizeClass{limit: 2 * MaxInFlightRequests, freed: make(chan struct{}, 1)},
+		large: sizeClass{limit: retained, overflow: large - retained, freed: make(chan struct{}, 1)},
+		small: sizeClass{limit: int(slabs * slabBytes / smallReplyBytes), freed: make(chan struct{}, 1)},
 	}
 }
 
@@ -93,6 +98,15 @@ func (b *Buffers) get(ctx context.Context, n int) (*replyBuffer, error) {
 	}
 	return b.large.get(ctx, b.mapLarge)
 }
+
+// tryGet is like get but fails instead of blocking.
+func (b *Buffers) tryGet(n int) (*replyBuffer, error) { return b.get(canceled, n) }
+
+var canceled = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
 
 // get returns a free buffer, calling more to allocate some if the limit allows.
 func (l *sizeClass) get(ctx context.Context, more func() ([]*replyBuffer, error)) (*replyBuffer, error) {

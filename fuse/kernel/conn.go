@@ -19,8 +19,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Limits of a connection.
@@ -61,7 +61,7 @@ type Config struct {
 	Logger  *slog.Logger
 	OnInit  func() // called on the read loop after the reply to INIT
 
-	Requests *budget.Account // memory for requests in progress
+	Requests *budget.Account // memory for requests in progress; see MemoryBytes
 
 	NoPassthrough bool
 	Writable      bool // accept large writes, and call FS.Forget, which must not block
@@ -92,7 +92,6 @@ type Conn struct {
 
 	inflight   inflight
 	slots      chan struct{} // semaphore of MaxInFlightRequests
-	finished   chan struct{} // signals that a slot was released
 	quarantine chan struct{} // semaphore of one; see isolate
 	handlers   sync.WaitGroup
 }
@@ -106,7 +105,6 @@ func New(cfg Config) (*Conn, error) {
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),
-		finished:   make(chan struct{}, 1),
 		quarantine: make(chan struct{}, 1),
 	}
 	c.penalizeIsolated()

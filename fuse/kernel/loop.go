@@ -59,11 +59,8 @@ func (f *inflight) remove(id uint64) {
 // Suspend is called, and then returns nil. It cancels the running handlers but
 // does not wait for them; see [Conn.Wait].
 func (c *Conn) Serve(ctx context.Context) error {
-	size := requestBytes
-	if c.cfg.Writable {
-		size += largeWriteBytes
-	}
-	buf, err := c.cfg.Buffers.mapBytes(size)
+	size, _ := MemoryBytes(c.cfg.Writable)
+	buf, err := c.cfg.Buffers.mapBytes(int(size))
 	if err != nil {
 		return fmt.Errorf("map request buffer: %w", err)
 	}
@@ -173,33 +170,34 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 // handlerBytes approximates the stack and context of a request's goroutine.
 const handlerBytes = 8 << 10
 
-// acquire reserves a slot and n bytes for a request, or returns false if ctx is done first. One
-// request may always run, so a mount never waits for other mounts. Only the read loop may call it.
+// MemoryBytes returns the size of a connection's read buffer, and the charge for its largest
+// request. If Config.Requests has prepaid the latter, the connection never waits for other mounts.
+func MemoryBytes(writable bool) (buffer, request int64) {
+	buffer = requestBytes
+	if writable {
+		buffer += largeWriteBytes
+	}
+	return buffer, handlerBytes + buffer
+}
+
+// acquire reserves a slot and n bytes for a request, or returns false if ctx is done first.
 func (c *Conn) acquire(ctx context.Context, n int64) bool {
 	select {
 	case c.slots <- struct{}{}:
 	case <-ctx.Done():
 		return false
 	}
-	for ok := c.cfg.Requests.Add(n); !ok && len(c.slots) > 1; ok = c.cfg.Requests.Add(0) {
-		select {
-		case <-c.finished:
-		case <-ctx.Done():
-			c.release(n)
-			return false
-		}
+	if c.cfg.Requests.Wait(ctx, n) != nil {
+		<-c.slots
+		return false
 	}
 	return true
 }
 
 // release undoes acquire.
 func (c *Conn) release(n int64) {
-	c.cfg.Requests.Add(-n)
+	c.cfg.Requests.Release(n)
 	<-c.slots
-	select {
-	case c.finished <- struct{}{}:
-	default:
-	}
 }
 
 // startHandler serves req in a new goroutine. It blocks while MaxInFlightRequests are running or
@@ -305,7 +303,7 @@ func (c *Conn) replyFixed(unique uint64, errno syscall.Errno, payload []byte) sy
 		return c.replyStatus(unique, errno)
 	}
 	var b []byte
-	if buf, err := c.cfg.Buffers.get(context.Background(), len(payload)); err == nil {
+	if buf, err := c.cfg.Buffers.tryGet(len(payload)); err == nil {
 		defer buf.put()
 		b = buf.bytes()[:replyHeaderBytes]
 	} else {

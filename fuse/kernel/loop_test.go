@@ -1,31 +1,58 @@
 package kernel
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestRequestsShareNodeBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		pool := budget.NewPool(8)
-		for _, want := range []int{4, 1, 1, 1} { // each mount also holds one waiting request
-			c := &Conn{cfg: Config{Requests: pool.NewAccount()},
-				slots: make(chan struct{}, MaxInFlightRequests), finished: make(chan struct{}, 1)}
-			started := 0
+		node := budgettest.Group(budget.Memory, 4+6)
+		var accounts []*budget.Account
+		for range 4 {
+			a := node.Deferrable(budget.Memory)
+			a.Prepay(1)
+			accounts = append(accounts, a)
+		}
+		for i, want := range []int{4, 1, 1, 1} {
+			c := &Conn{cfg: Config{Requests: accounts[i]}, slots: make(chan struct{}, MaxInFlightRequests)}
+			var started atomic.Int64
 			go func() {
 				for c.acquire(t.Context(), 1) {
-					started++
+					started.Add(1)
 				}
 			}()
-			if synctest.Wait(); started != want {
-				t.Fatalf("started %d requests, want %d", started, want)
+			if synctest.Wait(); int(started.Load()) != want {
+				t.Fatalf("started %d requests, want %d", started.Load(), want)
+			}
+			if i == 0 {
+				continue // any waiting mount could take what this one releases
 			}
 			c.release(1)
-			if synctest.Wait(); started != want+1 {
-				t.Fatalf("started %d requests after one finished, want %d", started, want+1)
+			synctest.Wait()
+			if int(started.Load()) != want+1 {
+				t.Fatalf("started %d requests after one finished, want %d", started.Load(), want+1)
 			}
 		}
 	})
+}
+
+func TestBuffersStayWithinTheirSize(t *testing.T) {
+	for _, total := range []int64{8 << 20, 45 << 20} {
+		b := NewBuffers(total)
+		var mapped int64
+		for n, size := range map[int]int64{1: smallReplyBytes, MaxReplyBytes: MaxReplyBytes} {
+			for buf, err := b.tryGet(n); err == nil; buf, err = b.tryGet(n) {
+				mapped += size
+				t.Cleanup(buf.put)
+			}
+		}
+		if mapped > total || mapped < total-MaxReplyBytes {
+			t.Errorf("a pool of %d bytes mapped %d", total, mapped)
+		}
+	}
 }

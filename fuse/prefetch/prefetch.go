@@ -14,7 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Mode selects a mount's prefetch strategy.
@@ -196,7 +196,7 @@ func (r *Reader) Close() {
 	r.mu.Unlock()
 	if r.stopLoad != nil {
 		r.stopLoad()
-		r.group.Layouts.Add(-r.reserved)
+		r.group.Layouts.Release(r.reserved)
 	}
 	if r.progress.Sequential {
 		r.group.streams.Add(-1)
@@ -253,11 +253,11 @@ func (r *Reader) startLoad() {
 // reserve sets the Reader's layout memory to n bytes. If that does not fit, it sets it to zero and
 // returns false.
 func (r *Reader) reserve(n int64) bool {
-	ok := r.group.Layouts.Add(n - r.reserved)
-	r.reserved = n
-	if !ok {
-		r.group.Layouts.Add(-n)
-		r.reserved = 0
+	r.group.Layouts.Release(r.reserved)
+	r.reserved = 0
+	ok := r.group.Layouts.Charge(n)
+	if ok {
+		r.reserved = n
 	}
 	return ok
 }

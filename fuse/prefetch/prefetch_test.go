@@ -13,7 +13,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 // fakeFile is a file of zeros between a head and a tail. Prefetches complete instantly.
@@ -49,11 +49,11 @@ func (f *fakeFile) Prefetch(off, n int64) {
 func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n: n} }
 
 func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
-	g := &Group{Bytes: 2 << 30, Layouts: budget.NewPool(256 << 20).NewAccount()}
+	g := &Group{Bytes: 2 << 30, Layouts: budgettest.Memory(128 << 20)}
 	g.SetMode(mode)
 	f.fetched, f.needed, f.reader = map[int64]bool{}, map[int64]bool{}, g.Open(name, f.size, f)
 	t.Cleanup(func() {
-		if f.reader.Close(); !g.Layouts.Add(128<<20) || g.streams.Load() != 0 {
+		if f.reader.Close(); !g.Layouts.Charge(128<<20) || g.streams.Load() != 0 {
 			t.Error("Close did not release the group's resources")
 		}
 	})

@@ -28,7 +28,10 @@ const (
 	stale = gofuse.Status(syscall.ESTALE)
 )
 
-func (f *FS) canOpen() bool { return f.cfg.OpenFiles.Load() < maxOpenFiles && f.cfg.Memory.Add(0) }
+// canOpen reports whether another handle fits. Each may need a descriptor for a staging file.
+func (f *FS) canOpen() bool {
+	return f.cfg.OpenFiles.Load() < maxOpenFiles && f.cfg.Memory.Fits(handleBytes) && f.cfg.Descriptors.Fits(1)
+}
 
 // withFile calls do with the exclusively locked node.
 func (f *FS) withFile(id uint64, op string, do func(file) error) gofuse.Status {
@@ -188,7 +191,8 @@ func (f *FS) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 		if file.handles[in.Fh] {
 			delete(file.handles, in.Fh)
 			f.cfg.OpenFiles.Add(-1)
-			f.cfg.Memory.Add(-handleBytes)
+			f.cfg.Memory.Release(handleBytes)
+			f.cfg.Descriptors.Release(1)
 		}
 		if len(file.handles) == 0 {
 			file.update(func(s *state) { s.Failed = s.Failed || s.Dirty }) // an unlinked file

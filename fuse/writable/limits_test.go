@@ -11,9 +11,10 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestListingLimit(t *testing.T) {
@@ -46,8 +47,8 @@ func TestOpenFileLimit(t *testing.T) {
 
 func TestListingsShareNodeBudget(t *testing.T) {
 	list := []gofuse.DirEntry{{Name: "name"}}
-	pool := budget.NewPool(2 * listingBytes(list))
-	a, b := listings{memory: pool.NewAccount()}, listings{memory: pool.NewAccount()}
+	node := budgettest.Group(budget.Memory, listingBytes(list))
+	a, b := listings{memory: node.Account(budget.Memory)}, listings{memory: node.Account(budget.Memory)}
 	if first, second := a.put(1, list), b.put(1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
 		t.Errorf("first mount: %v, second mount: %v; want OK and ENFILE", first, second)
 	}
@@ -71,18 +72,24 @@ func (d *endlessDir) List(context.Context, objstore.Query, objstore.ListRequest)
 
 func TestListingInProgressUsesBudget(t *testing.T) {
 	const fitting = 100
-	dir, memory := new(endlessDir), budget.NewPool(2*fitting*entryBytes("00000001")).NewAccount()
+	dir, memory := new(endlessDir), budgettest.Memory(fitting*entryBytes("00000001"))
 	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Kind))
 	if !errors.Is(err, syscall.ENFILE) || dir.pages > 2*fitting {
 		t.Errorf("error = %v after %d pages, want ENFILE after about %d", err, dir.pages, fitting)
 	}
-	if !memory.Add(fitting * entryBytes("00000001")) {
+	if !memory.Charge(fitting * entryBytes("00000001")) {
 		t.Error("the listing is still charged")
 	}
 }
 
 func TestOpenFilesShareNodeBudget(t *testing.T) {
-	f := &FS{cfg: Config{OpenFiles: new(atomic.Int64), Memory: budget.NewPool(4 * handleBytes).NewAccount()}}
+	testOpenFilesAreCharged(t, Config{Memory: budgettest.Memory(3 * handleBytes)})
+	testOpenFilesAreCharged(t, Config{Descriptors: budgettest.Group(budget.Descriptors, 3).Account(budget.Descriptors)})
+}
+
+func testOpenFilesAreCharged(t *testing.T, cfg Config) {
+	cfg.OpenFiles = new(atomic.Int64)
+	f := &FS{cfg: cfg}
 	for handle := range uint64(3) {
 		if !f.canOpen() {
 			t.Fatalf("open %d was refused", handle)
@@ -90,6 +97,6 @@ func TestOpenFilesShareNodeBudget(t *testing.T) {
 		file{new(node), f}.addHandle(handle)
 	}
 	if f.canOpen() {
-		t.Error("a mount may use more than half of the budget")
+		t.Error("a mount may exceed its budget")
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxListedEntries bounds the memory of all open directories of a mount.
@@ -42,11 +42,10 @@ func (l *listings) put(handle uint64, list []gofuse.DirEntry) gofuse.Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	total := l.entries - len(l.byHandle[handle]) + len(list)
-	growth := listingBytes(list) - listingBytes(l.byHandle[handle])
-	if !l.memory.Add(growth) || total > maxListedEntries {
-		l.memory.Add(-growth)
+	if total > maxListedEntries || !l.memory.Charge(listingBytes(list)) {
 		return gofuse.Status(syscall.ENFILE)
 	}
+	l.memory.Release(listingBytes(l.byHandle[handle]))
 	if l.byHandle == nil {
 		l.byHandle = make(map[uint64][]gofuse.DirEntry)
 	}
@@ -58,6 +57,6 @@ func (l *listings) remove(handle uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries -= len(l.byHandle[handle])
-	l.memory.Add(-listingBytes(l.byHandle[handle]))
+	l.memory.Release(listingBytes(l.byHandle[handle]))
 	delete(l.byHandle, handle)
 }

@@ -71,7 +71,8 @@ func (f file) addHandle(handle uint64) {
 	if !f.handles[handle] {
 		f.handles[handle] = true
 		f.fs.cfg.OpenFiles.Add(1)
-		f.fs.cfg.Memory.Add(handleBytes) // canOpen has checked the budget
+		f.fs.cfg.Memory.Force(handleBytes) // canOpen has checked the budget, or the handle is inherited
+		f.fs.cfg.Descriptors.Force(1)
 	}
 }
 

@@ -138,18 +138,21 @@ func (o origin) checkParent(ctx context.Context, key string) error {
 func (o origin) list(ctx context.Context, dir string, kinds map[string]tree.Kind) error {
 	lister := tree.NewLister(dir, o.Rules)
 	charged, fits := int64(0), true
-	defer func() { o.Memory.Add(-charged) }()
+	defer func() { o.Memory.Release(charged) }()
 	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
 		entries, _ := lister.Add(page)
 		for _, e := range entries {
 			size := entryBytes(e.Name)
+			fits = o.Memory.Charge(size)
+			if !fits {
+				return false
+			}
 			charged += size
-			fits = o.Memory.Add(size)
 			if kinds[e.Name] != tree.Dir && !o.isReserved(dir, e.Name) {
 				kinds[e.Name] = e.Kind
 			}
 		}
-		return fits && len(kinds) <= maxDirEntries
+		return len(kinds) <= maxDirEntries
 	})
 	if !fits {
 		return syscall.ENFILE

@@ -17,7 +17,7 @@ const (
 // starts pruning. It requires t.mu.
 func (t *table) admit() bool {
 	used := int64(len(t.byID)) * nodeBytes
-	if !t.cfg.Inodes.Set(2 * used) {
+	if !t.cfg.Inodes.Fits(used) {
 		select {
 		case t.crowded <- struct{}{}:
 		default:
@@ -32,6 +32,7 @@ func (f *FS) prune(ctx context.Context) {
 	for limit := rate.NewLimiter(prunesPerSecond, 1); limit.Wait(ctx) == nil; {
 		select {
 		case <-f.nodes.crowded:
+		case <-f.cfg.Inodes.Crowded():
 		case <-ctx.Done():
 			return
 		}

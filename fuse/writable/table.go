@@ -129,7 +129,7 @@ func loadTable(cfg *Config) (*table, error) {
 		}
 	}
 	t.discardDirty()
-	cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
+	cfg.Inodes.Force(int64(len(t.byID)) * nodeBytes)
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
 	}

@@ -19,11 +19,11 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -70,13 +70,14 @@ type Config struct {
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
 
-	State     *handover.Area                         // holds the node table
-	Context   func(*gofuse.InHeader) context.Context // of a request
-	Device    func() string                          // "major:minor" of the mount
-	OpenFiles *atomic.Int64
-	Memory    *budget.Account // for open files and directories
-	Inodes    *budget.Account // for the nodes that the kernel references
-	Prune     func() error    // makes the kernel forget unused nodes
+	State       *handover.Area                         // holds the node table
+	Context     func(*gofuse.InHeader) context.Context // of a request
+	Device      func() string                          // "major:minor" of the mount
+	OpenFiles   *atomic.Int64
+	Memory      *budget.Account // for open files and directories
+	Descriptors *budget.Account // for the staging files of open files
+	Inodes      *budget.Account // for the nodes that the kernel references
+	Prune       func() error    // makes the kernel forget unused nodes
 	// Status converts and logs the result of a request.
 	Status func(err error, op, key string) gofuse.Status
 	Logger *slog.Logger

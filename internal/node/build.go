@@ -194,15 +194,16 @@ func (n *Node) buildRetention() error {
 // buildMetadata creates the metadata cache and the authorizer.
 func (n *Node) buildMetadata() (err error) {
 	n.metadata, err = meta.New(meta.Config{
-		Pinned:     n.manifests.Readers,
-		Peers:      n.cluster.peers,
-		Origins:    n.origins,
-		Down:       n.origins.Down,
-		Replaced:   n.policy.Stale.Replaced,
-		State:      n.disks,
-		StateBytes: metadataStateBytes(n.disks),
-		Timeout:    time.Duration(n.cfg.OriginTimeout),
-		Logger:     n.log,
+		Pinned:      n.manifests.Readers,
+		Peers:       n.cluster.peers,
+		Origins:     n.origins,
+		Down:        n.origins.Down,
+		Replaced:    n.policy.Stale.Replaced,
+		State:       n.disks,
+		StateBytes:  metadataStateBytes(n.disks),
+		MemoryBytes: n.metadataBytes,
+		Timeout:     time.Duration(n.cfg.OriginTimeout),
+		Logger:      n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)

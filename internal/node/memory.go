@@ -6,10 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/cache/mem"
-	"github.com/shardwell/shardwell/fuse"
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/cache/meta"
+	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -28,6 +29,14 @@ const (
 	journalLoadShare = 8
 	// tarShare limits cached tar indexes, and those being built, each to this fraction of the heap.
 	tarShare = 8
+	// metadataShare limits the metadata cache to this fraction of the heap.
+	metadataShare = 8
+	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the
+	// node's own tables.
+	garbageShare = 8
+	// descriptorShare gives mounts this fraction of the descriptors. The cache disks take a
+	// quarter, and the rest is for connections.
+	descriptorShare = 4
 	// runtimeBytes estimates the memory for code, stacks and runtime metadata.
 	runtimeBytes = 32 << 20
 )
@@ -48,14 +57,16 @@ func (n *Node) allocateMemory() (err error) {
 	case limit == 0:
 		limit = available / machineShare
 	}
-	replies := min(kernel.DefaultBufferBytes, limit/replyShare)
+	replies := min(kernel.MaxBufferBytes, limit/replyShare)
 	plan := mem.Plan(limit, replies+runtimeBytes)
 	n.heapLimit = plan.GoMemLimit
 	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
-	n.mountBudgets = fuse.NewBudgets(limit)
-	n.journalMemory = budget.NewPool(limit / journalShare)
+	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
+	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
+	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
+	n.journalMemory = oldbudget.NewPool(limit / journalShare)
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil
@@ -64,6 +75,15 @@ func (n *Node) allocateMemory() (err error) {
 // HeapLimit returns the Go heap's share of the memory limit, in bytes. The setting is process-wide,
 // so the program that owns the process passes it to [runtime/debug.SetMemoryLimit].
 func (n *Node) HeapLimit() int64 { return n.heapLimit }
+
+// descriptorLimit returns the number of files that the process may have open.
+func descriptorLimit() int64 {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return 1024 // unreachable with a valid pointer
+	}
+	return int64(min(limit.Cur, budget.Unlimited))
+}
 
 // machineMemory returns the size of physical memory in bytes.
 func machineMemory() int64 {

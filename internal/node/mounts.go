@@ -30,10 +30,9 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
-	c.Buffers, c.Budgets = n.buffers, n.mountBudgets
-	if m.Tenant == "" {
-		c.Budgets = c.Budgets.WithUnlimitedNames()
-	}
+	c.Buffers = n.buffers
+	c.Budget = n.budget
+	c.Tenant = m.Tenant
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 }

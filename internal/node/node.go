@@ -18,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	"github.com/shardwell/shardwell/fuse"
 	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
@@ -58,7 +57,7 @@ type Node struct {
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
 	heapLimit     int64
-	mountBudgets  fuse.Budgets
+	metadataBytes int64
 	origins       *origin.Pool
 	auth          *auth.Authorizer
 	objects       *objects.Service

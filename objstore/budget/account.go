@@ -9,11 +9,20 @@ import (
 // It outlasts the pause between the retries of a caller.
 const reliefTime = time.Second
 
+// A kind says how an account competes with others.
+type kind int
+
+const (
+	firm       kind = iota // see Group.Account
+	deferrable             // see Group.Deferrable
+	cached                 // see Group.Cache
+)
+
 // An Account is one user's charge for one resource. Amounts must not be negative.
 type Account struct {
 	group *Group
 	pool  *pool
-	cache bool
+	kind  kind
 
 	used    int64
 	minimum int64 // the group is charged max(used, minimum)
@@ -101,13 +110,29 @@ func (a *Account) chargeOrSubscribe(n int64) (<-chan struct{}, error) {
 	if a.resize(a.used+n, a.minimum) {
 		return nil, nil
 	}
-	if a.group.closed || n > max(a.minimum, a.pool.largest(a.group.tenant)) {
+	largest := a.pool.largest(a.group.tenant)
+	if a.kind != firm {
+		largest /= 2
+	}
+	if a.group.closed || n > a.minimum+largest {
 		return nil, ErrExhausted
 	}
 	if a.pool.released == nil {
 		a.pool.released = make(chan struct{})
 	}
 	return a.pool.released, nil
+}
+
+// Fits reports whether Charge(n) would succeed now.
+func (a *Account) Fits(n int64) bool {
+	if a == nil {
+		return true
+	}
+	a.group.budget.mu.Lock()
+	defer a.group.budget.mu.Unlock()
+	used := a.used
+	defer a.apply(used, a.minimum)
+	return a.resize(used+n, a.minimum)
 }
 
 // Used returns the sum of the account's charges.
@@ -154,7 +179,7 @@ func (a *Account) shouldShrink() bool {
 	if a.used == 0 || a.group.closed {
 		return false
 	}
-	if a.cache {
+	if a.kind == cached {
 		return p.cachesCrowded() || p.refused.pending() && !p.fitsFirm(p.refused.tenant, p.refused.amount)
 	}
 	own := t.refused[p.resource]
@@ -184,6 +209,9 @@ func (a *Account) resize(used, minimum int64) bool {
 		a.apply(used, minimum)
 		return true
 	}
+	if a.kind == deferrable && used > a.used && !a.pool.fitsDeferrable(a.group.tenant, growth) {
+		return false
+	}
 	if !a.fits(growth) {
 		a.requestRoom(growth)
 		return false
@@ -198,7 +226,7 @@ func (a *Account) fits(n int64) bool {
 	if a.group.closed || n > p.limit-p.total.firm-p.total.cached {
 		return false
 	}
-	if a.cache {
+	if a.kind == cached {
 		return p.fitsCached(a.group.tenant, n)
 	}
 	return p.fitsFirm(a.group.tenant, n)
@@ -209,7 +237,7 @@ func (a *Account) fits(n int64) bool {
 func (a *Account) requestRoom(n int64) {
 	p := a.pool
 	t := a.group.tenant
-	if a.cache || a.group.closed || n > p.largest(t) {
+	if a.kind == cached || a.group.closed || n > p.largest(t) {
 		return
 	}
 	r := refusal{tenant: t, amount: n, at: time.Now()}
@@ -231,15 +259,19 @@ func (a *Account) signalIfCrowded() {
 // apply changes the account without any check.
 func (a *Account) apply(used, minimum int64) {
 	growth := max(used, minimum) - max(a.used, a.minimum)
+	unpaid := max(0, used-minimum) - max(0, a.used-a.minimum)
 	a.used = used
 	a.minimum = minimum
 	if a.group.closed {
 		return
 	}
-	if a.cache {
-		a.pool.add(a.group, usage{cached: growth})
-	} else {
+	switch a.kind {
+	case firm:
 		a.pool.add(a.group, usage{firm: growth})
+	case deferrable:
+		a.pool.add(a.group, usage{firm: growth, deferrable: unpaid})
+	case cached:
+		a.pool.add(a.group, usage{cached: growth})
 	}
 	if growth <= 0 { // a release within the minimum also makes room
 		a.pool.wakeWaiters()

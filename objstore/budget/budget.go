@@ -67,8 +67,9 @@ type tenant struct {
 
 // usage is the sum of the charges of some accounts.
 type usage struct {
-	firm   int64
-	cached int64
+	firm       int64
+	deferrable int64 // the part of firm that deferrable accounts hold beyond what they prepaid
+	cached     int64
 }
 
 // New returns a Budget in which each resource is [Unlimited].
@@ -150,13 +151,23 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
+// Deferrable returns a new, empty account for work that can wait or be left out, such as one more
+// concurrent request. A tenant's deferrable accounts leave as much of its share free as they use,
+// so that they do not make its other charges fail.
+func (g *Group) Deferrable(r Resource) *Account {
+	if g == nil {
+		return nil
+	}
+	return &Account{group: g, pool: &g.budget.pools[r], kind: deferrable}
+}
+
 // Cache returns a new, empty account for something whose loss only costs time. Its charges do not
 // reduce any tenant's share. An owner that keeps them for long must watch [Account.Crowded].
 func (g *Group) Cache(r Resource) *Account {
 	if g == nil {
 		return nil
 	}
-	return &Account{group: g, pool: &g.budget.pools[r], cache: true}
+	return &Account{group: g, pool: &g.budget.pools[r], kind: cached}
 }
 
 // Close releases the charges of all accounts of g. Later charges fail. Close may be called repeatedly.
@@ -173,7 +184,8 @@ func (g *Group) Close() {
 	g.closed = true
 	for r := range b.pools {
 		p := &b.pools[r]
-		p.add(g, usage{firm: -g.usage[r].firm, cached: -g.usage[r].cached})
+		u := g.usage[r]
+		p.add(g, usage{firm: -u.firm, deferrable: -u.deferrable, cached: -u.cached})
 		p.wakeWaiters()
 		for a := range p.watchers {
 			if a.group == g {

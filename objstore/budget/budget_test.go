@@ -76,7 +76,7 @@ func TestRandomChargesKeepLimitAndGuarantees(t *testing.T) {
 			switch i := rng.IntN(len(accounts) + 1); {
 			case i == len(accounts) || rng.IntN(4) == 0:
 				g := b.Open([]string{fmt.Sprint(rng.IntN(tenants)), Admin}[rng.IntN(20)/19])
-				a := []*Account{g.Account(Memory), g.Cache(Memory)}[rng.IntN(2)]
+				a := []*Account{g.Account(Memory), g.Deferrable(Memory), g.Cache(Memory)}[rng.IntN(3)]
 				accounts = append(accounts, &modelAccount{Account: a, group: g})
 			case rng.IntN(10) == 0:
 				accounts[i].group.Close()
@@ -146,8 +146,8 @@ func TestCachesGiveWay(t *testing.T) {
 		b := limited(1600)
 		cache := b.Open(Admin).Cache(Memory)
 		crowded := cache.Crowded()
-		if got := fill(cache); got != 650 || cache.ShouldShrink() {
-			t.Fatalf("the cache got %d, want 650 without pressure", got)
+		if got := fill(cache); got < 500 || got > 650 || cache.ShouldShrink() {
+			t.Fatalf("the cache got %d, want 500 to 650 without pressure", got)
 		}
 		go func() {
 			<-crowded
@@ -184,5 +184,17 @@ func TestWaitRefusesWhatCanNeverFit(t *testing.T) {
 	a := limited(1000).Open("tenant").Account(Memory)
 	if err := a.Wait(t.Context(), 600); !errors.Is(err, ErrExhausted) {
 		t.Errorf("Wait = %v, want ErrExhausted", err)
+	}
+}
+
+func TestDeferrableWorkLeavesRoom(t *testing.T) {
+	const limit = 1 << 30
+	b := limited(limit)
+	var queued int64
+	for range 100 {
+		queued += fill(b.Open("tenant").Deferrable(Memory))
+	}
+	if left := fill(b.Open("tenant").Account(Memory)); queued < limit/8 || left < queued {
+		t.Errorf("deferrable work took %d and left %d", queued, left)
 	}
 }

@@ -74,13 +74,19 @@ func (p *pool) fitsFirm(t *tenant, n int64) bool {
 
 // fitsCached reports whether t's caches can have n more. All caches together get half of the free
 // shared space, so a tenant can take its whole share before they have shrunk. An untrusted tenant's
-// caches leave as much of that half as they use.
+// caches leave as much of that half as they use, and a trusted tenant's a quarter as much.
 func (p *pool) fitsCached(t *tenant, n int64) bool {
 	left := p.sharedFree()/2 - p.total.cached - n
+	own := t.usage[p.resource].cached + n
 	if t.trusted() {
-		return left >= 0
+		return left >= own/4
 	}
-	return left >= t.usage[p.resource].cached+n
+	return left >= own
+}
+
+// fitsDeferrable reports whether t's deferrable accounts can have n more.
+func (p *pool) fitsDeferrable(t *tenant, n int64) bool {
+	return p.withinShare(t, t.usage[p.resource].deferrable+2*n)
 }
 
 // largest returns an upper bound of what t could have if nobody else had anything.
@@ -97,6 +103,7 @@ func (p *pool) add(g *Group, change usage) {
 	p.shared += p.beyondGuarantee(t, change.firm) - p.beyondGuarantee(t, 0)
 	for _, u := range []*usage{&p.total, &t.usage[p.resource], &g.usage[p.resource]} {
 		u.firm += change.firm
+		u.deferrable += change.deferrable
 		u.cached += change.cached
 	}
 }

@@ -19,10 +19,10 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -61,7 +61,7 @@ type LaterPrefetcher interface {
 type Config struct {
 	Files      int             // upcoming files per reader; negative disables prefetching
 	Bytes      int64           // total for all readers
-	Budget     *Budget         // shared with other mounts; nil for a private one
+	Plans      *budget.Account // memory for plans; nil for no limit
 	Sequences  *budget.Account // memory for predicted sequences; nil for no limit
 	MissingTTL time.Duration   // how long Resolve caches missing names
 
@@ -134,9 +134,6 @@ type heldFile struct {
 
 // New returns a Prefetcher. The caller must start Run.
 func New(cfg Config) *Prefetcher {
-	if cfg.Budget == nil {
-		cfg.Budget = NewBudget(maxPlansBytes)
-	}
 	return &Prefetcher{
 		cfg:       cfg,
 		events:    make(chan event, maxEvents),
@@ -186,8 +183,9 @@ func (x *Prefetcher) wake() {
 
 // Run processes events and starts prefetches until ctx is done.
 func (x *Prefetcher) Run(ctx context.Context) {
-	defer x.cfg.Budget.release(x)
+	defer x.cfg.Plans.Set(0)
 	defer x.cfg.Sequences.Set(0)
+	crowded := x.cfg.Plans.Crowded()
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
 	defer func() {
@@ -202,6 +200,8 @@ func (x *Prefetcher) Run(ctx context.Context) {
 		case o := <-x.events:
 			x.record(o, time.Now())
 		case <-x.submitted:
+		case <-crowded:
+			x.trim(int(x.cfg.Plans.Used() / 2))
 		case <-tick.C:
 			x.expire(time.Now())
 		}

@@ -8,9 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -167,9 +168,10 @@ func TestPlansOfMissingFilesTerminate(t *testing.T) {
 }
 
 func TestSequencesShareNodeBudget(t *testing.T) {
-	pool, now := budget.NewPool(32<<10), time.Now()
+	node := budgettest.Group(budget.Memory, 16<<10)
+	now := time.Now()
 	for range 2 { // expiry returns the share of the first mount
-		x, peak := New(Config{Files: 2, Sequences: pool.NewAccount()}), 0
+		x, peak := New(Config{Files: 2, Sequences: node.Account(budget.Memory)}), 0
 		for i := range 20 {
 			x.record(event{strings.Repeat("a", i+1), 1}, now)
 			peak = max(peak, len(x.sequences))

@@ -8,51 +8,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
 )
-
-// A Budget bounds the memory of the plans of several mounts. When it is exceeded, the mount that
-// uses the most loses its least recently used plan, so a mount within an equal share loses nothing.
-type Budget struct {
-	limit int
-
-	mu   sync.Mutex          // acquired before Prefetcher.mu
-	used map[*Prefetcher]int // bytes
-}
-
-// NewBudget returns a Budget of limit bytes.
-func NewBudget(limit int) *Budget {
-	return &Budget{limit: limit, used: make(map[*Prefetcher]int)}
-}
-
-// charge updates the usage of x and evicts plans until the total is within the limit.
-func (b *Budget) charge(x *Prefetcher) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.used[x] = x.trim(maxPlansBytes)
-	for {
-		total, largest := 0, x
-		for other, n := range b.used {
-			if total += n; n > b.used[largest] {
-				largest = other
-			}
-		}
-		if total <= b.limit {
-			return
-		}
-		b.used[largest] = largest.trim(b.used[largest] - 1)
-	}
-}
-
-func (b *Budget) release(x *Prefetcher) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.used, x)
-}
 
 // A planKey identifies a plan. Each user of a mount has separate labels.
 type planKey struct {
@@ -77,7 +37,7 @@ func (x *Prefetcher) Submit(uid uint32, label string, add bool, dir string, name
 		paths[i] = strings.Clone(path.Clean(dir + name))
 	}
 	ok := x.addNames(key, add, paths)
-	x.cfg.Budget.charge(x)
+	x.trim(maxPlansBytes)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if !ok || len(paths) > 0 && x.plans[key] == nil {
@@ -103,17 +63,16 @@ func (x *Prefetcher) addNames(key planKey, add bool, paths []string) bool {
 }
 
 // trim evicts the least recently used plans until at most maxPlans remain and they fit in limit
-// bytes. It returns their size.
-func (x *Prefetcher) trim(limit int) int {
+// bytes and in the budget.
+func (x *Prefetcher) trim(limit int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for len(x.plans) > maxPlans || x.planBytes() > limit {
+	for len(x.plans) > maxPlans || x.planBytes() > limit || !x.cfg.Plans.Set(int64(x.planBytes())) {
 		delete(x.plans, slices.MinFunc(slices.Collect(maps.Keys(x.plans)), func(a, b planKey) int {
 			return x.plans[a].used.Compare(x.plans[b].used)
 		}))
 	}
 	x.wake()
-	return x.planBytes()
 }
 
 // planOverhead approximates the memory of an empty plan, in bytes.

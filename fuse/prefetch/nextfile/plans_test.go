@@ -5,6 +5,8 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 func TestPlanStaysInsideDirectory(t *testing.T) {
@@ -31,12 +33,13 @@ func TestUsersHaveSeparatePlans(t *testing.T) {
 	}
 }
 
-func TestBudgetEvictsFromLargestMount(t *testing.T) {
+func TestPlansOfATenantLeaveRoomForOthers(t *testing.T) {
 	const limit = 1 << 20
-	budget := NewBudget(limit)
+	node := budget.New()
+	node.SetLimit(budget.Memory, limit)
 	var mounts []*Prefetcher
 	for _, plans := range []int{1, 100, 100, 100, 1} {
-		x := New(Config{Files: 1, Budget: budget})
+		x := New(Config{Files: 1, Plans: node.Open(fmt.Sprint(len(mounts))).Deferrable(budget.Memory)})
 		mounts = append(mounts, x)
 		for i := range plans {
 			if err := x.Submit(0, fmt.Sprint(i), false, "", slices.Repeat([]string{"a"}, 200)); err != nil {

@@ -1,10 +1,10 @@
 package dirlog
 
 import (
-	"errors"
+	"fmt"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Estimated heap use, including the state that package namespace keeps for each directory.
@@ -14,7 +14,7 @@ const (
 )
 
 // ErrNoMemory means that the budget of a Store has no space for another entry or directory.
-var ErrNoMemory = errors.New("too many names in this mount: raise the node's --memory or mount a smaller prefix")
+var ErrNoMemory = fmt.Errorf("too many names: %w: raise the node's --memory", budget.ErrExhausted)
 
 // SetBudget charges the store's memory, including that of loaded records, to account until Close.
 func (s *Store) SetBudget(account *budget.Account) {
@@ -25,7 +25,7 @@ func (s *Store) SetBudget(account *budget.Account) {
 		used += dirCost(d.Prefix)
 	}
 	s.memory = account
-	account.Set(used)
+	account.Force(used)
 }
 
 // dirCost counts the prefix twice, because the tar view keeps a second path.
@@ -44,8 +44,9 @@ func (s *Store) charge(r record, length int) error {
 	if s.lost {
 		cost += int64(length)
 	}
-	if !s.memory.Add(cost) && (r.kind == kindSerial || r.kind == uint8(tree.File) || r.kind == uint8(tree.Dir)) {
-		s.memory.Add(-cost)
+	if r.kind != kindSerial && r.kind != uint8(tree.File) && r.kind != uint8(tree.Dir) {
+		s.memory.Force(cost)
+	} else if !s.memory.Charge(cost) {
 		return ErrNoMemory
 	}
 	return nil

@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Layout of names.log. Integers are little-endian.

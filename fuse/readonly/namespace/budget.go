@@ -3,7 +3,7 @@ package namespace
 import (
 	"sync"
 
-	"github.com/shardwell/shardwell/fuse/budget"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Estimated memory use.
@@ -13,22 +13,14 @@ const (
 	skippedBytes = 40        // a skipped key without its name
 )
 
-// reserve charges n bytes to a if they fit.
-func reserve(a *budget.Account, n int64) bool {
-	ok := a.Add(n)
-	if !ok {
-		a.Add(-n)
-	}
-	return ok
-}
-
-// A listingLimit bounds the listings in progress, which outlive interrupted requests. It always
-// allows one, so that other mounts cannot block this one.
+// A listingLimit bounds the listings in progress, which outlive interrupted requests. The first
+// is prepaid, so that it does not queue behind the deferrable work of the tenant's other mounts.
 type listingLimit struct {
 	memory *budget.Account
 
 	mu      sync.Mutex
 	running int
+	refused bool          // the last attempt to start the first listing failed
 	ended   chan struct{} // nil without waiters
 }
 
@@ -37,22 +29,32 @@ type listingLimit struct {
 func (l *listingLimit) tryAcquire() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.memory.Add(listingBytes) || l.running == 0 {
+	l.refused = l.running == 0 && !l.memory.Prepay(listingBytes)
+	if !l.refused && l.memory.Charge(listingBytes) {
 		l.running++
 		return nil
 	}
-	l.memory.Add(-listingBytes)
 	if l.ended == nil {
 		l.ended = make(chan struct{})
 	}
 	return l.ended
 }
 
+// exhausted reports whether there is no memory for even one listing, so that waiting is futile.
+func (l *listingLimit) exhausted() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.refused
+}
+
 func (l *listingLimit) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.running--
-	l.memory.Add(-listingBytes)
+	l.memory.Release(listingBytes)
+	if l.running == 0 {
+		l.memory.Prepay(0)
+	}
 	if l.ended != nil {
 		close(l.ended)
 		l.ended = nil

@@ -6,14 +6,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestInterruptedListingsAreBounded(t *testing.T) {
-	for memory, want := range map[int64]int64{8 * listingBytes: 4, 1: 1} {
+	for memory, want := range map[int64]int64{4 * listingBytes: 4, listingBytes: 1} {
 		run(t, ModeTTL, numbered("%d/x", 20), func(f fixture) {
-			f.ns.lister.limit.memory = budget.NewPool(memory).NewAccount()
+			f.ns.lister.limit.memory = budgettest.Memory(memory)
 			var dirs []uint64
 			for _, name := range numbered("%d", 10) {
 				dirs = append(dirs, f.lookup(RootID, name).ID)
@@ -36,10 +37,10 @@ func TestInterruptedListingsAreBounded(t *testing.T) {
 }
 
 func TestVisitedDirectoriesAreBounded(t *testing.T) {
-	pool := budget.NewPool(64 << 10)
+	node := budgettest.Group(budget.Memory, 32<<10)
 	for range 4 { // each mount needs the memory that the previous one released
 		run(t, ModeTTL, numbered("%d/x", 100), func(f fixture) {
-			f.ns.src.Store.SetBudget(pool.NewAccount())
+			f.ns.src.Store.SetBudget(node.Account(budget.Memory))
 			dirs, err := f.readDir(RootID)
 			visited := 0
 			for ; err == nil && visited < len(dirs); visited++ {
@@ -58,7 +59,7 @@ func TestVisitedDirectoriesAreBounded(t *testing.T) {
 
 func TestSkippedKeysAreBounded(t *testing.T) {
 	run(t, ModeTTL, numbered("%0300d", 100), func(f fixture) {
-		f.ns.src.Hints = budget.NewPool(8 << 10).NewAccount()
+		f.ns.src.Hints = budgettest.Memory(4 << 10)
 		_, err := f.readDir(RootID)
 		if named, count := len(f.ns.SkippedKeys()), f.ns.src.Stats.Skipped.Load(); err != nil || named > 20 || count != 100 {
 			f.Errorf("%d of %d skipped keys are stored, error %v", named, count, err)

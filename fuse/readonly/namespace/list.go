@@ -62,6 +62,9 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 	d := ls.dir(log)
 	l, retry := ls.ensureListing(d, pos)
 	for ; retry != nil; l, retry = ls.ensureListing(d, pos) {
+		if ls.limit.exhausted() {
+			return dirlog.ErrNoMemory
+		}
 		select {
 		case <-retry:
 		case <-time.After(outageThreshold): // an outage may have made the previous listing usable

@@ -18,10 +18,11 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
@@ -291,10 +292,10 @@ func TestUnsortedListingKeepsDirectoryID(t *testing.T) {
 }
 
 func TestMissingNamesShareNodeBudget(t *testing.T) {
-	pool := budget.NewPool(4 * missingBytes)
+	node := budgettest.Group(budget.Memory, 2*missingBytes)
 	for range 2 { // closing the first namespace returns its share
 		run(t, ModeImmutable, nil, func(f fixture) {
-			f.ns.src.Missing = pool.NewAccount()
+			f.ns.src.Missing = node.Account(budget.Memory)
 			for _, name := range numbered("missing-%d", 5) {
 				if _, err := f.ns.resolver.discover(f.Context(), f.ns.src.Store.Known(RootID), name, testTTL); err != nil {
 					f.Fatal(err)

@@ -110,14 +110,14 @@ func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
 // schedule arranges for d to be listed before it expires. d.mu must be held.
 func (r *refresher) schedule(d *directory) {
 	if d.usage.scheduled || d.listed.IsZero() || d.usage.tokens < 2*d.cost() ||
-		r.src.maxAge.entry == Forever || r.scheduled.Load() >= maxScheduled || !reserve(r.src.Hints, refreshBytes) {
+		r.src.maxAge.entry == Forever || r.scheduled.Load() >= maxScheduled || !r.src.Hints.Charge(refreshBytes) {
 		return
 	}
 	d.usage.scheduled = true
 	r.scheduled.Add(1)
 	r.src.tasks.Go(func() {
 		defer r.scheduled.Add(-1)
-		defer r.src.Hints.Add(-refreshBytes)
+		defer r.src.Hints.Release(refreshBytes)
 		for r.refresh(r.src.tasks.ctx, d) {
 		}
 		d.mu.Lock()

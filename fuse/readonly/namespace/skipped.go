@@ -6,8 +6,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -48,10 +48,10 @@ func (s *skipSet) add(key string, reason tree.Reason, memory *budget.Account) bo
 	if s.seen == nil {
 		s.seen = make(map[uint64]bool)
 	}
-	if len(s.seen) < maxSkippedSeen && reserve(memory, skippedBytes) {
+	if len(s.seen) < maxSkippedSeen && memory.Charge(skippedBytes) {
 		s.seen[sum] = true
 	}
-	if len(s.named) < maxSkippedNamed && reserve(memory, skippedBytes+int64(len(key))) {
+	if len(s.named) < maxSkippedNamed && memory.Charge(skippedBytes+int64(len(key))) {
 		s.named = append(s.named, SkippedKey{Key: strings.Clone(key), Reason: reason.String()})
 	}
 	return true

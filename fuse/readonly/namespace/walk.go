@@ -149,10 +149,10 @@ func (w *walker) run(ctx context.Context, wk *walk) error {
 // listFlat fills directories from a listing without a delimiter. It returns false
 // if the rest should be listed one directory at a time.
 func (w *walker) listFlat(ctx context.Context, wk *walk) bool {
-	if !reserve(w.src.Listings, listingBytes) {
+	if !w.src.Listings.Charge(listingBytes) {
 		return false
 	}
-	defer w.src.Listings.Add(-listingBytes)
+	defer w.src.Listings.Release(listingBytes)
 	split := splitter{
 		lister: w.lister, epoch: w.lister.invalidations.Load(),
 		prevAt: time.Now(), open: []partialDir{{log: wk.root}},
