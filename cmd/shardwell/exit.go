@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/node"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -21,6 +22,7 @@ const (
 	exitFailed      = 1
 	exitUsage       = 2
 	exitPartial     = 3
+	exitDrained     = 4   // the systemd unit does not restart the node
 	exitInterrupted = 130 // 128 + SIGINT
 )
 
@@ -64,6 +66,8 @@ func exitCode(ctx context.Context, err error) int {
 		return exitInterrupted
 	case errors.As(err, &some):
 		return exitPartial
+	case errors.Is(err, node.ErrDrained):
+		return exitDrained
 	}
 	return exitFailed
 }

@@ -46,6 +46,9 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	if len(cfg.CacheDirs) == 0 {
 		return usagef("no cache directory: set --cache-dir DIR[=SIZE] on a local disk")
 	}
+	if err := node.CheckNotDrained(cfg.Config); err != nil {
+		return err
+	}
 	log := cfg.Logger(s.err)
 	for _, name := range cfg.Ignored {
 		log.Warn("ignoring unknown environment variable", "name", name)

@@ -52,11 +52,12 @@ Commands write results to standard output, and progress and errors to standard e
 | %d | Failure |
 | %d | Invalid command line or configuration |
 | %d | Partial success |
+| %d | The node was drained and does not start |
 | %d | Interrupted |
 
 | Command | Description |
 |---|---|
-`, exitOK, exitFailed, exitUsage, exitPartial, exitInterrupted)
+`, exitOK, exitFailed, exitUsage, exitPartial, exitDrained, exitInterrupted)
 	commands := newRoot(streams{}).Commands()
 	for _, cmd := range commands {
 		fmt.Fprintf(w, "| [%s](#shardwell-%[1]s) | %s |\n", cmd.Name(), cmd.Short)

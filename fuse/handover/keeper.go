@@ -19,7 +19,7 @@ const (
 	MaxSessions    = 1024
 	maxConnections = 16
 
-	DefaultReconnectTimeout = 60 * time.Second
+	DefaultReconnectTimeout = 15 * time.Minute // outlasts an image pull or a failed upgrade
 	DefaultServeTimeout     = 5 * time.Minute
 	checkInterval           = 500 * time.Millisecond // between checks for unserved mounts
 	// maxCheckDelay detects that the keeper itself was suspended. That time does not count toward

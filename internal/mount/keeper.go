@@ -58,7 +58,8 @@ type Keeper struct {
 
 // Acquire connects to cfg's keeper and blocks until no other process serves its mounts. It first
 // verifies that this build can resume every mount, so an incompatible upgrade fails while the old
-// process is still serving. If no process is serving, Acquire fails only if no mount can be resumed.
+// process is still serving. If no process is serving, Acquire fails only if the mounts belong to
+// another node.
 //
 // Acquire returns nil if no keeper is configured or mode is [TakeOverCheck]. An unreachable keeper
 // is not an error in the other modes: [Manager.WatchKeeper] connects to it later.
@@ -106,11 +107,14 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 				sessions[i].Dir, err, "unmount it, or run a compatible version with the same origin settings"))
 		}
 	}
-	switch {
-	case len(problems) > 0 && (mode == TakeOverCheck || len(problems) == len(sessions)):
+	isForeign := func(err error) bool { return errors.Is(err, errForeignMount) }
+	switch foreign := slices.IndexFunc(problems, isForeign); {
+	case foreign >= 0:
+		return problems[foreign]
+	case len(problems) > 0 && mode == TakeOverCheck:
 		return problems[0]
 	case len(problems) > 0:
-		// Take the other mounts only if no process serves them. Manager.Resume reports the bad ones.
+		// Take the mounts only if no process serves them. Manager.Resume reports the bad ones.
 		ctx, cancel := context.WithTimeout(ctx, idleClaimTimeout)
 		defer cancel()
 		k.inherited, err = client.Claim(ctx, false)

@@ -203,23 +203,30 @@ func TestUnresumableMountIsDroppedOnceUnmounted(t *testing.T) {
 	dir := first.mountNew("train")
 	must(t, first.All()[0].state.SetRecord([]byte("nonsense")))
 	first.stop()
-	if _, err := Acquire(t.Context(), cfg, TakeOverWait, "test", discard); !errors.Is(err, handover.ErrVersion) {
-		t.Errorf("Acquire = %v, want ErrVersion", err)
+	if _, err := Acquire(t.Context(), cfg, TakeOverCheck, "test", discard); !errors.Is(err, handover.ErrVersion) {
+		t.Errorf("check = %v, want ErrVersion", err)
 	}
-	// Bypass the compatibility check.
-	client, err := handover.Dial(cfg.KeeperSocket, "test")
-	must(t, err)
-	k := &Keeper{socket: cfg.KeeperSocket, log: discard, inheritedFrom: client}
-	k.client.Store(client)
-	k.inherited, err = client.Claim(t.Context(), false)
-	must(t, err)
-	second := start(t, cfg, k)
+	second := takeOver(t, cfg) // starts although it can resume nothing
 	if n := second.Resuming(); n != 1 {
 		t.Errorf("Resuming = %d, want 1", n)
 	}
 	must(t, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
 	eventually(t, "the mount is dropped", func() bool { return second.Resuming() == 0 })
 	second.mount("train", dir, nil)
+}
+
+func TestNodeDoesNotClaimAnotherNodesMounts(t *testing.T) {
+	cfg := keeperConfig(t)
+	startKeeper(t, cfg)
+	first := takeOver(t, cfg)
+	dir := first.mountNew("train")
+	first.stop()
+	other := cfg
+	other.ControlSocket += "2"
+	if _, err := Acquire(t.Context(), other, TakeOverWait, "test", discard); !errors.Is(err, errForeignMount) {
+		t.Errorf("Acquire = %v, want a refusal", err)
+	}
+	must(t, takeOver(t, cfg).Unmount(t.Context(), dir))
 }
 
 func TestResumeDistinguishesMountsOfOneDirectory(t *testing.T) {

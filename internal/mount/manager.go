@@ -118,7 +118,7 @@ func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (contro
 	if err != nil {
 		return control.MountReply{}, err
 	}
-	existing, err := mgr.table.reserve(m.Dir)
+	existing, err := mgr.table.reserve(ctx, m.Dir)
 	if err != nil {
 		return control.MountReply{}, err
 	}

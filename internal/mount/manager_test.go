@@ -115,8 +115,11 @@ func TestCanceledMountFreesDirectory(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	f.beforeCheck = func() error {
-		_, err := f.Mount(ctx, req)
-		wantError(t, err, "in progress")
+		impatient, stop := context.WithTimeout(ctx, 2*reservationPoll)
+		defer stop()
+		if _, err := f.Mount(impatient, req); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("concurrent Mount = %v, want it to wait", err)
+		}
 		wantError(t, f.Unmount(ctx, req.Dir), "in progress")
 		cancel()
 		return ctx.Err()

@@ -30,6 +30,8 @@ const (
 	recordVersion       = 1
 )
 
+var errForeignMount = errors.New("each node needs its own keeper")
+
 // encodeRecord includes defaulted options, because the next process may have different defaults.
 func encodeRecord(m *Mount, req control.MountRequest) ([]byte, error) {
 	options := m.Options.MountAttributes()
@@ -59,7 +61,7 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 	case r.Version != recordVersion:
 		return nil, creds, fmt.Errorf("mount record version %d, want %d: %w", r.Version, recordVersion, handover.ErrVersion)
 	case string(r.Node) != node.ControlSocket:
-		return nil, creds, fmt.Errorf("it belongs to the node at %s; each node needs its own keeper", r.Node)
+		return nil, creds, fmt.Errorf("it belongs to the node at %s; %w", r.Node, errForeignMount)
 	}
 	req := decodeRequest(r.Request)
 	req.Dir = string(r.Dir)

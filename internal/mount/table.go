@@ -1,18 +1,25 @@
 package mount
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // maxMounts limits the number of attached mounts per node.
 const maxMounts = 1024
+
+// reservationPoll is how often a request checks on a directory that another has reserved.
+const reservationPoll = 50 * time.Millisecond
 
 // A table indexes mounts. A mount is running while its session serves requests, and attached while
 // it also occupies its directory. A lazily unmounted mount runs until its last file is closed.
@@ -28,17 +35,25 @@ func newTable() table {
 }
 
 func errNotMounted(dir string) error { return fmt.Errorf("%s: not mounted by this node", dir) }
-func errInProgress(dir string) error { return fmt.Errorf("%s: a mount is in progress: try again", dir) }
+func errInProgress(dir string) error { return fmt.Errorf("%s: %w: try again", dir, errReserved) }
+
+var errReserved = errors.New("a mount is in progress")
 
 // reserve returns the mount on dir. If there is none, it reserves dir and returns nil; the caller
-// must then call commit or remove.
-func (t *table) reserve(dir string) (*Mount, error) {
+// must then call commit or remove. It waits for the outcome of another request that has reserved dir.
+func (t *table) reserve(ctx context.Context, dir string) (*Mount, error) {
 	for {
 		m, err := t.tryReserve(dir)
-		if m == nil || m.isAttached() {
+		switch {
+		case errors.Is(err, errReserved):
+			if err := backoff.Sleep(ctx, reservationPoll); err != nil {
+				return nil, err
+			}
+		case m == nil || m.isAttached():
 			return m, err
+		default:
+			t.remove(dir, m) // unmounted externally
 		}
-		t.remove(dir, m) // unmounted externally
 	}
 }
 

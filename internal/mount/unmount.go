@@ -12,7 +12,6 @@ import (
 const (
 	// releaseWait is how long Release waits for a pending mount and then for the session to end.
 	releaseWait = 2 * time.Second
-	releasePoll = 50 * time.Millisecond
 	// releasedIdleTimeout ends a released mount that has no open files. Without it, an unused copy
 	// in another mount namespace would keep the session running forever.
 	releasedIdleTimeout = time.Minute
@@ -53,7 +52,7 @@ func (mgr *Manager) Release(ctx context.Context, dir string) error {
 	dir = fuse.Canonical(dir)
 	m, ok := mgr.table.lookup(dir)
 	for ; ok && m == nil; m, ok = mgr.table.lookup(dir) {
-		if backoff.Sleep(ctx, releasePoll) != nil {
+		if backoff.Sleep(ctx, reservationPoll) != nil {
 			return context.Cause(ctx)
 		}
 	}

@@ -138,7 +138,7 @@ func (n *Node) buildMembership() (err error) {
 		}
 	}
 	capacity := func() int64 { return dataset.Capacity(n.disks, n.ownedMemoryBytes()) }
-	n.capacity = rebalance.LoadCapacity(n.disks, capacity, n.log)
+	n.capacity = rebalance.NewCapacity(capacity, n.log)
 	n.cluster, err = openNetwork(n)
 	return err
 }

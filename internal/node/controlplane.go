@@ -84,7 +84,10 @@ func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) err
 		})
 	})
 	if err == nil {
-		n.drainOnce.Do(func() { close(n.drained) })
+		n.drainOnce.Do(func() {
+			n.markDrained()
+			close(n.drained)
+		})
 	}
 	return err
 }

@@ -195,3 +195,18 @@ func TestStartWithFaultyDisk(t *testing.T) {
 		})
 	}
 }
+
+func TestChangedCacheSizeAppliesAtRestart(t *testing.T) {
+	t.Parallel()
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	for _, size := range []config.Bytes{256 << 20, 32 << 20, 256 << 20} {
+		cfg.CacheDirs[0].Budget = size
+		n := start(t, cfg)
+		if got := n.cluster.Group.Members()[0].CapacityBytes; got < int64(size)/2 || got > int64(size) {
+			t.Errorf("a cache of %v advertises %d bytes", size, got)
+		}
+		if err := n.stop(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

@@ -157,23 +157,23 @@ func TestDrainMovesReplicasAtFullSpeed(t *testing.T) {
 	})
 }
 
-func TestCapacityFollowsOnlyLastingChanges(t *testing.T) {
+func TestCapacityFollowsSignificantChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var measured, advertised atomic.Int64
-		state := new(datasettest.State)
 		measured.Store(1000)
-		c := LoadCapacity(state, measured.Load, discard)
+		c := NewCapacity(measured.Load, discard)
 		advertised.Store(c.Bytes())
 		go func() {
-			_ = c.Run(t.Context(), func(_ context.Context, n int64) error { advertised.Store(n); return nil })
+			_ = c.Run(t.Context(), func(_ context.Context, n int64) error {
+				advertised.Store(n)
+				return nil
+			})
 		}()
-		for _, step := range []struct{ measured, minutes, want int64 }{
-			{1100, 60, 992}, {500, 9, 992}, {1000, 2, 992}, {500, 9, 992}, {500, 2, 496}, {520, 60, 496}, {0, 11, 1},
-		} {
+		for _, step := range []struct{ measured, want int64 }{{1100, 1000}, {500, 500}, {520, 500}, {900, 900}, {0, 1}} {
 			measured.Store(step.measured)
-			time.Sleep(time.Duration(step.minutes) * time.Minute)
-			if saved := LoadCapacity(state, measured.Load, discard).Bytes(); advertised.Load() != step.want || saved != step.want {
-				t.Errorf("%+v: advertised %d, saved %d", step, advertised.Load(), saved)
+			time.Sleep(2 * capacityInterval)
+			if got := advertised.Load(); got != step.want {
+				t.Errorf("%+v: advertised %d", step, got)
 			}
 		}
 	})

@@ -1,0 +1,39 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/shardwell/shardwell/internal/config"
+)
+
+// drainedFile marks the cache directories of a node that has left its cluster for good.
+const drainedFile = "drained"
+
+// ErrDrained indicates that a node must not start, because it was drained.
+var ErrDrained = errors.New("this node was drained")
+
+// CheckNotDrained returns an error that matches [ErrDrained] if a node with cfg has been drained.
+// Without this check, a supervisor that restarts the process would undo the drain.
+func CheckNotDrained(cfg config.Config) error {
+	for _, dir := range cfg.CacheDirs {
+		marker := filepath.Join(dir.Path, drainedFile)
+		if _, err := os.Stat(marker); err == nil {
+			return fmt.Errorf("%w: to let it join the cluster again, delete %s", ErrDrained, marker)
+		}
+	}
+	return nil
+}
+
+// markDrained records the drain in the first cache directory that can be written.
+func (n *Node) markDrained() {
+	for _, dir := range n.disks.Dirs() {
+		err := dir.WriteState(drainedFile, nil)
+		if err == nil {
+			return
+		}
+		n.log.Warn("cannot record the drain; a restart may undo it", "directory", dir.Path(), "error", err)
+	}
+}
