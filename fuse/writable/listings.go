@@ -9,8 +9,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // maxListedEntries bounds the memory of all open directories of a mount.
@@ -57,11 +57,10 @@ func (l *listings) put(dir, handle uint64, list []listed) gofuse.Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	total := l.entries - len(l.byHandle[handle]) + len(list)
-	growth := listingBytes(list) - listingBytes(l.byHandle[handle])
-	if !l.memory.Add(growth) || total > maxListedEntries {
-		l.memory.Add(-growth)
+	if total > maxListedEntries || !l.memory.Charge(listingBytes(list)) {
 		return gofuse.Status(syscall.ENFILE)
 	}
+	l.memory.Release(listingBytes(l.byHandle[handle]))
 	if l.byHandle == nil {
 		l.byHandle = make(map[uint64][]listed)
 		l.byDir = make(map[uint64]uint64)
@@ -75,7 +74,7 @@ func (l *listings) remove(dir, handle uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries -= len(l.byHandle[handle])
-	l.memory.Add(-listingBytes(l.byHandle[handle]))
+	l.memory.Release(listingBytes(l.byHandle[handle]))
 	delete(l.byHandle, handle)
 	if l.byDir[dir] == handle {
 		delete(l.byDir, dir)

@@ -166,18 +166,21 @@ func (o origin) checkParent(ctx context.Context, key string) error {
 func (o origin) list(ctx context.Context, dir string, byName map[string]tree.Entry) error {
 	lister := tree.NewLister(dir, o.Rules)
 	charged, fits := int64(0), true
-	defer func() { o.Memory.Add(-charged) }()
+	defer func() { o.Memory.Release(charged) }()
 	err := o.pages(ctx, dir, 0, func(page objstore.Page) bool {
 		entries, _ := lister.Add(page)
 		for _, e := range entries {
 			size := entryBytes(e)
+			fits = o.Memory.Charge(size)
+			if !fits {
+				return false
+			}
 			charged += size
-			fits = o.Memory.Add(size)
 			if byName[e.Name].Kind != tree.Dir && !o.isReserved(dir, e.Name) {
 				byName[e.Name] = e
 			}
 		}
-		return fits && len(byName) <= maxDirEntries
+		return len(byName) <= maxDirEntries
 	})
 	if !fits {
 		return syscall.ENFILE
