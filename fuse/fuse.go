@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -58,10 +59,11 @@ type Config struct {
 	Data     Data
 	Tars     namespace.Tars // if set, exposes the members of DIR/x.tar in DIR/.tar/x.tar
 
-	// Writable selects a writable mount, which requires Writes. It does not use Tars, Consistency,
-	// NextFiles or passthrough.
+	// Writable selects a writable mount, which requires Writes and Cluster. It does not use Tars or
+	// Consistency.
 	Writable bool
 	Writes   writable.Backend
+	Cluster  writable.Cluster
 
 	// StateDir holds the directory log, about 100 bytes per name. It is created
 	// if necessary and must not be shared.
@@ -98,7 +100,8 @@ type Config struct {
 
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
-	Budgets Budgets // shared by all mounts
+	Budget  *budget.Budget // of the node; nil for no limits
+	Tenant  string         // whose share of Budget the mount uses
 	Logger  *slog.Logger
 
 	// OnSequentialRead, if set, is called with the object key when a file is found to be read

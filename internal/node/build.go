@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
+	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/budget"
@@ -138,7 +139,7 @@ func (n *Node) buildMembership() (err error) {
 		}
 	}
 	capacity := func() int64 { return dataset.Capacity(n.disks, n.ownedMemoryBytes()) }
-	n.capacity = rebalance.LoadCapacity(n.disks, capacity, n.log)
+	n.capacity = rebalance.NewCapacity(capacity, n.log)
 	n.cluster, err = openNetwork(n)
 	return err
 }
@@ -194,15 +195,16 @@ func (n *Node) buildRetention() error {
 // buildMetadata creates the metadata cache and the authorizer.
 func (n *Node) buildMetadata() (err error) {
 	n.metadata, err = meta.New(meta.Config{
-		Pinned:     n.manifests.Readers,
-		Peers:      n.cluster.peers,
-		Origins:    n.origins,
-		Down:       n.origins.Down,
-		Replaced:   n.policy.Stale.Replaced,
-		State:      n.disks,
-		StateBytes: metadataStateBytes(n.disks),
-		Timeout:    time.Duration(n.cfg.OriginTimeout),
-		Logger:     n.log,
+		Pinned:      n.manifests.Readers,
+		Peers:       n.cluster.peers,
+		Origins:     n.origins,
+		Down:        n.origins.Down,
+		Replaced:    n.policy.Stale.Replaced,
+		State:       n.disks,
+		StateBytes:  metadataStateBytes(n.disks),
+		MemoryBytes: n.metadataBytes,
+		Timeout:     time.Duration(n.cfg.OriginTimeout),
+		Logger:      n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)
@@ -305,7 +307,15 @@ func (n *Node) buildLoaders() error {
 
 // buildMounts creates the services that applications read and write through.
 func (n *Node) buildMounts(keeper *mount.Keeper) error {
+	n.notices = notice.New(notice.Config{
+		Endpoint: n.rpc,
+		Overlay:  n.overlay,
+		Table:    n.cluster.Ring.History().Current,
+		State:    n.disks,
+		Logger:   n.log,
+	})
 	n.writes = &write.Service{
+		Notices:   n.notices,
 		Node:      n.cfg,
 		Area:      n.staging,
 		Origins:   n.origins,
