@@ -181,6 +181,7 @@ bench-clients: e2e-setup ## A cold read against other S3 clients (needs micromam
 bench-checkpoint: e2e-setup ## Checkpoint saves, 1,000 fault schedules and 100 kills (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	go -C internal/write/writeback test -run FaultSchedules -schedules 1000 -timeout 60m
+	go -C internal/write/writeback test -run ScaleOf -files 10000 -timeout 60m
 	$(BENCH) '^checkpoint'
 
 bench-broadcast: e2e-setup ## Broadcasts to eight nodes on 50 Mbit/s links

@@ -240,7 +240,7 @@ func (n *Node) buildWriteback() error {
 		Origins:   n.origins,
 		Connect:   write.Connector(mount.Unsealer{Node: n.cfg, Auth: n.auth, Keys: n.cluster.storageKeys}),
 		Keys:      n.cluster.storageKeys,
-		Memory:    n.journalMemory,
+		Memory:    n.budget,
 		Ephemeral: n.disks.NodeID() == "",
 		Logger:    n.log,
 	})

@@ -7,7 +7,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore/budget"
@@ -23,8 +22,6 @@ const (
 	listingShare = 4
 	// rpcShare limits the peers' RPC requests to this fraction of the Go heap.
 	rpcShare = 2
-	// journalShare lets a node with 256 MiB hold one full journal.
-	journalShare = 4
 	// journalLoadShare limits the journals that are being downloaded to this fraction of the heap.
 	journalLoadShare = 8
 	// tarShare limits cached tar indexes, and those being built, each to this fraction of the heap.
@@ -66,7 +63,6 @@ func (n *Node) allocateMemory() (err error) {
 	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
 	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
-	n.journalMemory = oldbudget.NewPool(limit / journalShare)
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil

@@ -18,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
@@ -53,7 +52,6 @@ type Node struct {
 	staging       *staging.Area
 	writeback     *writeback.Service
 	writes        *write.Service
-	journalMemory *oldbudget.Pool
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
 	heapLimit     int64

@@ -69,9 +69,21 @@ func seriesOf(key string) string {
 
 // A replay computes the outcome of pending operations, some of which are lost.
 type replay struct {
-	files   map[string]pendingFile
-	stored  map[string]bool    // for each key so far, whether the origin has an object
-	damaged map[string]*damage // by directory
+	files   map[string]pendingFile // the last intact version of each key
+	lost    map[string]bool        // keys whose current version is lost
+	renamed map[string]bool        // keys whose current version has been copied to another
+	stored  map[string]bool        // for each key so far, whether the origin has an object
+	damaged map[string]*damage     // by directory
+}
+
+func newReplay() *replay {
+	return &replay{
+		files:   make(map[string]pendingFile),
+		lost:    make(map[string]bool),
+		renamed: make(map[string]bool),
+		stored:  make(map[string]bool),
+		damaged: make(map[string]*damage),
+	}
 }
 
 func (r *replay) apply(e Entry, isLost bool) {
@@ -79,18 +91,23 @@ func (r *replay) apply(e Entry, isLost bool) {
 	if !seen {
 		r.stored[e.Key] = e.Previous != ""
 	}
-	if e.Removes() {
+	if e.Kind == RemoveDir || e.Kind == Delete && r.renamed[e.Key] {
 		delete(r.files, e.Key)
+	}
+	if e.Removes() { // a deleted file stays, because it may belong to the last good checkpoint
 		return
 	}
 	f := pendingFile{Entry: e}
-	source, isPending := r.files[e.From]
-	if e.Kind == Copy && isPending {
-		f.Kind = source.Kind
-		f.Blob = source.Blob
-		f.From = source.From
-		f.FromVersion = source.FromVersion
-		isLost = isLost || source.fate == dropped
+	if e.Kind == Copy {
+		isLost = isLost || r.lost[e.From]
+		r.renamed[e.From] = !isLost
+		source, isPending := r.files[e.From]
+		if isPending {
+			f.Kind = source.Kind
+			f.Blob = source.Blob
+			f.From = source.From
+			f.FromVersion = source.FromVersion
+		}
 	}
 	switch {
 	case isLost:
@@ -102,7 +119,11 @@ func (r *replay) apply(e Entry, isLost bool) {
 	if f.fate != kept && e.Kind != MakeDir {
 		r.addDamage(f)
 	}
-	r.files[e.Key] = f
+	r.lost[e.Key] = isLost
+	r.renamed[e.Key] = false
+	if !isLost {
+		r.files[e.Key] = f
+	}
 }
 
 // mayBeMarker reports whether the file of op could declare a damaged checkpoint to be complete. That
@@ -132,7 +153,7 @@ func (r *replay) addDamage(f pendingFile) {
 // operations only create objects, so the origin keeps its last good checkpoint. Deletions are dropped,
 // and overwrites and possible markers of a damaged checkpoint go to [LostAndFound] under prefix.
 func (s *State) Discard(epoch, prefix string, lost map[string]bool) {
-	r := replay{files: map[string]pendingFile{}, stored: map[string]bool{}, damaged: map[string]*damage{}}
+	r := newReplay()
 	for i, op := range s.Pending() {
 		if !op.Done {
 			r.apply(Entry{op, s.Head() + uint64(i)}, lost[op.ID])
@@ -150,7 +171,7 @@ func (s *State) Discard(epoch, prefix string, lost map[string]bool) {
 		if f.fate == setAside {
 			op.Key = prefix + LostAndFound + epoch + "/" + strings.TrimPrefix(op.Key, prefix)
 		}
-		if f.fate == dropped || r.damaged[f.Key] != nil || op.Check(prefix) != nil {
+		if r.damaged[f.Key] != nil || op.Check(prefix) != nil {
 			continue
 		}
 		predecessors, _ := slices.BinarySearch(oldPositions, op.After)

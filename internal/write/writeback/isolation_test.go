@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -91,7 +91,8 @@ func TestPendingFileRequiresPermission(t *testing.T) {
 func TestJournalMemoryCoversAllMounts(t *testing.T) {
 	withCluster(t, 1, 1, func(c *cluster) {
 		p, a := c.proc(0), access("job", "other/")
-		p.cfg.Memory = budget.NewPool(64 << 10)
+		p.cfg.Memory = budget.New()
+		p.cfg.Memory.SetLimit(budget.Memory, 64<<10)
 		first, second := p.open(a, "tenant", p.format(a)), p.open(a, "tenant", "")
 		s1, err1 := first.link.log.Read(c.Context())
 		s2, err2 := second.link.log.Read(c.Context())

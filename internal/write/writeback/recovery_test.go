@@ -42,8 +42,8 @@ func (c *cluster) wantRead(m mount, name, content string) {
 }
 
 // SEMANTICS D15: With peer durability, changes fail once the upload has been stuck for a minute.
-// `shardwell sync --discard` then deletes and overwrites nothing at the origin, and uploads every
-// file that is intact.
+// `shardwell sync --discard` then deletes and overwrites nothing at the origin, and uploads the
+// intact files that follow the failing change.
 func TestBothCopiesAreLost(t *testing.T) {
 	for _, layout := range []string{"step-%d/shard", "step-%d.pt", "all/%d/rank0/shard"} {
 		withCluster(t, 4, 1, func(c *cluster) {

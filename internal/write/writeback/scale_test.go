@@ -247,3 +247,24 @@ func TestScaleOfLookups(t *testing.T) {
 		})
 	}
 }
+
+// One process deletes a checkpoint. The file system takes the versions from its listing.
+func TestScaleOfDeletion(t *testing.T) {
+	files := *scaleFiles
+	withCluster(t, 2, 1, func(c *cluster) {
+		var listed []objstore.Info
+		for i := range files {
+			listed = append(listed, c.bucket.mem.Put(shardKey(i), nil))
+		}
+		l := c.limit()
+		start := time.Now()
+		for _, info := range listed {
+			c.ok(c.mount(0).Delete(c.Context(), info.Key, info.ETag))
+		}
+		l.report(fmt.Sprintf("rmtree_%d_files_s_peer", files), time.Since(start).Seconds())
+		c.ok(c.mount(0).await(c.Context()))
+		if len(c.bucket.history) != files {
+			c.Errorf("deleted %d of %d files", len(c.bucket.history), files)
+		}
+	})
+}

@@ -12,11 +12,11 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/replica"
 	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -38,8 +38,9 @@ const (
 type prefixWorker struct {
 	service *Service
 	id      string
-	users   int    // guarded by service.mu
-	tenant  string // that last mounted the prefix or sent a replica; guarded by service.mu
+	users   int           // guarded by service.mu
+	tenant  string        // that last mounted the prefix or sent a replica; guarded by service.mu
+	budget  *budget.Group // of the first tenant
 	memory  *budget.Account
 	cache   journal.Cache // for all links, whose own copies would not be charged to memory
 	uploads uploads
@@ -68,14 +69,15 @@ type share struct {
 	blobs []replica.Blob // the view has all operations that refer to them
 }
 
-func newPrefixWorker(s *Service, id string) *prefixWorker {
+func newPrefixWorker(s *Service, id, tenant string) *prefixWorker {
 	pw := &prefixWorker{
 		service: s,
 		id:      id,
-		memory:  s.cfg.Memory.NewAccount(),
+		budget:  s.cfg.Memory.Open(tenant),
 		share:   &share{View: new(journal.View)},
 		changed: make(chan struct{}),
 	}
+	pw.memory = pw.budget.Account(budget.Memory)
 	pw.links.release = func() {}
 	pw.uploads.byID = make(map[string]*upload)
 	pw.versions, _ = lru.New[string, string](maxVersions) // the size is positive
@@ -124,10 +126,9 @@ func (pw *prefixWorker) observeState(s *journal.State) error {
 	if !status.Supersedes(pw.status) { // a forged state can reuse a revision and still enter pw.cache
 		size = max(size, pw.charged)
 	}
-	if !pw.memory.Set(size) && size > pw.charged {
-		pw.memory.Set(pw.charged)
+	if !pw.memory.Set(size) {
 		pw.mu.Unlock()
-		return errors.New("the journal exceeds its share of --memory")
+		return errors.New("the journal exceeds its tenant's share of --memory")
 	}
 	pw.charged = size
 	pw.mu.Unlock()
@@ -223,6 +224,7 @@ func (pw *prefixWorker) warnOfBacklog(event string) {
 
 // run follows the journal until the node has no more use for the prefix.
 func (pw *prefixWorker) run() {
+	defer pw.budget.Close()
 	select {
 	case <-pw.service.started:
 	case <-pw.service.ctx.Done():
@@ -236,7 +238,6 @@ func (pw *prefixWorker) run() {
 	pw.follow(ctx)
 	cancel()
 	tasks.Wait()
-	pw.memory.Set(0)
 	pw.modify(func() { pw.links.release() })
 }
 

@@ -20,7 +20,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/direct"
@@ -29,6 +28,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/writeback/writebackpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -77,7 +77,7 @@ type Config struct {
 	// Connect restores the Access of a mount that has ended or is on another node.
 	Connect func(ctx context.Context, spec []byte) (a Access, release func(), err error)
 	Keys    func() [][]byte // for signing journals; the first is used and all are accepted
-	Memory  *budget.Pool    // for journals
+	Memory  *budget.Budget  // charged for journals
 	// Ephemeral means that the node gets a new ID when it restarts, so it must not hold data.
 	Ephemeral bool
 	Logger    *slog.Logger
@@ -116,10 +116,11 @@ func New(cfg Config) *Service {
 		blobs.Drain()
 	}
 	for id, spec := range specs {
-		pw := s.acquire(id, "")
+		tenant := ""
 		for _, b := range blobs.Blobs(id) {
-			pw.tenant = b.Tenant
+			tenant = b.Tenant
 		}
+		pw := s.acquire(id, tenant)
 		pw.links.spec = spec
 		pw.release()
 	}
@@ -151,7 +152,7 @@ func (s *Service) acquire(id, tenant string) *prefixWorker {
 	defer s.mu.Unlock()
 	pw := s.workers[id]
 	if pw == nil {
-		pw = newPrefixWorker(s, id)
+		pw = newPrefixWorker(s, id, tenant)
 		s.workers[id] = pw
 		s.tasks.Go(pw.run)
 	}

@@ -1,0 +1,78 @@
+package journal
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// A job saves steps of two shards and a marker, and deletes the previous step. Some files are lost.
+func TestDiscardKeepsCompleteCheckpoints(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		layout := rapid.SampledFrom([]string{"step-%d/%s", "all/%d/%s"}).Draw(t, "layout")
+		names := []string{"shard0", "optimizer/shard1", "done"}
+		s := new(State)
+		lost := make(map[string]bool)
+		add := func(op Op) string {
+			op.ID = fmt.Sprint(s.End())
+			op.After = s.End()
+			s.Ops = append(s.Ops, op)
+			return op.ID
+		}
+		complete := make(map[int]bool)
+		for step := 1; step <= 4; step++ {
+			complete[step] = true
+			for _, name := range names {
+				key := fmt.Sprintf(layout, step, name)
+				written := key + rapid.SampledFrom([]string{"", ".tmp"}).Draw(t, "suffix")
+				size := rapid.Int64Range(1, 100).Draw(t, "size")
+				id := add(Op{Key: written, Size: size, Blob: Blob{ID: key}})
+				lost[id] = rapid.IntRange(0, 5).Draw(t, "lost") == 0
+				complete[step] = complete[step] && !lost[id]
+				if written != key {
+					add(Op{Kind: Copy, Key: key, From: written, Size: size})
+					add(Op{Kind: Delete, Key: written})
+				}
+			}
+			add(Op{Key: "latest", Previous: "stored"})
+			for _, name := range names {
+				add(Op{Kind: Delete, Key: fmt.Sprintf(layout, step-1, name)})
+			}
+		}
+
+		s.Discard("new", "", lost)
+		created := make(map[string]string)
+		for i, op := range s.Ops {
+			if op.Kind != Put || op.Key == "latest" || strings.HasSuffix(op.Key, ".tmp") || op.After != uint64(i) {
+				t.Errorf("kept %+v at position %d", op, i)
+			}
+			created[op.Key] = op.Blob.ID
+		}
+		for step, want := range complete {
+			for _, name := range names {
+				key := fmt.Sprintf(layout, step, name)
+				if want && created[key] != key || !want && name == "done" && created[key] != "" {
+					t.Errorf("wrong outcome for %s in %q", key, slices.Sorted(maps.Keys(created)))
+				}
+			}
+		}
+	})
+}
+
+func TestDecodeReadsPreviousFormat(t *testing.T) {
+	current := (&State{Epoch: "e", Revision: 7}).Encode(Config{})
+	header := current[len(magic) : len(current)-crcBytes-sha256.Size-1] // without Health
+	old := slices.Concat([]byte(oldMagic), header, make([]byte, sha256.Size))
+	s, err := Decode(binary.BigEndian.AppendUint32(old, chunk.Checksum(old)), Config{})
+	if err != nil || s.Epoch != "e" || s.Revision != 7 {
+		t.Errorf("decoded %+v, %v", s, err)
+	}
+}
