@@ -19,8 +19,10 @@ const (
 	streamTimeout = 5 * time.Second
 	// announceTimeout bounds the broadcast of a record update. 1,000 members need about 1.5 s.
 	announceTimeout = 3 * time.Second
-	// maxStreams bounds concurrent inbound streams.
-	maxStreams = 256
+	// maxHandshakes bounds the inbound streams that have not authenticated yet.
+	maxHandshakes = 256
+	// maxStreams bounds the authenticated ones. Each lasts for at most streamTimeout.
+	maxStreams = 4096
 	// listenAttempts bounds the search for a port that is free for both UDP and TCP.
 	listenAttempts = 10
 
@@ -32,11 +34,12 @@ const (
 // buffers up to 20 MiB per stream before it checks the key.
 type transport struct {
 	memberlist.NodeAwareTransport
-	port    int  // the bound port
-	dialTCP bool // false if Config.Transport is set
-	tls     *mtls.Credentials
-	stats   *Stats
-	inbound *connlimit.Pool
+	port       int  // the bound port
+	dialTCP    bool // false if Config.Transport is set
+	tls        *mtls.Credentials
+	stats      *Stats
+	handshakes *connlimit.Gate
+	inbound    *connlimit.Pool
 
 	streams  chan net.Conn   // authenticated streams for memberlist
 	ctx      context.Context // canceled by Shutdown
@@ -48,7 +51,7 @@ type transport struct {
 
 func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, error) {
 	t := &transport{
-		tls: cfg.TLS, stats: stats, inbound: connlimit.NewPool(maxStreams),
+		tls: cfg.TLS, stats: stats, handshakes: connlimit.NewGate(maxHandshakes), inbound: connlimit.NewPool(maxStreams),
 		streams: make(chan net.Conn), stopped: make(chan struct{}),
 	}
 	switch custom := cfg.Transport.(type) {
@@ -84,11 +87,12 @@ func (t *transport) acceptLoop() {
 	for {
 		select {
 		case c := <-t.NodeAwareTransport.StreamCh():
-			if slot, err := t.inbound.Add(t.ctx, c); err != nil {
+			pending, err := t.handshakes.Add(t.ctx, c)
+			if err != nil {
 				c.Close()
-			} else {
-				t.wg.Go(func() { t.admit(t.newStream(c, slot)) })
+				continue
 			}
+			t.wg.Go(func() { t.admit(pending) })
 		case <-t.stopped:
 			return
 		}
@@ -96,7 +100,8 @@ func (t *transport) acceptLoop() {
 }
 
 // admit authenticates an inbound stream and passes it to memberlist.
-func (t *transport) admit(s *stream) {
+func (t *transport) admit(pending *connlimit.Conn) {
+	s := t.newStream(pending)
 	ctx, cancel := context.WithTimeout(t.ctx, streamTimeout)
 	defer cancel()
 	if t.tls != nil {
@@ -106,7 +111,11 @@ func (t *transport) admit(s *stream) {
 			s.Close()
 			return
 		}
-		s.slot.Touch()
+		if !pending.Authenticated() {
+			s.Close()
+			return
+		}
+		s.slot = t.inbound.Add(pending)
 	}
 	select {
 	case t.streams <- s:
@@ -136,7 +145,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	if err != nil {
 		return nil, err
 	}
-	s := t.newStream(c, nil)
+	s := t.newStream(c)
 	if t.tls != nil {
 		if s.Conn, err = t.tls.Connect(ctx, c, gossipProtocol); err != nil {
 			s.Close()
@@ -160,12 +169,12 @@ func (t *transport) Shutdown() error {
 type stream struct {
 	net.Conn   // socket, or a TLS session over it
 	socket     net.Conn
-	slot       *connlimit.Slot // nil for outbound streams
+	slot       *connlimit.Slot // only for authenticated inbound streams
 	unregister func() bool
 }
 
-func (t *transport) newStream(c net.Conn, slot *connlimit.Slot) *stream {
-	return &stream{Conn: c, socket: c, slot: slot, unregister: context.AfterFunc(t.ctx, func() { c.Close() })}
+func (t *transport) newStream(c net.Conn) *stream {
+	return &stream{Conn: c, socket: c, unregister: context.AfterFunc(t.ctx, func() { c.Close() })}
 }
 
 func (s *stream) Close() error {

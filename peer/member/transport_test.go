@@ -117,7 +117,7 @@ func TestStreamLimitAndShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		var outside []net.Conn
-		for range maxStreams + 5 {
+		for range maxHandshakes + 5 {
 			c, err := network.Dial(addr, time.Second)
 			if err != nil {
 				t.Fatal(err)

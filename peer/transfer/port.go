@@ -22,8 +22,9 @@ const (
 	// maxHandshakes bounds the connections that have not authenticated yet.
 	maxHandshakes = 256
 	// maxConnections bounds the authenticated connections of each protocol. The limits are
-	// separate so that RPC connections cannot displace block transfers.
-	maxConnections = 4096
+	// separate so that RPC connections cannot displace block transfers. Each of 10,000 members may
+	// hold about three connections to the owner of a popular object.
+	maxConnections = 32 << 10
 	// maxConnectionAge makes clients authenticate again, so that removing a secret or CA also
 	// ends access through established connections. Requests in progress complete.
 	maxConnectionAge = 5 * time.Minute
@@ -44,7 +45,7 @@ type Port struct {
 	listener   net.Listener
 	security   Security
 	stats      *Stats
-	handshakes *connlimit.Pool
+	handshakes *connlimit.Gate
 	http1      *subListener
 	http2      *subListener
 }
@@ -55,7 +56,7 @@ func NewPort(l net.Listener, security Security, stats *Stats) *Port {
 		stats = new(Stats)
 	}
 	return &Port{
-		listener: l, security: security, stats: stats, handshakes: connlimit.NewPool(maxHandshakes),
+		listener: l, security: security, stats: stats, handshakes: connlimit.NewGate(maxHandshakes),
 		http1: newSubListener(l.Addr()), http2: newSubListener(l.Addr()),
 	}
 }
@@ -87,16 +88,15 @@ func (p *Port) Run(ctx context.Context) error {
 			}
 			return err
 		}
-		slot, err := p.handshakes.Add(ctx, socket)
+		pending, err := p.handshakes.Add(ctx, socket)
 		if err != nil {
 			socket.Close()
 			return nil
 		}
 		handshakes.Go(func() {
-			defer slot.Release()
-			if p.admit(ctx, socket) != nil {
+			if p.admit(ctx, pending) != nil {
 				p.stats.ConnectionsRejected.Add(1)
-				socket.Close()
+				pending.Close()
 			}
 		})
 	}
@@ -116,24 +116,25 @@ func (p *Port) accept(ctx context.Context) (net.Conn, error) {
 }
 
 // admit authenticates a connection and passes it to the server for its protocol.
-func (p *Port) admit(ctx context.Context, socket net.Conn) error {
+func (p *Port) admit(ctx context.Context, pending *connlimit.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	disarm := context.AfterFunc(ctx, func() { socket.Close() })
-	c, protocol, err := p.handshake(socket)
+	disarm := context.AfterFunc(ctx, func() { pending.Close() })
+	c, protocol, err := p.handshake(pending)
 	if !disarm() { // from here on, a shutdown must let the connection finish its response
 		return ctx.Err()
 	}
 	if err != nil {
 		return err
 	}
+	if !pending.Authenticated() {
+		return net.ErrClosed
+	}
 	target := p.http1
 	if protocol == protoRPC {
 		target = p.http2
 	}
-	if c.slot, err = target.open.Add(ctx, socket); err != nil {
-		return err
-	}
+	c.slot = target.open.Add(pending.Conn)
 	p.stats.ConnectionsInUse.Add(1)
 	c.release = sync.OnceFunc(func() {
 		c.slot.Release()
@@ -145,12 +146,13 @@ func (p *Port) admit(ctx context.Context, socket net.Conn) error {
 	return nil
 }
 
-// handshake authenticates the client and determines its protocol. Closing socket aborts it.
-func (p *Port) handshake(socket net.Conn) (c *serverConn, protocol string, err error) {
+// handshake authenticates the client and determines its protocol. Closing pending aborts it.
+func (p *Port) handshake(pending *connlimit.Conn) (c *serverConn, protocol string, err error) {
+	socket := pending.Conn
 	c = &serverConn{duplexConn: duplexConn{Conn: socket, w: socket}, raw: configureSocket(socket), accepted: time.Now()}
 	if p.security.TLS == nil {
 		head := make([]byte, len(http2Preface))
-		if _, err := io.ReadFull(socket, head); err != nil {
+		if _, err := io.ReadFull(pending, head); err != nil {
 			return nil, "", err
 		}
 		c.r = io.MultiReader(bytes.NewReader(head), socket)
@@ -159,7 +161,7 @@ func (p *Port) handshake(socket net.Conn) (c *serverConn, protocol string, err e
 		}
 		return c, protoBlocks, nil
 	}
-	records := &recordConn{Conn: socket}
+	records := &recordConn{Conn: pending}
 	session, err := p.security.TLS.Accept(context.Background(), records, append(p.security.blockProtocols(), protoRPC)...)
 	if err != nil {
 		return nil, "", err

@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/peer/connlimit"
 	"github.com/shardwell/shardwell/peer/mtls"
 )
 
@@ -180,7 +181,10 @@ func FuzzProtocolDetectionWithoutTLS(f *testing.F) {
 	f.Add("GET / HTTP/1.1")
 	f.Add("PR")
 	f.Fuzz(func(t *testing.T, input string) {
-		c, protocol, err := new(Port).handshake(&duplexConn{r: iotest.OneByteReader(strings.NewReader(input))})
+		pipe, _ := net.Pipe()
+		socket := &duplexConn{Conn: pipe, r: iotest.OneByteReader(strings.NewReader(input))}
+		pending, _ := connlimit.NewGate(1).Add(t.Context(), socket)
+		c, protocol, err := new(Port).handshake(pending)
 		if (err != nil) != (len(input) < 4) || (protocol == protoRPC) != strings.HasPrefix(input, "PRI ") {
 			t.Fatalf("handshake(%q) = %q, %v", input, protocol, err)
 		}
