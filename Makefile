@@ -152,6 +152,10 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)
 
+SOAK ?= 30m
+soak-limits: e2e-setup ## Attack two nodes for SOAK=30m and check that their resource use ends flat (needs root)
+	$(E2E_GO) -C e2e test -count=1 -timeout 0 -tags stress -v ./stress -soak $(SOAK)
+
 soak-kubernetes: ## Repeat the Kubernetes restarts and upgrades many times, and start 100 Pods
 	$(MAKE) e2e-kubernetes PODS_FLAGS="-soak -run 'IsReplaced|DaemonIsKilled|Upgrade|ManyPods|PodReady'"
 
@@ -192,7 +196,7 @@ bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N 
 bench-metadata: e2e-setup ## Small files, revalidation, walks, outages and snapshots
 	$(BENCH) '^metadata'
 
-bench-security: e2e-setup ## The CPU cost of TLS, and memory under attack
+bench-security: e2e-setup ## The CPU cost of TLS, and the limits under attack
 	$(BENCH) '^security'
 
 bench: ## The Go benchmarks of all packages

@@ -50,6 +50,7 @@ var groups = []struct {
 	{"broadcastSlow", (*bench).broadcastSlow},
 	{"securityCPU", (*bench).securityCPU},
 	{"securityMemory", (*bench).securityMemory},
+	{"securityLimits", (*bench).securityLimits},
 	{"frozenMember", (*bench).frozenMember},
 	{"restore", (*bench).restore},
 	{"checkpointSave", (*bench).checkpointSave},

@@ -209,6 +209,23 @@ func (p *Process) Memory() (now, peak int64, err error) {
 	return now, peak, nil
 }
 
+// AnonymousMemory returns the resident bytes that no disk file backs, including shared memory.
+func (p *Process) AnonymousMemory() (int64, error) {
+	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
+	if err != nil {
+		return 0, fmt.Errorf("cage: %w", err)
+	}
+	var total int64
+	for line := range strings.Lines(string(data)) {
+		f := strings.Fields(line)
+		if len(f) > 1 && (f[0] == "RssAnon:" || f[0] == "RssShmem:") {
+			kib, _ := strconv.ParseInt(f[1], 10, 64)
+			total += kib << 10
+		}
+	}
+	return total, nil
+}
+
 // OpenFiles returns the number of open file descriptors.
 func (p *Process) OpenFiles() (int, error) {
 	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.Pid()))

@@ -4,8 +4,12 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"io"
+	"math/rand/v2"
 	"net"
+	"os"
 	"time"
 )
 
@@ -79,4 +83,42 @@ func unfinishedRPC() []byte {
 		frame(data, 0, 1, make([]byte, 16<<10))
 	}
 	return b.Bytes()
+}
+
+// FloodFrom opens connections to the node's three TCP ports until ctx ends, from the given number of
+// loopback addresses. They send nothing or an unfinished message. The latest open connections are kept.
+func (n *Node) FloodFrom(ctx context.Context, rng *rand.Rand, addresses, open int) error {
+	targets := []string{
+		fmt.Sprintf("%s:%d", n.Host.IP, PeerPort),
+		fmt.Sprintf("%s:%d", n.Host.IP, gossipPort),
+		fmt.Sprintf("127.0.0.1:%d", metricsPort),
+	}
+	messages := []string{"", "", "\x16\x03\x01\x3f\x04\x01", "GET /healthz HTTP/1.1\r\n"}
+	conns := make([]net.Conn, 0, open)
+	defer func() {
+		for _, c := range conns {
+			c.Close()
+		}
+	}()
+	return n.Host.Do(func() error {
+		for ctx.Err() == nil {
+			source := 2 + rng.IntN(min(addresses, 1<<24-3))
+			dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, byte(source>>16), byte(source>>8), byte(source))}}
+			c, err := dialer.DialContext(ctx, "tcp4", targets[rng.IntN(len(targets))])
+			if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
+				return nil
+			}
+			if err != nil {
+				return err
+			}
+			_ = c.(*net.TCPConn).SetLinger(0)                           // leaves no port in TIME_WAIT
+			_, _ = io.WriteString(c, messages[rng.IntN(len(messages))]) // the node may close it at any time
+			if len(conns) == open {
+				conns[0].Close()
+				conns = conns[1:]
+			}
+			conns = append(conns, c)
+		}
+		return nil
+	})
 }

@@ -167,3 +167,20 @@ func (n *Node) Metrics() (Metrics, error) {
 	}
 	return m, lines.Err()
 }
+
+// CheckHealth probes the node's liveness like the kubelet, on a new connection from the node's host.
+func (n *Node) CheckHealth() error {
+	client := &http.Client{
+		Timeout:   10 * time.Second,
+		Transport: &http.Transport{DialContext: n.Host.Dial, DisableKeepAlives: true},
+	}
+	resp, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/healthz", metricsPort))
+	if err != nil {
+		return fmt.Errorf("cluster: node %s: %w", n.Name, err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("cluster: node %s: health check: %s", n.Name, resp.Status)
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package stress
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const sampleInterval = 50 * time.Millisecond
+
+// A Sample holds the highest use among the nodes at one time.
+type Sample struct {
+	Memory      float64 // anonymous and shared memory, as a fraction of --memory
+	Disk        float64 // allocated bytes, as a fraction of the cache size or of the space above --min-free
+	Inodes      float64 // as a fraction of the disk's inodes; 1 means that none is left
+	Descriptors float64
+}
+
+// Peak returns the highest value of each field.
+func (r Result) Peak() Sample { return Quantile(r.Samples, 1) }
+
+// Quantile returns the q-quantile of each field. samples must not be empty.
+func Quantile(samples []Sample, q float64) Sample {
+	of := func(field func(Sample) float64) float64 {
+		var values []float64
+		for _, s := range samples {
+			values = append(values, field(s))
+		}
+		slices.Sort(values)
+		return values[int(q*float64(len(values)-1))]
+	}
+	return Sample{
+		Memory:      of(func(s Sample) float64 { return s.Memory }),
+		Disk:        of(func(s Sample) float64 { return s.Disk }),
+		Inodes:      of(func(s Sample) float64 { return s.Inodes }),
+		Descriptors: of(func(s Sample) float64 { return s.Descriptors }),
+	}
+}
+
+// sample measures all nodes until ctx ends.
+func (r *run) sample(ctx context.Context) error {
+	for ctx.Err() == nil {
+		var s Sample
+		for i, n := range r.cluster.Nodes {
+			memory, memoryErr := n.Proc.AnonymousMemory()
+			files, filesErr := n.Proc.OpenFiles()
+			if err := errors.Join(memoryErr, filesErr, r.disks[i].measure(&s)); err != nil {
+				return fmt.Errorf("measure node %s: %w", n.Name, err)
+			}
+			s.Memory = max(s.Memory, float64(memory)/memoryBytes)
+			s.Descriptors = max(s.Descriptors, float64(files))
+		}
+		r.mu.Lock()
+		r.result.Samples = append(r.result.Samples, s)
+		r.mu.Unlock()
+		pause(ctx, sampleInterval)
+	}
+	return nil
+}
+
+// A disk is an ext4 file system of its own, so that statfs also counts files without a name.
+type disk struct {
+	dir   string
+	empty unix.Statfs_t
+}
+
+type nodeDisks struct{ cache, staging disk }
+
+// mountDisks mounts the disks of a node that has not started. Closing the cage unmounts them.
+func mountDisks(cageDir, node string) (d nodeDisks, err error) {
+	d.cache, err = mountDisk(filepath.Join(cageDir, node, "cache"))
+	if err != nil {
+		return d, err
+	}
+	d.staging, err = mountDisk(filepath.Join(cageDir, node, "staging"))
+	return d, err
+}
+
+func mountDisk(dir string) (disk, error) {
+	d := disk{dir: dir}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return d, err
+	}
+	image := dir + ".img"
+	for _, args := range [][]string{
+		{"truncate", "-s", fmt.Sprint(diskBytes), image},
+		{"mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-N", fmt.Sprint(diskInodes), "-O", "^has_journal", image},
+		{"mount", "-o", "loop", image, dir},
+		{"rmdir", filepath.Join(dir, "lost+found")},
+	} {
+		if out, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
+			return d, fmt.Errorf("%v: %w: %s", args, err, out)
+		}
+	}
+	err := unix.Statfs(dir, &d.empty)
+	return d, err
+}
+
+// measure raises the disk fields of s to the use of these disks.
+func (d nodeDisks) measure(s *Sample) error {
+	stagingLimit := int64(d.staging.empty.Bavail)*d.staging.empty.Bsize - minFreeBytes
+	return errors.Join(d.cache.measure(s, cacheBytes), d.staging.measure(s, stagingLimit))
+}
+
+func (d disk) measure(s *Sample, limitBytes int64) error {
+	var now unix.Statfs_t
+	if err := unix.Statfs(d.dir, &now); err != nil {
+		return err
+	}
+	used := (int64(d.empty.Bfree) - int64(now.Bfree)) * now.Bsize
+	s.Disk = max(s.Disk, float64(used)/float64(limitBytes))
+	s.Inodes = max(s.Inodes, float64(now.Files-now.Ffree)/float64(now.Files))
+	return nil
+}

@@ -1,0 +1,62 @@
+//go:build stress
+
+package stress_test
+
+import (
+	"flag"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/stress"
+)
+
+var (
+	seed = flag.Uint64("seed", 0, "seed of the attacks; 0 chooses one")
+	soak = flag.Duration("soak", 0, "attack for this long, and check that resource use ends flat")
+)
+
+func TestLimitsHold(t *testing.T) {
+	if *seed == 0 {
+		*seed = rand.Uint64()
+	}
+	t.Logf("-seed %d", *seed)
+	result, err := stress.Run(*seed, max(*soak, 20*time.Second))
+	defer func() {
+		if t.Failed() {
+			t.Log("logs:\n" + result.Logs)
+		}
+	}()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, runs := range result.Attacks {
+		t.Logf("%s: %d runs, %d refused %q", name, runs, result.Refusals[name], result.LastRefusal[name])
+	}
+	peak := result.Peak()
+	t.Logf("peak %+v; %d operations of the ordinary tenant", peak, result.BystanderOps)
+	if peak.Memory > 1 || peak.Disk > 1 || peak.Inodes >= 1 {
+		t.Errorf("a node exceeded a limit: peak use is %+v", peak)
+	}
+	if errs := result.BystanderErrors; len(errs) > 0 {
+		t.Errorf("the ordinary tenant got %d errors, first %q", len(errs), errs[:min(len(errs), 10)])
+	}
+	if *soak > 0 {
+		checkFlat(t, result.Samples)
+	}
+}
+
+// checkFlat compares the last quarter of a run with the second; caches fill during the first. It uses
+// the low end of each, where no attack holds resources but a leak still shows.
+func checkFlat(t *testing.T, samples []stress.Sample) {
+	const lowEnd = 0.1
+	const tolerance = 1.2
+	quarter := len(samples) / 4
+	early := stress.Quantile(samples[quarter:2*quarter], lowEnd)
+	late := stress.Quantile(samples[3*quarter:], lowEnd)
+	t.Logf("second quarter %+v; last quarter %+v", early, late)
+	if late.Memory > tolerance*early.Memory || late.Disk > tolerance*early.Disk ||
+		late.Descriptors > tolerance*early.Descriptors {
+		t.Error("resource use grew by more than a fifth")
+	}
+}

@@ -1,0 +1,184 @@
+package stress
+
+import (
+	"bytes"
+	"context"
+	"crypto/md5"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/dataset"
+)
+
+// kubeletTimeout is the kubelet's timeout for a CSI call.
+const kubeletTimeout = 2 * time.Minute
+
+// A tenant is a namespace with its own prefix of the bucket. It is safe for concurrent use.
+type tenant struct {
+	run       *run
+	namespace string
+
+	mu      sync.Mutex
+	nextPod int
+	pods    map[string]string // by the path of their volume
+}
+
+// publish mounts the tenant's directory prefix in a new Pod, and returns the path.
+func (t *tenant) publish(prefix string, attributes map[string]string) (string, error) {
+	t.mu.Lock()
+	t.nextPod++
+	pod := fmt.Sprint(t.namespace, "-", t.nextPod)
+	t.mu.Unlock()
+	all := map[string]string{
+		"bucketName":                       bucket,
+		"prefix":                           t.key(prefix),
+		"csi.storage.k8s.io/pod.namespace": t.namespace,
+	}
+	maps.Copy(all, attributes)
+	req, err := t.run.driver.Request(pod, all)
+	if err != nil {
+		return "", err
+	}
+	req.Readonly = all["writable"] != "true"
+	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
+	defer cancel()
+	if _, err := t.run.driver.Node.NodePublishVolume(ctx, req); err != nil {
+		return "", err
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.pods == nil {
+		t.pods = make(map[string]string)
+	}
+	t.pods[req.TargetPath] = pod
+	return req.TargetPath, nil
+}
+
+func (t *tenant) unpublish(path string) error {
+	t.mu.Lock()
+	pod := t.pods[path]
+	delete(t.pods, path)
+	t.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), kubeletTimeout)
+	defer cancel()
+	return t.run.driver.Unpublish(ctx, pod)
+}
+
+func (t *tenant) unpublishAll() error { return t.unpublishExcept("") }
+
+func (t *tenant) unpublishExcept(kept string) error {
+	t.mu.Lock()
+	pods := maps.Clone(t.pods)
+	t.mu.Unlock()
+	var errs []error
+	for path := range pods {
+		if path != kept {
+			errs = append(errs, t.unpublish(path))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (t *tenant) key(name string) string { return t.namespace + "/" + name }
+
+// put adds an object. Each name must be used only once, because it determines the ETag.
+func (t *tenant) put(name string, data io.ReaderAt, size int64) error {
+	return t.run.store.PutReader(bucket, t.key(name), data, size, fmt.Sprintf("%x", md5.Sum([]byte(name))))
+}
+
+// What the ordinary tenant uses. It is far below a fair share of each limit.
+const (
+	bystanderFiles      = 300
+	bystanderOpenFiles  = 64
+	bystanderReads      = 4
+	bystanderWriteBytes = 256 << 10
+)
+
+// A bystander is the well-behaved tenant. Each of read, write and mount may have one caller at a time.
+type bystander struct {
+	*tenant
+	rng      *rand.Rand // used by read
+	objects  []dataset.Random
+	readDir  string
+	writeDir string
+	saves    int
+}
+
+// newBystander also returns the tenant if it fails, so that the caller can unpublish its volumes.
+func newBystander(r *run, seed uint64) (b *bystander, err error) {
+	b = &bystander{tenant: &tenant{run: r, namespace: "ordinary"}, rng: rand.New(rand.NewPCG(seed, seed))}
+	for i := range bystanderFiles {
+		object := dataset.Random{Seed: b.rng.Uint64(), Size: 1 + b.rng.Int64N(256<<10)}
+		b.objects = append(b.objects, object)
+		if err := b.put(fmt.Sprint("read/", i), object, object.Size); err != nil {
+			return b, err
+		}
+	}
+	b.readDir, err = b.publish("read", nil)
+	if err != nil {
+		return b, err
+	}
+	b.writeDir, err = b.publish("write", map[string]string{"writable": "true"})
+	return b, err
+}
+
+func (b *bystander) read() error {
+	if err := checkListing(b.readDir); err != nil {
+		return err
+	}
+	for n, i := range b.rng.Perm(bystanderFiles)[:bystanderOpenFiles] {
+		f, err := os.Open(filepath.Join(b.readDir, fmt.Sprint(i)))
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if n >= bystanderReads {
+			continue
+		}
+		if err := dataset.Compare(f, b.objects[i], b.objects[i].Size); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkListing(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err == nil && len(entries) != bystanderFiles {
+		return fmt.Errorf("%s has %d entries, want %d", dir, len(entries), bystanderFiles)
+	}
+	return err
+}
+
+func (b *bystander) write() error {
+	b.saves++
+	path := filepath.Join(b.writeDir, fmt.Sprint("save", b.saves))
+	want := bytes.Repeat([]byte{byte(b.saves)}, bystanderWriteBytes)
+	if err := os.WriteFile(path, want, 0o644); err != nil {
+		return err
+	}
+	got, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	if !bytes.Equal(got, want) {
+		return fmt.Errorf("%s has the wrong content", path)
+	}
+	return os.Remove(path)
+}
+
+// mount uses a new volume. Its uid keeps it from sharing the mount of read.
+func (b *bystander) mount() error {
+	dir, err := b.publish("read", map[string]string{"uid": "1000"})
+	if err != nil {
+		return err
+	}
+	return errors.Join(checkListing(dir), b.unpublish(dir))
+}
