@@ -22,6 +22,8 @@ import (
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
 
@@ -54,7 +56,7 @@ func (s *Service) Prepare(ctx context.Context, m *mount.Mount) error {
 }
 
 func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
-	writer, err := s.Origins.Writer(m.Bucket, m.Principal.Identity())
+	writer, err := s.origins(m).Writer(m.Bucket, m.Principal.Identity())
 	if err != nil {
 		return err
 	}
@@ -88,6 +90,10 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 
 // preparePeer returns an error that matches [errors.ErrUnsupported] if m cannot have peer durability.
 func (s *Service) preparePeer(ctx context.Context, m *mount.Mount) (err error) {
+	if m.Tenant != "" && !m.Bucket.IsS3() {
+		// The origin must refuse a change before the mount acknowledges it.
+		return fmt.Errorf("a volume on a directory origin must obey file permissions: %w", errors.ErrUnsupported)
+	}
 	if err := m.CheckSealable(s.Node); err != nil {
 		return err
 	}
@@ -120,9 +126,28 @@ func (s *Service) direct(m *mount.Mount) *direct.Backend {
 		Identity: m.Principal.Identity,
 		Tenant:   tenantOf(m),
 		Area:     s.Area,
-		Origins:  s.Origins,
+		Origins:  s.origins(m),
 		Cache:    s.Cache,
 	}
+}
+
+// origins returns the source of m's writers.
+func (s *Service) origins(m *mount.Mount) direct.Origins {
+	if m.Tenant == "" {
+		return s.Origins
+	}
+	return tenantOrigins{s.Origins}
+}
+
+// tenantOrigins restricts the writers of directories, which have no credentials to do so.
+type tenantOrigins struct{ *origin.Pool }
+
+func (o tenantOrigins) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
+	w, err := o.Pool.Writer(b, id)
+	if directory, ok := w.(*dir.Writer); ok {
+		return directory.ForTenant()
+	}
+	return w, err
 }
 
 // Connector returns the function for [writeback.Config.Connect].

@@ -160,6 +160,9 @@ func (w *Writer) Abort(ctx context.Context, _, token string) error { return w.De
 // Copy implements [objstore.Publisher] with a hard link.
 func (w *Writer) Copy(_ context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
 	err := w.locate(from.Key, func(src location) error {
+		if err := w.tenant.checkModify(src); err != nil { // the link shares the file
+			return err
+		}
 		return w.at(to, func(dst location) error {
 			temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 			if err := unix.Linkat(src.dir, src.name, temp.dir, temp.name, 0); err != nil {

@@ -29,8 +29,9 @@ const copyStepBytes = 1 << 20
 type Writer struct {
 	Loads *objstore.LoadLimiter // may be set before the first call
 
-	store *Store
-	stats *objstore.WriteStats
+	store  *Store
+	stats  *objstore.WriteStats
+	tenant *tenant // see ForTenant
 }
 
 // Writer returns a writer for the files of s.
@@ -42,9 +43,12 @@ type location struct {
 	name string
 }
 
-// at calls f with the location of key, and then syncs the parent directory.
+// at calls f with the location of key if w may modify it, and then syncs the parent directory.
 func (w *Writer) at(key string, f func(location) error) error {
 	return w.locate(key, func(l location) error {
+		if err := w.tenant.checkModify(l); err != nil {
+			return err
+		}
 		if err := f(l); err != nil {
 			return err
 		}
@@ -80,6 +84,9 @@ func (w *Writer) locate(key string, f func(location) error) (err error) {
 		}
 		_ = dir.Close()
 		dir = next
+		if err := w.tenant.checkSearch(int(dir.Fd())); err != nil {
+			return err
+		}
 	}
 	return f(location{int(dir.Fd()), path.Base(key)})
 }
@@ -151,7 +158,11 @@ func (w *Writer) create(ctx context.Context, temp, old location, content *io.Sec
 	if err != nil {
 		return err
 	}
-	if err = copyPermissions(f, old); err == nil {
+	err = w.tenant.adopt(int(f.Fd()), temp.dir)
+	if err == nil {
+		err = copyPermissions(f, old)
+	}
+	if err == nil {
 		err = w.fill(ctx, f, content, progress)
 	}
 	return errors.Join(err, f.Close())
@@ -225,10 +236,14 @@ func (w *Writer) Delete(_ context.Context, key, version string) error {
 // MakeDir implements [objstore.Writer]. The parent must exist.
 func (w *Writer) MakeDir(_ context.Context, dir string) error {
 	return w.at(dir, func(l location) error {
-		if err := unix.Mkdirat(l.dir, l.name, 0o777); !errors.Is(err, unix.EEXIST) {
+		err := unix.Mkdirat(l.dir, l.name, 0o777)
+		if errors.Is(err, unix.EEXIST) {
+			return nil
+		}
+		if err != nil {
 			return err
 		}
-		return nil
+		return w.tenant.adoptDir(l)
 	})
 }
 
@@ -259,10 +274,14 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore
 // AbortUploads implements [objstore.Writer].
 func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time) error {
 	return w.walk(ctx, dir, func(key string, stat fs.FileInfo) error {
-		if strings.HasPrefix(stat.Name(), objstore.TempPrefix) && stat.ModTime().Before(before) {
-			return w.Delete(ctx, key, "")
+		if !strings.HasPrefix(stat.Name(), objstore.TempPrefix) || !stat.ModTime().Before(before) {
+			return nil
 		}
-		return nil
+		err := w.Delete(ctx, key, "")
+		if w.tenant != nil && errors.Is(err, objstore.ErrPermission) {
+			return nil // another user's upload
+		}
+		return err
 	})
 }
 
