@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newDoctor(s streams) *cobra.Command {
@@ -92,7 +93,7 @@ func printDiagnosis(out io.Writer, d control.Diagnosis) error {
 	if d.Node == "" {
 		fmt.Fprint(w, "Checked this machine and configuration, not a running node.\n\n")
 	} else {
-		fmt.Fprintf(w, "Checked the running node %s.\n\n", printable(d.Node))
+		fmt.Fprintf(w, "Checked the running node %s.\n\n", printable.String(d.Node))
 	}
 	for _, f := range d.Findings {
 		result := string(f.Result)

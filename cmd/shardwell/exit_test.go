@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func TestExitCodes(t *testing.T) {
@@ -66,7 +67,7 @@ func TestOutputIsSafeForTerminals(t *testing.T) {
 		t.Errorf("one line: got %q", got)
 	}
 	for in, want := range map[string]string{"a b": "a b", "ä": "ä", "a\x1b[2J": `"a\x1b[2J"`, "\xff": `"\xff"`, "a\nb": `"a\nb"`, "a\tb": `"a\tb"`} {
-		if got := printable(in); got != want {
+		if got := printable.String(in); got != want {
 			t.Errorf("printable %q: got %s, want %s", in, got, want)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 const (
@@ -182,11 +183,11 @@ func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix st
 		found++
 		name := prefix + e.Name
 		if !fs.ValidPath(name) {
-			g.fail(fmt.Errorf("%s: not a valid path", printable(name)))
+			g.fail(fmt.Errorf("%s: not a valid path", printable.String(name)))
 			return nil
 		}
 		if strings.HasSuffix(name, partSuffix) {
-			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately", printable(name), partSuffix))
+			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately", printable.String(name), partSuffix))
 			return nil
 		}
 		g.total.Add(e.Size)
@@ -273,7 +274,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 	part := to + partSuffix
 	f, unlock, err := g.part(part)
 	if err != nil {
-		return fmt.Errorf("%s: %w", printable(to), err)
+		return fmt.Errorf("%s: %w", printable.String(to), err)
 	}
 	defer unlock()
 	defer func() {
@@ -296,7 +297,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 		err = g.root.Rename(part, to)
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %w", printable(to), err)
+		return fmt.Errorf("%s: %w", printable.String(to), err)
 	}
 	g.files.Add(1)
 	return nil

@@ -10,13 +10,13 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newLs(s streams) *cobra.Command {
@@ -102,16 +102,8 @@ func printEntry(w *bufio.Writer, e control.Entry) error {
 	if !e.ModTime.IsZero() { // tar members may lack a time
 		at = e.ModTime.UTC().Format(time.DateTime)
 	}
-	_, err := fmt.Fprintf(w, "%14s  %-19s  %s\n", size, at, printable(e.Name))
+	_, err := fmt.Fprintf(w, "%14s  %-19s  %s\n", size, at, printable.String(e.Name))
 	return err
-}
-
-// printable quotes name if it contains control characters, tabs or invalid UTF-8.
-func printable(name string) string {
-	if utf8.ValidString(name) && strconv.CanBackquote(name) && !strings.ContainsRune(name, '\t') {
-		return name
-	}
-	return strconv.Quote(name)
 }
 
 // A jsonEntry is an element of the output of "shardwell ls --json".

@@ -5,7 +5,11 @@
 // and exit codes.
 package main
 
-import "os"
+import (
+	"os"
+
+	"github.com/shardwell/shardwell/objstore/printable"
+)
 
 func main() {
 	hooks := &exitHooks{}
@@ -14,7 +18,9 @@ func main() {
 	if isMountHelper(os.Args[0]) {
 		entry = runMountHelper
 	}
-	code := entry(ctx, os.Args[1:], streams{in: os.Stdin, out: os.Stdout, err: os.Stderr, hooks: hooks})
+	// Names from buckets and peers reach both streams.
+	s := streams{in: os.Stdin, out: printable.NewWriter(os.Stdout), err: printable.NewWriter(os.Stderr), hooks: hooks}
+	code := entry(ctx, os.Args[1:], s)
 	stop()
 	os.Exit(code)
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/vbauerster/mpb/v8"
@@ -25,7 +24,7 @@ type meter struct {
 
 func newMeter(out io.Writer, what string) *meter {
 	m := &meter{out: out, what: what, began: time.Now(), next: time.Now().Add(progressInterval)}
-	if f, ok := out.(*os.File); ok && canDrawBars(f) {
+	if f, ok := fileOf(out); ok && canDrawBars(f) {
 		m.bars = mpb.New(mpb.WithOutput(f), mpb.WithWidth(48))
 	}
 	return m

@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newRefresh(s streams) *cobra.Command {
@@ -40,7 +41,7 @@ Cached data of unchanged objects is kept.`,
 		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", result.Invalidated, args[0])
 		if len(result.Deferred) > 0 {
 			fmt.Fprintf(s.err, "warning: these nodes did not respond and may serve old metadata until they reconnect: %s\n",
-				printable(strings.Join(result.Deferred, ", ")))
+				printable.String(strings.Join(result.Deferred, ", ")))
 		}
 		return nil
 	}

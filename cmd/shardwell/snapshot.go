@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/objstore/manifest"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // snapshotCommand holds the flags and the client of a snapshot subcommand.
@@ -136,7 +137,7 @@ func (c *snapshotCommand) list(ctx context.Context, args []string) error {
 		switch {
 		case errors.Is(err, manifest.ErrCorrupt):
 			invalid++
-			_, err = fmt.Fprintln(c.err, printable(err.Error()))
+			_, err = fmt.Fprintln(c.err, printable.String(err.Error()))
 		case err != nil:
 		case c.asJSON:
 			err = json.NewEncoder(w).Encode(struct {
@@ -146,8 +147,8 @@ func (c *snapshotCommand) list(ctx context.Context, args []string) error {
 			}{ref.String(), r.ID, r.Header})
 		default:
 			h := r.Header
-			_, err = fmt.Fprintf(w, "%s\t%.12s\t%s\t%d\t%s\t%s\n", printable(ref.String()), r.ID,
-				h.Created.Format(time.DateTime), h.Objects, sizeOf(h.Bytes), printable(strings.Join(snapshot.Sources(h), " ")))
+			_, err = fmt.Fprintf(w, "%s\t%.12s\t%s\t%d\t%s\t%s\n", printable.String(ref.String()), r.ID,
+				h.Created.Format(time.DateTime), h.Objects, sizeOf(h.Bytes), printable.String(strings.Join(snapshot.Sources(h), " ")))
 		}
 		if err != nil {
 			return err
@@ -181,7 +182,7 @@ func (c *snapshotCommand) diff(ctx context.Context, args []string) error {
 				"change": change.Kind(), "key": change.Key(), "oldSize": change.Old.Size, "newSize": change.New.Size,
 			})
 		default:
-			_, err = fmt.Fprintf(w, "%s\t%s\n", change.Kind(), printable(change.Key()))
+			_, err = fmt.Fprintf(w, "%s\t%s\n", change.Kind(), printable.String(change.Key()))
 		}
 		if err != nil {
 			return fmt.Errorf("compare %s with %s: %w", args[0], args[1], err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newStatus(s streams) *cobra.Command {
@@ -57,7 +58,7 @@ are stable.`,
 // statusTables prints the non-empty sections of st.
 func statusTables(out io.Writer, st control.Status) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintf(w, "node %s (%s), version %s\n", printable(st.Node), st.ID, st.Version)
+	fmt.Fprintf(w, "node %s (%s), version %s\n", printable.String(st.Node), st.ID, st.Version)
 	switch {
 	case st.Seeds.Alone():
 		fmt.Fprintf(w, "joined none of %s (unreachable, or a different secret)\n", count(st.Seeds.Configured, "seed"))
@@ -66,7 +67,7 @@ func statusTables(out io.Writer, st control.Status) error {
 	}
 	memberTable(w, st)
 	if len(st.Unresponsive) > 0 {
-		fmt.Fprintf(w, "\nno response from %s; cluster totals are incomplete\n", printable(strings.Join(st.Unresponsive, ", ")))
+		fmt.Fprintf(w, "\nno response from %s; cluster totals are incomplete\n", printable.String(strings.Join(st.Unresponsive, ", ")))
 	}
 	switch {
 	case st.Resuming > 0:
@@ -85,13 +86,13 @@ func statusTables(out io.Writer, st control.Status) error {
 		fmt.Fprintf(w, "\nDISK\tSTATE\tUSED\tBUDGET\n")
 	}
 	for _, d := range st.Disks {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable(d.Path), d.State, size(d.UsedBytes), size(d.BudgetBytes))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable.String(d.Path), d.State, size(d.UsedBytes), size(d.BudgetBytes))
 	}
 	if st.SkippedTotal > 0 { // keys can be long, so they come last
 		fmt.Fprintf(w, "\nSKIPPED (%d)\tKEY\n", st.SkippedTotal)
 	}
 	for _, k := range st.SkippedKeys {
-		fmt.Fprintf(w, "%s\t%s\n", k.Reason, printable(k.Key))
+		fmt.Fprintf(w, "%s\t%s\n", k.Reason, printable.String(k.Key))
 	}
 	return w.Flush()
 }
@@ -99,13 +100,13 @@ func statusTables(out io.Writer, st control.Status) error {
 func memberTable(w io.Writer, st control.Status) {
 	fmt.Fprintf(w, "\nMEMBER\tADDRESS\tZONE\tRACK\tSTATE\tOWNED SHARE\n")
 	for _, m := range st.Members {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable(m.Name), m.Address, dash(m.Zone), dash(m.Rack), m.State, 100*m.OwnedShare)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack), m.State, 100*m.OwnedShare)
 	}
 	if len(st.Refused) > 0 {
 		fmt.Fprintf(w, "\nREFUSED\tADDRESS\tREASON\n")
 	}
 	for _, r := range st.Refused {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(r.Name), r.Address, oneLine(r.Reason))
+		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(r.Name), r.Address, oneLine(r.Reason))
 	}
 }
 
@@ -114,13 +115,13 @@ func datasetTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nMOUNT\tON\n")
 	}
 	for _, m := range st.Mounts {
-		fmt.Fprintf(w, "%s\t%s\n", printable(m.URI), printable(m.Dir))
+		fmt.Fprintf(w, "%s\t%s\n", printable.String(m.URI), printable.String(m.Dir))
 	}
 	if len(st.Datasets) > 0 {
 		fmt.Fprintf(w, "\nDATASET\tOBJECTS\tBYTES\tCACHED\tLOCAL\n")
 	}
 	for _, d := range st.Datasets {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes), size(d.LocalBytes))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes), size(d.LocalBytes))
 	}
 	if len(st.Pins) > 0 {
 		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")
@@ -129,13 +130,13 @@ func datasetTable(w io.Writer, st control.Status) {
 		if p.Snapshot != "" {
 			p.URI += " in " + p.Snapshot[:max(0, strings.LastIndexByte(p.Snapshot, '@'))]
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(p.URI), size(p.Bytes), p.Until.Format(time.DateTime))
+		fmt.Fprintf(w, "%s\t%s\t%s\n", printable.String(p.URI), size(p.Bytes), p.Until.Format(time.DateTime))
 	}
 	if len(st.Broadcasts) > 0 {
 		fmt.Fprintf(w, "\nBROADCAST\tDONE\tRECEIVING\tRATE\tORIGIN COPIES\tMAX/MEAN SENT\n")
 	}
 	for _, b := range st.Broadcasts {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable(b.Object), b.NodesDone, b.NodesReceiving, size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable.String(b.Object), b.NodesDone, b.NodesReceiving, size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
 	}
 }
 
@@ -144,7 +145,7 @@ func backlogTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
 	}
 	for _, b := range st.Backlogs {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes), size(b.LocalBytes),
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable.String(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes), size(b.LocalBytes),
 			time.Duration(b.AgeSeconds)*time.Second, dash(oneLine(b.Error)))
 	}
 }
@@ -163,5 +164,5 @@ func dash(s string) string {
 	if s == "" {
 		return "-"
 	}
-	return printable(s)
+	return printable.String(s)
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/write/writeback"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // maxSyncPoll bounds the time between queries, each of which costs one origin request.
@@ -81,7 +82,7 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 		case p.Error == "":
 			healthy = time.Now()
 		case time.Since(healthy) > writeback.StuckTimeout:
-			return fmt.Errorf("the upload of %s is stuck: %s", count(p.Changes, "change"), printable(p.Error))
+			return fmt.Errorf("the upload of %s is stuck: %s", count(p.Changes, "change"), printable.String(p.Error))
 		}
 		select {
 		case <-time.After(min(10*time.Millisecond+time.Since(start)/50, maxSyncPoll)): // adds at most 2%

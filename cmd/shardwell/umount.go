@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 func newUmount(s streams) *cobra.Command {
@@ -55,9 +56,9 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	switch {
 	case err != nil:
 	case stale:
-		fmt.Fprintf(s.err, "removed the stale mount of %s\n", m.URI())
+		fmt.Fprintf(s.err, "removed the stale mount of %s\n", printable.String(m.URI()))
 	default:
-		fmt.Fprintf(s.err, "unmounted %s from %s\n", m.URI(), dir)
+		fmt.Fprintf(s.err, "unmounted %s from %s\n", printable.String(m.URI()), dir)
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // progressLineInterval is the period of progress lines when there is no terminal.
@@ -37,10 +38,19 @@ func (o *warmOptions) printer(s streams) *warmPrinter {
 	w := &warmPrinter{s: s, perNode: o.perNode, nodes: make(map[string]*bar)}
 	if o.asJSON {
 		w.json = json.NewEncoder(s.out)
-	} else if f, ok := s.err.(*os.File); ok && canDrawBars(f) {
+	} else if f, ok := fileOf(s.err); ok && canDrawBars(f) {
 		w.bars = mpb.New(mpb.WithOutput(f), mpb.WithWidth(48))
 	}
 	return w
+}
+
+// fileOf returns the file that a stream writes to. Text that goes directly to it is not escaped.
+func fileOf(w io.Writer) (*os.File, bool) {
+	if escaping, ok := w.(*printable.Writer); ok {
+		w = escaping.Unwrap()
+	}
+	f, ok := w.(*os.File)
+	return f, ok
 }
 
 func isTerminal(f *os.File) bool {
@@ -98,7 +108,7 @@ func (w *warmPrinter) progress(job warm.Job) {
 	fmt.Fprintln(w.s.err, w.line(p, now))
 	for _, n := range p.Nodes {
 		if w.perNode {
-			fmt.Fprintf(w.s.err, "  %s: %s of %s%s\n", printable(n.Node), size(n.DoneBytes), size(n.Bytes), failures(n.Failed))
+			fmt.Fprintf(w.s.err, "  %s: %s of %s%s\n", printable.String(n.Node), size(n.DoneBytes), size(n.Bytes), failures(n.Failed))
 		}
 	}
 }
@@ -140,7 +150,7 @@ func (w *warmPrinter) drawBars(p warm.Progress) {
 			break
 		}
 		if w.nodes[n.Node] == nil {
-			w.nodes[n.Node] = w.newBar(printable(n.Node), n.Bytes)
+			w.nodes[n.Node] = w.newBar(printable.String(n.Node), n.Bytes)
 		}
 		w.nodes[n.Node].set(n.DoneBytes, n.Bytes, n.Failed, false)
 	}
@@ -227,7 +237,7 @@ func (w *warmPrinter) missing(m warm.Missing) error {
 	if m.Chunk != nil {
 		part = fmt.Sprint(*m.Chunk)
 	}
-	_, err := fmt.Fprintln(w.s.out, strings.Join([]string{string(m.Reason), dash(m.Node), printable(m.URI), part, oneLine(m.Detail)}, "\t"))
+	_, err := fmt.Fprintln(w.s.out, strings.Join([]string{string(m.Reason), dash(m.Node), printable.String(m.URI), part, oneLine(m.Detail)}, "\t"))
 	return err
 }
 
@@ -264,7 +274,7 @@ func pins(sum warm.Summary) string {
 	}
 	var names []string
 	for _, uri := range sum.Pins[:min(len(sum.Pins), maxPinsShown)] {
-		names = append(names, printable(uri))
+		names = append(names, printable.String(uri))
 	}
 	if more := len(sum.Pins) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
@@ -276,13 +286,13 @@ func printPlan(out io.Writer, sum warm.Summary) error {
 	t := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(t, "NODE\tPARTS\tSIZE\n")
 	for _, n := range sum.Nodes {
-		fmt.Fprintf(t, "%s\t%d\t%s\n", printable(n.Node), n.Parts, size(n.Bytes))
+		fmt.Fprintf(t, "%s\t%d\t%s\n", printable.String(n.Node), n.Parts, size(n.Bytes))
 	}
 	for i, n := range sum.Shortfalls {
 		if i == 0 {
 			fmt.Fprintf(t, "\nFULL NODE\tNEEDED\tAVAILABLE\n")
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", printable(n.Node), size(n.NeedBytes), size(n.AvailableBytes))
+		fmt.Fprintf(t, "%s\t%s\t%s\n", printable.String(n.Node), size(n.NeedBytes), size(n.AvailableBytes))
 	}
 	return t.Flush()
 }
@@ -305,7 +315,7 @@ func printJobs(out io.Writer, jobs []warm.Job, asJSON bool) error {
 			what = strings.TrimSpace(what + " (a list)")
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", job.ID, job.State, time.Unix(0, job.Started).Format(time.DateTime),
-			size(job.Progress.DoneBytes), size(job.Progress.Bytes), job.Progress.FailedParts, dash(job.Coordinator), printable(what))
+			size(job.Progress.DoneBytes), size(job.Progress.Bytes), job.Progress.FailedParts, dash(job.Coordinator), printable.String(what))
 	}
 	return t.Flush()
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 const (
@@ -77,11 +77,12 @@ func drawStatus(out io.Writer, heading string, st control.Status) error {
 		return err
 	}
 	text := frame.String() + "\n"
-	if f, ok := out.(*os.File); ok {
+	if f, ok := fileOf(out); ok {
 		if window, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil && window.Row > 1 {
 			const clearScreen = "\x1b[H\x1b[2J"
-			lines := strings.SplitAfter(text, "\n")
+			lines := strings.SplitAfter(printable.Lines(text), "\n")
 			text = clearScreen + strings.Join(lines[:min(len(lines), int(window.Row)-1)], "")
+			out = f
 		}
 	}
 	_, err := io.WriteString(out, text)

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"hash/maphash"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
+
+	"github.com/shardwell/shardwell/objstore/printable"
 )
 
 // Reasons for omitting a member.
@@ -51,21 +51,18 @@ func (b *builder) omit(name, reason string) {
 	l := &b.x.omitted
 	l.count++
 	if len(l.named) < MaxListedOmissions {
-		name = printable(name)
+		name = displayName(name)
 		l.named = append(l.named, Omission{Name: name, Reason: reason})
 		l.nameBytes += int64(len(name))
 	}
 }
 
-// printable truncates a name and quotes it if it is unsafe for a terminal.
-func printable(name string) string {
+// displayName truncates a name and quotes it if it is unsafe for a terminal.
+func displayName(name string) string {
 	if len(name) > maxPartBytes {
 		name = name[:maxPartBytes]
 	}
-	if utf8.ValidString(name) && strconv.CanBackquote(name) {
-		return strings.Clone(name)
-	}
-	return strconv.Quote(name)
+	return strings.Clone(printable.String(name))
 }
 
 // clean returns name as a relative path, or the reason it is invalid. The root is "".
