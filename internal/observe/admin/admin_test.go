@@ -44,7 +44,12 @@ func TestHandler(t *testing.T) {
 }
 
 func TestPprofHandler(t *testing.T) {
-	for path, want := range map[string]int{"/debug/pprof/heap": 200, "/debug/pprof/cmdline": 404} {
+	for path, want := range map[string]int{
+		"http://localhost:6060/debug/pprof/heap":        200,
+		"http://[::1]:6060/debug/pprof/heap":            200,
+		"http://127.0.0.1/debug/pprof/cmdline":          404,
+		"http://localhost.example.com/debug/pprof/heap": 403,
+	} {
 		if got := get(PprofHandler(), path).Code; got != want {
 			t.Errorf("GET %s = %d, want %d", path, got, want)
 		}

@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"net/netip"
+	"net/url"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -60,13 +62,27 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 }
 
 // PprofHandler returns a handler that serves Go runtime profiles under /debug/pprof/. It omits the
-// command line, which may contain a proxy password.
+// command line, which may contain a proxy password. It refuses requests that fail [IsLoopbackHost].
 func PprofHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
-	return mux
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !IsLoopbackHost(r.Host) {
+			http.Error(w, "use localhost", http.StatusForbidden)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	})
+}
+
+// IsLoopbackHost reports whether the Host header of a request names this machine. Checking it keeps
+// a web page from reaching a loopback port by rebinding its own DNS name.
+func IsLoopbackHost(hostPort string) bool {
+	host := (&url.URL{Host: hostPort}).Hostname()
+	ip, _ := netip.ParseAddr(host)
+	return ip.IsLoopback() || host == "localhost"
 }
 
 // Serve serves h on l until ctx is done, and then closes l and returns nil.

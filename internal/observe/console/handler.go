@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"html/template"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"os"
 	"slices"
@@ -18,6 +17,8 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+
+	"github.com/shardwell/shardwell/internal/observe/admin"
 )
 
 const (
@@ -74,7 +75,7 @@ func Handler(c *Collector, password string) http.Handler {
 		w.Header().Set("Cache-Control", "no-store")
 		_, given, _ := r.BasicAuth()
 		switch got := sha256.Sum256([]byte(given)); {
-		case password == "" && !isLoopbackHost(r.Host):
+		case password == "" && !admin.IsLoopbackHost(r.Host):
 			http.Error(w, "use localhost, or start the node with --console-password-file", http.StatusForbidden)
 		case password != "" && subtle.ConstantTimeCompare(got[:], want[:]) != 1:
 			w.Header().Set("WWW-Authenticate", `Basic realm="Shardwell"`)
@@ -83,12 +84,6 @@ func Handler(c *Collector, password string) http.Handler {
 			mux.ServeHTTP(w, r)
 		}
 	})
-}
-
-func isLoopbackHost(hostPort string) bool {
-	host := (&url.URL{Host: hostPort}).Hostname()
-	ip, _ := netip.ParseAddr(host)
-	return ip.IsLoopback() || host == "localhost"
 }
 
 // displayName escapes control characters, direction overrides and invalid UTF-8, with which one
