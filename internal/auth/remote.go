@@ -3,6 +3,7 @@ package auth
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -13,12 +14,132 @@ import (
 // that can name a file, a profile or a program must not be added.
 var remoteOptions = []string{
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "consistency", "dirMode",
-	"durability", "endpoint", "fileMode", "gid", "originTimeout", "prefetch", "prefetchShards", "proxy", "quota",
+	"durability", "endpoint", "fileMode", "gid", "originTimeout", "prefetch", "prefetchShards", "quota",
 	"refuseLocal", "region", "requesterPays", "tarView", "uid", "verifyReads", "writable",
 }
 
+// A Remote is all that a peer or the controller can say about how to reach an origin. No field can
+// name a file, a profile, a program or a proxy. The zero value selects the node's settings.
+type Remote struct {
+	Endpoint, Region, Addressing          *string
+	Anonymous, RequesterPays, RefuseLocal *bool
+
+	CA       string        // the content of a PEM bundle
+	Snapshot *RemoteObject // a manifest
+	Writable bool
+}
+
+// A RemoteObject is a snapshot in a bucket.
+type RemoteObject struct{ Bucket, Key, ID string }
+
+// ParseRemote converts options and a CA bundle that arrived over the network. It fails like
+// [CheckRemoteOptions], or if a value is malformed. It omits the options that affect only a mount.
+func ParseRemote(node config.Config, options map[string]string, ca string) (Remote, error) {
+	if err := CheckRemoteOptions(node, options); err != nil {
+		return Remote{}, err
+	}
+	cfg, err := Options(node, options)
+	if err != nil {
+		return Remote{}, err
+	}
+	r := Remote{
+		Endpoint:      ifChanged(cfg.Endpoint, node.Endpoint),
+		Region:        ifChanged(cfg.Region, node.Region),
+		Addressing:    ifChanged(cfg.Addressing, node.Addressing),
+		Anonymous:     ifChanged(cfg.Anonymous, node.Anonymous),
+		RequesterPays: ifChanged(cfg.RequesterPays, node.RequesterPays),
+		RefuseLocal:   ifChanged(cfg.RefuseLocal, node.RefuseLocal),
+		CA:            ca,
+		Writable:      cfg.Writable,
+	}
+	if cfg.Snapshot != "" {
+		ref, err := config.ParseSnapshot(cfg.Snapshot)
+		if err != nil {
+			return Remote{}, err
+		}
+		r.Snapshot = &RemoteObject{Bucket: ref.URI.Bucket, Key: ref.URI.Prefix, ID: ref.ID}
+	}
+	return r, nil
+}
+
+func ifChanged[T comparable](value, node T) *T {
+	if value == node {
+		return nil
+	}
+	return &value
+}
+
+func override[T any](setting, value *T) {
+	if value != nil {
+		*setting = *value
+	}
+}
+
+// regionPattern keeps a region from changing the host name that it becomes part of.
+var regionPattern = regexp.MustCompile(`^[A-Za-z0-9_-]{0,64}$`)
+
+// Check returns a [config.Error] if a request with r and creds could send the node's own credentials
+// anywhere but to the node's endpoint, or could make an anonymous node use any.
+func (r Remote) Check(node config.Config, creds Credentials) error {
+	if r.Region != nil && !regionPattern.MatchString(*r.Region) {
+		return &config.Error{What: fmt.Sprintf("%q is not a region", *r.Region), Do: "use letters, digits, - and _"}
+	}
+	cfg := r.settings(node)
+	if creds.Given() || cfg.Anonymous {
+		return nil
+	}
+	requested, err := S3Config(cfg).Origin()
+	own, _ := S3Config(node).Origin() // validated when the node started
+	if err != nil || requested != own || r.Anonymous != nil || r.CA != "" {
+		return &config.Error{
+			What: "over the network, a node uses its own credentials only with its own endpoint and CA",
+			Do:   "send credentials with the request, or start each node with that endpoint and identity",
+		}
+	}
+	return nil
+}
+
+// settings returns the node's configuration with all of r applied except the CA.
+func (r Remote) settings(node config.Config) config.Config {
+	cfg := node
+	override(&cfg.Endpoint, r.Endpoint)
+	override(&cfg.Region, r.Region)
+	override(&cfg.Addressing, r.Addressing)
+	override(&cfg.Anonymous, r.Anonymous)
+	override(&cfg.RequesterPays, r.RequesterPays)
+	override(&cfg.RefuseLocal, r.RefuseLocal)
+	if cfg.Anonymous && !node.Anonymous {
+		cfg.CredentialsFile = ""
+		cfg.Profile = ""
+	}
+	cfg.Writable = r.Writable
+	cfg.Snapshot = ""
+	if s := r.Snapshot; s != nil {
+		cfg.Snapshot = config.SnapshotRef{URI: config.URI{Bucket: s.Bucket, Prefix: s.Key}, ID: s.ID}.String()
+	}
+	return cfg
+}
+
+// Apply returns the configuration for a request with r and creds. It fails like [Remote.Check], or
+// if it cannot store the certificates of the CA beside the node's control socket.
+func (r Remote) Apply(node config.Config, creds Credentials) (config.Config, error) {
+	if err := r.Check(node, creds); err != nil {
+		return config.Config{}, err
+	}
+	cfg := r.settings(node)
+	if r.CA == "" {
+		return cfg, nil
+	}
+	path, err := saveCA(node.ControlSocket+".ca", r.CA)
+	if err != nil {
+		return config.Config{}, fmt.Errorf("save CA file: %w", err)
+	}
+	cfg.CAFile = path
+	return cfg, nil
+}
+
 // CheckRemoteOptions returns a [config.Error] unless options are safe to accept from a peer or the
-// controller: they may repeat the files and the profile that node is configured with, but not select
+// controller: they may repeat the files, profile and proxy that node is configured with, but not select
 // others. Call it before [Options], which reads the selected profile.
 func CheckRemoteOptions(node config.Config, options map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(options)) {
@@ -31,6 +152,8 @@ func CheckRemoteOptions(node config.Config, options map[string]string) error {
 			allowed = value == node.CredentialsFile && options["profile"] == node.Profile
 		case "profile":
 			allowed = value == node.Profile
+		case "proxy":
+			allowed = value == node.Proxy
 		case "snapshot":
 			allowed = value == "" || strings.HasPrefix(value, "s3://")
 		default:

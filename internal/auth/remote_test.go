@@ -2,7 +2,11 @@ package auth
 
 import (
 	"maps"
+	"slices"
+	"strings"
 	"testing"
+
+	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -39,4 +43,53 @@ func TestRemoteOptionsSelectNothingLocal(t *testing.T) {
 			}
 		}
 	}
+}
+
+// SEMANTICS T10: Nothing that a node receives from a peer or the controller selects a local file,
+// profile, program or proxy, or sends the node's credentials to another endpoint.
+func TestRemoteKeepsNodeCredentialsAtNodeEndpoint(t *testing.T) {
+	values := map[string][]string{
+		"endpoint":        {"", "https://own.example", "https://evil.example", "http://own.example"},
+		"region":          {"eu-west-1", "cn-north-1", "x.evil.example/"},
+		"anonymous":       {"true", "false"},
+		"proxy":           {"", "http://evil.example"},
+		"profile":         {"", "other"},
+		"credentialsFile": {"", "/other"},
+		"caFile":          {"", "/other"},
+		"snapshot":        {"s3://bucket/key", "/other"},
+	}
+	certificate := newCertificate(t)
+	socket := t.TempDir() + "/socket"
+	rapid.Check(t, func(t *rapid.T) {
+		node := config.Default()
+		node.ControlSocket = socket
+		node.Endpoint = rapid.SampledFrom([]string{"", "https://own.example"}).Draw(t, "node endpoint")
+		node.Anonymous = rapid.Bool().Draw(t, "anonymous node")
+		options := make(map[string]string)
+		keys := rapid.SampledFrom(slices.Sorted(maps.Keys(values)))
+		for _, key := range rapid.SliceOfN(keys, 0, 3).Draw(t, "keys") {
+			options[key] = rapid.SampledFrom(values[key]).Draw(t, key)
+		}
+		creds := rapid.SampledFrom([]Credentials{{}, {AccessKey: "a", SecretKey: "s"}}).Draw(t, "credentials")
+		remote, err := ParseRemote(node, options, rapid.SampledFrom([]string{"", certificate}).Draw(t, "CA"))
+		if err != nil {
+			return
+		}
+		cfg, err := remote.Apply(node, creds)
+		if err != nil {
+			if len(options) == 0 && remote.CA == "" {
+				t.Fatalf("refused the node's own settings: %v", err)
+			}
+			return
+		}
+		if cfg.Proxy != "" || cfg.Profile != "" || cfg.CredentialsFile != "" || strings.Contains(cfg.Region, ".") ||
+			cfg.CAFile != "" && !strings.HasPrefix(cfg.CAFile, socket) || strings.Contains(cfg.Snapshot, "/other") {
+			t.Fatalf("accepted %q", options)
+		}
+		got, _ := S3Config(cfg).Origin()
+		own, _ := S3Config(node).Origin()
+		if !creds.Given() && !cfg.Anonymous && (got != own || node.Anonymous || cfg.CAFile != "") {
+			t.Fatalf("%q sends the node's credentials to %s", options, got)
+		}
+	})
 }

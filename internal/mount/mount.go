@@ -64,19 +64,14 @@ type Mount struct {
 // Validate reports whether a node accepts the URI and options of a mount, which were received over the
 // network. It performs no requests.
 func Validate(node config.Config, uri string, options map[string]string, tenant auth.Tenant) error {
-	m, err := newRemoteMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
+	if err := auth.CheckRemoteOptions(node, options); err != nil {
+		return err
+	}
+	m, err := newMount(node, control.MountRequest{URI: uri, Dir: "/", Options: options, Tenant: tenant})
 	if err != nil {
 		return err
 	}
 	return m.checkQuota(node.Quota)
-}
-
-// newRemoteMount is like newMount for a request that may have come from the network.
-func newRemoteMount(node config.Config, req control.MountRequest) (*Mount, error) {
-	if err := auth.CheckRemoteOptions(node, req.Options); err != nil {
-		return nil, err
-	}
-	return newMount(node, req)
 }
 
 // newMount validates req and resolves its options. It acquires no resources.

@@ -9,6 +9,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,7 @@ type sealer struct {
 	mu      sync.Mutex
 	keys    func() [][]byte
 	request control.MountRequest
+	ca      string // content of the request's CA file, once read
 	key     []byte // with which sealed was made
 	sealed  []byte
 }
@@ -34,6 +36,19 @@ func (s *sealer) setCredentials(c auth.Credentials) {
 	if c != s.request.Credentials {
 		s.request.Credentials, s.sealed = c, nil
 	}
+}
+
+// portable returns the options of the request and its CA, with the path of a tenant's CA replaced by
+// the content. The caller holds s.mu.
+func (s *sealer) portable() (options map[string]string, ca string) {
+	if s.ca == "" {
+		s.ca = auth.TenantCA(s.request.Options["caFile"]) // the driver may remove the file later
+	}
+	options = maps.Clone(s.request.Options)
+	if s.ca != "" {
+		delete(options, "caFile")
+	}
+	return options, s.ca
 }
 
 func newAEAD(secret []byte) cipher.AEAD {
@@ -49,7 +64,12 @@ func (m *Mount) Sealed() []byte {
 	s := &m.sealer
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	public := marshal(encodeRequest(s.request))
+	request := s.request
+	options, ca := s.portable()
+	request.Options = options
+	encoded := encodeRequest(request)
+	encoded.Ca = []byte(ca)
+	public := marshal(encoded)
 	switch keys := s.keys(); {
 	case !s.request.Credentials.Given():
 		return marshal(&mountpb.SealedRequest{Request: public})
@@ -69,13 +89,25 @@ func (m *Mount) CheckSealable(node config.Config) error {
 	}
 	m.sealer.mu.Lock()
 	defer m.sealer.mu.Unlock()
-	if auth.CheckRemoteOptions(node, m.sealer.request.Options) != nil {
-		return fmt.Errorf("peers cannot use a mount's own credentials file, profile or CA: %w", errors.ErrUnsupported)
+	options, ca := m.sealer.portable()
+	remote, err := auth.ParseRemote(node, options, ca)
+	if err != nil {
+		return fmt.Errorf("peers cannot use a mount's own credentials file, profile, proxy or CA file: %w",
+			errors.ErrUnsupported)
+	}
+	if remote.Check(node, m.sealer.request.Credentials) != nil {
+		return fmt.Errorf("peers use their own credentials only at their own endpoint: %w", errors.ErrUnsupported)
 	}
 	return nil
 }
 
-func unseal(data []byte, keys [][]byte) (control.MountRequest, error) {
+// An unsealedRequest is a mount request from another node, which has not been checked yet.
+type unsealedRequest struct {
+	control.MountRequest
+	ca string
+}
+
+func unseal(data []byte, keys [][]byte) (unsealedRequest, error) {
 	var sealed mountpb.SealedRequest
 	var public mountpb.Request
 	err := proto.Unmarshal(data, &sealed)
@@ -83,9 +115,9 @@ func unseal(data []byte, keys [][]byte) (control.MountRequest, error) {
 		err = proto.Unmarshal(sealed.Request, &public)
 	}
 	if err != nil {
-		return control.MountRequest{}, fmt.Errorf("malformed mount request: %w", err)
+		return unsealedRequest{}, fmt.Errorf("malformed mount request: %w", err)
 	}
-	req := decodeRequest(&public)
+	req := unsealedRequest{MountRequest: decodeRequest(&public), ca: string(public.GetCa())}
 	req.Dir = "/"
 	if len(sealed.Credentials) == 0 {
 		return req, nil
@@ -111,13 +143,23 @@ type Unsealer struct {
 }
 
 // Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The
-// caller must close its Principal. data may come from a peer, so it must pass [auth.CheckRemoteOptions].
+// caller must close its Principal. data may come from a peer, so only what an [auth.Remote] can
+// carry takes effect.
 func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	req, err := unseal(data, u.Keys())
 	if err != nil {
 		return nil, err
 	}
-	m, err := newRemoteMount(u.Node, req)
+	remote, err := auth.ParseRemote(u.Node, req.Options, req.ca)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := remote.Apply(u.Node, req.Credentials)
+	if err != nil {
+		return nil, err
+	}
+	req.Options = nil
+	m, err := newMount(cfg, req.MountRequest)
 	if err != nil {
 		return nil, err
 	}

@@ -2,11 +2,16 @@ package mount
 
 import (
 	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"pgregory.net/rapid"
 
 	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/origin"
 )
 
 func TestSealedCredentials(t *testing.T) {
@@ -50,4 +55,24 @@ func TestTenantAndCredentialsKeepEveryField(t *testing.T) {
 			t.Errorf("unseal = %+v, %v", got, err)
 		}
 	})
+}
+
+func TestSealedRequestCarriesTenantCA(t *testing.T) {
+	const bundle = "certificates"
+	path := filepath.Join(t.TempDir(), origin.CAFileName(bundle))
+	if err := os.WriteFile(path, []byte(bundle), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var m Mount
+	m.sealer.keys = func() [][]byte { return [][]byte{[]byte("key")} }
+	m.sealer.request.Options = map[string]string{"endpoint": "https://tenant.example", "caFile": path}
+	m.sealer.request.Credentials = auth.Credentials{AccessKey: "access", SecretKey: "secret"}
+	if err := errors.Join(m.CheckSealable(config.Default()), os.Remove(path)); err != nil {
+		t.Fatal(err)
+	}
+	m.sealer.setCredentials(auth.Credentials{AccessKey: "access", SecretKey: "renewed"})
+	req, err := unseal(m.Sealed(), m.sealer.keys())
+	if err != nil || req.ca != bundle || req.Options["caFile"] != "" {
+		t.Errorf("unseal = CA %q, options %q, %v", req.ca, req.Options, err)
+	}
 }

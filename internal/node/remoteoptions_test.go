@@ -2,6 +2,8 @@ package node
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -99,5 +102,58 @@ func TestOwnCredentialsFileUsesBucketDurability(t *testing.T) {
 	m, _ := w.nodes[0].mounts.Lookup(dir)
 	if m.Epoch != "" || !strings.Contains(m.Warning, "own credentials file") {
 		t.Errorf("epoch %q, warning %q; want bucket durability", m.Epoch, m.Warning)
+	}
+}
+
+func TestPeersCannotRedirectNodeCredentials(t *testing.T) {
+	t.Parallel()
+	n := start(t, testConfig(t, newOrigin(t, nil).URL()))
+	client := n.remoteClient(t, n.cluster.keys.TLS())
+	collector := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		t.Errorf("the node sent %s with authorization %q", r.URL, r.Header.Get("Authorization"))
+		w.WriteHeader(http.StatusForbidden)
+	}))
+	defer collector.Close()
+	for _, key := range []string{"endpoint", "proxy"} {
+		access := kubernetes.Access{URI: "s3://data/", Options: map[string]string{key: collector.URL, "anonymous": "false"}}
+		options := map[string][]byte{key: []byte(collector.URL), "anonymous": []byte("false")}
+		public, _ := proto.Marshal(&mountpb.Request{Uri: []byte(access.URI), Options: options})
+		sealed, _ := proto.Marshal(&mountpb.SealedRequest{Request: public})
+		unsealer := mount.Unsealer{Node: n.cfg, Auth: n.auth, Keys: n.cluster.storageKeys}
+		_, unsealErr := unsealer.Unseal(t.Context(), sealed)
+		for _, err := range []error{unsealErr, client.Check(t.Context(), access)} {
+			if !strings.Contains(fmt.Sprint(err), "over the network") {
+				t.Errorf("%s: %v, want a refusal", key, err)
+			}
+		}
+	}
+}
+
+func TestTenantObeysPermissionsOfDirectoryOrigin(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	private := writeTempFile(t, "private")
+	if err := os.Chown(private, 1234, 1234); err != nil {
+		t.Fatal(err)
+	}
+	root := filepath.Dir(private)
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	cfg.OriginDirs = []string{root}
+	n := start(t, cfg)
+	dir := mountpoint(t)
+	_, err := n.Mount(t.Context(), control.MountRequest{
+		URI: "file://" + root, Dir: dir, Tenant: auth.Tenant{Name: "team"},
+		Options: map[string]string{"writable": "true", "uid": "1234", "durability": config.DurabilityPeer},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(dir+"/own", []byte("new"), 0o644); err != nil {
+		t.Error(err)
+	}
+	removeErr := os.Remove(dir + "/file")
+	writeErr := os.WriteFile(dir+"/file", []byte("replaced"), 0o644)
+	if data, _ := os.ReadFile(private); string(data) != "private" || removeErr == nil || writeErr == nil {
+		t.Errorf("remove: %v, write: %v, content %q", removeErr, writeErr, data)
 	}
 }

@@ -117,8 +117,9 @@ func (c *Client) Version(ctx context.Context, u config.URI) (string, error) {
 
 func (c *Client) source(ctx context.Context, u config.URI) (manifest.Source, int64, error) {
 	if u.Dir != "" {
-		obj, err := statFile(u.Dir)
-		return fileSource(u.Dir), obj.Size, err
+		file := localFile{path: u.Dir}
+		obj, err := file.stat()
+		return file.read, obj.Size, err
 	}
 	store, err := c.store(ctx, u)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -72,6 +73,7 @@ type View struct {
 	options   config.Config
 	principal *auth.Principal
 	tenant    string
+	fileRoot  string // see localFile.root
 	resolved  atomic.Pointer[resolution]
 	loading   chan struct{} // held during a load, so that concurrent lookups share one index
 }
@@ -184,7 +186,7 @@ func (v *View) resolve(ctx context.Context) error {
 // authorization to read it.
 func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 	if u.Dir != "" {
-		return statFile(u.Dir)
+		return localFile{path: u.Dir, root: v.fileRoot}.stat()
 	}
 	b := objstore.Bucket{Origin: v.principal.Bucket().Origin, Name: u.Bucket}
 	if v.principal.Bucket().Name == "" { // a directory origin, which the node's identity reads
@@ -202,7 +204,7 @@ func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, err error) {
 	source := v.cacheSource(res.object)
 	if path := res.ref.URI.Dir; path != "" {
-		source = fileSource(path)
+		source = localFile{path: path, root: v.fileRoot}.read
 	}
 	id := res.object.ID()
 	r, ok := v.service.indexes.Get(id)
@@ -250,9 +252,38 @@ func checkID(r *manifest.Reader, ref config.SnapshotRef) error {
 	return nil
 }
 
-// statFile identifies the current content of a local manifest.
-func statFile(path string) (chunk.Object, error) {
-	st, err := os.Stat(path)
+// A localFile is a manifest on this machine.
+type localFile struct {
+	path string
+	root string // if set, a directory above path that symbolic links cannot leave
+}
+
+// open confines and opens the file in one step, so that a link cannot be swapped in after a check.
+func (l localFile) open() (*os.File, error) {
+	const flags = os.O_RDONLY | syscall.O_NONBLOCK // a FIFO must not block
+	if l.root == "" {
+		return os.OpenFile(l.path, flags, 0)
+	}
+	name, err := filepath.Rel(l.root, l.path)
+	if err != nil {
+		return nil, err
+	}
+	root, err := os.OpenRoot(l.root)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	return root.OpenFile(name, flags, 0)
+}
+
+// stat identifies the file's current content.
+func (l localFile) stat() (chunk.Object, error) {
+	f, err := l.open()
+	if err != nil {
+		return chunk.Object{}, err
+	}
+	defer f.Close()
+	st, err := f.Stat()
 	if err != nil {
 		return chunk.Object{}, err
 	}
@@ -260,20 +291,18 @@ func statFile(path string) (chunk.Object, error) {
 		return chunk.Object{}, errors.New("not a regular file")
 	}
 	sys := st.Sys().(*syscall.Stat_t)
-	return chunk.Object{Key: path, Size: st.Size(), ETag: fmt.Sprint(sys.Ino, sys.Ctim)}, nil
+	return chunk.Object{Key: l.path, Size: st.Size(), ETag: fmt.Sprint(sys.Ino, sys.Ctim)}, nil
 }
 
-// fileSource reads a local manifest. The block checksums detect a replaced file.
-func fileSource(path string) manifest.Source {
-	return func(_ context.Context, p []byte, off int64) error {
-		f, err := os.Open(path)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		_, err = io.ReadFull(io.NewSectionReader(f, off, int64(len(p))), p)
+// read is a [manifest.Source]. The block checksums detect a replaced file.
+func (l localFile) read(_ context.Context, p []byte, off int64) error {
+	f, err := l.open()
+	if err != nil {
 		return err
 	}
+	defer f.Close()
+	_, err = io.ReadFull(io.NewSectionReader(f, off, int64(len(p))), p)
+	return err
 }
 
 // Sources returns the URIs of the prefixes that a snapshot covers.

@@ -3,8 +3,6 @@ package snapshot
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -18,7 +16,11 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 	if err != nil {
 		return nil, err
 	}
-	if ref.URI.Dir != "" && !inOriginDir(node.OriginDirs, ref.URI.Dir) {
+	var root string
+	if ref.URI.Dir != "" {
+		root = originDirOf(node.OriginDirs, ref.URI.Dir)
+	}
+	if ref.URI.Dir != "" && root == "" {
 		return nil, &config.Error{
 			What: fmt.Sprintf("snapshot %s is not a file in an origin directory", ref.URI),
 			Do:   "store the snapshot of a warm-up in a bucket, or under an --origin-dir of every node",
@@ -26,6 +28,7 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 	}
 	node.Snapshot = location
 	view, snap := s.View(node, nil, ""), &warm.Snapshot{Close: func() {}} // a local file needs no principal
+	view.fileRoot = root
 	if ref.URI.Dir == "" {
 		bucket, _, err := auth.Locate(node, ref.URI)
 		if err != nil {
@@ -47,22 +50,14 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 	return snap, nil
 }
 
-// inOriginDir reports whether path exists in one of roots and no symbolic link leads out of that root.
-func inOriginDir(roots []string, path string) bool {
-	for _, dir := range roots {
-		name, err := filepath.Rel(dir, path)
-		if err != nil || !filepath.IsLocal(name) {
-			continue
-		}
-		root, err := os.OpenRoot(dir)
-		if err != nil {
-			continue
-		}
-		_, err = root.Stat(name)
-		_ = root.Close() // nothing was written
+// originDirOf returns the one of roots within which path can be opened, or "" if there is none.
+func originDirOf(roots []string, path string) string {
+	for _, root := range roots {
+		f, err := localFile{path: path, root: root}.open()
 		if err == nil {
-			return true
+			_ = f.Close() // nothing was written
+			return root
 		}
 	}
-	return false
+	return ""
 }

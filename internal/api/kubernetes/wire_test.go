@@ -48,6 +48,9 @@ func TestMessageHasOnlyRemoteOptions(t *testing.T) {
 	fields := new(kubernetespb.Options).ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		options := map[string]string{fields.Get(i).JSONName(): "s3://b/k"}
+		if fields.Get(i).JSONName() == "proxy" {
+			options["proxy"] = config.Default().Proxy
+		}
 		if err := auth.CheckRemoteOptions(config.Default(), options); err != nil {
 			t.Error(err)
 		}

@@ -29,6 +29,7 @@ type Request struct {
 	TenantName    []byte                 `protobuf:"bytes,3,opt,name=tenant_name,json=tenantName,proto3" json:"tenant_name,omitempty"`
 	TenantDir     []byte                 `protobuf:"bytes,4,opt,name=tenant_dir,json=tenantDir,proto3" json:"tenant_dir,omitempty"`
 	TenantVolume  []byte                 `protobuf:"bytes,5,opt,name=tenant_volume,json=tenantVolume,proto3" json:"tenant_volume,omitempty"`
+	Ca            []byte                 `protobuf:"bytes,6,opt,name=ca,proto3" json:"ca,omitempty"` // only in a SealedRequest: the content of the file that the option caFile named
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -94,6 +95,13 @@ func (x *Request) GetTenantDir() []byte {
 func (x *Request) GetTenantVolume() []byte {
 	if x != nil {
 		return x.TenantVolume
+	}
+	return nil
+}
+
+func (x *Request) GetCa() []byte {
+	if x != nil {
+		return x.Ca
 	}
 	return nil
 }
@@ -367,7 +375,7 @@ var File_internal_mount_mountpb_mount_proto protoreflect.FileDescriptor
 
 const file_internal_mount_mountpb_mount_proto_rawDesc = "" +
 	"\n" +
-	"\"internal/mount/mountpb/mount.proto\x12\x12shardwell.mount.v1\"\x80\x02\n" +
+	"\"internal/mount/mountpb/mount.proto\x12\x12shardwell.mount.v1\"\x90\x02\n" +
 	"\aRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\fR\x03uri\x12B\n" +
 	"\aoptions\x18\x02 \x03(\v2(.shardwell.mount.v1.Request.OptionsEntryR\aoptions\x12\x1f\n" +
@@ -375,7 +383,8 @@ const file_internal_mount_mountpb_mount_proto_rawDesc = "" +
 	"tenantName\x12\x1d\n" +
 	"\n" +
 	"tenant_dir\x18\x04 \x01(\fR\ttenantDir\x12#\n" +
-	"\rtenant_volume\x18\x05 \x01(\fR\ftenantVolume\x1a:\n" +
+	"\rtenant_volume\x18\x05 \x01(\fR\ftenantVolume\x12\x0e\n" +
+	"\x02ca\x18\x06 \x01(\fR\x02ca\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"\xdc\x01\n" +

@@ -155,7 +155,7 @@ type Options struct {
 	OriginTimeout  *string                `protobuf:"bytes,12,opt,name=origin_timeout,json=originTimeout,proto3,oneof" json:"origin_timeout,omitempty"`
 	Prefetch       *string                `protobuf:"bytes,13,opt,name=prefetch,proto3,oneof" json:"prefetch,omitempty"`
 	PrefetchShards *int64                 `protobuf:"varint,14,opt,name=prefetch_shards,json=prefetchShards,proto3,oneof" json:"prefetch_shards,omitempty"`
-	Proxy          *string                `protobuf:"bytes,15,opt,name=proxy,proto3,oneof" json:"proxy,omitempty"`
+	Proxy          *string                `protobuf:"bytes,15,opt,name=proxy,proto3,oneof" json:"proxy,omitempty"` // the node accepts only its own
 	Quota          *string                `protobuf:"bytes,16,opt,name=quota,proto3,oneof" json:"quota,omitempty"`
 	RefuseLocal    *bool                  `protobuf:"varint,17,opt,name=refuse_local,json=refuseLocal,proto3,oneof" json:"refuse_local,omitempty"`
 	Region         *string                `protobuf:"bytes,18,opt,name=region,proto3,oneof" json:"region,omitempty"`

@@ -1,4 +1,4 @@
-package kubernetes
+package auth
 
 import (
 	"crypto/ed25519"
