@@ -65,17 +65,23 @@ func ManagerOptions() manager.Options {
 	v1alpha1.AddToScheme(scheme)
 	return manager.Options{
 		Scheme: scheme,
-		Cache:  cache.Options{DefaultTransform: trimMetadata},
+		Cache:  cache.Options{DefaultTransform: trim},
 		Client: client.Options{Cache: &client.CacheOptions{DisableFor: []client.Object{&corev1.Secret{}}}},
 	}
 }
 
-// trimMetadata drops the largest metadata fields from cached objects. The controller reads neither,
-// and writes only patches and status.
-func trimMetadata(obj any) (any, error) {
+// trim drops the fields with which a tenant could fill the cache. The controller writes only patches
+// and status, so the stored object keeps them.
+func trim(obj any) (any, error) {
 	if o, ok := obj.(metav1.Object); ok {
 		o.SetManagedFields(nil)
 		o.SetAnnotations(nil)
+	}
+	if ds, ok := obj.(*v1alpha1.Dataset); ok {
+		ds.Labels = nil
+		ds.Finalizers = nil
+		ds.OwnerReferences = nil
+		trimSelector(ds)
 	}
 	return obj, nil
 }

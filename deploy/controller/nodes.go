@@ -38,6 +38,9 @@ func (r *reconciler) selectNodes(ctx context.Context, s *v1alpha1.NodeSelector) 
 	if s == nil {
 		return nil, nil
 	}
+	if err := checkSelector(s); err != nil {
+		return nil, err
+	}
 	selector, err := parseSelector(s)
 	if err != nil {
 		return nil, rejectf(reasonInvalid, "warm.nodeSelector: %v", err)

@@ -153,6 +153,9 @@ func (r *reconciler) syncTarget(ctx context.Context, ds *v1alpha1.Dataset, state
 	if limit == 0 {
 		return warm.TargetStatus{}, rejectf(string(warm.PhaseLimitExceeded), "namespace %q has no cache space for Datasets: %s", ds.Namespace, limitHint)
 	}
+	if err := r.checkCount(ctx, ds); err != nil {
+		return warm.TargetStatus{}, err
+	}
 	access, err := r.admit(ctx, ds, &state.token)
 	if err != nil {
 		return warm.TargetStatus{}, err

@@ -11,6 +11,19 @@ metadata:
   labels:
     pod-security.kubernetes.io/enforce: privileged
 ---
+# The records of volumes and snapshots are ConfigMaps. RBAC cannot limit access to a name prefix, so
+# they have their own namespace, away from the daemons' configuration.
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: shardwell-records
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+  annotations:
+    helm.sh/resource-policy: keep
+---
 # GKE admits Pods with a system priority class only in namespaces that have a quota for it.
 apiVersion: v1
 kind: ResourceQuota
@@ -561,7 +574,7 @@ subjects:
     name: shardwell
     namespace: shardwell
 ---
-# Leader election, and the records of volumes and snapshots.
+# Leader election.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -573,8 +586,19 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
-  - {apiGroups: [""], resources: [configmaps], verbs: [get, list, create, update, delete]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: shardwell-records
+  namespace: shardwell-records
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+rules:
+  - {apiGroups: [""], resources: [configmaps], verbs: [get, list, create, update, delete]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -586,6 +610,19 @@ metadata:
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.1.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-controller}
+subjects:
+  - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: shardwell-records
+  namespace: shardwell-records
+  labels:
+    app.kubernetes.io/name: shardwell
+    app.kubernetes.io/instance: shardwell
+    app.kubernetes.io/version: "0.1.0"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-records}
 subjects:
   - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
 ---
@@ -1021,7 +1058,7 @@ spec:
             - --config=/etc/shardwell/config/csi.yaml
             - --nodes=shardwell-seeds.shardwell.svc:7947
             - --secret-file=/etc/shardwell/keyring/secret
-            - --namespace=shardwell
+            - --namespace=shardwell-records
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}

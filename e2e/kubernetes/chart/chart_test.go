@@ -95,6 +95,7 @@ func TestObjects(t *testing.T) {
 	const controller = "Deployment/shardwell-controller ServiceAccount/shardwell-controller " +
 		"ClusterRole/shardwell-controller ClusterRoleBinding/shardwell-controller Role/shardwell-controller " +
 		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit " +
+		"Namespace/shardwell-records Role/shardwell-records RoleBinding/shardwell-records " +
 		"StorageClass/shardwell StorageClass/shardwell-secret "
 	for _, c := range []struct {
 		name, values, want string
@@ -133,8 +134,9 @@ func TestNames(t *testing.T) {
 			if !strings.HasPrefix(m.Metadata.Name, want) || len(m.Metadata.Name) > 63 {
 				t.Errorf("release %s: %s is called %s", release, m.Kind, m.Metadata.Name)
 			}
-			clusterScoped := regexp.MustCompile("^(StorageClass|ClusterRole|ValidatingAdmissionPolicy)").MatchString(m.Kind)
-			if m.Metadata.Namespace != "other" && !clusterScoped {
+			clusterScoped := regexp.MustCompile("^(Namespace|StorageClass|ClusterRole|ValidatingAdmissionPolicy)").MatchString(m.Kind)
+			forRecords := m.Metadata.Namespace == want+"-records" && strings.HasPrefix(m.Kind, "Role")
+			if m.Metadata.Namespace != "other" && !clusterScoped && !forRecords {
 				t.Errorf("release %s: %s is in namespace %q", release, m.Kind, m.Metadata.Namespace)
 			}
 		}

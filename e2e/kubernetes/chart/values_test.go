@@ -174,6 +174,8 @@ func strict(t *testing.T, what string, r chart.Rendered) {
 			into = new(corev1.Service)
 		case "ResourceQuota":
 			into = new(corev1.ResourceQuota)
+		case "Namespace":
+			into = new(corev1.Namespace)
 		case "ServiceAccount":
 			into = new(corev1.ServiceAccount)
 		case "ClusterRole":

@@ -6,7 +6,6 @@
 {{- if .Values.keyring.tlsSecret }}
 - --peer-tls-dir=/etc/shardwell/tls
 {{- end }}
-- --namespace={{ .Release.Namespace }}
 {{- end }}
 
 {{- define "shardwell.controllerMounts" -}}
@@ -26,6 +25,7 @@
   args:
     - csi
     {{- include "shardwell.controllerArgs" . | nindent 4 }}
+    - --namespace={{ include "shardwell.records" . }}
   env: {{- include "shardwell.env" . | nindent 4 }}
   resources: {{- toYaml .Values.controller.csiResources | nindent 4 }}
   securityContext: {{- include "shardwell.confined" . | nindent 4 }}

@@ -64,6 +64,11 @@ their template changed. Keep the installed image if it works and is from the sam
 {{ include "shardwell.fullname" . }}-controller
 {{- end }}
 
+{{/* The namespace of the volume and snapshot records. */}}
+{{- define "shardwell.records" -}}
+{{ include "shardwell.fullname" . }}-records
+{{- end }}
+
 {{- define "shardwell.seeds" -}}
 {{ include "shardwell.fullname" . }}-seeds
 {{- end }}

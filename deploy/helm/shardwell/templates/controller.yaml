@@ -47,6 +47,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/usr/bin/shardwell-controller]
           args: {{- include "shardwell.controllerArgs" . | nindent 12 }}
+            - --namespace={{ .Release.Namespace }}
             - --lease={{ $name }}
             - --verify-interval={{ $c.verifyInterval }}
             - --label-nodes={{ $c.labelNodes }}
