@@ -76,8 +76,8 @@ func (w writeTest) wantFailure(name string) {
 	}
 }
 
-// SEMANTICS D12: A daemon that is told to stop first waits up to 20 s for files with changes to be
-// closed and stored.
+// SEMANTICS D12: A daemon that is told to stop first waits up to 20 s for running uploads. Without a
+// keeper, it also stores logs and waits for other files with changes to be closed.
 func TestSaveCompletesDuringShutdown(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
 	n := w.c.Nodes[0]
@@ -101,7 +101,7 @@ func TestFailedStoreProtectsData(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
 	for name, test := range map[string]func(writeTest){
 		"operations": testOperationsAfterFailure, "restarted-job": testJobRestartAfterFailure,
-		"killed-daemon": testFailureByKilledDaemon, "not-failures": testDiscardsThatAreNotFailures,
+		"killed-daemon": testFailureAcrossRestarts, "not-failures": testDiscardsThatAreNotFailures,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 	}
@@ -159,22 +159,20 @@ func testJobRestartAfterFailure(w writeTest) {
 	w.wantFailure("")
 }
 
-func testFailureByKilledDaemon(w writeTest) {
-	restart := func() {
-		w.ok(w.c.Nodes[0].Crash())
-		w.ok(w.c.Nodes[0].Start())
-	}
+func testFailureAcrossRestarts(w writeTest) {
 	w.ok(w.saveStep("step-1"))
 	result := w.saveStalled("step-2", w.Context().Done())
-	restart()
+	w.refuse("step-2") // when the next daemon repeats the upload
+	w.restart()
 	if <-result == nil {
 		w.Error("the job succeeded")
 	}
 	w.wantOnlyStep("step-1", "step-2")
-	restart()
+	w.restart()
 	w.wantFailure("step-2")
+	w.c.Origin.SetFault(nil)
 	w.ok(w.saveStep("step-2"))
-	restart()
+	w.restart()
 	w.wantFailure("")
 	w.wantOnlyStep("step-2", "step-1")
 }

@@ -1,13 +1,11 @@
 package e2e_test
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -206,14 +204,15 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: A killed writer, a failed write or a failed upload never stores a partial file. The
-// object keeps the content of a close, fsync or rename.
+// SEMANTICS D3: Except for logs (D21), a failed write or upload, or the death of all processes that
+// changed a file, never stores a partial file. The object keeps the content of a close, fsync or
+// rename.
 func testKilledWriter(w writeTest) {
 	w.save(w.a+"f", "good")
 	for _, script := range []string{
 		`exec 3>f 4>new; kill -KILL $$`,
 		`exec 3>f 4>new; echo partial >&3; kill -TERM $$`,           // closes duplicates
-		`exec 3>>f; echo partial >&3; /bin/true; kill -KILL $$`,     // a child closes its copy
+		`exec 3<>f; echo partial >&3; /bin/true; kill -KILL $$`,     // a child closes its copy
 		`exec 3>f; /bin/echo partial >&3; kill -KILL $$`,            // a child writes and exits
 		`exec 3>f; sh -c 'echo partial; kill -KILL $$' >&3; exit 1`, // the parent outlives the writer
 		`exec python3 -c 'import os, threading, time
@@ -257,19 +256,23 @@ os.close(inherited); os.write(notify, b"x"); os.wait()'`))
 	w.want("f", "saved")
 }
 
-// SEMANTICS D4: Two writers never mix their data. On one mount the second open returns EBUSY; across
-// mounts the later close returns ESTALE.
+// SEMANTICS D4: Writers on different mounts never mix their data. The later close returns ESTALE,
+// unless its content equals the stored object.
 func testWriteConflicts(w writeTest) {
 	for name, content := range map[string]string{"small": "loser", "large": randomText(multipartBytes)} {
 		for _, winner := range []string{"created", "replaced"} {
 			f := w.create(w.a+name, content)
-			if out, _ := exec.Command("tee", w.a+name).CombinedOutput(); !bytes.Contains(out, []byte("busy")) {
-				w.Errorf("second writer: %q, want EBUSY", out)
-			}
 			w.save(w.b+name, winner)
 			w.fails(f.Close(), syscall.ESTALE)
 			w.want(name, winner)
 		}
+		same := w.create(w.a+name, content)
+		w.save(w.b+name, content)
+		w.ok(same.Close())
+		sameSize := w.create(w.a+name, "1"+content)
+		w.save(w.b+name, "2"+content)
+		w.fails(sameSize.Close(), syscall.ESTALE)
+		w.want(name, "2"+content)
 	}
 	f := w.create(w.a+"small", "deleted elsewhere")
 	w.ok(os.Remove(w.b + "small"))
@@ -413,28 +416,25 @@ func TestWritableFullDisk(t *testing.T) {
 	w.want("f", content)
 }
 
-// SEMANTICS D5: If the daemon restarts under a keeper, files with changes that are not stored return
-// EIO from write, fsync and close. Other descriptors remain valid.
+// The daemon is killed during a close, at each request that precedes the completion of the upload.
 func TestWritableRestart(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Keeper: true}))
-	n := w.c.Nodes[0]
 	w.ok(os.Mkdir(w.a+"d", 0o755))
-	w.save(w.a+"d/f", "good")
 	w.save(w.a+"d/input", "input")
 	// The descriptors belong to a child, because this process would close its copies when it
 	// starts the daemon, and that requires a daemon.
-	script := `exec python3 -c 'import errno, os, sys
+	script := `exec python3 -c 'import os
 os.chdir("d")
 reader = os.open("input", os.O_RDONLY)
 synced, dirty, large = (os.open(name, os.O_WRONLY|os.O_CREAT|os.O_TRUNC) for name in ("log", "new", "f"))
 os.write(synced, b"before"); os.fsync(synced)
 os.write(dirty, b"partial"); os.write(large, bytes(17<<20))
-for call, *args in (os.close, large), (os.write, dirty, b"x"), (os.fsync, dirty), (os.close, dirty):
-    try: sys.exit(f"{call} returned {call(*args)}")
-    except OSError as e: assert e.errno == errno.EIO, e
-assert os.read(reader, 9) == b"input" and sorted(os.listdir()) == ["f", "input", "log"]
+os.close(large); os.write(dirty, b" and more"); os.fsync(dirty); os.close(dirty)
+assert os.read(reader, 9) == b"input" and sorted(os.listdir()) == ["f", "input", "log", "new"]
 os.write(synced, b" after"); os.close(synced)'`
-	for nth := range int64(3) { // the requests that precede the completion of the upload
+	for nth := range int64(3) {
+		w.c.Origin.SetFault(nil)
+		w.save(w.a+"d/f", "good")
 		reached, result := make(chan struct{}), make(chan error)
 		w.faultWrites(func(i int64, _ string) *origin.Fault {
 			if i != nth+2 {
@@ -449,17 +449,13 @@ os.write(synced, b" after"); os.close(synced)'`
 		case err := <-result:
 			t.Fatalf("the writer exited early: %v", err)
 		}
-		if nth == 1 {
-			w.ok(n.Proc.Signal(syscall.SIGTERM))
-			_, err := n.Proc.Wait(time.Minute)
-			w.ok(err)
-		} else {
-			w.ok(n.Crash())
+		if got := w.stored("d/f"); got != "good" {
+			t.Errorf("an unfinished upload stored %.20q", got)
 		}
-		w.ok(n.Start())
+		w.restart()
 		w.ok(<-result)
-		w.want("d/f", "good")
-		w.want("d/new", absent)
+		w.want("d/f", string(make([]byte, 17<<20)))
+		w.want("d/new", "partial and more")
 		w.want("d/log", "before after")
 	}
 }

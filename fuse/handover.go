@@ -10,7 +10,15 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 )
 
-// Drain waits until a writable mount has stored all changes; see [writable.FS.Drain].
+// AwaitUploads prepares a writable mount for Suspend; see [writable.FS.AwaitUploads].
+func (s *Session) AwaitUploads(ctx context.Context) error {
+	if !s.cfg.Writable {
+		return nil
+	}
+	return s.writable.AwaitUploads(ctx)
+}
+
+// Drain prepares a writable mount for its end; see [writable.FS.Drain].
 func (s *Session) Drain(ctx context.Context) error {
 	if !s.cfg.Writable {
 		return nil

@@ -188,6 +188,9 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 	conn.Wait()
 	tasks.Wait()
+	if s.cfg.Writable && !suspended {
+		s.writable.End()
+	}
 	s.closeFiles()
 	if suspended {
 		s.ownsMount = false

@@ -26,11 +26,12 @@ func (s *Session) openWritable() (err error) {
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
-		Memory:  c.Budgets.handles.NewAccount(),
-		Inodes:  c.Budgets.inodes.NewAccount(),
-		Prune:   s.dropUnusedEntries,
-		Device:  s.DeviceNumber,
-		Context: func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
+		Memory:       c.Budgets.handles.NewAccount(),
+		Inodes:       c.Budgets.inodes.NewAccount(),
+		RequestsLost: kernel.LosesRequests(c.State),
+		Prune:        s.dropUnusedEntries,
+		Device:       s.DeviceNumber,
+		Context:      func(h *gofuse.InHeader) context.Context { return s.conn.Context(h) },
 		Status: func(err error, op, key string) gofuse.Status {
 			if errno, ok := err.(syscall.Errno); ok { // a normal result, such as ENOTEMPTY
 				return gofuse.Status(errno)

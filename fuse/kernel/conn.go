@@ -88,7 +88,9 @@ type Conn struct {
 	dev     int        // -1 before Attach and after Close
 	stopFD  int        // eventfd that wakes the read loop
 	adopted bool
-	muted   atomic.Bool
+
+	suspended atomic.Bool // no further requests are read
+	muted     atomic.Bool // replies are discarded
 
 	inflight   inflight
 	slots      chan struct{} // semaphore of MaxInFlightRequests
@@ -142,14 +144,18 @@ func (c *Conn) Device() (*os.File, error) {
 }
 
 // Suspend stops Serve and discards all further replies, which leaves the
-// pending requests to the next server.
+// pending requests to the next server. On a writable mount, running requests
+// first get a moment to finish, because a kernel that cannot resend fails them.
 func (c *Conn) Suspend() {
-	c.muted.Store(true)
+	if !c.cfg.Writable {
+		c.muted.Store(true)
+	}
+	c.suspended.Store(true)
 	c.stop()
 }
 
 // Suspended reports whether Suspend was called.
-func (c *Conn) Suspended() bool { return c.muted.Load() }
+func (c *Conn) Suspended() bool { return c.suspended.Load() }
 
 func (c *Conn) stop() {
 	c.devMu.Lock()

@@ -71,8 +71,9 @@ func (c *Conn) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, c.stop)()
+	defer c.finishRequests()
 	c.handlers.Go(func() { c.watchCallers(ctx) })
-	for {
+	for !c.suspended.Load() {
 		n, err := unix.Read(c.dev, buf)
 		switch err {
 		case nil:
@@ -93,6 +94,7 @@ func (c *Conn) Serve(ctx context.Context) error {
 			return fmt.Errorf("read /dev/fuse: %w", err)
 		}
 	}
+	return nil
 }
 
 func (c *Conn) waitReadable() (stopped bool, err error) {

@@ -38,6 +38,9 @@ const inHeaderBytes = int(unsafe.Sizeof(gofuse.InHeader{}))
 // RequestID returns an ID that stays the same when the request is resent.
 func RequestID(h *gofuse.InHeader) uint64 { return h.Unique &^ uniqueResent }
 
+// IsResent reports whether a previous server has received the request, and may have served it.
+func IsResent(h *gofuse.InHeader) bool { return h.Unique&uniqueResent != 0 }
+
 func opOf(opcode uint32) Op {
 	switch opcode {
 	case opLookup:

@@ -9,6 +9,8 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/handover"
 )
 
 // A request that crashes the server is resent to each new server. To end the
@@ -23,6 +25,9 @@ const (
 	killPenalty            = 1
 	isolationTime          = time.Second // a request that runs longer is presumed harmless
 )
+
+// finishTime is ample for a write to a local disk or a few round trips to the origin.
+const finishTime = time.Second
 
 // Recover takes over the requests that a previous server left pending. Without
 // Features.Resend they fail with EIO. It must be called between Attach and Serve.
@@ -50,6 +55,34 @@ func (c *Conn) Recover() error {
 		return fmt.Errorf("resend pending requests: %w", err)
 	}
 	return nil
+}
+
+// LosesRequests reports whether [Conn.Recover] will fail requests of the previous server.
+func LosesRequests(state *handover.Area) bool {
+	request, reply := state.Init()
+	if request == nil {
+		return false
+	}
+	var features Features
+	features.set(request, reply)
+	return !features.Resend.Load() && len(state.Pending()) > 0
+}
+
+// finishRequests lets the running requests of a suspended connection reply, for at most finishTime.
+func (c *Conn) finishRequests() {
+	if !c.suspended.Load() {
+		return
+	}
+	defer c.muted.Store(true)
+	timeout := time.NewTimer(finishTime)
+	defer timeout.Stop()
+	for !c.muted.Load() && len(c.slots) > 0 {
+		select {
+		case <-c.finished:
+		case <-timeout.C:
+			return
+		}
+	}
 }
 
 func (c *Conn) checkInitQueued() error {

@@ -2,47 +2,80 @@ package writable
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
-// drainPoll is short so that Drain notices the pause between two files of a save.
+// drainPoll is short so that a drain notices the pause between two files of a save.
 const drainPoll = time.Millisecond
 
-// Drain waits until the mount can stop without losing data: every change is stored, and no close,
-// fsync or rename is running. The mount must keep serving requests meanwhile. If ctx is done first,
-// the error names what is unfinished.
-func (f *FS) Drain(ctx context.Context) error {
-	ticker := time.NewTicker(drainPoll)
-	defer ticker.Stop()
-	var waitingFor *node
-	for {
-		if !f.nodes.state(waitingFor).unsaved() && f.storing.Load() == 0 {
-			waitingFor = f.nodes.findUnsaved()
-			if waitingFor == nil && f.storing.Load() == 0 {
-				return nil
-			}
+var errMountEnded = errors.New("the mount ended while the file was open")
+
+// AwaitUploads waits until no close, fsync or rename is running, so that the next process need not
+// repeat one. The mount must keep serving requests meanwhile.
+func (f *FS) AwaitUploads(ctx context.Context) error {
+	for f.storing.Load() > 0 {
+		if err := backoff.Sleep(ctx, drainPoll); err != nil {
+			return fmt.Errorf("a close, fsync or rename is running: %w", err)
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			n := f.nodes.findUnsaved()
-			if n == nil {
-				return fmt.Errorf("a close, fsync or rename is running: %w", ctx.Err())
+	}
+	return nil
+}
+
+// Drain prepares for the end of the mount. It stores the open logs, and waits until all other files
+// with changes are closed. The mount must keep serving requests meanwhile. If ctx is done first, the
+// error names what is unfinished, and the mount must end.
+func (f *FS) Drain(ctx context.Context) error {
+	f.storeAllLogs(ctx) // the wait may use up ctx
+	for waited := false; ; waited = true {
+		if err := f.AwaitUploads(ctx); err != nil {
+			return err
+		}
+		n := f.findUnfinished()
+		if n == nil && waited {
+			f.storeAllLogs(ctx)
+		}
+		if n == nil {
+			return nil
+		}
+		for f.nodes.state(n).unfinished() {
+			if err := backoff.Sleep(ctx, drainPoll); err != nil {
+				return fmt.Errorf("%q is not stored: %w", f.nodes.state(n).key, err)
 			}
-			return fmt.Errorf("%q is not stored: %w", f.nodes.state(n).key, ctx.Err())
 		}
 	}
 }
 
-// findUnsaved returns a node with changes that a restart would lose, or nil.
-func (t *table) findUnsaved() *node {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, n := range t.byID {
-		if n.state.unsaved() {
+// storeAllLogs stores the logs regardless of their turn. If ctx is done first, it cancels all
+// modifications.
+func (f *FS) storeAllLogs(ctx context.Context) {
+	defer context.AfterFunc(ctx, f.cancel)()
+	f.forEachOpen(func(n *node) { f.storeLog(n, atOnce) })
+}
+
+// unfinished reports whether only a close can store the changes of the node.
+func (s state) unfinished() bool { return s.Writing && s.unsaved() && !s.Log }
+
+func (f *FS) findUnfinished() *node {
+	for _, n := range f.nodes.beingWritten() {
+		if f.nodes.state(n).unfinished() {
 			return n
 		}
 	}
 	return nil
+}
+
+// End drops the open files of a mount that no process will resume. No request may be running.
+func (f *FS) End() {
+	for _, n := range f.nodes.byID {
+		file := file{n, f}
+		s := file.current()
+		if s.Writing && s.unsaved() {
+			file.recordLoss(errMountEnded)
+		}
+		file.closeStaged()
+	}
 }

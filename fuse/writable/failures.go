@@ -29,7 +29,7 @@ type failure struct {
 // isFailure reports whether a discard with the given cause is a failure. A killed writer does not
 // go on to delete anything, and after a conflict the name has the content of the winner.
 func isFailure(cause error) bool {
-	return !errors.Is(cause, errKilled) && !errors.Is(cause, errNotClosed) && !errors.Is(cause, objstore.ErrChanged)
+	return !errors.Is(cause, errKilled) && !errors.Is(cause, objstore.ErrChanged)
 }
 
 // addFailure records that the changes of s are lost.

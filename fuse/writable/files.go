@@ -1,6 +1,7 @@
 package writable
 
 import (
+	"cmp"
 	"context"
 	"syscall"
 	"time"
@@ -9,7 +10,6 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable/staging"
 )
 
 const (
@@ -41,26 +41,63 @@ func (f *FS) withFile(id uint64, op string, do func(file) error) gofuse.Status {
 	return f.storeStatus(do(file{n, f}), op, f.nodes.state(n).key)
 }
 
+// writeHandleOf returns the number of the write handle that a request opens. A resent request gets
+// the same number, so it does not open the file twice.
+func writeHandleOf(h *gofuse.InHeader) uint64 { return kernel.RequestID(h)<<1 | writeHandle }
+
 // Create adds a file that only this mount sees until it is stored.
 func (f *FS) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *gofuse.CreateOut) gofuse.Status {
 	if !f.canOpen() {
 		return gofuse.Status(syscall.ENFILE)
 	}
 	return f.withName(in.NodeId, name, "create", func(key string) error {
-		n, err := f.nodes.create(key, tree.File)
+		n, err := f.createNode(in, key)
 		if err != nil {
 			return err
 		}
 		id := f.nodes.state(n).ID
-		status := f.withFile(id, "create", func(file file) error { return file.openWrite(in.Pid, true, &out.OpenOut) })
+		status := f.withFile(id, "create", func(file file) error {
+			err := file.openWrite(&in.InHeader, file.current().isNew(), &out.OpenOut)
+			if err != nil {
+				file.invalidate()
+			}
+			return err
+		})
 		if !status.Ok() {
-			f.nodes.update(n, func(s *state) { s.Failed = true })
 			f.nodes.forget(id, 1)
 			return syscall.Errno(status)
 		}
 		f.setEntry(n, &out.EntryOut)
 		return nil
 	})
+}
+
+// createNode returns a new node, or the one that the previous process made for the same request. The
+// kernel locks the directory from its failed lookup until the reply, so no other can have the name.
+func (f *FS) createNode(in *gofuse.CreateIn, key string) (*node, error) {
+	n := f.nodes.find(key)
+	if kernel.IsResent(&in.InHeader) && f.nodes.state(n).local() {
+		return n, nil
+	}
+	n, err := f.nodes.create(key, tree.File)
+	if err == nil {
+		f.setCreator(n, in.Uid, in.Mode)
+	}
+	return n, err
+}
+
+// setCreator gives a new node its permissions, to which the kernel has applied the umask. The node
+// belongs to its creator, whom the permissions could otherwise exclude. Root is never excluded, so
+// its nodes belong to the owner of the mount.
+func (f *FS) setCreator(n *node, uid, mode uint32) {
+	f.nodes.update(n, func(s *state) {
+		s.Creator = uid
+		s.Mode = s.Mode&syscall.S_IFMT | mode&0o777
+	})
+}
+
+func (f *FS) ownerOf(s state) gofuse.Owner {
+	return gofuse.Owner{Uid: cmp.Or(s.Creator, f.cfg.Owner.Uid), Gid: f.cfg.Owner.Gid}
 }
 
 // Open opens a file. ESTALE makes the kernel repeat the lookup.
@@ -81,7 +118,7 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 		}
 	}
 	if truncate := in.Flags&syscall.O_TRUNC != 0; truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
-		return f.withFile(in.NodeId, "open", func(file file) error { return file.openWrite(in.Pid, truncate, out) })
+		return f.withFile(in.NodeId, "open", func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
 	}
 	out.Fh, out.OpenFlags = f.cfg.State.NextHandle()<<1, gofuse.FOPEN_NOFLUSH
 	if !s.Written {
@@ -93,19 +130,25 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 	return gofuse.OK
 }
 
-func (f file) openWrite(thread uint32, truncate bool, out *gofuse.OpenOut) error {
+func (f file) openWrite(h *gofuse.InHeader, truncate bool, out *gofuse.OpenOut) error {
+	s := f.current()
+	if s.Failed || !s.Attached && s.unsaved() {
+		return syscall.ESTALE // its writers were killed after the lookup
+	}
+	out.Fh = writeHandleOf(h)
 	// Direct I/O attributes each write to its process and rules out shared mappings, which could
 	// modify the file after it is closed.
-	out.Fh, out.OpenFlags = f.fs.cfg.State.NextHandle()<<1|writeHandle, gofuse.FOPEN_DIRECT_IO
-	if err := f.join(out.Fh, thread); err != nil {
+	out.OpenFlags = gofuse.FOPEN_DIRECT_IO
+	w, err := f.join(out.Fh, h.Pid, opener)
+	if err != nil {
 		return err
 	}
-	err := f.countSurplus(out.Fh, thread)
-	if err == nil && truncate {
-		err = f.truncate(thread, 0)
+	if truncate {
+		err = f.truncate(w, h.Pid, 0)
 	}
 	if err != nil {
-		f.leave(out.Fh) // the kernel does not release the handle of a failed open
+		f.removeWriter(w) // the kernel does not release the handle of a failed open
+		_ = f.conclude(nil)
 		return err
 	}
 	f.addHandle(out.Fh)
@@ -139,25 +182,24 @@ func (f *FS) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([
 	return size, f.cfg.Status(err, "read", s.key)
 }
 
-// Write writes to the staging file. After a failed write, the file can no longer be stored.
+// Write writes to the staging file. A synchronous write also stores the file.
 func (f *FS) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32, gofuse.Status) {
-	return uint32(len(data)), f.withFile(in.NodeId, "write", func(file file) error {
+	status := f.withFile(in.NodeId, "write", func(file file) error {
 		file.addHandle(in.Fh)
-		if err := file.join(in.Fh, in.Pid); err != nil {
-			return file.discard(err)
-		}
-		if in.Offset+uint64(len(data)) > maxFileBytes {
-			return file.discard(syscall.EFBIG)
-		}
-		if err := file.beginChange(in.Pid, in.Offset); err != nil {
-			if file.current().Dirty { // the earlier writes are incomplete without this one
-				return file.discard(err)
-			}
-			file.update(func(s *state) { s.Failed = true }) // likewise the later writes
-			return err
-		}
-		return file.modify(maxFileBytes, func(s *staging.File) error { return s.Write(f.ctx, data, int64(in.Offset)) })
+		return file.write(in, data)
 	})
+	if status.Ok() && in.Flags&syscall.O_DSYNC != 0 { // part of O_SYNC, and also set for RWF_DSYNC
+		status = f.withStore(in.NodeId, "write", file.commit)
+	}
+	return uint32(len(data)), status
+}
+
+// withStore is withFile for an operation that may store the file.
+func (f *FS) withStore(id uint64, op string, do func(file) error) gofuse.Status {
+	f.storing.Add(1)
+	defer f.storing.Add(-1)
+	defer f.lockNode(id)()
+	return f.withFile(id, op, do)
 }
 
 // Flush is called for the close of each descriptor.
@@ -165,66 +207,63 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 	if in.Fh&writeHandle == 0 {
 		return gofuse.OK
 	}
-	f.storing.Add(1)
-	defer f.storing.Add(-1)
-	defer f.lockNode(in.NodeId)()
-	return f.withFile(in.NodeId, "close", func(file file) error { return file.flush(in.Fh, in.Pid) })
+	return f.withStore(in.NodeId, "close", func(file file) error { return file.flush(in.Fh, in.Pid) })
 }
 
 // Fsync stores the file.
 func (f *FS) Fsync(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
-	f.storing.Add(1)
-	defer f.storing.Add(-1)
-	defer f.lockNode(in.NodeId)()
-	return f.withFile(in.NodeId, "fsync", file.commit)
+	return f.withStore(in.NodeId, "fsync", file.commit)
 }
 
-// Release frees a handle. It never stores data, because no caller would see the result.
+// Release frees a handle. No caller sees its result.
 func (f *FS) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
+	if in.Fh&writeHandle != 0 {
+		f.withStore(in.NodeId, "release", func(file file) error { return file.releaseWriters(in.Fh) })
+	}
 	f.withFile(in.NodeId, "release", func(file file) error {
-		if file.writers.handles[in.Fh] {
-			file.leave(in.Fh)
-		}
 		if file.handles[in.Fh] {
 			delete(file.handles, in.Fh)
 			f.cfg.OpenFiles.Add(-1)
 			f.cfg.Memory.Add(-handleBytes)
 		}
-		if len(file.handles) == 0 {
-			file.update(func(s *state) { s.Failed = s.Failed || s.Dirty }) // an unlinked file
-			file.closeStaged()
-			file.closeReader()
-		}
+		file.closeIfUnused()
 		return nil
 	})
 }
 
-// resize implements truncate and ftruncate.
+// resize implements truncate and ftruncate. It requires FS.paths.
 func (f file) resize(in *gofuse.SetAttrIn) error {
+	if f.current().Failed {
+		return errDiscarded
+	}
 	handle, isOpen := in.GetFh()
 	if isOpen {
 		f.addHandle(handle)
-	} else {
-		handle = 0
+		w, err := f.join(handle, in.Pid, heir)
+		if err != nil {
+			return err
+		}
+		return f.truncate(w, in.Pid, in.Size)
 	}
-	if err := f.join(handle, in.Pid); err != nil {
+	if len(f.writers) > 0 {
+		return f.truncate(nil, in.Pid, in.Size)
+	}
+	f.setProgram(in.Pid)
+	if err := f.truncate(nil, in.Pid, in.Size); err != nil {
 		return err
 	}
-	err := f.truncate(in.Pid, in.Size)
-	if !isOpen {
-		defer f.leave(handle)
-		if err == nil && len(f.writers.handles) == 1 { // no close will follow
-			err = f.commit()
-		}
+	if err := f.commit(); err != nil { // no close will follow
+		return err
 	}
-	return err
+	return f.conclude(nil)
 }
 
 // SetAttr changes attributes. Permissions and times last only as long as the node.
 func (f *FS) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	uid, setUID := in.GetUID()
 	gid, setGID := in.GetGID()
-	if setUID && uid != f.cfg.Owner.Uid || setGID && gid != f.cfg.Owner.Gid {
+	owner := f.ownerOf(f.nodes.state(f.nodes.get(in.NodeId)))
+	if setUID && uid != owner.Uid || setGID && gid != owner.Gid {
 		return gofuse.EPERM
 	}
 	defer f.lockNode(in.NodeId)()
@@ -258,7 +297,7 @@ func (f *FS) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOu
 }
 
 func (f *FS) setAttr(s state, out *gofuse.Attr) {
-	*out = gofuse.Attr{Ino: s.ID, Mode: s.Mode, Owner: f.cfg.Owner, Nlink: 1,
+	*out = gofuse.Attr{Ino: s.ID, Mode: s.Mode, Owner: f.ownerOf(s), Nlink: 1,
 		Size: uint64(s.Size), Blocks: uint64(s.Size+511) / 512, Blksize: kernel.MaxReplyBytes}
 	if s.Unlinked {
 		out.Nlink = 0

@@ -12,6 +12,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -98,6 +99,7 @@ func (f *FS) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofu
 		}
 		n, err := f.nodes.create(key, tree.Dir)
 		if err == nil {
+			f.setCreator(n, in.Uid, in.Mode)
 			f.setEntry(n, out)
 		}
 		return err
@@ -135,11 +137,15 @@ func (f *FS) deleteObject(parent uint64, s state) error {
 func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
 	return f.withName(h.NodeId, name, "unlink", func(key string) error {
 		n := f.nodes.find(key)
+		if n == nil && kernel.IsResent(h) {
+			return nil // the previous process has deleted the file
+		}
 		if n == nil {
 			return syscall.ENOENT
 		}
 		n.content.Lock()
 		defer n.content.Unlock()
+		_ = file{n, f}.settle() // an outdated version fails the deletion
 		s := f.nodes.state(n)
 		if s.version != "" {
 			if err := f.checkDelete(h.Pid); err != nil {

@@ -3,10 +3,11 @@ package writable
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"sync"
 	"syscall"
 	"time"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
@@ -25,24 +26,18 @@ type node struct {
 	slot    int64
 	checked time.Time
 
-	content sync.RWMutex  // shared for reads; guards the fields below
-	staged  *staging.File // the current content, or nil if that is the stored object
-	writers writers
-	failure error // of the first failed modification
-	// overwrites is set if the changes replace stored bytes, as opposed to appending to them.
-	overwrites bool
+	content    sync.RWMutex  // shared for reads; guards the fields below
+	staged     *staging.File // the current content, or nil if that is the stored object
+	writers    []*writer
+	failure    error     // of the first failed modification
+	nextUpload time.Time // the earliest periodic store of a log
+
+	upload sync.Mutex // held during the periodic store of a log; acquired under content
 
 	readerMu sync.Mutex               // guards the fields below while content is shared
 	readers  map[objstore.Info]Reader // by source
 	source   objstore.Info            // the one that was opened last
 	handles  map[uint64]bool          // rebuilt from requests after a restart
-}
-
-func (n *node) closeStaged() {
-	if n.staged != nil {
-		n.staged.Close()
-		n.staged = nil
-	}
 }
 
 func (n *node) closeReader() {
@@ -75,39 +70,106 @@ func (f file) addHandle(handle uint64) {
 	}
 }
 
-// modify applies a change to the staging file. If there is none, it first creates one with the
-// first keep bytes of the object. Any failure discards all changes.
-func (f file) modify(keep int64, change func(*staging.File) error) (err error) {
-	if f.update(func(s *state) { s.Dirty, s.Written = true, true }); f.current().Failed {
+// closeIfUnused frees the content of a file that has no handles.
+func (f file) closeIfUnused() {
+	if len(f.handles) > 0 || len(f.writers) > 0 {
+		return
+	}
+	s := f.current()
+	if s.unsaved() {
+		_ = f.discard(errKilled)
+	} else if s.Dirty { // an unlinked file
+		f.invalidate()
+	}
+	f.closeStaged()
+	f.closeReader()
+}
+
+func (f file) closeStaged() {
+	f.update(func(s *state) { s.Staging = 0 })
+	if f.staged != nil {
+		f.staged.Close()
+		f.staged = nil
+	}
+}
+
+// modify applies a change to the staging file, of whose content at most the first keep bytes remain.
+// If the process is killed, the saved state allows the next one to repeat the change.
+func (f file) modify(keep int64, change func(*staging.File) error) error {
+	if f.current().Failed {
 		// The kernel turns an error in a large write into a short count, so repeat the cause.
 		return cmp.Or(f.failure, errDiscarded)
 	}
-	if f.staged == nil {
-		err = f.stage(min(keep, f.current().StoredSize))
+	if err := f.rememberAttempt(); err != nil {
+		return f.failChange(err)
 	}
-	if err == nil {
-		err = change(f.staged)
-	}
+	id, err := f.stage(keep)
 	if err != nil {
-		f.failure = err
-		return f.discard(err)
+		return f.failChange(err)
 	}
-	f.update(func(s *state) { s.Size, s.ModTime = f.staged.Size(), time.Now().UnixNano() })
+	f.update(func(s *state) {
+		s.Staging = id
+		s.Size = min(keep, f.staged.Size())
+		s.Changes++
+		s.Dirty = true
+		s.Written = true
+	})
+	if err := change(f.staged); err != nil {
+		return f.failChange(err)
+	}
+	f.update(func(s *state) {
+		s.Size = f.staged.Size()
+		s.ModTime = time.Now().UnixNano()
+	})
 	return nil
 }
 
-func (f file) stage(size int64) (err error) {
-	defer f.closeReader()
-	if f.staged, err = f.fs.cfg.Backend.Create(); err != nil {
-		return err
+// failChange handles a failed write or truncation, and returns cause. A log only loses that change.
+// Any other file would be incomplete without it, and is discarded.
+func (f file) failChange(cause error) error {
+	s := f.current()
+	if f.fs.stopped() || s.Log && (f.staged == nil || f.staged.Truncate(f.fs.ctx, s.Size) == nil) {
+		return cause
 	}
+	f.failure = cause
+	return f.discard(cause)
+}
+
+// stage returns the ID of the staging file. If there is none, it creates one with at most the first
+// keep bytes of the object.
+func (f file) stage(keep int64) (staging.ID, error) {
+	s := f.current()
+	if f.staged != nil {
+		return s.Staging, nil
+	}
+	staged, err := f.fs.cfg.Backend.Create()
+	if err != nil {
+		return 0, err
+	}
+	id, err := staged.Persist()
+	if err == nil {
+		write := func(data []byte, off int64) error { return staged.Write(f.fs.ctx, data, off) }
+		err = f.copyStored(min(keep, s.StoredSize), write)
+	}
+	if err != nil {
+		staged.Close()
+		return 0, err
+	}
+	f.staged = staged
+	return id, nil
+}
+
+// copyStored passes the first size bytes of the stored object to write, in order.
+func (f file) copyStored(size int64, write func(data []byte, off int64) error) error {
+	defer f.closeReader()
 	buf := make([]byte, min(size, copyStepBytes))
+	alloc := func(n int) ([]byte, error) { return buf[:n], nil }
 	for off := int64(0); off < size; off += copyStepBytes {
-		data, err := f.readStored(f.fs.ctx, off, int(min(copyStepBytes, size-off)), func(n int) ([]byte, error) { return buf[:n], nil })
+		data, err := f.readStored(f.fs.ctx, off, int(min(copyStepBytes, size-off)), alloc)
 		if err != nil {
 			return err
 		}
-		if err := f.staged.Write(f.fs.ctx, data, off); err != nil {
+		if err := write(data, off); err != nil {
 			return err
 		}
 	}
@@ -117,88 +179,107 @@ func (f file) stage(size int64) (err error) {
 // beginChange returns an error if a failure forbids a thread to change the file from an offset on.
 func (f file) beginChange(thread uint32, offset uint64) error {
 	s := f.current()
-	if f.overwrites || s.Unlinked || offset >= uint64(s.StoredSize) {
+	if s.Overwrites || s.Unlinked || offset >= uint64(s.StoredSize) {
 		return nil
 	}
 	err := f.fs.checkOverwrite(thread, s.key)
-	f.overwrites = err == nil
+	f.update(func(s *state) { s.Overwrites = err == nil })
 	return err
 }
 
-func (f file) truncate(thread uint32, size uint64) error {
+// write serves a WRITE request. The kernel chooses the offset of an append, so a resent request
+// writes the same bytes again.
+func (f file) write(in *gofuse.WriteIn, data []byte) error {
+	if f.current().Failed {
+		return cmp.Or(f.failure, errDiscarded)
+	}
+	w, err := f.join(in.Fh, in.Pid, heir)
+	if err != nil {
+		return f.failChange(err)
+	}
+	if in.Offset+uint64(len(data)) > maxFileBytes {
+		return f.failChange(syscall.EFBIG)
+	}
+	if err := f.beginChange(in.Pid, in.Offset); err != nil {
+		if f.current().Dirty || f.fs.stopped() {
+			return f.failChange(err)
+		}
+		f.invalidate() // nothing is lost, but later writes would be incomplete without this one
+		return err
+	}
+	f.detectLog(w, in, data)
+	f.setStake(w, author)
+	return f.modify(maxFileBytes, func(s *staging.File) error { return s.Write(f.fs.ctx, data, int64(in.Offset)) })
+}
+
+// truncate sets the size on behalf of w, which is nil if the caller has no handle.
+func (f file) truncate(w *writer, thread uint32, size uint64) error {
+	s := f.current()
 	if size > maxFileBytes {
-		return f.discard(syscall.EFBIG)
+		return f.failChange(syscall.EFBIG)
+	}
+	if size == 0 && s.Size == 0 && !s.Dirty && !s.Failed {
+		return nil // programs truncate a lock file each time they poll it
 	}
 	if err := f.beginChange(thread, size); err != nil {
 		return err
+	}
+	if size == 0 && s.Size > 0 { // the new content owes nothing to earlier writers
+		f.setAllStakes(noStake)
+		f.update(func(s *state) { s.Log = false })
+	}
+	if w == nil {
+		f.setAllStakes(author)
+	} else {
+		f.setStake(w, author)
 	}
 	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
 }
 
 // discard drops the changes that are not stored, makes the node unusable and returns cause. The
-// next lookup creates a new node for the stored object.
+// next lookup creates a new node for the stored object. While the file system is stopping, discard
+// leaves the file to the next process.
 func (f file) discard(cause error) error {
-	f.closeStaged()
-	if s := f.current(); !s.Failed {
-		if !s.Unlinked && isFailure(cause) {
-			f.fs.nodes.addFailure(s) // first, so that a crash cannot leave a failed node without it
-		}
-		f.update(func(s *state) { s.Failed = true })
-		f.fs.nodes.lost.Add(s.key, s.Writer)
-		f.fs.cfg.Backend.Stats().Discarded.Add(1)
-		f.fs.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
+	if f.fs.stopped() {
+		return cause
 	}
+	f.awaitUpload()
+	if !f.current().Failed {
+		f.recordLoss(cause) // first, so that a crash cannot leave a failed node without it
+	}
+	f.invalidate()
 	return cause
 }
 
-// commit stores the changes, if any, or discards them if that fails. It requires FS.paths.
-func (f file) commit() error {
-	switch s := f.current(); {
-	case s.Failed:
-		return errDiscarded
-	case s.Dirty && !s.Unlinked:
-		if f.overwrites { // the failure may be newer than the change
-			if err := f.fs.checkKey(s.key); err != nil {
-				return f.discard(err)
-			}
-		}
-		if err := f.storeAs(s.info()); err != nil {
-			return f.discard(err)
-		}
+// discardIfDirty is discard for a file with changes, and otherwise returns nil.
+func (f file) discardIfDirty(cause error) error {
+	if !f.current().Dirty {
+		return nil
 	}
-	return nil
+	return f.discard(cause)
 }
 
-// storeAs replaces target, whose ETag is empty if it does not exist, with the staging file. The
-// node takes the key of target. It requires FS.paths.
-func (f file) storeAs(target objstore.Info) error {
-	ctx, backend := f.fs.ctx, f.fs.cfg.Backend
-	return f.staged.Upload(func() error {
-		if target.ETag == "" {
-			if err := f.fs.origin.checkParent(ctx, target.Key); err != nil {
-				return fmt.Errorf("directory of %q: %w", target.Key, err)
-			}
-		}
-		info, err := backend.Store(ctx, f.staged, target.Key, target.ETag)
-		if err == nil {
-			f.setStored(info, target)
-			f.fs.clearSuperseded(f.current().Program, info.Size)
-		}
-		return err
-	})
+// recordLoss reports that the changes to the file will not be stored.
+func (f file) recordLoss(cause error) {
+	s := f.current()
+	if !s.Unlinked && isFailure(cause) {
+		f.fs.nodes.addFailure(s)
+	}
+	if s.Attached {
+		f.fs.nodes.lost.Add(s.key, s.Writer)
+	}
+	f.fs.cfg.Backend.Stats().Discarded.Add(1)
+	f.fs.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
 }
 
-// setStored records that the node's content is now the object info, which has overwritten replaced.
-func (f file) setStored(info, replaced objstore.Info) {
-	f.closeReader()
+// invalidate makes the node permanently unusable.
+func (f file) invalidate() {
 	f.update(func(s *state) {
-		s.key, s.version, s.StoredSize = info.Key, info.ETag, info.Size
-		s.Attached, s.Dirty = true, false
+		s.Failed = true
+		s.Writing = false
 	})
-	f.overwrites = false
-	f.fs.nodes.lost.Remove(info.Key)
-	f.fs.clearKey(info.Key)
-	if replaced.ETag != "" && replaced.ETag != info.ETag {
-		f.fs.cfg.Backend.Removed(replaced)
+	f.closeStaged()
+	for len(f.writers) > 0 {
+		f.removeWriter(f.writers[0])
 	}
 }

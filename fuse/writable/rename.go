@@ -51,6 +51,7 @@ func (f *FS) lockAll(nodes ...*node) (unlock func()) {
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(f.nodes.state(a).ID, f.nodes.state(b).ID) })
 	for _, n := range nodes {
 		n.content.Lock()
+		_ = file{n, f}.settle() // an outdated version fails the change
 	}
 	return func() {
 		for _, n := range nodes {
@@ -70,7 +71,7 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 			return err
 		}
 	}
-	if old.Dirty && file.overwrites { // the stored content of the source is deleted
+	if old.Dirty && old.Overwrites { // the stored content of the source is deleted
 		if err := f.checkOverwrite(h.Pid, old.key); err != nil {
 			return err
 		}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -15,6 +17,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/process"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -46,8 +49,19 @@ type attrs struct {
 }
 
 // An extension is the part of a state that is saved at the end of its slot. Daemons that do not
-// know it leave zeros there, so they can exchange a mount with this one.
+// know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
+// keeps the offsets of the others.
 type extension struct {
+	Staging staging.ID // the file with the current content, if any
+	Changes uint64     // counts writes and truncations
+	Attempt attempt    // an earlier store that may have succeeded
+	Creator uint32     // the user that owns the node, or 0 for the owner of the mount
+
+	Storing    bool // a store of the current content has started, and may have succeeded
+	Overwrites bool // the changes replace stored bytes, as opposed to appending to them
+	Redirected bool // a writer has held the file as a standard stream
+	Log        bool // useful even if incomplete; see detectLog
+
 	Program    process.Program // of attrs.Writer
 	FailedAt   time.Duration   // since boot; set only in the slot of a failure
 	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
@@ -67,6 +81,9 @@ func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 
 // local reports whether this mount, and not the origin, has the current content.
 func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
+
+// isNew reports whether the node is a file whose creation has not completed.
+func (s state) isNew() bool { return s.Dirty && !s.Written }
 
 // unsaved reports whether the node has changes that are yet to be stored.
 func (s state) unsaved() bool { return s.Dirty && !s.Failed && !s.Unlinked }
@@ -99,6 +116,7 @@ type table struct {
 	mu       sync.Mutex // never held during disk or network I/O
 	byID     map[uint64]*node
 	byKey    map[string]*node   // attached nodes
+	writing  map[*node]bool     // see beingWritten
 	failures map[string]failure // by key
 	free     []int64            // offsets of free slots
 	end      int64              // offset after the last slot
@@ -109,6 +127,8 @@ func loadTable(cfg *Config) (*table, error) {
 	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
 	t.failures = make(map[string]failure)
+	t.writing = make(map[*node]bool)
+	var writers []*writer
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
 		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
 			break
@@ -120,15 +140,16 @@ func loadTable(cfg *Config) (*table, error) {
 		case err != nil:
 			return nil, err
 		case s.ID != 0:
-			s.Writing = false
 			t.index(&node{state: s, slot: t.end})
 		case s.key != "":
 			t.indexFailure(t.end, s)
+		case decodeWriter(buf, t.end) != nil:
+			writers = append(writers, decodeWriter(buf, t.end))
 		default:
 			t.free = append(t.free, t.end)
 		}
 	}
-	t.discardDirty()
+	t.attachWriters(writers)
 	cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
@@ -151,29 +172,17 @@ func decodeSlot(buf []byte) (state, error) {
 	return s, err
 }
 
-// discardDirty fails the loaded nodes whose staging files ended with the previous process.
-func (t *table) discardDirty() {
-	for _, n := range t.byID {
-		if n.state.unsaved() {
-			t.addFailure(n.state)
-		}
-		if n.state.Dirty && !n.state.Failed {
-			t.update(n, func(s *state) { s.Failed = true })
-			t.cfg.Backend.Stats().Discarded.Add(1)
-			t.cfg.Logger.Warn("a restart discarded the changes to an open file", "key", n.state.key)
-		}
-		if n.state.Failed && n.state.Attached {
-			t.lost.Add(n.state.key, n.state.Writer)
-		}
-	}
-}
-
 // index, save, set, allocate, insert and add require t.mu.
 
 func (t *table) index(n *node) {
 	t.byID[n.state.ID] = n
 	if n.state.Attached {
 		t.byKey[n.state.key] = n
+	}
+	if n.state.Writing || n.state.unsaved() && n.state.Attached {
+		t.writing[n] = true
+	} else {
+		delete(t.writing, n)
 	}
 }
 
@@ -315,6 +324,7 @@ func (t *table) forget(id, count uint64) {
 	if t.set(n, func(s *state) { s.Lookups -= min(s.Lookups, count) }); n.state.Lookups == 0 {
 		t.set(n, detach)
 		delete(t.byID, id)
+		delete(t.writing, n)
 		t.cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
 		_ = t.save(n.slot, state{}) // a leftover record is harmless
 		t.free = append(t.free, n.slot)
@@ -355,6 +365,13 @@ func (t *table) find(key string) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byKey[key]
+}
+
+// beingWritten returns the files that have writers, or visible changes that are not stored.
+func (t *table) beingWritten() []*node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Keys(t.writing))
 }
 
 // under returns the attached nodes whose keys start with dir.

@@ -4,7 +4,7 @@
 // with one conditional write and waits for the [Backend]. Names are never cached. Together these
 // give durability, ordering and close-to-open consistency. See docs/design/writes.md.
 //
-// The lock order is FS.paths, node.content (by ascending node ID), then table.mu.
+// The lock order is FS.paths, node.content (by ascending node ID), node.upload, then table.mu.
 package writable
 
 import (
@@ -70,6 +70,9 @@ type Config struct {
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
 
+	// RequestsLost is set if the kernel fails the requests that the previous process left unanswered.
+	RequestsLost bool
+
 	State     *handover.Area                         // holds the node table
 	Context   func(*gofuse.InHeader) context.Context // of a request
 	Device    func() string                          // "major:minor" of the mount
@@ -98,7 +101,7 @@ type FS struct {
 	cancel context.CancelFunc
 }
 
-// New returns a file system with the nodes that a previous process left in cfg.State.
+// New returns a file system with the nodes and open files that a previous process left in cfg.State.
 func New(cfg Config) (*FS, error) {
 	f := &FS{unsupported: unsupported{gofuse.NewDefaultRawFileSystem()}, cfg: cfg}
 	f.origin = origin{&f.cfg}
@@ -108,15 +111,21 @@ func New(cfg Config) (*FS, error) {
 		return nil, err
 	}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
+	f.resume()
 	return f, nil
 }
 
-// Run removes abandoned uploads and unused nodes until ctx is done, and then cancels all modifications.
+// stopped reports whether modifications are canceled. Their errors then say nothing about a file.
+func (f *FS) stopped() bool { return f.ctx.Err() != nil }
+
+// Run stores logs and removes abandoned uploads and unused nodes until ctx is done. It then cancels
+// all modifications.
 func (f *FS) Run(ctx context.Context) {
-	var pruner sync.WaitGroup
-	defer pruner.Wait()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
 	defer f.cancel()
-	pruner.Go(func() { f.prune(ctx) })
+	tasks.Go(func() { f.prune(ctx) })
+	tasks.Go(func() { f.tendFiles(ctx) })
 	for ctx.Err() == nil {
 		err := f.origin.modify(func(w objstore.Namespace) error {
 			return w.AbortUploads(ctx, f.cfg.Prefix, time.Now().Add(-abandonedAge))
@@ -131,13 +140,16 @@ func (f *FS) Run(ctx context.Context) {
 	}
 }
 
-// Close closes all files without changing Config.State. No request may be running.
+// Close closes all files, and leaves them and Config.State to the next process. No request may be running.
 func (f *FS) Close() {
 	f.cancel()
 	f.cfg.Memory.Set(0)
 	f.cfg.Inodes.Set(0)
 	for _, n := range f.nodes.byID {
-		n.closeStaged()
+		if n.staged != nil {
+			n.staged.Detach()
+			n.staged = nil
+		}
 		n.closeReader()
 	}
 }

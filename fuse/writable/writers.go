@@ -1,9 +1,9 @@
 package writable
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"syscall"
 	"time"
@@ -14,135 +14,313 @@ import (
 // inspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
 const inspectTimeout = 10 * time.Second
 
-var (
-	errKilled    = errors.New("the writing process was killed")
-	errNotClosed = errors.New("the writer did not close the file")
+var errKilled = errors.New("the writing process was killed")
+
+// A role is the way in which a process got a write handle.
+type role uint8
+
+const (
+	opener role = iota
+	heir        // inherited a descriptor and wrote to it
 )
 
-// writers tracks who is writing a file: one process, and those that inherit its descriptors.
-type writers struct {
-	handles   map[uint64]bool // write handles that have not had their final close
-	processes map[uint32]bool // those that opened or wrote to one of them
-	surplus   map[uint64]int  // by handle; see countSurplus
-	thread    uint32          // the latest caller, whose process is known
+// A stake is a writer's part in the changes that are not stored.
+type stake uint8
+
+const (
+	noStake   stake = iota
+	bystander       // made no change, but shares its handle with a killed author
+	author          // made a change, or opened the handle of an heir that did
+)
+
+// A writerState is the saved part of a writer. Its layout is part of handover.LayoutVersion.
+type writerState struct {
+	Node, Handle uint64
+	Process      uint32
+	// Surplus is the number of descriptors, beyond one per handle, that the process had for the file
+	// when it opened this handle. /proc does not show the handle of a descriptor, so they would
+	// otherwise look like duplicates that are yet to be closed.
+	Surplus int32
+	Role    role
+	Stake   stake
 }
 
-// join records that a thread uses a write handle. It returns EBUSY if the file has another writer.
-func (f file) join(handle uint64, thread uint32) error {
-	w := &f.writers
-	if w.handles[handle] && w.thread == thread {
-		return nil
-	}
-	id, err := process.ID(thread)
-	if err = errors.Join(err, process.CheckAccess(thread)); err != nil {
-		f.fs.cfg.Logger.Error("refusing a writer that the node cannot inspect: "+
-			"run the node in the host's PID namespace with CAP_SYS_PTRACE", "error", err)
-		return syscall.EOPNOTSUPP
-	}
-	if len(w.handles) == 0 {
-		w.handles, w.processes = make(map[uint64]bool), make(map[uint32]bool)
-		w.surplus = make(map[uint64]int)
-		program := programOf(thread)
-		f.update(func(s *state) {
-			s.Writing = true
-			s.Writer = id
-			s.Program = program
-		})
-	} else if !w.handles[handle] && !w.processes[id] {
-		return syscall.EBUSY
-	}
-	w.handles[handle], w.processes[id], w.thread = true, true, thread
-	return nil
+// A writer is a process that uses a write handle, from its open or first write to its last close.
+// See "When a file is stored" in docs/design/writes.md.
+type writer struct {
+	writerState
+	slot   int64
+	thread uint32 // the latest caller, which saves looking up its process
 }
 
-// countSurplus records how many descriptors the writers hold, beyond one per handle, while a thread
-// is opening a handle. They may be inherited or predate a restart. /proc does not show the handle
-// of a descriptor, so flush would otherwise mistake them for duplicates and store nothing.
-func (f file) countSurplus(handle uint64, thread uint32) error {
-	id, err := process.ID(thread)
-	if err != nil {
-		return err
-	}
-	open, err := f.openDescriptors(id, thread)
-	f.writers.surplus[handle] = max(0, open-(len(f.writers.handles)-1))
-	return err
-}
-
-// leave ends the use of a write handle. Changes that outlast all writers were never acknowledged.
-func (f file) leave(handle uint64) {
-	delete(f.writers.surplus, handle)
-	if delete(f.writers.handles, handle); len(f.writers.handles) > 0 {
-		return
-	}
-	f.update(func(s *state) { s.Writing = false })
-	if s := f.current(); !s.Unlinked {
-		if f.closeStaged(); s.Dirty {
-			_ = f.discard(errNotClosed)
+// writersWhere returns the writers that satisfy a condition.
+func (f file) writersWhere(match func(*writer) bool) []*writer {
+	var found []*writer
+	for _, w := range f.writers {
+		if match(w) {
+			found = append(found, w)
 		}
 	}
+	return found
 }
 
-// flush handles the close of one descriptor. It commits the file if a writer has deliberately
-// closed the last descriptor of the handle. It requires FS.paths.
+// findWriter returns the first writer that satisfies a condition, or nil.
+func (f file) findWriter(match func(*writer) bool) *writer {
+	i := slices.IndexFunc(f.writers, match)
+	if i < 0 {
+		return nil
+	}
+	return f.writers[i]
+}
+
+// join returns the writer for a thread's use of a handle, and adds it if necessary.
+func (f file) join(handle uint64, thread uint32, r role) (*writer, error) {
+	w := f.findWriter(func(w *writer) bool { return w.Handle == handle && w.thread == thread })
+	if w != nil && thread != 0 {
+		return w, nil
+	}
+	id, err := process.ID(thread)
+	if err := errors.Join(err, process.CheckAccess(thread)); err != nil {
+		f.fs.cfg.Logger.Error("refusing a writer that the node cannot inspect: "+
+			"run the node in the host's PID namespace with CAP_SYS_PTRACE", "error", err)
+		return nil, syscall.EOPNOTSUPP
+	}
+	w = f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Process == id })
+	if w == nil {
+		w, err = f.addWriter(writerState{Node: f.current().ID, Handle: handle, Process: id, Role: r}, thread)
+		if err != nil {
+			return nil, err
+		}
+	}
+	w.thread = thread
+	return w, nil
+}
+
+func (f file) addWriter(saved writerState, thread uint32) (*writer, error) {
+	if saved.Role == opener && !f.current().isNew() {
+		held, err := f.descriptors(thread)
+		if err != nil {
+			return nil, err
+		}
+		others := f.writersWhere(func(w *writer) bool { return w.Process == saved.Process })
+		saved.Surplus = int32(max(0, len(held)-len(others)))
+	}
+	w := &writer{writerState: saved}
+	if err := f.fs.nodes.insertWriter(w); err != nil {
+		return nil, err
+	}
+	if len(f.writers) == 0 {
+		f.setProgram(thread)
+		f.update(func(s *state) { s.Writing = true })
+	}
+	f.writers = append(f.writers, w)
+	return w, nil
+}
+
+// setProgram makes the program of a thread responsible for a failure to store the file.
+func (f file) setProgram(thread uint32) {
+	id, _ := process.ID(thread) // 0 matches no caller
+	program := programOf(thread)
+	f.update(func(s *state) {
+		s.Writer = id
+		s.Program = program
+	})
+}
+
+func (f file) removeWriter(w *writer) {
+	i := slices.Index(f.writers, w)
+	if i >= 0 {
+		f.writers = slices.Delete(f.writers, i, i+1)
+		f.fs.nodes.deleteWriter(w)
+	}
+}
+
+func (f file) setStake(w *writer, s stake) {
+	if w.Stake != s {
+		w.Stake = s
+		f.fs.nodes.updateWriter(w)
+	}
+}
+
+func (f file) setAllStakes(s stake) {
+	for _, w := range f.writers {
+		f.setStake(w, s)
+	}
+}
+
+// flush handles the close of one descriptor. It requires FS.paths.
 func (f file) flush(handle uint64, thread uint32) error {
 	if f.current().Failed {
 		return errDiscarded
 	}
-	if !f.writers.handles[handle] {
+	if thread == 0 || len(f.writers) == 0 {
 		return nil
 	}
 	id, err := process.ID(thread)
-	if thread == 0 || err == nil && !f.writers.processes[id] {
+	if err != nil {
+		return f.discardIfDirty(err)
+	}
+	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
+	if len(own) == 0 {
 		return nil // a child that only inherited the descriptor
 	}
-	open := 0
-	if err == nil {
-		open, err = f.openDescriptors(id, thread)
+	held, err := f.descriptors(thread)
+	if errors.Is(err, errKilled) {
+		return f.removeKilled(own)
 	}
-	if err == nil && open >= len(f.writers.handles)+f.writers.surplus[handle] {
-		return nil // a duplicate remains, in addition to one descriptor per other handle
+	if err != nil {
+		return f.discardIfDirty(err)
 	}
-	defer f.leave(handle)
-	if err != nil && f.current().Dirty {
-		return f.discard(err)
+	if onlyStandardStreams(held) {
+		f.update(func(s *state) { s.Redirected = true })
 	}
-	return f.commit()
+	for _, w := range own {
+		isLast := w.Handle == handle && len(held) < len(own)+int(w.Surplus)
+		if isLast || len(held) == 0 {
+			err = cmp.Or(err, f.closeWriter(w))
+		}
+	}
+	return err
 }
 
-// openDescriptors counts the descriptors that the writers still hold, or returns errKilled. The
-// caller is the given thread of process id.
-func (f file) openDescriptors(id, thread uint32) (int, error) {
-	threads := slices.Collect(maps.Keys(f.writers.processes))
-	threads[slices.Index(threads, id)] = thread
-	device, inode := f.fs.cfg.Device(), f.current().ID
-	var total int
-	done := make(chan error, 1)
-	go func() {
-		for _, t := range threads {
-			count, err := inspect(t, device, inode)
-			if total += count; err != nil && (t == thread || !process.Gone(err)) {
-				done <- fmt.Errorf("process %d: %w", t, err)
-				return
+// closeWriter handles a writer's last close of its handle. It requires FS.paths.
+func (f file) closeWriter(w *writer) error {
+	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
+	f.dropWriters(dead(f.writersWhere(sameHandle))) // their own closes may not have arrived yet
+	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
+	if parent != nil { // it decides whether the file is complete
+		f.setStake(parent, max(parent.Stake, w.Stake))
+		f.removeWriter(w)
+		return nil
+	}
+	var err error
+	s := f.current()
+	switch {
+	case s.Log || f.hasAuthor(w.Handle):
+		err = f.commit()
+	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
+		err = errKilled
+	}
+	if err != nil && f.fs.stopped() {
+		return err // the kernel resends the request to the next process
+	}
+	f.removeWriter(w)
+	return f.conclude(err)
+}
+
+func (f file) hasAuthor(handle uint64) bool {
+	return f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Stake == author }) != nil
+}
+
+// removeKilled handles the death of writers. It stores nothing but a log. It requires FS.paths.
+func (f file) removeKilled(killed []*writer) error {
+	var err error
+	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
+	if f.current().Log && (wrote || len(killed) == len(f.writers)) {
+		err = f.commit()
+	}
+	if err != nil && f.fs.stopped() {
+		return err
+	}
+	f.dropWriters(killed)
+	return f.conclude(err)
+}
+
+// dropWriters removes killed writers. Their changes stay in the staging file, as on a local disk.
+func (f file) dropWriters(killed []*writer) {
+	for _, w := range killed {
+		for _, other := range f.writers {
+			if w.Stake == author && other.Handle == w.Handle {
+				f.setStake(other, max(other.Stake, bystander))
 			}
 		}
-		done <- nil
-	}()
-	select {
-	case err := <-done:
-		return total, err
-	case <-time.After(inspectTimeout):
-		return 0, errors.New("timed out inspecting the writing process")
+		f.removeWriter(w)
 	}
 }
 
-func inspect(thread uint32, device string, inode uint64) (descriptors int, err error) {
+// releaseWriters removes the writers of a handle whose last close was not recognized, for example
+// because the process duplicated the descriptor of another handle. It requires FS.paths.
+func (f file) releaseWriters(handle uint64) error {
+	ofHandle := func(w *writer) bool { return w.Handle == handle }
+	killed := dead(f.writersWhere(ofHandle))
+	var err error
+	if len(killed) > 0 {
+		err = f.removeKilled(killed)
+	}
+	for _, w := range f.writersWhere(ofHandle) {
+		err = cmp.Or(err, f.closeWriter(w))
+	}
+	return err
+}
+
+// conclude ends the writing of the file if no writer remains, and returns cause. cause is the reason
+// why the last writer could not store the file, or nil.
+func (f file) conclude(cause error) error {
+	if len(f.writers) > 0 {
+		return cause
+	}
+	f.awaitUpload()
+	if cause != nil {
+		_ = f.discard(cause)
+	}
+	f.update(func(s *state) {
+		s.Writing = false
+		s.Log = false
+		s.Redirected = false
+		// The remaining changes are those of killed writers. The name reverts to the stored object,
+		// but a child that has inherited a descriptor can still complete the file.
+		s.Attached = s.Attached && !s.unsaved()
+	})
+	s := f.current()
+	if !s.Dirty && !s.Unlinked {
+		f.closeStaged()
+	}
+	return cause
+}
+
+// descriptors returns a thread's writable descriptors of the file, or errKilled.
+func (f file) descriptors(thread uint32) ([]int, error) {
+	type result struct {
+		held []int
+		err  error
+	}
+	device := f.fs.cfg.Device()
+	inode := f.current().ID
+	r := inspectWithin(func() *result {
+		held, err := inspect(thread, device, inode)
+		return &result{held, err}
+	})
+	if r == nil {
+		return nil, errors.New("timed out inspecting the writing process")
+	}
+	if r.err != nil {
+		return nil, fmt.Errorf("process %d: %w", thread, r.err)
+	}
+	return r.held, nil
+}
+
+func inspect(thread uint32, device string, inode uint64) ([]int, error) {
 	// In this order, a kill between the two calls is not mistaken for a close.
-	descriptors, countErr := process.WriteDescriptors(thread, device, inode)
+	held, listErr := process.WriteDescriptors(thread, device, inode)
 	switch exiting, killed, err := process.Exit(thread); {
 	case killed:
-		return 0, errKilled
+		return nil, errKilled
 	case exiting || err != nil:
-		return 0, err
+		return nil, err
 	}
-	return descriptors, countErr
+	return held, listErr
+}
+
+// dead returns the writers that were killed or have vanished without a close.
+func dead(writers []*writer) []*writer {
+	if len(writers) == 0 {
+		return nil
+	}
+	writers = slices.Clone(writers)
+	return inspectWithin(func() []*writer {
+		return slices.DeleteFunc(writers, func(w *writer) bool {
+			_, killed, err := process.Exit(w.Process)
+			return !killed && !process.Gone(err)
+		})
+	})
 }

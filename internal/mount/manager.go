@@ -33,8 +33,9 @@ import (
 // suspendTimeout limits the wait for a session's in-flight requests during a handover.
 const suspendTimeout = 10 * time.Second
 
-// drainTimeout limits the wait for unsaved files at shutdown. It leaves the node time to leave the
-// cluster within the 30 s after which the process exits by force.
+// drainTimeout limits the wait at shutdown for running uploads and, if a mount ends, for its open
+// files. It leaves the node time to leave the cluster within the 30 s after which the process exits
+// by force.
 const drainTimeout = 20 * time.Second
 
 // A Backend connects mounts to the cache.
@@ -350,16 +351,22 @@ func (mgr *Manager) Stop() {
 func (mgr *Manager) stop(m *Mount) {
 	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
+	if mgr.survivesExit(m) {
+		if err := m.Session.AwaitUploads(ctx); err != nil {
+			mgr.log.Warn("the next process will repeat an upload", "dir", m.Dir, "error", err)
+		}
+	}
+	if mgr.survivesExit(m) { // the keeper may have exited meanwhile
+		if m.Options.Writable {
+			mgr.handOver(m)
+		}
+		return
+	}
 	if err := m.Session.Drain(ctx); err != nil {
-		mgr.log.Error("stopping a mount with unsaved changes", "dir", m.Dir, "error", err)
+		mgr.log.Error("ending a mount with unsaved changes", "dir", m.Dir, "error", err)
 	}
-	switch {
-	case !mgr.survivesExit(m):
-		m.cancel()
-		<-m.done
-	case m.Options.Writable:
-		mgr.handOver(m)
-	}
+	m.cancel()
+	<-m.done
 }
 
 // Close hands the remaining mounts to the keeper and waits for all sessions to end.

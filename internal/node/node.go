@@ -101,6 +101,9 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error {
 		defer stopCluster()
 		n.mounts.Resume(mountCtx)
+		if n.mounts.Resuming() == 0 {
+			go n.removeOrphans() // an unresponsive disk must not delay the shutdown
+		}
 		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()
@@ -147,6 +150,17 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.log.Info("node stopped", "name", n.name, "id", n.id)
 	return nil
+}
+
+// removeOrphans deletes the staging files of mounts that ended with a previous process.
+func (n *Node) removeOrphans() {
+	removed, err := n.staging.RemoveOrphans()
+	if removed > 0 {
+		n.log.Warn("removed files that were being written when their mount ended", "files", removed)
+	}
+	if err != nil {
+		n.log.Warn("cannot remove unused staging files", "error", err)
+	}
 }
 
 // supervise runs a component and treats a return before ctx is done as a failure.

@@ -66,12 +66,12 @@ func Exit(thread uint32) (exiting, killed bool, err error) {
 	return true, unix.WaitStatus(code).Signaled(), err
 }
 
-// WriteDescriptors counts a thread's writable descriptors of the file with the given "major:minor"
+// WriteDescriptors returns a thread's writable descriptors of the file with the given "major:minor"
 // device and inode number. It causes no FUSE request.
-func WriteDescriptors(thread uint32, device string, inode uint64) (count int, err error) {
+func WriteDescriptors(thread uint32, device string, inode uint64) (descriptors []int, err error) {
 	dir, err := os.Open(procPath(thread, "fd"))
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer dir.Close()
 	names, err := dir.Readdirnames(0)
@@ -82,8 +82,9 @@ func WriteDescriptors(thread uint32, device string, inode uint64) (count int, er
 		if unix.Fstatat(fd, name, &link, unix.AT_SYMLINK_NOFOLLOW) == nil && link.Mode&unix.S_IWUSR != 0 &&
 			unix.Statx(fd, name, unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &file) == nil &&
 			file.Ino == inode && fmt.Sprintf("%d:%d", file.Dev_major, file.Dev_minor) == device {
-			count++
+			number, _ := strconv.Atoi(name) // all names are numbers
+			descriptors = append(descriptors, number)
 		}
 	}
-	return count, err
+	return descriptors, err
 }

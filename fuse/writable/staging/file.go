@@ -35,9 +35,10 @@ type File struct {
 	area   *Area
 	tenant string
 	file   *os.File
+	id     ID // set by Persist and Restore
 	size   int64
 	dirty  int64 // bytes written since the last writeback
-	frozen bool  // file may have a name, so changes require a copy
+	frozen bool  // Keep may have named file, so changes require a copy
 
 	syncErr error // kept, because the kernel reports a failed writeback only once
 }
@@ -79,6 +80,9 @@ func (f *File) prepare(ctx context.Context, size, n int64) error {
 	if _, err = old.Seek(0, io.SeekStart); err == nil {
 		_, err = io.CopyN(f.file, old, retained) // shares extents on XFS and Btrfs
 	}
+	if err == nil {
+		err = f.moveID()
+	}
 	f.syncErr = errors.Join(f.syncErr, err) // a partial copy must never be stored
 	return err
 }
@@ -104,6 +108,25 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return f.syncErr
+}
+
+// CopyFrom gives a new file the content of src. Unlike Write, it does not notify the Observer.
+func (f *File) CopyFrom(ctx context.Context, src *File) error {
+	if src.syncErr != nil {
+		return src.syncErr
+	}
+	if err := f.prepare(ctx, src.size, src.size); err != nil {
+		return err
+	}
+	if _, err := src.file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	if _, err := io.CopyN(f.file, src.file, src.size); err != nil {
+		return err
+	}
+	// This reports a failed writeback, after which the copy may have read wrong data.
+	src.syncErr = unix.SyncFileRange(int(src.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
+	return src.syncErr
 }
 
 // Truncate sets the size. After an error the content is undefined.
@@ -145,9 +168,8 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
 	if _, err := f.file.WriteAt(trailer, f.size); err != nil {
 		return err
 	}
-	source := fmt.Sprint("/proc/self/fd/", f.file.Fd())
-	if err := unix.Linkat(unix.AT_FDCWD, source, unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW); err != nil {
-		return fmt.Errorf("link %s: %w", name, err)
+	if err := link(f.file, name); err != nil {
+		return err
 	}
 	return errors.Join(f.sync(), f.area.Sync(filepath.Dir(name)))
 }
@@ -176,5 +198,8 @@ func (f *File) Close() {
 	}
 	f.area.Charge(f.tenant, -f.size)
 	f.size = 0
+	if f.id != 0 {
+		_ = os.Remove(f.area.path(f.id)) // RemoveOrphans tries again
+	}
 	_ = f.file.Close() // the content is synced or no longer needed
 }

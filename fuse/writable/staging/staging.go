@@ -1,7 +1,7 @@
 // Package staging holds the content of files that are being written.
 //
-// Staging files have no name, so the cache cannot evict them and a crash leaves none behind.
-// [File.Keep] makes one permanent.
+// A new staging file has no name, so a crash does not leave it behind. [File.Persist] lets it outlast
+// the process, and [File.Keep] makes its current content permanent.
 package staging
 
 import (

@@ -1,8 +1,13 @@
 package staging
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 )
@@ -57,5 +62,61 @@ func TestDefaultQuotaLeavesSpaceForOthers(t *testing.T) {
 		if err := area.reserve(t.Context(), tenant, 1, 1); !errors.Is(err, want) {
 			t.Errorf("tenant %q: error = %v, want %v", tenant, err, want)
 		}
+	}
+}
+
+// Random changes, copies and restarts must give the content that a byte slice has.
+func TestRestore(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	area := &Area{Dir: t.TempDir(), Fsync: func(*os.File) error { return nil }}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	f, err := area.Create("")
+	check(err)
+	id, err := f.Persist()
+	check(err)
+	var want []byte
+	kept := make(map[string]string)
+	for step := range 300 {
+		switch rng.IntN(4) {
+		case 0:
+			data := fmt.Append(nil, step)
+			check(f.Write(t.Context(), data, int64(len(want))))
+			want = append(want, data...)
+		case 1:
+			want = want[:rng.IntN(len(want)+1)]
+			check(f.Truncate(t.Context(), int64(len(want))))
+		case 2:
+			name := filepath.Join(area.Dir, fmt.Sprint(step))
+			check(f.Keep(t.Context(), name, []byte("trailer")))
+			kept[name] = string(want) + "trailer"
+		case 3:
+			f.Detach()
+			f, err = area.Create("")
+			check(err)
+			check(f.Restore(id, int64(len(want))))
+		}
+		got, err := io.ReadAll(io.NewSectionReader(f, 0, f.Size()))
+		if err != nil || !bytes.Equal(got, want) || area.Stats.Bytes.Load() != f.Size() {
+			t.Fatalf("step %d: content = %q, %v; want %q; %d bytes charged", step, got, err, want, area.Stats.Bytes.Load())
+		}
+		if removed, err := area.RemoveOrphans(); removed != 0 || err != nil {
+			t.Fatalf("step %d: removed %d files in use: %v", step, removed, err)
+		}
+	}
+	for name, want := range kept {
+		if got, err := os.ReadFile(name); string(got) != want {
+			t.Errorf("%s = %q, %v; want %q", name, got, err, want)
+		}
+	}
+	f.Detach()
+	if removed, err := area.RemoveOrphans(); removed != 1 || err != nil {
+		t.Errorf("removed %d orphans, want 1: %v", removed, err)
 	}
 }

@@ -1,0 +1,329 @@
+package e2e_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+// restart kills the first node and starts it again.
+func (w writeTest) restart() {
+	w.Helper()
+	w.ok(w.c.Nodes[0].Crash())
+	w.ok(w.c.Nodes[0].Start())
+}
+
+// upgrade stops the first node in an orderly way and starts it again.
+func (w writeTest) upgrade() {
+	w.Helper()
+	w.ok(w.c.Nodes[0].Stop())
+	w.ok(w.c.Nodes[0].Start())
+}
+
+func (w writeTest) stagingFiles() []string {
+	names, err := filepath.Glob(w.c.Nodes[0].CacheDir + "/open/*")
+	w.ok(err)
+	return names
+}
+
+func (w writeTest) wantNoStagingFiles() {
+	w.Helper()
+	eventually(w.T, time.Minute, "staging files are removed", func() (bool, string) {
+		names := w.stagingFiles()
+		return len(names) == 0, fmt.Sprint(names)
+	})
+}
+
+// python runs a program in the first mount.
+func (w writeTest) python(program string) error {
+	_, err := command(w.T, 2*time.Minute, "python3", "-c", fmt.Sprintf("import os; os.chdir(%q)\n%s", w.a, program))
+	return err
+}
+
+// pausedAt runs a program, and calls during while the program is in pause(). The descriptors belong to
+// a child, because this process would close its copies when it starts a daemon, and that needs one.
+func (w writeTest) pausedAt(program string, during func()) error {
+	w.Helper()
+	marker := w.TempDir() + "/paused"
+	result := make(chan error, 1)
+	go func() {
+		result <- w.python(fmt.Sprintf(`import time
+def pause():
+    open(%[1]q, "w").close()
+    while os.path.exists(%[1]q): time.sleep(0.01)
+%s`, marker, program))
+	}()
+	eventually(w.T, time.Minute, "the program pauses", func() (bool, string) {
+		_, err := os.Stat(marker)
+		return err == nil || len(result) > 0, ""
+	})
+	if len(result) > 0 {
+		w.Fatalf("the program exited early: %v", <-result)
+	}
+	during()
+	w.ok(os.Remove(marker))
+	return <-result
+}
+
+func TestOpenFiles(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	for name, test := range map[string]func(writeTest){
+		"shared": testSharedFiles, "locks": testLocks, "logs": testLogsAtKill, "sync": testSynchronousWrites,
+		"restart": testOpenFilesAtRestart,
+	} {
+		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
+		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
+	}
+	for name, test := range map[string]func(writeTest){
+		"periodic": testPeriodicLog, "shared-failure": testFailedStoreOfSharedFile, "lost-disk": testLostStagingFile,
+		"lost-response": testStoreWithLostResponse,
+	} {
+		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
+	}
+}
+
+// SEMANTICS D20: The processes of one mount share a file and its flock and fcntl locks, as on a local
+// disk. A killed writer does not discard the changes of one that goes on to close the file.
+func testSharedFiles(w writeTest) {
+	w.ok(w.python(`f = open("inherited", "wb", buffering=0)
+f.write(b"parent ")
+if os.fork() == 0:
+    f.write(b"child ")
+    os.kill(os.getpid(), 9)
+os.wait()
+f.write(b"parent")
+f.close()`))
+	w.want("inherited", "parent child parent")
+	w.ok(w.shell(`exec 3<>opened; printf first >&3; sh -c 'exec 3<>opened; printf F >&3; kill -KILL $$'; true`))
+	w.want("opened", "First")
+	w.ok(w.shell(`for rank in 1 2 3 4; do (for i in $(seq 50); do printf x; done >>ranks) & done; wait`))
+	w.want("ranks", strings.Repeat("x", 200))
+
+	w.save(w.a+"checkpoint", "good")
+	if w.shell(`exec 3>checkpoint; printf partial >&3; touch checkpoint; kill -KILL $$`) == nil {
+		w.Error("the writer was not killed")
+	}
+	w.want("checkpoint", "good")
+}
+
+func testLocks(w writeTest) {
+	w.ok(w.python(`import fcntl, sqlite3
+def rank():
+    for _ in range(3):
+        with open("lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            with open("count") as f: count = int(f.read())
+            with open("count", "w") as f: f.write(str(count + 1))
+        with sqlite3.connect("db", timeout=100) as db: db.execute("insert into t values (1)")
+with open("count", "w") as f: f.write("0")
+db = sqlite3.connect("db")
+db.execute("create table t (x)")
+db.close()
+for _ in range(3):
+    if os.fork() == 0:
+        rank()
+        os._exit(0)
+assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
+	w.want("count", "9")
+	w.ok(w.python(fmt.Sprintf(`import sqlite3
+assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
+}
+
+// SEMANTICS D21: A log is also stored every 10 s and when a writer is killed. A file is a log once a
+// process appends to it with O_APPEND, or writes text to it as its standard output or error.
+func testLogsAtKill(w writeTest) {
+	for i, script := range []string{
+		`exec 3>>log; echo %d >&3; kill -KILL $$`,
+		`exec >log; echo %d; kill -KILL $$`,
+		`exec 2>log 3>&2; /bin/echo %d >&2; kill -KILL $$`,
+		`exec python3 -c 'import os; print(%d, flush=True); os.abort()' >log`,
+		`exec python3 -c 'import os, subprocess
+subprocess.run("echo %d; kill -KILL $$", shell=True, stdout=open("log", "w")); os.abort()'`,
+	} {
+		if w.shell(fmt.Sprintf(script, i)) == nil {
+			w.Errorf("%s succeeded", script)
+		}
+		w.want("log", fmt.Sprintln(i))
+	}
+	w.ok(w.shell(`python3 -uc 'import multiprocessing, os
+def work(_): os.write(1, b"x")
+with multiprocessing.get_context("fork").Pool(4) as pool: pool.map(work, range(8), 1)
+print("done")' >log`))
+	w.want("log", "xxxxxxxxdone\n")
+
+	if w.shell(`exec >log; head -c 10 /dev/zero; kill -KILL $$`) == nil { // binary output
+		w.Error("the writer was not killed")
+	}
+	w.want("log", "xxxxxxxxdone\n")
+}
+
+// A log reaches the bucket while it is open, and its writer does not wait for the upload.
+func testPeriodicLog(w writeTest) {
+	log, err := os.OpenFile(w.a+"log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	w.ok(err)
+	defer log.Close()
+	checkpoint := w.create(w.a+"checkpoint", "partial")
+	reached := make(chan struct{})
+	release := make(chan struct{})
+	w.faultWrites(func(n int64, _ string) *origin.Fault {
+		if n > 1 {
+			return nil
+		}
+		close(reached)
+		return &origin.Fault{Hang: release}
+	})
+	_, err = log.WriteString("first")
+	w.ok(err)
+	select {
+	case <-reached:
+	case <-time.After(time.Minute):
+		w.Fatal("the log was not stored")
+	}
+	_, err = log.WriteString(" second")
+	w.ok(err)
+	close(release)
+	eventually(w.T, time.Minute, "the log is stored", func() (bool, string) { return w.stored("log") == "first", "" })
+	if got := w.stored("checkpoint"); got != absent {
+		w.Errorf("an open checkpoint was stored as %q", got)
+	}
+	w.ok(errors.Join(log.Close(), checkpoint.Close()))
+	w.want("log", "first second")
+}
+
+// SEMANTICS D22: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before it returns.
+func testSynchronousWrites(w writeTest) {
+	err := w.python(`def create(name, flags): return os.open(name, os.O_WRONLY|os.O_CREAT|flags)
+os.write(create("sync", os.O_SYNC), b"data")
+os.write(create("dsync", os.O_DSYNC), b"data")
+os.pwritev(create("rwf", 0), [b"data"], 0, os.RWF_DSYNC)
+os.kill(os.getpid(), 9)`)
+	if err == nil {
+		w.Error("the writer was not killed")
+	}
+	for _, name := range []string{"sync", "dsync", "rwf"} {
+		w.want(name, "data")
+	}
+}
+
+func testOpenFilesAtRestart(w writeTest) {
+	w.save(w.a+"checkpoint", "good")
+	err := w.pausedAt(`import fcntl, tempfile
+files = [open(name, mode, buffering=0) for name, mode in [("new", "wb"), ("log", "ab"), ("synced", "wb")]]
+temp = tempfile.TemporaryFile(dir=".", buffering=0)
+checkpoint = open("checkpoint", "wb", buffering=0)
+for f in files + [temp, checkpoint]: f.write(b"before")
+os.fsync(files[2].fileno())
+fcntl.flock(files[0], fcntl.LOCK_EX)
+fcntl.lockf(files[2], fcntl.LOCK_EX)
+pause()
+for name, lock in ("new", fcntl.flock), ("synced", fcntl.lockf):
+    if os.fork() == 0:
+        try: lock(open(name, "r+"), fcntl.LOCK_EX|fcntl.LOCK_NB)
+        except BlockingIOError: os._exit(0)
+        os._exit(1)
+    assert os.wait()[1] == 0, name + " is not locked"
+assert os.pread(temp.fileno(), 9, 0) == b"before"
+for f in files:
+    f.write(b" after")
+    f.close()
+os.kill(os.getpid(), 9)`, func() {
+		w.restart()
+		w.upgrade()
+		if output := w.c.Nodes[0].Proc.Output(); strings.Contains(output, "discarded") {
+			w.Error(output)
+		}
+	})
+	if !strings.Contains(fmt.Sprint(err), "signal: killed") {
+		w.Errorf("the program ended with %v", err)
+	}
+	for _, name := range []string{"new", "log", "synced"} {
+		w.want(name, "before after")
+	}
+	w.want("checkpoint", "good")
+	w.wantFailure("")
+	w.wantNoStagingFiles()
+}
+
+// One writer's failed close does not take the file from the others.
+func testFailedStoreOfSharedFile(w writeTest) {
+	f := w.create(w.a+"f", "first")
+	w.refuse("f")
+	if w.python(`f = open("f", "r+"); f.write("F"); f.close()`) == nil {
+		w.Error("a refused close succeeded")
+	}
+	w.wantFailure("f")
+	w.c.Origin.SetFault(nil)
+	w.ok(f.Close())
+	w.want("f", "First")
+	w.wantFailure("")
+}
+
+func testLostStagingFile(w writeTest) {
+	w.save(w.a+"f", "good")
+	err := w.pausedAt(`import errno
+fd = os.open("f", os.O_WRONLY|os.O_TRUNC)
+os.write(fd, b"lost")
+pause()
+try: exit(f"close returned {os.close(fd)}")
+except OSError as e: assert e.errno == errno.EIO, e`, func() {
+		w.ok(w.c.Nodes[0].Crash())
+		for _, name := range w.stagingFiles() {
+			w.ok(os.Truncate(name, 1))
+		}
+		w.ok(w.c.Nodes[0].Start())
+	})
+	w.ok(err)
+	w.want("f", "good")
+	w.wantFailure("f")
+	w.wantNoStagingFiles()
+}
+
+// The origin has the content of a store that seemed to fail, and the file has changed since.
+func testStoreWithLostResponse(w writeTest) {
+	log, err := os.OpenFile(w.a+"log", os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	w.ok(err)
+	defer log.Close()
+	_, err = log.WriteString("first")
+	w.ok(err)
+	w.refuse("log")
+	w.fails(log.Sync(), syscall.EIO)
+	w.c.Origin.SetFault(nil)
+	w.save(w.b+"log", "first")
+	_, err = log.WriteString(" second")
+	w.ok(errors.Join(err, log.Close()))
+	w.want("log", "first second")
+	w.wantFailure("")
+}
+
+// Without a keeper, open files end with the daemon.
+func TestOpenFilesWithoutKeeper(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}))
+	n := w.c.Nodes[0]
+	const program = `f = open(%q, %q, buffering=0)
+f.write(b"data")
+pause()
+os._exit(0)`
+	w.ok(w.pausedAt(fmt.Sprintf(program, "log", "ab"), func() { w.ok(n.Stop()) }))
+	if got := w.stored("log"); got != "data" {
+		t.Errorf("log = %q after a shutdown", got)
+	}
+	if names := w.stagingFiles(); len(names) > 0 {
+		t.Errorf("a shutdown left %q", names)
+	}
+	w.ok(n.Start())
+	w.a = mountOn(t, n, bucketURI+w.prefix, w.flags...) + "/"
+	w.ok(w.pausedAt(fmt.Sprintf(program, "checkpoint", "wb"), func() { w.ok(n.Kill()) }))
+	if names := w.stagingFiles(); len(names) != 1 {
+		t.Errorf("staging files = %q, want one", names)
+	}
+	w.ok(n.Start())
+	w.wantNoStagingFiles()
+}

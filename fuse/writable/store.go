@@ -1,0 +1,219 @@
+package writable
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+
+	"github.com/shardwell/shardwell/fuse/writable/staging"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// A checksum identifies the content of a file.
+type checksum = [sha256.Size]byte
+
+// An attempt describes the content of a store whose outcome is unknown, because the daemon was
+// killed or the response was lost. The zero value describes none.
+type attempt struct {
+	Size int64
+	Sum  checksum
+}
+
+func checksumOf(f *staging.File) (checksum, error) {
+	hash := sha256.New()
+	_, err := io.CopyN(hash, io.NewSectionReader(f, 0, f.Size()), f.Size())
+	return checksum(hash.Sum(nil)), err
+}
+
+// commit stores the changes, if any. If that fails, it discards them, unless another writer or the
+// periodic store of a log will try again. It requires FS.paths.
+func (f file) commit() error {
+	err := f.settle()
+	s := f.current()
+	if s.Failed {
+		return errDiscarded
+	}
+	if !s.unsaved() {
+		return nil
+	}
+	if err == nil && s.Overwrites { // the failure may be newer than the change
+		err = f.fs.checkKey(s.key)
+	}
+	if err == nil {
+		err = f.storeAs(s.info())
+	}
+	if err == nil || f.fs.stopped() {
+		return err
+	}
+	willRetry := s.Log || len(f.writers) > 1
+	if !willRetry || !isFailure(err) {
+		return f.discard(err)
+	}
+	f.fs.nodes.addFailure(s)
+	f.setAllStakes(author)
+	return err
+}
+
+// storeAs replaces target, whose ETag is empty if it does not exist, with the staging file. The
+// node takes the key of target. It requires FS.paths.
+func (f file) storeAs(target objstore.Info) error {
+	earlier := f.current().Attempt
+	f.update(func(s *state) { s.Storing = true })
+	info, err := f.fs.put(f.staged, target, earlier)
+	if err != nil {
+		return err
+	}
+	f.setStored(info, target)
+	f.setAllStakes(noStake)
+	f.fs.clearSuperseded(f.current().Program, info.Size)
+	return nil
+}
+
+// setStored records that the node's content is now the object info, which has overwritten replaced.
+func (f file) setStored(info, replaced objstore.Info) {
+	f.closeReader()
+	f.fs.recordStore(f.node, f.current().Changes, info, replaced)
+}
+
+// recordStore records that info has the content of n after the given number of changes.
+func (f *FS) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
+	f.nodes.update(n, func(s *state) {
+		s.key = info.Key
+		s.adopt(info)
+		s.Attached = true
+		s.Dirty = s.Changes != changes
+		s.Overwrites = false
+		s.Storing = false
+	})
+	f.nodes.lost.Remove(info.Key)
+	f.clearKey(info.Key)
+	if replaced.ETag != "" && replaced.ETag != info.ETag {
+		f.cfg.Backend.Removed(replaced)
+	}
+}
+
+// adopt makes info the version that the next store replaces.
+func (s *state) adopt(info objstore.Info) {
+	s.version = info.ETag
+	s.StoredSize = info.Size
+	s.Attempt = attempt{}
+}
+
+// put replaces target with content. An object that differs from target is no conflict if it has the
+// same content, or that of an earlier attempt.
+func (f *FS) put(content *staging.File, target objstore.Info, earlier attempt) (info objstore.Info, err error) {
+	err = content.Upload(func() error {
+		if target.ETag == "" {
+			if err := f.origin.checkParent(f.ctx, target.Key); err != nil {
+				return fmt.Errorf("directory of %q: %w", target.Key, err)
+			}
+		}
+		info, err = f.cfg.Backend.Store(f.ctx, content, target.Key, target.ETag)
+		if errors.Is(err, objstore.ErrChanged) {
+			info, err = f.resolveConflict(content, target.Key, earlier, err)
+		}
+		return err
+	})
+	return info, err
+}
+
+// resolveConflict returns conflict unless the object at key is one that put accepts.
+func (f *FS) resolveConflict(content *staging.File, key string, earlier attempt, conflict error) (objstore.Info, error) {
+	found, err := f.findObject(key)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	isEarlier, err := found.isResultOf(earlier)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	if isEarlier {
+		return f.cfg.Backend.Store(f.ctx, content, key, found.ETag)
+	}
+	if found.ETag == "" || found.Size != content.Size() {
+		return objstore.Info{}, conflict
+	}
+	want, wantErr := checksumOf(content)
+	got, gotErr := found.checksum()
+	if err := errors.Join(wantErr, gotErr); err != nil {
+		return objstore.Info{}, err
+	}
+	if got != want {
+		return objstore.Info{}, conflict
+	}
+	return found.Info, nil
+}
+
+// rememberAttempt saves the checksum of a store with an unknown outcome, before the content changes.
+func (f file) rememberAttempt() error {
+	if !f.current().Storing {
+		return nil
+	}
+	sum, err := checksumOf(f.staged)
+	if err != nil {
+		return err
+	}
+	f.update(func(s *state) {
+		s.Attempt = attempt{f.staged.Size(), sum}
+		s.Storing = false
+	})
+	return nil
+}
+
+// settle brings the node's version up to date with its own stores. It waits for the periodic store
+// of a log, and checks whether an earlier attempt has succeeded.
+func (f file) settle() error {
+	f.awaitUpload()
+	return f.fs.checkAttempt(f.node)
+}
+
+func (f *FS) checkAttempt(n *node) error {
+	s := f.nodes.state(n)
+	if s.Attempt == (attempt{}) || !s.unsaved() {
+		return nil
+	}
+	found, err := f.findObject(s.key)
+	if err != nil {
+		return err
+	}
+	succeeded, err := found.isResultOf(s.Attempt)
+	if succeeded {
+		f.nodes.update(n, func(s *state) { s.adopt(found.Info) })
+	}
+	return err
+}
+
+// A foundObject is the current object at a key. Its ETag is empty if there is none.
+type foundObject struct {
+	objstore.Info
+	checksum func() (checksum, error) // reads the object once
+}
+
+func (f *FS) findObject(key string) (foundObject, error) {
+	info, _, err := f.cfg.Metadata.Head(f.ctx, f.origin.query(), key)
+	if errors.Is(err, objstore.ErrNotExist) {
+		return foundObject{}, nil
+	}
+	info.Key = key
+	read := func() (checksum, error) {
+		hash := sha256.New()
+		object := file{&node{state: state{key: key}}, f}
+		object.state.adopt(info)
+		err := object.copyStored(info.Size, func(data []byte, _ int64) error {
+			_, err := hash.Write(data)
+			return err
+		})
+		return checksum(hash.Sum(nil)), err
+	}
+	return foundObject{info, sync.OnceValues(read)}, err
+}
+
+func (o foundObject) isResultOf(a attempt) (bool, error) {
+	if a == (attempt{}) || o.ETag == "" || o.Size != a.Size {
+		return false, nil
+	}
+	sum, err := o.checksum()
+	return err == nil && sum == a.Sum, err
+}
