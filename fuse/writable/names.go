@@ -148,7 +148,7 @@ func (f *FS) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.S
 		_ = file{n, f}.settle() // an outdated version fails the deletion
 		s := f.nodes.state(n)
 		if s.version != "" {
-			if err := f.checkDelete(h.Pid); err != nil {
+			if err := f.checkDelete(h.Pid, key); err != nil {
 				return err
 			}
 		}
@@ -166,7 +166,7 @@ func (f *FS) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) gofuse.St
 		if err := f.checkEmpty(key + "/"); err != nil {
 			return err
 		}
-		if err := f.checkDelete(h.Pid); err != nil {
+		if err := f.checkDelete(h.Pid, key); err != nil {
 			return err
 		}
 		err := f.removeFrom(h.NodeId, func(w objstore.Namespace) error { return w.RemoveDir(f.ctx, key+"/") })

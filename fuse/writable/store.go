@@ -67,7 +67,6 @@ func (f file) storeAs(target objstore.Info) error {
 	}
 	f.setStored(info, target)
 	f.setAllStakes(noStake)
-	f.fs.clearSuperseded(f.current().Program, info.Size)
 	return nil
 }
 
@@ -88,7 +87,11 @@ func (f *FS) recordStore(n *node, changes uint64, info, replaced objstore.Info) 
 		s.Storing = false
 	})
 	f.nodes.lost.Remove(info.Key)
-	f.clearKey(info.Key)
+	stored := f.nodes.state(n)
+	if stored.Log {
+		stored.Writer = 0 // a log is no sign that its job has saved a checkpoint
+	}
+	f.noteStored(stored)
 	if replaced.ETag != "" && replaced.ETag != info.ETag {
 		f.cfg.Backend.Removed(replaced)
 	}

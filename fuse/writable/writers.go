@@ -6,13 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"syscall"
-	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable/process"
 )
-
-// inspectTimeout bounds reads of /proc, which can wait for the very request that is being served.
-const inspectTimeout = 10 * time.Second
 
 var errKilled = errors.New("the writing process was killed")
 
@@ -286,7 +282,7 @@ func (f file) descriptors(thread uint32) ([]int, error) {
 	}
 	device := f.fs.cfg.Device()
 	inode := f.current().ID
-	r := inspectWithin(func() *result {
+	r := process.Within(func() *result {
 		held, err := inspect(thread, device, inode)
 		return &result{held, err}
 	})
@@ -317,7 +313,7 @@ func dead(writers []*writer) []*writer {
 		return nil
 	}
 	writers = slices.Clone(writers)
-	return inspectWithin(func() []*writer {
+	return process.Within(func() []*writer {
 		return slices.DeleteFunc(writers, func(w *writer) bool {
 			_, killed, err := process.Exit(w.Process)
 			return !killed && !process.Gone(err)
