@@ -237,9 +237,6 @@ for f in files:
 os.kill(os.getpid(), 9)`, func() {
 		w.restart()
 		w.upgrade()
-		if output := w.c.Nodes[0].Proc.Output(); strings.Contains(output, "discarded") {
-			w.Error(output)
-		}
 	})
 	if !strings.Contains(fmt.Sprint(err), "signal: killed") {
 		w.Errorf("the program ended with %v", err)

@@ -101,9 +101,7 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error {
 		defer stopCluster()
 		n.mounts.Resume(mountCtx)
-		if n.mounts.Resuming() == 0 {
-			go n.removeOrphans() // an unresponsive disk must not delay the shutdown
-		}
+		go n.removeOrphans(mountCtx) // an unresponsive disk must not delay the shutdown
 		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()
@@ -153,12 +151,12 @@ func (n *Node) Run(ctx context.Context) error {
 }
 
 // removeOrphans deletes the staging files of mounts that ended with a previous process.
-func (n *Node) removeOrphans() {
-	removed, err := n.staging.RemoveOrphans()
+func (n *Node) removeOrphans(ctx context.Context) {
+	removed, err := n.staging.RemoveOrphans(ctx)
 	if removed > 0 {
 		n.log.Warn("removed files that were being written when their mount ended", "files", removed)
 	}
-	if err != nil {
+	if err != nil && ctx.Err() == nil {
 		n.log.Warn("cannot remove unused staging files", "error", err)
 	}
 }

@@ -1,6 +1,7 @@
 package staging
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -115,15 +116,16 @@ func (f *File) Detach() {
 }
 
 // RemoveOrphans deletes the persistent files that no process uses, and returns their number. It must
-// not run before all files that are still needed have been restored.
-func (a *Area) RemoveOrphans() (removed int, err error) {
+// not start before all files that are still needed have been restored, and ctx must be done before
+// any is detached.
+func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	dir := filepath.Join(a.Dir, openDirName)
 	entries, err := os.ReadDir(dir)
 	if a.Dir == "" || errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
 	for _, e := range entries {
-		switch removeErr := removeUnlocked(filepath.Join(dir, e.Name())); {
+		switch removeErr := removeUnlocked(ctx, filepath.Join(dir, e.Name())); {
 		case removeErr == nil:
 			removed++
 		case !errors.Is(removeErr, unix.EWOULDBLOCK) && !errors.Is(removeErr, fs.ErrNotExist):
@@ -133,13 +135,16 @@ func (a *Area) RemoveOrphans() (removed int, err error) {
 	return removed, err
 }
 
-func removeUnlocked(name string) error {
+func removeUnlocked(ctx context.Context, name string) error {
 	file, err := os.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
 	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil { // the file may be unlocked because it was detached
 		return err
 	}
 	opened, err := file.Stat()

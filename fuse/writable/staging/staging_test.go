@@ -2,6 +2,7 @@ package staging
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -106,7 +107,7 @@ func TestRestore(t *testing.T) {
 		if err != nil || !bytes.Equal(got, want) || area.Stats.Bytes.Load() != f.Size() {
 			t.Fatalf("step %d: content = %q, %v; want %q; %d bytes charged", step, got, err, want, area.Stats.Bytes.Load())
 		}
-		if removed, err := area.RemoveOrphans(); removed != 0 || err != nil {
+		if removed, err := area.RemoveOrphans(t.Context()); removed != 0 || err != nil {
 			t.Fatalf("step %d: removed %d files in use: %v", step, removed, err)
 		}
 	}
@@ -116,7 +117,12 @@ func TestRestore(t *testing.T) {
 		}
 	}
 	f.Detach()
-	if removed, err := area.RemoveOrphans(); removed != 1 || err != nil {
+	stopping, cancel := context.WithCancel(t.Context())
+	cancel()
+	if removed, _ := area.RemoveOrphans(stopping); removed != 0 {
+		t.Error("a stopping process removed a file that it had detached")
+	}
+	if removed, err := area.RemoveOrphans(t.Context()); removed != 1 || err != nil {
 		t.Errorf("removed %d orphans, want 1: %v", removed, err)
 	}
 }
