@@ -91,7 +91,7 @@ func TestOpenFiles(t *testing.T) {
 }
 
 // SEMANTICS D20: The processes of one mount share a file and its flock and fcntl locks, as on a local
-// disk. A killed writer does not discard the changes of one that goes on to close the file.
+// disk. A killed writer does not discard the data of one that goes on to close the file.
 func testSharedFiles(w writeTest) {
 	w.ok(w.python(`f = open("inherited", "wb", buffering=0)
 f.write(b"parent ")

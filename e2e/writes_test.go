@@ -205,7 +205,7 @@ func testCloseToOpen(w writeTest) {
 }
 
 // SEMANTICS D3: Except for logs (D21), a failed write or upload, or the death of all processes that
-// changed a file, never stores a partial file. The object keeps the content of a close, fsync or
+// wrote to a file, never stores a partial file. The object keeps the content of a close, fsync or
 // rename.
 func testKilledWriter(w writeTest) {
 	w.save(w.a+"f", "good")

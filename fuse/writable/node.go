@@ -228,10 +228,10 @@ func (f file) truncate(w *writer, thread uint32, size uint64) error {
 		f.setAllStakes(noStake)
 		f.update(func(s *state) { s.Log = false })
 	}
-	if w == nil {
-		f.setAllStakes(author)
-	} else {
-		f.setStake(w, author)
+	for _, other := range f.writers {
+		if other == w || w == nil { // without a handle, the caller leaves the store to the writers
+			f.setStake(other, max(other.Stake, truncator))
+		}
 	}
 	return f.modify(int64(size), func(s *staging.File) error { return s.Truncate(f.fs.ctx, int64(size)) })
 }

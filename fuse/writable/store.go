@@ -52,7 +52,9 @@ func (f file) commit() error {
 		return f.discard(err)
 	}
 	f.fs.nodes.addFailure(s)
-	f.setAllStakes(author)
+	for _, w := range f.writers {
+		f.setStake(w, max(w.Stake, truncator)) // so that its close tries again
+	}
 	return err
 }
 

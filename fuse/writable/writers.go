@@ -20,13 +20,15 @@ const (
 	heir        // inherited a descriptor and wrote to it
 )
 
-// A stake is a writer's part in the changes that are not stored.
+// A stake is a writer's part in the changes that are not stored. An opener takes over the stake of
+// an heir that leaves, if that is greater.
 type stake uint8
 
 const (
 	noStake   stake = iota
-	bystander       // made no change, but shares its handle with a killed author
-	author          // made a change, or opened the handle of an heir that did
+	bystander       // relied on an author that was killed
+	truncator       // only created the file or set its size
+	author          // wrote data
 )
 
 // A writerState is the saved part of a writer. Its layout is part of handover.LayoutVersion.
@@ -192,7 +194,7 @@ func (f file) closeWriter(w *writer) error {
 	var err error
 	s := f.current()
 	switch {
-	case s.Log || f.hasAuthor(w.Handle):
+	case s.Log || f.wasChangedThrough(w.Handle):
 		err = f.commit()
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
 		err = errKilled
@@ -204,8 +206,8 @@ func (f file) closeWriter(w *writer) error {
 	return f.conclude(err)
 }
 
-func (f file) hasAuthor(handle uint64) bool {
-	return f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Stake == author }) != nil
+func (f file) wasChangedThrough(handle uint64) bool {
+	return f.findWriter(func(w *writer) bool { return w.Handle == handle && w.Stake >= truncator }) != nil
 }
 
 // removeKilled handles the death of writers. It stores nothing but a log. It requires FS.paths.
@@ -222,12 +224,14 @@ func (f file) removeKilled(killed []*writer) error {
 	return f.conclude(err)
 }
 
-// dropWriters removes killed writers. Their changes stay in the staging file, as on a local disk.
+// dropWriters removes killed writers. Their data stays in the staging file, as on a local disk, but
+// only the close of another author stores it.
 func (f file) dropWriters(killed []*writer) {
 	for _, w := range killed {
 		for _, other := range f.writers {
-			if w.Stake == author && other.Handle == w.Handle {
-				f.setStake(other, max(other.Stake, bystander))
+			relied := other.Stake == truncator || other.Stake == noStake && other.Handle == w.Handle
+			if w.Stake == author && relied {
+				f.setStake(other, bystander)
 			}
 		}
 		f.removeWriter(w)
