@@ -74,14 +74,9 @@ func (c *Conn) finishRequests() {
 		return
 	}
 	defer c.muted.Store(true)
-	timeout := time.NewTimer(finishTime)
-	defer timeout.Stop()
-	for !c.muted.Load() && len(c.slots) > 0 {
-		select {
-		case <-c.finished:
-		case <-timeout.C:
-			return
-		}
+	deadline := time.Now().Add(finishTime)
+	for !c.muted.Load() && len(c.slots) > 0 && time.Now().Before(deadline) {
+		time.Sleep(time.Millisecond)
 	}
 }
 

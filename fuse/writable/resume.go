@@ -41,7 +41,7 @@ func (t *table) insertWriter(w *writer) error {
 		t.free = append(t.free, w.slot)
 		return err
 	}
-	t.cfg.Memory.Add(slotBytes) // counts against later opens, because a write must not fail
+	t.cfg.Memory.Force(slotBytes) // counts against later opens, because a write must not fail
 	return nil
 }
 
@@ -54,13 +54,13 @@ func (t *table) deleteWriter(w *writer) {
 	defer t.mu.Unlock()
 	_ = t.save(w.slot, state{}) // likewise
 	t.free = append(t.free, w.slot)
-	t.cfg.Memory.Add(-slotBytes)
+	t.cfg.Memory.Release(slotBytes)
 }
 
 // attachWriters gives loaded writers to their nodes.
 func (t *table) attachWriters(writers []*writer) {
 	for _, w := range writers {
-		t.cfg.Memory.Add(slotBytes)
+		t.cfg.Memory.Force(slotBytes)
 		n := t.byID[w.Node]
 		if n == nil {
 			t.deleteWriter(w)
