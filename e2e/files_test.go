@@ -90,7 +90,7 @@ func TestOpenFiles(t *testing.T) {
 	}
 }
 
-// SEMANTICS D20: The processes of one mount share a file and its flock and fcntl locks, as on a local
+// SEMANTICS D31: The processes of one mount share a file and its flock and fcntl locks, as on a local
 // disk. A killed writer does not discard the data of one that goes on to close the file.
 func testSharedFiles(w writeTest) {
 	w.ok(w.python(`f = open("inherited", "wb", buffering=0)
@@ -137,7 +137,7 @@ assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }
 
-// SEMANTICS D21: A log is also stored every 10 s and when a writer is killed. A file is a log once a
+// SEMANTICS D32: A log is also stored every 10 s and when a writer is killed. A file is a log once a
 // process appends to it with O_APPEND, or writes text to it as its standard output or error.
 func testLogsAtKill(w writeTest) {
 	for i, script := range []string{
@@ -198,7 +198,7 @@ func testPeriodicLog(w writeTest) {
 	w.want("log", "first second")
 }
 
-// SEMANTICS D22: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before it returns.
+// SEMANTICS D33: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before it returns.
 func testSynchronousWrites(w writeTest) {
 	err := w.python(`def create(name, flags): return os.open(name, os.O_WRONLY|os.O_CREAT|flags)
 os.write(create("sync", os.O_SYNC), b"data")

@@ -204,7 +204,7 @@ func testCloseToOpen(w writeTest) {
 	w.want("latest", absent)
 }
 
-// SEMANTICS D3: Except for logs (D21), a failed write or upload, or the death of all processes that
+// SEMANTICS D3: Except for logs (D32), a failed write or upload, or the death of all processes that
 // wrote to a file, never stores a partial file. The object keeps the content of a close, fsync or
 // rename.
 func testKilledWriter(w writeTest) {

@@ -62,6 +62,7 @@ type extension struct {
 	Redirected bool // a writer has held the file as a standard stream
 	Log        bool // useful even if incomplete; see detectLog
 
+	Rename     renameIntent
 	Program    process.Program // of attrs.Writer
 	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
 }
