@@ -2,6 +2,7 @@ package writable
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"syscall"
 
@@ -39,6 +40,7 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	case f.nodes.state(dst).Rename.Request == request: // resent after a restart
 	case f.nodes.state(src).Rename.Request == request:
 		err = errRenameFailed
+	case src == nil && dst != nil && kernel.IsResent(&in.InHeader): // the kernel has locked both names
 	case src == nil || f.nodes.state(src).isDir() != isDir:
 		err = syscall.ESTALE
 	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
@@ -47,9 +49,6 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 		err = f.renameDir(in, src, newName, to)
 	default:
 		err = f.renameFile(&in.InHeader, src, dst, to)
-		if err == nil {
-			f.nodes.update(src, func(s *state) { s.Rename.Request = request })
-		}
 	}
 	return f.storeStatus(err, "rename", from)
 }
@@ -70,7 +69,8 @@ func (f *FS) lockAll(nodes ...*node) (unlock func()) {
 }
 
 // renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
-// stored under the new name at once, because its writer may ignore the result of close.
+// stored under the new name at once, because its writer may ignore the result of close. The node
+// changes last, so a resent request can repeat the steps at the origin.
 func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err error) {
 	defer f.lockAll(src, dst)()
 	file, old, target := file{src, f}, f.nodes.state(src), f.nodes.state(dst).info()
@@ -85,21 +85,15 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 			return err
 		}
 	}
+	var info objstore.Info
 	writer, lost := f.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
-		err = file.storeAs(target)
+		info, err = file.putStaged(target)
 	default:
-		err = f.removeFrom(h.NodeId, func(w objstore.Namespace) error {
-			info, err := w.Move(f.ctx, old.info(), to, target.ETag)
-			if err == nil {
-				file.setStored(info, target)
-				f.cfg.Backend.Moved(f.ctx, objstore.Moved{From: old.info(), To: info})
-			}
-			return err
-		})
+		info, err = f.moveObject(h, old.info(), target)
 	}
 	if err != nil {
 		return err
@@ -108,7 +102,44 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 		f.nodes.update(dst, unlink)
 	}
 	if old.Dirty {
-		return f.deleteObject(h.NodeId, old, old.version)
+		err = f.deleteObject(h.NodeId, old, old.version)
 	}
-	return nil
+	if err == nil || !f.stopped() {
+		file.setStored(info, target)
+	}
+	return err
+}
+
+// moveObject renames a stored object to replace target.
+func (f *FS) moveObject(h *gofuse.InHeader, source, target objstore.Info) (info objstore.Info, err error) {
+	err = f.removeFrom(h.NodeId, func(w objstore.Namespace) error {
+		info, err = w.Move(f.ctx, source, target.Key, target.ETag)
+		if kernel.IsResent(h) && (errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist)) {
+			info, err = f.finishMove(w, source, target.Key)
+		}
+		return err
+	})
+	if err == nil {
+		f.cfg.Backend.Moved(f.ctx, objstore.Moved{From: source, To: info})
+	}
+	return info, err
+}
+
+// finishMove completes a move whose copy the previous process has made.
+func (f *FS) finishMove(w objstore.Namespace, source objstore.Info, to string) (objstore.Info, error) {
+	remaining, sourceErr := f.findObject(source.Key)
+	copied, copyErr := f.findObject(to)
+	if err := errors.Join(sourceErr, copyErr); err != nil {
+		return objstore.Info{}, err
+	}
+	if copied.ETag == "" || copied.Size != source.Size {
+		return objstore.Info{}, objstore.ErrChanged
+	}
+	if remaining.ETag == "" {
+		return copied.Info, nil
+	}
+	if f.cfg.sameVersion(remaining.ETag, copied.ETag) { // a directory origin cannot rename one link to another
+		return copied.Info, w.Delete(f.ctx, source.Key, source.ETag)
+	}
+	return w.Move(f.ctx, source, to, copied.ETag)
 }

@@ -41,10 +41,15 @@ func (f file) commit() error {
 	if err == nil && s.Overwrites { // the failure may be newer than the change
 		err = f.fs.checkKey(s.key)
 	}
+	var info objstore.Info
 	if err == nil {
-		err = f.storeAs(s.info())
+		info, err = f.putStaged(s.info())
 	}
-	if err == nil || f.fs.stopped() {
+	if err == nil {
+		f.setStored(info, s.info())
+		return nil
+	}
+	if f.fs.stopped() {
 		return err
 	}
 	willRetry := s.Log || len(f.writers) > 1
@@ -58,24 +63,18 @@ func (f file) commit() error {
 	return err
 }
 
-// storeAs replaces target, whose ETag is empty if it does not exist, with the staging file. The
-// node takes the key of target. It requires FS.paths.
-func (f file) storeAs(target objstore.Info) error {
-	earlier := f.current().Attempt
+// putStaged replaces target, whose ETag is empty if it does not exist, with the staging file. It can
+// be repeated until setStored is called, and requires FS.paths.
+func (f file) putStaged(target objstore.Info) (objstore.Info, error) {
 	f.update(func(s *state) { s.Storing = true })
-	info, err := f.fs.put(f.staged, target, earlier)
-	if err != nil {
-		return err
-	}
-	f.setStored(info, target)
-	f.setAllStakes(noStake)
-	return nil
+	return f.fs.put(f.staged, target, f.current().Attempt)
 }
 
 // setStored records that the node's content is now the object info, which has overwritten replaced.
 func (f file) setStored(info, replaced objstore.Info) {
 	f.closeReader()
 	f.fs.recordStore(f.node, f.current().Changes, info, replaced)
+	f.setAllStakes(noStake)
 }
 
 // recordStore records that info has the content of n after the given number of changes.
