@@ -28,7 +28,7 @@ func (o oneStore) Open(context.Context, objstore.Bucket, chunk.Access) (objstore
 // newDiskCache returns a cache with a real 1 GiB cache directory.
 func newDiskCache(t testing.TB, path string, g chunk.Geometry, origin objstore.Store) *cache.Cache {
 	t.Helper()
-	c, _ := startDiskCache(t, origin, disk.Config{Path: path, Geometry: g, BudgetBytes: 1 << 30}, cache.Config{})
+	c, _ := startDiskCache(t, origin, disk.Config{Path: path, Geometry: g, SizeBytes: 1 << 30}, cache.Config{})
 	return c
 }
 

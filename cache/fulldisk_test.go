@@ -35,7 +35,7 @@ func TestRelayThroughFullDisk(t *testing.T) { synctest.Test(t, relayThroughFullD
 func relayThroughFullDisk(t *testing.T) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	origin := objstoretest.NewMem()
-	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: 2 << 20, RelayBytes: 4 * (g.BlockBytes + 8<<10), Policy: protectAll{}},
+	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, SizeBytes: 2 << 20, RelayBytes: 4 * (g.BlockBytes + 8<<10), Policy: protectAll{}},
 		cache.Config{})
 	serve := func(key string, slow bool) {
 		data := make([]byte, g.ChunkBytes)
@@ -96,7 +96,7 @@ func slowReceiver(t *testing.T, owned bool, chunks int) {
 	g := chunk.Geometry{ChunkBytes: 512 << 10, BlockBytes: 64 << 10}
 	const budget = 4 << 20
 	origin := objstoretest.NewMem()
-	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: budget, RelayBytes: 1 << 20, CallTimeout: time.Minute},
+	c, dir := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, SizeBytes: budget, RelayBytes: 1 << 20, CallTimeout: time.Minute},
 		cache.Config{OwnsPart: func(chunk.Object, chunk.ObjectID) bool { return owned }})
 	read := func(key string, bytes int) chunk.Object {
 		data := make([]byte, bytes)
@@ -188,7 +188,7 @@ func TestPrefetchThroughFullDisk(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				origin := objstoretest.NewMem()
-				over, _ := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, BudgetBytes: dirChunks * g.ChunkBytes, RelayBytes: c.relay, Policy: protectAll{}},
+				over, _ := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, SizeBytes: dirChunks * g.ChunkBytes, RelayBytes: c.relay, Policy: protectAll{}},
 					cache.Config{Arena: newArena(t, g, c.memory)})
 				var wg sync.WaitGroup
 				for reader := range c.readers {

@@ -1,40 +1,63 @@
 package disk
 
 import (
+	"math"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // prefixes is the number of subdirectories of objects/, one for each first byte of an ID.
 const prefixes = 256
 
-// usage is allocated space, in bytes.
+// unlimitedInodes stands for the free inodes of a file system that does not count them.
+const unlimitedInodes = math.MaxInt64 / 4
+
+// usage is the space of cached objects.
 type usage struct {
-	used   int64 // total
-	copies int64 // the part holding blocks this node does not own
+	used       int64 // allocated bytes
+	copies     int64 // the part of used that holds blocks this node does not own
+	inodes     int64
+	copyInodes int64 // the part of inodes that holds only such blocks
 }
 
-func (u usage) plus(v usage) usage  { return usage{u.used + v.used, u.copies + v.copies} }
-func (u usage) minus(v usage) usage { return usage{u.used - v.used, u.copies - v.copies} }
+func (u usage) plus(v usage) usage {
+	return usage{u.used + v.used, u.copies + v.copies, u.inodes + v.inodes, u.copyInodes + v.copyInodes}
+}
 
-// accounting tracks a directory's space and admits writes.
+func (u usage) minus(v usage) usage {
+	return usage{u.used - v.used, u.copies - v.copies, u.inodes - v.inodes, u.copyInodes - v.copyInodes}
+}
+
+func (u usage) total() Amount { return Amount{u.used, u.inodes} }
+func (u usage) owned() Amount { return Amount{u.used - u.copies, u.inodes - u.copyInodes} }
+
+// usageOf returns the usage of space that holds either only copies or none.
+func usageOf(n Amount, copied bool) usage {
+	if copied {
+		return usage{n.Bytes, n.Bytes, n.Inodes, n.Inodes}
+	}
+	return usage{used: n.Bytes, inodes: n.Inodes}
+}
+
+// accounting tracks a directory's bytes and inodes, and admits writes.
 //
-// Owned blocks may use everything except the relay reserve. Copies may use any free space, so a
-// cache full of protected data can still relay.
+//	|<------------------- size, or all space above the floor ------------------->|
+//	| own files | charged files | owned blocks ->                | relay reserve |
+//	                            |<------------------ capacity ------------------>|
+//
+// Owned blocks may use the capacity except for the relay reserve. Copies may use any free space, so
+// a cache full of protected data can still relay.
 //
 // After an unclean stop, usage is unknown until a walk completes. Meanwhile all used space on the
-// file system is attributed to the cache, so the budget is never exceeded.
+// file system is attributed to the cache, so the size is never exceeded.
 type accounting struct {
-	fs         FS
-	path       string
-	budget     int64 // 0 is unlimited
-	relayBytes int64 // 0 uses [RelayBytes]
-	floor      int64
-	inodes     int64 // minimum free inodes
-	block      int64 // bytes
+	fs     FS
+	cfg    *Config
+	budget *budget.Budget // nil unless the directory holds charged files; see [Dir.SetBudget]
 
 	mu          sync.Mutex
 	byPrefix    [prefixes]usage
@@ -45,10 +68,15 @@ type accounting struct {
 	orphaned    int64 // bytes a walk cannot see: unlinked open files
 	reserved    usage // admitted and not yet written
 
+	ownFiles map[string]int64 // bytes of subdirectories, state files and quarantined files, by path
+	ownBytes int64            // total of ownFiles
+	waiting  Amount           // charged to the budget and not yet admitted
+	pinned   Amount           // as of the latest search for victims
+
 	statfs      Space
 	statfsAt    time.Time
-	admitted    int64 // bytes admitted since statfsAt
-	forcedBytes int64 // extra bytes to free after ENOSPC
+	sinceStatfs Amount // allocated since statfsAt
+	forcedBytes int64  // extra bytes to free after ENOSPC
 
 	walking int                      // prefix that a walk is counting, or -1
 	touched map[chunk.ObjectID]usage // current usage of objects changed during that walk
@@ -56,15 +84,34 @@ type accounting struct {
 
 // refresh updates statfs. mu must be held.
 func (l *accounting) refresh() error {
-	space, err := l.fs.Statfs(l.path)
+	space, err := l.fs.Statfs(l.cfg.Path)
 	if err != nil {
 		return err
 	}
-	l.statfs, l.statfsAt, l.admitted = space, time.Now(), l.reserved.used
+	l.statfs = space
+	l.statfsAt = time.Now()
+	l.sinceStatfs = Amount{}
 	return nil
 }
 
-// used returns an upper bound on the cache's size. mu must be held.
+// refreshIfOld updates statfs if it is older than spaceMaxAge or space was freed. mu must be held.
+func (l *accounting) refreshIfOld() error {
+	if time.Since(l.statfsAt) <= spaceMaxAge {
+		return nil
+	}
+	return l.refresh()
+}
+
+// noteGrowth records a change in allocated space. Freed space counts only once statfs reports it,
+// because a file may still be open. mu must be held.
+func (l *accounting) noteGrowth(delta Amount) {
+	l.sinceStatfs = l.sinceStatfs.Plus(Amount{max(0, delta.Bytes), max(0, delta.Inodes)})
+	if delta.Bytes < 0 || delta.Inodes < 0 {
+		l.statfsAt = time.Time{}
+	}
+}
+
+// used returns an upper bound on the bytes of cached objects. mu must be held.
 func (l *accounting) used() int64 {
 	if l.counted {
 		return l.sum.used + l.orphaned
@@ -72,9 +119,32 @@ func (l *accounting) used() int64 {
 	return l.initialUsed + l.grown + l.orphaned
 }
 
+// owned returns an upper bound on the size of owned blocks. mu must be held.
+func (l *accounting) owned() int64 { return l.used() - l.sum.copies }
+
+// uncached returns the bytes of the directory that are set aside for other files than cached
+// objects. mu must be held.
+func (l *accounting) uncached() int64 { return smallFilesBytes + l.ownBytes + l.charged().Bytes }
+
+// aboveFloor returns the file system's free space above the floors. It is negative below them. mu
+// must be held.
+func (l *accounting) aboveFloor() Amount { return l.statfs.Above(l.cfg.Floor).Minus(l.sinceStatfs) }
+
+// capacity returns the maximum bytes of cached objects. mu must be held.
+func (l *accounting) capacity() int64 {
+	room := l.used() + max(0, l.aboveFloor().Bytes)
+	if l.cfg.SizeBytes > 0 {
+		return max(0, min(l.cfg.SizeBytes-l.uncached(), room))
+	}
+	return room
+}
+
+// inodeCapacity returns the maximum inodes of cached objects. mu must be held.
+func (l *accounting) inodeCapacity() int64 { return l.sum.inodes + max(0, l.aboveFloor().Inodes) }
+
 // The relay reserve is 5% of a large directory and at least 16 GiB, a few seconds of broadcast.
 // Directories under 16 GiB reserve 1/64. Between 16 and 128 GiB the reserve is interpolated so that
-// owned capacity never shrinks as the directory grows.
+// owned capacity never shrinks as the directory grows. It always includes 5% of the inodes.
 const (
 	relayShare      = 20
 	minRelayBytes   = 16 << 30
@@ -89,82 +159,113 @@ func RelayBytes(roomBytes int64) int64 {
 	return min(max(roomBytes/relayShare, minRelayBytes), small)
 }
 
-// relayReserve returns the size of the relay reserve. mu must be held.
-func (l *accounting) relayReserve() int64 {
-	room := l.capacity()
-	if l.relayBytes > 0 {
-		return min(l.relayBytes, room/2)
+// relayReserve returns the relay reserve. Charged files do not reduce it. mu must be held.
+func (l *accounting) relayReserve() Amount {
+	charged := l.charged()
+	room := l.capacity() + charged.Bytes
+	reserve := Amount{RelayBytes(room), (l.inodeCapacity() + charged.Inodes) / relayShare}
+	if l.cfg.RelayBytes > 0 {
+		reserve.Bytes = min(l.cfg.RelayBytes, room/2)
 	}
-	return RelayBytes(room)
+	return reserve
 }
 
-// owned returns an upper bound on the size of owned blocks. mu must be held.
-func (l *accounting) owned() int64 { return l.used() - l.sum.copies }
+// ownedLimit returns the space that owned blocks may use. mu must be held.
+func (l *accounting) ownedLimit() Amount {
+	return Amount{l.capacity(), l.inodeCapacity()}.Minus(l.relayReserve())
+}
 
-// reserve admits n bytes and the given number of new files, and reports whether eviction should
-// run. copied marks unowned bytes. On success the caller must call unreserve.
-func (l *accounting) reserve(n, files int64, copied bool) (pressure bool, _ *RejectError) {
+// free returns the space that can be allocated without eviction. It is negative if a limit is
+// exceeded. mu must be held.
+func (l *accounting) free() Amount {
+	free := l.aboveFloor()
+	if l.cfg.SizeBytes > 0 {
+		free.Bytes = min(free.Bytes, l.cfg.SizeBytes-l.uncached()-l.used())
+	}
+	return free
+}
+
+// freeForOwned returns how much owned blocks can grow if copies are evicted. mu must be held.
+func (l *accounting) freeForOwned() Amount {
+	copies := l.sum.total().Minus(l.sum.owned())
+	return l.free().Plus(copies).Minus(l.relayReserve())
+}
+
+// admit returns the reason why n cannot be allocated now, or nil. mu must be held.
+func (l *accounting) admit(n Amount) *RejectError {
+	need := l.reserved.total().Plus(n)
+	if l.cfg.SizeBytes > 0 && l.uncached()+l.used()+need.Bytes > l.cfg.SizeBytes {
+		return plainRejects[RejectSize]
+	}
+	if !l.aboveFloor().Covers(need) {
+		l.statfsAt = time.Time{} // others may have freed space
+	}
+	if err := l.refreshIfOld(); err != nil {
+		return rejectOf(err)
+	}
+	switch free := l.aboveFloor(); {
+	case free.Bytes < need.Bytes:
+		return plainRejects[RejectFloor]
+	case n.Inodes > 0 && free.Inodes < need.Inodes:
+		return plainRejects[RejectInodes]
+	}
+	return nil
+}
+
+// fitsOwned reports whether owned blocks may grow by n. mu must be held.
+func (l *accounting) fitsOwned(n Amount) bool {
+	free := l.freeForOwned().Minus(l.reserved.owned())
+	return free.Bytes >= n.Bytes && (n.Inodes == 0 || free.Inodes >= n.Inodes)
+}
+
+// reserve admits n for a write and reports whether eviction should run. copied marks unowned
+// blocks. On success the caller must call unreserve.
+func (l *accounting) reserve(n Amount, copied bool) (pressure bool, _ *RejectError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.budget > 0 && l.used()+l.reserved.used+n > l.budget {
-		return true, plainRejects[RejectBudget]
+	if reject := l.admit(n); reject != nil {
+		return true, reject
 	}
-	free := l.statfs.FreeBytes - l.admitted - n
-	lowInodes := l.statfs.Inodes > 0 && l.statfs.FreeInodes-files < l.inodes
-	if free < l.floor || lowInodes || time.Since(l.statfsAt) > spaceMaxAge {
-		if err := l.refresh(); err != nil {
-			return false, rejectOf(err)
-		}
+	if !copied && !l.fitsOwned(n) {
+		return true, plainRejects[RejectSize]
 	}
-	switch {
-	case l.statfs.FreeBytes-l.admitted-n < l.floor:
-		return true, plainRejects[RejectFloor]
-	case files > 0 && l.statfs.Inodes > 0 && l.statfs.FreeInodes-files < l.inodes:
-		return true, plainRejects[RejectInodes]
-	case !copied && l.owned()+l.reserved.used-l.reserved.copies+n > l.capacity()-l.relayReserve():
-		return true, plainRejects[RejectBudget]
-	}
-	l.reserved = l.reserved.plus(reservation(n, copied))
-	l.admitted += n
-	l.statfs.FreeInodes -= files
-	return l.excess().any(), nil
+	l.reserved = l.reserved.plus(usageOf(n, copied))
+	return l.excess(Amount{}).any(), nil
 }
 
-// hasRoomForOwned reports whether n bytes of copies can be reclassified as owned.
-func (l *accounting) hasRoomForOwned(n int64) bool {
+func (l *accounting) unreserve(n Amount, copied bool) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.counted && l.owned()+l.reserved.used-l.reserved.copies+n <= l.capacity()-l.relayReserve()
-}
-
-// overOwnedLimit reports whether owned blocks extend into the relay reserve.
-func (l *accounting) overOwnedLimit() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.counted && l.owned() > l.capacity()-l.relayReserve()
-}
-
-func reservation(n int64, copied bool) usage {
-	if copied {
-		return usage{n, n}
-	}
-	return usage{n, 0}
-}
-
-func (l *accounting) unreserve(n int64, copied bool) {
-	l.mu.Lock()
-	l.reserved = l.reserved.minus(reservation(n, copied))
+	l.reserved = l.reserved.minus(usageOf(n, copied))
 	l.mu.Unlock()
+}
+
+// hasRoomForOwned reports whether owned blocks may grow by n.
+func (l *accounting) hasRoomForOwned(n Amount) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_ = l.refreshIfOld() // on error, use the previous value
+	return l.counted && l.fitsOwned(n)
+}
+
+// lacksRoomForOwned reports whether n cannot be added to the owned blocks that are on the disk. It
+// ignores reservations, which overestimate.
+func (l *accounting) lacksRoomForOwned(n Amount) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_ = l.refreshIfOld() // on error, use the previous value
+	return l.counted && !l.freeForOwned().Covers(n)
 }
 
 // change records a change in an object's usage.
 func (l *accounting) change(id chunk.ObjectID, now, before usage) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p, delta := int(id[0]), now.minus(before)
+	p := int(id[0])
+	delta := now.minus(before)
 	l.byPrefix[p] = l.byPrefix[p].plus(delta)
 	l.sum = l.sum.plus(delta)
 	l.grown += delta.used
+	l.noteGrowth(delta.total())
 	if l.walking == p {
 		l.touched[id] = now
 	}
@@ -181,7 +282,7 @@ func (l *accounting) orphan(n int64) {
 func (l *accounting) noSpace() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.forcedBytes = l.slack()
+	l.forcedBytes = l.slack().Bytes
 	l.statfsAt = time.Time{}
 }
 
@@ -228,9 +329,8 @@ func (l *accounting) allCounted(unread []int) {
 	for _, p := range unread {
 		l.sum = l.sum.minus(l.byPrefix[p])
 		guess := largest
-		if rest := max(0, l.initialUsed+l.grown-l.sum.used); guess.used > rest {
-			guess = usage{rest, min(rest, guess.copies)}
-		}
+		guess.used = min(guess.used, max(0, l.initialUsed+l.grown-l.sum.used))
+		guess.copies = min(guess.copies, guess.used)
 		l.byPrefix[p] = guess
 		l.sum = l.sum.plus(guess)
 	}
@@ -242,97 +342,9 @@ func (l *accounting) exact() bool {
 	return l.counted
 }
 
-// capacity returns the maximum size of the cache. mu must be held.
-func (l *accounting) capacity() int64 {
-	room := l.used() + max(0, l.statfs.FreeBytes-l.admitted-l.floor)
-	if l.budget > 0 {
-		return min(l.budget, room)
-	}
-	return room
-}
-
-func (l *accounting) usage() (used, budget int64) {
+// allocation returns how the directory's file system allocates space.
+func (l *accounting) allocation() Allocation {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_ = l.refresh() // on error, use the previous value
-	return l.used(), l.capacity()
+	return l.statfs.Allocation()
 }
-
-// slack returns the headroom below a limit at which eviction starts.
-func (l *accounting) slack() int64 {
-	room := l.capacity()
-	return min(max(room/slackShare, minSlackBlocks*l.block), room/8, maxSlackBytes)
-}
-
-// demand is the amount to evict.
-type demand struct {
-	copies int64 // bytes of copies
-	owned  int64 // bytes of owned blocks
-	bytes  int64 // bytes of either kind; the file system is nearly full
-	files  int64 // inodes
-}
-
-func (d demand) any() bool { return d.copies > 0 || d.owned > 0 || d.bytes > 0 || d.files > 0 }
-
-// wants reports whether evicting the given kind of victim would relieve the shortage.
-func (d demand) wants(kind int) bool {
-	if kind == ofCopies {
-		return d.copies > 0 || d.bytes > 0 || d.files > 0
-	}
-	return d.owned > 0 || d.bytes > 0 || d.files > 0
-}
-
-// less returns the demand that remains after an eviction.
-func (d demand) less(kind int, freed, files int64) demand {
-	d.bytes, d.files = d.bytes-freed, d.files-files
-	if kind == ofCopies {
-		d.copies -= freed
-	} else {
-		d.owned -= freed
-	}
-	return d
-}
-
-// excess returns the amount to evict. Eviction starts one slack below a limit and stops at two, so
-// it runs in batches. mu must be held.
-func (l *accounting) excess() (d demand) {
-	if !l.counted {
-		return d
-	}
-	slack, reserve := l.slack(), l.relayReserve()
-	d.bytes = l.forcedBytes
-	if short := l.floor + slack - (l.statfs.FreeBytes - l.admitted); short > 0 {
-		d.bytes = max(d.bytes, short+slack)
-	}
-	d.bytes = min(d.bytes, l.used())
-	owned := l.owned() + l.reserved.used - l.reserved.copies
-	if over := owned + slack - (l.capacity() - reserve); over > 0 {
-		d.owned = min(over+slack, l.owned())
-	}
-	// Use less slack when copies occupy only the relay reserve.
-	if l.sum.copies <= reserve {
-		slack = max(l.block, min(slack, reserve/4))
-	}
-	if over := l.used() + l.reserved.used + slack - l.capacity(); over > 0 {
-		d.copies = min(over+slack, l.sum.copies)
-	}
-	return d
-}
-
-// pressure refreshes statfs and returns the amount to evict.
-func (l *accounting) pressure() demand {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.refresh(); err != nil || !l.counted {
-		return demand{}
-	}
-	d := l.excess()
-	if l.statfs.Inodes > 0 && l.statfs.FreeInodes < l.inodes+minFreeInodes {
-		d.files = l.inodes + 2*minFreeInodes - l.statfs.FreeInodes
-	}
-	l.forcedBytes = 0
-	return d
-}
-
-// minFreeInodes is how many inodes above the floor eviction keeps free.
-const minFreeInodes = 64

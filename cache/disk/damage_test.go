@@ -58,7 +58,7 @@ func TestDamage(t *testing.T) {
 			writeAt(t, meta, binary.LittleEndian.AppendUint32(nil, LayoutVersion+1), 8)
 		}, LossVersion, 1},
 		{"a sidecar of another geometry", func(t *testing.T, _, meta, _, _ string) {
-			head := appendHeader(nil, c.obj, chunk.DefaultGeometry(), stamp{})
+			head := appendHeader(nil, c.obj, chunk.DefaultGeometry(), newLayout(c.obj, chunk.DefaultGeometry()), stamp{})
 			writeAt(t, meta, head, 0)
 		}, LossGeometry, 1},
 		{"swapped sidecars", func(t *testing.T, _, meta, _, twinMeta string) { swap(t, meta, twinMeta) }, LossIdentity, 1},

@@ -1,10 +1,10 @@
 // Package disk stores object blocks in cache directories. Each object version has a sparse data
 // file of the object's size and a sidecar holding its identity, a presence bitmap and a CRC32C per
-// block.
+// block. An object of one small block is stored inline: at the end of its sidecar, in a single file.
 //
 // Reads verify checksums. Damage of any kind is counted, logged and reported as a miss. The package
-// enforces a byte budget and free-space floors. Callers fetch missing blocks and verify them before
-// storing them.
+// enforces a size and floors of free bytes and inodes, also for the other files in a directory; see
+// [Dir.SetBudget]. Callers fetch missing blocks and verify them before storing them.
 //
 // # Crash consistency
 //
@@ -23,7 +23,7 @@
 // An acquired object is never evicted. If it has never been complete, unreferenced blocks that
 // other nodes own may be punched out so that a large object can stream through. A file that has
 // been complete may still be memory-mapped, so it is never punched or truncated, only unlinked. An
-// unlinked file stays readable, and counts against the budget, until its last release.
+// unlinked file stays readable, and counts against the size, until its last release.
 package disk
 
 import (
@@ -57,17 +57,16 @@ type Config struct {
 	Path     string         // created if missing; the parent must exist
 	Geometry chunk.Geometry // must match the geometry the directory was created with
 
-	// BudgetBytes limits the space allocated to data and sidecars. Zero allows all space above the
-	// floor.
-	BudgetBytes int64
-	FloorBytes  int64 // space to leave free on the file system
-	FloorInodes int64 // inodes to leave free
+	// SizeBytes limits the space allocated to all files in the directory. Zero allows all space above
+	// the floor.
+	SizeBytes int64
+	Floor     Floor
 
 	// MaxOpen limits open objects, which use two descriptors each. Zero uses a quarter of
 	// RLIMIT_NOFILE.
 	MaxOpen int
 
-	// RelayBytes is the part of the budget reserved for copies of blocks that other nodes own, so
+	// RelayBytes is the part of the size reserved for copies of blocks that other nodes own, so
 	// that a full cache can still relay them. Zero uses [RelayBytes].
 	RelayBytes int64
 	// Policy decides ownership and eviction classes. If nil, the argument to Acquire decides
@@ -98,13 +97,18 @@ const (
 	maxOpenDefault  = 8192    // objects; each costs two descriptors and under 1 KiB of memory
 	scratchPerCPU   = 4       // buffers for verifying partial blocks
 	runBytes        = 4 << 20 // longest single read of whole blocks
-	maxQuarantined  = 32      // damaged files kept for inspection, outside the budget
 	spaceMaxAge     = 500 * time.Millisecond
-	maxSpareVictims = 4096 // eviction candidates kept per walk
-	walkNames       = 512  // names read from a directory at a time
-	slackShare      = 32   // eviction starts when 1/32 of the budget is free
+	walkNames       = 512 // names read from a directory at a time
+	slackShare      = 32  // eviction starts when 1/32 of the capacity is free
 	maxSlackBytes   = 4 << 30
-	minSlackBlocks  = 16 // minimum slack, unless the budget is tiny
+	minSlackBlocks  = 16 // minimum slack, unless the capacity is tiny
+	inodeSlackShare = 64 // two slacks fit in the relay reserve
+	maxSlackInodes  = 64 << 10
+
+	// A walk keeps one eviction candidate for every 16 files, so that a batch needs few walks.
+	victimShare     = 16
+	minSpareVictims = 4096
+	maxSpareVictims = 64 << 10 // 4 MiB of memory
 
 	pressureEvery     = 5 * time.Second  // statfs interval; other processes also use space
 	countBackoff      = 10 * time.Second // after a failed count
@@ -130,8 +134,9 @@ var (
 
 // A Dir is an open cache directory. It is safe for concurrent use.
 //
-// The lock order is relayWindow.sliding, File.mu, File.stripes, reclaimer.mu, fileTable.mu,
-// relayWindow.mu, blockFile.mu, accounting.mu. A File.mu may be taken out of order only while that
+// The lock order is reclaimer.turn, relayWindow.sliding, File.mu, File.stripes, reclaimer.mu, fileTable.mu,
+// relayWindow.mu, blockFile.mu, accounting.mu, the budget.
+// A File.mu may be taken out of order only while that
 // File is unreachable by other goroutines.
 type Dir struct {
 	cfg      Config
@@ -148,6 +153,8 @@ type Dir struct {
 	files     fileTable
 	reclaimer reclaimer
 
+	quarantined atomic.Int64 // number of files in quarantine/
+
 	stats    Stats
 	health   health
 	opened   time.Time
@@ -161,7 +168,7 @@ func Open(cfg Config) (*Dir, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 	}
-	if cfg.BudgetBytes < 0 || cfg.FloorBytes < 0 || cfg.FloorInodes < 0 || cfg.RelayBytes < 0 {
+	if cfg.SizeBytes < 0 || cfg.Floor.Bytes < 0 || cfg.Floor.Percent < 0 || cfg.Floor.InodePercent < 0 || cfg.RelayBytes < 0 {
 		return nil, fmt.Errorf("cache directory %s: size and free-space limits must not be negative", cfg.Path)
 	}
 	if cfg.FS == nil {
@@ -181,7 +188,7 @@ func Open(cfg Config) (*Dir, error) {
 		opened: time.Now(),
 		files:  fileTable{open: make(map[chunk.ObjectID]*File)},
 	}
-	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1)}
+	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	var err error
 	blocks := scratchPerCPU * runtime.GOMAXPROCS(0)
 	if d.scratch, err = mem.New(int(cfg.Geometry.BlockBytes), int64(blocks)*cfg.Geometry.BlockBytes); err != nil {
@@ -194,6 +201,7 @@ func Open(cfg Config) (*Dir, error) {
 		}
 		d.fs = d.timeouts
 	}
+	d.space = accounting{fs: d.fs, cfg: &d.cfg, walking: -1, ownFiles: make(map[string]int64)}
 	d.store = storage{fs: d.fs, root: cfg.Path, geometry: cfg.Geometry, log: d.log, onEmptied: d.reclaimer.recountLater}
 	if err := d.prepare(); err != nil {
 		err = d.store.markFaulty(err)
@@ -324,27 +332,53 @@ func (d *Dir) Close() error {
 	return nil
 }
 
-// Usage returns the bytes used and allowed. After an unclean stop both are estimates until Run has
-// recounted.
-func (d *Dir) Usage() (used, budget int64) { return d.space.usage() }
-
-// Capacity is like Usage for owned blocks. The limit excludes the relay reserve.
-func (d *Dir) Capacity() (owned, limit int64) {
-	d.space.mu.Lock()
-	defer d.space.mu.Unlock()
-	_ = d.space.refresh() // on error, use the previous value
-	return max(0, d.space.owned()), d.space.capacity() - d.space.relayReserve()
+// Usage returns the bytes of cached objects and the size that the directory can reach. After an
+// unclean stop both are estimates until Run has recounted.
+func (d *Dir) Usage() (used, size int64) {
+	l := &d.space
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_ = l.refresh() // on error, use the previous value
+	return l.used(), l.capacity() + l.uncached()
 }
+
+// Capacity returns the bytes of owned blocks and their limit. The limit excludes the relay reserve
+// and the files that are not cached objects.
+func (d *Dir) Capacity() (owned, limit int64) {
+	l := &d.space
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_ = l.refresh() // on error, use the previous value
+	return max(0, l.owned()), l.ownedLimit().Bytes
+}
+
+// Plannable returns the total space that a warm-up may plan for owned blocks. It is below the limit
+// by a margin for state files, manifests and writes in progress.
+func (d *Dir) Plannable() Amount {
+	l := &d.space
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_ = l.refresh() // on error, use the previous value
+	return l.ownedLimit().Minus(l.slack())
+}
+
+// Allocation returns how the directory's file system allocates space.
+func (d *Dir) Allocation() Allocation { return d.space.allocation() }
+
+// HasRoom reports whether n more owned data fits without evicting owned data.
+func (d *Dir) HasRoom(n Amount) bool { return d.space.hasRoomForOwned(n.Plus(writeOverhead)) }
 
 // PolicyChanged discards eviction decisions based on earlier results from the [Policy].
 func (d *Dir) PolicyChanged() {
 	d.reclaimer.victimsCurrent.Store(false)
+	d.reclaimer.pinsCurrent.Store(false)
 	d.reclaimer.wake()
 }
 
 // Run recounts usage after an unclean stop, evicts under pressure and probes the disk until ctx is
 // done.
 func (d *Dir) Run(ctx context.Context) error {
+	d.measureOwnDir(objectsName, prefixes)
 	tick := time.NewTicker(pressureEvery)
 	defer tick.Stop()
 	for {

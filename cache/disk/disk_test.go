@@ -118,12 +118,14 @@ func TestPutAndRead(t *testing.T) {
 				t.Fatalf("complete %v, trusted %v, %d bytes of %d", f.Complete(), f.Trusted(), f.CachedBytes(), size)
 			}
 			backing, ok := f.Backing()
-			if !ok {
-				t.Fatal("a complete file is not eligible for passthrough")
+			if want := size > chunk.MinBlockBytes; ok != want {
+				t.Fatalf("eligible for passthrough: %t, want %t", ok, want)
 			}
-			got, err := io.ReadAll(io.NewSectionReader(backing, 0, 1<<30))
-			if err != nil || !bytes.Equal(got, c.data) {
-				t.Fatalf("backing file: %d bytes, %v", len(got), err)
+			if ok {
+				got, err := io.ReadAll(io.NewSectionReader(backing, 0, 1<<30))
+				if err != nil || !bytes.Equal(got, c.data) {
+					t.Fatalf("backing file: %d bytes, %v", len(got), err)
+				}
 			}
 			rng := rand.New(rand.NewPCG(1, uint64(size)))
 			for range 200 {

@@ -36,11 +36,11 @@ func fillWith(t *testing.T, d *Dir, name string, most int) (whole int) {
 // A full cache evicts nothing until a write needs space.
 func TestFullStaysFull(t *testing.T) {
 	cfg := testConfig(t.TempDir())
-	cfg.BudgetBytes = 128 * chunk.MinBlockBytes
+	cfg.SizeBytes = 128 * chunk.MinBlockBytes
 	p := &testPolicy{classes: map[string]evict.Class{}} // protected while it is warmed up
 	cfg.Policy = p
 	d := openDir(t, cfg)
-	for i := 0; !d.space.pressure().any(); i++ {
+	for i := 0; !d.space.pressure(Amount{}).any(); i++ {
 		fillWith(t, d, fmt.Sprintf("set/own%d", i), 1)
 	}
 	d.reclaimer.work(t.Context())
@@ -61,7 +61,7 @@ func TestFullStaysFull(t *testing.T) {
 // Caching and accounting recover after the directory is emptied externally.
 func TestDirectoryEmptiedWhileInUse(t *testing.T) {
 	cfg := testConfig(t.TempDir())
-	cfg.BudgetBytes = 64 * chunk.MinBlockBytes
+	cfg.SizeBytes = 64 * chunk.MinBlockBytes
 	d := openDir(t, cfg)
 	fillWith(t, d, "before", 12)
 	names, err := filepath.Glob(filepath.Join(cfg.Path, "*"))

@@ -84,8 +84,12 @@ func (b *blockFile) isVerified(block uint32) bool {
 }
 
 func (b *blockFile) close() {
-	b.data.Close()
-	b.meta.Close()
+	if b.data != nil {
+		b.data.Close()
+	}
+	if b.meta != nil {
+		b.meta.Close()
+	}
 }
 
 // Object returns the object's identity.
@@ -156,12 +160,12 @@ func (f *File) CachedBytes() int64 {
 }
 
 // Backing returns the data file for passthrough if the object is complete and trusted and the disk
-// is healthy. Passthrough reads cannot fall back to another source. The file is valid until
-// Release, and the caller must not close it.
+// is healthy. Passthrough reads cannot fall back to another source. An inline object has no data
+// file. The file is valid until Release, and the caller must not close it.
 func (f *File) Backing() (*os.File, bool) {
 	b := f.stored.Load()
-	if b == nil || f.d.cfg.Verify == VerifyAlways || f.discarded.Load() || f.d.health.State() != Normal ||
-		b.present.Load() != b.blocks || b.unverified.Load() != 0 {
+	if b == nil || b.l.inline() || f.d.cfg.Verify == VerifyAlways || f.discarded.Load() ||
+		f.d.health.State() != Normal || b.present.Load() != b.blocks || b.unverified.Load() != 0 {
 		return nil, false
 	}
 	// Passthrough would expose the size of an externally resized file.

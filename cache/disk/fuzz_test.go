@@ -9,7 +9,7 @@ import (
 
 func FuzzHeader(f *testing.F) {
 	c := newContent("key", 5*chunk.MinBlockBytes)
-	good := appendHeader(nil, c.obj, small, stamp{boot: [16]byte{1}, inode: 7, complete: true})
+	good := appendHeader(nil, c.obj, small, newLayout(c.obj, small), stamp{boot: [16]byte{1}, inode: 7, complete: true})
 	f.Add(good)
 	f.Add(good[:identityOffset])
 	f.Add([]byte(sidecarMagic))
@@ -18,7 +18,7 @@ func FuzzHeader(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again := appendHeader(nil, obj, small, s)
+		again := appendHeader(nil, obj, small, l, s)
 		if int64(len(again)) != l.bits {
 			t.Fatalf("header of %d bytes, bits at %d", len(again), l.bits)
 		}
@@ -29,7 +29,7 @@ func FuzzHeader(f *testing.F) {
 }
 
 func FuzzSmallFiles(f *testing.F) {
-	f.Add(formatClean([prefixes]usage{{1, 0}, {2, 1}, {3, 3}}), layoutText(small), "00ff.data")
+	f.Add(formatClean([prefixes]usage{{1, 0, 1, 0}, {2, 1, 2, 0}, {3, 3, 1, 1}}), layoutText(small), "00ff.data")
 	f.Add("clean 1\nend", "shardwell cache, layout 1, chunk 0, block 0", "x.meta.tmp")
 	f.Fuzz(func(t *testing.T, mark, layout, name string) {
 		if used, ok := parseClean(mark); ok {

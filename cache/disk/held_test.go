@@ -82,7 +82,7 @@ func TestReferencedObjectSurvivesEviction(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := &testPolicy{classes: map[string]evict.Class{"a": evict.Recent, "z": evict.Pinned}}
 			cfg := testConfig(t.TempDir())
-			cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = p, 96*testBlock, 16*testBlock
+			cfg.Policy, cfg.SizeBytes, cfg.RelayBytes = p, 96*testBlock, 16*testBlock
 			d := openDir(t, cfg)
 			c := newContent(name, 16*testBlock)
 			f := c.acquire(t, d)

@@ -61,6 +61,9 @@ func (f *File) loadUntouched(obj *chunk.Object, owned bool) error {
 		if b == nil {
 			return ErrNotPresent
 		}
+		if b.hasOverflow() {
+			b.recount()
+		}
 		return nil
 	}
 	if !f.known {
@@ -142,7 +145,7 @@ func (f *File) openBlockFile(meta FSFile) error {
 	case st.Size != l.end:
 		return lost(LossTruncated, "sidecar has %d bytes, want %d", st.Size, l.end)
 	}
-	data, err := d.openFile(d.store.dataPath(f.id), os.O_RDWR)
+	data, err := f.openData(meta, l)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return lost(LossNoData, "sidecar has no data file")
@@ -176,6 +179,14 @@ func (f *File) openBlockFile(meta FSFile) error {
 	b.use = b.splitUsage(st.Used+dataStat.Used, d.cfg.Geometry.BlockBytes)
 	f.stored.Store(b)
 	return nil
+}
+
+// openData opens the data that belongs to a sidecar.
+func (f *File) openData(meta FSFile, l layout) (FSFile, error) {
+	if l.inline() {
+		return inlineData{meta, l.data}, nil
+	}
+	return f.d.openFile(f.d.store.dataPath(f.id), os.O_RDWR)
 }
 
 func newBlockFile(data, meta FSFile, inode uint64, l layout, blocks uint32) *blockFile {
@@ -231,65 +242,71 @@ func (b *blockFile) applyStamp(s stamp, boot [16]byte) {
 	b.complete = s.complete
 }
 
-// create creates the data file, then renames a new sidecar into place. A crash in between leaves an
-// orphaned data file, which a walk removes.
+// create creates the data file, if the object needs one, then renames a new sidecar into place. A
+// crash in between leaves orphaned files, which a walk removes.
 func (f *File) create() (*blockFile, error) {
 	d := f.d
 	if b := f.stored.Load(); b != nil {
 		return b, nil
 	}
-	data, err := d.store.createFile(d.store.dataPath(f.id), 0o600)
-	if err != nil {
-		return nil, err
-	}
+	defer d.measureOwnFile(d.store.path(subdir(f.id)))
 	temp := d.store.metaPath(f.id) + tempSuffix
-	fail := func(err error) (*blockFile, error) {
-		data.Close()
-		_ = d.fs.Remove(temp)
-		_ = d.fs.Remove(d.store.dataPath(f.id))
-		return nil, err
-	}
-	if err := data.Truncate(f.obj.Size); err != nil {
-		return fail(err)
-	}
-	st, err := data.Stat()
-	if err != nil {
-		return fail(err)
-	}
-	meta, err := d.store.createFile(temp, modeOf(f.owned.Load()))
-	if err != nil {
-		return fail(err)
-	}
-	g := d.cfg.Geometry
-	head := appendHeader(nil, f.obj, g, stamp{boot: d.boot, inode: st.Inode})
-	l := layoutOf(len(f.obj.AppendBinary(nil)), g.Blocks(f.obj.Size))
-	if _, err = meta.WriteAt(head, 0); err == nil {
-		err = meta.Truncate(l.end)
-	}
+	l := newLayout(f.obj, d.cfg.Geometry)
+	b := newBlockFile(nil, nil, 0, l, f.Blocks())
+	b.f = f
+	b.mode = modeOf(f.owned.Load())
+	err := b.createFiles(temp)
 	if err == nil {
 		err = d.fs.Rename(temp, d.store.metaPath(f.id))
 	}
 	if err != nil {
-		meta.Close()
-		return fail(err)
+		b.close()
+		_ = d.fs.Remove(temp)
+		_ = d.fs.Remove(d.store.dataPath(f.id))
+		return nil, err
 	}
-	b := newBlockFile(data, meta, st.Inode, l, g.Blocks(f.obj.Size))
-	b.f, b.mode = f, modeOf(f.owned.Load())
 	f.stored.Store(b)
 	return b, nil
+}
+
+// createFiles sets b.data and b.meta to new files without blocks. The sidecar is named temp.
+func (b *blockFile) createFiles(temp string) (err error) {
+	f := b.f
+	d := f.d
+	b.meta, err = d.store.createFile(temp, b.mode)
+	if err != nil {
+		return err
+	}
+	if b.l.inline() {
+		b.data = inlineData{b.meta, b.l.data}
+	} else {
+		b.data, err = d.store.createFile(d.store.dataPath(f.id), 0o600)
+		if err != nil {
+			return err
+		}
+		if err := b.data.Truncate(f.obj.Size); err != nil {
+			return err
+		}
+	}
+	st, err := b.data.Stat()
+	if err != nil {
+		return err
+	}
+	b.inode = st.Inode
+	head := appendHeader(nil, f.obj, d.cfg.Geometry, b.l, stamp{boot: d.boot, inode: b.inode})
+	if _, err := b.meta.WriteAt(head, 0); err != nil {
+		return err
+	}
+	return b.meta.Truncate(b.l.end)
 }
 
 // removeFiles unlinks an object, sidecar first so that a crash leaves no valid object. If keep is
 // set, it quarantines the sidecar. The caller must hold File.mu or the only reference.
 func (d *Dir) removeFiles(id chunk.ObjectID, keep bool) error {
 	had := d.accountedUsage(id)
-	meta := d.store.metaPath(id)
-	err := fs.ErrInvalid
-	if keep && d.store.roomToQuarantine() {
-		err = d.fs.Rename(meta, d.store.path(quarantineName, id.String()+metaSuffix))
-	}
-	if err != nil {
-		err = d.store.clearName(meta)
+	var err error
+	if !keep || !d.quarantineSidecar(id) {
+		err = d.store.clearName(d.store.metaPath(id))
 	}
 	if err == nil {
 		err = d.store.clearName(d.store.dataPath(id))

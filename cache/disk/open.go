@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -29,6 +28,9 @@ const (
 	tempSuffix     = ".tmp"
 
 	maxSmallFileBytes = 32 << 10 // fits the clean marker, the largest text file
+	// smallFilesBytes is set aside for the top-level directory and the files that are written
+	// without a charge: the lock, layout, node ID, disk probe and one small file in progress.
+	smallFilesBytes = 2 * maxSmallFileBytes
 )
 
 // prepare locks the directory and reads or creates its metadata files.
@@ -54,11 +56,7 @@ func (d *Dir) prepare() error {
 			return explain("make "+name, err)
 		}
 	}
-	if dir, err := d.fs.OpenFile(d.store.path(quarantineName), os.O_RDONLY|unix.O_DIRECTORY, 0); err == nil {
-		names, _ := dir.Names(maxQuarantined)
-		d.store.quarantined.Store(int32(len(names)))
-		dir.Close()
-	}
+	d.quarantined.Store(int64(d.measureOwnDir(quarantineName, maxQuarantined)))
 	return d.initAccounting(fresh)
 }
 
@@ -190,8 +188,7 @@ func (d *Dir) readNodeID() error {
 // initAccounting loads usage from the clean marker, if there is one, and removes the mark.
 func (d *Dir) initAccounting(fresh bool) error {
 	l := &d.space
-	*l = accounting{fs: d.fs, path: d.cfg.Path, budget: d.cfg.BudgetBytes, relayBytes: d.cfg.RelayBytes, floor: d.cfg.FloorBytes,
-		inodes: d.cfg.FloorInodes, block: d.cfg.Geometry.BlockBytes, walking: -1, counted: fresh}
+	l.counted = fresh
 	if err := l.refresh(); err != nil {
 		return explain("statfs", err)
 	}
@@ -212,30 +209,32 @@ func (d *Dir) initAccounting(fresh bool) error {
 	return nil
 }
 
-// parseClean parses the mark left by a clean shutdown: "clean 2", one line of "total copies" bytes
-// per prefix, then "end".
+// cleanFormat is a line of the clean marker: the fields of a prefix's usage.
+const cleanFormat = "%d %d %d %d\n"
+
+// parseClean parses the mark left by a clean shutdown: "clean 3", one line per prefix, then "end".
 func parseClean(text string) (used [prefixes]usage, ok bool) {
-	lines := strings.Split(text, "\n")
-	if len(lines) != prefixes+2 || lines[0] != "clean 2" || lines[prefixes+1] != "end" {
+	lines := strings.SplitAfter(text, "\n")
+	if len(lines) != prefixes+2 || lines[0] != "clean 3\n" || lines[prefixes+1] != "end" {
 		return used, false
 	}
 	for i := range used {
-		all, copies, _ := strings.Cut(lines[i+1], " ")
-		n, err := strconv.ParseInt(all, 10, 64)
-		m, err2 := strconv.ParseInt(copies, 10, 64)
-		if err != nil || err2 != nil || m < 0 || n < m {
+		u := &used[i]
+		_, err := fmt.Sscanf(lines[i+1], cleanFormat, &u.used, &u.copies, &u.inodes, &u.copyInodes)
+		if err != nil || u.copies < 0 || u.used < u.copies || u.copyInodes < 0 || u.inodes < u.copyInodes {
 			return [prefixes]usage{}, false
 		}
-		used[i] = usage{n, m}
 	}
 	return used, true
 }
 
 func formatClean(used [prefixes]usage) string {
 	var b strings.Builder
-	b.WriteString("clean 2\n")
-	for _, n := range used {
-		fmt.Fprintf(&b, "%d %d\n", max(0, n.used), max(0, min(n.copies, n.used)))
+	b.WriteString("clean 3\n")
+	for _, u := range used {
+		copies := max(0, min(u.copies, u.used))
+		copyInodes := max(0, min(u.copyInodes, u.inodes))
+		fmt.Fprintf(&b, cleanFormat, max(0, u.used), copies, max(0, u.inodes), copyInodes)
 	}
 	b.WriteString("end")
 	return b.String()

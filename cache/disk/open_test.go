@@ -54,7 +54,7 @@ func TestOpenErrors(t *testing.T) {
 		{"other geometry", func(cfg *Config) { cfg.Path, cfg.Geometry = other, chunk.DefaultGeometry() }, "chunk or block size mismatch"},
 		{"another version", func(cfg *Config) { cfg.Path = newer }, "unsupported cache layout"},
 		{"bad geometry", func(cfg *Config) { cfg.Geometry.BlockBytes = 5 }, "block size 5"},
-		{"negative budget", func(cfg *Config) { cfg.BudgetBytes = -1 }, "must not be negative"},
+		{"negative size", func(cfg *Config) { cfg.SizeBytes = -1 }, "must not be negative"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestDamagedSmallFiles(t *testing.T) {
 func TestCleanMark(t *testing.T) {
 	var used [prefixes]usage
 	for i := range used {
-		used[i] = usage{int64(i) << 40, int64(i) << 39}
+		used[i] = usage{int64(i) << 40, int64(i) << 39, int64(i) << 20, int64(i)}
 	}
 	text := formatClean(used)
 	if len(text) > maxSmallFileBytes/2 {

@@ -58,6 +58,19 @@ func (b *blockFile) restoreOverflow(mode fs.FileMode) {
 	}
 }
 
+// Overflows reports whether the object has owned blocks that are stored in the relay reserve, and so
+// are evicted like copies. Opening the object makes them regular blocks if there is room.
+func (f *File) Overflows() bool {
+	b := f.stored.Load()
+	return b != nil && b.hasOverflow()
+}
+
+func (b *blockFile) hasOverflow() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.overflow.count > 0
+}
+
 // promoteOverflow turns overflow blocks into regular owned blocks if they now fit. b.mu must be
 // held.
 func (b *blockFile) promoteOverflow() {
@@ -65,11 +78,11 @@ func (b *blockFile) promoteOverflow() {
 	if b.overflow.count == 0 {
 		return
 	}
-	n := int64(b.overflow.count) * f.d.cfg.Geometry.BlockBytes
+	n := Amount{min(int64(b.overflow.count)*f.d.cfg.Geometry.BlockBytes, b.use.copies), b.use.copyInodes}
 	if !f.d.space.hasRoomForOwned(n) {
 		return
 	}
-	if p := f.d.cfg.Policy; p != nil && !p.Admits(f.obj, f.id, n) {
+	if p := f.d.cfg.Policy; p != nil && !p.Admits(f.obj, f.id, n.Bytes) {
 		return
 	}
 	b.overflow = overflowSet{}

@@ -75,7 +75,7 @@ func TestOverflow(t *testing.T) {
 func TestPartialOverflow(t *testing.T) {
 	for _, complete := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
-		cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = &testPolicy{}, 64*testBlock, 16*testBlock
+		cfg.Policy, cfg.SizeBytes, cfg.RelayBytes = &testPolicy{}, 64*testBlock, 16*testBlock
 		d := openDir(t, cfg)
 		c := newContent("a/own", 54*testBlock)
 		f := c.acquire(t, d)
@@ -114,7 +114,7 @@ func TestOverflowInCompleteFile(t *testing.T) {
 	for _, room := range []bool{false, true} {
 		cfg := testConfig(t.TempDir())
 		cfg.Policy = &testPolicy{classes: map[string]evict.Class{"a": evict.Pinned}}
-		cfg.BudgetBytes, cfg.RelayBytes = 64*testBlock, 16*testBlock
+		cfg.SizeBytes, cfg.RelayBytes = 64*testBlock, 16*testBlock
 		d := openDir(t, cfg)
 		other := newContent("b/own", 10*testBlock)
 		other.store(t, d)

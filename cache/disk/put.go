@@ -14,6 +14,12 @@ const blockOverheadBytes = 4096
 // newFileBytes allows for a new sidecar and file system metadata.
 const newFileBytes = 16 << 10
 
+// newObjectInodes allows for a data file, a sidecar and their subdirectory.
+const newObjectInodes = 3
+
+// writeOverhead is the most that a write of one block reserves beyond its data.
+var writeOverhead = Amount{blockOverheadBytes + newFileBytes, newObjectInodes}
+
 // Put stores a block whose checksum the caller has verified. It does nothing if the block is
 // present. After an error matching [ErrNotAdmitted], the block is absent.
 func (f *File) Put(block chunk.Block) error {
@@ -26,23 +32,27 @@ func (f *File) Put(block chunk.Block) error {
 	}
 	class, copied := f.classify(block.Index)
 	err := f.put([]chunk.Block{block}, class, copied)
-	if err == plainRejects[RejectBudget] && !copied {
+	if err == plainRejects[RejectSize] && !copied {
+		f.d.reclaimer.refused.Store(true)
 		f.d.reclaimer.needSpace(class)
 		f.d.reclaimer.wake()
 		class, copied = evict.Copy, true // store as overflow
 		err = f.put([]chunk.Block{block}, class, copied)
 	}
-	if err == plainRejects[RejectBudget] {
+	if err == plainRejects[RejectSize] {
 		err = f.putSliding(block, class, copied)
 	}
 	if err == nil {
 		return nil
 	}
 	r := rejectOf(err)
+	if !copied && r.Reason != RejectDataset {
+		f.d.reclaimer.refused.Store(true)
+	}
 	f.d.reclaimer.needSpace(class)
 	f.d.reject(f.id, r)
 	if r.Reason == RejectDataset {
-		f.d.reclaimer.needQuota(f.obj, int64(len(block.Data)))
+		f.d.reclaimer.needQuota(f.obj, f.quotaBytes(int64(len(block.Data))))
 	}
 	if r.Err != nil {
 		return fmt.Errorf("store block %d of %s: %w", block.Index, f.obj.URI(), r)
@@ -97,7 +107,7 @@ func (d *Dir) reject(id chunk.ObjectID, r *RejectError) {
 	case RejectNoSpace, RejectQuota:
 		d.space.noSpace()
 		d.reclaimer.wake()
-	case RejectBudget, RejectFloor, RejectInodes:
+	case RejectSize, RejectFloor, RejectInodes:
 		d.reclaimer.wake()
 	}
 }
@@ -118,14 +128,14 @@ func (f *File) put(run []chunk.Block, class evict.Class, copied bool) error {
 		return plainRejects[RejectReadOnly]
 	case run[0].CRC == 0:
 		return plainRejects[RejectZeroSum]
-	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, size):
+	case !copied && d.cfg.Policy != nil && !d.cfg.Policy.Admits(f.obj, f.id, f.quotaBytes(size)):
 		return plainRejects[RejectDataset]
 	}
-	want, files := size+int64(len(run))*blockOverheadBytes, int64(0)
+	want := Amount{Bytes: size + int64(len(run))*blockOverheadBytes}
 	if f.stored.Load() == nil {
-		want, files = want+newFileBytes, 2
+		want = want.Plus(Amount{newFileBytes, newObjectInodes})
 	}
-	pressure, reject := d.space.reserve(want, files, copied)
+	pressure, reject := d.space.reserve(want, copied)
 	if reject != nil {
 		return reject
 	}
@@ -139,6 +149,14 @@ func (f *File) put(run []chunk.Block, class evict.Class, copied bool) error {
 		return err
 	}
 	return b.write(run, copied)
+}
+
+// quotaBytes returns what size more bytes of the object count against a quota.
+func (f *File) quotaBytes(size int64) int64 {
+	if f.stored.Load() == nil {
+		return QuotaBytes(f.d.cfg.Geometry, f.obj, size)
+	}
+	return NominalAllocation.Round(size)
 }
 
 // write writes a batch's data and then publishes it.

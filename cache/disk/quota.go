@@ -69,12 +69,13 @@ func (r *reclaimer) enforceQuotas(ctx context.Context) {
 // enforceQuota evicts a dataset's oldest objects until want bytes are freed, and returns the bytes
 // freed. It returns errInUse if no candidate could be evicted.
 func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int64) (done int64, _ error) {
-	sel, taken := evict.NewSelection(maxSpareVictims), int64(0)
+	sel, taken := r.newSelection(), int64(0)
 	err := r.d.Each(ctx, func(e Entry) error {
 		if !e.Owned || !ds.Covers(e.Object) || !r.d.cfg.Policy.MayEvict(ds, e.Object) {
 			return nil
 		}
-		bytes := min(int64(e.Present)*r.d.cfg.Geometry.BlockBytes, e.Object.Size)
+		g := r.d.cfg.Geometry
+		bytes := QuotaBytes(g, e.Object, min(int64(e.Present)*g.BlockBytes, e.Object.Size))
 		taken += bytes
 		if class, _ := r.d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
 			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)), Bytes: bytes, Object: new(e.Object)})

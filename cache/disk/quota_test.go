@@ -17,7 +17,7 @@ func TestQuotaRotates(t *testing.T) {
 	for i := range 3 {
 		newContent(fmt.Sprint("i/own", i), 2*testBlock).store(t, d)
 	}
-	p.quota, p.taken = 20*testBlock, 0
+	p.quota, p.taken = 10*(2*testBlock+4096), 0 // with the sidecars
 	object := func(i int) content { return newContent(fmt.Sprint("r/own", i), 2*testBlock) }
 	for i := range 10 {
 		object(i).store(t, d)
@@ -72,7 +72,7 @@ func (c content) acquireAndPut(t *testing.T, d *Dir) error {
 
 func TestQuotaSkipsRetainedObjects(t *testing.T) {
 	cfg := testConfig(t.TempDir())
-	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"r": evict.Recent}, quota: testBlock, retained: "r/own0"}
+	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"r": evict.Recent}, quota: testBlock + 4096, retained: "r/own0"}
 	d, retained := openDir(t, cfg), newContent("r/own0", testBlock)
 	retained.store(t, d)
 	if newContent("r/own1", testBlock).acquireAndPut(t, d) == nil {

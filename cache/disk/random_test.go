@@ -58,7 +58,7 @@ func TestRandomAgainstModel(t *testing.T) {
 			checkModel(t, rng, f, c, model[i], damaged[i])
 			f.Release()
 		case n < 90 && model[i][b]:
-			flipByte(t, d.store.dataPath(c.id), int64(b)*small.BlockBytes)
+			flipData(t, d, c, int64(b)*small.BlockBytes)
 			delete(model[i], b)
 			damaged[i][b] = true
 		case n < 93:
@@ -130,7 +130,7 @@ func checkModel(t *testing.T, rng *rand.Rand, f *File, c content, good, damaged 
 func TestConcurrentOperations(t *testing.T) {
 	cfg := testConfig(t.TempDir())
 	cfg.MaxOpen = 12
-	cfg.BudgetBytes = 60 * chunk.MinBlockBytes
+	cfg.SizeBytes = 60 * chunk.MinBlockBytes
 	d := openDir(t, cfg)
 	stop := start(t, d)
 	var objects []content
@@ -156,7 +156,7 @@ func TestConcurrentOperations(t *testing.T) {
 					}
 				case 2:
 					if f.Has(b) {
-						flipByte(t, d.store.dataPath(c.id), int64(b)*small.BlockBytes+3)
+						flipData(t, d, c, int64(b)*small.BlockBytes+3)
 					}
 					f.Suspect(b)
 				case 3:

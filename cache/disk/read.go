@@ -207,7 +207,7 @@ func (b *blockFile) drop(p []byte, block uint32, cause error) error {
 	loss, what := LossReadError, cause
 	if errors.Is(cause, errChecksum) {
 		loss, what = LossChecksum, nil
-		f.d.store.quarantineBlock(f.id, block, p)
+		f.d.quarantineBlock(f.id, block, p)
 	}
 	if loss == LossReadError {
 		f.d.noteFailure()
@@ -328,7 +328,7 @@ func (f *File) blockRef(block uint32) (_ chunk.BlockRef, ok bool) {
 		CRC:    crc,
 		Len:    f.d.cfg.Geometry.BlockLen(f.obj.Size, block),
 		File:   b.data.OS(),
-		Offset: int64(block) * f.d.cfg.Geometry.BlockBytes,
+		Offset: b.l.data + int64(block)*f.d.cfg.Geometry.BlockBytes,
 	}, true
 }
 

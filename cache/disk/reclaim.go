@@ -17,17 +17,22 @@ import (
 type reclaimer struct {
 	d     *Dir
 	kick  chan struct{} // wakes Dir.Run
+	turn  chan struct{} // held during a round of maintenance; a channel, so that waiters can give up
 	walks sync.Mutex    // serializes directory walks
 
 	victimsCurrent atomic.Bool   // the policy is unchanged since victims were chosen
+	pinsCurrent    atomic.Bool   // the policy is unchanged since pinned data was counted
+	refused        atomic.Bool   // an owned block found no space since the last eviction
 	emptied        atomic.Bool   // files were removed externally, so usage must be recounted
 	incoming       atomic.Uint32 // highest evict.Class that needed space since the last eviction
 
-	// Used only by Dir.Run.
+	// Guarded by turn.
 	victims        [kinds]victims
 	walkedFor      evict.Class // incoming class for which victims were chosen
 	quotaWalkAfter time.Time   // earliest next quota walk
 	countAfter     time.Time   // earliest retry of a failed count
+	pinWalkAfter   time.Time   // earliest next count of pinned data
+	pinned         Amount      // found by the running walk
 
 	mu      sync.Mutex
 	drops   map[chunk.ObjectID]struct{} // objects to remove once unreferenced
@@ -81,8 +86,14 @@ func (r *reclaimer) offer(m measured, sel *selections) {
 			c.Class = evict.Copy // ownership has moved
 		}
 	}
-	if c.Class < evict.Protected || evict.Displaces(r.walkedFor, c.Class) {
-		sel[kindOf(c.Class)].Offer(c)
+	switch {
+	case c.Class == evict.Pinned:
+		r.pinned = r.pinned.Plus(m.use.owned())
+	case c.Class <= evict.Copy: // accounted as owned, so evicting it relieves either shortage
+		sel[ofCopies].Offer(c)
+		sel[ofOwned].Offer(c)
+	case c.Class < evict.Protected || evict.Displaces(r.walkedFor, c.Class):
+		sel[ofOwned].Offer(c)
 	}
 }
 
@@ -101,6 +112,7 @@ func (r *reclaimer) ownsAny(obj chunk.Object, id chunk.ObjectID) bool {
 type victims struct {
 	list      []evict.Candidate
 	walkAfter time.Time // earliest time to refill list
+	fresh     bool      // this round made the list and has evicted every candidate that it took
 }
 
 // The kinds of victims.
@@ -110,55 +122,97 @@ const (
 	kinds
 )
 
-func kindOf(c evict.Class) int {
-	if c <= evict.Copy {
-		return ofCopies
-	}
-	return ofOwned
-}
-
 // selections collects a walk's eviction candidates by kind.
 type selections [kinds]*evict.Selection
 
-// reclaim evicts until there is enough space or no candidate remains.
+// reclaim evicts for the writes since the last call.
 func (r *reclaimer) reclaim(ctx context.Context) {
-	need := r.d.space.pressure()
-	if !need.any() {
-		return
+	var wanted Amount
+	if r.refused.Swap(false) {
+		wanted = writeOverhead.Plus(Amount{Bytes: r.d.cfg.Geometry.BlockBytes})
+	}
+	r.reclaimFor(ctx, evict.Class(r.incoming.Swap(0)), wanted)
+}
+
+// restoreSize requests eviction if files that were charged without waiting exceed the size.
+func (r *reclaimer) restoreSize() {
+	l := &r.d.space
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.cfg.SizeBytes > 0 && l.charged().Bytes > 0 && l.uncached()+l.used() > l.cfg.SizeBytes {
+		r.needSpace(evict.Pinned)
+	}
+}
+
+// An eviction is the state of one call of reclaimFor.
+type eviction struct {
+	incoming   evict.Class
+	wanted     Amount // could not be allocated
+	need       demand
+	rewalked   bool // the victims were chosen again before displacing mounted data
+	displacing bool // mounted data has to give way
+	evicted    bool
+}
+
+// reclaimFor evicts until wanted and the slack are free or no candidate remains. It reports whether
+// it evicted anything. incoming is the highest class that needs space, or zero if no write does.
+func (r *reclaimer) reclaimFor(ctx context.Context, incoming evict.Class, wanted Amount) bool {
+	e := eviction{incoming: max(evict.Idle, incoming), wanted: wanted, need: r.d.space.pressure(wanted)}
+	if incoming == evict.NoStore {
+		e.need.owned = Amount{} // keep the cache full
+	}
+	if !e.need.any() {
+		return false
 	}
 	if !r.victimsCurrent.Swap(true) {
 		r.victims = [kinds]victims{}
 	}
-	incoming := evict.Class(r.incoming.Swap(0))
-	if incoming == 0 {
-		need.owned = 0 // no write is waiting, so keep the cache full
-		if !need.any() {
-			return
-		}
-	}
-	incoming = max(evict.Idle, incoming)
-	if incoming > r.walkedFor {
+	if e.incoming > r.walkedFor {
 		r.victims[ofOwned] = victims{} // more classes are now evictable
 	}
+	r.victims[ofOwned].fresh = false
 	for kind := range kinds {
-		for need.wants(kind) && ctx.Err() == nil {
-			v := &r.victims[kind]
-			if len(v.list) == 0 && !r.findVictims(ctx, kind, incoming) {
-				break
+		r.evictKind(ctx, kind, &e)
+	}
+	return e.evicted
+}
+
+// evictKind evicts victims of one kind while that reduces e.need.
+//
+// Eviction normally runs ahead of need. Mounted data gives way to another class only if the space
+// has run out and a new walk finds nothing of a lower class.
+func (r *reclaimer) evictKind(ctx context.Context, kind int, e *eviction) {
+	v := &r.victims[kind]
+	for e.need.wants(kind) && ctx.Err() == nil {
+		if len(v.list) == 0 && !r.findVictims(ctx, kind, e.incoming) {
+			return
+		}
+		c := v.list[0]
+		allowed := evictable(c.Class, e.incoming, e.need)
+		if allowed && c.Class >= evict.Recent && c.Class != e.incoming && !e.displacing {
+			if !r.d.space.lacksRoomForOwned(e.wanted) {
+				return
 			}
-			c := v.list[0]
-			v.list = v.list[1:]
-			if !evictable(c.Class, incoming, need) {
+			if !v.fresh && !e.rewalked {
+				*v = victims{}
+				e.rewalked = true
 				continue
 			}
-			freed, err := r.evict(c)
-			switch {
-			case err != nil:
-				r.d.log.Error("evict", "object", c.ID, "error", err)
-			case freed >= 0:
-				v.walkAfter = time.Time{}
-				need = need.less(kind, freed, 2)
-			}
+			e.displacing = true
+		}
+		v.list = v.list[1:]
+		if !allowed {
+			continue
+		}
+		switch freed, err := r.evict(c); {
+		case err != nil:
+			r.d.log.Error("evict", "object", c.ID, "error", err)
+		case freed < 0:
+			v.fresh = false
+		default:
+			v.walkAfter = time.Time{}
+			e.need = e.need.less(kind, Amount{freed, 1}) // at least the sidecar's inode
+			e.evicted = true
 		}
 	}
 }
@@ -166,7 +220,7 @@ func (r *reclaimer) reclaim(ctx context.Context) {
 // evictable reports whether resident data may be evicted for incoming data. A full file system
 // makes all unprotected data evictable.
 func evictable(resident, incoming evict.Class, need demand) bool {
-	if resident < evict.Protected && (need.bytes > 0 || need.files > 0) {
+	if resident < evict.Protected && need.either.positive() {
 		return true
 	}
 	return resident <= evict.Copy || evict.Displaces(incoming, resident)
@@ -181,17 +235,49 @@ func (r *reclaimer) findVictims(ctx context.Context, kind int, incoming evict.Cl
 	}
 	var sel selections
 	for i := range sel {
-		sel[i] = evict.NewSelection(maxSpareVictims)
+		sel[i] = r.newSelection()
 	}
 	r.walkedFor = incoming
+	r.pinned = Amount{}
 	if err := r.walk(ctx, &sel); err != nil && ctx.Err() == nil {
 		r.d.log.Error("cannot find eviction candidates", "error", err)
 	}
+	if ctx.Err() != nil {
+		return false // a partial list may lack the best victims
+	}
 	for i := range sel {
 		r.victims[i].list = sel[i].Victims()
+		r.victims[i].fresh = true
 	}
+	r.d.space.mu.Lock()
+	r.d.space.pinned = r.pinned
+	r.d.space.mu.Unlock()
 	r.victims[kind].walkAfter = time.Now().Add(max(minWalkBackoff, walkBackoffFactor*time.Since(start)))
 	return len(r.victims[kind].list) > 0
+}
+
+// newSelection returns an empty selection of a size that suits the number of cached files.
+func (r *reclaimer) newSelection() *evict.Selection {
+	r.d.space.mu.Lock()
+	defer r.d.space.mu.Unlock()
+	return evict.NewSelection(int(min(max(r.d.space.sum.inodes/victimShare, minSpareVictims), maxSpareVictims)))
+}
+
+// countPinned updates the amount of pinned data after a change of policy, if charges are large
+// enough for their limit to matter.
+func (r *reclaimer) countPinned(ctx context.Context) {
+	l := &r.d.space
+	l.mu.Lock()
+	reserve := l.relayReserve()
+	matters := !reserve.Covers(l.charged()) || l.pinned.positive()
+	l.mu.Unlock()
+	start := time.Now()
+	if !matters || start.Before(r.pinWalkAfter) || r.pinsCurrent.Swap(true) {
+		return
+	}
+	r.victims[ofOwned] = victims{}
+	r.findVictims(ctx, ofOwned, evict.Idle)
+	r.pinWalkAfter = time.Now().Add(walkBackoffFactor * time.Since(start))
 }
 
 // evict removes an object, or only its copies if it is partly owned. It returns the bytes freed, or
@@ -286,6 +372,8 @@ func (r *reclaimer) wake() {
 
 // work runs one round of maintenance.
 func (r *reclaimer) work(ctx context.Context) {
+	r.turn <- struct{}{}
+	defer func() { <-r.turn }()
 	r.retryUnlinks()
 	r.dropUnused(ctx)
 	if r.emptied.Swap(false) {
@@ -294,8 +382,11 @@ func (r *reclaimer) work(ctx context.Context) {
 		}
 	}
 	if r.d.space.exact() || r.count(ctx) {
+		r.restoreSize()
 		r.reclaim(ctx)
 		r.enforceQuotas(ctx)
+		r.countPinned(ctx)
+		r.d.space.budget.UpdateDiskLimit()
 	}
 }
 

@@ -21,7 +21,7 @@ type Policy interface {
 	// [evict.Table.Classify].
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more bytes of an object that this node owns may be stored,
-	// and counts them if so.
+	// and counts them if so. Here and in Freed, bytes are as in [QuotaBytes].
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
 	// Rotates returns the LRU dataset whose quota applies to obj, if any.
 	Rotates(obj chunk.Object) (ds evict.Dataset, ok bool)
@@ -78,23 +78,22 @@ func (b *blockFile) recount() {
 	b.mu.Lock()
 	b.promoteOverflow()
 	n := f.d.copiesIn(b, f.owns)
-	same := n == b.copies
+	same := n == b.copies && b.mode == b.modeOf(f.owned.Load())
 	b.copies = n
 	b.mu.Unlock()
-	if !same || b.mode != b.modeOf(f.owned.Load()) {
+	if !same {
 		b.updateUsage()
 	}
 }
 
 // splitUsage divides allocated bytes into owned and copies. b must be locked or unshared.
 func (b *blockFile) splitUsage(used, blockBytes int64) usage {
-	switch present := b.present.Load(); {
-	case b.copies == 0:
-		return usage{used, 0}
-	case b.copies >= present:
-		return usage{used, used}
+	onlyCopies := b.copies > 0 && b.copies >= b.present.Load()
+	u := usageOf(Amount{used, b.l.inodes()}, onlyCopies)
+	if !onlyCopies {
+		u.copies = min(used, int64(b.copies)*blockBytes)
 	}
-	return usage{used, min(used, int64(b.copies)*blockBytes)}
+	return u
 }
 
 // modeOf returns the sidecar mode that encodes b's ownership.
@@ -114,21 +113,21 @@ func (b *blockFile) modeOf(owned bool) fs.FileMode {
 
 // usageFromDisk is splitUsage for a closed object.
 func (d *Dir) usageFromDisk(id chunk.ObjectID, meta, data FileStat) (usage, error) {
-	used := meta.Used + data.Used
+	used := meta.amount().Plus(data.amount())
 	switch meta.Mode {
 	case modeCopy, modeOverflow:
-		return usage{used, used}, nil
+		return usageOf(used, true), nil
 	case modeMixed:
 		obj, b, err := d.store.peek(id)
 		if err != nil {
-			return usage{used, 0}, err
+			return usageOf(used, false), err
 		}
 		b.copies = d.copiesIn(b, func(block uint32) bool {
 			return d.cfg.Policy == nil || d.cfg.Policy.Owns(obj, id, block)
 		})
-		return b.splitUsage(used, d.cfg.Geometry.BlockBytes), nil
+		return b.splitUsage(used.Bytes, d.cfg.Geometry.BlockBytes), nil
 	}
-	return usage{used, 0}, nil
+	return usageOf(used, false), nil
 }
 
 // A relayWindow evicts an open object's copies block by block, oldest first.
@@ -226,7 +225,7 @@ func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (er
 	f.window.sliding.Lock()
 	defer f.window.sliding.Unlock()
 	for range slideTries {
-		if err = f.put([]chunk.Block{block}, class, copied); err != plainRejects[RejectBudget] || !f.slide() {
+		if err = f.put([]chunk.Block{block}, class, copied); err != plainRejects[RejectSize] || !f.slide() {
 			return err
 		}
 	}
@@ -241,7 +240,7 @@ func (f *File) slide() bool {
 		return false
 	}
 	d.space.mu.Lock()
-	share := d.space.relayReserve() / windowShare
+	share := d.space.relayReserve().Bytes / windowShare
 	d.space.mu.Unlock()
 	b.mu.Lock()
 	large := b.use.copies >= share && !b.wasComplete && !b.complete
@@ -327,7 +326,7 @@ func (f *File) evictCopies() (keeps bool, err error) {
 		return false, nil
 	}
 	keptOverflow := f.keptOverflow
-	if !f.d.space.overOwnedLimit() {
+	if !f.d.space.lacksRoomForOwned(Amount{}) {
 		keptOverflow = overflowSet{}
 	}
 	var copies, owned []uint32

@@ -75,7 +75,7 @@ func protectedDir(t *testing.T, blocks, reserve int64) (*Dir, *testPolicy) {
 	t.Helper()
 	p := &testPolicy{classes: map[string]evict.Class{}}
 	cfg := testConfig(t.TempDir())
-	cfg.Policy, cfg.BudgetBytes, cfg.RelayBytes = p, blocks*testBlock, reserve*testBlock
+	cfg.Policy, cfg.SizeBytes, cfg.RelayBytes = p, blocks*testBlock, reserve*testBlock
 	d := openDir(t, cfg)
 	fill(t, d, "a/own")
 	return d, p
@@ -110,7 +110,7 @@ func fill(t *testing.T, d *Dir, prefix string) (n int) {
 func TestProtectedDataIsNotEvicted(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)
 	owned, limit := d.Capacity()
-	if limit != 112*testBlock || owned > limit || owned < limit-3*testBlock {
+	if limit != 112*testBlock-d.space.uncached() || owned > limit || owned < limit-3*testBlock {
 		t.Fatalf("%d bytes owned, limit %d", owned, limit)
 	}
 	for i := range 60 {

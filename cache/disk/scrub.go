@@ -75,10 +75,11 @@ func (s *scrubber) object(ctx context.Context, id chunk.ObjectID) error {
 	}
 	b := f.stored.Load()
 	direct, err := s.d.fs.OpenFile(s.d.store.dataPath(id), os.O_RDONLY|unix.O_DIRECT, 0)
-	if err != nil {
-		direct = b.data // fall back to buffered reads
-	} else {
+	if err == nil {
 		defer direct.Close()
+	}
+	if err != nil || b.l.inline() {
+		direct = b.data // use buffered reads; inline data is not aligned
 	}
 	for block := range b.blocks {
 		if !b.has(block) {

@@ -96,19 +96,29 @@ func (s *Set) Reclaim() {
 	}
 }
 
-// DirFor returns the directory that stores an object, or nil for an empty set. It uses rendezvous
-// hashing, so adding or losing a directory moves only that directory's share.
+// DirFor returns the directory that stores an object, or nil for an empty set.
 func (s *Set) DirFor(id chunk.ObjectID) *Dir {
-	var best *Dir
+	if len(s.dirs) == 0 {
+		return nil
+	}
+	return s.dirs[Pick(s.seeds, id)]
+}
+
+// Seeds returns the argument for [Pick], in the order of [Set.Dirs]. The caller must not modify it.
+func (s *Set) Seeds() []uint64 { return s.seeds }
+
+// Pick returns the index of the directory that stores an object. It uses rendezvous hashing, so
+// adding or losing a directory moves only that directory's share.
+func Pick(seeds []uint64, id chunk.ObjectID) (best int) {
 	var high uint64
-	for i, d := range s.dirs {
-		h := s.seeds[i]
+	for i, h := range seeds {
 		for _, b := range id {
 			h = (h ^ uint64(b)) * 1099511628211 // FNV-1a prime
 		}
 		h ^= h >> 29
-		if best == nil || h > high {
-			best, high = d, h
+		if h > high {
+			best = i
+			high = h
 		}
 	}
 	return best

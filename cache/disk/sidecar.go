@@ -24,6 +24,7 @@ import (
 //	128  identity   chunk.Object in its encoding
 //	bits            one bit a block, lowest bit first, from a multiple of 512
 //	sums            u32 a block, CRC32C of the block
+//	data            only in an inline object: its one block, up to end
 const (
 	// LayoutVersion is the layout of sidecars and of the cache directory.
 	LayoutVersion = 1
@@ -42,9 +43,37 @@ type layout struct {
 	identity int   // length of the encoded object
 	bits     int64 // offset
 	sums     int64 // offset
+	data     int64 // offset of inline data; 0 if the object has a data file
 	end      int64
 }
 
+// newLayout returns the layout for a new object.
+func newLayout(obj chunk.Object, g chunk.Geometry) layout {
+	l := layoutOf(len(obj.AppendBinary(nil)), g.Blocks(obj.Size))
+	if storesInline(obj, g) {
+		return l.withData(obj.Size)
+	}
+	return l
+}
+
+// withData returns l extended by size bytes of inline data.
+func (l layout) withData(size int64) layout {
+	l.data = l.end
+	l.end += size
+	return l
+}
+
+func (l layout) inline() bool { return l.data > 0 }
+
+// inodes returns the number of files of the object.
+func (l layout) inodes() int64 {
+	if l.inline() {
+		return 1
+	}
+	return 2
+}
+
+// layoutOf returns the layout of a sidecar without inline data.
 func layoutOf(identity int, blocks uint32) layout {
 	l := layout{identity: identity}
 	l.bits = (identityOffset + int64(identity) + bitsAlign - 1) / bitsAlign * bitsAlign
@@ -57,10 +86,9 @@ func layoutOf(identity int, blocks uint32) layout {
 func bitmapBytes(blocks uint32) int64 { return (int64(blocks) + 63) / 64 * 8 }
 
 // appendHeader appends everything before the presence bits.
-func appendHeader(b []byte, obj chunk.Object, g chunk.Geometry, s stamp) []byte {
+func appendHeader(b []byte, obj chunk.Object, g chunk.Geometry, l layout, s stamp) []byte {
 	start := len(b)
 	identity := obj.AppendBinary(nil)
-	l := layoutOf(len(identity), g.Blocks(obj.Size))
 	b = append(b, sidecarMagic...)
 	b = binary.LittleEndian.AppendUint32(b, LayoutVersion)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(identity)))
@@ -114,6 +142,10 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 		return fail(fmt.Errorf("%w: %w", errSidecar, err))
 	}
 	l := layoutOf(int(n), g.Blocks(obj.Size))
+	// Earlier releases gave small objects a data file too.
+	if storesInline(obj, g) && binary.LittleEndian.Uint64(b[48:]) != uint64(l.end) {
+		l = l.withData(obj.Size)
+	}
 	for i, want := range [...]int64{l.bits, l.sums, l.end} {
 		if binary.LittleEndian.Uint64(b[32+8*i:]) != uint64(want) {
 			return fail(errSidecar)

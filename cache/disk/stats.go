@@ -13,7 +13,7 @@ type Reject uint8
 
 // Reasons for a [RejectError].
 const (
-	RejectBudget   Reject = iota // the byte budget is used up
+	RejectSize     Reject = iota // the directory's size, or the part of it for owned blocks, is used up
 	RejectFloor                  // the file system's free space would go under the floor
 	RejectInodes                 // free inodes would go under the floor
 	RejectNoSpace                // ENOSPC
@@ -28,7 +28,7 @@ const (
 )
 
 func (r Reject) String() string {
-	return [...]string{"budget", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum", "read-only"}[r]
+	return [...]string{"size", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum", "read-only"}[r]
 }
 
 // Loss is the reason cached data was discarded.
@@ -94,7 +94,7 @@ func (e *RejectError) Unwrap() error { return e.Err }
 
 // plainRejects avoids an allocation per block on a full disk.
 var plainRejects = [NumRejects]*RejectError{
-	RejectBudget:   {Reason: RejectBudget},
+	RejectSize:     {Reason: RejectSize},
 	RejectFloor:    {Reason: RejectFloor},
 	RejectInodes:   {Reason: RejectInodes},
 	RejectDown:     {Reason: RejectDown},

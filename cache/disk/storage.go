@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -20,12 +19,11 @@ import (
 // storage implements the directory's on-disk naming and formats. It knows nothing about open
 // objects, space accounting or eviction.
 type storage struct {
-	fs          FS
-	root        string
-	geometry    chunk.Geometry
-	log         *slog.Logger
-	onEmptied   func()       // called after the directory was found emptied by another process
-	quarantined atomic.Int32 // number of files in quarantine/
+	fs        FS
+	root      string
+	geometry  chunk.Geometry
+	log       *slog.Logger
+	onEmptied func() // called after the directory was found emptied by another process
 }
 
 // path returns the full path of a file in the cache directory.
@@ -279,27 +277,6 @@ func (s *storage) readSmall(name string) (string, error) {
 
 // writeSmall replaces a text file.
 func (s *storage) writeSmall(name, text string) error { return s.writeFile(name, []byte(text+"\n")) }
-
-// quarantineBlock saves a damaged block for inspection.
-func (s *storage) quarantineBlock(id chunk.ObjectID, block uint32, p []byte) {
-	if !s.roomToQuarantine() {
-		return
-	}
-	name := s.path(quarantineName, fmt.Sprintf("%v.%d", id, block))
-	out, err := s.fs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err == nil {
-		_, err = out.WriteAt(p, 0)
-		out.Close()
-	}
-	if err != nil {
-		s.log.Debug("cannot quarantine damaged block", "name", name, "error", err)
-	}
-}
-
-// roomToQuarantine claims a quarantine slot and reports success.
-func (s *storage) roomToQuarantine() bool {
-	return s.quarantined.Add(1) <= maxQuarantined
-}
 
 func (s *storage) checkLayout() error {
 	want := layoutText(s.geometry)

@@ -30,6 +30,16 @@ func flipByte(t testing.TB, name string, off int64) {
 	}
 }
 
+// flipData inverts one byte of a stored object, wherever its layout puts it.
+func flipData(t testing.TB, d *Dir, c content, off int64) {
+	t.Helper()
+	if l := newLayout(c.obj, d.cfg.Geometry); l.inline() {
+		flipByte(t, d.store.metaPath(c.id), l.data+off)
+		return
+	}
+	flipByte(t, d.store.dataPath(c.id), off)
+}
+
 func writeAt(t testing.TB, name string, p []byte, off int64) {
 	t.Helper()
 	f, err := os.OpenFile(name, os.O_RDWR, 0)
@@ -74,6 +84,9 @@ func checkAccounting(t testing.TB, d *Dir) {
 	}
 	if got, want := d.space.sum, onDisk(t, d); got.used != want || sum != got || got.copies < 0 || got.copies > want {
 		t.Errorf("accounting has %+v bytes (%+v by prefix), the disk %d", got, sum, want)
+	}
+	if files, _ := filepath.Glob(d.store.path(objectsName, "*", "*.*")); d.space.sum.inodes != int64(len(files)) {
+		t.Errorf("accounting has %d inodes, the disk %d", d.space.sum.inodes, len(files))
 	}
 	if d.space.reserved != (usage{}) {
 		t.Errorf("%+v bytes are still reserved", d.space.reserved)

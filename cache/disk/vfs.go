@@ -50,11 +50,46 @@ type FileStat struct {
 	ModTime int64       // Unix nanoseconds
 }
 
+// amount returns the space that a file takes. The zero FileStat stands for an absent file.
+func (s FileStat) amount() Amount {
+	if s == (FileStat{}) {
+		return Amount{}
+	}
+	return Amount{s.Used, 1}
+}
+
 // Space describes the capacity and free space of a file system.
 type Space struct {
 	TotalBytes, FreeBytes int64 // FreeBytes excludes space reserved for root
 	UsedBytes             int64
 	Inodes, FreeInodes    int64 // Inodes is 0 where the file system does not count them
+	UnitBytes             int64 // the unit of allocation
+	InodeBytes            int64 // free space that a new inode takes
+}
+
+// dynamicInodeBytes is the size of an inode on XFS, and about that of a file's metadata on Btrfs.
+// Unlike ext4, they take it from the free space.
+const dynamicInodeBytes = 512
+
+// A Floor is the space to leave free on a file system.
+type Floor struct {
+	Bytes        int64
+	Percent      float64 // of all bytes; the larger of this and Bytes applies
+	InodePercent float64 // of all inodes
+}
+
+// Above returns the free space above a floor. It is negative below the floor.
+func (s Space) Above(f Floor) Amount {
+	free := Amount{s.FreeBytes - max(f.Bytes, int64(float64(s.TotalBytes)*f.Percent/100)), unlimitedInodes}
+	if s.Inodes > 0 {
+		free.Inodes = min(s.FreeInodes-int64(float64(s.Inodes)*f.InodePercent/100), unlimitedInodes)
+	}
+	return free
+}
+
+// Allocation returns how the file system allocates space.
+func (s Space) Allocation() Allocation {
+	return Allocation{UnitBytes: max(s.UnitBytes, NominalAllocation.UnitBytes), FileBytes: nameBytes + s.InodeBytes}
 }
 
 // OS is the real file system.
@@ -106,7 +141,13 @@ func (OS) Statfs(name string) (Space, error) {
 	if s.Frsize > 0 {
 		unit = int64(s.Frsize)
 	}
+	var inodeBytes int64
+	if kind := uint32(s.Type); kind == unix.XFS_SUPER_MAGIC || kind == unix.BTRFS_SUPER_MAGIC {
+		inodeBytes = dynamicInodeBytes
+	}
 	return Space{
+		UnitBytes:  unit,
+		InodeBytes: inodeBytes,
 		TotalBytes: int64(s.Blocks) * unit,
 		FreeBytes:  int64(s.Bavail) * unit,
 		UsedBytes:  int64(s.Blocks-s.Bfree) * unit,

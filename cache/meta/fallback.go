@@ -150,7 +150,7 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	var buf bytes.Buffer
 	header := manifest.Header{Origin: r.bucket.Origin, Bucket: r.bucket.Name, Prefixes: []string{r.name}, Created: first.fetched}
 	next := r
-	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&next), "")); err != nil {
+	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&next), manifest.Scratch{})); err != nil {
 		if errors.Is(err, errIncomplete) {
 			f.indexes.Add(r, listingIndex{first: first, missing: next})
 		}

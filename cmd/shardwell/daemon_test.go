@@ -23,7 +23,7 @@ func TestTemporaryNodeWaitsForClients(t *testing.T) {
 	cfg.ControlSocket = filepath.Join(short, "c.sock")
 	cfg.CacheDirs = []config.CacheDir{{Path: filepath.Join(t.TempDir(), "cache")}}
 	cfg.Bind, cfg.PeerBind, cfg.MetricsBind = "127.0.0.1:0", "127.0.0.1:0", "off"
-	cfg.Memory, cfg.MinFree = 128<<20, 1<<20
+	cfg.Memory, cfg.MinFree = 128<<20, config.Floor{Bytes: 1 << 20}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	stderr, stderrWriter := io.Pipe()

@@ -282,7 +282,12 @@ func printPlan(out io.Writer, sum warm.Summary) error {
 		if i == 0 {
 			fmt.Fprintf(t, "\nFULL NODE\tNEEDED\tAVAILABLE\n")
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\n", printable(n.Node), size(n.NeedBytes), size(n.AvailableBytes))
+		if n.NeedBytes > n.AvailableBytes {
+			fmt.Fprintf(t, "%s\t%s\t%s\n", printable(n.Node), size(n.NeedBytes), size(n.AvailableBytes))
+		}
+		if n.NeedInodes > n.AvailableInodes {
+			fmt.Fprintf(t, "%s\t%d inodes\t%d inodes\n", printable(n.Node), n.NeedInodes, n.AvailableInodes)
+		}
 	}
 	return t.Flush()
 }

@@ -147,7 +147,7 @@ func (m *machine) startDaemon() {
 	cfg.CacheDirs = []config.CacheDir{{Path: m.cache, Budget: 1 << 30}}
 	cfg.Bind, cfg.PeerBind, cfg.MetricsBind = "127.0.0.1:0", "127.0.0.1:0", "off"
 	cfg.ChunkSize, cfg.BlockSize, cfg.StripeThreshold = 1<<20, 128<<10, 2<<20
-	cfg.Memory, cfg.MinFree = 128<<20, 1<<20
+	cfg.Memory, cfg.MinFree = 128<<20, config.Floor{Bytes: 1 << 20}
 	cfg.Endpoint, cfg.Region, cfg.Anonymous = m.front, "us-east-1", true
 	log := slog.New(slog.NewTextHandler(m.log, nil))
 	n, err := node.New(cfg, log, nil)

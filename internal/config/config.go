@@ -26,9 +26,9 @@ import (
 type Config struct {
 	CacheDirs    []CacheDir `name:"cache-dir" scope:"node" group:"Cache" arg:"DIR[=SIZE]" help:"cache directory and optional size limit; repeatable"`
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
-	MinFree      Bytes      `name:"min-free" scope:"node" help:"free space to leave on each cache file system"`
+	MinFree      Floor      `name:"min-free" scope:"node" arg:"SIZE|N%" help:"space to leave free on each cache file system; a percentage also applies to inodes"`
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default the first cache directory"`
-	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: half of what is available)"`
+	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: about 40% of what is available)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
@@ -138,7 +138,7 @@ func Default() Config {
 		ChunkSize:           chunk.DefaultChunkBytes,
 		BlockSize:           chunk.DefaultBlockBytes,
 		StripeThreshold:     1 << 30,
-		MinFree:             256 << 20,
+		MinFree:             Floor{Percent: defaultFloorPercent},
 		RebalanceRate:       64 << 20,
 		DiskTimeout:         Duration(3 * time.Second),
 		ScrubRate:           16 << 20,

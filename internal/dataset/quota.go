@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -150,7 +151,7 @@ func (p *Policy) Rotates(obj chunk.Object) (ds evict.Dataset, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var best quota
-	need := min(obj.Size, p.Layout.BlockBytes)
+	need := p.firstBlockBytes(obj)
 	for _, q := range quotas {
 		if q.policy == evict.LRU && q.limit < math.MaxInt64 && q.limit >= best.limit {
 			best, ok = q, true
@@ -159,13 +160,18 @@ func (p *Policy) Rotates(obj chunk.Object) (ds evict.Dataset, ok bool) {
 	return best.dataset, ok && !p.used.fits(quotas, evict.Epoch, need)
 }
 
+// firstBlockBytes returns what the first block of obj counts against a quota.
+func (p *Policy) firstBlockBytes(obj chunk.Object) int64 {
+	return disk.QuotaBytes(p.Layout.Geometry, obj, min(obj.Size, p.Layout.BlockBytes))
+}
+
 // MayEvict implements [disk.Policy].
 func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 	quotas := p.quotas(obj)
 	i := slices.IndexFunc(quotas, func(q quota) bool { return q.account == account{ds, evict.LRU} })
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return i >= 0 && !p.used.fits(slices.Delete(quotas, i, i+1), evict.LRU, min(obj.Size, p.Layout.BlockBytes))
+	return i >= 0 && !p.used.fits(slices.Delete(quotas, i, i+1), evict.LRU, p.firstBlockBytes(obj))
 }
 
 // Freed implements [disk.Policy].

@@ -16,13 +16,16 @@ type quotaCache struct {
 	objects []chunk.Object // oldest first
 }
 
+// objectBytes is what an object of one byte counts against a quota.
+const objectBytes = 4096
+
 func (c *quotaCache) read(dir string, count int) {
 	for i := range count {
 		obj := object(fmt.Sprint(dir, i))
 		obj.Size = 1
-		admitted := c.policy.Admits(obj, obj.ID(), 1)
+		admitted := c.policy.Admits(obj, obj.ID(), objectBytes)
 		for !admitted && c.evictFor(obj) {
-			admitted = c.policy.Admits(obj, obj.ID(), 1)
+			admitted = c.policy.Admits(obj, obj.ID(), objectBytes)
 		}
 		if admitted {
 			c.objects = append(c.objects, obj)
@@ -37,7 +40,7 @@ func (c *quotaCache) evictFor(obj chunk.Object) bool {
 		return ok && class <= evict.Recent && c.policy.MayEvict(ds, victim)
 	})
 	if i >= 0 {
-		c.policy.Freed(c.objects[i], 1)
+		c.policy.Freed(c.objects[i], objectBytes)
 		c.objects = slices.Delete(c.objects, i, i+1)
 	}
 	return i >= 0
@@ -65,7 +68,7 @@ func TestOverlappingQuotasAreIndependent(t *testing.T) {
 				t.Errorf("%+v with %+v: %d of the newest %d objects are cached", own, other, n, quota/2)
 			}
 			cache.read(other.Dataset.Prefix+"after", 3*quota)
-			if n := cache.count("a/"); n < quota-1 || len(cache.objects) > quota+int(other.QuotaBytes) {
+			if n := cache.count("a/"); n < quota-1 || len(cache.objects) > quota+int(other.QuotaBytes/objectBytes) {
 				t.Errorf("%+v with %+v: %d objects are cached, %d in total", own, other, n, len(cache.objects))
 			}
 		})
@@ -74,9 +77,9 @@ func TestOverlappingQuotasAreIndependent(t *testing.T) {
 	for _, own := range policies {
 		for _, other := range policies {
 			for _, dir := range []string{"", "a/", "a/b/"} {
-				for _, bytes := range []int64{1, quota, quota + 1, 2 * quota} {
-					test(dataset.Claim{Tenant: "x", Dataset: prefix("a/"), Policy: own, QuotaBytes: quota},
-						dataset.Claim{Tenant: "y", Dataset: prefix(dir), Policy: other, QuotaBytes: bytes})
+				for _, objects := range []int64{1, quota, quota + 1, 2 * quota} {
+					test(dataset.Claim{Tenant: "x", Dataset: prefix("a/"), Policy: own, QuotaBytes: quota * objectBytes},
+						dataset.Claim{Tenant: "y", Dataset: prefix(dir), Policy: other, QuotaBytes: objects * objectBytes})
 				}
 			}
 		}
@@ -89,7 +92,7 @@ func TestQuotaDoesNotEvictUnlimitedData(t *testing.T) {
 			cache := quotaCache{policy: c.Nodes[0].Policy}
 			cache.policy.Registry.Claim(t.Context(),
 				dataset.Claim{Tenant: tenant, Dataset: prefix("a/"), Policy: evict.LRU},
-				dataset.Claim{Tenant: "y", Dataset: prefix(""), Policy: evict.LRU, QuotaBytes: 2})
+				dataset.Claim{Tenant: "y", Dataset: prefix(""), Policy: evict.LRU, QuotaBytes: 2 * objectBytes})
 			cache.read("a/", 10)
 			if cache.read("b/", 10); cache.count("a/") != 10 || cache.count("b/") != 2 {
 				t.Errorf("tenant %q: %d and %d objects are cached, want 10 and 2", tenant, cache.count("a/"), cache.count("b/"))

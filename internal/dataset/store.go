@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
@@ -13,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// sampleTimeout bounds the scan in [Store.Available].
-const sampleTimeout = 10 * time.Second
+// storeAttempts bounds how often [Store.Fetch] makes room for a chunk. Concurrent fetches can take it.
+const storeAttempts = 4
 
 // ErrDiskFailed reports that the cache directory of an object is not working.
 var ErrDiskFailed = errors.New("cache directory failed")
@@ -52,8 +51,10 @@ func (s *Store) HasSpace(obj chunk.Object, n int64) bool {
 	if s.diskless() {
 		return s.Cache.HasMemorySpace()
 	}
-	owned, limit := s.Disks.DirFor(obj.ID()).Capacity()
-	return owned+n <= limit
+	d := s.Disks.DirFor(obj.ID())
+	need := d.Allocation().Footprint(s.Policy.Layout.Geometry, obj, min(n, obj.Size))
+	need.Bytes += max(0, n-obj.Size) // n may include other objects
+	return d.HasRoom(need)
 }
 
 // Missing returns those of the given chunks that are not completely stored. If it cannot tell, it
@@ -89,13 +90,48 @@ func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, prior
 		return err
 	}
 	defer f.Close()
-	err = f.EnsureCached(ctx, index, priority)
-	if errors.Is(err, cache.ErrNoSpace) && !s.diskless() {
-		if d := s.Disks.DirFor(obj.ID()); d.State() == disk.Down {
-			return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
-		}
+	store := func() error { return f.EnsureCached(ctx, index, priority) }
+	if s.diskless() {
+		return store()
+	}
+	d := s.Disks.DirFor(obj.ID())
+	if priority == chunk.Idle {
+		err = store()
+	} else {
+		err = s.storeWithRoom(ctx, d, obj, index, store)
+	}
+	if errors.Is(err, cache.ErrNoSpace) && d.State() == disk.Down {
+		return fmt.Errorf("%w: %s", ErrDiskFailed, d.Path())
 	}
 	return err
+}
+
+// storeWithRoom calls store for a chunk. For protected or pinned data, it first waits for eviction
+// to make room, however long the search for victims takes.
+func (s *Store) storeWithRoom(ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, store func() error) error {
+	class, _ := s.Policy.Classify(obj, obj.ID())
+	if class < evict.Protected {
+		return store()
+	}
+	layout := s.Policy.Layout
+	need := d.Allocation().Footprint(layout.Geometry, obj, layout.SizeOf(obj, index))
+	for attempt := 1; ; attempt++ {
+		hadRoom := d.MakeRoom(ctx, class, need)
+		err := store()
+		lostRoom := err == nil && overflows(d, obj) || errors.Is(err, cache.ErrNoSpace) && !d.HasRoom(need)
+		if !hadRoom || !lostRoom || attempt == storeAttempts {
+			return err
+		}
+	}
+}
+
+func overflows(d *disk.Dir, obj chunk.Object) bool {
+	f, err := d.Find(obj.ID())
+	if err != nil {
+		return false
+	}
+	defer f.Release()
+	return f.Overflows()
 }
 
 // Evict starts to remove obj and returns the bytes that it had on disk. An open object stays until
@@ -129,36 +165,15 @@ func (s *Store) Walk(ctx context.Context, visit func(chunk.Object) error) (unrea
 	return s.walk(ctx, func(o storedObject) error { return visit(o.Object) })
 }
 
-// Available returns the capacity that is not taken by pinned or protected data outside the given
-// datasets. It extrapolates from a sample if the cache is too large to scan in ten seconds.
-func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) int64 {
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
-	defer cancel()
-	var protected, scanned, used int64
-	_, err := s.walk(ctx, func(o storedObject) error {
-		scanned += o.diskBytes
-		class, _ := s.Policy.Classify(o.Object, o.id)
-		if class >= evict.Protected && !slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(o.Object) }) {
-			protected += s.retainedBytes(o)
-		}
-		return nil
-	})
-	for _, d := range s.Disks.Dirs() {
-		n, _ := d.Usage()
-		used += n
-	}
-	if err != nil && scanned > 0 && used > scanned {
-		protected = int64(float64(protected) / float64(scanned) * float64(used))
-	}
-	return max(0, s.Capacity()-protected)
-}
-
 type storedObject struct {
 	chunk.Object
-	id        chunk.ObjectID
-	bytes     int64    // of data
-	diskBytes int64    // including file system overhead
-	inMemory  []uint32 // block indexes, on a node without disks
+	id       chunk.ObjectID
+	bytes    int64    // of data
+	inMemory []uint32 // block indexes, on a node without disks
+}
+
+func (s *Store) storedOnDisk(e disk.Entry) storedObject {
+	return storedObject{Object: e.Object, id: e.ID, bytes: min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size)}
 }
 
 func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unreadable int64, err error) {
@@ -166,7 +181,7 @@ func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unrea
 	for _, d := range s.Disks.Dirs() {
 		var visitErr error
 		err := d.Each(ctx, func(e disk.Entry) error {
-			visitErr = visit(storedObject{Object: e.Object, id: e.ID, bytes: min(int64(e.Present)*blockBytes, e.Object.Size), diskBytes: e.Bytes})
+			visitErr = visit(s.storedOnDisk(e))
 			return visitErr
 		})
 		if visitErr != nil || ctx.Err() != nil {
@@ -229,9 +244,9 @@ func (s *Store) scan(ctx context.Context) Usage {
 	_, err := s.walk(ctx, func(o storedObject) error {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
-		quotaUsed.add(s.Policy.quotas(o.Object), o.id, owned)
+		quotaUsed.add(s.Policy.quotas(o.Object), o.id, disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, owned))
 		for _, tenant := range s.Policy.Registry.rules.Load().pinningTenants(o.Object) {
-			pinned[tenant] += s.retainedBytes(o)
+			pinned[tenant] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
 		}
 		return nil
 	})

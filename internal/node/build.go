@@ -13,7 +13,6 @@ import (
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/meta"
 	"github.com/shardwell/shardwell/fuse/readonly/tarindex"
-	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/api/kubernetes"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -116,6 +115,7 @@ func (n *Node) buildDisks() (err error) {
 	if err != nil {
 		return err
 	}
+	n.connectDiskBudget()
 	n.id = n.disks.NodeID()
 	if n.id == "" {
 		var random [8]byte
@@ -182,6 +182,7 @@ func (n *Node) buildRetention() error {
 		Endpoint: n.rpc,
 		Table:    history.Current,
 		Pins:     n.policy.Registry.Pins,
+		Files:    n.budget.Open(budget.Admin).Files(),
 		GuardIO:  n.disks.WithTimeout,
 		Logger:   n.log,
 	}
@@ -217,22 +218,9 @@ func (n *Node) buildMetadata() (err error) {
 	return nil
 }
 
-// buildWriteback creates the staging area and the background uploader. Staging may use half of the
-// space that the cache leaves free, which makes the cache evict data as files grow.
+// buildWriteback creates the staging area and the background uploader.
 func (n *Node) buildWriteback() error {
-	n.staging = &staging.Area{
-		Dir:     n.cfg.StagingDir,
-		Quota:   int64(n.cfg.StagingQuota),
-		MinFree: int64(n.cfg.MinFree) / 2,
-		Reclaim: n.disks.Reclaim,
-	}
-	if dirs := n.disks.Dirs(); n.staging.Dir == "" && len(dirs) > 0 {
-		n.staging.Dir = dirs[0].Path()
-		n.staging.Reclaimable = func() int64 {
-			used, _ := dirs[0].Usage()
-			return used
-		}
-	}
+	n.staging = n.stagingArea()
 	n.writeback = writeback.New(writeback.Config{
 		Area:      n.staging,
 		Endpoint:  n.rpc,
@@ -357,7 +345,7 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 // buildServers creates the services that peers and the Kubernetes controller call.
 func (n *Node) buildServers() error {
 	volumes := &kubernetes.VolumeService{
-		Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Tunings: n.tunings,
+		Node: n.cfg, Auth: n.auth, Origins: n.origins, Disks: n.disks, Budget: n.budget, Tunings: n.tunings,
 	}
 	volumes.Register(n.rpc)
 	kubernetes.ServeTargets(n.rpc, n.warm)

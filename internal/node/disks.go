@@ -2,16 +2,21 @@ package node
 
 import (
 	"log/slog"
+	"os"
 	"time"
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/mem"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
-// floorInodes is the number of inodes left free on a cache directory's file system.
-const floorInodes = 1024
+// diskFloor returns the space to leave free on each file system.
+func diskFloor(cfg config.Config) disk.Floor {
+	return disk.Floor{Bytes: int64(cfg.MinFree.Bytes), Percent: cfg.MinFree.Percent, InodePercent: cfg.MinFree.InodePercent()}
+}
 
 // openDisks opens the configured cache directories.
 func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set, error) {
@@ -22,8 +27,8 @@ func openDisks(cfg config.Config, arena *mem.Arena, log *slog.Logger) (*disk.Set
 	var dirs []disk.Config
 	for _, c := range cfg.CacheDirs {
 		dirs = append(dirs, disk.Config{
-			Path: c.Path, Geometry: cfg.Geometry(), BudgetBytes: int64(c.Budget),
-			FloorBytes: int64(cfg.MinFree), FloorInodes: floorInodes, RelayBytes: int64(cfg.RelayReserve),
+			Path: c.Path, Geometry: cfg.Geometry(), SizeBytes: int64(c.Budget),
+			Floor: diskFloor(cfg), RelayBytes: int64(cfg.RelayReserve),
 			CallTimeout: time.Duration(cfg.DiskTimeout), Verify: verify,
 			ScrubRate: int64(cfg.ScrubRate), Arena: arena,
 		})
@@ -37,4 +42,35 @@ func diskTier(disks *disk.Set) cache.Tier {
 		return nil
 	}
 	return cache.TierOf(disks)
+}
+
+// connectDiskBudget makes the first cache directory provide the budget's disk space. It holds all
+// files that are not cached objects. A node without one keeps them in the temporary directory.
+func (n *Node) connectDiskBudget() {
+	if dirs := n.disks.Dirs(); len(dirs) > 0 {
+		dirs[0].SetBudget(n.budget)
+		return
+	}
+	n.budget.SetDisk(disk.Plain{Path: os.TempDir(), Floor: diskFloor(n.cfg), Budget: n.budget, Reclaim: n.disks.Reclaim})
+}
+
+// stagingArea returns the area for files that are being written.
+//
+// A --staging-dir has a budget of its own, because it is not part of a cache directory's size. It may
+// use half of the floor, so that a cache on the same file system sees the pressure and shrinks.
+func (n *Node) stagingArea() *staging.Area {
+	area := &staging.Area{Dir: n.cfg.StagingDir, Quota: int64(n.cfg.StagingQuota), Budget: n.budget}
+	if area.Dir == "" {
+		if dirs := n.disks.Dirs(); len(dirs) > 0 {
+			area.Dir = dirs[0].Path()
+		}
+		return area
+	}
+	floor := diskFloor(n.cfg)
+	floor.Bytes /= 2
+	floor.Percent /= 2
+	floor.InodePercent /= 2
+	area.Budget = budget.New()
+	area.Budget.SetDisk(disk.Plain{Path: area.Dir, Floor: floor, Budget: area.Budget, Reclaim: n.disks.Reclaim})
+	return area
 }

@@ -128,7 +128,7 @@ func testConfig(t *testing.T, endpoint string) config.Config {
 	cfg.Bind, cfg.PeerBind, cfg.MetricsBind = "127.0.0.1:0", "127.0.0.1:0", "off"
 	cfg.ChunkSize, cfg.BlockSize, cfg.StripeThreshold = 1<<20, 128<<10, 2<<20
 	cfg.Memory = 128 << 20
-	cfg.MinFree = 1 << 20
+	cfg.MinFree = config.Floor{Bytes: 1 << 20}
 	cfg.BackgroundFill = config.FillOff // would disturb request counts
 	cfg.Endpoint, cfg.Region, cfg.Anonymous = endpoint, "us-east-1", true
 	cfg.Consistency = config.Consistency{Mode: config.ConsistencyTTL, TTL: time.Hour}

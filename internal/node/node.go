@@ -219,6 +219,6 @@ func metadataStateBytes(disks *disk.Set) int64 {
 	if len(disks.Dirs()) == 0 {
 		return 0
 	}
-	_, budget := disks.Dirs()[0].Usage()
-	return min(budget/200, meta.DefaultMemoryBytes)
+	_, size := disks.Dirs()[0].Usage()
+	return min(size/200, meta.DefaultMemoryBytes)
 }

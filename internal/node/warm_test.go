@@ -8,9 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // These tests use real caches. Package warm tests the job logic and its failure cases.
@@ -57,6 +59,11 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 	files := testFiles()
 	o := newOrigin(t, files)
 	nodes := startCluster(t, o.URL(), 3, nil)
+	var allocated int64
+	for key, data := range files {
+		obj := chunk.Object{Origin: o.URL(), Bucket: "data", Key: key, Size: int64(len(data))}
+		allocated += disk.QuotaBytes(nodes[0].geometry, obj, obj.Size)
+	}
 	for i, spec := range []warm.Spec{{}, {Replicas: 2}, {EveryNode: true}} {
 		spec.Sources, spec.Pin = wholeBucket, time.Hour
 		want, before := int64(i+1)*sizeOf(files), o.Counter.Bytes.Load()
@@ -78,7 +85,7 @@ func TestWarmFetchesEachByteOnce(t *testing.T) {
 		if got := o.Counter.Bytes.Load() - before; got != sizeOf(files) || owned < want {
 			t.Errorf("%+v: origin sent %d bytes, want %d; nodes own %d, want %d", spec, got, sizeOf(files), owned, want)
 		}
-		if st, err := nodes[2].Status(t.Context()); err != nil || len(st.Pins) != 1 || st.Pins[0].Bytes != want {
+		if st, err := nodes[2].Status(t.Context()); err != nil || len(st.Pins) != 1 || st.Pins[0].Bytes != int64(i+1)*allocated {
 			t.Errorf("%+v: pins = %+v, %v", spec, st.Pins, err)
 		}
 		nodes[2].apply(t, warm.Evict, spec)

@@ -60,9 +60,9 @@ func (c *Client) Create(ctx context.Context, dest config.URI, sources []config.U
 
 // RecordOptions configures [Client.Record].
 type RecordOptions struct {
-	TempDir         string // defaults to [os.TempDir]
-	AllowEmpty      bool   // by default, a source without objects is treated as a mistyped name
-	RequireVersions bool   // fail with [ErrUnversioned] instead of recording only ETags
+	Scratch         manifest.Scratch // for the draft and for sorting
+	AllowEmpty      bool             // by default, a source without objects is treated as a mistyped name
+	RequireVersions bool             // fail with [ErrUnversioned] instead of recording only ETags
 }
 
 // A Draft is a manifest in a temporary file. It exposes the steps of [Client.Create], so that a
@@ -71,8 +71,8 @@ type Draft struct {
 	Summary
 	client  *Client
 	scanner *scanner
-	file    *os.File
-	size    int64
+	file    *manifest.ScratchFile
+	content *io.SectionReader
 	reader  *manifest.Reader
 }
 
@@ -82,7 +82,7 @@ func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOp
 	if d.scanner, err = c.newScanner(ctx, sources, opts); err != nil {
 		return nil, err
 	}
-	if d.file, err = os.CreateTemp(opts.TempDir, "shardwell-snapshot-"); err != nil {
+	if d.file, err = opts.Scratch.Create(ctx); err != nil {
 		return nil, err
 	}
 	if err := d.write(ctx); err != nil {
@@ -93,16 +93,11 @@ func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOp
 }
 
 func (d *Draft) write(ctx context.Context) (err error) {
-	if err := os.Remove(d.file.Name()); err != nil {
+	d.content, err = d.file.Append(ctx, d.scanner.header, d.scanner.scan(ctx))
+	if err != nil {
 		return err
 	}
-	if err := manifest.Write(d.file, d.scanner.header, d.scanner.scan(ctx)); err != nil {
-		return err
-	}
-	if d.size, err = d.file.Seek(0, io.SeekCurrent); err != nil {
-		return err
-	}
-	d.reader, err = manifest.Open(ctx, manifest.FromReaderAt(d.file), d.size)
+	d.reader, err = manifest.Open(ctx, manifest.FromReaderAt(d.content), d.content.Size())
 	return err
 }
 
@@ -120,7 +115,7 @@ func (d *Draft) Verify(ctx context.Context) error {
 // Store writes the manifest to dest, or returns [ErrExists]. In a bucket, it replaces the object
 // whose [Client.Version] is previous.
 func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (err error) {
-	content := io.NewSectionReader(d.file, 0, d.size)
+	content := io.NewSectionReader(d.content, 0, d.content.Size())
 	if dest.Dir != "" {
 		err = createFile(dest.Dir, content)
 	} else {
@@ -217,7 +212,7 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				return
 			}
 		}
-	}, s.TempDir)
+	}, s.Scratch)
 }
 
 // createFile durably creates path, or fails with [os.ErrExist]: it writes and syncs a temporary

@@ -3,8 +3,6 @@ package snapshot
 import (
 	"context"
 	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,7 +23,7 @@ func TestChangeDuringCreationIsDetected(t *testing.T) {
 			defer func() { objects = second }()
 			return objstore.Page{Objects: objects}, nil
 		}
-		f, err := os.Create(filepath.Join(t.TempDir(), "manifest"))
+		f, err := manifest.Scratch{Dir: t.TempDir()}.Create(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}

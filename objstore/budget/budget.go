@@ -50,6 +50,8 @@ var ErrExhausted = errors.New("the tenant's share of the node's resources is use
 
 // A Budget holds the limits and the usage of one node.
 type Budget struct {
+	disk Disk // nil if the limits are set directly
+
 	mu         sync.Mutex // guards the Budget and all of its groups and accounts
 	pools      [resourceCount]pool
 	tenants    map[string]*tenant

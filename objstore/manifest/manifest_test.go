@@ -73,7 +73,7 @@ func TestQueriesMatchModel(t *testing.T) {
 		n := rapid.IntRange(0, 400).Draw(t, "n")
 		keys := rapid.SliceOfN(key, n, n).Draw(t, "keys")
 		runLength := rapid.IntRange(30, 500).Draw(t, "runLength")
-		r, err := openBytes(encode(t, sortInRuns(t.Context(), entriesOf(keys...), dir, runLength)))
+		r, err := openBytes(encode(t, sortInRuns(t.Context(), entriesOf(keys...), Scratch{Dir: dir}, runLength)))
 		if err != nil {
 			t.Fatal(err)
 		}

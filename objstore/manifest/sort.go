@@ -2,8 +2,6 @@ package manifest
 
 import (
 	"context"
-	"io"
-	"os"
 	"slices"
 	"strings"
 
@@ -14,15 +12,14 @@ import (
 const runEntries = 1 << 18
 
 // Sort returns entries in key order, with one entry for each key. Not every origin sorts its
-// listings. Large inputs are merge-sorted through an unlinked temporary file in dir; an empty dir
-// means [os.TempDir].
-func Sort(ctx context.Context, entries Entries, dir string) Entries {
-	return sortInRuns(ctx, entries, dir, runEntries)
+// listings. Large inputs are merge-sorted through a temporary file.
+func Sort(ctx context.Context, entries Entries, scratch Scratch) Entries {
+	return sortInRuns(ctx, entries, scratch, runEntries)
 }
 
-func sortInRuns(ctx context.Context, entries Entries, dir string, runLength int) Entries {
+func sortInRuns(ctx context.Context, entries Entries, scratch Scratch, runLength int) Entries {
 	return func(yield func(objstore.Info, error) bool) {
-		spill := spillFile{dir: dir}
+		spill := spillFile{scratch: scratch}
 		defer spill.close()
 		var run []objstore.Info
 		for e, err := range entries {
@@ -72,29 +69,22 @@ func merge(runs []Entries) Entries {
 
 // A spillFile stores sorted runs as consecutive manifests.
 type spillFile struct {
-	dir  string
-	file *os.File // created by the first add
-	size int64
-	runs []Entries
+	scratch Scratch
+	file    *ScratchFile // created by the first add
+	runs    []Entries
 }
 
 func (s *spillFile) add(ctx context.Context, run Entries) (err error) {
 	if s.file == nil {
-		if s.file, err = os.CreateTemp(s.dir, "shardwell-sort-"); err != nil {
+		s.file, err = s.scratch.Create(ctx)
+		if err != nil {
 			return err
 		}
-		if err := os.Remove(s.file.Name()); err != nil {
-			return err
-		}
 	}
-	if err := Write(s.file, Header{}, run); err != nil {
+	section, err := s.file.Append(ctx, Header{}, run)
+	if err != nil {
 		return err
 	}
-	start := s.size
-	if s.size, err = s.file.Seek(0, io.SeekCurrent); err != nil {
-		return err
-	}
-	section := io.NewSectionReader(s.file, start, s.size-start)
 	r, err := Open(ctx, FromReaderAt(section), section.Size())
 	if err != nil {
 		return err

@@ -10,8 +10,8 @@ image:
 imagePullSecrets: []
 
 # Cache directories on every node, created if needed. Without a size, the cache fills the file
-# system up to config.minFree. On the kubelet's disk, stay clear of its eviction threshold (15% free
-# by default).
+# system up to config.minFree. The size includes files that are being written, unless they are in
+# config.stagingDir.
 cache:
   - path: /var/lib/shardwell/cache
     size: 100Gi
@@ -31,6 +31,9 @@ origin:
 
 # Additional options for `shardwell node`. See docs/reference/configuration.md.
 config:
+  # Space and inodes to leave free. By default the kubelet deletes images and evicts Pods below 15%
+  # of free space or 5% of free inodes. Lower this for a disk that holds only the cache.
+  minFree: 20%
   # If true, volumes with their own credentials can use data that `shardwell warm` loaded. Volumes
   # with the node's identity then send one HEAD per file and minute, and cannot open files during
   # an origin outage, even pinned ones. See docs/guides/credentials.md.

@@ -35,7 +35,8 @@ type File struct {
 	area   *Area
 	tenant string
 	file   *os.File
-	id     ID // set by Persist and Restore
+	space  *space // of file; nil after Close
+	id     ID     // set by Persist and Restore
 	size   int64
 	dirty  int64 // bytes written since the last writeback
 	frozen bool  // Keep may have named file, so changes require a copy
@@ -48,11 +49,18 @@ func (a *Area) Create(tenant string) (*File, error) {
 	if a.Dir == "" {
 		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
 	}
-	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
-	if err != nil {
+	s := a.newSpace(tenant)
+	// The first change waits for room, so that restoring a file does not depend on eviction.
+	if err := s.explain(s.files.ChargeShare(0, 1)); err != nil {
+		s.release()
 		return nil, fmt.Errorf("create staging file: %w", err)
 	}
-	return &File{area: a, tenant: tenant, file: f}, nil
+	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		s.release()
+		return nil, fmt.Errorf("create staging file: %w", err)
+	}
+	return &File{area: a, tenant: tenant, file: f, space: s}, nil
 }
 
 // Size returns the size in bytes.
@@ -60,23 +68,27 @@ func (f *File) Size() int64 { return f.size }
 
 // prepare reserves space for a change that writes n bytes and results in the given size.
 func (f *File) prepare(ctx context.Context, size, n int64) error {
+	if f.space == nil {
+		return os.ErrClosed
+	}
 	retained := min(f.size, size)
-	if f.frozen {
-		n += retained
-	}
-	if err := f.area.reserve(ctx, f.tenant, size-f.size, n); err != nil {
-		return err
-	}
-	if f.size = size; !f.frozen {
-		return nil
+	if !f.frozen {
+		return f.reserve(ctx, f.space, size, n)
 	}
 	clone, err := f.area.Create(f.tenant)
 	if err != nil {
 		return err
 	}
+	if err := f.reserve(ctx, clone.space, size, min(size, retained+n)); err != nil {
+		clone.Close()
+		return err
+	}
 	old := f.file
+	defer f.space.release()
 	defer old.Close()
-	f.file, f.frozen = clone.file, false
+	f.file = clone.file
+	f.space = clone.space
+	f.frozen = false
 	if _, err = old.Seek(0, io.SeekStart); err == nil {
 		_, err = io.CopyN(f.file, old, retained) // shares extents on XFS and Btrfs
 	}
@@ -84,6 +96,15 @@ func (f *File) prepare(ctx context.Context, size, n int64) error {
 		err = f.moveID()
 	}
 	f.syncErr = errors.Join(f.syncErr, err) // a partial copy must never be stored
+	return err
+}
+
+// reserve sets the size of f if the quota allows that and s can be resized for a write of n bytes.
+func (f *File) reserve(ctx context.Context, s *space, size, n int64) error {
+	err := f.area.reserve(ctx, f.tenant, size-f.size, func() error { return s.resize(ctx, size, n) })
+	if err == nil {
+		f.size = size
+	}
 	return err
 }
 
@@ -154,8 +175,8 @@ func (f *File) Content() (*io.SectionReader, error) {
 }
 
 // Keep durably stores the content and a trailer under a new name in the area's file system. Later
-// changes to f do not affect it. The caller must charge the named file, or remove it after an error.
-// f stays charged as well, because it keeps the space after the name is removed.
+// changes to f do not affect it. The caller must add the named file to the tenant's quota, and pass
+// the name to [Area.Remove] when it is no longer needed, even after an error.
 //
 // The system calls are pwrite, linkat, fsync of the file and fsync of its directory.
 func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
@@ -165,6 +186,9 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
 		}
 	}
 	f.frozen = true
+	f.space.force(f.size + int64(len(trailer)))
+	f.space.users.Add(1)
+	f.area.setName(name, f.space)
 	if _, err := f.file.WriteAt(trailer, f.size); err != nil {
 		return err
 	}
@@ -198,6 +222,10 @@ func (f *File) Close() {
 	}
 	f.area.Charge(f.tenant, -f.size)
 	f.size = 0
+	if f.space != nil {
+		defer f.space.release()
+		f.space = nil
+	}
 	if f.id != 0 {
 		_ = os.Remove(f.area.path(f.id)) // RemoveOrphans tries again
 	}

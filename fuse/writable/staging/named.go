@@ -88,6 +88,7 @@ func (f *File) Restore(id ID, size int64) error {
 	f.id = id
 	f.size = size
 	f.frozen = kept
+	f.space.force(size)
 	f.area.Charge(f.tenant, size)
 	return nil
 }

@@ -8,13 +8,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -34,14 +35,12 @@ type Stats struct {
 
 // An Area is a directory for staging files. All mounts of a node share one. Only Dir is required.
 type Area struct {
-	Dir     string
-	MinFree int64 // bytes to leave free on the file system
-	// Quota limits the bytes of each tenant. If it is 0, a tenant may use as much as remains free
-	// or reclaimable, which is at most half of the space, and the tenant "" has no limit.
+	Dir string
+	// Budget is charged for the space and inodes of the files, and makes room for them.
+	Budget *budget.Budget
+	// Quota, if not 0, limits the sum of each tenant's file sizes, in place of its share of Budget.
 	Quota int64
 
-	Reclaim     func()       // asks other users of the file system to free space
-	Reclaimable func() int64 // bytes that Reclaim can free
 	// Draining reports whether background uploads are freeing the space of a tenant.
 	Draining func(tenant string) bool
 	// Fsync flushes a file or directory. The default is [os.File.Sync].
@@ -50,10 +49,12 @@ type Area struct {
 	Stats Stats
 
 	mu    sync.Mutex
-	usage map[string]int64 // bytes by tenant
+	usage map[string]int64  // bytes by tenant
+	named map[string]*space // by path
 }
 
-// Charge adds n bytes, which may be negative, to the usage of a tenant and returns the new total.
+// Charge adds n bytes, which may be negative, to what counts against a tenant's quota, and returns
+// the new total.
 func (a *Area) Charge(tenant string, n int64) int64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -67,37 +68,25 @@ func (a *Area) Charge(tenant string, n int64) int64 {
 	return a.usage[tenant]
 }
 
-// tryReserve charges growth bytes to a tenant if its limit allows that and write bytes are free.
-func (a *Area) tryReserve(tenant string, growth, write int64) error {
-	var st unix.Statfs_t
-	if err := unix.Statfs(a.Dir, &st); err != nil {
-		return err
+// tryReserve charges growth bytes to a tenant's quota, if that allows it and allocate succeeds.
+func (a *Area) tryReserve(tenant string, growth int64, allocate func() error) error {
+	var err error
+	if a.Charge(tenant, growth) > a.Quota && a.Quota > 0 && growth > 0 {
+		err = fmt.Errorf("the tenant's staged files would exceed %d bytes (see --staging-quota): %w", a.Quota, unix.EDQUOT)
+	} else {
+		err = allocate()
 	}
-	free, limit := max(0, int64(st.Bavail)*st.Frsize-a.MinFree), a.Quota
-	switch {
-	case free < write:
-		return fmt.Errorf("staging directory %s: %w", a.Dir, unix.ENOSPC)
-	case limit > 0:
-	case tenant == "":
-		limit = math.MaxInt64
-	case a.Reclaimable != nil:
-		limit = free + a.Reclaimable()
-	default:
-		limit = free
-	}
-	// A write into a hole does not change the usage, but it reduces the free space.
-	if a.Charge(tenant, growth) > limit && (growth > 0 || write > 0) {
+	if err != nil {
 		a.Charge(tenant, -growth)
-		return fmt.Errorf("the tenant's staged files would exceed %d bytes (see --staging-quota): %w", limit, unix.EDQUOT)
 	}
-	return nil
+	return err
 }
 
 // reserve is like tryReserve, but it waits while uploads or cache eviction can free space.
-func (a *Area) reserve(ctx context.Context, tenant string, growth, write int64) error {
+func (a *Area) reserve(ctx context.Context, tenant string, growth int64, allocate func() error) error {
 	for deadline := time.Now().Add(spaceWait); ; {
 		draining := a.Draining != nil && a.Draining(tenant) // first, because it may end at any time
-		err := a.tryReserve(tenant, growth, write)
+		err := a.tryReserve(tenant, growth, allocate)
 		full := errors.Is(err, unix.ENOSPC)
 		switch {
 		case !full && !errors.Is(err, unix.EDQUOT):
@@ -106,9 +95,6 @@ func (a *Area) reserve(ctx context.Context, tenant string, growth, write int64) 
 			deadline = time.Now().Add(spaceWait)
 		case !full || time.Now().After(deadline):
 			return err
-		}
-		if full && a.Reclaim != nil {
-			a.Reclaim()
 		}
 		select {
 		case <-time.After(spacePoll):

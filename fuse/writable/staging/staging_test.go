@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // A failed rename keeps the staging file, and the next close uploads it again.
@@ -55,15 +57,53 @@ func TestQuotaIsPerTenant(t *testing.T) {
 }
 
 func TestDefaultQuotaLeavesSpaceForOthers(t *testing.T) {
-	area := &Area{Dir: t.TempDir(), Reclaimable: func() int64 { return 1 << 50 }}
-	area.Charge("greedy", 1<<51)
-	area.Charge("modest", 1<<49)
-	area.Charge("", 1<<51)
-	for tenant, want := range map[string]error{"greedy": syscall.EDQUOT, "modest": nil, "": nil} {
-		if err := area.reserve(t.Context(), tenant, 1, 1); !errors.Is(err, want) {
-			t.Errorf("tenant %q: error = %v, want %v", tenant, err, want)
+	const limit = 1 << 30
+	area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+	area.Budget.SetLimit(budget.DiskBytes, limit)
+	for _, step := range []struct {
+		tenant string
+		size   int64
+		want   error
+	}{
+		{"greedy", limit / 3, nil},
+		{"greedy", limit / 3, syscall.EDQUOT},
+		{"modest", limit / 8, nil},
+		{"", limit / 4, nil},
+	} {
+		f, err := area.Create(step.tenant)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if err := f.Truncate(t.Context(), step.size); !errors.Is(err, step.want) {
+			t.Errorf("tenant %q: error = %v, want %v", step.tenant, err, step.want)
 		}
 	}
+}
+
+// The budget is charged once for each inode, as allocated, while a file or a name refers to it.
+func TestBudgetFollowsInodes(t *testing.T) {
+	area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+	expect := func(step string, err error, wantBytes, wantInodes int64) {
+		t.Helper()
+		bytes, _ := area.Budget.Usage(budget.DiskBytes)
+		inodes, _ := area.Budget.Usage(budget.Inodes)
+		if err != nil || bytes != wantBytes || inodes != wantInodes {
+			t.Fatalf("%s: %d bytes, %d inodes, %v; want %d and %d", step, bytes, inodes, err, wantBytes, wantInodes)
+		}
+	}
+	name := filepath.Join(area.Dir, "kept")
+	f, err := area.Create("a")
+	expect("create", err, 0, 1)
+	expect("write", f.Write(t.Context(), []byte("x"), 0), 4096, 1)
+	expect("keep", f.Keep(t.Context(), name, []byte("sum")), 4096, 1)
+	expect("write after keep", f.Write(t.Context(), []byte("x"), 4096), 3*4096, 2)
+	expect("truncate", f.Truncate(t.Context(), 1), 2*4096, 2)
+	f.Close()
+	expect("close", nil, 4096, 1)
+	area.Adopt(name, "a", 4)
+	expect("adopt", nil, 4096, 1)
+	expect("remove", area.Remove(name), 0, 0)
 }
 
 // Random changes, copies and restarts must give the content that a byte slice has.

@@ -50,8 +50,11 @@ func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs 
 	drafts := make([]*snapshot.Draft, len(members))
 	for i, d := range dirs {
 		source, _ := config.ParseURI(members[i].Volume.URI) // validated by open
+		group := s.Budget.Open(members[i].Volume.Tenant.Name)
+		defer group.Close()
+		scratch := manifest.Scratch{Files: group.Files(), Dir: temp}
 		drafts[i], err = d.snapshots.Record(ctx, []config.URI{source}, snapshot.RecordOptions{
-			TempDir: temp, AllowEmpty: d.writer != nil, RequireVersions: !members[i].AllowUnversioned})
+			Scratch: scratch, AllowEmpty: d.writer != nil, RequireVersions: !members[i].AllowUnversioned})
 		if errors.Is(err, snapshot.ErrUnversioned) {
 			return nil, fmt.Errorf(`%w: %w, so the snapshot would lose every object that is overwritten or deleted: `+
 				`to accept that, set the snapshot class parameter allowUnversioned: "true"`, objstore.ErrInvalid, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -31,7 +32,8 @@ type VolumeService struct {
 	Node    config.Config
 	Auth    *auth.Authorizer
 	Origins *origin.Pool
-	Disks   *disk.Set // for temporary files
+	Disks   *disk.Set      // for temporary files
+	Budget  *budget.Budget // charged for them
 	Tunings *Tunings
 }
 

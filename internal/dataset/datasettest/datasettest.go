@@ -106,7 +106,9 @@ func (n *Node) Used() int64 {
 }
 
 // Available returns the capacity.
-func (n *Node) Available(context.Context, []evict.Dataset) int64 { return n.Capacity.Load() }
+func (n *Node) Available(context.Context, []evict.Dataset) []dataset.Room {
+	return []dataset.Room{dataset.MemoryRoom(n.Capacity.Load(), 1)}
+}
 
 // HasSpace is like [dataset.Store.HasSpace].
 func (n *Node) HasSpace(_ chunk.Object, bytes int64) bool { return n.Used()+bytes <= n.Capacity.Load() }

@@ -9,7 +9,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -18,12 +20,53 @@ import (
 type directory struct {
 	path  string
 	guard func(op string, call func() error, late func()) error
+	files *budget.Files
+
+	mu      sync.Mutex
+	charged map[string]int64 // bytes by file name
+}
+
+// charge charges size bytes for a new file.
+func (d *directory) charge(ctx context.Context, name string, size int64) error {
+	if err := d.files.Charge(ctx, budget.Allocated(size), 1); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.charged[name] = budget.Allocated(size)
+	return nil
+}
+
+// release undoes the charge for a file, if there is one. d.mu must be held.
+func (d *directory) release(name string) {
+	if bytes, ok := d.charged[name]; ok {
+		d.files.Release(bytes, 1)
+		delete(d.charged, name)
+	}
+}
+
+// chargeExisting charges for the files that an earlier process left.
+func (d *directory) chargeExisting() {
+	for _, name := range d.list() {
+		var info fs.FileInfo
+		err := d.do(func() (err error) {
+			info, err = os.Stat(filepath.Join(d.path, name))
+			return err
+		})
+		if err != nil {
+			return // the disk is failing
+		}
+		d.mu.Lock()
+		d.charged[name] = budget.Allocated(info.Size())
+		d.files.Force(d.charged[name], 1)
+		d.mu.Unlock()
+	}
 }
 
 func fileName(r ref) string { return hex.EncodeToString(r.Digest[:]) }
 
 // do runs call. After an error, the caller must not use variables that call writes.
-func (d directory) do(call func() error) error {
+func (d *directory) do(call func() error) error {
 	if d.path == "" {
 		return fs.ErrNotExist
 	}
@@ -34,7 +77,7 @@ func (d directory) do(call func() error) error {
 	return <-result
 }
 
-func (d directory) withFile(name string, flag int, use func(*os.File) error) error {
+func (d *directory) withFile(name string, flag int, use func(*os.File) error) error {
 	return d.do(func() error {
 		f, err := os.OpenFile(filepath.Join(d.path, name), flag, 0o600)
 		if err != nil {
@@ -44,19 +87,19 @@ func (d directory) withFile(name string, flag int, use func(*os.File) error) err
 	})
 }
 
-func (d directory) create() error {
+func (d *directory) create() error {
 	return d.do(func() error { return os.MkdirAll(d.path, 0o700) })
 }
 
-// scratch returns a directory for temporary files, or "" for the system's default.
-func (d directory) scratch() string {
+// scratch returns the place for temporary files, which is the system's default without a disk.
+func (d *directory) scratch() manifest.Scratch {
 	if d.create() != nil {
-		return ""
+		return manifest.Scratch{}
 	}
-	return d.path
+	return manifest.Scratch{Dir: d.path, Files: d.files}
 }
 
-func (d directory) read(r ref, off, n int64) ([]byte, error) {
+func (d *directory) read(r ref, off, n int64) ([]byte, error) {
 	data := make([]byte, n)
 	if err := d.withFile(fileName(r), os.O_RDONLY, func(f *os.File) error {
 		_, err := f.ReadAt(data, off)
@@ -67,18 +110,21 @@ func (d directory) read(r ref, off, n int64) ([]byte, error) {
 	return data, nil
 }
 
-func (d directory) has(r ref) bool {
+func (d *directory) has(r ref) bool {
 	_, err := d.read(r, r.Size-1, 1)
 	return err == nil
 }
 
 // write stores a manifest durably: synchronous appends to a temporary file, rename, and fsync of
 // the directory and its parent.
-func (d directory) write(ctx context.Context, r ref, source manifest.Source) error {
+func (d *directory) write(ctx context.Context, r ref, source manifest.Source) error {
 	if err := d.create(); err != nil {
 		return err
 	}
 	temp := "tmp-" + rand.Text()
+	if err := d.charge(ctx, temp, r.Size); err != nil {
+		return err
+	}
 	defer d.remove(temp)
 	err := copyVerified(ctx, r, source, func(data []byte) error {
 		return d.withFile(temp, os.O_WRONLY|os.O_CREATE|os.O_APPEND|os.O_SYNC, func(f *os.File) error {
@@ -92,11 +138,16 @@ func (d directory) write(ctx context.Context, r ref, source manifest.Source) err
 	if err := d.do(func() error { return os.Rename(filepath.Join(d.path, temp), filepath.Join(d.path, fileName(r))) }); err != nil {
 		return err
 	}
+	d.mu.Lock()
+	d.release(fileName(r)) // a truncated copy
+	d.charged[fileName(r)] = d.charged[temp]
+	delete(d.charged, temp)
+	d.mu.Unlock()
 	return errors.Join(d.withFile(".", os.O_RDONLY, (*os.File).Sync), d.withFile("..", os.O_RDONLY, (*os.File).Sync))
 }
 
 // verify returns [manifest.ErrCorrupt] if the stored file does not match its digest.
-func (d directory) verify(ctx context.Context, r ref) error {
+func (d *directory) verify(ctx context.Context, r ref) error {
 	return copyVerified(ctx, r, func(ctx context.Context, p []byte, off int64) error {
 		data, err := d.read(r, off, int64(len(p)))
 		copy(p, data)
@@ -122,7 +173,7 @@ func copyVerified(ctx context.Context, r ref, source manifest.Source, write func
 	return nil
 }
 
-func (d directory) list() []string {
+func (d *directory) list() []string {
 	var names []string
 	if d.withFile(".", os.O_RDONLY, func(f *os.File) (err error) {
 		names, err = f.Readdirnames(0)
@@ -134,6 +185,11 @@ func (d directory) list() []string {
 }
 
 // remove ignores errors, because the next collection retries.
-func (d directory) remove(name string) {
-	_ = d.do(func() error { return os.Remove(filepath.Join(d.path, name)) })
+func (d *directory) remove(name string) {
+	err := d.do(func() error { return os.Remove(filepath.Join(d.path, name)) })
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.release(name)
+	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore/pinstorepb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -50,6 +51,8 @@ type Config struct {
 
 	// Dir holds this member's manifests. It is created on demand, and is empty without a disk.
 	Dir string
+	// Files is charged for the files in Dir.
+	Files *budget.Files
 	// GuardIO runs a file operation with a timeout, and calls late if it completes afterwards.
 	GuardIO func(op string, call func() error, late func()) error
 }
@@ -58,7 +61,7 @@ type Config struct {
 // caller must start [Store.Run].
 type Store struct {
 	cfg    Config
-	dir    directory
+	dir    *directory
 	copyMu sync.Mutex // serializes downloads
 
 	mu       sync.Mutex
@@ -68,7 +71,9 @@ type Store struct {
 
 // New returns a store and registers its RPC service.
 func New(cfg Config) *Store {
-	s := &Store{cfg: cfg, dir: directory{cfg.Dir, cfg.GuardIO}, outgoing: make(map[ref][]byte), readers: make(map[ref]*manifest.Reader)}
+	dir := &directory{path: cfg.Dir, guard: cfg.GuardIO, files: cfg.Files, charged: make(map[string]int64)}
+	dir.chargeExisting()
+	s := &Store{cfg: cfg, dir: dir, outgoing: make(map[ref][]byte), readers: make(map[ref]*manifest.Reader)}
 	pinstorepb.RegisterManifestsServer(cfg.Endpoint, server{store: s})
 	return s
 }

@@ -7,23 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
-	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
-	"github.com/shardwell/shardwell/peer/rpc"
-	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
@@ -190,51 +182,6 @@ func (p *plan) sizeOf(obj chunk.Object, index uint32) int64 {
 	return p.layout.SizeOf(obj, index)
 }
 
-// A Shortfall describes a node that lacks the space for its share.
-type Shortfall struct {
-	Node           string `json:"node"`
-	NeedBytes      int64  `json:"needBytes"`
-	AvailableBytes int64  `json:"availableBytes"`
-}
-
-// shortfalls returns the members that lack space, worst first. It skips members that do not
-// respond; the final verification reports their shares.
-func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error) {
-	short := []Shortfall{}
-	req := &warmpb.AvailableRequest{Datasets: protoconv.Slice(p.datasets, evictpb.EncodeDataset)}
-	askAvailable := func(conn grpc.ClientConnInterface) (int64, error) {
-		resp, err := warmpb.NewWorkerClient(conn).Available(ctx, req, rpc.Timeout(availableTimeout))
-		return resp.GetBytes(), err
-	}
-	// A dataset that was just unmounted is protected for a few more seconds.
-	for retry := p.cfg.Policy.Registry.Releasing(); ; retry, short = false, short[:0] {
-		available, _ := rpc.Gather(p.cfg.Endpoint, slices.Collect(maps.Keys(a)), askAvailable)
-		for id, bytes := range available {
-			if a[id].bytes > bytes {
-				short = append(short, Shortfall{p.names.of(id), a[id].bytes, bytes})
-			}
-		}
-		if len(short) == 0 || !retry || backoff.Sleep(ctx, dataset.ReleaseDelay) != nil {
-			break
-		}
-	}
-	slices.SortFunc(short, func(a, b Shortfall) int {
-		return cmp.Or(cmp.Compare(b.NeedBytes-b.AvailableBytes, a.NeedBytes-a.AvailableBytes), cmp.Compare(a.Node, b.Node))
-	})
-	return short, ctx.Err()
-}
-
-func shortfallError(short []Shortfall) error {
-	var nodes []string
-	for _, s := range short[:min(len(short), 3)] {
-		nodes = append(nodes, fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB", s.Node, float64(s.NeedBytes)/(1<<20), float64(s.AvailableBytes)/(1<<20)))
-	}
-	if more := len(short) - len(nodes); more > 0 {
-		nodes = append(nodes, fmt.Sprintf("and %d more", more))
-	}
-	return fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))
-}
-
 // pins returns a pin for each dataset, and the cluster's capacity as the members advertise it.
 func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 	copies := int64(p.spec.replicas())
@@ -249,7 +196,7 @@ func (p *plan) pins() (pins []dataset.Pin, capacityBytes int64) {
 		if !p.datasets[i].Covers(obj) {
 			i = slices.IndexFunc(p.datasets, func(ds evict.Dataset) bool { return ds.Covers(obj) })
 		}
-		pins[i].Bytes += obj.Size * max(copies, int64(p.cfg.Policy.Replicas(obj)))
+		pins[i].Bytes = p.addCopies(pins[i].Bytes, obj, max(copies, int64(p.cfg.Policy.Replicas(obj))))
 	}
 	for _, m := range p.cfg.Members() {
 		if !m.Draining && (!m.NoOwner || p.spec.EveryNode) {

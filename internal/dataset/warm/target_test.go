@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
@@ -64,7 +65,7 @@ func TestTargetPlacement(t *testing.T) {
 		s = c.syncUntil(target, PhaseCached)
 		expect(t, "full copies", s.FullCopies, "[n1 n2]")
 		expect(t, "zones", s.ZoneBytes, map[string]int{"east": 40 * mib})
-		expect(t, "reserved bytes", c.Nodes[0].Policy.Registry.Reservations()[0].Bytes, 120*mib)
+		expect(t, "reserved bytes", c.Nodes[0].Policy.Registry.Reservations()[0].Bytes, 120*(mib+4096)) // with sidecars
 		expect(t, "origin bytes", c.OriginBytes.Load(), 40*mib)
 
 		target.Nodes = []string{"unknown"}
@@ -298,7 +299,7 @@ func TestTargetLimitWithExtremeSizes(t *testing.T) {
 	for _, size := range []int64{1, 1 << 62} {
 		withCluster(t, 2, map[string]int64{"d/0": size, "d/1": size}, func(t *testing.T, c *testCluster) {
 			target := newTarget("a", "x")
-			target.Replicas, target.LimitBytes = 2, 4*minObjectBytes-1
+			target.Replicas, target.LimitBytes = 2, 4*disk.NominalAllocation.UnitBytes-1
 			c.syncUntil(target, PhaseLimitExceeded)
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -28,9 +27,6 @@ const (
 	// renewalPeriod bounds how often listings renew an unchanged reservation, because every member
 	// receives and saves a renewal. It can shorten reservationGrace by as much.
 	renewalPeriod = time.Hour
-
-	// minObjectBytes is the least that a tenant is charged per object: one file system block.
-	minObjectBytes = 4096
 
 	// The delay after a failed pass doubles between these bounds.
 	minRetryDelay = 5 * time.Second
@@ -198,10 +194,13 @@ func (p *pass) reserve(ctx context.Context) error {
 			rule.Members, copies = strings.Join(selected, ","), min(copies+1, len(cfg.Members()))
 		}
 	}
-	size := max(p.objects.bytes, int64(p.objects.len())*minObjectBytes)
+	var size int64
+	for _, obj := range p.objects.all() {
+		size = p.plan.addCopies(size, obj, int64(copies))
+	}
 	res := dataset.Reservation{
 		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
-		Bytes: min(size, math.MaxInt64/int64(copies)) * int64(copies), LimitBytes: t.LimitBytes,
+		Bytes: size, LimitBytes: t.LimitBytes,
 	}
 	req := &warmpb.ReserveRequest{
 		Reservation: dataset.EncodeReservation(res.Name, res),

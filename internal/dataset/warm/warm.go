@@ -48,7 +48,7 @@ const (
 
 // Store is the local cache. [dataset.Store] implements and documents it.
 type Store interface {
-	Available(ctx context.Context, datasets []evict.Dataset) int64
+	Available(ctx context.Context, datasets []evict.Dataset) []dataset.Room
 	HasSpace(obj chunk.Object, n int64) bool
 	Missing(obj chunk.Object, chunks []uint32) ([]uint32, error)
 	Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error

@@ -202,17 +202,21 @@ func decodeNodeSummary(m *warmpb.NodeSummary) NodeSummary {
 
 func encodeShortfall(v Shortfall) *warmpb.Shortfall {
 	return &warmpb.Shortfall{
-		Node:           protoconv.Text(v.Node),
-		NeedBytes:      v.NeedBytes,
-		AvailableBytes: v.AvailableBytes,
+		Node:            protoconv.Text(v.Node),
+		NeedBytes:       v.NeedBytes,
+		AvailableBytes:  v.AvailableBytes,
+		NeedInodes:      v.NeedInodes,
+		AvailableInodes: v.AvailableInodes,
 	}
 }
 
 func decodeShortfall(m *warmpb.Shortfall) Shortfall {
 	return Shortfall{
-		Node:           m.GetNode(),
-		NeedBytes:      m.GetNeedBytes(),
-		AvailableBytes: m.GetAvailableBytes(),
+		Node:            m.GetNode(),
+		NeedBytes:       m.GetNeedBytes(),
+		AvailableBytes:  m.GetAvailableBytes(),
+		NeedInodes:      m.GetNeedInodes(),
+		AvailableInodes: m.GetAvailableInodes(),
 	}
 }
 

@@ -78,7 +78,7 @@ type workerServer struct {
 
 func (s workerServer) Available(ctx context.Context, req *warmpb.AvailableRequest) (*warmpb.AvailableResponse, error) {
 	datasets := protoconv.Slice(req.GetDatasets(), evictpb.DecodeDataset)
-	return &warmpb.AvailableResponse{Bytes: s.cfg.Store.Available(ctx, datasets)}, ctx.Err()
+	return encodeRooms(s.cfg.Store.Available(ctx, datasets)), ctx.Err()
 }
 
 func (s workerServer) Batch(req *warmpb.BatchRequest, out warmpb.Worker_BatchServer) error {

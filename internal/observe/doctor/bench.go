@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -96,7 +97,7 @@ func (n Node) benchmarks(t target) []check {
 					return
 				}
 			}
-			read, write, err := benchDisk(ctx, dirOrParent(dir.Path), int64(n.Config.MinFree))
+			read, write, err := benchDisk(ctx, dirOrParent(dir.Path), n.Config.MinFree)
 			r.measured("disk-speed", read, err, fmt.Sprintf("reading %s, %s writing", dir.Path, formatRate(write)))
 		}})
 	}
@@ -158,7 +159,7 @@ func (n Node) benchPeers(ctx context.Context, r *report) {
 
 // benchDisk writes and reads an unnamed file in dir with direct I/O, leaving at least minFree/2
 // bytes free. It returns bytes per second.
-func benchDisk(ctx context.Context, dir string, minFree int64) (read, write float64, err error) {
+func benchDisk(ctx context.Context, dir string, minFree config.Floor) (read, write float64, err error) {
 	f, err := os.OpenFile(dir, os.O_RDWR|unix.O_TMPFILE|unix.O_DIRECT, 0o600)
 	if err != nil {
 		return 0, 0, fmt.Errorf("create a temporary file for direct I/O: %w", err)
@@ -168,7 +169,8 @@ func benchDisk(ctx context.Context, dir string, minFree int64) (read, write floa
 	if err := unix.Statfs(dir, &st); err != nil {
 		return 0, 0, err
 	}
-	blocks := min(maxScratchBytes, (int64(st.Bavail)*st.Frsize-minFree/2)/2) / diskIOBytes
+	floor := minFree.BytesOf(int64(st.Blocks) * st.Frsize)
+	blocks := min(maxScratchBytes, (int64(st.Bavail)*st.Frsize-floor/2)/2) / diskIOBytes
 	if blocks < 1 {
 		return 0, 0, errors.New("not enough free space in " + dir)
 	}

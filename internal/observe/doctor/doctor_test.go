@@ -180,7 +180,7 @@ func TestHubFaults(t *testing.T) {
 func TestFileSystemIsMeasuredOnce(t *testing.T) {
 	cfg := config.Default()
 	cfg.CacheDirs = []config.CacheDir{{Path: t.TempDir()}, {Path: t.TempDir()}}
-	cfg.MinFree = math.MaxInt64 // leaves no room for a scratch file
+	cfg.MinFree = config.Floor{Bytes: math.MaxInt64} // leaves no room for a scratch file
 	var r report
 	for _, b := range (Node{Config: cfg}).benchmarks(target{}) {
 		b.run(t.Context(), &r)

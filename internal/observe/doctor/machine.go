@@ -216,7 +216,7 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 	}
 	total, free := int64(st.Blocks)*st.Frsize, int64(st.Bavail)*st.Frsize
 	switch {
-	case free < int64(cfg.MinFree)/2: // a full cache legitimately hovers around the limit
+	case free < cfg.MinFree.BytesOf(total)/2: // a full cache legitimately hovers around the limit
 		r.fail(name, "%s has %s free, less than --min-free %s, so nothing can be cached", dir.Path, size(free), cfg.MinFree).
 			fix("free space on the file system or change --cache-dir")
 	case st.Files > 0 && st.Ffree == 0:

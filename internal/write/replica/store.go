@@ -27,12 +27,15 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/replica/replicapb"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 const (
 	specName = "spec"
+	// specBytes is charged for a spec, the temporary copy that replaces it, and their directory.
+	specBytes = 16 << 10
 	// maxTenantBlobs bounds the memory and inodes of a tenant's small files, which its quota in bytes
 	// does not. It allows two full journals.
 	maxTenantBlobs = 1 << 16
@@ -98,6 +101,9 @@ func Open(cfg Config) (*Store, map[string][]byte, error) {
 func (s *Store) load(volume string) error {
 	files, err := os.ReadDir(filepath.Join(s.dir, volume))
 	for _, f := range files {
+		if f.Name() == specName {
+			s.cfg.Area.Adopt(filepath.Join(s.dir, volume, specName), budget.System, specBytes)
+		}
 		fields := strings.SplitN(f.Name(), ".", 3)
 		if len(fields) < 3 {
 			continue
@@ -109,6 +115,7 @@ func (s *Store) load(volume string) error {
 			err = errors.Join(err, bad)
 			continue
 		}
+		s.cfg.Area.Adopt(filepath.Join(s.dir, volume, f.Name()), tenant, info.Size())
 		trailer := (info.Size() + PieceBytes + sumBytes - 1) / (PieceBytes + sumBytes) * sumBytes
 		s.add(volume, Blob{fields[0], tenant, time.Duration(deadline), max(0, info.Size()-trailer)})
 	}
@@ -152,7 +159,7 @@ func (s *Store) keep(ctx context.Context, volume string, b Blob, f *staging.File
 	}
 	err := f.Keep(ctx, s.path(volume, b), sums)
 	if err != nil {
-		_ = os.Remove(s.path(volume, b)) // it may not exist
+		_ = s.cfg.Area.Remove(s.path(volume, b)) // the first error matters
 		return err
 	}
 	if s.add(volume, b); s.isDraining() { // in this order, a drain cannot miss the blob
@@ -189,7 +196,7 @@ func (s *Store) Remove(volume, id string) error {
 	if !ok {
 		return nil
 	}
-	if err := os.Remove(s.path(volume, b)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := s.cfg.Area.Remove(s.path(volume, b)); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -224,6 +231,7 @@ func (s *Store) SaveSpec(volume string, spec []byte) error {
 	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, spec) {
 		return nil
 	}
+	area.Adopt(name, budget.System, max(specBytes, int64(len(spec))))
 	err := os.MkdirAll(s.Dir(volume), 0o700)
 	if err == nil {
 		err = errors.Join(os.WriteFile(name+".new", spec, 0o600), area.Sync(name+".new"), area.Sync(s.dir), area.Sync(area.Dir))
@@ -243,7 +251,7 @@ func (s *Store) RemoveVolume(volume string, unused func() bool) (removed bool, e
 		return false, nil
 	}
 	// Blobs that Open could not load remain, and make the last call fail.
-	_ = os.Remove(filepath.Join(s.Dir(volume), specName))
+	_ = s.cfg.Area.Remove(filepath.Join(s.Dir(volume), specName))
 	_ = os.Remove(filepath.Join(s.Dir(volume), specName+".new"))
 	if err = os.Remove(s.Dir(volume)); errors.Is(err, fs.ErrNotExist) {
 		err = nil

@@ -126,7 +126,8 @@ func (x *AvailableRequest) GetDatasets() []*evictpb.Dataset {
 
 type AvailableResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bytes         int64                  `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes         int64                  `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"` // of all rooms
+	Rooms         []*Room                `protobuf:"bytes,2,rep,name=rooms,proto3" json:"rooms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -168,6 +169,98 @@ func (x *AvailableResponse) GetBytes() int64 {
 	return 0
 }
 
+func (x *AvailableResponse) GetRooms() []*Room {
+	if x != nil {
+		return x.Rooms
+	}
+	return nil
+}
+
+// A Room is the space in one cache directory, or in the memory of a node that has none.
+type Room struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bytes         int64                  `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Inodes        int64                  `protobuf:"varint,2,opt,name=inodes,proto3" json:"inodes,omitempty"`
+	UnitBytes     int64                  `protobuf:"varint,3,opt,name=unit_bytes,json=unitBytes,proto3" json:"unit_bytes,omitempty"` // file sizes are rounded up to this
+	FileBytes     int64                  `protobuf:"varint,4,opt,name=file_bytes,json=fileBytes,proto3" json:"file_bytes,omitempty"` // taken by each file in addition
+	Seed          uint64                 `protobuf:"varint,5,opt,name=seed,proto3" json:"seed,omitempty"`                            // selects the objects of the directory
+	InMemory      bool                   `protobuf:"varint,6,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Room) Reset() {
+	*x = Room{}
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Room) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Room) ProtoMessage() {}
+
+func (x *Room) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Room.ProtoReflect.Descriptor instead.
+func (*Room) Descriptor() ([]byte, []int) {
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Room) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Room) GetInodes() int64 {
+	if x != nil {
+		return x.Inodes
+	}
+	return 0
+}
+
+func (x *Room) GetUnitBytes() int64 {
+	if x != nil {
+		return x.UnitBytes
+	}
+	return 0
+}
+
+func (x *Room) GetFileBytes() int64 {
+	if x != nil {
+		return x.FileBytes
+	}
+	return 0
+}
+
+func (x *Room) GetSeed() uint64 {
+	if x != nil {
+		return x.Seed
+	}
+	return 0
+}
+
+func (x *Room) GetInMemory() bool {
+	if x != nil {
+		return x.InMemory
+	}
+	return false
+}
+
 type PutRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Job           *Job                   `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
@@ -179,7 +272,7 @@ type PutRequest struct {
 
 func (x *PutRequest) Reset() {
 	*x = PutRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -191,7 +284,7 @@ func (x *PutRequest) String() string {
 func (*PutRequest) ProtoMessage() {}
 
 func (x *PutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[2]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -204,7 +297,7 @@ func (x *PutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRequest.ProtoReflect.Descriptor instead.
 func (*PutRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{2}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PutRequest) GetJob() *Job {
@@ -238,7 +331,7 @@ type PutResponse struct {
 
 func (x *PutResponse) Reset() {
 	*x = PutResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -250,7 +343,7 @@ func (x *PutResponse) String() string {
 func (*PutResponse) ProtoMessage() {}
 
 func (x *PutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[3]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -263,7 +356,7 @@ func (x *PutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutResponse.ProtoReflect.Descriptor instead.
 func (*PutResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{3}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PutResponse) GetJob() *Job {
@@ -289,7 +382,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -301,7 +394,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[4]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -314,7 +407,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{4}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetRequest) GetId() string {
@@ -333,7 +426,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -345,7 +438,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[5]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -358,7 +451,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{5}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetResponse) GetJob() *Job {
@@ -376,7 +469,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -388,7 +481,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[6]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -401,7 +494,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{6}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{7}
 }
 
 type ListResponse struct {
@@ -413,7 +506,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +518,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[7]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +531,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{7}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListResponse) GetJobs() []*Job {
@@ -457,7 +550,7 @@ type ReadListRequest struct {
 
 func (x *ReadListRequest) Reset() {
 	*x = ReadListRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +562,7 @@ func (x *ReadListRequest) String() string {
 func (*ReadListRequest) ProtoMessage() {}
 
 func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[8]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +575,7 @@ func (x *ReadListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListRequest.ProtoReflect.Descriptor instead.
 func (*ReadListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{8}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReadListRequest) GetSum() string {
@@ -501,7 +594,7 @@ type ReadListResponse struct {
 
 func (x *ReadListResponse) Reset() {
 	*x = ReadListResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +606,7 @@ func (x *ReadListResponse) String() string {
 func (*ReadListResponse) ProtoMessage() {}
 
 func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[9]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +619,7 @@ func (x *ReadListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadListResponse.ProtoReflect.Descriptor instead.
 func (*ReadListResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{9}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReadListResponse) GetData() []byte {
@@ -545,7 +638,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +650,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[10]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +663,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{10}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -588,7 +681,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -600,7 +693,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[11]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -613,7 +706,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{11}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{12}
 }
 
 type ReserveRequest struct {
@@ -626,7 +719,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +731,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[12]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +744,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{12}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReserveRequest) GetReservation() *datasetpb.Reservation {
@@ -677,7 +770,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +782,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[13]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +795,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{13}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReserveResponse) GetRefusal() string {
@@ -732,7 +825,7 @@ type Spec struct {
 
 func (x *Spec) Reset() {
 	*x = Spec{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +837,7 @@ func (x *Spec) String() string {
 func (*Spec) ProtoMessage() {}
 
 func (x *Spec) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[14]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +850,7 @@ func (x *Spec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Spec.ProtoReflect.Descriptor instead.
 func (*Spec) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{14}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Spec) GetSources() [][]byte {
@@ -859,7 +952,7 @@ type Job struct {
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +964,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[15]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +977,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{15}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Job) GetId() string {
@@ -995,7 +1088,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1100,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[16]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1113,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{16}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Progress) GetObjects() int64 {
@@ -1098,7 +1191,7 @@ type NodeProgress struct {
 
 func (x *NodeProgress) Reset() {
 	*x = NodeProgress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1110,7 +1203,7 @@ func (x *NodeProgress) String() string {
 func (*NodeProgress) ProtoMessage() {}
 
 func (x *NodeProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[17]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1123,7 +1216,7 @@ func (x *NodeProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProgress.ProtoReflect.Descriptor instead.
 func (*NodeProgress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{17}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *NodeProgress) GetNode() string {
@@ -1168,7 +1261,7 @@ type Missing struct {
 
 func (x *Missing) Reset() {
 	*x = Missing{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1273,7 @@ func (x *Missing) String() string {
 func (*Missing) ProtoMessage() {}
 
 func (x *Missing) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1286,7 @@ func (x *Missing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Missing.ProtoReflect.Descriptor instead.
 func (*Missing) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{18}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Missing) GetUri() []byte {
@@ -1249,7 +1342,7 @@ type Summary struct {
 
 func (x *Summary) Reset() {
 	*x = Summary{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1261,7 +1354,7 @@ func (x *Summary) String() string {
 func (*Summary) ProtoMessage() {}
 
 func (x *Summary) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1274,7 +1367,7 @@ func (x *Summary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Summary.ProtoReflect.Descriptor instead.
 func (*Summary) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{19}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Summary) GetObjects() int64 {
@@ -1352,7 +1445,7 @@ type NodeSummary struct {
 
 func (x *NodeSummary) Reset() {
 	*x = NodeSummary{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1364,7 +1457,7 @@ func (x *NodeSummary) String() string {
 func (*NodeSummary) ProtoMessage() {}
 
 func (x *NodeSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[20]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1377,7 +1470,7 @@ func (x *NodeSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSummary.ProtoReflect.Descriptor instead.
 func (*NodeSummary) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{20}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *NodeSummary) GetNode() string {
@@ -1409,17 +1502,19 @@ func (x *NodeSummary) GetCachedBytes() int64 {
 }
 
 type Shortfall struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Node           string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	NeedBytes      int64                  `protobuf:"varint,2,opt,name=need_bytes,json=needBytes,proto3" json:"need_bytes,omitempty"`
-	AvailableBytes int64                  `protobuf:"varint,3,opt,name=available_bytes,json=availableBytes,proto3" json:"available_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Node            string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	NeedBytes       int64                  `protobuf:"varint,2,opt,name=need_bytes,json=needBytes,proto3" json:"need_bytes,omitempty"`
+	AvailableBytes  int64                  `protobuf:"varint,3,opt,name=available_bytes,json=availableBytes,proto3" json:"available_bytes,omitempty"`
+	NeedInodes      int64                  `protobuf:"varint,4,opt,name=need_inodes,json=needInodes,proto3" json:"need_inodes,omitempty"`
+	AvailableInodes int64                  `protobuf:"varint,5,opt,name=available_inodes,json=availableInodes,proto3" json:"available_inodes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Shortfall) Reset() {
 	*x = Shortfall{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1526,7 @@ func (x *Shortfall) String() string {
 func (*Shortfall) ProtoMessage() {}
 
 func (x *Shortfall) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[21]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1539,7 @@ func (x *Shortfall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shortfall.ProtoReflect.Descriptor instead.
 func (*Shortfall) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{21}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Shortfall) GetNode() string {
@@ -1468,6 +1563,20 @@ func (x *Shortfall) GetAvailableBytes() int64 {
 	return 0
 }
 
+func (x *Shortfall) GetNeedInodes() int64 {
+	if x != nil {
+		return x.NeedInodes
+	}
+	return 0
+}
+
+func (x *Shortfall) GetAvailableInodes() int64 {
+	if x != nil {
+		return x.AvailableInodes
+	}
+	return 0
+}
+
 // A Target is a directory that the cluster keeps cached for a tenant.
 type Target struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -1487,7 +1596,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[22]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1608,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[22]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1621,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{22}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Target) GetName() string {
@@ -1604,7 +1713,7 @@ type TargetStatus struct {
 
 func (x *TargetStatus) Reset() {
 	*x = TargetStatus{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[23]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1725,7 @@ func (x *TargetStatus) String() string {
 func (*TargetStatus) ProtoMessage() {}
 
 func (x *TargetStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[23]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1738,7 @@ func (x *TargetStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetStatus.ProtoReflect.Descriptor instead.
 func (*TargetStatus) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{23}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TargetStatus) GetPhase() string {
@@ -1722,7 +1831,7 @@ type BatchRequest struct {
 
 func (x *BatchRequest) Reset() {
 	*x = BatchRequest{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[24]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +1843,7 @@ func (x *BatchRequest) String() string {
 func (*BatchRequest) ProtoMessage() {}
 
 func (x *BatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[24]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +1856,7 @@ func (x *BatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRequest.ProtoReflect.Descriptor instead.
 func (*BatchRequest) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{24}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BatchRequest) GetOp() Operation {
@@ -1795,7 +1904,7 @@ type BatchItem struct {
 
 func (x *BatchItem) Reset() {
 	*x = BatchItem{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[25]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1916,7 @@ func (x *BatchItem) String() string {
 func (*BatchItem) ProtoMessage() {}
 
 func (x *BatchItem) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[25]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1929,7 @@ func (x *BatchItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchItem.ProtoReflect.Descriptor instead.
 func (*BatchItem) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{25}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BatchItem) GetObject() *chunkpb.Object {
@@ -1849,7 +1958,7 @@ type BatchProgress struct {
 
 func (x *BatchProgress) Reset() {
 	*x = BatchProgress{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +1970,7 @@ func (x *BatchProgress) String() string {
 func (*BatchProgress) ProtoMessage() {}
 
 func (x *BatchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[26]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +1983,7 @@ func (x *BatchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchProgress.ProtoReflect.Descriptor instead.
 func (*BatchProgress) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{26}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BatchProgress) GetResults() []*ItemResult {
@@ -1910,7 +2019,7 @@ type ItemResult struct {
 
 func (x *ItemResult) Reset() {
 	*x = ItemResult{}
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1922,7 +2031,7 @@ func (x *ItemResult) String() string {
 func (*ItemResult) ProtoMessage() {}
 
 func (x *ItemResult) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[27]
+	mi := &file_internal_dataset_warm_warmpb_warm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1935,7 +2044,7 @@ func (x *ItemResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemResult.ProtoReflect.Descriptor instead.
 func (*ItemResult) Descriptor() ([]byte, []int) {
-	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{27}
+	return file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ItemResult) GetItem() int64 {
@@ -1972,9 +2081,19 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\n" +
 	"'internal/dataset/warm/warmpb/warm.proto\x12\x11shardwell.warm.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a(internal/dataset/datasetpb/dataset.proto\x1a\"objstore/chunk/chunkpb/chunk.proto\"K\n" +
 	"\x10AvailableRequest\x127\n" +
-	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\")\n" +
+	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"X\n" +
 	"\x11AvailableResponse\x12\x14\n" +
-	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\"b\n" +
+	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12-\n" +
+	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xa3\x01\n" +
+	"\x04Room\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x16\n" +
+	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x1d\n" +
+	"\n" +
+	"unit_bytes\x18\x03 \x01(\x03R\tunitBytes\x12\x1d\n" +
+	"\n" +
+	"file_bytes\x18\x04 \x01(\x03R\tfileBytes\x12\x12\n" +
+	"\x04seed\x18\x05 \x01(\x04R\x04seed\x12\x1b\n" +
+	"\tin_memory\x18\x06 \x01(\bR\binMemory\"b\n" +
 	"\n" +
 	"PutRequest\x12(\n" +
 	"\x03job\x18\x01 \x01(\v2\x16.shardwell.warm.v1.JobR\x03job\x12\x12\n" +
@@ -2080,12 +2199,15 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05parts\x18\x02 \x01(\x03R\x05parts\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12!\n" +
-	"\fcached_bytes\x18\x04 \x01(\x03R\vcachedBytes\"g\n" +
+	"\fcached_bytes\x18\x04 \x01(\x03R\vcachedBytes\"\xb3\x01\n" +
 	"\tShortfall\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1d\n" +
 	"\n" +
 	"need_bytes\x18\x02 \x01(\x03R\tneedBytes\x12'\n" +
-	"\x0favailable_bytes\x18\x03 \x01(\x03R\x0eavailableBytes\"\xb2\x02\n" +
+	"\x0favailable_bytes\x18\x03 \x01(\x03R\x0eavailableBytes\x12\x1f\n" +
+	"\vneed_inodes\x18\x04 \x01(\x03R\n" +
+	"needInodes\x12)\n" +
+	"\x10available_inodes\x18\x05 \x01(\x03R\x0favailableInodes\"\xb2\x02\n" +
 	"\x06Target\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06tenant\x18\x02 \x01(\tR\x06tenant\x12\x1a\n" +
@@ -2170,92 +2292,94 @@ func file_internal_dataset_warm_warmpb_warm_proto_rawDescGZIP() []byte {
 }
 
 var file_internal_dataset_warm_warmpb_warm_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_internal_dataset_warm_warmpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_internal_dataset_warm_warmpb_warm_proto_goTypes = []any{
 	(Operation)(0),                // 0: shardwell.warm.v1.Operation
 	(*AvailableRequest)(nil),      // 1: shardwell.warm.v1.AvailableRequest
 	(*AvailableResponse)(nil),     // 2: shardwell.warm.v1.AvailableResponse
-	(*PutRequest)(nil),            // 3: shardwell.warm.v1.PutRequest
-	(*PutResponse)(nil),           // 4: shardwell.warm.v1.PutResponse
-	(*GetRequest)(nil),            // 5: shardwell.warm.v1.GetRequest
-	(*GetResponse)(nil),           // 6: shardwell.warm.v1.GetResponse
-	(*ListRequest)(nil),           // 7: shardwell.warm.v1.ListRequest
-	(*ListResponse)(nil),          // 8: shardwell.warm.v1.ListResponse
-	(*ReadListRequest)(nil),       // 9: shardwell.warm.v1.ReadListRequest
-	(*ReadListResponse)(nil),      // 10: shardwell.warm.v1.ReadListResponse
-	(*ReleaseRequest)(nil),        // 11: shardwell.warm.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),       // 12: shardwell.warm.v1.ReleaseResponse
-	(*ReserveRequest)(nil),        // 13: shardwell.warm.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 14: shardwell.warm.v1.ReserveResponse
-	(*Spec)(nil),                  // 15: shardwell.warm.v1.Spec
-	(*Job)(nil),                   // 16: shardwell.warm.v1.Job
-	(*Progress)(nil),              // 17: shardwell.warm.v1.Progress
-	(*NodeProgress)(nil),          // 18: shardwell.warm.v1.NodeProgress
-	(*Missing)(nil),               // 19: shardwell.warm.v1.Missing
-	(*Summary)(nil),               // 20: shardwell.warm.v1.Summary
-	(*NodeSummary)(nil),           // 21: shardwell.warm.v1.NodeSummary
-	(*Shortfall)(nil),             // 22: shardwell.warm.v1.Shortfall
-	(*Target)(nil),                // 23: shardwell.warm.v1.Target
-	(*TargetStatus)(nil),          // 24: shardwell.warm.v1.TargetStatus
-	(*BatchRequest)(nil),          // 25: shardwell.warm.v1.BatchRequest
-	(*BatchItem)(nil),             // 26: shardwell.warm.v1.BatchItem
-	(*BatchProgress)(nil),         // 27: shardwell.warm.v1.BatchProgress
-	(*ItemResult)(nil),            // 28: shardwell.warm.v1.ItemResult
-	nil,                           // 29: shardwell.warm.v1.Job.CountsEntry
-	nil,                           // 30: shardwell.warm.v1.Summary.CountsEntry
-	nil,                           // 31: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	(*evictpb.Dataset)(nil),       // 32: shardwell.evict.v1.Dataset
-	(*datasetpb.Reservation)(nil), // 33: shardwell.dataset.v1.Reservation
-	(*durationpb.Duration)(nil),   // 34: google.protobuf.Duration
-	(*chunkpb.Object)(nil),        // 35: shardwell.chunk.v1.Object
+	(*Room)(nil),                  // 3: shardwell.warm.v1.Room
+	(*PutRequest)(nil),            // 4: shardwell.warm.v1.PutRequest
+	(*PutResponse)(nil),           // 5: shardwell.warm.v1.PutResponse
+	(*GetRequest)(nil),            // 6: shardwell.warm.v1.GetRequest
+	(*GetResponse)(nil),           // 7: shardwell.warm.v1.GetResponse
+	(*ListRequest)(nil),           // 8: shardwell.warm.v1.ListRequest
+	(*ListResponse)(nil),          // 9: shardwell.warm.v1.ListResponse
+	(*ReadListRequest)(nil),       // 10: shardwell.warm.v1.ReadListRequest
+	(*ReadListResponse)(nil),      // 11: shardwell.warm.v1.ReadListResponse
+	(*ReleaseRequest)(nil),        // 12: shardwell.warm.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),       // 13: shardwell.warm.v1.ReleaseResponse
+	(*ReserveRequest)(nil),        // 14: shardwell.warm.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 15: shardwell.warm.v1.ReserveResponse
+	(*Spec)(nil),                  // 16: shardwell.warm.v1.Spec
+	(*Job)(nil),                   // 17: shardwell.warm.v1.Job
+	(*Progress)(nil),              // 18: shardwell.warm.v1.Progress
+	(*NodeProgress)(nil),          // 19: shardwell.warm.v1.NodeProgress
+	(*Missing)(nil),               // 20: shardwell.warm.v1.Missing
+	(*Summary)(nil),               // 21: shardwell.warm.v1.Summary
+	(*NodeSummary)(nil),           // 22: shardwell.warm.v1.NodeSummary
+	(*Shortfall)(nil),             // 23: shardwell.warm.v1.Shortfall
+	(*Target)(nil),                // 24: shardwell.warm.v1.Target
+	(*TargetStatus)(nil),          // 25: shardwell.warm.v1.TargetStatus
+	(*BatchRequest)(nil),          // 26: shardwell.warm.v1.BatchRequest
+	(*BatchItem)(nil),             // 27: shardwell.warm.v1.BatchItem
+	(*BatchProgress)(nil),         // 28: shardwell.warm.v1.BatchProgress
+	(*ItemResult)(nil),            // 29: shardwell.warm.v1.ItemResult
+	nil,                           // 30: shardwell.warm.v1.Job.CountsEntry
+	nil,                           // 31: shardwell.warm.v1.Summary.CountsEntry
+	nil,                           // 32: shardwell.warm.v1.TargetStatus.ZoneBytesEntry
+	(*evictpb.Dataset)(nil),       // 33: shardwell.evict.v1.Dataset
+	(*datasetpb.Reservation)(nil), // 34: shardwell.dataset.v1.Reservation
+	(*durationpb.Duration)(nil),   // 35: google.protobuf.Duration
+	(*chunkpb.Object)(nil),        // 36: shardwell.chunk.v1.Object
 }
 var file_internal_dataset_warm_warmpb_warm_proto_depIdxs = []int32{
-	32, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
-	16, // 1: shardwell.warm.v1.PutRequest.job:type_name -> shardwell.warm.v1.Job
-	16, // 2: shardwell.warm.v1.PutResponse.job:type_name -> shardwell.warm.v1.Job
-	16, // 3: shardwell.warm.v1.GetResponse.job:type_name -> shardwell.warm.v1.Job
-	16, // 4: shardwell.warm.v1.ListResponse.jobs:type_name -> shardwell.warm.v1.Job
-	33, // 5: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Reservation
-	34, // 6: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
-	34, // 7: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
-	15, // 8: shardwell.warm.v1.Job.spec:type_name -> shardwell.warm.v1.Spec
-	17, // 9: shardwell.warm.v1.Job.progress:type_name -> shardwell.warm.v1.Progress
-	29, // 10: shardwell.warm.v1.Job.counts:type_name -> shardwell.warm.v1.Job.CountsEntry
-	19, // 11: shardwell.warm.v1.Job.missing:type_name -> shardwell.warm.v1.Missing
-	18, // 12: shardwell.warm.v1.Progress.nodes:type_name -> shardwell.warm.v1.NodeProgress
-	30, // 13: shardwell.warm.v1.Summary.counts:type_name -> shardwell.warm.v1.Summary.CountsEntry
-	21, // 14: shardwell.warm.v1.Summary.nodes:type_name -> shardwell.warm.v1.NodeSummary
-	22, // 15: shardwell.warm.v1.Summary.shortfalls:type_name -> shardwell.warm.v1.Shortfall
-	34, // 16: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
-	31, // 17: shardwell.warm.v1.TargetStatus.zone_bytes:type_name -> shardwell.warm.v1.TargetStatus.ZoneBytesEntry
-	34, // 18: shardwell.warm.v1.TargetStatus.next_sync:type_name -> google.protobuf.Duration
-	0,  // 19: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
-	26, // 20: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
-	35, // 21: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
-	28, // 22: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
-	25, // 23: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
-	1,  // 24: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
-	3,  // 25: shardwell.warm.v1.Jobs.Put:input_type -> shardwell.warm.v1.PutRequest
-	5,  // 26: shardwell.warm.v1.Jobs.Get:input_type -> shardwell.warm.v1.GetRequest
-	7,  // 27: shardwell.warm.v1.Jobs.List:input_type -> shardwell.warm.v1.ListRequest
-	9,  // 28: shardwell.warm.v1.Jobs.ReadList:input_type -> shardwell.warm.v1.ReadListRequest
-	23, // 29: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
-	11, // 30: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
-	13, // 31: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
-	27, // 32: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
-	2,  // 33: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
-	4,  // 34: shardwell.warm.v1.Jobs.Put:output_type -> shardwell.warm.v1.PutResponse
-	6,  // 35: shardwell.warm.v1.Jobs.Get:output_type -> shardwell.warm.v1.GetResponse
-	8,  // 36: shardwell.warm.v1.Jobs.List:output_type -> shardwell.warm.v1.ListResponse
-	10, // 37: shardwell.warm.v1.Jobs.ReadList:output_type -> shardwell.warm.v1.ReadListResponse
-	24, // 38: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.TargetStatus
-	12, // 39: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
-	14, // 40: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
-	32, // [32:41] is the sub-list for method output_type
-	23, // [23:32] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	33, // 0: shardwell.warm.v1.AvailableRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	3,  // 1: shardwell.warm.v1.AvailableResponse.rooms:type_name -> shardwell.warm.v1.Room
+	17, // 2: shardwell.warm.v1.PutRequest.job:type_name -> shardwell.warm.v1.Job
+	17, // 3: shardwell.warm.v1.PutResponse.job:type_name -> shardwell.warm.v1.Job
+	17, // 4: shardwell.warm.v1.GetResponse.job:type_name -> shardwell.warm.v1.Job
+	17, // 5: shardwell.warm.v1.ListResponse.jobs:type_name -> shardwell.warm.v1.Job
+	34, // 6: shardwell.warm.v1.ReserveRequest.reservation:type_name -> shardwell.dataset.v1.Reservation
+	35, // 7: shardwell.warm.v1.ReserveRequest.ttl:type_name -> google.protobuf.Duration
+	35, // 8: shardwell.warm.v1.Spec.pin:type_name -> google.protobuf.Duration
+	16, // 9: shardwell.warm.v1.Job.spec:type_name -> shardwell.warm.v1.Spec
+	18, // 10: shardwell.warm.v1.Job.progress:type_name -> shardwell.warm.v1.Progress
+	30, // 11: shardwell.warm.v1.Job.counts:type_name -> shardwell.warm.v1.Job.CountsEntry
+	20, // 12: shardwell.warm.v1.Job.missing:type_name -> shardwell.warm.v1.Missing
+	19, // 13: shardwell.warm.v1.Progress.nodes:type_name -> shardwell.warm.v1.NodeProgress
+	31, // 14: shardwell.warm.v1.Summary.counts:type_name -> shardwell.warm.v1.Summary.CountsEntry
+	22, // 15: shardwell.warm.v1.Summary.nodes:type_name -> shardwell.warm.v1.NodeSummary
+	23, // 16: shardwell.warm.v1.Summary.shortfalls:type_name -> shardwell.warm.v1.Shortfall
+	35, // 17: shardwell.warm.v1.Target.refresh_interval:type_name -> google.protobuf.Duration
+	32, // 18: shardwell.warm.v1.TargetStatus.zone_bytes:type_name -> shardwell.warm.v1.TargetStatus.ZoneBytesEntry
+	35, // 19: shardwell.warm.v1.TargetStatus.next_sync:type_name -> google.protobuf.Duration
+	0,  // 20: shardwell.warm.v1.BatchRequest.op:type_name -> shardwell.warm.v1.Operation
+	27, // 21: shardwell.warm.v1.BatchRequest.items:type_name -> shardwell.warm.v1.BatchItem
+	36, // 22: shardwell.warm.v1.BatchItem.object:type_name -> shardwell.chunk.v1.Object
+	29, // 23: shardwell.warm.v1.BatchProgress.results:type_name -> shardwell.warm.v1.ItemResult
+	26, // 24: shardwell.warm.v1.Worker.Batch:input_type -> shardwell.warm.v1.BatchRequest
+	1,  // 25: shardwell.warm.v1.Worker.Available:input_type -> shardwell.warm.v1.AvailableRequest
+	4,  // 26: shardwell.warm.v1.Jobs.Put:input_type -> shardwell.warm.v1.PutRequest
+	6,  // 27: shardwell.warm.v1.Jobs.Get:input_type -> shardwell.warm.v1.GetRequest
+	8,  // 28: shardwell.warm.v1.Jobs.List:input_type -> shardwell.warm.v1.ListRequest
+	10, // 29: shardwell.warm.v1.Jobs.ReadList:input_type -> shardwell.warm.v1.ReadListRequest
+	24, // 30: shardwell.warm.v1.Targets.Sync:input_type -> shardwell.warm.v1.Target
+	12, // 31: shardwell.warm.v1.Targets.Release:input_type -> shardwell.warm.v1.ReleaseRequest
+	14, // 32: shardwell.warm.v1.Targets.Reserve:input_type -> shardwell.warm.v1.ReserveRequest
+	28, // 33: shardwell.warm.v1.Worker.Batch:output_type -> shardwell.warm.v1.BatchProgress
+	2,  // 34: shardwell.warm.v1.Worker.Available:output_type -> shardwell.warm.v1.AvailableResponse
+	5,  // 35: shardwell.warm.v1.Jobs.Put:output_type -> shardwell.warm.v1.PutResponse
+	7,  // 36: shardwell.warm.v1.Jobs.Get:output_type -> shardwell.warm.v1.GetResponse
+	9,  // 37: shardwell.warm.v1.Jobs.List:output_type -> shardwell.warm.v1.ListResponse
+	11, // 38: shardwell.warm.v1.Jobs.ReadList:output_type -> shardwell.warm.v1.ReadListResponse
+	25, // 39: shardwell.warm.v1.Targets.Sync:output_type -> shardwell.warm.v1.TargetStatus
+	13, // 40: shardwell.warm.v1.Targets.Release:output_type -> shardwell.warm.v1.ReleaseResponse
+	15, // 41: shardwell.warm.v1.Targets.Reserve:output_type -> shardwell.warm.v1.ReserveResponse
+	33, // [33:42] is the sub-list for method output_type
+	24, // [24:33] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_internal_dataset_warm_warmpb_warm_proto_init() }
@@ -2263,14 +2387,14 @@ func file_internal_dataset_warm_warmpb_warm_proto_init() {
 	if File_internal_dataset_warm_warmpb_warm_proto != nil {
 		return
 	}
-	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[18].OneofWrappers = []any{}
+	file_internal_dataset_warm_warmpb_warm_proto_msgTypes[19].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_dataset_warm_warmpb_warm_proto_rawDesc), len(file_internal_dataset_warm_warmpb_warm_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -36,19 +36,20 @@ func start(t testing.TB, d *Dir) (stop func()) {
 }
 
 // SEMANTICS C6: Cache directories stay within their configured size and leave the configured free
-// space and inodes.
+// space and inodes. The size covers all that the daemon allocates in them, including files being
+// written. Cached data that is not pinned gives way to those files.
 //
-// Concurrent writers store twice the budget while the test samples disk usage.
-func TestUsageStaysWithinBudget(t *testing.T) {
-	const budget = 64 * chunk.MinBlockBytes
+// Concurrent writers store twice the size while the test samples disk usage.
+func TestUsageStaysWithinSize(t *testing.T) {
+	const size = 64 * chunk.MinBlockBytes
 	cfg := testConfig(t.TempDir())
-	cfg.BudgetBytes = budget
+	cfg.SizeBytes = size
 	d := openDir(t, cfg)
 	stop := start(t, d)
 	var wg sync.WaitGroup
 	for w := range 4 {
 		wg.Go(func() {
-			for i := 0; d.stats.StoredBytes.Load() < 2*budget; i++ {
+			for i := 0; d.stats.StoredBytes.Load() < 2*size; i++ {
 				c := newContent(fmt.Sprintf("%d/%d", w, i), 3*chunk.MinBlockBytes+i%1000)
 				f, err := d.Acquire(c.obj, c.id, w%2 == 0)
 				if err != nil {
@@ -60,8 +61,8 @@ func TestUsageStaysWithinBudget(t *testing.T) {
 						t.Error(err)
 					}
 				}
-				if used := onDiskRoughly(d); used > budget {
-					t.Errorf("%d bytes on the disk, budget %d", used, budget)
+				if used := onDiskRoughly(d); used > size {
+					t.Errorf("%d bytes on the disk, size %d", used, size)
 				}
 				_ = readAndCompare(t, f, c)
 				f.Release()
@@ -190,12 +191,13 @@ func TestFloors(t *testing.T) {
 		reason Reject
 	}{
 		{"room", func(*Config, *Space) {}, nil, 0},
-		{"free bytes at the floor", func(cfg *Config, s *Space) { cfg.FloorBytes = 10 * block }, ErrNotAdmitted, RejectFloor},
-		{"free bytes just above", func(cfg *Config, s *Space) { cfg.FloorBytes = 8 * block }, nil, 0},
+		{"free bytes at the floor", func(cfg *Config, s *Space) { cfg.Floor.Bytes = 10 * block }, ErrNotAdmitted, RejectFloor},
+		{"free bytes just above", func(cfg *Config, s *Space) { cfg.Floor.Bytes = 8 * block }, nil, 0},
+		{"a proportional floor", func(cfg *Config, s *Space) { cfg.Floor.Percent = 1 }, ErrNotAdmitted, RejectFloor},
 		{"no inodes left", func(cfg *Config, s *Space) { s.FreeInodes = 1 }, ErrNotAdmitted, RejectInodes},
-		{"inodes at the floor", func(cfg *Config, s *Space) { cfg.FloorInodes = 49 }, ErrNotAdmitted, RejectInodes},
-		{"inodes not counted", func(cfg *Config, s *Space) { cfg.FloorInodes, s.Inodes, s.FreeInodes = 49, 0, 0 }, nil, 0},
-		{"budget below a block", func(cfg *Config, s *Space) { cfg.BudgetBytes = block }, ErrNotAdmitted, RejectBudget},
+		{"inodes at the floor", func(cfg *Config, s *Space) { cfg.Floor.InodePercent = 49 }, ErrNotAdmitted, RejectInodes},
+		{"inodes not counted", func(cfg *Config, s *Space) { cfg.Floor.InodePercent, s.Inodes, s.FreeInodes = 49, 0, 0 }, nil, 0},
+		{"size below a block", func(cfg *Config, s *Space) { cfg.SizeBytes = block }, ErrNotAdmitted, RejectSize},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -227,7 +229,7 @@ func TestLowFreeSpaceTriggersEviction(t *testing.T) {
 	var mu sync.Mutex
 	others := int64(0)
 	cfg := testConfig(t.TempDir())
-	cfg.FloorBytes = 100 * block
+	cfg.Floor.Bytes = 100 * block
 	var d *Dir
 	cfg.FS = &faultFS{FS: OS{}, space: func() (Space, error) {
 		mu.Lock()
@@ -250,8 +252,8 @@ func TestLowFreeSpaceTriggersEviction(t *testing.T) {
 	mu.Unlock()
 	dir.reclaimer.reclaim(context.Background())
 	space, _ := cfg.FS.Statfs("")
-	if space.FreeBytes < cfg.FloorBytes {
-		t.Errorf("%d bytes free, floor %d", space.FreeBytes, cfg.FloorBytes)
+	if space.FreeBytes < cfg.Floor.Bytes {
+		t.Errorf("%d bytes free, floor %d", space.FreeBytes, cfg.Floor.Bytes)
 	}
 	if n := dir.stats.EvictedObjects.Load(); n == 0 || n == 20 {
 		t.Errorf("%d objects evicted of 20", n)
@@ -259,7 +261,7 @@ func TestLowFreeSpaceTriggersEviction(t *testing.T) {
 	checkAccounting(t, dir)
 }
 
-// The budget holds before and during the recount after an unclean stop.
+// The size holds before and during the recount after an unclean stop.
 func TestRecountAfterUncleanShutdown(t *testing.T) {
 	path := t.TempDir()
 	d := openDir(t, testConfig(path))
@@ -275,9 +277,9 @@ func TestRecountAfterUncleanShutdown(t *testing.T) {
 	}
 
 	cfg := testConfig(path)
-	cfg.BudgetBytes = used + 20*chunk.MinBlockBytes
+	cfg.SizeBytes = used + 20*chunk.MinBlockBytes
 	cfg.FS = &faultFS{FS: OS{}, space: func() (Space, error) {
-		return Space{TotalBytes: 1 << 40, FreeBytes: 1 << 40, UsedBytes: cfg.BudgetBytes}, nil
+		return Space{TotalBytes: 1 << 40, FreeBytes: 1 << 40, UsedBytes: cfg.SizeBytes}, nil
 	}}
 	d = openDir(t, cfg)
 	c := newContent("new", 5000)
@@ -374,7 +376,7 @@ func TestSmallFileSystem(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cfg := testConfig(mountSmall(t, tt.tmpfs, tt.ext4MiB))
-			cfg.FloorBytes = tt.floor
+			cfg.Floor.Bytes = tt.floor
 			d := openDir(t, cfg)
 			admitted := 0
 			for i := range 200 {
@@ -431,7 +433,7 @@ func TestWalkPastBadObjects(t *testing.T) {
 		newContent(fmt.Sprint(i), 1000).store(t, d)
 	}
 	bad = d.store.path(subdir(newContent("3", 1000).id))
-	d.space = accounting{fs: d.fs, path: d.cfg.Path, block: testBlock, walking: -1, initialUsed: 1 << 30} // as after an unclean shutdown
+	d.space = accounting{fs: d.fs, cfg: &d.cfg, walking: -1, initialUsed: 1 << 30} // as after an unclean shutdown
 	if !d.reclaimer.count(context.Background()) || !d.space.exact() {
 		t.Error("an unreadable subdirectory aborted the usage scan")
 	}

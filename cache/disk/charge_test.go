@@ -1,0 +1,164 @@
+package disk
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+// allocatedUnder returns the space of a directory and everything in it.
+func allocatedUnder(t *testing.T, path string) (total int64) {
+	t.Helper()
+	err := filepath.WalkDir(path, func(name string, _ fs.DirEntry, err error) error {
+		st, statErr := OS{}.Stat(name)
+		total += st.Used
+		return errors.Join(err, statErr)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return total
+}
+
+// offerAll tries to store every block of c.
+func (c content) offerAll(t *testing.T, d *Dir) {
+	t.Helper()
+	f := c.acquire(t, d)
+	defer f.Release()
+	if err := f.PutRun(c.blocks(small)); err != nil && !errors.Is(err, ErrNotAdmitted) {
+		t.Fatal(err)
+	}
+}
+
+func (c content) isCached(d *Dir) bool {
+	f, err := d.Find(c.id)
+	if err != nil {
+		return false
+	}
+	defer f.Release()
+	return f.Complete() && !f.Overflows()
+}
+
+// Objects of all classes, state files and charged files together stay within the size. A charge that
+// the budget grants always finds room, and never at the expense of pinned data.
+func TestAllFilesStayWithinSize(t *testing.T) {
+	seed := uint64(time.Now().UnixNano())
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	cfg := testConfig(t.TempDir())
+	cfg.SizeBytes = (128 + rng.Int64N(128)) * testBlock
+	cfg.Policy = &testPolicy{classes: map[string]evict.Class{"p": evict.Pinned, "i": evict.Idle, "r": evict.Recent}}
+	d := openDir(t, cfg)
+	b := budget.New()
+	d.SetBudget(b)
+	files := b.Open("tenant").Files()
+	pinned := newContent("p/own", int(cfg.SizeBytes/4))
+	pinned.store(t, d)
+	var sizes []int64
+	for step := range 400 {
+		size := 1 + rng.IntN(1<<(10+rng.IntN(11)))
+		name := filepath.Join(cfg.Path, fmt.Sprint("staged", len(sizes)))
+		var err error
+		switch n := rng.IntN(10); {
+		case n < 6:
+			prefix := []string{"m/own", "m/own", "m/copy", "i/own", "r/own", "m/mix"}[n]
+			newContent(fmt.Sprint(prefix, step), size).offerAll(t, d)
+			d.reclaimer.work(t.Context())
+		case n == 6:
+			err = d.WriteState("state", make([]byte, size/8))
+		case n == 7 && len(sizes) > 0:
+			last := len(sizes) - 1
+			err = os.Remove(filepath.Join(cfg.Path, fmt.Sprint("staged", last)))
+			files.Release(sizes[last], 1)
+			sizes = sizes[:last]
+		default:
+			err = files.Charge(t.Context(), budget.Allocated(int64(size)), 1)
+			if err == nil {
+				sizes = append(sizes, budget.Allocated(int64(size)))
+				err = os.WriteFile(name, make([]byte, size), 0o600)
+			}
+		}
+		if err != nil && !errors.Is(err, budget.ErrExhausted) {
+			t.Fatalf("step %d: %v", step, err)
+		}
+		if used := allocatedUnder(t, cfg.Path); used > cfg.SizeBytes {
+			t.Fatalf("step %d: the directory takes %d bytes, its size is %d", step, used, cfg.SizeBytes)
+		}
+	}
+	if !pinned.isCached(d) || d.stats.EvictedObjects.Load() == 0 {
+		t.Errorf("pinned data cached: %t, %d objects evicted", pinned.isCached(d), d.stats.EvictedObjects.Load())
+	}
+	checkAccounting(t, d)
+}
+
+// Mounted data gives way to a large file but not to a small one. Pinned data never does.
+func TestWhatGivesWayToCharges(t *testing.T) {
+	d, p := protectedDir(t, 128, 16)
+	b := budget.New()
+	d.SetBudget(b)
+	files := b.Open(budget.Admin).Files()
+	charge := func(blocks int64) (evicted int64, err error) {
+		before := d.stats.EvictedBytes.Load()
+		err = files.Charge(t.Context(), blocks*testBlock, 1)
+		d.reclaimer.work(t.Context())
+		return (d.stats.EvictedBytes.Load() - before) / testBlock, err
+	}
+	if evicted, err := charge(4); err != nil || evicted > 0 {
+		t.Errorf("a small file evicted %d blocks: %v", evicted, err)
+	}
+	if evicted, err := charge(30); err != nil || evicted < 30 {
+		t.Errorf("a large file evicted %d blocks: %v", evicted, err)
+	}
+	p.set("a", evict.Pinned)
+	d.PolicyChanged()
+	d.reclaimer.pinWalkAfter = time.Time{}
+	if evicted, err := charge(45); evicted > 0 || !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, budget.ErrExhausted) {
+		t.Errorf("a file that does not fit beside pinned data evicted %d blocks: %v", evicted, err)
+	}
+	if _, limit := b.Usage(budget.DiskBytes); limit > 80*testBlock {
+		t.Errorf("the limit of %d blocks includes pinned data", limit/testBlock)
+	}
+}
+
+// Owned objects leave inodes for relaying, and copies leave the floor.
+func TestRelayReserveCoversInodes(t *testing.T) {
+	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
+		t.Skip("mounting needs root")
+	}
+	cfg := testConfig(mountSmall(t, "size=64m,nr_inodes=2000", 0))
+	cfg.Floor.InodePercent = 10
+	cfg.Policy = &testPolicy{}
+	d := openDir(t, cfg)
+	var owned []content
+	for i := range 2000 {
+		c := newContent(fmt.Sprint("a/own", i), 10)
+		c.offerAll(t, d)
+		if c.isCached(d) {
+			owned = append(owned, c)
+		}
+	}
+	for i := range 300 {
+		d.reclaimer.work(t.Context())
+		newContent(fmt.Sprint("a/copy", i), 2*testBlock).store(t, d)
+		if space, err := (OS{}).Statfs(cfg.Path); err != nil || space.FreeInodes < 200 {
+			t.Fatalf("%d inodes are free, want 200: %v", space.FreeInodes, err)
+		}
+	}
+	for _, c := range owned {
+		if !c.isCached(d) {
+			t.Fatalf("%s was evicted", c.obj.Key)
+		}
+	}
+	if len(owned) < 1400 {
+		t.Errorf("only %d owned objects fit", len(owned))
+	}
+}

@@ -1,0 +1,66 @@
+package disk
+
+import "github.com/shardwell/shardwell/objstore/chunk"
+
+// An Amount is a quantity of file system space.
+type Amount struct {
+	Bytes  int64 // as allocated
+	Inodes int64
+}
+
+// Plus returns a+b.
+func (a Amount) Plus(b Amount) Amount { return Amount{a.Bytes + b.Bytes, a.Inodes + b.Inodes} }
+
+// Minus returns a-b.
+func (a Amount) Minus(b Amount) Amount { return Amount{a.Bytes - b.Bytes, a.Inodes - b.Inodes} }
+
+// Covers reports whether a has at least the bytes and the inodes of b.
+func (a Amount) Covers(b Amount) bool { return a.Bytes >= b.Bytes && a.Inodes >= b.Inodes }
+
+// An Allocation describes how a file system allocates space.
+type Allocation struct {
+	UnitBytes int64 // file sizes are rounded up to a multiple of this; positive
+	FileBytes int64 // taken by each file in addition: its name and, on some file systems, its inode
+}
+
+// NominalAllocation is used for quotas and limits, which must not depend on a node's file system.
+var NominalAllocation = Allocation{UnitBytes: 4096}
+
+// nameBytes is the directory space of an object's file name: 48 bytes in a block that is half full.
+const nameBytes = 96
+
+// MaxBytes exceeds any disk. Footprints stop near it, so that adding one to it cannot overflow.
+const MaxBytes = 1 << 61
+
+// Round returns the space that n bytes of a file take.
+func (a Allocation) Round(n int64) int64 {
+	return (min(n, MaxBytes) + a.UnitBytes - 1) / a.UnitBytes * a.UnitBytes
+}
+
+// Footprint returns the space that a cache directory needs to store whole blocks of obj with a total
+// of dataBytes. It is an upper bound unless the file system is badly fragmented.
+func (a Allocation) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) Amount {
+	if dataBytes == 0 {
+		return Amount{}
+	}
+	l := newLayout(obj, g)
+	if l.inline() {
+		return Amount{Bytes: a.Round(l.end) + a.FileBytes, Inodes: 1}
+	}
+	bytes := a.Round(l.end) + a.Round(dataBytes) + 2*a.FileBytes
+	if obj.Size > g.ChunkBytes {
+		bytes += a.UnitBytes // the extent tree of a file that is written out of order
+	}
+	return Amount{Bytes: bytes, Inodes: 2}
+}
+
+// WithSubdirectories adds the subdirectories that objects with a total footprint of n may need.
+func (a Allocation) WithSubdirectories(n Amount) Amount {
+	count := min(n.Inodes, prefixes)
+	return n.Plus(Amount{count * (a.UnitBytes + a.FileBytes), count})
+}
+
+// QuotaBytes returns what dataBytes of obj count against a quota or a limit.
+func QuotaBytes(g chunk.Geometry, obj chunk.Object, dataBytes int64) int64 {
+	return NominalAllocation.Footprint(g, obj, dataBytes).Bytes
+}

@@ -1,0 +1,38 @@
+package disk
+
+import "github.com/shardwell/shardwell/objstore/chunk"
+
+// maxInlineBytes is the size of the largest object that is stored in its sidecar. Mounts do not use
+// passthrough up to this size, so such an object needs no data file of its own.
+const maxInlineBytes = 256 << 10
+
+// storesInline reports whether a new object is stored in its sidecar.
+func storesInline(obj chunk.Object, g chunk.Geometry) bool {
+	return obj.Size <= min(maxInlineBytes, g.BlockBytes)
+}
+
+// inlineData presents the end of a sidecar as the object's data file. The sidecar's owner closes it
+// and accounts for its space.
+type inlineData struct {
+	FSFile
+	offset int64
+}
+
+func (d inlineData) ReadAt(p []byte, off int64) (int, error) {
+	return d.FSFile.ReadAt(p, d.offset+off)
+}
+
+func (d inlineData) WriteAt(p []byte, off int64) (int, error) {
+	return d.FSFile.WriteAt(p, d.offset+off)
+}
+
+func (d inlineData) Punch(off, n int64) error { return d.FSFile.Punch(d.offset+off, n) }
+
+func (d inlineData) Close() error { return nil }
+
+func (d inlineData) Stat() (FileStat, error) {
+	st, err := d.FSFile.Stat()
+	st.Size -= d.offset
+	st.Used = 0
+	return st, err
+}

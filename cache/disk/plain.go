@@ -1,0 +1,49 @@
+package disk
+
+import (
+	"context"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+// Plain provides the disk space of a budget from a directory that holds no cached data. It
+// implements [budget.Disk].
+type Plain struct {
+	Path   string
+	Floor  Floor
+	Budget *budget.Budget
+	// Reclaim asks caches that may share the file system to free space. It must not block.
+	Reclaim func()
+}
+
+// Limit returns the charges plus the free space above the floor. It returns no limit if the directory
+// cannot be examined, so that the caller sees the error of MakeRoom.
+func (p Plain) Limit() (bytes, inodes int64) {
+	space, err := OS{}.Statfs(p.Path)
+	if err != nil {
+		return budget.Unlimited, budget.Unlimited
+	}
+	free := space.Above(p.Floor)
+	if space.Above(Floor{Bytes: 2 * p.Floor.Bytes, Percent: 2 * p.Floor.Percent}).Bytes < 0 {
+		p.Reclaim()
+	}
+	bytes, _ = p.Budget.Usage(budget.DiskBytes)
+	inodes, _ = p.Budget.Usage(budget.Inodes)
+	return bytes + free.Bytes, inodes + free.Inodes
+}
+
+// MakeRoom checks the floor. It does not wait for other users of the file system.
+func (p Plain) MakeRoom(_ context.Context, bytes, inodes int64) error {
+	space, err := OS{}.Statfs(p.Path)
+	if err != nil {
+		return err
+	}
+	if !space.Above(p.Floor).Covers(Amount{bytes, inodes}) {
+		p.Reclaim()
+		return fmt.Errorf("%s has too little free space (see --min-free): %w", p.Path, unix.ENOSPC)
+	}
+	return nil
+}

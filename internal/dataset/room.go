@@ -1,0 +1,88 @@
+package dataset
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// sampleTimeout bounds the scan in [Store.Available].
+const sampleTimeout = 10 * time.Second
+
+// A Room is the space that one cache directory, or the memory of a node without any, has for a
+// warm-up.
+type Room struct {
+	Free       disk.Amount
+	Allocation disk.Allocation
+	Seed       uint64 // for [disk.Pick]
+	InMemory   bool   // objects need no files
+}
+
+// MemoryRoom returns the room of a node that stores blocks in buffers of unitBytes.
+func MemoryRoom(bytes, unitBytes int64) Room {
+	return Room{Free: disk.Amount{Bytes: bytes}, Allocation: disk.Allocation{UnitBytes: unitBytes}, InMemory: true}
+}
+
+// Footprint returns the space that dataBytes of obj take in the room.
+func (r Room) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) disk.Amount {
+	if r.InMemory {
+		return disk.Amount{Bytes: r.Allocation.Round(dataBytes)}
+	}
+	return r.Allocation.Footprint(g, obj, dataBytes)
+}
+
+// Available returns the space that mounted and pinned data outside the given datasets leaves in each
+// cache directory. It extrapolates from a sample if the cache is too large to scan in ten seconds.
+func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room {
+	layout := s.Policy.Layout
+	if s.diskless() {
+		room := MemoryRoom(s.MemoryBytes, layout.BlockBytes)
+		_, _ = s.walk(ctx, func(o storedObject) error { // nothing can fail in memory
+			room.Free = room.Free.Minus(s.unavailable(room, o, datasets))
+			return nil
+		})
+		return []Room{room}
+	}
+	dirs := s.Disks.Dirs()
+	rooms := make([]Room, len(dirs))
+	for i, d := range dirs {
+		rooms[i] = Room{Allocation: d.Allocation(), Seed: s.Disks.Seeds()[i]}
+		if state := d.State(); state == disk.Down {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(ctx, sampleTimeout/time.Duration(len(dirs)))
+		rooms[i].Free = d.Plannable().Minus(s.unavailableIn(ctx, d, rooms[i], datasets))
+		cancel()
+	}
+	return rooms
+}
+
+// unavailableIn returns the sum of unavailable over a directory.
+func (s *Store) unavailableIn(ctx context.Context, d *disk.Dir, room Room, datasets []evict.Dataset) disk.Amount {
+	var total disk.Amount
+	var scanned int64
+	err := d.Each(ctx, func(e disk.Entry) error {
+		scanned += e.Bytes
+		total = total.Plus(s.unavailable(room, s.storedOnDisk(e), datasets))
+		return nil
+	})
+	if used, _ := d.Usage(); err != nil && scanned > 0 && used > scanned {
+		scale := float64(used) / float64(scanned)
+		total.Bytes = int64(float64(total.Bytes) * scale)
+		total.Inodes = int64(float64(total.Inodes) * scale)
+	}
+	return total
+}
+
+// unavailable returns the space of o that a warm-up of the datasets must not take.
+func (s *Store) unavailable(room Room, o storedObject, datasets []evict.Dataset) disk.Amount {
+	class, _ := s.Policy.Classify(o.Object, o.id)
+	if class < evict.Recent || slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(o.Object) }) {
+		return disk.Amount{}
+	}
+	return room.Footprint(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
+}

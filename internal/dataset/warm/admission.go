@@ -1,0 +1,189 @@
+package warm
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
+)
+
+// A Shortfall describes a node that lacks the space for its share. The amounts are as allocated, in
+// the node's fullest cache directory. The inodes are zero unless they are short.
+type Shortfall struct {
+	Node            string `json:"node"`
+	NeedBytes       int64  `json:"needBytes"`
+	AvailableBytes  int64  `json:"availableBytes"`
+	NeedInodes      int64  `json:"needInodes,omitempty"`
+	AvailableInodes int64  `json:"availableInodes,omitempty"`
+}
+
+// compareShortfalls sorts the worst first.
+func compareShortfalls(a, b Shortfall) int {
+	return cmp.Or(
+		cmp.Compare(b.NeedBytes-b.AvailableBytes, a.NeedBytes-a.AvailableBytes),
+		cmp.Compare(b.NeedInodes-b.AvailableInodes, a.NeedInodes-a.AvailableInodes),
+		cmp.Compare(a.Node, b.Node))
+}
+
+// shortfalls returns the members that lack space, worst first. It skips members that do not
+// respond; the final verification reports their shares.
+func (p *plan) shortfalls(ctx context.Context, a assignment) ([]Shortfall, error) {
+	req := &warmpb.AvailableRequest{Datasets: protoconv.Slice(p.datasets, evictpb.EncodeDataset)}
+	askAvailable := func(conn grpc.ClientConnInterface) ([]dataset.Room, error) {
+		resp, err := warmpb.NewWorkerClient(conn).Available(ctx, req, rpc.Timeout(availableTimeout))
+		return decodeRooms(resp), err
+	}
+	// A dataset that was just unmounted is protected for a few more seconds.
+	for retry := p.cfg.Policy.Registry.Releasing(); ; retry = false {
+		available, _ := rpc.Gather(p.cfg.Endpoint, slices.Collect(maps.Keys(a)), askAvailable)
+		short := []Shortfall{}
+		fullCopies := make(map[dataset.Room]disk.Amount)
+		for id, rooms := range available {
+			if p.spec.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies) {
+				continue
+			}
+			if s, ok := shortfallOf(p.names.of(id), rooms, p.needs(a[id], rooms)); ok {
+				short = append(short, s)
+			}
+		}
+		if len(short) == 0 || !retry || backoff.Sleep(ctx, dataset.ReleaseDelay) != nil {
+			slices.SortFunc(short, compareShortfalls)
+			return short, ctx.Err()
+		}
+	}
+}
+
+// fullCopyFits reports whether any one of the rooms could hold the share that all members have in
+// common. known remembers its size by kind of room, which saves a pass over the objects per member.
+func (p *plan) fullCopyFits(all share, rooms []dataset.Room, known map[dataset.Room]disk.Amount) bool {
+	for _, room := range rooms {
+		kind := dataset.Room{Allocation: room.Allocation, InMemory: room.InMemory}
+		if _, ok := known[kind]; !ok {
+			known[kind] = p.needs(all, []dataset.Room{kind})[0]
+		}
+		if !room.Free.Covers(known[kind]) {
+			return false
+		}
+	}
+	return true
+}
+
+// needs returns the space that a member's share takes in each of its rooms.
+func (p *plan) needs(s share, rooms []dataset.Room) []disk.Amount {
+	seeds := make([]uint64, len(rooms))
+	for i, room := range rooms {
+		seeds[i] = room.Seed
+	}
+	needs := make([]disk.Amount, len(rooms))
+	for parts := s.parts; len(parts) > 0; {
+		index := parts[0].object
+		obj := p.objects.at(int(index))
+		var bytes int64
+		for len(parts) > 0 && parts[0].object == index {
+			bytes += p.sizeOf(obj, parts[0].chunk)
+			parts = parts[1:]
+		}
+		i := 0
+		if len(rooms) > 1 {
+			i = disk.Pick(seeds, obj.ID())
+		}
+		needs[i] = needs[i].Plus(rooms[i].Footprint(p.layout.Geometry, obj, bytes))
+		needs[i].Bytes = min(needs[i].Bytes, disk.MaxBytes)
+	}
+	for i, room := range rooms {
+		needs[i] = room.Allocation.WithSubdirectories(needs[i])
+	}
+	return needs
+}
+
+// shortfallOf returns the worst shortfall among a node's rooms, if there is one.
+func shortfallOf(node string, rooms []dataset.Room, needs []disk.Amount) (_ Shortfall, ok bool) {
+	var short []Shortfall
+	for i, need := range needs {
+		free := disk.Amount{Bytes: max(0, rooms[i].Free.Bytes), Inodes: max(0, rooms[i].Free.Inodes)}
+		if free.Covers(need) {
+			continue
+		}
+		s := Shortfall{Node: node, NeedBytes: need.Bytes, AvailableBytes: free.Bytes}
+		if need.Inodes > free.Inodes {
+			s.NeedInodes = need.Inodes
+			s.AvailableInodes = free.Inodes
+		}
+		short = append(short, s)
+	}
+	if len(short) == 0 {
+		return Shortfall{}, false
+	}
+	return slices.MinFunc(short, compareShortfalls), true
+}
+
+func (s Shortfall) String() string {
+	if s.NeedBytes <= s.AvailableBytes {
+		return fmt.Sprintf("%s needs %d inodes and has %d", s.Node, s.NeedInodes, s.AvailableInodes)
+	}
+	const mebibyte = 1 << 20
+	return fmt.Sprintf("%s needs %.1f MiB and has %.1f MiB",
+		s.Node, float64(s.NeedBytes)/mebibyte, float64(s.AvailableBytes)/mebibyte)
+}
+
+func shortfallError(short []Shortfall) error {
+	var nodes []string
+	for _, s := range short[:min(len(short), 3)] {
+		nodes = append(nodes, s.String())
+	}
+	if more := len(short) - len(nodes); more > 0 {
+		nodes = append(nodes, fmt.Sprintf("and %d more", more))
+	}
+	return fmt.Errorf("the data does not fit (%s)", strings.Join(nodes, "; "))
+}
+
+// addCopies returns total plus what copies of obj count against a pin or a tenant's limit. The result
+// stops at [disk.MaxBytes].
+func (p *plan) addCopies(total int64, obj chunk.Object, copies int64) int64 {
+	bytes := disk.QuotaBytes(p.layout.Geometry, obj, obj.Size)
+	return total + min(bytes, (disk.MaxBytes-total)/max(1, copies))*copies
+}
+
+func encodeRooms(rooms []dataset.Room) *warmpb.AvailableResponse {
+	resp := new(warmpb.AvailableResponse)
+	for _, r := range rooms {
+		resp.Bytes += max(0, r.Free.Bytes)
+		resp.Rooms = append(resp.Rooms, &warmpb.Room{
+			Bytes:     r.Free.Bytes,
+			Inodes:    r.Free.Inodes,
+			UnitBytes: r.Allocation.UnitBytes,
+			FileBytes: r.Allocation.FileBytes,
+			Seed:      r.Seed,
+			InMemory:  r.InMemory,
+		})
+	}
+	return resp
+}
+
+// decodeRooms returns at least one room.
+func decodeRooms(resp *warmpb.AvailableResponse) []dataset.Room {
+	if len(resp.GetRooms()) == 0 { // an earlier release, which counts only the bytes of data
+		return []dataset.Room{dataset.MemoryRoom(resp.GetBytes(), 1)}
+	}
+	return protoconv.Slice(resp.GetRooms(), func(m *warmpb.Room) dataset.Room {
+		return dataset.Room{
+			Free:       disk.Amount{Bytes: m.GetBytes(), Inodes: m.GetInodes()},
+			Allocation: disk.Allocation{UnitBytes: max(1, m.GetUnitBytes()), FileBytes: m.GetFileBytes()},
+			Seed:       m.GetSeed(),
+			InMemory:   m.GetInMemory(),
+		}
+	})
+}

@@ -1,0 +1,74 @@
+package manifest
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+// Scratch is a place for temporary files. The zero value is [os.TempDir] without a limit.
+type Scratch struct {
+	Dir   string
+	Files *budget.Files // charged for the files
+}
+
+// A ScratchFile is a file without a name that holds consecutive manifests.
+type ScratchFile struct {
+	file  *os.File
+	files *budget.Files
+	size  int64 // charged; larger than the file after a failed write
+}
+
+// Create returns an empty file. The caller must close it.
+func (s Scratch) Create(ctx context.Context) (*ScratchFile, error) {
+	if err := s.Files.Charge(ctx, 0, 1); err != nil {
+		return nil, err
+	}
+	file, err := os.CreateTemp(s.Dir, "shardwell-manifest-")
+	if err != nil {
+		s.Files.Release(0, 1)
+		return nil, err
+	}
+	f := &ScratchFile{file: file, files: s.Files}
+	if err := os.Remove(file.Name()); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// Append writes a manifest as [Write] does and returns its bytes. After an error, the caller must
+// not append again.
+func (f *ScratchFile) Append(ctx context.Context, h Header, entries Entries) (*io.SectionReader, error) {
+	start := f.size
+	if err := Write(scratchWriter{ctx, f}, h, entries); err != nil {
+		return nil, err
+	}
+	return io.NewSectionReader(f.file, start, f.size-start), nil
+}
+
+// Close deletes the file and releases its charge.
+func (f *ScratchFile) Close() error {
+	if err := f.file.Close(); errors.Is(err, os.ErrClosed) {
+		return err
+	}
+	f.files.Release(budget.Allocated(f.size), 1)
+	return nil
+}
+
+// A scratchWriter charges for what it appends to a file.
+type scratchWriter struct {
+	ctx context.Context
+	*ScratchFile
+}
+
+func (w scratchWriter) Write(p []byte) (int, error) {
+	size := w.size + int64(len(p))
+	if err := w.files.Charge(w.ctx, budget.Allocated(size)-budget.Allocated(w.size), 0); err != nil {
+		return 0, err
+	}
+	w.size = size
+	return w.file.Write(p)
+}
