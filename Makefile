@@ -190,6 +190,7 @@ bench-scale: ## A model of a 1 TB restore to 1,250 nodes; SCALE_FLAGS="-nodes N 
 	$(GO_BENCH) ./internal/simulation -bench=Scale $(SCALE_FLAGS) | grep '^{'
 
 bench-metadata: e2e-setup ## Small files, revalidation, walks, outages and snapshots
+	go -C internal/objects test -count=1 -timeout 30m -run '^TestRandomHistories$$' -histories 1000
 	$(BENCH) '^metadata'
 
 bench-security: e2e-setup ## The CPU cost of TLS, and memory under attack

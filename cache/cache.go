@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/cache/mem"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -54,8 +55,8 @@ type Config struct {
 	// call the Cache. The default is [chunk.LevelOwner].
 	Level func(chunk.Request) chunk.Level
 
-	// OriginUnreachable reports whether peers should fetch from origin through another node.
-	OriginUnreachable func(origin string) bool
+	// OriginUnreachable reports whether peers should fetch from a bucket through another node.
+	OriginUnreachable func(objstore.Bucket) bool
 
 	// OwnsPart reports whether this node owns any chunk of an object. The default is true.
 	OwnsPart func(chunk.Object, chunk.ObjectID) bool
@@ -76,7 +77,7 @@ func (c *Config) setDefaults() {
 		c.Level = func(chunk.Request) chunk.Level { return chunk.LevelOwner }
 	}
 	if c.OriginUnreachable == nil {
-		c.OriginUnreachable = func(string) bool { return false }
+		c.OriginUnreachable = func(objstore.Bucket) bool { return false }
 	}
 	if c.OwnsPart == nil {
 		c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return true }

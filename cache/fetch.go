@@ -242,7 +242,7 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 // waiters do not request them again too early. Peers that have a better option fail at once.
 func (f *fetch) backOff(err error) {
 	o, fl := f.obj, f.flight
-	unreachable := o.c.cfg.OriginUnreachable(o.Origin)
+	unreachable := o.c.cfg.OriginUnreachable(objstore.BucketOf(o.Object))
 	o.c.stats.Retries.Add(1)
 	o.mu.Lock()
 	delay := maxBackoff

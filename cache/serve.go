@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -32,7 +33,7 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 	if req.Level <= chunk.LevelOwner {
 		req.OnlyIfCached = true // there is no lower level at which to start a fetch
 	}
-	if !req.OnlyIfCached && o.c.cfg.OriginUnreachable(o.Origin) {
+	if !req.OnlyIfCached && o.c.cfg.OriginUnreachable(objstore.BucketOf(o.Object)) {
 		req.OnlyIfCached, incomplete = true, chunk.ErrOriginUnreachable
 	}
 	awaited := o.missing(req.Span)

@@ -22,7 +22,7 @@ func TestOutageLongerThanTTL(t *testing.T) {
 		"hangs": {
 			func(c *cluster.Cluster) error { return c.Origin.Gateway().Signal(syscall.SIGSTOP) },
 			func(c *cluster.Cluster) error { return c.Origin.Gateway().Signal(syscall.SIGCONT) },
-			9 * time.Second, // includes the probe's timeout
+			6 * time.Second, // half of the origin timeout, and the wait before the first probe
 		},
 		"refuses": {
 			func(c *cluster.Cluster) error { return c.Origin.Stop() },
@@ -60,6 +60,12 @@ func TestOutageLongerThanTTL(t *testing.T) {
 				t.Errorf("uncached name: %v after %v, want EIO after %v", err, took, budget)
 			}
 
+			for n, dir := range dirs {
+				if _, err := os.Stat(filepath.Join(dir, "d", "0000.idx")); !errors.Is(err, syscall.EIO) {
+					t.Errorf("node %s: name missing from an expired listing: %v, want EIO", n.Name, err)
+				}
+			}
+
 			must(t, way.start(c))
 			more := put(t, c, "e/", 1, 1<<20)
 			eventually(t, 20*time.Second, "new names are seen", func() (bool, string) {
@@ -77,9 +83,6 @@ func readNames(t *testing.T, dirs map[*cluster.Node]string, objects map[string]d
 		entries, err := os.ReadDir(filepath.Join(dir, "d"))
 		if err != nil || len(entries) != len(objects) {
 			t.Errorf("node %s lists %d names, %v; want %d", n.Name, len(entries), err, len(objects))
-		}
-		if _, err := os.Stat(filepath.Join(dir, "d", "0000.idx")); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("node %s: lookup of a missing name: %v", n.Name, err)
 		}
 	}
 	if err := readAll(dirs, "", objects); err != nil {

@@ -19,6 +19,8 @@ func toErrno(err error) syscall.Errno {
 	switch {
 	case err == nil:
 		return 0
+	case errors.Is(err, objstore.ErrNoVerdict): // only the store can deny access
+		return syscall.EIO
 	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket):
 		return syscall.ENOENT
 	case errors.Is(err, objstore.ErrChanged):

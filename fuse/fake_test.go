@@ -23,6 +23,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 // A fakeOrigin is an in-memory bucket with fault injection. It implements objstore.Metadata and
@@ -152,7 +153,7 @@ func (o *fakeOrigin) startOutage() (endOutage func()) {
 	})
 }
 
-func (o *fakeOrigin) isDown(context.Context) bool {
+func (o *fakeOrigin) isDown() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.outage != nil
@@ -393,7 +394,8 @@ func mount(t testing.TB, origin *fakeOrigin, change func(*Config)) *testMount {
 	needFUSE(t)
 	buffers := kernel.NewBuffers(8 << 20)
 	cfg := Config{Bucket: fakeBucket, Metadata: origin, Data: origin, StateDir: t.TempDir(), Buffers: buffers,
-		OriginDown: origin.isDown, Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
+		Origin: &objstoretest.OriginState{Delay: 100 * time.Millisecond, Failing: origin.isDown}, MaxStale: time.Hour,
+		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil))}
 	if change != nil {
 		change(&cfg)
 	}

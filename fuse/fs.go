@@ -76,7 +76,8 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 	}
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: s.store, Tars: cfg.Tars,
-		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout, OriginDown: cfg.OriginDown,
+		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
+		Origin: cfg.Origin, MaxStale: cfg.MaxStale, StaleAuth: cfg.StaleAuth,
 		Missing: s.accounts.Cache(budget.Memory), Hints: s.accounts.Cache(budget.Memory),
 		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
 	})

@@ -82,12 +82,14 @@ type Config struct {
 
 	Consistency namespace.Consistency
 	// AuthTTL is called on every open. If it returns a positive duration, the
-	// open requires a successful HEAD of at most that age, even during an outage.
+	// open requires a successful HEAD of at most that age.
 	AuthTTL func() time.Duration
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
-	// OriginDown tells an outage from a slow origin. If it is nil, only a failed request starts an outage.
-	OriginDown objstore.OutageProbe
+	// Origin, MaxStale and StaleAuth govern outages; see [namespace.Config].
+	Origin    objstore.OriginState
+	MaxStale  time.Duration
+	StaleAuth bool
 
 	UID, GID          uint32
 	FileMode, DirMode fs.FileMode // default 0444 and 0555

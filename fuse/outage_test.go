@@ -32,11 +32,11 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS O5: With `ttl` or `immutable`, a mount detects an outage when revalidation fails, or
-// when it takes more than 2 s and a probe finds the origin down (O11).
-// Until the origin recovers, the mount serves lookups, opens and complete listings from
-// expired metadata, including missing names. Requests for uncached or refreshed metadata, and all
-// requests in `open` mode, wait for the origin timeout (E1).
+// SEMANTICS O5: With `ttl` or `immutable`, a mount serves lookups, opens and complete listings from
+// expired metadata while the origin is down (O11), if that is younger than `--max-stale` (default 24 h)
+// or a pin covers it. Such answers are logged, counted and shown in `status`. A name that is missing
+// from expired metadata is unknown, not absent. Requests for such names, for uncached or refreshed
+// metadata, and all requests in `open` mode wait for the origin and fail with EIO (E1).
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	const timeout = time.Second
 	o := newOrigin()
@@ -56,8 +56,8 @@ func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 		if got := fmt.Sprint(names(t, m.path("d"))); got != "[f]" {
 			t.Errorf("listing: %s", got)
 		}
-		if _, err := os.Stat(m.path("d/none")); !os.IsNotExist(err) {
-			t.Errorf("none: %v", err)
+		if _, err := os.Stat(m.path("d/none")); !errors.Is(err, syscall.EIO) {
+			t.Errorf("none: %v, want EIO", err)
 		}
 	}
 	check()

@@ -18,6 +18,9 @@ type Bucket struct {
 	Name   string // "" for a directory origin
 }
 
+// BucketOf returns the bucket that contains obj.
+func BucketOf(obj chunk.Object) Bucket { return Bucket{obj.Origin, obj.Bucket} }
+
 // IsHub reports whether b is a revision of a Hugging Face repository.
 func (b Bucket) IsHub() bool { return b.Origin == chunk.HubOrigin }
 
@@ -58,7 +61,7 @@ func (b Bucket) Object(info Info) chunk.Object {
 // BackgroundIdentity returns the identity for work on obj that has no requester. A tenant may have
 // chosen an object in the shared scope, so such work must not use the node's credentials there.
 func BackgroundIdentity(obj chunk.Object) chunk.Identity {
-	if (Bucket{obj.Origin, obj.Bucket}).IsShared() {
+	if BucketOf(obj).IsShared() {
 		return chunk.NoIdentity
 	}
 	return chunk.NodeIdentity
@@ -81,8 +84,8 @@ type Query struct {
 	// MaxAge bounds the time since the origin was queried. Zero requires an origin request that
 	// starts after the call.
 	MaxAge time.Duration
-	// AllowStale permits a response older than MaxAge while the origin is unreachable. It must
-	// not be set if the response serves as authorization.
+	// AllowStale permits a response older than MaxAge while the origin is down; see [OriginState].
+	// Such a response never reports a key as missing, but a listing may lack newer keys.
 	AllowStale bool
 	// Hops counts the nodes that have forwarded the query.
 	Hops int

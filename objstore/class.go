@@ -71,6 +71,9 @@ func ClassOf(err error) Class {
 type ThrottledError struct {
 	After time.Duration // from Retry-After; 0 if absent
 	Err   error         // the origin's response
+	// Unavailable is set for a server error that does not ask the client to slow down. It is retried
+	// in the same way, but does not show that the store is working.
+	Unavailable bool
 }
 
 func (t *ThrottledError) Error() string {

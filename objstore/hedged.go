@@ -8,6 +8,7 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/hedge"
 )
 
@@ -19,24 +20,34 @@ const (
 	bodyStepBytes = 1 << 20
 	// maxHedgedBuckets bounds the buckets whose latencies are remembered.
 	maxHedgedBuckets = 1024
+	// stuckDivisor gives the fraction of the timeout after which a request may be stuck. A fifth
+	// leaves time for two more attempts, the second twice as long as the first.
+	stuckDivisor = 5
 )
 
 // A Hedger repeats origin requests that are late by the rule of package hedge. A late request races
 // with its duplicate. A late response body is replaced by a request for its remainder, so that the
 // origin repeats only the data that was in transit.
+//
+// A request that may be stuck, for example on a dead connection, is repeated even if the budget for
+// hedges is spent. The original continues, so an origin that is only slow has the whole timeout.
 type Hedger struct {
+	timeout time.Duration
 	buckets *lru.Cache[Bucket, *bucketLatency]
 }
 
 type bucketLatency struct {
-	get, head, list, body hedge.Estimator
-	throttle              hedge.Throttle
+	get, head, list hedge.Estimator
+	body            hedge.Estimator // of whole steps
+	tail            hedge.Estimator // of shorter steps, which are all that a small body has
+	throttle        hedge.Throttle
 }
 
-// NewHedger returns a Hedger without latency samples.
-func NewHedger() *Hedger {
+// NewHedger returns a Hedger without latency samples. A request may make no progress for timeout,
+// which must be positive.
+func NewHedger(timeout time.Duration) *Hedger {
 	buckets, _ := lru.New[Bucket, *bucketLatency](maxHedgedBuckets) // fails only if the size is not positive
-	return &Hedger{buckets}
+	return &Hedger{timeout, buckets}
 }
 
 // Wrap returns store with hedging. It belongs below a [Limiter], whose delays are not the origin's.
@@ -46,12 +57,18 @@ func (h *Hedger) Wrap(store Store, bucket Bucket) Store {
 		latency = new(bucketLatency)
 		h.buckets.Add(bucket, latency)
 	}
-	return &hedgedStore{store, latency}
+	return &hedgedStore{store, h.timeout, latency}
 }
 
 type hedgedStore struct {
-	store Store
+	store   Store
+	timeout time.Duration
 	*bucketLatency
+}
+
+// stuckAfter returns the time after which a request that is late after delay may be stuck.
+func (s *hedgedStore) stuckAfter(delay time.Duration) time.Duration {
+	return max(s.timeout/stuckDivisor, delay, minOriginHedge)
 }
 
 type hedgeKey struct{}
@@ -61,26 +78,38 @@ func asHedge(ctx context.Context) context.Context { return context.WithValue(ctx
 // IsHedge reports whether ctx belongs to a request that a [Hedger] sent because another was late.
 func IsHedge(ctx context.Context) bool { return ctx.Value(hedgeKey{}) != nil }
 
-// race calls request, and calls it again concurrently if it is late. It returns the result of the
-// duplicate if that succeeds first, and of the original otherwise. Discard receives an unused
+// An outcome is the result of one request.
+type outcome[T any] struct {
+	value T
+	err   error
+}
+
+// race calls request, and calls it again concurrently if it is late. It returns the result of a
+// duplicate if that is conclusive first, and of the original otherwise. Discard receives an unused
 // result. The caller must call cancel when it has finished with the result.
-func race[T any](ctx context.Context, latency *hedge.Estimator, throttle *hedge.Throttle,
+func race[T any](ctx context.Context, s *hedgedStore, latency *hedge.Estimator,
 	request func(context.Context) (T, error), discard func(T)) (_ T, cancel context.CancelFunc, _ error) {
-	throttle.Earn()
+	s.throttle.Earn()
+	ctx = WithStallTimeout(ctx, s.timeout)
 	firstCtx, cancelFirst := context.WithCancel(ctx)
 	secondCtx, cancelSecond := context.WithCancel(ctx)
-	duplicate := make(chan T, 1)
+	duplicate := make(chan outcome[T], 1)
 	var decided atomic.Bool // set by the request whose result is returned
 	delay, known := latency.Delay(1)
-	timer := time.AfterFunc(max(delay, minOriginHedge), func() {
+	delay = max(delay, minOriginHedge)
+	timer := time.AfterFunc(delay, func() {
 		defer close(duplicate)
-		if known && throttle.Spend() {
-			if v, err := request(asHedge(secondCtx)); err == nil {
-				duplicate <- v
-				if !decided.Swap(true) {
-					cancelFirst()
-				}
-			}
+		mayHedge := known && s.throttle.Spend()
+		if !mayHedge && backoff.Sleep(secondCtx, s.stuckAfter(delay)-delay) != nil {
+			return
+		}
+		result, ok := repeat(asHedge(secondCtx), s.stuckAfter(delay), request, discard)
+		if !ok {
+			return
+		}
+		duplicate <- result
+		if !decided.Swap(true) {
+			cancelFirst()
 		}
 	})
 	start := time.Now()
@@ -89,30 +118,54 @@ func race[T any](ctx context.Context, latency *hedge.Estimator, throttle *hedge.
 		if err == nil {
 			discard(v)
 		}
-		return <-duplicate, cancelSecond, nil
+		result := <-duplicate
+		return result.value, cancelSecond, result.err
 	}
 	if err == nil {
 		latency.Observe(time.Since(start))
 	}
 	cancelSecond()
 	if !timer.Stop() {
-		for v := range duplicate {
-			discard(v)
+		for result := range duplicate {
+			if result.err == nil {
+				discard(result.value)
+			}
 		}
 	}
 	return v, cancelFirst, err
 }
 
+// repeat calls request until it succeeds or fails permanently. It returns false if ctx is done first.
+// The first attempt is given the time limit, and each further one twice as long as the last.
+func repeat[T any](ctx context.Context, limit time.Duration, request func(context.Context) (T, error),
+	discard func(T)) (outcome[T], bool) {
+	for ; ctx.Err() == nil; limit *= 2 {
+		attemptCtx, cancel := context.WithCancel(ctx)
+		timer := time.AfterFunc(limit, cancel)
+		v, err := request(attemptCtx)
+		conclusive := err == nil || IsPermanent(err) && attemptCtx.Err() == nil
+		if conclusive && timer.Stop() {
+			return outcome[T]{v, err}, true
+		}
+		if err == nil {
+			discard(v)
+		}
+		<-attemptCtx.Done()
+		timer.Stop()
+	}
+	return outcome[T]{}, false
+}
+
 func (s *hedgedStore) Head(ctx context.Context, key string) (Info, error) {
 	request := func(ctx context.Context) (Info, error) { return s.store.Head(ctx, key) }
-	info, cancel, err := race(ctx, &s.head, &s.throttle, request, func(Info) {})
+	info, cancel, err := race(ctx, s, &s.head, request, func(Info) {})
 	cancel()
 	return info, err
 }
 
 func (s *hedgedStore) List(ctx context.Context, req ListRequest) (Page, error) {
 	request := func(ctx context.Context) (Page, error) { return s.store.List(ctx, req) }
-	page, cancel, err := race(ctx, &s.list, &s.throttle, request, func(Page) {})
+	page, cancel, err := race(ctx, s, &s.list, request, func(Page) {})
 	cancel()
 	return page, err
 }
@@ -134,6 +187,8 @@ type hedgedBody struct {
 	body      io.ReadCloser
 	cancel    context.CancelFunc
 	late      atomic.Bool   // body was canceled for being late
+	stuck     *time.Timer   // cancels body if a Read blocks for too long
+	stalls    int           // responses canceled since the last byte
 	stepBytes int           // read in the current step
 	stepTime  time.Duration // spent in Read in the current step
 }
@@ -144,7 +199,7 @@ func (b *hedgedBody) open(ctx context.Context) error {
 	request := func(ctx context.Context) (io.ReadCloser, error) {
 		return s.store.Get(ctx, b.key, b.etag, b.off, b.end-b.off)
 	}
-	body, cancel, err := race(ctx, &s.get, &s.throttle, request, func(r io.ReadCloser) { _ = r.Close() })
+	body, cancel, err := race(ctx, s, &s.get, request, func(r io.ReadCloser) { _ = r.Close() })
 	if err != nil {
 		cancel()
 		return err
@@ -152,7 +207,15 @@ func (b *hedgedBody) open(ctx context.Context) error {
 	if b.body != nil {
 		_ = b.Close() // already canceled
 	}
-	b.body, b.cancel, b.stepBytes, b.stepTime = body, cancel, 0, 0
+	b.body = body
+	b.cancel = cancel
+	b.stepBytes = 0
+	b.stepTime = 0
+	b.stuck = time.AfterFunc(s.timeout, func() {
+		b.late.Store(true)
+		cancel()
+	})
+	b.stuck.Stop()
 	return nil
 }
 
@@ -162,6 +225,7 @@ func (b *hedgedBody) Read(p []byte) (int, error) {
 		if err == nil || b.off >= b.end || b.ctx.Err() != nil || !b.late.Swap(false) {
 			return n, err
 		}
+		b.stalls++
 		if err := b.open(asHedge(b.ctx)); n > 0 || err != nil {
 			return n, err
 		}
@@ -170,8 +234,14 @@ func (b *hedgedBody) Read(p []byte) (int, error) {
 
 // timedRead reads from the current response and cancels it if the current step becomes late.
 func (b *hedgedBody) timedRead(p []byte) (int, error) {
-	s, cancel, start := b.store, b.cancel, time.Now()
-	if delay, known := s.body.Delay(1); known {
+	s := b.store
+	cancel := b.cancel
+	latency := &s.body
+	if int64(b.stepBytes)+b.end-b.off < bodyStepBytes {
+		latency = &s.tail
+	}
+	delay, known := latency.Delay(1)
+	if known {
 		timer := time.AfterFunc(max(delay, minOriginHedge)-b.stepTime, func() {
 			if !b.late.Load() && s.throttle.Spend() {
 				b.late.Store(true)
@@ -180,12 +250,24 @@ func (b *hedgedBody) timedRead(p []byte) (int, error) {
 		})
 		defer timer.Stop()
 	}
+	limit := backoff.Exponential(s.stuckAfter(delay), s.timeout, b.stalls)
+	if limit < s.timeout { // otherwise the store's stall timeout ends the request
+		b.stuck.Reset(limit)
+		defer b.stuck.Stop()
+	}
+	start := time.Now()
 	n, err := b.body.Read(p)
-	b.off += int64(n)
 	b.stepTime += time.Since(start)
-	if b.stepBytes += n; b.stepBytes >= bodyStepBytes {
-		s.body.Observe(b.stepTime)
-		b.stepBytes, b.stepTime = 0, 0
+	if n == 0 {
+		return 0, err
+	}
+	b.off += int64(n)
+	b.stepBytes += n
+	b.stalls = 0
+	if b.stepBytes >= bodyStepBytes || b.off == b.end {
+		latency.Observe(b.stepTime)
+		b.stepBytes = 0
+		b.stepTime = 0
 	}
 	return n, err
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 const stallTime = time.Minute
@@ -80,7 +81,7 @@ func TestHedger(t *testing.T) {
 				m, _, info, data := object(1 << 20)
 				origin := &stallingStore{Store: m}
 				var stats objstore.Stats
-				s := objstore.NewHedger().Wrap(objstore.NewCount(origin, &stats), objstore.Bucket{})
+				s := objstore.NewHedger(10*stallTime).Wrap(objstore.NewCount(origin, &stats), objstore.Bucket{})
 				start := time.Now()
 				for i := range 20 {
 					if i == 10 {
@@ -103,5 +104,66 @@ func TestHedger(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A slowStore delays every response.
+type slowStore struct {
+	objstore.Store
+	latency time.Duration
+}
+
+func (s slowStore) Head(ctx context.Context, key string) (objstore.Info, error) {
+	if err := backoff.Sleep(ctx, s.latency); err != nil {
+		return objstore.Info{}, err
+	}
+	return s.Store.Head(ctx, key)
+}
+
+func TestSlowRequestHasTheWholeTimeout(t *testing.T) {
+	for _, latency := range []time.Duration{15 * time.Second, 69 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			m, _, _, _ := object(1)
+			s := objstore.NewHedger(70*time.Second).Wrap(slowStore{m, latency}, objstore.Bucket{})
+			start := time.Now()
+			_, err := s.Head(t.Context(), "k")
+			if took := time.Since(start); err != nil || took != latency {
+				t.Errorf("Head: %v after %v, want success after %v", err, took, latency)
+			}
+		})
+	}
+}
+
+// Without latency samples a stuck request is repeated after a fifth of the timeout, and with them much
+// sooner, whatever the size of its body.
+func TestStuckRequestIsRepeated(t *testing.T) {
+	const timeout = 50 * time.Second
+	for _, size := range []int{100, 300 << 10, 3 << 20} {
+		for samples, want := range map[int]time.Duration{0: timeout / 5, 10: time.Second} {
+			for _, inBody := range []bool{false, true} {
+				synctest.Test(t, func(t *testing.T) {
+					m, _, info, data := object(size)
+					origin := &stallingStore{Store: m}
+					s := objstore.NewHedger(timeout).Wrap(origin, objstore.Bucket{})
+					stalls := &origin.headers
+					if inBody {
+						stalls = &origin.bodies
+					}
+					start := time.Now()
+					for i := range samples + 1 {
+						if i == samples {
+							stalls.Store(1)
+						}
+						got, err := readAll(t.Context(), s, info, 0, info.Size)
+						if err != nil || !bytes.Equal(got, data) {
+							t.Fatalf("wrong data, error %v", err)
+						}
+					}
+					if took := time.Since(start); took > want {
+						t.Errorf("%d bytes, %d samples, stuck in body %v: took %v, want %v", size, samples, inBody, took, want)
+					}
+				})
+			}
+		}
 	}
 }

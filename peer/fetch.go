@@ -134,7 +134,8 @@ func (f *fetch) fromRelays(ctx context.Context) error {
 // this node cannot reach the origin. If done is false, err is the result of the fetch in case no
 // member has a cached copy.
 func (f *fetch) fromOwners(ctx context.Context) (done bool, err error) {
-	origin, originUnreachable := f.req.Object.Origin, false
+	origin := objstore.BucketOf(f.req.Object)
+	originUnreachable := false
 	// A member that chose this node as an owner cannot serve the blocks. One that chose it as a
 	// relay may be the successor that all other members use.
 	var delegator string
@@ -343,11 +344,11 @@ func (f *fetch) logFailure(id string, err error) {
 		"peer", id, "error", err)
 }
 
-func (p *Peers) originUnreachable(origin string) bool {
+func (p *Peers) originUnreachable(origin objstore.Bucket) bool {
 	return p.cfg.OriginHealth != nil && p.cfg.OriginHealth.Unreachable(origin)
 }
 
-func (p *Peers) originDegraded(origin string) bool {
+func (p *Peers) originDegraded(origin objstore.Bucket) bool {
 	return p.cfg.OriginHealth != nil && p.cfg.OriginHealth.Degraded(origin)
 }
 

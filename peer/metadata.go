@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -59,6 +61,51 @@ func (p *Peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req 
 	return page, age, err
 }
 
+// witnessMaxAge lets the nodes that ask one member at the same time share a request.
+const witnessMaxAge = time.Second
+
+// HeadFromPeers has a few other members send a HEAD request to the origin. It returns nil as soon as
+// the origin answers one of them, even if only to report the key as missing or to deny access. Each
+// node asks different members.
+func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bucket, key string) error {
+	request := &peerpb.HeadRequest{
+		Bucket: bucketOut(b), Key: []byte(key), MaxAgeNanos: int64(witnessMaxAge), Hops: chunk.MaxHops,
+		Identity: string(a.Identity),
+	}
+	head := func(ctx context.Context, c peerpb.PeerClient) error {
+		_, err := c.Head(ctx, request)
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var (
+		calls    sync.WaitGroup
+		answered atomic.Bool
+	)
+	for _, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(p.cfg.Self), nil) {
+		if id == p.cfg.Self {
+			continue
+		}
+		m, ok := p.acquire(id)
+		if !ok {
+			continue
+		}
+		calls.Go(func() {
+			defer p.breakers.abandoned(id) // a slow origin must not count against the member
+			err := p.monitoredCall(ctx, m, p.cfg.CallTimeout, head)
+			if err == nil || errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission) {
+				answered.Store(true)
+				cancel()
+			}
+		})
+	}
+	calls.Wait()
+	if !answered.Load() {
+		return errOriginOutage
+	}
+	return nil
+}
+
 // metadataKey returns the name under which a metadata request is placed on the ring.
 func metadataKey(b objstore.Bucket, name string) string {
 	return b.Origin + "\x00" + b.Name + "\x00" + name
@@ -75,7 +122,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 	noRoute := false
 	for i, id := range p.cfg.Ring.Owners(p.cfg.Ring.KeyOfName(metadataKey(q.Bucket, name)), nil) {
 		if id == p.cfg.Self {
-			if p.originUnreachable(q.Bucket.Origin) {
+			if p.originUnreachable(q.Bucket) {
 				continue
 			}
 			break
@@ -99,7 +146,7 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
 		p.cfg.Logger.Info("metadata request to peer failed", "bucket", q.Bucket.Name, "name", name, "peer", id, "error", err)
 	}
-	if noRoute && p.originDegraded(q.Bucket.Origin) {
+	if noRoute && p.originDegraded(q.Bucket) {
 		return errOriginOutage
 	}
 	return chunk.ErrNotCached

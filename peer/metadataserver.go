@@ -35,7 +35,7 @@ func parseQuery(b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned
 
 // originUnreachable reports whether the requester should try another member.
 func (s *metadataService) originUnreachable(q objstore.Query) bool {
-	return s.cfg.OriginHealth != nil && s.cfg.OriginHealth.Unreachable(q.Bucket.Origin)
+	return s.cfg.OriginHealth != nil && s.cfg.OriginHealth.Unreachable(q.Bucket)
 }
 
 // encodeOriginError returns the status for an origin error of the given age. If the requester has

@@ -237,7 +237,7 @@ func (n *node) store(index uint32, data []byte) {
 
 func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) (err error) {
 	var lacking error
-	leave := !req.OnlyIfCached && n.health.Unreachable("") // mirrors package cache
+	leave := !req.OnlyIfCached && n.health.Unreachable(objstore.Bucket{}) // mirrors package cache
 	if leave {
 		req.OnlyIfCached, req.Level = true, chunk.LevelOwner
 		defer func() {

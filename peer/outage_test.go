@@ -25,13 +25,13 @@ func (w *fakeHealth) set(unreachable, degraded bool) {
 	w.unreachable, w.degraded = unreachable, degraded
 }
 
-func (w *fakeHealth) Unreachable(string) bool {
+func (w *fakeHealth) Unreachable(objstore.Bucket) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.unreachable
 }
 
-func (w *fakeHealth) Degraded(string) bool {
+func (w *fakeHealth) Degraded(objstore.Bucket) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.unreachable || w.degraded

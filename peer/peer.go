@@ -64,12 +64,12 @@ type Members interface {
 // OriginHealth reports whether this node can reach origins. If it cannot, its successors fetch the
 // chunks that it owns. The methods must be safe for concurrent use.
 type OriginHealth interface {
-	// Unreachable reports whether the origin does not respond to this node and other members exist.
-	Unreachable(origin string) bool
+	// Unreachable reports whether a bucket gives this node no answers and other members exist.
+	Unreachable(objstore.Bucket) bool
 	// Degraded reports whether the origin is or recently was unreachable. A degraded node does not
 	// take over from owners that report the origin unreachable; otherwise all nodes would at the
 	// end of an outage.
-	Degraded(origin string) bool
+	Degraded(objstore.Bucket) bool
 }
 
 // Config configures [Peers]. Self, Geometry, Ring, Members and Transfer are required.

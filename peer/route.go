@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
 )
@@ -38,7 +39,7 @@ func (p *Peers) owners(req chunk.Request) []string {
 func (p *Peers) actsAsOwner(req chunk.Request, owners []string) bool {
 	for _, id := range owners {
 		if id == p.cfg.Self {
-			if !p.originUnreachable(req.Object.Origin) {
+			if !p.originUnreachable(objstore.BucketOf(req.Object)) {
 				return true
 			}
 		} else if id != req.From && p.available(id) {

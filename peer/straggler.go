@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hedge"
 	"github.com/shardwell/shardwell/peer/transfer"
@@ -142,7 +143,7 @@ func (m *monitor) knownSlow() bool {
 		return false
 	}
 	return m.req.Span.Count > 0 && m.slow &&
-		time.Since(m.start) >= probeTimeout && !m.p.originDegraded(m.req.Object.Origin)
+		time.Since(m.start) >= probeTimeout && !m.p.originDegraded(objstore.BucketOf(m.req.Object))
 }
 
 // relayIsSlow reports whether the source is a relay that has a backlog for this request although its

@@ -9,11 +9,13 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
@@ -31,6 +33,8 @@ type fallback struct {
 	pinned func(context.Context, objstore.Bucket) []*manifest.Reader
 	log    *slog.Logger
 
+	maxStale, outageAuthTTL time.Duration // see Config
+
 	mu      sync.Mutex // serializes indexing
 	indexes *lru.Cache[request, listingIndex]
 }
@@ -44,21 +48,53 @@ type listingIndex struct {
 
 func newFallback(s *store, cfg Config) *fallback {
 	indexes, _ := lru.New[request, listingIndex](maxIndexes) // fails only for a size below 1
-	return &fallback{store: s, pinned: cfg.Pinned, log: cfg.Logger, indexes: indexes}
+	return &fallback{store: s, pinned: cfg.Pinned, log: cfg.Logger, indexes: indexes,
+		maxStale: cfg.MaxStale, outageAuthTTL: cfg.OutageAuthTTL}
 }
 
 func (f *fallback) reset() { f.indexes.Purge() }
 
-// find returns the newest response to r that can be derived, or nil.
-func (f *fallback) find(ctx context.Context, r request) (best *response) {
+// find returns the newest response to r that can be derived, or nil if there is none or it is too old.
+// A pin lifts the age limit for the requests that its manifest can answer.
+func (f *fallback) find(ctx context.Context, r request) *response {
 	exact := f.store.get(r)
 	if exact != nil && exact.denied != nil {
 		return nil // an outage must not undo a denial
 	}
-	sources := f.listings(ctx, r)
-	if f.pinned != nil && r.identity == chunk.NodeIdentity {
-		sources = append(sources, f.pinned(ctx, r.bucket)...)
+	maxAge := f.maxStale
+	if r.bucket.IsShared() {
+		maxAge = f.outageAuthTTL
+		if !r.list { // only a HEAD by the same identity shows that it may read the object
+			return withinAge(exact, maxAge)
+		}
 	}
+	var pinned *response
+	if f.pinned != nil && r.identity == chunk.NodeIdentity && !r.bucket.IsShared() {
+		pinned = f.newest(ctx, r, f.pinned(ctx, r.bucket), nil)
+	}
+	best := f.newest(ctx, r, f.listings(ctx, r), pinned)
+	// The pages after an expired page may not be cached, so a listing prefers manifests.
+	isPage := r.list && !r.isProbe()
+	if pinned == nil {
+		best = withinAge(best, maxAge)
+		exact = withinAge(exact, maxAge)
+	}
+	if exact != nil && (best == nil || !isPage && exact.fetched.After(best.fetched)) {
+		return exact
+	}
+	return best
+}
+
+// withinAge returns resp, which may be nil, unless it is as old as maxAge.
+func withinAge(resp *response, maxAge time.Duration) *response {
+	if resp == nil || max(0, time.Since(resp.fetched)) >= maxAge {
+		return nil
+	}
+	return resp
+}
+
+// newest returns the newest of best, which may be nil, and the responses to r that sources yield.
+func (f *fallback) newest(ctx context.Context, r request, sources []*manifest.Reader, best *response) *response {
 	for _, m := range sources {
 		if best != nil && !m.Header.Created.After(best.fetched) {
 			continue
@@ -68,10 +104,6 @@ func (f *fallback) find(ctx context.Context, r request) (best *response) {
 			f.log.Warn("cannot read manifest", "bucket", r.bucket.Name, "manifest", m.ID, "error", err)
 		}
 		best = cmp.Or(resp, best)
-	}
-	// The pages after an expired page may not be cached, so a listing prefers manifests.
-	if exact != nil && (best == nil || (!r.list || r.isProbe()) && exact.fetched.After(best.fetched)) {
-		return exact
 	}
 	return best
 }
@@ -84,6 +116,11 @@ func (q request) isProbe() bool { return q.list && q.req.Limit == 1 && q.req.Tok
 func derive(ctx context.Context, m *manifest.Reader, r request) (*response, error) {
 	complete := slices.ContainsFunc(m.Header.Prefixes, func(p string) bool { return strings.HasPrefix(r.name, p) })
 	resp := &response{request: r, fetched: m.Header.Created}
+	commit, atCommit := hf.Commit(r.bucket)
+	if atCommit && !r.list && r.name == hf.CommitKey {
+		resp.info = objstore.Info{Key: r.name, ETag: commit}
+		return resp, nil
+	}
 	if !r.list {
 		info, err := m.Head(ctx, r.name)
 		resp.info, resp.missing = info, errors.Is(err, objstore.ErrNotExist)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,10 +18,26 @@ import (
 
 var allowStale = objstore.Query{Bucket: bucket, MaxAge: time.Minute, AllowStale: true}
 
+// detectionTime is how long the first caller waits before a stopped origin is down.
+const detectionTime = 2 * time.Second
+
+var stopped sync.Map // of *objstoretest.Mem
+
+func isStopped(origin *objstoretest.Mem) bool {
+	_, ok := stopped.Load(origin)
+	return ok
+}
+
 // stopOrigin blocks all metadata requests until the returned function is called.
 func stopOrigin(origin *objstoretest.Mem) (resume func()) {
-	heads, lists := origin.Hold(objstore.OpHead), origin.Hold(objstore.OpList)
-	return func() { heads.Open(); lists.Open() }
+	heads := origin.Hold(objstore.OpHead)
+	lists := origin.Hold(objstore.OpList)
+	stopped.Store(origin, true)
+	return func() {
+		stopped.Delete(origin)
+		heads.Open()
+		lists.Open()
+	}
 }
 
 func wantHead(t *testing.T, c *Cache, q objstore.Query, key string, want error) {
@@ -80,18 +97,22 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 		resume := stopOrigin(origin)
 		start := time.Now()
 		wantHead(t, c, allowStale, "a/b/0001", nil)
-		wantHead(t, c, allowStale, "a/b/0000", objstore.ErrNotExist) // newer than the manifest
-		wantHead(t, c, allowStale, "a/b/none", objstore.ErrNotExist)
 		wantList(t, c, "a/b/", "/", 2500)
 		page, age, err := c.List(t.Context(), asNode, allowStale, objstore.ListRequest{Prefix: "a/", Limit: 1})
 		if len(page.Objects) != 1 || age < 2*time.Hour {
 			t.Errorf("probe of a parent directory = %v, %v, %v", page, age, err)
 		}
-		if took := time.Since(start); took != outageThreshold {
-			t.Errorf("requests took %v in total, want %v", took, outageThreshold)
+		if took := time.Since(start); took != detectionTime {
+			t.Errorf("requests took %v in total, want %v", took, detectionTime)
 		}
 
+		wantHead(t, c, allowStale, "a/b/0000", objstore.ErrUnavailable) // deleted after the manifest was made
 		wantHead(t, c, allowStale, "a/other", objstore.ErrUnavailable)
+		start = time.Now()
+		wantHead(t, c, allowStale, "a/b/none", objstore.ErrUnavailable)
+		if took := time.Since(start); took != 0 {
+			t.Errorf("a name that the manifest lacks took %v in a long outage", took)
+		}
 		wantList(t, c, "a/", "/", -1) // must not be silently incomplete
 		strict := allowStale
 		strict.AllowStale = false
@@ -108,12 +129,10 @@ func TestPinnedManifestServesOutage(t *testing.T) {
 }
 
 func TestSlowOriginIsWaitedFor(t *testing.T) {
-	delays := []time.Duration{outageThreshold + time.Millisecond, 15 * time.Second, DefaultTimeout - time.Second}
+	delays := []time.Duration{detectionTime + time.Millisecond, 15 * time.Second, DefaultTimeout - time.Second}
 	for _, delay := range delays {
 		synctest.Test(t, func(t *testing.T) {
-			c, origin := newCache(t, func(c *Config) {
-				c.Down = func(context.Context, objstore.Bucket, chunk.Identity) bool { return false }
-			})
+			c, origin := newCache(t, func(c *Config) { c.OriginState = nil })
 			defer c.Close()
 			origin.Put("d/a", nil)
 			wantList(t, c, "d/", "/", 1)
@@ -155,7 +174,7 @@ func TestSavedResponsesServeOutageAfterRestart(t *testing.T) {
 		defer c.Close()
 		resume := stopOrigin(origin)
 		for key, want := range map[string]error{
-			"single": nil, "dir/f": nil, "flat/2/1499": nil, "dir/none": objstore.ErrNotExist,
+			"single": nil, "dir/f": nil, "flat/2/1499": nil, "dir/none": objstore.ErrUnavailable,
 			"dir/sub/f": objstore.ErrUnavailable, "refreshed": objstore.ErrUnavailable,
 		} {
 			wantHead(t, c, allowStale, key, want)

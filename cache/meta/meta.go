@@ -4,7 +4,7 @@
 // [Config.Peers] extends that to the cluster. Missing objects are cached, as are denials for a
 // short time. A response is visible only to the identity that fetched it.
 //
-// If the origin is unreachable, callers that set [objstore.Query.AllowStale] are served from
+// While the origin is down, callers that set [objstore.Query.AllowStale] are served from
 // expired responses, which persist across restarts, and from the manifests of pinned datasets.
 package meta
 
@@ -41,9 +41,13 @@ type Config struct {
 	// query the origin.
 	Peers objstore.MetadataSource
 
-	// Down is the [objstore.OutageProbe] of a bucket. If it is nil, expired responses are served
-	// only after a fetch has failed.
-	Down func(context.Context, objstore.Bucket, chunk.Identity) bool
+	// OriginState tells whether a bucket's origin is down. If it is nil, none ever is.
+	OriginState func(objstore.Bucket) objstore.OriginState
+	// MaxStale is the greatest age of a response that is served during an outage, unless a pin
+	// covers the request.
+	MaxStale time.Duration
+	// OutageAuthTTL replaces MaxStale in shared scopes, where a response authorizes a read.
+	OutageAuthTTL time.Duration
 
 	// Replaced receives the versions that a new origin response shows to be overwritten or deleted,
 	// if the previous response is still in memory. It must not block.
@@ -70,7 +74,6 @@ type Cache struct {
 	store    store
 	dirty    atomic.Bool // the store changed since the last save
 	fallback *fallback
-	outages  outages
 	stale    staleVersions
 
 	// Cluster flights are keyed by hop count as well, so that a forwarding loop cannot deadlock.
@@ -95,6 +98,9 @@ func New(cfg Config) (*Cache, error) {
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.OriginState == nil {
+		cfg.OriginState = func(objstore.Bucket) objstore.OriginState { return objstore.NeverDown{} }
 	}
 	c := &Cache{cfg: cfg, cluster: newFlights(cfg.Timeout), origin: newFlights(cfg.Timeout)}
 	if err := c.store.open(cfg.MemoryBytes); err != nil {
@@ -162,9 +168,6 @@ func (c *Cache) get(ctx context.Context, a chunk.Access, q objstore.Query, r req
 		resp, err := c.fetch(ctx, a, q, r, notBefore)
 		if err != nil {
 			return nil, err
-		}
-		if !resp.fetched.Before(start.Add(-outageThreshold)) {
-			c.outages.end(r)
 		}
 		if at := c.stale.since(resp); !at.IsZero() { // the owner may not know yet
 			return c.fetch(ctx, a, q, r, at.Add(1))
@@ -389,6 +392,9 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*r
 	}
 	if err != nil {
 		c.cfg.Logger.Warn("metadata request failed", "op", r.op(), "bucket", r.bucket.Name, "name", r.name, "error", err)
+		if errors.Is(err, objstore.ErrCredentials) && !errors.Is(err, objstore.ErrNoVerdict) && as.Presigned.Secret() == "" {
+			c.store.drop(r) // an outage must not undo the rejection
+		}
 		if !errors.Is(err, objstore.ErrPermission) {
 			return nil, err
 		}

@@ -36,7 +36,9 @@ func newCache(t *testing.T, change func(*Config)) (*Cache, *objstoretest.Mem) {
 	t.Helper()
 	origin := objstoretest.NewMem()
 	cfg := Config{Origins: oneStore{origin}}
-	cfg.Down = func(context.Context, objstore.Bucket, chunk.Identity) bool { return true } // if a fetch is overdue
+	cfg.MaxStale = 24 * time.Hour
+	held := &objstoretest.OriginState{Delay: detectionTime, Failing: func() bool { return isStopped(origin) }}
+	cfg.OriginState = func(objstore.Bucket) objstore.OriginState { return held }
 	if change != nil {
 		change(&cfg)
 	}

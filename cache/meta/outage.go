@@ -5,96 +5,93 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
-// outageThreshold is how long a caller that allows stale metadata waits before Config.Down is consulted.
-const outageThreshold = objstore.OverdueAfter
-
-// outages holds the buckets that were found down during a fetch, the probe. While the probe
-// is pending, other callers fall back without waiting.
-type outages struct{ probes sync.Map }
-
-type outageKey struct {
-	bucket   objstore.Bucket
-	identity chunk.Identity
-}
-
-func (o *outages) active(r request) bool {
-	_, ok := o.probes.Load(outageKey{r.bucket, r.identity})
-	return ok
-}
-
-// begin records an outage that lasts until probe is done. It returns false if one is active.
-func (o *outages) begin(probe context.Context, r request) bool {
-	key := outageKey{r.bucket, r.identity}
-	if _, active := o.probes.LoadOrStore(key, probe); active {
-		return false
-	}
-	context.AfterFunc(probe, func() { o.probes.CompareAndDelete(key, probe) })
-	return true
-}
-
-func (o *outages) end(r request) { o.probes.Delete(outageKey{r.bucket, r.identity}) }
-
-// fetchOrFallBack returns the result of fetch. If the origin is down or fetch fails with a
-// transient error, it returns the newest older response, if any.
+// fetchOrFallBack returns the result of fetch or, if the origin is down, an expired response.
 func (c *Cache) fetchOrFallBack(ctx context.Context, r request, fetch func(context.Context) (*response, error)) (*response, error) {
-	findOld := func() *response {
-		if old := c.fallback.find(ctx, r); c.stale.since(old).IsZero() {
-			return old
-		}
-		return nil
-	}
-	if continued := strings.HasPrefix(r.req.Token, fallbackToken); continued || c.outages.active(r) {
-		if old := findOld(); old != nil {
+	origin := c.cfg.OriginState(r.bucket)
+	continued := strings.HasPrefix(r.req.Token, fallbackToken) // a listing that began in an outage
+	if continued || objstore.IsDown(origin) {
+		old := c.findExpired(ctx, r)
+		switch {
+		case old != nil && !old.provesNothing():
+			origin.CountStale()
 			return old, nil
-		} else if continued {
+		case continued:
 			return nil, fmt.Errorf("list %q: cached listing was removed: %w", r.name, objstore.ErrUnavailable)
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+	defer cancel()
 	var (
-		resp *response
-		err  error
+		old, resp *response
+		err       error
 	)
-	done := make(chan struct{})
-	fetchCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	go func() { // ends after Config.Timeout or Close
-		defer cancel()
-		defer close(done)
-		resp, err = fetch(fetchCtx)
-	}()
-	isDown := objstore.OutageProbe(func(ctx context.Context) bool {
-		return c.cfg.Down != nil && c.cfg.Down(ctx, r.bucket, r.identity)
+	fallBack := func(ctx context.Context) bool {
+		old = c.findExpired(ctx, r)
+		return old != nil && (!old.provesNothing() || c.awaitLongOutage(ctx, origin))
+	}
+	fellBack := objstore.UntilOutage(ctx, origin, fallBack, func(ctx context.Context) {
+		resp, err = fetch(ctx)
+		// Such an error is reported at once, unless waiting for an outage or a recovery could help.
+		for errors.Is(err, objstore.ErrNoVerdict) && c.findExpired(ctx, r) != nil && backoff.Sleep(ctx, maxPause) == nil {
+			resp, err = fetch(ctx)
+		}
 	})
-	down, stop := isDown.Watch(ctx)
-	defer stop()
-	for {
-		select {
-		case <-done:
-			if err != nil && !objstore.IsPermanent(err) {
-				if old := findOld(); old != nil {
-					return old, nil
-				}
-			}
-			return resp, err
-		case <-down:
-			down = nil
-			if old := findOld(); old != nil {
-				if !c.outages.begin(fetchCtx, r) {
-					cancel()
-				}
-				return old, nil
-			}
-		case <-ctx.Done():
-			cancel()
-			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-				return nil, objstore.Unavailable(errTimeout)
-			}
-			return nil, ctx.Err()
+	switch {
+	case !fellBack || err == nil:
+		return resp, err
+	case old.provesNothing():
+		return nil, fmt.Errorf("%s %q: %w: it is down, and expired metadata cannot show that a name is absent",
+			r.op(), r.name, objstore.ErrUnavailable)
+	}
+	origin.CountStale()
+	return old, nil
+}
+
+// findExpired returns the response to r that may be served in an outage, or nil.
+func (c *Cache) findExpired(ctx context.Context, r request) *response {
+	old := c.fallback.find(ctx, r)
+	if !c.stale.since(old).IsZero() {
+		return nil
+	}
+	return old
+}
+
+// awaitLongOutage returns true once an outage has lasted for the timeout, or false once ctx is done.
+// Programs that look for optional files would otherwise wait a whole timeout for each.
+func (c *Cache) awaitLongOutage(ctx context.Context, origin objstore.OriginState) bool {
+	for origin.AwaitOutage(ctx) {
+		since := origin.DownSince()
+		if since.IsZero() {
+			continue
+		}
+		left := c.cfg.Timeout - time.Since(since)
+		if left <= 0 {
+			return true
+		}
+		if backoff.Sleep(ctx, left) != nil {
+			break
 		}
 	}
+	return false
+}
+
+// provesNothing reports whether resp, having expired, only says that a name was absent. The name may
+// have been created since, so the answer is unknown. A Hub commit never changes. The caller of a probe
+// combines it with a HEAD, and must itself reject an expired absence.
+func (resp *response) provesNothing() bool {
+	r := resp.request
+	switch {
+	case r.bucket.IsHub() || r.isProbe() || r.req.Token != "":
+		return false
+	case !r.list:
+		return resp.missing
+	}
+	page, err := decodePage(resp.page)
+	return err != nil || len(page.Objects)+len(page.Prefixes) == 0 && page.Next == ""
 }

@@ -83,6 +83,17 @@ func (s *store) invalidate(match func(*response) bool) int {
 	return len(found)
 }
 
+// drop invalidates the response to one request, if there is one.
+func (s *store) drop(r request) {
+	resp := s.get(r)
+	if resp == nil {
+		return
+	}
+	marked := *resp // responses are immutable
+	marked.invalidated = true
+	s.set(&marked)
+}
+
 // filter returns the valid responses that match.
 func (s *store) filter(match func(*response) bool) (found []*response) {
 	s.mu.RLock()

@@ -37,12 +37,16 @@ func newGet(s streams) *cobra.Command {
 data share one download. A file appears under its final name only when it is complete.
 
 The command uses the local node and waits up to two minutes if it restarts. If no node is running,
-the command runs a temporary one.`,
+the command runs a temporary one.
+
+While the origin is down, the command fails once its metadata has expired, because the copy could be
+outdated or incomplete. Use --allow-stale to copy what was pinned or last seen.`,
 		Example:           `  shardwell get s3://models/llama/ckpt-4000 /local/ckpt`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}
 	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient)
+	allowStale := cmd.Flags().Bool("allow-stale", false, "use pinned or expired metadata if the origin is down")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		cfg, err := opts.load()
 		if err != nil {
@@ -51,7 +55,7 @@ the command runs a temporary one.`,
 		if _, err := config.ParseURI(args[0]); err != nil {
 			return err
 		}
-		return runGet(cmd.Context(), s, cfg, args[0], args[1])
+		return runGet(cmd.Context(), s, cfg, args[0], args[1], *allowStale)
 	}
 	return cmd
 }
@@ -62,7 +66,7 @@ type source interface {
 	Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error
 }
 
-func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string) error {
+func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string, allowStale bool) error {
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	switch {
 	case err == nil:
@@ -74,7 +78,8 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 		if err != nil {
 			return err
 		}
-		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: options}).all(ctx, uri, dir)
+		g := &getter{from: &reconnectingSource{source: client, s: s}, s: s, options: options, allowStale: allowStale}
+		return g.all(ctx, uri, dir)
 	case !errors.Is(err, control.ErrNoNode):
 		return err
 	}
@@ -84,7 +89,9 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	if err != nil {
 		return err
 	}
-	if err = (&getter{from: d.node, s: s, options: map[string]string{"snapshot": cfg.Snapshot}}).all(ctx, uri, dir); ctx.Err() == nil {
+	g := &getter{from: d.node, s: s, options: map[string]string{"snapshot": cfg.Snapshot}, allowStale: allowStale}
+	err = g.all(ctx, uri, dir)
+	if ctx.Err() == nil {
 		d.awaitOthers(s)
 	}
 	stop()
@@ -94,10 +101,11 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 
 // A getter holds the state of one get command.
 type getter struct {
-	from    source
-	s       streams
-	options map[string]string
-	root    *os.Root
+	from       source
+	s          streams
+	options    map[string]string
+	root       *os.Root
+	allowStale bool
 
 	bytes, total atomic.Int64
 	files        atomic.Int64
@@ -163,6 +171,7 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 		return uri, err
 	}
 	req := control.ReadRequest{URI: config.URI{Bucket: u.Bucket}.String(), Name: hf.CommitKey, Options: g.options}
+	req.RefuseStale = !g.allowStale
 	err = g.from.Read(ctx, req, func(e control.Entry) error {
 		u.Bucket = hf.AtCommit(u.Bucket, e.ETag)
 		return nil
@@ -174,7 +183,8 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
 	var dirs []string
 	base := strings.TrimSuffix(uri, "/") + "/"
-	err = g.from.List(ctx, control.ListRequest{URI: base + prefix, Options: g.options}, func(e control.Entry) error {
+	req := control.ListRequest{URI: base + prefix, Options: g.options, RefuseStale: !g.allowStale}
+	err = g.from.List(ctx, req, func(e control.Entry) error {
 		if strings.HasSuffix(e.Name, "/") {
 			dirs = append(dirs, prefix+e.Name)
 			return nil
@@ -282,7 +292,8 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 		}
 	}()
 	in := &download{File: f, g: g}
-	err = g.from.Read(ctx, control.ReadRequest{URI: uri, Name: name, Options: g.options}, func(e control.Entry) error {
+	req := control.ReadRequest{URI: uri, Name: name, Options: g.options, RefuseStale: !g.allowStale}
+	err = g.from.Read(ctx, req, func(e control.Entry) error {
 		if name == "" {
 			g.total.Store(e.Size)
 		}

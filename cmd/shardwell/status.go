@@ -74,6 +74,7 @@ func statusTables(out io.Writer, st control.Status) error {
 	case st.Keeper == "absent":
 		fmt.Fprintf(w, "\nkeeper unreachable: mounts will not survive a restart\n")
 	}
+	outageTable(w, st)
 	datasetTable(w, st)
 	backlogTable(w, st)
 	b := st.Bytes
@@ -106,6 +107,19 @@ func memberTable(w io.Writer, st control.Status) {
 	}
 	for _, r := range st.Refused {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", printable(r.Name), r.Address, oneLine(r.Reason))
+	}
+}
+
+func outageTable(w io.Writer, st control.Status) {
+	if len(st.Outages) > 0 {
+		fmt.Fprintf(w, "\nORIGIN OUTAGE\tBUCKET\tSTATE\tSINCE\tSTALE ANSWERS\tCAUSE\n")
+	}
+	for _, o := range st.Outages {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%s\n", printable(o.Origin), dash(o.Bucket), o.State,
+			o.Since.Local().Format(time.DateTime), o.StaleAnswers, oneLine(o.Cause))
+	}
+	if st.StaleAnswers > 0 {
+		fmt.Fprintf(w, "\n%s served from expired metadata since start-up\n", count(int(st.StaleAnswers), "answer"))
 	}
 }
 

@@ -61,6 +61,7 @@ metadata:
 data:
   node.yaml: |
     # config
+    outageAuthTtl: 0s
     shareWithTenants: false
   csi.yaml: |
     # csi.config
@@ -642,7 +643,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when the configuration changes.
-        checksum/config: 0acf03cfe471886843b4eef01594c49cc32c790968cc947393ca86c289560119
+        checksum/config: b9aefea0ac76eb95496358a7576b34d9672af5a2ddabf861e3cbd8b06cded112
     spec:
       serviceAccountName: shardwell
       automountServiceAccountToken: false
@@ -963,7 +964,7 @@ spec:
         app.kubernetes.io/component: controller
       annotations:
         kubectl.kubernetes.io/default-container: controller
-        checksum/config: 0acf03cfe471886843b4eef01594c49cc32c790968cc947393ca86c289560119
+        checksum/config: b9aefea0ac76eb95496358a7576b34d9672af5a2ddabf861e3cbd8b06cded112
     spec:
       serviceAccountName: shardwell-controller
       enableServiceLinks: false

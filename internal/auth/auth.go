@@ -85,11 +85,25 @@ func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds 
 
 // Resolve replaces the revision of a Hub bucket by its commit, as recently as cfg.Consistency requires.
 // It returns other buckets unchanged.
-func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.Bucket) (resolved objstore.Bucket, err error) {
+func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
-	q := objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0}
+	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0})
+}
+
+// ResolveCurrent is like [Authorizer.Resolve], but fails in an outage rather than return a commit that
+// a branch may have left.
+func (a *Authorizer) ResolveCurrent(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
+	maxAge, _ := cfg.Consistency.MaxAge()
+	_, atCommit := hf.Commit(b)
+	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && atCommit})
+}
+
+func (a *Authorizer) resolve(ctx context.Context, q objstore.Query) (resolved objstore.Bucket, err error) {
+	if !q.Bucket.IsHub() {
+		return q.Bucket, nil
+	}
 	metadata := objstore.MetadataAs(a.Metadata, func() chunk.Identity { return chunk.NodeIdentity })
-	err = a.pool.FailFast(ctx, b, chunk.NodeIdentity, "", func(ctx context.Context) (err error) {
+	err = a.pool.FailFast(ctx, q.Bucket, func(ctx context.Context) (err error) {
 		resolved, err = hf.Resolve(ctx, metadata, q)
 		return err
 	})

@@ -99,6 +99,10 @@ func (p *Principal) AuthTTL() time.Duration {
 	return time.Duration(p.auth.node.AuthTTL)
 }
 
+// AcceptsStale reports whether p may be given expired metadata during an outage. If p needs
+// authorization, the administrator must have allowed that.
+func (p *Principal) AcceptsStale() bool { return p.AuthTTL() == 0 || p.auth.node.OutageAuthTTL > 0 }
+
 // Adopt switches p to the credentials of other, which must be open. It does nothing if either is
 // the node.
 func (p *Principal) Adopt(other *Principal) {

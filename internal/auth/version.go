@@ -18,7 +18,8 @@ type versionKey struct {
 
 // AuthorizeVersion checks that p may read the object version in info, which need not be current and
 // may come from an untrusted source such as a snapshot manifest. It returns the age of the
-// authorization, at most [Principal.AuthTTL]. It does nothing if that is zero.
+// authorization, at most [Principal.AuthTTL] except as --outage-auth-ttl allows. It does nothing if
+// the former is zero.
 //
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
@@ -30,10 +31,17 @@ func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSou
 	}
 	access := p.Access()
 	key := versionKey{access.Identity, p.bucket.Object(info).ID()}
-	if at, ok := p.auth.versions.Get(key); ok && time.Since(at) < ttl {
+	at, known := p.auth.versions.Get(key)
+	if known && time.Since(at) < ttl {
 		return time.Since(at), nil
 	}
-	current, age, err := m.Head(ctx, access, objstore.Query{Bucket: p.bucket, MaxAge: ttl}, info.Key)
+	origin := p.auth.pool.Health().State(p.bucket)
+	if known && time.Since(at) < time.Duration(p.auth.node.OutageAuthTTL) && objstore.IsDown(origin) {
+		origin.CountStale()
+		return time.Since(at), nil
+	}
+	q := objstore.Query{Bucket: p.bucket, MaxAge: ttl, AllowStale: p.AcceptsStale()}
+	current, age, err := m.Head(ctx, access, q, info.Key)
 	switch {
 	case err == nil && current.ETag == chunk.ContentTag(info.ETag):
 		if current.Size != info.Size { // each size would be cached as a separate object
@@ -50,6 +58,9 @@ func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSou
 	start := time.Now()
 	body, err := store.Get(objstore.WithSize(ctx, info.Size), info.Key, info.ETag, 0, 1)
 	if err != nil {
+		if objstore.IsPermanent(err) {
+			p.auth.versions.Remove(key) // an outage must not undo a denial
+		}
 		return 0, err
 	}
 	defer body.Close()

@@ -66,12 +66,14 @@ type Config struct {
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may read from an origin (default: unlimited)"`
 	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
+	MaxStale          Duration `name:"max-stale" scope:"node" help:"greatest age of unpinned metadata that is served while the origin is down"`
 
 	Anonymous        bool     `name:"anonymous" scope:"node,origin" group:"Credentials" help:"send unsigned requests, for public buckets"`
 	CredentialsFile  string   `name:"credentials-file" scope:"node,origin" arg:"FILE" help:"AWS credentials file (default: the standard credential chain)"`
 	Profile          string   `name:"profile" scope:"node,origin" arg:"NAME" help:"profile in the credentials file"`
 	RequesterPays    bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
 	AuthTTL          Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
+	OutageAuthTTL    Duration `name:"outage-auth-ttl" scope:"node" help:"greatest age of an authorization that is accepted while the origin is down (default: off)"`
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
@@ -151,6 +153,7 @@ func Default() Config {
 		MaxOriginRequests:   400,
 		AuthTTL:             Duration(time.Minute),
 		OriginTimeout:       Duration(time.Minute),
+		MaxStale:            Duration(24 * time.Hour),
 		Consistency:         Consistency{Mode: ConsistencyTTL, TTL: time.Minute},
 		UID:                 -1,
 		GID:                 -1,

@@ -216,6 +216,13 @@ func checkOrigin(c Config) *problem {
 	if c.AuthTTL < Duration(time.Second) || c.AuthTTL > Duration(time.Hour) {
 		return &problem{[]string{"auth-ttl"}, fmt.Sprintf("%s is not between 1s and 1h", c.AuthTTL), "choose how long a revoked permission may remain usable"}
 	}
+	if c.OutageAuthTTL != 0 && c.OutageAuthTTL <= c.AuthTTL {
+		what := fmt.Sprintf("%s is not longer than the authorization TTL of %s", c.OutageAuthTTL, c.AuthTTL)
+		return &problem{[]string{"outage-auth-ttl", "auth-ttl"}, what, "use a longer time, or 0 to turn it off"}
+	}
+	if c.MaxStale < 0 {
+		return &problem{[]string{"max-stale"}, "the age must not be negative", "use 0 to serve only pinned metadata"}
+	}
 	if c.OriginTimeout <= 0 {
 		return &problem{[]string{"origin-timeout"}, "the origin timeout must be positive", "use at least 1s"}
 	}

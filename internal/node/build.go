@@ -155,6 +155,10 @@ func (n *Node) buildOrigins() (err error) {
 	// eighth for peers and for buckets that start a request above the limit.
 	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
 	cfg.HasPeers = func() bool { return len(n.cluster.Directory.All()) > 1 }
+	cfg.Witness = func(ctx context.Context, b objstore.Bucket) error {
+		access, key := origin.ProbeTarget(b)
+		return n.cluster.peers.HeadFromPeers(ctx, access, b, key)
+	}
 	n.origins, err = origin.New(cfg)
 	if err != nil {
 		return err
@@ -195,16 +199,18 @@ func (n *Node) buildRetention() error {
 // buildMetadata creates the metadata cache and the authorizer.
 func (n *Node) buildMetadata() (err error) {
 	n.metadata, err = meta.New(meta.Config{
-		Pinned:      n.manifests.Readers,
-		Peers:       n.cluster.peers,
-		Origins:     n.origins,
-		Down:        n.origins.Down,
-		Replaced:    n.policy.Stale.Replaced,
-		State:       n.disks,
-		StateBytes:  metadataStateBytes(n.disks),
-		MemoryBytes: n.metadataBytes,
-		Timeout:     time.Duration(n.cfg.OriginTimeout),
-		Logger:      n.log,
+		Pinned:        n.manifests.Readers,
+		Peers:         n.cluster.peers,
+		Origins:       n.origins,
+		OriginState:   n.origins.Health().State,
+		MaxStale:      time.Duration(n.cfg.MaxStale),
+		OutageAuthTTL: time.Duration(n.cfg.OutageAuthTTL),
+		Replaced:      n.policy.Stale.Replaced,
+		State:         n.disks,
+		StateBytes:    metadataStateBytes(n.disks),
+		MemoryBytes:   n.metadataBytes,
+		Timeout:       time.Duration(n.cfg.OriginTimeout),
+		Logger:        n.log,
 	})
 	if err != nil {
 		return fmt.Errorf("metadata cache: %w", err)

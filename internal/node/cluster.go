@@ -79,6 +79,7 @@ func (c *network) openClient(n *Node) (err error) {
 			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
 		}),
 		Security: c.security, Presigner: n.origins.Presigner, OriginHealth: n.origins.Health(), Logger: n.log,
+		CallTimeout: time.Duration(n.cfg.OriginTimeout), // the owner may be waiting for a slow origin
 	})
 	return err
 }

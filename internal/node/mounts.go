@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
@@ -26,7 +27,9 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Metadata, c.Data = m.Principal.Metadata(n.metadata), objects.Data(n.cache, m.Principal)
 	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
-	c.OriginDown = func(ctx context.Context) bool { return n.origins.Down(ctx, m.Bucket, m.Principal.Identity()) }
+	c.Origin = n.origins.Health().State(m.Bucket)
+	c.MaxStale = time.Duration(n.cfg.MaxStale)
+	c.StaleAuth = n.cfg.OutageAuthTTL > 0
 	if m.Options.TarView {
 		c.Tars = objects.Tars(n.tars, n.cache, m.Principal)
 	}
@@ -42,7 +45,7 @@ func (b mountBackend) Prepare(ctx context.Context, m *mount.Mount) error {
 }
 
 func (b mountBackend) Check(ctx context.Context, m *mount.Mount) error {
-	return b.n.origins.FailFast(ctx, m.Bucket, m.Principal.Identity(), m.Prefix, m.Session.Check)
+	return b.n.origins.FailFast(ctx, m.Bucket, m.Session.Check)
 }
 
 func (b mountBackend) Tuning(volume string) control.Tuning { return b.n.tunings.Get(volume) }

@@ -12,9 +12,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -55,8 +57,12 @@ func TestMountOriginErrors(t *testing.T) {
 	needMounts(t)
 	t.Parallel()
 	o := newOrigin(t, map[string][]byte{"train/a.tar": []byte("hello")})
-	n := start(t, testConfig(t, o.URL()))
+	cfg := testConfig(t, o.URL())
+	cfg.OriginTimeout = config.Duration(8 * time.Second) // a throttling origin is waited for
+	n := start(t, cfg)
 	dir := mountpoint(t)
+	webServer := httptest.NewServer(http.NotFoundHandler())
+	defer webServer.Close()
 	from := func(endpoint string) map[string]string { return map[string]string{"endpoint": endpoint} }
 	for _, c := range []struct {
 		name, uri, dir string
@@ -72,7 +78,7 @@ func TestMountOriginErrors(t *testing.T) {
 		{"connection refused", "s3://data/", dir, from("http://" + freeAddr(t)), control.ErrUnreachable, []string{"connection refused"}},
 		{"unknown host", "s3://data/", dir, from("http://nowhere.invalid"), control.ErrUnreachable, []string{"nowhere.invalid"}},
 		{"unresponsive", "s3://data/", dir, from(unresponsive(t)), control.ErrUnreachable, []string{"no response from"}},
-		{"not S3", "s3://data/", dir, from(refuseWith(t, 404, "")), objstore.ErrInvalid, []string{"not an S3 response"}},
+		{"not S3", "s3://data/", dir, from(webServer.URL), control.ErrUnreachable, []string{"not an S3 response"}},
 		{"denied", "s3://data/", dir, from(refuseWith(t, 403, "AccessDenied")), objstore.ErrPermission, []string{"AccessDenied: said the server"}},
 		{"skewed", "s3://data/", dir, from(refuseWith(t, 403, "RequestTimeTooSkewed")), objstore.ErrClockSkew, []string{"clock differs"}},
 		{"busy origin", "s3://data/", dir, from(refuseWith(t, 503, "SlowDown")), objstore.ErrThrottled, []string{"SlowDown"}},

@@ -120,7 +120,6 @@ func (n *Node) Run(ctx context.Context) error {
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
 		"console agent":  n.consoleAgent.Run,
-		"origin health":  n.origins.Run,
 	} {
 		group.Go(func() error { return supervise(clusterCtx, name, f) })
 	}

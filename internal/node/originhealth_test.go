@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // maxCopies allows for a retry that races with the owner when the origin recovers.
@@ -84,7 +85,9 @@ func TestOriginUnreachableFromOneNode(t *testing.T) {
 			t.Errorf("%d nodes: the outage was logged %d times", count, outages)
 		}
 		proxies[0].down.Store(false)
-		until(t, "the origin is reachable", func() bool { return !nodes[0].origins.Health().Degraded(o.URL()) })
+		until(t, "the origin is reachable", func() bool {
+			return !nodes[0].origins.Health().Degraded(objstore.Bucket{Origin: o.URL(), Name: "data"})
+		})
 		if got := strings.Count(nodes[0].log.String(), `msg="origin reachable again" origin=`); got != outages {
 			t.Errorf("%d nodes: %d recoveries and %d outages logged", count, got, outages)
 		}
@@ -105,7 +108,7 @@ func TestOriginUnreachableFromTenantsOwner(t *testing.T) {
 	}
 	var got int64
 	for _, a := range w.Requests() {
-		if a.User != "alice" {
+		if a.User != "alice" && (a.User != "" || a.Name != ".shardwell-probe") { // probes are anonymous
 			t.Errorf("unexpected request %+v", a)
 		}
 	}
@@ -141,7 +144,7 @@ func TestOriginRecoveryCausesNoStampede(t *testing.T) {
 		everyNodeReads(t, dirs, files)
 	}()
 	for _, n := range nodes {
-		until(t, "the node detects the outage", func() bool { return n.origins.Health().Unreachable(o.URL()) })
+		until(t, "the node detects the outage", func() bool { return n.origins.Health().Unreachable(objstore.Bucket{Origin: o.URL(), Name: "data"}) })
 	}
 	for _, w := range proxies {
 		w.down.Store(false)

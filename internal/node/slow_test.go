@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -9,11 +10,14 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/config"
 )
 
+// SEMANTICS O13: `get`, `warm` and `snapshot` fail rather than take a list of objects or a version from
+// expired metadata. `get --allow-stale` accepts what a mount would.
 func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	t.Parallel()
-	const listDelay = 3500 * time.Millisecond // longer than the fallback and FailFast wait before they probe
+	const listDelay = 3500 * time.Millisecond // long enough for a probe
 	origin := newOrigin(t, map[string][]byte{"d/a": {1}})
 	proxy := proxyTo(t, origin)
 	var slow atomic.Bool
@@ -24,7 +28,9 @@ func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 		proxy.ServeHTTP(w, r)
 	}))
 	defer server.Close()
-	n := start(t, testConfig(t, server.URL))
+	cfg := testConfig(t, server.URL)
+	cfg.OriginTimeout = config.Duration(20 * time.Second)
+	n := start(t, cfg)
 	wantNames := func(want ...string) {
 		t.Helper()
 		var got []string
@@ -44,4 +50,13 @@ func TestListWaitsForSlowOriginAndSurvivesOutage(t *testing.T) {
 	wantNames("a", "b")
 	server.Close()
 	wantNames("a", "b")
+	req := control.ListRequest{URI: "s3://data/d/", Options: map[string]string{"consistency": "ttl=1s"}, RefuseStale: true}
+	err := n.List(t.Context(), req, func(control.Entry) error { return nil })
+	if !errors.Is(control.Classify(err), control.ErrUnreachable) {
+		t.Errorf("List without stale metadata: %v, want ErrUnreachable", err)
+	}
+	st, err := n.Status(t.Context())
+	if err != nil || len(st.Outages) != 1 || st.Outages[0].State != "down" || st.StaleAnswers != 1 {
+		t.Errorf("Status: %+v, %d stale answers, %v", st.Outages, st.StaleAnswers, err)
+	}
 }

@@ -21,14 +21,14 @@ import (
 // List calls yield for each object and directory that starts with req.URI, one level deep. If
 // req.Members is set and the URI names a tar archive, it lists the archive's members instead.
 func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
-	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials)
+	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {
 		return err
 	}
 	p := r.principal
 	defer p.Close()
 	l := lister{
-		uri: r.uri, bucket: p.Bucket(), identity: p.Identity(), pool: s.Origins, yield: yield,
+		uri: r.uri, bucket: p.Bucket(), pool: s.Origins, yield: yield,
 		head:  r.authorize,
 		index: Tars(s.Tars, s.Cache, p).Index,
 		page: func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
@@ -71,7 +71,7 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		return err
 	}
 	l := lister{
-		uri: u, bucket: bucket, identity: chunk.NodeIdentity, pool: pool, yield: yield,
+		uri: u, bucket: bucket, pool: pool, yield: yield,
 		head: store.Head, page: store.List, index: originTars{store}.Index,
 	}
 	return l.list(ctx, prefix, req.Members)
@@ -79,11 +79,10 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 
 // A lister produces one listing, from the cache or from the origin.
 type lister struct {
-	uri      config.URI
-	bucket   objstore.Bucket
-	identity chunk.Identity
-	pool     *origin.Pool
-	yield    func(control.Entry) error
+	uri    config.URI
+	bucket objstore.Bucket
+	pool   *origin.Pool
+	yield  func(control.Entry) error
 
 	head  func(ctx context.Context, key string) (objstore.Info, error)
 	page  func(context.Context, objstore.ListRequest) (objstore.Page, error)
@@ -111,7 +110,7 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 	found := false
 	for req := (objstore.ListRequest{Prefix: prefix, Delimiter: "/"}); ; {
 		var page objstore.Page
-		err := l.pool.FailFast(ctx, l.bucket, l.identity, prefix, func(ctx context.Context) (err error) {
+		err := l.pool.FailFast(ctx, l.bucket, func(ctx context.Context) (err error) {
 			page, err = l.page(ctx, req)
 			return err
 		})

@@ -46,15 +46,18 @@ type Service struct {
 
 // A request is an authenticated request for a URI.
 type request struct {
-	uri       config.URI
-	key       string // or prefix
-	maxAge    time.Duration
-	principal *auth.Principal
-	metadata  objstore.Metadata
+	uri        config.URI
+	key        string // or prefix
+	maxAge     time.Duration
+	allowStale bool // during an outage
+	principal  *auth.Principal
+	metadata   objstore.Metadata
 }
 
-// authenticate resolves a request. The caller must close its principal.
-func (s *Service) authenticate(ctx context.Context, uri string, options map[string]string, creds auth.Credentials) (*request, error) {
+// authenticate resolves a request. The caller must close its principal. If refuseStale is set, the
+// request gets no expired metadata that could have changed.
+func (s *Service) authenticate(ctx context.Context, uri string, options map[string]string, creds auth.Credentials,
+	refuseStale bool) (*request, error) {
 	cfg, err := auth.Options(s.Config, options)
 	if err != nil {
 		return nil, err
@@ -67,12 +70,19 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	if err != nil {
 		return nil, err
 	}
+	if refuseStale {
+		bucket, err = s.Auth.ResolveCurrent(ctx, cfg, bucket)
+		if err != nil {
+			return nil, err
+		}
+	}
 	p, err := s.Auth.Authenticate(ctx, cfg, creds, bucket)
 	if err != nil {
 		return nil, err
 	}
 	maxAge, _ := cfg.Consistency.MaxAge()
 	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
+	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.IsHub()) // a commit never changes
 	if cfg.Snapshot != "" {
 		view := s.Snapshots.View(cfg, p, "")
 		if _, err := view.Check(ctx, key); err != nil {
@@ -84,11 +94,9 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	return r, nil
 }
 
-// query returns the freshness that the request needs. A principal that requires authorization
-// never receives stale metadata.
+// query returns the freshness that the request needs.
 func (r *request) query() objstore.Query {
-	stale := r.maxAge > 0 && r.principal.AuthTTL() == 0
-	return objstore.Query{Bucket: r.principal.Bucket(), MaxAge: r.maxAge, AllowStale: stale}
+	return objstore.Query{Bucket: r.principal.Bucket(), MaxAge: r.maxAge, AllowStale: r.allowStale}
 }
 
 // authorize returns the metadata of key if the principal may read the object.

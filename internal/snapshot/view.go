@@ -194,7 +194,7 @@ func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 		}
 	}
 	// One HEAD per second serves all nodes of a job, and a new snapshot is usable almost at once.
-	q := objstore.Query{Bucket: b, MaxAge: time.Second, AllowStale: v.principal.AuthTTL() == 0}
+	q := objstore.Query{Bucket: b, MaxAge: time.Second, AllowStale: v.principal.AcceptsStale()}
 	info, _, err := v.service.live.Head(ctx, v.principal.Access(), q, u.Prefix)
 	return b.Object(info), err
 }

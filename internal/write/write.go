@@ -67,7 +67,7 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 		Backend:  s.direct(m),
 	}
 	check := func(ctx context.Context) error { return writable.Check(ctx, cfg, writer) }
-	if err := s.Origins.FailFast(ctx, m.Bucket, m.Principal.Identity(), m.Prefix, check); err != nil {
+	if err := s.Origins.FailFast(ctx, m.Bucket, check); err != nil {
 		return err
 	}
 	if m.Options.Durability == config.DurabilityPeer {

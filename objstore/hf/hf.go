@@ -15,7 +15,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -65,7 +64,7 @@ func ConfigFromEnv() Config {
 type Client struct {
 	base      *url.URL
 	token     string
-	transport *http.Transport
+	transport *httpio.Transport
 	pages     *lru.Cache[string, *pageSlot] // by URL
 	downloads *lru.Cache[string, *url.URL]  // redirect targets by file URL and ETag
 }
@@ -109,6 +108,13 @@ func Split(name string) (bucket, key string, ok bool) {
 func AtCommit(bucket, commit string) string {
 	repo, _, _ := strings.Cut(bucket, "@")
 	return repo + "@" + commit
+}
+
+// Commit returns the commit hash in the name of b. It returns false unless b is a Hub bucket at a
+// commit, whose contents never change.
+func Commit(b objstore.Bucket) (string, bool) {
+	_, revision, _ := strings.Cut(b.Name, "@")
+	return revision, b.IsHub() && commitHash.MatchString(revision)
 }
 
 // Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
@@ -181,7 +187,7 @@ func (s *Store) resolve(ctx context.Context) (string, error) {
 		res, err := s.client.get(ctx, s.apiURL("auth-check"), "")
 		if err == nil {
 			_ = res.Body.Close() // only the status matters
-		} else if !errors.Is(err, objstore.ErrNoBucket) { // mirrors may lack this endpoint
+		} else if !errors.Is(err, objstore.ErrNoBucket) && !errors.Is(err, errUnknownPath) { // mirrors may lack this endpoint
 			return "", err
 		}
 	}

@@ -21,7 +21,11 @@ const (
 	maxJSONBytes = 16 << 20 // mirrors may add the list of all files to a revision
 )
 
-var errNotHub = fmt.Errorf("%w: not a Hugging Face Hub response: check HF_ENDPOINT", objstore.ErrInvalid)
+var errNotHub = objstore.NoVerdict(
+	fmt.Errorf("%w: not a Hugging Face Hub response: check HF_ENDPOINT", objstore.ErrInvalid))
+
+// errUnknownPath is transient, because a proxy cannot tell that a repository or a file is missing.
+var errUnknownPath = errors.New("status 404, but not from a Hugging Face Hub: check HF_ENDPOINT and the proxy")
 
 // A response is a successful response at the end of a chain of redirects.
 type response struct {
@@ -146,11 +150,18 @@ func (c *Client) statusError(res response) error {
 	}
 	switch {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:
-		return &objstore.ThrottledError{After: httpio.RetryAfter(res.Header.Get("Retry-After"), time.Now()), Err: errors.New(detail)}
+		return &objstore.ThrottledError{
+			After: httpio.RetryAfter(res.Header.Get("Retry-After"), time.Now()), Err: errors.New(detail),
+			Unavailable: status == http.StatusServiceUnavailable,
+		}
 	case status == http.StatusRequestedRangeNotSatisfiable:
 		return fmt.Errorf("%w: %s", objstore.ErrChanged, detail)
 	case status >= 500, status == http.StatusRequestTimeout, res.external && code == "":
 		return fmt.Errorf("%s from %s", detail, res.Request.URL.Host) // a retry obtains a new CDN URL
+	case !fromHub(res.Header) && status == http.StatusNotFound:
+		return errUnknownPath
+	case !fromHub(res.Header):
+		return fmt.Errorf("%s, but not from a Hugging Face Hub: check HF_ENDPOINT and the proxy", detail)
 	case code == "GatedRepo":
 		return hubError{denied, "the repository is gated: request access on its Hub page and " + remedy}
 	case code == "RevisionNotFound":
@@ -161,4 +172,9 @@ func (c *Client) statusError(res response) error {
 		return hubError{denied, fmt.Sprintf("the repository is private or does not exist (%s): check the name, or %s", detail, remedy)}
 	}
 	return fmt.Errorf("%w: %s", objstore.ErrInvalid, detail)
+}
+
+// fromHub reports whether an error response comes from the Hub or a mirror, as opposed to a proxy.
+func fromHub(h http.Header) bool {
+	return h.Get("X-Error-Code") != "" || h.Get("X-Error-Message") != "" || strings.Contains(h.Get("Content-Type"), "json")
 }

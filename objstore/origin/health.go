@@ -1,169 +1,267 @@
 package origin
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"io"
 	"log/slog"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/s3"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
-const (
-	// unreachableAfter is how long requests must get no response before the origin is probed. It
-	// outlasts the connection resets of a restarting load balancer. It also bounds that probe.
-	unreachableAfter = 3 * time.Second
-	// probeInterval is the time between probes of an unreachable origin.
-	probeInterval = 2 * time.Second
-	// recoveryPeriod gives the other nodes two probe intervals to notice that an origin is back.
-	recoveryPeriod = 5 * time.Second
-)
+// maxTrackedBuckets bounds the buckets whose state is kept, and so the probes in flight. An evicted
+// bucket counts as up until its outage is detected again.
+const maxTrackedBuckets = 1024
 
-// Health tracks which configured origins this node can reach, so that peers can fetch in its place.
+// A Phase is the state of one bucket's origin, as this node sees it.
 //
-// An origin is unreachable when requests have got no response for a few seconds and an anonymous
-// probe gets none either. Any HTTP status counts as a response. A failing key, credential source or
-// tenant therefore never affects other readers. Health is safe for concurrent use.
+//	    a request fails         probes fail or           the peers get
+//	    or is overdue           get no response          no answer either
+//	Up ---------------> Suspect ---------------> CutOff <---------------> Down
+//
+// Any answer from the store to this node leads back to Up.
+type Phase int
+
+// The phases.
+const (
+	Up      Phase = iota
+	Suspect       // being probed; callers keep waiting
+	CutOff        // only from this node; peers fetch in its place
+	Down          // an outage; expired metadata may be served
+)
+
+// String returns the name of p in logs and in the status document.
+func (p Phase) String() string { return [...]string{"up", "suspect", "cut off", "down"}[p] }
+
+// A probeFunc sends one request about a bucket and returns its error.
+type probeFunc func(context.Context, objstore.Bucket) error
+
+// Health is the node's only detector of origin outages. It is safe for concurrent use.
+//
+// Requests only raise a suspicion. Probes decide, and they depend on no particular key and on no
+// tenant's credentials, so neither can cause an outage. See docs/design/metadata.md.
 type Health struct {
+	timers   timers
 	log      *slog.Logger
 	hasPeers func() bool // may be nil
-	probe    func(context.Context, objstore.Bucket) error
+	probe    probeFunc   // from this node
+	witness  probeFunc   // from other nodes; may be nil
 
-	mu     sync.Mutex
-	states map[string]*healthState // by endpoint; the keys are fixed
+	ctx   context.Context // of all probes
+	stop  context.CancelFunc
+	tasks sync.WaitGroup
+
+	outages      atomic.Int64
+	staleAnswers atomic.Int64
+
+	mu      sync.Mutex
+	buckets *simplelru.LRU[objstore.Bucket, *bucketHealth]
 }
 
-type healthState struct {
-	bucket       objstore.Bucket // to probe
-	failingSince time.Time       // zero after any response
-	probing      bool
-	unreachable  bool
-	recoveredAt  time.Time
+// A bucketHealth is the state of one bucket. Health.mu guards it.
+type bucketHealth struct {
+	bucket      objstore.Bucket
+	phase       Phase
+	inquiry     *inquiry      // nil in phase Up
+	down        chan struct{} // closed in phase Down
+	latency     time.Duration // of the slowest recent answer
+	answeredAt  time.Time
+	recoveredAt time.Time // when CutOff or Down last ended
+	usedAt      time.Time
 }
 
-// Unreachable reports whether origin is unreachable from this node. It is false on a node without peers.
-func (h *Health) Unreachable(origin string) bool {
-	return h.state(origin).unreachable && h.hasPeers != nil && h.hasPeers()
+func newHealth(cfg Config, probe probeFunc) *Health {
+	h := &Health{timers: timers{cfg.Timeout}, log: cfg.Logger, hasPeers: cfg.HasPeers, probe: probe, witness: cfg.Witness}
+	h.ctx, h.stop = context.WithCancel(context.Background())
+	evicted := func(_ objstore.Bucket, s *bucketHealth) { s.endInquiry() }
+	h.buckets, _ = simplelru.NewLRU(maxTrackedBuckets, evicted) // the size is positive
+	return h
 }
 
-// Degraded reports whether origin is unreachable or has only just recovered. It is false on a node
-// without peers.
-func (h *Health) Degraded(origin string) bool {
-	s := h.state(origin)
-	return (s.unreachable || time.Since(s.recoveredAt) < recoveryPeriod) && h.hasPeers != nil && h.hasPeers()
-}
-
-func (h *Health) state(origin string) healthState {
+// close ends all probes and waits for them.
+func (h *Health) close() {
 	h.mu.Lock()
-	defer h.mu.Unlock()
-	if s := h.states[objstore.Endpoint(origin)]; s != nil {
-		return *s
-	}
-	return healthState{}
-}
-
-// responded reports whether a request that ended with err got a response.
-func responded(err error) bool {
-	var status *s3.ResponseError
-	class := objstore.ClassOf(err)
-	return class != objstore.ClassTransient && class != objstore.ClassCanceled || errors.As(err, &status)
-}
-
-// observe records the outcome of a request that began at start. It may block for one probe.
-func (h *Health) observe(ctx context.Context, b objstore.Bucket, start time.Time, err error) {
-	s := h.states[objstore.Endpoint(b.Origin)]
-	if s == nil || ctx.Err() != nil {
-		return
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if responded(err) {
-		h.markReachable(s)
-		return
-	}
-	if s.failingSince.IsZero() {
-		s.bucket, s.failingSince = b, start
-	}
-	if !s.unreachable && !s.probing && time.Since(s.failingSince) >= unreachableAfter {
-		h.check(ctx, s, unreachableAfter)
-	}
-}
-
-// check probes the origin and updates s. The caller holds h.mu, which check releases meanwhile.
-func (h *Health) check(ctx context.Context, s *healthState, timeout time.Duration) {
-	probeCtx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	b := s.bucket
-	s.probing = true
+	h.stop()
 	h.mu.Unlock()
-	err := h.probe(probeCtx, b)
+	h.tasks.Wait()
+}
+
+// use returns the state of b, which it creates if necessary. The caller holds h.mu.
+func (h *Health) use(b objstore.Bucket) *bucketHealth {
+	s, ok := h.buckets.Get(b)
+	if !ok {
+		s = &bucketHealth{bucket: b, down: make(chan struct{})}
+		h.buckets.Add(b, s)
+	}
+	s.usedAt = time.Now()
+	return s
+}
+
+// Unreachable reports whether peers should fetch from b in place of this node. It is false on a node
+// without peers.
+func (h *Health) Unreachable(b objstore.Bucket) bool {
 	h.mu.Lock()
-	s.probing = false
+	unreachable := h.use(b).unreachable()
+	h.mu.Unlock()
+	return unreachable && h.hasPeers != nil && h.hasPeers()
+}
+
+// Degraded reports whether b is unreachable or has only just recovered, which other nodes may not have
+// noticed yet. It is false on a node without peers.
+func (h *Health) Degraded(b objstore.Bucket) bool {
+	h.mu.Lock()
+	s := h.use(b)
+	degraded := s.unreachable() || time.Since(s.recoveredAt) < h.timers.failureWindow()
+	h.mu.Unlock()
+	return degraded && h.hasPeers != nil && h.hasPeers()
+}
+
+// unreachable is false if the cause is permanent. Requests then fail at once with that cause, which
+// says more than a timeout.
+func (s *bucketHealth) unreachable() bool {
+	return s.phase >= CutOff && !errors.Is(s.inquiry.cause, objstore.ErrNoVerdict)
+}
+
+// begin reports the start of a request to b. The caller must call end with its result.
+func (h *Health) begin(b objstore.Bucket) (end func(context.Context, error)) {
+	start := time.Now()
+	overdue := time.AfterFunc(h.timers.overdue(), func() { h.suspect(b) })
+	return func(ctx context.Context, err error) {
+		overdue.Stop()
+		h.observe(ctx, b, start, err)
+	}
+}
+
+// observe records the outcome of a request that began at start.
+func (h *Health) observe(ctx context.Context, b objstore.Bucket, start time.Time, err error) {
 	switch {
-	case responded(err):
-		h.markReachable(s)
-	case ctx.Err() == nil && !s.unreachable && !s.failingSince.IsZero():
-		s.unreachable = true
-		h.log.Warn("origin unreachable from this node", "origin", objstore.Endpoint(b.Origin), "error", err)
+	case isAnswer(err):
+		h.answered(b, start)
+	case ctx.Err() == nil && isFailure(err):
+		h.suspect(b)
 	}
 }
 
-// markReachable records a response. The caller holds h.mu.
-func (h *Health) markReachable(s *healthState) {
-	if s.unreachable {
+// isAnswer reports whether a request that ended with err shows that the store is working.
+func isAnswer(err error) bool {
+	switch objstore.ClassOf(err) {
+	case objstore.ClassOK, objstore.ClassNotExist, objstore.ClassNoBucket, objstore.ClassPermission, objstore.ClassChanged:
+		return true
+	case objstore.ClassThrottled:
+		return !isUnavailable(err)
+	}
+	return false
+}
+
+// isFailure reports whether an outage could be the cause of err. Some errors, such as that for an
+// invalid key, are neither an answer nor a failure.
+func isFailure(err error) bool {
+	if isAnswer(err) {
+		return false
+	}
+	return !objstore.IsPermanent(err) || errors.Is(err, objstore.ErrNoVerdict) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// isUnavailable reports whether err is a server error that does not ask the client to slow down.
+func isUnavailable(err error) bool {
+	throttled, ok := errors.AsType[*objstore.ThrottledError](err)
+	return ok && throttled.Unavailable
+}
+
+// answered records that the store answered a request that began at start.
+func (h *Health) answered(b objstore.Bucket, start time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := h.use(b)
+	s.answeredAt = time.Now()
+	s.latency = max(time.Since(start), s.latency-s.latency/latencyDecay)
+	if s.phase >= CutOff {
 		s.recoveredAt = time.Now()
-		h.log.Info("origin reachable again", "origin", objstore.Endpoint(s.bucket.Origin))
+		h.log.Info("origin reachable again", "origin", objstore.Endpoint(b.Origin), "bucket", b.Name,
+			"after", time.Since(s.inquiry.start).Round(time.Millisecond), "stale_answers", s.inquiry.staleAnswers)
 	}
-	s.unreachable, s.failingSince = false, time.Time{}
+	s.endInquiry()
 }
 
-// run probes unreachable origins until ctx is done.
-func (h *Health) run(ctx context.Context) error {
-	tick := time.NewTicker(probeInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
-		h.mu.Lock()
-		for _, s := range h.states {
-			if s.unreachable {
-				h.check(ctx, s, probeTimeout)
-			}
-		}
-		h.mu.Unlock()
-	}
-}
+// State returns the state of the origin of b.
+func (h *Health) State(b objstore.Bucket) objstore.OriginState { return bucketState{h, b} }
 
-// monitored is a store that reports the outcome of each request to a Health.
-type monitored struct {
-	objstore.Store
-	health *Health
+type bucketState struct {
+	h      *Health
 	bucket objstore.Bucket
 }
 
-func (m monitored) Get(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	start := time.Now()
-	body, err := m.Store.Get(ctx, key, etag, off, n)
-	m.health.observe(ctx, m.bucket, start, err)
-	return body, err
+func (b bucketState) DownSince() time.Time {
+	b.h.mu.Lock()
+	defer b.h.mu.Unlock()
+	s := b.h.use(b.bucket)
+	if s.phase != Down {
+		return time.Time{}
+	}
+	return s.inquiry.start
 }
 
-func (m monitored) Head(ctx context.Context, key string) (objstore.Info, error) {
-	start := time.Now()
-	info, err := m.Store.Head(ctx, key)
-	m.health.observe(ctx, m.bucket, start, err)
-	return info, err
+func (b bucketState) AwaitOutage(ctx context.Context) bool {
+	for !objstore.IsDown(b) {
+		b.h.mu.Lock()
+		down := b.h.use(b.bucket).down
+		b.h.mu.Unlock()
+		if backoff.SleepOrWake(ctx, b.h.timers.probeDelay(), down) != nil {
+			return false
+		}
+		b.h.suspect(b.bucket)
+	}
+	return true
 }
 
-func (m monitored) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
-	start := time.Now()
-	page, err := m.Store.List(ctx, req)
-	m.health.observe(ctx, m.bucket, start, err)
-	return page, err
+func (b bucketState) CountStale() {
+	b.h.staleAnswers.Add(1)
+	b.h.mu.Lock()
+	defer b.h.mu.Unlock()
+	q := b.h.use(b.bucket).inquiry
+	if q == nil {
+		return
+	}
+	q.staleAnswers++
+	if q.staleAnswers == 1 {
+		b.h.log.Warn("serving expired metadata while the origin is down",
+			"origin", objstore.Endpoint(b.bucket.Origin), "bucket", b.bucket.Name)
+	}
 }
+
+// An Outage describes a bucket in phase [CutOff] or [Down].
+type Outage struct {
+	Bucket       objstore.Bucket
+	Phase        Phase
+	Since        time.Time
+	Cause        error
+	StaleAnswers int64 // lookups and listings served from expired metadata
+}
+
+// Outages returns the buckets that this node gets no answers from, in order.
+func (h *Health) Outages() (all []Outage) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, s := range h.buckets.Values() {
+		if s.phase >= CutOff {
+			all = append(all, Outage{s.bucket, s.phase, s.inquiry.start, s.inquiry.cause, s.inquiry.staleAnswers})
+		}
+	}
+	slices.SortFunc(all, func(a, b Outage) int {
+		return cmp.Or(cmp.Compare(a.Bucket.Origin, b.Bucket.Origin), cmp.Compare(a.Bucket.Name, b.Bucket.Name))
+	})
+	return all
+}
+
+// OutageCount returns how often a bucket has entered phase [Down].
+func (h *Health) OutageCount() int64 { return h.outages.Load() }
+
+// StaleAnswers returns the number of lookups and listings that were served from expired metadata.
+func (h *Health) StaleAnswers() int64 { return h.staleAnswers.Load() }

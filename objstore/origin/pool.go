@@ -9,6 +9,7 @@
 package origin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,10 +50,14 @@ type Config struct {
 	LoadBytes int64
 	// MaxTotalRequests bounds requests to all endpoints together. Zero means no limit.
 	MaxTotalRequests int
-	// Timeout is how long a request is retried without progress. It must be positive.
+	// Timeout is how long a request is retried without progress. The timers that detect outages
+	// derive from it. Zero means the default of [objstore.DefaultRetryConfig].
 	Timeout time.Duration
 	// HasPeers reports whether another node could fetch in place of this one. Nil means no.
 	HasPeers func() bool
+	// Witness sends the request of [ProbeTarget] from other nodes. It returns an answer if any of them
+	// gets one. Nil means that there are none.
+	Witness func(context.Context, objstore.Bucket) error
 	// Logger may be nil.
 	Logger *slog.Logger
 }
@@ -69,7 +74,6 @@ type Pool struct {
 	health    *Health
 	hub       *hf.Client
 	pace      func(endpoint string) objstore.Pace // nil for no limit
-	verdicts  sync.Map                            // *verdict by verdictKey
 
 	mu         sync.Mutex
 	clients    map[clientKey]*client
@@ -84,6 +88,7 @@ func New(cfg Config) (*Pool, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	cfg.Timeout = cmp.Or(cfg.Timeout, objstore.DefaultRetryConfig().Timeout)
 	cfg.S3.Logger = cfg.Logger
 	endpoint, err := cfg.S3.Origin()
 	if err != nil {
@@ -93,7 +98,7 @@ func New(cfg Config) (*Pool, error) {
 		cfg:     cfg,
 		loads:   objstore.NewLoadLimiter(cfg.LoadBytes),
 		limit:   objstore.NewLimiter(cfg.MaxRequests, cfg.MaxTotalRequests),
-		hedger:  objstore.NewHedger(),
+		hedger:  objstore.NewHedger(cfg.Timeout),
 		clients: make(map[clientKey]*client),
 		dirs:    make(map[string]*dir.Store),
 	}
@@ -102,7 +107,7 @@ func New(cfg Config) (*Pool, error) {
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
 	p.transports, _ = simplelru.NewLRU(maxTransports, func(_ transportKey, s *s3.Store) { s.Close() })
-	p.health = &Health{log: cfg.Logger, hasPeers: cfg.HasPeers, probe: p.probe, states: make(map[string]*healthState)}
+	p.health = newHealth(cfg, p.probe)
 	p.clients[clientKey{endpoint, chunk.NodeIdentity}] = &client{cfg: cfg.S3, refs: 1}
 	for _, url := range append(slices.Clone(cfg.TenantEndpoints), cfg.S3.Endpoint) {
 		anonymous := cfg.S3
@@ -111,10 +116,6 @@ func New(cfg Config) (*Pool, error) {
 			return nil, err
 		}
 		p.clients[clientKey{endpoint, chunk.Anonymous}] = &client{cfg: anonymous, refs: 1}
-		p.health.states[endpoint] = new(healthState)
-	}
-	for _, root := range cfg.Dirs {
-		p.health.states[dir.Origin(root)] = new(healthState)
 	}
 	return p, nil
 }
@@ -128,7 +129,7 @@ func (p *Pool) Stats() *objstore.Stats { return &p.stats }
 // PresignedStats returns the counters for the requests that used a presigned URL.
 func (p *Pool) PresignedStats() *objstore.Stats { return &p.presigned }
 
-// Health returns the reachability state of the origins.
+// Health returns the detector of origin outages.
 func (p *Pool) Health() *Health { return p.health }
 
 // Open implements [objstore.Origins].
@@ -174,7 +175,7 @@ func (p *Pool) wrap(store objstore.Store, b objstore.Bucket) objstore.Store {
 	store = monitored{objstore.NewCount(store, &p.stats), p.health, b}
 	store = objstore.NewRetry(p.hedger.Wrap(store, b), objstore.RetryConfig{
 		Timeout: p.cfg.Timeout,
-		GiveUp:  func(error) bool { return p.health.Unreachable(b.Origin) },
+		GiveUp:  func(error) bool { return p.health.Unreachable(b) },
 		OnRetry: p.retryLogger(b),
 	})
 	return p.limit.Wrap(store, b, pace)
@@ -233,8 +234,9 @@ func (p *Pool) Presigner(_ context.Context, b objstore.Bucket, id chunk.Identity
 	return store, true
 }
 
-// Close closes idle connections and directories. Requests in flight continue.
+// Close ends probes and closes idle connections and directories. Requests in flight continue.
 func (p *Pool) Close() {
+	p.health.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true

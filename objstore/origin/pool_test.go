@@ -117,46 +117,11 @@ func TestClientsAreBounded(t *testing.T) {
 	})
 }
 
-func TestHealth(t *testing.T) {
-	refused := errors.New("connection refused")
-	for name, c := range map[string]struct {
-		request, probe  error
-		wantUnreachable bool
-	}{
-		"server errors":      {new(s3.ResponseError), new(s3.ResponseError), false},
-		"one key hangs":      {errors.New("response stalled"), objstore.ErrPermission, false},
-		"connections fail":   {refused, refused, true},
-		"packets are lost":   {errors.New("timeout"), context.DeadlineExceeded, true},
-		"access is rejected": {objstore.ErrPermission, refused, false},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newPool(t, Config{S3: s3.Config{Endpoint: "http://own"}})
-			h, b := p.Health(), objstore.Bucket{Origin: "http://own", Name: "data"}
-			h.probe = func(context.Context, objstore.Bucket) error { return c.probe }
-			if h.observe(t.Context(), b, time.Now(), c.request); h.Unreachable(b.Origin) {
-				t.Errorf("%s: unreachable after one failure", name)
-			}
-			time.Sleep(unreachableAfter)
-			if h.observe(t.Context(), b, time.Now(), c.request); h.Unreachable(b.Shared().Origin) != c.wantUnreachable {
-				t.Errorf("%s: unreachable = %v", name, !c.wantUnreachable)
-			}
-			c.probe = nil
-			ctx, cancel := context.WithTimeout(t.Context(), probeInterval+time.Second)
-			defer cancel()
-			if _ = p.Run(ctx); h.Unreachable(b.Origin) || h.Degraded(b.Origin) != c.wantUnreachable {
-				t.Errorf("%s: wrong state after a successful probe: %+v", name, h.state(b.Origin))
-			}
-			if time.Sleep(recoveryPeriod); h.Degraded(b.Origin) {
-				t.Errorf("%s: still recovering", name)
-			}
-		})
-	}
-}
-
 func TestTenantsShareConnections(t *testing.T) {
 	addresses := make(chan string, 20)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		addresses <- r.RemoteAddr
+		w.Header().Set("X-Amz-Request-Id", "1")
 		w.WriteHeader(http.StatusNotFound)
 	}))
 	defer server.Close()

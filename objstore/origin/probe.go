@@ -3,112 +3,101 @@ package origin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
-	"github.com/shardwell/shardwell/objstore/s3"
 )
 
-// Together these bound how long an interactive command waits for a failing origin.
-const (
-	interactiveTimeout = 3 * time.Second // before the origin is probed directly
-	probeTimeout       = 7 * time.Second
-)
+// fallbackTime is how long FailFast lets an operation look for expired metadata in an outage. That may
+// involve fetching a manifest from a peer, but not the origin.
+const fallbackTime = 2 * time.Second
 
-// ErrUnreachable reports that the origin cannot be contacted: its name does not resolve, it does
-// not respond, or its certificate is not trusted.
+// ErrUnreachable reports that the origin gives no answers: its name does not resolve, it does not
+// respond, or only a proxy does.
 var ErrUnreachable = errors.New("cannot reach the origin")
 
-// FailFast runs op, a metadata request about prefix, for a user who is waiting at a prompt. Reads
-// retry a failing origin for Config.Timeout. If op takes more than a few seconds, FailFast lists
-// prefix directly as id. It cancels op if that reveals a failure, and waits if the origin is only slow.
-func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, id chunk.Identity, prefix string, op func(context.Context) error) error {
-	opCtx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	diagnosis := make(chan error, 1)
-	timer := time.AfterFunc(interactiveTimeout, func() {
-		cause := p.diagnose(opCtx, b, id, prefix)
-		diagnosis <- cause
-		if cause != nil {
-			cancel()
-		}
-	})
-	err := op(opCtx)
-	if err == nil || ctx.Err() != nil || conclusive(opCtx, err) {
-		cancel()
-		if !timer.Stop() {
-			<-diagnosis
-		}
+// FailFast runs op, a request about b, for a user who is waiting at a prompt. Requests retry a failing
+// origin for Config.Timeout. FailFast instead cancels op once the origin is down, and returns the
+// cause. It waits for an origin that is only slow or throttling.
+func (p *Pool) FailFast(ctx context.Context, b objstore.Bucket, op func(context.Context) error) (err error) {
+	state := p.health.State(b)
+	stillDown := func(ctx context.Context) bool {
+		return backoff.Sleep(ctx, fallbackTime) == nil && objstore.IsDown(state)
+	}
+	gaveUp := objstore.UntilOutage(ctx, state, stillDown, func(ctx context.Context) { err = op(ctx) })
+	if err == nil || !gaveUp && !isFailure(err) {
 		return err
 	}
-	if timer.Stop() {
-		diagnosis <- p.diagnose(opCtx, b, id, prefix)
-	}
-	if cause := <-diagnosis; cause != nil {
-		return cause
-	}
-	return fmt.Errorf("%w: %s responds to this node, but the request failed: check the logs of all nodes: %v",
-		objstore.ErrUnavailable, objstore.Endpoint(b.Origin), err)
-}
-
-// diagnose returns the reason why prefix cannot be listed, or nil if the origin works or is only slow.
-func (p *Pool) diagnose(ctx context.Context, b objstore.Bucket, id chunk.Identity, prefix string) error {
-	store, err := p.newStore(b, chunk.Access{Identity: id})
-	if err != nil {
+	if errors.Is(err, objstore.ErrNoVerdict) {
 		return err
 	}
-	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	serving := make(chan bool, 1)
-	go func() { serving <- p.isServing(probeCtx, store) }()
-	err = p.probeStore(probeCtx, store, prefix)
-	timedOut := probeCtx.Err() != nil
-	cancel()
-	isServing := <-serving
+	cause := p.health.diagnosis(b)
 	switch {
-	case err == nil, errors.Is(err, objstore.ErrPermission): // the request may not need list permission
-		return nil
-	case errors.Is(err, s3.ErrCredentialsPending):
-		return fmt.Errorf("%w: %w", objstore.ErrUnavailable, s3.ErrCredentialsPending)
-	case !timedOut || ctx.Err() != nil:
-		return err
-	case isServing:
-		return nil
+	case cause != nil:
+		return cause
+	case gaveUp: // the outage has just ended
+		return op(ctx)
 	}
-	return fmt.Errorf("%w: no response from %s within %v", ErrUnreachable, objstore.Endpoint(b.Origin), probeTimeout)
-}
-
-// conclusive reports whether err names a cause other than a timeout.
-func conclusive(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && objstore.IsPermanent(err) &&
-		!errors.Is(err, objstore.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded)
-}
-
-func (p *Pool) probeStore(ctx context.Context, store objstore.Store, prefix string) error {
-	if _, ok := store.(*hf.Store); ok { // an unresolved revision cannot be listed
-		_, err := objstore.NewCount(store, &p.stats).Head(ctx, hf.CommitKey)
-		return err
-	}
-	req := objstore.ListRequest{Prefix: prefix, Delimiter: "/", Limit: 1}
-	_, err := objstore.NewCount(store, &p.stats).List(ctx, req)
 	return err
 }
 
-// probe sends a request that depends on no credential source and no particular key.
-func (p *Pool) probe(ctx context.Context, b objstore.Bucket) error {
-	id := chunk.Anonymous
-	if b.Name == "" {
-		id = chunk.NodeIdentity
+// ProbeTarget returns the requester and the key of the HEAD request that probes b. The key need not
+// exist or be readable: the store's 404 or 403 shows that it is up.
+//
+// The private scope is of no use without the node's credentials, so their failure is an outage. A
+// shared scope is probed anonymously, so that no tenant can cause one.
+func ProbeTarget(b objstore.Bucket) (chunk.Access, string) {
+	const key = ".shardwell-probe"
+	switch {
+	case b.IsHub():
+		return chunk.Access{Identity: chunk.NodeIdentity}, hf.CommitKey
+	case b.IsShared():
+		return chunk.Access{Identity: chunk.Anonymous}, key
 	}
-	store, err := p.newStore(b.Shared(), chunk.Access{Identity: id})
+	return chunk.Access{Identity: chunk.NodeIdentity}, key
+}
+
+// probe sends one request for the target of b, without limits or retries.
+func (p *Pool) probe(ctx context.Context, b objstore.Bucket) error {
+	access, key := ProbeTarget(b)
+	store, err := p.newStore(b, access)
+	if err != nil && b.IsShared() {
+		store, err = p.unsignedStore(b)
+	}
 	if err != nil {
 		return err
 	}
-	return p.probeStore(ctx, store, "")
+	store = objstore.NewCount(store, &p.stats)
+	_, err = store.Head(ctx, key)
+	if !b.IsS3() || !isUnavailable(err) {
+		return err
+	}
+	// Only a response body tells S3's SlowDown from the 503 of a load balancer without backends.
+	body, err := store.Get(ctx, key, "probe", 0, 1)
+	if err != nil {
+		return err
+	}
+	return body.Close()
 }
 
-// Run probes unreachable origins until ctx is done.
-func (p *Pool) Run(ctx context.Context) error { return p.health.run(ctx) }
+// unsignedStore returns a store without credentials for a shared scope that only tenants have
+// registered. It uses the connections of one of them.
+func (p *Pool) unsignedStore(b objstore.Bucket) (objstore.Store, error) {
+	var id chunk.Identity
+	p.mu.Lock()
+	for key, c := range p.clients {
+		if key.endpoint == objstore.Endpoint(b.Origin) && b == b.SharedWith(c.group) {
+			id = key.identity
+			break
+		}
+	}
+	p.mu.Unlock()
+	store, err := p.s3Store(b, id)
+	if err != nil {
+		return nil, err
+	}
+	return store.Unsigned()
+}

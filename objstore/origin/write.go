@@ -56,9 +56,8 @@ func (p *Pool) gate(b objstore.Bucket) gate {
 func (g gate) Do(ctx context.Context, key string, attempt func() error) error {
 	p := g.pool
 	observed := func() error {
-		start := time.Now()
 		err := attempt()
-		p.health.observe(ctx, g.bucket, start, err)
+		p.health.observe(ctx, g.bucket, time.Now(), err) // the duration of an upload is not a latency
 		return err
 	}
 	retry := objstore.RetryConfig{Timeout: p.cfg.Timeout, OnRetry: p.retryLogger(g.bucket)}

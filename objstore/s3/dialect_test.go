@@ -181,6 +181,7 @@ func TestEmptyListingWithStatus404(t *testing.T) {
 				writeError(w, 404, c.code, "")
 				return
 			}
+			w.Header().Set("X-Amz-Request-Id", "1")
 			w.WriteHeader(c.rootStatus)
 			page(w, entry("key"))
 		})

@@ -20,13 +20,14 @@ import (
 
 // A ResponseError is an error response from the server.
 type ResponseError struct {
-	status  int
-	code    string // such as "NoSuchKey"; may be empty
-	message string
-	request string // request ID
-	region  string // of the bucket, if the server named it
-	skew    time.Duration
-	after   time.Duration // from Retry-After
+	status    int
+	code      string // such as "NoSuchKey"; may be empty
+	message   string
+	request   string // request ID
+	region    string // of the bucket, if the server named it
+	skew      time.Duration
+	after     time.Duration // from Retry-After
+	fromStore bool          // as opposed to a proxy, a gateway or another server at the same address
 }
 
 func (r *ResponseError) Error() string {
@@ -47,8 +48,8 @@ func (r *ResponseError) Error() string {
 	return b.String()
 }
 
-// Unavailable reports whether r is a server error other than a request to slow down.
-func (r *ResponseError) Unavailable() bool {
+// unavailable reports whether r is a server error other than a request to slow down.
+func (r *ResponseError) unavailable() bool {
 	slowDown := codeClasses[r.code] == objstore.ErrThrottled && r.code != "ServiceUnavailable"
 	return r.status >= http.StatusInternalServerError && !slowDown
 }
@@ -73,6 +74,7 @@ func parseError(x *exchange) *ResponseError {
 	if v := h.Get("X-Amz-Bucket-Region"); v != "" {
 		r.region = v
 	}
+	r.fromStore = r.code != "" || r.request != "" || r.region != "" || x.bodyless && hasStoreHeaders(h)
 	if to, err := url.Parse(h.Get("Location")); err == nil && to.Host != "" {
 		r.message = "redirect to " + to.Host + " not followed; use it as the endpoint if you trust it"
 	}
@@ -82,6 +84,27 @@ func parseError(x *exchange) *ResponseError {
 		r.skew = time.Since(date)
 	}
 	return r
+}
+
+// hasStoreHeaders reports whether an error response without a body shows that it comes from a store:
+// it announces an XML document, or has a request ID of GCS, OSS, COS or OBS.
+func hasStoreHeaders(h http.Header) bool {
+	for _, name := range [...]string{"X-Guploader-Uploadid", "X-Oss-Request-Id", "X-Cos-Request-Id", "X-Obs-Request-Id"} {
+		if h.Get(name) != "" {
+			return true
+		}
+	}
+	return strings.Contains(h.Get("Content-Type"), "/xml")
+}
+
+// needsProof reports whether r would mean that an object is absent or access is denied, but does not
+// show that it comes from the store.
+func (r *ResponseError) needsProof() bool {
+	switch r.status {
+	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusGone, http.StatusProxyAuthRequired:
+		return !r.fromStore
+	}
+	return false
 }
 
 // wantsVirtual reports whether the server requires virtual-hosted addressing. The codes are those
@@ -223,6 +246,12 @@ func failure(op objstore.Op, x *exchange) error {
 	r := parseError(x)
 	class := r.class()
 	switch {
+	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:
+		return fmt.Errorf("%w by %v: %w", class, r.skew.Round(time.Second).Abs(), r)
+	case r.needsProof() && (!x.bodyless || strings.Contains(x.header.Get("Content-Type"), "html")):
+		return fmt.Errorf("%w or the proxy (%w)", errNotS3, r)
+	case class == objstore.ErrInvalid && !r.fromStore:
+		return objstore.NoVerdict(fmt.Errorf("%w: %w", class, r))
 	case class == objstore.ErrNotExist && r.code != "" && codeClasses[r.code] == nil:
 		class = objstore.ErrInvalid // a 404 for another reason, such as a missing encryption key
 	case class == objstore.ErrNotExist && op == objstore.OpList:
@@ -233,14 +262,12 @@ func failure(op objstore.Op, x *exchange) error {
 		class = objstore.ErrNoBucket
 	case class == objstore.ErrNotExist && op == objstore.OpGet:
 		class = objstore.ErrChanged // the version existed when it was looked up
-	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:
-		return fmt.Errorf("%w by %v: %w", class, r.skew.Round(time.Second).Abs(), r)
 	case class == objstore.ErrThrottled:
-		return &objstore.ThrottledError{After: r.after, Err: r}
+		return &objstore.ThrottledError{After: r.after, Err: r, Unavailable: r.unavailable()}
 	}
 	if class == nil {
 		if r.after > 0 {
-			return &objstore.ThrottledError{After: r.after, Err: r}
+			return &objstore.ThrottledError{After: r.after, Err: r, Unavailable: r.unavailable()}
 		}
 		return r
 	}

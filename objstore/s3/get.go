@@ -40,25 +40,54 @@ func (s *Store) get(ctx context.Context, key, tag string, off, n int64) (io.Read
 	x := s.getObject(ctx, key, opts)
 	if x.status == http.StatusPreconditionFailed && conditional && want.ETag != "" &&
 		!isOtherVersion(s.checkVersion(parseObject(x.header), want)) {
-		// If-Match never matches on servers with weak or unquoted ETags. It is safe to omit,
-		// because openRange checks the version of the response.
-		head := s.statObject(ctx, key, want.ID)
-		err := s.checkVersion(head.object, want)
-		if !head.failed() && (err == nil || errors.Is(err, errNearMatch)) {
-			s.skipIfMatch.Store(true)
-			return s.get(ctx, key, tag, off, n)
+		unchanged, err := s.unchangedDespiteIfMatch(ctx, key, tag)
+		if err != nil {
+			return nil, err
+		}
+		if unchanged {
+			// It is safe to omit If-Match, because openRange checks the version of the response.
+			opts, _ = getOptions(key, tag, off, n, false) // validated above
+			x = s.getObject(ctx, key, opts)
 		}
 	}
 	if x.failed() {
 		return nil, failure(objstore.OpGet, x)
 	}
-	if errors.Is(s.checkVersion(x.object, want), errNearMatch) {
-		if err := s.confirmVersion(ctx, key, tag); err != nil {
-			x.discard()
-			return nil, err
-		}
+	mismatch := s.checkVersion(x.object, want)
+	if !errors.Is(mismatch, errNearMatch) {
+		return s.openRange(ctx, x, tag, off, n)
+	}
+	// If tag was current before this response and still is, the response has that version.
+	confirmed, err := s.stillReports(ctx, key, tag)
+	switch {
+	case err != nil:
+		x.discard()
+		return nil, err
+	case confirmed && errors.Is(mismatch, errPossibleAlias):
+		tag = s.version(cleanETag(x.object.ETag), x.object.LastModified).String()
+	case confirmed:
+		s.inexact.Store(true)
 	}
 	return s.openRange(ctx, x, tag, off, n)
+}
+
+// unchangedDespiteIfMatch reports whether tag appears to be current although If-Match has failed for
+// it. It returns only transient errors.
+func (s *Store) unchangedDespiteIfMatch(ctx context.Context, key, tag string) (bool, error) {
+	want := chunk.ParseVersion(tag)
+	head := s.statObject(ctx, key, want.ID)
+	if head.failed() {
+		return false, nil
+	}
+	mismatch := s.checkVersion(head.object, want)
+	switch {
+	case errors.Is(mismatch, errPossibleAlias):
+		return s.stillLists(ctx, key, tag)
+	case mismatch == nil, errors.Is(mismatch, errNearMatch):
+		s.skipIfMatch.Store(true) // If-Match never matches on servers with weak or unquoted ETags
+		return true, nil
+	}
+	return false, nil
 }
 
 // getOptions returns the options of a GET for a range of the version tag. If conditional is false,

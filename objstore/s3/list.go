@@ -61,7 +61,7 @@ func (s *Store) list(ctx context.Context, req objstore.ListRequest) (objstore.Pa
 		return s.readPage(x, req)
 	case x.err == nil && req.Token == "" && req.Prefix != "":
 		return objstore.Page{}, s.emptyOrError(ctx, x)
-	case x.err == nil && req.Token != "" && parseError(x).class() == objstore.ErrNotExist:
+	case x.err == nil && req.Token != "" && parseError(x).fromStore && parseError(x).class() == objstore.ErrNotExist:
 		return objstore.Page{}, invalid("the server cannot continue the listing: %w", parseError(x))
 	}
 	return objstore.Page{}, failure(objstore.OpList, x)
@@ -75,7 +75,7 @@ func (s *Store) emptyOrError(ctx context.Context, x *exchange) error {
 	if codeClasses[r.code] == objstore.ErrNotExist {
 		return nil
 	}
-	if x.status != http.StatusNotFound {
+	if x.status != http.StatusNotFound || r.needsProof() {
 		return failure(objstore.OpList, x)
 	}
 	_, err := s.list(ctx, objstore.ListRequest{Delimiter: "/", Limit: 1})
@@ -169,7 +169,7 @@ func decodeListing(data []byte, root string, v any) error {
 	case "Error":
 		return failure(objstore.OpList, &exchange{status: http.StatusOK, errorBody: data})
 	default:
-		return invalid("%w (root element %q)", errNotS3, httpio.Clip(got))
+		return objstore.NoVerdict(invalid("%w (root element %q)", errNotS3, httpio.Clip(got)))
 	}
 }
 

@@ -182,7 +182,7 @@ func TestListRejectsInvalidResponses(t *testing.T) {
 		"a web site":     {func(w http.ResponseWriter) { fmt.Fprint(w, "<!DOCTYPE html><html><body>Hi<br></body></html>") }, objstore.ClassInvalid},
 		"other XML":      {func(w http.ResponseWriter) { fmt.Fprint(w, "<ListAllMyBucketsResult/>") }, objstore.ClassInvalid},
 		"nothing":        {func(http.ResponseWriter) {}, objstore.ClassTransient},
-		"a missing page": {func(w http.ResponseWriter) { w.WriteHeader(404); fmt.Fprint(w, "<html>Not Found</html>") }, objstore.ClassInvalid},
+		"a missing page": {func(w http.ResponseWriter) { w.WriteHeader(404); fmt.Fprint(w, "<html>Not Found</html>") }, objstore.ClassTransient},
 		"no bucket":      {func(w http.ResponseWriter) { writeError(w, 404, "NoSuchBucket", "") }, objstore.ClassNoBucket},
 		"200 with an error": {func(w http.ResponseWriter) {
 			fmt.Fprint(w, "<Error><Code>SlowDown</Code><Message>later</Message></Error>")

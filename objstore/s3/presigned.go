@@ -169,7 +169,7 @@ func presignedFailure(op objstore.Op, x *exchange, params url.Values) error {
 	switch {
 	case x.status == http.StatusForbidden && expired(x, params):
 		return badURL("expired, or the signer's clock is wrong (status 403)")
-	case errors.Is(err, objstore.ErrClockSkew), r.wantsRegion(), r.wantsVirtual(),
+	case x.bodyless && r.needsProof(), errors.Is(err, objstore.ErrClockSkew), r.wantsRegion(), r.wantsVirtual(),
 		errors.Is(err, objstore.ErrInvalid), x.status == http.StatusPreconditionFailed,
 		errors.Is(err, objstore.ErrNoBucket):
 		return badURL("rejected: %w", r)

@@ -40,8 +40,17 @@ type resolver struct {
 	hadOther    bool // the environment or a profile has
 }
 
-// retrieve returns new keys. The error is [objstore.ErrCredentials] unless it is transient.
+// retrieve returns new keys. The error is [objstore.ErrCredentials] and [objstore.ErrNoVerdict] unless
+// it is transient.
 func (r *resolver) retrieve(ctx context.Context) (aws.Credentials, error) {
+	keys, err := r.askProvider(ctx)
+	if errors.Is(err, objstore.ErrCredentials) {
+		err = objstore.NoVerdict(err)
+	}
+	return keys, err
+}
+
+func (r *resolver) askProvider(ctx context.Context) (aws.Credentials, error) {
 	provider, err := r.provider(ctx)
 	if err != nil {
 		return aws.Credentials{}, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
@@ -211,6 +220,9 @@ func (r *resolver) httpClient() (*awshttp.BuildableClient, error) {
 	}
 	return awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
 		t.TLSClientConfig, t.DisableKeepAlives = base.TLSClientConfig, true
+		if r.cfg.Dialer != nil {
+			t.DialContext = r.cfg.Dialer.DialContext
+		}
 		t.Proxy = func(req *http.Request) (*url.URL, error) {
 			if addr, err := netip.ParseAddr(req.URL.Hostname()); base.Proxy == nil || err == nil && IsLocalAddr(addr) {
 				return nil, nil

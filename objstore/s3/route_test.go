@@ -174,6 +174,7 @@ func TestErrorClasses(t *testing.T) {
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
 			if c.code == "" {
+				w.Header().Set("X-Amz-Request-Id", "1")
 				w.WriteHeader(c.status)
 				return
 			}
@@ -215,7 +216,7 @@ func TestHeadErrorReason(t *testing.T) {
 	if _, err := newStore(t, s3.Config{Endpoint: minio.URL}).Head(t.Context(), "key"); !errors.Is(err, objstore.ErrNoBucket) {
 		t.Errorf("%v", err)
 	}
-	missing := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { w.WriteHeader(404) })
+	missing := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) { writeError(w, 404, "NoSuchKey", "") })
 	if _, err := newStore(t, s3.Config{Endpoint: missing.URL}).Head(t.Context(), "key"); !errors.Is(err, objstore.ErrNotExist) {
 		t.Errorf("%v", err)
 	}

@@ -30,7 +30,6 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"net/url"
 	"strings"
 	"sync/atomic"
@@ -75,6 +74,8 @@ type Config struct {
 	// TrustETags identifies object versions by ETag alone. It is implied for the large cloud
 	// providers. Otherwise the modification time is part of the version too.
 	TrustETags bool
+	// Dialer, if not nil, replaces the network, as in a simulation. It must be comparable.
+	Dialer httpio.Dialer
 	// Logger may be nil.
 	Logger *slog.Logger
 }
@@ -86,7 +87,7 @@ type Store struct {
 	cfg       Config
 	base      *url.URL // endpoint; nil for AWS
 	cloud     bool     // the endpoint is in trustedETagHosts
-	transport *http.Transport
+	transport *httpio.Transport
 	creds     *CredentialCache
 	log       *slog.Logger
 
@@ -128,6 +129,12 @@ func (s *Store) Bucket(name string) (*Store, error) {
 	if err := checkBucket(name); err != nil {
 		return nil, err
 	}
+	return o.start()
+}
+
+// Unsigned returns a store for the same bucket that shares the connections of s but has no credentials.
+func (s *Store) Unsigned() (*Store, error) {
+	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, transport: s.transport, creds: new(CredentialCache), log: s.log}
 	return o.start()
 }
 
@@ -218,9 +225,10 @@ func invalid(format string, args ...any) error {
 }
 
 // SameConnection reports whether cfg and other have the same options, ignoring the endpoint,
-// bucket, credentials and logger.
+// bucket, credentials, dialer and logger.
 func (cfg Config) SameConnection(other Config) bool {
 	cfg.Endpoint, cfg.Bucket = other.Endpoint, other.Bucket
 	cfg.Credentials, cfg.Logger = other.Credentials, other.Logger
+	cfg.Dialer = other.Dialer
 	return cfg == other
 }

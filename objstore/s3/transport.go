@@ -13,8 +13,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
 
-func newTransport(cfg Config) (*http.Transport, error) {
-	c := httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: cfg.StallTimeout}
+func newTransport(cfg Config) (*httpio.Transport, error) {
+	c := httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: cfg.StallTimeout, Dialer: cfg.Dialer}
 	if cfg.RefuseLocal {
 		c.Control = refuseLocal
 	}
@@ -28,6 +28,7 @@ const maxErrorBytes = 64 << 10
 type exchange struct {
 	status    int // 0 without a response
 	header    http.Header
+	bodyless  bool             // the response to a HEAD
 	body      io.ReadCloser    // of a 2xx response
 	object    minio.ObjectInfo // of a successful GET or HEAD of an object
 	errorBody []byte           // of an error response
@@ -57,7 +58,7 @@ func (s *Store) roundTrip(req *http.Request) *exchange {
 	if err != nil {
 		return &exchange{err: err}
 	}
-	x := &exchange{status: res.StatusCode, header: res.Header}
+	x := &exchange{status: res.StatusCode, header: res.Header, bodyless: req.Method == http.MethodHead}
 	if !x.failed() {
 		x.body = res.Body
 		return x

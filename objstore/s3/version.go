@@ -62,6 +62,25 @@ var errNoValidator = errors.New("the response lacks the ETag or Last-Modified he
 // a time that is rounded the other way. An overwrite or a forged version tag looks the same.
 var errNearMatch = fmt.Errorf("%w", objstore.ErrChanged)
 
+// errPossibleAlias marks a larger mismatch that some servers also show for an unchanged object, because
+// their listings and headers have different sources. Each such response needs its own confirmation.
+var errPossibleAlias = fmt.Errorf("%w", errNearMatch)
+
+// mismatchClass returns the class of the error for a response with other validators than want.
+//
+// A listing may lag behind an overwrite, so it alone cannot confirm a version. The response must also
+// rule an overwrite out, by having the same content hash or by not being newer.
+func (s *Store) mismatchClass(etag string, modTime time.Time, want chunk.Version) error {
+	if s.cloud || want.ID != "" || want.ModTime == 0 || modTime.IsZero() {
+		return objstore.ErrChanged
+	}
+	sameHash := looksLikeDigest(etag) && strings.EqualFold(etag, want.ETag)
+	if sameHash || modTime.Unix() <= want.ModTime+1 { // servers round times differently
+		return errPossibleAlias
+	}
+	return objstore.ErrChanged
+}
+
 func isOtherVersion(err error) bool {
 	return errors.Is(err, objstore.ErrChanged) && !errors.Is(err, errNearMatch)
 }
@@ -78,14 +97,14 @@ func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error 
 	}
 	switch {
 	case hasETag && want.ETag != etag && want.ETag != strings.ToLower(etag) && want.ETag != strings.ToUpper(etag):
-		return fmt.Errorf("%w: ETag is %q, expected %q", objstore.ErrChanged, etag, want.ETag)
+		return fmt.Errorf("%w: ETag is %q, expected %q", s.mismatchClass(etag, modTime, want), etag, want.ETag)
 	case offset > time.Second, offset > 0 && !isDigest:
 		return fmt.Errorf("%w: Last-Modified is %v, expected %v (use --trust-etags if the server's times are unstable)",
-			objstore.ErrChanged, modTime, wantTime)
+			s.mismatchClass(etag, modTime, want), modTime, wantTime)
 	case !hasTime && (!hasETag || want.ModTime != 0 && !isDigest):
 		return errNoValidator
 	case want.ID != "" && want.ID != "null" && !s.cloud:
-		return nil // the ID fixes the content, and confirmVersion sees only the current version
+		return nil // the ID fixes the content, and stillReports sees only the current version
 	case hasETag && want.ETag != etag, offset > 0, s.cloud && want.ModTime != 0:
 		if !s.inexact.Load() {
 			return fmt.Errorf("%w: version is %q, expected %q", errNearMatch, s.version(etag, modTime), want)
@@ -94,18 +113,27 @@ func (s *Store) checkVersion(object minio.ObjectInfo, want chunk.Version) error 
 	return nil
 }
 
-// confirmVersion sets s.inexact if a HEAD or a listing still reports tag after a GET returned a near
-// match. It returns only transient errors.
-func (s *Store) confirmVersion(ctx context.Context, key, tag string) error {
-	matches := func(info objstore.Info) bool { return info.Key == key && info.ETag == chunk.ContentTag(tag) }
-	var page objstore.Page
+// stillReports reports whether a HEAD or a listing gives tag as the current version of key. It returns
+// only transient errors.
+func (s *Store) stillReports(ctx context.Context, key, tag string) (bool, error) {
 	info, err := s.head(ctx, key)
-	if err == nil && !matches(info) {
-		page, err = s.list(ctx, objstore.ListRequest{Prefix: key, Delimiter: "/"})
+	switch {
+	case err != nil:
+		return false, transientOnly(ctx, err)
+	case info.ETag == chunk.ContentTag(tag):
+		return true, nil
 	}
-	if matches(info) || slices.ContainsFunc(page.Objects, matches) {
-		s.inexact.Store(true)
-	}
+	return s.stillLists(ctx, key, tag)
+}
+
+// stillLists is like stillReports but consults only a listing.
+func (s *Store) stillLists(ctx context.Context, key, tag string) (bool, error) {
+	page, err := s.list(ctx, objstore.ListRequest{Prefix: key, Delimiter: "/"})
+	matches := func(info objstore.Info) bool { return info.Key == key && info.ETag == chunk.ContentTag(tag) }
+	return slices.ContainsFunc(page.Objects, matches), transientOnly(ctx, err)
+}
+
+func transientOnly(ctx context.Context, err error) error {
 	if objstore.IsPermanent(err) {
 		return ctx.Err()
 	}

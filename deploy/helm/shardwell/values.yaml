@@ -35,6 +35,10 @@ config:
   # with the node's identity then send one HEAD per file and minute, and cannot open files during
   # an origin outage, even pinned ones. See docs/guides/credentials.md.
   shareWithTenants: false
+  # While the store is down, volumes with their own credentials may reopen the files that the store
+  # allowed them to read at most this long ago, such as 6h. A revocation cannot take effect during
+  # that time. 0s turns it off: such volumes then open no files a minute into an outage.
+  outageAuthTtl: 0s
   # maxOriginRate: 2Gi
   # consistency: ttl=60s
 

@@ -67,7 +67,7 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		}
 		select {
 		case <-retry:
-		case <-time.After(outageThreshold): // an outage may have made the previous listing usable
+		case <-time.After(staleTTL): // an outage may have made the previous listing usable
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -82,8 +82,11 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		}
 		ls.awaitProgress(ctx, d, l, progress)
 		done, err := d.unsubscribe(l)
-		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l, err) {
+		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l) {
 			return nil
+		}
+		if ls.src.usableInOutage(d.listedAt()) && awaitsVerdict(ctx, err) {
+			return ls.wait(ctx, log, pos)
 		}
 		if err = errors.Join(ctx.Err(), err); err != nil || done && !l.superseded {
 			return err
@@ -96,35 +99,28 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 
 // awaitProgress waits for progress. If the origin is down, it bypasses l instead.
 func (ls *lister) awaitProgress(ctx context.Context, d *directory, l *listing, progress <-chan struct{}) {
-	var (
-		started <-chan struct{}
-		isDown  objstore.OutageProbe
-	)
-	if ls.src.maxAge.serveStale && !d.listedAt().IsZero() {
-		started = ls.src.outage.started()
-		isDown = ls.src.OriginDown
+	wait := func(ctx context.Context) {
+		select {
+		case <-progress:
+		case <-ctx.Done():
+		}
 	}
-	down, stop := isDown.Watch(ctx)
-	defer stop()
-	select {
-	case <-progress:
-	case <-down:
-		ls.bypass(d, l, errOriginDown)
-	case <-started:
-		ls.bypass(d, l, errOriginDown)
-	case <-ctx.Done():
+	if !ls.src.usableInOutage(d.listedAt()) {
+		wait(ctx)
+		return
 	}
+	objstore.UntilOutage(ctx, ls.src.Origin, func(context.Context) bool { return ls.bypass(d, l) }, wait)
 }
 
-// bypass declares an outage and switches the readers of l to the previous
-// listing. It returns false if there is none that they may use.
-func (ls *lister) bypass(d *directory, l *listing, cause error) bool {
+// bypass switches the readers of l to the previous listing. It returns false unless the origin is
+// down and they may use that listing.
+func (ls *lister) bypass(d *directory, l *listing) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !ls.src.maxAge.serveStale || d.listed.IsZero() {
+	if !ls.src.usableInOutage(d.listed) || !ls.src.originDown() {
 		return false
 	}
-	ls.src.outage.begin(cause)
+	ls.src.Origin.CountStale()
 	if d.listing == l && !l.bypassed {
 		l.bypassed = true
 		l.broadcast()
@@ -143,13 +139,16 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 		l.superseded = true
 		d.finish(l, nil)
 	}
+	if l := d.listing; l != nil && pos == 0 && l.bypassed {
+		l.bypassed = false // the outage may have ended, or the previous listing become too old
+	}
 	switch l := d.listing; {
 	case l != nil && !l.background:
 		return l, nil
 	case !expired:
 		return nil, nil
-	case ls.src.maxAge.serveStale && !d.listed.IsZero() && ls.src.outage.active():
-		ls.src.Stats.StaleResponses.Add(1)
+	case ls.src.usableInOutage(d.listed) && ls.src.originDown():
+		ls.src.Origin.CountStale()
 		return nil, nil
 	case l != nil:
 		l.background, l.window = false, max(l.window, maxListAhead)
@@ -167,7 +166,7 @@ func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
 	l := newListing(d.log, ls.src.Rules)
 	l.cancel, d.listing, d.usage.names = cancel, l, nil
-	allowStale := d.listed.IsZero() // otherwise the previous listing is the fallback
+	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
 		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })
 		ls.limit.release()

@@ -84,10 +84,10 @@ func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
 	if !ok || res.ttl >= 0 {
 		return res, ok
 	}
-	if !r.src.maxAge.serveStale || !r.src.outage.active() {
+	if !r.src.resultUsableInOutage(res) || !r.src.originDown() {
 		return result{}, false
 	}
-	r.src.Stats.StaleResponses.Add(1)
+	r.src.Origin.CountStale()
 	return result{res.ref, staleTTL}, true
 }
 
@@ -107,10 +107,15 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 	switch {
 	case ok && last.ttl >= 0:
 		return last, nil
-	case !ok || !r.src.maxAge.serveStale:
+	case !ok || !r.src.resultUsableInOutage(last):
 		return revalidate(ctx)
 	}
-	return r.src.outage.withFallback(ctx, result{last.ref, staleTTL}, revalidate)
+	usable := func(context.Context) bool { return r.src.resultUsableInOutage(last) }
+	res, fresh, err := r.src.withFallback(ctx, usable, revalidate)
+	if !fresh {
+		return result{last.ref, staleTTL}, nil
+	}
+	return res, err
 }
 
 // fetch queries and records name. A known file usually needs only a HEAD.
@@ -132,6 +137,7 @@ func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge
 func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
 	key, gen := d.Prefix+name, d.Generation()
 	_, wasDir := findDir(d, name)
+	start := time.Now()
 	resp, at := r.probe(ctx, key, maxAge, wasDir)
 	e, ok, shadowed, err := tree.Resolve(name, resp)
 	// A key that the origin rejects for its length does not exist.
@@ -143,6 +149,9 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	}
 	if ok {
 		return r.record(d, e, at, gen)
+	}
+	if maxAge > 0 && start.Sub(at) > maxAge && !r.src.Bucket.IsHub() && r.src.acceptsStale() {
+		return r.discover(ctx, d, name, 0) // an expired response cannot show that a name is missing
 	}
 	if err := d.Remove(name, at, gen); err != nil {
 		return result{}, err
@@ -171,7 +180,7 @@ func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, 
 	)
 	head := func() {
 		if resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge); resp.HeadErr == nil {
-			r.src.outage.cancelIfDown(ctx, cancel)
+			r.src.cancelIfDown(ctx, cancel)
 		}
 	}
 	if !expectDir {
@@ -186,21 +195,32 @@ func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, 
 	case expectDir:
 		head()
 	case isDir:
-		r.src.outage.cancelIfDown(ctx, cancel)
+		r.src.cancelIfDown(ctx, cancel)
 	}
 	wg.Wait()
-	if resp.HeadErr == nil && resp.ListErr != nil && errors.Is(context.Cause(ctx), errOriginDown) {
-		resp.ListErr, listAt = nil, r.src.Store.LongAgo()
+	canceled := errors.Is(context.Cause(ctx), errOriginDown)
+	noVerdict := errors.Is(resp.ListErr, objstore.ErrNoVerdict) && r.src.acceptsStale() && r.src.originDown()
+	if resp.HeadErr == nil && resp.ListErr != nil && (canceled || noVerdict) {
+		resp.ListErr = nil
+		listAt = earlier(headAt, time.Now().Add(-maxAge)) // expired, so that it is revalidated afterwards
+		if r.src.maxAge.entry == Forever {
+			listAt = r.src.Store.LongAgo()
+		}
 	}
 	return resp, earlier(headAt, listAt)
 }
 
 func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
 	index, _, err := d.Put(e, at, gen)
-	if err != nil || d.View(index, false).Deleted { // a newer response reported a deletion
+	switch {
+	case err != nil:
 		return result{}, err
+	case !d.View(index, false).Deleted:
+		return r.src.result(ref{d, index}), nil
+	case remaining(d.Verified(index), r.src.maxAge.missing) < 0 && r.src.originDown():
+		return result{}, errOriginDown // the deletion has expired too
 	}
-	return r.src.result(ref{d, index}), nil
+	return result{}, nil // a newer response reported a deletion
 }
 
 // checkOpen implements Namespace.CheckOpen for an object.

@@ -31,7 +31,7 @@ const RootID = dirlog.RootID
 // should repeat the lookup.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Tars, OriginDown, AuthTTL and the accounts may be nil.
+// Config configures a Namespace. Only Tars, Origin, AuthTTL and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -39,8 +39,12 @@ type Config struct {
 	Store       *dirlog.Store
 	Tars        Tars // enables the tar view
 	Consistency Consistency
-	// OriginDown tells an outage from a slow origin. If it is nil, only a failed request starts an outage.
-	OriginDown objstore.OutageProbe
+	// Origin tells whether the origin is down. If it is nil, it never is.
+	Origin objstore.OriginState
+	// MaxStale is the greatest age of the mount's own entries that are served during an outage.
+	MaxStale time.Duration
+	// StaleAuth lets Metadata authorize an open with an expired HEAD response during an outage.
+	StaleAuth bool
 	// AuthTTL, if it returns a positive duration, requires each open to be
 	// authorized by a HEAD of at most that age.
 	AuthTTL  func() time.Duration
@@ -54,11 +58,9 @@ type Config struct {
 
 // Stats holds the counters of a Namespace.
 type Stats struct {
-	Skipped        atomic.Int64 // keys that are not valid paths
-	ListPages      atomic.Int64 // calls to Metadata.List
-	Heads          atomic.Int64 // calls to Metadata.Head
-	Outages        atomic.Int64 // origin outages detected
-	StaleResponses atomic.Int64 // calls served from expired entries during outages
+	Skipped   atomic.Int64 // keys that are not valid paths
+	ListPages atomic.Int64 // calls to Metadata.List
+	Heads     atomic.Int64 // calls to Metadata.Head
 }
 
 // A Node is a file or directory.
@@ -239,13 +241,14 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 		return ns.entry(r), err
 	}
 	// The fallback keeps each component of a path from using up a whole timeout.
-	r, err := ns.src.outage.withFallback(ctx, result{ref: last}, func(ctx context.Context) (result, error) {
+	always := func(context.Context) bool { return true }
+	r, fresh, err := ns.src.withFallback(ctx, always, func(ctx context.Context) (result, error) {
 		return lookup(ctx, d, name)
 	})
 	switch {
 	case errors.Is(err, objstore.ErrNotExist), errors.Is(err, objstore.ErrNoBucket), errors.Is(err, ErrStale):
 		return Entry{}, err
-	case err != nil:
+	case err != nil || !fresh:
 		r = result{ref: last}
 	}
 	return ns.entry(r), nil

@@ -29,8 +29,10 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	testTTL     = 10 * time.Second
-	testTimeout = time.Minute
+	testTTL       = 10 * time.Second
+	testTimeout   = time.Minute
+	testMaxStale  = time.Hour
+	detectionTime = 2 * time.Second // of an outage
 )
 
 // faults describes how a fakeOrigin misbehaves.
@@ -39,6 +41,7 @@ type faults struct {
 	age        time.Duration // reported for all responses
 	err        error
 	listErr    error
+	down       bool                     // probes fail too
 	pages      map[string]objstore.Page // scripted responses by token
 	pageSize   int
 	unsorted   bool
@@ -53,6 +56,7 @@ type fakeOrigin struct {
 	*objstoretest.Mem
 	faults       atomic.Pointer[faults]
 	heads, lists atomic.Int64
+	state        objstoretest.OriginState
 }
 
 func (o *fakeOrigin) set(f faults) { o.faults.Store(&f) }
@@ -122,6 +126,8 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &fakeOrigin{Mem: objstoretest.NewMem()}
 		o.set(faults{})
+		o.state.Delay = detectionTime
+		o.state.Failing = func() bool { return o.faults.Load().latency == down.latency || o.faults.Load().down }
 		for _, key := range keys {
 			o.Put(key, []byte("x"))
 		}
@@ -134,7 +140,7 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 			Bucket:   objstore.Bucket{Name: "bucket"},
 			Metadata: o, Store: store, Consistency: Consistency{mode, testTTL}, Timeout: testTimeout,
 			Stats: new(Stats), Logger: slog.New(slog.DiscardHandler),
-			OriginDown: func(context.Context) bool { return o.faults.Load().latency == down.latency },
+			Origin: &o.state, MaxStale: testMaxStale,
 		})
 		defer ns.Close()
 		test(fixture{t, ns, o})

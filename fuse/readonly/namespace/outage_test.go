@@ -21,7 +21,7 @@ func TestOutageServesExpiredEntries(t *testing.T) {
 		f.origin.Delete("d/g")
 		f.origin.Put("d/new", nil)
 
-		f.takes(outageThreshold, func() { f.lookup(d, "f") })
+		f.takes(detectionTime, func() { f.lookup(d, "f") })
 		for range 3 {
 			f.takes(0, func() {
 				if got := f.lookup(d, "f"); got.ID != file || got.TTL > staleTTL {
@@ -29,25 +29,24 @@ func TestOutageServesExpiredEntries(t *testing.T) {
 				}
 				f.wantOpen(file, nil)
 				f.wantList(d, "f", "g")
-				f.wantExists(d, "new", false)
-				f.wantExists(e, "none", false)
 				f.wantExists(e, "f", true)
 			})
 			time.Sleep(time.Minute)
 		}
 		f.takes(testTimeout, func() { f.wantLookupError(e, "other", objstore.ErrUnavailable) })
+		f.wantLookupError(d, "new", objstore.ErrUnavailable) // not in the expired listing
+		f.wantLookupError(e, "none", objstore.ErrUnavailable)
 		if _, err := f.readDir(e); !IsTransient(err) {
 			f.Errorf("first listing during an outage: error = %v", err)
 		}
 		if n := f.origin.heads.Load() + f.origin.lists.Load(); n > 70 {
 			f.Errorf("%d origin requests in five minutes", n)
 		}
-		if n := f.ns.src.Stats.Outages.Load(); n != 1 {
+		if n := f.origin.state.Outages.Load(); n != 1 {
 			f.Errorf("Outages = %d, want 1", n)
 		}
 
 		f.origin.set(faults{})
-		time.Sleep(probeTimeout + 2*probeInterval)
 		f.wantList(d, "f", "new")
 		f.wantExists(d, "new", true)
 		f.wantExists(d, "g", false)
@@ -79,7 +78,7 @@ func TestOutageReleasesAllWaiters(t *testing.T) {
 		file := f.lookup(RootID, "000").ID
 		time.Sleep(3 * testTTL)
 		f.origin.set(down)
-		f.takes(outageThreshold, func() {
+		f.takes(detectionTime, func() {
 			var wg sync.WaitGroup
 			for range 100 {
 				wg.Go(func() { f.wantOpen(file, nil) })
@@ -100,9 +99,8 @@ func TestDenialIsNotAnOutage(t *testing.T) {
 		f.origin.set(faults{err: objstore.ErrPermission})
 		f.wantLookupError(RootID, "f", objstore.ErrPermission)
 		f.origin.set(faults{err: objstore.ErrThrottled})
-		f.wantExists(RootID, "f", true)
+		f.wantLookupError(RootID, "f", objstore.ErrThrottled)
 		f.origin.set(faults{err: objstore.ErrPermission})
-		time.Sleep(2 * probeInterval)
 		f.wantLookupError(RootID, "f", objstore.ErrPermission)
 	})
 }
@@ -126,6 +124,7 @@ func TestStaleResponsesLastOnlyForTheOutage(t *testing.T) {
 			pinned := objstoretest.NewMem()
 			pinned.Put("d/f", []byte("old"))
 			f.origin.set(faults{latency: down.latency, stale: pinned})
+			f.origin.state.AwaitOutage(f.Context())
 			var d, file uint64
 			f.takes(0, func() {
 				d = f.lookup(RootID, "d").ID
@@ -134,7 +133,6 @@ func TestStaleResponsesLastOnlyForTheOutage(t *testing.T) {
 				f.wantList(d, "f")
 			})
 			f.origin.set(faults{})
-			time.Sleep(probeTimeout + 2*probeInterval)
 			f.wantOpen(file, ErrStale)
 			f.wantList(d, "f", "new")
 		})
@@ -154,7 +152,7 @@ func TestStaleResponseDoesNotAuthorize(t *testing.T) {
 }
 
 func TestSlowOriginIsNotAnOutage(t *testing.T) {
-	for _, latency := range []time.Duration{outageThreshold + time.Millisecond, testTimeout / 4} {
+	for _, latency := range []time.Duration{detectionTime + time.Millisecond, testTimeout / 4} {
 		run(t, ModeTTL, []string{"d/a", "e/a"}, func(f fixture) {
 			d := f.lookup(RootID, "d").ID
 			e := f.lookup(RootID, "e").ID
@@ -168,9 +166,58 @@ func TestSlowOriginIsNotAnOutage(t *testing.T) {
 			f.wantList(d, "a", "b")
 			f.wantExists(e, "b", true)
 			f.wantExists(e, "a", false)
-			if n := f.ns.src.Stats.Outages.Load(); n != 0 {
+			if n := f.origin.state.Outages.Load(); n != 0 {
 				f.Errorf("Outages = %d at a latency of %v, want 0", n, latency)
 			}
 		})
 	}
+}
+
+func TestOutageServesNothingOlderThanMaxStale(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.wantList(RootID, "f")
+		time.Sleep(testMaxStale - time.Minute)
+		f.origin.set(down)
+		f.wantList(RootID, "f")
+		f.wantExists(RootID, "f", true)
+		if n := f.origin.state.StaleAnswers.Load(); n < 2 {
+			f.Errorf("%d stale answers were counted, want 2 or more", n)
+		}
+		time.Sleep(time.Minute)
+		f.wantLookupError(RootID, "f", objstore.ErrUnavailable)
+		if _, err := f.readDir(RootID); !IsTransient(err) {
+			f.Errorf("listing: error = %v", err)
+		}
+	})
+}
+
+func TestFailedListingIsNotAnOutage(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.wantList(RootID, "f")
+		time.Sleep(2 * testTTL)
+		f.origin.set(faults{listErr: objstore.ErrUnavailable})
+		if _, err := f.readDir(RootID); !IsTransient(err) {
+			f.Errorf("listing: error = %v", err)
+		}
+	})
+}
+
+func TestFailureOfCredentialSourceIsAnOutage(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.wantList(RootID, "f")
+		time.Sleep(2 * testTTL)
+		f.origin.set(faults{err: objstore.NoVerdict(objstore.ErrCredentials), down: true})
+		f.wantExists(RootID, "f", true)
+		f.wantList(RootID, "f")
+	})
+}
+
+func TestStaleAuthAdmitsStaleResponse(t *testing.T) {
+	run(t, ModeTTL, []string{"f"}, func(f fixture) {
+		f.ns.src.AuthTTL = func() time.Duration { return time.Minute }
+		f.ns.src.StaleAuth = true
+		file := f.lookup(RootID, "f").ID
+		f.origin.set(faults{latency: down.latency, stale: f.origin.Mem})
+		f.wantOpen(file, nil)
+	})
 }

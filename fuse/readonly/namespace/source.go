@@ -26,14 +26,15 @@ type source struct {
 	Config
 	maxAge  policy
 	tasks   tasks
-	outage  *outage
 	skipped skipSet
 }
 
 func newSource(cfg Config) *source {
 	s := &source{Config: cfg, maxAge: cfg.Consistency.policy()}
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
-	s.outage = newOutage(s)
+	if s.Origin == nil {
+		s.Origin = objstore.NeverDown{}
+	}
 	return s
 }
 
@@ -49,9 +50,12 @@ func (s *source) authTTL() time.Duration {
 	return max(0, s.AuthTTL())
 }
 
-// query builds a metadata query. A mount that needs authorization never accepts stale responses.
+// acceptsStale reports whether Metadata may return expired responses to this mount during an outage.
+func (s *source) acceptsStale() bool { return s.maxAge.serveStale && (s.StaleAuth || s.authTTL() == 0) }
+
+// query builds a metadata query. A maximum age of zero never admits a stale response.
 func (s *source) query(maxAge time.Duration, allowStale bool) objstore.Query {
-	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && s.maxAge.serveStale && s.authTTL() == 0}
+	return objstore.Query{Bucket: s.Bucket, MaxAge: maxAge, AllowStale: allowStale && maxAge > 0 && s.acceptsStale()}
 }
 
 // head returns an object's metadata and the time at which it was current.
@@ -70,15 +74,14 @@ func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time
 	return page, s.responseTime(q, start, age), err
 }
 
-// responseTime converts the age of a response to a time. A stale response signals
-// an outage and gets a time that has expired in every mode.
+// responseTime converts the age of a response to a time. An immutable mount
+// would keep a stale response forever, so there it gets a time that has expired.
 func (s *source) responseTime(q objstore.Query, start time.Time, age time.Duration) time.Time {
 	at := time.Now().Add(-age)
 	switch {
 	case q.MaxAge == 0 && at.Before(start):
 		return start // ages are rounded up in transit
-	case q.AllowStale && start.Sub(at) > q.MaxAge:
-		s.outage.begin(errOriginDown)
+	case q.AllowStale && start.Sub(at) > q.MaxAge && s.maxAge.entry == Forever:
 		return s.Store.LongAgo()
 	}
 	return at

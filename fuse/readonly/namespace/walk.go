@@ -94,7 +94,7 @@ func (w *walker) visit(d *dirlog.Dir) {
 			covered = covered || root == parent || wk.flat.Load()
 		}
 	}
-	if covered || !uncached || len(w.walks) >= maxWalks || w.src.outage.active() {
+	if covered || !uncached || len(w.walks) >= maxWalks || w.src.originDown() {
 		return
 	}
 	prev, ok := w.recent.Get(parent)

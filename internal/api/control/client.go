@@ -124,7 +124,10 @@ func (c *Client) Refresh(ctx context.Context, uri string) (RefreshResult, error)
 func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials), Members: req.Members})
+	stream, err := c.rpc.List(ctx, &controlpb.ListRequest{
+		Uri: req.URI, Options: req.Options, Credentials: EncodeCredentials(req.Credentials), Members: req.Members,
+		RefuseStale: req.RefuseStale,
+	})
 	if err != nil {
 		return fromWire(err)
 	}
@@ -148,7 +151,10 @@ func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) er
 func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: EncodeCredentials(req.Credentials)})
+	stream, err := c.rpc.Read(ctx, &controlpb.ReadRequest{
+		Uri: req.URI, Name: []byte(req.Name), Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
+		RefuseStale: req.RefuseStale,
+	})
 	if err != nil {
 		return fromWire(err)
 	}

@@ -91,6 +91,7 @@ type ListRequest struct {
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
 	Members     bool // if URI is a tar archive, list its members
+	RefuseStale bool // fail during an outage rather than use expired metadata
 }
 
 // ReadRequest holds the arguments of [Node.Read].
@@ -101,6 +102,7 @@ type ReadRequest struct {
 	Caller  Caller            // set by the server
 	// Credentials overrides the credentials selected by Options, which default to the node's.
 	Credentials auth.Credentials
+	RefuseStale bool // fail during an outage rather than use expired metadata
 }
 
 // An Entry is an object, a common prefix or a tar member.

@@ -184,6 +184,7 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	req := ListRequest{URI: in.GetUri(), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials()), Members: in.GetMembers()}
+	req.RefuseStale = in.GetRefuseStale()
 	err = h.server.node.List(out.Context(), req, func(e Entry) error {
 		batch = append(batch, entryToWire(e))
 		if len(batch) < maxReplyEntries {
@@ -203,6 +204,7 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 		return err
 	}
 	req := ReadRequest{URI: in.GetUri(), Name: string(in.GetName()), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials())}
+	req.RefuseStale = in.GetRefuseStale()
 	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
 		func(e Entry) error { return out.Send(&controlpb.ReadReply{Size: e.Size, Etag: e.ETag}) },

@@ -29,6 +29,20 @@ type Status struct {
 	SkippedTotal int64        `json:"skippedTotal"`
 	// Unresponsive names the members whose data is missing from Datasets and Broadcasts.
 	Unresponsive []string `json:"unresponsive"`
+	// Outages lists the buckets that give this node no answers.
+	Outages []Outage `json:"outages"`
+	// StaleAnswers counts the lookups and listings served from expired metadata since start-up.
+	StaleAnswers int64 `json:"staleAnswers"`
+}
+
+// An Outage is a bucket that gives a node no answers.
+type Outage struct {
+	Origin       string    `json:"origin"`
+	Bucket       string    `json:"bucket"`
+	State        string    `json:"state"` // "down", or "cut off" if other nodes get answers
+	Since        time.Time `json:"since"`
+	Cause        string    `json:"cause"`
+	StaleAnswers int64     `json:"staleAnswers"` // during this outage
 }
 
 // A Member is one node of the cluster.
@@ -151,6 +165,7 @@ func (s Status) normalized() Status {
 	s.Mounts = orEmpty(s.Mounts)
 	s.Datasets = orEmpty(s.Datasets)
 	s.Unresponsive = orEmpty(s.Unresponsive)
+	s.Outages = orEmpty(s.Outages)
 	s.Backlogs = orEmpty(s.Backlogs)
 	s.Pins = orEmpty(s.Pins)
 	s.Broadcasts = orEmpty(s.Broadcasts)

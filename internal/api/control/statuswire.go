@@ -29,6 +29,8 @@ func encodeStatus(v Status) *controlpb.Status {
 		SkippedKeys:  protoconv.Slice(v.SkippedKeys, encodeSkippedKey),
 		SkippedTotal: v.SkippedTotal,
 		Unresponsive: protoconv.Slice(v.Unresponsive, protoconv.Text),
+		Outages:      protoconv.Slice(v.Outages, encodeOutage),
+		StaleAnswers: v.StaleAnswers,
 	}
 }
 
@@ -52,6 +54,30 @@ func decodeStatus(m *controlpb.Status) Status {
 		SkippedKeys:  protoconv.Slice(m.GetSkippedKeys(), decodeSkippedKey),
 		SkippedTotal: m.GetSkippedTotal(),
 		Unresponsive: m.GetUnresponsive(),
+		Outages:      protoconv.Slice(m.GetOutages(), decodeOutage),
+		StaleAnswers: m.GetStaleAnswers(),
+	}
+}
+
+func encodeOutage(v Outage) *controlpb.Outage {
+	return &controlpb.Outage{
+		Origin:       protoconv.Text(v.Origin),
+		Bucket:       protoconv.Text(v.Bucket),
+		State:        v.State,
+		Since:        protoconv.EncodeTime(v.Since),
+		Cause:        protoconv.Text(v.Cause),
+		StaleAnswers: v.StaleAnswers,
+	}
+}
+
+func decodeOutage(m *controlpb.Outage) Outage {
+	return Outage{
+		Origin:       m.GetOrigin(),
+		Bucket:       m.GetBucket(),
+		State:        m.GetState(),
+		Since:        protoconv.DecodeTime(m.GetSince()),
+		Cause:        m.GetCause(),
+		StaleAnswers: m.GetStaleAnswers(),
 	}
 }
 

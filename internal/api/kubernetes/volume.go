@@ -86,7 +86,7 @@ func (s *VolumeService) check(ctx context.Context, a Access) error {
 		return err
 	}
 	defer d.Principal.Close()
-	return s.Origins.FailFast(ctx, d.Principal.Bucket(), d.Principal.Identity(), d.Prefix, func(ctx context.Context) error {
+	return s.Origins.FailFast(ctx, d.Principal.Bucket(), func(ctx context.Context) error {
 		if d.Options.Snapshot != "" {
 			_, err := d.openSnapshot(ctx)
 			return err

@@ -58,6 +58,12 @@ var originMetrics = []Metric{
 		}),
 	counter("presigned_urls_total", "URLs presigned for other nodes.").
 		from(func(s *scrape) { s.emit(s.Peers.PresignedURLs.Load()) }),
+	gauge("origin_buckets_down", "Buckets that give this node no answers.").
+		from(func(s *scrape) { s.emit(int64(len(s.Origins.Health().Outages()))) }),
+	counter("origin_outages_total", "Times that a bucket was found to be down.").
+		from(func(s *scrape) { s.emit(s.Origins.Health().OutageCount()) }),
+	counter("metadata_stale_answers_total", "Lookups and listings served from expired metadata during outages.").
+		from(func(s *scrape) { s.emit(s.Origins.Health().StaleAnswers()) }),
 }
 
 var peerMetrics = []Metric{

@@ -63,6 +63,13 @@ func (s *Sources) Status() control.Status {
 		Node: s.Name, ID: s.ID, Version: s.Version, Bytes: s.Bytes(), Seeds: s.seeds(), Disks: s.disks(),
 		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Writeback.Backlogs(),
 	}
+	st.StaleAnswers = s.Origins.Health().StaleAnswers()
+	for _, o := range s.Origins.Health().Outages() {
+		st.Outages = append(st.Outages, control.Outage{
+			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: o.Since,
+			Cause: o.Cause.Error(), StaleAnswers: o.StaleAnswers,
+		})
+	}
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
 		st.Members = append(st.Members, control.Member{

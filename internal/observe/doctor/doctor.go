@@ -20,8 +20,8 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-// checkTimeout limits each check. It exceeds the time that origin.Pool.FailFast needs to find out
-// why an origin does not respond.
+// checkTimeout limits each check. If the origin has not responded by then, origin.Pool.FailFast
+// says so.
 const checkTimeout = 30 * time.Second
 
 // A Node gives the checks access to a running node.

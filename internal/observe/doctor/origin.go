@@ -112,7 +112,7 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 	}
 	var page objstore.Page
 	list := func(prefix string) error {
-		return t.node.Origins.FailFast(ctx, p.Bucket(), p.Identity(), prefix, func(ctx context.Context) (err error) {
+		return t.node.Origins.FailFast(ctx, p.Bucket(), func(ctx context.Context) (err error) {
 			page, err = store.List(ctx, objstore.ListRequest{Prefix: prefix})
 			return err
 		})

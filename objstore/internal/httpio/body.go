@@ -1,24 +1,41 @@
 package httpio
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
+	"sync/atomic"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore"
 )
 
-// RoundTrip sends req over a transport from [NewTransport] and applies its stall timeout to the
-// response body. The caller must close the body.
-func RoundTrip(t *http.Transport, req *http.Request) (*http.Response, error) {
+// RoundTrip sends req and applies a stall timeout to the response header and to each read of the body.
+// That of [objstore.WithStallTimeout] takes precedence over the transport's. The caller must close the
+// body.
+func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
+	stall := cmp.Or(objstore.StallTimeout(req.Context()), t.stallTimeout)
 	ctx, cancel := context.WithCancelCause(req.Context())
-	res, err := t.RoundTrip(req.WithContext(ctx))
+	var responded atomic.Bool
+	timer := time.AfterFunc(stall, func() {
+		if !responded.Load() {
+			cancel(fmt.Errorf("timeout awaiting response headers (%v)", stall))
+		}
+	})
+	timer.Stop() // sending a large body may take longer
+	trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { timer.Reset(stall) }}
+	res, err := t.RoundTrip(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
+	responded.Store(true)
+	timer.Stop()
 	if err != nil {
 		cancel(nil)
 		return nil, err
 	}
-	res.Body = &watchedBody{body: res.Body, stall: t.ResponseHeaderTimeout, ctx: req.Context(), cancel: cancel}
+	res.Body = &watchedBody{body: res.Body, stall: stall, ctx: req.Context(), cancel: cancel}
 	return res, nil
 }
 

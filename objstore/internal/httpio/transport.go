@@ -20,7 +20,8 @@ import (
 const (
 	// UserAgent identifies Shardwell to origins.
 	UserAgent = "shardwell/1"
-	// DefaultStallTimeout leaves time for a retry before a waiting peer gives up.
+	// DefaultStallTimeout applies to requests without [objstore.WithStallTimeout]. It leaves time for
+	// several retries within the default origin timeout.
 	DefaultStallTimeout = 12 * time.Second
 
 	dialTimeout = 10 * time.Second
@@ -33,11 +34,24 @@ type Config struct {
 	StallTimeout time.Duration // for the response header and for each read of the body
 	// Control, if not nil, vets each address before it is dialed.
 	Control func(network, address string, c syscall.RawConn) error
+	// Dialer, if not nil, replaces the network. Control is then unused.
+	Dialer Dialer
+}
+
+// A Dialer opens connections.
+type Dialer interface {
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// A Transport holds the connections to one endpoint. Send requests with [RoundTrip].
+type Transport struct {
+	*http.Transport
+	stallTimeout time.Duration
 }
 
 // NewTransport returns a transport for one endpoint. It uses HTTP/1.1, because HTTP/2 would put all
 // ranges on one TCP connection.
-func NewTransport(cfg Config) (*http.Transport, error) {
+func NewTransport(cfg Config) (*Transport, error) {
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {
 		pool, err := certPool(cfg.CAFile)
@@ -58,15 +72,17 @@ func NewTransport(cfg Config) (*http.Transport, error) {
 		}
 		proxy = http.ProxyURL(u)
 	}
-	dialer := &net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second, Control: cfg.Control}
+	dialer := cfg.Dialer
+	if dialer == nil {
+		dialer = &net.Dialer{Timeout: dialTimeout, KeepAlive: 15 * time.Second, Control: cfg.Control}
+	}
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
-	return &http.Transport{
+	transport := &http.Transport{
 		Proxy:                  proxy,
 		DialContext:            dialer.DialContext,
 		TLSClientConfig:        tlsConfig,
 		TLSHandshakeTimeout:    dialTimeout,
-		ResponseHeaderTimeout:  cfg.StallTimeout,
 		ExpectContinueTimeout:  time.Second,
 		IdleConnTimeout:        55 * time.Second, // most servers close after 60 s
 		MaxIdleConns:           objstore.DefaultMaxRequests,
@@ -75,7 +91,8 @@ func NewTransport(cfg Config) (*http.Transport, error) {
 		MaxResponseHeaderBytes: 1 << 20,
 		DisableCompression:     true, // ranges must refer to the stored bytes
 		Protocols:              &protocols,
-	}, nil
+	}
+	return &Transport{transport, cfg.StallTimeout}, nil
 }
 
 // certPool returns the system certificates plus those in file.
@@ -117,9 +134,9 @@ func ClassifyError(err error) error {
 	)
 	switch {
 	case errors.As(err, &unknown), errors.As(err, &hostname), errors.As(err, &cert):
-		return invalid("verify endpoint certificate: %w", err)
+		return objstore.NoVerdict(invalid("verify endpoint certificate: %w", err))
 	case errors.As(err, &record) && string(record.RecordHeader[:]) == "HTTP/":
-		return invalid("the endpoint speaks http, not https: %w", err)
+		return objstore.NoVerdict(invalid("the endpoint speaks http, not https: %w", err))
 	case errors.As(err, &dns) && dns.IsNotFound:
 		return fmt.Errorf("cannot resolve the endpoint: %w", err)
 	}

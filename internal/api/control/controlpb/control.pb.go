@@ -705,7 +705,8 @@ type ListRequest struct {
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
 	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,3,opt,name=credentials,proto3" json:"credentials,omitempty"`
-	Members       bool                   `protobuf:"varint,4,opt,name=members,proto3" json:"members,omitempty"` // list the members if the URI is a tar archive
+	Members       bool                   `protobuf:"varint,4,opt,name=members,proto3" json:"members,omitempty"`                             // list the members if the URI is a tar archive
+	RefuseStale   bool                   `protobuf:"varint,10,opt,name=refuse_stale,json=refuseStale,proto3" json:"refuse_stale,omitempty"` // fail during an outage rather than use expired metadata
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -764,6 +765,13 @@ func (x *ListRequest) GetCredentials() *Credentials {
 func (x *ListRequest) GetMembers() bool {
 	if x != nil {
 		return x.Members
+	}
+	return false
+}
+
+func (x *ListRequest) GetRefuseStale() bool {
+	if x != nil {
+		return x.RefuseStale
 	}
 	return false
 }
@@ -895,6 +903,7 @@ type ReadRequest struct {
 	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                                                                 // relative to the URI, as in a listing; empty: the URI is the object
 	Options       map[string]string      `protobuf:"bytes,3,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
+	RefuseStale   bool                   `protobuf:"varint,10,opt,name=refuse_stale,json=refuseStale,proto3" json:"refuse_stale,omitempty"` // as in ListRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -955,6 +964,13 @@ func (x *ReadRequest) GetCredentials() *Credentials {
 		return x.Credentials
 	}
 	return nil
+}
+
+func (x *ReadRequest) GetRefuseStale() bool {
+	if x != nil {
+		return x.RefuseStale
+	}
+	return false
 }
 
 // ReadReply is a part of an object, in order, without gaps. The first one carries
@@ -1368,12 +1384,14 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\"L\n" +
 	"\fRefreshReply\x12 \n" +
 	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\x12\x1a\n" +
-	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\x84\x02\n" +
+	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\xa7\x02\n" +
 	"\vListRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12H\n" +
 	"\aoptions\x18\x02 \x03(\v2..shardwell.control.v1.ListRequest.OptionsEntryR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12\x18\n" +
-	"\amembers\x18\x04 \x01(\bR\amembers\x1a:\n" +
+	"\amembers\x18\x04 \x01(\bR\amembers\x12!\n" +
+	"\frefuse_stale\x18\n" +
+	" \x01(\bR\vrefuseStale\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"B\n" +
@@ -1385,12 +1403,14 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\vmod_time_ns\x18\x03 \x01(\x03R\tmodTimeNs\x12\x12\n" +
 	"\x04etag\x18\x04 \x01(\tR\x04etag\x12\x1f\n" +
 	"\vskip_reason\x18\x05 \x01(\tR\n" +
-	"skipReason\"\xfe\x01\n" +
+	"skipReason\"\xa1\x02\n" +
 	"\vReadRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12H\n" +
 	"\aoptions\x18\x03 \x03(\v2..shardwell.control.v1.ReadRequest.OptionsEntryR\aoptions\x12C\n" +
-	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x1a:\n" +
+	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x12!\n" +
+	"\frefuse_stale\x18\n" +
+	" \x01(\bR\vrefuseStale\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"G\n" +

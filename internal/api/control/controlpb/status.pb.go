@@ -43,6 +43,8 @@ type Status struct {
 	SkippedKeys   []*SkippedKey          `protobuf:"bytes,16,rep,name=skipped_keys,json=skippedKeys,proto3" json:"skipped_keys,omitempty"`
 	SkippedTotal  int64                  `protobuf:"varint,17,opt,name=skipped_total,json=skippedTotal,proto3" json:"skipped_total,omitempty"`
 	Unresponsive  []string               `protobuf:"bytes,18,rep,name=unresponsive,proto3" json:"unresponsive,omitempty"`
+	Outages       []*Outage              `protobuf:"bytes,30,rep,name=outages,proto3" json:"outages,omitempty"`
+	StaleAnswers  int64                  `protobuf:"varint,31,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -203,6 +205,20 @@ func (x *Status) GetUnresponsive() []string {
 	return nil
 }
 
+func (x *Status) GetOutages() []*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *Status) GetStaleAnswers() int64 {
+	if x != nil {
+		return x.StaleAnswers
+	}
+	return 0
+}
+
 type Member struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -295,6 +311,90 @@ func (x *Member) GetOwnedShare() float64 {
 	return 0
 }
 
+type Outage struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Origin        string                 `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
+	Bucket        string                 `protobuf:"bytes,2,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	State         string                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	Since         *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=since,proto3" json:"since,omitempty"`
+	Cause         string                 `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
+	StaleAnswers  int64                  `protobuf:"varint,6,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Outage) Reset() {
+	*x = Outage{}
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Outage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Outage) ProtoMessage() {}
+
+func (x *Outage) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Outage.ProtoReflect.Descriptor instead.
+func (*Outage) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Outage) GetOrigin() string {
+	if x != nil {
+		return x.Origin
+	}
+	return ""
+}
+
+func (x *Outage) GetBucket() string {
+	if x != nil {
+		return x.Bucket
+	}
+	return ""
+}
+
+func (x *Outage) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Outage) GetSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Since
+	}
+	return nil
+}
+
+func (x *Outage) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *Outage) GetStaleAnswers() int64 {
+	if x != nil {
+		return x.StaleAnswers
+	}
+	return 0
+}
+
 type Seeds struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Configured    int64                  `protobuf:"varint,1,opt,name=configured,proto3" json:"configured,omitempty"`
@@ -305,7 +405,7 @@ type Seeds struct {
 
 func (x *Seeds) Reset() {
 	*x = Seeds{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -317,7 +417,7 @@ func (x *Seeds) String() string {
 func (*Seeds) ProtoMessage() {}
 
 func (x *Seeds) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -330,7 +430,7 @@ func (x *Seeds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Seeds.ProtoReflect.Descriptor instead.
 func (*Seeds) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{2}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Seeds) GetConfigured() int64 {
@@ -359,7 +459,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -371,7 +471,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -384,7 +484,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{3}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Refusal) GetName() string {
@@ -427,7 +527,7 @@ type Mount struct {
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -439,7 +539,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -452,7 +552,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{4}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Mount) GetUri() string {
@@ -494,7 +594,7 @@ type Tuning struct {
 
 func (x *Tuning) Reset() {
 	*x = Tuning{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -506,7 +606,7 @@ func (x *Tuning) String() string {
 func (*Tuning) ProtoMessage() {}
 
 func (x *Tuning) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -519,7 +619,7 @@ func (x *Tuning) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tuning.ProtoReflect.Descriptor instead.
 func (*Tuning) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{5}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Tuning) GetCachePolicy() string {
@@ -557,7 +657,7 @@ type Dataset struct {
 
 func (x *Dataset) Reset() {
 	*x = Dataset{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -569,7 +669,7 @@ func (x *Dataset) String() string {
 func (*Dataset) ProtoMessage() {}
 
 func (x *Dataset) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -582,7 +682,7 @@ func (x *Dataset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dataset.ProtoReflect.Descriptor instead.
 func (*Dataset) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{6}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Dataset) GetUri() string {
@@ -642,7 +742,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -654,7 +754,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -667,7 +767,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{7}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Backlog) GetUri() string {
@@ -731,7 +831,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +843,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[8]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +856,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{8}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Pin) GetUri() string {
@@ -801,7 +901,7 @@ type Broadcast struct {
 
 func (x *Broadcast) Reset() {
 	*x = Broadcast{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +913,7 @@ func (x *Broadcast) String() string {
 func (*Broadcast) ProtoMessage() {}
 
 func (x *Broadcast) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[9]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +926,7 @@ func (x *Broadcast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Broadcast.ProtoReflect.Descriptor instead.
 func (*Broadcast) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{9}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Broadcast) GetObject() string {
@@ -887,7 +987,7 @@ type Bytes struct {
 
 func (x *Bytes) Reset() {
 	*x = Bytes{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +999,7 @@ func (x *Bytes) String() string {
 func (*Bytes) ProtoMessage() {}
 
 func (x *Bytes) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[10]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +1012,7 @@ func (x *Bytes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bytes.ProtoReflect.Descriptor instead.
 func (*Bytes) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{10}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Bytes) GetOrigin() int64 {
@@ -983,7 +1083,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -995,7 +1095,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[11]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1008,7 +1108,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{11}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Disk) GetPath() string {
@@ -1049,7 +1149,7 @@ type SkippedKey struct {
 
 func (x *SkippedKey) Reset() {
 	*x = SkippedKey{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1161,7 @@ func (x *SkippedKey) String() string {
 func (*SkippedKey) ProtoMessage() {}
 
 func (x *SkippedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[12]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1174,7 @@ func (x *SkippedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippedKey.ProtoReflect.Descriptor instead.
 func (*SkippedKey) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{12}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SkippedKey) GetKey() string {
@@ -1102,7 +1202,7 @@ type Diagnosis struct {
 
 func (x *Diagnosis) Reset() {
 	*x = Diagnosis{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1214,7 @@ func (x *Diagnosis) String() string {
 func (*Diagnosis) ProtoMessage() {}
 
 func (x *Diagnosis) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[13]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1227,7 @@ func (x *Diagnosis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Diagnosis.ProtoReflect.Descriptor instead.
 func (*Diagnosis) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{13}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Diagnosis) GetNode() string {
@@ -1157,7 +1257,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1269,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[14]
+	mi := &file_internal_api_control_controlpb_status_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1282,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{14}
+	return file_internal_api_control_controlpb_status_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Finding) GetCheck() string {
@@ -1224,7 +1324,7 @@ var File_internal_api_control_controlpb_status_proto protoreflect.FileDescriptor
 
 const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
 	"\n" +
-	"+internal/api/control/controlpb/status.proto\x12\x14shardwell.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xac\x06\n" +
+	"+internal/api/control/controlpb/status.proto\x12\x14shardwell.control.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x89\a\n" +
 	"\x06Status\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
@@ -1246,7 +1346,9 @@ const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
 	"\x05disks\x18\x0f \x03(\v2\x1a.shardwell.control.v1.DiskR\x05disks\x12C\n" +
 	"\fskipped_keys\x18\x10 \x03(\v2 .shardwell.control.v1.SkippedKeyR\vskippedKeys\x12#\n" +
 	"\rskipped_total\x18\x11 \x01(\x03R\fskippedTotal\x12\"\n" +
-	"\funresponsive\x18\x12 \x03(\tR\funresponsive\"\xa5\x01\n" +
+	"\funresponsive\x18\x12 \x03(\tR\funresponsive\x126\n" +
+	"\aoutages\x18\x1e \x03(\v2\x1c.shardwell.control.v1.OutageR\aoutages\x12#\n" +
+	"\rstale_answers\x18\x1f \x01(\x03R\fstaleAnswers\"\xa5\x01\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1255,7 +1357,14 @@ const file_internal_api_control_controlpb_status_proto_rawDesc = "" +
 	"\x04rack\x18\x05 \x01(\tR\x04rack\x12\x14\n" +
 	"\x05state\x18\x06 \x01(\tR\x05state\x12\x1f\n" +
 	"\vowned_share\x18\a \x01(\x01R\n" +
-	"ownedShare\"E\n" +
+	"ownedShare\"\xbb\x01\n" +
+	"\x06Outage\x12\x16\n" +
+	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x16\n" +
+	"\x06bucket\x18\x02 \x01(\tR\x06bucket\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\x120\n" +
+	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12\x14\n" +
+	"\x05cause\x18\x05 \x01(\tR\x05cause\x12#\n" +
+	"\rstale_answers\x18\x06 \x01(\x03R\fstaleAnswers\"E\n" +
 	"\x05Seeds\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\x03R\n" +
@@ -1348,47 +1457,50 @@ func file_internal_api_control_controlpb_status_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_status_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_status_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_internal_api_control_controlpb_status_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_internal_api_control_controlpb_status_proto_goTypes = []any{
 	(*Status)(nil),                // 0: shardwell.control.v1.Status
 	(*Member)(nil),                // 1: shardwell.control.v1.Member
-	(*Seeds)(nil),                 // 2: shardwell.control.v1.Seeds
-	(*Refusal)(nil),               // 3: shardwell.control.v1.Refusal
-	(*Mount)(nil),                 // 4: shardwell.control.v1.Mount
-	(*Tuning)(nil),                // 5: shardwell.control.v1.Tuning
-	(*Dataset)(nil),               // 6: shardwell.control.v1.Dataset
-	(*Backlog)(nil),               // 7: shardwell.control.v1.Backlog
-	(*Pin)(nil),                   // 8: shardwell.control.v1.Pin
-	(*Broadcast)(nil),             // 9: shardwell.control.v1.Broadcast
-	(*Bytes)(nil),                 // 10: shardwell.control.v1.Bytes
-	(*Disk)(nil),                  // 11: shardwell.control.v1.Disk
-	(*SkippedKey)(nil),            // 12: shardwell.control.v1.SkippedKey
-	(*Diagnosis)(nil),             // 13: shardwell.control.v1.Diagnosis
-	(*Finding)(nil),               // 14: shardwell.control.v1.Finding
-	(*timestamppb.Timestamp)(nil), // 15: google.protobuf.Timestamp
+	(*Outage)(nil),                // 2: shardwell.control.v1.Outage
+	(*Seeds)(nil),                 // 3: shardwell.control.v1.Seeds
+	(*Refusal)(nil),               // 4: shardwell.control.v1.Refusal
+	(*Mount)(nil),                 // 5: shardwell.control.v1.Mount
+	(*Tuning)(nil),                // 6: shardwell.control.v1.Tuning
+	(*Dataset)(nil),               // 7: shardwell.control.v1.Dataset
+	(*Backlog)(nil),               // 8: shardwell.control.v1.Backlog
+	(*Pin)(nil),                   // 9: shardwell.control.v1.Pin
+	(*Broadcast)(nil),             // 10: shardwell.control.v1.Broadcast
+	(*Bytes)(nil),                 // 11: shardwell.control.v1.Bytes
+	(*Disk)(nil),                  // 12: shardwell.control.v1.Disk
+	(*SkippedKey)(nil),            // 13: shardwell.control.v1.SkippedKey
+	(*Diagnosis)(nil),             // 14: shardwell.control.v1.Diagnosis
+	(*Finding)(nil),               // 15: shardwell.control.v1.Finding
+	(*timestamppb.Timestamp)(nil), // 16: google.protobuf.Timestamp
 }
 var file_internal_api_control_controlpb_status_proto_depIdxs = []int32{
 	1,  // 0: shardwell.control.v1.Status.members:type_name -> shardwell.control.v1.Member
-	2,  // 1: shardwell.control.v1.Status.seeds:type_name -> shardwell.control.v1.Seeds
-	3,  // 2: shardwell.control.v1.Status.refused:type_name -> shardwell.control.v1.Refusal
-	4,  // 3: shardwell.control.v1.Status.mounts:type_name -> shardwell.control.v1.Mount
-	6,  // 4: shardwell.control.v1.Status.datasets:type_name -> shardwell.control.v1.Dataset
-	8,  // 5: shardwell.control.v1.Status.pins:type_name -> shardwell.control.v1.Pin
-	9,  // 6: shardwell.control.v1.Status.broadcasts:type_name -> shardwell.control.v1.Broadcast
-	7,  // 7: shardwell.control.v1.Status.backlogs:type_name -> shardwell.control.v1.Backlog
-	10, // 8: shardwell.control.v1.Status.bytes:type_name -> shardwell.control.v1.Bytes
-	11, // 9: shardwell.control.v1.Status.disks:type_name -> shardwell.control.v1.Disk
-	12, // 10: shardwell.control.v1.Status.skipped_keys:type_name -> shardwell.control.v1.SkippedKey
-	15, // 11: shardwell.control.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	5,  // 12: shardwell.control.v1.Mount.tuning:type_name -> shardwell.control.v1.Tuning
-	15, // 13: shardwell.control.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	15, // 14: shardwell.control.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	14, // 15: shardwell.control.v1.Diagnosis.findings:type_name -> shardwell.control.v1.Finding
-	16, // [16:16] is the sub-list for method output_type
-	16, // [16:16] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	3,  // 1: shardwell.control.v1.Status.seeds:type_name -> shardwell.control.v1.Seeds
+	4,  // 2: shardwell.control.v1.Status.refused:type_name -> shardwell.control.v1.Refusal
+	5,  // 3: shardwell.control.v1.Status.mounts:type_name -> shardwell.control.v1.Mount
+	7,  // 4: shardwell.control.v1.Status.datasets:type_name -> shardwell.control.v1.Dataset
+	9,  // 5: shardwell.control.v1.Status.pins:type_name -> shardwell.control.v1.Pin
+	10, // 6: shardwell.control.v1.Status.broadcasts:type_name -> shardwell.control.v1.Broadcast
+	8,  // 7: shardwell.control.v1.Status.backlogs:type_name -> shardwell.control.v1.Backlog
+	11, // 8: shardwell.control.v1.Status.bytes:type_name -> shardwell.control.v1.Bytes
+	12, // 9: shardwell.control.v1.Status.disks:type_name -> shardwell.control.v1.Disk
+	13, // 10: shardwell.control.v1.Status.skipped_keys:type_name -> shardwell.control.v1.SkippedKey
+	2,  // 11: shardwell.control.v1.Status.outages:type_name -> shardwell.control.v1.Outage
+	16, // 12: shardwell.control.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	16, // 13: shardwell.control.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	6,  // 14: shardwell.control.v1.Mount.tuning:type_name -> shardwell.control.v1.Tuning
+	16, // 15: shardwell.control.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	16, // 16: shardwell.control.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	15, // 17: shardwell.control.v1.Diagnosis.findings:type_name -> shardwell.control.v1.Finding
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_status_proto_init() }
@@ -1402,7 +1514,7 @@ func file_internal_api_control_controlpb_status_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_status_proto_rawDesc), len(file_internal_api_control_controlpb_status_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

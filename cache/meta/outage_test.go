@@ -1,0 +1,158 @@
+package meta
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/objstoretest"
+)
+
+// A failingStore fails all requests with err unless that is nil.
+type failingStore struct {
+	objstore.Store
+	err *error
+}
+
+func (s failingStore) Head(ctx context.Context, key string) (objstore.Info, error) {
+	if *s.err != nil {
+		return objstore.Info{}, *s.err
+	}
+	return s.Store.Head(ctx, key)
+}
+
+func TestOnlyAPinLiftsTheAgeLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, pinned(t, "pinned/", 1))
+		defer c.Close()
+		origin.Put("d/a", nil)
+		wantList(t, c, "d/", "/", 1)
+		time.Sleep(c.cfg.MaxStale - time.Hour)
+		defer stopOrigin(origin)()
+		wantList(t, c, "d/", "/", 1)
+		wantHead(t, c, allowStale, "d/a", nil)
+		time.Sleep(time.Hour)
+		wantList(t, c, "d/", "/", -1)
+		wantHead(t, c, allowStale, "d/a", objstore.ErrUnavailable)
+		wantList(t, c, "pinned/", "/", 1)
+		wantHead(t, c, allowStale, "pinned/0000", nil)
+	})
+}
+
+func TestFailedRequestIsNotAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var err error
+		c, origin := newCache(t, func(c *Config) { c.Origins = oneStore{failingStore{c.Origins.(oneStore).Store, &err}} })
+		defer c.Close()
+		origin.Put("k", nil)
+		wantHead(t, c, allowStale, "k", nil)
+		time.Sleep(time.Hour)
+		err = objstore.ErrThrottled
+		wantHead(t, c, allowStale, "k", objstore.ErrThrottled)
+	})
+}
+
+func TestPinSurvivesFailureOfCredentialSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		err := objstore.NoVerdict(objstore.ErrCredentials)
+		c, origin := newCache(t, func(c *Config) {
+			pinned(t, "d/", 1)(c)
+			c.Origins = oneStore{failingStore{nil, &err}}
+		})
+		defer c.Close()
+		defer stopOrigin(origin)()
+		wantHead(t, c, allowStale, "other", objstore.ErrCredentials)
+		wantHead(t, c, allowStale, "d/0000", nil)
+	})
+}
+
+func TestPinnedCommitResolvesInOutage(t *testing.T) {
+	const commit = "0123456789012345678901234567890123456789"
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, pinned(t, "", 1))
+		defer c.Close()
+		defer stopOrigin(origin)()
+		q := allowStale
+		q.Bucket = objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model@" + commit}
+		got, err := hf.Resolve(t.Context(), objstore.MetadataAs(c, func() chunk.Identity { return chunk.NodeIdentity }), q)
+		if err != nil || got != q.Bucket {
+			t.Errorf("Resolve = %v, %v", got, err)
+		}
+		wantHead(t, c, q, "optional.json", objstore.ErrNotExist) // a commit never gains files
+	})
+}
+
+// SEMANTICS T6: With `--outage-auth-ttl`, which is off by default, an authorization of up to that age
+// is accepted while the store is down. It covers only the identity and the object that it was given
+// for, and not after the store has refused that request.
+func TestAuthorizationInOutage(t *testing.T) {
+	for _, ttl := range []time.Duration{0, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			var refusal error
+			state := &objstoretest.OriginState{Delay: detectionTime}
+			c, origin := newCache(t, func(c *Config) {
+				c.Origins = oneStore{failingStore{c.Origins.(oneStore).Store, &refusal}}
+				c.OutageAuthTTL = ttl
+				c.OriginState = func(objstore.Bucket) objstore.OriginState { return state }
+			})
+			defer c.Close()
+			state.Failing = func() bool { return isStopped(origin) }
+			q := allowStale
+			q.Bucket = bucket.Shared()
+			allowed := func(id chunk.Identity, key string) bool {
+				_, _, err := c.Head(t.Context(), chunk.Access{Identity: id}, q, key)
+				return err == nil
+			}
+			for _, key := range []string{"opened", "denied", "rejected"} {
+				origin.Put(key, nil)
+				allowed("alice", key)
+			}
+			origin.Put("listed", nil)
+			_, _, err := c.List(t.Context(), chunk.Access{Identity: "alice"}, q, objstore.ListRequest{})
+			time.Sleep(2 * time.Minute)
+			refusal = objstore.ErrPermission
+			allowed("alice", "denied")
+			refusal = objstore.ErrCredentials
+			allowed("alice", "rejected")
+			refusal = nil
+			defer stopOrigin(origin)()
+			if got := allowed("alice", "opened"); err != nil || got != (ttl > 0) || state.StaleAnswers.Load() != int64(ttl/time.Hour) {
+				t.Errorf("TTL %v: allowed = %v, %d stale answers, %v", ttl, got, state.StaleAnswers.Load(), err)
+			}
+			if allowed("bob", "opened") || allowed("alice", "listed") || allowed("alice", "denied") || allowed("alice", "rejected") {
+				t.Errorf("TTL %v: a read was allowed without an authorization", ttl)
+			}
+			time.Sleep(ttl)
+			if allowed("alice", "opened") {
+				t.Errorf("TTL %v: an older authorization was accepted", ttl)
+			}
+		})
+	}
+}
+
+// Invalidations are forgotten once no fetch can predate them, so a response that was in flight must
+// not have been cached.
+func TestResponseInvalidatedInFlightIsNotCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, origin := newCache(t, nil)
+		defer c.Close()
+		origin.Put("k", nil)
+		gate := origin.Hold(objstore.OpHead)
+		go wantHead(t, c, maxAge(time.Hour), "k", nil)
+		time.Sleep(time.Second)
+		c.Invalidate(bucket, "k")
+		gate.Open()
+		time.Sleep(3 * DefaultTimeout)
+		origin.Delete("k")
+		c.Invalidate(bucket, "other")
+		_, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "k")
+		if !errors.Is(err, objstore.ErrNotExist) {
+			t.Errorf("Head: %v, want ErrNotExist", err)
+		}
+	})
+}
