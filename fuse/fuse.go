@@ -29,6 +29,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -81,12 +82,14 @@ type Config struct {
 
 	Consistency namespace.Consistency
 	// AuthTTL is called on every open. If it returns a positive duration, the
-	// open requires a successful HEAD of at most that age, even during an outage.
+	// open requires a successful HEAD of at most that age.
 	AuthTTL func() time.Duration
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
-	// OriginDown tells an outage from a slow origin. If it is nil, only a failed request starts an outage.
-	OriginDown objstore.OutageProbe
+	// Origin, MaxStale and StaleAuth govern outages; see [namespace.Config].
+	Origin    objstore.OriginState
+	MaxStale  time.Duration
+	StaleAuth bool
 
 	UID, GID          uint32
 	FileMode, DirMode fs.FileMode // default 0444 and 0555
@@ -99,7 +102,8 @@ type Config struct {
 
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
-	Budgets Budgets // shared by all mounts
+	Budget  *budget.Budget // of the node; nil for no limits
+	Tenant  string         // whose share of Budget the mount uses
 	Logger  *slog.Logger
 
 	// OnSequentialRead, if set, is called with the object key when a file is found to be read

@@ -19,8 +19,8 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/handover"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // Limits of a connection.
@@ -61,7 +61,7 @@ type Config struct {
 	Logger  *slog.Logger
 	OnInit  func() // called on the read loop after the reply to INIT
 
-	Requests *budget.Account // memory for requests in progress
+	Requests *budget.Account // memory for requests in progress; see MemoryBytes
 
 	NoPassthrough bool
 	Writable      bool // accept large writes, and call FS.Forget, which must not block
@@ -88,11 +88,12 @@ type Conn struct {
 	dev     int        // -1 before Attach and after Close
 	stopFD  int        // eventfd that wakes the read loop
 	adopted bool
-	muted   atomic.Bool
+
+	suspended atomic.Bool // no further requests are read
+	muted     atomic.Bool // replies are discarded
 
 	inflight   inflight
 	slots      chan struct{} // semaphore of MaxInFlightRequests
-	finished   chan struct{} // signals that a slot was released
 	quarantine chan struct{} // semaphore of one; see isolate
 	handlers   sync.WaitGroup
 }
@@ -106,7 +107,6 @@ func New(cfg Config) (*Conn, error) {
 		dev:        -1,
 		inflight:   inflight{all: make(map[uint64]*request), wake: make(chan struct{}, 1)},
 		slots:      make(chan struct{}, MaxInFlightRequests),
-		finished:   make(chan struct{}, 1),
 		quarantine: make(chan struct{}, 1),
 	}
 	c.penalizeIsolated()
@@ -142,14 +142,18 @@ func (c *Conn) Device() (*os.File, error) {
 }
 
 // Suspend stops Serve and discards all further replies, which leaves the
-// pending requests to the next server.
+// pending requests to the next server. On a writable mount, running requests
+// first get a moment to finish, because a kernel that cannot resend fails them.
 func (c *Conn) Suspend() {
-	c.muted.Store(true)
+	if !c.cfg.Writable {
+		c.muted.Store(true)
+	}
+	c.suspended.Store(true)
 	c.stop()
 }
 
 // Suspended reports whether Suspend was called.
-func (c *Conn) Suspended() bool { return c.muted.Load() }
+func (c *Conn) Suspended() bool { return c.suspended.Load() }
 
 func (c *Conn) stop() {
 	c.devMu.Lock()

@@ -2,13 +2,14 @@ package writable
 
 import (
 	"cmp"
+	"errors"
 	"slices"
-	"strings"
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -31,14 +32,21 @@ func (f *FS) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName str
 	to, toErr := f.childKey(in.Newdir, newName)
 	src, dst := f.nodes.find(from), f.nodes.find(to)
 	err := cmp.Or(fromErr, toErr)
+	request := kernel.RequestID(&in.InHeader)
+	f.listings.take(in.NodeId, oldName)
+	f.listings.take(in.Newdir, newName)
 	switch {
 	case err != nil || from == to:
+	case f.nodes.state(dst).Rename.Request == request: // resent after a restart
+	case f.nodes.state(src).Rename.Request == request:
+		err = errRenameFailed
+	case src == nil && dst != nil && kernel.IsResent(&in.InHeader): // the kernel has locked both names
 	case src == nil || f.nodes.state(src).isDir() != isDir:
 		err = syscall.ESTALE
 	case dst != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		err = syscall.EEXIST
 	case isDir:
-		err = f.renameDir(&in.InHeader, src, from+"/", to+"/")
+		err = f.renameDir(in, src, newName, to)
 	default:
 		err = f.renameFile(&in.InHeader, src, dst, to)
 	}
@@ -51,6 +59,7 @@ func (f *FS) lockAll(nodes ...*node) (unlock func()) {
 	slices.SortFunc(nodes, func(a, b *node) int { return cmp.Compare(f.nodes.state(a).ID, f.nodes.state(b).ID) })
 	for _, n := range nodes {
 		n.content.Lock()
+		_ = file{n, f}.settle() // an outdated version fails the change
 	}
 	return func() {
 		for _, n := range nodes {
@@ -60,7 +69,8 @@ func (f *FS) lockAll(nodes ...*node) (unlock func()) {
 }
 
 // renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
-// stored under the new name at once, because its writer may ignore the result of close.
+// stored under the new name at once, because its writer may ignore the result of close. The node
+// changes last, so a resent request can repeat the steps at the origin.
 func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err error) {
 	defer f.lockAll(src, dst)()
 	file, old, target := file{src, f}, f.nodes.state(src), f.nodes.state(dst).info()
@@ -70,26 +80,20 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 			return err
 		}
 	}
-	if old.Dirty && file.overwrites { // the stored content of the source is deleted
+	if old.Dirty && old.Overwrites { // the stored content of the source is deleted
 		if err := f.checkOverwrite(h.Pid, old.key); err != nil {
 			return err
 		}
 	}
+	var info objstore.Info
 	writer, lost := f.nodes.lost.Peek(old.key)
 	switch caller, _ := process.ID(h.Pid); {
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
-		err = file.storeAs(target)
+		info, err = file.putStaged(target)
 	default:
-		err = f.removeFrom(h.NodeId, func(w objstore.Namespace) error {
-			info, err := w.Move(f.ctx, old.info(), to, target.ETag)
-			if err == nil {
-				file.setStored(info, target)
-				f.cfg.Backend.Moved(f.ctx, objstore.Moved{From: old.info(), To: info})
-			}
-			return err
-		})
+		info, err = f.moveObject(h, old.info(), target)
 	}
 	if err != nil {
 		return err
@@ -98,45 +102,44 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 		f.nodes.update(dst, unlink)
 	}
 	if old.Dirty {
-		return f.deleteObject(h.NodeId, old)
+		err = f.deleteObject(h.NodeId, old, old.version)
 	}
-	return nil
+	if err == nil || !f.stopped() {
+		file.setStored(info, target)
+	}
+	return err
 }
 
-// renameDir moves a directory. Open files below it follow, and are stored when they are closed.
-func (f *FS) renameDir(h *gofuse.InHeader, dir *node, from, to string) error {
-	if err := f.checkEmpty(to); err != nil {
-		return err
-	}
-	children := f.nodes.under(from)
-	defer f.lockAll(children...)()
-	if err := f.checkComplete(h.Pid, from); err != nil {
-		return err
-	}
-	var moves []objstore.Moved
-	err := f.removeFrom(h.NodeId, func(w objstore.Namespace) (err error) {
-		moves, err = w.MoveDir(f.ctx, from, to)
+// moveObject renames a stored object to replace target.
+func (f *FS) moveObject(h *gofuse.InHeader, source, target objstore.Info) (info objstore.Info, err error) {
+	err = f.removeFrom(h.NodeId, func(w objstore.Namespace) error {
+		info, err = w.Move(f.ctx, source, target.Key, target.ETag)
+		if kernel.IsResent(h) && (errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist)) {
+			info, err = f.finishMove(w, source, target.Key)
+		}
 		return err
 	})
-	if err != nil {
-		return err
+	if err == nil {
+		f.cfg.Backend.Moved(f.ctx, objstore.Moved{From: source, To: info})
 	}
-	byKey := make(map[string]objstore.Moved, len(moves))
-	for _, m := range moves {
-		byKey[m.From.Key] = m
+	return info, err
+}
+
+// finishMove completes a move whose copy the previous process has made.
+func (f *FS) finishMove(w objstore.Namespace, source objstore.Info, to string) (objstore.Info, error) {
+	remaining, sourceErr := f.findObject(source.Key)
+	copied, copyErr := f.findObject(to)
+	if err := errors.Join(sourceErr, copyErr); err != nil {
+		return objstore.Info{}, err
 	}
-	f.nodes.update(dir, func(s *state) { s.key = strings.TrimSuffix(to, "/") })
-	for _, n := range children {
-		n.closeReader()
-		f.nodes.update(n, func(s *state) {
-			if m := byKey[s.key]; f.cfg.sameVersion(m.From.ETag, s.version) {
-				s.version = m.To.ETag
-			}
-			s.key = to + strings.TrimPrefix(s.key, from)
-		})
+	if copied.ETag == "" || copied.Size != source.Size {
+		return objstore.Info{}, objstore.ErrChanged
 	}
-	for _, m := range moves {
-		f.cfg.Backend.Moved(f.ctx, m)
+	if remaining.ETag == "" {
+		return copied.Info, nil
 	}
-	return nil
+	if f.cfg.sameVersion(remaining.ETag, copied.ETag) { // a directory origin cannot rename one link to another
+		return copied.Info, w.Delete(f.ctx, source.Key, source.ETag)
+	}
+	return w.Move(f.ctx, source, to, copied.ETag)
 }

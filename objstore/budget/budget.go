@@ -50,6 +50,8 @@ var ErrExhausted = errors.New("the tenant's share of the node's resources is use
 
 // A Budget holds the limits and the usage of one node.
 type Budget struct {
+	disk Disk // nil if the limits are set directly
+
 	mu         sync.Mutex // guards the Budget and all of its groups and accounts
 	pools      [resourceCount]pool
 	tenants    map[string]*tenant
@@ -67,8 +69,9 @@ type tenant struct {
 
 // usage is the sum of the charges of some accounts.
 type usage struct {
-	firm   int64
-	cached int64
+	firm       int64
+	deferrable int64 // the part of firm that deferrable accounts hold beyond what they prepaid
+	cached     int64
 }
 
 // New returns a Budget in which each resource is [Unlimited].
@@ -150,13 +153,23 @@ func (g *Group) Account(r Resource) *Account {
 	return &Account{group: g, pool: &g.budget.pools[r]}
 }
 
+// Deferrable returns a new, empty account for work that can wait or be left out, such as one more
+// concurrent request. A tenant's deferrable accounts leave as much of its share free as they use,
+// so that they do not make its other charges fail.
+func (g *Group) Deferrable(r Resource) *Account {
+	if g == nil {
+		return nil
+	}
+	return &Account{group: g, pool: &g.budget.pools[r], kind: deferrable}
+}
+
 // Cache returns a new, empty account for something whose loss only costs time. Its charges do not
 // reduce any tenant's share. An owner that keeps them for long must watch [Account.Crowded].
 func (g *Group) Cache(r Resource) *Account {
 	if g == nil {
 		return nil
 	}
-	return &Account{group: g, pool: &g.budget.pools[r], cache: true}
+	return &Account{group: g, pool: &g.budget.pools[r], kind: cached}
 }
 
 // Close releases the charges of all accounts of g. Later charges fail. Close may be called repeatedly.
@@ -173,7 +186,8 @@ func (g *Group) Close() {
 	g.closed = true
 	for r := range b.pools {
 		p := &b.pools[r]
-		p.add(g, usage{firm: -g.usage[r].firm, cached: -g.usage[r].cached})
+		u := g.usage[r]
+		p.add(g, usage{firm: -u.firm, deferrable: -u.deferrable, cached: -u.cached})
 		p.wakeWaiters()
 		for a := range p.watchers {
 			if a.group == g {

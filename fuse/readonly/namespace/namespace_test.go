@@ -18,18 +18,21 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	testTTL     = 10 * time.Second
-	testTimeout = time.Minute
+	testTTL       = 10 * time.Second
+	testTimeout   = time.Minute
+	testMaxStale  = time.Hour
+	detectionTime = 2 * time.Second // of an outage
 )
 
 // faults describes how a fakeOrigin misbehaves.
@@ -38,6 +41,7 @@ type faults struct {
 	age        time.Duration // reported for all responses
 	err        error
 	listErr    error
+	down       bool                     // probes fail too
 	pages      map[string]objstore.Page // scripted responses by token
 	pageSize   int
 	unsorted   bool
@@ -52,6 +56,7 @@ type fakeOrigin struct {
 	*objstoretest.Mem
 	faults       atomic.Pointer[faults]
 	heads, lists atomic.Int64
+	state        objstoretest.OriginState
 }
 
 func (o *fakeOrigin) set(f faults) { o.faults.Store(&f) }
@@ -121,6 +126,8 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &fakeOrigin{Mem: objstoretest.NewMem()}
 		o.set(faults{})
+		o.state.Delay = detectionTime
+		o.state.Failing = func() bool { return o.faults.Load().latency == down.latency || o.faults.Load().down }
 		for _, key := range keys {
 			o.Put(key, []byte("x"))
 		}
@@ -133,7 +140,7 @@ func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
 			Bucket:   objstore.Bucket{Name: "bucket"},
 			Metadata: o, Store: store, Consistency: Consistency{mode, testTTL}, Timeout: testTimeout,
 			Stats: new(Stats), Logger: slog.New(slog.DiscardHandler),
-			OriginDown: func(context.Context) bool { return o.faults.Load().latency == down.latency },
+			Origin: &o.state, MaxStale: testMaxStale,
 		})
 		defer ns.Close()
 		test(fixture{t, ns, o})
@@ -291,10 +298,10 @@ func TestUnsortedListingKeepsDirectoryID(t *testing.T) {
 }
 
 func TestMissingNamesShareNodeBudget(t *testing.T) {
-	pool := budget.NewPool(4 * missingBytes)
+	node := budgettest.Group(budget.Memory, 2*missingBytes)
 	for range 2 { // closing the first namespace returns its share
 		run(t, ModeImmutable, nil, func(f fixture) {
-			f.ns.src.Missing = pool.NewAccount()
+			f.ns.src.Missing = node.Account(budget.Memory)
 			for _, name := range numbered("missing-%d", 5) {
 				if _, err := f.ns.resolver.discover(f.Context(), f.ns.src.Store.Known(RootID), name, testTTL); err != nil {
 					f.Fatal(err)

@@ -1,10 +1,18 @@
 package staging
 
 import (
+	"bytes"
+	"context"
 	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // A failed rename keeps the staging file, and the next close uploads it again.
@@ -49,13 +57,112 @@ func TestQuotaIsPerTenant(t *testing.T) {
 }
 
 func TestDefaultQuotaLeavesSpaceForOthers(t *testing.T) {
-	area := &Area{Dir: t.TempDir(), Reclaimable: func() int64 { return 1 << 50 }}
-	area.Charge("greedy", 1<<51)
-	area.Charge("modest", 1<<49)
-	area.Charge("", 1<<51)
-	for tenant, want := range map[string]error{"greedy": syscall.EDQUOT, "modest": nil, "": nil} {
-		if err := area.reserve(t.Context(), tenant, 1, 1); !errors.Is(err, want) {
-			t.Errorf("tenant %q: error = %v, want %v", tenant, err, want)
+	const limit = 1 << 30
+	area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+	area.Budget.SetLimit(budget.DiskBytes, limit)
+	for _, step := range []struct {
+		tenant string
+		size   int64
+		want   error
+	}{
+		{"greedy", limit / 3, nil},
+		{"greedy", limit / 3, syscall.EDQUOT},
+		{"modest", limit / 8, nil},
+		{"", limit / 4, nil},
+	} {
+		f, err := area.Create(step.tenant)
+		if err != nil {
+			t.Fatal(err)
 		}
+		defer f.Close()
+		if err := f.Truncate(t.Context(), step.size); !errors.Is(err, step.want) {
+			t.Errorf("tenant %q: error = %v, want %v", step.tenant, err, step.want)
+		}
+	}
+}
+
+// The budget is charged once for each inode, as allocated, while a file or a name refers to it.
+func TestBudgetFollowsInodes(t *testing.T) {
+	area := &Area{Dir: t.TempDir(), Budget: budget.New()}
+	expect := func(step string, err error, wantBytes, wantInodes int64) {
+		t.Helper()
+		bytes, _ := area.Budget.Usage(budget.DiskBytes)
+		inodes, _ := area.Budget.Usage(budget.Inodes)
+		if err != nil || bytes != wantBytes || inodes != wantInodes {
+			t.Fatalf("%s: %d bytes, %d inodes, %v; want %d and %d", step, bytes, inodes, err, wantBytes, wantInodes)
+		}
+	}
+	name := filepath.Join(area.Dir, "kept")
+	f, err := area.Create("a")
+	expect("create", err, 0, 1)
+	expect("write", f.Write(t.Context(), []byte("x"), 0), 4096, 1)
+	expect("keep", f.Keep(t.Context(), name, []byte("sum")), 4096, 1)
+	expect("write after keep", f.Write(t.Context(), []byte("x"), 4096), 3*4096, 2)
+	expect("truncate", f.Truncate(t.Context(), 1), 2*4096, 2)
+	f.Close()
+	expect("close", nil, 4096, 1)
+	area.Adopt(name, "a", 4)
+	expect("adopt", nil, 4096, 1)
+	expect("remove", area.Remove(name), 0, 0)
+}
+
+// Random changes, copies and restarts must give the content that a byte slice has.
+func TestRestore(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	area := &Area{Dir: t.TempDir(), Fsync: func(*os.File) error { return nil }}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	f, err := area.Create("")
+	check(err)
+	id, err := f.Persist()
+	check(err)
+	var want []byte
+	kept := make(map[string]string)
+	for step := range 300 {
+		switch rng.IntN(4) {
+		case 0:
+			data := fmt.Append(nil, step)
+			check(f.Write(t.Context(), data, int64(len(want))))
+			want = append(want, data...)
+		case 1:
+			want = want[:rng.IntN(len(want)+1)]
+			check(f.Truncate(t.Context(), int64(len(want))))
+		case 2:
+			name := filepath.Join(area.Dir, fmt.Sprint(step))
+			check(f.Keep(t.Context(), name, []byte("trailer")))
+			kept[name] = string(want) + "trailer"
+		case 3:
+			f.Detach()
+			f, err = area.Create("")
+			check(err)
+			check(f.Restore(id, int64(len(want))))
+		}
+		got, err := io.ReadAll(io.NewSectionReader(f, 0, f.Size()))
+		if err != nil || !bytes.Equal(got, want) || area.Stats.Bytes.Load() != f.Size() {
+			t.Fatalf("step %d: content = %q, %v; want %q; %d bytes charged", step, got, err, want, area.Stats.Bytes.Load())
+		}
+		if removed, err := area.RemoveOrphans(t.Context()); removed != 0 || err != nil {
+			t.Fatalf("step %d: removed %d files in use: %v", step, removed, err)
+		}
+	}
+	for name, want := range kept {
+		if got, err := os.ReadFile(name); string(got) != want {
+			t.Errorf("%s = %q, %v; want %q", name, got, err, want)
+		}
+	}
+	f.Detach()
+	stopping, cancel := context.WithCancel(t.Context())
+	cancel()
+	if removed, _ := area.RemoveOrphans(stopping); removed != 0 {
+		t.Error("a stopping process removed a file that it had detached")
+	}
+	if removed, err := area.RemoveOrphans(t.Context()); removed != 1 || err != nil {
+		t.Errorf("removed %d orphans, want 1: %v", removed, err)
 	}
 }
