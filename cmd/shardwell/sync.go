@@ -68,7 +68,7 @@ func uploadProgress(dir string, end uint64) (p writable.Progress, err error) {
 	}
 	err = json.Unmarshal(buf[:n], &p)
 	if err == nil && p.Fatal != "" {
-		err = fmt.Errorf("%s: %s", dir, printable(p.Fatal))
+		err = fmt.Errorf("%s: %s", dir, printable.String(p.Fatal))
 	}
 	return p, err
 }
