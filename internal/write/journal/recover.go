@@ -27,6 +27,8 @@ func afterRestore(restored, known *State, newest Status) *State {
 		Epoch:     rand.Text(),
 		Revision:  newest.Revision + 1,
 		Clock:     newest.Clock,
+		Leader:    newest.Leader, // its requests may still be in flight
+		Heartbeat: newest.Heartbeat,
 		Authentic: true,
 		First:     newest.End,
 	}

@@ -116,7 +116,8 @@ func (ld *leader) hasEntries(ctx context.Context, dir string) bool {
 
 // isEmpty reports whether page lists nothing but the marker of dir.
 func isEmpty(page objstore.Page, dir string) bool {
-	return len(page.Prefixes) == 0 && !slices.ContainsFunc(page.Objects, func(o objstore.Info) bool { return o.Key != dir })
+	isEntry := func(o objstore.Info) bool { return o.Key != dir }
+	return len(page.Prefixes) == 0 && !slices.ContainsFunc(page.Objects, isEntry)
 }
 
 // inspect returns the object that t may replace, or reports that it is already the result of t.
@@ -147,7 +148,9 @@ func source(op *journal.Op) objstore.Info {
 }
 
 // write stores the result of a Put or Copy.
-func (ld *leader) write(ctx context.Context, w objstore.Publisher, op *journal.Op, previous string) (objstore.Info, error) {
+func (ld *leader) write(
+	ctx context.Context, w objstore.Publisher, op *journal.Op, previous string,
+) (objstore.Info, error) {
 	if isLarge(op) {
 		return ld.complete(ctx, w, op, previous)
 	}
@@ -166,7 +169,9 @@ func (ld *leader) write(ctx context.Context, w objstore.Publisher, op *journal.O
 }
 
 // complete publishes the upload of op. If the origin has lost that upload, it requests another.
-func (ld *leader) complete(ctx context.Context, w objstore.Publisher, op *journal.Op, previous string) (info objstore.Info, err error) {
+func (ld *leader) complete(
+	ctx context.Context, w objstore.Publisher, op *journal.Op, previous string,
+) (info objstore.Info, err error) {
 	token := ""
 	for range 2 {
 		if token, err = ld.token(ctx, op, token); err != nil {
@@ -175,7 +180,9 @@ func (ld *leader) complete(ctx context.Context, w objstore.Publisher, op *journa
 		if err = ld.checkLease(); err == nil {
 			info, err = w.Complete(ctx, op.Key, token, previous)
 		}
-		if !errors.Is(err, objstore.ErrChanged) && !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrInvalid) {
+		rejected := errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist) ||
+			errors.Is(err, objstore.ErrInvalid)
+		if !rejected {
 			break
 		}
 	}

@@ -143,7 +143,9 @@ func (c *Client) track(op *journal.Op) objstore.Info {
 }
 
 // replace returns an operation that overwrites the given version of key.
-func (c *Client) replace(ctx context.Context, v *journal.View, kind journal.Kind, key, previous string) (journal.Op, error) {
+func (c *Client) replace(
+	ctx context.Context, v *journal.View, kind journal.Kind, key, previous string,
+) (journal.Op, error) {
 	old, err := c.expect(ctx, v, key, previous)
 	if err == nil && old.ETag == "" && !c.link.Bucket.IsS3() { // a directory would block the upload
 		var page objstore.Page

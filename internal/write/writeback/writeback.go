@@ -104,10 +104,20 @@ type Service struct {
 // New registers the service's RPC methods and loads the data that a previous process left. The
 // caller must call SetCache, Start and Close.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, self: cfg.Endpoint.Self(), started: make(chan struct{}), workers: make(map[string]*prefixWorker)}
+	s := &Service{
+		cfg:     cfg,
+		self:    cfg.Endpoint.Self(),
+		started: make(chan struct{}),
+		workers: make(map[string]*prefixWorker),
+	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	cfg.Area.Draining = s.draining
-	blobs, specs, err := replica.Open(replica.Config{Area: cfg.Area, Endpoint: cfg.Endpoint, Members: cfg.Members, Accept: s.accept})
+	blobs, specs, err := replica.Open(replica.Config{
+		Area:     cfg.Area,
+		Endpoint: cfg.Endpoint,
+		Members:  cfg.Members,
+		Accept:   s.accept,
+	})
 	s.blobs = blobs
 	if err != nil {
 		cfg.Logger.Error("cannot load some files that await upload; their other copies will be used", "error", err)
@@ -210,7 +220,8 @@ func (s *Service) accept(id, tenant string, spec []byte) (release func(), err er
 }
 
 func (s *Service) isAlive(id string) bool {
-	return slices.ContainsFunc(s.cfg.Members(), func(m member.Member) bool { return m.ID == id && m.State == member.Alive })
+	matches := func(m member.Member) bool { return m.ID == id && m.State == member.Alive }
+	return slices.ContainsFunc(s.cfg.Members(), matches)
 }
 
 // draining implements [staging.Area.Draining].
