@@ -103,7 +103,7 @@ e2e-setup: build
 	./e2e/setup
 
 e2e: e2e-setup ## Run the end-to-end tests (needs root)
-	$(E2E_GO) -C e2e test -p 1 -count=1 -timeout 30m ./...
+	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
 ##@ Slow suites
