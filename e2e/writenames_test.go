@@ -2,11 +2,16 @@ package e2e_test
 
 import (
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -85,6 +90,7 @@ func TestWritableRoundTrips(t *testing.T) {
 			w.ok(err)
 		}
 	})
+	count("first opens", func() { w.ok(w.shell("for i in $(seq 39 -1 0); do cat " + w.b + dir + "/$i; done")) })
 	count("removal", func() { w.ok(w.shell("rm -rf " + w.b + dir)) })
 	_, err := os.Stat(w.a + dir)
 	w.fails(err, syscall.ENOENT)
@@ -124,5 +130,57 @@ func TestDirectoryRenameCopiesMarkersLast(t *testing.T) {
 	defer mu.Unlock()
 	if order[files] != "final/-done" || order[files+2] != "tmp/-done" {
 		t.Errorf("changes: %q", order)
+	}
+}
+
+func TestRestoreThroughWritableMount(t *testing.T) {
+	const shards, size = 8, 300 << 10
+	c := start(t, cluster.Options{Nodes: 1, Keeper: true})
+	n := c.Nodes[0]
+	w := newWriteTest(t, c)
+	shard := func(i int) string { return fmt.Sprintf("shard-%d", i) }
+	for i := range shards {
+		content := strings.NewReader(randomText(size + i))
+		_, err := w.s3.PutObject(t.Context(), bucket, w.prefix+shard(i), content, content.Size(), minio.PutObjectOptions{})
+		w.ok(err)
+	}
+	c.Origin.Reset()
+	w.ok(w.shell("python3 -c 'for i in range(4): open(f\"shard-{i}\", \"rb\").read()'"))
+	eventually(t, time.Minute, "the next shard is prefetched", func() (bool, string) {
+		return c.Origin.Requests().PerKey()[w.prefix+shard(4)] > 0, c.Origin.Requests().String()
+	})
+
+	var reader *os.File
+	eventually(t, time.Minute, "a cached file has passthrough", func() (bool, string) {
+		before, err := n.Status()
+		w.ok(err)
+		reader, err = os.Open(w.a + shard(0))
+		w.ok(err)
+		after, err := n.Status()
+		w.ok(err)
+		used := after.Bytes.PassthroughOpens > before.Bytes.PassthroughOpens
+		if !used {
+			w.ok(reader.Close())
+		}
+		return used, fmt.Sprint(after.Bytes)
+	})
+	defer reader.Close()
+	w.ok(n.Crash())
+	w.ok(n.Start())
+	w.ok(w.shell("chmod 700 shard-0 && printf more >>shard-0 && [ -x shard-0 ]"))
+	w.want(shard(0), randomText(size)+"more")
+	data, err := io.ReadAll(reader)
+	if string(data) != randomText(size) {
+		t.Errorf("the passthrough reader got %d bytes, %v; want the old version", len(data), err)
+	}
+
+	// The mount has now written the file, so its readers follow changes.
+	follower, err := os.Open(w.a + shard(0))
+	w.ok(err)
+	defer follower.Close()
+	w.ok(w.shell("printf again >>shard-0"))
+	data, err = io.ReadAll(follower)
+	if string(data) != randomText(size)+"moreagain" {
+		t.Errorf("the second reader got %d bytes, %v; want the new version", len(data), err)
 	}
 }

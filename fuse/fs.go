@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"syscall"
 	"time"
 
@@ -12,12 +11,10 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -32,15 +29,9 @@ const (
 // A fileSystem translates FUSE requests to calls on the namespace and the handle table.
 type fileSystem struct {
 	readOnly
-	cfg       *Config
-	stats     *Stats
-	errs      errorLog
-	store     *dirlog.Store
-	conn      *kernel.Conn
-	ns        *namespace.Namespace
-	handles   *handleTable
-	next      *nextfile.Prefetcher
-	readahead *readahead
+	readPath
+	store *dirlog.Store
+	ns    *namespace.Namespace
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -58,15 +49,11 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 	cfg := &s.cfg
 	stats := &s.stats
 	f := &fileSystem{
-		readOnly:  readOnly{gofuse.NewDefaultRawFileSystem()},
-		cfg:       cfg,
-		stats:     stats,
-		errs:      newErrorLog(cfg.Logger),
-		store:     s.store,
-		readahead: &s.readahead,
+		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
+		store:    s.store,
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
-	f.conn, err = kernel.New(kernel.Config{
+	conn, err := kernel.New(kernel.Config{
 		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
 		Requests: s.requests,
@@ -80,13 +67,7 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		Missing: s.accounts.Cache(budget.Memory), Hints: s.accounts.Cache(budget.Memory),
 		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
-	f.next = nextfile.New(nextfile.Config{
-		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
-		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: f.ns.Resolve, Started: &stats.NextFiles,
-		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
-	})
-	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
+	f.readPath = newReadPath(s, conn, f.ns.Resolve)
 	f.handles.restore(f.ns.Extent)
 	return f, nil
 }
@@ -95,11 +76,6 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 func (f *fileSystem) stop() {
 	f.ns.Close()
 	f.handles.closeAll()
-}
-
-// pathOf returns a key relative to the mount's root.
-func (f *fileSystem) pathOf(key string) string {
-	return strings.TrimPrefix(key, tree.DirPrefix(f.cfg.Prefix))
 }
 
 // dirStatus converts and logs the error of an operation on a directory.
@@ -245,24 +221,12 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 }
 
 func (f *fileSystem) open(in *gofuse.OpenIn, ext namespace.Extent, out *gofuse.OpenOut) error {
-	h, err := f.handles.open(&in.InHeader, ext)
-	if err != nil {
+	h := f.handles.newHandle(&in.InHeader, ext)
+	if err := f.handles.open(h); err != nil {
 		return err
 	}
-	if !ext.Member {
-		f.next.Opened(f.pathOf(ext.Name))
-		if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
-			f.next.Reading(f.pathOf(ext.Name), h.thread)
-		}
-	}
 	h.setReply(out)
-	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
-		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
-		f.readahead.set(mode.KernelReadahead(ext.Name, cached))
-		if !cached && mode.ExactReads(ext.Name) && f.conn.Features.DirectMmap.Load() {
-			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
-		}
-	}
+	f.observeOpen(h, out)
 	return nil
 }
 

@@ -2,7 +2,9 @@ package fuse
 
 import (
 	"fmt"
+	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
@@ -11,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore/budget"
 )
 
@@ -25,6 +28,11 @@ type handle struct {
 	ext    namespace.Extent
 	thread uint32 // the opening thread, or 0 to exclude the file from next-file prediction
 
+	// On a writable mount, ext is empty or has the content of source.
+	source   writable.Source
+	buffered bool        // must not become the first user of passthrough
+	moved    atomic.Bool // ext has ceased to exist
+
 	mu    sync.Mutex // held while handleTable.load sets the fields below
 	file  File
 	reads *prefetch.Reader
@@ -37,6 +45,14 @@ func (h *handle) close() {
 		h.reads.Close()
 		h.file.Close()
 	}
+}
+
+// backing returns the local file with the whole content, if there is one.
+func (h *handle) backing() (*os.File, bool) {
+	if h.file == nil {
+		return nil, false
+	}
+	return h.file.Backing()
 }
 
 func (h *handle) setReply(out *gofuse.OpenOut) {
@@ -96,6 +112,13 @@ func (t *handleTable) get(fh uint64) *handle {
 	return t.byFH[fh]
 }
 
+// hasBacking reports whether a node is open with passthrough.
+func (t *handleTable) hasBacking(node uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.inodes[node].backing != 0
+}
+
 // openedBy returns the handle that a previous server created for a resent request, or nil.
 func (t *handleTable) openedBy(in *gofuse.InHeader) *handle {
 	t.mu.Lock()
@@ -104,7 +127,11 @@ func (t *handleTable) openedBy(in *gofuse.InHeader) *handle {
 }
 
 func (t *handleTable) newHandle(in *gofuse.InHeader, ext namespace.Extent) *handle {
-	h := &handle{Handle: handover.Handle{FH: t.state.NextHandle(), NodeID: in.NodeId, Unique: kernel.RequestID(in)}, ext: ext}
+	return makeHandle(t.state.NextHandle(), in, ext)
+}
+
+func makeHandle(fh uint64, in *gofuse.InHeader, ext namespace.Extent) *handle {
+	h := &handle{Handle: handover.Handle{FH: fh, NodeID: in.NodeId, Unique: kernel.RequestID(in)}, ext: ext}
 	if !ext.Member {
 		h.thread = in.Pid
 	}
@@ -115,7 +142,7 @@ func (t *handleTable) newHandle(in *gofuse.InHeader, ext namespace.Extent) *hand
 func (t *handleTable) load(h *handle) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.file != nil {
+	if h.file != nil || h.ext.Name == "" {
 		return nil
 	}
 	file, err := t.data.Open(h.ext.Object)
@@ -171,21 +198,20 @@ func (t *handleTable) tryRelease(fh uint64) bool {
 	return true
 }
 
-// open creates a handle for an OPEN request.
-func (t *handleTable) open(in *gofuse.InHeader, ext namespace.Extent) (*handle, error) {
+// open adds a result of newHandle to the table.
+func (t *handleTable) open(h *handle) error {
 	if !t.memory.Charge(handleBytes) {
-		return nil, fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
+		return fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
 	}
-	h := t.newHandle(in, ext)
 	if err := t.load(h); err != nil {
 		t.memory.Release(handleBytes)
-		return nil, err
+		return err
 	}
 	if err := t.add(h); err != nil {
 		t.release(h.FH)
-		return nil, err
+		return err
 	}
-	return h, nil
+	return nil
 }
 
 func (t *handleTable) add(h *handle) error {
@@ -202,11 +228,11 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 	if ino.backing == 0 && !t.conn.Features.Passthrough.Load() {
 		return PassthroughOff
 	}
-	if ino.backing == 0 && h.ext.Size <= maxSmallFileBytes {
+	if ino.backing == 0 && (h.buffered || h.ext.Size <= maxSmallFileBytes) {
 		return PassthroughSmall
 	}
 	h.Backing = ino.backing
-	file, ok := h.file.Backing()
+	file, ok := h.backing()
 	switch {
 	case ino.backing != 0 && ok:
 		return PassthroughUsed

@@ -5,11 +5,67 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
+
+// A readPath opens and reads stored objects for both kinds of mount.
+type readPath struct {
+	cfg       *Config
+	stats     *Stats
+	errs      errorLog
+	conn      *kernel.Conn
+	handles   *handleTable
+	next      *nextfile.Prefetcher
+	readahead *readahead
+}
+
+// newReadPath returns a readPath without handles. See [nextfile.Config] for resolve.
+func newReadPath(
+	s *Session, conn *kernel.Conn, resolve func(context.Context, string, namespace.Effort) (chunk.Object, error),
+) readPath {
+	cfg, stats := &s.cfg, &s.stats
+	f := readPath{cfg: cfg, stats: stats, errs: newErrorLog(cfg.Logger), conn: conn, readahead: &s.readahead}
+	f.next = nextfile.New(nextfile.Config{
+		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
+		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
+		Resolve: resolve, Started: &stats.NextFiles,
+		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
+	})
+	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
+	return f
+}
+
+// pathOf returns a key relative to the mount's root.
+func (f *readPath) pathOf(key string) string {
+	return strings.TrimPrefix(key, tree.DirPrefix(f.cfg.Prefix))
+}
+
+// observeOpen starts the prefetch that an open suggests, and tunes the kernel for the new handle.
+func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
+	ext := h.ext
+	if !ext.Member {
+		f.next.Opened(f.pathOf(ext.Name))
+		if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
+			f.next.Reading(f.pathOf(ext.Name), h.thread)
+		}
+	}
+	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
+		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
+		f.readahead.set(mode.KernelReadahead(ext.Name, cached))
+		if !cached && mode.ExactReads(ext.Name) && f.conn.Features.DirectMmap.Load() {
+			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
+		}
+	}
+}
 
 // ReadData never returns a short read, which the kernel would treat as the end of the file.
 func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, gofuse.Status) {
@@ -17,21 +73,31 @@ func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func
 	if h == nil || h.ext.Name == "" || off < 0 {
 		return 0, gofuse.EBADF
 	}
-	if err := f.handles.load(h); err != nil {
+	n, err := f.read(ctx, h, in, alloc)
+	if err != nil {
 		return 0, f.errs.report(readErrno(err), err, "read", h.ext.Name)
 	}
+	return n, gofuse.OK
+}
+
+// read serves a request from the object of h and returns the number of bytes.
+func (f *readPath) read(ctx context.Context, h *handle, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, error) {
+	if err := f.handles.load(h); err != nil {
+		return 0, err
+	}
+	off := int64(in.Offset)
 	n := min(int64(in.Size), kernel.MaxReplyBytes, max(0, h.ext.Size-off))
 	if n == 0 {
-		return 0, gofuse.OK
+		return 0, nil
 	}
 	f.observeRead(h, off, n)
 	data, err := readFull(ctx, h.file, off, int(n), alloc)
 	if err != nil {
-		return 0, f.errs.report(readErrno(err), err, "read", h.ext.Name)
+		return 0, err
 	}
 	h.reads.Inspect(off, data)
 	f.stats.ReadBytes.Add(n)
-	return len(data), gofuse.OK
+	return len(data), nil
 }
 
 // readFull reads exactly n bytes into a buffer from alloc.
@@ -55,7 +121,7 @@ func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) 
 }
 
 // observeRead starts the prefetch that the access pattern suggests.
-func (f *fileSystem) observeRead(h *handle, off, n int64) {
+func (f *readPath) observeRead(h *handle, off, n int64) {
 	progress := h.reads.Read(off, n)
 	if progress.Consumed && h.thread != 0 {
 		f.next.Reading(f.pathOf(h.ext.Name), h.thread)

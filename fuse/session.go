@@ -34,6 +34,7 @@ type Session struct {
 	store     *dirlog.Store // nil if writable
 	fs        *fileSystem   // nil if writable
 	writable  *writable.FS  // nil if read-only
+	reads     *readPath
 	prefetch  *prefetch.Group
 	ownsState bool
 	accounts  *budget.Group
@@ -111,7 +112,9 @@ func (s *Session) open() (err error) {
 	s.store.SetBudget(s.accounts.Account(budget.Memory))
 	s.fs, err = newFileSystem(s)
 	if err == nil {
-		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
+		s.conn = s.fs.conn
+		s.reads = &s.fs.readPath
+		s.prefetch = &s.fs.handles.prefetch
 	}
 	return err
 }
@@ -172,9 +175,7 @@ func (s *Session) Run(ctx context.Context) error {
 	close(s.started)
 	conn := s.conn
 	if s.adopted {
-		if !s.cfg.Writable {
-			conn.SweepBacking(s.fs.handles.backingIDs(), s.store.File())
-		}
+		conn.SweepBacking(s.reads.handles.backingIDs(), cmp.Or(s.LogFile(), s.cfg.State.File()))
 		if err := conn.Recover(); err != nil {
 			return errors.Join(fmt.Errorf("take over %s: %w", s.Dir(), err), s.disconnect())
 		}
@@ -185,8 +186,8 @@ func (s *Session) Run(ctx context.Context) error {
 		tasks.Go(func() { s.writable.Run(taskCtx) })
 	} else {
 		tasks.Go(func() { s.sendExpiries(taskCtx) })
-		tasks.Go(func() { s.fs.next.Run(taskCtx) })
 	}
+	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)
 	cancel()
 	suspended := conn.Suspended() && err == nil && ctx.Err() == nil
@@ -208,6 +209,7 @@ func (s *Session) Run(ctx context.Context) error {
 func (s *Session) closeFiles() {
 	if s.cfg.Writable {
 		s.writable.Close()
+		s.reads.handles.closeAll()
 	} else {
 		s.fs.stop()
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore"
@@ -21,7 +22,6 @@ import (
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
 	errs := newErrorLog(c.Logger)
-	s.prefetch = &prefetch.Group{Bytes: c.PrefetchBytes, Layouts: s.accounts.Deferrable(budget.Memory)}
 	const ownerWrite fs.FileMode = 0o200
 	s.writable, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
@@ -48,16 +48,23 @@ func (s *Session) openWritable() (err error) {
 			return prefetchingReader{file, s.prefetch.Open(name, info.Size, file)}, nil
 		},
 	})
+	f := &writableFS{FS: s.writable}
 	if err == nil {
 		s.conn, err = kernel.New(kernel.Config{
-			FS: s.writable, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
+			FS: f, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
-			Requests: s.requests,
+			NoPassthrough: c.NoPassthrough,
+			Requests:      s.requests,
 		})
 	}
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", c.URI, err)
 	}
+	f.readPath = newReadPath(s, s.conn, f.resolve)
+	// Inherited handles keep their passthrough, and otherwise read through s.writable.
+	f.handles.restore(func(uint64) (namespace.Extent, error) { return namespace.Extent{}, nil })
+	s.reads = &f.readPath
+	s.prefetch = &f.handles.prefetch
 	return nil
 }
 

@@ -44,7 +44,7 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 	if writable {
 		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
-		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH | gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
+		o.DisabledCapabilities |= gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }

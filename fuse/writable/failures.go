@@ -61,6 +61,7 @@ func (t *table) addFailure(s state) {
 
 // noteStored records that the key of s has been stored.
 func (f *FS) noteStored(s state) {
+	f.nodes.replaced.Remove(s.key)
 	f.cfg.Cluster.Stored(context.WithoutCancel(f.ctx), s.key, s.StoredSize, s.Writer)
 }
 

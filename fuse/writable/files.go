@@ -188,8 +188,11 @@ func (f *FS) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 		if file.writers.handles[in.Fh] {
 			file.leave(in.Fh)
 		}
-		if file.handles[in.Fh] {
-			delete(file.handles, in.Fh)
+		wasOpen := file.handles[in.Fh]
+		file.readerMu.Lock()
+		delete(file.handles, in.Fh)
+		file.readerMu.Unlock()
+		if wasOpen && in.Fh&writeHandle != 0 {
 			f.cfg.OpenFiles.Add(-1)
 			f.cfg.Memory.Release(handleBytes)
 			f.cfg.Descriptors.Release(1)

@@ -95,7 +95,7 @@ func testOpenFilesAreCharged(t *testing.T, cfg Config) {
 		if !f.canOpen() {
 			t.Fatalf("open %d was refused", handle)
 		}
-		file{new(node), f}.addHandle(handle)
+		file{new(node), f}.addHandle(handle<<1 | writeHandle)
 	}
 	if f.canOpen() {
 		t.Error("a mount may exceed its budget")

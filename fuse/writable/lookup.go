@@ -59,6 +59,13 @@ func (f *FS) query(h *gofuse.InHeader, key string, known state) (*entry, confirm
 		return &entry{Entry: listed}, confirmation{}, nil
 	}
 	ctx := f.cfg.Context(h)
+	sibling, _ := f.siblings.get(key)
+	if known.ID == 0 && sibling.ETag != "" {
+		e, err := f.origin.statFile(ctx, key)
+		if err != nil || e.Kind != tree.Dir {
+			return &e, confirmation{}, err
+		}
+	}
 	now := confirmation{at: time.Now()}
 	if f.cfg.Bucket.IsS3() && (known.ID == 0 || known.isDir()) {
 		now.generation = f.cfg.Cluster.Generation(ctx) // first, so that a later removal changes it
@@ -69,6 +76,9 @@ func (f *FS) query(h *gofuse.InHeader, key string, known state) (*entry, confirm
 	e, err := f.statWithTime(ctx, key, known)
 	if err != nil {
 		return nil, confirmation{}, err
+	}
+	if known.ID == 0 && e.Kind == tree.File && f.cfg.Bucket.IsS3() && f.siblings.noteFound(key) {
+		f.siblings.load(ctx, f.origin, key)
 	}
 	return &e, now, nil
 }

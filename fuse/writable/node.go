@@ -69,8 +69,9 @@ func (f file) addHandle(handle uint64) {
 	if f.handles == nil {
 		f.handles = make(map[uint64]bool)
 	}
-	if !f.handles[handle] {
-		f.handles[handle] = true
+	isNew := !f.handles[handle]
+	f.handles[handle] = true
+	if isNew && handle&writeHandle != 0 { // the session's handle table counts the others
 		f.fs.cfg.OpenFiles.Add(1)
 		f.fs.cfg.Memory.Force(handleBytes) // canOpen has checked the budget, or the handle is inherited
 		f.fs.cfg.Descriptors.Force(1)

@@ -97,22 +97,26 @@ func (o origin) stat(ctx context.Context, key string) (entry, error) {
 // restat is like stat, but needs only one request if the name is still of the same kind as known. It
 // misses a directory that another client of the bucket has created with the name of a known file.
 func (o origin) restat(ctx context.Context, key string, known state) (entry, error) {
-	var r tree.Responses
 	switch {
 	case known.ID == 0:
 		return o.stat(ctx, key)
-	case known.isDir():
-		r.Below, r.ListErr = o.firstPage(ctx, key+"/")
-		if r.ListErr == nil && len(r.Below.Objects)+len(r.Below.Prefixes) == 0 {
-			r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
-		} else {
-			r.HeadErr = objstore.ErrNotExist
-		}
-	default:
+	case !known.isDir():
+		return o.statFile(ctx, key)
+	}
+	r := tree.Responses{HeadErr: objstore.ErrNotExist}
+	r.Below, r.ListErr = o.firstPage(ctx, key+"/")
+	if r.ListErr == nil && len(r.Below.Objects)+len(r.Below.Prefixes) == 0 {
 		r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
-		if errors.Is(r.HeadErr, objstore.ErrNotExist) || errors.Is(r.HeadErr, objstore.ErrPermission) {
-			r.Below, r.ListErr = o.firstPage(ctx, key+"/")
-		}
+	}
+	return resolveEntry(key, r)
+}
+
+// statFile is like stat, but looks for a directory only if there is no file.
+func (o origin) statFile(ctx context.Context, key string) (entry, error) {
+	var r tree.Responses
+	r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
+	if errors.Is(r.HeadErr, objstore.ErrNotExist) || errors.Is(r.HeadErr, objstore.ErrPermission) {
+		r.Below, r.ListErr = o.firstPage(ctx, key+"/")
 	}
 	return resolveEntry(key, r)
 }

@@ -94,6 +94,9 @@ type table struct {
 	// lost maps a key to the process whose changes to it were discarded. It outlasts the node.
 	lost *lru.Cache[string, uint32]
 
+	// replaced has the last state of the nodes that FS.Replace has detached, by key.
+	replaced *lru.Cache[string, state]
+
 	crowded chan struct{} // signals FS.prune
 
 	mu    sync.Mutex // never held during disk or network I/O
@@ -107,6 +110,7 @@ func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
 	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
+	t.replaced, _ = lru.New[string, state](maxReplaced)
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
 		if _, err := file.ReadAt(buf, t.end); errors.Is(err, io.EOF) {
 			break
@@ -256,6 +260,7 @@ func (t *table) add(key string, e entry) (*node, error) {
 		t.set(old, detach)
 	}
 	s.OriginTime = s.ModTime
+	t.inherit(&s)
 	return t.insert(s)
 }
 

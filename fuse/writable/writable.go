@@ -94,6 +94,7 @@ type FS struct {
 	// paths is held to use a key at the origin.
 	paths    pathLocks
 	listings listings
+	siblings siblings
 	renames  []func()     // complete the renames of the previous daemon
 	storing  atomic.Int64 // running closes, fsyncs and renames
 

@@ -151,9 +151,9 @@ func withSnapshotDefaults(opts config.Config, requested map[string]string) (conf
 // that asks for them.
 func withWritableDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
 	opts.Consistency = config.Consistency{Mode: config.ConsistencyOpen}
-	opts.Snapshot, opts.TarView, opts.BackgroundFill, opts.PrefetchShards = "", false, "off", 0
+	opts.Snapshot, opts.TarView, opts.BackgroundFill = "", false, "off"
 	implied := opts.MountAttributes()
-	for _, key := range []string{"consistency", "snapshot", "tarView", "backgroundFill", "prefetchShards"} {
+	for _, key := range []string{"consistency", "snapshot", "tarView", "backgroundFill"} {
 		if given, ok := requested[key]; ok && given != implied[key] {
 			return opts, &config.Error{
 				What: fmt.Sprintf("a writable mount does not support %s=%s", key, given), Do: "remove the option",

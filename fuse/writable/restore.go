@@ -1,0 +1,196 @@
+package writable
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// minWrittenPassthroughBytes is the size from which a file that this mount has written is taken
+	// for a checkpoint. A smaller one may be a log or a database, whose readers must see later writes.
+	minWrittenPassthroughBytes = 16 << 20
+	// maxReplaced bounds table.replaced. An entry matters between an open and its retry.
+	maxReplaced = 1024
+	// lookupsBeforeListing is the number of consecutive first lookups of files in one directory that
+	// suggest a restore.
+	lookupsBeforeListing = 3
+	// maxSiblings is the size of an S3 page.
+	maxSiblings = 1000
+	// siblingsValidity spreads the cost of a listing over many files, even large ones.
+	siblingsValidity = time.Minute
+)
+
+// A Source is a stored object with the content of a file.
+type Source struct {
+	Key    string        // of the file
+	Object objstore.Info // may have another key
+	// Detachable is set if a reader may bypass this file system and miss later changes.
+	Detachable bool
+
+	version string
+}
+
+// SourceOf returns the object from which a file can be read until it changes. It returns false if
+// there is none, for example because the file is being written.
+func (f *FS) SourceOf(ctx context.Context, id uint64) (Source, bool) {
+	n := f.nodes.get(id)
+	s := f.nodes.state(n)
+	if n == nil || s.local() || s.Failed || s.version == "" {
+		return Source{}, false
+	}
+	objects, err := f.cfg.deferred().Locate(ctx, s.info())
+	if err != nil || len(objects) == 0 {
+		return Source{}, false
+	}
+	detachable := (!s.Written || s.Size >= minWrittenPassthroughBytes) && !f.nodes.replaced.Contains(s.key)
+	return Source{Key: s.key, Object: objects[0], Detachable: detachable && !n.hasWriteHandle(), version: s.version}, true
+}
+
+func (n *node) hasWriteHandle() bool {
+	n.readerMu.Lock()
+	defer n.readerMu.Unlock()
+	for handle := range n.handles {
+		if handle&writeHandle != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// IsCurrent reports whether a result of SourceOf still has the content of its file.
+func (f *FS) IsCurrent(id uint64, source Source) bool {
+	s := f.nodes.state(f.nodes.get(id))
+	return source.version != "" && s.version == source.version && s.key == source.Key && !s.Dirty && !s.Failed
+}
+
+// Replace makes the next lookup of a file return a new node, which is not detachable until it has
+// been stored. The old node keeps its content.
+func (f *FS) Replace(id uint64) {
+	n := f.nodes.get(id)
+	if n == nil {
+		return
+	}
+	f.nodes.update(n, func(s *state) {
+		if s.Attached {
+			f.nodes.replaced.Add(s.key, *s)
+		}
+		detach(s)
+	})
+}
+
+// inherit copies the attributes that exist only in a node from the one that s replaces.
+func (t *table) inherit(s *state) {
+	old, ok := t.replaced.Peek(s.key)
+	if ok && !s.isDir() && t.cfg.sameVersion(old.version, s.version) {
+		s.Mode = old.Mode
+		s.ModTime = old.ModTime
+	}
+}
+
+// Predict returns the likely version of a file, for prefetching. It asks the origin only if query is
+// set and neither a node nor a listing has the name. The error is [objstore.ErrNotExist] if there is
+// no stored file.
+func (f *FS) Predict(ctx context.Context, key string, query bool) (objstore.Info, error) {
+	s := f.nodes.state(f.nodes.find(key))
+	info := s.info()
+	if s.ID == 0 {
+		var known bool
+		info, known = f.siblings.get(key)
+		if !known && query {
+			f.siblings.load(ctx, f.origin, key)
+			info, known = f.siblings.get(key)
+		}
+		if !known && query {
+			info, _, _ = f.cfg.Metadata.Head(ctx, f.origin.query(), key) // an error leaves no version
+		}
+	}
+	if info.ETag == "" || s.isDir() || s.local() {
+		return objstore.Info{}, fmt.Errorf("predict %q: %w", key, objstore.ErrNotExist)
+	}
+	objects, err := f.cfg.deferred().Locate(ctx, info)
+	if len(objects) == 0 {
+		return objstore.Info{}, cmp.Or(err, objstore.ErrNotExist)
+	}
+	return objects[0], nil
+}
+
+// siblings holds the first page of the directory that is being restored. It is only a hint: it lets
+// a lookup start with a HEAD alone, and names the versions to prefetch.
+type siblings struct {
+	mu       sync.Mutex
+	dir      string
+	found    int // consecutive first lookups of files in dir
+	listedAt time.Time
+	files    map[string]objstore.Info // by key
+	complete bool
+}
+
+// enter forgets the previous directory if key is in another. It requires s.mu.
+func (s *siblings) enter(key string) (dir string) {
+	dir, _ = path.Split(key)
+	if dir != s.dir {
+		s.dir = dir
+		s.found = 0
+		s.listedAt = time.Time{}
+		s.files = nil
+	}
+	return dir
+}
+
+// get returns the listed version of key, which is zero for a missing file, and whether that is known.
+func (s *siblings) get(key string) (info objstore.Info, known bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	dir, _ := path.Split(key)
+	if dir != s.dir || s.files == nil || time.Since(s.listedAt) > siblingsValidity {
+		return objstore.Info{}, false
+	}
+	info, listed := s.files[key]
+	return info, listed || s.complete
+}
+
+// noteFound records the first lookup of a file, and reports whether its directory is worth listing.
+func (s *siblings) noteFound(key string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.enter(key)
+	s.found++
+	return s.found >= lookupsBeforeListing
+}
+
+// load lists the directory of key, unless it has recently tried.
+func (s *siblings) load(ctx context.Context, o origin, key string) {
+	s.mu.Lock()
+	dir := s.enter(key)
+	if time.Since(s.listedAt) <= siblingsValidity {
+		s.mu.Unlock()
+		return
+	}
+	s.listedAt = time.Now()
+	s.files = nil
+	s.mu.Unlock()
+	page, _, err := o.Metadata.List(ctx, o.query(), objstore.ListRequest{Prefix: dir, Delimiter: "/"})
+	if err != nil {
+		return
+	}
+	files := make(map[string]objstore.Info)
+	for _, info := range page.Objects[:min(len(page.Objects), maxSiblings)] {
+		files[info.Key] = info
+	}
+	for _, prefix := range page.Prefixes { // a directory hides a file
+		delete(files, strings.TrimSuffix(prefix, "/"))
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dir == dir {
+		s.files = files
+		s.complete = page.Next == "" && len(page.Objects) <= maxSiblings
+	}
+}
