@@ -72,6 +72,29 @@ func TestDirectoryRenameSurvivesKill(t *testing.T) {
 	}
 }
 
+func TestJournaledRenameSurvivesKill(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	w := newWriteTest(t, c, peerDurability)
+	w.saveMany("6.tmp", 3)
+	reached, release := make(chan struct{}), make(chan struct{})
+	signal := sync.OnceFunc(func() { close(reached) })
+	w.failStores(func() *origin.Fault {
+		signal()
+		return &origin.Fault{Hang: release}
+	})
+	result := make(chan error, 1)
+	go func() { result <- w.shell("mv 6.tmp 6") }()
+	<-reached
+	w.ok(c.Nodes[0].Crash())
+	close(release)
+	w.ok(c.Nodes[0].Start())
+	w.ok(<-result)
+	for i := range 3 {
+		w.want(fmt.Sprint("6/", i), fmt.Sprint("content ", i))
+	}
+	w.ok(w.shell(`[ "$(echo * 6/*)" = "6 6/0 6/1 6/2" ]`))
+}
+
 func TestWritableRoundTrips(t *testing.T) {
 	const files, dir = 40, "a/b/c/d/e"
 	c := start(t, cluster.Options{Nodes: 2})

@@ -81,7 +81,9 @@ func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func
 }
 
 // read serves a request from the object of h and returns the number of bytes.
-func (f *readPath) read(ctx context.Context, h *handle, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, error) {
+func (f *readPath) read(
+	ctx context.Context, h *handle, in *gofuse.ReadIn, alloc func(int) ([]byte, error),
+) (int, error) {
 	if err := f.handles.load(h); err != nil {
 		return 0, err
 	}

@@ -90,6 +90,7 @@ func (t *table) inherit(s *state) {
 	old, ok := t.replaced.Peek(s.key)
 	if ok && !s.isDir() && t.cfg.sameVersion(old.version, s.version) {
 		s.Mode = old.Mode
+		s.Creator = old.Creator
 		s.ModTime = old.ModTime
 	}
 }
