@@ -58,6 +58,12 @@ var originMetrics = []Metric{
 		}),
 	counter("presigned_urls_total", "URLs presigned for other nodes.").
 		from(func(s *scrape) { s.emit(s.Peers.PresignedURLs.Load()) }),
+	gauge("origin_buckets_down", "Buckets that give this node no answers.").
+		from(func(s *scrape) { s.emit(int64(len(s.Origins.Health().Outages()))) }),
+	counter("origin_outages_total", "Times that a bucket was found to be down.").
+		from(func(s *scrape) { s.emit(s.Origins.Health().OutageCount()) }),
+	counter("metadata_stale_answers_total", "Lookups and listings served from expired metadata during outages.").
+		from(func(s *scrape) { s.emit(s.Origins.Health().StaleAnswers()) }),
 }
 
 var peerMetrics = []Metric{
@@ -186,9 +192,9 @@ var writeMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
 	gauge("upload_backlog_bytes", "Acknowledged data that this node holds until it is uploaded, including replicas.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
-	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, in this node's volumes.").
+	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, under the prefixes of this node.").
 		from(func(s *scrape) { s.emit(s.backlog().seconds) }),
-	gauge("upload_stuck_volumes", "Volumes whose upload keeps failing; shardwell status shows why.").
+	gauge("upload_stuck_prefixes", "Mounted prefixes whose upload keeps failing; shardwell status shows why.").
 		from(func(s *scrape) { s.emit(s.backlog().stuck) }),
 	counter("durability_fallbacks_total", "Files with peer durability that waited for the origin because no peer took a replica.").
 		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),
