@@ -96,7 +96,16 @@ func (m *Mount) Failed(ctx context.Context, key string, size int64, writer proce
 		return
 	}
 	f.Version = max(f.Time, s.failures.version(f.Id)+1)
-	if err := s.publish(ctx, m.bucket, []*noticepb.Failure{f}, nil); err != nil {
+	// A member trusts its replica for its own failures, so it must learn that one has been replaced.
+	var authors []string
+	earlier, _ := s.list(ctx, m.bucket, m.query(string(f.Key), false))
+	for _, e := range earlier {
+		if bytes.Equal(e.Id, f.Id) {
+			authors = append(authors, e.Member)
+			f.Version = max(f.Version, e.Version+1)
+		}
+	}
+	if err := s.publish(ctx, m.bucket, []*noticepb.Failure{f}, authors); err != nil {
 		s.cfg.Logger.Error("cannot record a failed store", "key", key, "error", err)
 	}
 	// Start times are rounded down, so an immediate restart could seem to precede the failure.
