@@ -284,7 +284,7 @@ func (a *attacker) plans(ctx context.Context) error {
 	})
 }
 
-// writes keeps more bytes or more files open than the staging disk holds.
+// writes keeps more bytes or more files open than the disk holds.
 func (a *attacker) writes(ctx context.Context) error {
 	dir, err := a.publish(a.prefix(), map[string]string{"writable": "true"})
 	if err != nil {

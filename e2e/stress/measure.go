@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,7 +20,7 @@ const sampleInterval = 50 * time.Millisecond
 // A Sample holds the highest use among the nodes at one time.
 type Sample struct {
 	Memory      float64 // anonymous and shared memory, as a fraction of --memory
-	Disk        float64 // allocated bytes, as a fraction of the cache size or of the space above --min-free
+	Disk        float64 // allocated bytes, as a fraction of the size in --cache-dir
 	Inodes      float64 // as a fraction of the disk's inodes; 1 means that none is left
 	Descriptors float64
 }
@@ -46,6 +48,7 @@ func Quantile(samples []Sample, q float64) Sample {
 
 // sample measures all nodes until ctx ends.
 func (r *run) sample(ctx context.Context) error {
+	worst := 1.0
 	for ctx.Err() == nil {
 		var s Sample
 		for i, n := range r.cluster.Nodes {
@@ -59,6 +62,11 @@ func (r *run) sample(ctx context.Context) error {
 		}
 		r.mu.Lock()
 		r.result.Samples = append(r.result.Samples, s)
+		if use := max(s.Memory, s.Disk); use > worst {
+			worst = use
+			excess := fmt.Sprintf("%+v during %v; named KiB on the first node: %v", s, r.current, r.disks[0].usage())
+			r.result.Excesses = append(r.result.Excesses, excess)
+		}
 		r.mu.Unlock()
 		pause(ctx, sampleInterval)
 	}
@@ -71,18 +79,7 @@ type disk struct {
 	empty unix.Statfs_t
 }
 
-type nodeDisks struct{ cache, staging disk }
-
-// mountDisks mounts the disks of a node that has not started. Closing the cage unmounts them.
-func mountDisks(cageDir, node string) (d nodeDisks, err error) {
-	d.cache, err = mountDisk(filepath.Join(cageDir, node, "cache"))
-	if err != nil {
-		return d, err
-	}
-	d.staging, err = mountDisk(filepath.Join(cageDir, node, "staging"))
-	return d, err
-}
-
+// mountDisk mounts a new disk on dir. Closing the cage unmounts it.
 func mountDisk(dir string) (disk, error) {
 	d := disk{dir: dir}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -103,19 +100,28 @@ func mountDisk(dir string) (disk, error) {
 	return d, err
 }
 
-// measure raises the disk fields of s to the use of these disks.
-func (d nodeDisks) measure(s *Sample) error {
-	stagingLimit := int64(d.staging.empty.Bavail)*d.staging.empty.Bsize - minFreeBytes
-	return errors.Join(d.cache.measure(s, cacheBytes), d.staging.measure(s, stagingLimit))
+// usage returns the KiB allocated below each top-level name, best effort.
+func (d disk) usage() map[string]int64 {
+	kib := make(map[string]int64)
+	_ = fs.WalkDir(os.DirFS(d.dir), ".", func(name string, _ fs.DirEntry, _ error) error {
+		var st unix.Stat_t
+		if unix.Lstat(filepath.Join(d.dir, name), &st) == nil {
+			top, _, _ := strings.Cut(name, "/")
+			kib[top] += st.Blocks / 2
+		}
+		return nil
+	})
+	return kib
 }
 
-func (d disk) measure(s *Sample, limitBytes int64) error {
+// measure raises the disk fields of s to the use of d.
+func (d disk) measure(s *Sample) error {
 	var now unix.Statfs_t
 	if err := unix.Statfs(d.dir, &now); err != nil {
 		return err
 	}
 	used := (int64(d.empty.Bfree) - int64(now.Bfree)) * now.Bsize
-	s.Disk = max(s.Disk, float64(used)/float64(limitBytes))
+	s.Disk = max(s.Disk, float64(used)/cacheBytes)
 	s.Inodes = max(s.Inodes, float64(now.Files-now.Ffree)/float64(now.Files))
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -26,7 +27,7 @@ const (
 	memoryBytes  = 256 << 20
 	cacheBytes   = 64 << 20
 	minFreeBytes = 32 << 20
-	diskBytes    = 192 << 20 // of the cache disk, and of the staging disk
+	diskBytes    = 192 << 20
 	diskInodes   = 4096
 )
 
@@ -48,7 +49,8 @@ type Result struct {
 	Attacks         map[string]int // how often each attack ran
 	Refusals        map[string]int // how often each attack got an error
 	LastRefusal     map[string]string
-	Logs            string // the last lines of each process
+	Excesses        []string // each new peak above a limit, with the attacks in progress
+	Logs            string   // the last lines of each process
 }
 
 // A run is the state that all tenants share.
@@ -56,10 +58,11 @@ type run struct {
 	cluster *cluster.Cluster
 	driver  *csi.Driver // of the first node
 	store   *s3server.Store
-	disks   []nodeDisks
+	disks   []disk
 
-	mu     sync.Mutex
-	result Result
+	mu      sync.Mutex
+	result  Result
+	current [hostileTenants]string // the latest attack of each tenant
 }
 
 // Run attacks a new cluster for the given duration, and at least until every attack has run once.
@@ -104,12 +107,12 @@ func (r *run) start(dir string) (err error) {
 		return err
 	}
 	for i := range nodes {
-		disks, err := mountDisks(r.cluster.Cage.Dir, fmt.Sprint("n", i+1))
+		d, err := mountDisk(filepath.Join(r.cluster.Cage.Dir, fmt.Sprint("n", i+1), "cache")) // the next node's
 		if err != nil {
 			return err
 		}
-		r.disks = append(r.disks, disks)
-		if _, err := r.cluster.AddNode("--staging-dir", disks.staging.dir); err != nil {
+		r.disks = append(r.disks, d)
+		if _, err := r.cluster.AddNode(); err != nil {
 			return err
 		}
 	}
@@ -160,6 +163,9 @@ func (r *run) attack(index int, seed uint64, end time.Time) (err error) {
 		if i < len(first) {
 			next = attacks[first[i]]
 		}
+		r.mu.Lock()
+		r.current[index] = next.name
+		r.mu.Unlock()
 		ctx, cancel := context.WithTimeout(context.Background(), attackTime)
 		refusal := next.run(h, ctx)
 		cancel()

@@ -5,6 +5,7 @@ package stress_test
 import (
 	"flag"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func TestLimitsHold(t *testing.T) {
 	peak := result.Peak()
 	t.Logf("peak %+v; %d operations of the ordinary tenant", peak, result.BystanderOps)
 	if peak.Memory > 1 || peak.Disk > 1 || peak.Inodes >= 1 {
-		t.Errorf("a node exceeded a limit: peak use is %+v", peak)
+		t.Errorf("a node exceeded a limit: peak use is %+v\n%s", peak, strings.Join(result.Excesses, "\n"))
 	}
 	if errs := result.BystanderErrors; len(errs) > 0 {
 		t.Errorf("the ordinary tenant got %d errors, first %q", len(errs), errs[:min(len(errs), 10)])
