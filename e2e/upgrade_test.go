@@ -17,7 +17,8 @@ func TestRollingUpgrade(t *testing.T) {
 	if earlier == "" {
 		t.Fatal("E2E_EARLIER_BIN is not set; run make e2e-upgrade")
 	}
-	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlier})
+	c := start(t, cluster.Options{Nodes: 3, Keeper: true, Binary: earlier,
+		Env: []string{"SHARDWELL_NODE_SETTINGS=true"}}) // the earlier version may not report its settings
 	const steps = 3
 	var checks []func()
 	for step := range steps {

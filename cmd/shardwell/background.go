@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -16,35 +15,51 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 )
 
+// startPollInterval is how often a command checks on a node that another command is starting.
+const startPollInterval = 100 * time.Millisecond
+
+// A background node writes one of these to its parent, or nothing after any other failure.
 const (
-	// envBackground marks the child process of "mount --background", whose descriptor 3 is a pipe
-	// to the parent.
-	envBackground = "_SHARDWELL_BACKGROUND"
-	// startPollInterval is how often a command checks on a node that another command is starting.
-	startPollInterval = 100 * time.Millisecond
+	outcomeMounted byte = iota + 1
+	outcomeNotYet       // see mounter.mayWorkLater
 )
 
-// inheritReadyPipe returns the pipe to the parent in a background process, and nil otherwise.
-func inheritReadyPipe() *os.File {
-	if os.Getenv(envBackground) == "" {
-		return nil
+// errNotYet is the failure of a background node that has printed its error and reported outcomeNotYet.
+var errNotYet = fmt.Errorf("%w", reportedError(exitFailed))
+
+// runRole runs this process as the background process that envRole names.
+func (m *mounter) runRole(ctx context.Context, role string) error {
+	if err := m.detach(); err != nil {
+		return err
 	}
-	unix.CloseOnExec(3)
-	return os.NewFile(3, "ready pipe")
+	if role == roleRenewer {
+		return m.runRenewer(ctx)
+	}
+	const readyFD = 3
+	unix.CloseOnExec(readyFD)
+	ready := os.NewFile(readyFD, "ready pipe")
+	err := m.inForeground(ctx, ready)
+	if m.mayWorkLater(err) {
+		_, _ = ready.Write([]byte{outcomeNotYet}) // fails if the parent has gone
+	}
+	return err
 }
 
-// inBackground mounts through the running node, or else runs "shardwell args..." as a daemon.
+// inBackground mounts through the running node, or else starts one as a daemon.
 //
 // The daemon inherits a lock on its log file and holds it until it exits. Concurrent commands
 // therefore start only one node, and wait for a stopping node to release its cache directory.
-func (m *mounter) inBackground(ctx context.Context, args []string) error {
+func (m *mounter) inBackground(ctx context.Context) error {
 	for {
 		if err := m.throughNode(ctx); !errors.Is(err, control.ErrNoNode) {
 			return err
 		}
+		if err := checkNotService(m.cfg.ControlSocket); err != nil {
+			return err
+		}
 		log, err := lockLog(m.cfg.ControlSocket + ".log")
 		if err == nil {
-			return errors.Join(m.spawn(ctx, args, log), log.Close())
+			return errors.Join(m.spawn(ctx, log), log.Close())
 		}
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return fmt.Errorf("create log file: %w: set --control-socket to a writable location", err)
@@ -76,8 +91,8 @@ func lockLog(path string) (*os.File, error) {
 }
 
 // spawn starts the daemon, waits until it has mounted or exited, and prints its output so far.
-func (m *mounter) spawn(ctx context.Context, args []string, log *os.File) error {
-	executable, err := os.Executable()
+func (m *mounter) spawn(ctx context.Context, log *os.File) error {
+	child, err := m.backgroundCommand(roleNode, log)
 	if err != nil {
 		return err
 	}
@@ -86,22 +101,25 @@ func (m *mounter) spawn(ctx context.Context, args []string, log *os.File) error 
 		return err
 	}
 	defer ready.Close()
-	child := &exec.Cmd{
-		Path: executable, Args: append([]string{"shardwell"}, args...), Env: append(os.Environ(), envBackground+"=1"),
-		Stderr: log, ExtraFiles: []*os.File{childEnd}, SysProcAttr: &syscall.SysProcAttr{Setsid: true},
-	}
+	child.ExtraFiles = []*os.File{childEnd}
 	if err := errors.Join(child.Start(), childEnd.Close()); err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { _ = child.Process.Signal(syscall.SIGTERM) })()
-	n, _ := ready.Read(make([]byte, 1))
-	_, _ = io.Copy(m.s.err, io.NewSectionReader(log, 0, 1<<20))
-	if n == 1 && ctx.Err() == nil {
+	var outcome [1]byte
+	_, _ = ready.Read(outcome[:]) // stays zero if the child exits first
+	printLog := func() { _, _ = io.Copy(m.s.err, io.NewSectionReader(log, 0, 1<<20)) }
+	if outcome[0] == outcomeMounted && ctx.Err() == nil {
+		printLog()
 		fmt.Fprintf(m.s.err, "serving in the background (pid %d, log %s)\n", child.Process.Pid, log.Name())
 		return nil
 	}
 	err = child.Wait()
-	if code := child.ProcessState.ExitCode(); code > 0 {
+	printLog()
+	switch code := child.ProcessState.ExitCode(); {
+	case outcome[0] == outcomeNotYet:
+		return errNotYet
+	case code > 0:
 		return reportedError(code)
 	}
 	return fmt.Errorf("background node stopped: %w", errors.Join(err, ctx.Err()))

@@ -16,13 +16,14 @@ func newConfig(s streams) *cobra.Command {
 		Use:   "config",
 		Short: "Print the effective configuration",
 		Long: `Print every option with its value and source, as YAML that --config accepts. Flags override
-environment variables, which override the configuration file. Passwords in URLs are masked.`,
+environment variables, which override the configuration file, and last come the AWS variables and
+profiles. Passwords in URLs are masked.`,
 		Args: exactArgs(),
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeRequest)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}

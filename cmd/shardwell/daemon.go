@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
@@ -18,15 +19,17 @@ import (
 
 // A daemon is an in-process node and its control server.
 type daemon struct {
-	cfg     config.Config
-	node    *node.Node
-	server  *control.Server
-	stopped chan struct{} // closed after both have stopped
-	err     error         // valid once stopped is closed
+	cfg      config.Config
+	settings auth.Settings // at start-up
+	node     *node.Node
+	server   *control.Server
+	stopped  chan struct{} // closed after both have stopped
+	err      error         // valid once stopped is closed
 }
 
 // startDaemon runs a node until ctx is done. It takes ownership of keeper, which may be nil.
-func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *mount.Keeper, log *slog.Logger) (*daemon, error) {
+func startDaemon(ctx context.Context, s streams, cfg config.Config, settings auth.Settings,
+	keeper *mount.Keeper, log *slog.Logger) (*daemon, error) {
 	socket, err := control.Listen(cfg.ControlSocket)
 	if err != nil {
 		keeper.Close()
@@ -39,7 +42,11 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *moun
 		return nil, err
 	}
 	debug.SetMemoryLimit(n.HeapLimit())
-	d := &daemon{cfg: cfg, node: n, server: control.NewServer(n, node.Version, log), stopped: make(chan struct{})}
+	d := &daemon{
+		cfg: cfg, settings: settings, node: n,
+		server: control.NewServer(n, node.Version, log), stopped: make(chan struct{}),
+	}
+	d.server.Settings = d.currentSettings
 	remove := s.hooks.add(n.Detach)
 	go func() {
 		defer close(d.stopped)
@@ -49,6 +56,23 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, keeper *moun
 	}()
 	return d, nil
 }
+
+// describe returns the settings of a node in this process. If its profile is unreadable, its identity
+// matches that of no command.
+func describe(cfg config.Config) auth.Settings {
+	settings, _ := auth.Describe(cfg)
+	return settings
+}
+
+// currentSettings identifies the credentials again, because the node follows changes to their files.
+func (d *daemon) currentSettings() auth.Settings {
+	settings := d.settings
+	settings.Identity = describe(d.cfg).Identity
+	return settings
+}
+
+// Settings implements describedNode.
+func (d *daemon) Settings(context.Context) (auth.Settings, error) { return d.currentSettings(), nil }
 
 // run runs the node and the server until either stops.
 func (d *daemon) run(ctx context.Context, socket net.Listener) error {

@@ -28,7 +28,7 @@ func TestTemporaryNodeWaitsForClients(t *testing.T) {
 	defer stop()
 	stderr, stderrWriter := io.Pipe()
 	s := streams{err: stderrWriter}
-	d, err := startDaemon(ctx, s, cfg, nil, slog.New(slog.DiscardHandler))
+	d, err := startDaemon(ctx, s, cfg, describe(cfg), nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
 )
@@ -26,19 +28,24 @@ func newDoctor(s streams) *cobra.Command {
 a remedy for each problem. With a URI, also check that it can be listed and read. The exit code is 1
 if any check fails; warnings do not affect it.
 
-If a node is running, it performs the checks with its own configuration and identity. Otherwise, or
-with --config or a node flag such as --cache-dir, the command checks that configuration instead.`,
+If a node is running, it performs the checks, with the endpoint and credentials that a mount from this
+shell would use. If the service in /etc/shardwell/node.yaml is down, that is a failure, and the command
+checks the service's configuration. Otherwise, or with --config or a node flag such as --cache-dir, it
+checks the given configuration.`,
 		Example: `  shardwell doctor s3://datasets/imagenet --bench
   shardwell doctor --config /etc/shardwell/node.yaml`,
 		ValidArgsFunction: completeURI,
 	}
 	var req control.DoctorRequest
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
 	cmd.Flags().BoolVar(&req.Bench, "bench", false, "measure origin, peer and disk throughput for a few seconds each")
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			if err := exactArgs("URI")(cmd, args); err != nil {
+				return err
+			}
+			if _, err := config.ParseURI(args[0]); err != nil {
 				return err
 			}
 			req.URI = args[0]
@@ -66,16 +73,72 @@ func diagnose(ctx context.Context, opts *options, req control.DoctorRequest) (co
 	if err != nil {
 		return control.Diagnosis{}, err
 	}
-	if opts.file == "" && rejectNodeFlags(cfg) == nil {
-		client, err := control.Dial(ctx, cfg.ControlSocket)
-		if err == nil {
-			defer client.Close()
-			req.Options = cfg.Attributes()
-			return client.Doctor(ctx, req)
+	if opts.file != "" || hasNodeFlags(cfg) {
+		return preflight(ctx, opts, req)
+	}
+	client, err := control.Dial(ctx, cfg.ControlSocket)
+	switch {
+	case err == nil:
+		defer client.Close()
+		return diagnoseNode(ctx, client, opts, req)
+	case !errors.Is(err, control.ErrNoNode):
+		return control.Diagnosis{}, err
+	case checkNotService(cfg.ControlSocket) != nil:
+		return diagnoseStoppedService(ctx, opts, req)
+	}
+	return preflight(ctx, opts, req)
+}
+
+// diagnoseNode has the running node perform the checks. If it cannot act with this command's
+// settings, that is a finding, and the node checks only itself.
+func diagnoseNode(ctx context.Context, client *control.Client, opts *options, req control.DoctorRequest) (
+	control.Diagnosis, error) {
+	var request auth.Request
+	cfg, problem := opts.resolve()
+	if problem == nil {
+		request, problem = newRequest(ctx, client, cfg, cmp.Or(req.URI, originExamples["s3"]))
+	}
+	if problem == nil {
+		req.Options = request.Options
+		req.Credentials, problem = request.Credentials(ctx)
+	}
+	if problem == nil {
+		return client.Doctor(ctx, req)
+	}
+	finding := control.Finding{Check: "settings", Result: control.Fail, Detail: problem.Error(),
+		Remedy: "correct this shell's settings, or add --node-settings to check the node's"}
+	if req.URI == "" {
+		finding.Result = control.Warn // the shell may never read from S3
+	}
+	d, err := client.Doctor(ctx, control.DoctorRequest{Bench: req.Bench})
+	d.Findings = append(d.Findings, finding)
+	return d, err
+}
+
+// diagnoseStoppedService checks the configuration of a service that should be running.
+func diagnoseStoppedService(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+	service := *opts
+	service.file = serviceConfigFile
+	var d control.Diagnosis
+	_, err := service.load()
+	if err != nil {
+		d = doctor.CannotStart("config", err, "correct the file")
+	} else {
+		d, err = preflight(ctx, &service, req)
+		if err != nil {
+			return d, err
 		}
-		if !errors.Is(err, control.ErrNoNode) {
-			return control.Diagnosis{}, err
-		}
+	}
+	d.Findings = append(d.Findings, control.Finding{Check: "service", Result: control.Fail, Detail: errServiceDown.Error(),
+		Remedy: "run `systemctl start shardwell`; `journalctl -u shardwell` shows why it stopped"})
+	return d, nil
+}
+
+// preflight checks a configuration without a node.
+func preflight(ctx context.Context, opts *options, req control.DoctorRequest) (control.Diagnosis, error) {
+	cfg, err := opts.resolve()
+	if err != nil {
+		return doctor.CannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
 	}
 	if len(cfg.CacheDirs) == 0 { // check where a temporary node would cache
 		dir := cacheHome()

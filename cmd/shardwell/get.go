@@ -42,9 +42,9 @@ the command runs a temporary one.`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient, config.ScopeRequest)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -63,28 +63,26 @@ type source interface {
 }
 
 func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string) error {
-	client, err := control.Dial(ctx, cfg.ControlSocket)
-	switch {
-	case err == nil:
-		defer client.Close()
-		if err := rejectNodeFlags(cfg); err != nil {
-			return err
-		}
-		options, err := requestOptions(cfg, uri)
+	copyFrom := func(node describedNode, from source) error {
+		request, err := newRequest(ctx, node, cfg, uri)
 		if err != nil {
 			return err
 		}
-		return (&getter{from: &reconnectingSource{source: client, s: s}, s: s, options: options}).all(ctx, uri, dir)
-	case !errors.Is(err, control.ErrNoNode):
-		return err
+		g := &getter{from: authenticatedSource{from, request}, s: s, options: request.Options}
+		return g.all(ctx, uri, dir)
 	}
-	ctx, stop := context.WithCancel(ctx)
+	nodeCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	d, err := startTemporaryNode(ctx, s, cfg, uri)
+	client, d, err := dialOrStart(nodeCtx, s, cfg, uri)
 	if err != nil {
 		return err
 	}
-	if err = (&getter{from: d.node, s: s, options: map[string]string{"snapshot": cfg.Snapshot}}).all(ctx, uri, dir); ctx.Err() == nil {
+	if client != nil {
+		defer client.Close()
+		return copyFrom(client, &reconnectingSource{source: client, s: s})
+	}
+	err = copyFrom(d, d.node)
+	if ctx.Err() == nil {
 		d.awaitOthers(s)
 	}
 	stop()

@@ -29,10 +29,10 @@ local node's metadata cache, or the origin if no node is running.`,
 		Args:              exactArgs("URI"),
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeOrigin, config.ScopeClient)
+	opts := configured(cmd, config.ScopeOrigin, config.ScopeClient, config.ScopeRequest)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -45,11 +45,7 @@ local node's metadata cache, or the origin if no node is running.`,
 }
 
 func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJSON bool) error {
-	options, err := requestOptions(cfg, uri)
-	if err != nil {
-		return err
-	}
-	list, closeList, err := lister(ctx, cfg)
+	list, closeList, err := lister(ctx, cfg, uri)
 	if err != nil {
 		return err
 	}
@@ -60,7 +56,7 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 		print = jsonEntries()
 	}
 	count := 0
-	err = list(ctx, control.ListRequest{URI: uri, Options: options, Members: true}, func(e control.Entry) error {
+	err = list(ctx, control.ListRequest{URI: uri, Members: true}, func(e control.Entry) error {
 		if e.SkipReason != "" && !asJSON {
 			_, err := fmt.Fprintf(s.err, "shardwell ls: skipped: %s: %s\n", e.Name, e.SkipReason)
 			return err
@@ -80,13 +76,25 @@ func runLs(ctx context.Context, s streams, cfg config.Resolved, uri string, asJS
 type listFunc func(context.Context, control.ListRequest, func(control.Entry) error) error
 
 // lister returns a function that lists through the running node, or directly if there is none.
-func lister(ctx context.Context, cfg config.Resolved) (listFunc, func(), error) {
+func lister(ctx context.Context, cfg config.Resolved, uri string) (listFunc, func(), error) {
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
-		return client.List, func() { _ = client.Close() }, nil
+		return func(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
+			request, err := newRequest(ctx, client, cfg, uri)
+			if err != nil {
+				return err
+			}
+			req.Options = request.Options
+			return authenticatedSource{client, request}.List(ctx, req, yield)
+		}, func() { _ = client.Close() }, nil
 	}
 	if !errors.Is(err, control.ErrNoNode) {
 		return nil, nil, err
+	}
+	if cfg.Endpoint == "" && strings.HasPrefix(uri, "s3://") { // the service's endpoint would have applied
+		if err := checkNotService(cfg.ControlSocket); err != nil {
+			return nil, nil, err
+		}
 	}
 	return func(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
 		return objects.ListOrigin(ctx, cfg.Config, req, yield)

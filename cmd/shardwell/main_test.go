@@ -2,11 +2,15 @@ package main
 
 import (
 	"context"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -21,13 +25,14 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"shardwell": main})
+	testscript.Main(m, map[string]func(){"shardwell": main, "mount.shardwell": main})
 }
 
 // TestScripts runs testdata/*.txtar, which may use these commands in addition to
 // those of testscript:
 //
-//	origin PREFIX=FILE...   an S3 server with the bucket "data"; sets $ENDPOINT
+//	origin PREFIX=FILE...   an S3 server with the bucket "data"; sets $ENDPOINT and $TLS_ENDPOINT
+//	eventually PROGRAM...   runs a program until it succeeds
 //	keeper SOCKET           a keeper
 //	free-port NAME          sets $NAME to a free address on loopback
 //	ready SOCKET            waits until a node is listening
@@ -35,19 +40,22 @@ func TestMain(m *testing.M) {
 //	code N PROGRAM ARGS...  runs a program and checks its exit code
 //
 // The condition [mounts] holds if FUSE mounts are possible.
-func TestScripts(t *testing.T) {
+func TestScripts(t *testing.T) { runScripts(t, "testdata") }
+
+func runScripts(t *testing.T, dir string) {
 	testscript.Run(t, testscript.Params{
-		Dir:                 "testdata",
+		Dir:                 dir,
 		RequireExplicitExec: true,
 		Setup:               setupScript,
 		Condition:           condition,
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"origin":    cmdOrigin,
-			"keeper":    cmdKeeper,
-			"free-port": cmdFreePort,
-			"ready":     cmdReady,
-			"mounted":   cmdMounted,
-			"code":      cmdCode,
+			"origin":     cmdOrigin,
+			"keeper":     cmdKeeper,
+			"free-port":  cmdFreePort,
+			"ready":      cmdReady,
+			"mounted":    cmdMounted,
+			"code":       cmdCode,
+			"eventually": cmdEventually,
 		},
 	})
 }
@@ -101,11 +109,44 @@ func cmdCode(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
+func cmdEventually(ts *testscript.TestScript, neg bool, args []string) {
+	await(ts, func() error { return ts.Exec(args[0], args[1:]...) })
+}
+
+// requireHeader refuses the requests whose host and headers do not match the regular expression in
+// file. It also accepts virtual-hosted requests for the bucket "data".
+func requireHeader(file string, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		pattern, _ := os.ReadFile(file) // without the file, all requests match
+		if ok, _ := regexp.MatchString(strings.TrimSpace(string(pattern)), fmt.Sprint(r.Host, r.Header)); !ok {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprint(w, "<Error><Code>AccessDenied</Code></Error>")
+			return
+		}
+		if strings.HasPrefix(r.Host, "data.") {
+			r.URL.Path = "/data" + r.URL.Path
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// cmdOrigin listens on $ORIGIN_ADDR if that is set, and applies requireHeader with the file that
+// $ORIGIN_REQUIRES names. It writes the certificate of $TLS_ENDPOINT to $RUN/ca.pem.
 func cmdOrigin(ts *testscript.TestScript, neg bool, args []string) {
 	dir, err := os.MkdirTemp(ts.MkAbs("."), "origin-files")
 	ts.Check(err)
-	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}})
+	var handler http.Handler
+	s, err := s3server.New(s3server.Config{Dir: dir, Buckets: []string{"data"}, Addr: ts.Getenv("ORIGIN_ADDR"),
+		Wrap: func(next http.Handler) http.Handler {
+			handler = requireHeader(ts.MkAbs(ts.Getenv("ORIGIN_REQUIRES")), next)
+			return handler
+		}})
 	ts.Check(err)
+	secure := httptest.NewTLSServer(handler)
+	ts.Defer(secure.Close)
+	ts.Setenv("TLS_ENDPOINT", secure.URL)
+	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: secure.Certificate().Raw})
+	ts.Check(os.WriteFile(filepath.Join(ts.Getenv("RUN"), "ca.pem"), certificate, 0o600))
 	for _, a := range args {
 		key, file, _ := strings.Cut(a, "=")
 		_, err := s.Put("data", key, ts.MkAbs(file))

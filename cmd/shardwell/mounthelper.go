@@ -5,19 +5,33 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // Exit codes of mount(8).
 const (
 	mountExitUsage  = 1
 	mountExitFailed = 32
+)
+
+const (
+	// defaultRetry is how long an fstab entry waits for the network or the service. With a last
+	// attempt, it stays within the 90 s that systemd allows a mount unit.
+	defaultRetry  = 75 * time.Second
+	retryInterval = 2 * time.Second
 )
 
 // genericMountOptions are the mount(8) options that need no action. mount(8) or systemd interprets
@@ -44,11 +58,15 @@ func runMountHelper(ctx context.Context, args []string, s streams) int {
 	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usagef("%v", err) })
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		options := strings.Split(strings.Join(*list, ","), ",")
+		retry, options, err := cutRetryOption(options)
+		if err != nil {
+			return err
+		}
 		opts, flags, err := parseMountOptions(options, *sloppy)
 		if err != nil {
 			return err
 		}
-		m, err := newMounter(s, opts, args[0], args[1])
+		m, err := newMounter(s, opts, args[0], args[1], append([]string{"mount", args[0], args[1]}, flags...))
 		switch {
 		case err != nil:
 			return err
@@ -57,7 +75,7 @@ func runMountHelper(ctx context.Context, args []string, s streams) int {
 		case *fake:
 			return nil
 		}
-		return m.fromFstab(ctx, flags)
+		return m.retryFromFstab(ctx, retry)
 	}
 	switch execute(ctx, cmd, args, s) {
 	case exitOK:
@@ -66,6 +84,22 @@ func runMountHelper(ctx context.Context, args []string, s streams) int {
 		return mountExitUsage
 	}
 	return mountExitFailed
+}
+
+// cutRetryOption returns the duration in the option retry, and the other options.
+func cutRetryOption(options []string) (retry time.Duration, others []string, err error) {
+	limit := config.Duration(defaultRetry)
+	for _, option := range options {
+		value, ok := strings.CutPrefix(option, "retry=")
+		if !ok {
+			others = append(others, option)
+			continue
+		}
+		if err := limit.UnmarshalText([]byte(value)); err != nil {
+			return 0, nil, usagef("mount option \"retry\" %v", err)
+		}
+	}
+	return time.Duration(limit), others, nil
 }
 
 // parseMountOptions parses fstab options and also returns them as flags of "shardwell mount".
@@ -96,28 +130,65 @@ func parseMountOptions(list []string, sloppy bool) (opts *options, flags []strin
 	return opts, flags, nil
 }
 
-// fromFstab mounts through the running node if possible, and otherwise starts a node for this
-// mount alone. That node has its own socket and cache directory, so that it does not block a
-// service that starts later, and entries do not depend on the order in which they are mounted.
-func (m *mounter) fromFstab(ctx context.Context, flags []string) error {
-	explicitSocket := m.cfg.Source("control-socket").Kind != "default"
-	if rejectNodeFlags(m.cfg) == nil {
-		if err := m.throughNode(ctx); explicitSocket || !errors.Is(err, control.ErrNoNode) {
+// retryFromFstab repeats fromFstab for up to limit while the machine may still be booting.
+func (m *mounter) retryFromFstab(ctx context.Context, limit time.Duration) error {
+	deadline := time.Now().Add(limit)
+	for attempts := 0; ; attempts++ {
+		err := m.fromFstab(ctx)
+		if !m.mayWorkLater(err) || time.Now().After(deadline) {
+			return err
+		}
+		if attempts == 0 {
+			fmt.Fprintf(m.s.err, "waiting up to %v for the network or the service\n", limit)
+		}
+		if err := backoff.Sleep(ctx, retryInterval); err != nil {
 			return err
 		}
 	}
+}
+
+// mayWorkLater reports whether err is what a mount meets before the network or the service is up.
+func (m *mounter) mayWorkLater(err error) bool {
+	err = control.Classify(err)
+	if errors.Is(err, objstore.ErrCredentials) {
+		// Without a network, instance metadata seems not to exist.
+		identity, err := s3.Identify(auth.S3Config(m.cfg.Config).Credentials)
+		return err == nil && identity.Kind == s3.IdentityMachine && os.Getenv("AWS_EC2_METADATA_DISABLED") != "true"
+	}
+	transient := []error{errNotYet, errServiceDown, control.ErrUnreachable, objstore.ErrUnavailable, objstore.ErrThrottled}
+	return slices.ContainsFunc(transient, func(class error) bool { return errors.Is(err, class) })
+}
+
+// fromFstab mounts through the running node or the configured service, and otherwise starts a node
+// for this mount alone. That node has its own socket and cache directory, so that it does not block
+// a service that starts later, and entries do not depend on the order in which they are mounted.
+func (m *mounter) fromFstab(ctx context.Context) error {
+	explicitSocket := m.cfg.Source("control-socket").Kind != "default"
+	if !hasNodeFlags(m.cfg) {
+		err := m.throughNode(ctx)
+		if !errors.Is(err, control.ErrNoNode) {
+			return err
+		}
+		if err := checkNotService(m.cfg.ControlSocket); err != nil {
+			return err
+		}
+		if explicitSocket {
+			return err
+		}
+	}
+	own := *m
+	own.args = slices.Clone(m.args)
 	name := fmt.Sprintf("%.6x", sha256.Sum256([]byte(m.dir)))
 	if !explicitSocket {
-		m.dedicated = true
-		m.cfg.ControlSocket = filepath.Join(filepath.Dir(m.cfg.ControlSocket), "mount-"+name+".sock")
-		flags = append(flags, "--control-socket="+m.cfg.ControlSocket)
+		own.cfg.ControlSocket = filepath.Join(filepath.Dir(m.cfg.ControlSocket), "mount-"+name+".sock")
+		own.args = append(own.args, "--control-socket="+own.cfg.ControlSocket)
 	}
 	if len(m.cfg.CacheDirs) == 0 {
 		dir, err := defaultCacheDir("shardwell-" + name)
 		if err != nil {
 			return err
 		}
-		flags = append(flags, "--cache-dir="+dir.String())
+		own.args = append(own.args, "--cache-dir="+dir.String())
 	}
-	return m.inBackground(ctx, append([]string{"mount", m.uri, m.dir}, flags...))
+	return own.inBackground(ctx)
 }

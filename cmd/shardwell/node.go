@@ -28,7 +28,7 @@ survives restarts, and a stopped node keeps its share of the ring for --restart-
 	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait), "`MODE` for taking over another process's mounts: wait, now or check")
 	_ = cmd.RegisterFlagCompletionFunc("take-over", cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -64,7 +64,7 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 		fmt.Fprintln(s.err, "this version can resume the keeper's mounts")
 		return nil
 	}
-	d, err := startDaemon(ctx, s, cfg.Config, keeper, log)
+	d, err := startDaemon(ctx, s, cfg.Config, describe(cfg.Config), keeper, log)
 	if err != nil {
 		return err
 	}

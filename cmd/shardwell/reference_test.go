@@ -102,7 +102,8 @@ SIZE and RATE are Kubernetes quantities, such as '512Mi' or '5G'; a RATE is in b
 A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
 `, "'", "`"))
 	flags, perMount := new(pflag.FlagSet), new(pflag.FlagSet)
-	config.Bind(flags, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeCSI)
+	config.Bind(flags, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeCSI,
+		config.ScopeRequest)
 	config.Bind(perMount, config.ScopeOrigin, config.ScopeMount)
 	section := ""
 	for _, s := range (config.Resolved{}).Settings() {

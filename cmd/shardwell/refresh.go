@@ -21,7 +21,7 @@ Cached data of unchanged objects is kept.`,
 	}
 	opts := configured(cmd, config.ScopeClient)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -33,7 +33,7 @@ Cached data of unchanged objects is kept.`,
 			return err
 		}
 		defer client.Close()
-		result, err := client.Refresh(cmd.Context(), args[0])
+		result, err := client.Refresh(cmd.Context(), args[0], cfg.Endpoint)
 		if err != nil {
 			return err
 		}

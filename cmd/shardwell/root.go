@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
 )
@@ -142,14 +143,25 @@ func configured(cmd *cobra.Command, scopes ...config.Scope) *options {
 	return o
 }
 
-// load merges the flags, the environment and the configuration file.
+// load merges the flags, the environment and the configuration file. It suffices for commands that
+// read no origin.
 func (o *options) load() (config.Resolved, error) {
 	cfg, err := config.Load(config.Inputs{Flags: o.flags, Environ: os.Environ(), File: o.file})
 	if err == nil && cfg.Source("control-socket").Kind == "default" {
 		cfg.ControlSocket, err = defaultSocket()
 	}
-	if err == nil {
-		cfg.Snapshot, err = absSnapshot(cfg.Snapshot)
-	}
 	return cfg, err
+}
+
+// resolve is like load, but also applies the AWS variables and profiles and makes paths absolute.
+// Nothing completes the result later.
+func (o *options) resolve() (config.Resolved, error) {
+	cfg, err := o.load()
+	if err != nil {
+		return cfg, err
+	}
+	if err := makePathVariablesAbsolute(); err != nil {
+		return cfg, err
+	}
+	return auth.Resolve(cfg)
 }

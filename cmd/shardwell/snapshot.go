@@ -61,7 +61,7 @@ func (c *snapshotCommand) subcommand(use, short string, run func(context.Context
 	cmd := &cobra.Command{Use: use, Short: short, Args: exactArgs(strings.Fields(use)[1:]...)}
 	opts := configured(cmd, config.ScopeOrigin)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}

@@ -11,22 +11,45 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // defaultCachePercent is the share of a file system that a temporary node uses by default.
 const defaultCachePercent = 20
+
+// dialOrStart returns either a client of the running node or a new temporary node. Of several
+// commands that find no node at the same time, one starts it and the others connect.
+func dialOrStart(ctx context.Context, s streams, cfg config.Resolved, uri string) (*control.Client, *daemon, error) {
+	for {
+		client, err := control.Dial(ctx, cfg.ControlSocket)
+		if !errors.Is(err, control.ErrNoNode) {
+			return client, nil, err
+		}
+		d, err := startTemporaryNode(ctx, s, cfg, uri)
+		if !errors.Is(err, control.ErrInUse) {
+			return nil, d, err
+		}
+		if err := backoff.Sleep(ctx, startPollInterval); err != nil {
+			return nil, nil, err
+		}
+	}
+}
 
 // startTemporaryNode starts a node for a command that reads uri and found no node running.
 func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri string) (*daemon, error) {
 	if r.Source("keeper-socket").Kind == "flag" {
 		return nil, usagef("--keeper-socket requires `shardwell node`")
 	}
+	if err := checkNotService(r.ControlSocket); err != nil {
+		return nil, err
+	}
+	settings := describe(r.Config)
+	settings.Temporary = true
 	isSet := func(name string) bool { return r.Source(name).Kind != "default" }
-	cfg, defaults := r.Config, config.Default()
-	// Later mounts on this node must not inherit the first mount's access rights.
-	cfg.UID, cfg.GID, cfg.AllowOther = defaults.UID, defaults.GID, defaults.AllowOther
-	cfg.FileMode, cfg.DirMode = defaults.FileMode, defaults.DirMode
+	cfg := r.WithoutMountOptions()  // they travel with the request, so that later ones do not inherit them
+	cfg.VerifyReads = r.VerifyReads // also configures the disks
 	if len(cfg.CacheDirs) == 0 {
 		dir, err := defaultCacheDir("shardwell")
 		if err != nil {
@@ -47,7 +70,7 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	if !slices.ContainsFunc([]string{"join", "bind", "peer-bind", "secret-file", "insecure"}, isSet) {
 		cfg.Bind, cfg.PeerBind = "127.0.0.1:0", "127.0.0.1:0" // other users may run nodes too
 	}
-	return startDaemon(ctx, s, cfg, nil, cfg.Logger(s.err))
+	return startDaemon(ctx, s, cfg, settings, nil, cfg.Logger(s.err))
 }
 
 // cacheHome returns the parent of this user's default cache directories.
@@ -75,7 +98,7 @@ func defaultCacheDir(name string) (config.CacheDir, error) {
 // defaultSocket returns the system-wide control socket if this user can use or create it, and a
 // per-user socket otherwise.
 func defaultSocket() (string, error) {
-	system := config.Default().ControlSocket
+	system, _ := serviceSocket()
 	uid := os.Geteuid()
 	if uid == 0 || unix.Access(system, unix.W_OK) == nil || unix.Access(filepath.Dir(system), unix.W_OK) == nil {
 		return system, nil
@@ -89,7 +112,7 @@ func defaultSocket() (string, error) {
 	if err := mkdirPrivate(dir); err != nil {
 		return "", fmt.Errorf("%w: set --control-socket", err)
 	}
-	return filepath.Join(dir, filepath.Base(system)), nil
+	return filepath.Join(dir, filepath.Base(config.Default().ControlSocket)), nil
 }
 
 // mkdirPrivate ensures that dir is a directory that only this user can access. Another user who

@@ -44,6 +44,7 @@ type warmOptions struct {
 	names                                  []byte
 	unpin                                  bool
 	options                                map[string]string // from the environment or a configuration file
+	origins                                []string          // the keys of originExamples that the URIs use
 }
 
 func newWarm(s streams) *cobra.Command {
@@ -61,11 +62,11 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
   shardwell warm -f shards.txt --check`,
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeClient)
+	opts := configured(cmd, config.ScopeClient, config.ScopeRequest)
 	o := &warmOptions{}
 	o.bind(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -75,19 +76,14 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
 			return err
 		}
-		uris := slices.Clone(args)
-		if len(o.lists) > 0 {
-			uris = append(uris, "s3://") // a list may name S3 objects
-		}
-		o.options, err = requestOptions(cfg, uris...)
-		if err != nil {
-			return err
-		}
 		client, err := control.Dial(cmd.Context(), cfg.ControlSocket)
 		if err != nil {
 			return err
 		}
 		defer client.Close()
+		if err := o.compareSettings(cmd.Context(), client, cfg); err != nil {
+			return err
+		}
 		return o.run(cmd.Context(), s, client)
 	}
 	return cmd
@@ -148,6 +144,7 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		return usagef("--parallel: %d is less than 1", o.parallel)
 	}
 	for _, a := range args {
+		o.addOrigin(a)
 		if _, err := pattern.ParseSource(a); err != nil {
 			var d config.Duration
 			if pinned && o.pin == defaultPin && d.UnmarshalText([]byte(a)) == nil {
@@ -196,7 +193,7 @@ func (o *warmOptions) readLists(in io.Reader) error {
 	z := gzip.NewWriter(&names)
 	found := len(o.spec.Sources)
 	for _, path := range o.lists {
-		n, err := copyList(z, path, in)
+		n, err := o.copyList(z, path, in)
 		found += n
 		if err == nil && names.Len() > warm.MaxListBytes {
 			err = fmt.Errorf("exceeds %d MiB when compressed; split it", warm.MaxListBytes>>20)
@@ -226,7 +223,7 @@ func listName(path string) string {
 }
 
 // copyList validates a list and writes its URIs, one per line.
-func copyList(to io.Writer, path string, in io.Reader) (names int, err error) {
+func (o *warmOptions) copyList(to io.Writer, path string, in io.Reader) (names int, err error) {
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
@@ -237,6 +234,7 @@ func copyList(to io.Writer, path string, in io.Reader) (names int, err error) {
 	}
 	err = pattern.ReadList(in, func(src pattern.Source) error {
 		names++
+		o.addOrigin(src.String())
 		_, err := io.WriteString(to, src.String()+"\n")
 		return err
 	})

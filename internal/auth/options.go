@@ -26,7 +26,7 @@ import (
 // Options returns the node's configuration with the options of a request applied. Options that
 // select credentials replace the node's selection instead of combining with it.
 func Options(node config.Config, options map[string]string) (config.Config, error) {
-	node.Snapshot = "" // a temporary node has the options of its first request
+	node.Snapshot = "" // never a default
 	_, hasFile := options["credentialsFile"]
 	_, hasProfile := options["profile"]
 	text, hasAnonymous := options["anonymous"]
@@ -40,11 +40,7 @@ func Options(node config.Config, options map[string]string) (config.Config, erro
 	if (hasFile || hasProfile) && !hasAnonymous {
 		node.Anonymous = false
 	}
-	// An inherited CA file, such as AWS_CA_BUNDLE, is no error with an http endpoint.
-	cfg := node
-	cfg.CAFile = ""
-	cfg, err := cfg.WithAttributes(options)
-	cfg.CAFile = cmp.Or(cfg.CAFile, node.CAFile)
+	cfg, err := node.WithAttributes(options)
 	if err != nil || cfg.Profile == node.Profile && cfg.CredentialsFile == node.CredentialsFile || cfg.Anonymous {
 		return cfg, err
 	}
@@ -55,14 +51,6 @@ func Options(node config.Config, options map[string]string) (config.Config, erro
 	cfg.CAFile = cmp.Or(options["caFile"], profile.CAFile, cfg.CAFile)
 	cfg.Addressing = cmp.Or(options["addressing"], profile.Addressing, cfg.Addressing)
 	return cfg, nil
-}
-
-// WithAWSSettings fills the unset connection settings of cfg from the AWS environment
-// variables and the selected profile.
-func WithAWSSettings(cfg config.Config) (config.Config, error) {
-	c, err := S3Config(cfg).WithAWSSettings()
-	cfg.Endpoint, cfg.Region, cfg.CAFile, cfg.Addressing = c.Endpoint, c.Region, c.CAFile, c.Addressing
-	return cfg, err
 }
 
 // S3Config returns the S3 client settings in cfg, without a bucket.

@@ -32,7 +32,7 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 func (r Resolved) Attributes() map[string]string {
 	out := map[string]string{}
 	for _, f := range fields() {
-		if _, given := r.sources[f.name]; given && f.in(ScopeMount, ScopeOrigin) {
+		if r.isExplicit(f.name) && f.in(ScopeMount, ScopeOrigin) {
 			out[f.key()] = strings.Join(f.texts(&r.Config), ",")
 		}
 	}
@@ -49,4 +49,24 @@ func (c Config) MountAttributes() map[string]string {
 		}
 	}
 	return out
+}
+
+// Values returns every option by its YAML key. Passwords are not masked.
+func (c Config) Values() map[string]string {
+	out := map[string]string{}
+	for _, f := range fields() {
+		out[f.key()] = strings.Join(f.texts(&c), ",")
+	}
+	return out
+}
+
+// WithoutMountOptions returns c with the default of every mount option.
+func (c Config) WithoutMountOptions() Config {
+	defaults := Default()
+	for _, f := range fields() {
+		if f.in(ScopeMount) {
+			f.value(&c).Set(f.value(&defaults))
+		}
+	}
+	return c
 }

@@ -58,7 +58,7 @@ type Config struct {
 	Region            string   `name:"region" scope:"node,origin" arg:"REGION" help:"bucket region (default: detected)"`
 	Addressing        string   `name:"addressing" scope:"node,origin" arg:"STYLE" help:"bucket addressing: auto, path or virtual"`
 	CAFile            string   `name:"ca-file" scope:"node,origin" arg:"FILE" help:"additional PEM certificates to trust for the endpoint"`
-	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint (default: from HTTPS_PROXY and HTTP_PROXY)"`
+	Proxy             string   `name:"proxy" scope:"node,origin" secret:"url" arg:"URL" help:"proxy for the endpoint, or none (default: from HTTPS_PROXY and HTTP_PROXY)"`
 	RefuseLocal       bool     `name:"refuse-local" scope:"origin" help:"refuse endpoints that resolve to private, loopback or link-local addresses"`
 	TrustETags        bool     `name:"trust-etags" scope:"node" help:"identify object versions by ETag alone, ignoring Last-Modified"`
 	TenantEndpoints   []string `name:"tenant-endpoint" scope:"node" arg:"URL" help:"further endpoints at which to fetch for tenants of other nodes"`
@@ -71,6 +71,7 @@ type Config struct {
 	CredentialsFile  string   `name:"credentials-file" scope:"node,origin" arg:"FILE" help:"AWS credentials file (default: the standard credential chain)"`
 	Profile          string   `name:"profile" scope:"node,origin" arg:"NAME" help:"profile in the credentials file"`
 	RequesterPays    bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
+	NodeSettings     bool     `name:"node-settings" scope:"request" help:"use the running node's endpoint and credentials instead of this shell's"`
 	AuthTTL          Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
@@ -115,6 +116,9 @@ type Config struct {
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`
 }
+
+// NoProxy is the value of [Config.Proxy] that disables the proxy variables.
+const NoProxy = "none"
 
 // Valid values of [Config.BackgroundFill].
 const (

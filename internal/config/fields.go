@@ -28,12 +28,13 @@ type Scope string
 
 // Option scopes.
 const (
-	ScopeNode   Scope = "node"   // shardwell node
-	ScopeOrigin Scope = "origin" // any request that reads an origin
-	ScopeMount  Scope = "mount"  // a mount request
-	ScopeGet    Scope = "get"    // shardwell get
-	ScopeClient Scope = "client" // commands that connect to the node
-	ScopeCSI    Scope = "csi"    // shardwell csi
+	ScopeNode    Scope = "node"    // shardwell node
+	ScopeOrigin  Scope = "origin"  // any request that reads an origin
+	ScopeRequest Scope = "request" // commands that ask a node to read an origin
+	ScopeMount   Scope = "mount"   // a mount request
+	ScopeGet     Scope = "get"     // shardwell get
+	ScopeClient  Scope = "client"  // commands that connect to the node
+	ScopeCSI     Scope = "csi"     // shardwell csi
 )
 
 // Input limits.

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
 	"os"
 	"slices"
@@ -16,7 +17,7 @@ const EnvFile = envPrefix + "CONFIG"
 
 // A Source records where a value was set.
 type Source struct {
-	Kind  string // default, file, env, flag or attribute
+	Kind  string // default, aws, file, env, flag or attribute
 	Where string // for example "--bind", "SHARDWELL_BIND" or "/etc/shardwell.yaml:3"
 }
 
@@ -167,9 +168,42 @@ func (r Resolved) Source(name string) Source {
 	return Source{Kind: "default", Where: "default"}
 }
 
+// awsSource is the source of the values that the AWS variables and profiles supply.
+var awsSource = Source{Kind: "aws", Where: "AWS variables or profile"}
+
+// WithAWSSettings returns r with the given values, by flag name, which come from the AWS variables
+// and profiles. Values that r already has keep their source.
+func (r Resolved) WithAWSSettings(values map[string]string) (_ Resolved, err error) {
+	sources := map[string]Source{}
+	maps.Copy(sources, r.sources)
+	r.sources = sources
+	for _, f := range fields() {
+		value, ok := values[f.name]
+		if !ok || value == f.texts(&r.Config)[0] {
+			continue
+		}
+		if err := r.set(f, []string{value}, awsSource); err != nil {
+			return r, err
+		}
+	}
+	r.Config, err = r.WithAbsolutePaths()
+	return r, err
+}
+
+// isExplicit reports whether the option with the given flag name was set for Shardwell itself.
+func (r Resolved) isExplicit(name string) bool {
+	source, ok := r.sources[name]
+	return ok && source != awsSource
+}
+
 // check calls Validate and adds the sources of the offending options to its error.
 func (r Resolved) check() error {
 	err := r.Validate()
+	// A CA file that is only inherited, such as AWS_CA_BUNDLE, is no error with an http endpoint.
+	if err == nil && r.isExplicit("ca-file") && r.CAFile != "" && strings.HasPrefix(r.Endpoint, "http://") {
+		err = &problem{[]string{"ca-file", "endpoint"}, "--ca-file requires an endpoint with TLS",
+			"use https:// or remove --ca-file"}
+	}
 	var p *problem
 	if !errors.As(err, &p) {
 		return err
@@ -204,7 +238,7 @@ func (r Resolved) Settings() []Setting {
 		}
 		out = append(out, Setting{
 			Name: f.name, Key: f.key(), Values: values, List: f.isList(),
-			NodeOnly: !f.in(ScopeOrigin, ScopeMount, ScopeClient), Source: r.Source(f.name),
+			NodeOnly: !f.in(ScopeOrigin, ScopeMount, ScopeClient, ScopeRequest), Source: r.Source(f.name),
 		})
 	}
 	return out

@@ -189,7 +189,7 @@ func checkNode(c Config) *problem {
 
 func checkOrigin(c Config) *problem {
 	for _, u := range [...]struct{ name, value string }{{"endpoint", c.Endpoint}, {"proxy", c.Proxy}} {
-		if u.value == "" {
+		if u.value == "" || u.name == "proxy" && u.value == NoProxy {
 			continue
 		}
 		f, _ := lookup(u.name)
@@ -206,9 +206,6 @@ func checkOrigin(c Config) *problem {
 	}
 	if !slices.Contains(addressings, c.Addressing) {
 		return &problem{[]string{"addressing"}, fmt.Sprintf("%q is not an addressing style", c.Addressing), "use auto, path or virtual"}
-	}
-	if c.CAFile != "" && strings.HasPrefix(c.Endpoint, "http://") {
-		return &problem{[]string{"ca-file", "endpoint"}, "--ca-file requires an endpoint with TLS", "use https:// or remove --ca-file"}
 	}
 	if c.MaxOriginRequests < 1 || c.MaxOriginRequests > 4096 {
 		return &problem{[]string{"max-origin-requests"}, fmt.Sprintf("request limit %d is not between 1 and 4096", c.MaxOriginRequests), ""}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/handover"
-	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore/backoff"
 )
@@ -92,11 +91,6 @@ func (k *Keeper) claim(ctx context.Context, cfg config.Config, mode TakeOver) er
 	k.client.Store(client)
 	sessions, err := client.List()
 	defer closeSessions(sessions)
-	if err != nil {
-		return err
-	}
-	// Mounts inherit the node's endpoint, so the check needs the settings that the node will have.
-	cfg, err = auth.WithAWSSettings(cfg)
 	if err != nil {
 		return err
 	}

@@ -158,11 +158,9 @@ func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.M
 	if p.IsNode() != existing.Principal.IsNode() {
 		return conflict(" with a different credential source")
 	}
-	existing.Principal.Adopt(p)
-	existing.sealer.setCredentials(req.Credentials)
-	if err := mgr.saveRecord(existing, req); err != nil {
-		mgr.log.Warn("cannot save new credentials; a restart will use the previous ones", "dir", m.Dir, "error", err)
-	}
+	existing.renewMu.Lock()
+	defer existing.renewMu.Unlock()
+	mgr.adopt(existing, p, req)
 	return nil
 }
 

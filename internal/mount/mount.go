@@ -44,6 +44,7 @@ type Mount struct {
 	// OnClose, if [Backend.Configure] sets it, is called after the session has ended.
 	OnClose func()
 
+	renewMu      sync.Mutex // held while the credentials are replaced
 	sealer       sealer
 	rawPrefix    string         // Prefix as written in the URI
 	snapshot     string         // Options.Snapshot with the ID that it had at mount time
@@ -81,7 +82,7 @@ func newRemoteMount(node config.Config, req control.MountRequest) (*Mount, error
 
 // newMount validates req and resolves its options. It acquires no resources.
 func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
-	// A temporary node has the options of its first mount, but write access is never a default.
+	// Write access is never a default, even if the node's configuration has it.
 	node.Writable, node.FileMode, node.DirMode = false, node.FileMode&^0o222, node.DirMode&^0o222
 	node.Durability = config.DurabilityBucket
 	opts, err := auth.Options(node, req.Options)

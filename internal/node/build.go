@@ -38,16 +38,12 @@ import (
 )
 
 // New creates a node and opens its cache directories and ports. The caller must call Run or Close.
-// It fails if cfg is invalid or a directory or port cannot be opened.
+// cfg comes from [auth.Resolve]. New fails if it is invalid or a directory or port cannot be opened.
 //
 // If keeper is not nil, the node resumes its mounts and leaves its own to it at exit. The caller
 // closes keeper after the node.
 func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
-		return nil, err
-	}
-	cfg, err := auth.WithAWSSettings(cfg)
-	if err != nil {
 		return nil, err
 	}
 	if log == nil {

@@ -252,7 +252,7 @@ func TestRefreshReachesEveryNode(t *testing.T) {
 		put(t, o, "b/k", []byte("new and longer"))
 		put(t, o, "a/another", []byte("x"))
 		defer o.Delete("data", "a/another")
-		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/"); err != nil || n.Invalidated == 0 {
+		if n, err := nodes[1].Refresh(t.Context(), "s3://data/a/", ""); err != nil || n.Invalidated == 0 {
 			t.Errorf("refresh: %d entries invalidated, %v", n.Invalidated, err)
 		}
 		for i, dir := range dirs {
@@ -278,7 +278,7 @@ func TestRefreshOfPerMountEndpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, o, "k", []byte("new!"))
-	if _, err := n.Refresh(t.Context(), "s3://data/"); err != nil {
+	if _, err := n.Refresh(t.Context(), "s3://data/", ""); err != nil {
 		t.Errorf("refresh: %v", err)
 	}
 	if err := readAll(dir, map[string][]byte{"k": []byte("new!")}); err != nil {

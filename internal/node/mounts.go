@@ -8,6 +8,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -78,6 +79,11 @@ func (n *Node) Mount(ctx context.Context, req control.MountRequest) (reply contr
 		return err
 	})
 	return reply, err
+}
+
+// Renew implements [control.Renewer].
+func (n *Node) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
+	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Renew(ctx, dir, previous, next) })
 }
 
 // Umount implements [control.Node].

@@ -7,9 +7,9 @@ import (
 )
 
 // Refresh implements [control.Node].
-func (n *Node) Refresh(ctx context.Context, uri string) (result control.RefreshResult, err error) {
+func (n *Node) Refresh(ctx context.Context, uri, endpoint string) (result control.RefreshResult, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-		if result, err = n.objects.Refresh(ctx, n.invalidator, uri); err != nil {
+		if result, err = n.objects.Refresh(ctx, n.invalidator, uri, endpoint); err != nil {
 			return n.withNames(oneLine(err))
 		}
 		return nil

@@ -30,7 +30,7 @@ func TestHubMount(t *testing.T) {
 
 	current := map[string][]byte{"a": []byte("new")}
 	hub.Commit(current)
-	if _, err := nodes[0].Refresh(t.Context(), uri); err != nil {
+	if _, err := nodes[0].Refresh(t.Context(), uri, ""); err != nil {
 		t.Fatal(err)
 	}
 	if reply, err := nodes[0].Mount(t.Context(), control.MountRequest{URI: uri, Dir: dirs[0]}); err != nil || !reply.Existing {
@@ -73,7 +73,7 @@ func TestConstantETag(t *testing.T) {
 	if got, err := f.readAll(); err == nil && !bytes.Equal(got, versions[0]) {
 		t.Error("an open file returned data of the new version")
 	}
-	if _, err := n.Refresh(t.Context(), "s3://data/"); err != nil {
+	if _, err := n.Refresh(t.Context(), "s3://data/", ""); err != nil {
 		t.Fatal(err)
 	}
 	everyNodeReads(t, []string{dir}, map[string][]byte{"f": versions[1]})

@@ -157,7 +157,7 @@ func TestOverwrittenVersionIsFreed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if refresh {
-			if _, err := nodes[0].Refresh(t.Context(), "s3://data/"); err != nil {
+			if _, err := nodes[0].Refresh(t.Context(), "s3://data/", ""); err != nil {
 				t.Error(err)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 var _ control.Warmer = (*Node)(nil)
@@ -18,12 +19,19 @@ func (n *Node) doWarm(ctx context.Context, options map[string]string, f func(con
 	for key, value := range options {
 		if cfg, err := auth.Options(n.cfg, map[string]string{key: value}); err != nil {
 			return err
-		} else if auth.S3Config(cfg) != auth.S3Config(n.cfg) {
+		} else if !sameClient(auth.S3Config(cfg), auth.S3Config(n.cfg)) {
 			return &config.Error{What: fmt.Sprintf("option %q differs from the node's, and warm-ups use the node's options and credentials", key),
-				Do: "remove it, or use a node that has it (--control-socket)"}
+				Do: "remove it, use a node that has it (--control-socket), or add --node-settings"}
 		}
 	}
 	return n.doJoined(ctx, func(ctx context.Context) error { return n.withNames(f(ctx)) })
+}
+
+// sameClient reports whether a and b are equal, apart from the spelling of their endpoints.
+func sameClient(a, b s3.Config) bool {
+	endpointA, errA := a.Origin()
+	endpointB, errB := b.Origin()
+	return errA == nil && errB == nil && endpointA == endpointB && a.Credentials == b.Credentials && a.SameConnection(b)
 }
 
 // StartWarm implements [control.Warmer].

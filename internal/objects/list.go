@@ -51,9 +51,6 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		}
 		cfg.OriginDirs = append(cfg.OriginDirs, dir)
 	}
-	if cfg, err = auth.WithAWSSettings(cfg); err != nil {
-		return err
-	}
 	bucket, prefix, err := auth.Locate(cfg, u)
 	if err != nil {
 		return err

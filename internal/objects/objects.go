@@ -6,6 +6,7 @@
 package objects
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -109,13 +110,17 @@ type Peers interface {
 }
 
 // Refresh drops the cached metadata under uri on every node and returns the number of entries
-// dropped. Nodes that do not respond drop their entries when they reconnect.
-func (s *Service) Refresh(ctx context.Context, peers Peers, uri string) (result control.RefreshResult, err error) {
+// dropped. Nodes that do not respond drop their entries when they reconnect. endpoint, if not
+// empty, is an S3 endpoint to cover besides those that this node uses.
+func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
+	result control.RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
 	if err != nil {
 		return result, err
 	}
-	bucket, prefix, err := auth.Locate(s.Config, u)
+	cfg := s.Config
+	cfg.Endpoint = cmp.Or(endpoint, cfg.Endpoint)
+	bucket, prefix, err := auth.Locate(cfg, u)
 	if err != nil {
 		return result, err
 	}

@@ -135,7 +135,7 @@ func TestRefreshDropsAuthorizations(t *testing.T) {
 	f := newFixture(t, time.Hour)
 	f.expectRead(t, keys("alice"), nil)
 	f.origin.SetUser("alice", objstoretest.User{Secret: "s", Allow: onlyList})
-	_, err := f.Refresh(t.Context(), noPeers{}, "s3://data/")
+	_, err := f.Refresh(t.Context(), noPeers{}, "s3://data/", "")
 	must(t, err)
 	f.expectRead(t, keys("alice"), objstore.ErrPermission)
 }

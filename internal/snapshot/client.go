@@ -31,10 +31,6 @@ type Client struct {
 
 // NewClient returns a client for the origins in cfg. The caller must close it.
 func NewClient(cfg config.Config) (*Client, error) {
-	cfg, err := auth.WithAWSSettings(cfg)
-	if err != nil {
-		return nil, err
-	}
 	pool, err := origin.New(auth.PoolConfig(cfg, nil))
 	if err != nil {
 		return nil, err

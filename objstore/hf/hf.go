@@ -34,10 +34,12 @@ import (
 // not allow a file with this name.
 const CommitKey = ".git/HEAD"
 
+// DefaultEndpoint is the URL of the public Hub.
+const DefaultEndpoint = "https://huggingface.co"
+
 const (
-	defaultEndpoint = "https://huggingface.co"
-	maxCachedPages  = 128  // of up to 1000 entries, about 200 KiB each
-	maxCachedURLs   = 1024 // signed download URLs, about 2 KiB each
+	maxCachedPages = 128  // of up to 1000 entries, about 200 KiB each
+	maxCachedURLs  = 1024 // signed download URLs, about 2 KiB each
 )
 
 // Config configures a [Client].
@@ -72,9 +74,9 @@ type Client struct {
 
 // New returns a client without sending a request. Errors are [objstore.ErrInvalid].
 func New(cfg Config) (*Client, error) {
-	base, err := url.Parse(strings.TrimRight(cmp.Or(cfg.Endpoint, defaultEndpoint), "/"))
+	base, err := url.Parse(strings.TrimRight(cmp.Or(cfg.Endpoint, DefaultEndpoint), "/"))
 	if err != nil || base.Scheme != "https" && base.Scheme != "http" || base.Host == "" || base.User != nil || base.RawQuery != "" {
-		return nil, fmt.Errorf("%w: HF_ENDPOINT must be a URL such as %s", objstore.ErrInvalid, defaultEndpoint)
+		return nil, fmt.Errorf("%w: HF_ENDPOINT must be a URL such as %s", objstore.ErrInvalid, DefaultEndpoint)
 	}
 	c := &Client{base: base, token: cfg.Token}
 	c.transport, err = httpio.NewTransport(httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: httpio.DefaultStallTimeout})

@@ -189,12 +189,13 @@ func (p *Pool) shareConnections(c *client) {
 	}
 }
 
-// BucketsNamed returns the buckets with the name of b at all known endpoints, in both scopes.
+// BucketsNamed returns the buckets with the name of b at its endpoint and all known ones, in both scopes.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	if !b.IsS3() {
 		return []objstore.Bucket{b}
 	}
-	var all []objstore.Bucket
+	b.Origin = objstore.Endpoint(b.Origin)
+	all := []objstore.Bucket{b, b.Shared()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key := range p.clients {

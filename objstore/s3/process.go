@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"os/exec"
 	"syscall"
 	"time"
@@ -16,6 +17,10 @@ import (
 
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
+
+// startDir is the directory in which this process started, or "". A relative credential_process is
+// found there even after a daemon has changed its working directory.
+var startDir, _ = os.Getwd()
 
 // A processProvider is a credential_process command. Unlike the SDK's default, it uses no shell,
 // kills the whole process group on timeout, reports stderr, and keeps stdout out of errors.
@@ -29,6 +34,9 @@ func (p processProvider) Retrieve(ctx context.Context) (aws.Credentials, error) 
 	var stderr prefixBuffer
 	build := processcreds.NewCommandBuilderFunc(func(ctx context.Context) (*exec.Cmd, error) {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+		if _, err := os.Stat(startDir); err == nil {
+			cmd.Dir = startDir
+		}
 		cmd.Stderr, cmd.WaitDelay = &stderr, time.Second
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 		cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

@@ -134,28 +134,6 @@ func ProfileSettings(c Credentials) (Config, error) {
 	return settings, err
 }
 
-// ConfiguredEndpoint returns the S3 endpoint that this process's environment, or else the profile
-// that c selects, sets explicitly. It returns "" if there is none. A profile that c itself names may
-// be unreadable, because it can be meant for another process.
-func ConfiguredEndpoint(c Credentials) (string, error) {
-	env, err := config.NewEnvConfig()
-	if err != nil {
-		return "", invalid("AWS environment: %w", err)
-	}
-	profile, _, err := loadSettings(c)
-	if err != nil && c.Profile == "" && c.File == "" {
-		return "", err
-	}
-	endpoint := serviceEndpoint("S3", env, profile)
-	if endpoint == "" {
-		return "", nil
-	}
-	if _, err := parseEndpoint(endpoint); err != nil {
-		return "", fmt.Errorf("AWS_ENDPOINT_URL or endpoint_url: %w", err)
-	}
-	return endpoint, nil
-}
-
 // variantEndpoint returns the FIPS or dual-stack endpoint of a region, or "" if neither is enabled.
 func variantEndpoint(region string, env config.EnvConfig, profile config.SharedConfig) string {
 	variant := ""

@@ -11,17 +11,18 @@ type Operation string
 
 // Operations.
 const (
-	OpMount   Operation = "mount"
-	OpUmount  Operation = "umount"
-	OpUsage   Operation = "usage"
-	OpStatus  Operation = "status"
-	OpRefresh Operation = "refresh"
-	OpList    Operation = "ls"
-	OpRead    Operation = "get"
-	OpVersion Operation = "version"
-	OpDrain   Operation = "drain"
-	OpDoctor  Operation = "doctor"
-	OpWarm    Operation = "warm"
+	OpMount    Operation = "mount"
+	OpUmount   Operation = "umount"
+	OpUsage    Operation = "usage"
+	OpStatus   Operation = "status"
+	OpRefresh  Operation = "refresh"
+	OpList     Operation = "ls"
+	OpRead     Operation = "get"
+	OpVersion  Operation = "version"
+	OpDrain    Operation = "drain"
+	OpDoctor   Operation = "doctor"
+	OpSettings Operation = "settings"
+	OpWarm     Operation = "warm"
 )
 
 // ErrRefused indicates that the caller is not authorized.

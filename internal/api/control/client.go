@@ -112,8 +112,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // Refresh calls [Node.Refresh].
-func (c *Client) Refresh(ctx context.Context, uri string) (RefreshResult, error) {
-	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri})
+func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (RefreshResult, error) {
+	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri, Endpoint: endpoint})
 	if err != nil {
 		return RefreshResult{}, fromWire(err)
 	}

@@ -28,8 +28,9 @@ type Node interface {
 	Usage(ctx context.Context, dir string) (Usage, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (Status, error)
-	// Refresh invalidates the metadata under uri on all nodes.
-	Refresh(ctx context.Context, uri string) (RefreshResult, error)
+	// Refresh invalidates the metadata under uri on all nodes. For S3 it covers the endpoints that
+	// this node uses, and endpoint unless that is empty.
+	Refresh(ctx context.Context, uri, endpoint string) (RefreshResult, error)
 	// List calls yield for each object and prefix directly under a URI.
 	List(ctx context.Context, req ListRequest, yield func(Entry) error) error
 	// Read reads one version of an object. It calls begin with the metadata, then write with the

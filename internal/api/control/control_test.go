@@ -47,7 +47,7 @@ func (f *fakeNode) Usage(context.Context, string) (Usage, error) {
 	return Usage{Objects: 3, Bytes: 5, LocalBytes: 4}, f.err
 }
 func (f *fakeNode) Status(context.Context) (Status, error) { return f.status, f.err }
-func (f *fakeNode) Refresh(context.Context, string) (RefreshResult, error) {
+func (f *fakeNode) Refresh(context.Context, string, string) (RefreshResult, error) {
 	return RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
 }
 func (f *fakeNode) Doctor(context.Context, DoctorRequest) (Diagnosis, error) {
@@ -125,7 +125,7 @@ func TestRoundTrip(t *testing.T) {
 	if st, err := c.Status(t.Context()); err != nil || st.Node != "n1" || st.Bytes.Origin != 7 {
 		t.Errorf("status: got %+v, %v", st, err)
 	}
-	if n, err := c.Refresh(t.Context(), "s3://b/"); err != nil || n.Invalidated != 42 || len(n.Deferred) != 1 {
+	if n, err := c.Refresh(t.Context(), "s3://b/", ""); err != nil || n.Invalidated != 42 || len(n.Deferred) != 1 {
 		t.Errorf("refresh: got %+v, %v, want 42 entries and one deferred node", n, err)
 	}
 	if u, err := c.Usage(t.Context(), "/data"); err != nil || u != (Usage{Objects: 3, Bytes: 5, LocalBytes: 4}) {
@@ -285,7 +285,7 @@ func TestListen(t *testing.T) {
 	if st, err := os.Stat(socket); err != nil || st.Mode().Perm() != 0o600 {
 		t.Errorf("mode: got %v, %v, want 0600", st.Mode(), err)
 	}
-	if _, err := Listen(socket); !errors.Is(err, errLocked) {
+	if _, err := Listen(socket); !errors.Is(err, ErrInUse) {
 		t.Errorf("second Listen: got %v", err)
 	}
 	_ = l.Close()

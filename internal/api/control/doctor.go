@@ -4,13 +4,15 @@ import (
 	"context"
 
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
 )
 
 // DoctorRequest holds the arguments of [Node.Doctor].
 type DoctorRequest struct {
-	URI     string            // location whose access to check; optional
-	Options map[string]string // see config.Config.WithAttributes
-	Bench   bool              // also measure throughput
+	URI         string            // location whose access to check; optional
+	Options     map[string]string // see config.Config.WithAttributes
+	Credentials auth.Credentials  // override the credentials selected by Options
+	Bench       bool              // also measure throughput
 }
 
 // A Diagnosis is the output of "shardwell doctor --json".
@@ -41,7 +43,9 @@ const (
 
 // Doctor calls [Node.Doctor].
 func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (Diagnosis, error) {
-	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{Uri: req.URI, Options: req.Options, Bench: req.Bench})
+	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
+		Uri: req.URI, Options: req.Options, Bench: req.Bench, Credentials: EncodeCredentials(req.Credentials),
+	})
 	return decodeDiagnosis(reply.GetDiagnosis()), fromWire(err)
 }
 
@@ -49,7 +53,10 @@ func (h *handlers) Doctor(ctx context.Context, in *controlpb.DoctorRequest) (*co
 	if _, err := h.admit(ctx, OpDoctor, in.GetUri()); err != nil {
 		return nil, err
 	}
-	d, err := h.server.node.Doctor(ctx, DoctorRequest{URI: in.GetUri(), Options: in.GetOptions(), Bench: in.GetBench()})
+	d, err := h.server.node.Doctor(ctx, DoctorRequest{
+		URI: in.GetUri(), Options: in.GetOptions(), Bench: in.GetBench(),
+		Credentials: DecodeCredentials(in.GetCredentials()),
+	})
 	if err != nil {
 		return nil, toWire(err)
 	}

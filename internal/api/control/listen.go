@@ -32,7 +32,7 @@ func Listen(socket string) (net.Listener, error) {
 
 // cannotListen adds the socket path and a remedy to err.
 func cannotListen(socket string, err error) error {
-	if errors.Is(err, errLocked) {
+	if errors.Is(err, ErrInUse) {
 		return fmt.Errorf("control socket %s: %w", socket, err)
 	}
 	return fmt.Errorf("control socket %s: %w: set --control-socket to a writable location", socket, err)
@@ -76,7 +76,8 @@ func (l *listener) Close() error {
 	return err
 }
 
-var errLocked = errors.New("in use by another node: stop it or choose another --control-socket")
+// ErrInUse indicates that another node owns a control socket.
+var ErrInUse = errors.New("in use by another node: stop it or choose another --control-socket")
 
 // lockFile creates and exclusively locks path.
 func lockFile(path string) (*os.File, error) {
@@ -88,7 +89,7 @@ func lockFile(path string) (*os.File, error) {
 		if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 			_ = f.Close()
 			if errors.Is(err, unix.EWOULDBLOCK) {
-				return nil, errLocked
+				return nil, ErrInUse
 			}
 			return nil, fmt.Errorf("lock: %w", err)
 		}

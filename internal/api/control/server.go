@@ -25,6 +25,9 @@ const (
 
 // A Server exposes a [Node] on the control socket.
 type Server struct {
+	// Settings, if set before Run, describes the node to commands.
+	Settings func() auth.Settings
+
 	node        Node
 	version     string
 	log         *slog.Logger
@@ -162,7 +165,7 @@ func (h *handlers) Refresh(ctx context.Context, in *controlpb.RefreshRequest) (*
 	if _, err := h.admit(ctx, OpRefresh, in.GetUri()); err != nil {
 		return nil, err
 	}
-	result, err := h.server.node.Refresh(ctx, in.GetUri())
+	result, err := h.server.node.Refresh(ctx, in.GetUri(), in.GetEndpoint())
 	if err != nil {
 		return nil, toWire(err)
 	}

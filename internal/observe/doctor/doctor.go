@@ -46,21 +46,17 @@ func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest
 		cfg.OriginDirs = append(cfg.OriginDirs, u.Dir) // as for a temporary node
 	}
 	log := slog.New(slog.DiscardHandler)
-	cfg, err := auth.WithAWSSettings(cfg)
-	if err != nil {
-		return cannotStart("identity", err, "correct --profile or the AWS configuration files"), nil
-	}
 	pool, err := origin.New(auth.PoolConfig(cfg, log))
 	if err != nil {
-		return cannotStart("origin", err, "correct that setting"), nil
+		return CannotStart("origin", err, "correct that setting"), nil
 	}
 	defer pool.Close()
 	n := Node{Config: cfg, Origins: pool, Auth: auth.New(cfg, pool, log)}
 	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles}, check{"seeds", n.checkSeeds})
 }
 
-// cannotStart returns the diagnosis for an error that prevents the other checks.
-func cannotStart(name string, err error, remedy string) control.Diagnosis {
+// CannotStart returns the diagnosis for an error that prevents the other checks.
+func CannotStart(name string, err error, remedy string) control.Diagnosis {
 	var r report
 	r.fail(name, "%v", err).fix(remedy + ", then run doctor again for the remaining checks")
 	return control.Diagnosis{Findings: r}

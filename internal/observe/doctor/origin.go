@@ -19,12 +19,14 @@ import (
 // A target is the origin location that a request names. Its methods bypass the cache.
 type target struct {
 	node    Node
-	options config.Config // the node's, with the request's applied
-	uri     *config.URI   // nil if the request has none
+	options config.Config    // the node's, with the request's applied
+	creds   auth.Credentials // of the request
+	uri     *config.URI      // nil if the request has none
 }
 
 func (n Node) newTarget(req control.DoctorRequest) (t target, err error) {
 	t.node = n
+	t.creds = req.Credentials
 	if t.options, err = auth.Options(n.Config, req.Options); err != nil || req.URI == "" {
 		return t, err
 	}
@@ -65,6 +67,9 @@ func (t target) check(ctx context.Context, r *report) {
 // checkIdentity reports whether S3 credentials are available, and describes them without secrets.
 func (t target) checkIdentity(ctx context.Context, r *report) bool {
 	cfg := auth.S3Config(t.options)
+	if t.creds.Given() {
+		cfg.Credentials = s3.Credentials{AccessKey: t.creds.AccessKey, SecretKey: t.creds.SecretKey}
+	}
 	keys, err := s3.NewCredentialCache(cfg).Keys(ctx)
 	endpoint := cmp.Or(cfg.Endpoint, "AWS")
 	switch id := keys.AccessKey; {
@@ -78,6 +83,9 @@ func (t target) checkIdentity(ctx context.Context, r *report) bool {
 		source := cmp.Or(t.options.CredentialsFile, "the default credential chain")
 		if t.options.Profile != "" {
 			source = "profile " + t.options.Profile
+		}
+		if t.creds.Given() {
+			source = "this command's settings"
 		}
 		r.ok("identity", "access key ...%s from %s at %s", id[max(0, len(id)-4):], source, endpoint)
 	}
@@ -101,7 +109,7 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 	if err != nil {
 		return err
 	}
-	p, err := t.node.Auth.Authenticate(ctx, t.options, auth.Credentials{}, bucket)
+	p, err := t.node.Auth.Authenticate(ctx, t.options, t.creds, bucket)
 	if err != nil {
 		return err
 	}
@@ -154,7 +162,7 @@ func (t target) remedy(err error, permission string) string {
 	case errors.Is(err, objstore.ErrClockSkew):
 		return syncClock
 	case errors.Is(err, objstore.ErrCredentials):
-		return "set valid AWS credentials for the node, or use --credentials-file or --anonymous"
+		return "set valid AWS credentials, or use --credentials-file or --anonymous"
 	case errors.Is(err, objstore.ErrPermission):
 		return "grant this identity " + permission
 	case errors.Is(err, objstore.ErrNoBucket):

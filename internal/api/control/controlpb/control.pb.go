@@ -607,6 +607,7 @@ func (x *StatusReply) GetStatus() *Status {
 type RefreshRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
+	Endpoint      string                 `protobuf:"bytes,2,opt,name=endpoint,proto3" json:"endpoint,omitempty"` // of the caller; optional
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -644,6 +645,13 @@ func (*RefreshRequest) Descriptor() ([]byte, []int) {
 func (x *RefreshRequest) GetUri() string {
 	if x != nil {
 		return x.Uri
+	}
+	return ""
+}
+
+func (x *RefreshRequest) GetEndpoint() string {
+	if x != nil {
+		return x.Endpoint
 	}
 	return ""
 }
@@ -1217,6 +1225,7 @@ type DoctorRequest struct {
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`                                                                                   // optional
 	Options       map[string]string      `protobuf:"bytes,2,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // origin options, by YAML key
 	Bench         bool                   `protobuf:"varint,3,opt,name=bench,proto3" json:"bench,omitempty"`
+	Credentials   *Credentials           `protobuf:"bytes,4,opt,name=credentials,proto3" json:"credentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1272,6 +1281,13 @@ func (x *DoctorRequest) GetBench() bool {
 	return false
 }
 
+func (x *DoctorRequest) GetCredentials() *Credentials {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
 type DoctorReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Diagnosis     *Diagnosis             `protobuf:"bytes,1,opt,name=diagnosis,proto3" json:"diagnosis,omitempty"`
@@ -1314,6 +1330,256 @@ func (x *DoctorReply) GetDiagnosis() *Diagnosis {
 		return x.Diagnosis
 	}
 	return nil
+}
+
+type SettingsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SettingsRequest) Reset() {
+	*x = SettingsRequest{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingsRequest) ProtoMessage() {}
+
+func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
+func (*SettingsRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+}
+
+// SettingsReply lets a command compare its settings with the node's. The Go type
+// auth.Settings documents the fields.
+type SettingsReply struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Options        map[string]string      `protobuf:"bytes,1,rep,name=options,proto3" json:"options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by YAML key
+	IdentityDigest string                 `protobuf:"bytes,2,opt,name=identity_digest,json=identityDigest,proto3" json:"identity_digest,omitempty"`
+	Profile        string                 `protobuf:"bytes,3,opt,name=profile,proto3" json:"profile,omitempty"`
+	HubEndpoint    string                 `protobuf:"bytes,4,opt,name=hub_endpoint,json=hubEndpoint,proto3" json:"hub_endpoint,omitempty"`
+	HubTokenDigest string                 `protobuf:"bytes,5,opt,name=hub_token_digest,json=hubTokenDigest,proto3" json:"hub_token_digest,omitempty"`
+	HttpProxy      string                 `protobuf:"bytes,6,opt,name=http_proxy,json=httpProxy,proto3" json:"http_proxy,omitempty"`
+	HttpsProxy     string                 `protobuf:"bytes,7,opt,name=https_proxy,json=httpsProxy,proto3" json:"https_proxy,omitempty"`
+	NoProxy        string                 `protobuf:"bytes,8,opt,name=no_proxy,json=noProxy,proto3" json:"no_proxy,omitempty"`
+	Temporary      bool                   `protobuf:"varint,9,opt,name=temporary,proto3" json:"temporary,omitempty"`
+	SameUser       bool                   `protobuf:"varint,10,opt,name=same_user,json=sameUser,proto3" json:"same_user,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SettingsReply) Reset() {
+	*x = SettingsReply{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SettingsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SettingsReply) ProtoMessage() {}
+
+func (x *SettingsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SettingsReply.ProtoReflect.Descriptor instead.
+func (*SettingsReply) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *SettingsReply) GetOptions() map[string]string {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *SettingsReply) GetIdentityDigest() string {
+	if x != nil {
+		return x.IdentityDigest
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetProfile() string {
+	if x != nil {
+		return x.Profile
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetHubEndpoint() string {
+	if x != nil {
+		return x.HubEndpoint
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetHubTokenDigest() string {
+	if x != nil {
+		return x.HubTokenDigest
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetHttpProxy() string {
+	if x != nil {
+		return x.HttpProxy
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetHttpsProxy() string {
+	if x != nil {
+		return x.HttpsProxy
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetNoProxy() string {
+	if x != nil {
+		return x.NoProxy
+	}
+	return ""
+}
+
+func (x *SettingsReply) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *SettingsReply) GetSameUser() bool {
+	if x != nil {
+		return x.SameUser
+	}
+	return false
+}
+
+type RenewRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"` // absolute path
+	Previous      *Credentials           `protobuf:"bytes,2,opt,name=previous,proto3" json:"previous,omitempty"`
+	Next          *Credentials           `protobuf:"bytes,3,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewRequest) Reset() {
+	*x = RenewRequest{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewRequest) ProtoMessage() {}
+
+func (x *RenewRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
+func (*RenewRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *RenewRequest) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *RenewRequest) GetPrevious() *Credentials {
+	if x != nil {
+		return x.Previous
+	}
+	return nil
+}
+
+func (x *RenewRequest) GetNext() *Credentials {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+type RenewReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewReply) Reset() {
+	*x = RenewReply{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewReply) ProtoMessage() {}
+
+func (x *RenewReply) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
+func (*RenewReply) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 var File_internal_api_control_controlpb_control_proto protoreflect.FileDescriptor
@@ -1363,9 +1629,10 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"localBytes\"\x0f\n" +
 	"\rStatusRequest\"C\n" +
 	"\vStatusReply\x124\n" +
-	"\x06status\x18\x01 \x01(\v2\x1c.shardwell.control.v1.StatusR\x06status\"\"\n" +
+	"\x06status\x18\x01 \x01(\v2\x1c.shardwell.control.v1.StatusR\x06status\">\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
-	"\x03uri\x18\x01 \x01(\tR\x03uri\"L\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
+	"\bendpoint\x18\x02 \x01(\tR\bendpoint\"L\n" +
 	"\fRefreshReply\x12 \n" +
 	"\vinvalidated\x18\x01 \x01(\x03R\vinvalidated\x12\x1a\n" +
 	"\bdeferred\x18\x02 \x03(\tR\bdeferred\"\x84\x02\n" +
@@ -1410,16 +1677,41 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\vtotal_bytes\x18\x02 \x01(\x03R\n" +
 	"totalBytes\x12!\n" +
 	"\ffailed_bytes\x18\x03 \x01(\x03R\vfailedBytes\x12!\n" +
-	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\"\xbf\x01\n" +
+	"\fupload_bytes\x18\x04 \x01(\x03R\vuploadBytes\"\x84\x02\n" +
 	"\rDoctorRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12J\n" +
 	"\aoptions\x18\x02 \x03(\v20.shardwell.control.v1.DoctorRequest.OptionsEntryR\aoptions\x12\x14\n" +
-	"\x05bench\x18\x03 \x01(\bR\x05bench\x1a:\n" +
+	"\x05bench\x18\x03 \x01(\bR\x05bench\x12C\n" +
+	"\vcredentials\x18\x04 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x1a:\n" +
 	"\fOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"L\n" +
 	"\vDoctorReply\x12=\n" +
-	"\tdiagnosis\x18\x01 \x01(\v2\x1f.shardwell.control.v1.DiagnosisR\tdiagnosis2\x89\a\n" +
+	"\tdiagnosis\x18\x01 \x01(\v2\x1f.shardwell.control.v1.DiagnosisR\tdiagnosis\"\x11\n" +
+	"\x0fSettingsRequest\"\xbd\x03\n" +
+	"\rSettingsReply\x12J\n" +
+	"\aoptions\x18\x01 \x03(\v20.shardwell.control.v1.SettingsReply.OptionsEntryR\aoptions\x12'\n" +
+	"\x0fidentity_digest\x18\x02 \x01(\tR\x0eidentityDigest\x12\x18\n" +
+	"\aprofile\x18\x03 \x01(\tR\aprofile\x12!\n" +
+	"\fhub_endpoint\x18\x04 \x01(\tR\vhubEndpoint\x12(\n" +
+	"\x10hub_token_digest\x18\x05 \x01(\tR\x0ehubTokenDigest\x12\x1d\n" +
+	"\n" +
+	"http_proxy\x18\x06 \x01(\tR\thttpProxy\x12\x1f\n" +
+	"\vhttps_proxy\x18\a \x01(\tR\n" +
+	"httpsProxy\x12\x19\n" +
+	"\bno_proxy\x18\b \x01(\tR\anoProxy\x12\x1c\n" +
+	"\ttemporary\x18\t \x01(\bR\ttemporary\x12\x1b\n" +
+	"\tsame_user\x18\n" +
+	" \x01(\bR\bsameUser\x1a:\n" +
+	"\fOptionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x96\x01\n" +
+	"\fRenewRequest\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\x12=\n" +
+	"\bprevious\x18\x02 \x01(\v2!.shardwell.control.v1.CredentialsR\bprevious\x125\n" +
+	"\x04next\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\x04next\"\f\n" +
+	"\n" +
+	"RenewReply2\xb0\b\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
@@ -1431,7 +1723,9 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x04Read\x12!.shardwell.control.v1.ReadRequest\x1a\x1f.shardwell.control.v1.ReadReply0\x01\x12S\n" +
 	"\aVersion\x12$.shardwell.control.v1.VersionRequest\x1a\".shardwell.control.v1.VersionReply\x12O\n" +
 	"\x05Drain\x12\".shardwell.control.v1.DrainRequest\x1a .shardwell.control.v1.DrainReply0\x01\x12P\n" +
-	"\x06Doctor\x12#.shardwell.control.v1.DoctorRequest\x1a!.shardwell.control.v1.DoctorReplyB?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
+	"\x06Doctor\x12#.shardwell.control.v1.DoctorRequest\x1a!.shardwell.control.v1.DoctorReply\x12V\n" +
+	"\bSettings\x12%.shardwell.control.v1.SettingsRequest\x1a#.shardwell.control.v1.SettingsReply\x12M\n" +
+	"\x05Renew\x12\".shardwell.control.v1.RenewRequest\x1a .shardwell.control.v1.RenewReplyB?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
 
 var (
 	file_internal_api_control_controlpb_control_proto_rawDescOnce sync.Once
@@ -1445,77 +1739,90 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
-	(*MountRequest)(nil),   // 0: shardwell.control.v1.MountRequest
-	(*Credentials)(nil),    // 1: shardwell.control.v1.Credentials
-	(*MountReply)(nil),     // 2: shardwell.control.v1.MountReply
-	(*UmountRequest)(nil),  // 3: shardwell.control.v1.UmountRequest
-	(*UmountReply)(nil),    // 4: shardwell.control.v1.UmountReply
-	(*ReleaseRequest)(nil), // 5: shardwell.control.v1.ReleaseRequest
-	(*ReleaseReply)(nil),   // 6: shardwell.control.v1.ReleaseReply
-	(*UsageRequest)(nil),   // 7: shardwell.control.v1.UsageRequest
-	(*UsageReply)(nil),     // 8: shardwell.control.v1.UsageReply
-	(*StatusRequest)(nil),  // 9: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),    // 10: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil), // 11: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),   // 12: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),    // 13: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),      // 14: shardwell.control.v1.ListReply
-	(*Entry)(nil),          // 15: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),    // 16: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),      // 17: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil), // 18: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),   // 19: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),   // 20: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),     // 21: shardwell.control.v1.DrainReply
-	(*DoctorRequest)(nil),  // 22: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),    // 23: shardwell.control.v1.DoctorReply
-	nil,                    // 24: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                    // 25: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                    // 26: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                    // 27: shardwell.control.v1.DoctorRequest.OptionsEntry
-	(*Status)(nil),         // 28: shardwell.control.v1.Status
-	(*Diagnosis)(nil),      // 29: shardwell.control.v1.Diagnosis
+	(*MountRequest)(nil),    // 0: shardwell.control.v1.MountRequest
+	(*Credentials)(nil),     // 1: shardwell.control.v1.Credentials
+	(*MountReply)(nil),      // 2: shardwell.control.v1.MountReply
+	(*UmountRequest)(nil),   // 3: shardwell.control.v1.UmountRequest
+	(*UmountReply)(nil),     // 4: shardwell.control.v1.UmountReply
+	(*ReleaseRequest)(nil),  // 5: shardwell.control.v1.ReleaseRequest
+	(*ReleaseReply)(nil),    // 6: shardwell.control.v1.ReleaseReply
+	(*UsageRequest)(nil),    // 7: shardwell.control.v1.UsageRequest
+	(*UsageReply)(nil),      // 8: shardwell.control.v1.UsageReply
+	(*StatusRequest)(nil),   // 9: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),     // 10: shardwell.control.v1.StatusReply
+	(*RefreshRequest)(nil),  // 11: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),    // 12: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),     // 13: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),       // 14: shardwell.control.v1.ListReply
+	(*Entry)(nil),           // 15: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),     // 16: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),       // 17: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),  // 18: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),    // 19: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),    // 20: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),      // 21: shardwell.control.v1.DrainReply
+	(*DoctorRequest)(nil),   // 22: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),     // 23: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil), // 24: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),   // 25: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),    // 26: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),      // 27: shardwell.control.v1.RenewReply
+	nil,                     // 28: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                     // 29: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                     // 30: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                     // 31: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                     // 32: shardwell.control.v1.SettingsReply.OptionsEntry
+	(*Status)(nil),          // 33: shardwell.control.v1.Status
+	(*Diagnosis)(nil),       // 34: shardwell.control.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
-	24, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	28, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	28, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.control.v1.Status
-	25, // 3: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	33, // 2: shardwell.control.v1.StatusReply.status:type_name -> shardwell.control.v1.Status
+	29, // 3: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
 	1,  // 4: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
 	15, // 5: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	26, // 6: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	30, // 6: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
 	1,  // 7: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	27, // 8: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	29, // 9: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.control.v1.Diagnosis
-	0,  // 10: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 11: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 12: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 13: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	9,  // 14: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	11, // 15: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	13, // 16: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	16, // 17: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	18, // 18: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	20, // 19: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	22, // 20: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	2,  // 21: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 22: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 23: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 24: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	10, // 25: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	12, // 26: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	14, // 27: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	17, // 28: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	19, // 29: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	21, // 30: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	23, // 31: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	21, // [21:32] is the sub-list for method output_type
-	10, // [10:21] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	31, // 8: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	1,  // 9: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	34, // 10: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.control.v1.Diagnosis
+	32, // 11: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	1,  // 12: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
+	1,  // 13: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
+	0,  // 14: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 15: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 16: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 17: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	9,  // 18: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	11, // 19: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	13, // 20: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	16, // 21: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	18, // 22: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	20, // 23: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	22, // 24: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	24, // 25: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	26, // 26: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 27: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 28: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 29: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 30: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	10, // 31: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	12, // 32: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	14, // 33: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	17, // 34: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	19, // 35: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	21, // 36: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	23, // 37: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	25, // 38: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	27, // 39: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	27, // [27:40] is the sub-list for method output_type
+	14, // [14:27] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_control_proto_init() }
@@ -1530,7 +1837,7 @@ func file_internal_api_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   33,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,17 +19,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Control_Mount_FullMethodName   = "/shardwell.control.v1.Control/Mount"
-	Control_Umount_FullMethodName  = "/shardwell.control.v1.Control/Umount"
-	Control_Release_FullMethodName = "/shardwell.control.v1.Control/Release"
-	Control_Usage_FullMethodName   = "/shardwell.control.v1.Control/Usage"
-	Control_Status_FullMethodName  = "/shardwell.control.v1.Control/Status"
-	Control_Refresh_FullMethodName = "/shardwell.control.v1.Control/Refresh"
-	Control_List_FullMethodName    = "/shardwell.control.v1.Control/List"
-	Control_Read_FullMethodName    = "/shardwell.control.v1.Control/Read"
-	Control_Version_FullMethodName = "/shardwell.control.v1.Control/Version"
-	Control_Drain_FullMethodName   = "/shardwell.control.v1.Control/Drain"
-	Control_Doctor_FullMethodName  = "/shardwell.control.v1.Control/Doctor"
+	Control_Mount_FullMethodName    = "/shardwell.control.v1.Control/Mount"
+	Control_Umount_FullMethodName   = "/shardwell.control.v1.Control/Umount"
+	Control_Release_FullMethodName  = "/shardwell.control.v1.Control/Release"
+	Control_Usage_FullMethodName    = "/shardwell.control.v1.Control/Usage"
+	Control_Status_FullMethodName   = "/shardwell.control.v1.Control/Status"
+	Control_Refresh_FullMethodName  = "/shardwell.control.v1.Control/Refresh"
+	Control_List_FullMethodName     = "/shardwell.control.v1.Control/List"
+	Control_Read_FullMethodName     = "/shardwell.control.v1.Control/Read"
+	Control_Version_FullMethodName  = "/shardwell.control.v1.Control/Version"
+	Control_Drain_FullMethodName    = "/shardwell.control.v1.Control/Drain"
+	Control_Doctor_FullMethodName   = "/shardwell.control.v1.Control/Doctor"
+	Control_Settings_FullMethodName = "/shardwell.control.v1.Control/Settings"
+	Control_Renew_FullMethodName    = "/shardwell.control.v1.Control/Renew"
 )
 
 // ControlClient is the client API for Control service.
@@ -50,6 +52,8 @@ type ControlClient interface {
 	Version(ctx context.Context, in *VersionRequest, opts ...grpc.CallOption) (*VersionReply, error)
 	Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainReply], error)
 	Doctor(ctx context.Context, in *DoctorRequest, opts ...grpc.CallOption) (*DoctorReply, error)
+	Settings(ctx context.Context, in *SettingsRequest, opts ...grpc.CallOption) (*SettingsReply, error)
+	Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewReply, error)
 }
 
 type controlClient struct {
@@ -197,6 +201,26 @@ func (c *controlClient) Doctor(ctx context.Context, in *DoctorRequest, opts ...g
 	return out, nil
 }
 
+func (c *controlClient) Settings(ctx context.Context, in *SettingsRequest, opts ...grpc.CallOption) (*SettingsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SettingsReply)
+	err := c.cc.Invoke(ctx, Control_Settings_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *controlClient) Renew(ctx context.Context, in *RenewRequest, opts ...grpc.CallOption) (*RenewReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RenewReply)
+	err := c.cc.Invoke(ctx, Control_Renew_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ControlServer is the server API for Control service.
 // All implementations must embed UnimplementedControlServer
 // for forward compatibility.
@@ -215,6 +239,8 @@ type ControlServer interface {
 	Version(context.Context, *VersionRequest) (*VersionReply, error)
 	Drain(*DrainRequest, grpc.ServerStreamingServer[DrainReply]) error
 	Doctor(context.Context, *DoctorRequest) (*DoctorReply, error)
+	Settings(context.Context, *SettingsRequest) (*SettingsReply, error)
+	Renew(context.Context, *RenewRequest) (*RenewReply, error)
 	mustEmbedUnimplementedControlServer()
 }
 
@@ -257,6 +283,12 @@ func (UnimplementedControlServer) Drain(*DrainRequest, grpc.ServerStreamingServe
 }
 func (UnimplementedControlServer) Doctor(context.Context, *DoctorRequest) (*DoctorReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Doctor not implemented")
+}
+func (UnimplementedControlServer) Settings(context.Context, *SettingsRequest) (*SettingsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Settings not implemented")
+}
+func (UnimplementedControlServer) Renew(context.Context, *RenewRequest) (*RenewReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Renew not implemented")
 }
 func (UnimplementedControlServer) mustEmbedUnimplementedControlServer() {}
 func (UnimplementedControlServer) testEmbeddedByValue()                 {}
@@ -456,6 +488,42 @@ func _Control_Doctor_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Control_Settings_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SettingsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServer).Settings(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Control_Settings_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServer).Settings(ctx, req.(*SettingsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Control_Renew_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RenewRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ControlServer).Renew(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Control_Renew_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ControlServer).Renew(ctx, req.(*RenewRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Control_ServiceDesc is the grpc.ServiceDesc for Control service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -494,6 +562,14 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Doctor",
 			Handler:    _Control_Doctor_Handler,
+		},
+		{
+			MethodName: "Settings",
+			Handler:    _Control_Settings_Handler,
+		},
+		{
+			MethodName: "Renew",
+			Handler:    _Control_Renew_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// renewInterval is how often a renewer looks for new keys and for the end of its mount. Neither
+// costs a request.
+const renewInterval = time.Second
+
+// renewerLog returns the log of the renewer that starts with the keys first. The renewer holds a lock
+// on it, so repeating a command does not add a process.
+func (m *mounter) renewerLog(first auth.Credentials) string {
+	id := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", m.dir, first.AccessKey, first.SessionToken))
+	return fmt.Sprintf("%s.renew-%.6x.log", m.cfg.ControlSocket, id)
+}
+
+// startRenewer leaves a process of this user behind that keeps the mount's keys current. The node
+// cannot do that, because it must not read the caller's profiles or run the caller's programs.
+func (m *mounter) startRenewer(current auth.Credentials) error {
+	log, err := lockLog(m.renewerLog(current))
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	child, err := m.backgroundCommand(roleRenewer, log)
+	if err != nil {
+		return err
+	}
+	stdin, err := child.StdinPipe()
+	if err != nil {
+		return err
+	}
+	if err := child.Start(); err != nil {
+		return err
+	}
+	return errors.Join(json.NewEncoder(stdin).Encode(current), stdin.Close())
+}
+
+// runRenewer sends changed keys to the node until the mount ends, another command replaces its
+// credentials, or ctx is done.
+func (m *mounter) runRenewer(ctx context.Context) error {
+	var current auth.Credentials
+	if err := json.NewDecoder(m.s.in).Decode(&current); err != nil {
+		return fmt.Errorf("read the mount's credentials: %w", err)
+	}
+	defer os.Remove(m.renewerLog(current))
+	cfg := auth.S3Config(m.cfg.Config)
+	cfg.Logger = m.cfg.Logger(m.s.err)
+	source := s3.NewCredentialCache(cfg)
+	lastFailure := ""
+	for backoff.Sleep(ctx, renewInterval) == nil && isMountedOn(m.dir) {
+		next, err := auth.CurrentKeys(ctx, source)
+		if err != nil || next == current { // the source logs its failures
+			continue
+		}
+		err = m.renew(ctx, current, next)
+		switch {
+		case err == nil:
+			current = next
+		case errors.Is(err, control.ErrSuperseded):
+			return nil
+		case err.Error() != lastFailure:
+			lastFailure = err.Error()
+			cfg.Logger.Warn("cannot renew the mount's credentials; retrying", "dir", m.dir, "error", err)
+		}
+	}
+	return nil
+}
+
+// renew connects only for one request, because a temporary node stays up while it has clients.
+func (m *mounter) renew(ctx context.Context, current, next auth.Credentials) error {
+	client, err := control.Dial(ctx, m.cfg.ControlSocket)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return client.Renew(ctx, m.dir, current, next)
+}
+
+// isMountedOn reports whether dir has a Shardwell mount. It is true if the mount table is unreadable.
+func isMountedOn(dir string) bool {
+	entries, err := fuse.Mounts()
+	for _, e := range entries {
+		if e.Dir == dir && e.Ours() {
+			return true
+		}
+	}
+	return err != nil
+}

@@ -1,0 +1,35 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/shardwell/shardwell/internal/config"
+)
+
+// serviceConfigFile is the configuration of shardwell.service. If it exists, the service's socket is
+// the default of all commands, and none of them takes the service's place while it is down.
+const serviceConfigFile = "/etc/shardwell/node.yaml"
+
+var errServiceDown = errors.New("the service that " + serviceConfigFile + " configures is not running")
+
+// serviceSocket returns the system-wide control socket, and whether a service is configured.
+func serviceSocket() (socket string, configured bool) {
+	if _, err := os.Stat(serviceConfigFile); err != nil {
+		return config.Default().ControlSocket, false
+	}
+	// A mistake in the file must not disable commands such as umount. doctor reports it.
+	cfg, _ := config.Load(config.Inputs{File: serviceConfigFile})
+	return cfg.ControlSocket, true
+}
+
+// checkNotService returns an error that matches errServiceDown if socket, on which no node is
+// listening, belongs to the service.
+func checkNotService(socket string) error {
+	if service, configured := serviceSocket(); !configured || socket != service {
+		return nil
+	}
+	return fmt.Errorf("%w: run `systemctl start shardwell`, or set another --control-socket to work without it",
+		errServiceDown)
+}

@@ -1,0 +1,95 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
+)
+
+// ErrSuperseded indicates that a mount is gone, or has received credentials from another command.
+var ErrSuperseded = rpcerr.NewClass("SUPERSEDED", codes.FailedPrecondition, "the mount no longer uses these credentials")
+
+var errNoSettings = errors.New("the node's version cannot compare its settings with this command's: " +
+	"restart it with this version, or add --node-settings")
+
+// A Renewer is a [Node] that can replace the credentials of a mount.
+type Renewer interface {
+	// Renew gives the mount on dir the credentials next, if it has previous or already has next.
+	// Otherwise the error is [ErrSuperseded].
+	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
+}
+
+// Settings returns the result of the node's [Server.Settings].
+func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
+	reply, err := c.rpc.Settings(ctx, &controlpb.SettingsRequest{})
+	if status.Code(err) == codes.Unimplemented {
+		return auth.Settings{}, errNoSettings
+	}
+	s := auth.Settings{
+		Options:     reply.GetOptions(),
+		HubEndpoint: reply.GetHubEndpoint(),
+		HubToken:    reply.GetHubTokenDigest(),
+		Temporary:   reply.GetTemporary(),
+		SameUser:    reply.GetSameUser(),
+	}
+	s.Identity.Digest = reply.GetIdentityDigest()
+	s.Identity.Profile = reply.GetProfile()
+	s.Proxy.HTTPProxy = reply.GetHttpProxy()
+	s.Proxy.HTTPSProxy = reply.GetHttpsProxy()
+	s.Proxy.NoProxy = reply.GetNoProxy()
+	return s, fromWire(err)
+}
+
+func (h *handlers) Settings(ctx context.Context, _ *controlpb.SettingsRequest) (*controlpb.SettingsReply, error) {
+	caller, err := h.admit(ctx, OpSettings, "")
+	if err != nil {
+		return nil, err
+	}
+	if h.server.Settings == nil {
+		return nil, toWire(errNoSettings)
+	}
+	s := h.server.Settings()
+	return &controlpb.SettingsReply{
+		Options:        s.Options,
+		IdentityDigest: s.Identity.Digest,
+		Profile:        s.Identity.Profile,
+		HubEndpoint:    s.HubEndpoint,
+		HubTokenDigest: s.HubToken,
+		HttpProxy:      s.Proxy.HTTPProxy,
+		HttpsProxy:     s.Proxy.HTTPSProxy,
+		NoProxy:        s.Proxy.NoProxy,
+		Temporary:      s.Temporary,
+		SameUser:       int(caller.UID) == os.Geteuid(),
+	}, nil
+}
+
+// Renew calls [Renewer.Renew].
+func (c *Client) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
+	_, err := c.rpc.Renew(ctx, &controlpb.RenewRequest{
+		Dir: dir, Previous: EncodeCredentials(previous), Next: EncodeCredentials(next),
+	})
+	return fromWire(err)
+}
+
+func (h *handlers) Renew(ctx context.Context, in *controlpb.RenewRequest) (*controlpb.RenewReply, error) {
+	if _, err := h.admit(ctx, OpMount, in.GetDir()); err != nil {
+		return nil, err
+	}
+	renewer, ok := h.server.node.(Renewer)
+	if !ok {
+		return nil, toWire(fmt.Errorf("renew credentials: %w", errors.ErrUnsupported))
+	}
+	err := renewer.Renew(ctx, in.GetDir(), DecodeCredentials(in.GetPrevious()), DecodeCredentials(in.GetNext()))
+	if err != nil {
+		return nil, toWire(err)
+	}
+	return &controlpb.RenewReply{}, nil
+}

@@ -1,0 +1,166 @@
+package auth
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// A Request holds what a command sends so that a node acts at the command's origin and with its
+// identity. The command reads its own profiles and runs its own credential helpers; the node
+// receives the results. See docs/design/settings.md.
+type Request struct {
+	// Options is the argument of [Options] on the node.
+	Options map[string]string
+	// Identity describes the command's credentials.
+	Identity s3.Identity
+
+	keys *s3.CredentialCache // nil if the request carries no keys
+}
+
+// NewRequest returns the request with which a command that has the configuration cfg, from
+// [Resolve], reads u through node. It returns a [config.Error] if the node cannot act for the command.
+func NewRequest(cfg config.Resolved, node Settings, u config.URI) (Request, error) {
+	r := Request{Options: cfg.Attributes()}
+	if cfg.NodeSettings {
+		if cfg.Profile != "" || cfg.CredentialsFile != "" {
+			return r, &config.Error{What: "--node-settings excludes --profile and --credentials-file", Do: "remove one"}
+		}
+		return r, nil
+	}
+	caller, err := Describe(cfg.Config)
+	if err != nil {
+		return r, err
+	}
+	r.Identity = caller.Identity
+	if node.Temporary {
+		r.sendIfDifferent("verifyReads", caller, node) // the node keeps it, because its disks use it
+	}
+	switch {
+	case u.IsHub():
+		return r, checkHub(caller, node)
+	case u.Dir != "":
+		return r, nil
+	}
+	r.chooseIdentity(cfg.Config, caller, node)
+	if err := r.chooseConnection(caller, node); err != nil {
+		return r, err
+	}
+	if r.Options["caFile"] != "" { // the node reads only a file that the command can read
+		return r, CheckFiles(config.Config{CAFile: cfg.CAFile}, slog.New(slog.DiscardHandler))
+	}
+	return r, nil
+}
+
+// checkHub refuses a command whose Hub or token is not the node's, because a node has only one.
+func checkHub(caller, node Settings) error {
+	differs := func(mine, theirs string) bool { return mine != theirs && (mine != "" || node.Temporary) }
+	var what string
+	switch {
+	case differs(caller.HubEndpoint, node.HubEndpoint):
+		what = "HF_ENDPOINT"
+	case differs(caller.HubToken, node.HubToken):
+		what = "Hugging Face token"
+	default:
+		return nil
+	}
+	return &config.Error{
+		What: fmt.Sprintf("the running node has a different %s than this command", what),
+		Do:   "restart the node with it, start another (--control-socket and --cache-dir), or add --node-settings",
+	}
+}
+
+// chooseIdentity decides whether the node signs with its own credentials or with the caller's.
+func (r *Request) chooseIdentity(cfg config.Config, caller, node Settings) {
+	id := caller.Identity
+	switch {
+	case id.Kind == s3.IdentityAnonymous:
+		return // an option says so
+	case id.Kind == s3.IdentityMachine && !node.Temporary:
+		return // the caller has no identity, so the administrator's choice applies
+	case id.Kind == s3.IdentityKeyFile && cfg.CredentialsFile != "" &&
+		id.Profile == "" && node.Identity.Profile == "" && node.SameUser:
+		return // the node sees the same keys in the file, and follows its changes without delay
+	}
+	delete(r.Options, "credentialsFile")
+	delete(r.Options, "profile")
+	delete(r.Options, "anonymous")
+	if id.Digest == node.Identity.Digest {
+		return
+	}
+	r.keys = s3.NewCredentialCache(S3Config(cfg))
+	if node.Options["anonymous"] == "true" {
+		r.Options["anonymous"] = "false"
+	}
+}
+
+// chooseConnection adds the caller's connection settings that no flag or option has set.
+func (r *Request) chooseConnection(caller, node Settings) error {
+	_, explicit := r.Options["endpoint"]
+	if caller.Options["endpoint"] == "" && !explicit && !node.Temporary {
+		caller.Options["endpoint"] = node.Options["endpoint"]
+	} else {
+		r.Options["endpoint"] = caller.Options["endpoint"]
+	}
+	endpoint, err := caller.location().Origin()
+	if err != nil {
+		return err
+	}
+	nodeEndpoint, _ := node.location().Origin() // the node has validated it
+	sameEndpoint := endpoint == nodeEndpoint
+
+	// The node's own client detects the region of each bucket, within its partition.
+	detected := sameEndpoint && !r.HasKeys() && caller.location().Partition() == node.location().Partition()
+	if !detected && (caller.Options["region"] != "" || node.Temporary) {
+		r.sendIfDifferent("region", caller, node)
+	}
+	if sameEndpoint && !node.Temporary {
+		return nil // the administrator decides how the node reaches its own endpoint
+	}
+	defaults := config.Default().Values()
+	if strings.HasPrefix(endpoint, "http://") {
+		caller.Options["caFile"] = node.Options["caFile"] // unused
+	}
+	for _, key := range []string{"addressing", "caFile", "requesterPays"} {
+		if caller.Options[key] != defaults[key] || node.Temporary {
+			r.sendIfDifferent(key, caller, node)
+		}
+	}
+	proxy, err := caller.proxyFor(endpoint)
+	if err != nil {
+		return &config.Error{What: "invalid proxy URL", Where: "HTTPS_PROXY or HTTP_PROXY"} // err may quote a password
+	}
+	nodeProxy, _ := node.proxyFor(endpoint) // an invalid one differs from the caller's
+	if proxy != nodeProxy && (proxy != config.NoProxy || node.Temporary) {
+		r.Options["proxy"] = proxy
+	}
+	return nil
+}
+
+func (r *Request) sendIfDifferent(key string, caller, node Settings) {
+	if caller.Options[key] != node.Options[key] {
+		r.Options[key] = caller.Options[key]
+	}
+}
+
+// HasKeys reports whether the request carries the command's keys, because the node has others.
+func (r Request) HasKeys() bool { return r.keys != nil }
+
+// Credentials returns the current credentials to send, which are zero unless [Request.HasKeys]. It
+// may run the command's credential helper.
+func (r Request) Credentials(ctx context.Context) (Credentials, error) {
+	if r.keys == nil {
+		return Credentials{}, nil
+	}
+	return CurrentKeys(ctx, r.keys)
+}
+
+// CurrentKeys returns the keys in source as credentials for a node.
+func CurrentKeys(ctx context.Context, source *s3.CredentialCache) (Credentials, error) {
+	keys, err := source.Keys(ctx)
+	return Credentials{AccessKey: keys.AccessKey, SecretKey: keys.SecretKey, SessionToken: keys.SessionToken}, err
+}

@@ -1,0 +1,81 @@
+package auth
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/url"
+	"strings"
+
+	"golang.org/x/net/http/httpproxy"
+
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/s3"
+)
+
+// Resolve completes cfg with the endpoint, region, CA file and addressing style from the AWS
+// variables and the selected profile. A command calls it once, before anything uses cfg; no other
+// package fills in these settings.
+func Resolve(cfg config.Resolved) (config.Resolved, error) {
+	c, err := S3Config(cfg.Config).WithAWSSettings()
+	if err != nil {
+		return cfg, err
+	}
+	return cfg.WithAWSSettings(map[string]string{
+		"endpoint": c.Endpoint, "region": c.Region, "ca-file": c.CAFile, "addressing": c.Addressing,
+	})
+}
+
+// Settings describes where a process reads from and as whom, so that a command can compare itself
+// with a node. It holds no keys or tokens.
+type Settings struct {
+	Options     map[string]string // every option, by YAML key
+	Identity    s3.Identity
+	HubEndpoint string           // "" for the public Hub
+	HubToken    string           // a digest; "" without a token
+	Proxy       httpproxy.Config // from the environment
+
+	// Temporary is set for a node that a command started. Its settings are those of that command,
+	// and not defaults that an administrator chose for all commands.
+	Temporary bool
+	// SameUser is set if the node runs as the user who asked for its settings.
+	SameUser bool
+}
+
+// Describe returns the settings of this process, whose resolved configuration is cfg. The error
+// concerns only the Identity field.
+func Describe(cfg config.Config) (Settings, error) {
+	hub := hf.ConfigFromEnv()
+	s := Settings{
+		Options:     cfg.Values(),
+		HubEndpoint: strings.TrimSuffix(strings.TrimRight(hub.Endpoint, "/"), hf.DefaultEndpoint),
+		Proxy:       *httpproxy.FromEnvironment(),
+	}
+	if hub.Token != "" {
+		s.HubToken = fmt.Sprintf("%x", sha256.Sum256([]byte(hub.Token)))
+	}
+	var err error
+	s.Identity, err = s3.Identify(S3Config(cfg).Credentials)
+	return s, err
+}
+
+// location returns the endpoint and the region.
+func (s Settings) location() s3.Config {
+	return s3.Config{Endpoint: s.Options["endpoint"], Region: s.Options["region"]}
+}
+
+// proxyFor returns the proxy through which the process reaches endpoint, or "none".
+func (s Settings) proxyFor(endpoint string) (string, error) {
+	if s.Options["proxy"] != "" {
+		return s.Options["proxy"], nil
+	}
+	target, err := url.Parse(endpoint)
+	if err != nil {
+		return "", err
+	}
+	proxy, err := s.Proxy.ProxyFunc()(target)
+	if err != nil || proxy == nil {
+		return config.NoProxy, err
+	}
+	return proxy.String(), nil
+}

@@ -1,0 +1,38 @@
+package config
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// WithAbsolutePaths returns c with its files and directories made absolute, so that they mean the
+// same to a process with another working directory. Sockets stay as they are, because their paths
+// must be short.
+func (c Config) WithAbsolutePaths() (Config, error) {
+	c.CacheDirs = slices.Clone(c.CacheDirs)
+	paths := []*string{&c.StagingDir, &c.SecretFile, &c.PeerTLSDir, &c.CAFile, &c.ConsolePasswordFile, &c.CredentialsFile}
+	for i := range c.CacheDirs {
+		paths = append(paths, &c.CacheDirs[i].Path)
+	}
+	if !strings.Contains(c.Snapshot, "://") {
+		paths = append(paths, &c.Snapshot)
+	}
+	for _, path := range paths {
+		abs, err := AbsolutePath(*path)
+		if err != nil {
+			return c, err
+		}
+		*path = abs
+	}
+	return c, nil
+}
+
+// AbsolutePath is like [filepath.Abs], but keeps an empty path and one that starts with "~/", which
+// the readers of AWS files expand.
+func AbsolutePath(path string) (string, error) {
+	if path == "" || strings.HasPrefix(path, "~/") || filepath.IsAbs(path) {
+		return path, nil
+	}
+	return filepath.Abs(path)
+}

@@ -1,0 +1,56 @@
+package mount
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+)
+
+// Renew implements [control.Renewer].
+func (mgr *Manager) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
+	if err := await(ctx, mgr.ready); err != nil {
+		return err
+	}
+	m, err := mgr.Lookup(dir)
+	switch {
+	case err != nil && mgr.Resuming() > 0:
+		return err // it may return
+	case err != nil:
+		return fmt.Errorf("%w: %w", control.ErrSuperseded, err)
+	case !previous.Given() || !next.Given():
+		return errors.New("a renewal needs the previous and the next credentials")
+	}
+	m.renewMu.Lock()
+	defer m.renewMu.Unlock()
+	req := m.request()
+	if req.Credentials != previous && req.Credentials != next {
+		return control.ErrSuperseded
+	}
+	p, err := mgr.cfg.Auth.Authenticate(ctx, m.Options, next, m.Bucket)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	req.Credentials = next
+	mgr.adopt(m, p, req)
+	return nil
+}
+
+// adopt switches m to p, the principal of req. The caller holds m.renewMu.
+func (mgr *Manager) adopt(m *Mount, p *auth.Principal, req control.MountRequest) {
+	m.Principal.Adopt(p)
+	m.sealer.setCredentials(req.Credentials)
+	if err := mgr.saveRecord(m, req); err != nil {
+		mgr.log.Warn("cannot save new credentials; a restart will use the previous ones", "dir", m.Dir, "error", err)
+	}
+}
+
+// request returns the request that created m, with the current credentials.
+func (m *Mount) request() control.MountRequest {
+	m.sealer.mu.Lock()
+	defer m.sealer.mu.Unlock()
+	return m.sealer.request
+}
