@@ -11,25 +11,26 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
+	"github.com/shardwell/shardwell/objstore/budget/budgettest"
 )
 
 func TestListingLimit(t *testing.T) {
 	var l listings
-	list := make([]gofuse.DirEntry, 1024)
+	list := make([]listed, 1024)
 	limit := uint64(maxListedEntries / len(list))
 	for i := range 2 * limit { // the second pass rewinds each directory
-		if status := l.put(i%limit, list); !status.Ok() {
+		if status := l.put(1, i%limit, list); !status.Ok() {
 			t.Fatalf("listing %d: %v", i, status)
 		}
 	}
-	if status := l.put(limit, list); status != gofuse.Status(syscall.ENFILE) {
+	if status := l.put(1, limit, list); status != gofuse.Status(syscall.ENFILE) {
 		t.Errorf("over the limit: %v, want ENFILE", status)
 	}
-	l.remove(0)
-	if status := l.put(limit, list); !status.Ok() {
+	l.remove(1, 0)
+	if status := l.put(1, limit, list); !status.Ok() {
 		t.Errorf("after a close: %v", status)
 	}
 }
@@ -45,14 +46,14 @@ func TestOpenFileLimit(t *testing.T) {
 }
 
 func TestListingsShareNodeBudget(t *testing.T) {
-	list := []gofuse.DirEntry{{Name: "name"}}
-	pool := budget.NewPool(2 * listingBytes(list))
-	a, b := listings{memory: pool.NewAccount()}, listings{memory: pool.NewAccount()}
-	if first, second := a.put(1, list), b.put(1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
+	list := []listed{{Entry: tree.Entry{Name: "name"}}}
+	node := budgettest.Group(budget.Memory, listingBytes(list))
+	a, b := listings{memory: node.Account(budget.Memory)}, listings{memory: node.Account(budget.Memory)}
+	if first, second := a.put(1, 1, list), b.put(1, 1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {
 		t.Errorf("first mount: %v, second mount: %v; want OK and ENFILE", first, second)
 	}
-	a.remove(1)
-	if status := b.put(1, list); !status.Ok() {
+	a.remove(1, 1)
+	if status := b.put(1, 1, list); !status.Ok() {
 		t.Errorf("after a close: %v", status)
 	}
 }
@@ -71,18 +72,25 @@ func (d *endlessDir) List(context.Context, objstore.Query, objstore.ListRequest)
 
 func TestListingInProgressUsesBudget(t *testing.T) {
 	const fitting = 100
-	dir, memory := new(endlessDir), budget.NewPool(2*fitting*entryBytes("00000001")).NewAccount()
-	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Kind))
+	entrySize := entryBytes(tree.Entry{Name: "00000001", ETag: "v1"})
+	dir, memory := new(endlessDir), budgettest.Memory(fitting*entrySize)
+	err := origin{&Config{Metadata: dir, Memory: memory}}.list(t.Context(), "", make(map[string]tree.Entry))
 	if !errors.Is(err, syscall.ENFILE) || dir.pages > 2*fitting {
 		t.Errorf("error = %v after %d pages, want ENFILE after about %d", err, dir.pages, fitting)
 	}
-	if !memory.Add(fitting * entryBytes("00000001")) {
+	if !memory.Charge(fitting * entrySize) {
 		t.Error("the listing is still charged")
 	}
 }
 
 func TestOpenFilesShareNodeBudget(t *testing.T) {
-	f := &FS{cfg: Config{OpenFiles: new(atomic.Int64), Memory: budget.NewPool(4 * handleBytes).NewAccount()}}
+	testOpenFilesAreCharged(t, Config{Memory: budgettest.Memory(3 * handleBytes)})
+	testOpenFilesAreCharged(t, Config{Descriptors: budgettest.Group(budget.Descriptors, 3).Account(budget.Descriptors)})
+}
+
+func testOpenFilesAreCharged(t *testing.T, cfg Config) {
+	cfg.OpenFiles = new(atomic.Int64)
+	f := &FS{cfg: cfg}
 	for handle := range uint64(3) {
 		if !f.canOpen() {
 			t.Fatalf("open %d was refused", handle)
@@ -90,6 +98,6 @@ func TestOpenFilesShareNodeBudget(t *testing.T) {
 		file{new(node), f}.addHandle(handle)
 	}
 	if f.canOpen() {
-		t.Error("a mount may use more than half of the budget")
+		t.Error("a mount may exceed its budget")
 	}
 }

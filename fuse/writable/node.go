@@ -21,9 +21,10 @@ var errDiscarded = errors.New("earlier changes to the file were discarded")
 // that changes elsewhere gets a new node.
 type node struct {
 	// Guarded by table.mu.
-	state   state
-	slot    int64
-	checked time.Time
+	state     state
+	slot      int64
+	checked   time.Time
+	confirmed confirmation // of a directory
 
 	content sync.RWMutex  // shared for reads; guards the fields below
 	staged  *staging.File // the current content, or nil if that is the stored object
@@ -71,7 +72,8 @@ func (f file) addHandle(handle uint64) {
 	if !f.handles[handle] {
 		f.handles[handle] = true
 		f.fs.cfg.OpenFiles.Add(1)
-		f.fs.cfg.Memory.Add(handleBytes) // canOpen has checked the budget
+		f.fs.cfg.Memory.Force(handleBytes) // canOpen has checked the budget, or the handle is inherited
+		f.fs.cfg.Descriptors.Force(1)
 	}
 }
 

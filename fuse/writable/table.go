@@ -48,6 +48,7 @@ type attrs struct {
 // An extension is the part of a state that is saved at the end of its slot. Daemons that do not
 // know it leave zeros there, so they can exchange a mount with this one.
 type extension struct {
+	Rename     renameIntent
 	Program    process.Program // of attrs.Writer
 	OriginTime int64           // the ModTime of a directory at the last lookup, which utimens does not change
 }
@@ -124,7 +125,7 @@ func loadTable(cfg *Config) (*table, error) {
 		}
 	}
 	t.discardDirty()
-	cfg.Inodes.Set(int64(len(t.byID)) * nodeBytes)
+	cfg.Inodes.Force(int64(len(t.byID)) * nodeBytes)
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
 	}
