@@ -82,9 +82,11 @@ func (r *Request) chooseIdentity(cfg config.Config, caller, node Settings) {
 		return // an option says so
 	case id.Kind == s3.IdentityMachine && !node.Temporary:
 		return // the caller has no identity, so the administrator's choice applies
-	case id.Kind == s3.IdentityKeyFile && cfg.CredentialsFile != "" &&
+	case id.Kind == s3.IdentityKeyFile && cfg.CredentialsFile != "" && cfg.Durability != config.DurabilityPeer &&
 		id.Profile == "" && node.Identity.Profile == "" && node.SameUser:
-		return // the node sees the same keys in the file, and follows its changes without delay
+		// The node sees the same keys in the file, and follows its changes without delay. Peers that
+		// finish an upload cannot read the file, so peer durability needs the keys themselves.
+		return
 	}
 	delete(r.Options, "credentialsFile")
 	delete(r.Options, "profile")

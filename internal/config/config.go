@@ -26,9 +26,9 @@ import (
 type Config struct {
 	CacheDirs    []CacheDir `name:"cache-dir" scope:"node" group:"Cache" arg:"DIR[=SIZE]" help:"cache directory and optional size limit; repeatable"`
 	Memory       Bytes      `name:"memory" scope:"node" help:"memory limit (default: the cgroup limit, or 25% of RAM)"`
-	MinFree      Bytes      `name:"min-free" scope:"node" help:"free space to leave on each cache file system"`
+	MinFree      Floor      `name:"min-free" scope:"node" arg:"SIZE|N%" help:"space to leave free on each cache file system; a percentage also applies to inodes"`
 	StagingDir   string     `name:"staging-dir" scope:"node" arg:"DIR" help:"directory for files being written; by default the first cache directory"`
-	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: half of what is available)"`
+	StagingQuota Bytes      `name:"staging-quota" scope:"node" help:"staging space per tenant (default: about 40% of what is available)"`
 	RelayReserve Bytes      `name:"relay-reserve" scope:"node" help:"space per cache directory for relaying to peers (default: by its size)"`
 	DiskTimeout  Duration   `name:"disk-timeout" scope:"node" help:"time limit for one disk operation before reads bypass the disk"`
 	ScrubRate    Bytes      `name:"scrub-rate" scope:"node" arg:"RATE" help:"bytes per second for background checksum verification; 0 disables it"`
@@ -66,6 +66,7 @@ type Config struct {
 	MaxOriginRate     Bytes    `name:"max-origin-rate" scope:"node" arg:"RATE" help:"bytes per second the cluster may read from an origin (default: unlimited)"`
 	MaxOriginRequests int      `name:"max-origin-requests" scope:"node" help:"concurrent requests per origin endpoint, reduced if memory is small"`
 	OriginTimeout     Duration `name:"origin-timeout" scope:"node,origin" help:"time to retry a failing origin before a read returns an error"`
+	MaxStale          Duration `name:"max-stale" scope:"node" help:"greatest age of unpinned metadata that is served while the origin is down"`
 
 	Anonymous        bool     `name:"anonymous" scope:"node,origin" group:"Credentials" help:"send unsigned requests, for public buckets"`
 	CredentialsFile  string   `name:"credentials-file" scope:"node,origin" arg:"FILE" help:"AWS credentials file (default: the standard credential chain)"`
@@ -73,6 +74,7 @@ type Config struct {
 	RequesterPays    bool     `name:"requester-pays" scope:"node,origin" help:"accept the charges of requester-pays buckets"`
 	NodeSettings     bool     `name:"node-settings" scope:"request" help:"use the running node's endpoint and credentials instead of this shell's"`
 	AuthTTL          Duration `name:"auth-ttl" scope:"node" help:"time to cache a successful authorization check"`
+	OutageAuthTTL    Duration `name:"outage-auth-ttl" scope:"node" help:"greatest age of an authorization that is accepted while the origin is down (default: off)"`
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
 	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
@@ -142,7 +144,7 @@ func Default() Config {
 		ChunkSize:           chunk.DefaultChunkBytes,
 		BlockSize:           chunk.DefaultBlockBytes,
 		StripeThreshold:     1 << 30,
-		MinFree:             256 << 20,
+		MinFree:             Floor{Percent: defaultFloorPercent},
 		RebalanceRate:       64 << 20,
 		DiskTimeout:         Duration(3 * time.Second),
 		ScrubRate:           16 << 20,
@@ -155,6 +157,7 @@ func Default() Config {
 		MaxOriginRequests:   400,
 		AuthTTL:             Duration(time.Minute),
 		OriginTimeout:       Duration(time.Minute),
+		MaxStale:            Duration(24 * time.Hour),
 		Consistency:         Consistency{Mode: ConsistencyTTL, TTL: time.Minute},
 		UID:                 -1,
 		GID:                 -1,

@@ -100,6 +100,7 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error {
 		defer stopCluster()
 		n.mounts.Resume(mountCtx)
+		go n.removeOrphans(mountCtx) // an unresponsive disk must not delay the shutdown
 		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()
@@ -119,7 +120,6 @@ func (n *Node) Run(ctx context.Context) error {
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
 		"console agent":  n.consoleAgent.Run,
-		"origin health":  n.origins.Run,
 	} {
 		group.Go(func() error { return supervise(clusterCtx, name, f) })
 	}
@@ -146,6 +146,17 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	n.log.Info("node stopped", "name", n.name, "id", n.id)
 	return nil
+}
+
+// removeOrphans deletes the staging files of mounts that ended with a previous process.
+func (n *Node) removeOrphans(ctx context.Context) {
+	removed, err := n.staging.RemoveOrphans(ctx)
+	if removed > 0 {
+		n.log.Warn("removed files that were being written when their mount ended", "files", removed)
+	}
+	if err != nil && ctx.Err() == nil {
+		n.log.Warn("cannot remove unused staging files", "error", err)
+	}
 }
 
 // supervise runs a component and treats a return before ctx is done as a failure.
@@ -207,6 +218,6 @@ func metadataStateBytes(disks *disk.Set) int64 {
 	if len(disks.Dirs()) == 0 {
 		return 0
 	}
-	_, budget := disks.Dirs()[0].Usage()
-	return min(budget/200, meta.DefaultMemoryBytes)
+	_, size := disks.Dirs()[0].Usage()
+	return min(size/200, meta.DefaultMemoryBytes)
 }

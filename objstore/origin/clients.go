@@ -216,7 +216,15 @@ var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
 // A tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached
 // data only if they use the same ones.
 func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
-	if id == chunk.NodeIdentity || cfg.CAFile == p.cfg.S3.CAFile && cfg.Proxy == p.cfg.S3.Proxy {
+	if id == chunk.NodeIdentity {
+		return ""
+	}
+	return TenantGroup(p.cfg.S3, cfg)
+}
+
+// TenantGroup is like [Pool.Group] for a tenant of a node whose own settings are node.
+func TenantGroup(node, cfg s3.Config) string {
+	if cfg.CAFile == node.CAFile && cfg.Proxy == node.Proxy {
 		return ""
 	}
 	ca := cmp.Or(caFileName.FindString(cfg.CAFile), cfg.CAFile)

@@ -35,9 +35,11 @@ type File struct {
 	area   *Area
 	tenant string
 	file   *os.File
+	space  *space // of file; nil after Close
+	id     ID     // set by Persist and Restore
 	size   int64
 	dirty  int64 // bytes written since the last writeback
-	frozen bool  // file may have a name, so changes require a copy
+	frozen bool  // Keep may have named file, so changes require a copy
 
 	syncErr error // kept, because the kernel reports a failed writeback only once
 }
@@ -47,11 +49,18 @@ func (a *Area) Create(tenant string) (*File, error) {
 	if a.Dir == "" {
 		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
 	}
-	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
-	if err != nil {
+	s := a.newSpace(tenant)
+	// The first change waits for room, so that restoring a file does not depend on eviction.
+	if err := s.explain(s.files.ChargeShare(0, 1)); err != nil {
+		s.release()
 		return nil, fmt.Errorf("create staging file: %w", err)
 	}
-	return &File{area: a, tenant: tenant, file: f}, nil
+	f, err := os.OpenFile(a.Dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		s.release()
+		return nil, fmt.Errorf("create staging file: %w", err)
+	}
+	return &File{area: a, tenant: tenant, file: f, space: s}, nil
 }
 
 // Size returns the size in bytes.
@@ -59,27 +68,43 @@ func (f *File) Size() int64 { return f.size }
 
 // prepare reserves space for a change that writes n bytes and results in the given size.
 func (f *File) prepare(ctx context.Context, size, n int64) error {
+	if f.space == nil {
+		return os.ErrClosed
+	}
 	retained := min(f.size, size)
-	if f.frozen {
-		n += retained
-	}
-	if err := f.area.reserve(ctx, f.tenant, size-f.size, n); err != nil {
-		return err
-	}
-	if f.size = size; !f.frozen {
-		return nil
+	if !f.frozen {
+		return f.reserve(ctx, f.space, size, n)
 	}
 	clone, err := f.area.Create(f.tenant)
 	if err != nil {
 		return err
 	}
+	if err := f.reserve(ctx, clone.space, size, min(size, retained+n)); err != nil {
+		clone.Close()
+		return err
+	}
 	old := f.file
+	defer f.space.release()
 	defer old.Close()
-	f.file, f.frozen = clone.file, false
+	f.file = clone.file
+	f.space = clone.space
+	f.frozen = false
 	if _, err = old.Seek(0, io.SeekStart); err == nil {
 		_, err = io.CopyN(f.file, old, retained) // shares extents on XFS and Btrfs
 	}
+	if err == nil {
+		err = f.moveID()
+	}
 	f.syncErr = errors.Join(f.syncErr, err) // a partial copy must never be stored
+	return err
+}
+
+// reserve sets the size of f if the quota allows that and s can be resized for a write of n bytes.
+func (f *File) reserve(ctx context.Context, s *space, size, n int64) error {
+	err := f.area.reserve(ctx, f.tenant, size-f.size, func() error { return s.resize(ctx, size, n) })
+	if err == nil {
+		f.size = size
+	}
 	return err
 }
 
@@ -104,6 +129,25 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return f.syncErr
+}
+
+// CopyFrom gives a new file the content of src. Unlike Write, it does not notify the Observer.
+func (f *File) CopyFrom(ctx context.Context, src *File) error {
+	if src.syncErr != nil {
+		return src.syncErr
+	}
+	if err := f.prepare(ctx, src.size, src.size); err != nil {
+		return err
+	}
+	if _, err := src.file.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	if _, err := io.CopyN(f.file, src.file, src.size); err != nil {
+		return err
+	}
+	// This reports a failed writeback, after which the copy may have read wrong data.
+	src.syncErr = unix.SyncFileRange(int(src.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
+	return src.syncErr
 }
 
 // Truncate sets the size. After an error the content is undefined.
@@ -131,8 +175,8 @@ func (f *File) Content() (*io.SectionReader, error) {
 }
 
 // Keep durably stores the content and a trailer under a new name in the area's file system. Later
-// changes to f do not affect it. The caller must charge the named file, or remove it after an error.
-// f stays charged as well, because it keeps the space after the name is removed.
+// changes to f do not affect it. The caller must add the named file to the tenant's quota, and pass
+// the name to [Area.Remove] when it is no longer needed, even after an error.
 //
 // The system calls are pwrite, linkat, fsync of the file and fsync of its directory.
 func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
@@ -142,12 +186,14 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
 		}
 	}
 	f.frozen = true
+	f.space.force(f.size + int64(len(trailer)))
+	f.space.users.Add(1)
+	f.area.setName(name, f.space)
 	if _, err := f.file.WriteAt(trailer, f.size); err != nil {
 		return err
 	}
-	source := fmt.Sprint("/proc/self/fd/", f.file.Fd())
-	if err := unix.Linkat(unix.AT_FDCWD, source, unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW); err != nil {
-		return fmt.Errorf("link %s: %w", name, err)
+	if err := link(f.file, name); err != nil {
+		return err
 	}
 	return errors.Join(f.sync(), f.area.Sync(filepath.Dir(name)))
 }
@@ -176,5 +222,12 @@ func (f *File) Close() {
 	}
 	f.area.Charge(f.tenant, -f.size)
 	f.size = 0
+	if f.space != nil {
+		defer f.space.release()
+		f.space = nil
+	}
+	if f.id != 0 {
+		_ = os.Remove(f.area.path(f.id)) // RemoveOrphans tries again
+	}
 	_ = f.file.Close() // the content is synced or no longer needed
 }
