@@ -20,7 +20,7 @@ environment variables, which override the configuration file, and last come the 
 profiles. Passwords in URLs are masked.`,
 		Args: exactArgs(),
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeMount, config.ScopeClient, config.ScopeRequest)
+	opts := configured(cmd, mountScopes...)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		cfg, err := opts.resolve()

@@ -130,7 +130,8 @@ func diagnoseStoppedService(ctx context.Context, opts *options, req control.Doct
 			return d, err
 		}
 	}
-	d.Findings = append(d.Findings, control.Finding{Check: "service", Result: control.Fail, Detail: errServiceDown.Error(),
+	d.Findings = append(d.Findings, control.Finding{Check: "service", Result: control.Fail,
+		Detail: errServiceDown.Error(),
 		Remedy: "run `systemctl start shardwell`; `journalctl -u shardwell` shows why it stopped"})
 	return d, nil
 }

@@ -46,7 +46,8 @@ outdated or incomplete. Use --allow-stale to copy what was pinned or last seen.`
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient, config.ScopeRequest)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient,
+		config.ScopeRequest)
 	allowStale := cmd.Flags().Bool("allow-stale", false, "use pinned or expired metadata if the origin is down")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		cfg, err := opts.resolve()

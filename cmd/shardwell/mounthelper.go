@@ -155,7 +155,9 @@ func (m *mounter) mayWorkLater(err error) bool {
 		identity, err := s3.Identify(auth.S3Config(m.cfg.Config).Credentials)
 		return err == nil && identity.Kind == s3.IdentityMachine && os.Getenv("AWS_EC2_METADATA_DISABLED") != "true"
 	}
-	transient := []error{errNotYet, errServiceDown, control.ErrUnreachable, objstore.ErrUnavailable, objstore.ErrThrottled}
+	transient := []error{
+		errNotYet, errServiceDown, control.ErrUnreachable, objstore.ErrUnavailable, objstore.ErrThrottled,
+	}
 	return slices.ContainsFunc(transient, func(class error) bool { return errors.Is(err, class) })
 }
 

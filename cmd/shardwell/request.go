@@ -33,7 +33,8 @@ func newRequest(ctx context.Context, node describedNode, cfg config.Resolved, ur
 	values := cfg.Values()
 	for _, o := range cfg.Settings() {
 		if isNodeFlag(o) && values[o.Key] != settings.Options[o.Key] {
-			return auth.Request{}, usagef("--%s cannot be changed on the running node: set it when starting the node", o.Name)
+			return auth.Request{}, usagef(
+				"--%s cannot be changed on the running node: set it when starting the node", o.Name)
 		}
 	}
 	return auth.NewRequest(cfg, settings, u)
@@ -51,7 +52,8 @@ type authenticatedSource struct {
 	request auth.Request
 }
 
-func (a authenticatedSource) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) (err error) {
+func (a authenticatedSource) List(ctx context.Context, req control.ListRequest,
+	yield func(control.Entry) error) (err error) {
 	req.Credentials, err = a.request.Credentials(ctx)
 	if err != nil {
 		return err

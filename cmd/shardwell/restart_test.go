@@ -99,7 +99,7 @@ aws_access_key_id = alice
 aws_secret_access_key = s
 `
 
-// SEMANTICS G2: A mount survives a restart of its node, wherever the origin settings of either came
+// SEMANTICS X2: A mount survives a restart of its node, wherever the origin settings of either came
 // from.
 func TestRestartWithEverySourceOfSettings(t *testing.T) {
 	dir := t.TempDir()

@@ -156,7 +156,7 @@ func serve(t *testing.T, node, caller process, temporary, sameUser bool) (endpoi
 	return objstore.Endpoint(p.Bucket().Origin), keys.AccessKey, nil
 }
 
-// SEMANTICS G1: A command reads and writes at the endpoint, and with the credentials, that its own
+// SEMANTICS X1: A command reads and writes at the endpoint, and with the credentials, that its own
 // flags, environment, files and profile select, or it fails and says why. What it leaves unset comes
 // from a node that an administrator started, and never from an earlier command.
 func TestRequestsCarryTheCallersSettings(t *testing.T) {

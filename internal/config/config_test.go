@@ -47,7 +47,8 @@ func TestEveryFieldIsAnOption(t *testing.T) {
 			t.Errorf("option %q: missing help or arg tag", f.name)
 		}
 		for _, s := range f.scopes {
-			if s != ScopeNode && s != ScopeOrigin && s != ScopeMount && s != ScopeGet && s != ScopeRequest && s != ScopeClient && s != ScopeCSI {
+			if s != ScopeNode && s != ScopeOrigin && s != ScopeMount && s != ScopeGet && s != ScopeRequest &&
+				s != ScopeClient && s != ScopeCSI {
 				t.Errorf("option %q: unknown scope %q", f.name, s)
 			}
 		}

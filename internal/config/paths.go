@@ -11,7 +11,9 @@ import (
 // must be short.
 func (c Config) WithAbsolutePaths() (Config, error) {
 	c.CacheDirs = slices.Clone(c.CacheDirs)
-	paths := []*string{&c.StagingDir, &c.SecretFile, &c.PeerTLSDir, &c.CAFile, &c.ConsolePasswordFile, &c.CredentialsFile}
+	paths := []*string{
+		&c.StagingDir, &c.SecretFile, &c.PeerTLSDir, &c.CAFile, &c.ConsolePasswordFile, &c.CredentialsFile,
+	}
 	for i := range c.CacheDirs {
 		paths = append(paths, &c.CacheDirs[i].Path)
 	}

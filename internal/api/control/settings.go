@@ -15,7 +15,8 @@ import (
 )
 
 // ErrSuperseded indicates that a mount is gone, or has received credentials from another command.
-var ErrSuperseded = rpcerr.NewClass("SUPERSEDED", codes.FailedPrecondition, "the mount no longer uses these credentials")
+var ErrSuperseded = rpcerr.NewClass("SUPERSEDED", codes.FailedPrecondition,
+	"the mount no longer uses these credentials")
 
 var errNoSettings = errors.New("the node's version cannot compare its settings with this command's: " +
 	"restart it with this version, or add --node-settings")
