@@ -224,8 +224,11 @@ func (f *FS) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 		f.withStore(in.NodeId, "release", func(file file) error { return file.releaseWriters(in.Fh) })
 	}
 	f.withFile(in.NodeId, "release", func(file file) error {
-		if file.handles[in.Fh] {
-			delete(file.handles, in.Fh)
+		wasOpen := file.handles[in.Fh]
+		file.readerMu.Lock()
+		delete(file.handles, in.Fh)
+		file.readerMu.Unlock()
+		if wasOpen && in.Fh&writeHandle != 0 {
 			f.cfg.OpenFiles.Add(-1)
 			f.cfg.Memory.Release(handleBytes)
 			f.cfg.Descriptors.Release(1)
