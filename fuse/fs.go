@@ -41,6 +41,7 @@ type fileSystem struct {
 	handles   *handleTable
 	next      *nextfile.Prefetcher
 	readahead *readahead
+	reclaimer *reclaimer
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -74,10 +75,14 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
 	}
+	f.reclaimer = &reclaimer{
+		fs: f, dropUnused: s.dropUnusedEntries, started: monotonicNow(), openDirs: make(map[uint64]int),
+		missing: s.accounts.Cache(budget.Memory), hints: s.accounts.Cache(budget.Memory),
+	}
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: s.store, Tars: cfg.Tars,
 		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout, OriginDown: cfg.OriginDown,
-		Missing: s.accounts.Cache(budget.Memory), Hints: s.accounts.Cache(budget.Memory),
+		Missing: f.reclaimer.missing, Hints: f.reclaimer.hints,
 		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
 	f.next = nextfile.New(nextfile.Config{
@@ -122,7 +127,12 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, 
 		return gofuse.EIO
 	}
 	start := time.Now()
-	e, err := f.ns.Lookup(f.conn.Context(h), h.NodeId, name)
+	ctx := f.conn.Context(h)
+	var e namespace.Entry
+	err := f.reclaimer.retry(ctx, func() (err error) {
+		e, err = f.ns.Lookup(ctx, h.NodeId, name)
+		return err
+	})
 	if err == nil {
 		return f.setEntry(e, out)
 	}
@@ -133,6 +143,9 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, 
 }
 
 func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.Status {
+	if e.Stale() {
+		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup
+	}
 	// The kernel caches a missing name only if it can never exist, because
 	// expireEntries cannot enumerate negative entries.
 	if e.ID == 0 && e.TTL != namespace.Forever {
@@ -239,7 +252,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
 	}
 	if err == nil {
-		err = f.open(in, ext, out)
+		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, ext, out) })
 	}
 	return f.errs.report(toErrno(err), err, "open", ext.Name)
 }

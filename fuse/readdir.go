@@ -22,13 +22,22 @@ func position(offset uint64) uint32 {
 	return uint32(offset)
 }
 
-// OpenDir allocates no handle, since an offset holds all the state of a reader.
-func (f *fileSystem) OpenDir(<-chan struct{}, *gofuse.OpenIn, *gofuse.OpenOut) gofuse.Status {
+// OpenDir only counts the reader, since an offset holds all of its state.
+func (f *fileSystem) OpenDir(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gofuse.Status {
+	f.store.Use(in.NodeId)
+	out.Fh = f.reclaimer.openDir(in.NodeId)
 	return gofuse.OK
 }
 
+func (f *fileSystem) ReleaseDir(in *gofuse.ReleaseIn) { f.reclaimer.releaseDir(in.NodeId, in.Fh) }
+
 func (f *fileSystem) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status {
-	return f.dirStatus(f.ns.WaitDir(ctx, in.NodeId, position(in.Offset)), "list", in.NodeId, "")
+	pos := position(in.Offset)
+	if pos > 0 && f.reclaimer.positionsChanged(in.NodeId, in.Fh) {
+		return f.dirStatus(namespace.ErrStale, "list", in.NodeId, "") // rather than repeat entries
+	}
+	err := f.reclaimer.retry(ctx, func() error { return f.ns.WaitDir(ctx, in.NodeId, pos) })
+	return f.dirStatus(err, "list", in.NodeId, "")
 }
 
 func (f *fileSystem) ReadDir(_ <-chan struct{}, in *gofuse.ReadIn, out *gofuse.DirEntryList) gofuse.Status {
@@ -64,8 +73,13 @@ func (f *fileSystem) readDir(in *gofuse.ReadIn, add func(gofuse.DirEntry, namesp
 		parent := f.ns.Parent(in.NodeId)
 		emit(gofuse.DirEntry{Name: "..", Mode: syscall.S_IFDIR, Ino: parent, Off: offsetAfterDotDot}, namespace.Entry{})
 	}
-	err := f.ns.ReadDir(f.conn.Context(&in.InHeader), in.NodeId, position(in.Offset), func(e namespace.DirEntry) bool {
-		return emit(gofuse.DirEntry{Name: e.Name, Mode: f.mode(e.Kind), Ino: e.ID, Off: uint64(e.Next)}, e.Entry)
+	ctx := f.conn.Context(&in.InHeader)
+	pos := position(in.Offset)
+	err := f.reclaimer.retry(ctx, func() error {
+		return f.ns.ReadDir(ctx, in.NodeId, pos, func(e namespace.DirEntry) bool {
+			pos = e.Next
+			return emit(gofuse.DirEntry{Name: e.Name, Mode: f.mode(e.Kind), Ino: e.ID, Off: uint64(e.Next)}, e.Entry)
+		})
 	})
 	if full && empty {
 		return gofuse.EINVAL // an empty reply would mean the end of the directory

@@ -98,7 +98,7 @@ func (s *Session) open() (err error) {
 		return s.openWritable()
 	}
 	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
-	spill := dirlog.Spill{GuardIO: c.GuardIO}
+	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: s.accounts}
 	spill.File, spill.Offset = c.State.Spill()
 	if c.Resume {
 		s.store, err = dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
@@ -108,7 +108,6 @@ func (s *Session) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.store.SetBudget(s.accounts.Account(budget.Memory))
 	s.fs, err = newFileSystem(s)
 	if err == nil {
 		s.conn, s.prefetch = s.fs.conn, &s.fs.handles.prefetch
@@ -185,6 +184,7 @@ func (s *Session) Run(ctx context.Context) error {
 		tasks.Go(func() { s.writable.Run(taskCtx) })
 	} else {
 		tasks.Go(func() { s.sendExpiries(taskCtx) })
+		tasks.Go(func() { s.fs.reclaimer.run(taskCtx) })
 		tasks.Go(func() { s.fs.next.Run(taskCtx) })
 	}
 	err := conn.Serve(ctx)

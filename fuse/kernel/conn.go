@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -199,6 +200,15 @@ func (c *Conn) ExpireEntry(parent uint64, name string) {
 	}
 	copy(b[16:], name)
 	_ = c.notify(gofuse.NOTIFY_INVAL_ENTRY, b) // ENOENT if the entry is not cached
+}
+
+// Holds reports whether the kernel has an inode for a node. Unlike a count of lookups, the answer
+// needs no state that must survive this process. The kernel then asks for the attributes again.
+func (c *Conn) Holds(node uint64) bool {
+	b := make([]byte, 24) // struct fuse_notify_inval_inode_out
+	binary.NativeEndian.PutUint64(b[0:], node)
+	binary.NativeEndian.PutUint64(b[8:], math.MaxUint64) // a negative offset spares the cached data
+	return c.notify(gofuse.NOTIFY_INVAL_INODE, b) != syscall.ENOENT
 }
 
 func (c *Conn) notify(code int32, body []byte) error {

@@ -109,7 +109,7 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) bool {
 	h := headerOf(req)
 	switch h.Opcode {
 	case opForget, opBatchForget:
-		if c.cfg.Writable { // otherwise node IDs live as long as the mount
+		if c.cfg.Writable { // a read-only mount asks Holds instead
 			c.proto.HandleRequest([][]byte{req}, nil)
 		}
 		return true

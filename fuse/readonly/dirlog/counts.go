@@ -28,7 +28,7 @@ func (v View) counts() Counts {
 }
 
 // count updates the totals when a record in d supersedes node oldID. Replacing a directory removes
-// its subtree permanently. s.mu must be held.
+// its subtree permanently. The store must be locked.
 func (s *Store) count(d *Dir, old, new Counts, oldID uint64) {
 	new.add(old, -1)
 	d.counts.add(new, 1)
@@ -43,7 +43,7 @@ func (s *Store) count(d *Dir, old, new Counts, oldID uint64) {
 	}
 }
 
-// vanish removes a subtree from the totals. s.mu must be held.
+// vanish removes a subtree from the totals. The store must be locked.
 func (s *Store) vanish(d *Dir) {
 	for below := []*Dir{d}; len(below) > 0; {
 		d, below = below[len(below)-1], below[:len(below)-1]

@@ -1,10 +1,14 @@
 package dirlog
 
 import (
+	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"hash/maphash"
-	"sync"
+	"math"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -17,22 +21,59 @@ type Dir struct {
 	Prefix  string // key prefix; empty or ending in "/"
 	Virtual bool   // below [Store.VirtualRoot]
 
+	// Listing and Location are for the caller's state, which then lives as long as the Dir.
+	Listing, Location atomic.Value
+
 	store *Store
-
-	mu         sync.RWMutex
-	offsets    []uint32   // record offsets in units of recordAlign
-	verified   []uint32   // verification tick per record; 0 means never
-	table      []uint32   // open-addressing table of newest index+1 by name
-	names      uint32     // occupied slots in table
-	replaced   bool       // some record is superseded
-	generation Generation // incremented by Invalidate
-	listed     int64      // offset of the kindListed record, or 0
-
-	// Guarded by Store.mu.
-	counts   Counts // totals of the current records
-	vanished bool   // the directory or an ancestor was deleted
-	children []*Dir
+	dirState
 }
+
+// A dirState is guarded by the locks of the Store.
+type dirState struct {
+	rows
+	next       uint32     // index of the next record
+	generation Generation // incremented by Invalidate and Sweep.Evict
+	offset     int64      // of the kindSerial record
+	listed     int64      // offset of the kindListed record, or 0
+	counts     Counts     // totals of the current records
+	vanished   bool       // the directory or an ancestor was deleted
+	dropped    bool       // reclaimed by a Sweep
+	children   []*Dir
+}
+
+// rows has one row for each record that has not been dropped, ordered by index.
+type rows struct {
+	offsets  []uint32 // in units of recordAlign
+	verified []uint32 // verification tick; 0 means never
+	indexes  []uint32 // nil while each row's index is its number
+	table    []uint32 // open-addressing table of newest row+1 by name
+	names    uint32   // occupied slots in table
+	replaced bool     // some record is superseded
+}
+
+// search returns the first row whose index is at least the given one.
+func (r *rows) search(index uint32) int {
+	if r.indexes == nil {
+		return min(int(index), len(r.offsets))
+	}
+	row, _ := slices.BinarySearch(r.indexes, index)
+	return row
+}
+
+// row returns the row of an index, or false if there is no such record.
+func (r *rows) row(index uint32) (int, bool) {
+	row := r.search(index)
+	return row, row < len(r.offsets) && r.indexOf(row) == index
+}
+
+func (r *rows) indexOf(row int) uint32 {
+	if r.indexes == nil {
+		return uint32(row)
+	}
+	return r.indexes[row]
+}
+
+func (r *rows) offsetOf(row int) int64 { return int64(r.offsets[row]) * recordAlign }
 
 // A Generation counts the invalidations of a directory.
 type Generation uint32
@@ -40,19 +81,20 @@ type Generation uint32
 // Generation returns the current generation. Callers read it before an origin request and pass it
 // to Put or Remove with the response.
 func (d *Dir) Generation() Generation {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
 	return d.generation
 }
 
 // tick is the resolution of verification times, which are rounded down.
 const tick = time.Second / 16
 
-// A View describes a record. Name points into the log and is valid until the store is closed.
+// A View describes a record.
 type View struct {
 	Name    []byte
 	Kind    tree.Kind
 	Deleted bool // the name was deleted
+	Dropped bool // reclaimed by a Sweep; implies Deleted and Replaces, and no other fields
 	Size    int64
 	ModTime int64 // nanoseconds since 1970, 0 = unknown
 	ETag    string
@@ -66,21 +108,55 @@ type View struct {
 // NodeID returns the node ID of a record.
 func (d *Dir) NodeID(index uint32) uint64 { return uint64(d.Serial)<<32 | uint64(index) }
 
-// Len returns the number of records.
+// Len returns the index of the next record. Smaller indexes may have been dropped.
 func (d *Dir) Len() uint32 {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	return uint32(len(d.offsets))
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	return d.next
 }
 
-// View returns the record at index, which must be less than Len. It sets ETag, which allocates,
-// only if etag is true.
-func (d *Dir) View(index uint32, etag bool) View {
-	d.mu.RLock()
-	off := d.offsets[index]
-	d.mu.RUnlock()
-	return d.store.view(off, etag)
+// Records returns the number of records that have not been dropped.
+func (d *Dir) Records() int {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	return len(d.offsets)
 }
+
+// Seek returns the first index from the given one on that has not been dropped, or else at least Len.
+func (d *Dir) Seek(index uint32) uint32 {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	row := d.search(index)
+	if row == len(d.offsets) {
+		return max(index, d.next)
+	}
+	return d.indexOf(row)
+}
+
+// Indexes calls yield in order for the records that exist at the start, until it returns false.
+func (d *Dir) Indexes(yield func(uint32) bool) {
+	end := d.Len()
+	i := d.Seek(0)
+	for i < end && yield(i) {
+		i = d.Seek(i + 1)
+	}
+}
+
+// View returns the record at index. It sets ETag only if etag is true.
+func (d *Dir) View(index uint32, etag bool) View {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	row, ok := d.row(index)
+	if !ok {
+		return View{Dropped: true, Deleted: true, Replaces: true}
+	}
+	v := d.store.view(d.offsets[row], etag)
+	v.Name = bytes.Clone(v.Name)
+	return v
+}
+
+// peek returns a View whose name is valid only while the store is locked.
+func (d *Dir) peek(row int) View { return d.store.view(d.offsets[row], false) }
 
 // Entry returns a copy of the record at index.
 func (d *Dir) Entry(index uint32) (e tree.Entry, gone bool) {
@@ -118,51 +194,58 @@ func (s *Store) view(off uint32, etag bool) View {
 
 // Find returns the newest record of name, which may be a deletion.
 func (d *Dir) Find(name string) (index uint32, ok bool) {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
 	slot, ok := d.slot(name)
 	if !ok {
 		return 0, false
 	}
-	return d.table[slot] - 1, true
+	return d.indexOf(int(d.table[slot] - 1)), true
 }
 
 // Current returns the newest record with the same name as the record at index.
 func (d *Dir) Current(index uint32) uint32 {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
 	return d.current(index)
 }
 
-// current implements Current. d.mu must be held.
+// current implements Current. The store must be locked.
 func (d *Dir) current(index uint32) uint32 {
-	if !d.replaced {
+	row, ok := d.row(index)
+	if !ok {
 		return index
 	}
-	if slot, ok := d.slot(string(d.store.view(d.offsets[index], false).Name)); ok {
-		return d.table[slot] - 1
+	return d.indexOf(d.newest(row))
+}
+
+// newest returns the last row with the same name as the given one.
+func (d *Dir) newest(row int) int {
+	if !d.replaced {
+		return row
 	}
-	return index
+	slot, _ := d.slot(string(d.peek(row).Name))
+	return int(d.table[slot] - 1)
 }
 
 // Put records that e existed at the given time. It returns the newest record of the name and
 // whether it appended one. Put ignores a response older than the current record and treats one from
 // an earlier generation as unverified.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.store.lock()
+	defer d.store.unlock()
 	slot, known := d.slot(e.Name)
 	r := record{serial: d.Serial, kind: uint8(e.Kind), size: uint64(e.Size), name: e.Name, etag: e.ETag}
 	if !e.ModTime.IsZero() {
 		r.time = e.ModTime.UnixNano()
 	}
 	if known {
-		index = d.table[slot] - 1
-		old := d.store.view(d.offsets[index], true)
+		row := int(d.table[slot] - 1)
+		old := d.store.view(d.offsets[row], true)
 		same := tree.Entry{Kind: old.Kind, Size: old.Size, ETag: old.ETag}.SameVersion(e)
-		if t := d.ticks(at, q); t < d.verified[index] || !old.Deleted && same || keepsDir(old, t) {
-			d.verified[index] = max(d.verified[index], t)
-			return index, false, nil
+		if t := d.ticks(at, q); t < d.verified[row] || !old.Deleted && same || keepsDir(old, t) {
+			d.verified[row] = max(d.verified[row], t)
+			return d.indexOf(row), false, nil
 		}
 		r.flags = flagReplaces
 	}
@@ -172,16 +255,16 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 
 // Remove records that name did not exist at the given time, under the same rules as Put.
 func (d *Dir) Remove(name string, at time.Time, q Generation) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.store.lock()
+	defer d.store.unlock()
 	slot, known := d.slot(name)
 	if !known {
 		return nil
 	}
-	index := d.table[slot] - 1
-	old := d.store.view(d.offsets[index], false)
-	if t := d.ticks(at, q); t < d.verified[index] || old.Deleted || keepsDir(old, t) {
-		d.verified[index] = max(d.verified[index], t)
+	row := int(d.table[slot] - 1)
+	old := d.peek(row)
+	if t := d.ticks(at, q); t < d.verified[row] || old.Deleted || keepsDir(old, t) {
+		d.verified[row] = max(d.verified[row], t)
 		return nil
 	}
 	_, err := d.add(record{serial: d.Serial, kind: kindDeleted, flags: flagReplaces, name: name}, slot, true, d.ticks(at, q))
@@ -192,51 +275,68 @@ func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 // unreliable to replace. Replacing a directory discards its node ID.
 func keepsDir(old View, t uint32) bool { return old.Kind == tree.Dir && t <= longAgo }
 
-// add appends r and indexes it. d.mu must be held.
+// add appends r and indexes it. The store must be locked.
 func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, error) {
+	if d.dropped {
+		return 0, errDropped
+	}
+	if d.next == math.MaxUint32 {
+		return 0, fmt.Errorf("directory %q has changed 2^32 times: mount it again", d.Prefix)
+	}
 	if verified == 0 {
 		r.flags |= flagUnverified
 	}
-	d.store.mu.Lock()
-	defer d.store.mu.Unlock()
-	off, err := d.store.appendLocked(r)
+	off, err := d.store.append(r)
 	if err != nil {
 		return 0, err
 	}
-	index := d.index(uint32(off/recordAlign), r.name, r.flags&flagReplaces != 0, slot, known)
-	d.verified[index] = verified
-	return index, nil
+	return d.index(off, r.name, slot, known, verified), nil
 }
 
-// index adds a record to the in-memory tables. d.mu and d.store.mu must be held.
-func (d *Dir) index(off uint32, name string, replaces bool, slot uint32, known bool) uint32 {
-	d.replaced = d.replaced || replaces
-	was, wasID := Counts{}, uint64(0)
+// index assigns the next index to the record at off and counts it. The store must be locked.
+func (d *Dir) index(off int64, name string, slot uint32, known bool, verified uint32) uint32 {
+	var was Counts
+	var wasID uint64
 	if known {
-		last := d.table[slot] - 1
-		was, wasID = d.store.view(d.offsets[last], false).counts(), d.NodeID(last)
+		last := int(d.table[slot] - 1)
+		was = d.peek(last).counts()
+		wasID = d.NodeID(d.indexOf(last))
 	}
-	d.store.count(d, was, d.store.view(off, false).counts(), wasID)
-	i := uint32(len(d.offsets))
-	d.offsets = append(d.offsets, off)
-	d.verified = append(d.verified, 0)
+	index := d.next
+	d.next++
+	d.addRow(index, uint32(off/recordAlign), verified, name, slot, known)
+	d.store.count(d, was, d.peek(len(d.offsets)-1).counts(), wasID)
 	d.store.records.Add(1)
+	return index
+}
+
+// addRow adds a record to the tables. slot and known are the results of d.slot(name).
+func (d *Dir) addRow(index, off, verified uint32, name string, slot uint32, known bool) {
+	row := uint32(len(d.offsets))
+	if d.indexes != nil || index != row {
+		for i := uint32(len(d.indexes)); i < row; i++ { // the first gap
+			d.indexes = append(d.indexes, i)
+		}
+		d.indexes = append(d.indexes, index)
+	}
+	d.offsets = append(d.offsets, off)
+	d.verified = append(d.verified, verified)
 	if known {
-		d.table[slot] = i + 1
-		return i
+		d.replaced = true
+		d.table[slot] = row + 1
+		return
 	}
 	if uint64(d.names+1)*5 > uint64(len(d.table))*4 { // load factor 0.8
 		d.rehash()
 		slot, _ = d.slot(name)
 	}
-	d.table[slot] = i + 1
+	d.table[slot] = row + 1
 	d.names++
-	return i
 }
 
 var seed = maphash.MakeSeed()
 
-// slot returns the table slot that holds name, or else the free slot for it. d.mu must be held.
+// slot returns the table slot that holds name, or else the free slot for it. The store must be locked.
 func (d *Dir) slot(name string) (uint32, bool) {
 	if len(d.table) == 0 {
 		return 0, false
@@ -253,7 +353,7 @@ func (d *Dir) slot(name string) (uint32, bool) {
 	}
 }
 
-// rehash doubles the table. d.mu must be held.
+// rehash doubles the table. The store must be locked.
 func (d *Dir) rehash() {
 	old := d.table
 	d.table = make([]uint32, max(8, 2*len(old)))

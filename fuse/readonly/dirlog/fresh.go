@@ -1,11 +1,9 @@
 package dirlog
 
 import (
-	"encoding/binary"
 	"strings"
 	"sync/atomic"
 	"time"
-	"unsafe"
 )
 
 // longAgo is the tick of a loaded record whose verification time is unknown.
@@ -18,38 +16,48 @@ func (s *Store) LongAgo() time.Time { return s.epoch }
 // time. It does not undo an invalidation.
 func (d *Dir) ConfirmPath(at time.Time) {
 	t := d.store.ticks(at)
-	for parent, i := d.store.Owner(d.ID); parent != nil; parent, i = d.store.Owner(parent.ID) {
-		parent.mu.Lock()
-		if parent.verified[i] != 0 {
-			parent.verified[i] = max(parent.verified[i], t)
+	d.store.lock()
+	defer d.store.unlock()
+	for id := d.ID; ; {
+		parent := d.store.owner(id)
+		if parent == nil {
+			return
 		}
-		parent.mu.Unlock()
+		row, _ := parent.row(uint32(id))
+		if parent.verified[row] != 0 {
+			parent.verified[row] = max(parent.verified[row], t)
+		}
+		id = parent.ID
 	}
 }
 
 // Verified returns when a record was last confirmed by the origin, or the zero time.
 func (d *Dir) Verified(index uint32) time.Time {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
-	v := d.verified[index]
-	if v == 0 {
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
+	row, ok := d.row(index)
+	if !ok || d.verified[row] == 0 {
 		return time.Time{}
 	}
-	return d.store.epoch.Add(time.Duration(v-1) * tick)
+	return d.store.epoch.Add(time.Duration(d.verified[row]-1) * tick)
 }
 
 // Invalidate marks the names that start with prefix as unverified and the listing as incomplete,
 // and starts a new generation. A prefix that ends in a slash matches exactly one name. After an
 // error the invalidation may not survive a restart.
 func (d *Dir) Invalidate(prefix string) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.store.lock()
+	defer d.store.unlock()
 	d.invalidateRecords(prefix)
 	d.setListed(0)
 	if len(d.offsets) == 0 {
 		return nil
 	}
-	_, err := d.store.append(record{serial: d.Serial, kind: kindInvalidate, name: prefix})
+	r := record{serial: d.Serial, kind: kindInvalidate, name: prefix}
+	_, err := d.store.append(r)
+	if err == nil {
+		d.store.garbage += r.length()
+	}
 	return err
 }
 
@@ -68,8 +76,8 @@ func (d *Dir) invalidateRecords(prefix string) {
 
 // Listed returns the time of the last complete listing, or the zero time.
 func (d *Dir) Listed() time.Time {
-	d.mu.RLock()
-	defer d.mu.RUnlock()
+	d.store.mu.RLock()
+	defer d.store.mu.RUnlock()
 	if d.listed == 0 {
 		return time.Time{}
 	}
@@ -82,8 +90,11 @@ func (d *Dir) Listed() time.Time {
 
 // SetListed records the time of a complete listing.
 func (d *Dir) SetListed(at time.Time) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.store.lock()
+	defer d.store.unlock()
+	if d.dropped {
+		return errDropped
+	}
 	if d.listed != 0 {
 		d.setListed(at.UnixNano())
 		return nil
@@ -95,7 +106,7 @@ func (d *Dir) SetListed(at time.Time) error {
 	return err
 }
 
-// setListed atomically updates the kindListed record, if any. d.mu must be held.
+// setListed atomically updates the kindListed record, if any. The store must be locked.
 func (d *Dir) setListed(ns int64) {
 	if d.listed != 0 {
 		atomic.StoreInt64(d.store.listedAt(d.listed), ns)
@@ -103,7 +114,7 @@ func (d *Dir) setListed(ns int64) {
 }
 
 // listedAt returns the time field of the kindListed record at off.
-func (s *Store) listedAt(off int64) *int64 { return (*int64)(unsafe.Pointer(&s.at(off)[offTime])) }
+func (s *Store) listedAt(off int64) *int64 { return word(s.at(off), offTime) }
 
 // trustListings marks loaded records as verified at their directory's listing time. It discards
 // times in the future, which result from clock changes.
@@ -123,7 +134,7 @@ func (s *Store) trustListings(now time.Time) {
 	}
 }
 
-// ticks converts the time of a response, returning 0 if q is outdated. d.mu must be held.
+// ticks converts the time of a response, returning 0 if q is outdated. The store must be locked.
 func (d *Dir) ticks(at time.Time, q Generation) uint32 {
 	if q != d.generation {
 		return 0
@@ -136,18 +147,4 @@ func (s *Store) ticks(at time.Time) uint32 {
 		return 0
 	}
 	return uint32(at.Sub(s.epoch)/tick) + 1
-}
-
-// loadFreshness applies a kindListed or kindInvalidate record.
-func (s *Store) loadFreshness(b []byte, name string) error {
-	d := s.dirs[binary.LittleEndian.Uint32(b[offSerial:])]
-	if d == nil {
-		return errDamaged
-	}
-	if b[offKind] == kindListed {
-		d.listed = s.end
-	} else {
-		d.invalidateRecords(name)
-	}
-	return nil
 }

@@ -4,87 +4,135 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
-// grow maps segments up to offset to. It allocates disk space so that a full disk causes an error
-// here and not a later fault.
-func (s *Store) grow(to int64) error {
-	if to > maxLogBytes {
-		return fmt.Errorf("directory log %s: over %d bytes", s.path, int64(maxLogBytes))
+// A segment is a mapped part of names.log or of the spill. Only its allocated part may be accessed.
+type segment struct {
+	mem       []byte
+	file      *os.File // nil for private memory
+	offset    int64    // in file
+	onDisk    bool
+	allocated int64 // bytes from the start
+}
+
+// positionInSpill marks a position as an offset in the spill's file.
+const positionInSpill = 1 << 62
+
+// position encodes where g is stored.
+func (g *segment) position() int64 {
+	if g.onDisk {
+		return g.offset
 	}
-	segments := *s.segments.Load()
-	for int64(len(segments))*segmentBytes < to {
-		m, err := s.segment(int64(len(segments)) * segmentBytes)
-		if err != nil {
-			return fmt.Errorf("directory log %s: %w", s.path, err)
+	return g.offset | positionInSpill
+}
+
+func (g *segment) mmap() (err error) {
+	const readWrite = unix.PROT_READ | unix.PROT_WRITE
+	if g.file == nil {
+		g.mem, err = unix.Mmap(-1, 0, segmentBytes, readWrite, unix.MAP_PRIVATE|unix.MAP_ANON)
+	} else {
+		g.mem, err = unix.Mmap(int(g.file.Fd()), g.offset, segmentBytes, readWrite, unix.MAP_SHARED)
+	}
+	return os.NewSyscallError("mmap", err)
+}
+
+// at returns the log from off to the end of its segment.
+func (s *Store) at(off int64) []byte { return s.segmentAt(off).mem[off%segmentBytes:] }
+
+func (s *Store) segmentAt(off int64) *segment { return (*s.segments.Load())[off/segmentBytes] }
+
+// account returns what the space of g is charged to.
+func (s *Store) account(g *segment) *budget.Account {
+	if g.onDisk {
+		return s.disk
+	}
+	return s.memory
+}
+
+// guardIO runs an operation on g, with a timeout if g is on disk.
+func (s *Store) guardIO(g *segment, op string, call func() error) error {
+	if !g.onDisk {
+		return call()
+	}
+	return s.spill.guard(op, call, func() {})
+}
+
+// makeRoom moves s.end to where n bytes can be written without blocking. If the disk fails or the
+// tenant's share of it is used up, the log continues in memory.
+func (s *Store) makeRoom(n int64) error {
+	for {
+		if s.end%segmentBytes+n > segmentBytes {
+			s.end = roundUp(s.end, segmentBytes)
 		}
-		segments = append(segments[:len(segments):len(segments)], m)
-		s.segments.Store(&segments)
+		if s.end/segmentBytes == int64(len(*s.segments.Load())) {
+			if err := s.addSegment(); err != nil {
+				return fmt.Errorf("directory log %s: %w", s.path, err)
+			}
+		}
+		g := s.segmentAt(s.end)
+		// The next length must be readable too.
+		err := s.extend(g, min(s.end%segmentBytes+n+recordAlign, segmentBytes))
+		if err == nil {
+			err = s.touch(g, s.end%segmentBytes, n)
+		}
+		if err == nil || !g.onDisk {
+			return err
+		}
+		s.fallBack(err)
+		s.abandon(g)
 	}
+}
+
+// addSegment maps the next segment, without allocating it.
+func (s *Store) addSegment() error {
+	g := &segment{file: s.file, offset: s.nextOnDisk, onDisk: true}
+	if s.lost {
+		g = &segment{file: s.spill.File, offset: s.nextInSpill}
+	}
+	if err := g.mmap(); err != nil {
+		return err
+	}
+	if g.onDisk {
+		s.nextOnDisk += segmentBytes
+	} else {
+		s.nextInSpill += segmentBytes
+	}
+	segments := append(slices.Clip(*s.segments.Load()), g)
+	s.segments.Store(&segments)
 	return nil
 }
 
-// segment maps the next segment, in memory if the disk fails. s.mu must be held.
-func (s *Store) segment(off int64) ([]byte, error) {
-	if !s.lost {
-		m, err := s.diskSegment(off)
-		if err == nil {
-			s.onDisk++
-			return m, nil
-		}
-		s.fallBack(err)
+// extend allocates the first n bytes of g, so that a full disk causes an error here and not a later
+// fault.
+func (s *Store) extend(g *segment, n int64) error {
+	growth := roundUp(n, extentBytes) - g.allocated
+	if growth <= 0 {
+		return nil
 	}
-	if s.spill.File != nil {
-		at := s.spill.Offset + s.spilled*segmentBytes
-		err := allocate(s.spill.File, at, segmentBytes)
-		if err != nil {
-			return nil, fmt.Errorf("memory: %w", err)
-		}
-		m, err := mapSegment(s.spill.File, at)
-		if err == nil {
-			s.spilled++
-		}
-		return m, err
+	if !s.copying && !s.account(g).Charge(growth) {
+		return ErrNoMemory
 	}
-	m, err := unix.Mmap(-1, 0, segmentBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
-	if err != nil {
-		return nil, fmt.Errorf("map: %w", err)
+	from := g.offset + g.allocated
+	err := s.guardIO(g, "extend directory log", func() error { return allocate(g.file, from, growth) })
+	if err == nil {
+		g.allocated += growth
+	} else if !s.copying {
+		s.account(g).Release(growth)
 	}
-	return m, nil
+	return err
 }
 
-// diskSegment allocates and maps the file segment at off.
-func (s *Store) diskSegment(off int64) ([]byte, error) {
-	file, mapped := s.file, new([]byte)
-	err := s.spill.guard("extend directory log", func() (err error) {
-		if err = allocate(file, off, segmentBytes); err == nil {
-			*mapped, err = mapSegment(file, off)
-		}
-		return err
-	}, func() {
-		if *mapped != nil {
-			_ = unix.Munmap(*mapped)
-		}
-	})
-	if err != nil {
-		return nil, err
-	}
-	return *mapped, nil
-}
-
-func mapSegment(f *os.File, off int64) ([]byte, error) {
-	m, err := unix.Mmap(int(f.Fd()), off, segmentBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-	if err != nil {
-		return nil, fmt.Errorf("map: %w", err)
-	}
-	return m, nil
-}
-
-// allocate reserves disk space for [off, off+n).
+// allocate reserves space for [off, off+n) of f, which is nil for private memory.
 func allocate(f *os.File, off, n int64) error {
+	if f == nil {
+		return nil
+	}
 	err := unix.Fallocate(int(f.Fd()), 0, off, n)
 	if !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
@@ -93,48 +141,50 @@ func allocate(f *os.File, off, n int64) error {
 	return err
 }
 
-// at returns the log from off to the end of its segment.
-func (s *Store) at(off int64) []byte {
-	return (*s.segments.Load())[off/segmentBytes][off%segmentBytes:]
+// punch frees [off, off+n) of f, which is nil for private memory.
+func punch(f *os.File, off, n int64) error {
+	if f == nil || n <= 0 {
+		return nil
+	}
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)
 }
 
 // touchTTL is how long a populated page is assumed to stay writable. Writeback protects it again
 // after some seconds.
 const touchTTL = 100 * time.Millisecond
 
-// touch makes [off, off+n) writable under GuardIO, so that a later store does not block on the
-// disk. On failure it abandons the segment, falls back to memory and returns false. s.mu must be
-// held.
-func (s *Store) touch(off, n int64) bool {
-	if off/segmentBytes >= s.onDisk || s.spill.GuardIO == nil {
-		return true
+// touch makes n bytes at offset off of g writable under GuardIO, so that a later store does not
+// block on the disk.
+func (s *Store) touch(g *segment, off, n int64) error {
+	if !g.onDisk || s.spill.GuardIO == nil {
+		return nil
 	}
-	first, last := off/pageBytes+1, (off+n-1)/pageBytes+1
-	if now := time.Now(); first != s.touched || last != s.touched || now.Sub(s.touchedAt) > touchTTL {
-		segment := (*s.segments.Load())[off/segmentBytes]
-		pages := segment[(first-1)*pageBytes%segmentBytes : (last-1)*pageBytes%segmentBytes+pageBytes]
-		if err := s.spill.GuardIO("write directory log", func() error { return populate(pages) }, func() {}); err != nil {
-			if !s.lost {
-				s.fallBack(err)
-			}
-			s.abandon(segment, off)
-			return false
-		}
-		s.touched, s.touchedAt = last, now
+	start := off / pageBytes * pageBytes
+	end := roundUp(off+n, pageBytes)
+	now := time.Now()
+	if end-start == pageBytes && g.offset+end == s.touched && now.Sub(s.touchedAt) <= touchTTL {
+		return nil
 	}
-	return true
+	pages := g.mem[start:end]
+	if err := s.guardIO(g, "write directory log", func() error { return populate(pages) }); err != nil {
+		return err
+	}
+	s.touched = g.offset + end
+	s.touchedAt = now
+	return nil
 }
 
-// abandon skips the rest of the segment after off. It closes the file if the log is empty.
-func (s *Store) abandon(segment []byte, off int64) {
-	if off > 0 {
-		s.end = (off/segmentBytes + 1) * segmentBytes
+// abandon skips the rest of g, the last segment. It closes the file if the log is empty.
+func (s *Store) abandon(g *segment) {
+	if s.end > 0 {
+		s.end = (s.end/segmentBytes + 1) * segmentBytes
 		return
 	}
-	_ = unix.Munmap(segment)
-	s.segments.Store(&[][]byte{})
+	_ = unix.Munmap(g.mem)
+	s.disk.Release(g.allocated)
+	s.segments.Store(new([]*segment))
 	_ = s.spill.guard("close directory log", s.file.Close, func() {})
-	s.file, s.onDisk = nil, 0
+	s.file = nil
 }
 
 var pageBytes = int64(os.Getpagesize())

@@ -378,7 +378,7 @@ func TestSpillSurvivesRestart(t *testing.T) {
 	if err := os.Mkdir(full, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := unix.Mount("tmpfs", full, "tmpfs", 0, "size=1500k"); err != nil {
+	if err := unix.Mount("tmpfs", full, "tmpfs", 0, "size=1100k"); err != nil {
 		skip(t, fmt.Sprintf("mount tmpfs: %v", err))
 	}
 	t.Cleanup(func() { _ = unix.Unmount(full, unix.MNT_DETACH) })

@@ -39,8 +39,7 @@ func TestInterruptedListingsAreBounded(t *testing.T) {
 func TestVisitedDirectoriesAreBounded(t *testing.T) {
 	node := budgettest.Group(budget.Memory, 32<<10)
 	for range 4 { // each mount needs the memory that the previous one released
-		run(t, ModeTTL, numbered("%d/x", 100), func(f fixture) {
-			f.ns.src.Store.SetBudget(node.Account(budget.Memory))
+		runWithBudget(t, node, ModeTTL, numbered("%d/x", 100), func(f fixture) {
 			dirs, err := f.readDir(RootID)
 			visited := 0
 			for ; err == nil && visited < len(dirs); visited++ {

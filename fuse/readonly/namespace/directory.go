@@ -36,7 +36,7 @@ type directory struct {
 type listing struct {
 	pages  *tree.Lister
 	gen    dirlog.Generation // at the start
-	known  uint32            // records at the start
+	known  uint32            // the directory's Len at the start
 	oldest time.Time         // time of the oldest page
 	seen   bitset            // records that a page confirmed
 	count  int               // names so far
@@ -157,7 +157,7 @@ func (d *directory) subscribe(l *listing, pos *uint32) <-chan struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	v := hidden
-	for ; *pos < d.log.Len(); *pos++ {
+	for *pos = d.log.Seek(*pos); *pos < d.log.Len(); *pos = d.log.Seek(*pos + 1) {
 		if _, v = d.classify(*pos); v != hidden {
 			break
 		}
@@ -226,8 +226,8 @@ func (d *directory) complete(l *listing) error {
 		}
 		l.seen.set(index)
 	}
-	for i := range l.known {
-		if l.seen.has(i) || d.log.Current(i) != i || !d.log.Verified(i).Before(l.oldest) {
+	for i := range d.log.Indexes {
+		if i >= l.known || l.seen.has(i) || d.log.Current(i) != i || !d.log.Verified(i).Before(l.oldest) {
 			continue
 		}
 		if err := d.log.Remove(string(d.log.View(i, false).Name), l.oldest, l.gen); err != nil {
@@ -241,13 +241,14 @@ func (d *directory) complete(l *listing) error {
 	return d.log.SetListed(l.oldest)
 }
 
-type bitset []uint64
+// A bitset is a set of record indexes, which are sparse in a directory that changes.
+type bitset map[uint32]uint64
 
-func (b *bitset) has(i uint32) bool { return int(i/64) < len(*b) && (*b)[i/64]&(1<<(i%64)) != 0 }
+func (b *bitset) has(i uint32) bool { return (*b)[i/64]&(1<<(i%64)) != 0 }
 
 func (b *bitset) set(i uint32) {
-	for int(i/64) >= len(*b) {
-		*b = append(*b, 0)
+	if *b == nil {
+		*b = make(bitset)
 	}
 	(*b)[i/64] |= 1 << (i % 64)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,27 +18,20 @@ type lister struct {
 	limit         listingLimit
 	slots         chan struct{} // semaphore of maxBackgroundListings
 	invalidations atomic.Int64  // calls to Namespace.Invalidate
-
-	mu   sync.Mutex
-	dirs map[*dirlog.Dir]*directory
 }
 
 func newLister(src *source) *lister {
 	return &lister{
 		src: src, limit: listingLimit{memory: src.Listings},
-		slots: make(chan struct{}, maxBackgroundListings), dirs: make(map[*dirlog.Dir]*directory),
+		slots: make(chan struct{}, maxBackgroundListings),
 	}
 }
 
 func (ls *lister) dir(log *dirlog.Dir) *directory {
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	d := ls.dirs[log]
-	if d == nil {
-		d = &directory{log: log, listed: log.Listed()}
-		ls.dirs[log] = d
+	if log.Listing.Load() == nil {
+		log.Listing.CompareAndSwap(nil, &directory{log: log, listed: log.Listed()})
 	}
-	return d
+	return log.Listing.Load().(*directory)
 }
 
 // scan emits the visible entries from pos on until emit returns false. It returns
@@ -48,7 +40,7 @@ func (ls *lister) scan(log *dirlog.Dir, pos uint32, emit func(result, uint32) bo
 	d := ls.dir(log)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for ; pos < log.Len(); pos++ {
+	for pos = log.Seek(pos); pos < log.Len(); pos = log.Seek(pos + 1) {
 		current, v := d.classify(pos)
 		if v == undecided || v == visible && !emit(ls.src.result(ref{log, current}), pos) {
 			return pos, v == undecided
@@ -185,7 +177,7 @@ func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 // demand, it pauses two pages beyond the known size. d.mu must be held.
 func (ls *lister) startBackground(d *directory, maxAge time.Duration) *listing {
 	l := ls.start(d, maxAge)
-	l.background, l.window = true, int(l.known)+2*pageNames
+	l.background, l.window = true, d.log.Records()+2*pageNames
 	return l
 }
 

@@ -56,6 +56,7 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 	verified := r.lister.dir(d).listedAt()
 	index, ok := d.Find(name)
 	if !ok {
+		verified = earlier(verified, r.lister.dir(d).listedAt()) // an eviction may have removed it
 		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
 			verified = at
 		}
@@ -197,6 +198,9 @@ func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, 
 
 func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
 	index, _, err := d.Put(e, at, gen)
+	if err == nil && d.View(index, false).Dropped {
+		return result{}, ErrStale
+	}
 	if err != nil || d.View(index, false).Deleted { // a newer response reported a deletion
 		return result{}, err
 	}

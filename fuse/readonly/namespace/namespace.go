@@ -1,7 +1,8 @@
 // Package namespace presents a bucket prefix as a tree of nodes with stable IDs.
 //
 // A file node is one version of one object, so its attributes never change. A
-// directory keeps its ID for as long as it exists. The package records entries in
+// directory keeps its ID for as long as it exists, unless [Namespace.Reclaim] finds
+// that the kernel has forgotten it. The package records entries in
 // a [dirlog.Store], revalidates them according to a [Consistency] policy, and
 // serves expired entries during origin outages. It does not depend on FUSE.
 package namespace
@@ -69,11 +70,14 @@ type Node struct {
 	ModTime time.Time
 }
 
-// An Entry is the result of a lookup. Its ID is 0 if the name does not exist.
+// An Entry is the result of a lookup. Its ID is 0 if the name does not exist. See also [Entry.Stale].
 type Entry struct {
 	Node
 	TTL time.Duration // how long the caller may cache the result, from 0 to Forever
 }
+
+// Stale reports whether the node was reclaimed during the lookup, which must then be repeated.
+func (e Entry) Stale() bool { return e.ID != 0 && e.Kind != tree.File && e.Kind != tree.Dir }
 
 // A DirEntry is an entry of a listing.
 type DirEntry struct {
@@ -154,6 +158,7 @@ func (ns *Namespace) entry(r result) Entry {
 	if r.missing() {
 		return e
 	}
+	ns.src.Store.Use(r.dir.NodeID(r.index))
 	v := r.view()
 	e.Node = Node{ID: r.dir.NodeID(r.index), Kind: v.Kind, ModTime: time.Unix(0, v.ModTime)}
 	if v.Kind == tree.File {
@@ -277,10 +282,16 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 	if err != nil {
 		return err
 	}
-	yielded := false
+	var yielded, stale bool
 	emit := func(r result, pos uint32) bool {
+		name := string(r.view().Name)
+		e := ns.entry(r)
+		if e.Stale() {
+			stale = true
+			return false
+		}
 		yielded = true
-		return yield(DirEntry{Entry: ns.entry(r), Name: string(r.view().Name), Next: pos + 1})
+		return yield(DirEntry{Entry: e, Name: name, Next: pos + 1})
 	}
 	for {
 		var pending bool
@@ -288,6 +299,10 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 			pos, pending, err = ns.tars.scan(ctx, d, pos, emit)
 		} else {
 			pos, pending = ns.lister.scan(d, pos, emit)
+		}
+		if stale && err == nil && !yielded { // the name has a newer record
+			stale = false
+			continue
 		}
 		if err != nil || yielded || !pending {
 			return err
@@ -432,7 +447,7 @@ func (ns *Namespace) Links(prefix string) iter.Seq[Link] {
 }
 
 func yieldLinks(d *dirlog.Dir, match string, yield func(Link) bool) bool {
-	for i := range d.Len() {
+	for i := range d.Indexes {
 		v := d.View(i, false)
 		if strings.HasPrefix(string(v.Name)+"/", match) && d.Current(i) == i && !yield(Link{d.ID, string(v.Name), v.Kind}) {
 			return false

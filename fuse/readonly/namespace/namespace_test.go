@@ -119,13 +119,17 @@ type fixture struct {
 }
 
 func run(t *testing.T, mode Mode, keys []string, test func(f fixture)) {
+	runWithBudget(t, nil, mode, keys, test)
+}
+
+func runWithBudget(t *testing.T, g *budget.Group, mode Mode, keys []string, test func(f fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &fakeOrigin{Mem: objstoretest.NewMem()}
 		o.set(faults{})
 		for _, key := range keys {
 			o.Put(key, []byte("x"))
 		}
-		store, err := dirlog.Create(t.TempDir(), "test", "", time.Now(), dirlog.Spill{}, func(err error) { t.Error(err) })
+		store, err := dirlog.Create(t.TempDir(), "test", "", time.Now(), dirlog.Spill{Accounts: g}, func(err error) { t.Error(err) })
 		if err != nil {
 			t.Fatal(err)
 		}

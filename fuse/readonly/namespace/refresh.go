@@ -41,7 +41,7 @@ type usage struct {
 
 // cost returns the price of listing d in tokens. d.mu must be held.
 func (d *directory) cost() int {
-	cost := 1 + int(d.log.Len())/namesPerToken
+	cost := 1 + d.log.Records()/namesPerToken
 	if d.listed.IsZero() {
 		cost += firstListingTokens
 	}

@@ -56,3 +56,11 @@ func (s *skipSet) add(key string, reason tree.Reason, memory *budget.Account) bo
 	}
 	return true
 }
+
+// forget frees the hashes, so keys may be counted again.
+func (s *skipSet) forget(memory *budget.Account) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	memory.Release(skippedBytes * int64(len(s.seen)))
+	s.seen = nil
+}

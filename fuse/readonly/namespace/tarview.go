@@ -7,7 +7,6 @@ import (
 	"path"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
@@ -34,10 +33,9 @@ type Tars interface {
 //	SERIAL/x.tar/           has the size and ETag of the archive
 //	SERIAL/x.tar/member     has its offset in place of an ETag
 type tarView struct {
-	src       *source
-	resolver  *resolver
-	lister    *lister
-	locations sync.Map // *dirlog.Dir to tarLocation
+	src      *source
+	resolver *resolver
+	lister   *lister
 }
 
 func newTarView(src *source, r *resolver, l *lister) *tarView {
@@ -59,8 +57,8 @@ func (t *tarView) handles(d *dirlog.Dir, name string) bool {
 }
 
 func (t *tarView) locate(d *dirlog.Dir) (tarLocation, error) {
-	if loc, ok := t.locations.Load(d); ok {
-		return loc.(tarLocation), nil
+	if loc, ok := d.Location.Load().(tarLocation); ok {
+		return loc, nil
 	}
 	parent, index := t.src.Store.Owner(d.ID)
 	if parent == nil {
@@ -84,7 +82,7 @@ func (t *tarView) locate(d *dirlog.Dir) (tarLocation, error) {
 	} else {
 		loc.archive = t.src.object(loc.keys.Prefix, v)
 	}
-	t.locations.Store(d, loc)
+	d.Location.Store(loc)
 	return loc, nil
 }
 

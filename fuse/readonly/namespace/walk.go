@@ -104,7 +104,7 @@ func (w *walker) visit(d *dirlog.Dir) {
 	}
 	wk := &walk{root: parent, credit: make(chan struct{}, maxWalkCredit)}
 	// A flat listing omits the empty directories of a file system origin.
-	wk.flat.Store(w.src.Bucket.Name != "" && prev.dir.Len() < pageNames/minDirsPerPage)
+	wk.flat.Store(w.src.Bucket.Name != "" && prev.dir.Records() < pageNames/minDirsPerPage)
 	wk.grant()
 	w.walks[parent] = wk
 	w.src.tasks.Go(func() {
@@ -124,7 +124,7 @@ func (w *walker) run(ctx context.Context, wk *walk) error {
 	wk.flat.Store(false)
 	var running sync.WaitGroup
 	defer running.Wait()
-	for i := range wk.root.Len() {
+	for i := range wk.root.Indexes {
 		if wk.root.View(i, false).Kind != tree.Dir || wk.root.Current(i) != i {
 			continue
 		}

@@ -1,0 +1,174 @@
+package dirlog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+// minGarbageBytes is the least that is worth a compaction.
+const minGarbageBytes = 4 * extentBytes
+
+// Compact frees the space of dropped records, if they are half of the log, or an eighth of it while
+// the tenant needs the space. Writers wait for it; readers do not.
+//
+// It appends a copy of the remaining records, commits it by storing its position in the identity
+// record, and punches a hole over the old segments. After a crash, either version is whole. The node
+// lends the space for the copy, since the tenant may have none left.
+func (s *Store) Compact(ctx context.Context) error {
+	divisor := int64(2)
+	if s.ShouldShrink() {
+		divisor = 8
+	}
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	if s.noHoles || s.garbage < max(minGarbageBytes, s.end/divisor) {
+		return nil
+	}
+	var size int64
+	_, _ = s.copyRecords(ctx, func(r record) (int64, error) { // a cancellation also ends the real copy
+		size += r.length()
+		return 0, nil
+	})
+	node := s.spill.Accounts.Budget().Open(budget.System)
+	defer node.Close()
+	loan := node.Account(budget.DiskBytes)
+	if s.lost {
+		loan = node.Account(budget.Memory)
+	}
+	if !loan.Charge(roundUp(size+size/64, extentBytes)) { // segments have unused ends
+		return fmt.Errorf("compact directory log %s: %w", s.path, budget.ErrExhausted)
+	}
+	if err := s.replaceByCopy(ctx, loan); err != nil {
+		return fmt.Errorf("compact directory log %s: %w", s.path, err)
+	}
+	return nil
+}
+
+// replaceByCopy does the work of Compact. It repays loan when it charges the tenant for the copy.
+func (s *Store) replaceByCopy(ctx context.Context, loan *budget.Account) error {
+	before := len(*s.segments.Load())
+	s.end = int64(before) * segmentBytes
+	s.copying = true
+	c, err := s.copyRecords(ctx, s.write)
+	s.copying = false
+	added := (*s.segments.Load())[before:]
+	if err == nil {
+		err = s.touch(s.head, 0, headerBytes)
+	}
+	if err == nil {
+		for _, g := range s.commit(c) {
+			err = errors.Join(err, s.free(g))
+		}
+	} else {
+		s.garbage += s.end - int64(before)*segmentBytes
+	}
+	loan.Set(0)
+	for _, g := range added {
+		s.account(g).Force(g.allocated)
+	}
+	return err
+}
+
+// A move holds the new offsets of a directory's records, relative to the start of the copy.
+type move struct {
+	dir            *Dir
+	offset, listed int64
+	offsets        []uint32
+}
+
+// A logCopy describes a copy of the log.
+type logCopy struct {
+	start int64 // offset of the kindCopy record, which begins a segment
+	moves []move
+}
+
+// copyRecords passes the records of the current state to write, parents before their children.
+// s.writeMu must be held.
+func (s *Store) copyRecords(ctx context.Context, write func(record) (int64, error)) (c logCopy, err error) {
+	c.start, err = write(record{kind: kindCopy, size: uint64(s.serial)})
+	put := func(r record) (off int64) {
+		r.flags |= flagCopied
+		if err == nil {
+			off, err = write(r)
+		}
+		return off - c.start
+	}
+	for queue := s.roots(); len(queue) > 0 && err == nil; queue = queue[1:] {
+		d := queue[0]
+		queue = append(queue, d.children...)
+		c.moves = append(c.moves, d.copyRecords(put))
+		err = errors.Join(err, ctx.Err())
+	}
+	return c, err
+}
+
+func (d *Dir) copyRecords(put func(record) int64) move {
+	s := d.store
+	m := move{dir: d, offsets: make([]uint32, len(d.offsets))}
+	m.offset = put(decode(s.at(d.offset)))
+	if d.listed != 0 {
+		m.listed = put(decode(s.at(d.listed)))
+	}
+	next := uint32(0)
+	skipTo := func(index uint32) {
+		if index != next {
+			put(record{serial: d.Serial, kind: kindSkip, size: uint64(index)})
+		}
+		next = index + 1
+	}
+	for row := range d.offsets {
+		skipTo(d.indexOf(row))
+		r := decode(s.at(d.offsetOf(row)))
+		r.flags &^= flagUnverified
+		if d.verified[row] == 0 {
+			r.flags |= flagUnverified
+		}
+		m.offsets[row] = uint32(put(r) / recordAlign)
+	}
+	skipTo(d.next)
+	return m
+}
+
+// commit makes a copy the log and returns the segments that it replaces.
+func (s *Store) commit(c logCopy) (old []*segment) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := *s.segments.Load()
+	kept := slices.Clone(all[c.start/segmentBytes:])
+	atomic.StoreInt64(word(s.head.mem, offSize), kept[0].position())
+	s.segments.Store(&kept)
+	s.end -= c.start
+	s.garbage = 0
+	for _, m := range c.moves {
+		m.dir.offset = m.offset
+		m.dir.listed = m.listed
+		m.dir.offsets = m.offsets
+	}
+	return all[:c.start/segmentBytes]
+}
+
+// free releases a replaced segment, except for the identity record. Space that cannot be freed
+// stays charged.
+func (s *Store) free(g *segment) error {
+	var keep int64
+	if g == s.head {
+		keep = roundUp(decode(g.mem).length(), extentBytes)
+	} else {
+		_ = unix.Munmap(g.mem) // fails only for an invalid mapping
+	}
+	err := s.guardIO(g, "shrink directory log", func() error { return punch(g.file, g.offset+keep, segmentBytes-keep) })
+	if err != nil {
+		s.noHoles = errors.Is(err, unix.EOPNOTSUPP)
+		return err
+	}
+	s.account(g).Release(g.allocated - keep)
+	g.allocated = keep
+	return nil
+}

@@ -1,0 +1,121 @@
+package namespace
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
+	"github.com/shardwell/shardwell/objstore/backoff"
+)
+
+// replyGrace is how long the kernel may take to create the node that a reply names. If it takes
+// longer, the node may be stale at its first use, and the kernel repeats the lookup.
+const replyGrace = 50 * time.Millisecond
+
+// A Kernel tells which nodes are in use.
+type Kernel interface {
+	// Holds reports whether the kernel may still send requests for a node.
+	Holds(id uint64) bool
+	// IsOpen reports whether a directory is open, and returns a stamp for [Namespace.Evicted].
+	IsOpen(id uint64) (open bool, stamp int64)
+	// DropUnused makes the kernel forget the nodes that no process uses.
+	DropUnused()
+}
+
+// Reclaim frees the deleted and replaced names that the kernel has forgotten. If prune is set, it
+// first makes the kernel drop its unused nodes. While the tenant is short of memory or disk space,
+// Reclaim goes on to existing names, in order of the cost of fetching them again. Calls must not
+// overlap. An error means that ctx is done or the log could not be changed.
+func (ns *Namespace) Reclaim(ctx context.Context, k Kernel, prune bool) error {
+	store := ns.src.Store
+	sweep := store.BeginSweep(k.Holds)
+	defer sweep.End()
+	if err := backoff.Sleep(ctx, replyGrace); err != nil {
+		return err
+	}
+	if prune {
+		k.DropUnused()
+	}
+	steps := []func() error{
+		func() error { return ns.dropObsolete(ctx, sweep) },
+		func() error { return sweep.DropDirs(ctx, true) },
+		func() error {
+			k.DropUnused()
+			return errors.Join(sweep.DropDirs(ctx, true), ns.dropObsolete(ctx, sweep))
+		},
+		func() error { return ns.evictEntries(ctx, sweep, k) },
+	}
+	return catchFault(func() (err error) {
+		for _, step := range steps {
+			err = errors.Join(step(), store.Compact(ctx))
+			if !store.ShouldShrink() {
+				break
+			}
+		}
+		return err
+	})
+}
+
+func (ns *Namespace) dropObsolete(ctx context.Context, sweep *dirlog.Sweep) error {
+	if err := sweep.DropDirs(ctx, false); err != nil {
+		return err
+	}
+	for _, d := range ns.src.Store.AllDirs() {
+		if err := sweep.DropObsolete(d, sweep.Unheld(ctx, d, false)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// evictEntries drops existing names from the directories that the kernel holds, such as the root.
+func (ns *Namespace) evictEntries(ctx context.Context, sweep *dirlog.Sweep, k Kernel) error {
+	for _, d := range ns.src.Store.AllDirs() {
+		if open, _ := k.IsOpen(d.ID); open {
+			continue
+		}
+		if err := ns.evict(sweep, d, sweep.Unheld(ctx, d, true), k); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (ns *Namespace) evict(sweep *dirlog.Sweep, log *dirlog.Dir, unheld []uint32, k Kernel) error {
+	if len(unheld) == 0 {
+		return nil
+	}
+	// The tar view depends on the records of its archives.
+	view, hasView := ns.tars.viewOf(log)
+	if hasView && k.Holds(view.dir.NodeID(view.index)) {
+		return nil
+	}
+	d := ns.lister.dir(log)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	open, stamp := k.IsOpen(log.ID) // a later reader waits for d.mu
+	if open || d.listing != nil {
+		return nil
+	}
+	d.listed = time.Time{}
+	d.usage.names = nil
+	return sweep.Evict(log, unheld, stamp)
+}
+
+// Evicted returns the stamp from [Kernel.IsOpen] at which the positions in a directory last changed,
+// or 0. It survives a restart, unlike the knowledge of which directories are open.
+func (ns *Namespace) Evicted(id uint64) int64 {
+	d := ns.src.Store.Known(id)
+	if d == nil {
+		return 0
+	}
+	return d.Evicted()
+}
+
+// DropHints forgets which names were missing and which keys have been counted as skipped.
+func (ns *Namespace) DropHints() {
+	ns.resolver.missing.Purge()
+	ns.src.Missing.Set(0)
+	ns.src.skipped.forget(ns.src.Hints)
+}
