@@ -28,14 +28,13 @@ func (s *Store) Compact(ctx context.Context) error {
 	}
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
-	if s.noHoles || s.garbage < max(minGarbageBytes, s.end/divisor) {
+	if s.noHoles || s.end < minGarbageBytes {
 		return nil
 	}
-	var size int64
-	_, _ = s.copyRecords(ctx, func(r record) (int64, error) { // a cancellation also ends the real copy
-		size += r.length()
-		return 0, nil
-	})
+	size := s.liveBytes()
+	if s.end-size < max(minGarbageBytes, s.end/divisor) {
+		return nil
+	}
 	node := s.spill.Accounts.Budget().Open(budget.System)
 	defer node.Close()
 	loan := node.Account(budget.DiskBytes)
@@ -51,12 +50,27 @@ func (s *Store) Compact(ctx context.Context) error {
 	return nil
 }
 
+// liveBytes returns the size of a copy. s.writeMu must be held.
+func (s *Store) liveBytes() int64 {
+	var size int64
+	for _, d := range s.dirs {
+		size += s.lengthAt(d.offset) + 2*headerBytes // its listing time and a final kindSkip
+		for row := range d.offsets {
+			size += s.lengthAt(d.offsetOf(row))
+			if row == 0 || d.indexOf(row) != d.indexOf(row-1)+1 {
+				size += headerBytes
+			}
+		}
+	}
+	return size
+}
+
 // replaceByCopy does the work of Compact. It repays loan when it charges the tenant for the copy.
 func (s *Store) replaceByCopy(ctx context.Context, loan *budget.Account) error {
 	before := len(*s.segments.Load())
 	s.end = int64(before) * segmentBytes
 	s.copying = true
-	c, err := s.copyRecords(ctx, s.write)
+	c, err := s.copyRecords(ctx)
 	s.copying = false
 	added := (*s.segments.Load())[before:]
 	if err == nil {
@@ -66,8 +80,6 @@ func (s *Store) replaceByCopy(ctx context.Context, loan *budget.Account) error {
 		for _, g := range s.commit(c) {
 			err = errors.Join(err, s.free(g))
 		}
-	} else {
-		s.garbage += s.end - int64(before)*segmentBytes
 	}
 	loan.Set(0)
 	for _, g := range added {
@@ -89,14 +101,14 @@ type logCopy struct {
 	moves []move
 }
 
-// copyRecords passes the records of the current state to write, parents before their children.
+// copyRecords appends the records of the current state, parents before their children.
 // s.writeMu must be held.
-func (s *Store) copyRecords(ctx context.Context, write func(record) (int64, error)) (c logCopy, err error) {
-	c.start, err = write(record{kind: kindCopy, size: uint64(s.serial)})
+func (s *Store) copyRecords(ctx context.Context) (c logCopy, err error) {
+	c.start, err = s.write(record{kind: kindCopy, size: uint64(s.serial)})
 	put := func(r record) (off int64) {
 		r.flags |= flagCopied
 		if err == nil {
-			off, err = write(r)
+			off, err = s.write(r)
 		}
 		return off - c.start
 	}
@@ -145,7 +157,6 @@ func (s *Store) commit(c logCopy) (old []*segment) {
 	atomic.StoreInt64(word(s.head.mem, offSize), kept[0].position())
 	s.segments.Store(&kept)
 	s.end -= c.start
-	s.garbage = 0
 	for _, m := range c.moves {
 		m.dir.offset = m.offset
 		m.dir.listed = m.listed

@@ -53,11 +53,7 @@ func (d *Dir) Invalidate(prefix string) error {
 	if len(d.offsets) == 0 {
 		return nil
 	}
-	r := record{serial: d.Serial, kind: kindInvalidate, name: prefix}
-	_, err := d.store.append(r)
-	if err == nil {
-		d.store.garbage += r.length()
-	}
+	_, err := d.store.append(record{serial: d.Serial, kind: kindInvalidate, name: prefix})
 	return err
 }
 

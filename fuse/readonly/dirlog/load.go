@@ -185,7 +185,6 @@ func (l *loader) apply(r record) error {
 	case first:
 		return errDamaged
 	case l.aborted || l.dropped[r.serial]:
-		s.garbage += r.length()
 	case r.kind == kindSerial && d == nil:
 		return l.applySerial(r)
 	case d == nil:
@@ -198,7 +197,6 @@ func (l *loader) apply(r record) error {
 		d.listed = s.end
 	case r.kind == kindInvalidate:
 		d.invalidateRecords(r.name)
-		s.garbage += r.length()
 	default:
 		return errDamaged
 	}
@@ -212,7 +210,6 @@ func (l *loader) applySerial(r record) error {
 	}
 	if r.flags&flagDropped != 0 || !s.exists(r.size) {
 		l.dropped[r.serial] = true
-		s.garbage += r.length()
 		return nil
 	}
 	if r.serial == 0 || s.byNode[r.size] != nil {
@@ -229,7 +226,6 @@ func (l *loader) applyEntry(d *Dir, r record) {
 	// Dropping the first record of a name drops them all.
 	if r.flags&flagDropped != 0 || r.flags&flagReplaces != 0 && !known {
 		d.next++
-		s.garbage += r.length()
 		return
 	}
 	verified := uint32(longAgo)

@@ -67,7 +67,6 @@ type Store struct {
 	file        *os.File // names.log, or nil
 	head        *segment // starts with the identity record; stays mapped after a compaction
 	end         int64    // append offset
-	garbage     int64    // bytes that a compaction would free
 	nextOnDisk  int64    // file offset of the next segment
 	nextInSpill int64
 	touched     int64     // file offset of the end of the last page made writable

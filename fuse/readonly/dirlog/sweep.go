@@ -114,13 +114,6 @@ func (s *Store) dropTree(top *Dir) {
 	for queue := []*Dir{top}; len(queue) > 0; queue = queue[1:] {
 		d := queue[0]
 		queue = append(queue, d.children...)
-		s.garbage += s.lengthAt(d.offset)
-		if d.listed != 0 {
-			s.garbage += headerBytes
-		}
-		for row := range d.offsets {
-			s.garbage += s.lengthAt(d.offsetOf(row))
-		}
 		s.records.Add(-int64(len(d.offsets)))
 		s.memory.Release(dirCost(d.Prefix) + entryBytes*int64(len(d.offsets)))
 		delete(s.dirs, d.Serial)
@@ -246,7 +239,6 @@ func (d *Dir) dropRows(drop []bool) error {
 		off := d.offsetOf(row)
 		id := d.NodeID(d.indexOf(row))
 		s.at(off)[offFlags] |= flagDropped
-		s.garbage += s.lengthAt(off)
 		if d.newest(row) == row {
 			s.count(d, d.peek(row).counts(), Counts{}, id)
 		}

@@ -209,7 +209,7 @@ func TestRandomSweeps(t *testing.T) {
 			c.forget()
 			c.sweep(c.rng.IntN(3))
 			want := c.state()
-			calls := []int{1 << 30, len(c.s.AllDirs()) * 3 / 2}[c.rng.IntN(2)]
+			calls := []int{1 << 30, len(c.s.AllDirs()) / 2}[c.rng.IntN(2)]
 			_ = c.s.Compact(failAfter{t.Context(), &calls}) // may be aborted, or find no space
 			if c.rng.IntN(3) == 0 {
 				c.restart()
