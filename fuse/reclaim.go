@@ -105,13 +105,12 @@ func (r *reclaimer) retry(ctx context.Context, op func() error) error {
 	if !errors.Is(err, budget.ErrExhausted) || time.Duration(monotonicNow()-r.gaveUp.Load()) < roomTimeout {
 		return err
 	}
-	start := time.Now()
 	first := r.edges.Load()
-	for errors.Is(err, budget.ErrExhausted) {
+	for waited := time.Duration(0); errors.Is(err, budget.ErrExhausted); waited += roomRetryInterval {
 		// A sweep of many names may take longer. One that was running began too early to count.
 		edges := r.edges.Load()
 		sweeping := edges%2 == 1 && edges-first <= 2
-		if time.Since(start) > roomTimeout && !sweeping {
+		if waited >= roomTimeout && !sweeping {
 			r.gaveUp.Store(monotonicNow())
 			return err
 		}

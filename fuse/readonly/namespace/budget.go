@@ -29,7 +29,7 @@ type listingLimit struct {
 func (l *listingLimit) tryAcquire() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.refused = l.running == 0 && !l.memory.Prepay(listingBytes)
+	l.refused = l.running == 0 && !l.memory.Prepay(l.memory.Used()+listingBytes) // walks use it too
 	if !l.refused && l.memory.Charge(listingBytes) {
 		l.running++
 		return nil
