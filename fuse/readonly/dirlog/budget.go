@@ -1,7 +1,9 @@
 package dirlog
 
 import (
+	"context"
 	"fmt"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/budget"
 )
@@ -35,4 +37,27 @@ func (s *Store) Crowded() (memory, disk <-chan struct{}) { return s.memory.Crowd
 // ShouldShrink reports whether the store holds memory or disk space that its tenant needs.
 func (s *Store) ShouldShrink() bool {
 	return s.Records() > 0 && s.memory.ShouldShrink() || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
+}
+
+// evictionTimeout limits the wait for the cache to free disk space. Writers of the store wait too.
+const evictionTimeout = 2 * time.Second
+
+// charge charges n bytes of log. On disk, it then waits until the cache has made room for them.
+func charge(a *budget.Account, onDisk bool, n int64) error {
+	ok := a.Charge(n)
+	switch {
+	case !ok && onDisk:
+		return fmt.Errorf("disk space: %w", budget.ErrExhausted)
+	case !ok:
+		return ErrNoMemory
+	case !onDisk:
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), evictionTimeout)
+	defer cancel()
+	err := a.MakeRoom(ctx, n)
+	if err != nil {
+		a.Release(n)
+	}
+	return err
 }

@@ -41,10 +41,11 @@ func (s *Store) Compact(ctx context.Context) error {
 	if s.lost {
 		loan = node.Account(budget.Memory)
 	}
-	if !loan.Charge(roundUp(size+size/64, extentBytes)) { // segments have unused ends
-		return fmt.Errorf("compact directory log %s: %w", s.path, budget.ErrExhausted)
+	err := charge(loan, !s.lost, roundUp(size+size/64, extentBytes)) // segments have unused ends
+	if err == nil {
+		err = s.replaceByCopy(ctx, loan)
 	}
-	if err := s.replaceByCopy(ctx, loan); err != nil {
+	if err != nil {
 		return fmt.Errorf("compact directory log %s: %w", s.path, err)
 	}
 	return nil

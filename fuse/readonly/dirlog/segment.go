@@ -115,8 +115,10 @@ func (s *Store) extend(g *segment, n int64) error {
 	if growth <= 0 {
 		return nil
 	}
-	if !s.copying && !s.account(g).Charge(growth) {
-		return ErrNoMemory
+	if !s.copying {
+		if err := charge(s.account(g), g.onDisk, growth); err != nil {
+			return err
+		}
 	}
 	from := g.offset + g.allocated
 	err := s.guardIO(g, "extend directory log", func() error { return allocate(g.file, from, growth) })
