@@ -6,32 +6,21 @@ import (
 	"fmt"
 	"io"
 
-	"golang.org/x/sync/semaphore"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // smallLoadBytes is the size up to which a load never waits. It is comparable to the buffers of the
 // request itself, and holds a journal of about 200 operations.
 const smallLoadBytes = 64 << 10
 
-// A LoadLimiter bounds the memory of concurrent calls of [Register.Load]. Tenants choose both the
-// size of their registers and the number of calls. A nil LoadLimiter has no limit.
-type LoadLimiter struct {
-	bytes int64
-	sem   *semaphore.Weighted
-}
+// loadTenant is charged for loads, since a Writer does not know whom it serves.
+const loadTenant = "(registers)"
 
-// NewLoadLimiter returns a limiter for the given number of bytes, or nil if that is not positive.
-// A larger load runs alone.
-func NewLoadLimiter(bytes int64) *LoadLimiter {
-	if bytes <= 0 {
-		return nil
-	}
-	return &LoadLimiter{bytes, semaphore.NewWeighted(bytes)}
-}
-
-// ReadAll waits for memory and reads r, which has size bytes, or an unknown number if size is
-// negative. The error is [ErrInvalid] if r has more than limit bytes.
-func (l *LoadLimiter) ReadAll(ctx context.Context, r io.Reader, size, limit int64) ([]byte, error) {
+// ReadAll implements the download of [Register.Load]. It waits for memory from b, which may be nil,
+// and reads r, which has size bytes, or an unknown number if size is negative. The error is
+// [ErrInvalid] if r has more than limit bytes or than the node can hold.
+func ReadAll(ctx context.Context, b *budget.Budget, r io.Reader, size, limit int64) ([]byte, error) {
+	limit = min(limit, b.MaxReservation())
 	if size > limit {
 		return nil, errTooLarge(limit)
 	}
@@ -39,12 +28,12 @@ func (l *LoadLimiter) ReadAll(ctx context.Context, r io.Reader, size, limit int6
 	if size < 0 {
 		weight = limit
 	}
-	if l != nil && weight > smallLoadBytes {
-		weight = min(weight, l.bytes)
-		if err := l.sem.Acquire(ctx, weight); err != nil {
+	if weight > smallLoadBytes {
+		memory, err := b.Reserve(ctx, loadTenant, weight)
+		if err != nil {
 			return nil, err
 		}
-		defer l.sem.Release(weight)
+		defer memory.Close()
 	}
 	buf := bytes.NewBuffer(make([]byte, 0, max(0, size)+bytes.MinRead))
 	n, err := buf.ReadFrom(io.LimitReader(r, limit+1))

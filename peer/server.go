@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/broadcast"
 	"github.com/shardwell/shardwell/peer/peerpb"
@@ -36,8 +37,8 @@ type ServerConfig struct {
 	Control      *rpc.Endpoint         // control-plane methods; may be nil
 	Limits       transfer.ServerConfig // stream, rate and time limits; NewServer sets the other fields
 
-	// RPCBytes bounds the memory of RPC requests in progress; see [rpc.NewLimiter].
-	RPCBytes int64
+	// Budget bounds the memory of RPC requests in progress; see [rpc.NewLimiter].
+	Budget *budget.Budget
 	// Grace is how long responses may continue after Run's context is done. The default is 3 s.
 	Grace time.Duration
 }
@@ -115,7 +116,7 @@ func (s *Server) blocks() *http.Server {
 }
 
 func (s *Server) calls() *grpc.Server {
-	options := append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.RPCBytes).Admit),
+	options := append(transfer.RPCServerOptions(s.cfg.Self, rpc.NewLimiter(s.cfg.Budget).Admit),
 		grpc.ChainUnaryInterceptor(s.confirmUnresponsive),
 		grpc.MaxRecvMsgSize(maxCallBytes), grpc.MaxSendMsgSize(maxCallBytes))
 	if s.cfg.Control != nil {

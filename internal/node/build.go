@@ -150,7 +150,7 @@ func (n *Node) buildOrigins() (err error) {
 		return err
 	}
 	cfg := auth.PoolConfig(n.cfg, n.log)
-	cfg.LoadBytes = n.heapLimit / journalLoadShare
+	cfg.Budget = n.budget
 	// Stalled responses hold one buffer each, and the memory tier holds up to half. That leaves an
 	// eighth for peers and for buckets that start a request above the limit.
 	cfg.MaxTotalRequests = n.arena.Buffers() * 3 / 8
@@ -261,9 +261,9 @@ func (n *Node) buildCache() (err error) {
 	}
 	n.store = &dataset.Store{Cache: n.cache, Disks: n.disks, Policy: n.policy, MemoryBytes: n.ownedMemoryBytes()}
 	n.usage = dataset.NewScanner(n.store)
-	n.snapshots = snapshot.NewService(n.cache, n.metadata)
+	n.snapshots = snapshot.NewService(n.cache, n.metadata, n.budget)
 	n.tars = tarindex.NewCache(tarindex.Config{
-		BlockBytes: n.geometry.BlockBytes, MemoryBytes: n.heapLimit / tarShare, Logger: n.log,
+		BlockBytes: n.geometry.BlockBytes, Budget: n.budget, Logger: n.log,
 	})
 	return nil
 }
@@ -288,7 +288,7 @@ func (n *Node) buildLoaders() error {
 		Metadata:      objstore.MetadataAs(n.metadata, func() chunk.Identity { return chunk.NodeIdentity }),
 		SaveManifest:  n.manifests.Save,
 		MaxOriginRate: int64(n.cfg.MaxOriginRate),
-		ListBytes:     n.heapLimit / listingShare,
+		Budget:        n.budget,
 		Logger:        n.log,
 		Locate:        func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
 		OpenSource:    kubernetes.SourceOpener{Node: n.cfg, Authorizer: n.auth, Metadata: n.metadata}.Open,

@@ -122,7 +122,7 @@ func (c *network) openServer(n *Node) (err error) {
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),
 		Control:      n.rpc,
-		RPCBytes:     n.heapLimit / rpcShare,
+		Budget:       n.budget,
 	})
 	return err
 }

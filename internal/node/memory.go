@@ -19,16 +19,8 @@ const (
 	machineShare = 4
 	// replyShare limits the FUSE reply buffers to this fraction of the limit.
 	replyShare = 8
-	// listingShare limits the object lists of Datasets to this fraction of the heap.
-	listingShare = 4
-	// rpcShare limits the peers' RPC requests to this fraction of the Go heap.
-	rpcShare = 2
 	// journalShare lets a node with 256 MiB hold one full journal.
 	journalShare = 4
-	// journalLoadShare limits the journals that are being downloaded to this fraction of the heap.
-	journalLoadShare = 8
-	// tarShare limits cached tar indexes, and those being built, each to this fraction of the heap.
-	tarShare = 8
 	// metadataShare limits the metadata cache to this fraction of the heap.
 	metadataShare = 8
 	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the

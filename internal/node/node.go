@@ -117,6 +117,8 @@ func (n *Node) Run(ctx context.Context) error {
 	group.Go(func() error { return supervise(diskCtx, "cache directories", n.disks.Run) })
 	for name, f := range map[string]func(context.Context) error{
 		"metadata cache": n.metadata.Run,
+		"tar indexes":    n.tars.Run,
+		"snapshots":      n.snapshots.Run,
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
 		"console agent":  n.consoleAgent.Run,

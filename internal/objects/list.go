@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
 )
@@ -30,7 +31,7 @@ func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(
 	l := lister{
 		uri: r.uri, bucket: p.Bucket(), pool: s.Origins, yield: yield,
 		head:  r.authorize,
-		index: Tars(s.Tars, s.Cache, p).Index,
+		index: Tars(s.Tars, s.Cache, p, budget.Admin).Index,
 		page: func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 			page, _, err := r.metadata.List(ctx, r.query(), req)
 			return page, err

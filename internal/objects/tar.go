@@ -13,20 +13,23 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// Tars returns a view of indexes that reads archives as p when it has to build an index.
-func Tars(indexes *tarindex.Cache, c *cache.Cache, p *auth.Principal) namespace.Tars {
-	return cachedTars{indexes, c, p}
+// Tars returns a view of indexes that reads archives as p when it has to build an index, with
+// the memory of tenant.
+func Tars(indexes *tarindex.Cache, c *cache.Cache, p *auth.Principal, tenant string) namespace.Tars {
+	return cachedTars{indexes, c, p, tenant}
 }
 
 type cachedTars struct {
 	indexes   *tarindex.Cache
 	cache     *cache.Cache
 	principal *auth.Principal
+	tenant    string
 }
 
 func (t cachedTars) Index(ctx context.Context, obj chunk.Object) (*tarindex.Index, error) {
 	open := func() (*cache.File, error) { return t.cache.OpenAs(obj, t.principal.Identity) }
-	return t.indexes.Index(ctx, obj, t.principal.Identity(), func() (tarindex.Source, error) {
+	who := tarindex.Requester{Identity: t.principal.Identity(), Tenant: t.tenant}
+	return t.indexes.Index(ctx, obj, who, func() (tarindex.Source, error) {
 		f, err := open()
 		if err != nil {
 			return nil, err

@@ -2,69 +2,80 @@ package snapshot
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
-func TestLargeIndexesAreEvicted(t *testing.T) {
+// largeManifest returns a manifest whose index takes about 6 MiB in memory.
+func largeManifest(t *testing.T) []byte {
 	var buf bytes.Buffer
-	header := manifest.Header{Prefixes: make([]string, 300_000)} // about 6 MiB in memory
+	header := manifest.Header{Prefixes: make([]string, 300_000)}
 	if err := manifest.Write(&buf, header, func(func(objstore.Info, error) bool) {}); err != nil {
 		t.Fatal(err)
 	}
-	r, err := manifest.Open(t.Context(), manifest.FromReaderAt(bytes.NewReader(buf.Bytes())), int64(buf.Len()))
-	if err != nil {
-		t.Fatal(err)
+	return buf.Bytes()
+}
+
+func serviceWithin(memory int64) *Service {
+	b := budget.New()
+	b.SetLimit(budget.Memory, memory)
+	return NewService(nil, nil, b)
+}
+
+func TestLargeIndexesAreEvicted(t *testing.T) {
+	data := largeManifest(t)
+	source := manifest.FromReaderAt(bytes.NewReader(data))
+	object := func(i int) chunk.Object { return chunk.Object{Key: fmt.Sprint(i), Size: int64(len(data))} }
+	s := serviceWithin(48 << 20)
+	for i := range 4 {
+		if _, err := s.load(t.Context(), "tenant", object(i), source); err != nil {
+			t.Fatal(err)
+		}
 	}
-	s := NewService(nil, nil)
-	for i := range byte(maxIndexes) {
-		s.retain(chunk.ObjectID{i}, r)
-	}
-	oldest, newest := s.indexes.Contains(chunk.ObjectID{0}), s.indexes.Contains(chunk.ObjectID{maxIndexes - 1})
+	_, oldest := s.indexes.Get(object(0).ID())
+	_, newest := s.indexes.Get(object(3).ID())
 	if oldest || !newest {
 		t.Errorf("retained oldest = %t, newest = %t; want only the newest", oldest, newest)
 	}
+	if _, err := serviceWithin(8<<20).load(t.Context(), "tenant", object(0), source); !errors.Is(err, budget.ErrExhausted) {
+		t.Errorf("load beyond the budget: %v, want ErrExhausted", err)
+	}
 }
 
+// Stalled loads hold only their tenant's share.
 func TestConcurrentLoadsAreBounded(t *testing.T) {
-	for name, tt := range map[string]struct {
-		requester func(id string) requester
-		want      int64
-	}{
-		"unrelated":       {func(id string) requester { return requester{id, id} }, maxLoads},
-		"one tenant":      {func(id string) requester { return requester{"x", id} }, maxLoads / 2},
-		"one endpoint":    {func(id string) requester { return requester{id, "down"} }, maxLoads / 2},
-		"shared endpoint": {func(string) requester { return requester{"x", "shared"} }, 1},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var loads loadLimiter
-			var started atomic.Int64
-			proceed := make(chan struct{})
-			for i := range 2 * maxLoads {
-				go func() {
-					r := tt.requester(fmt.Sprint(i))
-					_ = loads.acquire(t.Context(), r)
-					started.Add(1)
-					<-proceed
-					loads.release(r)
-				}()
+	data := largeManifest(t)
+	obj := chunk.Object{Size: int64(len(data))}
+	source := manifest.FromReaderAt(bytes.NewReader(data))
+	synctest.Test(t, func(t *testing.T) {
+		s := serviceWithin(128 << 20)
+		var started atomic.Int64
+		stalled := func(ctx context.Context, p []byte, off int64) error {
+			if off > 0 { // the footer
+				return source(ctx, p, off)
 			}
-			if synctest.Wait(); started.Load() != tt.want {
-				t.Errorf("%s: %d loads are running, want %d", name, started.Load(), tt.want)
-			}
-			if tt.want < maxLoads && loads.tryAcquire(requester{"y", "shared"}) != nil {
-				t.Errorf("%s: another tenant has to wait", name)
-			}
-			close(proceed)
-			if synctest.Wait(); started.Load() != 2*maxLoads {
-				t.Errorf("%s: %d loads ran, want %d", name, started.Load(), 2*maxLoads)
-			}
-		})
-	}
+			started.Add(1)
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		for range 16 {
+			go func() { _, _ = s.load(t.Context(), "stalled", obj, stalled) }()
+		}
+		synctest.Wait()
+		if n := started.Load(); n < 1 || n > 5 {
+			t.Errorf("%d loads of 10 MiB are running, want 1 to 5", n)
+		}
+		if _, err := s.load(t.Context(), "other", obj, source); err != nil {
+			t.Error(err)
+		}
+	})
 }

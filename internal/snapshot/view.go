@@ -21,50 +21,54 @@ import (
 	"syscall"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
-
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
-)
-
-// Limits on the parsed manifests that a node retains, however many views exist. An evicted one is
-// parsed again from the block cache.
-const (
-	maxIndexes    = 16
-	maxIndexBytes = 64 << 20 // in total; enough for the largest valid manifest
 )
 
 // A Service opens snapshots on a node. It reads S3 manifests through the block cache, so the origin
 // sends one copy for the whole cluster. It is safe for concurrent use.
 type Service struct {
-	cache   *cache.Cache
-	live    objstore.MetadataSource
-	indexes *lru.Cache[chunk.ObjectID, *manifest.Reader]
-	loads   loadLimiter
+	cache  *cache.Cache
+	live   objstore.MetadataSource
+	budget *budget.Budget
+	// indexes holds the parsed manifests of all views. An evicted one is parsed again from the
+	// block cache.
+	indexes *budget.LRU[chunk.ObjectID, *manifest.Reader]
 }
 
-// NewService returns a service that uses live to locate manifests and to authorize reads.
-func NewService(c *cache.Cache, live objstore.MetadataSource) *Service {
-	indexes, _ := lru.New[chunk.ObjectID, *manifest.Reader](maxIndexes) // the size is positive
-	return &Service{cache: c, live: live, indexes: indexes}
+// NewService returns a service that uses live to locate manifests and to authorize reads. It charges
+// its memory to b, which is nil for no limit. The caller must start Run.
+func NewService(c *cache.Cache, live objstore.MetadataSource, b *budget.Budget) *Service {
+	indexes := budget.NewLRU[chunk.ObjectID, *manifest.Reader](b.Open(budget.System).Cache(budget.Memory))
+	return &Service{cache: c, live: live, budget: b, indexes: indexes}
 }
 
-// retain caches r and evicts the least recently used manifests beyond the limits.
-func (s *Service) retain(id chunk.ObjectID, r *manifest.Reader) {
-	s.indexes.Add(id, r)
-	total := 0
-	for _, key := range slices.Backward(s.indexes.Keys()) {
-		if r, ok := s.indexes.Peek(key); ok {
-			total += r.IndexBytes()
-		}
-		if total > maxIndexBytes {
-			s.indexes.Remove(key)
-		}
+// Run evicts parsed manifests when others need their memory. It returns nil when ctx is done.
+func (s *Service) Run(ctx context.Context) error { return s.indexes.Run(ctx) }
+
+// load parses a manifest with the memory of tenant and caches it.
+func (s *Service) load(
+	ctx context.Context, tenant string, obj chunk.Object, source manifest.Source,
+) (*manifest.Reader, error) {
+	var memory *budget.Reservation
+	r, err := manifest.OpenWithin(ctx, source, obj.Size, func(n int64) (err error) {
+		memory, err = s.budget.Reserve(ctx, tenant, n)
+		return err
+	})
+	memory.Close()
+	if errors.Is(err, budget.ErrExhausted) {
+		return nil, fmt.Errorf("its index is too large: %w: raise the node's --memory", err)
 	}
+	if err != nil {
+		return nil, err
+	}
+	s.indexes.Add(obj.ID(), r, r.MemoryBytes())
+	return r, nil
 }
 
 // A View is a snapshot as one principal sees it. It is safe for concurrent use.
@@ -218,15 +222,10 @@ func (v *View) open(ctx context.Context, res *resolution) (r *manifest.Reader, e
 		r, ok = v.service.indexes.Get(id)
 	}
 	if !ok {
-		who := requester{v.tenant, objstore.Endpoint(res.object.Origin)}
-		if err := v.service.loads.acquire(ctx, who); err != nil {
+		r, err = v.service.load(ctx, v.tenant, res.object, source)
+		if err != nil {
 			return nil, err
 		}
-		defer v.service.loads.release(who)
-		if r, err = manifest.Open(ctx, source, res.object.Size); err != nil {
-			return nil, err
-		}
-		v.service.retain(id, r)
 	}
 	return r.WithSource(source), checkID(r, res.ref)
 }

@@ -89,8 +89,25 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	if a == nil {
 		return nil
 	}
+	return a.await(ctx, func() (bool, error) {
+		if a.resize(a.used+n, a.minimum) {
+			return true, nil
+		}
+		largest := a.pool.largest(a.group.tenant)
+		if a.kind != firm {
+			largest /= 2
+		}
+		if a.group.closed || n > a.minimum+largest {
+			return false, ErrExhausted
+		}
+		return false, nil
+	})
+}
+
+// await calls try, with the budget locked, after each release until it succeeds or fails.
+func (a *Account) await(ctx context.Context, try func() (bool, error)) error {
 	for {
-		released, err := a.chargeOrSubscribe(n)
+		released, err := a.tryOrSubscribe(try)
 		if released == nil {
 			return err
 		}
@@ -103,19 +120,13 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	}
 }
 
-// chargeOrSubscribe returns a channel if the caller should try again once it is closed.
-func (a *Account) chargeOrSubscribe(n int64) (<-chan struct{}, error) {
+// tryOrSubscribe returns a channel if the caller should try again once it is closed.
+func (a *Account) tryOrSubscribe(try func() (bool, error)) (<-chan struct{}, error) {
 	a.group.budget.mu.Lock()
 	defer a.group.budget.mu.Unlock()
-	if a.resize(a.used+n, a.minimum) {
-		return nil, nil
-	}
-	largest := a.pool.largest(a.group.tenant)
-	if a.kind != firm {
-		largest /= 2
-	}
-	if a.group.closed || n > a.minimum+largest {
-		return nil, ErrExhausted
+	done, err := try()
+	if done || err != nil {
+		return nil, err
 	}
 	if a.pool.released == nil {
 		a.pool.released = make(chan struct{})

@@ -60,11 +60,12 @@ type Budget struct {
 
 // A tenant exists while it has groups.
 type tenant struct {
-	name      string
-	groups    int
-	guarantee float64 // fraction of each limit
-	usage     [resourceCount]usage
-	refused   [resourceCount]refusal // the last charge beyond its share
+	name         string
+	groups       int
+	reservations int
+	guarantee    float64 // fraction of each limit
+	usage        [resourceCount]usage
+	refused      [resourceCount]refusal // the last charge beyond its share
 }
 
 // usage is the sum of the charges of some accounts.

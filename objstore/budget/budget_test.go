@@ -198,3 +198,28 @@ func TestDeferrableWorkLeavesRoom(t *testing.T) {
 		t.Errorf("deferrable work took %d and left %d", queued, left)
 	}
 }
+
+func TestLRUGivesWayToReservations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := limited(1600)
+		c := NewLRU[int, int](b.Open(System).Cache(Memory))
+		go c.Run(t.Context())
+		for i := range 100 {
+			c.Add(i, i, 100)
+		}
+		c.Add(100, 100, 1000) // too large, so it evicts nothing
+		if _, ok := c.Get(99); !ok || c.entries.Len() != 5 {
+			t.Fatalf("%d values are cached, want the latest 5", c.entries.Len())
+		}
+		synctest.Wait()
+		b.Open(Admin).Account(Memory).Charge(700)
+		r, err := b.Reserve(t.Context(), Admin, 500)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Close()
+		if used, _ := b.Usage(Memory); used != 700+100*int64(c.entries.Len()) || c.entries.Len() > 1 {
+			t.Errorf("%d bytes are charged with %d values cached", used, c.entries.Len())
+		}
+	})
+}

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 // copyStepBytes is the amount that Put copies between checks of its context.
@@ -27,8 +28,8 @@ const copyStepBytes = 1 << 20
 // Creating a file is exclusive on every file system. Replacing or deleting one checks its version
 // under flock(2), which excludes other machines only if the file system has cluster-wide locks.
 type Writer struct {
-	Loads *objstore.LoadLimiter // may be set before the first call
-	Pace  objstore.Pace         // likewise; limits the rate of content
+	Budget *budget.Budget // may be set before the first call
+	Pace   objstore.Pace  // likewise; limits the rate of content
 
 	store  *Store
 	stats  *objstore.WriteStats

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"sort"
 	"strings"
 	"unsafe"
@@ -21,8 +22,22 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk/varint"
 )
 
-// cachedBlocks is the number of decoded blocks that a Reader keeps for lookups, about 4 MiB.
-const cachedBlocks = 32
+const (
+	// cachedBlocks and cachedBytes limit the decoded blocks that a Reader keeps for lookups. Typical
+	// blocks reach both limits together.
+	cachedBlocks = 32
+	cachedBytes  = 4 << 20
+	// infoBytes is the memory of a decoded entry without its strings.
+	infoBytes = int(unsafe.Sizeof(objstore.Info{}))
+	// maxDecodedBytes bounds a decoded block, whose keys share prefixes only while encoded.
+	maxDecodedBytes = maxBlockEntries*(infoBytes+chunk.MaxKeyBytes) + maxBlockBytes
+)
+
+// A block is a decoded block with its size in memory.
+type block struct {
+	entries []objstore.Info
+	bytes   int
+}
 
 // decoder is created eagerly so that its channels belong to no synctest bubble. NewReader fails
 // only for invalid options.
@@ -51,11 +66,17 @@ type Reader struct {
 	source       Source
 	encodedBytes int // of the index
 	blocks       []blockRef
-	cache        *lru.Cache[int, []objstore.Info]
+	cache        *lru.Cache[int, block]
 }
 
 // Open reads and verifies the index of a manifest that is size bytes long.
 func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
+	return OpenWithin(ctx, source, size, func(int64) error { return nil })
+}
+
+// OpenWithin is like Open but first passes the bytes of memory that it needs to reserve, and returns
+// the error of that.
+func OpenWithin(ctx context.Context, source Source, size int64, reserve func(int64) error) (*Reader, error) {
 	end := size - int64(footerBytes)
 	if end < 0 {
 		return nil, corruptf("%d bytes is too short", size)
@@ -71,6 +92,10 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	if length == 0 || length > uint64(min(end, maxIndexBytes)) {
 		return nil, corruptf("index length %d is out of range", length)
 	}
+	// The index is held encoded and decoded, and a crafted header expands further.
+	if err := reserve(int64(4*length + 8*min(length, maxHeaderBytes))); err != nil {
+		return nil, err
+	}
 	index, start := make([]byte, length), end-int64(length)
 	if err := source(ctx, index, start); err != nil {
 		return nil, err
@@ -79,7 +104,7 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	if sum != [sha256.Size]byte(footer[8:]) {
 		return nil, corruptf("index checksum mismatch")
 	}
-	cache, err := lru.New[int, []objstore.Info](cachedBlocks)
+	cache, err := lru.New[int, block](cachedBlocks)
 	if err != nil {
 		return nil, err
 	}
@@ -94,6 +119,11 @@ func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 func (r *Reader) IndexBytes() int {
 	n := cap(r.blocks)*int(unsafe.Sizeof(blockRef{})) + cap(r.Header.Prefixes)*int(unsafe.Sizeof(""))
 	return n + r.encodedBytes // which bounds the size of all strings
+}
+
+// MemoryBytes is IndexBytes plus the most that the cached blocks can take.
+func (r *Reader) MemoryBytes() int64 {
+	return int64(r.IndexBytes()) + min(cachedBytes, int64(len(r.blocks))*int64(maxDecodedBytes))
 }
 
 // WithSource returns a reader that shares the index and the cached blocks of r but loads other
@@ -154,15 +184,33 @@ func (r *Reader) seek(ctx context.Context, key string) (objstore.Info, error) {
 	if i == len(r.blocks) {
 		return objstore.Info{}, nil
 	}
-	entries, ok := r.cache.Get(i)
+	b, ok := r.cache.Get(i)
+	entries := b.entries
 	if !ok {
 		var err error
-		if entries, err = r.readBlock(ctx, i); err != nil {
+		entries, err = r.readBlock(ctx, i)
+		if err != nil {
 			return objstore.Info{}, err
 		}
-		r.cache.Add(i, entries)
+		r.retain(i, entries)
 	}
 	return entries[sort.Search(len(entries), func(j int) bool { return entries[j].Key >= key })], nil
+}
+
+// retain caches block i and evicts the least recently used blocks beyond cachedBytes.
+func (r *Reader) retain(i int, entries []objstore.Info) {
+	b := block{entries: entries}
+	for _, e := range entries {
+		b.bytes += infoBytes + len(e.Key) + len(e.ETag)
+	}
+	r.cache.Add(i, b)
+	total := 0
+	for _, b := range slices.Backward(r.cache.Values()) {
+		total += b.bytes
+		if total > cachedBytes {
+			r.cache.RemoveOldest()
+		}
+	}
 }
 
 // Head returns the entry for key, or [objstore.ErrNotExist].

@@ -21,6 +21,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/dir"
 	"github.com/shardwell/shardwell/objstore/hf"
@@ -46,8 +47,8 @@ type Config struct {
 	Dirs []string
 	// MaxRequests bounds requests per endpoint. Zero means [objstore.DefaultMaxRequests].
 	MaxRequests int
-	// LoadBytes bounds the memory of concurrent calls of [objstore.Register.Load]. Zero means no limit.
-	LoadBytes int64
+	// Budget bounds the memory of concurrent calls of [objstore.Register.Load]. Nil means no limit.
+	Budget *budget.Budget
 	// MaxTotalRequests bounds requests to all endpoints together. Zero means no limit.
 	MaxTotalRequests int
 	// Timeout is how long a request is retried without progress. The timers that detect outages
@@ -69,7 +70,6 @@ type Pool struct {
 	presigned objstore.Stats
 	writes    objstore.WriteStats
 	limit     *objstore.Limiter
-	loads     *objstore.LoadLimiter
 	hedger    *objstore.Hedger
 	health    *Health
 	hub       *hf.Client
@@ -96,7 +96,6 @@ func New(cfg Config) (*Pool, error) {
 	}
 	p := &Pool{
 		cfg:     cfg,
-		loads:   objstore.NewLoadLimiter(cfg.LoadBytes),
 		limit:   objstore.NewLimiter(cfg.MaxRequests, cfg.MaxTotalRequests),
 		hedger:  objstore.NewHedger(cfg.Timeout),
 		clients: make(map[clientKey]*client),

@@ -22,12 +22,12 @@ func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher,
 	case *s3.Store:
 		w := store.Writer(p.cfg.Timeout, &p.writes)
 		w.Gate = p.gate(b)
-		w.Loads = p.loads
+		w.Budget = p.cfg.Budget
 		return w, nil
 	case *dir.Store:
 		w := store.Writer(&p.writes)
 		w.Pace = p.gate(b)
-		w.Loads = p.loads
+		w.Budget = p.cfg.Budget
 		return w, nil
 	}
 	return nil, fmt.Errorf("origin %s is read-only: %w", b.Origin, objstore.ErrInvalid)

@@ -38,7 +38,7 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 		if version == "" {
 			return errNoValidator
 		}
-		data, err = w.Loads.ReadAll(ctx, objstore.Paced(ctx, x.body, w.Gate), x.object.Size, limit)
+		data, err = objstore.ReadAll(ctx, w.Budget, objstore.Paced(ctx, x.body, w.Gate), x.object.Size, limit)
 		return httpio.Transient(ctx, err)
 	})
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -32,8 +33,8 @@ const (
 // memory use does not depend on the object size.
 type Writer struct {
 	// These fields may be set before the first call. The default Gate only retries.
-	Loads *objstore.LoadLimiter
-	Gate  objstore.Gate
+	Budget *budget.Budget
+	Gate   objstore.Gate
 
 	store    *Store
 	timeout  time.Duration

@@ -3,13 +3,14 @@ package rpc
 import (
 	"context"
 	"strconv"
-	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -20,10 +21,9 @@ const (
 	callBytes = 16 << 10
 	// requestCopies counts the receive buffer, the protobuf message and the decoded request.
 	requestCopies = 3
-	// minLimitBytes leaves space for a request of 16 MiB, the largest that members send.
-	minLimitBytes = 64 << 20
-	// reserveDivisor reserves this fraction of the limit for small requests, such as metadata lookups.
-	reserveDivisor = 8
+	// marginDivisor keeps this fraction of the node's memory budget, half of its reserve, for small
+	// requests such as metadata lookups.
+	marginDivisor = 32
 )
 
 func withSize(ctx context.Context, n int) context.Context {
@@ -38,12 +38,14 @@ func DeclareSize(ctx context.Context, method string, req, resp any, conn *grpc.C
 // A Limiter bounds the memory of the requests that a server has in progress on all connections. It
 // trusts the sizes that members declare. It is safe for concurrent use.
 type Limiter struct {
-	limit int64
-	used  atomic.Int64
+	budget *budget.Budget
+	memory *budget.Account
 }
 
-// NewLimiter returns a Limiter of limitBytes, but at least 64 MiB.
-func NewLimiter(limitBytes int64) *Limiter { return &Limiter{limit: max(limitBytes, minLimitBytes)} }
+// NewLimiter returns a Limiter that charges the system's share of b, which is nil for no limit.
+func NewLimiter(b *budget.Budget) *Limiter {
+	return &Limiter{budget: b, memory: b.Open(budget.System).Account(budget.Memory)}
+}
 
 // Admit reserves memory for a call until ctx is done, or returns codes.ResourceExhausted. It does
 // not wait, because handlers on different members call each other and could deadlock.
@@ -52,18 +54,18 @@ func (l *Limiter) Admit(ctx context.Context, header metadata.MD) error {
 	for _, text := range header.Get(metaSize) {
 		size, _ = strconv.ParseUint(text, 10, 32) // zero if malformed, the maximum if too large
 	}
-	cost, limit := callBytes+requestCopies*int64(size), l.limit
+	cost := callBytes + requestCopies*int64(size)
+	var margin int64
 	if size > callBytes {
-		limit -= limit / reserveDivisor
+		_, limit := l.budget.Usage(budget.Memory)
+		margin = limit / marginDivisor
 	}
-	for {
-		used := l.used.Load()
-		if used+cost > limit {
-			return status.Error(codes.ResourceExhausted, "too many requests in progress: retry, or raise the member's --memory")
-		}
-		if l.used.CompareAndSwap(used, used+cost) {
-			context.AfterFunc(ctx, func() { l.used.Add(-cost) })
-			return nil
-		}
+	if !l.memory.Charge(cost + margin) {
+		return status.Error(codes.ResourceExhausted, "too many requests in progress: retry, or raise the member's --memory")
 	}
+	if margin > 0 {
+		l.memory.Release(margin)
+	}
+	context.AfterFunc(ctx, func() { l.memory.Release(cost) })
+	return nil
 }

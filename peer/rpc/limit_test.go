@@ -13,12 +13,16 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
 func TestLimiterSpansConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limiter, listener := rpc.NewLimiter(0), bufconn.Listen(1<<20)
+		b := budget.New()
+		b.SetLimit(budget.Memory, 68<<20)
+		limiter := rpc.NewLimiter(b)
+		listener := bufconn.Listen(1 << 20)
 		e := rpc.NewEndpoint("self", func(string) (grpc.ClientConnInterface, error) {
 			conn, err := grpc.NewClient("passthrough:///peer", grpc.WithTransportCredentials(insecure.NewCredentials()),
 				grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }))

@@ -6,13 +6,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-	"golang.org/x/sync/semaphore"
-
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -31,29 +28,32 @@ type Source interface {
 // Config configures a [Cache].
 type Config struct {
 	BlockBytes int64 // read size
-	// MemoryBytes limits the completed indexes and, separately, the scans in progress. A single
-	// index may exceed it, up to MaxIndexBytes, and is then the only one of its group.
-	MemoryBytes int64
-	Logger      *slog.Logger
+	// Budget is charged for the scans in progress and the cached indexes. Nil means no limit.
+	Budget *budget.Budget
+	Logger *slog.Logger
 }
 
 // A Cache builds tar indexes on demand and keeps the most recently used in memory. It is safe for
 // concurrent use.
 type Cache struct {
-	cfg        Config
-	scanMemory *semaphore.Weighted
-	built      atomic.Int64
+	cfg     Config
+	built   atomic.Int64
+	indexes *budget.LRU[chunk.ObjectID, *Index]
 
-	mu      sync.Mutex
-	indexes *simplelru.LRU[chunk.ObjectID, *Index]
-	bytes   int64 // of indexes
-	scans   map[scanKey]*sharedScan
+	mu    sync.Mutex
+	scans map[scanKey]*sharedScan
 }
 
-// A scanKey includes the identity, so that one tenant's errors and delays do not affect another.
+// A Requester is the party on whose behalf a tar is scanned.
+type Requester struct {
+	Identity chunk.Identity
+	Tenant   string // pays for the scan
+}
+
+// A scanKey includes the requester, so that one tenant's errors and delays do not affect another.
 type scanKey struct {
-	object   chunk.ObjectID
-	identity chunk.Identity
+	object chunk.ObjectID
+	Requester
 }
 
 // A sharedScan is a scan in progress. The first request runs it and later ones wait for it.
@@ -65,28 +65,29 @@ type sharedScan struct {
 	canceled bool // the request that ran the scan ended first
 }
 
-// NewCache returns an empty Cache.
+// NewCache returns an empty Cache. The caller must start Run.
 func NewCache(cfg Config) *Cache {
-	indexes, _ := simplelru.NewLRU[chunk.ObjectID, *Index](math.MaxInt, nil) // fails only if the size is not positive
 	return &Cache{
-		cfg:        cfg,
-		scanMemory: semaphore.NewWeighted(cfg.MemoryBytes),
-		indexes:    indexes,
-		scans:      make(map[scanKey]*sharedScan),
+		cfg:     cfg,
+		indexes: budget.NewLRU[chunk.ObjectID, *Index](cfg.Budget.Open(budget.System).Cache(budget.Memory)),
+		scans:   make(map[scanKey]*sharedScan),
 	}
 }
+
+// Run evicts indexes when others need their memory. It returns nil when ctx is done.
+func (c *Cache) Run(ctx context.Context) error { return c.indexes.Run(ctx) }
 
 // Built returns the number of completed scans.
 func (c *Cache) Built() int64 { return c.built.Load() }
 
 // Index returns the index of a tar. If it is not cached, Index calls open and scans the tar on
-// behalf of identity. Cached indexes are shared between identities, so the caller must authorize
+// behalf of who. Cached indexes are shared between identities, so the caller must authorize
 // access to the tar. Errors wrap one of this package's errors if the tar cannot be indexed, and
 // otherwise the error of open, the Source or ctx.
 func (c *Cache) Index(
-	ctx context.Context, obj chunk.Object, identity chunk.Identity, open func() (Source, error),
+	ctx context.Context, obj chunk.Object, who Requester, open func() (Source, error),
 ) (*Index, error) {
-	x, err := c.get(ctx, obj, scanKey{obj.ID(), identity}, open)
+	x, err := c.get(ctx, obj, scanKey{obj.ID(), who}, open)
 	if err == nil {
 		err = x.Err()
 	}
@@ -111,7 +112,7 @@ func (c *Cache) get(ctx context.Context, obj chunk.Object, key scanKey, open fun
 	c.mu.Unlock()
 
 	if !running {
-		s.index, s.err = c.build(ctx, obj, open)
+		s.index, s.err = c.build(ctx, obj, key.Tenant, open)
 		s.canceled = s.err != nil && ctx.Err() != nil
 		c.finish(key, s)
 		return s.index, s.err
@@ -127,27 +128,23 @@ func (c *Cache) get(ctx context.Context, obj chunk.Object, key scanKey, open fun
 	return s.index, s.err
 }
 
-// finish caches the result of a scan, evicts the least recently used indexes and wakes the waiters.
+// finish caches the result of a scan and wakes the waiters.
 func (c *Cache) finish(key scanKey, s *sharedScan) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.scans, key)
 	close(s.done)
-	if s.err != nil || c.indexes.Contains(key.object) {
-		return
-	}
-	c.indexes.Add(key.object, s.index)
-	c.bytes += s.index.Bytes()
-	for c.bytes > c.cfg.MemoryBytes && c.indexes.Len() > 1 {
-		_, evicted, _ := c.indexes.RemoveOldest()
-		c.bytes -= evicted.Bytes()
+	if s.err == nil {
+		c.indexes.Add(key.object, s.index, s.index.Bytes())
 	}
 }
 
-// build scans a tar within the memory limit. A scan that cannot grow discards its work and waits
+// build scans a tar within a tenant's share. A scan that cannot grow discards its work and waits
 // for twice the memory that it needed. Scans that kept their memory while waiting could deadlock.
-func (c *Cache) build(ctx context.Context, obj chunk.Object, open func() (Source, error)) (*Index, error) {
-	r := &reservation{memory: c.scanMemory, limit: c.cfg.MemoryBytes, wanted: initialScanBytes}
+func (c *Cache) build(
+	ctx context.Context, obj chunk.Object, tenant string, open func() (Source, error),
+) (*Index, error) {
+	r := &reservation{budget: c.cfg.Budget, tenant: tenant, wanted: initialScanBytes}
 	for {
 		x, err := c.scan(ctx, obj, open, r)
 		if errors.Is(err, errNoMemory) {
@@ -167,7 +164,7 @@ func (c *Cache) scan(ctx context.Context, obj chunk.Object, open func() (Source,
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
 	}
-	defer r.release()
+	defer r.held.Close()
 	src, err := open()
 	if err != nil {
 		return nil, err
@@ -205,37 +202,32 @@ func (c *Cache) logOmissions(obj chunk.Object, x *Index) {
 // errNoMemory means that other scans hold the memory that a scan needs.
 var errNoMemory = errors.New("no memory for the tar index")
 
-// A reservation is one scan's part of the memory for scans. All sizes are in bytes.
+// A reservation is the memory of one scan. All sizes are in bytes.
 type reservation struct {
-	memory *semaphore.Weighted
-	limit  int64 // size of memory; a scan that holds all of it runs alone
-	wanted int64 // what the next acquire waits for
-	held   int64
+	budget *budget.Budget
+	tenant string
+	wanted int64 // the size of held, or what the next acquire waits for
+	held   *budget.Reservation
 }
 
-func (r *reservation) acquire(ctx context.Context) error {
-	n := min(r.wanted, r.limit)
-	if err := r.memory.Acquire(ctx, n); err != nil {
-		return err
-	}
-	r.held = n
-	return nil
+func (r *reservation) acquire(ctx context.Context) (err error) {
+	r.wanted = min(r.wanted, r.budget.MaxReservation())
+	r.held, err = r.budget.Reserve(ctx, r.tenant, r.wanted)
+	return err
 }
 
 // grow ensures that r covers the given usage. It returns errNoMemory instead of waiting.
 func (r *reservation) grow(usage int64) error {
-	if usage <= r.held || r.held == r.limit {
+	if usage <= r.wanted {
 		return nil
 	}
-	r.wanted = min(2*usage, r.limit)
-	if !r.memory.TryAcquire(r.wanted - r.held) {
+	limit := r.budget.MaxReservation()
+	if usage > limit {
+		return fmt.Errorf("%w: raise the node's --memory", ErrTooLarge)
+	}
+	r.wanted = min(2*usage, limit)
+	if !r.held.Resize(r.wanted) {
 		return errNoMemory
 	}
-	r.held = r.wanted
 	return nil
-}
-
-func (r *reservation) release() {
-	r.memory.Release(r.held)
-	r.held = 0
 }

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -59,14 +60,16 @@ func (f *fakeTar) ReadAt(ctx context.Context, p []byte, off int64) (int, error) 
 // index requests the index of f, stored under key.
 func (f *fakeTar) index(ctx context.Context, c *Cache, key string) (*Index, error) {
 	obj := chunk.Object{Origin: "https://s3.test", Bucket: "b", Key: key, ETag: "e", Size: int64(len(f.data))}
-	return c.Index(ctx, obj, chunk.NodeIdentity, func() (Source, error) {
+	return c.Index(ctx, obj, Requester{chunk.NodeIdentity, "tenant"}, func() (Source, error) {
 		f.open.Add(1)
 		return f, nil
 	})
 }
 
 func newTestCache(memoryBytes int64) *Cache {
-	return NewCache(Config{BlockBytes: testBlock, MemoryBytes: memoryBytes, Logger: slog.New(slog.DiscardHandler)})
+	b := budget.New()
+	b.SetLimit(budget.Memory, memoryBytes)
+	return NewCache(Config{BlockBytes: testBlock, Budget: b, Logger: slog.New(slog.DiscardHandler)})
 }
 
 func samples(t *testing.T, n int, size int64) *fakeTar {
@@ -148,14 +151,18 @@ func TestErrorsKeepTheirClass(t *testing.T) {
 	}
 }
 
-func TestIndexLargerThanTheLimitIsBuilt(t *testing.T) {
+func TestIndexesFitTheBudget(t *testing.T) {
 	f := samples(t, 2000, 0)
-	c := newTestCache(32 << 10)
+	size := scan(t, f.data).Bytes()
+	c := newTestCache(5 * size)
 	for _, key := range []string{"a.tar", "a.tar", "b.tar", "a.tar"} {
 		wantIndex(t, c, f, key)
 	}
 	if n := c.Built(); n != 3 {
 		t.Errorf("%d scans, want 3 because only the latest index is kept", n)
+	}
+	if _, err := f.index(t.Context(), newTestCache(size), "a.tar"); !errors.Is(err, ErrTooLarge) {
+		t.Errorf("an index beyond the budget: %v, want ErrTooLarge", err)
 	}
 }
 
@@ -187,7 +194,7 @@ func costlyHeaders(r *rand.Rand) map[string][]tar.Header {
 
 // The heap stays within the limit while many scans wait for their last header, and after they end.
 func TestMemoryIsBounded(t *testing.T) {
-	const limit = 8 << 20
+	const limit = 16 << 20
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	for name, headers := range costlyHeaders(rand.New(rand.NewPCG(seed, 0))) {
@@ -210,7 +217,7 @@ func TestMemoryIsBounded(t *testing.T) {
 			if used := liveHeapBytes() - before; used > limit+limit/16 { // the margin is for the runtime
 				t.Errorf("%s: indexes use %d bytes, want at most %d", name, used, limit)
 			}
-			if !c.scanMemory.TryAcquire(limit) {
+			if used, _ := c.cfg.Budget.Usage(budget.Memory); used > limit/3 { // what the cache may keep
 				t.Errorf("%s: a reservation was not released", name)
 			}
 			runtime.KeepAlive(f)

@@ -63,7 +63,7 @@ func withCluster(t *testing.T, size int, files map[string]int64, test func(*test
 					snap, _ := c.snapshots.Load(name)
 					return snap.(*Snapshot), nil
 				},
-				OpenSource: c.openSource, ListBytes: testListBytes,
+				OpenSource: c.openSource, Budget: newTestBudget(),
 				Locate: func(u config.URI) (objstore.Bucket, string, error) { return testBucket, u.Prefix, nil },
 				SaveManifest: func(_ context.Context, _ manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
 					return dataset.ManifestRef{Size: int64(len(slices.Collect(objects)))}, nil

@@ -46,7 +46,7 @@ type jobEntry struct {
 }
 
 func newJobTable(cfg *Config, stats *Stats) *jobTable {
-	t := &jobTable{cfg: cfg, stats: stats, lists: newListStore(cfg.Endpoint), wake: make(chan struct{}, 1), entries: make(map[string]*jobEntry)}
+	t := &jobTable{cfg: cfg, stats: stats, lists: newListStore(cfg), wake: make(chan struct{}, 1), entries: make(map[string]*jobEntry)}
 	warmpb.RegisterJobsServer(cfg.Endpoint, jobServer{table: t})
 	return t
 }

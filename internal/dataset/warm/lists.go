@@ -3,25 +3,24 @@ package warm
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
 
-const (
-	maxStoredListBytes = 2 * MaxListBytes // per member
-	listMessageBytes   = 1 << 20
-)
+const listMessageBytes = 1 << 20
+
+var errListMemory = errors.New("the lists of running jobs exceed the node's --memory; wait for a job to end")
 
 // A listStore keeps the compressed lists of running jobs.
 type listStore struct {
 	endpoint *rpc.Endpoint
+	memory   *budget.Account // for lists that are stored or being downloaded
 
 	mu    sync.Mutex
 	lists map[string]sharedList // by checksum
-	bytes int64                 // stored or being downloaded
 }
 
 type sharedList struct {
@@ -29,8 +28,9 @@ type sharedList struct {
 	refs int
 }
 
-func newListStore(endpoint *rpc.Endpoint) *listStore {
-	return &listStore{endpoint: endpoint, lists: make(map[string]sharedList)}
+func newListStore(cfg *Config) *listStore {
+	memory := cfg.Budget.Open(budget.Admin).Account(budget.Memory)
+	return &listStore{endpoint: cfg.Endpoint, memory: memory, lists: make(map[string]sharedList)}
 }
 
 func (s *listStore) get(sum string) []byte {
@@ -45,11 +45,11 @@ func (s *listStore) share(sum string, data []byte) (release func()) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		old := s.lists[sum]
-		s.bytes -= int64(len(old.data))
+		s.memory.Release(int64(len(old.data)))
 		delete(s.lists, sum)
 		if refs := old.refs + delta; refs > 0 {
 			s.lists[sum] = sharedList{data, refs}
-			s.bytes += int64(len(data))
+			s.memory.Force(int64(len(data))) // the caller has checked that it fits
 		}
 	}
 	addRef(1)
@@ -65,10 +65,10 @@ func (s *listStore) load(ctx context.Context, from string, spec Spec, progress f
 	if spec.ListBytes < 0 || spec.ListBytes > MaxListBytes {
 		return nil, errors.New("list size out of range")
 	}
-	defer s.reserve(-spec.ListBytes)
-	if s.reserve(spec.ListBytes) > maxStoredListBytes {
-		return nil, fmt.Errorf("the lists of running jobs exceed %d MiB; wait for a job to end", maxStoredListBytes>>20)
+	if !s.memory.Charge(spec.ListBytes) {
+		return nil, errListMemory
 	}
+	defer s.memory.Release(spec.ListBytes)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	req := &warmpb.ReadListRequest{Sum: spec.ListSum}
@@ -84,11 +84,4 @@ func (s *listStore) load(ctx context.Context, from string, spec Spec, progress f
 		return progress()
 	})
 	return list, err
-}
-
-func (s *listStore) reserve(n int64) (total int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.bytes += n
-	return s.bytes
 }

@@ -15,11 +15,19 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 )
 
 const testListBytes = 64 << 10
+
+// newTestBudget returns a budget in which a single tenant can have half of testListBytes.
+func newTestBudget() *budget.Budget {
+	b := budget.New()
+	b.SetLimit(budget.Memory, testListBytes*5/4)
+	return b
+}
 
 // openSource treats access as a prefix of the test bucket.
 func (c *testCluster) openSource(_ context.Context, access []byte) (*Source, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -46,6 +47,8 @@ type targetEntry struct {
 	due        time.Time          // of the next retry or listing
 	unreported bool               // no Sync has returned the result of the latest pass
 	listBytes  int64              // memory of the listing
+	group      *budget.Group      // of the tenant
+	memory     *budget.Account    // for target and the listing
 	cancel     context.CancelFunc // set while a pass is running
 	done       chan struct{}      // closed when the latest pass has ended
 
@@ -133,9 +136,13 @@ func (t *targetTable) run(ctx context.Context) error {
 // remove cancels, removes and returns an entry, if it exists. The caller holds t.mu.
 func (t *targetTable) remove(name string) *targetEntry {
 	e := t.entries[name]
-	if e != nil && e.cancel != nil {
+	if e == nil {
+		return nil
+	}
+	if e.cancel != nil {
 		e.cancel()
 	}
+	e.group.Close()
 	delete(t.entries, name)
 	return e
 }
@@ -151,11 +158,11 @@ func (t *targetTable) sync(ctx context.Context, target Target) (TargetStatus, er
 	if t.ctx == nil || t.ctx.Err() != nil {
 		return TargetStatus{}, errors.New("the node is starting or stopping")
 	}
-	if !t.admits(target) {
+	e := t.update(target)
+	if e == nil {
 		return TargetStatus{Phase: PhaseLimitExceeded, NextSync: maxRetryDelay,
 			Error: target.Tenant + " has too many datasets, or their node has no memory for more"}, nil
 	}
-	e := t.update(target)
 	if e.cancel == nil && !e.unreported && !time.Now().Before(e.notBefore) {
 		done := t.start(e)
 		t.mu.Unlock()
@@ -173,13 +180,14 @@ func (t *targetTable) sync(ctx context.Context, target Target) (TargetStatus, er
 	return status, nil
 }
 
-// update stores target and returns its entry. The caller holds t.mu.
+// update stores target and returns its entry, or nil if it does not fit. The caller holds t.mu.
 func (t *targetTable) update(target Target) *targetEntry {
 	e := t.entries[target.Name]
 	if e == nil || e.target.Revision != target.Revision {
-		t.remove(target.Name)
-		e = &targetEntry{status: TargetStatus{Phase: PhasePending}}
-		t.entries[target.Name] = e
+		e = t.add(target)
+	}
+	if e == nil || !e.memory.Set(target.memoryBytes()+e.listBytes) {
+		return nil
 	}
 	if e.target.LimitBytes != target.LimitBytes || !slices.Equal(e.target.Nodes, target.Nodes) {
 		e.notBefore, e.unreported = time.Time{}, false
@@ -201,49 +209,43 @@ func (t *targetTable) start(e *targetEntry) <-chan struct{} {
 		if ctx.Err() == nil {
 			e.status, e.notBefore, e.due, e.unreported = p.status, notBefore, due, true
 		}
-		e.cancel, e.listBytes = nil, p.objects.memoryBytes()
+		e.cancel = nil
+		e.listBytes = min(e.listBytes, p.objects.memoryBytes())
+		e.memory.Set(e.target.memoryBytes() + e.listBytes)
 		close(e.done)
 	})
 	return e.done
 }
 
-// admits reports whether target fits in the table. The caller holds t.mu.
-func (t *targetTable) admits(target Target) bool {
-	if e := t.entries[target.Name]; e != nil {
-		growth := target.memoryBytes() - e.target.memoryBytes()
-		return growth <= 0 || t.fits(target.Tenant, growth)
-	}
+// add replaces any entry of the target's name with a new one. It returns nil if the tenant has too
+// many targets or no memory. The caller holds t.mu.
+func (t *targetTable) add(target Target) *targetEntry {
+	t.remove(target.Name)
 	count := 0
 	for _, e := range t.entries {
 		if e.target.Tenant == target.Tenant {
 			count++
 		}
 	}
-	return count < maxTenantTargets && t.fits(target.Tenant, target.memoryBytes())
+	group := t.cfg.Budget.Open(target.Tenant)
+	e := &targetEntry{status: TargetStatus{Phase: PhasePending}, group: group, memory: group.Account(budget.Memory)}
+	if count >= maxTenantTargets || !e.memory.Set(target.memoryBytes()) {
+		group.Close()
+		return nil
+	}
+	t.entries[target.Name] = e
+	return e
 }
 
 // chargeListing accounts for a listing of n bytes and reports whether it fits.
 func (t *targetTable) chargeListing(e *targetEntry, n int64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n > e.listBytes && !t.fits(e.target.Tenant, n-e.listBytes) {
+	if n > e.listBytes && !e.memory.Set(e.target.memoryBytes()+n) {
 		return false
 	}
 	e.listBytes = max(e.listBytes, n)
 	return true
-}
-
-// fits reports whether n more bytes fit in Config.ListBytes. One tenant may use half of that. The
-// caller holds t.mu.
-func (t *targetTable) fits(tenant string, n int64) bool {
-	total, own := n, n
-	for _, e := range t.entries {
-		size := e.listBytes + e.target.memoryBytes()
-		if total += size; e.target.Tenant == tenant {
-			own += size
-		}
-	}
-	return total <= t.cfg.ListBytes && own <= t.cfg.ListBytes/2
 }
 
 // memoryBytes estimates the size of the fields that a tenant can make large.

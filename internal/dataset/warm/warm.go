@@ -30,6 +30,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
@@ -74,8 +75,8 @@ type Config struct {
 	// SaveManifest stores the objects of a pin, given in any order, for use during origin outages.
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 
-	ListBytes     int64 // memory for targets and their listings
-	MaxOriginRate int64 // the cluster's limit in bytes per second, or zero
+	Budget        *budget.Budget // charged for targets, their listings and the lists of jobs; nil for no limit
+	MaxOriginRate int64          // the cluster's limit in bytes per second, or zero
 }
 
 // Stats counts the work of one node.
@@ -134,6 +135,9 @@ func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, j
 		snap.Close()
 	}
 	job = Job{ID: spec.ID(), Spec: spec, Started: time.Now().UnixNano(), State: Running}
+	if !s.jobs.lists.memory.Fits(spec.ListBytes) {
+		return job, false, errListMemory
+	}
 	defer s.jobs.lists.share(spec.ListSum, list)()
 	req := &warmpb.PutRequest{Job: EncodeJob(job), From: s.cfg.Policy.Self, Submit: true}
 	for _, id := range s.jobs.replicas(job.ID) {
