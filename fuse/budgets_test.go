@@ -37,6 +37,8 @@ func holdFiles(t *testing.T, m *testMount) int {
 	}
 }
 
+// SEMANTICS C20: All mounts of a tenant draw on one share of the node's memory. A tenant that uses up
+// its share leaves other tenants a usable one, and the node stays within `--memory`.
 func TestMountsOfATenantHaveOneShare(t *testing.T) {
 	const limit = 8 << 20
 	b := limited(budget.Memory, limit)

@@ -36,6 +36,9 @@ func wantEntries(t *testing.T, dir string, want int) {
 	}
 }
 
+// SEMANTICS C21: A read-only mount frees the names that no process uses when its tenant needs the
+// space, so it can serve a changing dataset for any length of time. Nodes in use stay valid, also across
+// a restart.
 func TestNamesFollowLiveState(t *testing.T) {
 	const dirs = 300
 	o := newOrigin()
