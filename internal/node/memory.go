@@ -7,7 +7,6 @@ import (
 
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/cache/meta"
-	oldbudget "github.com/shardwell/shardwell/fuse/budget"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/objstore/budget"
@@ -19,8 +18,6 @@ const (
 	machineShare = 4
 	// replyShare limits the FUSE reply buffers to this fraction of the limit.
 	replyShare = 8
-	// journalShare lets a node with 256 MiB hold one full journal.
-	journalShare = 4
 	// metadataShare limits the metadata cache to this fraction of the heap.
 	metadataShare = 8
 	// garbageShare keeps this fraction of the heap out of the budget, for garbage and for the
@@ -58,7 +55,6 @@ func (n *Node) allocateMemory() (err error) {
 	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)
 	n.budget.SetLimit(budget.Memory, n.heapLimit-n.heapLimit/garbageShare-n.metadataBytes)
 	n.budget.SetLimit(budget.Descriptors, descriptorLimit()/descriptorShare)
-	n.journalMemory = oldbudget.NewPool(limit / journalShare)
 	n.buffers = kernel.NewBuffers(replies)
 	n.log.Debug("memory allocated", "limit", limit, "arena", plan.ArenaBytes, "replies", replies, "go", plan.GoMemLimit)
 	return nil

@@ -139,10 +139,8 @@ func (d *Dir) copyRecords(put func(record) int64) move {
 	for row := range d.offsets {
 		skipTo(d.indexOf(row))
 		r := decode(s.at(d.offsetOf(row)))
-		r.flags &^= flagUnverified
-		if d.verified[row] == 0 {
-			r.flags |= flagUnverified
-		}
+		r.flags &^= flagUnverified | flagRecent
+		r.flags |= s.verificationFlags(d.verified[row])
 		m.offsets[row] = uint32(put(r) / recordAlign)
 	}
 	skipTo(d.next)

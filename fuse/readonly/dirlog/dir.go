@@ -283,9 +283,7 @@ func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, e
 	if d.next == math.MaxUint32 {
 		return 0, fmt.Errorf("directory %q has changed 2^32 times: mount it again", d.Prefix)
 	}
-	if verified == 0 {
-		r.flags |= flagUnverified
-	}
+	r.flags |= d.store.verificationFlags(verified)
 	off, err := d.store.append(r)
 	if err != nil {
 		return 0, err

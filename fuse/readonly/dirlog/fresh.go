@@ -6,8 +6,22 @@ import (
 	"time"
 )
 
-// longAgo is the tick of a loaded record whose verification time is unknown.
-const longAgo = 1
+// The ticks of loaded records whose verification time is unknown. Both have expired in every mode.
+const (
+	longAgo       = 1
+	sinceCreation = 2 // the time is no earlier than the creation of the log
+)
+
+// verificationFlags returns the record flags that preserve what a restart can know of a tick.
+func (s *Store) verificationFlags(verified uint32) uint8 {
+	switch {
+	case verified == 0:
+		return flagUnverified
+	case verified == sinceCreation || verified >= s.ticks(s.created):
+		return flagRecent
+	}
+	return 0
+}
 
 // LongAgo returns the earliest verification time, more than a year in the past.
 func (s *Store) LongAgo() time.Time { return s.epoch }
@@ -40,6 +54,16 @@ func (d *Dir) Verified(index uint32) time.Time {
 		return time.Time{}
 	}
 	return d.store.epoch.Add(time.Duration(d.verified[row]-1) * tick)
+}
+
+// VerifiedNoEarlierThan is like Verified, but gives a closer bound for a loaded record whose time is
+// unknown. It limits the age of a record and does not make it fresh.
+func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
+	at := d.Verified(index)
+	if d.store.ticks(at) == sinceCreation {
+		return d.store.created
+	}
+	return at
 }
 
 // Invalidate marks the names that start with prefix as unverified and the listing as incomplete,

@@ -231,6 +231,8 @@ func (l *loader) applyEntry(d *Dir, r record) {
 	verified := uint32(longAgo)
 	if r.flags&flagUnverified != 0 {
 		verified = 0
+	} else if r.flags&flagRecent != 0 {
+		verified = sinceCreation
 	}
 	s.memory.Force(r.heapBytes())
 	d.index(s.end, r.name, slot, known, verified)

@@ -45,6 +45,7 @@ const (
 	flagUnverified             // requested before an invalidation
 	flagDropped                // reclaimed by a Sweep; set in place
 	flagCopied                 // written by Compact
+	flagRecent                 // verified after the log was created
 )
 
 // layoutVersion is the prefix of the identity record.

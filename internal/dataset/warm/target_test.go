@@ -212,7 +212,9 @@ func TestTargetListingsAreBounded(t *testing.T) {
 	withCluster(t, 1, numbered("d/%d", 1500), func(t *testing.T, c *testCluster) {
 		c.syncUntil(newTarget("a", "1"), PhaseCached)
 		c.syncUntil(newTarget("a", "2"), PhaseLimitExceeded)
-		c.syncUntil(newTarget("b", "1"), PhaseCached)
+		small := newTarget("b", "1")
+		small.Access = []byte("d/14") // a later tenant has a smaller share
+		c.syncUntil(small, PhaseCached)
 		c.syncUntil(newTarget("c", "1"), PhaseLimitExceeded)
 	})
 }
