@@ -56,6 +56,7 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 	verified := r.lister.dir(d).listedAt()
 	index, ok := d.Find(name)
 	if !ok {
+		verified = earlier(verified, r.lister.dir(d).listedAt()) // an eviction may have removed it
 		if at, _ := r.missing.Get(missingKey{d, d.Generation(), name}); at.After(verified) {
 			verified = at
 		}
@@ -217,6 +218,8 @@ func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.
 		return result{}, err
 	case !d.View(index, false).Deleted:
 		return r.src.result(ref{d, index}), nil
+	case d.View(index, false).Dropped:
+		return result{}, ErrStale
 	case remaining(d.Verified(index), r.src.maxAge.missing) < 0 && r.src.originDown():
 		return result{}, errOriginDown // the deletion has expired too
 	}
