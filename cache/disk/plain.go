@@ -19,8 +19,8 @@ type Plain struct {
 	Reclaim func()
 }
 
-// Limit returns the charges plus the free space above the floor. It returns no limit if the directory
-// cannot be examined, so that the caller sees the error of MakeRoom.
+// Limit lets the administrator use all space above the floor, and a tenant half of it. It returns no
+// limit if the directory cannot be examined, so that the caller sees the error of MakeRoom.
 func (p Plain) Limit() (bytes, inodes int64) {
 	space, err := OS{}.Statfs(p.Path)
 	if err != nil {
@@ -32,7 +32,7 @@ func (p Plain) Limit() (bytes, inodes int64) {
 	}
 	bytes, _ = p.Budget.Usage(budget.DiskBytes)
 	inodes, _ = p.Budget.Usage(budget.Inodes)
-	return bytes + free.Bytes, inodes + free.Inodes
+	return budget.LimitForShared(bytes + free.Bytes), budget.LimitForShared(inodes + free.Inodes)
 }
 
 // MakeRoom checks the floor. It does not wait for other users of the file system.

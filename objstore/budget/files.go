@@ -35,6 +35,10 @@ func (b *Budget) UpdateDiskLimit() {
 	b.SetLimit(Inodes, max(inodes, minInodes))
 }
 
+// LimitForShared returns the limit whose shared part is n. It is for a disk on which [System] needs no
+// reserve.
+func LimitForShared(n int64) int64 { return int64(float64(min(n, Unlimited)) / sharedFraction) }
+
 // fileUnitBytes is the allocation unit of ext4, XFS, Btrfs and tmpfs with their default options.
 const fileUnitBytes = 4096
 

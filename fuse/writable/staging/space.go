@@ -44,7 +44,7 @@ func (s *space) explain(err error) error {
 	if s.trusted || used >= limit {
 		return fmt.Errorf("staged files exceed the size of their directory or --min-free: %w", unix.ENOSPC)
 	}
-	return fmt.Errorf("staged files (see --staging-quota): %w: %w", err, unix.EDQUOT)
+	return fmt.Errorf("staged files exceed the tenant's share of the disk (see --staging-quota): %w", unix.EDQUOT)
 }
 
 // resize changes the charge to that of a file of the given size, into which write bytes are about to

@@ -219,6 +219,9 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 	case free < cfg.MinFree.BytesOf(total)/2: // a full cache legitimately hovers around the limit
 		r.fail(name, "%s has %s free, less than --min-free %s, so nothing can be cached", dir.Path, size(free), cfg.MinFree).
 			fix("free space on the file system or change --cache-dir")
+	case total > 0 && total < int64(cfg.ChunkSize):
+		r.fail(name, "%s is on a file system of %s, less than one chunk, so nothing can be cached", dir.Path, size(total)).
+			fix("check that the intended disk is mounted, or change --cache-dir")
 	case st.Files > 0 && st.Ffree == 0:
 		r.fail(name, "%s has no free inodes", dir.Path).fix("delete files on the file system or change --cache-dir")
 	case unsuitableFileSystems[uint32(st.Type)] != "":
