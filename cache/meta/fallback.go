@@ -116,8 +116,12 @@ func (q request) isProbe() bool { return q.list && q.req.Limit == 1 && q.req.Tok
 func derive(ctx context.Context, m *manifest.Reader, r request) (*response, error) {
 	complete := slices.ContainsFunc(m.Header.Prefixes, func(p string) bool { return strings.HasPrefix(r.name, p) })
 	resp := &response{request: r, fetched: m.Header.Created}
-	commit, atCommit := hf.Commit(r.bucket)
-	if atCommit && !r.list && r.name == hf.CommitKey {
+	if r.bucket.IsHub() && r.name == hf.CommitKey {
+		commit := hf.Revision(m.Header.Bucket)
+		revision := hf.Revision(r.bucket.Name)
+		if r.list || revision != commit && !slices.Contains(m.Header.Revisions, revision) {
+			return nil, nil
+		}
 		resp.info = objstore.Info{Key: r.name, ETag: commit}
 		return resp, nil
 	}

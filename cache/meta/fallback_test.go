@@ -66,8 +66,13 @@ func wantList(t *testing.T, c *Cache, prefix, delimiter string, want int) {
 }
 
 func pinned(t *testing.T, prefix string, n int) func(*Config) {
+	return pinnedAs(t, manifest.Header{Origin: bucket.Origin, Bucket: bucket.Name}, prefix, n)
+}
+
+func pinnedAs(t *testing.T, header manifest.Header, prefix string, n int) func(*Config) {
 	var buf bytes.Buffer
-	header := manifest.Header{Origin: bucket.Origin, Bucket: bucket.Name, Prefixes: []string{prefix}, Created: time.Now()}
+	header.Prefixes = []string{prefix}
+	header.Created = time.Now()
 	err := manifest.Write(&buf, header, func(yield func(objstore.Info, error) bool) {
 		for i := range n {
 			if !yield(objstore.Info{Key: fmt.Sprintf("%s%04d", prefix, i), ETag: "e"}, nil) {

@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
+	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
@@ -74,15 +75,21 @@ func TestPinSurvivesFailureOfCredentialSource(t *testing.T) {
 func TestPinnedCommitResolvesInOutage(t *testing.T) {
 	const commit = "0123456789012345678901234567890123456789"
 	synctest.Test(t, func(t *testing.T) {
-		c, origin := newCache(t, pinned(t, "", 1))
+		atCommit := objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model@" + commit}
+		header := manifest.Header{Origin: atCommit.Origin, Bucket: atCommit.Name, Revisions: []string{"main"}}
+		c, origin := newCache(t, pinnedAs(t, header, "", 1))
 		defer c.Close()
 		defer stopOrigin(origin)()
 		q := allowStale
-		q.Bucket = objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model@" + commit}
-		got, err := hf.Resolve(t.Context(), objstore.MetadataAs(c, func() chunk.Identity { return chunk.NodeIdentity }), q)
-		if err != nil || got != q.Bucket {
-			t.Errorf("Resolve = %v, %v", got, err)
+		metadata := objstore.MetadataAs(c, func() chunk.Identity { return chunk.NodeIdentity })
+		for revision, known := range map[string]bool{"@" + commit: true, "": true, "@main": true, "@v1": false} {
+			q.Bucket = objstore.Bucket{Origin: chunk.HubOrigin, Name: "org/model" + revision}
+			got, err := hf.Resolve(t.Context(), metadata, q)
+			if known != (err == nil) || known && got != atCommit {
+				t.Errorf("Resolve(%q) = %v, %v", revision, got, err)
+			}
 		}
+		q.Bucket = atCommit
 		wantHead(t, c, q, "optional.json", objstore.ErrNotExist) // a commit never gains files
 	})
 }

@@ -94,8 +94,7 @@ func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.
 // a branch may have left.
 func (a *Authorizer) ResolveCurrent(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
-	_, atCommit := hf.Commit(b)
-	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && atCommit})
+	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && hf.IsCommit(b)})
 }
 
 func (a *Authorizer) resolve(ctx context.Context, q objstore.Query) (resolved objstore.Bucket, err error) {

@@ -110,12 +110,14 @@ func AtCommit(bucket, commit string) string {
 	return repo + "@" + commit
 }
 
-// Commit returns the commit hash in the name of b. It returns false unless b is a Hub bucket at a
-// commit, whose contents never change.
-func Commit(b objstore.Bucket) (string, bool) {
-	_, revision, _ := strings.Cut(b.Name, "@")
-	return revision, b.IsHub() && commitHash.MatchString(revision)
+// Revision returns the branch, tag or commit in a bucket name.
+func Revision(bucket string) string {
+	_, revision, _ := strings.Cut(bucket, "@")
+	return cmp.Or(revision, "main")
 }
+
+// IsCommit reports whether b is a Hub bucket at a commit, whose contents never change.
+func IsCommit(b objstore.Bucket) bool { return b.IsHub() && commitHash.MatchString(Revision(b.Name)) }
 
 // Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
 // is readable. It returns the buckets of other origins unchanged.
@@ -143,8 +145,8 @@ func (c *Client) Store(bucket string) (*Store, error) {
 	if name, _, ok := Split(bucket); !ok || name != bucket {
 		return nil, fmt.Errorf("%w: repository name %q", objstore.ErrInvalid, bucket)
 	}
-	repo, revision, _ := strings.Cut(bucket, "@")
-	return &Store{c, repo, cmp.Or(revision, "main")}, nil
+	repo, _, _ := strings.Cut(bucket, "@")
+	return &Store{c, repo, Revision(bucket)}, nil
 }
 
 func (s *Store) apiURL(endpoint string) string {

@@ -46,6 +46,8 @@ type Header struct {
 	Bucket   string    `json:"bucket"`   // empty for a directory origin
 	Prefixes []string  `json:"prefixes"` // key prefixes that the manifest lists completely
 	Created  time.Time `json:"created"`
+	// Revisions lists the names, such as "main", by which a Hub commit was pinned.
+	Revisions []string `json:"revisions,omitempty"`
 
 	// [Write] computes the remaining fields.
 	Objects int64 `json:"objects"`

@@ -216,8 +216,9 @@ func TestRecovery(t *testing.T) {
 		if len(outages) != 1 || outages[0].Phase != Down || outages[0].StaleAnswers != 1 || h.OutageCount() != 1 {
 			t.Errorf("Outages = %+v", outages)
 		}
+		time.Sleep(h.timers.overdue() / 2) // between two probes
 		recovered.Store(true)
-		time.Sleep(h.timers.overdue() + time.Millisecond)
+		time.Sleep(h.timers.overdue())
 		if objstore.IsDown(state) || h.Unreachable(testBucket) || !h.Degraded(testBucket) {
 			t.Errorf("after the recovery: %+v, Degraded = %v", h.Outages(), h.Degraded(testBucket))
 		}

@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pinstore/pinstorepb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -104,7 +105,7 @@ func (s *Store) Save(ctx context.Context, header manifest.Header, objects iter.S
 func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*manifest.Reader) {
 	seen := map[ref]bool{{}: true}
 	for _, p := range s.cfg.Pins() {
-		if p.Dataset.Origin != b.Origin || p.Dataset.Bucket != b.Name || seen[p.Manifest] {
+		if p.Dataset.Origin != b.Origin || !describes(p.Dataset.Bucket, b) || seen[p.Manifest] {
 			continue
 		}
 		seen[p.Manifest] = true
@@ -116,6 +117,15 @@ func (s *Store) Readers(ctx context.Context, b objstore.Bucket) (readers []*mani
 	}
 	slices.SortFunc(readers, func(a, b *manifest.Reader) int { return b.Header.Created.Compare(a.Header.Created) })
 	return readers
+}
+
+// describes reports whether a pin of the named bucket may describe b. A Hub branch or tag may be that
+// of any pinned commit of its repository.
+func describes(pinned string, b objstore.Bucket) bool {
+	if b.IsHub() && !hf.IsCommit(b) {
+		return pinned == hf.AtCommit(b.Name, hf.Revision(pinned))
+	}
+	return pinned == b.Name
 }
 
 func (s *Store) open(ctx context.Context, r ref) (reader *manifest.Reader, err error) {

@@ -20,6 +20,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -57,11 +58,12 @@ type plan struct {
 	layout   dataset.Layout
 	spec     Spec
 	objects  *objectList
-	dirs     []evict.Dataset // directories that were selected as a whole
-	datasets []evict.Dataset // prefixes that cover the objects
-	listed   time.Time       // start of the resolution
-	names    nameTable       // as of the last assignment
-	access   func() []byte   // returns Target.Access; nil for the node's identity
+	dirs     []evict.Dataset                     // directories that were selected as a whole
+	datasets []evict.Dataset                     // prefixes that cover the objects
+	listed   time.Time                           // start of the resolution
+	commits  map[objstore.Bucket]objstore.Bucket // by the Hub revision in the sources
+	names    nameTable                           // as of the last assignment
+	access   func() []byte                       // returns Target.Access; nil for the node's identity
 
 	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
 }
@@ -111,6 +113,7 @@ func resolvePlan(ctx context.Context, cfg *Config, spec Spec, list []byte, onMis
 	}
 	p.objects, p.dirs, p.datasets = &r.objects, r.dirs, cover(&r.objects, r.dirs)
 	p.listed = r.notBefore
+	p.commits = r.commits
 	if obj := p.snapshotManifest; obj.Key != "" { // mounts need the manifest as well as the data
 		p.objects.add(obj, time.Time{})
 		p.datasets = append(p.datasets, objectDataset(obj))
@@ -288,6 +291,12 @@ func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.Man
 			h.Prefixes = append(h.Prefixes, dir.Prefix)
 		}
 	}
+	for named, commit := range p.commits {
+		if commit == b && named != b {
+			h.Revisions = append(h.Revisions, hf.Revision(named.Name))
+		}
+	}
+	slices.Sort(h.Revisions)
 	return p.cfg.SaveManifest(ctx, h, p.objects.infos(b))
 }
 

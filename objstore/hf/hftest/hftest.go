@@ -36,6 +36,7 @@ type Config struct {
 // token. It is safe for concurrent use.
 type Hub struct {
 	URL      string
+	Stop     func()       // makes the Hub refuse connections
 	Resolves atomic.Int64 // requests for file contents to the Hub itself
 	CDNBytes atomic.Int64 // bytes requested from the CDN
 	URLEpoch atomic.Int64 // changing it expires all CDN URLs
@@ -80,6 +81,7 @@ func New(t testing.TB, cfg Config) *Hub {
 	}))
 	t.Cleanup(hub.Close)
 	t.Cleanup(cdn.Close)
+	h.Stop = hub.Close
 	h.URL, h.cdnURL = hub.URL, cdn.URL
 	return h
 }
