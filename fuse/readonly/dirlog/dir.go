@@ -196,6 +196,8 @@ func keepsDir(old View, t uint32) bool { return old.Kind == tree.Dir && t <= lon
 func (d *Dir) add(r record, slot uint32, known bool, verified uint32) (uint32, error) {
 	if verified == 0 {
 		r.flags |= flagUnverified
+	} else if verified >= d.store.ticks(d.store.created) {
+		r.flags |= flagRecent
 	}
 	d.store.mu.Lock()
 	defer d.store.mu.Unlock()

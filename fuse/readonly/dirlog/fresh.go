@@ -8,8 +8,11 @@ import (
 	"unsafe"
 )
 
-// longAgo is the tick of a loaded record whose verification time is unknown.
-const longAgo = 1
+// The ticks of loaded records whose verification time is unknown. Both have expired in every mode.
+const (
+	longAgo       = 1
+	sinceCreation = 2 // the time is no earlier than the creation of the log
+)
 
 // LongAgo returns the earliest verification time, more than a year in the past.
 func (s *Store) LongAgo() time.Time { return s.epoch }
@@ -36,6 +39,16 @@ func (d *Dir) Verified(index uint32) time.Time {
 		return time.Time{}
 	}
 	return d.store.epoch.Add(time.Duration(v-1) * tick)
+}
+
+// VerifiedNoEarlierThan is like Verified, but gives a closer bound for a loaded record whose time is
+// unknown. It limits the age of a record and does not make it fresh.
+func (d *Dir) VerifiedNoEarlierThan(index uint32) time.Time {
+	at := d.Verified(index)
+	if d.store.ticks(at) == sinceCreation {
+		return d.store.created
+	}
+	return at
 }
 
 // Invalidate marks the names that start with prefix as unverified and the listing as incomplete,

@@ -125,7 +125,10 @@ func (s *Store) loadRecord(identity string) (int64, error) {
 		}
 		slot, known := d.slot(text)
 		i := d.index(uint32(s.end/recordAlign), text, b[offFlags]&flagReplaces != 0, slot, known)
-		if b[offFlags]&flagUnverified == 0 {
+		switch {
+		case b[offFlags]&flagRecent != 0:
+			d.verified[i] = sinceCreation
+		case b[offFlags]&flagUnverified == 0:
 			d.verified[i] = longAgo
 		}
 	case kindListed, kindInvalidate:

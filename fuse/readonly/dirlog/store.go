@@ -57,6 +57,7 @@ const (
 	flagReplaces   = 1 << iota // supersedes an earlier record of the same name
 	flagHexETag                // a 32-digit hexadecimal ETag stored as 16 bytes
 	flagUnverified             // requested before an invalidation
+	flagRecent                 // verified after the log was created
 )
 
 // RootID is the FUSE node ID of the mount's root.

@@ -35,7 +35,7 @@ func (s *source) usableInOutage(verified time.Time) bool {
 // resultUsableInOutage is like usableInOutage for an expired result. A name that was missing may have
 // been created since, so that result is never used.
 func (s *source) resultUsableInOutage(r result) bool {
-	return !r.missing() && s.usableInOutage(r.dir.Verified(r.index))
+	return !r.missing() && s.usableInOutage(r.dir.VerifiedNoEarlierThan(r.index))
 }
 
 // withFallback returns the result of revalidate, or false if the origin is down and usable then
