@@ -15,11 +15,19 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member"
 )
 
 const testListBytes = 64 << 10
+
+// newTestBudget returns a budget in which a single tenant can have half of testListBytes.
+func newTestBudget() *budget.Budget {
+	b := budget.New()
+	b.SetLimit(budget.Memory, testListBytes*5/4)
+	return b
+}
 
 // openSource treats access as a prefix of the test bucket.
 func (c *testCluster) openSource(_ context.Context, access []byte) (*Source, error) {
@@ -204,7 +212,9 @@ func TestTargetListingsAreBounded(t *testing.T) {
 	withCluster(t, 1, numbered("d/%d", 1500), func(t *testing.T, c *testCluster) {
 		c.syncUntil(newTarget("a", "1"), PhaseCached)
 		c.syncUntil(newTarget("a", "2"), PhaseLimitExceeded)
-		c.syncUntil(newTarget("b", "1"), PhaseCached)
+		small := newTarget("b", "1")
+		small.Access = []byte("d/14") // a later tenant has a smaller share
+		c.syncUntil(small, PhaseCached)
 		c.syncUntil(newTarget("c", "1"), PhaseLimitExceeded)
 	})
 }
