@@ -99,7 +99,7 @@ func (s *Session) open() (err error) {
 		return s.openWritable()
 	}
 	onLost := func(err error) { c.Logger.Warn("keeping directory entries in memory only", "error", err) }
-	spill := dirlog.Spill{GuardIO: c.GuardIO}
+	spill := dirlog.Spill{GuardIO: c.GuardIO, Accounts: s.accounts}
 	spill.File, spill.Offset = c.State.Spill()
 	if c.Resume {
 		s.store, err = dirlog.OpenFile(c.LogFile, c.logIdentity(), time.Now(), spill, onLost)
@@ -109,7 +109,6 @@ func (s *Session) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.store.SetBudget(s.accounts.Account(budget.Memory))
 	s.fs, err = newFileSystem(s)
 	if err == nil {
 		s.conn = s.fs.conn
@@ -186,6 +185,7 @@ func (s *Session) Run(ctx context.Context) error {
 		tasks.Go(func() { s.writable.Run(taskCtx) })
 	} else {
 		tasks.Go(func() { s.sendExpiries(taskCtx) })
+		tasks.Go(func() { s.fs.reclaimer.run(taskCtx) })
 	}
 	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)

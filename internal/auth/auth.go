@@ -94,8 +94,7 @@ func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.
 // a branch may have left.
 func (a *Authorizer) ResolveCurrent(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
-	_, atCommit := hf.Commit(b)
-	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && atCommit})
+	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && hf.IsCommit(b)})
 }
 
 func (a *Authorizer) resolve(ctx context.Context, q objstore.Query) (resolved objstore.Bucket, err error) {
@@ -135,10 +134,17 @@ func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds Crede
 	if err != nil {
 		return nil, err
 	}
-	if !p.IsNode() {
-		p.bucket = b.SharedWith(a.pool.Group(p.id, c))
-	}
+	p.bucket = Scope(a.node, cfg, creds, b)
 	return p, nil
+}
+
+// Scope returns b in the cache scope through which a request with cfg and creds reads on node. It
+// is the bucket of the request's principal, and needs no credential source.
+func Scope(node, cfg config.Config, creds Credentials, b objstore.Bucket) objstore.Bucket {
+	if !creds.Given() && S3Config(cfg).Credentials == S3Config(node).Credentials {
+		return b
+	}
+	return b.SharedWith(origin.TenantGroup(S3Config(node), S3Config(cfg)))
 }
 
 // credentialCache returns the cache for the profile in c. Requests that name the same profile share

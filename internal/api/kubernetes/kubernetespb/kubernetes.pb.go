@@ -7,13 +7,15 @@
 package kubernetespb
 
 import (
-	controlpb "github.com/shardwell/shardwell/internal/api/control/controlpb"
-	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+
+	controlpb "github.com/shardwell/shardwell/internal/api/control/controlpb"
+	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 )
 
 const (
