@@ -174,7 +174,8 @@ func (d *demo) clean() error {
 // printHints explains how to use the running cluster.
 func (d *demo) printHints() {
 	d.logf("\nThe cluster is running. Press Ctrl-C to remove it. In another terminal, try:\n")
-	d.logf("  export SHARDWELL_CONTROL_SOCKET=%s PATH=%s:$PATH", d.nodes.all[0].socket, filepath.Dir(d.Executable))
+	d.logf("  export SHARDWELL_CONTROL_SOCKET=%s SHARDWELL_NODE_SETTINGS=true PATH=%s:$PATH",
+		d.nodes.all[0].socket, filepath.Dir(d.Executable))
 	d.logf("  shardwell status")
 	d.logf("  shardwell ls s3://%s/\n", bucketName)
 	for _, n := range d.nodes.all {
