@@ -171,13 +171,13 @@ func TestPeerDurabilityWithoutPeer(t *testing.T) {
 
 // A walk may visit any number of files, but inodes that are in use count against --memory.
 func TestWritableInodeBudget(t *testing.T) {
-	const files = 3000
+	const files = 7500
 	shared := t.TempDir()
 	name := func(i int) string { return fmt.Sprintf("/%d/%d", i/64, i) }
 	for i := range files {
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(shared+name(i)), 0o755), os.WriteFile(shared+name(i), nil, 0o644)))
 	}
-	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-dir", shared, "--memory", "128Mi"}})
+	c := start(t, cluster.Options{Nodes: 1, Flags: []string{"--origin-dir", shared, "--memory", "64Mi"}})
 	dir := mountOn(t, c.Nodes[0], "file://"+shared, "--writable")
 	for i := range files {
 		_, err := os.Stat(dir + name(i))

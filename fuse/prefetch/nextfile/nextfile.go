@@ -185,7 +185,6 @@ func (x *Prefetcher) wake() {
 func (x *Prefetcher) Run(ctx context.Context) {
 	defer x.cfg.Plans.Set(0)
 	defer x.cfg.Sequences.Set(0)
-	crowded := x.cfg.Plans.Crowded()
 	tick := time.NewTicker(expiryInterval)
 	defer tick.Stop()
 	defer func() {
@@ -200,10 +199,11 @@ func (x *Prefetcher) Run(ctx context.Context) {
 		case o := <-x.events:
 			x.record(o, time.Now())
 		case <-x.submitted:
-		case <-crowded:
-			x.trim(int(x.cfg.Plans.Used() / 2))
 		case <-tick.C:
 			x.expire(time.Now())
+			if x.cfg.Plans.ShouldShrink() { // not at once, since reclaiming names usually suffices
+				x.trim(int(x.cfg.Plans.Used() / 2))
+			}
 		}
 		for range len(x.events) { // batch queued events
 			x.record(<-x.events, time.Now())
