@@ -188,8 +188,9 @@ func testDiscardsThatAreNotFailures(w writeTest) {
 	w.ok(os.Remove(w.a + "f"))
 }
 
-// SEMANTICS D14: On every writable mount, a directory's modification time is that of its marker
-// object, which mkdir and rename write. Without a marker it is that of the first file below it.
+// SEMANTICS D14: On every writable mount, a directory's modification time is the one in its marker
+// object, which mkdir and rename record, however late it is uploaded. Without a marker it is that of
+// the first file below it.
 func TestDirectoryTimes(t *testing.T) {
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
@@ -215,5 +216,59 @@ func TestDirectoryTimes(t *testing.T) {
 		for _, dir := range pair {
 			w.ok(w.shell(fmt.Sprintf(`cd %s; got=$(echo $(ls -td c*)); echo $got; [ "$got" = %q ]`, dir, want)))
 		}
+	}
+}
+
+// Empty directories are made in quick succession. With peer durability, their upload is held back.
+func TestDirectoryTimesWithBacklog(t *testing.T) {
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
+	for name, mountArgs := range map[string][]string{
+		"bucket":   {bucketURI + "bucket/"},
+		"peer":     {bucketURI + "peer/", peerDurability},
+		"dir":      {"file://" + shared + "/bucket/"},
+		"dir-peer": {"file://" + shared + "/peer/", peerDurability},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dirs := mount(t, c, mountArgs[0], append(mountArgs[1:], "--writable")...)
+			w := writeTest{T: t, c: c, a: dirs[c.Nodes[0]] + "/", b: dirs[c.Nodes[1]] + "/", flags: mountArgs}
+			release := make(chan struct{})
+			if name == "peer" {
+				c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+					if r.Op == origin.OpOther && strings.HasPrefix(r.Key, "peer/c") {
+						return &origin.Fault{Hang: release}
+					}
+					return nil
+				})
+				defer c.Origin.SetFault(nil)
+			}
+			type interval struct{ start, end time.Time }
+			made := make(map[string]interval)
+			for _, i := range rand.New(rand.NewPCG(seed, 0)).Perm(5) {
+				start := time.Now().Add(-10 * time.Millisecond) // the times of a local disk are coarse
+				w.ok(os.Mkdir(fmt.Sprint(w.a, "c", i), 0o755))
+				made[fmt.Sprint("c", i)] = interval{start, time.Now()}
+			}
+			check := func(root string) {
+				entries, err := os.ReadDir(root)
+				if err != nil || len(entries) != len(made) {
+					t.Errorf("%s has %d entries: %v", root, len(entries), err)
+				}
+				for name, want := range made {
+					info, err := os.Stat(root + name)
+					w.ok(err)
+					if got := info.ModTime(); got.Before(want.start) || got.After(want.end) {
+						t.Errorf("%s%s has the time %v, want %v", root, name, got, want)
+					}
+				}
+			}
+			check(w.b)
+			close(release)
+			w.sync()
+			check(w.a)
+			check(w.b)
+			check(mountOn(t, c.Nodes[1], mountArgs[0], append(mountArgs[1:], "--writable")...) + "/")
+			//RO
+		})
 	}
 }

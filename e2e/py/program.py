@@ -81,8 +81,8 @@ class Calls:
     def list(self, directory):
         return sorted(os.listdir(directory or "."))
 
-    def rotate(self, name, pause):
-        time.sleep(pause)
+    def rotate(self, name):
+        time.sleep(0.02)  # the times of a local disk are coarse
         os.mkdir("runs/" + name)
         self.save(f"runs/{name}/model", name, 100)
         runs = sorted(("runs/" + run for run in os.listdir("runs")), key=os.path.getmtime)
@@ -332,13 +332,12 @@ class Controller:
             worker.call(action, directory)
 
     def step_rotate(self, worker):
-        pause = 0.02 if self.is_reference else 1.05  # the times of objects are in seconds
-        worker.call("rotate", f"{self.random.randrange(1 << 30):x}", pause)
+        worker.call("rotate", f"{self.random.randrange(1 << 30):x}")
 
     def run(self, count):
         weights = {
             self.step_open: 16, self.step_descriptor: 40, self.step_name: 25, self.step_fork: 7,
-            self.step_end: 5, self.step_burst: 3, self.step_torn_save: 2, self.step_rotate: 2,
+            self.step_end: 5, self.step_burst: 3, self.step_torn_save: 2, self.step_rotate: 4,
         }
         os.mkdir("runs")
         for _ in range(count):

@@ -84,15 +84,14 @@ func (f *FS) listedForUnlink(h *gofuse.InHeader, name string) (tree.Entry, bool)
 }
 
 // statWithTime is origin.restat, and also searches for the time of a directory. On S3, where that
-// costs round trips, it does so only for a directory without a node.
+// costs round trips, it does so only for a directory with a new marker or without a node.
 func (f *FS) statWithTime(ctx context.Context, key string, known state) (entry, error) {
 	e, err := f.origin.restat(ctx, key, known)
-	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() || known.isDir() && f.cfg.Bucket.IsS3() {
+	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() {
 		return e, err
 	}
-	e.ModTime, err = f.origin.firstFileTime(ctx, key+"/")
-	if errors.Is(err, objstore.ErrPermission) { // a subdirectory does not hide its parent
-		return e, nil
+	if e.marked || !known.isDir() || !f.cfg.Bucket.IsS3() {
+		e.ModTime, err = objstore.DirTime(ctx, f.cfg.Metadata, f.origin.query(), key+"/")
 	}
 	return e, err
 }

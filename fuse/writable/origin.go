@@ -17,9 +17,6 @@ import (
 // maxDirEntries bounds the memory of an open directory.
 const maxDirEntries = 1 << 20
 
-// maxTimeDepth bounds the listings that one lookup spends on the time of a directory.
-const maxTimeDepth = 8
-
 // An origin queries the current state of the bucket. Each response is newer than the call.
 type origin struct{ *Config }
 
@@ -66,8 +63,8 @@ func (o origin) firstPage(ctx context.Context, dir string) (first objstore.Page,
 	return first, err
 }
 
-// An entry is the result of a lookup at the origin. The ModTime of a directory is that of its marker
-// or, without one, of its first file.
+// An entry is the result of a lookup at the origin. The ModTime of a directory is zero unless it is
+// that of [objstore.DirTime].
 type entry struct {
 	tree.Entry
 	marked bool // the directory has a marker
@@ -83,8 +80,7 @@ func (e entry) refreshDir(s *state) {
 	s.Marked = s.Marked || e.marked
 }
 
-// stat returns the entry for key, whose Kind is zero if there is none. The ModTime of a directory is
-// zero if it takes further requests; see firstFileTime.
+// stat returns the entry for key, whose Kind is zero if there is none.
 func (o origin) stat(ctx context.Context, key string) (entry, error) {
 	var r tree.Responses
 	var wg sync.WaitGroup
@@ -102,6 +98,12 @@ func (o origin) restat(ctx context.Context, key string, known state) (entry, err
 	case known.ID == 0:
 		return o.stat(ctx, key)
 	case known.isDir():
+		if known.Marked || !o.Bucket.IsS3() {
+			marker, _, err := o.Metadata.Head(ctx, o.query(), key+"/")
+			if !errors.Is(err, objstore.ErrNotExist) && !errors.Is(err, objstore.ErrPermission) {
+				return entry{Entry: tree.Entry{Kind: tree.Dir, ModTime: marker.ModTime}, marked: true}, err
+			}
+		}
 		r.Below, r.ListErr = o.firstPage(ctx, key+"/")
 		if r.ListErr == nil && len(r.Below.Objects)+len(r.Below.Prefixes) == 0 {
 			r.Head, _, r.HeadErr = o.Metadata.Head(ctx, o.query(), key)
@@ -124,27 +126,10 @@ func resolveEntry(key string, r tree.Responses) (entry, error) {
 		e.ModTime = r.Below.Objects[0].ModTime
 		e.marked = r.Below.Objects[0].Key == key+"/"
 	}
-	return e, err
-}
-
-// firstFileTime returns the time of the first file or marker below dir. It is zero if there is none
-// within maxTimeDepth levels.
-func (o origin) firstFileTime(ctx context.Context, dir string) (time.Time, error) {
-	for range maxTimeDepth {
-		var first objstore.Page
-		err := o.pages(ctx, dir, 1, func(page objstore.Page) bool {
-			first = page
-			return len(page.Objects)+len(page.Prefixes) == 0
-		})
-		switch {
-		case len(first.Objects) > 0:
-			return first.Objects[0].ModTime, nil
-		case len(first.Prefixes) == 0:
-			return time.Time{}, err
-		}
-		dir = first.Prefixes[0]
+	if e.marked {
+		e.ModTime = time.Time{} // a listing lacks the time that the marker records
 	}
-	return time.Time{}, nil
+	return e, err
 }
 
 // checkParent returns [objstore.ErrChanged] if another node has removed or renamed the directory

@@ -141,8 +141,15 @@ func fail(op objstore.Op, key string, err error) error {
 	return fmt.Errorf("%s %q: %w", op, key, err)
 }
 
-// Head implements [objstore.Store].
+// Head implements [objstore.Store]. A key that ends in a slash names a directory.
 func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
+	if strings.HasSuffix(key, "/") {
+		info, err := s.headDir(ctx, key)
+		if err != nil {
+			return objstore.Info{}, fail(objstore.OpHead, key, err)
+		}
+		return info, nil
+	}
 	if err := errors.Join(ctx.Err(), checkKey(key)); err != nil {
 		return objstore.Info{}, fail(objstore.OpHead, key, err)
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
@@ -80,5 +82,10 @@ func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
 	if tag == "" {
 		return objstore.Info{}, invalid("%w", errNoValidator)
 	}
-	return objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}, nil
+	info := objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}
+	made, err := time.Parse(time.RFC3339Nano, x.header.Get(madeHeader))
+	if err == nil && strings.HasSuffix(key, "/") {
+		info.ModTime = made.UTC()
+	}
+	return info, nil
 }

@@ -24,6 +24,9 @@ const (
 	// writeIDHeader holds a unique ID that starts with the time of the write. It identifies a write
 	// whose response was lost, and orders objects with the same Last-Modified.
 	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
+	// madeHeader holds the time of a directory in RFC 3339 format. The Last-Modified of its marker has
+	// only seconds, and with peer durability it is the time of the upload.
+	madeHeader = "X-Amz-Meta-Shardwell-Made"
 	// positionHeader holds the argument of [Writer.At] in 16 hexadecimal digits.
 	positionHeader = "X-Amz-Meta-Shardwell-Position"
 )
@@ -219,7 +222,13 @@ func (w *Writer) Delete(ctx context.Context, key, version string) error {
 
 // MakeDir implements [objstore.Writer] with an empty marker object.
 func (w *Writer) MakeDir(ctx context.Context, dir string) error {
-	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), minio.PutObjectOptions{})
+	return w.MakeDirAt(ctx, dir, time.Now())
+}
+
+// MakeDirAt implements [objstore.DirDater].
+func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
+	opts := minio.PutObjectOptions{UserMetadata: map[string]string{madeHeader: made.UTC().Format(time.RFC3339Nano)}}
+	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), opts)
 	return err
 }
 

@@ -83,7 +83,7 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 	switch {
 	case err != nil:
 	case op.Kind == journal.MakeDir:
-		err = w.MakeDir(ctx, op.Key)
+		err = objstore.MakeDirAt(ctx, w, op.Key, time.Unix(0, op.Time))
 	case op.Kind == journal.RemoveDir:
 		// Some origins refuse to remove a directory to which another node has added a file.
 		if err = w.RemoveDir(ctx, op.Key); err != nil && ld.hasEntries(ctx, op.Key) {

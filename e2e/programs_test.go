@@ -1,0 +1,117 @@
+package e2e_test
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+var programs = flag.Int("programs", 1, "number of random programs that TestRandomPrograms runs in each durability mode")
+
+const (
+	programSteps = 200
+	// requestsPerRestart is the mean number of origin requests between two restarts of the daemon.
+	requestsPerRestart = 200
+)
+
+// Random programs must behave as on a local disk, while the daemon restarts and the origin fails.
+func TestRandomPrograms(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true})
+	for i := range uint64(*programs) {
+		t.Run(fmt.Sprint("bucket-", seed+i), func(t *testing.T) { newWriteTest(t, c).compareWithDisk(seed + i) })
+		t.Run(fmt.Sprint("peer-", seed+i), func(t *testing.T) {
+			newWriteTest(t, c, peerDurability).compareWithDisk(seed + i)
+		})
+	}
+}
+
+// compareWithDisk runs one random program on a local disk and on the first mount. The results of its
+// calls must be equal, and so must its files on both mounts and in the bucket.
+func (w writeTest) compareWithDisk(seed uint64) {
+	run := func(args ...string) (string, error) {
+		args = append([]string{"py/program.py", fmt.Sprint(seed), fmt.Sprint(programSteps)}, args...)
+		return command(w.T, 5*time.Minute, "python3", args...)
+	}
+	disk := w.TempDir() + "/"
+	want, err := run(disk, "reference")
+	w.ok(err)
+	var got string
+	w.underFaults(seed, func() { got, err = run(w.a) })
+	wantLines := strings.Split(want, "\n")
+	gotLines := append(strings.Split(got, "\n"), "")
+	for i, line := range wantLines {
+		if gotLines[i] != line {
+			history := strings.Join(wantLines[max(0, i-60):i], "\n")
+			w.Fatalf("after\n%s\nthe mount gives\n%s\nand the disk\n%s", history, gotLines[i], line)
+		}
+	}
+	w.ok(err)
+	files := w.contents(disk)
+	for _, root := range []string{w.a, w.b} {
+		w.wantSameNames(w.contents(root), files)
+	}
+	for name, content := range files {
+		if !strings.HasSuffix(name, "/") {
+			w.want(name, content)
+		}
+	}
+	w.wantFailure("")
+	w.wantNoStagingFiles()
+}
+
+func (w writeTest) wantSameNames(got, want map[string]string) {
+	w.Helper()
+	gotNames := slices.Sorted(maps.Keys(got))
+	wantNames := slices.Sorted(maps.Keys(want))
+	if !slices.Equal(gotNames, wantNames) {
+		w.Errorf("files = %q, want %q", gotNames, wantNames)
+	}
+}
+
+// underFaults calls run while the origin fails some requests and the first node is killed or upgraded
+// shortly after random ones.
+func (w writeTest) underFaults(seed uint64, run func()) {
+	rng := rand.New(rand.NewPCG(seed, 1))
+	fail := origin.Sometimes(seed, 0.02, nil,
+		func(*rand.Rand) *origin.Fault { return &origin.Fault{Status: 503} },
+		func(*rand.Rand) *origin.Fault { return &origin.Fault{Status: 500} },
+		func(*rand.Rand) *origin.Fault { return &origin.Fault{Delay: 50 * time.Millisecond} })
+	var untilRestart atomic.Int64
+	due := make(chan struct{}, 1)
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if untilRestart.Add(-1) == 0 {
+			due <- struct{}{}
+		}
+		return fail(r)
+	})
+	defer w.c.Origin.SetFault(nil)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		run()
+	}()
+	for restarts := 0; ; restarts++ {
+		untilRestart.Store(1 + rng.Int64N(2*requestsPerRestart))
+		select {
+		case <-done:
+			w.Log("restarts:", restarts)
+			return
+		case <-due:
+		}
+		time.Sleep(time.Duration(rng.Int64N(1<<rng.IntN(16))) * time.Microsecond)
+		if rng.IntN(4) == 0 {
+			w.upgrade()
+		} else {
+			w.restart()
+		}
+	}
+}

@@ -1,0 +1,54 @@
+package objstore
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// maxTimeListings bounds the requests that DirTime spends on a directory without a marker.
+const maxTimeListings = 8
+
+// A DirDater is a [Namespace] that records when a directory was made. A Head of the directory's name,
+// with its slash, returns that time.
+type DirDater interface {
+	// MakeDirAt is like MakeDir for a directory that a program made at the given time.
+	MakeDirAt(ctx context.Context, dir string, made time.Time) error
+}
+
+// MakeDirAt makes a directory, and records its time if w is a [DirDater].
+func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) error {
+	if dater, ok := w.(DirDater); ok {
+		return dater.MakeDirAt(ctx, dir, made)
+	}
+	return w.MakeDir(ctx, dir)
+}
+
+// DirTime returns the time of a directory: that of its marker or, without one, of the first object
+// below it. The time is zero if a few requests find neither, or if they are denied.
+func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, error) {
+	marker, _, err := m.Head(ctx, q, dir)
+	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {
+		return marker.ModTime, err
+	}
+	req := ListRequest{Prefix: dir, Delimiter: "/", Limit: 1}
+	for range maxTimeListings {
+		page, _, err := m.List(ctx, q, req)
+		switch {
+		case errors.Is(err, ErrPermission):
+			return time.Time{}, nil
+		case err != nil:
+			return time.Time{}, err
+		case len(page.Objects) > 0:
+			return page.Objects[0].ModTime, nil
+		case len(page.Prefixes) > 0:
+			req.Prefix = page.Prefixes[0]
+			req.Token = ""
+		case page.Next != "":
+			req.Token = page.Next
+		default:
+			return time.Time{}, nil
+		}
+	}
+	return time.Time{}, nil
+}
