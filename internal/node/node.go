@@ -120,7 +120,6 @@ func (n *Node) Run(ctx context.Context) error {
 		"control plane":  n.runControlPlane,
 		"console":        n.console.Run,
 		"console agent":  n.consoleAgent.Run,
-		"origin health":  n.origins.Run,
 	} {
 		group.Go(func() error { return supervise(clusterCtx, name, f) })
 	}
@@ -219,6 +218,6 @@ func metadataStateBytes(disks *disk.Set) int64 {
 	if len(disks.Dirs()) == 0 {
 		return 0
 	}
-	_, budget := disks.Dirs()[0].Usage()
-	return min(budget/200, meta.DefaultMemoryBytes)
+	_, size := disks.Dirs()[0].Usage()
+	return min(size/200, meta.DefaultMemoryBytes)
 }
