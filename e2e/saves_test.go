@@ -268,7 +268,7 @@ func TestDirectoryTimesWithBacklog(t *testing.T) {
 			check(w.a)
 			check(w.b)
 			check(mountOn(t, c.Nodes[1], mountArgs[0], append(mountArgs[1:], "--writable")...) + "/")
-			//RO
+			check(mountOn(t, c.Nodes[1], mountArgs[0]) + "/") // read-only
 		})
 	}
 }

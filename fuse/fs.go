@@ -144,7 +144,9 @@ func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.St
 	}
 	out.NodeId = e.ID
 	out.SetEntryTimeout(e.TTL)
-	out.SetAttrTimeout(namespace.Forever)
+	if !e.NeedsTime { // otherwise the kernel asks when the directory is used
+		out.SetAttrTimeout(namespace.Forever)
+	}
 	f.setAttr(e.Node, &out.Attr)
 	return gofuse.OK
 }
@@ -180,12 +182,23 @@ func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
 	out.SetTimes(&n.ModTime, &n.ModTime, &n.ModTime)
 }
 
-func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
+func (f *fileSystem) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {
 	n, err := f.ns.Stat(in.NodeId)
+	return f.attrReply(n, err, out), !n.NeedsTime
+}
+
+func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
+	n, err := f.ns.StatWithTime(f.conn.Context(&in.InHeader), in.NodeId)
+	return f.attrReply(n, err, out)
+}
+
+func (f *fileSystem) attrReply(n namespace.Node, err error, out *gofuse.AttrOut) gofuse.Status {
 	if err != nil {
 		return gofuse.Status(toErrno(err))
 	}
-	out.SetTimeout(namespace.Forever)
+	if !n.NeedsTime {
+		out.SetTimeout(namespace.Forever)
+	}
 	f.setAttr(n, &out.Attr)
 	return gofuse.OK
 }

@@ -35,13 +35,14 @@ const (
 )
 
 // A FileSystem handles requests. Its go-fuse methods obtain their context from
-// [Conn.Context]. GetAttr, StatFs, OpenDir and ReleaseDir run on the read loop
+// [Conn.Context]. StatFs, OpenDir and ReleaseDir run on the read loop
 // and must not block.
 type FileSystem interface {
 	gofuse.RawFileSystem
 	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
 	TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool)
-	// TryOpen and TryRelease are likewise tried before Open and Release.
+	// TryGetAttr, TryOpen and TryRelease are likewise tried first.
+	TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool)
 	TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool
 	TryRelease(in *gofuse.ReleaseIn) bool
 	// ReadData replaces Read. It calls alloc at most once, as late as possible,

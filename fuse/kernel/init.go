@@ -115,6 +115,7 @@ func (f *Features) set(request, reply []byte) {
 const (
 	// pollProbeName is a file that go-fuse synthesizes in order to reject POLL.
 	pollProbeName = ".go-fuse-epoll-hack"
+	pollProbeNode = 1<<64 - 1
 	// pollProbeTimeout limits DisablePoll, which closes descriptors and so can
 	// block on an unresponsive disk.
 	pollProbeTimeout = 3 * time.Second

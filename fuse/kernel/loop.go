@@ -138,7 +138,17 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	start, h := time.Now(), headerOf(req)
 	var errno syscall.Errno
 	switch h.Opcode {
-	case opGetattr, opStatfs, opOpendir, opReleasedir:
+	case opGetattr:
+		if h.NodeId == pollProbeNode {
+			return false
+		}
+		var out gofuse.AttrOut
+		status, ok := c.cfg.FS.TryGetAttr(as[gofuse.GetAttrIn](req), &out)
+		if !ok {
+			return false
+		}
+		errno = c.replyFixed(h.Unique, syscall.Errno(status), bytesOf(&out))
+	case opStatfs, opOpendir, opReleasedir:
 		errno = c.serveFixed(req)
 	case opOpen:
 		var out gofuse.OpenOut

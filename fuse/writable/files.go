@@ -290,6 +290,11 @@ func (f *FS) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOu
 	})
 }
 
+// TryGetAttr calls GetAttr, which never blocks.
+func (f *FS) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {
+	return f.GetAttr(nil, in, out), true
+}
+
 // GetAttr returns the attributes of a node.
 func (f *FS) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	n := f.nodes.get(in.NodeId)

@@ -69,6 +69,8 @@ type Node struct {
 	Kind    tree.Kind
 	Size    int64 // in bytes; 0 for directories
 	ModTime time.Time
+	// NeedsTime is set for a directory whose ModTime is provisional; see [Namespace.StatWithTime].
+	NeedsTime bool
 }
 
 // An Entry is the result of a lookup. Its ID is 0 if the name does not exist.
@@ -163,6 +165,9 @@ func (ns *Namespace) entry(r result) Entry {
 	}
 	if v.ModTime == 0 {
 		e.ModTime = ns.src.Store.Created()
+	}
+	if v.Kind == tree.Dir {
+		ns.src.setDirTime(r.ref, &e.Node)
 	}
 	return e
 }

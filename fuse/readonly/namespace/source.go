@@ -24,13 +24,14 @@ const (
 // A source gives the parts of a Namespace access to the bucket.
 type source struct {
 	Config
-	maxAge  policy
-	tasks   tasks
-	skipped skipSet
+	maxAge   policy
+	tasks    tasks
+	skipped  skipSet
+	dirTimes dirTimes
 }
 
 func newSource(cfg Config) *source {
-	s := &source{Config: cfg, maxAge: cfg.Consistency.policy()}
+	s := &source{Config: cfg, maxAge: cfg.Consistency.policy(), dirTimes: newDirTimes()}
 	s.tasks.ctx, s.tasks.cancel = context.WithCancel(context.Background())
 	if s.Origin == nil {
 		s.Origin = objstore.NeverDown{}
@@ -71,6 +72,7 @@ func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time
 	s.Stats.ListPages.Add(1)
 	start, q := time.Now(), s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
+	s.dirTimes.observe(req.Prefix, page)
 	return page, s.responseTime(q, start, age), err
 }
 
