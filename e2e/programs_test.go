@@ -20,7 +20,7 @@ var programs = flag.Int("programs", 1, "number of random programs that TestRando
 const (
 	programSteps = 200
 	// requestsPerRestart is the mean number of origin requests between two restarts of the daemon.
-	requestsPerRestart = 200
+	requestsPerRestart = 80
 )
 
 // Random programs must behave as on a local disk, while the daemon restarts and the origin fails.
