@@ -92,7 +92,7 @@ func (f *FS) removeDeadWriters(n *node) {
 	defer n.content.Unlock()
 	file := file{n, f}
 	killed := dead(n.writers)
-	if len(killed) == len(n.writers) {
+	if len(killed) == len(n.writers) && !file.current().isNew() {
 		_ = file.removeKilled(killed) // logs and records a failure
 		file.closeIfUnused()
 	}
