@@ -124,7 +124,9 @@ func (f *FS) put(content *staging.File, target objstore.Info, earlier attempt) (
 }
 
 // resolveConflict returns conflict unless the object at key is one that put accepts.
-func (f *FS) resolveConflict(content *staging.File, key string, earlier attempt, conflict error) (objstore.Info, error) {
+func (f *FS) resolveConflict(
+	content *staging.File, key string, earlier attempt, conflict error,
+) (objstore.Info, error) {
 	found, err := f.findObject(key)
 	if err != nil {
 		return objstore.Info{}, err
