@@ -7,15 +7,17 @@
 package warmpb
 
 import (
-	evictpb "github.com/shardwell/shardwell/cache/evict/evictpb"
-	datasetpb "github.com/shardwell/shardwell/internal/dataset/datasetpb"
-	chunkpb "github.com/shardwell/shardwell/objstore/chunk/chunkpb"
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
+
+	evictpb "github.com/shardwell/shardwell/cache/evict/evictpb"
+	datasetpb "github.com/shardwell/shardwell/internal/dataset/datasetpb"
+	chunkpb "github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 )
 
 const (
