@@ -82,6 +82,8 @@ func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 // local reports whether this mount, and not the origin, has the current content.
 func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
 
+func (s state) isEmptyFile() bool { return !s.isDir() && !s.Failed && s.StoredSize == 0 }
+
 // isNew reports whether the node is a file whose creation has not completed.
 func (s state) isNew() bool { return s.Dirty && !s.Written }
 
@@ -302,6 +304,11 @@ func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 	case e == nil:
 	case n != nil && now.matches(e.Entry, t.cfg):
 		t.set(n, e.refreshDir)
+	case n != nil && now.isEmptyFile() && e.Kind == tree.File && e.Size == 0: // a lock file keeps its locks
+		t.set(n, func(s *state) {
+			s.version = e.ETag
+			s.ModTime = e.ModTime.UnixNano()
+		})
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:
