@@ -222,7 +222,9 @@ func (f file) truncate(w *writer, thread uint32, size uint64) error {
 		return f.failChange(syscall.EFBIG)
 	}
 	if size == 0 && s.Size == 0 && !s.Dirty && !s.Failed {
-		return nil // programs truncate a lock file each time they poll it
+		// Programs truncate a lock file each time they poll it, which must not cost an upload.
+		f.update(func(s *state) { s.ModTime = time.Now().UnixNano() })
+		return nil
 	}
 	if err := f.beginChange(thread, size); err != nil {
 		return err
