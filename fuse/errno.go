@@ -31,6 +31,8 @@ func toErrno(err error) syscall.Errno {
 		return syscall.EINTR
 	case errors.Is(err, syscall.ENFILE):
 		return syscall.ENFILE
+	case errors.Is(err, budget.ErrExhausted) && errors.Is(err, syscall.ENOSPC):
+		return syscall.ENOSPC
 	case errors.Is(err, budget.ErrExhausted):
 		return syscall.ENOMEM
 	case errors.Is(err, tarindex.ErrCompressed):

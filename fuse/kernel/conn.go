@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -35,13 +36,14 @@ const (
 )
 
 // A FileSystem handles requests. Its go-fuse methods obtain their context from
-// [Conn.Context]. GetAttr, StatFs, OpenDir and ReleaseDir run on the read loop
+// [Conn.Context]. StatFs, OpenDir and ReleaseDir run on the read loop
 // and must not block.
 type FileSystem interface {
 	gofuse.RawFileSystem
 	// TryLookup is a non-blocking Lookup. If it returns false, Lookup is called.
 	TryLookup(parent uint64, name string, out *gofuse.EntryOut) (gofuse.Status, bool)
-	// TryOpen and TryRelease are likewise tried before Open and Release.
+	// TryGetAttr, TryOpen and TryRelease are likewise tried first.
+	TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool)
 	TryOpen(in *gofuse.OpenIn, out *gofuse.OpenOut) bool
 	TryRelease(in *gofuse.ReleaseIn) bool
 	// ReadData replaces Read. It calls alloc at most once, as late as possible,
@@ -205,6 +207,15 @@ func (c *Conn) ExpireEntry(parent uint64, name string) {
 	}
 	copy(b[16:], name)
 	_ = c.notify(gofuse.NOTIFY_INVAL_ENTRY, b) // ENOENT if the entry is not cached
+}
+
+// Holds reports whether the kernel has an inode for a node. Unlike a count of lookups, the answer
+// needs no state that must survive this process. The kernel then asks for the attributes again.
+func (c *Conn) Holds(node uint64) bool {
+	b := make([]byte, 24) // struct fuse_notify_inval_inode_out
+	binary.NativeEndian.PutUint64(b[0:], node)
+	binary.NativeEndian.PutUint64(b[8:], math.MaxUint64) // a negative offset spares the cached data
+	return c.notify(gofuse.NOTIFY_INVAL_INODE, b) != syscall.ENOENT
 }
 
 func (c *Conn) notify(code int32, body []byte) error {

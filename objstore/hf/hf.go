@@ -33,10 +33,12 @@ import (
 // not allow a file with this name.
 const CommitKey = ".git/HEAD"
 
+// DefaultEndpoint is the URL of the public Hub.
+const DefaultEndpoint = "https://huggingface.co"
+
 const (
-	defaultEndpoint = "https://huggingface.co"
-	maxCachedPages  = 128  // of up to 1000 entries, about 200 KiB each
-	maxCachedURLs   = 1024 // signed download URLs, about 2 KiB each
+	maxCachedPages = 128  // of up to 1000 entries, about 200 KiB each
+	maxCachedURLs  = 1024 // signed download URLs, about 2 KiB each
 )
 
 // Config configures a [Client].
@@ -71,9 +73,9 @@ type Client struct {
 
 // New returns a client without sending a request. Errors are [objstore.ErrInvalid].
 func New(cfg Config) (*Client, error) {
-	base, err := url.Parse(strings.TrimRight(cmp.Or(cfg.Endpoint, defaultEndpoint), "/"))
+	base, err := url.Parse(strings.TrimRight(cmp.Or(cfg.Endpoint, DefaultEndpoint), "/"))
 	if err != nil || base.Scheme != "https" && base.Scheme != "http" || base.Host == "" || base.User != nil || base.RawQuery != "" {
-		return nil, fmt.Errorf("%w: HF_ENDPOINT must be a URL such as %s", objstore.ErrInvalid, defaultEndpoint)
+		return nil, fmt.Errorf("%w: HF_ENDPOINT must be a URL such as %s", objstore.ErrInvalid, DefaultEndpoint)
 	}
 	c := &Client{base: base, token: cfg.Token}
 	c.transport, err = httpio.NewTransport(httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: httpio.DefaultStallTimeout})
@@ -110,12 +112,14 @@ func AtCommit(bucket, commit string) string {
 	return repo + "@" + commit
 }
 
-// Commit returns the commit hash in the name of b. It returns false unless b is a Hub bucket at a
-// commit, whose contents never change.
-func Commit(b objstore.Bucket) (string, bool) {
-	_, revision, _ := strings.Cut(b.Name, "@")
-	return revision, b.IsHub() && commitHash.MatchString(revision)
+// Revision returns the branch, tag or commit in a bucket name.
+func Revision(bucket string) string {
+	_, revision, _ := strings.Cut(bucket, "@")
+	return cmp.Or(revision, "main")
 }
+
+// IsCommit reports whether b is a Hub bucket at a commit, whose contents never change.
+func IsCommit(b objstore.Bucket) bool { return b.IsHub() && commitHash.MatchString(Revision(b.Name)) }
 
 // Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
 // is readable. It returns the buckets of other origins unchanged.
@@ -143,8 +147,8 @@ func (c *Client) Store(bucket string) (*Store, error) {
 	if name, _, ok := Split(bucket); !ok || name != bucket {
 		return nil, fmt.Errorf("%w: repository name %q", objstore.ErrInvalid, bucket)
 	}
-	repo, revision, _ := strings.Cut(bucket, "@")
-	return &Store{c, repo, cmp.Or(revision, "main")}, nil
+	repo, _, _ := strings.Cut(bucket, "@")
+	return &Store{c, repo, Revision(bucket)}, nil
 }
 
 func (s *Store) apiURL(endpoint string) string {

@@ -189,12 +189,13 @@ func (p *Pool) shareConnections(c *client) {
 	}
 }
 
-// BucketsNamed returns the buckets with the name of b at all known endpoints, in both scopes.
+// BucketsNamed returns the buckets with the name of b at its endpoint and all known ones, in both scopes.
 func (p *Pool) BucketsNamed(b objstore.Bucket) []objstore.Bucket {
 	if !b.IsS3() {
 		return []objstore.Bucket{b}
 	}
-	var all []objstore.Bucket
+	b.Origin = objstore.Endpoint(b.Origin)
+	all := []objstore.Bucket{b, b.Shared()}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key := range p.clients {
@@ -215,7 +216,15 @@ var caFileName = regexp.MustCompile(`/[0-9a-f]{64}\.pem$`)
 // A tenant that chooses the CA or the proxy can impersonate the endpoint, so tenants share cached
 // data only if they use the same ones.
 func (p *Pool) Group(id chunk.Identity, cfg s3.Config) string {
-	if id == chunk.NodeIdentity || cfg.CAFile == p.cfg.S3.CAFile && cfg.Proxy == p.cfg.S3.Proxy {
+	if id == chunk.NodeIdentity {
+		return ""
+	}
+	return TenantGroup(p.cfg.S3, cfg)
+}
+
+// TenantGroup is like [Pool.Group] for a tenant of a node whose own settings are node.
+func TenantGroup(node, cfg s3.Config) string {
+	if cfg.CAFile == node.CAFile && cfg.Proxy == node.Proxy {
 		return ""
 	}
 	ca := cmp.Or(caFileName.FindString(cfg.CAFile), cfg.CAFile)
