@@ -135,6 +135,7 @@ for _ in range(3):
         os._exit(0)
 assert [os.wait()[1] for _ in range(3)] == [0, 0, 0]`))
 	w.want("count", "9")
+	w.ok(w.shell(`exec 3<lock; flock 3; echo >` + w.b + `lock; : >` + w.b + `lock; ! flock -n lock true`))
 	w.ok(w.python(fmt.Sprintf(`import sqlite3
 assert sqlite3.connect(%q).execute("select sum(x) from t").fetchone() == (9,)`, w.b+"db")))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"syscall"
 	"time"
 
@@ -12,12 +11,10 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
-	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
 	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/budget"
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -32,15 +29,10 @@ const (
 // A fileSystem translates FUSE requests to calls on the namespace and the handle table.
 type fileSystem struct {
 	readOnly
-	cfg       *Config
-	stats     *Stats
-	errs      errorLog
+	readPath
 	store     *dirlog.Store
-	conn      *kernel.Conn
 	ns        *namespace.Namespace
-	handles   *handleTable
-	next      *nextfile.Prefetcher
-	readahead *readahead
+	reclaimer *reclaimer
 
 	// timedOut holds recent lookup timeouts. The kernel immediately repeats a
 	// failed revalidation, which would double the caller's wait.
@@ -58,15 +50,11 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 	cfg := &s.cfg
 	stats := &s.stats
 	f := &fileSystem{
-		readOnly:  readOnly{gofuse.NewDefaultRawFileSystem()},
-		cfg:       cfg,
-		stats:     stats,
-		errs:      newErrorLog(cfg.Logger),
-		store:     s.store,
-		readahead: &s.readahead,
+		readOnly: readOnly{gofuse.NewDefaultRawFileSystem()},
+		store:    s.store,
 	}
 	f.timedOut, _ = lru.New[lookupKey, time.Time](kernel.MaxInFlightRequests) // fails only for a size below 1
-	f.conn, err = kernel.New(kernel.Config{
+	conn, err := kernel.New(kernel.Config{
 		FS: f, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger, OnInit: s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
 		Requests: s.requests,
@@ -74,20 +62,18 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", cfg.URI, err)
 	}
+	f.reclaimer = &reclaimer{
+		fs: f, dropUnused: s.dropUnusedEntries, started: monotonicNow(), openDirs: make(map[uint64]int),
+		missing: s.accounts.Cache(budget.Memory), hints: s.accounts.Cache(budget.Memory),
+	}
 	f.ns = namespace.New(namespace.Config{
 		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: s.store, Tars: cfg.Tars,
 		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
 		Origin: cfg.Origin, MaxStale: cfg.MaxStale, StaleAuth: cfg.StaleAuth,
-		Missing: s.accounts.Cache(budget.Memory), Hints: s.accounts.Cache(budget.Memory),
+		Missing: f.reclaimer.missing, Hints: f.reclaimer.hints,
 		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
 	})
-	f.next = nextfile.New(nextfile.Config{
-		Plans: s.accounts.Deferrable(budget.Memory), Sequences: s.accounts.Cache(budget.Memory),
-		Files: cfg.NextFiles, Bytes: cfg.PrefetchBytes, MissingTTL: cfg.Consistency.MissingTTL(),
-		Resolve: f.ns.Resolve, Started: &stats.NextFiles,
-		Open: func(obj chunk.Object) (nextfile.File, error) { return cfg.Data.Open(obj) },
-	})
-	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
+	f.readPath = newReadPath(s, conn, f.ns.Resolve)
 	f.handles.restore(f.ns.Extent)
 	return f, nil
 }
@@ -96,11 +82,6 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 func (f *fileSystem) stop() {
 	f.ns.Close()
 	f.handles.closeAll()
-}
-
-// pathOf returns a key relative to the mount's root.
-func (f *fileSystem) pathOf(key string) string {
-	return strings.TrimPrefix(key, tree.DirPrefix(f.cfg.Prefix))
 }
 
 // dirStatus converts and logs the error of an operation on a directory.
@@ -123,7 +104,12 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, 
 		return gofuse.EIO
 	}
 	start := time.Now()
-	e, err := f.ns.Lookup(f.conn.Context(h), h.NodeId, name)
+	ctx := f.conn.Context(h)
+	var e namespace.Entry
+	err := f.reclaimer.retry(ctx, func() (err error) {
+		e, err = f.ns.Lookup(ctx, h.NodeId, name)
+		return err
+	})
 	if err == nil {
 		return f.setEntry(e, out)
 	}
@@ -134,6 +120,9 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *gofuse.InHeader, name string, 
 }
 
 func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.Status {
+	if e.Stale() {
+		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup
+	}
 	// The kernel caches a missing name only if it can never exist, because
 	// expireEntries cannot enumerate negative entries.
 	if e.ID == 0 && e.TTL != namespace.Forever {
@@ -144,7 +133,9 @@ func (f *fileSystem) setEntry(e namespace.Entry, out *gofuse.EntryOut) gofuse.St
 	}
 	out.NodeId = e.ID
 	out.SetEntryTimeout(e.TTL)
-	out.SetAttrTimeout(namespace.Forever)
+	if !e.NeedsTime { // otherwise the kernel asks when the directory is used
+		out.SetAttrTimeout(namespace.Forever)
+	}
 	f.setAttr(e.Node, &out.Attr)
 	return gofuse.OK
 }
@@ -180,12 +171,23 @@ func (f *fileSystem) setAttr(n namespace.Node, out *gofuse.Attr) {
 	out.SetTimes(&n.ModTime, &n.ModTime, &n.ModTime)
 }
 
-func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
+func (f *fileSystem) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {
 	n, err := f.ns.Stat(in.NodeId)
+	return f.attrReply(n, err, out), !n.NeedsTime
+}
+
+func (f *fileSystem) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
+	n, err := f.ns.StatWithTime(f.conn.Context(&in.InHeader), in.NodeId)
+	return f.attrReply(n, err, out)
+}
+
+func (f *fileSystem) attrReply(n namespace.Node, err error, out *gofuse.AttrOut) gofuse.Status {
 	if err != nil {
 		return gofuse.Status(toErrno(err))
 	}
-	out.SetTimeout(namespace.Forever)
+	if !n.NeedsTime {
+		out.SetTimeout(namespace.Forever)
+	}
 	f.setAttr(n, &out.Attr)
 	return gofuse.OK
 }
@@ -240,30 +242,18 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.Open
 		return gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup and the open
 	}
 	if err == nil {
-		err = f.open(in, ext, out)
+		err = f.reclaimer.retry(f.conn.Context(&in.InHeader), func() error { return f.open(in, ext, out) })
 	}
 	return f.errs.report(toErrno(err), err, "open", ext.Name)
 }
 
 func (f *fileSystem) open(in *gofuse.OpenIn, ext namespace.Extent, out *gofuse.OpenOut) error {
-	h, err := f.handles.open(&in.InHeader, ext)
-	if err != nil {
+	h := f.handles.newHandle(&in.InHeader, ext)
+	if err := f.handles.open(h); err != nil {
 		return err
 	}
-	if !ext.Member {
-		f.next.Opened(f.pathOf(ext.Name))
-		if h.Backing != 0 { // passthrough reads are invisible, so assume a sequential read
-			f.next.Reading(f.pathOf(ext.Name), h.thread)
-		}
-	}
 	h.setReply(out)
-	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
-		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
-		f.readahead.set(mode.KernelReadahead(ext.Name, cached))
-		if !cached && mode.ExactReads(ext.Name) && f.conn.Features.DirectMmap.Load() {
-			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
-		}
-	}
+	f.observeOpen(h, out)
 	return nil
 }
 

@@ -46,10 +46,11 @@ outdated or incomplete. Use --allow-stale to copy what was pinned or last seen.`
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
 	}
-	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient)
+	opts := configured(cmd, config.ScopeNode, config.ScopeOrigin, config.ScopeGet, config.ScopeClient,
+		config.ScopeRequest)
 	allowStale := cmd.Flags().Bool("allow-stale", false, "use pinned or expired metadata if the origin is down")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		cfg, err := opts.load()
+		cfg, err := opts.resolve()
 		if err != nil {
 			return err
 		}
@@ -68,30 +69,25 @@ type source interface {
 }
 
 func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string, allowStale bool) error {
-	client, err := control.Dial(ctx, cfg.ControlSocket)
-	switch {
-	case err == nil:
-		defer client.Close()
-		if err := rejectNodeFlags(cfg); err != nil {
-			return err
-		}
-		options, err := requestOptions(cfg, uri)
+	copyFrom := func(node describedNode, from source) error {
+		request, err := newRequest(ctx, node, cfg, uri)
 		if err != nil {
 			return err
 		}
-		g := &getter{from: &reconnectingSource{source: client, s: s}, s: s, options: options, allowStale: allowStale}
+		g := &getter{from: authenticatedSource{from, request}, s: s, options: request.Options, allowStale: allowStale}
 		return g.all(ctx, uri, dir)
-	case !errors.Is(err, control.ErrNoNode):
-		return err
 	}
-	ctx, stop := context.WithCancel(ctx)
+	nodeCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	d, err := startTemporaryNode(ctx, s, cfg, uri)
+	client, d, err := dialOrStart(nodeCtx, s, cfg, uri)
 	if err != nil {
 		return err
 	}
-	g := &getter{from: d.node, s: s, options: map[string]string{"snapshot": cfg.Snapshot}, allowStale: allowStale}
-	err = g.all(ctx, uri, dir)
+	if client != nil {
+		defer client.Close()
+		return copyFrom(client, &reconnectingSource{source: client, s: s})
+	}
+	err = copyFrom(d, d.node)
 	if ctx.Err() == nil {
 		d.awaitOthers(s)
 	}

@@ -44,7 +44,7 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 	if writable {
 		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
-		o.DisabledCapabilities = gofuse.CAP_PASSTHROUGH | gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
+		o.DisabledCapabilities |= gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }
@@ -115,6 +115,7 @@ func (f *Features) set(request, reply []byte) {
 const (
 	// pollProbeName is a file that go-fuse synthesizes in order to reject POLL.
 	pollProbeName = ".go-fuse-epoll-hack"
+	pollProbeNode = 1<<64 - 1
 	// pollProbeTimeout limits DisablePoll, which closes descriptors and so can
 	// block on an unresponsive disk.
 	pollProbeTimeout = 3 * time.Second

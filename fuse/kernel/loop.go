@@ -111,7 +111,7 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) bool {
 	h := headerOf(req)
 	switch h.Opcode {
 	case opForget, opBatchForget:
-		if c.cfg.Writable { // otherwise node IDs live as long as the mount
+		if c.cfg.Writable { // a read-only mount asks Holds instead
 			c.proto.HandleRequest([][]byte{req}, nil)
 		}
 		return true
@@ -138,7 +138,17 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	start, h := time.Now(), headerOf(req)
 	var errno syscall.Errno
 	switch h.Opcode {
-	case opGetattr, opStatfs, opOpendir, opReleasedir:
+	case opGetattr:
+		if h.NodeId == pollProbeNode {
+			return false
+		}
+		var out gofuse.AttrOut
+		status, ok := c.cfg.FS.TryGetAttr(as[gofuse.GetAttrIn](req), &out)
+		if !ok {
+			return false
+		}
+		errno = c.replyFixed(h.Unique, syscall.Errno(status), bytesOf(&out))
+	case opStatfs, opOpendir, opReleasedir:
 		errno = c.serveFixed(req)
 	case opOpen:
 		var out gofuse.OpenOut

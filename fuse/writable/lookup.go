@@ -59,6 +59,13 @@ func (f *FS) query(h *gofuse.InHeader, key string, known state) (*entry, confirm
 		return &entry{Entry: listed}, confirmation{}, nil
 	}
 	ctx := f.cfg.Context(h)
+	sibling, _ := f.siblings.get(key)
+	if known.ID == 0 && sibling.ETag != "" {
+		e, err := f.origin.statFile(ctx, key)
+		if err != nil || e.Kind != tree.Dir {
+			return &e, confirmation{}, err
+		}
+	}
 	now := confirmation{at: time.Now()}
 	if f.cfg.Bucket.IsS3() && (known.ID == 0 || known.isDir()) {
 		now.generation = f.cfg.Cluster.Generation(ctx) // first, so that a later removal changes it
@@ -69,6 +76,9 @@ func (f *FS) query(h *gofuse.InHeader, key string, known state) (*entry, confirm
 	e, err := f.statWithTime(ctx, key, known)
 	if err != nil {
 		return nil, confirmation{}, err
+	}
+	if known.ID == 0 && e.Kind == tree.File && f.cfg.Bucket.IsS3() && f.siblings.noteFound(key) {
+		f.siblings.load(ctx, f.origin, key)
 	}
 	return &e, now, nil
 }
@@ -84,15 +94,14 @@ func (f *FS) listedForUnlink(h *gofuse.InHeader, name string) (tree.Entry, bool)
 }
 
 // statWithTime is origin.restat, and also searches for the time of a directory. On S3, where that
-// costs round trips, it does so only for a directory without a node.
+// costs round trips, it does so only for a directory with a new marker or without a node.
 func (f *FS) statWithTime(ctx context.Context, key string, known state) (entry, error) {
 	e, err := f.origin.restat(ctx, key, known)
-	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() || known.isDir() && f.cfg.Bucket.IsS3() {
+	if err != nil || e.Kind != tree.Dir || !e.ModTime.IsZero() {
 		return e, err
 	}
-	e.ModTime, err = f.origin.firstFileTime(ctx, key+"/")
-	if errors.Is(err, objstore.ErrPermission) { // a subdirectory does not hide its parent
-		return e, nil
+	if e.marked || !known.isDir() || !f.cfg.Bucket.IsS3() {
+		e.ModTime, err = objstore.DirTime(ctx, f.cfg.Metadata, f.origin.query(), key+"/")
 	}
 	return e, err
 }

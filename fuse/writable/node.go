@@ -64,8 +64,9 @@ func (f file) addHandle(handle uint64) {
 	if f.handles == nil {
 		f.handles = make(map[uint64]bool)
 	}
-	if !f.handles[handle] {
-		f.handles[handle] = true
+	isNew := !f.handles[handle]
+	f.handles[handle] = true
+	if isNew && handle&writeHandle != 0 { // the session's handle table counts the others
 		f.fs.cfg.OpenFiles.Add(1)
 		f.fs.cfg.Memory.Force(handleBytes) // canOpen has checked the budget, or the handle is inherited
 		f.fs.cfg.Descriptors.Force(1)
@@ -221,7 +222,9 @@ func (f file) truncate(w *writer, thread uint32, size uint64) error {
 		return f.failChange(syscall.EFBIG)
 	}
 	if size == 0 && s.Size == 0 && !s.Dirty && !s.Failed {
-		return nil // programs truncate a lock file each time they poll it
+		// Programs truncate a lock file each time they poll it, which must not cost an upload.
+		f.update(func(s *state) { s.ModTime = time.Now().UnixNano() })
+		return nil
 	}
 	if err := f.beginChange(thread, size); err != nil {
 		return err

@@ -82,6 +82,8 @@ func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 // local reports whether this mount, and not the origin, has the current content.
 func (s state) local() bool { return (s.Writing || s.Dirty) && !s.Failed }
 
+func (s state) isEmptyFile() bool { return !s.isDir() && !s.Failed && s.StoredSize == 0 }
+
 // isNew reports whether the node is a file whose creation has not completed.
 func (s state) isNew() bool { return s.Dirty && !s.Written }
 
@@ -111,6 +113,9 @@ type table struct {
 	// lost maps a key to the process whose changes to it were discarded. It outlasts the node.
 	lost *lru.Cache[string, uint32]
 
+	// replaced has the last state of the nodes that FS.Replace has detached, by key.
+	replaced *lru.Cache[string, state]
+
 	crowded chan struct{} // signals FS.prune
 
 	mu      sync.Mutex // never held during disk or network I/O
@@ -125,6 +130,7 @@ func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
 	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
+	t.replaced, _ = lru.New[string, state](maxReplaced)
 	t.writing = make(map[*node]bool)
 	var writers []*writer
 	for buf := make([]byte, slotBytes); ; t.end += slotBytes {
@@ -265,6 +271,7 @@ func (t *table) add(key string, e entry) (*node, error) {
 		t.set(old, detach)
 	}
 	s.OriginTime = s.ModTime
+	t.inherit(&s)
 	return t.insert(s)
 }
 
@@ -297,6 +304,11 @@ func (t *table) resolve(key string, before state, e *entry) (*node, error) {
 	case e == nil:
 	case n != nil && now.matches(e.Entry, t.cfg):
 		t.set(n, e.refreshDir)
+	case n != nil && now.isEmptyFile() && e.Kind == tree.File && e.Size == 0: // a lock file keeps its locks
+		t.set(n, func(s *state) {
+			s.version = e.ETag
+			s.ModTime = e.ModTime.UnixNano()
+		})
 	case e.Kind != 0:
 		return t.add(key, *e)
 	default:

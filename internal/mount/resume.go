@@ -103,10 +103,11 @@ func checkResumable(node config.Config, s *handover.Session, log *slog.Logger) e
 		return err
 	}
 	defer state.Close()
-	m, _, err := decodeRecord(node, state.Record())
+	m, creds, err := decodeRecord(node, state.Record())
 	if err != nil {
 		return err
 	}
+	m.Bucket = auth.Scope(node, m.Options, creds, m.Bucket)
 	return fuse.CheckResume(m.baseConfig(log), state, s.Listings)
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/internal/httpio"
 )
@@ -24,6 +25,9 @@ const (
 	// writeIDHeader holds a unique ID that starts with the time of the write. It identifies a write
 	// whose response was lost, and orders objects with the same Last-Modified.
 	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
+	// madeHeader holds the time of a directory in RFC 3339 format. The Last-Modified of its marker has
+	// only seconds, and with peer durability it is the time of the upload.
+	madeHeader = "X-Amz-Meta-Shardwell-Made"
 	// positionHeader holds the argument of [Writer.At] in 16 hexadecimal digits.
 	positionHeader = "X-Amz-Meta-Shardwell-Position"
 )
@@ -32,8 +36,8 @@ const (
 // memory use does not depend on the object size.
 type Writer struct {
 	// These fields may be set before the first call. The default Gate only retries.
-	Loads *objstore.LoadLimiter
-	Gate  objstore.Gate
+	Budget *budget.Budget
+	Gate   objstore.Gate
 
 	store    *Store
 	timeout  time.Duration
@@ -219,7 +223,13 @@ func (w *Writer) Delete(ctx context.Context, key, version string) error {
 
 // MakeDir implements [objstore.Writer] with an empty marker object.
 func (w *Writer) MakeDir(ctx context.Context, dir string) error {
-	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), minio.PutObjectOptions{})
+	return w.MakeDirAt(ctx, dir, time.Now())
+}
+
+// MakeDirAt implements [objstore.DirDater].
+func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
+	opts := minio.PutObjectOptions{UserMetadata: map[string]string{madeHeader: made.UTC().Format(time.RFC3339Nano)}}
+	_, err := w.putObject(ctx, dir, io.NewSectionReader(strings.NewReader(""), 0, 0), opts)
 	return err
 }
 

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/shardwell/shardwell/fuse/readonly/dirlog"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
+	"github.com/shardwell/shardwell/objstore/budget"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 
 // IsTransient reports whether err means that the origin gave no definite response.
 func IsTransient(err error) bool {
-	return err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, dirlog.ErrNoMemory) &&
+	return err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, budget.ErrExhausted) &&
 		(errors.Is(err, context.DeadlineExceeded) || !objstore.IsPermanent(err))
 }
 
@@ -35,7 +35,7 @@ func (s *source) usableInOutage(verified time.Time) bool {
 // resultUsableInOutage is like usableInOutage for an expired result. A name that was missing may have
 // been created since, so that result is never used.
 func (s *source) resultUsableInOutage(r result) bool {
-	return !r.missing() && s.usableInOutage(r.dir.Verified(r.index))
+	return !r.missing() && s.usableInOutage(r.dir.VerifiedNoEarlierThan(r.index))
 }
 
 // withFallback returns the result of revalidate, or false if the origin is down and usable then

@@ -1,0 +1,30 @@
+# Commands read the configuration of the service, and do not take its place while it is down.
+mkdir /run/etc /run/etc-work m1
+mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/etc-work /etc
+mkdir -p /etc/shardwell
+cat >/etc/shardwell/node.yaml <<EOF
+cacheDir: /tmp/service-cache
+originDir: /tmp/origin
+controlSocket: /run/service.sock
+anonymous: true
+EOF
+uri=file:///tmp/origin
+expect 1 'FAIL +service .*not running' shardwell doctor
+expect 1 'cache-dir +/tmp/service-cache' shardwell doctor
+expect 0 '^0 failures' shardwell doctor --config /etc/shardwell/node.yaml
+expect 1 'systemctl start' shardwell mount $uri m1
+expect 1 'systemctl start' shardwell mount $uri m1 --background
+expect 1 'systemctl start' shardwell mount $uri m1 --foreground --config /etc/shardwell/node.yaml
+expect 1 'systemctl start' shardwell get $uri copy
+expect 1 'systemctl start' shardwell ls s3://data/
+test ! -e /run/service.sock
+
+# An fstab entry waits for the service.
+mount -t shardwell $uri m1 2>boot.log &
+boot=$!
+await grep -q waiting boot.log
+shardwell node --config /etc/shardwell/node.yaml 2>node.log &
+wait $boot
+expect 0 "$uri +/tmp/m1" shardwell status
+expect 0 'Checked the running node' shardwell doctor
+umount m1
