@@ -88,7 +88,8 @@ func (o *object) moveRefToDisk(block uint32) bool {
 	case p.space == memorySpace && p.page != nil:
 		return false
 	}
-	if p.onDisk = p.onDisk || o.disk.file.Hold(block); p.onDisk {
+	p.onDisk = p.onDisk || o.disk.file.Hold(block)
+	if p.onDisk {
 		o.setReferencedPage(p, nil)
 	}
 	return p.onDisk && p.peers == 0

@@ -256,7 +256,8 @@ func newFixture(t *testing.T, buffers int, change func(*Config)) *fixture {
 	if change != nil {
 		change(&cfg)
 	}
-	if r.Cache, err = New(cfg); err != nil {
+	r.Cache, err = New(cfg)
+	if err != nil {
 		t.Fatal(err)
 	}
 	return r

@@ -60,7 +60,8 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 	}
 	for _, other := range f.flight.fetches {
 		rest := other.pending
-		if rest.Subtract(&f.pending); rest.Empty() && !other.pending.Empty() && f.level < other.level {
+		rest.Subtract(&f.pending)
+		if rest.Empty() && !other.pending.Empty() && f.level < other.level {
 			other.cancel() // its waiters can use f, so the blocks need not arrive twice
 		}
 	}
@@ -208,7 +209,9 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 	if pg != nil {
 		o.c.pages.unref(pg)
 	}
-	f.progress, fl.failures, fl.lastErr = time.Now(), 0, nil
+	f.progress = time.Now()
+	fl.failures = 0
+	fl.lastErr = nil
 	for _, w := range fl.waiters {
 		if w.waitsFor(f) {
 			w.progress = f.progress
@@ -232,7 +235,8 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 			continue
 		}
 		// Canceling f itself would close a connection that is about to become reusable.
-		if other.pending.Remove(b.Index); other != f && other.pending.Empty() {
+		other.pending.Remove(b.Index)
+		if other != f && other.pending.Empty() {
 			other.cancel()
 		}
 	}

@@ -77,7 +77,9 @@ type waiter struct {
 
 // addWaiter registers w for the missing blocks. The caller must close it.
 func (o *object) addWaiter(w *waiter, missing chunk.BlockSet) *waiter {
-	w.obj, w.notify, w.progress = o, make(chan struct{}, 1), time.Now()
+	w.obj = o
+	w.notify = make(chan struct{}, 1)
+	w.progress = time.Now()
 	w.missing = missing
 	w.ready = missing.Cleared()
 	w.referenced = missing.Cleared()
@@ -179,7 +181,8 @@ func (w *waiter) request() {
 	}
 	allowed := w.allowance()
 	for _, run := range need.Runs() {
-		if run.Count = min(run.Count, allowed); run.Count > 0 && o.startFetch(w.req, run, nil) == nil {
+		run.Count = min(run.Count, allowed)
+		if run.Count > 0 && o.startFetch(w.req, run, nil) == nil {
 			w.err = ErrClosed
 		}
 		allowed -= run.Count

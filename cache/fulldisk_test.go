@@ -49,7 +49,8 @@ func relayThroughFullDisk(t *testing.T) {
 				time.Sleep(time.Millisecond) // let the fetch run ahead
 			}
 			got := make([]byte, p.Len)
-			if copy(got, p.Data); p.File != nil {
+			copy(got, p.Data)
+			if p.File != nil {
 				if _, err := p.File.ReadAt(got, p.Offset); err != nil {
 					return err
 				}
@@ -76,7 +77,8 @@ func relayThroughFullDisk(t *testing.T) {
 	stored := dir.Stats().StoredBlocks.Load
 	before, end := stored(), time.Now().Add(60*time.Second)
 	for i := 0; stored() < before+24; i++ { // earlier objects are evicted concurrently
-		if serve(fmt.Sprint("passes", i), true); t.Failed() || time.Now().After(end) {
+		serve(fmt.Sprint("passes", i), true)
+		if t.Failed() || time.Now().After(end) {
 			t.Fatalf("%d blocks passed through the disk", stored()-before)
 		}
 	}

@@ -44,7 +44,8 @@ func (c *Cache) PolicyChanged() {
 		if class == p.class {
 			continue
 		}
-		if p.class = class; class <= evict.Copy {
+		p.class = class
+		if class <= evict.Copy {
 			s.owned--
 		}
 		if p.refs == 0 {

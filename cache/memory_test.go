@@ -133,7 +133,8 @@ func TestMemoryEvictionClasses(t *testing.T) {
 			if len(m.Blocks) != 1 || m.ID != m.Object.ID() {
 				t.Errorf("%+v", m)
 			}
-			if seen++; seen == 60 {
+			seen++
+			if seen == 60 {
 				return stop
 			}
 			return nil

@@ -41,7 +41,8 @@ func (f *flakyFetcher) Fetch(ctx context.Context, req chunk.Request, d chunk.Del
 	}
 	n := 0
 	return f.Fetcher.Fetch(ctx, req, func(b chunk.Block) error {
-		if n++; n > after {
+		n++
+		if n > after {
 			if f.intN(3) == 0 {
 				_ = backoff.Sleep(ctx, time.Second)
 			}

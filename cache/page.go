@@ -56,7 +56,8 @@ func newPageStore(arena *mem.Arena, policy MemoryPolicy, gauge *atomic.Int64) *p
 		s.maxOwned = OwnedCapacity(arena)
 	}
 	for i := range s.lru {
-		s.lru[i].prev, s.lru[i].next = &s.lru[i], &s.lru[i]
+		s.lru[i].prev = &s.lru[i]
+		s.lru[i].next = &s.lru[i]
 	}
 	return s
 }
@@ -93,7 +94,8 @@ func (s *pageStore) ref(p *page) {
 func (s *pageStore) unref(p *page) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch p.refs--; {
+	p.refs--
+	switch {
 	case p.refs > 0:
 	case p.relay || s.closed || s.index[p.key] != p:
 		s.remove(p)

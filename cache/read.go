@@ -35,7 +35,8 @@ func (f *File) read(ctx context.Context, off int64, n int, p []byte, take func()
 	}
 	var eof error
 	if left := o.Size - off; int64(n) > left {
-		n, eof = int(left), io.EOF
+		n = int(left)
+		eof = io.EOF
 	}
 	if n == 0 {
 		return 0, nil

@@ -252,7 +252,8 @@ func TestFrozenPeerDoesNotDelayReader(t *testing.T) {
 			sent++
 			return nil
 		})
-		if wg.Wait(); err != nil || sent != 8 {
+		wg.Wait()
+		if err != nil || sent != 8 {
 			t.Errorf("sent %d of 8 blocks, error %v", sent, err)
 		}
 	})

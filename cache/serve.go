@@ -34,7 +34,8 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 		req.OnlyIfCached = true // there is no lower level at which to start a fetch
 	}
 	if !req.OnlyIfCached && o.c.cfg.OriginUnreachable(objstore.BucketOf(o.Object)) {
-		req.OnlyIfCached, incomplete = true, chunk.ErrOriginUnreachable
+		req.OnlyIfCached = true
+		incomplete = chunk.ErrOriginUnreachable
 	}
 	awaited := o.missing(req.Span)
 	w := o.addWaiter(&waiter{req: req, remote: true, refs: true}, chunk.NewBlockSet(o.c.cfg.Geometry, req.Span))
@@ -59,7 +60,8 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 			if awaited.Has(b) {
 				from = upstream
 			}
-			if w.finish(b, ok); ok {
+			w.finish(b, ok)
+			if ok {
 				o.countServed(b, from)
 				progress = true
 			}

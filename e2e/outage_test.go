@@ -49,7 +49,8 @@ func TestOutageLongerThanTTL(t *testing.T) {
 				began := time.Now()
 				readNames(t, dirs, objects)
 				took := time.Since(began)
-				if detection -= max(0, took-2*time.Second); detection < 0 { // 2 s for a busy machine
+				detection -= max(0, took-2*time.Second)
+				if detection < 0 { // 2 s for a busy machine
 					t.Errorf("cached reads took %v", took)
 				}
 			}

@@ -162,7 +162,8 @@ func TestTarView(t *testing.T) {
 		want := []string{"d 555 etc", "f 444 etc/passwd", "f 444 first", "f 444 twice", "f 444 large", "f 444 last"}
 		got := strings.Split(strings.TrimSpace(out), "\n")
 		got = slices.DeleteFunc(got, func(line string) bool { return strings.Contains(line, "[31m") || line == "" }) // escape sequences are valid in names
-		if slices.Sort(got); err != nil || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
 			t.Errorf("members: %q, %v", got, err)
 		}
 		wantFiles(t, filepath.Join(second, "d/.tar/evil.tar"), map[string][]byte{"etc/passwd": []byte("22"), "twice": bytes.Repeat([]byte(":"), 10), "last": bytes.Repeat([]byte(">"), 14)})

@@ -92,7 +92,8 @@ func TestSyncAndDrainWaitForUpload(t *testing.T) {
 	}
 	resume()
 	for range 2 {
-		if w.ok(<-results); w.stored("f") != content {
+		w.ok(<-results)
+		if w.stored("f") != content {
 			t.Error("a command returned before the bucket had the file")
 		}
 	}
@@ -156,7 +157,8 @@ func TestDiscardStuckUpload(t *testing.T) {
 func TestPeerDurabilityWithoutPeer(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1}), peerDurability)
 	for _, content := range []string{"", "small", randomText(multipartBytes)} {
-		if w.save(w.a+"f", content); w.stored("f") != content {
+		w.save(w.a+"f", content)
+		if w.stored("f") != content {
 			t.Errorf("close returned before the bucket had %d bytes", len(content))
 		}
 	}

@@ -47,7 +47,8 @@ func (t *fileTree) step() string {
 	switch op {
 	case "open":
 		flags := []int{0, os.O_TRUNC, os.O_APPEND, os.O_EXCL}[t.rng.IntN(4)]
-		if err = t.close(); err == nil {
+		err = t.close()
+		if err == nil {
 			t.open, err = os.OpenFile(t.root+name, os.O_RDWR|os.O_CREATE|flags, 0o644)
 		}
 		if err == nil { // an unmodified file may become stale when it is unlinked
@@ -155,7 +156,8 @@ func testConcurrentWriters(w writeTest) {
 			for step := range 8 {
 				err = errors.Join(err, os.WriteFile(dir+"/temp", fmt.Append(nil, i, step), 0o644), os.Rename(dir+"/temp", dir+"/f"))
 			}
-			if err = errors.Join(err, os.Rename(dir, dir+"-done")); err != nil {
+			err = errors.Join(err, os.Rename(dir, dir+"-done"))
+			if err != nil {
 				w.Error(err)
 			}
 		})

@@ -362,7 +362,8 @@ func testWrittenDataIsCached(w writeTest) {
 	w.c.Origin.Reset()
 	for i, size := range []int{1, 2, 3, 4, 5, 300_001, multipartBytes} {
 		name, content := fmt.Sprint(i), randomText(size)
-		if w.save(w.a+name, content); i%2 == 1 {
+		w.save(w.a+name, content)
+		if i%2 == 1 {
 			w.ok(os.Rename(w.a+name, w.a+"renamed"))
 			name = "renamed"
 		}

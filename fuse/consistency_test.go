@@ -331,7 +331,8 @@ func TestRelisting(t *testing.T) {
 		info, err := os.Stat(m.path("d/" + n))
 		want := int64(1)
 		var i int
-		if fmt.Sscanf(n, "%03d", &i); i%4 == 1 {
+		fmt.Sscanf(n, "%03d", &i)
+		if i%4 == 1 {
 			want = 7
 		}
 		if err != nil || info.Size() != want {

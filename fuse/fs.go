@@ -199,7 +199,8 @@ func (f *fileSystem) StatFs(_ <-chan struct{}, _ *gofuse.InHeader, out *gofuse.S
 	out.Blocks = (uint64(max(0, seen.Bytes)) + unit - 1) / unit
 	out.Files = uint64(1 + seen.Files + seen.Dirs)
 	// A bucket has no capacity. Report ample free space so that it does not look full.
-	out.Bfree, out.Ffree = max(1<<50/unit, 99*out.Blocks), 1<<40
+	out.Bfree = max(1<<50/unit, 99*out.Blocks)
+	out.Ffree = 1 << 40
 	out.Bavail = out.Bfree
 	out.Blocks += out.Bfree
 	out.Files += out.Ffree

@@ -245,7 +245,8 @@ func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
 		return PassthroughCachedOpen
 	}
 	var err error
-	if h.Backing, err = t.conn.OpenBacking(file); err != nil {
+	h.Backing, err = t.conn.OpenBacking(file)
+	if err != nil {
 		t.errs.warn("kernel refused passthrough", "object", h.ext.Name, "error", err)
 		return PassthroughRefused
 	}
@@ -260,7 +261,8 @@ func (t *handleTable) insert(h *handle) {
 		t.stats.OpenBacking.Add(1)
 	}
 	t.inodes[h.NodeID] = inode{ino.handles + 1, h.Backing}
-	t.byFH[h.FH], t.byRequest[openKey{h.Unique, h.NodeID}] = h, h
+	t.byFH[h.FH] = h
+	t.byRequest[openKey{h.Unique, h.NodeID}] = h
 	t.stats.OpenFiles.Add(1)
 }
 
@@ -286,7 +288,8 @@ func (t *handleTable) remove(fh uint64) *handle {
 	t.memory.Release(handleBytes)
 	delete(t.byRequest, openKey{h.Unique, h.NodeID})
 	ino := t.inodes[h.NodeID]
-	if ino.handles--; ino.handles > 0 {
+	ino.handles--
+	if ino.handles > 0 {
 		t.inodes[h.NodeID] = ino
 	} else {
 		delete(t.inodes, h.NodeID)

@@ -242,7 +242,8 @@ func TestHandOverKeepsMetadata(t *testing.T) {
 	next.suspend(t)
 	last := resume(t, next.Session, func(c *Config) { c.Consistency.TTL = time.Nanosecond }).run()
 	for {
-		if n, err = unix.Getdents(fd, buf); err != nil || n == 0 {
+		n, err = unix.Getdents(fd, buf)
+		if err != nil || n == 0 {
 			break
 		}
 		_, k, _ := unix.ParseDirent(buf[:n], -1, nil)

@@ -105,7 +105,8 @@ func callInStorm(dir string) error {
 			return fmt.Errorf("read: %d, %w", n, err)
 		}
 		_ = unix.Close(fd)
-		if fd, err = unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0); err != nil {
+		fd, err = unix.Open(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
+		if err != nil {
 			return fmt.Errorf("open directory: %w", err)
 		}
 		if n, err := unix.Getdents(fd, p); n == 0 || err != nil {

@@ -165,11 +165,13 @@ func serveKept(base string) error {
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 	mounter := &keeperMounter{client: c}
 	if len(sessions) == 0 {
-		if mounter.area, err = handover.NewArea([]byte("test")); err != nil {
+		mounter.area, err = handover.NewArea([]byte("test"))
+		if err != nil {
 			return err
 		}
 	} else {
-		if mounter.area, err = handover.OpenArea(sessions[0].Area); err != nil {
+		mounter.area, err = handover.OpenArea(sessions[0].Area)
+		if err != nil {
 			return err
 		}
 		cfg.Resume, cfg.LogFile, mounter.id = true, sessions[0].Listings, sessions[0].ID

@@ -26,7 +26,8 @@ func (m *member) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
 
 func (m *member) Prefetch(off, n int64) {
 	off = min(max(off, 0), m.size)
-	if n = min(n, m.size-off); n > 0 {
+	n = min(n, m.size-off)
+	if n > 0 {
 		m.file.Prefetch(m.off+off, n)
 	}
 }

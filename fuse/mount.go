@@ -36,7 +36,8 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 	if c.Mounter == nil {
 		fd, err = handover.MountFUSE(dir, source, options, flags)
 		if errors.Is(err, unix.EPERM) && os.Geteuid() != 0 {
-			if fd, err = mountUnprivileged(dir, source, access, flags); err != nil {
+			fd, err = mountUnprivileged(dir, source, access, flags)
+			if err != nil {
 				err = fmt.Errorf("mount %s: %w", dir, err)
 			}
 		}
@@ -54,7 +55,8 @@ func ownDevice(dev *os.File) (fd int, err error) {
 	raw, err := dev.SyscallConn()
 	if err == nil {
 		controlErr := raw.Control(func(old uintptr) {
-			if fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0); err == nil {
+			fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0)
+			if err == nil {
 				err = unix.SetNonblock(fd, true)
 			}
 		})

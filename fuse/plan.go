@@ -55,7 +55,8 @@ func parsePlan(arg []byte) (label string, add bool, names []string, ok bool) {
 		return "", false, nil, false
 	}
 	for name := range strings.Lines(rest) {
-		if name = strings.TrimSuffix(name, "\n"); name != "" {
+		name = strings.TrimSuffix(name, "\n")
+		if name != "" {
 			names = append(names, name)
 		}
 	}

@@ -110,8 +110,11 @@ func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) 
 			buf, err = alloc(n)
 			return buf, err
 		})
-	} else if buf, err = alloc(n); err == nil {
-		got, err = file.ReadAt(ctx, buf, off)
+	} else {
+		buf, err = alloc(n)
+		if err == nil {
+			got, err = file.ReadAt(ctx, buf, off)
+		}
 	}
 	switch {
 	case err != nil && !errors.Is(err, io.EOF):

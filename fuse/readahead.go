@@ -24,7 +24,8 @@ type readahead struct {
 func (r *readahead) attach(device string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.path, r.bytes = "/sys/class/bdi/"+device+"/read_ahead_kb", 0
+	r.path = "/sys/class/bdi/" + device + "/read_ahead_kb"
+	r.bytes = 0
 }
 
 // set sets the size for files opened from now on.

@@ -90,7 +90,8 @@ func (s *Session) open() (err error) {
 		return err
 	}
 	if c.State == nil {
-		if c.State, err = handover.NewArea(nil); err != nil {
+		c.State, err = handover.NewArea(nil)
+		if err != nil {
 			return err
 		}
 		s.ownsState = true

@@ -200,7 +200,8 @@ func (s *limitedStore) acquire(ctx context.Context) (*bucketSlots, error) {
 			return b, nil
 		default:
 		}
-		if queue.Remove(entry); ctx.Err() != nil {
+		queue.Remove(entry)
+		if ctx.Err() != nil {
 			return nil, fmt.Errorf("wait for an origin request slot: %w", ctx.Err())
 		}
 	}

@@ -27,7 +27,8 @@ func TestLoadsAreCharged(t *testing.T) {
 					reading <- struct{}{}
 				}()
 			}
-			if synctest.Wait(); len(reading) != concurrent {
+			synctest.Wait()
+			if len(reading) != concurrent {
 				t.Errorf("size %d: %d concurrent loads, want %d", size, len(reading), concurrent)
 			}
 		})

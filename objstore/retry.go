@@ -119,7 +119,8 @@ func (r *Retry) Head(ctx context.Context, key string) (Info, error) {
 		if err == nil {
 			return info, nil
 		}
-		if err = t.backOff(ctx, err); err != nil {
+		err = t.backOff(ctx, err)
+		if err != nil {
 			return Info{}, err
 		}
 	}
@@ -133,7 +134,8 @@ func (r *Retry) List(ctx context.Context, req ListRequest) (Page, error) {
 		if err == nil {
 			return page, nil
 		}
-		if err = t.backOff(ctx, err); err != nil {
+		err = t.backOff(ctx, err)
+		if err != nil {
 			return Page{}, err
 		}
 	}
@@ -158,7 +160,8 @@ func (b *retryBody) open() error {
 			b.body = body
 			return nil
 		}
-		if err = b.state.backOff(b.ctx, err); err != nil {
+		err = b.state.backOff(b.ctx, err)
+		if err != nil {
 			return err
 		}
 	}
@@ -173,7 +176,8 @@ func (b *retryBody) Read(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 		if b.body == nil {
-			if b.err = b.open(); b.err != nil {
+			b.err = b.open()
+			if b.err != nil {
 				continue
 			}
 		}
@@ -181,7 +185,8 @@ func (b *retryBody) Read(p []byte) (int, error) {
 		if n > 0 {
 			b.off += int64(n)
 			b.left -= int64(n)
-			b.state.n, b.state.since = 0, time.Now()
+			b.state.n = 0
+			b.state.since = time.Now()
 		}
 		switch {
 		case b.left < 0:

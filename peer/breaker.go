@@ -115,7 +115,8 @@ func (b *breakers) corrupted(id string, now time.Time) {
 	defer b.mu.Unlock()
 	m := b.member(id, now)
 	m.corrupt = slices.DeleteFunc(m.corrupt, func(t time.Time) bool { return now.Sub(t) > b.cfg.CorruptionWindow })
-	if m.corrupt = append(m.corrupt, now); len(m.corrupt) < b.cfg.CorruptBlocks {
+	m.corrupt = append(m.corrupt, now)
+	if len(m.corrupt) < b.cfg.CorruptBlocks {
 		m.probing = false
 		return
 	}

@@ -66,7 +66,8 @@ type fetch struct {
 func (f *fetch) run(ctx context.Context) error {
 	if len(f.path()) > 0 {
 		var first bool
-		if f.route, first = f.p.routes.get(ctx, f.req.ID); first {
+		f.route, first = f.p.routes.get(ctx, f.req.ID)
+		if first {
 			f.onAck = f.route.setReady
 			defer f.acknowledged()
 		}
@@ -223,7 +224,8 @@ func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 		if err == nil || isLocal(ctx, err) {
 			return err
 		}
-		f.failed, attempts = append(f.failed, id), attempts-1
+		f.failed = append(f.failed, id)
+		attempts = attempts - 1
 	}
 	return miss
 }
@@ -255,7 +257,8 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 		case isCorrupt && !slices.Contains(corrupt, bad.Block):
 			// The sender has been notified and has dropped the block if its copy was damaged.
 			corrupt = append(corrupt, bad.Block)
-			if f.p.report(ctx, src.ID, err); !f.p.available(src.ID) {
+			f.p.report(ctx, src.ID, err)
+			if !f.p.available(src.ID) {
 				return err
 			}
 		case errors.Is(err, transfer.ErrBusy) && busy < maxBusyRetries:
@@ -279,7 +282,9 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progressed bool, err error) {
 	req := transfer.Request{Request: f.req, Redirectable: src.redirectable, Acknowledge: f.onAck != nil,
 		Unresponsive: f.p.liveness.unresponsiveMembers()}
-	req.Span, req.Level, req.OnlyIfCached = span, src.level, src.onlyIfCached
+	req.Span = span
+	req.Level = src.level
+	req.OnlyIfCached = src.onlyIfCached
 	if req.ProgressTimeout > 0 {
 		req.ProgressTimeout = max(time.Millisecond, req.ProgressTimeout-time.Since(f.lastBlock))
 	}
@@ -307,7 +312,9 @@ func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progr
 		if err := f.deliver(b); err != nil {
 			return err
 		}
-		f.have[b.Index-f.req.Span.First], f.lastBlock, progressed = true, time.Now(), true
+		f.have[b.Index-f.req.Span.First] = true
+		f.lastBlock = time.Now()
+		progressed = true
 		return nil
 	})
 	return progressed, err

@@ -81,7 +81,8 @@ func (l *liveness) unresponsiveMembers() (ids []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id := range l.unresponsive {
-		if ids = append(ids, id); len(ids) == transfer.MaxUnresponsive {
+		ids = append(ids, id)
+		if len(ids) == transfer.MaxUnresponsive {
 			break
 		}
 	}

@@ -44,7 +44,8 @@ func TestBroadcastSpreadsUploads(t *testing.T) {
 		c.wantCopies(1, blocks)
 		var total int64
 		for id, n := range c.nodes {
-			if total += n.sentBlocks(); n.sentBlocks() > 3*blocks {
+			total += n.sentBlocks()
+			if n.sentBlocks() > 3*blocks {
 				t.Errorf("%s sent %d blocks of an object of %d", id, n.sentBlocks(), blocks)
 			}
 		}

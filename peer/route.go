@@ -101,7 +101,8 @@ func newObjectRoutes() *objectRoutes {
 func (o *objectRoutes) get(ctx context.Context, id chunk.ObjectID) (r *objectRoute, first bool) {
 	o.mu.Lock()
 	r, ok := o.objects.Get(id)
-	if first = !ok || time.Since(r.lastUsed) > routeTTL; first {
+	first = !ok || time.Since(r.lastUsed) > routeTTL
+	if first {
 		ready := make(chan struct{})
 		r = &objectRoute{ready: ready, setReady: sync.OnceFunc(func() { close(ready) })}
 		o.objects.Add(id, r)

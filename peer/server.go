@@ -110,8 +110,12 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 
 func (s *Server) blocks() *http.Server {
 	cfg := s.cfg.Limits
-	cfg.Self, cfg.Geometry, cfg.Blocks, cfg.Admit = s.cfg.Self, s.cfg.Geometry, s.cfg.Blocks, s.admit
-	cfg.Stats, cfg.Logger = s.cfg.Transfer, s.cfg.Logger
+	cfg.Self = s.cfg.Self
+	cfg.Geometry = s.cfg.Geometry
+	cfg.Blocks = s.cfg.Blocks
+	cfg.Admit = s.admit
+	cfg.Stats = s.cfg.Transfer
+	cfg.Logger = s.cfg.Logger
 	return transfer.NewServer(cfg).HTTP()
 }
 

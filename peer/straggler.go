@@ -116,7 +116,8 @@ func (m *monitor) run(ctx context.Context) error {
 		case <-timer.C:
 		}
 		allowed, measured := m.latency.Delay(int(m.steps.Load()) + 1)
-		if m.slow = m.slow || m.p.slowRelays.contains(m.src.ID); m.slow {
+		m.slow = m.slow || m.p.slowRelays.contains(m.src.ID)
+		if m.slow {
 			allowed /= hedge.Factor // late as soon as it exceeds the median
 		}
 		if wait := allowed - time.Since(m.start); wait > 0 {

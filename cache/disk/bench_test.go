@@ -76,7 +76,8 @@ func BenchmarkPut(b *testing.B) {
 			}
 			obj := chunk.Object{Key: fmt.Sprint(i), Size: size}
 			var err error
-			if f, err = d.Acquire(obj, obj.ID(), true); err != nil {
+			f, err = d.Acquire(obj, obj.ID(), true)
+			if err != nil {
 				b.Fatal(err)
 			}
 		}

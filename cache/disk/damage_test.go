@@ -286,10 +286,12 @@ func TestSuspect(t *testing.T) {
 	defer f.Release()
 	c.putAll(t, f)
 	flipByte(t, d.store.dataPath(c.id), chunk.MinBlockBytes)
-	if f.Suspect(0); !f.Has(0) {
+	f.Suspect(0)
+	if !f.Has(0) {
 		t.Error("a good block was dropped")
 	}
-	if f.Suspect(1); f.Has(1) {
+	f.Suspect(1)
+	if f.Has(1) {
 		t.Error("a damaged block was kept")
 	}
 	f.Suspect(1)

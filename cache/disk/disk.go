@@ -191,11 +191,13 @@ func Open(cfg Config) (*Dir, error) {
 	d.reclaimer = reclaimer{d: d, kick: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 	var err error
 	blocks := scratchPerCPU * runtime.GOMAXPROCS(0)
-	if d.scratch, err = mem.New(int(cfg.Geometry.BlockBytes), int64(blocks)*cfg.Geometry.BlockBytes); err != nil {
+	d.scratch, err = mem.New(int(cfg.Geometry.BlockBytes), int64(blocks)*cfg.Geometry.BlockBytes)
+	if err != nil {
 		return nil, err
 	}
 	if cfg.CallTimeout > 0 {
-		if d.timeouts, err = newTimeoutFS(cfg.FS, cfg.CallTimeout, cfg.Arena, int(cfg.Geometry.BlockBytes), d.noteHang); err != nil {
+		d.timeouts, err = newTimeoutFS(cfg.FS, cfg.CallTimeout, cfg.Arena, int(cfg.Geometry.BlockBytes), d.noteHang)
+		if err != nil {
 			d.release()
 			return nil, fmt.Errorf("cache directory %s: %w", cfg.Path, err)
 		}

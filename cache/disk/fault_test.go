@@ -177,7 +177,8 @@ func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 	for round := range 2 {
 		for i, c := range objects {
 			f, err := d.Acquire(c.obj, c.id, i%2 == round)
-			if note(err); err != nil {
+			note(err)
+			if err != nil {
 				continue
 			}
 			if i == 0 {
@@ -185,7 +186,8 @@ func workload(t *testing.T, cfg Config, objects []content) (failures int) {
 			}
 			for b := range f.Blocks() {
 				err := f.Put(c.block(small, b))
-				if note(err); err != nil && (!errors.Is(err, ErrNotAdmitted) || f.Has(b)) {
+				note(err)
+				if err != nil && (!errors.Is(err, ErrNotAdmitted) || f.Has(b)) {
 					t.Errorf("put: %v, present %v", err, f.Has(b))
 				}
 			}

@@ -64,7 +64,8 @@ func (h *health) fail() (down bool) {
 // age applies exponential decay to the error score. The caller must hold mu.
 func (h *health) age(now time.Time) {
 	for ; h.points > 0 && now.Sub(h.at) >= pointsHalfLife; h.at = h.at.Add(pointsHalfLife) {
-		if h.points /= 2; h.points < 0.5 {
+		h.points /= 2
+		if h.points < 0.5 {
 			h.points = 0
 		}
 	}
@@ -93,7 +94,9 @@ func (h *health) State() State {
 func (h *health) revive() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.state, h.points, h.at = Unstable, unstablePoints, time.Now()
+	h.state = Unstable
+	h.points = unstablePoints
+	h.at = time.Now()
 }
 
 // State returns the disk's health. While it is [Down], Acquire and Put fail, but open files can
@@ -159,7 +162,8 @@ func (d *Dir) openFile(name string, flag int) (FSFile, error) {
 		return f, err
 	}
 	d.noteReadOnly()
-	if f, err = d.fs.OpenFile(name, os.O_RDONLY, 0); err != nil {
+	f, err = d.fs.OpenFile(name, os.O_RDONLY, 0)
+	if err != nil {
 		return nil, err
 	}
 	return readOnlyFile{f}, nil

@@ -102,7 +102,8 @@ func (f *File) readFiles() error {
 	case err != nil:
 		return err
 	default:
-		if err = f.openBlockFile(meta); err == nil {
+		err = f.openBlockFile(meta)
+		if err == nil {
 			return nil
 		}
 		meta.Close()
@@ -173,7 +174,8 @@ func (f *File) openBlockFile(meta FSFile) error {
 	f.owned.Store(st.Mode != modeCopy)
 	b.mode = st.Mode
 	b.restoreOverflow(st.Mode)
-	if b.copies = d.copiesIn(b, f.owns); st.Mode == modeCopy && d.cfg.Policy == nil {
+	b.copies = d.copiesIn(b, f.owns)
+	if st.Mode == modeCopy && d.cfg.Policy == nil {
 		b.copies = b.present.Load()
 	}
 	b.use = b.splitUsage(st.Used+dataStat.Used, d.cfg.Geometry.BlockBytes)
@@ -233,7 +235,8 @@ func (b *blockFile) readBits() error {
 // applyStamp marks the present blocks unverified unless the stamp covers them.
 func (b *blockFile) applyStamp(s stamp, boot [16]byte) {
 	trusted := s.boot == boot && s.inode == b.inode
-	b.complete, b.wasComplete = trusted && s.complete, s.wasComplete
+	b.complete = trusted && s.complete
+	b.wasComplete = s.wasComplete
 	if trusted && (b.complete || b.present.Load() < b.blocks) {
 		return
 	}

@@ -82,7 +82,8 @@ func (d *Dir) takeLock() error {
 		return explain("lock", err)
 	}
 	pid := fmt.Appendf(nil, "%d\n", os.Getpid())
-	if err = f.Truncate(0); err == nil {
+	err = f.Truncate(0)
+	if err == nil {
 		_, err = f.WriteAt(pid, 0)
 	}
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) { // the cache is still readable

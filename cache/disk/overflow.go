@@ -97,7 +97,9 @@ func (b *blockFile) dropOverflow() {
 	mixed := n > 0 && b.copies < b.present.Load()
 	list := b.overflow.list()
 	if mixed && whole {
-		b.f.keptOverflow, b.overflow, b.copies = b.overflow, overflowSet{}, b.copies-n
+		b.f.keptOverflow = b.overflow
+		b.overflow = overflowSet{}
+		b.copies = b.copies - n
 	}
 	b.mu.Unlock()
 	if mixed && !whole {

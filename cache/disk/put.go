@@ -263,7 +263,8 @@ func (b *blockFile) writeStamp(s stamp) error {
 	if _, err := b.meta.WriteAt(buf, stampOffset); err != nil {
 		return err
 	}
-	b.complete, b.wasComplete = s.complete, s.wasComplete
+	b.complete = s.complete
+	b.wasComplete = s.wasComplete
 	return nil
 }
 

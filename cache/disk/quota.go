@@ -49,7 +49,8 @@ func (r *reclaimer) enforceQuotas(ctx context.Context) {
 	freed := int64(0)
 	for ds, want := range full {
 		n, err := r.enforceQuota(ctx, ds, want)
-		if freed += n; err != nil && !errors.Is(err, errInUse) && ctx.Err() == nil {
+		freed += n
+		if err != nil && !errors.Is(err, errInUse) && ctx.Err() == nil {
 			r.d.log.Error("cannot find eviction candidates", "bucket", ds.Bucket, "prefix", ds.Prefix, "error", err)
 		}
 		if errors.Is(err, errInUse) { // retry in the next round

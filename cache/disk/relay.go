@@ -182,7 +182,8 @@ func (t *relayWindow) endRemove(block uint32) {
 func (t *relayWindow) release(block uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.refs[block]--; t.refs[block] <= 0 {
+	t.refs[block]--
+	if t.refs[block] <= 0 {
 		delete(t.refs, block)
 	}
 }
@@ -225,7 +226,8 @@ func (f *File) putSliding(block chunk.Block, class evict.Class, copied bool) (er
 	f.window.sliding.Lock()
 	defer f.window.sliding.Unlock()
 	for range slideTries {
-		if err = f.put([]chunk.Block{block}, class, copied); err != plainRejects[RejectSize] || !f.slide() {
+		err = f.put([]chunk.Block{block}, class, copied)
+		if err != plainRejects[RejectSize] || !f.slide() {
 			return err
 		}
 	}

@@ -130,7 +130,8 @@ func (s *scrubber) block(ctx context.Context, f *File, b *blockFile, direct FSFi
 	if !b.has(block) {
 		return nil
 	}
-	if err = s.compare(b, direct, buf, length, block); err != nil && !errors.Is(err, ErrHung) {
+	err = s.compare(b, direct, buf, length, block)
+	if err != nil && !errors.Is(err, ErrHung) {
 		s.d.stats.ScrubDamaged.Add(1)
 		_ = b.drop(buf[:length], block, err) // drop logs the error
 	}
@@ -171,7 +172,8 @@ func (s *scrubber) throttle(ctx context.Context) bool {
 		}
 		moved := s.d.stats.ReadBytes.Load() + s.d.stats.StoredBytes.Load()
 		busy := moved-s.moved > scrubBusyBytes
-		s.checkedAt, s.moved = time.Now(), moved
+		s.checkedAt = time.Now()
+		s.moved = moved
 		if !busy && s.d.State() == Normal {
 			return ctx.Err() == nil
 		}

@@ -206,7 +206,8 @@ func (s *Set) TempDir() (string, error) {
 	defer s.mu.Unlock()
 	if s.fallback == "" {
 		var err error
-		if s.fallback, err = os.MkdirTemp("", "shardwell-"); err != nil {
+		s.fallback, err = os.MkdirTemp("", "shardwell-")
+		if err != nil {
 			return "", err
 		}
 	}

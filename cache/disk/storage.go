@@ -62,7 +62,8 @@ func (s *storage) createFile(name string, mode fs.FileMode) (FSFile, error) {
 func (s *storage) makeFolder(name string) error {
 	err := s.fs.Mkdir(name, 0o700)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = s.recreate(); err == nil {
+		err = s.recreate()
+		if err == nil {
 			err = s.fs.Mkdir(name, 0o700)
 		}
 	}

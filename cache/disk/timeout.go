@@ -198,7 +198,8 @@ type timeoutFile struct {
 func (g *timeoutFS) callBuffer(p []byte, write bool) (buf []byte, release func(), err error) {
 	switch {
 	case len(p) <= smallIOBytes:
-		buf, release = make([]byte, len(p)), noop
+		buf = make([]byte, len(p))
+		release = noop
 	case write && g.retain(p):
 		return p, func() { g.shared.Put(p); g.retained.Add(-1) }, nil
 	default:
@@ -275,7 +276,8 @@ func (f timeoutFile) each(p []byte, off int64, do func(part []byte, off int64) (
 	for {
 		part := p[done:min(len(p), done+f.g.buffers.BufBytes())]
 		n, err := do(part, off+int64(done))
-		if done += n; err != nil || done >= len(p) || n == 0 {
+		done += n
+		if err != nil || done >= len(p) || n == 0 {
 			return done, err
 		}
 	}

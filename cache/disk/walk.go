@@ -216,7 +216,8 @@ func parseName(name string) (id chunk.ObjectID, kind string, ok bool) {
 	if i < 0 {
 		return id, "", false
 	}
-	switch kind = name[i:]; kind {
+	kind = name[i:]
+	switch kind {
 	case dataSuffix, metaSuffix, metaSuffix + tempSuffix:
 	default:
 		return id, "", false

@@ -145,7 +145,8 @@ func (t *Table) Pin(sets map[Dataset]int64, capacityBytes, until, now int64) (_ 
 		if u.PinnedUntil > now {
 			_, again := sets[u.Dataset]
 			if !again && u.PinnedUntil <= until && u.isPart(sets) {
-				replaced, again = append(replaced, u.Dataset), true
+				replaced = append(replaced, u.Dataset)
+				again = true
 			}
 			if again {
 				u.PinnedUntil, u.PinBytes = 0, 0

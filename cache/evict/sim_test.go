@@ -102,7 +102,8 @@ func (s *sieve) access(item int) bool {
 		}
 		for s.visited[e.Value.(int)] {
 			s.visited[e.Value.(int)] = false
-			if e = e.Prev(); e == nil {
+			e = e.Prev()
+			if e == nil {
 				e = s.order.Back()
 			}
 		}
@@ -190,7 +191,8 @@ func newTinyLFU(capacity int) *tinyLFU {
 
 func (t *tinyLFU) access(item int) bool {
 	t.counts[item]++
-	if t.seen++; t.seen%t.sample == 0 {
+	t.seen++
+	if t.seen%t.sample == 0 {
 		for i := range t.counts {
 			t.counts[i] /= 2
 		}
@@ -272,4 +274,3 @@ func TestEpochPolicyIsOptimal(t *testing.T) {
 		t.Errorf("lru hit ratio = %.4f, reference LRU has %.4f", got, want)
 	}
 }
-

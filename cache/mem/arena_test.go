@@ -85,10 +85,12 @@ func TestRetain(t *testing.T) {
 	if a.Retain(b[1:]) || a.Retain(make([]byte, 1)) || !a.Retain(b[:1]) {
 		t.Fatal("Retain must accept exactly the prefixes of allocated buffers")
 	}
-	if a.Put(b); a.InUse() != 1 {
+	a.Put(b)
+	if a.InUse() != 1 {
 		t.Error("buffer freed while retained")
 	}
-	if a.Put(b); a.Retain(b) {
+	a.Put(b)
+	if a.Retain(b) {
 		t.Error("Retain accepted a free buffer")
 	}
 }

@@ -127,7 +127,8 @@ func derive(ctx context.Context, m *manifest.Reader, r request) (*response, erro
 	}
 	if !r.list {
 		info, err := m.Head(ctx, r.name)
-		resp.info, resp.missing = info, errors.Is(err, objstore.ErrNotExist)
+		resp.info = info
+		resp.missing = errors.Is(err, objstore.ErrNotExist)
 		switch {
 		case err != nil && !resp.missing:
 			return nil, err
@@ -138,7 +139,8 @@ func derive(ctx context.Context, m *manifest.Reader, r request) (*response, erro
 	}
 	req := r.req
 	token, ours := strings.CutPrefix(req.Token, fallbackToken)
-	if req.Token = token; token != "" && !ours || !complete && !r.isProbe() {
+	req.Token = token
+	if token != "" && !ours || !complete && !r.isProbe() {
 		return nil, nil
 	}
 	page, err := m.List(ctx, req)
@@ -229,7 +231,8 @@ func (f *fallback) entries(r *request) manifest.Entries {
 					return
 				}
 			}
-			if r.req.Token = page.Next; page.Next == "" {
+			r.req.Token = page.Next
+			if page.Next == "" {
 				return
 			}
 		}

@@ -53,10 +53,12 @@ func wantList(t *testing.T, c *Cache, prefix, delimiter string, want int) {
 	got := 0
 	for req := (objstore.ListRequest{Prefix: prefix, Delimiter: delimiter}); ; {
 		page, _, err := c.List(t.Context(), asNode, allowStale, req)
-		if got += len(page.Objects) + len(page.Prefixes); err != nil {
+		got += len(page.Objects) + len(page.Prefixes)
+		if err != nil {
 			got = -1
 		}
-		if req.Token = page.Next; req.Token == "" {
+		req.Token = page.Next
+		if req.Token == "" {
 			break
 		}
 	}

@@ -330,7 +330,8 @@ func isContextError(err error) bool {
 
 func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request) (*response, error) {
 	start := time.Now()
-	if q.MaxAge = start.Sub(notBefore); q.MaxAge < time.Millisecond {
+	q.MaxAge = start.Sub(notBefore)
+	if q.MaxAge < time.Millisecond {
 		q.MaxAge = 0
 	}
 	q.AllowStale = false

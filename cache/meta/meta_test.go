@@ -347,7 +347,8 @@ type brokenPeers struct {
 }
 
 func (b *brokenPeers) Head(context.Context, chunk.Access, objstore.Query, string) (objstore.Info, time.Duration, error) {
-	if b.fails--; b.fails >= 0 {
+	b.fails--
+	if b.fails >= 0 {
 		return objstore.Info{}, 0, b.err
 	}
 	return objstore.Info{}, 0, chunk.ErrNotCached

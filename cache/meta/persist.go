@@ -113,8 +113,10 @@ func decodeResponses(b []byte) (all []*response, err error) {
 			if err != nil {
 				return nil, err
 			}
-			resp.request.req, resp.page = objstore.ListRequest{}, nil
-			if resp.missing = len(page.Objects) == 0; !resp.missing {
+			resp.request.req = objstore.ListRequest{}
+			resp.page = nil
+			resp.missing = len(page.Objects) == 0
+			if !resp.missing {
 				resp.info = page.Objects[0]
 			}
 		}

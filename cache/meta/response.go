@@ -51,7 +51,9 @@ type response struct {
 func denial(r request, fetched time.Time, err error, before *response) *response {
 	resp := &response{request: r, fetched: fetched, denied: err, missing: true}
 	if before != nil {
-		resp.missing, resp.info, resp.page = before.missing, before.info, before.page
+		resp.missing = before.missing
+		resp.info = before.info
+		resp.page = before.page
 	}
 	return resp
 }

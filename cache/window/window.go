@@ -102,7 +102,8 @@ func (w *Window) uses(route chunk.Route) bool {
 
 // Open records the start of a request. The caller must call Close when the request ends.
 func (w *Window) Open(now time.Time) Stream {
-	if w.open++; w.open == 1 {
+	w.open++
+	if w.open == 1 {
 		w.round = round{id: w.round.id + 1, start: now} // idle time is not a measurement
 	}
 	return Stream{last: now}
@@ -141,7 +142,8 @@ func (w *Window) adjust(elapsed float64) {
 		// Saturation slows streams but not their sum, so the source or the load has changed.
 		w.interval, w.peak = interval, rate
 	case interval <= headroom*w.interval:
-		w.interval, w.peak = min(w.interval, interval), max(w.peak, rate)
+		w.interval = min(w.interval, interval)
+		w.peak = max(w.peak, rate)
 		w.chunks = max(w.chunks, growth*streams)
 	case w.open > MinChunks:
 		// With fewer streams, a slow round is latency jitter or a load that no window would reduce.

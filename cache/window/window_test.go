@@ -61,7 +61,8 @@ func (s *simulation) transfer(p path, total int) (time.Duration, int) {
 			}
 			for ; r.partial >= blockBytes && r.left > 0; r.partial -= blockBytes {
 				s.Observe(&r.Stream, s.now, blockBytes, p.route())
-				if r.left -= blockBytes; r.left == 0 {
+				r.left -= blockBytes
+				if r.left == 0 {
 					s.Close()
 				}
 			}

@@ -153,7 +153,8 @@ func (c *cluster) start(user, name string, args ...string) *exec.Cmd {
 	cmd.Stderr = &output
 	c.check(cmd.Start())
 	c.Cleanup(func() {
-		if cmd.Wait(); c.Failed() {
+		cmd.Wait()
+		if c.Failed() {
 			c.Logf("%s:\n%s", name, output.String()[max(0, output.Len()-3000):])
 		}
 	})

@@ -126,8 +126,10 @@ func newManager(o options, log *slog.Logger) (manager.Manager, error) {
 		return nil, err
 	}
 	opts := controller.ManagerOptions()
-	opts.LeaderElection, opts.LeaderElectionReleaseOnCancel = true, true
-	opts.LeaderElectionNamespace, opts.LeaderElectionID = o.namespace, o.lease
+	opts.LeaderElection = true
+	opts.LeaderElectionReleaseOnCancel = true
+	opts.LeaderElectionNamespace = o.namespace
+	opts.LeaderElectionID = o.lease
 	opts.Metrics.BindAddress = noAddress // see serveHTTP
 	return manager.New(api, opts)
 }

@@ -54,7 +54,8 @@ func TestTemporaryNodeWaitsForClients(t *testing.T) {
 	_ = client.Close()
 	<-alone
 	stop()
-	if <-d.stopped; d.err != nil {
+	<-d.stopped
+	if d.err != nil {
 		t.Error(d.err)
 	}
 }

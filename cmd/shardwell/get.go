@@ -115,13 +115,15 @@ type getter struct {
 
 // all copies the objects under uri into dir.
 func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
-	if uri, err = g.pin(ctx, uri); err != nil {
+	uri, err = g.pin(ctx, uri)
+	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("directory %s: %w", dir, errors.Unwrap(err))
 	}
-	if g.root, err = os.OpenRoot(dir); err != nil {
+	g.root, err = os.OpenRoot(dir)
+	if err != nil {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}
 	defer g.root.Close()
@@ -222,7 +224,8 @@ func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix st
 func (g *getter) fail(err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.failed++; len(g.failures) < maxGetFailures {
+	g.failed++
+	if len(g.failures) < maxGetFailures {
 		g.failures = append(g.failures, err)
 	}
 }
@@ -233,7 +236,8 @@ var errCopyInProgress = errors.New("another shardwell get is copying it: wait fo
 // interleaving writes. The caller must call unlock after renaming the file.
 func (g *getter) part(name string) (f *os.File, unlock func(), err error) {
 	for {
-		if f, err = g.root.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o644); err != nil {
+		f, err = g.root.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o644)
+		if err != nil {
 			return nil, nil, err
 		}
 		// Lock a duplicate descriptor, so that f can be closed and checked before the rename.
@@ -246,7 +250,8 @@ func (g *getter) part(name string) (f *os.File, unlock func(), err error) {
 			}
 		}
 		if err == nil && g.isAt(f, name) { // otherwise another command has just renamed it
-			if err = f.Truncate(0); err == nil {
+			err = f.Truncate(0)
+			if err == nil {
 				return f, unlock, nil
 			}
 		}
@@ -343,7 +348,8 @@ func sizeOf(n int64) string {
 	}
 	f, i := float64(n)/(1<<10), 0
 	for f >= 1<<10 && i < len(units)-1 {
-		f, i = f/(1<<10), i+1
+		f = f / (1 << 10)
+		i = i + 1
 	}
 	return fmt.Sprintf("%.1f %ciB", f, units[i])
 }

@@ -59,7 +59,8 @@ never starts one in place of the service that /etc/shardwell/node.yaml configure
 		case *background:
 			return m.inBackground(ctx)
 		}
-		if err = m.throughNode(ctx); !errors.Is(err, control.ErrNoNode) {
+		err = m.throughNode(ctx)
+		if !errors.Is(err, control.ErrNoNode) {
 			return err
 		}
 		if kind := m.cfg.Source("control-socket").Kind; kind == "flag" || kind == "env" {

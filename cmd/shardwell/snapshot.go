@@ -71,7 +71,8 @@ func (c *snapshotCommand) subcommand(use, short string, run func(context.Context
 		}
 		for i, arg := range args {
 			if !strings.Contains(arg, "://") {
-				if arg, err = filepath.Abs(arg); err != nil {
+				arg, err = filepath.Abs(arg)
+				if err != nil {
 					return err
 				}
 				args[i] = "file://" + arg
@@ -81,7 +82,8 @@ func (c *snapshotCommand) subcommand(use, short string, run func(context.Context
 				cfg.OriginDirs = append(cfg.OriginDirs, dir)
 			}
 		}
-		if c.client, err = snapshot.NewClient(cfg.Config); err != nil {
+		c.client, err = snapshot.NewClient(cfg.Config)
+		if err != nil {
 			return err
 		}
 		defer c.client.Close()
@@ -100,7 +102,8 @@ func (c *snapshotCommand) create(ctx context.Context, args []string) error {
 	}
 	sources := make([]config.URI, len(args)-1)
 	for i, arg := range args[1:] {
-		if sources[i], err = config.ParseURI(arg); err != nil {
+		sources[i], err = config.ParseURI(arg)
+		if err != nil {
 			return err
 		}
 	}
@@ -196,7 +199,8 @@ func (c *snapshotCommand) delete(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	if err = c.client.Delete(ctx, ref, c.force); errors.Is(err, manifest.ErrCorrupt) {
+	err = c.client.Delete(ctx, ref, c.force)
+	if errors.Is(err, manifest.ErrCorrupt) {
 		return fmt.Errorf("%w: use --force to delete it anyway", err)
 	}
 	return err

@@ -78,7 +78,8 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	defer meter.stop()
 	start := time.Now()
 	for p, healthy := first, start; err == nil; p, err = uploadProgress(dir, first.End) {
-		switch meter.set(max(0, first.Bytes-p.Bytes), first.Bytes); {
+		meter.set(max(0, first.Bytes-p.Bytes), first.Bytes)
+		switch {
 		case p.Changes == 0 && p.Failures > 0:
 			return fmt.Errorf("%s: %s could not be stored, starting with %q: save again or restart the job; "+
 				"the node's log has the cause", dir, count(p.Failures, "file"), p.Failed)

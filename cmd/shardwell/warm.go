@@ -70,7 +70,8 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 		if err != nil {
 			return err
 		}
-		if o.snapshot, err = absSnapshot(cmp.Or(o.snapshot, cfg.Snapshot)); err != nil {
+		o.snapshot, err = absSnapshot(cmp.Or(o.snapshot, cfg.Snapshot))
+		if err != nil {
 			return err
 		}
 		if err := o.prepare(s, args, cmd.Flags().Changed("pin")); err != nil {
@@ -170,14 +171,16 @@ func (o *warmOptions) parseQuantities(pinned bool) error {
 		if time.Duration(d) < 0 {
 			return usagef("--pin: %v is negative", d)
 		}
-		o.spec.Pin, o.unpin = time.Duration(d), d == 0
+		o.spec.Pin = time.Duration(d)
+		o.unpin = d == 0
 	}
 	if o.rate != "" {
 		var b config.Bytes
 		if err := b.UnmarshalText([]byte(o.rate)); err != nil {
 			return usagef("--max-origin-rate: %q %v", o.rate, err)
 		}
-		if o.spec.OriginRate = int64(b); b <= 0 {
+		o.spec.OriginRate = int64(b)
+		if b <= 0 {
 			return usagef("--max-origin-rate: %q must be positive", o.rate)
 		}
 	}
@@ -210,7 +213,8 @@ func (o *warmOptions) readLists(in io.Reader) error {
 	}
 	o.names = names.Bytes()
 	sum := sha256.Sum256(o.names)
-	o.spec.ListSum, o.spec.ListBytes = hex.EncodeToString(sum[:]), int64(len(o.names))
+	o.spec.ListSum = hex.EncodeToString(sum[:])
+	o.spec.ListBytes = int64(len(o.names))
 	return nil
 }
 
@@ -293,7 +297,8 @@ func (o *warmOptions) runJob(ctx context.Context, s streams, w control.Warmer, r
 		case errors.Is(err, control.ErrNoNode), o.attach != "" && !lost.updated:
 			return err
 		default:
-			if failures++; failures == maxJobStarts {
+			failures++
+			if failures == maxJobStarts {
 				return err
 			}
 		}

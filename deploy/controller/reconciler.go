@@ -139,7 +139,8 @@ func (r *reconciler) sync(ctx context.Context, ds *v1alpha1.Dataset) (time.Durat
 		return 0, err
 	}
 	state.unverifiedSince = time.Time{}
-	if setVerified(ds, status); r.cfg.LabelNodes && ds.Spec.Warm.EveryNode {
+	setVerified(ds, status)
+	if r.cfg.LabelNodes && ds.Spec.Warm.EveryNode {
 		ds.Status.NodeLabel = nodeLabel(name)
 	}
 	return status.NextSync, r.setLabels(ctx, name, status.FullCopies)

@@ -79,7 +79,8 @@ func setVerified(ds *v1alpha1.Dataset, s warm.TargetStatus) {
 	ready, message := metav1.ConditionFalse, phaseMessages[s.Phase]
 	switch {
 	case s.Phase == warm.PhaseCached:
-		ready, ds.Status.CachedPercent = metav1.ConditionTrue, 100
+		ready = metav1.ConditionTrue
+		ds.Status.CachedPercent = 100
 	case s.Phase == warm.PhaseLimitExceeded:
 		message = s.Error
 	case s.Error != "":

@@ -82,7 +82,8 @@ func checkOptions(options map[string]string, uri string) error {
 
 // split separates the driver's attributes from mount options.
 func split(attributes map[string]string) (own, options map[string]string, err error) {
-	own, options = map[string]string{}, map[string]string{}
+	own = map[string]string{}
+	options = map[string]string{}
 	total := 0
 	for key, value := range attributes {
 		total += len(key) + len(value)

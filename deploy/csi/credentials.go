@@ -44,7 +44,8 @@ func (p Policy) fromSecret(options, secrets map[string]string) (a access, err er
 	for _, v := range secrets {
 		total += len(v)
 	}
-	if secrets, err = fromCOSI(secrets); err != nil {
+	secrets, err = fromCOSI(secrets)
+	if err != nil {
 		return a, err
 	}
 	get := func(key string) string { return strings.TrimSpace(secrets[key]) }

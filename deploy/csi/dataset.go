@@ -32,7 +32,8 @@ func (d *Driver) resolvePublish(ctx context.Context, req *csi.NodePublishVolumeR
 	dataset := d.volumes.datasetOf(keyOf(req.GetVolumeId(), target))
 	if dataset == nil {
 		var err error
-		if dataset, err = d.lookupDataset(ctx, name, req); err != nil {
+		dataset, err = d.lookupDataset(ctx, name, req)
+		if err != nil {
 			return volumeSpec{}, err
 		}
 	}

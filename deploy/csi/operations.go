@@ -60,7 +60,8 @@ func (o *operations) begin(ctx context.Context, key string, preempt bool) (_ con
 func (o *operations) leave(key string, op *operation) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if op.users--; op.users == 0 {
+	op.users--
+	if op.users == 0 {
 		delete(o.byKey, key)
 	}
 }

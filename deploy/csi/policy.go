@@ -116,7 +116,8 @@ func (p Policy) admit(spec *volumeSpec, context, secrets map[string]string) erro
 			spec.access.dir = path.Clean(dir)
 		}
 		if manifest, ok := spec.options["snapshot"]; ok && err == nil {
-			if manifest, err = canonicalURI(manifest); err == nil {
+			manifest, err = canonicalURI(manifest)
+			if err == nil {
 				_, err = p.checkNodeIdentity(spec.namespace, manifest, false)
 			}
 		}
@@ -195,7 +196,9 @@ func parseRule(text string) (rule, error) {
 func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, error) {
 	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
 	if write {
-		rules, verb, setting = p.NodeWrites, "write to", "allowNodeWrites (--allow-node-writes)"
+		rules = p.NodeWrites
+		verb = "write to"
+		setting = "allowNodeWrites (--allow-node-writes)"
 	}
 	var prefixes []string
 	for _, text := range rules {

@@ -28,7 +28,8 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 	if err := CheckCapability(req.GetVolumeCapability()); err != nil {
 		return spec, err
 	}
-	if spec, err = parseAttributes(req); err != nil {
+	spec, err = parseAttributes(req)
+	if err != nil {
 		return spec, err
 	}
 	spec.target = target
@@ -51,7 +52,8 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	}
 	spec = volumeSpec{volumeID: req.GetVolumeId(), fingerprint: fingerprint(req),
 		namespace: req.GetVolumeContext()[kubeNamespace], options: options}
-	if spec.noExec = options["noexec"] == "true"; spec.noExec {
+	spec.noExec = options["noexec"] == "true"
+	if spec.noExec {
 		delete(options, "noexec") // applies to the bind mount
 	}
 	if err := resolveWritable(req, options); err != nil {
@@ -61,7 +63,8 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	if err := defaultBucket(own, req.GetSecrets()); err != nil {
 		return spec, err
 	}
-	if spec.uri, err = uriOf(own); err != nil {
+	spec.uri, err = uriOf(own)
+	if err != nil {
 		return spec, err
 	}
 	return spec, checkOptions(options, spec.uri)
@@ -81,7 +84,8 @@ func resolveWritable(req *csi.NodePublishVolumeRequest, options map[string]strin
 		readOnly = true
 		delete(options, "ro")
 	}
-	if delete(options, "writable"); writable && !readOnly {
+	delete(options, "writable")
+	if writable && !readOnly {
 		options["writable"] = "true"
 	} else if writable || readOnly || options["snapshot"] != "" {
 		delete(options, "durability")

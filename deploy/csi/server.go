@@ -73,7 +73,8 @@ func logCalls(log *slog.Logger) grpc.UnaryServerInterceptor {
 		if v, ok := req.(interface{ GetTargetPath() string }); ok {
 			args = append(args, "target", v.GetTargetPath())
 		}
-		if err = ToStatus(err); err != nil {
+		err = ToStatus(err)
+		if err != nil {
 			log.Error("csi: call failed", append(args, "code", status.Code(err).String(), "error", status.Convert(err).Message())...)
 		} else {
 			log.Debug("csi: call", args...)

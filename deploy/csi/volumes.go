@@ -261,7 +261,10 @@ func (v *volumes) renew(s *sharedMount, spec *volumeSpec) {
 	changed := p.Identity != spec.access.identity
 	fresh := s.last[key] != same || s.supplier == "" || !s.known
 	if changed || s.orphaned() || s.Identity == spec.access.identity && fresh {
-		s.Identity, s.credentials, s.known, s.supplier = spec.access.identity, c, true, key
+		s.Identity = spec.access.identity
+		s.credentials = c
+		s.known = true
+		s.supplier = key
 	}
 	p.Identity = spec.access.identity
 	s.Volumes[key], s.last[key] = p, same

@@ -130,7 +130,8 @@ func (x *broadcaster) counters() (recv, sent []int64, err error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		recv, sent = append(recv, r), append(sent, s)
+		recv = append(recv, r)
+		sent = append(sent, s)
 	}
 	return recv, sent, nil
 }
@@ -146,7 +147,8 @@ func (x *broadcaster) run(readers []int, during fault) (k broadcastResult, err e
 	if err != nil {
 		return k, err
 	}
-	if k.Goodput, err = x.plainGet(key); err != nil {
+	k.Goodput, err = x.plainGet(key)
+	if err != nil {
 		return k, err
 	}
 	if x.b.streamMBps > 0 {
@@ -195,7 +197,8 @@ func (x *broadcaster) run(readers []int, during fault) (k broadcastResult, err e
 	})
 	k.T = slices.Max(k.Each)
 	stopTrace()
-	if err = errors.Join(err, <-faulty); err != nil {
+	err = errors.Join(err, <-faulty)
+	if err != nil {
 		return k, err
 	}
 	k.Origin = x.c.Origin.Requests().Bytes()
@@ -209,7 +212,8 @@ func (x *broadcaster) run(readers []int, during fault) (k broadcastResult, err e
 		return k, err
 	}
 	for i := range recv2[:len(recv)] {
-		k.Recv, k.Sent = append(k.Recv, recv2[i]-recv[i]), append(k.Sent, sent2[i]-sent[i])
+		k.Recv = append(k.Recv, recv2[i]-recv[i])
+		k.Sent = append(k.Sent, sent2[i]-sent[i])
 	}
 	say("broadcast of %d MiB to %d nodes: T %.1f s, S/B %.1f s, efficiency %.3f, origin copies %.3f, max/mean sent %.2f, requests %s",
 		x.size>>20, len(readers), k.T.Seconds(), float64(x.size)/k.Goodput, k.efficiency(x.size), float64(k.Origin)/float64(x.size), maxOver(k.Sent), x.c.Origin.Requests())
@@ -307,7 +311,9 @@ func (x *broadcaster) trace() (stop func()) {
 				line += fmt.Sprintf(" %3.0f/%3.0f", 100*float64(recv2[i]-recv[i])/full, 100*float64(sent2[i]-sent[i])/full)
 			}
 			say("%s", line)
-			wire, recv, sent = wire2, recv2, sent2
+			wire = wire2
+			recv = recv2
+			sent = sent2
 		}
 	})
 	return func() { close(done); wg.Wait() }

@@ -140,7 +140,8 @@ func saveRound(c *cluster.Cluster, dirs []string, file dataset.Random, seconds m
 		err := step.run()
 		seconds[step.name] = append(seconds[step.name], time.Since(start).Round(time.Millisecond).Seconds())
 		after, afterErr := cpuOf(c.Nodes...)
-		if err = errors.Join(err, beforeErr, afterErr); err != nil {
+		err = errors.Join(err, beforeErr, afterErr)
+		if err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
 		seconds[step.name+"CPU"] = append(seconds[step.name+"CPU"], (after - before).Seconds())

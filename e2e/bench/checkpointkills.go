@@ -96,7 +96,8 @@ func (k *killRun) save() {
 	k.steps++
 	step := fmt.Sprintf("%05d", k.steps)
 	out, err := exec.Command("bash", append([]string{"-c", saveScript, "save", step, k.newest}, k.dirs...)...).Output()
-	if k.acknowledged = append(k.acknowledged, strings.Fields(string(out))...); err == nil {
+	k.acknowledged = append(k.acknowledged, strings.Fields(string(out))...)
+	if err == nil {
 		k.newest = step
 	}
 }
@@ -127,13 +128,15 @@ func (k *killRun) kill(wipe bool) error {
 func (b *bench) checkpointKills() error {
 	return with(cluster.Options{Nodes: 3, Keeper: true, Flags: []string{"--restart-grace", "5s"}}, func(c *cluster.Cluster) (err error) {
 		a := &bucketAuditor{next: c.Origin.Next, stored: make(map[string]bool)}
-		if a.s3, err = c.Origin.Client(); err != nil {
+		a.s3, err = c.Origin.Client()
+		if err != nil {
 			return err
 		}
 		c.Origin.Next = a
 		c.Origin.SetProfile(origin.Profile{FirstByte: 2 * time.Millisecond})
 		k := &killRun{Cluster: c, rng: rand.New(rand.NewPCG(seed, 0))}
-		if k.dirs, err = mountCheckpoints(c.Nodes...); err != nil {
+		k.dirs, err = mountCheckpoints(c.Nodes...)
+		if err != nil {
 			return err
 		}
 		const wipeEvery = 10

@@ -22,7 +22,8 @@ type result struct {
 // ratio of each current result to that build's.
 func compareBuilds(binary, group string, current []result) (ratios []result, err error) {
 	cmd := exec.Command("/proc/self/exe", slices.Concat(os.Args[1:], []string{"-previous=", "-run=^" + group + "$"})...)
-	cmd.Env, cmd.Stderr = append(os.Environ(), "SHARDWELL_BIN="+binary), os.Stderr
+	cmd.Env = append(os.Environ(), "SHARDWELL_BIN="+binary)
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("run %s: %w", binary, err)

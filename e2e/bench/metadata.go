@@ -39,7 +39,8 @@ func smallEpoch(dir string) (float64, error) {
 			return 0, err
 		}
 		n, err := syscall.Read(fd, buf)
-		if err = errors.Join(err, syscall.Close(fd)); err != nil || n != smallFileBytes {
+		err = errors.Join(err, syscall.Close(fd))
+		if err != nil || n != smallFileBytes {
 			return 0, errors.Join(fmt.Errorf("read %s: got %d bytes", smallFileName(i), n), err)
 		}
 	}
@@ -125,7 +126,8 @@ func (b *bench) epochAfterTTL() error {
 			if err := errors.Join(errFirst, errSecond); err != nil {
 				return err
 			}
-			expired, fresh = append(expired, first), append(fresh, second)
+			expired = append(expired, first)
+			fresh = append(fresh, second)
 		}
 		b.emit("epoch_after_ttl_slowdown", ratios(expired, fresh), map[string]any{"expiredSeconds": expired, "freshSeconds": fresh},
 			"duration of an epoch after the TTL relative to one within it; target at most 1.2")
@@ -186,7 +188,8 @@ func countKeys(client *http.Client, endpoint, prefix string) (n int, err error) 
 			NextContinuationToken string
 		}
 		err = errors.Join(xml.NewDecoder(resp.Body).Decode(&page), resp.Body.Close())
-		if n += len(page.Contents); err != nil || page.NextContinuationToken == "" {
+		n += len(page.Contents)
+		if err != nil || page.NextContinuationToken == "" {
 			return n, err
 		}
 		query.Set("continuation-token", page.NextContinuationToken)

@@ -76,7 +76,9 @@ func (b *bench) restore() error {
 		}
 		speedup := r.DirectSeconds / r.Seconds
 		b.emit("restore_vs_direct_case", []float64{speedup}, r, "case %s", spec)
-		cases, speedups, copies = append(cases, r), append(speedups, speedup), append(copies, r.OriginCopies)
+		cases = append(cases, r)
+		speedups = append(speedups, speedup)
+		copies = append(copies, r.OriginCopies)
 	}
 	worst := slices.Min(speedups)
 	b.emit("restore_vs_direct", []float64{worst}, cases[slices.Index(speedups, worst)],

@@ -24,7 +24,8 @@ func (b *bench) snapshotMount() error {
 	data := dataset.Random{Seed: seed, Size: 100_000}
 	generate := exec.Command("go", "run", "./objstore/manifest/testdata/generate.go",
 		"-bucket", bucket, "-objects", fmt.Sprint(objects), "-size", fmt.Sprint(data.Size))
-	generate.Dir, generate.Stderr = tools.Root, os.Stderr
+	generate.Dir = tools.Root
+	generate.Stderr = os.Stderr
 	manifest, err := generate.Output()
 	if err != nil {
 		return err

@@ -20,7 +20,9 @@ func NewMemoryGroup(name string, limit int64) (*MemoryGroup, error) {
 	g := &MemoryGroup{root: "/sys/fs/cgroup/memory", events: "memory.oom_control"}
 	file := "memory.limit_in_bytes"
 	if _, err := os.Stat(g.root); err != nil {
-		g.root, file, g.events = "/sys/fs/cgroup", "memory.max", "memory.events"
+		g.root = "/sys/fs/cgroup"
+		file = "memory.max"
+		g.events = "memory.events"
 	}
 	g.Dir = filepath.Join(g.root, fmt.Sprintf("%s%d-%s", prefix, os.Getpid(), name))
 	if err := os.MkdirAll(g.Dir, 0o755); err != nil {

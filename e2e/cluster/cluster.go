@@ -51,12 +51,14 @@ func Start(opts Options) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{Tools: tools, opts: opts}
-	if c.Cage, err = cage.New(); err != nil {
+	c.Cage, err = cage.New()
+	if err != nil {
 		return nil, err
 	}
 	c.Cage.KeepDir = os.Getenv("E2E_KEEP") != ""
 	opts.Origin.Bin = tools.Versitygw
-	if c.Origin, err = origin.Start(c.Cage, opts.Origin); err != nil {
+	c.Origin, err = origin.Start(c.Cage, opts.Origin)
+	if err != nil {
 		return c, err
 	}
 	if opts.OriginLink.RateMbit > 0 {

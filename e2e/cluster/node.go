@@ -79,7 +79,8 @@ func (n *Node) StartKeeper(flags ...string) (err error) {
 	// The keeper runs without capabilities, as in the Helm chart.
 	args := append([]string{"setpriv", "--bounding-set=-all", "--inh-caps=-all", "--no-new-privs",
 		n.cluster.Tools.Keeper, "--socket", n.keeperSocket()}, flags...)
-	if n.Keeper, err = n.Host.Start(cage.Command{Name: "keeper", Args: args}); err != nil {
+	n.Keeper, err = n.Host.Start(cage.Command{Name: "keeper", Args: args})
+	if err != nil {
 		return err
 	}
 	for deadline := time.Now().Add(startWait); ; time.Sleep(pollEvery) {

@@ -371,7 +371,8 @@ func TestModifyLiveVolume(t *testing.T) {
 	nodes := f.cluster.Nodes
 	restartNodes := func(wipe bool) {
 		for _, n := range nodes {
-			if must(t, n.Stop()); wipe {
+			must(t, n.Stop())
+			if wipe {
 				must(t, n.Wipe())
 			}
 		}
@@ -424,7 +425,8 @@ func TestExpansionCachesMore(t *testing.T) {
 				must(t, err)
 			}
 		}
-		if read(0); diskBytes() > files*size/4 {
+		read(0)
+		if diskBytes() > files*size/4 {
 			t.Errorf("cached %.0f bytes with a quota of %d", diskBytes(), size)
 		}
 		must(t, f.expand(v, 1<<30))

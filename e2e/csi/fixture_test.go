@@ -273,7 +273,8 @@ func (f *fixture) wantFiles(prefix string, want int) {
 	f.t.Helper()
 	var keys []string
 	for o := range f.s3.ListObjects(f.t.Context(), bucket, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
-		if must(f.t, o.Err); !strings.HasSuffix(o.Key, "/") {
+		must(f.t, o.Err)
+		if !strings.HasSuffix(o.Key, "/") {
 			keys = append(keys, o.Key)
 		}
 	}

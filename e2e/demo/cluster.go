@@ -65,7 +65,9 @@ func (c *cluster) start(ctx context.Context, n int) error {
 		m := &member{name: fmt.Sprintf("node-%d", i+1), exited: make(chan struct{})}
 		m.dir = filepath.Join(c.dir, m.name)
 		m.mount, m.socket, m.log = filepath.Join(m.dir, "mount"), filepath.Join(m.dir, "control.sock"), filepath.Join(m.dir, "log")
-		m.bind, m.peer, m.metrics = ports[3*i], ports[3*i+1], ports[3*i+2]
+		m.bind = ports[3*i]
+		m.peer = ports[3*i+1]
+		m.metrics = ports[3*i+2]
 		if err := c.launch(m); err != nil {
 			return fmt.Errorf("start %s: %w", m.name, err)
 		}

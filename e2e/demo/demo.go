@@ -110,7 +110,8 @@ func (d *demo) logf(format string, args ...any) { fmt.Fprintf(d.Progress, format
 func (d *demo) prepare(ctx context.Context) (err error) {
 	started := time.Now()
 	d.logf("generating %d shards of JPEG images and a checkpoint of %d MiB in %s", shardCount, checkpointSize>>20, d.dir)
-	if d.source, err = makeDataset(ctx, filepath.Join(d.dir, "source")); err != nil {
+	d.source, err = makeDataset(ctx, filepath.Join(d.dir, "source"))
+	if err != nil {
 		return fmt.Errorf("generate the dataset: %w", err)
 	}
 	if err := d.startOrigin(); err != nil {
@@ -136,7 +137,9 @@ func (d *demo) startOrigin() error {
 		return err
 	}
 	ctx, cancel := context.WithCancel(context.Background()) // must outlive the nodes
-	d.origin, d.stop, d.stopped = s, cancel, make(chan struct{})
+	d.origin = s
+	d.stop = cancel
+	d.stopped = make(chan struct{})
 	go func() {
 		defer close(d.stopped)
 		if err := s.Run(ctx); err != nil {

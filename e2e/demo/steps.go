@@ -68,7 +68,8 @@ func (d *demo) step(ctx context.Context, name string, files func(node int) []sou
 		return s, err
 	}
 	d.logf("%s: reading directly, then through Shardwell", name)
-	if s.direct, err = d.readDirect(ctx, files); err != nil {
+	s.direct, err = d.readDirect(ctx, files)
+	if err != nil {
 		return s, err
 	}
 	sent := d.origin.Counter.Bytes.Load()

@@ -272,7 +272,8 @@ func Start(h *cage.Host, root, dir, controlFile string) (*Disk, error) {
 	if err := d.Set(None, 0); err != nil {
 		return nil, err
 	}
-	if d.proc, err = h.Start(cage.Command{Name: "faulty", Args: []string{self, command, root, dir, controlFile}}); err != nil {
+	d.proc, err = h.Start(cage.Command{Name: "faulty", Args: []string{self, command, root, dir, controlFile}})
+	if err != nil {
 		return nil, err
 	}
 	for end := time.Now().Add(startWait); !cage.Mounted(dir); time.Sleep(poll) {

@@ -84,7 +84,8 @@ func TestHubModel(t *testing.T) {
 	for _, n := range nodes {
 		copies += float64(n.status().Bytes.FetchedFromOrigin) / float64(info.Size())
 	}
-	if report("hub_copies", copies, "3 nodes, %s", uri); copies < 1 || copies > 1.05 {
+	report("hub_copies", copies, "3 nodes, %s", uri)
+	if copies < 1 || copies > 1.05 {
 		t.Errorf("downloaded %.3f copies, want 1", copies)
 	}
 	if _, err := nodes[0].run("ls", uri+"@no-such-revision"); err == nil || !strings.Contains(err.Error(), ": no such") {

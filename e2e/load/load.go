@@ -237,7 +237,8 @@ func (r *reader) hold(dir string, i int) {
 	fd := -1
 	r.loop("read", func(rnd *rand.Rand) (err error) {
 		if fd < 0 {
-			if fd, err = open(filepath.Join(dir, Name(i)), 0); err != nil {
+			fd, err = open(filepath.Join(dir, Name(i)), 0)
+			if err != nil {
 				return err
 			}
 		}

@@ -64,10 +64,12 @@ func StartScenario(seed uint64) (*Scenario, error) {
 		}
 		return nil
 	})
-	if s.spec.Cached, err = s.Node.Mount("s3://" + scenarioBucket + "/kept"); err != nil {
+	s.spec.Cached, err = s.Node.Mount("s3://" + scenarioBucket + "/kept")
+	if err != nil {
 		return s, err
 	}
-	if s.spec.Streamed, err = s.Node.Mount("s3://"+scenarioBucket+"/streamed", "--cache-policy", "none"); err != nil {
+	s.spec.Streamed, err = s.Node.Mount("s3://"+scenarioBucket+"/streamed", "--cache-policy", "none")
+	if err != nil {
 		return s, err
 	}
 	s.spec.Many = filepath.Join(s.spec.Cached, "many")
@@ -111,7 +113,9 @@ func (s *Scenario) Stop() (sum Report, err error) {
 		err = errors.Join(err, stopErr)
 		sum.Ops += r.Ops
 		sum.Failed += r.Failed
-		sum.Errors, sum.Wrong, sum.Slow = append(sum.Errors, r.Errors...), append(sum.Wrong, r.Wrong...), append(sum.Slow, r.Slow...)
+		sum.Errors = append(sum.Errors, r.Errors...)
+		sum.Wrong = append(sum.Wrong, r.Wrong...)
+		sum.Slow = append(sum.Slow, r.Slow...)
 	}
 	s.procs = nil
 	return sum, err

@@ -103,7 +103,9 @@ func (c *Counter) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	body := &countingWriter{ResponseWriter: w, request: r, fault: fault, status: http.StatusOK}
 	defer func() {
-		req.Status, req.Bytes, req.Fault = body.status, body.sent, fault != nil
+		req.Status = body.status
+		req.Bytes = body.sent
+		req.Fault = fault != nil
 		c.mu.Lock()
 		c.open--
 		if len(c.records) < maxRecords {

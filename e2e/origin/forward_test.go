@@ -22,7 +22,8 @@ func TestForwardWithExpectContinue(t *testing.T) {
 	req, resp := httptest.NewRequest(http.MethodPut, "/bucket/key", strings.NewReader("data")), httptest.NewRecorder()
 	req.Header.Set("Content-Length", "4")
 	req.Header.Set("Expect", "100-continue")
-	if f.ServeHTTP(resp, req); resp.Code != http.StatusOK || resp.Header().Get("ETag") != "data" {
+	f.ServeHTTP(resp, req)
+	if resp.Code != http.StatusOK || resp.Header().Get("ETag") != "data" {
 		t.Errorf("status %d with headers %v, want the store's final response", resp.Code, resp.Header())
 	}
 }

@@ -85,7 +85,8 @@ func (w *pacedWriter) ReadFrom(r io.Reader) (sent int64, err error) {
 	}
 	for body.N > 0 && err == nil {
 		n := min(body.N, max(w.rate/100, 4096))
-		if err = w.wait(n); err == nil {
+		err = w.wait(n)
+		if err == nil {
 			n, err = io.CopyN(w.ResponseWriter, body.R, n)
 			sent, body.N = sent+n, body.N-n
 		}

@@ -93,7 +93,8 @@ func read(dirs []string, group int) []error {
 		wg.Go(func() {
 			k := key(group, i%files)
 			got, err := os.ReadFile(filepath.Join(dirs[i/files], k))
-			if errs[i] = err; err == nil && !bytes.Equal(got, content(k)) {
+			errs[i] = err
+			if err == nil && !bytes.Equal(got, content(k)) {
 				errs[i] = fmt.Errorf("%s: wrong content", k)
 			}
 		})

@@ -175,7 +175,8 @@ func (a *Area) mapFile() (err error) {
 
 // index rebuilds the in-memory indexes from the mapping.
 func (a *Area) index() {
-	a.slots, a.resent = make(map[uint64]uint32), make(map[uint64]uint32)
+	a.slots = make(map[uint64]uint32)
+	a.resent = make(map[uint64]uint32)
 	a.seen = make(map[uint64]bool)
 	for i := range a.load32(offHandles) {
 		at := handleAt(i)
@@ -223,7 +224,8 @@ func (a *Area) SetRecord(record []byte) error {
 
 // recordAt decodes the offset and length of the record.
 func recordAt(word uint32) (at, n int) {
-	at, n = recordOffset, int(word&^secondRecord)
+	at = recordOffset
+	n = int(word &^ secondRecord)
 	if word&secondRecord != 0 {
 		at += MaxRecordBytes
 	}

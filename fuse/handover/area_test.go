@@ -173,7 +173,8 @@ func TestCrashScoreOfIsolatedRequest(t *testing.T) {
 		a.SetIsolated(0)
 		a.Penalize(1) // no request is isolated
 	}
-	if a.Complete(10); !slices.Equal(a.Pending(), []uint64{20}) {
+	a.Complete(10)
+	if !slices.Equal(a.Pending(), []uint64{20}) {
 		t.Errorf("unanswered: %v", a.Pending())
 	}
 	a = reopen(t, a)

@@ -133,7 +133,8 @@ func (c *Client) match(m message) *request {
 			q.left += int(m.n)
 		}
 	}
-	if q.left--; q.left == 0 {
+	q.left--
+	if q.left == 0 {
 		c.pending = c.pending[1:]
 	}
 	return q
@@ -264,7 +265,8 @@ func (c *Client) Mount(dir, source, options string, flags uintptr, area, listing
 		return 0, nil, err
 	}
 	s := Session{Dir: dir, Dev: fileOf(fd, "/dev/fuse"), Area: area, Listings: listings}
-	if s.Device, err = deviceOf(dir); err == nil {
+	s.Device, err = deviceOf(dir)
+	if err == nil {
 		id, err = c.Deposit(s)
 	}
 	if err != nil {

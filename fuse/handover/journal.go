@@ -26,7 +26,8 @@ func (a *Area) RecordAttempt(unique uint64) (times, score int) {
 		if n == 0 {
 			return 1, 0
 		}
-		i, a.freeResent = a.freeResent[n-1], a.freeResent[:n-1]
+		i = a.freeResent[n-1]
+		a.freeResent = a.freeResent[:n-1]
 		a.resent[unique] = i
 		a.store32(resentAt(i)+8, 0)
 		a.store32(resentAt(i)+12, 0)

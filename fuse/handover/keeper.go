@@ -225,7 +225,8 @@ func (k *Keeper) handle(c *conn, m *message) error {
 			break
 		}
 		h := &heldSession{dir: m.text(0), device: m.text(1), dev: m.files[0], rest: m.files[1:]}
-		if err = k.add(c, h); err == nil {
+		err = k.add(c, h)
+		if err == nil {
 			m.files = nil
 			reply.id = h.id
 		}
@@ -260,7 +261,9 @@ func (k *Keeper) add(c *conn, h *heldSession) error {
 		return fmt.Errorf("mount limit of %d reached", MaxSessions)
 	}
 	k.next++
-	h.id, h.since, h.reported = k.next, time.Now(), time.Now()
+	h.id = k.next
+	h.since = time.Now()
+	h.reported = time.Now()
 	k.sessions[h.id] = h
 	return nil
 }

@@ -79,7 +79,8 @@ func session(t *testing.T, name string, listings bool) Session {
 	t.Cleanup(func() { _ = w.Close() })
 	s := Session{Dir: "/data/" + name, Device: "0:1", Dev: r, Area: newArea(t, name).file}
 	if listings {
-		if s.Listings, err = os.Create(filepath.Join(t.TempDir(), "names.log")); err != nil {
+		s.Listings, err = os.Create(filepath.Join(t.TempDir(), "names.log"))
+		if err != nil {
 			t.Fatal(err)
 		}
 		_, _ = s.Listings.WriteString("of " + name)

@@ -59,7 +59,9 @@ func (k *Keeper) grant() {
 		k.queue = k.queue[1:]
 		k.server = c
 		for _, h := range k.sessions {
-			h.serving, h.heartbeats, h.reported = false, false, time.Now()
+			h.serving = false
+			h.heartbeats = false
+			h.reported = time.Now()
 		}
 		if err := k.send(c, true); err != nil {
 			k.Logf("cannot pass mounts to %s: %v", c.name, err)
@@ -104,7 +106,9 @@ func (k *Keeper) served(c *conn, id uint64) error {
 		return errNotServer
 	}
 	if h := k.sessions[id]; h != nil {
-		h.heartbeats, h.serving, h.reported = h.serving, true, time.Now()
+		h.heartbeats = h.serving
+		h.serving = true
+		h.reported = time.Now()
 	}
 	return nil
 }

@@ -67,7 +67,8 @@ func sessionOf(m message, withDev bool) (Session, error) {
 	}
 	files := m.files
 	if withDev {
-		s.Dev, files = fileOf(files[0], "/dev/fuse"), files[1:]
+		s.Dev = fileOf(files[0], "/dev/fuse")
+		files = files[1:]
 	}
 	s.Area = fileOf(files[0], "shardwell-session")
 	if len(files) > 1 {

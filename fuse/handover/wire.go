@@ -164,7 +164,8 @@ func (p packetConn) receive() (message, error) {
 	case flags&unix.MSG_TRUNC != 0:
 		err = errMessage
 	default:
-		if m, err = decode(b[:n]); err == nil {
+		m, err = decode(b[:n])
+		if err == nil {
 			m.files = files
 			return m, nil
 		}

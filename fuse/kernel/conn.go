@@ -119,7 +119,8 @@ func New(cfg Config) (*Conn, error) {
 		c.Features.set(request, reply)
 	}
 	var err error
-	if c.stopFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
+	c.stopFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
 	return c, nil

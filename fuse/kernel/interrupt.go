@@ -116,7 +116,8 @@ func (c *Conn) watchCallers(ctx context.Context) {
 			all, reported := c.inflight.suspects(now, long)
 			c.checkCallers(&w, all)
 			pause := sweepInterval
-			if idle = !reported; !idle {
+			idle = !reported
+			if !idle {
 				pause = min(sweepInterval, max(checkInterval, checkCPUDivisor*time.Since(now)))
 			}
 			timer.Reset(pause)

@@ -278,7 +278,8 @@ func (c *Conn) serveRead(ctx context.Context, in *gofuse.ReadIn) syscall.Errno {
 		if buf != nil {
 			return nil, errors.New("reply buffer allocated twice")
 		}
-		if buf, err = c.cfg.Buffers.get(ctx, n); err != nil {
+		buf, err = c.cfg.Buffers.get(ctx, n)
+		if err != nil {
 			return nil, err
 		}
 		return buf.payload()[:n], nil

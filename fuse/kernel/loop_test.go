@@ -26,7 +26,8 @@ func TestRequestsShareNodeBudget(t *testing.T) {
 					started.Add(1)
 				}
 			}()
-			if synctest.Wait(); int(started.Load()) != want {
+			synctest.Wait()
+			if int(started.Load()) != want {
 				t.Fatalf("started %d requests, want %d", started.Load(), want)
 			}
 			if i == 0 {

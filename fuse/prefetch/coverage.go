@@ -29,7 +29,8 @@ func (c *coverage) add(off, end int64) {
 	c.bytes += end - off
 	if i == j && len(c.spans) == maxCoverageSpans {
 		k := slices.Index(c.spans, slices.MinFunc(c.spans, func(a, b span) int { return cmp.Compare(a.n, b.n) }))
-		if c.spans = slices.Delete(c.spans, k, k+1); k < i {
+		c.spans = slices.Delete(c.spans, k, k+1)
+		if k < i {
 			i, j = i-1, j-1
 		}
 	}

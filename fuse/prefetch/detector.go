@@ -106,9 +106,11 @@ func (d *detector) read(off, n, limit int64) span {
 func (d *detector) request(s *stream, limit int64) span {
 	window, whole := d.window(s)
 	if d.selective && !d.kind.hasLayout() && s.reads > 1 && s.run >= streamBytes {
-		window, whole = d.selectiveWindow(s), false
+		window = d.selectiveWindow(s)
+		whole = false
 	}
-	if window = min(window, limit); window <= 0 || s.next >= d.size {
+	window = min(window, limit)
+	if window <= 0 || s.next >= d.size {
 		return span{}
 	}
 	end := s.next + window

@@ -83,7 +83,8 @@ func (d *detector) inspectHead(head []byte, limit int64) span {
 	}
 	d.sniffed = true
 	named := d.kind
-	if d.kind = sniff(head, d.size); d.kind == kindUnknown && !named.inOrder() || named == kindZips {
+	d.kind = sniff(head, d.size)
+	if d.kind == kindUnknown && !named.inOrder() || named == kindZips {
 		d.kind = named
 	}
 	if d.kind == kindSafetensors {
@@ -147,7 +148,8 @@ func isTar(head []byte) bool {
 	for _, c := range head[sumAt : sumAt+sumBytes] {
 		switch {
 		case c >= '0' && c <= '7':
-			want, digits = want<<3|int(c-'0'), digits+1
+			want = want<<3 | int(c-'0')
+			digits = digits + 1
 		case digits > 0:
 			return sum == want
 		}

@@ -95,7 +95,8 @@ func parseParquet(footer []byte) (extents []extent) {
 			chunk.off = min(v, cmp.Or(chunk.off, v))
 		}
 	}
-	if t.value(thriftStruct, make([]int64, 0, maxThriftDepth), 0); !t.ok {
+	t.value(thriftStruct, make([]int64, 0, maxThriftDepth), 0)
+	if !t.ok {
 		return nil
 	}
 	return extents
@@ -152,7 +153,8 @@ func (t *thrift) value(typ byte, path []int64, depth int) {
 				t.visit(path, 0)
 				return
 			}
-			if id += int64(delta); delta == 0 {
+			id += int64(delta)
+			if delta == 0 {
 				id = t.integer()
 			}
 			if field > thriftFalse { // a boolean field's type is its value
@@ -174,7 +176,8 @@ func (t *thrift) header() (int, byte) {
 
 func (t *thrift) integer() int64 {
 	v, n := binary.Varint(t.b)
-	t.b, t.ok = t.b[max(n, 0):], t.ok && n > 0
+	t.b = t.b[max(n, 0):]
+	t.ok = t.ok && n > 0
 	return v
 }
 

@@ -161,7 +161,9 @@ func (s *Sequence) Opened(name string, count int) (next []string) {
 	case group == s.group && stride == s.stride && s.times > 0:
 		s.times++
 	default:
-		s.group, s.stride, s.times = group, stride, 1
+		s.group = group
+		s.stride = stride
+		s.times = 1
 	}
 	s.last = name
 	return s.next(count)
@@ -231,7 +233,8 @@ func advance(name string, group int, by int64) (string, bool) {
 	begin, end := 0, 0
 	for i := 0; i <= group; i++ {
 		var ok bool
-		if begin, end, ok = digits(name, end); !ok {
+		begin, end, ok = digits(name, end)
+		if !ok {
 			return "", false
 		}
 	}

@@ -110,7 +110,8 @@ func (p *predictor) read(s span, limit int64) {
 		p.record(e, s)
 		if !e.entered && (e.read >= min(overshootBytes, e.n) || e.requested > 0 && e.read >= e.requested/2) {
 			e.entered = true
-			p.enteredSize, p.enteredRead = p.enteredSize+e.n, p.enteredRead+e.read
+			p.enteredSize = p.enteredSize + e.n
+			p.enteredRead = p.enteredRead + e.read
 			if e.large() {
 				p.current = e
 			}
@@ -144,7 +145,8 @@ func (p *predictor) requestHeads() bool {
 	for _, e := range parts {
 		off := max(end, e.off-faultBytes)
 		end = min(size, e.off+faultBytes)
-		heads, total = append(heads, span{off: off, n: end - off}), total+end-off
+		heads = append(heads, span{off: off, n: end - off})
+		total = total + end - off
 	}
 	if total > size/headsShare {
 		return false
@@ -163,7 +165,8 @@ func (p *predictor) record(e *part, s span) {
 		p.enteredRead += hi - lo
 	}
 	if lo == 0 && !e.probed {
-		e.probed, p.probes = true, append(p.probes, e)
+		e.probed = true
+		p.probes = append(p.probes, e)
 		if e.large() {
 			p.probed++
 		}
@@ -253,7 +256,8 @@ func (p *predictor) request(e *part) {
 	if n <= e.requested {
 		return
 	}
-	if e.requested = n; n == e.n {
+	e.requested = n
+	if n == e.n {
 		p.submit(e.span)
 		return
 	}

@@ -246,7 +246,9 @@ func (r *Reader) startLoad() {
 				p.read(s, r.group.window())
 			}
 		}
-		r.predictor, r.loading, r.backlog = p, false, nil
+		r.predictor = p
+		r.loading = false
+		r.backlog = nil
 	}()
 }
 

@@ -53,7 +53,8 @@ func (f *fakeFile) open(t *testing.T, mode Mode, name string) *fakeFile {
 	g.SetMode(mode)
 	f.fetched, f.needed, f.reader = map[int64]bool{}, map[int64]bool{}, g.Open(name, f.size, f)
 	t.Cleanup(func() {
-		if f.reader.Close(); !g.Layouts.Charge(128<<20) || g.streams.Load() != 0 {
+		f.reader.Close()
+		if !g.Layouts.Charge(128<<20) || g.streams.Load() != 0 {
 			t.Error("Close did not release the group's resources")
 		}
 	})
@@ -198,7 +199,8 @@ func TestParquetColumn(t *testing.T) {
 func TestParquetFromPyarrow(t *testing.T) {
 	data, err := os.ReadFile("testdata/pyarrow.parquet")
 	want, err2 := os.ReadFile("testdata/chunks.txt")
-	if err = errors.Join(err, err2); err != nil {
+	err = errors.Join(err, err2)
+	if err != nil {
 		t.Fatal(err)
 	}
 	var got []byte
@@ -225,10 +227,12 @@ func TestModesAfterFirstMiB(t *testing.T) {
 func TestSeekCancelsWholeFileReadahead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, tensors := model(2 * mib)
-		if f.open(t, Auto, "m.safetensors").read(0, 8*mib); f.canceled.n != 0 {
+		f.open(t, Auto, "m.safetensors").read(0, 8*mib)
+		if f.canceled.n != 0 {
 			t.Error("a sequential read canceled readahead")
 		}
-		if f.read(tensors[9].off, 1); f.canceled.n != f.size {
+		f.read(tensors[9].off, 1)
+		if f.canceled.n != f.size {
 			t.Errorf("a seek canceled %+v, want the whole file", f.canceled)
 		}
 	})

@@ -58,7 +58,8 @@ func TestTraces(t *testing.T) {
 				f := (&fakeFile{size: tr.Size, head: tr.Head, tail: tr.Tail}).open(t, Auto, tr.Name)
 				for _, r := range tr.Reads {
 					before := len(f.fetched)
-					if f.Prefetch(r[0], r[1]); len(f.fetched) > before {
+					f.Prefetch(r[0], r[1])
+					if len(f.fetched) > before {
 						f.misses++
 					}
 					f.reader.Read(r[0], r[1])
@@ -90,7 +91,8 @@ func TestCoverage(t *testing.T) {
 			for i := range n {
 				model[off+i] = true
 			}
-			if c.add(off, off+n); got != want || c.bytes != int64(len(model)) {
+			c.add(off, off+n)
+			if got != want || c.bytes != int64(len(model)) {
 				t.Fatalf("seed %d: reach %d and %d bytes, want %d and %d", seed, got, c.bytes, want, len(model))
 			}
 		}

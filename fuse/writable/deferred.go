@@ -114,7 +114,8 @@ func (f file) readStored(ctx context.Context, off int64, n int, alloc func(int) 
 			return nil, cmp.Or(err, openErr, objstore.ErrChanged)
 		}
 		data, err = reader.Read(ctx, off, n, func(int) ([]byte, error) { return buffer() })
-		if failed = append(failed, source); err == nil || ctx.Err() != nil {
+		failed = append(failed, source)
+		if err == nil || ctx.Err() != nil {
 			return data, err
 		}
 	}
@@ -136,8 +137,10 @@ func (f file) openReader(ctx context.Context, failed []objstore.Info) (Reader, o
 	}
 	f.readerMu.Lock()
 	defer f.readerMu.Unlock()
-	if f.source = sources[i]; f.readers[f.source] == nil {
-		if reader, err = f.fs.cfg.Open(info.Key, f.source); err != nil {
+	f.source = sources[i]
+	if f.readers[f.source] == nil {
+		reader, err = f.fs.cfg.Open(info.Key, f.source)
+		if err != nil {
 			return nil, source, err
 		}
 		if f.readers == nil {

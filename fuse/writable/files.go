@@ -123,7 +123,8 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 	if truncate := in.Flags&syscall.O_TRUNC != 0; truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		return f.withFile(in.NodeId, "open", func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
 	}
-	out.Fh, out.OpenFlags = f.cfg.State.NextHandle()<<1, gofuse.FOPEN_NOFLUSH
+	out.Fh = f.cfg.State.NextHandle() << 1
+	out.OpenFlags = gofuse.FOPEN_NOFLUSH
 	if !s.Written {
 		out.OpenFlags |= gofuse.FOPEN_KEEP_CACHE
 	}
@@ -178,7 +179,8 @@ func (f *FS) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([
 	case n.staged == nil:
 		_, err = file.readStored(ctx, off, size, alloc)
 	default:
-		if buf, err = alloc(size); err == nil {
+		buf, err = alloc(size)
+		if err == nil {
 			_, err = n.staged.ReadAt(buf, off)
 		}
 	}

@@ -329,7 +329,8 @@ func (t *table) forget(id, count uint64) {
 	if n == nil || id == gofuse.FUSE_ROOT_ID {
 		return
 	}
-	if t.set(n, func(s *state) { s.Lookups -= min(s.Lookups, count) }); n.state.Lookups == 0 {
+	t.set(n, func(s *state) { s.Lookups -= min(s.Lookups, count) })
+	if n.state.Lookups == 0 {
 		t.set(n, detach)
 		delete(t.byID, id)
 		delete(t.writing, n)

@@ -112,7 +112,8 @@ func New(cfg Config) (*FS, error) {
 	f.origin = origin{&f.cfg}
 	f.listings.memory = cfg.Memory
 	var err error
-	if f.nodes, err = loadTable(&f.cfg); err != nil {
+	f.nodes, err = loadTable(&f.cfg)
+	if err != nil {
 		return nil, err
 	}
 	f.ctx, f.cancel = context.WithCancel(context.Background())

@@ -168,22 +168,29 @@ func (a *Authorizer) validate(cfg config.Config, creds Credentials, b objstore.B
 		what, do = "endpoint and credential options do not apply to hf://", "set HF_ENDPOINT and HF_TOKEN on the node"
 	case b.IsS3() && S3Config(cfg).Partition() != a.partition(b):
 		// Otherwise a bucket of the same name in another partition would share b's cache entries.
-		what, do = fmt.Sprintf("region %q is outside the AWS partition of the endpoint", cfg.Region), "set a matching endpoint and region"
+		what = fmt.Sprintf("region %q is outside the AWS partition of the endpoint", cfg.Region)
+		do = "set a matching endpoint and region"
 	case !creds.Given():
 		return nil
 	case !b.IsS3():
-		what, do = "only S3 origins accept credentials with a request", "remove them"
+		what = "only S3 origins accept credentials with a request"
+		do = "remove them"
 	case cfg.Anonymous && !a.node.Anonymous, cfg.CredentialsFile != a.node.CredentialsFile, cfg.Profile != a.node.Profile:
-		what, do = "the request has credentials, but its options name others", "use only one"
+		what = "the request has credentials, but its options name others"
+		do = "use only one"
 	case a.isNodeEndpoint(b) && (cfg.CAFile != a.node.CAFile || cfg.Proxy != a.node.Proxy):
 		// Otherwise a tenant could impersonate the endpoint and poison the shared cache.
-		what, do = "a tenant cannot set the CA file or proxy of the node's endpoint", "remove the option"
+		what = "a tenant cannot set the CA file or proxy of the node's endpoint"
+		do = "remove the option"
 	case hasToken && creds.AccessKey+creds.SecretKey+creds.SessionToken != "":
-		what, do = "the request has both keys and a web identity token", "use only one"
+		what = "the request has both keys and a web identity token"
+		do = "use only one"
 	case !hasToken && (creds.RoleARN != "" || creds.STSEndpoint != ""):
-		what, do = "the request has a role but no web identity token", "add the token"
+		what = "the request has a role but no web identity token"
+		do = "add the token"
 	case !hasToken && (creds.AccessKey == "" || creds.SecretKey == ""):
-		what, do = "an access key needs a secret key, and vice versa", "set both"
+		what = "an access key needs a secret key, and vice versa"
+		do = "set both"
 	default:
 		return nil
 	}

@@ -112,10 +112,12 @@ func TestRequestProfile(t *testing.T) {
 		t.Errorf("endpoint = %q, want that of the profile", got)
 	}
 	bob := f.principal(t, nil, keys("bob")).Identity()
-	if write("bob"); p.Identity() != bob {
+	write("bob")
+	if p.Identity() != bob {
 		t.Error("the identity did not follow the rotated file")
 	}
-	if write(""); p.Identity() != bob {
+	write("")
+	if p.Identity() != bob {
 		t.Error("an incomplete file changed the identity")
 	}
 }

@@ -133,7 +133,8 @@ func Confine(cfg config.Config, u config.URI, limit string) (config.Config, erro
 
 // relative returns name relative to root, and whether name is root or lies below it.
 func relative(root, name string) (string, bool) {
-	if root = path.Clean(root); name == root {
+	root = path.Clean(root)
+	if name == root {
 		return "", true
 	}
 	return strings.CutPrefix(name, strings.TrimSuffix(root, "/")+"/")

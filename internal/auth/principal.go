@@ -38,7 +38,9 @@ func (p *Principal) use(id chunk.Identity, cfg s3.Config) error {
 		return err
 	}
 	p.release()
-	p.id, p.cfg, p.release = id, cfg, release
+	p.id = id
+	p.cfg = cfg
+	p.release = release
 	return nil
 }
 

@@ -108,7 +108,8 @@ func suggest(key string) string {
 	best, bestDistance := "", 3
 	for _, f := range fields() {
 		if d := distance(plain(key), plain(f.key())); d < bestDistance {
-			best, bestDistance = f.key(), d
+			best = f.key()
+			bestDistance = d
 		}
 	}
 	if best == "" {

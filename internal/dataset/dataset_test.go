@@ -130,7 +130,8 @@ func TestTenantCannotLiftAdministratorPolicy(t *testing.T) {
 			verify()
 			release()
 			verify() // an expired claim stays in the table
-			if policy.Registry.Exempt(t.Context(), object("quota/x")); !admits() {
+			policy.Registry.Exempt(t.Context(), object("quota/x"))
+			if !admits() {
 				t.Error("the quota applies to an exempt object")
 			}
 		})
@@ -329,7 +330,8 @@ func TestHoldersSpanRacksAndAreStable(t *testing.T) {
 			after := dataset.Holders(table, key, 3, func(m *ring.Member) bool { return m.ID != lost })
 			used := make(map[string]bool)
 			for _, id := range holders {
-				if used[table.Member(id).Rack] = true; id != lost && !slices.Contains(after, id) {
+				used[table.Member(id).Rack] = true
+				if id != lost && !slices.Contains(after, id) {
 					t.Fatalf("losing %s changed the holders from %v to %v", lost, holders, after)
 				}
 			}

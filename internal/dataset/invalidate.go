@@ -91,7 +91,8 @@ func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, pr
 	for _, m := range members {
 		total += int(counts[m.ID])
 		if failures[m.ID] != nil {
-			missed, deferred = append(missed, m.ID), append(deferred, m.Name)
+			missed = append(missed, m.ID)
+			deferred = append(deferred, m.Name)
 		}
 	}
 	if len(missed) == 0 {

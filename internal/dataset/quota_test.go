@@ -94,7 +94,8 @@ func TestQuotaDoesNotEvictUnlimitedData(t *testing.T) {
 				dataset.Claim{Tenant: tenant, Dataset: prefix("a/"), Policy: evict.LRU},
 				dataset.Claim{Tenant: "y", Dataset: prefix(""), Policy: evict.LRU, QuotaBytes: 2 * objectBytes})
 			cache.read("a/", 10)
-			if cache.read("b/", 10); cache.count("a/") != 10 || cache.count("b/") != 2 {
+			cache.read("b/", 10)
+			if cache.count("a/") != 10 || cache.count("b/") != 2 {
 				t.Errorf("tenant %q: %d and %d objects are cached, want 10 and 2", tenant, cache.count("a/"), cache.count("b/"))
 			}
 		})

@@ -71,7 +71,8 @@ func (r *Registry) checkLimits(res Reservation) error {
 		if other.Name == res.Name {
 			continue
 		}
-		if slots += other.slots(); other.Tenant == res.Tenant {
+		slots += other.slots()
+		if other.Tenant == res.Tenant {
 			free, tenantSlots = max(0, free-other.Bytes), tenantSlots+other.slots()
 		}
 	}

@@ -39,7 +39,8 @@ func (r *Registry) buildRules(now time.Time) *rules {
 			next.snapshots = append(next.snapshots, p.Dataset)
 		}
 		if last := len(uses) - 1; i > 0 && next.pins[i-1].Dataset == p.Dataset { // one reservation per dataset
-			p.Bytes, uses = max(p.Bytes, uses[last].PinBytes), uses[:last]
+			p.Bytes = max(p.Bytes, uses[last].PinBytes)
+			uses = uses[:last]
 		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}

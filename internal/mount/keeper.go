@@ -73,7 +73,8 @@ func Acquire(ctx context.Context, cfg config.Config, mode TakeOver, version stri
 		return nil, err
 	}
 	k.inheritedFrom = k.connection()
-	if k.crashed, err = rotateCrashLog(cfg.ControlSocket+".crash", log); err != nil {
+	k.crashed, err = rotateCrashLog(cfg.ControlSocket+".crash", log)
+	if err != nil {
 		log.Warn("crash detection disabled", "error", err)
 	}
 	return k, nil

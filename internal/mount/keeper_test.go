@@ -184,7 +184,8 @@ func TestAcquireRejectsIncompatibleMounts(t *testing.T) {
 		must(t, err)
 		id, err := current.Deposit(handover.Session{Dir: "/data", Device: "0:1", Dev: dev, Area: state.File()})
 		must(t, err)
-		if _, err = Acquire(t.Context(), cfg, TakeOverCheck, "test", discard); tt.want == "" {
+		_, err = Acquire(t.Context(), cfg, TakeOverCheck, "test", discard)
+		if tt.want == "" {
 			must(t, err)
 		} else {
 			wantError(t, err, tt.want)

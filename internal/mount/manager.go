@@ -192,7 +192,8 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := fuse.CheckMountPoint(m.Dir); err != nil {
 		return err
 	}
-	if m.Principal, err = mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
+	m.Principal, err = mgr.cfg.Auth.Authenticate(ctx, m.Options, req.Credentials, m.Bucket)
+	if err != nil {
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
@@ -217,7 +218,8 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := mgr.cfg.Backend.Prepare(ctx, m); err != nil {
 		return err
 	}
-	if m.stateDir, err = mgr.cfg.Disks.TempDir(); err != nil {
+	m.stateDir, err = mgr.cfg.Disks.TempDir()
+	if err != nil {
 		return err
 	}
 	if err := mgr.saveRecord(m, req); err != nil {
@@ -228,7 +230,8 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if mgr.cfg.Disks.OnDisk(m.stateDir) {
 		c.GuardIO = mgr.cfg.Disks.WithTimeout
 	}
-	if m.Session, err = fuse.New(c); err != nil {
+	m.Session, err = fuse.New(c)
+	if err != nil {
 		return err
 	}
 	if err := mgr.cfg.Backend.Check(ctx, m); err != nil {
@@ -241,7 +244,8 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 func (mgr *Manager) sessionConfig(m *Mount) fuse.Config {
 	c := m.baseConfig(mgr.log)
 	if m.state != nil {
-		c.State, c.Mounter = m.state, keeperMounter{mgr.cfg.Keeper, m}
+		c.State = m.state
+		c.Mounter = keeperMounter{mgr.cfg.Keeper, m}
 	}
 	c.OnSequentialRead = func(key string) {
 		if observe := m.OnSequentialRead.Load(); observe != nil {

@@ -78,7 +78,9 @@ func Validate(node config.Config, uri string, options map[string]string, tenant 
 // newMount validates req and resolves its options. It acquires no resources.
 func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	// Write access is never a default, even if the node's configuration has it.
-	node.Writable, node.FileMode, node.DirMode = false, node.FileMode&^0o222, node.DirMode&^0o222
+	node.Writable = false
+	node.FileMode = node.FileMode &^ 0o222
+	node.DirMode = node.DirMode &^ 0o222
 	node.Durability = config.DurabilityBucket
 	opts, err := auth.Options(node, req.Options)
 	if err != nil {
@@ -91,12 +93,14 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 		}
 	}
 	if opts.Writable {
-		if opts, err = withWritableDefaults(opts, req.Options); err != nil {
+		opts, err = withWritableDefaults(opts, req.Options)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if opts.Snapshot != "" {
-		if opts, err = withSnapshotDefaults(opts, req.Options); err != nil {
+		opts, err = withSnapshotDefaults(opts, req.Options)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -113,13 +117,15 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	if !filepath.IsAbs(req.Dir) || filepath.Clean(req.Dir) != req.Dir {
 		return nil, &config.Error{What: fmt.Sprintf("mountpoint %q is not a clean absolute path", req.Dir)}
 	}
-	if opts, err = auth.Confine(opts, uri, req.Tenant.Dir); err != nil {
+	opts, err = auth.Confine(opts, uri, req.Tenant.Dir)
+	if err != nil {
 		return nil, err
 	}
 	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name,
 		volume: req.Tenant.Volume, done: make(chan struct{})}
 	m.sealer.request = req
-	if m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri); err != nil {
+	m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri)
+	if err != nil {
 		return nil, err
 	}
 	if m.rawPrefix != "" {
@@ -139,7 +145,8 @@ func withSnapshotDefaults(opts config.Config, requested map[string]string) (conf
 			}
 		}
 	}
-	opts.Consistency, opts.BackgroundFill = config.Consistency{Mode: config.ConsistencyImmutable}, "off"
+	opts.Consistency = config.Consistency{Mode: config.ConsistencyImmutable}
+	opts.BackgroundFill = "off"
 	return opts, nil
 }
 
@@ -147,7 +154,9 @@ func withSnapshotDefaults(opts config.Config, requested map[string]string) (conf
 // that asks for them.
 func withWritableDefaults(opts config.Config, requested map[string]string) (config.Config, error) {
 	opts.Consistency = config.Consistency{Mode: config.ConsistencyOpen}
-	opts.Snapshot, opts.TarView, opts.BackgroundFill = "", false, "off"
+	opts.Snapshot = ""
+	opts.TarView = false
+	opts.BackgroundFill = "off"
 	implied := opts.MountAttributes()
 	for _, key := range []string{"consistency", "snapshot", "tarView", "backgroundFill"} {
 		if given, ok := requested[key]; ok && given != implied[key] {

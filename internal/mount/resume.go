@@ -187,14 +187,16 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 			err = errors.Join(err, mgr.cleanUp(m))
 		}
 	}()
-	if m.Principal, err = mgr.cfg.Auth.Restore(ctx, m.Options, creds, m.Bucket); err != nil {
+	m.Principal, err = mgr.cfg.Auth.Restore(ctx, m.Options, creds, m.Bucket)
+	if err != nil {
 		return err
 	}
 	m.Bucket = m.Principal.Bucket()
 	c := mgr.sessionConfig(m)
 	c.Resume, c.LogFile, c.Crashed = true, dup(s.Listings), mgr.cfg.Keeper.crashed
 	c.GuardIO = mgr.cfg.Disks.WithTimeout
-	if m.Session, err = fuse.New(c); err != nil {
+	m.Session, err = fuse.New(c)
+	if err != nil {
 		return err
 	}
 	if err := m.Session.Adopt(dup(s.Dev), m.Dir, s.Device); err != nil {

@@ -163,7 +163,8 @@ func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.Principal, err = u.Auth.Restore(ctx, m.Options, req.Credentials, m.Bucket); err != nil {
+	m.Principal, err = u.Auth.Restore(ctx, m.Options, req.Credentials, m.Bucket)
+	if err != nil {
 		return nil, err
 	}
 	m.Bucket = m.Principal.Bucket()

@@ -18,7 +18,8 @@ func TestSealedCredentials(t *testing.T) {
 	var m Mount
 	var keys [][]byte
 	m.sealer.request.URI, m.sealer.keys = "s3://bucket/run", func() [][]byte { return keys }
-	if m.sealer.setCredentials(auth.Credentials{SecretKey: "first"}); m.Sealed() != nil {
+	m.sealer.setCredentials(auth.Credentials{SecretKey: "first"})
+	if m.Sealed() != nil {
 		t.Error("sealed credentials without a key")
 	}
 	keys = [][]byte{[]byte("old")}

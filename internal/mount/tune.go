@@ -55,7 +55,8 @@ func (mgr *Manager) tune(ctx context.Context, m *Mount) {
 func (mgr *Manager) endClaim(m *Mount) {
 	m.claimMu.Lock()
 	defer m.claimMu.Unlock()
-	if m.ended = true; m.unclaim != nil && !mgr.stopping.Load() {
+	m.ended = true
+	if m.unclaim != nil && !mgr.stopping.Load() {
 		m.unclaim()
 	}
 }

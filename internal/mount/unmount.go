@@ -83,7 +83,8 @@ func (m *Mount) stopWhenIdle(timeout time.Duration) {
 			return
 		case <-tick.C:
 		}
-		if idle++; m.Session.Stats().OpenFiles.Load() > 0 {
+		idle++
+		if m.Session.Stats().OpenFiles.Load() > 0 {
 			idle = 0
 		}
 		if idle == samples {

@@ -39,7 +39,8 @@ func (n *Node) openAdmin() (err error) {
 	n.console = console.NewCollector(console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
 	password := ""
 	if n.cfg.ConsolePasswordFile != "" {
-		if password, err = console.ReadPassword(n.cfg.ConsolePasswordFile); err != nil {
+		password, err = console.ReadPassword(n.cfg.ConsolePasswordFile)
+		if err != nil {
 			return &config.Error{What: err.Error(), Where: "--console-password-file"}
 		}
 	}

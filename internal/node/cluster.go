@@ -43,18 +43,21 @@ func openNetwork(n *Node) (_ *network, err error) {
 		}
 	}()
 	if cfg.SecretFile != "" {
-		if c.keys, err = secret.Open(cfg.SecretFile, cfg.PeerTLSDir); err != nil {
+		c.keys, err = secret.Open(cfg.SecretFile, cfg.PeerTLSDir)
+		if err != nil {
 			return nil, &config.Error{What: err.Error(), Where: "--secret-file or --peer-tls-dir"}
 		}
 	} else if !cfg.Insecure {
-		if c.keys, err = secret.OpenLocal(n.log); err != nil {
+		c.keys, err = secret.OpenLocal(n.log)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if c.keys != nil {
 		c.security = transfer.Security{TLS: c.keys.TLS(), PlaintextBlocks: cfg.PeerPlaintextData}
 	}
-	if c.listen, err = listen("peer port", cfg.PeerBind, "choose another --peer-bind"); err != nil {
+	c.listen, err = listen("peer port", cfg.PeerBind, "choose another --peer-bind")
+	if err != nil {
 		return nil, err
 	}
 	mc, err := memberConfig(n, c.keys)
@@ -62,7 +65,8 @@ func openNetwork(n *Node) (_ *network, err error) {
 		return nil, err
 	}
 	mc.PeerPort = c.listen.Addr().(*net.TCPAddr).Port
-	if c.View, err = cluster.New(mc); err != nil {
+	c.View, err = cluster.New(mc)
+	if err != nil {
 		if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist does not wrap errors
 			return nil, fmt.Errorf("gossip: cannot listen on %s: %w: choose another --bind", cfg.Bind, syscall.EADDRINUSE)
 		}

@@ -97,7 +97,8 @@ func TestForgedJournalDoesNotReadCache(t *testing.T) {
 	m, _ := n.mounts.Lookup(dir)
 	listing, _, listErr := m.Principal.Metadata(n.metadata).List(t.Context(), objstore.Query{Bucket: m.Bucket}, objstore.ListRequest{Prefix: "s"})
 	writer, err := n.origins.Writer(m.Bucket, m.Principal.Identity())
-	if err = errors.Join(listErr, err); err != nil {
+	err = errors.Join(listErr, err)
+	if err != nil {
 		t.Fatal(err)
 	}
 	secret := listing.Objects[0]

@@ -35,7 +35,8 @@ func (n *Node) allocateMemory() (err error) {
 	limit := int64(n.cfg.Memory)
 	available, source := machineMemory(), "this machine has"
 	group, inCgroup := mem.Limit()
-	if inCgroup = inCgroup && group < available; inCgroup {
+	inCgroup = inCgroup && group < available
+	if inCgroup {
 		available, source = group, "the cgroup allows"
 	}
 	switch {
@@ -49,7 +50,8 @@ func (n *Node) allocateMemory() (err error) {
 	replies := min(kernel.MaxBufferBytes, limit/replyShare)
 	plan := mem.Plan(limit, replies+runtimeBytes)
 	n.heapLimit = plan.GoMemLimit
-	if n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes); err != nil {
+	n.arena, err = mem.New(int(n.geometry.BlockBytes), plan.ArenaBytes)
+	if err != nil {
 		return fmt.Errorf("memory of %d bytes: %w: raise --memory", limit, err)
 	}
 	n.metadataBytes = min(meta.DefaultMemoryBytes, n.heapLimit/metadataShare)

@@ -9,7 +9,8 @@ import (
 // Refresh implements [control.Node].
 func (n *Node) Refresh(ctx context.Context, uri, endpoint string) (result control.RefreshResult, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
-		if result, err = n.objects.Refresh(ctx, n.invalidator, uri, endpoint); err != nil {
+		result, err = n.objects.Refresh(ctx, n.invalidator, uri, endpoint)
+		if err != nil {
 			return n.withNames(oneLine(err))
 		}
 		return nil

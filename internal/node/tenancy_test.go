@@ -203,7 +203,8 @@ func (w *tenants) checkFetchedOnce(t *testing.T, user string, files map[string][
 				t.Errorf("%+v: %v", a, err)
 			}
 			sum += last - first + 1
-			if seen[a.Name+a.Range]++; seen[a.Name+a.Range] > 1 {
+			seen[a.Name+a.Range]++
+			if seen[a.Name+a.Range] > 1 {
 				t.Errorf("duplicate request: %+v", a)
 			}
 		}

@@ -61,7 +61,8 @@ func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest,
 		return err
 	}
 	defer pool.Close()
-	if bucket, err = auth.New(cfg, pool, nil).Resolve(ctx, cfg, bucket); err != nil {
+	bucket, err = auth.New(cfg, pool, nil).Resolve(ctx, cfg, bucket)
+	if err != nil {
 		return err
 	}
 	store, err := pool.Open(ctx, bucket, chunk.Access{Identity: chunk.NodeIdentity})
@@ -126,7 +127,8 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 				return err
 			}
 		}
-		if req.Token = page.Next; req.Token == "" {
+		req.Token = page.Next
+		if req.Token == "" {
 			break
 		}
 	}

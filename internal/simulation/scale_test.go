@@ -167,10 +167,13 @@ func (m *flowModel) setRates(n *flowNode) (originStreams int) {
 			available := float32(m.progress[f.row+int(f.source)]-1) - f.received
 			f.rate = min(available, uplink.share, n.downlink.share)
 			uplink.load += f.rate
-		} else if originStreams++; f.wait > 0 {
-			f.wait--
 		} else {
-			f.rate = min(chunkBlocks-f.received, m.streamRate, n.downlink.share)
+			originStreams++
+			if f.wait > 0 {
+				f.wait--
+			} else {
+				f.rate = min(chunkBlocks-f.received, m.streamRate, n.downlink.share)
+			}
 		}
 		n.downlink.load += f.rate
 	}
@@ -196,7 +199,8 @@ func (m *flowModel) advance(node int) {
 		if f.charged {
 			n.inFlight -= after - before
 		}
-		if m.progress[f.row+node] = uint8(1 + after); after == chunkBlocks {
+		m.progress[f.row+node] = uint8(1 + after)
+		if after == chunkBlocks {
 			n.window.Close()
 			m.remaining--
 			*f, n.flows = n.flows[len(n.flows)-1], n.flows[:len(n.flows)-1]

@@ -79,10 +79,12 @@ type Draft struct {
 // Record lists sources once. The caller must close the draft.
 func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOptions) (_ *Draft, err error) {
 	d := &Draft{client: c}
-	if d.scanner, err = c.newScanner(ctx, sources, opts); err != nil {
+	d.scanner, err = c.newScanner(ctx, sources, opts)
+	if err != nil {
 		return nil, err
 	}
-	if d.file, err = opts.Scratch.Create(ctx); err != nil {
+	d.file, err = opts.Scratch.Create(ctx)
+	if err != nil {
 		return nil, err
 	}
 	if err := d.write(ctx); err != nil {
@@ -168,7 +170,8 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI, opts Reco
 		}
 		s.header.Prefixes = append(s.header.Prefixes, asDir(prefix))
 	}
-	if s.store, err = c.store(ctx, sources[0]); err != nil {
+	s.store, err = c.store(ctx, sources[0])
+	if err != nil {
 		return nil, err
 	}
 	s.list = func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
@@ -203,7 +206,8 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				if id := chunk.ParseVersion(e.ETag).ID; id == "" || id == "null" {
 					s.unversioned++
 				}
-				if empty = false; !yield(e, err) {
+				empty = false
+				if !yield(e, err) {
 					return
 				}
 			}

@@ -174,7 +174,8 @@ func (v *View) resolve(ctx context.Context) error {
 		return err
 	}
 	res := &resolution{ref: ref}
-	if res.object, err = v.stat(ctx, ref.URI); err != nil {
+	res.object, err = v.stat(ctx, ref.URI)
+	if err != nil {
 		return err
 	}
 	r, err := v.open(ctx, res)
@@ -195,7 +196,8 @@ func (v *View) stat(ctx context.Context, u config.URI) (chunk.Object, error) {
 	b := objstore.Bucket{Origin: v.principal.Bucket().Origin, Name: u.Bucket}
 	if v.principal.Bucket().Name == "" { // a directory origin, which the node's identity reads
 		var err error
-		if b, _, err = auth.Locate(v.options, u); err != nil {
+		b, _, err = auth.Locate(v.options, u)
+		if err != nil {
 			return chunk.Object{}, err
 		}
 	}

@@ -34,17 +34,20 @@ func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, 
 		if err != nil {
 			return nil, err
 		}
-		if view.principal, err = authorizer.Authenticate(ctx, node, auth.Credentials{}, bucket); err != nil {
+		view.principal, err = authorizer.Authenticate(ctx, node, auth.Credentials{}, bucket)
+		if err != nil {
 			return nil, err
 		}
 		snap.Close = view.principal.Close
 	}
-	if snap.Reader, err = view.reader(ctx); err != nil {
+	snap.Reader, err = view.reader(ctx)
+	if err != nil {
 		snap.Close()
 		return nil, err
 	}
 	resolved := view.resolved.Load()
-	if snap.Ref = resolved.ref.String(); ref.URI.Dir == "" {
+	snap.Ref = resolved.ref.String()
+	if ref.URI.Dir == "" {
 		snap.Object = resolved.object
 	}
 	return snap, nil

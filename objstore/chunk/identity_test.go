@@ -34,7 +34,8 @@ func TestPresignedURLIsRedacted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if text += string(doc); strings.Contains(text, "hush") || strings.Contains(text, fmt.Sprintf("%x", "hush")) {
+	text += string(doc)
+	if strings.Contains(text, "hush") || strings.Contains(text, fmt.Sprintf("%x", "hush")) {
 		t.Errorf("output contains the URL: %s", text)
 	}
 	if g.Secret() == "" || NewPresignedURL("") != (PresignedURL{}) {

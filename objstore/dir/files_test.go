@@ -35,7 +35,8 @@ func names(t *testing.T, s *dir.Store, req objstore.ListRequest) []string {
 			all = append(all, o.Key)
 		}
 		all = append(all, page.Prefixes...)
-		if req.Token = page.Next; req.Token == "" {
+		req.Token = page.Next
+		if req.Token == "" {
 			return all
 		}
 	}

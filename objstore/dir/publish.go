@@ -60,10 +60,12 @@ func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data
 		if !stat.Mode().IsRegular() || stat.Size() > limit {
 			return fmt.Errorf("%w: not a file of at most %d bytes", objstore.ErrInvalid, limit)
 		}
-		if data, err = objstore.ReadAll(ctx, w.Budget, io.LimitReader(f, stat.Size()), stat.Size(), limit); err != nil {
+		data, err = objstore.ReadAll(ctx, w.Budget, io.LimitReader(f, stat.Size()), stat.Size(), limit)
+		if err != nil {
 			return err
 		}
-		if current = contentVersion(data); current == known {
+		current = contentVersion(data)
+		if current == known {
 			data = nil
 			return nil
 		}

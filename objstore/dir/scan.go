@@ -47,7 +47,8 @@ type window struct {
 func (s *scanner) names(ctx context.Context, root *os.Root, dir, prefix, from string, fresh bool) (names []string, more bool, err error) {
 	w := s.find(dir, prefix, from)
 	if w == nil || fresh {
-		if w, err = s.scan(ctx, root, dir, prefix, from); err != nil {
+		w, err = s.scan(ctx, root, dir, prefix, from)
+		if err != nil {
 			return nil, false, err
 		}
 		s.keep(w)

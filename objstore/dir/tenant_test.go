@@ -93,7 +93,8 @@ func TestTenantWritesMatchKernel(t *testing.T) {
 			err = errors.Join(err, os.Chown(root+"/"+name, uid, ids.Draw(t, "gid")), unix.Chmod(root+"/"+name, mode))
 		}
 		old, headErr := store.Head(ctx, key)
-		if err = errors.Join(err, headErr); err != nil {
+		err = errors.Join(err, headErr)
+		if err != nil {
 			t.Fatal(err)
 		}
 		allowed := kernelAllows(root, key)
@@ -111,7 +112,8 @@ func TestTenantIsNeverRoot(t *testing.T) {
 	err := errors.Join(os.WriteFile(root+"/private", nil, 0o644), w.MakeDir(t.Context(), "d/"))
 	created, putErr := w.Put(t.Context(), "d/f", section("first"), "")
 	_, replaceErr := w.Put(t.Context(), "d/f", section("second"), created.ETag)
-	if err = errors.Join(err, putErr, replaceErr); err != nil {
+	err = errors.Join(err, putErr, replaceErr)
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"d", "d/f"} {

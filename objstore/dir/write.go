@@ -119,14 +119,17 @@ func (w *Writer) checkVersion(key, want string) error {
 func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 	if previous == "" {
 		// Network file systems lack RENAME_NOREPLACE.
-		if err = unix.Linkat(src.dir, src.name, dst.dir, dst.name, 0); err == nil {
-			if err = unix.Fsync(dst.dir); err == nil {
+		err = unix.Linkat(src.dir, src.name, dst.dir, dst.name, 0)
+		if err == nil {
+			err = unix.Fsync(dst.dir)
+			if err == nil {
 				err = unix.Unlinkat(src.dir, src.name, 0)
 			}
 		}
 	} else {
 		dst.lock()
-		if err = w.checkVersion(key, previous); err == nil {
+		err = w.checkVersion(key, previous)
+		if err == nil {
 			err = unix.Renameat(src.dir, src.name, dst.dir, dst.name)
 		}
 	}
@@ -199,7 +202,8 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 		if _, err := f.Write(p); err != nil {
 			return err
 		}
-		if w.stats.Bytes.Add(int64(len(p))); progress != nil {
+		w.stats.Bytes.Add(int64(len(p)))
+		if progress != nil {
 			progress(int64(len(p)))
 		}
 	}
@@ -229,7 +233,8 @@ func (w *Writer) Move(_ context.Context, from objstore.Info, to, previous string
 // Delete implements [objstore.Writer].
 func (w *Writer) Delete(_ context.Context, key, version string) error {
 	return ignoreMissing(w.at(key, func(l location) error {
-		if l.lock(); version != "" {
+		l.lock()
+		if version != "" {
 			if err := w.checkVersion(key, version); err != nil {
 				return err
 			}
@@ -293,7 +298,8 @@ func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time)
 // walk visits the regular files under dir.
 func (w *Writer) walk(ctx context.Context, dir string, visit func(key string, stat fs.FileInfo) error) error {
 	return fs.WalkDir(w.store.root.FS(), path.Clean(dir), func(key string, e fs.DirEntry, err error) error {
-		if err = cmp.Or(ctx.Err(), err); err != nil || !e.Type().IsRegular() {
+		err = cmp.Or(ctx.Err(), err)
+		if err != nil || !e.Type().IsRegular() {
 			return ignoreMissing(err)
 		}
 		stat, err := e.Info()

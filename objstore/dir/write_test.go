@@ -24,7 +24,8 @@ func TestFailedPutChangesNothing(t *testing.T) {
 	old, oldErr := w.Put(ctx, "f", content("past"), "")
 	current, err := w.Put(ctx, "f", content("good"), old.ETag)
 	err = errors.Join(oldErr, err, os.Symlink(".", root+"/link"), os.WriteFile(root+"/"+objstore.TempPrefix+"abandoned", nil, 0o600))
-	if err = errors.Join(err, w.AbortUploads(ctx, "", time.Now().Add(time.Hour))); err != nil {
+	err = errors.Join(err, w.AbortUploads(ctx, "", time.Now().Add(time.Hour)))
+	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {
@@ -64,7 +65,8 @@ func section(text string) *io.SectionReader {
 func TestPutKeepsPermissions(t *testing.T) {
 	w, root := newWriter(t)
 	old, err := w.Put(t.Context(), "f", section("old"), "")
-	if err = errors.Join(err, os.Chmod(root+"/f", 0o700|os.ModeSetuid)); err != nil {
+	err = errors.Join(err, os.Chmod(root+"/f", 0o700|os.ModeSetuid))
+	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := w.Put(t.Context(), "f", section("new"), old.ETag); err != nil {

@@ -48,7 +48,8 @@ func (e *Estimator) Delay(n int) (d time.Duration, ok bool) {
 		samples := e.samples
 		sorted := samples[:min(e.observed, sampleCount)]
 		slices.Sort(sorted)
-		e.median, e.computed = sorted[len(sorted)/2], e.observed
+		e.median = sorted[len(sorted)/2]
+		e.computed = e.observed
 	}
 	return max(MinDelay, Factor*time.Duration(n)*e.median), e.computed > 0
 }

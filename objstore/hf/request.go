@@ -56,7 +56,8 @@ func (c *Client) follow(ctx context.Context, u *url.URL, byteRange string, exter
 		if byteRange != "" {
 			req.Header.Set("Range", byteRange)
 		}
-		if res.Response, err = httpio.RoundTrip(c.transport, req.WithContext(ctx)); err != nil {
+		res.Response, err = httpio.RoundTrip(c.transport, req.WithContext(ctx))
+		if err != nil {
 			return response{}, httpio.ClassifyError(httpio.Transient(ctx, err))
 		}
 		if !res.external {
@@ -146,7 +147,8 @@ func (c *Client) statusError(res response) error {
 	detail := strings.TrimSpace(fmt.Sprintf("status %d %s", status, httpio.Clip(res.Header.Get("X-Error-Message"))))
 	denied, remedy := objstore.ErrPermission, "check that the node's HF_TOKEN is valid and has access"
 	if c.token == "" {
-		denied, remedy = objstore.ErrCredentials, "set HF_TOKEN in the node's environment"
+		denied = objstore.ErrCredentials
+		remedy = "set HF_TOKEN in the node's environment"
 	}
 	switch {
 	case status == http.StatusTooManyRequests, status == http.StatusServiceUnavailable:

@@ -132,7 +132,8 @@ func (s *Store) find(ctx context.Context, key string) (info objstore.Info, found
 		if i := slices.IndexFunc(page.entries, func(e objstore.Info) bool { return e.Key == key }); i >= 0 {
 			return page.entries[i], true, nil
 		}
-		if cursor = page.cursor; cursor == "" {
+		cursor = page.cursor
+		if cursor == "" {
 			return info, false, nil
 		}
 	}
@@ -170,7 +171,8 @@ func (s *Store) List(ctx context.Context, req objstore.ListRequest) (out objstor
 		for _, e := range page.entries {
 			rest, ok := strings.CutPrefix(e.Key, req.Prefix)
 			child, _, isPrefix := strings.Cut(rest, "/")
-			if isPrefix = isPrefix && req.Delimiter != ""; isPrefix {
+			isPrefix = isPrefix && req.Delimiter != ""
+			if isPrefix {
 				e.Key = req.Prefix + child + "/"
 			}
 			switch {
@@ -186,7 +188,8 @@ func (s *Store) List(ctx context.Context, req objstore.ListRequest) (out objstor
 			}
 			last = e.Key
 		}
-		if cursor, last = page.cursor, ""; cursor == "" {
+		cursor, last = page.cursor, ""
+		if cursor == "" {
 			return out, nil
 		}
 	}

@@ -89,7 +89,8 @@ func parseBlock(b []byte, after, last string) ([]objstore.Info, bool) {
 		if e.Key <= after || len(entries) == maxBlockEntries { // keys are empty after a decoding error
 			return nil, false
 		}
-		entries, after = append(entries, e), e.Key
+		entries = append(entries, e)
+		after = e.Key
 	}
 	return entries, after == last && d.Whole()
 }

@@ -108,7 +108,8 @@ func TestQueriesMatchModel(t *testing.T) {
 			}
 			got, req.Token = append(got, page.Prefixes...), page.Next
 		}
-		if slices.Sort(got); !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
+		slices.Sort(got)
+		if !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
 			t.Fatalf("listed %q, want %v", got, want)
 		}
 	})

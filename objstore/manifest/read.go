@@ -148,7 +148,8 @@ func (r *Reader) parseIndex(index []byte, dataBytes int64) bool {
 			return false
 		}
 		r.blocks = append(r.blocks, ref)
-		previous, offset = ref.lastKey, offset+int64(ref.length)
+		previous = ref.lastKey
+		offset = offset + int64(ref.length)
 	}
 	return offset == dataBytes && d.Whole()
 }

@@ -23,7 +23,8 @@ func sortInRuns(ctx context.Context, entries Entries, scratch Scratch, runLength
 		defer spill.close()
 		var run []objstore.Info
 		for e, err := range entries {
-			if run = append(run, e); err == nil && len(run) == runLength {
+			run = append(run, e)
+			if err == nil && len(run) == runLength {
 				err = spill.add(ctx, sorted(run))
 				run = run[:0]
 			}

@@ -60,10 +60,12 @@ func (w *writer) add(e objstore.Info) error {
 		e.Size < 0 || e.Size > chunk.MaxObjectBytes {
 		return fmt.Errorf("manifest: key, version or size of %.200q is out of range", e.Key)
 	}
-	w.block, w.lastKey = appendEntry(w.block, e), e.Key
+	w.block = appendEntry(w.block, e)
+	w.lastKey = e.Key
 	w.header.Objects++
 	w.header.Bytes += e.Size
-	if w.count++; len(w.block) < blockBytes && w.count < maxBlockEntries {
+	w.count++
+	if len(w.block) < blockBytes && w.count < maxBlockEntries {
 		return nil
 	}
 	return w.flushBlock()

@@ -67,7 +67,8 @@ func (f *Fault) begin(ctx context.Context, op objstore.Op, key string) (Failure,
 	var fail Failure
 	switch {
 	case len(f.queue[op]) > 0:
-		fail, f.queue[op] = f.queue[op][0], f.queue[op][1:]
+		fail = f.queue[op][0]
+		f.queue[op] = f.queue[op][1:]
 	case f.always[op] != nil:
 		fail = f.always[op](f.count[op], key)
 	}

@@ -96,7 +96,9 @@ func (m *Mem) Gets() []Get {
 func (m *Mem) ResetCounts() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.requests, m.bytes, m.gets = [objstore.NumOps]int64{}, 0, nil
+	m.requests = [objstore.NumOps]int64{}
+	m.bytes = 0
+	m.gets = nil
 }
 
 // Hold blocks further op requests at the returned gate.
@@ -191,7 +193,8 @@ func (m *Mem) page(req objstore.ListRequest, limit int) objstore.Page {
 		name, isPrefix := key, false
 		if req.Delimiter != "" {
 			if cut := strings.Index(rest, req.Delimiter); cut >= 0 {
-				name, isPrefix = key[:len(req.Prefix)+cut+len(req.Delimiter)], true
+				name = key[:len(req.Prefix)+cut+len(req.Delimiter)]
+				isPrefix = true
 			}
 		}
 		if req.Token != "" && name <= req.Token {

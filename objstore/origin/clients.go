@@ -91,7 +91,8 @@ func (p *Pool) Register(id chunk.Identity, cfg s3.Config) (release func(), err e
 		return nil, fmt.Errorf("%s: %w", endpoint, ErrConflict)
 	default:
 		p.remove(key)
-		if p.evictIdle(); len(p.clients) >= maxClients {
+		p.evictIdle()
+		if len(p.clients) >= maxClients {
 			return nil, fmt.Errorf("limit of %d identities reached: remove unused mounts", maxClients)
 		}
 		c = &client{cfg: cfg, group: p.Group(id, cfg)}
@@ -164,14 +165,16 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 	if c.first == nil {
 		cfg := c.cfg
 		cfg.Bucket = b.Name
-		if c.first, err = s3.New(cfg); err != nil {
+		c.first, err = s3.New(cfg)
+		if err != nil {
 			return nil, err
 		}
 		if id != chunk.NodeIdentity {
 			p.shareConnections(c)
 		}
 	}
-	if store, err = c.first.Bucket(b.Name); err != nil {
+	store, err = c.first.Bucket(b.Name)
+	if err != nil {
 		return nil, err
 	}
 	p.stores.Add(key, store)

@@ -101,7 +101,8 @@ func New(cfg Config) (*Pool, error) {
 		clients: make(map[clientKey]*client),
 		dirs:    make(map[string]*dir.Store),
 	}
-	if p.hub, err = hf.New(cfg.Hub); err != nil {
+	p.hub, err = hf.New(cfg.Hub)
+	if err != nil {
 		return nil, err
 	}
 	p.stores, _ = simplelru.NewLRU[storeKey, *s3.Store](maxStores, nil) // the size is positive
@@ -110,8 +111,10 @@ func New(cfg Config) (*Pool, error) {
 	p.clients[clientKey{endpoint, chunk.NodeIdentity}] = &client{cfg: cfg.S3, refs: 1}
 	for _, url := range append(slices.Clone(cfg.TenantEndpoints), cfg.S3.Endpoint) {
 		anonymous := cfg.S3
-		anonymous.Endpoint, anonymous.Credentials = url, s3.Credentials{Source: s3.SourceAnonymous}
-		if endpoint, err = anonymous.Origin(); err != nil {
+		anonymous.Endpoint = url
+		anonymous.Credentials = s3.Credentials{Source: s3.SourceAnonymous}
+		endpoint, err = anonymous.Origin()
+		if err != nil {
 			return nil, err
 		}
 		p.clients[clientKey{endpoint, chunk.Anonymous}] = &client{cfg: anonymous, refs: 1}
@@ -156,7 +159,8 @@ func (p *Pool) newStore(b objstore.Bucket, a chunk.Access) (objstore.Store, erro
 	if !errors.Is(err, errUnknownIdentity) || a.Presigned.Secret() == "" || !b.IsShared() {
 		return store, err
 	}
-	if store, err = p.s3Store(b, chunk.Anonymous); err != nil {
+	store, err = p.s3Store(b, chunk.Anonymous)
+	if err != nil {
 		return nil, err
 	}
 	return objstore.NewCount(store.WithPresignedURL(a.Presigned), &p.presigned), nil

@@ -107,11 +107,13 @@ func TestClientsAreBounded(t *testing.T) {
 			release()
 			time.Sleep(time.Second)
 		}
-		if register(t, p, "first", ""); has(1) || !has(2) {
+		register(t, p, "first", "")
+		if has(1) || !has(2) {
 			t.Error("Register did not evict exactly the longest-idle client")
 		}
 		time.Sleep(clientLinger)
-		if register(t, p, "second", ""); !has(0) || has(2) || has(3) {
+		register(t, p, "second", "")
+		if !has(0) || has(2) || has(3) {
 			t.Error("Register did not evict exactly the expired clients")
 		}
 	})

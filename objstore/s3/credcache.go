@@ -96,7 +96,8 @@ func (c *CredentialCache) get(ctx context.Context) (aws.Credentials, error) {
 	if c.pending == nil {
 		c.stale = c.stale || stamp != c.stamp
 		if c.stale || !time.Now().Before(c.refreshAt) {
-			c.pending, c.stamp = make(chan struct{}), stamp
+			c.pending = make(chan struct{})
+			c.stamp = stamp
 			go c.refresh() // ends within retrieveTimeout
 		}
 	}
@@ -128,7 +129,9 @@ func (c *CredentialCache) refresh() {
 	if err != nil && c.err == nil {
 		c.log.Warn("cannot retrieve credentials", "error", err)
 	}
-	c.pending, c.stale, c.err = nil, false, err
+	c.pending = nil
+	c.stale = false
+	c.err = err
 	if err != nil {
 		c.refreshAt = now.Add(retryInterval)
 		return
@@ -151,7 +154,8 @@ func (c *CredentialCache) renew(ctx context.Context, used aws.Credentials) (bool
 	}
 	c.mu.Lock()
 	if sameKeys(c.keys, used) && time.Since(c.rejectedAt) >= retryInterval {
-		c.rejectedAt, c.stale = time.Now(), true
+		c.rejectedAt = time.Now()
+		c.stale = true
 	}
 	c.mu.Unlock()
 	if keys, err := c.get(ctx); err != nil || !sameKeys(keys, used) {

@@ -52,7 +52,8 @@ func TestKeysAreRefreshedBeforeTheyExpire(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if expires = v.Expires; !time.Now().Before(expires) {
+			expires = v.Expires
+			if !time.Now().Before(expires) {
 				t.Fatalf("expired keys at %v", time.Now())
 			}
 			time.Sleep(time.Minute)

@@ -195,7 +195,8 @@ func TestEmptyListingWithStatus404(t *testing.T) {
 func listVersions(t *testing.T, s *s3.Store) (infos []objstore.Info, err error) {
 	for req := (objstore.ListRequest{Limit: 2}); ; {
 		page, err := s.ListVersions(t.Context(), req)
-		if infos, req.Token = append(infos, page.Objects...), page.Next; req.Token == "" {
+		infos, req.Token = append(infos, page.Objects...), page.Next
+		if req.Token == "" {
 			return infos, err
 		}
 	}

@@ -60,7 +60,10 @@ func parseError(x *exchange) *ResponseError {
 	r := &ResponseError{status: x.status}
 	var e minio.ErrorResponse
 	if err := xml.Unmarshal(bytes.TrimSpace(x.errorBody), &e); err == nil {
-		r.code, r.message, r.request, r.region = e.Code, e.Message, e.RequestID, e.Region
+		r.code = e.Code
+		r.message = e.Message
+		r.request = e.RequestID
+		r.region = e.Region
 	}
 	h := x.header
 	for _, name := range [...]string{"X-Minio-Error-Code", "X-Amz-Error-Code", "X-Obs-Error-Code", "Error-Code"} {

@@ -311,7 +311,8 @@ func TestKeysThatMinioRefuses(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := io.ReadAll(body)
-		if err = errors.Join(err, body.Close()); err != nil || string(got) != key {
+		err = errors.Join(err, body.Close())
+		if err != nil || string(got) != key {
 			t.Errorf("%q: %q, %v", key, got, err)
 		}
 	}
@@ -347,7 +348,8 @@ func TestPresign(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := io.ReadAll(res.Body)
-	if err = errors.Join(err, res.Body.Close()); err != nil || res.StatusCode != 206 || string(got) != "234" {
+	err = errors.Join(err, res.Body.Close())
+	if err != nil || res.StatusCode != 206 || string(got) != "234" {
 		t.Errorf("status %d: %q, %v", res.StatusCode, got, err)
 	}
 	if q := req.URL.Query(); q.Get("X-Amz-Expires") != "60" || q.Get("X-Amz-SignedHeaders") != "host;if-match" {
@@ -389,7 +391,8 @@ func TestRetriesOverFaultyServer(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := io.ReadAll(body)
-		if err = errors.Join(err, body.Close()); err != nil || !bytes.Equal(got, data[off:off+8<<10]) {
+		err = errors.Join(err, body.Close())
+		if err != nil || !bytes.Equal(got, data[off:off+8<<10]) {
 			t.Fatalf("range at %d: %d bytes, %v", off, len(got), err)
 		}
 	}

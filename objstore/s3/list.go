@@ -95,7 +95,8 @@ func (s *Store) useListV1(req objstore.ListRequest) (v1 bool, err error) {
 			return false, err
 		}
 	}
-	switch req.Token, _ = splitToken(req.Token); {
+	req.Token, _ = splitToken(req.Token)
+	switch {
 	case req.Token == "":
 		return s.v1.Load(), nil
 	case strings.HasPrefix(req.Token, tokenV1):
@@ -260,7 +261,8 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 		key := decodeName(c.Key, encoded)
 		last = max(last, key)
 		if c.Size == nil || *c.Size < 0 { // without an ETag, callers get the size from a HEAD
-			c.Size, c.ETag = new(int64), ""
+			c.Size = new(int64)
+			c.ETag = ""
 		}
 		if fresh(key) && *c.Size <= chunk.MaxObjectBytes {
 			page.Objects = append(page.Objects, objstore.Info{

@@ -26,7 +26,8 @@ func all(t *testing.T, s *s3.Store, req objstore.ListRequest) ([]string, error) 
 			names = append(names, o.Key)
 		}
 		names = append(names, page.Prefixes...)
-		if req.Token = page.Next; req.Token == "" {
+		req.Token = page.Next
+		if req.Token == "" {
 			return names, nil
 		}
 	}

@@ -98,7 +98,8 @@ func (w *Writer) copy(ctx context.Context, src copySource, to, previous string) 
 func (w *Writer) CopyFrom(ctx context.Context, bucket string, from objstore.Info, to string) (err error) {
 	source := w.store
 	if bucket != source.cfg.Bucket {
-		if source, err = w.store.Bucket(bucket); err != nil {
+		source, err = w.store.Bucket(bucket)
+		if err != nil {
 			return err
 		}
 	}
@@ -267,7 +268,8 @@ func (w *Writer) listTree(ctx context.Context, dir string) (sources []copySource
 				sources = append(sources, copySource{Info: info})
 			}
 		}
-		if req.Token = page.Next; len(sources)+len(dirs) > maxMovedObjects {
+		req.Token = page.Next
+		if len(sources)+len(dirs) > maxMovedObjects {
 			return nil, nil, invalid("move %q: more than %d objects", dir, maxMovedObjects)
 		}
 	}

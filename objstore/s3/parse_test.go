@@ -121,10 +121,12 @@ func TestIgnoredRangeBecomesPermanent(t *testing.T) {
 		if permanent() {
 			t.Error("the first ignored range is a permanent error")
 		}
-		if time.Sleep(2 * rangeGrace); !permanent() {
+		time.Sleep(2 * rangeGrace)
+		if !permanent() {
 			t.Error("the error is still transient after the grace period")
 		}
-		if s.rangesWork.Store(true); permanent() {
+		s.rangesWork.Store(true)
+		if permanent() {
 			t.Error("the error is permanent although ranges have worked")
 		}
 	})

@@ -86,7 +86,8 @@ func TestPresignedRequests(t *testing.T) {
 				t.Fatalf("get %q: %v", key, err)
 			}
 			data, err := io.ReadAll(body)
-			if err = errors.Join(err, body.Close()); err != nil || string(data) != "0123456789"[off:off+2] {
+			err = errors.Join(err, body.Close())
+			if err != nil || string(data) != "0123456789"[off:off+2] {
 				t.Errorf("get %q at %d: %q, %v", key, off, data, err)
 			}
 		}
@@ -103,7 +104,8 @@ func TestPresignedRequests(t *testing.T) {
 		for _, o := range page.Objects {
 			names = append(names, o.Key)
 		}
-		if req.Token = page.Next; req.Token == "" {
+		req.Token = page.Next
+		if req.Token == "" {
 			break
 		}
 	}

@@ -85,7 +85,8 @@ func (p profileLocation) rawSettings(name string) (map[string]string, error) {
 func (p profileLocation) load() (config.SharedConfig, error) {
 	profile, err := config.LoadSharedConfigProfile(context.Background(), cmp.Or(p.name, "default"),
 		func(o *config.LoadSharedConfigOptions) {
-			o.CredentialsFiles, o.ConfigFiles = []string{p.credentialsFile}, []string{p.configFile}
+			o.CredentialsFiles = []string{p.credentialsFile}
+			o.ConfigFiles = []string{p.configFile}
 		})
 	var missing config.SharedConfigProfileNotExistError
 	if !errors.As(err, &missing) {
@@ -116,7 +117,8 @@ func loadSettings(c Credentials) (config.SharedConfig, map[string]string, error)
 	location := locateProfile(c)
 	raw, rawErr := location.rawSettings(cmp.Or(location.name, "default"))
 	profile, err := location.load()
-	if err = cmp.Or(rawErr, err); err != nil {
+	err = cmp.Or(rawErr, err)
+	if err != nil {
 		return profile, nil, fmt.Errorf("%w: %w", objstore.ErrCredentials, err)
 	}
 	return profile, raw, nil

@@ -118,7 +118,8 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 	c, location := r.cfg.Credentials, locateProfile(r.cfg.Credentials)
 	env, envErr := config.NewEnvConfig()
 	profile, err := location.load()
-	if err = cmp.Or(envErr, err); err != nil {
+	err = cmp.Or(envErr, err)
+	if err != nil {
 		return nil, err
 	}
 	switch {
@@ -149,12 +150,14 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 		return p
 	}
 	cfg, err := config.LoadDefaultConfig(ctx, func(o *config.LoadOptions) error {
-		o.SharedCredentialsFiles, o.SharedConfigFiles = []string{location.credentialsFile}, []string{location.configFile}
+		o.SharedCredentialsFiles = []string{location.credentialsFile}
+		o.SharedConfigFiles = []string{location.configFile}
 		// A profile that assumes a role takes precedence over AWS_WEB_IDENTITY_TOKEN_FILE.
 		if c.Source == SourceFile || profile.Source != nil || profile.CredentialSource != "" {
 			o.SharedConfigProfile = profile.Profile
 		}
-		o.Region, o.DefaultRegion = r.cfg.Region, defaultRegion
+		o.Region = r.cfg.Region
+		o.DefaultRegion = defaultRegion
 		o.HTTPClient, o.Logger = client, logging.Nop{}
 		o.Retryer = func() aws.Retryer { return aws.NopRetryer{} } // objstore.Retry does that
 		o.CredentialsCacheOptions = func(o *aws.CredentialsCacheOptions) { o.ExpiryWindow = 0 }
@@ -219,7 +222,8 @@ func (r *resolver) httpClient() (*awshttp.BuildableClient, error) {
 		return nil, err
 	}
 	return awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-		t.TLSClientConfig, t.DisableKeepAlives = base.TLSClientConfig, true
+		t.TLSClientConfig = base.TLSClientConfig
+		t.DisableKeepAlives = true
 		if r.cfg.Dialer != nil {
 			t.DialContext = r.cfg.Dialer.DialContext
 		}

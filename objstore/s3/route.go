@@ -167,7 +167,8 @@ func (r *route) url(bucket, key string, params url.Values) *url.URL {
 	if r.virtual {
 		u.Host = bucket + "." + r.host
 	} else {
-		u.Path, u.RawPath = "/"+bucket+u.Path, "/"+bucket+u.RawPath
+		u.Path = "/" + bucket + u.Path
+		u.RawPath = "/" + bucket + u.RawPath
 	}
 	u.RawQuery = strings.ReplaceAll(params.Encode(), "+", "%20")
 	return u

@@ -227,8 +227,10 @@ func invalid(format string, args ...any) error {
 // SameConnection reports whether cfg and other have the same options, ignoring the endpoint,
 // bucket, credentials, dialer and logger.
 func (cfg Config) SameConnection(other Config) bool {
-	cfg.Endpoint, cfg.Bucket = other.Endpoint, other.Bucket
-	cfg.Credentials, cfg.Logger = other.Credentials, other.Logger
+	cfg.Endpoint = other.Endpoint
+	cfg.Bucket = other.Bucket
+	cfg.Credentials = other.Credentials
+	cfg.Logger = other.Logger
 	cfg.Dialer = other.Dialer
 	return cfg == other
 }

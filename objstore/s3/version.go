@@ -216,7 +216,8 @@ func (s *Store) parseVersions(data []byte, req objstore.ListRequest) (page objst
 		if checkKey(info.Key) != nil || len(info.ETag) > chunk.MaxETagBytes || v.Size < 0 || v.Size > chunk.MaxObjectBytes {
 			return objstore.Page{}, invalid("unusable key, size or version ID for %q", httpio.Clip(info.Key))
 		}
-		page.Objects, last = append(page.Objects, info), info.Key
+		page.Objects = append(page.Objects, info)
+		last = info.Key
 	}
 	if in.IsTruncated {
 		page.Next = url.Values{

@@ -46,7 +46,8 @@ func TestTreeShape(t *testing.T) {
 				if _, above := source(tree, index, from, ""); from != "n0" && above >= depth || depth > MaxDepth+1 {
 					t.Fatalf("%v: %s at depth %d receives from depth %d", tt, n.ID, depth, above)
 				}
-				if sends[from]++; sends[from] > 70 || sends["n0"] > 1 {
+				sends[from]++
+				if sends[from] > 70 || sends["n0"] > 1 {
 					t.Fatalf("%v: %s sends %d copies of one chunk", tt, from, sends[from])
 				}
 				if tree.members[from].Rack != n.Rack {

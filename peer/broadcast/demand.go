@@ -77,7 +77,8 @@ func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, r
 	state.hasRelay = state.hasRelay || !redirectable
 	state.relayed.Store(state.hot && state.hasRelay)
 	if state.hot && overlap > 0 {
-		if repeated = state.repeated; redirectable {
+		repeated = state.repeated
+		if redirectable {
 			return nil, repeated
 		}
 	}
@@ -123,7 +124,8 @@ func (s *Stream) Close() {
 	s.demand.mu.Lock()
 	defer s.demand.mu.Unlock()
 	active := s.demand.streams[s.object]
-	if active[s.member]--; active[s.member] == 0 {
+	active[s.member]--
+	if active[s.member] == 0 {
 		delete(active, s.member)
 	}
 	if len(active) == 0 {

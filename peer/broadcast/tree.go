@@ -109,7 +109,8 @@ func runs(members []*member, key func(*member) string) (parts [][]*member) {
 	start := 0
 	for i, m := range members {
 		if i+1 == len(members) || key(members[i+1]) != key(m) {
-			parts, start = append(parts, members[start:i+1]), i+1
+			parts = append(parts, members[start:i+1])
+			start = i + 1
 		}
 	}
 	return parts
@@ -173,7 +174,8 @@ func (s *scope) relay(c Chunk, omit int, skip func(string) bool) *member {
 		if attempt > 0 {
 			i += 1 + (round+attempt)%(n-1)
 		}
-		if i %= n; i >= omit {
+		i %= n
+		if i >= omit {
 			i++
 		}
 		if m := s.members[i]; !skip(m.ID) {

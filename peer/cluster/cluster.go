@@ -38,7 +38,8 @@ func New(cfg member.Config) (*View, error) {
 		markJoined()
 	}
 	var err error
-	if v.Group, err = member.New(cfg); err != nil {
+	v.Group, err = member.New(cfg)
+	if err != nil {
 		return nil, err
 	}
 	v.update(v.Group.Members())

@@ -131,7 +131,8 @@ func (v *view) recordProbe(p process, responded bool) {
 	}
 	for i := range e.live {
 		if e.live[i].name == p.name {
-			e.live[i].probed, e.live[i].unresponsive = true, !responded
+			e.live[i].probed = true
+			e.live[i].unresponsive = !responded
 		}
 	}
 }
@@ -150,7 +151,8 @@ func (v *view) resolveDuplicates(all []process, now time.Time) {
 			continue
 		}
 		before := e.holder.name
-		if e.choose(v.selfName); e.holder.name != before {
+		e.choose(v.selfName)
+		if e.holder.name != before {
 			v.signal()
 		}
 		holder := e.holder

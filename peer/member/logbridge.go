@@ -89,7 +89,9 @@ func (b *logBridge) allow(now time.Time) bool {
 		if b.suppressed > 0 {
 			b.to.Warn("gossip log lines suppressed", "lines", b.suppressed)
 		}
-		b.window, b.lines, b.suppressed = now, 0, 0
+		b.window = now
+		b.lines = 0
+		b.suppressed = 0
 	}
 	if b.lines >= maxBridgeLines {
 		b.suppressed++

@@ -128,7 +128,8 @@ func New(cfg Config) (*Group, error) {
 	g.view = newView(g.own, name, cfg.RestartGrace, &g.stats, cfg.Logger)
 	logger := log.New(&logBridge{to: cfg.Logger, dropped: &g.stats.DroppedPackets}, "", 0)
 	var err error
-	if g.transport, err = newTransport(cfg, logger, &g.stats); err != nil {
+	g.transport, err = newTransport(cfg, logger, &g.stats)
+	if err != nil {
 		return nil, fmt.Errorf("membership: listen for gossip on %s port %d: %w", cfg.BindAddr, cfg.BindPort, err)
 	}
 	listCfg, err := g.listConfig(logger)
@@ -148,7 +149,8 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	c.Name = g.view.selfName
 	c.Label = g.cfg.Label
 	c.Transport = g.transport
-	c.AdvertiseAddr, c.AdvertisePort = g.cfg.AdvertiseAddr, g.cfg.AdvertisePort
+	c.AdvertiseAddr = g.cfg.AdvertiseAddr
+	c.AdvertisePort = g.cfg.AdvertisePort
 	if bind, err := netip.ParseAddr(g.cfg.BindAddr); err == nil && bind.IsUnspecified() && c.AdvertiseAddr == "" && g.cfg.Transport == nil {
 		// memberlist would pick only a private address, possibly an IPv6 one that is not bound.
 		a, err := defaultAddr()
@@ -172,10 +174,13 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	c.Logger = logger
 	c.LogOutput = nil
 	d := &delegate{group: g}
-	c.Delegate, c.Events, c.Alive = d, d, d
+	c.Delegate = d
+	c.Events = d
+	c.Alive = d
 	if len(g.cfg.Keys) > 0 {
 		var err error
-		if c.Keyring, err = memberlist.NewKeyring(g.cfg.Keys, g.cfg.Keys[0]); err != nil {
+		c.Keyring, err = memberlist.NewKeyring(g.cfg.Keys, g.cfg.Keys[0])
+		if err != nil {
 			return nil, fmt.Errorf("gossip keys: %w", err)
 		}
 		g.keyring = c.Keyring

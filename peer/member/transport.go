@@ -62,7 +62,8 @@ func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, err
 		}
 		t.NodeAwareTransport, t.port, t.dialTCP = nt, nt.GetAutoBindPort(), true
 	case memberlist.NodeAwareTransport:
-		t.NodeAwareTransport, t.port = custom, cfg.BindPort
+		t.NodeAwareTransport = custom
+		t.port = cfg.BindPort
 	default:
 		return nil, fmt.Errorf("transport %T does not implement NodeAwareTransport", custom)
 	}
@@ -106,7 +107,8 @@ func (t *transport) admit(pending *connlimit.Conn) {
 	defer cancel()
 	if t.tls != nil {
 		var err error
-		if s.Conn, err = t.tls.Accept(ctx, s.socket, gossipProtocol); err != nil {
+		s.Conn, err = t.tls.Accept(ctx, s.socket, gossipProtocol)
+		if err != nil {
 			t.stats.DroppedPackets.Add(1)
 			s.Close()
 			return
@@ -147,7 +149,8 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	}
 	s := t.newStream(c)
 	if t.tls != nil {
-		if s.Conn, err = t.tls.Connect(ctx, c, gossipProtocol); err != nil {
+		s.Conn, err = t.tls.Connect(ctx, c, gossipProtocol)
+		if err != nil {
 			s.Close()
 			// memberlist attributes only dial and I/O errors of this type to the remote node.
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: c.RemoteAddr(), Err: err}

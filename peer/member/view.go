@@ -120,7 +120,9 @@ func (v *view) up(p process) {
 	before, had := e.holder.name, len(e.live) > 0
 	switch {
 	case i >= 0:
-		p.since, p.probed, p.unresponsive = e.live[i].since, e.live[i].probed, e.live[i].unresponsive
+		p.since = e.live[i].since
+		p.probed = e.live[i].probed
+		p.unresponsive = e.live[i].unresponsive
 		e.live[i] = p
 	default:
 		e.live = append(e.live, p)

@@ -80,7 +80,9 @@ func newAuthority(seed []byte) (authority, error) {
 	}
 	key := ed25519.NewKeyFromSeed(seed)
 	t := template(fmt.Sprintf("Shardwell CA %.4x", key.Public()))
-	t.IsCA, t.BasicConstraintsValid, t.KeyUsage = true, true, x509.KeyUsageCertSign
+	t.IsCA = true
+	t.BasicConstraintsValid = true
+	t.KeyUsage = x509.KeyUsageCertSign
 	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
 	if err != nil {
 		return authority{}, err

@@ -57,7 +57,8 @@ func (l *ledger) request(now time.Time, rate float64, member string, demand floa
 	l.leased -= previous.rate
 	a := account{demand: min(demand, rate), requested: now}
 	l.accounts[member] = a
-	if l.requests++; l.requests > len(l.accounts)/16 || now.Sub(l.computed) >= shortTTL {
+	l.requests++
+	if l.requests > len(l.accounts)/16 || now.Sub(l.computed) >= shortTTL {
 		l.recompute(now, rate)
 	}
 	g := grant{max(0, min(a.demand, l.fairShare, rate-l.leased)), leaseTTL}
@@ -75,7 +76,10 @@ func (l *ledger) request(now time.Time, rate float64, member string, demand floa
 
 // recompute reclaims expired leases and finds the max-min fair share by water-filling.
 func (l *ledger) recompute(now time.Time, rate float64) {
-	l.computed, l.requests, l.leased, l.fairShare = now, 0, 0, rate
+	l.computed = now
+	l.requests = 0
+	l.leased = 0
+	l.fairShare = rate
 	demands := make([]float64, 0, len(l.accounts))
 	for member, a := range l.accounts {
 		if now.Sub(a.requested) > demandTTL {

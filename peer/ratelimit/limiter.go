@@ -60,7 +60,8 @@ func (l *limiter) WaitN(ctx context.Context, n int) error {
 	defer func() { l.queue <- struct{}{} }()
 	for left := float64(n); ; {
 		taken, retry, changed := l.consume(time.Now(), left)
-		if left -= taken; left <= 0 {
+		left -= taken
+		if left <= 0 {
 			return nil
 		}
 		timer := time.NewTimer(retry)
@@ -167,7 +168,8 @@ func (l *limiter) run(ctx context.Context) error {
 			if !unreachable && backoff.Sleep(ctx, leaseTTL) != nil { // let the other members' leases expire first
 				return nil
 			}
-			unreachable, requested = true, time.Now()
+			unreachable = true
+			requested = time.Now()
 			lease = grant{l.cfg.BytesPerSecond / float64(max(1, l.cfg.members())), fallbackTTL}
 		}
 		l.setLease(requested, time.Now(), lease)

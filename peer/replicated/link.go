@@ -190,7 +190,8 @@ func (m *Map[K, V]) merge(u update[K, V]) (changed []Entry[K, V]) {
 	var live, expired []Entry[K, V]
 	now := time.Now()
 	for _, e := range u.Entries {
-		if e.Expires = now.Add(e.Expires.Sub(u.Sent)); e.Live(now) {
+		e.Expires = now.Add(e.Expires.Sub(u.Sent))
+		if e.Live(now) {
 			live = append(live, e)
 		} else {
 			expired = append(expired, e)

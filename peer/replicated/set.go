@@ -62,7 +62,8 @@ func (s *Set[K]) Hold(key K) error {
 func (s *Set[K]) Release(key K, grace time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.held[key]--; s.held[key] <= 0 {
+	s.held[key]--
+	if s.held[key] <= 0 {
 		delete(s.held, key)
 		_ = s.leases.Set(Lease[K]{Key: key, TTL: grace}) // fails only if key is not in the set
 	}

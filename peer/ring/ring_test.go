@@ -69,7 +69,8 @@ func TestTableIsIndependentOfOrder(t *testing.T) {
 		for range rapid.IntRange(1, 2).Draw(rt, "steps") {
 			members := anyMembers(rt, "members", 7)
 			var err error
-			if table, err = Build(table, members); err != nil {
+			table, err = Build(table, members)
+			if err != nil {
 				rt.Fatal(err)
 			}
 			slices.Reverse(members)

@@ -44,7 +44,8 @@ func TestLimiterSpansConnections(t *testing.T) {
 					errs <- check(ctx, e.Conn("peer"), "hang"+strings.Repeat("x", 3<<20))
 				}()
 			}
-			if synctest.Wait(); len(errs) != 4 {
+			synctest.Wait()
+			if len(errs) != 4 {
 				t.Errorf("%d calls were refused, want 4", len(errs))
 			} else if err := <-errs; !strings.Contains(err.Error(), "too many requests") {
 				t.Errorf("refused call: %v", err)

@@ -100,7 +100,8 @@ func (k *Keyring) load() (l *loaded, err error) {
 	files := make([][]byte, len(k.paths))
 	hash := sha256.New()
 	for i, path := range k.paths {
-		if files[i], err = readFile(path); err != nil {
+		files[i], err = readFile(path)
+		if err != nil {
 			return nil, err
 		}
 		hash.Write(files[i])
@@ -109,13 +110,17 @@ func (k *Keyring) load() (l *loaded, err error) {
 	if current := k.current.Load(); current != nil && current.digest == l.digest {
 		return current, nil
 	}
-	if l.keys, err = Parse(files[0]); err != nil {
+	l.keys, err = Parse(files[0])
+	if err != nil {
 		return nil, fmt.Errorf("secret file %s: %w", k.paths[0], err)
 	}
 	if len(files) == 1 {
 		l.bundle, err = mtls.Derive(mtls.PeerName, l.keys.authority)
-	} else if l.bundle, err = mtls.Parse(mtls.PeerName, files[1], files[2], files[3]); err != nil {
-		err = fmt.Errorf("TLS directory %s: %w", filepath.Dir(k.paths[1]), err)
+	} else {
+		l.bundle, err = mtls.Parse(mtls.PeerName, files[1], files[2], files[3])
+		if err != nil {
+			err = fmt.Errorf("TLS directory %s: %w", filepath.Dir(k.paths[1]), err)
+		}
 	}
 	return l, err
 }

@@ -31,7 +31,8 @@ func openLocal(path string, log *slog.Logger) (*Keyring, error) {
 	if err != nil {
 		log.Warn("cannot share a secret with other nodes on this machine; set --secret-file to form a cluster",
 			"file", path, "error", err)
-		if keys, err = Parse(random); err != nil {
+		keys, err = Parse(random)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -74,7 +74,8 @@ func Parse(data []byte) (Set, error) {
 				return Set{}, fmt.Errorf("line %d: duplicate secret", number)
 			}
 		}
-		if secrets = append(secrets, line); len(secrets) > MaxSecrets {
+		secrets = append(secrets, line)
+		if len(secrets) > MaxSecrets {
 			return Set{}, fmt.Errorf("line %d: more than %d secrets", number, MaxSecrets)
 		}
 	}

@@ -346,7 +346,8 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 }
 
 func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix string, req chunk.Request) (http.Header, error) {
-	req.Access.Presigned, req.ProgressTimeout = chunk.PresignedURL{}, 0
+	req.Access.Presigned = chunk.PresignedURL{}
+	req.ProgressTimeout = 0
 	r := Request{Request: req}
 	return c.call(ctx, to, method, r.target(prefix), c.headers(to, r), c.cfg.StallTimeout)
 }

@@ -47,7 +47,8 @@ func (q *dialQueue) dial(ctx context.Context, addr string, connect DialFunc) (ne
 			defer func() { <-slots.running }()
 			queued = false
 		case <-time.After(req.stall):
-			if queued = slots.connected.Load() > before; queued {
+			queued = slots.connected.Load() > before
+			if queued {
 				req.onProgress()
 			}
 		case <-req.done:
@@ -72,7 +73,8 @@ func (q *dialQueue) addUsers(addr string, n int) *dialSlots {
 		slots = &dialSlots{running: make(chan struct{}, maxDials)}
 		q.addrs[addr] = slots
 	}
-	if slots.users += n; slots.users == 0 {
+	slots.users += n
+	if slots.users == 0 {
 		delete(q.addrs, addr)
 	}
 	return slots

@@ -147,7 +147,8 @@ func (f *frameReader) header() (FrameHeader, error) {
 		if err != nil || h.Block != noBlock || h.Length != 0 {
 			return h, err
 		}
-		if f.heartbeats++; f.heartbeats > heartbeatFrames {
+		f.heartbeats++
+		if f.heartbeats > heartbeatFrames {
 			return h, fmt.Errorf("%w: more than %d heartbeats", ErrMalformed, heartbeatFrames)
 		}
 	}

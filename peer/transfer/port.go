@@ -168,8 +168,10 @@ func (p *Port) handshake(pending *connlimit.Conn) (c *serverConn, protocol strin
 	}
 	protocol = session.ConnectionState().NegotiatedProtocol
 	c.r = session
-	if c.plaintext = protocol == protoPlaintextBlocks; !c.plaintext {
-		c.w, c.raw = &tlsStream{session: session, records: records}, nil
+	c.plaintext = protocol == protoPlaintextBlocks
+	if !c.plaintext {
+		c.w = &tlsStream{session: session, records: records}
+		c.raw = nil
 	}
 	return c, protocol, nil
 }

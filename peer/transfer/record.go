@@ -74,7 +74,8 @@ func (c *recordConn) Read(p []byte) (int, error) {
 		c.unread = c.readBuf[:n]
 	}
 	n := copy(p, c.unread)
-	if c.unread = c.unread[n:]; len(c.unread) > 0 {
+	c.unread = c.unread[n:]
+	if len(c.unread) > 0 {
 		return n, nil
 	}
 	batchBuffers.Put(c.readBuf)

@@ -134,7 +134,8 @@ func parseRequest(path string, h http.Header, g chunk.Geometry) (prefix string, 
 	if got := h.Get(headerGeometry); got != geometryHeader(g) {
 		return "", r, invalid("chunk and block size are %q, want %s", got, geometryHeader(g))
 	}
-	if prefix, r.ID, r.Span, err = parseTarget(path); err != nil {
+	prefix, r.ID, r.Span, err = parseTarget(path)
+	if err != nil {
 		return "", r, err
 	}
 	encoded, err := b64.DecodeString(h.Get(headerObject))
@@ -172,7 +173,8 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	for bit, set := range r.flags() {
 		*set = flags&(1<<bit) != 0
 	}
-	if r.From = h.Get(headerFrom); !validMemberID(r.From) {
+	r.From = h.Get(headerFrom)
+	if !validMemberID(r.From) {
 		return invalid("requester ID %q", r.From)
 	}
 	if ids := h.Get(headerUnresponsive); ids != "" {
@@ -213,7 +215,8 @@ const maxBlocks = chunk.MaxObjectBytes / chunk.MinBlockBytes
 func parseTarget(target string) (prefix string, id chunk.ObjectID, span chunk.Span, err error) {
 	dir, blocks := path.Split(target)
 	prefix, name := path.Split(strings.TrimSuffix(dir, "/"))
-	if id, err = chunk.ParseObjectID(name); err != nil {
+	id, err = chunk.ParseObjectID(name)
+	if err != nil {
 		return "", id, span, invalid("%v", err)
 	}
 	from, to, _ := strings.Cut(blocks, "-")

@@ -66,7 +66,8 @@ func (r *response) startHeartbeats() {
 	every := r.server.cfg.HeartbeatInterval
 	r.lock()
 	defer r.unlock()
-	r.heartbeats, r.wrote = heartbeatFrames, time.Now()
+	r.heartbeats = heartbeatFrames
+	r.wrote = time.Now()
 	r.timer = time.AfterFunc(every, func() {
 		r.lock()
 		defer r.unlock()

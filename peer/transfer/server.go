@@ -166,7 +166,8 @@ func (s *Server) serveBlocks(ctx context.Context, resp *response, req Request) {
 func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (err error) {
 	var admission Admission
 	if s.cfg.Admit != nil {
-		if admission, err = s.cfg.Admit(ctx, req); err != nil {
+		admission, err = s.cfg.Admit(ctx, req)
+		if err != nil {
 			return err
 		}
 	}

@@ -252,7 +252,8 @@ func TestDeliverEndsTheFetch(t *testing.T) {
 	full := errors.New("disk full")
 	n := 0
 	err := r.client.Fetch(t.Context(), r.to, r.request(0), func(chunk.Block) error {
-		if n++; n == 3 {
+		n++
+		if n == 3 {
 			return full
 		}
 		return nil

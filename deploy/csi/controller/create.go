@@ -50,10 +50,12 @@ func (s *Service) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest
 	v, err := s.loadVolume(ctx, id)
 	if isNotFound(err) {
 		p := &plan{volumeRecord: volumeRecord{ID: id, Name: req.GetName(), Request: request}}
-		if err = s.plan(ctx, p, req); err == nil {
+		err = s.plan(ctx, p, req)
+		if err == nil {
 			err = s.provision(ctx, p)
 		}
-		if v = p.volumeRecord; err == nil {
+		v = p.volumeRecord
+		if err == nil {
 			err = s.save(ctx, id, v)
 		}
 	}
@@ -98,7 +100,8 @@ func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeReques
 		return err
 	}
 	p.MountFlags = req.GetVolumeCapabilities()[0].GetMount().GetMountFlags()
-	if p.CapacityBytes, err = capacityOf(req.GetCapacityRange()); err != nil {
+	p.CapacityBytes, err = capacityOf(req.GetCapacityRange())
+	if err != nil {
 		return err
 	}
 	tuning, err := s.parseTuning(ctx, control.Tuning{QuotaBytes: p.CapacityBytes}, req.GetMutableParameters())
@@ -145,7 +148,8 @@ func (p *plan) sharesSecret() bool { return p.Secret != (Ref{}) && p.Secret.Name
 
 // setClass applies the parameters of a StorageClass. If it creates directories, dir names this one.
 func (p *plan) setClass(parameters map[string]string, dir string) (err error) {
-	p.Namespace, p.Attributes = parameters[kubeClaimNamespace], make(map[string]string)
+	p.Namespace = parameters[kubeClaimNamespace]
+	p.Attributes = make(map[string]string)
 	for key, value := range parameters {
 		switch {
 		case strings.HasPrefix(key, kubePrefix):
@@ -202,7 +206,8 @@ func (p *plan) setSnapshot(m member, writes bool) error {
 		return status.Error(codes.PermissionDenied, "the Secret of this StorageClass restores only the snapshots that it created")
 	}
 	from := p.at(m.URI)
-	from.Endpoint, from.Attributes["snapshot"] = m.Endpoint, m.Manifest
+	from.Endpoint = m.Endpoint
+	from.Attributes["snapshot"] = m.Manifest
 	if writes {
 		p.copyFrom = &from
 		return nil
@@ -212,7 +217,9 @@ func (p *plan) setSnapshot(m member, writes bool) error {
 			from.Attributes[key] = value
 		}
 	}
-	p.source, p.newDir, p.DeleteObjects = from, false, false
+	p.source = from
+	p.newDir = false
+	p.DeleteObjects = false
 	return nil
 }
 
@@ -225,14 +232,16 @@ func (s *Service) provision(ctx context.Context, p *plan) error {
 	if err != nil {
 		return err
 	}
-	p.URI, p.Endpoint = access.URI, access.Options["endpoint"]
+	p.URI = access.URI
+	p.Endpoint = access.Options["endpoint"]
 	if err := s.Nodes.Check(ctx, access); err != nil {
 		return err
 	}
 	switch {
 	case p.copyFrom != nil:
 		var from kubernetes.Access
-		if from, err = s.authorize(ctx, *p.copyFrom); err == nil {
+		from, err = s.authorize(ctx, *p.copyFrom)
+		if err == nil {
 			err = s.Nodes.Restore(ctx, from, access)
 		}
 	case p.newDir:

@@ -79,11 +79,13 @@ func (s *Service) authorize(ctx context.Context, src source) (a kubernetes.Acces
 	attributes := maps.Clone(src.Attributes)
 	attributes["mountOptions"] += "," + strings.Join(src.MountFlags, ",")
 	if src.Secret != (Ref{}) {
-		if secret, err = s.Tenants.Secret(ctx, src.Secret); err != nil {
+		secret, err = s.Tenants.Secret(ctx, src.Secret)
+		if err != nil {
 			return a, fmt.Errorf("read Secret %s/%s: %w", src.Secret.Namespace, src.Secret.Name, err)
 		}
 	}
-	if a, err = s.Policy.Admit(src.Namespace, attributes, secret); err != nil {
+	a, err = s.Policy.Admit(src.Namespace, attributes, secret)
+	if err != nil {
 		return a, err
 	}
 	if src.URI != "" && (a.URI != src.URI || a.Options["endpoint"] != src.Endpoint) {

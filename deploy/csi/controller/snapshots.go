@@ -36,11 +36,13 @@ func parseSnapshotOptions(parameters map[string]string) (o snapshotOptions, err 
 		case "location":
 			o.location = value
 		case "allowUnversioned":
-			if o.allowUnversioned, err = strconv.ParseBool(value); err != nil {
+			o.allowUnversioned, err = strconv.ParseBool(value)
+			if err != nil {
 				return o, invalidf("snapshot class parameter %q must be true or false", key)
 			}
 		case kubeSnapshotName, kubeGroupName:
-			if o.objectName = value; strings.Contains(value, "/") {
+			o.objectName = value
+			if strings.Contains(value, "/") {
 				return o, invalidf("parameter %q contains a slash", key)
 			}
 		default:
@@ -128,7 +130,8 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 	if err != nil {
 		return r, err
 	}
-	r.ID, volumeIDs = snapshotIDPrefix+digest(r.Name), slices.Compact(slices.Sorted(slices.Values(volumeIDs)))
+	r.ID = snapshotIDPrefix + digest(r.Name)
+	volumeIDs = slices.Compact(slices.Sorted(slices.Values(volumeIDs)))
 	unlock, err := s.lock(r.ID)
 	if err != nil {
 		return r, err
@@ -150,7 +153,8 @@ func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeI
 		if err != nil {
 			return r, err
 		}
-		if manifests[i], err = s.authorizeManifest(ctx, v.source, uri); err != nil {
+		manifests[i], err = s.authorizeManifest(ctx, v.source, uri)
+		if err != nil {
 			return r, err
 		}
 		manifests[i].AllowUnversioned = opts.allowUnversioned
@@ -192,7 +196,8 @@ func (o snapshotOptions) manifestURI(src source, id string) (config.URI, error) 
 // authorizeManifest checks that the namespace of src may read it and write a manifest to uri.
 func (s *Service) authorizeManifest(ctx context.Context, src source, uri config.URI) (m kubernetes.Manifest, err error) {
 	m.Bucket, m.Key = uri.Bucket, uri.Prefix
-	if m.Volume, err = s.authorize(ctx, src); err != nil {
+	m.Volume, err = s.authorize(ctx, src)
+	if err != nil {
 		return m, err
 	}
 	if m.Volume.Options["snapshot"] != "" {

@@ -114,9 +114,11 @@ func (s *Service) ControllerGetVolumeHealth(ctx context.Context, req *csi.Contro
 	case code == codes.InvalidArgument || code == codes.FailedPrecondition:
 		entry.Reason = "InvalidConfiguration"
 	case code == codes.NotFound:
-		entry.Status, entry.Reason = csi.VolumeHealthErrorType_DATA_LOSS, "DataNotFound"
+		entry.Status = csi.VolumeHealthErrorType_DATA_LOSS
+		entry.Reason = "DataNotFound"
 	case code == codes.Unavailable && !errors.Is(err, control.ErrNoNode):
-		entry.Status, entry.Reason = csi.VolumeHealthErrorType_DEGRADED, "OriginUnavailable"
+		entry.Status = csi.VolumeHealthErrorType_DEGRADED
+		entry.Reason = "OriginUnavailable"
 	default:
 		return nil, err // the health is unknown
 	}

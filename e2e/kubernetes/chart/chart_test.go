@@ -487,7 +487,8 @@ func TestSidecars(t *testing.T) {
 			if !slices.Contains(c.Args, "--leader-election") {
 				continue
 			}
-			if names = append(names, c.Name); len(c.Env) > 0 {
+			names = append(names, c.Name)
+			if len(c.Env) > 0 {
 				t.Errorf("%s inherits the origin's proxy: %v", c.Name, c.Env)
 			}
 		}

@@ -40,7 +40,8 @@ func Start(c *cage.Cage, root string, external ...*cage.Host) (k *Cluster, err e
 	hosts := external
 	for _, n := range k.Nodes() {
 		n.Dir, n.scripts = filepath.Join(c.Dir, n.Name), filepath.Join(root, "e2e", "kubernetes", "kube")
-		if n.Host, err = c.Host(n.Name); err != nil {
+		n.Host, err = c.Host(n.Name)
+		if err != nil {
 			return k, err
 		}
 		hosts = append(hosts, n.Host)

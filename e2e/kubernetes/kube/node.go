@@ -90,7 +90,9 @@ func (n *Node) Run(ctx context.Context, in io.Reader, args ...string) (string, e
 	cmd := exec.CommandContext(ctx, filepath.Join(n.scripts, "in.sh"), append([]string{n.Dir}, args...)...)
 	cmd.WaitDelay = 10 * time.Second
 	var out, output bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, &out, &output
+	cmd.Stdin = in
+	cmd.Stdout = &out
+	cmd.Stderr = &output
 	if err := cmd.Run(); err != nil {
 		return out.String(), fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(output.String()))
 	}

@@ -68,7 +68,8 @@ func runAll(m *testing.M) (code int, err error) {
 	if err := step("start the cluster", start); err != nil {
 		return 1, err
 	}
-	if err = step("install", install); err == nil {
+	err = step("install", install)
+	if err == nil {
 		code = m.Run()
 	}
 	if *keep {
@@ -117,14 +118,17 @@ func rerun(runTests func()) error {
 }
 
 func start() (err error) {
-	if env.tools, err = cluster.Prepare(); err != nil {
+	env.tools, err = cluster.Prepare()
+	if err != nil {
 		return err
 	}
-	if env.cage, err = cage.New(); err != nil {
+	env.cage, err = cage.New()
+	if err != nil {
 		return err
 	}
 	env.cage.KeepDir = os.Getenv("E2E_KEEP") != ""
-	if env.origin, err = origin.Start(env.cage, origin.Options{Bin: env.tools.Versitygw, Users: accounts}); err != nil {
+	env.origin, err = origin.Start(env.cage, origin.Options{Bin: env.tools.Versitygw, Users: accounts})
+	if err != nil {
 		return err
 	}
 	env.origin.SetFault(injectFault)

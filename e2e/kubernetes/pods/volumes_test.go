@@ -41,7 +41,8 @@ func TestPermissions(t *testing.T) {
 	} {
 		args := append([]string{"kubectl", "auth", "can-i"}, strings.Fields(request)...)
 		got, err := run("", append(args, "--as=system:serviceaccount:"+system+":shardwell", "-n", system)...)
-		if got = strings.TrimSpace(got); got != want { // kubectl also exits non-zero for "no"
+		got = strings.TrimSpace(got)
+		if got != want { // kubectl also exits non-zero for "no"
 			t.Errorf("%s: %q, %v", request, got, err)
 		}
 	}
@@ -157,7 +158,8 @@ func TestTwoPodsShare(t *testing.T) {
 		if r.Hedge {
 			continue
 		}
-		if heads[r.Key]++; heads[r.Key] > 1 {
+		heads[r.Key]++
+		if heads[r.Key] > 1 {
 			t.Errorf("duplicate HEAD: %+v", r)
 		}
 	}

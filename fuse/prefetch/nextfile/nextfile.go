@@ -244,7 +244,8 @@ func (x *Prefetcher) record(o event, now time.Time) {
 	}
 	w.used = now
 	next := w.Opened(o.path, x.cfg.Files)
-	if w.unmatched++; next == nil && w.unmatched <= x.cfg.Files {
+	w.unmatched++
+	if next == nil && w.unmatched <= x.cfg.Files {
 		// Threads may read slightly out of order. Keep running prefetches to avoid fetching them
 		// twice.
 		w.next = slices.DeleteFunc(w.next, func(name string) bool { return x.held[name] == nil })
@@ -314,7 +315,8 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 		h, err := x.fetch(ctx, w, room, now)
 		if err != nil {
 			x.miss(w, err, now)
-			if misses++; w.predicted {
+			misses++
+			if w.predicted {
 				wanted, i = x.wanted(now), -1 // a miss ends its sequence
 			}
 			continue
@@ -327,7 +329,8 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 // miss records that a candidate could not be fetched.
 func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 	if len(x.missing) >= maxMissing {
-		if x.expire(now); len(x.missing) >= maxMissing {
+		x.expire(now)
+		if len(x.missing) >= maxMissing {
 			clear(x.missing)
 		}
 	}
@@ -341,7 +344,8 @@ func (x *Prefetcher) miss(w candidate, err error, now time.Time) {
 	if !now.Before(m.until) {
 		m = misses{until: until}
 	}
-	if m.count++; len(x.misses) < maxMissing {
+	m.count++
+	if len(x.misses) < maxMissing {
 		x.misses[pattern] = m
 	}
 }

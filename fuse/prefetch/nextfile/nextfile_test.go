@@ -54,7 +54,8 @@ func TestWrongPredictionsAreBounded(t *testing.T) {
 		t.Helper()
 		requests := 0
 		for key, times := range absent {
-			if requests += times; times > 1 {
+			requests += times
+			if times > 1 {
 				t.Errorf("%s: %s was requested %d times", when, key, times)
 			}
 		}

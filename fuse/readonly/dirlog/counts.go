@@ -46,7 +46,8 @@ func (s *Store) count(d *Dir, old, new Counts, oldID uint64) {
 // vanish removes a subtree from the totals. The store must be locked.
 func (s *Store) vanish(d *Dir) {
 	for below := []*Dir{d}; len(below) > 0; {
-		d, below = below[len(below)-1], below[:len(below)-1]
+		d = below[len(below)-1]
+		below = below[:len(below)-1]
 		if d.vanished { // implies its descendants
 			continue
 		}

@@ -27,7 +27,8 @@ func TestStalledDisk(t *testing.T) {
 		defer memory.Close()
 		reports := 0
 		spill := Spill{File: memory, GuardIO: func(what string, call func() error, _ func()) error {
-			if calls++; stallFrom > 0 && calls >= stallFrom {
+			calls++
+			if stallFrom > 0 && calls >= stallFrom {
 				return errSilent
 			}
 			return call()
@@ -54,7 +55,8 @@ func TestStalledDisk(t *testing.T) {
 			if err := s.Close(); err != nil && !errors.Is(err, errSilent) {
 				t.Fatal(err)
 			}
-			if s, err = OpenFile(log, "mount", now, spill, lost); err != nil {
+			s, err = OpenFile(log, "mount", now, spill, lost)
+			if err != nil {
 				t.Fatalf("stalled from call %d: %v", stallFrom, err)
 			}
 			if n := int(s.Root().Len()); n != (generation+1)*each {

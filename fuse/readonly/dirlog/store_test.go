@@ -162,7 +162,8 @@ func TestRandomReopen(t *testing.T) {
 				t.Fatal(err)
 			}
 			var err error
-			if s, err = openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) }); err != nil {
+			s, err = openDir(path, "mount", now, Spill{}, func(err error) { t.Error(err) })
+			if err != nil {
 				t.Fatal(err)
 			}
 			defer s.Close()
@@ -415,7 +416,8 @@ func TestSpillSurvivesRestart(t *testing.T) {
 				if err := s.Close(); err != nil {
 					t.Fatal(err)
 				}
-				if s, err = OpenFile(log, "mount", now, spill, func(err error) { t.Error(err) }); err != nil {
+				s, err = OpenFile(log, "mount", now, spill, func(err error) { t.Error(err) })
+				if err != nil {
 					t.Fatal(err)
 				}
 				if n := s.Root().Len(); n != uint32(each*(generation+1)) {

@@ -158,7 +158,8 @@ func (d *directory) subscribe(l *listing, pos *uint32) <-chan struct{} {
 	defer d.mu.Unlock()
 	v := hidden
 	for *pos = d.log.Seek(*pos); *pos < d.log.Len(); *pos = d.log.Seek(*pos + 1) {
-		if _, v = d.classify(*pos); v != hidden {
+		_, v = d.classify(*pos)
+		if v != hidden {
 			break
 		}
 	}
@@ -237,7 +238,8 @@ func (d *directory) complete(l *listing) error {
 	if l.gen != d.log.Generation() {
 		return nil
 	}
-	d.listed, d.usage.duration = l.oldest, time.Since(l.started)
+	d.listed = l.oldest
+	d.usage.duration = time.Since(l.started)
 	return d.log.SetListed(l.oldest)
 }
 

@@ -80,7 +80,8 @@ func (ls *lister) wait(ctx context.Context, log *dirlog.Dir, pos uint32) error {
 		if ls.src.usableInOutage(d.listedAt()) && awaitsVerdict(ctx, err) {
 			return ls.wait(ctx, log, pos)
 		}
-		if err = errors.Join(ctx.Err(), err); err != nil || done && !l.superseded {
+		err = errors.Join(ctx.Err(), err)
+		if err != nil || done && !l.superseded {
 			return err
 		}
 		if done {
@@ -143,10 +144,12 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 		ls.src.Origin.CountStale()
 		return nil, nil
 	case l != nil:
-		l.background, l.window = false, max(l.window, maxListAhead)
+		l.background = false
+		l.window = max(l.window, maxListAhead)
 		return l, nil
 	}
-	if retry = ls.limit.tryAcquire(); retry != nil {
+	retry = ls.limit.tryAcquire()
+	if retry != nil {
 		return nil, retry
 	}
 	return ls.start(d, ls.src.maxAge.page), nil
@@ -157,7 +160,9 @@ func (ls *lister) ensureListing(d *directory, pos uint32) (_ *listing, retry <-c
 func (ls *lister) start(d *directory, maxAge time.Duration) *listing {
 	ctx, cancel := context.WithCancel(ls.src.tasks.ctx)
 	l := newListing(d.log, ls.src.Rules)
-	l.cancel, d.listing, d.usage.names = cancel, l, nil
+	l.cancel = cancel
+	d.listing = l
+	d.usage.names = nil
 	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
 	ls.src.tasks.Go(func() {
 		err := catchFault(func() error { return ls.run(ctx, d, l, maxAge, allowStale) })

@@ -180,7 +180,8 @@ func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, 
 		wg             sync.WaitGroup
 	)
 	head := func() {
-		if resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge); resp.HeadErr == nil {
+		resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge)
+		if resp.HeadErr == nil {
 			r.src.cancelIfDown(ctx, cancel)
 		}
 	}

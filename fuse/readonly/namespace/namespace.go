@@ -243,7 +243,8 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	defer cancel()
 	lookup, knownDir := ns.resolver.lookup, findDir
 	if ns.tars.handles(d, name) {
-		lookup, knownDir = ns.tars.lookup, ns.tars.knownDir
+		lookup = ns.tars.lookup
+		knownDir = ns.tars.knownDir
 	}
 	last, ok := knownDir(d, name)
 	if !ok {

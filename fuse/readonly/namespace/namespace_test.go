@@ -95,7 +95,8 @@ func (o *fakeOrigin) List(ctx context.Context, q objstore.Query, req objstore.Li
 	}
 	o.lists.Add(1)
 	f, err := o.delay(ctx)
-	if err = cmp.Or(err, f.listErr); err != nil {
+	err = cmp.Or(err, f.listErr)
+	if err != nil {
 		return objstore.Page{}, 0, err
 	}
 	if f.pages != nil {

@@ -165,7 +165,8 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	if !known {
 		d.earn() // use counts known names
 	}
-	if l = d.listing; remaining(d.listed, r.src.maxAge.page) < 0 {
+	l = d.listing
+	if remaining(d.listed, r.src.maxAge.page) < 0 {
 		l = r.startWithinBudget(d, 0)
 	}
 	d.mu.Unlock()

@@ -137,7 +137,10 @@ func (b *builder) convertToDir(n uint32) {
 	x := b.x
 	b.omit(string(x.appendPath(nil, n)), reasonIsDir)
 	v := &x.nodes[n]
-	v.dir, v.off, v.size, v.mtime = true, 0, 0, 0
+	v.dir = true
+	v.off = 0
+	v.size = 0
+	v.mtime = 0
 	x.files--
 }
 

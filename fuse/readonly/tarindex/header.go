@@ -131,7 +131,8 @@ func readHeader(r io.ReaderAt, at, size int64, reserve func(bytes int64) error) 
 		h.next = roundUp(in.at)
 	case h.sparse():
 		var end int64
-		if end, err, failed = sparseEnd(r, at, in.at, size, &h); err != nil || failed != nil {
+		end, err, failed = sparseEnd(r, at, in.at, size, &h)
+		if err != nil || failed != nil {
 			return h, err, failed
 		}
 		h.next = roundUp(end)
@@ -175,7 +176,8 @@ func sparseEnd(r io.ReaderAt, at, read, size int64, h *header) (end int64, err, 
 			return read + n, nil, nil // the sparse map precedes the data
 		}
 		if text, ok := h.pax["size"]; ok {
-			if n, err = strconv.ParseInt(text, 10, 64); err != nil || n < 0 || n > size {
+			n, err = strconv.ParseInt(text, 10, 64)
+			if err != nil || n < 0 || n > size {
 				return 0, errHeader, nil
 			}
 		}

@@ -137,7 +137,8 @@ func (x *Index) Find(path string) (Node, bool) {
 			}
 		}
 		var ok bool
-		if at, ok = x.Child(at, part); !ok {
+		at, ok = x.Child(at, part)
+		if !ok {
 			return 0, false
 		}
 	}

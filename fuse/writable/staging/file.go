@@ -89,7 +89,8 @@ func (f *File) prepare(ctx context.Context, size, n int64) error {
 	f.file = clone.file
 	f.space = clone.space
 	f.frozen = false
-	if _, err = old.Seek(0, io.SeekStart); err == nil {
+	_, err = old.Seek(0, io.SeekStart)
+	if err == nil {
 		_, err = io.CopyN(f.file, old, retained) // shares extents on XFS and Btrfs
 	}
 	if err == nil {
@@ -124,7 +125,8 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 	if f.Observer != nil {
 		f.Observer.Wrote(off, n)
 	}
-	if f.dirty += n; f.dirty >= writebackBytes && f.syncErr == nil {
+	f.dirty += n
+	if f.dirty >= writebackBytes && f.syncErr == nil {
 		f.dirty = 0
 		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
 	}

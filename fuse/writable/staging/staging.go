@@ -62,7 +62,8 @@ func (a *Area) Charge(tenant string, n int64) int64 {
 		a.usage = make(map[string]int64)
 	}
 	a.Stats.Bytes.Add(n)
-	if a.usage[tenant] += n; a.usage[tenant] == 0 {
+	a.usage[tenant] += n
+	if a.usage[tenant] == 0 {
 		delete(a.usage, tenant)
 	}
 	return a.usage[tenant]

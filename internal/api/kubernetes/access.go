@@ -36,10 +36,12 @@ func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.A
 	if err != nil {
 		return d, err
 	}
-	if d.Options, err = remote.Apply(node, a.Credentials); err != nil {
+	d.Options, err = remote.Apply(node, a.Credentials)
+	if err != nil {
 		return d, err
 	}
-	if d.Options, err = auth.Confine(d.Options, uri, a.Tenant.Dir); err != nil {
+	d.Options, err = auth.Confine(d.Options, uri, a.Tenant.Dir)
+	if err != nil {
 		return d, err
 	}
 	bucket, prefix, err := auth.Locate(d.Options, uri)

@@ -76,7 +76,8 @@ func dialAny(ctx context.Context, address string) (conn net.Conn, err error) {
 	ips, err := net.DefaultResolver.LookupHost(ctx, host)
 	dialer := net.Dialer{Timeout: dialTimeout}
 	for _, i := range rand.Perm(len(ips)) {
-		if conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(ips[i], port)); err == nil || ctx.Err() != nil {
+		conn, err = dialer.DialContext(ctx, "tcp", net.JoinHostPort(ips[i], port))
+		if err == nil || ctx.Err() != nil {
 			break
 		}
 	}

@@ -34,7 +34,8 @@ func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs 
 	defer s.Disks.RemoveTempDir(temp) //nolint:errcheck // the directory is empty
 	dirs, previous := make([]directory, len(members)), make([]string, len(members))
 	for i, m := range members {
-		if dirs[i], err = s.open(ctx, m.Volume); err != nil {
+		dirs[i], err = s.open(ctx, m.Volume)
+		if err != nil {
 			return nil, err
 		}
 		defer dirs[i].Principal.Close()
@@ -43,7 +44,8 @@ func (s *VolumeService) snapshot(ctx context.Context, members []Manifest) (refs 
 		}
 		// Replace the manifest of an interrupted attempt, which would not match those of the other
 		// members. Reading its version first keeps a delayed attempt from replacing a later one.
-		if previous[i], err = dirs[i].snapshots.Version(ctx, m.uri()); err != nil {
+		previous[i], err = dirs[i].snapshots.Version(ctx, m.uri())
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -51,12 +51,14 @@ type directory struct {
 }
 
 func (s *VolumeService) open(ctx context.Context, a Access) (d directory, err error) {
-	if d.Directory, err = a.Open(ctx, s.Node, s.Auth); err != nil {
+	d.Directory, err = a.Open(ctx, s.Node, s.Auth)
+	if err != nil {
 		return d, err
 	}
 	p := d.Principal
 	d.snapshots = snapshot.ClientFor(d.Options, s.Origins, p)
-	if d.store, err = s.Origins.Open(ctx, p.Bucket(), p.Access()); err == nil && d.Options.Writable {
+	d.store, err = s.Origins.Open(ctx, p.Bucket(), p.Access())
+	if err == nil && d.Options.Writable {
 		d.writer, err = s.Origins.Writer(p.Bucket(), p.Identity())
 	}
 	if err != nil {

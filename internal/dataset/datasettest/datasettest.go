@@ -138,7 +138,8 @@ func (n *Node) Fetch(_ context.Context, obj chunk.Object, index uint32, _ chunk.
 	if n.used+size > n.Capacity.Load() {
 		return cache.ErrNoSpace
 	}
-	n.chunks[obj], n.used = append(n.chunks[obj], index), n.used+size
+	n.chunks[obj] = append(n.chunks[obj], index)
+	n.used = n.used + size
 	return nil
 }
 

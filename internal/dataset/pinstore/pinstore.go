@@ -140,7 +140,8 @@ func (s *Store) open(ctx context.Context, r ref) (reader *manifest.Reader, err e
 	if reader != nil {
 		return reader, nil
 	}
-	if reader, err = manifest.Open(ctx, s.source(r, s.cfg.Endpoint.Self()), r.Size); err != nil {
+	reader, err = manifest.Open(ctx, s.source(r, s.cfg.Endpoint.Self()), r.Size)
+	if err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
@@ -162,7 +163,8 @@ func (s *Store) source(r ref, first string) manifest.Source {
 		holders := s.holders(r)
 		rand.Shuffle(len(holders), func(i, j int) { holders[i], holders[j] = holders[j], holders[i] })
 		for _, member := range append([]string{*preferred.Load()}, holders...) {
-			if err = s.readFrom(ctx, member, r, p, off); err == nil {
+			err = s.readFrom(ctx, member, r, p, off)
+			if err == nil {
 				preferred.Store(&member)
 				break
 			}
@@ -223,7 +225,8 @@ func (s *Store) distribute(ctx context.Context, r ref, holders []string) (copies
 		return resp.GetStored(), err
 	})
 	for _, id := range holders {
-		if err = cmp.Or(err, failures[id]); stored[id] {
+		err = cmp.Or(err, failures[id])
+		if stored[id] {
 			copies++
 		}
 	}

@@ -43,7 +43,8 @@ func withManifest(t *testing.T, count int, test func(*testing.T, *testCluster)) 
 			objects = append(objects, objstore.Info{Key: fmt.Sprint(i), Size: int64(i), ETag: rand.Text() + rand.Text()})
 		}
 		var err error
-		if c.ref, err = c.stores["n0"].Save(t.Context(), manifest.Header{Origin: "https://o", Bucket: "b"}, slices.Values(objects)); err != nil {
+		c.ref, err = c.stores["n0"].Save(t.Context(), manifest.Header{Origin: "https://o", Bucket: "b"}, slices.Values(objects))
+		if err != nil {
 			t.Fatal(err)
 		}
 		c.pins.Store([]dataset.Pin{{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Manifest: c.ref}})

@@ -57,7 +57,8 @@ func (s *Store) repair(ctx context.Context, r ref, state copyState) copyState {
 	case !stored && slices.Contains(holders, self):
 		_, err = s.download(ctx, r, self)
 	case stored && !slices.Equal(holders, state.holders):
-		if _, err = s.distribute(ctx, r, holders); err == nil {
+		_, err = s.distribute(ctx, r, holders)
+		if err == nil {
 			state.holders = holders
 		}
 	}

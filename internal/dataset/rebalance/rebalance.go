@@ -108,7 +108,8 @@ func (r *Rebalancer) Run(ctx context.Context) error {
 		}
 		lastScan = time.Now()
 		if m.incomplete {
-			due, retryDelay = lastScan.Add(retryDelay), min(2*retryDelay, repairInterval)
+			due = lastScan.Add(retryDelay)
+			retryDelay = min(2*retryDelay, repairInterval)
 		} else {
 			due, retryDelay = time.Time{}, settleTime
 		}

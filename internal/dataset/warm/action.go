@@ -69,7 +69,8 @@ func (s *Service) Apply(ctx context.Context, action Action, spec Spec, list []by
 		}
 	}
 	var err error
-	if r.plan, err = resolvePlan(ctx, s.cfg, spec, list, r.onMissing); err == nil {
+	r.plan, err = resolvePlan(ctx, s.cfg, spec, list, r.onMissing)
+	if err == nil {
 		err = r.run(ctx, action)
 	}
 	if ctx.Err() != nil {
@@ -105,7 +106,8 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 	}
 	switch action {
 	case Plan:
-		if sum.Shortfalls, err = r.shortfalls(ctx, a); err == nil && len(sum.Shortfalls) == 0 && r.spec.Pin > 0 {
+		sum.Shortfalls, err = r.shortfalls(ctx, a)
+		if err == nil && len(sum.Shortfalls) == 0 && r.spec.Pin > 0 {
 			pins, capacity := r.pins()
 			err = r.cfg.Policy.Registry.CheckPins(pins, r.spec.Pin, capacity)
 		}
@@ -118,12 +120,14 @@ func (r *actionRun) run(ctx context.Context, action Action) error {
 		if err := r.excludePinned(ctx); err != nil {
 			return err
 		}
-		a, d.request.Op = r.assignEverywhere(), opEvict
+		a = r.assignEverywhere()
+		d.request.Op = opEvict
 		err = d.run(ctx, a)
 	default:
 		err = &config.Error{What: fmt.Sprintf("unknown action %q", action)}
 	}
-	sum.Objects, sum.Bytes = int64(r.objects.len()), r.objects.bytes
+	sum.Objects = int64(r.objects.len())
+	sum.Bytes = r.objects.bytes
 	for id, s := range a {
 		sum.CachedBytes += cached[id]
 		sum.Nodes = append(sum.Nodes, NodeSummary{r.names.of(id), int64(len(s.parts)), s.bytes, cached[id]})

@@ -31,7 +31,8 @@ func cover(m *objectList, dirs []evict.Dataset) []evict.Dataset {
 		if byDir[at] == nil {
 			byDir[at] = &prefixSet{}
 		}
-		if byDir[at].add(d); len(byDir) > maxCover {
+		byDir[at].add(d)
+		if len(byDir) > maxCover {
 			byDir = nil
 		}
 	}
@@ -94,7 +95,8 @@ type prefixSet struct {
 
 func (c *prefixSet) add(d evict.Dataset) {
 	if c.found == nil {
-		c.found, c.bytes = make(map[evict.Dataset]string), math.MaxInt
+		c.found = make(map[evict.Dataset]string)
+		c.bytes = math.MaxInt
 	}
 	c.put(d)
 	if len(c.found) <= maxCandidates || c.bytes == 0 {

@@ -62,7 +62,8 @@ func (d *dispatcher) runShare(ctx context.Context, member string, parts []part, 
 			for n < len(parts) && parts[n].object == parts[0].object {
 				n++
 			}
-			groups, parts = append(groups, parts[:n]), parts[n:]
+			groups = append(groups, parts[:n])
+			parts = parts[n:]
 		}
 		if abandon.reason == "" {
 			groups, abandon = d.sendWithRetries(ctx, member, groups)

@@ -88,7 +88,8 @@ func (f *fetcher) run(ctx context.Context) {
 		if f.Op == opFetch {
 			f.stats.CachedBytes.Add(cached)
 		}
-		if f.record(cached, 0); len(result.Missing) == 0 {
+		f.record(cached, 0)
+		if len(result.Missing) == 0 {
 			f.record(0, 0, result)
 		}
 		state := &itemFetch{pending: len(result.Missing)}
@@ -110,7 +111,8 @@ func (f *fetcher) run(ctx context.Context) {
 				if err == nil {
 					err = f.fetch(transferCtx, obj, index)
 				}
-				if f.inFlight.Add(-size); err == nil && !fits {
+				f.inFlight.Add(-size)
+				if err == nil && !fits {
 					f.reclaimed.Add(1)
 				}
 				f.finish(i, index, state, err)
@@ -181,10 +183,14 @@ func (f *fetcher) finish(item int, index uint32, state *itemFetch, err error) {
 	defer state.mu.Unlock()
 	if err == nil {
 		f.record(size, size)
-	} else if state.missing = append(state.missing, index); state.err == nil {
-		state.err = err
+	} else {
+		state.missing = append(state.missing, index)
+		if state.err == nil {
+			state.err = err
+		}
 	}
-	if state.pending--; state.pending > 0 {
+	state.pending--
+	if state.pending > 0 {
 		return
 	}
 	result := itemResult{Item: item, Missing: state.missing}

@@ -69,7 +69,8 @@ func (f *filler) run(ctx context.Context) error {
 		assigned := make(map[series]bool)
 		for _, lease := range f.wanted.Leases() {
 			s := lease.Key
-			if assigned[s] = lease.Live(time.Now()) && f.coordinates(s); assigned[s] && running[s] == nil {
+			assigned[s] = lease.Live(time.Now()) && f.coordinates(s)
+			if assigned[s] && running[s] == nil {
 				ctx, cancel := context.WithCancel(ctx)
 				running[s] = cancel
 				tasks.Go(func() { f.maintain(ctx, s) })

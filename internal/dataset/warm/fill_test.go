@@ -47,7 +47,8 @@ func TestFillStopsWithItsLastMount(t *testing.T) {
 		stop()
 		time.Sleep(replicated.ReleaseGrace + 2*time.Second)
 		fetched := c.OriginBytes.Load()
-		if time.Sleep(time.Minute); fetched == 0 || c.OriginBytes.Load() != fetched {
+		time.Sleep(time.Minute)
+		if fetched == 0 || c.OriginBytes.Load() != fetched {
 			t.Errorf("fetched %d bytes before stopping and %d in all", fetched, c.OriginBytes.Load())
 		}
 	})

@@ -109,7 +109,8 @@ func (j *Job) addMissing(m Missing) {
 	}
 	j.Counts[m.Reason]++
 	j.missingBytes += overhead + len(m.URI) + len(m.Node) + len(m.Detail)
-	if j.Truncated = j.missingBytes > maxMissingBytes; !j.Truncated {
+	j.Truncated = j.missingBytes > maxMissingBytes
+	if !j.Truncated {
 		j.Missing = append(j.Missing, m)
 	}
 }
@@ -144,7 +145,8 @@ func mergeJobs(a, b Job) Job {
 		a, b = b, a
 	}
 	if a.Started == b.Started {
-		a.Spec.Pin, a.Spec.Force = max(a.Spec.Pin, b.Spec.Pin), a.Spec.Force || b.Spec.Force
+		a.Spec.Pin = max(a.Spec.Pin, b.Spec.Pin)
+		a.Spec.Force = a.Spec.Force || b.Spec.Force
 	}
 	return a
 }
@@ -156,6 +158,7 @@ func joinJob(known, requested Job) (job Job, joined bool) {
 		requested.Started = max(requested.Started, known.Started+1)
 		return requested, false
 	}
-	requested.Started, requested.Seq = known.Started, -1
+	requested.Started = known.Started
+	requested.Seq = -1
 	return mergeJobs(known, requested), true
 }

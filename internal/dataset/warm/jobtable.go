@@ -118,7 +118,8 @@ func (e *jobEntry) set(job Job) {
 		e.releaseList()
 		e.releaseList = nil
 	}
-	e.job, e.updated = job, time.Now()
+	e.job = job
+	e.updated = time.Now()
 }
 
 func (t *jobTable) run(ctx context.Context) error {
@@ -204,7 +205,8 @@ func (t *jobTable) sync(ctx context.Context, e *jobEntry, job Job) {
 	responses, failures := replicateJob(ctx, t.cfg.Endpoint, others, job)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	e.syncing, e.unsynced = false, e.unsynced || len(failures) > 0
+	e.syncing = false
+	e.unsynced = e.unsynced || len(failures) > 0
 	for id, merged := range responses {
 		// A later run must arrive through jobServer.Put, which also obtains its list.
 		if merged.State.Ended() || e.job.State == Running {

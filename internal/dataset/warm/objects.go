@@ -42,7 +42,8 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 		l.buckets = append(l.buckets, bucket)
 	}
 	if l.count%restartInterval == 0 {
-		l.restarts, l.lastKey = append(l.restarts, len(l.data)), ""
+		l.restarts = append(l.restarts, len(l.data))
+		l.lastKey = ""
 	}
 	shared := len(commonPrefix(o.Key, l.lastKey))
 	var nanos int64
@@ -55,7 +56,9 @@ func (l *objectList) add(o chunk.Object, modTime time.Time) bool {
 	for _, s := range [...]string{o.Key[shared:], o.ETag} {
 		l.data = append(binary.AppendUvarint(l.data, uint64(len(s))), s...)
 	}
-	l.count, l.bytes, l.lastKey = l.count+1, l.bytes+min(o.Size, math.MaxInt64-l.bytes), o.Key
+	l.count = l.count + 1
+	l.bytes = l.bytes + min(o.Size, math.MaxInt64-l.bytes)
+	l.lastKey = o.Key
 	return true
 }
 
@@ -89,7 +92,8 @@ func (l *objectList) all() iter.Seq2[int, chunk.Object] {
 	return func(yield func(int, chunk.Object) bool) {
 		c := cursor{buckets: l.buckets, data: l.data}
 		for i := range l.count {
-			if c.next(); !yield(i, c.bucket.Object(c.info)) {
+			c.next()
+			if !yield(i, c.bucket.Object(c.info)) {
 				return
 			}
 		}
@@ -101,7 +105,8 @@ func (l *objectList) infos(bucket objstore.Bucket) iter.Seq[objstore.Info] {
 	return func(yield func(objstore.Info) bool) {
 		c := cursor{buckets: l.buckets, data: l.data}
 		for range l.count {
-			if c.next(); c.bucket == bucket && !yield(c.info) {
+			c.next()
+			if c.bucket == bucket && !yield(c.info) {
 				return
 			}
 		}

@@ -93,12 +93,14 @@ func resolvePlan(ctx context.Context, cfg *Config, spec Spec, list []byte, onMis
 	}
 	r := newResolver(cfg, onMissing)
 	if spec.Snapshot != "" {
-		if r.snapshot, err = cfg.OpenSnapshot(ctx, spec.Snapshot); err != nil {
+		r.snapshot, err = cfg.OpenSnapshot(ctx, spec.Snapshot)
+		if err != nil {
 			return nil, err
 		}
 		defer r.snapshot.Close()
 		p.spec.Snapshot = r.snapshot.Ref
-		r.metadata, p.snapshotManifest = manifestMetadata{r.snapshot.Reader}, r.snapshot.Object
+		r.metadata = manifestMetadata{r.snapshot.Reader}
+		p.snapshotManifest = r.snapshot.Object
 	}
 	if err := r.resolve(ctx, spec.Sources, list); err != nil {
 		return nil, err
@@ -219,7 +221,8 @@ func (p *plan) attachManifests(ctx context.Context, pins []dataset.Pin) (err err
 		}
 		b := objstore.Bucket{Origin: pin.Dataset.Origin, Name: pin.Dataset.Bucket}
 		if _, ok := saved[b]; !ok {
-			if saved[b], err = p.saveManifest(ctx, b); err != nil {
+			saved[b], err = p.saveManifest(ctx, b)
+			if err != nil {
 				return fmt.Errorf("save the manifest of the pin: %w", err)
 			}
 		}

@@ -24,9 +24,13 @@ type tracker struct {
 func (t *tracker) reset(a assignment, names nameTable, cached map[string]int64, missing []outcome) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.nodes, t.pending, t.incomplete, t.parts = make(map[string]*NodeProgress), make([]int32, t.objects), 0, 0
+	t.nodes = make(map[string]*NodeProgress)
+	t.pending = make([]int32, t.objects)
+	t.incomplete = 0
+	t.parts = 0
 	addPending := func(p part) {
-		if t.pending[p.object]++; t.pending[p.object] == 1 {
+		t.pending[p.object]++
+		if t.pending[p.object] == 1 {
 			t.incomplete++
 		}
 	}
@@ -64,8 +68,11 @@ func (t *tracker) addPart(o outcome) {
 	defer t.mu.Unlock()
 	if o.reason != "" {
 		t.nodes[o.member].Failed++
-	} else if t.pending[o.part.object]--; t.pending[o.part.object] == 0 {
-		t.incomplete--
+	} else {
+		t.pending[o.part.object]--
+		if t.pending[o.part.object] == 0 {
+			t.incomplete--
+		}
 	}
 }
 

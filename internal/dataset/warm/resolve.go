@@ -89,7 +89,8 @@ func (r *resolver) resolve(ctx context.Context, sources []string, list []byte) e
 		}
 		delete(r.keys, bucket)
 	}
-	if r.objects.seal(); r.objects.len()+r.missing == 0 {
+	r.objects.seal()
+	if r.objects.len()+r.missing == 0 {
 		return &config.Error{What: "the list is empty", Where: "-f"}
 	}
 	return nil
@@ -133,7 +134,8 @@ func (r *resolver) commitOf(ctx context.Context, b objstore.Bucket) (pinned objs
 	if pinned, ok := r.commits[b]; ok {
 		return pinned, nil
 	}
-	if pinned, err = hf.Resolve(ctx, r.cfg.Metadata, r.query(b)); err == nil {
+	pinned, err = hf.Resolve(ctx, r.cfg.Metadata, r.query(b))
+	if err == nil {
 		r.commits[b] = pinned
 	}
 	return pinned, err
@@ -185,7 +187,8 @@ func (r *resolver) addMatching(ctx context.Context, b objstore.Bucket, req objst
 }
 
 func (r *resolver) addDir(ctx context.Context, b objstore.Bucket, prefix string) (found bool, err error) {
-	if found, err = r.addMatching(ctx, b, objstore.ListRequest{Prefix: prefix}, func(string) bool { return true }); found && err == nil {
+	found, err = r.addMatching(ctx, b, objstore.ListRequest{Prefix: prefix}, func(string) bool { return true })
+	if found && err == nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.dirs = append(r.dirs, evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix})
@@ -197,7 +200,8 @@ var errTooManyObjects = fmt.Errorf("more than %d objects; split the warm-up", ma
 
 func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Info) (err error) {
 	if key := info.Key; info.ETag == "" { // some servers omit the version from listings
-		if info, _, err = r.metadata.Head(ctx, r.query(b), key); err != nil {
+		info, _, err = r.metadata.Head(ctx, r.query(b), key)
+		if err != nil {
 			return r.handleError(ctx, b, key, err)
 		}
 	}
@@ -214,7 +218,8 @@ func (r *resolver) add(ctx context.Context, b objstore.Bucket, info objstore.Inf
 func (r *resolver) addKeys(ctx context.Context, b objstore.Bucket, keys []string) (err error) {
 	dirs := groupByDir(keys)
 	if len(dirs) > maxSeparateDirs {
-		if keys, err = r.addByListing(ctx, b, "", keys); err != nil {
+		keys, err = r.addByListing(ctx, b, "", keys)
+		if err != nil {
 			return err
 		}
 		dirs = groupByDir(keys)

@@ -36,7 +36,8 @@ type jobRun struct {
 // runJob executes a job and records its result through update, unless it returns an error.
 func runJob(ctx context.Context, cfg *Config, job Job, list []byte, update func(func(*Job))) (err error) {
 	r := &jobRun{registry: cfg.Policy.Registry, update: update}
-	if r.plan, err = resolvePlan(ctx, cfg, job.Spec, list, func(m Missing) { r.unresolved = append(r.unresolved, m) }); err != nil {
+	r.plan, err = resolvePlan(ctx, cfg, job.Spec, list, func(m Missing) { r.unresolved = append(r.unresolved, m) })
+	if err != nil {
 		return err
 	}
 	failed, err := r.execute(ctx, job.ID)
@@ -54,7 +55,8 @@ func runJob(ctx context.Context, cfg *Config, job Job, list []byte, update func(
 			return err
 		}
 		update(func(j *Job) {
-			if ended = j.Spec.Pin == r.spec.Pin; !ended {
+			ended = j.Spec.Pin == r.spec.Pin
+			if !ended {
 				r.spec.Pin = j.Spec.Pin
 				return
 			}
@@ -127,8 +129,10 @@ func (r *jobRun) retain(ctx context.Context, withManifests bool) error {
 func (r *jobRun) replicate(ctx context.Context) error {
 	rule, ttl := dataset.Replication{Replicas: r.spec.replicas()}, replicaTTL
 	if r.spec.EveryNode {
-		if rule.Replicas, ttl = 0, fullCopyTTL; len(r.spec.Nodes) > 0 {
-			if rule.Members = strings.Join(r.selected(), ","); rule.Members == "" {
+		rule.Replicas, ttl = 0, fullCopyTTL
+		if len(r.spec.Nodes) > 0 {
+			rule.Members = strings.Join(r.selected(), ",")
+			if rule.Members == "" {
 				return nil // all selected members have left
 			}
 		}

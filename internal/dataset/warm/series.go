@@ -73,7 +73,8 @@ func (f *SeriesFiller) Observe(key string) {
 		if strings.Contains(s.Suffix, "/") || !s.matches(key) || !s.matches(other) {
 			continue
 		}
-		if siblings[s]++; siblings[s] == minSeriesFiles-1 && f.active[s] == nil && len(f.active) < maxSeriesPerMount {
+		siblings[s]++
+		if siblings[s] == minSeriesFiles-1 && f.active[s] == nil && len(f.active) < maxSeriesPerMount {
 			f.active[s] = f.filler.request(s)
 		}
 	}

@@ -64,7 +64,8 @@ func (p *plan) excludePinned(ctx context.Context) error {
 func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 	var snap *Snapshot
 	if pin.Snapshot != "" {
-		if snap, err = p.cfg.OpenSnapshot(ctx, pin.Snapshot); err != nil {
+		snap, err = p.cfg.OpenSnapshot(ctx, pin.Snapshot)
+		if err != nil {
 			return err
 		}
 		defer snap.Close()
@@ -73,7 +74,8 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 	for _, obj := range p.objects.all() {
 		needed := pin.Dataset.Covers(obj)
 		if needed && snap != nil {
-			if needed, err = snap.contains(ctx, obj); err != nil {
+			needed, err = snap.contains(ctx, obj)
+			if err != nil {
 				return err
 			}
 		}

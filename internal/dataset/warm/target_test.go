@@ -44,7 +44,8 @@ func (c *testCluster) syncUntil(target Target, want Phase) (s TargetStatus) {
 	var err error
 	for range 400 {
 		time.Sleep(time.Second)
-		if s, err = c.services[0].Sync(c.t.Context(), target); err == nil && s.Phase == want {
+		s, err = c.services[0].Sync(c.t.Context(), target)
+		if err == nil && s.Phase == want {
 			return s
 		}
 	}

@@ -74,7 +74,8 @@ func (p *pass) run(ctx context.Context) (notBefore, due time.Time) {
 		return p.listDue, p.listDue
 	}
 	p.status.Error, p.retryDelay = "", 0
-	if due = p.listDue; p.status.Phase == PhaseDataLost {
+	due = p.listDue
+	if p.status.Phase == PhaseDataLost {
 		due = time.Now().Add(minRetryDelay)
 	}
 	return time.Now().Add(verifyPause * p.verifyTime), due
@@ -100,7 +101,8 @@ func (p *pass) converge(ctx context.Context) error {
 	case err != nil, len(todo) == 0, postponed:
 		return err
 	case p.status.Phase == PhaseCached && !changed:
-		p.status.Phase, p.lost = PhaseDataLost, time.Now()
+		p.status.Phase = PhaseDataLost
+		p.lost = time.Now()
 		return nil // the client sees the loss before the repair starts
 	case p.status.Error == "":
 		p.status.Phase = PhaseWarming
@@ -170,8 +172,11 @@ func (p *pass) list(ctx context.Context) error {
 		return phaseError{PhaseNotFound, fmt.Errorf("no objects under %s", dataset.URI(dir))}
 	}
 	r.objects.seal()
-	p.dir, p.objects, p.listed = dir, &r.objects, time.Now()
-	p.status.Objects, p.status.Bytes = int64(r.objects.len()), r.objects.bytes
+	p.dir = dir
+	p.objects = &r.objects
+	p.listed = time.Now()
+	p.status.Objects = int64(r.objects.len())
+	p.status.Bytes = r.objects.bytes
 	return nil
 }
 
@@ -186,7 +191,9 @@ func (p *pass) reserve(ctx context.Context) error {
 	rule := dataset.Replication{Dataset: p.dir, Replicas: copies}
 	if t.EveryNode {
 		selected := p.plan.selected()
-		if rule.Replicas, copies = 0, len(selected); copies == 0 {
+		rule.Replicas = 0
+		copies = len(selected)
+		if copies == 0 {
 			cfg.Policy.Registry.Unreserve(t.Name)
 			return p.discard(PhaseNoNodes, "no selected node is a member of the cluster")
 		}
@@ -218,7 +225,8 @@ func (p *pass) reserve(ctx context.Context) error {
 
 // discard frees the listing of a target that has no reservation, and returns the failure.
 func (p *pass) discard(phase Phase, message string) error {
-	p.objects, p.status = nil, TargetStatus{Objects: p.status.Objects, Bytes: p.status.Bytes}
+	p.objects = nil
+	p.status = TargetStatus{Objects: p.status.Objects, Bytes: p.status.Bytes}
 	return phaseError{phase, errors.New(message)}
 }
 
@@ -242,7 +250,11 @@ func (p *pass) verify(ctx context.Context) (todo assignment, err error) {
 		return nil, err
 	}
 	s := &p.status
-	s.WantedBytes, s.CachedBytes, s.Nodes, s.ZoneBytes, s.FullCopies = 0, 0, 0, make(map[string]int64), nil
+	s.WantedBytes = 0
+	s.CachedBytes = 0
+	s.Nodes = 0
+	s.ZoneBytes = make(map[string]int64)
+	s.FullCopies = nil
 	for id, share := range all {
 		s.WantedBytes += share.bytes
 		s.CachedBytes += cached[id]
@@ -251,14 +263,16 @@ func (p *pass) verify(ctx context.Context) (todo assignment, err error) {
 		if cached[m.ID] == 0 {
 			continue
 		}
-		if s.Nodes++; m.Zone != "" {
+		s.Nodes++
+		if m.Zone != "" {
 			s.ZoneBytes[m.Zone] += cached[m.ID]
 		}
 		if _, incomplete := todo[m.ID]; p.target.EveryNode && !incomplete {
 			s.FullCopies = append(s.FullCopies, m.Name)
 		}
 	}
-	if p.verifyTime = time.Since(start); len(todo) == 0 {
+	p.verifyTime = time.Since(start)
+	if len(todo) == 0 {
 		s.Phase = PhaseCached
 	}
 	return todo, nil
@@ -279,7 +293,8 @@ func (p *pass) load(ctx context.Context, todo assignment) error {
 			return err
 		}
 		failure := p.fetch(ctx, todo)
-		if todo, err = p.verify(ctx); err != nil || len(todo) == 0 {
+		todo, err = p.verify(ctx)
+		if err != nil || len(todo) == 0 {
 			return err
 		}
 		if failure != nil {
@@ -294,7 +309,9 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (failure error) {
 	d := dispatcher{plan: p.plan, request: batchRequest{Op: opFetch}}
 	d.onBytes = func(_ string, _, fetched int64) {
 		if s := &p.status; fetched > 0 {
-			s.Phase, s.Error, s.CachedBytes = PhaseWarming, "", min(s.CachedBytes+fetched, s.WantedBytes)
+			s.Phase = PhaseWarming
+			s.Error = ""
+			s.CachedBytes = min(s.CachedBytes+fetched, s.WantedBytes)
 			p.publish()
 		}
 	}

@@ -174,7 +174,8 @@ func (t *targetTable) sync(ctx context.Context, target Target) (TargetStatus, er
 		t.mu.Lock()
 	}
 	status := e.status
-	if e.unreported = false; e.cancel == nil {
+	e.unreported = false
+	if e.cancel == nil {
 		status.NextSync = max(0, time.Until(e.due))
 	}
 	return status, nil
@@ -192,14 +193,16 @@ func (t *targetTable) update(target Target) *targetEntry {
 	if e.target.LimitBytes != target.LimitBytes || !slices.Equal(e.target.Nodes, target.Nodes) {
 		e.notBefore, e.unreported = time.Time{}, false
 	}
-	e.target, e.requested = target, time.Now()
+	e.target = target
+	e.requested = time.Now()
 	return e
 }
 
 // start runs a pass and returns a channel that is closed when it ends. The caller holds t.mu.
 func (t *targetTable) start(e *targetEntry) <-chan struct{} {
 	ctx, cancel := context.WithCancel(t.ctx)
-	e.cancel, e.done = cancel, make(chan struct{})
+	e.cancel = cancel
+	e.done = make(chan struct{})
 	p := &pass{table: t, entry: e, target: e.target, status: e.status, targetProgress: &e.progress}
 	t.passes.Go(func() {
 		defer cancel()
@@ -207,7 +210,10 @@ func (t *targetTable) start(e *targetEntry) <-chan struct{} {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if ctx.Err() == nil {
-			e.status, e.notBefore, e.due, e.unreported = p.status, notBefore, due, true
+			e.status = p.status
+			e.notBefore = notBefore
+			e.due = due
+			e.unreported = true
 		}
 		e.cancel = nil
 		e.listBytes = min(e.listBytes, p.objects.memoryBytes())

@@ -160,7 +160,8 @@ func TestJobSurvivesItsCoordinator(t *testing.T) {
 		lost := slices.IndexFunc(c.services, func(s *Service) bool { return s.Stats().RunningJobs.Load() == 1 })
 		c.Kill(c.Nodes[lost].Node)
 		survivor := (lost + 1) % 5
-		if job = c.await(survivor, job, Done); job.Coordinator == c.Nodes[lost].ID || job.PinnedUntil == 0 {
+		job = c.await(survivor, job, Done)
+		if job.Coordinator == c.Nodes[lost].ID || job.PinnedUntil == 0 {
 			t.Errorf("job = %+v", job)
 		}
 		expect(t, "origin bytes", c.OriginBytes.Load(), 40*mib+c.Nodes[lost].Used())
@@ -209,7 +210,8 @@ func TestFrozenMemberDoesNotDelayOthers(t *testing.T) {
 		}
 		frozen.Frozen.Store(true)
 		job, _ := c.start(0, spec)
-		if time.Sleep(3 * time.Second); c.Nodes[0].Used() == 0 {
+		time.Sleep(3 * time.Second)
+		if c.Nodes[0].Used() == 0 {
 			t.Error("the healthy members have not started")
 		}
 		time.Sleep(20 * time.Second)

@@ -183,7 +183,8 @@ func (b *batch) check(i int) (result itemResult, cached int64) {
 		chunks = b.layout.AllChunks(obj)
 	}
 	missing, err := b.cfg.Store.Missing(obj, chunks)
-	if result = (itemResult{Item: i, Missing: missing}); len(missing) > 0 {
+	result = (itemResult{Item: i, Missing: missing})
+	if len(missing) > 0 {
 		result.Reason = NotCached
 		if err != nil {
 			result.Reason, result.Detail = reasonFor(err), detailFor(err)

@@ -90,7 +90,8 @@ func (s *Sources) addMountedDatasets(st *control.Status) (datasets []evict.Datas
 		}
 		d := &st.Datasets[slices.Index(datasets, m.Dataset())]
 		objects, bytes := m.Session.Listed()
-		d.Objects, d.Bytes = max(d.Objects, objects), max(d.Bytes, bytes)
+		d.Objects = max(d.Objects, objects)
+		d.Bytes = max(d.Bytes, bytes)
 		if until, ok := s.Datasets.PinnedUntil(m.Dataset()); ok {
 			d.PinnedUntil = &until
 		}

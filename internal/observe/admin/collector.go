@@ -56,7 +56,8 @@ func (s *Sources) Describe(ch chan<- *prometheus.Desc) {
 func (s *Sources) Collect(ch chan<- prometheus.Metric) {
 	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), ch: ch}
 	for _, m := range Metrics() {
-		sc.desc, sc.valueType = m.desc(), prometheus.GaugeValue
+		sc.desc = m.desc()
+		sc.valueType = prometheus.GaugeValue
 		if m.Type == "counter" {
 			sc.valueType = prometheus.CounterValue
 		}

@@ -204,7 +204,8 @@ var writeMetrics = []Metric{
 
 func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {
 	for _, b := range s.Writeback.Backlogs() {
-		total.bytes, total.seconds = total.bytes+b.LocalBytes, max(total.seconds, int64(b.AgeSeconds))
+		total.bytes = total.bytes + b.LocalBytes
+		total.seconds = max(total.seconds, int64(b.AgeSeconds))
 		if b.Error != "" {
 			total.stuck++
 		}

@@ -103,7 +103,8 @@ func (a *Agent) Run(ctx context.Context) error {
 			Peers:  int64(float64(b.FetchedFromPeers-last.FetchedFromPeers) / seconds),
 			Local:  int64(float64(b.Disk+b.Memory-last.Disk-last.Memory) / seconds),
 		}
-		last, lastTime = b, time.Now()
+		last = b
+		lastTime = time.Now()
 		a.mu.Lock()
 		a.history = append([]rates{sample}, first(a.history, historySamples-1)...)
 		a.mu.Unlock()

@@ -28,9 +28,12 @@ func renderChart(history []rates) template.HTML {
 	})
 	opt.Symbol = charts.Symbol{Shape: charts.SymbolNone}
 	opt.Legend.SeriesNames = []string{"Origin", "Peers", "Local cache"}
-	opt.XAxis.Labels, opt.XAxis.LabelCount, opt.XAxis.BoundaryGap = labels, 6, new(false)
+	opt.XAxis.Labels = labels
+	opt.XAxis.LabelCount = 6
+	opt.XAxis.BoundaryGap = new(false)
 	axis := &opt.YAxis[0]
-	axis.Min, axis.LabelCount = new(0.0), 5
+	axis.Min = new(0.0)
+	axis.LabelCount = 5
 	axis.Max = new(axisMax(slices.Max(slices.Concat(series...))))
 	axis.ValueFormatter = func(v float64) string { return formatBytes(int64(v)) + "/s" }
 	p := charts.NewPainter(charts.PainterOptions{OutputFormat: charts.ChartOutputSVG, Width: 1400, Height: 260})

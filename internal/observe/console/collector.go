@@ -124,7 +124,8 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	}
 	reports := c.gather(ctx, ids)
 	all := findDatasets(reports, c.cfg.Pins())
-	s.Datasets, s.TotalDatasets = first(all, maxRows), len(all)
+	s.Datasets = first(all, maxRows)
+	s.TotalDatasets = len(all)
 	var keys []evict.Dataset
 	for _, d := range s.Datasets {
 		keys = append(keys, d.key)
@@ -137,7 +138,8 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 	s.addWriters()
 	s.Jobs, _ = c.cfg.Jobs(ctx) // fails only at shutdown
 	slices.SortStableFunc(s.Jobs, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
-	s.Chart, s.Time = renderChart(s.History[:]), time.Now()
+	s.Chart = renderChart(s.History[:])
+	s.Time = time.Now()
 	return s
 }
 
@@ -192,7 +194,8 @@ func (s *snapshot) addNodes(reports map[string]report) {
 		r, ok := reports[m.ID]
 		n := nodeRow{Member: m, report: r}
 		if !ok || len(r.Usage) != len(s.Datasets) {
-			n.report, n.Problem = report{Usage: make([]usage, len(s.Datasets))}, "not responding"
+			n.report = report{Usage: make([]usage, len(s.Datasets))}
+			n.Problem = "not responding"
 			s.Silent++
 		}
 		for _, d := range n.Disks {

@@ -185,7 +185,8 @@ func TestAccess(t *testing.T) {
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(tt.method, "http://"+tt.host+"/", nil)
 		r.SetBasicAuth("", tt.given)
-		if Handler(c, tt.password).ServeHTTP(w, r); w.Code != tt.want {
+		Handler(c, tt.password).ServeHTTP(w, r)
+		if w.Code != tt.want {
 			t.Errorf("%+v: status %d", tt, w.Code)
 		}
 	}

@@ -36,7 +36,8 @@ var assets embed.FS
 // ReadPassword reads a password of at least 16 bytes from a file, without surrounding white space.
 func ReadPassword(path string) (string, error) {
 	data, err := os.ReadFile(path)
-	if data = bytes.TrimSpace(data); err == nil && len(data) < minPasswordBytes {
+	data = bytes.TrimSpace(data)
+	if err == nil && len(data) < minPasswordBytes {
 		err = fmt.Errorf("the password in %s must have at least %d characters", path, minPasswordBytes)
 	}
 	return string(data), err

@@ -116,7 +116,8 @@ func (t target) bench(ctx context.Context, r *report) {
 	listErr := t.withObjects(ctx, func(store objstore.Store, objects []objstore.Info) {
 		count := int64(min(len(objects), benchObjects))
 		for i := range count { // listings may lack the version that Get needs
-			if objects[i], err = store.Head(ctx, objects[i].Key); err != nil {
+			objects[i], err = store.Head(ctx, objects[i].Key)
+			if err != nil {
 				return
 			}
 		}
@@ -125,7 +126,8 @@ func (t target) bench(ctx context.Context, r *report) {
 			chunks := max(1, info.Size/chunkBytes)
 			return readRange(ctx, store, info, i/count%chunks*chunkBytes, chunkBytes, c)
 		}
-		if single, err = measure(ctx, 1, read); err == nil {
+		single, err = measure(ctx, 1, read)
+		if err == nil {
 			parallel, err = measure(ctx, streams, read)
 		}
 	})

@@ -64,7 +64,8 @@ func inspectMachine() machine {
 	uidMap, err := os.ReadFile("/proc/self/uid_map")
 	m.userNamespace = err == nil && !strings.Contains(string(uidMap), "4294967295")
 	dev, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if m.deviceErr = err; err == nil {
+	m.deviceErr = err
+	if err == nil {
 		_ = dev.Close()
 	}
 	_, m.fusermountErr = fuse.Fusermount()

@@ -27,7 +27,8 @@ type target struct {
 func (n Node) newTarget(req control.DoctorRequest) (t target, err error) {
 	t.node = n
 	t.creds = req.Credentials
-	if t.options, err = auth.Options(n.Config, req.Options); err != nil || req.URI == "" {
+	t.options, err = auth.Options(n.Config, req.Options)
+	if err != nil || req.URI == "" {
 		return t, err
 	}
 	uri, err := config.ParseURI(req.URI)
@@ -127,9 +128,12 @@ func (t target) withObjects(ctx context.Context, use func(objstore.Store, []objs
 	}
 	if prefix == "" || strings.HasSuffix(prefix, "/") {
 		err = list(prefix)
-	} else if err = list(prefix + "/"); err == nil && len(page.Objects) == 0 {
-		err = list(prefix) // the URI may be a single object
-		page.Objects = slices.DeleteFunc(page.Objects, func(o objstore.Info) bool { return o.Key != prefix })
+	} else {
+		err = list(prefix + "/")
+		if err == nil && len(page.Objects) == 0 {
+			err = list(prefix) // the URI may be a single object
+			page.Objects = slices.DeleteFunc(page.Objects, func(o objstore.Info) bool { return o.Key != prefix })
+		}
 	}
 	objects := slices.DeleteFunc(page.Objects, func(o objstore.Info) bool { return o.Size == 0 })
 	if err != nil || len(objects) == 0 {

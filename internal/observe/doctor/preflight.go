@@ -92,7 +92,8 @@ func (n Node) checkSeeds(ctx context.Context, r *report) {
 		wg.Go(func() {
 			dialer := net.Dialer{Timeout: probeTimeout}
 			conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(splitSeed(seed, defaultPort)))
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				_ = conn.Close()
 			}
 		})

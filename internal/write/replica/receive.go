@@ -82,10 +82,12 @@ func (s *Store) withDraft(id, tenant string, f func(*draft) error) error {
 		return err
 	}
 	d.lock <- struct{}{}
-	if err = errNotHeld; d.sums != nil {
+	err = errNotHeld
+	if d.sums != nil {
 		err = f(d)
 	}
-	if <-d.lock; err != nil {
+	<-d.lock
+	if err != nil {
 		s.drafts.drop(id)
 	}
 	return err

@@ -66,7 +66,8 @@ func (s *Store) Peer() (peer string) {
 		for _, worse := range []bool{
 			s.recentlyFailed(m.ID), m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone, m.Zone != self.Zone, m.ID < self.ID,
 		} {
-			if rank *= 2; worse {
+			rank *= 2
+			if worse {
 				rank++
 			}
 		}
@@ -109,7 +110,8 @@ type transfer struct {
 func (s *Sender) transfer() *transfer {
 	if s.current == nil {
 		t := &transfer{id: rand.Text(), peer: s.store.Peer(), clean: make(map[int64]bool), sums: make(map[int64]uint64)}
-		if t.ctx, t.cancel = context.WithCancelCause(context.Background()); t.peer == "" {
+		t.ctx, t.cancel = context.WithCancelCause(context.Background())
+		if t.peer == "" {
 			t.cancel(ErrNoPeer)
 		}
 		s.current = t
@@ -148,7 +150,9 @@ func (s *Sender) enqueue(t *transfer, index, size int64) {
 	if t.ctx.Err() != nil {
 		return
 	}
-	if t.queue, t.clean[index] = append(t.queue, index), true; t.running == parallelPieces {
+	t.queue = append(t.queue, index)
+	t.clean[index] = true
+	if t.running == parallelPieces {
 		return
 	}
 	t.running++
@@ -162,7 +166,8 @@ func (s *Sender) enqueue(t *transfer, index, size int64) {
 			sum, err := s.send(t, index, pieceLen(size, index))
 			t.mu.Lock()
 			// A truncation can shorten the file, except during flush.
-			if t.sums[index] = sum; err == io.EOF && size == chunk.MaxObjectBytes {
+			t.sums[index] = sum
+			if err == io.EOF && size == chunk.MaxObjectBytes {
 				t.clean[index] = false
 			} else if err != nil {
 				t.cancel(err)
@@ -212,7 +217,8 @@ func (s *Sender) Keep(ctx context.Context, spec []byte, deadline func() (time.Du
 		return k, err
 	}
 	b := Blob{ID: t.id, Tenant: s.tenant, Size: s.file.Size()}
-	if b.Deadline, err = deadline(); err != nil {
+	b.Deadline, err = deadline()
+	if err != nil {
 		return k, err
 	}
 	trailer, sum := encodeSums(t.sums, b.Size)
@@ -258,7 +264,8 @@ func (s *Sender) Close() {
 	if t := s.current; t != nil {
 		s.current = nil
 		t.cancel(nil)
-		if t.workers.Wait(); len(t.clean) > 0 {
+		t.workers.Wait()
+		if len(t.clean) > 0 {
 			s.Drop(Kept{ID: t.id, Peer: t.peer})
 		}
 	}

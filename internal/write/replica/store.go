@@ -162,7 +162,8 @@ func (s *Store) keep(ctx context.Context, prefixID string, b Blob, f *staging.Fi
 		_ = s.cfg.Area.Remove(s.path(prefixID, b)) // the first error matters
 		return err
 	}
-	if s.add(prefixID, b); s.isDraining() { // in this order, a drain cannot miss the blob
+	s.add(prefixID, b)
+	if s.isDraining() { // in this order, a drain cannot miss the blob
 		return errors.Join(errDraining, s.Remove(prefixID, b.ID))
 	}
 	return nil
@@ -205,12 +206,15 @@ func (s *Store) Remove(prefixID, id string) error {
 		return nil
 	}
 	s.cfg.Area.Charge(b.Tenant, -b.Size)
-	if delete(s.blobs[prefixID], id); len(s.blobs[prefixID]) == 0 {
+	delete(s.blobs[prefixID], id)
+	if len(s.blobs[prefixID]) == 0 {
 		delete(s.blobs, prefixID)
 	}
 	counts := s.tenants[b.Tenant]
-	if counts[prefixID]--; counts[prefixID] == 0 {
-		if delete(counts, prefixID); len(counts) == 0 {
+	counts[prefixID]--
+	if counts[prefixID] == 0 {
+		delete(counts, prefixID)
+		if len(counts) == 0 {
 			delete(s.tenants, b.Tenant)
 		}
 	}
@@ -253,7 +257,8 @@ func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool,
 	// Blobs that Open could not load remain, and make the last call fail.
 	_ = s.cfg.Area.Remove(filepath.Join(s.Dir(prefixID), specName))
 	_ = os.Remove(filepath.Join(s.Dir(prefixID), specName+".new"))
-	if err = os.Remove(s.Dir(prefixID)); errors.Is(err, fs.ErrNotExist) {
+	err = os.Remove(s.Dir(prefixID))
+	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
 	return true, err

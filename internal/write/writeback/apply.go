@@ -86,7 +86,8 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 		err = objstore.MakeDirAt(ctx, w, op.Key, time.Unix(0, op.Time))
 	case op.Kind == journal.RemoveDir:
 		// Some origins refuse to remove a directory to which another node has added a file.
-		if err = w.RemoveDir(ctx, op.Key); err != nil && ld.hasEntries(ctx, op.Key) {
+		err = w.RemoveDir(ctx, op.Key)
+		if err != nil && ld.hasEntries(ctx, op.Key) {
 			err = nil
 		}
 	case op.Kind == journal.Delete:
@@ -132,7 +133,8 @@ func (ld *leader) inspect(ctx context.Context, t task) (current objstore.Info, d
 	}
 	want := op.Sum
 	if want == "" {
-		if want, err = ld.link.sum(ctx, source(op)); err != nil {
+		want, err = ld.link.sum(ctx, source(op))
+		if err != nil {
 			return current, false, err
 		}
 	}
@@ -159,7 +161,8 @@ func (ld *leader) write(
 		data = make([]byte, op.Size)
 	}
 	_, err := ld.content(ctx, op).ReadAt(data, 0)
-	switch err = errors.Join(err, ld.checkLease()); {
+	err = errors.Join(err, ld.checkLease())
+	switch {
 	case err != nil:
 		return objstore.Info{}, err
 	case op.Kind == journal.Copy:
@@ -174,10 +177,12 @@ func (ld *leader) complete(
 ) (info objstore.Info, err error) {
 	token := ""
 	for range 2 {
-		if token, err = ld.token(ctx, op, token); err != nil {
+		token, err = ld.token(ctx, op, token)
+		if err != nil {
 			break
 		}
-		if err = ld.checkLease(); err == nil {
+		err = ld.checkLease()
+		if err == nil {
 			info, err = w.Complete(ctx, op.Key, token, previous)
 		}
 		rejected := errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist) ||

@@ -339,7 +339,8 @@ func (m mount) save(name, content string) error {
 func (m mount) rename(from, to string) error {
 	src, srcErr := m.lookup(from)
 	dst, err := m.lookup(to)
-	if err = errors.Join(srcErr, err); err == nil {
+	err = errors.Join(srcErr, err)
+	if err == nil {
 		_, err = m.Move(m.ctx, src, dst.Key, dst.ETag)
 	}
 	return err

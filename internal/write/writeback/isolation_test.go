@@ -57,7 +57,8 @@ func TestForgedResultIsNotCachedAfterSpill(t *testing.T) {
 		writes := 0
 		c.setFault(func(op, _ string, _ chunk.Identity) error {
 			if op == "write" {
-				if writes++; writes > 1 { // only the temporary object is stored
+				writes++
+				if writes > 1 { // only the temporary object is stored
 					return errInjected
 				}
 			}
@@ -96,7 +97,8 @@ func TestJournalMemoryCoversAllMounts(t *testing.T) {
 		first, second := p.open(a, "tenant", p.format(a)), p.open(a, "tenant", "")
 		s1, err1 := first.link.log.Read(c.Context())
 		s2, err2 := second.link.log.Read(c.Context())
-		if c.ok(errors.Join(err1, err2)); s1 != s2 {
+		c.ok(errors.Join(err1, err2))
+		if s1 != s2 {
 			c.Error("each mount has its own copy of the journal")
 		}
 		c.forge(a.Prefix, func(s *journal.State) {
@@ -126,7 +128,8 @@ func TestUnmountedPrefixesAreBounded(t *testing.T) {
 		c.ok(errors.Join(p.Admit(nth(0), "greedy"), p.Admit(extra, "modest")))
 
 		m := mount{p.open(extra, "greedy", p.format(extra)), c.Context()}
-		if _ = m.save("f", "x"); c.proc(1).lookup(m.worker.id) != nil {
+		_ = m.save("f", "x")
+		if c.proc(1).lookup(m.worker.id) != nil {
 			c.Error("the peer accepted another prefix")
 		}
 		c.kill(1)

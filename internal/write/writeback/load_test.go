@@ -30,7 +30,8 @@ func (c *cluster) wantUploaded(limit time.Duration) {
 	c.Helper()
 	start := time.Now()
 	c.ok(c.mount(0).await(c.Context()))
-	if c.Logf("uploaded after %v", time.Since(start)); time.Since(start) > limit {
+	c.Logf("uploaded after %v", time.Since(start))
+	if time.Since(start) > limit {
 		c.Errorf("the upload took more than %v", limit)
 	}
 }
@@ -70,7 +71,8 @@ func TestBatchingResumesAfterLeaderPause(t *testing.T) {
 		time.AfterFunc(leaderAckTimeout+time.Second/2, func() { leader.Frozen.Store(false) })
 		start := time.Now()
 		c.ranks(199, 1, func(m mount, rank string) error { return m.save(rank, "") })
-		if c.Logf("pause %v", time.Since(start)); time.Since(start) > 12*time.Second {
+		c.Logf("pause %v", time.Since(start))
+		if time.Since(start) > 12*time.Second {
 			t.Error("the changes were not batched")
 		}
 	})

@@ -55,7 +55,8 @@ func (b *bucket) version(key string) string {
 
 func (b *bucket) changed(key string) {
 	if !strings.HasSuffix(key, "/") && !strings.Contains(key, ".shardwell-") {
-		if b.history = append(b.history, key); b.onChange != nil {
+		b.history = append(b.history, key)
+		if b.onChange != nil {
 			b.onChange()
 		}
 	}
@@ -167,7 +168,8 @@ func (c connection) Load(ctx context.Context, key, known string, _ int64) (data 
 func (c connection) Swap(ctx context.Context, key string, data []byte, previous string) (string, error) {
 	c.p.c.limits.Load().transferJournal(0, len(data))
 	return request(ctx, c, "swap", key, func() (string, error) {
-		if c.swaps++; c.tamper != nil && key == journalKey {
+		c.swaps++
+		if c.tamper != nil && key == journalKey {
 			if changed := string(c.tamper(data)); changed != string(data) {
 				_, err := c.put(key, changed, previous)
 				return "outdated", err // makes the writer read it
@@ -233,7 +235,8 @@ func (c connection) Prepare(ctx context.Context, u objstore.Upload) (string, err
 func (c connection) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
 	return request(ctx, c, "write", key, func() (objstore.Info, error) {
 		data, ok := c.uploads[token]
-		if delete(c.uploads, token); !ok {
+		delete(c.uploads, token)
+		if !ok {
 			return objstore.Info{}, objstore.ErrChanged
 		}
 		return c.put(key, data, previous)

@@ -257,7 +257,8 @@ func (j *job) injectFault() {
 	case 2:
 		j.cutPower(alive...)
 	case 3:
-		if j.kill(i); j.gone < 0 {
+		j.kill(i)
+		if j.gone < 0 {
 			j.gone = i
 		}
 	case 4, 5, 6:

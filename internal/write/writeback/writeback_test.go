@@ -38,7 +38,8 @@ func (c *cluster) block() {
 // want ends all faults, waits for the upload, and checks pairs of names and contents.
 func (c *cluster) want(files ...string) {
 	c.Helper()
-	if c.setFault(nil); !c.settle() {
+	c.setFault(nil)
+	if !c.settle() {
 		c.Errorf("the upload did not finish: %+v", c.proc(0).Backlogs())
 	}
 	c.wantNow(files...)
@@ -456,7 +457,8 @@ func testConflict(c *cluster, _ mount) {
 			return err
 		})
 	}
-	if c.fails(group.Wait(), objstore.ErrChanged); len(winners) != 1 {
+	c.fails(group.Wait(), objstore.ErrChanged)
+	if len(winners) != 1 {
 		c.Fatalf("%d writers succeeded", len(winners))
 	}
 	c.want("f", <-winners)

@@ -56,7 +56,8 @@ func TestDecoderRejectsInvalidInput(t *testing.T) {
 		{"refused", []byte{1, 2}, func(d *Decoder) { d.Fail() }},
 	} {
 		d := NewDecoder(c.b)
-		if c.read(&d); !d.Bad() || d.Whole() || d.Left() != 0 {
+		c.read(&d)
+		if !d.Bad() || d.Whole() || d.Left() != 0 {
 			t.Errorf("%s: bad: %v, whole: %v, %d bytes left", c.name, d.Bad(), d.Whole(), d.Left())
 		}
 		if d.Byte() != 0 || d.Number() != 0 || d.Signed() != 0 || d.Count() != 0 || len(d.Text(9)) != 0 {

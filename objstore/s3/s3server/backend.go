@@ -135,7 +135,8 @@ func writeObject(path string, meta map[string]string, input io.Reader) (*object,
 	}
 	hash := md5.New()
 	size, err := io.Copy(io.MultiWriter(f, hash), input)
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return nil, errors.Join(err, os.Remove(path))
 	}
 	return &object{path: path, size: size, hash: hash.Sum(nil), time: time.Now().UTC(), meta: maps.Clone(meta)}, nil

@@ -62,7 +62,8 @@ func (c *chunkReader) Read(p []byte) (int, error) {
 			return 0, err
 		}
 		digits, _, _ := strings.Cut(line, ";")
-		if c.left, err = strconv.ParseInt(digits, 16, 64); err != nil || c.left < 0 {
+		c.left, err = strconv.ParseInt(digits, 16, 64)
+		if err != nil || c.left < 0 {
 			return 0, errChunk
 		}
 		c.done, c.tail = c.left == 0, true

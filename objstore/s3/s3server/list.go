@@ -47,7 +47,8 @@ func (bk *bucket) list(pre, delim, marker string, limit int) *gofakes3.ObjectLis
 		entry, isPrefix, next := key, false, i+1
 		if delim != "" {
 			if cut := strings.Index(key[len(pre):], delim); cut >= 0 {
-				entry, isPrefix = key[:len(pre)+cut+len(delim)], true
+				entry = key[:len(pre)+cut+len(delim)]
+				isPrefix = true
 				next = skip(keys, i, entry)
 			}
 		}

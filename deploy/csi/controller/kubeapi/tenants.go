@@ -45,7 +45,8 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 	if uid, ok := strings.CutPrefix(volumeName, "pvc-"); ok && uid != string(pvc.UID) {
 		return claim, status.Error(codes.NotFound, "the claim was deleted")
 	}
-	if claim.Secret, err = c.publishSecret(ctx, pvc, volumeName); err != nil {
+	claim.Secret, err = c.publishSecret(ctx, pvc, volumeName)
+	if err != nil {
 		return claim, err
 	}
 	secret := pvc.Annotations[secretAnnotation]
@@ -59,7 +60,8 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 		if err != nil {
 			return claim, err
 		}
-		if claim.Source = d.Spec.VolumeAttributes(); secret == "" {
+		claim.Source = d.Spec.VolumeAttributes()
+		if secret == "" {
 			secret = string(d.Spec.Credentials.SecretName)
 		}
 		if claim.Secret != (controller.Ref{}) { // like an inline volume, a claim may use other credentials

@@ -109,7 +109,8 @@ func parseBraces(s string, depth int) (t template, rest string, err error) {
 	p := part{}
 	for rest = s[1:]; ; {
 		var sequence template
-		if sequence, rest, err = parseSequence(rest, depth+1); err != nil {
+		sequence, rest, err = parseSequence(rest, depth+1)
+		if err != nil {
 			return nil, "", err
 		}
 		p.choice = append(p.choice, sequence)
@@ -146,7 +147,9 @@ func parseSpan(s string) (*span, bool, error) {
 		sp.step = max(1, step, -step)
 	}
 	if isLetter(ends[0]) && isLetter(ends[1]) {
-		sp.letter, sp.from, sp.to = true, int64(ends[0][0]), int64(ends[1][0])
+		sp.letter = true
+		sp.from = int64(ends[0][0])
+		sp.to = int64(ends[1][0])
 		return sp, true, nil
 	}
 	var errFrom, errTo error

@@ -29,7 +29,8 @@ func ReadList(r io.Reader, each func(Source) error) error {
 		if src == nil {
 			continue
 		}
-		if count++; count > MaxNames {
+		count++
+		if count > MaxNames {
 			return usagef("more than %d names; split the list", MaxNames)
 		}
 		if err := each(*src); err != nil {

@@ -34,7 +34,8 @@ func ParseSource(s string) (Source, error) {
 	}
 	src.base = base
 	var err error
-	if src.names, err = parseTemplate(names); err != nil {
+	src.names, err = parseTemplate(names)
+	if err != nil {
 		return src, err
 	}
 	n := src.names.count()
