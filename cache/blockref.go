@@ -97,7 +97,8 @@ func (o *object) moveRefToDisk(block uint32) bool {
 
 // fitsOnDisk reports whether another chunk of o can be referenced on disk.
 func (o *object) fitsOnDisk() bool {
-	return o.disk.admits() && o.disk.capacity.Load()-o.c.reserved[diskSpace].Load() >= int64(o.c.cfg.Geometry.BlocksPerChunk())
+	return o.disk.admits() &&
+		o.disk.capacity.Load()-o.c.reserved[diskSpace].Load() >= int64(o.c.cfg.Geometry.BlocksPerChunk())
 }
 
 // freeMemory returns how many more blocks can be referenced in memory. It may be negative.

@@ -72,15 +72,21 @@ func (f *File) EnsureCached(ctx context.Context, index uint32, priority chunk.Pr
 	o, c := f.obj, f.obj.c
 	span := c.cfg.Geometry.ChunkSpan(o.Size, index)
 	if missing := o.missing(span); !missing.Empty() {
-		err := c.sched.withPermit(ctx, o.lane, priority, int64(missing.Count())*c.cfg.Geometry.BlockBytes, func() error {
-			w := o.addWaiter(&waiter{req: f.request(priority)}, missing)
-			defer w.close()
-			for {
-				if ready, _, err := w.next(ctx); ready.Empty() {
-					return err
+		err := c.sched.withPermit(
+			ctx,
+			o.lane,
+			priority,
+			int64(missing.Count())*c.cfg.Geometry.BlockBytes,
+			func() error {
+				w := o.addWaiter(&waiter{req: f.request(priority)}, missing)
+				defer w.close()
+				for {
+					if ready, _, err := w.next(ctx); ready.Empty() {
+						return err
+					}
 				}
-			}
-		})
+			},
+		)
 		if err != nil {
 			return fmt.Errorf("cache %s: %w", o.URI(), err)
 		}

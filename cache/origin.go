@@ -45,7 +45,9 @@ func (f *OriginFetcher) Fetch(ctx context.Context, req chunk.Request, deliver ch
 	return nil
 }
 
-func (f *OriginFetcher) block(ctx context.Context, o chunk.Object, index uint32, body io.Reader, peek []byte, deliver chunk.Deliver) error {
+func (f *OriginFetcher) block(
+	ctx context.Context, o chunk.Object, index uint32, body io.Reader, peek []byte, deliver chunk.Deliver,
+) error {
 	n := f.Geometry.BlockLen(o.Size, index)
 	begin, err := io.ReadAtLeast(body, peek[:min(n, len(peek))], 1)
 	if err != nil {

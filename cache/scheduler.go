@@ -60,7 +60,12 @@ type permit struct {
 func newScheduler(g chunk.Geometry, buffers int) *scheduler {
 	lanes, _ := simplelru.NewLRU[laneKey, *lane](maxLanes, nil) // fails only if the size is not positive
 	// Each stream needs a receive buffer, and a quarter of the arena is kept free for those.
-	return &scheduler{geometry: g, maxChunks: min(maxWindowChunks, buffers/4), lanes: lanes, backlog: make(map[*lane]struct{})}
+	return &scheduler{
+		geometry:  g,
+		maxChunks: min(maxWindowChunks, buffers/4),
+		lanes:     lanes,
+		backlog:   make(map[*lane]struct{}),
+	}
 }
 
 func (s *scheduler) laneFor(obj chunk.Object) *lane {
@@ -216,7 +221,9 @@ func (s *scheduler) grant(l *lane) bool {
 }
 
 // withPermit waits until the window of l has space for n bytes and then calls work.
-func (s *scheduler) withPermit(ctx context.Context, l *lane, priority chunk.Priority, n int64, work func() error) error {
+func (s *scheduler) withPermit(
+	ctx context.Context, l *lane, priority chunk.Priority, n int64, work func() error,
+) error {
 	p := &permit{priority: priority, charge: s.chargeFor(n), granted: make(chan struct{})}
 	s.mu.Lock()
 	i := len(l.queue)

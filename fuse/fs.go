@@ -67,11 +67,22 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		missing: s.accounts.Cache(budget.Memory), hints: s.accounts.Cache(budget.Memory),
 	}
 	f.ns = namespace.New(namespace.Config{
-		Bucket: cfg.Bucket, Rules: tree.Rules{UTF8: cfg.UTF8Keys}, Metadata: cfg.Metadata, Store: s.store, Tars: cfg.Tars,
-		Consistency: cfg.Consistency, AuthTTL: cfg.AuthTTL, Timeout: cfg.MetadataTimeout,
-		Origin: cfg.Origin, MaxStale: cfg.MaxStale, StaleAuth: cfg.StaleAuth,
-		Missing: f.reclaimer.missing, Hints: f.reclaimer.hints,
-		Listings: s.accounts.Deferrable(budget.Memory), Stats: &stats.Stats, Logger: cfg.Logger,
+		Bucket:      cfg.Bucket,
+		Rules:       tree.Rules{UTF8: cfg.UTF8Keys},
+		Metadata:    cfg.Metadata,
+		Store:       s.store,
+		Tars:        cfg.Tars,
+		Consistency: cfg.Consistency,
+		AuthTTL:     cfg.AuthTTL,
+		Timeout:     cfg.MetadataTimeout,
+		Origin:      cfg.Origin,
+		MaxStale:    cfg.MaxStale,
+		StaleAuth:   cfg.StaleAuth,
+		Missing:     f.reclaimer.missing,
+		Hints:       f.reclaimer.hints,
+		Listings:    s.accounts.Deferrable(budget.Memory),
+		Stats:       &stats.Stats,
+		Logger:      cfg.Logger,
 	})
 	f.readPath = newReadPath(s, conn, f.ns.Resolve)
 	f.handles.restore(f.ns.Extent)

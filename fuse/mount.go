@@ -77,7 +77,8 @@ func CheckMountPoint(dir string) error {
 	case m.Type == "autofs": // the node would block on the automount that it is meant to complete
 		return fmt.Errorf("mount %s: automount points are not supported: use a regular mount", dir)
 	case mounted && !isEmptyDir(dir):
-		return fmt.Errorf("mount %s: busy: a non-empty %s file system is mounted there: choose another directory", dir, m.Type)
+		return fmt.Errorf("mount %s: busy: a non-empty %s file system is mounted there: choose another directory", dir,
+			m.Type)
 	}
 	info, err := os.Stat(dir)
 	switch {
@@ -168,7 +169,12 @@ func Mounts() ([]MountEntry, error) {
 	}
 	all := make([]MountEntry, len(infos))
 	for i, m := range infos {
-		all[i] = MountEntry{Dir: m.Mountpoint, Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Type: m.FSType, Source: m.Source}
+		all[i] = MountEntry{
+			Dir:    m.Mountpoint,
+			Device: fmt.Sprintf("%d:%d", m.Major, m.Minor),
+			Type:   m.FSType,
+			Source: m.Source,
+		}
 	}
 	return all, nil
 }

@@ -26,7 +26,9 @@ const (
 )
 
 // Ioctl implements PlanIoctl.
-func (f *fileSystem) Ioctl(_ <-chan struct{}, in *gofuse.IoctlIn, arg []byte, _ *gofuse.IoctlOut, _ []byte) gofuse.Status {
+func (f *fileSystem) Ioctl(
+	_ <-chan struct{}, in *gofuse.IoctlIn, arg []byte, _ *gofuse.IoctlOut, _ []byte,
+) gofuse.Status {
 	if in.Cmd != PlanIoctl {
 		return gofuse.Status(syscall.ENOTTY)
 	}
@@ -131,7 +133,8 @@ func xattrOf(fd int, name string) (string, error) {
 
 func ioctlBytes(fd int, request uintptr, arg []byte) error {
 	for {
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request, uintptr(unsafe.Pointer(unsafe.SliceData(arg))))
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), request,
+			uintptr(unsafe.Pointer(unsafe.SliceData(arg))))
 		switch errno {
 		case 0:
 			return nil

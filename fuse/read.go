@@ -68,7 +68,9 @@ func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
 }
 
 // ReadData never returns a short read, which the kernel would treat as the end of the file.
-func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error)) (int, gofuse.Status) {
+func (f *fileSystem) ReadData(
+	ctx context.Context, in *gofuse.ReadIn, alloc func(int) ([]byte, error),
+) (int, gofuse.Status) {
 	h, off := f.handles.get(in.Fh), int64(in.Offset)
 	if h == nil || h.ext.Name == "" || off < 0 {
 		return 0, gofuse.EBADF
@@ -103,7 +105,9 @@ func (f *readPath) read(
 }
 
 // readFull reads exactly n bytes into a buffer from alloc.
-func readFull(ctx context.Context, file File, off int64, n int, alloc func(int) ([]byte, error)) (buf []byte, err error) {
+func readFull(
+	ctx context.Context, file File, off int64, n int, alloc func(int) ([]byte, error),
+) (buf []byte, err error) {
 	var got int
 	if late, ok := file.(LateReader); ok {
 		got, err = late.ReadLate(ctx, off, n, func() (_ []byte, err error) {

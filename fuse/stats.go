@@ -22,7 +22,15 @@ const (
 	NumPassthroughResults
 )
 
-var passthroughNames = [NumPassthroughResults]string{"used", "incomplete", "cached_open", "refused", "off", "broken", "small"}
+var passthroughNames = [NumPassthroughResults]string{
+	"used",
+	"incomplete",
+	"cached_open",
+	"refused",
+	"off",
+	"broken",
+	"small",
+}
 
 func (r PassthroughResult) String() string { return passthroughNames[r] }
 

@@ -89,7 +89,9 @@ type prefetchingReader struct {
 	reads *prefetch.Reader
 }
 
-func (r prefetchingReader) Read(ctx context.Context, off int64, n int, alloc func(int) ([]byte, error)) ([]byte, error) {
+func (r prefetchingReader) Read(
+	ctx context.Context, off int64, n int, alloc func(int) ([]byte, error),
+) ([]byte, error) {
 	r.reads.Read(off, int64(n))
 	data, err := readFull(ctx, r.file, off, n, alloc)
 	if err == nil {

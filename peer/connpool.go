@@ -81,15 +81,17 @@ func (c *connPool) to(m Member) (*memberConn, error) {
 	}
 	// Reconnect to a restarted member within a second.
 	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
-	conn, err := grpc.NewClient("passthrough:///"+m.Addr, append(transfer.RPCDialOptions(c.cfg.Security, dial, c.cfg.Self, m.ID),
-		grpc.WithNoProxy(),
-		grpc.WithUnaryInterceptor(rpc.DeclareSize),
-		grpc.WithIdleTimeout(callIdleTimeout),
-		// Detect a member that fails without closing its connections.
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 2 * time.Second}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxCallBytes), grpc.MaxCallSendMsgSize(maxCallBytes)),
-		grpc.WithDisableServiceConfig())...)
+	conn, err := grpc.NewClient(
+		"passthrough:///"+m.Addr,
+		append(transfer.RPCDialOptions(c.cfg.Security, dial, c.cfg.Self, m.ID),
+			grpc.WithNoProxy(),
+			grpc.WithUnaryInterceptor(rpc.DeclareSize),
+			grpc.WithIdleTimeout(callIdleTimeout),
+			// Detect a member that fails without closing its connections.
+			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
+			grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: 2 * time.Second}),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxCallBytes), grpc.MaxCallSendMsgSize(maxCallBytes)),
+			grpc.WithDisableServiceConfig())...)
 	if err != nil {
 		return nil, err
 	}

@@ -20,9 +20,12 @@ import (
 
 // Head implements [objstore.MetadataSource] by querying the owner of the key. It returns
 // [chunk.ErrNotCached] if this node should query the origin itself.
-func (p *Peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (p *Peers) Head(
+	ctx context.Context, a chunk.Access, q objstore.Query, key string,
+) (objstore.Info, time.Duration, error) {
 	var reply *peerpb.HeadReply
-	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
+	as := p.presign(ctx, q.Bucket, a,
+		func(by objstore.Presigner) (string, error) { return by.PresignHead(ctx, key, presignTTL) })
 	err := p.callOwner(ctx, q, key, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.Head(ctx, &peerpb.HeadRequest{
@@ -41,9 +44,12 @@ func (p *Peers) Head(ctx context.Context, a chunk.Access, q objstore.Query, key 
 
 // List is like Head for one page. Each page has its own owner, so a large directory spreads over
 // the cluster.
-func (p *Peers) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (p *Peers) List(
+	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
 	var reply *peerpb.ListPageReply
-	as := p.presign(ctx, q.Bucket, a, func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
+	as := p.presign(ctx, q.Bucket, a,
+		func(by objstore.Presigner) (string, error) { return by.PresignList(ctx, req, presignTTL) })
 	err := p.callOwner(ctx, q, req.Prefix+"\x00"+req.Token, func(ctx context.Context, c peerpb.PeerClient) error {
 		var err error
 		reply, err = c.ListPage(ctx, &peerpb.ListPageRequest{
@@ -144,7 +150,8 @@ func (p *Peers) callOwner(ctx context.Context, q objstore.Query, name string, do
 			return err
 		}
 		noRoute = noRoute || errors.Is(err, chunk.ErrOriginUnreachable)
-		p.cfg.Logger.Info("metadata request to peer failed", "bucket", q.Bucket.Name, "name", name, "peer", id, "error", err)
+		p.cfg.Logger.Info("metadata request to peer failed", "bucket", q.Bucket.Name, "name", name, "peer", id, "error",
+			err)
 	}
 	if noRoute && p.originDegraded(q.Bucket) {
 		return errOriginOutage
@@ -230,7 +237,8 @@ func infoOut(i objstore.Info) *peerpb.Info {
 
 // infoIn decodes and validates object metadata.
 func infoIn(i *peerpb.Info) (objstore.Info, error) {
-	if i == nil || i.Size < 0 || i.Size > chunk.MaxObjectBytes || len(i.Key) > chunk.MaxKeyBytes || len(i.Etag) > chunk.MaxETagBytes {
+	if i == nil || i.Size < 0 || i.Size > chunk.MaxObjectBytes || len(i.Key) > chunk.MaxKeyBytes ||
+		len(i.Etag) > chunk.MaxETagBytes {
 		return objstore.Info{}, fmt.Errorf("%w: invalid object metadata", transfer.ErrMalformed)
 	}
 	out := objstore.Info{Key: string(i.Key), Size: i.Size, ETag: string(i.Etag)}

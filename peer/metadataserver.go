@@ -22,12 +22,15 @@ type metadataService struct {
 }
 
 // parseQuery validates the fields that all metadata requests share.
-func parseQuery(b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string) (chunk.Access, objstore.Query, error) {
+func parseQuery(
+	b *peerpb.Bucket, maxAge int64, hops uint32, identity, presigned string,
+) (chunk.Access, objstore.Query, error) {
 	access := chunk.Access{Identity: chunk.Identity(identity), Presigned: chunk.NewPresignedURL(presigned)}
 	if !access.Identity.Valid() || len(presigned) > chunk.MaxPresignedURLBytes || presigned != "" && identity == "" {
 		return access, objstore.Query{}, status.Error(codes.InvalidArgument, "malformed identity")
 	}
-	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes || len(b.GetName()) > chunk.MaxBucketBytes {
+	if hops < 1 || hops > chunk.MaxHops || maxAge < 0 || len(b.GetOrigin()) > chunk.MaxOriginBytes ||
+		len(b.GetName()) > chunk.MaxBucketBytes {
 		return access, objstore.Query{}, errMalformed
 	}
 	return access, objstore.Query{Bucket: bucketIn(b), MaxAge: time.Duration(maxAge), Hops: int(hops)}, nil

@@ -13,7 +13,9 @@ const presignTTL = 5 * time.Minute
 
 // presign returns a with a fresh presigned URL if this node has the identity's credentials.
 // Otherwise, or if signing fails, it returns a unchanged.
-func (p *Peers) presign(ctx context.Context, b objstore.Bucket, a chunk.Access, sign func(objstore.Presigner) (string, error)) chunk.Access {
+func (p *Peers) presign(
+	ctx context.Context, b objstore.Bucket, a chunk.Access, sign func(objstore.Presigner) (string, error),
+) chunk.Access {
 	if a.Identity == "" || a.Identity == chunk.NodeIdentity || a.Identity == chunk.Anonymous || p.cfg.Presigner == nil {
 		return a
 	}

@@ -44,7 +44,9 @@ type monitor struct {
 }
 
 // startMonitor returns the context for a request to src and its monitor. The caller must call stop.
-func (p *Peers) startMonitor(ctx context.Context, latency *hedge.Estimator, src source, req chunk.Request) (context.Context, *monitor) {
+func (p *Peers) startMonitor(
+	ctx context.Context, latency *hedge.Estimator, src source, req chunk.Request,
+) (context.Context, *monitor) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	now := time.Now()
 	m := &monitor{p: p, latency: latency, src: src, req: req, member: p.liveness.member(src.ID),
@@ -81,7 +83,9 @@ func (p *Peers) monitoredCall(ctx context.Context, to Member, timeout time.Durat
 }
 
 // confirmUnresponsive is the server interceptor that matches monitoredCall.
-func (s *Server) confirmUnresponsive(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+func (s *Server) confirmUnresponsive(
+	ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler,
+) (any, error) {
 	if s.cfg.Peers != nil {
 		ids := metadata.ValueFromIncomingContext(ctx, unresponsiveKey)
 		s.cfg.Peers.liveness.confirm(ctx, ids[:min(len(ids), transfer.MaxUnresponsive)])

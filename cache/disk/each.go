@@ -31,7 +31,8 @@ func (d *Dir) Each(ctx context.Context, visit func(Entry) error) error {
 	var unread error
 	err := d.store.eachObject(ctx, func(id chunk.ObjectID) error {
 		e, err := d.store.entry(id)
-		if errno := syscall.Errno(0); errors.Is(err, ErrHung) || errors.As(err, &errno) && errno != unix.ENOENT && !isNoFile(err) {
+		if errno := syscall.Errno(0); errors.Is(err, ErrHung) ||
+			errors.As(err, &errno) && errno != unix.ENOENT && !isNoFile(err) {
 			unread = err
 		}
 		if err != nil {

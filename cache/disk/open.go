@@ -161,7 +161,8 @@ func layoutText(g chunk.Geometry) string {
 
 func parseLayout(text string) (g chunk.Geometry, err error) {
 	var version int
-	if _, err := fmt.Sscanf(text, layoutFormat, &version, &g.ChunkBytes, &g.BlockBytes); err != nil || version != LayoutVersion {
+	if _, err := fmt.Sscanf(text, layoutFormat, &version, &g.ChunkBytes, &g.BlockBytes); err != nil ||
+		version != LayoutVersion {
 		return g, fmt.Errorf("unsupported cache layout %q", text)
 	}
 	return g, g.Validate()

@@ -79,7 +79,15 @@ func (r *reclaimer) enforceQuota(ctx context.Context, ds evict.Dataset, want int
 		bytes := QuotaBytes(g, e.Object, min(int64(e.Present)*g.BlockBytes, e.Object.Size))
 		taken += bytes
 		if class, _ := r.d.cfg.Policy.Classify(e.Object, e.ID); class <= evict.Recent {
-			sel.Offer(evict.Candidate{ID: e.ID, Class: class, LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)), Bytes: bytes, Object: new(e.Object)})
+			sel.Offer(
+				evict.Candidate{
+					ID:      e.ID,
+					Class:   class,
+					LastUse: max(e.LastUse, r.d.files.lastUseOf(e.ID)),
+					Bytes:   bytes,
+					Object:  new(e.Object),
+				},
+			)
 		}
 		return nil
 	})

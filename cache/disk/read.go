@@ -222,7 +222,8 @@ func (b *blockFile) drop(p []byte, block uint32, cause error) error {
 	if what == nil {
 		return fmt.Errorf("read block %d (offset %d) of %s from cache: %w", block, off, f.obj.URI(), chunk.ErrCorrupt)
 	}
-	return fmt.Errorf("read block %d (offset %d) of %s from cache: %w: %w", block, off, f.obj.URI(), chunk.ErrCorrupt, what)
+	return fmt.Errorf("read block %d (offset %d) of %s from cache: %w: %w", block, off, f.obj.URI(), chunk.ErrCorrupt,
+		what)
 }
 
 // clear marks a block absent by clearing the stamp's complete flag, the presence bit and the

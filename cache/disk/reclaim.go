@@ -297,7 +297,8 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 		return -1, nil
 	}
 	f.lastUse.Store(max(f.lastUse.Load(), modTime)) // keep the access time
-	if meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID)); err == nil && c.Class == evict.Copy && (meta.Mode == modeMixed || meta.Mode == modeOwned) {
+	if meta, err := r.d.fs.Stat(r.d.store.metaPath(c.ID)); err == nil && c.Class == evict.Copy &&
+		(meta.Mode == modeMixed || meta.Mode == modeOwned) {
 		// Closing may have turned overflow into owned blocks, so include modeOwned.
 		keeps, err := f.evictCopies()
 		if err != nil {

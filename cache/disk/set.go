@@ -200,7 +200,8 @@ func (s *Set) TempDir() (string, error) {
 		if err == nil {
 			return dir, nil
 		}
-		d.log.Warn("cannot store mount state in the cache directory; using the system temporary directory", "error", err)
+		d.log.Warn("cannot store mount state in the cache directory; using the system temporary directory", "error",
+			err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

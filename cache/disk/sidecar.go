@@ -134,7 +134,8 @@ func parseHeader(b []byte, g chunk.Geometry) (chunk.Object, layout, stamp, error
 	if binary.LittleEndian.Uint32(b[fixedBytes-4:]) != headerSum(b[:fixedBytes-4], identity) {
 		return fail(errSidecar)
 	}
-	if binary.LittleEndian.Uint64(b[16:]) != uint64(g.ChunkBytes) || binary.LittleEndian.Uint64(b[24:]) != uint64(g.BlockBytes) {
+	if binary.LittleEndian.Uint64(b[16:]) != uint64(g.ChunkBytes) ||
+		binary.LittleEndian.Uint64(b[24:]) != uint64(g.BlockBytes) {
 		return fail(errGeometry)
 	}
 	obj, err := chunk.ParseObject(identity)

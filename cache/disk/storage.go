@@ -290,7 +290,9 @@ func (s *storage) checkLayout() error {
 		if _, err := parseLayout(got); err != nil {
 			return fmt.Errorf("%w: empty the directory, or use another", err)
 		}
-		return fmt.Errorf("chunk or block size mismatch (found %q, this node uses %q): empty the directory, or use another", got, want)
+		return fmt.Errorf(
+			"chunk or block size mismatch (found %q, this node uses %q): empty the directory, or use another", got,
+			want)
 	}
 	return nil
 }

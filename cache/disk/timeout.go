@@ -44,12 +44,21 @@ type timeoutFS struct {
 }
 
 // newTimeoutFS wraps fsys. The caller must close the result.
-func newTimeoutFS(fsys FS, timeout time.Duration, shared *mem.Arena, blockBytes int, onHang func(op string)) (*timeoutFS, error) {
+func newTimeoutFS(
+	fsys FS, timeout time.Duration, shared *mem.Arena, blockBytes int, onHang func(op string),
+) (*timeoutFS, error) {
 	buffers, err := mem.New(blockBytes, int64(maxCalls)*int64(blockBytes))
 	if err != nil {
 		return nil, err
 	}
-	return &timeoutFS{fs: fsys, timeout: timeout, buffers: buffers, shared: shared, onHang: onHang, slots: make(chan struct{}, maxCalls)}, nil
+	return &timeoutFS{
+		fs:      fsys,
+		timeout: timeout,
+		buffers: buffers,
+		shared:  shared,
+		onHang:  onHang,
+		slots:   make(chan struct{}, maxCalls),
+	}, nil
 }
 
 // close frees the buffers unless a hung call may still use one.

@@ -131,7 +131,8 @@ type PinError struct {
 }
 
 func (e *PinError) Error() string {
-	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes, e.FreeBytes)
+	return fmt.Sprintf("cannot pin %d bytes: %d bytes of the cluster's cache can still be pinned", e.NeedBytes,
+		e.FreeBytes)
 }
 
 // Pin returns a table with sets, which maps datasets to sizes, pinned until the given time. It

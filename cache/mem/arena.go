@@ -46,7 +46,8 @@ type waiter struct {
 // at least [MinBuffers]. Memory becomes resident on first use.
 func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if bufBytes <= 0 || totalBytes < 0 {
-		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: sizes must be positive", totalBytes, bufBytes)
+		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: sizes must be positive", totalBytes,
+			bufBytes)
 	}
 	page := unix.Getpagesize()
 	bufBytes = (bufBytes + page - 1) / page * page
@@ -54,7 +55,8 @@ func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if n > 1<<31-1 {
 		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: too many buffers", totalBytes, bufBytes)
 	}
-	mapping, err := unix.Mmap(-1, 0, int(n)*bufBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
+	mapping, err := unix.Mmap(-1, 0, int(n)*bufBytes, unix.PROT_READ|unix.PROT_WRITE,
+		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
 	if err != nil {
 		return nil, fmt.Errorf("map memory arena of %d bytes: %w", n*int64(bufBytes), err)
 	}

@@ -158,7 +158,9 @@ func derive(ctx context.Context, m *manifest.Reader, r request) (*response, erro
 func (f *fallback) listings(ctx context.Context, r request) (all []*manifest.Reader) {
 	add := func(prefix, delimiter string) {
 		req := objstore.ListRequest{Prefix: prefix, Delimiter: delimiter}
-		if m := f.index(ctx, request{bucket: r.bucket, identity: r.identity, name: prefix, list: true, req: req}); m != nil {
+		if m := f.index(
+			ctx, request{bucket: r.bucket, identity: r.identity, name: prefix, list: true, req: req},
+		); m != nil {
 			all = append(all, m)
 		}
 	}
@@ -191,7 +193,12 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 		return x.reader
 	}
 	var buf bytes.Buffer
-	header := manifest.Header{Origin: r.bucket.Origin, Bucket: r.bucket.Name, Prefixes: []string{r.name}, Created: first.fetched}
+	header := manifest.Header{
+		Origin:   r.bucket.Origin,
+		Bucket:   r.bucket.Name,
+		Prefixes: []string{r.name},
+		Created:  first.fetched,
+	}
 	next := r
 	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&next), manifest.Scratch{})); err != nil {
 		if errors.Is(err, errIncomplete) {

@@ -81,7 +81,9 @@ func (f *flights) close() {
 // do joins the running flight if it satisfies notBefore, and otherwise the one queued behind it.
 // shared reports that another caller created the flight, whose deadline may then be earlier than
 // that of ctx.
-func (f *flights) do(ctx context.Context, name string, notBefore time.Time, fn fetchFunc) (resp *response, shared bool, err error) {
+func (f *flights) do(
+	ctx context.Context, name string, notBefore time.Time, fn fetchFunc,
+) (resp *response, shared bool, err error) {
 	deadline, ok := ctx.Deadline()
 	if latest := time.Now().Add(f.timeout); !ok || deadline.After(latest) {
 		deadline = latest

@@ -128,7 +128,9 @@ func (c *Cache) Close() {
 }
 
 // Head implements [objstore.MetadataSource].
-func (c *Cache) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (c *Cache) Head(
+	ctx context.Context, a chunk.Access, q objstore.Query, key string,
+) (objstore.Info, time.Duration, error) {
 	resp, age, err := c.get(ctx, a, q, request{bucket: q.Bucket, identity: a.Identity, name: key})
 	switch {
 	case err != nil:
@@ -142,8 +144,11 @@ func (c *Cache) Head(ctx context.Context, a chunk.Access, q objstore.Query, key 
 }
 
 // List implements [objstore.MetadataSource].
-func (c *Cache) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
-	resp, age, err := c.get(ctx, a, q, request{bucket: q.Bucket, identity: a.Identity, name: req.Prefix, list: true, req: req})
+func (c *Cache) List(
+	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
+	resp, age, err := c.get(ctx, a, q,
+		request{bucket: q.Bucket, identity: a.Identity, name: req.Prefix, list: true, req: req})
 	switch {
 	case err != nil:
 		return objstore.Page{}, age, err
@@ -158,7 +163,9 @@ func (c *Cache) List(ctx context.Context, a chunk.Access, q objstore.Query, req 
 }
 
 // get returns a response and its age.
-func (c *Cache) get(ctx context.Context, a chunk.Access, q objstore.Query, r request) (*response, time.Duration, error) {
+func (c *Cache) get(
+	ctx context.Context, a chunk.Access, q objstore.Query, r request,
+) (*response, time.Duration, error) {
 	start := time.Now()
 	notBefore := start.Add(-max(0, q.MaxAge))
 	if t := c.invalidatedAt(r); t.After(notBefore) {
@@ -191,24 +198,36 @@ func (c *Cache) get(ctx context.Context, a chunk.Access, q objstore.Query, r req
 }
 
 // fetch returns a response fetched at notBefore or later.
-func (c *Cache) fetch(ctx context.Context, a chunk.Access, q objstore.Query, r request, notBefore time.Time) (*response, error) {
+func (c *Cache) fetch(
+	ctx context.Context, a chunk.Access, q objstore.Query, r request, notBefore time.Time,
+) (*response, error) {
 	key := r.key()
 	if c.cfg.Peers == nil {
 		return c.wait(ctx, c.origin, key, notBefore, c.fromOrigin(r, a))
 	}
-	return c.wait(ctx, c.cluster, fmt.Sprintf("%d %s", q.Hops, key), notBefore, func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
-		return c.fetchCluster(ctx, notBefore, a, q, r, s)
-	})
+	return c.wait(
+		ctx,
+		c.cluster,
+		fmt.Sprintf("%d %s", q.Hops, key),
+		notBefore,
+		func(ctx context.Context, notBefore time.Time, s *progress) (*response, error) {
+			return c.fetchCluster(ctx, notBefore, a, q, r, s)
+		},
+	)
 }
 
 // wait joins a flight. It retries if a shared flight fails before this caller's deadline.
-func (c *Cache) wait(parent context.Context, fl *flights, name string, notBefore time.Time, fn fetchFunc) (*response, error) {
+func (c *Cache) wait(
+	parent context.Context, fl *flights, name string, notBefore time.Time, fn fetchFunc,
+) (*response, error) {
 	ctx, cancel := context.WithTimeout(parent, c.cfg.Timeout)
 	defer cancel()
 	end, _ := ctx.Deadline()
 	for {
 		resp, shared, err := fl.do(ctx, name, notBefore, fn)
-		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) || time.Until(end) < minRetryTime || backoff.Sleep(ctx, firstPause) != nil {
+		if err == nil || !shared || objstore.IsPermanent(err) || errors.Is(err, ErrClosed) ||
+			time.Until(end) < minRetryTime ||
+			backoff.Sleep(ctx, firstPause) != nil {
 			return resp, err
 		}
 	}
@@ -287,7 +306,9 @@ func (c *Cache) put(resp *response) {
 
 // fetchCluster queries the owner, or the origin if this node is the owner. It retries transient
 // errors until ctx is done.
-func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request, s *progress) (*response, error) {
+func (c *Cache) fetchCluster(
+	ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request, s *progress,
+) (*response, error) {
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
 		resp, err := c.fetchPeers(ctx, notBefore, a, q, r)
 		switch {
@@ -311,7 +332,8 @@ func (c *Cache) fetchCluster(ctx context.Context, notBefore time.Time, a chunk.A
 			s.last.Store(&err)
 		}
 		end, _ := ctx.Deadline()
-		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime || backoff.Sleep(ctx, pause) != nil {
+		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime ||
+			backoff.Sleep(ctx, pause) != nil {
 			return nil, s.timeoutError()
 		}
 	}
@@ -328,7 +350,9 @@ func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-func (c *Cache) fetchPeers(ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request) (*response, error) {
+func (c *Cache) fetchPeers(
+	ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request,
+) (*response, error) {
 	start := time.Now()
 	q.MaxAge = start.Sub(notBefore)
 	if q.MaxAge < time.Millisecond {
@@ -370,7 +394,8 @@ func (c *Cache) fromOrigin(r request, as chunk.Access) fetchFunc {
 		s.atOrigin.Store(true)
 		resp, err := c.fetchOrigin(ctx, r, as)
 		if err != nil && ctx.Err() != nil {
-			err = fmt.Errorf("%s %q: %w: %v", r.op(), r.name, errTimeout, err) // %v hides the context error from other callers
+			err = fmt.Errorf("%s %q: %w: %v", r.op(), r.name, errTimeout,
+				err) // %v hides the context error from other callers
 		}
 		return resp, objstore.Unavailable(err)
 	}
@@ -392,8 +417,10 @@ func (c *Cache) fetchOrigin(ctx context.Context, r request, as chunk.Access) (*r
 		}
 	}
 	if err != nil {
-		c.cfg.Logger.Warn("metadata request failed", "op", r.op(), "bucket", r.bucket.Name, "name", r.name, "error", err)
-		if errors.Is(err, objstore.ErrCredentials) && !errors.Is(err, objstore.ErrNoVerdict) && as.Presigned.Secret() == "" {
+		c.cfg.Logger.Warn("metadata request failed", "op", r.op(), "bucket", r.bucket.Name, "name", r.name, "error",
+			err)
+		if errors.Is(err, objstore.ErrCredentials) && !errors.Is(err, objstore.ErrNoVerdict) &&
+			as.Presigned.Secret() == "" {
 			c.store.drop(r) // an outage must not undo the rejection
 		}
 		if !errors.Is(err, objstore.ErrPermission) {

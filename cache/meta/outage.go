@@ -12,7 +12,9 @@ import (
 )
 
 // fetchOrFallBack returns the result of fetch or, if the origin is down, an expired response.
-func (c *Cache) fetchOrFallBack(ctx context.Context, r request, fetch func(context.Context) (*response, error)) (*response, error) {
+func (c *Cache) fetchOrFallBack(
+	ctx context.Context, r request, fetch func(context.Context) (*response, error),
+) (*response, error) {
 	origin := c.cfg.OriginState(r.bucket)
 	continued := strings.HasPrefix(r.req.Token, fallbackToken) // a listing that began in an outage
 	if continued || objstore.IsDown(origin) {

@@ -63,14 +63,17 @@ func (g *staleVersions) since(resp *response) (last time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !resp.request.list {
-		if f := g.at[version{resp.request.bucket, resp.request.name, resp.info.ETag}]; f != nil && !f.at.Before(resp.fetched) {
+		if f := g.at[version{resp.request.bucket, resp.request.name, resp.info.ETag}]; f != nil &&
+			!f.at.Before(resp.fetched) {
 			last = f.at
 		}
 		return last
 	}
 	var tags map[string]string // decoded lazily
 	for v, f := range g.at {
-		if v.bucket != resp.request.bucket || !strings.HasPrefix(v.key, resp.request.name) || f.at.Before(resp.fetched) || !f.at.After(last) {
+		if v.bucket != resp.request.bucket || !strings.HasPrefix(v.key, resp.request.name) ||
+			f.at.Before(resp.fetched) ||
+			!f.at.After(last) {
 			continue
 		}
 		if tags == nil {

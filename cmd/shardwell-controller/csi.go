@@ -22,21 +22,25 @@ func newCSICommand(o *options) *cobra.Command {
 	}
 	endpoint := cmd.Flags().String("endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which to serve")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return withNodes(cmd.Context(), *o, func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
-			cfg, err := apiConfig(log)
-			if err != nil {
-				return err
-			}
-			api, err := kubeapi.New(cfg, o.namespace)
-			if err != nil {
-				return err
-			}
-			service := &controller.Service{Policy: policy, Nodes: nodes, Store: api, Tenants: api, Logger: log}
-			group, ctx := errgroup.WithContext(ctx)
-			group.Go(func() error { return service.Run(ctx) })
-			group.Go(func() error { return csi.ServeController(ctx, *endpoint, Version, service, log) })
-			return group.Wait()
-		})
+		return withNodes(
+			cmd.Context(),
+			*o,
+			func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
+				cfg, err := apiConfig(log)
+				if err != nil {
+					return err
+				}
+				api, err := kubeapi.New(cfg, o.namespace)
+				if err != nil {
+					return err
+				}
+				service := &controller.Service{Policy: policy, Nodes: nodes, Store: api, Tenants: api, Logger: log}
+				group, ctx := errgroup.WithContext(ctx)
+				group.Go(func() error { return service.Run(ctx) })
+				group.Go(func() error { return csi.ServeController(ctx, *endpoint, Version, service, log) })
+				return group.Wait()
+			},
+		)
 	}
 	return cmd
 }

@@ -23,7 +23,8 @@ func serveHTTP(ctx context.Context, healthBind, metricsBind string) error {
 	for _, pattern := range []string{"GET /healthz", "GET /readyz"} {
 		health.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	}
-	scrapes.Handle("GET /metrics", promhttp.HandlerFor(metrics.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: admin.MaxConcurrentScrapes}))
+	scrapes.Handle("GET /metrics",
+		promhttp.HandlerFor(metrics.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: admin.MaxConcurrentScrapes}))
 	group, ctx := errgroup.WithContext(ctx)
 	serve := func(flag, address string, h http.Handler) error {
 		if address == noAddress {

@@ -42,17 +42,21 @@ func newCommand() *cobra.Command {
 	}
 	cmd.AddCommand(newCSICommand(&o))
 	f := cmd.PersistentFlags()
-	f.StringVar(&o.configFile, "config", "", "the CSI driver's configuration `FILE`, for its tenant policy and log options")
+	f.StringVar(&o.configFile, "config", "",
+		"the CSI driver's configuration `FILE`, for its tenant policy and log options")
 	f.StringVar(&o.nodes, "nodes", "", "`HOST:PORT` that resolves to the nodes' peer ports")
 	f.StringVar(&o.secretFile, "secret-file", "", "`FILE` with the cluster secret")
 	f.StringVar(&o.tlsDir, "peer-tls-dir", "", "`DIR` with tls.crt, tls.key and ca.crt, if the nodes use one")
-	f.StringVar(&o.namespace, "namespace", "shardwell", "`NAMESPACE` of the leader election Lease and the volume records")
+	f.StringVar(&o.namespace, "namespace", "shardwell",
+		"`NAMESPACE` of the leader election Lease and the volume records")
 	f = cmd.Flags()
 	f.StringVar(&o.lease, "lease", "shardwell-controller", "`NAME` of the leader election Lease")
 	f.StringVar(&o.healthBind, "health-bind", ":7949", "`ADDRESS` for /healthz and /readyz, or 0 for none")
 	f.StringVar(&o.metricsBind, "metrics-bind", ":7950", "`ADDRESS` for /metrics, or 0 for none")
-	f.Var(o.datasets.Limits, "namespace-limit", "cache space for a namespace's Datasets; * sets the default, which is otherwise 0 (repeatable)")
-	f.DurationVar(&o.datasets.VerifyInterval, "verify-interval", time.Minute, "time between checks that a Dataset is still cached")
+	f.Var(o.datasets.Limits, "namespace-limit",
+		"cache space for a namespace's Datasets; * sets the default, which is otherwise 0 (repeatable)")
+	f.DurationVar(&o.datasets.VerifyInterval, "verify-interval", time.Minute,
+		"time between checks that a Dataset is still cached")
 	f.BoolVar(&o.datasets.LabelNodes, "label-nodes", false, "label the nodes that hold a full copy of a Dataset")
 	_ = cmd.MarkPersistentFlagRequired("nodes") // fails only for an unknown flag
 	_ = cmd.MarkPersistentFlagRequired("secret-file")
@@ -64,24 +68,30 @@ func run(ctx context.Context, o options) error {
 	if o.datasets.VerifyInterval < time.Second || o.datasets.VerifyInterval > controller.MaxVerifyInterval {
 		return fmt.Errorf("--verify-interval must be between 1s and %v", controller.MaxVerifyInterval)
 	}
-	return withNodes(ctx, o, func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
-		mgr, err := newManager(o, log)
-		if err != nil {
-			return err
-		}
-		o.datasets.Policy = policy
-		if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
-			return err
-		}
-		group, ctx := errgroup.WithContext(ctx)
-		group.Go(func() error { return serveHTTP(ctx, o.healthBind, o.metricsBind) })
-		group.Go(func() error { return mgr.Start(ctx) })
-		return group.Wait()
-	})
+	return withNodes(
+		ctx,
+		o,
+		func(ctx context.Context, nodes *kubernetes.Client, policy csi.Policy, log *slog.Logger) error {
+			mgr, err := newManager(o, log)
+			if err != nil {
+				return err
+			}
+			o.datasets.Policy = policy
+			if err := controller.Setup(mgr, nodes, o.datasets); err != nil {
+				return err
+			}
+			group, ctx := errgroup.WithContext(ctx)
+			group.Go(func() error { return serveHTTP(ctx, o.healthBind, o.metricsBind) })
+			group.Go(func() error { return mgr.Start(ctx) })
+			return group.Wait()
+		},
+	)
 }
 
 // withNodes loads the tenant policy and calls serve with a client for the nodes.
-func withNodes(ctx context.Context, o options, serve func(context.Context, *kubernetes.Client, csi.Policy, *slog.Logger) error) error {
+func withNodes(
+	ctx context.Context, o options, serve func(context.Context, *kubernetes.Client, csi.Policy, *slog.Logger) error,
+) error {
 	cfg, err := config.Load(config.Inputs{File: o.configFile, Environ: os.Environ()})
 	if err != nil {
 		return err

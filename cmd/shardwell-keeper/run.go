@@ -34,9 +34,12 @@ Flags:
 func parse(args []string, out, errs io.Writer) (o options, code int, done bool) {
 	f := flag.NewFlagSet("shardwell-keeper", flag.ContinueOnError)
 	f.SetOutput(io.Discard)
-	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock", "`PATH` of the Unix socket that the daemon connects to")
-	f.DurationVar(&o.reconnectTimeout, "reconnect-timeout", handover.DefaultReconnectTimeout, "time to wait for the daemon to reconnect before aborting its mounts")
-	f.DurationVar(&o.serveTimeout, "serve-timeout", handover.DefaultServeTimeout, "time to wait for a connected but unresponsive daemon")
+	f.StringVar(&o.socket, "socket", "/run/shardwell/keeper.sock",
+		"`PATH` of the Unix socket that the daemon connects to")
+	f.DurationVar(&o.reconnectTimeout, "reconnect-timeout", handover.DefaultReconnectTimeout,
+		"time to wait for the daemon to reconnect before aborting its mounts")
+	f.DurationVar(&o.serveTimeout, "serve-timeout", handover.DefaultServeTimeout,
+		"time to wait for a connected but unresponsive daemon")
 	version := f.Bool("version", false, "print the version and exit")
 	err := f.Parse(args)
 	switch {
@@ -70,9 +73,13 @@ func run(ctx context.Context, o options, errs io.Writer) error {
 	if err != nil {
 		return err
 	}
-	k := &handover.Keeper{ReconnectTimeout: o.reconnectTimeout, ServeTimeout: o.serveTimeout, Logf: func(format string, args ...any) {
-		fmt.Fprintf(errs, "shardwell-keeper: "+format+"\n", args...)
-	}}
+	k := &handover.Keeper{
+		ReconnectTimeout: o.reconnectTimeout,
+		ServeTimeout:     o.serveTimeout,
+		Logf: func(format string, args ...any) {
+			fmt.Fprintf(errs, "shardwell-keeper: "+format+"\n", args...)
+		},
+	}
 	k.Logf("version %s, listening on %s, reconnect timeout %v", Version, o.socket, o.reconnectTimeout)
 	if err := handover.Notify("READY=1"); err != nil {
 		k.Logf("%v", err)

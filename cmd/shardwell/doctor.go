@@ -169,7 +169,8 @@ func printDiagnosis(out io.Writer, d control.Diagnosis) error {
 			fmt.Fprintf(w, "\t\t-> %s\n", f.Remedy)
 		}
 	}
-	fmt.Fprintf(w, "\n%s, %s\n", count(countResults(d, control.Fail), "failure"), count(countResults(d, control.Warn), "warning"))
+	fmt.Fprintf(w, "\n%s, %s\n", count(countResults(d, control.Fail), "failure"),
+		count(countResults(d, control.Warn), "warning"))
 	return w.Flush()
 }
 

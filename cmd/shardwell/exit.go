@@ -101,7 +101,8 @@ func explain(err error) string {
 	if strings.Contains(text, "origin directory") && errors.Is(err, objstore.ErrNoBucket) {
 		return text + ": check the path, and that it is mounted on this machine"
 	}
-	if system, _ := serviceSocket(); errors.Is(err, control.ErrNoNode) && unix.Access(system, unix.W_OK) == unix.EACCES {
+	if system, _ := serviceSocket(); errors.Is(err, control.ErrNoNode) &&
+		unix.Access(system, unix.W_OK) == unix.EACCES {
 		return text + ": run as root to use the node at " + system
 	}
 	if strings.Contains(text, "hf://") { // Hub errors include their remedy

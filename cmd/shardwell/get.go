@@ -150,7 +150,8 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	case err != nil:
 		return err
 	case g.failed == 0:
-		fmt.Fprintf(g.s.err, "%s, %s in %v\n", count(int(g.files.Load()), "file"), sizeOf(g.bytes.Load()), time.Since(begin).Round(10*time.Millisecond))
+		fmt.Fprintf(g.s.err, "%s, %s in %v\n", count(int(g.files.Load()), "file"), sizeOf(g.bytes.Load()),
+			time.Since(begin).Round(10*time.Millisecond))
 		return nil
 	}
 	err = errors.Join(g.failures...)
@@ -195,7 +196,10 @@ func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix st
 			return nil
 		}
 		if strings.HasSuffix(name, partSuffix) {
-			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately", printable.String(name), partSuffix))
+			g.fail(
+				fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
+					printable.String(name), partSuffix),
+			)
 			return nil
 		}
 		g.total.Add(e.Size)

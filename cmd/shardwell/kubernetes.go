@@ -47,7 +47,8 @@ API request fails, the file is copied unchanged. The Helm chart runs this in an 
 	f.StringVar(&o.node, "node-id", "", "Kubernetes node `NAME`")
 	f.StringVar(&o.in, "in", "", "configuration `FILE` to read")
 	f.StringVar(&o.out, "out", "", "configuration `FILE` to write")
-	f.StringVar(&o.topology.ZoneLabel, "zone-label", "topology.kubernetes.io/zone", "`LABEL` that holds the zone; empty for none")
+	f.StringVar(&o.topology.ZoneLabel, "zone-label", "topology.kubernetes.io/zone",
+		"`LABEL` that holds the zone; empty for none")
 	f.StringVar(&o.topology.RackLabel, "rack-label", "", "`LABEL` that holds the rack")
 	f.DurationVar(&o.wait, "wait", 30*time.Second, "`DURATION` to wait for the API server")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -66,5 +67,6 @@ func runLabels(cmd *cobra.Command, s streams, o labelsOptions) error {
 	if err != nil {
 		return usagef("%v: this command requires a Pod whose service account may get nodes", err)
 	}
-	return o.topology.WriteConfig(cmd.Context(), client, o.node, o.in, o.out, o.wait, slog.New(slog.NewTextHandler(s.err, nil)))
+	return o.topology.WriteConfig(cmd.Context(), client, o.node, o.in, o.out, o.wait,
+		slog.New(slog.NewTextHandler(s.err, nil)))
 }

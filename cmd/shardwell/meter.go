@@ -32,10 +32,14 @@ func newMeter(out io.Writer, what string) *meter {
 
 func (m *meter) draw(done, total int64) {
 	if m.bar == nil {
-		m.bar = m.bars.AddBar(0,
-			mpb.PrependDecorators(decor.Name(m.what, decor.WCSyncSpaceR), decor.CountersKibiByte("% .1f / % .1f", decor.WCSyncSpace)),
-			mpb.AppendDecorators(decor.NewPercentage("%d", decor.WCSyncSpace), decor.AverageSpeed(decor.SizeB1024(0), "% .1f", decor.WCSyncSpace),
-				decor.AverageETA(decor.ET_STYLE_GO, decor.WCSyncSpace)))
+		m.bar = m.bars.AddBar(
+			0,
+			mpb.PrependDecorators(decor.Name(m.what, decor.WCSyncSpaceR),
+				decor.CountersKibiByte("% .1f / % .1f", decor.WCSyncSpace)),
+			mpb.AppendDecorators(decor.NewPercentage("%d", decor.WCSyncSpace),
+				decor.AverageSpeed(decor.SizeB1024(0), "% .1f", decor.WCSyncSpace),
+				decor.AverageETA(decor.ET_STYLE_GO, decor.WCSyncSpace)),
+		)
 	}
 	m.bar.SetTotal(total, false)
 	m.bar.SetCurrent(done)
@@ -52,7 +56,8 @@ func (m *meter) set(done, total int64) {
 		m.next = now.Add(progressInterval)
 		rate := float64(done) / now.Sub(m.began).Seconds()
 		left := time.Duration(float64(max(0, total-done)) / max(1, rate) * float64(time.Second))
-		fmt.Fprintf(m.out, "%s of %s %s, %s/s, %v left\n", size(done), size(total), m.what, size(int64(rate)), left.Round(time.Second))
+		fmt.Fprintf(m.out, "%s of %s %s, %s/s, %v left\n", size(done), size(total), m.what, size(int64(rate)),
+			left.Round(time.Second))
 	}
 }
 

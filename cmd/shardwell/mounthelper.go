@@ -108,7 +108,8 @@ func parseMountOptions(list []string, sloppy bool) (opts *options, flags []strin
 	opts = configured(cmd, mountScopes...)
 	for _, option := range list {
 		name, value, hasValue := strings.Cut(option, "=")
-		if option == "" || slices.Contains(genericMountOptions, name) || strings.HasPrefix(strings.ToLower(name), "x-") {
+		if option == "" || slices.Contains(genericMountOptions, name) ||
+			strings.HasPrefix(strings.ToLower(name), "x-") {
 			continue
 		}
 		f := cmd.Flags().Lookup(strings.ReplaceAll(name, "_", "-"))

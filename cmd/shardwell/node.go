@@ -25,8 +25,10 @@ survives restarts, and a stopped node keeps its share of the ring for --restart-
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, config.ScopeNode)
-	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait), "`MODE` for taking over another process's mounts: wait, now or check")
-	_ = cmd.RegisterFlagCompletionFunc("take-over", cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
+	takeOver := cmd.Flags().String("take-over", string(mount.TakeOverWait),
+		"`MODE` for taking over another process's mounts: wait, now or check")
+	_ = cmd.RegisterFlagCompletionFunc("take-over",
+		cobra.FixedCompletions([]string{"wait", "now", "check"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		cfg, err := opts.resolve()
 		if err != nil {

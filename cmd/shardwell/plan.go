@@ -180,7 +180,8 @@ func planError(dir string, err error) error {
 	case errors.Is(err, syscall.EOPNOTSUPP):
 		return fmt.Errorf("%s: prefetching is disabled: remount with --prefetch-shards", dir)
 	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("%s: the plan is too long: the limits are %d names and %d bytes", dir, fuse.MaxPlanNames, fuse.MaxPlanBytes)
+		return fmt.Errorf("%s: the plan is too long: the limits are %d names and %d bytes", dir, fuse.MaxPlanNames,
+			fuse.MaxPlanBytes)
 	case errors.Is(err, syscall.EINVAL):
 		return usagef("the rank or a shard name is too long or has an invalid character")
 	}

@@ -34,7 +34,9 @@ func (p *reconnectingSource) List(ctx context.Context, req control.ListRequest, 
 	})
 }
 
-func (p *reconnectingSource) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (p *reconnectingSource) Read(
+	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+) error {
 	return p.retry(ctx, func() error {
 		return p.source.Read(ctx, req, func(e control.Entry) error {
 			p.markReachable()

@@ -40,7 +40,8 @@ Cached data of unchanged objects is kept.`,
 		}
 		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", result.Invalidated, args[0])
 		if len(result.Deferred) > 0 {
-			fmt.Fprintf(s.err, "warning: these nodes did not respond and may serve old metadata until they reconnect: %s\n",
+			fmt.Fprintf(s.err,
+				"warning: these nodes did not respond and may serve old metadata until they reconnect: %s\n",
 				printable.String(strings.Join(result.Deferred, ", ")))
 		}
 		return nil

@@ -150,8 +150,16 @@ func (c *snapshotCommand) list(ctx context.Context, args []string) error {
 			}{ref.String(), r.ID, r.Header})
 		default:
 			h := r.Header
-			_, err = fmt.Fprintf(w, "%s\t%.12s\t%s\t%d\t%s\t%s\n", printable.String(ref.String()), r.ID,
-				h.Created.Format(time.DateTime), h.Objects, sizeOf(h.Bytes), printable.String(strings.Join(snapshot.Sources(h), " ")))
+			_, err = fmt.Fprintf(
+				w,
+				"%s\t%.12s\t%s\t%d\t%s\t%s\n",
+				printable.String(ref.String()),
+				r.ID,
+				h.Created.Format(time.DateTime),
+				h.Objects,
+				sizeOf(h.Bytes),
+				printable.String(strings.Join(snapshot.Sources(h), " ")),
+			)
 		}
 		if err != nil {
 			return err

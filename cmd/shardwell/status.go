@@ -67,7 +67,8 @@ func statusTables(out io.Writer, st control.Status) error {
 	}
 	memberTable(w, st)
 	if len(st.Unresponsive) > 0 {
-		fmt.Fprintf(w, "\nno response from %s; cluster totals are incomplete\n", printable.String(strings.Join(st.Unresponsive, ", ")))
+		fmt.Fprintf(w, "\nno response from %s; cluster totals are incomplete\n",
+			printable.String(strings.Join(st.Unresponsive, ", ")))
 	}
 	switch {
 	case st.Resuming > 0:
@@ -80,7 +81,8 @@ func statusTables(out io.Writer, st control.Status) error {
 	backlogTable(w, st)
 	b := st.Bytes
 	fmt.Fprintf(w, "\nBYTES READ\tORIGIN\tPEER\tDISK\tMEMORY\tPASSTHROUGH OPENS\n")
-	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\t%d\n", size(b.Origin), size(b.Peer), size(b.Disk), size(b.Memory), b.PassthroughOpens)
+	fmt.Fprintf(w, "\t%s\t%s\t%s\t%s\t%d\n", size(b.Origin), size(b.Peer), size(b.Disk), size(b.Memory),
+		b.PassthroughOpens)
 	fmt.Fprintf(w, "\nBYTES MOVED\tFROM ORIGIN\tFROM PEERS\tTO PEERS\n")
 	fmt.Fprintf(w, "\t%s\t%s\t%s\n", size(b.FetchedFromOrigin), size(b.FetchedFromPeers), size(b.SentToPeers))
 	if len(st.Disks) > 0 {
@@ -101,7 +103,8 @@ func statusTables(out io.Writer, st control.Status) error {
 func memberTable(w io.Writer, st control.Status) {
 	fmt.Fprintf(w, "\nMEMBER\tADDRESS\tZONE\tRACK\tSTATE\tOWNED SHARE\n")
 	for _, m := range st.Members {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack), m.State, 100*m.OwnedShare)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.1f%%\n", printable.String(m.Name), m.Address, dash(m.Zone), dash(m.Rack),
+			m.State, 100*m.OwnedShare)
 	}
 	if len(st.Refused) > 0 {
 		fmt.Fprintf(w, "\nREFUSED\tADDRESS\tREASON\n")
@@ -135,7 +138,8 @@ func datasetTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nDATASET\tOBJECTS\tBYTES\tCACHED\tLOCAL\n")
 	}
 	for _, d := range st.Datasets {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes), size(d.LocalBytes))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\n", printable.String(d.URI), d.Objects, size(d.Bytes), size(d.CachedBytes),
+			size(d.LocalBytes))
 	}
 	if len(st.Pins) > 0 {
 		fmt.Fprintf(w, "\nPINNED\tBYTES\tUNTIL\n")
@@ -150,7 +154,8 @@ func datasetTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nBROADCAST\tDONE\tRECEIVING\tRATE\tORIGIN COPIES\tMAX/MEAN SENT\n")
 	}
 	for _, b := range st.Broadcasts {
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable.String(b.Object), b.NodesDone, b.NodesReceiving, size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s/s\t%.2f\t%.2f\n", printable.String(b.Object), b.NodesDone, b.NodesReceiving,
+			size(int64(b.BytesPerSecond)), b.OriginCopies, b.MaxOverMeanSent)
 	}
 }
 
@@ -159,8 +164,8 @@ func backlogTable(w io.Writer, st control.Status) {
 		fmt.Fprintf(w, "\nUPLOADING\tCHANGES\tBYTES\tLOCAL\tAGE\tSTUCK\n")
 	}
 	for _, b := range st.Backlogs {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable.String(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes), size(b.LocalBytes),
-			time.Duration(b.AgeSeconds)*time.Second, dash(oneLine(b.Error)))
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%v\t%s\n", printable.String(cmp.Or(b.URI, b.Dir)), b.Changes, size(b.Bytes),
+			size(b.LocalBytes), time.Duration(b.AgeSeconds)*time.Second, dash(oneLine(b.Error)))
 	}
 }
 

@@ -92,7 +92,10 @@ func defaultCacheDir(name string) (config.CacheDir, error) {
 	if err != nil {
 		return config.CacheDir{}, fmt.Errorf("default cache directory: %w: set --cache-dir", err)
 	}
-	return config.CacheDir{Path: path, Budget: config.Bytes(int64(st.Blocks) * st.Frsize / 100 * defaultCachePercent)}, nil
+	return config.CacheDir{
+		Path:   path,
+		Budget: config.Bytes(int64(st.Blocks) * st.Frsize / 100 * defaultCachePercent),
+	}, nil
 }
 
 // defaultSocket returns the system-wide control socket if this user can use or create it, and a

@@ -33,7 +33,8 @@ func newVersion(s streams) *cobra.Command {
 
 // versionLine returns the output of "shardwell version".
 func versionLine() string {
-	return fmt.Sprintf("shardwell %s (revision %s, %s, %s/%s)", node.Version, revision(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	return fmt.Sprintf("shardwell %s (revision %s, %s, %s/%s)", node.Version, revision(), runtime.Version(),
+		runtime.GOOS, runtime.GOARCH)
 }
 
 // revision returns the VCS revision of the build, or "unknown".

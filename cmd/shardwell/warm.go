@@ -112,7 +112,8 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.StringVar(&o.cancel, "cancel", "", "cancel the job with this `ID`; its data stays cached")
 	f.BoolVar(&o.perNode, "per-node", false, "show the progress of each node")
 	f.BoolVar(&o.asJSON, "json", false, "print one JSON event per line")
-	_ = cmd.RegisterFlagCompletionFunc("on-interrupt", cobra.FixedCompletions([]string{"detach", "cancel"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("on-interrupt",
+		cobra.FixedCompletions([]string{"detach", "cancel"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
 // prepare validates the command line and builds the spec.
@@ -136,7 +137,8 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 	case len(args) == 0 && len(o.lists) == 0:
 		return usagef("no objects specified: give a URI or a list (-f)")
 	case len(args) > warm.MaxSources:
-		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args), warm.MaxSources)
+		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args),
+			warm.MaxSources)
 	case pinned && o.pin != "0" && (o.check || o.evict):
 		return usagef("--pin cannot be combined with --check or --evict")
 	case o.replicas < 1:
@@ -154,7 +156,15 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 			return usagef("%v", err)
 		}
 	}
-	o.spec = warm.Spec{Sources: args, EveryNode: o.everyNode, Nodes: o.nodes, Force: o.force, Parallel: o.parallel, Replicas: o.replicas, Snapshot: o.snapshot}
+	o.spec = warm.Spec{
+		Sources:   args,
+		EveryNode: o.everyNode,
+		Nodes:     o.nodes,
+		Force:     o.force,
+		Parallel:  o.parallel,
+		Replicas:  o.replicas,
+		Snapshot:  o.snapshot,
+	}
 	if err := o.parseQuantities(pinned); err != nil {
 		return err
 	}
@@ -292,7 +302,8 @@ func (o *warmOptions) runJob(ctx context.Context, s streams, w control.Warmer, r
 		switch {
 		case errors.Is(err, control.ErrNoNode) && outage.IsZero():
 			outage = time.Now()
-			fmt.Fprintf(s.err, "the node is not responding; warm-up %s continues; retrying for %v\n", id, reconnectTimeout)
+			fmt.Fprintf(s.err, "the node is not responding; warm-up %s continues; retrying for %v\n", id,
+				reconnectTimeout)
 		case errors.Is(err, control.ErrNoNode) && time.Since(outage) < reconnectTimeout:
 		case errors.Is(err, control.ErrNoNode), o.attach != "" && !lost.updated:
 			return err
@@ -311,7 +322,9 @@ func (o *warmOptions) runJob(ctx context.Context, s streams, w control.Warmer, r
 }
 
 // attempt starts or joins a job and follows it until it ends or the node stops reporting.
-func (o *warmOptions) attempt(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest) (id string, err error) {
+func (o *warmOptions) attempt(
+	ctx context.Context, s streams, w control.Warmer, req control.WarmRequest,
+) (id string, err error) {
 	if o.attach != "" {
 		return "", o.follow(ctx, s, w, o.attach, 0)
 	}
@@ -370,7 +383,10 @@ func (o *warmOptions) follow(ctx context.Context, s streams, w control.Warmer, i
 	case warm.Failed:
 		return fmt.Errorf("warm-up %s: %s", id, last.Error)
 	}
-	return disconnectedError{fmt.Errorf("warm-up %s: the local node stopped first: see `shardwell warm --attach %s`", id, id), true}
+	return disconnectedError{
+		fmt.Errorf("warm-up %s: the local node stopped first: see `shardwell warm --attach %s`", id, id),
+		true,
+	}
 }
 
 // interrupted applies --on-interrupt.
@@ -388,7 +404,9 @@ func (o *warmOptions) interrupted(s streams, w control.Warmer, id string, cause 
 }
 
 // apply performs an action that needs no job.
-func (o *warmOptions) apply(ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action) error {
+func (o *warmOptions) apply(
+	ctx context.Context, s streams, w control.Warmer, req control.WarmRequest, action warm.Action,
+) error {
 	show := o.printer(s)
 	var sum warm.Summary
 	err := w.ApplyWarm(ctx, req, action, func(f warm.Event) error {

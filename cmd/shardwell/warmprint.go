@@ -108,7 +108,8 @@ func (w *warmPrinter) progress(job warm.Job) {
 	fmt.Fprintln(w.s.err, w.line(p, now))
 	for _, n := range p.Nodes {
 		if w.perNode {
-			fmt.Fprintf(w.s.err, "  %s: %s of %s%s\n", printable.String(n.Node), size(n.DoneBytes), size(n.Bytes), failures(n.Failed))
+			fmt.Fprintf(w.s.err, "  %s: %s of %s%s\n", printable.String(n.Node), size(n.DoneBytes), size(n.Bytes),
+				failures(n.Failed))
 		}
 	}
 }
@@ -121,7 +122,8 @@ func (w *warmPrinter) line(p warm.Progress, now time.Time) string {
 	if rate > 0 {
 		left = time.Duration(float64(p.Bytes-p.DoneBytes) / rate * float64(time.Second)).Round(time.Second).String()
 	}
-	return fmt.Sprintf("%s of %s, %s/s, %s left%s", size(p.DoneBytes), size(p.Bytes), size(int64(rate)), left, failures(p.FailedParts))
+	return fmt.Sprintf("%s of %s, %s/s, %s left%s", size(p.DoneBytes), size(p.Bytes), size(int64(rate)), left,
+		failures(p.FailedParts))
 }
 
 // countObjects says how many there are.
@@ -180,10 +182,14 @@ func (b *bar) tail(decor.Statistics) string {
 
 func (w *warmPrinter) newBar(name string, bytes int64) *bar {
 	b := &bar{}
-	b.Bar = w.bars.AddBar(bytes,
-		mpb.PrependDecorators(decor.Name(name, decor.WCSyncSpaceR), decor.CountersKibiByte("% .1f / % .1f", decor.WCSyncSpace)),
-		mpb.AppendDecorators(decor.NewPercentage("%d", decor.WCSyncSpace), decor.AverageSpeed(decor.SizeB1024(0), "% .1f", decor.WCSyncSpace),
-			decor.AverageETA(decor.ET_STYLE_GO, decor.WCSyncSpace), decor.Any(b.tail)))
+	b.Bar = w.bars.AddBar(
+		bytes,
+		mpb.PrependDecorators(decor.Name(name, decor.WCSyncSpaceR),
+			decor.CountersKibiByte("% .1f / % .1f", decor.WCSyncSpace)),
+		mpb.AppendDecorators(decor.NewPercentage("%d", decor.WCSyncSpace),
+			decor.AverageSpeed(decor.SizeB1024(0), "% .1f", decor.WCSyncSpace),
+			decor.AverageETA(decor.ET_STYLE_GO, decor.WCSyncSpace), decor.Any(b.tail)),
+	)
 	return b
 }
 
@@ -217,7 +223,8 @@ func (w *warmPrinter) ended(job warm.Job) error {
 	p := job.Progress
 	if job.State == warm.Done || job.State == warm.Partial {
 		took := time.Duration(job.Ended - job.Started).Round(10 * time.Millisecond)
-		fmt.Fprintf(w.s.err, "%s: %s of %s cached, %s fetched in %v\n", countObjects(p.Objects), size(p.DoneBytes), size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
+		fmt.Fprintf(w.s.err, "%s: %s of %s cached, %s fetched in %v\n", countObjects(p.Objects), size(p.DoneBytes),
+			size(p.Bytes), size(min(p.FetchedBytes, p.DoneBytes)), took)
 	}
 	if p.Objects > 0 && p.Parts == 0 && job.State == warm.Done {
 		fmt.Fprintln(w.s.err, "the selected nodes own none of the data")
@@ -237,7 +244,8 @@ func (w *warmPrinter) missing(m warm.Missing) error {
 	if m.Chunk != nil {
 		part = fmt.Sprint(*m.Chunk)
 	}
-	_, err := fmt.Fprintln(w.s.out, strings.Join([]string{string(m.Reason), dash(m.Node), printable.String(m.URI), part, oneLine(m.Detail)}, "\t"))
+	_, err := fmt.Fprintln(w.s.out,
+		strings.Join([]string{string(m.Reason), dash(m.Node), printable.String(m.URI), part, oneLine(m.Detail)}, "\t"))
 	return err
 }
 
@@ -319,8 +327,18 @@ func printJobs(out io.Writer, jobs []warm.Job, asJSON bool) error {
 		if job.Spec.ListSum != "" {
 			what = strings.TrimSpace(what + " (a list)")
 		}
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n", job.ID, job.State, time.Unix(0, job.Started).Format(time.DateTime),
-			size(job.Progress.DoneBytes), size(job.Progress.Bytes), job.Progress.FailedParts, dash(job.Coordinator), printable.String(what))
+		fmt.Fprintf(
+			t,
+			"%s\t%s\t%s\t%s\t%s\t%d\t%s\t%s\n",
+			job.ID,
+			job.State,
+			time.Unix(0, job.Started).Format(time.DateTime),
+			size(job.Progress.DoneBytes),
+			size(job.Progress.Bytes),
+			job.Progress.FailedParts,
+			dash(job.Coordinator),
+			printable.String(what),
+		)
 	}
 	return t.Flush()
 }

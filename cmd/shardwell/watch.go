@@ -25,7 +25,9 @@ const (
 )
 
 // watchStatus prints the status repeatedly until ctx is done. It continues across node restarts.
-func watchStatus(ctx context.Context, s streams, status func(context.Context) (control.Status, error), asJSON bool) error {
+func watchStatus(
+	ctx context.Context, s streams, status func(context.Context) (control.Status, error), asJSON bool,
+) error {
 	var previous control.Bytes
 	var previousTime time.Time // zero without a previous sample
 	for {
@@ -69,7 +71,8 @@ func drawStatus(out io.Writer, heading string, st control.Status) error {
 	var frame strings.Builder
 	fmt.Fprintln(&frame, heading)
 	if len(st.Members) > maxWatchedMembers {
-		st.Members = slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return m.State == "alive" })
+		st.Members = slices.DeleteFunc(slices.Clone(st.Members),
+			func(m control.Member) bool { return m.State == "alive" })
 		fmt.Fprintf(&frame, "%d unavailable; live members are not listed\n", len(st.Members))
 		st.Members = st.Members[:min(len(st.Members), maxWatchedMembers)]
 	}

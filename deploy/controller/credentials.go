@@ -21,7 +21,9 @@ import (
 )
 
 // admit loads the credentials of ds from its own namespace and applies the policy for volumes.
-func (r *reconciler) admit(ctx context.Context, ds *v1alpha1.Dataset, cached *token) (access kubernetes.Access, err error) {
+func (r *reconciler) admit(
+	ctx context.Context, ds *v1alpha1.Dataset, cached *token,
+) (access kubernetes.Access, err error) {
 	attributes := ds.Spec.VolumeAttributes()
 	if account := string(ds.Spec.Credentials.ServiceAccountName); account != "" {
 		if err := r.renewToken(ctx, ds, cached); err != nil {
@@ -89,12 +91,19 @@ func (r *reconciler) renewToken(ctx context.Context, ds *v1alpha1.Dataset, t *to
 		return nil
 	}
 	account := metav1.ObjectMeta{Namespace: ds.Namespace, Name: string(ds.Spec.Credentials.ServiceAccountName)}
-	req := authenticationv1.TokenRequest{Spec: authenticationv1.TokenRequestSpec{Audiences: []string{r.cfg.Policy.Audience()}}}
+	req := authenticationv1.TokenRequest{
+		Spec: authenticationv1.TokenRequestSpec{Audiences: []string{r.cfg.Policy.Audience()}},
+	}
 	if err := r.api.SubResource("token").Create(ctx, &corev1.ServiceAccount{ObjectMeta: account}, &req); err != nil {
 		return err
 	}
 	lifetime := time.Until(req.Status.ExpirationTimestamp.Time)
-	*t = token{dataset: ds.UID, generation: ds.Generation, value: req.Status.Token, renewAt: time.Now().Add(lifetime / 2)}
+	*t = token{
+		dataset:    ds.UID,
+		generation: ds.Generation,
+		value:      req.Status.Token,
+		renewAt:    time.Now().Add(lifetime / 2),
+	}
 	return nil
 }
 

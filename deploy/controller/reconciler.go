@@ -60,7 +60,12 @@ type datasetState struct {
 
 // Setup adds the Dataset controller to a manager that was created with [ManagerOptions].
 func Setup(mgr manager.Manager, cluster Cluster, cfg Config) error {
-	r := &reconciler{cfg: cfg, api: mgr.GetClient(), events: mgr.GetEventRecorder("shardwell-controller"), cluster: cluster}
+	r := &reconciler{
+		cfg:     cfg,
+		api:     mgr.GetClient(),
+		events:  mgr.GetEventRecorder("shardwell-controller"),
+		cluster: cluster,
+	}
 	orphans := func(ctx context.Context, queue workqueue.TypedRateLimitingInterface[reconcile.Request]) error {
 		go wait.UntilWithContext(ctx, func(ctx context.Context) { r.findOrphans(ctx, queue.Add) }, cfg.VerifyInterval)
 		return nil
@@ -70,7 +75,8 @@ func Setup(mgr manager.Manager, cluster Cluster, cfg Config) error {
 		WatchesRawSource(source.Func(orphans)).
 		WithOptions(controller.Options{
 			MaxConcurrentReconciles: workers,
-			RateLimiter:             workqueue.NewTypedItemExponentialFailureRateLimiter[reconcile.Request](time.Second, cfg.VerifyInterval),
+			RateLimiter: workqueue.NewTypedItemExponentialFailureRateLimiter[reconcile.Request](time.Second,
+				cfg.VerifyInterval),
 		}).
 		Complete(r)
 }
@@ -146,13 +152,16 @@ func (r *reconciler) sync(ctx context.Context, ds *v1alpha1.Dataset) (time.Durat
 	return status.NextSync, r.setLabels(ctx, name, status.FullCopies)
 }
 
-func (r *reconciler) syncTarget(ctx context.Context, ds *v1alpha1.Dataset, state *datasetState) (warm.TargetStatus, error) {
+func (r *reconciler) syncTarget(
+	ctx context.Context, ds *v1alpha1.Dataset, state *datasetState,
+) (warm.TargetStatus, error) {
 	limit, ok := r.cfg.Limits[ds.Namespace]
 	if !ok {
 		limit = r.cfg.Limits["*"]
 	}
 	if limit == 0 {
-		return warm.TargetStatus{}, rejectf(string(warm.PhaseLimitExceeded), "namespace %q has no cache space for Datasets: %s", ds.Namespace, limitHint)
+		return warm.TargetStatus{}, rejectf(string(warm.PhaseLimitExceeded),
+			"namespace %q has no cache space for Datasets: %s", ds.Namespace, limitHint)
 	}
 	if err := r.checkCount(ctx, ds); err != nil {
 		return warm.TargetStatus{}, err

@@ -88,7 +88,8 @@ func setVerified(ds *v1alpha1.Dataset, s warm.TargetStatus) {
 	}
 	setCondition(ds, v1alpha1.ConditionReady, ready, string(s.Phase), message)
 	if s.ListError == "" {
-		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionTrue, reasonListed, "the latest listing of the source succeeded")
+		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionTrue, reasonListed,
+			"the latest listing of the source succeeded")
 	} else {
 		message = firstMessage(ds, v1alpha1.ConditionRefreshed, reasonListFailed, s.ListError)
 		setCondition(ds, v1alpha1.ConditionRefreshed, metav1.ConditionFalse, reasonListFailed, message)

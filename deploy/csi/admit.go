@@ -56,7 +56,9 @@ func (p Policy) Admit(namespace string, attributes, secrets map[string]string) (
 
 // AdmitToken is like [Policy.Admit] with the token of a service account in place of a Secret. The
 // token must be issued for [Policy.Audience].
-func (p Policy) AdmitToken(namespace string, attributes map[string]string, account, token string) (kubernetes.Access, error) {
+func (p Policy) AdmitToken(
+	namespace string, attributes map[string]string, account, token string,
+) (kubernetes.Access, error) {
 	attributes = maps.Clone(attributes)
 	attributes[kubeNamespace], attributes[kubeServiceAcct] = namespace, account
 	tokens, _ := json.Marshal(map[string]map[string]string{p.Audience(): {"token": token}}) // cannot fail

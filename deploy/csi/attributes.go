@@ -72,7 +72,8 @@ func checkOptions(options map[string]string, uri string) error {
 	}
 	// BUCKET.HOST is not on the allow-list, and a tenant may own that name as a Service or Ingress.
 	if options["addressing"] == "virtual" {
-		return invalidf(`a volume cannot force virtual-hosted addressing: use "auto", or set the chart value config.addressing`)
+		return invalidf(
+			`a volume cannot force virtual-hosted addressing: use "auto", or set the chart value config.addressing`)
 	}
 	if snapshot, ok := options["snapshot"]; ok && !isS3(snapshot) { // a path would name a file on the node
 		return invalidf("option \"snapshot\" must have the form s3://BUCKET/KEY")
@@ -89,7 +90,8 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 		total += len(key) + len(value)
 	}
 	if len(attributes) > maxAttributes || total > maxAttributeBytes {
-		return nil, nil, invalidf("volume attributes exceed the limit of %d entries or %d bytes", maxAttributes, maxAttributeBytes)
+		return nil, nil, invalidf("volume attributes exceed the limit of %d entries or %d bytes", maxAttributes,
+			maxAttributeBytes)
 	}
 	for _, key := range slices.Sorted(maps.Keys(attributes)) {
 		value := attributes[key]
@@ -102,7 +104,8 @@ func split(attributes map[string]string) (own, options map[string]string, err er
 			own[key] = value
 		case key == attrCacheSize:
 			if _, both := attributes["quota"]; both {
-				return nil, nil, invalidf("volume attributes %q and %q are aliases: set only one", attrCacheSize, "quota")
+				return nil, nil, invalidf("volume attributes %q and %q are aliases: set only one", attrCacheSize,
+					"quota")
 			}
 			options["quota"] = value
 		case key == "bucket":
@@ -156,11 +159,13 @@ func uriOf(own map[string]string) (string, error) {
 	uri, bucket, prefix := own[attrURI], own[attrBucket], own[attrPrefix]
 	switch {
 	case uri != "" && (bucket != "" || prefix != ""):
-		return "", invalidf("volume attribute %q excludes %q and %q: set only one form", attrURI, attrBucket, attrPrefix)
+		return "", invalidf("volume attribute %q excludes %q and %q: set only one form", attrURI, attrBucket,
+			attrPrefix)
 	case uri == "" && bucket == "":
 		return "", invalidf("volume attribute %q is missing", attrBucket)
 	case uri == "" && strings.Contains(bucket, "/"):
-		return "", invalidf("volume attribute %q: %q is not a bucket name: put the path in %q", attrBucket, bucket, attrPrefix)
+		return "", invalidf("volume attribute %q: %q is not a bucket name: put the path in %q", attrBucket, bucket,
+			attrPrefix)
 	case uri == "":
 		uri = "s3://" + bucket + "/" + strings.TrimPrefix(prefix, "/")
 	}
@@ -206,7 +211,10 @@ func complete(options map[string]string, group string) (map[string]string, error
 		}
 	}
 	if options["writable"] == "true" { // like an emptyDir, usable by any user in the Pod
-		options["fileMode"], options["dirMode"] = cmp.Or(options["fileMode"], "0666"), cmp.Or(options["dirMode"], "0777")
+		options["fileMode"], options["dirMode"] = cmp.Or(
+			options["fileMode"],
+			"0666",
+		), cmp.Or(options["dirMode"], "0777")
 	}
 	options["allowOther"] = "true" // Pods do not run as the mounting user
 	if _, err := config.Default().WithAttributes(options); err != nil {

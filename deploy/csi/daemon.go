@@ -39,7 +39,8 @@ func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply cont
 
 // Release removes the mount at dir.
 func (s Socket) Release(ctx context.Context, dir string) error {
-	return s.call(ctx, releaseTimeout, func(ctx context.Context, c *control.Client) error { return c.Release(ctx, dir) })
+	return s.call(ctx, releaseTimeout,
+		func(ctx context.Context, c *control.Client) error { return c.Release(ctx, dir) })
 }
 
 // Usage returns the size of the dataset mounted at dir.

@@ -23,7 +23,9 @@ type Datasets interface {
 
 // resolvePublish is like parsePublish, but first replaces the attribute dataset with the attributes
 // of that Dataset. A Dataset therefore grants no access that the volume could not request itself.
-func (d *Driver) resolvePublish(ctx context.Context, req *csi.NodePublishVolumeRequest, target string) (volumeSpec, error) {
+func (d *Driver) resolvePublish(
+	ctx context.Context, req *csi.NodePublishVolumeRequest, target string,
+) (volumeSpec, error) {
 	name, ok := req.GetVolumeContext()[attrDataset]
 	if !ok {
 		return parsePublish(req, target, d.cfg.Policy)
@@ -46,7 +48,9 @@ func (d *Driver) resolvePublish(ctx context.Context, req *csi.NodePublishVolumeR
 }
 
 // lookupDataset returns the attributes that the named Dataset adds to req.
-func (d *Driver) lookupDataset(ctx context.Context, name string, req *csi.NodePublishVolumeRequest) (map[string]string, error) {
+func (d *Driver) lookupDataset(
+	ctx context.Context, name string, req *csi.NodePublishVolumeRequest,
+) (map[string]string, error) {
 	given := req.GetVolumeContext()
 	for _, key := range []string{attrURI, attrBucket, attrPrefix, "endpoint", "region", "requesterPays"} {
 		if _, ok := given[key]; ok {
@@ -59,7 +63,8 @@ func (d *Driver) lookupDataset(ctx context.Context, name string, req *csi.NodePu
 	case given[kubeNamespace] == "":
 		return nil, invalidf("volume attribute %q requires podInfoOnMount: true in the CSIDriver object", attrDataset)
 	case d.cfg.Datasets == nil:
-		return nil, errorf(codes.FailedPrecondition, "the driver cannot read Datasets: set the chart value controller.enabled")
+		return nil, errorf(codes.FailedPrecondition,
+			"the driver cannot read Datasets: set the chart value controller.enabled")
 	}
 	ds, err := d.cfg.Datasets.Dataset(ctx, given[kubeNamespace], name)
 	if apierrors.IsNotFound(err) {
@@ -73,7 +78,8 @@ func (d *Driver) lookupDataset(ctx context.Context, name string, req *csi.NodePu
 		delete(attributes, attrAuth)
 		delete(attributes, attrRole)
 	case secret != "": // the driver cannot read Secrets
-		return nil, invalidf("Dataset %q uses a Secret: add nodePublishSecretRef: {name: %s} to the volume", name, secret)
+		return nil, invalidf("Dataset %q uses a Secret: add nodePublishSecretRef: {name: %s} to the volume", name,
+			secret)
 	}
 	return attributes, nil
 }

@@ -85,7 +85,11 @@ func New(cfg Config) (*Driver, error) {
 	case err != nil:
 		return nil, err
 	case cfg.NodeID == "" || len(cfg.NodeID) > maxNodeIDBytes:
-		return nil, &config.Error{What: fmt.Sprintf("invalid node name %q", cfg.NodeID), Where: "--node-id", Do: fmt.Sprintf("use the Kubernetes node name, of at most %d bytes", maxNodeIDBytes)}
+		return nil, &config.Error{
+			What:  fmt.Sprintf("invalid node name %q", cfg.NodeID),
+			Where: "--node-id",
+			Do:    fmt.Sprintf("use the Kubernetes node name, of at most %d bytes", maxNodeIDBytes),
+		}
 	case cfg.Daemon == nil:
 		return nil, errors.New("csi: Config.Daemon is nil")
 	}
@@ -113,8 +117,13 @@ func (d *Driver) Run(ctx context.Context) error {
 	defer unlock()
 	d.cfg.Policy.caDir = filepath.Join(dir, "ca")
 	d.volumes, err = openVolumes(volumesConfig{
-		daemon: d.cfg.Daemon, host: d.host, log: d.log, root: d.host.root, dir: dir,
-		maxVolumes: d.cfg.MaxVolumes, maxNamespaceVolumes: cmp.Or(d.cfg.MaxNamespaceVolumes, DefaultMaxNamespaceVolumes),
+		daemon:              d.cfg.Daemon,
+		host:                d.host,
+		log:                 d.log,
+		root:                d.host.root,
+		dir:                 dir,
+		maxVolumes:          d.cfg.MaxVolumes,
+		maxNamespaceVolumes: cmp.Or(d.cfg.MaxNamespaceVolumes, DefaultMaxNamespaceVolumes),
 	})
 	if err != nil {
 		return err
@@ -128,7 +137,14 @@ func (d *Driver) Run(ctx context.Context) error {
 	group.Go(func() error { return d.volumes.Run(run) })
 	if d.cfg.SelfRegister {
 		group.Go(func() error {
-			return register(run, registration{dir: filepath.Join(d.cfg.KubeletDir, "plugins_registry"), path: d.cfg.RegistrationPath, log: d.log})
+			return register(
+				run,
+				registration{
+					dir:  filepath.Join(d.cfg.KubeletDir, "plugins_registry"),
+					path: d.cfg.RegistrationPath,
+					log:  d.log,
+				},
+			)
 		})
 	}
 	d.log.Info("csi: serving", "socket", d.socket, "node", d.cfg.NodeID, "version", d.cfg.Version)

@@ -42,8 +42,16 @@ var codeOf = [...]struct {
 	{control.ErrUsage, codes.InvalidArgument, ""},
 	{objstore.ErrNoBucket, codes.NotFound, "check bucketName and endpoint"},
 	{objstore.ErrNotExist, codes.NotFound, ""},
-	{objstore.ErrPermission, codes.PermissionDenied, "check authenticationSource and the permissions of the volume's credentials"},
-	{objstore.ErrCredentials, codes.Unauthenticated, "the volume has no valid credentials: check its Secret and authenticationSource"},
+	{
+		objstore.ErrPermission,
+		codes.PermissionDenied,
+		"check authenticationSource and the permissions of the volume's credentials",
+	},
+	{
+		objstore.ErrCredentials,
+		codes.Unauthenticated,
+		"the volume has no valid credentials: check its Secret and authenticationSource",
+	},
 	{objstore.ErrChanged, codes.Aborted, ""},
 	{objstore.ErrThrottled, codes.Unavailable, ""},
 	{objstore.ErrUnavailable, codes.Unavailable, ""},

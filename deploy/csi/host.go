@@ -48,11 +48,18 @@ type kernel struct {
 
 func newKernel(kubeletDir string) (*kernel, error) {
 	if !filepath.IsAbs(kubeletDir) || filepath.Clean(kubeletDir) != kubeletDir || kubeletDir == "/" {
-		return nil, &config.Error{What: fmt.Sprintf("%q is not an absolute path without . and ..", kubeletDir), Where: "--kubelet-dir"}
+		return nil, &config.Error{
+			What:  fmt.Sprintf("%q is not an absolute path without . and ..", kubeletDir),
+			Where: "--kubelet-dir",
+		}
 	}
 	root, err := filepath.EvalSymlinks(kubeletDir)
 	if err != nil {
-		return nil, &config.Error{What: fmt.Sprintf("directory %s: %v", kubeletDir, unwrapPath(err)), Where: "--kubelet-dir", Do: "use the kubelet's --root-dir"}
+		return nil, &config.Error{
+			What:  fmt.Sprintf("directory %s: %v", kubeletDir, unwrapPath(err)),
+			Where: "--kubelet-dir",
+			Do:    "use the kubelet's --root-dir",
+		}
 	}
 	return &kernel{root: root, calls: make(chan struct{}, maxBlockedCalls)}, nil
 }
@@ -70,7 +77,8 @@ func targetPath(target, named, root string) (string, error) {
 	case !filepath.IsAbs(target) || filepath.Clean(target) != target:
 		return "", invalidf("target_path %q is not an absolute path without . and ..", target)
 	case !strings.HasPrefix(target, named+"/"):
-		return "", invalidf("target_path %q is outside the kubelet directory %s: start the driver with --kubelet-dir", target, named)
+		return "", invalidf("target_path %q is outside the kubelet directory %s: start the driver with --kubelet-dir",
+			target, named)
 	}
 	return root + strings.TrimPrefix(target, named), nil
 }
@@ -84,7 +92,8 @@ func (k *kernel) parent(target string) (fd int, base string, err error) {
 	defer unix.Close(root)
 	rel := strings.TrimPrefix(target, k.root+"/")
 	fd, err = unix.Openat2(root, filepath.Dir(rel), &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS,
+		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS,
 	})
 	switch {
 	case errors.Is(err, unix.ELOOP):
@@ -115,7 +124,8 @@ func (k *kernel) attach(source, target string, noExec, writable bool) (failed er
 			}
 		}()
 	}
-	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
+	tree, err := unix.OpenTree(unix.AT_FDCWD, source,
+		unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil {
 		return fmt.Errorf("clone mount %s: %w", source, err)
 	}
@@ -168,7 +178,8 @@ func (k *kernel) detach(target string) error {
 			break
 		}
 		if !top.Ours() {
-			return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there", target, top.Type, top.Source)
+			return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there",
+				target, top.Type, top.Source)
 		}
 		// Resolve through the open directory to prevent symbolic link races.
 		at := fmt.Sprintf("/proc/self/fd/%d/%s", parent, base)

@@ -194,7 +194,8 @@ func parseRule(text string) (rule, error) {
 
 // checkNodeIdentity returns the prefix of the broadest rule that lets namespace access uri.
 func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, error) {
-	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
+	rules, verb, setting := slices.Concat(p.NodeIdentity,
+		p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
 	if write {
 		rules = p.NodeWrites
 		verb = "write to"

@@ -37,11 +37,18 @@ type registrar struct {
 
 // GetInfo returns the CSI socket. Version 1.0.0 covers every CSI 1.x release.
 func (r *registrar) GetInfo(context.Context, *registerapi.InfoRequest) (*registerapi.PluginInfo, error) {
-	return &registerapi.PluginInfo{Type: registerapi.CSIPlugin, Name: DriverName, Endpoint: r.path, SupportedVersions: []string{"1.0.0"}}, nil
+	return &registerapi.PluginInfo{
+		Type:              registerapi.CSIPlugin,
+		Name:              DriverName,
+		Endpoint:          r.path,
+		SupportedVersions: []string{"1.0.0"},
+	}, nil
 }
 
 // NotifyRegistrationStatus logs the result. The kubelet retries after a failure.
-func (r *registrar) NotifyRegistrationStatus(_ context.Context, s *registerapi.RegistrationStatus) (*registerapi.RegistrationStatusResponse, error) {
+func (r *registrar) NotifyRegistrationStatus(
+	_ context.Context, s *registerapi.RegistrationStatus,
+) (*registerapi.RegistrationStatusResponse, error) {
 	if s.GetPluginRegistered() {
 		r.log.Info("csi: registered with the kubelet")
 	} else {

@@ -131,7 +131,15 @@ func fingerprint(req *csi.NodePublishVolumeRequest) string {
 		}
 	}
 	c := req.GetVolumeCapability()
-	text, _ := json.Marshal([]any{attributes, c.GetMount().GetMountFlags(), c.GetMount().GetVolumeMountGroup(), c.GetAccessMode().GetMode(), req.GetReadonly()})
+	text, _ := json.Marshal(
+		[]any{
+			attributes,
+			c.GetMount().GetMountFlags(),
+			c.GetMount().GetVolumeMountGroup(),
+			c.GetAccessMode().GetMode(),
+			req.GetReadonly(),
+		},
+	)
 	sum := sha256.Sum256(text) // encoding/json sorts map keys
 	return hex.EncodeToString(sum[:16])
 }

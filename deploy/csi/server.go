@@ -51,7 +51,9 @@ func rejectSecrets(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle
 }
 
 // newServer returns a server with the Identity service.
-func newServer(log *slog.Logger, version string, ready func(context.Context) bool, extra ...grpc.UnaryServerInterceptor) *grpc.Server {
+func newServer(
+	log *slog.Logger, version string, ready func(context.Context) bool, extra ...grpc.UnaryServerInterceptor,
+) *grpc.Server {
 	g := grpc.NewServer(grpc.UnaryInterceptor(logCalls(log)), grpc.ChainUnaryInterceptor(extra...),
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.WaitForHandlers(true))
 	csi.RegisterIdentityServer(g, &identityService{version: version, ready: ready})
@@ -75,7 +77,9 @@ func logCalls(log *slog.Logger) grpc.UnaryServerInterceptor {
 		}
 		err = ToStatus(err)
 		if err != nil {
-			log.Error("csi: call failed", append(args, "code", status.Code(err).String(), "error", status.Convert(err).Message())...)
+			log.Error(
+				"csi: call failed",
+				append(args, "code", status.Code(err).String(), "error", status.Convert(err).Message())...)
 		} else {
 			log.Debug("csi: call", args...)
 		}
@@ -90,12 +94,16 @@ type identityService struct {
 	ready   func(context.Context) bool
 }
 
-func (s *identityService) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse, error) {
+func (s *identityService) GetPluginInfo(
+	context.Context, *csi.GetPluginInfoRequest,
+) (*csi.GetPluginInfoResponse, error) {
 	return &csi.GetPluginInfoResponse{Name: DriverName, VendorVersion: cmp.Or(s.version, "unknown")}, nil
 }
 
 // GetPluginCapabilities describes the whole plugin, as the specification requires of every instance.
-func (s *identityService) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
+func (s *identityService) GetPluginCapabilities(
+	context.Context, *csi.GetPluginCapabilitiesRequest,
+) (*csi.GetPluginCapabilitiesResponse, error) {
 	all := []*csi.PluginCapability{{Type: &csi.PluginCapability_VolumeExpansion_{
 		VolumeExpansion: &csi.PluginCapability_VolumeExpansion{Type: csi.PluginCapability_VolumeExpansion_ONLINE},
 	}}}
@@ -104,7 +112,12 @@ func (s *identityService) GetPluginCapabilities(context.Context, *csi.GetPluginC
 		csi.PluginCapability_Service_GROUP_CONTROLLER_SERVICE,
 		csi.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS,
 	} {
-		all = append(all, &csi.PluginCapability{Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: t}}})
+		all = append(
+			all,
+			&csi.PluginCapability{
+				Type: &csi.PluginCapability_Service_{Service: &csi.PluginCapability_Service{Type: t}},
+			},
+		)
 	}
 	return &csi.GetPluginCapabilitiesResponse{Capabilities: all}, nil
 }

@@ -20,7 +20,9 @@ func (s *nodeService) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*cs
 		AccessibleTopology: Topology()}, nil
 }
 
-func (s *nodeService) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
+func (s *nodeService) NodeGetCapabilities(
+	context.Context, *csi.NodeGetCapabilitiesRequest,
+) (*csi.NodeGetCapabilitiesResponse, error) {
 	var out csi.NodeGetCapabilitiesResponse
 	for _, t := range []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS,
@@ -35,7 +37,9 @@ func (s *nodeService) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilit
 	return &out, nil
 }
 
-func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+func (s *nodeService) NodePublishVolume(
+	ctx context.Context, req *csi.NodePublishVolumeRequest,
+) (*csi.NodePublishVolumeResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, ToStatus(err)
 	}
@@ -56,7 +60,9 @@ func (s *nodeService) NodePublishVolume(ctx context.Context, req *csi.NodePublis
 	return &csi.NodePublishVolumeResponse{}, nil
 }
 
-func (s *nodeService) NodeUnpublishVolume(ctx context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
+func (s *nodeService) NodeUnpublishVolume(
+	ctx context.Context, req *csi.NodeUnpublishVolumeRequest,
+) (*csi.NodeUnpublishVolumeResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, ToStatus(err)
 	}
@@ -73,7 +79,9 @@ func (s *nodeService) NodeUnpublishVolume(ctx context.Context, req *csi.NodeUnpu
 // NodeGetVolumeStats reports the listed size of the dataset as capacity and the locally cached
 // bytes as used. It reports all capacity as available, so that a fully cached dataset does not
 // trigger disk space alerts.
-func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
+func (s *nodeService) NodeGetVolumeStats(
+	ctx context.Context, req *csi.NodeGetVolumeStatsRequest,
+) (*csi.NodeGetVolumeStatsResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, ToStatus(err)
 	}
@@ -86,7 +94,8 @@ func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVo
 		shared = v.find(keyOf(req.GetVolumeId(), target))
 	}
 	if shared == nil {
-		return nil, status.Errorf(codes.NotFound, "volume %s is not published at %s", req.GetVolumeId(), req.GetVolumePath())
+		return nil, status.Errorf(codes.NotFound, "volume %s is not published at %s", req.GetVolumeId(),
+			req.GetVolumePath())
 	}
 	u, err := v.daemon.Usage(ctx, shared.dir)
 	if err != nil {
@@ -101,7 +110,9 @@ func (s *nodeService) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVo
 }
 
 // NodeGetVolumeHealth reports a dead mount or an unreachable daemon.
-func (s *nodeService) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
+func (s *nodeService) NodeGetVolumeHealth(
+	ctx context.Context, req *csi.NodeGetVolumeHealthRequest,
+) (*csi.NodeGetVolumeHealthResponse, error) {
 	if err := checkVolumeID(req.GetVolumeId()); err != nil {
 		return nil, ToStatus(err)
 	}

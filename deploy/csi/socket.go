@@ -87,7 +87,11 @@ func socketPath(endpoint string) (string, error) {
 	}
 	const maxSocketBytes = 107 // size of sun_path
 	if !filepath.IsAbs(path) || len(path) > maxSocketBytes {
-		return "", &config.Error{What: fmt.Sprintf("%q is not a Unix socket address", endpoint), Where: "--endpoint", Do: fmt.Sprintf("use the form unix:///csi/csi.sock, at most %d bytes", maxSocketBytes)}
+		return "", &config.Error{
+			What:  fmt.Sprintf("%q is not a Unix socket address", endpoint),
+			Where: "--endpoint",
+			Do:    fmt.Sprintf("use the form unix:///csi/csi.sock, at most %d bytes", maxSocketBytes),
+		}
 	}
 	return path, nil
 }

@@ -114,7 +114,8 @@ func (v *volumes) publish(ctx context.Context, spec volumeSpec) error {
 		v.markBound(s, spec.key())
 		v.save(s)
 		if !existing {
-			v.log.Info("csi: volume published", "volume", spec.volumeID, "target", spec.target, "uri", s.URI, "mount", s.Name)
+			v.log.Info("csi: volume published", "volume", spec.volumeID, "target", spec.target, "uri", s.URI, "mount",
+				s.Name)
 		}
 		return nil
 	case existing:
@@ -143,7 +144,8 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 	for _, s := range v.shared {
 		if have, ok := s.Volumes[spec.key()]; ok {
 			if have.Fingerprint != spec.fingerprint {
-				return nil, true, errorf(codes.AlreadyExists, "volume %s is already published at %s with different attributes", spec.volumeID, spec.target)
+				return nil, true, errorf(codes.AlreadyExists,
+					"volume %s is already published at %s with different attributes", spec.volumeID, spec.target)
 			}
 			return s, true, s.checkRenewal(spec)
 		}
@@ -153,7 +155,8 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		}
 		for _, p := range s.Volumes {
 			if spec.exclusive && p.VolumeID == spec.volumeID {
-				return nil, false, errorf(codes.FailedPrecondition, "volume %s is ReadWriteOncePod and already published at %s", spec.volumeID, p.Target)
+				return nil, false, errorf(codes.FailedPrecondition,
+					"volume %s is ReadWriteOncePod and already published at %s", spec.volumeID, p.Target)
 			}
 		}
 		if s.matches(spec) {
@@ -161,11 +164,17 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		}
 	}
 	if count >= v.maxVolumes {
-		return nil, false, errorf(codes.ResourceExhausted, "this node has reached its limit of %d volumes: raise --max-volumes", count)
+		return nil, false, errorf(codes.ResourceExhausted,
+			"this node has reached its limit of %d volumes: raise --max-volumes", count)
 	}
 	if inNamespace >= v.maxNamespaceVolumes {
-		return nil, false, errorf(codes.ResourceExhausted, "namespace %q has reached its limit of %d volumes on this node: "+
-			"raise the chart value csi.config.maxNamespaceVolumes", spec.namespace, inNamespace)
+		return nil, false, errorf(
+			codes.ResourceExhausted,
+			"namespace %q has reached its limit of %d volumes on this node: "+
+				"raise the chart value csi.config.maxNamespaceVolumes",
+			spec.namespace,
+			inNamespace,
+		)
 	}
 	if match == nil {
 		var name [8]byte
@@ -183,7 +192,12 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 
 // newShared adds a mount to the table. The caller holds mu.
 func (v *volumes) newShared(r record) *sharedMount {
-	s := &sharedMount{record: r, dir: filepath.Join(v.dir, "mounts", r.Name), lock: make(chan struct{}, 1), last: make(map[string]string)}
+	s := &sharedMount{
+		record: r,
+		dir:    filepath.Join(v.dir, "mounts", r.Name),
+		lock:   make(chan struct{}, 1),
+		last:   make(map[string]string),
+	}
 	v.shared[r.Name] = s
 	return s
 }
@@ -199,7 +213,8 @@ func (s *sharedMount) matches(spec volumeSpec) bool {
 // options, so the new credentials would be sent to an endpoint that they were not authorized for.
 func (s *sharedMount) checkRenewal(spec volumeSpec) error {
 	changed := func(key string) bool { return s.Options[key] != spec.options[key] }
-	if s.Source != spec.access.source || s.URI != spec.uri || changed("endpoint") || changed("region") || changed("caFile") {
+	if s.Source != spec.access.source || s.URI != spec.uri || changed("endpoint") || changed("region") ||
+		changed("caFile") {
 		return errorf(codes.Unavailable, "the credential source, bucket, endpoint, region or ca.crt of a "+
 			"mounted volume cannot change: restore the Secret or recreate the Pod")
 	}
@@ -299,16 +314,19 @@ func (v *volumes) bind(s *sharedMount, target string, noExec bool) error {
 	}
 	under, ok := topmost(all, s.dir)
 	if !ok {
-		return errorf(codes.FailedPrecondition, "the daemon's mount %s is not visible to the driver: check the mount propagation of %s", s.dir, v.dir)
+		return errorf(codes.FailedPrecondition,
+			"the daemon's mount %s is not visible to the driver: check the mount propagation of %s", s.dir, v.dir)
 	}
 	at, mounted := topmost(all, target)
 	switch {
 	case mounted && at.Ours() && at.Device == under.Device:
 		return nil
 	case mounted && !at.Ours():
-		return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there", target, at.Type, at.Source)
+		return errorf(codes.FailedPrecondition, "target_path %s: a file system of type %s (%s) is mounted there",
+			target, at.Type, at.Source)
 	case mounted && layers(all, target) >= maxLayers:
-		v.log.Warn("csi: too many stacked mounts; restart the Pod to use the repaired volume", "target", target, "uri", s.URI)
+		v.log.Warn("csi: too many stacked mounts; restart the Pod to use the repaired volume", "target", target, "uri",
+			s.URI)
 		if err := v.host.detach(target); err != nil {
 			return err
 		}

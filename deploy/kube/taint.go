@@ -21,7 +21,9 @@ const (
 // Untaint removes [StartupTaint] from the named node once ready returns nil and the driver is
 // registered. It retries until ctx is done and then returns the cause. After a permanent API error,
 // it logs a warning and returns nil, because the driver can still serve volumes.
-func Untaint(ctx context.Context, c *Client, name, driver string, ready func(context.Context) error, log *slog.Logger) error {
+func Untaint(
+	ctx context.Context, c *Client, name, driver string, ready func(context.Context) error, log *slog.Logger,
+) error {
 	lastLogged := ""
 	for failures := 0; ; failures++ {
 		removed, err := untaint(ctx, c, name, driver, ready)

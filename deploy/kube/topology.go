@@ -28,7 +28,9 @@ const maxLabelBytes = 63
 // WriteConfig copies the configuration file in (at most 1 MiB) to out and appends the zone and rack
 // from the named node's labels. It retries transient API errors for up to wait. If the labels are
 // unavailable, it logs a warning and omits them, so that the daemon can still start.
-func (t Topology) WriteConfig(ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger) error {
+func (t Topology) WriteConfig(
+	ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger,
+) error {
 	text, err := readConfig(in)
 	if err != nil {
 		return err

@@ -266,7 +266,8 @@ func (a *Area) SaveInit(request, reply []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(request) > maxInitBytes || len(reply) > maxInitBytes {
-		return fmt.Errorf("mount state: INIT messages have %d and %d bytes, limit is %d", len(request), len(reply), maxInitBytes)
+		return fmt.Errorf("mount state: INIT messages have %d and %d bytes, limit is %d", len(request), len(reply),
+			maxInitBytes)
 	}
 	if a.load32(offInit) != 0 {
 		return nil
@@ -326,7 +327,16 @@ func (a *Area) Handles() []Handle {
 	all := make([]Handle, 0, len(a.slots))
 	for _, i := range a.slots {
 		at := handleAt(i)
-		all = append(all, Handle{FH: a.load64(at), NodeID: a.load64(at + 8), Unique: a.load64(at + 16), Backing: int32(a.load32(at + 24)), Direct: a.load32(at+28)&useDirect != 0})
+		all = append(
+			all,
+			Handle{
+				FH:      a.load64(at),
+				NodeID:  a.load64(at + 8),
+				Unique:  a.load64(at + 16),
+				Backing: int32(a.load32(at + 24)),
+				Direct:  a.load32(at+28)&useDirect != 0,
+			},
+		)
 	}
 	return all
 }

@@ -259,7 +259,9 @@ func (c *Client) sessions(ctx context.Context, m message, withDev bool) (all []S
 // session ID and the /dev/fuse descriptor. The caller retains ownership of area and listings.
 //
 // The calling process performs the mount, so the keeper needs no privileges.
-func (c *Client) Mount(dir, source, options string, flags uintptr, area, listings *os.File) (id uint64, dev *os.File, err error) {
+func (c *Client) Mount(
+	dir, source, options string, flags uintptr, area, listings *os.File,
+) (id uint64, dev *os.File, err error) {
 	fd, err := MountFUSE(dir, source, options, flags)
 	if err != nil {
 		return 0, nil, err

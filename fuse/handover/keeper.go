@@ -113,7 +113,8 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 			continue
 		}
 		if !k.admit(ctx, c) {
-			_ = c.write(message{op: opFailed, texts: []string{fmt.Sprintf("connection limit of %d reached", maxConnections)}})
+			_ = c.write(
+				message{op: opFailed, texts: []string{fmt.Sprintf("connection limit of %d reached", maxConnections)}})
 			_ = c.f.Close()
 			continue
 		}
@@ -123,7 +124,8 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 
 // isExhausted reports whether err is a temporary resource shortage.
 func isExhausted(err error) bool {
-	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENOBUFS)
+	return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) || errors.Is(err, unix.ENOMEM) ||
+		errors.Is(err, unix.ENOBUFS)
 }
 
 // accept returns the next connection, or nil, nil if it was aborted or is unauthorized.

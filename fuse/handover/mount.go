@@ -16,7 +16,8 @@ func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 		if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
 			return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: mounting needs root (CAP_SYS_ADMIN)", dir, err)
 		}
-		return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: load the fuse module or add the device to the container", dir, err)
+		return -1, fmt.Errorf("mount %s: open /dev/fuse: %w: load the fuse module or add the device to the container",
+			dir, err)
 	}
 	if err := unix.Mount(source, dir, "fuse.shardwell", flags, fmt.Sprintf("fd=%d,%s", fd, options)); err != nil {
 		_ = unix.Close(fd)

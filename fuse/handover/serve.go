@@ -174,9 +174,11 @@ func (k *Keeper) check(now time.Time) {
 			k.closeSession(h)
 			continue
 		case h.serving:
-			k.Logf("%s sent no heartbeat for %v for the mount on %s", k.server.name, now.Sub(h.reported).Round(time.Second), h.dir)
+			k.Logf("%s sent no heartbeat for %v for the mount on %s", k.server.name,
+				now.Sub(h.reported).Round(time.Second), h.dir)
 			h.since = h.reported
-		case k.server != nil && now.Sub(h.reported) < k.ServeTimeout, k.server == nil && now.Sub(h.since) < k.ReconnectTimeout:
+		case k.server != nil && now.Sub(h.reported) < k.ServeTimeout,
+			k.server == nil && now.Sub(h.since) < k.ReconnectTimeout:
 			continue
 		}
 		k.Logf("aborting the mount on %s: not served for %v", h.dir, now.Sub(h.since).Round(time.Second))

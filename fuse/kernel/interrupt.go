@@ -44,7 +44,15 @@ var routineSignals = setOf(unix.SIGURG, unix.SIGPROF, unix.SIGVTALRM, unix.SIGCH
 // profiler tick. Job control signals should not cause errors, but the shell blocks until the call
 // returns. Garbage collectors and setuid use SIGPWR, SIGXCPU and real-time signals to stop all
 // threads.
-var slowSignals = setOf(unix.SIGALRM, unix.SIGSTOP, unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU, unix.SIGPWR, unix.SIGXCPU) |
+var slowSignals = setOf(
+	unix.SIGALRM,
+	unix.SIGSTOP,
+	unix.SIGTSTP,
+	unix.SIGTTIN,
+	unix.SIGTTOU,
+	unix.SIGPWR,
+	unix.SIGXCPU,
+) |
 	(1<<64 - 1<<32)
 
 var killSignal = setOf(unix.SIGKILL) // also pending in the threads of an exiting process

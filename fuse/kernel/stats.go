@@ -26,8 +26,19 @@ const (
 	NumOps
 )
 
-var opNames = [NumOps]string{"lookup", "getattr", "open", "read", "release", "opendir", "readdir", "readdirplus", "statfs",
-	"xattr", "other"}
+var opNames = [NumOps]string{
+	"lookup",
+	"getattr",
+	"open",
+	"read",
+	"release",
+	"opendir",
+	"readdir",
+	"readdirplus",
+	"statfs",
+	"xattr",
+	"other",
+}
 
 func (o Op) String() string { return opNames[o] }
 

@@ -120,7 +120,8 @@ func (d *detector) request(s *stream, limit int64) span {
 	}
 	end = min(end, d.size)
 	window = end - s.next
-	due := s.requested < 0 || s.next-s.requested >= min(window/2, stepBytes) || end-s.ahead >= min(max(1, window/4), stepBytes)
+	due := s.requested < 0 || s.next-s.requested >= min(window/2, stepBytes) ||
+		end-s.ahead >= min(max(1, window/4), stepBytes)
 	if !due || window <= 0 {
 		return span{}
 	}
@@ -138,7 +139,8 @@ func (d *detector) bound(s *stream) {
 		return
 	}
 	for _, t := range &d.streams {
-		if start := t.next - t.run; t.used == d.clock-1 && t.run <= probeBytes && start > s.next && start-s.next <= startGrowth*s.run {
+		if start := t.next - t.run; t.used == d.clock-1 && t.run <= probeBytes && start > s.next &&
+			start-s.next <= startGrowth*s.run {
 			s.until = start
 		}
 	}

@@ -35,11 +35,29 @@ func (k kind) jumps() bool { return k >= kindSafetensors }
 func (k kind) hasLayout() bool { return k == kindSafetensors || k == kindParquet }
 
 var kindsByExtension = map[string]kind{
-	".tar": kindTar, ".tfrecord": kindRecords, ".tfrecords": kindRecords,
-	".gz": kindCompressed, ".tgz": kindCompressed, ".zst": kindCompressed, ".xz": kindCompressed, ".bz2": kindCompressed, ".lz4": kindCompressed,
-	".safetensors": kindSafetensors, ".parquet": kindParquet, ".arrow": kindArrow, ".feather": kindArrow,
-	".zip": kindZip, ".npz": kindZip, ".pt": kindZip, ".pth": kindZip, ".ckpt": kindZip, ".distcp": kindZips,
-	".h5": kindHDF5, ".hdf5": kindHDF5, ".npy": kindArray, ".bin": kindArray,
+	".tar":         kindTar,
+	".tfrecord":    kindRecords,
+	".tfrecords":   kindRecords,
+	".gz":          kindCompressed,
+	".tgz":         kindCompressed,
+	".zst":         kindCompressed,
+	".xz":          kindCompressed,
+	".bz2":         kindCompressed,
+	".lz4":         kindCompressed,
+	".safetensors": kindSafetensors,
+	".parquet":     kindParquet,
+	".arrow":       kindArrow,
+	".feather":     kindArrow,
+	".zip":         kindZip,
+	".npz":         kindZip,
+	".pt":          kindZip,
+	".pth":         kindZip,
+	".ckpt":        kindZip,
+	".distcp":      kindZips,
+	".h5":          kindHDF5,
+	".hdf5":        kindHDF5,
+	".npy":         kindArray,
+	".bin":         kindArray,
 }
 
 // kindOfName guesses the format from a file name.

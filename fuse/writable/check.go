@@ -44,7 +44,8 @@ func probe(ctx context.Context, w objstore.Writer, key string) (err error) {
 	defer func() { err = errors.Join(err, w.Delete(ctx, key, "")) }()
 	for _, wrongVersion := range []string{"", strings.Repeat("0", 32)} {
 		if _, err := w.Put(ctx, key, empty, wrongVersion); err == nil {
-			return fmt.Errorf("%w: the origin ignores conditional writes, so conflicts would go undetected", objstore.ErrInvalid)
+			return fmt.Errorf("%w: the origin ignores conditional writes, so conflicts would go undetected",
+				objstore.ErrInvalid)
 		} else if !errors.Is(err, objstore.ErrChanged) {
 			return err
 		}

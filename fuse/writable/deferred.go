@@ -105,7 +105,9 @@ func (f *FS) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr string, _ [
 }
 
 // readStored reads the stored version, and follows it when an upload moves it.
-func (f file) readStored(ctx context.Context, off int64, n int, alloc func(int) ([]byte, error)) (data []byte, err error) {
+func (f file) readStored(
+	ctx context.Context, off int64, n int, alloc func(int) ([]byte, error),
+) (data []byte, err error) {
 	buffer := sync.OnceValues(func() ([]byte, error) { return alloc(n) })
 	var failed []objstore.Info
 	for {

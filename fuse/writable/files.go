@@ -121,7 +121,8 @@ func (f *FS) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) gof
 		}
 	}
 	if truncate := in.Flags&syscall.O_TRUNC != 0; truncate || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
-		return f.withFile(in.NodeId, "open", func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
+		return f.withFile(in.NodeId, "open",
+			func(file file) error { return file.openWrite(&in.InHeader, truncate, out) })
 	}
 	out.Fh = f.cfg.State.NextHandle() << 1
 	out.OpenFlags = gofuse.FOPEN_NOFLUSH

@@ -32,7 +32,8 @@ func (o origin) modify(change func(objstore.Namespace) error) error {
 
 // isReserved reports whether Shardwell uses a name in dir for its own objects.
 func (o origin) isReserved(dir, name string) bool {
-	return strings.HasPrefix(name, objstore.TempPrefix) || dir == o.Prefix && strings.HasPrefix(name, objstore.JournalName)
+	return strings.HasPrefix(name, objstore.TempPrefix) ||
+		dir == o.Prefix && strings.HasPrefix(name, objstore.JournalName)
 }
 
 // pages calls visit for each page of a listing until it returns false.

@@ -50,7 +50,12 @@ func (f *FS) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 		return Source{}, false
 	}
 	detachable := (!s.Written || s.Size >= minWrittenPassthroughBytes) && !f.nodes.replaced.Contains(s.key)
-	return Source{Key: s.key, Object: objects[0], Detachable: detachable && !n.hasWriteHandle(), version: s.version}, true
+	return Source{
+		Key:        s.key,
+		Object:     objects[0],
+		Detachable: detachable && !n.hasWriteHandle(),
+		version:    s.version,
+	}, true
 }
 
 func (n *node) hasWriteHandle() bool {

@@ -128,7 +128,13 @@ type table struct {
 
 func loadTable(cfg *Config) (*table, error) {
 	file, start := cfg.State.Spill()
-	t := &table{cfg: cfg, byID: make(map[uint64]*node), byKey: make(map[string]*node), end: start, crowded: make(chan struct{}, 1)}
+	t := &table{
+		cfg:     cfg,
+		byID:    make(map[uint64]*node),
+		byKey:   make(map[string]*node),
+		end:     start,
+		crowded: make(chan struct{}, 1),
+	}
 	t.lost, _ = lru.New[string, uint32](maxLost) // the size is positive
 	t.replaced, _ = lru.New[string, state](maxReplaced)
 	t.writing = make(map[*node]bool)
@@ -157,7 +163,10 @@ func loadTable(cfg *Config) (*table, error) {
 		return t, nil
 	}
 	_, err := t.insert(state{key: strings.TrimSuffix(cfg.Prefix, "/"), attrs: attrs{
-		ID: gofuse.FUSE_ROOT_ID, Mode: syscall.S_IFDIR | uint32(cfg.DirMode), ModTime: time.Now().UnixNano(), Marked: true,
+		ID:      gofuse.FUSE_ROOT_ID,
+		Mode:    syscall.S_IFDIR | uint32(cfg.DirMode),
+		ModTime: time.Now().UnixNano(),
+		Marked:  true,
 	}})
 	return t, err
 }

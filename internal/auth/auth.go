@@ -67,7 +67,9 @@ func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
 // and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
 // The principal's bucket names a commit; see [Authorizer.Resolve]. The caller must close the principal.
-func (a *Authorizer) Authenticate(ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket) (*Principal, error) {
+func (a *Authorizer) Authenticate(
+	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
+) (*Principal, error) {
 	if err := a.validate(cfg, creds, b); err != nil {
 		return nil, err
 	}
@@ -92,7 +94,9 @@ func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.
 
 // ResolveCurrent is like [Authorizer.Resolve], but fails in an outage rather than return a commit that
 // a branch may have left.
-func (a *Authorizer) ResolveCurrent(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
+func (a *Authorizer) ResolveCurrent(
+	ctx context.Context, cfg config.Config, b objstore.Bucket,
+) (objstore.Bucket, error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
 	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && hf.IsCommit(b)})
 }
@@ -111,7 +115,9 @@ func (a *Authorizer) resolve(ctx context.Context, q objstore.Query) (resolved ob
 
 // Restore is like Authenticate for a mount inherited from the previous process, which already
 // verified creds. A web identity token may have expired since, so it is not verified again.
-func (a *Authorizer) Restore(ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket) (p *Principal, err error) {
+func (a *Authorizer) Restore(
+	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
+) (p *Principal, err error) {
 	p = &Principal{auth: a, bucket: b, id: chunk.NodeIdentity, release: func() {}}
 	c := S3Config(cfg)
 	switch {
@@ -175,7 +181,9 @@ func (a *Authorizer) validate(cfg config.Config, creds Credentials, b objstore.B
 	case !b.IsS3():
 		what = "only S3 origins accept credentials with a request"
 		do = "remove them"
-	case cfg.Anonymous && !a.node.Anonymous, cfg.CredentialsFile != a.node.CredentialsFile, cfg.Profile != a.node.Profile:
+	case cfg.Anonymous && !a.node.Anonymous,
+		cfg.CredentialsFile != a.node.CredentialsFile,
+		cfg.Profile != a.node.Profile:
 		what = "the request has credentials, but its options name others"
 		do = "use only one"
 	case a.isNodeEndpoint(b) && (cfg.CAFile != a.node.CAFile || cfg.Proxy != a.node.Proxy):

@@ -146,7 +146,10 @@ func CheckFiles(cfg config.Config, log *slog.Logger) error {
 	if cfg.CAFile != "" {
 		pem, err := os.ReadFile(cfg.CAFile)
 		if err != nil {
-			return &config.Error{What: fmt.Sprintf("cannot read the CA file: %v", err), Where: "--ca-file or AWS_CA_BUNDLE"}
+			return &config.Error{
+				What:  fmt.Sprintf("cannot read the CA file: %v", err),
+				Where: "--ca-file or AWS_CA_BUNDLE",
+			}
 		}
 		if !x509.NewCertPool().AppendCertsFromPEM(pem) {
 			return &config.Error{What: cfg.CAFile + " holds no certificate (PEM)", Where: "--ca-file or AWS_CA_BUNDLE",
@@ -161,7 +164,8 @@ func CheckFiles(cfg config.Config, log *slog.Logger) error {
 			err = unix.ENOTDIR
 		}
 		if err != nil {
-			log.Warn("origin directory cannot be read; reads fail until it is available", "directory", root, "error", err)
+			log.Warn("origin directory cannot be read; reads fail until it is available", "directory", root, "error",
+				err)
 		}
 	}
 	return nil

@@ -24,7 +24,9 @@ type versionKey struct {
 // A current version is authorized by a HEAD through m, which the whole cluster shares. An older one
 // is authorized by a one-byte GET from this node. The error is [objstore.ErrChanged] if the origin
 // no longer has the version, or if the version has another size.
-func (p *Principal) AuthorizeVersion(ctx context.Context, m objstore.MetadataSource, info objstore.Info) (time.Duration, error) {
+func (p *Principal) AuthorizeVersion(
+	ctx context.Context, m objstore.MetadataSource, info objstore.Info,
+) (time.Duration, error) {
 	ttl := p.AuthTTL()
 	if ttl == 0 || info.Size == 0 {
 		return 0, nil

@@ -18,7 +18,10 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 			return c, &Error{What: fmt.Sprintf("unknown option %q", key), Do: suggest(key)}
 		}
 		if !f.in(ScopeMount, ScopeOrigin) {
-			return c, &Error{What: fmt.Sprintf("option %q applies to the whole node", key), Do: "set it when starting the node"}
+			return c, &Error{
+				What: fmt.Sprintf("option %q applies to the whole node", key),
+				Do:   "set it when starting the node",
+			}
 		}
 		if err := r.set(f, f.split(attributes[key]), Source{Kind: "attribute", Where: key}); err != nil {
 			return c, err

@@ -60,11 +60,20 @@ func checkGeometry(c Config) *problem {
 func checkCacheDirs(c Config) *problem {
 	for i, d := range c.CacheDirs {
 		if d.Budget > 0 && d.Budget < c.ChunkSize {
-			return &problem{[]string{"cache-dir"}, fmt.Sprintf("cache directory %s: a size of %s is smaller than one chunk (%s)", d.Path, d.Budget, c.ChunkSize), "use a value like " + d.Path + "=100Gi, or omit =SIZE to use the available space"}
+			return &problem{
+				[]string{"cache-dir"},
+				fmt.Sprintf("cache directory %s: a size of %s is smaller than one chunk (%s)", d.Path, d.Budget,
+					c.ChunkSize),
+				"use a value like " + d.Path + "=100Gi, or omit =SIZE to use the available space",
+			}
 		}
 		for _, e := range c.CacheDirs[:i] {
 			if e.Path == d.Path || within(e.Path, d.Path) || within(d.Path, e.Path) {
-				return &problem{[]string{"cache-dir"}, fmt.Sprintf("cache directories %s and %s overlap", e.Path, d.Path), "use separate directories"}
+				return &problem{
+					[]string{"cache-dir"},
+					fmt.Sprintf("cache directories %s and %s overlap", e.Path, d.Path),
+					"use separate directories",
+				}
 			}
 		}
 	}
@@ -85,28 +94,49 @@ func checkAddresses(c Config) *problem {
 		}
 		addr, err := netip.ParseAddrPort(a.value)
 		if err != nil {
-			return &problem{[]string{a.name}, fmt.Sprintf("%q is not an address and port", a.value), "use a value like 10.0.0.5:7946, 0.0.0.0:7946 or [::1]:7946"}
+			return &problem{
+				[]string{a.name},
+				fmt.Sprintf("%q is not an address and port", a.value),
+				"use a value like 10.0.0.5:7946, 0.0.0.0:7946 or [::1]:7946",
+			}
 		}
 		if other, taken := seen[a.value]; taken && addr.Port() != 0 {
-			return &problem{[]string{other, a.name}, fmt.Sprintf("--%s and --%s are both %s", other, a.name, a.value), "use different ports"}
+			return &problem{
+				[]string{other, a.name},
+				fmt.Sprintf("--%s and --%s are both %s", other, a.name, a.value),
+				"use different ports",
+			}
 		}
 		seen[a.value] = a.name
 	}
 	if c.PprofBind != "" && c.PprofBind != "off" {
 		if addr, err := netip.ParseAddrPort(c.PprofBind); err != nil || !addr.Addr().IsLoopback() {
-			return &problem{[]string{"pprof-bind"}, fmt.Sprintf("%q is not a loopback address and port", c.PprofBind), "profiles are not authenticated; use 127.0.0.1:6060 and a tunnel"}
+			return &problem{
+				[]string{"pprof-bind"},
+				fmt.Sprintf("%q is not a loopback address and port", c.PprofBind),
+				"profiles are not authenticated; use 127.0.0.1:6060 and a tunnel",
+			}
 		}
 	}
 	if c.Advertise != "" && net.ParseIP(c.Advertise) == nil {
-		return &problem{[]string{"advertise"}, fmt.Sprintf("%q is not an IP address", c.Advertise), "use a value like 10.0.0.5; the ports come from --bind and --peer-bind"}
+		return &problem{
+			[]string{"advertise"},
+			fmt.Sprintf("%q is not an IP address", c.Advertise),
+			"use a value like 10.0.0.5; the ports come from --bind and --peer-bind",
+		}
 	}
 	for _, j := range c.Join {
 		host, port := j, ""
 		if h, p, err := net.SplitHostPort(j); err == nil {
 			host, port = h, p
 		}
-		if _, err := strconv.ParseUint(port, 10, 16); port != "" && err != nil || host == "" || strings.ContainsAny(host, " /@") {
-			return &problem{[]string{"join"}, fmt.Sprintf("%q is not a valid seed address", j), "use a value like node-1, node-1:7946 or 10.0.0.5:7946"}
+		if _, err := strconv.ParseUint(port, 10, 16); port != "" && err != nil || host == "" ||
+			strings.ContainsAny(host, " /@") {
+			return &problem{
+				[]string{"join"},
+				fmt.Sprintf("%q is not a valid seed address", j),
+				"use a value like node-1, node-1:7946 or 10.0.0.5:7946",
+			}
 		}
 	}
 	return nil
@@ -116,17 +146,29 @@ func checkAddresses(c Config) *problem {
 // read or poison its cache.
 func checkExposure(c Config) *problem {
 	if c.SecretFile != "" && c.Insecure {
-		return &problem{[]string{"secret-file", "insecure"}, "--secret-file and --insecure are mutually exclusive", "remove --insecure"}
+		return &problem{
+			[]string{"secret-file", "insecure"},
+			"--secret-file and --insecure are mutually exclusive",
+			"remove --insecure",
+		}
 	}
 	if c.SecretFile == "" && (c.PeerTLSDir != "" || c.PeerPlaintextData) {
-		return &problem{[]string{"peer-tls-dir", "peer-plaintext-data"}, "--peer-tls-dir and --peer-plaintext-data require a cluster secret", "set --secret-file"}
+		return &problem{
+			[]string{"peer-tls-dir", "peer-plaintext-data"},
+			"--peer-tls-dir and --peer-plaintext-data require a cluster secret",
+			"set --secret-file",
+		}
 	}
 	if c.SecretFile != "" || c.Insecure {
 		return nil
 	}
 	for _, a := range [...]struct{ name, value string }{{"bind", c.Bind}, {"peer-bind", c.PeerBind}} {
 		if addr, err := netip.ParseAddrPort(a.value); err == nil && !addr.Addr().IsLoopback() {
-			return &problem{[]string{a.name}, fmt.Sprintf("refusing to listen on %s without a secret", a.value), "set --secret-file, or --insecure on a trusted network"}
+			return &problem{
+				[]string{a.name},
+				fmt.Sprintf("refusing to listen on %s without a secret", a.value),
+				"set --secret-file, or --insecure on a trusted network",
+			}
 		}
 	}
 	return nil
@@ -140,9 +182,17 @@ func checkConsole(c Config) *problem {
 		return &problem{[]string{"console-password-file"}, "the console is off", "set --console-bind"}
 	case off:
 	case err != nil:
-		return &problem{[]string{"console-bind"}, fmt.Sprintf("%q is not an address and port", c.ConsoleBind), "use a value like 127.0.0.1:7949"}
+		return &problem{
+			[]string{"console-bind"},
+			fmt.Sprintf("%q is not an address and port", c.ConsoleBind),
+			"use a value like 127.0.0.1:7949",
+		}
 	case !addr.Addr().IsLoopback() && c.ConsolePasswordFile == "":
-		return &problem{[]string{"console-bind"}, "refusing to serve the console on " + c.ConsoleBind + " without a password", "set --console-password-file"}
+		return &problem{
+			[]string{"console-bind"},
+			"refusing to serve the console on " + c.ConsoleBind + " without a password",
+			"set --console-password-file",
+		}
 	}
 	return nil
 }
@@ -151,11 +201,19 @@ func checkMember(c Config) *problem {
 	const maxLabelBytes = 63 // labels must fit in 512 bytes of gossip metadata
 	for _, l := range [...]struct{ name, value string }{{"zone", c.Zone}, {"rack", c.Rack}, {"name", c.Name}} {
 		if len(l.value) > maxLabelBytes {
-			return &problem{[]string{l.name}, fmt.Sprintf("%q is longer than %d bytes", l.value, maxLabelBytes), "shorten it"}
+			return &problem{
+				[]string{l.name},
+				fmt.Sprintf("%q is longer than %d bytes", l.value, maxLabelBytes),
+				"shorten it",
+			}
 		}
 	}
 	if c.Weight < 1 || c.Weight > 16 {
-		return &problem{[]string{"weight"}, fmt.Sprintf("weight %d is not between 1 and 16", c.Weight), "use --no-owner for a node that should own no data"}
+		return &problem{
+			[]string{"weight"},
+			fmt.Sprintf("weight %d is not between 1 and 16", c.Weight),
+			"use --no-owner for a node that should own no data",
+		}
 	}
 	return nil
 }
@@ -166,7 +224,11 @@ func checkNode(c Config) *problem {
 		return &problem{[]string{"memory"}, fmt.Sprintf("memory of %s is too small", c.Memory), "use at least 64Mi"}
 	}
 	if !slices.Contains(logLevels, c.LogLevel) {
-		return &problem{[]string{"log-level"}, fmt.Sprintf("%q is not a log level", c.LogLevel), "use debug, info, warn or error"}
+		return &problem{
+			[]string{"log-level"},
+			fmt.Sprintf("%q is not a log level", c.LogLevel),
+			"use debug, info, warn or error",
+		}
 	}
 	if !slices.Contains(logFormats, c.LogFormat) {
 		return &problem{[]string{"log-format"}, fmt.Sprintf("%q is not a log format", c.LogFormat), "use text or json"}
@@ -174,14 +236,26 @@ func checkNode(c Config) *problem {
 	// A socket address holds 108 bytes, some of which a temporary suffix needs.
 	const maxSocketBytes = 96
 	if len(c.KeeperSocket) > maxSocketBytes {
-		return &problem{[]string{"keeper-socket"}, fmt.Sprintf("path %q is longer than %d bytes", c.KeeperSocket, maxSocketBytes), "use a shorter path"}
+		return &problem{
+			[]string{"keeper-socket"},
+			fmt.Sprintf("path %q is longer than %d bytes", c.KeeperSocket, maxSocketBytes),
+			"use a shorter path",
+		}
 	}
 	if c.ControlSocket == "" || len(c.ControlSocket) > maxSocketBytes {
-		return &problem{[]string{"control-socket"}, fmt.Sprintf("path %q is empty or longer than %d bytes", c.ControlSocket, maxSocketBytes), "use a shorter path"}
+		return &problem{
+			[]string{"control-socket"},
+			fmt.Sprintf("path %q is empty or longer than %d bytes", c.ControlSocket, maxSocketBytes),
+			"use a shorter path",
+		}
 	}
 	for _, d := range c.OriginDirs {
 		if !filepath.IsAbs(d) {
-			return &problem{[]string{"origin-dir"}, fmt.Sprintf("%q is not an absolute path", d), "use the same absolute path on every node"}
+			return &problem{
+				[]string{"origin-dir"},
+				fmt.Sprintf("%q is not an absolute path", d),
+				"use the same absolute path on every node",
+			}
 		}
 	}
 	return nil
@@ -195,23 +269,48 @@ func checkOrigin(c Config) *problem {
 		f, _ := lookup(u.name)
 		parsed, err := url.Parse(u.value)
 		if err != nil || parsed.Scheme != "http" && parsed.Scheme != "https" || parsed.Host == "" {
-			return &problem{[]string{u.name}, fmt.Sprintf("%q is not a URL", f.masked(u.value)), "use a value like https://s3.example.com"}
+			return &problem{
+				[]string{u.name},
+				fmt.Sprintf("%q is not a URL", f.masked(u.value)),
+				"use a value like https://s3.example.com",
+			}
 		}
-		if u.name == "endpoint" && (strings.Trim(parsed.Path, "/") != "" || parsed.RawQuery != "" || parsed.Fragment != "") {
-			return &problem{[]string{u.name}, fmt.Sprintf("endpoint %q has a path or query", f.masked(u.value)), "use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX"}
+		if u.name == "endpoint" &&
+			(strings.Trim(parsed.Path, "/") != "" || parsed.RawQuery != "" || parsed.Fragment != "") {
+			return &problem{
+				[]string{u.name},
+				fmt.Sprintf("endpoint %q has a path or query", f.masked(u.value)),
+				"use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX",
+			}
 		}
 		if u.name == "endpoint" && parsed.User != nil {
-			return &problem{[]string{u.name}, fmt.Sprintf("endpoint %q contains credentials", f.masked(u.value)), "use --credentials-file or the environment"}
+			return &problem{
+				[]string{u.name},
+				fmt.Sprintf("endpoint %q contains credentials", f.masked(u.value)),
+				"use --credentials-file or the environment",
+			}
 		}
 	}
 	if !slices.Contains(addressings, c.Addressing) {
-		return &problem{[]string{"addressing"}, fmt.Sprintf("%q is not an addressing style", c.Addressing), "use auto, path or virtual"}
+		return &problem{
+			[]string{"addressing"},
+			fmt.Sprintf("%q is not an addressing style", c.Addressing),
+			"use auto, path or virtual",
+		}
 	}
 	if c.MaxOriginRequests < 1 || c.MaxOriginRequests > 4096 {
-		return &problem{[]string{"max-origin-requests"}, fmt.Sprintf("request limit %d is not between 1 and 4096", c.MaxOriginRequests), ""}
+		return &problem{
+			[]string{"max-origin-requests"},
+			fmt.Sprintf("request limit %d is not between 1 and 4096", c.MaxOriginRequests),
+			"",
+		}
 	}
 	if c.AuthTTL < Duration(time.Second) || c.AuthTTL > Duration(time.Hour) {
-		return &problem{[]string{"auth-ttl"}, fmt.Sprintf("%s is not between 1s and 1h", c.AuthTTL), "choose how long a revoked permission may remain usable"}
+		return &problem{
+			[]string{"auth-ttl"},
+			fmt.Sprintf("%s is not between 1s and 1h", c.AuthTTL),
+			"choose how long a revoked permission may remain usable",
+		}
 	}
 	if c.OutageAuthTTL != 0 && c.OutageAuthTTL <= c.AuthTTL {
 		what := fmt.Sprintf("%s is not longer than the authorization TTL of %s", c.OutageAuthTTL, c.AuthTTL)
@@ -233,7 +332,11 @@ func checkCredentials(c Config) *problem {
 			set  bool
 		}{{"credentials-file", c.CredentialsFile != ""}, {"profile", c.Profile != ""}, {"requester-pays", c.RequesterPays}} {
 			if o.set {
-				return &problem{[]string{"anonymous", o.name}, "--anonymous and --" + o.name + " are mutually exclusive", "remove one"}
+				return &problem{
+					[]string{"anonymous", o.name},
+					"--anonymous and --" + o.name + " are mutually exclusive",
+					"remove one",
+				}
 			}
 		}
 	}
@@ -242,10 +345,18 @@ func checkCredentials(c Config) *problem {
 
 func checkMount(c Config) *problem {
 	if (c.FileMode|c.DirMode)&0o222 != 0 && !c.Writable {
-		return &problem{[]string{"file-mode", "dir-mode"}, "a mode has write bits, but the mount is read-only", "use a value like 0444 or 0555, or mount with --writable"}
+		return &problem{
+			[]string{"file-mode", "dir-mode"},
+			"a mode has write bits, but the mount is read-only",
+			"use a value like 0444 or 0555, or mount with --writable",
+		}
 	}
 	if c.Durability != DurabilityBucket && c.Durability != DurabilityPeer {
-		return &problem{[]string{"durability"}, fmt.Sprintf("%q is not a durability mode", c.Durability), "use bucket or peer"}
+		return &problem{
+			[]string{"durability"},
+			fmt.Sprintf("%q is not a durability mode", c.Durability),
+			"use bucket or peer",
+		}
 	}
 	if c.Durability == DurabilityPeer && !c.Writable {
 		return &problem{[]string{"durability"}, "a read-only mount has no durability mode", "mount with --writable"}
@@ -256,23 +367,43 @@ func checkMount(c Config) *problem {
 		value int
 	}{{"uid", c.UID}, {"gid", c.GID}} {
 		if i.value < -1 || i.value > maxID {
-			return &problem{[]string{i.name}, fmt.Sprintf("%d is not a user or group ID", i.value), "use a numeric ID, or -1 for the mounting user"}
+			return &problem{
+				[]string{i.name},
+				fmt.Sprintf("%d is not a user or group ID", i.value),
+				"use a numeric ID, or -1 for the mounting user",
+			}
 		}
 	}
 	if !slices.Contains([]string{"epoch", "lru", "none"}, c.CachePolicy) {
-		return &problem{[]string{"cache-policy"}, fmt.Sprintf("%q is not a cache policy", c.CachePolicy), "use epoch, lru or none"}
+		return &problem{
+			[]string{"cache-policy"},
+			fmt.Sprintf("%q is not a cache policy", c.CachePolicy),
+			"use epoch, lru or none",
+		}
 	}
 	if _, err := prefetch.ParseMode(c.Prefetch); err != nil {
 		return &problem{[]string{"prefetch"}, err.Error(), ""}
 	}
 	if c.PrefetchShards < 0 || c.PrefetchShards > maxPrefetchShards {
-		return &problem{[]string{"prefetch-shards"}, fmt.Sprintf("shard count %d is not between 0 and %d", c.PrefetchShards, maxPrefetchShards), ""}
+		return &problem{
+			[]string{"prefetch-shards"},
+			fmt.Sprintf("shard count %d is not between 0 and %d", c.PrefetchShards, maxPrefetchShards),
+			"",
+		}
 	}
 	if !slices.Contains(backgroundFills, c.BackgroundFill) {
-		return &problem{[]string{"background-fill"}, fmt.Sprintf("%q is not a background fill mode", c.BackgroundFill), "use auto, on or off"}
+		return &problem{
+			[]string{"background-fill"},
+			fmt.Sprintf("%q is not a background fill mode", c.BackgroundFill),
+			"use auto, on or off",
+		}
 	}
 	if !slices.Contains(verifyReads, c.VerifyReads) {
-		return &problem{[]string{"verify-reads"}, fmt.Sprintf("%q is not a verification mode", c.VerifyReads), "use auto or always"}
+		return &problem{
+			[]string{"verify-reads"},
+			fmt.Sprintf("%q is not a verification mode", c.VerifyReads),
+			"use auto or always",
+		}
 	}
 	return nil
 }
@@ -283,7 +414,11 @@ func checkCSI(c Config) *problem {
 		return &problem{[]string{"max-namespace-volumes"}, "the limit must be at least 1", ""}
 	}
 	if c.MaxVolumes < 1 || c.MaxVolumes > maxVolumes {
-		return &problem{[]string{"max-volumes"}, fmt.Sprintf("volume limit %d is not between 1 and %d", c.MaxVolumes, maxVolumes), ""}
+		return &problem{
+			[]string{"max-volumes"},
+			fmt.Sprintf("volume limit %d is not between 1 and %d", c.MaxVolumes, maxVolumes),
+			"",
+		}
 	}
 	for _, p := range [...]struct{ name, value string }{{"kubelet-dir", c.KubeletDir}, {"registration-path", c.RegistrationPath}} {
 		if p.value != "" && (!filepath.IsAbs(p.value) || filepath.Clean(p.value) != p.value || p.value == "/") {

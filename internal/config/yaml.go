@@ -35,7 +35,11 @@ func (r *Resolved) loadYAML(text []byte, path string) error {
 		return nil // only comments
 	}
 	if root.Kind != yaml.MappingNode {
-		return &Error{What: "not a mapping", Where: lineOf(path, root), Do: "use one option per line, like cacheDir: [/data=100Gi]"}
+		return &Error{
+			What:  "not a mapping",
+			Where: lineOf(path, root),
+			Do:    "use one option per line, like cacheDir: [/data=100Gi]",
+		}
 	}
 	seen := map[string]int{}
 	for i := 0; i+1 < len(root.Content); i += 2 {
@@ -53,7 +57,11 @@ func (r *Resolved) loadEntry(key, value *yaml.Node, path string, seen map[string
 		return &Error{What: fmt.Sprintf("unknown option %q", key.Value), Where: where, Do: suggest(key.Value)}
 	}
 	if first, twice := seen[f.name]; twice {
-		return &Error{What: fmt.Sprintf("option %q given twice", key.Value), Where: where, Do: fmt.Sprintf("remove it here or on line %d", first)}
+		return &Error{
+			What:  fmt.Sprintf("option %q given twice", key.Value),
+			Where: where,
+			Do:    fmt.Sprintf("remove it here or on line %d", first),
+		}
 	}
 	seen[f.name] = key.Line
 	texts, err := yamlTexts(f, value)

@@ -44,7 +44,10 @@ type Invalidator struct {
 }
 
 // NewInvalidator returns an invalidator that passes requests from other members to local.
-func NewInvalidator(endpoint *rpc.Endpoint, overlay *replicated.Overlay, members func() []member.Member, local InvalidateFunc, log *slog.Logger) *Invalidator {
+func NewInvalidator(
+	endpoint *rpc.Endpoint, overlay *replicated.Overlay, members func() []member.Member, local InvalidateFunc,
+	log *slog.Logger,
+) *Invalidator {
 	v := &Invalidator{endpoint: endpoint, members: members, local: local, log: log, wake: make(chan struct{}, 1)}
 	datasetpb.RegisterMetadataServer(endpoint, metadataServer{invalidate: local})
 	v.deferred = replicated.NewMap(overlay, replicated.Config[evict.Dataset, []string]{
@@ -74,7 +77,9 @@ func (s metadataServer) Invalidate(
 // InvalidatePeers drops the metadata under prefix on all other members. It returns the number of
 // entries dropped and the names of the members that did not confirm. Those apply the invalidation
 // when they reconnect, if they do so within an hour.
-func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (total int, deferred []string, err error) {
+func (v *Invalidator) InvalidatePeers(
+	ctx context.Context, b objstore.Bucket, prefix string,
+) (total int, deferred []string, err error) {
 	var others, missed []string
 	members := v.members()
 	for _, m := range members {
@@ -102,7 +107,8 @@ func (v *Invalidator) InvalidatePeers(ctx context.Context, b objstore.Bucket, pr
 	if err := v.deferred.Set(entry); err != nil {
 		return total, nil, fmt.Errorf("%w, and too many refreshes are deferred", failures[missed[0]])
 	}
-	v.log.Warn("refresh deferred for unreachable members", "bucket", b.Name, "prefix", prefix, "members", len(missed), "error", failures[missed[0]])
+	v.log.Warn("refresh deferred for unreachable members", "bucket", b.Name, "prefix", prefix, "members", len(missed),
+		"error", failures[missed[0]])
 	return total, deferred, ctx.Err()
 }
 

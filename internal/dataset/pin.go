@@ -92,7 +92,12 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 	now := time.Now()
 	sizes := make(map[evict.Dataset]int64)
 	for _, p := range pins {
-		e := pinEntry{Key: pinKey{p.Dataset, p.Snapshot}, Value: pinValue{p.Bytes, p.Manifest}, Version: now.UnixNano(), TTL: ttl}
+		e := pinEntry{
+			Key:     pinKey{p.Dataset, p.Snapshot},
+			Value:   pinValue{p.Bytes, p.Manifest},
+			Version: now.UnixNano(),
+			TTL:     ttl,
+		}
 		if old := r.pins.Get(e.Key); old.Live(now) {
 			e.TTL = max(ttl, old.Expires.Sub(now))
 			if p.Manifest == (ManifestRef{}) {
@@ -117,7 +122,8 @@ func (r *Registry) planPins(pins []Pin, ttl time.Duration, capacityBytes int64) 
 		// A pin is replaced only by one that can serve the same versions during an outage.
 		old := r.pins.Get(pinKey{Dataset: ds})
 		if old.Live(now) && slices.ContainsFunc(pins, func(p Pin) bool {
-			return p.Dataset.Contains(ds) && p.Snapshot == "" && (p.Manifest != ManifestRef{} || old.Value.Manifest == ManifestRef{})
+			return p.Dataset.Contains(ds) && p.Snapshot == "" &&
+				(p.Manifest != ManifestRef{} || old.Value.Manifest == ManifestRef{})
 		}) {
 			entries = append(entries, pinEntry{Key: old.Key, Version: now.UnixNano()})
 		}
@@ -161,7 +167,8 @@ func (r *Registry) Replicate(ctx context.Context, rules []Replication, ttl time.
 		}
 	}
 	if r.replications.Set(entries...) != nil {
-		return fmt.Errorf("the limit of %d replicated datasets is reached; evict some or warm larger prefixes", maxReplications)
+		return fmt.Errorf("the limit of %d replicated datasets is reached; evict some or warm larger prefixes",
+			maxReplications)
 	}
 	r.commit()
 	r.replications.Flush(ctx, pinFlushTimeout)

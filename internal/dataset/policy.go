@@ -30,7 +30,8 @@ var _ disk.Policy = (*Policy)(nil)
 // Owns implements [disk.Policy]. Replicas count as owned.
 func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
-	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) || slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
+	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) ||
+		slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
 }
 
 func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bool {

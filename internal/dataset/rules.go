@@ -30,10 +30,20 @@ func (r *Registry) buildRules(now time.Time) *rules {
 	for _, e := range r.pins.Entries() {
 		if e.Live(now) {
 			next.expireBy(e.Expires)
-			next.pins = append(next.pins, Pin{Dataset: e.Key.Dataset, Bytes: e.Value.Bytes, Manifest: e.Value.Manifest, Snapshot: e.Key.Snapshot, Until: e.Expires})
+			next.pins = append(
+				next.pins,
+				Pin{
+					Dataset:  e.Key.Dataset,
+					Bytes:    e.Value.Bytes,
+					Manifest: e.Value.Manifest,
+					Snapshot: e.Key.Snapshot,
+					Until:    e.Expires,
+				},
+			)
 		}
 	}
-	slices.SortFunc(next.pins, func(a, b Pin) int { return cmp.Or(Compare(a.Dataset, b.Dataset), a.Until.Compare(b.Until)) })
+	slices.SortFunc(next.pins,
+		func(a, b Pin) int { return cmp.Or(Compare(a.Dataset, b.Dataset), a.Until.Compare(b.Until)) })
 	for i, p := range next.pins {
 		if p.Snapshot != "" {
 			next.snapshots = append(next.snapshots, p.Dataset)
@@ -44,7 +54,10 @@ func (r *Registry) buildRules(now time.Time) *rules {
 		}
 		uses = append(uses, evict.Use{Dataset: p.Dataset, PinnedUntil: p.Until.UnixNano(), PinBytes: p.Bytes})
 	}
-	next.table = evict.NewTable(slices.Concat(uses, next.addClaims(r.tenantClaims.Leases(), now), next.addReservations(r.reservations.Entries(), now)))
+	next.table = evict.NewTable(
+		slices.Concat(uses, next.addClaims(r.tenantClaims.Leases(), now),
+			next.addReservations(r.reservations.Entries(), now)),
+	)
 	next.admin = evict.NewTable(slices.DeleteFunc(uses, func(u evict.Use) bool { return !u.Active(now.UnixNano()) }))
 	for _, e := range r.replications.Entries() {
 		if e.Live(now) {
@@ -53,7 +66,8 @@ func (r *Registry) buildRules(now time.Time) *rules {
 		}
 	}
 	slices.SortFunc(next.replications, func(a, b Replication) int {
-		return cmp.Or(Compare(a.Dataset, b.Dataset), cmp.Compare(a.Replicas, b.Replicas), cmp.Compare(a.Members, b.Members))
+		return cmp.Or(Compare(a.Dataset, b.Dataset), cmp.Compare(a.Replicas, b.Replicas),
+			cmp.Compare(a.Members, b.Members))
 	})
 	return next
 }
@@ -73,7 +87,8 @@ func (r *rules) addClaims(leases []replicated.Lease[Claim], now time.Time) (uses
 		}
 		r.expireBy(l.Expires)
 		r.releasing = r.releasing || l.TTL < replicated.LeaseTTL
-		uses = append(uses, evict.Use{Dataset: c.Dataset, Policy: c.Policy, QuotaBytes: c.QuotaBytes, UsedUntil: math.MaxInt64})
+		uses = append(uses,
+			evict.Use{Dataset: c.Dataset, Policy: c.Policy, QuotaBytes: c.QuotaBytes, UsedUntil: math.MaxInt64})
 	}
 	for ds, last := range lastUsed {
 		uses = append(uses, evict.Use{Dataset: ds, UsedUntil: last})

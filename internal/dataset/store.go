@@ -84,7 +84,9 @@ func (s *Store) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 
 // Fetch stores a chunk, reading it from peers or, with the identity id, from the origin. It
 // returns [cache.ErrNoSpace] or [ErrDiskFailed] if the cache does not accept the chunk.
-func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity) error {
+func (s *Store) Fetch(
+	ctx context.Context, obj chunk.Object, index uint32, priority chunk.Priority, id chunk.Identity,
+) error {
 	f, err := s.Cache.OpenAs(obj, func() chunk.Identity { return id })
 	if err != nil {
 		return err
@@ -108,7 +110,9 @@ func (s *Store) Fetch(ctx context.Context, obj chunk.Object, index uint32, prior
 
 // storeWithRoom calls store for a chunk. For protected or pinned data, it first waits for eviction
 // to make room, however long the search for victims takes.
-func (s *Store) storeWithRoom(ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, store func() error) error {
+func (s *Store) storeWithRoom(
+	ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, store func() error,
+) error {
 	class, _ := s.Policy.Classify(obj, obj.ID())
 	if class < evict.Protected {
 		return store()
@@ -173,7 +177,11 @@ type storedObject struct {
 }
 
 func (s *Store) storedOnDisk(e disk.Entry) storedObject {
-	return storedObject{Object: e.Object, id: e.ID, bytes: min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size)}
+	return storedObject{
+		Object: e.Object,
+		id:     e.ID,
+		bytes:  min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size),
+	}
 }
 
 func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unreadable int64, err error) {
@@ -194,7 +202,14 @@ func (s *Store) walk(ctx context.Context, visit func(storedObject) error) (unrea
 		}
 	}
 	return unreadable, s.Cache.EachInMemory(func(m cache.InMemory) error {
-		return visit(storedObject{Object: m.Object, id: m.ID, bytes: min(int64(len(m.Blocks))*blockBytes, m.Object.Size), inMemory: m.Blocks})
+		return visit(
+			storedObject{
+				Object:   m.Object,
+				id:       m.ID,
+				bytes:    min(int64(len(m.Blocks))*blockBytes, m.Object.Size),
+				inMemory: m.Blocks,
+			},
+		)
 	})
 }
 

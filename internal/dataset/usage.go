@@ -65,7 +65,8 @@ type Scanner struct {
 func NewScanner(store *Store) *Scanner {
 	needsScans := func() bool {
 		rules := store.Policy.Registry.rules.Load()
-		return len(rules.quotas) > 0 || slices.ContainsFunc(rules.reservations, func(r Reservation) bool { return r.Pin })
+		return len(rules.quotas) > 0 ||
+			slices.ContainsFunc(rules.reservations, func(r Reservation) bool { return r.Pin })
 	}
 	return &Scanner{scan: store.scan, needsScans: needsScans, wake: make(chan struct{}, 1)}
 }

@@ -203,7 +203,8 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	}
 	if m.Tenant != "" && strings.HasPrefix(m.Bucket.Origin, "http://") {
 		mgr.warnHTTP.Do(func() {
-			mgr.log.Warn("tenants use a plain HTTP endpoint; one that intercepts traffic can read and alter the data of others",
+			mgr.log.Warn(
+				"tenants use a plain HTTP endpoint; one that intercepts traffic can read and alter the data of others",
 				"endpoint", objstore.Endpoint(m.Bucket.Origin))
 		})
 	}

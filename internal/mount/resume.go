@@ -59,7 +59,8 @@ func decodeRecord(node config.Config, data []byte) (m *Mount, creds auth.Credent
 	case err != nil:
 		return nil, creds, fmt.Errorf("malformed mount record: %w", handover.ErrVersion)
 	case r.Version != recordVersion:
-		return nil, creds, fmt.Errorf("mount record version %d, want %d: %w", r.Version, recordVersion, handover.ErrVersion)
+		return nil, creds, fmt.Errorf("mount record version %d, want %d: %w", r.Version, recordVersion,
+			handover.ErrVersion)
 	case string(r.Node) != node.ControlSocket:
 		return nil, creds, fmt.Errorf("it belongs to the node at %s; %w", r.Node, errForeignMount)
 	}
@@ -136,7 +137,8 @@ func (mgr *Manager) Resume(ctx context.Context) {
 	}
 	attempted.Wait()
 	close(mgr.ready)
-	mgr.log.Info("resumed mounts", "mounts", len(sessions)-mgr.Resuming(), "total", len(sessions), "duration", time.Since(start))
+	mgr.log.Info("resumed mounts", "mounts", len(sessions)-mgr.Resuming(), "total", len(sessions), "duration",
+		time.Since(start))
 	finished.Wait()
 }
 

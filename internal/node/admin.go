@@ -36,7 +36,8 @@ func (n *Node) openAdmin() (err error) {
 	n.admin.ServeReports()
 	doctor.ServeProbes(n.rpc)
 	n.consoleAgent = console.NewAgent(n.rpc, n.admin)
-	n.console = console.NewCollector(console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
+	n.console = console.NewCollector(
+		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
 	password := ""
 	if n.cfg.ConsolePasswordFile != "" {
 		password, err = console.ReadPassword(n.cfg.ConsolePasswordFile)
@@ -74,7 +75,9 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 // Doctor implements [control.Node].
 func (n *Node) Doctor(ctx context.Context, req control.DoctorRequest) (d control.Diagnosis, err error) {
 	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
-		d, err = doctor.Diagnose(ctx, doctor.Node{Config: n.cfg, Status: n.admin.Status(), Endpoint: n.rpc, Auth: n.auth, Origins: n.origins}, req)
+		d, err = doctor.Diagnose(ctx,
+			doctor.Node{Config: n.cfg, Status: n.admin.Status(), Endpoint: n.rpc, Auth: n.auth, Origins: n.origins},
+			req)
 		return err
 	})
 	return d, err

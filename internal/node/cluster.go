@@ -68,7 +68,8 @@ func openNetwork(n *Node) (_ *network, err error) {
 	c.View, err = cluster.New(mc)
 	if err != nil {
 		if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) { // memberlist does not wrap errors
-			return nil, fmt.Errorf("gossip: cannot listen on %s: %w: choose another --bind", cfg.Bind, syscall.EADDRINUSE)
+			return nil, fmt.Errorf("gossip: cannot listen on %s: %w: choose another --bind", cfg.Bind,
+				syscall.EADDRINUSE)
 		}
 		return nil, err
 	}

@@ -77,12 +77,14 @@ func (n *Node) Drain(ctx context.Context, report func(control.DrainProgress) err
 		if err := n.cluster.Group.Drain(ctx); err != nil {
 			return err
 		}
-		err := n.writeback.Drain(ctx, func(remaining int64) error { return report(control.DrainProgress{UploadBytes: remaining}) })
+		err := n.writeback.Drain(ctx,
+			func(remaining int64) error { return report(control.DrainProgress{UploadBytes: remaining}) })
 		if err != nil {
 			return err
 		}
 		return n.rebalancer.Drain(ctx, func(p rebalance.Progress) error {
-			return report(control.DrainProgress{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
+			return report(
+				control.DrainProgress{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes})
 		})
 	})
 	if err == nil {

@@ -15,7 +15,11 @@ import (
 
 // diskFloor returns the space to leave free on each file system.
 func diskFloor(cfg config.Config) disk.Floor {
-	return disk.Floor{Bytes: int64(cfg.MinFree.Bytes), Percent: cfg.MinFree.Percent, InodePercent: cfg.MinFree.InodePercent()}
+	return disk.Floor{
+		Bytes:        int64(cfg.MinFree.Bytes),
+		Percent:      cfg.MinFree.Percent,
+		InodePercent: cfg.MinFree.InodePercent(),
+	}
 }
 
 // openDisks opens the configured cache directories.
@@ -51,7 +55,8 @@ func (n *Node) connectDiskBudget() {
 		dirs[0].SetBudget(n.budget)
 		return
 	}
-	n.budget.SetDisk(disk.Plain{Path: os.TempDir(), Floor: diskFloor(n.cfg), Budget: n.budget, Reclaim: n.disks.Reclaim})
+	n.budget.SetDisk(
+		disk.Plain{Path: os.TempDir(), Floor: diskFloor(n.cfg), Budget: n.budget, Reclaim: n.disks.Reclaim})
 }
 
 // stagingArea returns the area for files that are being written.

@@ -41,7 +41,10 @@ func (n *Node) allocateMemory() (err error) {
 	}
 	switch {
 	case limit > available:
-		return &config.Error{What: fmt.Sprintf("memory of %s is more than %s (%s)", n.cfg.Memory, source, config.Bytes(available)), Do: "lower or omit --memory"}
+		return &config.Error{
+			What: fmt.Sprintf("memory of %s is more than %s (%s)", n.cfg.Memory, source, config.Bytes(available)),
+			Do:   "lower or omit --memory",
+		}
 	case limit == 0 && inCgroup:
 		limit = available
 	case limit == 0:

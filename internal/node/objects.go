@@ -24,6 +24,8 @@ func (n *Node) List(ctx context.Context, req control.ListRequest, yield func(con
 }
 
 // Read implements [control.Node].
-func (n *Node) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (n *Node) Read(
+	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+) error {
 	return n.doJoined(ctx, func(ctx context.Context) error { return n.objects.Read(ctx, req, begin, write) })
 }

@@ -20,8 +20,11 @@ func (n *Node) doWarm(ctx context.Context, options map[string]string, f func(con
 		if cfg, err := auth.Options(n.cfg, map[string]string{key: value}); err != nil {
 			return err
 		} else if !sameClient(auth.S3Config(cfg), auth.S3Config(n.cfg)) {
-			return &config.Error{What: fmt.Sprintf("option %q differs from the node's, and warm-ups use the node's options and credentials", key),
-				Do: "remove it, use a node that has it (--control-socket), or add --node-settings"}
+			return &config.Error{
+				What: fmt.Sprintf(
+					"option %q differs from the node's, and warm-ups use the node's options and credentials", key),
+				Do: "remove it, use a node that has it (--control-socket), or add --node-settings",
+			}
 		}
 	}
 	return n.doJoined(ctx, func(ctx context.Context) error { return n.withNames(f(ctx)) })
@@ -63,6 +66,9 @@ func (n *Node) CancelWarm(ctx context.Context, id string) error {
 }
 
 // ApplyWarm implements [control.Warmer].
-func (n *Node) ApplyWarm(ctx context.Context, req control.WarmRequest, action warm.Action, report func(warm.Event) error) error {
-	return n.doWarm(ctx, req.Options, func(ctx context.Context) error { return n.warm.Apply(ctx, action, req.Spec, req.List, report) })
+func (n *Node) ApplyWarm(
+	ctx context.Context, req control.WarmRequest, action warm.Action, report func(warm.Event) error,
+) error {
+	return n.doWarm(ctx, req.Options,
+		func(ctx context.Context) error { return n.warm.Apply(ctx, action, req.Spec, req.List, report) })
 }

@@ -41,7 +41,9 @@ func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(
 }
 
 // ListOrigin is like [Service.List] but needs no node. It queries the origin of cfg directly.
-func ListOrigin(ctx context.Context, cfg config.Config, req control.ListRequest, yield func(control.Entry) error) error {
+func ListOrigin(
+	ctx context.Context, cfg config.Config, req control.ListRequest, yield func(control.Entry) error,
+) error {
 	u, err := config.ParseURI(req.URI)
 	if err != nil {
 		return err
@@ -171,7 +173,9 @@ func (l *lister) listMembers(ctx context.Context, obj chunk.Object) error {
 		}
 	}
 	if more := count - int64(len(skipped)); more > 0 {
-		if err := l.yield(control.Entry{Name: fmt.Sprintf("%d more", more), SkipReason: "for similar reasons"}); err != nil {
+		if err := l.yield(
+			control.Entry{Name: fmt.Sprintf("%d more", more), SkipReason: "for similar reasons"},
+		); err != nil {
 			return err
 		}
 	}

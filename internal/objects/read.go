@@ -16,7 +16,9 @@ const readStepBytes = 1 << 20
 
 // Read streams one object through the cache. It calls begin with the object's metadata and then
 // write with consecutive parts of its data. write must not retain its argument.
-func (s *Service) Read(ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error) error {
+func (s *Service) Read(
+	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
+) error {
 	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {
 		return err

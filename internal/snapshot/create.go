@@ -212,7 +212,8 @@ func (s *scanner) scan(ctx context.Context) manifest.Entries {
 				}
 			}
 			if empty && !s.AllowEmpty {
-				yield(objstore.Info{}, fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist))
+				yield(objstore.Info{},
+					fmt.Errorf("%s: %w: the prefix is empty", Sources(s.header)[i], objstore.ErrNotExist))
 				return
 			}
 		}

@@ -116,8 +116,9 @@ func (v *View) Check(ctx context.Context, prefix string) (config.SnapshotRef, er
 	// S3 endpoints are not compared, because one server often has several addresses.
 	case h.Bucket != b.Name || !slices.ContainsFunc(h.Prefixes, overlaps):
 		return config.SnapshotRef{}, &config.Error{
-			What: fmt.Sprintf("snapshot %s does not cover %s", v.options.Snapshot, b.Object(objstore.Info{Key: prefix}).URI()),
-			Do:   "use a URI within " + strings.Join(Sources(h), " or "),
+			What: fmt.Sprintf("snapshot %s does not cover %s", v.options.Snapshot,
+				b.Object(objstore.Info{Key: prefix}).URI()),
+			Do: "use a URI within " + strings.Join(Sources(h), " or "),
 		}
 	}
 	return v.resolved.Load().ref, nil
@@ -138,7 +139,9 @@ func (v *View) Head(ctx context.Context, _ objstore.Query, key string) (objstore
 }
 
 // List implements [objstore.Metadata].
-func (v *View) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (v *View) List(
+	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
 	r, err := v.reader(ctx)
 	if err != nil {
 		return objstore.Page{}, 0, err

@@ -11,7 +11,9 @@ import (
 
 // OpenForWarm opens the snapshot at location with the node's options and identity. The caller must
 // close the result. Peers send locations in jobs and pins, so a file must be in an origin directory.
-func (s *Service) OpenForWarm(ctx context.Context, authorizer *auth.Authorizer, node config.Config, location string) (*warm.Snapshot, error) {
+func (s *Service) OpenForWarm(
+	ctx context.Context, authorizer *auth.Authorizer, node config.Config, location string,
+) (*warm.Snapshot, error) {
 	ref, err := config.ParseSnapshot(location)
 	if err != nil {
 		return nil, err

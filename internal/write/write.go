@@ -84,8 +84,11 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 		return err
 	}
 	if pending := len(state.Pending()); pending > 0 {
-		return fmt.Errorf("%d changes with peer durability are not uploaded yet: wait, or mount with --durability peer; "+
-			"if this is a copy of a running job, copy it again after `shardwell sync`", pending)
+		return fmt.Errorf(
+			"%d changes with peer durability are not uploaded yet: wait, or mount with --durability peer; "+
+				"if this is a copy of a running job, copy it again after `shardwell sync`",
+			pending,
+		)
 	}
 	return nil
 }

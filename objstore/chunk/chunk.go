@@ -43,7 +43,8 @@ func (g Geometry) Validate() error {
 	case g.BlockBytes&(g.BlockBytes-1) != 0:
 		return fmt.Errorf("block size %d: must be a power of two", g.BlockBytes)
 	case g.ChunkBytes < g.BlockBytes || g.ChunkBytes > MaxChunkBytes:
-		return fmt.Errorf("chunk size %d: must be between the block size (%d) and %d bytes", g.ChunkBytes, g.BlockBytes, MaxChunkBytes)
+		return fmt.Errorf("chunk size %d: must be between the block size (%d) and %d bytes", g.ChunkBytes, g.BlockBytes,
+			MaxChunkBytes)
 	case g.ChunkBytes%g.BlockBytes != 0:
 		return fmt.Errorf("chunk size %d: must be a multiple of the block size (%d)", g.ChunkBytes, g.BlockBytes)
 	}

@@ -20,7 +20,8 @@ const maxPageEntries = 1000
 // previous page. Empty directories appear as prefixes.
 func (s *Store) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	if req.Delimiter != "" && req.Delimiter != "/" {
-		return objstore.Page{}, fail(objstore.OpList, req.Prefix, fmt.Errorf("delimiter %q: %w", req.Delimiter, objstore.ErrInvalid))
+		return objstore.Page{}, fail(objstore.OpList, req.Prefix,
+			fmt.Errorf("delimiter %q: %w", req.Delimiter, objstore.ErrInvalid))
 	}
 	limit := req.Limit
 	if limit <= 0 || limit > maxPageEntries {

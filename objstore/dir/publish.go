@@ -42,7 +42,8 @@ func checkCoherent(fd int) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("file system type %#x is not known to have cluster-wide locks: %w", st.Type, errors.ErrUnsupported)
+	return fmt.Errorf("file system type %#x is not known to have cluster-wide locks: %w", st.Type,
+		errors.ErrUnsupported)
 }
 
 // Load implements [objstore.Register].
@@ -86,7 +87,9 @@ func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous str
 		}
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
-		if err := w.create(ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), nil); err != nil {
+		if err := w.create(
+			ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), nil,
+		); err != nil {
 			return err
 		}
 		if previous == "" {
@@ -115,7 +118,8 @@ func (l location) lockVersion(want string) (_ *os.File, err error) {
 	if err == nil {
 		_, err = io.CopyN(hash, f, locked.Size)
 	}
-	if errors.Is(err, unix.EAGAIN) || err == nil && (locked.Ino != named.Ino || fmt.Sprintf("%.16x", hash.Sum(nil)) != want) {
+	if errors.Is(err, unix.EAGAIN) ||
+		err == nil && (locked.Ino != named.Ino || fmt.Sprintf("%.16x", hash.Sum(nil)) != want) {
 		err = objstore.ErrChanged
 	}
 	if err != nil {

@@ -44,7 +44,9 @@ type window struct {
 
 // names returns sorted names in dir that have the prefix and are at least from, and whether more
 // follow. Directory names end in a slash. fresh bypasses the cache.
-func (s *scanner) names(ctx context.Context, root *os.Root, dir, prefix, from string, fresh bool) (names []string, more bool, err error) {
+func (s *scanner) names(
+	ctx context.Context, root *os.Root, dir, prefix, from string, fresh bool,
+) (names []string, more bool, err error) {
 	w := s.find(dir, prefix, from)
 	if w == nil || fresh {
 		w, err = s.scan(ctx, root, dir, prefix, from)

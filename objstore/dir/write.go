@@ -140,7 +140,9 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 }
 
 // Put implements [objstore.Writer].
-func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (info objstore.Info, err error) {
+func (w *Writer) Put(
+	ctx context.Context, key string, content *io.SectionReader, previous string,
+) (info objstore.Info, err error) {
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
@@ -158,7 +160,9 @@ func (w *Writer) Put(ctx context.Context, key string, content *io.SectionReader,
 }
 
 // create writes and syncs the file temp, which will replace old. progress may be nil.
-func (w *Writer) create(ctx context.Context, temp, old location, content *io.SectionReader, progress func(int64)) error {
+func (w *Writer) create(
+	ctx context.Context, temp, old location, content *io.SectionReader, progress func(int64),
+) error {
 	f, err := temp.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
 	if err != nil {
 		return err
@@ -177,7 +181,8 @@ func (w *Writer) create(ctx context.Context, temp, old location, content *io.Sec
 // replace, so that a private file does not become readable by others.
 func copyPermissions(f *os.File, old location) error {
 	var st unix.Stat_t
-	if err := unix.Fstatat(old.dir, old.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+	if err := unix.Fstatat(old.dir, old.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil ||
+		st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return ignoreMissing(err)
 	}
 	if err := f.Chmod(fs.FileMode(st.Mode).Perm()); err != nil {
@@ -270,7 +275,8 @@ func (w *Writer) RemoveDir(ctx context.Context, dir string) error {
 // MoveDir implements [objstore.Writer] atomically.
 func (w *Writer) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
 	err = w.walk(ctx, from, func(key string, stat fs.FileInfo) error {
-		moved = append(moved, objstore.Moved{From: infoOf(key, stat), To: infoOf(to+strings.TrimPrefix(key, from), stat)})
+		moved = append(moved,
+			objstore.Moved{From: infoOf(key, stat), To: infoOf(to+strings.TrimPrefix(key, from), stat)})
 		return nil
 	})
 	if err != nil {

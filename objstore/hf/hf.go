@@ -74,11 +74,13 @@ type Client struct {
 // New returns a client without sending a request. Errors are [objstore.ErrInvalid].
 func New(cfg Config) (*Client, error) {
 	base, err := url.Parse(strings.TrimRight(cmp.Or(cfg.Endpoint, DefaultEndpoint), "/"))
-	if err != nil || base.Scheme != "https" && base.Scheme != "http" || base.Host == "" || base.User != nil || base.RawQuery != "" {
+	if err != nil || base.Scheme != "https" && base.Scheme != "http" || base.Host == "" || base.User != nil ||
+		base.RawQuery != "" {
 		return nil, fmt.Errorf("%w: HF_ENDPOINT must be a URL such as %s", objstore.ErrInvalid, DefaultEndpoint)
 	}
 	c := &Client{base: base, token: cfg.Token}
-	c.transport, err = httpio.NewTransport(httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: httpio.DefaultStallTimeout})
+	c.transport, err = httpio.NewTransport(
+		httpio.Config{CAFile: cfg.CAFile, Proxy: cfg.Proxy, StallTimeout: httpio.DefaultStallTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -216,7 +218,8 @@ func (s *Store) get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	if err != nil {
 		return nil, err
 	}
-	err = cmp.Or(httpio.CheckRange(res.StatusCode, res.Header, off, n), objstore.CheckSize(ctx, httpio.ObjectSize(res.Header)))
+	err = cmp.Or(httpio.CheckRange(res.StatusCode, res.Header, off, n),
+		objstore.CheckSize(ctx, httpio.ObjectSize(res.Header)))
 	if err != nil {
 		return nil, errors.Join(err, res.Body.Close())
 	}

@@ -94,7 +94,8 @@ func fileETag(res *http.Response) string {
 func (c *Client) download(ctx context.Context, file, etag, byteRange string) (response, error) {
 	key := file + " " + etag
 	if u, ok := c.downloads.Get(key); ok {
-		if res, err := c.follow(ctx, u, byteRange, true); err == nil || ctx.Err() != nil || errors.Is(err, objstore.ErrThrottled) {
+		if res, err := c.follow(ctx, u, byteRange, true); err == nil || ctx.Err() != nil ||
+			errors.Is(err, objstore.ErrThrottled) {
 			return res, err
 		}
 		c.downloads.Remove(key)
@@ -169,14 +170,21 @@ func (c *Client) statusError(res response) error {
 	case code == "RevisionNotFound":
 		return hubError{objstore.ErrNoBucket, "no such branch, tag or commit"}
 	case status == http.StatusNotFound:
-		return hubError{objstore.ErrNoBucket, "no such repository or revision: check the name (datasets start with hf://datasets/)"}
+		return hubError{
+			objstore.ErrNoBucket,
+			"no such repository or revision: check the name (datasets start with hf://datasets/)",
+		}
 	case status == http.StatusUnauthorized, status == http.StatusForbidden:
-		return hubError{denied, fmt.Sprintf("the repository is private or does not exist (%s): check the name, or %s", detail, remedy)}
+		return hubError{
+			denied,
+			fmt.Sprintf("the repository is private or does not exist (%s): check the name, or %s", detail, remedy),
+		}
 	}
 	return fmt.Errorf("%w: %s", objstore.ErrInvalid, detail)
 }
 
 // fromHub reports whether an error response comes from the Hub or a mirror, as opposed to a proxy.
 func fromHub(h http.Header) bool {
-	return h.Get("X-Error-Code") != "" || h.Get("X-Error-Message") != "" || strings.Contains(h.Get("Content-Type"), "json")
+	return h.Get("X-Error-Code") != "" || h.Get("X-Error-Message") != "" ||
+		strings.Contains(h.Get("Content-Type"), "json")
 }

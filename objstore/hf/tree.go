@@ -53,7 +53,10 @@ func newTreePage(entries []treeEntry, link string) (*treePage, error) {
 			page.entries = append(page.entries, objstore.Info{Key: e.Path + "/"})
 		case e.Type != "file":
 		case strings.HasPrefix(etag, "*"): // masked
-			return nil, hubError{objstore.ErrCredentials, "the repository is gated: set HF_TOKEN in the node's environment"}
+			return nil, hubError{
+				objstore.ErrCredentials,
+				"the repository is gated: set HF_TOKEN in the node's environment",
+			}
 		case !fileHash.MatchString(etag):
 			return nil, errNotHub
 		default:

@@ -92,7 +92,8 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if code != "" {
 		status = http.StatusForbidden
 	}
-	g.requests = append(g.requests, Request{Op: op, Name: name, User: user, Presigned: presigned, Status: status, Range: r.Header.Get("Range")})
+	g.requests = append(g.requests,
+		Request{Op: op, Name: name, User: user, Presigned: presigned, Status: status, Range: r.Header.Get("Range")})
 	g.mu.Unlock()
 	w.Header().Set("Date", now.UTC().Format(http.TimeFormat))
 	if code == "" {
@@ -123,15 +124,25 @@ func (g *Guard) check(r *http.Request, now time.Time) (user string, presigned bo
 	q := r.URL.Query()
 	if q.Has("X-Amz-Signature") {
 		user, code = g.verify(r, now, signature{
-			credential: q.Get("X-Amz-Credential"), headers: q.Get("X-Amz-SignedHeaders"), sum: q.Get("X-Amz-Signature"),
-			date: q.Get("X-Amz-Date"), token: q.Get("X-Amz-Security-Token"), expires: q.Get("X-Amz-Expires"), payload: "UNSIGNED-PAYLOAD"})
+			credential: q.Get("X-Amz-Credential"),
+			headers:    q.Get("X-Amz-SignedHeaders"),
+			sum:        q.Get("X-Amz-Signature"),
+			date:       q.Get("X-Amz-Date"),
+			token:      q.Get("X-Amz-Security-Token"),
+			expires:    q.Get("X-Amz-Expires"),
+			payload:    "UNSIGNED-PAYLOAD",
+		})
 		return user, true, code
 	}
 	rest, signed := strings.CutPrefix(r.Header.Get("Authorization"), "AWS4-HMAC-SHA256 ")
 	if !signed {
 		return "", false, ""
 	}
-	s := signature{date: r.Header.Get("X-Amz-Date"), token: r.Header.Get("X-Amz-Security-Token"), payload: r.Header.Get("X-Amz-Content-Sha256")}
+	s := signature{
+		date:    r.Header.Get("X-Amz-Date"),
+		token:   r.Header.Get("X-Amz-Security-Token"),
+		payload: r.Header.Get("X-Amz-Content-Sha256"),
+	}
 	for part := range strings.SplitSeq(rest, ",") {
 		switch name, value, _ := strings.Cut(strings.TrimSpace(part), "="); name {
 		case "Credential":

@@ -164,7 +164,8 @@ func (m *Mem) List(ctx context.Context, req objstore.ListRequest) (objstore.Page
 		return objstore.Page{}, fmt.Errorf("list %q: %w", req.Prefix, err)
 	}
 	if req.Delimiter != "" && req.Delimiter != "/" {
-		return objstore.Page{}, fmt.Errorf("list %q with delimiter %q: %w", req.Prefix, req.Delimiter, objstore.ErrInvalid)
+		return objstore.Page{}, fmt.Errorf("list %q with delimiter %q: %w", req.Prefix, req.Delimiter,
+			objstore.ErrInvalid)
 	}
 	limit := req.Limit
 	if limit <= 0 || limit > 1000 {

@@ -66,7 +66,8 @@ func (tg Target) put(t *testing.T, key string, data []byte) objstore.Info {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if info.Key != key || info.Size != int64(len(data)) || info.ETag == "" || chunk.ParseVersion(info.ETag).String() != info.ETag {
+	if info.Key != key || info.Size != int64(len(data)) || info.ETag == "" ||
+		chunk.ParseVersion(info.ETag).String() != info.ETag {
 		t.Fatalf("head %q of %d bytes: %+v", key, len(data), info)
 	}
 	return info
@@ -210,11 +211,49 @@ func testHead(t *testing.T, tg Target) {
 
 // UnusualKeys are valid keys that path cleaning, normalization or wrong escaping would change.
 var UnusualKeys = []string{
-	"plain", "with space", " leading", "trailing ", "plus+plus", "per%cent", "%2F", "%41", "a&b=c", "q?x=1#frag",
-	"semi;colon", "quote\"'quote", "back\\slash", "tab\there", "new\nline", "cr\rhere", "bell\x07", "del\x7f", "ünïcode",
-	"nfc-\u00e9", "nfd-e\u0301", "日本語/キー", "emoji-🦊", "a//b", "/rooted", "//", "dot/./dot", "up/../up", ".", "..",
-	"../../etc/passwd", "dir/", "tilde~", "star*", "<xml>&amp;</xml>", "]]>", "a:b@c", "comma,", "{brace}", "$dollar", "=",
-	"longsegment/" + strings.Repeat("x", 255), strings.Repeat("seg/", 200) + "end",
+	"plain",
+	"with space",
+	" leading",
+	"trailing ",
+	"plus+plus",
+	"per%cent",
+	"%2F",
+	"%41",
+	"a&b=c",
+	"q?x=1#frag",
+	"semi;colon",
+	"quote\"'quote",
+	"back\\slash",
+	"tab\there",
+	"new\nline",
+	"cr\rhere",
+	"bell\x07",
+	"del\x7f",
+	"ünïcode",
+	"nfc-\u00e9",
+	"nfd-e\u0301",
+	"日本語/キー",
+	"emoji-🦊",
+	"a//b",
+	"/rooted",
+	"//",
+	"dot/./dot",
+	"up/../up",
+	".",
+	"..",
+	"../../etc/passwd",
+	"dir/",
+	"tilde~",
+	"star*",
+	"<xml>&amp;</xml>",
+	"]]>",
+	"a:b@c",
+	"comma,",
+	"{brace}",
+	"$dollar",
+	"=",
+	"longsegment/" + strings.Repeat("x", 255),
+	strings.Repeat("seg/", 200) + "end",
 }
 
 func testKeys(t *testing.T, tg Target) {
@@ -309,8 +348,28 @@ func testList(t *testing.T, tg Target) {
 
 // testListPages compares listings of several page sizes with a reference model.
 func testListPages(t *testing.T, tg Target) {
-	keys := []string{"0", "a", "a-b/1", "a-b/2", "a.txt", "a/1", "a/2", "a/3/x", "a/3/y", "a0", "aa/1", "b/1/2/3", "b/1/2/4", "c/",
-		"d d/1", "d d/2", "d+d/1", "é/1", "é/2", "z"}
+	keys := []string{
+		"0",
+		"a",
+		"a-b/1",
+		"a-b/2",
+		"a.txt",
+		"a/1",
+		"a/2",
+		"a/3/x",
+		"a/3/y",
+		"a0",
+		"aa/1",
+		"b/1/2/3",
+		"b/1/2/4",
+		"c/",
+		"d d/1",
+		"d d/2",
+		"d+d/1",
+		"é/1",
+		"é/2",
+		"z",
+	}
 	for i := range 40 {
 		keys = append(keys, fmt.Sprintf("many/%03d/f", i), fmt.Sprintf("shard-%06d.tar", i))
 	}

@@ -156,7 +156,8 @@ func (p *Pool) s3Store(b objstore.Bucket, id chunk.Identity) (store *s3.Store, e
 	case c == nil:
 		return nil, fmt.Errorf("open bucket %s: %w: %w", b.Name, objstore.ErrCredentials, errUnknownIdentity)
 	case b.IsShared() && b != b.SharedWith(c.group):
-		return nil, fmt.Errorf("open bucket %s: %w: its cache scope needs another CA file or proxy", b.Name, objstore.ErrCredentials)
+		return nil, fmt.Errorf("open bucket %s: %w: its cache scope needs another CA file or proxy", b.Name,
+			objstore.ErrCredentials)
 	}
 	key := storeKey{c, b.Name}
 	if store, ok := p.stores.Get(key); ok {

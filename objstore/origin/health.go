@@ -78,7 +78,13 @@ type bucketHealth struct {
 }
 
 func newHealth(cfg Config, probe probeFunc) *Health {
-	h := &Health{timers: timers{cfg.Timeout}, log: cfg.Logger, hasPeers: cfg.HasPeers, probe: probe, witness: cfg.Witness}
+	h := &Health{
+		timers:   timers{cfg.Timeout},
+		log:      cfg.Logger,
+		hasPeers: cfg.HasPeers,
+		probe:    probe,
+		witness:  cfg.Witness,
+	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	evicted := func(_ objstore.Bucket, s *bucketHealth) { s.endInquiry() }
 	h.buckets, _ = simplelru.NewLRU(maxTrackedBuckets, evicted) // the size is positive
@@ -152,7 +158,11 @@ func (h *Health) observe(ctx context.Context, b objstore.Bucket, start time.Time
 // isAnswer reports whether a request that ended with err shows that the store is working.
 func isAnswer(err error) bool {
 	switch objstore.ClassOf(err) {
-	case objstore.ClassOK, objstore.ClassNotExist, objstore.ClassNoBucket, objstore.ClassPermission, objstore.ClassChanged:
+	case objstore.ClassOK,
+		objstore.ClassNotExist,
+		objstore.ClassNoBucket,
+		objstore.ClassPermission,
+		objstore.ClassChanged:
 		return true
 	case objstore.ClassThrottled:
 		return !isUnavailable(err)
@@ -166,7 +176,8 @@ func isFailure(err error) bool {
 	if isAnswer(err) {
 		return false
 	}
-	return !objstore.IsPermanent(err) || errors.Is(err, objstore.ErrNoVerdict) || errors.Is(err, context.DeadlineExceeded)
+	return !objstore.IsPermanent(err) || errors.Is(err, objstore.ErrNoVerdict) ||
+		errors.Is(err, context.DeadlineExceeded)
 }
 
 // isUnavailable reports whether err is a server error that does not ask the client to slow down.

@@ -256,7 +256,9 @@ func (p *Pool) Close() {
 
 // ListVersions calls [objstore.VersionLister.ListVersions] as id, with the usual limits and
 // retries. The error wraps [errors.ErrUnsupported] if the origin has no version IDs.
-func (p *Pool) ListVersions(ctx context.Context, b objstore.Bucket, id chunk.Identity, req objstore.ListRequest) (objstore.Page, error) {
+func (p *Pool) ListVersions(
+	ctx context.Context, b objstore.Bucket, id chunk.Identity, req objstore.ListRequest,
+) (objstore.Page, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {
 		return objstore.Page{}, err
@@ -289,7 +291,9 @@ func (p *Pool) Metadata() objstore.MetadataSource { return uncached{p} }
 
 type uncached struct{ pool *Pool }
 
-func (u uncached) Head(ctx context.Context, a chunk.Access, q objstore.Query, key string) (info objstore.Info, _ time.Duration, err error) {
+func (u uncached) Head(
+	ctx context.Context, a chunk.Access, q objstore.Query, key string,
+) (info objstore.Info, _ time.Duration, err error) {
 	store, err := u.pool.Open(ctx, q.Bucket, a)
 	if err == nil {
 		info, err = store.Head(ctx, key)
@@ -297,7 +301,9 @@ func (u uncached) Head(ctx context.Context, a chunk.Access, q objstore.Query, ke
 	return info, 0, err
 }
 
-func (u uncached) List(ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest) (page objstore.Page, _ time.Duration, err error) {
+func (u uncached) List(
+	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
+) (page objstore.Page, _ time.Duration, err error) {
 	store, err := u.pool.Open(ctx, q.Bucket, a)
 	if err == nil {
 		page, err = store.List(ctx, req)

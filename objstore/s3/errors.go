@@ -104,7 +104,11 @@ func hasStoreHeaders(h http.Header) bool {
 // show that it comes from the store.
 func (r *ResponseError) needsProof() bool {
 	switch r.status {
-	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusGone, http.StatusProxyAuthRequired:
+	case http.StatusUnauthorized,
+		http.StatusForbidden,
+		http.StatusNotFound,
+		http.StatusGone,
+		http.StatusProxyAuthRequired:
 		return !r.fromStore
 	}
 	return false

@@ -246,7 +246,8 @@ func parsePage(data []byte, req objstore.ListRequest) (objstore.Page, error) {
 	marker, byMarker := strings.CutPrefix(req.Token, tokenV1)
 	seen := make(map[string]struct{}, len(in.Contents)+len(in.CommonPrefixes))
 	fresh := func(name string) bool {
-		if name == "" || len(name) > chunk.MaxKeyBytes || !strings.HasPrefix(name, req.Prefix) || (byMarker && name == marker) {
+		if name == "" || len(name) > chunk.MaxKeyBytes || !strings.HasPrefix(name, req.Prefix) ||
+			(byMarker && name == marker) {
 			return false
 		}
 		if _, ok := seen[name]; ok {

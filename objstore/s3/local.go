@@ -24,7 +24,8 @@ var nat64 = []netip.Prefix{netip.MustParsePrefix("64:ff9b::/96"), netip.MustPars
 func IsLocalAddr(a netip.Addr) bool {
 	a = a.WithZone("").Unmap()
 	within := func(p netip.Prefix) bool { return p.Contains(a) }
-	if a.IsLoopback() || a.IsLinkLocalUnicast() || a.IsMulticast() || a.IsUnspecified() || slices.ContainsFunc(metadata, within) {
+	if a.IsLoopback() || a.IsLinkLocalUnicast() || a.IsMulticast() || a.IsUnspecified() ||
+		slices.ContainsFunc(metadata, within) {
 		return true
 	}
 	if a.Is6() && slices.ContainsFunc(nat64, within) {

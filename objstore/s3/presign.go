@@ -50,7 +50,9 @@ func (s *Store) PresignList(ctx context.Context, req objstore.ListRequest, ttl t
 }
 
 // presign signs one request. An empty key addresses the bucket.
-func (s *Store) presign(ctx context.Context, method, key string, params url.Values, header http.Header, ttl time.Duration) (string, error) {
+func (s *Store) presign(
+	ctx context.Context, method, key string, params url.Values, header http.Header, ttl time.Duration,
+) (string, error) {
 	wrap := func(err error) error { return fmt.Errorf("presign s3://%s/%s: %w", s.cfg.Bucket, key, err) }
 	if params == nil {
 		if err := checkKey(key); err != nil {

@@ -56,7 +56,11 @@ func (g presignedStore) get(ctx context.Context, key, etag string, off, n int64)
 		return nil, err
 	}
 	x, err := g.do(ctx, query{
-		op: objstore.OpGet, method: http.MethodGet, key: key, params: versionParams(opts.VersionID), header: opts.Header(),
+		op:     objstore.OpGet,
+		method: http.MethodGet,
+		key:    key,
+		params: versionParams(opts.VersionID),
+		header: opts.Header(),
 	})
 	if err != nil {
 		return nil, err
@@ -201,8 +205,15 @@ func expired(x *exchange, params url.Values) bool {
 }
 
 // signatureParams are the query parameters that presigning adds.
-var signatureParams = []string{"X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", "X-Amz-SignedHeaders",
-	"X-Amz-Signature", "X-Amz-Security-Token"}
+var signatureParams = []string{
+	"X-Amz-Algorithm",
+	"X-Amz-Credential",
+	"X-Amz-Date",
+	"X-Amz-Expires",
+	"X-Amz-SignedHeaders",
+	"X-Amz-Signature",
+	"X-Amz-Security-Token",
+}
 
 // signableHeaders are the headers that a presigned URL may require.
 var signableHeaders = []string{"host", "if-match", strings.ToLower(payerHeader)}
@@ -237,7 +248,8 @@ func (s *Store) checkPresigned(g chunk.PresignedURL, q query) (*url.URL, url.Val
 	}
 	for _, virtual := range [...]bool{false, true} {
 		want := s.presignedRoute(own, virtual).url(s.cfg.Bucket, q.key, nil)
-		if u.Scheme == want.Scheme && u.Host == want.Host && u.EscapedPath() == want.EscapedPath() && u.User == nil && u.Fragment == "" {
+		if u.Scheme == want.Scheme && u.Host == want.Host && u.EscapedPath() == want.EscapedPath() && u.User == nil &&
+			u.Fragment == "" {
 			return u, own, nil
 		}
 	}

@@ -48,7 +48,8 @@ func (p processProvider) Retrieve(ctx context.Context) (aws.Credentials, error) 
 	case err == nil:
 		return keys, nil
 	case errors.As(err, &exit):
-		return keys, fmt.Errorf("credential_process: %w: %s", exit, cmp.Or(httpio.Clip(string(stderr)), "no error output"))
+		return keys, fmt.Errorf("credential_process: %w: %s", exit,
+			cmp.Or(httpio.Clip(string(stderr)), "no error output"))
 	case errors.Is(err, exec.ErrNotFound), errors.As(err, new(*fs.PathError)):
 		return keys, fmt.Errorf("credential_process: %w", err)
 	}

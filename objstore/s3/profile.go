@@ -26,9 +26,10 @@ type profileLocation struct {
 
 func locateProfile(c Credentials) profileLocation {
 	p := profileLocation{
-		name:            cmp.Or(c.Profile, os.Getenv("AWS_PROFILE"), os.Getenv("AWS_DEFAULT_PROFILE")),
-		credentialsFile: cmp.Or(c.File, os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), config.DefaultSharedCredentialsFilename()),
-		configFile:      cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
+		name: cmp.Or(c.Profile, os.Getenv("AWS_PROFILE"), os.Getenv("AWS_DEFAULT_PROFILE")),
+		credentialsFile: cmp.Or(c.File, os.Getenv("AWS_SHARED_CREDENTIALS_FILE"),
+			config.DefaultSharedCredentialsFilename()),
+		configFile: cmp.Or(os.Getenv("AWS_CONFIG_FILE"), config.DefaultSharedConfigFilename()),
 	}
 	if c.File != "" && c.Profile == "" {
 		// Do not merge the machine's own profile into the named file.
@@ -66,7 +67,8 @@ func (p profileLocation) rawSettings(name string) (map[string]string, error) {
 		}
 		for _, section := range file.Sections() {
 			title, prefixed := strings.CutPrefix(strings.Join(strings.Fields(section.Name()), " "), "profile ")
-			if title != name || prefixed && path != p.configFile || !prefixed && path != p.credentialsFile && name != "default" {
+			if title != name || prefixed && path != p.configFile ||
+				!prefixed && path != p.credentialsFile && name != "default" {
 				continue
 			}
 			for _, key := range section.Keys() {

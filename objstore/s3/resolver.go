@@ -77,7 +77,8 @@ func (r *resolver) askProvider(ctx context.Context) (aws.Credentials, error) {
 		errors.As(err, new(*url.Error)) && !objstore.IsPermanent(httpio.ClassifyError(err)):
 		return keys, fmt.Errorf("credential source unavailable: %s", oneLine(err))
 	case aws.IsCredentialsProvider(provider, (*ssocreds.Provider)(nil)):
-		return keys, fmt.Errorf("%w: no valid SSO session (run `aws sso login`): %s", objstore.ErrCredentials, oneLine(err))
+		return keys, fmt.Errorf("%w: no valid SSO session (run `aws sso login`): %s", objstore.ErrCredentials,
+			oneLine(err))
 	}
 	return keys, fmt.Errorf("%w: %s", objstore.ErrCredentials, oneLine(err))
 }

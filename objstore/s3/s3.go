@@ -134,7 +134,14 @@ func (s *Store) Bucket(name string) (*Store, error) {
 
 // Unsigned returns a store for the same bucket that shares the connections of s but has no credentials.
 func (s *Store) Unsigned() (*Store, error) {
-	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, transport: s.transport, creds: new(CredentialCache), log: s.log}
+	o := &Store{
+		cfg:       s.cfg,
+		base:      s.base,
+		cloud:     s.cloud,
+		transport: s.transport,
+		creds:     new(CredentialCache),
+		log:       s.log,
+	}
 	return o.start()
 }
 

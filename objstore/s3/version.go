@@ -56,7 +56,9 @@ func withoutNullID(tag string) string {
 	return tag
 }
 
-var errNoValidator = errors.New("the response lacks the ETag or Last-Modified header that identifies the object version")
+var errNoValidator = errors.New(
+	"the response lacks the ETag or Last-Modified header that identifies the object version",
+)
 
 // errNearMatch marks a version mismatch that is normal on some servers: an ETag in the other case, or
 // a time that is rounded the other way. An overwrite or a forged version tag looks the same.
@@ -213,7 +215,8 @@ func (s *Store) parseVersions(data []byte, req objstore.ListRequest) (page objst
 		// The "null" version is kept if versioning is on when the key is next written. If it is
 		// replaced instead, the ETag check fails as usual.
 		info.ETag = s.listedTag(cleanETag(v.ETag), info.ModTime, v.ID)
-		if checkKey(info.Key) != nil || len(info.ETag) > chunk.MaxETagBytes || v.Size < 0 || v.Size > chunk.MaxObjectBytes {
+		if checkKey(info.Key) != nil || len(info.ETag) > chunk.MaxETagBytes || v.Size < 0 ||
+			v.Size > chunk.MaxObjectBytes {
 			return objstore.Page{}, invalid("unusable key, size or version ID for %q", httpio.Clip(info.Key))
 		}
 		page.Objects = append(page.Objects, info)
@@ -221,7 +224,11 @@ func (s *Store) parseVersions(data []byte, req objstore.ListRequest) (page objst
 	}
 	if in.IsTruncated {
 		page.Next = url.Values{
-			"key-marker": {decodeName(in.NextKeyMarker, encoded)}, "version-id-marker": {in.NextIDMarker}, "last": {last},
+			"key-marker": {
+				decodeName(in.NextKeyMarker, encoded),
+			},
+			"version-id-marker": {in.NextIDMarker},
+			"last":              {last},
 		}.Encode()
 		if in.NextKeyMarker == "" || page.Next == req.Token {
 			return objstore.Page{}, errNoNextPage

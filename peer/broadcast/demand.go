@@ -60,7 +60,9 @@ func NewDemand(g chunk.Geometry) *Demand {
 // Admit records a request. It returns a nil Stream if the member should use its relay; otherwise the
 // caller serves the request and closes the Stream. The count of repeated blocks is zero unless the
 // request is hot.
-func (d *Demand) Admit(now time.Time, c Chunk, span chunk.Span, member string, redirectable bool) (s *Stream, repeated int) {
+func (d *Demand) Admit(
+	now time.Time, c Chunk, span chunk.Span, member string, redirectable bool,
+) (s *Stream, repeated int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	active := d.streams[c.Object]

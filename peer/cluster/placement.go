@@ -34,7 +34,14 @@ type Placement struct {
 
 func newPlacement(self string, g chunk.Geometry, stripeThreshold int64, grace time.Duration) *Placement {
 	h := ring.NewHistory(0)
-	return &Placement{Ring: peer.RingOf(h, g, stripeThreshold), self: self, geometry: g, stripeThreshold: stripeThreshold, grace: grace, history: h}
+	return &Placement{
+		Ring:            peer.RingOf(h, g, stripeThreshold),
+		self:            self,
+		geometry:        g,
+		stripeThreshold: stripeThreshold,
+		grace:           grace,
+		history:         h,
+	}
 }
 
 // History returns the current and recent ring tables.

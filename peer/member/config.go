@@ -122,7 +122,8 @@ func (c Config) Validate() error {
 	case c.ProtocolMin > c.ProtocolMax:
 		return fmt.Errorf("protocol range %d to %d is empty", c.ProtocolMin, c.ProtocolMax)
 	case c.StripeThreshold < 0 || c.StripeThreshold > chunk.MaxObjectBytes:
-		return fmt.Errorf("stripe threshold %d: must be between 0 and %d bytes", c.StripeThreshold, int64(chunk.MaxObjectBytes))
+		return fmt.Errorf("stripe threshold %d: must be between 0 and %d bytes", c.StripeThreshold,
+			int64(chunk.MaxObjectBytes))
 	case len(c.Join) > MaxJoinNames:
 		return fmt.Errorf("%d seeds: at most %d are allowed", len(c.Join), MaxJoinNames)
 	case c.RestartGrace < 0 || c.Batch < 0:

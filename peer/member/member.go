@@ -117,10 +117,18 @@ func New(cfg Config) (*Group, error) {
 	}
 	g := &Group{cfg: cfg}
 	g.own = Record{
-		ProtocolMin: cfg.ProtocolMin, ProtocolMax: cfg.ProtocolMax,
-		NoOwner: cfg.NoOwner, PeerPort: uint16(cfg.PeerPort), Weight: uint16(cfg.Weight),
-		Geometry: cfg.Geometry, StripeThreshold: cfg.StripeThreshold,
-		Start: uint64(time.Now().UnixNano()), ID: cfg.ID, Zone: cfg.Zone, Rack: cfg.Rack, CapacityBytes: cfg.CapacityBytes,
+		ProtocolMin:     cfg.ProtocolMin,
+		ProtocolMax:     cfg.ProtocolMax,
+		NoOwner:         cfg.NoOwner,
+		PeerPort:        uint16(cfg.PeerPort),
+		Weight:          uint16(cfg.Weight),
+		Geometry:        cfg.Geometry,
+		StripeThreshold: cfg.StripeThreshold,
+		Start:           uint64(time.Now().UnixNano()),
+		ID:              cfg.ID,
+		Zone:            cfg.Zone,
+		Rack:            cfg.Rack,
+		CapacityBytes:   cfg.CapacityBytes,
 	}
 	var unique [4]byte
 	rand.Read(unique[:])
@@ -151,7 +159,8 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 	c.Transport = g.transport
 	c.AdvertiseAddr = g.cfg.AdvertiseAddr
 	c.AdvertisePort = g.cfg.AdvertisePort
-	if bind, err := netip.ParseAddr(g.cfg.BindAddr); err == nil && bind.IsUnspecified() && c.AdvertiseAddr == "" && g.cfg.Transport == nil {
+	if bind, err := netip.ParseAddr(g.cfg.BindAddr); err == nil && bind.IsUnspecified() && c.AdvertiseAddr == "" &&
+		g.cfg.Transport == nil {
 		// memberlist would pick only a private address, possibly an IPv6 one that is not bound.
 		a, err := defaultAddr()
 		if err != nil {

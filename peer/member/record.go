@@ -119,11 +119,14 @@ func (own Record) mismatch(r Record) string {
 		return fmt.Sprintf("it supports protocol %d to %d; this node supports %d to %d",
 			r.ProtocolMin, r.ProtocolMax, own.ProtocolMin, own.ProtocolMax)
 	case r.Geometry.ChunkBytes != own.Geometry.ChunkBytes:
-		return fmt.Sprintf("its chunk size is %d bytes; this node uses %d", r.Geometry.ChunkBytes, own.Geometry.ChunkBytes)
+		return fmt.Sprintf("its chunk size is %d bytes; this node uses %d", r.Geometry.ChunkBytes,
+			own.Geometry.ChunkBytes)
 	case r.Geometry.BlockBytes != own.Geometry.BlockBytes:
-		return fmt.Sprintf("its block size is %d bytes; this node uses %d", r.Geometry.BlockBytes, own.Geometry.BlockBytes)
+		return fmt.Sprintf("its block size is %d bytes; this node uses %d", r.Geometry.BlockBytes,
+			own.Geometry.BlockBytes)
 	case r.StripeThreshold != own.StripeThreshold:
-		return fmt.Sprintf("its stripe threshold is %d bytes; this node uses %d", r.StripeThreshold, own.StripeThreshold)
+		return fmt.Sprintf("its stripe threshold is %d bytes; this node uses %d", r.StripeThreshold,
+			own.StripeThreshold)
 	}
 	return ""
 }

@@ -67,7 +67,9 @@ func (g *Group) seedLoop(ctx context.Context, joined chan<- struct{}) {
 // contactSeeds exchanges state with up to seedContacts addresses concurrently. For each success it
 // calls answered and adds the address to cooldown. It returns the number of successes and
 // candidates.
-func (g *Group) contactSeeds(ctx context.Context, cooldown map[netip.AddrPort]time.Time, answered func()) (contacted, missing int) {
+func (g *Group) contactSeeds(
+	ctx context.Context, cooldown map[netip.AddrPort]time.Time, answered func(),
+) (contacted, missing int) {
 	now := time.Now()
 	maps.DeleteFunc(cooldown, func(_ netip.AddrPort, t time.Time) bool { return !now.Before(t) })
 	names := g.resolveSeeds(ctx)
@@ -155,8 +157,12 @@ func (g *Group) logSeedState(late bool) {
 	switch {
 	case s.Alone() && late && !g.alone:
 		g.alone = true
-		g.cfg.Logger.Warn(fmt.Sprintf("joined none of %d seeds (unreachable, or another secret): running alone until one responds", s.Asked),
-			"join", g.cfg.Join)
+		g.cfg.Logger.Warn(
+			fmt.Sprintf("joined none of %d seeds (unreachable, or another secret): running alone until one responds",
+				s.Asked),
+			"join",
+			g.cfg.Join,
+		)
 	case !s.Alone() && g.alone:
 		g.alone = false
 		g.cfg.Logger.Info("seeds are reachable again", "seeds", s.Asked, "reachable", s.Answered)

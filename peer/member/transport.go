@@ -51,8 +51,12 @@ type transport struct {
 
 func newTransport(cfg Config, logger *log.Logger, stats *Stats) (*transport, error) {
 	t := &transport{
-		tls: cfg.TLS, stats: stats, handshakes: connlimit.NewGate(maxHandshakes), inbound: connlimit.NewPool(maxStreams),
-		streams: make(chan net.Conn), stopped: make(chan struct{}),
+		tls:        cfg.TLS,
+		stats:      stats,
+		handshakes: connlimit.NewGate(maxHandshakes),
+		inbound:    connlimit.NewPool(maxStreams),
+		streams:    make(chan net.Conn),
+		stopped:    make(chan struct{}),
 	}
 	switch custom := cfg.Transport.(type) {
 	case nil:

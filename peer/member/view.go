@@ -133,7 +133,8 @@ func (v *view) up(p process) {
 			if len(v.entries) > maxLoggedJoins {
 				level = slog.LevelDebug
 			}
-			logMember(v.log, level, "member joined", p.name, p.addr, "id", p.rec.ID, "zone", p.rec.Zone, "rack", p.rec.Rack)
+			logMember(v.log, level, "member joined", p.name, p.addr, "id", p.rec.ID, "zone", p.rec.Zone, "rack",
+				p.rec.Rack)
 		}
 	}
 	e.choose(v.selfName)

@@ -95,7 +95,11 @@ func (l *limiter) consume(now time.Time, want float64) (taken float64, retry tim
 	l.waited = true
 	retry = maxSleep
 	if l.lease > 0 && now.Before(l.until) {
-		retry = min(retry, max(time.Millisecond, time.Duration(min(want-taken, max(minWakeBytes, l.lease/100))/l.lease*float64(time.Second))))
+		retry = min(
+			retry,
+			max(time.Millisecond,
+				time.Duration(min(want-taken, max(minWakeBytes, l.lease/100))/l.lease*float64(time.Second))),
+		)
 	}
 	return taken, retry, l.changed
 }

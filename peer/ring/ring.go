@@ -95,7 +95,8 @@ func Build(prev *Table, members []Member) (*Table, error) {
 		case m.ID == "" || len(m.ID) > MaxIDBytes:
 			return nil, fmt.Errorf("build ring: member id %q: must have 1 to %d bytes", m.ID, MaxIDBytes)
 		case m.Weight < 0 || m.Weight > MaxWeight:
-			return nil, fmt.Errorf("build ring: member %s: weight %d: must be between 1 and %d", m.ID, m.Weight, MaxWeight)
+			return nil, fmt.Errorf("build ring: member %s: weight %d: must be between 1 and %d", m.ID, m.Weight,
+				MaxWeight)
 		case i > 0 && sorted[i-1].ID == m.ID:
 			return nil, fmt.Errorf("build ring: member %s: duplicate ID", m.ID)
 		}

@@ -31,7 +31,10 @@ func withSize(ctx context.Context, n int) context.Context {
 }
 
 // DeclareSize is a [grpc.UnaryClientInterceptor] that sends the request's size for a [Limiter].
-func DeclareSize(ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+func DeclareSize(
+	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
 	return invoke(withSize(ctx, proto.Size(req.(proto.Message))), method, req, resp, conn, opts...)
 }
 
@@ -61,7 +64,8 @@ func (l *Limiter) Admit(ctx context.Context, header metadata.MD) error {
 		margin = limit / marginDivisor
 	}
 	if !l.memory.Charge(cost + margin) {
-		return status.Error(codes.ResourceExhausted, "too many requests in progress: retry, or raise the member's --memory")
+		return status.Error(codes.ResourceExhausted,
+			"too many requests in progress: retry, or raise the member's --memory")
 	}
 	if margin > 0 {
 		l.memory.Release(margin)

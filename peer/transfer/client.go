@@ -161,7 +161,8 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 	}
 	if want := bodyBytes(c.cfg.Geometry, req.Object.Size, req.Span); resp.ContentLength != want {
 		c.cfg.Stats.MalformedResponses.Add(1)
-		return fmt.Errorf("fetch %v from peer %s: %w: %d bytes instead of %d", req, to.ID, ErrMalformed, resp.ContentLength, want)
+		return fmt.Errorf("fetch %v from peer %s: %w: %d bytes instead of %d", req, to.ID, ErrMalformed,
+			resp.ContentLength, want)
 	}
 	err = c.receive(w, l.stall, resp.Body, req, deliver)
 	var bad *CorruptError
@@ -236,7 +237,9 @@ func (c *Client) receive(w *watchdog, stall time.Duration, body io.Reader, req R
 
 // receiveBlock takes a buffer only after the frame header has arrived. If waiting streams held
 // buffers, they could starve the streams that they wait for.
-func (c *Client) receiveBlock(w *watchdog, stall time.Duration, frames *frameReader, h FrameHeader, deliver chunk.Deliver) error {
+func (c *Client) receiveBlock(
+	w *watchdog, stall time.Duration, frames *frameReader, h FrameHeader, deliver chunk.Deliver,
+) error {
 	buf, err := c.cfg.Buffers.Get(w.ctx)
 	if err != nil {
 		return &DeliverError{Err: err}
@@ -345,7 +348,9 @@ func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Pro
 	return p, nil
 }
 
-func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix string, req chunk.Request) (http.Header, error) {
+func (c *Client) callForSpan(
+	ctx context.Context, to Target, method, prefix string, req chunk.Request,
+) (http.Header, error) {
 	req.Access.Presigned = chunk.PresignedURL{}
 	req.ProgressTimeout = 0
 	r := Request{Request: req}
@@ -356,7 +361,9 @@ func (c *Client) callForSpan(ctx context.Context, to Target, method, prefix stri
 const pingTimeout = time.Second
 
 // call sends a request whose response has no body and returns the response headers.
-func (c *Client) call(parent context.Context, to Target, method, target string, h http.Header, timeout time.Duration) (http.Header, error) {
+func (c *Client) call(
+	parent context.Context, to Target, method, target string, h http.Header, timeout time.Duration,
+) (http.Header, error) {
 	w := watch(parent, timeout, 2*timeout)
 	defer w.end()
 	resp, err := c.roundTrip(w, to, method, target, h)

@@ -162,7 +162,10 @@ func (p *Port) handshake(pending *connlimit.Conn) (c *serverConn, protocol strin
 		return c, protoBlocks, nil
 	}
 	records := &recordConn{Conn: pending}
-	session, err := p.security.TLS.Accept(context.Background(), records, append(p.security.blockProtocols(), protoRPC)...)
+	session, err := p.security.TLS.Accept(
+		context.Background(),
+		records,
+		append(p.security.blockProtocols(), protoRPC)...)
 	if err != nil {
 		return nil, "", err
 	}

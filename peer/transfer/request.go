@@ -165,7 +165,8 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 	}
 	r.Level = chunk.Level(number(headerLevel, maxLevel))
 	r.Priority = chunk.Priority(number(headerPriority, uint32(chunk.Idle)))
-	r.ProgressTimeout = time.Duration(number(headerTimeout, uint32(maxProgressTimeout.Milliseconds()))) * time.Millisecond
+	r.ProgressTimeout = time.Duration(
+		number(headerTimeout, uint32(maxProgressTimeout.Milliseconds()))) * time.Millisecond
 	flags := number(headerFlags, 1<<len(r.flags())-1)
 	if err != nil {
 		return err
@@ -185,7 +186,10 @@ func (r *Request) parseOptions(h http.Header) (err error) {
 			return invalid("header %s: entry %d: %q", headerUnresponsive, i, id)
 		}
 	}
-	r.Access = chunk.Access{Identity: chunk.Identity(h.Get(headerIdentity)), Presigned: chunk.NewPresignedURL(h.Get(headerPresignedURL))}
+	r.Access = chunk.Access{
+		Identity:  chunk.Identity(h.Get(headerIdentity)),
+		Presigned: chunk.NewPresignedURL(h.Get(headerPresignedURL)),
+	}
 	if !r.Access.Identity.Valid() {
 		return invalid("identity of %d bytes", len(r.Access.Identity))
 	}

@@ -124,7 +124,8 @@ func (r *response) send(p chunk.BlockRef) error {
 	}
 	if !r.begun {
 		r.begun = true
-		r.begin(http.StatusOK, map[string]string{headerTarget: r.target, "Content-Length": strconv.FormatInt(r.length, 10)})
+		r.begin(http.StatusOK,
+			map[string]string{headerTarget: r.target, "Content-Length": strconv.FormatInt(r.length, 10)})
 	}
 	r.setDeadline()
 	head := r.head[:0]

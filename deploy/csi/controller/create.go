@@ -84,7 +84,8 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 	case req.GetVolumeContentSource().GetVolume() != nil:
 		return invalidf("claims cannot be cloned: restore a VolumeSnapshot instead")
 	case len(requisite) > 0 && !slices.ContainsFunc(requisite, supported):
-		return status.Error(codes.ResourceExhausted, "volumes are accessible from all Shardwell nodes: remove allowedTopologies")
+		return status.Error(codes.ResourceExhausted,
+			"volumes are accessible from all Shardwell nodes: remove allowedTopologies")
 	}
 	return checkCapabilities(req.GetVolumeCapabilities())
 }
@@ -185,7 +186,8 @@ func (p *plan) setClass(parameters map[string]string, dir string) (err error) {
 // setSource applies the attributes that a tenant chose.
 func (p *plan) setSource(attributes map[string]string, writes bool) error {
 	if p.sharesSecret() {
-		return status.Error(codes.PermissionDenied, "a claim cannot select data in a StorageClass whose Secret is in another namespace")
+		return status.Error(codes.PermissionDenied,
+			"a claim cannot select data in a StorageClass whose Secret is in another namespace")
 	}
 	attributes = maps.Clone(attributes)
 	if writes {
@@ -203,7 +205,8 @@ func (p *plan) setSource(attributes map[string]string, writes bool) error {
 // setSnapshot plans a restore. The snapshot grants no access: the new volume's credentials read it.
 func (p *plan) setSnapshot(m member, writes bool) error {
 	if p.sharesSecret() && p.Secret != m.Secret {
-		return status.Error(codes.PermissionDenied, "the Secret of this StorageClass restores only the snapshots that it created")
+		return status.Error(codes.PermissionDenied,
+			"the Secret of this StorageClass restores only the snapshots that it created")
 	}
 	from := p.at(m.URI)
 	from.Endpoint = m.Endpoint

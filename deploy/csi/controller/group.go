@@ -14,7 +14,9 @@ import (
 const maxGroupVolumes = 100
 
 // GroupControllerGetCapabilities implements [csi.GroupControllerServer].
-func (s *Service) GroupControllerGetCapabilities(context.Context, *csi.GroupControllerGetCapabilitiesRequest) (*csi.GroupControllerGetCapabilitiesResponse, error) {
+func (s *Service) GroupControllerGetCapabilities(
+	context.Context, *csi.GroupControllerGetCapabilitiesRequest,
+) (*csi.GroupControllerGetCapabilitiesResponse, error) {
 	return &csi.GroupControllerGetCapabilitiesResponse{Capabilities: []*csi.GroupControllerServiceCapability{{
 		Type: &csi.GroupControllerServiceCapability_Rpc{Rpc: &csi.GroupControllerServiceCapability_RPC{
 			Type: csi.GroupControllerServiceCapability_RPC_CREATE_DELETE_GET_VOLUME_GROUP_SNAPSHOT,
@@ -23,11 +25,14 @@ func (s *Service) GroupControllerGetCapabilities(context.Context, *csi.GroupCont
 }
 
 // CreateVolumeGroupSnapshot implements [csi.GroupControllerServer].
-func (s *Service) CreateVolumeGroupSnapshot(ctx context.Context, req *csi.CreateVolumeGroupSnapshotRequest) (*csi.CreateVolumeGroupSnapshotResponse, error) {
+func (s *Service) CreateVolumeGroupSnapshot(
+	ctx context.Context, req *csi.CreateVolumeGroupSnapshotRequest,
+) (*csi.CreateVolumeGroupSnapshotResponse, error) {
 	if n := len(req.GetSourceVolumeIds()); n == 0 || n > maxGroupVolumes {
 		return nil, invalidf("a group must have 1 to %d volumes, not %d", maxGroupVolumes, n)
 	}
-	r, err := s.createSnapshots(ctx, snapshotRecord{Name: req.GetName(), Group: true}, req.GetSourceVolumeIds(), req.GetParameters())
+	r, err := s.createSnapshots(ctx, snapshotRecord{Name: req.GetName(), Group: true}, req.GetSourceVolumeIds(),
+		req.GetParameters())
 	if err != nil {
 		return nil, err
 	}
@@ -35,7 +40,9 @@ func (s *Service) CreateVolumeGroupSnapshot(ctx context.Context, req *csi.Create
 }
 
 // GetVolumeGroupSnapshot implements [csi.GroupControllerServer].
-func (s *Service) GetVolumeGroupSnapshot(ctx context.Context, req *csi.GetVolumeGroupSnapshotRequest) (*csi.GetVolumeGroupSnapshotResponse, error) {
+func (s *Service) GetVolumeGroupSnapshot(
+	ctx context.Context, req *csi.GetVolumeGroupSnapshotRequest,
+) (*csi.GetVolumeGroupSnapshotResponse, error) {
 	r, err := s.loadGroup(ctx, req.GetGroupSnapshotId(), req.GetSnapshotIds())
 	if err != nil {
 		return nil, err
@@ -44,7 +51,9 @@ func (s *Service) GetVolumeGroupSnapshot(ctx context.Context, req *csi.GetVolume
 }
 
 // DeleteVolumeGroupSnapshot implements [csi.GroupControllerServer].
-func (s *Service) DeleteVolumeGroupSnapshot(ctx context.Context, req *csi.DeleteVolumeGroupSnapshotRequest) (*csi.DeleteVolumeGroupSnapshotResponse, error) {
+func (s *Service) DeleteVolumeGroupSnapshot(
+	ctx context.Context, req *csi.DeleteVolumeGroupSnapshotRequest,
+) (*csi.DeleteVolumeGroupSnapshotResponse, error) {
 	r, err := s.loadGroup(ctx, req.GetGroupSnapshotId(), req.GetSnapshotIds())
 	if isNotFound(err) {
 		return &csi.DeleteVolumeGroupSnapshotResponse{}, nil

@@ -20,7 +20,9 @@ import (
 const resyncInterval = time.Minute
 
 // ControllerModifyVolume implements [csi.ControllerServer]. Absent parameters keep their values.
-func (s *Service) ControllerModifyVolume(ctx context.Context, req *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
+func (s *Service) ControllerModifyVolume(
+	ctx context.Context, req *csi.ControllerModifyVolumeRequest,
+) (*csi.ControllerModifyVolumeResponse, error) {
 	return &csi.ControllerModifyVolumeResponse{}, s.update(ctx, req.GetVolumeId(), func(v *volumeRecord) error {
 		t, err := s.parseTuning(ctx, v.Tuning, req.GetMutableParameters())
 		if err != nil {
@@ -31,7 +33,9 @@ func (s *Service) ControllerModifyVolume(ctx context.Context, req *csi.Controlle
 }
 
 // ControllerExpandVolume implements [csi.ControllerServer]. It sets the quota to the new capacity.
-func (s *Service) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+func (s *Service) ControllerExpandVolume(
+	ctx context.Context, req *csi.ControllerExpandVolumeRequest,
+) (*csi.ControllerExpandVolumeResponse, error) {
 	capacity, err := capacityOf(req.GetCapacityRange())
 	if capacity == 0 {
 		return nil, cmp.Or(err, invalidf("capacity_range is missing"))
@@ -77,7 +81,9 @@ func (s *Service) tune(ctx context.Context, v *volumeRecord, t control.Tuning) e
 }
 
 // parseTuning applies the parameters of a VolumeAttributesClass to t.
-func (s *Service) parseTuning(ctx context.Context, t control.Tuning, parameters map[string]string) (control.Tuning, error) {
+func (s *Service) parseTuning(
+	ctx context.Context, t control.Tuning, parameters map[string]string,
+) (control.Tuning, error) {
 	for key := range parameters {
 		if key != "cachePolicy" && key != "prefetch" && key != "quota" {
 			return t, invalidf("a VolumeAttributesClass cannot set %q: use cachePolicy, prefetch or quota", key)
@@ -100,7 +106,8 @@ func (s *Service) parseTuning(ctx context.Context, t control.Tuning, parameters 
 func (s *Service) checkQuota(ctx context.Context, quota int64, code codes.Code) error {
 	limit, err := s.Nodes.MaxQuota(ctx)
 	if err == nil && limit > 0 && quota > limit {
-		err = status.Errorf(code, "a volume may cache at most %v: request less, or raise the chart value config.quota", config.Bytes(limit))
+		err = status.Errorf(code, "a volume may cache at most %v: request less, or raise the chart value config.quota",
+			config.Bytes(limit))
 	}
 	return err
 }

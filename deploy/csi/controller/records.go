@@ -89,8 +89,9 @@ func (s *Service) authorize(ctx context.Context, src source) (a kubernetes.Acces
 		return a, err
 	}
 	if src.URI != "" && (a.URI != src.URI || a.Options["endpoint"] != src.Endpoint) {
-		return kubernetes.Access{}, preconditionf("the data is in %s at endpoint %q, but the Secret and class select %s at %q",
-			src.URI, src.Endpoint, a.URI, a.Options["endpoint"])
+		return kubernetes.Access{}, preconditionf(
+			"the data is in %s at endpoint %q, but the Secret and class select %s at %q", src.URI, src.Endpoint, a.URI,
+			a.Options["endpoint"])
 	}
 	return a, nil
 }

@@ -55,8 +55,11 @@ func parseSnapshotOptions(parameters map[string]string) (o snapshotOptions, err 
 }
 
 // CreateSnapshot implements [csi.ControllerServer].
-func (s *Service) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
-	r, err := s.createSnapshots(ctx, snapshotRecord{Name: req.GetName()}, []string{req.GetSourceVolumeId()}, req.GetParameters())
+func (s *Service) CreateSnapshot(
+	ctx context.Context, req *csi.CreateSnapshotRequest,
+) (*csi.CreateSnapshotResponse, error) {
+	r, err := s.createSnapshots(ctx, snapshotRecord{Name: req.GetName()}, []string{req.GetSourceVolumeId()},
+		req.GetParameters())
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +76,9 @@ func (s *Service) GetSnapshot(ctx context.Context, req *csi.GetSnapshotRequest) 
 }
 
 // DeleteSnapshot implements [csi.ControllerServer]. It deletes only the manifest.
-func (s *Service) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
+func (s *Service) DeleteSnapshot(
+	ctx context.Context, req *csi.DeleteSnapshotRequest,
+) (*csi.DeleteSnapshotResponse, error) {
 	r, _, err := s.loadMember(ctx, req.GetSnapshotId())
 	switch {
 	case isNotFound(err):
@@ -122,7 +127,9 @@ func (s *Service) loadMember(ctx context.Context, id string) (snapshotRecord, in
 }
 
 // createSnapshots completes and saves r, which has only Name and Group, unless it exists.
-func (s *Service) createSnapshots(ctx context.Context, r snapshotRecord, volumeIDs []string, parameters map[string]string) (snapshotRecord, error) {
+func (s *Service) createSnapshots(
+	ctx context.Context, r snapshotRecord, volumeIDs []string, parameters map[string]string,
+) (snapshotRecord, error) {
 	if r.Name == "" {
 		return r, invalidf("the name is missing")
 	}
@@ -194,7 +201,9 @@ func (o snapshotOptions) manifestURI(src source, id string) (config.URI, error) 
 }
 
 // authorizeManifest checks that the namespace of src may read it and write a manifest to uri.
-func (s *Service) authorizeManifest(ctx context.Context, src source, uri config.URI) (m kubernetes.Manifest, err error) {
+func (s *Service) authorizeManifest(
+	ctx context.Context, src source, uri config.URI,
+) (m kubernetes.Manifest, err error) {
 	m.Bucket, m.Key = uri.Bucket, uri.Prefix
 	m.Volume, err = s.authorize(ctx, src)
 	if err != nil {

@@ -55,7 +55,9 @@ func (s *Service) purge(ctx context.Context, v volumeRecord) error {
 }
 
 // ValidateVolumeCapabilities implements [csi.ControllerServer].
-func (s *Service) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
+func (s *Service) ValidateVolumeCapabilities(
+	ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest,
+) (*csi.ValidateVolumeCapabilitiesResponse, error) {
 	capabilities := req.GetVolumeCapabilities()
 	if len(capabilities) == 0 {
 		return nil, invalidf("volume_capabilities is missing")
@@ -94,7 +96,9 @@ func wantsWrites(capabilities []*csi.VolumeCapability) bool {
 
 // ControllerGetVolumeHealth implements [csi.ControllerServer]. It checks the origin with the
 // volume's credentials. The node driver reports the health of mounts.
-func (s *Service) ControllerGetVolumeHealth(ctx context.Context, req *csi.ControllerGetVolumeHealthRequest) (*csi.ControllerGetVolumeHealthResponse, error) {
+func (s *Service) ControllerGetVolumeHealth(
+	ctx context.Context, req *csi.ControllerGetVolumeHealthRequest,
+) (*csi.ControllerGetVolumeHealthResponse, error) {
 	v, err := s.loadVolume(ctx, req.GetVolumeId())
 	if err != nil {
 		return nil, err
@@ -105,7 +109,10 @@ func (s *Service) ControllerGetVolumeHealth(ctx context.Context, req *csi.Contro
 	}
 	resp := &csi.ControllerGetVolumeHealthResponse{VolumeHealth: &csi.VolumeHealth{VolumeId: v.ID}}
 	cause := status.Convert(driver.ToStatus(err))
-	entry := &csi.VolumeHealth_VolumeHealthEntry{Status: csi.VolumeHealthErrorType_INACCESSIBLE, Message: cause.Message()}
+	entry := &csi.VolumeHealth_VolumeHealthEntry{
+		Status:  csi.VolumeHealthErrorType_INACCESSIBLE,
+		Message: cause.Message(),
+	}
 	switch code := cause.Code(); {
 	case err == nil || errors.Is(err, driver.ErrPodIdentity):
 		return resp, nil

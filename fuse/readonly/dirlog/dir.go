@@ -267,7 +267,8 @@ func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 		d.verified[row] = max(d.verified[row], t)
 		return nil
 	}
-	_, err := d.add(record{serial: d.Serial, kind: kindDeleted, flags: flagReplaces, name: name}, slot, true, d.ticks(at, q))
+	_, err := d.add(record{serial: d.Serial, kind: kindDeleted, flags: flagReplaces, name: name}, slot, true,
+		d.ticks(at, q))
 	return err
 }
 

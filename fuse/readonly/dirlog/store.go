@@ -133,7 +133,9 @@ func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost
 		s.file = *made
 	}
 	s.created = time.Unix(0, now.UnixNano())
-	if _, err := s.append(record{kind: kindIdentity, time: now.UnixNano(), name: layoutVersion + identity}); err != nil {
+	if _, err := s.append(
+		record{kind: kindIdentity, time: now.UnixNano(), name: layoutVersion + identity},
+	); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	s.head = s.segmentAt(0)

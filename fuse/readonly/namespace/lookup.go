@@ -171,7 +171,9 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 // expected directory it sends the HEAD only if the LIST finds nothing.
 //
 // During an outage only one of the two may be cached, so one success then suffices.
-func (r *resolver) probe(ctx context.Context, key string, maxAge time.Duration, expectDir bool) (tree.Responses, time.Time) {
+func (r *resolver) probe(
+	ctx context.Context, key string, maxAge time.Duration, expectDir bool,
+) (tree.Responses, time.Time) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var (

@@ -458,7 +458,8 @@ func (ns *Namespace) Links(prefix string) iter.Seq[Link] {
 func yieldLinks(d *dirlog.Dir, match string, yield func(Link) bool) bool {
 	for i := range d.Indexes {
 		v := d.View(i, false)
-		if strings.HasPrefix(string(v.Name)+"/", match) && d.Current(i) == i && !yield(Link{d.ID, string(v.Name), v.Kind}) {
+		if strings.HasPrefix(string(v.Name)+"/", match) && d.Current(i) == i &&
+			!yield(Link{d.ID, string(v.Name), v.Kind}) {
 			return false
 		}
 	}

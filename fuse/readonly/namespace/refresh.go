@@ -95,7 +95,8 @@ func (r *refresher) refreshAge(d *directory) time.Duration {
 // startWithinBudget starts a listing if d has credit for it plus reserve more. It returns the
 // listing in progress, if any. d.mu must be held.
 func (r *refresher) startWithinBudget(d *directory, reserve int) *listing {
-	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) || r.src.originDown() {
+	if d.listing != nil || d.usage.tokens < (1+reserve)*d.cost() || time.Now().Before(d.usage.retryAt) ||
+		r.src.originDown() {
 		return d.listing
 	}
 	if r.lister.limit.tryAcquire() != nil {

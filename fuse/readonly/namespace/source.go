@@ -68,7 +68,9 @@ func (s *source) head(ctx context.Context, key string, maxAge time.Duration) (ob
 }
 
 // list returns a page and the time at which it was current.
-func (s *source) list(ctx context.Context, req objstore.ListRequest, maxAge time.Duration, allowStale bool) (objstore.Page, time.Time, error) {
+func (s *source) list(
+	ctx context.Context, req objstore.ListRequest, maxAge time.Duration, allowStale bool,
+) (objstore.Page, time.Time, error) {
 	s.Stats.ListPages.Add(1)
 	start, q := time.Now(), s.query(maxAge, allowStale)
 	page, age, err := s.Metadata.List(ctx, q, req)
@@ -90,7 +92,9 @@ func (s *source) responseTime(q objstore.Query, start time.Time, age time.Durati
 }
 
 // firstPage is like list but skips empty pages.
-func (s *source) firstPage(ctx context.Context, req objstore.ListRequest, maxAge time.Duration) (objstore.Page, time.Time, error) {
+func (s *source) firstPage(
+	ctx context.Context, req objstore.ListRequest, maxAge time.Duration,
+) (objstore.Page, time.Time, error) {
 	oldest := time.Now()
 	for range maxEmptyPages {
 		page, at, err := s.list(ctx, req, maxAge, true)
@@ -112,7 +116,13 @@ func earlier(a, b time.Time) time.Time {
 
 // object returns the object version of a record in the directory prefix.
 func (s *source) object(prefix string, v dirlog.View) chunk.Object {
-	return chunk.Object{Origin: s.Bucket.Origin, Bucket: s.Bucket.Name, Key: prefix + string(v.Name), ETag: v.ETag, Size: v.Size}
+	return chunk.Object{
+		Origin: s.Bucket.Origin,
+		Bucket: s.Bucket.Name,
+		Key:    prefix + string(v.Name),
+		ETag:   v.ETag,
+		Size:   v.Size,
+	}
 }
 
 // subdir returns the directory that r names.

@@ -271,7 +271,9 @@ func (t *tarView) wait(ctx context.Context, d *dirlog.Dir, pos uint32) error {
 }
 
 // scan is the counterpart of lister.scan.
-func (t *tarView) scan(ctx context.Context, d *dirlog.Dir, pos uint32, emit func(result, uint32) bool) (_ uint32, pending bool, err error) {
+func (t *tarView) scan(
+	ctx context.Context, d *dirlog.Dir, pos uint32, emit func(result, uint32) bool,
+) (_ uint32, pending bool, err error) {
 	loc, err := t.locate(d)
 	if err != nil {
 		return pos, false, err

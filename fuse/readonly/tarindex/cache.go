@@ -160,7 +160,9 @@ func (c *Cache) build(
 }
 
 // scan makes one attempt to index a tar. It returns errNoMemory if r cannot grow.
-func (c *Cache) scan(ctx context.Context, obj chunk.Object, open func() (Source, error), r *reservation) (*Index, error) {
+func (c *Cache) scan(
+	ctx context.Context, obj chunk.Object, open func() (Source, error), r *reservation,
+) (*Index, error) {
 	if err := r.acquire(ctx); err != nil {
 		return nil, err
 	}

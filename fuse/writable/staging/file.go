@@ -128,7 +128,8 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 	f.dirty += n
 	if f.dirty >= writebackBytes && f.syncErr == nil {
 		f.dirty = 0
-		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
+		f.syncErr = unix.SyncFileRange(int(f.file.Fd()), 0, 0,
+			unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
 	}
 	return f.syncErr
 }

@@ -73,7 +73,8 @@ func (a *Area) Charge(tenant string, n int64) int64 {
 func (a *Area) tryReserve(tenant string, growth int64, allocate func() error) error {
 	var err error
 	if a.Charge(tenant, growth) > a.Quota && a.Quota > 0 && growth > 0 {
-		err = fmt.Errorf("the tenant's staged files would exceed %d bytes (see --staging-quota): %w", a.Quota, unix.EDQUOT)
+		err = fmt.Errorf("the tenant's staged files would exceed %d bytes (see --staging-quota): %w", a.Quota,
+			unix.EDQUOT)
 	} else {
 		err = allocate()
 	}

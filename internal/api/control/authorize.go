@@ -39,7 +39,8 @@ func Authorize(caller Caller, self uint32, op Operation) error {
 	case op == OpVersion || op == OpStatus:
 		return nil
 	case op == OpMount:
-		return refusal("only root and the node's user may mount: have root mount with --credentials-file, --uid and --allow-other")
+		return refusal(
+			"only root and the node's user may mount: have root mount with --credentials-file, --uid and --allow-other")
 	default:
 		return refusal("only root and the node's user may do this")
 	}

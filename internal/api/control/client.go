@@ -42,14 +42,18 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	probe, err := d.DialContext(ctx, "unix", socket)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, &classifiedError{text: fmt.Sprintf("no node is running: cannot connect to %s", socket), class: ErrNoNode}
+		return nil, &classifiedError{
+			text:  fmt.Sprintf("no node is running: cannot connect to %s", socket),
+			class: ErrNoNode,
+		}
 	case errors.Is(err, fs.ErrPermission):
 		return nil, fmt.Errorf("control socket %s: permission denied: run as root or as the node's user", socket)
 	case err != nil:
 		return nil, fmt.Errorf("control socket %s: %w", socket, unwrapPath(err))
 	}
 	_ = probe.Close()
-	conn, err := grpc.NewClient("passthrough:///control",
+	conn, err := grpc.NewClient(
+		"passthrough:///control",
 		grpc.WithTransportCredentials(insecure.NewCredentials()), // the server uses SO_PEERCRED
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			var d net.Dialer
@@ -57,7 +61,16 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxReplyBytes)),
 		// Reconnect within a second of a node restart.
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, MaxDelay: time.Second}, MinConnectTimeout: dialTimeout}),
+		grpc.WithConnectParams(
+			grpc.ConnectParams{
+				Backoff: backoff.Config{
+					BaseDelay:  100 * time.Millisecond,
+					Multiplier: 1.6,
+					MaxDelay:   time.Second,
+				},
+				MinConnectTimeout: dialTimeout,
+			},
+		),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("control socket %s: %w", socket, err)

@@ -32,7 +32,13 @@ func (p peerCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.A
 		return nil, nil, err
 	}
 	p.open.Add(1)
-	return countedConn{conn, sync.OnceFunc(func() { p.open.Add(-1) })}, callerInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.NoSecurity}, caller}, nil
+	return countedConn{
+			conn,
+			sync.OnceFunc(func() { p.open.Add(-1) }),
+		}, callerInfo{
+			credentials.CommonAuthInfo{SecurityLevel: credentials.NoSecurity},
+			caller,
+		}, nil
 }
 
 // A countedConn calls closed on Close.

@@ -186,7 +186,13 @@ func (h *handlers) List(in *controlpb.ListRequest, out grpc.ServerStreamingServe
 		batch = make([]*controlpb.Entry, 0, maxReplyEntries) // gRPC may still reference the old slice
 		return err
 	}
-	req := ListRequest{URI: in.GetUri(), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials()), Members: in.GetMembers()}
+	req := ListRequest{
+		URI:         in.GetUri(),
+		Options:     in.GetOptions(),
+		Caller:      caller,
+		Credentials: DecodeCredentials(in.GetCredentials()),
+		Members:     in.GetMembers(),
+	}
 	req.RefuseStale = in.GetRefuseStale()
 	err = h.server.node.List(out.Context(), req, func(e Entry) error {
 		batch = append(batch, entryToWire(e))
@@ -206,7 +212,13 @@ func (h *handlers) Read(in *controlpb.ReadRequest, out grpc.ServerStreamingServe
 	if err != nil {
 		return err
 	}
-	req := ReadRequest{URI: in.GetUri(), Name: string(in.GetName()), Options: in.GetOptions(), Caller: caller, Credentials: DecodeCredentials(in.GetCredentials())}
+	req := ReadRequest{
+		URI:         in.GetUri(),
+		Name:        string(in.GetName()),
+		Options:     in.GetOptions(),
+		Caller:      caller,
+		Credentials: DecodeCredentials(in.GetCredentials()),
+	}
 	req.RefuseStale = in.GetRefuseStale()
 	// Send encodes the message before it returns, so it does not retain p.
 	return toWire(h.server.node.Read(out.Context(), req,
@@ -219,7 +231,14 @@ func (h *handlers) Drain(_ *controlpb.DrainRequest, out grpc.ServerStreamingServ
 		return err
 	}
 	err := h.server.node.Drain(out.Context(), func(p DrainProgress) error {
-		return out.Send(&controlpb.DrainReply{DoneBytes: p.DoneBytes, TotalBytes: p.TotalBytes, FailedBytes: p.FailedBytes, UploadBytes: p.UploadBytes})
+		return out.Send(
+			&controlpb.DrainReply{
+				DoneBytes:   p.DoneBytes,
+				TotalBytes:  p.TotalBytes,
+				FailedBytes: p.FailedBytes,
+				UploadBytes: p.UploadBytes,
+			},
+		)
 	})
 	return toWire(err)
 }

@@ -63,7 +63,10 @@ func receiveRequest(in receiver) (req WarmRequest, action warm.Action, err error
 			req.Options = part.GetOptions()
 		}
 		if len(req.List)+len(part.GetList()) > warm.MaxListBytes {
-			return req, action, &classifiedError{text: fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes), class: ErrUsage}
+			return req, action, &classifiedError{
+				text:  fmt.Sprintf("the list exceeds %d bytes when compressed; split it", warm.MaxListBytes),
+				class: ErrUsage,
+			}
 		}
 		req.List = append(req.List, part.GetList()...)
 	}
@@ -246,7 +249,9 @@ func (c *Client) CancelWarm(ctx context.Context, id string) error {
 }
 
 // ApplyWarm implements [Warmer].
-func (c *Client) ApplyWarm(ctx context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error) error {
+func (c *Client) ApplyWarm(
+	ctx context.Context, req WarmRequest, action warm.Action, report func(warm.Event) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the stream if report fails
 	stream, err := c.warm.Apply(ctx)

@@ -96,7 +96,8 @@ func (s *VolumeService) check(ctx context.Context, a Access) error {
 			return err
 		}
 		page, err := d.store.List(ctx, objstore.ListRequest{Prefix: d.Prefix, Delimiter: "/", Limit: 1})
-		if err == nil && len(page.Objects)+len(page.Prefixes) == 0 && page.Next == "" && d.writer == nil && d.Prefix != "" {
+		if err == nil && len(page.Objects)+len(page.Prefixes) == 0 && page.Next == "" && d.writer == nil &&
+			d.Prefix != "" {
 			err = fmt.Errorf("%s: %w: the prefix is empty", a.URI, objstore.ErrNotExist)
 		}
 		return err
@@ -150,7 +151,9 @@ const maxDirs = 100_000
 
 // eachFile calls f concurrently for the entries under prefix, except directory markers. It returns
 // those and prefix itself, sorted. The entries are not trusted.
-func eachFile(ctx context.Context, entries manifest.Entries, prefix string, f func(context.Context, objstore.Info) error) ([]string, error) {
+func eachFile(
+	ctx context.Context, entries manifest.Entries, prefix string, f func(context.Context, objstore.Info) error,
+) ([]string, error) {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelObjects + 1)
 	dirs := []string{prefix}

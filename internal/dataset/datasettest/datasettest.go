@@ -55,7 +55,11 @@ type Node struct {
 // New starts a cluster. The caller must close it.
 func New(size int) *Cluster {
 	c := &Cluster{Cluster: rpctest.New(size), originError: func(chunk.Object) error { return nil }}
-	c.Layout = dataset.Layout{Geometry: chunk.Geometry{ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8}, StripeThreshold: 2 * ChunkBytes, Ring: c.History}
+	c.Layout = dataset.Layout{
+		Geometry:        chunk.Geometry{ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8},
+		StripeThreshold: 2 * ChunkBytes,
+		Ring:            c.History,
+	}
 	for _, n := range c.Cluster.Nodes {
 		c.Nodes = append(c.Nodes, c.NewNode(n, new(State)))
 	}
@@ -64,12 +68,20 @@ func New(size int) *Cluster {
 
 // NewNode starts a registry on a member, with an empty cache.
 func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
-	n := &Node{Node: member, State: state, Overlay: replicated.NewOverlay(member.Endpoint, c.History.Current), cluster: c, chunks: make(map[chunk.Object][]uint32)}
+	n := &Node{
+		Node:    member,
+		State:   state,
+		Overlay: replicated.NewOverlay(member.Endpoint, c.History.Current),
+		cluster: c,
+		chunks:  make(map[chunk.Object][]uint32),
+	}
 	n.Capacity.Store(1 << 40)
 	n.Policy = &dataset.Policy{
-		Self: n.ID, Layout: c.Layout,
-		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
-		Stale:    dataset.NewStaleVersions(n.Overlay),
+		Self:   n.ID,
+		Layout: c.Layout,
+		Registry: dataset.NewRegistry(
+			dataset.Config{Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
+		Stale: dataset.NewStaleVersions(n.Overlay),
 	}
 	n.Go(n.Policy.Registry.Run)
 	return n
@@ -91,7 +103,8 @@ func (c *Cluster) Copies(obj chunk.Object, index uint32) []string {
 
 func (c *Cluster) copies(obj chunk.Object, index uint32) (ids []string) {
 	for _, n := range c.Nodes {
-		if m := c.History.Current().Member(n.ID); m != nil && dataset.Alive(m) && slices.Contains(n.chunks[obj], index) {
+		if m := c.History.Current().Member(n.ID); m != nil && dataset.Alive(m) &&
+			slices.Contains(n.chunks[obj], index) {
 			ids = append(ids, n.ID)
 		}
 	}
@@ -117,7 +130,8 @@ func (n *Node) HasSpace(_ chunk.Object, bytes int64) bool { return n.Used()+byte
 func (n *Node) Missing(obj chunk.Object, chunks []uint32) ([]uint32, error) {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(chunks), func(index uint32) bool { return slices.Contains(n.chunks[obj], index) }), nil
+	return slices.DeleteFunc(slices.Clone(chunks),
+		func(index uint32) bool { return slices.Contains(n.chunks[obj], index) }), nil
 }
 
 // Fetch stores a chunk. It reads the origin unless a live node has a copy.

@@ -135,7 +135,9 @@ func (d *directory) write(ctx context.Context, r ref, source manifest.Source) er
 	if err != nil {
 		return err
 	}
-	if err := d.do(func() error { return os.Rename(filepath.Join(d.path, temp), filepath.Join(d.path, fileName(r))) }); err != nil {
+	if err := d.do(
+		func() error { return os.Rename(filepath.Join(d.path, temp), filepath.Join(d.path, fileName(r))) },
+	); err != nil {
 		return err
 	}
 	d.mu.Lock()

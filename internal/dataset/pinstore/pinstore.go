@@ -82,7 +82,9 @@ func New(cfg Config) *Store {
 // Save builds a manifest from objects, given in any order, and returns when its reachable holders
 // have it on disk. It fails if none has. In a cluster without disks it returns the zero reference.
 // The caller must attach the reference to a pin within ten minutes.
-func (s *Store) Save(ctx context.Context, header manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
+func (s *Store) Save(
+	ctx context.Context, header manifest.Header, objects iter.Seq[objstore.Info],
+) (dataset.ManifestRef, error) {
 	var buf bytes.Buffer
 	entries := func(yield func(objstore.Info, error) bool) {
 		objects(func(info objstore.Info) bool { return yield(info, nil) })
@@ -99,7 +101,8 @@ func (s *Store) Save(ctx context.Context, header manifest.Header, objects iter.S
 	delete(s.outgoing, r)
 	s.mu.Unlock()
 	if copies == 0 {
-		s.cfg.Logger.Warn("pin manifest not stored on any disk; the dataset cannot be listed during an origin outage", "bucket", header.Bucket)
+		s.cfg.Logger.Warn("pin manifest not stored on any disk; the dataset cannot be listed during an origin outage",
+			"bucket", header.Bucket)
 		return ref{}, err
 	}
 	return r, nil
@@ -151,7 +154,8 @@ func (s *Store) open(ctx context.Context, r ref) (reader *manifest.Reader, err e
 }
 
 func (s *Store) holders(r ref) []string {
-	return dataset.Holders(s.cfg.Table(), ring.KeyOfName("manifest", string(r.Digest[:])), dataset.MaxReplicas, dataset.Alive)
+	return dataset.Holders(s.cfg.Table(), ring.KeyOfName("manifest", string(r.Digest[:])), dataset.MaxReplicas,
+		dataset.Alive)
 }
 
 // source reads a manifest from the member that last succeeded, initially first, and fails over to

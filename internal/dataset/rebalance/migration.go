@@ -97,7 +97,8 @@ func (m *migration) plan(obj chunk.Object) map[string][]uint32 {
 // Copies that a node cached only as a reader are not offered.
 func (m *migration) targets(key ring.Key, replicas int) []string {
 	self, table := m.cfg.Policy.Self, m.layout.Ring.Current()
-	wasOwner := slices.ContainsFunc(m.layout.Ring.EarlierOwners(key, nil), func(o *ring.Member) bool { return o.ID == self })
+	wasOwner := slices.ContainsFunc(m.layout.Ring.EarlierOwners(key, nil),
+		func(o *ring.Member) bool { return o.ID == self })
 	if replicas > 1 {
 		// A restarting member keeps its replicas, so a rolling upgrade copies nothing.
 		holders := dataset.Holders(table, key, replicas, func(o *ring.Member) bool { return !m.down[o.ID] })

@@ -154,7 +154,9 @@ func (r server) Pull(ctx context.Context, req *rebalancepb.PullRequest) (*rebala
 	if err := r.layout.CheckChunks(obj, req.Chunks); err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(req.Chunks, func(index uint32) bool { return !r.cfg.Policy.Owns(obj, id, index*r.layout.BlocksPerChunk()) }) {
+	if slices.ContainsFunc(
+		req.Chunks, func(index uint32) bool { return !r.cfg.Policy.Owns(obj, id, index*r.layout.BlocksPerChunk()) },
+	) {
 		return nil, errNotResponsible
 	}
 	missing, _ := r.cfg.Store.Missing(obj, req.Chunks) // a failed disk also fails the fetch

@@ -56,7 +56,14 @@ func (s *Service) Apply(ctx context.Context, action Action, spec Spec, list []by
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	r := &actionRun{summary: Summary{Counts: map[Reason]int64{}, Nodes: []NodeSummary{}, Shortfalls: []Shortfall{}, Pins: []string{}}}
+	r := &actionRun{
+		summary: Summary{
+			Counts:     map[Reason]int64{},
+			Nodes:      []NodeSummary{},
+			Shortfalls: []Shortfall{},
+			Pins:       []string{},
+		},
+	}
 	r.onMissing = func(m Missing) {
 		if m.Reason == NotFound && (action == Evict || action == Unpin) {
 			r.notFound = append(r.notFound, m.URI)
@@ -148,7 +155,8 @@ func (r *actionRun) unpin(ctx context.Context) {
 	remove, keepManifest := slices.Clone(r.datasets), false
 	for i, stem := range stems(r.objects, pinned) {
 		ds, uri := pinned[i], dataset.URI(pinned[i])
-		named := slices.ContainsFunc(r.notFound, func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
+		named := slices.ContainsFunc(r.notFound,
+			func(u string) bool { return u == uri || strings.HasSuffix(u, "/") && strings.HasPrefix(uri, u) })
 		inDir := slices.ContainsFunc(r.dirs, func(dir evict.Dataset) bool { return dir.Contains(ds) })
 		selected := named || inDir || slices.Contains(r.datasets, ds) || !ds.IsDir() && stem == ds.Prefix
 		sameSnapshot := pins[i].Snapshot == r.spec.Snapshot
@@ -165,7 +173,8 @@ func (r *actionRun) unpin(ctx context.Context) {
 		}
 	}
 	if keepManifest {
-		remove = slices.DeleteFunc(remove, func(ds evict.Dataset) bool { return ds == objectDataset(r.snapshotManifest) })
+		remove = slices.DeleteFunc(remove,
+			func(ds evict.Dataset) bool { return ds == objectDataset(r.snapshotManifest) })
 	}
 	r.summary.Pins = slices.Compact(r.summary.Pins)
 	r.cfg.Policy.Registry.Unpin(ctx, remove, r.spec.Snapshot)

@@ -27,7 +27,11 @@ func cover(m *objectList, dirs []evict.Dataset) []evict.Dataset {
 		if byDir == nil {
 			return
 		}
-		at := evict.Dataset{Origin: d.Origin, Bucket: d.Bucket, Prefix: d.Prefix[:strings.LastIndexByte(d.Prefix, '/')+1]}
+		at := evict.Dataset{
+			Origin: d.Origin,
+			Bucket: d.Bucket,
+			Prefix: d.Prefix[:strings.LastIndexByte(d.Prefix, '/')+1],
+		}
 		if byDir[at] == nil {
 			byDir[at] = &prefixSet{}
 		}

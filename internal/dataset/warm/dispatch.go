@@ -77,7 +77,9 @@ func (d *dispatcher) runShare(ctx context.Context, member string, parts []part, 
 }
 
 // sendWithRetries returns the groups that have no result, and the reason to abandon the share.
-func (d *dispatcher) sendWithRetries(ctx context.Context, member string, groups [][]part) (rest [][]part, abandon outcome) {
+func (d *dispatcher) sendWithRetries(
+	ctx context.Context, member string, groups [][]part,
+) (rest [][]part, abandon outcome) {
 	if member == unassigned {
 		return groups, outcome{reason: NodeLost, detail: "too few members are available"}
 	}

@@ -63,7 +63,12 @@ type itemFetch struct {
 }
 
 func newFetcher(b *batch, identity chunk.Identity) *fetcher {
-	f := &fetcher{batch: b, identity: identity, parallel: int64(cmp.Or(b.Parallel, defaultParallel)), limiter: rate.NewLimiter(rate.Inf, 0)}
+	f := &fetcher{
+		batch:    b,
+		identity: identity,
+		parallel: int64(cmp.Or(b.Parallel, defaultParallel)),
+		limiter:  rate.NewLimiter(rate.Inf, 0),
+	}
 	if limit := b.cfg.MaxOriginRate; limit > 0 {
 		share := limit / int64(max(1, b.layout.Ring.Current().Len()))
 		f.parallel = min(f.parallel, max(2, share*rateLimitedSeconds/b.layout.ChunkBytes))

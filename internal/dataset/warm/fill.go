@@ -119,7 +119,9 @@ func (f *filler) pass(ctx context.Context, s series) (complete bool, err error) 
 	}
 	r := newResolver(f.cfg, func(Missing) {})
 	r.notBefore = time.Now().Add(-fillInterval / 2)
-	if _, err := r.addMatching(ctx, objstore.Bucket{Origin: s.Dataset.Origin, Name: s.Dataset.Bucket}, s.listRequest(), s.matches); err != nil {
+	if _, err := r.addMatching(
+		ctx, objstore.Bucket{Origin: s.Dataset.Origin, Name: s.Dataset.Bucket}, s.listRequest(), s.matches,
+	); err != nil {
 		return false, err
 	}
 	r.objects.seal()
@@ -129,7 +131,11 @@ func (f *filler) pass(ctx context.Context, s series) (complete bool, err error) 
 		return false, err
 	}
 	complete = true
-	d := dispatcher{plan: p, request: batchRequest{Op: opFill, Parallel: fillParallel}, onBytes: func(string, int64, int64) {}}
+	d := dispatcher{
+		plan:    p,
+		request: batchRequest{Op: opFill, Parallel: fillParallel},
+		onBytes: func(string, int64, int64) {},
+	}
 	d.onPart = func(o outcome) {
 		complete = complete && (o.reason == "" || o.reason == NoSpace || o.reason.permanent())
 	}

@@ -46,14 +46,27 @@ type jobEntry struct {
 }
 
 func newJobTable(cfg *Config, stats *Stats) *jobTable {
-	t := &jobTable{cfg: cfg, stats: stats, lists: newListStore(cfg), wake: make(chan struct{}, 1), entries: make(map[string]*jobEntry)}
+	t := &jobTable{
+		cfg:     cfg,
+		stats:   stats,
+		lists:   newListStore(cfg),
+		wake:    make(chan struct{}, 1),
+		entries: make(map[string]*jobEntry),
+	}
 	warmpb.RegisterJobsServer(cfg.Endpoint, jobServer{table: t})
 	return t
 }
 
 // replicas returns the members that store a job, starting with its coordinator.
 func (t *jobTable) replicas(id string) []string {
-	if ids := dataset.Holders(t.cfg.Policy.Layout.Ring.Current(), ring.KeyOfName("job", id), jobReplicas, dataset.Alive); len(ids) > 0 {
+	if ids := dataset.Holders(
+		t.cfg.Policy.Layout.Ring.Current(),
+		ring.KeyOfName("job", id),
+		jobReplicas,
+		dataset.Alive,
+	); len(
+		ids,
+	) > 0 {
 		return ids
 	}
 	return []string{t.cfg.Policy.Self}

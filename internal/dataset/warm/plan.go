@@ -70,7 +70,11 @@ func newPlan(cfg *Config, spec Spec) (*plan, error) {
 		}
 	}
 	if spec.Replicas > max(1, owners) {
-		return nil, &config.Error{What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", spec.Replicas, owners), Where: "--replicas"}
+		return nil, &config.Error{
+			What: fmt.Sprintf("%d replicas need as many nodes that own data, but the cluster has %d", spec.Replicas,
+				owners),
+			Where: "--replicas",
+		}
 	}
 	for _, name := range spec.Nodes {
 		i := slices.IndexFunc(members, func(m member.Member) bool { return m.ID == name || m.Name == name })
@@ -234,7 +238,8 @@ func (p *plan) attachManifests(ctx context.Context, pins []dataset.Pin) (err err
 func (p *plan) saveManifest(ctx context.Context, b objstore.Bucket) (dataset.ManifestRef, error) {
 	h := manifest.Header{Origin: b.Origin, Bucket: b.Name, Created: p.listed}
 	if obj := p.snapshotManifest; obj.Key != "" {
-		return p.cfg.SaveManifest(ctx, h, slices.Values([]objstore.Info{{Key: obj.Key, Size: obj.Size, ETag: obj.ETag}}))
+		return p.cfg.SaveManifest(ctx, h,
+			slices.Values([]objstore.Info{{Key: obj.Key, Size: obj.Size, ETag: obj.ETag}}))
 	}
 	for _, dir := range outermost(slices.Clone(p.dirs)) {
 		if dir.Origin == b.Origin && dir.Bucket == b.Name {

@@ -157,7 +157,9 @@ func (r *resolver) query(b objstore.Bucket) objstore.Query {
 }
 
 // scan adds the listed objects that match. It stops early if more returns false after a page.
-func (r *resolver) scan(ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool, more func() bool) error {
+func (r *resolver) scan(
+	ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool, more func() bool,
+) error {
 	for {
 		page, _, err := r.metadata.List(ctx, r.query(b), req)
 		if err != nil {
@@ -177,7 +179,9 @@ func (r *resolver) scan(ctx context.Context, b objstore.Bucket, req objstore.Lis
 	}
 }
 
-func (r *resolver) addMatching(ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool) (found bool, err error) {
+func (r *resolver) addMatching(
+	ctx context.Context, b objstore.Bucket, req objstore.ListRequest, match func(key string) bool,
+) (found bool, err error) {
 	err = r.scan(ctx, b, req, func(key string) bool {
 		ok := match(key)
 		found = found || ok
@@ -259,7 +263,9 @@ func forEach(ctx context.Context, n int, f func(ctx context.Context, i int) erro
 }
 
 // addByListing looks for sorted keys in one listing and returns those that need their own lookup.
-func (r *resolver) addByListing(ctx context.Context, b objstore.Bucket, delimiter string, keys []string) (rest []string, err error) {
+func (r *resolver) addByListing(
+	ctx context.Context, b objstore.Bucket, delimiter string, keys []string,
+) (rest []string, err error) {
 	// The common prefix may end inside a character, which servers reject.
 	prefix := commonPrefix(keys[0], keys[len(keys)-1])
 	prefix = commonPrefix(prefix, strings.ToValidUTF8(prefix, "\x00"))
@@ -301,7 +307,8 @@ func (r *resolver) addKey(ctx context.Context, b objstore.Bucket, key string) er
 		return r.add(ctx, b, info)
 	}
 	// A policy that allows only "team/*" denies a HEAD request for "team".
-	if (errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission)) && r.dirProbes.Add(1) <= maxDirProbes {
+	if (errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrPermission)) &&
+		r.dirProbes.Add(1) <= maxDirProbes {
 		if found, listErr := r.addDir(ctx, b, key+"/"); found || listErr != nil {
 			err = listErr
 		}

@@ -84,7 +84,8 @@ func (r *jobRun) execute(ctx context.Context, id string) ([]outcome, error) {
 	}
 	var claims []dataset.Claim
 	for _, ds := range r.datasets {
-		claims = append(claims, dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id, Snapshot: r.spec.Snapshot != ""})
+		claims = append(claims,
+			dataset.Claim{Dataset: ds, Policy: evict.Epoch, Job: id, Snapshot: r.spec.Snapshot != ""})
 	}
 	defer r.registry.Claim(ctx, claims...)()
 	defer every(ctx, fullCopyTTL/4, func(ctx context.Context) {
@@ -185,7 +186,8 @@ func (r *jobRun) rounds(ctx context.Context, todo assignment) ([]outcome, error)
 				continue
 			}
 			todo.add(o.member, o.part, 0)
-			if _, failed := failures[location{o.member, o.part}]; o.reason == NodeLost || failed && o.reason != NoSpace {
+			if _, failed := failures[location{o.member, o.part}]; o.reason == NodeLost ||
+				failed && o.reason != NoSpace {
 				delay = time.Duration(round) * roundDelay
 			}
 		}

@@ -69,7 +69,11 @@ func (f *SeriesFiller) Observe(key string) {
 	siblings := make(map[series]int)
 	for _, other := range f.recent {
 		prefix := strings.TrimRight(commonPrefix(key, other), digits)
-		s := series{evict.Dataset{Origin: f.bucket.Origin, Bucket: f.bucket.Name, Prefix: prefix}, true, strings.TrimLeft(key[len(prefix):], digits)}
+		s := series{
+			evict.Dataset{Origin: f.bucket.Origin, Bucket: f.bucket.Name, Prefix: prefix},
+			true,
+			strings.TrimLeft(key[len(prefix):], digits),
+		}
 		if strings.Contains(s.Suffix, "/") || !s.matches(key) || !s.matches(other) {
 			continue
 		}

@@ -27,7 +27,10 @@ type Snapshot struct {
 // because one server often has several addresses.
 func (s *Snapshot) checkBucket(b objstore.Bucket) error {
 	if h := s.Reader.Header; h.Bucket != b.Name || b.Name == "" && h.Origin != objstore.Endpoint(b.Origin) {
-		return &config.Error{What: fmt.Sprintf("snapshot %s does not cover %s", s.Ref, keyURI(b, "")), Where: "--snapshot"}
+		return &config.Error{
+			What:  fmt.Sprintf("snapshot %s does not cover %s", s.Ref, keyURI(b, "")),
+			Where: "--snapshot",
+		}
 	}
 	return nil
 }
@@ -92,12 +95,16 @@ func (p *plan) exclude(ctx context.Context, pin dataset.Pin) (err error) {
 // because a warm-up returns no data.
 type manifestMetadata struct{ reader *manifest.Reader }
 
-func (m manifestMetadata) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {
+func (m manifestMetadata) Head(
+	ctx context.Context, _ objstore.Query, key string,
+) (objstore.Info, time.Duration, error) {
 	info, err := m.reader.Head(ctx, key)
 	return info, 0, err
 }
 
-func (m manifestMetadata) List(ctx context.Context, _ objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
+func (m manifestMetadata) List(
+	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
+) (objstore.Page, time.Duration, error) {
 	page, err := m.reader.List(ctx, req)
 	return page, 0, err
 }

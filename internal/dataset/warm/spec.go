@@ -63,7 +63,10 @@ func (s Spec) replicas() int { return max(1, s.Replicas) }
 func (s Spec) Validate(list []byte) error {
 	switch {
 	case len(s.Sources) > MaxSources:
-		return &config.Error{What: fmt.Sprintf("%d sources exceed the limit of %d", len(s.Sources), MaxSources), Do: "use a list (-f)"}
+		return &config.Error{
+			What: fmt.Sprintf("%d sources exceed the limit of %d", len(s.Sources), MaxSources),
+			Do:   "use a list (-f)",
+		}
 	case len(s.Sources) == 0 && len(list) == 0:
 		return &config.Error{What: "no objects specified", Do: "give a URI or a list (-f)"}
 	case s.ListBytes != int64(len(list)), len(list) > 0 && s.ListSum != checksum(list):
@@ -71,9 +74,15 @@ func (s Spec) Validate(list []byte) error {
 	case s.Pin < 0 || s.Pin > maxPin:
 		return &config.Error{What: fmt.Sprintf("%v is not between 0 and ten years", s.Pin), Where: "--pin"}
 	case s.Parallel < 0 || s.Parallel > maxParallel:
-		return &config.Error{What: fmt.Sprintf("%d is not between 1 and %d", s.Parallel, maxParallel), Where: "--parallel"}
+		return &config.Error{
+			What:  fmt.Sprintf("%d is not between 1 and %d", s.Parallel, maxParallel),
+			Where: "--parallel",
+		}
 	case s.Replicas < 0 || s.Replicas > dataset.MaxReplicas:
-		return &config.Error{What: fmt.Sprintf("%d is not between 1 and %d", s.Replicas, dataset.MaxReplicas), Where: "--replicas"}
+		return &config.Error{
+			What:  fmt.Sprintf("%d is not between 1 and %d", s.Replicas, dataset.MaxReplicas),
+			Where: "--replicas",
+		}
 	case s.Replicas > 1 && (s.EveryNode || len(s.Nodes) > 0):
 		return &config.Error{What: "cannot be combined with --every-node or --nodes", Where: "--replicas"}
 	case s.OriginRate < 0:

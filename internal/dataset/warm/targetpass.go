@@ -157,7 +157,10 @@ func (p *pass) list(ctx context.Context) error {
 	r.metadata = src.Metadata
 	proceed := func() bool {
 		if r.objects.len() == maxObjects || !p.table.chargeListing(p.entry, r.objects.memoryBytes()) {
-			failure = phaseError{PhaseLimitExceeded, errors.New("the listing exceeds the memory for datasets on its node")}
+			failure = phaseError{
+				PhaseLimitExceeded,
+				errors.New("the listing exceeds the memory for datasets on its node"),
+			}
 		}
 		return failure == nil
 	}
@@ -206,8 +209,13 @@ func (p *pass) reserve(ctx context.Context) error {
 		size = p.plan.addCopies(size, obj, int64(copies))
 	}
 	res := dataset.Reservation{
-		Name: t.Name, Tenant: t.Tenant, Replication: rule, Pin: t.Pin, Period: p.expiry().Truncate(renewalPeriod).Unix(),
-		Bytes: size, LimitBytes: t.LimitBytes,
+		Name:        t.Name,
+		Tenant:      t.Tenant,
+		Replication: rule,
+		Pin:         t.Pin,
+		Period:      p.expiry().Truncate(renewalPeriod).Unix(),
+		Bytes:       size,
+		LimitBytes:  t.LimitBytes,
 	}
 	req := &warmpb.ReserveRequest{
 		Reservation: dataset.EncodeReservation(res.Name, res),

@@ -106,7 +106,8 @@ func withoutReplaced(members []member.Member) []member.Member {
 	for _, m := range members {
 		alive[m.Name] = alive[m.Name] || m.State == member.Alive
 	}
-	return slices.DeleteFunc(slices.Clone(members), func(m member.Member) bool { return m.State != member.Alive && alive[m.Name] })
+	return slices.DeleteFunc(slices.Clone(members),
+		func(m member.Member) bool { return m.State != member.Alive && alive[m.Name] })
 }
 
 // coordinator returns the member that is responsible for a target or tenant.
@@ -124,7 +125,8 @@ func (t *targetTable) run(ctx context.Context) error {
 		t.mu.Lock()
 		t.ctx, stopped = ctx, ctx.Err() != nil // no pass starts after this is true
 		for name, e := range t.entries {
-			if t.coordinator(name) != t.cfg.Policy.Self || e.cancel == nil && time.Since(e.requested) > targetRetention {
+			if t.coordinator(name) != t.cfg.Policy.Self ||
+				e.cancel == nil && time.Since(e.requested) > targetRetention {
 				t.remove(name)
 			}
 		}

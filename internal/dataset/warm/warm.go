@@ -196,7 +196,8 @@ func (s *Service) Jobs(ctx context.Context) ([]Job, error) {
 			merged[job.ID] = mergeJobs(job, merged[job.ID])
 		}
 	}
-	return slices.SortedFunc(maps.Values(merged), func(a, b Job) int { return cmp.Compare(b.Started, a.Started) }), ctx.Err()
+	return slices.SortedFunc(maps.Values(merged),
+		func(a, b Job) int { return cmp.Compare(b.Started, a.Started) }), ctx.Err()
 }
 
 // Cancel stops a job and leaves its data cached. It does nothing if the job has ended.

@@ -209,7 +209,8 @@ func (b *batch) evict(ctx context.Context) {
 			case n == 0:
 				b.record(0, 0, itemResult{Item: i})
 			case time.Since(start) > evictTimeout:
-				b.record(0, 0, itemResult{Item: i, Reason: Other, Detail: "in use; it is removed when its last reader closes it"})
+				b.record(0, 0,
+					itemResult{Item: i, Reason: Other, Detail: "in use; it is removed when its last reader closes it"})
 			default:
 				return false
 			}

@@ -41,7 +41,8 @@ func Transfers(c *cache.Cache) []Transfer {
 			Duration: t.Last.Sub(t.Started), Idle: now.Sub(t.Last), Rate: t.Rate,
 		})
 	}
-	slices.SortFunc(list, func(a, b Transfer) int { return cmp.Or(cmp.Compare(a.Idle, b.Idle), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(list,
+		func(a, b Transfer) int { return cmp.Or(cmp.Compare(a.Idle, b.Idle), cmp.Compare(a.ID, b.ID)) })
 	return list[:min(len(list), maxTransfers)]
 }
 

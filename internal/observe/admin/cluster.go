@@ -49,7 +49,8 @@ func (s reportServer) Report(ctx context.Context, req *adminpb.ReportRequest) (*
 func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 	st := s.Status()
 	for _, p := range s.Datasets.Pins() {
-		st.Pins = append(st.Pins, control.Pin{URI: dataset.URI(p.Dataset), Until: p.Until, Bytes: p.Bytes, Snapshot: p.Snapshot})
+		st.Pins = append(st.Pins,
+			control.Pin{URI: dataset.URI(p.Dataset), Until: p.Until, Bytes: p.Bytes, Snapshot: p.Snapshot})
 	}
 	datasets := s.addMountedDatasets(&st)
 	var ids []string

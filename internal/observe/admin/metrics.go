@@ -28,19 +28,23 @@ var readMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Cache.Stats().Retries.Load()) }),
 	counter("fetch_failures_total", "Block fetches that failed.").
 		from(func(s *scrape) { s.emit(s.Cache.Stats().Failures.Load()) }),
-	counter("fetch_access_denied_total", "Shared fetches that the origin denied for one reader and that continued for the others.").
+	counter("fetch_access_denied_total",
+		"Shared fetches that the origin denied for one reader and that continued for the others.").
 		from(func(s *scrape) { s.emit(s.Cache.Stats().AccessRetries.Load()) }),
 	gauge("cache_bytes", "Cached bytes, on disk or in memory.", "class").
 		from(func(s *scrape) {
 			s.emit(s.Cache.Stats().MemoryBlocks.Load()*s.Geometry.BlockBytes, "memory")
 			s.emit(s.sumDisks(func(d *disk.Dir) int64 { used, _ := d.Usage(); return used }), "disk")
 		}),
-	counter("corrupt_blocks_total", "Checksum mismatches, by where they were detected: read, arrival or disk.", "stage").
-		from(func(s *scrape) {
-			s.emit(s.Cache.Stats().CorruptBlocks.Load(), "read")
-			s.emit(s.Transfer.CorruptBlocks.Load(), "arrival")
-			s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().Lost[disk.LossChecksum].Load() }), "disk")
-		}),
+	counter("corrupt_blocks_total", "Checksum mismatches, by where they were detected: read, arrival or disk.",
+		"stage").
+		from(
+			func(s *scrape) {
+				s.emit(s.Cache.Stats().CorruptBlocks.Load(), "read")
+				s.emit(s.Transfer.CorruptBlocks.Load(), "arrival")
+				s.emit(s.sumDisks(func(d *disk.Dir) int64 { return d.Stats().Lost[disk.LossChecksum].Load() }), "disk")
+			},
+		),
 }
 
 var originMetrics = []Metric{
@@ -52,10 +56,13 @@ var originMetrics = []Metric{
 		}),
 	counter("origin_hedges_total", "Origin requests that repeated a late request.").
 		from(func(s *scrape) { s.emit(s.Origins.Stats().Hedges.Load()) }),
-	counter("origin_presigned_requests_total", "Origin requests made with a URL that another node presigned.", "op", "code").
-		from(func(s *scrape) {
-			s.emitRequests(s.Origins.PresignedStats())
-		}),
+	counter("origin_presigned_requests_total", "Origin requests made with a URL that another node presigned.", "op",
+		"code").
+		from(
+			func(s *scrape) {
+				s.emitRequests(s.Origins.PresignedStats())
+			},
+		),
 	counter("presigned_urls_total", "URLs presigned for other nodes.").
 		from(func(s *scrape) { s.emit(s.Peers.PresignedURLs.Load()) }),
 	gauge("origin_buckets_down", "Buckets that give this node no answers.").
@@ -73,19 +80,25 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Transfer.SendfileBytes.Load()) }),
 	counter("peer_rejected_connections_total", "Connections to the peer port that did not authenticate.").
 		from(func(s *scrape) { s.emit(s.Transfer.ConnectionsRejected.Load()) }),
-	gauge("cluster_secrets_info", "Always 1. The label lists the fingerprints of the loaded secrets in file order.", "fingerprints").
-		from(func(s *scrape) {
-			if s.Keys != nil {
-				s.emit(1, s.Keys.Keys().Fingerprints())
-			}
-		}),
+	gauge("cluster_secrets_info", "Always 1. The label lists the fingerprints of the loaded secrets in file order.",
+		"fingerprints").
+		from(
+			func(s *scrape) {
+				if s.Keys != nil {
+					s.emit(1, s.Keys.Keys().Fingerprints())
+				}
+			},
+		),
 	counter("peer_received_bytes_total", "Verified block bytes received from peers.").
 		from(func(s *scrape) { s.emit(s.Transfer.ReceivedBytes.Load()) }),
-	counter("peer_redirects_total", "Requests redirected to the relay tree (issued) or sent to a relay (followed).", "direction").
-		from(func(s *scrape) {
-			s.emit(s.Peers.RedirectsGiven.Load(), "issued")
-			s.emit(s.Peers.RedirectsFollowed.Load(), "followed")
-		}),
+	counter("peer_redirects_total", "Requests redirected to the relay tree (issued) or sent to a relay (followed).",
+		"direction").
+		from(
+			func(s *scrape) {
+				s.emit(s.Peers.RedirectsGiven.Load(), "issued")
+				s.emit(s.Peers.RedirectsFollowed.Load(), "followed")
+			},
+		),
 	counter("peer_stragglers_total", "Requests abandoned because the peer was slow or unresponsive.").
 		from(func(s *scrape) { s.emit(s.Peers.Stragglers.Load()) }),
 	counter("peer_breaker_opens_total", "Times that a peer's circuit breaker opened.").
@@ -192,11 +205,13 @@ var writeMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
 	gauge("upload_backlog_bytes", "Acknowledged data that this node holds until it is uploaded, including replicas.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
-	gauge("upload_backlog_age_seconds", "Age of the oldest change that has not reached the origin, under the prefixes of this node.").
+	gauge("upload_backlog_age_seconds",
+		"Age of the oldest change that has not reached the origin, under the prefixes of this node.").
 		from(func(s *scrape) { s.emit(s.backlog().seconds) }),
 	gauge("upload_stuck_prefixes", "Mounted prefixes whose upload keeps failing; shardwell status shows why.").
 		from(func(s *scrape) { s.emit(s.backlog().stuck) }),
-	counter("durability_fallbacks_total", "Files with peer durability that waited for the origin because no peer took a replica.").
+	counter("durability_fallbacks_total",
+		"Files with peer durability that waited for the origin because no peer took a replica.").
 		from(func(s *scrape) { s.emit(s.Writeback.Fallbacks.Load()) }),
 	counter("discarded_files_total", "Files whose changes were dropped after an error, a killed writer or a restart.").
 		from(func(s *scrape) { s.emit(s.Staging.Discarded.Load()) }),

@@ -44,7 +44,8 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 	registry.MustRegister(metrics, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes}))
+	mux.Handle("GET /metrics",
+		promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: MaxConcurrentScrapes}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		switch h := health(); {
@@ -53,7 +54,8 @@ func Handler(metrics prometheus.Collector, health func() Health) http.Handler {
 		case !h.Ready:
 			http.Error(w, "starting", http.StatusServiceUnavailable)
 		case h.Seeds.Alone(): // still ready, because the first node of a cluster reaches no seed
-			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or a different secret)\n", h.Seeds.Configured)
+			fmt.Fprintf(w, "ready, alone: joined none of %d seeds (unreachable, or a different secret)\n",
+				h.Seeds.Configured)
 		default:
 			fmt.Fprintln(w, "ready")
 		}

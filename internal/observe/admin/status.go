@@ -78,7 +78,8 @@ func (s *Sources) Status() control.Status {
 		})
 	}
 	for _, r := range s.Cluster.Group.Rejections() {
-		st.Refused = append(st.Refused, control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
+		st.Refused = append(st.Refused,
+			control.Refusal{Name: r.Name, Address: r.Addr.String(), Reason: r.Reason, At: r.Last})
 	}
 	for _, m := range s.Mounts.All() {
 		entry := control.Mount{URI: m.URI, Dir: m.Dir, Tuning: m.Tuning()}
@@ -109,7 +110,8 @@ func memberState(m member.Member) string {
 func (s *Sources) disks() (list []control.Disk) {
 	for _, d := range s.Disks.Dirs() {
 		used, budget := d.Usage()
-		list = append(list, control.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
+		list = append(list,
+			control.Disk{Path: d.Path(), State: d.State().String(), UsedBytes: used, BudgetBytes: budget})
 	}
 	for _, path := range s.Disks.Faulty() {
 		list = append(list, control.Disk{Path: path, State: disk.Down.String()})

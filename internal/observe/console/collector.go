@@ -181,8 +181,8 @@ func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
 		rows = append(rows, *d)
 	}
 	slices.SortFunc(rows, func(a, b datasetRow) int {
-		return cmp.Or(trueFirst(a.Mounts > 0, b.Mounts > 0), trueFirst(!a.PinnedUntil.IsZero(), !b.PinnedUntil.IsZero()),
-			compareDatasets(a.key, b.key))
+		return cmp.Or(trueFirst(a.Mounts > 0, b.Mounts > 0),
+			trueFirst(!a.PinnedUntil.IsZero(), !b.PinnedUntil.IsZero()), compareDatasets(a.key, b.key))
 	})
 	return rows
 }
@@ -230,7 +230,8 @@ func (s *snapshot) addNodes(reports map[string]report) {
 		s.Nodes = append(s.Nodes, n)
 	}
 	s.Restores = admin.Broadcasts(transfers)
-	slices.SortStableFunc(s.Restores, func(a, b control.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
+	slices.SortStableFunc(s.Restores,
+		func(a, b control.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
 	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {
 		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})
@@ -244,7 +245,8 @@ func (s *snapshot) addWriters() {
 		}
 	}
 	slices.SortStableFunc(s.Writers, func(a, b nodeRow) int {
-		return cmp.Or(cmp.Compare(b.Uploads.StagedBytes, a.Uploads.StagedBytes), cmp.Compare(b.Uploads.Failed, a.Uploads.Failed))
+		return cmp.Or(cmp.Compare(b.Uploads.StagedBytes, a.Uploads.StagedBytes),
+			cmp.Compare(b.Uploads.Failed, a.Uploads.Failed))
 	})
 }
 

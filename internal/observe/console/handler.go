@@ -117,7 +117,8 @@ func newPage(s *snapshot, query url.Values) page {
 	}
 	p.Selected = slices.IndexFunc(s.Datasets, func(d datasetRow) bool { return d.ID == p.SelectedID })
 	if i := p.Selected; i >= 0 {
-		slices.SortStableFunc(p.Rows, func(a, b nodeRow) int { return cmp.Compare(b.Usage[i].LocalBytes, a.Usage[i].LocalBytes) })
+		slices.SortStableFunc(p.Rows,
+			func(a, b nodeRow) int { return cmp.Compare(b.Usage[i].LocalBytes, a.Usage[i].LocalBytes) })
 	}
 	number, _ := strconv.Atoi(query.Get("page")) // an invalid number selects the nearest page
 	p.Matches = len(p.Rows)
@@ -129,5 +130,9 @@ func newPage(s *snapshot, query url.Values) page {
 
 // Link returns the URL of the page at the given distance from p.
 func (p page) Link(delta int) string {
-	return "?" + url.Values{"q": {p.Filter}, "dataset": {p.SelectedID}, "page": {strconv.Itoa(p.Number + delta)}}.Encode() + "#nodes"
+	return "?" + url.Values{
+		"q":       {p.Filter},
+		"dataset": {p.SelectedID},
+		"page":    {strconv.Itoa(p.Number + delta)},
+	}.Encode() + "#nodes"
 }

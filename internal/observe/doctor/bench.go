@@ -45,7 +45,9 @@ func (c *counter) Write(p []byte) (int, error) {
 
 // measure calls op from several goroutines, with consecutive values of i, until benchDuration has
 // passed or op returns io.EOF. It returns the bytes per second that op added to the counter.
-func measure(ctx context.Context, streams int, op func(ctx context.Context, i int64, c *counter) error) (float64, error) {
+func measure(
+	ctx context.Context, streams int, op func(ctx context.Context, i int64, c *counter) error,
+) (float64, error) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -131,7 +133,8 @@ func (t target) bench(ctx context.Context, r *report) {
 			parallel, err = measure(ctx, streams, read)
 		}
 	})
-	r.measured("origin-speed", parallel, cmp.Or(listErr, err), fmt.Sprintf("with up to %d streams, %s with one", streams, formatRate(single)))
+	r.measured("origin-speed", parallel, cmp.Or(listErr, err),
+		fmt.Sprintf("with up to %d streams, %s with one", streams, formatRate(single)))
 }
 
 // benchPeers downloads generated data from several peers at once, without involving their disks.
@@ -212,8 +215,16 @@ func (r *report) addBottleneck() {
 		rate                float64
 	}
 	tiers := []tier{
-		{check: "origin-speed", name: "origin", remedy: "run shardwell warm before the job, or raise --max-origin-requests and --max-origin-rate"},
-		{check: "peer-speed", name: "peer network", remedy: "advertise the fastest interface, check --max-upload, or use shardwell warm --every-node"},
+		{
+			check:  "origin-speed",
+			name:   "origin",
+			remedy: "run shardwell warm before the job, or raise --max-origin-requests and --max-origin-rate",
+		},
+		{
+			check:  "peer-speed",
+			name:   "peer network",
+			remedy: "advertise the fastest interface, check --max-upload, or use shardwell warm --every-node",
+		},
 		{check: "disk-speed", name: "cache disk", remedy: "use a faster disk, or add a --cache-dir for each disk"},
 	}
 	for _, f := range *r {

@@ -58,17 +58,24 @@ func checkStatus(r *report, st control.Status) {
 			fix("check --join, allow the gossip port for TCP and UDP, and compare the secret fingerprints")
 	}
 	if len(st.Refused) > 0 {
-		r.warn("members", "%d refused, most recently %s: %s", len(st.Refused), st.Refused[0].Name, st.Refused[0].Reason).
+		r.warn("members", "%d refused, most recently %s: %s", len(st.Refused), st.Refused[0].Name,
+			st.Refused[0].Reason).
 			fix("use compatible versions and the same chunk, block and stripe sizes on all nodes")
 	}
 	down := slices.DeleteFunc(slices.Clone(st.Members), func(m control.Member) bool { return m.State == "alive" })
 	if len(down) > 0 {
-		r.warn("members", "%d of %d unavailable, including %s (%s)", len(down), len(st.Members), down[0].Name, down[0].State).
+		r.warn("members", "%d of %d unavailable, including %s (%s)", len(down), len(st.Members), down[0].Name,
+			down[0].State).
 			fix("list them with shardwell status and check their logs")
 	}
 	for _, d := range st.Disks {
 		if d.State != disk.Normal.String() {
-			r.fail("disk", "%s is %s", d.Path, d.State).fix("check dmesg and the node's log, then repair or replace the disk")
+			r.fail(
+				"disk",
+				"%s is %s",
+				d.Path,
+				d.State,
+			).fix("check dmesg and the node's log, then repair or replace the disk")
 		}
 	}
 	switch st.Keeper {
@@ -128,6 +135,12 @@ func (n Node) checkPeers(ctx context.Context, r *report) {
 		r.ok("peers", "%d of %[1]d probed peers responded", len(peers))
 	}
 	if len(skewed) > 0 {
-		r.fail("clock", "differs from %d of %d probed peers, including %s", len(skewed), len(peers), skewed[0]).fix(syncClock)
+		r.fail(
+			"clock",
+			"differs from %d of %d probed peers, including %s",
+			len(skewed),
+			len(peers),
+			skewed[0],
+		).fix(syncClock)
 	}
 }

@@ -52,7 +52,8 @@ func Preflight(ctx context.Context, cfg config.Config, req control.DoctorRequest
 	}
 	defer pool.Close()
 	n := Node{Config: cfg, Origins: pool, Auth: auth.New(cfg, pool, log)}
-	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles}, check{"seeds", n.checkSeeds})
+	return n.diagnose(ctx, req, check{"ports", n.checkPorts}, check{"files", n.checkFiles},
+		check{"seeds", n.checkSeeds})
 }
 
 // CannotStart returns the diagnosis for an error that prevents the other checks.
@@ -103,10 +104,12 @@ func localChecks(cfg config.Config) []check {
 		{"config", func(_ context.Context, r *report) { checkConfig(r, cfg) }},
 	}
 	for _, dir := range cfg.CacheDirs {
-		checks = append(checks, check{"cache-dir " + dir.Path, func(_ context.Context, r *report) { checkCacheDir(r, dir, cfg) }})
+		checks = append(checks,
+			check{"cache-dir " + dir.Path, func(_ context.Context, r *report) { checkCacheDir(r, dir, cfg) }})
 	}
 	for _, dir := range cfg.OriginDirs {
-		checks = append(checks, check{"origin-dir " + dir, func(_ context.Context, r *report) { checkOriginDir(r, dir) }})
+		checks = append(checks,
+			check{"origin-dir " + dir, func(_ context.Context, r *report) { checkOriginDir(r, dir) }})
 	}
 	return checks
 }

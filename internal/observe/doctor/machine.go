@@ -83,7 +83,12 @@ func (m machine) check(r *report, cfg config.Config) {
 	}
 	switch limit, want := cmp.Or(int64(cfg.Memory), m.memoryBytes), minMemoryChunks*int64(cfg.ChunkSize); {
 	case limit > m.memoryBytes:
-		r.fail("memory", "--memory %s exceeds the available %s", cfg.Memory, size(m.memoryBytes)).fix("lower or omit --memory")
+		r.fail(
+			"memory",
+			"--memory %s exceeds the available %s",
+			cfg.Memory,
+			size(m.memoryBytes),
+		).fix("lower or omit --memory")
 	case limit < want:
 		r.warn("memory", "a memory limit of %s allows few parallel fetches", size(limit)).
 			fix("raise --memory or the container's limit to at least " + size(want))
@@ -113,7 +118,11 @@ func (m machine) checkKernel(r *report, cfg config.Config) {
 func (m machine) checkFUSE(r *report) {
 	switch {
 	case errors.Is(m.deviceErr, fs.ErrPermission):
-		r.fail("fuse", "%v", m.deviceErr).fix("run as root or chmod 666 /dev/fuse; in a container, add --device /dev/fuse")
+		r.fail(
+			"fuse",
+			"%v",
+			m.deviceErr,
+		).fix("run as root or chmod 666 /dev/fuse; in a container, add --device /dev/fuse")
 	case m.deviceErr != nil:
 		r.fail("fuse", "%v", m.deviceErr).fix("run modprobe fuse; in a container, add --device /dev/fuse")
 	case m.sysAdmin:
@@ -161,10 +170,17 @@ func checkConfig(r *report, cfg config.Config) {
 		r.warn("network", "--join is set, but other machines cannot reach --bind %s", cfg.Bind).
 			fix("set --bind 0.0.0.0:7946 and --peer-bind 0.0.0.0:7947")
 	case !isLoopback(cfg.Bind) && isLoopback(cfg.PeerBind):
-		r.fail("network", "peers can join but cannot read from --peer-bind %s", cfg.PeerBind).fix("set --peer-bind 0.0.0.0:7947")
+		r.fail(
+			"network",
+			"peers can join but cannot read from --peer-bind %s",
+			cfg.PeerBind,
+		).fix("set --peer-bind 0.0.0.0:7947")
 	}
 	if cfg.NoOwner && len(cfg.Join) == 0 {
-		r.warn("network", "--no-owner is set without --join, so no node may own the data").fix("set --join or remove --no-owner")
+		r.warn(
+			"network",
+			"--no-owner is set without --join, so no node may own the data",
+		).fix("set --join or remove --no-owner")
 	}
 	if cfg.Insecure {
 		r.warn("secret", "--insecure lets anyone on the network read the cache").fix("use --secret-file")
@@ -218,10 +234,12 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 	total, free := int64(st.Blocks)*st.Frsize, int64(st.Bavail)*st.Frsize
 	switch {
 	case free < cfg.MinFree.BytesOf(total)/2: // a full cache legitimately hovers around the limit
-		r.fail(name, "%s has %s free, less than --min-free %s, so nothing can be cached", dir.Path, size(free), cfg.MinFree).
+		r.fail(name, "%s has %s free, less than --min-free %s, so nothing can be cached", dir.Path, size(free),
+			cfg.MinFree).
 			fix("free space on the file system or change --cache-dir")
 	case total > 0 && total < int64(cfg.ChunkSize):
-		r.fail(name, "%s is on a file system of %s, less than one chunk, so nothing can be cached", dir.Path, size(total)).
+		r.fail(name, "%s is on a file system of %s, less than one chunk, so nothing can be cached", dir.Path,
+			size(total)).
 			fix("check that the intended disk is mounted, or change --cache-dir")
 	case st.Files > 0 && st.Ffree == 0:
 		r.fail(name, "%s has no free inodes", dir.Path).fix("delete files on the file system or change --cache-dir")
@@ -238,7 +256,12 @@ func checkCacheDir(r *report, dir config.CacheDir, cfg config.Config) {
 
 func checkOriginDir(r *report, dir string) {
 	if err := unix.Access(dir, unix.R_OK); err != nil {
-		r.fail("origin-dir", "cannot read %s: %v", dir, err).fix("check that it is mounted and readable by the node's user")
+		r.fail(
+			"origin-dir",
+			"cannot read %s: %v",
+			dir,
+			err,
+		).fix("check that it is mounted and readable by the node's user")
 	}
 }
 

@@ -55,7 +55,12 @@ func (n Node) checkFiles(_ context.Context, r *report) {
 		}
 	}
 	if err := canCreate(n.Config.ControlSocket); err != nil {
-		r.fail("socket", "cannot create %s: %v", n.Config.ControlSocket, err).fix("set --control-socket to a writable location")
+		r.fail(
+			"socket",
+			"cannot create %s: %v",
+			n.Config.ControlSocket,
+			err,
+		).fix("set --control-socket to a writable location")
 	}
 	if path := n.Config.KeeperSocket; path != "" {
 		if err := unix.Access(path, unix.W_OK); err != nil {
@@ -102,7 +107,11 @@ func (n Node) checkSeeds(ctx context.Context, r *report) {
 	if i := slices.Index(errs, nil); i >= 0 {
 		r.ok("seeds", "%s accepts connections", seeds[i])
 	} else {
-		r.fail("seeds", "no seed is reachable: %v", errs[0]).fix("check --join and firewalls, unless this is the first node")
+		r.fail(
+			"seeds",
+			"no seed is reachable: %v",
+			errs[0],
+		).fix("check --join and firewalls, unless this is the first node")
 	}
 }
 

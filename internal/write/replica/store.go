@@ -82,8 +82,14 @@ type Store struct {
 
 // Open registers the store's RPC methods and returns it with the spec of each prefix on disk.
 func Open(cfg Config) (*Store, map[string][]byte, error) {
-	s := &Store{cfg: cfg, dir: filepath.Join(cfg.Area.Dir, "pending"), blobs: make(map[string]map[string]Blob),
-		tenants: make(map[string]map[string]int), failedAt: make(map[string]time.Time), sending: make(chan struct{}, maxSending)}
+	s := &Store{
+		cfg:      cfg,
+		dir:      filepath.Join(cfg.Area.Dir, "pending"),
+		blobs:    make(map[string]map[string]Blob),
+		tenants:  make(map[string]map[string]int),
+		failedAt: make(map[string]time.Time),
+		sending:  make(chan struct{}, maxSending),
+	}
 	s.drafts.byID = make(map[string]*draft)
 	replicapb.RegisterReplicasServer(cfg.Endpoint, server{Store: s})
 	entries, err := os.ReadDir(s.dir)
@@ -238,7 +244,8 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	area.Adopt(name, budget.System, max(specBytes, int64(len(spec))))
 	err := os.MkdirAll(s.Dir(prefixID), 0o700)
 	if err == nil {
-		err = errors.Join(os.WriteFile(name+".new", spec, 0o600), area.Sync(name+".new"), area.Sync(s.dir), area.Sync(area.Dir))
+		err = errors.Join(os.WriteFile(name+".new", spec, 0o600), area.Sync(name+".new"), area.Sync(s.dir),
+			area.Sync(area.Dir))
 	}
 	if err == nil {
 		err = errors.Join(os.Rename(name+".new", name), area.Sync(s.Dir(prefixID)))

@@ -190,7 +190,8 @@ func (s *Service) admit(id, tenant string) error {
 		}
 	}
 	if unmounted >= maxUnmountedPrefixes {
-		return fmt.Errorf("%w: %d other prefixes of %s await upload on this node", errors.ErrUnsupported, unmounted, tenant)
+		return fmt.Errorf("%w: %d other prefixes of %s await upload on this node", errors.ErrUnsupported, unmounted,
+			tenant)
 	}
 	return nil
 }

@@ -58,7 +58,8 @@ func New(t testing.TB, cfg Config) *Hub {
 		api = "/api/models/" + cfg.Repo
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { fail(w, http.StatusUnauthorized, "RepoNotFound") })
+	mux.HandleFunc("/",
+		func(w http.ResponseWriter, _ *http.Request) { fail(w, http.StatusUnauthorized, "RepoNotFound") })
 	mux.HandleFunc(api+"/revision/{revision}", h.serveRevision)
 	mux.HandleFunc(api+"/auth-check", func(w http.ResponseWriter, r *http.Request) { h.authorize(w, r) })
 	mux.HandleFunc(api+"/tree/{revision}", h.serveTree)

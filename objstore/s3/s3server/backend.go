@@ -59,7 +59,9 @@ func (b *backend) find(bucketName, key string) (*object, error) {
 }
 
 // put stores a new version and returns its ETag.
-func (b *backend) put(bucketName, key string, meta map[string]string, input io.Reader, cond *gofakes3.PutConditions) (etag string, err error) {
+func (b *backend) put(
+	bucketName, key string, meta map[string]string, input io.Reader, cond *gofakes3.PutConditions,
+) (etag string, err error) {
 	if b.dir == "" {
 		return "", gofakes3.ErrMethodNotAllowed
 	}
@@ -200,7 +202,9 @@ func (c *contents) WriteTo(w io.Writer) (int64, error) { return io.Copy(w, &c.Li
 
 func (c *contents) Close() error { return c.file.Close() }
 
-func (b *backend) PutObject(bucketName, key string, meta map[string]string, input io.Reader, size int64, cond *gofakes3.PutConditions) (gofakes3.PutObjectResult, error) {
+func (b *backend) PutObject(
+	bucketName, key string, meta map[string]string, input io.Reader, size int64, cond *gofakes3.PutConditions,
+) (gofakes3.PutObjectResult, error) {
 	_, err := b.put(bucketName, key, meta, input, cond)
 	return gofakes3.PutObjectResult{}, err
 }
@@ -232,7 +236,9 @@ func (b *backend) DeleteMulti(bucketName string, keys ...string) (gofakes3.Multi
 	return result, nil
 }
 
-func (b *backend) CopyObject(srcBucket, srcKey, dstBucket, dstKey string, meta map[string]string) (gofakes3.CopyObjectResult, error) {
+func (b *backend) CopyObject(
+	srcBucket, srcKey, dstBucket, dstKey string, meta map[string]string,
+) (gofakes3.CopyObjectResult, error) {
 	return gofakes3.CopyObject(b, srcBucket, srcKey, dstBucket, dstKey, meta)
 }
 

@@ -49,7 +49,12 @@ func (b *backend) listEncoded(name string, q url.Values) (*encodedPage, error) {
 		return nil, err
 	}
 	marker := cmp.Or(string(token), q.Get("start-after"))
-	prefix := gofakes3.Prefix{HasPrefix: true, Prefix: q.Get("prefix"), HasDelimiter: true, Delimiter: q.Get("delimiter")}
+	prefix := gofakes3.Prefix{
+		HasPrefix:    true,
+		Prefix:       q.Get("prefix"),
+		HasDelimiter: true,
+		Delimiter:    q.Get("delimiter"),
+	}
 	list, err := b.ListBucket(name, &prefix, gofakes3.ListBucketPage{Marker: marker, MaxKeys: limit})
 	if err != nil {
 		return nil, err

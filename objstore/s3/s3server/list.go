@@ -13,7 +13,9 @@ import (
 const maxKeys = 1000
 
 // ListBucket uses the last key or prefix of a page as the marker, so no prefix is listed twice.
-func (b *backend) ListBucket(name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage) (*gofakes3.ObjectList, error) {
+func (b *backend) ListBucket(
+	name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage,
+) (*gofakes3.ObjectList, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	bk, ok := b.buckets[name]

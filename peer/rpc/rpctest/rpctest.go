@@ -79,10 +79,15 @@ func (c *Cluster) Start(id string) *Node {
 	n.server = grpc.NewServer(grpc.StreamInterceptor(n.intercept), grpc.MaxRecvMsgSize(maxMessageBytes),
 		grpc.ReadBufferSize(bufferBytes), grpc.WriteBufferSize(bufferBytes), n.Endpoint.ServerOption())
 	n.tasks.Go(func() { _ = n.server.Serve(listener) })
-	n.conn = must(grpc.NewClient("passthrough:///"+id, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithReadBufferSize(bufferBytes), grpc.WithWriteBufferSize(bufferBytes),
+	n.conn = must(grpc.NewClient(
+		"passthrough:///"+id,
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithReadBufferSize(bufferBytes),
+		grpc.WithWriteBufferSize(bufferBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes)),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) })))
+		grpc.WithContextDialer(
+			func(ctx context.Context, _ string) (net.Conn, error) { return listener.DialContext(ctx) }),
+	))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.byID[id] = n

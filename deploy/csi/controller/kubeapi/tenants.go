@@ -52,7 +52,8 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 	secret := pvc.Annotations[secretAnnotation]
 	switch uri, name := pvc.Annotations[uriAnnotation], pvc.Annotations[datasetAnnotation]; {
 	case uri != "" && name != "":
-		return claim, status.Errorf(codes.InvalidArgument, "set only one of the annotations %s and %s", uriAnnotation, datasetAnnotation)
+		return claim, status.Errorf(codes.InvalidArgument, "set only one of the annotations %s and %s", uriAnnotation,
+			datasetAnnotation)
 	case uri != "":
 		claim.Source = map[string]string{"uri": uri}
 	case name != "":
@@ -77,7 +78,11 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 }
 
 func (c *Client) dataset(ctx context.Context, namespace, name string) (d v1alpha1.Dataset, err error) {
-	u, err := c.dynamic.Resource(v1alpha1.GroupVersion.WithResource("datasets")).Namespace(namespace).Get(ctx, name, metav1.GetOptions{})
+	u, err := c.dynamic.Resource(
+		v1alpha1.GroupVersion.WithResource("datasets"),
+	).Namespace(
+		namespace,
+	).Get(ctx, name, metav1.GetOptions{})
 	if err == nil {
 		err = runtime.DefaultUnstructuredConverter.FromUnstructured(u.Object, &d)
 	}
@@ -87,7 +92,9 @@ func (c *Client) dataset(ctx context.Context, namespace, name string) (d v1alpha
 // publishSecret expands the node-publish Secret templates of the claim's StorageClass, which the
 // provisioner validates but does not pass on. See
 // https://kubernetes-csi.github.io/docs/secrets-and-credentials-storage-class.html.
-func (c *Client) publishSecret(ctx context.Context, pvc *corev1.PersistentVolumeClaim, volumeName string) (controller.Ref, error) {
+func (c *Client) publishSecret(
+	ctx context.Context, pvc *corev1.PersistentVolumeClaim, volumeName string,
+) (controller.Ref, error) {
 	name, ok := pvc.Annotations[corev1.BetaStorageClassAnnotation] // Kubernetes prefers it too
 	if !ok && pvc.Spec.StorageClassName != nil {
 		name = *pvc.Spec.StorageClassName
@@ -101,7 +108,8 @@ func (c *Client) publishSecret(ctx context.Context, pvc *corev1.PersistentVolume
 		values["pvc.annotations['"+key+"']"] = value
 	}
 	expand := func(field string) string {
-		return os.Expand(class.Parameters["csi.storage.k8s.io/node-publish-secret-"+field], func(key string) string { return values[key] })
+		return os.Expand(class.Parameters["csi.storage.k8s.io/node-publish-secret-"+field],
+			func(key string) string { return values[key] })
 	}
 	return controller.Ref{Namespace: expand("namespace"), Name: expand("name")}, nil
 }

@@ -76,7 +76,8 @@ func parseLine(line string) (*Source, error) {
 	}
 	base, name, ok := splitURI(line)
 	if !ok || strings.ContainsRune(line, 0) {
-		return nil, usagef("%q is not a URI: use s3://BUCKET/KEY or file:///PATH", line[:min(len(line), shownLineBytes)])
+		return nil, usagef("%q is not a URI: use s3://BUCKET/KEY or file:///PATH",
+			line[:min(len(line), shownLineBytes)])
 	}
 	return &Source{text: line, base: base, names: template{{text: escape.Replace(name)}}}, nil
 }
