@@ -16,6 +16,13 @@ const prefixes = 256
 // unlimitedInodes stands for the free inodes of a file system that does not count them.
 const unlimitedInodes = math.MaxInt64 / 4
 
+// A file of five or more extents needs a 4 KiB block for its extent tree. Charges leave that block out,
+// and stat reports it only after writeback, so a fraction of the space is set aside for such blocks.
+const (
+	cachedExtentShare  = 1024 // enough for extents of 1 MiB, the default block size
+	chargedExtentShare = 64   // enough for extents of 64 KiB, by which directory logs grow
+)
+
 // usage is the space of cached objects.
 type usage struct {
 	used       int64 // allocated bytes
@@ -124,7 +131,11 @@ func (l *accounting) owned() int64 { return l.used() - l.sum.copies }
 
 // uncached returns the bytes of the directory that are set aside for other files than cached
 // objects. mu must be held.
-func (l *accounting) uncached() int64 { return smallFilesBytes + l.ownBytes + l.charged().Bytes }
+func (l *accounting) uncached() int64 {
+	charged := l.charged().Bytes
+	extentTrees := l.cfg.SizeBytes/cachedExtentShare + charged/chargedExtentShare
+	return smallFilesBytes + l.ownBytes + charged + extentTrees
+}
 
 // aboveFloor returns the file system's free space above the floors. It is negative below them. mu
 // must be held.

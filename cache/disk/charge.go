@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -128,6 +129,27 @@ func (r *reclaimer) await(ctx context.Context, incoming evict.Class, n Amount, t
 		}
 	}
 	return true
+}
+
+// ownDirTimeout limits how long a new subdirectory waits for eviction.
+const ownDirTimeout = 2 * time.Second
+
+// makeOwnDir creates a subdirectory and its parent, and counts both against the size. It does so even
+// if no room can be made, because a full disk must not prevent mounts.
+func (d *Dir) makeOwnDir(path string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), ownDirTimeout)
+	defer cancel()
+	need := Amount{Bytes: 2 * d.space.allocation().UnitBytes, Inodes: 2}
+	if d.reserveForFile(ctx, need) == nil {
+		defer d.space.unreserve(need, true)
+	}
+	err := d.WithTimeout("mkdir", func() error { return os.MkdirAll(path, 0o700) }, func() { _ = os.Remove(path) })
+	if err != nil {
+		return err
+	}
+	d.measureOwnFile(filepath.Dir(path))
+	d.measureOwnFile(path)
+	return nil
 }
 
 // measureOwnFile updates the accounting for one of the directory's own files or subdirectories.

@@ -100,6 +100,37 @@ func TestAllFilesStayWithinSize(t *testing.T) {
 	checkAccounting(t, d)
 }
 
+// The state directories of mounts count against the size for as long as they exist.
+func TestTempDirsStayWithinSize(t *testing.T) {
+	cfg := testConfig(t.TempDir())
+	cfg.SizeBytes = 128 * testBlock
+	d := openDir(t, cfg)
+	set := &Set{dirs: []*Dir{d}}
+	var dirs []string
+	for i := range 200 {
+		dir, err := set.TempDir()
+		if err != nil {
+			t.Fatal(err)
+		}
+		dirs = append(dirs, dir)
+		newContent(fmt.Sprint("a/own", i), testBlock).offerAll(t, d)
+		d.reclaimer.work(t.Context())
+		if used := allocatedUnder(t, cfg.Path); used > cfg.SizeBytes {
+			t.Fatalf("with %d mounts the directory takes %d bytes, its size is %d", i+1, used, cfg.SizeBytes)
+		}
+	}
+	want := d.space.ownBytes
+	for _, dir := range dirs {
+		want -= allocatedUnder(t, dir)
+		if err := set.RemoveTempDir(dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := d.space.ownBytes; got != want {
+		t.Errorf("own files take %d bytes after the mounts have ended, want %d", got, want)
+	}
+}
+
 // Mounted data gives way to a large file but not to a small one. Pinned data never does.
 func TestWhatGivesWayToCharges(t *testing.T) {
 	d, p := protectedDir(t, 128, 16)

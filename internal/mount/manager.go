@@ -288,8 +288,11 @@ func (mgr *Manager) serve(m *Mount) {
 // cleanUp releases the resources that m has acquired so far.
 func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	mgr.endClaim(m)
+	if m.stateDir != "" { // first, because closing the session releases the charge for these files
+		err = mgr.cfg.Disks.RemoveTempDir(m.stateDir)
+	}
 	if m.Session != nil {
-		err = m.Session.Close()
+		err = errors.Join(err, m.Session.Close())
 	}
 	if m.OnClose != nil {
 		m.OnClose()
@@ -299,9 +302,6 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	}
 	if m.state != nil {
 		err = errors.Join(err, m.state.Close())
-	}
-	if m.stateDir != "" {
-		err = errors.Join(err, mgr.cfg.Disks.RemoveTempDir(m.stateDir))
 	}
 	return err
 }

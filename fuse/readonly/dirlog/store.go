@@ -198,8 +198,8 @@ func (s *Store) File() *os.File { return s.file }
 func (s *Store) Close() error {
 	s.lock()
 	defer s.unlock()
-	s.memory.Set(0)
-	s.disk.Set(0)
+	defer s.memory.Set(0)
+	defer s.disk.Set(0)
 	segments := *s.segments.Swap(new([]*segment))
 	if s.head != nil && !slices.Contains(segments, s.head) {
 		segments = append(segments, s.head)
