@@ -154,7 +154,7 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 
 SOAK ?= 30m
 soak-limits: e2e-setup ## Attack two nodes for SOAK=30m and check that their resource use ends flat (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 0 -tags stress -v ./stress -soak $(SOAK)
+	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 
 soak-kubernetes: ## Repeat the Kubernetes restarts and upgrades many times, and start 100 Pods
 	$(MAKE) e2e-kubernetes PODS_FLAGS="-soak -run 'IsReplaced|DaemonIsKilled|Upgrade|ManyPods|PodReady'"
