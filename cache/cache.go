@@ -114,7 +114,8 @@ var _ chunk.BlockServer = (*Cache)(nil)
 // origin, before any waiter receives the error. The function may block. Call it before the first read.
 func (c *Cache) SetOnChanged(f func(chunk.Object)) { c.onChanged = f }
 
-// New returns a Cache. The caller must close it.
+// New returns a Cache. The caller must close it. It fails if the geometry is invalid, Arena or
+// Origin is missing, or a block does not fit in a buffer.
 func New(cfg Config) (*Cache, error) {
 	if err := cfg.Geometry.Validate(); err != nil {
 		return nil, err
@@ -148,7 +149,8 @@ func (c *Cache) Close() {
 func (c *Cache) Stats() *Stats { return &c.stats }
 
 // OpenAs opens an object version without fetching anything. Each fetch calls identity to select
-// its origin credentials. The caller must have authorized the read.
+// its origin credentials. The caller must have authorized the read. It returns [ErrClosed] after
+// Close, and rejects a size that is negative or above [chunk.MaxObjectBytes].
 func (c *Cache) OpenAs(obj chunk.Object, identity func() chunk.Identity) (*File, error) {
 	if obj.Size < 0 || obj.Size > chunk.MaxObjectBytes {
 		return nil, fmt.Errorf("open %s: size %d is out of range", obj.URI(), obj.Size)

@@ -13,14 +13,16 @@ import (
 
 // ReadAt reads len(p) bytes at offset off. It reads fewer only at the end of the object, and then
 // returns [io.EOF]. Outside ranges passed to [File.Prefetch] it fetches only the blocks it needs.
-// If ctx is done, ReadAt returns at once and its fetches continue for other waiters.
+// If ctx is done, ReadAt returns at once and its fetches continue for other waiters. Other errors
+// wrap that of ctx or of the fetch, such as [objstore.ErrChanged], and come with a count of 0.
 func (f *File) ReadAt(ctx context.Context, p []byte, off int64) (int, error) {
 	return f.read(ctx, off, len(p), p, nil)
 }
 
 // ReadLate is like ReadAt, but gets a buffer of at least n bytes from take once the data has
 // arrived, so that slow reads do not hold buffers. It calls take earlier only if the cache has no
-// space for the data. It calls take at most once, on the calling goroutine.
+// space for the data. It calls take at most once, on the calling goroutine. An error from take ends
+// the read.
 func (f *File) ReadLate(ctx context.Context, off int64, n int, take func() ([]byte, error)) (int, error) {
 	return f.read(ctx, off, n, nil, take)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // Fusermount returns the path of fusermount3(1), the setuid helper that mounts and unmounts for
-// processes without CAP_SYS_ADMIN.
+// processes without CAP_SYS_ADMIN. If it is not installed, the error names the package to install.
 func Fusermount() (string, error) {
 	// mount(8) runs its helpers without PATH.
 	for _, name := range []string{"fusermount3", "/bin/fusermount3", "fusermount"} {

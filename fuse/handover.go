@@ -27,7 +27,8 @@ func (s *Session) Drain(ctx context.Context) error {
 }
 
 // Suspend makes Run return without unmounting. Users of the mount block until
-// another Session calls Adopt, provided that a duplicate of the device stays open.
+// another Session calls Adopt, provided that a duplicate of the device stays open. It fails if Run
+// has not started. If ctx is done first, it returns ctx.Err() and the session still stops.
 func (s *Session) Suspend(ctx context.Context) error {
 	select {
 	case <-s.started:
@@ -52,7 +53,8 @@ func (s *Session) LogFile() *os.File {
 	return s.store.File()
 }
 
-// Device returns a duplicate of the mount's /dev/fuse descriptor.
+// Device returns a duplicate of the mount's /dev/fuse descriptor. It fails like
+// [kernel.Conn.Device].
 func (s *Session) Device() (*os.File, error) { return s.conn.Device() }
 
 // DeviceNumber returns the mount's device as "major:minor".
@@ -60,7 +62,8 @@ func (s *Session) DeviceNumber() string { return s.device }
 
 // Adopt takes over the mount on dir, whose previous server must have stopped. It
 // requires Config.Resume and takes ownership of dev, the mount's /dev/fuse
-// descriptor. device is the previous DeviceNumber, or "" if unknown.
+// descriptor. device is the previous DeviceNumber, or "" if unknown. It fails, without taking dev,
+// if Resume is not set or the session is already mounted.
 func (s *Session) Adopt(dev *os.File, dir, device string) error {
 	if !s.cfg.Resume || s.Dir() != "" {
 		return fmt.Errorf("adopt %s: session is not resumed or already mounted", dir)

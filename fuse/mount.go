@@ -150,7 +150,8 @@ func Canonical(dir string) string {
 // miss entries during concurrent mounts and unmounts.
 const tableReads = 20
 
-// Mounts returns this process's mount table in mount order.
+// Mounts returns this process's mount table in mount order. It fails if /proc/self/mountinfo cannot
+// be read or parsed.
 func Mounts() ([]MountEntry, error) {
 	var table []byte
 	for range tableReads {
@@ -230,7 +231,8 @@ func Connected(dir string) bool {
 }
 
 // UnmountDir unmounts the topmost mount on dir. If lazy is set, a busy mount is detached and
-// remains usable through open files.
+// remains usable through open files. It refuses a mount of another file system, and a busy one
+// unless lazy is set.
 func UnmountDir(dir string, lazy bool) error {
 	m, _ := FindMount(dir)
 	if !m.Ours() { // never unmount the file system underneath

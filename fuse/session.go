@@ -59,7 +59,8 @@ type expiry struct {
 	done   chan struct{}
 }
 
-// New returns a Session. It neither mounts nor contacts the origin.
+// New returns a Session. It neither mounts nor contacts the origin. It fails if [Config.Validate]
+// does, or if the mount's state cannot be created or restored, and then holds no resources.
 func New(cfg Config) (*Session, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -128,7 +129,8 @@ func (s *Session) Check(ctx context.Context) error {
 	return nil
 }
 
-// Mount mounts the file system on an existing directory. Accesses block until Run is called.
+// Mount mounts the file system on an existing directory. Accesses block until Run is called. It
+// fails if the session is already mounted or the kernel refuses the mount.
 func (s *Session) Mount(dir string) error {
 	if s.Dir() != "" {
 		return fmt.Errorf("mount %s: %s is already mounted on %s", dir, s.cfg.URI, s.Dir())
@@ -239,7 +241,8 @@ func (s *Session) disconnect() error {
 	return s.conn.Close()
 }
 
-// Unmount calls [UnmountDir] on the mount. Run returns once the last open file is closed.
+// Unmount calls [UnmountDir] on the mount. Run returns once the last open file is closed. It fails
+// if the session was never mounted.
 func (s *Session) Unmount(lazy bool) error {
 	if s.Dir() == "" {
 		return fmt.Errorf("unmount %s: not mounted", s.cfg.URI)
@@ -247,7 +250,8 @@ func (s *Session) Unmount(lazy bool) error {
 	return UnmountDir(s.Dir(), lazy)
 }
 
-// Close releases the session. It must not be called while Run is running.
+// Close releases the session. It must not be called while Run is running. It releases every part
+// even after an error, and joins the errors.
 func (s *Session) Close() error {
 	var errs []error
 	if s.conn != nil {
@@ -266,7 +270,8 @@ func (s *Session) Close() error {
 
 // Invalidate expires the metadata under a key prefix, in the session and in the
 // kernel. Open files and unchanged directories are not affected. A queued kernel
-// notification proceeds even if ctx is done.
+// notification proceeds even if ctx is done. It returns the errors of
+// [namespace.Namespace.Invalidate] and of ctx.
 func (s *Session) Invalidate(ctx context.Context, prefix string) error {
 	if s.cfg.Writable {
 		return nil // nothing is cached

@@ -16,7 +16,8 @@ type DirDater interface {
 	MakeDirAt(ctx context.Context, dir string, made time.Time) error
 }
 
-// MakeDirAt makes a directory, and records its time if w is a [DirDater].
+// MakeDirAt makes a directory, and records its time if w is a [DirDater]. It returns the error of w
+// unchanged.
 func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) error {
 	if dater, ok := w.(DirDater); ok {
 		return dater.MakeDirAt(ctx, dir, made)
@@ -25,7 +26,8 @@ func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) err
 }
 
 // DirTime returns the time of a directory: that of its marker or, without one, of the first object
-// below it. The time is zero if a few requests find neither, or if they are denied.
+// below it. The time is zero if a few requests find neither, or if they are denied. Other errors of
+// m are returned.
 func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, error) {
 	marker, _, err := m.Head(ctx, q, dir)
 	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {

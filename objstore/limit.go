@@ -54,7 +54,8 @@ func (r pacedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// WaitFor charges any number of bytes to pace, which may be nil.
+// WaitFor charges any number of bytes to pace, which may be nil. It wraps the error of
+// [Pace.WaitN]; bytes charged before that stay charged.
 func WaitFor(ctx context.Context, pace Pace, bytes int64) error {
 	for ; pace != nil && bytes > 0; bytes -= paceBytes {
 		if err := pace.WaitN(ctx, int(min(bytes, paceBytes))); err != nil {

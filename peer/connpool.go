@@ -42,7 +42,8 @@ func newConnPool(cfg Config) *connPool {
 	return &connPool{cfg: cfg, conns: make(map[string]*memberConn)}
 }
 
-// Conn returns the control connection to a live member. It connects on first use.
+// Conn returns the control connection to a live member. It connects on first use. It fails for any
+// other member. An unreachable member causes errors only in calls.
 func (p *Peers) Conn(member string) (grpc.ClientConnInterface, error) {
 	m, ok := p.cfg.Members.Lookup(member)
 	if !ok {

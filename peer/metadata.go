@@ -42,8 +42,8 @@ func (p *Peers) Head(
 	return info, age, err
 }
 
-// List is like Head for one page. Each page has its own owner, so a large directory spreads over
-// the cluster.
+// List is like [Peers.Head] for one page. Each page has its own owner, so a large directory spreads
+// over the cluster.
 func (p *Peers) List(
 	ctx context.Context, a chunk.Access, q objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
@@ -72,7 +72,7 @@ const witnessMaxAge = time.Second
 
 // HeadFromPeers has a few other members send a HEAD request to the origin. It returns nil as soon as
 // the origin answers one of them, even if only to report the key as missing or to deny access. Each
-// node asks different members.
+// node asks different members. If none gets an answer, it returns an error that reports an outage.
 func (p *Peers) HeadFromPeers(ctx context.Context, a chunk.Access, b objstore.Bucket, key string) error {
 	request := &peerpb.HeadRequest{
 		Bucket: bucketOut(b), Key: []byte(key), MaxAgeNanos: int64(witnessMaxAge), Hops: chunk.MaxHops,

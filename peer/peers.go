@@ -31,7 +31,7 @@ type Peers struct {
 	rand *rand.Rand
 }
 
-// New returns a Peers. The caller must close it.
+// New returns a Peers. The caller must close it. Its errors are those of [Config.Validate].
 func New(cfg Config) (*Peers, error) {
 	cfg.setDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -50,7 +50,8 @@ func New(cfg Config) (*Peers, error) {
 // Stats returns the live counters.
 func (p *Peers) Stats() *Stats { return &p.stats }
 
-// Close stops background probes and closes RPC connections and idle block connections.
+// Close stops background probes and closes RPC connections and idle block connections. It returns
+// the errors of closing the RPC connections.
 func (p *Peers) Close() error {
 	p.liveness.close()
 	p.cfg.Transfer.Close()

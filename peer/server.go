@@ -49,7 +49,8 @@ type Server struct {
 	demand *broadcast.Demand
 }
 
-// NewServer returns a Server. Call [Server.Run] to start it.
+// NewServer returns a Server. Call [Server.Run] to start it. It fails if a required field of cfg is
+// missing or the geometry is invalid.
 func NewServer(cfg ServerConfig) (*Server, error) {
 	if cfg.Self == "" || cfg.Blocks == nil || cfg.Metadata == nil || cfg.Members == nil {
 		return nil, errors.New("peer server: Self, Blocks, Metadata and Members are required")
@@ -73,7 +74,8 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 }
 
 // Run serves on l until ctx is done and then shuts down gracefully. It closes l and waits for all
-// connections to end.
+// connections to end. If a listener fails first, Run shuts down in the same way and returns that
+// error.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	port := transfer.NewPort(l, s.cfg.Security, s.cfg.Transfer)
 	blocks := s.blocks()

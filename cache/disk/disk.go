@@ -250,7 +250,8 @@ func (d *Dir) Stats() *Stats { return &d.stats }
 
 // Acquire opens an object for reading and writing. No file is created until the first [File.Put].
 // id must be obj.ID(), and owned reports whether this node owns the object. The caller must release
-// the File.
+// the File. The error is [ErrDown], [ErrClosed], [ErrTooManyOpen] or that of loading the object's
+// files.
 func (d *Dir) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
 	f, err := d.take(id)
 	if err != nil {
@@ -304,7 +305,8 @@ func (d *Dir) take(id chunk.ObjectID) (*File, error) {
 }
 
 // Close saves the space accounting and unlocks the directory. All files must be released, and Run
-// must have returned.
+// must have returned. If objects are still in use, Close unlocks the directory all the same and
+// returns an error.
 func (d *Dir) Close() error {
 	d.files.mu.Lock()
 	if d.files.closed {
@@ -379,7 +381,7 @@ func (d *Dir) PolicyChanged() {
 }
 
 // Run recounts usage after an unclean stop, evicts under pressure and probes the disk until ctx is
-// done.
+// done. It always returns nil.
 func (d *Dir) Run(ctx context.Context) error {
 	d.measureOwnDir(objectsName, prefixes)
 	tick := time.NewTicker(pressureEvery)

@@ -19,7 +19,8 @@ func (d *Dir) ReadState(name string, maxBytes int64) ([]byte, error) {
 }
 
 // WriteState atomically replaces a small state file. It does not sync, so readers must be able to
-// detect a file damaged by power loss. A file of more than 32 KiB may evict cached data.
+// detect a file damaged by power loss. A file of more than 32 KiB may evict cached data. The error
+// matches ENOSPC if eviction cannot make room.
 func (d *Dir) WriteState(name string, data []byte) error {
 	if len(data) > maxSmallFileBytes {
 		need := Amount{Bytes: d.space.allocation().Round(int64(len(data))), Inodes: 1}

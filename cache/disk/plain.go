@@ -35,7 +35,8 @@ func (p Plain) Limit() (bytes, inodes int64) {
 	return budget.LimitForShared(bytes + free.Bytes), budget.LimitForShared(inodes + free.Inodes)
 }
 
-// MakeRoom checks the floor. It does not wait for other users of the file system.
+// MakeRoom checks the floor. It does not wait for other users of the file system. If the space is
+// not free, it calls Reclaim and returns an error that matches ENOSPC.
 func (p Plain) MakeRoom(_ context.Context, bytes, inodes int64) error {
 	space, err := OS{}.Statfs(p.Path)
 	if err != nil {

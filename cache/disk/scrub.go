@@ -23,7 +23,8 @@ const (
 )
 
 // Scrub repeatedly verifies every block, at up to bytesPerSecond, until ctx is done. It drops
-// damaged blocks, uses O_DIRECT where available, and pauses while the disk is busy or unhealthy.
+// damaged blocks, uses O_DIRECT where available, and pauses while the disk is busy or unhealthy. It
+// logs failures and always returns nil.
 func (d *Dir) Scrub(ctx context.Context, bytesPerSecond int64) error {
 	if bytesPerSecond <= 0 {
 		return nil

@@ -124,7 +124,7 @@ func Pick(seeds []uint64, id chunk.ObjectID) (best int) {
 	return best
 }
 
-// Acquire calls [Dir.Acquire] on the object's directory.
+// Acquire calls [Dir.Acquire] on the object's directory. An empty set returns [ErrNoDisk].
 func (s *Set) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
 	if len(s.dirs) == 0 {
 		return nil, ErrNoDisk
@@ -132,7 +132,7 @@ func (s *Set) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, e
 	return s.DirFor(id).Acquire(obj, id, owned)
 }
 
-// Find calls [Dir.Find] on the object's directory.
+// Find calls [Dir.Find] on the object's directory. An empty set returns [ErrNoDisk].
 func (s *Set) Find(id chunk.ObjectID) (*File, error) {
 	if len(s.dirs) == 0 {
 		return nil, ErrNoDisk
@@ -165,7 +165,7 @@ func (s *Set) WithTimeout(op string, call func() error, late func()) error {
 	return s.dirs[0].WithTimeout(op, call, late)
 }
 
-// Run runs eviction and scrubbing in every directory until ctx is done.
+// Run runs eviction and scrubbing in every directory until ctx is done. It always returns nil.
 func (s *Set) Run(ctx context.Context) error {
 	var group errgroup.Group
 	for _, d := range s.dirs {
@@ -221,7 +221,8 @@ func (s *Set) OnDisk(dir string) bool {
 	return len(s.dirs) > 0 && strings.HasPrefix(dir, filepath.Join(s.dirs[0].Path(), sessionsName))
 }
 
-// RemoveTempDir removes a result of [Set.TempDir] and its contents.
+// RemoveTempDir removes a result of [Set.TempDir] and its contents. If a cache disk does not
+// respond, it returns [ErrHung] and the removal continues.
 func (s *Set) RemoveTempDir(dir string) error {
 	if !s.OnDisk(dir) {
 		return os.RemoveAll(dir)

@@ -52,7 +52,8 @@ var policyNames = [...]string{"epoch", "lru", "none"}
 
 func (p Policy) String() string { return policyNames[p] }
 
-// ParsePolicy is the inverse of [Policy.String].
+// ParsePolicy is the inverse of [Policy.String]. The error for an unknown name lists the valid
+// ones.
 func ParsePolicy(s string) (Policy, error) {
 	if i := slices.Index(policyNames[:], s); i >= 0 {
 		return Policy(i), nil

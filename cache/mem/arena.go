@@ -43,7 +43,8 @@ type waiter struct {
 }
 
 // New maps an arena. It rounds bufBytes up to whole pages, and totalBytes down to whole buffers but
-// at least [MinBuffers]. Memory becomes resident on first use.
+// at least [MinBuffers]. Memory becomes resident on first use. It fails for a negative or zero
+// buffer size, a negative total, 2^31 or more buffers, or if mmap does.
 func New(bufBytes int, totalBytes int64) (*Arena, error) {
 	if bufBytes <= 0 || totalBytes < 0 {
 		return nil, fmt.Errorf("memory arena of %d bytes in buffers of %d: sizes must be positive", totalBytes,

@@ -85,7 +85,8 @@ type Cache struct {
 
 var _ objstore.MetadataSource = (*Cache)(nil)
 
-// New returns a Cache. The caller must close it.
+// New returns a Cache. The caller must close it. It fails if Origins is nil. A saved cache that
+// cannot be loaded is not an error.
 func New(cfg Config) (*Cache, error) {
 	if cfg.Origins == nil {
 		return nil, errors.New("metadata cache: Origins is required")
@@ -111,7 +112,7 @@ func New(cfg Config) (*Cache, error) {
 	return c, nil
 }
 
-// Run saves the cache periodically, and a last time when ctx is done.
+// Run saves the cache periodically, and a last time when ctx is done. It always returns nil.
 func (c *Cache) Run(ctx context.Context) error {
 	for backoff.Sleep(ctx, saveInterval) == nil {
 		c.save()

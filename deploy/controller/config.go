@@ -40,7 +40,8 @@ type Config struct {
 // occupy. A non-nil Limits is a flag value.
 type Limits map[string]int64
 
-// Set adds a limit of the form NAMESPACE=QUANTITY.
+// Set adds a limit of the form NAMESPACE=QUANTITY. Any other form is an error that leaves l
+// unchanged.
 func (l Limits) Set(text string) error {
 	namespace, size, _ := strings.Cut(text, "=")
 	quantity, err := resource.ParseQuantity(size)

@@ -58,7 +58,8 @@ type datasetState struct {
 	token           token
 }
 
-// Setup adds the Dataset controller to a manager that was created with [ManagerOptions].
+// Setup adds the Dataset controller to a manager that was created with [ManagerOptions]. It returns
+// the errors of controller-runtime's builder.
 func Setup(mgr manager.Manager, cluster Cluster, cfg Config) error {
 	r := &reconciler{
 		cfg:     cfg,

@@ -28,7 +28,8 @@ const (
 // so it follows daemon restarts without delay.
 type Socket string
 
-// Mount creates a mount, or updates the credentials of an existing one.
+// Mount creates a mount, or updates the credentials of an existing one. The error matches
+// [control.ErrNoNode] if the daemon is not running.
 func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply control.MountReply, err error) {
 	err = s.call(ctx, mountTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		reply, err = c.Mount(ctx, req)
@@ -37,13 +38,15 @@ func (s Socket) Mount(ctx context.Context, req control.MountRequest) (reply cont
 	return reply, err
 }
 
-// Release removes the mount at dir.
+// Release removes the mount at dir. The error matches [control.ErrNoNode] if the daemon is not
+// running.
 func (s Socket) Release(ctx context.Context, dir string) error {
 	return s.call(ctx, releaseTimeout,
 		func(ctx context.Context, c *control.Client) error { return c.Release(ctx, dir) })
 }
 
-// Usage returns the size of the dataset mounted at dir.
+// Usage returns the size of the dataset mounted at dir. The error matches [control.ErrNoNode] if
+// the daemon is not running.
 func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err error) {
 	err = s.call(ctx, usageTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		u, err = c.Usage(ctx, dir)
@@ -52,7 +55,8 @@ func (s Socket) Usage(ctx context.Context, dir string) (u control.Usage, err err
 	return u, err
 }
 
-// Version returns the daemon's version.
+// Version returns the daemon's version. The error matches [control.ErrNoNode] if the daemon is not
+// running.
 func (s Socket) Version(ctx context.Context) (v control.Version, err error) {
 	err = s.call(ctx, probeTimeout, func(ctx context.Context, c *control.Client) (err error) {
 		v, err = c.Version(ctx)

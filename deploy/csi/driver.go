@@ -107,7 +107,8 @@ func New(cfg Config) (*Driver, error) {
 }
 
 // Run restores the recorded volumes and serves until ctx ends, and then returns nil. Published
-// volumes stay mounted.
+// volumes stay mounted. It fails if it cannot lock its directory, load the records, listen or keep
+// serving.
 func (d *Driver) Run(ctx context.Context) error {
 	dir := filepath.Join(d.host.root, "plugins", DriverName)
 	unlock, err := lockDir(ctx, dir)

@@ -104,7 +104,7 @@ func checkVolumeID(id string) error {
 }
 
 // CheckCapability requires a file system volume. It accepts every access mode, because the kubelet
-// always requests inline volumes as writable.
+// always requests inline volumes as writable. Errors have the code InvalidArgument.
 func CheckCapability(c *csi.VolumeCapability) error {
 	switch {
 	case c == nil:

@@ -62,7 +62,8 @@ func isPermanent(err error) bool {
 	return apierrors.IsUnauthorized(err) || apierrors.IsForbidden(err) || apierrors.IsNotFound(err)
 }
 
-// Dataset returns the named Dataset.
+// Dataset returns the named Dataset. It returns the API server's error unchanged, so
+// [apierrors.IsNotFound] identifies a missing one.
 func (c *Client) Dataset(ctx context.Context, namespace, name string) (*v1alpha1.Dataset, error) {
 	obj, err := c.api.Resource(datasets).Namespace(namespace).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
@@ -72,7 +73,8 @@ func (c *Client) Dataset(ctx context.Context, namespace, name string) (*v1alpha1
 	return ds, runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, ds)
 }
 
-// Labels returns the labels of the named node.
+// Labels returns the labels of the named node. It wraps the API server's error, also for a missing
+// node.
 func (c *Client) Labels(ctx context.Context, name string) (map[string]string, error) {
 	node, err := c.api.Resource(nodes).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
@@ -81,7 +83,8 @@ func (c *Client) Labels(ctx context.Context, name string) (map[string]string, er
 	return node.GetLabels(), nil
 }
 
-// Registered reports whether a CSI driver is registered with the named node's kubelet.
+// Registered reports whether a CSI driver is registered with the named node's kubelet. A missing
+// CSINode means false; other errors of the API server are wrapped.
 func (c *Client) Registered(ctx context.Context, name, driver string) (bool, error) {
 	node, err := c.api.Resource(csiNodes).Get(ctx, name, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {

@@ -85,6 +85,7 @@ type Area struct {
 }
 
 // NewArea creates an Area. record is an opaque description of the mount, of at most MaxRecordBytes.
+// It fails if record is longer, or if the memfd cannot be created or mapped.
 func NewArea(record []byte) (*Area, error) {
 	if len(record) > MaxRecordBytes {
 		return nil, fmt.Errorf("mount state: record has %d bytes, limit is %d", len(record), MaxRecordBytes)
@@ -208,7 +209,8 @@ func (a *Area) Record() []byte {
 	return append([]byte(nil), a.mem[at:at+n]...)
 }
 
-// SetRecord atomically replaces the mount description.
+// SetRecord atomically replaces the mount description. A record longer than MaxRecordBytes is an
+// error, and the old one stays.
 func (a *Area) SetRecord(record []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -237,6 +239,7 @@ func recordAt(word uint32) (at, n int) {
 func (a *Area) Spill() (*os.File, int64) { return a.file, areaBytes }
 
 // Close unmaps the Area and closes its file. The contents survive while another descriptor is open.
+// The Area is closed even after an error, and further calls return nil.
 func (a *Area) Close() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -261,7 +264,8 @@ func (a *Area) Init() (request, reply []byte) {
 	return request, append(reply, a.mem[initOffset+maxInitBytes:initOffset+maxInitBytes+m]...)
 }
 
-// SaveInit saves the INIT request and reply. Only the first call has an effect.
+// SaveInit saves the INIT request and reply. Only the first call has an effect. It rejects a
+// message that exceeds the space reserved for it.
 func (a *Area) SaveInit(request, reply []byte) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -210,7 +210,8 @@ func (c *Client) next(ctx context.Context, q *request) (message, error) {
 func (c *Client) failed(err error) error { return fmt.Errorf("keeper %s: %w", c.socket, err) }
 
 // List returns the keeper's sessions without their /dev/fuse descriptors, so that the caller can
-// check compatibility while another server is running.
+// check compatibility while another server is running. It fails if the keeper refuses, disconnects
+// or does not respond in time.
 func (c *Client) List() ([]Session, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
@@ -258,7 +259,8 @@ func (c *Client) sessions(ctx context.Context, m message, withDev bool) (all []S
 // Mount calls [MountFUSE] and deposits the new session before it serves any request. It returns the
 // session ID and the /dev/fuse descriptor. The caller retains ownership of area and listings.
 //
-// The calling process performs the mount, so the keeper needs no privileges.
+// The calling process performs the mount, so the keeper needs no privileges. If the deposit fails,
+// Mount detaches the new mount again.
 func (c *Client) Mount(
 	dir, source, options string, flags uintptr, area, listings *os.File,
 ) (id uint64, dev *os.File, err error) {
@@ -279,7 +281,8 @@ func (c *Client) Mount(
 	return id, s.Dev, nil
 }
 
-// Deposit stores an existing session in the keeper. The caller retains ownership of its files.
+// Deposit stores an existing session in the keeper. The caller retains ownership of its files. It
+// fails if the keeper refuses, disconnects or does not respond in time.
 func (c *Client) Deposit(s Session) (id uint64, err error) {
 	files, err := s.descriptors()
 	if err != nil {
@@ -290,14 +293,16 @@ func (c *Client) Deposit(s Session) (id uint64, err error) {
 	return m.id, err
 }
 
-// Serving reports that the session is being served. Repeated calls act as a heartbeat.
+// Serving reports that the session is being served. Repeated calls act as a heartbeat. It fails if
+// the keeper refuses, disconnects or does not respond in time.
 func (c *Client) Serving(id uint64) error {
 	m, err := c.call(message{op: opServing, id: id})
 	m.closeFiles()
 	return err
 }
 
-// Drop releases the session of a mount that has ended.
+// Drop releases the session of a mount that has ended. It fails if the keeper refuses, disconnects
+// or does not respond in time.
 func (c *Client) Drop(id uint64) error {
 	m, err := c.call(message{op: opDrop, id: id})
 	m.closeFiles()

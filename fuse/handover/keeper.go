@@ -75,7 +75,8 @@ func (c *conn) write(m message) error {
 }
 
 // Run serves socket until ctx ends. It then closes the socket and releases all sessions. Mounts
-// with a running server are unaffected.
+// with a running server are unaffected. It returns an error only if accept fails for a reason other
+// than exhausted resources.
 func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 	k.sessions, k.conns = make(map[uint64]*heldSession), make(map[*conn]struct{})
 	closeSocket := sync.OnceFunc(func() { _ = socket.Close() })

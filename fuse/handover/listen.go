@@ -15,7 +15,8 @@ type Socket struct {
 	lock int // flock that guards the socket path
 }
 
-// Close stops listening. Established connections stay open.
+// Close stops listening. Established connections stay open. It releases the lock even if closing
+// the socket fails.
 func (s *Socket) Close() error { return errors.Join(s.f.Close(), unix.Close(s.lock)) }
 
 // Listen creates a socket with mode 0600, and its directory. It replaces a stale socket and fails

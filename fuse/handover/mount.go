@@ -9,7 +9,8 @@ import (
 )
 
 // MountFUSE mounts a fuse.shardwell file system on dir and returns its non-blocking /dev/fuse
-// descriptor. Access to the mount blocks until the descriptor is served.
+// descriptor. Access to the mount blocks until the descriptor is served. Errors wrap the errno,
+// which is EPERM or EACCES without the privilege to mount.
 func MountFUSE(dir, source, options string, flags uintptr) (fd int, err error) {
 	fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {

@@ -15,7 +15,7 @@ type Session struct {
 	Listings *os.File // directory entry log; nil if it is stored in Area
 }
 
-// Close closes the session's files.
+// Close closes the session's files. It closes all of them even after an error.
 func (s *Session) Close() error {
 	var errs []error
 	for _, f := range []**os.File{&s.Dev, &s.Area, &s.Listings} {

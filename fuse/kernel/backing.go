@@ -17,7 +17,8 @@ const (
 // maxLeakedBacking limits the IDs that SweepBacking probes in each direction.
 const maxLeakedBacking = 64
 
-// OpenBacking registers file for passthrough and returns its positive backing ID.
+// OpenBacking registers file for passthrough and returns its positive backing ID. It returns the
+// ioctl's errno. EPERM, EOPNOTSUPP and ENOTTY also turn passthrough off for the connection.
 func (c *Conn) OpenBacking(file *os.File) (int32, error) {
 	raw, err := file.SyscallConn()
 	if err != nil {
@@ -38,7 +39,7 @@ func (c *Conn) OpenBacking(file *os.File) (int32, error) {
 	return 0, errno
 }
 
-// CloseBacking unregisters a backing ID.
+// CloseBacking unregisters a backing ID. It returns the ioctl's errno.
 func (c *Conn) CloseBacking(id int32) error {
 	_, _, errno := syscall.Syscall(syscall.SYS_IOCTL, uintptr(c.dev), iocBackingClose, uintptr(unsafe.Pointer(&id)))
 	if errno != 0 {

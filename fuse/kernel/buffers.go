@@ -66,7 +66,7 @@ func NewBuffers(total int64) *Buffers {
 	}
 }
 
-// Close unmaps the pool. No connection may still be using it.
+// Close unmaps the pool. No connection may still be using it. It always returns nil.
 func (b *Buffers) Close() error {
 	if b.closed.Swap(true) {
 		return nil

@@ -133,7 +133,7 @@ func (c *Conn) Attach(fd int) {
 	c.dev = fd
 }
 
-// Device returns a duplicate of the /dev/fuse descriptor.
+// Device returns a duplicate of the /dev/fuse descriptor. The error matches EBADF after Close.
 func (c *Conn) Device() (*os.File, error) {
 	c.devMu.Lock()
 	defer c.devMu.Unlock()
@@ -168,7 +168,8 @@ func (c *Conn) stop() {
 func (c *Conn) Wait() { c.handlers.Wait() }
 
 // Close closes the device, which aborts the connection unless another
-// descriptor refers to it. It must follow Wait and may be called repeatedly.
+// descriptor refers to it. It must follow Wait and may be called repeatedly. It closes all of them
+// even after an error.
 func (c *Conn) Close() error {
 	c.devMu.Lock()
 	defer c.devMu.Unlock()

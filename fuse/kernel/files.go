@@ -15,7 +15,8 @@ import (
 // WithoutFiles runs f, which accesses this process's own mount, on a thread with a private, almost
 // empty descriptor table. A thread waiting for a FUSE reply survives SIGKILL; if it held /dev/fuse
 // or the keeper socket open, the mount would hang forever. The calling goroutine must exit
-// afterwards so that the runtime discards the thread.
+// afterwards so that the runtime discards the thread. It returns the error of f, or fails without
+// calling f if it cannot unshare the table.
 func WithoutFiles(f func() error) error {
 	runtime.LockOSThread() // never unlocked
 	if unix.Gettid() == unix.Getpid() {

@@ -123,7 +123,8 @@ const (
 
 // DisablePoll provokes one POLL request on the mount at dir, after which the
 // kernel sends no more. Otherwise a Go process that opens a file of its own
-// mount can deadlock, since the runtime assumes that epoll_ctl does not block.
+// mount can deadlock, since the runtime assumes that epoll_ctl does not block. It returns the errno
+// of the open or poll, or an error if the mount does not respond in time.
 func DisablePoll(dir string) error {
 	done := make(chan error, 1)
 	go func() {

@@ -57,7 +57,8 @@ func (f *inflight) remove(id uint64) {
 
 // Serve handles requests until the file system is unmounted, ctx is done or
 // Suspend is called, and then returns nil. It cancels the running handlers but
-// does not wait for them; see [Conn.Wait].
+// does not wait for them; see [Conn.Wait]. It fails if it cannot map its request buffer or read the
+// device.
 func (c *Conn) Serve(ctx context.Context) error {
 	size, _ := MemoryBytes(c.cfg.Writable)
 	buf, err := c.cfg.Buffers.mapBytes(int(size))

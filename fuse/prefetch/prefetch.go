@@ -31,7 +31,8 @@ const (
 // ModeNames holds the name of each Mode.
 var ModeNames = []string{"auto", "whole", "partial", "random"}
 
-// ParseMode returns the mode with the given lower-case name.
+// ParseMode returns the mode with the given lower-case name. The error for an unknown name lists
+// the valid ones.
 func ParseMode(name string) (Mode, error) {
 	if i := slices.Index(ModeNames, name); i >= 0 {
 		return Mode(i), nil

@@ -119,6 +119,8 @@ type Responses struct {
 }
 
 // Resolve derives the entry for name. shadowed reports that a directory hides a file of that name.
+// A missing name is no error. If the responses do not decide, err is that of the HEAD or else of
+// the listing.
 func Resolve(name string, a Responses) (e Entry, found, shadowed bool, err error) {
 	missing := errors.Is(a.HeadErr, objstore.ErrNotExist)
 	switch {

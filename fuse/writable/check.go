@@ -14,7 +14,8 @@ import (
 
 // Check creates the root directory and verifies that a mount can stage, list, write and delete
 // objects, and that the origin enforces conditional writes. It uses only the Bucket, Prefix,
-// Metadata and Backend of cfg.
+// Metadata and Backend of cfg. It returns the error of the step that failed, or
+// [objstore.ErrInvalid] if the prefix names an object or conditions are ignored.
 func Check(ctx context.Context, cfg Config, w objstore.Writer) error {
 	file, err := cfg.Backend.Create()
 	if err != nil {

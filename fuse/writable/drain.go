@@ -15,7 +15,8 @@ const drainPoll = time.Millisecond
 var errMountEnded = errors.New("the mount ended while the file was open")
 
 // AwaitUploads waits until no close, fsync or rename is running, so that the next process need not
-// repeat one. The mount must keep serving requests meanwhile.
+// repeat one. The mount must keep serving requests meanwhile. If ctx is done first, the error wraps
+// ctx.Err().
 func (f *FS) AwaitUploads(ctx context.Context) error {
 	for f.storing.Load() > 0 {
 		if err := backoff.Sleep(ctx, drainPoll); err != nil {

@@ -106,7 +106,9 @@ type FS struct {
 	cancel context.CancelFunc
 }
 
-// New returns a file system with the nodes and open files that a previous process left in cfg.State.
+// New returns a file system with the nodes and open files that a previous process left in
+// cfg.State. It fails if the saved node table is unreadable or damaged, or the root cannot be added
+// to it.
 func New(cfg Config) (*FS, error) {
 	f := &FS{unsupported: unsupported{gofuse.NewDefaultRawFileSystem()}, cfg: cfg}
 	f.origin = origin{&f.cfg}

@@ -66,7 +66,9 @@ func (a *Authorizer) SetSecret(secret []byte) { a.secret.Store(&secret) }
 
 // Authenticate returns the principal of a request for bucket b. It uses creds if they are given,
 // and otherwise the credentials that cfg selects. cfg comes from [Options] and b from [Locate].
-// The principal's bucket names a commit; see [Authorizer.Resolve]. The caller must close the principal.
+// The principal's bucket names a commit; see [Authorizer.Resolve]. The caller must close the
+// principal. Incomplete or conflicting credentials and options yield a [config.Error]. Other errors
+// come from the credential source, the token exchange or the Hub.
 func (a *Authorizer) Authenticate(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (*Principal, error) {
@@ -86,7 +88,8 @@ func (a *Authorizer) Authenticate(
 }
 
 // Resolve replaces the revision of a Hub bucket by its commit, as recently as cfg.Consistency requires.
-// It returns other buckets unchanged.
+// It returns other buckets unchanged. Its errors are those of [hf.Resolve], or report an outage of
+// the Hub.
 func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
 	maxAge, _ := cfg.Consistency.MaxAge()
 	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0})
@@ -115,6 +118,7 @@ func (a *Authorizer) resolve(ctx context.Context, q objstore.Query) (resolved ob
 
 // Restore is like Authenticate for a mount inherited from the previous process, which already
 // verified creds. A web identity token may have expired since, so it is not verified again.
+// Connection options that conflict with those in use yield a [config.Error].
 func (a *Authorizer) Restore(
 	ctx context.Context, cfg config.Config, creds Credentials, b objstore.Bucket,
 ) (p *Principal, err error) {

@@ -24,7 +24,8 @@ import (
 )
 
 // Options returns the node's configuration with the options of a request applied. Options that
-// select credentials replace the node's selection instead of combining with it.
+// select credentials replace the node's selection instead of combining with it. Its errors are
+// those of [config.Config.WithAttributes].
 func Options(node config.Config, options map[string]string) (config.Config, error) {
 	node.Snapshot = "" // never a default
 	_, hasFile := options["credentialsFile"]
@@ -112,7 +113,8 @@ func Locate(cfg config.Config, u config.URI) (b objstore.Bucket, prefix string, 
 
 // Confine restricts cfg to the origin directories that contain u and lie within limit. Symbolic
 // links can reach all of an origin directory, so a key prefix alone does not confine a reader who
-// can create them. An empty limit has no effect.
+// can create them. An empty limit has no effect. It returns a [config.Error] if no origin directory
+// remains.
 func Confine(cfg config.Config, u config.URI, limit string) (config.Config, error) {
 	if limit == "" {
 		return cfg, nil
@@ -141,7 +143,8 @@ func relative(root, name string) (string, bool) {
 }
 
 // CheckFiles validates the files named by the origin options. A missing origin directory is only
-// logged, because it may be mounted later.
+// logged, because it may be mounted later. An unreadable CA file, or one without a certificate,
+// yields a [config.Error].
 func CheckFiles(cfg config.Config, log *slog.Logger) error {
 	if cfg.CAFile != "" {
 		pem, err := os.ReadFile(cfg.CAFile)

@@ -153,7 +153,7 @@ func (r *Request) sendIfDifferent(key string, caller, node Settings) {
 func (r Request) HasKeys() bool { return r.keys != nil }
 
 // Credentials returns the current credentials to send, which are zero unless [Request.HasKeys]. It
-// may run the command's credential helper.
+// may run the command's credential helper. Its errors are those of [s3.CredentialCache.Keys].
 func (r Request) Credentials(ctx context.Context) (Credentials, error) {
 	if r.keys == nil {
 		return Credentials{}, nil
@@ -161,7 +161,8 @@ func (r Request) Credentials(ctx context.Context) (Credentials, error) {
 	return CurrentKeys(ctx, r.keys)
 }
 
-// CurrentKeys returns the keys in source as credentials for a node.
+// CurrentKeys returns the keys in source as credentials for a node. Its errors are those of
+// [s3.CredentialCache.Keys].
 func CurrentKeys(ctx context.Context, source *s3.CredentialCache) (Credentials, error) {
 	keys, err := source.Keys(ctx)
 	return Credentials{AccessKey: keys.AccessKey, SecretKey: keys.SecretKey, SessionToken: keys.SessionToken}, err

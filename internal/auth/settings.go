@@ -15,7 +15,8 @@ import (
 
 // Resolve completes cfg with the endpoint, region, CA file and addressing style from the AWS
 // variables and the selected profile. A command calls it once, before anything uses cfg; no other
-// package fills in these settings.
+// package fills in these settings. It returns the errors of [s3.Config.WithAWSSettings] and
+// [config.Resolved.WithAWSSettings].
 func Resolve(cfg config.Resolved) (config.Resolved, error) {
 	c, err := S3Config(cfg.Config).WithAWSSettings()
 	if err != nil {

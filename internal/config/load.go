@@ -172,7 +172,7 @@ func (r Resolved) Source(name string) Source {
 var awsSource = Source{Kind: "aws", Where: "AWS variables or profile"}
 
 // WithAWSSettings returns r with the given values, by flag name, which come from the AWS variables
-// and profiles. Values that r already has keep their source.
+// and profiles. Values that r already has keep their source. An invalid value yields an *[Error].
 func (r Resolved) WithAWSSettings(values map[string]string) (_ Resolved, err error) {
 	sources := map[string]Source{}
 	maps.Copy(sources, r.sources)

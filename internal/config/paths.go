@@ -8,7 +8,7 @@ import (
 
 // WithAbsolutePaths returns c with its files and directories made absolute, so that they mean the
 // same to a process with another working directory. Sockets stay as they are, because their paths
-// must be short.
+// must be short. It fails only if the working directory cannot be determined.
 func (c Config) WithAbsolutePaths() (Config, error) {
 	c.CacheDirs = slices.Clone(c.CacheDirs)
 	paths := []*string{
@@ -31,7 +31,7 @@ func (c Config) WithAbsolutePaths() (Config, error) {
 }
 
 // AbsolutePath is like [filepath.Abs], but keeps an empty path and one that starts with "~/", which
-// the readers of AWS files expand.
+// the readers of AWS files expand. It fails only if the working directory cannot be determined.
 func AbsolutePath(path string) (string, error) {
 	if path == "" || strings.HasPrefix(path, "~/") || filepath.IsAbs(path) {
 		return path, nil

@@ -16,7 +16,8 @@ import (
 // Bytes is a size in Kubernetes quantity notation, such as 512Mi, 5G or 1024.
 type Bytes int64
 
-// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64.
+// UnmarshalText parses a quantity, which must be a non-negative integer that fits in an int64. An
+// error leaves the value unchanged, and its text continues a sentence that starts with the input.
 func (b *Bytes) UnmarshalText(text []byte) error {
 	if !quantity.Match(text) {
 		return errors.New("is not a size; use a value like 512Mi, 100Gi or 5G")
@@ -38,7 +39,7 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 // quantity limits the input to ParseQuantity, which would take hours on 1e999999999.
 var quantity = regexp.MustCompile(`^[+-]?[0-9]{1,19}(\.[0-9]{0,9})?([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
-// MarshalText formats b with a binary suffix.
+// MarshalText formats b with a binary suffix. It never fails.
 func (b Bytes) MarshalText() ([]byte, error) { return []byte(b.String()), nil }
 
 func (b Bytes) String() string {
@@ -84,7 +85,8 @@ type CacheDir struct {
 	Budget Bytes // 0 means the available space
 }
 
-// UnmarshalText parses DIR or DIR=SIZE. DIR may contain "=" only if SIZE is present.
+// UnmarshalText parses DIR or DIR=SIZE. DIR may contain "=" only if SIZE is present. An error
+// leaves the value unchanged, and its text continues a sentence that starts with the input.
 func (c *CacheDir) UnmarshalText(text []byte) error {
 	path, size, found := string(text), "", false
 	if i := strings.LastIndexByte(path, '='); i >= 0 {
@@ -135,7 +137,8 @@ type Consistency struct {
 	TTL  time.Duration // used with [ConsistencyTTL]
 }
 
-// UnmarshalText parses ttl=DURATION, open or immutable.
+// UnmarshalText parses ttl=DURATION, open or immutable. An error leaves the value unchanged, and
+// its text continues a sentence that starts with the input.
 func (c *Consistency) UnmarshalText(text []byte) error {
 	mode, ttl, found := strings.Cut(string(text), "=")
 	out := Consistency{Mode: mode}
@@ -179,7 +182,8 @@ func (c Consistency) MaxAge() (lookup, open time.Duration) {
 // Mode holds permission bits. Its text form is octal.
 type Mode uint32
 
-// UnmarshalText parses an octal mode.
+// UnmarshalText parses an octal mode. An error leaves the value unchanged, and its text continues a
+// sentence that starts with the input.
 func (m *Mode) UnmarshalText(text []byte) error {
 	v, err := strconv.ParseUint(strings.TrimPrefix(string(text), "0o"), 8, 32)
 	if err != nil || v > 0o777 {

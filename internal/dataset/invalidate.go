@@ -76,7 +76,8 @@ func (s metadataServer) Invalidate(
 
 // InvalidatePeers drops the metadata under prefix on all other members. It returns the number of
 // entries dropped and the names of the members that did not confirm. Those apply the invalidation
-// when they reconnect, if they do so within an hour.
+// when they reconnect, if they do so within an hour. It fails if ctx is done, or if too many
+// invalidations are deferred already; some members may then have applied it.
 func (v *Invalidator) InvalidatePeers(
 	ctx context.Context, b objstore.Bucket, prefix string,
 ) (total int, deferred []string, err error) {
@@ -112,7 +113,7 @@ func (v *Invalidator) InvalidatePeers(
 	return total, deferred, ctx.Err()
 }
 
-// Run applies the invalidations that this member missed until ctx is done.
+// Run applies the invalidations that this member missed until ctx is done. It always returns nil.
 func (v *Invalidator) Run(ctx context.Context) error {
 	var replication sync.WaitGroup
 	defer replication.Wait()

@@ -158,7 +158,8 @@ func (r *Registry) Unpin(ctx context.Context, datasets []evict.Dataset, snapshot
 	r.replications.Flush(ctx, pinFlushTimeout)
 }
 
-// Replicate keeps the rules in effect for at least ttl.
+// Replicate keeps the rules in effect for at least ttl. It fails if the cluster's table of rules is
+// full.
 func (r *Registry) Replicate(ctx context.Context, rules []Replication, ttl time.Duration) error {
 	var entries []replicationEntry
 	for _, rule := range rules {

@@ -49,7 +49,8 @@ func (l Layout) AllChunks(obj chunk.Object) []uint32 {
 	return all
 }
 
-// CheckChunks validates an object and chunk indexes that were received from another member.
+// CheckChunks validates an object and chunk indexes that were received from another member. It
+// returns the error of [chunk.ParseObject], or an error for an index beyond the object's end.
 func (l Layout) CheckChunks(obj chunk.Object, chunks []uint32) error {
 	if _, err := chunk.ParseObject(obj.AppendBinary(nil)); err != nil {
 		return err

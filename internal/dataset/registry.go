@@ -110,7 +110,7 @@ func NewRegistry(cfg Config) *Registry {
 // before the registry is used.
 func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 
-// Run replicates, expires and saves the registry until ctx is done.
+// Run replicates, expires and saves the registry until ctx is done. It always returns nil.
 func (r *Registry) Run(ctx context.Context) error {
 	var group errgroup.Group
 	for _, run := range []func(context.Context) error{r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run} {

@@ -71,7 +71,8 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 }
 
 // Run replicates the table and drops versions until ctx is done. The delay function returns the longest
-// metadata TTL of the local mounts, and drop removes a version from the local cache.
+// metadata TTL of the local mounts, and drop removes a version from the local cache. It always
+// returns nil.
 func (s *StaleVersions) Run(ctx context.Context, delay func() time.Duration, drop func(chunk.Object)) error {
 	done := make(chan error)
 	go func() { done <- s.versions.Run(ctx) }()

@@ -139,7 +139,8 @@ func overflows(d *disk.Dir, obj chunk.Object) bool {
 }
 
 // Evict starts to remove obj and returns the bytes that it had on disk. An open object stays until
-// its last reader closes it; Evict returns zero once it is gone.
+// its last reader closes it; Evict returns zero once it is gone. The error matches [ErrDiskFailed]
+// if the disk cannot tell whether it has the object.
 func (s *Store) Evict(obj chunk.Object) (int64, error) {
 	s.Cache.DropFromMemory(obj)
 	f, err := s.Disks.Find(obj.ID())

@@ -98,7 +98,7 @@ func (s *Scanner) request() <-chan struct{} {
 	return s.done
 }
 
-// Run performs scans until ctx is done.
+// Run performs scans until ctx is done. It always returns nil.
 func (s *Scanner) Run(ctx context.Context) error {
 	ticker := time.NewTicker(quotaScanInterval)
 	defer ticker.Stop()

@@ -99,7 +99,7 @@ func (mgr *Manager) Ready() bool { return isClosed(mgr.ready) && isClosed(mgr.cf
 // All returns the attached mounts, sorted by directory.
 func (mgr *Manager) All() []*Mount { return mgr.table.attached() }
 
-// Lookup returns the mount on dir.
+// Lookup returns the mount on dir. It fails if this node has no mount there.
 func (mgr *Manager) Lookup(dir string) (*Mount, error) {
 	if m, _ := mgr.table.lookup(fuse.Canonical(dir)); m != nil {
 		return m, nil
@@ -306,7 +306,8 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	return err
 }
 
-// Invalidate discards the metadata that mounts of b have cached for keys under prefix.
+// Invalidate discards the metadata that mounts of b have cached for keys under prefix. It continues
+// past a mount that fails, and joins the errors.
 func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
 	var errs []error
 	for _, m := range mgr.All() {

@@ -63,7 +63,8 @@ type Mount struct {
 }
 
 // Validate reports whether a node accepts the URI and options of a mount, which were received over the
-// network. It performs no requests.
+// network. It performs no requests. The error names the option, URI or quota that the node would
+// refuse.
 func Validate(node config.Config, uri string, options map[string]string, tenant auth.Tenant) error {
 	if err := auth.CheckRemoteOptions(node, options); err != nil {
 		return err

@@ -144,7 +144,8 @@ type Unsealer struct {
 
 // Unseal returns the mount that [Mount.Sealed] describes, without a directory or session. The
 // caller must close its Principal. data may come from a peer, so only what an [auth.Remote] can
-// carry takes effect.
+// carry takes effect. It fails if data is malformed, none of the node's keys decrypts it, or its
+// options or credentials are refused.
 func (u Unsealer) Unseal(ctx context.Context, data []byte) (*Mount, error) {
 	req, err := unseal(data, u.Keys())
 	if err != nil {

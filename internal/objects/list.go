@@ -20,7 +20,9 @@ import (
 )
 
 // List calls yield for each object and directory that starts with req.URI, one level deep. If
-// req.Members is set and the URI names a tar archive, it lists the archive's members instead.
+// req.Members is set and the URI names a tar archive, it lists the archive's members instead. It
+// stops at the first error of authentication, the origin or yield. Origin errors match the
+// sentinels of [objstore].
 func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(control.Entry) error) error {
 	r, err := s.authenticate(ctx, req.URI, req.Options, req.Credentials, req.RefuseStale)
 	if err != nil {
@@ -40,7 +42,8 @@ func (s *Service) List(ctx context.Context, req control.ListRequest, yield func(
 	return l.list(ctx, r.key, req.Members)
 }
 
-// ListOrigin is like [Service.List] but needs no node. It queries the origin of cfg directly.
+// ListOrigin is like [Service.List] but needs no node. It queries the origin of cfg directly. Its
+// errors are of the same kinds.
 func ListOrigin(
 	ctx context.Context, cfg config.Config, req control.ListRequest, yield func(control.Entry) error,
 ) error {

@@ -119,7 +119,8 @@ type Peers interface {
 
 // Refresh drops the cached metadata under uri on every node and returns the number of entries
 // dropped. Nodes that do not respond drop their entries when they reconnect. endpoint, if not
-// empty, is an S3 endpoint to cover besides those that this node uses.
+// empty, is an S3 endpoint to cover besides those that this node uses. After an error from some
+// nodes or mounts, the result still counts what was dropped.
 func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string) (
 	result control.RefreshResult, err error) {
 	u, err := config.ParseURI(uri)
@@ -148,7 +149,8 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, nil
 }
 
-// Invalidate drops this node's metadata under prefix and returns the number of entries dropped.
+// Invalidate drops this node's metadata under prefix and returns the number of entries dropped. It
+// continues past mounts that fail, and joins their errors.
 func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
 	for _, b := range s.Origins.WithGroups(b) {
 		dropped += s.Metadata.Invalidate(b, prefix)

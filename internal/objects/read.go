@@ -15,7 +15,9 @@ import (
 const readStepBytes = 1 << 20
 
 // Read streams one object through the cache. It calls begin with the object's metadata and then
-// write with consecutive parts of its data. write must not retain its argument.
+// write with consecutive parts of its data. write must not retain its argument. It stops at the
+// first error of authentication, the read or a callback, so write may have received only a part.
+// Origin errors match the sentinels of [objstore].
 func (s *Service) Read(
 	ctx context.Context, req control.ReadRequest, begin func(control.Entry) error, write func([]byte) error,
 ) error {

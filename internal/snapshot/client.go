@@ -29,7 +29,8 @@ type Client struct {
 	principal *auth.Principal // nil for the credentials of this process
 }
 
-// NewClient returns a client for the origins in cfg. The caller must close it.
+// NewClient returns a client for the origins in cfg. The caller must close it. Its errors are those
+// of [origin.New].
 func NewClient(cfg config.Config) (*Client, error) {
 	pool, err := origin.New(auth.PoolConfig(cfg, nil))
 	if err != nil {
@@ -83,7 +84,8 @@ func (c *Client) modify(u config.URI, f func(objstore.Writer) error) error {
 	return f(w)
 }
 
-// Open opens a snapshot and verifies its index.
+// Open opens a snapshot and verifies its index. The error matches [manifest.ErrCorrupt] for a
+// damaged snapshot. Open also fails if the snapshot cannot be read or has another ID than ref.
 func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.Reader, err error) {
 	source, size, err := c.source(ctx, ref.URI)
 	if err == nil {
@@ -98,7 +100,8 @@ func (c *Client) Open(ctx context.Context, ref config.SnapshotRef) (r *manifest.
 	return r, nil
 }
 
-// Version returns the version tag of the object at u, or "" if there is none.
+// Version returns the version tag of the object at u, or "" if there is none. It returns the other
+// errors of [objstore.Store.Head].
 func (c *Client) Version(ctx context.Context, u config.URI) (string, error) {
 	store, err := c.store(ctx, u)
 	if err != nil {
@@ -155,7 +158,7 @@ func (o *bufferedObject) read(ctx context.Context, p []byte, off int64) error {
 }
 
 // List returns the objects or files directly in dir. Use [Client.Open] to check that each is a
-// snapshot.
+// snapshot. It returns the error of [os.ReadDir] or of the origin's listing.
 func (c *Client) List(ctx context.Context, dir config.URI) (refs []config.SnapshotRef, err error) {
 	if dir.Dir != "" {
 		entries, err := os.ReadDir(dir.Dir)

@@ -76,7 +76,8 @@ type Draft struct {
 	reader  *manifest.Reader
 }
 
-// Record lists sources once. The caller must close the draft.
+// Record lists sources once. The caller must close the draft. It fails if a source cannot be listed
+// or the scratch file cannot be written, and then leaves no file.
 func (c *Client) Record(ctx context.Context, sources []config.URI, opts RecordOptions) (_ *Draft, err error) {
 	d := &Draft{client: c}
 	d.scanner, err = c.newScanner(ctx, sources, opts)
@@ -132,7 +133,7 @@ func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (er
 	return err
 }
 
-// Close frees the temporary file.
+// Close frees the temporary file. A second call returns [os.ErrClosed].
 func (d *Draft) Close() error { return d.file.Close() }
 
 // A scanner lists the sources of a snapshot.

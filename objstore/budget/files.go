@@ -77,7 +77,8 @@ func (f *Files) Charge(ctx context.Context, bytes, inodes int64) error {
 	return err
 }
 
-// ChargeShare is like Charge, but it leaves the call of [Files.MakeRoom] to the caller.
+// ChargeShare is like Charge, but it leaves the call of [Files.MakeRoom] to the caller. It returns
+// [ErrExhausted], and charges nothing, if the tenant's share is used up.
 func (f *Files) ChargeShare(bytes, inodes int64) error {
 	if f == nil || f.tryCharge(bytes, inodes) {
 		return nil

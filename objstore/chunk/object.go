@@ -34,7 +34,8 @@ type ObjectID [16]byte
 // String returns id as 32 lower-case hexadecimal digits.
 func (id ObjectID) String() string { return hex.EncodeToString(id[:]) }
 
-// ParseObjectID parses the result of [ObjectID.String].
+// ParseObjectID parses the result of [ObjectID.String]. It rejects any text that is not the right
+// number of hexadecimal digits.
 func ParseObjectID(s string) (ObjectID, error) {
 	var id ObjectID
 	if len(s) != 2*len(id) {

@@ -60,7 +60,7 @@ type errNoDirectory struct{}
 func (errNoDirectory) Error() string { return "no such directory" }
 func (errNoDirectory) Unwrap() error { return objstore.ErrNoBucket }
 
-// Close closes the directory. Open bodies remain readable.
+// Close closes the directory. Open bodies remain readable. It returns the error of [os.Root.Close].
 func (s *Store) Close() error { return s.root.Close() }
 
 // Origin returns the canonical URL of a directory, such as "file:///mnt/data".

@@ -124,7 +124,8 @@ func Revision(bucket string) string {
 func IsCommit(b objstore.Bucket) bool { return b.IsHub() && commitHash.MatchString(Revision(b.Name)) }
 
 // Resolve returns q.Bucket with its revision resolved to a commit, after checking that the repository
-// is readable. It returns the buckets of other origins unchanged.
+// is readable. It returns the buckets of other origins unchanged. It returns the error of the HEAD
+// request, such as [objstore.ErrNoBucket] or [objstore.ErrPermission].
 func Resolve(ctx context.Context, m objstore.Metadata, q objstore.Query) (objstore.Bucket, error) {
 	b := q.Bucket
 	if !b.IsHub() {
@@ -144,7 +145,8 @@ type Store struct {
 	repo, revision string
 }
 
-// Store returns the store for a bucket name without sending a request.
+// Store returns the store for a bucket name without sending a request. A malformed name yields
+// [objstore.ErrInvalid].
 func (c *Client) Store(bucket string) (*Store, error) {
 	if name, _, ok := Split(bucket); !ok || name != bucket {
 		return nil, fmt.Errorf("%w: repository name %q", objstore.ErrInvalid, bucket)

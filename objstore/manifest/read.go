@@ -69,7 +69,8 @@ type Reader struct {
 	cache        *lru.Cache[int, block]
 }
 
-// Open reads and verifies the index of a manifest that is size bytes long.
+// Open reads and verifies the index of a manifest that is size bytes long. It returns [ErrCorrupt]
+// for a damaged manifest, or the error of the source.
 func Open(ctx context.Context, source Source, size int64) (*Reader, error) {
 	return OpenWithin(ctx, source, size, func(int64) error { return nil })
 }
@@ -224,7 +225,8 @@ func (r *Reader) Head(ctx context.Context, key string) (objstore.Info, error) {
 }
 
 // List returns a page in key order, as [objstore.Store] does. With a delimiter it skips the blocks
-// that lie within a subdirectory. Page tokens are valid only for manifests.
+// that lie within a subdirectory. Page tokens are valid only for manifests. It returns [ErrCorrupt]
+// for a damaged manifest, or the error of the source.
 func (r *Reader) List(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
 	var page objstore.Page
 	limit := cmp.Or(req.Limit, 1000)

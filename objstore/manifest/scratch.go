@@ -22,7 +22,8 @@ type ScratchFile struct {
 	size  int64 // charged; larger than the file after a failed write
 }
 
-// Create returns an empty file. The caller must close it.
+// Create returns an empty file. The caller must close it. It returns the error of
+// [budget.Files.Charge] or of the file system, and then charges nothing.
 func (s Scratch) Create(ctx context.Context) (*ScratchFile, error) {
 	if err := s.Files.Charge(ctx, 0, 1); err != nil {
 		return nil, err
@@ -49,7 +50,8 @@ func (f *ScratchFile) Append(ctx context.Context, h Header, entries Entries) (*i
 	return io.NewSectionReader(f.file, start, f.size-start), nil
 }
 
-// Close deletes the file and releases its charge.
+// Close deletes the file and releases its charge. A second call returns [os.ErrClosed] and releases
+// nothing.
 func (f *ScratchFile) Close() error {
 	if err := f.file.Close(); errors.Is(err, os.ErrClosed) {
 		return err

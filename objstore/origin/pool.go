@@ -83,7 +83,8 @@ type Pool struct {
 	closed     bool
 }
 
-// New returns a pool. It sends no requests. The caller must call [Pool.Close].
+// New returns a pool. It sends no requests. The caller must call [Pool.Close]. It fails if an S3
+// endpoint or the Hub's configuration is invalid.
 func New(cfg Config) (*Pool, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)

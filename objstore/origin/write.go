@@ -12,7 +12,9 @@ import (
 )
 
 // Writer returns a writer that modifies b with the credentials of id, which this node must hold.
-// It shares the rate limit of reads and, on S3, their request limits and health tracking.
+// It shares the rate limit of reads and, on S3, their request limits and health tracking. The error
+// matches [objstore.ErrInvalid] for a read-only origin. Writer also fails if the pool cannot open b
+// for id.
 func (p *Pool) Writer(b objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
 	store, err := p.newStore(b, chunk.Access{Identity: id})
 	if err != nil {

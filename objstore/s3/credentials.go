@@ -67,5 +67,5 @@ func (t *Token) Replace(other *Token) {
 	}
 }
 
-// GetIdentityToken returns the current value for the AWS SDK.
+// GetIdentityToken returns the current value for the AWS SDK. It never fails.
 func (t *Token) GetIdentityToken() ([]byte, error) { return []byte(*t.text.Load()), nil }

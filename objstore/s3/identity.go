@@ -40,7 +40,9 @@ var identityVariables = []string{
 }
 
 // Identify describes the credentials that c selects from this process's environment and files. It
-// runs no program and sends no request. c must not hold keys or a token.
+// runs no program and sends no request. c must not hold keys or a token. The error matches
+// [objstore.ErrInvalid] for a malformed environment, and [objstore.ErrCredentials] for an
+// unreadable profile.
 func Identify(c Credentials) (Identity, error) {
 	if c.Source == SourceAnonymous {
 		return Identity{Kind: IdentityAnonymous, Digest: digest("anonymous")}, nil

@@ -154,7 +154,9 @@ func variantEndpoint(region string, env config.EnvConfig, profile config.SharedC
 }
 
 // WithAWSSettings returns cfg with an unset Endpoint, Region, CAFile or Addressing filled in as the
-// AWS CLI would: from the environment first, then from the profile.
+// AWS CLI would: from the environment first, then from the profile. The error matches
+// [objstore.ErrInvalid] for a malformed environment or endpoint, and [objstore.ErrCredentials] for
+// an unreadable profile.
 func (cfg Config) WithAWSSettings() (Config, error) {
 	env, err := config.NewEnvConfig()
 	if err != nil {

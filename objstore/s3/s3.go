@@ -122,7 +122,8 @@ func New(cfg Config) (*Store, error) {
 	return s.start()
 }
 
-// Bucket returns a store for another bucket that shares the connections and credentials of s.
+// Bucket returns a store for another bucket that shares the connections and credentials of s. An
+// invalid or unsupported name yields [objstore.ErrInvalid].
 func (s *Store) Bucket(name string) (*Store, error) {
 	o := &Store{cfg: s.cfg, base: s.base, cloud: s.cloud, transport: s.transport, creds: s.creds, log: s.log}
 	o.cfg.Bucket = name
@@ -132,7 +133,8 @@ func (s *Store) Bucket(name string) (*Store, error) {
 	return o.start()
 }
 
-// Unsigned returns a store for the same bucket that shares the connections of s but has no credentials.
+// Unsigned returns a store for the same bucket that shares the connections of s but has no
+// credentials. It fails only if no client can be built for the endpoint and region of s.
 func (s *Store) Unsigned() (*Store, error) {
 	o := &Store{
 		cfg:       s.cfg,
@@ -153,6 +155,7 @@ func (s *Store) ShareConnections(other *Store) { s.transport = other.transport }
 func (s *Store) Close() { s.transport.CloseIdleConnections() }
 
 // Origin returns the canonical endpoint URL: lower case, without a default port or trailing slash.
+// A malformed endpoint yields [objstore.ErrInvalid].
 func (cfg Config) Origin() (string, error) {
 	if cfg.Endpoint == "" {
 		return "https://s3.amazonaws.com", nil

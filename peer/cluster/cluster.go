@@ -25,7 +25,8 @@ type View struct {
 }
 
 // New opens the gossip port and returns a view that contains only the local node. It sets
-// cfg.OnChange; cfg.Logger must not be nil. The caller must run and close [View.Group].
+// cfg.OnChange; cfg.Logger must not be nil. The caller must run and close [View.Group]. Its errors
+// are those of [member.New].
 func New(cfg member.Config) (*View, error) {
 	v := &View{
 		Ring:   newPlacement(cfg.ID, cfg.Geometry, cfg.StripeThreshold, cfg.RestartGrace),

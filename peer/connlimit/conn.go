@@ -46,7 +46,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 // closed, by the gate or by its user.
 func (c *Conn) Authenticated() bool { return c.gate.remove(c, authenticated) }
 
-// Close removes c from its gate and closes it.
+// Close removes c from its gate and closes it. It returns the error of the underlying connection.
 func (c *Conn) Close() error {
 	c.gate.remove(c, failed)
 	return c.Conn.Close()

@@ -109,7 +109,8 @@ type Group struct {
 }
 
 // New opens the gossip port and returns a Group that contains only the local member. The caller
-// must call Run or Close.
+// must call Run or Close. It fails if [Config.Validate] does or the port cannot be opened, and then
+// leaves nothing open.
 func New(cfg Config) (*Group, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -198,7 +199,8 @@ func (g *Group) listConfig(logger *log.Logger) (*memberlist.Config, error) {
 }
 
 // SetKeys replaces the gossip keys. The first key encrypts and all keys decrypt. It cannot turn
-// encryption on or off, and must not be called concurrently with itself.
+// encryption on or off, and must not be called concurrently with itself. It rejects such a change,
+// and a key of an invalid length; the keys before that one have then been added.
 func (g *Group) SetKeys(keys [][]byte) error {
 	if g.keyring == nil || len(keys) == 0 {
 		return errors.New("gossip encryption cannot be enabled or disabled without a restart")
@@ -233,7 +235,8 @@ func (g *Group) Rejections() []Rejection { return g.view.rejections(time.Now()) 
 func (g *Group) Stats() *Stats { return &g.stats }
 
 // Drain announces that the local member owns no data and will leave permanently when Run ends. It
-// can still read. Drain returns once the update is broadcast or the deadline of ctx passes.
+// can still read. Drain returns once the update is broadcast or the deadline of ctx passes. In the
+// second case it returns an error, but the local record keeps the change.
 func (g *Group) Drain(ctx context.Context) error {
 	g.mu.Lock()
 	g.own.NoOwner, g.own.Leaving = true, true
@@ -245,7 +248,8 @@ func (g *Group) Drain(ctx context.Context) error {
 }
 
 // SetCapacity advertises the space available for owned data. It returns once the update is
-// broadcast or the deadline of ctx passes.
+// broadcast or the deadline of ctx passes. In the second case it returns an error, but the local
+// record keeps the change.
 func (g *Group) SetCapacity(ctx context.Context, capacityBytes int64) error {
 	g.mu.Lock()
 	g.own.CapacityBytes = capacityBytes
@@ -273,7 +277,8 @@ func (g *Group) record() Record {
 
 // Run joins the cluster and reports changes until ctx ends. It then announces a restart, or a
 // departure after Drain, and closes the group. No callback runs after Run returns, but memberlist's
-// goroutines can take a few seconds to exit.
+// goroutines can take a few seconds to exit. It returns [ErrDuplicateID] if an older process has
+// this node's ID.
 func (g *Group) Run(ctx context.Context) error {
 	seeds, stopSeeds := context.WithCancel(ctx)
 	var wait sync.WaitGroup
@@ -304,7 +309,8 @@ func (g *Group) leave() {
 	}
 }
 
-// Close closes the gossip port without notifying other members.
+// Close closes the gossip port without notifying other members. It returns the error of
+// memberlist's shutdown.
 func (g *Group) Close() error {
 	g.stopMu.Lock()
 	defer g.stopMu.Unlock()

@@ -22,7 +22,8 @@ type Bundle struct {
 // authority. The first authority issues a certificate for a new random key.
 //
 // Derived certificates do not expire. Every holder of a seed can issue new ones, so expiry would
-// add only a dependency on clocks. Remove a seed to revoke its certificates.
+// add only a dependency on clocks. Remove a seed to revoke its certificates. It fails if there is
+// no seed or a certificate cannot be created.
 func Derive(name string, seeds [][]byte) (*Bundle, error) {
 	if len(seeds) == 0 {
 		return nil, errors.New("derive certificate: no seeds")

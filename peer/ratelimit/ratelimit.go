@@ -68,7 +68,8 @@ type Origin struct {
 // Origin returns the rate limiter of the named origin.
 func (m *Manager) Origin(name string) Origin { return Origin{m, name} }
 
-// WaitN blocks until n bytes may be read from the origin or ctx is done.
+// WaitN blocks until n bytes may be read from the origin or ctx is done. In the second case it
+// returns the cause of ctx.
 func (o Origin) WaitN(ctx context.Context, n int) error {
 	m := o.manager
 	if m.rate <= 0 {
@@ -103,7 +104,8 @@ func (m *Manager) acquire(origin string) *activeLimiter {
 	return l
 }
 
-// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done.
+// Run renews leases, and resigns from origins that the ring has reassigned, until ctx is done. It
+// always returns nil.
 func (m *Manager) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()

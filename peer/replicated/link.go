@@ -38,7 +38,7 @@ type link[K comparable] struct {
 	unacked time.Time // start of the oldest unacknowledged update, or zero
 }
 
-// Run sends updates to the neighbors until ctx is done.
+// Run sends updates to the neighbors until ctx is done. It always returns nil.
 func (m *Map[K, V]) Run(ctx context.Context) error {
 	var senders sync.WaitGroup
 	defer senders.Wait()

@@ -94,7 +94,7 @@ func (s *Set[K]) Restore(saved *replicatedpb.Entries) error {
 // Flush is like [Map.Flush].
 func (s *Set[K]) Flush(ctx context.Context, timeout time.Duration) { s.leases.Flush(ctx, timeout) }
 
-// Run renews leases and sends updates until ctx is done.
+// Run renews leases and sends updates until ctx is done. It always returns nil.
 func (s *Set[K]) Run(ctx context.Context) error {
 	done := make(chan error)
 	go func() { done <- s.leases.Run(ctx) }()

@@ -30,7 +30,8 @@ func withSize(ctx context.Context, n int) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, metaSize, strconv.Itoa(n))
 }
 
-// DeclareSize is a [grpc.UnaryClientInterceptor] that sends the request's size for a [Limiter].
+// DeclareSize is a [grpc.UnaryClientInterceptor] that sends the request's size for a [Limiter]. It
+// returns the error of invoke unchanged.
 func DeclareSize(
 	ctx context.Context, method string, req, resp any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption,

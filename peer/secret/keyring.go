@@ -33,7 +33,8 @@ type loaded struct {
 }
 
 // Open loads the secret file. If tlsDir is empty, the TLS certificates are derived from the
-// secrets. Otherwise tlsDir must contain tls.crt, tls.key and ca.crt in PEM format.
+// secrets. Otherwise tlsDir must contain tls.crt, tls.key and ca.crt in PEM format. It fails if a
+// file is unreadable, [Parse] rejects the secrets, or the certificates are invalid.
 func Open(secretFile, tlsDir string) (*Keyring, error) {
 	k := &Keyring{paths: []string{secretFile}}
 	if tlsDir != "" {

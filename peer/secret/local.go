@@ -20,7 +20,7 @@ const localDir = "/dev/shm"
 // OpenLocal returns a Keyring for a node that has no secret file. It uses a random secret that is
 // private to the current user on this machine, so that user's nodes can form a cluster on loopback
 // and other users cannot connect. If the secret cannot be shared safely, OpenLocal logs a warning
-// and uses one that only this process knows.
+// and uses one that only this process knows. It fails only if the keys cannot be derived.
 func OpenLocal(log *slog.Logger) (*Keyring, error) {
 	return openLocal(filepath.Join(localDir, fmt.Sprintf("shardwell-%d.secret", os.Geteuid())), log)
 }

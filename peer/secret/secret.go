@@ -53,7 +53,9 @@ type Set struct {
 	authority [][]byte // Ed25519 seeds
 }
 
-// Parse derives keys from the contents of a secret file.
+// Parse derives keys from the contents of a secret file. It rejects a file that is too large, or
+// has no secret, too many, a duplicate or an invalid one. The error names the line, if there is
+// one.
 func Parse(data []byte) (Set, error) {
 	if len(data) > MaxFileBytes {
 		return Set{}, fmt.Errorf("larger than %d bytes", MaxFileBytes)

@@ -324,7 +324,8 @@ func (c *Client) Ping(ctx context.Context, to Target) error {
 	return err
 }
 
-// Promote tells a member that a reader is now waiting for the blocks of req.
+// Promote tells a member that a reader is now waiting for the blocks of req. It fails if the member
+// cannot be reached, does not respond within the stall timeout or refuses the request.
 func (c *Client) Promote(ctx context.Context, to Target, req chunk.Request) error {
 	_, err := c.callForSpan(ctx, to, http.MethodPost, promotePath, req)
 	return err
@@ -336,7 +337,8 @@ type Progress struct {
 	SentBytes, ReceivedBytes int64 // cumulative, for all objects and peers
 }
 
-// Probe returns a member's progress on the blocks of req.
+// Probe returns a member's progress on the blocks of req. It fails like [Client.Promote], or with
+// [ErrMalformed] for an invalid response.
 func (c *Client) Probe(ctx context.Context, to Target, req chunk.Request) (p Progress, err error) {
 	h, err := c.callForSpan(ctx, to, http.MethodGet, probePath, req)
 	if err != nil {

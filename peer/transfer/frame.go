@@ -35,7 +35,8 @@ func (h FrameHeader) Append(b []byte) []byte {
 	return binary.LittleEndian.AppendUint32(b, hit)
 }
 
-// ParseFrameHeader decodes the output of [FrameHeader.Append].
+// ParseFrameHeader decodes the output of [FrameHeader.Append]. It returns [ErrMalformed] for a
+// wrong length or reserved bits that are set.
 func ParseFrameHeader(b []byte) (FrameHeader, error) {
 	if len(b) != FrameHeaderBytes {
 		return FrameHeader{}, fmt.Errorf("%w: frame header of %d bytes", ErrMalformed, len(b))

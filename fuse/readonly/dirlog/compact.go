@@ -20,7 +20,8 @@ const minGarbageBytes = 4 * extentBytes
 //
 // It appends a copy of the remaining records, commits it by storing its position in the identity
 // record, and punches a hole over the old segments. After a crash, either version is whole. The node
-// lends the space for the copy, since the tenant may have none left.
+// lends the space for the copy, since the tenant may have none left. The error matches
+// [budget.ErrExhausted] if the node has no space to lend.
 func (s *Store) Compact(ctx context.Context) error {
 	divisor := int64(2)
 	if s.ShouldShrink() {

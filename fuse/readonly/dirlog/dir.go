@@ -230,7 +230,8 @@ func (d *Dir) newest(row int) int {
 
 // Put records that e existed at the given time. It returns the newest record of the name and
 // whether it appended one. Put ignores a response older than the current record and treats one from
-// an earlier generation as unverified.
+// an earlier generation as unverified. It returns [ErrNoMemory] if the budget is used up, and an
+// error that matches [objstore.ErrChanged] if d was reclaimed.
 func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, changed bool, err error) {
 	d.store.lock()
 	defer d.store.unlock()
@@ -253,7 +254,8 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 	return index, err == nil, err
 }
 
-// Remove records that name did not exist at the given time, under the same rules as Put.
+// Remove records that name did not exist at the given time, under the same rules as Put. It also
+// has the same errors.
 func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	d.store.lock()
 	defer d.store.unlock()

@@ -108,7 +108,8 @@ func (d *Dir) Listed() time.Time {
 	return time.Unix(0, ns)
 }
 
-// SetListed records the time of a complete listing.
+// SetListed records the time of a complete listing. It returns [ErrNoMemory] if the budget is used
+// up, and an error that matches [objstore.ErrChanged] if d was reclaimed.
 func (d *Dir) SetListed(at time.Time) error {
 	d.store.lock()
 	defer d.store.unlock()

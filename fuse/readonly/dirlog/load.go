@@ -239,6 +239,7 @@ func (l *loader) applyEntry(d *Dir, r record) {
 }
 
 // Readable checks that the first record of f has the current format version and the given identity.
+// The error matches [ErrMismatch] if it does not, unless the record is truncated or unreadable.
 func Readable(f *os.File, identity string) error {
 	if _, err := readIdentity(f, 0, identity); err != nil {
 		return fmt.Errorf("directory log %s: %w", f.Name(), err)

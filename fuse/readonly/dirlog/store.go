@@ -114,7 +114,9 @@ func (s *Spill) guard(op string, call func() error, late func()) error {
 }
 
 // Create replaces any log in dir with an empty one. identity names the mount and rootPrefix is the
-// key prefix of its root. onLost is called if the log falls back to memory.
+// key prefix of its root. onLost is called if the log falls back to memory. A disk failure causes
+// that fallback and no error. Create returns [ErrNoMemory] if the budget has no room for the first
+// records.
 func Create(dir, identity, rootPrefix string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := filepath.Join(dir, "names.log")
 	made := new(*os.File)
@@ -168,7 +170,8 @@ func (s *Store) fallBack(err error) {
 
 // OpenFile loads a log that has no other writer and takes ownership of f, which is nil if the whole
 // log is in spill. Entries count as verified at their directory's last complete listing, or else
-// as expired.
+// as expired. The error matches [ErrMismatch] for the log of another mount or version. After an
+// error, f is closed.
 func OpenFile(f *os.File, identity string, now time.Time, spill Spill, onLost func(error)) (*Store, error) {
 	path := "in memory"
 	if f != nil {
@@ -194,7 +197,8 @@ func newStore(path string, f *os.File, now time.Time, spill Spill, onLost func(e
 // File returns names.log, or nil if the whole log is in memory. The caller must not close it.
 func (s *Store) File() *os.File { return s.file }
 
-// Close unmaps the log, which invalidates all Dirs.
+// Close unmaps the log, which invalidates all Dirs. It releases the log's charges even if unmapping
+// or closing the file fails.
 func (s *Store) Close() error {
 	s.lock()
 	defer s.unlock()
@@ -284,7 +288,9 @@ func (s *Store) Known(id uint64) *Dir {
 	return s.byNode[id]
 }
 
-// DirOf returns the directory with the given node ID and key prefix, creating it on first use.
+// DirOf returns the directory with the given node ID and key prefix, creating it on first use. It
+// returns [ErrNoMemory] if the budget is used up, and an error that matches [objstore.ErrChanged]
+// if the node was reclaimed.
 func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 	if d := s.Known(id); d != nil {
 		return d, nil
@@ -293,7 +299,7 @@ func (s *Store) DirOf(id uint64, prefix string) (*Dir, error) {
 }
 
 // VirtualRoot returns the root of the directories that correspond to no keys. Counts and Dirs
-// exclude them.
+// exclude them. It returns [ErrNoMemory] if the budget has no room to create it.
 func (s *Store) VirtualRoot() (*Dir, error) { return s.DirOf(virtualRootID, "") }
 
 // Dirs calls f for each non-virtual directory until f returns false.

@@ -52,7 +52,8 @@ func (w *Sweep) isUsed(id uint64) bool {
 
 // DropDirs discards the content of the directories that the kernel does not hold: all of them, or
 // only the deleted ones. Their own records remain. The kernel holds the ancestors of every node that
-// it holds, so whole subtrees can go.
+// it holds, so whole subtrees can go. It stops when ctx is done or the log cannot be written, and
+// returns that error. Earlier drops remain.
 func (w *Sweep) DropDirs(ctx context.Context, all bool) error {
 	for queue := w.s.roots(); len(queue) > 0 && ctx.Err() == nil; queue = queue[1:] {
 		var unheld []*Dir
@@ -151,7 +152,7 @@ func (d *Dir) hasReplacements() bool {
 }
 
 // DropObsolete drops the superseded records and deletions among the result of Unheld. Listings are
-// not affected.
+// not affected. If the log cannot be written, it returns the error and drops nothing.
 func (w *Sweep) DropObsolete(d *Dir, unheld []uint32) error {
 	if len(unheld) == 0 {
 		return nil
@@ -163,7 +164,8 @@ func (w *Sweep) DropObsolete(d *Dir, unheld []uint32) error {
 
 // Evict drops the records that Unheld returned, including those of existing names. The directory
 // then counts as never listed, and the positions of its entries change, so it must have no readers.
-// stamp becomes the result of [Dir.Evicted].
+// stamp becomes the result of [Dir.Evicted]. If the log cannot be written, it returns the error and
+// drops no record, but the directory may count as never listed.
 func (w *Sweep) Evict(d *Dir, unheld []uint32, stamp int64) error {
 	s := w.s
 	s.lock()

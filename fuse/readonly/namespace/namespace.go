@@ -177,7 +177,8 @@ func (ns *Namespace) entry(r result) Entry {
 	return e
 }
 
-// Stat returns the attributes of a node. It does not block.
+// Stat returns the attributes of a node. It does not block. It returns [ErrStale] for an unknown or
+// deleted node.
 func (ns *Namespace) Stat(id uint64) (Node, error) {
 	if id == RootID {
 		return Node{ID: id, Kind: tree.Dir, ModTime: ns.src.Store.Created()}, nil
@@ -200,7 +201,8 @@ func (ns *Namespace) Parent(id uint64) uint64 {
 	return r.dir.ID
 }
 
-// DirKey returns the key prefix of a directory, or the key of the archive that contains it.
+// DirKey returns the key prefix of a directory, or the key of the archive that contains it. It
+// returns [ErrStale] for an unknown or deleted node.
 func (ns *Namespace) DirKey(id uint64) (string, error) {
 	d, err := ns.dir(id)
 	if err != nil {
@@ -266,7 +268,8 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 }
 
 // WaitDir blocks until ReadDir can return the entry at pos or the end of the
-// directory. At position 0 it revalidates an expired listing.
+// directory. At position 0 it revalidates an expired listing. It returns [ErrStale] for an unknown
+// or deleted node, and otherwise the error of the listing or of ctx.
 func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 	d, err := ns.dir(id)
 	if err != nil {
@@ -285,7 +288,8 @@ func (ns *Namespace) WaitDir(ctx context.Context, id uint64, pos uint32) error {
 
 // ReadDir calls yield for the available entries from pos on until it returns
 // false. It yields nothing only at the end of the directory. The caller must call
-// WaitDir first, and yield must not use the Namespace.
+// WaitDir first, and yield must not use the Namespace. Its errors are those of WaitDir, or of
+// indexing an archive.
 func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield func(DirEntry) bool) error {
 	d, err := ns.dir(id)
 	if err != nil {
@@ -322,7 +326,8 @@ func (ns *Namespace) ReadDir(ctx context.Context, id uint64, pos uint32, yield f
 	}
 }
 
-// Extent returns the content of a file without checking freshness or authorization.
+// Extent returns the content of a file without checking freshness or authorization. It returns
+// [ErrStale] for an unknown or deleted node, and EISDIR for a directory.
 func (ns *Namespace) Extent(id uint64) (Extent, error) {
 	r, err := ns.ref(id)
 	switch {
@@ -374,7 +379,7 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	return ok && e.ID == id
 }
 
-// Authorize is like CheckOpen but does nothing unless Config.AuthTTL applies.
+// Authorize is like [Namespace.CheckOpen] but does nothing unless Config.AuthTTL applies.
 func (ns *Namespace) Authorize(ctx context.Context, id uint64) error {
 	if ns.src.authTTL() == 0 {
 		return nil
@@ -424,7 +429,8 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 }
 
 // Invalidate expires the entries under a key prefix and the directories leading
-// to it. Entries that turn out to be unchanged keep their IDs.
+// to it. Entries that turn out to be unchanged keep their IDs. It continues past a directory whose
+// log cannot be updated, and joins the errors.
 func (ns *Namespace) Invalidate(prefix string) error {
 	ns.lister.invalidations.Add(1)
 	var errs []error

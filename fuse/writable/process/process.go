@@ -33,7 +33,8 @@ func statusField(thread uint32, name string) (string, error) {
 	return value, err
 }
 
-// ID returns the process ID of a thread.
+// ID returns the process ID of a thread. It fails if the thread's files in /proc cannot be read, as
+// after its exit.
 func ID(thread uint32) (uint32, error) {
 	text, err := statusField(thread, "Tgid")
 	if err != nil {
@@ -50,7 +51,8 @@ func CheckAccess(thread uint32) error {
 	return err
 }
 
-// Exit reports whether a thread is exiting, and whether a signal caused that.
+// Exit reports whether a thread is exiting, and whether a signal caused that. It fails if the
+// thread's files in /proc cannot be read, as after its exit.
 func Exit(thread uint32) (exiting, killed bool, err error) {
 	// An exiting thread releases its memory before its files. The stat file is read only then,
 	// because reading it blocks while the thread closes descriptors in execve.
@@ -69,7 +71,8 @@ func Exit(thread uint32) (exiting, killed bool, err error) {
 }
 
 // WriteDescriptors returns a thread's writable descriptors of the file with the given "major:minor"
-// device and inode number. It causes no FUSE request.
+// device and inode number. It causes no FUSE request. It fails if the thread's files in /proc
+// cannot be read, as after its exit.
 func WriteDescriptors(thread uint32, device string, inode uint64) (descriptors []int, err error) {
 	dir, err := os.Open(procPath(thread, "fd"))
 	if err != nil {

@@ -43,7 +43,8 @@ func Uptime() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// ProgramOf returns the program of a thread. It can block while a process of the program is in execve.
+// ProgramOf returns the program of a thread. It can block while a process of the program is in
+// execve. It fails if the thread's files in /proc cannot be read, as after its exit.
 func ProgramOf(thread uint32) (Program, error) {
 	id, err := ID(thread)
 	if err != nil {

@@ -44,7 +44,8 @@ type File struct {
 	syncErr error // kept, because the kernel reports a failed writeback only once
 }
 
-// Create returns an empty file whose size is charged to tenant.
+// Create returns an empty file whose size is charged to tenant. The error matches EDQUOT if the
+// tenant's share is used up, and ENOSPC if the disk is. An Area without a directory always fails.
 func (a *Area) Create(tenant string) (*File, error) {
 	if a.Dir == "" {
 		return nil, errors.New("this node has no disk for files being written: set --staging-dir or --cache-dir")
@@ -134,7 +135,9 @@ func (f *File) Write(ctx context.Context, p []byte, off int64) error {
 	return f.syncErr
 }
 
-// CopyFrom gives a new file the content of src. Unlike Write, it does not notify the Observer.
+// CopyFrom gives a new file the content of src. Unlike Write, it does not notify the Observer. It
+// fails with EDQUOT or ENOSPC if there is no space, or with an I/O error of either file. The caller
+// must then discard f.
 func (f *File) CopyFrom(ctx context.Context, src *File) error {
 	if src.syncErr != nil {
 		return src.syncErr
@@ -201,7 +204,8 @@ func (f *File) Keep(ctx context.Context, name string, trailer []byte) error {
 	return errors.Join(f.sync(), f.area.Sync(filepath.Dir(name)))
 }
 
-// Upload calls store and counts the result.
+// Upload calls store and counts the result. It returns the error of store, and counts
+// [objstore.ErrChanged] as a conflict.
 func (f *File) Upload(store func() error) error {
 	stats := &f.area.Stats
 	stats.Uploading.Add(1)

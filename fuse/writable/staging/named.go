@@ -24,7 +24,8 @@ func (a *Area) path(id ID) string {
 }
 
 // Persist makes the content, including later changes, outlast this process, though not a reboot.
-// The next process passes the ID to [File.Restore].
+// The next process passes the ID to [File.Restore]. If the file cannot be linked, it returns the
+// error and the file stays temporary.
 func (f *File) Persist() (ID, error) {
 	id := ID(rand.Uint64() | 1)
 	if err := linkLocked(f.file, f.area.path(id)); err != nil {
@@ -73,7 +74,8 @@ func (f *File) moveID() error {
 }
 
 // Restore replaces the content of a new file with the first size bytes of a persistent one, and
-// takes over its ID. It ignores the quota, because the bytes are on the disk already.
+// takes over its ID. It ignores the quota, because the bytes are on the disk already. It fails if
+// that file is missing or too short, and then leaves f unchanged.
 func (f *File) Restore(id ID, size int64) error {
 	file, err := os.OpenFile(f.area.path(id), os.O_RDWR, 0)
 	if err != nil {
@@ -118,7 +120,7 @@ func (f *File) Detach() {
 
 // RemoveOrphans deletes the persistent files that no process uses, and returns their number. It must
 // not start before all files that are still needed have been restored, and ctx must be done before
-// any is detached.
+// any is detached. It continues past a file that it cannot delete, and joins the errors.
 func (a *Area) RemoveOrphans(ctx context.Context) (removed int, err error) {
 	dir := filepath.Join(a.Dir, openDirName)
 	entries, err := os.ReadDir(dir)

@@ -94,6 +94,7 @@ func (a *Area) Adopt(name, tenant string, size int64) {
 }
 
 // Remove deletes a file that [File.Keep] or [Area.Adopt] has charged for. The file need not exist.
+// If it cannot be deleted, Remove returns the error and the charge stays.
 func (a *Area) Remove(name string) error {
 	if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -113,7 +113,7 @@ func (a *Area) fsync(f *os.File) error {
 	return f.Sync()
 }
 
-// Sync flushes a named file or directory.
+// Sync flushes a named file or directory. It returns the errors of open, fsync and close.
 func (a *Area) Sync(name string) error {
 	f, err := os.Open(name)
 	if err != nil {

@@ -28,6 +28,9 @@ const (
 )
 
 // A Client calls a [Node] through its control socket. It is safe for concurrent use.
+//
+// A node's error keeps its message and sentinels. A lost connection matches [ErrNoNode], and the node
+// may then have performed the call. An error from a callback ends the call and is returned unchanged.
 type Client struct {
 	conn *grpc.ClientConn
 	rpc  controlpb.ControlClient
@@ -82,7 +85,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 // Close closes the connection. Pending calls fail.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Mount calls [Node.Mount].
+// Mount calls [Node.Mount]. See [Client] for the errors.
 func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error) {
 	reply, err := c.rpc.Mount(ctx, &controlpb.MountRequest{
 		Uri: req.URI, Dir: req.Dir, Options: req.Options, Credentials: EncodeCredentials(req.Credentials),
@@ -94,19 +97,19 @@ func (c *Client) Mount(ctx context.Context, req MountRequest) (MountReply, error
 	return MountReply{Source: reply.GetSource(), Existing: reply.GetExisting(), Warning: reply.GetWarning()}, nil
 }
 
-// Umount calls [Node.Umount].
+// Umount calls [Node.Umount]. See [Client] for the errors.
 func (c *Client) Umount(ctx context.Context, dir string) error {
 	_, err := c.rpc.Umount(ctx, &controlpb.UmountRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Release calls [Node.Release].
+// Release calls [Node.Release]. See [Client] for the errors.
 func (c *Client) Release(ctx context.Context, dir string) error {
 	_, err := c.rpc.Release(ctx, &controlpb.ReleaseRequest{Dir: dir})
 	return fromWire(err)
 }
 
-// Usage calls [Node.Usage].
+// Usage calls [Node.Usage]. See [Client] for the errors.
 func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	reply, err := c.rpc.Usage(ctx, &controlpb.UsageRequest{Dir: dir})
 	if err != nil {
@@ -115,7 +118,7 @@ func (c *Client) Usage(ctx context.Context, dir string) (Usage, error) {
 	return Usage{Objects: reply.GetObjects(), Bytes: reply.GetBytes(), LocalBytes: reply.GetLocalBytes()}, nil
 }
 
-// Status calls [Node.Status].
+// Status calls [Node.Status]. See [Client] for the errors.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	reply, err := c.rpc.Status(ctx, &controlpb.StatusRequest{})
 	if err != nil {
@@ -124,7 +127,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return decodeStatus(reply.GetStatus()).normalized(), nil
 }
 
-// Refresh calls [Node.Refresh].
+// Refresh calls [Node.Refresh]. See [Client] for the errors.
 func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (RefreshResult, error) {
 	reply, err := c.rpc.Refresh(ctx, &controlpb.RefreshRequest{Uri: uri, Endpoint: endpoint})
 	if err != nil {
@@ -133,7 +136,7 @@ func (c *Client) Refresh(ctx context.Context, uri, endpoint string) (RefreshResu
 	return RefreshResult{Invalidated: int(reply.GetInvalidated()), Deferred: reply.GetDeferred()}, nil
 }
 
-// List calls [Node.List].
+// List calls [Node.List]. See [Client] for the errors.
 func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -160,7 +163,8 @@ func (c *Client) List(ctx context.Context, req ListRequest, yield func(Entry) er
 	}
 }
 
-// Read calls [Node.Read].
+// Read calls [Node.Read]. It also fails if the stream ends early. See [Client] for the other
+// errors.
 func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) error, write func([]byte) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -194,7 +198,7 @@ func (c *Client) Read(ctx context.Context, req ReadRequest, begin func(Entry) er
 	}
 }
 
-// Drain calls [Node.Drain].
+// Drain calls [Node.Drain]. See [Client] for the errors.
 func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -217,7 +221,7 @@ func (c *Client) Drain(ctx context.Context, report func(DrainProgress) error) er
 	}
 }
 
-// Version returns the node's version and process ID.
+// Version returns the node's version and process ID. See [Client] for the errors.
 func (c *Client) Version(ctx context.Context) (Version, error) {
 	reply, err := c.rpc.Version(ctx, &controlpb.VersionRequest{})
 	if err != nil {

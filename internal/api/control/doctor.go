@@ -41,7 +41,7 @@ const (
 	Fail Result = "fail" // does not work
 )
 
-// Doctor calls [Node.Doctor].
+// Doctor calls [Node.Doctor]. See [Client] for the errors.
 func (c *Client) Doctor(ctx context.Context, req DoctorRequest) (Diagnosis, error) {
 	reply, err := c.rpc.Doctor(ctx, &controlpb.DoctorRequest{
 		Uri: req.URI, Options: req.Options, Bench: req.Bench, Credentials: EncodeCredentials(req.Credentials),

@@ -47,7 +47,7 @@ func NewServer(node Node, version string, log *slog.Logger) *Server {
 func (s *Server) Connections() int { return int(s.open.Load()) }
 
 // Run serves on l, which must come from [Listen], and closes it. When ctx is done, Run waits
-// briefly for in-flight requests and returns nil.
+// briefly for in-flight requests and returns nil. It returns an error only if l fails.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	g := grpc.NewServer(
 		grpc.Creds(peerCredentials{&s.open}),

@@ -28,7 +28,8 @@ type Renewer interface {
 	Renew(ctx context.Context, dir string, previous, next auth.Credentials) error
 }
 
-// Settings returns the result of the node's [Server.Settings].
+// Settings returns the result of the node's [Server.Settings]. It fails with an explanation if the
+// node's version lacks this call.
 func (c *Client) Settings(ctx context.Context) (auth.Settings, error) {
 	reply, err := c.rpc.Settings(ctx, &controlpb.SettingsRequest{})
 	if status.Code(err) == codes.Unimplemented {
@@ -72,7 +73,7 @@ func (h *handlers) Settings(ctx context.Context, _ *controlpb.SettingsRequest) (
 	}, nil
 }
 
-// Renew calls [Renewer.Renew].
+// Renew calls [Renewer.Renew]. See [Client] for the errors.
 func (c *Client) Renew(ctx context.Context, dir string, previous, next auth.Credentials) error {
 	_, err := c.rpc.Renew(ctx, &controlpb.RenewRequest{
 		Dir: dir, Previous: EncodeCredentials(previous), Next: EncodeCredentials(next),

@@ -26,7 +26,8 @@ type Directory struct {
 }
 
 // Open authenticates a with the same checks as a mount. node is the node's configuration. The
-// caller must close the directory's Principal.
+// caller must close the directory's Principal. Invalid options yield a [config.Error]; other errors
+// are those of [auth.Authorizer.Authenticate].
 func (a Access) Open(ctx context.Context, node config.Config, authorizer *auth.Authorizer) (d Directory, err error) {
 	remote, err := auth.ParseRemote(node, a.Options, a.CA)
 	if err != nil {

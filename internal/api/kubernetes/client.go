@@ -42,7 +42,7 @@ type Client struct {
 }
 
 // NewClient returns a client for the peer ports at address, a HOST:PORT whose host may resolve to
-// many nodes. It connects on first use. The caller must close it.
+// many nodes. It connects on first use. The caller must close it. It fails if address is malformed.
 func NewClient(address string, credentials *mtls.Credentials) (*Client, error) {
 	if _, _, err := net.SplitHostPort(address); err != nil {
 		return nil, err

@@ -20,7 +20,8 @@ import (
 // targetTimeout exceeds the timeout with which a node forwards the call.
 const targetTimeout = 15 * time.Second
 
-// Sync calls [warm.Service.Sync] for a target whose Access and Tenant it takes from a.
+// Sync calls [warm.Service.Sync] for a target whose Access and Tenant it takes from a. See [Client]
+// for the errors.
 func (c *Client) Sync(ctx context.Context, t warm.Target, a Access) (warm.TargetStatus, error) {
 	access, err := encodeAccess(a)
 	if err != nil {
@@ -31,13 +32,13 @@ func (c *Client) Sync(ctx context.Context, t warm.Target, a Access) (warm.Target
 	return warm.DecodeTargetStatus(resp), callError(err)
 }
 
-// Release calls [warm.Service.Release].
+// Release calls [warm.Service.Release]. See [Client] for the errors.
 func (c *Client) Release(ctx context.Context, name string) error {
 	_, err := c.datasets.Release(ctx, &kubernetespb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return callError(err)
 }
 
-// Targets calls [warm.Service.Targets].
+// Targets calls [warm.Service.Targets]. See [Client] for the errors.
 func (c *Client) Targets(ctx context.Context) ([]string, error) {
 	resp, err := c.datasets.Targets(ctx, &kubernetespb.Empty{}, rpc.Timeout(targetTimeout))
 	return resp.GetNames(), callError(err)

@@ -95,7 +95,8 @@ func decodeTuningItem(m *tuningpb.VolumeTuning) (string, control.Tuning) {
 // Get returns the settings of a volume. They are zero if it was never modified.
 func (t *Tunings) Get(volume string) control.Tuning { return t.entries.Get(volume).Value }
 
-// Update stores updates on this node. They reach the other members asynchronously.
+// Update stores updates on this node. They reach the other members asynchronously. It returns
+// [replicated.ErrFull] if too many volumes have settings.
 func (t *Tunings) Update(ctx context.Context, updates []Update) error {
 	t.updateMu.Lock()
 	defer t.updateMu.Unlock()
@@ -137,7 +138,8 @@ func (t *Tunings) commit() {
 	}
 }
 
-// Run replicates the settings and calls apply after they change, until ctx is done.
+// Run replicates the settings and calls apply after they change, until ctx is done. It always
+// returns nil.
 func (t *Tunings) Run(ctx context.Context, apply func(context.Context)) error {
 	done := make(chan error)
 	go func() { done <- t.entries.Run(ctx) }()

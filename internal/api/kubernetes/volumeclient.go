@@ -26,7 +26,7 @@ func (c *Client) Check(ctx context.Context, a Access) error {
 	return callError(err)
 }
 
-// MakeDir creates the directory of a writable volume.
+// MakeDir creates the directory of a writable volume. See [Client] for the errors.
 func (c *Client) MakeDir(ctx context.Context, a Access) error {
 	req, err := encodeAccess(a)
 	if err != nil {
@@ -36,7 +36,8 @@ func (c *Client) MakeDir(ctx context.Context, a Access) error {
 	return callError(err)
 }
 
-// Purge deletes the directory of a writable volume and all objects in it.
+// Purge deletes the directory of a writable volume and all objects in it. See [Client] for the
+// errors.
 func (c *Client) Purge(ctx context.Context, a Access) error {
 	req, err := encodeAccess(a)
 	if err != nil {
@@ -73,7 +74,7 @@ func (c *Client) DeleteSnapshot(ctx context.Context, m Manifest) error {
 
 // Restore copies the objects of a snapshot, except those that the destination already has. The
 // source has the option snapshot, the destination is writable, and both have the same endpoint and
-// credentials.
+// credentials. See [Client] for the errors.
 func (c *Client) Restore(ctx context.Context, source, destination Access) error {
 	from, err := encodeAccess(source)
 	if err != nil {
@@ -87,14 +88,15 @@ func (c *Client) Restore(ctx context.Context, source, destination Access) error 
 	return callError(err)
 }
 
-// Tune calls [Tunings.Update].
+// Tune calls [Tunings.Update]. See [Client] for the errors.
 func (c *Client) Tune(ctx context.Context, updates []Update) error {
 	req := &kubernetespb.TuneRequest{Updates: protoconv.Slice(updates, encodeUpdate)}
 	_, err := c.volumes.Tune(ctx, req, rpc.Timeout(shortTimeout))
 	return callError(err)
 }
 
-// MaxQuota returns the largest quota that a volume may have, in bytes, or zero for no limit.
+// MaxQuota returns the largest quota that a volume may have, in bytes, or zero for no limit. See
+// [Client] for the errors.
 func (c *Client) MaxQuota(ctx context.Context) (int64, error) {
 	resp, err := c.volumes.MaxQuota(ctx, &kubernetespb.Empty{}, rpc.Timeout(shortTimeout))
 	return resp.GetBytes(), callError(err)

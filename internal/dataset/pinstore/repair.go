@@ -23,7 +23,7 @@ type copyState struct {
 	holders  []string // that last confirmed their copies
 }
 
-// Run repairs and deletes manifests until ctx is done.
+// Run repairs and deletes manifests until ctx is done. It always returns nil.
 func (s *Store) Run(ctx context.Context) error {
 	var states map[ref]copyState
 	var orphans map[string]time.Time

@@ -31,7 +31,7 @@ func NewCapacity(measure func() int64, log *slog.Logger) *Capacity {
 // concurrently with Run.
 func (c *Capacity) Bytes() int64 { return c.bytes }
 
-// Run passes significant changes to advertise until ctx is done.
+// Run passes significant changes to advertise until ctx is done. It always returns nil.
 func (c *Capacity) Run(ctx context.Context, advertise func(context.Context, int64) error) error {
 	for backoff.Sleep(ctx, capacityInterval) == nil {
 		measured := max(1, c.measure())

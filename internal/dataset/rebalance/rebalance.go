@@ -81,7 +81,8 @@ func New(cfg Config) *Rebalancer {
 	return r
 }
 
-// Run migrates chunks after ring changes and repairs replicas until ctx is done.
+// Run migrates chunks after ring changes and repairs replicas until ctx is done. It always returns
+// nil.
 func (r *Rebalancer) Run(ctx context.Context) error {
 	table, lastScan := r.layout.Ring.Current(), time.Now()
 	retryDelay := settleTime

@@ -78,6 +78,8 @@ type TargetStatus struct {
 
 // Sync returns the status of a target. Unless a pass is running or not yet due, Sync first starts
 // one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
+// It fails if the target's coordinator cannot be reached or refuses the target. A failed pass is
+// reported in the status.
 func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
 	resp, err := s.targets.client(t.Name).Sync(ctx, EncodeTarget(t), rpc.Timeout(targetTimeout))
 	return DecodeTargetStatus(resp), err

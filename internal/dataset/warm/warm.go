@@ -110,6 +110,7 @@ func New(cfg Config) *Service {
 func (s *Service) Stats() *Stats { return &s.stats }
 
 // Run coordinates the jobs, targets and fills that the ring assigns to this node until ctx is done.
+// It always returns nil.
 func (s *Service) Run(ctx context.Context) error {
 	var group errgroup.Group
 	for _, run := range []func(context.Context) error{s.jobs.run, s.targets.run, s.filler.run, s.filler.wanted.Run} {
@@ -118,7 +119,10 @@ func (s *Service) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// Start submits a warm-up and returns its job. If an identical one is running, Start joins it.
+// Start submits a warm-up and returns its job. If an identical one is running, Start joins it. An
+// invalid spec or placement yields a [*config.Error]. Start also fails if a named member is
+// unavailable, the snapshot cannot be opened, the list does not fit in memory or no member accepts
+// the job.
 func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, joined bool, err error) {
 	if err := spec.Validate(list); err != nil {
 		return job, false, err
@@ -175,7 +179,7 @@ func (s *Service) Follow(ctx context.Context, id string, report func(Job) error)
 }
 
 // Jobs returns the cluster's jobs, newest first, without Missing and per-node progress. It omits a
-// job only if none of its replicas responds.
+// job only if none of its replicas responds. Its only error is that of ctx.
 func (s *Service) Jobs(ctx context.Context) ([]Job, error) {
 	var ids []string
 	for _, m := range s.cfg.Members() {
@@ -200,7 +204,8 @@ func (s *Service) Jobs(ctx context.Context) ([]Job, error) {
 		func(a, b Job) int { return cmp.Compare(b.Started, a.Started) }), ctx.Err()
 }
 
-// Cancel stops a job and leaves its data cached. It does nothing if the job has ended.
+// Cancel stops a job and leaves its data cached. It does nothing if the job has ended. It fails if
+// the job is unknown, or if none of its replicas stores the cancellation.
 func (s *Service) Cancel(ctx context.Context, id string) error {
 	job, err := s.lookup(ctx, id)
 	if err != nil || job.State.Ended() {

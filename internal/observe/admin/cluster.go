@@ -45,7 +45,8 @@ func (s reportServer) Report(ctx context.Context, req *adminpb.ReportRequest) (*
 }
 
 // ClusterStatus extends [Sources.Status] with pins and with totals from all members. It makes one
-// call per member, and lists those that do not respond instead of waiting for them.
+// call per member, and lists those that do not respond instead of waiting for them. Its only error
+// is that of ctx.
 func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 	st := s.Status()
 	for _, p := range s.Datasets.Pins() {

@@ -87,7 +87,8 @@ func IsLoopbackHost(hostPort string) bool {
 	return ip.IsLoopback() || host == "localhost"
 }
 
-// Serve serves h on l until ctx is done, and then closes l and returns nil.
+// Serve serves h on l until ctx is done, and then closes l and returns nil. If l fails first, it
+// returns that error.
 func Serve(ctx context.Context, l net.Listener, h http.Handler) error {
 	server := &http.Server{
 		Handler:           h,

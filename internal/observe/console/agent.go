@@ -88,7 +88,7 @@ func (s agentServer) GetReport(ctx context.Context, req *consolepb.ReportRequest
 	return encodeReport(r), err
 }
 
-// Run samples the throughput until ctx is done.
+// Run samples the throughput until ctx is done. It always returns nil.
 func (a *Agent) Run(ctx context.Context) error {
 	last, lastTime := a.source.Bytes(), time.Now()
 	for tick := time.Tick(sampleInterval); ; {

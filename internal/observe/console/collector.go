@@ -53,7 +53,7 @@ func NewCollector(cfg Config) *Collector {
 }
 
 // Run serves snapshot requests until ctx is done. Polls run here, not in a viewer's request, so a
-// viewer cannot cause extra polls by disconnecting.
+// viewer cannot cause extra polls by disconnecting. It always returns nil.
 func (c *Collector) Run(ctx context.Context) error {
 	var s *snapshot
 	for {

@@ -34,6 +34,7 @@ const (
 var assets embed.FS
 
 // ReadPassword reads a password of at least 16 bytes from a file, without surrounding white space.
+// It fails if the file is unreadable or the password is shorter.
 func ReadPassword(path string) (string, error) {
 	data, err := os.ReadFile(path)
 	data = bytes.TrimSpace(data)

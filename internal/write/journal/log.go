@@ -120,7 +120,8 @@ func (l *Log) cached() snapshot {
 }
 
 // Read returns a state that includes every update that finished before the call. Concurrent calls
-// share requests to the origin.
+// share requests to the origin. The error matches [ErrUnusable] if the journal is missing or
+// damaged, and is otherwise that of the origin or ctx.
 func (l *Log) Read(ctx context.Context) (*State, error) {
 	if err := l.refresh(ctx, func() bool { return false }); err != nil {
 		return nil, err
@@ -129,7 +130,8 @@ func (l *Log) Read(ctx context.Context) (*State, error) {
 }
 
 // View answers q from a state that includes every change that was acknowledged before the call. It
-// sends no request during a read lease.
+// sends no request during a read lease. The error matches [ErrUnusable] if the journal is missing
+// or damaged, and is otherwise that of the origin or ctx.
 func (l *Log) View(ctx context.Context, q Query) (*View, error) {
 	called := time.Now()
 	leased := func() bool {
@@ -147,7 +149,8 @@ func (l *Log) View(ctx context.Context, q Query) (*View, error) {
 }
 
 // AwaitVisible waits until the views of all nodes include the updates that l has made. A change must
-// not be acknowledged earlier. A leader waits only after it has seen an update by another node.
+// not be acknowledged earlier. A leader waits only after it has seen an update by another node. Its
+// only error is that of ctx.
 func (l *Log) AwaitVisible(ctx context.Context) error {
 	return backoff.Sleep(ctx, time.Until(l.cached().visibleAt))
 }

@@ -20,7 +20,8 @@ func unsignedLog(r objstore.Register, prefix string) *Log {
 	})
 }
 
-// Create returns the state of the journal of prefix, which it creates if necessary.
+// Create returns the state of the journal of prefix, which it creates if necessary. It returns the
+// origin's error, or [ErrUnusable] for a damaged journal. Losing a race to create it is no error.
 func Create(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
 	l := unsignedLog(r, prefix)
 	s, err := l.Read(ctx)
@@ -36,7 +37,8 @@ func Create(ctx context.Context, r objstore.Register, prefix string) (*State, er
 	return l.Read(ctx)
 }
 
-// Peek returns the state of the journal of prefix, which is empty if there is none.
+// Peek returns the state of the journal of prefix, which is empty if there is none. It returns the
+// origin's error, or [ErrUnusable] for a damaged journal.
 func Peek(ctx context.Context, r objstore.Register, prefix string) (*State, error) {
 	s, err := unsignedLog(r, prefix).Read(ctx)
 	if errors.Is(err, ErrMissing) {

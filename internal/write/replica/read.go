@@ -50,7 +50,8 @@ func encodeSums(sums map[int64]uint64, size int64) (trailer []byte, sum string) 
 	return trailer, fmt.Sprintf("%.12x", sha256.Sum256(trailer))
 }
 
-// Sum returns the checksum that [Sender.Keep] would compute for the next size bytes of r.
+// Sum returns the checksum that [Sender.Keep] would compute for the next size bytes of r. If r is
+// shorter, it returns the error of [io.ReadFull].
 func Sum(r io.Reader, size int64) (string, error) {
 	sums, buf := make(map[int64]uint64), make([]byte, min(size, PieceBytes))
 	for i := range pieceCount(size) {

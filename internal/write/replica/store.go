@@ -80,7 +80,9 @@ type Store struct {
 	draining bool
 }
 
-// Open registers the store's RPC methods and returns it with the spec of each prefix on disk.
+// Open registers the store's RPC methods and returns it with the spec of each prefix on disk. If
+// some files cannot be loaded, it returns the joined errors together with a store that has the
+// others.
 func Open(cfg Config) (*Store, map[string][]byte, error) {
 	s := &Store{
 		cfg:      cfg,
@@ -197,7 +199,8 @@ func (s *Store) PrefixIDs(tenant string) []string {
 	return slices.Collect(maps.Keys(s.tenants[tenant]))
 }
 
-// Remove deletes a blob if it exists.
+// Remove deletes a blob if it exists. If the file cannot be deleted, it returns the error and the
+// blob stays listed and charged.
 func (s *Store) Remove(prefixID, id string) error {
 	b, ok := s.Lookup(prefixID, id)
 	if !ok {
@@ -230,7 +233,8 @@ func (s *Store) Remove(prefixID, id string) error {
 // Dir returns the directory of a prefix.
 func (s *Store) Dir(prefixID string) string { return filepath.Join(s.dir, prefixID) }
 
-// SaveSpec durably creates a prefix or replaces its spec.
+// SaveSpec durably creates a prefix or replaces its spec. It rejects a malformed ID. After a file
+// system error, the disk may have the old spec or the new one.
 func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 	if !validID.MatchString(prefixID) {
 		return errors.New("invalid prefix ID")
@@ -254,7 +258,7 @@ func (s *Store) SaveSpec(prefixID string, spec []byte) error {
 }
 
 // RemovePrefix deletes the directory of a prefix if unused, which runs before any later SaveSpec,
-// returns true.
+// returns true. It returns true and an error if the directory still holds files.
 func (s *Store) RemovePrefix(prefixID string, unused func() bool) (removed bool, err error) {
 	s.specMu.Lock()
 	defer s.specMu.Unlock()

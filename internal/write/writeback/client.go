@@ -114,7 +114,8 @@ func (c *Client) checkEpoch(ctx context.Context, fetch func() (*journal.View, er
 }
 
 // Progress reports on the changes before the position end, or on all if end is 0. A change counts
-// until this node has also added it to the cache.
+// until this node has also added it to the cache. A discarded or unusable journal is reported in
+// Fatal; other failures to read it are returned.
 func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, error) {
 	end = cmp.Or(end, math.MaxUint64)
 	v, err := c.ownShare(ctx, end)

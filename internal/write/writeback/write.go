@@ -33,7 +33,8 @@ const (
 
 var errNoReplica = errors.New("cannot make a replica")
 
-// Create returns a staging file that is copied to a peer while it is written.
+// Create returns a staging file that is copied to a peer while it is written. Its errors are those
+// of [staging.Area.Create].
 func (c *Client) Create() (*staging.File, error) {
 	s := c.worker.service
 	f, err := s.cfg.Area.Create(c.tenant)
@@ -193,7 +194,8 @@ func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 	}
 }
 
-// Move is like [objstore.Namespace.Move].
+// Move is like [objstore.Namespace.Move]. It returns [objstore.ErrChanged] if either name has
+// another version, and the errors of the journal, such as [journal.ErrDiscarded].
 func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous string) (info objstore.Info, err error) {
 	q := c.about(from, objstore.Info{Key: to, ETag: previous})
 	err = c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
@@ -209,7 +211,8 @@ func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous stri
 	return info, err
 }
 
-// Delete is like [objstore.Namespace.Delete], but requires a version.
+// Delete is like [objstore.Namespace.Delete], but requires a version. It returns
+// [objstore.ErrChanged] if key has another version, and the errors of the journal.
 func (c *Client) Delete(ctx context.Context, key, version string) error {
 	q := c.about(objstore.Info{Key: key, ETag: version})
 	return c.change(ctx, q, func(v *journal.View) ([]journal.Op, error) {
@@ -221,7 +224,8 @@ func (c *Client) Delete(ctx context.Context, key, version string) error {
 	})
 }
 
-// MakeDir is like [objstore.Namespace.MakeDir].
+// MakeDir is like [objstore.Namespace.MakeDir]. It returns the errors of the journal, such as
+// [journal.ErrDiscarded].
 func (c *Client) MakeDir(ctx context.Context, dir string) error {
 	start := uint64(math.MaxUint64)
 	q := journal.Query{Keys: []string{dir, strings.TrimSuffix(dir, "/")}}
@@ -240,7 +244,8 @@ func (c *Client) MakeDir(ctx context.Context, dir string) error {
 	})
 }
 
-// RemoveDir is like [objstore.Namespace.RemoveDir].
+// RemoveDir is like [objstore.Namespace.RemoveDir]. It returns the errors of the journal, such as
+// [journal.ErrDiscarded].
 func (c *Client) RemoveDir(ctx context.Context, dir string) error {
 	return c.change(ctx, journal.Query{}, func(*journal.View) ([]journal.Op, error) {
 		return []journal.Op{c.newOp(journal.RemoveDir, objstore.Info{Key: dir})}, nil
@@ -252,7 +257,8 @@ func (c *Client) RemoveDir(ctx context.Context, dir string) error {
 var errRenameAtOrigin = errors.New("the journal cannot rename the directory")
 
 // MoveDir is like [objstore.Namespace.MoveDir]. If the origin renames atomically, or the directory is
-// large, MoveDir waits for the pending changes and then renames it at the origin.
+// large, MoveDir waits for the pending changes and then renames it at the origin. It returns the
+// errors of the journal and of the origin.
 func (c *Client) MoveDir(ctx context.Context, from, to string) (moved []objstore.Moved, err error) {
 	w, err := c.link.writer()
 	if err != nil {
@@ -355,7 +361,8 @@ func (c *Client) moveTree(ctx context.Context, v *journal.View, from, to string,
 	return ops, moved, nil
 }
 
-// AbortUploads is like [objstore.Namespace.AbortUploads], and also deletes unused temporary objects.
+// AbortUploads is like [objstore.Namespace.AbortUploads], and also deletes unused temporary
+// objects. It attempts both, and joins their errors.
 func (c *Client) AbortUploads(ctx context.Context, dir string, before time.Time) error {
 	w, err := c.link.writer()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 // RoundTrip sends req and applies a stall timeout to the response header and to each read of the body.
 // That of [objstore.WithStallTimeout] takes precedence over the transport's. The caller must close the
-// body.
+// body. It returns the transport's errors unclassified; an HTTP status is never an error.
 func RoundTrip(t *Transport, req *http.Request) (*http.Response, error) {
 	stall := cmp.Or(objstore.StallTimeout(req.Context()), t.stallTimeout)
 	ctx, cancel := context.WithCancelCause(req.Context())

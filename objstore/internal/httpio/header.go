@@ -12,7 +12,8 @@ import (
 // ErrRangeIgnored reports that the server sent the whole object instead of a range.
 var ErrRangeIgnored = errors.New("the server ignored the Range header")
 
-// CheckRange verifies that a response header describes the bytes [off, off+n).
+// CheckRange verifies that a response header describes the bytes [off, off+n). It returns
+// [ErrRangeIgnored] if the server sent the whole object, and a plain error for any other mismatch.
 func CheckRange(status int, h http.Header, off, n int64) error {
 	length, contentRange := h.Get("Content-Length"), h.Get("Content-Range")
 	wantLength := strconv.FormatInt(n, 10)

@@ -50,7 +50,8 @@ type Transport struct {
 }
 
 // NewTransport returns a transport for one endpoint. It uses HTTP/1.1, because HTTP/2 would put all
-// ranges on one TCP connection.
+// ranges on one TCP connection. It fails if the CA file is unusable, and with [objstore.ErrInvalid]
+// if the proxy is not a URL.
 func NewTransport(cfg Config) (*Transport, error) {
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	if cfg.CAFile != "" {

@@ -30,7 +30,8 @@ type Server struct {
 	http    *http.Server
 }
 
-// New opens the listener. The caller must call [Server.Run].
+// New opens the listener. The caller must call [Server.Run]. It fails if [NewStore] does, or if the
+// address cannot be bound.
 func New(cfg Config) (*Server, error) {
 	store, err := NewStore(cfg.Dir, cfg.Buckets...)
 	if err != nil {
@@ -56,7 +57,8 @@ func New(cfg Config) (*Server, error) {
 // URL returns the endpoint, such as "http://127.0.0.1:34567".
 func (s *Server) URL() string { return "http://" + s.lis.Addr().String() }
 
-// Run serves until ctx is done, then closes all connections and returns nil.
+// Run serves until ctx is done, then closes all connections and returns nil. If the listener fails
+// first, it returns that error.
 func (s *Server) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() {
 		_ = s.http.Close() // Serve reports listener errors

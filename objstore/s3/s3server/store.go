@@ -39,7 +39,8 @@ func NewStore(dir string, buckets ...string) (*Store, error) {
 // ServeHTTP implements http.Handler.
 func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.handler.ServeHTTP(w, r) }
 
-// Put copies the file at path to key and returns the ETag.
+// Put copies the file at path to key and returns the ETag. It fails if the file cannot be read, the
+// bucket does not exist or the object cannot be written.
 func (s *Store) Put(bucket, key, path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -49,7 +50,7 @@ func (s *Store) Put(bucket, key, path string) (string, error) {
 	return s.backend.put(bucket, key, nil, f, nil)
 }
 
-// PutBytes is like Put for data in memory.
+// PutBytes is like [Store.Put] for data in memory.
 func (s *Store) PutBytes(bucket, key string, data []byte) (string, error) {
 	return s.backend.put(bucket, key, nil, bytes.NewReader(data), nil)
 }
@@ -65,7 +66,7 @@ func (s *Store) PutReader(bucket, key string, data io.ReaderAt, size int64, etag
 	return s.backend.insert(bucket, key, &object{data: data, size: size, hash: hash, time: time.Now().UTC()}, nil)
 }
 
-// Delete removes key.
+// Delete removes key. A missing bucket is an error.
 func (s *Store) Delete(bucket, key string) error {
 	_, err := s.backend.DeleteObject(bucket, key)
 	return err

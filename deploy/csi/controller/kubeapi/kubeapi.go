@@ -31,7 +31,8 @@ type Client struct {
 	records typedcorev1.ConfigMapInterface
 }
 
-// New returns a client that keeps records in namespace. It sends no requests.
+// New returns a client that keeps records in namespace. It sends no requests. It fails only if
+// client-go rejects cfg.
 func New(cfg *rest.Config, namespace string) (*Client, error) {
 	cfg = rest.CopyConfig(cfg)
 	cfg.ContentType = "application/json"
