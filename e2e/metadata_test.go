@@ -34,8 +34,11 @@ func TestCachedMetadataSurvivesRestart(t *testing.T) {
 	dest := t.TempDir()
 	_, err = n.Run("ls", uri)
 	must(t, err)
+	if _, err := n.Run("get", uri, dest); err == nil {
+		t.Error("get took its list of files from expired metadata without --allow-stale")
+	}
 	for key := range objects {
-		_, err = n.Run("get", "s3://"+bucket+"/"+key, dest)
+		_, err = n.Run("get", "--allow-stale", "s3://"+bucket+"/"+key, dest)
 		must(t, err)
 	}
 	must(t, readAll(map[int]string{0: dest}, "d/", objects))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/shardwell/shardwell/internal/config"
 )
@@ -16,15 +17,31 @@ const drainedFile = "drained"
 var ErrDrained = errors.New("this node was drained")
 
 // CheckNotDrained returns an error that matches [ErrDrained] if a node with cfg has been drained.
-// Without this check, a supervisor that restarts the process would undo the drain.
+// Without this check, a supervisor that restarts the process would undo the drain. A directory that does
+// not respond is skipped, because it must not keep the node from starting.
 func CheckNotDrained(cfg config.Config) error {
 	for _, dir := range cfg.CacheDirs {
 		marker := filepath.Join(dir.Path, drainedFile)
-		if _, err := os.Stat(marker); err == nil {
+		if existsWithin(marker, time.Duration(cfg.DiskTimeout)) {
 			return fmt.Errorf("%w: to let it join the cluster again, delete %s", ErrDrained, marker)
 		}
 	}
 	return nil
+}
+
+// existsWithin reports whether stat finds path before the timeout. It abandons a call that hangs.
+func existsWithin(path string, timeout time.Duration) bool {
+	found := make(chan bool, 1)
+	go func() {
+		_, err := os.Stat(path)
+		found <- err == nil
+	}()
+	select {
+	case exists := <-found:
+		return exists
+	case <-time.After(timeout):
+		return false
+	}
 }
 
 // markDrained records the drain in the first cache directory that can be written.
