@@ -28,7 +28,10 @@ const (
 )
 
 func (r Reject) String() string {
-	return [...]string{"size", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum", "read-only"}[r]
+	return [...]string{
+		"size", "floor", "inodes", "no-space", "quota", "io", "down", "policy", "dataset-quota", "zero-sum",
+		"read-only",
+	}[r]
 }
 
 // Loss is the reason cached data was discarded.
@@ -48,7 +51,9 @@ const (
 )
 
 func (l Loss) String() string {
-	return [...]string{"checksum", "read-error", "sidecar", "version", "geometry", "identity", "truncated", "no-data"}[l]
+	return [...]string{
+		"checksum", "read-error", "sidecar", "version", "geometry", "identity", "truncated", "no-data",
+	}[l]
 }
 
 // Stats holds a [Dir]'s counters since Open.

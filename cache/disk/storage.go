@@ -299,7 +299,10 @@ func (s *storage) checkLayout() error {
 
 // markFaulty wraps disk failures so that they match [ErrFaulty].
 func (s *storage) markFaulty(err error) error {
-	for _, fault := range [...]error{unix.EIO, unix.ENXIO, unix.ENODEV, unix.ENODATA, unix.ETIMEDOUT, unix.EUCLEAN, unix.ESTALE, ErrHung} {
+	faults := [...]error{
+		unix.EIO, unix.ENXIO, unix.ENODEV, unix.ENODATA, unix.ETIMEDOUT, unix.EUCLEAN, unix.ESTALE, ErrHung,
+	}
+	for _, fault := range faults {
 		if errors.Is(err, fault) {
 			return faultyError{err}
 		}

@@ -40,7 +40,10 @@ func (c *Cache) fetchOrFallBack(
 	fellBack := objstore.UntilOutage(ctx, origin, fallBack, func(ctx context.Context) {
 		resp, err = fetch(ctx)
 		// Such an error is reported at once, unless waiting for an outage or a recovery could help.
-		for errors.Is(err, objstore.ErrNoVerdict) && c.findExpired(ctx, r) != nil && backoff.Sleep(ctx, maxPause) == nil {
+		for errors.Is(err, objstore.ErrNoVerdict) && c.findExpired(ctx, r) != nil {
+			if backoff.Sleep(ctx, maxPause) != nil {
+				break
+			}
 			resp, err = fetch(ctx)
 		}
 	})

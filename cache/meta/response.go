@@ -27,7 +27,10 @@ func (q request) op() string {
 // key returns an unambiguous encoding of the request.
 func (q request) key() string {
 	b := make([]byte, 0, 64+len(q.name))
-	for _, s := range [...]string{q.op(), string(q.identity), q.bucket.Origin, q.bucket.Name, q.name, q.req.Delimiter, q.req.Token} {
+	fields := [...]string{
+		q.op(), string(q.identity), q.bucket.Origin, q.bucket.Name, q.name, q.req.Delimiter, q.req.Token,
+	}
+	for _, s := range fields {
 		b = varint.AppendText(b, s)
 	}
 	return string(varint.AppendSigned(b, int64(q.req.Limit)))

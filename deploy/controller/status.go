@@ -33,10 +33,11 @@ const (
 )
 
 var phaseMessages = map[warm.Phase]string{
-	warm.PhasePending:  "listing and verifying the source",
-	warm.PhaseWarming:  "loading the data into the cache",
-	warm.PhaseCached:   "all requested copies are cached",
-	warm.PhaseDataLost: "some copies are missing after an eviction, an overwrite or a change of nodes, and will be loaded again",
+	warm.PhasePending: "listing and verifying the source",
+	warm.PhaseWarming: "loading the data into the cache",
+	warm.PhaseCached:  "all requested copies are cached",
+	warm.PhaseDataLost: "some copies are missing after an eviction, an overwrite or a change of nodes, " +
+		"and will be loaded again",
 }
 
 // A rejection is an error that only a user or administrator can correct. The Dataset loses its

@@ -74,7 +74,8 @@ func (d *Driver) lookupDataset(
 	}
 	attributes := ds.Spec.VolumeAttributes()
 	switch secret := ds.Spec.Credentials.SecretName; {
-	case given[attrAuth] != "" || given[attrRole] != "" || hasSecret(req.GetSecrets()): // the volume chooses its credentials
+	case given[attrAuth] != "" || given[attrRole] != "" || hasSecret(req.GetSecrets()):
+		// The volume chooses its credentials.
 		delete(attributes, attrAuth)
 		delete(attributes, attrRole)
 	case secret != "": // the driver cannot read Secrets

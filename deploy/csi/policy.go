@@ -62,7 +62,11 @@ func (p Policy) Validate() error {
 				Where: "--auth-sources", Do: "use " + strings.Join(sources, ", ")}
 		}
 	}
-	for flag, rules := range map[string][]string{"--allow-node-identity": p.NodeIdentity, "--allow-node-writes": p.NodeWrites} {
+	rulesByFlag := map[string][]string{
+		"--allow-node-identity": p.NodeIdentity,
+		"--allow-node-writes":   p.NodeWrites,
+	}
+	for flag, rules := range rulesByFlag {
 		for _, text := range rules {
 			if _, err := parseRule(text); err != nil {
 				return &config.Error{What: fmt.Sprintf("invalid rule %q: %v", text, err),

@@ -59,7 +59,8 @@ func parseAttributes(req *csi.NodePublishVolumeRequest) (spec volumeSpec, err er
 	if err := resolveWritable(req, options); err != nil {
 		return spec, err
 	}
-	spec.exclusive = req.GetVolumeCapability().GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER
+	accessMode := req.GetVolumeCapability().GetAccessMode().GetMode()
+	spec.exclusive = accessMode == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER
 	if err := defaultBucket(own, req.GetSecrets()); err != nil {
 		return spec, err
 	}

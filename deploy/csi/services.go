@@ -49,7 +49,8 @@ func (s *nodeService) NodePublishVolume(
 	}
 	spec, err := s.driver.resolvePublish(ctx, req, target)
 	switch {
-	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil: // the Secret or the policy changed
+	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil:
+		// The Secret or the policy changed.
 		return nil, transient(err)
 	case err != nil:
 		return nil, ToStatus(err)

@@ -205,8 +205,8 @@ func (v *volumes) newShared(r record) *sharedMount {
 // matches reports whether a new volume may share s.
 func (s *sharedMount) matches(spec volumeSpec) bool {
 	return s.URI == spec.uri && s.Namespace == spec.namespace && s.Source == spec.access.source &&
-		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir && s.Provisioned == spec.provisionedID() &&
-		maps.Equal(s.Options, spec.options)
+		s.Identity == spec.access.identity && s.AllowedDir == spec.access.dir &&
+		s.Provisioned == spec.provisionedID() && maps.Equal(s.Options, spec.options)
 }
 
 // checkRenewal rejects a republish whose Secret changes more than the keys. The mount keeps its

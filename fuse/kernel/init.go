@@ -32,7 +32,8 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		IDMappedMount:            true,
 		Logger:                   slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// CAP_ASYNC_DIO is omitted because it makes direct reads uninterruptible.
-		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY | gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
+		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY |
+			gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		PanicHandler: func(p any) gofuse.Status {
 			log.Error("FUSE handler panicked", "panic", fmt.Sprint(p))
 			return gofuse.EIO

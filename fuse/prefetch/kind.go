@@ -131,7 +131,8 @@ func sniff(head []byte, size int64) kind {
 		magic string
 		kind  kind
 	}{
-		{"PAR1", kindParquet}, {"PARE", kindParquet}, {"ARROW1", kindArrow}, {"PK\x03\x04", kindZip}, {"PK\x05\x06", kindZip},
+		{"PAR1", kindParquet}, {"PARE", kindParquet}, {"ARROW1", kindArrow},
+		{"PK\x03\x04", kindZip}, {"PK\x05\x06", kindZip},
 		{"\x89HDF\r\n\x1a\n", kindHDF5}, {"\x1f\x8b", kindCompressed}, {"\x28\xb5\x2f\xfd", kindCompressed},
 		{"\xfd7zXZ\x00", kindCompressed}, {"BZh", kindCompressed}, {"\x04\x22\x4d\x18", kindCompressed},
 	} {

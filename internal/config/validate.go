@@ -88,7 +88,10 @@ func within(dir, path string) bool {
 
 func checkAddresses(c Config) *problem {
 	seen := map[string]string{}
-	for _, a := range [...]struct{ name, value string }{{"bind", c.Bind}, {"peer-bind", c.PeerBind}, {"metrics-bind", c.MetricsBind}} {
+	addresses := [...]struct{ name, value string }{
+		{"bind", c.Bind}, {"peer-bind", c.PeerBind}, {"metrics-bind", c.MetricsBind},
+	}
+	for _, a := range addresses {
 		if a.name == "metrics-bind" && (a.value == "" || a.value == "off") {
 			continue
 		}
@@ -330,7 +333,11 @@ func checkCredentials(c Config) *problem {
 		for _, o := range [...]struct {
 			name string
 			set  bool
-		}{{"credentials-file", c.CredentialsFile != ""}, {"profile", c.Profile != ""}, {"requester-pays", c.RequesterPays}} {
+		}{
+			{"credentials-file", c.CredentialsFile != ""},
+			{"profile", c.Profile != ""},
+			{"requester-pays", c.RequesterPays},
+		} {
 			if o.set {
 				return &problem{
 					[]string{"anonymous", o.name},
@@ -420,7 +427,10 @@ func checkCSI(c Config) *problem {
 			"",
 		}
 	}
-	for _, p := range [...]struct{ name, value string }{{"kubelet-dir", c.KubeletDir}, {"registration-path", c.RegistrationPath}} {
+	paths := [...]struct{ name, value string }{
+		{"kubelet-dir", c.KubeletDir}, {"registration-path", c.RegistrationPath},
+	}
+	for _, p := range paths {
 		if p.value != "" && (!filepath.IsAbs(p.value) || filepath.Clean(p.value) != p.value || p.value == "/") {
 			return &problem{[]string{p.name}, fmt.Sprintf("%q is not a clean absolute path", p.value), ""}
 		}

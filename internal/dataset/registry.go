@@ -113,7 +113,10 @@ func (r *Registry) SetOnChange(f func()) { r.onChange = f }
 // Run replicates, expires and saves the registry until ctx is done. It always returns nil.
 func (r *Registry) Run(ctx context.Context) error {
 	var group errgroup.Group
-	for _, run := range []func(context.Context) error{r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run} {
+	loops := []func(context.Context) error{
+		r.nodeClaims.Run, r.tenantClaims.Run, r.pins.Run, r.replications.Run, r.reservations.Run,
+	}
+	for _, run := range loops {
 		group.Go(func() error { return run(ctx) })
 	}
 	ticker := time.NewTicker(time.Second)

@@ -195,7 +195,8 @@ func (s *Store) resolve(ctx context.Context) (string, error) {
 		res, err := s.client.get(ctx, s.apiURL("auth-check"), "")
 		if err == nil {
 			_ = res.Body.Close() // only the status matters
-		} else if !errors.Is(err, objstore.ErrNoBucket) && !errors.Is(err, errUnknownPath) { // mirrors may lack this endpoint
+		} else if !errors.Is(err, objstore.ErrNoBucket) && !errors.Is(err, errUnknownPath) {
+			// Those two errors are ignored, because mirrors may lack this endpoint.
 			return "", err
 		}
 	}

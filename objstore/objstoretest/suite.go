@@ -279,7 +279,9 @@ func testKeys(t *testing.T, tg Target) {
 		page, err := tg.Store.List(t.Context(), objstore.ListRequest{Prefix: key})
 		if err != nil {
 			t.Error(err)
-		} else if !slices.ContainsFunc(page.Objects, func(o objstore.Info) bool { return o.Key == key && o.ETag == info.ETag }) {
+		} else if !slices.ContainsFunc(page.Objects, func(o objstore.Info) bool {
+			return o.Key == key && o.ETag == info.ETag
+		}) {
 			t.Errorf("list of prefix %q: %+v", key, page)
 		}
 	}
@@ -381,7 +383,10 @@ func testListPages(t *testing.T, tg Target) {
 			t.Fatal(err)
 		}
 	}
-	for _, prefix := range []string{"", "a", "a/", "a/3", "b/1/", "many/", "many/00", "shard-", "d d/", "d+", "é", "é/", "nothing", "z", "zz"} {
+	prefixes := []string{
+		"", "a", "a/", "a/3", "b/1/", "many/", "many/00", "shard-", "d d/", "d+", "é", "é/", "nothing", "z", "zz",
+	}
+	for _, prefix := range prefixes {
 		for _, delimiter := range []string{"/", ""} {
 			wantObjects, wantPrefixes := expect(keys, prefix, delimiter)
 			for _, limit := range []int{1, 2, 3, 7, 20, 1000, 0} {

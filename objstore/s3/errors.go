@@ -92,7 +92,10 @@ func parseError(x *exchange) *ResponseError {
 // hasStoreHeaders reports whether an error response without a body shows that it comes from a store:
 // it announces an XML document, or has a request ID of GCS, OSS, COS or OBS.
 func hasStoreHeaders(h http.Header) bool {
-	for _, name := range [...]string{"X-Guploader-Uploadid", "X-Oss-Request-Id", "X-Cos-Request-Id", "X-Obs-Request-Id"} {
+	requestIDs := [...]string{
+		"X-Guploader-Uploadid", "X-Oss-Request-Id", "X-Cos-Request-Id", "X-Obs-Request-Id",
+	}
+	for _, name := range requestIDs {
 		if h.Get(name) != "" {
 			return true
 		}

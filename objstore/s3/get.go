@@ -153,7 +153,10 @@ func cleanETag(v string) string {
 
 // parseTime parses a date in a header or listing. It returns the zero time on failure.
 func parseTime(v string) time.Time {
-	for _, layout := range [...]string{http.TimeFormat, time.RFC3339Nano, "2006-01-02T15:04:05.999999999", time.RFC1123Z, time.RFC1123} {
+	layouts := [...]string{
+		http.TimeFormat, time.RFC3339Nano, "2006-01-02T15:04:05.999999999", time.RFC1123Z, time.RFC1123,
+	}
+	for _, layout := range layouts {
 		if t, err := time.Parse(layout, v); err == nil {
 			return t.UTC()
 		}

@@ -84,7 +84,8 @@ func (s *Store) adapt(ctx context.Context, r *route, x *exchange, used aws.Crede
 	switch {
 	case response.wantsVirtual() && s.cfg.Addressing == AddressAuto && !r.virtual:
 		return s.reroute(r, r.region, true)
-	case response.region != "" && response.region != r.region && response.wantsRegion() && regionName.MatchString(response.region):
+	case response.region != "" && response.region != r.region && response.wantsRegion() &&
+		regionName.MatchString(response.region):
 		return s.reroute(r, response.region, r.virtual)
 	case response.class() == objstore.ErrCredentials:
 		renewed, err := s.creds.renew(ctx, used)

@@ -92,7 +92,9 @@ func (m *Manager) acquire(origin string) *activeLimiter {
 		l = &activeLimiter{limiter: newLimiter(limiterConfig{
 			BytesPerSecond: m.rate,
 			members:        func() int { return m.table().Len() },
-			request:        func(ctx context.Context, demand float64) (grant, error) { return m.request(ctx, origin, demand) },
+			request: func(ctx context.Context, demand float64) (grant, error) {
+				return m.request(ctx, origin, demand)
+			},
 		})}
 		m.limiters[origin] = l
 		select {

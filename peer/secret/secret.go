@@ -115,7 +115,12 @@ func derive(secrets [][]byte) (Set, error) {
 		for _, use := range []struct {
 			info string
 			keys *[][]byte
-		}{{infoGossip, &s.gossip}, {infoIdentity, &s.identity}, {infoStorage, &s.storage}, {infoAuthority, &s.authority}} {
+		}{
+			{infoGossip, &s.gossip},
+			{infoIdentity, &s.identity},
+			{infoStorage, &s.storage},
+			{infoAuthority, &s.authority},
+		} {
 			key, err := hkdf.Key(sha256.New, sec, nil, use.info, KeyBytes)
 			if err != nil {
 				return Set{}, fmt.Errorf("derive key: %w", err)

@@ -307,7 +307,10 @@ func (x *Prefetcher) reconcile(ctx context.Context, now time.Time) {
 		room -= h.bytes
 	}
 	misses := 0 // bounds the work per call
-	for i := 0; i < len(wanted) && misses < maxNextFiles && room > 0 && len(x.held) < maxNextFiles && ctx.Err() == nil; i++ {
+	for i := 0; i < len(wanted); i++ {
+		if misses >= maxNextFiles || room <= 0 || len(x.held) >= maxNextFiles || ctx.Err() != nil {
+			break
+		}
 		w := wanted[i]
 		if x.held[w.path] != nil {
 			continue

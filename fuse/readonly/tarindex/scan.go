@@ -176,7 +176,8 @@ func compression(b []byte) string {
 // CompressedName returns the compression format that a tar's file name implies, if any.
 func CompressedName(name string) (how string, ok bool) {
 	for _, k := range [...]struct{ suffix, how string }{
-		{".tar.gz", "gzip"}, {".tgz", "gzip"}, {".tar.zst", "zstd"}, {".tzst", "zstd"}, {".tar.xz", "xz"}, {".txz", "xz"},
+		{".tar.gz", "gzip"}, {".tgz", "gzip"}, {".tar.zst", "zstd"}, {".tzst", "zstd"},
+		{".tar.xz", "xz"}, {".txz", "xz"},
 		{".tar.bz2", "bzip2"}, {".tbz2", "bzip2"}, {".tbz", "bzip2"}, {".tar.lz4", "lz4"}, {".tar.Z", "compress"},
 	} {
 		if strings.HasSuffix(name, k.suffix) {

@@ -122,7 +122,8 @@ func (r *Rebalancer) Run(ctx context.Context) error {
 // node as draining in the membership. Drain calls report periodically and at the end, and stops if
 // report fails. Chunks that no member accepts count as FailedBytes and are not an error.
 func (r *Rebalancer) Drain(ctx context.Context, report func(Progress) error) error {
-	for start := time.Now(); r.layout.Ring.Current().OwnedShare(r.cfg.Policy.Self) > 0 && r.layout.Ring.Current().Len() > 1; {
+	start := time.Now()
+	for r.layout.Ring.Current().OwnedShare(r.cfg.Policy.Self) > 0 && r.layout.Ring.Current().Len() > 1 {
 		if time.Since(start) > drainTimeout {
 			return fmt.Errorf("drain: the ring still includes this node after %v", drainTimeout)
 		}

@@ -140,7 +140,8 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 	case f.full.Load(), f.Op == opFill && !f.cfg.Store.HasSpace(obj, f.inFlight.Load()+size):
 		return cache.ErrNoSpace
 	case !policy.Owns(obj, id, index*f.layout.BlocksPerChunk()) &&
-		!slices.Contains(dataset.Holders(f.layout.Ring.Current(), f.layout.Key(obj, id, index), 1, dataset.Alive), policy.Self):
+		!slices.Contains(dataset.Holders(f.layout.Ring.Current(), f.layout.Key(obj, id, index), 1, dataset.Alive),
+			policy.Self):
 		return errReassigned
 	}
 	return f.limiter.WaitN(ctx, int(size))
@@ -153,7 +154,8 @@ func (f *fetcher) fetch(ctx context.Context, obj chunk.Object, index uint32) err
 	}
 	before := f.fetched.Load()
 	err := f.cfg.Store.Fetch(ctx, obj, index, priority, f.identity)
-	for start, delay := time.Now(), spacePollInterval; errors.Is(err, cache.ErrNoSpace) && time.Since(start) < spaceTimeout; delay *= 2 {
+	start := time.Now()
+	for delay := spacePollInterval; errors.Is(err, cache.ErrNoSpace) && time.Since(start) < spaceTimeout; delay *= 2 {
 		if err := backoff.Sleep(ctx, delay); err != nil {
 			return err
 		}

@@ -27,7 +27,8 @@ const (
 	// maxActivityRows limits the tables of warm-ups, restores and uploads.
 	maxActivityRows = 5
 	// The chart uses style attributes. Scripts and all other resources must come from the node.
-	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'"
+	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; " +
+		"base-uri 'none'; frame-ancestors 'none'"
 )
 
 //go:embed page.html static

@@ -57,7 +57,10 @@ func (s *State) Encode(cfg Config) []byte {
 	for _, text := range []string{s.Epoch, s.Leader, s.Error[:min(len(s.Error), MaxKeyBytes)]} {
 		b = varint.AppendText(b, text)
 	}
-	for _, n := range []uint64{s.Revision, s.Heartbeat, uint64(s.Clock), s.First, uint64(len(s.Ops)), uint64(s.Applied)} {
+	numbers := []uint64{
+		s.Revision, s.Heartbeat, uint64(s.Clock), s.First, uint64(len(s.Ops)), uint64(s.Applied),
+	}
+	for _, n := range numbers {
 		b = varint.Append(b, n)
 	}
 	b = append(b, byte(s.Health))

@@ -64,7 +64,10 @@ func (s *Store) Peer() (peer string) {
 		}
 		rank := 0
 		for _, worse := range []bool{
-			s.recentlyFailed(m.ID), m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone, m.Zone != self.Zone, m.ID < self.ID,
+			s.recentlyFailed(m.ID),
+			m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone,
+			m.Zone != self.Zone,
+			m.ID < self.ID,
 		} {
 			rank *= 2
 			if worse {

@@ -46,7 +46,8 @@ func (w *ifMatchWriter) WriteHeader(status int) {
 	h.Set("Content-Type", "application/xml")
 	w.ResponseWriter.WriteHeader(http.StatusPreconditionFailed)
 	fmt.Fprint(w.ResponseWriter, `<?xml version="1.0" encoding="UTF-8"?>`+
-		`<Error><Code>PreconditionFailed</Code><Message>At least one of the pre-conditions you specified did not hold</Message>`+
+		`<Error><Code>PreconditionFailed</Code>`+
+		`<Message>At least one of the pre-conditions you specified did not hold</Message>`+
 		`<Condition>If-Match</Condition></Error>`)
 }
 
