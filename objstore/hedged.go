@@ -29,8 +29,8 @@ const (
 // with its duplicate. A late response body is replaced by a request for its remainder, so that the
 // origin repeats only the data that was in transit.
 //
-// A request that may be stuck, for example on a dead connection, is repeated even if the budget for
-// hedges is spent. The original continues, so an origin that is only slow has the whole timeout.
+// A request that may be stuck, for example on a dead connection, is repeated even if the limit on
+// hedges is reached. The original continues, so an origin that is only slow has the whole timeout.
 type Hedger struct {
 	timeout time.Duration
 	buckets *lru.Cache[Bucket, *bucketLatency]
