@@ -168,7 +168,8 @@ func (s *Session) onInit() {
 
 // Run serves the mount until it is unmounted, the session is suspended or ctx is
 // done, and then returns nil. Unless suspended, it removes the mount, and
-// remaining users get errors. Run waits for all goroutines that it starts.
+// remaining users get errors. Run waits for all goroutines that it starts. It fails if the session
+// is not mounted, the takeover fails or the device cannot be read.
 func (s *Session) Run(ctx context.Context) error {
 	if !s.ownsMount {
 		return errors.New("fuse: session is not mounted")

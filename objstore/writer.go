@@ -62,7 +62,7 @@ type Gate interface {
 }
 
 // Repeat calls f until it succeeds, fails permanently, or has kept failing for timeout. It backs off
-// like [Retry]. A zero timeout means the default.
+// like [Retry]. A zero timeout means the default. Its error matches the last one of f.
 func Repeat(ctx context.Context, timeout time.Duration, f func() error) error {
 	return RetryConfig{Timeout: timeout}.Repeat(ctx, "", f)
 }

@@ -190,7 +190,8 @@ func (s *Set) Close() {
 }
 
 // TempDir creates a scratch directory in the first cache directory, or under [os.TempDir] if that
-// fails. It lasts until [Set.RemoveTempDir] or [Set.Close].
+// fails. It lasts until [Set.RemoveTempDir] or [Set.Close]. It returns an error only if both places
+// fail.
 func (s *Set) TempDir() (string, error) {
 	name := "mount-" + rand.Text()
 	if len(s.dirs) > 0 {

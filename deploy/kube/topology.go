@@ -27,7 +27,8 @@ const maxLabelBytes = 63
 
 // WriteConfig copies the configuration file in (at most 1 MiB) to out and appends the zone and rack
 // from the named node's labels. It retries transient API errors for up to wait. If the labels are
-// unavailable, it logs a warning and omits them, so that the daemon can still start.
+// unavailable, it logs a warning and omits them, so that the daemon can still start. It fails if a
+// file cannot be read or written, a label is too long, or ctx is done.
 func (t Topology) WriteConfig(
 	ctx context.Context, c *Client, name, in, out string, wait time.Duration, log *slog.Logger,
 ) error {

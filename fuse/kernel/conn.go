@@ -168,8 +168,8 @@ func (c *Conn) stop() {
 func (c *Conn) Wait() { c.handlers.Wait() }
 
 // Close closes the device, which aborts the connection unless another
-// descriptor refers to it. It must follow Wait and may be called repeatedly. It closes all of them
-// even after an error.
+// descriptor refers to it. It must follow Wait and may be called repeatedly. It returns the
+// errors of close(2), after which the descriptors are gone all the same.
 func (c *Conn) Close() error {
 	c.devMu.Lock()
 	defer c.devMu.Unlock()

@@ -30,7 +30,8 @@ const (
 const finishTime = time.Second
 
 // Recover takes over the requests that a previous server left pending. Without
-// Features.Resend they fail with EIO. It must be called between Attach and Serve.
+// Features.Resend they fail with EIO. It must be called between Attach and Serve. It returns an
+// error if the kernel refuses to resend them.
 func (c *Conn) Recover() error {
 	c.adopted = true
 	request, reply := c.cfg.State.Init()

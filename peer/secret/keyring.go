@@ -58,7 +58,8 @@ func (k *Keyring) Keys() Set { return k.current.Load().keys }
 func (k *Keyring) TLS() *mtls.Credentials { return k.tls }
 
 // Run reloads the files until ctx ends and passes new gossip keys to setGossipKeys. While the files
-// are unreadable or invalid, it logs the error once and keeps the previous keys.
+// are unreadable or invalid, it logs the error once and keeps the previous keys. It always returns
+// nil.
 func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func([][]byte) error) error {
 	if len(k.paths) == 0 { // see OpenLocal
 		<-ctx.Done()

@@ -254,8 +254,8 @@ func (d *Dir) Put(e tree.Entry, at time.Time, q Generation) (index uint32, chang
 	return index, err == nil, err
 }
 
-// Remove records that name did not exist at the given time, under the same rules as Put. It also
-// has the same errors.
+// Remove records that name did not exist at the given time, with the rules and errors of
+// [Dir.Put].
 func (d *Dir) Remove(name string, at time.Time, q Generation) error {
 	d.store.lock()
 	defer d.store.unlock()

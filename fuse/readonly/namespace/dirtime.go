@@ -69,7 +69,8 @@ func (s *source) setDirTime(r ref, n *Node) {
 }
 
 // StatWithTime is like Stat, but first fetches the time of a directory that needs it. If that fails,
-// or the origin is down, the directory keeps the time that it had.
+// or the origin is down, the directory keeps the time that it had. It returns [ErrStale] for an
+// unknown or deleted node.
 func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) {
 	n, err := ns.Stat(id)
 	if err != nil || !n.NeedsTime {

@@ -235,7 +235,9 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 //
 // A known directory remains visible until the origin confirms its deletion,
 // because the kernel detaches all mounts below a directory whose lookup fails.
-// Operations on its contents report origin errors instead.
+// Operations on its contents report origin errors instead. Lookup returns [objstore.ErrNotExist]
+// for a missing name, [ErrStale] for a parent that is gone, and the origin's error for any other
+// name that it cannot resolve.
 func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (Entry, error) {
 	d, err := ns.dir(parent)
 	if err != nil {

@@ -62,7 +62,8 @@ func (c *Client) Snapshot(ctx context.Context, manifests []Manifest) ([]string, 
 	return protoconv.Strings(resp.GetRefs()), callError(err)
 }
 
-// DeleteSnapshot deletes a manifest. A missing manifest is not an error.
+// DeleteSnapshot deletes a manifest. A missing manifest is not an error. See [Client] for the
+// errors.
 func (c *Client) DeleteSnapshot(ctx context.Context, m Manifest) error {
 	req, err := encodeManifest(m)
 	if err != nil {

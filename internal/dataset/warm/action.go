@@ -49,7 +49,8 @@ type NodeSummary struct {
 	CachedBytes int64  `json:"cachedBytes"`
 }
 
-// Apply performs an action and passes its events to report. An error from report cancels it.
+// Apply performs an action and passes its events to report. An error from report cancels it. An
+// invalid spec yields a [*config.Error]. Missing objects are events, not errors.
 func (s *Service) Apply(ctx context.Context, action Action, spec Spec, list []byte, report func(Event) error) error {
 	if err := spec.Validate(list); err != nil {
 		return err

@@ -86,6 +86,7 @@ func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
 }
 
 // Release stops the work on a target and removes its reservation. An unknown name is not an error.
+// Release fails if the target's coordinator cannot be reached.
 func (s *Service) Release(ctx context.Context, name string) error {
 	_, err := s.targets.client(name).Release(ctx, &warmpb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return err

@@ -154,7 +154,9 @@ func (s *Service) Start(ctx context.Context, spec Spec, list []byte) (job Job, j
 	return job, false, fmt.Errorf("no member accepted the warm-up: %w", err)
 }
 
-// Follow calls report with the job whenever it changes, until the job ends or report fails.
+// Follow calls report with the job whenever it changes, until the job ends or report fails. It
+// returns the error of report or ctx, and also fails if the job is unknown or cannot be read for a
+// minute.
 func (s *Service) Follow(ctx context.Context, id string, report func(Job) error) error {
 	var last Job
 	lastSeen := time.Now()

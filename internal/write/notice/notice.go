@@ -84,7 +84,7 @@ func New(cfg Config) *Service {
 	return s
 }
 
-// Run replicates and saves the failures until ctx is done.
+// Run replicates and saves the failures until ctx is done. It always returns nil.
 func (s *Service) Run(ctx context.Context) error {
 	var group errgroup.Group
 	group.Go(func() error { return s.failures.entries.Run(ctx) })

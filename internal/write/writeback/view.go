@@ -180,7 +180,8 @@ func (c *Client) expect(ctx context.Context, v *journal.View, key, version strin
 }
 
 // Locate returns the objects from which the cache may be able to read a version, best first. If
-// they all fail, the version may have moved, and Locate may return others.
+// they all fail, the version may have moved, and Locate may return others. After a forged journal,
+// Locate returns the origin's error if the origin allows none of them.
 func (c *Client) Locate(ctx context.Context, info objstore.Info) ([]objstore.Info, error) {
 	sources, err := c.locate(ctx, info)
 	if err != nil || !c.worker.forged.Load() {

@@ -20,7 +20,8 @@ type Store struct {
 }
 
 // NewStore returns a store with the given empty buckets that keeps object files in dir. If dir is "",
-// the store refuses uploads and only [Store.PutReader] adds objects.
+// the store refuses uploads and only [Store.PutReader] adds objects. It fails if dir cannot be
+// created or a bucket is named twice.
 func NewStore(dir string, buckets ...string) (*Store, error) {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
