@@ -32,7 +32,8 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		IDMappedMount:            true,
 		Logger:                   slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// CAP_ASYNC_DIO is omitted because it makes direct reads uninterruptible.
-		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY | gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
+		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_RESEND | gofuse.CAP_HAS_EXPIRE_ONLY |
+			gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		PanicHandler: func(p any) gofuse.Status {
 			log.Error("FUSE handler panicked", "panic", fmt.Sprint(p))
 			return gofuse.EIO
@@ -123,7 +124,8 @@ const (
 
 // DisablePoll provokes one POLL request on the mount at dir, after which the
 // kernel sends no more. Otherwise a Go process that opens a file of its own
-// mount can deadlock, since the runtime assumes that epoll_ctl does not block.
+// mount can deadlock, since the runtime assumes that epoll_ctl does not block. It returns the errno
+// of the open or poll, or an error if the mount does not respond in time.
 func DisablePoll(dir string) error {
 	done := make(chan error, 1)
 	go func() {

@@ -33,7 +33,8 @@ type loaded struct {
 }
 
 // Open loads the secret file. If tlsDir is empty, the TLS certificates are derived from the
-// secrets. Otherwise tlsDir must contain tls.crt, tls.key and ca.crt in PEM format.
+// secrets. Otherwise tlsDir must contain tls.crt, tls.key and ca.crt in PEM format. It fails if a
+// file is unreadable, [Parse] rejects the secrets, or the certificates are invalid.
 func Open(secretFile, tlsDir string) (*Keyring, error) {
 	k := &Keyring{paths: []string{secretFile}}
 	if tlsDir != "" {
@@ -57,7 +58,8 @@ func (k *Keyring) Keys() Set { return k.current.Load().keys }
 func (k *Keyring) TLS() *mtls.Credentials { return k.tls }
 
 // Run reloads the files until ctx ends and passes new gossip keys to setGossipKeys. While the files
-// are unreadable or invalid, it logs the error once and keeps the previous keys.
+// are unreadable or invalid, it logs the error once and keeps the previous keys. It always returns
+// nil.
 func (k *Keyring) Run(ctx context.Context, log *slog.Logger, setGossipKeys func([][]byte) error) error {
 	if len(k.paths) == 0 { // see OpenLocal
 		<-ctx.Done()

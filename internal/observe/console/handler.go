@@ -27,13 +27,15 @@ const (
 	// maxActivityRows limits the tables of warm-ups, restores and uploads.
 	maxActivityRows = 5
 	// The chart uses style attributes. Scripts and all other resources must come from the node.
-	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; base-uri 'none'; frame-ancestors 'none'"
+	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; " +
+		"base-uri 'none'; frame-ancestors 'none'"
 )
 
 //go:embed page.html static
 var assets embed.FS
 
 // ReadPassword reads a password of at least 16 bytes from a file, without surrounding white space.
+// It fails if the file is unreadable or the password is shorter.
 func ReadPassword(path string) (string, error) {
 	data, err := os.ReadFile(path)
 	data = bytes.TrimSpace(data)
