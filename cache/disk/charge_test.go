@@ -160,6 +160,42 @@ func TestWhatGivesWayToCharges(t *testing.T) {
 	}
 }
 
+// An open object that fills the cache gives way to a charge, unless it is pinned or may be mapped.
+func TestOpenObjectsGiveWayToCharges(t *testing.T) {
+	for _, tc := range []struct {
+		key      string
+		missing  int // blocks that are never stored
+		givesWay bool
+	}{
+		{"a/own", 1, true},
+		{"a/copy", 1, true},
+		{"p/own", 1, false},
+		{"a/own", 0, false},
+	} {
+		cfg := testConfig(t.TempDir())
+		cfg.SizeBytes = 64 * testBlock
+		cfg.Policy = &testPolicy{classes: map[string]evict.Class{"p": evict.Pinned}}
+		d := openDir(t, cfg)
+		b := budget.New()
+		d.SetBudget(b)
+		const stored = 52
+		c := newContent(tc.key, (stored+tc.missing)*testBlock)
+		f := c.acquire(t, d)
+		for _, block := range c.blocks(small)[:stored] {
+			if err := f.Put(block); err != nil {
+				t.Fatal(err)
+			}
+		}
+		err := b.Open("tenant").Files().Charge(t.Context(), 20*testBlock, 1)
+		left := f.PresentBlocks()
+		if (err == nil) != tc.givesWay || (left < stored) != tc.givesWay || left < stored-20 {
+			t.Errorf("%+v: %d of %d blocks remain, and the charge returned %v", tc, left, stored, err)
+		}
+		f.Release()
+		checkAccounting(t, d)
+	}
+}
+
 // Owned objects leave inodes for relaying, and copies leave the floor.
 func TestRelayReserveCoversInodes(t *testing.T) {
 	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {

@@ -21,9 +21,10 @@
 // # Open files
 //
 // An acquired object is never evicted. If it has never been complete, unreferenced blocks that
-// other nodes own may be punched out so that a large object can stream through. A file that has
-// been complete may still be memory-mapped, so it is never punched or truncated, only unlinked. An
-// unlinked file stays readable, and counts against the size, until its last release.
+// other nodes own may be punched out so that a large object can stream through, and any that
+// are not pinned to make room for a charged file. A file that has been complete may still be
+// memory-mapped, so it is never punched or truncated, only unlinked. An unlinked file stays readable,
+// and counts against the size, until its last release.
 package disk
 
 import (

@@ -179,6 +179,9 @@ func (f *File) Backing() (*os.File, bool) {
 	}
 	file := b.data.OS()
 	f.passthrough.Store(file != nil)
+	if b.present.Load() != b.blocks { // punchOne removed a block and may not have seen the flag
+		return nil, false
+	}
 	return file, file != nil
 }
 

@@ -295,6 +295,13 @@ func (b *blockFile) punch(blocks []uint32) (n int) {
 	return n
 }
 
+// mayBeMapped reports whether the kernel may read the data file directly.
+func (b *blockFile) mayBeMapped() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.wasComplete || b.complete || b.f.passthrough.Load()
+}
+
 func (b *blockFile) punchOne(block uint32) bool {
 	f := b.f
 	g := f.d.cfg.Geometry
@@ -307,6 +314,9 @@ func (b *blockFile) punchOne(block uint32) bool {
 	defer f.window.endRemove(block)
 	if err := b.clear(block); err != nil {
 		b.discard(err)
+		return true
+	}
+	if f.passthrough.Load() { // another writer completed the file after the caller checked
 		return true
 	}
 	off, length := int64(block)*g.BlockBytes, int64(g.BlockLen(f.obj.Size, block))

@@ -25,6 +25,20 @@ func (t *fileTable) inUse(id chunk.ObjectID) bool {
 	return f != nil && f.refs > 0
 }
 
+// referenceInUse adds a reference to each object that has one. The caller must release them.
+func (t *fileTable) referenceInUse() []*File {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var files []*File
+	for _, f := range t.open {
+		if f.refs > 0 && f.stored.Load() != nil {
+			f.refs++
+			files = append(files, f)
+		}
+	}
+	return files
+}
+
 // trim closes up to n idle objects while more than keep are open.
 func (t *fileTable) trim(keep, n int) {
 	for range n {
