@@ -327,3 +327,24 @@ os._exit(0)`
 	w.ok(n.Start())
 	w.wantNoStagingFiles()
 }
+
+// The modes are those of a Kubernetes volume, in which an init container often runs as root.
+func TestUsersShareNewFiles(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	w := newWriteTest(t, c, "--allow-other", "--dir-mode=0777", "--file-mode=0666")
+	w.ok(w.python(`os.umask(0o022)
+os.mkdir("shared")
+open("shared/log", "w").close()
+os.mkdir("private", 0o700)
+os.close(os.open("secret", os.O_CREAT, 0o600))
+os.close(os.open("read-only", os.O_CREAT, 0o444))
+os.umask(0)
+os.mkdir("explicit", 0o755)`))
+	w.ok(w.python(`os.setuid(4711)
+for name in "shared/new", "shared/log":
+    with open(name, "a") as f: f.write("text")
+for name in "private", "secret", "read-only", "explicit":
+    assert os.path.exists(name) and not os.access(name, os.W_OK), name`))
+	w.want("shared/new", "text")
+	w.want("shared/log", "text")
+}

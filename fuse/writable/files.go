@@ -84,7 +84,7 @@ func (f *FS) createNode(in *gofuse.CreateIn, key string) (*node, error) {
 	}
 	n, err := f.nodes.create(key, tree.File)
 	if err == nil {
-		f.setCreator(n, in.Uid, in.Mode)
+		f.setCreator(n, in.Uid, in.Mode, in.Umask)
 	}
 	return n, err
 }
@@ -92,11 +92,24 @@ func (f *FS) createNode(in *gofuse.CreateIn, key string) (*node, error) {
 // setCreator gives a new node its permissions, to which the kernel has applied the umask. The node
 // belongs to its creator, whom the permissions could otherwise exclude. Root is never excluded, so
 // its nodes belong to the owner of the mount.
-func (f *FS) setCreator(n *node, uid, mode uint32) {
+func (f *FS) setCreator(n *node, uid, mode, umask uint32) {
 	f.nodes.update(n, func(s *state) {
 		s.Creator = uid
-		s.Mode = s.Mode&syscall.S_IFMT | mode&0o777
+		s.Mode = s.Mode&syscall.S_IFMT | createMode(mode, umask, s.Mode)
 	})
+}
+
+// createMode returns the permissions of a new node. If the mount's default mode lets the group or
+// others write, the umask does not take that from those who may read: they could write through any
+// other mount, which does not know the mode. Private and read-only nodes stay so.
+func createMode(masked, umask, defaultMode uint32) uint32 {
+	const ownerWrite, sharedRead = 0o200, 0o044
+	mode := masked & 0o777
+	if mode&ownerWrite == 0 {
+		return mode
+	}
+	readersWrite := (mode & sharedRead) >> 1
+	return mode | readersWrite&umask&defaultMode
 }
 
 func (f *FS) ownerOf(s state) gofuse.Owner {

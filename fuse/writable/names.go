@@ -59,7 +59,7 @@ func (f *FS) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, out *gofu
 		}
 		n, err := f.nodes.create(key, tree.Dir)
 		if err == nil {
-			f.setCreator(n, in.Uid, in.Mode)
+			f.setCreator(n, in.Uid, in.Mode, in.Umask)
 			f.setEntry(n, out)
 		}
 		return err
