@@ -270,3 +270,29 @@ func TestDirectoryTimesWithBacklog(t *testing.T) {
 		})
 	}
 }
+
+// A job that rotates files by time must not find an uploaded file newer than a pending one.
+func TestFileTimesSurviveUpload(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}), peerDurability)
+	resume := w.holdUploads()
+	w.save(w.a+"small", "data")
+	w.save(w.a+"large", randomText(multipartBytes))
+	w.save(w.a+"temp", "data")
+	w.ok(os.Rename(w.a+"temp", w.a+"renamed"))
+	pending := make(map[string]time.Time)
+	for _, name := range []string{"small", "large", "renamed"} {
+		info, err := os.Stat(w.b + name)
+		w.ok(err)
+		pending[name] = info.ModTime()
+	}
+	resume()
+	w.sync()
+	fresh := mountOn(t, w.c.Nodes[1], bucketURI+w.prefix, w.flags...) + "/"
+	for name, want := range pending {
+		info, err := os.Stat(fresh + name)
+		w.ok(err)
+		if !info.ModTime().Equal(want) {
+			t.Errorf("%s has the time %v after its upload, want %v", name, info.ModTime(), want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package objstore
 import (
 	"context"
 	"io"
+	"time"
 )
 
 // JournalName is the name of the object that orders the background uploads of a directory. Names
@@ -55,6 +56,7 @@ type TreeLister interface {
 	// ListTree returns the objects under dir, oldest first, and its directory markers.
 	ListTree(ctx context.Context, dir string) (objects []Info, dirs []string, err error)
 	// At returns a publisher that marks the objects it writes with a position. ListTree and MoveDir
-	// order marked objects by position, because an object's time can be that of its Prepare.
-	At(position uint64) Publisher
+	// order marked objects by position, because an object's time can be that of its Prepare. A Head
+	// of such an object returns made as its time.
+	At(position uint64, made time.Time) Publisher
 }

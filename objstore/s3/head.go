@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -84,7 +83,7 @@ func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
 	}
 	info := objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}
 	made, err := time.Parse(time.RFC3339Nano, x.header.Get(madeHeader))
-	if err == nil && strings.HasSuffix(key, "/") {
+	if err == nil {
 		info.ModTime = made.UTC()
 	}
 	return info, nil

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
@@ -110,8 +111,9 @@ func (w *Writer) ListTree(ctx context.Context, dir string) (objects []objstore.I
 }
 
 // At implements [objstore.TreeLister].
-func (w *Writer) At(position uint64) objstore.Publisher {
+func (w *Writer) At(position uint64, made time.Time) objstore.Publisher {
 	marking := *w
 	marking.position = fmt.Sprintf("%016x", position)
+	marking.made = made.UTC().Format(time.RFC3339Nano)
 	return &marking
 }

@@ -25,10 +25,10 @@ const (
 	// writeIDHeader holds a unique ID that starts with the time of the write. It identifies a write
 	// whose response was lost, and orders objects with the same Last-Modified.
 	writeIDHeader = "X-Amz-Meta-Shardwell-Write"
-	// madeHeader holds the time of a directory in RFC 3339 format. The Last-Modified of its marker has
-	// only seconds, and with peer durability it is the time of the upload.
+	// madeHeader holds the time of a directory, or the one given to [Writer.At], in RFC 3339 format.
+	// Last-Modified has only seconds, and with peer durability it is the time of the upload.
 	madeHeader = "X-Amz-Meta-Shardwell-Made"
-	// positionHeader holds the argument of [Writer.At] in 16 hexadecimal digits.
+	// positionHeader holds the position given to [Writer.At] in 16 hexadecimal digits.
 	positionHeader = "X-Amz-Meta-Shardwell-Position"
 )
 
@@ -43,6 +43,7 @@ type Writer struct {
 	timeout  time.Duration
 	stats    *objstore.WriteStats
 	position string // value of positionHeader, or ""
+	made     string // value of madeHeader if there is a position
 }
 
 // Writer returns a writer that retries each request for timeout, which must be positive.
@@ -167,6 +168,7 @@ func (w *Writer) mark(metadata map[string]string) map[string]string {
 	delete(metadata, positionHeader)
 	if w.position != "" {
 		metadata[positionHeader] = w.position
+		metadata[madeHeader] = w.made
 	}
 	return metadata
 }

@@ -95,7 +95,7 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 	default:
 		current, done, err := ld.inspect(ctx, t)
 		if err == nil && !done {
-			current, err = ld.write(ctx, at(w, t.end), op, current.ETag)
+			current, err = ld.write(ctx, at(w, t.end, op), op, current.ETag)
 		}
 		if err != nil && op.Kind == journal.Copy {
 			if src, headErr := ld.link.head(ctx, op.From); headErr == nil && !sameVersion(src.ETag, op.FromVersion) {

@@ -52,10 +52,10 @@ func (pw *prefixWorker) newLink(a Access) *link {
 
 func (l *link) writer() (objstore.Publisher, error) { return l.origins.Writer(l.Bucket, l.Identity()) }
 
-// at returns a writer for the operation at a position in the journal.
-func at(w objstore.Publisher, position uint64) objstore.Publisher {
+// at returns a writer for op, which is at a position in the journal.
+func at(w objstore.Publisher, position uint64, op *journal.Op) objstore.Publisher {
 	if lister, ok := w.(objstore.TreeLister); ok {
-		return lister.At(position)
+		return lister.At(position, time.Unix(0, op.Time))
 	}
 	return w
 }

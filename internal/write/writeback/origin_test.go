@@ -135,7 +135,10 @@ func (c connection) Get(ctx context.Context, key, etag string, off, n int64) (io
 	return request(ctx, c, "read", key, func() (io.ReadCloser, error) { return c.mem.Get(ctx, key, etag, off, n) })
 }
 
-func (c connection) At(position uint64) objstore.Publisher { c.at = position; return c }
+func (c connection) At(position uint64, _ time.Time) objstore.Publisher {
+	c.at = position
+	return c
+}
 
 func (c connection) ListTree(ctx context.Context, dir string) (files []objstore.Info, dirs []string, err error) {
 	page, err := request(ctx, c, "read", dir, func() (objstore.Page, error) {

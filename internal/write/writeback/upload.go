@@ -126,7 +126,7 @@ func (pw *prefixWorker) upload(ctx context.Context, u *upload) {
 		w, err = l.writer()
 	}
 	if err == nil {
-		u.token, err = at(w, u.entry.Position).Prepare(ctx, objstore.Upload{
+		u.token, err = at(w, u.entry.Position, op).Prepare(ctx, objstore.Upload{
 			Key: op.Key, Size: op.Size, TempDir: l.Prefix,
 			Open: func() io.ReaderAt { return pw.content(ctx, op) }, Progress: func(n int64) { u.sent.Add(n) },
 		})
