@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -295,4 +296,46 @@ func TestFileTimesSurviveUpload(t *testing.T) {
 			t.Errorf("%s has the time %v after its upload, want %v", name, info.ModTime(), want)
 		}
 	}
+}
+
+func TestKillEndsStalledStore(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-timeout=10m"}})
+	for mode, flags := range map[string][]string{"bucket": nil, "peer": {peerDurability}} {
+		t.Run(mode, func(t *testing.T) {
+			w := newWriteTest(t, c, flags...)
+			for _, call := range []string{"close", "fsync"} {
+				testKillDuringStore(w, call)
+			}
+		})
+	}
+}
+
+func testKillDuringStore(w writeTest, call string) {
+	w.save(w.a+call, "good")
+	w.sync()
+	stalled := make(chan struct{})
+	release := sync.OnceFunc(func() { close(stalled) })
+	defer release()
+	w.failStores(func() *origin.Fault { return &origin.Fault{Hang: stalled, Status: 503} })
+	result := make(chan error, 1)
+	go func() {
+		result <- w.python(fmt.Sprintf(`import threading
+fd = os.open(%[1]q, os.O_WRONLY)
+os.write(fd, b"next")
+threading.Timer(1, os.kill, [os.getpid(), 9]).start()
+os.%[1]s(fd)`, call))
+	}()
+	select {
+	case err := <-result:
+		if err == nil || !strings.Contains(err.Error(), "killed") {
+			w.Errorf("%s: %v, want a kill", call, err)
+		}
+	case <-time.After(time.Minute):
+		w.Errorf("the killed process is still in %s", call)
+	}
+	w.c.Origin.SetFault(nil)
+	release()
+	w.wantFailure("")
+	w.save(w.a+call, "again")
+	w.want(call, "again")
 }

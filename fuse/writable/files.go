@@ -208,7 +208,7 @@ func (f *FS) Write(_ <-chan struct{}, in *gofuse.WriteIn, data []byte) (uint32, 
 		return file.write(in, data)
 	})
 	if status.Ok() && in.Flags&syscall.O_DSYNC != 0 { // part of O_SYNC, and also set for RWF_DSYNC
-		status = f.withStore(in.NodeId, "write", file.commit)
+		status = f.withStore(in.NodeId, "write", func(file file) error { return file.commit(in.Pid) })
 	}
 	return uint32(len(data)), status
 }
@@ -231,7 +231,7 @@ func (f *FS) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 
 // Fsync stores the file.
 func (f *FS) Fsync(_ <-chan struct{}, in *gofuse.FsyncIn) gofuse.Status {
-	return f.withStore(in.NodeId, "fsync", file.commit)
+	return f.withStore(in.NodeId, "fsync", func(file file) error { return file.commit(in.Pid) })
 }
 
 // Release frees a handle. No caller sees its result.
@@ -275,7 +275,7 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 	if err := f.truncate(nil, in.Pid, in.Size); err != nil {
 		return err
 	}
-	if err := f.commit(); err != nil { // no close will follow
+	if err := f.commit(in.Pid); err != nil { // no close will follow
 		return err
 	}
 	return f.conclude(nil)

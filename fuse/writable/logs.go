@@ -161,7 +161,7 @@ func (f *FS) uploadCopy(n *node, content *staging.File, changes uint64) error {
 		return err
 	}
 	f.nodes.update(n, func(s *state) { s.Attempt = attempt{content.Size(), sum} })
-	info, err := f.put(content, s.info(), s.Attempt)
+	info, err := f.put(f.ctx, content, s.info(), s.Attempt)
 	if err == nil {
 		f.recordStore(n, changes, info, s.info())
 	}

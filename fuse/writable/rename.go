@@ -91,7 +91,7 @@ func (f *FS) renameFile(h *gofuse.InHeader, src, dst *node, to string) (err erro
 	case old.Failed || lost && writer == caller && !old.Dirty:
 		return errDiscarded // the object lacks data that the caller wrote
 	case old.Dirty:
-		info, err = file.putStaged(target)
+		info, err = file.putStaged(f.ctx, target)
 	default:
 		info, err = f.moveObject(h, old.info(), target)
 	}

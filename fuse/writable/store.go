@@ -1,15 +1,23 @@
 package writable
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"sync"
+	"time"
 
+	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
+
+// killPoll is the time between two checks of a caller that waits for a store. Most stores end before
+// the first.
+const killPoll = time.Second
 
 // A checksum identifies the content of a file.
 type checksum = [sha256.Size]byte
@@ -28,8 +36,8 @@ func checksumOf(f *staging.File) (checksum, error) {
 }
 
 // commit stores the changes, if any. If that fails, it discards them, unless another writer or the
-// periodic store of a log will try again. It requires FS.paths.
-func (f file) commit() error {
+// periodic store of a log will try again. caller is the thread that waits, or 0. It requires FS.paths.
+func (f file) commit(caller uint32) error {
 	err := f.settle()
 	s := f.current()
 	if s.Failed {
@@ -43,7 +51,7 @@ func (f file) commit() error {
 	}
 	var info objstore.Info
 	if err == nil {
-		info, err = f.putStaged(s.info())
+		info, err = f.putUnlessKilled(caller, s.info())
 	}
 	if err == nil {
 		f.setStored(info, s.info())
@@ -63,11 +71,38 @@ func (f file) commit() error {
 	return err
 }
 
+// putUnlessKilled is like putStaged, but returns errKilled if SIGKILL ends the file's only writer while
+// its thread caller waits. The kernel would keep the process until the reply. Logs outlast a kill.
+func (f file) putUnlessKilled(caller uint32, target objstore.Info) (objstore.Info, error) {
+	if caller == 0 || len(f.writers) != 1 || f.current().Log {
+		return f.putStaged(f.fs.ctx, target)
+	}
+	writer := f.writers[0].Process
+	isKilled := func() bool {
+		id, _ := process.ID(caller) // 0 matches no writer
+		return id == writer && process.HasSIGKILL(caller)
+	}
+	ctx, cancel := context.WithCancelCause(f.fs.ctx)
+	defer cancel(nil)
+	go func() {
+		for backoff.Sleep(ctx, killPoll) == nil {
+			if process.Within(isKilled) {
+				cancel(errKilled)
+			}
+		}
+	}()
+	info, err := f.putStaged(ctx, target)
+	if err != nil && errors.Is(context.Cause(ctx), errKilled) {
+		return info, errKilled
+	}
+	return info, err
+}
+
 // putStaged replaces target, whose ETag is empty if it does not exist, with the staging file. It can
 // be repeated until setStored is called, and requires FS.paths.
-func (f file) putStaged(target objstore.Info) (objstore.Info, error) {
+func (f file) putStaged(ctx context.Context, target objstore.Info) (objstore.Info, error) {
 	f.update(func(s *state) { s.Storing = true })
-	return f.fs.put(f.staged, target, f.current().Attempt)
+	return f.fs.put(ctx, f.staged, target, f.current().Attempt)
 }
 
 // setStored records that the node's content is now the object info, which has overwritten replaced.
@@ -107,14 +142,16 @@ func (s *state) adopt(info objstore.Info) {
 
 // put replaces target with content. An object that differs from target is no conflict if it has the
 // same content, or that of an earlier attempt.
-func (f *FS) put(content *staging.File, target objstore.Info, earlier attempt) (info objstore.Info, err error) {
+func (f *FS) put(
+	ctx context.Context, content *staging.File, target objstore.Info, earlier attempt,
+) (info objstore.Info, err error) {
 	err = content.Upload(func() error {
 		if target.ETag == "" {
-			if err := f.origin.checkParent(f.ctx, target.Key); err != nil {
+			if err := f.origin.checkParent(ctx, target.Key); err != nil {
 				return fmt.Errorf("directory of %q: %w", target.Key, err)
 			}
 		}
-		info, err = f.cfg.Backend.Store(f.ctx, content, target.Key, target.ETag)
+		info, err = f.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if errors.Is(err, objstore.ErrChanged) {
 			info, err = f.resolveConflict(content, target.Key, earlier, err)
 		}

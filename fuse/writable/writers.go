@@ -175,14 +175,15 @@ func (f file) flush(handle uint64, thread uint32) error {
 	for _, w := range own {
 		isLast := w.Handle == handle && len(held) < len(own)+int(w.Surplus)
 		if isLast || len(held) == 0 {
-			err = cmp.Or(err, f.closeWriter(w))
+			err = cmp.Or(err, f.closeWriter(w, thread))
 		}
 	}
 	return err
 }
 
-// closeWriter handles a writer's last close of its handle. It requires FS.paths.
-func (f file) closeWriter(w *writer) error {
+// closeWriter handles a writer's last close of its handle. caller is the thread that waits, or 0. It
+// requires FS.paths.
+func (f file) closeWriter(w *writer, caller uint32) error {
 	sameHandle := func(other *writer) bool { return other.Handle == w.Handle && other != w }
 	f.dropWriters(dead(f.writersWhere(sameHandle))) // their own closes may not have arrived yet
 	parent := f.findWriter(func(other *writer) bool { return sameHandle(other) && other.Role == opener })
@@ -195,7 +196,7 @@ func (f file) closeWriter(w *writer) error {
 	s := f.current()
 	switch {
 	case s.Log || f.wasChangedThrough(w.Handle):
-		err = f.commit()
+		err = f.commit(caller)
 	case w.Stake == bystander && s.unsaved() && len(f.writers) == 1:
 		err = errKilled
 	}
@@ -215,7 +216,7 @@ func (f file) removeKilled(killed []*writer) error {
 	var err error
 	wrote := slices.ContainsFunc(killed, func(w *writer) bool { return w.Stake == author })
 	if f.current().Log && (wrote || len(killed) == len(f.writers)) {
-		err = f.commit()
+		err = f.commit(0)
 	}
 	if err != nil && f.fs.stopped() {
 		return err
@@ -248,7 +249,7 @@ func (f file) releaseWriters(handle uint64) error {
 		err = f.removeKilled(killed)
 	}
 	for _, w := range f.writersWhere(ofHandle) {
-		err = cmp.Or(err, f.closeWriter(w))
+		err = cmp.Or(err, f.closeWriter(w, 0))
 	}
 	return err
 }
