@@ -287,6 +287,11 @@ func (l *Log) Update(ctx context.Context, change func(*State) error) (*State, er
 	l.mu.Unlock()
 	select {
 	case <-u.done:
+	case <-ctx.Done():
+		if l.withdraw(u) {
+			return nil, ctx.Err()
+		}
+		<-u.done
 	case l.writing <- struct{}{}:
 		l.mu.Lock()
 		batch := l.queue
@@ -296,6 +301,17 @@ func (l *Log) Update(ctx context.Context, change func(*State) error) (*State, er
 		<-l.writing
 	}
 	return u.state, u.err
+}
+
+// withdraw removes u from the queue. It returns false if a write has already taken it.
+func (l *Log) withdraw(u *update) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.Index(l.queue, u)
+	if i >= 0 {
+		l.queue = slices.Delete(l.queue, i, i+1)
+	}
+	return i >= 0
 }
 
 func (l *Log) write(ctx context.Context, batch []*update) {
