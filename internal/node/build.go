@@ -301,6 +301,7 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Endpoint: n.rpc,
 		Overlay:  n.overlay,
 		Table:    n.cluster.Ring.History().Current,
+		Joined:   n.cluster.Joined(),
 		State:    n.disks,
 		Logger:   n.log,
 	})

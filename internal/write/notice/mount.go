@@ -261,6 +261,6 @@ func (m *Mount) Advance(ctx context.Context) {
 	advance := func(ctx context.Context, member string) (*noticepb.GenerationResponse, error) {
 		return m.service.client(member).Generation(ctx, req)
 	}
-	arbiters := m.service.arbiters(m.bucket)
+	arbiters := m.service.awaitArbiters(ctx, m.bucket)
 	ask(ctx, arbiters, len(arbiters), advance)
 }

@@ -38,6 +38,8 @@ const (
 	arbiterCount = 3
 	// callTimeout covers a TLS handshake with a retransmitted SYN.
 	callTimeout = 2 * time.Second
+	// joinTimeout ends the wait for Config.Joined if the node fails before it has tried to join.
+	joinTimeout = 30 * time.Second
 	// generationSlots bounds the counters. Buckets that share one only cause each other extra lookups.
 	generationSlots = 4096
 )
@@ -53,16 +55,18 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Overlay  *replicated.Overlay
 	Table    func() *ring.Table
+	Joined   <-chan struct{} // closed when the node has tried to join the cluster
 	State    StateStore
 	Logger   *slog.Logger
 }
 
 // A Service is one member's part in the protocol. It is safe for concurrent use.
 type Service struct {
-	cfg         Config
-	failures    *table
-	generations [generationSlots]atomic.Uint64
-	processes   inspector
+	cfg          Config
+	failures     *table
+	generations  [generationSlots]atomic.Uint64
+	processes    inspector
+	joinDeadline time.Time
 }
 
 // An inspector examines the processes of this machine. Tests replace it.
@@ -75,7 +79,7 @@ type inspector struct {
 // New loads the failures that the previous process saved, and registers the RPC service. The
 // caller must start Run.
 func New(cfg Config) *Service {
-	s := &Service{cfg: cfg, failures: newTable(cfg)}
+	s := &Service{cfg: cfg, failures: newTable(cfg), joinDeadline: time.Now().Add(joinTimeout)}
 	s.processes = inspector{ancestors: process.Ancestors, exited: process.Program.Exited, uptime: process.Uptime}
 	for i := range s.generations {
 		s.generations[i].Store(rand.Uint64()) // so that no other process repeats a generation
@@ -102,6 +106,17 @@ func (s *Service) arbiters(bucket ring.Key) []string {
 		return []string{s.cfg.Endpoint.Self()}
 	}
 	return ids[:min(len(ids), arbiterCount)]
+}
+
+// awaitArbiters is like arbiters, but first waits for the node to join. Mounts resume earlier, when the
+// node would take itself for the only arbiter and miss what happened during its restart.
+func (s *Service) awaitArbiters(ctx context.Context, bucket ring.Key) []string {
+	select {
+	case <-s.cfg.Joined:
+	case <-time.After(time.Until(s.joinDeadline)):
+	case <-ctx.Done():
+	}
+	return s.arbiters(bucket)
 }
 
 func (s *Service) client(member string) noticepb.NoticesClient {
@@ -139,7 +154,7 @@ func ask[Resp any](
 // publish applies records here, at the arbiters and at the members that made the failures known.
 func (s *Service) publish(ctx context.Context, bucket ring.Key, records []*noticepb.Failure, authors []string) error {
 	err := s.failures.apply(records)
-	members := slices.Concat(s.arbiters(bucket), authors)
+	members := slices.Concat(s.awaitArbiters(ctx, bucket), authors)
 	slices.Sort(members)
 	members = slices.Compact(members)
 	req := &noticepb.PutFailuresRequest{Failures: records}
@@ -159,7 +174,7 @@ func (s *Service) list(ctx context.Context, bucket ring.Key, req *noticepb.ListF
 	list := func(ctx context.Context, member string) (*noticepb.ListFailuresResponse, error) {
 		return s.client(member).ListFailures(ctx, req)
 	}
-	arbiters := s.arbiters(bucket)
+	arbiters := s.awaitArbiters(ctx, bucket)
 	responses := ask(ctx, arbiters, len(arbiters)/2+1, list)
 	// The local replica may still have failures that were just cleared, except for this member's own.
 	author := s.cfg.Endpoint.Self()

@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/peer/replicated"
+	"github.com/shardwell/shardwell/peer/ring"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
@@ -57,7 +58,10 @@ func newFixture(t *testing.T, size int) *fixture {
 
 // serve does not start Run, so that only the arbiters carry a failure unless a test replicates.
 func (x *fixture) serve(n *rpctest.Node, state StateStore) *Service {
+	joined := make(chan struct{})
+	close(joined)
 	s := New(Config{
+		Joined:   joined,
 		Endpoint: n.Endpoint,
 		Overlay:  replicated.NewOverlay(n.Endpoint, x.History.Current),
 		Table:    x.History.Current,
@@ -140,6 +144,29 @@ func TestFailureOutlastsItsNodeAndArbiters(t *testing.T) {
 		}
 		x.services[survivor] = x.serve(x.Nodes[survivor], x.services[survivor].cfg.State)
 		if got := x.mount(survivor).Under(t.Context(), "run/", 0); got.First != "run/f" {
+			t.Errorf("failures = %+v", got)
+		}
+	})
+}
+
+func TestRestartedNodeWaitsToJoin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := newFixture(t, 3)
+		x.mount(0).Failed(t.Context(), "run/f", 1, process.Program{})
+		x.services[1] = x.serve(x.Nodes[1], new(memoryState)) // it was down meanwhile
+		joined := make(chan struct{})
+		time.AfterFunc(time.Second, func() { close(joined) })
+		cfg := &x.services[1].cfg
+		cfg.Joined = joined
+		cfg.Table = func() *ring.Table {
+			select {
+			case <-joined:
+				return x.History.Current()
+			default:
+				return new(ring.Table)
+			}
+		}
+		if got := x.mount(1).Protecting(t.Context(), "run/old", 0); got.First != "run/f" {
 			t.Errorf("failures = %+v", got)
 		}
 	})
