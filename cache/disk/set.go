@@ -124,7 +124,7 @@ func Pick(seeds []uint64, id chunk.ObjectID) (best int) {
 	return best
 }
 
-// Acquire calls [Dir.Acquire] on the object's directory.
+// Acquire calls [Dir.Acquire] on the object's directory. An empty set returns [ErrNoDisk].
 func (s *Set) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, error) {
 	if len(s.dirs) == 0 {
 		return nil, ErrNoDisk
@@ -132,7 +132,7 @@ func (s *Set) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool) (*File, e
 	return s.DirFor(id).Acquire(obj, id, owned)
 }
 
-// Find calls [Dir.Find] on the object's directory.
+// Find calls [Dir.Find] on the object's directory. An empty set returns [ErrNoDisk].
 func (s *Set) Find(id chunk.ObjectID) (*File, error) {
 	if len(s.dirs) == 0 {
 		return nil, ErrNoDisk
@@ -165,7 +165,7 @@ func (s *Set) WithTimeout(op string, call func() error, late func()) error {
 	return s.dirs[0].WithTimeout(op, call, late)
 }
 
-// Run runs eviction and scrubbing in every directory until ctx is done.
+// Run runs eviction and scrubbing in every directory until ctx is done. It always returns nil.
 func (s *Set) Run(ctx context.Context) error {
 	var group errgroup.Group
 	for _, d := range s.dirs {
@@ -190,13 +190,14 @@ func (s *Set) Close() {
 }
 
 // TempDir creates a scratch directory in the first cache directory, or under [os.TempDir] if that
-// fails. It lasts until [Set.RemoveTempDir] or [Set.Close].
+// fails. It lasts until [Set.RemoveTempDir] or [Set.Close]. It returns an error only if both places
+// fail.
 func (s *Set) TempDir() (string, error) {
 	name := "mount-" + rand.Text()
 	if len(s.dirs) > 0 {
 		d := s.dirs[0]
 		dir := filepath.Join(d.Path(), sessionsName, name)
-		err := d.WithTimeout("mkdir", func() error { return os.MkdirAll(dir, 0o700) }, func() { _ = os.Remove(dir) })
+		err := d.makeOwnDir(dir)
 		if err == nil {
 			return dir, nil
 		}
@@ -221,11 +222,13 @@ func (s *Set) OnDisk(dir string) bool {
 	return len(s.dirs) > 0 && strings.HasPrefix(dir, filepath.Join(s.dirs[0].Path(), sessionsName))
 }
 
-// RemoveTempDir removes a result of [Set.TempDir] and its contents.
+// RemoveTempDir removes a result of [Set.TempDir] and its contents. If a cache disk does not
+// respond, it returns [ErrHung] and the removal continues.
 func (s *Set) RemoveTempDir(dir string) error {
 	if !s.OnDisk(dir) {
 		return os.RemoveAll(dir)
 	}
+	defer s.dirs[0].measureOwnFile(dir)
 	return s.WithTimeout("remove", func() error { return os.RemoveAll(dir) }, func() {})
 }
 

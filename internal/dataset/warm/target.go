@@ -78,12 +78,15 @@ type TargetStatus struct {
 
 // Sync returns the status of a target. Unless a pass is running or not yet due, Sync first starts
 // one and waits briefly for it. A pass continues after Sync returns. See docs/design/controller.md.
+// It fails if the target's coordinator cannot be reached or refuses the target. A failed pass is
+// reported in the status.
 func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
 	resp, err := s.targets.client(t.Name).Sync(ctx, EncodeTarget(t), rpc.Timeout(targetTimeout))
 	return DecodeTargetStatus(resp), err
 }
 
 // Release stops the work on a target and removes its reservation. An unknown name is not an error.
+// Release fails if the target's coordinator cannot be reached.
 func (s *Service) Release(ctx context.Context, name string) error {
 	_, err := s.targets.client(name).Release(ctx, &warmpb.ReleaseRequest{Name: name}, rpc.Timeout(targetTimeout))
 	return err
