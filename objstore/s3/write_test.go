@@ -127,7 +127,8 @@ func TestListTreeFollowsPositions(t *testing.T) {
 	})
 	w, content := newWriter(t, f), io.NewSectionReader(strings.NewReader("x"), 0, 1)
 	lister := w.(objstore.TreeLister)
-	_, markerErr := lister.At(16, time.Now()).Prepare(t.Context(), objstore.Upload{Key: "d/marker", Size: 1, Open: func() io.ReaderAt { return content }})
+	marker := objstore.Upload{Key: "d/marker", Size: 1, Open: func() io.ReaderAt { return content }}
+	_, markerErr := lister.At(16, time.Now()).Prepare(t.Context(), marker)
 	_, unmarkedErr := w.Put(t.Context(), "d/unmarked", content, "")
 	_, dataErr := lister.At(9, time.Now()).Put(t.Context(), "d/data", content, "")
 	objects, _, err := lister.ListTree(t.Context(), "d/")
