@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // Keeper limits and defaults.
@@ -106,7 +104,10 @@ func (k *Keeper) Run(ctx context.Context, socket *Socket) error {
 			return nil
 		case isExhausted(err):
 			k.Logf("accept: %v; retrying", err)
-			_ = backoff.Sleep(ctx, acceptRetryDelay)
+			select { // not package backoff, because the keeper imports as little as possible
+			case <-time.After(acceptRetryDelay):
+			case <-ctx.Done():
+			}
 			continue
 		case err != nil:
 			return fmt.Errorf("accept: %w", err)
