@@ -10,9 +10,6 @@ import (
 // ones, because a reader who follows the conditions overlooks it.
 func TestInitializersOnlyDeclare(t *testing.T) {
 	for _, f := range module(t) {
-		if ast.IsGenerated(f.syntax) {
-			continue
-		}
 		for node := range ast.Preorder(f.syntax) {
 			var initializer ast.Stmt
 			switch statement := node.(type) {
