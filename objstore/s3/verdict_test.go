@@ -113,3 +113,25 @@ func TestObjectThatListingAndHeadersDescribeDifferently(t *testing.T) {
 		}
 	}
 }
+
+// An overwrite can have the same time as the old version, or an earlier one if the client sets it.
+func TestLaggingListingDoesNotHideAnotherHash(t *testing.T) {
+	for _, parts := range []string{"", "-3"} {
+		for _, offset := range []time.Duration{-time.Hour, 0, time.Second} {
+			server := &twoFacedServer{
+				listedETag: "0f343b0931126a20f133d67c2b018a3b" + parts,
+				listedTime: modified,
+				headerETag: `"e4d909c290d0fb1ca068ffaddf22cbd0` + parts + `"`,
+				headerTime: modified.Add(offset),
+				data:       "newer",
+			}
+			s := newStore(t, s3.Config{Endpoint: serve(t, server.serve).URL})
+			listing, err := s.List(t.Context(), objstore.ListRequest{Prefix: "key"})
+			check(t, err)
+			_, err = s.Get(t.Context(), "key", listing.Objects[0].ETag, 0, 5)
+			if !errors.Is(err, objstore.ErrChanged) {
+				t.Errorf("parts %q, offset %v: Get: %v, want ErrChanged", parts, offset, err)
+			}
+		}
+	}
+}

@@ -76,11 +76,23 @@ func (s *Store) mismatchClass(etag string, modTime time.Time, want chunk.Version
 	if s.cloud || want.ID != "" || want.ModTime == 0 || modTime.IsZero() {
 		return objstore.ErrChanged
 	}
+	if contentDiffers(etag, want.ETag) {
+		return objstore.ErrChanged
+	}
 	sameHash := looksLikeDigest(etag) && strings.EqualFold(etag, want.ETag)
 	if sameHash || modTime.Unix() <= want.ModTime+1 { // servers round times differently
 		return errPossibleAlias
 	}
 	return objstore.ErrChanged
+}
+
+// contentDiffers reports whether two ETags are different hashes of the same kind, which one object
+// cannot have. The kind is the length and the number of parts, which follows a hyphen.
+func contentDiffers(a, b string) bool {
+	_, partsA, _ := strings.Cut(a, "-")
+	_, partsB, _ := strings.Cut(b, "-")
+	sameKind := len(a) == len(b) && partsA == partsB
+	return sameKind && looksLikeDigest(a) && looksLikeDigest(b) && !strings.EqualFold(a, b)
 }
 
 func isOtherVersion(err error) bool {
