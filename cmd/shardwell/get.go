@@ -74,6 +74,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 		if err != nil {
 			return err
 		}
+		reportIdentity(s, request)
 		g := &getter{from: authenticatedSource{from, request}, s: s, options: request.Options, allowStale: allowStale}
 		return g.all(ctx, uri, dir)
 	}

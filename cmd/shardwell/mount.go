@@ -131,12 +131,9 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 		return err
 	}
 	m.report(reply)
-	if !request.HasKeys() {
-		return nil
-	}
-	fmt.Fprintln(m.s.err, "the mount uses this command's AWS credentials; add --node-settings to use the node's")
-	if request.Identity.Kind == s3.IdentityEnvironment {
-		return nil // nothing can change these keys
+	reportIdentity(m.s, request)
+	if !request.HasKeys() || request.Identity.Kind == s3.IdentityEnvironment {
+		return nil // there are no keys that could change
 	}
 	if err := m.startRenewer(credentials); err != nil {
 		return partialError{fmt.Errorf("the mount's credentials will not be renewed: %w", err)}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -38,6 +39,17 @@ func newRequest(ctx context.Context, node describedNode, cfg config.Resolved, ur
 		}
 	}
 	return auth.NewRequest(cfg, settings, u)
+}
+
+// reportIdentity tells the user if request does not use the node's credentials, and what that costs.
+func reportIdentity(s streams, request auth.Request) {
+	if !request.HasKeys() {
+		return
+	}
+	fmt.Fprintln(s.err, "using this command's AWS credentials; add --node-settings to use the node's")
+	if request.MissesWarmData {
+		fmt.Fprintln(s.err, "data that was warmed or pinned with the node's credentials will be downloaded again")
+	}
 }
 
 // isNodeFlag reports whether o is a flag that applies only when a node starts.

@@ -18,6 +18,9 @@ type Request struct {
 	Options map[string]string
 	// Identity describes the command's credentials.
 	Identity s3.Identity
+	// MissesWarmData is set if the request carries keys, and the node does not share the data of its
+	// own identity with tenants.
+	MissesWarmData bool
 
 	keys *s3.CredentialCache // nil if the request carries no keys
 }
@@ -95,6 +98,7 @@ func (r *Request) chooseIdentity(cfg config.Config, caller, node Settings) {
 		return
 	}
 	r.keys = s3.NewCredentialCache(S3Config(cfg))
+	r.MissesWarmData = node.Options["shareWithTenants"] != "true"
 	if node.Options["anonymous"] == "true" {
 		r.Options["anonymous"] = "false"
 	}
