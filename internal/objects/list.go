@@ -128,6 +128,9 @@ func (l *lister) listPrefix(ctx context.Context, prefix string) error {
 			}
 		}
 		for _, info := range page.Objects {
+			if info.Key == parent {
+				continue // the marker of the directory itself
+			}
 			if err := l.yield(entry(strings.TrimPrefix(info.Key, parent), info)); err != nil {
 				return err
 			}

@@ -81,7 +81,7 @@ func (s *Service) authenticate(ctx context.Context, uri string, options map[stri
 	if err != nil {
 		return nil, err
 	}
-	maxAge, _ := cfg.Consistency.MaxAge()
+	_, maxAge := cfg.Consistency.MaxAge()
 	r := &request{uri: u, key: key, maxAge: maxAge, principal: p, metadata: p.Metadata(s.Metadata)}
 	r.allowStale = maxAge > 0 && p.AcceptsStale() && (!refuseStale || bucket.IsHub()) // a commit never changes
 	if cfg.Snapshot != "" {
