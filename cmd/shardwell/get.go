@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"strings"
@@ -40,8 +41,9 @@ data share one download. A file appears under its final name only when it is com
 The command uses the local node and waits up to two minutes if it restarts. If no node is running,
 the command runs a temporary one.
 
-While the origin is down, the command fails once its metadata has expired, because the copy could be
-outdated or incomplete. Use --allow-stale to copy what was pinned or last seen.`,
+The copy includes everything that was saved before the command started, so the command fails while
+the origin is down. Use --consistency to accept cached metadata, or --allow-stale to also copy what
+was pinned or last seen during an outage.`,
 		Example:           `  shardwell get s3://models/llama/ckpt-4000 /local/ckpt`,
 		Args:              exactArgs("URI", "DIR"),
 		ValidArgsFunction: completeURI,
@@ -104,6 +106,7 @@ type getter struct {
 	options    map[string]string
 	root       *os.Root
 	allowStale bool
+	notBefore  time.Time // of the metadata that the copy uses; zero leaves that to the options
 
 	bytes, total atomic.Int64
 	files        atomic.Int64
@@ -129,6 +132,9 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	}
 	defer g.root.Close()
 	begin := time.Now()
+	if g.needsCurrentMetadata(uri) {
+		g.notBefore = begin
+	}
 	stop := g.progress(begin)
 	defer stop()
 	var work errgroup.Group
@@ -165,6 +171,25 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	return err
 }
 
+// needsCurrentMetadata reports whether the copy must reflect all earlier changes to uri. A cached
+// listing could lack the last files of a checkpoint. Snapshots and Hub commits do not change.
+func (g *getter) needsCurrentMetadata(uri string) bool {
+	acceptsCached := g.allowStale || g.options["consistency"] != ""
+	fixed := g.options["snapshot"] != "" || strings.HasPrefix(uri, "hf://")
+	return !acceptsCached && !fixed
+}
+
+// requestOptions returns the options of a request that is about to be sent. Commands that run at the
+// same time on many nodes still share the responses that arrive after they have started.
+func (g *getter) requestOptions() map[string]string {
+	if g.notBefore.IsZero() {
+		return g.options
+	}
+	options := map[string]string{"consistency": "ttl=" + time.Since(g.notBefore).String()}
+	maps.Copy(options, g.options)
+	return options
+}
+
 // pin replaces the revision in a Hub URI with its commit, so that all files come from that commit.
 func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 	u, err := config.ParseURI(uri)
@@ -184,7 +209,7 @@ func (g *getter) pin(ctx context.Context, uri string) (string, error) {
 func (g *getter) under(ctx context.Context, work *errgroup.Group, uri, prefix string) (found int, err error) {
 	var dirs []string
 	base := strings.TrimSuffix(uri, "/") + "/"
-	req := control.ListRequest{URI: base + prefix, Options: g.options, RefuseStale: !g.allowStale}
+	req := control.ListRequest{URI: base + prefix, Options: g.requestOptions(), RefuseStale: !g.allowStale}
 	err = g.from.List(ctx, req, func(e control.Entry) error {
 		if strings.HasSuffix(e.Name, "/") {
 			dirs = append(dirs, prefix+e.Name)
@@ -299,7 +324,7 @@ func (g *getter) file(ctx context.Context, uri, name, to string) (err error) {
 		}
 	}()
 	in := &download{File: f, g: g}
-	req := control.ReadRequest{URI: uri, Name: name, Options: g.options, RefuseStale: !g.allowStale}
+	req := control.ReadRequest{URI: uri, Name: name, Options: g.requestOptions(), RefuseStale: !g.allowStale}
 	err = g.from.Read(ctx, req, func(e control.Entry) error {
 		if name == "" {
 			g.total.Store(e.Size)
