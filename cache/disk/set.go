@@ -190,13 +190,14 @@ func (s *Set) Close() {
 }
 
 // TempDir creates a scratch directory in the first cache directory, or under [os.TempDir] if that
-// fails. It lasts until [Set.RemoveTempDir] or [Set.Close].
+// fails. It lasts until [Set.RemoveTempDir] or [Set.Close]. It returns an error only if both places
+// fail.
 func (s *Set) TempDir() (string, error) {
 	name := "mount-" + rand.Text()
 	if len(s.dirs) > 0 {
 		d := s.dirs[0]
 		dir := filepath.Join(d.Path(), sessionsName, name)
-		err := d.WithTimeout("mkdir", func() error { return os.MkdirAll(dir, 0o700) }, func() { _ = os.Remove(dir) })
+		err := d.makeOwnDir(dir)
 		if err == nil {
 			return dir, nil
 		}
@@ -227,6 +228,7 @@ func (s *Set) RemoveTempDir(dir string) error {
 	if !s.OnDisk(dir) {
 		return os.RemoveAll(dir)
 	}
+	defer s.dirs[0].measureOwnFile(dir)
 	return s.WithTimeout("remove", func() error { return os.RemoveAll(dir) }, func() {})
 }
 
