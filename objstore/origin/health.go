@@ -73,6 +73,7 @@ type bucketHealth struct {
 	down        chan struct{} // closed in phase Down
 	latency     time.Duration // of the slowest recent answer
 	answeredAt  time.Time
+	throttled   error     // the answer to the latest request, if it was to slow down
 	recoveredAt time.Time // when CutOff or Down last ended
 	usedAt      time.Time
 }
@@ -150,6 +151,7 @@ func (h *Health) observe(ctx context.Context, b objstore.Bucket, start time.Time
 	switch {
 	case isAnswer(err):
 		h.answered(b, start)
+		h.noteThrottling(b, err)
 	case ctx.Err() == nil && isFailure(err):
 		h.suspect(b)
 	}
@@ -199,6 +201,16 @@ func (h *Health) answered(b objstore.Bucket, start time.Time) {
 			"after", time.Since(s.inquiry.start).Round(time.Millisecond), "stale_answers", s.inquiry.staleAnswers)
 	}
 	s.endInquiry()
+}
+
+// noteThrottling records whether answer, the store's latest about b, asks the client to slow down.
+func (h *Health) noteThrottling(b objstore.Bucket, answer error) {
+	if !errors.Is(answer, objstore.ErrThrottled) {
+		answer = nil
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.use(b).throttled = answer
 }
 
 // State returns the state of the origin of b.

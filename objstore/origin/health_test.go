@@ -252,3 +252,19 @@ func TestFailFast(t *testing.T) {
 		})
 	}
 }
+
+func TestThrottlingIsNotDiagnosedAsSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHealth(Config{Timeout: time.Minute, Logger: slog.New(slog.DiscardHandler)}, replying(time.Hour, nil))
+		defer h.close()
+		h.observe(t.Context(), testBucket, time.Now(), objstore.ErrThrottled)
+		h.suspect(testBucket)
+		if err := h.diagnosis(testBucket); !errors.Is(err, objstore.ErrThrottled) {
+			t.Errorf("diagnosis while a probe is pending = %v, want ErrThrottled", err)
+		}
+		h.observe(t.Context(), testBucket, time.Now(), nil)
+		if err := h.diagnosis(testBucket); err != nil {
+			t.Errorf("diagnosis after a success = %v", err)
+		}
+	})
+}

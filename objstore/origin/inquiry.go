@@ -202,12 +202,15 @@ func noResponse(b objstore.Bucket, within time.Duration) error {
 	return fmt.Errorf("no response from %s within %v", objstore.Endpoint(b.Origin), within.Round(time.Second/10))
 }
 
-// diagnosis returns why this node gets no answers about b, or nil if it is not known to get none.
+// diagnosis returns why requests to b do not succeed, or nil if it knows no reason.
 func (h *Health) diagnosis(b objstore.Bucket) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	q := h.use(b).inquiry
+	s := h.use(b)
+	q := s.inquiry
 	switch {
+	case s.phase < CutOff && s.throttled != nil: // the store is answering, even if a probe is pending
+		return s.throttled
 	case q == nil:
 		return nil
 	case q.cause == nil:
