@@ -74,6 +74,7 @@ metadata:
 data:
   node.yaml: |
     # config
+    minFree: 20%
     outageAuthTtl: 0s
     shareWithTenants: false
   csi.yaml: |
@@ -680,7 +681,7 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: node
         # Triggers a rollout when the configuration changes.
-        checksum/config: b9aefea0ac76eb95496358a7576b34d9672af5a2ddabf861e3cbd8b06cded112
+        checksum/config: 9a2a606b1d3ebeac5ca9137ace7ecec225e308c347ef0aef01b5ce8885f73a16
     spec:
       serviceAccountName: shardwell
       automountServiceAccountToken: false
@@ -1001,7 +1002,7 @@ spec:
         app.kubernetes.io/component: controller
       annotations:
         kubectl.kubernetes.io/default-container: controller
-        checksum/config: b9aefea0ac76eb95496358a7576b34d9672af5a2ddabf861e3cbd8b06cded112
+        checksum/config: 9a2a606b1d3ebeac5ca9137ace7ecec225e308c347ef0aef01b5ce8885f73a16
     spec:
       serviceAccountName: shardwell-controller
       enableServiceLinks: false

@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Indexes among the fields after the name; see proc_pid_stat(5).
+// Indexes among the fields after the name. The first of them is field 3 in proc_pid_stat(5).
 const (
-	stateField     = 3 - 3
-	parentField    = 4 - 3
-	sessionField   = 6 - 3
-	startTimeField = 22 - 3
+	stateField     = 0
+	parentField    = 1
+	sessionField   = 3
+	startTimeField = 19
 )
 
 // Tick is the unit of times in /proc (USER_HZ).
