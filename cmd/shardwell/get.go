@@ -143,12 +143,14 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if waitErr := work.Wait(); err == nil {
 		err = waitErr
 	}
-	// uri may be a single object, which needs no list permission.
-	denied := errors.Is(err, objstore.ErrPermission) && !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
-	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || denied) {
+	// uri may be a single object. That needs no list permission, and may be known during an outage.
+	mayBeObject := !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
+	outage := g.allowStale && errors.Is(control.Classify(err), control.ErrUnreachable)
+	unlistable := mayBeObject && (outage || errors.Is(err, objstore.ErrPermission))
+	if found == 0 && (err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
 		listErr := err
 		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")))
-		if denied && errors.Is(err, objstore.ErrNotExist) {
+		if unlistable && errors.Is(err, objstore.ErrNotExist) {
 			err = listErr
 		}
 	}
