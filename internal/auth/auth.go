@@ -91,7 +91,7 @@ func (a *Authorizer) Authenticate(
 // It returns other buckets unchanged. Its errors are those of [hf.Resolve], or report an outage of
 // the Hub.
 func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.Bucket) (objstore.Bucket, error) {
-	maxAge, _ := cfg.Consistency.MaxAge()
+	_, maxAge := cfg.Consistency.MaxAge()
 	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0})
 }
 
@@ -100,7 +100,7 @@ func (a *Authorizer) Resolve(ctx context.Context, cfg config.Config, b objstore.
 func (a *Authorizer) ResolveCurrent(
 	ctx context.Context, cfg config.Config, b objstore.Bucket,
 ) (objstore.Bucket, error) {
-	maxAge, _ := cfg.Consistency.MaxAge()
+	_, maxAge := cfg.Consistency.MaxAge()
 	return a.resolve(ctx, objstore.Query{Bucket: b, MaxAge: maxAge, AllowStale: maxAge > 0 && hf.IsCommit(b)})
 }
 

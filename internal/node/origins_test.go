@@ -41,6 +41,10 @@ func TestHubMount(t *testing.T) {
 		t.Errorf("the CDN sent %d bytes, want %d", got, want)
 	}
 	everyNodeReads(t, []string{nodes[1].mountOn(t, uri)}, current)
+
+	latest := map[string][]byte{"a": []byte("newer")}
+	hub.Commit(latest) // the cached revision has not expired
+	everyNodeReads(t, []string{nodes[1].mountWith(t, uri, map[string]string{"consistency": "open"})}, latest)
 }
 
 // SEMANTICS H2: Versions are never mixed on an S3 server with missing or constant ETags, provided
