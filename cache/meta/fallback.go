@@ -42,6 +42,7 @@ type fallback struct {
 // A listingIndex is a cached listing converted to a manifest.
 type listingIndex struct {
 	first   *response        // the first page at the time of conversion
+	oldest  *response        // the page that dates reader
 	reader  *manifest.Reader // nil if the listing was incomplete
 	missing request          // the page at which an incomplete listing ended
 }
@@ -182,6 +183,7 @@ func (f *fallback) listings(ctx context.Context, r request) (all []*manifest.Rea
 }
 
 // index returns the listing that starts with request r, or nil unless all its pages are cached.
+// The listing is as old as its oldest page: an interrupted listing renews only the first pages.
 func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	first := f.store.get(r)
 	if first == nil {
@@ -189,7 +191,7 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if x, ok := f.indexes.Get(r); ok && x.first == first && (x.reader != nil || f.store.get(x.missing) == nil) {
+	if x, ok := f.indexes.Get(r); ok && x.first == first && f.isCurrent(x) {
 		return x.reader
 	}
 	var buf bytes.Buffer
@@ -197,12 +199,11 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 		Origin:   r.bucket.Origin,
 		Bucket:   r.bucket.Name,
 		Prefixes: []string{r.name},
-		Created:  first.fetched,
 	}
-	next := r
-	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&next), manifest.Scratch{})); err != nil {
+	cursor := pageCursor{next: r, oldest: first}
+	if err := manifest.Write(&buf, header, manifest.Sort(ctx, f.entries(&cursor), manifest.Scratch{})); err != nil {
 		if errors.Is(err, errIncomplete) {
-			f.indexes.Add(r, listingIndex{first: first, missing: next})
+			f.indexes.Add(r, listingIndex{first: first, missing: cursor.next})
 		}
 		return nil
 	}
@@ -210,16 +211,34 @@ func (f *fallback) index(ctx context.Context, r request) *manifest.Reader {
 	if err != nil {
 		return nil
 	}
-	f.indexes.Add(r, listingIndex{first: first, reader: m})
+	m.Header.Created = cursor.oldest.fetched // not known when the header was written
+	f.indexes.Add(r, listingIndex{first: first, oldest: cursor.oldest, reader: m})
 	return m
+}
+
+// isCurrent reports whether the page that x lacks is still missing, or else whether its oldest page
+// has not been replaced.
+func (f *fallback) isCurrent(x listingIndex) bool {
+	if x.reader == nil {
+		return f.store.get(x.missing) == nil
+	}
+	cached := f.store.get(x.oldest.request)
+	return cached == nil || cached == x.oldest
+}
+
+// A pageCursor is a position in a cached listing.
+type pageCursor struct {
+	next   request
+	oldest *response // of the pages read so far
 }
 
 var errIncomplete = errors.New("listing is not completely cached")
 
 // entries returns the objects of a cached listing, with a marker for each subdirectory. It advances
-// r from page to page.
-func (f *fallback) entries(r *request) manifest.Entries {
+// cursor from page to page.
+func (f *fallback) entries(cursor *pageCursor) manifest.Entries {
 	return func(yield func(objstore.Info, error) bool) {
+		r := &cursor.next
 		for seen := make(map[string]bool); !seen[r.req.Token]; {
 			seen[r.req.Token] = true
 			resp := f.store.get(*r)
@@ -229,6 +248,9 @@ func (f *fallback) entries(r *request) manifest.Entries {
 			page, err := decodePage(resp.page)
 			if err != nil {
 				break
+			}
+			if resp.fetched.Before(cursor.oldest.fetched) {
+				cursor.oldest = resp
 			}
 			for _, prefix := range page.Prefixes {
 				page.Objects = append(page.Objects, objstore.Info{Key: prefix})

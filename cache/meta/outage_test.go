@@ -3,6 +3,7 @@ package meta
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -162,4 +163,53 @@ func TestResponseInvalidatedInFlightIsNotCached(t *testing.T) {
 			t.Errorf("Head: %v, want ErrNotExist", err)
 		}
 	})
+}
+
+// An interrupted listing renews only its first pages, so the cached pages can differ in age.
+func TestCachedListingIsAsOldAsItsOldestPage(t *testing.T) {
+	const pages = 3
+	for renewed := 1; renewed < pages; renewed++ {
+		synctest.Test(t, func(t *testing.T) {
+			c, origin := newCache(t, nil)
+			defer c.Close()
+			const objects = pages * 1000
+			for i := range objects {
+				origin.Put(fmt.Sprintf("d/%04d", i), nil)
+			}
+			lastKey := fmt.Sprintf("d/%04d", objects-1)
+			wantList(t, c, "d/", "/", objects)
+			oldAge := c.cfg.MaxStale - time.Hour
+			time.Sleep(oldAge)
+			req := objstore.ListRequest{Prefix: "d/", Delimiter: "/"}
+			for range renewed {
+				page, _, err := c.List(t.Context(), asNode, allowStale, req)
+				if err != nil || page.Next == "" {
+					t.Fatalf("List: next token %q, error %v", page.Next, err)
+				}
+				req.Token = page.Next
+			}
+
+			resume := stopOrigin(origin)
+			_, age, err := c.Head(t.Context(), asNode, allowStale, lastKey)
+			if err != nil || age < oldAge {
+				t.Errorf("Head: age %v, error %v; want an age of at least %v", age, err, oldAge)
+			}
+			time.Sleep(time.Hour)
+			wantList(t, c, "d/", "/", -1)
+			wantHead(t, c, allowStale, lastKey, objstore.ErrUnavailable)
+			resume()
+			synctest.Wait()
+
+			// Renewing only the remaining pages makes the listing usable again.
+			for req.Token != "" {
+				page, _, err := c.List(t.Context(), asNode, allowStale, req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				req.Token = page.Next
+			}
+			defer stopOrigin(origin)()
+			wantHead(t, c, allowStale, "d/1500", nil)
+		})
+	}
 }
