@@ -105,6 +105,8 @@ func (r *reclaimer) retry(ctx context.Context, op func() error) error {
 	if !errors.Is(err, budget.ErrExhausted) || time.Duration(monotonicNow()-r.gaveUp.Load()) < roomTimeout {
 		return err
 	}
+	done := r.fs.store.NeedRoom()
+	defer done()
 	first := r.edges.Load()
 	for waited := time.Duration(0); errors.Is(err, budget.ErrExhausted); waited += roomRetryInterval {
 		// A sweep of many names may take longer. One that was running began too early to count.

@@ -36,7 +36,15 @@ func (s *Store) Crowded() (memory, disk <-chan struct{}) { return s.memory.Crowd
 
 // ShouldShrink reports whether the store holds memory or disk space that its tenant needs.
 func (s *Store) ShouldShrink() bool {
-	return s.Records() > 0 && s.memory.ShouldShrink() || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
+	needsMemory := s.waiters.Load() > 0 || s.memory.ShouldShrink()
+	return s.Records() > 0 && needsMemory || s.disk.Used() > minGarbageBytes && s.disk.ShouldShrink()
+}
+
+// NeedRoom makes [Store.ShouldShrink] report a shortage until done is called. The budget alone may not,
+// because a refused request releases its working memory before it tries again.
+func (s *Store) NeedRoom() (done func()) {
+	s.waiters.Add(1)
+	return func() { s.waiters.Add(-1) }
 }
 
 // evictionTimeout limits the wait for the cache to free disk space. Writers of the store wait too.

@@ -62,6 +62,7 @@ type Store struct {
 	segments atomic.Pointer[[]*segment]
 	sweep    atomic.Pointer[Sweep] // in progress, or nil
 	records  atomic.Int64
+	waiters  atomic.Int64 // see NeedRoom
 
 	writeMu     sync.Mutex
 	file        *os.File // names.log, or nil
