@@ -92,6 +92,16 @@ func TestRandomHistories(t *testing.T) {
 	}
 }
 
+// In this history, a lookup finds an expired entry and a newer deletion, which has also expired, at a
+// moment when the origin does not count as down.
+func TestExpiredDeletionIsNotAbsence(t *testing.T) {
+	var sum tally
+	runHistory(t, 522620605, noDefect, &sum)
+	for _, problem := range slices.Concat(sum.wrong, sum.needless) {
+		t.Error(problem)
+	}
+}
+
 func TestCheckerFindsSeededDefects(t *testing.T) {
 	const maxHistories = 300
 	for _, d := range []defect{slowIsDown, proxyIsStore, noAgeLimit, getTakesStale} {

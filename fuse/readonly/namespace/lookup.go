@@ -123,10 +123,11 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 func (r *resolver) fetch(ctx context.Context, d *dirlog.Dir, name string, maxAge time.Duration) (result, error) {
 	if index, ok := d.Find(name); ok && d.View(index, false).Kind == tree.File {
 		gen := d.Generation()
+		start := time.Now()
 		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
 		switch {
 		case err == nil:
-			return r.record(d, tree.FileEntry(name, info), at, gen)
+			return r.record(d, tree.FileEntry(name, info), at, gen, r.isExpired(start, at, maxAge))
 		case !errors.Is(err, objstore.ErrNotExist):
 			return result{}, err
 		}
@@ -148,10 +149,11 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	if shadowed {
 		r.src.skip(key, tree.Shadowed)
 	}
+	expired := r.isExpired(start, at, maxAge)
 	if ok {
-		return r.record(d, e, at, gen)
+		return r.record(d, e, at, gen, expired)
 	}
-	if maxAge > 0 && start.Sub(at) > maxAge && !r.src.Bucket.IsHub() && r.src.acceptsStale() {
+	if expired {
 		return r.discover(ctx, d, name, 0) // an expired response cannot show that a name is missing
 	}
 	if err := d.Remove(name, at, gen); err != nil {
@@ -214,7 +216,17 @@ func (r *resolver) probe(
 	return resp, earlier(headAt, listAt)
 }
 
-func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation) (result, error) {
+// isExpired reports whether a request that began at start was answered from expired metadata, which was
+// current at the time at. A Hub commit never expires.
+func (r *resolver) isExpired(start, at time.Time, maxAge time.Duration) bool {
+	return maxAge > 0 && start.Sub(at) > maxAge && !r.src.Bucket.IsHub() && r.src.acceptsStale()
+}
+
+// record stores e and returns the newest result for its name. expired is set if e comes from expired
+// metadata, although the outage may have ended since.
+func (r *resolver) record(
+	d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.Generation, expired bool,
+) (result, error) {
 	index, _, err := d.Put(e, at, gen)
 	switch {
 	case err != nil:
@@ -223,7 +235,7 @@ func (r *resolver) record(d *dirlog.Dir, e tree.Entry, at time.Time, gen dirlog.
 		return r.src.result(ref{d, index}), nil
 	case d.View(index, false).Dropped:
 		return result{}, ErrStale
-	case remaining(d.Verified(index), r.src.maxAge.missing) < 0 && r.src.originDown():
+	case remaining(d.Verified(index), r.src.maxAge.missing) < 0 && (expired || r.src.originDown()):
 		return result{}, errOriginDown // the deletion has expired too
 	}
 	return result{}, nil // a newer response reported a deletion
