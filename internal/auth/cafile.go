@@ -29,7 +29,7 @@ func TenantCA(path string) string {
 	return string(bundle)
 }
 
-// certificatesIn returns the valid certificates of a PEM bundle, encoded anew. It drops all other
+// certificatesIn returns the valid certificates of a PEM bundle, re-encoded. It drops all other
 // content, so that a sender cannot have the node store a file of another format.
 func certificatesIn(bundle string) ([]byte, error) {
 	var certificates []byte
