@@ -128,6 +128,9 @@ func (f *File) CachedBytes() int64 {
 	return d.file.CachedBytes()
 }
 
+// IsComplete reports whether the whole object is on disk. Unlike CachedBytes, it does not wait for writes.
+func (f *File) IsComplete() bool { return f.obj.disk.isComplete() }
+
 // Backing returns a local file with the object's complete contents, if there is one that the kernel
 // may read directly. Its space is charged to the named tenant of the node's budget. Backing waits for
 // pending writes if they complete the object. The file is valid until Close.

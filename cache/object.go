@@ -115,10 +115,10 @@ func (o *object) release() {
 	}
 }
 
-// has reports whether a block is in memory or on disk. Blocks move from memory to disk, so memory
-// must be checked first.
+// has reports whether a block is in memory or on disk. Blocks move from memory to disk, so the disk
+// must be checked last. It is also checked first, because the memory tier has one lock for the node.
 func (o *object) has(block uint32) bool {
-	return o.c.pages.has(pageKey{o.id, block}) || o.disk.has(block)
+	return o.disk.has(block) || o.c.pages.has(pageKey{o.id, block}) || o.disk.has(block)
 }
 
 // missing returns the blocks of span, which lies within one chunk, that the node does not have.

@@ -58,6 +58,21 @@ func TestStreams(t *testing.T) {
 	}
 }
 
+func TestStreamOfCompleteFileHasNoLookahead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := (&fakeFile{size: 256 * mib, complete: true}).open(t, Auto, "shard")
+		f.read(0, 32*mib)
+		if len(f.fetched) != len(f.needed) {
+			t.Errorf("requested %d blocks ahead", len(f.fetched)-len(f.needed))
+		}
+		f.complete = false // a block was damaged or evicted
+		f.read(32*mib, block)
+		if len(f.fetched) == len(f.needed) {
+			t.Error("the lookahead did not resume")
+		}
+	})
+}
+
 // Large windows advance in whole chunks.
 func TestWholeChunks(t *testing.T) {
 	const size = 1000*mib + 5

@@ -32,7 +32,7 @@ type fakeFile struct {
 	canceled        span
 	misses          int
 	relayed         int64
-	owned           bool
+	owned, complete bool
 	reader          *Reader
 }
 
@@ -59,6 +59,8 @@ func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n:
 
 func (f *fakeFile) FetchAhead(context.Context, int64, int64, chunk.Priority) error { return nil }
 func (f *fakeFile) OnOriginWait(func(int64, time.Time))                            {}
+
+func (f *fakeFile) IsComplete() bool { return f.complete }
 
 // Conditions describes a file that other nodes have cached.
 func (f *fakeFile) Conditions() chunk.Conditions {

@@ -39,6 +39,11 @@ type Speculator interface {
 	OnOriginWait(func(off int64, since time.Time))
 }
 
+// A completeFile is a [File] that knows, without blocking, whether this node holds all of it.
+type completeFile interface {
+	IsComplete() bool
+}
+
 // A Reader prefetches for one open file. It is safe for concurrent use.
 type Reader struct {
 	group      *Group
@@ -166,10 +171,16 @@ func (r *Reader) Read(off, n int64) Progress {
 	if s == nil {
 		return Progress{}
 	}
-	if d.size > streamBytes && s.next >= s.due && (s.reads > 1 || s.fromStart()) {
+	if d.size > streamBytes && s.next >= s.due && (s.reads > 1 || s.fromStart()) && !r.isComplete() {
 		r.extend(s)
 	}
 	return r.report(s)
+}
+
+// isComplete reports whether there is nothing to fetch. Reads then take none of the shared locks.
+func (r *Reader) isComplete() bool {
+	file, ok := r.file.(completeFile)
+	return ok && file.IsComplete()
 }
 
 // begin handles the first read.

@@ -60,6 +60,9 @@ type Health struct {
 
 	outages      atomic.Int64
 	staleAnswers atomic.Int64
+	// inquiries counts the buckets that are not in phase Up. Lookups and fetches ask for a bucket's state
+	// all the time, and need no lock while it is zero.
+	inquiries atomic.Int64
 
 	mu      sync.Mutex
 	buckets *simplelru.LRU[objstore.Bucket, *bucketHealth]
@@ -87,7 +90,7 @@ func newHealth(cfg Config, probe probeFunc) *Health {
 		witness:  cfg.Witness,
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
-	evicted := func(_ objstore.Bucket, s *bucketHealth) { s.endInquiry() }
+	evicted := func(_ objstore.Bucket, s *bucketHealth) { h.endInquiry(s) }
 	h.buckets, _ = simplelru.NewLRU(maxTrackedBuckets, evicted) // the size is positive
 	return h
 }
@@ -114,6 +117,9 @@ func (h *Health) use(b objstore.Bucket) *bucketHealth {
 // Unreachable reports whether peers should fetch from b in place of this node. It is false on a node
 // without peers.
 func (h *Health) Unreachable(b objstore.Bucket) bool {
+	if h.inquiries.Load() == 0 {
+		return false
+	}
 	h.mu.Lock()
 	unreachable := h.use(b).unreachable()
 	h.mu.Unlock()
@@ -200,7 +206,7 @@ func (h *Health) answered(b objstore.Bucket, start time.Time) {
 		h.log.Info("origin reachable again", "origin", objstore.Endpoint(b.Origin), "bucket", b.Name,
 			"after", time.Since(s.inquiry.start).Round(time.Millisecond), "stale_answers", s.inquiry.staleAnswers)
 	}
-	s.endInquiry()
+	h.endInquiry(s)
 }
 
 // noteThrottling records whether answer, the store's latest about b, asks the client to slow down.
@@ -222,6 +228,9 @@ type bucketState struct {
 }
 
 func (b bucketState) DownSince() time.Time {
+	if b.h.inquiries.Load() == 0 {
+		return time.Time{}
+	}
 	b.h.mu.Lock()
 	defer b.h.mu.Unlock()
 	s := b.h.use(b.bucket)

@@ -240,6 +240,19 @@ func TestUnusedBucketIsNotProbedForever(t *testing.T) {
 	})
 }
 
+func TestStateNeedsNoLockWhileAllBucketsAreUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHealth(t, time.Minute, replying(0, errRefused), nil)
+		detect(t, h)
+		h.answered(testBucket, time.Now())
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if h.Unreachable(testBucket) || objstore.IsDown(h.State(testBucket)) {
+			t.Error("the bucket has not recovered")
+		}
+	})
+}
+
 func TestFailFast(t *testing.T) {
 	for want, probe := range map[error]probeFunc{nil: replying(20*time.Second, nil), ErrUnreachable: replying(0, errRefused)} {
 		synctest.Test(t, func(t *testing.T) {

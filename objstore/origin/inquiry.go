@@ -58,9 +58,10 @@ type inquiry struct {
 	staleAnswers int64
 }
 
-// endInquiry returns s to phase Up.
-func (s *bucketHealth) endInquiry() {
+// endInquiry returns s to phase Up. The caller holds h.mu.
+func (h *Health) endInquiry(s *bucketHealth) {
 	if s.inquiry != nil {
+		h.inquiries.Add(-1)
 		s.inquiry.cancel()
 		s.inquiry = nil
 		s.setPhase(Up)
@@ -88,6 +89,7 @@ func (h *Health) suspect(b objstore.Bucket) {
 	ctx, cancel := context.WithCancel(h.ctx)
 	q := &inquiry{start: time.Now(), cancel: cancel, peersFailed: h.witness == nil, peerAnswerAt: time.Now()}
 	s.inquiry = q
+	h.inquiries.Add(1)
 	s.setPhase(Suspect)
 	h.tasks.Go(func() {
 		h.poll(ctx, func(ctx context.Context) { h.probeLocally(ctx, s, q) })
@@ -164,7 +166,7 @@ func (h *Health) update(s *bucketHealth, q *inquiry, change func()) {
 		return
 	}
 	if time.Since(s.usedAt) > h.timers.idleLimit() {
-		s.endInquiry()
+		h.endInquiry(s)
 		return
 	}
 	change()
