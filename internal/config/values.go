@@ -46,20 +46,36 @@ func (b Bytes) String() string {
 	return resource.NewQuantity(int64(b), resource.BinarySI).String()
 }
 
-// Duration is a non-negative [time.Duration], such as 90s or 1h30m.
+// Duration is a non-negative [time.Duration], such as 90s, 1h30m or 7d. A day has 24 hours.
 type Duration time.Duration
 
 // UnmarshalText implements [encoding.TextUnmarshaler].
 func (d *Duration) UnmarshalText(text []byte) error {
-	v, err := time.ParseDuration(string(text))
-	if err != nil {
-		return errors.New("is not a duration; use a value like 90s, 5m or 1h30m")
+	v, ok := parseDuration(string(text))
+	if !ok {
+		return errors.New("is not a duration; use a value like 90s, 5m, 1h30m or 7d")
 	}
 	if v < 0 {
 		return errors.New("is negative")
 	}
 	*d = Duration(v)
 	return nil
+}
+
+// leadingDays splits a duration into its sign, its number of days and the smaller units.
+var leadingDays = regexp.MustCompile(`^([+-]?)([0-9.]+)d([0-9.].*)?$`)
+
+// parseDuration is like [time.ParseDuration], but the text may start with a number of days.
+func parseDuration(text string) (d time.Duration, ok bool) {
+	const hoursPerDay = 24
+	match := leadingDays.FindStringSubmatch(text)
+	if match != nil {
+		// Repeating the number as hours leaves fractions and overflow to the standard parser.
+		sign, days, rest := match[1], match[2], match[3]
+		text = sign + strings.Repeat(days+"h", hoursPerDay) + rest
+	}
+	d, err := time.ParseDuration(text)
+	return d, err == nil
 }
 
 // MarshalText implements [encoding.TextMarshaler].
