@@ -102,6 +102,10 @@ type Config struct {
 	NextFiles     int           // upcoming files to prefetch per reader; negative disables
 	NoPassthrough bool          // route all reads through this process
 
+	// User, if set, is the only user who can access the mount, and must own the mount point. This process
+	// must be root. Mounter and AllowOther do not apply.
+	User *User
+
 	Mounter Mounter // by default this process calls mount(2)
 	Buffers *kernel.Buffers
 	Budget  *budget.Budget // of the node; nil for no limits

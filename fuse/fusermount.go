@@ -84,7 +84,7 @@ func receiveDevice(socket int) (int, error) {
 
 // unmount is umount2(2) with a fallback for unprivileged processes.
 func (m MountEntry) unmount(flags int) error {
-	err := unix.Unmount(m.Dir, unix.UMOUNT_NOFOLLOW|flags)
+	err := unmountWithoutLinks(m.Dir, flags)
 	switch {
 	case !errors.Is(err, unix.EPERM):
 		return err

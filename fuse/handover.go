@@ -72,7 +72,10 @@ func (s *Session) Adopt(dev *os.File, dir, device string) error {
 	if err != nil {
 		return fmt.Errorf("adopt %s: %w", dir, err)
 	}
-	s.attach(fd, Canonical(dir), device)
+	if s.cfg.User == nil {
+		dir = Canonical(dir)
+	}
+	s.attach(fd, dir, device)
 	s.adopted = true
 	return nil
 }

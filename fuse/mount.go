@@ -28,10 +28,7 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 		access += ",allow_other"
 	}
 	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,%s", os.Getuid(), os.Getgid(), access)
-	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
-	if !c.Writable && c.Scratch == nil {
-		flags |= unix.MS_RDONLY
-	}
+	flags := c.mountFlags()
 	source := mountSource(c.URI)
 	if c.Mounter == nil {
 		fd, err = handover.MountFUSE(dir, source, options, flags)
@@ -48,6 +45,15 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 		return -1, err
 	}
 	return ownDevice(dev)
+}
+
+// mountFlags returns the flags for mount(2).
+func (c *Config) mountFlags() uintptr {
+	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
+	if !c.Writable && c.Scratch == nil {
+		flags |= unix.MS_RDONLY
+	}
+	return flags
 }
 
 // ownDevice closes dev and returns a non-blocking duplicate that the Go runtime does not poll.
@@ -109,12 +115,22 @@ type MountEntry struct {
 	Device string // "major:minor"
 	Type   string
 	Source string
+
+	options string // of the file system, separated by commas
+}
+
+// MountedBy reports whether m is a Shardwell mount that belongs to the user uid.
+func (m MountEntry) MountedBy(uid uint32) bool {
+	return m.Ours() && slices.Contains(strings.Split(m.options, ","), fmt.Sprint("user_id=", uid))
 }
 
 // FindMount returns the topmost mount on dir. It does not access the mount, which may be
 // unresponsive.
-func FindMount(dir string) (MountEntry, bool) {
-	dir = Canonical(dir)
+func FindMount(dir string) (MountEntry, bool) { return MountOn(Canonical(dir)) }
+
+// MountOn is like [FindMount] for a result of [Canonical]. It resolves no symbolic links, which another
+// user may have placed in the path since.
+func MountOn(dir string) (MountEntry, bool) {
 	all, err := Mounts()
 	if err != nil {
 		return MountEntry{}, false
@@ -175,6 +191,8 @@ func Mounts() ([]MountEntry, error) {
 			Device: fmt.Sprintf("%d:%d", m.Major, m.Minor),
 			Type:   m.FSType,
 			Source: m.Source,
+
+			options: m.VFSOptions,
 		}
 	}
 	return all, nil
@@ -230,14 +248,20 @@ func Connected(dir string) bool {
 	}
 }
 
-// UnmountDir unmounts the topmost mount on dir. If lazy is set, a busy mount is detached and
-// remains usable through open files. It refuses a mount of another file system, and a busy one
-// unless lazy is set.
+// UnmountDir unmounts the topmost mount on dir, a result of [Canonical]. If lazy is set, a busy mount is
+// detached and remains usable through open files. It refuses a mount of another file system, and a busy
+// one unless lazy is set.
 func UnmountDir(dir string, lazy bool) error {
-	m, _ := FindMount(dir)
+	m, _ := MountOn(dir)
 	if !m.Ours() { // never unmount the file system underneath
 		return fmt.Errorf("unmount %s: not a Shardwell mount", dir)
 	}
+	return m.Unmount(lazy)
+}
+
+// Unmount is like [UnmountDir] for an entry that the caller has checked.
+func (m MountEntry) Unmount(lazy bool) error {
+	dir := m.Dir
 	err := m.unmount(0)
 	if errors.Is(err, unix.EBUSY) && lazy {
 		err = m.unmount(unix.MNT_DETACH)

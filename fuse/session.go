@@ -135,6 +135,9 @@ func (s *Session) Mount(dir string) error {
 	if s.Dir() != "" {
 		return fmt.Errorf("mount %s: %s is already mounted on %s", dir, s.cfg.URI, s.Dir())
 	}
+	if s.cfg.User != nil {
+		return s.mountForUser(dir)
+	}
 	dir = Canonical(dir)
 	fd, err := s.cfg.openDevice(dir)
 	if err != nil {
@@ -157,7 +160,7 @@ func (s *Session) onInit() {
 	s.readahead.set(s.prefetch.Mode().KernelReadahead("", false))
 	s.setup.Go(func() {
 		defer s.markReady()
-		if s.cfg.Mounter != nil {
+		if s.cfg.Mounter != nil || s.cfg.User != nil {
 			return
 		}
 		if err := kernel.DisablePoll(s.Dir()); err != nil {
@@ -224,7 +227,7 @@ func (s *Session) closeFiles() {
 
 // unmount unmounts the directory unless it now holds a different mount.
 func (s *Session) unmount(flags int) error {
-	m, _ := FindMount(s.Dir())
+	m, _ := MountOn(s.Dir())
 	if !m.Ours() || m.Device != s.device {
 		return nil
 	}

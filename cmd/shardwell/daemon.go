@@ -2,14 +2,17 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
+	"os"
 	"runtime/debug"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/deploy/csi"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -30,7 +33,7 @@ type daemon struct {
 // startDaemon runs a node until ctx is done. It takes ownership of keeper, which may be nil.
 func startDaemon(ctx context.Context, s streams, cfg config.Config, settings auth.Settings,
 	keeper *mount.Keeper, log *slog.Logger) (*daemon, error) {
-	socket, err := control.Listen(cfg.ControlSocket)
+	socket, users, err := listenControl(cfg)
 	if err != nil {
 		keeper.Close()
 		return nil, err
@@ -47,6 +50,11 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, settings aut
 		server: control.NewServer(n, node.Version, log), stopped: make(chan struct{}),
 	}
 	d.server.Settings = d.currentSettings
+	if users != nil {
+		users.Node = n
+		users.Budget = n.Budget()
+		d.server.Users = users
+	}
 	remove := s.hooks.add(n.Detach)
 	go func() {
 		defer close(d.stopped)
@@ -55,6 +63,29 @@ func startDaemon(ctx context.Context, s streams, cfg config.Config, settings aut
 		keeper.Close() // last, because this lets the next process start
 	}()
 	return d, nil
+}
+
+// listenControl opens the control socket. If cfg admits other users, it also returns their policy.
+func listenControl(cfg config.Config) (net.Listener, *control.Users, error) {
+	if len(cfg.AllowUsers) == 0 {
+		socket, err := control.Listen(cfg.ControlSocket)
+		return socket, nil, err
+	}
+	if os.Geteuid() != 0 {
+		return nil, nil, usagef("--allow-users requires a node that runs as root")
+	}
+	policy := csi.PolicyFrom(cfg)
+	if err := policy.Validate(); err != nil {
+		return nil, nil, err
+	}
+	socket, err := control.Listen(cfg.ControlSocket)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := os.Chmod(cfg.ControlSocket, 0o666); err != nil {
+		return nil, nil, errors.Join(err, socket.Close())
+	}
+	return socket, &control.Users{Allows: cfg.AllowsUser, Admit: policy.AdmitUser}, nil
 }
 
 // describe returns the settings of a node in this process. If its profile is unreadable, its identity

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
@@ -100,10 +98,6 @@ func explain(err error) string {
 	}
 	if strings.Contains(text, "origin directory") && errors.Is(err, objstore.ErrNoBucket) {
 		return text + ": check the path, and that it is mounted on this machine"
-	}
-	if system, _ := serviceSocket(); errors.Is(err, control.ErrNoNode) &&
-		unix.Access(system, unix.W_OK) == unix.EACCES {
-		return text + ": run as root to use the node at " + system
 	}
 	if strings.Contains(text, "hf://") { // Hub errors include their remedy
 		return text

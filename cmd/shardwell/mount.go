@@ -26,7 +26,7 @@ func newMount(s streams) *cobra.Command {
 		Use:   "mount URI DIR [flags]",
 		Short: "Mount a dataset",
 		Long: `Mount the objects under URI on DIR, read-only unless --writable is set. Users other than root
-need fusermount3.
+need a node with --allow-users, or fusermount3 for a temporary node.
 
 If a node is running, it serves the mount and the command returns. Otherwise the command starts a
 temporary node, which runs until its last mount is unmounted. That node stays in the foreground
@@ -130,6 +130,10 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 	})
 	if err != nil {
 		return err
+	}
+	if os.Geteuid() != 0 && !isMountedOn(m.dir) {
+		return fmt.Errorf("%s is mounted on the node's %s, but this process has a private mount namespace and "+
+			"cannot see it: use a directory that it shares with the host", reply.Source, m.dir)
 	}
 	m.report(reply)
 	reportIdentity(m.s, request)

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,15 +26,23 @@ const renewInterval = time.Second
 
 // renewerLog returns the log of the renewer that starts with the keys first. The renewer holds a lock
 // on it, so repeating a command does not add a process.
-func (m *mounter) renewerLog(first auth.Credentials) string {
+func (m *mounter) renewerLog(first auth.Credentials) (path string, err error) {
+	socket := m.cfg.ControlSocket
+	if unix.Access(filepath.Dir(socket), unix.W_OK) != nil { // a shared node
+		socket, err = privateSocket()
+	}
 	id := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", m.dir, first.AccessKey, first.SessionToken+string(first.CloudKey)))
-	return fmt.Sprintf("%s.renew-%.6x.log", m.cfg.ControlSocket, id)
+	return fmt.Sprintf("%s.renew-%.6x.log", socket, id), err
 }
 
 // startRenewer leaves a process of this user behind that keeps the mount's keys current. The node
 // cannot do that, because it must not read the caller's profiles or run the caller's programs.
 func (m *mounter) startRenewer(current auth.Credentials) error {
-	log, err := lockLog(m.renewerLog(current))
+	path, err := m.renewerLog(current)
+	if err != nil {
+		return err
+	}
+	log, err := lockLog(path)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil
 	}
@@ -62,7 +71,9 @@ func (m *mounter) runRenewer(ctx context.Context) error {
 	if err := json.NewDecoder(m.s.in).Decode(&current); err != nil {
 		return fmt.Errorf("read the mount's credentials: %w", err)
 	}
-	defer os.Remove(m.renewerLog(current))
+	if path, err := m.renewerLog(current); err == nil {
+		defer os.Remove(path)
+	}
 	log := m.cfg.Logger(m.s.err)
 	uri, _ := config.ParseURI(cmp.Or(m.cfg.Archive, m.uri)) // validated with the request
 	source, err := auth.NewKeySource(m.cfg.Config, uri.Scheme(), log)

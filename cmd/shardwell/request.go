@@ -107,7 +107,7 @@ func (o *warmOptions) compareSettings(ctx context.Context, node describedNode, c
 		}
 		if request.HasKeys() {
 			return usagef("this command has other %s credentials than the node, and warm-ups use the node's: "+
-				"add --node-settings to accept that", request.Provider())
+				"add --node-settings to accept that, or mount the data and warm the directory", request.Provider())
 		}
 		maps.Copy(o.options, request.Options)
 	}

@@ -98,20 +98,27 @@ func defaultCacheDir(name string) (config.CacheDir, error) {
 	}, nil
 }
 
-// defaultSocket returns the system-wide control socket if this user can use or create it, and a
-// per-user socket otherwise.
+// defaultSocket returns the system-wide control socket if the machine has a node there or this user can
+// create one, and a per-user socket otherwise. A user whom the machine's node refuses thus gets an error,
+// and not a private node outside the cluster.
 func defaultSocket() (string, error) {
-	system, _ := serviceSocket()
-	uid := os.Geteuid()
-	if uid == 0 || unix.Access(system, unix.W_OK) == nil || unix.Access(filepath.Dir(system), unix.W_OK) == nil {
+	system, configured := serviceSocket()
+	_, err := os.Lstat(system)
+	hasNode := configured || !errors.Is(err, fs.ErrNotExist)
+	if hasNode || os.Geteuid() == 0 || unix.Access(filepath.Dir(system), unix.W_OK) == nil {
 		return system, nil
 	}
+	return privateSocket()
+}
+
+// privateSocket returns a socket path in a directory that only this user can access.
+func privateSocket() (string, error) {
 	// Batch jobs often inherit an XDG_RUNTIME_DIR that does not exist on their machine.
 	base := os.Getenv("XDG_RUNTIME_DIR")
 	if unix.Access(base, unix.W_OK) != nil {
 		base = "/tmp"
 	}
-	dir := filepath.Join(base, fmt.Sprint("shardwell-", uid))
+	dir := filepath.Join(base, fmt.Sprint("shardwell-", os.Geteuid()))
 	if err := mkdirPrivate(dir); err != nil {
 		return "", fmt.Errorf("%w: set --control-socket", err)
 	}

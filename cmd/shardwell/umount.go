@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -42,6 +43,8 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 	if !m.Ours() {
 		return fmt.Errorf("%s: a file system of type %s is mounted there: use umount(8)", dir, m.Type)
 	}
+	// The kernel lets users remove their own mounts, whatever a node says.
+	isFinal := func(err error) bool { return errors.Is(err, control.ErrRefused) && !m.MountedBy(uint32(os.Getuid())) }
 	client, err := control.Dial(ctx, cfg.ControlSocket)
 	if err == nil {
 		defer client.Close()
@@ -49,14 +52,18 @@ func runUmount(ctx context.Context, s streams, cfg config.Resolved, dir string) 
 		if err == nil {
 			defer warnOfBacklog(ctx, s, client, m.URI())
 		}
-	} else if !errors.Is(err, control.ErrNoNode) {
+	} else if !errors.Is(err, control.ErrNoNode) && !errors.Is(err, control.ErrRefused) {
 		return err
 	}
 	stale := false
-	if err != nil && ctx.Err() == nil && !errors.Is(err, control.ErrRefused) {
+	if err != nil && ctx.Err() == nil && !isFinal(err) {
 		// The mount may belong to another node, such as one that mount.shardwell started.
 		stale = !fuse.Connected(dir)
-		err = fuse.UnmountDir(dir, stale)
+		// A node that runs as root knows the cause of a failure better than fusermount3 does.
+		preferNode := os.Geteuid() != 0 && client != nil && !errors.Is(err, control.ErrRefused)
+		if directErr := fuse.UnmountDir(dir, stale); directErr == nil || !preferNode {
+			err = directErr
+		}
 	}
 	switch {
 	case err != nil:

@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	defaultPin        = "168h"          // for --pin without a value
+	defaultPin        = "7d"            // for --pin without a value
 	cancelTimeout     = 5 * time.Second // for the cancellation after Ctrl-C
 	maxJobStarts      = 3               // if the cluster loses the job
 	reconnectTimeout  = 2 * time.Minute // while the local node restarts
@@ -50,23 +50,30 @@ type warmOptions struct {
 
 func newWarm(s streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "warm URI… [flags]",
+		Use:   "warm {URI… | DIR} [flags]",
 		Short: "Load datasets into the cache, pin them or verify them",
 		Long: `Warm has each node fetch its share of the objects, then verifies the result. It exits 0 if
 every byte is cached, and exits 3 with a list of what is missing otherwise. The job runs in the
 cluster and survives the exit of this command and the failure of a node.
 
 A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) and wildcards
-(*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.`,
-		Example: `  shardwell warm 's3://datasets/imagenet/train-{000000..001023}.tar' --pin=72h
+(*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.
+
+DIR is a directory in a mount. It is warmed with the mount's credentials, for as long as the command
+runs, and exits 1 if data is missing. This form needs no privileges and takes no placement or pin flags.`,
+		Example: `  shardwell warm 's3://datasets/imagenet/train-{000000..001023}.tar' --pin=7d
   shardwell warm s3://models/llama/ckpt-4000/ --every-node
-  shardwell warm -f shards.txt --check`,
+  shardwell warm -f shards.txt --check
+  shardwell warm /data/train`,
 		ValidArgsFunction: completeURI,
 	}
 	opts := configured(cmd, config.ScopeClient, config.ScopeRequest)
 	o := &warmOptions{}
 	o.bind(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if slices.ContainsFunc(args, isLocalDir) {
+			return runWarmDir(cmd, s, opts, args)
+		}
 		cfg, err := opts.resolve()
 		if err != nil {
 			return err

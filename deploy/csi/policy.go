@@ -54,6 +54,7 @@ type Policy struct {
 	STSEndpoint string
 
 	caDir string // holds the CA bundles from Secrets
+	users bool   // the tenants are local users, which changes only messages
 }
 
 // Validate reports an invalid setting as a *[config.Error].
@@ -158,8 +159,8 @@ func (p Policy) checkNamespace(spec *volumeSpec) error {
 	listed := func(list []string) bool { return slices.Contains(list, "*") || slices.Contains(list, spec.namespace) }
 	switch {
 	case spec.options["writable"] == "true" && spec.access.source != authDriver && !listed(p.Writable):
-		return errorf(codes.PermissionDenied, "namespace %q may not use writable volumes: "+
-			"add it to the chart value csi.config.allowWritable (--allow-writable)", spec.namespace)
+		return errorf(codes.PermissionDenied, "%s may not use writable %ss: add it to %s",
+			p.tenant(spec.namespace), p.noun(), p.setting("allow-writable"))
 	case spec.access.ca != "" && !listed(p.CustomCA):
 		return errorf(codes.PermissionDenied, "namespace %q may not supply %s: move the certificate to "+
 			"the chart's origin.caConfigMap, or add the namespace to the chart value "+
@@ -223,12 +224,11 @@ func parseRule(text string) (rule, error) {
 
 // checkNodeIdentity returns the prefix of the broadest rule that lets namespace access uri.
 func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, error) {
-	rules, verb, setting := slices.Concat(p.NodeIdentity,
-		p.NodeWrites), "read", "allowNodeIdentity (--allow-node-identity)"
+	rules, verb, setting := slices.Concat(p.NodeIdentity, p.NodeWrites), "read", "allow-node-identity"
 	if write {
 		rules = p.NodeWrites
 		verb = "write to"
-		setting = "allowNodeWrites (--allow-node-writes)"
+		setting = "allow-node-writes"
 	}
 	var prefixes []string
 	for _, text := range rules {
@@ -240,9 +240,9 @@ func (p Policy) checkNodeIdentity(namespace, uri string, write bool) (string, er
 	if len(prefixes) > 0 {
 		return slices.Min(prefixes), nil
 	}
-	return "", errorf(codes.PermissionDenied, "namespace %q may not %s %s with the node's identity: "+
-		"give the volume its own credentials, or add %q to the chart value csi.config.%s",
-		namespace, verb, uri, cmp.Or(namespace, "*")+"="+uri, setting)
+	return "", errorf(codes.PermissionDenied, "%s may not %s %s with the node's identity: "+
+		"give the %s its own credentials, or add %q to %s",
+		p.tenant(namespace), verb, uri, p.noun(), cmp.Or(namespace, "*")+"="+uri, p.setting(setting))
 }
 
 // checkEndpoint authorizes the endpoint option, if set, and makes it canonical.
@@ -261,13 +261,12 @@ func (p Policy) checkEndpoint(options map[string]string, nodeCredentials bool) e
 	case equal(p.NodeEndpoint):
 	case nodeCredentials:
 		return invalidf("the node's credentials cannot be used at endpoint %s: "+
-			"give the volume its own credentials or remove the endpoint", endpoint)
+			"give the %s its own credentials or remove the endpoint", endpoint, p.noun())
 	case slices.ContainsFunc(p.AllowEndpoints, equal):
 	case slices.ContainsFunc(p.AllowEndpoints, func(e string) bool { return matchesWildcard(e, endpoint) }):
 		options["refuseLocal"] = "true" // a tenant may control what the subdomain resolves to
 	default:
-		return invalidf("endpoint %s is not allowed: add it to the chart value "+
-			"csi.config.allowEndpoint (--allow-endpoint)", endpoint)
+		return invalidf("endpoint %s is not allowed: add it to %s", endpoint, p.setting("allow-endpoint"))
 	}
 	return nil
 }

@@ -4,11 +4,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"strings"
 
 	"github.com/shardwell/shardwell/objstore/cloud"
 )
 
-// A Tenant is the party for which the CSI driver requests a mount.
+// A Tenant is the party for which a mount is made: a Kubernetes namespace or a local user.
 type Tenant struct {
 	// Name identifies the tenant in limits, whichever credentials it uses.
 	Name string `json:"name,omitempty"`
@@ -17,6 +18,14 @@ type Tenant struct {
 	// Volume, if set, is the ID of the provisioned volume whose tuning applies to the mount.
 	Volume string `json:"volume,omitempty"`
 }
+
+const userPrefix = "user/"
+
+// UserName returns the [Tenant.Name] of a local user.
+func UserName(uid uint32) string { return fmt.Sprint(userPrefix, uid) }
+
+// IsUser reports whether t is a local user, who controls the path of the mount point.
+func (t Tenant) IsUser() bool { return strings.HasPrefix(t.Name, userPrefix) }
 
 // Credentials holds a caller's origin credentials: keys, a web identity token, a Hub token or a cloud key.
 // Formatting and logging never reveal them.

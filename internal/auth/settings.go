@@ -68,6 +68,22 @@ func Describe(cfg config.Config) (Settings, error) {
 	return s, err
 }
 
+// publicOptions lists the options that a command needs in order to form a [Request].
+var publicOptions = []string{
+	"endpoint", "region", "addressing", "gcsEndpoint", "azureEndpoint", "anonymous", "requesterPays",
+	"shareWithTenants",
+}
+
+// Public returns the part of s that a tenant may know. It matches no identity, so a command sends
+// whatever credentials it has.
+func (s Settings) Public() Settings {
+	public := Settings{Options: make(map[string]string), HubEndpoint: s.HubEndpoint}
+	for _, key := range publicOptions {
+		public.Options[key] = s.Options[key]
+	}
+	return public
+}
+
 // location returns the endpoint and the region.
 func (s Settings) location() s3.Config {
 	return s3.Config{Endpoint: s.Options["endpoint"], Region: s.Options["region"]}

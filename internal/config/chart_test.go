@@ -8,11 +8,12 @@ import (
 	"testing"
 )
 
-// managed lists the options that the chart sets itself.
+// managed lists the options that the chart sets itself, and those for local users.
 var managed = map[Scope][]string{
 	ScopeNode: {
 		"cacheDir", "join", "bind", "peerBind", "advertise", "secretFile", "insecure", "name", "zone", "rack", "metricsBind", "controlSocket", "keeperSocket",
 		"endpoint", "region", "caFile", "credentialsFile", "originDir", "peerTlsDir",
+		"allowUsers", "allowEndpoint", "allowNodeIdentity", "allowNodeWrites", "allowWritable",
 	},
 	ScopeCSI: {"nodeId", "kubeletDir", "selfRegister", "registrationPath", "controlSocket"},
 }

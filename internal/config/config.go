@@ -109,6 +109,12 @@ type Config struct {
 	LogLevel            string `name:"log-level" scope:"node,csi" arg:"LEVEL" help:"log level: debug, info, warn or error"`
 	LogFormat           string `name:"log-format" scope:"node,csi" arg:"FORMAT" help:"log format: text or json"`
 
+	AllowUsers        []string `name:"allow-users" scope:"node" group:"Tenants" arg:"UID" help:"local users who may mount and warm through this node, or * (default: only root)"`
+	AllowEndpoints    []string `name:"allow-endpoint" scope:"node,csi" arg:"URL" help:"other endpoints that tenants may name, comma-separated"`
+	AllowNodeIdentity []string `name:"allow-node-identity" scope:"node,csi" arg:"TENANT=URI" help:"what a namespace or UID may read without credentials; either side may be *"`
+	AllowNodeWrites   []string `name:"allow-node-writes" scope:"node,csi" arg:"TENANT=URI" help:"what a namespace or UID may read and modify without credentials"`
+	AllowWritable     []string `name:"allow-writable" scope:"node,csi" arg:"TENANT" help:"namespaces or UIDs that may write with their own credentials, or *"`
+
 	NodeID              string   `name:"node-id" scope:"csi" group:"CSI" arg:"NAME" help:"Kubernetes node name (default: the host name)"`
 	KubeletDir          string   `name:"kubelet-dir" scope:"csi" arg:"DIR" help:"root directory of the kubelet"`
 	SelfRegister        bool     `name:"self-register" scope:"csi" help:"register with the kubelet without a registrar sidecar"`
@@ -116,10 +122,6 @@ type Config struct {
 	MaxVolumes          int      `name:"max-volumes" scope:"csi" help:"maximum number of volumes per node, 1 to 1000"`
 	MaxNamespaceVolumes int      `name:"max-namespace-volumes" scope:"csi" help:"maximum number of volumes per node for one namespace"`
 	AuthSources         []string `name:"auth-sources" scope:"csi" arg:"SOURCE" help:"credential sources that volumes may use: driver, secret, pod (default: all)"`
-	AllowEndpoints      []string `name:"allow-endpoint" scope:"csi" arg:"URL" help:"other endpoints that volumes and their Secrets may name, comma-separated"`
-	AllowNodeIdentity   []string `name:"allow-node-identity" scope:"csi" arg:"NAMESPACE=URI" help:"what volumes without credentials may read; either side may be *"`
-	AllowNodeWrites     []string `name:"allow-node-writes" scope:"csi" arg:"NAMESPACE=URI" help:"what writable volumes without credentials may read and modify"`
-	AllowWritable       []string `name:"allow-writable" scope:"csi" arg:"NAMESPACE" help:"namespaces whose volumes may write with their own credentials, or *"`
 	AllowCustomCA       []string `name:"allow-custom-ca" scope:"csi" arg:"NAMESPACE" help:"namespaces whose Secrets may contain ca.crt, or *"`
 	TokenAudience       string   `name:"token-audience" scope:"csi" arg:"AUDIENCE" help:"audience of Pod service account tokens (default: AWS, or the only token)"`
 	STSEndpoint         string   `name:"sts-endpoint" scope:"csi" arg:"URL" help:"STS endpoint for Pod tokens (default: AWS in the volume's region)"`

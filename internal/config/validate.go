@@ -41,7 +41,7 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
 		checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember, checkNode,
-		checkOrigin, checkCredentials, checkMount, checkHubCache, checkCSI,
+		checkOrigin, checkCredentials, checkMount, checkHubCache, checkUsers, checkCSI,
 	} {
 		if p := check(c); p != nil {
 			return p

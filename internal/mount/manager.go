@@ -73,6 +73,7 @@ type Manager struct {
 	cfg   Config
 	log   *slog.Logger
 	table table
+	users userCounts
 
 	ready    chan struct{} // closed after one attempt to resume each inherited mount
 	resuming atomic.Int64  // inherited mounts that are not served yet
@@ -120,6 +121,9 @@ func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (contro
 	if err != nil {
 		return control.MountReply{}, err
 	}
+	if err := mgr.checkUser(m); err != nil {
+		return control.MountReply{}, err
+	}
 	existing, err := mgr.table.reserve(ctx, m.Dir)
 	if err != nil {
 		return control.MountReply{}, err
@@ -142,6 +146,9 @@ func (mgr *Manager) Mount(ctx context.Context, req control.MountRequest) (contro
 func (mgr *Manager) renew(ctx context.Context, existing, m *Mount, req control.MountRequest) error {
 	conflict := func(detail string) error {
 		return fmt.Errorf("mountpoint %s: %s is already mounted%s: unmount it first", m.Dir, existing.URI, detail)
+	}
+	if (m.User != nil || existing.User != nil) && m.Tenant != existing.Tenant {
+		return conflict(" by another user")
 	}
 	if m.Bucket.IsHub() && m.URI == existing.URI {
 		m.Bucket = existing.Bucket // keep the commit
@@ -190,9 +197,15 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := m.checkQuota(mgr.cfg.Node.Quota); err != nil {
 		return err
 	}
-	removeStale(m.Dir)
-	if err := fuse.CheckMountPoint(m.Dir); err != nil {
-		return err
+	if !mgr.users.add(m) {
+		return fmt.Errorf("mountpoint %s: limit of %d mounts per user reached: unmount unused datasets", m.Dir,
+			maxUserMounts)
+	}
+	if m.User == nil { // see checkUser
+		removeStale(m.Dir)
+		if err := fuse.CheckMountPoint(m.Dir); err != nil {
+			return err
+		}
 	}
 	if err := m.authenticate(ctx, mgr.cfg.Auth.Authenticate, req.Credentials); err != nil {
 		return err
@@ -290,6 +303,7 @@ func (mgr *Manager) serve(m *Mount) {
 
 // cleanUp releases the resources that m has acquired so far.
 func (mgr *Manager) cleanUp(m *Mount) (err error) {
+	mgr.users.remove(m)
 	mgr.endClaim(m)
 	if m.stateDir != "" { // first, because closing the session releases the charge for these files
 		err = mgr.cfg.Disks.RemoveTempDir(m.stateDir)

@@ -36,6 +36,7 @@ type Mount struct {
 	Principal *auth.Principal
 	Archive   *Archive // nil if there is none
 	Session   *fuse.Session
+	User      *fuse.User // nil unless the tenant is a local user
 
 	// [Backend.Prepare] may set Epoch, which survives a restart, and Warning.
 	Epoch   string // of the volume's journal; "" without peer durability
@@ -143,8 +144,13 @@ func newMount(node config.Config, req control.MountRequest) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Mount{URI: uri.String(), Dir: fuse.Canonical(req.Dir), Options: opts, Tenant: req.Tenant.Name,
+	m := &Mount{URI: uri.String(), Dir: req.Dir, Options: opts, Tenant: req.Tenant.Name,
 		volume: req.Tenant.Volume, done: make(chan struct{})}
+	if req.Tenant.IsUser() { // the node follows no symbolic link for a user
+		m.User = &fuse.User{UID: req.Caller.UID, GID: req.Caller.GID, Groups: req.Groups}
+	} else {
+		m.Dir = fuse.Canonical(req.Dir)
+	}
 	m.sealer.request = req
 	m.Bucket, m.rawPrefix, err = auth.Locate(opts, uri)
 	if err != nil {
@@ -241,6 +247,7 @@ func (m *Mount) baseConfig(log *slog.Logger) fuse.Config {
 		Writable:        o.Writable,
 		Scratch:         scratch,
 		AllowOther:      o.AllowOther,
+		User:            m.User,
 		NoPassthrough:   o.VerifyReads == "always",
 		Prefetch:        mode,
 		NextFiles:       cmp.Or(o.PrefetchShards, -1), // fuse treats 0 as the default and -1 as off

@@ -15,12 +15,22 @@ func (mgr *Manager) Renew(ctx context.Context, dir string, previous, next auth.C
 		return err
 	}
 	m, err := mgr.Lookup(dir)
-	switch {
-	case err != nil && mgr.Resuming() > 0:
-		return err // it may return
-	case err != nil:
-		return fmt.Errorf("%w: %w", control.ErrSuperseded, err)
-	case !previous.Given() || !next.Given():
+	if err != nil {
+		return mgr.errCannotRenew(err)
+	}
+	return mgr.renewCredentials(ctx, m, previous, next)
+}
+
+// errCannotRenew returns the result of a renewal whose mount was not found.
+func (mgr *Manager) errCannotRenew(notFound error) error {
+	if mgr.Resuming() > 0 {
+		return notFound // it may return
+	}
+	return fmt.Errorf("%w: %w", control.ErrSuperseded, notFound)
+}
+
+func (mgr *Manager) renewCredentials(ctx context.Context, m *Mount, previous, next auth.Credentials) error {
+	if !previous.Given() || !next.Given() {
 		return errors.New("a renewal needs the previous and the next credentials")
 	}
 	m.renewMu.Lock()

@@ -221,6 +221,7 @@ func (mgr *Manager) resume(ctx context.Context, s *handover.Session) (err error)
 	if err := m.Session.Adopt(dup(s.Dev), m.Dir, s.Device); err != nil {
 		return err
 	}
+	mgr.users.add(m) // the mount exists, whatever the limit
 	mgr.serve(m)
 	if m.isAttached() { // after a lazy unmount, another mount may occupy the directory
 		mgr.table.commit(m)

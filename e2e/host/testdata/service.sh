@@ -28,3 +28,11 @@ wait $boot
 expect 0 "$uri +/tmp/m1" shardwell status
 expect 0 'Checked the running node' shardwell doctor
 umount m1
+
+# A user whom the node does not admit is told so, and gets a private node only by asking for one.
+as_user mkdir m2
+expect 1 'allow-users' as_user shardwell mount $uri m2 --background
+expect 1 'allow-users' as_user shardwell get $uri user-copy
+test ! -e /tmp/shardwell-65534/control.sock
+as_user shardwell mount $uri m2 --background --control-socket /tmp/private.sock
+as_user shardwell umount m2

@@ -6,7 +6,7 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/rpcerr"
 )
 
-// An Operation is a kind of request, for authorization and logging.
+// An Operation is a kind of request, for logging.
 type Operation string
 
 // Operations.
@@ -28,22 +28,13 @@ const (
 // ErrRefused indicates that the caller is not authorized.
 var ErrRefused = rpcerr.NewClass("REFUSED", codes.PermissionDenied, "refused")
 
-// Authorize reports whether caller may perform op on a node that runs as user self. Root and self
-// may do anything. Other users may only read the version and status, even with their own
-// credentials, because other operations use the node's network access and privileges. Errors match
-// [ErrRefused].
-func Authorize(caller Caller, self uint32, op Operation) error {
-	switch {
-	case caller.UID == 0 || caller.UID == self:
+// Authorize returns nil if caller administers a node that runs as user self, which root and self do.
+// Otherwise the error matches [ErrRefused].
+func Authorize(caller Caller, self uint32) error {
+	if caller.UID == 0 || caller.UID == self {
 		return nil
-	case op == OpVersion || op == OpStatus:
-		return nil
-	case op == OpMount:
-		return refusal(
-			"only root and the node's user may mount: have root mount with --credentials-file, --uid and --allow-other")
-	default:
-		return refusal("only root and the node's user may do this")
 	}
+	return refusal("only root and the node's user may do this")
 }
 
 // A refusal is an error message that matches [ErrRefused].

@@ -50,7 +50,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 			class: ErrNoNode,
 		}
 	case errors.Is(err, fs.ErrPermission):
-		return nil, fmt.Errorf("control socket %s: permission denied: run as root or as the node's user", socket)
+		return nil, refusal(fmt.Sprintf("control socket %s: permission denied: %s", socket, notAdmittedRemedy))
 	case err != nil:
 		return nil, fmt.Errorf("control socket %s: %w", socket, unwrapPath(err))
 	}

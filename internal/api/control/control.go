@@ -1,9 +1,9 @@
 // Package control implements the local API between the shardwell commands and a node: gRPC over a
 // Unix socket.
 //
-// The [Server] identifies callers with SO_PEERCRED and applies [Authorize] before it calls the
-// [Node]. Errors keep their message and sentinel across the socket, so callers of a [Client] can
-// use errors.Is.
+// The [Server] identifies callers with SO_PEERCRED. Root and the node's user can call the whole [Node].
+// Other users reach a separate, smaller service; see [Users]. Errors keep their message and sentinel
+// across the socket, so callers of a [Client] can use errors.Is.
 package control
 
 import (
@@ -62,6 +62,8 @@ type MountRequest struct {
 	Credentials auth.Credentials
 	// Tenant is set if the caller acts for an untrusted party.
 	Tenant auth.Tenant
+	// Groups holds the caller's supplementary groups if Tenant is a user. It is set by the server.
+	Groups []int
 }
 
 // Tuning holds the mount options that can change while a volume is mounted. A zero field leaves

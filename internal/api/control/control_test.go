@@ -312,20 +312,10 @@ func TestListen(t *testing.T) {
 }
 
 func TestAuthorize(t *testing.T) {
-	all := []Operation{OpMount, OpUmount, OpStatus, OpRefresh, OpList, OpVersion, OpDoctor}
 	const self = 500
-	for _, op := range all {
-		for _, uid := range []uint32{0, self} {
-			if err := Authorize(Caller{UID: uid}, self, op); err != nil {
-				t.Errorf("%s by %d: got %v, want it allowed", op, uid, err)
-			}
-		}
-		err := Authorize(Caller{UID: 501}, self, op)
-		if harmless := op == OpStatus || op == OpVersion; harmless != (err == nil) {
-			t.Errorf("%s by another user: got %v", op, err)
-		}
-		if err != nil && !errors.Is(err, ErrRefused) {
-			t.Errorf("%s: got %v, which has the wrong class", op, err)
+	for uid, want := range map[uint32]error{0: nil, self: nil, 501: ErrRefused} {
+		if err := Authorize(Caller{UID: uid}, self); !errors.Is(err, want) {
+			t.Errorf("user %d: got %v, want %v", uid, err, want)
 		}
 	}
 }

@@ -1,16 +1,21 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"sync"
 	"sync/atomic"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 // peerCredentials is a gRPC transport that identifies clients with SO_PEERCRED and counts open
@@ -21,24 +26,19 @@ type peerCredentials struct{ open *atomic.Int64 }
 type callerInfo struct {
 	credentials.CommonAuthInfo
 	caller Caller
+	groups []int // supplementary
 }
 
 func (callerInfo) AuthType() string { return "peercred" }
 
 func (p peerCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	caller, err := callerOf(conn)
+	info, err := identify(conn)
 	if err != nil {
 		_ = conn.Close()
 		return nil, nil, err
 	}
 	p.open.Add(1)
-	return countedConn{
-			conn,
-			sync.OnceFunc(func() { p.open.Add(-1) }),
-		}, callerInfo{
-			credentials.CommonAuthInfo{SecurityLevel: credentials.NoSecurity},
-			caller,
-		}, nil
+	return countedConn{conn, sync.OnceFunc(func() { p.open.Add(-1) })}, info, nil
 }
 
 // A countedConn calls closed on Close.
@@ -62,35 +62,65 @@ func (peerCredentials) Info() credentials.ProtocolInfo {
 func (p peerCredentials) Clone() credentials.TransportCredentials { return p }
 func (peerCredentials) OverrideServerName(string) error           { return nil }
 
-// callerOf returns the credentials of the process that opened conn.
-func callerOf(conn net.Conn) (Caller, error) {
+// identify returns the credentials that the client had when it opened conn.
+func identify(conn net.Conn) (info callerInfo, err error) {
+	if user, ok := conn.(*userConn); ok {
+		return user.info, nil
+	}
 	uc, ok := conn.(*net.UnixConn)
 	if !ok {
-		return Caller{}, fmt.Errorf("control: connection of type %T is not a Unix socket", conn)
+		return info, fmt.Errorf("control: connection of type %T is not a Unix socket", conn)
 	}
 	raw, err := uc.SyscallConn()
 	if err != nil {
-		return Caller{}, fmt.Errorf("control: get peer credentials: %w", err)
+		return info, fmt.Errorf("control: get peer credentials: %w", err)
 	}
 	var cred *unix.Ucred
 	var credErr error
-	if err := raw.Control(func(fd uintptr) {
+	err = raw.Control(func(fd uintptr) {
 		cred, credErr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil {
-		return Caller{}, fmt.Errorf("control: get peer credentials: %w", err)
+		if credErr == nil && Authorize(Caller{UID: cred.Uid}, uint32(os.Geteuid())) != nil {
+			info.groups, credErr = peerGroups(fd)
+		}
+	})
+	if err := cmp.Or(err, credErr); err != nil {
+		return info, fmt.Errorf("control: get peer credentials: %w", err)
 	}
-	if credErr != nil {
-		return Caller{}, fmt.Errorf("control: get peer credentials: %w", credErr)
+	info.SecurityLevel = credentials.NoSecurity
+	info.caller = Caller{UID: cred.Uid, GID: cred.Gid, PID: cred.Pid}
+	return info, nil
+}
+
+// peerGroups returns the SO_PEERGROUPS option of a socket, for which package unix has no function.
+func peerGroups(fd uintptr) ([]int, error) {
+	const gidBytes = 4
+	gids := make([]uint32, 1)
+	for {
+		size := uint32(len(gids) * gidBytes)
+		_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, fd, unix.SOL_SOCKET, unix.SO_PEERGROUPS,
+			uintptr(unsafe.Pointer(&gids[0])), uintptr(unsafe.Pointer(&size)), 0)
+		switch errno {
+		case 0:
+			return protoconv.Slice(gids[:size/gidBytes], func(gid uint32) int { return int(gid) }), nil
+		case unix.ERANGE: // the kernel has set the size that it needs
+			gids = make([]uint32, size/gidBytes)
+		default:
+			return nil, errno
+		}
 	}
-	return Caller{UID: cred.Uid, GID: cred.Gid, PID: cred.Pid}, nil
 }
 
 // callerFrom returns the caller of the RPC in ctx.
 func callerFrom(ctx context.Context) (Caller, bool) {
+	info, ok := callerInfoFrom(ctx)
+	return info.caller, ok
+}
+
+func callerInfoFrom(ctx context.Context) (callerInfo, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
-		return Caller{}, false
+		return callerInfo{}, false
 	}
 	info, ok := p.AuthInfo.(callerInfo)
-	return info.caller, ok
+	return info, ok
 }

@@ -28,6 +28,8 @@ const (
 type Server struct {
 	// Settings, if set before Run, describes the node to commands.
 	Settings func() auth.Settings
+	// Users, if set before Run, admits other users than root and the node's.
+	Users *Users
 
 	node        Node
 	version     string
@@ -59,6 +61,11 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	h := &handlers{server: s}
 	controlpb.RegisterControlServer(g, h)
 	controlpb.RegisterWarmServer(g, &warmHandlers{handlers: h})
+	if s.Users != nil {
+		var stopUsers func()
+		l, stopUsers = s.serveUsers(l)
+		defer stopUsers()
+	}
 	served := make(chan error, 1)
 	go func() { served <- g.Serve(l) }()
 	select {
@@ -86,7 +93,7 @@ func (h *handlers) admit(ctx context.Context, op Operation, object string) (Call
 	if !ok {
 		return caller, toWire(refusal("cannot identify the caller"))
 	}
-	err := Authorize(caller, uint32(os.Geteuid()), op)
+	err := Authorize(caller, uint32(os.Geteuid()))
 	if err != nil {
 		h.server.log.Warn("control request refused", "op", op, "object", object, "uid", caller.UID, "pid", caller.PID)
 		return caller, toWire(err)

@@ -59,7 +59,12 @@ func (h *handlers) Settings(ctx context.Context, _ *controlpb.SettingsRequest) (
 	if h.server.Settings == nil {
 		return nil, toWire(errNoSettings)
 	}
-	s := h.server.Settings()
+	reply := encodeSettings(h.server.Settings())
+	reply.SameUser = int(caller.UID) == os.Geteuid()
+	return reply, nil
+}
+
+func encodeSettings(s auth.Settings) *controlpb.SettingsReply {
 	return &controlpb.SettingsReply{
 		Options:        s.Options,
 		IdentityDigest: s.Identity.Digest,
@@ -71,8 +76,7 @@ func (h *handlers) Settings(ctx context.Context, _ *controlpb.SettingsRequest) (
 		NoProxy:        s.Proxy.NoProxy,
 		CloudDigests:   s.CloudDigests,
 		Temporary:      s.Temporary,
-		SameUser:       int(caller.UID) == os.Geteuid(),
-	}, nil
+	}
 }
 
 // Renew calls [Renewer.Renew]. See [Client] for the errors.

@@ -74,6 +74,16 @@ func (s datasetServer) Targets(context.Context, *kubernetespb.Empty) (*kubernete
 	return &kubernetespb.TargetsResponse{Names: s.warm.Targets()}, nil
 }
 
+// Marshal returns a as the argument of [SourceOpener.Open]. An option that nodes do not accept over the
+// network yields a [config.Error].
+func (a Access) Marshal() ([]byte, error) {
+	m, err := encodeAccess(a)
+	if err != nil {
+		return nil, err
+	}
+	return proto.Marshal(m)
+}
+
 // A SourceOpener authenticates the targets of [Client.Sync] on a node.
 type SourceOpener struct {
 	Node       config.Config

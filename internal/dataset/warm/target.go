@@ -8,6 +8,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/rpc"
 )
@@ -96,6 +97,38 @@ type TargetStatus struct {
 func (s *Service) Sync(ctx context.Context, t Target) (TargetStatus, error) {
 	resp, err := s.targets.client(t.Name).Sync(ctx, EncodeTarget(t), rpc.Timeout(targetTimeout))
 	return DecodeTargetStatus(resp), err
+}
+
+// Load syncs a target until it is cached, and then releases it. It calls access before each Sync, so that
+// credentials can change, and report with each status. It returns the first error of those calls, of a
+// pass or of ctx.
+func (s *Service) Load(
+	ctx context.Context, t Target, access func() ([]byte, error), report func(TargetStatus) error,
+) (err error) {
+	defer func() {
+		if err := s.Release(context.WithoutCancel(ctx), t.Name); err != nil {
+			s.cfg.Logger.Warn("cannot release a warm-up; its reservation will expire", "name", t.Name, "error", err)
+		}
+	}()
+	for {
+		t.Access, err = access()
+		if err != nil {
+			return err
+		}
+		status, err := s.Sync(ctx, t)
+		if err != nil {
+			return err
+		}
+		if status.Error != "" {
+			return errors.New(status.Error)
+		}
+		if err := report(status); err != nil || status.Phase == PhaseCached {
+			return err
+		}
+		if err := backoff.Sleep(ctx, progressInterval); err != nil {
+			return err
+		}
+	}
 }
 
 // Release stops the work on a target and removes its reservation. An unknown name is not an error.

@@ -9,6 +9,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/admin/adminpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -45,12 +46,17 @@ func (s reportServer) Report(ctx context.Context, req *adminpb.ReportRequest) (*
 // ClusterStatus extends [Sources.Status] with pins and with totals from all members. It lists the
 // members that do not respond instead of waiting for them. Its only error is that of ctx.
 func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
+	return s.clusterStatus(ctx, s.Mounts.All())
+}
+
+// clusterStatus is like ClusterStatus, with the datasets of only the given mounts.
+func (s *Sources) clusterStatus(ctx context.Context, mounts []*mount.Mount) (control.Status, error) {
 	st := s.Status()
 	for _, p := range s.Datasets.Pins() {
 		st.Pins = append(st.Pins,
 			control.Pin{URI: dataset.URI(p.Dataset), Until: p.Until, Bytes: p.Bytes, Snapshot: p.Snapshot})
 	}
-	datasets := s.addMountedDatasets(&st)
+	datasets := s.addMountedDatasets(&st, mounts)
 	var ids []string
 	for _, m := range st.Members {
 		ids = append(ids, m.ID)
@@ -79,8 +85,8 @@ func (s *Sources) ClusterStatus(ctx context.Context) (control.Status, error) {
 }
 
 // addMountedDatasets fills st.Datasets with local information and returns them in the same order.
-func (s *Sources) addMountedDatasets(st *control.Status) (datasets []evict.Dataset) {
-	for _, m := range s.Mounts.All() {
+func (s *Sources) addMountedDatasets(st *control.Status, mounts []*mount.Mount) (datasets []evict.Dataset) {
+	for _, m := range mounts {
 		if !slices.Contains(datasets, m.Dataset()) {
 			datasets = append(datasets, m.Dataset())
 			st.Datasets = append(st.Datasets, control.Dataset{URI: m.URI})

@@ -22,6 +22,50 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type WarmDirRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"` // absolute path without symbolic links
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WarmDirRequest) Reset() {
+	*x = WarmDirRequest{}
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WarmDirRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WarmDirRequest) ProtoMessage() {}
+
+func (x *WarmDirRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WarmDirRequest.ProtoReflect.Descriptor instead.
+func (*WarmDirRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *WarmDirRequest) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
 type WarmRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Spec          *warmpb.Spec           `protobuf:"bytes,1,opt,name=spec,proto3" json:"spec,omitempty"`
@@ -34,7 +78,7 @@ type WarmRequest struct {
 
 func (x *WarmRequest) Reset() {
 	*x = WarmRequest{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -46,7 +90,7 @@ func (x *WarmRequest) String() string {
 func (*WarmRequest) ProtoMessage() {}
 
 func (x *WarmRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[0]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -59,7 +103,7 @@ func (x *WarmRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmRequest.ProtoReflect.Descriptor instead.
 func (*WarmRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{0}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *WarmRequest) GetSpec() *warmpb.Spec {
@@ -100,7 +144,7 @@ type WarmJob struct {
 
 func (x *WarmJob) Reset() {
 	*x = WarmJob{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -112,7 +156,7 @@ func (x *WarmJob) String() string {
 func (*WarmJob) ProtoMessage() {}
 
 func (x *WarmJob) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[1]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -125,7 +169,7 @@ func (x *WarmJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJob.ProtoReflect.Descriptor instead.
 func (*WarmJob) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{1}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *WarmJob) GetJob() *warmpb.Job {
@@ -151,7 +195,7 @@ type WarmID struct {
 
 func (x *WarmID) Reset() {
 	*x = WarmID{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -163,7 +207,7 @@ func (x *WarmID) String() string {
 func (*WarmID) ProtoMessage() {}
 
 func (x *WarmID) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[2]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -176,7 +220,7 @@ func (x *WarmID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmID.ProtoReflect.Descriptor instead.
 func (*WarmID) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{2}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *WarmID) GetId() string {
@@ -194,7 +238,7 @@ type WarmJobsRequest struct {
 
 func (x *WarmJobsRequest) Reset() {
 	*x = WarmJobsRequest{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -206,7 +250,7 @@ func (x *WarmJobsRequest) String() string {
 func (*WarmJobsRequest) ProtoMessage() {}
 
 func (x *WarmJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[3]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -219,7 +263,7 @@ func (x *WarmJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJobsRequest.ProtoReflect.Descriptor instead.
 func (*WarmJobsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{3}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{4}
 }
 
 type WarmJobs struct {
@@ -231,7 +275,7 @@ type WarmJobs struct {
 
 func (x *WarmJobs) Reset() {
 	*x = WarmJobs{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -243,7 +287,7 @@ func (x *WarmJobs) String() string {
 func (*WarmJobs) ProtoMessage() {}
 
 func (x *WarmJobs) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[4]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -256,7 +300,7 @@ func (x *WarmJobs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmJobs.ProtoReflect.Descriptor instead.
 func (*WarmJobs) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{4}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *WarmJobs) GetJobs() []*warmpb.Job {
@@ -274,7 +318,7 @@ type WarmCanceled struct {
 
 func (x *WarmCanceled) Reset() {
 	*x = WarmCanceled{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +330,7 @@ func (x *WarmCanceled) String() string {
 func (*WarmCanceled) ProtoMessage() {}
 
 func (x *WarmCanceled) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[5]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +343,7 @@ func (x *WarmCanceled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCanceled.ProtoReflect.Descriptor instead.
 func (*WarmCanceled) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{5}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{6}
 }
 
 type WarmEvents struct {
@@ -311,7 +355,7 @@ type WarmEvents struct {
 
 func (x *WarmEvents) Reset() {
 	*x = WarmEvents{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -323,7 +367,7 @@ func (x *WarmEvents) String() string {
 func (*WarmEvents) ProtoMessage() {}
 
 func (x *WarmEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[6]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -336,7 +380,7 @@ func (x *WarmEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmEvents.ProtoReflect.Descriptor instead.
 func (*WarmEvents) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{6}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WarmEvents) GetEvents() []*WarmEvent {
@@ -360,7 +404,7 @@ type WarmEvent struct {
 
 func (x *WarmEvent) Reset() {
 	*x = WarmEvent{}
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -372,7 +416,7 @@ func (x *WarmEvent) String() string {
 func (*WarmEvent) ProtoMessage() {}
 
 func (x *WarmEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[7]
+	mi := &file_internal_api_control_controlpb_warm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -385,7 +429,7 @@ func (x *WarmEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmEvent.ProtoReflect.Descriptor instead.
 func (*WarmEvent) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{7}
+	return file_internal_api_control_controlpb_warm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WarmEvent) GetEvent() isWarmEvent_Event {
@@ -433,7 +477,9 @@ var File_internal_api_control_controlpb_warm_proto protoreflect.FileDescriptor
 
 const file_internal_api_control_controlpb_warm_proto_rawDesc = "" +
 	"\n" +
-	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"\xec\x01\n" +
+	")internal/api/control/controlpb/warm.proto\x12\x14shardwell.control.v1\x1a'internal/dataset/warm/warmpb/warm.proto\"\"\n" +
+	"\x0eWarmDirRequest\x12\x10\n" +
+	"\x03dir\x18\x01 \x01(\tR\x03dir\"\xec\x01\n" +
 	"\vWarmRequest\x12+\n" +
 	"\x04spec\x18\x01 \x01(\v2\x17.shardwell.warm.v1.SpecR\x04spec\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x12\n" +
@@ -457,13 +503,14 @@ const file_internal_api_control_controlpb_warm_proto_rawDesc = "" +
 	"\tWarmEvent\x126\n" +
 	"\amissing\x18\x01 \x01(\v2\x1a.shardwell.warm.v1.MissingH\x00R\amissing\x126\n" +
 	"\asummary\x18\x02 \x01(\v2\x1a.shardwell.warm.v1.SummaryH\x00R\asummaryB\a\n" +
-	"\x05event2\x89\x03\n" +
+	"\x05event2\xd9\x03\n" +
 	"\x04Warm\x12K\n" +
 	"\x05Start\x12!.shardwell.control.v1.WarmRequest\x1a\x1d.shardwell.control.v1.WarmJob(\x01\x12G\n" +
 	"\x06Follow\x12\x1c.shardwell.control.v1.WarmID\x1a\x1d.shardwell.control.v1.WarmJob0\x01\x12M\n" +
 	"\x04Jobs\x12%.shardwell.control.v1.WarmJobsRequest\x1a\x1e.shardwell.control.v1.WarmJobs\x12J\n" +
 	"\x06Cancel\x12\x1c.shardwell.control.v1.WarmID\x1a\".shardwell.control.v1.WarmCanceled\x12P\n" +
-	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01B?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
+	"\x05Apply\x12!.shardwell.control.v1.WarmRequest\x1a .shardwell.control.v1.WarmEvents(\x010\x01\x12N\n" +
+	"\x03Dir\x12$.shardwell.control.v1.WarmDirRequest\x1a\x1f.shardwell.warm.v1.TargetStatus0\x01B?Z=github.com/shardwell/shardwell/internal/api/control/controlpbb\x06proto3"
 
 var (
 	file_internal_api_control_controlpb_warm_proto_rawDescOnce sync.Once
@@ -477,42 +524,46 @@ func file_internal_api_control_controlpb_warm_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_warm_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_internal_api_control_controlpb_warm_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_internal_api_control_controlpb_warm_proto_goTypes = []any{
-	(*WarmRequest)(nil),     // 0: shardwell.control.v1.WarmRequest
-	(*WarmJob)(nil),         // 1: shardwell.control.v1.WarmJob
-	(*WarmID)(nil),          // 2: shardwell.control.v1.WarmID
-	(*WarmJobsRequest)(nil), // 3: shardwell.control.v1.WarmJobsRequest
-	(*WarmJobs)(nil),        // 4: shardwell.control.v1.WarmJobs
-	(*WarmCanceled)(nil),    // 5: shardwell.control.v1.WarmCanceled
-	(*WarmEvents)(nil),      // 6: shardwell.control.v1.WarmEvents
-	(*WarmEvent)(nil),       // 7: shardwell.control.v1.WarmEvent
-	nil,                     // 8: shardwell.control.v1.WarmRequest.OptionsEntry
-	(*warmpb.Spec)(nil),     // 9: shardwell.warm.v1.Spec
-	(*warmpb.Job)(nil),      // 10: shardwell.warm.v1.Job
-	(*warmpb.Missing)(nil),  // 11: shardwell.warm.v1.Missing
-	(*warmpb.Summary)(nil),  // 12: shardwell.warm.v1.Summary
+	(*WarmDirRequest)(nil),      // 0: shardwell.control.v1.WarmDirRequest
+	(*WarmRequest)(nil),         // 1: shardwell.control.v1.WarmRequest
+	(*WarmJob)(nil),             // 2: shardwell.control.v1.WarmJob
+	(*WarmID)(nil),              // 3: shardwell.control.v1.WarmID
+	(*WarmJobsRequest)(nil),     // 4: shardwell.control.v1.WarmJobsRequest
+	(*WarmJobs)(nil),            // 5: shardwell.control.v1.WarmJobs
+	(*WarmCanceled)(nil),        // 6: shardwell.control.v1.WarmCanceled
+	(*WarmEvents)(nil),          // 7: shardwell.control.v1.WarmEvents
+	(*WarmEvent)(nil),           // 8: shardwell.control.v1.WarmEvent
+	nil,                         // 9: shardwell.control.v1.WarmRequest.OptionsEntry
+	(*warmpb.Spec)(nil),         // 10: shardwell.warm.v1.Spec
+	(*warmpb.Job)(nil),          // 11: shardwell.warm.v1.Job
+	(*warmpb.Missing)(nil),      // 12: shardwell.warm.v1.Missing
+	(*warmpb.Summary)(nil),      // 13: shardwell.warm.v1.Summary
+	(*warmpb.TargetStatus)(nil), // 14: shardwell.warm.v1.TargetStatus
 }
 var file_internal_api_control_controlpb_warm_proto_depIdxs = []int32{
-	9,  // 0: shardwell.control.v1.WarmRequest.spec:type_name -> shardwell.warm.v1.Spec
-	8,  // 1: shardwell.control.v1.WarmRequest.options:type_name -> shardwell.control.v1.WarmRequest.OptionsEntry
-	10, // 2: shardwell.control.v1.WarmJob.job:type_name -> shardwell.warm.v1.Job
-	10, // 3: shardwell.control.v1.WarmJobs.jobs:type_name -> shardwell.warm.v1.Job
-	7,  // 4: shardwell.control.v1.WarmEvents.events:type_name -> shardwell.control.v1.WarmEvent
-	11, // 5: shardwell.control.v1.WarmEvent.missing:type_name -> shardwell.warm.v1.Missing
-	12, // 6: shardwell.control.v1.WarmEvent.summary:type_name -> shardwell.warm.v1.Summary
-	0,  // 7: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
-	2,  // 8: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
-	3,  // 9: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
-	2,  // 10: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
-	0,  // 11: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
-	1,  // 12: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
-	1,  // 13: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
-	4,  // 14: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
-	5,  // 15: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
-	6,  // 16: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
-	12, // [12:17] is the sub-list for method output_type
-	7,  // [7:12] is the sub-list for method input_type
+	10, // 0: shardwell.control.v1.WarmRequest.spec:type_name -> shardwell.warm.v1.Spec
+	9,  // 1: shardwell.control.v1.WarmRequest.options:type_name -> shardwell.control.v1.WarmRequest.OptionsEntry
+	11, // 2: shardwell.control.v1.WarmJob.job:type_name -> shardwell.warm.v1.Job
+	11, // 3: shardwell.control.v1.WarmJobs.jobs:type_name -> shardwell.warm.v1.Job
+	8,  // 4: shardwell.control.v1.WarmEvents.events:type_name -> shardwell.control.v1.WarmEvent
+	12, // 5: shardwell.control.v1.WarmEvent.missing:type_name -> shardwell.warm.v1.Missing
+	13, // 6: shardwell.control.v1.WarmEvent.summary:type_name -> shardwell.warm.v1.Summary
+	1,  // 7: shardwell.control.v1.Warm.Start:input_type -> shardwell.control.v1.WarmRequest
+	3,  // 8: shardwell.control.v1.Warm.Follow:input_type -> shardwell.control.v1.WarmID
+	4,  // 9: shardwell.control.v1.Warm.Jobs:input_type -> shardwell.control.v1.WarmJobsRequest
+	3,  // 10: shardwell.control.v1.Warm.Cancel:input_type -> shardwell.control.v1.WarmID
+	1,  // 11: shardwell.control.v1.Warm.Apply:input_type -> shardwell.control.v1.WarmRequest
+	0,  // 12: shardwell.control.v1.Warm.Dir:input_type -> shardwell.control.v1.WarmDirRequest
+	2,  // 13: shardwell.control.v1.Warm.Start:output_type -> shardwell.control.v1.WarmJob
+	2,  // 14: shardwell.control.v1.Warm.Follow:output_type -> shardwell.control.v1.WarmJob
+	5,  // 15: shardwell.control.v1.Warm.Jobs:output_type -> shardwell.control.v1.WarmJobs
+	6,  // 16: shardwell.control.v1.Warm.Cancel:output_type -> shardwell.control.v1.WarmCanceled
+	7,  // 17: shardwell.control.v1.Warm.Apply:output_type -> shardwell.control.v1.WarmEvents
+	14, // 18: shardwell.control.v1.Warm.Dir:output_type -> shardwell.warm.v1.TargetStatus
+	13, // [13:19] is the sub-list for method output_type
+	7,  // [7:13] is the sub-list for method input_type
 	7,  // [7:7] is the sub-list for extension type_name
 	7,  // [7:7] is the sub-list for extension extendee
 	0,  // [0:7] is the sub-list for field type_name
@@ -523,7 +574,7 @@ func file_internal_api_control_controlpb_warm_proto_init() {
 	if File_internal_api_control_controlpb_warm_proto != nil {
 		return
 	}
-	file_internal_api_control_controlpb_warm_proto_msgTypes[7].OneofWrappers = []any{
+	file_internal_api_control_controlpb_warm_proto_msgTypes[8].OneofWrappers = []any{
 		(*WarmEvent_Missing)(nil),
 		(*WarmEvent_Summary)(nil),
 	}
@@ -533,7 +584,7 @@ func file_internal_api_control_controlpb_warm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_warm_proto_rawDesc), len(file_internal_api_control_controlpb_warm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -8,6 +8,7 @@ package controlpb
 
 import (
 	context "context"
+	warmpb "github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -24,6 +25,7 @@ const (
 	Warm_Jobs_FullMethodName   = "/shardwell.control.v1.Warm/Jobs"
 	Warm_Cancel_FullMethodName = "/shardwell.control.v1.Warm/Cancel"
 	Warm_Apply_FullMethodName  = "/shardwell.control.v1.Warm/Apply"
+	Warm_Dir_FullMethodName    = "/shardwell.control.v1.Warm/Dir"
 )
 
 // WarmClient is the client API for Warm service.
@@ -39,6 +41,8 @@ type WarmClient interface {
 	Cancel(ctx context.Context, in *WarmID, opts ...grpc.CallOption) (*WarmCanceled, error)
 	// Apply performs an action that needs no job. Its requests are like those of Start.
 	Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[WarmRequest, WarmEvents], error)
+	// Dir caches a directory of a mount with the mount's credentials, for as long as the call lasts.
+	Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.TargetStatus], error)
 }
 
 type warmClient struct {
@@ -114,6 +118,25 @@ func (c *warmClient) Apply(ctx context.Context, opts ...grpc.CallOption) (grpc.B
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Warm_ApplyClient = grpc.BidiStreamingClient[WarmRequest, WarmEvents]
 
+func (c *warmClient) Dir(ctx context.Context, in *WarmDirRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[warmpb.TargetStatus], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Warm_ServiceDesc.Streams[3], Warm_Dir_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[WarmDirRequest, warmpb.TargetStatus]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Warm_DirClient = grpc.ServerStreamingClient[warmpb.TargetStatus]
+
 // WarmServer is the server API for Warm service.
 // All implementations must embed UnimplementedWarmServer
 // for forward compatibility.
@@ -127,6 +150,8 @@ type WarmServer interface {
 	Cancel(context.Context, *WarmID) (*WarmCanceled, error)
 	// Apply performs an action that needs no job. Its requests are like those of Start.
 	Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error
+	// Dir caches a directory of a mount with the mount's credentials, for as long as the call lasts.
+	Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.TargetStatus]) error
 	mustEmbedUnimplementedWarmServer()
 }
 
@@ -151,6 +176,9 @@ func (UnimplementedWarmServer) Cancel(context.Context, *WarmID) (*WarmCanceled, 
 }
 func (UnimplementedWarmServer) Apply(grpc.BidiStreamingServer[WarmRequest, WarmEvents]) error {
 	return status.Error(codes.Unimplemented, "method Apply not implemented")
+}
+func (UnimplementedWarmServer) Dir(*WarmDirRequest, grpc.ServerStreamingServer[warmpb.TargetStatus]) error {
+	return status.Error(codes.Unimplemented, "method Dir not implemented")
 }
 func (UnimplementedWarmServer) mustEmbedUnimplementedWarmServer() {}
 func (UnimplementedWarmServer) testEmbeddedByValue()              {}
@@ -234,6 +262,17 @@ func _Warm_Apply_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Warm_ApplyServer = grpc.BidiStreamingServer[WarmRequest, WarmEvents]
 
+func _Warm_Dir_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WarmDirRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(WarmServer).Dir(m, &grpc.GenericServerStream[WarmDirRequest, warmpb.TargetStatus]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Warm_DirServer = grpc.ServerStreamingServer[warmpb.TargetStatus]
+
 // Warm_ServiceDesc is the grpc.ServiceDesc for Warm service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -266,6 +305,11 @@ var Warm_ServiceDesc = grpc.ServiceDesc{
 			Handler:       _Warm_Apply_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "Dir",
+			Handler:       _Warm_Dir_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "internal/api/control/controlpb/warm.proto",

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+)
+
+// isLocalDir reports whether an argument of the warm command is a directory rather than a URI.
+func isLocalDir(arg string) bool {
+	if strings.Contains(arg, "://") {
+		return false
+	}
+	info, err := os.Stat(arg)
+	return err == nil && info.IsDir() || os.IsPermission(err)
+}
+
+// runWarmDir implements "shardwell warm DIR".
+func runWarmDir(cmd *cobra.Command, s streams, opts *options, args []string) error {
+	err := exactArgs("DIR")(cmd, args)
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if f.Name != "control-socket" && f.Name != "config" {
+			err = usagef("--%s does not apply to a directory: remove it, or give a URI as root", f.Name)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	cfg, err := opts.load()
+	if err != nil {
+		return err
+	}
+	client, err := control.Dial(cmd.Context(), cfg.ControlSocket)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	meter := newMeter(s.err, "cached")
+	var last warm.TargetStatus
+	err = client.WarmDir(cmd.Context(), fuse.Canonical(args[0]), func(status warm.TargetStatus) error {
+		last = status
+		meter.set(status.CachedBytes, status.WantedBytes)
+		return nil
+	})
+	meter.stop()
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(s.out, "%s, %s, cached on %s\n", countObjects(last.Objects), size(last.Bytes),
+		count(last.Nodes, "node"))
+	return nil
+}

@@ -1,0 +1,171 @@
+package fuse
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/fuse/handover"
+)
+
+// A User is an unprivileged user for whom root mounts. The user can change the path of the mount point at
+// any time, so root resolves it once, with the user's permissions, and then uses only the descriptor.
+type User struct {
+	UID, GID uint32
+	Groups   []int // supplementary
+}
+
+// openWithoutLinks returns an O_PATH descriptor of dir, a clean absolute path. A symbolic link anywhere
+// in it yields ENOTDIR. Linux has a flag for this only since 5.6.
+func openWithoutLinks(dir string) (int, error) {
+	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
+	fd, err := unix.Open("/", flags, 0)
+	for name := range strings.FieldsFuncSeq(dir, func(r rune) bool { return r == '/' }) {
+		if err != nil {
+			break
+		}
+		parent := fd
+		fd, err = unix.Openat(parent, name, flags, 0)
+		_ = unix.Close(parent)
+	}
+	return fd, err
+}
+
+// descriptorPath returns a path that leads to the file of fd, wherever that has been moved.
+func descriptorPath(fd int) string { return fmt.Sprint("/proc/thread-self/fd/", fd) }
+
+// unmountWithoutLinks is umount2(2) for a path without symbolic links. UMOUNT_NOFOLLOW covers only the
+// last element, so the owner of a parent directory could otherwise redirect the call to any mount.
+func unmountWithoutLinks(dir string, flags int) error {
+	parent, err := openWithoutLinks(filepath.Dir(dir))
+	if err != nil {
+		return err
+	}
+	defer unix.Close(parent)
+	return unix.Unmount(descriptorPath(parent)+"/"+filepath.Base(dir), unix.UMOUNT_NOFOLLOW|flags)
+}
+
+// do runs f on a thread that has the file permissions of u; see setfsuid(2).
+func (u *User) do(f func() error) error {
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread() // never unlocked, so no other goroutine runs on the thread
+		err := u.becomeOnThread()
+		if err == nil {
+			err = f()
+		}
+		done <- err
+	}()
+	return <-done
+}
+
+func (u *User) becomeOnThread() error {
+	if err := unix.Setgroups(u.Groups); err != nil {
+		return fmt.Errorf("act as user %d: %w", u.UID, err)
+	}
+	// These calls report no errors. They return the previous ID, so a second call shows the outcome.
+	_, _ = unix.SetfsgidRetGid(int(u.GID))
+	_, _ = unix.SetfsuidRetUid(int(u.UID))
+	gid, _ := unix.SetfsgidRetGid(int(u.GID))
+	uid, _ := unix.SetfsuidRetUid(int(u.UID))
+	if uid != int(u.UID) || gid != int(u.GID) {
+		return fmt.Errorf("act as user %d: %w", u.UID, unix.EPERM)
+	}
+	return nil
+}
+
+// CheckReach returns an error unless u may search all ancestors of dir, a clean absolute path without
+// symbolic links.
+func (u *User) CheckReach(dir string) error {
+	return u.do(func() error {
+		fd, err := openWithoutLinks(dir)
+		if err != nil {
+			return err
+		}
+		return unix.Close(fd)
+	})
+}
+
+// CheckMountPoint returns an error unless u may mount on dir, a clean absolute path. The error reveals
+// nothing that u could not find out.
+func (u *User) CheckMountPoint(dir string) error {
+	fd, err := u.openMountPoint(dir)
+	if err != nil {
+		return err
+	}
+	return unix.Close(fd)
+}
+
+func (u *User) openMountPoint(dir string) (fd int, err error) {
+	if m, mounted := MountOn(dir); mounted {
+		return -1, fmt.Errorf("mount %s: a %s file system is mounted there: unmount it or choose another directory",
+			dir, m.Type)
+	}
+	err = u.do(func() (err error) {
+		fd, err = openWithoutLinks(dir)
+		if err != nil {
+			return fmt.Errorf("the node cannot open it as user %d: %w: use a directory outside the job's "+
+				"private mounts, and a path without symbolic links", u.UID, err)
+		}
+		err = u.checkOwner(fd)
+		if err != nil {
+			_ = unix.Close(fd)
+		}
+		return err
+	})
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", dir, err)
+	}
+	return fd, nil
+}
+
+func (u *User) checkOwner(dir int) error {
+	var st unix.Stat_t
+	var fs unix.Statfs_t
+	if err := unix.Fstat(dir, &st); err != nil {
+		return err
+	}
+	if err := unix.Fstatfs(dir, &fs); err != nil {
+		return err
+	}
+	switch {
+	case st.Uid != u.UID || st.Mode&unix.S_IWUSR == 0:
+		return fmt.Errorf("user %d must own the directory and be allowed to write to it", u.UID)
+	case fs.Blocks == 0: // users own directories in /proc and in the cgroup tree, which root's tools rely on
+		return errors.New("it is on a virtual file system: choose another directory")
+	}
+	return nil
+}
+
+// mountForUser implements Mount for Config.User. The device never leaves this process: whoever can answer
+// requests can have the kernel open the cache files that are registered for passthrough.
+func (s *Session) mountForUser(dir string) error {
+	user := s.cfg.User
+	point, err := user.openMountPoint(dir)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(point)
+	// Without allow_other, the kernel refuses every process that has other IDs than these.
+	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,default_permissions", user.UID, user.GID)
+	fd, err := handover.MountFUSE(descriptorPath(point), mountSource(s.cfg.URI), options, s.cfg.mountFlags())
+	if err != nil {
+		return fmt.Errorf("%s: %w", dir, err)
+	}
+	// The session acts on its device number, so it must not take that of another mount. The kernel
+	// reports the present path of the mount point.
+	m, _ := MountOn(dir)
+	path, _ := os.Readlink(descriptorPath(point))
+	if path != dir || !m.MountedBy(user.UID) || !m.HasURI(s.cfg.URI) {
+		_ = unix.Close(fd)
+		_ = unix.Unmount(descriptorPath(point), unix.MNT_DETACH) // fails if the user has unmounted it
+		return fmt.Errorf("mount %s: the directory changed during the mount: try again", dir)
+	}
+	s.attach(fd, dir, m.Device)
+	return nil
+}

@@ -1,0 +1,170 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+// Users configures the service for other users than root and the node's. Each is a tenant; see
+// docs/design/security.md. All fields but Budget are required.
+type Users struct {
+	Node UserNode
+	// Allows reports whether a user may use the node at all.
+	Allows func(uid uint32) bool
+	// Admit applies the administrator's policy to a request whose Caller is set. It returns the request
+	// that the node performs, which names the user as its tenant.
+	Admit func(MountRequest) (MountRequest, error)
+	// Budget is charged for each user's connections and calls.
+	Budget *budget.Budget
+}
+
+// A UserNode is the API for local users. Directories are clean absolute paths, and the node follows no
+// symbolic links in them.
+type UserNode interface {
+	DirWarmer
+	// Mount is [Node.Mount].
+	Mount(ctx context.Context, req MountRequest) (MountReply, error)
+	// UmountFor is like [Node.Umount] for a mount of the user uid. Otherwise the error is [ErrRefused].
+	UmountFor(ctx context.Context, uid uint32, dir string) error
+	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
+	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
+	// StatusFor is like [Node.Status] without the data of other tenants.
+	StatusFor(ctx context.Context, uid uint32) (Status, error)
+}
+
+// userMethods lists all that a user may call. The others have no handler in userHandlers either.
+var userMethods = []string{
+	controlpb.Control_Mount_FullMethodName,
+	controlpb.Control_Renew_FullMethodName,
+	controlpb.Control_Settings_FullMethodName,
+	controlpb.Control_Status_FullMethodName,
+	controlpb.Control_Umount_FullMethodName,
+	controlpb.Warm_Dir_FullMethodName,
+}
+
+const notAdmittedRemedy = "run as root, ask the administrator to add this user to the node's --allow-users, " +
+	"or set --control-socket to run a private node outside the cluster"
+
+// userHandlers implements the gRPC services for users.
+type userHandlers struct {
+	controlpb.UnimplementedControlServer
+	controlpb.UnimplementedWarmServer
+	*Users
+	server *Server
+}
+
+// call runs handle if the user may call method and has the resources for it.
+func (h *userHandlers) call(ctx context.Context, method string, handle func() error) error {
+	caller, ok := callerFrom(ctx)
+	switch {
+	case !ok || !h.Allows(caller.UID):
+		return toWire(refusal(fmt.Sprintf("user %d may not use this node: %s", caller.UID, notAdmittedRemedy)))
+	case !slices.Contains(userMethods, method):
+		return toWire(refusal("only root may do this on a shared node: " +
+			"other users can run mount, umount, status and warm DIR"))
+	}
+	// A call can outlast its connection, for example on an unresponsive file server.
+	charge, ok := h.charge(caller.UID)
+	if !ok {
+		return toWire(fmt.Errorf("user %d has too many requests in progress: %w", caller.UID, budget.ErrExhausted))
+	}
+	defer charge.Close()
+	h.server.log.Debug("control", "method", method, "uid", caller.UID, "pid", caller.PID)
+	return handle()
+}
+
+func (h *userHandlers) interceptUnary(
+	ctx context.Context, in any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (reply any, err error) {
+	err = h.call(ctx, info.FullMethod, func() (err error) {
+		reply, err = handler(ctx, in)
+		return err
+	})
+	return reply, err
+}
+
+func (h *userHandlers) interceptStream(
+	service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
+) error {
+	return h.call(stream.Context(), info.FullMethod, func() error { return handler(service, stream) })
+}
+
+// checkUserCredentials refuses a web identity token, which names a server for the node to call. Commands
+// exchange their tokens themselves.
+func checkUserCredentials(c auth.Credentials) error {
+	if c.WebIdentityToken != "" || c.RoleARN != "" || c.STSEndpoint != "" {
+		return refusal("a shared node accepts keys, but no web identity token")
+	}
+	return nil
+}
+
+func (h *userHandlers) Mount(ctx context.Context, in *controlpb.MountRequest) (*controlpb.MountReply, error) {
+	info, _ := callerInfoFrom(ctx)
+	if in.GetTenant() != "" || in.GetTenantDir() != "" || in.GetTenantVolume() != "" {
+		return nil, toWire(refusal("only root may mount for a tenant"))
+	}
+	req := MountRequest{
+		URI: in.GetUri(), Dir: in.GetDir(), Options: in.GetOptions(), Caller: info.caller, Groups: info.groups,
+		Credentials: DecodeCredentials(in.GetCredentials()),
+	}
+	if err := checkDir(req.Dir); err != nil {
+		return nil, toWire(err)
+	}
+	if err := checkUserCredentials(req.Credentials); err != nil {
+		return nil, toWire(err)
+	}
+	req, err := h.Admit(req)
+	if err != nil {
+		return nil, toWire(refusal(err.Error()))
+	}
+	reply, err := h.Node.Mount(ctx, req)
+	if err != nil {
+		return nil, toWire(err)
+	}
+	return &controlpb.MountReply{Source: reply.Source, Existing: reply.Existing, Warning: reply.Warning}, nil
+}
+
+func (h *userHandlers) Renew(ctx context.Context, in *controlpb.RenewRequest) (*controlpb.RenewReply, error) {
+	caller, _ := callerFrom(ctx)
+	next := DecodeCredentials(in.GetNext())
+	if err := checkUserCredentials(next); err != nil {
+		return nil, toWire(err)
+	}
+	err := h.Node.RenewFor(ctx, caller.UID, in.GetDir(), DecodeCredentials(in.GetPrevious()), next)
+	return &controlpb.RenewReply{}, toWire(err)
+}
+
+func (h *userHandlers) Umount(ctx context.Context, in *controlpb.UmountRequest) (*controlpb.UmountReply, error) {
+	caller, _ := callerFrom(ctx)
+	return &controlpb.UmountReply{}, toWire(h.Node.UmountFor(ctx, caller.UID, in.GetDir()))
+}
+
+func (h *userHandlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*controlpb.StatusReply, error) {
+	caller, _ := callerFrom(ctx)
+	st, err := h.Node.StatusFor(ctx, caller.UID)
+	if err != nil {
+		return nil, toWire(err)
+	}
+	return &controlpb.StatusReply{Status: encodeStatus(st)}, nil
+}
+
+func (h *userHandlers) Settings(context.Context, *controlpb.SettingsRequest) (*controlpb.SettingsReply, error) {
+	if h.server.Settings == nil {
+		return nil, toWire(errNoSettings)
+	}
+	return encodeSettings(h.server.Settings().Public()), nil
+}
+
+func (h *userHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
+	info, _ := callerInfoFrom(out.Context())
+	user := &fuse.User{UID: info.caller.UID, GID: info.caller.GID, Groups: info.groups}
+	return serveWarmDir(h.Node, user, in.GetDir(), out)
+}

@@ -1,0 +1,186 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/shardwell/shardwell/internal/api/control/controlpb"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+const (
+	admittedUID = 60001
+	refusedUID  = 60002
+)
+
+var userGroups = []int{7, 8, 9}
+
+// A mountRecorder is a UserNode that supports only Mount.
+type mountRecorder struct {
+	UserNode
+	requests chan MountRequest
+}
+
+func (r mountRecorder) Mount(_ context.Context, req MountRequest) (MountReply, error) {
+	r.requests <- req
+	return MountReply{}, nil
+}
+
+// serveForUsers starts a server that admits admittedUID, and returns its socket.
+func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
+	t.Helper()
+	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
+		t.Skip("changing the user ID needs root")
+	}
+	socket := "@" + t.TempDir() // abstract, so that no file permissions apply
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := NewServer(&fakeNode{}, "test", nil)
+	server.Settings = func() auth.Settings {
+		return auth.Settings{HubToken: "digest", Options: map[string]string{"endpoint": "e", "proxy": "password"}}
+	}
+	server.Users = &Users{
+		Node: node, Budget: limits,
+		Allows: func(uid uint32) bool { return uid == admittedUID },
+		Admit:  func(req MountRequest) (MountRequest, error) { return req, nil },
+	}
+	done := make(chan error)
+	go func() { done <- server.Run(t.Context(), l) }()
+	t.Cleanup(func() { <-done })
+	return socket
+}
+
+// dialAs connects from a thread that has the given effective user ID.
+func dialAs(uid int, socket string) (conn net.Conn, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		runtime.LockOSThread() // the thread ends with the goroutine
+		err = unix.Setgroups(userGroups)
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, ^uintptr(0), uintptr(uid), ^uintptr(0)); errno != 0 {
+			err = errno
+		}
+		if err == nil {
+			conn, err = net.Dial("unix", socket)
+		}
+	}()
+	<-done
+	return conn, err
+}
+
+func clientAs(t *testing.T, uid int, socket string) *Client {
+	t.Helper()
+	conn, err := grpc.NewClient("passthrough:///control", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return dialAs(uid, socket) }))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return &Client{conn: conn, rpc: controlpb.NewControlClient(conn), warm: controlpb.NewWarmClient(conn)}
+}
+
+// callEmpty calls a method of any kind with an empty message.
+func callEmpty(ctx context.Context, c *Client, method string) error {
+	stream, err := c.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
+	if err != nil {
+		return err
+	}
+	_ = stream.SendMsg(&emptypb.Empty{}) // RecvMsg reports the failure
+	return fromWire(stream.RecvMsg(&emptypb.Empty{}))
+}
+
+func TestUsersAreDeniedByDefault(t *testing.T) {
+	socket := serveForUsers(t, nil, nil)
+	admitted, refused := clientAs(t, admittedUID, socket), clientAs(t, refusedUID, socket)
+	open := []string{"Mount", "Umount", "Renew", "Status", "Settings", "Dir"}
+	for _, service := range []grpc.ServiceDesc{controlpb.Control_ServiceDesc, controlpb.Warm_ServiceDesc} {
+		var names []string
+		for _, m := range service.Methods {
+			names = append(names, m.MethodName)
+		}
+		for _, s := range service.Streams {
+			names = append(names, s.StreamName)
+		}
+		for _, name := range names {
+			method := "/" + service.ServiceName + "/" + name
+			err := callEmpty(t.Context(), refused, method)
+			if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "--allow-users") {
+				t.Errorf("%s by a user who is not admitted: got %v", name, err)
+			}
+			if slices.Contains(open, name) {
+				continue
+			}
+			if err := callEmpty(t.Context(), admitted, method); !errors.Is(err, ErrRefused) {
+				t.Errorf("%s by an admitted user: got %v", name, err)
+			}
+		}
+	}
+}
+
+func TestUserRequests(t *testing.T) {
+	node := mountRecorder{requests: make(chan MountRequest, 1)}
+	c := clientAs(t, admittedUID, serveForUsers(t, node, nil))
+	token := auth.Credentials{WebIdentityToken: "t", STSEndpoint: "http://169.254.169.254"}
+	for _, req := range []MountRequest{
+		{Dir: "/d", Tenant: auth.Tenant{Name: "user/0"}},
+		{Dir: "/d", Tenant: auth.Tenant{Volume: "other"}},
+		{Dir: "/d", Credentials: token},
+	} {
+		if _, err := c.Mount(t.Context(), req); !errors.Is(err, ErrRefused) {
+			t.Fatalf("%+v: got %v", req, err)
+		}
+	}
+	if err := c.Renew(t.Context(), "/d", auth.Credentials{AccessKey: "k"}, token); !errors.Is(err, ErrRefused) {
+		t.Errorf("renewal with a token: got %v", err)
+	}
+	if _, err := c.Mount(t.Context(), MountRequest{Dir: "/d"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-node.requests; got.Caller.UID != admittedUID || !slices.Equal(got.Groups, userGroups) {
+		t.Errorf("the node saw %+v", got)
+	}
+	s, err := c.Settings(t.Context())
+	if err != nil || s.Options["endpoint"] != "e" || s.Options["proxy"] != "" || s.HubToken != "" || s.SameUser {
+		t.Errorf("settings: got %+v, %v", s, err)
+	}
+}
+
+func TestIdleConnectionsOfAUserAreLimited(t *testing.T) {
+	const limit = 100
+	limits := budget.New()
+	limits.SetLimit(budget.Descriptors, limit)
+	socket := serveForUsers(t, nil, limits)
+	served := 0
+	for range 2 * limit {
+		conn, err := dialAs(refusedUID, socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		if _, err := conn.Read(make([]byte, 1)); err == nil { // the server's first frame
+			served++
+		}
+	}
+	if served == 0 || served >= limit {
+		t.Errorf("%d connections were served with %d descriptors", served, limit)
+	}
+	for _, uid := range []int{0, admittedUID} {
+		if _, err := clientAs(t, uid, socket).Settings(t.Context()); err != nil {
+			t.Errorf("user %d: %v", uid, err)
+		}
+	}
+}

@@ -1,0 +1,165 @@
+package mount
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// maxUserMounts keeps a few users from filling the table of maxMounts.
+const maxUserMounts = 64
+
+// checkUser refuses the mount of a local user that may not be made. It runs before the directory is
+// reserved, so that a user cannot hold up requests for the directories of others.
+func (mgr *Manager) checkUser(m *Mount) error {
+	if m.User == nil {
+		return nil
+	}
+	err := m.User.CheckMountPoint(m.Dir)
+	if err == nil {
+		return nil
+	}
+	_, known := mgr.table.lookup(m.Dir)
+	entry, _ := fuse.MountOn(m.Dir)
+	if known && entry.MountedBy(m.User.UID) {
+		return nil // a repeated request, which is compared with the existing mount
+	}
+	return err
+}
+
+// userCounts holds the mounts of users, including those that are being created or ended.
+type userCounts struct {
+	mu   sync.Mutex
+	uids map[*Mount]uint32
+}
+
+// add counts m if it belongs to a user. It reports whether that user is within maxUserMounts.
+func (c *userCounts) add(m *Mount) bool {
+	if m.User == nil {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.uids == nil {
+		c.uids = make(map[*Mount]uint32)
+	}
+	c.uids[m] = m.User.UID
+	count := 0
+	for _, uid := range c.uids {
+		if uid == m.User.UID {
+			count++
+		}
+	}
+	return count <= maxUserMounts
+}
+
+func (c *userCounts) remove(m *Mount) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.uids, m)
+}
+
+// UnmountFor implements [control.UserNode.UmountFor]. The kernel's mount table decides who owns the mount,
+// so it also removes one whose path has changed or whose node has died.
+func (mgr *Manager) UnmountFor(ctx context.Context, uid uint32, dir string) error {
+	if err := await(ctx, mgr.ready); err != nil {
+		return err
+	}
+	entry, _ := fuse.MountOn(dir)
+	if !entry.MountedBy(uid) {
+		return fmt.Errorf("%w: user %d has no mount on %s", control.ErrRefused, uid, dir)
+	}
+	running := mgr.table.running()
+	if err := entry.Unmount(false); err != nil {
+		return err
+	}
+	for _, m := range running {
+		if m.Session.DeviceNumber() == entry.Device {
+			return await(ctx, m.done)
+		}
+	}
+	return nil
+}
+
+// RenewFor implements [control.UserNode.RenewFor].
+func (mgr *Manager) RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error {
+	if err := await(ctx, mgr.ready); err != nil {
+		return err
+	}
+	m, _ := mgr.table.lookup(dir)
+	if m == nil || m.Tenant != auth.UserName(uid) {
+		return mgr.errCannotRenew(errNotMounted(dir))
+	}
+	return mgr.renewCredentials(ctx, m, previous, next)
+}
+
+// Containing returns the innermost mount that contains dir, a clean absolute path. If user is not nil, it
+// must be able to read that mount.
+func (mgr *Manager) Containing(dir string, user *fuse.User) (*Mount, error) {
+	for root := dir; root != "/"; root = filepath.Dir(root) {
+		m, _ := mgr.table.lookup(root)
+		if m == nil {
+			continue
+		}
+		if user != nil && !m.isReadableBy(user) {
+			return nil, fmt.Errorf("%w: user %d may not read the mount on %s", control.ErrRefused, user.UID, root)
+		}
+		return m, nil
+	}
+	return nil, fmt.Errorf("%s is not in a mount of this node", dir)
+}
+
+// isReadableBy reports whether the kernel lets user list and read all of m.
+func (m *Mount) isReadableBy(user *fuse.User) bool {
+	if m.User != nil {
+		return m.User.UID == user.UID
+	}
+	o := m.Options
+	var shift int // selects the permission bits of the owner, the group or others
+	switch {
+	case o.UID == int(user.UID):
+		shift = 6
+	case o.GID == int(user.GID) || slices.Contains(user.Groups, o.GID):
+		shift = 3
+	}
+	const read, search = 4, 1
+	mayRead := o.FileMode>>shift&read != 0
+	mayList := o.DirMode>>shift&(read|search) == read|search
+	return o.AllowOther && mayRead && mayList && m.isAttached() && user.CheckReach(m.Dir) == nil
+}
+
+// OriginRequest returns a request that reads dir, a directory in m, as m does. It has m's current
+// credentials and only the options that concern the origin. It fails if m does not show a live prefix.
+func (m *Mount) OriginRequest(dir string) (control.MountRequest, error) {
+	if m.snapshot != "" || m.hub != nil {
+		return control.MountRequest{}, &config.Error{
+			What: m.Dir + " shows a snapshot or a Hub cache, which cannot be warmed as a directory",
+			Do:   "have root warm its URI",
+		}
+	}
+	prefix := m.Prefix
+	if dir != m.Dir {
+		prefix += strings.TrimPrefix(dir, m.Dir+"/") + "/"
+	}
+	req := m.request()
+	req.URI = m.Bucket.Object(objstore.Info{Key: prefix}).URI()
+	req.Options = maps.Clone(req.Options)
+	for key := range m.Options.MountAttributes() {
+		delete(req.Options, key)
+	}
+	if m.Archive != nil { // the credentials and options are those of the archive
+		req.Credentials = auth.Credentials{}
+		req.Options = nil
+	}
+	return req, nil
+}

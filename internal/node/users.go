@@ -1,0 +1,79 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/api/kubernetes"
+	"github.com/shardwell/shardwell/internal/auth"
+	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/objstore/budget"
+)
+
+var _ control.UserNode = (*Node)(nil)
+
+// Budget returns the root of the node's resource accounts.
+func (n *Node) Budget() *budget.Budget { return n.budget }
+
+// UmountFor implements [control.UserNode].
+func (n *Node) UmountFor(ctx context.Context, uid uint32, dir string) error {
+	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.UnmountFor(ctx, uid, dir) })
+}
+
+// RenewFor implements [control.UserNode].
+func (n *Node) RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error {
+	return n.requests.do(ctx, func(ctx context.Context) error {
+		return n.mounts.RenewFor(ctx, uid, dir, previous, next)
+	})
+}
+
+// StatusFor implements [control.UserNode].
+func (n *Node) StatusFor(ctx context.Context, uid uint32) (st control.Status, err error) {
+	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
+		st, err = n.admin.TenantStatus(ctx, auth.UserName(uid))
+		return err
+	})
+	return st, err
+}
+
+// WarmDir implements [control.DirWarmer].
+func (n *Node) WarmDir(ctx context.Context, user *fuse.User, dir string, report func(warm.TargetStatus) error) error {
+	return n.doJoined(ctx, func(ctx context.Context) error {
+		m, err := n.mounts.Containing(dir, user)
+		if err != nil {
+			return err
+		}
+		if m.Tuning().CachePolicy == "none" {
+			return errors.New(m.Dir + " has the cache policy none: mount it with another to warm it")
+		}
+		tenant := cmp.Or(m.Tenant, auth.UserName(0))
+		if user != nil {
+			tenant = auth.UserName(user.UID)
+		}
+		// The target retains no more than the mount does: it has no pin, and ends with this call.
+		target := warm.Target{
+			Name:            tenant + "/" + rand.Text(),
+			Tenant:          tenant,
+			RefreshInterval: time.Hour, // only extends the reservation, because the first result ends the call
+			LimitBytes:      cmp.Or(m.Tuning().QuotaBytes, math.MaxInt64),
+		}
+		return n.warm.Load(ctx, target, func() ([]byte, error) { return accessTo(m, dir) }, report)
+	})
+}
+
+// accessTo returns the [warm.Target.Access] for a directory in m.
+func accessTo(m *mount.Mount, dir string) ([]byte, error) {
+	req, err := m.OriginRequest(dir)
+	if err != nil {
+		return nil, err
+	}
+	access := kubernetes.Access{URI: req.URI, Options: req.Options, Credentials: req.Credentials, Tenant: req.Tenant}
+	return access.Marshal()
+}

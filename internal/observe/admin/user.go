@@ -1,0 +1,42 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/mount"
+)
+
+// TenantStatus returns the part of [Sources.ClusterStatus] that a tenant may see: the cluster, the node's
+// totals and the tenant's own mounts. It copies selected fields, so a new field is hidden by default.
+func (s *Sources) TenantStatus(ctx context.Context, tenant string) (control.Status, error) {
+	mounts := slices.DeleteFunc(s.Mounts.All(), func(m *mount.Mount) bool { return m.Tenant != tenant })
+	all, err := s.clusterStatus(ctx, mounts)
+	st := control.Status{
+		Node: all.Node, ID: all.ID, Version: all.Version, Members: all.Members, Seeds: all.Seeds,
+		Keeper: all.Keeper, Resuming: all.Resuming, Bytes: all.Bytes, Disks: all.Disks,
+		Unresponsive: all.Unresponsive, Datasets: all.Datasets,
+	}
+	st.Mounts = related(all.Mounts, mounts, func(entry control.Mount, m *mount.Mount) bool {
+		return entry.Dir == m.Dir && entry.URI == m.URI
+	})
+	st.Backlogs = related(all.Backlogs, mounts, func(b control.Backlog, m *mount.Mount) bool {
+		return m.Options.Writable && b.URI == strings.TrimSuffix(m.URI, "/")
+	})
+	st.Outages = related(all.Outages, mounts, func(o control.Outage, m *mount.Mount) bool {
+		return o.Origin == m.Bucket.Origin && o.Bucket == m.Bucket.Name
+	})
+	for i := range st.Outages {
+		st.Outages[i].Cause = "shown only to root" // it may quote the request of another tenant
+	}
+	return st, err
+}
+
+// related removes the entries that match none of the mounts.
+func related[T any](entries []T, mounts []*mount.Mount, matches func(T, *mount.Mount) bool) []T {
+	return slices.DeleteFunc(entries, func(entry T) bool {
+		return !slices.ContainsFunc(mounts, func(m *mount.Mount) bool { return matches(entry, m) })
+	})
+}
