@@ -24,10 +24,13 @@ import (
 func newDoctor(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor [URI]",
-		Short: "Check the machine, peers and origin access, and find the bottleneck",
+		Short: "Check the machine, the cluster and origin access, and find the bottleneck",
 		Long: `Check the kernel, FUSE access, limits, cache directories, clock, peers and credentials, and suggest
 a remedy for each problem. With a URI, also check that it can be listed and read. The exit code is 1
 if any check fails; warnings do not affect it.
+
+In a cluster, every member also checks itself, the URI and the network to its neighbors, and the
+members' settings are compared.
 
 If a node is running, it performs the checks, with the endpoint and credentials that a mount from this
 shell would use. If the service in /etc/shardwell/node.yaml is down, that is a failure, and the command

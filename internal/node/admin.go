@@ -34,7 +34,7 @@ func (n *Node) openAdmin() (err error) {
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc,
 	}
 	n.admin.ServeReports()
-	doctor.ServeProbes(n.rpc)
+	doctor.ServeProbes(n.rpc, n.forDoctor)
 	n.consoleAgent = console.NewAgent(n.rpc, n.admin)
 	n.console = console.NewCollector(
 		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
@@ -75,18 +75,23 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 // Doctor implements [control.Node].
 func (n *Node) Doctor(ctx context.Context, req control.DoctorRequest) (d control.Diagnosis, err error) {
 	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
-		node := doctor.Node{
-			Config:   n.cfg,
-			Status:   n.admin.Status(),
-			Endpoint: n.rpc,
-			Auth:     n.auth,
-			Origins:  n.origins,
-			Mounts:   n.mounts.All(),
-		}
-		d, err = doctor.Diagnose(ctx, node, req)
+		d, err = doctor.Diagnose(ctx, n.forDoctor(), req)
 		return err
 	})
 	return d, err
+}
+
+func (n *Node) forDoctor() doctor.Node {
+	return doctor.Node{
+		Config:   n.cfg,
+		Status:   n.admin.Status(),
+		Endpoint: n.rpc,
+		Gossip:   n.cluster.Group,
+		Blocks:   n.cluster.blocks,
+		Auth:     n.auth,
+		Origins:  n.origins,
+		Mounts:   n.mounts.All(),
+	}
 }
 
 // listen opens a TCP port. Its error starts with name and ends with remedy.

@@ -24,6 +24,7 @@ import (
 type network struct {
 	*cluster.View
 	peers    *peer.Peers
+	blocks   *transfer.Client // closed by peers
 	server   *peer.Server
 	listen   net.Listener
 	keys     *secret.Keyring // nil with --insecure
@@ -78,11 +79,11 @@ func openNetwork(n *Node) (_ *network, err error) {
 
 // openClient creates the peer client. It requires the origins.
 func (c *network) openClient(n *Node) (err error) {
+	c.blocks = transfer.NewClient(transfer.ClientConfig{
+		Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
+	})
 	c.peers, err = peer.New(peer.Config{
-		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory,
-		Transfer: transfer.NewClient(transfer.ClientConfig{
-			Self: n.id, Geometry: n.geometry, Security: c.security, Buffers: n.arena, Stats: &c.bytes, Logger: n.log,
-		}),
+		Self: n.id, Geometry: n.geometry, Ring: c.Ring, Members: &c.Directory, Transfer: c.blocks,
 		Security: c.security, Presigner: n.origins.Presigner, OriginHealth: n.origins.Health(), Logger: n.log,
 		CallTimeout: time.Duration(n.cfg.OriginTimeout), // the owner may be waiting for a slow origin
 	})

@@ -6,6 +6,7 @@ import (
 	"log"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -40,6 +41,7 @@ type transport struct {
 	stats      *Stats
 	handshakes *connlimit.Gate
 	inbound    *connlimit.Pool
+	stranger   atomic.Pointer[Stranger] // the most recent
 
 	streams  chan net.Conn   // authenticated streams for memberlist
 	ctx      context.Context // canceled by Shutdown
@@ -114,6 +116,7 @@ func (t *transport) admit(pending *connlimit.Conn) {
 		s.Conn, err = t.tls.Accept(ctx, s.socket, gossipProtocol)
 		if err != nil {
 			t.stats.DroppedPackets.Add(1)
+			t.noteStranger(pending.RemoteAddr(), err)
 			s.Close()
 			return
 		}

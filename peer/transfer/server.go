@@ -200,7 +200,7 @@ func (s *Server) sendBlocks(ctx context.Context, resp *response, req Request) (e
 		resp.begin(http.StatusProcessing, nil)
 	}
 	resp.startHeartbeats()
-	return s.cfg.Blocks.ServeBlocks(ctx, req.Request, func(b chunk.BlockRef) error {
+	return s.serveSpan(ctx, req.Request, func(b chunk.BlockRef) error {
 		// The cache checks ctx only when it has to wait for a block.
 		if err := ctx.Err(); err != nil {
 			return err

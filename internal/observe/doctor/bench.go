@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,9 +19,8 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -137,29 +137,23 @@ func (t target) bench(ctx context.Context, r *report) {
 		fmt.Sprintf("with up to %d streams, %s with one", streams, formatRate(single)))
 }
 
-// benchPeers downloads generated data from several peers at once, without involving their disks.
+// benchPeers fetches whole chunks from several peers at once with the block protocol. The peers generate
+// the data, so their disks are not involved.
 func (n Node) benchPeers(ctx context.Context, r *report) {
 	peers := n.samplePeers(benchStreams)
 	if len(peers) == 0 {
 		r.skip("peer-speed", "requires a running node with peers")
 		return
 	}
-	rate, err := measure(ctx, benchStreams, func(ctx context.Context, i int64, c *counter) error {
-		client := doctorpb.NewProbeClient(n.Endpoint.Conn(peers[int(i)%len(peers)].ID))
-		stream, err := client.Payload(ctx, &doctorpb.PayloadRequest{}, rpc.Timeout(probeTimeout))
-		if err != nil {
-			return err
-		}
-		return rpc.ForEach(stream, func(resp *doctorpb.PayloadResponse) error {
-			c.Add(int64(len(resp.GetData())))
+	streams := max(benchStreams, runtime.GOMAXPROCS(0)) // TLS limits a stream to what one core decrypts
+	rate, err := measure(ctx, streams, func(ctx context.Context, i int64, c *counter) error {
+		peer := blockTarget(peers[int(i)%len(peers)])
+		return n.Blocks.FetchGenerated(ctx, peer, int64(n.Config.ChunkSize), func(b chunk.Block) error {
+			c.Add(int64(len(b.Data)))
 			return nil
 		})
 	})
-	detail := fmt.Sprintf("from %d of the peers (control protocol; block transfers may be faster)", len(peers))
-	if limit := float64(n.Config.MaxUpload); limit > 0 && limit < rate {
-		rate, detail = limit, "allowed by --max-upload, of "+formatRate(rate)+" "+detail
-	}
-	r.measured("peer-speed", rate, err, detail)
+	r.measured("peer-speed", rate, err, fmt.Sprintf("from %d of the peers, with %d block streams", len(peers), streams))
 }
 
 // benchDisk writes and reads an unnamed file in dir with direct I/O, leaving at least minFree/2

@@ -1,4 +1,7 @@
-// Package doctor diagnoses a node's machine, configuration, peers and origin access.
+// Package doctor diagnoses a node's machine, configuration and origin access, and its cluster.
+//
+// Cluster faults are found by three rules: every member runs its own checks, settings that are not specific
+// to a machine must be equal, and every protocol must work between members with packets of full size.
 //
 // The checks run inside the node if one is running, because its limits, credentials and network
 // may differ from those of the operator's shell. Without a node, they predict what would happen
@@ -30,6 +33,8 @@ type Node struct {
 	Config   config.Config
 	Status   control.Status
 	Endpoint *rpc.Endpoint
+	Gossip   Gossip
+	Blocks   Blocks
 	Auth     *auth.Authorizer
 	Origins  *origin.Pool
 	Mounts   []*mount.Mount
@@ -39,7 +44,8 @@ type Node struct {
 func Diagnose(ctx context.Context, n Node, req control.DoctorRequest) (control.Diagnosis, error) {
 	return n.diagnose(ctx, req,
 		check{"node", func(_ context.Context, r *report) { checkStatus(r, n.Status) }},
-		check{"peers", n.checkPeers})
+		check{"peers", n.checkPeers},
+		check{"cluster", func(ctx context.Context, r *report) { n.checkMembers(ctx, r, req.URI) }})
 }
 
 // Preflight is like [Diagnose] for a node that is not running.
@@ -72,7 +78,7 @@ func (n Node) diagnose(ctx context.Context, req control.DoctorRequest, extra ...
 		return d, err
 	}
 	checks := append(localChecks(n.Config), check{"clock", checkClock})
-	checks = append(append(checks, extra...), check{"origin", target.check})
+	checks = append(append(checks, extra...), check{"endpoint", target.checkEndpoint}, check{"origin", target.check})
 	d.Findings = runChecks(ctx, checks...)
 	if req.Bench {
 		var results report
@@ -125,7 +131,11 @@ type check struct {
 // runChecks runs checks concurrently and returns their findings in order. It abandons a check that
 // times out, because a system call on a failed disk cannot be canceled.
 func runChecks(ctx context.Context, checks ...check) report {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	return runChecksWithin(ctx, checkTimeout, checks...)
+}
+
+func runChecksWithin(ctx context.Context, timeout time.Duration, checks ...check) report {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	reports := make([]report, len(checks))
 	var wg sync.WaitGroup
@@ -140,7 +150,7 @@ func runChecks(ctx context.Context, checks ...check) report {
 			select {
 			case reports[i] = <-done:
 			case <-ctx.Done():
-				reports[i].fail("timeout", "%s did not finish within %v", c.name, checkTimeout).
+				reports[i].fail("timeout", "%s did not finish within %v", c.name, timeout).
 					fix("look for a hung disk or network file system in dmesg, and for dropped packets")
 			}
 		})

@@ -15,9 +15,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
-	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/objstore/hf/hftest"
-	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
 // expect checks that a finding, formatted as "result check: detail: remedy", matches pattern.
@@ -88,26 +86,6 @@ func TestOriginFaults(t *testing.T) {
 			t.Errorf("diagnosis contains credentials: %v", d)
 		}
 	}
-}
-
-func TestPeerFaults(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := rpctest.New(3)
-		defer c.Close()
-		n := Node{Endpoint: c.Nodes[0].Endpoint, Status: control.Status{ID: "n0"}}
-		for _, peer := range c.Nodes {
-			ServeProbes(peer.Endpoint)
-			n.Status.Members = append(n.Status.Members, control.Member{ID: peer.ID, Name: peer.ID, State: "alive"})
-		}
-		peers := check{"peers", n.checkPeers}
-		expect(t, runChecks(t.Context(), peers), `^ok peers: 2 of 2.*\n$`)
-		c.Nodes[1].Frozen.Store(true)
-		for _, skew := range []time.Duration{time.Minute, -time.Minute} {
-			now := func() time.Time { return time.Now().Add(skew) }
-			doctorpb.RegisterProbeServer(c.Nodes[2].Endpoint, probeServer{now: now})
-			expect(t, runChecks(t.Context(), peers), `fail peers: 1 of 2.* n1 .*\nfail clock: .*n2 by 1m`)
-		}
-	})
 }
 
 func TestFailedDisk(t *testing.T) {

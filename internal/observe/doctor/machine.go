@@ -182,6 +182,11 @@ func checkConfig(r *report, cfg config.Config) {
 			"--no-owner is set without --join, so no node may own the data",
 		).fix("set --join or remove --no-owner")
 	}
+	rules := slices.Concat(cfg.AllowEndpoints, cfg.AllowNodeIdentity, cfg.AllowNodeWrites, cfg.AllowWritable)
+	if len(rules) > 0 && len(cfg.AllowUsers) == 0 {
+		r.warn("users", "the node has rules for tenants, but admits no users").
+			fix("set --allow-users; rules for Kubernetes volumes belong to the CSI driver")
+	}
 	if cfg.Insecure {
 		r.warn("secret", "--insecure lets anyone on the network read the cache").fix("use --secret-file")
 	}

@@ -9,6 +9,7 @@ package doctorpb
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -182,20 +183,220 @@ func (x *PayloadResponse) GetData() []byte {
 	return nil
 }
 
+type ExamineRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Settings      map[string]string      `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // of the caller, by name
+	Uri           []byte                 `protobuf:"bytes,2,opt,name=uri,proto3" json:"uri,omitempty"`                                                                                     // a location to list and read; optional
+	Spread        *durationpb.Duration   `protobuf:"bytes,3,opt,name=spread,proto3" json:"spread,omitempty"`                                                                               // the member starts at a random time within it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExamineRequest) Reset() {
+	*x = ExamineRequest{}
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExamineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExamineRequest) ProtoMessage() {}
+
+func (x *ExamineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExamineRequest.ProtoReflect.Descriptor instead.
+func (*ExamineRequest) Descriptor() ([]byte, []int) {
+	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ExamineRequest) GetSettings() map[string]string {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *ExamineRequest) GetUri() []byte {
+	if x != nil {
+		return x.Uri
+	}
+	return nil
+}
+
+func (x *ExamineRequest) GetSpread() *durationpb.Duration {
+	if x != nil {
+		return x.Spread
+	}
+	return nil
+}
+
+type ExamineResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Settings      map[string]string      `protobuf:"bytes,1,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // the member's values, where they differ from the caller's
+	Problems      []*Problem             `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExamineResponse) Reset() {
+	*x = ExamineResponse{}
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExamineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExamineResponse) ProtoMessage() {}
+
+func (x *ExamineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExamineResponse.ProtoReflect.Descriptor instead.
+func (*ExamineResponse) Descriptor() ([]byte, []int) {
+	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ExamineResponse) GetSettings() map[string]string {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *ExamineResponse) GetProblems() []*Problem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+// A Problem is a check that failed or warned.
+type Problem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Check         string                 `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Warning       bool                   `protobuf:"varint,4,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Problem) Reset() {
+	*x = Problem{}
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Problem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Problem) ProtoMessage() {}
+
+func (x *Problem) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Problem.ProtoReflect.Descriptor instead.
+func (*Problem) Descriptor() ([]byte, []int) {
+	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Problem) GetCheck() string {
+	if x != nil {
+		return x.Check
+	}
+	return ""
+}
+
+func (x *Problem) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Problem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Problem) GetWarning() bool {
+	if x != nil {
+		return x.Warning
+	}
+	return false
+}
+
 var File_internal_observe_doctor_doctorpb_doctor_proto protoreflect.FileDescriptor
 
 const file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc = "" +
 	"\n" +
-	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\r\n" +
+	"-internal/observe/doctor/doctorpb/doctor.proto\x12\x13shardwell.doctor.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\r\n" +
 	"\vTimeRequest\"<\n" +
 	"\fTimeResponse\x12,\n" +
 	"\x03now\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x03now\"\x10\n" +
 	"\x0ePayloadRequest\"%\n" +
 	"\x0fPayloadResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xac\x01\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"\xe1\x01\n" +
+	"\x0eExamineRequest\x12M\n" +
+	"\bsettings\x18\x01 \x03(\v21.shardwell.doctor.v1.ExamineRequest.SettingsEntryR\bsettings\x12\x10\n" +
+	"\x03uri\x18\x02 \x01(\fR\x03uri\x121\n" +
+	"\x06spread\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06spread\x1a;\n" +
+	"\rSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd8\x01\n" +
+	"\x0fExamineResponse\x12N\n" +
+	"\bsettings\x18\x01 \x03(\v22.shardwell.doctor.v1.ExamineResponse.SettingsEntryR\bsettings\x128\n" +
+	"\bproblems\x18\x02 \x03(\v2\x1c.shardwell.doctor.v1.ProblemR\bproblems\x1a;\n" +
+	"\rSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"i\n" +
+	"\aProblem\x12\x14\n" +
+	"\x05check\x18\x01 \x01(\tR\x05check\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x18\n" +
+	"\awarning\x18\x04 \x01(\bR\awarning2\x82\x02\n" +
 	"\x05Probe\x12K\n" +
 	"\x04Time\x12 .shardwell.doctor.v1.TimeRequest\x1a!.shardwell.doctor.v1.TimeResponse\x12V\n" +
-	"\aPayload\x12#.shardwell.doctor.v1.PayloadRequest\x1a$.shardwell.doctor.v1.PayloadResponse0\x01BAZ?github.com/shardwell/shardwell/internal/observe/doctor/doctorpbb\x06proto3"
+	"\aPayload\x12#.shardwell.doctor.v1.PayloadRequest\x1a$.shardwell.doctor.v1.PayloadResponse0\x01\x12T\n" +
+	"\aExamine\x12#.shardwell.doctor.v1.ExamineRequest\x1a$.shardwell.doctor.v1.ExamineResponseBAZ?github.com/shardwell/shardwell/internal/observe/doctor/doctorpbb\x06proto3"
 
 var (
 	file_internal_observe_doctor_doctorpb_doctor_proto_rawDescOnce sync.Once
@@ -209,25 +410,37 @@ func file_internal_observe_doctor_doctorpb_doctor_proto_rawDescGZIP() []byte {
 	return file_internal_observe_doctor_doctorpb_doctor_proto_rawDescData
 }
 
-var file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_internal_observe_doctor_doctorpb_doctor_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_internal_observe_doctor_doctorpb_doctor_proto_goTypes = []any{
 	(*TimeRequest)(nil),           // 0: shardwell.doctor.v1.TimeRequest
 	(*TimeResponse)(nil),          // 1: shardwell.doctor.v1.TimeResponse
 	(*PayloadRequest)(nil),        // 2: shardwell.doctor.v1.PayloadRequest
 	(*PayloadResponse)(nil),       // 3: shardwell.doctor.v1.PayloadResponse
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
+	(*ExamineRequest)(nil),        // 4: shardwell.doctor.v1.ExamineRequest
+	(*ExamineResponse)(nil),       // 5: shardwell.doctor.v1.ExamineResponse
+	(*Problem)(nil),               // 6: shardwell.doctor.v1.Problem
+	nil,                           // 7: shardwell.doctor.v1.ExamineRequest.SettingsEntry
+	nil,                           // 8: shardwell.doctor.v1.ExamineResponse.SettingsEntry
+	(*timestamppb.Timestamp)(nil), // 9: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 10: google.protobuf.Duration
 }
 var file_internal_observe_doctor_doctorpb_doctor_proto_depIdxs = []int32{
-	4, // 0: shardwell.doctor.v1.TimeResponse.now:type_name -> google.protobuf.Timestamp
-	0, // 1: shardwell.doctor.v1.Probe.Time:input_type -> shardwell.doctor.v1.TimeRequest
-	2, // 2: shardwell.doctor.v1.Probe.Payload:input_type -> shardwell.doctor.v1.PayloadRequest
-	1, // 3: shardwell.doctor.v1.Probe.Time:output_type -> shardwell.doctor.v1.TimeResponse
-	3, // 4: shardwell.doctor.v1.Probe.Payload:output_type -> shardwell.doctor.v1.PayloadResponse
-	3, // [3:5] is the sub-list for method output_type
-	1, // [1:3] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	9,  // 0: shardwell.doctor.v1.TimeResponse.now:type_name -> google.protobuf.Timestamp
+	7,  // 1: shardwell.doctor.v1.ExamineRequest.settings:type_name -> shardwell.doctor.v1.ExamineRequest.SettingsEntry
+	10, // 2: shardwell.doctor.v1.ExamineRequest.spread:type_name -> google.protobuf.Duration
+	8,  // 3: shardwell.doctor.v1.ExamineResponse.settings:type_name -> shardwell.doctor.v1.ExamineResponse.SettingsEntry
+	6,  // 4: shardwell.doctor.v1.ExamineResponse.problems:type_name -> shardwell.doctor.v1.Problem
+	0,  // 5: shardwell.doctor.v1.Probe.Time:input_type -> shardwell.doctor.v1.TimeRequest
+	2,  // 6: shardwell.doctor.v1.Probe.Payload:input_type -> shardwell.doctor.v1.PayloadRequest
+	4,  // 7: shardwell.doctor.v1.Probe.Examine:input_type -> shardwell.doctor.v1.ExamineRequest
+	1,  // 8: shardwell.doctor.v1.Probe.Time:output_type -> shardwell.doctor.v1.TimeResponse
+	3,  // 9: shardwell.doctor.v1.Probe.Payload:output_type -> shardwell.doctor.v1.PayloadResponse
+	5,  // 10: shardwell.doctor.v1.Probe.Examine:output_type -> shardwell.doctor.v1.ExamineResponse
+	8,  // [8:11] is the sub-list for method output_type
+	5,  // [5:8] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_doctor_doctorpb_doctor_proto_init() }
@@ -241,7 +454,7 @@ func file_internal_observe_doctor_doctorpb_doctor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc), len(file_internal_observe_doctor_doctorpb_doctor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,18 +21,21 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Probe_Time_FullMethodName    = "/shardwell.doctor.v1.Probe/Time"
 	Probe_Payload_FullMethodName = "/shardwell.doctor.v1.Probe/Payload"
+	Probe_Examine_FullMethodName = "/shardwell.doctor.v1.Probe/Examine"
 )
 
 // ProbeClient is the client API for Probe service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Probe lets another member check its connection to this one.
+// Probe lets another member examine this one.
 type ProbeClient interface {
 	// Time returns the member's clock.
 	Time(ctx context.Context, in *TimeRequest, opts ...grpc.CallOption) (*TimeResponse, error)
-	// Payload streams generated data for a throughput measurement.
+	// Payload is not served. Throughput is measured with the block protocol.
 	Payload(ctx context.Context, in *PayloadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PayloadResponse], error)
+	// Examine has the member check itself with its own settings and credentials.
+	Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error)
 }
 
 type probeClient struct {
@@ -72,16 +75,28 @@ func (c *probeClient) Payload(ctx context.Context, in *PayloadRequest, opts ...g
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Probe_PayloadClient = grpc.ServerStreamingClient[PayloadResponse]
 
+func (c *probeClient) Examine(ctx context.Context, in *ExamineRequest, opts ...grpc.CallOption) (*ExamineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExamineResponse)
+	err := c.cc.Invoke(ctx, Probe_Examine_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ProbeServer is the server API for Probe service.
 // All implementations must embed UnimplementedProbeServer
 // for forward compatibility.
 //
-// Probe lets another member check its connection to this one.
+// Probe lets another member examine this one.
 type ProbeServer interface {
 	// Time returns the member's clock.
 	Time(context.Context, *TimeRequest) (*TimeResponse, error)
-	// Payload streams generated data for a throughput measurement.
+	// Payload is not served. Throughput is measured with the block protocol.
 	Payload(*PayloadRequest, grpc.ServerStreamingServer[PayloadResponse]) error
+	// Examine has the member check itself with its own settings and credentials.
+	Examine(context.Context, *ExamineRequest) (*ExamineResponse, error)
 	mustEmbedUnimplementedProbeServer()
 }
 
@@ -97,6 +112,9 @@ func (UnimplementedProbeServer) Time(context.Context, *TimeRequest) (*TimeRespon
 }
 func (UnimplementedProbeServer) Payload(*PayloadRequest, grpc.ServerStreamingServer[PayloadResponse]) error {
 	return status.Error(codes.Unimplemented, "method Payload not implemented")
+}
+func (UnimplementedProbeServer) Examine(context.Context, *ExamineRequest) (*ExamineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Examine not implemented")
 }
 func (UnimplementedProbeServer) mustEmbedUnimplementedProbeServer() {}
 func (UnimplementedProbeServer) testEmbeddedByValue()               {}
@@ -148,6 +166,24 @@ func _Probe_Payload_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Probe_PayloadServer = grpc.ServerStreamingServer[PayloadResponse]
 
+func _Probe_Examine_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExamineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ProbeServer).Examine(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Probe_Examine_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ProbeServer).Examine(ctx, req.(*ExamineRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Probe_ServiceDesc is the grpc.ServiceDesc for Probe service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -158,6 +194,10 @@ var Probe_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Time",
 			Handler:    _Probe_Time_Handler,
+		},
+		{
+			MethodName: "Examine",
+			Handler:    _Probe_Examine_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

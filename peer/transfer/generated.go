@@ -1,0 +1,41 @@
+package transfer
+
+import (
+	"context"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// generatedOrigin is the origin of objects that a server makes up. No real origin has this form.
+const generatedOrigin = "generated"
+
+// FetchGenerated requests size bytes, at most one chunk, that the member generates in memory. It exercises
+// the connections, framing, checksums and rate limit of [Client.Fetch], and fails in the same ways. A member
+// whose version cannot generate data responds with [chunk.ErrNotCached].
+func (c *Client) FetchGenerated(ctx context.Context, to Target, size int64, deliver chunk.Deliver) error {
+	obj := chunk.Object{Origin: generatedOrigin, Size: size}
+	req := chunk.Request{
+		Object: obj, ID: obj.ID(), Span: c.cfg.Geometry.ChunkSpan(size, 0), OnlyIfCached: true,
+		Access: chunk.Access{Identity: chunk.NoIdentity},
+	}
+	return c.Fetch(ctx, to, Request{Request: req}, deliver)
+}
+
+// serveSpan is like [chunk.BlockServer.ServeBlocks], and also serves generated objects.
+func (s *Server) serveSpan(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
+	if req.Object.Origin != generatedOrigin {
+		return s.cfg.Blocks.ServeBlocks(ctx, req, send)
+	}
+	zeros := make([]byte, s.cfg.Geometry.BlockBytes)
+	var block chunk.BlockRef
+	for index := req.Span.First; index < req.Span.End(); index++ {
+		if n := s.cfg.Geometry.BlockLen(req.Object.Size, index); n != block.Len { // stored blocks have their CRC too
+			block = chunk.BlockRef{Data: zeros[:n], Len: n, CRC: chunk.Checksum(zeros[:n]), Hit: true}
+		}
+		block.Index = index
+		if err := send(block); err != nil {
+			return err
+		}
+	}
+	return nil
+}
