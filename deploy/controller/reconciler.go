@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,11 @@ const (
 	pollInterval = 2 * time.Second
 	// jitter spreads the verifications of Datasets that were loaded together.
 	jitter = 0.1
+	// unreachableGrace is how long Ready outlasts failed calls. It covers the restart of the node that was called.
+	unreachableGrace = time.Minute
+	// pendingGrace is how long Ready outlasts the change of a Dataset's coordinator, whose successor lists
+	// the source again. That takes about this long for 20 million objects.
+	pendingGrace = 30 * time.Minute
 )
 
 // Cluster is the part of the nodes' API that the controller uses. [kubernetes.Client] implements it.
@@ -55,7 +61,25 @@ type reconciler struct {
 // datasetState is the in-memory state of a Dataset. Only its reconciliation uses it.
 type datasetState struct {
 	unverifiedSince time.Time // start of the current series of attempts without a result
+	failingSince    time.Time // start of the current series of failed attempts
 	token           token
+}
+
+// verified records an attempt that had a result.
+func (s *datasetState) verified() {
+	s.unverifiedSince = time.Time{}
+	s.failingSince = time.Time{}
+}
+
+// unverified records an attempt without a result, and reports whether the previous result has expired.
+func (s *datasetState) unverified(failed bool) (expired bool) {
+	now := time.Now()
+	s.unverifiedSince = cmp.Or(s.unverifiedSince, now)
+	s.failingSince = cmp.Or(s.failingSince, now)
+	if !failed {
+		s.failingSince = time.Time{}
+	}
+	return now.Sub(s.unverifiedSince) >= pendingGrace || failed && now.Sub(s.failingSince) >= unreachableGrace
 }
 
 // Setup adds the Dataset controller to a manager that was created with [ManagerOptions]. It returns
@@ -131,21 +155,21 @@ func (r *reconciler) sync(ctx context.Context, ds *v1alpha1.Dataset) (time.Durat
 	status, err := r.syncTarget(ctx, ds, state)
 	if rejected, ok := errors.AsType[*rejection](err); ok {
 		// The delay grows with the age, because a Secret often arrives just after its Dataset.
-		state.unverifiedSince = time.Time{}
+		state.verified()
 		setRejected(ds, rejected)
 		return time.Since(ds.CreationTimestamp.Time), r.release(ctx, name)
 	}
 	if err != nil || status.Phase == warm.PhasePending {
-		// Keep the previous result for one interval, so that a restart does not change every Dataset.
-		if state.unverifiedSince.IsZero() {
-			state.unverifiedSince = time.Now()
-		}
-		if ds.Status.ObservedGeneration != ds.Generation || time.Since(state.unverifiedSince) >= r.cfg.VerifyInterval {
+		expired := state.unverified(err != nil)
+		if expired || ds.Status.ObservedGeneration != ds.Generation {
 			setUnverified(ds, err)
 		}
 		return 0, err
 	}
-	state.unverifiedSince = time.Time{}
+	state.verified()
+	if status.Phase == warm.PhaseRestarting && wasReady(ds, status) {
+		return status.NextSync, nil // restarting nodes keep their copies, and so their labels
+	}
 	setVerified(ds, status)
 	if r.cfg.LabelNodes && ds.Spec.Warm.EveryNode {
 		ds.Status.NodeLabel = nodeLabel(name)

@@ -161,17 +161,44 @@ func TestReadyExpiresWithoutVerification(t *testing.T) {
 		f.reconcile("True/Cached")
 		f.err = errors.New("no node")
 		f.reconcile("True/Cached")
-		time.Sleep(f.cfg.VerifyInterval)
+		time.Sleep(unreachableGrace)
 		f.reconcile("Unknown/VerificationFailed")
 		f.err = nil
-		ds := f.reconcile("True/Cached")
+		f.reconcile("True/Cached")
 
 		f.status.Phase = warm.PhasePending
 		f.reconcile("True/Cached")
+		time.Sleep(pendingGrace - time.Second)
+		f.err = errors.New("the node restarts")
+		f.reconcile("True/Cached")
+		f.err = nil
+		time.Sleep(time.Second)
+		f.reconcile("Unknown/Pending")
+		f.status.Phase = warm.PhaseCached
+		ds := f.reconcile("True/Cached")
+
+		f.status.Phase = warm.PhasePending
 		ds.Generation++
 		f.expect("Update", f.api.Update(t.Context(), ds), nil)
 		f.reconcile("Unknown/Pending")
 	})
+}
+
+func TestReadyOutlastsRestarts(t *testing.T) {
+	f := newFixture(t, onPool("gpu"))
+	f.status.FullCopies = []string{"gpu"}
+	f.status.Phase = warm.PhaseRestarting
+	f.reconcile("False/NodesRestarting") // it was never complete
+	f.status.Phase = warm.PhaseCached
+	ds := f.reconcile("True/Cached")
+
+	f.status.Phase = warm.PhaseRestarting
+	f.status.FullCopies = nil
+	f.expect("version", f.reconcile("True/Cached").ResourceVersion, ds.ResourceVersion)
+	labeled, err := f.labeledDatasets(t.Context())
+	f.expect("labels", []any{labeled, err}, "[[team/images] <nil>]")
+	f.status.Objects++
+	f.reconcile("False/NodesRestarting")
 }
 
 func TestNewKeysChangeTheRevision(t *testing.T) {

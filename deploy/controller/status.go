@@ -33,9 +33,10 @@ const (
 )
 
 var phaseMessages = map[warm.Phase]string{
-	warm.PhasePending: "listing and verifying the source",
-	warm.PhaseWarming: "loading the data into the cache",
-	warm.PhaseCached:  "all requested copies are cached",
+	warm.PhasePending:    "listing and verifying the source",
+	warm.PhaseWarming:    "loading the data into the cache",
+	warm.PhaseCached:     "all requested copies are cached",
+	warm.PhaseRestarting: "waiting for restarting nodes to confirm their copies",
 	warm.PhaseDataLost: "some copies are missing after an eviction, an overwrite or a change of nodes, " +
 		"and will be loaded again",
 }
@@ -63,6 +64,12 @@ func setUnverified(ds *v1alpha1.Dataset, err error) {
 		reason, message = reasonUnverified, firstMessage(ds, v1alpha1.ConditionReady, reasonUnverified, err.Error())
 	}
 	setCondition(ds, v1alpha1.ConditionReady, metav1.ConditionUnknown, reason, message)
+}
+
+// wasReady reports whether ds is Ready for its current spec and for the listing that s describes.
+func wasReady(ds *v1alpha1.Dataset, s warm.TargetStatus) bool {
+	return meta.IsStatusConditionTrue(ds.Status.Conditions, v1alpha1.ConditionReady) &&
+		ds.Status.ObservedGeneration == ds.Generation && ds.Status.Objects == s.Objects && ds.Status.Bytes == s.Bytes
 }
 
 func setVerified(ds *v1alpha1.Dataset, s warm.TargetStatus) {
@@ -130,7 +137,7 @@ func (r *reconciler) saveStatus(ctx context.Context, stored, ds *v1alpha1.Datase
 		}
 		switch warm.Phase(c.Reason) {
 		case reasonListed, warm.PhasePending:
-		case warm.PhaseWarming, warm.PhaseCached:
+		case warm.PhaseWarming, warm.PhaseRestarting, warm.PhaseCached:
 			r.events.Eventf(ds, nil, corev1.EventTypeNormal, c.Reason, "Warm", "%s", c.Message)
 		default:
 			r.events.Eventf(ds, nil, corev1.EventTypeWarning, c.Reason, "Warm", "%s", c.Message)

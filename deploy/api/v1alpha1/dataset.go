@@ -9,6 +9,7 @@ import (
 // Condition types of a Dataset.
 const (
 	// ConditionReady is true if the latest verification found every requested copy in the cache.
+	// It stays true while nodes restart.
 	ConditionReady = "Ready"
 	// ConditionRefreshed is true if the latest attempt to list the source succeeded.
 	ConditionRefreshed = "Refreshed"

@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/hf"
 	"github.com/shardwell/shardwell/objstore/manifest"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 const (
@@ -56,6 +57,8 @@ type plan struct {
 	listed   time.Time                           // start of the resolution
 	commits  map[objstore.Bucket]objstore.Bucket // by the Hub revision in the sources
 	names    nameTable                           // as of the last assignment
+	ring     *ring.Table                         // likewise
+	expected map[string]bool                     // likewise; the members that are alive or have announced a restart
 	access   func() []byte                       // returns Target.Access; nil for the node's identity
 
 	snapshotManifest chunk.Object // set if the plan uses a snapshot that is stored in a bucket
@@ -145,12 +148,17 @@ func (p *plan) selected() (ids []string) {
 
 // assign distributes the objects according to the current ring.
 func (p *plan) assign() (assignment, error) {
-	p.names = memberNames(p.cfg.Members())
+	members := p.cfg.Members()
+	p.names = memberNames(members)
+	p.expected = make(map[string]bool, len(members))
+	for _, m := range members {
+		p.expected[m.ID] = m.State != member.Down
+	}
+	p.ring = p.layout.Ring.Current()
 	if p.spec.EveryNode {
 		return p.assignEverywhere(), nil
 	}
-	table := p.layout.Ring.Current()
-	if table.Owner(0) == nil {
+	if p.ring.Owner(0) == nil {
 		return nil, errors.New("no member owns data: start a node without --no-owner")
 	}
 	a := make(assignment)
@@ -160,7 +168,7 @@ func (p *plan) assign() (assignment, error) {
 			indexes = p.layout.AllChunks(obj)
 		}
 		for _, index := range indexes {
-			holders := dataset.LiveHolders(table, p.layout.Key(obj, id, index), p.spec.replicas())
+			holders := dataset.LiveHolders(p.ring, p.layout.Key(obj, id, index), p.spec.replicas())
 			if len(holders) < p.spec.replicas() {
 				holders = append(holders, unassigned)
 			}

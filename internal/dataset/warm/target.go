@@ -64,6 +64,8 @@ const (
 	PhaseWarming  Phase = "Warming"
 	PhaseCached   Phase = "Cached"
 	PhaseDataLost Phase = "DataLost" // a verification failed after PhaseCached
+	// PhaseRestarting means that all copies are cached, except that those of restarting members cannot be checked.
+	PhaseRestarting Phase = "NodesRestarting"
 
 	PhaseAccessDenied      Phase = "AccessDenied"
 	PhaseNotFound          Phase = "SourceNotFound"

@@ -108,19 +108,21 @@ func (c *testCluster) coordinatedBy(id string) Target {
 	}
 }
 
-func TestTargetWaitsForRestartingMember(t *testing.T) {
-	for _, interval := range []time.Duration{time.Hour, time.Second} { // the second lists in every pass
-		withCluster(t, 3, numbered("d/%d", 30), func(t *testing.T, c *testCluster) {
-			target := c.coordinatedBy("n0")
-			target.RefreshInterval = interval
-			c.syncUntil(target, PhaseCached)
-			c.Update("n2", func(m *member.Member) { m.State = member.Restarting })
-			for range 60 {
-				c.syncUntil(target, PhaseDataLost)
-			}
-			expect(t, "origin bytes", c.OriginBytes.Load(), 30*mib)
-			c.syncUntil(target, PhaseCached) // the member does not return
-		})
+func TestTargetWaitsForAbsentMember(t *testing.T) {
+	for state, phase := range map[member.State]Phase{member.Restarting: PhaseRestarting, member.Down: PhaseDataLost} {
+		for _, interval := range []time.Duration{time.Hour, time.Second} { // the second lists in every pass
+			withCluster(t, 3, numbered("d/%d", 30), func(t *testing.T, c *testCluster) {
+				target := c.coordinatedBy("n0")
+				target.RefreshInterval = interval
+				c.syncUntil(target, PhaseCached)
+				c.Update("n2", func(m *member.Member) { m.State = state })
+				for range 60 {
+					c.syncUntil(target, phase)
+				}
+				expect(t, "origin bytes", c.OriginBytes.Load(), 30*mib)
+				c.syncUntil(target, PhaseCached) // the member does not return
+			})
+		}
 	}
 }
 

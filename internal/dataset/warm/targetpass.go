@@ -51,6 +51,7 @@ type targetProgress struct {
 	listDue  time.Time
 	lost     time.Time // start of PhaseDataLost
 	failures int       // consecutive failed passes
+	absent   absences  // the restarting members whose copies the latest verification lacked
 }
 
 // A pass lists a target if that is due, reserves its space, verifies it and loads what is missing.
@@ -64,6 +65,7 @@ type pass struct {
 
 	plan       *plan
 	verifyTime time.Duration // of the latest verification
+	missing    bool          // it lacked a copy for another reason than a restart
 }
 
 // run sets p.status and returns the earliest and the preferred time for the next pass.
@@ -78,7 +80,7 @@ func (p *pass) run(ctx context.Context) (notBefore, due time.Time) {
 	p.status.Error = ""
 	p.failures = 0
 	due = p.listDue
-	if p.status.Phase == PhaseDataLost {
+	if p.status.Phase == PhaseDataLost || p.status.Phase == PhaseRestarting {
 		due = time.Now().Add(minRetryDelay)
 	}
 	return time.Now().Add(verifyPause * p.verifyTime), due
@@ -101,11 +103,16 @@ func (p *pass) converge(ctx context.Context) error {
 	}
 	todo, err := p.verify(ctx)
 	switch {
-	case err != nil, len(todo) == 0, postponed:
+	case err != nil, len(todo) == 0:
 		return err
-	case p.status.Phase == PhaseCached && !changed:
+	case !p.missing && time.Since(p.absent.oldest()) < restartWait:
+		p.status.Phase = PhaseRestarting
+		return nil
+	case postponed:
+		return nil
+	case (p.status.Phase == PhaseCached || p.status.Phase == PhaseRestarting) && !changed:
 		p.status.Phase = PhaseDataLost
-		p.lost = time.Now()
+		p.lost = p.absent.oldest()
 		return nil // the client sees the loss before the repair starts
 	case p.status.Error == "":
 		p.status.Phase = PhaseWarming
@@ -255,14 +262,24 @@ func (p *pass) verify(ctx context.Context) (todo assignment, err error) {
 	todo, cached := make(assignment), make(map[string]int64)
 	d := dispatcher{plan: p.plan, request: pull.Request{Op: pull.Check}}
 	d.onBytes = func(id string, n, _ int64) { cached[id] = min(cached[id]+n, all[id].bytes) }
+	absent := make(absences)
+	p.missing = false
 	d.onPart = func(o outcome) {
-		if o.reason != "" {
-			todo[o.member] = all[o.member]
+		if o.reason == "" {
+			return
 		}
+		todo[o.member] = all[o.member]
+		id := p.plan.restartingHolder(o)
+		if id == "" {
+			p.missing = true
+			return
+		}
+		absent[id] = cmp.Or(p.absent[id], start)
 	}
 	if err := d.run(ctx, all); err != nil {
 		return nil, err
 	}
+	p.absent = absent
 	s := &p.status
 	s.WantedBytes = 0
 	s.CachedBytes = 0

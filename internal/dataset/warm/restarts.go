@@ -1,0 +1,50 @@
+package warm
+
+import (
+	"slices"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+// restartingHolder returns the member whose restart explains the failed check o, or "" if a copy is missing.
+//
+// Either the member that should hold the part gave no answer and is not known to have failed, or the part
+// was assigned to a substitute for a member that has announced its restart.
+func (p *plan) restartingHolder(o outcome) string {
+	expected := func(m *ring.Member) bool { return p.expected[m.ID] }
+	holders := []string{o.member}
+	if !p.spec.EveryNode {
+		obj := p.objects.at(int(o.part.object))
+		key := p.layout.Key(obj, obj.ID(), o.part.chunk)
+		holders = dataset.Holders(p.ring, key, p.spec.replicas(), expected)
+	}
+	if slices.Contains(holders, o.member) {
+		if o.reason == pull.NodeLost && p.expected[o.member] {
+			return o.member
+		}
+		return ""
+	}
+	for _, id := range holders {
+		if p.ring.Member(id).State == ring.Restarting {
+			return id
+		}
+	}
+	return ""
+}
+
+// absences holds the time at which each restarting member was first missed.
+type absences map[string]time.Time
+
+// oldest returns the earliest time in a, or now.
+func (a absences) oldest() time.Time {
+	oldest := time.Now()
+	for _, since := range a {
+		if since.Before(oldest) {
+			oldest = since
+		}
+	}
+	return oldest
+}
