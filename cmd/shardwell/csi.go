@@ -1,7 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"log/slog"
+	"net"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
@@ -10,11 +14,14 @@ import (
 	"github.com/shardwell/shardwell/deploy/kube"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/node"
+	"github.com/shardwell/shardwell/internal/observe/admin"
 )
 
 // csiOptions holds the flags of "shardwell csi" that are not configuration options.
 type csiOptions struct {
 	endpoint       string
+	healthBind     string
+	zoneLabel      string
 	untaint        bool
 	leaveOnRemoval bool
 }
@@ -24,7 +31,8 @@ func newCSI(s streams) *cobra.Command {
 		Use:   "csi [--endpoint unix:///csi/csi.sock] [--node-id NAME] [flags]",
 		Short: "Run the Kubernetes CSI driver",
 		Long: `Run the csi.shardwell.io driver until SIGTERM or SIGINT. The driver mounts datasets through the
-local node and publishes them to Pods. Volumes remain mounted when the driver restarts.`,
+local node and publishes them to Pods. Volumes remain mounted when the driver restarts.
+Changes to the tenant policy in the configuration file apply to new volumes within five seconds.`,
 		Example: `  shardwell csi --endpoint unix:///csi/csi.sock --node-id "$NODE_NAME" --self-register \
       --registration-path /var/lib/kubelet/plugins/csi.shardwell.io/csi.sock`,
 		Args: exactArgs(),
@@ -34,44 +42,83 @@ local node and publishes them to Pods. Volumes remain mounted when the driver re
 	var o csiOptions
 	f := cmd.Flags()
 	f.StringVar(&o.endpoint, "endpoint", "unix:///csi/csi.sock", "Unix `SOCKET` on which to serve the kubelet")
+	f.StringVar(&o.healthBind, "health-bind", "", "`IP:PORT` for /healthz and /readyz (default: off)")
+	f.StringVar(&o.zoneLabel, "zone-label", "", "Node `LABEL` that allowedTopologies may use to select zones")
 	f.BoolVar(&o.untaint, "startup-taint", false, "remove the "+kube.StartupTaint+" taint when ready")
 	f.BoolVar(&o.leaveOnRemoval, "leave-on-removal", false, "migrate the node's data when its Node is being removed")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cfg, err := opts.load()
-		if err != nil {
-			return err
-		}
-		return runCSI(cmd.Context(), s, cfg, o)
+		return runCSI(cmd.Context(), s, opts, o)
 	}
 	return cmd
 }
 
-func runCSI(ctx context.Context, s streams, cfg config.Resolved, o csiOptions) error {
-	log := cfg.Logger(s.err)
-	id := cfg.NodeID
-	if id == "" {
-		id = csi.Hostname()
-	}
-	daemon := csi.Socket(cfg.ControlSocket)
-	var datasets csi.Datasets
+// connect returns a client for the API server, or nil if there is none and no flag needs one.
+func (o csiOptions) connect(log *slog.Logger) (*kube.Client, error) {
 	api, err := kube.InCluster()
 	switch {
 	case err == nil:
-		datasets = api
+		return api, nil
 	case o.untaint:
-		return usagef("%v: --startup-taint requires a Pod whose service account may get and patch nodes", err)
+		return nil, usagef("%v: --startup-taint requires a Pod whose service account may get and patch nodes", err)
 	case o.leaveOnRemoval:
-		return usagef("%v: --leave-on-removal requires a Pod whose service account may get and watch nodes", err)
-	default:
-		log.Info("csi: volumes cannot name a Dataset", "reason", err)
+		return nil, usagef("%v: --leave-on-removal requires a Pod whose service account may get and watch nodes", err)
+	case o.zoneLabel != "":
+		return nil, usagef("%v: --zone-label requires a Pod whose service account may get nodes", err)
 	}
-	d, err := csi.New(csi.Config{
+	log.Info("csi: volumes cannot name a Dataset, and Pods get no health events", "reason", err)
+	return nil, nil
+}
+
+// zoneOf returns a function that reads one label of a Node. Its result is empty if the Node lacks the label.
+func zoneOf(api *kube.Client, name, label string) func(context.Context) (map[string]string, error) {
+	return func(ctx context.Context) (map[string]string, error) {
+		labels, err := api.Labels(ctx, name)
+		if labels[label] == "" {
+			return nil, err
+		}
+		return map[string]string{label: labels[label]}, nil
+	}
+}
+
+// serveProbes serves the driver's health checks until ctx is done.
+func serveProbes(ctx context.Context, d *csi.Driver, address string) error {
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		return fmt.Errorf("--health-bind: %w", err)
+	}
+	return admin.Serve(ctx, l, d.Probes())
+}
+
+func runCSI(ctx context.Context, s streams, opts *options, o csiOptions) error {
+	cfg, err := opts.load()
+	if err != nil {
+		return err
+	}
+	log := cfg.Logger(s.err)
+	id := cmp.Or(cfg.NodeID, csi.Hostname())
+	daemon := csi.Socket(cfg.ControlSocket)
+	api, err := o.connect(log)
+	if err != nil {
+		return err
+	}
+	driver := csi.Config{
 		Endpoint: o.endpoint, NodeID: id, KubeletDir: cfg.KubeletDir, Daemon: daemon, Version: node.Version,
 		SelfRegister: cfg.SelfRegister, RegistrationPath: cfg.RegistrationPath,
 		MaxVolumes: cfg.MaxVolumes, MaxNamespaceVolumes: cfg.MaxNamespaceVolumes,
-		Policy:   csi.PolicyFrom(cfg.Config),
-		Datasets: datasets, Logger: log,
-	})
+		Policy: csi.PolicyFrom(cfg.Config), Logger: log,
+		LoadPolicy: func() (csi.Policy, error) {
+			current, err := opts.load()
+			return csi.PolicyFrom(current.Config), err
+		},
+	}
+	if api != nil {
+		driver.Datasets = api
+		driver.Warn = api.Warn
+	}
+	if o.zoneLabel != "" {
+		driver.Labels = zoneOf(api, id, o.zoneLabel)
+	}
+	d, err := csi.New(driver)
 	if err != nil {
 		return err
 	}
@@ -82,6 +129,9 @@ func runCSI(ctx context.Context, s streams, cfg config.Resolved, o csiOptions) e
 		}
 		return context.Cause(run) // stops the other goroutines
 	})
+	if o.healthBind != "" {
+		group.Go(func() error { return serveProbes(run, d, o.healthBind) })
+	}
 	if o.leaveOnRemoval {
 		group.Go(func() error { return kube.FollowRemoval(run, api, id, daemon.SetLeaving, log) })
 	}

@@ -29,6 +29,8 @@ const (
 	kubePrefix        = "csi.storage.k8s.io/"
 	kubeProvisioner   = "storage.kubernetes.io/"
 	kubeNamespace     = kubePrefix + "pod.namespace"
+	kubePod           = kubePrefix + "pod.name"
+	kubePodUID        = kubePrefix + "pod.uid"
 	kubeServiceAcct   = kubePrefix + "serviceAccount.name"
 	kubeTokens        = kubePrefix + "serviceAccount.tokens"
 	maxAttributes     = 128 // per volume

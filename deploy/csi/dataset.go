@@ -28,7 +28,7 @@ func (d *Driver) resolvePublish(
 ) (volumeSpec, error) {
 	name, ok := req.GetVolumeContext()[attrDataset]
 	if !ok {
-		return parsePublish(req, target, d.cfg.Policy)
+		return parsePublish(req, target, d.policy())
 	}
 	// A published volume keeps working without its Dataset or the API server.
 	dataset := d.volumes.datasetOf(keyOf(req.GetVolumeId(), target))
@@ -42,7 +42,7 @@ func (d *Driver) resolvePublish(
 	resolved := proto.CloneOf(req)
 	delete(resolved.VolumeContext, attrDataset)
 	maps.Copy(resolved.VolumeContext, dataset)
-	spec, err := parsePublish(resolved, target, d.cfg.Policy)
+	spec, err := parsePublish(resolved, target, d.policy())
 	spec.dataset, spec.fingerprint = dataset, fingerprint(req)
 	return spec, err
 }

@@ -17,12 +17,15 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
+	"github.com/shardwell/shardwell/deploy/kube"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -57,6 +60,13 @@ type Config struct {
 	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
 	Policy              Policy
 
+	// LoadPolicy is called periodically. Its result replaces Policy for new volumes. It may be nil.
+	LoadPolicy func() (Policy, error)
+	// Labels returns the labels of the Node by which a StorageClass may select it. It may be nil.
+	Labels func(context.Context) (map[string]string, error)
+	// Warn creates an event for a Pod whose volume is not healthy. It may be nil.
+	Warn func(context.Context, kube.PodWarning) error
+
 	Logger *slog.Logger // nil discards logs
 }
 
@@ -67,6 +77,9 @@ type Driver struct {
 	socket  string
 	host    *kernel
 	volumes *volumes // set by Run before it serves
+
+	policyMu   sync.Mutex  // guards cfg.Policy while the driver runs
+	registered atomic.Bool // the kubelet has accepted the registration
 }
 
 // New returns a Driver. It reports invalid settings as a *[config.Error].
@@ -137,16 +150,14 @@ func (d *Driver) Run(ctx context.Context) error {
 	group.Go(func() error { return d.serve(run, l) })
 	group.Go(func() error { return d.volumes.Run(run) })
 	if d.cfg.SelfRegister {
-		group.Go(func() error {
-			return register(
-				run,
-				registration{
-					dir:  filepath.Join(d.cfg.KubeletDir, "plugins_registry"),
-					path: d.cfg.RegistrationPath,
-					log:  d.log,
-				},
-			)
-		})
+		group.Go(func() error { return d.register(run) })
+	}
+	if d.cfg.LoadPolicy != nil {
+		group.Go(func() error { return d.followPolicy(run) })
+	}
+	if d.cfg.Warn != nil {
+		reporter := &healthReporter{volumes: d.volumes, node: d.cfg.NodeID, warn: d.cfg.Warn}
+		group.Go(func() error { return reporter.run(run) })
 	}
 	d.log.Info("csi: serving", "socket", d.socket, "node", d.cfg.NodeID, "version", d.cfg.Version)
 	err = group.Wait()

@@ -39,6 +39,8 @@ type published struct {
 	Fingerprint string `json:"fingerprint"`
 	NoExec      bool   `json:"noExec,omitempty"`
 	Identity    string `json:"identity"` // digest of the volume's latest credentials
+	Pod         string `json:"pod,omitempty"`
+	PodUID      string `json:"podUID,omitempty"`
 
 	Dataset map[string]string `json:"dataset,omitzero"` // see volumeSpec
 
@@ -198,6 +200,7 @@ func (v *volumes) repair(ctx context.Context) {
 
 func (v *volumes) repairMount(ctx context.Context, s *sharedMount) {
 	if !v.served(s) {
+		s.ended.Store(true)
 		if err := v.serve(ctx, s, nil); err != nil {
 			v.log.Warn("csi: cannot recreate mount", "uri", s.URI, "error", err)
 			return

@@ -2,7 +2,6 @@ package csi
 
 import (
 	"context"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,28 +10,26 @@ import (
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 )
 
-// registration configures the kubelet plugin registration service.
-type registration struct {
-	dir  string // the kubelet's plugin registry
-	path string // CSI socket path as the kubelet sees it
-	log  *slog.Logger
+// registrationSocket returns the driver's socket in the kubelet's plugin registry.
+func (d *Driver) registrationSocket() string {
+	return filepath.Join(d.cfg.KubeletDir, "plugins_registry", DriverName+"-reg.sock")
 }
 
 // register serves the registration socket until ctx ends. The kubelet connects when the socket
 // appears and after each of its restarts.
-func register(ctx context.Context, r registration) error {
-	l, err := listen(filepath.Join(r.dir, DriverName+"-reg.sock"))
+func (d *Driver) register(ctx context.Context) error {
+	l, err := listen(d.registrationSocket())
 	if err != nil {
 		return err
 	}
 	g := grpc.NewServer(grpc.WaitForHandlers(true))
-	registerapi.RegisterRegistrationServer(g, &registrar{registration: r})
+	registerapi.RegisterRegistrationServer(g, &registrar{driver: d})
 	return serveGRPC(ctx, g, l)
 }
 
 type registrar struct {
 	registerapi.UnimplementedRegistrationServer
-	registration
+	driver *Driver
 }
 
 // GetInfo returns the CSI socket. Version 1.0.0 covers every CSI 1.x release.
@@ -40,19 +37,20 @@ func (r *registrar) GetInfo(context.Context, *registerapi.InfoRequest) (*registe
 	return &registerapi.PluginInfo{
 		Type:              registerapi.CSIPlugin,
 		Name:              DriverName,
-		Endpoint:          r.path,
+		Endpoint:          r.driver.cfg.RegistrationPath,
 		SupportedVersions: []string{"1.0.0"},
 	}, nil
 }
 
-// NotifyRegistrationStatus logs the result. The kubelet retries after a failure.
+// NotifyRegistrationStatus records the result. The kubelet retries after a failure.
 func (r *registrar) NotifyRegistrationStatus(
 	_ context.Context, s *registerapi.RegistrationStatus,
 ) (*registerapi.RegistrationStatusResponse, error) {
+	r.driver.registered.Store(s.GetPluginRegistered())
 	if s.GetPluginRegistered() {
-		r.log.Info("csi: registered with the kubelet")
+		r.driver.log.Info("csi: registered with the kubelet")
 	} else {
-		r.log.Error("csi: kubelet registration failed", "error", s.GetError())
+		r.driver.log.Error("csi: kubelet registration failed", "error", s.GetError())
 	}
 	return &registerapi.RegistrationStatusResponse{}, nil
 }

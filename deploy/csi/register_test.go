@@ -3,6 +3,9 @@ package csi
 import (
 	"context"
 	"errors"
+	"maps"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -62,6 +65,57 @@ func TestRegistration(t *testing.T) {
 	}
 	if !strings.Contains(log.String(), "registered with the kubelet") {
 		t.Errorf("log: %s", log)
+	}
+}
+
+// The driver is ready once the kubelet has accepted it, and is not live after its sockets are deleted.
+func TestProbes(t *testing.T) {
+	kubelet := t.TempDir()
+	d, err := New(Config{
+		Endpoint: filepath.Join(kubelet, "csi.sock"), NodeID: "node-1", KubeletDir: kubelet, Daemon: &absentDaemon{},
+		SelfRegister: true,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := func(when string, live, ready bool) {
+		t.Helper()
+		for path, ok := range map[string]bool{"/healthz": live, "/readyz": ready} {
+			w := httptest.NewRecorder()
+			d.Probes().ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+			if (w.Code == http.StatusOK) != ok {
+				t.Errorf("%s: %s answers %d %s", when, path, w.Code, w.Body)
+			}
+		}
+	}
+	want("before the start", false, false)
+	background(t, d.Run)
+	registration := registerapi.NewRegistrationClient(dial(t, d.registrationSocket()))
+	for _, accepted := range []bool{false, true} {
+		_, err := registration.NotifyRegistrationStatus(t.Context(), &registerapi.RegistrationStatus{PluginRegistered: accepted})
+		if err != nil {
+			t.Fatal(err)
+		}
+		want("after the registration", true, accepted)
+	}
+	if err := os.Remove(d.registrationSocket()); err != nil {
+		t.Fatal(err)
+	}
+	want("without a socket", false, false)
+}
+
+func TestNodeReportsItsZone(t *testing.T) {
+	s, _ := fakeDriver(t, newFake(), Policy{})
+	apiErr := errors.New("no API server")
+	s.driver.cfg.Labels = func(context.Context) (map[string]string, error) { return map[string]string{"zone": "a"}, apiErr }
+	if _, err := s.NodeGetInfo(t.Context(), nil); err == nil {
+		t.Error("the driver registered without its zone")
+	}
+	apiErr = nil
+	info, err := s.NodeGetInfo(t.Context(), nil)
+	want := map[string]string{"topology.csi.shardwell.io/cache": "true", "zone": "a"}
+	if err != nil || !maps.Equal(info.GetAccessibleTopology().GetSegments(), want) {
+		t.Errorf("NodeGetInfo = %v, %v", info, err)
 	}
 }
 

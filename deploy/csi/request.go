@@ -33,6 +33,8 @@ func parsePublish(req *csi.NodePublishVolumeRequest, target string, policy Polic
 		return spec, err
 	}
 	spec.target = target
+	spec.pod = req.GetVolumeContext()[kubePod]
+	spec.podUID = req.GetVolumeContext()[kubePodUID]
 	if err := policy.admit(&spec, req.GetVolumeContext(), req.GetSecrets()); err != nil {
 		return spec, err
 	}

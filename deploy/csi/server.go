@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// Topology returns the one topology segment, which contains all nodes that run the driver. Each of
-// them can mount every volume.
+// Topology returns the topology segment that contains all nodes that run the driver. Each of them can
+// mount every volume, unless its StorageClass has allowedTopologies.
 func Topology() *csi.Topology {
 	return &csi.Topology{Segments: map[string]string{"topology." + DriverName + "/cache": "true"}}
 }

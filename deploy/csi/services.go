@@ -2,6 +2,7 @@ package csi
 
 import (
 	"context"
+	"maps"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -15,9 +16,21 @@ type nodeService struct {
 	driver *Driver
 }
 
-func (s *nodeService) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
-	return &csi.NodeGetInfoResponse{NodeId: s.driver.cfg.NodeID, MaxVolumesPerNode: int64(s.driver.cfg.MaxVolumes),
-		AccessibleTopology: Topology()}, nil
+// NodeGetInfo reads the labels for each registration, because the kubelet refuses a segment that differs from
+// the Node's label. After an error, the kubelet repeats the registration.
+func (s *nodeService) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
+	cfg := &s.driver.cfg
+	topology := Topology()
+	if cfg.Labels != nil {
+		labels, err := cfg.Labels(ctx)
+		if err != nil {
+			return nil, transient(err)
+		}
+		maps.Copy(topology.Segments, labels)
+	}
+	return &csi.NodeGetInfoResponse{
+		NodeId: cfg.NodeID, MaxVolumesPerNode: int64(cfg.MaxVolumes), AccessibleTopology: topology,
+	}, nil
 }
 
 func (s *nodeService) NodeGetCapabilities(
@@ -129,16 +142,11 @@ func (s *nodeService) NodeGetVolumeHealth(
 		return nil, status.Errorf(codes.NotFound, "volume %s is not published here", req.GetVolumeId())
 	}
 	health := &csi.VolumeHealth{VolumeId: req.GetVolumeId()}
-	add := func(reason, message string) {
+	_, daemonErr := v.daemon.Version(ctx)
+	for _, p := range problems(!v.served(shared), daemonErr) {
 		health.HealthStatuses = append(health.HealthStatuses, &csi.VolumeHealth_VolumeHealthEntry{
-			Status: csi.VolumeHealthErrorType_INACCESSIBLE, Reason: reason, Message: message,
+			Status: p.status, Reason: p.reason, Message: p.message,
 		})
-	}
-	if !v.served(shared) {
-		add("MountEnded", "the mount of "+shared.URI+" is disconnected; it will be recreated when the daemon restarts")
-	}
-	if _, err := v.daemon.Version(ctx); err != nil {
-		add("DaemonUnreachable", status.Convert(transient(err)).Message())
 	}
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 }

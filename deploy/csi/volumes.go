@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -32,6 +33,7 @@ type volumeSpec struct {
 	volumeID    string
 	target      string
 	namespace   string
+	pod, podUID string
 	uri         string
 	noExec      bool
 	options     map[string]string // input to config.Config.WithAttributes
@@ -96,6 +98,7 @@ type sharedMount struct {
 	known       bool
 	supplier    string            // volume that supplied credentials, or ""; guarded by mu
 	last        map[string]string // latest credentials digest by volume; guarded by mu
+	ended       atomic.Bool       // the mount was found disconnected and has not been recreated
 }
 
 // publish mounts a volume at its target. Repeating the call renews its credentials.
@@ -188,7 +191,8 @@ func (v *volumes) join(spec volumeSpec) (s *sharedMount, existing bool, err erro
 		})
 	}
 	match.Volumes[spec.key()] = published{VolumeID: spec.volumeID, Target: spec.target, NoExec: spec.noExec,
-		Fingerprint: spec.fingerprint, Identity: spec.access.identity, Dataset: spec.dataset}
+		Fingerprint: spec.fingerprint, Identity: spec.access.identity, Dataset: spec.dataset,
+		Pod: spec.pod, PodUID: spec.podUID}
 	return match, false, nil
 }
 
@@ -264,6 +268,9 @@ func (v *volumes) serve(ctx context.Context, s *sharedMount, spec *volumeSpec) e
 		URI: s.URI, Dir: s.dir, Options: s.Options, Credentials: s.credentials,
 		Tenant: auth.Tenant{Name: tenantName(s.Namespace), Dir: s.AllowedDir, Volume: s.Provisioned},
 	})
+	if err == nil {
+		s.ended.Store(false)
+	}
 	return err
 }
 

@@ -1,5 +1,5 @@
 // Package kube makes the Kubernetes API requests of a node: it reads topology labels and Datasets,
-// removes the startup taint, and watches for the removal of the Node.
+// removes the startup taint, watches for the removal of the Node, and creates events for Pods.
 //
 // It uses client-go's dynamic client, because the typed clients would link every API group into
 // the daemon.

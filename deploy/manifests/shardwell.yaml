@@ -513,6 +513,10 @@ metadata:
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/version: "0.1.0"
 rules:
+  # Report unhealthy volumes to their Pods.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
   # Read the zone and rack labels, and taints.
   - apiGroups: [""]
     resources: [nodes]
@@ -648,8 +652,8 @@ spec:
     app.kubernetes.io/instance: shardwell
     app.kubernetes.io/component: node
   ports:
-    - {name: gossip, port: 7946, protocol: TCP}
-    - {name: gossip-udp, port: 7946, protocol: UDP}
+    - {name: gossip, port: 7945, protocol: TCP}
+    - {name: gossip-udp, port: 7945, protocol: UDP}
     - {name: peer, port: 7947, protocol: TCP}
     - {name: metrics, port: 7948, protocol: TCP}
 ---
@@ -671,7 +675,7 @@ spec:
       app.kubernetes.io/component: node
   updateStrategy:
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 10%
     type: RollingUpdate
   template:
     metadata:
@@ -681,8 +685,8 @@ spec:
         app.kubernetes.io/component: node
       annotations:
         kubectl.kubernetes.io/default-container: node
-        # Triggers a rollout when the configuration changes.
-        checksum/config: 836198d15f98f19e1f8f047d5ed1c8088bb1f702655d26334fe0a6057abf14d5
+        # Triggers a rollout when an option changes that is read only at start-up.
+        checksum/config: 4ef43c90412b0e4f74f8331a787a01e7ec28a274820b89b18f9fa75358ddf177
         # The daemon must outlast the Pods that use its volumes, and migrates its data meanwhile.
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
@@ -695,6 +699,8 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       # Lets the daemon identify reading processes.
       hostPID: true
+      nodeSelector:
+        kubernetes.io/os: linux
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -702,6 +708,14 @@ spec:
             - matchExpressions:
               - key: node-role.kubernetes.io/control-plane
                 operator: DoesNotExist
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
       tolerations:
         - operator: Exists
       securityContext:
@@ -751,7 +765,7 @@ spec:
             - --config=/etc/shardwell/effective/node.yaml
             - --name=$(NODE_NAME)
             - --cache-dir=/var/lib/shardwell/cache=100Gi
-            - --bind=0.0.0.0:7946
+            - --bind=0.0.0.0:7945
             - --peer-bind=0.0.0.0:7947
             - --metrics-bind=0.0.0.0:7948
             - --advertise=$(POD_IP)
@@ -765,8 +779,8 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
-            - {name: gossip, containerPort: 7946, protocol: TCP}
-            - {name: gossip-udp, containerPort: 7946, protocol: UDP}
+            - {name: gossip, containerPort: 7945, protocol: TCP}
+            - {name: gossip-udp, containerPort: 7945, protocol: UDP}
             - {name: peer, containerPort: 7947, protocol: TCP}
             - {name: metrics, containerPort: 7948, protocol: TCP}
           # Opening a large cache can take minutes.
@@ -812,6 +826,9 @@ spec:
             - --node-id=$(NODE_NAME)
             - --kubelet-dir=/var/lib/kubelet
             - --control-socket=/run/shardwell/control.sock
+            - --self-register
+            - --health-bind=127.0.0.1:7951
+            - --zone-label=topology.kubernetes.io/zone
             - --leave-on-removal
           env:
             - name: NODE_NAME
@@ -819,15 +836,14 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
-            - {name: healthz, containerPort: 9808, protocol: TCP}
-          # The probe also fails while the daemon is down, so the threshold is high.
+            - {name: driver-health, containerPort: 7951, protocol: TCP}
           livenessProbe:
-            httpGet: {path: /healthz, port: healthz}
+            httpGet: {path: /healthz, port: driver-health, host: 127.0.0.1}
             periodSeconds: 20
             timeoutSeconds: 10
-            failureThreshold: 15
+            failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /healthz, port: healthz}
+            httpGet: {path: /readyz, port: driver-health, host: 127.0.0.1}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
@@ -849,43 +865,6 @@ spec:
             - name: api-token
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
-        - name: registrar
-          image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
-          args:
-            - --csi-address=/csi/csi.sock
-            - --kubelet-registration-path=/var/lib/kubelet/plugins/csi.shardwell.io/csi.sock
-          resources:
-            limits:
-              memory: 64Mi
-            requests:
-              cpu: 10m
-              memory: 16Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
-          volumeMounts:
-            - {name: plugin, mountPath: /csi}
-            - {name: registration, mountPath: /registration}
-        - name: liveness-probe
-          image: registry.k8s.io/sig-storage/livenessprobe:v2.18.0
-          args:
-            - --csi-address=/csi/csi.sock
-            - --health-port=9808
-          resources:
-            limits:
-              memory: 64Mi
-            requests:
-              cpu: 10m
-              memory: 16Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
-          volumeMounts:
-            - {name: plugin, mountPath: /csi}
       volumes:
         - name: cache-0
           hostPath: {path: /var/lib/shardwell/cache, type: DirectoryOrCreate}
@@ -893,8 +872,6 @@ spec:
           hostPath: {path: /var/lib/kubelet, type: Directory}
         - name: plugin
           hostPath: {path: /var/lib/kubelet/plugins/csi.shardwell.io, type: DirectoryOrCreate}
-        - name: registration
-          hostPath: {path: /var/lib/kubelet/plugins_registry, type: DirectoryOrCreate}
         - name: run
           hostPath: {path: /run/shardwell, type: DirectoryOrCreate}
         - name: keyring
@@ -942,6 +919,8 @@ spec:
       terminationGracePeriodSeconds: 10
       # The keeper opens no ports. This lets it start before the Pod network is ready.
       hostNetwork: true
+      nodeSelector:
+        kubernetes.io/os: linux
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -949,6 +928,14 @@ spec:
             - matchExpressions:
               - key: node-role.kubernetes.io/control-plane
                 operator: DoesNotExist
+              - key: eks.amazonaws.com/compute-type
+                operator: NotIn
+                values:
+                - fargate
+              - key: type
+                operator: NotIn
+                values:
+                - virtual-kubelet
       tolerations:
         - operator: Exists
       securityContext:
@@ -1010,6 +997,8 @@ spec:
     spec:
       serviceAccountName: shardwell-controller
       enableServiceLinks: false
+      nodeSelector:
+        kubernetes.io/os: linux
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       containers:
         - name: controller

@@ -12,7 +12,7 @@ import (
 var managed = map[Scope][]string{
 	ScopeNode: {
 		"cacheDir", "join", "bind", "peerBind", "advertise", "secretFile", "insecure", "name", "zone", "rack", "metricsBind", "controlSocket", "keeperSocket",
-		"endpoint", "region", "caFile", "credentialsFile", "originDir", "peerTlsDir",
+		"endpoint", "region", "caFile", "credentialsFile", "originDir", "peerTlsDir", "consolePasswordFile",
 		"allowUsers", "allowEndpoint", "allowNodeIdentity", "allowNodeWrites", "allowWritable",
 	},
 	ScopeCSI: {"nodeId", "kubeletDir", "selfRegister", "registrationPath", "controlSocket"},

@@ -54,6 +54,9 @@ type Ref struct {
 type Claim struct {
 	Source map[string]string // volume attributes of the data that the claim selects, if any
 	Secret Ref               // the Secret that the kubelet will pass to the node driver, if any
+	// Restricted is true if the StorageClass has allowedTopologies. Otherwise the requisite topologies only list
+	// the zones that have nodes at the moment.
+	Restricted bool
 }
 
 // A Service implements [driver.Controller]. The named exported fields are required.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -67,13 +66,11 @@ func (s *Service) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest
 	}
 	return &csi.CreateVolumeResponse{Volume: &csi.Volume{
 		VolumeId: id, CapacityBytes: v.CapacityBytes, VolumeContext: v.Attributes,
-		ContentSource: req.GetVolumeContentSource(), AccessibleTopology: []*csi.Topology{driver.Topology()},
+		ContentSource: req.GetVolumeContentSource(), AccessibleTopology: v.accessibleTopology(),
 	}}, nil
 }
 
 func checkCreate(req *csi.CreateVolumeRequest) error {
-	requisite := req.GetAccessibilityRequirements().GetRequisite()
-	supported := func(t *csi.Topology) bool { return maps.Equal(t.GetSegments(), driver.Topology().GetSegments()) }
 	switch {
 	case req.GetName() == "" || strings.Contains(req.GetName(), "/"):
 		return invalidf("the name is missing or contains a slash")
@@ -83,9 +80,6 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 		return invalidf("the claim's namespace is missing: run the provisioner with --extra-create-metadata")
 	case req.GetVolumeContentSource().GetVolume() != nil:
 		return invalidf("claims cannot be cloned: restore a VolumeSnapshot instead")
-	case len(requisite) > 0 && !slices.ContainsFunc(requisite, supported):
-		return status.Error(codes.ResourceExhausted,
-			"volumes are accessible from all Shardwell nodes: remove allowedTopologies")
 	}
 	return checkCapabilities(req.GetVolumeCapabilities())
 }
@@ -118,6 +112,10 @@ func (s *Service) plan(ctx context.Context, p *plan, req *csi.CreateVolumeReques
 		return err
 	}
 	p.Secret = claim.Secret
+	p.Topologies, err = selectTopologies(req.GetAccessibilityRequirements().GetRequisite(), claim.Restricted)
+	if err != nil {
+		return err
+	}
 	writes := wantsWrites(req.GetVolumeCapabilities())
 	switch {
 	case claim.Source != nil && (p.hasLocation() || snapshot != nil):

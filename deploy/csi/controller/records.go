@@ -43,6 +43,8 @@ type volumeRecord struct {
 	Request       string `json:"request"` // digest of the arguments of CreateVolume
 	CapacityBytes int64  `json:"capacityBytes"`
 	DeleteObjects bool   `json:"deleteObjects,omitempty"`
+	// Topologies holds the label sets of which a node must match one. Empty allows all nodes with the driver.
+	Topologies []map[string]string `json:"topologies,omitempty"`
 
 	Tuning  control.Tuning `json:"tuning,omitzero"`   // changes since creation
 	Version int64          `json:"version,omitempty"` // of Tuning

@@ -41,6 +41,8 @@ origin:
   caConfigMap: ""
   # Host directories that volumes can use as file:// origins, such as a parallel file system.
   dirs: []
+    # - /lustre/datasets
+    # - {path: /lustre/checkpoints, writable: true}
 
 # Additional options for `shardwell node`. See docs/reference/configuration.md.
 config:
@@ -57,8 +59,16 @@ config:
   outageAuthTtl: 0s
   # maxOriginRate: 2Gi
   # consistency: ttl=60s
+  # A host directory for files that are being written, created if needed.
+  # stagingDir: /nvme1/staging
 
-# Node labels for the zone and rack, used to keep traffic local. Empty disables a label.
+console:
+  # Secret whose key "password" (at least 16 characters) protects the web console. It requires
+  # config.consoleBind, which turns the console on.
+  passwordSecret: ""
+
+# Node labels for the zone and rack, used to keep traffic local. Empty disables a label. A StorageClass
+# can name zoneLabel in allowedTopologies.
 topology:
   zoneLabel: topology.kubernetes.io/zone
   # "auto" detects the labels of EKS, GKE and NVIDIA Topograph, and topology.kubernetes.io/rack.
@@ -85,11 +95,14 @@ listen: 0.0.0.0
 # The interface or CIDR network for traffic between nodes, such as ib0 or 10.8.0.0/16. Defaults to
 # the Pod's address.
 advertise: ""
-# With hostNetwork, these ports must be free on every node.
+# With hostNetwork, these ports must be free on every node. The daemon's own default for gossip, 7946,
+# is also MetalLB's.
 ports:
-  gossip: 7946
+  gossip: 7945
   peer: 7947
   metrics: 7948
+  # The CSI driver's probes. With hostNetwork, it listens only on loopback.
+  driverHealth: 7951
 
 # Host directories.
 kubeletDir: /var/lib/kubelet
@@ -118,7 +131,7 @@ controller:
   readSecrets: true
   # Set this if Pods cannot reach the nodes' peer port. It uses host ports 7949 and 7950.
   hostNetwork: false
-  nodeSelector: {}
+  nodeSelector: {kubernetes.io/os: linux}
   tolerations: []
   resources:
     requests: {cpu: 50m, memory: 128Mi}
@@ -154,23 +167,6 @@ keeper:
     requests: {cpu: 10m, memory: 16Mi}
     limits: {memory: 64Mi}
 
-# The kubelet registration sidecar. If disabled, the driver registers itself.
-registrar:
-  enabled: true
-  image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.16.0
-  resources:
-    requests: {cpu: 10m, memory: 16Mi}
-    limits: {memory: 64Mi}
-
-# A sidecar that lets the kubelet restart an unresponsive driver.
-livenessProbe:
-  enabled: true
-  image: registry.k8s.io/sig-storage/livenessprobe:v2.18.0
-  port: 9808
-  resources:
-    requests: {cpu: 10m, memory: 16Mi}
-    limits: {memory: 64Mi}
-
 # Removes the taint shardwell.io/not-ready from a node once it can mount volumes. This grants the
 # driver permission to patch every Node. Without it, Pods on a new node wait while the kubelet
 # retries their mounts.
@@ -191,7 +187,7 @@ resources:
   limits: {memory: 4Gi}
 csi:
   # Additional options for `shardwell csi`. By default, every volume needs its own credentials and
-  # must use origin.endpoint.
+  # must use origin.endpoint. The drivers reload these rules without a restart.
   config: {}
     # What volumes may read with the node's identity, as NAMESPACE=URI. Either side may be *.
     # allowNodeIdentity: ["training=s3://datasets/imagenet/", "*=s3://public-models/"]
@@ -216,18 +212,21 @@ priorityClassName: system-node-critical
 updateStrategy:
   type: RollingUpdate
   rollingUpdate:
-    maxUnavailable: 1
+    # Rounded up. If NotReady nodes would use all of it, `helm upgrade` adds their number.
+    maxUnavailable: 10%
 terminationGracePeriodSeconds: 45
 
-nodeSelector: {}
-# Keeps the privileged Pods off control-plane nodes. Set it to null if those nodes run workloads, as
-# in a single-node cluster.
+nodeSelector: {kubernetes.io/os: linux}
+# Keeps the privileged Pods off control-plane nodes and virtual nodes. Set it to null if control-plane
+# nodes run workloads, as in a single-node cluster.
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       nodeSelectorTerms:
         - matchExpressions:
             - {key: node-role.kubernetes.io/control-plane, operator: DoesNotExist}
+            - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+            - {key: type, operator: NotIn, values: [virtual-kubelet]}
 # GPU nodes usually have taints.
 tolerations:
   - operator: Exists

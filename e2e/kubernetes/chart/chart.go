@@ -1,5 +1,5 @@
 // Package chart validates values and renders the Helm chart with the Helm library. It does not
-// contact a cluster, so the lookup function finds nothing.
+// contact a cluster, so by default the lookup function finds nothing.
 package chart
 
 import (
@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	helmchart "helm.sh/helm/v4/pkg/chart"
 	"helm.sh/helm/v4/pkg/chart/common"
 	"helm.sh/helm/v4/pkg/chart/common/util"
 	"helm.sh/helm/v4/pkg/chart/v2/loader"
@@ -30,6 +31,8 @@ type Options struct {
 	Upgrade   bool           // render an upgrade instead of an installation
 	APIs      []string       // additional API versions, such as monitoring.coreos.com/v1
 	Version   string         // of Kubernetes; defaults to 1.30.0, which supports every object in the chart
+
+	Cluster engine.ClientProvider // answers the lookup function, if not nil
 }
 
 // Rendered is the output of a chart.
@@ -96,7 +99,13 @@ func Render(o Options) (Rendered, error) {
 	if err != nil {
 		return Rendered{}, fmt.Errorf("chart: values: %w", err)
 	}
-	files, err := engine.Engine{Strict: true}.Render(c, values)
+	render := engine.Engine{Strict: true}.Render
+	if o.Cluster != nil {
+		render = func(c helmchart.Charter, values common.Values) (map[string]string, error) {
+			return engine.RenderWithClientProvider(c, values, o.Cluster)
+		}
+	}
+	files, err := render(c, values)
 	if err != nil {
 		return Rendered{}, fmt.Errorf("chart: %w", err)
 	}

@@ -29,8 +29,10 @@ const everything = `
 image: {tag: v1, digest: "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"}
 imagePullSecrets: [{name: pull}]
 cache: [{path: /nvme0/shardwell, size: 2Ti}, {path: /nvme1/shardwell}]
-origin: {endpoint: "https://s3.example.com", region: eu-1, credentialsSecret: keys, caConfigMap: ca, dirs: [/lustre/data]}
-config: {maxOriginRate: 10000000000, maxUpload: 1.5Gi, consistency: ttl=30s, weight: 2, noOwner: false, fileMode: '0440', uid: 1000}
+origin: {endpoint: "https://s3.example.com", region: eu-1, credentialsSecret: keys, caConfigMap: ca, dirs: [/lustre/data, {path: /lustre/runs, writable: true}]}
+console: {passwordSecret: console}
+config: {maxOriginRate: 10000000000, maxUpload: 1.5Gi, consistency: ttl=30s, weight: 2, noOwner: false, fileMode: '0440', uid: 1000,
+  stagingDir: /nvme2/staging, consoleBind: '0.0.0.0:7952'}
 topology: {rackLabel: example.com/rack}
 csi: {config: {allowEndpoint: ["https://a.example.com", "https://b.example.com"], maxVolumes: 200, allowNodeIdentity: ["*=s3://public/", "team=*"]}}
 keyring: {tlsSecret: peer-tls}
@@ -53,8 +55,6 @@ listen: "::"
 // least disables all optional features.
 const least = `
 topology: {zoneLabel: "", rackLabel: ""}
-registrar: {enabled: false}
-livenessProbe: {enabled: false}
 startupTaint: {enabled: false}
 leaveOnRemoval: false
 csiDriver: {tokenRequests: []}
@@ -98,6 +98,7 @@ func TestObjects(t *testing.T) {
 		"RoleBinding/shardwell-controller ClusterRole/shardwell-view ClusterRole/shardwell-edit " +
 		"Namespace/shardwell-records Role/shardwell-records RoleBinding/shardwell-records " +
 		"StorageClass/shardwell StorageClass/shardwell-secret "
+	const role = "ClusterRole/shardwell ClusterRoleBinding/shardwell "
 	for _, c := range []struct {
 		name, values, want string
 	}{
@@ -106,8 +107,8 @@ func TestObjects(t *testing.T) {
 		{"everything", everything, controller + "ResourceQuota/shardwell NetworkPolicy/shardwell ServiceAccount/other ConfigMap/shardwell " +
 			"ClusterRole/shardwell ClusterRoleBinding/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io ServiceMonitor/shardwell " +
 			"ValidatingAdmissionPolicy/shardwell-controller ValidatingAdmissionPolicyBinding/shardwell-controller"},
-		{"another priority", least + "priorityClassName: mine", "ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
-		{"the least", least, "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
+		{"another priority", least + "priorityClassName: mine", role + "ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
+		{"the least", least, role + "ResourceQuota/shardwell ServiceAccount/shardwell ConfigMap/shardwell Service/shardwell-seeds DaemonSet/shardwell CSIDriver/csi.shardwell.io"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got := kinds(render(t, c.values))
@@ -174,6 +175,10 @@ func TestSchemaRefuses(t *testing.T) {
 		{`updateStrategy: {type: Recreate}`, "updateStrategy"},
 		{`updateStrategy: {rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}`, "updateStrategy"},
 		{`terminationGracePeriodSeconds: 5`, "terminationGracePeriodSeconds"},
+		{`updateStrategy: {rollingUpdate: {maxUnavailable: 0%}}`, "updateStrategy"},
+		{`config: {stagingDir: staging}`, "stagingDir"},
+		{`config: {consolePasswordFile: /etc/password}`, "consolePasswordFile"},
+		{`origin: {dirs: [{path: /a, writeable: true}]}`, "dirs"},
 		{`runDir: run`, "runDir"},
 		{`keeper: {mode: Always}`, "mode"},
 		{`keeper: {reconnectTimeout: soon}`, "reconnectTimeout"},
@@ -444,45 +449,6 @@ func TestNotes(t *testing.T) {
 		r, err := chart.Render(chart.Options{Dir: dir(t), Upgrade: upgrade})
 		if err != nil || strings.Contains(r.Notes, "Keeper Pods were not replaced") != upgrade {
 			t.Errorf("upgrade %v: %v, notes are:\n%s", upgrade, err, r.Notes)
-		}
-	}
-}
-
-func TestNodeRoleIsReadOnly(t *testing.T) {
-	var granted []string
-	for _, m := range render(t, "").Manifests {
-		if m.Metadata.Name != "shardwell" {
-			continue
-		}
-		var role struct {
-			Rules []struct{ Verbs, Resources []string }
-		}
-		if err := yaml.Unmarshal([]byte(m.Text), &role); err != nil {
-			t.Fatal(err)
-		}
-		for _, rule := range role.Rules {
-			granted = slices.Concat(granted, rule.Verbs, rule.Resources)
-		}
-	}
-	if got := strings.Join(granted, " "); got != "get watch nodes get datasets" {
-		t.Errorf("default permissions = %q, want %q", got, "get watch nodes get datasets")
-	}
-}
-
-func TestNoDefaultRoleModifiesNodes(t *testing.T) {
-	for _, m := range render(t, "").Manifests {
-		var role struct {
-			Rules []struct{ Verbs, Resources []string }
-		}
-		if err := yaml.Unmarshal([]byte(m.Text), &role); err != nil {
-			t.Fatal(err)
-		}
-		for _, rule := range role.Rules {
-			for _, verb := range rule.Verbs {
-				if slices.Contains(rule.Resources, "nodes") && !slices.Contains([]string{"get", "list", "watch"}, verb) {
-					t.Errorf("%s %s may %s Nodes", m.Kind, m.Metadata.Name, verb)
-				}
-			}
 		}
 	}
 }

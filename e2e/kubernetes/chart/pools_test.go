@@ -61,11 +61,12 @@ func describePools(t *testing.T, values string) map[string]string {
 }
 
 func TestPoolsHaveTheirOwnSettings(t *testing.T) {
-	const workers = "{node-role.kubernetes.io/control-plane DoesNotExist []}"
+	const workers = "{node-role.kubernetes.io/control-plane DoesNotExist []} " +
+		"{eks.amazonaws.com/compute-type NotIn [fargate]} {type NotIn [virtual-kubelet]}"
 	want := map[string]struct{ has, lacks []string }{
 		"shardwell-cache": {
 			has: []string{"--cache-dir=/nvme0/c --cache-dir=/nvme1/c=1Ti", "weight: 4", "minFree: 20%", "2Gi 32Gi",
-				"map[role:cache site:a]", "--advertise=$(POD_IP)", "pool cache", "[" + workers + "]"},
+				"map[kubernetes.io/os:linux role:cache site:a]", "--advertise=$(POD_IP)", "pool cache", "[" + workers + "]"},
 			lacks: []string{"no-owner", "noOwner", "/var/lib/shardwell"},
 		},
 		"shardwell-diskless": {
@@ -73,10 +74,10 @@ func TestPoolsHaveTheirOwnSettings(t *testing.T) {
 			lacks: []string{"--cache-dir"},
 		},
 		"shardwell-rest": {
-			has: []string{"--cache-dir=/var/lib/shardwell/cache=100Gi", "noOwner: true", "weight: 2", "map[site:a]",
-				"[" + workers + " {role NotIn [cache diskless]}]"},
+			has: []string{"--cache-dir=/var/lib/shardwell/cache=100Gi", "noOwner: true", "weight: 2",
+				"map[kubernetes.io/os:linux site:a]", "[" + workers + " {role NotIn [cache diskless]}]"},
 		},
-		"shardwell-keeper": {has: []string{"map[site:a]", "[" + workers + "]"}},
+		"shardwell-keeper": {has: []string{"map[kubernetes.io/os:linux site:a]", "[" + workers + "]"}},
 	}
 	pools := describePools(t, pooled)
 	if len(pools) != len(want) {

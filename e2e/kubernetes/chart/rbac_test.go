@@ -2,6 +2,7 @@ package chart_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -24,6 +25,35 @@ func TestNoRoleCanChangeTheDaemons(t *testing.T) {
 		for _, rule := range role.Rules {
 			if slices.ContainsFunc(rule.Resources, isInput) && slices.ContainsFunc(rule.Verbs, modifies) {
 				t.Errorf("%s %s allows %v on %v", m.Kind, m.Metadata.Name, rule.Verbs, rule.Resources)
+			}
+		}
+	}
+}
+
+func TestNodeRoleWritesOnlyEvents(t *testing.T) {
+	for values, want := range map[string]string{"": "create events get watch nodes get datasets", least: "create events"} {
+		var granted []string
+		for _, m := range render(t, values).Manifests {
+			if m.Metadata.Name != "shardwell" {
+				continue
+			}
+			for _, rule := range decode[rbacv1.ClusterRole](t, m).Rules {
+				granted = slices.Concat(granted, rule.Verbs, rule.Resources)
+			}
+		}
+		if got := strings.Join(granted, " "); got != want {
+			t.Errorf("permissions = %q, want %q", got, want)
+		}
+	}
+}
+
+func TestNoDefaultRoleModifiesNodes(t *testing.T) {
+	for _, m := range render(t, "").Manifests {
+		for _, rule := range decode[rbacv1.ClusterRole](t, m).Rules {
+			for _, verb := range rule.Verbs {
+				if slices.Contains(rule.Resources, "nodes") && !slices.Contains([]string{"get", "list", "watch"}, verb) {
+					t.Errorf("%s %s may %s Nodes", m.Kind, m.Metadata.Name, verb)
+				}
 			}
 		}
 	}

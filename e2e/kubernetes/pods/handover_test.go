@@ -186,5 +186,6 @@ func TestSidecarKeeper(t *testing.T) {
 		script: "cat > /tmp/check <<'CHECK'\n" + f.check("/data") + "CHECK\n" + "while :; do sh /tmp/check 2>/dev/null || echo broken; sleep 0.2; done",
 	}, f)
 	replaceDriver(t)
+	waitEvent(t, retrying.uri(), "MountRecreated")
 	retrying.end(t)
 }

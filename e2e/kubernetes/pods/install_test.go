@@ -33,9 +33,6 @@ startupTaint: {enabled: true}
 topology: {rackLabel: example.com/rack}
 resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 1Gi}}
 updateStrategy: {rollingUpdate: {maxUnavailable: 2}}
-# The test cluster has no images for these sidecars.
-registrar: {enabled: false}
-livenessProbe: {enabled: false}
 `, env.origin.Endpoint(), origin.Region, env.origin.Host.IP, stsPort)
 }
 

@@ -38,11 +38,11 @@ func TestChartIsAccepted(t *testing.T) {
 	for name, text := range map[string]string{
 		"defaults": "{}",
 		"everything": `{hostNetwork: false, networkPolicy: {enabled: true}, serviceMonitor: {enabled: true}, topology: {rackLabel: example.com/rack},
-			cache: [{path: /nvme0/c, size: 1Ti}, {path: /nvme1/c}], origin: {endpoint: "https://s3", credentialsSecret: a, caConfigMap: b, dirs: [/lustre]},
-			config: {maxOriginRate: 2Gi}, csi: {config: {maxVolumes: 10}}, updateStrategy: {type: OnDelete, rollingUpdate: null},
+			cache: [{path: /nvme0/c, size: 1Ti}, {path: /nvme1/c}], origin: {endpoint: "https://s3", credentialsSecret: a, caConfigMap: b, dirs: [/lustre, {path: /lustre/runs, writable: true}]},
+			config: {maxOriginRate: 2Gi, stagingDir: /nvme2/s}, console: {passwordSecret: c}, csi: {config: {maxVolumes: 10}}, updateStrategy: {type: OnDelete, rollingUpdate: null},
 			serviceAccount: {name: other, annotations: {a: b}}, imagePullSecrets: [{name: p}], nodeSelector: {a: b}, podLabels: {c: d}, keeper: {mode: Sidecar},
 			controller: {labelNodes: true}}`,
-		"least": `{registrar: {enabled: false}, livenessProbe: {enabled: false}, startupTaint: {enabled: false}, topology: {zoneLabel: ""},
+		"least": `{startupTaint: {enabled: false}, topology: {zoneLabel: ""},
 			keyring: {existingSecret: mine}, csiDriver: {tokenRequests: []}, keeper: {mode: None}, affinity: null}`,
 	} {
 		var values map[string]any

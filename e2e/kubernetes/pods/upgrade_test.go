@@ -19,21 +19,32 @@ func clusterSecret(t *testing.T) string {
 	return field(t, core(system, "secrets/shardwell-keyring"), "{.data.secret}")
 }
 
-// Rolling upgrades and rollbacks do not disturb readers, replace the keeper or change the secret.
+// Rolling upgrades and rollbacks do not disturb readers, replace the keeper or change the secret. A
+// Dataset with a single copy stays Ready and is not loaded again.
 func TestUpgradeUnderLoad(t *testing.T) {
 	current := waitStatus(t, env.node, "the daemon responds", func(status) bool { return true }).Version
 	next := current + "-next"
 	must(t, shell("skopeo copy oci-archive:bin/shardwell-image-next.tar docker://"+repository()+":"+next))
 	t.Cleanup(func() { upgrade(t) })
 	readers := twoReaders(t, "upgrade")
+	const objects, size = 16, 1 << 20
+	put(t, "rollout", objects, size)
+	dataset := datasetURI(users, "rollout")
+	apply(t, datasetYAML(bucket, "rollout", ""), asUser)
+	waitField(t, dataset, readyStatus, "True")
+	version := field(t, dataset, "{.metadata.resourceVersion}")
 	keeper, secret := podsOf(t, "keeper", "metadata.uid"), clusterSecret(t)
 	for _, tag := range slices.Repeat([]string{next, current}, repetitions(1, 2)) {
-		upgrade(t, "--set-string", "image.tag="+tag, "--set", "updateStrategy.rollingUpdate.maxUnavailable=1")
+		upgrade(t, "--set-string", "image.tag="+tag, defaultRollout)
 		for _, n := range env.kube.Workers {
 			waitStatus(t, n, "version "+tag+" runs", func(s status) bool { return s.Version == tag && s.Resuming == 0 })
 		}
 		readAll(t, readers)
 	}
+	if field(t, dataset, "{.metadata.resourceVersion}") != version {
+		t.Errorf("the status of the Dataset changed to %s:\n%s", field(t, dataset, "{.status}"), events(t, dataset))
+	}
+	wantOriginBytes(t, "rollout", objects*size)
 	if podsOf(t, "keeper", "metadata.uid") != keeper {
 		t.Error("the keeper was replaced")
 	}

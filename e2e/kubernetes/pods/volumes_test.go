@@ -35,7 +35,7 @@ func TestInstalled(t *testing.T) {
 func TestPermissions(t *testing.T) {
 	t.Parallel()
 	for request, want := range map[string]string{
-		"get nodes": "yes", "patch nodes": "yes", "get csinodes.storage.k8s.io": "yes",
+		"get nodes": "yes", "patch nodes": "yes", "get csinodes.storage.k8s.io": "yes", "create events": "yes", "list events": "no",
 		"list nodes": "no", "update nodes": "no", "delete nodes": "no", "get pods": "no", "list pods": "no", "get secrets": "no", "create pods": "no",
 		"get configmaps": "no", "get persistentvolumes": "no", "create serviceaccounts/token": "no", "* *": "no",
 	} {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
@@ -45,10 +46,12 @@ func (c *Client) Claim(ctx context.Context, ref controller.Ref, volumeName strin
 	if uid, ok := strings.CutPrefix(volumeName, "pvc-"); ok && uid != string(pvc.UID) {
 		return claim, status.Error(codes.NotFound, "the claim was deleted")
 	}
-	claim.Secret, err = c.publishSecret(ctx, pvc, volumeName)
+	class, err := c.class(ctx, pvc)
 	if err != nil {
 		return claim, err
 	}
+	claim.Secret = publishSecret(class, pvc, volumeName)
+	claim.Restricted = len(class.AllowedTopologies) > 0
 	secret := pvc.Annotations[secretAnnotation]
 	switch uri, name := pvc.Annotations[uriAnnotation], pvc.Annotations[datasetAnnotation]; {
 	case uri != "" && name != "":
@@ -89,20 +92,18 @@ func (c *Client) dataset(ctx context.Context, namespace, name string) (d v1alpha
 	return d, err
 }
 
-// publishSecret expands the node-publish Secret templates of the claim's StorageClass, which the
-// provisioner validates but does not pass on. See
-// https://kubernetes-csi.github.io/docs/secrets-and-credentials-storage-class.html.
-func (c *Client) publishSecret(
-	ctx context.Context, pvc *corev1.PersistentVolumeClaim, volumeName string,
-) (controller.Ref, error) {
+func (c *Client) class(ctx context.Context, pvc *corev1.PersistentVolumeClaim) (*storagev1.StorageClass, error) {
 	name, ok := pvc.Annotations[corev1.BetaStorageClassAnnotation] // Kubernetes prefers it too
 	if !ok && pvc.Spec.StorageClassName != nil {
 		name = *pvc.Spec.StorageClassName
 	}
-	class, err := c.typed.StorageV1().StorageClasses().Get(ctx, name, metav1.GetOptions{})
-	if err != nil {
-		return controller.Ref{}, err
-	}
+	return c.typed.StorageV1().StorageClasses().Get(ctx, name, metav1.GetOptions{})
+}
+
+// publishSecret expands the node-publish Secret templates of the claim's StorageClass, which the
+// provisioner validates but does not pass on. See
+// https://kubernetes-csi.github.io/docs/secrets-and-credentials-storage-class.html.
+func publishSecret(class *storagev1.StorageClass, pvc *corev1.PersistentVolumeClaim, volumeName string) controller.Ref {
 	values := map[string]string{"pv.name": volumeName, "pvc.name": pvc.Name, "pvc.namespace": pvc.Namespace}
 	for key, value := range pvc.Annotations {
 		values["pvc.annotations['"+key+"']"] = value
@@ -111,5 +112,5 @@ func (c *Client) publishSecret(
 		return os.Expand(class.Parameters["csi.storage.k8s.io/node-publish-secret-"+field],
 			func(key string) string { return values[key] })
 	}
-	return controller.Ref{Namespace: expand("namespace"), Name: expand("name")}, nil
+	return controller.Ref{Namespace: expand("namespace"), Name: expand("name")}
 }

@@ -18,8 +18,13 @@ capabilities: {drop: [ALL]}
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
+{{/* The address to listen on, in the form that a port can follow. */}}
+{{- define "shardwell.listen" -}}
+{{ ternary "[::]" .Values.listen (eq .Values.listen "::") }}
+{{- end }}
+
 {{- define "shardwell.nodeContainer" -}}
-{{- $listen := ternary "[::]" .Values.listen (eq .Values.listen "::") -}}
+{{- $listen := include "shardwell.listen" . -}}
 - name: node
   image: {{ include "shardwell.image" . }}
   imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -35,7 +40,7 @@ seccompProfile: {type: RuntimeDefault}
     - --cache-dir={{ .path }}{{ with get . "size" }}={{ . }}{{ end }}
     {{- else }}
     - --no-owner
-    - --staging-dir={{ include "shardwell.disklessStaging" . }}
+    - --staging-dir={{ include "shardwell.stagingDir" . }}
     {{- end }}
     - --bind={{ $listen }}:{{ .Values.ports.gossip }}
     - --peer-bind={{ $listen }}:{{ .Values.ports.peer }}
@@ -63,7 +68,10 @@ seccompProfile: {type: RuntimeDefault}
     - --ca-file=/etc/shardwell/ca/ca.crt
     {{- end }}
     {{- range .Values.origin.dirs }}
-    - --origin-dir={{ . }}
+    - --origin-dir={{ include "shardwell.originPath" . }}
+    {{- end }}
+    {{- if .Values.console.passwordSecret }}
+    - --console-password-file=/etc/shardwell/console/password
     {{- end }}
   env: {{- include "shardwell.env" . | nindent 4 }}
   ports:
@@ -96,12 +104,17 @@ seccompProfile: {type: RuntimeDefault}
     {{- range $i, $dir := .Values.cache }}
     - {name: cache-{{ $i }}, mountPath: {{ $dir.path }}}
     {{- else }}
-    - {name: staging, mountPath: {{ include "shardwell.disklessStaging" . }}}
     # For the directory listings of mounts.
     - {name: tmp, mountPath: /tmp}
     {{- end }}
+    {{- with include "shardwell.stagingDir" . }}
+    - {name: staging, mountPath: {{ . }}}
+    {{- end }}
     {{- range $i, $dir := .Values.origin.dirs }}
-    - {name: origin-{{ $i }}, mountPath: {{ $dir }}, readOnly: true, mountPropagation: HostToContainer}
+    - name: origin-{{ $i }}
+      mountPath: {{ include "shardwell.originPath" $dir }}
+      readOnly: {{ not (and (kindIs "map" $dir) (get $dir "writable")) }}
+      mountPropagation: HostToContainer
     {{- end }}
     # Only the driver mounts the Pods' directories.
     - {name: plugin, mountPath: {{ .Values.kubeletDir }}/plugins/csi.shardwell.io, mountPropagation: Bidirectional}
@@ -121,9 +134,13 @@ seccompProfile: {type: RuntimeDefault}
     {{- if .Values.origin.caConfigMap }}
     - {name: ca, mountPath: /etc/shardwell/ca, readOnly: true}
     {{- end }}
+    {{- if .Values.console.passwordSecret }}
+    - {name: console, mountPath: /etc/shardwell/console, readOnly: true}
+    {{- end }}
 {{- end }}
 
 {{- define "shardwell.csiContainer" -}}
+{{- $host := ternary "127.0.0.1" "" .Values.hostNetwork -}}
 - name: csi
   image: {{ include "shardwell.image" . }}
   imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -134,8 +151,10 @@ seccompProfile: {type: RuntimeDefault}
     - --node-id=$(NODE_NAME)
     - --kubelet-dir={{ .Values.kubeletDir }}
     - --control-socket={{ .Values.runDir }}/control.sock
-    {{- if not .Values.registrar.enabled }}
     - --self-register
+    - --health-bind={{ $host | default (include "shardwell.listen" .) }}:{{ .Values.ports.driverHealth }}
+    {{- with .Values.topology.zoneLabel }}
+    - --zone-label={{ . }}
     {{- end }}
     {{- if .Values.startupTaint.enabled }}
     - --startup-taint
@@ -144,21 +163,18 @@ seccompProfile: {type: RuntimeDefault}
     - --leave-on-removal
     {{- end }}
   env: {{- include "shardwell.env" . | nindent 4 }}
-  {{- if .Values.livenessProbe.enabled }}
   ports:
-    - {name: healthz, containerPort: {{ .Values.livenessProbe.port }}, protocol: TCP}
-  # The probe also fails while the daemon is down, so the threshold is high.
+    - {name: driver-health, containerPort: {{ .Values.ports.driverHealth }}, protocol: TCP}
   livenessProbe:
-    httpGet: {path: /healthz, port: healthz}
+    httpGet: {path: /healthz, port: driver-health{{ with $host }}, host: {{ . }}{{ end }}}
     periodSeconds: 20
     timeoutSeconds: 10
-    failureThreshold: 15
+    failureThreshold: 6
   readinessProbe:
-    httpGet: {path: /healthz, port: healthz}
+    httpGet: {path: /readyz, port: driver-health{{ with $host }}, host: {{ . }}{{ end }}}
     periodSeconds: 5
     timeoutSeconds: 5
     failureThreshold: 3
-  {{- end }}
   resources: {{- toYaml .Values.csi.resources | nindent 4 }}
   securityContext:
     # Required for Bidirectional mount propagation.
@@ -169,9 +185,7 @@ seccompProfile: {type: RuntimeDefault}
     - {name: kubelet, mountPath: {{ .Values.kubeletDir }}, mountPropagation: Bidirectional}
     - {name: run, mountPath: {{ .Values.runDir }}}
     - {name: config, mountPath: /etc/shardwell/config, readOnly: true}
-    {{- if include "shardwell.driverCallsAPI" . }}
     {{- include "shardwell.tokenMount" . | nindent 4 }}
-    {{- end }}
 {{- end }}
 
 {{- define "shardwell.keeperContainer" -}}

@@ -85,12 +85,39 @@ their template changed. Keep the installed image if it works and is from the sam
   readOnly: true
 {{- end }}
 
-{{/* Whether the driver needs that token. */}}
-{{- define "shardwell.driverCallsAPI" -}}
-{{- if or .Values.startupTaint.enabled .Values.controller.enabled .Values.leaveOnRemoval }}true{{ end }}
+{{/* The host directory for the files that are being written, or nothing if they are in the cache. */}}
+{{- define "shardwell.stagingDir" -}}
+{{ get .Values.config "stagingDir" | default (ternary "/var/lib/shardwell/staging" "" (empty .Values.cache)) }}
 {{- end }}
 
-{{/* The host directory for the files that a node without a cache is writing. */}}
-{{- define "shardwell.disklessStaging" -}}
-{{ get .Values.config "stagingDir" | default "/var/lib/shardwell/staging" }}
+{{/* The path of an element of origin.dirs. */}}
+{{- define "shardwell.originPath" -}}
+{{ if kindIs "map" . }}{{ .path }}{{ else }}{{ . }}{{ end }}
+{{- end }}
+
+{{/*
+The update strategy of a pool. Kubernetes counts the Pod of a NotReady node as unavailable for as long as the
+Node exists, so a single one would stop the rollout of up to ten nodes. If the installed DaemonSet has no
+allowance left, add the number of NotReady nodes. Pods that fail on Ready nodes still stop a rollout.
+*/}}
+{{- define "shardwell.updateStrategy" -}}
+{{- $strategy := deepCopy .Values.updateStrategy }}
+{{- $rolling := get $strategy "rollingUpdate" | default dict }}
+{{- $setting := get $rolling "maxUnavailable" | default 1 | toString }}
+{{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace (include "shardwell.poolName" .) }}
+{{- $unavailable := dig "status" "numberUnavailable" 0 $installed | int }}
+{{- $allowed := trimSuffix "%" $setting | int }}
+{{- if hasSuffix "%" $setting }}
+{{- $allowed = div (add (mul $allowed (dig "status" "desiredNumberScheduled" 0 $installed)) 99) 100 }}
+{{- end }}
+{{- if and $rolling $unavailable (ge $unavailable $allowed) }}
+{{- $notReady := 0 }}
+{{- range get (lookup "v1" "Node" "" "") "items" | default list }}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (ne .status "True") }}{{ $notReady = add1 $notReady }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if $notReady }}{{ $_ := set $rolling "maxUnavailable" (add $allowed (min $notReady $unavailable)) }}{{ end }}
+{{- end }}
+{{- toYaml $strategy }}
 {{- end }}

@@ -1,8 +1,7 @@
 {{- include "shardwell.eachPool" (dict "root" . "name" "shardwell.daemonSet") }}
 
 {{- define "shardwell.daemonSet" -}}
-{{- $labels := include "shardwell.readsLabels" . }}
-{{- $token := or $labels (include "shardwell.driverCallsAPI" .) -}}
+{{- $labels := include "shardwell.readsLabels" . -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -13,7 +12,7 @@ metadata:
 spec:
   selector:
     matchLabels: {{- include "shardwell.poolSelector" . | nindent 6 }}
-  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  updateStrategy: {{- include "shardwell.updateStrategy" . | nindent 4 }}
   template:
     metadata:
       labels: {{- include "shardwell.poolSelector" . | nindent 8 }}
@@ -22,8 +21,8 @@ spec:
         {{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: node
-        # Triggers a rollout when the configuration changes.
-        checksum/config: {{ include "shardwell.configMap" . | sha256sum }}
+        # Triggers a rollout when an option changes that is read only at start-up.
+        checksum/config: {{ include "shardwell.startupConfig" . | sha256sum }}
         {{- if not (hasKey .Values.podAnnotations "cluster-autoscaler.kubernetes.io/enable-ds-eviction") }}
         # The daemon must outlast the Pods that use its volumes, and migrates its data meanwhile.
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
@@ -91,51 +90,26 @@ spec:
       containers:
         {{- include "shardwell.nodeContainer" . | nindent 8 }}
         {{- include "shardwell.csiContainer" . | nindent 8 }}
-        {{- if .Values.registrar.enabled }}
-        - name: registrar
-          image: {{ .Values.registrar.image }}
-          args:
-            - --csi-address=/csi/csi.sock
-            - --kubelet-registration-path={{ .Values.kubeletDir }}/plugins/csi.shardwell.io/csi.sock
-          resources: {{- toYaml .Values.registrar.resources | nindent 12 }}
-          securityContext: {{- include "shardwell.confined" . | nindent 12 }}
-          volumeMounts:
-            - {name: plugin, mountPath: /csi}
-            - {name: registration, mountPath: /registration}
-        {{- end }}
-        {{- if .Values.livenessProbe.enabled }}
-        - name: liveness-probe
-          image: {{ .Values.livenessProbe.image }}
-          args:
-            - --csi-address=/csi/csi.sock
-            - --health-port={{ .Values.livenessProbe.port }}
-          resources: {{- toYaml .Values.livenessProbe.resources | nindent 12 }}
-          securityContext: {{- include "shardwell.confined" . | nindent 12 }}
-          volumeMounts:
-            - {name: plugin, mountPath: /csi}
-        {{- end }}
       volumes:
         {{- range $i, $dir := .Values.cache }}
         - name: cache-{{ $i }}
           hostPath: {path: {{ $dir.path }}, type: DirectoryOrCreate}
         {{- else }}
-        - name: staging
-          hostPath: {path: {{ include "shardwell.disklessStaging" . }}, type: DirectoryOrCreate}
         - name: tmp
           emptyDir: {}
         {{- end }}
+        {{- with include "shardwell.stagingDir" . }}
+        - name: staging
+          hostPath: {path: {{ . }}, type: DirectoryOrCreate}
+        {{- end }}
         {{- range $i, $dir := .Values.origin.dirs }}
         - name: origin-{{ $i }}
-          hostPath: {path: {{ $dir }}, type: Directory}
+          hostPath: {path: {{ include "shardwell.originPath" $dir }}, type: Directory}
         {{- end }}
         - name: kubelet
           hostPath: {path: {{ .Values.kubeletDir }}, type: Directory}
         - name: plugin
           hostPath: {path: {{ .Values.kubeletDir }}/plugins/csi.shardwell.io, type: DirectoryOrCreate}
-        {{- if .Values.registrar.enabled }}
-        - name: registration
-          hostPath: {path: {{ .Values.kubeletDir }}/plugins_registry, type: DirectoryOrCreate}
-        {{- end }}
         - name: run
           hostPath: {path: {{ .Values.runDir }}, type: DirectoryOrCreate}
         - name: keyring
@@ -158,12 +132,14 @@ spec:
         - name: ca
           configMap: {name: {{ . }}}
         {{- end }}
-        {{- if $token }}
+        {{- with .Values.console.passwordSecret }}
+        - name: console
+          secret: {secretName: {{ . }}, defaultMode: 0400}
+        {{- end }}
         # Mounted only in the containers that call the API server.
         - name: api-token
           projected:
             sources:
               - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
-        {{- end }}
 {{- end }}

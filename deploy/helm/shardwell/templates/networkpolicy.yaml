@@ -27,7 +27,5 @@ spec:
         - {port: {{ .Values.ports.peer }}, protocol: TCP}
     - ports:
         - {port: {{ .Values.ports.metrics }}, protocol: TCP}
-        {{- if .Values.livenessProbe.enabled }}
-        - {port: {{ .Values.livenessProbe.port }}, protocol: TCP}
-        {{- end }}
+        - {port: {{ .Values.ports.driverHealth }}, protocol: TCP}
 {{- end }}

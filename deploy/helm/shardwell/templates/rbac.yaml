@@ -1,15 +1,19 @@
-{{- $labels := include "shardwell.readsLabels" . }}
-{{- if or $labels (include "shardwell.driverCallsAPI" .) }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ include "shardwell.fullname" . }}
   labels: {{- include "shardwell.labels" . | nindent 4 }}
 rules:
+  # Report unhealthy volumes to their Pods.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+  {{- if or (include "shardwell.readsLabels" .) .Values.startupTaint.enabled .Values.leaveOnRemoval }}
   # Read the zone and rack labels, and taints.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get{{ if .Values.leaveOnRemoval }}, watch{{ end }}]
+  {{- end }}
   {{- if .Values.controller.enabled }}
   # Resolve volumes that name a Dataset.
   - apiGroups: [shardwell.io]
@@ -39,4 +43,3 @@ subjects:
   - kind: ServiceAccount
     name: {{ include "shardwell.serviceAccount" . }}
     namespace: {{ .Release.Namespace }}
-{{- end }}

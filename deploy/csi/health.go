@@ -1,0 +1,145 @@
+package csi
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/status"
+
+	"github.com/shardwell/shardwell/deploy/kube"
+	"github.com/shardwell/shardwell/objstore/backoff"
+)
+
+const (
+	healthInterval = 10 * time.Second
+	// remindInterval is half of the time for which the API server keeps an event by default.
+	remindInterval = 30 * time.Minute
+	// maxEventsPerCheck spares the API server when one cause affects all Pods. The rest wait for later checks.
+	maxEventsPerCheck = 8
+)
+
+// A problem is a reason why a volume is not healthy.
+type problem struct {
+	status  csi.VolumeHealthErrorType
+	reason  string
+	message string
+}
+
+// mountRecreated is no state of the volume, which works again, but of the containers that have the old mount.
+var mountRecreated = problem{
+	reason: "MountRecreated",
+	message: "the mount was lost and has been recreated: " +
+		"restart the containers that do not use mountPropagation: HostToContainer",
+}
+
+// problems returns what is wrong with a volume. daemonErr is the result of a call to the daemon.
+func problems(mountEnded bool, daemonErr error) (all []problem) {
+	if mountEnded {
+		all = append(all, problem{csi.VolumeHealthErrorType_INACCESSIBLE, "MountEnded",
+			"the mount is disconnected; it will be recreated when the daemon restarts"})
+	}
+	if daemonErr != nil {
+		all = append(all, problem{csi.VolumeHealthErrorType_INACCESSIBLE, "DaemonUnreachable",
+			status.Convert(transient(daemonErr)).Message()})
+	}
+	return all
+}
+
+// A healthReporter turns the problems of volumes into events of their Pods, because kubelets do not call
+// NodeGetVolumeHealth by default. A problem must last for two checks, so a restart of the daemon causes none.
+type healthReporter struct {
+	volumes *volumes
+	node    string
+	warn    func(context.Context, kube.PodWarning) error
+
+	history map[string]*volumeHistory // by keyOf
+}
+
+// A volumeHistory is what earlier checks found for one volume.
+type volumeHistory struct {
+	device string               // of the mount that the Pod is known to have
+	due    map[string]time.Time // when to report each problem of the latest check, by reason
+}
+
+// run checks the volumes until ctx is done.
+func (r *healthReporter) run(ctx context.Context) error {
+	for ctx.Err() == nil {
+		r.check(ctx)
+		_ = backoff.Sleep(ctx, healthInterval)
+	}
+	return nil
+}
+
+func (r *healthReporter) check(ctx context.Context) {
+	v := r.volumes
+	tops, err := v.tops()
+	if err != nil {
+		return // repair logs it
+	}
+	attempts := 0
+	report := func(s *sharedMount, p published, found problem) bool {
+		attempts++
+		return attempts <= maxEventsPerCheck && r.report(ctx, s, p, found)
+	}
+	_, daemonErr := v.daemon.Version(ctx)
+	history := make(map[string]*volumeHistory)
+	for _, s := range v.inUse() {
+		current := problems(s.ended.Load(), daemonErr) // a check of the mount could block
+		for key, p := range v.publishedOf(s) {
+			at, mounted := tops[p.Target]
+			if !mounted || p.Pod == "" {
+				continue
+			}
+			h := r.history[key]
+			if h == nil {
+				h = &volumeHistory{device: at.Device}
+			}
+			history[key] = h
+			h.update(at.Device, current, func(found problem) bool { return report(s, p, found) })
+		}
+	}
+	r.history = history
+}
+
+// update records the result of a check, and calls report for what is due. If report returns false, the next
+// update calls it again.
+func (h *volumeHistory) update(device string, current []problem, report func(problem) bool) {
+	if device != h.device && report(mountRecreated) {
+		h.device = device
+	}
+	due := make(map[string]time.Time)
+	for _, found := range current {
+		at, seen := h.due[found.reason]
+		if seen && !time.Now().Before(at) && report(found) {
+			at = time.Now().Add(remindInterval)
+		}
+		due[found.reason] = at
+	}
+	h.due = due
+}
+
+// report creates an event and reports whether it succeeded.
+func (r *healthReporter) report(ctx context.Context, s *sharedMount, p published, found problem) bool {
+	err := r.warn(ctx, kube.PodWarning{
+		Namespace: s.Namespace,
+		Pod:       p.Pod,
+		UID:       p.PodUID,
+		Component: DriverName,
+		Node:      r.node,
+		Reason:    found.reason,
+		Message:   "volume of " + s.URI + ": " + found.message,
+	})
+	if err != nil && ctx.Err() == nil {
+		r.volumes.log.Warn("csi: cannot report the health of a volume", "reason", found.reason, "error", err)
+	}
+	return err == nil
+}
+
+// publishedOf returns a copy of the volumes of s.
+func (v *volumes) publishedOf(s *sharedMount) map[string]published {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return maps.Clone(s.Volumes)
+}
