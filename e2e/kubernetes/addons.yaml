@@ -5,7 +5,7 @@ resources:
   - crd
   - snapshot-controller
   - kubeflow/overlays/standalone
-  - volcano/batch.volcano.sh_jobs.yaml
+  - volcano.yaml
 images:
   - {name: registry.k8s.io/sig-storage/snapshot-controller, newTag: v8.7.1}
   - {name: ghcr.io/kubeflow/training-v1/training-operator, newTag: test}

@@ -66,6 +66,11 @@ build_controller_images() {
 	image ghcr.io/kubeflow/training-v1/training-operator:test "$out/bin/training-operator.v1" /manager
 }
 
+# Volcano has a module of its own because it needs older Kubernetes libraries.
+build_volcano() {
+	go -C volcano build -ldflags '-s -w' -o "$out/bin/vc-controller-manager" volcano.sh/volcano/cmd/controller-manager
+}
+
 # Renders the upstream manifests with the changes in addons.yaml.
 build_manifests() {
 	local dir=$out/manifests snapshotter=github.com/kubernetes-csi/external-snapshotter
@@ -73,10 +78,8 @@ build_manifests() {
 	cp -r --no-preserve=mode "$(module Dir $snapshotter/client/v8)/config/crd" \
 		"$(module Dir $snapshotter/v8)/deploy/kubernetes/snapshot-controller" "$dir"
 	cp -r --no-preserve=mode "$(module Dir github.com/kubeflow/training-operator)/manifests" "$dir/kubeflow"
-	# Volcano's API module has no CRD files. Volcano generates them from it in the same way.
-	GOBIN=$out/bin go install sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
-	(cd tools && "$out/bin/controller-gen" crd:generateEmbeddedObjectMeta=true,maxDescLen=0 \
-		paths=volcano.sh/apis/pkg/apis/batch/v1alpha1 output:dir="$dir/volcano")
+	# A kustomization cannot name a directory of plain manifests, so join Volcano's CRDs.
+	cat "$(go -C volcano list -m -f '{{.Dir}}' volcano.sh/volcano)"/config/crd/*/bases/*.yaml > "$dir/volcano.yaml"
 	cp addons.yaml "$dir/kustomization.yaml"
 	"$out/conda/bin/kubectl" kustomize "$dir" > "$out/addons.yaml"
 }
@@ -85,4 +88,5 @@ step download_kubernetes
 step download_runtime
 step build_base_images images/pause/*
 step build_controller_images tools/go.mod
-step build_manifests tools/go.mod addons.yaml
+step build_volcano volcano/go.mod
+step build_manifests tools/go.mod volcano/go.mod addons.yaml

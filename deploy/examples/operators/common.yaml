@@ -1,4 +1,4 @@
-# The data, checkpoint volume and program of pytorchjob.yaml and volcano.yaml.
+# The data, checkpoint volume and program of pytorchjob.yaml, volcano.yaml and arena.sh.
 # See docs/guides/training-jobs.md.
 apiVersion: shardwell.io/v1alpha1
 kind: Dataset

@@ -67,6 +67,10 @@ start_kube-scheduler() {
 	start kube-scheduler kube-scheduler --kubeconfig="$KUBE_DIR/state/kubeconfig/scheduler" --leader-elect=false
 }
 
+start_vc-controller-manager() {
+	start vc-controller-manager "$build/bin/vc-controller-manager" --kubeconfig="$KUBECONFIG" --leader-elect=false
+}
+
 start_containerd() {
 	start containerd containerd --config "$KUBE_DIR/state/containerd.toml"
 	wait_for ctr -n k8s.io version

@@ -34,6 +34,7 @@ const (
 	Containerd = "containerd"
 	APIServer  = "kube-apiserver"
 	Etcd       = "etcd"
+	Volcano    = "vc-controller-manager" // runs only once a test has started it
 )
 
 // Start starts the node with its previous state and waits until it is ready.
@@ -109,7 +110,7 @@ func (n *Node) KillComponent(ctx context.Context, name string) error {
 	return err
 }
 
-// StartComponent restarts a killed component and waits until it responds.
+// StartComponent starts a component that is not running and waits until it responds.
 func (n *Node) StartComponent(ctx context.Context, name string) error {
 	_, err := n.Run(ctx, nil, "start_"+name)
 	return err

@@ -1,13 +1,17 @@
 package pods_test
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/shardwell/shardwell/e2e/kubernetes/kube"
 )
 
 // training is the namespace of the examples in deploy/examples/operators.
@@ -43,6 +47,7 @@ func trainingExample(t *testing.T, name, zone string) string {
 func TestTrainingExamplesAreValid(t *testing.T) {
 	t.Parallel()
 	waitTrainingOperator(t)
+	accepted(t, "arena.yaml", readExample(t, "operators/arena.yaml"))
 	for _, name := range []string{"pytorchjob.yaml", "volcano.yaml"} {
 		text := strings.ReplaceAll(readExample(t, "operators/"+name), "namespace: training", "namespace: default")
 		accepted(t, name, text)
@@ -85,30 +90,42 @@ func TestTrainingJobs(t *testing.T) {
 	wantEpoch(t, 2, f, master.log()+worker.log())
 
 	waitField(t, "/api/v1/nodes?labelSelector=training.dataset.shardwell.io/imagenet", itemNames, holder.Name)
-	p := runVolcanoTask(t)
-	waitField(t, p.uri(), "{.spec.nodeName}", holder.Name)
-	if !strings.Contains(p.log(), "resumed after epoch 2") {
-		t.Errorf("the Volcano task did not resume:\n%s", p.log())
+	log := runVolcanoJob(t, holder)
+	if strings.Count(log, "resumed after epoch 2") != 2 {
+		t.Errorf("the Volcano Job did not resume:\n%s", log)
 	}
-	wantEpoch(t, 3, f, p.log())
+	wantEpoch(t, 3, f, log)
 	wantOriginBytes(t, "imagenet", n*size)
 }
 
-// runVolcanoTask runs the Pod template of the Volcano example with the environment of Volcano's
-// pytorch plugin. The test cluster has no Volcano controller. No zone matches, so the Dataset's
-// node label decides the placement.
-func runVolcanoTask(t *testing.T) pod {
+// runVolcanoJob runs the Volcano example under Volcano's controller and returns the output of its Pods. The test
+// takes the place of Volcano's scheduler in creating the queue and admitting the job. No zone matches, so the
+// Dataset's node label decides where the first Pod runs.
+func runVolcanoJob(t *testing.T, holder *kube.Node) (log string) {
 	t.Helper()
-	spec, err := run(trainingExample(t, "volcano.yaml", "none"),
-		"kubectl", "create", "--dry-run=server", "-f", "-", "-o", "jsonpath={.spec.tasks[0].template.spec}")
-	must(t, err)
-	object, err := run("apiVersion: v1\nkind: Pod\nmetadata: {name: volcano, namespace: training}\nspec: "+spec,
-		"kubectl", "set", "env", "--local", "-f", "-", "-o", "yaml", "WORLD_SIZE=1", "RANK=0", "MASTER_ADDR=localhost", "MASTER_PORT=23456")
-	must(t, err)
-	apply(t, object)
-	p := pod{name: "volcano", ns: training}
-	waitEnd(t, p)
-	return p
+	const job = "/apis/batch.volcano.sh/v1alpha1/namespaces/training/jobs/train-volcano"
+	apply(t, "{apiVersion: scheduling.volcano.sh/v1beta1, kind: Queue, metadata: {name: default}, spec: {weight: 1}}")
+	must(t, env.kube.Control.StartComponent(t.Context(), kube.Volcano))
+	t.Cleanup(func() { must(t, env.kube.Control.KillComponent(context.Background(), kube.Volcano)) })
+	example := trainingExample(t, "volcano.yaml", "none")
+	apply(t, strings.Replace(example, "schedulerName: volcano", "schedulerName: default-scheduler", 1))
+	group := "train-volcano-" + field(t, job, "{.metadata.uid}")
+	waitField(t, "/apis/scheduling.volcano.sh/v1beta1/namespaces/training/podgroups/"+group, "{.spec.minMember}", "2")
+	kubectl(t, "-n", training, "patch", "podgroups.scheduling.volcano.sh", group, "--type=merge", "-p", "status: {phase: Inqueue}")
+
+	var nodes []string
+	for _, task := range []string{"master", "worker"} {
+		p := pod{name: "train-volcano-" + task + "-0", ns: training}
+		waitField(t, p.uri(), "{.metadata.name}", p.name)
+		waitEnd(t, p)
+		log += p.log()
+		nodes = append(nodes, field(t, p.uri(), "{.spec.nodeName}"))
+	}
+	if !slices.Contains(nodes, holder.Name) {
+		t.Errorf("the Pods ran on %v, but %s holds the data", nodes, holder.Name)
+	}
+	waitField(t, job, "{.status.state.phase}", "Completed")
+	return log
 }
 
 // wantEpoch checks that an epoch read every file once and stored the latest checkpoint.
