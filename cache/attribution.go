@@ -87,3 +87,23 @@ func (a *attribution) take(block uint32, n int, last bool, tier Source) Source {
 		}
 	}
 }
+
+// takeAll removes every mark, and reports its source and the bytes that it had left.
+func (a *attribution) takeAll(report func(from Source, n int64)) {
+	groups := a.groups.Load()
+	if groups == nil {
+		return
+	}
+	for i := range *groups {
+		p := (*groups)[i].Load()
+		if p == nil {
+			continue
+		}
+		for j := range p.marks {
+			if old := p.marks[j].Swap(0); old != 0 {
+				p.blocks.Add(-1)
+				report(Source(old>>markShift)-1, int64(old&(1<<markShift-1)))
+			}
+		}
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/hf"
@@ -34,6 +35,7 @@ type fetch struct {
 	ticket *objstore.Ticket
 	ctx    context.Context
 	cancel context.CancelFunc
+	trace  activity.Trace // what the fetch is waiting for
 
 	// Guarded by scheduler.mu.
 	stream window.Stream
@@ -55,7 +57,8 @@ func (o *object) startFetch(req chunk.Request, span chunk.Span, file *File) *fet
 	req.Level = max(chunk.LevelOwner, min(c.cfg.Level(req), req.Level-1))
 	req.Promoted = f.ticket.Promoted()
 	f.req, f.level, f.pending = req, req.Level, chunk.NewBlockSet(c.cfg.Geometry, span)
-	f.ctx, f.cancel = context.WithCancel(objstore.WithTicket(c.ctx, f.ticket))
+	f.ctx, f.cancel = context.WithCancel(activity.With(objstore.WithTicket(c.ctx, f.ticket), &f.trace))
+	f.trace.Set(activity.Unanswered)
 	f.flight = o.flight(f.pending.Base())
 	if !o.spawn(f.run) {
 		f.cancel()
@@ -137,6 +140,7 @@ func (f *fetch) transfer() error {
 			return err
 		}
 	}
+	f.trace.Set(activity.Origin)
 	for _, run := range f.switchToOrigin() {
 		if err := f.receive(cfg.Origin, run, FromOrigin); err != nil {
 			return objstore.Unavailable(err)
@@ -185,6 +189,7 @@ func (f *fetch) receive(upstream chunk.Fetcher, span chunk.Span, from Source) er
 // deliver stores a block and publishes it. It may wait for the disk but never for a waiter.
 func (f *fetch) deliver(b chunk.Block, from Source) {
 	o, c := f.obj, f.obj.c
+	defer f.trace.Set(f.trace.Set(activity.Disk))
 	o.countFetched(b, from)
 	pg := c.pages.add(o, b)
 	if pg == nil && o.disk != nil {
@@ -238,7 +243,7 @@ func (f *fetch) publish(b chunk.Block, pg *page, from Source) {
 			w.uncached = chunk.Span{First: b.Index, Count: 1}
 		}
 		if w.buf != nil {
-			o.copyOut(w.buf, w.off, b, FromMemory)
+			o.copyOut(w.trace, w.buf, w.off, b, FromMemory)
 		} else {
 			w.ready.Add(b.Index)
 		}
@@ -264,6 +269,9 @@ func (f *fetch) backOff(err error) {
 	o, fl := f.obj, f.flight
 	unreachable := o.c.cfg.OriginUnreachable(objstore.BucketOf(o.Object))
 	o.c.stats.Retries.Add(1)
+	if errors.Is(err, objstore.ErrUnavailable) || errors.Is(err, objstore.ErrThrottled) {
+		f.trace.Set(activity.Origin)
+	}
 	o.mu.Lock()
 	delay := maxBackoff
 	if f.awaited() {

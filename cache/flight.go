@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -66,6 +67,7 @@ type waiter struct {
 	notify chan struct{}
 	since  time.Time
 	onWait func(off int64, since time.Time) // see File.OnOriginWait; may be nil
+	trace  *activity.Trace                  // of the read that buf belongs to; may be nil
 
 	// Guarded by object.mu.
 	missing    chunk.BlockSet
@@ -161,6 +163,8 @@ func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 		if pause > 0 {
 			left = min(left, pause)
 		}
+		trace := activity.From(ctx)
+		trace.Follow(w.awaitedTrace())
 		o.mu.Unlock()
 		timer := time.NewTimer(left)
 		select {
@@ -169,8 +173,19 @@ func (w *waiter) next(ctx context.Context) (chunk.BlockSet, Source, error) {
 		case <-timer.C:
 		}
 		timer.Stop()
+		trace.Follow(nil)
 		o.mu.Lock()
 	}
+}
+
+// awaitedTrace returns the trace of a fetch that w depends on. The caller holds object.mu.
+func (w *waiter) awaitedTrace() *activity.Trace {
+	if i := slices.IndexFunc(w.flight.fetches, w.waitsFor); i >= 0 {
+		return &w.flight.fetches[i].trace
+	}
+	paused := new(activity.Trace) // by the origin's rate limit
+	paused.Set(activity.Origin)
+	return paused
 }
 
 // request makes sure that the missing blocks are being fetched. The caller holds object.mu.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -59,6 +60,8 @@ func (o *object) view(ctx context.Context, span chunk.Span) (_ *blockView, ok bo
 	if onDisk == 0 {
 		return v, true
 	}
+	trace := activity.From(ctx)
+	defer trace.Set(trace.Set(activity.Disk))
 	if !c.reserveLoading(ctx, onDisk) {
 		return v, false
 	}
@@ -93,7 +96,7 @@ func (v *blockView) load() bool {
 }
 
 // consume returns the n bytes at offset off of the object and records that they were read.
-func (v *blockView) consume(off int64, n int) (parts [][]byte) {
+func (v *blockView) consume(trace *activity.Trace, off int64, n int) (parts [][]byte) {
 	o, pages := v.obj, v.obj.c.pages
 	parts = make([][]byte, len(v.blocks))
 	for i, b := range v.blocks {
@@ -105,7 +108,7 @@ func (v *blockView) consume(off int64, n int) (parts [][]byte) {
 		if v.pages[i] == nil {
 			tier = FromDisk
 		}
-		o.countRead(b.Index, len(parts[i]), atEnd, tier)
+		o.countRead(trace, b.Index, len(parts[i]), atEnd, tier)
 		switch {
 		case tier == FromMemory && atEnd && o.disk.has(b.Index):
 			pages.drop(v.pages[i].key) // reuse the buffer while it is in the CPU cache

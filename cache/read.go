@@ -8,6 +8,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -56,7 +57,7 @@ func (f *File) read(
 
 	var err error
 	if take != nil && (o.fitsOnDisk() || o.c.freeMemory() >= int64(span.Count)) {
-		pinning := f.startRead(span, nil, 0)
+		pinning := f.startRead(nil, span, nil, 0)
 		defer closeAll(pinning)
 		err = o.await(ctx, pinning)
 	}
@@ -67,7 +68,7 @@ func (f *File) read(
 		p, err = take()
 	}
 	if err == nil {
-		copying := f.startRead(span, p[:n], off)
+		copying := f.startRead(activity.From(ctx), span, p[:n], off)
 		err = o.await(ctx, copying)
 		closeAll(copying)
 	}
@@ -83,7 +84,7 @@ func (f *File) sendInPlace(ctx context.Context, span chunk.Span, off int64, n in
 	view, ok := f.obj.view(ctx, span)
 	defer view.release()
 	if ok {
-		parts := view.consume(off, n)
+		parts := view.consume(activity.From(ctx), off, n)
 		f.finishRead(span, off, n) // before the reader can start its next read
 		send(parts)
 	}
@@ -105,19 +106,20 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 // startRead copies the cached blocks of span to buf, which holds the object's bytes from off, and
 // requests the others. It returns one waiter for each incomplete chunk. If buf is nil, nothing is
 // copied and the waiters reference their blocks instead.
-func (f *File) startRead(span chunk.Span, buf []byte, off int64) (waiters []*waiter) {
+func (f *File) startRead(trace *activity.Trace, span chunk.Span, buf []byte, off int64) (waiters []*waiter) {
 	o, g := f.obj, f.obj.c.cfg.Geometry
 	for part, rest := splitChunk(g, span); part.Count > 0; part, rest = splitChunk(g, rest) {
 		missing := chunk.NewBlockSet(g, part)
 		for b := part.First; b < part.End(); b++ {
-			if buf == nil && o.has(b) || buf != nil && o.readBlock(buf, off, b) {
+			if buf == nil && o.has(b) || buf != nil && o.readBlock(trace, buf, off, b) {
 				missing.Remove(b)
 			}
 		}
 		if missing.Empty() {
 			continue
 		}
-		w := o.addWaiter(&waiter{req: f.request(chunk.Demand), buf: buf, off: off, refs: buf == nil}, missing)
+		w := &waiter{req: f.request(chunk.Demand), buf: buf, off: off, refs: buf == nil, trace: trace}
+		o.addWaiter(w, missing)
 		w.onWait = f.onWait
 		waiters = append(waiters, w)
 		if !o.c.sched.expedite(f, part) {
@@ -148,7 +150,7 @@ func (o *object) await(ctx context.Context, waiters []*waiter) error {
 			waiters = waiters[1:]
 		case w.buf != nil:
 			for b := range ready.All() {
-				w.finish(b, o.readBlock(w.buf, w.off, b))
+				w.finish(b, o.readBlock(w.trace, w.buf, w.off, b))
 			}
 		}
 	}
@@ -191,18 +193,18 @@ func (o *object) intersect(buf []byte, off int64, block uint32) (part []byte, sk
 }
 
 // copyOut copies to buf its part of b. It reports whether that includes the end of b.
-func (o *object) copyOut(buf []byte, off int64, b chunk.Block, tier Source) (atEnd bool) {
+func (o *object) copyOut(trace *activity.Trace, buf []byte, off int64, b chunk.Block, tier Source) (atEnd bool) {
 	part, skip := o.intersect(buf, off, b.Index)
 	atEnd = int(skip)+copy(part, b.Data[skip:]) == len(b.Data)
-	o.countRead(b.Index, len(part), atEnd, tier)
+	o.countRead(trace, b.Index, len(part), atEnd, tier)
 	return atEnd
 }
 
 // readBlock copies to buf its part of a cached block. It reports false on a miss.
-func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
+func (o *object) readBlock(trace *activity.Trace, buf []byte, off int64, block uint32) bool {
 	pages, g := o.c.pages, o.c.cfg.Geometry
 	if p := pages.get(pageKey{o.id, block}); p != nil {
-		if o.copyOut(buf, off, p.Block, FromMemory) && o.disk.has(block) {
+		if o.copyOut(trace, buf, off, p.Block, FromMemory) && o.disk.has(block) {
 			pages.drop(p.key) // reuse the buffer while it is in the CPU cache
 		}
 		pages.unref(p)
@@ -211,6 +213,7 @@ func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
 	if !o.disk.has(block) {
 		return false
 	}
+	defer trace.Set(trace.Set(activity.Disk))
 	part, skip := o.intersect(buf, off, block)
 	start, length := int64(block)*g.BlockBytes, g.BlockLen(o.Size, block)
 	var scratch []byte
@@ -220,7 +223,7 @@ func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
 	if scratch == nil {
 		ok := o.disk.read(part, start+skip, block)
 		if ok {
-			o.countRead(block, len(part), int(skip)+len(part) == length, FromDisk)
+			o.countRead(trace, block, len(part), int(skip)+len(part) == length, FromDisk)
 		}
 		return ok
 	}
@@ -230,7 +233,7 @@ func (o *object) readBlock(buf []byte, off int64, block uint32) bool {
 	if !o.disk.read(b.Data, start, block) {
 		return false
 	}
-	o.copyOut(buf, off, b, FromDisk)
+	o.copyOut(trace, buf, off, b, FromDisk)
 	if ref, ok := o.disk.file.Ref(block); ok {
 		b.CRC = ref.CRC
 		o.disk.file.Unref(block)

@@ -3,6 +3,7 @@ package cache
 import (
 	"sync/atomic"
 
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -16,6 +17,10 @@ const (
 	FromDisk
 	FromMemory
 	numSources
+
+	// throughOwner marks a block that a peer had to fetch from the origin. It counts as FromPeer for the
+	// node, and as a miss for the reader.
+	throughOwner
 )
 
 // Sources returns all sources.
@@ -23,6 +28,19 @@ func Sources() []Source { return []Source{FromOrigin, FromPeer, FromDisk, FromMe
 
 // String returns the source as a metric label.
 func (s Source) String() string { return [numSources]string{"origin", "peer", "disk", "memory"}[s] }
+
+// forReader returns the source under which a mount accounts for the data.
+func (s Source) forReader() activity.Source {
+	switch s {
+	case FromPeer:
+		return activity.FromPeer
+	case FromDisk:
+		return activity.FromDisk
+	case FromMemory:
+		return activity.FromMemory
+	}
+	return activity.FromOrigin
+}
 
 // Stats holds the counters of a [Cache]. Arrays are indexed by [Source].
 type Stats struct {
@@ -56,16 +74,34 @@ func (o *object) countFetched(b chunk.Block, from Source) {
 	o.touch()
 	o.c.stats.FetchedBytes[from].Add(int64(len(b.Data)))
 	o.traffic.addReceived(int64(len(b.Data)), from)
+	if from == FromPeer && b.Route == chunk.RouteOrigin {
+		from = throughOwner
+	}
 	if !o.has(b.Index) {
 		o.attribution.add(b.Index, o.c.cfg.Geometry.Blocks(o.Size), len(b.Data), from)
 	}
 }
 
 // countRead records that a reader got n bytes of a block from tier, up to its end if atEnd is set.
-func (o *object) countRead(block uint32, n int, atEnd bool, tier Source) {
+func (o *object) countRead(trace *activity.Trace, block uint32, n int, atEnd bool, tier Source) {
 	from := o.attribution.take(block, n, atEnd, tier)
+	trace.AddBytes(from.forReader(), int64(n))
+	if from == throughOwner {
+		from = FromPeer
+	}
 	o.c.stats.ReadBytes[from].Add(int64(n))
 	o.c.stats.ReadOps[from].Add(1)
+}
+
+// CountPassthrough adds the size of the object to trace, for a reader that uses [File.Backing]. Blocks that
+// were fetched and not yet read count under their source, and the others as passthrough.
+func (f *File) CountPassthrough(trace *activity.Trace) {
+	left := f.obj.Size
+	f.obj.attribution.takeAll(func(from Source, n int64) {
+		trace.AddBytes(from.forReader(), n)
+		left -= n
+	})
+	trace.AddBytes(activity.FromPassthrough, left)
 }
 
 func (o *object) countServed(block uint32, from Source) {

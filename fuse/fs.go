@@ -65,7 +65,8 @@ func newFileSystem(s *Session) (_ *fileSystem, err error) {
 		}
 	}
 	conn, err := kernel.New(kernel.Config{
-		FS: served, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats, Logger: cfg.Logger,
+		FS: statusFS{served, cfg.Status}, State: cfg.State, Buffers: cfg.Buffers, Stats: &stats.RequestStats,
+		Logger:        cfg.Logger,
 		OnInit:        s.onInit,
 		NoPassthrough: cfg.NoPassthrough, Crashed: cfg.Crashed, ExternalMount: cfg.Mounter != nil,
 		Requests: s.requests,

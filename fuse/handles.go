@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/budget"
 )
 
@@ -30,7 +31,8 @@ type handle struct {
 	ext    namespace.Extent
 	thread uint32 // the opening thread, or 0 to exclude the file from next-file prediction
 
-	sizes atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
+	sizes     atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
+	pageCache pageCacheUse
 
 	// On a writable mount, ext is empty or has the content of source.
 	source   writable.Source
@@ -226,12 +228,15 @@ func (t *handleTable) tryRelease(fh uint64) bool {
 		return false
 	}
 	t.remove(fh)
+	t.countPageCache(h)
 	t.stats.OpenFiles.Add(-1)
 	return true
 }
 
 // open adds a result of newHandle to the table.
 func (t *handleTable) open(ctx context.Context, h *handle) error {
+	trace := activity.From(ctx)
+	defer trace.Set(trace.Set(activity.Disk))
 	if !t.memory.Charge(handleBytes) {
 		return fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
 	}
@@ -244,6 +249,7 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 		t.release(h.FH)
 		return err
 	}
+	countPassthrough(ctx, h)
 	return nil
 }
 
@@ -310,6 +316,7 @@ func (t *handleTable) release(fh uint64) {
 		return
 	}
 	h.close()
+	t.countPageCache(h)
 	t.stats.OpenFiles.Add(-1)
 }
 

@@ -67,6 +67,7 @@ func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut
 	}
 	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
 		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
+		h.pageCache.onDisk.Store(cached)
 		f.readahead.set(mode.KernelReadahead(ext.Name, cached || h.whole))
 		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(ext.Name)) {
 			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
@@ -112,6 +113,7 @@ func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *ker
 func (f *readPath) read(
 	ctx context.Context, h *handle, in *gofuse.ReadIn, alloc func(int) ([]byte, error), send func([][]byte),
 ) (int, error) {
+	h.pageCache.noteRead()
 	if err := f.handles.load(h); err != nil {
 		return 0, err
 	}

@@ -54,7 +54,8 @@ func (s *Session) openWritable() (err error) {
 	f := &writableFS{FS: s.writable}
 	if err == nil {
 		s.conn, err = kernel.New(kernel.Config{
-			FS: f, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats, Logger: c.Logger,
+			FS: statusFS{f, c.Status}, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats,
+			Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
 			NoPassthrough: c.NoPassthrough,
 			Requests:      s.requests,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/backoff"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
@@ -279,6 +280,10 @@ func (f *fetch) request(ctx context.Context, src source) (err error) {
 		}
 		start := time.Now()
 		progressed, err := f.attempt(ctx, src, span)
+		if errors.Is(err, transfer.ErrUnreachable) || errors.Is(err, transfer.ErrUnresponsive) ||
+			errors.Is(err, transfer.ErrBusy) || errors.Is(err, errSlowLink) {
+			activity.From(ctx).Set(activity.Peers)
+		}
 		bad, isCorrupt := errors.AsType[*transfer.CorruptError](err)
 		switch {
 		case err == nil:

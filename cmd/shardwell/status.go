@@ -19,16 +19,33 @@ import (
 
 func newStatus(s streams) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "status",
-		Short: "Show members, disks, datasets and traffic",
-		Long: `Show the local node's state and its view of the cluster. Use --json in scripts; its field names
-are stable.`,
-		Args: exactArgs(),
+		Use:   "status [DIR]",
+		Short: "Show the node and its cluster, or what limits the job on a mount",
+		Long: `Without DIR, show the local node's state and its view of the cluster.
+
+With DIR, show what the cache did for the mount that contains DIR, and name its bottleneck: origin, peers,
+disk, cpu or loader. This needs only read access to DIR, so it works in an unprivileged container.
+
+Use --json in scripts; its field names are stable.`,
+		Example: `  shardwell status
+  shardwell status /data --watch`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return nil
+			}
+			return exactArgs("DIR")(cmd, args)
+		},
 	}
 	opts := configured(cmd, config.ScopeClient)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	watch := cmd.Flags().BoolP("watch", "w", false, "update continuously and show throughput, until Ctrl-C")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 1 && (cmd.Flags().Changed("control-socket") || cmd.Flags().Changed("config")) {
+			return usagef("--control-socket and --config do not apply to DIR, which the mount itself answers for")
+		}
+		if len(args) == 1 {
+			return mountStatus(cmd.Context(), s.out, args[0], *asJSON, *watch)
+		}
 		cfg, err := opts.load()
 		if err != nil {
 			return err

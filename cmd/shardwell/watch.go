@@ -66,7 +66,7 @@ func throughput(a, b control.Bytes, elapsed time.Duration) string {
 		rate(b.Disk+b.Memory-a.Disk-a.Memory), rate(b.SentToPeers-a.SentToPeers))
 }
 
-// drawStatus prints one frame. On a terminal, it replaces the screen's contents.
+// drawStatus prints one frame.
 func drawStatus(out io.Writer, heading string, st control.Status) error {
 	var frame strings.Builder
 	fmt.Fprintln(&frame, heading)
@@ -79,7 +79,12 @@ func drawStatus(out io.Writer, heading string, st control.Status) error {
 	if err := statusTables(&frame, st); err != nil {
 		return err
 	}
-	text := frame.String() + "\n"
+	return drawFrame(out, frame.String())
+}
+
+// drawFrame prints text and an empty line. On a terminal, it replaces the screen's contents.
+func drawFrame(out io.Writer, text string) error {
+	text += "\n"
 	if f, ok := fileOf(out); ok {
 		if window, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ); err == nil && window.Row > 1 {
 			const clearScreen = "\x1b[H\x1b[2J"

@@ -96,6 +96,7 @@ type Conn struct {
 
 	readers    readers
 	inflight   inflight
+	callers    callerSet
 	slots      chan struct{} // semaphore of MaxInFlightRequests
 	quarantine chan struct{} // semaphore of one; see isolate
 	handlers   sync.WaitGroup

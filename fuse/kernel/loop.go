@@ -14,6 +14,8 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // Message sizes in bytes. Requests are small unless the mount is writable.
@@ -33,6 +35,7 @@ type request struct {
 	bytes    []byte // valid only in its handler
 	start    time.Time
 	reported atomic.Int64 // time of the INTERRUPT in Unix nanoseconds, or 0
+	trace    activity.Trace
 }
 
 // inflight indexes requests for INTERRUPT.
@@ -105,12 +108,15 @@ func (c *Conn) dispatch(ctx context.Context, req []byte) (*request, step) {
 		_ = c.replyStatus(h.Unique, 0)
 		return nil, readAgain
 	}
+	c.callers.add(h)
 	suspect, rejected := c.record(h)
 	if rejected || !suspect && c.serveInline(req) {
 		return nil, readAgain
 	}
 	r := &request{header: *h, suspect: suspect, start: time.Now()}
-	r.ctx, r.cancel = context.WithCancel(ctx)
+	cause, _ := initialCause(h.Opcode)
+	r.trace.Set(cause)
+	r.ctx, r.cancel = context.WithCancel(activity.With(ctx, &r.trace))
 	c.inflight.add(r)
 	return r, readAgain
 }
@@ -233,7 +239,9 @@ func growStack() {
 func (c *Conn) handle(r *request, message []byte, cost int64) {
 	r.bytes = message
 	c.cfg.Stats.InFlight.Add(1)
-	c.cfg.Stats.observe(r.header.Opcode, r.start, c.serve(r))
+	errno := c.serve(r)
+	c.cfg.Stats.observe(r.header.Opcode, r.start, errno)
+	c.cfg.Stats.countBytes(r, errno)
 	c.inflight.remove(r)
 	c.release(cost)
 	c.cfg.Stats.InFlight.Add(-1)
@@ -265,6 +273,7 @@ func (c *Conn) serve(r *request) (errno syscall.Errno) {
 		if status := c.cfg.FS.WaitDir(r.ctx, in); !status.Ok() {
 			return c.replyStatus(h.Unique, syscall.Errno(status))
 		}
+		r.trace.Set(activity.CPU)
 		return c.serveSized(r, in.Size)
 	case opGetxattr, opListxattr:
 		return c.serveSized(r, as[gofuse.GetXAttrIn](r.bytes).Size)

@@ -25,6 +25,7 @@ const (
 	opOpendir     = 27
 	opReaddir     = 28
 	opReleasedir  = 29
+	opSetlkw      = 33
 	opInterrupt   = 36
 	opDestroy     = 38
 	opBatchForget = 42

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/activity"
 )
 
 // An Op is a request type in [RequestStats].
@@ -70,6 +72,9 @@ const maxErrno = 134
 type RequestStats struct {
 	Ops    [NumOps]Histogram
 	Errors [maxErrno]atomic.Int64 // by error number; index 0 counts unknown ones
+
+	Bytes        [activity.NumSources]atomic.Int64 // returned to readers
+	WrittenBytes atomic.Int64
 
 	InFlight     atomic.Int64 // running handlers
 	Interrupts   atomic.Int64 // INTERRUPT requests

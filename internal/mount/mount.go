@@ -44,6 +44,8 @@ type Mount struct {
 	// OnClose, if [Backend.Configure] sets it, is called after the session has ended. If the mount
 	// has an archive, the backend then calls ReleaseCredentials when it has finished with them.
 	OnClose func()
+	// Backlog, if [Backend.Configure] sets it, returns the changes that await upload. It does not block.
+	Backlog func() control.Backlog
 
 	renewMu      sync.Mutex // held while the credentials are replaced
 	sealer       sealer
@@ -215,6 +217,10 @@ func (m *Mount) checkQuota(limit config.Bytes) error {
 	}
 	return nil
 }
+
+// Namespace returns the Kubernetes namespace of a volume, or the name of another tenant. It is empty for
+// the administrator.
+func (m *Mount) Namespace() string { return strings.TrimPrefix(m.Tenant, "namespace/") }
 
 // Dataset returns the dataset that m exposes.
 func (m *Mount) Dataset() evict.Dataset {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
@@ -26,12 +27,13 @@ func (e endpoint) run(ctx context.Context) error { return admin.Serve(ctx, e.lis
 
 // openAdmin opens the configured HTTP endpoints.
 func (n *Node) openAdmin() (err error) {
+	n.ledger = accounting.NewLedger(n.accountedMounts)
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Tars: n.tars, Mounts: n.mounts,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogs,
-		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc,
+		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
 	}
 	n.admin.ServeReports()
 	doctor.ServeProbes(n.rpc, n.forDoctor)

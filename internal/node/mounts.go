@@ -37,6 +37,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	c.Buffers = n.buffers
 	c.Budget = n.budget
 	c.Tenant = m.Tenant
+	c.Status = func() string { return n.mountStatus(m) }
 	available := max(int64(n.arena.Buffers())*n.geometry.BlockBytes/2, n.store.Capacity()/prefetchDivisor)
 	c.PrefetchBytes = max(n.geometry.ChunkBytes, min(fuse.DefaultPrefetchBytes, available))
 	c.Capacity = func() int64 { return n.downloadLimit(m.Tuning()) }

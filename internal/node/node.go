@@ -26,6 +26,7 @@ import (
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
 	"github.com/shardwell/shardwell/internal/snapshot"
@@ -68,6 +69,7 @@ type Node struct {
 	tars          *tarindex.Cache
 	cluster       *network
 	mounts        *mount.Manager
+	ledger        *accounting.Ledger
 	admin         *admin.Sources
 
 	controlPlane
@@ -121,6 +123,7 @@ func (n *Node) Run(ctx context.Context) error {
 		"tar indexes":    n.tars.Run,
 		"snapshots":      n.snapshots.Run,
 		"control plane":  n.runControlPlane,
+		"accounting":     n.ledger.Run,
 		"console":        n.console.Run,
 		"console agent":  n.consoleAgent.Run,
 	} {

@@ -161,12 +161,14 @@ func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Epoch)
 		c.Writes = peerBackend{client, s.direct(m)}
 		c.Metadata = client
+		m.Backlog = client.Backlog
 		m.OnClose = client.Close
 	case m.Archive != nil:
 		client := s.Archives.Open(s.archiveAccess(m))
 		backend := s.direct(m)
 		backend.Origins = archivedOrigins{backend.Origins, client}
 		c.Writes = archivedBackend{backend, client}
+		m.Backlog = client.Backlog
 		m.OnClose = client.Close
 	case m.Options.Writable:
 		c.Writes = s.direct(m)

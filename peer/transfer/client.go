@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -213,6 +214,7 @@ func (c *Client) blockTimeout(req *Request) time.Duration {
 // receive delivers the blocks in body.
 func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk.Deliver) error {
 	frames := newFrameReader(activityReader{body, req.OnActivity}, c.cfg.Geometry, req.Object.Size, req.Span)
+	trace := activity.From(w.ctx)
 	for {
 		w.resume()
 		h, err := frames.head()
@@ -223,8 +225,17 @@ func (c *Client) receive(w *watchdog, body io.Reader, req Request, deliver chunk
 		if err != nil {
 			return err
 		}
+		// A peer sends only complete blocks. So the time within a block is spent on the way from the peer,
+		// and after a block that it did not have, the time until the next one is spent on the way to it.
+		if !h.Hit {
+			trace.Set(activity.Origin) // also explains the wait for the first block
+		}
+		trace.Set(activity.Peers)
 		if err := c.receiveBlock(w, frames, h, deliver); err != nil {
 			return err
+		}
+		if !h.Hit {
+			trace.Set(activity.Origin)
 		}
 	}
 }

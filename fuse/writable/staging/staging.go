@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/objstore/budget"
 )
 
@@ -124,6 +125,7 @@ func (a *Area) reserve(ctx context.Context, tenant string, growth int64, allocat
 		case !full || time.Now().After(deadline):
 			return err
 		}
+		activity.From(ctx).Set(activity.Upload) // only uploads free space
 		select {
 		case <-time.After(spacePoll):
 		case <-ctx.Done():

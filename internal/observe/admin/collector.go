@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 )
 
 // A Metric describes one Prometheus metric family.
@@ -21,7 +22,8 @@ type Metric struct {
 
 // Metrics returns the metrics that a node exports, in addition to those of the Go runtime.
 func Metrics() []Metric {
-	return slices.Concat(readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics, writeMetrics, warmMetrics)
+	return slices.Concat(volumeMetrics, readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics,
+		writeMetrics, warmMetrics)
 }
 
 func counter(name, help string, labels ...string) Metric {
@@ -54,7 +56,7 @@ func (s *Sources) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements [prometheus.Collector]. It reads the components' atomic counters, so the data
 // path does not depend on Prometheus.
 func (s *Sources) Collect(ch chan<- prometheus.Metric) {
-	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), ch: ch}
+	sc := &scrape{Sources: s, fuse: s.Mounts.Stats(), volumes: s.Ledger.Groups(), ch: ch}
 	for _, m := range Metrics() {
 		sc.desc = m.desc()
 		sc.valueType = prometheus.GaugeValue
@@ -69,6 +71,7 @@ func (s *Sources) Collect(ch chan<- prometheus.Metric) {
 type scrape struct {
 	*Sources
 	fuse      mount.Stats
+	volumes   []accounting.Group
 	ch        chan<- prometheus.Metric
 	desc      *prometheus.Desc
 	valueType prometheus.ValueType

@@ -8,8 +8,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// This file defines every metric. Labels must have few values: never use object keys or Pod names.
-// Run "make docs" after a change.
+// This file and volumes.go define every metric. Labels must have few values: never use object keys or Pod
+// names. Run "make docs" after a change.
 
 var readMetrics = []Metric{
 	counter("read_bytes_total", "Bytes returned to local readers, excluding passthrough reads.", "source").

@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -38,6 +39,7 @@ type Sources struct {
 	Keys      *secret.Keyring // nil without a cluster secret
 	Tars      *tarindex.Cache
 	Mounts    *mount.Manager
+	Ledger    *accounting.Ledger
 	Staging   *staging.Stats
 	Writeback *writeback.Service
 	Backlogs  func() []control.Backlog

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore"
@@ -175,6 +176,9 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	}
 	return p, ctx.Err()
 }
+
+// Backlog returns the changes that the archive lacks, as far as this node knows of them.
+func (c *Client) Backlog() control.Backlog { return c.worker.backlog() }
 
 // Discard implements [writable.Deferred]. It accepts a gap in the archive. If the copy is failing, it
 // first drops the versions that the directory no longer has.

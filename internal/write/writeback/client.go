@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/backoff"
@@ -152,6 +153,9 @@ func (c *Client) Progress(ctx context.Context, end uint64) (writable.Progress, e
 	}
 	return p, nil
 }
+
+// Backlog returns the changes under the prefix that await upload, as far as this node knows of them.
+func (c *Client) Backlog() control.Backlog { return c.worker.backlog() }
 
 func (c *Client) newOp(kind journal.Kind, old objstore.Info) journal.Op {
 	return journal.Op{

@@ -1,0 +1,101 @@
+package fuse
+
+import (
+	"context"
+	"sync/atomic"
+
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/activity"
+)
+
+// StatusXattr is the extended attribute that holds the result of [Config.Status]. Every file and
+// directory has it, and none lists it.
+const StatusXattr = "user.shardwell.status"
+
+// A statusFS adds StatusXattr to a file system.
+type statusFS struct {
+	kernel.FileSystem
+	status func() string
+}
+
+func (f statusFS) GetXAttr(
+	cancel <-chan struct{}, h *gofuse.InHeader, attr string, dest []byte,
+) (uint32, gofuse.Status) {
+	if attr != StatusXattr || f.status == nil {
+		return f.FileSystem.GetXAttr(cancel, h, attr, dest)
+	}
+	return copyXattr(dest, f.status())
+}
+
+// maxSampledHandles bounds the time for which [Session.Sample] delays opens.
+const maxSampledHandles = 256
+
+// A Sample shows who is using a mount at one instant. Threads in other PID namespaces have the ID 0.
+type Sample struct {
+	Waits       map[uint32]kernel.Wait // by thread
+	Callers     []uint32               // threads that have sent requests since the previous sample
+	Passthrough []uint32               // threads that opened a file that is still open with passthrough
+	OpenFiles   int64
+}
+
+// Sample returns the current users of the mount. The lists of threads may be incomplete.
+func (s *Session) Sample() Sample {
+	sample := Sample{Waits: s.conn.Waits(), Callers: s.conn.TakeCallers(), OpenFiles: s.stats.OpenFiles.Load()}
+	if s.stats.OpenBacking.Load() == 0 {
+		return sample
+	}
+	t := s.reads.handles
+	t.byFHMu.RLock()
+	defer t.byFHMu.RUnlock()
+	left := maxSampledHandles
+	for _, h := range t.byFH {
+		if h.Backing != 0 {
+			sample.Passthrough = append(sample.Passthrough, h.thread)
+		}
+		left--
+		if left == 0 {
+			break
+		}
+	}
+	return sample
+}
+
+// Requests returns the live counters of the session's requests. They remain valid after Close.
+func (s *Session) Requests() *kernel.RequestStats { return &s.stats.RequestStats }
+
+// A PassthroughCounter is a [File] that knows which of its bytes were fetched for this reader.
+type PassthroughCounter interface {
+	// CountPassthrough adds the size of the file to t, as if it had been read: bytes that have just been
+	// fetched under their source, and the others as [activity.FromPassthrough].
+	CountPassthrough(t *activity.Trace)
+}
+
+// countPassthrough accounts for a handle whose reads the daemon will not see.
+func countPassthrough(ctx context.Context, h *handle) {
+	counter, ok := h.file.(PassthroughCounter)
+	if ok && h.Backing != 0 && !h.Direct {
+		counter.CountPassthrough(activity.From(ctx))
+	}
+}
+
+// A pageCacheUse infers that the kernel served a handle from its page cache: the handle was closed without
+// a READ request, although its file is small or on the local disk.
+type pageCacheUse struct {
+	onDisk, read atomic.Bool
+}
+
+func (u *pageCacheUse) noteRead() {
+	if !u.read.Load() {
+		u.read.Store(true)
+	}
+}
+
+// countPageCache accounts for a handle that is being closed.
+func (t *handleTable) countPageCache(h *handle) {
+	use := &h.pageCache
+	if h.Backing == 0 && !use.read.Load() && (h.ext.Size <= maxSmallFileBytes || use.onDisk.Load()) {
+		t.stats.Bytes[activity.FromPageCache].Add(h.ext.Size)
+	}
+}

@@ -1,0 +1,49 @@
+package node
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/objstore/origin"
+)
+
+// accountedMounts lists the mounts for [accounting.NewLedger].
+func (n *Node) accountedMounts() (list []accounting.Mount) {
+	for _, m := range n.mounts.All() {
+		list = append(list, accounting.Mount{
+			Session: m.Session, Namespace: m.Namespace(), URI: m.URI,
+			Conditions: func() accounting.Conditions { return n.conditionsOf(m) },
+		})
+	}
+	return list
+}
+
+func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
+	for _, o := range n.origins.Health().Outages() {
+		if o.Phase == origin.Down && o.Bucket.Shared() == m.Bucket.Shared() {
+			c.OriginDownSince = o.Since
+		}
+	}
+	c.DiskFailed = len(n.disks.Faulty()) > 0 ||
+		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
+	if m.Backlog != nil {
+		b := m.Backlog()
+		c.Upload = accounting.Upload{Changes: b.Changes, Bytes: b.Bytes, AgeSeconds: b.AgeSeconds, Error: b.Error}
+	}
+	return c
+}
+
+// mountStatus returns the report of m as JSON, or "" if m has been unmounted.
+func (n *Node) mountStatus(m *mount.Mount) string {
+	report, ok := n.ledger.Report(m.Session)
+	if !ok {
+		return ""
+	}
+	var text strings.Builder
+	_ = json.NewEncoder(&text).Encode(report) // all its numbers are finite
+	return text.String()
+}

@@ -1,0 +1,245 @@
+// Package accounting shows what the cache did for each mount, and what limits the programs that use it.
+//
+// Bytes and latencies come from the counters of the mount's session. Waiting is sampled: about ten times
+// per second, a [Ledger] looks at what each process that uses a mount is waiting for. So the read path
+// needs no clock or lock for it, and a request that never ends still counts. See
+// docs/design/accounting.md.
+package accounting
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/backoff"
+)
+
+const (
+	// sampleInterval is the mean time between samples. The actual time is random, so that samples do not
+	// keep step with a training loop or a CPU quota.
+	sampleInterval = 100 * time.Millisecond
+	// window is the length of the recent period: a hundred samples, and several steps of most jobs.
+	window = 10 * time.Second
+	// snapshotInterval is the step in which the start of the recent period advances.
+	snapshotInterval = time.Second
+	// starvedDelay is the lateness of a sample that shows a shortage of CPU. It exceeds a time slice of the
+	// kernel's scheduler.
+	starvedDelay = 10 * time.Millisecond
+
+	// maxGroups bounds the label values of a node's metrics. Further mounts share the group OtherDataset.
+	maxGroups = 32
+	// maxLabelBytes bounds the length of a label value.
+	maxLabelBytes = 256
+	// groupRetention is how long a group outlasts its mounts, so that its final values are scraped.
+	groupRetention = 10 * time.Minute
+)
+
+// OtherDataset is the dataset label of the mounts beyond the limit of 32 groups.
+const OtherDataset = "other"
+
+// A Session is the source of a mount's figures. [fuse.Session] implements it.
+type Session interface {
+	Sample() fuse.Sample
+	Requests() *kernel.RequestStats
+}
+
+// A Mount is a mount to account for.
+type Mount struct {
+	Session    Session // identifies the mount
+	Namespace  string  // empty outside Kubernetes
+	URI        string
+	Conditions func() Conditions // must not block
+}
+
+// Labels identify a group of mounts in metrics. They are valid UTF-8.
+type Labels struct{ Namespace, Dataset string }
+
+// A Group holds the totals of the current and past mounts with the same labels.
+type Group struct {
+	Labels
+	Counters
+	Upload Upload // of the mount with the most bytes to upload
+
+	mounts   int
+	lastUsed time.Time
+}
+
+// A meter holds the state of one mount.
+type meter struct {
+	Mount
+	*sampler
+	group     *Group
+	started   time.Time
+	snapshots []snapshot // the first is the start of the recent period
+}
+
+type snapshot struct {
+	at       time.Time
+	counters Counters
+}
+
+func (m *meter) counters() Counters {
+	c := Counters{Active: m.active, Waited: m.waited}
+	c.load(m.Session.Requests())
+	return c
+}
+
+// A Ledger accounts for the mounts of a node. It is safe for concurrent use.
+type Ledger struct {
+	mounts  func() []Mount
+	inspect func(thread uint32) (threadState, bool)
+
+	mu     sync.Mutex
+	meters map[Session]*meter
+	groups map[Labels]*Group // their counters cover only the mounts that have ended
+	ended  Counters          // of all such mounts
+}
+
+// NewLedger returns a ledger for the mounts that the function lists. The caller must start [Ledger.Run].
+func NewLedger(mounts func() []Mount) *Ledger {
+	return &Ledger{
+		mounts: mounts, inspect: inspectThread, meters: make(map[Session]*meter), groups: make(map[Labels]*Group),
+	}
+}
+
+// Run takes samples until ctx is done. It always returns nil.
+func (l *Ledger) Run(ctx context.Context) error {
+	for last := time.Now(); ; {
+		pause := sampleInterval/2 + rand.N(sampleInterval)
+		due := time.Now().Add(pause)
+		if backoff.Sleep(ctx, pause) != nil {
+			return nil
+		}
+		now := time.Now()
+		l.sample(tick{now: now, elapsed: min(now.Sub(last), window), starved: now.Sub(due) > starvedDelay})
+		last = now
+	}
+}
+
+func (l *Ledger) sample(t tick) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.update(t.now)
+	for _, m := range l.meters {
+		m.add(t, m.Session.Sample())
+		if t.now.Sub(m.snapshots[len(m.snapshots)-1].at) >= snapshotInterval {
+			m.snapshots = append(m.snapshots, snapshot{t.now, m.counters()})
+		}
+		for len(m.snapshots) > 1 && t.now.Sub(m.snapshots[1].at) >= window {
+			m.snapshots = slices.Delete(m.snapshots, 0, 1)
+		}
+	}
+}
+
+// update makes the meters and groups match the node's mounts. The caller holds l.mu.
+func (l *Ledger) update(now time.Time) {
+	current := make(map[Session]bool)
+	for _, m := range l.mounts() {
+		current[m.Session] = true
+		if l.meters[m.Session] == nil {
+			l.meters[m.Session] = &meter{
+				Mount: m, sampler: newSampler(l.inspect), group: l.join(m), started: now,
+				snapshots: []snapshot{{at: now}},
+			}
+		}
+	}
+	for session, m := range l.meters {
+		if current[session] {
+			continue
+		}
+		final := m.counters()
+		l.ended.add(final, 1)
+		m.group.add(final, 1)
+		m.group.mounts--
+		m.group.lastUsed = now
+		delete(l.meters, session)
+	}
+	for labels, g := range l.groups {
+		if g.mounts == 0 && now.Sub(g.lastUsed) > groupRetention {
+			delete(l.groups, labels)
+		}
+	}
+}
+
+// join adds a new mount to its group. The caller holds l.mu.
+func (l *Ledger) join(m Mount) *Group {
+	labels := Labels{shorten(m.Namespace, maxLabelBytes), shorten(m.URI, maxLabelBytes)}
+	if l.groups[labels] == nil && len(l.groups) >= maxGroups {
+		labels = Labels{Dataset: OtherDataset}
+	}
+	if l.groups[labels] == nil {
+		l.groups[labels] = &Group{Labels: labels}
+	}
+	l.groups[labels].mounts++
+	return l.groups[labels]
+}
+
+// shorten returns about the first n bytes of s as valid UTF-8.
+func shorten(s string, n int) string { return strings.ToValidUTF8(s[:min(len(s), n)], "?") }
+
+// Report returns the figures of one mount. It reports false if the node does not list the mount.
+func (l *Ledger) Report(session Session) (Report, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	if l.meters[session] == nil {
+		l.update(now)
+	}
+	m := l.meters[session]
+	if m == nil {
+		return Report{}, false
+	}
+	total, start := m.counters(), m.snapshots[0]
+	recent := total
+	recent.add(start.counters, -1)
+	c := m.Conditions()
+	c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
+	return Report{
+		URI: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: len(m.readers),
+		Recent: newPeriod(recent, now.Sub(start.at), !c.OriginDownSince.IsZero()),
+		Total:  newPeriod(total, now.Sub(m.started), false),
+	}, true
+}
+
+// Groups returns the totals by namespace and dataset, in that order. There are at most 33.
+func (l *Ledger) Groups() []Group {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	sums := make(map[Labels]Group)
+	for labels, g := range l.groups {
+		sums[labels] = *g
+	}
+	for _, m := range l.meters {
+		sum := sums[m.group.Labels]
+		sum.add(m.counters(), 1)
+		if upload := m.Conditions().Upload; upload.Bytes > sum.Upload.Bytes { // mounts of a prefix share a backlog
+			sum.Upload = upload
+		}
+		sums[sum.Labels] = sum
+	}
+	var groups []Group
+	for _, g := range sums {
+		groups = append(groups, g)
+	}
+	slices.SortFunc(groups, func(a, b Group) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Dataset, b.Dataset))
+	})
+	return groups
+}
+
+// Total returns the sum over all current and past mounts.
+func (l *Ledger) Total() Counters {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	sum := l.ended
+	for _, m := range l.meters {
+		sum.add(m.counters(), 1)
+	}
+	return sum
+}

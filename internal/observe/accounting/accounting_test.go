@@ -1,0 +1,283 @@
+package accounting
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+	"unicode/utf8"
+
+	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/activity"
+)
+
+// A job is a generated workload. At any instant, each of its processes is stalled on one cause with
+// probability stalled, and otherwise works or sleeps.
+type job struct {
+	processes, threads int
+	stalled            float64
+	cause              activity.Cause
+	// indirect makes the stall invisible in requests: a late answer of a peer, a passthrough read, or a
+	// wait in the run queue.
+	indirect bool
+}
+
+// want is the oracle. It knows the workload, and none of the samples.
+func (j job) want() Bottleneck {
+	if j.stalled < 1.0/3 {
+		return Loader
+	}
+	return [...]Bottleneck{
+		activity.CPU: CPU, activity.Disk: Disk, activity.Peers: Peers,
+		activity.Origin: Origin, activity.Metadata: Origin, activity.Upload: Origin,
+	}[j.cause]
+}
+
+func randomJob(r *rand.Rand) job {
+	j := job{
+		processes: 1 << r.IntN(6), threads: 1 + r.IntN(3), cause: activity.Cause(r.IntN(int(activity.NumCauses))),
+		indirect: r.IntN(2) == 0, stalled: 0.08 * r.Float64(),
+	}
+	if r.IntN(3) > 0 {
+		j.stalled = 0.75 + 0.25*r.Float64() // both ranges are eight standard errors from the threshold
+	}
+	return j
+}
+
+// firstThread exceeds every real thread ID.
+const firstThread = 1 << 24
+
+// A fakeSession runs a job. Process p has the threads firstThread + 4p + i.
+type fakeSession struct {
+	job     job
+	random  *rand.Rand
+	stats   kernel.RequestStats
+	threads map[uint32]threadState
+	asked   []*activity.Trace // requests that await a peer's answer
+}
+
+func (f *fakeSession) Requests() *kernel.RequestStats { return &f.stats }
+
+func (f *fakeSession) inspect(thread uint32) (threadState, bool) {
+	state, ok := f.threads[thread]
+	return state, ok
+}
+
+func (f *fakeSession) Sample() fuse.Sample {
+	for _, trace := range f.asked {
+		trace.Set(f.job.cause)
+	}
+	f.asked = nil
+	sample := fuse.Sample{Waits: make(map[uint32]kernel.Wait)}
+	for p := range uint32(f.job.processes) {
+		process := firstThread + 4*p
+		stalled := f.random.Float64() < f.job.stalled
+		for thread := process; thread < process+uint32(f.job.threads); thread++ {
+			state := f.threads[thread]
+			state.process = process
+			state.state = 'S'
+			sample.Callers = append(sample.Callers, thread)
+			if stalled {
+				f.stall(&sample, thread, &state)
+			}
+			f.threads[thread] = state
+		}
+	}
+	return sample
+}
+
+func (f *fakeSession) stall(sample *fuse.Sample, thread uint32, state *threadState) {
+	trace := new(activity.Trace)
+	switch cause := f.job.cause; {
+	case f.job.indirect && cause == activity.CPU:
+		state.state = 'R'
+		state.ran += time.Millisecond
+		state.delayed += 99 * time.Millisecond
+		return
+	case f.job.indirect && cause == activity.Disk:
+		state.state = 'D'
+		sample.Passthrough = append(sample.Passthrough, thread)
+		return
+	case f.job.indirect:
+		fetch := new(activity.Trace)
+		fetch.Set(activity.Unanswered)
+		trace.Follow(fetch)
+		f.asked = append(f.asked, fetch)
+	default:
+		trace.Set(cause)
+	}
+	sample.Waits[thread] = kernel.Wait{Since: time.Now(), Trace: trace}
+}
+
+func noConditions() Conditions { return Conditions{} }
+
+// advance takes samples for d of virtual time.
+func advance(l *Ledger, d time.Duration) {
+	for range d / sampleInterval {
+		time.Sleep(sampleInterval)
+		l.sample(tick{now: time.Now(), elapsed: sampleInterval})
+	}
+}
+
+// Whatever ran before, the verdict is that of the current job once it has run for two windows: one to
+// forget the earlier processes, and one to measure.
+func TestVerdictFollowsTheCurrentJob(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		f := &fakeSession{random: random, threads: make(map[uint32]threadState)}
+		l := NewLedger(func() []Mount { return []Mount{{Session: f, Conditions: noConditions}} })
+		l.inspect = f.inspect
+		for range 60 {
+			f.Sample() // answers the previous job's requests
+			f.job = randomJob(random)
+			advance(l, 2*window+2*snapshotInterval)
+			r, _ := l.Report(f)
+			if r.Recent.Bottleneck != f.job.want() || math.Abs(r.Recent.WaitShare-f.job.stalled) > 0.3 {
+				t.Fatalf("%+v: want %s, got %+v", f.job, f.job.want(), r.Recent)
+			}
+		}
+		earlier, _ := l.Report(f)
+		f.job = job{}
+		advance(l, 2*window)
+		r, _ := l.Report(f)
+		if r.Recent.Bottleneck != Idle || r.Total.ActiveSeconds > earlier.Total.ActiveSeconds+1 {
+			t.Errorf("after the last job: %+v", r)
+		}
+	})
+}
+
+// scriptedSession returns the same sample until it is changed.
+type scriptedSession struct {
+	sample fuse.Sample
+	stats  kernel.RequestStats
+}
+
+func (s *scriptedSession) Sample() fuse.Sample            { return s.sample }
+func (s *scriptedSession) Requests() *kernel.RequestStats { return &s.stats }
+
+// waitingFor returns a sample in which an invisible thread waits.
+func waitingFor(cause activity.Cause) fuse.Sample {
+	trace := new(activity.Trace)
+	trace.Set(cause)
+	return fuse.Sample{Waits: map[uint32]kernel.Wait{0: {Trace: trace}}}
+}
+
+func TestSpecialSituations(t *testing.T) {
+	for name, tt := range map[string]struct {
+		run  func(*Ledger, *scriptedSession, *Conditions)
+		want Bottleneck
+	}{
+		"a peer never sends the first block": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
+			s.sample = waitingFor(activity.Unanswered)
+			advance(l, 2*maxUnanswered)
+		}, Origin},
+		"pauses between files count for the loader": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
+			for range 3 {
+				s.sample = fuse.Sample{}
+				advance(l, 4*time.Second)
+				s.sample = waitingFor(activity.Origin)
+				advance(l, time.Second)
+			}
+		}, Loader},
+		"the time after a job does not": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
+			s.sample = waitingFor(activity.Peers)
+			advance(l, 2*time.Second)
+			s.sample = fuse.Sample{}
+			advance(l, 7*time.Second)
+		}, Peers},
+		"a starved daemon is not a slow disk": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
+			s.sample = waitingFor(activity.Disk)
+			l.sample(tick{now: time.Now(), elapsed: 2 * time.Second, starved: true})
+		}, CPU},
+		"requests fail at once in an outage": {func(l *Ledger, s *scriptedSession, c *Conditions) {
+			s.sample = fuse.Sample{OpenFiles: 1}
+			advance(l, 5*time.Second)
+			s.stats.Errors[syscall.EIO].Add(1)
+			c.OriginDownSince = time.Now()
+		}, Origin},
+		"cached reads go on in an outage": {func(l *Ledger, s *scriptedSession, c *Conditions) {
+			s.sample = fuse.Sample{OpenFiles: 1}
+			advance(l, 5*time.Second)
+			s.stats.Errors[syscall.ENOENT].Add(1)
+			c.OriginDownSince = time.Now()
+		}, Loader},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := new(scriptedSession)
+			var c Conditions
+			l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: func() Conditions { return c }}} })
+			tt.run(l, s, &c)
+			if r, _ := l.Report(s); r.Recent.Bottleneck != tt.want {
+				t.Errorf("%s: want %s, got %+v", name, tt.want, r.Recent)
+			}
+		})
+	}
+}
+
+// Mounts come and go with arbitrary names. The groups stay few and valid, and lose no bytes.
+func TestGroupsAreBoundedAndNeverDecrease(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	synctest.Test(t, func(t *testing.T) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var mounts []Mount
+		l := NewLedger(func() []Mount { return mounts })
+		var want int64
+		previous := make(map[Labels]int64)
+		for range 500 {
+			if i := random.IntN(40); i < len(mounts) {
+				mounts = append(mounts[:i], mounts[i+1:]...)
+			}
+			s := new(scriptedSession)
+			bytes := random.Int64N(1000)
+			s.stats.Bytes[activity.FromDisk].Add(bytes)
+			want += bytes
+			uri := fmt.Sprint("s3://b/\xff", random.IntN(20), strings.Repeat("数", 200*random.IntN(2)))
+			mounts = append(mounts, Mount{s, fmt.Sprint("team", random.IntN(3)), uri, noConditions})
+			advance(l, sampleInterval)
+			groups := l.Groups()
+			var sum int64
+			for _, g := range groups {
+				if !utf8.ValidString(g.Dataset) || len(g.Dataset) > maxLabelBytes || g.ReadBytes() < previous[g.Labels] {
+					t.Fatalf("group %q has %d bytes after %d", g.Labels, g.ReadBytes(), previous[g.Labels])
+				}
+				previous[g.Labels] = g.ReadBytes()
+				sum += g.ReadBytes()
+			}
+			if total := l.Total(); len(groups) > maxGroups+1 || sum != want || total.ReadBytes() != want {
+				t.Fatalf("%d groups have %d bytes and the total is %d, want %d", len(groups), sum, total.ReadBytes(), want)
+			}
+			if r, _ := l.Report(s); r.Total.ReadBytes != bytes {
+				t.Fatalf("a mount that read %d bytes reports %d", bytes, r.Total.ReadBytes)
+			}
+		}
+		mounts = nil
+		advance(l, sampleInterval)
+		time.Sleep(groupRetention)
+		advance(l, sampleInterval)
+		if groups := l.Groups(); len(groups) > 0 {
+			t.Errorf("%d groups remain without mounts", len(groups))
+		}
+	})
+}
+
+func TestInspectThread(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	state, ok := inspectThread(uint32(syscall.Gettid()))
+	if !ok || int(state.process) != os.Getpid() || state.state != 'R' {
+		t.Errorf("the current thread is %+v, %v", state, ok)
+	}
+	if _, ok := inspectThread(firstThread); ok {
+		t.Error("found a thread that cannot exist")
+	}
+}

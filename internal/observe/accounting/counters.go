@@ -1,0 +1,102 @@
+package accounting
+
+import (
+	"syscall"
+	"time"
+
+	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/objstore/activity"
+)
+
+// Counters are the totals of one or more mounts. They never decrease.
+type Counters struct {
+	// Active is the time in which programs used the mount. Waited is the part of it that the average
+	// process lost to each cause.
+	Active time.Duration
+	Waited [activity.NumCauses]time.Duration
+
+	Bytes                       [activity.NumSources]int64
+	WrittenBytes, Opens, Errors int64
+
+	Reads    [kernel.NumBuckets]int64 // READ requests by duration; see [kernel.Histogram]
+	ReadTime time.Duration            // their sum
+}
+
+// failures are the errors that a program cannot expect in normal operation, unlike ENOENT. ESTALE is
+// left out because the mount also uses it to make the kernel repeat a lookup.
+var failures = []syscall.Errno{
+	syscall.EIO, syscall.EACCES, syscall.ENOSPC, syscall.EDQUOT, syscall.ENFILE, syscall.ENOMEM,
+}
+
+// load sets the counters that a session keeps.
+func (c *Counters) load(s *kernel.RequestStats) {
+	for from := range c.Bytes {
+		c.Bytes[from] = s.Bytes[from].Load()
+	}
+	c.WrittenBytes = s.WrittenBytes.Load()
+	c.Opens = s.Ops[kernel.OpOpen].Count.Load()
+	c.Errors = 0
+	for _, errno := range failures {
+		c.Errors += s.Errors[errno].Load()
+	}
+	for i := range c.Reads {
+		c.Reads[i] = s.Ops[kernel.OpRead].Buckets[i].Load()
+	}
+	c.ReadTime = time.Duration(s.Ops[kernel.OpRead].Nanos.Load())
+}
+
+// add adds other to c if sign is 1, and subtracts it if sign is -1.
+func (c *Counters) add(other Counters, sign int64) {
+	c.Active += time.Duration(sign) * other.Active
+	for cause := range c.Waited {
+		c.Waited[cause] += time.Duration(sign) * other.Waited[cause]
+	}
+	for from := range c.Bytes {
+		c.Bytes[from] += sign * other.Bytes[from]
+	}
+	c.WrittenBytes += sign * other.WrittenBytes
+	c.Opens += sign * other.Opens
+	c.Errors += sign * other.Errors
+	for i := range c.Reads {
+		c.Reads[i] += sign * other.Reads[i]
+	}
+	c.ReadTime += time.Duration(sign) * other.ReadTime
+}
+
+// ReadCount returns the number of READ requests.
+func (c *Counters) ReadCount() (n int64) {
+	for _, count := range c.Reads {
+		n += count
+	}
+	return n
+}
+
+// ReadBytes returns the bytes from all sources.
+func (c *Counters) ReadBytes() (n int64) {
+	for _, bytes := range c.Bytes {
+		n += bytes
+	}
+	return n
+}
+
+// share returns the fraction of the active time that was lost to the given causes.
+func (c *Counters) share(causes ...activity.Cause) float64 {
+	var waited time.Duration
+	for _, cause := range causes {
+		waited += c.Waited[cause]
+	}
+	return min(1, float64(waited)/float64(max(1, c.Active)))
+}
+
+// readQuantile returns the upper bound of the bucket that holds quantile q, or 0 without reads.
+func (c *Counters) readQuantile(q float64) time.Duration {
+	rank := q * float64(c.ReadCount())
+	var seen int64
+	for i, count := range c.Reads {
+		seen += count
+		if count > 0 && float64(seen) >= rank {
+			return kernel.BucketBound(i)
+		}
+	}
+	return 0
+}

@@ -1,0 +1,47 @@
+package accounting
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// A threadState is what /proc says about a thread.
+type threadState struct {
+	process uint32
+	state   byte // R for running or runnable, D for a wait for I/O; see proc(5)
+	inFUSE  bool // asleep until a FUSE request is answered
+	// ran and delayed are the thread's total times on a CPU and in the queue for one. They are set only in
+	// state R, and only if the kernel has CONFIG_SCHED_INFO.
+	ran, delayed time.Duration
+}
+
+// inspectThread reports false if the thread has exited or is not visible. Unlike the stat file, the files
+// that it reads never wait for the thread.
+func inspectThread(id uint32) (t threadState, ok bool) {
+	read := func(name string) string {
+		data, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/%s", id, name)) // an error gives no fields
+		return string(data)
+	}
+	status := read("status")
+	field := func(name string) string {
+		_, rest, _ := strings.Cut(status, "\n"+name+":\t")
+		value, _, _ := strings.Cut(rest, "\n")
+		return value
+	}
+	process, err := strconv.ParseUint(field("Tgid"), 10, 32)
+	state := field("State")
+	if err != nil || state == "" || state[0] == 'Z' || state[0] == 'X' {
+		return t, false
+	}
+	t = threadState{process: uint32(process), state: state[0]}
+	if t.state == 'R' {
+		_, _ = fmt.Sscan(read("schedstat"), &t.ran, &t.delayed)
+	} else {
+		function := read("wchan") // the compiler may have inlined the first into the second
+		t.inFUSE = function == "request_wait_answer" || strings.HasSuffix(function, "fuse_simple_request")
+	}
+	return t, true
+}

@@ -1,0 +1,61 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/objstore/activity"
+)
+
+// volumeMetrics describe the mounts with the same namespace and dataset. The ledger bounds their number.
+var volumeMetrics = []Metric{
+	counter("volume_active_seconds_total", "Time in which programs used a mount.", "namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emitSeconds(g.Active, g.Namespace, g.Dataset) }),
+	counter("volume_wait_seconds_total",
+		"Active time that the average process waited for: origin, metadata, upload, peers, disk or cpu.",
+		"namespace", "dataset", "cause").
+		perVolume(func(s *scrape, g *accounting.Group) {
+			for cause := range activity.NumCauses {
+				s.emitSeconds(g.Waited[cause], g.Namespace, g.Dataset, cause.String())
+			}
+		}),
+	counter("volume_read_bytes_total",
+		"Bytes read. All but origin are hits. page_cache and passthrough count the size of each opened file.",
+		"namespace", "dataset", "source").
+		perVolume(func(s *scrape, g *accounting.Group) {
+			for from := range activity.NumSources {
+				s.emit(g.Bytes[from], g.Namespace, g.Dataset, from.String())
+			}
+		}),
+	histogram("volume_read_seconds", "Latency of the reads that reach the daemon.", "namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) {
+			h := mount.Histogram{Buckets: g.Reads, Count: g.ReadCount(), Nanos: int64(g.ReadTime)}
+			s.emitHistogram(&h, g.Namespace, g.Dataset)
+		}),
+	counter("volume_written_bytes_total", "Bytes that programs wrote.", "namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.WrittenBytes, g.Namespace, g.Dataset) }),
+	counter("volume_opens_total", "Opens of existing files.", "namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Opens, g.Namespace, g.Dataset) }),
+	counter("volume_errors_total", "Requests that failed with EIO, EACCES, ENOSPC, EDQUOT, ENFILE or ENOMEM.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Errors, g.Namespace, g.Dataset) }),
+	gauge("volume_upload_backlog_bytes", "Acknowledged data of all nodes that awaits upload. Aggregate with max.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Upload.Bytes, g.Namespace, g.Dataset) }),
+}
+
+// perVolume sets the function that emits m's samples for one group of mounts.
+func (m Metric) perVolume(collect func(*scrape, *accounting.Group)) Metric {
+	return m.from(func(s *scrape) {
+		for i := range s.volumes {
+			collect(s, &s.volumes[i])
+		}
+	})
+}
+
+func (s *scrape) emitSeconds(d time.Duration, labels ...string) {
+	s.ch <- prometheus.MustNewConstMetric(s.desc, s.valueType, d.Seconds(), labels...)
+}
