@@ -125,3 +125,44 @@ tests:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: More than 10% of origin requests fail or are throttled.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_origin_buckets_down{instance="bad"}', values: '1x10'}
+      - {series: 'shardwell_origin_buckets_down{instance="good"}', values: '1 1 0x8'}
+    alert_rule_test:
+      - {alertname: ShardwellOriginDown, eval_time: 4m}
+      - alertname: ShardwellOriginDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: critical}
+            exp_annotations:
+              summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_volume_wait_seconds_total{dataset="bad",cause="peers"}', values: '0+45x40'}
+      - {series: 'shardwell_volume_wait_seconds_total{dataset="bad",cause="disk"}', values: '0+5x40'}
+      - {series: 'shardwell_volume_active_seconds_total{dataset="bad"}', values: '0+60x40'}
+      - {series: 'shardwell_volume_wait_seconds_total{dataset="good",cause="peers"}', values: '0+10x40'}
+      - {series: 'shardwell_volume_active_seconds_total{dataset="good"}', values: '0+60x40'}
+      - {series: 'shardwell_volume_wait_seconds_total{dataset="rare",cause="origin"}', values: '0+2x40'}
+      - {series: 'shardwell_volume_active_seconds_total{dataset="rare"}', values: '0+2x40'}
+    alert_rule_test:
+      - {alertname: ShardwellJobWaiting, eval_time: 29m}
+      - alertname: ShardwellJobWaiting
+        eval_time: 36m
+        exp_alerts:
+          - exp_labels: {dataset: bad, cause: peers, severity: warning}
+            exp_annotations:
+              summary: A job has waited for one resource for most of 30 minutes. Run shardwell status on its mount.
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_volume_errors_total{instance="bad"}', values: '0+1x20'}
+      - {series: 'shardwell_volume_errors_total{instance="good"}', values: '0 1x19'}
+    alert_rule_test:
+      - {alertname: ShardwellVolumeErrors, eval_time: 9m}
+      - alertname: ShardwellVolumeErrors
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: Programs get errors from a mount. The log of the node has the cause.

@@ -37,7 +37,7 @@ func (n *Node) openAdmin() (err error) {
 	}
 	n.admin.ServeReports()
 	doctor.ServeProbes(n.rpc, n.forDoctor)
-	n.consoleAgent = console.NewAgent(n.rpc, n.admin)
+	n.consoleAgent = console.NewAgent(n.rpc, n.admin, &n.events)
 	n.console = console.NewCollector(
 		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, Jobs: n.warm.Jobs})
 	password := ""

@@ -52,13 +52,13 @@ func New(cfg config.Config, log *slog.Logger, keeper *mount.Keeper) (*Node, erro
 	}
 	n := &Node{
 		cfg:          cfg,
-		log:          log,
 		budget:       budget.New(),
 		geometry:     cfg.Geometry(),
 		requests:     newRequests(),
 		httpRequests: newRequests(),
 		drained:      make(chan struct{}),
 	}
+	n.log = slog.New(n.events.Record(log.Handler()))
 	if err := n.build(keeper); err != nil {
 		n.Close()
 		return nil, err

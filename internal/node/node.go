@@ -80,6 +80,7 @@ type Node struct {
 	requests *requests
 
 	console      *console.Collector
+	events       console.Events // from log
 	consoleAgent *console.Agent
 	endpoints    []endpoint
 	httpRequests *requests // outlives requests, so that health checks pass during shutdown

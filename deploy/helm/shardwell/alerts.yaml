@@ -62,3 +62,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 10% of origin requests fail or are throttled.
+      - alert: ShardwellOriginDown
+        expr: shardwell_origin_buckets_down > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A bucket has given this node no answers for 5 minutes. Only cached data is readable.
+      - alert: ShardwellJobWaiting
+        # The second condition ignores mounts that are rarely used.
+        expr: |
+          sum by (job, namespace, dataset, cause) (rate(shardwell_volume_wait_seconds_total[5m]))
+            / on (job, namespace, dataset) group_left
+              sum by (job, namespace, dataset) (rate(shardwell_volume_active_seconds_total[5m])) > 0.5
+          and on (job, namespace, dataset)
+            max by (job, namespace, dataset) (rate(shardwell_volume_active_seconds_total[5m])) > 0.5
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: A job has waited for one resource for most of 30 minutes. Run shardwell status on its mount.
+      - alert: ShardwellVolumeErrors
+        expr: rate(shardwell_volume_errors_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Programs get errors from a mount. The log of the node has the cause.

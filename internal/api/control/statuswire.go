@@ -23,13 +23,13 @@ func encodeStatus(v Status) *controlpb.Status {
 		Datasets:     protoconv.Slice(v.Datasets, encodeDataset),
 		Pins:         protoconv.Slice(v.Pins, encodePin),
 		Broadcasts:   protoconv.Slice(v.Broadcasts, encodeBroadcast),
-		Backlogs:     protoconv.Slice(v.Backlogs, encodeBacklog),
+		Backlogs:     protoconv.Slice(v.Backlogs, EncodeBacklog),
 		Bytes:        encodeBytes(v.Bytes),
 		Disks:        protoconv.Slice(v.Disks, EncodeDisk),
 		SkippedKeys:  protoconv.Slice(v.SkippedKeys, encodeSkippedKey),
 		SkippedTotal: v.SkippedTotal,
 		Unresponsive: protoconv.Slice(v.Unresponsive, protoconv.Text),
-		Outages:      protoconv.Slice(v.Outages, encodeOutage),
+		Outages:      protoconv.Slice(v.Outages, EncodeOutage),
 		StaleAnswers: v.StaleAnswers,
 	}
 }
@@ -48,18 +48,19 @@ func decodeStatus(m *controlpb.Status) Status {
 		Datasets:     protoconv.Slice(m.GetDatasets(), decodeDataset),
 		Pins:         protoconv.Slice(m.GetPins(), decodePin),
 		Broadcasts:   protoconv.Slice(m.GetBroadcasts(), decodeBroadcast),
-		Backlogs:     protoconv.Slice(m.GetBacklogs(), decodeBacklog),
+		Backlogs:     protoconv.Slice(m.GetBacklogs(), DecodeBacklog),
 		Bytes:        decodeBytes(m.GetBytes()),
 		Disks:        protoconv.Slice(m.GetDisks(), DecodeDisk),
 		SkippedKeys:  protoconv.Slice(m.GetSkippedKeys(), decodeSkippedKey),
 		SkippedTotal: m.GetSkippedTotal(),
 		Unresponsive: m.GetUnresponsive(),
-		Outages:      protoconv.Slice(m.GetOutages(), decodeOutage),
+		Outages:      protoconv.Slice(m.GetOutages(), DecodeOutage),
 		StaleAnswers: m.GetStaleAnswers(),
 	}
 }
 
-func encodeOutage(v Outage) *controlpb.Outage {
+// EncodeOutage returns the message for v.
+func EncodeOutage(v Outage) *controlpb.Outage {
 	return &controlpb.Outage{
 		Origin:       protoconv.Text(v.Origin),
 		Bucket:       protoconv.Text(v.Bucket),
@@ -70,7 +71,8 @@ func encodeOutage(v Outage) *controlpb.Outage {
 	}
 }
 
-func decodeOutage(m *controlpb.Outage) Outage {
+// DecodeOutage is the inverse of [EncodeOutage].
+func DecodeOutage(m *controlpb.Outage) Outage {
 	return Outage{
 		Origin:       m.GetOrigin(),
 		Bucket:       m.GetBucket(),
@@ -195,7 +197,8 @@ func decodeDataset(m *controlpb.Dataset) Dataset {
 	}
 }
 
-func encodeBacklog(v Backlog) *controlpb.Backlog {
+// EncodeBacklog returns the message for v.
+func EncodeBacklog(v Backlog) *controlpb.Backlog {
 	return &controlpb.Backlog{
 		Uri:        protoconv.Text(v.URI),
 		Dir:        protoconv.Text(v.Dir),
@@ -207,7 +210,8 @@ func encodeBacklog(v Backlog) *controlpb.Backlog {
 	}
 }
 
-func decodeBacklog(m *controlpb.Backlog) Backlog {
+// DecodeBacklog is the inverse of [EncodeBacklog].
+func DecodeBacklog(m *controlpb.Backlog) Backlog {
 	return Backlog{
 		URI:        m.GetUri(),
 		Dir:        m.GetDir(),

@@ -202,8 +202,8 @@ func (l *Ledger) Report(session Session) (Report, bool) {
 	c.Upload.Error = shorten(c.Upload.Error, maxErrorBytes)
 	return Report{
 		URI: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: len(m.readers),
-		Recent: newPeriod(recent, now.Sub(start.at), !c.OriginDownSince.IsZero()),
-		Total:  newPeriod(total, now.Sub(m.started), false),
+		Recent: newPeriod(recent, now.Sub(start.at), c),
+		Total:  newPeriod(total, now.Sub(m.started), Conditions{}),
 	}, true
 }
 

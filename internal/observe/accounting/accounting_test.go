@@ -204,6 +204,9 @@ func TestSpecialSituations(t *testing.T) {
 			s.stats.Errors[syscall.EIO].Add(1)
 			c.OriginDownSince = time.Now()
 		}, Origin},
+		"a finished job's saves are not uploaded": {func(_ *Ledger, _ *scriptedSession, c *Conditions) {
+			c.Upload = Upload{Changes: 1, AgeSeconds: 30}
+		}, Origin},
 		"cached reads go on in an outage": {func(l *Ledger, s *scriptedSession, c *Conditions) {
 			s.sample = fuse.Sample{OpenFiles: 1}
 			advance(l, 5*time.Second)
@@ -268,6 +271,21 @@ func TestGroupsAreBoundedAndNeverDecrease(t *testing.T) {
 			t.Errorf("%d groups remain without mounts", len(groups))
 		}
 	})
+}
+
+// A shell that has listed the files and waits for its child does not halve the child's waiting.
+func TestWaitingParentIsNotAReader(t *testing.T) {
+	const shell, child = firstThread, firstThread + 1
+	s := newSampler(func(thread uint32) (threadState, bool) {
+		return threadState{process: thread, state: 'S', inWait: thread == shell}, true
+	})
+	sample := fuse.Sample{
+		Callers: []uint32{shell, child}, Waits: map[uint32]kernel.Wait{child: waitingFor(activity.Disk).Waits[0]},
+	}
+	s.add(tick{now: time.Now(), elapsed: time.Second}, sample)
+	if s.active != time.Second || s.waited[activity.Disk] != time.Second {
+		t.Errorf("waited %v of %v, want all of a second", s.waited, s.active)
+	}
 }
 
 func TestInspectThread(t *testing.T) {

@@ -53,9 +53,9 @@ type Period struct {
 	ReadP99Seconds    float64 `json:"readP99Seconds"`
 }
 
-func newPeriod(c Counters, length time.Duration, outage bool) Period {
+func newPeriod(c Counters, length time.Duration, now Conditions) Period {
 	p := Period{
-		Verdict: judge(c, outage), Seconds: length.Seconds(), ActiveSeconds: c.Active.Seconds(),
+		Verdict: judge(c, now), Seconds: length.Seconds(), ActiveSeconds: c.Active.Seconds(),
 		WaitSeconds: make(map[string]float64), Bytes: make(map[string]int64),
 		ReadBytes: c.ReadBytes(), SavedBytes: c.ReadBytes() - c.Bytes[activity.FromOrigin],
 		WrittenBytes: c.WrittenBytes, Opens: c.Opens, Reads: c.ReadCount(), Errors: c.Errors,

@@ -187,7 +187,7 @@ func (s *sampler) inspectOthers(
 		}
 		r := s.readers[process]
 		state, ok := s.inspect(r.thread)
-		if !ok || state.process != process {
+		if !ok || state.process != process || state.inWait { // a shell leaves the work to its child
 			delete(s.readers, process)
 			others--
 			continue

@@ -13,6 +13,7 @@ type threadState struct {
 	process uint32
 	state   byte // R for running or runnable, D for a wait for I/O; see proc(5)
 	inFUSE  bool // asleep until a FUSE request is answered
+	inWait  bool // asleep until a child exits
 	// ran and delayed are the thread's total times on a CPU and in the queue for one. They are set only in
 	// state R, and only if the kernel has CONFIG_SCHED_INFO.
 	ran, delayed time.Duration
@@ -40,7 +41,9 @@ func inspectThread(id uint32) (t threadState, ok bool) {
 	if t.state == 'R' {
 		_, _ = fmt.Sscan(read("schedstat"), &t.ran, &t.delayed)
 	} else {
-		function := read("wchan") // the compiler may have inlined the first into the second
+		function := read("wchan")
+		t.inWait = function == "do_wait"
+		// The compiler may have inlined the first of these into the second.
 		t.inFUSE = function == "request_wait_answer" || strings.HasSuffix(function, "fuse_simple_request")
 	}
 	return t, true

@@ -46,7 +46,7 @@ var resources = []struct {
 var explanations = [activity.NumCauses]struct{ what, advice string }{
 	activity.Origin:   {"data from the origin", "Load the dataset before the job with `shardwell warm`."},
 	activity.Metadata: {"listings and lookups", "Open fewer names, or mount a snapshot, which needs no listing."},
-	activity.Upload:   {"saves to be uploaded", "Check the origin, or mount with --durability peer."},
+	activity.Upload:   {"saves to be uploaded", "Check the origin. Peer durability waits less."},
 	activity.Peers:    {"data from other nodes", "Check the network, and the disks and load of the other nodes."},
 	activity.Disk:     {"this node's cache disks", "Check the disks for other load, or use more or faster ones."},
 	activity.CPU:      {"a CPU", "Check the CPU limits and the load of the job and of the Shardwell daemon."},
@@ -61,14 +61,30 @@ type Verdict struct {
 
 // judge applies this rule to the counters of a period. If processes waited for at least a third of the
 // active time, the bottleneck is the resource for which they waited longest. Otherwise it is the loader.
-// During an outage, requests may fail instead of waiting, so a failure then also means the origin.
-func judge(c Counters, outage bool) Verdict {
-	if outage && c.Errors > 0 {
-		return Verdict{Origin, "requests fail because the origin does not respond", "Check the origin and the network."}
-	}
-	if c.Active < minActive {
+//
+// The origin can also hold up a job that does not wait: if requests fail during an outage or a stuck upload,
+// or if the mount is idle and its saves are older than the period.
+func judge(c Counters, now Conditions) Verdict {
+	const checkOrigin = "Check the origin and the network."
+	outage := !now.OriginDownSince.IsZero()
+	switch {
+	case c.Errors > 0 && outage:
+		return Verdict{Origin, "requests fail because the origin does not respond", checkOrigin}
+	case c.Errors > 0 && now.Upload.Error != "":
+		return Verdict{Origin, "saves fail because the upload is stuck", checkOrigin}
+	case c.Active < minActive && now.Upload.AgeSeconds > window.Seconds():
+		return Verdict{Origin, fmt.Sprintf("saves have awaited upload for %.0fs", now.Upload.AgeSeconds), checkOrigin}
+	case c.Active < minActive:
 		return Verdict{Idle, "the mount was hardly used", ""}
 	}
+	v := judgeWaits(c)
+	if outage && v.Bottleneck == Origin {
+		v.Advice = checkOrigin
+	}
+	return v
+}
+
+func judgeWaits(c Counters) Verdict {
 	var total float64
 	worst := resources[0]
 	for _, r := range resources {

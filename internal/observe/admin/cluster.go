@@ -10,6 +10,7 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin/adminpb"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -110,6 +111,10 @@ type Inventory struct {
 	Usage     dataset.Usage
 	Transfers []Transfer
 	Uploads   Uploads
+
+	Outages      []control.Outage
+	StaleAnswers int64
+	Backlogs     []control.Backlog
 }
 
 // Uploads summarizes the files written through a node's mounts.
@@ -119,10 +124,16 @@ type Uploads struct {
 	Stored, Failed int64 // since the node started; Failed includes conflicts
 }
 
-// A MountedDataset is the dataset of one mount.
+// A MountedDataset is the dataset of one mount, with the mount's recent figures.
 type MountedDataset struct {
 	Dataset     evict.Dataset
 	ListedBytes int64 // total size of the objects listed so far
+
+	Namespace, Dir string
+	accounting.Verdict
+	Problems           []string
+	WaitShare          float64
+	ReadRate, MissRate int64 // bytes per second, in all and from the origin
 }
 
 // Inventory returns the local node's inventory. It fails only if ctx is done.
@@ -135,7 +146,16 @@ func (s *Sources) Inventory(ctx context.Context) (Inventory, error) {
 	}
 	for _, m := range s.Mounts.All() {
 		_, bytes := m.Session.Listed()
-		inv.Mounts = append(inv.Mounts, MountedDataset{m.Dataset(), bytes})
+		r, _ := s.Ledger.Report(m.Session) // empty if the mount has just ended
+		rate := func(n int64) int64 { return int64(float64(n) / max(1, r.Recent.Seconds)) }
+		inv.Mounts = append(inv.Mounts, MountedDataset{
+			Dataset: m.Dataset(), ListedBytes: bytes, Namespace: m.Namespace(), Dir: m.Dir,
+			Verdict: r.Recent.Verdict, Problems: r.Problems, WaitShare: r.Recent.WaitShare,
+			ReadRate: rate(r.Recent.ReadBytes), MissRate: rate(r.Recent.ReadBytes - r.Recent.SavedBytes),
+		})
 	}
+	inv.Outages = s.outages()
+	inv.StaleAnswers = s.Origins.Health().StaleAnswers()
+	inv.Backlogs = s.Backlogs()
 	return inv, err
 }

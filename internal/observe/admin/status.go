@@ -67,12 +67,7 @@ func (s *Sources) Status() control.Status {
 		Keeper: s.Mounts.KeeperState(), Resuming: s.Mounts.Resuming(), Backlogs: s.Backlogs(),
 	}
 	st.StaleAnswers = s.Origins.Health().StaleAnswers()
-	for _, o := range s.Origins.Health().Outages() {
-		st.Outages = append(st.Outages, control.Outage{
-			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: o.Since,
-			Cause: o.Cause.Error(), StaleAnswers: o.StaleAnswers,
-		})
-	}
+	st.Outages = s.outages()
 	table := s.Cluster.Ring.History().Current()
 	for _, m := range s.Cluster.Group.Members() {
 		st.Members = append(st.Members, control.Member{
@@ -99,6 +94,35 @@ func (s *Sources) Status() control.Status {
 	}
 	return st
 }
+
+func (s *Sources) outages() (list []control.Outage) {
+	for _, o := range s.Origins.Health().Outages() {
+		list = append(list, control.Outage{
+			Origin: o.Bucket.Origin, Bucket: o.Bucket.Name, State: o.Phase.String(), Since: o.Since,
+			Cause: o.Cause.Error(), StaleAnswers: o.StaleAnswers,
+		})
+	}
+	return list
+}
+
+// NextMember returns the ID of the live member that follows this node in the cyclic order of IDs, or "" if
+// there is none.
+func (s *Sources) NextMember() string {
+	lowest := ""
+	for _, m := range s.Cluster.Group.Members() {
+		switch {
+		case m.State != member.Alive || m.ID == s.ID:
+		case m.ID > s.ID:
+			return m.ID
+		case lowest == "":
+			lowest = m.ID
+		}
+	}
+	return lowest
+}
+
+// MountTotals returns the sum over the node's current and past mounts.
+func (s *Sources) MountTotals() accounting.Counters { return s.Ledger.Total() }
 
 func memberState(m member.Member) string {
 	switch {

@@ -1,6 +1,7 @@
 // Package console serves a read-only web view of the cluster.
 //
-// Every node runs an [Agent], which records its own throughput and responds to report requests.
+// Every node runs an [Agent], which records its own throughput and responds to report requests. While
+// a node has traffic, its agent also leaves a copy of that history with the next member.
 // A node with the console enabled polls all agents through a [Collector] and renders the result
 // with [Handler]. All viewers share one poll, and no polls occur without viewers.
 package console
@@ -9,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -18,20 +20,21 @@ import (
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console/consolepb"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
 const (
-	// An agent keeps five minutes of history, which is at most about 1 KiB per report.
-	sampleInterval = 5 * time.Second
-	historySamples = 61
 	// maxCachedDirs limits how many unmounted directories a node proposes as datasets.
 	maxCachedDirs = 8
 	// reportTimeout exceeds the wait in [dataset.Scanner.Usage].
 	reportTimeout = 5 * time.Second
+	// keepTimeout ends a call before the next sample is due.
+	keepTimeout = sampleInterval / 2
 )
 
 type report struct {
@@ -43,37 +46,42 @@ type report struct {
 	Cached    []evict.Dataset // largest top-level directories
 	Usage     []usage         // one entry per requested dataset
 	History   []rates         // newest first, so that merging needs no synchronized clocks
+	Run       uint64          // see history.Run
+	Kept      []history       // of other nodes
+
+	Outages      []control.Outage
+	StaleAnswers int64
+	Backlogs     []control.Backlog
+	Events       []event
 }
 
 // usage is the part of a dataset that one node caches, as in [dataset.DirUsage].
 type usage struct{ LocalBytes, OwnedBytes int64 }
 
-// rates holds bytes per second by source.
-type rates struct{ Origin, Peers, Local int64 }
-
-func (r *rates) add(other rates) {
-	r.Origin += other.Origin
-	r.Peers += other.Peers
-	r.Local += other.Local
-}
-
 // A Source provides the state of the local node. [admin.Sources] implements it.
 type Source interface {
 	Bytes() control.Bytes
+	MountTotals() accounting.Counters
 	Inventory(context.Context) (admin.Inventory, error)
+	// NextMember returns the ID of another live member, or "" if there is none.
+	NextMember() string
 }
 
 // An Agent reports on one node.
 type Agent struct {
-	source Source
+	endpoint *rpc.Endpoint
+	source   Source
+	events   *Events
+	run      uint64
 
 	mu      sync.Mutex
 	history []rates // replaced, never modified
+	kept    archive
 }
 
 // NewAgent returns an agent that serves reports on e. The caller must start [Agent.Run].
-func NewAgent(e *rpc.Endpoint, source Source) *Agent {
-	a := &Agent{source: source}
+func NewAgent(e *rpc.Endpoint, source Source, events *Events) *Agent {
+	a := &Agent{endpoint: e, source: source, events: events, run: rand.Uint64(), kept: make(archive)}
 	consolepb.RegisterAgentServer(e, agentServer{agent: a})
 	return a
 }
@@ -88,26 +96,59 @@ func (s agentServer) GetReport(ctx context.Context, req *consolepb.ReportRequest
 	return encodeReport(r), err
 }
 
+func (s agentServer) KeepHistory(_ context.Context, h *consolepb.History) (*consolepb.KeepHistoryResponse, error) {
+	s.agent.mu.Lock()
+	defer s.agent.mu.Unlock()
+	s.agent.kept.put(decodeHistory(h), time.Now())
+	s.agent.kept.expire(time.Now())
+	return new(consolepb.KeepHistoryResponse), nil
+}
+
 // Run samples the throughput until ctx is done. It always returns nil.
 func (a *Agent) Run(ctx context.Context) error {
-	last, lastTime := a.source.Bytes(), time.Now()
+	last, lastTime := a.totals(), time.Now()
 	for tick := time.Tick(sampleInterval); ; {
 		select {
 		case <-tick:
 		case <-ctx.Done():
 			return nil
 		}
-		b, seconds := a.source.Bytes(), time.Since(lastTime).Seconds()
-		sample := rates{
-			Origin: int64(float64(b.FetchedFromOrigin-last.FetchedFromOrigin) / seconds),
-			Peers:  int64(float64(b.FetchedFromPeers-last.FetchedFromPeers) / seconds),
-			Local:  int64(float64(b.Disk+b.Memory-last.Disk-last.Memory) / seconds),
-		}
-		last = b
+		totals := a.totals()
+		growth := totals
+		growth.add(last, -1)
+		var sample rates
+		sample.add(growth, 1/time.Since(lastTime).Seconds())
+		last = totals
 		lastTime = time.Now()
 		a.mu.Lock()
 		a.history = append([]rates{sample}, first(a.history, historySamples-1)...)
+		h := history{Node: a.endpoint.Self(), Run: a.run, Rates: a.history}
 		a.mu.Unlock()
+		if sample != (rates{}) {
+			a.leaveCopy(ctx, h)
+		}
+	}
+}
+
+// totals returns the amounts since the start, whose growth per second is a sample.
+func (a *Agent) totals() rates {
+	node, mounts := a.source.Bytes(), a.source.MountTotals()
+	t := rates{
+		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
+		Missed: mounts.Bytes[activity.FromOrigin], ActiveMillis: mounts.Active.Milliseconds(),
+	}
+	t.Local = t.Read - t.Missed - mounts.Bytes[activity.FromPeer]
+	for _, waited := range mounts.Waited {
+		t.WaitedMillis += waited.Milliseconds()
+	}
+	return t
+}
+
+// leaveCopy sends h to the next member. After a failure, the next sample tries again.
+func (a *Agent) leaveCopy(ctx context.Context, h history) {
+	if next := a.source.NextMember(); next != "" {
+		client := consolepb.NewAgentClient(a.endpoint.Conn(next))
+		_, _ = client.KeepHistory(ctx, encodeHistory(h), rpc.Timeout(keepTimeout))
 	}
 }
 
@@ -115,7 +156,8 @@ func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (report, e
 	inv, err := a.source.Inventory(ctx)
 	r := report{
 		Version: inv.Version, Disks: inv.Disks, Mounts: inv.Mounts, Transfers: inv.Transfers,
-		Uploads: inv.Uploads, Cached: largestDirs(inv.Usage),
+		Uploads: inv.Uploads, Cached: largestDirs(inv.Usage), Run: a.run, Events: a.events.list(),
+		Outages: inv.Outages, StaleAnswers: inv.StaleAnswers, Backlogs: inv.Backlogs,
 	}
 	for _, ds := range first(datasets, maxRows) {
 		local, owned := inv.Usage.Under(ds)
@@ -124,6 +166,7 @@ func (a *Agent) report(ctx context.Context, datasets []evict.Dataset) (report, e
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	r.History = a.history
+	r.Kept = a.kept.list(time.Now())
 	return r, err
 }
 

@@ -22,7 +22,7 @@ func render(t *testing.T, h http.Handler) string {
 	args := []string{
 		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
 		"--disable-component-update", "--disable-sync", "--user-data-dir=" + t.TempDir(),
-		"--window-size=1280,1200", "--virtual-time-budget=7000", "--screenshot=" + screenshot, "--dump-dom",
+		"--window-size=1280,1600", "--virtual-time-budget=7000", "--screenshot=" + screenshot, "--dump-dom",
 	}
 	if os.Geteuid() == 0 {
 		args = append(args, "--no-sandbox") // Chromium refuses to run as root otherwise

@@ -12,10 +12,10 @@ import (
 // renderChart draws history, which is newest first, as SVG. The result is safe to embed because it
 // contains only numbers and fixed text.
 func renderChart(history []rates) template.HTML {
-	series := make([][]float64, 3)
+	series := make([][]float64, 4)
 	var labels []string
 	for i, r := range slices.Backward(history) {
-		for j, v := range []int64{r.Origin, r.Peers, r.Local} {
+		for j, v := range []int64{r.Origin, r.Peers, r.Local, r.Read} {
 			series[j] = append(series[j], float64(v))
 		}
 		seconds := i * int(sampleInterval.Seconds())
@@ -25,9 +25,10 @@ func renderChart(history []rates) template.HTML {
 	opt := charts.NewLineChartOptionWithData(series)
 	opt.Theme = charts.GetDefaultTheme().WithSeriesColors([]charts.Color{
 		charts.ColorFromHex("#d97706"), charts.ColorFromHex("#2563eb"), charts.ColorFromHex("#059669"),
+		charts.ColorFromHex("#0f172a"),
 	})
 	opt.Symbol = charts.Symbol{Shape: charts.SymbolNone}
-	opt.Legend.SeriesNames = []string{"Origin", "Peers", "Local cache"}
+	opt.Legend.SeriesNames = []string{"From origin", "From peers", "From local cache", "Read by jobs"}
 	opt.XAxis.Labels = labels
 	opt.XAxis.LabelCount = 6
 	opt.XAxis.BoundaryGap = new(false)
@@ -36,7 +37,7 @@ func renderChart(history []rates) template.HTML {
 	axis.LabelCount = 5
 	axis.Max = new(axisMax(slices.Max(slices.Concat(series...))))
 	axis.ValueFormatter = func(v float64) string { return formatBytes(int64(v)) + "/s" }
-	p := charts.NewPainter(charts.PainterOptions{OutputFormat: charts.ChartOutputSVG, Width: 1400, Height: 260})
+	p := charts.NewPainter(charts.PainterOptions{OutputFormat: charts.ChartOutputSVG, Width: 1400, Height: 230})
 	var svg []byte
 	err := p.LineChart(opt)
 	if err == nil {

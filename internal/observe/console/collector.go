@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"html/template"
 	"maps"
 	"slices"
 	"time"
@@ -25,6 +24,8 @@ import (
 const (
 	// maxRows limits each table. The node table has pages of this size.
 	maxRows = 50
+	// maxOverviewRows limits the jobs and events of the overview, so that it fits on about two screens.
+	maxOverviewRows = 10
 	// maxAgePerNode scales the time between polls so that a collector polls at most 100 nodes per
 	// second on average, whatever the cluster size.
 	maxAgePerNode = 10 * time.Millisecond
@@ -40,14 +41,15 @@ type Config struct {
 
 // A Collector builds snapshots of the cluster on demand. It is safe for concurrent use.
 type Collector struct {
-	cfg      Config
-	requests chan chan *snapshot
-	datasets []evict.Dataset // shown in the previous snapshot
+	cfg       Config
+	requests  chan chan *snapshot
+	datasets  []evict.Dataset // shown in the previous snapshot
+	histories archive
 }
 
 // NewCollector returns a collector. The caller must start [Collector.Run].
 func NewCollector(cfg Config) *Collector {
-	return &Collector{cfg: cfg, requests: make(chan chan *snapshot)}
+	return &Collector{cfg: cfg, requests: make(chan chan *snapshot), histories: make(archive)}
 }
 
 // Run serves snapshot requests until ctx is done. Polls run here, not in a viewer's request, so a
@@ -86,16 +88,14 @@ type snapshot struct {
 	Self              control.Status
 	Nodes             []nodeRow // unhealthy nodes first, then by name
 	Unhealthy, Silent int       // Silent counts the nodes without a report
-	Used, Capacity    int64
-	Mounts            int
-	History           [historySamples]rates // newest first
-	Chart             template.HTML
 	Datasets          []datasetRow
 	TotalDatasets     int
-	Jobs              []warm.Job // running jobs first
-	Restores          []control.Broadcast
-	Writers           []nodeRow // nodes that have written files, largest backlog first
-	StagedBytes       int64
+	WarmUps           []warm.Job // running jobs first
+	Shared            []control.Broadcast
+
+	histories []history // also of nodes that have failed or left
+	mounts    []jobRow
+	cluster   figures
 }
 
 type nodeRow struct {
@@ -109,7 +109,9 @@ type datasetRow struct {
 	key           evict.Dataset
 	ID, URI       string
 	Listed        int64 // size of the objects that a mount has listed
-	Cached, Total int64 // bytes on their owners, and including all copies
+	Cached        int64 // distinct bytes, at least: those on their owners, or on the node that has most
+	Total         int64 // including all copies
+	ReadRate      int64 // bytes per second
 	Nodes, Mounts int
 	PinnedUntil   time.Time
 }
@@ -133,11 +135,20 @@ func (c *Collector) poll(ctx context.Context) *snapshot {
 		reports = c.gather(ctx, slices.Collect(maps.Keys(reports)))
 	}
 	s.addNodes(reports)
-	s.addWriters()
-	s.Jobs, _ = c.cfg.Jobs(ctx) // fails only at shutdown
-	slices.SortStableFunc(s.Jobs, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
-	s.Chart = renderChart(s.History[:])
+	s.WarmUps, _ = c.cfg.Jobs(ctx) // fails only at shutdown
+	slices.SortStableFunc(s.WarmUps, func(a, b warm.Job) int { return trueFirst(a.Ended == 0, b.Ended == 0) })
 	s.Time = time.Now()
+	for id, r := range reports {
+		c.histories.put(history{Node: id, Run: r.Run, Rates: r.History}, s.Time)
+		for _, h := range r.Kept {
+			c.histories.put(h, s.Time)
+		}
+	}
+	s.histories = c.histories.list(s.Time)
+	s.mounts = mountRows(s.Nodes)
+	s.cluster = newFigures(s.Nodes, s.histories)
+	s.cluster.setJobs(groupJobs(s.mounts), maxOverviewRows)
+	s.cluster.Events = first(s.cluster.Events, maxOverviewRows)
 	return s
 }
 
@@ -153,13 +164,17 @@ func (c *Collector) gather(ctx context.Context, members []string) map[string]rep
 	return reports
 }
 
+// datasetID identifies a dataset in URLs.
+func datasetID(ds evict.Dataset) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", ds)))
+}
+
 // findDatasets returns the pinned, mounted and cached datasets, those in use first.
 func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
 	byKey := make(map[evict.Dataset]*datasetRow)
 	row := func(ds evict.Dataset) *datasetRow {
 		if byKey[ds] == nil {
-			id := sha256.Sum256(fmt.Appendf(nil, "%q", ds))
-			byKey[ds] = &datasetRow{key: ds, ID: fmt.Sprintf("%.8x", id), URI: dataset.URI(ds)}
+			byKey[ds] = &datasetRow{key: ds, ID: datasetID(ds), URI: dataset.URI(ds)}
 		}
 		return byKey[ds]
 	}
@@ -170,6 +185,7 @@ func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
 		for _, m := range r.Mounts {
 			d := row(m.Dataset)
 			d.Mounts++
+			d.ReadRate += m.ReadRate
 			d.Listed = max(d.Listed, m.ListedBytes)
 		}
 		for _, ds := range r.Cached {
@@ -187,23 +203,17 @@ func findDatasets(reports map[string]report, pins []dataset.Pin) []datasetRow {
 	return rows
 }
 
-// addNodes adds a row for each member and sums the reports.
+// addNodes adds a row for each member and sums their usage of the datasets.
 func (s *snapshot) addNodes(reports map[string]report) {
 	var transfers [][]admin.Transfer
+	largest := make([]int64, len(s.Datasets))
 	for _, m := range s.Self.Members {
 		r, ok := reports[m.ID]
-		n := nodeRow{Member: m, report: r}
+		n := nodeRow{Member: m, report: r, Problem: r.problem(), Rate: current(r.History)}
 		if !ok || len(r.Usage) != len(s.Datasets) {
 			n.report = report{Usage: make([]usage, len(s.Datasets))}
 			n.Problem = "not responding"
 			s.Silent++
-		}
-		for _, d := range n.Disks {
-			s.Used += d.UsedBytes
-			s.Capacity += d.BudgetBytes
-			if d.State != disk.Normal.String() {
-				n.Problem = "disk " + d.State
-			}
 		}
 		if m.State != "alive" {
 			n.Problem = m.State
@@ -211,43 +221,41 @@ func (s *snapshot) addNodes(reports map[string]report) {
 		if n.Problem != "" {
 			s.Unhealthy++
 		}
-		for i, sample := range first(n.History, historySamples) {
-			s.History[i].add(sample)
-		}
-		if len(n.History) > 0 {
-			n.Rate = n.History[0]
-		}
 		for i, u := range n.Usage {
 			if d := &s.Datasets[i]; u.LocalBytes > 0 {
 				d.Cached += u.OwnedBytes
 				d.Total += u.LocalBytes
 				d.Nodes++
+				largest[i] = max(largest[i], u.LocalBytes)
 			}
 		}
-		s.Mounts += len(n.Mounts)
 		transfers = append(transfers, n.Transfers)
-		n.Transfers, n.History = nil, nil
+		n.Transfers, n.History, n.Kept = nil, nil, nil
 		s.Nodes = append(s.Nodes, n)
 	}
-	s.Restores = admin.Broadcasts(transfers)
-	slices.SortStableFunc(s.Restores,
-		func(a, b control.Broadcast) int { return cmp.Compare(b.BytesPerSecond, a.BytesPerSecond) })
+	for i := range s.Datasets {
+		s.Datasets[i].Cached = max(s.Datasets[i].Cached, largest[i])
+	}
+	s.Shared = sharedDownloads(transfers)
 	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {
 		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})
 }
 
-func (s *snapshot) addWriters() {
-	for _, n := range s.Nodes {
-		if n.Uploads != (admin.Uploads{}) {
-			s.Writers = append(s.Writers, n)
-			s.StagedBytes += n.Uploads.StagedBytes
+// problem returns the node's most serious fault, or "".
+func (r report) problem() string {
+	for _, d := range r.Disks {
+		if d.State != disk.Normal.String() {
+			return "disk " + d.State
 		}
 	}
-	slices.SortStableFunc(s.Writers, func(a, b nodeRow) int {
-		return cmp.Or(cmp.Compare(b.Uploads.StagedBytes, a.Uploads.StagedBytes),
-			cmp.Compare(b.Uploads.Failed, a.Uploads.Failed))
-	})
+	switch {
+	case len(r.Outages) > 0:
+		return "origin " + r.Outages[0].State
+	case slices.ContainsFunc(r.Backlogs, func(b control.Backlog) bool { return b.Error != "" }):
+		return "upload stuck"
+	}
+	return ""
 }
 
 // trueFirst orders true before false.

@@ -3,6 +3,8 @@ package console
 import (
 	"context"
 	"fmt"
+	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -17,14 +19,18 @@ import (
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
+	"github.com/shardwell/shardwell/objstore/activity"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 )
 
-// A fakeSource has a fixed inventory and fetches 1 MiB/s from the origin and 2 MiB/s from peers.
+// A fakeSource has a fixed inventory and fetches 1 MiB/s from the origin and 2 MiB/s from peers. Its
+// jobs read 4 MiB/s, of which 1 MiB/s are misses.
 type fakeSource struct {
 	inventory admin.Inventory
 	start     time.Time
+	next      string
 }
 
 func (f fakeSource) Inventory(context.Context) (admin.Inventory, error) { return f.inventory, nil }
@@ -34,11 +40,22 @@ func (f fakeSource) Bytes() control.Bytes {
 	return control.Bytes{FetchedFromOrigin: n, FetchedFromPeers: 2 * n}
 }
 
+func (f fakeSource) MountTotals() (c accounting.Counters) {
+	c.Active = time.Since(f.start)
+	c.Waited[activity.Peers] = c.Active / 5
+	c.Bytes[activity.FromOrigin] = f.Bytes().FetchedFromOrigin
+	c.Bytes[activity.FromPassthrough] = 3 * f.Bytes().FetchedFromOrigin
+	return c
+}
+
+func (f fakeSource) NextMember() string { return f.next }
+
 // A scenario describes a cluster. Node i caches i+1 GiB of the dataset, and owns 1 GiB of that.
 type scenario struct {
 	nodes    int
 	name     string // appears in every name; empty for a cluster without data
 	degraded bool   // n1 is frozen, n2 is restarting and n3 has a failed disk
+	outage   bool   // the origin is down and an upload is stuck
 }
 
 // start runs the cluster until the test ends and returns the collector of its first node.
@@ -54,10 +71,25 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 		if sc.name != "" {
 			inv.Disks[0].UsedBytes = int64(i+1) << 30
 			inv.Usage = dataset.Usage{{Dir: ds, LocalBytes: int64(i+1) << 30, OwnedBytes: 1 << 30}}
-			inv.Mounts = []admin.MountedDataset{{Dataset: ds, ListedBytes: int64(sc.nodes) << 31}}
+			inv.Mounts = []admin.MountedDataset{{Dataset: ds, ListedBytes: int64(sc.nodes) << 31, Namespace: sc.name, Dir: "/" + sc.name, ReadRate: 1 << 20}}
+			inv.Mounts[0].Verdict = accounting.Verdict{Bottleneck: accounting.Loader, Reason: "no waits"}
+			if i == sc.nodes-1 {
+				inv.Mounts[0].Verdict = accounting.Verdict{Bottleneck: accounting.Disk, Reason: "slow disk"}
+				inv.Mounts[0].WaitShare = 0.9
+			}
 			inv.Transfers = []admin.Transfer{{URI: "s3://models/" + sc.name, Size: 2, Received: 1, Sent: 1, Rate: 1 << 30}}
+			// Only n0 reads this shard. The other nodes own parts of it.
+			shard := admin.Transfer{ID: "shard", URI: "s3://shard", Size: 1 << 20, Received: 2, FromOrigin: min(2, 2*int64(i)), Sent: 1}
+			inv.Transfers = append(inv.Transfers, shard)
 			inv.Uploads = admin.Uploads{InProgress: 2, StagedBytes: int64(i) << 20, Stored: 7, Failed: 1}
 			jobs = []warm.Job{{Spec: warm.Spec{Sources: []string{"s3://warm/" + sc.name}}, State: warm.Running, Started: time.Now().UnixNano()}}
+		}
+		events := new(Events)
+		if sc.outage {
+			inv.Outages = []control.Outage{{Origin: "https://s3", Bucket: sc.name, State: "down", Cause: sc.name, StaleAnswers: 3}}
+			inv.Backlogs = []control.Backlog{{URI: "s3://saves/" + sc.name, Bytes: 5 << 30, Error: "denied " + sc.name}}
+			inv.Mounts[0].Problems = []string{sc.name}
+			slog.New(events.Record(slog.NewTextHandler(io.Discard, nil))).Warn("fetch failed", "object", sc.name)
 		}
 		switch {
 		case !sc.degraded:
@@ -69,7 +101,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 			inv.Disks[0].State = "down"
 		}
 		status.Members = append(status.Members, m)
-		n.Go(NewAgent(n.Endpoint, fakeSource{inv, time.Now()}).Run)
+		n.Go(NewAgent(n.Endpoint, fakeSource{inv, time.Now(), cluster.Nodes[(i+1)%sc.nodes].ID}, events).Run)
 	}
 	c := NewCollector(Config{
 		Endpoint: cluster.Nodes[0].Endpoint,
@@ -86,13 +118,17 @@ var states = map[string]struct {
 	scenario
 	want []string
 }{
-	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No recent warm-ups", "No files have been written", "<svg"}},
-	"degraded": {scenario{5, "train", true}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "4.0 GiB of 10 GiB"}},
+	"empty":    {scenario{nodes: 1}, []string{"Nothing is cached yet", "No job is using a mount", "<svg"}},
+	"degraded": {scenario{5, "train", true, false}, []string{"Unhealthy nodes: 3", "omit the 1 ", "not responding", "restarting", "disk down", "5.0 GiB of 10 GiB"}},
+	"outage": {scenario{3, "train", false, true}, []string{
+		"Origin down:", "has not answered 3 nodes", "expired metadata: 9.", "Upload stuck:", "has 5.0 GiB to upload",
+		">origin down<", "fetch failed", "object=train", "of 3 nodes",
+	}},
 	"hostile": {
-		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true},
+		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true, true},
 		[]string{`&lt;img src=x onerror=alert(1)&gt;\u202e\xff数据`},
 	},
-	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train"}},
+	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train", "slow disk", "worst of 1249"}},
 }
 
 func get(h http.Handler, query string) string {
@@ -110,6 +146,9 @@ func checkPage(t *testing.T, html string, want ...string) {
 	}
 	if strings.Contains(html, "<img") {
 		t.Error("a name was not escaped")
+	}
+	if strings.Contains(html, "s3://shard") {
+		t.Error("a shard with one reader is listed as a shared download")
 	}
 	if rows := strings.Count(html, `class="node"`); rows > maxRows {
 		t.Errorf("page has %d node rows, want at most %d", rows, maxRows)
@@ -145,7 +184,13 @@ func TestSelection(t *testing.T) {
 		checkPage(t, get(h, "?q=<img&page=-4"), ">0 matching")
 		checkPage(t, get(h, "?page=99"), "page 2 of 2", "n0059")
 		link := regexp.MustCompile(`\?dataset=\w+`).FindString(get(h, ""))
-		checkPage(t, get(h, link), "n0059", "<td>60 GiB</td>")
+		checkPage(t, get(h, link), "n0059", "<td>60 GiB</td>", "slow disk", "through 60 mounts")
+		checkPage(t, get(h, "?node=n59"), "slow disk", "through 1 mount<", "60 GiB of 2.0 TiB")
+		if strings.Contains(get(h, "?node=n7"), "slow disk") {
+			t.Error("the page of a node shows the mount of another")
+		}
+		checkPage(t, get(h, "?node=<img"), "not a member")
+		checkPage(t, get(h, "?dataset=<img"), "no longer among")
 	})
 }
 
@@ -155,19 +200,51 @@ func TestViewersShareOnePoll(t *testing.T) {
 		h, calls := Handler(c, ""), &cluster.Nodes[1].Received
 		get(h, "")
 		calls.Store(0)
-		time.Sleep(time.Hour)
-		if n := calls.Load(); n != 0 {
-			t.Errorf("%d calls without viewers, want 0", n)
+		time.Sleep(time.Hour + time.Second)
+		if n, want := calls.Swap(0), int64(time.Hour/sampleInterval); n != want {
+			t.Errorf("%d calls without viewers, want only the %d histories of the previous node", n, want)
 		}
 		var viewers sync.WaitGroup
 		for range 100 {
-			viewers.Go(func() { checkPage(t, get(h, ""), "<dd>3.0 MiB/s", "<dd>6.0 MiB/s") })
+			viewers.Go(func() { checkPage(t, get(h, ""), "<dd>3.0 MiB/s", "<dd>12 MiB/s", "<dd>75%", "<dd>20%") })
 		}
 		viewers.Wait()
 		if n := calls.Load(); n != 1 {
 			t.Errorf("%d calls for 100 viewers, want 1", n)
 		}
 	})
+}
+
+// The traffic of a node stays in the totals after it has failed, even if nobody was watching before.
+func TestHistoryOutlastsItsNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, cluster := scenario{nodes: 3, name: "train"}.start(t)
+		time.Sleep(time.Minute + time.Second)
+		cluster.Nodes[1].Frozen.Store(true)
+		s, err := c.snapshot(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		var sum timeline
+		for _, h := range s.histories {
+			sum.add(h)
+		}
+		if got := sum[5].Read; s.Silent != 1 || got != 3*4<<20 {
+			t.Errorf("with %d silent nodes, the earlier rate is %d, want that of three nodes", s.Silent, got)
+		}
+	})
+}
+
+// The owners of a dataset may be gone while another node has a copy.
+func TestCopiesCountAsCached(t *testing.T) {
+	s := snapshot{Self: control.Status{Members: []control.Member{{ID: "a"}, {ID: "b"}}}, Datasets: make([]datasetRow, 1)}
+	s.addNodes(map[string]report{
+		"a": {Usage: []usage{{LocalBytes: 100, OwnedBytes: 30}}},
+		"b": {Usage: []usage{{LocalBytes: 40, OwnedBytes: 30}}},
+	})
+	if d := s.Datasets[0]; d.Cached != 100 || d.Total != 140 {
+		t.Errorf("%d bytes are cached and %d stored, want 100 and 140", d.Cached, d.Total)
+	}
 }
 
 func TestAccess(t *testing.T) {

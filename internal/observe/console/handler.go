@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 
 	"github.com/shardwell/shardwell/internal/observe/admin"
 )
@@ -24,7 +25,7 @@ import (
 const (
 	// minPasswordBytes makes guessing impractical without a limit on attempts.
 	minPasswordBytes = 16
-	// maxActivityRows limits the tables of warm-ups, restores and uploads.
+	// maxActivityRows limits the tables of outages, warm-ups, downloads and uploads.
 	maxActivityRows = 5
 	// The chart uses style attributes. Scripts and all other resources must come from the node.
 	contentSecurityPolicy = "default-src 'self'; style-src 'self' 'unsafe-inline'; " +
@@ -52,7 +53,9 @@ func Handler(c *Collector, password string) http.Handler {
 	tmpl := template.Must(template.New("page.html").Funcs(template.FuncMap{
 		"bytes":   formatBytes,
 		"rate":    func(v float64) string { return formatBytes(int64(v)) + "/s" },
-		"percent": func(v float64) string { return fmt.Sprintf("%.3g%%", 100*v) },
+		"percent": formatPercent,
+		"count":   func(n int, noun string) string { return english.Plural(n, noun, "") },
+		"age":     func(d time.Duration) string { return humanize.Time(time.Now().Add(-d)) },
 		"ago":     func(nanos int64) string { return humanize.Time(time.Unix(0, nanos)) },
 		"name":    displayName,
 	}).ParseFS(assets, "page.html"))
@@ -89,6 +92,14 @@ func Handler(c *Collector, password string) http.Handler {
 	})
 }
 
+// formatPercent keeps two digits of a small fraction, such as the ring share in a large cluster.
+func formatPercent(fraction float64) string {
+	if fraction >= 1e-5 && fraction < 0.01 {
+		return fmt.Sprintf("%.2g%%", 100*fraction)
+	}
+	return fmt.Sprintf("%.0f%%", 100*fraction)
+}
+
 // displayName escapes control characters, direction overrides and invalid UTF-8, with which one
 // name could pose as another.
 func displayName(s string) string {
@@ -96,9 +107,13 @@ func displayName(s string) string {
 	return strings.ReplaceAll(quoted[1:len(quoted)-1], `\"`, `"`)
 }
 
-// A page is the input of the template: a snapshot with one viewer's selection of nodes.
+// A page is the input of the template: a snapshot with one viewer's selection of a node or dataset, and of
+// the rows of the node table.
 type page struct {
 	*snapshot
+	figures
+	NodeID        string
+	Node          *nodeRow // nil unless NodeID is a member
 	Filter        string
 	Selected      int // index in Datasets, or -1
 	SelectedID    string
@@ -110,10 +125,12 @@ type page struct {
 
 func newPage(s *snapshot, query url.Values) page {
 	p := page{snapshot: s, Filter: query.Get("q"), SelectedID: query.Get("dataset"), ActivityRows: maxActivityRows}
-	filter := strings.ToLower(p.Filter)
+	p.NodeID = query.Get("node")
+	p.selectFigures()
+	wanted := strings.ToLower(p.Filter)
 	for _, n := range s.Nodes {
 		text := strings.Join([]string{n.Name, n.Address, n.Zone, n.Rack, n.Version, cmp.Or(n.Problem, "healthy")}, "\n")
-		if strings.Contains(strings.ToLower(text), filter) {
+		if strings.Contains(strings.ToLower(text), wanted) {
 			p.Rows = append(p.Rows, n)
 		}
 	}
@@ -128,6 +145,20 @@ func newPage(s *snapshot, query url.Values) page {
 	p.Number = min(max(number, 1), p.Pages)
 	p.Rows = first(p.Rows[(p.Number-1)*maxRows:], maxRows)
 	return p
+}
+
+// selectFigures sets the figures of the selected node or dataset, or else of the cluster.
+func (p *page) selectFigures() {
+	p.figures = p.cluster
+	i := slices.IndexFunc(p.Nodes, func(n nodeRow) bool { return n.ID == p.NodeID })
+	switch {
+	case i >= 0:
+		p.Node = &p.Nodes[i]
+		p.figures = newFigures(p.Nodes[i:i+1], filter(p.histories, func(h history) bool { return h.Node == p.NodeID }))
+		p.setJobs(filter(p.mounts, func(m jobRow) bool { return m.NodeID == p.NodeID }), maxRows)
+	case p.SelectedID != "":
+		p.setJobs(filter(p.mounts, func(m jobRow) bool { return m.DatasetID == p.SelectedID }), maxRows)
+	}
 }
 
 // Link returns the URL of the page at the given distance from p.

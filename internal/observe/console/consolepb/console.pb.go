@@ -12,6 +12,7 @@ import (
 	adminpb "github.com/shardwell/shardwell/internal/observe/admin/adminpb"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
@@ -78,6 +79,12 @@ type Report struct {
 	Cached        []*evictpb.Dataset     `protobuf:"bytes,6,rep,name=cached,proto3" json:"cached,omitempty"`   // largest top-level directories
 	Usage         []*adminpb.Usage       `protobuf:"bytes,7,rep,name=usage,proto3" json:"usage,omitempty"`     // one entry per requested dataset
 	History       []*Rates               `protobuf:"bytes,8,rep,name=history,proto3" json:"history,omitempty"` // newest first
+	Run           uint64                 `protobuf:"fixed64,9,opt,name=run,proto3" json:"run,omitempty"`       // identifies the history
+	Kept          []*History             `protobuf:"bytes,10,rep,name=kept,proto3" json:"kept,omitempty"`      // of other nodes
+	Outages       []*controlpb.Outage    `protobuf:"bytes,11,rep,name=outages,proto3" json:"outages,omitempty"`
+	StaleAnswers  int64                  `protobuf:"varint,12,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
+	Backlogs      []*controlpb.Backlog   `protobuf:"bytes,13,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
+	Events        []*Event               `protobuf:"bytes,14,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -168,17 +175,250 @@ func (x *Report) GetHistory() []*Rates {
 	return nil
 }
 
+func (x *Report) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *Report) GetKept() []*History {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
+}
+
+func (x *Report) GetOutages() []*controlpb.Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *Report) GetStaleAnswers() int64 {
+	if x != nil {
+		return x.StaleAnswers
+	}
+	return 0
+}
+
+func (x *Report) GetBacklogs() []*controlpb.Backlog {
+	if x != nil {
+		return x.Backlogs
+	}
+	return nil
+}
+
+func (x *Report) GetEvents() []*Event {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+// A History is the traffic of one daemon process.
+type History struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Run           uint64                 `protobuf:"fixed64,2,opt,name=run,proto3" json:"run,omitempty"`
+	Age           *durationpb.Duration   `protobuf:"bytes,3,opt,name=age,proto3" json:"age,omitempty"`     // of the first sample
+	Rates         []*Rates               `protobuf:"bytes,4,rep,name=rates,proto3" json:"rates,omitempty"` // newest first
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *History) Reset() {
+	*x = History{}
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *History) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*History) ProtoMessage() {}
+
+func (x *History) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use History.ProtoReflect.Descriptor instead.
+func (*History) Descriptor() ([]byte, []int) {
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *History) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *History) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *History) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
+func (x *History) GetRates() []*Rates {
+	if x != nil {
+		return x.Rates
+	}
+	return nil
+}
+
+type KeepHistoryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeepHistoryResponse) Reset() {
+	*x = KeepHistoryResponse{}
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeepHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeepHistoryResponse) ProtoMessage() {}
+
+func (x *KeepHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeepHistoryResponse.ProtoReflect.Descriptor instead.
+func (*KeepHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{3}
+}
+
+// An Event is a message in a node's log.
+type Event struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Message       string                 `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
+	Detail        string                 `protobuf:"bytes,2,opt,name=detail,proto3" json:"detail,omitempty"`
+	Warning       bool                   `protobuf:"varint,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	Count         int64                  `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	Age           *durationpb.Duration   `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Event) Reset() {
+	*x = Event{}
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Event) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Event) ProtoMessage() {}
+
+func (x *Event) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Event.ProtoReflect.Descriptor instead.
+func (*Event) Descriptor() ([]byte, []int) {
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *Event) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Event) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *Event) GetWarning() bool {
+	if x != nil {
+		return x.Warning
+	}
+	return false
+}
+
+func (x *Event) GetCount() int64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Event) GetAge() *durationpb.Duration {
+	if x != nil {
+		return x.Age
+	}
+	return nil
+}
+
 type Mount struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
 	ListedBytes   int64                  `protobuf:"varint,2,opt,name=listed_bytes,json=listedBytes,proto3" json:"listed_bytes,omitempty"`
+	Namespace     string                 `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Dir           string                 `protobuf:"bytes,4,opt,name=dir,proto3" json:"dir,omitempty"`
+	Bottleneck    string                 `protobuf:"bytes,5,opt,name=bottleneck,proto3" json:"bottleneck,omitempty"`
+	Reason        string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Advice        string                 `protobuf:"bytes,7,opt,name=advice,proto3" json:"advice,omitempty"`
+	Problems      []string               `protobuf:"bytes,8,rep,name=problems,proto3" json:"problems,omitempty"`
+	WaitShare     float64                `protobuf:"fixed64,9,opt,name=wait_share,json=waitShare,proto3" json:"wait_share,omitempty"`
+	ReadRate      int64                  `protobuf:"varint,10,opt,name=read_rate,json=readRate,proto3" json:"read_rate,omitempty"` // bytes per second
+	MissRate      int64                  `protobuf:"varint,11,opt,name=miss_rate,json=missRate,proto3" json:"miss_rate,omitempty"` // the part of read_rate that came from the origin
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mount) Reset() {
 	*x = Mount{}
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[2]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -190,7 +430,7 @@ func (x *Mount) String() string {
 func (*Mount) ProtoMessage() {}
 
 func (x *Mount) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[2]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -203,7 +443,7 @@ func (x *Mount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mount.ProtoReflect.Descriptor instead.
 func (*Mount) Descriptor() ([]byte, []int) {
-	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{2}
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Mount) GetDataset() *evictpb.Dataset {
@@ -216,6 +456,69 @@ func (x *Mount) GetDataset() *evictpb.Dataset {
 func (x *Mount) GetListedBytes() int64 {
 	if x != nil {
 		return x.ListedBytes
+	}
+	return 0
+}
+
+func (x *Mount) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Mount) GetDir() string {
+	if x != nil {
+		return x.Dir
+	}
+	return ""
+}
+
+func (x *Mount) GetBottleneck() string {
+	if x != nil {
+		return x.Bottleneck
+	}
+	return ""
+}
+
+func (x *Mount) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Mount) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+func (x *Mount) GetProblems() []string {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+func (x *Mount) GetWaitShare() float64 {
+	if x != nil {
+		return x.WaitShare
+	}
+	return 0
+}
+
+func (x *Mount) GetReadRate() int64 {
+	if x != nil {
+		return x.ReadRate
+	}
+	return 0
+}
+
+func (x *Mount) GetMissRate() int64 {
+	if x != nil {
+		return x.MissRate
 	}
 	return 0
 }
@@ -233,7 +536,7 @@ type Uploads struct {
 
 func (x *Uploads) Reset() {
 	*x = Uploads{}
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[3]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -245,7 +548,7 @@ func (x *Uploads) String() string {
 func (*Uploads) ProtoMessage() {}
 
 func (x *Uploads) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[3]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -258,7 +561,7 @@ func (x *Uploads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Uploads.ProtoReflect.Descriptor instead.
 func (*Uploads) Descriptor() ([]byte, []int) {
-	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{3}
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Uploads) GetInProgress() int64 {
@@ -289,19 +592,23 @@ func (x *Uploads) GetFailed() int64 {
 	return 0
 }
 
-// Rates holds bytes per second by source.
+// Rates holds bytes or milliseconds per second.
 type Rates struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Origin        int64                  `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"`
 	Peers         int64                  `protobuf:"varint,2,opt,name=peers,proto3" json:"peers,omitempty"`
 	Local         int64                  `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`
+	Read          int64                  `protobuf:"varint,4,opt,name=read,proto3" json:"read,omitempty"`
+	Missed        int64                  `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`
+	ActiveMillis  int64                  `protobuf:"varint,6,opt,name=active_millis,json=activeMillis,proto3" json:"active_millis,omitempty"`
+	WaitedMillis  int64                  `protobuf:"varint,7,opt,name=waited_millis,json=waitedMillis,proto3" json:"waited_millis,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[4]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -313,7 +620,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[4]
+	mi := &file_internal_observe_console_consolepb_console_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -326,7 +633,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{4}
+	return file_internal_observe_console_consolepb_console_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Rates) GetOrigin() int64 {
@@ -350,13 +657,41 @@ func (x *Rates) GetLocal() int64 {
 	return 0
 }
 
+func (x *Rates) GetRead() int64 {
+	if x != nil {
+		return x.Read
+	}
+	return 0
+}
+
+func (x *Rates) GetMissed() int64 {
+	if x != nil {
+		return x.Missed
+	}
+	return 0
+}
+
+func (x *Rates) GetActiveMillis() int64 {
+	if x != nil {
+		return x.ActiveMillis
+	}
+	return 0
+}
+
+func (x *Rates) GetWaitedMillis() int64 {
+	if x != nil {
+		return x.WaitedMillis
+	}
+	return 0
+}
+
 var File_internal_observe_console_consolepb_console_proto protoreflect.FileDescriptor
 
 const file_internal_observe_console_consolepb_console_proto_rawDesc = "" +
 	"\n" +
-	"0internal/observe/console/consolepb/console.proto\x12\x14shardwell.console.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a+internal/api/control/controlpb/status.proto\x1a*internal/observe/admin/adminpb/admin.proto\"H\n" +
+	"0internal/observe/console/consolepb/console.proto\x12\x14shardwell.console.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a+internal/api/control/controlpb/status.proto\x1a*internal/observe/admin/adminpb/admin.proto\"H\n" +
 	"\rReportRequest\x127\n" +
-	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"\x9b\x03\n" +
+	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"\xad\x05\n" +
 	"\x06Report\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x120\n" +
 	"\x05disks\x18\x02 \x03(\v2\x1a.shardwell.control.v1.DiskR\x05disks\x123\n" +
@@ -365,22 +700,59 @@ const file_internal_observe_console_consolepb_console_proto_rawDesc = "" +
 	"\auploads\x18\x05 \x01(\v2\x1d.shardwell.console.v1.UploadsR\auploads\x123\n" +
 	"\x06cached\x18\x06 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\x06cached\x12/\n" +
 	"\x05usage\x18\a \x03(\v2\x19.shardwell.admin.v1.UsageR\x05usage\x125\n" +
-	"\ahistory\x18\b \x03(\v2\x1b.shardwell.console.v1.RatesR\ahistory\"a\n" +
+	"\ahistory\x18\b \x03(\v2\x1b.shardwell.console.v1.RatesR\ahistory\x12\x10\n" +
+	"\x03run\x18\t \x01(\x06R\x03run\x121\n" +
+	"\x04kept\x18\n" +
+	" \x03(\v2\x1d.shardwell.console.v1.HistoryR\x04kept\x126\n" +
+	"\aoutages\x18\v \x03(\v2\x1c.shardwell.control.v1.OutageR\aoutages\x12#\n" +
+	"\rstale_answers\x18\f \x01(\x03R\fstaleAnswers\x129\n" +
+	"\bbacklogs\x18\r \x03(\v2\x1d.shardwell.control.v1.BacklogR\bbacklogs\x123\n" +
+	"\x06events\x18\x0e \x03(\v2\x1b.shardwell.console.v1.EventR\x06events\"\x8f\x01\n" +
+	"\aHistory\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x10\n" +
+	"\x03run\x18\x02 \x01(\x06R\x03run\x12+\n" +
+	"\x03age\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03age\x121\n" +
+	"\x05rates\x18\x04 \x03(\v2\x1b.shardwell.console.v1.RatesR\x05rates\"\x15\n" +
+	"\x13KeepHistoryResponse\"\x96\x01\n" +
+	"\x05Event\x12\x18\n" +
+	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
+	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\bR\awarning\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\x03R\x05count\x12+\n" +
+	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\xd6\x02\n" +
 	"\x05Mount\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12!\n" +
-	"\flisted_bytes\x18\x02 \x01(\x03R\vlistedBytes\"}\n" +
+	"\flisted_bytes\x18\x02 \x01(\x03R\vlistedBytes\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x12\x10\n" +
+	"\x03dir\x18\x04 \x01(\tR\x03dir\x12\x1e\n" +
+	"\n" +
+	"bottleneck\x18\x05 \x01(\tR\n" +
+	"bottleneck\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x16\n" +
+	"\x06advice\x18\a \x01(\tR\x06advice\x12\x1a\n" +
+	"\bproblems\x18\b \x03(\tR\bproblems\x12\x1d\n" +
+	"\n" +
+	"wait_share\x18\t \x01(\x01R\twaitShare\x12\x1b\n" +
+	"\tread_rate\x18\n" +
+	" \x01(\x03R\breadRate\x12\x1b\n" +
+	"\tmiss_rate\x18\v \x01(\x03R\bmissRate\"}\n" +
 	"\aUploads\x12\x1f\n" +
 	"\vin_progress\x18\x01 \x01(\x03R\n" +
 	"inProgress\x12!\n" +
 	"\fstaged_bytes\x18\x02 \x01(\x03R\vstagedBytes\x12\x16\n" +
 	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"K\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xc1\x01\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x14\n" +
 	"\x05peers\x18\x02 \x01(\x03R\x05peers\x12\x14\n" +
-	"\x05local\x18\x03 \x01(\x03R\x05local2W\n" +
+	"\x05local\x18\x03 \x01(\x03R\x05local\x12\x12\n" +
+	"\x04read\x18\x04 \x01(\x03R\x04read\x12\x16\n" +
+	"\x06missed\x18\x05 \x01(\x03R\x06missed\x12#\n" +
+	"\ractive_millis\x18\x06 \x01(\x03R\factiveMillis\x12#\n" +
+	"\rwaited_millis\x18\a \x01(\x03R\fwaitedMillis2\xb0\x01\n" +
 	"\x05Agent\x12N\n" +
-	"\tGetReport\x12#.shardwell.console.v1.ReportRequest\x1a\x1c.shardwell.console.v1.ReportBCZAgithub.com/shardwell/shardwell/internal/observe/console/consolepbb\x06proto3"
+	"\tGetReport\x12#.shardwell.console.v1.ReportRequest\x1a\x1c.shardwell.console.v1.Report\x12W\n" +
+	"\vKeepHistory\x12\x1d.shardwell.console.v1.History\x1a).shardwell.console.v1.KeepHistoryResponseBCZAgithub.com/shardwell/shardwell/internal/observe/console/consolepbb\x06proto3"
 
 var (
 	file_internal_observe_console_consolepb_console_proto_rawDescOnce sync.Once
@@ -394,35 +766,50 @@ func file_internal_observe_console_consolepb_console_proto_rawDescGZIP() []byte 
 	return file_internal_observe_console_consolepb_console_proto_rawDescData
 }
 
-var file_internal_observe_console_consolepb_console_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_internal_observe_console_consolepb_console_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_internal_observe_console_consolepb_console_proto_goTypes = []any{
-	(*ReportRequest)(nil),    // 0: shardwell.console.v1.ReportRequest
-	(*Report)(nil),           // 1: shardwell.console.v1.Report
-	(*Mount)(nil),            // 2: shardwell.console.v1.Mount
-	(*Uploads)(nil),          // 3: shardwell.console.v1.Uploads
-	(*Rates)(nil),            // 4: shardwell.console.v1.Rates
-	(*evictpb.Dataset)(nil),  // 5: shardwell.evict.v1.Dataset
-	(*controlpb.Disk)(nil),   // 6: shardwell.control.v1.Disk
-	(*adminpb.Transfer)(nil), // 7: shardwell.admin.v1.Transfer
-	(*adminpb.Usage)(nil),    // 8: shardwell.admin.v1.Usage
+	(*ReportRequest)(nil),       // 0: shardwell.console.v1.ReportRequest
+	(*Report)(nil),              // 1: shardwell.console.v1.Report
+	(*History)(nil),             // 2: shardwell.console.v1.History
+	(*KeepHistoryResponse)(nil), // 3: shardwell.console.v1.KeepHistoryResponse
+	(*Event)(nil),               // 4: shardwell.console.v1.Event
+	(*Mount)(nil),               // 5: shardwell.console.v1.Mount
+	(*Uploads)(nil),             // 6: shardwell.console.v1.Uploads
+	(*Rates)(nil),               // 7: shardwell.console.v1.Rates
+	(*evictpb.Dataset)(nil),     // 8: shardwell.evict.v1.Dataset
+	(*controlpb.Disk)(nil),      // 9: shardwell.control.v1.Disk
+	(*adminpb.Transfer)(nil),    // 10: shardwell.admin.v1.Transfer
+	(*adminpb.Usage)(nil),       // 11: shardwell.admin.v1.Usage
+	(*controlpb.Outage)(nil),    // 12: shardwell.control.v1.Outage
+	(*controlpb.Backlog)(nil),   // 13: shardwell.control.v1.Backlog
+	(*durationpb.Duration)(nil), // 14: google.protobuf.Duration
 }
 var file_internal_observe_console_consolepb_console_proto_depIdxs = []int32{
-	5,  // 0: shardwell.console.v1.ReportRequest.datasets:type_name -> shardwell.evict.v1.Dataset
-	6,  // 1: shardwell.console.v1.Report.disks:type_name -> shardwell.control.v1.Disk
-	2,  // 2: shardwell.console.v1.Report.mounts:type_name -> shardwell.console.v1.Mount
-	7,  // 3: shardwell.console.v1.Report.transfers:type_name -> shardwell.admin.v1.Transfer
-	3,  // 4: shardwell.console.v1.Report.uploads:type_name -> shardwell.console.v1.Uploads
-	5,  // 5: shardwell.console.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
-	8,  // 6: shardwell.console.v1.Report.usage:type_name -> shardwell.admin.v1.Usage
-	4,  // 7: shardwell.console.v1.Report.history:type_name -> shardwell.console.v1.Rates
-	5,  // 8: shardwell.console.v1.Mount.dataset:type_name -> shardwell.evict.v1.Dataset
-	0,  // 9: shardwell.console.v1.Agent.GetReport:input_type -> shardwell.console.v1.ReportRequest
-	1,  // 10: shardwell.console.v1.Agent.GetReport:output_type -> shardwell.console.v1.Report
-	10, // [10:11] is the sub-list for method output_type
-	9,  // [9:10] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	8,  // 0: shardwell.console.v1.ReportRequest.datasets:type_name -> shardwell.evict.v1.Dataset
+	9,  // 1: shardwell.console.v1.Report.disks:type_name -> shardwell.control.v1.Disk
+	5,  // 2: shardwell.console.v1.Report.mounts:type_name -> shardwell.console.v1.Mount
+	10, // 3: shardwell.console.v1.Report.transfers:type_name -> shardwell.admin.v1.Transfer
+	6,  // 4: shardwell.console.v1.Report.uploads:type_name -> shardwell.console.v1.Uploads
+	8,  // 5: shardwell.console.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
+	11, // 6: shardwell.console.v1.Report.usage:type_name -> shardwell.admin.v1.Usage
+	7,  // 7: shardwell.console.v1.Report.history:type_name -> shardwell.console.v1.Rates
+	2,  // 8: shardwell.console.v1.Report.kept:type_name -> shardwell.console.v1.History
+	12, // 9: shardwell.console.v1.Report.outages:type_name -> shardwell.control.v1.Outage
+	13, // 10: shardwell.console.v1.Report.backlogs:type_name -> shardwell.control.v1.Backlog
+	4,  // 11: shardwell.console.v1.Report.events:type_name -> shardwell.console.v1.Event
+	14, // 12: shardwell.console.v1.History.age:type_name -> google.protobuf.Duration
+	7,  // 13: shardwell.console.v1.History.rates:type_name -> shardwell.console.v1.Rates
+	14, // 14: shardwell.console.v1.Event.age:type_name -> google.protobuf.Duration
+	8,  // 15: shardwell.console.v1.Mount.dataset:type_name -> shardwell.evict.v1.Dataset
+	0,  // 16: shardwell.console.v1.Agent.GetReport:input_type -> shardwell.console.v1.ReportRequest
+	2,  // 17: shardwell.console.v1.Agent.KeepHistory:input_type -> shardwell.console.v1.History
+	1,  // 18: shardwell.console.v1.Agent.GetReport:output_type -> shardwell.console.v1.Report
+	3,  // 19: shardwell.console.v1.Agent.KeepHistory:output_type -> shardwell.console.v1.KeepHistoryResponse
+	18, // [18:20] is the sub-list for method output_type
+	16, // [16:18] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_internal_observe_console_consolepb_console_proto_init() }
@@ -436,7 +823,7 @@ func file_internal_observe_console_consolepb_console_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_observe_console_consolepb_console_proto_rawDesc), len(file_internal_observe_console_consolepb_console_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,7 +19,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Agent_GetReport_FullMethodName = "/shardwell.console.v1.Agent/GetReport"
+	Agent_GetReport_FullMethodName   = "/shardwell.console.v1.Agent/GetReport"
+	Agent_KeepHistory_FullMethodName = "/shardwell.console.v1.Agent/KeepHistory"
 )
 
 // AgentClient is the client API for Agent service.
@@ -30,6 +31,8 @@ const (
 type AgentClient interface {
 	// GetReport returns the node's state and its usage of the given datasets.
 	GetReport(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*Report, error)
+	// KeepHistory stores the history of another node, so that it outlasts that node.
+	KeepHistory(ctx context.Context, in *History, opts ...grpc.CallOption) (*KeepHistoryResponse, error)
 }
 
 type agentClient struct {
@@ -50,6 +53,16 @@ func (c *agentClient) GetReport(ctx context.Context, in *ReportRequest, opts ...
 	return out, nil
 }
 
+func (c *agentClient) KeepHistory(ctx context.Context, in *History, opts ...grpc.CallOption) (*KeepHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(KeepHistoryResponse)
+	err := c.cc.Invoke(ctx, Agent_KeepHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AgentServer is the server API for Agent service.
 // All implementations must embed UnimplementedAgentServer
 // for forward compatibility.
@@ -58,6 +71,8 @@ func (c *agentClient) GetReport(ctx context.Context, in *ReportRequest, opts ...
 type AgentServer interface {
 	// GetReport returns the node's state and its usage of the given datasets.
 	GetReport(context.Context, *ReportRequest) (*Report, error)
+	// KeepHistory stores the history of another node, so that it outlasts that node.
+	KeepHistory(context.Context, *History) (*KeepHistoryResponse, error)
 	mustEmbedUnimplementedAgentServer()
 }
 
@@ -70,6 +85,9 @@ type UnimplementedAgentServer struct{}
 
 func (UnimplementedAgentServer) GetReport(context.Context, *ReportRequest) (*Report, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetReport not implemented")
+}
+func (UnimplementedAgentServer) KeepHistory(context.Context, *History) (*KeepHistoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method KeepHistory not implemented")
 }
 func (UnimplementedAgentServer) mustEmbedUnimplementedAgentServer() {}
 func (UnimplementedAgentServer) testEmbeddedByValue()               {}
@@ -110,6 +128,24 @@ func _Agent_GetReport_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Agent_KeepHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(History)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServer).KeepHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Agent_KeepHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServer).KeepHistory(ctx, req.(*History))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Agent_ServiceDesc is the grpc.ServiceDesc for Agent service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -120,6 +156,10 @@ var Agent_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetReport",
 			Handler:    _Agent_GetReport_Handler,
+		},
+		{
+			MethodName: "KeepHistory",
+			Handler:    _Agent_KeepHistory_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
