@@ -28,9 +28,6 @@ const (
 	window = 10 * time.Second
 	// snapshotInterval is the step in which the start of the recent period advances.
 	snapshotInterval = time.Second
-	// starvedDelay is the lateness of a sample that shows a shortage of CPU. It exceeds a time slice of the
-	// kernel's scheduler.
-	starvedDelay = 10 * time.Millisecond
 
 	// maxGroups bounds the label values of a node's metrics. Further mounts share the group OtherDataset.
 	maxGroups = 32
@@ -117,7 +114,7 @@ func (l *Ledger) Run(ctx context.Context) error {
 			return nil
 		}
 		now := time.Now()
-		l.sample(tick{now: now, elapsed: min(now.Sub(last), window), starved: now.Sub(due) > starvedDelay})
+		l.sample(tick{now: now, elapsed: min(now.Sub(last), window), late: now.Sub(due)})
 		last = now
 	}
 }

@@ -168,7 +168,7 @@ func (s *scriptedSession) Requests() *kernel.RequestStats { return &s.stats }
 func waitingFor(cause activity.Cause) fuse.Sample {
 	trace := new(activity.Trace)
 	trace.Set(cause)
-	return fuse.Sample{Waits: map[uint32]kernel.Wait{0: {Trace: trace}}}
+	return fuse.Sample{Waits: map[uint32]kernel.Wait{0: {Since: time.Now(), Trace: trace}}}
 }
 
 func TestSpecialSituations(t *testing.T) {
@@ -196,8 +196,13 @@ func TestSpecialSituations(t *testing.T) {
 		}, Peers},
 		"a starved daemon is not a slow disk": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
 			s.sample = waitingFor(activity.Disk)
-			l.sample(tick{now: time.Now(), elapsed: 2 * time.Second, starved: true})
+			l.sample(tick{now: time.Now(), elapsed: 2 * time.Second, late: 50 * time.Millisecond})
 		}, CPU},
+		"a busy machine does not explain a long wait": {func(l *Ledger, s *scriptedSession, _ *Conditions) {
+			s.sample = waitingFor(activity.Peers)
+			time.Sleep(2 * time.Second)
+			l.sample(tick{now: time.Now(), elapsed: 2 * time.Second, late: 50 * time.Millisecond})
+		}, Peers},
 		"requests fail at once in an outage": {func(l *Ledger, s *scriptedSession, c *Conditions) {
 			s.sample = fuse.Sample{OpenFiles: 1}
 			advance(l, 5*time.Second)

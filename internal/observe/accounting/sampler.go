@@ -19,6 +19,10 @@ const (
 	// maxUnanswered is how long a wait for a peer's first block stays unattributed. By then, a peer that is
 	// silent has been abandoned, so this one is waiting for the origin.
 	maxUnanswered = 3 * time.Second
+	// minStarvedDelay exceeds a time slice of the kernel's scheduler.
+	minStarvedDelay = 10 * time.Millisecond
+	// starvedSteps is roughly how often the daemon needs a CPU in the course of one request.
+	starvedSteps = 10
 	// unknownProcess stands for all threads that are not visible in /proc.
 	unknownProcess = 0
 )
@@ -36,7 +40,12 @@ type reader struct {
 type tick struct {
 	now     time.Time
 	elapsed time.Duration // since the previous sample; the sample stands for this time
-	starved bool          // the daemon had to wait for a CPU to take the sample
+	late    time.Duration // how long the daemon waited for a CPU to take the sample
+}
+
+// starves reports whether the daemon's wait for a CPU is a large part of the time that w has taken.
+func (t tick) starves(w kernel.Wait) bool {
+	return t.late > minStarvedDelay && t.late*starvedSteps > t.now.Sub(w.Since)
 }
 
 // An unanswered is sampled time whose cause is not known yet.
@@ -106,7 +115,7 @@ func (s *sampler) addWait(t tick, w kernel.Wait, share time.Duration) {
 		u.time += share
 		s.unanswered[trace] = u
 		return
-	case t.starved && (cause == activity.Disk || cause == activity.Peers):
+	case t.starves(w) && (cause == activity.Disk || cause == activity.Peers):
 		cause = activity.CPU // these steps take microseconds if the daemon can run
 	}
 	s.active += share

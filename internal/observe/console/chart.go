@@ -9,6 +9,9 @@ import (
 	"github.com/go-analyze/charts"
 )
 
+// minChartSamples gives the chart of a new cluster a width of one minute.
+const minChartSamples = 13
+
 // renderChart draws history, which is newest first, as SVG. The result is safe to embed because it
 // contains only numbers and fixed text.
 func renderChart(history []rates) template.HTML {

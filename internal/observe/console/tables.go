@@ -32,11 +32,13 @@ type figures struct {
 // newFigures sums the given nodes and histories. It leaves the jobs to setJobs.
 func newFigures(nodes []nodeRow, histories []history) figures {
 	var t timeline
+	known := minChartSamples
 	for _, h := range histories {
 		t.add(h)
+		known = max(known, int(h.Age/sampleInterval)+len(h.Rates))
 	}
 	f := figures{
-		Summary: t.summarize(), Chart: renderChart(t[:]),
+		Summary: t.summarize(), Chart: renderChart(first(t[:], known)),
 		Outages: mergeOutages(nodes), Backlogs: mergeBacklogs(nodes), Events: mergeEvents(nodes),
 	}
 	for _, n := range nodes {
