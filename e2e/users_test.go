@@ -3,6 +3,7 @@ package e2e_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/e2e/cage"
 	"github.com/shardwell/shardwell/e2e/cluster"
@@ -27,6 +30,8 @@ type localUser struct {
 	uid  uint32
 	home string
 	env  []string
+
+	unshare uintptr // namespaces that each command gets for itself
 }
 
 func newLocalUser(t *testing.T, c *cluster.Cluster, name string, uid uint32) *localUser {
@@ -50,7 +55,7 @@ func (u *localUser) run(code int, pattern, script string) string {
 	cmd.Env = u.env
 	cmd.WaitDelay = time.Second
 	ids := &syscall.Credential{Uid: u.uid, Gid: u.uid, Groups: []uint32{projectGID}}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: ids}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: ids, Unshareflags: u.unshare}
 	out, err := cmd.CombinedOutput()
 	if cmd.ProcessState.ExitCode() != code || !regexp.MustCompile(pattern).Match(out) {
 		u.t.Errorf("user %d: %s: %v, want exit code %d and /%s/:\n%s", u.uid, script, err, code, pattern, out)
@@ -111,6 +116,7 @@ func TestSharedNode(t *testing.T) {
 	attackMountsOfOthers(t, s)
 	attackNodeIdentity(t, s)
 	attackMountPoints(t, s)
+	attackMountTable(t, s)
 
 	// The mount and its owner survive a crash of the node.
 	must(t, s.Nodes[0].Crash())
@@ -131,6 +137,7 @@ func TestSharedNode(t *testing.T) {
 func attackMountsOfOthers(t *testing.T, s sharedNodes) {
 	s.carol.run(1, "--allow-users", "mkdir m; shardwell mount s3://data/alice m")
 	s.carol.run(1, "--allow-users", "shardwell status")
+	s.bob.run(0, "", `test ! -w "$SHARDWELL_CONTROL_SOCKET"`) // and so cannot fill its backlog
 	s.bob.run(1, "Permission denied", "cat ../alice/data/train/0000")
 	s.bob.run(1, "Permission denied", "mkdir m; shardwell mount s3://data/alice m; cat m/train/0000")
 	s.bob.run(1, "(?i)denied|forbidden", "shardwell warm m/other")
@@ -162,7 +169,7 @@ func attackNodeIdentity(t *testing.T, s sharedNodes) {
 	const withoutKeys = "unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; "
 	s.bob.run(1, "node's identity", withoutKeys+"shardwell mount s3://data/alice m")
 	s.bob.run(1, "node's identity", "shardwell mount s3://data/alice m --node-settings")
-	s.bob.run(1, "node's identity", "shardwell mount file:///etc m")
+	s.bob.run(1, "only root may mount file://", "shardwell mount file:///etc m")
 	s.bob.run(1, "--allow-node-writes", "shardwell mount s3://data/public m --node-settings --writable")
 	s.bob.run(0, "1000", "shardwell mount s3://data/public m --node-settings; cat m/0001 | wc -c; shardwell umount m")
 	s.bob.run(1, "--allow-writable", "shardwell mount s3://data/alice m --writable")
@@ -207,4 +214,31 @@ func attackMountPoints(t *testing.T, s sharedNodes) {
 	if bytes.Contains(table, []byte(victim)) {
 		t.Error("a user has mounted on root's directory")
 	}
+}
+
+func attackMountTable(t *testing.T, s sharedNodes) {
+	const mount = "shardwell mount s3://data/alice "
+	s.bob.run(0, "nosuid,nodev.*user_id=61002,group_id=61002,default_permissions\n",
+		"mkdir -p a/m; "+mount+"a/m; grep /bob/a/m /proc/self/mountinfo")
+
+	// A mount that the job cannot see is an error. Root can unmount for the user.
+	job := *s.bob
+	job.unshare = syscall.CLONE_NEWNS
+	job.run(1, "private mount namespace", mount+"m")
+	_, err := s.Nodes[0].Run("umount", s.bob.home+"/m")
+	must(t, err)
+
+	// A mount that was moved and then aborted has no session, but counts until the user removes it.
+	s.bob.run(0, "", "mv a b")
+	moved := s.bob.home + "/b/m"
+	fd, err := unix.Open(moved, unix.O_PATH|unix.O_CLOEXEC, 0)
+	must(t, err)
+	err = unix.Unmount(moved, unix.MNT_FORCE)
+	must(t, unix.Close(fd))
+	if !errors.Is(err, unix.EBUSY) {
+		t.Fatalf("abort %s: %v", moved, err)
+	}
+	s.bob.run(0, "", "for d in $(seq 63); do mkdir d$d; "+mount+"d$d; done")
+	s.bob.run(1, "limit of 64 mounts", mount+"m")
+	s.bob.run(0, "", "shardwell umount b/m; "+mount+"m; for d in m d*; do shardwell umount $d; done")
 }

@@ -84,7 +84,10 @@ func receiveDevice(socket int) (int, error) {
 
 // unmount is umount2(2) with a fallback for unprivileged processes.
 func (m MountEntry) unmount(flags int) error {
-	err := unmountWithoutLinks(m.Dir, flags)
+	err := m.unmountWithoutLinks(flags)
+	if errors.Is(err, unix.EACCES) && m.User != nil { // a file server with root_squash refuses root
+		err = m.User.do(func() error { return m.unmountWithoutLinks(flags) })
+	}
 	switch {
 	case !errors.Is(err, unix.EPERM):
 		return err

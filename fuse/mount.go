@@ -115,6 +115,8 @@ type MountEntry struct {
 	Device string // "major:minor"
 	Type   string
 	Source string
+	// User may be set before Unmount to the user who controls the path of the mount point.
+	User *User
 
 	options string // of the file system, separated by commas
 }
@@ -251,8 +253,11 @@ func Connected(dir string) bool {
 // UnmountDir unmounts the topmost mount on dir, a result of [Canonical]. If lazy is set, a busy mount is
 // detached and remains usable through open files. It refuses a mount of another file system, and a busy
 // one unless lazy is set.
-func UnmountDir(dir string, lazy bool) error {
+func UnmountDir(dir string, lazy bool) error { return unmountDir(dir, lazy, nil) }
+
+func unmountDir(dir string, lazy bool, user *User) error {
 	m, _ := MountOn(dir)
+	m.User = user
 	if !m.Ours() { // never unmount the file system underneath
 		return fmt.Errorf("unmount %s: not a Shardwell mount", dir)
 	}

@@ -231,6 +231,7 @@ func (s *Session) unmount(flags int) error {
 	if !m.Ours() || m.Device != s.device {
 		return nil
 	}
+	m.User = s.cfg.User
 	return m.unmount(flags)
 }
 
@@ -251,7 +252,7 @@ func (s *Session) Unmount(lazy bool) error {
 	if s.Dir() == "" {
 		return fmt.Errorf("unmount %s: not mounted", s.cfg.URI)
 	}
-	return UnmountDir(s.Dir(), lazy)
+	return unmountDir(s.Dir(), lazy, s.cfg.User)
 }
 
 // Close releases the session. It must not be called while Run is running. It releases every part

@@ -41,13 +41,20 @@ func descriptorPath(fd int) string { return fmt.Sprint("/proc/thread-self/fd/", 
 
 // unmountWithoutLinks is umount2(2) for a path without symbolic links. UMOUNT_NOFOLLOW covers only the
 // last element, so the owner of a parent directory could otherwise redirect the call to any mount.
-func unmountWithoutLinks(dir string, flags int) error {
-	parent, err := openWithoutLinks(filepath.Dir(dir))
+func (m MountEntry) unmountWithoutLinks(flags int) error {
+	parent, err := openWithoutLinks(filepath.Dir(m.Dir))
 	if err != nil {
 		return err
 	}
 	defer unix.Close(parent)
-	return unix.Unmount(descriptorPath(parent)+"/"+filepath.Base(dir), unix.UMOUNT_NOFOLLOW|flags)
+	path := descriptorPath(parent) + "/" + filepath.Base(m.Dir)
+	if m.User != nil { // who may have renamed the parent of another mount into place
+		device := deviceOf(path) // old kernels hide it from root
+		if device != "" && device != m.Device {
+			return unix.EINVAL
+		}
+	}
+	return unix.Unmount(path, unix.UMOUNT_NOFOLLOW|flags)
 }
 
 // do runs f on a thread that has the file permissions of u; see setfsuid(2).

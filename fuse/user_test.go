@@ -2,6 +2,7 @@ package fuse
 
 import (
 	"os"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -62,5 +63,50 @@ func TestUnmountFollowsNoLinks(t *testing.T) {
 	err := MountEntry{Dir: dir + "/parent/m"}.Unmount(true)
 	if _, mounted := MountOn(victim); err == nil || !mounted {
 		t.Errorf("got %v; the other file system is mounted: %t", err, mounted)
+	}
+}
+
+// mountIn mounts a file system on parent/m and returns its entry.
+func mountIn(t *testing.T, parent string) MountEntry {
+	t.Helper()
+	dir := parent + "/m"
+	succeed(t, os.MkdirAll(dir, 0o755), unix.Mount("x", dir, "tmpfs", 0, ""))
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	m, _ := MountOn(dir)
+	return m
+}
+
+func TestUnmountForUserNoticesExchangedParents(t *testing.T) {
+	dir := reachableDir(t)
+	own := mountIn(t, dir+"/own")
+	own.User = &User{UID: 61001, GID: 61001}
+	mountIn(t, dir+"/victim")
+	succeed(t, unix.Renameat2(unix.AT_FDCWD, dir+"/own", unix.AT_FDCWD, dir+"/victim", unix.RENAME_EXCHANGE))
+	err := own.Unmount(true)
+	if _, mounted := MountOn(own.Dir); err == nil || !mounted {
+		t.Errorf("got %v; the other file system is mounted: %t", err, mounted)
+	}
+}
+
+// Root without the capabilities that override file permissions stands for root on NFS with root_squash.
+func TestUnmountWhereOnlyTheUserHasAccess(t *testing.T) {
+	project := reachableDir(t) + "/project"
+	m := mountIn(t, project)
+	m.User = &User{UID: 61001, GID: 61001, Groups: []int{61000}}
+	succeed(t, os.Chown(project, 61002, 61000), os.Chmod(project, 0o770))
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread ends with the goroutine
+		header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+		capabilities := [2]unix.CapUserData{{Effective: 1 << unix.CAP_SYS_ADMIN, Permitted: 1 << unix.CAP_SYS_ADMIN}}
+		err := unix.Capset(&header, &capabilities[0])
+		if err == nil {
+			err = m.Unmount(false)
+		}
+		done <- err
+	}()
+	succeed(t, <-done)
+	if _, mounted := MountOn(m.Dir); mounted {
+		t.Error("the mount remains")
 	}
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -78,14 +77,11 @@ func listenControl(cfg config.Config) (net.Listener, *control.Users, error) {
 	if err := policy.Validate(); err != nil {
 		return nil, nil, err
 	}
-	socket, err := control.Listen(cfg.ControlSocket)
+	socket, users, err := control.ListenShared(cfg.ControlSocket)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := os.Chmod(cfg.ControlSocket, 0o666); err != nil {
-		return nil, nil, errors.Join(err, socket.Close())
-	}
-	return socket, &control.Users{Allows: cfg.AllowsUser, Admit: policy.AdmitUser}, nil
+	return socket, &control.Users{Listener: users, Allows: cfg.AllowsUser, Admit: policy.AdmitUser}, nil
 }
 
 // describe returns the settings of a node in this process. If its profile is unreadable, its identity

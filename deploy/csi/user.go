@@ -38,7 +38,7 @@ func (p Policy) AdmitUser(req control.MountRequest) (control.MountRequest, error
 	req.URI = spec.uri
 	req.Options = spec.options
 	req.Options["allowOther"] = "false" // the node may have another default
-	req.Tenant = auth.Tenant{Name: auth.UserName(req.Caller.UID), Dir: spec.access.dir}
+	req.Tenant = auth.Tenant{Name: auth.UserName(req.Caller.UID)}
 	return req, nil
 }
 
@@ -50,6 +50,10 @@ func userSpec(req control.MountRequest) (volumeSpec, error) {
 	uri, err := canonicalURI(req.URI)
 	if err != nil {
 		return volumeSpec{}, err
+	}
+	if schemeOf(uri) == "file" {
+		return volumeSpec{}, invalidf("only root may mount file:// on a shared node, because the node would read " +
+			"it without regard to the user's file permissions: read the directory itself, or have root mount it")
 	}
 	options := make(map[string]string)
 	maps.Copy(options, req.Options)
@@ -103,10 +107,7 @@ func normalizeUserOptions(options map[string]string, caller control.Caller) erro
 // that they are of the right kind for the URI.
 func (p Policy) admitWithCredentials(spec *volumeSpec) error {
 	spec.access.source = authSecret
-	switch {
-	case schemeOf(spec.uri) == "file":
-		return invalidf("a directory origin accepts no credentials")
-	case isCloud(spec.uri):
+	if isCloud(spec.uri) {
 		return cmp.Or(p.checkCloudEndpoint(schemeOf(spec.uri), spec.options, false), p.checkNamespace(spec))
 	}
 	return cmp.Or(p.checkEndpoint(spec.options, false), p.checkNamespace(spec))

@@ -20,7 +20,7 @@ func TestUserPolicy(t *testing.T) {
 	policy := Policy{
 		NodeEndpoint:   "https://s3.example.com",
 		AllowEndpoints: []string{"https://*.example.org"},
-		NodeIdentity:   []string{"1001=s3://public/open", "1002=*"},
+		NodeIdentity:   []string{"1001=s3://public/open", "1001=file:///data", "1002=*"},
 	}
 	type options = map[string]string
 	for _, tt := range []struct {
@@ -40,9 +40,9 @@ func TestUserPolicy(t *testing.T) {
 		{"s3://public/open", options{"endpoint": "https://a.example.org"}, false, "cannot be used at endpoint"},
 		{"s3://b", options{"anonymous": "T"}, false, "node's identity"},
 		{"hf://org/model", nil, false, "node's identity"},
-		{"file:///etc", nil, false, "node's identity"},
-		{"file:///etc", nil, true, "accepts no credentials"},
-		{"file:///etc", options{"writable": "true", "archive": "s3://b"}, true, "only root"},
+		{"file:///data", nil, false, "only root may mount file://"},
+		{"file:///data", nil, true, "only root may mount file://"},
+		{"s3://b", options{"writable": "true", "archive": "s3://c"}, true, "only root may set"},
 		{"s3://b", options{"writable": "t"}, true, "user 1001 may not use writable mounts"},
 		{"s3://b", options{"endpoint": "http://169.254.169.254"}, true, "not allowed"},
 		{"gs://b", options{"gcsEndpoint": "http://127.0.0.1:7948"}, true, "not allowed"},

@@ -197,7 +197,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req control.MountReque
 	if err := m.checkQuota(mgr.cfg.Node.Quota); err != nil {
 		return err
 	}
-	if !mgr.users.add(m) {
+	if !mgr.users.add(m) || m.hasTooManyKernelMounts() {
 		return fmt.Errorf("mountpoint %s: limit of %d mounts per user reached: unmount unused datasets", m.Dir,
 			maxUserMounts)
 	}

@@ -69,16 +69,33 @@ func (c *userCounts) remove(m *Mount) {
 	delete(c.uids, m)
 }
 
+// hasTooManyKernelMounts reports whether the kernel's table has maxUserMounts mounts of m's user. It includes
+// those without a session, which a user can produce by moving a mount point and aborting its connection.
+func (m *Mount) hasTooManyKernelMounts() bool {
+	if m.User == nil {
+		return false
+	}
+	entries, _ := fuse.Mounts() // the mount fails later if the table is unreadable
+	devices := make(map[string]bool)
+	for _, e := range entries {
+		if e.MountedBy(m.User.UID) {
+			devices[e.Device] = true
+		}
+	}
+	return len(devices) >= maxUserMounts
+}
+
 // UnmountFor implements [control.UserNode.UmountFor]. The kernel's mount table decides who owns the mount,
 // so it also removes one whose path has changed or whose node has died.
-func (mgr *Manager) UnmountFor(ctx context.Context, uid uint32, dir string) error {
+func (mgr *Manager) UnmountFor(ctx context.Context, user *fuse.User, dir string) error {
 	if err := await(ctx, mgr.ready); err != nil {
 		return err
 	}
 	entry, _ := fuse.MountOn(dir)
-	if !entry.MountedBy(uid) {
-		return fmt.Errorf("%w: user %d has no mount on %s", control.ErrRefused, uid, dir)
+	if !entry.MountedBy(user.UID) {
+		return fmt.Errorf("%w: user %d has no mount on %s", control.ErrRefused, user.UID, dir)
 	}
+	entry.User = user
 	running := mgr.table.running()
 	if err := entry.Unmount(false); err != nil {
 		return err

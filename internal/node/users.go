@@ -23,8 +23,8 @@ var _ control.UserNode = (*Node)(nil)
 func (n *Node) Budget() *budget.Budget { return n.budget }
 
 // UmountFor implements [control.UserNode].
-func (n *Node) UmountFor(ctx context.Context, uid uint32, dir string) error {
-	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.UnmountFor(ctx, uid, dir) })
+func (n *Node) UmountFor(ctx context.Context, user *fuse.User, dir string) error {
+	return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.UnmountFor(ctx, user, dir) })
 }
 
 // RenewFor implements [control.UserNode].

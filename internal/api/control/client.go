@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"os"
 	"syscall"
 	"time"
 
@@ -37,12 +38,17 @@ type Client struct {
 	warm controlpb.WarmClient
 }
 
-// Dial connects to socket. If no node is listening, the error matches [ErrNoNode].
+// Dial connects to socket or, if it may not, to the same node's socket for users. If no node is listening,
+// the error matches [ErrNoNode].
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	var d net.Dialer
 	probe, err := d.DialContext(ctx, "unix", socket)
+	if errors.Is(err, fs.ErrPermission) && hasUsersSocket(socket) {
+		socket += usersSuffix
+		probe, err = d.DialContext(ctx, "unix", socket)
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, &classifiedError{
@@ -80,6 +86,11 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	}
 	conn.Connect() // a temporary node stays up while it has connections
 	return &Client{conn: conn, rpc: controlpb.NewControlClient(conn), warm: controlpb.NewWarmClient(conn)}, nil
+}
+
+func hasUsersSocket(socket string) bool {
+	_, err := os.Lstat(socket + usersSuffix)
+	return err == nil
 }
 
 // Close closes the connection. Pending calls fail.

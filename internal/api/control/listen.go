@@ -12,22 +12,54 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// usersSuffix makes the path of the users' socket from that of the control socket. The two are separate
+// because anyone who can connect to a socket can fill its backlog.
+const usersSuffix = ".users"
+
 // Listen creates the control socket with mode 0600, and its directory if necessary. It replaces a
 // stale socket, and fails if another process holds the adjacent lock file.
 func Listen(socket string) (net.Listener, error) {
+	l, err := listen(socket, false)
+	if err != nil {
+		return nil, cannotListen(socket, err)
+	}
+	return l, nil
+}
+
+// ListenShared is like [Listen], and also creates the socket for [Users.Listener] with mode 0666.
+// Closing admin closes both.
+func ListenShared(socket string) (admin, users net.Listener, err error) {
+	l, err := listen(socket, true)
+	if err != nil {
+		return nil, nil, cannotListen(socket, err)
+	}
+	return l, l.users, nil
+}
+
+func listen(socket string, shared bool) (*listener, error) {
 	if err := os.MkdirAll(filepath.Dir(socket), 0o755); err != nil {
-		return nil, cannotListen(socket, unwrapPath(err))
+		return nil, unwrapPath(err)
 	}
 	lock, err := lockFile(socket + ".lock")
 	if err != nil {
-		return nil, cannotListen(socket, err)
+		return nil, err
 	}
-	l, err := bind(socket)
+	l := &listener{socket: socket, lock: lock}
+	temp := fmt.Sprintf("%s.%d", socket, os.Getpid())
+	if shared { // first, because a user who finds only the control socket is refused
+		l.users, err = bind(temp, socket+usersSuffix, 0o666)
+	} else {
+		_ = os.Remove(socket + usersSuffix) // left by a crash
+	}
+	if err == nil {
+		l.UnixListener, err = bind(temp, socket, 0o600)
+	}
 	if err != nil {
+		l.closeUsers()
 		unlock(lock)
-		return nil, cannotListen(socket, err)
+		return nil, err
 	}
-	return &listener{UnixListener: l, socket: socket, lock: lock}, nil
+	return l, nil
 }
 
 // cannotListen adds the socket path and a remedy to err.
@@ -38,16 +70,15 @@ func cannotListen(socket string, err error) error {
 	return fmt.Errorf("control socket %s: %w: set --control-socket to a writable location", socket, err)
 }
 
-// bind creates the socket under a temporary name and renames it after restricting its mode.
-func bind(socket string) (*net.UnixListener, error) {
-	temp := fmt.Sprintf("%s.%d", socket, os.Getpid())
+// bind creates a socket under the name temp and renames it after setting its mode.
+func bind(temp, socket string, mode os.FileMode) (*net.UnixListener, error) {
 	_ = os.Remove(temp)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: temp, Net: "unix"})
 	if err != nil {
 		return nil, unwrapPath(err)
 	}
 	l.SetUnlinkOnClose(false) // the socket is renamed below
-	err = os.Chmod(temp, 0o600)
+	err = os.Chmod(temp, mode)
 	if err == nil {
 		err = os.Rename(temp, socket)
 	}
@@ -59,9 +90,10 @@ func bind(socket string) (*net.UnixListener, error) {
 	return l, nil
 }
 
-// A listener removes its socket and lock file on Close.
+// A listener removes its sockets and lock file on Close.
 type listener struct {
 	*net.UnixListener
+	users  *net.UnixListener // nil unless the node is shared
 	socket string
 	lock   *os.File
 	once   sync.Once
@@ -71,9 +103,17 @@ func (l *listener) Close() error {
 	err := l.UnixListener.Close()
 	l.once.Do(func() {
 		_ = os.Remove(l.socket)
+		l.closeUsers()
 		unlock(l.lock)
 	})
 	return err
+}
+
+func (l *listener) closeUsers() {
+	if l.users != nil {
+		_ = l.users.Close()
+		_ = os.Remove(l.socket + usersSuffix)
+	}
 }
 
 // ErrInUse indicates that another node owns a control socket.

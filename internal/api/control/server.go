@@ -62,8 +62,7 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	controlpb.RegisterControlServer(g, h)
 	controlpb.RegisterWarmServer(g, &warmHandlers{handlers: h})
 	if s.Users != nil {
-		var stopUsers func()
-		l, stopUsers = s.serveUsers(l)
+		stopUsers := s.serveUsers()
 		defer stopUsers()
 	}
 	served := make(chan error, 1)

@@ -1,8 +1,8 @@
 package control
 
 import (
+	"errors"
 	"net"
-	"os"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -36,10 +36,9 @@ func (u *Users) charge(uid uint32) (*budget.Group, bool) {
 	return group, true
 }
 
-// serveUsers starts the gRPC server for users, which shares nothing but l with that of the administrator.
-// It returns a listener that yields the administrator's connections and passes on the others. stop ends
-// the users' calls and waits for them.
-func (s *Server) serveUsers(l net.Listener) (admin net.Listener, stop func()) {
+// serveUsers starts the gRPC server for users, which shares nothing with that of the administrator.
+// stop ends the users' calls and waits for them.
+func (s *Server) serveUsers() (stop func()) {
 	h := &userHandlers{Users: s.Users, server: s}
 	g := grpc.NewServer(
 		grpc.Creds(peerCredentials{&s.open}),
@@ -55,25 +54,26 @@ func (s *Server) serveUsers(l net.Listener) (admin net.Listener, stop func()) {
 	)
 	controlpb.RegisterControlServer(g, h)
 	controlpb.RegisterWarmServer(g, h)
-	queue := &connQueue{addr: l.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = g.Serve(queue) }) // the queue fails only when it is closed
-	stop = func() {
-		queue.Close()
+	serving.Go(func() {
+		err := g.Serve(userListener{s.Users.Listener, s.Users})
+		if err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, grpc.ErrServerStopped) {
+			s.log.Error("the socket for users has failed", "error", err)
+		}
+	})
+	return func() {
 		g.Stop()
 		serving.Wait()
 	}
-	return &adminListener{Listener: l, users: s.Users, queue: queue}, stop
 }
 
-// An adminListener accepts the connections of root and the node's user, and queues the others.
-type adminListener struct {
+// A userListener charges each connection to its user, and drops those that do not fit the user's share.
+type userListener struct {
 	net.Listener
 	users *Users
-	queue *connQueue
 }
 
-func (l *adminListener) Accept() (net.Conn, error) {
+func (l userListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()
 		if err != nil {
@@ -84,15 +84,12 @@ func (l *adminListener) Accept() (net.Conn, error) {
 			_ = conn.Close()
 			continue
 		}
-		if Authorize(info.caller, uint32(os.Geteuid())) == nil {
-			return conn, nil
-		}
 		charge, ok := l.users.charge(info.caller.UID)
 		if !ok {
 			_ = conn.Close()
 			continue
 		}
-		l.queue.push(&userConn{Conn: conn, info: info, charge: charge})
+		return &userConn{Conn: conn, info: info, charge: charge}, nil
 	}
 }
 
@@ -106,36 +103,4 @@ type userConn struct {
 func (c *userConn) Close() error {
 	c.charge.Close()
 	return c.Conn.Close()
-}
-
-// A connQueue is a listener for connections that another listener has accepted.
-type connQueue struct {
-	addr   net.Addr
-	conns  chan net.Conn
-	closed chan struct{}
-	once   sync.Once
-}
-
-func (q *connQueue) push(conn net.Conn) {
-	select {
-	case q.conns <- conn:
-	case <-q.closed:
-		_ = conn.Close()
-	}
-}
-
-func (q *connQueue) Accept() (net.Conn, error) {
-	select {
-	case conn := <-q.conns:
-		return conn, nil
-	case <-q.closed:
-		return nil, net.ErrClosed
-	}
-}
-
-func (q *connQueue) Addr() net.Addr { return q.addr }
-
-func (q *connQueue) Close() error {
-	q.once.Do(func() { close(q.closed) })
-	return nil
 }

@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 
 	"google.golang.org/grpc"
@@ -17,6 +18,8 @@ import (
 // docs/design/security.md. All fields but Budget are required.
 type Users struct {
 	Node UserNode
+	// Listener comes from [ListenShared].
+	Listener net.Listener
 	// Allows reports whether a user may use the node at all.
 	Allows func(uid uint32) bool
 	// Admit applies the administrator's policy to a request whose Caller is set. It returns the request
@@ -32,8 +35,8 @@ type UserNode interface {
 	DirWarmer
 	// Mount is [Node.Mount].
 	Mount(ctx context.Context, req MountRequest) (MountReply, error)
-	// UmountFor is like [Node.Umount] for a mount of the user uid. Otherwise the error is [ErrRefused].
-	UmountFor(ctx context.Context, uid uint32, dir string) error
+	// UmountFor is like [Node.Umount] for a mount of user. Otherwise the error is [ErrRefused].
+	UmountFor(ctx context.Context, user *fuse.User, dir string) error
 	// RenewFor is like [Renewer.Renew] for a mount of the user uid.
 	RenewFor(ctx context.Context, uid uint32, dir string, previous, next auth.Credentials) error
 	// StatusFor is like [Node.Status] without the data of other tenants.
@@ -143,8 +146,7 @@ func (h *userHandlers) Renew(ctx context.Context, in *controlpb.RenewRequest) (*
 }
 
 func (h *userHandlers) Umount(ctx context.Context, in *controlpb.UmountRequest) (*controlpb.UmountReply, error) {
-	caller, _ := callerFrom(ctx)
-	return &controlpb.UmountReply{}, toWire(h.Node.UmountFor(ctx, caller.UID, in.GetDir()))
+	return &controlpb.UmountReply{}, toWire(h.Node.UmountFor(ctx, userFrom(ctx), in.GetDir()))
 }
 
 func (h *userHandlers) Status(ctx context.Context, _ *controlpb.StatusRequest) (*controlpb.StatusReply, error) {
@@ -164,7 +166,11 @@ func (h *userHandlers) Settings(context.Context, *controlpb.SettingsRequest) (*c
 }
 
 func (h *userHandlers) Dir(in *controlpb.WarmDirRequest, out controlpb.Warm_DirServer) error {
-	info, _ := callerInfoFrom(out.Context())
-	user := &fuse.User{UID: info.caller.UID, GID: info.caller.GID, Groups: info.groups}
-	return serveWarmDir(h.Node, user, in.GetDir(), out)
+	return serveWarmDir(h.Node, userFrom(out.Context()), in.GetDir(), out)
+}
+
+// userFrom returns the caller of the RPC in ctx.
+func userFrom(ctx context.Context) *fuse.User {
+	info, _ := callerInfoFrom(ctx)
+	return &fuse.User{UID: info.caller.UID, GID: info.caller.GID, Groups: info.groups}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -38,14 +39,11 @@ func (r mountRecorder) Mount(_ context.Context, req MountRequest) (MountReply, e
 	return MountReply{}, nil
 }
 
-// serveForUsers starts a server that admits admittedUID, and returns its socket.
+// serveForUsers starts a server that admits admittedUID, and returns its socket for users.
 func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
 	t.Helper()
-	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
-		t.Skip("changing the user ID needs root")
-	}
-	socket := "@" + t.TempDir() // abstract, so that no file permissions apply
-	l, err := net.Listen("unix", socket)
+	socket := reachableSocket(t)
+	l, users, err := ListenShared(socket)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,14 +52,31 @@ func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
 		return auth.Settings{HubToken: "digest", Options: map[string]string{"endpoint": "e", "proxy": "password"}}
 	}
 	server.Users = &Users{
-		Node: node, Budget: limits,
+		Node: node, Listener: users, Budget: limits,
 		Allows: func(uid uint32) bool { return uid == admittedUID },
 		Admit:  func(req MountRequest) (MountRequest, error) { return req, nil },
 	}
 	done := make(chan error)
 	go func() { done <- server.Run(t.Context(), l) }()
 	t.Cleanup(func() { <-done })
-	return socket
+	return socket + usersSuffix
+}
+
+// reachableSocket returns a path in a directory that every user can search.
+func reachableSocket(t *testing.T) string {
+	t.Helper()
+	if os.Geteuid() != 0 && os.Getenv("CI") != "true" {
+		t.Skip("changing the user ID needs root")
+	}
+	dir, err := os.MkdirTemp("/tmp", "shardwell-users")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	if err := os.Chmod(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir + "/control.sock"
 }
 
 // dialAs connects from a thread that has the given effective user ID.
@@ -178,9 +193,41 @@ func TestIdleConnectionsOfAUserAreLimited(t *testing.T) {
 	if served == 0 || served >= limit {
 		t.Errorf("%d connections were served with %d descriptors", served, limit)
 	}
-	for _, uid := range []int{0, admittedUID} {
+	for uid, socket := range map[int]string{0: strings.TrimSuffix(socket, usersSuffix), admittedUID: socket} {
 		if _, err := clientAs(t, uid, socket).Settings(t.Context()); err != nil {
 			t.Errorf("user %d: %v", uid, err)
 		}
+	}
+}
+
+func TestUsersCannotFillTheBacklogOfRoot(t *testing.T) {
+	socket := reachableSocket(t)
+	l, _, err := ListenShared(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if _, err := dialAs(admittedUID, socket); !errors.Is(err, os.ErrPermission) {
+		t.Errorf("a user connects to the control socket: got %v", err)
+	}
+	_ = l.Close()
+	if left, _ := filepath.Glob(socket + "*"); len(left) > 0 {
+		t.Errorf("Close left %v", left)
+	}
+}
+
+// Otherwise users would be told that no node is running.
+func TestListenRemovesStaleSocketForUsers(t *testing.T) {
+	socket := reachableSocket(t)
+	if err := os.WriteFile(socket+usersSuffix, nil, 0o666); err != nil {
+		t.Fatal(err)
+	}
+	l, err := Listen(socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if hasUsersSocket(socket) {
+		t.Error("the socket for users remains")
 	}
 }
