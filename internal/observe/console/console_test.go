@@ -128,7 +128,7 @@ var states = map[string]struct {
 		scenario{5, "\"><img src=x onerror=alert(1)>\u202e\xff数据" + strings.Repeat("w", 900), true, true},
 		[]string{`&lt;img src=x onerror=alert(1)&gt;\u202e\xff数据`},
 	},
-	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train", "slow disk", "worst of 1249"}},
+	"large": {scenario{nodes: 1250, name: "train"}, []string{"1250 matching · page 1 of 25", "s3://models/train", "s3://warm/train"}},
 }
 
 func get(h http.Handler, query string) string {
@@ -180,6 +180,7 @@ func TestSelection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := scenario{nodes: 60, name: "train"}.start(t)
 		h := Handler(c, "")
+		checkPage(t, get(h, ""), "slow disk", "worst of 59")
 		checkPage(t, get(h, "?q=N005"), ">10 matching", "n0059")
 		checkPage(t, get(h, "?q=<img&page=-4"), ">0 matching")
 		checkPage(t, get(h, "?page=99"), "page 2 of 2", "n0059")
