@@ -60,7 +60,8 @@ type Config struct {
 	MaxNamespaceVolumes int // per node and namespace; 0 means DefaultMaxNamespaceVolumes
 	Policy              Policy
 
-	// LoadPolicy is called periodically. Its result replaces Policy for new volumes. It may be nil.
+	// LoadPolicy is called periodically. Its result replaces Policy for new volumes, which are refused
+	// while it fails. It may be nil.
 	LoadPolicy func() (Policy, error)
 	// Labels returns the labels of the Node by which a StorageClass may select it. It may be nil.
 	Labels func(context.Context) (map[string]string, error)
@@ -78,8 +79,9 @@ type Driver struct {
 	host    *kernel
 	volumes *volumes // set by Run before it serves
 
-	policyMu   sync.Mutex  // guards cfg.Policy while the driver runs
-	registered atomic.Bool // the kubelet has accepted the registration
+	policyMu      sync.Mutex  // guards cfg.Policy while the driver runs
+	policyInvalid atomic.Bool // the latest reload failed
+	registered    atomic.Bool // the kubelet has accepted the registration
 }
 
 // New returns a Driver. It reports invalid settings as a *[config.Error].
@@ -150,7 +152,7 @@ func (d *Driver) Run(ctx context.Context) error {
 	group.Go(func() error { return d.serve(run, l) })
 	group.Go(func() error { return d.volumes.Run(run) })
 	if d.cfg.SelfRegister {
-		group.Go(func() error { return d.register(run) })
+		group.Go(func() error { return d.register(run, reregisterDelay) })
 	}
 	if d.cfg.LoadPolicy != nil {
 		group.Go(func() error { return d.followPolicy(run) })

@@ -108,3 +108,15 @@ func TestHealthEventsArePaced(t *testing.T) {
 		t.Errorf("not every Pod has an event: %q", all)
 	}
 }
+
+// The daemon can complete a mount although the driver's call failed.
+func TestMountThatWorksAgainIsHealthy(t *testing.T) {
+	s, _ := fakeDriver(t, newFake(), Policy{NodeIdentity: []string{"*=*"}})
+	s.mustPublish(t, inline("v", s.at("v"), map[string]string{"bucketName": "data"}))
+	shared := s.driver.volumes.inUse()[0]
+	shared.ended.Store(true)
+	s.driver.volumes.repairMount(t.Context(), shared)
+	if shared.ended.Load() {
+		t.Error("the mount is still reported as ended")
+	}
+}

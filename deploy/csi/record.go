@@ -199,8 +199,9 @@ func (v *volumes) repair(ctx context.Context) {
 }
 
 func (v *volumes) repairMount(ctx context.Context, s *sharedMount) {
-	if !v.served(s) {
-		s.ended.Store(true)
+	ended := !v.served(s)
+	s.ended.Store(ended)
+	if ended {
 		if err := v.serve(ctx, s, nil); err != nil {
 			v.log.Warn("csi: cannot recreate mount", "uri", s.URI, "error", err)
 			return

@@ -5,10 +5,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 )
+
+// reregisterDelay spaces the attempts to register, each of which makes several requests to the API server.
+const reregisterDelay = 30 * time.Second
 
 // registrationSocket returns the driver's socket in the kubelet's plugin registry.
 func (d *Driver) registrationSocket() string {
@@ -16,20 +20,41 @@ func (d *Driver) registrationSocket() string {
 }
 
 // register serves the registration socket until ctx ends. The kubelet connects when the socket
-// appears and after each of its restarts.
-func (d *Driver) register(ctx context.Context) error {
+// appears and after each of its restarts. Kubelet 1.34 does not repeat a registration that failed, for example
+// because the API server was unreachable, so the socket is then created again after retryDelay.
+func (d *Driver) register(ctx context.Context, retryDelay time.Duration) error {
+	for ctx.Err() == nil {
+		if err := d.serveRegistration(ctx, retryDelay); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// serveRegistration serves one socket until ctx ends, or until retryDelay after a failed registration.
+func (d *Driver) serveRegistration(ctx context.Context, retryDelay time.Duration) error {
 	l, err := listen(d.registrationSocket())
 	if err != nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	retry := func() {
+		time.AfterFunc(retryDelay, func() {
+			if !d.registered.Load() {
+				cancel()
+			}
+		})
+	}
 	g := grpc.NewServer(grpc.WaitForHandlers(true))
-	registerapi.RegisterRegistrationServer(g, &registrar{driver: d})
+	registerapi.RegisterRegistrationServer(g, &registrar{driver: d, retry: retry})
 	return serveGRPC(ctx, g, l)
 }
 
 type registrar struct {
 	registerapi.UnimplementedRegistrationServer
 	driver *Driver
+	retry  func() // schedules another registration
 }
 
 // GetInfo returns the CSI socket. Version 1.0.0 covers every CSI 1.x release.
@@ -42,7 +67,7 @@ func (r *registrar) GetInfo(context.Context, *registerapi.InfoRequest) (*registe
 	}, nil
 }
 
-// NotifyRegistrationStatus records the result. The kubelet retries after a failure.
+// NotifyRegistrationStatus records the result.
 func (r *registrar) NotifyRegistrationStatus(
 	_ context.Context, s *registerapi.RegistrationStatus,
 ) (*registerapi.RegistrationStatusResponse, error) {
@@ -50,7 +75,8 @@ func (r *registrar) NotifyRegistrationStatus(
 	if s.GetPluginRegistered() {
 		r.driver.log.Info("csi: registered with the kubelet")
 	} else {
-		r.driver.log.Error("csi: kubelet registration failed", "error", s.GetError())
+		r.driver.log.Error("csi: kubelet registration failed; retrying", "error", s.GetError())
+		r.retry()
 	}
 	return &registerapi.RegistrationStatusResponse{}, nil
 }

@@ -3,6 +3,7 @@ package csi
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -10,8 +11,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 	registerapi "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
 	"github.com/shardwell/shardwell/internal/api/control"
@@ -102,6 +105,32 @@ func TestProbes(t *testing.T) {
 		t.Fatal(err)
 	}
 	want("without a socket", false, false)
+}
+
+// The kubelet repeats a failed registration only if it sees a new socket.
+func TestFailedRegistrationIsRepeated(t *testing.T) {
+	d := &Driver{cfg: Config{KubeletDir: t.TempDir()}, log: slog.New(slog.DiscardHandler)}
+	background(t, func(ctx context.Context) error { return d.register(ctx, 0) })
+	registration := registerapi.NewRegistrationClient(dial(t, d.registrationSocket()))
+	if _, err := registration.GetInfo(t.Context(), &registerapi.InfoRequest{}); err != nil {
+		t.Fatal(err)
+	}
+	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	creations := os.NewFile(uintptr(fd), "inotify")
+	defer creations.Close()
+	_, err = unix.InotifyAddWatch(fd, filepath.Dir(d.registrationSocket()), unix.IN_CREATE)
+	if err := errors.Join(err, creations.SetReadDeadline(time.Now().Add(time.Minute))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := registration.NotifyRegistrationStatus(t.Context(), &registerapi.RegistrationStatus{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := creations.Read(make([]byte, 4096)); err != nil {
+		t.Errorf("no new socket: %v", err)
+	}
 }
 
 func TestNodeReportsItsZone(t *testing.T) {

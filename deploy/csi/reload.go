@@ -5,11 +5,18 @@ import (
 	"reflect"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // reloadInterval is small beside the minute that the kubelet takes to update a mounted ConfigMap.
 const reloadInterval = 5 * time.Second
+
+// errPolicyInvalid becomes an event of a tenant's Pod. It omits the cause, which may quote another tenant's rule.
+var errPolicyInvalid = status.Error(codes.Unavailable, "the tenant policy is invalid: "+
+	"an administrator must correct the chart value csi.config; the log of the csi container has the cause")
 
 // policy returns the current policy.
 func (d *Driver) policy() Policy {
@@ -18,18 +25,19 @@ func (d *Driver) policy() Policy {
 	return d.cfg.Policy
 }
 
-// followPolicy reloads the policy until ctx is done. An invalid policy is logged once and changes nothing:
-// it reaches all nodes at the same time, so refusing volumes would turn a typing error into an outage.
+// followPolicy reloads the policy until ctx is done. While it is invalid, new volumes are refused, because the
+// change may have revoked a rule. Published volumes renew their credentials under the previous policy.
 func (d *Driver) followPolicy(ctx context.Context) error {
 	lastError := ""
 	for backoff.Sleep(ctx, reloadInterval) == nil {
 		err := d.reloadPolicy()
+		d.policyInvalid.Store(err != nil)
 		switch {
 		case err == nil:
 			lastError = ""
 		case err.Error() != lastError:
 			lastError = err.Error()
-			d.log.Error("csi: cannot reload the tenant policy; keeping the previous one", "error", err)
+			d.log.Error("csi: cannot reload the tenant policy; refusing new volumes", "error", err)
 		}
 	}
 	return nil

@@ -17,7 +17,7 @@ type nodeService struct {
 }
 
 // NodeGetInfo reads the labels for each registration, because the kubelet refuses a segment that differs from
-// the Node's label. After an error, the kubelet repeats the registration.
+// the Node's label. After an error, the driver registers again.
 func (s *nodeService) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	cfg := &s.driver.cfg
 	topology := Topology()
@@ -60,9 +60,13 @@ func (s *nodeService) NodePublishVolume(
 	if err != nil {
 		return nil, ToStatus(err)
 	}
+	key := keyOf(req.GetVolumeId(), target)
+	if s.driver.policyInvalid.Load() && s.driver.volumes.find(key) == nil {
+		return nil, errPolicyInvalid
+	}
 	spec, err := s.driver.resolvePublish(ctx, req, target)
 	switch {
-	case err != nil && s.driver.volumes.find(keyOf(req.GetVolumeId(), target)) != nil:
+	case err != nil && s.driver.volumes.find(key) != nil:
 		// The Secret or the policy changed.
 		return nil, transient(err)
 	case err != nil:
