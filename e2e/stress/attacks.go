@@ -28,6 +28,7 @@ var attacks = []struct {
 	run  func(*attacker, context.Context) error
 }{
 	{"names", (*attacker).names},
+	{"overwrites", (*attacker).overwrites},
 	{"smallFiles", (*attacker).smallFiles},
 	{"largeFiles", (*attacker).largeFiles},
 	{"manifest", (*attacker).manifest},
@@ -142,6 +143,25 @@ func (a *attacker) names(ctx context.Context) error {
 		a.addRandom(dirs[i+1]+"/f", 1)
 	}
 	return discardAll(ctx, a.homeDir(), dirs)
+}
+
+// overwrites lists objects with long names before and after it replaces them. Every node then learns
+// which versions are obsolete.
+func (a *attacker) overwrites(ctx context.Context) error {
+	const filesPerDir = 500
+	parent := strings.Repeat(a.padding(200)+"d/", 3)
+	name := strings.Repeat("f", a.between(1, 240))
+	return each(ctx, a.between(8, 64), 1, func(i int) error {
+		dir := fmt.Sprint(parent, i)
+		var errs []error
+		for size := range 2 {
+			for file := range filesPerDir {
+				a.addRandom(fmt.Sprint(dir, "/", file, name), size)
+			}
+			errs = append(errs, discard(ctx, filepath.Join(a.homeDir(), dir)))
+		}
+		return errors.Join(errs...)
+	})
 }
 
 // smallFiles reads more objects than the cache disk has inodes.

@@ -3,6 +3,7 @@ package stress_test
 import (
 	"flag"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,6 +60,9 @@ func checkFlat(t *testing.T, samples []stress.Sample) {
 	quarter := len(samples) / 4
 	early := stress.Quantile(samples[quarter:2*quarter], lowEnd)
 	late := stress.Quantile(samples[3*quarter:], lowEnd)
+	for part := range slices.Chunk(samples, len(samples)/10+1) {
+		t.Logf("node %d, by tenths of the run: %+v", samples[0].Node, stress.Quantile(part, lowEnd))
+	}
 	t.Logf("node %d: second quarter %+v; last quarter %+v", samples[0].Node, early, late)
 	if late.Memory > tolerance*early.Memory || late.Disk > tolerance*early.Disk ||
 		late.Inodes > tolerance*early.Inodes || late.Descriptors > tolerance*early.Descriptors {

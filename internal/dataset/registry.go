@@ -200,13 +200,14 @@ func (r *Registry) withinTenantLimit(c Claim) bool {
 	if c.Tenant == "" {
 		return true
 	}
-	others, now := 0, time.Now()
+	weight := r.tenantClaims.Weight(c)
+	now := time.Now()
 	for _, l := range r.tenantClaims.Leases() {
 		if l.Key.Tenant == c.Tenant && l.Key != c && l.Live(now) {
-			others++
+			weight += r.tenantClaims.Weight(l.Key)
 		}
 	}
-	return others < maxClaimsPerTenant
+	return weight <= maxClaimsPerTenant
 }
 
 // refresh rebuilds the rules from the replicated tables.

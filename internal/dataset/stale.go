@@ -11,8 +11,10 @@ import (
 )
 
 const (
-	// maxStaleVersions bounds the table to about 10 MiB. Further versions leave by normal eviction.
-	maxStaleVersions = 32 << 10
+	// The table has one entry for each heapPerStaleVersion of the node's heap, up to maxStaleVersions.
+	// An entry takes at most 1 KiB. Further versions leave by normal eviction.
+	heapPerStaleVersion = 32 << 10
+	maxStaleVersions    = 32 << 10
 	// staleTTL is finite because an overwritten object can be restored with the same ETag.
 	staleTTL = 10 * time.Minute
 )
@@ -23,16 +25,25 @@ type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 // are dropped once no local mount can still resolve them. The caller must start Run.
 type StaleVersions struct {
 	versions *replicated.Map[chunk.ObjectID, chunk.Object]
+	limit    int // entries
 
 	mu       sync.Mutex
 	markedAt map[chunk.ObjectID]time.Time // versions that are not dropped yet
 }
 
-// NewStaleVersions returns an empty table.
-func NewStaleVersions(overlay *replicated.Overlay) *StaleVersions {
-	s := &StaleVersions{markedAt: make(map[chunk.ObjectID]time.Time)}
+// NewStaleVersions returns an empty table that takes at most 1/32 of heapBytes.
+func NewStaleVersions(overlay *replicated.Overlay, heapBytes int64) *StaleVersions {
+	s := &StaleVersions{
+		limit:    int(min(heapBytes/heapPerStaleVersion, maxStaleVersions)),
+		markedAt: make(map[chunk.ObjectID]time.Time),
+	}
 	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
-		Name: "staleVersions", Codec: staleCodec, MaxEntries: maxStaleVersions, OnChange: s.schedule})
+		Name:       "staleVersions",
+		Codec:      staleCodec,
+		MaxEntries: s.limit,
+		EntryBytes: replicated.NameBytes,
+		OnChange:   s.schedule,
+	})
 	return s
 }
 
@@ -64,7 +75,7 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range entries {
-		if e.Live(now) && len(s.markedAt) < maxStaleVersions {
+		if e.Live(now) && len(s.markedAt) < s.limit {
 			s.markedAt[e.Key] = now
 		}
 	}

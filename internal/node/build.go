@@ -180,7 +180,7 @@ func (n *Node) buildRetention() error {
 		Self:     n.id,
 		Layout:   dataset.Layout{Geometry: n.geometry, StripeThreshold: int64(n.cfg.StripeThreshold), Ring: history},
 		Registry: dataset.NewRegistry(dataset.Config{Overlay: n.overlay, State: n.disks, Logger: n.log}),
-		Stale:    dataset.NewStaleVersions(n.overlay),
+		Stale:    dataset.NewStaleVersions(n.overlay, n.heapLimit),
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{

@@ -201,7 +201,7 @@ func (m *Map[K, V]) merge(u update[K, V]) (changed []Entry[K, V]) {
 	for _, e := range append(live, expired...) {
 		local, known := m.entries[e.Key]
 		order := e.compare(local)
-		if order > 0 && (known || len(m.entries) < m.cfg.MaxEntries) {
+		if order > 0 && m.fits(e) {
 			m.store(e)
 			changed = append(changed, e)
 		}

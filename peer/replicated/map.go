@@ -22,7 +22,7 @@ import (
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 )
 
-// ErrFull reports that a map has reached Config.MaxEntries unexpired entries.
+// ErrFull reports that unexpired entries have used up Config.MaxEntries.
 var ErrFull = errors.New("table is full")
 
 // An Entry is one key of a [Map]. Of two entries for a key, the one with the higher Version wins,
@@ -46,7 +46,8 @@ func (e Entry[K, V]) compare(other Entry[K, V]) int {
 	return cmp.Or(cmp.Compare(e.Version, other.Version), cmp.Compare(e.TTL, other.TTL))
 }
 
-// Config configures a [Map]. Name, Codec and MaxEntries must be the same on all members.
+// Config configures a [Map]. Name and Codec must be the same on all members. A member whose limits are
+// lower than the writer's may lack some entries, and then does not forward them.
 type Config[K comparable, V any] struct {
 	Name  string
 	Codec Codec[K, V]
@@ -54,6 +55,10 @@ type Config[K comparable, V any] struct {
 	// MaxEntries bounds the map. Expired entries remain as tombstones until their space is needed,
 	// so that a member returning from a partition cannot revive a deleted key.
 	MaxEntries int
+
+	// EntryBytes, if set, makes an entry count once more for each such length of its encoding. It
+	// bounds the memory of a map whose keys are names that tenants choose.
+	EntryBytes int
 
 	// OnChange, if set, is called with entries received from other members after they are stored.
 	// Calls may be concurrent and may use the map.
@@ -69,6 +74,7 @@ type Map[K comparable, V any] struct {
 
 	mu        sync.Mutex
 	entries   map[K]Entry[K, V]
+	used      int                 // sum of the entries' weights
 	links     map[string]*link[K] // by neighbor
 	delivered chan struct{}       // closed and replaced when a send ends
 }
@@ -143,13 +149,33 @@ func (m *Map[K, V]) Restore(saved *replicatedpb.Entries) error {
 func (m *Map[K, V]) restore(entries []Entry[K, V]) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, e := range entries[:min(len(entries), m.cfg.MaxEntries)] {
-		m.store(e)
+	for _, e := range entries {
+		if m.fits(e) {
+			m.store(e)
+		}
 	}
 }
 
+// weight returns how often e counts against Config.MaxEntries. That is 0 for the zero Entry.
+func (m *Map[K, V]) weight(e Entry[K, V]) int {
+	switch {
+	case e.item == nil:
+		return 0
+	case m.cfg.EntryBytes == 0:
+		return 1
+	}
+	return 1 + len(e.item.Value)/m.cfg.EntryBytes
+}
+
+// growth returns the weight that storing e would add. The caller holds m.mu.
+func (m *Map[K, V]) growth(e Entry[K, V]) int { return m.weight(e) - m.weight(m.entries[e.Key]) }
+
+// fits reports whether there is space for e. The caller holds m.mu.
+func (m *Map[K, V]) fits(e Entry[K, V]) bool { return m.used+m.growth(e) <= m.cfg.MaxEntries }
+
 // store saves e and queues it for every neighbor. The caller holds m.mu.
 func (m *Map[K, V]) store(e Entry[K, V]) {
+	m.used += m.growth(e)
 	m.entries[e.Key] = e
 	for _, l := range m.links {
 		l.pending[e.Key] = struct{}{}
@@ -159,11 +185,11 @@ func (m *Map[K, V]) store(e Entry[K, V]) {
 // reserve drops the oldest tombstones if the new keys among entries need their space, and reports
 // whether all keys fit. The caller holds m.mu.
 func (m *Map[K, V]) reserve(entries []Entry[K, V], now time.Time) bool {
-	excess := len(m.entries) - m.cfg.MaxEntries
+	excess := m.used - m.cfg.MaxEntries
 	written := make(map[K]bool, len(entries))
 	for _, e := range entries {
-		if _, ok := m.entries[e.Key]; !ok && !written[e.Key] {
-			excess++
+		if !written[e.Key] {
+			excess += m.growth(e)
 		}
 		written[e.Key] = true
 	}
@@ -177,14 +203,18 @@ func (m *Map[K, V]) reserve(entries []Entry[K, V], now time.Time) bool {
 		}
 	}
 	slices.SortFunc(expired, func(a, b Entry[K, V]) int { return a.Expires.Compare(b.Expires) })
-	// Dropping an extra eighth amortizes the scan.
-	for _, e := range expired[:min(len(expired), excess+m.cfg.MaxEntries/8)] {
+	for _, e := range expired {
+		if excess <= -m.cfg.MaxEntries/8 { // an extra eighth amortizes the scan
+			break
+		}
+		excess -= m.weight(e)
+		m.used -= m.weight(e)
 		delete(m.entries, e.Key)
 		for _, l := range m.links {
 			delete(l.pending, e.Key)
 		}
 	}
-	return excess <= len(expired)
+	return excess <= 0
 }
 
 func (m *Map[K, V]) signal() {

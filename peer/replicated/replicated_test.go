@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -202,6 +204,42 @@ func TestItemOfAnotherTypeIsRejected(t *testing.T) {
 		}
 		if all[0].Restore(&replicatedpb.Entries{Entries: []*replicatedpb.Entry{{Item: item}}}) == nil {
 			t.Errorf("restored %+v", all[0].Entries())
+		}
+	})
+}
+
+func TestLongEntriesAndTheirTombstonesCountByLength(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	r := rand.New(rand.NewPCG(seed, 0))
+	const maxKeys = 64
+	codec := NewKeyCodec(wrapperspb.String, (*wrapperspb.StringValue).GetValue)
+	synctest.Test(t, func(t *testing.T) {
+		c := rpctest.New(3)
+		defer c.Close()
+		var sets []*Set[string]
+		for _, n := range c.Nodes {
+			s := NewSet(NewOverlay(n.Endpoint, c.History.Current), "test", codec, maxKeys, func() {})
+			n.Go(s.Run)
+			sets = append(sets, s)
+		}
+		for i := range 200 {
+			key := fmt.Sprint(i, strings.Repeat("k", r.IntN(4*NameBytes)))
+			holder := sets[r.IntN(len(sets))]
+			if err := holder.Hold(key); err != nil {
+				t.Fatalf("tombstones did not make room for key %d: %v", i, err)
+			}
+			holder.Release(key, 0)
+			time.Sleep(time.Second)
+			for _, s := range sets {
+				bytes := 0
+				for _, lease := range s.Leases() {
+					bytes += len(lease.Key)
+				}
+				if bytes > maxKeys*NameBytes {
+					t.Fatalf("a set holds %d bytes of keys after key %d", bytes, i)
+				}
+			}
 		}
 	})
 }

@@ -14,6 +14,8 @@ const (
 	// ReleaseGrace is enough time for a release to reach all members and for another holder's
 	// renewal to follow it.
 	ReleaseGrace = 3 * time.Second
+	// NameBytes is a value for Config.EntryBytes that ordinary endpoints, buckets and keys stay below.
+	NameBytes = 256
 )
 
 // A Lease is an element of a [Set].
@@ -31,7 +33,8 @@ type Set[K comparable] struct {
 	held map[K]int // local reference counts
 }
 
-// NewSet returns an empty set of at most maxKeys keys. It calls onChange after it receives updates.
+// NewSet returns an empty set of at most maxKeys keys, of which long ones count by their [Set.Weight].
+// It calls onChange after it receives updates.
 func NewSet[K comparable](
 	overlay *Overlay, name string, codec Codec[K, struct{}], maxKeys int, onChange func(),
 ) *Set[K] {
@@ -40,6 +43,7 @@ func NewSet[K comparable](
 		Name:       name,
 		Codec:      codec,
 		MaxEntries: maxKeys,
+		EntryBytes: NameBytes,
 		OnChange: func([]Lease[K]) {
 			s.renewAll()
 			onChange()
@@ -67,6 +71,16 @@ func (s *Set[K]) Release(key K, grace time.Duration) {
 		delete(s.held, key)
 		_ = s.leases.Set(Lease[K]{Key: key, TTL: grace}) // fails only if key is not in the set
 	}
+}
+
+// Weight returns how often key counts against the limit of the set: once, and once more for each
+// [NameBytes] of its encoding.
+func (s *Set[K]) Weight(key K) int {
+	item := s.leases.Get(key).item
+	if item == nil {
+		item, _ = s.leases.cfg.Codec.encode(key, struct{}{}) // Hold reports the error
+	}
+	return s.leases.weight(Lease[K]{item: item})
 }
 
 // Leases returns all leases, including expired ones.

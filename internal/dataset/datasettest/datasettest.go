@@ -67,6 +67,9 @@ func New(size int) *Cluster {
 	return c
 }
 
+// HeapBytes is the heap limit by which a node sizes its tables.
+const HeapBytes = 64 << 20
+
 // NewNode starts a registry on a member, with an empty cache.
 func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 	n := &Node{
@@ -82,7 +85,7 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 		Layout: c.Layout,
 		Registry: dataset.NewRegistry(
 			dataset.Config{Overlay: n.Overlay, State: state, Logger: slog.New(slog.DiscardHandler)}),
-		Stale: dataset.NewStaleVersions(n.Overlay),
+		Stale: dataset.NewStaleVersions(n.Overlay, HeapBytes),
 	}
 	n.Go(n.Policy.Registry.Run)
 	return n
