@@ -13,6 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/memberlist"
+
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/member/membertest"
 )
@@ -23,6 +25,10 @@ type cluster struct {
 	net   *membertest.Network
 	nodes []*node
 	log   lockedBuffer
+
+	// These apply to the members that start afterwards.
+	wrap       func(memberlist.NodeAwareTransport) memberlist.Transport // may be nil
+	changeTime time.Duration                                            // of each OnChange call
 }
 
 // A node is a member and the results of its OnChange calls.
@@ -80,8 +86,16 @@ func (c *cluster) config(id string) Config {
 func (c *cluster) start(cfg Config, addr netip.AddrPort) *node {
 	c.t.Helper()
 	n := &node{cfg: cfg, addr: addr, done: make(chan struct{})}
-	cfg.Transport = c.net.Listen(addr)
-	cfg.OnChange = n.onChange
+	transport := c.net.Listen(addr)
+	cfg.Transport = transport
+	if c.wrap != nil {
+		cfg.Transport = c.wrap(transport)
+	}
+	changeTime := c.changeTime
+	cfg.OnChange = func(list []Member) {
+		time.Sleep(changeTime)
+		n.onChange(list)
+	}
 	g, err := New(cfg)
 	if err != nil {
 		c.t.Fatal(err)

@@ -351,6 +351,14 @@ func (g *Group) Close() error {
 	return nil
 }
 
+// A change is followed by a rest of restPerChangeTime times its duration, up to maxRest. Building a
+// ring takes tens of milliseconds, or seconds on an overloaded node, which would otherwise do nothing else
+// while the cluster grows.
+const (
+	restPerChangeTime = 9
+	maxRest           = 15 * time.Second
+)
+
 // changeLoop calls OnChange until ctx ends. It waits for the first join attempt so that the node
 // does not briefly act as a cluster of one. It returns [ErrDuplicateID] if an older process has the
 // local node ID at that point.
@@ -376,20 +384,21 @@ func (g *Group) changeLoop(ctx context.Context, joined <-chan struct{}) error {
 			g.stats.Changes.Add(1)
 			g.cfg.OnChange(slices.Clone(list))
 		}
+		rest := time.Now().Add(min(restPerChangeTime*time.Since(now), maxRest))
 		if settled {
 			markSettled()
 		} else {
 			next = now // check again after the batch interval
 		}
-		if !g.waitChange(ctx, next) {
+		if !g.waitChange(ctx, next, rest) {
 			return nil
 		}
 	}
 }
 
-// waitChange waits for a change, or until next if it is not zero, and then for the batch interval.
-// It returns false if ctx ends.
-func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
+// waitChange waits for a change, or until next if it is not zero, and then for the batch interval
+// and at least until rest. It returns false if ctx ends.
+func (g *Group) waitChange(ctx context.Context, next, rest time.Time) bool {
 	var due <-chan time.Time
 	if !next.IsZero() {
 		t := time.NewTimer(time.Until(next))
@@ -402,7 +411,7 @@ func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
 	case <-g.view.changed:
 	case <-due:
 	}
-	t := time.NewTimer(g.cfg.Batch)
+	t := time.NewTimer(max(g.cfg.Batch, time.Until(rest)))
 	defer t.Stop()
 	select {
 	case <-ctx.Done():

@@ -16,8 +16,10 @@ import (
 )
 
 const (
-	// streamTimeout bounds each phase of a TCP stream: connecting, and exchanging state.
-	streamTimeout = 5 * time.Second
+	// streamTimeout bounds each phase of a TCP stream: the handshake, and the exchange.
+	streamTimeout = 10 * time.Second
+	// minDialTimeout applies when a starved process has used up memberlist's timeout before it dials.
+	minDialTimeout = time.Second
 	// announceTimeout bounds the broadcast of a record update. 1,000 members need about 1.5 s.
 	announceTimeout = 3 * time.Second
 	// maxHandshakes bounds the inbound streams that have not authenticated yet.
@@ -140,14 +142,18 @@ func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 }
 
 // DialAddressTimeout opens a stream to a member. Shutdown cancels it.
+//
+// The timeout covers only the connection, which the member's kernel accepts however busy the member
+// is. The member then has streamTimeout to respond. memberlist would allow a probe half a second,
+// and a suspicion makes work for every node.
 func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (c net.Conn, err error) {
 	if t.ctx.Err() != nil {
 		return nil, net.ErrClosed
 	}
-	ctx, cancel := context.WithTimeout(t.ctx, timeout)
-	defer cancel()
+	timeout = max(timeout, minDialTimeout)
 	if t.dialTCP {
-		c, err = new(net.Dialer).DialContext(ctx, "tcp", a.Addr)
+		dialer := net.Dialer{Timeout: timeout}
+		c, err = dialer.DialContext(t.ctx, "tcp", a.Addr)
 	} else {
 		c, err = t.NodeAwareTransport.DialAddressTimeout(a, timeout)
 	}
@@ -156,6 +162,8 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	}
 	s := t.newStream(c)
 	if t.tls != nil {
+		ctx, cancel := context.WithTimeout(t.ctx, streamTimeout)
+		defer cancel()
 		s.Conn, err = t.tls.Connect(ctx, c, gossipProtocol)
 		if err != nil {
 			s.Close()
@@ -185,6 +193,11 @@ type stream struct {
 
 func (t *transport) newStream(c net.Conn) *stream {
 	return &stream{Conn: c, socket: c, unregister: context.AfterFunc(t.ctx, func() { c.Close() })}
+}
+
+// SetDeadline gives every exchange streamTimeout; see [transport.DialAddressTimeout].
+func (s *stream) SetDeadline(time.Time) error {
+	return s.Conn.SetDeadline(time.Now().Add(streamTimeout))
 }
 
 func (s *stream) Close() error {
