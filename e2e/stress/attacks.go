@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 	"unsafe"
@@ -22,14 +23,21 @@ import (
 	"github.com/shardwell/shardwell/objstore/manifest"
 )
 
-// attacks lists what a hostile tenant can do. Each returns the first error that it got, if any.
-var attacks = []struct {
+// An attack is something that a hostile tenant can do. It returns the first error that it got, if any.
+type attack struct {
 	name string
 	run  func(*attacker, context.Context) error
-}{
+}
+
+// nameAttacks show the nodes many new names.
+var nameAttacks = []attack{
 	{"names", (*attacker).names},
 	{"overwrites", (*attacker).overwrites},
 	{"smallFiles", (*attacker).smallFiles},
+	{"churn", (*attacker).churn},
+}
+
+var allAttacks = slices.Concat(nameAttacks, []attack{
 	{"largeFiles", (*attacker).largeFiles},
 	{"manifest", (*attacker).manifest},
 	{"tars", (*attacker).tars},
@@ -38,8 +46,7 @@ var attacks = []struct {
 	{"plans", (*attacker).plans},
 	{"writes", (*attacker).writes},
 	{"connections", (*attacker).connections},
-	{"churn", (*attacker).churn},
-}
+})
 
 // holdTime is how long an attack keeps what it has taken.
 const holdTime = time.Second

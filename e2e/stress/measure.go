@@ -51,15 +51,11 @@ func Quantile(samples []Sample, q float64) Sample {
 func (r *run) sample(ctx context.Context) error {
 	worst := 1.0
 	for ctx.Err() == nil {
-		for i, n := range r.cluster.Nodes {
-			s := Sample{Node: i}
-			memory, memoryErr := n.Proc.AnonymousMemory()
-			files, filesErr := n.Proc.OpenFiles()
-			if err := errors.Join(memoryErr, filesErr, r.disks[i].measure(&s)); err != nil {
-				return fmt.Errorf("measure node %s: %w", n.Name, err)
+		for i := range nodes {
+			s, err := r.measure(i)
+			if err != nil {
+				return err
 			}
-			s.Memory = float64(memory) / memoryBytes
-			s.Descriptors = float64(files)
 			r.mu.Lock()
 			r.result.Samples = append(r.result.Samples, s)
 			use := max(s.Memory, s.Disk)
@@ -71,6 +67,46 @@ func (r *run) sample(ctx context.Context) error {
 			r.mu.Unlock()
 		}
 		pause(ctx, sampleInterval)
+	}
+	return nil
+}
+
+// measure returns the present use of a node.
+func (r *run) measure(node int) (Sample, error) {
+	n := r.cluster.Nodes[node]
+	s := Sample{Node: node}
+	memory, memoryErr := n.Proc.AnonymousMemory()
+	files, filesErr := n.Proc.OpenFiles()
+	if err := errors.Join(memoryErr, filesErr, r.disks[node].measure(&s)); err != nil {
+		return s, fmt.Errorf("measure node %s: %w", n.Name, err)
+	}
+	s.Memory = float64(memory) / memoryBytes
+	s.Descriptors = float64(files)
+	return s, nil
+}
+
+// rest waits until idle connections and files are closed, and records what each node still holds. It
+// takes the median of several samples, because the ordinary tenant goes on working.
+func (r *run) rest() error {
+	const longestIdleTimeout = 90 * time.Second
+	const samplesPerNode = 21
+	time.Sleep(longestIdleTimeout + 10*time.Second)
+	for node := range nodes {
+		var samples []Sample
+		for range samplesPerNode {
+			s, err := r.measure(node)
+			if err != nil {
+				return err
+			}
+			bytes, inodes := r.disks[node].cachedObjects()
+			s.Disk -= float64(bytes) / cacheBytes
+			s.Inodes -= float64(inodes) / diskInodes
+			samples = append(samples, s)
+			time.Sleep(sampleInterval)
+		}
+		r.mu.Lock()
+		r.result.AtRest[node] = append(r.result.AtRest[node], Quantile(samples, 0.5))
+		r.mu.Unlock()
 	}
 	return nil
 }
@@ -105,15 +141,31 @@ func mountDisk(dir string) (disk, error) {
 // usage returns the KiB allocated below each top-level name, best effort.
 func (d disk) usage() map[string]int64 {
 	kib := make(map[string]int64)
-	_ = fs.WalkDir(os.DirFS(d.dir), ".", func(name string, _ fs.DirEntry, _ error) error {
+	d.walk(".", func(name string, bytes int64) {
+		top, _, _ := strings.Cut(name, "/")
+		kib[top] += bytes >> 10
+	})
+	return kib
+}
+
+// cachedObjects returns what the cached objects and their directories take, best effort.
+func (d disk) cachedObjects() (bytes, inodes int64) {
+	d.walk("objects", func(_ string, allocated int64) {
+		bytes += allocated
+		inodes++
+	})
+	return bytes, inodes
+}
+
+// walk reports the allocated bytes of each file and directory below root. It skips those that vanish.
+func (d disk) walk(root string, visit func(name string, bytes int64)) {
+	_ = fs.WalkDir(os.DirFS(d.dir), root, func(name string, _ fs.DirEntry, _ error) error {
 		var st unix.Stat_t
 		if unix.Lstat(filepath.Join(d.dir, name), &st) == nil {
-			top, _, _ := strings.Cut(name, "/")
-			kib[top] += st.Blocks / 2
+			visit(name, st.Blocks*512)
 		}
 		return nil
 	})
-	return kib
 }
 
 // measure sets the disk fields of s to the use of d.

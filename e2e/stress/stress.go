@@ -16,6 +16,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/csi"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -43,11 +45,12 @@ const (
 
 // A Result holds the observations of a run.
 type Result struct {
-	Samples         []Sample       // in time order
-	BystanderErrors []string       // of the ordinary tenant, and of health checks
-	BystanderOps    int            // completed operations, including the failed ones
-	Attacks         map[string]int // how often each attack ran
-	Refusals        map[string]int // how often each attack got an error
+	Samples         []Sample        // in time order
+	AtRest          [nodes][]Sample // by node and rest; Disk and Inodes exclude cached objects
+	BystanderErrors []string        // of the ordinary tenant, and of health checks
+	BystanderOps    int             // completed operations, including the failed ones
+	Attacks         map[string]int  // how often each attack ran
+	Refusals        map[string]int  // how often each attack got an error
 	LastRefusal     map[string]string
 	Excesses        []string // each new peak above a limit, with the attacks in progress
 	Logs            string   // the last lines of each process
@@ -60,6 +63,9 @@ type run struct {
 	store   *s3server.Store
 	disks   []disk
 
+	attackers [hostileTenants]*attacker
+	order     *rand.Rand // of the first attacks
+
 	mu      sync.Mutex
 	result  Result
 	current [hostileTenants]string // the latest attack of each tenant
@@ -67,7 +73,31 @@ type run struct {
 
 // Run attacks a new cluster for the given duration, and at least until every attack has run once.
 // The error reports a failure of the setup, the measurement or the cleanup, or a node that exited.
-func Run(seed uint64, duration time.Duration) (result Result, err error) {
+func Run(seed uint64, duration time.Duration) (Result, error) {
+	return runCluster(seed, func(r *run) error { return r.attack(allAttacks, duration) })
+}
+
+// Soak is like [Run], but also lets the nodes rest after a third of the attacks and at the end, and sets
+// Result.AtRest. What a node holds at rest should not depend on how long it has been attacked. Its
+// caches of names have fixed sizes but fill slowly, so the first sixth has only attacks that fill them.
+func Soak(seed uint64, duration time.Duration) (Result, error) {
+	return runCluster(seed, func(r *run) error {
+		for _, step := range []func() error{
+			func() error { return r.attack(nameAttacks, duration/6) },
+			func() error { return r.attack(allAttacks, duration/6) },
+			r.rest,
+			func() error { return r.attack(allAttacks, duration*2/3) },
+			r.rest,
+		} {
+			if err := step(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func runCluster(seed uint64, schedule func(*run) error) (result Result, err error) {
 	dir, err := os.MkdirTemp("", "shardwell-stress-")
 	if err != nil {
 		return result, err
@@ -80,7 +110,7 @@ func Run(seed uint64, duration time.Duration) (result Result, err error) {
 	}}
 	err = r.start(dir)
 	if err == nil {
-		err = r.runTenants(seed, duration)
+		err = r.runTenants(seed, schedule)
 	}
 	if r.driver != nil {
 		err = errors.Join(err, r.driver.Close())
@@ -123,58 +153,76 @@ func (r *run) start(dir string) (err error) {
 	return err
 }
 
-func (r *run) runTenants(seed uint64, duration time.Duration) error {
+// runTenants runs schedule while the ordinary tenant works and the nodes are measured.
+func (r *run) runTenants(seed uint64, schedule func(*run) error) (err error) {
 	ordinary, err := newBystander(r, seed)
+	defer func() { err = errors.Join(err, ordinary.unpublishAll()) }()
 	if err != nil {
-		return errors.Join(err, ordinary.unpublishAll())
+		return err
 	}
-	end := time.Now().Add(duration)
-	errs := make([]error, hostileTenants+1)
-	var attackers sync.WaitGroup
+	r.order = rand.New(rand.NewPCG(seed, 0))
 	for i := range hostileTenants {
-		attackers.Go(func() { errs[i] = r.attack(i, seed, end) })
+		h := &attacker{
+			tenant: &tenant{run: r, namespace: fmt.Sprint("hostile", i)},
+			rng:    rand.New(rand.NewPCG(seed, uint64(i+1))),
+		}
+		defer func() { err = errors.Join(err, h.unpublishAll()) }()
+		if err := h.publishHome(); err != nil {
+			return err
+		}
+		r.attackers[i] = h
 	}
 	ctx, stop := context.WithCancel(context.Background())
+	var sampleErr error
 	var observers sync.WaitGroup
-	observers.Go(func() { errs[hostileTenants] = r.sample(ctx) })
+	observers.Go(func() { sampleErr = r.sample(ctx) })
 	observers.Go(func() { r.repeat(ctx, "health check", r.checkHealth) })
 	observers.Go(func() { r.repeat(ctx, "read", ordinary.read) })
 	observers.Go(func() { r.repeat(ctx, "write", ordinary.write) })
 	observers.Go(func() { r.repeat(ctx, "mount", ordinary.mount) })
-	attackers.Wait()
+	err = schedule(r)
 	stop()
 	observers.Wait()
-	return errors.Join(errors.Join(errs...), ordinary.unpublishAll())
+	return errors.Join(err, sampleErr)
 }
 
-// attack runs the attacks of one hostile tenant. The tenants first divide all attacks among them.
-func (r *run) attack(index int, seed uint64, end time.Time) (err error) {
-	h := &attacker{
-		tenant: &tenant{run: r, namespace: fmt.Sprint("hostile", index)},
-		rng:    rand.New(rand.NewPCG(seed, uint64(index+1))),
+// attack has the hostile tenants divide the attacks among them, and then draw from them until duration
+// has passed.
+func (r *run) attack(attacks []attack, duration time.Duration) error {
+	end := time.Now().Add(duration)
+	first := r.order.Perm(len(attacks))
+	var tenants errgroup.Group
+	for index, h := range r.attackers {
+		tenants.Go(func() error {
+			for i := index; i < len(first) || time.Now().Before(end); i += hostileTenants {
+				next := attacks[h.rng.IntN(len(attacks))]
+				if i < len(first) {
+					next = attacks[first[i]]
+				}
+				if err := r.attackOnce(index, next); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	}
-	defer func() { err = errors.Join(err, h.unpublishAll()) }()
-	if err := h.publishHome(); err != nil {
-		return err
+	return tenants.Wait()
+}
+
+// attackOnce runs one attack of a hostile tenant. It fails if the cleanup does.
+func (r *run) attackOnce(index int, next attack) error {
+	r.mu.Lock()
+	r.current[index] = next.name
+	r.mu.Unlock()
+	h := r.attackers[index]
+	ctx, cancel := context.WithTimeout(context.Background(), attackTime)
+	refusal := next.run(h, ctx)
+	cancel()
+	r.recordAttack(next.name, refusal)
+	if err := h.cleanUp(); err != nil {
+		return fmt.Errorf("after the attack %s: %w", next.name, err)
 	}
-	first := rand.New(rand.NewPCG(seed, 0)).Perm(len(attacks))
-	for i := index; i < len(first) || time.Now().Before(end); i += hostileTenants {
-		next := attacks[h.rng.IntN(len(attacks))]
-		if i < len(first) {
-			next = attacks[first[i]]
-		}
-		r.mu.Lock()
-		r.current[index] = next.name
-		r.mu.Unlock()
-		ctx, cancel := context.WithTimeout(context.Background(), attackTime)
-		refusal := next.run(h, ctx)
-		cancel()
-		r.recordAttack(next.name, refusal)
-		if err := h.cleanUp(); err != nil {
-			return fmt.Errorf("after the attack %s: %w", next.name, err)
-		}
-		r.cluster.Origin.Reset() // its request log would grow for the whole run
-	}
+	r.cluster.Origin.Reset() // its request log would grow for the whole run
 	return nil
 }
 

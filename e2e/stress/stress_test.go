@@ -3,7 +3,6 @@ package stress_test
 import (
 	"flag"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -21,7 +20,11 @@ func TestLimitsHold(t *testing.T) {
 		*seed = rand.Uint64()
 	}
 	t.Logf("-seed %d", *seed)
-	result, err := stress.Run(*seed, max(*soak, 20*time.Second))
+	run, duration := stress.Run, 20*time.Second
+	if *soak > 0 {
+		run, duration = stress.Soak, *soak
+	}
+	result, err := run(*seed, duration)
 	defer func() {
 		if t.Failed() {
 			t.Log("logs:\n" + result.Logs)
@@ -42,30 +45,21 @@ func TestLimitsHold(t *testing.T) {
 		t.Errorf("the ordinary tenant got %d errors, first %q", len(errs), errs[:min(len(errs), 10)])
 	}
 	if *soak > 0 {
-		byNode := make(map[int][]stress.Sample)
-		for _, s := range result.Samples {
-			byNode[s.Node] = append(byNode[s.Node], s)
-		}
-		for _, samples := range byNode {
-			checkFlat(t, samples)
+		for node, rests := range result.AtRest {
+			t.Logf("node %d at rest: first %+v; last %+v", node, rests[0], rests[1])
+			checkFlat(t, rests[0], rests[1])
 		}
 	}
 }
 
-// checkFlat compares the last quarter of one node's run with the second; caches fill during the first. It uses
-// the low end of each, where no attack holds resources but a leak still shows.
-func checkFlat(t *testing.T, samples []stress.Sample) {
-	const lowEnd = 0.1
+// checkFlat compares what one node holds during two rests.
+func checkFlat(t *testing.T, first, last stress.Sample) {
 	const tolerance = 1.2
-	quarter := len(samples) / 4
-	early := stress.Quantile(samples[quarter:2*quarter], lowEnd)
-	late := stress.Quantile(samples[3*quarter:], lowEnd)
-	for part := range slices.Chunk(samples, len(samples)/10+1) {
-		t.Logf("node %d, by tenths of the run: %+v", samples[0].Node, stress.Quantile(part, lowEnd))
+	const diskTolerance = 0.02 // of the limit, because little is on the disk beside cached objects
+	if last.Memory > tolerance*first.Memory || last.Descriptors > tolerance*first.Descriptors {
+		t.Error("memory or descriptors grew by more than a fifth")
 	}
-	t.Logf("node %d: second quarter %+v; last quarter %+v", samples[0].Node, early, late)
-	if late.Memory > tolerance*early.Memory || late.Disk > tolerance*early.Disk ||
-		late.Inodes > tolerance*early.Inodes || late.Descriptors > tolerance*early.Descriptors {
-		t.Error("resource use grew by more than a fifth")
+	if last.Disk > first.Disk+diskTolerance || last.Inodes > first.Inodes+diskTolerance {
+		t.Error("files other than cached objects grew")
 	}
 }

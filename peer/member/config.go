@@ -67,7 +67,7 @@ type Config struct {
 
 	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the
 	// first attempt to join and then on changes, at most once per Batch. After a slow call it
-	// waits longer, so that the calls take about a tenth of the time.
+	// waits longer, so that the calls take about a fifth of the time.
 	OnChange func([]Member)
 
 	Transport memberlist.Transport // defaults to UDP and TCP sockets

@@ -355,7 +355,7 @@ func (g *Group) Close() error {
 // ring takes tens of milliseconds, or seconds on an overloaded node, which would otherwise do nothing else
 // while the cluster grows.
 const (
-	restPerChangeTime = 9
+	restPerChangeTime = 4
 	maxRest           = 15 * time.Second
 )
 
