@@ -66,8 +66,8 @@ type Config struct {
 	Batch        time.Duration // time to coalesce changes; 0 means DefaultBatch
 
 	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the
-	// first attempt to join and then on changes, at most once per Batch. After a slow call it
-	// waits longer, so that the calls take about a fifth of the time.
+	// first attempt to join and then on changes, at most once per Batch. While changes keep
+	// arriving, slow calls are further apart, so that they take about a fifth of the time.
 	OnChange func([]Member)
 
 	Transport memberlist.Transport // defaults to UDP and TCP sockets

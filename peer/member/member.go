@@ -36,6 +36,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // State is the liveness of a member.
@@ -351,12 +353,12 @@ func (g *Group) Close() error {
 	return nil
 }
 
-// A change is followed by a rest of restPerChangeTime times its duration, up to maxRest. Building a
-// ring takes tens of milliseconds, or seconds on an overloaded node, which would otherwise do nothing else
-// while the cluster grows.
+// While changes keep arriving, a batch lasts batchPerChangeTime times as long as the previous call of OnChange,
+// up to maxBatch. Building a ring takes tens of milliseconds, but seconds on an overloaded node, which would
+// otherwise do nothing else while the cluster grows.
 const (
-	restPerChangeTime = 4
-	maxRest           = 15 * time.Second
+	batchPerChangeTime = 4
+	maxBatch           = 15 * time.Second
 )
 
 // changeLoop calls OnChange until ctx ends. It waits for the first join attempt so that the node
@@ -375,30 +377,30 @@ func (g *Group) changeLoop(ctx context.Context, joined <-chan struct{}) error {
 	markSettled := sync.OnceFunc(func() { close(g.settled) })
 	settled := false
 	var last []Member
+	var longestBatch time.Duration
 	for {
 		now := time.Now()
 		list, next := g.view.snapshot(now)
-		settled = settled || g.isSettled(contact, now)
 		if !slices.Equal(list, last) {
 			last = list
 			g.stats.Changes.Add(1)
 			g.cfg.OnChange(slices.Clone(list))
+			longestBatch = min(batchPerChangeTime*time.Since(now), maxBatch)
 		}
-		rest := time.Now().Add(min(restPerChangeTime*time.Since(now), maxRest))
+		settled = settled || g.isSettled(contact, now) // members that arrived during OnChange count
 		if settled {
 			markSettled()
 		} else {
 			next = now // check again after the batch interval
 		}
-		if !g.waitChange(ctx, next, rest) {
+		if !g.waitChange(ctx, next) || !g.waitBatch(ctx, longestBatch) {
 			return nil
 		}
 	}
 }
 
-// waitChange waits for a change, or until next if it is not zero, and then for the batch interval
-// and at least until rest. It returns false if ctx ends.
-func (g *Group) waitChange(ctx context.Context, next, rest time.Time) bool {
+// waitChange waits for a change, or until next if it is not zero. It returns false if ctx ends.
+func (g *Group) waitChange(ctx context.Context, next time.Time) bool {
 	var due <-chan time.Time
 	if !next.IsZero() {
 		t := time.NewTimer(time.Until(next))
@@ -411,13 +413,25 @@ func (g *Group) waitChange(ctx context.Context, next, rest time.Time) bool {
 	case <-g.view.changed:
 	case <-due:
 	}
-	t := time.NewTimer(max(g.cfg.Batch, time.Until(rest)))
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
+	return true
+}
+
+// waitBatch waits for one batch interval, and then for more until one passes without a change or longest
+// has passed. It returns false if ctx ends.
+func (g *Group) waitBatch(ctx context.Context, longest time.Duration) bool {
+	end := time.Now().Add(longest)
+	for {
+		if backoff.Sleep(ctx, g.cfg.Batch) != nil {
+			return false
+		}
+		if time.Now().After(end) {
+			return true
+		}
+		select {
+		case <-g.view.changed:
+		default:
+			return true
+		}
 	}
 }
 

@@ -76,7 +76,7 @@ func TestSlowMembersDoNotFail(t *testing.T) {
 	})
 }
 
-func TestSlowChangesAreFollowedByARest(t *testing.T) {
+func TestSlowChangesAreBatchedWhileTheClusterGrows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const joins = 30
 		c := newCluster(t)
@@ -84,17 +84,37 @@ func TestSlowChangesAreFollowedByARest(t *testing.T) {
 		c.changeTime = time.Second
 		first := c.add("first")
 		for i := range joins {
-			time.Sleep(time.Second)
+			time.Sleep(DefaultBatch / 2)
 			c.add(fmt.Sprint(i))
 		}
-		if calls := first.Stats().Changes.Load(); calls > 1+joins/restPerChangeTime {
-			t.Errorf("%d changes of a second each in %d s", calls, joins)
+		if calls := first.Stats().Changes.Load(); calls > 2+joins/2/batchPerChangeTime {
+			t.Errorf("%d changes of a second each in %d s", calls, joins/2)
 		}
-		time.Sleep(time.Minute)
+		time.Sleep(2*DefaultBatch + 2*c.changeTime) // a quiet view ends the batch
 		first.mu.Lock()
 		defer first.mu.Unlock()
 		if len(first.latest) != 1+joins {
 			t.Errorf("the last change had %d members, want %d", len(first.latest), 1+joins)
+		}
+	})
+}
+
+func TestMembersThatArriveDuringASlowChangeDelaySettling(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		c.add("seed")
+		time.Sleep(time.Minute)
+		c.changeTime = 5 * time.Second
+		slow := c.add("slow")
+		c.changeTime = 0
+		time.Sleep(time.Second)
+		c.addMany(5)
+		<-slow.Settled()
+		slow.mu.Lock()
+		defer slow.mu.Unlock()
+		if len(slow.latest) != len(c.nodes) {
+			t.Errorf("settled with %d of %d members", len(slow.latest), len(c.nodes))
 		}
 	})
 }
