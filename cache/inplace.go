@@ -113,9 +113,7 @@ func (v *blockView) consume(trace *activity.Trace, off int64, n int) (parts [][]
 		case tier == FromMemory && atEnd && o.disk.has(b.Index):
 			pages.drop(v.pages[i].key) // reuse the buffer while it is in the CPU cache
 		case tier == FromDisk && !atEnd:
-			if p := pages.add(o, b); p != nil { // for the next small read
-				pages.unref(p)
-			}
+			pages.addSpare(o, b) // for the next small read
 		}
 	}
 	return parts

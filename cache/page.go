@@ -9,6 +9,11 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
+// maxSparePages bounds the blocks that were read from disk and stay in memory for the next small read. A
+// sequential reader needs one, for a moment. Random reads would fill the whole memory tier with them, and
+// memory that is used for the first time costs more than reading a block again.
+const maxSparePages = 128
+
 type pageKey struct {
 	id    chunk.ObjectID
 	block uint32
@@ -45,6 +50,9 @@ type pageStore struct {
 	lru                  [evict.Pinned + 1]page // list heads by class; next is the oldest page
 	used, owned, relayed int
 	closed               bool
+
+	spares    [maxSparePages]*page // a ring of the latest pages from addSpare, which may have been removed
+	nextSpare int
 }
 
 func newPageStore(arena *mem.Arena, policy MemoryPolicy, gauge *atomic.Int64) *pageStore {
@@ -120,6 +128,23 @@ func (s *pageStore) add(o *object, b chunk.Block) *page {
 		return nil
 	}
 	return s.insert(&page{Block: b, key: key, obj: o.Object, class: class})
+}
+
+// addSpare stores b, which is also on disk, in place of the oldest such page.
+func (s *pageStore) addSpare(o *object, b chunk.Block) {
+	p := s.add(o, b)
+	if p == nil {
+		return
+	}
+	defer s.unref(p)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	oldest := s.spares[s.nextSpare]
+	if oldest != nil && oldest.refs == 0 && s.index[oldest.key] == oldest {
+		s.remove(oldest)
+	}
+	s.spares[s.nextSpare] = p
+	s.nextSpare = (s.nextSpare + 1) % maxSparePages
 }
 
 // addRelay is like add but uses the relay reserve.

@@ -237,9 +237,7 @@ func (o *object) readBlock(trace *activity.Trace, buf []byte, off int64, block u
 	if ref, ok := o.disk.file.Ref(block); ok {
 		b.CRC = ref.CRC
 		o.disk.file.Unref(block)
-		if p := pages.add(o, b); p != nil {
-			pages.unref(p)
-		}
+		pages.addSpare(o, b)
 	}
 	return true
 }

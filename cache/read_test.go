@@ -314,3 +314,31 @@ func TestOwnershipIsPassedToTier(t *testing.T) {
 		}
 	})
 }
+
+func TestSmallReadsFromDiskKeepOnlyRecentBlocks(t *testing.T) {
+	const blocks = 3 * maxSparePages
+	for _, inPlace := range []bool{false, true} {
+		r := newFixture(t, 4*blocks, nil)
+		obj, data := r.put("k", blocks*block)
+		f := r.open(t, obj)
+		wantRead(t, f, data, 0, len(data))
+		r.moveToDisk(f)
+		for b := range blocks {
+			if !inPlace {
+				wantRead(t, f, data, b*block, 100)
+				continue
+			}
+			take := func() ([]byte, error) { return nil, errDisk }
+			if _, err := f.ReadLate(t.Context(), int64(b*block), 100, take, func([][]byte) {}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for b := range uint32(blocks) {
+			if got, want := r.pages.has(pageKey{f.obj.id, b}), b >= blocks-maxSparePages; got != want {
+				t.Fatalf("in place %v: block %d in memory = %v, want %v", inPlace, b, got, want)
+			}
+		}
+		f.Close()
+		r.shutdown(t)
+	}
+}
