@@ -88,6 +88,26 @@ func TestLookupsOfWholeTreeRarelyWait(t *testing.T) {
 	}
 }
 
+// One name after another, a path of any depth would cost a round trip for each.
+func TestDeepPathTakesFewRoundTrips(t *testing.T) {
+	rng := newRand(t)
+	for range 10 {
+		keys := make([]string, 1+rng.IntN(200))
+		for i := range keys {
+			for range 7 + rng.IntN(6) {
+				keys[i] += fmt.Sprint("d", rng.IntN(3), "/")
+			}
+			keys[i] += "file"
+		}
+		run(t, ModeTTL, keys, func(f fixture) {
+			// The name in the root is not counted, and one more lookup can race with the listing.
+			if got, want := f.roundTrips(keys[:1]), 1+firstListingTokens+1; got > want {
+				f.Errorf("%s took %d round trips, want at most %d", keys[0], got, want)
+			}
+		})
+	}
+}
+
 // The lookups of a sample cost a LIST each. Listing ahead may add a fraction of that.
 func TestLightSampleDoesNotListTree(t *testing.T) {
 	rng := newRand(t)

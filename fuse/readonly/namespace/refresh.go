@@ -167,6 +167,7 @@ func (r *refresher) await(ctx context.Context, log *dirlog.Dir, name string, res
 	if !r.enabled() {
 		return false
 	}
+	r.walker.descend(log)
 	r.walker.countWait(log, 1)
 	d := r.lister.dir(log)
 	_, known := log.Find(name)

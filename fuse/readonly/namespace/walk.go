@@ -57,6 +57,8 @@ type treeWaits struct {
 	at    time.Time
 }
 
+func (t treeWaits) recent(now time.Time) bool { return now.Sub(t.at) <= maxWaitGap }
+
 // A walk lists the tree below root.
 type walk struct {
 	root    *dirlog.Dir
@@ -147,7 +149,7 @@ func (w *walker) countWait(d *dirlog.Dir, weight int) {
 		}
 		last, _ := w.waits.Get(parent.ID)
 		count := weight
-		if now.Sub(last.at) <= maxWaitGap {
+		if last.recent(now) {
 			count += last.count
 		}
 		if count >= firstListingTokens && last.child != d.ID && w.start(parent) {
@@ -155,6 +157,32 @@ func (w *walker) countWait(d *dirlog.Dir, weight int) {
 		}
 		w.waits.Add(parent.ID, treeWaits{count: count, child: d.ID, at: now})
 		d = parent
+	}
+}
+
+// descend is called before countWait for a lookup in d. The kernel reveals a path one name at a time, so
+// only a flat listing can save the round trips for the rest. It starts a walk of d if the readers have
+// just come down to d, have waited often enough on the way, and are not within another walk.
+func (w *walker) descend(d *dirlog.Dir) {
+	parent, _ := w.src.Store.Owner(d.ID)
+	if parent == nil || w.src.originDown() {
+		return
+	}
+	now := time.Now()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	waits := 0
+	for dir := parent; dir != nil; dir, _ = w.src.Store.Owner(dir.ID) {
+		last, _ := w.waits.Peek(dir.ID)
+		switch {
+		case w.walks[dir] != nil, dir == parent && last.recent(now):
+			return
+		case last.recent(now):
+			waits = max(waits, last.count)
+		}
+	}
+	if waits+1 >= firstListingTokens {
+		w.start(d)
 	}
 }
 
