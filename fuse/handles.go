@@ -187,6 +187,9 @@ func (t *handleTable) load(h *handle) error {
 		file = newMember(file, h.ext.Off, h.ext.Size)
 	}
 	h.file, h.reads = file, t.prefetch.Open(h.ext.Name, h.ext.Size, file)
+	if prefetch.IsModelIndex(h.ext.Name) && !h.ext.Member && mayLoadModel(h.thread) {
+		h.reads.ExpectShards()
+	}
 	return nil
 }
 

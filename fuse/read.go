@@ -68,7 +68,7 @@ func (f *readPath) observeOpen(h *handle, in *gofuse.OpenIn, out *gofuse.OpenOut
 	if h.Backing == 0 && ext.Size > maxSmallFileBytes {
 		mode, cached := f.handles.prefetch.Mode(), h.file.CachedBytes() == ext.Size
 		h.pageCache.onDisk.Store(cached)
-		f.readahead.set(mode.KernelReadahead(ext.Name, cached || h.whole))
+		f.readahead.set(mode.KernelReadahead(ext.Name, cached || h.whole || h.reads.FollowsWholeFile()))
 		if f.chooseDirect(h, in.Pid, !cached && mode.ExactReads(ext.Name)) {
 			out.OpenFlags |= gofuse.FOPEN_DIRECT_IO
 		}

@@ -3,6 +3,7 @@ package fuse
 import (
 	"bytes"
 	"os"
+	"os/exec"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -11,12 +12,19 @@ import (
 // Each descriptor keeps the readahead size of its file while other files are opened.
 func TestReadaheadPerFile(t *testing.T) {
 	const size = 4 << 20
-	wantKiB := map[string]int{"a.tar": 1024, "a.safetensors": 128, "a.parquet": 128, "a": 256, "cached.bin": 1024}
+	wantKiB := map[string]int{
+		"second.rec": 1024, "a.safetensors": 128, "a.parquet": 128, "a.npy": 128, "a": 256, "cached.bin": 1024,
+	}
 	o, data := newOrigin(), randomBytes(size, 1)
 	for name := range wantKiB {
 		o.put(name, data)
 	}
+	o.put("first.rec", data)
+	o.put("labels.npy", data[:size/3])
 	m, mappings := mount(t, o, nil), map[string][]byte{}
+	if err := exec.CommandContext(t.Context(), "cat", m.path("first.rec"), m.path("labels.npy")).Run(); err != nil {
+		t.Fatal(err)
+	}
 	for name := range wantKiB {
 		mapping, err := unix.Mmap(openForTest(t, m.path(name)), 0, size, unix.PROT_READ, unix.MAP_SHARED)
 		if err != nil {

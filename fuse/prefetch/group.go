@@ -97,6 +97,7 @@ type seriesHistory struct {
 // A modelHistory describes a directory that may hold a model.
 type modelHistory struct {
 	configRead time.Time
+	indexRead  time.Time
 }
 
 // historyOf returns a history, which is empty if it is new or has expired. g.mu must be held.
@@ -191,7 +192,7 @@ func (g *Group) hint(ctx context.Context, q *hintQueue, file Speculator, s span,
 // chargeObject records a wait in an object of the given size, and returns the range to download.
 func (g *Group) chargeObject(o *objectHistory, size int64, w wait, bandwidth float64) span {
 	o.record(w, bandwidth)
-	if !o.open && o.credit >= size && g.fits(size) {
+	if !o.open && o.rounds >= minRounds && o.credit >= size && g.fits(size) {
 		o.begin()
 	}
 	s := span{off: o.bought, n: min(o.allowance-o.allowance%stepBytes, size-o.bought)}

@@ -12,7 +12,6 @@ type kind uint8
 
 const (
 	kindUnknown     kind = iota
-	kindStream           // an archive or a compressed file, which is read from start to end
 	kindArray            // raw numbers; often memory-mapped
 	kindWeights          // a model or a checkpoint whose layout is not parsed
 	kindSafetensors      // header, then tensors
@@ -30,8 +29,6 @@ func kindOf(name string) kind {
 		return kindWeights
 	}
 	switch ext {
-	case ".tar", ".tfrecord", ".tfrecords", ".gz", ".tgz", ".zst":
-		return kindStream
 	case ".npy", ".bin":
 		return kindArray
 	case ".pt", ".pth", ".ckpt", ".gguf":
@@ -80,8 +77,17 @@ var checkpointName = regexp.MustCompile(
 // shardName matches the names that Hugging Face and llama.cpp give to the parts of one model.
 var shardName = regexp.MustCompile(`^(.*-)([0-9]{1,9})(-of-([0-9]{1,9})\.[a-z]+)$`)
 
+// IsWeights reports whether name is that of a model's weights, or of a checkpoint.
+func IsWeights(name string) bool { return kindOf(name).isWeights() }
+
+// IsModelIndex reports whether name is like model.safetensors.index.json.
+func IsModelIndex(name string) bool {
+	weights, ok := strings.CutSuffix(name, indexSuffix)
+	return ok && IsWeights(weights)
+}
+
 // IsModelShard reports whether name is like model-00001-of-00004.safetensors.
-func IsModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
+func IsModelShard(name string) bool { return IsWeights(name) && shardName.MatchString(name) }
 
 // FollowingShards returns the names of up to count further parts of the model that name belongs to.
 func FollowingShards(name string, count int) (next []string) {

@@ -84,6 +84,53 @@ func TestOwnersStayAheadOfARankThatNoLongerWaits(t *testing.T) {
 	}
 }
 
+func TestIndexStartsTheDownloadOfItsShards(t *testing.T) {
+	const index = "m/model.safetensors.index.json"
+	generate(func(seed uint64, r *rand.Rand) {
+		net, shards, size := generateNetwork(r), 2+r.IntN(7), between(r, 2*mib, 32*mib)
+		l := afterConfig(r, shards, size, nil)
+		l.workers = nil
+		for _, other := range []string{"m/model-1-of-2.bin", "m/model-0/model-1-of-2.safetensors", index} {
+			l.sizes[other] = kib
+		}
+		for _, c := range []struct {
+			mode  prefetch.Mode
+			first string
+			want  int // shards
+		}{
+			{prefetch.Auto, "m/config.json", min(shards, 1+4)},
+			{prefetch.Auto, "m/model-1-of-2.bin", 0},
+			{prefetch.Partial, "m/config.json", 0},
+		} {
+			w, _ := l.run(t, net, c.mode, func(w *world) {
+				w.open(0, c.first).close()
+				d := w.open(0, index)
+				d.reader.ExpectShards()
+				d.close()
+			})
+			if got := w.owner.bytes(nil); got != int64(c.want)*size || !net.owner && w.local.bytes(nil) > 0 {
+				t.Errorf("seed %d, %+v: the owner fetched %d bytes in shards of %d", seed, c, got, size)
+			}
+		}
+	})
+}
+
+// Several workers that wait in different files at once are evidence enough.
+func TestWorkersBuySmallTreeAtOnce(t *testing.T) {
+	const maxRoundTrips = 5 // one wait, the listing and the download
+	generate(func(seed uint64, r *rand.Rand) {
+		l, net := newWorkload(r, pick(r, 4, 8, 16)), generateNetwork(r)
+		l.compute = 5e9
+		net.latency = 100 * time.Millisecond
+		net.link = 2e9
+		l.deal(shuffled(r, l.add(r, 200, 20*kib, numbered("%d.jpg"))))
+		_, took := l.run(t, net, prefetch.Auto, nil)
+		if got := took / net.latency.Seconds(); got > maxRoundTrips {
+			t.Errorf("seed %d: took %.1f round trips", seed, got)
+		}
+	})
+}
+
 func TestSamplesMayBeNamedLikeCheckpoints(t *testing.T) {
 	for _, format := range []string{"episodes/step_%04d.npz", "meshes/model_%d.obj"} {
 		r := rand.New(rand.NewPCG(*firstSeed, 4))

@@ -46,19 +46,19 @@ const (
 	streamReadahead    = 1 << 20   // the largest FUSE request
 )
 
-// KernelReadahead returns the kernel readahead size, in bytes, for the named file. cached reports
-// whether the node holds all of the file.
+// KernelReadahead returns the kernel readahead size, in bytes, for the named file. whole reports
+// whether the node holds all of the file, or is expected to read all of it.
 //
 // A larger size means fewer requests and less CPU per byte. However, the kernel reads this much
 // around every page fault and up to four times as much past the end of a run. Those requests look
 // like any other, so they must be fetched.
-func (m Mode) KernelReadahead(name string, cached bool) int64 {
+func (m Mode) KernelReadahead(name string, whole bool) int64 {
 	switch k := kindOf(name); {
 	case m == Random:
 		return randomReadahead
 	case m == Partial:
 		return partialReadahead
-	case m == Whole || cached || k == kindStream:
+	case m == Whole || whole:
 		return streamReadahead
 	case k.hasLayout() || k == kindArray:
 		return selectiveReadahead

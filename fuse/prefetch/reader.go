@@ -125,6 +125,16 @@ func (r *Reader) LoadsModel() bool {
 	return r.mode == Whole
 }
 
+// FollowsWholeFile reports whether the preceding files of the series were read in full. They must have
+// half of this file's size, because small arrays are loaded where a large one beside them is sampled.
+func (r *Reader) FollowsWholeFile() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.group.mu.Lock()
+	defer r.group.mu.Unlock()
+	return r.series(time.Now()).carried > r.detector.size/2
+}
+
 // speculates reports whether the mode allows fetching what the reader may never use.
 func (r *Reader) speculates() bool { return (r.mode == Auto || r.mode == Whole) && r.group.Bytes > 0 }
 

@@ -16,7 +16,7 @@ const (
 	// maxAdvanceBytes is released when a download starts. Later bytes are released only when a wait ends,
 	// and this keeps the link busy in between.
 	maxAdvanceBytes = 1 << 30
-	// minRounds exceeds the round trips of a program that reads a header, a footer and an index.
+	// minRounds exceeds the round trips of a program that reads the header, footer and index of an object.
 	minRounds = 4
 	// fileOverheadBytes prices the request for a file. A link that carries 1 GB/s completes about
 	// 8,000 small requests per second.
@@ -86,7 +86,7 @@ func (p *purchase) record(w wait, bandwidth float64) {
 	added := p.charge(w)
 	if p.open {
 		p.allowance += min(worth(added, bandwidth), maxRoundBytes)
-	} else if p.rounds >= minRounds {
+	} else {
 		p.credit = min(worth(p.waited, bandwidth), p.rounds*maxRoundBytes)
 	}
 }

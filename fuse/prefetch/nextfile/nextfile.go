@@ -3,13 +3,9 @@
 package nextfile
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"maps"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/readonly/namespace"
+	"github.com/shardwell/shardwell/fuse/writable/process"
 	"github.com/shardwell/shardwell/objstore/budget"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -85,6 +82,7 @@ type Prefetcher struct {
 
 	// The remaining fields belong to the run goroutine.
 	sequences map[sequenceKey]*sequence
+	processes map[uint32]uint32    // by thread; reading /proc for each small file would be slow
 	held      map[string]*heldFile // by path
 	missing   map[uint64]time.Time // retry time by hash of the path, which can be long
 	misses    map[string]misses    // by name pattern
@@ -122,7 +120,7 @@ func (d *depth) add(wait event, limit int64) {
 func (d depth) files() int { return int(min(d.credit/max(1, d.price), maxNextFiles)) }
 
 type sequenceKey struct {
-	process string
+	process uint32
 	pattern string // see prefetch.Pattern
 }
 
@@ -162,6 +160,7 @@ func New(cfg Config) *Prefetcher {
 		submitted: make(chan struct{}, 1),
 		plans:     make(map[planKey]*activePlan),
 		sequences: make(map[sequenceKey]*sequence),
+		processes: make(map[uint32]uint32),
 		held:      make(map[string]*heldFile),
 		missing:   make(map[uint64]time.Time),
 		misses:    make(map[string]misses),
@@ -269,7 +268,7 @@ func (x *Prefetcher) record(o event, now time.Time) {
 		return
 	}
 	x.release(o.path) // Opened may have been omitted
-	key := sequenceKey{processOf(o.thread), prefetch.Pattern(o.path)}
+	key := sequenceKey{x.processOf(o.thread), prefetch.Pattern(o.path)}
 	w := x.sequences[key]
 	if w == nil {
 		if len(x.sequences) >= maxSequences || !x.chargeSequences(len(x.sequences)+1) {
@@ -327,18 +326,23 @@ func (x *Prefetcher) chargeSequences(n int) bool {
 }
 
 // processOf returns the process ID of a thread, so that a thread pool counts as one reader.
-func processOf(thread uint32) string {
-	id := strconv.FormatUint(uint64(thread), 10)
-	status, err := os.ReadFile("/proc/" + id + "/status")
-	if err != nil {
-		return id // exited, or in another PID namespace
+func (x *Prefetcher) processOf(thread uint32) uint32 {
+	id, known := x.processes[thread]
+	if known {
+		return id
 	}
-	_, rest, _ := bytes.Cut(status, []byte("\nTgid:"))
-	line, _, _ := bytes.Cut(rest, []byte("\n"))
-	return cmp.Or(string(bytes.TrimSpace(line)), id)
+	id, err := process.ID(thread)
+	if err != nil {
+		id = thread // exited, or in another PID namespace
+	}
+	if len(x.processes) < maxSequences {
+		x.processes[thread] = id
+	}
+	return id
 }
 
 func (x *Prefetcher) expire(now time.Time) {
+	clear(x.processes) // thread IDs are reused
 	maps.DeleteFunc(x.sequences, func(_ sequenceKey, w *sequence) bool { return now.Sub(w.used) > idleTimeout })
 	x.chargeSequences(len(x.sequences))
 	maps.DeleteFunc(x.missing, func(_ uint64, until time.Time) bool { return !now.Before(until) })

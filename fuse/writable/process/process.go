@@ -44,6 +44,17 @@ func ID(thread uint32) (uint32, error) {
 	return uint32(id), err
 }
 
+// DataBytes returns the size of the private writable mappings of a thread's process. It fails if the
+// thread's files in /proc cannot be read, as after its exit.
+func DataBytes(thread uint32) (int64, error) {
+	text, err := statusField(thread, "VmData")
+	if err != nil {
+		return 0, err
+	}
+	kib, err := strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(text, "kB")), 10, 64)
+	return kib << 10, err
+}
+
 // CheckAccess returns an error unless this process may inspect a running thread. Without that
 // permission, the kernel reports every exit code as zero.
 func CheckAccess(thread uint32) error {
