@@ -112,6 +112,8 @@ func (v *blockView) consume(trace *activity.Trace, off int64, n int) (parts [][]
 		switch {
 		case tier == FromMemory && atEnd && o.disk.has(b.Index):
 			pages.drop(v.pages[i].key) // reuse the buffer while it is in the CPU cache
+		case tier == FromMemory && !atEnd && o.disk.admits():
+			pages.markSpare(v.pages[i])
 		case tier == FromDisk && !atEnd:
 			pages.addSpare(o, b) // for the next small read
 		}

@@ -9,9 +9,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// maxSparePages bounds the blocks that were read from disk and stay in memory for the next small read. A
-// sequential reader needs one, for a moment. Random reads would fill the whole memory tier with them, and
-// memory that is used for the first time costs more than reading a block again.
+// maxSparePages bounds the partly read blocks that the disk stores too, and that stay in memory for the
+// next small read. A sequential reader needs one, for a moment. Random reads would fill the whole memory tier
+// with them, and memory that is used for the first time costs more than reading a block again.
 const maxSparePages = 128
 
 type pageKey struct {
@@ -24,7 +24,8 @@ type page struct {
 	chunk.Block
 	key   pageKey
 	obj   chunk.Object
-	relay bool // taken from the relay reserve; freed with its last reference
+	relay bool        // taken from the relay reserve; freed with its last reference
+	spare atomic.Bool // see maxSparePages
 
 	// Guarded by pageStore.mu.
 	class      evict.Class
@@ -51,7 +52,7 @@ type pageStore struct {
 	used, owned, relayed int
 	closed               bool
 
-	spares    [maxSparePages]*page // a ring of the latest pages from addSpare, which may have been removed
+	spares    [maxSparePages]*page // a ring of the latest spare pages, which may have been removed
 	nextSpare int
 }
 
@@ -130,13 +131,21 @@ func (s *pageStore) add(o *object, b chunk.Block) *page {
 	return s.insert(&page{Block: b, key: key, obj: o.Object, class: class})
 }
 
-// addSpare stores b, which is also on disk, in place of the oldest such page.
+// addSpare stores b, which is also on disk, as a spare page.
 func (s *pageStore) addSpare(o *object, b chunk.Block) {
 	p := s.add(o, b)
 	if p == nil {
 		return
 	}
-	defer s.unref(p)
+	s.markSpare(p)
+	s.unref(p)
+}
+
+// markSpare has p, which the caller references, replace the oldest spare page.
+func (s *pageStore) markSpare(p *page) {
+	if p.spare.Swap(true) {
+		return
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	oldest := s.spares[s.nextSpare]

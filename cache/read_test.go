@@ -342,3 +342,22 @@ func TestSmallReadsFromDiskKeepOnlyRecentBlocks(t *testing.T) {
 		r.shutdown(t)
 	}
 }
+
+func TestSmallColdReadsKeepOnlyRecentBlocks(t *testing.T) {
+	const blocks = 3 * maxSparePages
+	r := newFixture(t, 4*blocks, nil)
+	defer r.shutdown(t)
+	obj, _ := r.put("k", blocks*block)
+	f := r.open(t, obj)
+	defer f.Close()
+	take := func() ([]byte, error) { return nil, errDisk }
+	for b := range int64(blocks) {
+		if _, err := f.ReadLate(t.Context(), b*block, 100, take, func([][]byte) {}); err != nil {
+			t.Fatal(err)
+		}
+		f.obj.disk.flush()
+	}
+	if r.pages.has(pageKey{f.obj.id, 0}) {
+		t.Error("the oldest block is still in memory")
+	}
+}
