@@ -2,6 +2,7 @@ package prefetch
 
 import (
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -167,6 +168,23 @@ func TestFollowingShards(t *testing.T) {
 	} {
 		if got := FollowingShards(name, 3); !slices.Equal(got, want) {
 			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestCheckpointNamesMatchTheirPattern(t *testing.T) {
+	pattern := regexp.MustCompile(
+		`(?i)(^|[^a-z])(step|epoch|iter|iteration|ckpt|checkpoint|snapshot|model|weight)s?[-_=.]?[0-9]`)
+	parts := append([]string{"s", "S", "x", "-", "_", "=", ".", "/", "7", "42", "Step", "é"}, checkpointWords...)
+	seed := rand.Uint64()
+	r := rand.New(rand.NewPCG(seed, 0))
+	for range 20_000 {
+		name := ""
+		for range r.IntN(7) {
+			name += parts[r.IntN(len(parts))]
+		}
+		if got := namesCheckpoint(name); got != pattern.MatchString(name) {
+			t.Fatalf("seed %d: namesCheckpoint(%q) = %v", seed, name, got)
 		}
 	}
 }

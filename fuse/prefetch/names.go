@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -69,10 +70,33 @@ func Pattern(name string) string {
 	return string(b)
 }
 
-// checkpointName matches names such as step-100.pt, epoch=3.ckpt and global_step500. Reading three
+// checkpointWords precede the number in the name of a checkpoint.
+var checkpointWords = []string{
+	"step", "epoch", "iter", "iteration", "ckpt", "checkpoint", "snapshot", "model", "weight",
+}
+
+// namesCheckpoint recognizes names such as step-100.pt, epoch=3.ckpt and global_step500. Reading three
 // checkpoints looks exactly like reading three shards, but the other checkpoints are not needed.
-var checkpointName = regexp.MustCompile(
-	`(?i)(^|[^a-z])(step|epoch|iter|iteration|ckpt|checkpoint|snapshot|model|weight)s?[-_=.]?[0-9]`)
+//
+// It runs several times for each small file, where a regular expression took 3% of the daemon's time.
+func namesCheckpoint(name string) bool {
+	for begin, end, ok := digits(name, 0); ok; begin, end, ok = digits(name, end) {
+		if begin > 0 && strings.IndexByte("-_=.", name[begin-1]) >= 0 {
+			begin--
+		}
+		start := begin
+		for start > 0 && isLetter(name[start-1]) {
+			start--
+		}
+		word := strings.TrimSuffix(strings.ToLower(name[start:begin]), "s")
+		if slices.Contains(checkpointWords, word) {
+			return true
+		}
+	}
+	return false
+}
+
+func isLetter(c byte) bool { return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' }
 
 // shardName matches the names that Hugging Face and llama.cpp give to the parts of one model.
 var shardName = regexp.MustCompile(`^(.*-)([0-9]{1,9})(-of-([0-9]{1,9})\.[a-z]+)$`)
@@ -113,5 +137,5 @@ func otherCheckpoint(a, b string) bool {
 		a = path.Dir(a)
 		b = path.Dir(b)
 	}
-	return kindOf(b).isWeights() || checkpointName.MatchString(path.Base(b))
+	return kindOf(b).isWeights() || namesCheckpoint(path.Base(b))
 }

@@ -194,6 +194,26 @@ func TestWalkWaitsForFewFiles(t *testing.T) {
 	})
 }
 
+// A rank that reads a third of each directory still recognizes the walk after the first one.
+func TestSharedWalkWaitsForFewFiles(t *testing.T) {
+	const maxRoundTrips = 16 // three files, then a file, a listing and a download at each level, with some slack
+	generate(func(seed uint64, r *rand.Rand) {
+		l, net, files := newWorkload(r, 1), generateNetwork(r), 8+r.IntN(2)
+		l.compute = 5e9
+		keys := l.add(r, 6*6*files, 20*kib, func(i int) string {
+			return fmt.Sprintf("%d/%d/%c.flac", i/files/6, i/files%6, 'a'+i%files)
+		})
+		var share []string
+		for i := 0; i < len(keys); i += 3 {
+			share = append(share, keys[i])
+		}
+		_, took := l.deal(share).run(t, net, prefetch.Auto, nil)
+		if lost := (took - l.alternative(t, net)) / net.latency.Seconds(); lost > maxRoundTrips {
+			t.Errorf("seed %d: lost %.0f round trips with %d files per directory", seed, lost, files)
+		}
+	})
+}
+
 func TestSmallFilesOfCheckpointsAreNotSamples(t *testing.T) {
 	for _, format := range []string{"run/%d/%c.json", "run/v%d/%c.json"} {
 		generate(func(seed uint64, r *rand.Rand) {

@@ -52,7 +52,7 @@ func inCheckpoint(name string, size int64) bool {
 	if size <= streamBytes {
 		name, _ = path.Split(name)
 	}
-	return checkpointName.MatchString(name)
+	return namesCheckpoint(name)
 }
 
 // A treeHistory describes the waits in a tree and the progress of its download.
@@ -61,10 +61,10 @@ func inCheckpoint(name string, size int64) bool {
 // covers the files seen. If it reaches the end, a second pass spends the allowance on them.
 type treeHistory struct {
 	purchase
-	entries     float64 // see minEntries
-	lastEntry   uint64  // hash of the name, directly below the prefix, that led to the latest file
-	waitedSmall int     // small files in lastEntry that readers have waited for
-	inSamples   bool    // lastEntry is a directory of samples; see minSamples
+	entries     float64      // see minEntries
+	lastEntry   uint64       // hash of the name, directly below the prefix, that led to the latest file
+	waitedSmall int          // small files in lastEntry that readers have waited for
+	below       *treeHistory // of lastEntry; nil if that is a file
 
 	state  treeState
 	price  int64  // of the pages of the first pass
@@ -91,7 +91,7 @@ func priceOf(size int64) int64 { return size + fileOverheadBytes }
 // file. g.mu must be held.
 func (g *Group) chargeTrees(key string, size int64, newFile bool, w wait, bandwidth float64) {
 	rest := key
-	listed := 0 // small files in the tree below
+	var below *treeHistory
 	for range maxTreeDepth {
 		prefix, name := path.Split(strings.TrimSuffix(rest, "/"))
 		if rest == "" || !strings.HasPrefix(prefix, g.Root) || inCheckpoint(key[len(prefix):], size) {
@@ -104,12 +104,12 @@ func (g *Group) chargeTrees(key string, size int64, newFile bool, w wait, bandwi
 		h.record(w, bandwidth)
 		if newFile {
 			h.moveTo(xxhash.Sum64String(name), mayBeCheckpoint)
+			h.below = below
 		}
 		if newFile && size <= blockBytes {
 			h.waitedSmall++
-			h.inSamples = max(h.waitedSmall, listed) >= minSamples
 		}
-		listed = h.small
+		below = h
 		if h.state == treeIdle && h.funded() && !w.end.Before(h.retryAt) && g.context().Err() == nil {
 			h.state = treeRunning
 			g.tasks.Go(func() { g.advance(t, h) })
@@ -127,14 +127,19 @@ func (h *treeHistory) moveTo(entry uint64, mayBeCheckpoint bool) {
 		return
 	case mayBeCheckpoint:
 		h.entries += 0.5
-	case h.inSamples:
+	case h.inSamples():
 		h.entries += minEntries
 	default:
 		h.entries++
 	}
 	h.lastEntry = entry
 	h.waitedSmall = 0
-	h.inSamples = false
+}
+
+// inSamples reports whether lastEntry is a directory of samples; see minSamples. Readers may have waited for
+// few of them, if they share the files with other nodes or follow numbers. The listing counts them all.
+func (h *treeHistory) inSamples() bool {
+	return h.waitedSmall > 0 && h.below != nil && max(h.waitedSmall, h.below.small) >= minSamples
 }
 
 // funded reports whether the current pass may continue.
@@ -142,7 +147,9 @@ func (h *treeHistory) funded() bool {
 	if h.open {
 		return h.allowance > 0
 	}
-	return h.entries >= minEntries && h.credit > h.price
+	// After two small files, one page shows the tree above whether this is a directory of samples.
+	countsSamples := h.price == 0 && h.entries >= 2 && h.below == nil && h.waitedSmall > 0
+	return (h.entries >= minEntries || countsSamples) && h.credit > h.price
 }
 
 // advance continues the current pass for as long as it is funded.
