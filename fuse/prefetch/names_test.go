@@ -196,7 +196,7 @@ func TestWalkWaitsForFewFiles(t *testing.T) {
 
 // A rank that reads a third of each directory still recognizes the walk after the first one.
 func TestSharedWalkWaitsForFewFiles(t *testing.T) {
-	const maxRoundTrips = 16 // three files, then a file, a listing and a download at each level, with some slack
+	const maxRoundTrips = 8 // three files, then a file, a listing and a download at each of two levels
 	generate(func(seed uint64, r *rand.Rand) {
 		l, net, files := newWorkload(r, 1), generateNetwork(r), 8+r.IntN(2)
 		l.compute = 5e9
