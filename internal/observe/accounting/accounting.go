@@ -31,13 +31,15 @@ const (
 
 	// maxGroups bounds the label values of a node's metrics. Further mounts share the group OtherDataset.
 	maxGroups = 32
+	// maxNamespaceGroups keeps a tenant that mounts ever new prefixes from using up the groups of the others.
+	maxNamespaceGroups = maxGroups / 2
 	// maxLabelBytes bounds the length of a label value.
 	maxLabelBytes = 256
 	// groupRetention is how long a group outlasts its mounts, so that its final values are scraped.
 	groupRetention = 10 * time.Minute
 )
 
-// OtherDataset is the dataset label of the mounts beyond the limit of 32 groups.
+// OtherDataset is the dataset label of the mounts beyond the limit of 32 groups, or of 16 for one namespace.
 const OtherDataset = "other"
 
 // A Session is the source of a mount's figures. [fuse.Session] implements it.
@@ -167,6 +169,9 @@ func (l *Ledger) update(now time.Time) {
 // join adds a new mount to its group. The caller holds l.mu.
 func (l *Ledger) join(m Mount) *Group {
 	labels := Labels{shorten(m.Namespace, maxLabelBytes), shorten(m.URI, maxLabelBytes)}
+	if l.groups[labels] == nil && m.Namespace != "" && l.countGroups(labels.Namespace) >= maxNamespaceGroups {
+		labels.Dataset = OtherDataset
+	}
 	if l.groups[labels] == nil && len(l.groups) >= maxGroups {
 		labels = Labels{Dataset: OtherDataset}
 	}
@@ -175,6 +180,16 @@ func (l *Ledger) join(m Mount) *Group {
 	}
 	l.groups[labels].mounts++
 	return l.groups[labels]
+}
+
+// countGroups returns the number of groups of a namespace. The caller holds l.mu.
+func (l *Ledger) countGroups(namespace string) (n int) {
+	for labels := range l.groups {
+		if labels.Namespace == namespace {
+			n++
+		}
+	}
+	return n
 }
 
 // shorten returns about the first n bytes of s as valid UTF-8.

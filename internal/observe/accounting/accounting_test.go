@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -274,6 +275,26 @@ func TestGroupsAreBoundedAndNeverDecrease(t *testing.T) {
 		advance(l, sampleInterval)
 		if groups := l.Groups(); len(groups) > 0 {
 			t.Errorf("%d groups remain without mounts", len(groups))
+		}
+	})
+}
+
+func TestTenantCannotUseUpTheGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var mounts []Mount
+		l := NewLedger(func() []Mount { return mounts })
+		mountOnly := func(namespace, uri string) {
+			mounts = []Mount{{new(scriptedSession), namespace, uri, noConditions}}
+			advance(l, sampleInterval)
+		}
+		for i := range 3 * maxGroups {
+			mountOnly("hostile", fmt.Sprint("s3://b/", i))
+		}
+		mountOnly("ordinary", "s3://b/train")
+		for _, want := range []Labels{{"ordinary", "s3://b/train"}, {"hostile", OtherDataset}} {
+			if !slices.ContainsFunc(l.Groups(), func(g Group) bool { return g.Labels == want }) {
+				t.Errorf("no group has the labels %q", want)
+			}
 		}
 	})
 }
