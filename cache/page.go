@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -9,10 +10,10 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
-// maxSparePages bounds the partly read blocks that the disk stores too, and that stay in memory for the
+// sparePagesPerCPU bounds the partly read blocks that the disk stores too, and that stay in memory for the
 // next small read. A sequential reader needs one, for a moment. Random reads would fill the whole memory tier
 // with them, and memory that is used for the first time costs more than reading a block again.
-const maxSparePages = 128
+const sparePagesPerCPU = 64
 
 type pageKey struct {
 	id    chunk.ObjectID
@@ -25,7 +26,7 @@ type page struct {
 	key   pageKey
 	obj   chunk.Object
 	relay bool        // taken from the relay reserve; freed with its last reference
-	spare atomic.Bool // see maxSparePages
+	spare atomic.Bool // see sparePagesPerCPU
 
 	// Guarded by pageStore.mu.
 	class      evict.Class
@@ -52,7 +53,7 @@ type pageStore struct {
 	used, owned, relayed int
 	closed               bool
 
-	spares    [maxSparePages]*page // a ring of the latest spare pages, which may have been removed
+	spares    []*page // a ring of the latest spare pages, which may have been removed
 	nextSpare int
 }
 
@@ -60,6 +61,7 @@ func newPageStore(arena *mem.Arena, policy MemoryPolicy, gauge *atomic.Int64) *p
 	s := &pageStore{
 		arena: arena, policy: policy, gauge: gauge, index: make(map[pageKey]*page),
 		max: arena.Buffers() / 2, maxRelay: arena.Buffers() / 4,
+		spares: make([]*page, sparePagesPerCPU*runtime.GOMAXPROCS(0)),
 	}
 	if policy != nil {
 		s.maxOwned = OwnedCapacity(arena)
@@ -153,7 +155,7 @@ func (s *pageStore) markSpare(p *page) {
 		s.remove(oldest)
 	}
 	s.spares[s.nextSpare] = p
-	s.nextSpare = (s.nextSpare + 1) % maxSparePages
+	s.nextSpare = (s.nextSpare + 1) % len(s.spares)
 }
 
 // addRelay is like add but uses the relay reserve.

@@ -315,10 +315,14 @@ func TestOwnershipIsPassedToTier(t *testing.T) {
 	})
 }
 
+// testSparePages replaces a number that depends on the machine.
+const testSparePages = 32
+
 func TestSmallReadsFromDiskKeepOnlyRecentBlocks(t *testing.T) {
-	const blocks = 3 * maxSparePages
+	const blocks = 3 * testSparePages
 	for _, inPlace := range []bool{false, true} {
 		r := newFixture(t, 4*blocks, nil)
+		r.pages.spares = make([]*page, testSparePages)
 		obj, data := r.put("k", blocks*block)
 		f := r.open(t, obj)
 		wantRead(t, f, data, 0, len(data))
@@ -334,7 +338,7 @@ func TestSmallReadsFromDiskKeepOnlyRecentBlocks(t *testing.T) {
 			}
 		}
 		for b := range uint32(blocks) {
-			if got, want := r.pages.has(pageKey{f.obj.id, b}), b >= blocks-maxSparePages; got != want {
+			if got, want := r.pages.has(pageKey{f.obj.id, b}), b >= blocks-testSparePages; got != want {
 				t.Fatalf("in place %v: block %d in memory = %v, want %v", inPlace, b, got, want)
 			}
 		}
@@ -344,8 +348,9 @@ func TestSmallReadsFromDiskKeepOnlyRecentBlocks(t *testing.T) {
 }
 
 func TestSmallColdReadsKeepOnlyRecentBlocks(t *testing.T) {
-	const blocks = 3 * maxSparePages
+	const blocks = 3 * testSparePages
 	r := newFixture(t, 4*blocks, nil)
+	r.pages.spares = make([]*page, testSparePages)
 	defer r.shutdown(t)
 	obj, _ := r.put("k", blocks*block)
 	f := r.open(t, obj)
