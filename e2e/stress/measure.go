@@ -85,9 +85,11 @@ func (r *run) measure(node int) (Sample, error) {
 	return s, nil
 }
 
-// rest waits until idle connections and files are closed, and records what each node still holds. It
-// takes the median of several samples, because the ordinary tenant goes on working.
+// rest waits until idle connections and files are closed, and records what each node still holds. The
+// ordinary tenant rests too, because one of its bursts can leave a hundred connections to the origin.
 func (r *run) rest() error {
+	r.working.Lock()
+	defer r.working.Unlock()
 	const longestIdleTimeout = 90 * time.Second
 	const samplesPerNode = 21
 	time.Sleep(longestIdleTimeout + 10*time.Second)

@@ -64,7 +64,8 @@ type run struct {
 	disks   []disk
 
 	attackers [hostileTenants]*attacker
-	order     *rand.Rand // of the first attacks
+	order     *rand.Rand   // of the first attacks
+	working   sync.RWMutex // read-locked by the ordinary tenant's operations, and locked during a rest
 
 	mu      sync.Mutex
 	result  Result
@@ -240,7 +241,9 @@ func (r *run) recordAttack(name string, refusal error) {
 // repeat calls op until ctx ends, and records its errors.
 func (r *run) repeat(ctx context.Context, name string, op func() error) {
 	for ctx.Err() == nil {
+		r.working.RLock()
 		err := op()
+		r.working.RUnlock()
 		r.mu.Lock()
 		r.result.BystanderOps++
 		if err != nil {
