@@ -117,7 +117,7 @@ type Config struct {
 	// Capacity, if set, returns the size in bytes of the largest object or tree worth downloading.
 	// It must not block.
 	Capacity func() int64
-	// Status, if set, returns the value of [StatusXattr]. Whoever may read the mount can read it.
+	// Status, if set, returns the value of [StatusXattr]. Any reader of the mount can read it.
 	Status func() string
 }
 

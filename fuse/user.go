@@ -149,7 +149,7 @@ func (u *User) checkOwner(dir int) error {
 	return nil
 }
 
-// mountForUser implements Mount for Config.User. The device never leaves this process: whoever can answer
+// mountForUser implements Mount for Config.User. The device never leaves this process: a user who can answer
 // requests can have the kernel open the cache files that are registered for passthrough.
 func (s *Session) mountForUser(dir string) error {
 	user := s.cfg.User

@@ -86,7 +86,7 @@ func (r *run) measure(node int) (Sample, error) {
 }
 
 // rest waits until idle connections and files are closed, and records what each node still holds. The
-// ordinary tenant rests too, because one of its bursts can leave a hundred connections to the origin.
+// ordinary tenant rests too, so that its connections and open files do not count.
 func (r *run) rest() error {
 	r.working.Lock()
 	defer r.working.Unlock()
