@@ -310,7 +310,7 @@ func (c *Cache) put(resp *response) {
 func (c *Cache) fetchCluster(
 	ctx context.Context, notBefore time.Time, a chunk.Access, q objstore.Query, r request, s *progress,
 ) (*response, error) {
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+	for failures := 0; ; failures++ {
 		resp, err := c.fetchPeers(ctx, notBefore, a, q, r)
 		switch {
 		case err == nil:
@@ -333,8 +333,10 @@ func (c *Cache) fetchCluster(
 			s.last.Store(&err)
 		}
 		end, _ := ctx.Deadline()
-		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime ||
-			backoff.Sleep(ctx, pause) != nil {
+		if errors.Is(err, objstore.ErrUnavailable) && time.Until(end) < minRetryTime {
+			return nil, s.timeoutError()
+		}
+		if backoff.Sleep(ctx, backoff.Exponential(firstPause, maxPause, failures)) != nil {
 			return nil, s.timeoutError()
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore/backoff"
 )
 
 // Parameters of seed discovery.
@@ -34,7 +36,7 @@ func (g *Group) seedLoop(ctx context.Context, joined chan<- struct{}) {
 	defer proceed()
 	timer := time.AfterFunc(seedFirstTimeout, proceed)
 	defer timer.Stop()
-	retry := seedFirstRetry
+	failures := 0
 	cooldown := make(map[netip.AddrPort]time.Time)
 	began := time.Now()
 	for answered, settled := false, false; ; {
@@ -51,15 +53,12 @@ func (g *Group) seedLoop(ctx context.Context, joined chan<- struct{}) {
 			proceed()
 			wait = seedSettle/2 + rand.N(seedSettle)
 		default:
+			retry := backoff.Exponential(seedFirstRetry, seedInterval, failures)
 			wait = retry/2 + rand.N(retry)
-			retry = min(2*retry, seedInterval)
+			failures++
 		}
-		t := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-			t.Stop()
+		if backoff.Sleep(ctx, wait) != nil {
 			return
-		case <-t.C:
 		}
 	}
 }
